@@ -42,7 +42,14 @@ if(KEYWAY_TESTS)
   set_tests_properties(sim.raft sim.raft_mutations PROPERTIES LABELS sim COST 100)
   add_test(NAME sim.raft_long COMMAND sim_raft --seeds 4000)
   add_test(NAME sim.txn_long COMMAND test_txn_sim 1 3000 WORKING_DIRECTORY ${PROJECT_SOURCE_DIR})
-  set_tests_properties(sim.raft_long sim.txn_long PROPERTIES LABELS slow TIMEOUT 3600)
+  add_test(NAME sim.failover_long COMMAND test_failover_plan 1-5000)
+  set_tests_properties(sim.raft_long sim.txn_long sim.failover_long PROPERTIES LABELS slow TIMEOUT 3600)
+endif()
+
+# Protocol models. models/check.sh exits with status 77 if spin is not installed.
+if(KEYWAY_TESTS)
+  add_test(NAME model.lease COMMAND ${CMAKE_CURRENT_SOURCE_DIR}/models/check.sh ${CMAKE_CURRENT_SOURCE_DIR}/models/lease.pml)
+  set_tests_properties(model.lease PROPERTIES LABELS model SKIP_RETURN_CODE 77)
 endif()
 
 # LD_PRELOAD libraries that inject disk faults, clock jumps and DNS failures.

@@ -31,7 +31,7 @@ case $1 in
         ;;
     shell)
         require shellcheck
-        shellcheck -x dev .ci/run tests/run tests/servers/run tests/tools/*.sh deploy/*.sh deploy/helm/keyway/scripts/*.sh
+        shellcheck -x dev .ci/run tests/run tests/servers/run tests/{models,tools}/*.sh deploy/*.sh deploy/helm/keyway/scripts/*.sh
         ;;
     ansible)
         require ansible-lint

@@ -18,7 +18,7 @@ packages_charts=(python3-pygal)
 packages_ci=("${packages_test[@]}" "${packages_format[@]}" "${packages_lint[@]}" "${packages_package[@]}"
     "${packages_charts[@]}" valkey-server valkey-tools haproxy
     # Checkers and debugging tools
-    gdb libnghttp2-dev lintian lua-check netcat-openbsd shellcheck strace valgrind
+    gdb libnghttp2-dev lintian lua-check netcat-openbsd shellcheck spin strace valgrind
     # Client libraries and frameworks
     nodejs npm php-cli php-illuminate-cache php-illuminate-queue php-illuminate-redis php-redis php-symfony-lock
     php-symfony-redis-messenger python3 python3-celery python3-django python3-django-redis python3-flask

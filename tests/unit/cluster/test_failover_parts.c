@@ -32,7 +32,12 @@ static void test_pause_covers_all_but_restarted_primaries(void **state) {
     struct kw_node_info empty = {.role = "master", .replid2 = "0", .lease = KW_LEASE_WAITING};
     struct kw_failover_node nodes[] = {
         {.id = ID_A, .slots = KW_SLOT_COUNT, .health = KW_HEALTH_GONE, .health_ms = 1000},
-        {.id = ID_B, .health = KW_HEALTH_UP, .info = &info, .info_ms = 2000, .sync = KW_SYNC_IN, .history = kw_sync_history("")},
+        {.id = ID_B,
+         .health = KW_HEALTH_UP,
+         .info = &info,
+         .info_ms = 2000,
+         .sync = KW_SYNC_IN,
+         .history = kw_sync_history("")},
     };
     struct kw_failover_input input = {.now_ms = 2000, .nodes = nodes, .count = 2, .paused = true};
     struct kw_failover_next next;

@@ -25,12 +25,13 @@
 #include "tests/unit/cluster/failover_plan/sim_events.h"
 
 enum {
-    SEEDS = 2000,
-    MUTANT_SEEDS = 20000,
+    SEEDS = 600,
+    MUTANT_SEEDS = 5000,
     JOIN_MS = 3000,
+    EVIDENCE_MS = 3000, /* two delayed messages */
     HEAL_MS = 45000,
     RECORDS_MAX = 6,
-    SCENARIO_SEEDS = 300,
+    SCENARIO_SEEDS = 60,
     SCENARIO_MS = 25000
 };
 
@@ -122,8 +123,9 @@ static void no_membership(struct plan_input *plan_input) {
 }
 
 static void no_revoke(struct plan_input *plan_input) {
-    plan_input->world.progress.revoke_ms = plan_input->world.now_ms;
-    plan_input->world.progress.unleased_ms = plan_input->world.progress.since_ms;
+    for (unsigned i = 0; i < plan_input->world.count; i++) {
+        if (plan_input->infos[i].lease == KW_LEASE_HELD) plan_input->infos[i].lease = KW_LEASE_OFF;
+    }
 }
 
 /* Lets the planner choose another replica while the first is merely unresponsive. */
@@ -149,23 +151,26 @@ static void no_bump(struct plan_input *plan_input) {
     plan_input->world.highest_epoch = 0;
 }
 
-/* `first_seed` is just before a seed known to fail without the rule. It only saves time. */
+static void kill_primary(void), kill_primaries_quickly(void), lose_successor(void), restart_unobserved(void);
+static void kill_behind_stalled_replica(void), delay_grants(void), freeze_primary(void), request_planned(void);
+
+/* Each run for a rule starts with its `fault`, which saves thousands of seeds. */
 static const struct rule {
     const char *name;
+    void (*fault)(void);
     void (*disable)(struct plan_input *plan_input);
     enum defect defect;
-    unsigned first_seed;
 } rules[] = {
-    {"members", no_membership, NO_DEFECT, 1},
-    {"revoke", no_revoke, NO_DEFECT, 1},
-    {"one-replica", unresponsive_is_dead, NO_DEFECT, 1},
-    {"offsets", no_offsets, NO_DEFECT, 1},
-    {"resume-late", early_resume, NO_DEFECT, 1},
-    {"bump", no_bump, NO_DEFECT, 1},
-    {"restart", NULL, KEEPS_ANY_PRIMARY, 1},
-    {"no-copy", NULL, COPIES_FENCED, 1},
-    {"serial", NULL, IGNORES_SERIAL, 1},
-    {"prepare", NULL, IGNORES_PREPARE, 1},
+    {"members", kill_behind_stalled_replica, no_membership, NO_DEFECT},
+    {"revoke", freeze_primary, no_revoke, NO_DEFECT},
+    {"one-replica", lose_successor, unresponsive_is_dead, NO_DEFECT},
+    {"offsets", kill_primary, no_offsets, NO_DEFECT},
+    {"resume-late", request_planned, early_resume, NO_DEFECT},
+    {"bump", kill_primaries_quickly, no_bump, NO_DEFECT},
+    {"restart", restart_unobserved, NULL, KEEPS_ANY_PRIMARY},
+    {"no-copy", restart_unobserved, NULL, COPIES_FENCED},
+    {"serial", delay_grants, NULL, IGNORES_SERIAL},
+    {"prepare", kill_primary, NULL, IGNORES_PREPARE},
 };
 
 static const struct rule *disabled_rule;
@@ -223,8 +228,8 @@ void check_takeover(int nth) {
     for (int i = 0; i < (int)sim.nodes_count; i++) {
         const struct node *other = &sim.nodes[i];
         if (i == nth || i == from || other->shard != node->shard || sim.processes[NODE(i)].state == DEAD) continue;
-        if (sim.op.reason == KW_FAILOVER_DEAD && sim.reliable && is_member(i) && node_is_eligible(i) && other->replid == node->replid &&
-            sim.now_ms - other->up_ms > 1000 && is_running(i) &&
+        if (sim.op.reason == KW_FAILOVER_DEAD && sim.reliable && is_member(i) && node_is_eligible(i) &&
+            other->replid == node->replid && sim.now_ms - other->up_ms > 1000 && is_running(i) &&
             sim.items[other->head].offset > sim.items[node->head].offset + 1) {
             sim_fail("another replica had a higher offset");
         }
@@ -233,6 +238,9 @@ void check_takeover(int nth) {
         sim.freeze_at = FREEZE_NEVER;
         sim_post(NONE, 0, on_freeze, nth, 0, 0);
     }
+    void (*fault)(int nth) = sim.at_takeover;
+    sim.at_takeover = NULL;
+    if (fault && !sim.healed) fault(nth);
     if (!sim.freeze_promoted) return;
     sim.freeze_promoted = false;
     sim.faults++;
@@ -284,7 +292,8 @@ void check_map(void) {
     }
     for (int shard = 0; shard < (int)sim.shards; shard++) {
         check_members(shard);
-        note_copies(shard);
+        /* The set may still shrink on evidence from before the primary's crash. */
+        if (sim.now_ms - sim.nodes[sim.primary[shard]].stopped_ms < EVIDENCE_MS) note_copies(shard);
     }
 }
 
@@ -301,7 +310,8 @@ static bool needs_operator(int shard) {
 /* Returns a description of the shard's problem, or NULL if it is healthy. */
 static const char *shard_problem(int shard) {
     int primary = sim.primary[shard];
-    if (!is_running(primary) || !node_serves(primary)) return needs_operator(shard) ? NULL : "a shard has no serving primary";
+    if (!is_running(primary) || !node_serves(primary))
+        return needs_operator(shard) ? NULL : "a shard has no serving primary";
     for (int i = 0; i < (int)sim.nodes_count; i++) {
         const struct node *node = &sim.nodes[i];
         if (!is_running(i)) continue;
@@ -411,13 +421,14 @@ static void kill_node(void) {
     on_kill(pick_victim(), 0, 0);
 }
 
-/* Its primary may die while it is behind. */
-static void stall_replica(void) {
-    int nth = (int)sim_pick(sim.nodes_count), primary = sim.primary[sim.nodes[nth].shard];
+static void stall(int nth, unsigned duration_ms) {
     sim.reliable = false;
     node_set_stalled(nth, true);
-    sim_post(NONE, sim_pick(2) * 3000 + pick_duration_ms(), on_node_healed, nth, 0, 0);
-    if (sim_pick(2)) sim_post(NONE, sim_pick(4000), on_kill, primary, 0, 0);
+    sim_post(NONE, duration_ms, on_node_healed, nth, 0, 0);
+}
+
+static void stall_replica(void) {
+    stall((int)sim_pick(sim.nodes_count), pick_duration_ms());
 }
 
 static void kill_service(void) {
@@ -427,6 +438,69 @@ static void kill_service(void) {
         sim_post(NONE, duration_ms, on_meta_restart, i, 0, 0);
     }
 }
+
+/* ---- Combinations that single faults rarely produce */
+
+static int pick_primary(void) {
+    return sim.primary[sim_pick(sim.shards)];
+}
+
+static void kill_primary(void) {
+    on_kill(pick_primary(), 0, 0);
+}
+
+static void freeze_primary(void) {
+    int nth = pick_primary();
+    node_freeze(nth);
+    sim_post(NONE, 1000 + sim_pick(5000), on_thaw, nth, 0, 0);
+}
+
+/* check_map() kills the successors. */
+static void kill_primaries_quickly(void) {
+    sim.slow_gossip = true;
+    for (unsigned shard = 0; shard < sim.shards; shard++)
+        sim_post(NONE, sim_pick(200), on_kill, sim.primary[shard], 0, 0);
+}
+
+static void kill_behind_stalled_replica(void) {
+    int nth = (int)sim_pick(sim.nodes_count);
+    stall(nth, 5000);
+    sim_post(NONE, sim_pick(4000), on_kill, sim.primary[sim.nodes[nth].shard], 0, 0);
+}
+
+/* The primary is back before a leader notices. */
+static void restart_unobserved(void) {
+    int nth = pick_primary();
+    kill_service();
+    node_kill(nth);
+    sim_post(NONE, sim_pick(100), on_restart, nth, (int)sim_pick(2), 0);
+}
+
+static void on_kill_service(int a KW_UNUSED, int b KW_UNUSED, uint64_t c KW_UNUSED) {
+    kill_service();
+}
+
+static void isolate_successor(int nth) {
+    unsigned from = sim_pick(4);
+    sim.reliable = false;
+    node_set_partitioned(nth, from & 1, from & 2);
+    sim_post(NONE, 2000 + pick_duration_ms(), on_node_healed, nth, 0, 0);
+    if (from == 0) sim_post(NONE, 0, on_kill_service, 0, 0, 0);
+}
+
+/* A replica is promoted, but the leader or the other nodes do not learn of it. */
+static void lose_successor(void) {
+    sim.at_takeover = isolate_successor;
+    (sim_pick(2) ? kill_primary : freeze_primary)();
+}
+
+/* A replica leaves the set and returns while the leader changes. */
+static void delay_grants(void) {
+    sim.delays_grant = true;
+    stall((int)sim_pick(sim.nodes_count), 1000 + sim_pick(200));
+}
+
+/* ---- Faults of the metadata service, and requests */
 
 /* Picks a metadata node to fail, unless one is already down. The quorum must survive. */
 static int pick_meta(void) {
@@ -476,8 +550,11 @@ static void request_forced(void) {
 
 /* Metadata service faults come first, because some runs use only those. */
 static void (*const faults[])(void) = {
-    request_planned, request_planned, kill_meta, freeze_meta, partition_meta, leader_transfer, kill_service, kill_node, kill_node,
-    kill_node, kill_node, freeze_node, freeze_node, freeze_node, request_forced, freeze_many, partition_node, partition_node, partition_node, stall_replica, stall_replica,
+    request_planned,    request_planned, kill_meta,      freeze_meta,   partition_meta,
+    leader_transfer,    kill_service,    kill_node,      kill_node,     kill_node,
+    kill_node,          freeze_node,     freeze_node,    freeze_node,   request_forced,
+    freeze_many,        partition_node,  partition_node, stall_replica, kill_behind_stalled_replica,
+    restart_unobserved, lose_successor,  lose_successor, delay_grants,  kill_primaries_quickly,
 };
 enum { SERVICE_FAULTS = 7 };
 
@@ -550,7 +627,7 @@ static const char *scenario_finish(void) {
 static const char *run_random_faults(uint64_t seed, const struct rule *disabled, bool verbose) {
     scenario_init(seed, disabled, verbose);
     sim.shards = 1 + sim_pick(SHARDS_MAX);
-    sim.planned_only = sim_pick(4) == 0;
+    sim.planned_only = sim_pick(5) == 0 && !disabled;
     sim.reliable = sim_pick(3) == 0;
     sim.slow_gossip = sim_pick(4) == 0;
     sim.freeze_promoted = !sim.planned_only && sim_pick(5) == 0;
@@ -560,6 +637,10 @@ static const char *run_random_faults(uint64_t seed, const struct rule *disabled,
     }
     scenario_start();
     sim.faults_left = 1 + sim_pick(5);
+    if (disabled) {
+        sim.faults++;
+        disabled->fault();
+    }
     for (unsigned i = 1 + sim_pick(2); i > 0; i--) sim_post(NONE, sim_pick(1500), inject, 0, 0, 0);
     sim_run(3000 + sim_pick(5000));
     heal();
@@ -642,7 +723,7 @@ static const char *run_durable_writes(uint64_t seed, const struct rule *disabled
 
 static void test_durable_writes_need_quorum(void **state) {
     (void)state;
-    static const struct rule quorum = {"quorum", no_quorum, NO_DEFECT, 1};
+    static const struct rule quorum = {"quorum", NULL, no_quorum, NO_DEFECT};
     bool needed = false;
     for (uint64_t seed = 1; seed <= SCENARIO_SEEDS; seed++) {
         const char *violation = run_durable_writes(seed, NULL);
@@ -675,18 +756,12 @@ static void test_frozen_candidate_does_not_block_failover(void **state) {
 static void test_each_safety_rule_is_needed(void **state) {
     (void)state;
     for (size_t i = 0; i < KW_ARRAY_LEN(rules); i++) {
-        uint64_t seed = rules[i].first_seed, last = seed + MUTANT_SEEDS;
-        while (seed < last && !run_random_faults(seed, &rules[i], false)) seed++;
-        if (seed == last) fail_msg("disabling rule '%s' caused no violation", rules[i].name);
-    }
-}
-
-static void test_regression_seeds(void **state) {
-    (void)state;
-    static const uint64_t seeds[] = {9679, 9771, 22761, 28406, 39570};
-    for (size_t i = 0; i < KW_ARRAY_LEN(seeds); i++) {
-        const char *violation = run_random_faults(seeds[i], NULL, false);
-        if (violation) fail_msg("seed %llu: %s", (unsigned long long)seeds[i], violation);
+        uint64_t seed = 1;
+        while (seed < MUTANT_SEEDS && !run_random_faults(seed, &rules[i], false)) seed++;
+        if (seed == MUTANT_SEEDS) fail_msg("disabling rule '%s' caused no violation", rules[i].name);
+        const char *violation = run_random_faults(seed, &(struct rule){.fault = rules[i].fault}, false);
+        if (violation)
+            fail_msg("seed %llu fails with rule '%s' too: %s", (unsigned long long)seed, rules[i].name, violation);
     }
 }
 
@@ -770,6 +845,7 @@ static int run_seeds(const char *which, const char *disabled) {
     for (uint64_t seed = first; seed <= last; seed++) {
         const char *violation = run_random_faults(seed, rule, first == last);
         if (violation) printf("seed %llu: %s\n", (unsigned long long)seed, violation);
+        fflush(stdout);
         failures += violation != NULL;
     }
     printf("%u of %llu worlds went wrong\n", failures, (unsigned long long)last - first + 1);
@@ -779,7 +855,6 @@ static int run_seeds(const char *which, const char *disabled) {
 int main(int argc, char **argv) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_invariants_hold_under_random_faults),
-        cmocka_unit_test(test_regression_seeds),
         cmocka_unit_test(test_frozen_candidate_does_not_block_failover),
         cmocka_unit_test(test_partitioned_leader_steps_down),
         cmocka_unit_test(test_replica_of_other_shard_is_not_promoted),

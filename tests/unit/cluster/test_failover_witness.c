@@ -9,7 +9,8 @@
 #include "cluster/failover/in_sync.h"
 #include "cluster/failover/witness.h"
 
-/* Returns true if `candidate` may be promoted in a shard with one other replica. Both are members if there is a `history`. */
+/* Returns true if `candidate` may be promoted in a shard with one other replica. Both are members if there is a
+ * `history`. */
 static bool has_quorum(unsigned durable, const char *history, const struct kw_node_info *candidate,
                        const struct kw_node_info *other) {
     struct kw_failover_node nodes[] = {{.slots = 1}, {.info = candidate, .info_ms = 1}, {.info = other, .info_ms = 1}};

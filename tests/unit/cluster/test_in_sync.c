@@ -38,16 +38,23 @@ static void test_replica_changes_its_place(void **state KW_UNUSED) {
         /* With a lease, the primary must depend on the replica first, and is the judge of its members. */
         {{.sync = KW_SYNC_OUT, .replica = level, .leased = true}, KW_SYNC_JOINING, 0},
         {{.sync = KW_SYNC_OUT, .replica = LINKED(.offset = 100), .leased = true}, KW_SYNC_OUT, NEVER},
-        {{.sync = KW_SYNC_JOINING, .replica = level, .leased = true, .granted_ms = START_MS, .confirmed = true}, KW_SYNC_IN, 750},
+        {{.sync = KW_SYNC_JOINING, .replica = level, .leased = true, .granted_ms = START_MS, .confirmed = true},
+         KW_SYNC_IN,
+         750},
         {{.sync = KW_SYNC_JOINING, .replica = level, .leased = true, .granted_ms = START_MS}, KW_SYNC_JOINING, NEVER},
-        {{.sync = KW_SYNC_JOINING, .replica = level, .leased = true, .granted_ms = START_MS - 1, .confirmed = true}, KW_SYNC_JOINING, NEVER},
+        {{.sync = KW_SYNC_JOINING, .replica = level, .leased = true, .granted_ms = START_MS - 1, .confirmed = true},
+         KW_SYNC_JOINING,
+         NEVER},
         {{.sync = KW_SYNC_IN, .replica = NULL, .leased = true}, KW_SYNC_IN, NEVER},
         {{.sync = KW_SYNC_IN, .replica = level, .leased = true, .overdue = true}, KW_SYNC_OUT, 0},
-        {{.sync = KW_SYNC_IN, .replica = unlinked, .leased = true, .unlinked_ms = START_MS}, KW_SYNC_OUT, KW_SYNC_LAG_MS},
+        {{.sync = KW_SYNC_IN, .replica = unlinked, .leased = true, .unlinked_ms = START_MS},
+         KW_SYNC_OUT,
+         KW_SYNC_LAG_MS},
     };
     for (size_t i = 0; i < KW_ARRAY_LEN(cases); i++) {
         struct kw_sync_input input = cases[i].input;
-        struct kw_node_info primary = {.replid = "a", .offset = 100, .lease = input.leased ? KW_LEASE_HELD : KW_LEASE_OFF};
+        struct kw_node_info primary = {
+            .replid = "a", .offset = 100, .lease = input.leased ? KW_LEASE_HELD : KW_LEASE_OFF};
         struct kw_sync_watch watch = {0};
         enum kw_sync next = input.sync;
         unsigned ms = 0;

@@ -31,8 +31,10 @@ static void test_only_a_managed_primary_waits_after_a_restart(void **state KW_UN
     static const struct {
         bool enabled, replica;
         kw_rule_status status;
-    } cases[] = {
-        {false, false, KW_RULE_OFF}, {false, true, KW_RULE_OFF}, {true, false, KW_RULE_WAITING}, {true, true, KW_RULE_HELD}};
+    } cases[] = {{false, false, KW_RULE_OFF},
+                 {false, true, KW_RULE_OFF},
+                 {true, false, KW_RULE_WAITING},
+                 {true, true, KW_RULE_HELD}};
     for (size_t i = 0; i < KW_ARRAY_LEN(cases); i++) {
         kw_lease_rule rule;
         kw_rule_init(&rule, cases[i].enabled, cases[i].replica, 1, START_MS);
@@ -62,10 +64,10 @@ static void test_lease_runs_from_the_older_of_promise_and_copy(void **state KW_U
         {START_MS + 1100, OFFSET + 1, 1000, true, true},
         {START_MS + 1100, OFFSET, 500, true, true},
         {START_MS + 300, OFFSET + 2, 300, true, true},
-        {START_MS + 1100, OFFSET - 1, 0, false, true}, /* behind all samples */
-        {START_MS + 1100, -1, 0, false, true},         /* another history */
-        {0, OFFSET + 2, 0, false, false},              /* revoked */
-        {START_MS - 1, OFFSET + 2, 0, false, false},   /* its promise ends before the first lease */
+        {START_MS + 1100, OFFSET - 1, 0, false, true},  /* behind all samples */
+        {START_MS + 1100, -1, 0, false, true},          /* another history */
+        {0, OFFSET + 2, 0, false, false},               /* revoked */
+        {START_MS - 1, OFFSET + 2, 0, false, false},    /* its promise ends before the first lease */
         {START_MS + 1201, OFFSET + 2, 0, false, false}, /* a stamp from before a reboot */
     };
     for (size_t i = 0; i < KW_ARRAY_LEN(cases); i++) {

@@ -607,7 +607,11 @@ static void test_promotion_keeps_the_other_members(void **state KW_UNUSED) {
 }
 
 static void test_equality_covers_the_in_sync_set(void **state KW_UNUSED) {
-    static const struct kw_map_node places[] = {{.sync = KW_SYNC_OUT}, {.sync = KW_SYNC_OUT, .left_ms = 1}, {.sync = KW_SYNC_JOINING}, {.sync = KW_SYNC_IN, .history = 1}, {.sync = KW_SYNC_IN, .history = 2}};
+    static const struct kw_map_node places[] = {{.sync = KW_SYNC_OUT},
+                                                {.sync = KW_SYNC_OUT, .left_ms = 1},
+                                                {.sync = KW_SYNC_JOINING},
+                                                {.sync = KW_SYNC_IN, .history = 1},
+                                                {.sync = KW_SYNC_IN, .history = 2}};
     struct kw_map *maps[KW_ARRAY_LEN(places)];
     for (size_t i = 0; i < KW_ARRAY_LEN(places); i++) {
         maps[i] = even_map(1, 5);

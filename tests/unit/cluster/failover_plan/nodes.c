@@ -405,7 +405,8 @@ void node_set_stalled(int nth, bool stalled) {
 void node_set_partitioned(int nth, bool cut_off, bool hidden) {
     struct node *node = node_at(nth);
     if (node->cut_off == cut_off && node->hidden == hidden) return;
-    sim_trace("* node %d reaches %s Redis nodes and %s metadata nodes", nth, cut_off ? "no" : "the", hidden ? "no" : "the");
+    sim_trace("* node %d reaches %s Redis nodes and %s metadata nodes", nth, cut_off ? "no" : "the",
+              hidden ? "no" : "the");
     disturb(nth);
     service_mark_last_reply(nth);
     node->cut_off = cut_off;
@@ -478,19 +479,21 @@ void node_restart(int nth, bool with_data) {
     service_notify(nth);
 }
 
+static int indexes[IDS]; /* by ID */
+
 /* Assigns IDs in random order, because the smaller ID wins epoch collisions. */
 static void assign_ids(void) {
-    unsigned first = sim_pick(97), step = 1 + sim_pick(96);
+    unsigned first = sim_pick(IDS), step = 1 + sim_pick(IDS - 1);
+    for (unsigned id = 0; id < IDS; id++) indexes[id] = NONE;
     for (unsigned i = 0; i < sim.nodes_count; i++) {
-        snprintf(sim.nodes[i].id, sizeof(sim.nodes[i].id), "%040u", (first + i * step) % 97);
+        snprintf(sim.nodes[i].id, sizeof(sim.nodes[i].id), "%040u", (first + i * step) % IDS);
+        indexes[(first + i * step) % IDS] = (int)i;
     }
 }
 
 int node_index(const char *id) {
-    for (int i = 0; i < (int)sim.nodes_count; i++) {
-        if (strcmp(node_at(i)->id, id) == 0) return i;
-    }
-    return NONE;
+    const char *digits = id + KW_TOPO_ID_LEN - 2;
+    return id[0] ? indexes[(digits[0] - '0') * 10 + digits[1] - '0'] : NONE;
 }
 
 void nodes_start(void) {
@@ -506,7 +509,7 @@ void nodes_start(void) {
                                                            .epoch = (uint64_t)shard + 1,
                                                            .current_epoch = sim.shards,
                                                            .head = head,
-.replid = replid,
+                                                           .replid = replid,
                                                            .lag_ms = sim_pick(4) ? sim_pick(4) : sim_pick(100),
                                                            .linked = i > 0,
                                                            .link_down_ms = 0};

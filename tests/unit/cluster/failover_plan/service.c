@@ -480,8 +480,7 @@ static void complete_call(struct call *call, bool lost) {
     peer_state->probe.info_ms = call->sent_ms;
     peer_state->probe.replied_ms = sim.now_ms;
     update_health(call->meta, call->node, 0);
-    if (notify)
-        metas[call->meta].prober.options.on_update(metas[call->meta].prober.options.ctx, &peer_state->probe);
+    if (notify) metas[call->meta].prober.options.on_update(metas[call->meta].prober.options.ctx, &peer_state->probe);
 }
 
 static event_fn refresh_link;
@@ -490,6 +489,7 @@ static void lose_link(int meta, int node, uint64_t b KW_UNUSED) {
     struct peer_state *peer_state = peer_state_of(meta, node);
     if (!peer_state->linked) return;
     peer_state->linked = peer_state->broken = false;
+    peer_state->to_ms = 0; /* the next connection may overtake this one */
     for (unsigned i = 0; i < CALLS_MAX; i++) {
         if (calls[i].used && calls[i].meta == meta && calls[i].node == node) complete_call(&calls[i], true);
     }
@@ -573,7 +573,8 @@ static struct call *call_new(int meta, int node, unsigned request) {
         sim_post(META(meta), sim_delay_ms(), lose_link, meta, node, 0);
     }
     if (!peer_state->broken)
-        sim_post(NODE(node), in_order(&peer_state->to_ms), on_command, (int)nth, (int)serial, (unsigned)node | request << 8);
+        sim_post(NODE(node), in_order(&peer_state->to_ms), on_command, (int)nth, (int)serial,
+                 (unsigned)node | request << 8);
     return call;
 }
 
@@ -710,12 +711,18 @@ int __wrap_kw_prober_command(struct kw_prober *to, const char *id, reply_fn *fn,
 int __wrap_kw_prober_command(struct kw_prober *to, const char *id, reply_fn *fn, void *ctx, int c, const char **v,
                              const size_t *lens) {
     (void)lens;
-    static const char *const names[] = {"INFO", "PAUSE", "RESUME", "TAKEOVER", "VIEW", "BUMP", "REJOIN", "GRANT", "PREPARE", "REVOKE", "OFF"};
+    static const char *const names[] = {"INFO",   "PAUSE", "RESUME",  "TAKEOVER", "VIEW", "BUMP",
+                                        "REJOIN", "GRANT", "PREPARE", "REVOKE",   "OFF"};
     int node = watched(to, id);
     if (node == NONE || !to->peer_states[node].linked || c < 2 || strcmp(v[0], "CONFIG") == 0) return KW_EUNREACHABLE;
     unsigned request = 1 + request_count++ % (REQUESTS - 1);
     parse_request(&requests[request], c, v);
     sim_trace("  %d: %s to node %d", to->owner->nth, names[requests[request].command], node);
+    if (requests[request].command == CMD_GRANT && sim.delays_grant && !sim.healed) {
+        sim.delays_grant = false;
+        to->peer_states[node].to_ms = sim.now_ms + 1500 + sim_pick(3000);
+        leader_transfer();
+    }
     struct call *call = call_new(to->owner->nth, node, request);
     call->fn = fn;
     call->ctx = ctx;
@@ -801,7 +808,8 @@ void __wrap_uv_close(uv_handle_t *handle, uv_close_cb closed) {
 /* As in raft/leader/observer.c, a replica keeps its place while it has the same primary, or the chosen one. */
 static bool keeps_place(const struct kw_map *map, unsigned index, int owner) {
     int before = map->nodes[index].primary_index;
-    bool chosen = sim.op_version && strcmp(map->nodes[before].id, sim.op.from) == 0 && strcmp(map->nodes[owner].id, sim.op.to) == 0;
+    bool chosen = sim.op_version && strcmp(map->nodes[before].id, sim.op.from) == 0 &&
+                  strcmp(map->nodes[owner].id, sim.op.to) == 0;
     return (int)index != owner && (before == owner || chosen);
 }
 
@@ -869,8 +877,8 @@ static void meta_start(int nth) {
                                           .enabled = &enabled,
                                           .down_after_ms = &down_after_ms,
                                           .keep_lost = &disabled,
-.lease = &enabled,
-.unclean = &disabled,
+                                          .lease = &enabled,
+                                          .unclean = &disabled,
                                           .fenced = are_fenced,
                                           .ctx = raft_node};
     raft_node->failover = kw_failover_new((uv_loop_t *)(void *)raft_node, &options);
@@ -952,7 +960,7 @@ bool service_is_idle(void) {
 static void submit_first_map(void) {
     struct kw_map *map = kw_map_new_try(sim.nodes_count);
     unsigned width = KW_SLOT_COUNT / sim.shards, at = 0;
-    for (unsigned name = 0; name < 97; name++) {
+    for (unsigned name = 0; name < IDS; name++) {
         char id[KW_TOPO_ID_LEN + 1];
         snprintf(id, sizeof(id), "%040u", name);
         int node = node_index(id);

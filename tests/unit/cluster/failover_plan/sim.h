@@ -2,8 +2,8 @@
  * The failover simulator: a fake clock, processes that freeze and crash, Redis nodes (nodes.c), proxies with clients
  * (clients.c) and the metadata service (service.c). All state is in the global `sim`.
  *
- * It runs the real failover code (raft/failover/) with its votes, planner, in-sync sets, slot map and state machine, and
- * the module's real lease rule (lease.c). The clock, timers, log, prober and Raft node are fakes.
+ * It runs the real failover code (raft/failover/) with its votes, planner, in-sync sets, slot map and state machine,
+ * and the module's real lease rule (lease.c). The clock, timers, log, prober and Raft node are fakes.
  */
 #ifndef KW_TESTS_FAILOVER_SIM_H
 #define KW_TESTS_FAILOVER_SIM_H
@@ -17,7 +17,7 @@
 #include "raft/state/map.h"
 
 enum { SHARDS_MAX = 4, NODES_MAX = 16, METAS = 3, PROXIES = 2, ITEMS_MAX = 1 << 15, NONE = -1, DOWN_AFTER_MS = 1000 };
-enum { SHARD_NODES_MAX = NODES_MAX / SHARDS_MAX };
+enum { SHARD_NODES_MAX = NODES_MAX / SHARDS_MAX, IDS = 97 /* a prime */ };
 
 /* ---- Time and processes */
 
@@ -201,7 +201,13 @@ struct sim {
     bool slow_gossip;     /* between the nodes, and to the observer */
     bool freeze_promoted; /* the first promoted replica freezes immediately */
     enum { FREEZE_NEVER, FREEZE_CHOSEN, FREEZE_PROMOTED } freeze_at; /* when the first candidate freezes permanently */
-    enum defect { NO_DEFECT, KEEPS_ANY_PRIMARY, COPIES_FENCED, IGNORES_SERIAL, IGNORES_PREPARE } defect; /* a mutation */
+    enum defect {
+        NO_DEFECT,
+        KEEPS_ANY_PRIMARY,
+        COPIES_FENCED,
+        IGNORES_SERIAL,
+        IGNORES_PREPARE
+    } defect; /* a mutation */
     const char *violation;
     struct process processes[METAS + NODES_MAX];
     struct node nodes[NODES_MAX];
@@ -231,6 +237,8 @@ struct sim {
     } promotions[SHARDS_MAX];
     unsigned requested, replied, succeeded; /* manual failovers */
     event_fn *at_finish;                    /* runs once, in time to write to the entry that ends a failover */
+    void (*at_takeover)(int nth);           /* runs once, just before a promotion */
+    bool delays_grant;                      /* the next grant takes seconds to arrive, and its leader is deposed */
     unsigned faults_left, faults;
     struct item items[ITEMS_MAX]; /* must be last, since it is not cleared between seeds */
 };
