@@ -29,6 +29,8 @@ typedef struct {
 typedef struct {
     uint64_t epoch;
     slot_set own, assigned, migrating;
+    slot_set outbid; /* assigned to a node with an epoch below `bid`, instead of being in `assigned` */
+    uint64_t bid;
 } node_table;
 
 bool kw_fenced;
@@ -119,8 +121,10 @@ static void read_node(node_table *table, char *fields) {
     char *rest;
     bool self = strncmp(fields, "myself", strlen("myself")) == 0;
     int nth = 0;
+    uint64_t epoch = 0;
     for (char *field = strtok_r(fields, " ", &rest); field; field = strtok_r(NULL, " ", &rest), nth++) {
-        if (nth == 4 && self) table->epoch = strtoull(field, NULL, 10);
+        if (nth == 4) epoch = strtoull(field, NULL, 10);
+        if (self) table->epoch = epoch;
         if (nth < 6) continue;
         if (field[0] == '[') {
             if (strstr(field, "->-")) add_slot(&table->migrating, strtol(field + 1, NULL, 10));
@@ -129,20 +133,20 @@ static void read_node(node_table *table, char *fields) {
         char *end;
         long first = strtol(field, &end, 10), last = *end == '-' ? strtol(end + 1, NULL, 10) : first;
         for (long slot = first; slot <= last && slot < KW_SLOTS; slot++) {
-            add_slot(&table->assigned, slot);
+            add_slot(epoch < table->bid ? &table->outbid : &table->assigned, slot);
             if (self) add_slot(&table->own, slot);
         }
     }
 }
 
-static bool read_table(node_table *table) {
+static bool read_table(node_table *table, uint64_t bid) {
     size_t length = 0;
     rm_reply *reply = rm.Call(kw_context, "CLUSTER", "c", "NODES");
     const char *bytes = reply ? rm.CallReplyStringPtr(reply, &length) : NULL;
     char *text = rm.Calloc(length + 1, 1), *rest;
     if (bytes) memcpy(text, bytes, length);
     bool ok = succeeded(reply, "read the node table");
-    *table = (node_table){0};
+    *table = (node_table){.bid = bid};
     for (char *line = strtok_r(text, "\n", &rest); ok && line; line = strtok_r(NULL, "\n", &rest)) {
         char *address = strchr(line, ' '), *flags = address ? strchr(address + 1, ' ') : NULL;
         if (flags) read_node(table, flags + 1);
@@ -175,10 +179,16 @@ static void drop_slots(const node_table *table) {
     (void)change_slots("DELSLOTSRANGE", &table->own, &table->migrating);
 }
 
-/* Slots that another node has claimed in the meantime stay there. */
+/*
+ * Any claim wins an unassigned slot, even that of the primary that this node has replaced. The node takes such slots
+ * back, as it would have kept them. Those that were claimed with a later epoch stay there.
+ */
 static bool restore_slots(void) {
     node_table table;
-    return read_table(&table) && change_slots("ADDSLOTSRANGE", &saved.dropped, &table.assigned) &&
+    if (!read_table(&table, 0) || (enabled && !read_table(&table, table.epoch))) return false;
+    for (size_t i = 0; i < sizeof table.outbid.bits; i++) table.outbid.bits[i] &= saved.dropped.bits[i];
+    return change_slots("DELSLOTSRANGE", &table.outbid, &table.assigned) &&
+           change_slots("ADDSLOTSRANGE", &saved.dropped, &table.assigned) &&
            succeeded(rm.Call(kw_context, "CLUSTER", "c", "SAVECONFIG"), "save the node table");
 }
 
@@ -202,7 +212,7 @@ void kw_fence_apply(bool after_stall, uint64_t now_ms) {
         dropped_ms = 0;
     }
     if (paused && !after_stall) drop_ms = now_ms;
-    if ((!dropped_ms || now_ms - dropped_ms >= RECHECK_MS) && read_table(&table) &&
+    if ((!dropped_ms || now_ms - dropped_ms >= RECHECK_MS) && read_table(&table, 0) &&
         (now_ms >= drop_ms || table.epoch != saved.epoch)) {
         drop_ms = dropped_ms = now_ms;
         drop_slots(&table);
