@@ -181,7 +181,7 @@ void node_drop_slots(int nth) {
 void node_restore_slots(int nth) {
     struct node *node = node_at(nth);
     node->dropped = false;
-    if (!node->primary || node->owner[node->shard] != nth) return;
+    if (!node->primary || node->owner_epoch[node->shard] >= node->epoch) return;
     node->owner[node->shard] = nth;
     node->owner_epoch[node->shard] = node->epoch;
 }
