@@ -278,6 +278,7 @@ static void start_leader_work(struct kw_meta_server *server) {
         .enabled = &settings->failover,
         .keep_lost = &settings->keep_lost,
         .down_after_ms = &settings->down_after_ms,
+        .failback = &settings->failback,
         .lease = &settings->primary_lease,
         .unclean = &settings->unclean_failover,
         .fenced = proxies_are_fenced,

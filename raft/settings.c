@@ -30,6 +30,11 @@ static int valid_secret(const char *value, char *why, size_t why_size) {
     return kw_error_explain(KW_EINVALID, why, why_size, "must be at least %d characters long", SECRET_MIN);
 }
 
+static int valid_zones(const char *value, char *why, size_t why_size) {
+    if (kw_placement_zones_valid(value)) return 0;
+    return kw_error_explain(KW_EINVALID, why, why_size, "must be a list of ZONE=PATTERN, such as a=10.0.1.*");
+}
+
 #define S struct kw_meta_settings
 #define INT(name, field, flags, value, min, max, unit, help)                                                           \
     { name, KW_CONFIG_INT, flags, KW_CONFIG_NUMBER_AT(S, field), value, min, max, NULL, NULL, unit, help, NULL, NULL }
@@ -67,6 +72,9 @@ const struct kw_config_row kw_meta_settings_rows[] = {
     TEXT("cluster-password", KW_CONFIG_SECRET, cluster_password, KW_CONFIG_MUTABLE, "", "Password for connections to the Redis nodes", NULL, kw_meta_apply_auth),
     {"failover", KW_CONFIG_BOOL, KW_CONFIG_MUTABLE, KW_CONFIG_BOOL_AT(S, failover), "yes", 0, 0, NULL, NULL, NULL, "Let the metadata service replace failed primaries. If set to no, Redis Cluster's built-in failover is used instead. Use the same value on all metadata nodes", NULL, NULL},
     {"down-after", KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, down_after_ms), "1000", 200, 600000, NULL, NULL, "milliseconds", "Time without a response before a Redis node is considered down. A crashed process is detected immediately. Set this higher than the duration of your slowest command", NULL, NULL},
+    INT("failback-interval", failback.interval_s, KW_CONFIG_MUTABLE, "60", 0, 604800, "seconds", "Time for which the cluster must be healthy and idle before each planned failover that spreads the primaries over hosts and zones. 0 disables automatic failback"),
+    INT("failback-hold", failback.hold_s, KW_CONFIG_MUTABLE, "3600", 0, 604800, "seconds", "Time without automatic failback after a failover that an operator requested, or after a planned failover that was aborted"),
+    TEXT("zones", KW_CONFIG_LIST, failback.zones, KW_CONFIG_MUTABLE, "", "Zones of the Redis nodes for automatic failback, each as zone=pattern. A pattern is a glob that matches the IP addresses of nodes, as in a=10.0.1.* b=10.0.2.*. If unset, primaries are spread only over hosts", valid_zones, NULL),
     {"move-max-block-ms", KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, migration.max_block_ms), "20", 1, 60000, NULL, NULL, "milliseconds", "Maximum time that a slot migration may block a Redis node. A slot with a key that would take longer is skipped, unless you pass --large (LARGE)", NULL, NULL},
     {"move-share", KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, migration.share_percent), "80", 1, 100, NULL, NULL, "percent", "Maximum share of a Redis node's time that a slot migration may use. Capped at 40% while clients are short of connections", NULL, NULL},
     {"move-max-p99-ms", KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, migration.max_p99_ms), "3", 0, 60000, NULL, NULL, "milliseconds", "Throttle a slot migration, to no less than a quarter of its speed, while a proxy's p99 latency exceeds both this value and twice its earlier level. 0 disables all throttling based on client traffic", NULL, NULL},

@@ -12,6 +12,7 @@
 #include "base/daemon.h"
 #include "base/status/settings.h"
 #include "base/tls/settings.h"
+#include "cluster/failover/placement.h"
 #include "cluster/migration/pace.h"
 #include "raft/store/address.h"
 
@@ -39,6 +40,7 @@ struct kw_meta_settings {
     long long lock_quota, prefix_quota, prefix_user_quota; /* bytes */
     bool failover, keep_lost, primary_lease, unclean_failover;
     long long down_after_ms;
+    struct kw_failback_settings failback;
     struct kw_pace_limits migration;
     long long move_max_sources;
     long long affinity_ttl_s;

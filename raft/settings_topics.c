@@ -8,7 +8,7 @@ const struct kw_config_topic kw_meta_settings_topics[] = {
     {"Raft and storage", "dir heartbeat election-timeout disk-timeout snapshot-entries"},
     {"Quotas", "lock-quota lock-prefix-quota lock-prefix-user-quota"},
     {"Redis nodes", "cluster-nodes cluster-username cluster-password"},
-    {"Failover", "failover down-after primary-lease unclean-failover keep-lost"},
+    {"Failover", "failover down-after primary-lease unclean-failover keep-lost failback-interval failback-hold zones"},
     {"Slot migration", "move-max-block-ms move-share move-max-p99-ms move-max-sources move-together-for"},
     {"TLS",
      "tls-port tls-cluster tls-replication tls-cert-file tls-key-file tls-key-file-pass tls-client-cert-file "

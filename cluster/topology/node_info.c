@@ -119,7 +119,7 @@ bool kw_node_info_parse(struct kw_node_info *out, const char *text, size_t len) 
             out->module_version = kw_signed_digits(line.data + strlen(module), line.data + line.len);
         if (kw_starts_with(line.data, line.len, keys))
             out->keys = kw_signed_digits(line.data + strlen(keys), line.data + line.len);
-        out->replicas -= kw_node_info_is_follower(line.data, line.len);
+        out->followers += kw_node_info_is_follower(line.data, line.len);
         struct kw_arg value = line, name = kw_arg_cut(&value, ':');
         if (kw_arg_equals(name, "keyway_lease")) out->lease = parse_lease(value);
         for (size_t i = 0; name.len < line.len && i < KW_ARRAY_LEN(fields); i++) {
@@ -127,6 +127,7 @@ bool kw_node_info_parse(struct kw_node_info *out, const char *text, size_t len) 
             if (!second && kw_arg_equals(name, fields[i].name)) set_field(out, &fields[i], value.data, value.len);
         }
     }
+    out->replicas -= out->followers;
     return out->role[0] != '\0';
 }
 

@@ -43,6 +43,7 @@ struct kw_node_info {
     long long link_down_s;           /* how long a replica's link has been down; -1 if up or never connected */
     long long priority;              /* replica-priority; 0 means never promote */
     long long replicas;              /* connected replicas, even if still syncing, but not followers */
+    long long followers;             /* see kw_node_info_is_follower() */
     long long syncing, loading;      /* 1 during a full sync, or while loading data */
     long long aof_rewriting;         /* 1 while the append-only file is incomplete after a full sync */
     long long maxmemory, used_memory;

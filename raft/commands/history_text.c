@@ -28,6 +28,7 @@ static const struct {
                                    true},
     [KW_EVENT_FAILOVER_PAUSED] = {"failover-paused", NULL, true},
     [KW_EVENT_FAILOVER_RESUMED] = {"failover-resumed", NULL, false},
+    [KW_EVENT_FAILBACK] = {"failback", "Failing back to spread the primaries: %a.", false},
     [KW_EVENT_MIGRATION_STARTED] = {"migration-started", NULL, false},
     [KW_EVENT_MIGRATION_PAUSED] = {"migration-paused", "Paused the slot migration after %1 of %0 slots.", false},
     [KW_EVENT_MIGRATION_RESUMED] = {"migration-resumed", "Resumed the slot migration.", false},

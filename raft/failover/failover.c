@@ -427,6 +427,7 @@ const struct kw_control_link_auth *kw_failover_auth(const struct kw_failover *fa
 static void on_tick(uv_timer_t *timer) {
     kw_failover_log_access(timer->data);
     kw_failover_poll_replication(timer->data);
+    kw_failback_tick(timer->data);
     kw_failover_on_probe(timer->data, NULL);
 }
 

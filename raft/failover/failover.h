@@ -17,6 +17,7 @@
 #include "base/str.h"
 #include "cluster/topology/prober.h"
 
+struct kw_failback_settings;
 struct kw_failover;
 struct kw_meta_state;
 struct kw_raft_node;
@@ -28,6 +29,7 @@ struct kw_failover_options {
     const bool *enabled;                     /* this and the next four are borrowed, mutable settings */
     const bool *keep_lost, *lease, *unclean;
     const long long *down_after_ms;
+    const struct kw_failback_settings *failback; /* borrowed and mutable; NULL disables failback */
     /* Returns true once all proxies have stopped using the primary that the operation with this version replaces. */
     bool (*fenced)(void *ctx, uint64_t version);
     void *ctx;

@@ -6,6 +6,7 @@
 
 #include "cluster/failover/in_sync.h"
 #include "cluster/failover/plan.h"
+#include "raft/failover/failback.h"
 #include "raft/failover/failover.h"
 #include "raft/failover/lost_writes.h"
 #include "raft/failover/maintenance.h"
@@ -46,6 +47,7 @@ struct kw_failover {
     uint64_t better_peer_ms; /* since when another node has reached more Redis nodes; 0: none does */
     uint64_t transfer_ms;    /* when this leader last tried to transfer the leadership; 0: never */
     uv_timer_t tick;
+    struct kw_failback failback;
     struct kw_map *map; /* owned reference; `node_states` is parallel to its nodes */
     struct kw_failover_node_state *node_states;
     struct kw_failover_op op;

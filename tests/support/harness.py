@@ -472,6 +472,8 @@ class Server:
             "repl-diskless-sync-delay": "0",
             "repl-diskless-load": "swapdb",
         }
+        if machine.host != HOST and machine.host.startswith("127."):  # peers take the source address for the node's own
+            self.config["bind-source-addr"] = machine.host
         if password:
             self.config.update({"requirepass": password, "masterauth": password})
         self.config.update(config or {})

@@ -21,6 +21,7 @@ enum {
 #define KW_FAILOVER_PAUSE_KEY "failover-pause" /* when the pause ends, in Unix milliseconds; 0 for never */
 #define KW_META_LEADER_KEY    "leader"         /* "ID TERM" */
 #define KW_META_MEMBERS_KEY   "members"        /* "ID=ADDRESS" for each voter, separated by spaces */
+#define KW_FAILBACK_KEY       "failback"       /* the reason for the latest failback */
 
 /* The comments list the fields that each type sets. The values are stored, so add new types at the end. */
 enum kw_event_type {
@@ -54,6 +55,7 @@ enum kw_event_type {
     KW_EVENT_META_MEMBERS_CHANGED, /* before, after: the values of KW_META_MEMBERS_KEY */
     KW_EVENT_META_UPGRADED,        /* numbers: the format level */
     KW_EVENT_META_RESTORED,        /* numbers: the recovery epoch */
+    KW_EVENT_FAILBACK,             /* after: the value of KW_FAILBACK_KEY */
     KW_EVENT_TYPES,
 };
 

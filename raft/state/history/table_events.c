@@ -145,6 +145,8 @@ void kw_history_on_write(struct kw_meta_state *state, const struct kw_record *re
     change.existed = kw_ptable_get(state->tables[record->table], record->key, record->key_len, &old);
     if (change.existed) change.before = (struct kw_arg){old.value, old.value_len};
     if (change.exists) change.after = (struct kw_arg){record->value, record->value_len};
+    if (record->table == KW_META_CLUSTER && kw_arg_equals(change.key, KW_FAILBACK_KEY)) /* even for the same reason */
+        kw_history_append(state, &(struct kw_event){.type = KW_EVENT_FAILBACK, .after = change.after});
     if (change.existed == change.exists && kw_arg_same(change.before, change.after)) return;
     switch (record->table) {
     case KW_META_CLUSTER: on_cluster_record(state, &change); break;
