@@ -24,23 +24,23 @@ class Throttling(harness.ProxyTest):
         cls.proxy = harness.Proxy(None, {"meta-nodes": cls.meta.addresses(), "meta-secret": SECRET, "workers": 1})
         wait_until(lambda: harness.replicas_online(cls.cluster.nodes) == 2, 30, "the replicas")
 
-    def begin(self, tag, full=False):
+    def begin(self, tag, full=False, keys=KEYS):
         """Starts a slow migration of one slot and waits for the first keys to arrive."""
         self.slot = harness.slot_of(tag)
         self.source = self.cluster.owner(self.slot)
         (self.target,) = set(self.cluster.nodes[:2]) - {self.source}
         with self.source.client() as c:
-            c.ok("MSET", *(arg for i in range(KEYS) for arg in ("{%s}%d" % (tag, i), "compressible" * 9)))
+            c.ok("MSET", *(arg for i in range(keys) for arg in ("{%s}%d" % (tag, i), "compressible" * 9)))
         self.source("CONFIG", "SET", "maxmemory", int(full))
         self.leader("CONFIG", "SET", "move-share", 1)
         self.leader.keyway("RESHARD", "SLOTS", self.slot, "FROM", self.source.id, "TO", self.target.id)
-        self.addCleanup(self.finish)
+        self.addCleanup(self.finish, keys)
         wait_until(self.arrived, 30, "the first keys")
 
-    def finish(self):
+    def finish(self, keys):
         self.leader("CONFIG", "SET", "move-share", 100)
         wait_until(lambda: not self.detail(), 60, "the migration to finish")
-        self.assertEqual(self.arrived(), KEYS)
+        self.assertEqual(self.arrived(), keys)
         self.assertEqual(self.source("CONFIG", "GET", "rdbcompression")[1], b"yes")
 
     def arrived(self):
@@ -71,7 +71,7 @@ class Throttling(harness.ProxyTest):
         wait_until(lambda: "pace=" not in self.detail(), 20, "the full pace again")
 
     def test_keys_wait_for_a_replica_of_their_new_shard(self):
-        self.begin("copied")
+        self.begin("copied", keys=5000)
         (replica,) = self.cluster.replicas_of(self.target)
         replica.freeze()
         self.addCleanup(replica.thaw)
@@ -89,15 +89,15 @@ class Throttling(harness.ProxyTest):
         return b"".join(self.source("HVALS", spare))
 
     def test_values_are_sent_uncompressed(self):
-        self.begin("plain")
+        self.begin("plain", keys=5000)
         self.assertIn(b"compressible" * 9, self.backed_up_values())
 
     def test_full_node_can_migrate_keys(self):
         self.addCleanup(lambda: self.source("CONFIG", "SET", "maxmemory", 0))
-        self.begin("full", full=True)
+        self.begin("full", full=True, keys=5000)
         self.assertIn(b"compressible", self.backed_up_values())
 
     def test_source_that_denies_config_set(self):
         self.addCleanup(lambda: self.source("ACL", "SETUSER", "default", "+@all"))
-        self.begin("managed")
+        self.begin("managed", keys=5000)
         self.source("ACL", "SETUSER", "default", "-config|set")
