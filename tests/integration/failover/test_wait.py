@@ -180,6 +180,7 @@ class Managed(Base):
 
         self.cluster.heal()
         wait_until(lambda: harness.replicas_online(self.cluster.nodes) == 2 and healthy(), 30, "a healthy cluster")
+        self.meta.wait_in_sync()
 
     def fail_over(self, shard):
         primary = self.cluster.primary_of(shard)
