@@ -389,7 +389,7 @@ static void parse_field(struct kw_info_merge *merge, size_t section, const char 
 
 /* Keyway's module is hidden from clients. */
 static bool is_keyway_module_line(const char *line, size_t len) {
-    static const char *const prefixes[] = {"module:name=keyway,", "latency_percentiles_usec_kw."};
+    static const char *const prefixes[] = {"module:name=keyway,", "keyway_lease", "latency_percentiles_usec_kw."};
     for (size_t i = 0; i < KW_ARRAY_LEN(prefixes); i++) {
         if (len >= strlen(prefixes[i]) && strncasecmp(line, prefixes[i], strlen(prefixes[i])) == 0) return true;
     }
@@ -421,10 +421,10 @@ void kw_info_merge_add(struct kw_info_merge *merge, const char *text, size_t len
         const char *stop = memchr(text, '\n', (size_t)(end - text));
         size_t line = (size_t)((stop ? stop : end) - text);
         size_t trimmed = line && text[line - 1] == '\r' ? line - 1 : line;
-        if (trimmed > 2 && text[0] == '#') {
+        if (trimmed > 2 && text[0] == '#' && !kw_arg_equals((struct kw_arg){text, trimmed}, "# keyway")) {
             if (merge->merged == 0) insert(merge, merge->count, true, text + 2, trimmed - 2, "", 0);
             section = find_section(merge, text + 2, trimmed - 2);
-        } else if (!is_keyway_module_line(text, trimmed)) {
+        } else if (text[0] != '#' && !is_keyway_module_line(text, trimmed)) {
             parse_field(merge, section, text, trimmed, &replicas);
         }
         text += line + (stop != NULL);
