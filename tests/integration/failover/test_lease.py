@@ -113,6 +113,27 @@ class Lease(Base):
         self.assertWrites(2 * WRITES)
         self.assertEqual(self.primary("CLUSTER", "SLOTS")[0][:2], slots)
 
+    def test_dropped_slots_are_not_lost_to_a_stale_claim(self):
+        """The other primary stands in for a replaced one that still claims a slot."""
+        other = self.cluster.nodes[1]
+
+        def own_slots(node, viewer):
+            return next(line for line in harness.cluster_nodes_lines(viewer) if line.startswith(node.id)).split()[8:]
+
+        slots = own_slots(self.primary, self.primary)
+        self.service.kill()
+        other("KW.LEASE", "OFF")
+        self.primary("CLUSTER", "BUMPEPOCH")
+        self.cluster.nodes[self.PRIMARIES + 1].freeze()  # it would correct the claim
+        self.replica.freeze()
+        wait_until(lambda: not self.owns_slots(self.primary), 30, "the primary to drop its slots")
+        other("CLUSTER", "DELSLOTS", 0)
+        other("CLUSTER", "ADDSLOTS", 0)
+        wait_until(lambda: "0" in own_slots(other, self.primary), 30, "the primary to accept the claim")
+        self.replica.thaw()
+        wait_until(lambda: self.owns_slots(self.primary), 30, "the primary to restore its slots")
+        self.assertEqual(own_slots(self.primary, self.primary), slots)
+
     @pytest.mark.core
     def test_a_primary_that_restarts_empty_is_not_copied(self):
         self.service.kill()
