@@ -15,6 +15,7 @@ typedef struct rm_dict rm_dict;
 typedef struct rm_reply rm_reply;
 typedef struct rm_info rm_info;
 typedef struct rm_info_context rm_info_context;
+typedef struct rm_blocked rm_blocked;
 typedef struct rm_command rm_command; /* the command that a filter is inspecting */
 
 typedef struct {
@@ -141,6 +142,8 @@ enum { RM_OPTION_NO_IMPLICIT_SIGNAL = 1 << 1, RM_OPTION_ASYNC_LOAD = 1 << 2, RM_
     X(void, GetRandomBytes, unsigned char *, size_t)                                                                   \
     X(const char *, CallReplyStringPtr, rm_reply *, size_t *)                                                          \
     X(rm_reply *, CallReplyArrayElement, rm_reply *, size_t)                                                           \
+    X(rm_blocked *, BlockClient, rm_context *, rm_command_fn *, rm_command_fn *, void *, long long)                    \
+    X(int, UnblockClient, rm_blocked *, void *)                                                                        \
     X(int, ClusterCanAccessKeysInSlot, int) /* Redis with atomic slot migration */
 
 #define RM_DECLARE(result, name, ...) result (*name)(__VA_ARGS__);

@@ -270,5 +270,6 @@ void kw_filter(rm_command *command) {
     if (kind == SELECT) kw_imports_filter_select(command);
     if (kind == REPLCONF) kw_identity_check(command);
     if (exposes_unleased_data(kind, name)) rm.CommandFilterArgReplace(command, 0, new_string("KW.UNLEASED"));
+    if (kind == CLUSTER || kind == WHOLE_SLOT) kw_handover_filter(command);
     inspect(command, kind, tag_slot, overtakes);
 }

@@ -30,18 +30,31 @@ static void publish_import(rm_context *context, bool completed, int first_slot, 
 
 static void on_redis_migration(rm_context *context, rm_event event, uint64_t phase, void *data) {
     (void)event;
-    if (phase != RM_IMPORT_STARTED && phase != RM_REDIS_IMPORT_COMPLETED) return;
+    static const kw_job_event events[] = {KW_JOB_IMPORTING, KW_JOB_FAILED, KW_JOB_COMPLETED,
+                                          KW_JOB_EXPORTING, KW_JOB_FAILED, KW_JOB_COMPLETED}; /* by phase */
     const rm_redis_migration_info *info = data;
-    for (int32_t i = 0; i < info->slots->count; i++)
-        publish_import(context, phase != RM_IMPORT_STARTED, info->slots->ranges[i].first, info->slots->ranges[i].last);
+    if (phase >= sizeof events / sizeof *events || info->slots->count == 0) return;
+    bool guarded = kw_handover_on_job(events[phase], info->task_id, info->slots->ranges[0].first);
+    for (int32_t i = 0; i < info->slots->count; i++) {
+        int first = info->slots->ranges[i].first, last = info->slots->ranges[i].last;
+        if (guarded) kw_handover_add_slots(first, last);
+        if (phase == RM_IMPORT_STARTED || phase == RM_REDIS_IMPORT_COMPLETED)
+            publish_import(context, phase != RM_IMPORT_STARTED, first, last);
+    }
 }
 
 static void on_valkey_migration(rm_context *context, rm_event event, uint64_t phase, void *data) {
     (void)event;
+    static const kw_job_event events[] = {KW_JOB_IMPORTING, KW_JOB_EXPORTING, KW_JOB_FAILED,
+                                          KW_JOB_FAILED,    KW_JOB_COMPLETED, KW_JOB_COMPLETED}; /* by phase */
+    const rm_migration_info *info = data;
+    if (phase >= sizeof events / sizeof *events || info->range_count == 0) return;
+    bool guarded = kw_handover_on_job(events[phase], info->job_name, info->ranges[0].first);
+    for (uint32_t i = 0; guarded && i < info->range_count; i++)
+        kw_handover_add_slots(info->ranges[i].first, info->ranges[i].last);
     /* Only a running primary receives an import stream. A promoted replica does not resume the import. */
     bool started = phase == RM_IMPORT_STARTED && !(rm.GetContextFlags(context) & (RM_IS_REPLICA | RM_IS_LOADING));
     if (!started && phase != RM_IMPORT_ABORTED && phase != RM_IMPORT_COMPLETED) return;
-    const rm_migration_info *info = data;
     for (uint32_t i = 0; i < info->range_count; i++) {
         kw_locks_set_importing(info->ranges[i].first, info->ranges[i].last, started);
         if (phase != RM_IMPORT_ABORTED) publish_import(context, !started, info->ranges[i].first, info->ranges[i].last);
@@ -59,6 +72,8 @@ static void update_lease(uint64_t event) {
 
 static void on_server_event(rm_context *context, rm_event event, uint64_t phase, void *data) {
     (void)context;
+    if (event.id == RM_EVENT_LOOP || event.id == RM_EVENT_CRON) kw_handover_tick(event.id == RM_EVENT_CRON);
+    if (event.id == RM_EVENT_ROLE) kw_handover_reset();
     update_lease(event.id);
     switch (event.id) {
     case RM_EVENT_LOOP:
@@ -133,6 +148,7 @@ int RedisModule_OnLoad(rm_context *context, rm_string **argv, int argc) {
     kw_lease_init(context);
     kw_clients_init();
     kw_filter_init();
+    if (!kw_handover_init(context, valkey_migration)) return RM_ERROR;
     bool ready = kw_commands_register(context) && subscribe(context) && rm.RegisterCommandFilter(context, kw_filter, 0);
     return ready ? RM_OK : RM_ERROR;
 }

@@ -180,6 +180,22 @@ bool kw_filter_has_postponed(void);
 /* Counts a rejection in the slot, which may be KW_NO_SLOT. */
 void kw_filter_count_rejection(int slot);
 
+/* handover.c: the handover of an atomic slot migration */
+
+typedef enum { KW_JOB_EXPORTING, KW_JOB_IMPORTING, KW_JOB_COMPLETED, KW_JOB_FAILED } kw_job_event;
+
+/* Registers KW.HANDOVER on a cluster node whose filter can identify clients. Returns false on failure. */
+bool kw_handover_init(rm_context *context, bool valkey);
+/* Inspects a command that is not ordinary, and may rewrite it. */
+void kw_handover_filter(rm_command *command);
+/* Reports an event of the job `name`. Returns true if the caller must then add each range of the job's slots. */
+bool kw_handover_on_job(kw_job_event event, const char *name, int first_slot);
+void kw_handover_add_slots(int first_slot, int last_slot);
+/* Checks the timeouts and the replicas. Call it before and after each sleep, and from the server's periodic timer. */
+void kw_handover_tick(bool is_timer);
+/* Forgets the permit and the job. */
+void kw_handover_reset(void);
+
 /* commands.c */
 
 /* Registers the KW.* commands. Returns false on failure. */

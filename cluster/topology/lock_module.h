@@ -13,9 +13,6 @@
 /* A node that has loaded the module has a line in INFO that starts with this text. */
 #define KW_MODULE_INFO_LINE "module:name=keyway,"
 
-/* The first version of the module that marks the notifications of an atomic slot import (lua/rewrite/events.h). */
-enum { KW_MODULE_MARKS_IMPORTS = 2 };
-
 /* The command that controls a primary's lease. See module/lease.c. */
 #define KW_LEASE_COMMAND "KW.LEASE"
 

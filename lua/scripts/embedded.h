@@ -22,7 +22,7 @@ extern const char kw_lua_migration_begin[], kw_lua_migration_clear[], kw_lua_mig
     kw_lua_migration_enter[], kw_lua_migration_fix_expiry[], kw_lua_migration_mark[], kw_lua_migration_marker[],
     kw_lua_migration_measure[], kw_lua_migration_repair[], kw_lua_migration_send[], kw_lua_migration_take[],
     kw_lua_migration_touch[];
-extern const char kw_lua_migration_atomic[], kw_lua_migration_count[];
+extern const char kw_lua_migration_atomic[], kw_lua_migration_count[], kw_lua_migration_purge[];
 extern const char kw_lua_migration_lock[], kw_lua_migration_forget[], kw_lua_migration_unlock[];
 extern const char kw_lua_txn_batch[], kw_lua_txn_control[], kw_lua_txn_hops[], kw_lua_txn_embedded[];
 extern const char kw_lua_wrappers_command[], kw_lua_wrappers_error[], kw_lua_wrappers_function[],

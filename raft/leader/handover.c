@@ -26,6 +26,11 @@ static bool involves(const struct kw_migration_transfer *transfer, const struct 
     return kw_handover_primary(map, transfer->from) == shard || kw_handover_primary(map, transfer->to) == shard;
 }
 
+static void append_slots(struct kw_str *out, const struct kw_slot_set *slots) {
+    for (unsigned slot = kw_slot_set_next(slots, 0); slot < KW_SLOT_COUNT; slot = kw_slot_set_next(slots, slot + 1))
+        kw_str_printf(out, " %u", slot);
+}
+
 void kw_handover_print(struct kw_str *out, struct kw_slot_set *uncertain, const struct kw_meta_state *state,
                        const char *replica, bool valkey) {
     const struct kw_map *map = kw_meta_state_map(state);
@@ -37,13 +42,13 @@ void kw_handover_print(struct kw_str *out, struct kw_slot_set *uncertain, const 
     int target = migrating || atomic ? kw_handover_primary(map, op.transfers[0].to) : -1;
     *uncertain = (struct kw_slot_set){0};
     if (atomic && map->owner[kw_slot_set_next(&op.window, 0)] != target) *uncertain = op.window;
-    if (atomic && target == kw_handover_primary(map, replica)) {
-        kw_str_append_text(out, "import - ");
+    if (atomic && valkey && target == kw_handover_primary(map, replica)) {
+        kw_str_append_text(out, "import -");
+        append_slots(out, &op.window);
     } else if (source >= 0 && target >= 0 && source == kw_handover_primary(map, replica) &&
                (op.step == KW_MIGRATION_CLAIM || !valkey)) {
-        unsigned slot = kw_slot_set_next(&op.window, 0);
         kw_str_printf(out, "%s %s", op.step == KW_MIGRATION_CLAIM ? "claim" : "open", map->nodes[target].id);
-        for (; slot < KW_SLOT_COUNT; slot = kw_slot_set_next(&op.window, slot + 1)) kw_str_printf(out, " %u", slot);
+        append_slots(out, &op.window);
         if (op.step == KW_MIGRATION_CLAIM) *uncertain = op.window;
     } else {
         kw_str_append_text(out, "none - ");

@@ -24,7 +24,7 @@ int kw_handover_primary(const struct kw_map *map, const char *id);
  *
  *   "open ID SLOT ..."   some of their keys are already on node ID (omitted for Valkey, whose replicas know this)
  *   "claim ID SLOT ..."  node ID has all keys, and may own the slots
- *   "import - "          the shard is the target of an atomic migration
+ *   "import - SLOT ..."  the shard imports them atomically (only for Valkey)
  *   "none - "            there are no such slots
  *
  * Sets `uncertain` to the slots whose owner may differ from the map.
@@ -39,7 +39,7 @@ void kw_handover_print(struct kw_str *out, struct kw_slot_set *uncertain, const 
  */
 bool kw_handover_blocks_failover(const struct kw_meta_state *state, const struct kw_failover_op *failover);
 
-/* Returns the index of the primary that an atomic migration may pause for an unlimited time, or -1. */
+/* Returns the index of the primary that an atomic migration may pause for over a second, or -1. */
 int kw_handover_pausing_primary(const struct kw_meta_state *state);
 
 /* Returns how long a large key's migration may block the primary with this index, in milliseconds. Usually 0. */

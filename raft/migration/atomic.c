@@ -3,11 +3,9 @@
  * their reports alone, so a new leader resumes in the same way. A window ends with its slots on the target, or with no
  * job left on either node.
  *
- * A source that has committed the handover cannot know whether the target will take the slots. Left alone, it resumes
- * its writes after a timeout, and loses them when a frozen target wakes up. So the timeout is disabled during a job,
- * and only the leader ends the pause: once the target has no job, or once it is fenced.
- *
- * The source deletes its keys at the handover, so a job runs only while a replica of the target keeps up.
+ * The nodes hand the slots over only with permits, which the leader renews while the target's replicas keep up. The
+ * module does the rest (module/handover.c). If the source has committed and the target fails, the leader completes or
+ * revokes the handover once the target's shard has a primary again.
  */
 #include <hiredis/hiredis.h>
 #include <stdio.h>
@@ -18,31 +16,29 @@
 #include "base/clock.h"
 #include "base/log.h"
 #include "cluster/redis_reply.h"
-#include "cluster/topology/lock_module.h"
 #include "lua/rewrite/events.h"
 #include "raft/leader/handover.h"
 #include "raft/migration/internal.h"
 
 enum {
-    FIRST_REDIS = 804, /* major * 100 + minor */
-    FIRST_VALKEY = 900,
+    TESTED_REDIS = 808, /* major * 100 + minor; the module depends on the private messages of each release */
+    TESTED_VALKEY = 901,
     FAILURES_MAX = 5,
     BACKOFF_MS = 100, /* doubles with each failure */
     POLL_MIN_MS = 2,
     POLL_MAX_MS = 20,
-    BLOCKED_US = 10000, /* about as long as the fork and the handover block the source */
-    REPLICA_LAG_MAX_MS = 2000,
-    EMPTY_TARGET_GRACE_MS = 30000, /* before fencing a target that no failover will replace, because it has no slots */
-    FORGET_MS = 200,               /* for all nodes to close their links to a fenced node */
-    FENCE_BUMPS = 8,               /* see outbid_fenced() */
-    HOLD_MS = 1000000000,          /* added to the pause timeout, so that any leader can restore the original value */
+    BLOCKED_US = 10000,       /* about as long as the fork and the handover block the source */
+    REPLICA_LAG_MAX_MS = 400, /* for a permit; the nodes stall during the handover until the replicas catch up */
+    TAKEOVER_MS = 500,        /* after the commit */
+    SOURCE_PERMIT_MS = 300,
+    TARGET_PERMIT_MS = 1000, /* longer, so that a handover that has begun can finish */
 };
 
 /* The reply of KW_SCRIPT_ATOMIC. */
-enum { JOB_STATE, JOB_PEER, JOB_PROBLEM, JOB_BUSY, JOB_ABLE, JOB_NODES, JOB_INFO, JOB_FIELDS };
+enum { JOB_STATE, JOB_PEER, JOB_PROBLEM, JOB_MOVED, JOB_BUSY, JOB_ABLE, JOB_NODES, JOB_INFO, JOB_FIELDS };
 
 static const char unreachable_reason[] = "a primary is unreachable";
-static const char handover_reason[] = "the source primary has paused writes until the target takes over the slots";
+static const char handover_reason[] = "some slots are unavailable until the target shard confirms their handover";
 static const char replica_reason[] = "the target shard has no replica with the latest keys yet";
 
 /* ---- commands and reports */
@@ -52,13 +48,7 @@ static bool is_reachable(const struct kw_migration *mig, const struct kw_migrati
            kw_migration_probe(mig, peer)->health == KW_HEALTH_UP;
 }
 
-static void build_action(struct kw_migration *mig, struct kw_migration_peer *peer, struct kw_migration_call *call,
-                         const char *action, const char *id) {
-    const struct kw_slot_set *window = &mig->op.window;
-    kw_migration_start_script(mig, peer, call, KW_SCRIPT_ATOMIC);
-    kw_migration_call_text(call, peer == &mig->from ? "source" : "target");
-    kw_migration_call_text(call, action);
-    kw_migration_call_text(call, id);
+static void append_ranges(struct kw_migration_call *call, const struct kw_slot_set *window) {
     for (unsigned slot = kw_slot_set_next(window, 0); slot < KW_SLOT_COUNT; slot = kw_slot_set_next(window, slot + 1)) {
         kw_migration_call_number(call, slot);
         while (slot + 1 < KW_SLOT_COUNT && kw_slot_set_has(window, slot + 1)) slot++;
@@ -66,16 +56,50 @@ static void build_action(struct kw_migration *mig, struct kw_migration_peer *pee
     }
 }
 
-/* Sends an action of KW_SCRIPT_ATOMIC, or fails the step if the node is no longer known. */
-static void send_action(struct kw_migration *mig, struct kw_migration_peer *peer, const char *action, const char *id,
+static void build_action(struct kw_migration *mig, struct kw_migration_peer *peer, struct kw_migration_call *call,
+                         const char *action) {
+    bool is_source = peer == &mig->from;
+    kw_migration_start_script(mig, peer, call, KW_SCRIPT_ATOMIC);
+    kw_migration_call_text(call, is_source ? "source" : "target");
+    kw_migration_call_text(call, action);
+    kw_migration_call_text(call, is_source ? mig->to.id : mig->from.id);
+    kw_migration_call_number(call, is_source ? SOURCE_PERMIT_MS : TARGET_PERMIT_MS);
+    kw_migration_call_number(call, mig->atomic_state.window.replicas);
+    append_ranges(call, &mig->op.window);
+}
+
+/* Returns false, and fails the step, if the node is no longer known. */
+static bool may_send(struct kw_migration *mig, const struct kw_migration_peer *peer) {
+    if (!kw_migration_can_continue(mig, peer)) mig->step_ok = false;
+    return kw_migration_can_continue(mig, peer);
+}
+
+/* Sends an action of KW_SCRIPT_ATOMIC. */
+static void send_action(struct kw_migration *mig, struct kw_migration_peer *peer, const char *action,
                         kw_control_link_reply_fn *fn) {
     struct kw_migration_call call = {0};
-    if (!kw_migration_can_continue(mig, peer)) {
-        mig->step_ok = false;
-        return;
-    }
-    build_action(mig, peer, &call, action, id);
+    if (!may_send(mig, peer)) return;
+    build_action(mig, peer, &call, action);
     kw_migration_send_call(mig, peer, &call, fn);
+}
+
+/* Deletes the window's keys. The node must neither own the window nor have a job, and another node must own it. */
+static void purge(struct kw_migration *mig, struct kw_migration_peer *peer, kw_control_link_reply_fn *fn) {
+    struct kw_migration_call call = {0};
+    if (!may_send(mig, peer)) return;
+    kw_migration_start_script(mig, peer, &call, KW_SCRIPT_PURGE);
+    append_ranges(&call, &mig->op.window);
+    kw_migration_send_call(mig, peer, &call, fn);
+}
+
+/* A node that a failover has promoted may lack the module, so errors do not count. */
+static void on_guard_ended(void *ctx, const redisReply *reply) {
+    kw_migration_reply_done(ctx, reply != NULL);
+}
+
+static void end_guards(struct kw_migration *mig) {
+    if (may_send(mig, &mig->from)) kw_migration_command(mig, &mig->from, on_guard_ended, "KW.HANDOVER END");
+    if (may_send(mig, &mig->to)) kw_migration_command(mig, &mig->to, on_guard_ended, "KW.HANDOVER END");
 }
 
 static const char *field_text(const redisReply *reply, unsigned field) {
@@ -96,12 +120,16 @@ static bool parse_report(struct kw_atomic_report *report, const redisReply *repl
     *report = (struct kw_atomic_report){
         .received = true,
         .owns = owner && strcmp(owner, kw_topo_view_self_id(view)) == 0,
+        .moved = reply->element[JOB_MOVED]->integer != 0,
         .busy = reply->element[JOB_BUSY]->integer != 0,
         .able = reply->element[JOB_ABLE]->integer != 0 && !strstr(nodes, "->-") && !strstr(nodes, "-<-"),
         .full = kw_migration_is_full(&info),
         .replicas = info.replicas,
         .offset = info.offset,
+        .highest_epoch = kw_topo_view_highest_epoch(view),
     };
+    uint64_t epoch;
+    kw_topo_view_self_claims(view, &report->slots, &epoch);
     for (unsigned state = 0; state < KW_JOB_STATES; state++) {
         if (kw_redis_text_is(reply->element[JOB_STATE], states[state])) report->state = (enum kw_atomic_job_state)state;
     }
@@ -128,46 +156,13 @@ static void on_report(void *ctx, const redisReply *reply) {
     kw_migration_reply_done(ctx, read_report(ctx, reply));
 }
 
-/* ---- the source's pause timeout */
-
-static const char *timeout_setting(const struct kw_migration *mig) {
-    return kw_migration_is_valkey(mig, &mig->from) ? "cluster-manual-failover-timeout"
-                                                   : "cluster-slot-migration-write-pause-timeout";
-}
-
-static void on_timeout(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
-    const char *value = kw_redis_text(kw_redis_map_get(reply, timeout_setting(mig)));
-    mig->atomic_state.window.pause_timeout_ms = value ? strtoll(value, NULL, 10) : -1;
-    if (!value) mig->atomic = false;
-    kw_migration_reply_done(mig, reply != NULL);
-}
-
-static void query_timeout(struct kw_migration *mig) {
-    kw_migration_command(mig, &mig->from, on_timeout, "CONFIG GET %s", timeout_setting(mig));
-}
-
-static bool is_held(const struct kw_migration *mig) {
-    return mig->atomic_state.window.pause_timeout_ms >= HOLD_MS;
-}
-
-static void set_hold(struct kw_migration *mig, bool hold, kw_control_link_reply_fn *fn) {
-    long long original_ms = mig->atomic_state.window.pause_timeout_ms - (is_held(mig) ? HOLD_MS : 0);
-    kw_migration_command(mig, &mig->from, fn, "CONFIG SET %s %lld", timeout_setting(mig),
-                         original_ms + (hold ? HOLD_MS : 0));
-}
-
-static void release_hold(struct kw_migration *mig) {
-    if (is_held(mig)) set_hold(mig, false, kw_migration_expect_success);
-}
-
 /* ---- choosing atomic migration */
 
-static bool has_atomic_migration(const struct kw_node_info *info) {
+static bool is_tested_release(const struct kw_node_info *info) {
     char *end;
     long release = 100 * strtol(info->valkey[0] ? info->valkey : info->redis, &end, 10);
     if (*end == '.') release += strtol(end + 1, NULL, 10);
-    return release >= (info->valkey[0] ? FIRST_VALKEY : FIRST_REDIS);
+    return release == (info->valkey[0] ? TESTED_VALKEY : TESTED_REDIS);
 }
 
 /* The replicas count too, because the job's own commands are replicated. */
@@ -179,13 +174,9 @@ static bool servers_support_it(const struct kw_migration *mig) {
         int primary = map->nodes[i].primary_index;
         if ((primary != source && primary != target) || !probe || !probe->info_ms) continue;
         bool same_product = (probe->info.valkey[0] != '\0') == kw_migration_is_valkey(mig, &mig->from);
-        if (!same_product || !has_atomic_migration(&probe->info)) return false;
+        if (!same_product || !is_tested_release(&probe->info)) return false;
     }
     return true;
-}
-
-static bool has_durable_writes(const struct kw_migration *mig) {
-    return kw_durability_weakest(kw_raft_node_state(mig->options.raft_node)) != 0;
 }
 
 static void on_ability(void *ctx, const redisReply *reply) {
@@ -204,56 +195,52 @@ static void on_subscribers(void *ctx, const redisReply *reply) {
 
 static void on_event_classes(void *ctx, const redisReply *reply) {
     struct kw_migration *mig = ctx;
-    const struct kw_probe *target = mig->task.closing ? NULL : kw_migration_probe(mig, &mig->to);
     mig->atomic_state.subscribed &= reply && reply->elements == 2 && reply->element[1]->len > 0;
-    if (mig->atomic_state.subscribed && (!target || target->info.module_version < KW_MODULE_MARKS_IMPORTS))
-        mig->atomic = false;
     kw_migration_reply_done(mig, reply != NULL);
 }
 
-/*
- * The target emits notifications for the imported writes, and only the module can show where they end and the clients'
- * writes begin. Without it, keys are migrated individually while clients receive notifications.
- */
+/* The target emits notifications for the imported writes, which the proxies must filter. */
 static void check_subscribers(struct kw_migration *mig) {
     kw_migration_command(mig, &mig->to, on_subscribers, "PUBSUB NUMSUB %s", KW_EVENTS_CHANNEL);
     kw_migration_command(mig, &mig->to, on_event_classes, "CONFIG GET notify-keyspace-events");
 }
 
-/*
- * The handover does not wait for the target's replicas, so it cannot keep the promise of durable writes. The few keys
- * of an automatic migration are not worth a fork.
- */
+/* The few keys of an automatic migration are not worth a fork. */
 void kw_atomic_check(struct kw_migration *mig) {
-    mig->atomic = mig->atomic_state.failures < FAILURES_MAX && servers_support_it(mig) && !has_durable_writes(mig) &&
-                  kw_slot_set_count(&mig->automatic) == 0;
+    mig->atomic =
+        mig->atomic_state.failures < FAILURES_MAX && servers_support_it(mig) && kw_slot_set_count(&mig->automatic) == 0;
     if (!mig->atomic) return;
-    query_timeout(mig);
-    send_action(mig, &mig->from, "status", mig->to.id, on_ability);
-    send_action(mig, &mig->to, "status", mig->to.id, on_ability);
+    send_action(mig, &mig->from, "status", on_ability);
+    send_action(mig, &mig->to, "status", on_ability);
     check_subscribers(mig);
     kw_atomic_compare_libraries(mig);
 }
 
 /* ---- the target's replicas */
 
-/* Returns true if a replica has reached the checkpoint, or there is none. Otherwise queries them for the next POLL. */
-static bool is_checkpoint_replicated(const struct kw_migration *mig) {
-    const struct kw_atomic_window *window = &mig->atomic_state.window;
+/*
+ * Returns true if every replica that is in sync, reachable or connected has reached the checkpoint. Otherwise queries
+ * them for the next POLL.
+ */
+static bool is_checkpoint_replicated(struct kw_migration *mig) {
+    struct kw_atomic_window *window = &mig->atomic_state.window;
     const struct kw_map *map = kw_migration_map(mig);
     const struct kw_probe *primary = kw_migration_probe(mig, &mig->to);
     int target = kw_map_find(map, mig->to.id);
-    bool has_replica = window->target.replicas > 0;
+    bool all = primary != NULL;
+    window->replicas = 0;
     for (unsigned i = 0; primary && i < map->node_count; i++) {
         const struct kw_probe *probe = kw_failover_probe(mig->options.failover, map->nodes[i].id);
         if (map->nodes[i].primary_index != target || map->nodes[i].primary || !probe) continue;
         if (probe->info_ms >= window->checkpoint_ms && strcmp(probe->info.link, "up") == 0 &&
-            strcmp(probe->info.replid, primary->info.replid) == 0 && probe->info.offset >= window->checkpoint)
-            return true;
-        has_replica |= probe->health == KW_HEALTH_UP; /* a failover could promote it, even if it is disconnected */
-        kw_failover_query(mig->options.failover, probe->id);
+            strcmp(probe->info.replid, primary->info.replid) == 0 && probe->info.offset >= window->checkpoint) {
+            window->replicas++;
+        } else {
+            all = all && probe->health != KW_HEALTH_UP && map->nodes[i].sync == KW_SYNC_OUT;
+            kw_failover_query(mig->options.failover, probe->id);
+        }
     }
-    return !has_replica;
+    return all && window->replicas >= window->target.replicas;
 }
 
 static void set_checkpoint(struct kw_atomic_window *window) {
@@ -261,11 +248,15 @@ static void set_checkpoint(struct kw_atomic_window *window) {
     window->checkpoint_ms = kw_clock_ms();
 }
 
-static void track_replicas(struct kw_migration *mig) {
+/* Returns true if the target's replicas have just been seen to keep up. Reports a stall if they do not. */
+static bool replicas_keep_up(struct kw_migration *mig) {
     struct kw_atomic_window *window = &mig->atomic_state.window;
     if (!window->checkpoint_ms) set_checkpoint(window);
-    window->replicated = is_checkpoint_replicated(mig);
-    if (window->replicated) set_checkpoint(window);
+    bool is_recent = kw_clock_ms() - window->checkpoint_ms < REPLICA_LAG_MAX_MS;
+    bool replicated = is_checkpoint_replicated(mig);
+    if (replicated) set_checkpoint(window);
+    if (!is_recent) kw_migration_record_stall(mig, false, replica_reason);
+    return replicated && is_recent;
 }
 
 /* ---- ending a window without moving it */
@@ -281,6 +272,17 @@ static bool is_interrupted(const struct kw_migration *mig) {
     return mig->op.cancelled || is_being_replaced(mig, &mig->from) || is_being_replaced(mig, &mig->to);
 }
 
+/* Returns true if the source says that a running node outside both shards owns the window. */
+static bool has_third_owner(const struct kw_migration *mig) {
+    const struct kw_atomic_window *window = &mig->atomic_state.window;
+    const struct kw_map *map = kw_migration_map(mig);
+    const char *owner = window->source.owner;
+    const struct kw_probe *probe = kw_failover_probe(mig->options.failover, owner);
+    return !window->source.owns && !window->target.owns && probe && probe->health == KW_HEALTH_UP &&
+           strcmp(owner, mig->op.transfers[0].to) != 0 &&
+           kw_handover_primary(map, owner) != kw_map_find(map, mig->to.id);
+}
+
 static void count_failure(struct kw_migration *mig) {
     struct kw_atomic_state *state = &mig->atomic_state;
     bool is_last = ++state->failures >= FAILURES_MAX;
@@ -290,30 +292,39 @@ static void count_failure(struct kw_migration *mig) {
     if (!is_last) mig->progress.quiet_ms = kw_clock_ms() + ((uint64_t)BACKOFF_MS << state->failures);
 }
 
-static void abandon(struct kw_migration *mig) {
-    release_hold(mig);
-    mig->progress.atomic_failed = true;
-}
-
 static void on_source_canceled(void *ctx, const redisReply *reply) {
     struct kw_migration *mig = ctx;
     const struct kw_atomic_window *window = &mig->atomic_state.window;
     bool ok = read_report(mig, reply);
     if (ok && window->source.state == KW_JOB_NONE && window->target.state == KW_JOB_NONE &&
-        strcmp(window->source.owner, mig->to.id) != 0) {
+        (window->source.owns || has_third_owner(mig))) {
         if (!is_interrupted(mig)) count_failure(mig);
-        abandon(mig);
+        /* A replica that was promoted during the handover has kept the keys. */
+        if (window->source.owns) purge(mig, &mig->to, kw_migration_expect_success);
+        end_guards(mig);
+        mig->progress.atomic_failed = true;
     }
     kw_migration_reply_done(mig, ok);
 }
 
+/*
+ * Returns true if the target's shard has not taken the slots and never will. The source must also have heard of its
+ * latest epoch, so that it can outbid a primary that the shard has replaced.
+ */
+static bool may_revoke(const struct kw_migration *mig) {
+    const struct kw_atomic_window *window = &mig->atomic_state.window;
+    const struct kw_map *map = kw_migration_map(mig);
+    const char *owner = window->target.owner;
+    return !mig->failover && window->target.state == KW_JOB_NONE && (!owner[0] || strcmp(owner, mig->from.id) == 0) &&
+           map->owner[kw_slot_set_next(&mig->op.window, 0)] != kw_map_find(map, mig->to.id) &&
+           window->source.highest_epoch >= window->target.highest_epoch;
+}
+
 static void on_target_canceled(void *ctx, const redisReply *reply) {
     struct kw_migration *mig = ctx;
-    const struct kw_atomic_report *target = &mig->atomic_state.window.target;
     bool ok = read_report(mig, reply);
-    if (ok && !target->owns)
-        send_action(mig, &mig->from, target->state == KW_JOB_NONE ? "revoke" : "cancel", mig->to.id,
-                    on_source_canceled);
+    if (ok && !mig->atomic_state.window.target.owns)
+        send_action(mig, &mig->from, may_revoke(mig) ? "revoke" : "cancel", on_source_canceled);
     kw_migration_reply_done(mig, ok);
 }
 
@@ -321,108 +332,17 @@ static void on_target_canceled(void *ctx, const redisReply *reply) {
 static void cancel_job(struct kw_migration *mig, const char *problem) {
     struct kw_atomic_window *window = &mig->atomic_state.window;
     if (problem && !window->problem[0]) snprintf(window->problem, sizeof(window->problem), "%s", problem);
-    send_action(mig, &mig->to, "cancel", mig->to.id, on_target_canceled);
+    send_action(mig, &mig->to, "cancel", on_target_canceled);
 }
 
-/* A frozen source that wakes up after its failover could hand over stale keys, and POLL may be waiting for it. */
+/* Redis would restart the job with the source's successor and pause it, while POLL may still wait for the source. */
 void kw_atomic_on_failover(struct kw_migration *mig) {
     struct kw_migration_call call = {0};
     if (!mig->is_leader || mig->op.step != KW_MIGRATION_ATOMIC || !is_being_replaced(mig, &mig->from) ||
         !kw_migration_can_continue(mig, &mig->to))
         return;
-    build_action(mig, &mig->to, &call, "cancel", mig->to.id);
+    build_action(mig, &mig->to, &call, "cancel");
     (void)kw_migration_call_send(&call, mig->to.link, NULL, NULL); /* POLL repeats it */
-}
-
-/* ---- a handover whose outcome is unknown */
-
-/* Makes every other node forget `id`. Nodes that miss the command learn of the ban through gossip. */
-static void forget_everywhere(const struct kw_migration *mig, const char *id) {
-    const struct kw_map *map = kw_migration_map(mig);
-    const char *argv[] = {"CLUSTER", "FORGET", id};
-    for (unsigned i = 0; i < map->node_count; i++) {
-        if (strcmp(map->nodes[i].id, id) != 0)
-            (void)kw_failover_command(mig->options.failover, map->nodes[i].id, NULL, NULL, KW_ARRAY_LEN(argv), argv);
-    }
-}
-
-/* The source has forgotten the target. A replica cannot forget its primary, so any replicas have to leave with it. */
-static void on_fenced(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
-    const struct kw_atomic_report *source = &mig->atomic_state.window.source;
-    const struct kw_map *map = kw_migration_map(mig);
-    bool ok = read_report(mig, reply), fenced = ok && source->owns && source->state == KW_JOB_NONE;
-    int target = fenced ? kw_map_find(map, source->peer) : -1;
-    for (unsigned i = 0; target >= 0 && i < map->node_count; i++) {
-        const struct kw_map_node *node = &map->nodes[i];
-        if ((int)i != target && node->primary_index != target) continue;
-        forget_everywhere(mig, node->id);
-        kw_log(KW_LOG_WARNING,
-               "migration: Removed node %s:%u from the cluster, because its shard failed during a slot handover and "
-               "could still claim the slots. Restart it with an empty data directory, and add it again.",
-               node->host, node->port);
-    }
-    if (fenced && strcmp(source->peer, mig->to.id) != 0) {
-        mig->atomic_state.window.bumps_left = FENCE_BUMPS;
-        mig->progress.quiet_ms = kw_clock_ms() + FORGET_MS;
-    } else if (fenced) {
-        abandon(mig);
-    }
-    kw_migration_reply_done(mig, ok);
-}
-
-static void on_bumped(void *ctx, const redisReply *reply) {
-    struct kw_migration *mig = ctx;
-    struct kw_atomic_window *window = &mig->atomic_state.window;
-    const char *status = kw_redis_text(reply);
-    bool ok = kw_migration_check_reply(mig, reply);
-    if (ok && status && strncmp(status, "BUMPED", 6) == 0 && window->bumps_left > 0 && --window->bumps_left == 0 &&
-        kw_migration_can_continue(mig, &mig->from))
-        abandon(mig);
-    kw_migration_reply_done(mig, ok);
-}
-
-/*
- * A forgotten Valkey node joins the cluster again by itself, so its claims must also lose. It has heard no epoch since
- * it was forgotten, and raises its own by one for the takeover and by one for a collision. The source and the successor
- * therefore raise theirs further. They take turns, because a node cannot raise an epoch that is already the highest.
- */
-static void outbid_fenced(struct kw_migration *mig) {
-    struct kw_migration_call call = {0};
-    struct kw_migration_peer *peer = mig->atomic_state.window.bumps_left % 2 ? &mig->to : &mig->from;
-    if (mig->failover || !is_reachable(mig, peer)) {
-        kw_migration_record_stall(mig, false, unreachable_reason);
-        return;
-    }
-    kw_migration_start_script(mig, peer, &call, KW_SCRIPT_BUMP);
-    kw_migration_send_call(mig, peer, &call, on_bumped);
-}
-
-/*
- * A target that takes the slots late raises its epoch, and so also outbids the replica that has replaced it. Nothing
- * can be revoked on a frozen node, so it is fenced by making the other nodes ignore it.
- */
-static void resolve_handover(struct kw_migration *mig) {
-    struct kw_atomic_window *window = &mig->atomic_state.window;
-    const struct kw_map *map = kw_migration_map(mig);
-    const char *peer = window->source.peer;
-    const struct kw_probe *probe = kw_failover_probe(mig->options.failover, peer);
-    bool replaced = strcmp(peer, mig->to.id) != 0;
-    if (!window->doubt_ms) window->doubt_ms = kw_clock_ms();
-    kw_migration_record_stall(mig, false, handover_reason);
-    if (mig->failover || window->target.owns) return;
-    if (!window->target.received) {
-        /* Without a successor, nothing could outbid a Valkey node. */
-        if (!replaced && !kw_migration_is_valkey(mig, &mig->from) && !kw_map_owns_slots(map, kw_map_find(map, peer)) &&
-            kw_clock_ms() - window->doubt_ms >= EMPTY_TARGET_GRACE_MS)
-            send_action(mig, &mig->from, "forget", peer, on_fenced);
-    } else if (!replaced) {
-        if (window->target.state != KW_JOB_RUNNING) cancel_job(mig, NULL);
-    } else if (probe && probe->health == KW_HEALTH_UP && probe->info_ms && kw_node_info_is_replica(&probe->info)) {
-        send_action(mig, &mig->from, "revoke", peer, on_report);
-    } else if (!kw_map_owns_slots(map, kw_map_find(map, peer))) {
-        send_action(mig, &mig->from, "forget", peer, on_fenced);
-    }
 }
 
 /* ---- starting, watching and finishing a job */
@@ -438,25 +358,23 @@ static void on_started(void *ctx, const redisReply *reply) {
     kw_migration_reply_done(mig, ok);
 }
 
-static void on_held(void *ctx, const redisReply *reply) {
+static void on_guarded(void *ctx, const redisReply *reply) {
     struct kw_migration *mig = ctx;
-    bool ok = kw_migration_check_reply(mig, reply) && mig->is_leader && mig->op.step == KW_MIGRATION_ATOMIC;
-    if (ok)
-        send_action(mig, kw_migration_is_valkey(mig, &mig->from) ? &mig->from : &mig->to, "start", mig->to.id,
-                    on_started);
+    bool ok = read_report(mig, reply);
+    if (ok) send_action(mig, mig->replying == &mig->from ? &mig->to : &mig->from, "start", on_started);
     kw_migration_reply_done(mig, ok);
 }
 
 static void start_job(struct kw_migration *mig) {
     const struct kw_atomic_window *window = &mig->atomic_state.window;
-    if (!window->source.able || !window->target.able || window->pause_timeout_ms < 0) {
+    if (!window->source.able || !window->target.able || !servers_support_it(mig)) {
         cancel_job(mig, "a node does not allow it");
-    } else if (!window->replicated) {
-        kw_migration_record_stall(mig, false, replica_reason);
     } else if (window->source.busy || window->target.busy) {
         kw_migration_record_stall(mig, false, "a primary is saving a snapshot or migrating other slots");
-    } else if (!mig->failover) {
-        set_hold(mig, true, on_held);
+    } else if (replicas_keep_up(mig) && !mig->failover) {
+        bool is_valkey = kw_migration_is_valkey(mig, &mig->from);
+        if (is_valkey) purge(mig, &mig->to, kw_migration_expect_success); /* Redis does this by itself */
+        send_action(mig, is_valkey ? &mig->to : &mig->from, "permit", on_guarded);
     }
 }
 
@@ -464,27 +382,28 @@ static bool has_other_peer(const struct kw_atomic_report *report, const struct k
     return report->state != KW_JOB_NONE && strcmp(report->peer, expected->id) != 0;
 }
 
-/* Returns why a running job must not reach the handover, or NULL. Redis restarts a job after a source's failover. */
-static const char *find_hazard(const struct kw_migration *mig) {
+/* Renews the permits of a running job, or cancels it. Redis restarts a job after a source's failover. */
+static void supervise_job(struct kw_migration *mig) {
     const struct kw_atomic_window *window = &mig->atomic_state.window;
-    if (!is_held(mig) || has_other_peer(&window->source, &mig->to) || has_other_peer(&window->target, &mig->from))
-        return "a primary was replaced";
-    if (has_durable_writes(mig)) return "durable writes were enabled";
-    if (window->target.full) return "the target primary is low on memory";
-    if (kw_clock_ms() - window->checkpoint_ms >= REPLICA_LAG_MAX_MS) return "the target's replicas do not keep up";
-    return NULL;
+    if (has_other_peer(&window->source, &mig->to) || has_other_peer(&window->target, &mig->from)) {
+        cancel_job(mig, "a primary was replaced");
+    } else if (window->target.full) {
+        cancel_job(mig, "the target primary is low on memory");
+    } else if (replicas_keep_up(mig)) {
+        mig->stall = (struct kw_migration_stall){0};
+        send_action(mig, &mig->to, "permit", on_report);
+        send_action(mig, &mig->from, "permit", on_report);
+    }
 }
 
 /* Both nodes are reachable, and agree that the source owns the window. */
 static void watch_job(struct kw_migration *mig) {
     struct kw_atomic_window *window = &mig->atomic_state.window;
     enum kw_atomic_job_state source = window->source.state, target = window->target.state;
-    track_replicas(mig);
     if (is_interrupted(mig) || source == KW_JOB_FAILED || target == KW_JOB_FAILED) {
         cancel_job(mig, NULL);
     } else if (source == KW_JOB_RUNNING || target == KW_JOB_RUNNING) {
-        mig->stall = (struct kw_migration_stall){0};
-        if (find_hazard(mig)) cancel_job(mig, find_hazard(mig));
+        supervise_job(mig);
     } else if (window->started) {
         cancel_job(mig, NULL);
     } else {
@@ -492,45 +411,59 @@ static void watch_job(struct kw_migration *mig) {
     }
 }
 
+static void on_source_purged(void *ctx, const redisReply *reply) {
+    struct kw_migration *mig = ctx;
+    bool ok = kw_migration_check_reply(mig, reply);
+    if (ok) end_guards(mig);
+    kw_migration_reply_done(mig, ok);
+}
+
 /*
  * The source has given up the window. A successor of the target may not know that its shard has taken it, and then
  * claims it like a window that was migrated key by key. That would destroy the keys if their owner were alive.
  */
 static void finish_job(struct kw_migration *mig) {
-    struct kw_atomic_window *window = &mig->atomic_state.window;
-    const char *owner = window->source.owner;
-    const struct kw_probe *probe = kw_failover_probe(mig->options.failover, owner);
-    if (!window->target.owns && strcmp(owner, mig->to.id) != 0 && probe && probe->health == KW_HEALTH_UP) {
+    const struct kw_atomic_window *window = &mig->atomic_state.window;
+    if (has_third_owner(mig)) {
         cancel_job(mig, "another shard owns the slots");
-        return;
+    } else if (window->source.state == KW_JOB_COMMITTED) {
+        purge(mig, &mig->from, on_source_purged); /* it heard of the takeover too late to delete its keys */
+    } else {
+        end_guards(mig);
+        kw_atomic_repair_libraries(mig);
+        kw_pace_record_batch(&mig->pace, mig->options.limits, 0, kw_clock_us() - BLOCKED_US, kw_clock_us());
+        mig->atomic_state.failures = 0;
+        mig->progress.empty = true;
+        mig->progress.claimed = mig->progress.notified = window->target.owns;
     }
-    release_hold(mig);
-    if (!window->moved) window->checkpoint_ms = 0;
-    window->moved = true;
-    track_replicas(mig);
-    if (window->target.owns && !window->replicated && !mig->op.cancelled) {
-        kw_migration_record_stall(mig, false, replica_reason);
-        return;
-    }
-    kw_atomic_repair_libraries(mig);
-    kw_pace_record_batch(&mig->pace, mig->options.limits, 0, kw_clock_us() - BLOCKED_US, kw_clock_us());
-    mig->atomic_state.failures = 0;
-    mig->progress.empty = true;
-    mig->progress.claimed = mig->progress.notified = window->target.owns;
+}
+
+/* A source also has no owner for the window while it lacks a lease, or while the outcome of its commit is unknown. */
+static bool has_given_up(const struct kw_migration *mig) {
+    const struct kw_atomic_window *window = &mig->atomic_state.window;
+    const struct kw_atomic_report *source = &window->source;
+    const struct kw_map *map = kw_migration_map(mig);
+    if (strcmp(mig->from.id, mig->to.id) == 0) return true; /* it gave its only slot to an empty shard, and joined it */
+    if (!source->owner[0]) return source->moved && (source->slots > 0 || window->target.owns);
+    return !source->owns && kw_handover_primary(map, source->owner) != kw_map_find(map, mig->from.id);
 }
 
 static void act_on_reports(struct kw_migration *mig) {
     const struct kw_atomic_report *source = &mig->atomic_state.window.source,
                                   *target = &mig->atomic_state.window.target;
-    if (source->owns && source->state == KW_JOB_COMMITTED) {
-        resolve_handover(mig);
-    } else if (!source->received || !target->received) {
-        kw_migration_record_stall(mig, false, unreachable_reason);
-        if (source->state != KW_JOB_NONE) send_action(mig, &mig->from, "cancel", mig->to.id, on_report);
-        if (target->state != KW_JOB_NONE) send_action(mig, &mig->to, "cancel", mig->to.id, on_report);
-    } else if (!source->owns || strcmp(mig->from.id, mig->to.id) == 0) {
-        finish_job(mig); /* a source that gives its only slot to an empty shard becomes a replica there */
-    } else if (target->owns) {
+    const struct kw_map *map = kw_migration_map(mig);
+    bool target_has_lease = target->slots > 0 || !kw_map_owns_slots(map, kw_map_find(map, mig->to.id));
+    if (!source->received || !target->received || !target_has_lease) {
+        kw_migration_record_stall(mig, false, source->state == KW_JOB_COMMITTED ? handover_reason : unreachable_reason);
+        if (source->state != KW_JOB_NONE) send_action(mig, &mig->from, "cancel", on_report);
+        if (target->state != KW_JOB_NONE) send_action(mig, &mig->to, "cancel", on_report);
+    } else if (has_given_up(mig)) {
+        finish_job(mig);
+    } else if (source->state == KW_JOB_COMMITTED && !target->owns) {
+        kw_migration_record_stall(mig, false, handover_reason);
+        if (target->state != KW_JOB_RUNNING || kw_clock_ms() - mig->stall.first_ms >= TAKEOVER_MS)
+            cancel_job(mig, NULL);
+    } else if (target->owns || !source->owns) {
         kw_migration_record_stall(mig, false, "the nodes do not agree on the new owner of some slots");
     } else {
         watch_job(mig);
@@ -546,7 +479,7 @@ static void on_target_status(void *ctx, const redisReply *reply) {
 
 static void query_target(struct kw_migration *mig) {
     if (is_reachable(mig, &mig->to)) {
-        send_action(mig, &mig->to, "status", mig->to.id, on_target_status);
+        send_action(mig, &mig->to, "status", on_target_status);
     } else {
         act_on_reports(mig);
     }
@@ -561,11 +494,8 @@ static void on_source_status(void *ctx, const redisReply *reply) {
 
 void kw_atomic_poll(struct kw_migration *mig) {
     mig->atomic_state.window.source = mig->atomic_state.window.target = (struct kw_atomic_report){0};
-    if (mig->atomic_state.window.bumps_left) {
-        outbid_fenced(mig);
-    } else if (is_reachable(mig, &mig->from)) {
-        query_timeout(mig);
-        send_action(mig, &mig->from, "status", mig->to.id, on_source_status);
+    if (is_reachable(mig, &mig->from)) {
+        send_action(mig, &mig->from, "status", on_source_status);
     } else {
         query_target(mig);
     }

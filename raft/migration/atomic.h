@@ -1,5 +1,5 @@
 /*
- * The servers' own atomic slot migration, which Redis has since 8.4 and Valkey since 9.0. The source forks, and sends a
+ * The servers' own atomic slot migration, on Redis 8.8 and Valkey 9.1 with the module. The source forks, and sends a
  * snapshot of the window and then the later writes. It pauses all writes for the handover, in which the target takes
  * the slots. Clients are not redirected before that, and large keys block neither node. See decision 21.
  *
@@ -25,23 +25,23 @@ struct kw_atomic_report {
     char peer[KW_TOPO_ID_LEN + 1];  /* the job's other node */
     char owner[KW_TOPO_ID_LEN + 1]; /* of the window, in this node's view; "" if it has none */
     bool owns;                      /* that is this node */
+    bool moved;                     /* its latest job for the window has succeeded */
     bool busy;                      /* a new job has to wait */
     bool able;                      /* it permits the commands, and has no slot that is migrating key by key */
     bool full;                      /* it is low on memory */
     long long replicas, offset;     /* connected replicas, and the replication offset */
+    unsigned slots;                 /* how many it owns */
+    uint64_t highest_epoch;         /* in its view */
 };
 
 /* This leader's knowledge of the recorded window. Zeroed when the step changes. */
 struct kw_atomic_window {
     struct kw_atomic_report source, target;
-    long long pause_timeout_ms; /* the source's setting */
-    bool started, moved;        /* this leader has started a job; the source has given up the slots */
-    long long checkpoint;       /* an offset of the target that one of its replicas must reach */
-    uint64_t checkpoint_ms;     /* when it was set; 0 if there is none */
-    bool replicated;            /* a replica has reached a checkpoint since the start, or since the move */
-    uint64_t doubt_ms;          /* since when the outcome of the handover has been unknown; or 0 */
-    unsigned bumps_left;        /* of the epochs, after the target was fenced */
-    char problem[160];          /* why the job failed, or "" */
+    bool started;           /* this leader has started a job */
+    long long checkpoint;   /* an offset of the target that its replicas must reach */
+    uint64_t checkpoint_ms; /* when it was set; 0 if there is none */
+    long long replicas;     /* how many have reached it */
+    char problem[160];      /* why the job failed, or "" */
 };
 
 struct kw_atomic_state {

@@ -18,7 +18,7 @@ static const char *const scripts[KW_SCRIPTS] = {
     [KW_SCRIPT_BUMP] = kw_lua_failover_bump_epoch,  [KW_SCRIPT_MARKER] = kw_lua_migration_marker,
     [KW_SCRIPT_COUNT] = kw_lua_migration_count,     [KW_SCRIPT_ATOMIC] = kw_lua_migration_atomic,
     [KW_SCRIPT_LOCK] = kw_lua_migration_lock,       [KW_SCRIPT_UNLOCK] = kw_lua_migration_unlock,
-    [KW_SCRIPT_FORGET] = kw_lua_migration_forget,
+    [KW_SCRIPT_PURGE] = kw_lua_migration_purge,     [KW_SCRIPT_FORGET] = kw_lua_migration_forget,
 };
 
 /* ---- commands */

@@ -54,7 +54,8 @@ enum kw_migration_script {
     KW_SCRIPT_BUMP,       /* on the target: takes the highest epoch */
     KW_SCRIPT_MARKER,     /* on the target: a marker (lua/rewrite/events.h); returns 1 if a proxy has received it */
     KW_SCRIPT_COUNT,      /* slots; returns each slot and its key count */
-    KW_SCRIPT_ATOMIC,     /* role, action, node ID, slot ranges; see atomic.c */
+    KW_SCRIPT_ATOMIC,     /* role, action, node ID, permit, slot ranges; see atomic.c */
+    KW_SCRIPT_PURGE,      /* slot ranges that the node does not own; deletes their keys */
     KW_SCRIPTS,
 };
 

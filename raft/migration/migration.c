@@ -234,13 +234,6 @@ static const char *source_of(const struct kw_migration *mig) {
     return gone ? map->nodes[now].id : transfer->from;
 }
 
-/* Returns the target. A fenced target leaves the map before the record names its successor. */
-static const char *target_of(const struct kw_migration *mig) {
-    const char *recorded = mig->op.transfers[0].to;
-    bool is_fenced = mig->op.step == KW_MIGRATION_ATOMIC && kw_map_find(kw_migration_map(mig), recorded) < 0;
-    return is_fenced ? mig->to.id : recorded;
-}
-
 /* Returns the probe of the current primary of the shard that the node `id` belongs to, or NULL. */
 static const struct kw_probe *primary_probe(const struct kw_migration *mig, const char *id) {
     const struct kw_map *map = kw_migration_map(mig);
@@ -297,7 +290,7 @@ static void evaluate(struct kw_migration *mig) {
     if (mig->reconnected && mig->progress.begun) kw_migration_reset_progress(mig);
     mig->reconnected = false;
     connect_peer(mig, &mig->from, runs ? source_of(mig) : NULL);
-    connect_peer(mig, &mig->to, runs ? target_of(mig) : NULL);
+    connect_peer(mig, &mig->to, runs ? op->transfers[0].to : NULL);
     set_link_limits(mig, &mig->from);
     set_link_limits(mig, &mig->to);
     struct kw_migration_input world = {
@@ -315,8 +308,6 @@ static void evaluate(struct kw_migration *mig) {
         .pause_ms = kw_pace_wait_ms(&mig->pace, kw_clock_us()),
         .progress = mig->progress,
     };
-    /* A replaced target must be fenced before it restarts, so an undecided handover does not wait for old commands. */
-    if (mig->atomic_state.window.source.state == KW_JOB_COMMITTED) world.progress.quiet_ms = 0;
     kw_migration_plan(&next, &world);
     kw_migrator_admit(mig, &next);
     execute_step(mig, &next);

@@ -71,9 +71,8 @@ def server_release():
 
 
 def has_atomic_migration():
-    """True if redis_server() can migrate slots by itself."""
-    product, release = server_release().split("-")
-    return tuple(map(int, release.split("."))) >= ((9, 0) if product == "valkey" else (8, 4))
+    """True if Keyway lets redis_server() migrate slots by itself."""
+    return server_release() in ("redis-8.8", "valkey-9.1")
 
 
 def deny_atomic_migration(*nodes):

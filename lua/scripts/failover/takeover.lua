@@ -15,14 +15,6 @@ local step, target, window = ARGV[3]:match('^(%a+) (%S+) (.*)$')
 local known_epoch, expected_count, expected_slots, other_slots = ARGV[4]:match('^(%d+) (%d+) (%S*) (%S*)$')
 local OWN_SLOTS = 'myself[^\n]*connected([^\n]*)'
 
--- The source of an atomic migration has deleted its keys, so the replica first reads all that its primary has sent.
-if step == 'import' then
-  if redis.call('INFO', 'replication'):find('master_last_io_seconds_ago:0') then
-    return redis.error_reply('ERR the replica is still receiving migrated keys')
-  end
-  step = 'none'
-end
-
 local function for_each_slot(ranges, visit)
   for first, last in ranges:gmatch('[ ,](%d+)%-?(%d*)') do
     for slot = tonumber(first), tonumber(last) or tonumber(first) do
@@ -31,11 +23,16 @@ local function for_each_slot(ranges, visit)
   end
 end
 
--- Unassigns the slots that the promotion would take from other shards. A replica may run DELSLOTS, but not SETSLOT.
-local function forget_foreign_slots()
-  for slot in string.gmatch(step == 'claim' and window or '', '%d+') do
+-- A replica may run DELSLOTS, but not SETSLOT.
+local function unassign(slots)
+  for slot in slots:gmatch('%d+') do
     redis.pcall('CLUSTER', 'DELSLOTS', slot)
   end
+end
+
+-- Unassigns the slots that the promotion would take from other shards.
+local function forget_foreign_slots()
+  unassign(step == 'claim' and window or '')
   local nodes, claimed = '\n' .. redis.call('CLUSTER', 'NODES'), {}
   local function claim(slot)
     claimed[slot] = true
@@ -114,6 +111,20 @@ local function needs_election()
   return count >= tonumber(expected_count)
 end
 
+-- Returns the slots of an atomic import that the old primary is not known to own. It may have taken them all the same,
+-- and the source may have deleted its keys. Valkey deletes keys at a promotion unless their slot is unassigned, and then
+-- takes the slot. So these slots are unassigned before and after it, and the leader decides who gets them.
+local function find_undecided_slots()
+  local nodes, first = '\n' .. redis.call('CLUSTER', 'NODES'), tonumber(window:match('%d+'))
+  local primary, is_decided = nodes:match('myself,slave%S* (%x+)'), false
+  for_each_slot(primary and nodes:match('\n' .. primary .. ' [^\n]-connected([^\n]*)') or '', function(slot)
+    is_decided = is_decided or slot == first
+  end)
+  return primary and not is_decided and window or ''
+end
+
+local undecided = step == 'import' and find_undecided_slots() or ''
+unassign(undecided)
 forget_foreign_slots()
 if needs_election() then
   redis.call('CLUSTER', 'FAILOVER', 'FORCE') -- even without votes, this raises the highest epoch for the next TAKEOVER
@@ -123,6 +134,7 @@ end
 redis.set_repl(redis.REPL_NONE)
 local reply = redis.call('CLUSTER', 'FAILOVER', 'TAKEOVER')
 redis.set_repl(redis.REPL_ALL)
+unassign(undecided)
 local added = add_missing_slots()
 if step == 'open' then
   reopen_window()

@@ -1,23 +1,25 @@
 -- Reports or changes the server's own migration of a window, in the same way on Redis and Valkey. It is read-only, so it
--- also runs while the source has paused its writes.
+-- also runs while the source has paused its writes. module/handover.c guards the handover.
 --
--- ARGV: deadline, "source" or "target", the action, a node ID, then the first and the last slot of each range.
+-- ARGV: deadline, "source" or "target", the action, the other node's ID, the length of a permit in milliseconds, the
+-- number of the target's replicas, then the first and the last slot of each range.
 --
 --   status   Changes nothing.
---   start    Starts a job, with the ID as its target. Redis starts it on the target, and Valkey on the source.
+--   permit   Makes the module guard the window's job, and permits its handover.
+--   start    The same, and starts a job. Redis starts it on the target, and Valkey on the source.
 --   cancel   Cancels the job, unless it is committed. Valkey can only cancel on the source.
---   revoke   On the source: also cancels a committed job, if the ID is its target.
---   forget   Like revoke, but first removes that node from this node's view of the cluster.
+--   revoke   On the source: also cancels a committed job, and takes the slots back with a new epoch.
 --
--- Returns the state after the action: the job's state, its other node, its last error, whether the node is too busy to
--- start a job, whether the user may run all actions, CLUSTER NODES, and INFO. The states are:
+-- Returns the state after the action: the job's state, its other node, its last error, whether it has moved the slots,
+-- whether the node is too busy to start a job, whether it can run all actions, CLUSTER NODES, and INFO. The states are:
 --
 --   none       There is no unfinished job.
 --   running
---   committed  On the source: the target has been told to take the slots, and may do so at any time.
+--   committed  On the source: the target has been told to take the slots, and may have done so.
 --   failed     Redis only. The target will retry, and both nodes reject SETSLOT until the job is canceled.
 local is_source, action, node_id = ARGV[2] == 'source', ARGV[3], ARGV[4]
 local is_valkey = redis.SERVER_NAME == 'valkey'
+local FIRST_SLOT = 7
 
 if action == 'start' or action == 'revoke' then
   --#include ../deadline
@@ -29,8 +31,6 @@ local STATES = {
   success = 'none',
   cancelled = 'none',
   failed = is_valkey and 'none' or 'failed',
-  ['stream-eof'] = 'committed',
-  ['failover-granted'] = is_source and 'committed' or 'running',
 }
 
 local function command(valkey_form, redis_form)
@@ -39,7 +39,7 @@ end
 local LIST = command({ 'CLUSTER', 'GETSLOTMIGRATIONS' }, { 'CLUSTER', 'MIGRATION', 'STATUS', 'ALL' })
 local CANCEL = command({ 'CLUSTER', 'CANCELSLOTMIGRATIONS' }, { 'CLUSTER', 'MIGRATION', 'CANCEL', 'ALL' })
 local START = command({ 'CLUSTER', 'MIGRATESLOTS', 'SLOTSRANGE' }, { 'CLUSTER', 'MIGRATION', 'IMPORT' })
-for i = 5, #ARGV do
+for i = FIRST_SLOT, #ARGV do
   START[#START + 1] = ARGV[i]
 end
 if is_valkey then
@@ -54,6 +54,7 @@ local function parse_job(fields)
   end
   return {
     state = STATES[job.state] or 'running',
+    has_moved = job.state == 'completed' or job.state == 'success',
     first_slot = (job.slots or job.slot_ranges):match('%d+'),
     peer = is_source and (job.dest or job.target_node) or job.source or job.source_node or '',
     problem = job.last_error or job.message or '',
@@ -66,10 +67,10 @@ local function find_job()
   local own, is_busy = nil, false
   for _, fields in ipairs(redis.pcall(unpack(LIST))) do
     local job = parse_job(fields)
-    if job.first_slot == ARGV[5] then
+    if job.first_slot == ARGV[FIRST_SLOT] then
       own = own or job
-    elseif job.state == 'running' or job.state == 'committed' then
-      is_busy = is_busy or is_source or not is_valkey -- only a Valkey target can import from several sources
+    elseif job.state == 'running' then
+      is_busy = true
     end
   end
   return own or { state = 'none', peer = '', problem = '' }, is_busy
@@ -82,22 +83,28 @@ end
 
 local function may_run_all_actions()
   return is_allowed(LIST) and is_allowed(CANCEL) and is_allowed({ START[1], START[2], START[3], '0', '0', 'NODE', node_id })
-    and is_allowed({ 'CLUSTER', 'FORGET', node_id }) and is_allowed({ 'CONFIG', 'SET', 'name', 'value' })
+    and is_allowed({ 'KW.HANDOVER' })
+    and is_allowed(command({ 'CLUSTER', 'FLUSHSLOT', '0' }, { 'TRIMSLOTS', 'RANGES', '1', '0', '0' }))
+end
+
+local function is_committed()
+  return redis.pcall('KW.HANDOVER').ok == 'committed'
 end
 
 local job, is_busy = find_job()
 local reply = nil
-if action == 'start' then
-  reply = not is_busy and redis.pcall(unpack(START))
-elseif action ~= 'status' and job.state ~= 'none' and (is_source or not is_valkey) then
-  local may_revoke = action ~= 'cancel' and job.state == 'committed' and job.peer == node_id
-  if may_revoke and action == 'forget' then
-    local forgotten = redis.pcall('CLUSTER', 'FORGET', node_id)
-    if forgotten.err and not forgotten.err:find('Unknown node') then
-      return forgotten
-    end
+if action == 'permit' or action == 'start' then
+  -- A late permit only guards the job. Failing instead would make the leader wait.
+  local now = redis.call('TIME')
+  local is_late = now[1] * 1000000 + now[2] > tonumber(ARGV[1])
+  redis.call('KW.HANDOVER', 'PERMIT', ARGV[FIRST_SLOT], node_id, is_late and 0 or ARGV[5], ARGV[6])
+  reply = action == 'start' and not is_busy and redis.pcall(unpack(START))
+elseif action ~= 'status' then
+  if action == 'revoke' and is_committed() then
+    redis.call('CLUSTER', 'BUMPEPOCH') -- outbids a claim that a replaced target sent before it failed
+    redis.call('KW.HANDOVER', 'REVOKE')
   end
-  reply = (may_revoke or job.state ~= 'committed') and redis.pcall(unpack(CANCEL))
+  reply = job.state ~= 'none' and (is_source or not is_valkey) and not is_committed() and redis.pcall(unpack(CANCEL))
 end
 if reply then
   job = find_job()
@@ -109,5 +116,13 @@ local info = redis.call('INFO', 'replication', 'memory', 'persistence')
 if is_source and action == 'status' and (info:find('rdb_bgsave_in_progress:1') or info:find('aof_rewrite_in_progress:1')) then
   is_busy = true
 end
-local is_able = may_run_all_actions()
-return { job.state, job.peer, job.problem, is_busy and 1 or 0, is_able and 1 or 0, redis.call('CLUSTER', 'NODES'), info }
+return {
+  is_committed() and 'committed' or job.state,
+  job.peer,
+  job.problem,
+  job.has_moved and 1 or 0,
+  is_busy and 1 or 0,
+  may_run_all_actions() and 1 or 0,
+  redis.call('CLUSTER', 'NODES'),
+  info,
+}

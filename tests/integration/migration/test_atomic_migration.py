@@ -1,6 +1,9 @@
 """The servers' own atomic slot migration, on Redis and on Valkey: what moves with a slot, and failures during a job."""
 
 import collections
+import contextlib
+import re
+import socket
 import time
 import unittest
 
@@ -11,7 +14,6 @@ from harness import Cluster, Proxy, Worker, lock_hash, newer_server, slot_of, wa
 from meta_harness import SECRET, MetaCluster, pairs
 from notifications import Subscriber
 
-PAUSE_TIMEOUT_MS = 200  # of the source; Valkey waits for at least 2 seconds anyway
 LIBRARY = "#!lua name=versioned\nredis.register_function('version', function() return %d end)"
 
 
@@ -25,9 +27,7 @@ class AtomicTest(unittest.TestCase):
 
     def start(self, meta_nodes=1, password=None, module=True, user=None):
         self.is_valkey = self.release.startswith("valkey")
-        self.timeout_setting = "cluster-manual-failover-timeout" if self.is_valkey else "cluster-slot-migration-write-pause-timeout"
-        config = {self.timeout_setting: PAUSE_TIMEOUT_MS}
-        self.cluster = Cluster(3, self.replicas, 60000, config, password, program=newer_server(self.release), module=module)
+        self.cluster = Cluster(3, self.replicas, 60000, None, password, program=newer_server(self.release), module=module)
         self.addCleanup(self.cluster.stop)
         login = {"cluster-password": password} if password else {}
         if user:
@@ -44,6 +44,7 @@ class AtomicTest(unittest.TestCase):
         self.addCleanup(self.proxy.stop)
         wait_until(lambda: harness.replicas_online(self.cluster.nodes) == 3 * self.replicas, 30, "the replicas")
         wait_until(lambda: all(node("CONFIG", "GET", "cluster-replica-no-failover")[1] == b"yes" for node in self.cluster.nodes), 30, "the nodes' settings")
+        self.meta.wait_in_sync()
         self.tag = self.cluster.key(0)
         self.slot = slot_of(self.tag)
         self.names = ["%s:%d" % (self.tag, i) for i in range(100)]
@@ -78,7 +79,7 @@ class AtomicTest(unittest.TestCase):
     def assert_idle(self, source, target):
         for node in (source, target):
             self.assertLessEqual(set(self.jobs(node)), {"completed", "success", "canceled", "cancelled"} | ({"failed"} if self.is_valkey else set()))
-        self.assertEqual(int(source("CONFIG", "GET", self.timeout_setting)[1]), PAUSE_TIMEOUT_MS)
+            self.assertEqual(node("KW.HANDOVER"), b"idle")
 
     def delay_handover(self, on):
         if self.is_valkey:
@@ -94,90 +95,184 @@ class AtomicTest(unittest.TestCase):
         self.begin()
         self.wait_before_handover()
 
-    def freeze_target_in_handover(self):
-        """Leaves the target frozen with the source's permission to take the slot."""
-        self.addCleanup(lambda: [node.thaw() for node in (self.source, self.target) if node.alive()])
+    def prevent_takeover(self, on):
+        """Makes the target drop the modules' messages on the cluster bus, so that it misses the commit."""
+        self.target("DEBUG", "DROP-CLUSTER-PACKET-FILTER", 9 if on else -1)
 
-        def granted():
-            """The source pauses, the target asks for the slot, and the source grants it."""
-            self.wait_before_handover()
-            self.target.freeze()
-            self.delay_handover(False)
-            wait_until(lambda: self.jobs(self.source)[0] not in ("snapshotting", "replicating", "waiting-to-pause"), 30, "the source to pause")
-            self.delay_handover(True)
-            self.source.freeze()
-            self.target.thaw()
-            wait_until(lambda: self.jobs(self.target)[0] != "waiting-for-paused", 30, "the target to ask")
-            self.target.freeze()
-            self.source.thaw()
-            wait_until(lambda: self.jobs(self.source)[0] != "failover-paused", 30, "the source to reply")
-            return self.jobs(self.source)[0] == "failover-granted"
+    def enable_durable_writes(self):
+        self.c.ok("CONFIG", "SET", "durable", 1)
+        wait_until(lambda: self.c("SET", self.tag, 0) == b"OK", 30, "a durable write")
 
-        def committed():
-            """The source commits when it reads an acknowledgment, which the target sends ten times per second."""
-            self.wait_before_handover()
-            with self.source.client() as c:
-                c.ok("PING")
-                self.source.freeze()
-                c.cmd("DEBUG", "ASM-FAILPOINT", "", "")
-                time.sleep(0.3)
-                self.target.freeze()
-                self.source.thaw()
-                c.read()
-                c.ok("PING")
-            self.delay_handover(True)
-            return self.jobs(self.source)[0] in ("handoff", "stream-eof")
+    def stop_leader(self):
+        """Stops the only metadata node. Returns a function that resumes it."""
+        leader = self.meta.leader()
+        leader.stop()
+        self.addCleanup(leader.cont)
+        return leader.cont
 
-        # If the host stalls, the leader cancels the job and starts another.
-        self.begin_and_stop_before_handover()
-        wait_until(lambda: (granted if self.is_valkey else committed)() or self.target.thaw(), 120, "the handover")
+    def freeze(self, node):
+        node.freeze()
+        self.addCleanup(lambda: node.alive() and node.thaw())
+
+    def permit_handover(self):
+        """Acts for the leader, until the source has sent its last message or has given up the job."""
+        for node, peer in ((self.target, self.source), (self.source, self.target)):
+            node("KW.HANDOVER", "PERMIT", self.slot, peer.id, 5000, 1)
         self.delay_handover(False)
+        states = ("stream-eof", "failover-granted", "canceled", "cancelled", "failed")
+        wait_until(lambda: self.jobs(self.source)[0] in states, 30, "the handover")
 
-    def claims_nothing(self, node):
-        return not any("myself" in flags and ranges for _, flags, _, ranges in self.cluster.node_table(node))
+    def commit_without_takeover(self):
+        """Leaves the source committed, and the leader stopped. Returns a function that resumes the leader."""
+        self.delay_handover(True)
+        self.begin()
+        while True:
+            self.wait_before_handover()
+            resume_leader = self.stop_leader()
+            self.prevent_takeover(True)
+            self.permit_handover()
+            wait_until(lambda: self.source("KW.HANDOVER") != b"running", 30, "the source to decide")
+            if self.source("KW.HANDOVER") == b"committed":
+                return resume_leader
+            self.delay_handover(True)  # the host has stalled, so the leader starts another job
+            self.prevent_takeover(False)
+            resume_leader()
+
+    def owners(self):
+        """Returns the running nodes that claim the slot."""
+
+        def claims(node):
+            ranges = next(ranges for _, flags, _, ranges in self.cluster.node_table(node) if "myself" in flags)
+            return any(int(text.split("-")[0]) <= self.slot <= int(text.split("-")[-1]) for text in ranges)
+
+        return [node for node in self.cluster.live_nodes() if claims(node)]
+
+    def key_count(self, node):
+        """Also counts the keys of slots that the node does not own."""
+        return int(node.info("keyspace").get("db0", "keys=0").split(",")[0].split("=")[1])
 
     def replica_of(self, primary):
         return self.cluster.nodes[3 + self.cluster.nodes.index(primary)]
 
 
 class Faults:
-    def test_frozen_target_loses_no_write(self):
-        """By itself, the source would resume its writes after a timeout, and the target would take the slot later."""
+    def lose_target_with_stalled_replica(self):
+        """By themselves, the servers would hand the slot over, and the source would delete keys that the replica lacks."""
+        replica = self.replica_of(self.target)
+        self.begin_and_stop_before_handover()
+        resume_leader = self.stop_leader()
+        self.freeze(replica)
+        large = ["%s:large:%d" % (self.tag, i) for i in range(16)]  # more than the replica's socket holds
+        for name in large:
+            self.source("SETRANGE", name, 0, b"x" * 1000000)
+        self.assertEqual(self.source("WAIT", 1, 30000), 1)
+        self.permit_handover()
+        self.assertEqual(self.source("SET", self.tag, "resumed"), b"OK")
+        self.target.kill()
+        replica.thaw()
+        resume_leader()
+        self.finish()
+        self.assertEqual(self.c("EXISTS", *large), len(large))
+        self.assertEqual(replica("GET", self.tag), b"resumed")
+
+    def test_stalled_replica_loses_no_key(self):
         self.start()
-        self.freeze_target_in_handover()
+        self.lose_target_with_stalled_replica()
+
+    def test_stalled_replica_loses_no_durable_write(self):
+        self.start()
+        self.enable_durable_writes()
+        self.lose_target_with_stalled_replica()
+
+    def test_durable_writes_survive_a_crash_just_after_the_handover(self):
+        self.start()
+        self.enable_durable_writes()
+        replica, acknowledged = self.replica_of(self.target), [0]
+
+        def write(client):
+            with contextlib.suppress(harness.ConnectionClosed, OSError):
+                while isinstance(count := client("INCR", self.tag), int):
+                    acknowledged.append(count)
+
         client = self.client()
-        writer = Worker(lambda: [client.ok("INCR", self.tag) for _ in range(200)])
-        wait_until(lambda: "paused writes" in self.detail() or not writer.is_alive(), 60, "the stall to outlast the source's timeout")
-        self.target.thaw()
+        writer = Worker(write, client)
+        self.begin()
+        wait_until(lambda: self.jobs(self.source)[:1] in (["completed"], ["success"]), 60, "the handover")
+        self.target.kill()
+        self.finish()
+        client.sock.shutdown(socket.SHUT_RDWR)  # the last write waits for a replica of the successor
         writer.finish()
-        self.finish()
-        self.assertEqual(self.c("GET", self.tag), b"200")
-        self.assert_idle(self.source, self.target)
+        self.assertGreaterEqual(int(replica("GET", self.tag)), acknowledged[-1])
 
-    def test_replaced_target_is_fenced(self):
-        """When it wakes up, it claims the slot and all of its former slots with a new epoch."""
+    def test_source_resumes_without_a_leader(self):
+        """The target freezes with the source's last message. By itself, it would take the slot when it wakes up."""
         self.start()
-        successor, other = self.replica_of(self.target), self.cluster.key(1)
-        self.freeze_target_in_handover()
-        self.meta.leader().keyway("FAILOVER", self.target.addr, "FORCE")
-        self.c.ok("SET", self.tag, "acknowledged")
-        self.c.ok("SET", other, "acknowledged")
-        self.finish()
-        self.assert_idle(self.source, successor)
-        others = [node for node in self.cluster.nodes if node is not self.target]
-        wait_until(lambda: all(self.target.id.encode() not in node("CLUSTER", "NODES") for node in others), 30, "the nodes to forget the target")
-        self.assertIn("Removed node %s from the cluster" % self.target.addr, self.meta.leader().log())
-
+        replica = self.replica_of(self.target)
+        self.begin_and_stop_before_handover()
+        resume_leader = self.stop_leader()
+        self.freeze(replica)
+        self.permit_handover()
+        self.freeze(self.target)
+        replica.thaw()
+        self.assertEqual(self.source("SET", self.tag, "resumed"), b"OK")
         self.target.thaw()
-        if self.is_valkey:
-            self.target("CONFIG", "SET", "cluster-node-timeout", 1000)  # it joins the cluster again after this long
-            wait_until(lambda: self.claims_nothing(self.target), 60, "the target to give up its slots")
-        else:
-            self.target("CLUSTER", "BUMPEPOCH")
-            self.target("PUBLISH", "wake", "up")
-            wait_until(lambda: self.target.addr not in [pairs(row)["address"] for row in self.meta.leader().keyway("NODES")], 30, "the map to drop it")
-        self.assertEqual([self.c("GET", key) for key in (self.tag, other)], [b"acknowledged"] * 2)
-        self.assertEqual([successor("GET", key) for key in (self.tag, other)], [b"acknowledged"] * 2)
+        wait_until(lambda: self.jobs(self.target)[0] in ("canceled", "failed"), 30, "the target to give up")
+        self.assertEqual(self.owners(), [self.source])
+        resume_leader()
+        self.finish()
+        self.assertEqual(self.c("GET", self.tag), b"resumed")
+        self.assert_moved_atomically(self.target)
+
+    def test_committed_source_resumes_only_its_other_slots(self):
+        self.start()
+        resume_leader = self.commit_without_takeover()
+        self.freeze(self.target)
+        with self.source.client(timeout=30) as c:
+            self.assertEqual(c("SET", self.tag, "lost").code, "CLUSTERDOWN")
+            self.assertEqual(c("SET", self.cluster.key(0, n=1), "resumed"), b"OK")
+        self.target.thaw()
+        self.prevent_takeover(False)
+        resume_leader()
+        self.finish()
+        self.assert_idle(self.source, self.target)
+        wait_until(lambda: self.key_count(self.source) == 1, 30, "the source to delete its copies")
+
+    def test_commit_is_revoked_if_the_target_dies_before_the_takeover(self):
+        self.start()
+        successor = self.replica_of(self.target)
+        resume_leader = self.commit_without_takeover()
+        self.target.kill()
+        self.delay_handover(True)
+        resume_leader()
+        self.meta.leader().keyway("CANCEL", "move")
+        self.finish(moved=0)
+        self.assertEqual(self.owners(), [self.source])
+        epochs = [int(re.search(rb"cluster_my_epoch:(\d+)", node("CLUSTER", "INFO"))[1]) for node in (self.source, successor)]
+        self.assertGreater(*epochs)
+        wait_until(lambda: self.key_count(successor) == 0, 30, "the successor to delete its copies")
+
+    def test_successor_keeps_the_keys_if_only_the_source_heard_of_the_takeover(self):
+        self.start()
+        successor = self.replica_of(self.target)
+        resume_leader = self.commit_without_takeover()
+        self.target.kill()
+        wait_until(lambda: not self.owners(), 30, "the source to unassign the slot")
+        self.source("CLUSTER", "SETSLOT", self.slot, "NODE", self.target.id)
+        resume_leader()
+        self.finish()
+        self.assertEqual(self.owners(), [successor])
+        wait_until(lambda: self.key_count(self.source) == 0, 30, "the source to delete its copies")
+
+    def test_clients_cannot_start_the_hold(self):
+        """The module's filter runs before the server rejects the command."""
+        self.start()
+        self.begin_and_stop_before_handover()
+        with self.target.client() as c:
+            c("CLUSTER", "SYNCSLOTS", "FAILOVER-GRANTED" if self.is_valkey else "STREAM-EOF")
+        self.assertNotIn("Not taking over", self.target.log_tail(100))
+        self.delay_handover(False)
+        self.finish()
+        self.assertEqual(len(self.jobs(self.target)), 1)
 
     def test_source_is_replaced(self):
         """The frozen source must not hand over its stale keys when it wakes up."""
@@ -199,10 +294,14 @@ class Faults:
     def test_promotion_is_not_replicated(self):
         """The target's successor drops the imported keys when it is promoted, which the server counts as a write."""
         self.start()
-        self.begin_and_stop_before_handover()
         successor = self.replica_of(self.target)
-        imported = int(self.target.info("replication")["master_repl_offset"])
-        wait_until(lambda: int(successor.info("replication")["master_repl_offset"]) >= imported, 30, "the replica to have the keys")
+        earlier = successor.calls("set")
+        if self.is_valkey:
+            self.begin_and_stop_before_handover()
+        else:
+            self.source("CONFIG", "SET", "rdb-key-save-delay", 100000)  # with the whole snapshot, it would keep the keys
+            self.begin()
+        wait_until(lambda: successor.calls("set") - earlier >= (len(self.names) if self.is_valkey else 10), 30, "the replica to have keys")
         before = successor.info("replication")
         self.target.kill()
         wait_until(lambda: successor.info("replication")["role"] == "master", 60, "the failover")
@@ -216,6 +315,7 @@ class Faults:
                 stream += received
         self.assertRegex(stream, rb"(?s)^\+CONTINUE.*(TRIMSLOTS|%s)" % self.names[0].encode())
         self.assertNotIn(b"FAILOVER", stream)
+        self.source("CONFIG", "SET", "rdb-key-save-delay", 0)
         self.delay_handover(False)
         self.finish()
 
@@ -235,11 +335,13 @@ class Faults:
         self.start()
         self.begin_and_stop_before_handover()
         replica = self.replica_of(self.target)
-        replica.freeze()
-        self.addCleanup(replica.thaw)
+        self.freeze(replica)
+        self.c.ok("SET", self.tag, "unreplicated")
         wait_until(lambda: "no replica with the latest keys" in self.detail(), 60, "the migration to wait")
-        self.assertIn("replicas do not keep up", self.meta.leader().log())
-        self.assert_idle(self.source, self.target)
+        self.delay_handover(False)
+        self.c.ok("SET", self.tag, "not paused")
+        self.assertEqual(self.owners(), [self.source])
+        self.delay_handover(True)
         replica.thaw()
         self.wait_before_handover()
 
@@ -287,8 +389,15 @@ class Contents:
             admin.ok("ACL", "SETUSER", "default", "on")
         self.assert_moved_atomically(self.target)
 
-    def move_with_subscriber(self, module):
-        self.start(module=module)
+    def test_durable_writes_move_atomically(self):
+        self.start()
+        self.enable_durable_writes()
+        self.begin()
+        self.finish()
+        self.assert_moved_atomically(self.target)
+
+    def test_subscribers_see_each_write_once(self):
+        self.start()
         for node in self.cluster.nodes:
             node("CONFIG", "SET", "notify-keyspace-events", "KEA")
         done, written = [], []
@@ -308,9 +417,6 @@ class Contents:
             writer.finish()
             events = [(channel, key) for *_, channel, key in subscriber.drain(self.cluster.nodes)]
         self.assertEqual(collections.Counter(events), {(b"__keyevent@0__:incrby", self.tag.encode()): len(written)})
-
-    def test_subscribers_see_each_write_once(self):
-        self.move_with_subscriber(module=True)
         self.assert_moved_atomically(self.source)
 
     def move_large_slots(self, keys, members):
@@ -402,23 +508,8 @@ class OnRedis(Faults, Contents, AtomicTest):
         self.begin()
         self.finish()
 
-    def test_subscribers_need_the_module(self):
-        self.move_with_subscriber(module=False)
-        self.assertEqual(self.jobs(self.source), [])
-
-    def test_enabling_durable_writes_cancels_the_job(self):
-        self.start()
-        self.begin_and_stop_before_handover()
-        self.c.ok("CONFIG", "SET", "durable", 1)
-        wait_until(lambda: self.c("SET", self.tag, 1) == b"OK", 30, "a durable write")
-        self.finish()
-        self.assertNotIn("completed", self.jobs(self.target))
-        self.assert_idle(self.source, self.target)
-
-    def test_durable_writes_move_individually(self):
-        self.start()
-        self.c.ok("CONFIG", "SET", "durable", 1)
-        wait_until(lambda: self.c("SET", self.tag, 1) == b"OK", 30, "a durable write")
+    def test_keys_move_individually_without_the_module(self):
+        self.start(module=False)
         self.begin()
         self.finish()
         self.assertEqual(self.jobs(self.target), [])

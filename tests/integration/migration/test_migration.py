@@ -595,7 +595,7 @@ class Migration(harness.ProxyTest):
     @pytest.mark.core
     def test_native_atomic_migration(self):
         if not harness.has_atomic_migration():
-            self.skipTest("needs Redis 8.4 or Valkey 9")
+            self.skipTest("needs Redis 8.8 or Valkey 9.1")
         c, slot = self.client(), harness.slot_of("huge")
         c.ok("SET", "huge", os.urandom(5 << 20))
         before = sum(node.calls("cluster|setslot") for node in self.cluster.nodes)
