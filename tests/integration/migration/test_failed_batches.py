@@ -53,10 +53,10 @@ class FailedBatches(harness.ProxyTest):
     def arrived(self):
         return self.target("CLUSTER", "COUNTKEYSINSLOT", self.slot)
 
-    def start_slowly(self, tag):
-        self.prepare(tag, 5000)
+    def start_slowly(self, tag, count=5000, share=1):
+        self.prepare(tag, count)
         self.addCleanup(lambda: self.meta.leader()("CONFIG", "SET", "move-share", 80))
-        self.meta.leader()("CONFIG", "SET", "move-share", 1)
+        self.meta.leader()("CONFIG", "SET", "move-share", share)
         self.start()
         wait_until(self.arrived, 30, "the first keys")
 
@@ -149,13 +149,13 @@ class FailedBatches(harness.ProxyTest):
 
     @pytest.mark.timing  # the replica must stay in the in-sync set
     def test_the_source_fails_over_before_it_has_replicated_a_batch(self):
-        self.start_slowly("unreplicated")
+        self.start_slowly("unreplicated", 20000, 10)
         (replica,) = self.cluster.replicas_of(self.source)
-        allow = self.deny(replica, "migrate")
+        allow, replica_id = self.deny(replica, "migrate"), replica.id
         self.addCleanup(replica.thaw)
         filler = next(key for key in map(str, range(100)) if self.cluster.owner(harness.slot_of(key)) is self.source)
         wait_until(lambda: self.source.info("clients")["blocked_clients"] == "0", 30, "the pause after a batch")
-        deadline = time.monotonic() + 0.8
+        deadline = time.monotonic() + 0.4
 
         def is_late():
             return time.monotonic() > deadline
@@ -163,7 +163,7 @@ class FailedBatches(harness.ProxyTest):
         replica.freeze()
         self.source("SET", filler, bytes(16 << 20))  # more than the socket's buffers hold
         wait_until(lambda: is_late() or self.source.info("clients")["blocked_clients"] != "0", 30, "the migration to wait for the replica")
-        if is_late():
+        if not self.meta.in_sync()[replica_id] or is_late():
             self.doCleanups()
             self.hurry()
             self.wait_finished()
