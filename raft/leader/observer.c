@@ -105,17 +105,6 @@ static void keep_replaced(const struct kw_map *map, struct kw_map *fresh) {
     }
 }
 
-/* A primary without a lease drops its slots. Only the other nodes still list it as their owner, if they respond. */
-static void keep_owners(const struct kw_map *map, const struct kw_topology *seen, struct kw_map *fresh) {
-    bool complete = true;
-    for (unsigned i = 0; i < seen->node_count; i++) complete &= seen->nodes[i].reachable;
-    for (unsigned slot = 0; slot < KW_SLOT_COUNT && !complete; slot++) {
-        if (fresh->owner[slot] >= 0 || map->owner[slot] < 0) continue;
-        int owner = kw_map_find(fresh, map->nodes[map->owner[slot]].id);
-        if (owner >= 0 && fresh->nodes[owner].primary) fresh->owner[slot] = (int16_t)owner;
-    }
-}
-
 /* A replica keeps its place in the in-sync set while it has the same primary, or the one that a failover chose. */
 static void keep_in_sync(const struct kw_meta_state *state, const struct kw_map *map, struct kw_map *fresh) {
     struct kw_failover_op op = {0};
@@ -205,7 +194,6 @@ static void reconcile(struct kw_observer *observer) {
     if (map == observer->compared_map && seen == observer->compared_seen) return;
     set_compared(observer, map, seen);
     struct kw_map *fresh = kw_map_from_topology(seen);
-    keep_owners(map, seen, fresh);
     keep_replaced(map, fresh);
     keep_in_sync(kw_raft_node_state(observer->raft_node), map, fresh);
     const char *reason = kw_observer_reject_reason(map, seen, fresh);
@@ -213,7 +201,7 @@ static void reconcile(struct kw_observer *observer) {
         kw_discovery_refresh_soon(observer->discovery); /* a failover has changed the map since */
     } else if (reason) {
         static struct kw_log_limit limit;
-        bool hint_only = observer->names && seen->version == 1; /* no node has had time to reply */
+        bool hint_only = seen->version == 1; /* no node has had time to reply */
         kw_log_limited(&limit, hint_only ? KW_LOG_VERBOSE : KW_LOG_NOTICE,
                        "observer: Ignoring the topology that the Redis nodes report: %s.", reason);
     } else if ((seen != observer->written || map->version != observer->written_version) && !kw_map_equal(map, fresh)) {
@@ -305,16 +293,13 @@ static bool observes_other_cluster(const struct kw_observer *observer, const str
 }
 
 /*
- * After a failover, the map is newer than the observed topology, so pass it to discovery as a hint. If addresses
- * change, every map is a hint: Redis erases a node's address when another node responds there, and only the map then
- * keeps that node and its slots in the topology. The map also identifies the cluster if a foreign node has taken an
- * address.
+ * Every map is a hint for discovery. After a failover, it is newer than the observed topology. Redis erases a node's
+ * address when another node responds there, and only the map then keeps that node, its slots and its in-sync set. The
+ * map also identifies the cluster if a foreign node has taken an address.
  */
 static void hint_map_change(struct kw_observer *observer, struct kw_map *map) {
     if (!observer->discovery || map->version == observer->hinted_version) return;
-    bool by_other_writer =
-        observer->compared_map && map != observer->compared_map && map->version != observer->written_version;
-    struct kw_topo_view *view = by_other_writer || observer->names ? kw_map_view(map) : NULL;
+    struct kw_topo_view *view = kw_map_view(map);
     if (!view) return;
     observer->hinted_version = map->version;
     observer->stale_version = observer->seen ? observer->seen->version : 0;

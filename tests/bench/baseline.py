@@ -1,4 +1,4 @@
-"""Builds the proxy and the metadata service of an earlier commit, so that a benchmark can run them next to the current ones."""
+"""Builds the programs of an earlier commit, so that a benchmark can run them next to the current ones."""
 
 import os
 import subprocess
@@ -7,12 +7,11 @@ import sys
 import harness
 
 
-def build(commit):
+def build(commit, programs=("keyway-proxy", "keyway-meta")):
     """Returns the directory that holds the commit's release binaries. Builds them in build-baseline/ on first use."""
     root = os.path.join(harness.REPO, "build-baseline", commit)
     source, output = os.path.join(root, "src"), os.path.join(root, "build")
-    programs = ["keyway-proxy", "keyway-meta"]
-    if all(os.path.exists(os.path.join(output, "bin", name)) for name in programs):
+    if all(os.path.exists(os.path.join(output, "bin", name.replace("-module", ".so"))) for name in programs):
         return os.path.join(output, "bin")
 
     archive = subprocess.run(["git", "archive", commit], cwd=harness.REPO, capture_output=True)
