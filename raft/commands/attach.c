@@ -125,6 +125,7 @@ static void handle_attach(struct kw_api_call *call) {
         release_cluster(call, fresh, false);
     } else {
         struct kw_str bytes = {0};
+        kw_map_keep_in_sync(fresh, current, "", "");
         kw_map_encode(&bytes, fresh);
         struct kw_record record = {
             .type = KW_RECORD_MAP, .expect = current->version, .value = bytes.data, .value_len = bytes.len};

@@ -105,23 +105,13 @@ static void keep_replaced(const struct kw_map *map, struct kw_map *fresh) {
     }
 }
 
-/* A replica keeps its place in the in-sync set while it has the same primary, or the one that a failover chose. */
+/* The nodes may report a promotion before the failover has recorded it. */
 static void keep_in_sync(const struct kw_meta_state *state, const struct kw_map *map, struct kw_map *fresh) {
     struct kw_failover_op op = {0};
     struct kw_ptable_item item;
     if (kw_meta_state_get(state, KW_META_OPERATIONS, KW_FAILOVER_KEY, &item))
         (void)kw_failover_op_parse(&op, item.value, item.value_len);
-    for (unsigned i = 0; i < fresh->node_count; i++) {
-        struct kw_map_node *node = &fresh->nodes[i];
-        int before = kw_map_find(map, node->id);
-        if (node->primary || node->primary_index < 0 || before < 0 || map->nodes[before].primary_index < 0) continue;
-        const struct kw_map_node *recorded = &map->nodes[before];
-        const char *from = map->nodes[recorded->primary_index].id, *to = fresh->nodes[node->primary_index].id;
-        if (strcmp(from, to) != 0 && (strcmp(from, op.from) != 0 || strcmp(to, op.to) != 0)) continue;
-        node->sync = recorded->sync;
-        node->history = recorded->history;
-        node->left_ms = recorded->left_ms;
-    }
+    kw_map_keep_in_sync(fresh, map, op.from, op.to);
 }
 
 /* ---- submitting changes */

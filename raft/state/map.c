@@ -164,6 +164,20 @@ struct kw_map *kw_map_clone(const struct kw_map *map) {
     return copy_map(map, 0);
 }
 
+void kw_map_keep_in_sync(struct kw_map *fresh, const struct kw_map *map, const char *from, const char *to) {
+    for (unsigned i = 0; i < fresh->node_count; i++) {
+        struct kw_map_node *node = &fresh->nodes[i];
+        int before = kw_map_find(map, node->id);
+        if (node->primary || node->primary_index < 0 || before < 0 || map->nodes[before].primary_index < 0) continue;
+        const struct kw_map_node *recorded = &map->nodes[before];
+        const char *was = map->nodes[recorded->primary_index].id, *is = fresh->nodes[node->primary_index].id;
+        if (strcmp(was, is) != 0 && (strcmp(was, from) != 0 || strcmp(is, to) != 0)) continue;
+        node->sync = recorded->sync;
+        node->history = recorded->history;
+        node->left_ms = recorded->left_ms;
+    }
+}
+
 /* Passes the slots and the replicas of `from` to `to`, and makes `from` a replica too. */
 static void replace_primary(struct kw_map *map, int from, unsigned to, uint64_t epoch, bool dead) {
     for (unsigned i = 0; i < map->node_count; i++) {

@@ -73,6 +73,12 @@ struct kw_map *kw_map_promote(const struct kw_map *map, int from, unsigned to, u
 /* Returns a copy with version 0, which the caller may change until it shares it. */
 struct kw_map *kw_map_clone(const struct kw_map *map);
 
+/*
+ * Copies the in-sync sets from `map` to `fresh`, which is not shared yet. A replica keeps its place if it has the same
+ * primary, or if that has changed from the node ID `from` to `to`. Both may be "".
+ */
+void kw_map_keep_in_sync(struct kw_map *fresh, const struct kw_map *map, const char *from, const char *to);
+
 /* Returns a new map in which the primary `to` owns `slots` and has a new epoch. */
 struct kw_map *kw_map_move(const struct kw_map *map, const struct kw_slot_set *slots, unsigned to, uint64_t epoch);
 

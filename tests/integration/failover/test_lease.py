@@ -225,6 +225,10 @@ class InSyncSet(Base):
         self.meta.wait_in_sync()
         self.wait_copied(self.replica, 2 * WRITES)
 
+    def test_attaching_again_keeps_the_set(self):
+        self.service.keyway("ATTACH", self.primary("CLUSTER", "NODES"))
+        self.assertTrue(all(self.meta.in_sync().values()))
+
     def test_force_promotes_a_stale_replica(self):
         self.crash_with_stale_replica()
         self.service.keyway("FAILOVER", self.primary.id, "FORCE")
