@@ -1,4 +1,5 @@
-# Stops the playbook if the cluster is unhealthy, or if a failover or slot migration is in progress.
+# Stops the playbook if the cluster is unhealthy, or if a failover or slot migration is in progress. A full
+# primary does not count, because adding shards or memory is the fix for that.
 - name: Wait for the cluster to be healthy and idle
   ansible.builtin.command: keyway-cli status --json --meta {{ keyway_meta_nodes }}
   environment: "{{ keyway_cli_environment }}"
@@ -8,11 +9,13 @@
   failed_when: false
   retries: 60
   delay: 1
-  until: keyway_status.rc == 0 and (keyway_status.stdout | from_json).operations | length == 0
+  until: &ready >-
+    keyway_status.rc in [0, 3] and (keyway_status.stdout | from_json).operations | length == 0 and
+    (keyway_status.stdout | from_json).reasons | reject('search', 'rejects writes [(]OOM') | list | length == 0
 
 - name: Check that the cluster is healthy and idle
   ansible.builtin.assert:
-    that: keyway_status.rc == 0 and (keyway_status.stdout | from_json).operations | length == 0
+    that: *ready
     fail_msg: >-
       {% if keyway_status.rc not in [0, 3, 4] -%}
       The metadata service is unreachable or has no quorum. Check keyway-meta on the metadata hosts, then run the
