@@ -64,7 +64,7 @@ class Keyway(Target):
         super().__init__()
         self.cluster = harness.Cluster(SHARDS, 1, node_timeout=2000)
         self.meta = meta_harness.MetaCluster(3, {"election-timeout": 300, "loglevel": self.loglevel})
-        self.meta.leader().keyway("ATTACH", self.cluster.nodes[0]("CLUSTER", "NODES"))
+        self.meta.attach(self.cluster)
         settings = {"meta-nodes": self.meta.addresses(), "meta-secret": self.meta.secret, "loglevel": self.loglevel}
         self.proxy = harness.Proxy(None, settings)
 

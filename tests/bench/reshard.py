@@ -73,7 +73,7 @@ class Keyway:
         self.meta = meta_harness.MetaCluster(1, meta_harness.LONG_TIMEOUTS, start=False)
         self.meta.nodes[0].program = self.program("keyway-meta")
         self.meta.start().wait_format_level()
-        self.meta.leader().keyway("ATTACH", cluster.nodes[0]("CLUSTER", "NODES"))
+        self.meta.attach(cluster)
         settings = {"meta-nodes": self.meta.addresses(), "meta-secret": meta_harness.SECRET}
         self.proxy = harness.Proxy(None, settings, program=self.program("keyway-proxy"))
 

@@ -115,7 +115,7 @@ class System:
             with mock.patch.dict(os.environ, KEYWAY_BIN_DIR=bin_dir):
                 cluster = harness.Cluster(3, replicas, 60000, module=name == KEYWAY)
                 meta = meta_harness.MetaCluster(1, {"move-together-for": 0, **meta_harness.LONG_TIMEOUTS})
-                meta.leader().keyway("ATTACH", cluster.nodes[0]("CLUSTER", "NODES"))
+                meta.attach(cluster)
                 settings = {"workers": 1, "cross-slot": "yes", "meta-nodes": meta.addresses(), "meta-secret": meta_harness.SECRET}
                 self.endpoint = harness.Proxy(None, settings)
             self.pids = {"proxy": [self.endpoint.pid], "nodes": [node.proc.pid for node in cluster.nodes[:3]]}

@@ -127,7 +127,7 @@ def show_scripts(options):
 
 def show_changes(cluster, users):
     with MetaCluster(3) as meta:
-        meta.leader().keyway("ATTACH", cluster.nodes[0]("CLUSTER", "NODES"))
+        meta.attach(cluster)
         proxies = [harness.Proxy(None, {"workers": 1, "meta-nodes": meta.addresses(), "meta-secret": SECRET}) for _ in range(2)]
         writer, reader = (proxy.client() for proxy in proxies)
         samples = []

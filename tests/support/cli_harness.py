@@ -81,4 +81,4 @@ class AttachedTest(CliTest):
     @classmethod
     def setUpClass(cls):
         super().setUpClass()
-        cls.meta.leader().keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))
+        cls.meta.attach(cls.cluster)

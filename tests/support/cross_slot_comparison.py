@@ -48,7 +48,7 @@ class ComparisonTest(harness.ReferenceTest):
             cls.DIRECTIVES.update({"meta-secret": meta_harness.SECRET, "meta-nodes": cls.meta.addresses()})
         super().setUpClass()
         if cls.ATTACHED:
-            cls.meta.leader().keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))
+            cls.meta.attach(cls.cluster)
             state = "enabled" if cls.MODULE else "disabled"
             wait_until(lambda: cls.proxy.info()["meta_cross_slot_writes"] == state, 30, "cross-slot writes to be " + state)
 

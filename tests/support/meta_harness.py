@@ -325,6 +325,11 @@ class MetaCluster:
 
         wait_until(caught_up, timeout, "all nodes to have applied index %d" % target)
 
+    def attach(self, cluster):
+        """Attaches a harness.Cluster, and waits until a crash of any primary that has a replica would fail over."""
+        self.leader().keyway("ATTACH", cluster.nodes[0]("CLUSTER", "NODES"))
+        self.wait_in_sync()
+
     def in_sync(self):
         """Maps the ID of each Redis replica to whether it is in its shard's in-sync set."""
         nodes = [pairs(node) for node in self.leader().keyway("NODES")]

@@ -40,7 +40,7 @@ def main(directory, seconds="300"):
     for node in meta.nodes:
         node.directives |= {"metrics-port": harness.free_port()}
     meta.start()
-    meta.wait_leader().keyway("ATTACH", cluster.nodes[0]("CLUSTER", "NODES"))
+    meta.attach(cluster)
     port, settings = harness.free_port(), {"meta-nodes": meta.addresses(), "meta-secret": meta_harness.SECRET}
     proxy, other = (harness.Proxy(cluster, {**settings, "metrics-port": p}) for p in (port, 0))
     traffic(other, 1)

@@ -267,7 +267,7 @@ class OneSlot(UserScriptsTest):
 class AcrossSlots(UserScriptsTest):
     def test_cross_slot_scripts(self):
         meta = self.enterContext(MetaCluster(1, {"move-together-for": 0, **LONG_TIMEOUTS}))
-        meta.leader().keyway("ATTACH", self.cluster.nodes[0]("CLUSTER", "NODES"))
+        meta.attach(self.cluster)
         proxy = self.start_proxy({"meta-nodes": meta.addresses(), "meta-secret": SECRET, "workers": 1, "cross-slot": "yes"})
         with proxy.client() as client:
             harness.wait_until(lambda: "default" in str(client("ACL", "DELUSER", "default")), 30, "the users to be read")

@@ -379,7 +379,7 @@ class SharedUsers(UsersTest):
             node("FUNCTION", "FLUSH")
         self.meta = MetaCluster(1)
         self.addCleanup(self.meta.close)
-        self.meta.leader().keyway("ATTACH", self.cluster.nodes[0]("CLUSTER", "NODES"))
+        self.meta.attach(self.cluster)
         self.proxy, self.other = self.new_proxy(), self.new_proxy()
         super().setUp()
 

@@ -47,7 +47,7 @@ class Deployment(EventsTest):
         cls.addClassCleanup(cls.meta.close)
         cls.cluster = Cluster(2, 1, node_timeout=60000)
         cls.addClassCleanup(cls.cluster.stop)
-        cls.meta.leader().keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))
+        cls.meta.attach(cls.cluster)
         cls.proxy = harness.Proxy(cls.cluster, {"meta-nodes": cls.meta.addresses(), "meta-secret": SECRET, "metrics-port": cls.port})
         cls.addClassCleanup(cls.proxy.stop)
 

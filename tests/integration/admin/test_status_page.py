@@ -37,7 +37,7 @@ class Deployment(harness.ProxyTest):
         for node in cls.meta.nodes:
             node.directives |= {"metrics-port": free_port(), "down-after": 15000, "election-timeout": 1000}
         cls.meta.start()
-        cls.meta.wait_leader().keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))
+        cls.meta.attach(cls.cluster)
         cls.port = free_port()
         cls.settings = {"meta-nodes": cls.meta.addresses(), "meta-secret": SECRET, "requirepass": SECRET, "slowlog-log-slower-than": 0}
         cls.proxy = harness.Proxy(cls.cluster, {**cls.settings, "metrics-port": cls.port})

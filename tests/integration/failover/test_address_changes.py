@@ -42,7 +42,7 @@ class TestWithMetadataService(harness.ProxyTest):
         names = " ".join("port-%d:%d" % (node.port, node.port) for node in cls.cluster.nodes)
         cls.meta = MetaCluster(1, {"cluster-nodes": names}, env=env)
         cls.addClassCleanup(cls.meta.close)
-        cls.meta.leader().keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))
+        cls.meta.attach(cls.cluster)
         cls.proxy = harness.Proxy(directives={"meta-nodes": cls.meta.addresses(), "meta-secret": SECRET})
 
     @classmethod
@@ -126,7 +126,7 @@ class TestMetadataNodes(unittest.TestCase):
         meta.wait_format_level()
         cluster = harness.Cluster(1, 0)
         self.addCleanup(cluster.stop)
-        meta.leader().keyway("ATTACH", cluster.nodes[0]("CLUSTER", "NODES"))
+        meta.attach(cluster)
         directives = {"meta-nodes": ["meta-%d:%d" % (node.id, node.port) for node in meta.nodes], "meta-secret": SECRET}
         proxy = harness.Proxy(directives=directives, env=env)
         self.addCleanup(proxy.stop)

@@ -84,12 +84,11 @@ class Base(harness.ProxyTest):
         self.addCleanup(self.cluster.stop)
         self.meta = MetaCluster(1, self.META_DIRECTIVES)
         self.addCleanup(self.meta.close)
-        self.meta.leader().keyway("ATTACH", self.cluster.nodes[0]("CLUSTER", "NODES"))
+        self.meta.attach(self.cluster)
         settings = {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "workers": 1, "request-timeout": 60000}
         self.proxy = harness.Proxy(None, {**settings, "durable": self.DURABLE})
         self.addCleanup(self.proxy.stop)
         wait_until(self.healthy, 30, "the service to reach every node")
-        self.meta.wait_in_sync()
 
     def healthy(self):
         nodes = [pairs(node) for node in self.meta.leader().keyway("NODES")]

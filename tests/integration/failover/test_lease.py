@@ -37,13 +37,12 @@ class Base(harness.ProxyTest):
         self.meta = MetaCluster(1)
         self.addCleanup(self.meta.close)
         self.service = self.meta.leader()
-        self.service.keyway("ATTACH", self.cluster.nodes[0]("CLUSTER", "NODES"))
+        self.meta.attach(self.cluster)
         self.proxy = harness.Proxy(None, {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "request-timeout": 20000})
         self.addCleanup(self.proxy.stop)
         self.primary, self.replica = self.cluster.nodes[0], self.cluster.nodes[self.PRIMARIES]
         self.key = self.cluster.key(0)
         self.c = self.client()
-        self.meta.wait_in_sync()
         self.write()
         self.wait_copied(self.replica, WRITES)
 

@@ -67,7 +67,7 @@ class Base(harness.ProxyTest):
         cls.addClassCleanup(cls.cluster.stop)
         cls.meta = MetaCluster(cls.METAS, cls.META_DIRECTIVES)
         cls.addClassCleanup(cls.meta.close)
-        cls.meta.leader().keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))
+        cls.meta.attach(cls.cluster)
         cls.proxy = cls.new_proxy()
 
     @classmethod
@@ -304,7 +304,7 @@ class Settings(Base):
             10,
             "the nodes to elect again",
         )
-        self.meta.leader().keyway("ATTACH", self.cluster.nodes[0]("CLUSTER", "NODES"))
+        self.meta.attach(self.cluster)
         wait_until(self.healthy, 20, "the nodes to be taken over again")
 
 

@@ -61,7 +61,7 @@ class MaintenanceTest(CliTest):
         cls.meta.leader()("CONFIG", "SET", "down-after", 60000)  # a busy host must not cause a failover
 
     def attach_and_wait(self):
-        self.meta.leader().keyway("ATTACH", self.cluster.nodes[0]("CLUSTER", "NODES"))
+        self.meta.attach(self.cluster)
         wait_until(lambda: all(settings(node, MANAGED) == MANAGED for node in self.cluster.nodes), 30, "the managed settings")
 
     def start_proxy(self):

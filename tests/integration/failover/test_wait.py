@@ -170,7 +170,7 @@ class Managed(Base):
         cls.cluster = cls.pooled_cluster()
         cls.meta = MetaCluster(1, {"down-after": 60000, "move-together-for": 0})
         cls.addClassCleanup(cls.meta.close)
-        cls.meta.leader().keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))
+        cls.meta.attach(cls.cluster)
         cls.proxy = harness.Proxy(None, {**cls.DIRECTIVES, "meta-secret": SECRET, "meta-nodes": cls.meta.addresses()})
 
     def setUp(self):

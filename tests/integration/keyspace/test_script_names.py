@@ -67,7 +67,7 @@ class ScriptNames(harness.ReferenceTest):
             "meta-nodes": cls.meta.addresses(),
         }
         super().setUpClass()
-        cls.meta.leader().keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))
+        cls.meta.attach(cls.cluster)
 
     def setUp(self):
         self.c, self.plain = self.client(), self.reference.client()

@@ -39,7 +39,7 @@ class LockEmulationTest(MetaTest):
         super().setUpClass()
         cls.cluster = harness.Cluster(2, node_timeout=15000)
         cls.addClassCleanup(cls.cluster.stop)
-        cls.meta.leader().keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))
+        cls.meta.attach(cls.cluster)
         cls.proxies = [Proxy(cls.cluster.addresses(), cls.settings(PREFIX)) for _ in range(2)]
         with Client(cls.proxies[0].port) as c:
             wait_until(lambda: c("SET", "lock:ready", "1") == b"OK", 20, "the prefix to be known")

@@ -23,7 +23,7 @@ class FailedBatches(harness.ProxyTest):
         cls.addClassCleanup(cls.cluster.stop)
         cls.meta = MetaCluster(1, {**LONG_TIMEOUTS, "down-after": 60000, "move-together-for": 0})
         cls.addClassCleanup(cls.meta.close)
-        cls.meta.leader().keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))
+        cls.meta.attach(cls.cluster)
         cls.proxy = harness.Proxy(None, {"meta-nodes": cls.meta.addresses(), "meta-secret": SECRET, "request-timeout": 120000})
 
     def prepare(self, tag, count):

@@ -22,7 +22,7 @@ class LongMigrate(harness.ProxyTest):
         cls.meta = MetaCluster(1, {**LONG_TIMEOUTS, "down-after": 60000})
         cls.addClassCleanup(cls.meta.close)
         cls.leader = cls.meta.leader()
-        cls.leader.keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))
+        cls.meta.attach(cls.cluster)
         cls.proxy = harness.Proxy(None, {"meta-nodes": cls.meta.addresses(), "meta-secret": SECRET, "request-timeout": 120000})
         wait_until(lambda: all(node("CONFIG", "GET", "cluster-replica-no-failover")[1] == b"yes" for node in cls.cluster.nodes), 30, "the settings")
 

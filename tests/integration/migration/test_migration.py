@@ -102,7 +102,7 @@ class Migration(harness.ProxyTest):
         cls.addClassCleanup(cls.cluster.stop)
         cls.meta = MetaCluster(3, {"down-after": 5000})  # a busy host must not cause a failover
         cls.addClassCleanup(cls.meta.close)
-        cls.meta.leader().keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))
+        cls.meta.attach(cls.cluster)
         cls.proxy = harness.Proxy(None, {"meta-nodes": cls.meta.addresses(), "meta-secret": SECRET, "workers": 2, "request-timeout": 20000})
         with cls.proxy.client() as c:
             values = [("SET", "k%d" % i, "v%d" % i, "PXAT", cls.expiry(i)) for i in range(KEYS)]

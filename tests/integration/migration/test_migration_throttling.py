@@ -20,7 +20,7 @@ class Throttling(harness.ProxyTest):
         cls.meta = MetaCluster(1, {"down-after": 60000})
         cls.addClassCleanup(cls.meta.close)
         cls.leader = cls.meta.leader()
-        cls.leader.keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))
+        cls.meta.attach(cls.cluster)
         cls.proxy = harness.Proxy(None, {"meta-nodes": cls.meta.addresses(), "meta-secret": SECRET, "workers": 1})
         wait_until(lambda: harness.replicas_online(cls.cluster.nodes) == 2, 30, "the replicas")
 

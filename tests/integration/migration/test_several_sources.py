@@ -23,7 +23,7 @@ class SeveralSources(harness.ProxyTest):
         cls.addClassCleanup(cls.cluster.stop)
         cls.meta = MetaCluster(1, {**LONG_TIMEOUTS, "down-after": 60000, "move-max-p99-ms": 0, "move-together-for": 0})
         cls.addClassCleanup(cls.meta.close)
-        cls.meta.leader().keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))
+        cls.meta.attach(cls.cluster)
         cls.meta.wait_format_level()
         cls.proxy = harness.Proxy(None, {"meta-nodes": cls.meta.addresses(), "meta-secret": SECRET, "request-timeout": 60000})
         cls.names = [b"k%d" % i for i in range(KEYS)]

@@ -665,7 +665,7 @@ class MetadataService(RestartTest):
         cls.cluster = harness.Cluster(2)
         cls.meta = meta_harness.MetaCluster(1, {"move-together-for": 0, **meta_harness.LONG_TIMEOUTS})  # a migration would break a WATCH
         cls.addClassCleanup(cls.meta.close)
-        cls.meta.leader().keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))
+        cls.meta.attach(cls.cluster)
 
     def setUp(self):
         self.start({"meta-nodes": self.meta.addresses(), "meta-secret": meta_harness.SECRET})

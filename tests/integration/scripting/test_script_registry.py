@@ -29,7 +29,7 @@ class Registry(harness.ProxyTest):
         cls.addClassCleanup(cls.cluster.stop)
         cls.meta = MetaCluster(1)
         cls.addClassCleanup(cls.meta.close)
-        cls.meta.leader().keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))
+        cls.meta.attach(cls.cluster)
         cls.proxy = cls.new_proxy()
         cls.addClassCleanup(cls.proxy.stop)
         cls.other = cls.new_proxy()

@@ -18,7 +18,7 @@ class BlockingOrder(harness.ProxyTest):
         cls.addClassCleanup(cls.meta.close)
         cls.DIRECTIVES = {"workers": 2, "meta-secret": meta_harness.SECRET, "meta-nodes": cls.meta.addresses()}
         super().setUpClass()
-        cls.meta.leader().keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))
+        cls.meta.attach(cls.cluster)
 
     def setUp(self):
         super().setUp()

@@ -78,7 +78,7 @@ class FaultTest(harness.ProxyTest):
         cls.cluster = cls.pooled_cluster()
         cls.meta = MetaCluster(1, {"failover": cls.FAILOVER, "down-after": 60000, "move-together-for": 0})
         cls.addClassCleanup(cls.meta.close)
-        cls.meta.leader().keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))
+        cls.meta.attach(cls.cluster)
         cls.DIRECTIVES = {"workers": 1, "meta-secret": SECRET, "meta-nodes": cls.meta.addresses(), "request-timeout": NEVER_MS}
         cls.proxy = cls.ready_proxy()
 

@@ -23,7 +23,7 @@ class CrossSlotFeatures(harness.ReferenceTest):
             "meta-nodes": cls.meta.addresses(),
         }
         super().setUpClass()
-        cls.meta.leader().keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))
+        cls.meta.attach(cls.cluster)
 
     def setUp(self):
         super().setUp()

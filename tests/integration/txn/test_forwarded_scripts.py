@@ -40,7 +40,7 @@ class ForwardedScripts(harness.ReferenceTest):
         cls.addClassCleanup(cls.meta.close)
         cls.DIRECTIVES = {"workers": 1, "meta-secret": meta_harness.SECRET, "meta-nodes": cls.meta.addresses()}
         super().setUpClass()
-        cls.meta.leader().keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))
+        cls.meta.attach(cls.cluster)
 
     def test_with_one_key(self):
         self.leave_the_fast_path(self.cluster.key(0))

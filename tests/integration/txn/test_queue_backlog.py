@@ -36,7 +36,7 @@ class QueueBacklog(harness.ProxyTest):
         cls.addClassCleanup(cls.meta.close)
         cls.DIRECTIVES = {"workers": 1, "cross-slot": "yes", "meta-secret": meta_harness.SECRET, "meta-nodes": cls.meta.addresses()}
         super().setUpClass()
-        cls.meta.leader().keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))
+        cls.meta.attach(cls.cluster)
         cls.second = harness.Proxy(cls.cluster, cls.DIRECTIVES)
         cls.addClassCleanup(cls.second.stop)
         keys = [cls.cluster.key(shard) for shard in range(2)]

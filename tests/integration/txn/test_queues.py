@@ -27,7 +27,7 @@ class Queues(harness.ProxyTest):
         cls.addClassCleanup(cls.meta.close)
         cls.DIRECTIVES = {"workers": 2, "cross-slot": "yes", "meta-secret": meta_harness.SECRET, "meta-nodes": cls.meta.addresses()}
         super().setUpClass()
-        cls.meta.leader().keyway("ATTACH", cls.cluster.nodes[0]("CLUSTER", "NODES"))
+        cls.meta.attach(cls.cluster)
         harness.wait_until(lambda: cls.proxy.info()["meta_cross_slot_writes"] == "enabled", 30, "cross-slot writes to be enabled")
 
     def run_and_get_advice(self, *argv):
