@@ -28,6 +28,7 @@
 #include "proxy/request/names.h"
 #include "proxy/request/steps.h"
 #include "proxy/settings.h"
+#include "proxy/upstream/link.h"
 #include "proxy/upstream/upstream.h"
 
 enum {
@@ -49,7 +50,7 @@ struct scan {
 };
 
 /* Uses the topology, because in the worker's routing table a MOVED during a failover would split one shard in two. */
-struct kw_node *kw_nth_shard(struct kw_worker *worker, unsigned index, bool *more) {
+static const struct kw_topo_node *nth_primary(const struct kw_worker *worker, unsigned index, bool *more) {
     const struct kw_topology *topology = worker->topology;
     int seen[KW_SCAN_SHARDS_MAX];
     unsigned count = 0;
@@ -70,9 +71,12 @@ struct kw_node *kw_nth_shard(struct kw_worker *worker, unsigned index, bool *mor
         if (node->primary && node->slot_count == 0 && node->reachable && !node->failed) seen[count++] = (int)i;
     }
     *more = count > index + 1;
-    if (index >= count) return NULL;
-    const char *addr = topology->nodes[seen[index]].addr;
-    return kw_node_find(worker, addr, strlen(addr));
+    return index < count ? &topology->nodes[seen[index]] : NULL;
+}
+
+struct kw_node *kw_nth_shard(struct kw_worker *worker, unsigned index, bool *more) {
+    const struct kw_topo_node *primary = nth_primary(worker, index, more);
+    return primary ? kw_node_find(worker, primary->addr, strlen(primary->addr)) : NULL;
 }
 
 /*
@@ -167,10 +171,16 @@ static bool merge_scan(struct kw_worker *worker, struct kw_request *parent) {
         kw_request_reply_error(worker, parent, "ERR Unexpected reply from a node to SCAN");
         return true;
     }
+    const struct kw_topo_node *primary = nth_primary(worker, scan->cursor.shard, &more);
     /* The cursor's shard no longer exists, so the round is over. A node was queried only to validate the options. */
-    if (!kw_nth_shard(worker, scan->cursor.shard, &more)) {
+    if (!primary) {
         kw_outq_clear(&part->reply, worker->pool);
         return end_round(worker, parent);
+    }
+    /* Another node has replied, for example from the primary's old address. The next call tries again. */
+    if (!kw_link_reaches(part->link, primary->id)) {
+        kw_outq_clear(&part->reply, worker->pool);
+        return reply_scan(worker, parent, &scan->cursor);
     }
     uint32_t run = part->link->run;
     if (!kw_scan_cursor_is_valid(&scan->cursor, run)) {

@@ -13,6 +13,7 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "base/log.h"
+#include "base/resp/reader.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
@@ -26,6 +27,7 @@ enum {
     BACKOFF_MAX_US = 500 * 1000,
     USER_TIMEOUT_MS = 10000,
     KEEPALIVE_S = 15,
+    ANY_IDENTITY = 1, /* of a node that denies CLUSTER MYID */
 };
 
 static void note_failure(struct kw_node *node, const char *why) {
@@ -403,12 +405,34 @@ int kw_link_queue_prefixed(struct kw_link *link, const struct kw_frame *frame, c
     return 0;
 }
 
+static uint32_t identity_of(const char *node_id) {
+    char digits[8 + 1] = "";
+    memcpy(digits, node_id, sizeof(digits) - 1);
+    return (uint32_t)strtoul(digits, NULL, 16) | (ANY_IDENTITY + 1);
+}
+
+static void on_node_id(struct kw_link *link, struct kw_request *req KW_UNUSED, const char *text, size_t len) {
+    if (kw_resp_is_error(text, len, "BUSY") || kw_resp_is_error(text, len, "LOADING")) return;
+    bool valid = text[0] == '$' && len >= KW_TOPO_ID_LEN + 2;
+    link->identity = valid ? identity_of(text + len - KW_TOPO_ID_LEN - 2) : ANY_IDENTITY;
+}
+
+static int identify_node(struct kw_link *link) {
+    static const struct kw_reply_handler handler = {.reply = on_node_id};
+    return link->identity ? 0 : kw_link_send_command(link, &handler, "CLUSTER MYID");
+}
+
+bool kw_link_reaches(const struct kw_link *link, const char *node_id) {
+    return link->identity == ANY_IDENTITY || link->identity == identity_of(node_id);
+}
+
 /* Handles uncommon prerequisites: scripts, CLIENT CACHING and WAIT. Returns 0 or KW_ENOMEM. */
 static KW_NOINLINE int prepare(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len) {
     if (req->flags & KW_REQF_DURABLE && kw_node_history_begin_write(link)) return KW_ENOMEM;
     if (req->flags & KW_REQF_RUNS_SCRIPTS) kw_script_prepare(link, req, bytes, len);
     bool probes = req->flags & KW_REQF_PROBE || (req->flags & KW_REQF_RUN && !link->run);
     if (probes && kw_node_history_probe(link)) return KW_ENOMEM;
+    if (req->flags & KW_REQF_RUN && req->flags & KW_REQF_SHARD && identify_node(link)) return KW_ENOMEM;
     if (req->flags & KW_REQF_DURABLE && link->kind < KW_LINK_SHARED_KINDS)
         kw_confirm_schedule(link, req->start_us, req->replicas);
     /* A broadcast part (INFO) may time out before earlier requests; see can_stop_scan() in reply.c. */

@@ -149,6 +149,7 @@ struct kw_link {
     struct kw_outq push;               /* the pushed frame being received */
     uint64_t node_client_id;           /* CLIENT ID on the node; 0: unknown */
     uint32_t run;                      /* identifies the node's process; 0: unknown. See node_history.h */
+    uint32_t identity;                 /* the start of the ID of the node that has the address; 0: unknown */
     uint64_t connect_deadline_us;
     struct kw_handshake_ticket handshake;
     uint64_t last_read_us;

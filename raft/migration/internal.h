@@ -15,11 +15,12 @@
 struct kw_migration_peer {
     struct kw_migration *migration;
     char id[KW_TOPO_ID_LEN + 1];
-    struct kw_control_link *link;   /* owned; may be NULL */
-    long long offset;               /* CONFIRM: what its replicas must have; 0 until the first attempt has read it */
-    char replid[KW_RUN_ID_LEN + 1]; /* CONFIRM: the replication ID of `offset` */
-    long long replicas;             /* CONFIRM: how many are connected */
-    bool lags;                      /* CONFIRM: its in-sync set is too small, so no further batch may start */
+    struct kw_control_link *link;    /* owned; may be NULL */
+    char address[KW_TOPO_ADDR_SIZE]; /* of `link` */
+    long long offset;                /* CONFIRM: what its replicas must have; 0 until the first attempt has read it */
+    char replid[KW_RUN_ID_LEN + 1];  /* CONFIRM: the replication ID of `offset` */
+    long long replicas;              /* CONFIRM: how many are connected */
+    bool lags;                       /* CONFIRM: its in-sync set is too small, so no further batch may start */
 };
 
 /* The steps that had to be repeated since the migration last made progress. */

@@ -32,12 +32,15 @@ static void on_up(void *ctx) {
     kw_task_schedule(&mig->task, 0);
 }
 
-/* Connects to the current primary of the shard of `node`, or disconnects if that is unknown. */
+/* Connects to the current address of the primary of the shard of `node`, or disconnects if that is unknown. */
 static void connect_peer(struct kw_migration *mig, struct kw_migration_peer *peer, const char *node) {
     const struct kw_map *map = kw_migration_map(mig);
     int index = node ? kw_handover_primary(map, node) : -1;
     const char *id = index >= 0 ? map->nodes[index].id : "";
-    if (strcmp(id, peer->id) == 0) return;
+    char address[sizeof(peer->address)] = "";
+    if (index >= 0) snprintf(address, sizeof(address), "%s:%u", map->nodes[index].host, map->nodes[index].port);
+    if (strcmp(id, peer->id) == 0 && strcmp(address, peer->address) == 0) return;
+    memcpy(peer->address, address, sizeof(address));
     if (peer->link) kw_control_link_close(peer->link, NULL, NULL);
     peer->link = NULL;
     snprintf(peer->id, sizeof(peer->id), "%s", id);

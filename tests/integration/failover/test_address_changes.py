@@ -105,6 +105,60 @@ class TestWithMetadataService(harness.ProxyTest):
         self.wait_recovered()
 
 
+class TestSwappedPrimaries(unittest.TestCase):
+    """Two of three primaries swap their addresses."""
+
+    def setUp(self):
+        self.cluster = harness.Cluster(3, 0, 60000, config={"appendonly": "yes"})
+        self.addCleanup(self.cluster.stop)
+        self.meta = MetaCluster(1, {"cluster-nodes": " ".join(self.cluster.addresses())})
+        self.addCleanup(self.meta.close)
+        self.meta.leader().keyway("ATTACH", self.cluster.nodes[0]("CLUSTER", "NODES"))
+        self.proxy = harness.Proxy(directives={"meta-nodes": self.meta.addresses(), "meta-secret": SECRET})
+        self.addCleanup(self.proxy.stop)
+        self.c = self.proxy.client()
+        self.addCleanup(self.c.close)
+        self.keys = [self.cluster.key(shard).encode() for shard in range(3)]
+        for key in self.keys:
+            wait_until(lambda: self.c.ok("SET", key, 1), 30, "the proxy to serve")
+
+    def stop_and_swap(self):
+        a, b = self.cluster.nodes[:2]
+        a.kill(signal.SIGTERM)
+        b.kill(signal.SIGTERM)
+        a.port, b.port, a.bus_port, b.bus_port = b.port, a.port, b.bus_port, a.bus_port
+        return a, b
+
+    def test_scan_does_not_take_one_shard_for_another(self):
+        a, b = self.stop_and_swap()
+        b.start()
+        cursor, found = b"0", set()
+
+        def scan():
+            nonlocal cursor
+            cursor, keys = self.c.ok("SCAN", cursor, "COUNT", 1)
+            found.update(keys)
+            return cursor
+
+        wait_until(scan, 60, "a reply from the first shard's old address")
+        self.assertEqual(found, set())
+        a.start()
+        wait_until(lambda: scan() == b"0", 60, "the scan to finish")
+        self.assertEqual(found, set(self.keys))
+
+    def test_migration_follows_its_nodes(self):
+        source, target = self.cluster.nodes[0], self.cluster.nodes[2]
+        leader = self.meta.leader()
+        target("CLIENT", "PAUSE", 600000, "WRITE")
+        leader.keyway("RESHARD", "SLOTS", harness.slot_of(self.keys[0]), "FROM", source.id, "TO", target.id)
+        wait_until(lambda: target.info("clients")["blocked_clients"] != "0", 30, "the migration to reach the target")
+        for node in self.stop_and_swap():
+            node.start()
+        target("CLIENT", "UNPAUSE")
+        wait_until(lambda: leader.keyway("OPS") == [], 60, "the migration to finish")
+        self.assertEqual(target("GET", self.keys[0]), b"1")
+
+
 @unittest.skipUnless(os.path.exists(SHIM), "this build cannot preload the resolver shim")
 class TestMetadataNodes(unittest.TestCase):
     def test_every_metadata_node_moves_behind_a_running_proxy(self):
