@@ -1,4 +1,4 @@
-"""Network partitions for `./dev chaos failover`.
+"""Network partitions for the scenarios `failover`, `moves` and `transactions`.
 
 Each function in SIDES returns the two sides of a partition. A partition is randomly symmetric or one-way, and lasts
 from 50 ms to several times `down-after`.
@@ -6,10 +6,9 @@ from 50 ms to several times `down-after`.
 
 import time
 
-from harness import wait_until
+import data
 
 MAX_PARTITION_S = 8
-FAILOVER_TIMEOUT_S = 15
 
 
 def all_processes(run):
@@ -62,7 +61,9 @@ def routes(run, isolated, others):
     """
     forward = [(a.machine, b.machine) for a in isolated for b in others if b not in isolated]
     back = [(b, a) for a, b in forward]
-    return run.rng.choice((forward + back, forward + back, forward, back))
+    direction, chosen = run.rng.choice((("to and from", forward + back),) * 2 + (("from", forward), ("to", back)))
+    print("%s   dropping packets %s %s" % (data.wall_time(), direction, ", ".join(a.machine.host for a in isolated)), flush=True)
+    return chosen
 
 
 def fault(sides):
@@ -74,36 +75,40 @@ def fault(sides):
     return cut
 
 
-def wait_replaced(run, node):
-    """Waits for the failover. The node has no persistence, so an earlier restart would empty its replica too."""
-
-    def replaced():
-        return node.port not in [slots[2][1] for slots in run.meta.leader().keyway("SLOTS")]
-
-    wait_until(replaced, FAILOVER_TIMEOUT_S, "the dead primary to be replaced")
-
-
 def kill_unseen(run):
     """Kills a primary while the leader cannot reach any Redis node, so another metadata node must take over."""
-    node = run.node("primary")
+    node = run.replaceable_shards()[0][0]
     run.net.cut(*routes(run, *leader_and_nodes(run)))
     time.sleep(run.rng.uniform(0, 4))
-    node.kill()
-    wait_replaced(run, node)
+    run.checker.begin_fault()
+    run.kill(node)
+    run.wait_replaced(node)
     run.net.cut()
     node.start()
 
 
 def cut_and_kill(run):
-    """Kills a primary during a random partition."""
+    """Kills a primary during a random partition. That may have emptied its in-sync set, so no failover is expected."""
     isolated, others = run.rng.choice(SIDES)(run)
     node = run.node("primary")
     run.net.cut(*routes(run, isolated, others))
     time.sleep(run.rng.uniform(0, 3))
-    node.kill()
+    run.kill(node)
     time.sleep(run.rng.uniform(0, 3))
     run.net.cut()
-    wait_replaced(run, node)
+    time.sleep(run.rng.uniform(0, 2))
+    node.start()
+
+
+def cut_replica_and_kill(run):
+    """Kills a primary whose replicas were cut off from it for a while, and ends the partition before it restarts."""
+    node, *replicas = run.initial_shards()[0]
+    run.net.cut(*routes(run, replicas, [node]))
+    time.sleep(run.rng.uniform(0.5, 5))
+    run.checker.begin_fault()
+    run.kill(node)
+    run.net.cut()
+    time.sleep(run.rng.uniform(0, 3))
     node.start()
 
 
@@ -121,4 +126,4 @@ def old_friends(run):
 
 SIDES = (primary, primary_and_meta, replica, bus, meta, leader_and_nodes, proxy_and_meta, proxy_and_nodes, in_two)
 FAULTS = {"cut_" + sides.__name__: fault(sides) for sides in SIDES}
-FAULTS.update(kill_unseen=kill_unseen, cut_and_kill=cut_and_kill, old_friends=old_friends)
+FAULTS.update(kill_unseen=kill_unseen, cut_and_kill=cut_and_kill, cut_replica_and_kill=cut_replica_and_kill, old_friends=old_friends)

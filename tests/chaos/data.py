@@ -13,6 +13,11 @@ The run prints its seed, which determines the faults, and ends with "N passed, N
 """
 
 import argparse
+import bisect
+import collections
+import contextlib
+import datetime
+import math
 import os
 import random
 import socket
@@ -31,56 +36,150 @@ NODE_TIMEOUT_MS = 1500  # longer than any freeze, so that freezes do not trigger
 SHUTDOWN_S = 8
 REPLY_TIMEOUT_S = 25  # request-timeout plus a margin for a busy host
 POP_S = ("0.2", "1", "2")
+LOSS_WINDOW_S = 2  # without `durable`, a fault may lose the writes of this many seconds before it
 
 RAN, IN_DOUBT, NOT_RUN = "ran", "in doubt", "did not run"
 
 
+def wall_time(moment=None):
+    """Formats a value of time.monotonic(), by default the current one, as the logs show it."""
+    age = datetime.timedelta(seconds=0 if moment is None else time.monotonic() - moment)
+    return (datetime.datetime.now(datetime.timezone.utc) - age).strftime("%H:%M:%S.%f")[:-3]
+
+
+class Growth:
+    """The acknowledged values of a counter over time."""
+
+    def __init__(self, value=0):
+        self.values, self.times = [value], [time.monotonic()]
+
+    def acknowledge(self, value):
+        if value > self.values[-1]:
+            self.times.append(time.monotonic())
+            self.values.append(value)
+
+    def first_above(self, value):
+        """Returns when a higher value was first acknowledged, or infinity."""
+        at = bisect.bisect_right(self.values, value)
+        return self.times[at] if at < len(self.values) else math.inf
+
+
+class SharedCounter:
+    """A counter that several clients increment. It must never fall, or return a value twice."""
+
+    def __init__(self, name):
+        self.name, self.growth = name, Growth()
+        self.returned = {}  # value: when it was acknowledged
+
+    def incremented(self, checker, value, sent):
+        with checker.lock:
+            earlier, self.returned[value] = self.returned.get(value), time.monotonic()
+            self.growth.acknowledge(value)
+        if earlier:
+            checker.lost(earlier, "%s returned %d twice" % (self.name, value))
+        else:
+            checker.check_growth(self.name, self.growth, value - 1, sent)
+
+    def check(self, checker, value):
+        checker.check_growth(self.name, self.growth, value)
+        self.growth, self.returned = Growth(value), {}
+
+
 class Checker:
-    """Records the replies that clients received. `outcomes` groups the elements of each list by their push's outcome.
+    """Records the replies that clients received, and decides whether a lost write breaks the guarantee.
+
+    A run calls begin_fault(), injects the fault, waits for the recovery, checks all data and calls end_fault(). Each loss
+    is therefore judged against the fault that caused it. The checks continue from the data that they found.
     """
 
-    def __init__(self):
+    def __init__(self, durable=0):
+        self.durable = durable
         self.lock = threading.Lock()
         self.failures = []
-        self.outcomes = {tag: {RAN: set(), IN_DOUBT: set(), NOT_RUN: set()} for tag in range(TAGS)}
+        # For each list and outcome, the pushed elements and the times of their replies.
+        self.outcomes = {tag: {RAN: {}, IN_DOUBT: {}, NOT_RUN: {}} for tag in range(TAGS)}
         self.popped = {tag: [] for tag in range(TAGS)}
         self.counts = {}  # (tag, writer) -> {outcome: increments}
-        self.requests = 0
+        self.growth = collections.defaultdict(Growth)  # with the same keys
+        self.requests = self.excused = 0
+        self.fault_at = None
+        self.checked_at = time.monotonic()
+
+    def begin_fault(self):
+        """Call it again before a fault's decisive step, so that the preparation excuses nothing."""
+        self.fault_at = time.monotonic()
+
+    def end_fault(self):
+        self.fault_at, self.checked_at = None, time.monotonic()
+
+    def settle(self):
+        """Waits until the guarantee covers all data that the last check found."""
+        if not self.durable:
+            time.sleep(max(0, self.checked_at + LOSS_WINDOW_S - time.monotonic()))
+
+    def lost(self, acknowledged_at, text):
+        """Reports a lost write. This is the only place that excuses one."""
+        if self.fault_at is None:
+            self.fail("%s (acknowledged at %s, and there was no fault)" % (text, wall_time(acknowledged_at)))
+        elif self.durable or acknowledged_at < self.fault_at - LOSS_WINDOW_S:
+            self.fail("%s (acknowledged at %s, fault at %s)" % (text, wall_time(acknowledged_at), wall_time(self.fault_at)))
+        else:
+            self.excused += 1
+
+    def check_growth(self, name, growth, value, sent=math.inf):
+        """Checks that a counter reflects all increments that were acknowledged before the read was sent."""
+        with self.lock:
+            acknowledged_at = growth.first_above(value)
+        if acknowledged_at < sent:
+            self.lost(acknowledged_at, "%s fell from %d to %d" % (name, growth.values[-1], value))
 
     def fail(self, text):
         with self.lock:
             self.failures.append(text)
             should_print = len(self.failures) <= 20
         if should_print:
-            print("FAILED: " + text, flush=True)
+            print("%s FAILED: %s" % (wall_time(), text), flush=True)
 
     def pushed(self, tag, element, outcome):
         with self.lock:
-            self.outcomes[tag][outcome].add(element)
+            self.outcomes[tag][outcome][element] = time.monotonic()
 
     def counted(self, tag, writer, outcome):
         with self.lock:
             row = self.counts.setdefault((tag, writer), {RAN: 0, IN_DOUBT: 0, NOT_RUN: 0})
             row[outcome] += 1
+            self.growth[tag, writer].acknowledge(row[RAN])
 
     def check_list(self, tag, left):
-        seen = self.popped[tag] + left
+        seen = collections.Counter(self.popped[tag] + left)
         known = self.outcomes[tag]
-        for element in known[RAN] - set(seen):
-            self.fail("list %d lost %s, which was acknowledged" % (tag, element))
-        for element in {e for e in seen if seen.count(e) > 1}:
-            self.fail("list %d returned %s %d times" % (tag, element, seen.count(element)))
-        for element in known[NOT_RUN] & set(seen):
+        for element in [element for element in known[RAN] if element not in seen]:
+            self.lost(known[RAN].pop(element), "list %d lost %s" % (tag, element))
+        for element in [element for element, times in seen.items() if times > 1]:
+            self.fail("list %d returned %s %d times" % (tag, element, seen[element]))
+        for element in known[NOT_RUN].keys() & seen.keys():
             self.fail("list %d has %s, whose push was reported as not executed" % (tag, element))
 
     def check_counter(self, key, value):
         row = self.counts[key]
-        if not row[RAN] <= value <= row[RAN] + row[IN_DOUBT]:
+        self.check_growth("counter %r" % (key,), self.growth[key], value)
+        if value > row[RAN] + row[IN_DOUBT]:
             self.fail("counter %r is %d after %r" % (key, value, row))
+        row[RAN], row[IN_DOUBT] = value, row[RAN] + row[IN_DOUBT] - value
+        self.growth[key] = Growth(value)
+
+    def check_writers(self, c):
+        """Checks the lists and counters of all Writers, which must be idle."""
+        for tag in range(TAGS):
+            self.check_list(tag, [e.decode() for e in c.ok("LRANGE", "{t%d}list" % tag, 0, -1)])
+        for key in self.counts:
+            self.check_counter(key, int(c.ok("GET", "{t%d}count%d" % key) or 0))
 
 
 class Client(threading.Thread):
     """A load thread. Reconnects to a random proxy whenever its connection closes."""
+
+    PAUSE_S = 0  # between steps
 
     def __init__(self, run, number):
         super().__init__(daemon=True)
@@ -88,6 +187,11 @@ class Client(threading.Thread):
         self.number = number
         self.rng = random.Random("%d/%d" % (run.seed, number))
         self.conn = None
+        self.stepping, self.enabled = threading.Lock(), threading.Event()
+        self.enabled.set()
+
+    def check(self, c):
+        """Checks this client's data over the connection `c`. All clients are idle."""
 
     def connect(self):
         while self.conn is None and not self.stop.is_set():
@@ -111,7 +215,10 @@ class Client(threading.Thread):
 
     def run(self):
         while not self.stop.is_set() and self.connect():
-            self.step()
+            self.enabled.wait()
+            with self.stepping:
+                self.step()
+            time.sleep(self.PAUSE_S)
             with self.checker.lock:
                 self.checker.requests += 1
         if self.conn:
@@ -156,7 +263,7 @@ class Writer(Client):
         if replies[0] != element.encode() or replies[3] != b"end":
             self.checker.fail("mismatched replies: %r" % replies)
         if replies[1] == b"OK" and isinstance(replies[2], list) and replies[2] != [element.encode()] * 4:
-            self.checker.fail("wrote %s but read %r" % (element, replies[2]))
+            self.checker.lost(time.monotonic(), "wrote %s but read %r" % (element, replies[2]))
 
 
 class Popper(Client):
@@ -169,6 +276,18 @@ class Popper(Client):
                 self.checker.fail("BLPOP of list %d returned %r" % (tag, reply))
             with self.checker.lock:
                 self.checker.popped[tag].append(reply[1].decode())
+
+
+@contextlib.contextmanager
+def idle(clients):
+    """Holds the clients between two steps."""
+    with contextlib.ExitStack() as stack:
+        for client in clients:
+            client.enabled.clear()
+            stack.callback(client.enabled.set)
+        for client in clients:
+            stack.enter_context(client.stepping)
+        yield
 
 
 def finish(run):
@@ -231,10 +350,7 @@ class Run:
         finish(self)
         self.cluster.wait_ok()
         with self.proxies[0].client() as c:
-            for tag in range(TAGS):
-                self.checker.check_list(tag, [e.decode() for e in c.ok("LRANGE", "{t%d}list" % tag, 0, -1)])
-            for tag, writer in self.checker.counts:
-                self.checker.check_counter((tag, writer), int(c.ok("GET", "{t%d}count%d" % (tag, writer)) or 0))
+            self.checker.check_writers(c)
         for proxy in self.proxies:
             proxy.stop()
 

@@ -1,29 +1,31 @@
 #!/usr/bin/python3
 """
-Read and write through two proxies while primaries, replicas, metadata nodes and proxies are killed, frozen, replaced and
-partitioned (see cuts.py). Some faults overlap. Checks:
+Read and write through two proxies while primaries, replicas, whole shards, metadata nodes and proxies are killed, frozen,
+restarted and partitioned (see cuts.py). Nodes also lose the end of their append-only files, and swap addresses. Checks:
 
-* Every acknowledged push is in its list exactly once. One that was reported as not executed is absent, and one in doubt
-  may be present.
-* There is no split brain: no two increments of a counter return the same value, and a replaced primary acknowledges none.
-* Each counter is at least its acknowledged increments, and at most those plus the increments in doubt. Reads are not stale.
-* After each fault, every shard has one primary with synchronized replicas, no failover is pending, and both proxies serve
-  all shards.
+* With `durable`, no acknowledged write is lost. With --durable 0, a fault loses no write that was acknowledged more than
+  two seconds before it. A deleted key that comes back is a lost write. No cross-slot transaction is ever torn.
+* No push or increment is applied twice, or after it was reported as not executed. Reads are not stale.
+* There is no split brain: a replaced primary acknowledges no write.
+* After each fault, every replica is in its shard's in-sync set, no failover is pending, and both proxies serve all shards.
 
-The proxies use `durable 1`, so no single failure may lose an acknowledged write. With --durable 0, lost writes are counted
-and reported. With `durable`, primaries also lose power and restart with a truncated append-only file, and with
---replicas 2 a primary dies while one replica lags and the other is frozen. Partitions require permission to create network namespaces. Pass --no-cuts to skip them.
+With --replicas 2, a primary also dies while one replica lags and the other is frozen. Partitions require permission to
+create network namespaces. Pass --no-cuts to skip them.
 
 The run prints its seed, which determines the faults, and ends with "N passed, N failed, N skipped".
 """
 
 import argparse
+import contextlib
 import glob
+import itertools
 import os
 import random
+import signal
 import sys
 import threading
 import time
+import traceback
 
 HERE = os.path.dirname(os.path.abspath(__file__))
 sys.path[:0] = [HERE, os.path.join(os.path.dirname(HERE), "support")]
@@ -32,7 +34,9 @@ import cuts  # noqa: E402
 import data  # noqa: E402
 import harness  # noqa: E402
 import net  # noqa: E402
-from data import IN_DOUBT, RAN, TAGS, Checker  # noqa: E402
+import processes  # noqa: E402
+import registers  # noqa: E402
+from data import TAGS  # noqa: E402
 from harness import ReplyError, wait_until  # noqa: E402
 from meta_harness import SECRET, MetaCluster, pairs  # noqa: E402
 
@@ -42,31 +46,27 @@ OVERLAP_S = 0.3
 RECOVERY_TIMEOUT_S = 10  # time to detect broken connections and reconnect after a fault
 GOSSIP_MS = 60000  # so that only the metadata service can replace a primary
 DOWN_AFTER_MS = 1000
+REPLACED_AFTER_S = 2  # how long it takes to replace a frozen primary
+REQUEST_TIMEOUT_S = 15
+# The persistence and replication settings of the installers.
+NODE_CONFIG = {"appendonly": "yes", "appendfsync": "everysec", "repl-backlog-size": "64mb", "repl-diskless-load": "disabled"}
+HARMLESS = {"nothing", "planned", "pause", "move_slots"}  # these are not failures, so they excuse no loss
+
+# Also returns the replication ID, which changes whenever a node becomes a primary.
+COUNT = "return {redis.call('INCR', KEYS[1]), redis.call('INFO', 'replication'):match('master_replid:(%x+)')}"
 
 
-# Also returns the port of the node that ran the script.
-COUNT = "return {redis.call('INCR', KEYS[1]), redis.call('INFO', 'server'):match('tcp_port:(%d+)')}"
-
-
-class FailoverChecker(Checker):
+class FailoverChecker(data.Checker):
     def __init__(self, durable):
-        super().__init__()
-        self.durable = durable
-        self.values = {tag: {} for tag in range(TAGS)}  # shared counters: value -> writer
-        self.highest = dict.fromkeys(range(TAGS), 0)  # highest acknowledged value
-        self.acks = []  # since the last fault: (tag, node, send time, reply time)
-        self.lost = self.early = 0
+        super().__init__(durable)
+        self.shared = [data.SharedCounter("shared counter %d" % tag) for tag in range(TAGS)]
+        self.acks = []  # since the last fault: (tag, replication ID, send time, reply time)
 
-    def incremented(self, tag, reply, writer, sent):
+    def incremented(self, tag, reply, sent):
         value, node = reply
         with self.lock:
-            other = self.values[tag].setdefault(value, writer)
-            twice = other is not writer
-            self.values[tag][value] = writer
-            self.highest[tag] = max(self.highest[tag], value)
             self.acks.append((tag, node.decode(), sent, time.monotonic()))
-        if twice:
-            self.record_loss("counter %d returned %d to two clients" % (tag, value))
+        self.shared[tag].incremented(self, value, sent)
 
     def check_split_brain(self):
         """Fails if a node acknowledged a write between two writes that another node acknowledged."""
@@ -83,100 +83,71 @@ class FailoverChecker(Checker):
                     self.fail("split brain on counter %d: %s and %s both accepted writes" % (tag, node, other))
                     return
 
-    def read(self, tag, value, acknowledged, before):
-        """Checks a read for staleness. `before` is the previous value read on the same connection."""
-        if value < acknowledged:
-            self.record_loss("counter %d was read as %d after %d was acknowledged" % (tag, value, acknowledged))
-        elif value < before:
-            self.early += 1
-
-    def record_loss(self, text):
-        """Records a lost acknowledged write. It is a failure with `durable`, and expected with asynchronous
-        replication.
-        """
-        if self.durable:
-            self.fail(text)
-        else:
-            self.lost += 1
-
-    def check_list(self, tag, left):
-        known = self.outcomes[tag]
-        present = set(left)
-        for element in known[RAN] - present:
-            self.record_loss("list %d lost %s, which was acknowledged" % (tag, element))
-        if len(present) != len(left):
-            self.fail("list %d has duplicate elements" % tag)
-        for element in known[data.NOT_RUN] & present:
-            self.fail("list %d has %s, whose push was reported as not executed" % (tag, element))
-
-    def check_counter(self, key, value):
-        row = self.counts[key]
-        if value < row[RAN]:
-            self.record_loss("counter %r is %d after %r" % (key, value, row))
-        elif value > row[RAN] + row[IN_DOUBT]:
-            self.fail("counter %r is %d after %r" % (key, value, row))
-
+    def check_writers(self, c):
+        super().check_writers(c)
+        for tag, counter in enumerate(self.shared):
+            counter.check(self, int(c.ok("GET", "{t%d}shared" % tag) or 0))
+        self.check_split_brain()
 
     def summary(self):
-        pushes = {what: sum(len(row[what]) for row in self.outcomes.values()) for what in (RAN, IN_DOUBT, data.NOT_RUN)}
-        return "pushes: %s; acknowledged and lost: %d; read before they were acknowledged, and lost: %d" % (
-            ", ".join("%d %s" % (n, what) for what, n in pushes.items()), self.lost, self.early)
+        pushes = {what: sum(len(row[what]) for row in self.outcomes.values()) for what in self.outcomes[0]}
+        return "pushes: " + ", ".join("%d %s" % (n, what) for what, n in pushes.items())
 
 
 class Writer(data.Writer):
+    PAUSE_S = 0.005
+
     def step(self):
         self.sequence += 1
         tag, element = self.rng.randrange(TAGS), "%d-%d" % (self.number, self.sequence)
         self.rng.choice((self.push, self.push_in_transaction, self.count, self.increment_shared))(tag, element)
 
-    def increment_shared(self, tag, element):
+    def increment_shared(self, tag, _element):
         sent = time.monotonic()
         replies = self.send(("EVAL", COUNT, 1, "{t%d}shared" % tag))
         if replies and isinstance(replies[0], list):
-            self.checker.incremented(tag, replies[0], element, sent)
+            self.checker.incremented(tag, replies[0], sent)
 
 
 class Reader(data.Client):
-    seen = None  # (connection, {tag: last value read on it})
+    PAUSE_S = 0.005
 
     def step(self):
-        tag = self.rng.randrange(TAGS)
-        acknowledged = self.checker.highest[tag]
-        if not self.seen or self.seen[0] is not self.conn:
-            self.seen = (self.conn, {})
+        tag, sent = self.rng.randrange(TAGS), time.monotonic()
+        counter = self.checker.shared[tag]
         replies = self.send(("GET", "{t%d}shared" % tag))
         if replies and not isinstance(replies[0], ReplyError):
-            value = int(replies[0] or 0)
-            self.checker.read(tag, value, acknowledged, self.seen[1].get(tag, 0))
-            self.seen[1][tag] = value
-        time.sleep(0.002)
+            self.checker.check_growth(counter.name, counter.growth, int(replies[0] or 0), sent)
 
 
 class Run:
     DIRECTIVES = {}  # proxy directives
     META_DIRECTIVES = {}
     REPLICAS = 1  # per shard
+    FAULTS = (
+        "kill_primary", "restart_primary", "kill_replica", "restart_shard", "stale_replica", "reuse_addresses", "power_failure",
+        "quick_restart", "freeze_primary", "freeze_primary_long", "freeze_replica", "planned", "kill_leader", "freeze_leader",
+        "kill_leader_and_primary", "no_majority", "kill_service", "kill_service_and_node", "kill_proxy", "freeze_proxy",
+    )  # fmt: skip
 
     def __init__(self, seed, durable, network=None):
         """With `network`, each process gets its own network namespace, and the faults include partitions."""
         self.seed, self.rng = seed, random.Random(seed)
         self.checker, self.stop = self.create_checker(durable), threading.Event()
         self.net = network
-        self.faults = {**FAULTS, **(cuts.FAULTS if network else {})}
-        config = {}
-        if durable and type(self) is Run:
-            config = {"appendonly": "yes"}
-            self.faults.update(power_failure=Run.power_failure, quick_restart=Run.quick_restart)
-            if self.REPLICAS > durable:
-                self.faults.update(lagging_replica=Run.lagging_replica)
+        self.faults = {name: getattr(type(self), name) for name in self.FAULTS}
+        self.faults.update(cuts.FAULTS if network else {})
+        if self.REPLICAS > max(durable, 1):
+            self.faults.update(lagging_replica=Run.lagging_replica)
         self.initial_nodes = 3 * (1 + self.REPLICAS)  # number of Redis nodes at the start
         machines = [network.host() if network else harness.LOCAL for _ in range(self.initial_nodes + 5)]
-        self.cluster = harness.Cluster(3, self.REPLICAS, node_timeout=GOSSIP_MS, config=config, machines=machines[:-5])
-        self.meta = MetaCluster(3, {"down-after": DOWN_AFTER_MS, **self.META_DIRECTIVES}, machines=machines[-5:-2])
+        self.cluster = harness.Cluster(3, self.REPLICAS, node_timeout=GOSSIP_MS, config=NODE_CONFIG, machines=machines[:-5])
+        # Nodes may change their addresses only if the service has `cluster-nodes`, which the Helm chart sets.
+        directives = {"down-after": DOWN_AFTER_MS, "cluster-nodes": " ".join(self.cluster.addresses()), **self.META_DIRECTIVES}
+        self.meta = MetaCluster(3, directives, machines=machines[-5:-2])
         self.meta.leader().keyway("ATTACH", self.cluster.nodes[0]("CLUSTER", "NODES"))
-        settings = {"workers": 2, "meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "request-timeout": 15000, **self.DIRECTIVES}
-        if durable:
-            settings["durable"] = durable
+        settings = {"workers": 2, "meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "durable": durable}
+        settings.update({"request-timeout": 1000 * REQUEST_TIMEOUT_S, **self.DIRECTIVES})
         self.proxies = [harness.Proxy(None, settings, machine=machine) for machine in machines[-2:]]
         self.clients = self.create_clients()
         self.done = dict.fromkeys(self.faults, 0)
@@ -187,25 +158,43 @@ class Run:
         return FailoverChecker(durable)
 
     def create_clients(self):
-        return [Writer(self, i) for i in range(WRITERS)] + [Reader(self, WRITERS + i) for i in range(READERS)]
+        clients = [Writer(self, i) for i in range(WRITERS)] + [Reader(self, WRITERS + i) for i in range(READERS)]
+        tags = ["t%d" % tag for tag in range(TAGS)]
+        clients.append(registers.RegisterWriter(self, len(clients), tags))
+        return clients + [registers.TransactionWriter(self, len(clients), registers.Counters(tags[:6]))]
+
+    def start_load(self):
+        self.checker.end_fault()  # the initial data is new, too
+        for client in self.clients:
+            client.start()
 
     # ---- cluster state
 
     def nodes(self):
         return [pairs(node) for node in self.meta.leader().keyway("NODES")]
 
+    def members(self):
+        """Returns (KEYWAY NODES row, Server) pairs."""
+        servers = {node.addr: node for node in self.cluster.nodes}
+        return [(row, servers.get(row["address"])) for row in self.nodes()]
+
     def healthy(self):
-        nodes = self.nodes()
+        members = self.members()
+        primaries = [row["id"] for row, _ in members if row["role"] == "primary"]
+        replicas = [row["primary"] for row, _ in members if row["role"] == "replica"]
         return (
             self.meta.leader().keyway("OPS") == []
-            and sorted(node["role"] for node in nodes) == ["primary"] * 3 + ["replica"] * 3 * self.REPLICAS
-            and all(node["reachable"] == 1 and node["failed"] == 0 for node in nodes)
-            and all(n.info("replication").get("master_link_status", "up") == "up" for n in self.cluster.nodes)
-            and all(n.info("persistence")["aof_rewrite_in_progress"] == "0" for n in self.cluster.nodes)
+            and len(members) >= self.initial_nodes
+            and sorted(primaries * self.REPLICAS) == sorted(replicas)
+            and all(node and row["reachable"] == 1 and row["failed"] == 0 for row, node in members)
+            and all(node("CLUSTER", "MYID").decode() == row["id"] for row, node in members)
+            and all(node.info("persistence")["aof_rewrite_in_progress"] == "0" for _, node in members)
+            and harness.replicas_online([node for _, node in members]) == len(replicas)
         )
 
     def wait_healthy(self):
-        wait_until(self.healthy, 60, "each shard to have a primary and its replicas in sync")
+        wait_until(self.healthy, 60, "each shard to have a primary and its replicas")
+        self.meta.wait_in_sync()
 
     def served(self):
         """Writes to every shard through every proxy. Raises an exception if a write fails."""
@@ -216,33 +205,112 @@ class Run:
         return True
 
     def node(self, role):
-        port = int(self.rng.choice([n for n in self.nodes() if n["role"] == role])["address"].rsplit(":", 1)[1])
-        return next(node for node in self.cluster.nodes if node.port == port)
+        return self.rng.choice([node for row, node in self.members() if row["role"] == role])
+
+    def initial_shards(self):
+        """Returns the shards that no migration adds or removes, in random order, as lists that start with the primary."""
+        members = self.members()
+        primaries = [(row, node) for row, node in members if row["role"] == "primary" and node in self.cluster.nodes[:self.initial_nodes]]
+        shards = [[node] + [other for of, other in members if of["role"] == "replica" and of["primary"] == row["id"]] for row, node in primaries]
+        return self.rng.sample(shards, len(shards))
+
+    def replaceable_shards(self):
+        """Like initial_shards(), but waits until a replica can take over in each."""
+        self.meta.wait_in_sync()
+        return self.initial_shards()
+
+    def wait_replaced(self, node):
+        def replaced():
+            return not any(row["role"] == "primary" and row["address"] == node.addr for row in self.nodes())
+
+        wait_until(replaced, 30, "%s to be replaced" % node.addr)
 
     # ---- faults; each leaves all processes running
 
+    def kill(self, *nodes):
+        """Kills the nodes at the same time."""
+        print("%s   killing %s" % (data.wall_time(), ", ".join(node.addr for node in nodes)), flush=True)
+        for node in nodes:
+            node.proc.kill()
+        for node in nodes:
+            node.kill()
+
+    def start_in_any_order(self, nodes):
+        for node in self.rng.sample(nodes, len(nodes)):
+            time.sleep(self.rng.choice((0, self.rng.uniform(0, 3))))
+            node.start()
+
     def kill_primary(self):
         node = self.node("primary")
-        node.kill()
+        self.kill(node)
         time.sleep(self.rng.uniform(0, 1.5))
         node.start()
 
+    def restart_primary(self):
+        """Restarts a primary at once, so that its return races with its failover."""
+        node = self.node("primary")
+        self.kill(node)
+        node.start()
+
+    def restart_shard(self):
+        shard = self.initial_shards()[0]
+        self.kill(*shard)
+        self.start_in_any_order(shard)
+
+    def stale_replica(self):
+        """Restarts a primary whose replicas lack more writes than a failover may lose."""
+        primary, *replicas = self.initial_shards()[0]
+        for node in replicas:
+            node.freeze()
+        primary("CLIENT", "KILL", "TYPE", "replica")  # otherwise, their sockets would buffer the next writes
+        time.sleep(data.LOSS_WINDOW_S + self.rng.uniform(0.3, 2))
+        self.checker.begin_fault()
+        self.kill(primary)
+        for node in replicas:
+            node.thaw()
+        time.sleep(self.rng.choice((0.3, 3)))
+        primary.start()
+
+    def reuse_addresses(self):
+        """Restarts two shards as Kubernetes might: a primary swaps its address with a node of the other shard."""
+        first, second = self.initial_shards()[:2]
+        a, b = first[0], self.rng.choice(second)
+        stopped = self.rng.choice(([a, b], first + second))
+        if self.rng.random() < 0.5:
+            for node in self.meta.nodes:
+                node.kill()
+        self.kill(*stopped)
+        print("%s   swapping %s and %s" % (data.wall_time(), a.addr, b.addr), flush=True)
+        (a.machine, a.port, a.bus_port), (b.machine, b.port, b.bus_port) = (b.machine, b.port, b.bus_port), (a.machine, a.port, a.bus_port)
+        for node in (a, b):
+            node.config["bind"] = node.machine.host
+        self.start_in_any_order([node for node in stopped if node is not a])
+        time.sleep(self.rng.uniform(0, 2))
+        b.restart()  # changes its replication ID, which would reveal a replica that has copied it
+        self.meta.heal()
+        time.sleep(self.rng.uniform(0, 2))
+        a.start()
+
     def kill_replica(self):
         node = self.node("replica")
-        node.kill()
+        self.kill(node)
         time.sleep(self.rng.uniform(0, 1))
         node.start()
 
-    def freeze(self, node, factor):
+    def freeze(self, node, shortest, longest):
+        print("%s   freezing %s" % (data.wall_time(), node.addr), flush=True)
         node.freeze()
-        time.sleep(self.rng.uniform(0.05, factor * DOWN_AFTER_MS / 1000))
+        time.sleep(self.rng.uniform(shortest, longest) * REPLACED_AFTER_S)
         node.thaw()
 
     def freeze_primary(self):
-        self.freeze(self.node("primary"), 0.8)
+        self.freeze(self.node("primary"), 0.02, 0.8)
 
     def freeze_primary_long(self):
-        self.freeze(self.node("primary"), 3)
+        self.freeze(self.node("primary"), 0.8, 2.5)
+
+    def freeze_replica(self):
+        self.freeze(self.node("replica"), 0.02, 2)
 
     def planned(self):
         node, allowed_errors = self.node("primary"), ["did not catch up", "no longer the leader"]
@@ -255,39 +323,32 @@ class Run:
 
     def lagging_replica(self):
         """Kills a primary while only its lagging replica is responsive."""
-        primary = self.node("primary")
-        lagging, *others = self.cluster.replicas_of(primary)
+        primary, lagging, *others = self.replaceable_shards()[0]
         lagging.freeze()
         primary("CLIENT", "KILL", "TYPE", "replica")  # otherwise, its socket would buffer the next writes
         time.sleep(self.rng.uniform(1.2, 2))
+        self.checker.begin_fault()
         for node in others:
             node.freeze()
-        primary.kill()
+        self.kill(primary)
         lagging.thaw()
         time.sleep(self.rng.uniform(0.3, 1.5))
         for node in others:
             node.thaw()
-        wait_until(lambda: not self.is_primary(primary), 60, "a replica to be promoted")
+        self.wait_replaced(primary)
         primary.start()
 
-    def is_primary(self, node):
-        return any(n["role"] == "primary" and n["address"] == node.addr for n in self.nodes())
-
-    def restart_truncated(self, nodes, sync_delay=0):
-        """Restarts primaries with truncated append-only files."""
-        for node in nodes:
-            node.kill()
+    def restart_truncated(self, nodes):
+        """Restarts primaries with truncated append-only files. Only their replicas still have all the data."""
+        self.kill(*nodes)
         for node in nodes:
             for path in glob.glob(os.path.join(node.dir, "appendonlydir", "*.incr.aof")):
                 os.truncate(path, os.path.getsize(path) // 2)
-            config, node.config = node.config, {**node.config, "repl-diskless-sync-delay": sync_delay}
             node.start()
-            node.config = config
-        time.sleep(3)  # a restarted primary rejects commands for 2 seconds
 
     def power_failure(self):
         """Freezes two of the three primaries at once, and restarts them with truncated append-only files."""
-        nodes = self.rng.sample([node for node in self.cluster.nodes if self.is_primary(node)], 2)
+        nodes = [shard[0] for shard in self.replaceable_shards()[:2]]
         for node in nodes:
             node.freeze()
         time.sleep(self.rng.uniform(0.5, 3))
@@ -295,13 +356,12 @@ class Run:
 
     def quick_restart(self):
         """Restarts a primary before the offsets of its replicas can be compared."""
-        primary = self.node("primary")
-        replicas = self.cluster.replicas_of(primary)
+        primary, *replicas = self.replaceable_shards()[0]
         for node in replicas:
             node.freeze()
-        thaw = threading.Timer(self.rng.uniform(0, 2.5), lambda: [node.thaw() for node in replicas])
+        thaw = threading.Timer(self.rng.uniform(0, 4), lambda: [node.thaw() for node in replicas])
         thaw.start()
-        self.restart_truncated([primary], sync_delay=2)  # a frozen replica cannot be held
+        self.restart_truncated([primary])
         thaw.join()
 
     def kill_leader(self):
@@ -309,9 +369,14 @@ class Run:
         time.sleep(self.rng.uniform(0, 0.5))
         self.meta.heal()
 
+    def freeze_leader(self):
+        self.meta.leader().stop()
+        time.sleep(self.rng.uniform(0.05, 3))
+        self.meta.heal()
+
     def kill_leader_and_primary(self):
         node, leader = self.node("primary"), self.meta.leader()
-        node.kill()
+        self.kill(node)
         time.sleep(self.rng.uniform(0, 0.05))
         leader.kill()
         time.sleep(self.rng.uniform(0.5, 1))
@@ -326,31 +391,85 @@ class Run:
         time.sleep(self.rng.uniform(0.5, 4))
         self.meta.heal()
 
+    def kill_service(self):
+        for node in self.meta.nodes:
+            node.kill()
+        time.sleep(self.rng.uniform(0.5, 5))
+        self.meta.heal()
+
+    def kill_service_and_node(self):
+        """Restarts a Redis node while the whole metadata service is down. Its shard may stop until the service returns."""
+        node = self.node(self.rng.choice(("primary", "replica")))
+        for meta in self.meta.nodes:
+            meta.kill()
+        time.sleep(self.rng.uniform(0, 3))
+        self.checker.begin_fault()
+        self.kill(node)
+        time.sleep(self.rng.uniform(0, 3))
+        node.start()
+        time.sleep(self.rng.uniform(0, 2))
+        self.meta.heal()
+
     def kill_proxy(self):
         proxy = self.rng.choice(self.proxies)
         harness.stop_process(proxy.proc)
         proxy.start()
 
-    def inject_fault(self):
-        name = self.rng.choice(list(self.faults))
-        print("%8.1f %s" % (time.monotonic() - self.began, name), flush=True)
+    def freeze_proxy(self):
+        """The other proxy recovers this one's transactions, whose steps it must not repeat when it resumes."""
+        proxy = self.rng.choice(self.proxies)
+        proxy.proc.send_signal(signal.SIGSTOP)
+        time.sleep(self.rng.uniform(0.05, 3))
+        proxy.proc.send_signal(signal.SIGCONT)
+
+    def strike(self, name):
+        print("%s %s" % (data.wall_time(), name), flush=True)
+        if name not in HARMLESS:
+            self.checker.begin_fault()
         self.faults[name](self)
-        ended = time.monotonic()
-        wait_until(self.served, RECOVERY_TIMEOUT_S, "both proxies to serve all shards after " + name)
-        self.wait_healthy()
-        self.slowest = max(self.slowest, (time.monotonic() - ended, name))
-        self.checker.check_split_brain()
         self.done[name] += 1
 
-    # ---- final checks
+    def recover(self, name):
+        ended = time.monotonic()
+        self.wait_healthy()
+        wait_until(self.served, RECOVERY_TIMEOUT_S, "both proxies to serve all shards after " + name)
+        self.slowest = max(self.slowest, (time.monotonic() - ended, name))
+        with data.idle(self.clients), self.proxies[0].client() as c:
+            self.check_data(c)
+            self.checker.end_fault()
+
+    def inject_fault(self, name):
+        time.sleep(self.rng.uniform(0, 0.8))  # lets the clients get past the locks that the last fault has left
+        self.checker.settle()
+        self.strike(name)
+        self.recover(name)
+
+    # ---- checks
+
+    def check_data(self, c):
+        """Runs after each fault, while the clients are idle."""
+        self.checker.check_writers(c)
+        for client in self.clients:
+            client.check(c)
+
+    def leftovers(self):
+        """Returns the locks and records of transactions. Tombstones are omitted, because they expire."""
+        primaries = [node for row, node in self.members() if row["role"] == "primary"]
+        return [key for node in primaries for key in node("KEYS", "keyway:{*") if b"}ended:" not in key]
 
     def final_check(self):
         data.finish(self)
+        wait_until(lambda: not self.leftovers(), 40, "all transactions to finish: %r" % self.leftovers()[:5])
         with self.proxies[0].client() as c:
-            for tag in range(TAGS):
-                self.checker.check_list(tag, [e.decode() for e in c.ok("LRANGE", "{t%d}list" % tag, 0, -1)])
-            for tag, writer in self.checker.counts:
-                self.checker.check_counter((tag, writer), int(c.ok("GET", "{t%d}count%d" % (tag, writer)) or 0))
+            self.check_data(c)
+
+    def describe(self):
+        """Returns the state of all processes, for failure messages."""
+        parts = [self.meta.tails(30)]
+        parts += ["--- %s (%s)\n%s" % (node.addr, node.dir if node.alive() else "exited", node.log_tail(10 if node.alive() else 100)) for node in self.cluster.nodes]
+        with contextlib.suppress(AssertionError, OSError, ReplyError):
+            parts += map(repr, self.nodes() + self.meta.leader().keyway("OPS"))
+        return "\n".join(parts)
 
     def close(self):
         self.stop.set()
@@ -362,23 +481,15 @@ class Run:
         self.cluster.stop()
 
 
-FAULTS = {
-    name: getattr(Run, name)
-    for name in (
-        "kill_primary", "kill_replica", "freeze_primary", "freeze_primary_long", "planned", "kill_leader",
-        "kill_leader_and_primary", "no_majority", "kill_proxy",
-    )
-}
-
-
 def main(run_class=Run, description=__doc__):
     options = argparse.ArgumentParser(description=description, formatter_class=argparse.RawDescriptionHelpFormatter)
     options.add_argument("--seconds", type=float, default=1800)
     options.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 32))
-    options.add_argument("--durable", type=int, default=1)
+    options.add_argument("--durable", type=int, default=1, help="Set `durable` on the proxies (default: %(default)s)")
     options.add_argument("--replicas", type=int, default=1, help="Start this many replicas per shard (default: %(default)s)")
     options.add_argument("--no-cuts", action="store_true", help="Skip network partitions, which require privileges")
     options.add_argument("--only", help="Inject only these comma-separated faults")
+    options.add_argument("--once", action="store_true", help="Inject each fault once, in order, and ignore --seconds")
     options = options.parse_args()
     run_class.REPLICAS = options.replicas
     print("seed %d" % options.seed, flush=True)
@@ -387,24 +498,30 @@ def main(run_class=Run, description=__doc__):
     except net.NetworkUnavailable as e:
         print("chaos: %s. Run as root, or pass --no-cuts to skip partitions." % e)
         return 2
-    if options.only:
-        run.faults = {name: run.faults[name] for name in options.only.split(",")}
-    run.began = time.monotonic()
-    checker = run.checker
+    if processes.keep_files():
+        print("logs: " + " ".join(part.dir for part in (run.cluster, run.meta, *run.proxies)), flush=True)
+    names = options.only.split(",") if options.only else list(run.faults)
+    checker, deadline = run.checker, time.monotonic() + options.seconds
+    # Each round has every fault once, in a new order.
+    rounds = (name for _ in itertools.count() for name in run.rng.sample(names, len(names)))
     try:
-        for client in run.clients:
-            client.start()
-        while time.monotonic() < run.began + options.seconds and not checker.failures:
-            run.inject_fault()
-        run.final_check()
-    except AssertionError as e:
-        checker.fail(str(e))
-        print(run.meta.tails(30))
+        run.start_load()
+        for name in names if options.once else itertools.takewhile(lambda _: time.monotonic() < deadline, rounds):
+            run.inject_fault(name)
+            if checker.failures:
+                break
+        else:
+            run.final_check()
+    except (AssertionError, OSError, ReplyError, harness.ConnectionClosed) as e:
+        checker.fail("%s: %s" % (type(e).__name__, e))
+        traceback.print_exc()
     finally:
+        if checker.failures:
+            print(run.describe())
         run.close()
-    print("%d requests; %s" % (checker.requests, checker.summary()))
+    print("%d requests; %d signs of a loss that the guarantee allows; %s" % (checker.requests, checker.excused, checker.summary()))
     print("faults: %s; slowest recovery: %.1f s after %s" % (
-        ", ".join("%d %s" % (n, name) for name, n in run.done.items()), *run.slowest))
+        ", ".join("%d %s" % (n, name) for name, n in run.done.items() if n), *run.slowest))
     print("%d passed, %d failed, 0 skipped" % (0 if checker.failures else sum(run.done.values()), len(checker.failures)))
     return 1 if checker.failures else 0
 

@@ -1,26 +1,20 @@
 #!/usr/bin/python3
 """
 Migrate slots with `keyway-cli shard add`, `shard remove`, `reshard` and `rebalance` while clients read, write and scan
-through two proxies. Primaries, replicas, metadata nodes, proxies and keyway-cli are killed or frozen in turn. In addition to
-the checks of `./dev chaos failover`:
+through two proxies. Each migration meets one fault of `./dev chaos failover`, or keyway-cli is killed. On Redis 8.8 and
+Valkey 9.1, atomic and key-by-key migrations alternate. In addition to the checks of that scenario:
 
 * After each migration, every key is on exactly one shard and its replicas, with the correct value and expiration time.
 * All Redis nodes and the metadata service agree on the slot map, and no slot is left migrating or importing.
-* No acknowledged write is lost, and cross-slot transactions stay atomic (see registers.py). Deleted keys that come back
-  after a fault are counted.
 * A scan through a proxy returns every key that existed for the entire scan.
 * Clients never see MOVED, ASK, TRYAGAIN or CLUSTERDOWN, and see no errors at all unless a process fails.
-  Only a cross-slot transaction may give up while one of its shards is unavailable.
-
-Pass --durable 0 to test the atomic migration of Redis 8.8 and Valkey 9.1. Lost writes are then only counted.
+  Only a cross-slot transaction, or a request that has waited for `request-timeout`, may give up on a shard.
 
 The run prints its seed, which determines the faults, and ends with "N passed, N failed, N skipped".
 """
 
-import argparse
 import collections
 import os
-import random
 import subprocess
 import sys
 import time
@@ -45,8 +39,6 @@ ALLOWED_TRANSACTION_ERRORS = ALLOWED_ERRORS | {"TIMEOUT", "TRYAGAIN", "CLUSTERDO
 
 class MigrationChecker(failover.FailoverChecker):
     fault_free_since = None  # start of the current migration if it has no fault, otherwise None
-    had_fault = True
-    resurrected = 0
 
     def __init__(self, durable):
         super().__init__(durable)
@@ -57,11 +49,17 @@ class MigrationChecker(failover.FailoverChecker):
         fault_free = self.fault_free_since and sent > self.fault_free_since
         if replies is None and fault_free:
             self.fail("connection closed unexpectedly after %r" % (commands,))
+        if time.monotonic() - sent >= failover.REQUEST_TIMEOUT_S:
+            allowed = allowed | {"TIMEOUT", "CLUSTERDOWN"}
         for reply in replies or []:
             if isinstance(reply, ReplyError):
                 self.errors[reply.code] += 1
                 if fault_free or reply.code not in allowed:
                     self.fail("%r returned %s%r" % (commands, "without a fault: " if fault_free else "", reply))
+
+    def summary(self):
+        errors = ", ".join("%d %s" % (n, code) for code, n in self.errors.items()) or "none"
+        return "%d scans; errors: %s; keys expire at most %d ms late" % (self.scans, errors, self.latest_ms)
 
 
 class ErrorCheckingClient:
@@ -91,13 +89,7 @@ class Reader(ErrorCheckingClient, failover.Reader):
 
 
 class RegisterWriter(ErrorCheckingClient, registers.RegisterWriter):
-    strict = False
-
-    def excuses_resurrection(self):
-        """A failover during a batch of MIGRATE can bring back a key that was just deleted (see limitations.md)."""
-        excused = not self.strict and self.checker.had_fault
-        self.checker.resurrected += excused
-        return excused
+    pass
 
 
 class TransactionWriter(ErrorCheckingClient, registers.TransactionWriter):
@@ -126,16 +118,13 @@ class Scanner(ErrorCheckingClient, data.Client):
 
 class Run(failover.Run):
     META_DIRECTIVES = {"move-together-for": 0}  # otherwise, the transactions would start migrations of their own
+    FAULTS = (*failover.Run.FAULTS, "nothing", "kill_command", "pause")
 
     def __init__(self, seed, durable, network=None):
-        self.rejoined = collections.Counter()  # by address
         super().__init__(seed, durable, network)
         self.spares = [self.spare("spare-%d" % nth) for nth in range(1 + self.REPLICAS)]
         self.cluster.nodes += self.spares
         self.command = None  # the keyway-cli process
-        self.faults = FAULTS
-        self.changes = dict.fromkeys(CHANGES, 0)
-        self.done = dict.fromkeys(FAULTS, 0)
         with self.proxies[0].client() as c:
             written = c.pipeline([("SET", "k%d" % i, "v%d" % i, "PXAT", EXPIRE_AT_MS + i) for i in range(KEYS)])
             assert set(written) == {b"OK"}, written
@@ -145,10 +134,8 @@ class Run(failover.Run):
 
     def create_clients(self):
         clients = [Writer(self, i) for i in range(6)] + [Reader(self, 6), Scanner(self, 7)]
-        if self.checker.durable:
-            tags = ["t%d" % tag for tag in range(data.TAGS)]
-            clients += [RegisterWriter(self, 8, tags), TransactionWriter(self, 9, registers.Counters(tags[:6]))]
-        return clients
+        tags = ["t%d" % tag for tag in range(data.TAGS)]
+        return clients + [RegisterWriter(self, 8, tags), TransactionWriter(self, 9, registers.Counters(tags[:6]))]
 
     def spare(self, name):
         directory = os.path.join(self.cluster.dir, name)
@@ -158,60 +145,6 @@ class Run(failover.Run):
         return harness.Server(None, directory, config, cluster=True, machine=machine).start()
 
     # ---- cluster state
-
-    def members(self):
-        """Returns (KEYWAY NODES row, Server) pairs."""
-        servers = {node.port: node for node in self.cluster.nodes}
-        return [(row, servers[int(row["address"].rsplit(":", 1)[1])]) for row in self.nodes()]
-
-    def healthy(self):
-        members = self.members()
-        primaries = [row["id"] for row, _ in members if row["role"] == "primary"]
-        replicas = [row["primary"] for row, _ in members if row["role"] == "replica"]
-        return (
-            self.meta.leader().keyway("OPS") == []
-            and sorted(primaries * self.REPLICAS) == sorted(replicas)
-            and all(row["reachable"] == 1 and row["failed"] == 0 for row, _ in members)
-            and harness.replicas_online([node for _, node in members]) == len(replicas)
-        )
-
-    def is_fenced(self, node):
-        """Returns True if the node was removed because it failed as the target of an atomic handover."""
-        return sum(meta.log().count("migration: Removed node %s " % node.addr) for meta in self.meta.nodes) > self.rejoined[node.addr]
-
-    def rejoin(self, node):
-        """Empties a fenced node and adds it as a replica again, as the log message tells an operator to."""
-        while self.is_fenced(node):
-            self.rejoined[node.addr] += 1
-        wait_until(lambda: not self.meta.leader().keyway("OPS"), COMMAND_TIMEOUT_S, "the migration to finish")
-        old_id = node("CLUSTER", "MYID")
-        node.kill()
-
-        def forgotten():
-            for other in self.cluster.live_nodes():
-                with other.client() as c:
-                    c("CLUSTER", "FORGET", old_id)  # a Valkey node may have joined again
-            return node not in [member for _, member in self.members()]
-
-        wait_until(forgotten, 60, "the fenced node to leave the slot map")
-        for name in {"nodes.conf", "dump.rdb"} & set(os.listdir(node.dir)):
-            os.remove(os.path.join(node.dir, name))
-        node.start()
-        node.id = node("CLUSTER", "MYID").decode()
-        replicas = collections.Counter(row["primary"] for row in self.nodes() if row["role"] == "replica")
-        primary = min(self.shards(), key=lambda row: replicas[row["id"]])
-        self.run_with_retries(["node", "add", node.addr, "--replica-of", primary["address"]])
-
-    def wait_healthy(self):
-        def fenced():
-            return [node for node in self.cluster.nodes if self.is_fenced(node)]
-
-        while True:
-            wait_until(lambda: fenced() or self.healthy(), 60, "each shard to have a primary and its replicas in sync")
-            if not fenced():
-                return
-            for node in fenced():
-                self.rejoin(node)
 
     def has_spares(self):
         return len(self.nodes()) > self.initial_nodes
@@ -275,21 +208,6 @@ class Run(failover.Run):
         if self.command and self.command.poll() is None:
             self.command.kill()
 
-    def freeze_replica(self):
-        self.freeze(self.node("replica"), 3)
-
-    def freeze_leader(self):
-        leader = self.meta.leader()
-        leader.stop()
-        time.sleep(self.rng.uniform(0.05, 3))
-        self.meta.heal()
-
-    def freeze_proxy(self):
-        proxy = self.rng.choice(self.proxies)
-        proxy.proc.send_signal(harness.signal.SIGSTOP)
-        time.sleep(self.rng.uniform(0.05, 1.5))
-        proxy.proc.send_signal(harness.signal.SIGCONT)
-
     def pause(self):
         for args in (["ops", "pause"], ["ops", "resume"]):
             argv = [harness.bin_path("keyway-cli")] + args + ["--meta", ",".join(self.meta.addresses())]
@@ -298,36 +216,36 @@ class Run(failover.Run):
 
     # ---- one topology change with one fault
 
-    def start_load(self):
-        self.began = time.monotonic()
-        for client in self.clients:
-            client.start()
-
     def next_change(self):
         shares = [row["slots"] for row in self.shards()]
         other = "rebalance" if max(shares) - min(shares) > 1 else "reshard"
         return self.rng.choice(("reshard", other, "remove" if self.has_spares() else "add"))
 
+    def allow_atomic_migration(self, allowed):
+        """Holds until a node restarts, so one migration can also use both kinds."""
+        for node in self.cluster.nodes:
+            node("ACL", "SETUSER", "default", "+@all")
+        harness.deny_atomic_migration(*([] if allowed else self.cluster.nodes))
+
+    def inject_fault(self, name):
+        self.migrate_with_fault(self.next_change(), name)
+
     def migrate_with_fault(self, change, fault):
-        delay = self.rng.uniform(0, self.rng.choice((0.3, 1.5)))
-        args = CHANGES[change](self)
-        print("%8.1f %s, and %s after %.2f s" % (time.monotonic() - self.began, " ".join(args), fault, delay), flush=True)
+        self.checker.settle()
+        atomic = harness.has_atomic_migration() and sum(self.done.values()) % 2 == 0
+        self.allow_atomic_migration(atomic)
+        args = getattr(self, change)()
+        print("%s %s (%s)" % (data.wall_time(), " ".join(args), "atomic" if atomic else "key by key"), flush=True)
         self.checker.fault_free_since = time.monotonic() if fault == "nothing" else None
-        self.checker.had_fault = fault != "nothing" or sum(self.done.values()) > self.done["nothing"]
         work = harness.Worker(self.run_with_retries, args)
-        time.sleep(delay)
-        self.faults[fault](self)
-        ended = time.monotonic()
+        wait_until(lambda: not work.is_alive() or self.meta.leader().keyway("OPS"), COMMAND_TIMEOUT_S, "the migration to start")
+        time.sleep(self.rng.uniform(0, self.rng.choice((0.1, 1))))
+        self.strike(fault)
         work.finish(4 * COMMAND_TIMEOUT_S)
-        self.wait_healthy()
-        wait_until(self.served, failover.RECOVERY_TIMEOUT_S, "both proxies to serve all shards after " + fault)
-        self.slowest = max(self.slowest, (time.monotonic() - ended, "%s with %s" % (change, fault)))
-        self.checker.check_split_brain()
+        self.recover(fault)
         self.check_slots()
         self.check_keys()
         self.checker.fault_free_since = None
-        self.changes[change] += 1
-        self.done[fault] += 1
 
     # ---- checks
 
@@ -394,63 +312,6 @@ class Run(failover.Run):
                 seen[key] = node.addr
         return found
 
-    def transaction_keys(self):
-        """Returns the locks and records of transactions. Tombstones are omitted, because they expire."""
-        primaries = [node for row, node in self.members() if row["role"] == "primary"]
-        return [key for node in primaries for key in node("KEYS", "keyway:{*") if b"}ended:" not in key]
-
-    def final_check(self):
-        super().final_check()
-        wait_until(lambda: not self.transaction_keys(), 40, "all transactions to finish: %r" % self.transaction_keys()[:5])
-        with self.proxies[0].client() as c:
-            for client in self.clients:
-                if isinstance(client, (RegisterWriter, TransactionWriter)):
-                    client.final_check(c)
-
-
-CHANGES = {"reshard": Run.reshard, "rebalance": Run.rebalance, "add": Run.add, "remove": Run.remove}
-FAULTS = {
-    name: getattr(Run, name)
-    for name in (
-        "nothing", "kill_primary", "kill_replica", "freeze_primary", "freeze_primary_long", "freeze_replica", "planned", "kill_leader",
-        "freeze_leader", "kill_leader_and_primary", "no_majority", "kill_proxy", "freeze_proxy", "kill_command", "pause",
-    )
-}
-
-
-def main():
-    options = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    options.add_argument("--seconds", type=float, default=1800)
-    options.add_argument("--seed", type=int, default=random.SystemRandom().randrange(1 << 32))
-    options.add_argument("--durable", type=int, default=1)
-    options.add_argument("--replicas", type=int, default=1, help="Start this many replicas per shard (default: %(default)s)")
-    options.add_argument("--only", help="Inject only these comma-separated faults")
-    options = options.parse_args()
-    Run.REPLICAS = options.replicas
-    print("seed %d" % options.seed, flush=True)
-    run = Run(options.seed, options.durable)
-    if options.only:
-        run.faults = {name: run.faults[name] for name in options.only.split(",")}
-    checker = run.checker
-    try:
-        run.start_load()
-        while time.monotonic() < run.began + options.seconds and not checker.failures:
-            run.migrate_with_fault(run.next_change(), run.rng.choice(list(run.faults)))
-        run.final_check()
-    except AssertionError as e:
-        checker.fail(str(e))
-    finally:
-        if checker.failures:
-            print(run.meta.tails(40))
-        run.close()
-    print("%d requests, %d scans; errors: %s; keys expire at most %d ms late; %d deleted keys came back" % (
-        checker.requests, checker.scans, ", ".join("%d %s" % (n, code) for code, n in checker.errors.items()) or "none", checker.latest_ms, checker.resurrected))
-    print("changes: %s; faults: %s; slowest recovery: %.1f s after %s" % (
-        ", ".join("%d %s" % (n, name) for name, n in run.changes.items()),
-        ", ".join("%d %s" % (n, name) for name, n in run.done.items()), *run.slowest))
-    print("%d passed, %d failed, 0 skipped" % (0 if checker.failures else sum(run.done.values()), len(checker.failures)))
-    return 1 if checker.failures else 0
-
 
 if __name__ == "__main__":
-    sys.exit(main())
+    sys.exit(failover.main(Run, __doc__))

@@ -1,66 +1,63 @@
-"""Clients that notice at once if a slot migration loses a write, brings back a deleted key or splits a transaction.
+"""Clients that notice at once if a write is lost, a deleted key comes back or a transaction is torn."""
 
-They need `durable`, or faults that leave no write unreplicated.
-"""
-
-import collections
-import datetime
 import time
 
 import data
 from harness import ReplyError
-
-PAUSE_S = 0.01
-
-
-def now():
-    """Returns the time as the logs show it."""
-    return datetime.datetime.now(datetime.timezone.utc).strftime("%H:%M:%S.%f")[:-3]
 
 
 class RegisterWriter(data.Client):
     """Sets and deletes keys that no other client writes. Each command returns the old value, which must be the last one."""
 
     KEYS = 24
+    PAUSE_S = 0.01
 
     def __init__(self, run, number, tags):
         super().__init__(run, number)
         self.tags = tags
         self.sequence = 0
-        self.values = dict.fromkeys(self.new_key() for _ in range(self.KEYS))
-        self.in_doubt = {}  # key: the values that it may have
-        self.history = collections.defaultdict(lambda: collections.deque(maxlen=3))  # by key, for failure messages
+        self.writes = {}  # key: its acknowledged (time, value) pairs since the last check
+        self.in_doubt = {}  # key: the value of its last write, whose outcome is unknown
+        self.keys = [self.new_key() for _ in range(self.KEYS)]
 
     def new_key(self):
         self.sequence += 1
-        return "{%s}register%d.%d" % (self.tags[self.sequence % len(self.tags)], self.number, self.sequence)
+        key = "{%s}register%d.%d" % (self.tags[self.sequence % len(self.tags)], self.number, self.sequence)
+        self.writes[key] = [(time.monotonic(), None)]
+        return key
 
-    def excuses_resurrection(self):
-        return False
-
-    def compare(self, key, found, allowed):
-        if found not in allowed and not (None in allowed and self.excuses_resurrection()):
-            what = "came back after it was deleted" if allowed == [None] else "lost an acknowledged write"
-            self.checker.fail("%s %s: it is %r instead of %r (%s)" % (key, what, found, allowed, "; ".join(self.history[key])))
+    def compare(self, key, found):
+        """If the key has an earlier value, the write that replaced that value is the oldest lost one."""
+        times, values = zip(*self.writes[key])
+        if found == values[-1] or (key in self.in_doubt and found == self.in_doubt[key]):
+            return
+        what = "came back after it was deleted" if values[-1] is None else "lost a write"
+        history = ", ".join("%r at %s" % (value, data.wall_time(moment)) for moment, value in self.writes[key][-4:])
+        text = "%s %s: it is %r after %s" % (key, what, found, history)
+        if found in values:
+            self.checker.lost(times[len(values) - values[::-1].index(found)], text)
+        else:
+            self.checker.fail(text)
 
     def step(self):
         self.sequence += 1
-        key = self.rng.choice(list(self.values))
+        key = self.rng.choice(self.keys)
         value = self.rng.choice((None, b"%d" % self.sequence))
-        sent, replies = now(), self.send(("SET", key, value, "GET") if value else ("GETDEL", key))
-        self.history[key].append("%s to %s: wrote %r, found %r" % (sent, now(), value, replies))
+        replies = self.send(("SET", key, value, "GET") if value else ("GETDEL", key))
         if replies and not isinstance(replies[0], ReplyError):
-            self.compare(key, replies[0], [self.values[key]])
-            self.values[key] = value
+            self.compare(key, replies[0])
+            if value or replies[0] or self.writes[key][-1][1]:  # deleting a missing key writes nothing
+                self.writes[key].append((time.monotonic(), value))
         elif not replies or replies[0].code == "INDOUBT":
             # The command may still run later, so the key cannot be used again.
-            self.in_doubt[key] = [self.values.pop(key), value]
-            self.values[self.new_key()] = None
-        time.sleep(PAUSE_S)
+            self.in_doubt[key] = value
+            self.keys[self.keys.index(key)] = self.new_key()
 
-    def final_check(self, c):
-        for key, allowed in [*self.in_doubt.items(), *((key, [value]) for key, value in self.values.items())]:
-            self.compare(key, c.ok("GET", key), allowed)
+    def check(self, c):
+        for key in self.writes:
+            found = c.ok("GET", key)
+            self.compare(key, found)
+            self.writes[key] = [(time.monotonic(), found)]
 
 
 class Counters:
@@ -68,14 +65,16 @@ class Counters:
 
     def __init__(self, tags):
         self.keys = ["{%s}together" % tag for tag in tags]
-        self.returned = set()
-        self.highest = self.in_doubt = 0
+        self.shared = data.SharedCounter("the counters %s" % self.keys[0])
+        self.attempts = 0  # transactions that ran or are in doubt
 
 
 class TransactionWriter(data.Client):
     """Increments all counters with MULTI or a script. They must stay equal, and never return a value twice."""
 
     SCRIPT = "local values = {} for i = 1, #KEYS do values[i] = redis.call('INCR', KEYS[i]) end return values"
+    READ = "local values = {} for i = 1, #KEYS do values[i] = redis.call('GET', KEYS[i]) end return values"
+    PAUSE_S = 0.02
 
     def __init__(self, run, number, counters):
         super().__init__(run, number)
@@ -83,26 +82,25 @@ class TransactionWriter(data.Client):
 
     def step(self):
         counters = self.counters
-        keys, acknowledged = self.rng.sample(counters.keys, len(counters.keys)), counters.highest
+        keys, sent = self.rng.sample(counters.keys, len(counters.keys)), time.monotonic()
         multi = [("MULTI",), *(("INCR", key) for key in keys), ("EXEC",)]
         replies = self.send(*self.rng.choice((multi, [("EVAL", self.SCRIPT, len(keys), *keys)])))
         values = replies and replies[-1]
+        with self.checker.lock:
+            counters.attempts += data.outcome_of(values) != data.NOT_RUN
         if not isinstance(values, list):
-            with self.checker.lock:
-                counters.in_doubt += data.outcome_of(values) == data.IN_DOUBT
-        elif len(set(values)) != 1 or isinstance(values[0], ReplyError):
-            self.checker.fail("a transaction was partially applied: %r are %r" % (keys, values))
+            return
+        if len(set(values)) != 1 or isinstance(values[0], ReplyError):
+            self.checker.fail("a transaction was torn: %r are %r" % (keys, values))
         else:
-            with self.checker.lock:
-                repeated = values[0] in counters.returned or values[0] <= acknowledged
-                counters.returned.add(values[0])
-                counters.highest = max(counters.highest, values[0])
-            if repeated:
-                self.checker.fail("an acknowledged transaction was lost: %r returned %d after %d" % (keys, values[0], acknowledged))
-        time.sleep(2 * PAUSE_S)
+            counters.shared.incremented(self.checker, values[0], sent)
 
-    def final_check(self, c):
+    def check(self, c):
         counters = self.counters
-        values = {int(c.ok("GET", key) or 0) for key in counters.keys}
-        if len(values) != 1 or not counters.highest <= min(values) <= len(counters.returned) + counters.in_doubt:
-            self.checker.fail("%r are %r after %d transactions and %d in doubt" % (counters.keys, values, len(counters.returned), counters.in_doubt))
+        # A transaction whose client gave up may still be running, so only an atomic read must see equal values.
+        values = [int(value or 0) for value in c.ok("EVAL", self.READ, len(counters.keys), *counters.keys)]
+        if len(set(values)) != 1:
+            self.checker.fail("a transaction was torn: %r are %r" % (counters.keys, values))
+        elif values[0] > counters.attempts:
+            self.checker.fail("%r are %d after only %d transactions" % (counters.keys, values[0], counters.attempts))
+        counters.shared.check(self.checker, values[0])

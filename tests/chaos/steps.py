@@ -5,8 +5,7 @@ run requires permission to trace processes. The checks are those of `./dev chaos
 
 On Redis 8.8 and Valkey 9.1 (set KEYWAY_REDIS_SERVER), the servers migrate the slot atomically. gdb then also stops the
 source or the target in each phase of that migration, while clients write, delete and run cross-slot transactions in the slot.
-Atomic migration is not used with `durable`. So that a failover still has no excuse for losing a write, a primary fails only
-after it has sent its writes to its replica. Pass --durable to migrate key by key on these servers too.
+Pass --key-by-key to use MIGRATE on these servers too.
 
 Faults:
   kill      Kill the process, and restart it after it was replaced
@@ -15,7 +14,7 @@ Faults:
   replace   Run a planned failover
   stall     Freeze a primary and its replica for longer than a source pauses its writes
   cut_link  Partition the source's shard from the other Redis nodes for that long
-  lose      Kill the target, whose replica was disconnected for a while when the migration began (phases only)
+  lose      Kill the target, whose replica was disconnected for a while when the migration began
 
 The run ends with "N passed, N failed, N skipped".
 """
@@ -25,7 +24,6 @@ import collections
 import itertools
 import os
 import pathlib
-import platform
 import signal
 import subprocess
 import sys
@@ -34,6 +32,7 @@ import time
 
 import moves
 import cuts
+import data
 import harness
 import net
 import registers
@@ -47,7 +46,6 @@ FAULTS = ["%s_%s" % pair for pair in itertools.product(("kill", "freeze", "cut")
 FAULTS += ["replace_source", "replace_target"]
 ATOMIC_FAULTS = FAULTS + ["stall_source", "stall_target", "cut_link", "lose_target"]
 STEPS_MAX = 40  # while clients use the slot, the number of the leader's steps varies
-EPOLL_CALLS = {"x86_64": ("232", "281"), "aarch64": ("22",)}  # the numbers of epoll_wait and epoll_pwait
 
 # The phases of an atomic migration: the node that is halted, and the function of each server at which it halts.
 PHASES = {
@@ -102,8 +100,8 @@ class Breakpoint:
 class Run(moves.Run):
     META_DIRECTIVES = {**moves.Run.META_DIRECTIVES, "election-timeout": 3000}  # the leader is paused while gdb attaches
     DURABLE = 1
+    ATOMIC = False
     STEP_DELAY_S = 0
-    halted = None  # the process that has the breakpoint
 
     def __init__(self, network=None):
         super().__init__(0, self.DURABLE, network)
@@ -116,37 +114,13 @@ class Run(moves.Run):
     def wait_moved(self):
         wait_until(self.is_moved, moves.COMMAND_TIMEOUT_S, "the migration to finish")
 
-    def wait_replaced(self, node):
-        wait_until(lambda: node.addr not in [row["address"] for row in self.shards()], 30, "the failover")
-
     def replica_of(self, primary):
         members = self.members()
         primary_id = next(row["id"] for row, node in members if node is primary)
         return next(node for row, node in members if row["role"] == "replica" and row["primary"] == primary_id)
 
     def suspend(self, node):
-        """Freezes a process. Without `durable`, a primary freezes while it waits for events, with all writes sent."""
-        if node in self.meta.nodes:
-            return node.stop()
-        if self.DURABLE or node is self.halted:
-            return node.freeze()
-
-        def frozen_while_idle():
-            node.freeze()
-            directory = pathlib.Path("/proc/%d" % node.proc.pid)
-            wait_until(lambda: "T (stopped)" in (directory / "status").read_text(), 15, "the node to freeze")
-            if (directory / "syscall").read_text().split()[0] in EPOLL_CALLS[platform.machine()]:
-                return True
-            node.thaw()
-            return False
-
-        wait_until(frozen_while_idle, 30, "the node to be idle")
-
-    def restart(self, node, _):
-        node.start()
-
-    def reconnect(self, *_):
-        self.net.cut()
+        return node.stop() if node in self.meta.nodes else node.freeze()
 
     def resume(self, node):
         return node.cont() if node in self.meta.nodes else node.thaw()
@@ -166,7 +140,7 @@ class Run(moves.Run):
         node.proc.wait()
         if node is not roles.leader:
             self.wait_replaced(node)
-        self.restart(node, roles)
+        node.start()
 
     def outlast(self, node, roles, resume):
         """Calls resume() once the node was replaced and the migration has finished. The node then has stale commands."""
@@ -180,11 +154,6 @@ class Run(moves.Run):
         log = pathlib.Path(node.log_path)
         logged = log.stat().st_size
         resume()
-        if self.is_fenced(node):
-            # Valkey joins the cluster again after this timeout.
-            wait_until(lambda: node("CONFIG", "SET", "cluster-node-timeout", 1000), 60, "the fenced primary to resume")
-            time.sleep(4)  # lets it try to claim the slots
-            return
         wait_until(lambda: node.info("replication")["role"] == "slave", 60, "the old primary to step down")
         self.check_stale_primary(log.read_bytes()[logged:])
 
@@ -207,7 +176,7 @@ class Run(moves.Run):
         self.partition([node], cuts.all_processes(self))
         self.resume(node)
         yield
-        self.outlast(node, roles, lambda: self.reconnect(node, roles))
+        self.outlast(node, roles, self.net.cut)
 
     def replace(self, node, roles):
         with roles.leader.raw() as leader:
@@ -220,11 +189,12 @@ class Run(moves.Run):
         assert node.info("replication")["role"] == "slave", "the old primary did not step down: %r" % reply
 
     def breakpoint(self, step, roles):
-        self.halted = roles.leader
         return Breakpoint(roles.leader.proc, "kw_migration_step_done", step, self.STEP_DELAY_S)
 
     def fault_after(self, step, fault):
         """Migrates the slot to the next shard. Returns False if the migration had fewer steps, so no fault was injected."""
+        self.checker.settle()
+        self.allow_atomic_migration(self.ATOMIC)
         leader, slot, (how, _, who) = self.meta.leader(), harness.slot_of(TAG), fault.partition("_")
         owner = next(place[2].decode() for first, last, place, *_ in leader.keyway("SLOTS") if first <= slot <= last)
         shards = self.shards()
@@ -244,6 +214,8 @@ class Run(moves.Run):
                 reached = halt.reached()
                 if step in PHASES and who == "leader":
                     leader.keyway("FAILOVER", "RESUME")
+                if reached and how not in ("nothing", "replace"):
+                    self.checker.begin_fault()
                 if reached:
                     next(injection)
             finally:
@@ -253,7 +225,7 @@ class Run(moves.Run):
             if reached:
                 next(injection, None)
             injection.close()
-        self.wait_healthy()
+        self.recover(fault)
         assert " moved=1 " in self.meta.leader().keyway("GET", "operations", "move").decode(), "the slot has not moved"
         self.check_slots()
         self.check_keys()
@@ -271,7 +243,6 @@ class BusyRun(Run):
         clients += [moves.TransactionWriter(self, 2 + number, counters) for number in range(2)]
         clients.append(moves.RegisterWriter(self, 4, [self.cluster.tag(shard, 1) for shard in range(3)]))
         for client in clients:
-            client.strict = not self.DURABLE  # atomic migration never brings back a key
             client.allowed_errors = client.allowed_errors | {"CLUSTERDOWN", "TIMEOUT"}  # some faults outlast request-timeout
         return clients
 
@@ -281,6 +252,7 @@ class AtomicRun(BusyRun):
 
     META_DIRECTIVES = {**Run.META_DIRECTIVES, "down-after": 2000}
     DURABLE = 0
+    ATOMIC = True
     STALL_S = 12  # by default, both servers resume writes on the source if the handover takes 10 seconds
     STEP_DELAY_S = 0.1  # lets the servers make progress, so that few of the leader's steps are polls
 
@@ -289,28 +261,15 @@ class AtomicRun(BusyRun):
         if step not in PHASES:
             return super().breakpoint(step, roles)
         who, functions = PHASES[step]
-        self.halted = getattr(roles, who)
+        node = getattr(roles, who)
         roles.leader.keyway("FAILOVER", "PAUSE")  # only the fault may cause a failover, not gdb
-        halt = Breakpoint(self.halted.proc, functions[harness.server_release().split("-")[0]])
-        self.halted("PING")
-        wait_until(self.healthy, 60, "the leader to see the node again")
+        halt = Breakpoint(node.proc, functions[harness.server_release().split("-")[0]])
+        node("PING")
+        self.wait_healthy()
         return halt
 
     def check_stale_primary(self, log):
         """A stale target raises its epoch without being told to. Only the data shows whether that did harm."""
-
-    def restart(self, node, roles):
-        if node is roles.target:
-            self.wait_moved()  # it must not return between its failover and its fencing; see limitations.md
-        node.start()
-
-    def reconnect(self, node, roles):
-        """Restarts a replaced source, as limitations.md advises. The fault `freeze` lets it return with its state."""
-        if node is roles.source:
-            node.kill()
-        self.net.cut()
-        if node is roles.source:
-            node.start()
 
     def stall(self, node, _):
         replica = self.replica_of(node)
@@ -320,8 +279,6 @@ class AtomicRun(BusyRun):
         yield
         time.sleep(self.STALL_S)
         node.thaw()
-        # The replica resumes last, because a failover could lose what the primary acknowledges from now on.
-        wait_until(lambda: any(row["address"] == node.addr and row["reachable"] for row in self.nodes()), 30, "the primary to respond")
         replica.thaw()
 
     def cut_link(self, roles):
@@ -332,10 +289,11 @@ class AtomicRun(BusyRun):
         time.sleep(self.STALL_S)
         self.net.cut()
 
-    def lose(self, node, roles):
+    def lose(self, node, _):
         replica = self.replica_of(node)
         replica("CONFIG", "SET", "masterauth", "wrong")
         replica("CLIENT", "KILL", "TYPE", "master")
+        time.sleep(data.LOSS_WINDOW_S + 0.5)
         # A migration may wait for the replica, which then reconnects.
         reconnect = threading.Timer(3, replica, ("CONFIG", "SET", "masterauth", ""))
         reconnect.start()
@@ -348,8 +306,8 @@ class AtomicRun(BusyRun):
             reconnect.cancel()
             replica("CONFIG", "SET", "masterauth", "")
         node.proc.wait()
-        self.wait_replaced(node)
-        self.restart(node, roles)
+        time.sleep(1)  # the replica may take over only if it has caught up
+        node.start()
 
 
 def main():
@@ -358,12 +316,15 @@ def main():
     parser.add_argument("--only", nargs="+", choices=ATOMIC_FAULTS + ["nothing"], metavar="FAULT", help=", ".join(ATOMIC_FAULTS))
     parser.add_argument("--steps", nargs="+", type=lambda text: text if text in PHASES else int(text), metavar="STEP",
                         help="Key by key in an idle slot: %s. Otherwise, any number. Atomic migration also has %s." % (names, ", ".join(PHASES)))
-    parser.add_argument("--durable", action="store_true", help="Use `durable 1` on all servers, so that the slot migrates key by key")
+    parser.add_argument("--durable", type=int, help="Set `durable` on the proxies (default: 0 with atomic migration, otherwise 1)")
+    parser.add_argument("--key-by-key", action="store_true", help="Use MIGRATE even if the servers have atomic migration")
     parser.add_argument("--busy", action="store_true", help="Use the slot while it migrates key by key, too")
     parser.add_argument("--no-cuts", action="store_true", help="Skip network partitions, which require privileges")
     options = parser.parse_args()
-    atomic = harness.has_atomic_migration() and not options.durable
+    atomic = harness.has_atomic_migration() and not options.key_by_key
     run_class = AtomicRun if atomic else BusyRun if options.busy else Run
+    if options.durable is not None:
+        run_class.DURABLE = options.durable
     last_step = len(STEPS) if run_class is Run else STEPS_MAX
     options.only = options.only or (ATOMIC_FAULTS if atomic else FAULTS)
     options.steps = options.steps or [*(PHASES if atomic else ()), *range(1, last_step + 1)]
@@ -380,11 +341,9 @@ def main():
         run.start_load()
         for step in options.steps:
             reached = 0
-            # Before a job starts, the replica may still be disconnected, so a failover loses the target's other writes.
-            applicable = [fault for fault in faults if fault != "lose_target" or step in PHASES]
-            for fault in applicable:
+            for fault in faults:
                 name = "%d, %s" % (step, STEPS[step - 1]) if run_class is Run and step <= last_step else step
-                print("%8.1f %s after step %s" % (time.monotonic() - run.began, fault, name), flush=True)
+                print("%s %s after step %s" % (data.wall_time(), fault, name), flush=True)
                 reached += run.fault_after(step, fault)
                 assert not run.checker.failures, "stopping after %s" % fault
                 if not reached:
@@ -393,18 +352,15 @@ def main():
             if not reached and step not in PHASES:
                 break  # the migration has no more steps
             assert reached, "the migration did not reach the phase %s" % step
-            skipped += len(applicable) - reached
+            skipped += len(faults) - reached
         run.final_check()
     except (AssertionError, OSError) as e:
         run.checker.fail(str(e))
     finally:
         if run.checker.failures:
-            print(run.meta.tails(40))
-            for node in run.cluster.nodes:
-                if not node.alive():
-                    print("--- Redis node %s has exited\n%s" % (node.addr, node.log_tail(500)))
+            print(run.describe())
         run.close()
-    print("%d requests; errors: %s; deleted keys that came back: %d" % (run.checker.requests, dict(run.checker.errors) or "none", run.checker.resurrected))
+    print("%d requests; %d signs of a loss that the guarantee allows; %s" % (run.checker.requests, run.checker.excused, run.checker.summary()))
     print("%d passed, %d failed, %d skipped" % (passed, len(run.checker.failures), skipped))
     return 1 if run.checker.failures else 0
 

@@ -1,4 +1,4 @@
-"""Four minutes of each chaos scenario. `./dev chaos` runs them for longer and with other options."""
+"""The chaos scenarios: a short run for CI, and long ones for `./dev test all`. `./dev chaos` has more options."""
 
 import os
 import subprocess
@@ -7,10 +7,11 @@ import pytest
 
 import harness
 
-pytestmark = [pytest.mark.slow, pytest.mark.timing, pytest.mark.release_only, pytest.mark.timeout(1800)]
+pytestmark = [pytest.mark.timing, pytest.mark.release_only, pytest.mark.timeout(1800)]
 
-DURATION = ("--seconds", "240")
 NEWER_SERVERS = ["redis-8.8", "valkey-9.1"]
+SERVERS = [None, *NEWER_SERVERS]
+SECONDS = {"moves": 300, "failover": 120, "transactions": 120}  # with and without `durable`: 18 minutes per server
 
 
 def run_chaos(*arguments, server=None):
@@ -19,30 +20,34 @@ def run_chaos(*arguments, server=None):
     assert process.wait() == 0
 
 
+def has_namespaces():
+    return subprocess.run(["unshare", "--user", "--net", "true"], capture_output=True).returncode == 0
+
+
 def run_with_partitions(*arguments, server=None):
-    if subprocess.run(["unshare", "--user", "--net", "true"], capture_output=True).returncode == 0:
+    if has_namespaces():
         run_chaos(*arguments, server=server)
     else:
         run_chaos(*arguments, "--no-cuts", server=server)
         pytest.skip("passed without partitions, which need network namespaces")
 
 
-@pytest.mark.parametrize("scenario", ["meta", "locks", "data", "moves"])
+@pytest.mark.slow
+@pytest.mark.parametrize("scenario", ["meta", "locks", "data"])
 def test_scenario(scenario):
-    run_chaos(scenario, *DURATION)
+    run_chaos(scenario, "--seconds", "240")
 
 
-@pytest.mark.parametrize("server", NEWER_SERVERS)
-def test_atomic_migrations(server):
-    run_chaos("moves", *DURATION, "--durable", "0", server=server)
+@pytest.mark.slow
+@pytest.mark.parametrize("durable", ["0", "1"])
+@pytest.mark.parametrize("scenario", SECONDS)
+@pytest.mark.parametrize("server", SERVERS)
+def test_guarantee(server, scenario, durable):
+    run_with_partitions(scenario, "--seconds", str(SECONDS[scenario]), "--durable", durable, "--seed", str(harness.SEED), server=server)
 
 
-@pytest.mark.timeout(5400)
-@pytest.mark.parametrize("server", [None, *NEWER_SERVERS])
-def test_fault_after_each_migration_step(server):
-    run_with_partitions("steps", server=server)
-
-
-@pytest.mark.parametrize("scenario", ["failover", "transactions"])
-def test_scenario_with_partitions(scenario):
-    run_with_partitions(scenario, *DURATION)
+@pytest.mark.slow
+@pytest.mark.timeout(7200)
+@pytest.mark.parametrize("server, options", [(None, "--durable=1"), *((server, "--durable=%d" % n) for server in NEWER_SERVERS for n in (0, 1))])
+def test_fault_after_each_migration_step(server, options):
+    run_with_partitions("steps", options, server=server)

@@ -1,12 +1,11 @@
 #!/usr/bin/python3
 """
-Run cross-slot transactions through two proxies under the faults of `./dev chaos failover`, while proxies freeze and slots
+Run cross-slot transactions through two proxies under the faults of `./dev chaos failover`, and while slots
 migrate. Clients transfer money between accounts with MULTI, scripts and scripts with undeclared keys, and move jobs
 between lists with LMOVE and BLMOVE. Single-slot commands, MULTIs and scripts use the same keys. Checks:
 
 * An atomic read of a group of accounts always sees the same total, and one of the lists sees every job exactly once.
-* Each transfer also increments a counter, which is at least the acknowledged transfers and at most those plus the ones in
-  doubt.
+* Each transfer also increments a counter. It shows a transfer that ran twice, or was lost against the guarantee.
 * No transaction fails with an unexpected error, and no single-slot transaction stops halfway.
 * At the end, no locks, transaction records or migrating slots remain.
 
@@ -15,7 +14,6 @@ The run prints its seed, which determines the faults, and ends with "N passed, N
 
 import collections
 import os
-import signal
 import sys
 import time
 
@@ -24,7 +22,7 @@ sys.path.insert(0, os.path.dirname(os.path.abspath(__file__)))
 import data  # noqa: E402
 import failover  # noqa: E402
 from data import IN_DOUBT, NOT_RUN, RAN, outcome_of  # noqa: E402
-from harness import ReplyError, slot_of, wait_until  # noqa: E402
+from harness import ReplyError, cluster_nodes_lines, slot_of, wait_until  # noqa: E402
 
 GROUPS, PAIRS, BALANCE = 4, 5, 1000
 # The two accounts of a pair share a slot, and so do the two lists of a pair.
@@ -59,8 +57,8 @@ def multi(*commands):
 
 
 class Checker(data.Checker):
-    def __init__(self):
-        super().__init__()
+    def __init__(self, durable):
+        super().__init__(durable)
         self.operations = collections.Counter()
         self.errors = collections.Counter()
 
@@ -162,6 +160,7 @@ class SingleSlotClient(Client):
 
 class Run(failover.Run):
     META_DIRECTIVES = {"move-together-for": 0}  # otherwise, the accounts would be co-located on one shard
+    FAULTS = (*failover.Run.FAULTS, "kill_primary_ahead", "move_slots")
 
     def __init__(self, *args):
         super().__init__(*args)
@@ -170,36 +169,22 @@ class Run(failover.Run):
             c.ok("RPUSH", LISTS[0], *JOBS)
 
     def create_checker(self, durable):
-        return Checker()
+        return Checker(durable)
 
     def create_clients(self):
         kinds = [Teller] * 5 + [Auditor, JobMover, BlockedClient, BlockedClient, SingleSlotClient, SingleSlotClient]
         return [kind(self, number) for number, kind in enumerate(kinds)]
 
-    def inject_fault(self):
-        self.checker.check_split_brain = lambda: None
-        super().inject_fault()
-        time.sleep(self.rng.uniform(0, 0.8))  # lets the clients get past the locks that the fault has left
-
     def kill_primary_ahead(self):
         """Kills a primary whose last writes have reached no replica."""
-        node = self.node("primary")
-        replica = next(n for n in self.cluster.nodes if n.info("replication").get("master_port") == str(node.port))
+        node, replica, *_ = self.initial_shards()[0]
         replica("CONFIG", "SET", "masterauth", "wrong")
         node("CLIENT", "KILL", "TYPE", "replica")
         time.sleep(self.rng.uniform(0.05, 0.2))
-        node.kill()
+        self.kill(node)
         replica("CONFIG", "SET", "masterauth", "")
         time.sleep(self.rng.uniform(0, 1))
         node.start()
-
-    def freeze_proxy(self):
-        """Freezes a proxy. The other proxy recovers its transactions, whose steps it must not repeat when it resumes.
-        """
-        proxy = self.rng.choice(self.proxies)
-        proxy.proc.send_signal(signal.SIGSTOP)
-        time.sleep(self.rng.uniform(0.5, 3))
-        proxy.proc.send_signal(signal.SIGCONT)
 
     def move_slots(self):
         """Migrates slots that are in use."""
@@ -211,30 +196,17 @@ class Run(failover.Run):
             wait_until(lambda: self.meta.leader().keyway("OPS") == [], 60, "slot %d to migrate" % slot)
 
     def leftovers(self):
-        """Returns the internal keys other than tombstones, which expire, and the nodes that have migrating slots."""
-        found = []
-        for node in self.cluster.nodes:
-            with node.client() as c:
-                if c.ok("ROLE")[0] != b"master":
-                    continue
-                found += [key for key in c.ok("KEYS", "keyway:{*") if b"}ended:" not in key]
-                myself = next(line for line in c.ok("CLUSTER", "NODES").decode().split("\n") if "myself" in line)
-                found += [myself] if "[" in myself else []
-        return found
+        """Also returns the nodes that have migrating slots."""
+        lines = [line for node in self.cluster.nodes for line in cluster_nodes_lines(node)]
+        return super().leftovers() + [line for line in lines if "myself,master" in line and "[" in line]
 
-    def final_check(self):
-        data.finish(self)
-        wait_until(lambda: not self.leftovers(), 40, "all transactions to finish: %r" % self.leftovers()[:5])
-        with self.proxies[0].client() as c:
-            for group in ACCOUNTS:
-                self.checker.check_balances(group, [c.ok("GET", key) for key in group])
-            self.checker.check_jobs([c.ok("LRANGE", key, 0, -1) for key in LISTS])
-            for _, number in self.checker.counts:
-                self.checker.check_counter((0, number), int(c.ok("GET", "count%d" % number) or 0))
+    def check_data(self, c):
+        for group in ACCOUNTS:
+            self.checker.check_balances(group, c.ok("EVAL", READ, len(group), *group))
+        self.checker.check_jobs(c.ok("EVAL", READ.replace("'GET', KEYS[i]", "'LRANGE', KEYS[i], 0, -1"), len(LISTS), *LISTS))
+        for _, number in self.checker.counts:
+            self.checker.check_counter((0, number), int(c.ok("GET", "count%d" % number) or 0))
 
-
-for name in ("kill_primary_ahead", "freeze_proxy", "move_slots"):
-    failover.FAULTS[name] = getattr(Run, name)
 
 if __name__ == "__main__":
     sys.exit(failover.main(Run, __doc__))

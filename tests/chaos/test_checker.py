@@ -1,0 +1,117 @@
+"""The checker of the chaos tests fails on each kind of loss, and excuses only what the guarantee allows."""
+
+import threading
+import types
+
+import pytest
+
+import data
+import failover
+import harness
+import registers
+
+pytestmark = pytest.mark.release_only
+
+COUNTERS = ["{a}together", "{b}together"]
+
+
+@pytest.fixture
+def server():
+    with harness.Server() as server:
+        yield server
+
+
+class Load:
+    """The clients of a chaos run on a standalone server. The test runs their steps, and sets the checker's clock."""
+
+    def __init__(self, server, monkeypatch, durable):
+        self.now = 1000.0
+        for module in (data, failover, registers):
+            monkeypatch.setattr(module, "time", types.SimpleNamespace(monotonic=lambda: self.now))
+        server("FLUSHALL")
+        self.checker = failover.FailoverChecker(durable)
+        run = types.SimpleNamespace(proxies=[server], checker=self.checker, stop=threading.Event(), seed=1)
+        self.writer = failover.Writer(run, 0)
+        self.registers = registers.RegisterWriter(run, 1, ["a"])
+        self.transactions = registers.TransactionWriter(run, 2, registers.Counters(["a", "b"]))
+        self.clients = (self.writer, self.registers, self.transactions)
+        for client in self.clients:
+            client.connect()
+        self.c = self.writer.conn
+
+    def write_register(self, deleted):
+        """Writes one register until its last write is a deletion, or is not. Returns the key and its previous value."""
+        self.registers.keys[1:] = []
+        key = self.registers.keys[0]
+        while True:
+            before = self.c("GET", key)
+            self.registers.step()
+            after = self.c("GET", key)
+            if before and (after is None) == deleted:
+                return key, before
+
+    def failures(self):
+        self.checker.check_writers(self.c)
+        for client in self.clients:
+            client.check(self.c)
+        self.checker.end_fault()
+        return self.checker.failures
+
+
+# Each function makes a write, and returns the command that undoes it.
+def push(load):
+    load.writer.push(0, "element")
+    return "RPOP", "{t0}list"
+
+
+def increment(load):
+    load.writer.count(0, None)
+    return "DECR", "{t0}count0"
+
+
+def shared_increment(load):
+    load.writer.increment_shared(0, None)
+    return "DECR", "{t0}shared"
+
+
+def overwrite(load):
+    return "SET", *load.write_register(deleted=False)
+
+
+def delete(load):
+    return "SET", *load.write_register(deleted=True)
+
+
+def transaction(load):
+    load.transactions.step()
+    return "DEL", *COUNTERS
+
+
+@pytest.mark.parametrize("write", [push, increment, shared_increment, overwrite, delete, transaction])
+@pytest.mark.parametrize("durable, age_s, allowed", [(0, 1.9, True), (0, 2.1, False), (0, None, False), (1, 0, False)])
+def test_lost_write(server, monkeypatch, write, durable, age_s, allowed):
+    """`age_s` is the time from the write to the fault, or None if there is no fault."""
+    load = Load(server, monkeypatch, durable)
+    undo = write(load)
+    if age_s is not None:
+        load.now += age_s
+        load.checker.begin_fault()
+    load.c.ok(*undo)
+    assert (len(load.failures()), load.checker.excused) == ((0, 1) if allowed else (1, 0))
+
+
+def test_a_fault_excuses_nothing_after_its_check(server, monkeypatch):
+    load = Load(server, monkeypatch, 0)
+    load.checker.begin_fault()
+    undo = push(load)
+    assert not load.failures()
+    load.c.ok(*undo)
+    assert load.failures()
+
+
+def test_a_torn_transaction_is_never_excused(server, monkeypatch):
+    load = Load(server, monkeypatch, 0)
+    load.checker.begin_fault()
+    transaction(load)
+    load.c.ok("DEL", COUNTERS[1])
+    assert "torn" in load.failures()[0]
