@@ -58,6 +58,7 @@ static const struct error_rule error_rules[] = {
     {"-CLUSTERDOWN Hash slot not served", ACT_WAIT, 20},
     {"-LOADING Redis is loading the dataset in memory", ACT_WAIT, 20},
     {"-LOADING Valkey is loading the dataset in memory", ACT_WAIT, 20},
+    {"-LOADING this primary has no lease", ACT_WAIT, 20},
     {"-BUSY ", ACT_WAIT_BUSY, 5}, /* node_busy.h limits the retries */
     {"-MASTERDOWN Link with MASTER is down", ACT_WAIT, 20},
     {"-READONLY You can't write against a read only replica", ACT_WAIT, 10},
