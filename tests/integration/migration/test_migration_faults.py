@@ -24,6 +24,7 @@ class AtomicCrashRun(steps.AtomicRun):
     """Like CrashRun. The sources' pause timeout is short, so that a stall outlasts it sooner."""
 
     META_DIRECTIVES = {**steps.AtomicRun.META_DIRECTIVES, "down-after": 60000}
+    DURABLE = 1  # so that the check excuses no loss
     STALL_S = 4
 
     def __init__(self):
