@@ -32,6 +32,17 @@ def run_with_partitions(*arguments, server=None):
         pytest.skip("passed without partitions, which need network namespaces")
 
 
+@pytest.mark.parametrize("server, scenario, durable, faults", [
+    (None, "failover", "0", "stale_replica,reuse_addresses"),
+    ("redis-8.8", "moves", "1", "restart_shard"),
+    ("valkey-9.1", "moves", "0", "cut_primary"),
+])  # fmt: skip
+def test_short_run(server, scenario, durable, faults):
+    if not has_namespaces():
+        pytest.skip("needs network namespaces")
+    run_chaos(scenario, "--once", "--only", faults, "--durable", durable, "--seed", str(harness.SEED), server=server)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("scenario", ["meta", "locks", "data"])
 def test_scenario(scenario):
