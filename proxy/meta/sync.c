@@ -51,7 +51,6 @@ struct kw_meta_sync {
     uv_timer_t fence_timer;          /* polls until writes to the fenced node have drained */
     uv_timer_t migration_timer;      /* keeps a finished migration visible until workers have the new map */
     struct kw_map *map;              /* owned reference; NULL until the first map */
-    bool hinted;                     /* discovery uses the map as its hint */
     bool down;                       /* the loss of the service has been logged */
     struct kw_overrides *overrides;  /* owned */
     struct kw_flush *flush;          /* owned */
@@ -186,13 +185,6 @@ unsigned *kw_meta_sync_shard_ids(struct kw_meta_sync *sync, const struct kw_topo
 
 /* ---- slot map ---- */
 
-static void update_hint(struct kw_meta_sync *sync) {
-    struct kw_topo_view *view = sync->map ? kw_map_view(sync->map) : NULL;
-    if (!view && !sync->hinted) return;
-    sync->hinted = view != NULL;
-    kw_discovery_hint(sync->discovery, view);
-}
-
 static void on_map(void *ctx, struct kw_map *map) {
     struct kw_meta_sync *sync = ctx;
     bool changed = !sync->map || sync->map->version != map->version;
@@ -204,7 +196,7 @@ static void on_map(void *ctx, struct kw_map *map) {
     sync->map = kw_map_ref(map);
     sync->server->detached = map->node_count == 0 && map->version > 0;
     publish_cross_slot(sync);
-    update_hint(sync);
+    kw_discovery_hint(sync->discovery, kw_map_view(map));
     if (map->version > 0) read_shard_registry(sync);
 }
 
@@ -409,7 +401,6 @@ static void on_link(void *ctx, bool up, const struct kw_meta_client_status *stat
         kw_families_refresh(sync->families);
         sync->down = false;
         publish_cross_slot(sync);
-        if (!sync->hinted) update_hint(sync);
         return;
     }
     sync->down = true;
@@ -422,8 +413,6 @@ static void on_link(void *ctx, bool up, const struct kw_meta_client_status *stat
     }
     kw_families_unreachable(sync->families);
     on_fence(sync, &(struct kw_meta_push){.kind = KW_META_PUSH_FENCE, .bytes = {"", 0}}); /* no push would lift it */
-    if (sync->hinted) kw_discovery_hint(sync->discovery, NULL);
-    sync->hinted = false;
 }
 
 static void on_push(void *ctx, const struct kw_meta_push *push) {

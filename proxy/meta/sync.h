@@ -1,7 +1,7 @@
 /*
  * The proxy's connection to the metadata service. It passes each slot map to discovery as a hint, applies cluster-wide
- * settings, registers this proxy, and sends commands. If no metadata node responds, the hint is withdrawn because it
- * may be stale, and the proxy relies on the Redis nodes alone.
+ * settings, registers this proxy, and sends commands. If no metadata node responds, the last map stays a hint, because
+ * it is the only record of a primary whose address another node has taken. Any later epoch overrides it.
  */
 #ifndef KW_PROXY_META_SYNC_H
 #define KW_PROXY_META_SYNC_H
