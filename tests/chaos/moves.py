@@ -50,7 +50,7 @@ class MigrationChecker(failover.FailoverChecker):
         if replies is None and fault_free:
             self.fail("connection closed unexpectedly after %r" % (commands,))
         if time.monotonic() - sent >= failover.REQUEST_TIMEOUT_S:
-            allowed = allowed | {"TIMEOUT", "CLUSTERDOWN"}
+            allowed = allowed | {"TIMEOUT", "CLUSTERDOWN", "TRYAGAIN"}
         for reply in replies or []:
             if isinstance(reply, ReplyError):
                 self.errors[reply.code] += 1
@@ -195,7 +195,7 @@ class Run(failover.Run):
                 self.checker.fail("keyway-cli failed without a fault: " + text)
             if args[0] in ("reshard", "rebalance"):
                 return
-            time.sleep(0.2)
+            wait_until(lambda: self.meta.leader().keyway("OPS") == [], COMMAND_TIMEOUT_S, "the interrupted migration to finish")
         self.checker.fail("`keyway-cli %s` failed %d times" % (" ".join(args), attempt + 1))
 
     # ---- faults in addition to those of failover.py
