@@ -147,10 +147,17 @@ static void complete(struct pending *command, const redisReply *reply) {
     kw_free(command);
 }
 
+/* A node that works through a long pipeline is not stalled, so each reply restarts the next command's timeout. */
 static void deliver(struct kw_control_link *link, const redisReply *reply) {
     struct pending *oldest = STAILQ_FIRST(&link->pending);
     STAILQ_REMOVE_HEAD(&link->pending, entry);
     link->pending_count--;
+    struct pending *next = STAILQ_FIRST(&link->pending);
+    uint64_t deadline_ms = next ? kw_clock_ms() + link->opts.command_timeout_ms : 0;
+    if (next && next->deadline_ms < deadline_ms) {
+        next->deadline_ms = deadline_ms;
+        next->overdue = false;
+    }
     complete(oldest, reply);
 }
 
