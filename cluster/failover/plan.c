@@ -39,6 +39,8 @@ enum {
     FLAP_GRACE_MS = 10000 /* grace period for a primary that replaced an unresponsive one */
 };
 
+static const char handover_unknown[] = "it was handing slots over to another shard, which has not reported the outcome";
+
 static void set_action(struct kw_failover_next *next, enum kw_failover_action action, int node, const char *why) {
     next->action = action;
     next->node = node < 0 ? 0 : (unsigned)node;
@@ -209,6 +211,10 @@ static void start_failover(struct kw_failover_next *next, const struct kw_failov
         raise_alarm(
             next, primary,
             "it is unresponsive, but it recently replaced another unresponsive primary and gets more time to recover");
+        return;
+    }
+    if (node->handover_target && node->handover_target->health != KW_HEALTH_UP) {
+        raise_alarm(next, primary, handover_unknown); /* that shard's failover comes first */
         return;
     }
     int to = choose_replica(next, input, primary, gone ? node->health_ms : 1);
@@ -599,6 +605,16 @@ static bool is_still_unleased(struct kw_failover_next *next, const struct kw_fai
     return false;
 }
 
+/* A replica that has not heard of a handover would win the slots back, and both shards would lose keys. */
+static bool knows_handover(struct kw_failover_next *next, const struct kw_failover_input *input, unsigned from,
+                           unsigned to) {
+    if (!input->nodes[from].handover_target || input->progress.handover_canceled || is_forced(input)) return true;
+    wait_for(next, EPOCH_POLL_MS);
+    if (input->now_ms - input->progress.since_ms >= GIVE_UP_MS)
+        cancel_when_safe(next, input, from, to, handover_unknown);
+    return false;
+}
+
 /* Promotes `to`, which reports that it is a replica. It may have restarted and lost its data since it was chosen. */
 static void take_over(struct kw_failover_next *next, const struct kw_failover_input *input, unsigned from,
                       unsigned to) {
@@ -609,7 +625,9 @@ static void take_over(struct kw_failover_next *next, const struct kw_failover_in
     } else if (problem) {
         cancel_when_safe(next, input, from, to, problem);
     } else if (knows_highest_epoch(next, input, from, to) &&
-               (is_planned(input) ? caught_up(next, input, from, to) : is_still_unleased(next, input, from, to))) {
+               (is_planned(input)
+                    ? caught_up(next, input, from, to)
+                    : knows_handover(next, input, from, to) && is_still_unleased(next, input, from, to))) {
         set_action(next, KW_DO_TAKEOVER, (int)to, NULL);
     }
 }

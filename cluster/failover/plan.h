@@ -32,6 +32,8 @@ struct kw_failover_node {
     bool has_aof;                    /* when it last reported */
     bool restricted;                 /* a replica that must not be promoted, because needed commands are denied */
     bool needs_module;               /* a replica that may be promoted only if it has loaded the module */
+    /* Borrowed; the primary that may have taken slots from this one in an atomic migration, or NULL. */
+    const struct kw_failover_node *handover_target;
 };
 
 enum {
@@ -59,6 +61,7 @@ struct kw_failover_progress {
     uint64_t epoch, highest_epoch; /* its own epoch, and the highest that it has seen */
     uint64_t bumped_ms;            /* when BUMP was sent to `to` or another node */
     uint64_t fenced_ms;            /* when the proxies stopped sending to `from` (if planned: durable writes); or 0 */
+    bool handover_canceled;        /* the `handover_target` of `from` has not taken the slots, and never will */
     uint64_t revoke_ms;            /* send time of the last REVOKE that got a reply; 0 if none */
     long long revoke_serial;       /* of that replica's lease; a restart or another primary changes it */
     uint64_t unleased_ms;          /* since when `from` has had no lease, as of that reply; 0 if it may have one */

@@ -135,6 +135,10 @@ static void fill_nodes(const struct kw_failover *failover, struct kw_failover_no
         };
         kw_failover_restrict(failover, i, &nodes[i]);
     }
+    int source = kw_handover_pausing_primary(kw_failover_state(failover));
+    int target = source < 0 ? -1 : kw_handover_uncertain_target(kw_failover_state(failover));
+    if (target >= 0 && target != source && map == kw_meta_state_map(kw_failover_state(failover)))
+        nodes[source].handover_target = &nodes[target];
 }
 
 /* Decides which restarted primaries may serve again. in_sync.c then empties their sets and starts their leases. */
@@ -412,6 +416,12 @@ void kw_failover_on_probe(void *ctx, const struct kw_probe *probe KW_UNUSED) {
 void kw_failover_vote(struct kw_failover *failover, uint64_t voter, const char *text, size_t len) {
     if (!failover) return;
     kw_votes_record(&failover->votes, voter, text, len, kw_clock_ms());
+    kw_task_schedule(&failover->task, 0);
+}
+
+void kw_failover_report_canceled_handover(struct kw_failover *failover, const char *source) {
+    if (!failover || !failover->op_version || strcmp(failover->op.from, source) != 0) return;
+    failover->progress.handover_canceled = true;
     kw_task_schedule(&failover->task, 0);
 }
 

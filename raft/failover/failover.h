@@ -60,6 +60,10 @@ void kw_failover_request(struct kw_failover *failover, const char *from, const c
  */
 const char *kw_failover_alarm(const struct kw_failover *failover);
 
+/* Lets a failover of the primary `source` continue: the target of its atomic migration has no job, and not its slots.
+ */
+void kw_failover_report_canceled_handover(struct kw_failover *failover, const char *source);
+
 /* Records a follower's access problem, as described by kw_votes_record_problem. `text` is copied. */
 void kw_failover_report_access(struct kw_failover *failover, uint64_t voter, unsigned inaccessible,
                                const struct kw_arg *text);

@@ -78,6 +78,17 @@ int kw_handover_pausing_primary(const struct kw_meta_state *state) {
     return source;
 }
 
+int kw_handover_uncertain_target(const struct kw_meta_state *state) {
+    const struct kw_map *map = kw_meta_state_map(state);
+    struct kw_migration_op op = {0};
+    bool atomic = kw_handover_read(&op, state) && op.step == KW_MIGRATION_ATOMIC;
+    int target = atomic ? kw_handover_primary(map, op.transfers[0].to) : -1;
+    if (target >= 0 && map->owner[kw_slot_set_next(&op.window, 0)] != kw_handover_primary(map, op.transfers[0].from))
+        target = -1;
+    kw_migration_op_deinit(&op);
+    return target;
+}
+
 unsigned kw_handover_block_ms(const struct kw_meta_state *state, int shard) {
     struct kw_migration_op op = {0};
     unsigned long long bytes = 0;

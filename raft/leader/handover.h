@@ -42,6 +42,12 @@ bool kw_handover_blocks_failover(const struct kw_meta_state *state, const struct
 /* Returns the index of the primary that an atomic migration may pause for over a second, or -1. */
 int kw_handover_pausing_primary(const struct kw_meta_state *state);
 
+/*
+ * Returns the index of the primary that may have taken slots from kw_handover_pausing_primary() without the map showing
+ * it, or -1.
+ */
+int kw_handover_uncertain_target(const struct kw_meta_state *state);
+
 /* Returns how long a large key's migration may block the primary with this index, in milliseconds. Usually 0. */
 unsigned kw_handover_block_ms(const struct kw_meta_state *state, int shard);
 

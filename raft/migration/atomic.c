@@ -453,6 +453,8 @@ static void act_on_reports(struct kw_migration *mig) {
                                   *target = &mig->atomic_state.window.target;
     const struct kw_map *map = kw_migration_map(mig);
     bool target_has_lease = target->slots > 0 || !kw_map_owns_slots(map, kw_map_find(map, mig->to.id));
+    if (target->received && target_has_lease && target->state == KW_JOB_NONE && !target->owns)
+        kw_failover_report_canceled_handover(mig->options.failover, mig->from.id);
     if (!source->received || !target->received || !target_has_lease) {
         kw_migration_record_stall(mig, false, source->state == KW_JOB_COMMITTED ? handover_reason : unreachable_reason);
         if (source->state != KW_JOB_NONE) send_action(mig, &mig->from, "cancel", on_report);

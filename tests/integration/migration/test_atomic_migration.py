@@ -291,6 +291,18 @@ class Faults:
         self.assert_moved_atomically(self.target)
         self.assert_idle(successor, self.target)
 
+    def test_source_is_replaced_only_once_the_target_reports_the_outcome(self):
+        """A silent target may have taken the slots, which the source's replica would then win back."""
+        self.start()
+        successor, leader = self.replica_of(self.source), self.meta.leader()
+        self.begin_and_stop_before_handover()
+        self.target.freeze()
+        self.source.kill()
+        wait_until(lambda: "has not reported the outcome" in leader.log(), 30, "the failover to be held back")
+        self.assertEqual(successor("ROLE")[0], b"slave")
+        self.target.thaw()
+        self.finish()
+
     def test_promotion_is_not_replicated(self):
         """The target's successor drops the imported keys when it is promoted, which the server counts as a write."""
         self.start()
