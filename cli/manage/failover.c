@@ -41,6 +41,9 @@ static const struct kw_cli_option options[] = {
 static const struct {
     const char *sign, *advice;
 } hints[] = {
+    {"may have more data", "Start a replica if you can. To keep the primary's data and overwrite that of its replicas, "
+                           "run this command again"},
+    {"serves again", "Its replicas will copy it"},
     {"without FORCE", "A failed primary is normally replaced automatically. To promote a replica now and lose any "
                       "unreplicated writes, pass --force"},
     {"no replica", "Add a replica with `keyway-cli node add HOST:PORT --replica-of NODE`"},

@@ -263,9 +263,8 @@ static bool outranks(const struct kw_failover_input *input, const struct kw_fail
                      const struct kw_failover_node *primary) {
     const struct kw_node_info *own = primary->info, *info = replica->info;
     bool member = replica->sync == KW_SYNC_IN;
-    if (replica->health == KW_HEALTH_GONE) {
-        return member && !replica->volatile_only && (own->keys == 0 || (replica->has_aof && !own->aof_enabled));
-    }
+    if (replica->health == KW_HEALTH_GONE)
+        return member && !replica->volatile_only && (own->keys == 0 || !own->aof_enabled);
     if (replica->health == KW_HEALTH_UNRESPONSIVE) return member; /* it may still have every write in memory */
     if (!info || info->loading || replica->info_ms < primary->health_ms) return member || own->keys == 0;
     if (!member) return info->keys > 0 && own->keys == 0;

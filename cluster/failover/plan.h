@@ -29,7 +29,6 @@ struct kw_failover_node {
     uint64_t history;                /* of a member; see kw_map_node */
     bool restarted;                  /* a primary whose new process has no lease yet; its health is GONE */
     bool volatile_only;              /* when it last reported, it had no keys or saved none to disk */
-    bool has_aof;                    /* when it last reported */
     bool restricted;                 /* a replica that must not be promoted, because needed commands are denied */
     bool needs_module;               /* a replica that may be promoted only if it has loaded the module */
     /* Borrowed; the primary that may have taken slots from this one in an atomic migration, or NULL. */

@@ -131,7 +131,6 @@ static void fill_nodes(const struct kw_failover *failover, struct kw_failover_no
             .restarted = has_restarted(failover, i),
             .volatile_only = probe && probe->info.role[0] && !probe->info.loading &&
                              (probe->info.keys == 0 || (!probe->info.aof_enabled && probe->save_points < 0)),
-            .has_aof = probe && probe->info.aof_enabled,
         };
         kw_failover_restrict(failover, i, &nodes[i]);
     }
@@ -145,8 +144,8 @@ static void fill_nodes(const struct kw_failover *failover, struct kw_failover_no
 static void review_restarts(struct kw_failover *failover, const struct kw_failover_input *world) {
     for (unsigned i = 0; i < world->count; i++) {
         struct kw_failover_node_state *node_state = &failover->node_states[i];
-        node_state->forced &= world->nodes[i].restarted;
-        bool kept = world->nodes[i].restarted && (node_state->forced || kw_failover_may_keep(world, i));
+        if (!world->nodes[i].restarted) node_state->forced = 0;
+        bool kept = world->nodes[i].restarted && (node_state->forced > 1 || kw_failover_may_keep(world, i));
         if (kept && !node_state->kept) {
             kw_log(KW_LOG_WARNING,
                    "failover: Primary %s has restarted, and stays the primary. Its replicas will copy it. Any writes "
@@ -291,10 +290,14 @@ static void on_op_ended(struct kw_failover *failover) {
         memcpy(failover->node_states[from].successor, failover->op.to, sizeof(failover->op.to));
         track_lost_writes(failover, from, to);
     } else {
-        /* The operator has accepted the loss, and no replica can take over, so a restarted primary may serve. */
-        if (from >= 0 && failover->op.reason == KW_FAILOVER_FORCED) failover->node_states[from].forced = true;
         kw_str_append_text(&why, failover->cancel_reason ? failover->cancel_reason : "another leader canceled it");
         if (failover->step_error.len) kw_str_printf(&why, ", after %s", failover->step_error.data);
+        /* Keeping a restarted primary overwrites its replicas, so the operator must first be told. */
+        if (from >= 0 && failover->op.reason == KW_FAILOVER_FORCED && has_restarted(failover, (unsigned)from)) {
+            kw_str_append_text(&why, ++failover->node_states[from].forced > 1
+                                         ? ". The restarted primary serves again"
+                                         : ". The primary has restarted, and its replicas may have more data");
+        }
         kw_log(KW_LOG_WARNING, "failover: Aborted: %s.", why.data);
     }
     /* If the next operation has already begun, `op_version` is its version, and its request keeps waiting. */

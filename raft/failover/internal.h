@@ -27,7 +27,7 @@ struct kw_failover_node_state {
     uint64_t serial;                    /* of its lease, from before the quorum read */
     bool grant_due;                     /* when that read completes */
     bool kept;                          /* a restarted primary may serve again */
-    bool forced;                        /* an operator has accepted that it may have lost data */
+    unsigned forced;                    /* how many forced failovers have found no replica to replace it */
     unsigned slots;                     /* number of slots that it owns in the map */
     uint64_t detached_ms;               /* when it stopped following its successor; 0 if it follows or has none */
     uint64_t reconnect_ms;              /* when a replica was last told to check its primary's address */

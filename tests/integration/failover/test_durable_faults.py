@@ -198,7 +198,9 @@ class Quorum(Base):
         wait_until(lambda: int(primary.info("server")["uptime_in_seconds"]) >= 5, 30, "the restart to be in the past")
         self.assertEqual(pairs(self.meta.leader().keyway("STATUS"))["unavailable_slots"], 16384)
         with self.meta.raw() as c:
-            wait_until(lambda: "replicas" in c("KEYWAY", "FAILOVER", primary.addr, "FORCE").text, 30, "the forced failover")
+            wait_until(lambda: "may have more data" in c("KEYWAY", "FAILOVER", primary.addr, "FORCE").text, 30, "the warning")
+            self.assertEqual(primary.info("keyway")["keyway_lease"], "waiting")
+            wait_until(lambda: "serves again" in c("KEYWAY", "FAILOVER", primary.addr, "FORCE").text, 30, "the second attempt")
         self.assertIsNone(self.read(0))
 
 

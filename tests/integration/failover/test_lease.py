@@ -207,6 +207,23 @@ class HostFailure(Base):
         self.assertEqual(self.c("SET", self.cluster.key(1), 1), b"OK")
 
 
+class Snapshots(Base):
+    CONFIG = {"save": "3600 1"}
+
+    def test_a_restarted_primary_waits_for_a_replica_with_a_later_snapshot(self):
+        self.primary("SAVE")
+        self.write()
+        self.wait_copied(self.replica, 2 * WRITES)
+        self.service.kill()
+        self.primary.kill()
+        self.replica.kill(signal.SIGTERM)
+        self.primary.start()
+        self.service.start()
+        self.wait_log(self.service, "Cannot fail over")
+        self.replica.start()
+        self.assertWrites(2 * WRITES)
+
+
 class InSyncSet(Base):
     CONFIG = {"appendonly": "yes"}
 

@@ -101,13 +101,13 @@ static void test_restarted_primary_yields_to_better_copies(void **state KW_UNUSE
         {&aof, {.sync = KW_SYNC_IN, .health = KW_HEALTH_UP, .info = intact}, true, true},
         {&aof, {.sync = KW_SYNC_OUT, .health = KW_HEALTH_UP, .info = intact}, false, true},
         {&aof, {.sync = KW_SYNC_IN, .health = KW_HEALTH_UP, .info = reloaded}, false, true},
-        {&aof, {.sync = KW_SYNC_IN, .health = KW_HEALTH_GONE, .has_aof = true}, false, true},
+        {&aof, {.sync = KW_SYNC_IN, .health = KW_HEALTH_GONE}, false, true},
         {&aof, {.sync = KW_SYNC_IN, .health = KW_HEALTH_UNRESPONSIVE}, false, false},
         {&rdb, {.sync = KW_SYNC_IN, .health = KW_HEALTH_UP, .info = intact}, true, true},
         {&rdb, {.sync = KW_SYNC_IN, .health = KW_HEALTH_UP, .info = ahead}, true, false},
         {&rdb, {.sync = KW_SYNC_IN, .health = KW_HEALTH_UP, .info = reloaded}, false, false},
         {&rdb, {.sync = KW_SYNC_IN, .health = KW_HEALTH_UNRESPONSIVE}, false, false},
-        {&rdb, {.sync = KW_SYNC_IN, .health = KW_HEALTH_GONE, .has_aof = true}, false, false},
+        {&rdb, {.sync = KW_SYNC_IN, .health = KW_HEALTH_GONE}, false, false},
         {&(const struct kw_node_info){.loading = 1}, {.sync = KW_SYNC_OUT, .health = KW_HEALTH_GONE}, false, false},
     };
     for (size_t i = 0; i < KW_ARRAY_LEN(cases); i++) {
