@@ -113,7 +113,9 @@ static const char *check_candidate(const struct kw_failover_input *input, const 
     }
     if (info->priority == 0) return "its replicas have replica-priority 0";
     if (info->syncing || info->loading) return "its replicas are still loading data";
-    if (!kw_witness_is_valid(info) && info->keys == 0) return "its replicas have never been in sync";
+    const struct kw_failover_node *primary = &input->nodes[node->primary_index];
+    bool abandons_data = is_forced(input) && primary->health != KW_HEALTH_UP && !primary->restarted;
+    if (!kw_witness_is_valid(info) && info->keys == 0 && !abandons_data) return "its replicas have never been in sync";
     if (info->maxmemory && info->used_memory > info->maxmemory) {
         return "its replicas exceed their maxmemory and would evict keys if promoted";
     }
@@ -265,7 +267,8 @@ static bool outranks(const struct kw_failover_input *input, const struct kw_fail
     bool member = replica->sync == KW_SYNC_IN;
     if (replica->health == KW_HEALTH_GONE)
         return member && !replica->volatile_only && (own->keys == 0 || !own->aof_enabled);
-    if (replica->health == KW_HEALTH_UNRESPONSIVE) return member; /* it may still have every write in memory */
+    if (replica->health == KW_HEALTH_UNRESPONSIVE) /* it may still have its data in memory */
+        return member || (own->keys == 0 && !input->unclean);
     if (!info || info->loading || replica->info_ms < primary->health_ms) return member || own->keys == 0;
     if (!member) return info->keys > 0 && own->keys == 0;
     return !kw_node_info_is_replica(info) || is_ahead(input, info, own) ||

@@ -241,6 +241,28 @@ class InSyncSet(Base):
         self.meta.wait_in_sync()
         self.wait_copied(self.replica, 2 * WRITES)
 
+    def test_a_replica_joins_only_with_a_complete_append_only_file(self):
+        """Otherwise it could be promoted, restart with its earlier data, and overwrite an intact replica."""
+        self.replica("CONFIG", "SET", "rdb-key-save-delay", 3000000)  # microseconds; stretches the rewrite
+        self.remove_from_set()
+        self.primary("DEBUG", "CHANGE-REPL-ID")
+        self.replica.thaw()
+        self.meta.wait_in_sync()
+        persistence = self.replica.info("persistence")
+        self.assertEqual(persistence["aof_rewrite_in_progress"], "0")
+        self.assertGreaterEqual(int(persistence["aof_last_rewrite_time_sec"]), 2)
+
+    def test_force_promotes_an_empty_replica_of_a_lost_primary(self):
+        self.service.kill()
+        for node in (self.primary, self.replica):
+            node.kill()
+        shutil.rmtree(os.path.join(self.replica.dir, "appendonlydir"))
+        self.replica.start()
+        self.service.start()
+        self.wait_log(self.service, "never been in sync")
+        self.service.keyway("FAILOVER", self.primary.id, "FORCE")
+        self.assertIsNone(self.c("GET", self.key))
+
     def test_attaching_again_keeps_the_set(self):
         self.service.keyway("ATTACH", self.primary("CLUSTER", "NODES"))
         self.assertTrue(all(self.meta.in_sync().values()))
