@@ -263,7 +263,9 @@ class RejectedWrites(HealthTest):
     def wait_causes(self, causes):
         """`causes` maps each node to the texts of its error and its fix."""
         (meta,) = self.meta.nodes
-        wait_until(lambda: metric(meta, "keyway_meta_primaries_rejecting_writes") == len(causes), 30, "the probes to fail")
+        for node, (error, _) in causes.items():
+            wait_until(lambda: node.addr + " rejects writes" in meta.log(), 30, "the probe to fail with " + error)
+        self.assertEqual(metric(meta, "keyway_meta_primaries_rejecting_writes"), len(causes))
         self.assertExit(self.cli("status"), DEGRADED, "rejects writes (")
         findings = json.loads(self.cli("doctor", "--json", env=LOGIN).stdout)["findings"]
         self.assertNotIn("scripts-rejected", [finding["code"] for finding in findings])
