@@ -279,7 +279,8 @@ class RejectedWrites(HealthTest):
         few, full, broken, denied, paused = nodes = self.start_cluster(primaries=5, replicas=0)
         self.attach_and_wait()
         login = {"cluster-password": PASSWORD, "cluster-client-username": "apps"}
-        proxy = harness.Proxy(None, {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, **login})
+        # One worker, because each new connection to a node restores the rules of the user.
+        proxy = harness.Proxy(None, {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "workers": 1, **login})
         self.addCleanup(proxy.stop)
         with proxy.client() as client:
             wait_until(lambda: client("DBSIZE") == 0 and denied("ACL", "GETUSER", "apps"), what="the proxy's user")
