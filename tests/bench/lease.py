@@ -1,20 +1,24 @@
 """
 Count the instructions that GET and SET cost a primary that holds a lease, next to the module of an earlier commit.
 
-Each primary has one replica and runs under callgrind. That slows its clock-driven work less than its requests, so the
-figures overstate the cost of renewing the lease.
+Each primary has one replica and runs under callgrind, which slows requests about 50 times but does not slow timers. So
+the work of timers and of the cluster bus is counted per second, on an idle node, and is spread over --rate commands.
 """
 
 import argparse
 import os
+import re
 import statistics
 import subprocess
+import time
 
 import baseline
 import cost_meter
 import harness
 
 WORKLOADS = [(command, depth) for command in ("get", "set") for depth in (1, 50)]
+PERIODIC = re.compile(r"^ *([\d,]+) .*:(?:serverCron|moduleTimerHandler|clusterReadHandler) ", re.M)
+IDLE_SECONDS = 2
 
 
 class Counted(harness.Machine):
@@ -29,38 +33,56 @@ class Counted(harness.Machine):
 
 
 def instructions(node):
-    """Returns the count since the previous call."""
+    """Returns the count since the previous call, and its periodic part."""
     subprocess.run(["vgdb", "--pid=%d" % node.proc.pid, "dump"], check=True, capture_output=True)
     (path,) = [os.path.join(node.dir, name) for name in os.listdir(node.dir) if name.startswith("callgrind.")]
     with open(path) as f:
         count = cost_meter.summary(f.read())
+    argv = ["callgrind_annotate", "--inclusive=yes", "--auto=no", "--threshold=100", path]
+    calls = subprocess.run(argv, check=True, capture_output=True, text=True).stdout
     os.unlink(path)
-    return count
+    return count, sum(int(cost.replace(",", "")) for cost in PERIODIC.findall(calls))
+
+
+def per_idle_second(node):
+    instructions(node)
+    time.sleep(IDLE_SECONDS)
+    return instructions(node)[0] / IDLE_SECONDS
 
 
 def per_command(node, command, depth, requests):
     instructions(node)
     argv = ["redis-benchmark", "-p", node.port, "-n", requests, "-c", 50, "-P", depth, "-t", command, "-q"]
     subprocess.run(list(map(str, argv)), check=True, capture_output=True)
-    return instructions(node) / requests
+    count, periodic = instructions(node)
+    return (count - periodic) / requests
+
+
+def measure(directory, leased, requests):
+    """Returns the idle cost and the cost of each workload. The server is new, because its hash seed changes them by 1%."""
+    cluster = harness.Cluster(1, 1, 60000, machines=[Counted(directory), harness.LOCAL])
+    primary, replica = cluster.nodes
+    for node, members in ((replica, []), (primary, [replica.id])) if leased else ():
+        node("KW.LEASE", "GRANT", node.info("keyway")["keyway_lease_serial"], 1, 1, *members)
+    costs = [per_idle_second(primary)] + [per_command(primary, command, depth, requests) for command, depth in WORKLOADS]
+    assert not leased or primary.info("keyway")["keyway_lease_fences"] == "0", "the primary lost its lease, so the figures are void"
+    cluster.stop()
+    return costs
 
 
 def main(args):
     parser = argparse.ArgumentParser(prog="./dev bench lease", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--baseline", default="215912fe", metavar="COMMIT", help="Compare with this commit (default: 215912fe)")
-    parser.add_argument("--rounds", type=int, default=3, metavar="N", help="Measure each case N times (default: 3)")
-    parser.add_argument("--requests", type=int, default=50000, metavar="N", help="Send N commands each time (default: 50000)")
+    parser.add_argument("--rounds", type=int, default=7, metavar="N", help="Measure each case N times (default: 7)")
+    parser.add_argument("--requests", type=int, default=5000, metavar="N", help="Send N commands each time (default: 5000)")
+    parser.add_argument("--rate", type=int, default=100000, metavar="N", help="Assume N commands per second (default: 100000)")
     options = parser.parse_args(args)
-    directories = [baseline.build(options.baseline, ["keyway-module"]), os.path.dirname(harness.bin_path("keyway.so"))]
-    clusters = [harness.Cluster(1, 1, 60000, machines=[Counted(directory), harness.LOCAL]) for directory in directories]
-    primaries, (primary, replica) = [cluster.nodes[0] for cluster in clusters], clusters[1].nodes
-    for node, members in ((replica, []), (primary, [replica.id])):
-        node("KW.LEASE", "GRANT", node.info("keyway")["keyway_lease_serial"], 1, 1, *members)
-    print("| Command | Pipeline | Instructions at %s | Now | Ratio |\n|---|--:|--:|--:|--:|" % options.baseline)
-    for command, depth in WORKLOADS:
-        samples = [[per_command(node, command, depth, options.requests) for node in primaries] for _ in range(options.rounds)]
-        before, now = (statistics.median(column) for column in zip(*samples))
-        print("| %s | %d | %.0f | %.0f | %.3f |" % (command.upper(), depth, before, now, now / before), flush=True)
-    assert primary.info("keyway")["keyway_lease_fences"] == "0", "the primary lost its lease, so the figures are void"
-    for cluster in clusters:
-        cluster.stop()
+    builds = [(baseline.build(options.baseline, ["keyway-module"]), False), (os.path.dirname(harness.bin_path("keyway.so")), True)]
+    rounds = [[measure(*build, options.requests) for build in builds] for _ in range(options.rounds)]
+    (idle_before, *costs_before), (idle_now, *costs_now) = (map(statistics.median, zip(*samples)) for samples in zip(*rounds))
+    print("Instructions per idle second: %.0f at %s, and %.0f now\n" % (idle_before, options.baseline, idle_now))
+    print("| Command | Pipeline | Instructions at %s | Now | Ratio | With periodic work |" % options.baseline)
+    print("|---|--:|--:|--:|--:|--:|")
+    for (command, depth), before, now in zip(WORKLOADS, costs_before, costs_now):
+        ratio = (now + idle_now / options.rate) / (before + idle_before / options.rate)
+        print("| %s | %d | %.0f | %.0f | %.3f | %.3f |" % (command.upper(), depth, before, now, now / before, ratio))
