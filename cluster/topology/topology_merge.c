@@ -7,8 +7,8 @@
  *      the one with the most slots. A node that no other node lists has been removed, and is ignored.
  *   2. Slots. The claim with the highest configuration epoch wins, as in Redis Cluster, so a stale minority cannot
  *      undo a change. Ties go to the owner's own view, then to the most views, then to the smaller ID. A claim is
- *      void if the node itself names another owner at the same or a later epoch. Without views from a majority of the
- * current shards, claims older than the current topology are ignored, because only stale nodes may be reachable.
+ *      void if the node itself denies it at the same or a later epoch. Without views from a majority of the current
+ *      shards, claims older than the current topology are ignored, because only stale nodes may be reachable.
  *   3. Roles. A slot owner is a primary. For other nodes, the view with the highest epoch decides, preferring the
  *      node's own. A node that calls itself a replica is always believed, because it reports its primary's epoch,
  *      which may be lower than its earlier one.
@@ -212,14 +212,16 @@ static void drop_forgotten(struct merge *m) {
 /* ---- 2. slots ---- */
 
 /*
- * Returns true if the node's own view, at that epoch or later, has another owner for the slot. A primary that has only
- * dropped the slot for lack of a lease still has its keys.
+ * Returns true if the node's own view, at that epoch or later, denies owning the slot. The module unassigns slots whose
+ * keys it still has: all of them without a lease, and some during a handover on a managed node. That is not a denial.
  */
 static bool denied(const struct merge_node *node, unsigned slot, uint64_t epoch) {
     const struct entry *own = node->self_view;
     if (!own || !own->used || own->epoch[own->view->self] < epoch) return false;
     int16_t claimant = own->view->owner[slot];
-    return claimant >= 0 && own->global[claimant] != own->self;
+    if (claimant >= 0) return own->global[claimant] != own->self;
+    const struct kw_topo_view_node *self = &own->view->nodes[own->view->self];
+    return self->slot_count > 0 && !self->nofailover;
 }
 
 static unsigned claim_votes(const struct merge *m, unsigned slot, uint16_t node, uint64_t epoch) {
