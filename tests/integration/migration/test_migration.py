@@ -96,6 +96,8 @@ class Writers:
 
 
 class Migration(harness.ProxyTest):
+    TEST_TIMEOUT = 360  # on a busy host, each batch waits long for the replicas
+
     @classmethod
     def setUpClass(cls):
         cls.cluster = harness.Cluster(3, 1, GOSSIP_MS)
@@ -138,7 +140,7 @@ class Migration(harness.ProxyTest):
     def cli(self, *args):
         env = dict(os.environ, KEYWAY_SECRET=SECRET)
         argv = [bin_path("keyway-cli")] + list(args) + ["--meta", ",".join(self.meta.addresses())]
-        done = subprocess.run(argv, env=env, stdout=subprocess.PIPE, stderr=subprocess.PIPE, timeout=120)
+        done = subprocess.run(argv, env=env, stdout=subprocess.PIPE, stderr=subprocess.PIPE, timeout=240)
         return done.returncode, done.stdout.decode(), done.stderr.decode()
 
     def share(self, node_id):

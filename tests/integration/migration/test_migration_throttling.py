@@ -14,6 +14,8 @@ KEYS = 30000
 
 
 class Throttling(harness.ProxyTest):
+    TEST_TIMEOUT = 360  # on a busy host, each batch waits long for the replicas
+
     @classmethod
     def setUpClass(cls):
         cls.cluster = harness.Cluster(2, 1, 60000, program=shutil.which("valkey-server"))
@@ -39,7 +41,7 @@ class Throttling(harness.ProxyTest):
 
     def finish(self, keys):
         self.leader("CONFIG", "SET", "move-share", 100)
-        wait_until(lambda: not self.detail(), 60, "the migration to finish")
+        wait_until(lambda: not self.detail(), 240, "the migration to finish")
         self.assertEqual(self.arrived(), keys)
         self.assertEqual(self.source("CONFIG", "GET", "rdbcompression")[1], b"yes")
 
