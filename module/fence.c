@@ -204,9 +204,9 @@ static void resume_clients(void) {
 void kw_fence_apply(bool after_stall, uint64_t now_ms) {
     node_table table;
     if (!kw_fenced && !paused) {
-        /* The pause outlasts the wait, so that this module is the one that ends it. */
+        /* The pause outlasts the wait, so that this module ends it. Valkey does not support one during an import. */
         paused =
-            after_stall && !rm.AvoidReplicaTraffic() &&
+            after_stall && !rm.AvoidReplicaTraffic() && !kw_locks_any_importing() &&
             succeeded(rm.Call(kw_context, "CLIENT", "clc", "PAUSE", 2LL * KW_RULE_WAKE_MS, "ALL"), "pause clients");
         drop_ms = now_ms + (paused ? KW_RULE_WAKE_MS : DROP_AFTER_MS);
         dropped_ms = 0;

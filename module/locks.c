@@ -162,6 +162,10 @@ void kw_locks_set_importing(int first_slot, int last_slot, bool importing) {
         is_importing[slot] = importing;
 }
 
+bool kw_locks_any_importing(void) {
+    return memchr(is_importing, true, sizeof is_importing) != NULL;
+}
+
 static bool is_older(const reservation *held, uint64_t since_ms) {
     return held->since_ms < since_ms && held->expires_us > rm.MonotonicMicroseconds();
 }

@@ -71,6 +71,8 @@ uint64_t kw_locks_age_ms(int slot);
 bool kw_locks_slot_is_served(int slot);
 /* Records the start or the end of an atomic import on Valkey. Ignores slots that are out of range. */
 void kw_locks_set_importing(int first_slot, int last_slot, bool importing);
+/* Returns true while Valkey runs an atomic import. */
+bool kw_locks_any_importing(void);
 
 /* Reserves a slot, or the node if `slot` is KW_NO_SLOT, unless an older reservation holds it. */
 void kw_reservation_add(int slot, uint64_t since_ms, uint64_t ttl_ms);

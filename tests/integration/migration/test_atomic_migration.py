@@ -230,8 +230,11 @@ class Faults:
         with self.source.client(timeout=30) as c:
             self.assertEqual(c("SET", self.tag, "lost").code, "CLUSTERDOWN")
             self.assertEqual(c("SET", self.cluster.key(0, n=1), "resumed"), b"OK")
+        time.sleep(1)  # the target's lease must expire
         self.target.thaw()
         self.prevent_takeover(False)
+        if self.is_valkey:
+            self.assertEqual(self.target.calls("client|pause"), 0, "the fence paused a node with an import")
         resume_leader()
         self.finish()
         self.assert_idle(self.source, self.target)
