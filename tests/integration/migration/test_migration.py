@@ -439,6 +439,9 @@ class Migration(harness.ProxyTest):
     def test_an_old_primary_returns_to_the_wrong_shard(self):
         """This happens if the last of its slots that it learns about are a new shard's only slots."""
 
+        def primary_in_map(node):
+            return next(row["primary"] for row in map(pairs, self.meta.leader().keyway("NODES")) if row["id"] == node.id)
+
         def rejoin(node):
             path = pathlib.Path(node.dir, "nodes.conf")
             wrong = next(row for row in self.primaries() if re.search(row["id"] + r" \S+ master", path.read_text()))
@@ -447,7 +450,9 @@ class Migration(harness.ProxyTest):
             wait_until(lambda: not wrong["address"].endswith(":" + node.info("replication")["master_port"]), 30, "the node to be reassigned to its shard")
             wait_until(lambda: node.info("replication")["master_link_status"] == "up", 30, "the node to sync")
             (primary,) = [n for n in self.cluster.nodes if n.port == int(node.info("replication")["master_port"])]
-            primary.kill()  # before the leader has seen the completed sync
+            wait_until(lambda: primary_in_map(node) == primary.id, 30, "the map to show its shard")
+            self.meta.wait_in_sync(node)
+            primary.kill()
             wait_until(lambda: self.share(node.id) > 0, 30, "it to take over")
 
         self.fail_primary_and_reshard(Server.kill, rejoin, follows=False)

@@ -35,7 +35,14 @@ class Throttling(harness.ProxyTest):
             c.ok("MSET", *(arg for i in range(keys) for arg in ("{%s}%d" % (tag, i), "compressible" * 9)))
         self.source("CONFIG", "SET", "maxmemory", int(full))
         self.leader("CONFIG", "SET", "move-share", 1)
-        self.leader.keyway("RESHARD", "SLOTS", self.slot, "FROM", self.source.id, "TO", self.target.id)
+        with self.leader.raw() as c:
+
+            def reshard():
+                reply = c("KEYWAY", "RESHARD", "SLOTS", self.slot, "FROM", self.source.id, "TO", self.target.id)
+                assert not isinstance(reply, harness.ReplyError) or " denies " in reply.text, reply
+                return not isinstance(reply, harness.ReplyError)
+
+            wait_until(reshard, 90, "the leader to notice that an earlier test has allowed its commands again")
         self.addCleanup(self.finish, keys)
         wait_until(self.arrived, 30, "the first keys")
 
