@@ -175,9 +175,11 @@ class Migration(harness.ProxyTest):
         seen = {}
         nodes = self.cluster.live_nodes() + list(others)
         for node in nodes:
+            with node.client() as c:  # a former primary rejects KEYS from its restart until it has rejoined
+                (keys,) = wait_until(lambda: [reply] if isinstance(reply := c("KEYS", "*"), list) else None, 30, "the node's keys")
             if node.info("replication")["role"] != "master":
                 continue
-            for key in node("KEYS", "*"):
+            for key in keys:
                 self.assertNotIn(key, seen, "the key exists on two shards")
                 seen[key] = node
         self.assertEqual(len([key for key in seen if key.startswith(b"k") and key[1:].isdigit()]), KEYS)

@@ -417,10 +417,25 @@ static void test_trusts_replica_role_at_lower_epoch(void **state) {
     kw_topology_unref(topo);
 }
 
-static void test_dropped_slot_keeps_its_owner(void **state) {
+static void test_primary_without_lease_keeps_its_slots(void **state) {
     struct kw_str out = {0};
     (void)state;
-    /* a dropped slot 5460, as a primary without a lease does. No node took it, and b has not noticed. */
+    /* a dropped all of its slots, as a primary without a lease does. No node took them, and b has not noticed. */
+    add_node(&out, 'a', "myself,master", 0, 1, "");
+    add_node(&out, 'b', "master", 0, 2, "5461-16383");
+    struct kw_topo_view *views[2] = {view_of(&out), NULL};
+    add_node(&out, 'a', "master", 0, 1, "0-5460");
+    add_node(&out, 'b', "myself,master", 0, 2, "5461-16383");
+    views[1] = view_of(&out);
+    struct kw_topology *topo = merge_free(views, 2, NULL);
+    assert_int_equal(owner(topo, 5460), 'a');
+    kw_topology_unref(topo);
+}
+
+static void test_self_report_beats_gossip(void **state) {
+    struct kw_str out = {0};
+    (void)state;
+    /* a dropped slot 5460 without an epoch change. No node took it, and b has not noticed. */
     add_node(&out, 'a', "myself,master", 0, 1, "0-5459");
     add_node(&out, 'b', "master", 0, 2, "5461-16383");
     struct kw_topo_view *views[2] = {view_of(&out), NULL};
@@ -429,7 +444,8 @@ static void test_dropped_slot_keeps_its_owner(void **state) {
     views[1] = view_of(&out);
     struct kw_topology *topo = merge_free(views, 2, NULL);
     assert_int_equal(owner(topo, 5459), 'a');
-    assert_int_equal(owner(topo, 5460), 'a');
+    assert_int_equal(owner(topo, 5460), '-');
+    assert_true(kw_topology_is_degraded(topo));
     kw_topology_unref(topo);
 }
 
@@ -653,7 +669,8 @@ int main(void) {
         cmocka_unit_test(test_stale_view_does_not_revert_failover),
         cmocka_unit_test(test_demoted_primary_becomes_replica),
         cmocka_unit_test(test_trusts_replica_role_at_lower_epoch),
-        cmocka_unit_test(test_dropped_slot_keeps_its_owner),
+        cmocka_unit_test(test_primary_without_lease_keeps_its_slots),
+        cmocka_unit_test(test_self_report_beats_gossip),
         cmocka_unit_test(test_breaks_ties_by_owner_then_votes_then_id),
         cmocka_unit_test(test_failed_needs_a_majority),
         cmocka_unit_test(test_ignores_reset_nodes),

@@ -1228,12 +1228,12 @@ static void test_newer_hint_overrides_views(void **state KW_UNUSED) {
 }
 
 static void test_self_report_overrides_hint(void **state KW_UNUSED) {
-    /* The node gave slots away without a new epoch. It has only dropped the others, as it does without a lease. */
+    /* The node gave up slots without a new epoch. */
     static const char *const views[] = {
         NODE_A("myself,master", "1", " 0-99") NODE_B("master", "0", " 200-16383") REPLICA_C(ID_A, "1"), NULL};
     struct kw_topology *topo = merge_with_hint(both_shards, views, NULL);
     assert_string_equal(owner_of(topo, 99), ID_A);
-    assert_string_equal(owner_of(topo, 100), ID_A);
+    assert_string_equal(owner_of(topo, 100), "unowned");
     assert_string_equal(owner_of(topo, 200), ID_B);
     kw_topology_unref(topo);
 }
