@@ -65,8 +65,12 @@ def isolated(*command):
 
 
 def host_mirror():
-    uris = output_of("apt-get", "indextargets", "--format", "$(REPO_URI)", "Created-By: Packages", "Label: Debian").split()
-    return uris[0] if uris else "http://deb.debian.org/debian"
+    """The mirror that the host uses. Labels are unknown until `apt-get update` has run, so the first source is next."""
+    query = ["apt-get", "indextargets", "--format", "$(REPO_URI)", "Created-By: Packages"]
+    uris = output_of(*query, "Label: Debian").split() or output_of(*query, "--no-release-info").split()
+    if not uris:
+        sys.exit("apt has no package sources. Add a Debian mirror to its sources list.")
+    return uris[0]
 
 
 def host_apt_settings():
