@@ -139,10 +139,10 @@ class Meter(harness.Proxy):
 
 
 class Instructions(Meter):
-    """Counts the user-space instructions of all threads."""
+    """Counts the user-space instructions of all threads. Periodic work is excluded, because it grows on a slow host."""
 
     FIGURE = "instructions"
-    TOOL = ("valgrind", "-q", "--tool=callgrind", "--callgrind-out-file={dir}/callgrind")
+    TOOL = ("valgrind", "-q", "--tool=callgrind", "--callgrind-out-file={dir}/callgrind", "--toggle-collect=on_tick*", "--collect-atstart=yes")
     REQUIRED_PROGRAMS = ("valgrind", "vgdb", "strace")
 
     dumps = 0
