@@ -27,7 +27,7 @@ enum kw_guard_rule {
     KW_GUARD_COPY_ENTRIES = 1 << 4,    /* 5: send entries from a copy */
     KW_GUARD_STALE_REJECTION = 1 << 5, /* 6: ignore rejections of entries that already match */
     KW_GUARD_PREV_ZERO = 1 << 6,       /* 7: on a compacted log, treat entries from index 1 as a heartbeat */
-    KW_GUARD_DISK_ERRORS = 1 << 7,     /* 8: exit if set_term, set_vote, append or truncate fails */
+    KW_GUARD_DISK_ERRORS = 1 << 7,     /* 8: exit if a write fails */
     KW_GUARD_LOST_SNAPSHOT = 1 << 8,   /* 9: do not send a snapshot that failed to load or loaded too late */
     KW_GUARD_KEEP_VOTE = 1 << 9,       /* 10: do not rewrite the current term, which would clear the vote */
     KW_GUARD_CHANGE_FIRST = 1 << 10,   /* 11: a membership change must be first in its message */
@@ -46,6 +46,8 @@ struct kw_guard_options {
     bool (*suppress_appends)(void *ctx);
     /* Reports the start and end of each append to the watchdog. May be NULL. */
     void (*on_append)(void *ctx, bool started);
+    /* The same for a snapshot of this many bytes. Most failures of such a write never end it. May be NULL. */
+    void (*on_snapshot_write)(void *ctx, bool started, size_t bytes);
     void *ctx;
 };
 

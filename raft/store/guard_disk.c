@@ -109,6 +109,8 @@ static void put_done(struct raft_io_snapshot_put *req, int status) {
     struct guarded_put *put = KW_CONTAINER_OF(req, struct guarded_put, req);
     struct kw_guard *guard = put->guard;
     guard->snapshot_puts--;
+    if (guard->options.on_snapshot_write) guard->options.on_snapshot_write(guard->options.ctx, false, 0);
+    if (status != RAFT_CANCELED) disk_result(guard, "writing a snapshot", status);
     if (status == 0) {
         guard->snapshot_index = put->index;
         guard->snapshot_term = put->term;
@@ -125,9 +127,12 @@ int kw_guard_snapshot_put(struct raft_io *io, unsigned trailing, struct raft_io_
         (struct guarded_put){.guard = guard, .outer = req, .cb = cb, .index = snapshot->index, .term = snapshot->term};
     req->cb = cb;
     guard->snapshot_puts++;
+    size_t bytes = 0;
+    for (unsigned i = 0; i < snapshot->n_bufs; i++) bytes += snapshot->bufs[i].len;
+    if (guard->options.on_snapshot_write) guard->options.on_snapshot_write(guard->options.ctx, true, bytes);
     int rv = guard->inner.snapshot_put(io, trailing, &put->req, snapshot, put_done);
     if (rv == 0) return 0;
     guard->snapshot_puts--;
     kw_free(put);
-    return rv;
+    return rv == RAFT_CANCELED ? rv : disk_result(guard, "writing a snapshot", rv);
 }

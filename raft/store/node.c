@@ -27,7 +27,8 @@ enum {
     CATCH_UP_MS = 30000, /* per round; the first may include a snapshot */
     SEGMENT_BYTES = 8 * 1024 * 1024,
     SNAPSHOT_ENTRIES = 8192,
-    TRAILING_MAX = 2048, /* entries kept after a snapshot; at most a quarter of the interval */
+    SNAPSHOT_BYTES_PER_S = 1024 * 1024, /* a slower write has failed */
+    TRAILING_MAX = 2048,                /* entries kept after a snapshot; at most a quarter of the interval */
     QUEUE_MAX = 16384,
     QUEUE_BYTES_MAX = 64 * 1024 * 1024,
 };
@@ -65,6 +66,19 @@ static void on_append(void *ctx, bool started) {
         node->appends.start_us = now;
     else
         node->appends.average_us += ((int64_t)(now - node->appends.start_us) - node->appends.average_us) / 8;
+}
+
+static void on_snapshot_write(void *ctx, bool started, size_t bytes) {
+    struct kw_raft_node *node = ctx;
+    node->snapshot_left_s = started ? 2 + node->options.disk_timeout_ms / 500 + bytes / SNAPSHOT_BYTES_PER_S : 0;
+}
+
+/*
+ * libraft would retry the write, but cannot (DISK_RETRY_MS). The node would then never compact its log again, or never
+ * finish installing the leader's snapshot, and neither vote nor acknowledge entries.
+ */
+void kw_raft_node_snapshot_check(struct kw_raft_node *node) {
+    if (node->snapshot_left_s && --node->snapshot_left_s == 0) on_disk_error(node, "writing a snapshot", RAFT_IOERR);
 }
 
 /*
@@ -193,6 +207,7 @@ static int io_open(struct kw_raft_node *node, char *why, size_t why_size) {
         .on_disk_error = on_disk_error,
         .suppress_appends = is_disk_stalled,
         .on_append = on_append,
+        .on_snapshot_write = on_snapshot_write,
         .ctx = node,
     };
     node->guard = kw_guard_new(&options);

@@ -202,6 +202,7 @@ struct kw_raft_node {
 
     bool level_pending; /* a LEVEL record is in flight */
     bool low_on_space;
+    uint64_t snapshot_left_s; /* for the snapshot that is being written; 0 if there is none */
     uint64_t iteration_start_us, iteration_idle_us, iteration_cpu_us; /* the clocks when this loop iteration began */
     uint64_t replay_us; /* time spent applying the entries since the last snapshot */
 };
@@ -294,5 +295,7 @@ void kw_raft_node_keepalive_peer(struct kw_raft_node *node, uint64_t id);
 
 /* node_disk_space.c */
 void kw_raft_node_space_check(struct kw_raft_node *node);
+/* Exits if a snapshot write is overdue. Call it once per second, so that a pause of the process does not count. */
+void kw_raft_node_snapshot_check(struct kw_raft_node *node);
 
 #endif

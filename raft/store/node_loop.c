@@ -91,6 +91,7 @@ static void on_prepare(uv_prepare_t *prepare) {
 static void on_second(uv_timer_t *timer) {
     struct kw_raft_node *node = timer->data;
     kw_raft_node_space_check(node);
+    kw_raft_node_snapshot_check(node);
     kw_raft_node_change_check(node);
     kw_raft_node_level_check(node);
     kw_raft_node_round_check(node);

@@ -92,6 +92,25 @@ class Service(harness.unittest.TestCase):
                 self.cluster.heal()
                 self.cluster.wait_applied()
 
+    def test_node_exits_if_it_cannot_install_a_snapshot(self):
+        """Otherwise it would look healthy, but never vote or acknowledge an entry again."""
+        leader = self.cluster.leader()
+        follower = next(node for node in self.cluster.nodes if node is not leader)
+        follower.kill()
+        for n in range(1200):
+            self.put(n)
+        self.relay.isolate(follower.id)
+        follower.directives.update({"disk-timeout": 500, "election-timeout": 60000})  # an election would write its term
+        follower.start()
+        self.disks.control(follower, "fail ENOSPC a")
+        self.relay.cut()
+        self.assertEqual(follower.wait_exit(30), DISK_FAILED)
+        self.assertIn("Disk error while writing a snapshot", follower.log())
+        self.disks.control(follower, None)
+        del follower.directives["disk-timeout"]
+        self.cluster.heal()
+        self.cluster.wait_applied()
+
     def test_without_a_majority_nothing_is_acknowledged(self):
         """The remaining node rejects writes and linearizable reads. Service resumes when the others return."""
         self.put("before")
