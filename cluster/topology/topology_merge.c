@@ -421,10 +421,25 @@ static struct kw_topology *build_nodes(struct merge *m) {
     return topo;
 }
 
+/* Returns a node with slots that some view still lists as a replica of `primary`, or else `primary`. */
+static const struct merge_node *successor_of(const struct merge *m, const struct merge_node *primary) {
+    for (const struct entry *e = m->entries; !primary->owns && e < m->entries + m->entry_count; e++) {
+        for (unsigned i = 0; e->used && i < e->view->node_count; i++) {
+            if (e->global[i] != NONE && m->nodes[e->global[i]].owns &&
+                strcmp(e->view->nodes[i].primary_id, primary->id) == 0)
+                return &m->nodes[e->global[i]];
+        }
+    }
+    return primary;
+}
+
+/*
+ * While a failover propagates, a replica still follows the old primary. It belongs to the new one all the same, because
+ * it can be promoted next, so transactions must wait for it.
+ */
 static int primary_of(struct merge *m, const struct kw_topology *topo, const struct merge_node *node) {
-    /* While a failover propagates, a replica's primary may itself have become a replica, so follow the chain. */
     for (int hops = 0; hops < 4; hops++) {
-        if (node->out >= 0 && topo->nodes[node->out].primary) return node->out;
+        if (node->out >= 0 && topo->nodes[node->out].primary) return hops ? successor_of(m, node)->out : node->out;
         uint16_t next = lookup(m, node->role_from->primary_id, false);
         if (next == NONE || !m->nodes[next].role_from) return -1;
         node = &m->nodes[next];

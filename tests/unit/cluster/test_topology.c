@@ -588,6 +588,23 @@ static void test_duplicate_views_count_once(void **state) {
     kw_topology_unref(topo);
 }
 
+static void test_replica_of_a_replaced_primary_belongs_to_its_successor(void **state) {
+    (void)state;
+    struct kw_str promoted = {0}, sibling = {0};
+    add_node(&promoted, 'a', "master", 0, 1, "");
+    add_node(&promoted, 'b', "myself,master", 0, 2, "0-16383");
+    add_node(&promoted, 'c', "slave", 'a', 1, "");
+    add_node(&sibling, 'a', "master", 0, 1, "0-16383");
+    add_node(&sibling, 'b', "slave", 'a', 1, "");
+    add_node(&sibling, 'c', "myself,slave", 'a', 1, "");
+    struct kw_topo_view *views[] = {view_of(&promoted), view_of(&sibling)};
+    struct kw_topology *topo = merge_free(views, 2, NULL);
+    assert_int_equal(owner(topo, 0), 'b');
+    assert_ptr_equal(&topo->nodes[node(topo, 'c')->primary_index], node(topo, 'b'));
+    assert_int_equal(node(topo, 'b')->replica_count, 1);
+    kw_topology_unref(topo);
+}
+
 static void test_chained_replica_resolves_to_primary(void **state) {
     struct kw_str out = {0};
     (void)state;
@@ -677,6 +694,7 @@ int main(void) {
         cmocka_unit_test(test_ignores_foreign_clusters),
         cmocka_unit_test(test_drops_forgotten_nodes),
         cmocka_unit_test(test_duplicate_views_count_once),
+        cmocka_unit_test(test_replica_of_a_replaced_primary_belongs_to_its_successor),
         cmocka_unit_test(test_chained_replica_resolves_to_primary),
         cmocka_unit_test(test_merging_no_views_returns_null),
         cmocka_unit_test(test_standalone_owns_all_slots),
