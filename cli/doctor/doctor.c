@@ -91,13 +91,24 @@ static void check_reachability(struct kw_cli_doctor *doctor) {
     }
 }
 
-/* Counts the slots that are unassigned, or whose primary is loading or does not respond. An error is a response. */
-static unsigned count_unavailable_slots(const struct kw_cli_doctor *doctor) {
+/* Reports the primary if it has no lease, and returns true then. */
+static bool check_lease(struct kw_cli_doctor *doctor, unsigned node) {
+    const char *info = kw_cli_doctor_info(doctor, node);
+    bool restarted = kw_cli_info_is(info, "keyway_lease", "waiting");
+    if (!restarted && !kw_cli_info_is(info, "keyway_lease", "expired")) return false;
+    kw_cli_doctor_add(doctor, KW_FAULT_NO_LEASE, doctor->pool->nodes[node].topo->addr,
+                      restarted ? "it has restarted" : "an in-sync replica does not renew it", NULL);
+    return true;
+}
+
+/* Counts the slots that are unassigned, or whose primary does not serve them. An error is a response. */
+static unsigned count_unavailable_slots(struct kw_cli_doctor *doctor) {
     unsigned count = KW_SLOT_COUNT - doctor->pool->topology->owned_slots;
     for (unsigned i = 0; i < doctor->pool->count; i++) {
         const struct kw_cli_pool_node *node = &doctor->pool->nodes[i];
         bool responds = doctor->infos[i] != NULL || strstr(node->error, "WRONGPASS") || strstr(node->error, "NOAUTH");
-        if (!responds || kw_cli_info_is(kw_cli_doctor_info(doctor, i), "loading", "1")) count += node->topo->slot_count;
+        if (!responds || kw_cli_info_is(kw_cli_doctor_info(doctor, i), "loading", "1") || check_lease(doctor, i))
+            count += node->topo->slot_count;
     }
     return count;
 }
@@ -123,7 +134,7 @@ static void check_module(struct kw_cli_doctor *doctor) {
 
 static void run_checks(struct kw_cli_doctor *doctor) {
     struct kw_cli_node_pool *pool = doctor->pool;
-    doctor->infos = kw_cli_node_pool_broadcast(pool, "INFO");
+    doctor->infos = kw_cli_node_pool_broadcast(pool, "INFO default keyway");
     doctor->samples = kw_calloc(pool->count + 1, sizeof(*doctor->samples));
     check_reachability(doctor);
     check_meta_service(doctor);

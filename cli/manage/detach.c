@@ -94,13 +94,26 @@ static bool is_managed(struct kw_cli_meta_link *link, const struct kw_topology *
     return managed;
 }
 
+/* Returns true, after an error message, if the node has restarted as a primary. Its replicas must not copy it yet. */
+static bool may_have_lost_data(const struct kw_cli_redis_node *node) {
+    redisReply *info = redisCommand(node->link, "INFO keyway");
+    bool restarted = kw_cli_info_is(kw_cli_reply_text(info), "keyway_lease", "waiting");
+    freeReplyObject(info);
+    if (restarted)
+        kw_report_error("Primary %s has restarted and may have lost data, which its replicas would lose too. Compare "
+                        "their `INFO keyspace`. If a replica has more keys, run `CLUSTER FAILOVER TAKEOVER` on it. "
+                        "Otherwise, run `KW.LEASE OFF` on the primary.",
+                        node->name);
+    return restarted;
+}
+
 static int release(const struct kw_topology *topo, const struct kw_cli_login *login) {
     unsigned released = 0;
     for (unsigned i = 0; i < topo->node_count; i++) {
         struct kw_cli_redis_node node;
         if (kw_cli_redis_node_open(&node, topo->nodes[i].host, topo->nodes[i].port, login, NODE_TIMEOUT_MS) != 0)
             continue;
-        released += kw_cli_redis_node_release(&node);
+        released += !may_have_lost_data(&node) && kw_cli_redis_node_release(&node);
         kw_cli_redis_node_close(&node);
     }
     (void)printf("Restored Redis Cluster's built-in failover on %u of %u nodes.%s\n", released, topo->node_count,

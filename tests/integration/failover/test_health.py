@@ -403,6 +403,21 @@ class InSyncSets(HealthTest):
 
 
 class Down(HealthTest):
+    def test_a_restarted_primary_without_the_service(self):
+        """`doctor` explains the outage, and `detach --nodes` does not let the replica copy the empty primary."""
+        self.start_meta()
+        primary, replica = self.start_cluster()
+        self.attach_and_wait()
+        primary("SET", "key", 1)
+        wait_until(lambda: replica("DBSIZE") == 1, what="the replica to have the key")
+        self.meta.nodes[0].kill()
+        primary.restart()
+        self.assertExit(self.cli("doctor", replica.addr, env=LOGIN), DOWN, primary.addr + " (it has restarted) has no lease")
+        self.assertExit(self.cli("detach", "--nodes", replica.addr, env=LOGIN), FAILED, "may have lost data", "1 of 2 nodes")
+        replica("CLUSTER", "FAILOVER", "TAKEOVER")
+        wait_until(lambda: self.cli("detach", "--nodes", replica.addr, env=LOGIN).returncode == 0, 30, "both nodes to be released")
+        wait_until(lambda: primary("DBSIZE") == 1, 30, "the old primary to copy the key")
+
     @pytest.mark.core
     def test_a_dead_shard_is_down(self):
         self.start_meta()
