@@ -44,7 +44,7 @@ WRITERS, READERS = 8, 2
 # Without `durable`, a proxy that is cut off from the metadata service writes to the old primary until it is redirected.
 OVERLAP_S = 0.3
 RECOVERY_TIMEOUT_S = 10  # time to detect broken connections and reconnect after a fault
-GOSSIP_MS = 60000  # so that only the metadata service can replace a primary
+NODE_TIMEOUT_MS = 5000  # as the installers set it
 DOWN_AFTER_MS = 1000
 REPLACED_AFTER_S = 2  # how long it takes to replace a frozen primary
 REQUEST_TIMEOUT_S = 15
@@ -141,7 +141,7 @@ class Run:
             self.faults.update(lagging_replica=Run.lagging_replica)
         self.initial_nodes = 3 * (1 + self.REPLICAS)  # number of Redis nodes at the start
         machines = [network.host() if network else harness.LOCAL for _ in range(self.initial_nodes + 5)]
-        self.cluster = harness.Cluster(3, self.REPLICAS, node_timeout=GOSSIP_MS, config=NODE_CONFIG, machines=machines[:-5])
+        self.cluster = harness.Cluster(3, self.REPLICAS, node_timeout=NODE_TIMEOUT_MS, config=NODE_CONFIG, machines=machines[:-5])
         # Nodes may change their addresses only if the service has `cluster-nodes`, which the Helm chart sets.
         directives = {"down-after": DOWN_AFTER_MS, "cluster-nodes": " ".join(self.cluster.addresses()), **self.META_DIRECTIVES}
         self.meta = MetaCluster(3, directives, machines=machines[-5:-2])

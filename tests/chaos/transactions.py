@@ -30,7 +30,7 @@ ACCOUNTS = [["{g%d.%d}%s" % (g, i, x) for i in range(PAIRS) for x in "ab"] for g
 LISTS = ["{list%d}%s" % (i, x) for i in range(4) for x in "ab"]
 JOBS = [b"job%d" % i for i in range(6)]  # fewer than there are lists, so that BLMOVE often blocks
 WARM_UP_RUNS = 8
-UNAVAILABLE = ("INDOUBT", "TIMEOUT", "CLUSTERDOWN", "NOREPLICAS", "TRYAGAIN")
+UNAVAILABLE = ("INDOUBT", "TIMEOUT", "CLUSTERDOWN", "LOADING", "NOREPLICAS", "TRYAGAIN")
 
 TRANSFER = """local amount = tonumber(ARGV[1])
 redis.call('INCRBY', KEYS[1], -amount * (#KEYS - 2))
