@@ -61,7 +61,7 @@ if(KEYWAY_LTO AND CMAKE_C_COMPILER_ID STREQUAL "GNU" AND NOT KEYWAY_SANITIZE AND
 endif()
 
 if(KEYWAY_SANITIZE)
-  target_compile_options(kw_flags INTERFACE -fsanitize=${KEYWAY_SANITIZE} -g -O1)
+  target_compile_options(kw_flags INTERFACE -fsanitize=${KEYWAY_SANITIZE} -g1 -O1)
   target_link_options(kw_flags INTERFACE -fsanitize=${KEYWAY_SANITIZE})
   if(KEYWAY_SANITIZE MATCHES "undefined")
     target_compile_options(kw_flags INTERFACE -fno-sanitize-recover=undefined)

@@ -13,6 +13,7 @@ endfunction()
 # under test. Additional source files go in unit/DIR/NAME/.
 if(KEYWAY_TESTS)
   file(GLOB unit_sources CONFIGURE_DEPENDS unit/*/test_*.c)
+  add_custom_target(threaded_tests)
   foreach(source ${unit_sources})
     get_filename_component(name ${source} NAME_WE)
     string(REPLACE "test_" "" short ${name})
@@ -25,6 +26,12 @@ if(KEYWAY_TESTS)
     endforeach()
     add_test(NAME unit.${short} COMMAND ${name} WORKING_DIRECTORY ${PROJECT_SOURCE_DIR})
     set_tests_properties(unit.${short} PROPERTIES LABELS unit)
+    # Only these run under TSan. An event loop can start libuv's thread pool.
+    file(STRINGS ${source} threads REGEX "pthread_create|uv_thread_create|uv_run|kw_disk_watch\\(")
+    if(threads)
+      set_property(TEST unit.${short} APPEND PROPERTY LABELS threads)
+      add_dependencies(threaded_tests ${name})
+    endif()
   endforeach()
   foreach(name test_failover_plan test_lease_rule)
     target_sources(${name} PRIVATE ${PROJECT_SOURCE_DIR}/module/lease_rule.c)
@@ -94,6 +101,17 @@ if(KEYWAY_TESTS AND NGHTTP2_FOUND)
   add_executable(bench_meta ${load_meta_sources} bench/load/histogram.c)
   target_link_libraries(bench_meta PRIVATE kw_cluster PkgConfig::NGHTTP2)
   add_dependencies(bench_load bench_meta)
+endif()
+
+# Everything that the end-to-end tests run, without the unit tests.
+if(KEYWAY_TESTS)
+  add_custom_target(end_to_end)
+  foreach(target keyway-proxy keyway-meta keyway-cli keyway-module keyway-module-asan discovery_probe bench_load stale_proxy
+      disk_shim clock_shim names_shim)
+    if(TARGET ${target})
+      add_dependencies(end_to_end ${target})
+    endif()
+  endforeach()
 endif()
 
 # Fuzz targets: every fuzz/fuzz_NAME.c defines LLVMFuzzerTestOneInput. Test builds also link it with a driver that

@@ -83,6 +83,7 @@ def test_meta_can_be_required(tmp_path):
     assert "libraft 0.22" in result.stdout
 
 
+@pytest.mark.slow
 def test_build_and_install(tmp_path):
     """One test instead of several, so that parallel workers do not each repeat the build."""
     build, prefix = tmp_path / "build", tmp_path / "prefix"

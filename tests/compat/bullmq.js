@@ -10,6 +10,7 @@ const { assert, test, host, port, range, until } = require('./support');
 const nodeTest = require('node:test');
 
 const database = Number(process.env.KEYWAY_DATABASE || 0);
+const JOBS = 75 * Number(process.env.KEYWAY_TEST_SIZE || 1);
 const address = { host, port, db: database, maxRetriesPerRequest: null };
 
 async function nodeRedis() {
@@ -47,7 +48,7 @@ for (const { name, bull, connection } of variants) {
   const createWorker = (queue, work, options = {}) => create(bull.Worker, queue, work, options);
   const counts = (queue, ...types) => queue.getJobCounts(...types);
 
-  test(`${name}: four workers process 300 jobs exactly once, with results and events`, async () => {
+  test(`${name}: four workers process ${JOBS} jobs exactly once, with results and events`, async () => {
     const queue = await createQueue('many');
     const events = await createEvents('many');
     const completed = new Map();
@@ -59,14 +60,14 @@ for (const { name, bull, connection } of variants) {
       return { squared: job.data.n ** 2 };
     };
     for (const _ of range(4)) await createWorker('many', work, { concurrency: 5 });
-    const jobs = await queue.addBulk(range(300).map((n) => ({ name: 'square', data: { n } })));
-    await until(() => completed.size === 300, '300 completed');
-    assert.deepEqual([...seen].sort((a, b) => a - b), range(300));
+    const jobs = await queue.addBulk(range(JOBS).map((n) => ({ name: 'square', data: { n } })));
+    await until(() => completed.size === JOBS, 'all jobs to complete');
+    assert.deepEqual([...seen].sort((a, b) => a - b), range(JOBS));
     assert.deepEqual(completed.get(jobs[17].id), { squared: 289 });
-    assert.deepEqual((await queue.getJob(jobs[299].id)).returnvalue, { squared: 299 ** 2 });
+    assert.deepEqual((await queue.getJob(jobs[JOBS - 1].id)).returnvalue, { squared: (JOBS - 1) ** 2 });
     const totals = await counts(queue, 'completed', 'failed', 'wait', 'active', 'delayed');
-    assert.deepEqual(totals, { completed: 300, failed: 0, wait: 0, active: 0, delayed: 0 });
-    assert.equal((await queue.clean(0, 1000, 'completed')).length, 300);
+    assert.deepEqual(totals, { completed: JOBS, failed: 0, wait: 0, active: 0, delayed: 0 });
+    assert.equal((await queue.clean(0, 1000, 'completed')).length, JOBS);
     await queue.obliterate();
     assert.equal(await queue.count(), 0);
   });

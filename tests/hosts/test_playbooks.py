@@ -295,7 +295,6 @@ STEPS = [
     step("metadata_host_partitioned", under_load(partition_host, sudden=True)),
     step("failover_drill", under_load(drill), slow=True),
     step("virtual_ip_holder_crashes", under_load(lambda: crash_holder(False), sudden=True, virtual_ms=3000)),
-    # The host's proxy might only be partitioned and still write to the primary, so the failover waits for its lease.
     step("virtual_ip_holder_with_primary_crashes", under_load(lambda: crash_holder(True), sudden=True, virtual_ms=3000), slow=True),
     step("remove_shard", under_load(remove_shard)),
     step("backup", under_load(back_up)),

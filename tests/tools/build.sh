@@ -30,9 +30,10 @@ build_configure() {
     fi
 }
 
-# build_all DIRECTORY OPTION...: configures the directory and builds every target.
+# build_all DIRECTORY OPTION...: configures the directory and builds every target, or those in $build_targets.
 build_all() {
-    build_configure "$@" && ninja -C "$1" --quiet >&2
+    # shellcheck disable=SC2086  # a list of names
+    build_configure "$@" && ninja -C "$1" --quiet ${build_targets:-} >&2
 }
 
 # Builds only the programs, in build/. A new directory is configured like that of `./dev test` if cmocka is installed, so

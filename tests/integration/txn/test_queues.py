@@ -25,7 +25,8 @@ class Queues(harness.ProxyTest):
     def setUpClass(cls):
         cls.meta = meta_harness.MetaCluster(1, {"move-together-for": 0, **meta_harness.LONG_TIMEOUTS})
         cls.addClassCleanup(cls.meta.close)
-        cls.DIRECTIVES = {"workers": 2, "cross-slot": "yes", "meta-secret": meta_harness.SECRET, "meta-nodes": cls.meta.addresses()}
+        # The scripts take turns, and each turn is many round trips. That takes long on a busy host.
+        cls.DIRECTIVES = {"workers": 2, "request-timeout": 120000, "meta-secret": meta_harness.SECRET, "meta-nodes": cls.meta.addresses()}
         super().setUpClass()
         cls.meta.attach(cls.cluster)
         harness.wait_until(lambda: cls.proxy.info()["meta_cross_slot_writes"] == "enabled", 30, "cross-slot writes to be enabled")
@@ -35,8 +36,8 @@ class Queues(harness.ProxyTest):
         c = self.client()
         c.ok("KEYWAY", "ADVICE", "RESET")
         ports = {"KEYWAY_" + name: str(self.proxy.port) for name in ("PORT", "CLUSTER_PORT", "AUTH_PORT", "AUTH_CLUSTER_PORT")}
-        env = dict(os.environ, **ports, KEYWAY_AUTH_PASSWORD="", KEYWAY_NODE_PORTS="", KEYWAY_DATABASE="0")
-        done = subprocess.run(argv, cwd=COMPAT, env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=280)
+        env = dict(os.environ, **ports, KEYWAY_AUTH_PASSWORD="", KEYWAY_NODE_PORTS="", KEYWAY_DATABASE="0", KEYWAY_TIME_SCALE="4")
+        done = subprocess.run(argv, cwd=COMPAT, env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=550)
         self.assertEqual(done.returncode, 0, done.stdout[max(done.stdout.find("not ok"), 0) :][:4000])
         c.ok("FLUSHALL")
         return [pairs(row)["advice"] for row in c.ok("KEYWAY", "ADVICE")]
