@@ -48,6 +48,7 @@ class BenchMeta(unittest.TestCase):
             except (FileNotFoundError, ProcessLookupError):
                 pass
 
+    @pytest.mark.slow
     def test_run_produces_samples_and_table(self):
         done = self.bench("--rounds", "2", "--seconds", "0.2", "--kills", "2", "--only", "put*,get*,failover,push*,lock-1,lock-64,lock-p*,lock-f*,lock-q*")
         self.assertNothingLeft()

@@ -56,6 +56,8 @@ PROGRAMS = [
     "hiredis_client.py",
     "patterns.py",
 ]
+# These repeat the cases of another program with a different version of the client, or a different protocol.
+SLOW = {"node_redis_5.js", "node_redis_6_resp2.js"}
 # These programs also run on the Node.js 18 of Debian 12. The others use packages that require MIN_NODE.
 ANY_NODE = {"ioredis.js", "ioredis_edges.js", "node_redis_4.js", "node_redis_5.js"}
 MIN_NODE = (20, 14)
@@ -116,7 +118,7 @@ def environment(cluster_pool):
     protected.stop()
 
 
-@pytest.mark.parametrize("program", PROGRAMS)
+@pytest.mark.parametrize("program", [pytest.param(name, marks=[pytest.mark.slow] * (name in SLOW)) for name in PROGRAMS])
 def test_client(program, environment, tmp_path, record_property):
     log_path = tmp_path / "output"
     with open(log_path, "wb") as log:

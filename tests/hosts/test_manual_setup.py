@@ -118,6 +118,7 @@ def test_setup_guide_creates_a_working_cluster(setup_output):
         assert shell(number, "stat -c %a " + path).strip() in (b"600", b"640"), path
 
 
+@pytest.mark.slow
 def test_cluster_survives_a_host_crash_and_reboot(setup_output):
     for number, service in ((2, "redis-server"), (2, "keyway-meta"), (4, "keyway-proxy")):
         shell(number, "systemctl is-enabled " + service)

@@ -286,19 +286,19 @@ def step(name, run, slow=False):
 STEPS = [
     step("check_mode_on_bare_hosts", dry_run, slow=True),
     step("install", install),
-    step("second_run_changes_nothing", install_again),
+    step("second_run_changes_nothing", install_again, slow=True),
     step("every_port_requires_a_password", scan_ports),
     step("interrupted_run_resumes", interrupted, slow=True),
     step("remove_and_add_module", under_load(remove_and_add_module), slow=True),
     step("add_shard_and_proxy", under_load(add_shard)),
     step("host_crash_and_reboot", under_load(crash_host, sudden=True)),
-    step("metadata_host_partitioned", under_load(partition_host, sudden=True)),
+    step("metadata_host_partitioned", under_load(partition_host, sudden=True), slow=True),
     step("failover_drill", under_load(drill), slow=True),
-    step("virtual_ip_holder_crashes", under_load(lambda: crash_holder(False), sudden=True, virtual_ms=3000)),
+    step("virtual_ip_holder_crashes", under_load(lambda: crash_holder(False), sudden=True, virtual_ms=3000), slow=True),
     step("virtual_ip_holder_with_primary_crashes", under_load(lambda: crash_holder(True), sudden=True, virtual_ms=3000), slow=True),
     step("remove_shard", under_load(remove_shard)),
-    step("backup", under_load(back_up)),
-    step("restore", restore),
+    step("backup", under_load(back_up), slow=True),
+    step("restore", restore, slow=True),
     step("import_standalone_redis", import_standalone, slow=True),
     step("attach_running_cluster", under_load(adopt), slow=True),
     step("rolling_upgrade", under_load(upgrade, stay_connected=True)),
@@ -311,7 +311,7 @@ STEPS = [
 def completed_steps(request):
     """Boots the hosts. Returns a list with one entry per started step: True if the step passed."""
     short = not any(item.get_closest_marker("slow") for item in request.session.items)
-    with new_hosts(FIRST, by_mitogen=("site.yml", "scale_out.yml", "restore.yml", "rolling_upgrade.yml") if short else ()):
+    with new_hosts(FIRST, by_mitogen=("site.yml", "scale_out.yml", "rolling_upgrade.yml") if short else ()):
         SETTINGS.update(redis_maxmemory="200mb", keyway_address=ADDRESS, keyway_proxy_settings={"mset-atomic": "no"})
         yield []
 

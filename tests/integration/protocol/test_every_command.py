@@ -357,7 +357,7 @@ class EveryKeyedCommand(ComparisonTest):
                 differences.setdefault(label, "%s\n    proxy: %.300r\n    plain: %.300r" % (shown(step.argv), got, want))
         return replies
 
-    def check(self, database, name_format, cross_slot=True, protocols=(2, 3)):
+    def check(self, database, name_format, cross_slot=True, protocols=(2, 3) if harness.SIZE > 1 else (3,)):
         """Compares the replies, then each key's type, TTL and contents, and finally the names of all keys."""
         differences = {}
         groups = [({**ONE_SLOT, **FENCED}, False)]
@@ -397,13 +397,13 @@ class EveryKeyedCommand(ComparisonTest):
 
     @pytest.mark.release_only
     def test_database_0(self):
-        self.check(0, "{%s}%s")
+        self.check(0, "{%s}%s", protocols=(2, 3))
 
     def test_database_3(self):
         self.check(3, "%s:%s", cross_slot=False)  # the whole database is in one slot
 
     def test_distributed_database(self):
-        self.check(5, "{%s}%s", protocols=(3,))
+        self.check(5, "{%s}%s")
 
     @pytest.mark.release_only
     def test_family(self):

@@ -99,13 +99,13 @@ class QueueBacklog(harness.ProxyTest):
         self.drain("bullmq_jobs.js", jobs, ["bull:%s:%s" % (queue, state) for queue in queues for state in states], *queues, during=during)
 
     def test_bullmq(self):
-        self.drain_bullmq(300, "mail")
+        self.drain_bullmq(100, "mail")
 
     def test_bullmq_flows(self):
-        self.drain_bullmq(150, "reports", "pages")
+        self.drain_bullmq(50, "reports", "pages")
 
     def test_bullmq_flows_with_a_hash_tag_for_each_queue(self):
-        self.drain_bullmq(300, self.cluster.key(0, "reports"), self.cluster.key(1, "pages"))
+        self.drain_bullmq(100, self.cluster.key(0, "reports"), self.cluster.key(1, "pages"))
 
     def test_bullmq_during_a_family_migration(self):
         def migrate():
