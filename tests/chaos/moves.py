@@ -14,7 +14,9 @@ The run prints its seed, which determines the faults, and ends with "N passed, N
 """
 
 import collections
+import contextlib
 import os
+import re
 import subprocess
 import sys
 import time
@@ -177,12 +179,16 @@ class Run(failover.Run):
         env = dict(os.environ, KEYWAY_SECRET=SECRET)
         argv = [harness.bin_path("keyway-cli")] + args + ["--meta", ",".join(self.meta.addresses())]
         self.command = subprocess.Popen(argv, env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
-        try:
-            text = self.command.communicate(timeout=COMMAND_TIMEOUT_S)[0].decode()
-        except subprocess.TimeoutExpired:
-            self.command.kill()
-            raise AssertionError("`keyway-cli %s` is still running after %d s: %r" % (" ".join(args), COMMAND_TIMEOUT_S, self.meta.leader().keyway("OPS")))
-        return self.command.returncode, text
+        moved = []
+        while True:
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                text = self.command.communicate(timeout=COMMAND_TIMEOUT_S)[0].decode()
+                return self.command.returncode, text
+            operations = repr(self.meta.leader().keyway("OPS"))
+            before, moved = moved, re.findall(r"moved=[1-9]\d*", operations)
+            if moved in ([], before):
+                self.command.kill()
+                raise AssertionError("`keyway-cli %s` has moved no slot in %d s: %s" % (" ".join(args), COMMAND_TIMEOUT_S, operations))
 
     def run_with_retries(self, args):
         """Runs keyway-cli, and repeats an interrupted `shard` command as an operator would."""
