@@ -69,8 +69,11 @@ static int shards_show(struct kw_cli_meta_link *link, long long version) {
 }
 
 static int send_attach(struct kw_cli_meta_link *link, const struct kw_str *text) {
-    redisReply *reply =
-        kw_cli_meta_call(link, KW_CLI_META_WRITE, "ATTACH", text->data, replace ? "REPLACE" : (const char *)NULL, NULL);
+    const char *option = replace ? "REPLACE" : NULL;
+    redisReply *reply;
+    do { /* a conflict means that the leader has just changed the map of the same cluster */
+        reply = kw_cli_meta_call(link, KW_CLI_META_WRITE, "ATTACH", text->data, option, NULL);
+    } while (reply == NULL && link->code == KW_ECONFLICT);
     int code = reply != NULL ? shards_show(link, kw_cli_reply_int(reply, 0)) : kw_cli_meta_failed(link, "attach");
     freeReplyObject(reply);
     return code;

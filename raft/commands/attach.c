@@ -86,7 +86,7 @@ static void on_released(void *ctx, const struct kw_str *failures) {
         kw_str_resp_error(&pending->reply, MIGRATION_RUNNING);
     } else {
         kw_str_append(&detach->failures, failures->data, failures->len);
-        detach->record.expect = kw_api_slot_map(api)->version;
+        detach->record.expect = KW_EXPECT_ANY; /* a change of an in-sync set may be in flight */
         clear_node_config(api);
         kw_cross_slot_reset(api->raft_node);
         kw_api_submit_for(pending, &detach->record, kw_api_on_submitted);

@@ -190,7 +190,7 @@ static void check_detach(const struct kw_meta_state *state, const struct kw_reco
                          struct kw_meta_result *result) {
     (void)group;
     result->version = state->map->version;
-    if (record->expect != state->map->version) result->code = KW_ECONFLICT;
+    if (record->expect != KW_EXPECT_ANY && record->expect != state->map->version) result->code = KW_ECONFLICT;
 }
 
 /* Returns NULL if the record's map is invalid or empty. */

@@ -952,7 +952,7 @@ class Attached(MetaTest):
         while sum(t < quick for t in latencies) < 5:
             self.assertLess(len(latencies), 60, latencies)
             i = len(latencies)
-            version = admin("KEYWAY", "DETACH") if i % 2 == 0 else admin("KEYWAY", "ATTACH", text)
+            version = admin.ok("KEYWAY", "DETACH") if i % 2 == 0 else admin.ok("KEYWAY", "ATTACH", text)
             started = time.monotonic()
             for c in watchers:
                 seen = 0

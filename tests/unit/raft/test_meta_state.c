@@ -312,7 +312,7 @@ static void test_map_updates_check_version(void **state) {
 
     struct kw_record detach = {.type = KW_RECORD_DETACH, .expect = 1};
     assert_result(next(meta, &detach), KW_ECONFLICT, 2);
-    detach.expect = 2;
+    detach.expect = KW_EXPECT_ANY;
     assert_result(next(meta, &detach), 0, 3);
     assert_int_equal(kw_meta_state_map(meta)->node_count, 0);
     assert_int_equal(kw_meta_state_map(meta)->version, 3);
