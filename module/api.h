@@ -144,7 +144,10 @@ enum { RM_OPTION_NO_IMPLICIT_SIGNAL = 1 << 1, RM_OPTION_ASYNC_LOAD = 1 << 2, RM_
     X(rm_reply *, CallReplyArrayElement, rm_reply *, size_t)                                                           \
     X(rm_blocked *, BlockClient, rm_context *, rm_command_fn *, rm_command_fn *, void *, long long)                    \
     X(int, UnblockClient, rm_blocked *, void *)                                                                        \
-    X(int, ClusterCanAccessKeysInSlot, int) /* Redis with atomic slot migration */
+    /* Only Redis with atomic slot migration has the last group. */                                                    \
+    X(int, ClusterCanAccessKeysInSlot, int)                                                                            \
+    X(int, ClusterDisableTrim, rm_context *)                                                                           \
+    X(int, ClusterEnableTrim, rm_context *)
 
 #define RM_DECLARE(result, name, ...) result (*name)(__VA_ARGS__);
 typedef struct {

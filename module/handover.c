@@ -8,6 +8,8 @@
  *   2. The target, if it has a permit too, holds back its takeover until its replicas have all of the keys.
  *   3. The target sends PREPARED over the cluster bus. The source replies COMMIT if its writes are still paused.
  *   4. The target takes the slots.
+ *   5. Both nodes replicate KW.TAKEN, before the target accepts a write and before the source deletes a key. A replica
+ *      that has either change therefore knows of the takeover, even if it has missed it on the cluster bus.
  *
  * Either node gives up after a timeout. A source that has committed resumes its writes without the migrating slots,
  * and keeps their keys until the leader has found out whether the target took them.
@@ -54,7 +56,7 @@ static struct {
     bool guarded; /* the leader runs the job that starts at `first_slot` */
     int first_slot;
     char peer[ID_LENGTH + 1];
-    uint64_t permit_end_ms, replicas;
+    uint64_t permit_end_ms, replicas, window_id;
     handover_stage stage;
     uint64_t deadline_ms;  /* of the stage, from PAUSED or HOLDING on */
     bool owes_pause;       /* a Valkey target has made its only request for the handover */
@@ -64,6 +66,8 @@ static struct {
     long long offset;      /* that the target's replicas must acknowledge; -1 until it is known */
     bus_message message;
 } state;
+
+uint64_t kw_taken_window;
 
 static bool is_valkey;
 static bool in_job[KW_SLOTS];
@@ -301,6 +305,16 @@ static void on_decision(const bus_message *message, bool committed) {
 
 /* ---- events */
 
+/* Also a timer. A Redis source is still paused when its job completes, and would crash if it replicated a command. */
+static void replicate_takeover(rm_context *context, void *data) {
+    if (rm.AvoidReplicaTraffic()) {
+        rm.CreateTimer(context, 1, replicate_takeover, data);
+        return;
+    }
+    rm.Replicate(context, "KW.TAKEN", "Al", (long long)kw_taken_window);
+    if (rm.ClusterEnableTrim) rm.ClusterEnableTrim(context);
+}
+
 static void on_message(rm_context *context, const char *sender, uint8_t type, const unsigned char *payload,
                        uint32_t length) {
     (void)context;
@@ -352,6 +366,11 @@ bool kw_handover_on_job(kw_job_event event, const char *name, int first_slot) {
         state.deadline_ms = 0; /* the server has ended its pause, and the next tick unassigns the slots */
         return false;
     }
+    if (event == KW_JOB_COMPLETED) {
+        kw_taken_window = state.window_id;
+        if (rm.ClusterDisableTrim) rm.ClusterDisableTrim(kw_context);
+        replicate_takeover(kw_context, NULL);
+    }
     end_hold(event == KW_JOB_EXPORTING ? EXPORTING : event == KW_JOB_IMPORTING ? IMPORTING : IDLE);
     if (state.stage == IDLE) return false;
     state.owes_pause = state.requested = false;
@@ -392,14 +411,15 @@ void kw_handover_reset(void) {
     memset(&state, 0, sizeof state);
 }
 
-/* ---- KW.HANDOVER */
+/* ---- commands */
 
-/* PERMIT first_slot peer_id ms replicas */
+/* PERMIT first_slot peer_id ms replicas window_id */
 static bool read_permit(rm_string **argv) {
-    uint64_t slot, ms, replicas;
+    uint64_t slot, ms, replicas, window_id;
     kw_text peer = kw_text_of(argv[1]);
     if (!kw_string_to_number(argv[0], KW_SLOTS - 1, &slot) || peer.length != ID_LENGTH ||
-        !kw_string_to_number(argv[2], MAX_PERMIT_MS, &ms) || !kw_string_to_number(argv[3], INT32_MAX, &replicas))
+        !kw_string_to_number(argv[2], MAX_PERMIT_MS, &ms) || !kw_string_to_number(argv[3], INT32_MAX, &replicas) ||
+        !kw_string_to_number(argv[4], UINT32_MAX, &window_id))
         return false;
     if (state.stage == COMMITTED || state.stage == RELEASED) return true;
     /* A job that began before this permit may have passed steps unseen, so it gets no stage and cannot commit. */
@@ -410,6 +430,7 @@ static bool read_permit(rm_string **argv) {
     memcpy(state.peer, peer.bytes, ID_LENGTH);
     state.permit_end_ms = now_ms() + ms;
     state.replicas = replicas;
+    state.window_id = window_id;
     return true;
 }
 
@@ -425,11 +446,19 @@ static int handover_command(rm_context *context, rm_string **argv, int argc) {
         if (owns_slots()) kw_handover_reset(); /* the target's claim may have just arrived */
     } else if (argc == 2 && kw_text_is(action, "end")) {
         kw_handover_reset();
-    } else if (argc != 1 && (argc != 6 || !kw_text_is(action, "permit") || !read_permit(argv + 2))) {
+    } else if (argc != 1 && (argc != 7 || !kw_text_is(action, "permit") || !read_permit(argv + 2))) {
         return rm.ReplyWithError(context, "ERR syntax error");
     }
     bool committed = state.stage == COMMITTED || state.stage == RELEASED;
     return rm.ReplyWithSimpleString(context, committed ? "committed" : state.stage == IDLE ? "idle" : "running");
+}
+
+/* KW.TAKEN window_id. It stays out of the append-only file, which must load without the module. */
+static int taken_command(rm_context *context, rm_string **argv, int argc) {
+    if (argc != 2 || !kw_string_to_number(argv[1], UINT32_MAX, &kw_taken_window))
+        return rm.ReplyWithError(context, "ERR syntax error");
+    rm.Replicate(context, "KW.TAKEN", "As", argv[1]);
+    return rm.ReplyWithSimpleString(context, "OK");
 }
 
 bool kw_handover_init(rm_context *context, bool valkey) {
@@ -437,5 +466,6 @@ bool kw_handover_init(rm_context *context, bool valkey) {
     if (!(rm.GetContextFlags(context) & RM_IS_CLUSTER) || !rm.CommandFilterGetClientId || !rm.BlockClient) return true;
     for (int type = MESSAGE_PREPARED; type <= MESSAGE_CONTINUE; type++)
         rm.RegisterClusterMessageReceiver(context, (uint8_t)type, on_message);
-    return rm.CreateCommand(context, "kw.handover", handover_command, "admin", 0, 0, 0) == RM_OK;
+    return rm.CreateCommand(context, "kw.handover", handover_command, "admin", 0, 0, 0) == RM_OK &&
+           rm.CreateCommand(context, "kw.taken", taken_command, "admin may-replicate", 0, 0, 0) == RM_OK;
 }

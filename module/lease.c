@@ -229,6 +229,7 @@ static void print_info(rm_info_context *info, int for_crash_report) {
     rm.InfoAddFieldLongLong(info, "lease_confirmed_mask", confirmed);
     rm.InfoAddFieldLongLong(info, "lease_overdue_mask", overdue);
     rm.InfoAddFieldLongLong(info, "lease_fences", kw_fence_count);
+    if (kw_taken_window) rm.InfoAddFieldLongLong(info, "taken_window", (long long)kw_taken_window);
 }
 
 void kw_lease_init(rm_context *context) {

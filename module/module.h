@@ -186,7 +186,9 @@ void kw_filter_count_rejection(int slot);
 
 typedef enum { KW_JOB_EXPORTING, KW_JOB_IMPORTING, KW_JOB_COMPLETED, KW_JOB_FAILED } kw_job_event;
 
-/* Registers KW.HANDOVER on a cluster node whose filter can identify clients. Returns false on failure. */
+extern uint64_t kw_taken_window; /* the ID of the last window whose takeover this shard has seen, or 0 */
+
+/* Registers KW.HANDOVER and KW.TAKEN on a cluster node whose filter identifies clients. Returns false on failure. */
 bool kw_handover_init(rm_context *context, bool valkey);
 /* Inspects a command that is not ordinary, and may rewrite it. */
 void kw_handover_filter(rm_command *command);

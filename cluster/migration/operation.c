@@ -121,6 +121,7 @@ void kw_migration_op_print(struct kw_str *out, const struct kw_migration_op *op)
     if (op->paused) kw_str_append_text(out, " paused=yes");
     if (op->large) kw_str_append_text(out, " large=yes");
     if (op->id && op->transfer_count) kw_str_printf(out, " id=%u", (unsigned)op->id);
+    if (op->window_id && op->step == KW_MIGRATION_ATOMIC) kw_str_printf(out, " window_id=%u", (unsigned)op->window_id);
     if (kw_migration_op_has_window(op)) {
         kw_str_append_text(out, " window=");
         kw_slot_set_print(out, &op->window);
@@ -182,6 +183,8 @@ static bool parse_field(struct kw_migration_op *op, const char *at, const char *
     op->paused = op->paused || value_of(at, end, "paused");
     op->large = op->large || value_of(at, end, "large");
     const char *id = value_of(at, end, "id"), *blocking = value_of(at, end, "blocking");
+    const char *window_id = value_of(at, end, "window_id");
+    if (window_id) op->window_id = (uint32_t)kw_digits(window_id, end);
     if (id) op->id = (uint32_t)kw_digits(id, end);
     if (blocking) op->large_bytes = kw_digits(blocking, end);
     const char *window = value_of(at, end, "window"), *also = value_of(at, end, "also");

@@ -52,6 +52,7 @@ struct kw_migration_op {
     struct kw_slot_set window;
     unsigned long long large_bytes; /* the window may send keys up to this size, which block the nodes; 0: none */
     uint32_t id;                    /* kw_migration_op_id() from before the transfers were reordered; or 0 */
+    uint32_t window_id;             /* random; identifies an ATOMIC window on the nodes */
     struct kw_migration_transfer *transfers; /* owned */
     unsigned transfer_count;
     char why[KW_MIGRATION_WHY_SIZE]; /* why the last slot was skipped or the migration stopped; or "" */

@@ -56,6 +56,7 @@ static const struct field fields[] = {
     NUMBER("keyway_lease_tag", lease_tag),
     NUMBER("keyway_lease_confirmed_mask", lease_confirmed),
     NUMBER("keyway_lease_overdue_mask", lease_overdue),
+    NUMBER("keyway_taken_window", taken_window),
 };
 
 /* A status that this version does not know counts as expired. */

@@ -58,6 +58,7 @@ struct kw_node_info {
     enum kw_lease_status lease;
     long long lease_serial, lease_tag;        /* identify the last grant; see module/lease.c */
     long long lease_confirmed, lease_overdue; /* masks with a bit for each member of that grant */
+    long long taken_window;                   /* the window_id of a completed handover, or 0; see module/handover.c */
 };
 
 /* Returns true if the node is a primary that rejects commands with keys, because it has no lease. */

@@ -145,7 +145,10 @@ static void review_restarts(struct kw_failover *failover, const struct kw_failov
     for (unsigned i = 0; i < world->count; i++) {
         struct kw_failover_node_state *node_state = &failover->node_states[i];
         if (!world->nodes[i].restarted) node_state->forced = 0;
-        bool kept = world->nodes[i].restarted && (node_state->forced > 1 || kw_failover_may_keep(world, i));
+        /* The new process has forgotten any commit, and would serve slots that the target may have taken. */
+        bool settled = !world->nodes[i].handover_target || node_state->canceled_ms > node_state->health_ms;
+        bool kept =
+            world->nodes[i].restarted && (node_state->forced > 1 || (settled && kw_failover_may_keep(world, i)));
         if (kept && !node_state->kept) {
             kw_log(KW_LOG_WARNING,
                    "failover: Primary %s has restarted, and stays the primary. Its replicas will copy it. Any writes "
@@ -423,8 +426,10 @@ void kw_failover_vote(struct kw_failover *failover, uint64_t voter, const char *
 }
 
 void kw_failover_report_canceled_handover(struct kw_failover *failover, const char *source) {
-    if (!failover || !failover->op_version || strcmp(failover->op.from, source) != 0) return;
-    failover->progress.handover_canceled = true;
+    int index = failover && failover->map ? kw_map_find(failover->map, source) : -1;
+    if (index < 0) return;
+    failover->node_states[index].canceled_ms = kw_clock_ms();
+    if (failover->op_version && strcmp(failover->op.from, source) == 0) failover->progress.handover_canceled = true;
     kw_task_schedule(&failover->task, 0);
 }
 

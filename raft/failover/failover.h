@@ -60,7 +60,9 @@ void kw_failover_request(struct kw_failover *failover, const char *from, const c
  */
 const char *kw_failover_alarm(const struct kw_failover *failover);
 
-/* Lets a failover of the primary `source` continue: the target of its atomic migration has no job, and not its slots.
+/*
+ * Reports that the target of an atomic migration has no job, and not the slots. The primary `source` can then be
+ * replaced, or serve again after a restart.
  */
 void kw_failover_report_canceled_handover(struct kw_failover *failover, const char *source);
 

@@ -26,6 +26,7 @@ struct kw_failover_node_state {
     uint64_t grant_retry_ms;            /* no grant is sent before then */
     uint64_t serial;                    /* of its lease, from before the quorum read */
     bool grant_due;                     /* when that read completes */
+    uint64_t canceled_ms;               /* of the last kw_failover_report_canceled_handover() for it */
     bool kept;                          /* a restarted primary may serve again */
     unsigned forced;                    /* how many forced failovers have found no replica to replace it */
     unsigned slots;                     /* number of slots that it owns in the map */

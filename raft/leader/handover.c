@@ -42,11 +42,12 @@ void kw_handover_print(struct kw_str *out, struct kw_slot_set *uncertain, const 
     int target = migrating || atomic ? kw_handover_primary(map, op.transfers[0].to) : -1;
     *uncertain = (struct kw_slot_set){0};
     if (atomic && map->owner[kw_slot_set_next(&op.window, 0)] != target) *uncertain = op.window;
-    if (atomic && valkey && target == kw_handover_primary(map, replica)) {
-        kw_str_append_text(out, "import -");
+    int shard = kw_handover_primary(map, replica);
+    if (atomic && (shard == target || shard == kw_handover_primary(map, op.transfers[0].from))) {
+        bool is_open = kw_handover_uncertain_target(state) >= 0;
+        kw_str_printf(out, "%s %u", shard == target ? "import" : "export", is_open ? (unsigned)op.window_id : 0);
         append_slots(out, &op.window);
-    } else if (source >= 0 && target >= 0 && source == kw_handover_primary(map, replica) &&
-               (op.step == KW_MIGRATION_CLAIM || !valkey)) {
+    } else if (source >= 0 && target >= 0 && source == shard && (op.step == KW_MIGRATION_CLAIM || !valkey)) {
         kw_str_printf(out, "%s %s", op.step == KW_MIGRATION_CLAIM ? "claim" : "open", map->nodes[target].id);
         append_slots(out, &op.window);
         if (op.step == KW_MIGRATION_CLAIM) *uncertain = op.window;
@@ -56,18 +57,22 @@ void kw_handover_print(struct kw_str *out, struct kw_slot_set *uncertain, const 
     kw_migration_op_deinit(&op);
 }
 
-bool kw_handover_blocks_failover(const struct kw_meta_state *state, const struct kw_failover_op *failover) {
+bool kw_handover_is_open(const struct kw_meta_state *state, int shard) {
     const struct kw_map *map = kw_meta_state_map(state);
     struct kw_migration_op op = {0};
-    int shard = kw_handover_primary(map, failover->from);
-    bool blocks = false;
-    if (failover->reason != KW_FAILOVER_PLANNED || !kw_handover_read(&op, state)) return false;
+    bool open = false;
+    if (!kw_handover_read(&op, state)) return false;
     for (unsigned i = 0; i < op.transfer_count; i++) {
         enum kw_migration_step step = kw_migration_op_step(&op, i);
-        blocks |= (step == KW_MIGRATION_CLAIM || step == KW_MIGRATION_ATOMIC) && involves(&op.transfers[i], map, shard);
+        open |= (step == KW_MIGRATION_CLAIM || step == KW_MIGRATION_ATOMIC) && involves(&op.transfers[i], map, shard);
     }
     kw_migration_op_deinit(&op);
-    return blocks;
+    return open;
+}
+
+bool kw_handover_blocks_failover(const struct kw_meta_state *state, const struct kw_failover_op *failover) {
+    return failover->reason == KW_FAILOVER_PLANNED &&
+           kw_handover_is_open(state, kw_handover_primary(kw_meta_state_map(state), failover->from));
 }
 
 int kw_handover_pausing_primary(const struct kw_meta_state *state) {

@@ -24,13 +24,17 @@ int kw_handover_primary(const struct kw_map *map, const char *id);
  *
  *   "open ID SLOT ..."   some of their keys are already on node ID (omitted for Valkey, whose replicas know this)
  *   "claim ID SLOT ..."  node ID has all keys, and may own the slots
- *   "import - SLOT ..."  the shard imports them atomically (only for Valkey)
+ *   "import N SLOT ..."  the shard imports them atomically; N is the window's ID, or 0 once the map has their new owner
+ *   "export N SLOT ..."  the same for the source
  *   "none - "            there are no such slots
  *
  * Sets `uncertain` to the slots whose owner may differ from the map.
  */
 void kw_handover_print(struct kw_str *out, struct kw_slot_set *uncertain, const struct kw_meta_state *state,
                        const char *replica, bool valkey);
+
+/* Returns true if slots of the primary with this index may be changing owner. */
+bool kw_handover_is_open(const struct kw_meta_state *state, int shard);
 
 /*
  * Returns true if a planned failover must wait because slots of its shard are changing owner. Its two nodes would

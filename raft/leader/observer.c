@@ -18,6 +18,7 @@
 #include "cluster/failover/operation.h"
 #include "cluster/topology/discovery.h"
 #include "cluster/topology/seeds.h"
+#include "raft/leader/handover.h"
 #include "raft/store/node.h"
 
 struct kw_observer {
@@ -88,8 +89,11 @@ const char *kw_observer_reject_reason(const struct kw_map *map, const struct kw_
 /*
  * A replaced primary that returns reports its old role, and any epoch if it has dropped its slots. Keep it as the
  * replica that the map records. rejoin.c enforces that role.
+ *
+ * Other nodes may also list migrating slots under it that its successor did not claim. The migration assigns those, and
+ * would wait forever if they formed a shard of their own.
  */
-static void keep_replaced(const struct kw_map *map, struct kw_map *fresh) {
+static void keep_replaced(const struct kw_meta_state *state, const struct kw_map *map, struct kw_map *fresh) {
     for (unsigned i = 0; i < fresh->node_count; i++) {
         struct kw_map_node *node = &fresh->nodes[i];
         int before = kw_map_find(map, node->id);
@@ -98,7 +102,10 @@ static void keep_replaced(const struct kw_map *map, struct kw_map *fresh) {
         int successor = recorded->primary_index >= 0 ? kw_map_find(fresh, map->nodes[recorded->primary_index].id) : -1;
         if (successor < 0 || !fresh->nodes[successor].primary) continue;
         if (node->config_epoch >= recorded->config_epoch && !kw_map_owns_slots(fresh, successor)) continue;
-        if (kw_map_owns_slots(fresh, (int)i)) continue;
+        if (kw_map_owns_slots(fresh, (int)i) && !kw_handover_is_open(state, recorded->primary_index)) continue;
+        for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
+            if (fresh->owner[slot] == (int)i) fresh->owner[slot] = (int16_t)successor;
+        }
         node->primary = false;
         node->primary_index = successor;
         node->config_epoch = recorded->config_epoch;
@@ -184,7 +191,7 @@ static void reconcile(struct kw_observer *observer) {
     if (map == observer->compared_map && seen == observer->compared_seen) return;
     set_compared(observer, map, seen);
     struct kw_map *fresh = kw_map_from_topology(seen);
-    keep_replaced(map, fresh);
+    keep_replaced(kw_raft_node_state(observer->raft_node), map, fresh);
     keep_in_sync(kw_raft_node_state(observer->raft_node), map, fresh);
     const char *reason = kw_observer_reject_reason(map, seen, fresh);
     if (seen->version == observer->stale_version && regresses_epoch(map, seen, fresh, true)) {

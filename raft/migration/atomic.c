@@ -65,6 +65,7 @@ static void build_action(struct kw_migration *mig, struct kw_migration_peer *pee
     kw_migration_call_text(call, is_source ? mig->to.id : mig->from.id);
     kw_migration_call_number(call, is_source ? SOURCE_PERMIT_MS : TARGET_PERMIT_MS);
     kw_migration_call_number(call, mig->atomic_state.window.replicas);
+    kw_migration_call_number(call, mig->op.window_id);
     append_ranges(call, &mig->op.window);
 }
 
@@ -93,13 +94,13 @@ static void purge(struct kw_migration *mig, struct kw_migration_peer *peer, kw_c
 }
 
 /* A node that a failover has promoted may lack the module, so errors do not count. */
-static void on_guard_ended(void *ctx, const redisReply *reply) {
+static void on_any_reply(void *ctx, const redisReply *reply) {
     kw_migration_reply_done(ctx, reply != NULL);
 }
 
 static void end_guards(struct kw_migration *mig) {
-    if (may_send(mig, &mig->from)) kw_migration_command(mig, &mig->from, on_guard_ended, "KW.HANDOVER END");
-    if (may_send(mig, &mig->to)) kw_migration_command(mig, &mig->to, on_guard_ended, "KW.HANDOVER END");
+    if (may_send(mig, &mig->from)) kw_migration_command(mig, &mig->from, on_any_reply, "KW.HANDOVER END");
+    if (may_send(mig, &mig->to)) kw_migration_command(mig, &mig->to, on_any_reply, "KW.HANDOVER END");
 }
 
 static const char *field_text(const redisReply *reply, unsigned field) {
@@ -261,11 +262,16 @@ static bool replicas_keep_up(struct kw_migration *mig) {
 
 /* ---- ending a window without moving it */
 
-static bool is_being_replaced(const struct kw_migration *mig, const struct kw_migration_peer *peer) {
-    struct kw_failover_op op;
+/* Returns false unless a failover is replacing this primary. */
+static bool read_failover(const struct kw_migration *mig, const struct kw_migration_peer *peer,
+                          struct kw_failover_op *op) {
     struct kw_ptable_item item;
     return kw_meta_state_get(kw_raft_node_state(mig->options.raft_node), KW_META_OPERATIONS, KW_FAILOVER_KEY, &item) &&
-           kw_failover_op_parse(&op, item.value, item.value_len) && strcmp(op.from, peer->id) == 0;
+           kw_failover_op_parse(op, item.value, item.value_len) && strcmp(op->from, peer->id) == 0;
+}
+
+static bool is_being_replaced(const struct kw_migration *mig, const struct kw_migration_peer *peer) {
+    return read_failover(mig, peer, &(struct kw_failover_op){0});
 }
 
 static bool is_interrupted(const struct kw_migration *mig) {
@@ -371,6 +377,8 @@ static void start_job(struct kw_migration *mig) {
         cancel_job(mig, "a node does not allow it");
     } else if (window->source.busy || window->target.busy) {
         kw_migration_record_stall(mig, false, "a primary is saving a snapshot or migrating other slots");
+    } else if (strcmp(window->target.owner, mig->from.id) != 0) {
+        kw_migration_record_stall(mig, false, "the target primary has not heard who owns the slots");
     } else if (replicas_keep_up(mig) && !mig->failover) {
         bool is_valkey = kw_migration_is_valkey(mig, &mig->from);
         if (is_valkey) purge(mig, &mig->to, kw_migration_expect_success); /* Redis does this by itself */
@@ -411,6 +419,13 @@ static void watch_job(struct kw_migration *mig) {
     }
 }
 
+/* The source's replicas must know of the takeover before they lose the keys. */
+static void purge_source(struct kw_migration *mig, kw_control_link_reply_fn *fn) {
+    if (!may_send(mig, &mig->from)) return;
+    kw_migration_command(mig, &mig->from, on_any_reply, "KW.TAKEN %u", (unsigned)mig->op.window_id);
+    purge(mig, &mig->from, fn);
+}
+
 static void on_source_purged(void *ctx, const redisReply *reply) {
     struct kw_migration *mig = ctx;
     bool ok = kw_migration_check_reply(mig, reply);
@@ -427,8 +442,10 @@ static void finish_job(struct kw_migration *mig) {
     if (has_third_owner(mig)) {
         cancel_job(mig, "another shard owns the slots");
     } else if (window->source.state == KW_JOB_COMMITTED) {
-        purge(mig, &mig->from, on_source_purged); /* it heard of the takeover too late to delete its keys */
+        purge_source(mig, on_source_purged); /* it heard of the takeover too late to delete its keys */
     } else {
+        if (!window->source.moved && !window->source.owns && kw_migration_is_valkey(mig, &mig->from))
+            purge_source(mig, kw_migration_expect_success); /* a successor may still have the keys */
         end_guards(mig);
         kw_atomic_repair_libraries(mig);
         kw_pace_record_batch(&mig->pace, mig->options.limits, 0, kw_clock_us() - BLOCKED_US, kw_clock_us());
@@ -448,13 +465,30 @@ static bool has_given_up(const struct kw_migration *mig) {
     return !source->owns && kw_handover_primary(map, source->owner) != kw_map_find(map, mig->from.id);
 }
 
+/*
+ * Returns true if the source's successor knows of the takeover only from KW.TAKEN. It may have deleted the keys. Other
+ * replicas do not count, because a successor that has missed KW.TAKEN still has the keys, and may serve them.
+ */
+static bool successor_saw_takeover(const struct kw_migration *mig) {
+    struct kw_failover_op op;
+    const char *id = read_failover(mig, &mig->from, &op) ? op.to : mig->from.id;
+    const struct kw_probe *probe = kw_failover_probe(mig->options.failover, id);
+    return !mig->atomic_state.window.source.owner[0] && probe && probe->info.taken_window &&
+           probe->info.taken_window == mig->op.window_id;
+}
+
 static void act_on_reports(struct kw_migration *mig) {
     const struct kw_atomic_report *source = &mig->atomic_state.window.source,
                                   *target = &mig->atomic_state.window.target;
     const struct kw_map *map = kw_migration_map(mig);
     bool target_has_lease = target->slots > 0 || !kw_map_owns_slots(map, kw_map_find(map, mig->to.id));
-    if (target->received && target_has_lease && target->state == KW_JOB_NONE && !target->owns)
+    if (target->received && target_has_lease && target->state == KW_JOB_NONE && !target->owns) {
+        if (successor_saw_takeover(mig)) {
+            kw_migration_claim_slots(mig);
+            return;
+        }
         kw_failover_report_canceled_handover(mig->options.failover, mig->from.id);
+    }
     if (!source->received || !target->received || !target_has_lease) {
         kw_migration_record_stall(mig, false, source->state == KW_JOB_COMMITTED ? handover_reason : unreachable_reason);
         if (source->state != KW_JOB_NONE) send_action(mig, &mig->from, "cancel", on_report);

@@ -179,6 +179,8 @@ void kw_migration_reply_done(struct kw_migration *mig, bool ok);
 void kw_migration_record_work(struct kw_migration *mig, unsigned keys);
 /* Notes why the step has to be repeated. `rejected` means that a node has replied with an error. */
 void kw_migration_record_stall(struct kw_migration *mig, bool rejected, const char *reason);
+/* Makes the target take the window. It must have all of the keys. */
+void kw_migration_claim_slots(struct kw_migration *mig);
 /* Sends CLUSTER SETSLOT for each of the slots. */
 void kw_migration_set_slots(struct kw_migration *mig, struct kw_migration_peer *peer, const struct kw_slot_set *slots,
                             const char *state, const char *id);

@@ -13,6 +13,7 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/log.h"
+#include "base/random.h"
 #include "base/warning.h"
 #include "cluster/failover/operation.h"
 #include "cluster/keyspace/family.h"
@@ -137,6 +138,7 @@ static bool record_next(struct kw_migration *mig) {
             kw_log(KW_LOG_NOTICE, "migration: Leaving slots on their shard: %s.", next.why);
         }
         next.window = mig->next_window;
+        next.window_id = (uint32_t)kw_random_u64() | 1;
         /* The window comes from a node's reply, so it may contain slots that no remaining transfer has. */
         if (next.transfer_count < mig->op.transfer_count || next.transfer_count == 0 ||
             kw_slot_set_count(&next.window) == 0) {

@@ -458,7 +458,7 @@ static void on_ping(void *ctx, const redisReply *reply) {
 }
 
 /* This raises the target's epoch, so it needs a deadline (expiry.h). On Valkey, a prompt PING reply has to suffice. */
-static void claim_slots(struct kw_migration *mig) {
+void kw_migration_claim_slots(struct kw_migration *mig) {
     struct kw_migration_call call = {0};
     if (kw_migration_is_valkey(mig, &mig->to)) {
         kw_migration_command(mig, &mig->to, on_ping, "PING");
@@ -537,7 +537,7 @@ void kw_migration_run_step(struct kw_migration *mig) {
         break;
     case KW_MIGRATION_CLEAR: clear(mig); break;
     case KW_MIGRATION_POLL: kw_atomic_poll(mig); break;
-    case KW_MIGRATION_TAKE: claim_slots(mig); break;
+    case KW_MIGRATION_TAKE: kw_migration_claim_slots(mig); break;
     case KW_MIGRATION_NOTIFY: kw_migration_set_slots(mig, &mig->from, &mig->op.window, "NODE", mig->to.id); break;
     case KW_MIGRATION_SETTLE: settle(mig); break;
     default: break;

@@ -4,7 +4,7 @@
 --
 -- ARGV[1]  deadline
 -- ARGV[2]  the run ID that the node must still have
--- ARGV[3]  "STEP TARGET SLOT SLOT ...": the window of the migration in progress
+-- ARGV[3]  "STEP TARGET SLOT SLOT ...": the window of the migration in progress (raft/leader/handover.h)
 -- ARGV[4]  "EPOCH COUNT ,RANGES ,RANGES": the highest known epoch, the shard's slots, and the slots of other shards
 --#include ../deadline
 
@@ -37,7 +37,7 @@ local function forget_foreign_slots()
   local function claim(slot)
     claimed[slot] = true
   end
-  local primary = nodes:match('myself,slave%S* (%x+)') or '-'
+  local primary = nodes:match('myself,slave%S* (%x+)') or 'none'
   local epoch, slots = nodes:match('\n' .. primary .. ' [^\n]- (%d+) %a*connected([^\n]*)')
   if epoch and tonumber(epoch) <= tonumber(known_epoch) then
     for_each_slot(slots, claim)
@@ -123,7 +123,16 @@ local function find_undecided_slots()
   return primary and not is_decided and window or ''
 end
 
-local undecided = step == 'import' and find_undecided_slots() or ''
+-- The replication stream may have reported an atomic takeover that this node has missed on the cluster bus.
+local is_taken = redis.call('INFO', 'keyway'):match('keyway_taken_window:(%d+)') == target
+local undecided = step == 'import' and redis.SERVER_NAME == 'valkey' and find_undecided_slots() or ''
+if step == 'import' and is_taken then
+  expected_slots, expected_count = expected_slots .. ' ' .. window, expected_count + select(2, window:gsub('%d+', ''))
+elseif step == 'export' and is_taken then
+  step = 'claim'
+elseif (step == 'import' or step == 'export') and undecided == '' then
+  step = 'none'
+end
 unassign(undecided)
 forget_foreign_slots()
 if needs_election() then
@@ -135,6 +144,7 @@ redis.set_repl(redis.REPL_NONE)
 local reply = redis.call('CLUSTER', 'FAILOVER', 'TAKEOVER')
 redis.set_repl(redis.REPL_ALL)
 unassign(undecided)
+forget_foreign_slots() -- Valkey has taken those in which it has keys
 local added = add_missing_slots()
 if step == 'open' then
   reopen_window()

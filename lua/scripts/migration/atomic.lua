@@ -2,7 +2,7 @@
 -- also runs while the source has paused its writes. module/handover.c guards the handover.
 --
 -- ARGV: deadline, "source" or "target", the action, the other node's ID, the length of a permit in milliseconds, the
--- number of the target's replicas, then the first and the last slot of each range.
+-- number of the target's replicas, the window's ID, then the first and the last slot of each range.
 --
 --   status   Changes nothing.
 --   permit   Makes the module guard the window's job, and permits its handover.
@@ -19,7 +19,7 @@
 --   failed     Redis only. The target will retry, and both nodes reject SETSLOT until the job is canceled.
 local is_source, action, node_id = ARGV[2] == 'source', ARGV[3], ARGV[4]
 local is_valkey = redis.SERVER_NAME == 'valkey'
-local FIRST_SLOT = 7
+local FIRST_SLOT = 8
 
 if action == 'start' or action == 'revoke' then
   --#include ../deadline
@@ -83,7 +83,7 @@ end
 
 local function may_run_all_actions()
   return is_allowed(LIST) and is_allowed(CANCEL) and is_allowed({ START[1], START[2], START[3], '0', '0', 'NODE', node_id })
-    and is_allowed({ 'KW.HANDOVER' })
+    and is_allowed({ 'KW.HANDOVER' }) and is_allowed({ 'KW.TAKEN' })
     and is_allowed(command({ 'CLUSTER', 'FLUSHSLOT', '0' }, { 'TRIMSLOTS', 'RANGES', '1', '0', '0' }))
 end
 
@@ -97,7 +97,7 @@ if action == 'permit' or action == 'start' then
   -- A late permit only guards the job. Failing instead would make the leader wait.
   local now = redis.call('TIME')
   local is_late = now[1] * 1000000 + now[2] > tonumber(ARGV[1])
-  redis.call('KW.HANDOVER', 'PERMIT', ARGV[FIRST_SLOT], node_id, is_late and 0 or ARGV[5], ARGV[6])
+  redis.call('KW.HANDOVER', 'PERMIT', ARGV[FIRST_SLOT], node_id, is_late and 0 or ARGV[5], ARGV[6], ARGV[7])
   reply = action == 'start' and not is_busy and redis.pcall(unpack(START))
 elseif action ~= 'status' then
   if action == 'revoke' and is_committed() then

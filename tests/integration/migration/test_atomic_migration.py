@@ -15,6 +15,7 @@ from meta_harness import SECRET, MetaCluster, pairs
 from notifications import Subscriber
 
 LIBRARY = "#!lua name=versioned\nredis.register_function('version', function() return %d end)"
+MOVED, ABORTED = ("completed", "success"), ("canceled", "cancelled", "failed")  # states of a job
 
 
 class AtomicTest(unittest.TestCase):
@@ -89,6 +90,7 @@ class AtomicTest(unittest.TestCase):
 
     def wait_before_handover(self):
         wait_until(lambda: self.jobs(self.target)[:1] in (["wait-stream-eof"], ["waiting-for-paused"]), 60, "the target to have the snapshot")
+        self.window_id = re.search(rb"window_id=(\d+)", self.meta.leader().keyway("GET", "operations", "move"))[1]
 
     def begin_and_stop_before_handover(self):
         self.delay_handover(True)
@@ -117,9 +119,9 @@ class AtomicTest(unittest.TestCase):
     def permit_handover(self):
         """Acts for the leader, until the source has sent its last message or has given up the job."""
         for node, peer in ((self.target, self.source), (self.source, self.target)):
-            node("KW.HANDOVER", "PERMIT", self.slot, peer.id, 5000, 1)
+            node("KW.HANDOVER", "PERMIT", self.slot, peer.id, 5000, 1, self.window_id)
         self.delay_handover(False)
-        states = ("stream-eof", "failover-granted", "canceled", "cancelled", "failed")
+        states = ("stream-eof", "failover-granted", *MOVED, *ABORTED)
         wait_until(lambda: self.jobs(self.source)[0] in states, 30, "the handover")
 
     def commit_without_takeover(self):
@@ -138,6 +140,34 @@ class AtomicTest(unittest.TestCase):
             self.prevent_takeover(False)
             resume_leader()
 
+    def set_gossip(self, nodes, on):
+        """Without it, the nodes send no pings and miss broadcasts. Their replication and their leases still work."""
+        for node in nodes:
+            node("DEBUG", "PAUSE-CRON", int(not on))
+            node("DEBUG", "DROP-CLUSTER-PACKET-FILTER", -1 if on else 1)
+
+    def take_over_unnoticed(self, *informed):
+        """Completes the handover while the leader is stopped. Only the target and the `informed` nodes hear of it.
+        Returns the other nodes, which have no gossip, and a function that resumes the leader.
+        """
+        unaware = [node for node in self.cluster.nodes if node not in (self.target, *informed)]
+        self.delay_handover(True)
+        self.begin()
+        while True:
+            self.wait_before_handover()
+            resume_leader = self.stop_leader()
+            self.set_gossip([node for node in unaware if node is not self.source], False)
+            self.source("DEBUG", "DROP-CLUSTER-PACKET-FILTER", 1 if self.source in unaware else -1)
+            self.permit_handover()
+            wait_until(lambda: self.jobs(self.target)[0] in (*MOVED, *ABORTED), 30, "the takeover")
+            if self.jobs(self.target)[0] in MOVED:
+                for node in (self.source, self.target):
+                    node("DEBUG", "PAUSE-CRON", 1)
+                return unaware, resume_leader
+            self.delay_handover(True)  # the host has stalled, so the leader starts another job
+            self.set_gossip(unaware, True)
+            resume_leader()
+
     def owners(self):
         """Returns the running nodes that claim the slot."""
 
@@ -146,6 +176,11 @@ class AtomicTest(unittest.TestCase):
             return any(int(text.split("-")[0]) <= self.slot <= int(text.split("-")[-1]) for text in ranges)
 
         return [node for node in self.cluster.live_nodes() if claims(node)]
+
+    def write_on_target(self):
+        with self.target.client() as c:
+            c.ok("SET", self.tag, "replicated")
+            self.assertEqual(c("WAIT", 1, 10000), 1)
 
     def key_count(self, node):
         """Also counts the keys of slots that the node does not own."""
@@ -265,6 +300,65 @@ class Faults:
         self.finish()
         self.assertEqual(self.owners(), [successor])
         wait_until(lambda: self.key_count(self.source) == 0, 30, "the source to delete its copies")
+
+    def test_both_primaries_die_after_the_source_has_deleted_its_keys(self):
+        """The target's replica has all keys, but has received nothing since the commit."""
+        self.start()
+        successor = self.replica_of(self.target)
+        unaware, resume_leader = self.take_over_unnoticed(self.source)
+        wait_until(lambda: self.key_count(self.replica_of(self.source)) == 0, 30, "the source's replica to delete the keys")
+        self.source.kill()
+        self.target.kill()
+        with successor.client() as c:
+            c("KW.TAKEN", 0)  # as if the target's last command had not arrived
+        self.set_gossip(unaware, True)
+        resume_leader()
+        self.finish()
+        self.assertEqual(self.owners(), [successor])
+
+    def test_write_on_the_target_survives_if_no_node_heard_of_the_takeover(self):
+        self.start()
+        unaware, resume_leader = self.take_over_unnoticed()
+        self.write_on_target()
+        self.target.kill()
+        self.set_gossip(unaware, True)
+        resume_leader()
+        self.finish()
+        self.assertEqual(self.c("GET", self.tag), b"replicated")
+
+    def test_successor_of_the_source_leaves_the_slot_to_the_target(self):
+        """Only the leader has heard of the takeover. Valkey takes the unassigned slots in which it has keys."""
+        self.start()
+        successor = self.replica_of(self.source)
+        unaware, resume_leader = self.take_over_unnoticed()
+        self.source.kill()
+        self.write_on_target()
+        resume_leader()
+        wait_until(lambda: successor("ROLE")[0] == b"master", 30, "the failover")
+        self.set_gossip([node for node in self.cluster.nodes if node.alive()], True)
+        self.finish()
+        self.assertEqual(self.c("GET", self.tag), b"replicated")
+        wait_until(lambda: self.key_count(successor) == 0, 30, "the successor to delete its copies")
+
+    def test_restarted_source_waits_for_the_outcome(self):
+        """The new process does not know of the commit. Writes that it accepted would be lost when the target returns."""
+        self.start()
+        self.meta.leader().keyway("FAILOVER", "PAUSE")  # the source then stays the primary
+        self.source("CONFIG", "SET", "appendonly", "yes")
+        wait_until(lambda: self.source.info("persistence")["aof_rewrite_in_progress"] == "0", 30, "the append-only file")
+        self.source.config["appendonly"] = "yes"
+        unaware, resume_leader = self.take_over_unnoticed()
+        self.freeze(self.target)
+        self.source.restart()
+        self.set_gossip(unaware, True)
+        resume_leader()
+        wait_until(lambda: "stalled" in self.meta.leader().log(), 30, "the migration to stall")
+        self.assertEqual(self.source.info("keyway")["keyway_lease"], "waiting")
+        self.target.thaw()
+        self.set_gossip([self.target], True)
+        self.finish()
+        self.assertEqual(self.owners(), [self.target])
+        wait_until(lambda: self.source.info("keyway")["keyway_lease"] == "held", 30, "the source to serve again")
 
     def test_clients_cannot_start_the_hold(self):
         """The module's filter runs before the server rejects the command."""
