@@ -422,8 +422,10 @@ static int identify_node(struct kw_link *link) {
     return link->identity ? 0 : kw_link_send_command(link, &handler, "CLUSTER MYID");
 }
 
-bool kw_link_reaches(const struct kw_link *link, const char *node_id) {
-    return link->identity == ANY_IDENTITY || link->identity == identity_of(node_id);
+bool kw_link_reaches(struct kw_link *link, const char *node_id) {
+    if (link->identity == ANY_IDENTITY || link->identity == identity_of(node_id)) return true;
+    link->identity = 0; /* ask again, because CLUSTER RESET changes the ID and keeps the connection */
+    return false;
 }
 
 /* Handles uncommon prerequisites: scripts, CLIENT CACHING and WAIT. Returns 0 or KW_ENOMEM. */

@@ -41,6 +41,6 @@ void kw_script_kill_if_overdue(struct kw_link *link, uint64_t now_us);
  * Returns true if the node with this ID is behind the link. A node can take over the address of another, and a command
  * without keys gets no redirect that would reveal it. Valid once a broadcast with `needs_run_id` has its reply.
  */
-bool kw_link_reaches(const struct kw_link *link, const char *node_id);
+bool kw_link_reaches(struct kw_link *link, const char *node_id);
 
 #endif

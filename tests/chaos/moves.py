@@ -102,10 +102,15 @@ class Scanner(ErrorCheckingClient, data.Client):
     """Runs full scans in a loop. Abandons a scan if its connection closes."""
 
     def step(self):
-        cursor, found, conn = b"0", set(), self.conn
+        cursor, found, conn, advanced = b"0", set(), self.conn, time.monotonic()
         while not self.stop.is_set():
             replies = self.send(("SCAN", cursor, "MATCH", "k[0-9]*", "COUNT", self.rng.randrange(200, 2000)))
             if self.conn is not conn or isinstance(replies[0], ReplyError):
+                return
+            if replies[0][0] != cursor:
+                advanced = time.monotonic()
+            elif time.monotonic() - advanced > COMMAND_TIMEOUT_S:
+                self.checker.fail("a scan is stuck at cursor %r" % cursor)
                 return
             cursor, keys = replies[0]
             found.update(keys)

@@ -240,6 +240,17 @@ class Migration(harness.ProxyTest):
         writers.stop()
         self.check_integrity()
 
+    def test_scan_finds_a_node_that_returns_with_a_new_id(self):
+        """`shard remove` resets the node, which keeps its connections."""
+        source = self.primaries()[0]["address"]
+        with self.new_node() as fresh, self.proxy.client() as c:
+            for _ in range(2):
+                self.assertEqual(self.cli("shard", "add", fresh.addr, "--empty")[0], 0)
+                self.assertEqual(self.cli("reshard", "--slots", "1", "--from", source, "--to", fresh.addr)[0], 0)
+                cursor = [0]
+                wait_until(lambda: cursor.append(c.ok("SCAN", cursor[-1], "COUNT", KEYS)[0]) or cursor[-1] == b"0", 30, "the scan to finish")
+                self.assertEqual(self.cli("shard", "remove", fresh.addr, "--yes")[0], 0)
+
     def test_failover_during_shard_removal(self):
         with self.new_node() as fresh, self.new_node() as replica:
             self.assertEqual(self.cli("shard", "add", fresh.addr, "--replica", replica.addr, "--empty")[0], 0)
