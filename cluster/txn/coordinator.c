@@ -203,7 +203,8 @@ static void start_attempt(struct kw_txn *txn, const struct kw_txn_time *time) {
         return;
     }
     txn->summary.distributed = spans_shards(txn);
-    if (locking == KW_TXN_LOCKING_UNKNOWN && txn->summary.distributed && !prefers_reading(txn)) {
+    bool may_span = txn->summary.distributed || txn->program.has_undeclared;
+    if (locking == KW_TXN_LOCKING_UNKNOWN && may_span && !prefers_reading(txn)) {
         kw_str_clear(&txn->last_error);
         kw_str_resp_error(&txn->last_error, "CLUSTERDOWN %s", reason);
         repeat(txn, time, MAX_RETRY_DELAY_US);

@@ -74,10 +74,7 @@ static struct function *find(const struct kw_functions *functions, const struct 
 
 unsigned kw_functions_analyze(struct kw_functions *functions, const struct kw_arg *name) {
     struct function *row = find(functions, name);
-    if (row && !row->analysis) {
-        row->analysis = kw_script_analyze_library(row->code->str, row->code->len) |
-                        kw_script_side_effects(row->code->str, row->code->len);
-    }
+    if (row && !row->analysis) row->analysis = kw_script_analyze(row->code->str, row->code->len, true);
     return row ? row->analysis : 0;
 }
 

@@ -60,7 +60,7 @@ static struct kw_script_profile *add_profile(struct kw_script_profiles *profiles
     struct kw_script_profile *profile = kw_calloc(1, sizeof(*profile));
     memcpy(profile->sha1, sha1, KW_SHA1_HEX);
     kw_str_append(&profile->source, text->data, text->len);
-    profile->analysis = kw_script_analyze(text->data, text->len) | kw_script_side_effects(text->data, text->len);
+    profile->analysis = kw_script_analyze(text->data, text->len, false);
     for (const struct kw_command *cmd; (cmd = next_command(&scan, &token));)
         profile->mentions_writes |= has_effects(cmd);
     kw_table_add(&profiles->table, &profile->node, profile->sha1, KW_SHA1_HEX);

@@ -28,7 +28,7 @@ struct kw_script_stat {
     uint64_t reported;        /* `calls` at the last report: see proxy/scripting/registry.c */
     uint16_t version;         /* incremented when the row is reused */
     bool function;
-    uint8_t analysis;               /* flags from analysis.h; 0 until first needed */
+    uint8_t analysis;               /* flags from analysis.h; 0 until needed, or for an unknown function */
     char name[KW_SCRIPT_NAME_SIZE]; /* SHA-1, or the function's name */
     uint64_t calls, errors, slow;
     uint64_t total_us, max_us;

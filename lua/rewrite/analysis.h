@@ -5,6 +5,7 @@
 #ifndef KW_LUA_REWRITE_ANALYSIS_H
 #define KW_LUA_REWRITE_ANALYSIS_H
 
+#include <stdbool.h>
 #include <stddef.h>
 
 enum kw_script_analysis {
@@ -12,18 +13,14 @@ enum kw_script_analysis {
     KW_ANALYSIS_UNDECLARED_KEYS = 1 << 1,  /* may access keys that are not in KEYS */
     KW_ANALYSIS_USE_AFTER_DELETE = 1 << 2, /* may access a key after deleting or emptying it */
     KW_ANALYSIS_UNKNOWN = KW_ANALYSIS_DONE | KW_ANALYSIS_UNDECLARED_KEYS | KW_ANALYSIS_USE_AFTER_DELETE,
-    /* Only kw_script_side_effects() sets these. */
     KW_ANALYSIS_NODE_WIDE = 1 << 3,  /* may call a node-wide or unknown command */
     KW_ANALYSIS_RANDOMSEED = 1 << 4, /* may call math.randomseed */
 };
 
-/* Returns the flags for a script. When in doubt, a flag is set. */
-unsigned kw_script_analyze(const char *text, size_t len);
-
-/* Returns the combined flags for a library's functions, assuming that their first parameter is named keys or KEYS. */
-unsigned kw_script_analyze_library(const char *text, size_t len);
-
-/* Returns KW_ANALYSIS_NODE_WIDE and KW_ANALYSIS_RANDOMSEED as they apply to a script or library, in linear time. */
-unsigned kw_script_side_effects(const char *text, size_t len);
+/*
+ * Returns the flags for a script, or for all functions of a library. When in doubt, a flag is set. The text may be any
+ * bytes, and may start with a shebang. A function's declared keys are the first parameter of its callback.
+ */
+unsigned kw_script_analyze(const char *text, size_t len, bool is_library);
 
 #endif

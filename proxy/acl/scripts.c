@@ -70,7 +70,7 @@ bool kw_script_is_restricted(const struct kw_session *session, const struct kw_c
 }
 
 static bool needs_node_guard(const struct kw_session *session, const struct kw_arg *text) {
-    return is_confined(session) && kw_script_side_effects(text->data, text->len) & KW_ANALYSIS_NODE_WIDE;
+    return is_confined(session) && kw_script_analyze(text->data, text->len, false) & KW_ANALYSIS_NODE_WIDE;
 }
 
 /* The guard comes first, so that the user's permissions are checked before it. */

@@ -787,7 +787,7 @@ bool kw_command_stream(struct kw_session *session, struct kw_intake *intake) {
     int slot;
     /* Unusual commands are handled by kw_command_request, which reports errors. */
     if (!cmd || session->transaction || cmd->container || cmd->flags & KW_CMD_NOSCRIPT || kw_script_wrap_wanted(cmd) ||
-        !kw_command_arity_ok(cmd, parse->argc) || !session->authenticated || session->monitor ||
+        !kw_command_arity_ok(cmd, parse->argc) || !session->authenticated || session->monitor || session->subscribed ||
         kw_alert_flags(worker->alert) & (KW_ALERT_FAMILIES | KW_ALERT_LEASE))
         return false;
     if (session->checked && !kw_access_allows_stream(session, cmd, worker->argv, parse->argc, argc_seen)) return false;

@@ -105,9 +105,9 @@ bool kw_script_may_use_undeclared_keys(const struct kw_mapping *mapping) {
                kw_functions_analyze(worker->scripts.functions, script) & KW_ANALYSIS_UNDECLARED_KEYS;
     const struct kw_script_stat *use =
         worker->scripts.uses ? kw_script_stat_deref(worker->scripts.uses, worker->scripts.use) : NULL;
-    if (use && use->analysis) return use->analysis & KW_ANALYSIS_UNDECLARED_KEYS;
+    if (use && use->analysis && !use->function) return use->analysis & KW_ANALYSIS_UNDECLARED_KEYS;
     return !(mapping->cmd->traits & KW_TRAIT_SCRIPT_TEXT) ||
-           kw_script_analyze(script->data, script->len) & KW_ANALYSIS_UNDECLARED_KEYS;
+           kw_script_analyze(script->data, script->len, false) & KW_ANALYSIS_UNDECLARED_KEYS;
 }
 
 /* ---- Functions */

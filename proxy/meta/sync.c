@@ -35,7 +35,6 @@ enum {
     LEADERLESS_MS = 2000, /* an election takes less time */
     CONFIRMED_MS = 1,     /* replicas usually acknowledge sooner */
     PUBLISHED_MS = 100,   /* upper bound for a new topology to reach the workers */
-    UNDECIDED_MS = 10000, /* the leader decides on cross-slot writes sooner, unless it is stalled */
 };
 
 static const char service[] = "metadata service";
@@ -64,7 +63,6 @@ struct kw_meta_sync {
     enum { CROSS_SLOT_UNDECIDED, CROSS_SLOT_DISABLED, CROSS_SLOT_ENABLED } cross_slot; /* the record, as last read */
     bool reading_cross_slot;                                                           /* a read of it is in flight */
     bool cross_slot_stale;                                                             /* it must be read again */
-    uint64_t undecided_ms; /* when the wait for a decision started, or 0 */
     void (*on_users)(struct kw_user_store *store);
     uv_mutex_t lock;
     struct kw_meta_client_status status; /* guarded by `lock` */
@@ -112,13 +110,10 @@ static void log_empty_service(const char *node) {
 
 /* ---- cross-slot writes ---- */
 
-/* Derives `may_lock` and `may_lock_known` from the record, the map and the state of the connection. */
+/* Derives `may_lock` and `may_lock_known` from the record and the map. A guess could tear a script. */
 static void publish_cross_slot(struct kw_meta_sync *sync) {
     bool no_cluster = sync->map && (sync->map->node_count == 0 || sync->map->standalone);
-    bool waiting = sync->cross_slot == CROSS_SLOT_UNDECIDED && !no_cluster && !sync->down;
-    if (!waiting) sync->undecided_ms = 0;
-    if (waiting && !sync->undecided_ms) sync->undecided_ms = kw_clock_ms();
-    bool known = !waiting || kw_clock_ms() - sync->undecided_ms >= UNDECIDED_MS;
+    bool known = sync->cross_slot != CROSS_SLOT_UNDECIDED || no_cluster;
     /* In this order, a worker never sees a known state that is wrong. */
     if (!known) sync->server->may_lock_known = false;
     sync->server->may_lock = sync->cross_slot == CROSS_SLOT_ENABLED && !no_cluster;
@@ -385,7 +380,6 @@ static void on_status(void *ctx, const struct kw_meta_client_status *status) {
     if (status->up) kw_meta_sync_record_durable(sync);
     if (status->up && sync->cross_slot_stale) read_cross_slot(sync);
     if (status->up && sync->shard_registry_stale) read_shard_registry(sync);
-    publish_cross_slot(sync);
 }
 
 static void on_link(void *ctx, bool up, const struct kw_meta_client_status *status) {
@@ -400,11 +394,9 @@ static void on_link(void *ctx, bool up, const struct kw_meta_client_status *stat
         sync->on_users(sync->server->user_store);
         kw_families_refresh(sync->families);
         sync->down = false;
-        publish_cross_slot(sync);
         return;
     }
     sync->down = true;
-    publish_cross_slot(sync);
     if (!status->empty) {
         kw_log(KW_LOG_WARNING,
                "Cannot connect to any metadata node (%s: %s). Using the topology that the Redis nodes report. %s",

@@ -1,10 +1,7 @@
 /* Runs static analysis on a script's first call, and caches the result in its statistics row. */
 #include "proxy/request/current_script.h"
 
-#include <string.h>
-
 #include "cluster/keyspace/rules.h"
-#include "lua/registry/functions.h"
 #include "lua/registry/scripts.h"
 #include "lua/registry/stats.h"
 #include "lua/rewrite/analysis.h"
@@ -17,13 +14,9 @@ unsigned kw_current_script_analyze(struct kw_worker *worker) {
         worker->scripts.uses ? kw_script_stat_deref(worker->scripts.uses, worker->scripts.use) : NULL;
     struct kw_str text = {0};
     if (!use) return KW_ANALYSIS_UNKNOWN;
-    if (use->function)
-        return KW_ANALYSIS_UNKNOWN |
-               kw_functions_analyze(worker->scripts.functions, &(struct kw_arg){use->name, strlen(use->name)});
-    if (!use->analysis && kw_scripts_find(scripts, use->name, KW_SHA1_HEX, kw_scripts_sequence(scripts), &text)) {
-        const char *source = text.data ? text.data : "";
-        use->analysis = (uint8_t)(kw_script_analyze(source, text.len) | kw_script_side_effects(source, text.len));
-    }
+    if (use->function) return KW_ANALYSIS_UNKNOWN | use->analysis;
+    if (!use->analysis && kw_scripts_find(scripts, use->name, KW_SHA1_HEX, kw_scripts_sequence(scripts), &text))
+        use->analysis = (uint8_t)kw_script_analyze(text.data ? text.data : "", text.len, false);
     kw_str_deinit(&text);
     return use->analysis ? use->analysis : KW_ANALYSIS_UNKNOWN;
 }
@@ -31,6 +24,6 @@ unsigned kw_current_script_analyze(struct kw_worker *worker) {
 unsigned kw_current_script_effects(struct kw_worker *worker, const struct kw_command *cmd, const struct kw_arg *argv) {
     if (!(cmd->flags & KW_CMD_NOSCRIPT) || !kw_name_rule_runs_script(kw_name_rule(cmd))) return 0;
     if (!worker->scripts.use && cmd->traits & KW_TRAIT_SCRIPT_TEXT && argv[1].data)
-        return kw_script_side_effects(argv[1].data, argv[1].len); /* a queued script is not registered yet */
-    return kw_current_script_analyze(worker) & (KW_ANALYSIS_NODE_WIDE | KW_ANALYSIS_RANDOMSEED);
+        return kw_script_analyze(argv[1].data, argv[1].len, false); /* a queued script is not registered yet */
+    return kw_current_script_analyze(worker);
 }

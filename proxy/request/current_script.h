@@ -10,7 +10,7 @@ struct kw_worker;
 /* Returns flags for the keys that the current command's script may touch; see lua/rewrite/analysis.h. */
 unsigned kw_current_script_analyze(struct kw_worker *worker);
 
-/* Returns the side effects of the current command's script, also inside MULTI, or 0 if it calls none. */
+/* The same, but also inside MULTI. Returns 0 if the command calls no script. */
 unsigned kw_current_script_effects(struct kw_worker *worker, const struct kw_command *cmd, const struct kw_arg *argv);
 
 #endif

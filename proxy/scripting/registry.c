@@ -396,12 +396,13 @@ static enum kw_script_readiness prepare_fcall(struct kw_session *session, const 
     const struct kw_arg *name = &argv[1];
     uint64_t now_us = kw_worker_now_us(worker);
     if (!name->data) return KW_SCRIPT_READY;
-    const struct kw_script_stat *use = kw_script_stat_of_function(worker->scripts.uses, name, now_us);
+    struct kw_script_stat *use = kw_script_stat_of_function(worker->scripts.uses, name, now_us);
+    use->analysis = (uint8_t)kw_functions_analyze(worker->scripts.functions, name); /* the row's name may be cut off */
     worker->scripts.use = kw_script_stat_ref(worker->scripts.uses, use);
     uint64_t max_age_us = was_queried(session) ? 0 : functions_max_age_us(session, cmd, argv, argc);
     if (!max_age_us) return KW_SCRIPT_READY;
-    bool known = worker->scripts.registry->functions_us > worker->server->functions_changed_us + CHANGING_US &&
-                 kw_functions_analyze(worker->scripts.functions, name);
+    bool known =
+        worker->scripts.registry->functions_us > worker->server->functions_changed_us + CHANGING_US && use->analysis;
     if (known && now_us - worker->scripts.registry->functions_us < max_age_us) return KW_SCRIPT_READY;
     if (kw_command_awaits_earlier(session)) return KW_SCRIPT_WAITING; /* FUNCTION LOAD may be in flight */
     struct kw_script_query *query = known ? find_query(worker, QUERY_FUNCTIONS, "") : NULL;

@@ -80,12 +80,10 @@ void kw_cross_slot_record_rejected(const struct kw_session *session, const struc
  * The built-in functions use only their declared keys. With a hash tag, a function's other keys are assumed to have the
  * same tag, but a command such as FLUSHDB still needs all shards, and must not reach other databases' keys.
  */
-static bool function_may_leave_slot(const struct kw_worker *worker, const struct kw_arg *name,
-                                    const struct kw_arg *first_key) {
-    if (kw_library_has(name)) return false;
+static bool function_may_leave_slot(const struct kw_script_stat *use, const struct kw_arg *first_key) {
+    if (kw_library_has(&(struct kw_arg){use->name, strlen(use->name)})) return false;
     bool tagged = first_key && kw_slot_has_tag(first_key->data, first_key->len);
-    return kw_functions_analyze(worker->scripts.functions, name) &
-           (tagged ? KW_ANALYSIS_NODE_WIDE : KW_ANALYSIS_UNDECLARED_KEYS);
+    return use->analysis & (tagged ? KW_ANALYSIS_NODE_WIDE : KW_ANALYSIS_UNDECLARED_KEYS);
 }
 
 static bool has_text(struct kw_worker *worker, const struct kw_script_stat *use) {
@@ -99,7 +97,7 @@ __attribute__((noinline)) static bool may_leave_slot(struct kw_session *session,
     struct kw_worker *worker = session->worker;
     const struct kw_namespace *ns = session->pipeline.ns ? kw_namespace_get(session->pipeline.ns) : NULL;
     if (!kw_cross_slot_is_on(session) || (ns && kw_namespace_is_single_slot(ns))) return false;
-    if (!worker->topology || worker->topology->standalone) return false;
+    if (worker->topology ? worker->topology->standalone : !worker->server->meta_sync) return false;
     if (!is_script(cmd)) return !ns && kw_command_has_sort_patterns(cmd, argv, argc);
     /* Where names are mapped, a SORT with patterns has been rewritten as a script. */
     size_t cmd_index = ns ? kw_db_script_args_start(argv, argc) : 0;
@@ -109,14 +107,12 @@ __attribute__((noinline)) static bool may_leave_slot(struct kw_session *session,
         worker->scripts.uses ? kw_script_stat_deref(worker->scripts.uses, worker->scripts.use) : NULL;
     unsigned traits;
     if (use && use->function) { /* even if it has been rewritten as a script */
-        traits = function_may_leave_slot(worker, &(struct kw_arg){use->name, strlen(use->name)}, first_key)
-                     ? KW_ANALYSIS_UNDECLARED_KEYS
-                     : 0;
+        traits = function_may_leave_slot(use, first_key) ? KW_ANALYSIS_UNDECLARED_KEYS : 0;
     } else if (use && has_text(worker, use)) {
         traits = kw_current_script_analyze(worker);
     } else if ((use || session->transaction) && cmd->traits & KW_TRAIT_SCRIPT_TEXT && argv[1].data) {
         struct kw_arg text = kw_acl_preamble_skip(&argv[1]);
-        traits = kw_script_analyze(text.data, text.len); /* a queued text is not registered yet */
+        traits = kw_script_analyze(text.data, text.len, false); /* a queued text is not registered yet */
     } else {
         return false; /* an internal script, one cached only on the node, or an invalid call */
     }
@@ -193,6 +189,7 @@ bool kw_cross_slot_wrap_script(struct kw_session *session, const struct kw_comma
     struct kw_script_profile *profile = is_script(cmd) ? profile_of_call(worker, cmd, argv[1]) : NULL;
     char name[KW_TXN_NAME_SIZE] = "";
     if (!profile || kw_script_profile_needs_token(profile, kw_worker_now_us(worker))) return false;
+    if (!worker->server->may_lock_known) return false; /* a coordinator waits for that before the first write */
     if (session->pipeline.tracking && !kw_command_accepts_newer()) return false; /* it would track only the first key */
     check_call(cmd, argv, argc, profile, frame);
     if (frame->len) return false;

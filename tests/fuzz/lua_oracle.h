@@ -95,7 +95,7 @@ static bool check_lua_text(const char *text, size_t len) {
     char why[128];
     if (!with_families.families)
         with_families.families = kw_families_new("a a:{*}:* stream-maxlen 5", why, sizeof(why));
-    (void)kw_script_analyze(text, len);
+    (void)kw_script_analyze(text, len, len % 2);
     if (len == 0 || text[0] == LUA_SIGNATURE[0] || text[0] == '#') return false; /* bytecode, or a shebang */
 
     struct kw_str expected = {0}, rewritten = {0}, actual = {0};

@@ -96,6 +96,7 @@ class MatchesRedis(harness.ReferenceTest, Base):
     def test_commands_allowed_for_resp2_subscriber(self):
         self.compare([
             ("s", "SUBSCRIBE", "c"), ("s", "PING"), ("s", "PING", "hello"), ("s", "GET", "k"), ("s", "SET", "k"),
+            ("s", "SET", "k", "x" * 3000000),
             ("s", "CLIENT", "ID"), ("s", "HELLO", "3"), ("s", "PUBLISH", "c", "x"), ("s", "NOSUCH", "x"), ("s", "MULTI"),
             ("s", "SSUBSCRIBE", "q"), ("s", "UNSUBSCRIBE"), ("s", "GET", "k"), ("s", "SUNSUBSCRIBE"), ("s", "GET", "k"),
             ("s", "SUBSCRIBE", "c"), ("s", "RESET"), ("s", "GET", "k"), ("s", "PUBLISH", "c", "nobody"),

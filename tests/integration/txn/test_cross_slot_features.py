@@ -51,15 +51,16 @@ class CrossSlotFeatures(harness.ReferenceTest):
                 self.check("EVAL", WRITE_BOTH + code, 2, self.a, self.b)
 
     def test_a_function_with_a_hash_tag_sees_exactly_its_database(self):
-        library = "#!lua name=any\nredis.register_function('any', function(_, args) return redis.call(unpack(args)) end)"
+        name = "longer_than_a_name_in_the_statistics_" * 2
+        library = "#!lua name=any\nredis.register_function('%s', function(_, args) return redis.call(unpack(args)) end)" % name
         self.check("FUNCTION", "LOAD", "REPLACE", library)
         self.addCleanup(self.check, "FUNCTION", "FLUSH")
         for command in (("SELECT", 3), ("SET", "kept", 1), ("SELECT", 0), ("SET", self.a, 1)):
             self.check(*command)
         for shard in range(self.PRIMARIES):
-            self.check("FCALL", "any", 1, self.cluster.key(shard), "KEYS", "*")
+            self.check("FCALL", name, 1, self.cluster.key(shard), "KEYS", "*")
         for shard in range(self.PRIMARIES):
-            call = ("FCALL", "any", 1, self.cluster.key(shard), "FLUSHDB")
+            call = ("FCALL", name, 1, self.cluster.key(shard), "FLUSHDB")
             for command in (("SET", self.a, 1), call, ("DBSIZE",), ("SET", self.b, 1), ("MULTI",), call, ("EXEC",), ("DBSIZE",)):
                 self.check(*command)
         self.check("SELECT", 3)
@@ -104,6 +105,19 @@ class CrossSlotFeatures(harness.ReferenceTest):
             error = "KWSUSPENDED invalid-%s.0.80" % proxy.info()["run_id"][:12]
             for _ in range(0x80):
                 self.assertError(c("EVAL", script, 1, self.a, error, self.a), error)
+
+    def test_a_new_proxy_does_not_tear_a_script(self):
+        """The script arrives before the proxy has heard from the metadata service that it may lock keys."""
+        leader = self.meta.leader()
+        leader.stop()
+        self.addCleanup(leader.cont)
+        proxy = harness.Proxy(self.cluster.addresses(), self.DIRECTIVES, wait=False)
+        self.addCleanup(proxy.stop)
+        with harness.wait_until(proxy.client) as c, proxy.client() as other:
+            c.cmd("EVAL", "redis.call('DECR', KEYS[1]) return redis.call('INCR', ARGV[1])", 1, self.a, self.b)
+            other.ok("MGET", self.a, self.b)
+            leader.cont()
+            self.assertEqual(c.read(), 1)
 
     def test_a_slow_script_is_not_blamed_on_one_node(self):
         proxy = self.start_proxy({**self.DIRECTIVES, "script-slow-ms": 1})

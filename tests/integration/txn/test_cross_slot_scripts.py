@@ -219,6 +219,13 @@ class Scripts(ComparisonTest):
             *multi("FCALL both 1 a", "FCALL pay 2 b c 1"), "FCALL far 1 c",
         )  # fmt: skip
 
+    def test_undeclared_keys_that_look_declared(self):
+        library = """#!lua name=shadows
+local function credit(keys) return redis.call('INCR', keys[1]) end
+redis.register_function('shadows', function(keys, args) redis.call('DECR', keys[1]) return credit(args) end)"""
+        script = "local key, t = KEYS[1], {} redis.call('DECR', key) key, t.x = ARGV[1], 1 return redis.call('INCR', key)"
+        self.assertSameReplies(("FUNCTION", "LOAD", "REPLACE", library), "FCALL shadows 1 a b", ("EVAL", script, 1, "a", "b"), "MGET a b")
+
     def test_function_error_messages(self):
         """txn/errors.lua must recognize the function wrapper to report the function's name and line."""
         library = """#!lua name=failing
