@@ -78,25 +78,36 @@ static bool is_planned(const struct kw_failover_input *input) {
     return input->op && input->op->reason == KW_FAILOVER_PLANNED;
 }
 
-/* Returns true if the replica may have writes that its primary lost in a restart. */
-static bool is_ahead(const struct kw_failover_input *input, const struct kw_node_info *replica,
-                     const struct kw_node_info *primary) {
-    if (replica->keys > 0 && primary->keys == 0) return true;
-    if (strcmp(replica->replid, primary->replid2) == 0) return replica->offset >= primary->second_offset; /* an RDB */
-    if (kw_witness_is_valid(replica)) return !primary->aof_enabled || input->durable;
-    return replica->aof_enabled && !primary->aof_enabled && replica->keys > 0;
+enum lead { LEAD_NONE, LEAD_POSSIBLE, LEAD_CERTAIN };
+
+/* Returns whether the replica has writes that its primary lost in a restart. An append-only file stores no offset. */
+static enum lead find_lead(const struct kw_failover_input *input, const struct kw_failover_node *replica) {
+    const struct kw_node_info *info = replica->info, *primary = input->nodes[replica->primary_index].info;
+    if (primary->loading) return LEAD_POSSIBLE;
+    if (info->keys > 0 && primary->keys == 0) return LEAD_CERTAIN;
+    if (strcmp(info->replid, primary->replid2) == 0) /* it has loaded a snapshot of the same history */
+        return info->offset >= primary->second_offset ? LEAD_CERTAIN : LEAD_NONE;
+    if (kw_witness_is_valid(info)) return !primary->aof_enabled || input->durable ? LEAD_POSSIBLE : LEAD_NONE;
+    if (primary->aof_enabled || info->keys == 0) return LEAD_NONE;
+    if (replica->sync != KW_SYNC_IN) return LEAD_POSSIBLE;
+    return info->aof_enabled ? LEAD_CERTAIN : LEAD_NONE;
 }
 
-/* A member that has restarted has only what it saved. That is enough if its primary has restarted with less. */
+/*
+ * A member that has restarted has only what it saved. That is enough if its primary has restarted with less. A
+ * restarted primary may also have all of its data, so an unclean failover needs a replica that is known to have more.
+ */
 static const char *check_membership(const struct kw_failover_input *input, const struct kw_failover_node *node) {
-    const struct kw_failover_node *primary = &input->nodes[node->primary_index];
     const struct kw_node_info *info = node->info;
-    if (is_forced(input) || (input->unclean && !is_planned(input))) return NULL;
+    bool restarted = input->nodes[node->primary_index].restarted;
+    enum lead lead = restarted ? find_lead(input, node) : LEAD_NONE;
+    if (is_forced(input)) return NULL;
+    if (input->unclean && !is_planned(input) && (!restarted || lead == LEAD_CERTAIN)) return NULL;
+    if (lead == LEAD_POSSIBLE && (node->sync != KW_SYNC_IN || !kw_witness_is_valid(info)))
+        return "the data of a replica may be newer or older than what the primary has loaded";
     if (node->sync != KW_SYNC_IN) return "it has no in-sync replica, so a failover could lose writes of any age";
-    if (!kw_witness_is_valid(info)) {
-        bool has_more = primary->restarted && !primary->info->loading && is_ahead(input, info, primary->info);
-        return has_more ? NULL : "its in-sync replicas have restarted, and may have lost data";
-    }
+    if (!kw_witness_is_valid(info))
+        return lead == LEAD_CERTAIN ? NULL : "its in-sync replicas have restarted, and may have lost data";
     bool same = node->history == kw_sync_history(info->replid) || node->history == kw_sync_history(info->replid2);
     return same ? NULL : "its replicas have copied another node";
 }
@@ -260,18 +271,22 @@ static void detect(struct kw_failover_next *next, const struct kw_failover_input
 
 /* ---- restarted primaries */
 
-/* Returns true if the restarted primary must wait for this replica, or be replaced by it. */
+/*
+ * Returns true if the restarted primary must wait for this replica, or be replaced by it. Any replica can confirm a
+ * durable write, even one outside the in-sync set.
+ */
 static bool outranks(const struct kw_failover_input *input, const struct kw_failover_node *replica,
                      const struct kw_failover_node *primary) {
     const struct kw_node_info *own = primary->info, *info = replica->info;
-    bool member = replica->sync == KW_SYNC_IN;
+    bool member = replica->sync == KW_SYNC_IN, needed = member || input->durable;
     if (replica->health == KW_HEALTH_GONE)
-        return member && !replica->volatile_only && (own->keys == 0 || !own->aof_enabled);
+        return needed && !replica->volatile_only && (own->keys == 0 || !own->aof_enabled);
     if (replica->health == KW_HEALTH_UNRESPONSIVE) /* it may still have its data in memory */
-        return member || (own->keys == 0 && !input->unclean);
-    if (!info || info->loading || replica->info_ms < primary->health_ms) return member || own->keys == 0;
-    if (!member) return info->keys > 0 && own->keys == 0;
-    return !kw_node_info_is_replica(info) || is_ahead(input, info, own) ||
+        return needed || (own->keys == 0 && !input->unclean);
+    if (!info || info->loading || replica->info_ms < primary->health_ms) return needed || own->keys == 0;
+    if (!needed) return info->keys > 0 && own->keys == 0;
+    if (!kw_node_info_is_replica(info)) return member || (info->keys > 0 && own->keys == 0);
+    return find_lead(input, replica) != LEAD_NONE ||
            (!input->paused && !input->durable && !check_candidate(input, replica));
 }
 

@@ -252,6 +252,26 @@ class InSyncSet(Base):
         self.assertEqual(persistence["aof_rewrite_in_progress"], "0")
         self.assertGreaterEqual(int(persistence["aof_last_rewrite_time_sec"]), 2)
 
+    def test_a_restarted_primary_does_not_overwrite_durable_writes_outside_the_set(self):
+        """A rewrite keeps the replica out of the set while it confirms writes. The primary loses the end of its file."""
+        self.replica("CONFIG", "SET", "rdb-key-save-delay", 600000000)  # microseconds
+        self.replica("BGREWRITEAOF")
+        self.addCleanup(self.replica, "CONFIG", "SET", "appendonly", "no")  # stops the rewrite
+        self.remove_from_set()
+        self.replica.thaw()
+        self.c.ok("CONFIG", "SET", "durable", 1)
+        wait_until(lambda: self.c("SET", self.key, 0) == b"OK", 30, "a durable write")
+        (path,) = glob.glob(os.path.join(self.primary.dir, "appendonlydir", "*.incr.aof"))
+        size = os.path.getsize(path)
+        self.write()
+        self.primary.kill()
+        os.truncate(path, size)
+        self.primary.start()
+        self.wait_log(self.service, "may be newer or older")
+        self.assertEqual(self.lease(self.primary), "waiting")
+        self.service.keyway("FAILOVER", self.primary.id, "TO", self.replica.id, "FORCE")
+        self.assertWrites(WRITES)
+
     def test_force_promotes_an_empty_replica_of_a_lost_primary(self):
         self.service.kill()
         for node in (self.primary, self.replica):

@@ -119,11 +119,53 @@ static void test_restarted_primary_yields_to_better_copies(void **state KW_UNUSE
     }
 }
 
+enum outcome { KEPT, WAITS, REPLACED };
+
+/* Plans for a restarted primary and one replica. The recorded history of a member is "a". */
+static enum outcome plan_restart(struct kw_failover_input input, const struct kw_node_info *primary,
+                                 struct kw_failover_node replica) {
+    static const char ids[][KW_TOPO_ID_LEN + 1] = {"primary", "replica"};
+    struct kw_failover_node nodes[] = {
+        {.id = ids[0], .slots = 1, .health = KW_HEALTH_GONE, .restarted = true, .info = primary}, replica};
+    struct kw_failover_next next;
+    nodes[1].id = ids[1];
+    nodes[1].history = replica.sync == KW_SYNC_IN ? kw_sync_history("a") : 0;
+    input.nodes = nodes;
+    input.count = KW_ARRAY_LEN(nodes);
+    kw_failover_plan(&next, &input);
+    if (next.action == KW_DO_RECORD) return REPLACED;
+    return kw_failover_may_keep(&input, 0) ? KEPT : WAITS;
+}
+
+#define RUNNING(place, report) ((struct kw_failover_node){.sync = (place), .health = KW_HEALTH_UP, .info = (report)})
+
+/* Offsets cannot show whether such a replica is ahead of an append-only file, or hours behind it. */
+static void test_non_member_may_have_durable_writes(void **state KW_UNUSED) {
+    const struct kw_node_info aof = {.keys = 5, .aof_enabled = 1}, empty = {.aof_enabled = 1};
+    const struct kw_node_info rdb = {.keys = 5, .replid2 = "a", .second_offset = 101};
+    const struct kw_node_info *reloaded = REPLICA(.replid = "b", .link_down_s = -1, .keys = 5, .aof_enabled = 1);
+    const struct kw_failover_node intact = RUNNING(KW_SYNC_OUT, LINKED(.keys = 5, .offset = 100));
+    const struct kw_failover_node frozen = {.sync = KW_SYNC_OUT, .health = KW_HEALTH_UNRESPONSIVE};
+    const struct kw_failover_node dead = {.sync = KW_SYNC_OUT, .health = KW_HEALTH_GONE};
+    const struct kw_failover_input durable = {.durable = 1}, unclean = {.durable = 1, .unclean = true};
+    assert_int_equal(plan_restart(durable, &aof, intact), WAITS);
+    assert_int_equal(plan_restart(durable, &aof, frozen), WAITS);
+    assert_int_equal(plan_restart(durable, &aof, RUNNING(KW_SYNC_OUT, NULL)), WAITS);
+    assert_int_equal(plan_restart(durable, &empty, dead), WAITS);
+    assert_int_equal(plan_restart(durable, &aof, dead), KEPT);
+    assert_int_equal(plan_restart(durable, &aof, RUNNING(KW_SYNC_OUT, reloaded)), KEPT);
+    assert_int_equal(plan_restart(durable, &aof, RUNNING(KW_SYNC_OUT, &aof)), KEPT); /* a former primary */
+    assert_int_equal(plan_restart(durable, &rdb, intact), KEPT);
+    assert_int_equal(plan_restart(unclean, &aof, intact), WAITS);
+    assert_int_equal(plan_restart(unclean, &empty, intact), REPLACED);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_replica_changes_its_place),
         cmocka_unit_test(test_silent_primary_keeps_its_set),
         cmocka_unit_test(test_restarted_primary_yields_to_better_copies),
+        cmocka_unit_test(test_non_member_may_have_durable_writes),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
