@@ -90,7 +90,10 @@ static enum lead find_lead(const struct kw_failover_input *input, const struct k
     if (kw_witness_is_valid(info)) return !primary->aof_enabled || input->durable ? LEAD_POSSIBLE : LEAD_NONE;
     if (primary->aof_enabled || info->keys == 0) return LEAD_NONE;
     if (replica->sync != KW_SYNC_IN) return LEAD_POSSIBLE;
-    return info->aof_enabled ? LEAD_CERTAIN : LEAD_NONE;
+    if (info->aof_enabled) return LEAD_CERTAIN;
+    if (replica->history != kw_sync_history(info->replid)) return LEAD_NONE;
+    /* The primary's snapshot predates its promotion, unless the record is out of date. Offsets continue across one. */
+    return info->offset >= primary->second_offset ? LEAD_CERTAIN : LEAD_POSSIBLE;
 }
 
 /*

@@ -223,6 +223,20 @@ class Snapshots(Base):
         self.replica.start()
         self.assertWrites(2 * WRITES)
 
+    def test_a_snapshot_from_before_the_promotion_does_not_overwrite_a_later_one(self):
+        self.replica("SAVE")
+        self.service.keyway("FAILOVER", self.primary.id)
+        self.primary, self.replica = self.replica, self.primary
+        self.meta.wait_in_sync(self.replica)
+        self.write()
+        self.wait_copied(self.replica, 2 * WRITES)
+        self.service.kill()
+        self.primary.kill()
+        self.replica.kill(signal.SIGTERM)
+        for process in (self.primary, self.replica, self.service):
+            process.start()
+        self.assertWrites(2 * WRITES)
+
 
 class InSyncSet(Base):
     CONFIG = {"appendonly": "yes"}

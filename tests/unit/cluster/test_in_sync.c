@@ -160,12 +160,29 @@ static void test_non_member_may_have_durable_writes(void **state KW_UNUSED) {
     assert_int_equal(plan_restart(unclean, &empty, intact), REPLACED);
 }
 
+/* Offsets continue across a promotion, so they can corroborate the recorded history. */
+static void test_snapshot_of_another_history(void **state KW_UNUSED) {
+    const struct kw_node_info earlier = {.keys = 5, .replid2 = "b", .second_offset = 51};
+    const struct kw_node_info later = {.keys = 5, .replid2 = "b", .second_offset = 201};
+    const struct kw_node_info unnamed = {.keys = 5, .second_offset = -1}, aof = {.keys = 5, .aof_enabled = 1};
+    const struct kw_node_info *current = REPLICA(.replid = "a", .link_down_s = -1, .keys = 5, .offset = 100);
+    const struct kw_node_info *foreign = REPLICA(.replid = "c", .link_down_s = -1, .keys = 5, .offset = 100);
+    const struct kw_failover_input input = {0};
+    assert_int_equal(plan_restart(input, &earlier, RUNNING(KW_SYNC_IN, current)), REPLACED);
+    assert_int_equal(plan_restart(input, &unnamed, RUNNING(KW_SYNC_IN, current)), REPLACED);
+    assert_int_equal(plan_restart(input, &later, RUNNING(KW_SYNC_IN, current)), WAITS);
+    assert_int_equal(plan_restart(input, &aof, RUNNING(KW_SYNC_IN, current)), KEPT);
+    assert_int_equal(plan_restart(input, &later, RUNNING(KW_SYNC_IN, foreign)), KEPT);
+    assert_int_equal(plan_restart(input, &earlier, RUNNING(KW_SYNC_OUT, current)), KEPT);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_replica_changes_its_place),
         cmocka_unit_test(test_silent_primary_keeps_its_set),
         cmocka_unit_test(test_restarted_primary_yields_to_better_copies),
         cmocka_unit_test(test_non_member_may_have_durable_writes),
+        cmocka_unit_test(test_snapshot_of_another_history),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
