@@ -42,7 +42,7 @@ static const struct {
     const char *sign, *advice;
 } hints[] = {
     {"may have more data", "Start a replica if you can. To keep the primary's data and overwrite that of its replicas, "
-                           "run this command again"},
+                           "run this command again. To keep a replica's data instead, add --to REPLICA"},
     {"serves again", "Its replicas will copy it"},
     {"without FORCE", "A failed primary is normally replaced automatically. To promote a replica now and lose any "
                       "unreplicated writes, pass --force"},

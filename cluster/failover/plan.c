@@ -98,14 +98,16 @@ static enum lead find_lead(const struct kw_failover_input *input, const struct k
 
 /*
  * A member that has restarted has only what it saved. That is enough if its primary has restarted with less. A
- * restarted primary may also have all of its data, so an unclean failover needs a replica that is known to have more.
+ * restarted primary may also have all of its data, so a forced or unclean failover waives these checks only for a
+ * replica that is known to have more, or that the operator has specified.
  */
 static const char *check_membership(const struct kw_failover_input *input, const struct kw_failover_node *node) {
     const struct kw_node_info *info = node->info;
     bool restarted = input->nodes[node->primary_index].restarted;
     enum lead lead = restarted ? find_lead(input, node) : LEAD_NONE;
-    if (is_forced(input)) return NULL;
-    if (input->unclean && !is_planned(input) && (!restarted || lead == LEAD_CERTAIN)) return NULL;
+    bool accepts_loss = is_forced(input) || (input->unclean && !is_planned(input));
+    if (accepts_loss && (!restarted || lead == LEAD_CERTAIN)) return NULL;
+    if (is_forced(input) && strcmp(input->op->to, node->id) == 0) return NULL;
     if (lead == LEAD_POSSIBLE && (node->sync != KW_SYNC_IN || !kw_witness_is_valid(info)))
         return "the data of a replica may be newer or older than what the primary has loaded";
     if (node->sync != KW_SYNC_IN) return "it has no in-sync replica, so a failover could lose writes of any age";

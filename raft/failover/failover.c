@@ -296,7 +296,8 @@ static void on_op_ended(struct kw_failover *failover) {
         kw_str_append_text(&why, failover->cancel_reason ? failover->cancel_reason : "another leader canceled it");
         if (failover->step_error.len) kw_str_printf(&why, ", after %s", failover->step_error.data);
         /* Keeping a restarted primary overwrites its replicas, so the operator must first be told. */
-        if (from >= 0 && failover->op.reason == KW_FAILOVER_FORCED && has_restarted(failover, (unsigned)from)) {
+        bool found_none = failover->op.reason == KW_FAILOVER_FORCED && !failover->op.to[0];
+        if (from >= 0 && found_none && has_restarted(failover, (unsigned)from)) {
             kw_str_append_text(&why, ++failover->node_states[from].forced > 1
                                          ? ". The restarted primary serves again"
                                          : ". The primary has restarted, and its replicas may have more data");

@@ -238,6 +238,30 @@ class Snapshots(Base):
         self.assertWrites(2 * WRITES)
 
 
+class TwoReplicas(Base):
+    PRIMARIES, REPLICAS = 1, 2
+    CONFIG = {"appendonly": "yes", "appendfsync": "no"}  # a slow fsync would delay writes to the file
+
+    def test_force_does_not_replace_a_restarted_primary_with_a_stale_replica(self):
+        member = self.cluster.nodes[2]
+        self.remove_from_set()
+        self.wait_copied(member, 2 * WRITES)
+        self.meta.wait_in_sync(member)
+        self.service.kill()
+        member.freeze()
+        self.primary.restart()
+        self.replica.thaw()
+        self.service.start()
+        self.wait_log(self.service, "Cannot fail over")
+        with self.meta.raw() as c:
+            for to, outcome in (((), "may have more data"), (("TO", member.id), "unreachable"), ((), "serves again")):
+                self.assertEqual(self.lease(self.primary), "waiting")
+                reply = str(c("KEYWAY", "FAILOVER", self.primary.id, *to, "FORCE"))
+                self.assertIn(outcome, reply)
+                self.assertEqual("serves again" in reply, outcome == "serves again")
+        self.assertWrites(2 * WRITES)
+
+
 class InSyncSet(Base):
     CONFIG = {"appendonly": "yes"}
 

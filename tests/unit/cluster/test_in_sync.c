@@ -3,6 +3,7 @@
 #include <stdarg.h>
 #include <stddef.h>
 #include <stdint.h>
+#include <string.h>
 
 #include <cmocka.h>
 
@@ -176,6 +177,25 @@ static void test_snapshot_of_another_history(void **state KW_UNUSED) {
     assert_int_equal(plan_restart(input, &earlier, RUNNING(KW_SYNC_OUT, current)), KEPT);
 }
 
+static void test_force_spares_a_restarted_primary_that_may_have_more(void **state KW_UNUSED) {
+    const struct kw_node_info aof = {.keys = 5, .aof_enabled = 1}, empty = {0}, loading = {.loading = 1};
+    const struct kw_node_info rdb = {.keys = 5, .replid2 = "a", .second_offset = 101};
+    const struct kw_node_info *reloaded = REPLICA(.replid = "a", .link_down_s = -1, .keys = 5, .offset = 50);
+    const struct kw_failover_node stale = RUNNING(KW_SYNC_OUT, LINKED(.keys = 5, .offset = 100));
+    struct kw_failover_op op = {.reason = KW_FAILOVER_FORCED, .step = KW_FAILOVER_FENCE, .from = "primary"};
+    const struct kw_failover_input forced = {.op = &op}, durable = {.op = &op, .durable = 1};
+    assert_int_equal(plan_restart(forced, &aof, stale), KEPT);
+    assert_int_equal(plan_restart(forced, &rdb, stale), KEPT);
+    assert_int_equal(plan_restart(forced, &rdb, RUNNING(KW_SYNC_IN, reloaded)), KEPT);
+    assert_int_equal(plan_restart(forced, &loading, stale), WAITS);
+    assert_int_equal(plan_restart(durable, &aof, stale), WAITS);
+    assert_int_equal(plan_restart(forced, &empty, stale), REPLACED);
+    assert_int_equal(plan_restart(forced, &rdb, RUNNING(KW_SYNC_OUT, LINKED(.keys = 5, .offset = 101))), REPLACED);
+    assert_int_equal(plan_restart(durable, &aof, RUNNING(KW_SYNC_IN, stale.info)), REPLACED);
+    strcpy(op.to, "replica");
+    assert_int_equal(plan_restart(durable, &aof, stale), REPLACED);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_replica_changes_its_place),
@@ -183,6 +203,7 @@ int main(void) {
         cmocka_unit_test(test_restarted_primary_yields_to_better_copies),
         cmocka_unit_test(test_non_member_may_have_durable_writes),
         cmocka_unit_test(test_snapshot_of_another_history),
+        cmocka_unit_test(test_force_spares_a_restarted_primary_that_may_have_more),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
