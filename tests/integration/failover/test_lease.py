@@ -5,6 +5,7 @@ import os
 import re
 import shutil
 import signal
+import subprocess
 import time
 
 import pytest
@@ -259,6 +260,28 @@ class TwoReplicas(Base):
                 reply = str(c("KEYWAY", "FAILOVER", self.primary.id, *to, "FORCE"))
                 self.assertIn(outcome, reply)
                 self.assertEqual("serves again" in reply, outcome == "serves again")
+        self.assertWrites(2 * WRITES)
+
+
+class FormerPrimary(Base):
+    PRIMARIES = 1
+    CONFIG = {"appendonly": "yes", "appendfsync": "no"}
+
+    def test_the_documented_recovery_after_the_loss_of_its_successor(self):
+        with open(os.path.join(harness.REPO, "docs/operate/troubleshooting.md")) as f:
+            command = re.search(r"sed -i\.bak .*?nodes\.conf", f.read(), re.S).group()
+        self.primary.kill()
+        self.wait_primary(self.replica)
+        self.replica.kill()
+        self.primary.start()
+        wait_until(lambda: not self.owns_slots(self.primary), 30, "the former primary to drop its slots")
+        self.wait_log(self.service, "do not report the replica role")
+        self.primary.kill(signal.SIGTERM)
+        subprocess.run(command, shell=True, check=True, cwd=self.primary.dir, env={**os.environ, "LOST": self.replica.id})
+        self.primary.start()
+        with self.meta.raw() as c:
+            wait_until(lambda: c("KEYWAY", "FAILOVER", self.replica.id, "FORCE") == b"OK", 30, "the forced failover")
+        self.write()
         self.assertWrites(2 * WRITES)
 
 
