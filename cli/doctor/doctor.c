@@ -48,6 +48,9 @@ static void check_in_sync_sets(struct kw_cli_doctor *doctor) {
         if (kw_cli_list_len(kw_cli_map_get(shard, "in_sync")) == 0 && kw_cli_node_is_out_of_sync(replica))
             kw_cli_doctor_add(doctor, KW_FAULT_NO_IN_SYNC, kw_cli_map_text(shard, "address"), NULL,
                               "keyway-cli status");
+        const char *blocked = kw_cli_map_text(shard, "blocked");
+        if (blocked[0] != '\0')
+            kw_cli_doctor_add(doctor, KW_FAULT_NO_CANDIDATE, kw_cli_map_text(shard, "address"), blocked, NULL);
     }
     freeReplyObject(nodes);
 }

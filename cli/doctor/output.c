@@ -43,6 +43,8 @@ static const struct fault_texts {
     [KW_FAULT_NO_IN_SYNC] =
         {"no-in-sync-replica", "has no in-sync replica", "have no in-sync replica",
          "A failover would lose writes of any age. Wait for a replica to catch up, or restart one that is down."},
+    [KW_FAULT_NO_CANDIDATE] = {"failover-blocked", "cannot fail over safely", "cannot fail over safely",
+                               "If the primary fails, its shard is unavailable. Fix or restart the replicas."},
     [KW_FAULT_NOT_SAVED] = {"not-saved", "has persistence disabled", "have persistence disabled",
                             "A restart loses all keys, and a primary that restarts empty also empties its replicas. "
                             "Enable persistence unless the data is only a cache."},

@@ -192,6 +192,11 @@ static int choose_replica(struct kw_failover_next *next, const struct kw_failove
     return best;
 }
 
+const char *kw_failover_check_replicas(const struct kw_failover_input *input, unsigned primary) {
+    struct kw_failover_next next = {0};
+    return choose_replica(&next, input, primary, 0) < 0 ? next.why : NULL;
+}
+
 /* Requests INFO from the node, unless a request is pending. */
 static void query_node(struct kw_failover_next *next, const struct kw_failover_input *input, unsigned node) {
     if (input->nodes[node].queried_ms) {

@@ -106,6 +106,9 @@ struct kw_failover_next {
 
 void kw_failover_plan(struct kw_failover_next *next, const struct kw_failover_input *input);
 
+/* Returns why no replica could replace the primary at that index now, as a static string, or NULL if one could. */
+const char *kw_failover_check_replicas(const struct kw_failover_input *input, unsigned primary);
+
 /*
  * Returns true if the restarted primary at that index may serve again, and be copied: no replica is about to replace
  * it, and none may have data that it has lost.

@@ -90,6 +90,8 @@ struct kw_api_exposure kw_api_exposure(const struct kw_api *api, unsigned primar
             result.best = node;
         }
     }
+    if (result.in_sync > 0) result.blocked = kw_failover_forecast(api->failover, map->nodes[primary].id);
+    if (result.blocked) result.loss_bytes = -1;
     if (result.in_sync > 0 || !api->options.settings->failover) result.best = NULL;
     if (result.best) result.stale_ms = kw_api_stale_ms(result.best);
     return result;
@@ -100,6 +102,8 @@ void kw_api_describe_exposure(const struct kw_api *api, const struct kw_api_expo
         kw_str_append_text(out, "no failover; there is no replica");
     } else if (!api->options.settings->failover) {
         kw_str_append_text(out, "Redis Cluster promotes a replica, whose data may be of any age");
+    } else if (exposure->blocked) {
+        kw_str_printf(out, "no safe failover; %s", exposure->blocked);
     } else if (exposure->in_sync == 0 && !exposure->best) {
         kw_str_append_text(out, "no automatic failover; no replica is available");
     } else if (exposure->in_sync == 0) {
@@ -118,13 +122,17 @@ void kw_api_describe_exposure(const struct kw_api *api, const struct kw_api_expo
 }
 
 /* A shard whose primary is down is reported as down instead. */
-static void add_empty_sets(const struct kw_api *api, struct kw_api_list *list) {
+static void add_unprotected_shards(const struct kw_api *api, struct kw_api_list *list) {
     const struct kw_map *map = kw_api_slot_map(api);
     unsigned *shard_ids = kw_meta_state_shard_ids(kw_api_state(api));
     for (unsigned i = 0; i < map->node_count && api->options.settings->failover; i++) {
         if (!map->nodes[i].primary || kw_failover_is_unavailable(api->failover, map->nodes[i].id)) continue;
         struct kw_api_exposure exposure = kw_api_exposure(api, i);
         struct kw_str text = {0};
+        if (exposure.blocked && kw_map_owns_slots(map, (int)i)) {
+            kw_api_list_printf(list, "Shard %u cannot fail over safely if its primary %s crashes: %s.", shard_ids[i],
+                               kw_api_node_address(&map->nodes[i]).text, exposure.blocked);
+        }
         if (exposure.replicas == 0 || exposure.in_sync > 0 || !kw_map_owns_slots(map, (int)i)) continue;
         kw_api_describe_exposure(api, &exposure, &text);
         kw_api_list_printf(
@@ -143,7 +151,7 @@ struct kw_api_list kw_api_shard_problems(const struct kw_api *api) {
     if (kw_maintenance_problem(kw_failover_maintenance(api->failover), KW_PROBLEM_WRITES, &text))
         kw_api_list_printf(&list, "%s", text.data);
     kw_str_deinit(&text);
-    if (!kw_api_slot_map(api)->standalone) add_empty_sets(api, &list);
+    if (!kw_api_slot_map(api)->standalone) add_unprotected_shards(api, &list);
     return list;
 }
 

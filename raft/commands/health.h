@@ -22,7 +22,8 @@ long long kw_api_stale_ms(const struct kw_map_node *node);
 /* What a crash of a shard's primary would lose right now. */
 struct kw_api_exposure {
     unsigned replicas, in_sync;
-    long long loss_bytes;           /* the lag of the best member; -1 if there is none or it is unknown */
+    const char *blocked;            /* static; if the set has members, why none would be promoted; or NULL */
+    long long loss_bytes;           /* the lag of the best member; -1 if none would be promoted or it is unknown */
     const struct kw_map_node *best; /* if the set is empty, the replica with the newest data; may be NULL */
     long long stale_ms;             /* the age of its data, or -1 */
 };

@@ -67,6 +67,7 @@ static void add_exposure(struct kw_api_call *call, const struct kw_map *map, uns
         if (is_replica_of(node, primary) && kw_api_sync(call->api, node) == KW_SYNC_IN)
             kw_str_resp_text(call->out, kw_api_node_address(node).text);
     }
+    kw_api_pair_text(call->out, "blocked", exposure.blocked ? exposure.blocked : "");
     kw_str_resp_named_int(call->out, "loss_bytes", exposure.loss_bytes);
     kw_str_resp_named_int(call->out, "stale_ms", exposure.stale_ms);
     kw_api_describe_exposure(call->api, &exposure, &text);
@@ -76,7 +77,7 @@ static void add_exposure(struct kw_api_call *call, const struct kw_map *map, uns
 
 static void add_shard(struct kw_api_call *call, const struct map_summary *summary, unsigned index) {
     const struct kw_map_node *node = &summary->map->nodes[index];
-    kw_str_resp_map(call->out, call->resp, 13);
+    kw_str_resp_map(call->out, call->resp, 14);
     kw_api_pair_text(call->out, "primary", node->id);
     kw_api_pair_text(call->out, "address", kw_api_node_address(node).text);
     kw_str_resp_named_int(call->out, "epoch", (long long)node->config_epoch);

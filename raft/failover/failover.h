@@ -98,6 +98,12 @@ enum kw_failover_mode kw_failover_wanted_mode(const struct kw_failover *failover
  */
 bool kw_failover_is_unavailable(const struct kw_failover *failover, const char *id);
 
+/*
+ * Returns why the planner would promote no member if this primary crashed now, as a static string. Returns NULL if it
+ * would promote one, or if the node is unknown. Works on any metadata node.
+ */
+const char *kw_failover_forecast(const struct kw_failover *failover, const char *id);
+
 /* Returns the credentials for the Redis nodes, which live as long as the process. `failover` must not be NULL. */
 const struct kw_control_link_auth *kw_failover_auth(const struct kw_failover *failover);
 

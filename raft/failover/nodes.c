@@ -1,5 +1,6 @@
-/* Keeps the prober and the maintenance of the Redis nodes in sync with the committed map. */
+/* Keeps the prober and the maintenance of the Redis nodes in sync with the committed map, and forecasts failovers. */
 #include "base/alloc.h"
+#include "raft/failover/cross_slot.h"
 #include "raft/failover/internal.h"
 
 static void remap_node_states(struct kw_failover *failover, struct kw_map *map) {
@@ -47,6 +48,36 @@ void kw_failover_load_map(struct kw_failover *failover) {
     }
     if (failover->prober) update_probe_targets(failover);
     if (failover->is_leader) kw_maintenance_set_map(failover->maintenance, map);
+}
+
+/* The offsets were sampled at different times, so this assumes that the replicas of one history are level. */
+const char *kw_failover_forecast(const struct kw_failover *failover, const char *id) {
+    int primary = failover ? kw_map_find(failover->map, id) : -1;
+    if (primary < 0) return NULL;
+    const struct kw_map *map = failover->map;
+    unsigned capacity = 1;
+    for (unsigned i = 0; i < map->node_count; i++) capacity += map->nodes[i].primary_index == primary;
+    struct kw_failover_node *nodes = kw_calloc(capacity, sizeof(*nodes));
+    struct kw_node_info *infos = kw_calloc(capacity, sizeof(*infos));
+    struct kw_failover_input shard = {
+        .nodes = nodes, .count = 1, .durable = kw_durability_weakest(kw_failover_state(failover))};
+    for (unsigned i = 0; i < map->node_count; i++) {
+        if (map->nodes[i].primary_index != primary || (int)i == primary) continue;
+        const struct kw_probe *probe = kw_failover_probe_at(failover, i);
+        struct kw_node_info *info = &infos[shard.count];
+        struct kw_failover_node *node = &nodes[shard.count++];
+        *node = (struct kw_failover_node){.sync = map->nodes[i].sync, .history = map->nodes[i].history};
+        if (!probe || probe->health != KW_HEALTH_UP || !probe->info_ms) continue;
+        *info = probe->info;
+        info->offset = 0;
+        node->info = info;
+        node->health = KW_HEALTH_UP;
+        node->needs_module = kw_cross_slot_is_enabled(kw_failover_state(failover));
+    }
+    const char *why = kw_failover_check_replicas(&shard, 0);
+    kw_free(infos);
+    kw_free(nodes);
+    return why;
 }
 
 struct kw_maintenance *kw_failover_maintenance(const struct kw_failover *failover) {

@@ -54,7 +54,7 @@ export function failover(model) {
   return table(model.service.shards,
     ["Shard", "", ({ shard }) => shardMark({ number: shard, color: hue(shard - 1) })],
     ["In-sync replicas", "wrap", (shard) => shard.in_sync.join(", ") || "none"],
-    ["If the primary crashes", "fill wrap", (shard) => state(shard.in_sync.length ? "good" : "warn", shard.on_crash)]);
+    ["If the primary crashes", "fill wrap", (shard) => state(shard.in_sync.length && !shard.blocked ? "good" : "warn", shard.on_crash)]);
 }
 
 function nodeState(node) {

@@ -358,6 +358,23 @@ class InSyncSets(HealthTest):
         self.assertRegex(self.cli("failover", 1, "--force").stdout, r"The age of its data was \d+s")
         self.assertTrue(is_primary(replica))
 
+    def test_a_set_whose_members_cannot_be_promoted_is_degraded(self):
+        self.start_meta()
+        primary, first, second = self.start_cluster(replicas=2)
+        self.assertSuccess(self.attach(env=LOGIN))
+        for node in (first, second):
+            node("CONFIG", "SET", "replica-priority", 0)
+        outcome = "no safe failover; its replicas have replica-priority 0"
+        (shard,) = self.wait_status(DEGRADED, "Shard 1 cannot fail over safely", outcome)["shards"]
+        self.assertEqual(shard["loss_bytes"], -1)
+        self.assertExit(self.cli("doctor", env=LOGIN), DEGRADED, primary.addr, "cannot fail over safely", outcome)
+
+        first("CONFIG", "SET", "replica-priority", 100)
+        self.meta.leader().keyway("PUT", "families", "durable-1", "1")
+        self.wait_status(HEALTHY, "a failover loses")
+        second.kill()
+        self.wait_status(DEGRADED, "no safe failover; a replica", "may have durable writes")
+
     def test_a_primary_without_a_lease_is_down(self):
         self.start_meta()
         primary, replica = self.start_cluster()
