@@ -304,7 +304,7 @@ bool kw_commands_register(rm_context *context) {
         {"kw.lease", kw_lease_command, "admin deny-script allow-stale allow-loading allow-busy", 0},
         {"kw.expireat", expireat_command, "write fast", 1},
         {"kw.create", create_command, "write fast", 0},
-        {"kw.import", kw_import_command, "fast", 0},
+        {"kw.import", kw_import_command, "fast may-replicate", 0},
         {"kw.slots", slots_command, "", 0},
         {"kw.call", call_command, "write", 0},
         {"kw.call_ro", call_ro_command, "", 0},

@@ -7,6 +7,7 @@
  */
 #include "module/module.h"
 
+#include <stdio.h>
 #include <string.h>
 
 static uint64_t tickets[KW_SLOTS]; /* by the first slot of the window, which is the ticket modulo KW_SLOTS */
@@ -16,11 +17,29 @@ static bool parse_ticket(const rm_string *string, uint64_t *ticket) {
     return kw_string_to_number(string, INT64_MAX, ticket) && *ticket >> 61 == 1;
 }
 
+/*
+ * A Redis replica remembers its primary's last atomic migration. When it is promoted, it deletes the keys in that job's
+ * slots unless it owns them, even if they have since been imported again. A failed export is a job that deletes
+ * nothing.
+ */
+static void replace_last_job(rm_context *context) {
+    char text[192];
+    const char *id = rm.GetMyClusterID();
+    if (!id || rm.AvoidReplicaTraffic()) return;
+    snprintf(text, sizeof text, "%.40s:%.40s:%.40s:migrate:failed:0-0", id, id, id);
+    rm.Replicate(context, "CLUSTER", "Acccc", "SYNCSLOTS", "CONF", "ASM-TASK", text);
+}
+
 int kw_import_command(rm_context *context, rm_string **argv, int argc) {
     uint64_t ticket;
     if (argc != 2) return rm.WrongArity(context);
-    if (!parse_ticket(argv[1], &ticket)) return rm.ReplyWithError(context, "ERR invalid ticket");
-    tickets[ticket % KW_SLOTS] = ticket;
+    if (kw_text_is(kw_text_of(argv[1]), "keep")) {
+        if (rm.ClusterEnableTrim) replace_last_job(context);
+    } else if (parse_ticket(argv[1], &ticket)) {
+        tickets[ticket % KW_SLOTS] = ticket;
+    } else {
+        return rm.ReplyWithError(context, "ERR invalid ticket");
+    }
     return rm.ReplyWithSimpleString(context, "OK");
 }
 

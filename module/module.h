@@ -162,7 +162,7 @@ void kw_identity_check(rm_command *replconf);
 
 /* imports.c: the tickets of MIGRATE on the target of a slot migration */
 
-rm_command_fn kw_import_command; /* KW.IMPORT ticket */
+rm_command_fn kw_import_command; /* KW.IMPORT ticket|KEEP */
 void kw_imports_revoke(void);
 /* Rewrites a SELECT that carries a ticket. A valid one selects database 0, and any other closes the connection. */
 void kw_imports_filter_select(rm_command *command);

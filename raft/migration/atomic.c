@@ -180,6 +180,12 @@ static bool servers_support_it(const struct kw_migration *mig) {
     return true;
 }
 
+void kw_atomic_keep_imports(struct kw_migration *mig) {
+    const struct kw_node_info *info = &kw_migration_probe(mig, &mig->to)->info;
+    if (info->has_module && !info->valkey[0] && is_tested_release(info))
+        kw_migration_command(mig, &mig->to, kw_migration_expect_success, "KW.IMPORT KEEP");
+}
+
 static void on_ability(void *ctx, const redisReply *reply) {
     struct kw_migration *mig = ctx;
     struct kw_atomic_report report;

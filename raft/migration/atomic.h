@@ -55,6 +55,11 @@ struct kw_atomic_state {
 
 /* MEASURE: sets mig->atomic if the next window can migrate atomically. Replies to this step may clear it again. */
 void kw_atomic_check(struct kw_migration *mig);
+/*
+ * ACCEPT and CONFIRM: keeps an earlier job from deleting the imported keys when a replica of the target is promoted
+ * (module/imports.c). A replica that has needed a full synchronization misses the first call.
+ */
+void kw_atomic_keep_imports(struct kw_migration *mig);
 /* POLL: starts, watches or cancels the window's job. */
 void kw_atomic_poll(struct kw_migration *mig);
 /* Returns the delay before the next POLL. */

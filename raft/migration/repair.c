@@ -106,6 +106,7 @@ static void on_clients(void *ctx, const redisReply *reply) {
 void kw_migration_accept_window(struct kw_migration *mig) {
     const struct kw_probe *target = kw_migration_probe(mig, &mig->to);
     mig->sending.ticket = 0;
+    kw_atomic_keep_imports(mig);
     if (target->info.has_module) {
         long long unique = (long long)((kw_random_u64() >> 16) | 1ULL << 47);
         mig->sending.ticket = unique * KW_SLOT_COUNT + kw_slot_set_next(&mig->op.window, 0);

@@ -415,6 +415,7 @@ static void on_touched(void *ctx, const redisReply *reply) {
 static void confirm(struct kw_migration *mig, struct kw_migration_peer *peer) {
     struct kw_migration_call call = {0};
     if (peer == &mig->from && count_replicas(mig, peer, true) == 0) return;
+    if (peer == &mig->to) kw_atomic_keep_imports(mig);
     kw_migration_start_spare_script(mig, peer, &call, KW_SCRIPT_TOUCH);
     kw_migration_call_text(&call, peer == &mig->to ? "target" : "source");
     if (peer == &mig->to)

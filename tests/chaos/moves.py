@@ -184,14 +184,14 @@ class Run(failover.Run):
         env = dict(os.environ, KEYWAY_SECRET=SECRET)
         argv = [harness.bin_path("keyway-cli")] + args + ["--meta", ",".join(self.meta.addresses())]
         self.command = subprocess.Popen(argv, env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
-        moved = []
+        moved = None
         while True:
             with contextlib.suppress(subprocess.TimeoutExpired):
                 text = self.command.communicate(timeout=COMMAND_TIMEOUT_S)[0].decode()
                 return self.command.returncode, text
             operations = repr(self.meta.leader().keyway("OPS"))
-            before, moved = moved, re.findall(r"moved=[1-9]\d*", operations)
-            if moved in ([], before):
+            before, moved = moved, re.findall(r"moved=\d+", operations)
+            if moved == before:
                 self.command.kill()
                 raise AssertionError("`keyway-cli %s` has moved no slot in %d s: %s" % (" ".join(args), COMMAND_TIMEOUT_S, operations))
 

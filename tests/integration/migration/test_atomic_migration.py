@@ -594,6 +594,24 @@ class OnRedis(Faults, Contents, AtomicTest):
         self.assertIn("Keys are migrated individually instead", self.meta.leader().log())
         self.assert_idle(self.source, self.target)
 
+    def test_successor_keeps_keys_that_return_individually(self):
+        """A promoted replica deletes the keys of its primary's last job, unless it owns their slots."""
+        self.start()
+        self.names += ["%s:more:%d" % (self.tag, i) for i in range(5000)]
+        self.c.ok("MSET", *(arg for name in self.names for arg in (name, name)))
+        self.begin()
+        self.finish()
+        self.source, self.target = self.target, self.source
+        replica = self.replica_of(self.target)
+        wait_until(lambda: self.key_count(replica) == 0, 30, "the replica to delete the keys")
+        self.target("ACL", "SETUSER", "default", "-cluster|migration")
+        self.meta.leader()("CONFIG", "SET", "move-share", 1)
+        self.begin()
+        wait_until(lambda: self.key_count(replica) > 600, 60, "more than one batch to arrive")
+        self.target.kill()
+        self.meta.leader()("CONFIG", "SET", "move-share", 100)
+        self.finish()
+
     def test_whole_shard_moves_to_an_empty_one(self):
         """Redis takes a node that claims exactly the slots of another for its successor, and makes that one its replica."""
         self.start()
