@@ -13,6 +13,7 @@
 
 #include "base/alloc.h"
 #include "base/dialect.h"
+#include "base/hash.h"
 #include "base/resp/command.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
@@ -49,6 +50,11 @@ struct scan {
     unsigned step_count;
 };
 
+/* During a migration, keys may be on a shard that owns no slots yet. A replaced primary also looks like one. */
+static bool may_be_new_shard(const struct kw_topo_node *node) {
+    return node->primary && node->slot_count == 0 && node->reachable && !node->failed;
+}
+
 /* Uses the topology, because in the worker's routing table a MOVED during a failover would split one shard in two. */
 static const struct kw_topo_node *nth_primary(const struct kw_worker *worker, unsigned index, bool *more) {
     const struct kw_topology *topology = worker->topology;
@@ -64,11 +70,9 @@ static const struct kw_topo_node *nth_primary(const struct kw_worker *worker, un
         seen[count++] = node;
         if (count > index + 1) break;
     }
-    /* During a migration, keys may be on a shard that owns no slots yet. */
     bool moving = atomic_load_explicit(&worker->server->migration_id, memory_order_relaxed) != 0;
     for (unsigned i = 0; moving && topology && i < topology->node_count && count < KW_SCAN_SHARDS_MAX; i++) {
-        const struct kw_topo_node *node = &topology->nodes[i];
-        if (node->primary && node->slot_count == 0 && node->reachable && !node->failed) seen[count++] = (int)i;
+        if (may_be_new_shard(&topology->nodes[i])) seen[count++] = (int)i;
     }
     *more = count > index + 1;
     return index < count ? &topology->nodes[seen[index]] : NULL;
@@ -120,6 +124,10 @@ static struct kw_scan_slots current_slots(const struct kw_worker *worker) {
     uint32_t move = atomic_load_explicit(&worker->server->migration_id, memory_order_relaxed);
     struct kw_scan_slots slots = {.migrating = move != 0};
     if (topology) slots.layout = move ? move ^ topology->order_hash : topology->layout_hash;
+    for (unsigned i = 0; move && topology && i < topology->node_count; i++) {
+        const struct kw_topo_node *node = &topology->nodes[i];
+        if (may_be_new_shard(node)) slots.layout ^= kw_fnv1a_text(KW_FNV1A_INIT, node->id);
+    }
     return slots;
 }
 

@@ -6,7 +6,7 @@
 
 #include "base/base.h"
 
-enum { FORM_BITS = 3, EXACT_BITS = 53 };
+enum { FORM_BITS = 3, EXACT_BITS = 53, ALTERNATE_BITS = 0x55555555 };
 
 /* In order of preference. The last form is the fallback. */
 static const struct {
@@ -42,6 +42,8 @@ void kw_scan_cursor_restore_layout(struct kw_scan_cursor *cursor, const struct k
         cursor->layout = ~slots->layout;
     } else if (matches_layout(cursor, slots->layout)) {
         cursor->layout = slots->layout;
+    } else {
+        cursor->layout = slots->layout ^ ALTERNATE_BITS; /* the round must not count if the layout changes back */
     }
 }
 

@@ -68,6 +68,15 @@ static void round_trip(struct kw_scan_cursor *cursor, uint64_t node, const struc
     kw_scan_cursor_restore_layout(cursor, slots);
 }
 
+/* A replaced primary can briefly take the place of a new shard, which the scan then skips. */
+static void test_round_is_repeated_after_a_temporary_change(void **state KW_UNUSED) {
+    const struct kw_scan_slots usual = {.layout = run, .migrating = true}, changed = {7, true};
+    struct kw_scan_cursor cursor = {.shard = 3, .layout = ~run, .hash_mask = UINT32_MAX};
+    round_trip(&cursor, 1, &changed);
+    round_trip(&cursor, 0, &usual);
+    assert_false(kw_scan_cursor_finish_round(&cursor, &usual));
+}
+
 /* A scan that began before a migration runs two more rounds, rather than until the migration ends. */
 static void test_scan_terminates_during_migration(void **state KW_UNUSED) {
     static const uint64_t nodes[] = {0, 1, 1ULL << 27, 1ULL << 31, 1ULL << 37};
@@ -117,6 +126,7 @@ int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_cursor_round_trips),
         cmocka_unit_test(test_restores_dropped_bits),
+        cmocka_unit_test(test_round_is_repeated_after_a_temporary_change),
         cmocka_unit_test(test_scan_terminates_during_migration),
         cmocka_unit_test(test_huge_scan_terminates_during_migration),
         cmocka_unit_test(test_numbers_are_exact_in_javascript),
