@@ -95,6 +95,7 @@ struct kw_txn_summary {
     bool read_at_home;   /* it finished in its first hop, without writing */
     size_t better_home;  /* index of a key that it needed before any on the home shard, or SIZE_MAX */
     bool ran;            /* all commands ran, and all scripts compiled */
+    bool invalid_script; /* a script did not compile */
     bool recovered;      /* it finished another coordinator's transaction */
     bool stale_topology; /* a node did not own a slot that was sent to it */
     const char *fault;   /* why it stopped unfinished after its commit point, or NULL */

@@ -58,7 +58,6 @@ void kw_txn_reply_watch_failed(struct kw_txn *txn, const struct kw_txn_time *tim
 }
 
 void kw_txn_reply_results(struct kw_txn *txn, const struct kw_txn_time *time) {
-    txn->summary.ran = true;
     txn->summary.read_at_home = txn->hops.count == 1 && !txn->hops.has_written;
     for (size_t i = 0; i < txn->program.command_count; i++) {
         const struct kw_txn_reply *result = &txn->replies[i];
@@ -66,9 +65,10 @@ void kw_txn_reply_results(struct kw_txn *txn, const struct kw_txn_time *time) {
             kw_txn_reply_lost(txn, time);
             return;
         }
-        if (kw_starts_with(txn->reply_bytes.data + result->offset, result->len, "-ERR Error compiling"))
-            txn->summary.ran = false;
+        txn->summary.invalid_script |=
+            kw_starts_with(txn->reply_bytes.data + result->offset, result->len, "-ERR Error compiling");
     }
+    txn->summary.ran = !txn->summary.invalid_script;
     struct kw_str *reply = open_reply(txn, time);
     if (!reply) return;
     if (txn->program.is_multi) kw_str_resp_array(reply, txn->program.command_count);

@@ -11,6 +11,7 @@
 #include "cluster/catalog/command.h"
 #include "cluster/failover/witness.h"
 #include "cluster/keyspace/namespace.h"
+#include "lua/registry/scripts.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/server.h"
 #include "proxy/core/slowlog.h"
@@ -216,7 +217,10 @@ static void update_script_profiles(struct kw_txn_run *run) {
     const struct kw_txn_program *program = kw_txn_program_of(run->txn);
     const struct kw_txn_summary *summary = kw_txn_summary_of(run->txn);
     for (size_t i = 0; i < program->source_count; i++) {
-        struct kw_script_profile *profile = kw_script_profile_find(&run->engine->profiles, program->sources[i].sha1);
+        const struct kw_txn_source *source = &program->sources[i];
+        if (summary->invalid_script && program->source_count == 1)
+            kw_scripts_unregister(run->engine->worker->server->scripts, source->text.data, source->text.len);
+        struct kw_script_profile *profile = kw_script_profile_find(&run->engine->profiles, source->sha1);
         if (profile)
             kw_script_profile_record_run(profile, summary->ran, summary->used_remote,
                                          kw_worker_now_us(run->engine->worker));
