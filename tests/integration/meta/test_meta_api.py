@@ -918,6 +918,7 @@ class Attached(MetaTest):
 
     def test_map_is_unchanged_when_all_nodes_are_unreachable(self):
         wait_until(lambda: all(n["reachable"] == 1 for n in self.nodes().values()), 15, "all nodes")
+        self.meta.wait_in_sync()
         before = fetch_map(self.meta.leader())
         for node in self.cluster.nodes:
             node.freeze()
