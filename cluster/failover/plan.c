@@ -83,10 +83,14 @@ enum lead { LEAD_NONE, LEAD_POSSIBLE, LEAD_CERTAIN };
 /* Returns whether the replica has writes that its primary lost in a restart. An append-only file stores no offset. */
 static enum lead find_lead(const struct kw_failover_input *input, const struct kw_failover_node *replica) {
     const struct kw_node_info *info = replica->info, *primary = input->nodes[replica->primary_index].info;
+    const struct kw_replication_position *recovered = &input->nodes[replica->primary_index].recovered;
     if (primary->loading) return LEAD_POSSIBLE;
     if (info->keys > 0 && primary->keys == 0) return LEAD_CERTAIN;
     if (strcmp(info->replid, primary->replid2) == 0) /* it has loaded a snapshot of the same history */
         return info->offset >= primary->second_offset ? LEAD_CERTAIN : LEAD_NONE;
+    bool stale =
+        recovered->replid[0] && strcmp(info->replid, recovered->replid) == 0 && info->offset <= recovered->offset;
+    if (stale && replica->sync != KW_SYNC_IN) return LEAD_NONE;
     if (kw_witness_is_valid(info)) return !primary->aof_enabled || input->durable ? LEAD_POSSIBLE : LEAD_NONE;
     if (primary->aof_enabled || info->keys == 0) return LEAD_NONE;
     if (replica->sync != KW_SYNC_IN) return LEAD_POSSIBLE;

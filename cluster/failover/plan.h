@@ -31,6 +31,7 @@ struct kw_failover_node {
     bool volatile_only;              /* when it last reported, it had no keys or saved none to disk */
     bool restricted;                 /* a replica that must not be promoted, because needed commands are denied */
     bool needs_module;               /* a replica that may be promoted only if it has loaded the module */
+    struct kw_replication_position recovered; /* a restarted primary has every write up to here */
     /* Borrowed; the primary that may have taken slots from this one in an atomic migration, or NULL. */
     const struct kw_failover_node *handover_target;
 };

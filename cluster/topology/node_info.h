@@ -61,6 +61,12 @@ struct kw_node_info {
     long long taken_window;                   /* the window_id of a completed handover, or 0; see module/handover.c */
 };
 
+/* A position in a primary's replication stream. */
+struct kw_replication_position {
+    char replid[KW_RUN_ID_LEN + 1]; /* "" if the position is unknown */
+    long long offset;
+};
+
 /* Returns true if the node is a primary that rejects commands with keys, because it has no lease. */
 static inline bool kw_node_info_is_fenced(const struct kw_node_info *info) {
     return info->lease == KW_LEASE_EXPIRED || info->lease == KW_LEASE_WAITING;

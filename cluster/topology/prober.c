@@ -32,6 +32,13 @@ enum {
     RESTARTED_MS = 1500,
     REPLY_MAX = 256 * 1024,
     CONNECT_BATCH = 64, /* new nodes to connect to per tick */
+    AOF_MARKS = 5,      /* one per INFO_MS; the oldest is on disk even if the host has lost power */
+};
+
+/* An append-only file of `size` bytes has every write up to `position`. */
+struct aof_mark {
+    struct kw_replication_position position;
+    long long size;
 };
 
 struct monitor {
@@ -47,6 +54,8 @@ struct monitor {
     uint64_t dialed_ms;
     uint64_t restarted_ms;
     uint64_t access_checked_ms;
+    struct aof_mark marks[AOF_MARKS]; /* newest first; cleared when a restarted primary has been compared with them */
+    uint64_t marked_ms;               /* when they were last shifted */
     bool checking_access;
     bool rejected; /* the node rejected the last connection attempt, so it is alive */
     bool refused;
@@ -151,10 +160,33 @@ static void detect_restart(struct monitor *monitor, const struct kw_node_info *i
     if (kw_node_info_is_replica(info) || info->lease != KW_LEASE_OFF) monitor->restarted_ms = 0;
 }
 
+/* An append-only file stores no offset, so this relates its size to the offsets that the primary reports. */
+static void track_aof(struct monitor *monitor, const struct kw_node_info *info, uint64_t sent_ms) {
+    struct aof_mark *marks = monitor->marks;
+    bool waiting = info->lease == KW_LEASE_WAITING;
+    if (!waiting || strcmp(monitor->probe.info.run_id, info->run_id) != 0)
+        monitor->probe.recovered = (struct kw_replication_position){0};
+    if (info->loading) return;
+    if (waiting || !info->aof_enabled || kw_node_info_is_replica(info)) {
+        for (int i = AOF_MARKS - 1; i >= 0 && waiting; i--) {
+            if (marks[i].size && marks[i].size <= info->aof_size) monitor->probe.recovered = marks[i].position;
+        }
+        memset(monitor->marks, 0, sizeof(monitor->marks));
+    } else if (!info->aof_rewriting) {
+        if (sent_ms - monitor->marked_ms >= INFO_MS) {
+            memmove(marks + 1, marks, (AOF_MARKS - 1) * sizeof(*marks));
+            monitor->marked_ms = sent_ms;
+        }
+        *marks = (struct aof_mark){.position.offset = info->offset, .size = info->aof_size + info->aof_buffer};
+        memcpy(marks->position.replid, info->replid, sizeof(info->replid));
+    }
+}
+
 static void store_info(struct monitor *monitor, const struct kw_node_info *info, uint64_t sent_ms) {
     struct kw_probe *probe = &monitor->probe;
     bool unlinked = kw_node_info_is_replica(info) && strcmp(info->link, "up") != 0;
     detect_restart(monitor, info);
+    track_aof(monitor, info, sent_ms);
     if (!unlinked) {
         probe->unlinked_ms = 0;
     } else if (!probe->unlinked_ms) {

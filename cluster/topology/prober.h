@@ -44,6 +44,8 @@ struct kw_probe {
     struct kw_access access;  /* the result of the last conclusive check; rechecked every two seconds */
     bool access_pending;      /* no check has concluded on the current connection */
     bool never_replied;       /* it accepts connections, but has never replied to this process */
+    /* A restarted primary has loaded at least the writes up to this position from its append-only file. */
+    struct kw_replication_position recovered;
 };
 
 struct kw_prober_options {

@@ -132,6 +132,7 @@ static void fill_nodes(const struct kw_failover *failover, struct kw_failover_no
             .volatile_only = probe && probe->info.role[0] && !probe->info.loading &&
                              (probe->info.keys == 0 || (!probe->info.aof_enabled && probe->save_points < 0)),
         };
+        if (probe) nodes[i].recovered = probe->recovered;
         kw_failover_restrict(failover, i, &nodes[i]);
     }
     int source = kw_handover_pausing_primary(kw_failover_state(failover));

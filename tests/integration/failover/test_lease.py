@@ -333,6 +333,16 @@ class InSyncSet(Base):
         self.service.keyway("FAILOVER", self.primary.id, "TO", self.replica.id, "FORCE")
         self.assertWrites(WRITES)
 
+    def test_a_restarted_primary_serves_again_if_it_has_all_that_a_stale_replica_confirmed(self):
+        self.c.ok("CONFIG", "SET", "durable", 1)
+        self.write()
+        self.c.ok("CONFIG", "SET", "durable", 0)
+        self.remove_from_set()
+        self.primary.kill()
+        self.replica.thaw()
+        self.primary.start()
+        self.assertWrites(3 * WRITES)
+
     def test_force_promotes_an_empty_replica_of_a_lost_primary(self):
         self.service.kill()
         for node in (self.primary, self.replica):
