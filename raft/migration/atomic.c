@@ -471,6 +471,29 @@ static bool has_given_up(const struct kw_migration *mig) {
     return !source->owns && kw_handover_primary(map, source->owner) != kw_map_find(map, mig->from.id);
 }
 
+static bool knows_of_takeover(const struct kw_migration *mig, const char *id) {
+    const struct kw_probe *probe = kw_failover_probe(mig->options.failover, id);
+    return probe && probe->info.taken_window && probe->info.taken_window == mig->op.window_id;
+}
+
+/*
+ * Returns true if the target took the window and has its keys, but no longer owns it. It dropped its slots for lack of
+ * a lease, and then heard an old claim from the source's shard.
+ */
+static bool is_orphaned(const struct kw_migration *mig) {
+    const struct kw_atomic_window *window = &mig->atomic_state.window;
+    return window->source.slots > 0 && window->target.moved && !has_third_owner(mig) &&
+           knows_of_takeover(mig, mig->to.id);
+}
+
+/* The source's successor may have inherited the old claim, with a newer epoch than the target's. */
+static void reclaim(struct kw_migration *mig) {
+    struct kw_migration_call bump = {0};
+    kw_migration_start_script(mig, &mig->to, &bump, KW_SCRIPT_BUMP);
+    kw_migration_send_call(mig, &mig->to, &bump, kw_migration_expect_success);
+    kw_migration_claim_slots(mig);
+}
+
 /*
  * Returns true if the source's successor knows of the takeover only from KW.TAKEN. It may have deleted the keys. Other
  * replicas do not count, because a successor that has missed KW.TAKEN still has the keys, and may serve them.
@@ -478,9 +501,7 @@ static bool has_given_up(const struct kw_migration *mig) {
 static bool successor_saw_takeover(const struct kw_migration *mig) {
     struct kw_failover_op op;
     const char *id = read_failover(mig, &mig->from, &op) ? op.to : mig->from.id;
-    const struct kw_probe *probe = kw_failover_probe(mig->options.failover, id);
-    return !mig->atomic_state.window.source.owner[0] && probe && probe->info.taken_window &&
-           probe->info.taken_window == mig->op.window_id;
+    return !mig->atomic_state.window.source.owner[0] && knows_of_takeover(mig, id);
 }
 
 static void act_on_reports(struct kw_migration *mig) {
@@ -489,6 +510,10 @@ static void act_on_reports(struct kw_migration *mig) {
     const struct kw_map *map = kw_migration_map(mig);
     bool target_has_lease = target->slots > 0 || !kw_map_owns_slots(map, kw_map_find(map, mig->to.id));
     if (target->received && target_has_lease && target->state == KW_JOB_NONE && !target->owns) {
+        if (is_orphaned(mig)) {
+            reclaim(mig);
+            return;
+        }
         if (successor_saw_takeover(mig)) {
             kw_migration_claim_slots(mig);
             return;

@@ -360,6 +360,20 @@ class Faults:
         self.assertEqual(self.owners(), [self.target])
         wait_until(lambda: self.source.info("keyway")["keyway_lease"] == "held", 30, "the source to serve again")
 
+    def test_target_gets_back_a_slot_that_it_dropped_without_a_lease(self):
+        """The frozen target wakes up without a lease, and then receives the restarted source's old claim."""
+        self.start()
+        unaware, resume_leader = self.take_over_unnoticed(self.cluster.nodes[2])
+        self.freeze(self.target)
+        self.source.restart()
+        self.set_gossip(unaware, True)
+        resume_leader()
+        wait_until(lambda: "stalled" in self.meta.leader().log(), 30, "the migration to stall")
+        self.target.thaw()
+        self.set_gossip([self.target], True)
+        self.finish()
+        self.assertEqual(self.owners(), [self.target])
+
     def test_clients_cannot_start_the_hold(self):
         """The module's filter runs before the server rejects the command."""
         self.start()
