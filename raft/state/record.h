@@ -49,8 +49,8 @@ enum kw_meta_table {
 enum kw_record_type {
     KW_RECORD_PUT = 1,        /* table, key, value; `expect`: KW_EXPECT_ANY, KW_EXPECT_ABSENT or the required version */
     KW_RECORD_DELETE = 2,     /* table, key; `expect` as above */
-    KW_RECORD_MAP = 3,        /* `value` is the slot map (map.h); `expect`: the current map version */
-    KW_RECORD_DETACH = 4,     /* clears the slot map; `expect`: KW_EXPECT_ANY or the current version */
+    KW_RECORD_MAP = 3,        /* `value` is the slot map (map.h); `expect`: KW_EXPECT_ANY or the current version */
+    KW_RECORD_DETACH = 4,     /* clears the slot map; `expect` as for MAP */
     KW_RECORD_RESTORE = 5,    /* one part of a backup; requires an unused state (state_restore.c) */
     KW_RECORD_NOP = 6,        /* for benchmarks and a leader's first entry */
     KW_RECORD_GROUP = 7,      /* atomic: `value` is 1 to KW_GROUP_MAX encoded records of the first four types */

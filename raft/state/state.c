@@ -206,7 +206,6 @@ static struct kw_map *map_of(const struct kw_record *record) {
 static void check_map(const struct kw_meta_state *state, const struct kw_record *record, unsigned group,
                       struct kw_meta_result *result) {
     check_detach(state, record, group, result);
-    if (record->expect == KW_EXPECT_ANY) result->code = KW_ECONFLICT;
     if (result->code) return;
     struct kw_map *map = map_of(record);
     if (!map) *result = (struct kw_meta_result){.code = KW_EINVALID};

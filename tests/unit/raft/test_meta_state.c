@@ -296,7 +296,6 @@ static void test_map_updates_check_version(void **state) {
     struct kw_meta_state *meta = kw_meta_state_new();
     assert_int_equal(kw_meta_state_map(meta)->version, 0);
     assert_result(put_map(meta, 3, 5, 1), KW_ECONFLICT, 0);
-    assert_result(put_map(meta, 3, 5, KW_EXPECT_ANY), KW_ECONFLICT, 0);
     assert_result(put_map(meta, 3, 5, 0), 0, 1);
     assert_int_equal(kw_meta_state_map(meta)->node_count, 3);
     assert_int_equal(kw_meta_state_map(meta)->highest_epoch, 5);
@@ -317,7 +316,7 @@ static void test_map_updates_check_version(void **state) {
     assert_int_equal(kw_meta_state_map(meta)->node_count, 0);
     assert_int_equal(kw_meta_state_map(meta)->version, 3);
     assert_int_equal(kw_meta_state_map(meta)->highest_epoch, 5);
-    assert_result(put_map(meta, 4, 9, 3), 0, 4);
+    assert_result(put_map(meta, 4, 9, KW_EXPECT_ANY), 0, 4); /* as for ATTACH REPLACE */
     assert_int_equal(kw_meta_state_map(meta)->highest_epoch, 9);
     assert_int_equal(kept->version, 1); /* a referenced map is immutable */
     assert_int_equal(kept->node_count, 3);
