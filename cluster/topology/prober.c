@@ -32,7 +32,7 @@ enum {
     RESTARTED_MS = 1500,
     REPLY_MAX = 256 * 1024,
     CONNECT_BATCH = 64, /* new nodes to connect to per tick */
-    AOF_MARKS = 5,      /* one per INFO_MS; the oldest is on disk even if the host has lost power */
+    AOF_MARKS = 5,      /* one per INFO_MS; with appendfsync everysec, the oldest survives a power failure */
 };
 
 /* An append-only file of `size` bytes has every write up to `position`. */

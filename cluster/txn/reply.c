@@ -58,6 +58,7 @@ void kw_txn_reply_watch_failed(struct kw_txn *txn, const struct kw_txn_time *tim
 }
 
 void kw_txn_reply_results(struct kw_txn *txn, const struct kw_txn_time *time) {
+    txn->summary.ran = true;
     txn->summary.read_at_home = txn->hops.count == 1 && !txn->hops.has_written;
     for (size_t i = 0; i < txn->program.command_count; i++) {
         const struct kw_txn_reply *result = &txn->replies[i];

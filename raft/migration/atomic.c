@@ -477,8 +477,8 @@ static bool knows_of_takeover(const struct kw_migration *mig, const char *id) {
 }
 
 /*
- * Returns true if the target took the window and has its keys, but no longer owns it. It dropped its slots for lack of
- * a lease, and then heard an old claim from the source's shard.
+ * Returns true if the target took the window, but no longer owns it. That happens if it drops its slots for lack of
+ * a lease, and then hears an old claim from the source's shard.
  */
 static bool is_orphaned(const struct kw_migration *mig) {
     const struct kw_atomic_window *window = &mig->atomic_state.window;
@@ -486,12 +486,23 @@ static bool is_orphaned(const struct kw_migration *mig) {
            knows_of_takeover(mig, mig->to.id);
 }
 
-/* The source's successor may have inherited the old claim, with a newer epoch than the target's. */
+static void on_bumped(void *ctx, const redisReply *reply) {
+    struct kw_migration *mig = ctx;
+    bool ok = kw_migration_check_reply(mig, reply);
+    if (ok && may_send(mig, &mig->to)) kw_migration_claim_slots(mig);
+    kw_migration_reply_done(mig, ok);
+}
+
+/* The source's successor may have inherited the old claim. A target that loses to its epoch would delete the keys. */
 static void reclaim(struct kw_migration *mig) {
+    const struct kw_atomic_window *window = &mig->atomic_state.window;
     struct kw_migration_call bump = {0};
+    if (window->target.highest_epoch < window->source.highest_epoch) {
+        kw_migration_record_stall(mig, false, "the target primary has not heard who owns the slots");
+        return;
+    }
     kw_migration_start_script(mig, &mig->to, &bump, KW_SCRIPT_BUMP);
-    kw_migration_send_call(mig, &mig->to, &bump, kw_migration_expect_success);
-    kw_migration_claim_slots(mig);
+    kw_migration_send_call(mig, &mig->to, &bump, on_bumped);
 }
 
 /*
