@@ -44,20 +44,13 @@ if(NOT level STREQUAL " -O0" AND NOT KEYWAY_SANITIZE AND NOT KEYWAY_FUZZ
   target_compile_options(kw_flags INTERFACE -U_FORTIFY_SOURCE -D_FORTIFY_SOURCE=2)
 endif()
 
-# Link-time optimization (LTO) saves up to 28% of the instructions per request. Test programs link without it, because
-# --wrap has no effect on calls that LTO resolves. A build with tests therefore needs fat objects, which also contain
-# machine code and take longer to compile.
+# Link-time optimization (LTO) saves up to 28% of the proxy's instructions per request. It is slow and cannot be cached,
+# so the other programs link without it. So do the tests, because --wrap has no effect on calls that LTO resolves. The
+# libraries that they share with the proxy therefore have fat objects, which also contain machine code.
 if(KEYWAY_LTO AND CMAKE_C_COMPILER_ID STREQUAL "GNU" AND NOT KEYWAY_SANITIZE AND NOT KEYWAY_FUZZ)
-  set(lto_compile_flags -flto=auto)
+  set(lto_compile_flags -flto=auto -ffat-lto-objects)
   set(lto_link_flags -flto=auto)
-  if(KEYWAY_TESTS)
-    list(APPEND lto_compile_flags -ffat-lto-objects)
-    set(KEYWAY_LINK_PARTS -fno-lto)
-  elseif(CMAKE_C_COMPILER_AR AND CMAKE_C_COMPILER_RANLIB)
-    # Indexing an archive of LTO-only objects requires the compiler's plugin.
-    set(CMAKE_AR ${CMAKE_C_COMPILER_AR})
-    set(CMAKE_RANLIB ${CMAKE_C_COMPILER_RANLIB})
-  endif()
+  set(no_lto_link_flags -fno-lto)
 endif()
 
 if(KEYWAY_SANITIZE)
@@ -89,7 +82,6 @@ endfunction()
 function(kw_program name library)
   add_executable(${name} main.c)
   target_compile_options(${name} PRIVATE ${lto_compile_flags})
-  target_link_options(${name} PRIVATE ${lto_link_flags})
   target_link_libraries(${name} PRIVATE ${library})
 endfunction()
 

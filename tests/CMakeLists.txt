@@ -1,4 +1,4 @@
-add_link_options(${KEYWAY_LINK_PARTS})
+add_link_options(${no_lto_link_flags})
 
 # Redirects calls to FUNCTION to __wrap_FUNCTION if `source` defines it, so that a test can mock a dependency.
 function(kw_wrap target source)
