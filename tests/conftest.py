@@ -46,7 +46,7 @@ def pytest_collection_modifyitems(config, items):
     for item in items:
         markers = {marker.name for marker in item.iter_markers()}
         if "timing" in markers and markers & {"core", "asan", "tsan"}:
-            raise pytest.UsageError("%s: a timing test runs alone, so it cannot be marked core, asan or tsan" % item.nodeid)
+            raise pytest.UsageError("%s: a timing test runs in its own stage, so it cannot be marked core, asan or tsan" % item.nodeid)
         if config.getoption("--skip-all"):
             item.add_marker(pytest.mark.skip(reason=config.getoption("--skip-all")))
         if "timeout" not in markers:

@@ -7,6 +7,7 @@
 #include <unistd.h>
 
 #include "base/error.h"
+#include "base/random.h"
 
 /* Client ports. The highest bus port is 31999, below the default ephemeral range at 32768. */
 enum { NODE_PORT_FIRST = 18000, NODE_PORT_COUNT = 4000 };
@@ -48,7 +49,8 @@ int kw_port_find_nodes(uint16_t *ports, unsigned count, uint64_t seed, uint16_t 
 }
 
 uint16_t kw_port_find_any(void) {
-    unsigned first = (unsigned)getpid();
+    /* A random start makes it unlikely that concurrent commands choose the same port. */
+    unsigned first = (unsigned)(kw_random_u64() % ANY_PORT_COUNT);
     for (unsigned i = 0; i < ANY_PORT_COUNT; i++) {
         uint16_t port = (uint16_t)(ANY_PORT_FIRST + (first + i) % ANY_PORT_COUNT);
         if (kw_port_is_free(port)) return port;

@@ -1,7 +1,8 @@
 #!/usr/bin/python3
 """Runs test hosts for ansible/. Each is a set of namespaces with its own systemd, sshd, apt, disk and IP address.
 
-    hosts.py up N               Start the hosts h1 to hN. The first run builds the Debian tree that they share.
+    hosts.py tree               Build the Debian tree that the hosts share, unless it exists.
+    hosts.py up N               Start the hosts h1 to hN. Builds the tree if necessary.
     hosts.py packages DEB ...   Add packages to the hosts' local apt repository, which is their only source.
     hosts.py exec H ARG ...     Run a command as root on a host.
     hosts.py ctl ARG ...        Run a local command on the hosts' network.
@@ -308,6 +309,7 @@ def connection():
 
 def main(args):
     verbs = {
+        "tree": lambda: are_possible() and build(),
         "up": lambda count: up(int(count)),
         "packages": lambda *files: offer_packages(files),
         "exec": lambda name, *rest: os.execvp("nsenter", Host(name).inside(*rest)),

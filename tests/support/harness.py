@@ -681,7 +681,14 @@ class Cluster:
         for node in self.nodes:
             node.wait_ready()
             node.id = node("CLUSTER", "MYID").decode()
+        # The nodes ping each other after half of the timeout. With a long one, their gossip would take many seconds.
+        self._set_node_timeout(min(int(settings["cluster-node-timeout"]), 2000))
         self._form()
+        self._set_node_timeout(settings["cluster-node-timeout"])
+
+    def _set_node_timeout(self, ms):
+        for node in self.nodes:
+            node("CONFIG", "SET", "cluster-node-timeout", ms)
 
     def _form(self):
         n = self.primaries
@@ -689,7 +696,7 @@ class Cluster:
             node("CLUSTER", "SET-CONFIG-EPOCH", i + 1)
         for i in range(n):
             self.nodes[i]("CLUSTER", "ADDSLOTSRANGE", SLOTS * i // n, SLOTS * (i + 1) // n - 1)
-        wait_until(self._all_met, 30, "the nodes to meet")
+        wait_until(self.all_met, 30, "the nodes to meet")
         for i, node in enumerate(self.nodes[n:]):
             node("CLUSTER", "REPLICATE", self.nodes[i % n].id)
         self.wait_ok()
@@ -703,7 +710,7 @@ class Cluster:
     def _replicas_listed(self):
         return all(len(r) == 3 + self.replicas for node in self.nodes for r in node("CLUSTER", "SLOTS"))
 
-    def _all_met(self):
+    def all_met(self):
         known = "".join(cluster_nodes_lines(self.nodes[0]))
         for node in self.nodes[1:]:
             # Send MEET again if the previous handshake timed out.

@@ -39,6 +39,8 @@ class AtomicCrashRun(steps.AtomicRun):
 class AtomicFaults(unittest.TestCase):
     """Runs in the stages of the newer servers. `./dev chaos steps` has every combination of step and fault."""
 
+    TEST_TIMEOUT = 360
+
     def test_faults_during_the_handover(self):
         if not harness.has_atomic_migration():
             self.skipTest("the server has no atomic slot migration")
