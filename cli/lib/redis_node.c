@@ -148,9 +148,13 @@ int kw_cli_redis_node_check(const struct kw_cli_redis_node *node) {
 void kw_cli_cluster_nodes_set_host(struct kw_str *text, const char *id, const char *host) {
     struct kw_str result = {0};
     for (const char *line = text->data, *end; line != NULL && *line != '\0'; line = end) {
-        end = strchrnul(line, '\n');
+        const char *address = strchrnul(line, ' ');
+        address += *address == ' ';
+        address += kw_topo_unusable_host_len(address, text->len - (size_t)(address - text->data));
+        end = strchrnul(address, '\n');
         end += *end == '\n';
-        const char *port = strncmp(line, id, KW_TOPO_ID_LEN) == 0 ? memrchr(line, ':', strcspn(line, "@\n")) : NULL;
+        bool matches = strncmp(line, id, KW_TOPO_ID_LEN) == 0;
+        const char *port = matches ? memrchr(address, ':', strcspn(address, "@\n")) : NULL;
         if (port != NULL) kw_str_printf(&result, "%s %s", id, host);
         const char *rest = port != NULL ? port : line;
         kw_str_append(&result, rest, (size_t)(end - rest));

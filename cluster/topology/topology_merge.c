@@ -412,7 +412,9 @@ static struct kw_topology *build_nodes(struct merge *m) {
         kw_topo_node_set_addr(node, from->addr_from->host, from->addr_from->port);
         memcpy(node->name, from->addr_from->name, sizeof(node->name));
         node->primary = from->owns || from->role_from->primary;
-        node->config_epoch = from->role_from->epoch > from->claim_epoch ? from->role_from->epoch : from->claim_epoch;
+        /* A replica is listed with its primary's epoch, which must not lend weight to its own old claim. */
+        uint64_t listed_epoch = from->owns && !from->role_from->primary ? 0 : from->role_from->epoch;
+        node->config_epoch = listed_epoch > from->claim_epoch ? listed_epoch : from->claim_epoch;
         node->reachable = from->self_view && from->self_view->used;
         from->out = (int)i;
         if (node->config_epoch > topo->cluster_epoch) topo->cluster_epoch = node->config_epoch;

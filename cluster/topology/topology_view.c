@@ -40,14 +40,25 @@ static bool parse_host(struct kw_arg s, char host[KW_TOPO_HOST_MAX + 1]) {
     return true;
 }
 
-/* Valkey reports 40 hexadecimal digits instead of the IP address of a Redis 8 node. They must never be logged. */
-static bool is_unusable_host(struct kw_arg host) {
+/* Returns true if the text starts with ":port@". */
+static bool starts_with_port(struct kw_arg text) {
+    size_t end = 1;
+    if (text.data[0] != ':') return false;
+    while (end < text.len && isdigit((unsigned char)text.data[end])) end++;
+    return end > 1 && end < text.len && text.data[end] == '@';
+}
+
+size_t kw_topo_unusable_host_len(const char *text, size_t len) {
     enum { DIGITS = 40 };
-    if (host.len < DIGITS) return false;
-    for (size_t i = 0; i < DIGITS; i++) {
-        if (!isxdigit((unsigned char)host.data[i])) return false;
+    bool is_name = true, has_domain = false;
+    for (size_t i = 0; i < len; i++) {
+        unsigned char c = (unsigned char)text[i];
+        if (i < DIGITS && !isxdigit(c)) return 0;
+        if (starts_with_port((struct kw_arg){text + i, len - i})) return is_name && has_domain ? 0 : i;
+        is_name &= isalnum(c) || c == '-' || c == '.';
+        has_domain |= i > DIGITS && text[i - 2] == '.';
     }
-    return memchr(host.data, '.', host.len) == NULL;
+    return 0;
 }
 
 /* Parses ip:port@cport[,hostname][,name=value...]. The ip may be empty, or IPv6 without brackets. */
@@ -66,8 +77,6 @@ static bool parse_address(struct kw_arg field, struct kw_topo_view_node *node) {
     if (!colon) return false;
     struct kw_arg host = {address.data, (size_t)(colon - address.data)};
     struct kw_arg port = {colon + 1, address.len - host.len - 1};
-    node->unusable_address = is_unusable_host(host);
-    if (node->unusable_address) host.len = 0;
     if (!kw_arg_uint(port, UINT16_MAX, &number) || !parse_host(host, node->host)) return false;
     node->port = (unsigned)number;
     if (hostname.len == 0 || memchr(hostname.data, '=', hostname.len)) return true;
@@ -134,15 +143,21 @@ static bool parse_slots(struct kw_topo_view *view, struct kw_arg rest, unsigned 
     return true;
 }
 
-static int parse_line(struct kw_topo_view *view, struct kw_arg line, bool *seen_self) {
+/* Parses the first line of `text`, and advances past it. */
+static int parse_line(struct kw_topo_view *view, struct kw_arg *text, bool *seen_self) {
     struct kw_topo_view_node *node = &view->nodes[view->node_count];
-    struct kw_arg id = kw_arg_cut(&line, ' '), address = kw_arg_cut(&line, ' '), flag_field = kw_arg_cut(&line, ' '),
+    struct kw_arg id = kw_arg_cut(text, ' ');
+    size_t unusable_len = kw_topo_unusable_host_len(text->data, text->len);
+    if (unusable_len) *text = (struct kw_arg){text->data + unusable_len, text->len - unusable_len};
+    struct kw_arg line = kw_arg_cut(text, '\n');
+    if (line.len > 0 && line.data[line.len - 1] == '\r') line.len--;
+    struct kw_arg address = kw_arg_cut(&line, ' '), flag_field = kw_arg_cut(&line, ' '),
                   primary = kw_arg_cut(&line, ' ');
     kw_arg_cut(&line, ' '); /* ping sent */
     kw_arg_cut(&line, ' '); /* pong received */
     struct kw_arg epoch = kw_arg_cut(&line, ' '), link = kw_arg_cut(&line, ' ');
 
-    memset(node, 0, sizeof(*node));
+    *node = (struct kw_topo_view_node){.unusable_address = unusable_len > 0};
     if (link.len == 0 || !parse_id(id, node->id) || !parse_address(address, node) ||
         !kw_arg_uint(epoch, UINT64_MAX, &node->epoch)) {
         return KW_EPROTOCOL;
@@ -183,10 +198,11 @@ static void repair_self_host(struct kw_topo_view *view, const char *from_host) {
 static int parse_text(struct kw_topo_view *view, struct kw_arg text) {
     bool seen_self = false;
     while (text.len > 0) {
-        struct kw_arg line = kw_arg_cut(&text, '\n');
-        if (line.len > 0 && line.data[line.len - 1] == '\r') line.len--;
-        if (line.len == 0) continue;
-        int rc = parse_line(view, line, &seen_self);
+        if (text.data[0] == '\r' || text.data[0] == '\n') {
+            text = (struct kw_arg){text.data + 1, text.len - 1};
+            continue;
+        }
+        int rc = parse_line(view, &text, &seen_self);
         if (rc != 0) return rc;
     }
     return seen_self ? 0 : KW_EPROTOCOL;

@@ -15,6 +15,7 @@
 #include "base/alloc.h"
 #include "base/error.h"
 #include "base/str.h"
+#include "cli/lib/redis_node.h"
 #include "cluster/topology/seeds.h"
 #include "cluster/topology/topology.h"
 
@@ -332,6 +333,26 @@ static void test_unusable_address_differs_from_missing_address(void **state) {
     assert_false(kw_topo_view_equal(missing, unusable));
     kw_topo_view_free(missing);
     kw_topo_view_free(unusable);
+}
+
+static void test_unusable_address_can_end_with_any_bytes(void **state) {
+    (void)state;
+    for (int byte = 1; byte < 256; byte++) {
+        char host[64];
+        snprintf(host, sizeof(host), "%s%c7", id_of('c'), byte);
+        struct kw_topo_view *view = view_with_peer_at(host);
+        assert_string_equal(kw_topo_view_unusable_address(view, 0), id_of('b'));
+        kw_topo_view_free(view);
+
+        struct kw_str text = {0};
+        kw_str_printf(&text, "%s %s:7001@17001 master\n", id_of('b'), host);
+        kw_cli_cluster_nodes_set_host(&text, id_of('b'), "10.0.0.2");
+        assert_string_equal(text.data + KW_TOPO_ID_LEN, " 10.0.0.2:7001@17001 master\n");
+        kw_str_deinit(&text);
+    }
+    struct kw_topo_view *named = view_with_peer_at("0123456789012345678901234567890123456789.example");
+    assert_null(kw_topo_view_unusable_address(named, 0));
+    kw_topo_view_free(named);
 }
 
 /* ---- Merging ---- */
@@ -681,6 +702,7 @@ int main(void) {
         cmocka_unit_test(test_truncated_input_is_safe),
         cmocka_unit_test(test_view_equality),
         cmocka_unit_test(test_unusable_address_differs_from_missing_address),
+        cmocka_unit_test(test_unusable_address_can_end_with_any_bytes),
         cmocka_unit_test(test_merges_healthy_cluster),
         cmocka_unit_test(test_newest_epoch_wins),
         cmocka_unit_test(test_stale_view_does_not_revert_failover),
