@@ -37,6 +37,7 @@ SHUTDOWN_S = 8
 REPLY_TIMEOUT_S = 25  # request-timeout plus a margin for a busy host
 POP_S = ("0.2", "1", "2")
 LOSS_WINDOW_S = 2  # without `durable`, a fault may lose the writes of this many seconds before it
+FENCED_AFTER_S = 3  # a primary that is cut off acknowledges writes until its lease ends, and the replies take time
 
 RAN, IN_DOUBT, NOT_RUN = "ran", "in doubt", "did not run"
 
@@ -57,6 +58,13 @@ class Growth:
         if value > self.values[-1]:
             self.times.append(time.monotonic())
             self.values.append(value)
+
+    def rewind(self, value):
+        """Forgets the higher values, whose loss has been judged."""
+        at = bisect.bisect_right(self.values, value)
+        self.values[at:], self.times[at:] = [], []
+        if not self.values:
+            self.__init__(value)
 
     def first_above(self, value):
         """Returns when a higher value was first acknowledged, or infinity."""
@@ -102,12 +110,16 @@ class Checker:
         self.counts = {}  # (tag, writer) -> {outcome: increments}
         self.growth = collections.defaultdict(Growth)  # with the same keys
         self.requests = self.excused = 0
-        self.fault_at = None
+        self.fault_at = self.extended_at = None
         self.checked_at = time.monotonic()
 
     def begin_fault(self):
         """Call it again before a fault's decisive step, so that the preparation excuses nothing."""
-        self.fault_at = time.monotonic()
+        self.fault_at = self.extended_at = time.monotonic()
+
+    def extend_fault(self):
+        """Call it before each later step of a fault that can cause a failover."""
+        self.extended_at = time.monotonic()
 
     def end_fault(self):
         self.fault_at, self.checked_at = None, time.monotonic()
@@ -121,7 +133,7 @@ class Checker:
         """Reports a lost write. This is the only place that excuses one."""
         if self.fault_at is None:
             self.fail("%s (acknowledged at %s, and there was no fault)" % (text, wall_time(acknowledged_at)))
-        elif self.durable or acknowledged_at < self.fault_at - LOSS_WINDOW_S:
+        elif self.durable or not self.fault_at - LOSS_WINDOW_S <= acknowledged_at <= self.extended_at + FENCED_AFTER_S:
             self.fail("%s (acknowledged at %s, fault at %s)" % (text, wall_time(acknowledged_at), wall_time(self.fault_at)))
         else:
             self.excused += 1
@@ -144,11 +156,16 @@ class Checker:
         with self.lock:
             self.outcomes[tag][outcome][element] = time.monotonic()
 
-    def counted(self, tag, writer, outcome):
+    def counted(self, tag, writer, outcome, value):
+        """`value` is the counter's new value, or None if the increment was not acknowledged."""
+        key = tag, writer
+        if value is not None:
+            self.check_growth("counter %r" % (key,), self.growth[key], value - 1)
         with self.lock:
-            row = self.counts.setdefault((tag, writer), {RAN: 0, IN_DOUBT: 0, NOT_RUN: 0})
-            row[outcome] += 1
-            self.growth[tag, writer].acknowledge(row[RAN])
+            self.counts.setdefault(key, {RAN: 0, IN_DOUBT: 0, NOT_RUN: 0})[outcome] += 1
+            if value is not None:
+                self.growth[key].rewind(value - 1)
+                self.growth[key].acknowledge(value)
 
     def check_list(self, tag, left):
         seen = collections.Counter(self.popped[tag] + left)
@@ -252,18 +269,20 @@ class Writer(Client):
 
     def count(self, tag, _element):
         replies = self.send(("INCR", "{t%d}count%d" % (tag, self.number)))
-        self.checker.counted(tag, self.number, outcome_of(replies and replies[0]))
+        reply = replies and replies[0]
+        self.checker.counted(tag, self.number, outcome_of(reply), reply if isinstance(reply, int) else None)
 
     def write_cross_slot(self, tag, element):
         """Wraps a cross-slot MSET and MGET in ECHOs to detect replies that are out of order."""
         keys = ["{t%d}own%d" % ((tag + i) % TAGS, self.number) for i in range(4)]
+        sent = time.monotonic()
         replies = self.send(("ECHO", element), ("MSET", *[w for k in keys for w in (k, element)]), ("MGET", *keys), ("ECHO", "end"))
         if not replies:
             return
         if replies[0] != element.encode() or replies[3] != b"end":
             self.checker.fail("mismatched replies: %r" % replies)
         if replies[1] == b"OK" and isinstance(replies[2], list) and replies[2] != [element.encode()] * 4:
-            self.checker.lost(time.monotonic(), "wrote %s but read %r" % (element, replies[2]))
+            self.checker.lost(sent, "wrote %s but read %r" % (element, replies[2]))
 
 
 class Popper(Client):

@@ -230,6 +230,7 @@ class Run:
     def kill(self, *nodes):
         """Kills the nodes at the same time."""
         print("%s   killing %s" % (data.wall_time(), ", ".join(node.addr for node in nodes)), flush=True)
+        self.checker.extend_fault()
         for node in nodes:
             node.proc.kill()
         for node in nodes:

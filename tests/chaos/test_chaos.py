@@ -58,6 +58,17 @@ def test_guarantee(server, scenario, durable):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("durable", ["0", "1"])
+def test_every_fault_with_two_replicas(durable):
+    run_with_partitions("failover", "--once", "--replicas", "2", "--durable", durable, "--seed", str(harness.SEED))
+
+
+@pytest.mark.slow
+def test_overload_causes_no_failover():
+    run_chaos("busy", "--minutes", "5", "--seed", str(harness.SEED))
+
+
+@pytest.mark.slow
 @pytest.mark.timeout(7200)
 @pytest.mark.parametrize("server, options", [(None, "--durable=1"), *((server, "--durable=%d" % n) for server in NEWER_SERVERS for n in (0, 1))])
 def test_fault_after_each_migration_step(server, options):

@@ -109,6 +109,25 @@ def test_a_fault_excuses_nothing_after_its_check(server, monkeypatch):
     assert load.failures()
 
 
+@pytest.mark.parametrize("delay_s, allowed", [(1.9, True), (3.1, False)])
+def test_a_fault_excuses_no_write_that_the_successor_acknowledged(server, monkeypatch, delay_s, allowed):
+    load = Load(server, monkeypatch, 0)
+    load.checker.begin_fault()
+    load.now += delay_s
+    load.c.ok(*push(load))
+    assert bool(load.failures()) != allowed
+
+
+def test_later_increments_do_not_hide_the_age_of_a_lost_one(server, monkeypatch):
+    load = Load(server, monkeypatch, 0)
+    undo = increment(load)
+    load.now += 2.1
+    load.checker.begin_fault()
+    load.c.ok(*undo)
+    increment(load)
+    assert load.failures()
+
+
 def test_a_torn_transaction_is_never_excused(server, monkeypatch):
     load = Load(server, monkeypatch, 0)
     load.checker.begin_fault()

@@ -116,7 +116,9 @@ class Teller(Client):
             if not self.send(*[("EVAL", script, 1, target + "x", 0, target + "x", target + "x")] * WARM_UP_RUNS):
                 return
             commands = [("EVAL", script, 1, source, amount, target, counter)]
-        self.checker.counted(0, self.number, outcome_of(self.request(kind, commands, ("DEADLOCK",))))
+        reply = self.request(kind, commands, ("DEADLOCK",))
+        count = reply[-1] if isinstance(reply, list) else reply
+        self.checker.counted(0, self.number, outcome_of(reply), count if isinstance(count, int) else None)
 
 
 class Auditor(Client):
