@@ -58,14 +58,21 @@ typedef void rm_timer_fn(rm_context *context, void *data);
 typedef void rm_info_fn(rm_info_context *info, int for_crash_report);
 
 enum { RM_OK, RM_ERROR };
-enum { RM_IN_SCRIPT = 1 << 0, RM_IS_REPLICA = 1 << 3, RM_IS_CLUSTER = 1 << 5, RM_IS_LOADING = 1 << 13 };
+enum {
+    RM_IN_SCRIPT = 1 << 0,
+    RM_IS_REPLICA = 1 << 3,
+    RM_IS_CLUSTER = 1 << 5,
+    RM_HAS_AOF = 1 << 6,
+    RM_IS_LOADING = 1 << 13
+};
 enum { RM_ON_GENERIC = 1 << 2, RM_ON_HASH = 1 << 6, RM_ON_EXPIRED = 1 << 8, RM_ON_EVICTED = 1 << 9 };
 enum { RM_ON_LOADED = 1 << 12 };
 enum { RM_NODE_REPLICA = 1 << 2, RM_REPLY_ERROR = 1 };
-enum { RM_EVENT_ROLE = 0, RM_EVENT_FLUSH = 2, RM_EVENT_LOADING = 3, RM_EVENT_CLIENT = 4, RM_EVENT_CRON = 8 };
-enum { RM_EVENT_LOOP = 15, RM_EVENT_CONFIG = 16, RM_EVENT_REDIS_MIGRATION = 18, RM_EVENT_VALKEY_MIGRATION = 19 };
+enum { RM_EVENT_ROLE = 0, RM_EVENT_FLUSH = 2, RM_EVENT_LOADING = 3, RM_EVENT_CLIENT = 4, RM_EVENT_SHUTDOWN = 5 };
+enum { RM_EVENT_CRON = 8, RM_EVENT_LOOP = 15, RM_EVENT_CONFIG = 16 };
+enum { RM_EVENT_REDIS_MIGRATION = 18, RM_EVENT_VALKEY_MIGRATION = 19 };
 enum { RM_IMPORT_STARTED = 0, RM_IMPORT_ABORTED = 2, RM_IMPORT_COMPLETED = 4, RM_REDIS_IMPORT_COMPLETED = 2 };
-enum { RM_CLIENT_DISCONNECTED = 1, RM_LOOP_AFTER_SLEEP = 1 };
+enum { RM_CLIENT_DISCONNECTED = 1, RM_LOOP_AFTER_SLEEP = 1, RM_LOADING_ENDED = 3 };
 enum { RM_OPEN_READ = 1 << 0, RM_OPEN_WRITE = 1 << 1, RM_OPEN_NO_TOUCH = 1 << 16 };
 enum { RM_OPEN_NO_EVENT = 1 << 17, RM_OPEN_NO_STATS = 1 << 18 }; /* Redis 7.0 ignores these two */
 enum { RM_TYPE_EMPTY = 0, RM_TYPE_HASH = 3, RM_HASH_EXISTS = 1 << 3, RM_REPLY_INTEGER = 2, RM_NO_EXPIRY = -1 };

@@ -7,8 +7,8 @@
  *   the server follow that successor with its data. The drop then waits a few seconds. With any other epoch, it happens
  *   before the node reads another message.
  *
- * The file keyway-<node ID>.lease holds that epoch and the dropped slots, and tells a new process that it needs a
- * lease.
+ * The file keyway-<node ID>.lease holds that epoch and the dropped slots. It tells a new process that it needs a lease,
+ * and what its append-only file should contain (aof.c).
  */
 #include "module/module.h"
 
@@ -39,9 +39,11 @@ long long kw_fence_count;
 static struct {
     uint64_t epoch;
     slot_set dropped;
+    kw_aof_record aof;
 } saved;
 static char file_name[sizeof "keyway-.lease" + KW_RULE_ID_LEN];
 static bool enabled, has_file;
+static bool write_failed;   /* the file is out of date */
 static bool paused;         /* this module has paused the clients */
 static uint64_t drop_ms;    /* when the slots are dropped at the latest */
 static uint64_t dropped_ms; /* when that was last done; 0 if they may have returned since */
@@ -58,22 +60,13 @@ static bool has_dropped_slots(void) {
     return memcmp(&saved.dropped, &(slot_set){0}, sizeof(slot_set)) != 0;
 }
 
-/* Logs the error, if any, and frees the reply. */
-static bool succeeded(rm_reply *reply, const char *action) {
-    size_t length = 0;
-    bool ok = reply && rm.CallReplyType(reply) != RM_REPLY_ERROR;
-    const char *text = reply ? rm.CallReplyStringPtr(reply, &length) : "";
-    if (!ok) rm.Log(kw_context, "warning", "Cannot %s: %.*s", action, (int)length, text);
-    if (reply) rm.FreeCallReply(reply);
-    return ok;
-}
-
 /* ---- the file */
 
 static bool write_file(bool durably) {
     int fd = open(file_name, O_WRONLY | O_CREAT | O_CLOEXEC, 0644);
     bool written = fd >= 0 && write(fd, &saved, sizeof saved) == sizeof saved && (!durably || fsync(fd) == 0);
-    if (!written) rm.Log(kw_context, "warning", "Cannot write %s: %s.", file_name, strerror(errno));
+    if (!written && !write_failed) rm.Log(kw_context, "warning", "Cannot write %s: %s.", file_name, strerror(errno));
+    write_failed = !written;
     if (fd >= 0) close(fd);
     has_file |= written;
     return written;
@@ -86,22 +79,37 @@ static bool update_file(void) {
     return !has_file;
 }
 
-/* A file that cannot be read still counts, and its epoch is then unknown. */
+/* A file that cannot be read still counts. Its epoch is then unknown, and the append-only file may be outdated. */
 bool kw_fence_load(void) {
     snprintf(file_name, sizeof file_name, "keyway-%s.lease", kw_own_id.bytes);
     int fd = open(file_name, O_RDONLY | O_CLOEXEC);
     enabled = has_file = fd >= 0 || errno != ENOENT;
-    if (fd < 0 || read(fd, &saved, sizeof saved) != sizeof saved) memset(&saved, 0, sizeof saved);
+    if (fd < 0 || read(fd, &saved, sizeof saved) != sizeof saved) {
+        memset(&saved, 0, sizeof saved);
+        saved.aof.is_outdated = has_file;
+    }
     if (fd >= 0) close(fd);
     if (kw_primary_id.bytes[0]) saved.dropped = (slot_set){0};
     return enabled;
 }
 
+/* An old epoch in the file only makes a restarted node drop its slots sooner. */
 bool kw_fence_enable(uint64_t epoch) {
     bool current = enabled && has_file && epoch == saved.epoch;
-    enabled = true;
     saved.epoch = epoch;
-    return current || update_file();
+    if (!current) (void)write_file(!has_file);
+    return enabled = has_file;
+}
+
+void kw_fence_save_aof(kw_aof_record record) {
+    bool durably = record.is_outdated && (!saved.aof.is_outdated || write_failed);
+    if (memcmp(&saved.aof, &record, sizeof record) == 0 && !write_failed) return;
+    saved.aof = record;
+    if (has_file) (void)write_file(durably);
+}
+
+kw_aof_record kw_fence_aof(void) {
+    return saved.aof;
 }
 
 bool kw_fence_disable(void) {
@@ -145,10 +153,11 @@ static bool read_table(node_table *table, uint64_t bid) {
     const char *bytes = reply ? rm.CallReplyStringPtr(reply, &length) : NULL;
     char *text = rm.Calloc(length + 1, 1), *rest;
     if (bytes) memcpy(text, bytes, length);
-    bool ok = succeeded(reply, "read the node table");
+    bool ok = kw_call_succeeded(reply, "read the node table");
     *table = (node_table){.bid = bid};
     for (char *line = strtok_r(text, "\n", &rest); ok && line; line = strtok_r(NULL, "\n", &rest)) {
-        char *address = strchr(line, ' '), *flags = address ? strchr(address + 1, ' ') : NULL;
+        /* Valkey can list a Redis node under a host that contains spaces. */
+        char *bus_port = strrchr(line, '@'), *flags = bus_port ? strchr(bus_port, ' ') : NULL;
         if (flags) read_node(table, flags + 1);
     }
     rm.Free(text);
@@ -160,7 +169,8 @@ static bool change_slots(const char *verb, const slot_set *slots, const slot_set
     bool ok = true;
     for (long long first = 0, end; first < KW_SLOTS; first = end + 1) {
         for (end = first; end < KW_SLOTS && has_slot(slots, end) && !has_slot(except, end);) end++;
-        if (end > first) ok &= succeeded(rm.Call(kw_context, "CLUSTER", "cll", verb, first, end - 1), "change slots");
+        if (end > first)
+            ok &= kw_call_succeeded(rm.Call(kw_context, "CLUSTER", "cll", verb, first, end - 1), "change slots");
     }
     return ok;
 }
@@ -189,14 +199,14 @@ static bool restore_slots(void) {
     for (size_t i = 0; i < sizeof table.outbid.bits; i++) table.outbid.bits[i] &= saved.dropped.bits[i];
     return change_slots("DELSLOTSRANGE", &table.outbid, &table.assigned) &&
            change_slots("ADDSLOTSRANGE", &saved.dropped, &table.assigned) &&
-           succeeded(rm.Call(kw_context, "CLUSTER", "c", "SAVECONFIG"), "save the node table");
+           kw_call_succeeded(rm.Call(kw_context, "CLUSTER", "c", "SAVECONFIG"), "save the node table");
 }
 
 /* ---- the fence */
 
 /* No other pause can have begun during this one, because it blocks every command. */
 static void resume_clients(void) {
-    if (paused) (void)succeeded(rm.Call(kw_context, "CLIENT", "c", "UNPAUSE"), "resume the clients");
+    if (paused) (void)kw_call_succeeded(rm.Call(kw_context, "CLIENT", "c", "UNPAUSE"), "resume the clients");
     paused = false;
 }
 
@@ -205,15 +215,15 @@ void kw_fence_apply(bool after_stall, uint64_t now_ms) {
     node_table table;
     if (!kw_fenced && !paused) {
         /* The pause outlasts the wait, so that this module ends it. Valkey does not support one during an import. */
-        paused =
-            after_stall && !rm.AvoidReplicaTraffic() && !kw_locks_any_importing() &&
-            succeeded(rm.Call(kw_context, "CLIENT", "clc", "PAUSE", 2LL * KW_RULE_WAKE_MS, "ALL"), "pause clients");
+        paused = after_stall && !rm.AvoidReplicaTraffic() && !kw_locks_any_importing() &&
+                 kw_call_succeeded(rm.Call(kw_context, "CLIENT", "clc", "PAUSE", 2LL * KW_RULE_WAKE_MS, "ALL"),
+                                   "pause clients");
         drop_ms = now_ms + (paused ? KW_RULE_WAKE_MS : DROP_AFTER_MS);
         dropped_ms = 0;
     }
     if (paused && !after_stall) drop_ms = now_ms;
     if ((!dropped_ms || now_ms - dropped_ms >= RECHECK_MS) && read_table(&table, 0) &&
-        (now_ms >= drop_ms || table.epoch != saved.epoch)) {
+        (now_ms >= drop_ms || table.epoch != saved.epoch || has_dropped_slots())) {
         drop_ms = dropped_ms = now_ms;
         drop_slots(&table);
     }
@@ -243,7 +253,10 @@ void kw_fence_on_role_change(void) {
     if (has_file) (void)write_file(false);
 }
 
-/* After loading, the server takes the unassigned slots in which it has keys. */
+/*
+ * After loading, the server takes the unassigned slots in which it has keys. They are dropped again at once, because a
+ * former primary that loses only some of its slots deletes their keys, and it may have the better copy.
+ */
 void kw_fence_recheck(void) {
     dropped_ms = 0;
 }

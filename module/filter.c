@@ -168,7 +168,8 @@ static bool exposes_unleased_data(command_kind kind, kw_text name) {
 
 /* A primary without a lease must not use its keys, or give slots to itself. */
 static bool fence_conflicts(request *r) {
-    if (r->kind == EXEC) return r->multi && r->multi->slot != KW_NO_SLOT;
+    if (r->kind == EXEC) return r->multi && (r->multi->slot != KW_NO_SLOT || r->multi->needs_node);
+    if (r->kind == FLUSH) return !entered; /* the leader empties a replaced primary from a script */
     if (r->kind == CLUSTER) return r->argc > 1 && kw_text_is(kw_text_of(r->argv[1]), "setslot");
     return r->kind != WATCH && keys_conflict(r);
 }
@@ -269,6 +270,7 @@ void kw_filter(rm_command *command) {
         return;
     if (kind == SELECT) kw_imports_filter_select(command);
     if (kind == REPLCONF) kw_identity_check(command);
+    if (kind == REPLCONF) kw_aof_invalidate(); /* ACK on a primary, and GETACK on a replica */
     if (exposes_unleased_data(kind, name)) rm.CommandFilterArgReplace(command, 0, new_string("KW.UNLEASED"));
     if (kind == CLUSTER || kind == WHOLE_SLOT) kw_handover_filter(command);
     inspect(command, kind, tag_slot, overtakes);

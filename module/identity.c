@@ -13,7 +13,7 @@
 #define SETTING "replica-announce-ip"
 #define MARKER  "/keyway:"
 
-enum { ADDRESS_SIZE = 256, LOG_INTERVAL_US = 10 * 1000 * 1000 };
+enum { LOG_INTERVAL_US = 10 * 1000 * 1000 };
 
 static bool stale = true;
 
@@ -37,24 +37,15 @@ static bool is_id(kw_text text, const kw_node_id *id) {
 void kw_identity_announce(void) {
     if (!stale || !kw_own_id.bytes[0]) return;
     stale = false;
-    kw_text value = {"", 0}, id;
-    rm_reply *current = rm.Call(kw_context, "CONFIG", "cc", "GET", SETTING), *changed = NULL;
-    rm_reply *element = current ? rm.CallReplyArrayElement(current, 1) : NULL;
-    if (element) value.bytes = rm.CallReplyStringPtr(element, &value.length);
-    kw_text address = split(value, &id);
-    if (!is_id(id, &kw_primary_id)) {
-        char wanted[ADDRESS_SIZE + sizeof MARKER + KW_RULE_ID_LEN];
-        snprintf(wanted, sizeof wanted, "%.*s%s%s", (int)(address.length % ADDRESS_SIZE), address.bytes,
-                 kw_primary_id.bytes[0] ? MARKER : "", kw_primary_id.bytes);
-        changed = rm.Call(kw_context, "CONFIG", "ccc", "SET", SETTING, wanted);
-        if (!changed || rm.CallReplyType(changed) == RM_REPLY_ERROR) {
-            rm.Log(kw_context, "warning",
-                   "Cannot set '" SETTING "'. This replica could copy another node that takes over its primary's "
-                   "address. Do not rename the CONFIG command.");
-        }
-    }
-    if (changed) rm.FreeCallReply(changed);
-    if (current) rm.FreeCallReply(current);
+    char value[KW_SETTING_SIZE], wanted[KW_SETTING_SIZE + sizeof MARKER + KW_RULE_ID_LEN];
+    kw_text id, address = split(kw_setting_get(SETTING, value), &id);
+    if (is_id(id, &kw_primary_id)) return;
+    snprintf(wanted, sizeof wanted, "%.*s%s%s", (int)address.length, address.bytes,
+             kw_primary_id.bytes[0] ? MARKER : "", kw_primary_id.bytes);
+    if (kw_call_succeeded(rm.Call(kw_context, "CONFIG", "ccc", "SET", SETTING, wanted), "set '" SETTING "'")) return;
+    rm.Log(kw_context, "warning",
+           "This replica could copy another node that takes over its primary's address. Do not rename the CONFIG "
+           "command.");
 }
 
 static void put(rm_command *command, int index, kw_text text) {

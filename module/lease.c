@@ -10,6 +10,7 @@
 #include "module/module.h"
 
 #include <endian.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <time.h>
@@ -28,6 +29,7 @@ kw_node_id kw_own_id, kw_primary_id;
 static kw_lease_rule rule;
 static bool is_cluster, loaded;
 static bool role_changed;
+static bool has_restarted;   /* with the lease enabled; cleared by the first tick */
 static uint64_t granted_tag; /* lets the leader recognize its grant; 0 if the members are not from one */
 
 /* This clock also counts the time during which the host was suspended. */
@@ -37,13 +39,17 @@ static uint64_t now_ms(void) {
     return (uint64_t)now.tv_sec * 1000 + (uint64_t)now.tv_nsec / 1000000 + 1;
 }
 
-/* Reads the role from the node table, because a replica that has just started does not replicate yet. */
-static bool read_role(void) {
+static bool is_listed_as_replica(kw_node_id *primary) {
     int flags = 0;
+    rm.GetClusterNodeInfo(kw_context, kw_own_id.bytes, NULL, primary->bytes, NULL, &flags);
+    return flags & RM_NODE_REPLICA;
+}
+
+/* Returns true for a replica. One that has just started is listed as such, but does not replicate yet. */
+static bool read_role(void) {
     kw_own_id = kw_primary_id = (kw_node_id){0};
     memcpy(kw_own_id.bytes, rm.GetMyClusterID(), KW_RULE_ID_LEN);
-    rm.GetClusterNodeInfo(kw_context, kw_own_id.bytes, NULL, kw_primary_id.bytes, NULL, &flags);
-    return flags & RM_NODE_REPLICA;
+    return is_listed_as_replica(&kw_primary_id) || rm.GetContextFlags(kw_context) & RM_IS_REPLICA;
 }
 
 /* Brings the rule up to date with the server, and returns the time. The node's ID is not known while modules load. */
@@ -54,6 +60,7 @@ static uint64_t refresh(void) {
         bool replica = read_role();
         rm.GetRandomBytes((unsigned char *)&serial, sizeof serial);
         kw_rule_init(&rule, kw_fence_load(), replica, serial >> 2, now);
+        has_restarted = rule.enabled;
         loaded = true;
     } else if (role_changed) {
         kw_rule_change_role(&rule, read_role(), now);
@@ -115,13 +122,48 @@ static void on_message(rm_context *context, const char *sender_id, uint8_t type,
     if (type == MESSAGE_STAMP && length == sizeof(uint64_t) && from_primary) on_stamp(payload, now);
 }
 
+/*
+ * A node at another node's former address sends messages to itself. If Redis reads one after the node was demoted, the
+ * node table lists it as a primary again, while it keeps replicating. It can then be neither promoted nor reassigned.
+ * This makes it a real primary without slots, which the leader returns to its shard.
+ *
+ * Cluster mode rejects REPLICAOF. PSYNC FAILOVER has the same effect, and the invalid offset stops it there.
+ */
+static void stop_replicating(void) {
+    report own = {0};
+    kw_fence_lift(true); /* forgets any dropped slots */
+    read_replication(&own);
+    rm.Log(kw_context, "warning", "The node table lists this replica as a primary. Stopping replication to rejoin.");
+    rm_reply *reply = rm.Call(kw_context, "PSYNC", "bcc", own.history, sizeof own.history, "none", "FAILOVER");
+    if (reply) rm.FreeCallReply(reply);
+    role_changed = true;
+}
+
+/*
+ * A restart has reset 'cluster-replica-no-failover'. Until a leader sets it again, Redis could elect this node however
+ * old its data is. The previous value is saved where a detach looks for it (cluster/topology/node_config.c).
+ */
+static void prevent_elections(void) {
+    char value[KW_SETTING_SIZE], marked[2 * KW_SETTING_SIZE];
+    if (kw_text_is(kw_setting_get("cluster-replica-no-failover", value), "yes")) return;
+    const char *gap = kw_setting_get("ignore-warnings", value).length ? " " : "";
+    snprintf(marked, sizeof marked, "%s%skeyway:cluster-replica-no-failover=no", value, gap);
+    rm_reply *reply =
+        rm.Call(kw_context, "CONFIG", "ccccc", "SET", "cluster-replica-no-failover", "yes", "ignore-warnings", marked);
+    (void)kw_call_succeeded(reply, "disable Redis Cluster's own failover");
+}
+
 static void on_tick(rm_context *context, void *data) {
     (void)context, (void)data;
     uint64_t now = refresh();
     rm.CreateTimer(kw_context, KW_RULE_TICK_MS, on_tick, NULL);
+    if (has_restarted && rule.enabled) prevent_elections();
+    has_restarted = false;
     if (strncmp(kw_own_id.bytes, rm.GetMyClusterID(), KW_RULE_ID_LEN) != 0) { /* CLUSTER RESET HARD */
         kw_fence_forget();
         loaded = false;
+    } else if (rule.enabled && rule.replica && !is_listed_as_replica(&(kw_node_id){0})) {
+        stop_replicating();
     } else if (rule.enabled && rule.replica) {
         send_report(now);
     } else if (rule.member_count > 0) {
@@ -135,6 +177,10 @@ static void on_tick(rm_context *context, void *data) {
 
 void kw_lease_on_role_change(void) {
     role_changed = true;
+}
+
+bool kw_lease_has_started(void) {
+    return loaded && rule.started;
 }
 
 void kw_lease_enforce(void) {
@@ -179,11 +225,13 @@ static int grant(rm_context *context, rm_string **argv, int argc, uint64_t now) 
     if (!kw_string_to_number(argv[2], UINT64_MAX, &serial) || !kw_string_to_number(argv[3], INT64_MAX, &tag) ||
         !kw_string_to_number(argv[4], UINT64_MAX, &epoch) || !read_ids(ids, argv + 5, argc - 5))
         return rm.ReplyWithError(context, "ERR syntax error");
-    if (!kw_rule_grant(&rule, serial, ids, (unsigned)argc - 5, now))
+    kw_lease_rule granted = rule;
+    if (!kw_rule_grant(&granted, serial, ids, (unsigned)argc - 5, now))
         return rm.ReplyWithError(context, "TRYAGAIN the grant is out of date");
-    bool saved = kw_fence_enable(epoch);
-    granted_tag = saved ? tag : 0;
-    return reply_saved(context, saved);
+    if (!kw_fence_enable(epoch)) return reply_saved(context, false);
+    rule = granted;
+    granted_tag = tag;
+    return reply_saved(context, true);
 }
 
 /* A replica that does not follow this primary yet has promised it nothing, although its first lease may be running. */
@@ -229,6 +277,8 @@ static void print_info(rm_info_context *info, int for_crash_report) {
     rm.InfoAddFieldLongLong(info, "lease_confirmed_mask", confirmed);
     rm.InfoAddFieldLongLong(info, "lease_overdue_mask", overdue);
     rm.InfoAddFieldLongLong(info, "lease_fences", kw_fence_count);
+    rm.InfoAddFieldLongLong(info, "lacks_aof", kw_fence_aof().is_outdated);
+    rm.InfoAddFieldLongLong(info, "aof_offset", kw_aof_loaded_offset);
     if (kw_taken_window) rm.InfoAddFieldLongLong(info, "taken_window", (long long)kw_taken_window);
 }
 

@@ -1,4 +1,4 @@
-/* Loads the module and dispatches server events. */
+/* Loads the module, dispatches server events, and wraps calls of server commands. */
 #include "module/module.h"
 
 #include <stdio.h>
@@ -9,6 +9,25 @@ enum { MODULE_VERSION = 3, API_VERSION = 1 };
 
 rm_api rm;
 rm_context *kw_context;
+
+bool kw_call_succeeded(rm_reply *reply, const char *action) {
+    size_t length = 0;
+    bool ok = reply && rm.CallReplyType(reply) != RM_REPLY_ERROR;
+    const char *text = reply ? rm.CallReplyStringPtr(reply, &length) : "";
+    if (!ok) rm.Log(kw_context, "warning", "Cannot %s: %.*s", action, (int)length, text);
+    if (reply) rm.FreeCallReply(reply);
+    return ok;
+}
+
+kw_text kw_setting_get(const char *name, char value[KW_SETTING_SIZE]) {
+    kw_text text = {"", 0};
+    rm_reply *reply = rm.Call(kw_context, "CONFIG", "cc", "GET", name);
+    rm_reply *element = reply ? rm.CallReplyArrayElement(reply, 1) : NULL;
+    if (element) text.bytes = rm.CallReplyStringPtr(element, &text.length);
+    snprintf(value, KW_SETTING_SIZE, "%.*s", (int)text.length, text.bytes);
+    if (reply) rm.FreeCallReply(reply);
+    return (kw_text){value, strlen(value)};
+}
 
 /*
  * Shows the proxies which keyspace notifications come from an import, by publishing a marker (lua/rewrite/events.h).
@@ -62,19 +81,23 @@ static void on_valkey_migration(rm_context *context, rm_event event, uint64_t ph
 }
 
 /* A node that loads its data reads the cluster bus, but does not run its event loop. */
-static void update_lease(uint64_t event) {
+static void update_lease(uint64_t event, uint64_t phase) {
     if (event == RM_EVENT_ROLE) kw_lease_on_role_change();
     if (event == RM_EVENT_ROLE || event == RM_EVENT_CONFIG) kw_identity_invalidate();
     if (event == RM_EVENT_LOOP || event == RM_EVENT_LOADING) kw_lease_enforce();
     if (event == RM_EVENT_LOADING) kw_fence_recheck();
     if (event == RM_EVENT_LOOP) kw_identity_announce();
+    if (event == RM_EVENT_LOADING) kw_aof_on_loading(phase == RM_LOADING_ENDED);
+    if (event == RM_EVENT_SHUTDOWN) kw_aof_on_shutdown();
+    if (event == RM_EVENT_CRON) kw_aof_invalidate();
+    if (event == RM_EVENT_LOOP) kw_aof_update();
 }
 
 static void on_server_event(rm_context *context, rm_event event, uint64_t phase, void *data) {
     (void)context;
     if (event.id == RM_EVENT_LOOP || event.id == RM_EVENT_CRON) kw_handover_tick(event.id == RM_EVENT_CRON);
     if (event.id == RM_EVENT_ROLE) kw_handover_reset();
-    update_lease(event.id);
+    update_lease(event.id, phase);
     switch (event.id) {
     case RM_EVENT_LOOP:
         if (phase == RM_LOOP_AFTER_SLEEP) kw_filter_on_loop();
@@ -97,7 +120,7 @@ static void on_server_event(rm_context *context, rm_event event, uint64_t phase,
 
 static bool subscribe(rm_context *context) {
     static const uint64_t events[] = {RM_EVENT_ROLE,  RM_EVENT_LOOP,    RM_EVENT_CLIENT, RM_EVENT_CONFIG,
-                                      RM_EVENT_FLUSH, RM_EVENT_LOADING, RM_EVENT_CRON};
+                                      RM_EVENT_FLUSH, RM_EVENT_LOADING, RM_EVENT_CRON,   RM_EVENT_SHUTDOWN};
     for (size_t i = 0; i < sizeof events / sizeof *events; i++)
         if (rm.SubscribeToServerEvent(context, (rm_event){events[i], 1}, on_server_event) != RM_OK) return false;
     int types = RM_ON_GENERIC | RM_ON_HASH | RM_ON_EXPIRED | RM_ON_EVICTED | RM_ON_LOADED;

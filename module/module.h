@@ -13,20 +13,25 @@
 
 #include <stdbool.h>
 
-enum { KW_SLOTS = 16384, KW_NO_SLOT = -1 };
-
-/* main.c */
-
-extern rm_api rm;
-extern rm_context *kw_context; /* for calls outside of a command; has database 0 selected */
-
-/* text.c */
+enum { KW_SLOTS = 16384, KW_NO_SLOT = -1, KW_SETTING_SIZE = 512 };
 
 /* Borrowed bytes. */
 typedef struct {
     const char *bytes;
     size_t length;
 } kw_text;
+
+/* main.c */
+
+extern rm_api rm;
+extern rm_context *kw_context; /* for calls outside of a command; has database 0 selected */
+
+/* Frees the result of rm.Call(), which may be NULL. On failure, logs "Cannot <action>" and returns false. */
+bool kw_call_succeeded(rm_reply *reply, const char *action);
+/* Copies a server setting to `value`, truncated if necessary, and returns the copy. It is empty on failure. */
+kw_text kw_setting_get(const char *name, char value[KW_SETTING_SIZE]);
+
+/* text.c */
 
 static inline kw_text kw_text_of(const rm_string *string) {
     kw_text text;
@@ -126,10 +131,37 @@ extern kw_node_id kw_primary_id; /* empty unless the node is a replica */
 void kw_lease_init(rm_context *context);
 rm_command_fn kw_lease_command;
 void kw_lease_on_role_change(void);
+/* Returns true for a cluster node, unless it is a restarted primary that waits for the leader. */
+bool kw_lease_has_started(void);
 /* Applies or lifts the fence. Call it before the server reads its sockets, and never during a command. */
 void kw_lease_enforce(void);
 /* Returns true if a replica may synchronize with this node. */
 bool kw_lease_allows_copy(void);
+
+/* aof.c: whether the append-only file has every write that this node has confirmed */
+
+typedef struct {
+    int64_t is_outdated; /* the file has not been rewritten since a full sync, or is not in use */
+    int64_t size;        /* in bytes, including writes that the server has postponed */
+    int64_t omits_base;  /* a new server does not count its first base file in that size until it restarts */
+    int64_t offset;      /* the replication offset at that size; negative once the file was found to be short */
+    int64_t boot_id;     /* of the host when this was recorded, or 0 */
+} kw_aof_record;
+
+/*
+ * After a restart, the replication offset that the loaded file reaches. It is negated if the file lacked confirmed
+ * writes, and is then -1 if it is unknown. It is 0 once the node serves or replicates, and for a primary that cannot
+ * prove that its file is complete.
+ */
+extern long long kw_aof_loaded_offset;
+
+/* Call it when the server starts to load data, and when it has finished. */
+void kw_aof_on_loading(bool finished);
+void kw_aof_on_shutdown(void);
+/* Requests an update of the record. Call it periodically, and for each message that confirms writes. */
+void kw_aof_invalidate(void);
+/* Runs the requested update, if any. Call it before the server sends its replies. */
+void kw_aof_update(void);
 
 /* fence.c: a primary without a lease. The functions that return bool return false if the file cannot be updated. */
 
@@ -141,6 +173,10 @@ bool kw_fence_load(void);
 /* Enables the lease across restarts. `epoch` is the node's configuration epoch, as the metadata service knows it. */
 bool kw_fence_enable(uint64_t epoch);
 bool kw_fence_disable(void);
+/* Stores the record for the next process. A failed write is repeated with the next call. */
+void kw_fence_save_aof(kw_aof_record record);
+/* Returns what this process, or else the previous one, has stored. */
+kw_aof_record kw_fence_aof(void);
 /* Disables the lease without restoring any slots, because the node has left its cluster. */
 void kw_fence_forget(void);
 /* Fences the node, or keeps it fenced. `after_stall` pauses the clients instead of rejecting their commands. */

@@ -46,7 +46,7 @@ static const struct fault_texts {
     [KW_FAULT_NO_CANDIDATE] = {"failover-blocked", "cannot fail over safely", "cannot fail over safely",
                                "If the primary fails, its shard is unavailable. Fix or restart the replicas."},
     [KW_FAULT_NOT_SAVED] = {"not-saved", "has persistence disabled", "have persistence disabled",
-                            "A restart loses all keys, and a primary that restarts empty also empties its replicas. "
+                            "A restart loses all keys on this node, so the shard then depends on its other nodes. "
                             "Enable persistence unless the data is only a cache."},
     [KW_FAULT_SAVE_FAILED] = {"save-failed", "failed to write to disk", "failed to write to disk",
                               "The node may reject all writes until a save succeeds. Check that the disk has free "

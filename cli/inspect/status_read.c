@@ -115,9 +115,11 @@ static void describe_outage(const struct kw_cli_status *status, const redisReply
         stale = kw_cli_node_is_out_of_sync(node) && kw_cli_list_len(kw_cli_map_get(shard, "in_sync")) == 0;
     }
     if (strcmp(kw_cli_map_text(primary, "lease"), "waiting") == 0) {
-        kw_str_append_text(out,
-                           "has restarted. It has no lease until it has loaded its data, and the metadata leader has "
-                           "compared it with its in-sync replicas. If this persists, restart those that are down.");
+        kw_str_append_text(
+            out,
+            "has restarted. It has no lease until it has loaded its data, and the metadata leader has "
+            "compared it with its replicas. If this persists, restart those that are down. If none is, compare `INFO "
+            "keyspace` on the nodes, and choose the copy to keep with `keyway-cli failover SHARD --force --to NODE`.");
     } else if (strcmp(kw_cli_map_text(primary, "lease"), "expired") == 0) {
         kw_str_append_text(out,
                            "has lost its lease, because an in-sync replica has stopped renewing it. If this persists, "

@@ -24,8 +24,10 @@ static const char *replica_name;
 static unsigned pause_s;
 
 static const struct kw_cli_option options[] = {
-    {"to", "NODE", "Promote this replica (default: the most up-to-date one)", .string = &replica_name,
-     .actions = ON_PROMOTE},
+    {"to", "NODE",
+     "Promote this replica (default: the most up-to-date one). To keep a restarted primary instead, pass its address "
+     "and --force.",
+     .string = &replica_name, .actions = ON_PROMOTE},
     {"force", NULL,
      "Promote immediately, even if the primary is unreachable. Writes that the replica has not received are lost.",
      .flag = &kw_cli.force, .actions = ON_PROMOTE},
@@ -42,8 +44,7 @@ static const struct {
     const char *sign, *advice;
 } hints[] = {
     {"may have more data", "Start a replica if you can. To keep the primary's data and overwrite that of its replicas, "
-                           "run this command again. To keep a replica's data instead, add --to REPLICA"},
-    {"serves again", "Its replicas will copy it"},
+                           "add --to PRIMARY. To keep a replica's data instead, add --to REPLICA"},
     {"without FORCE", "A failed primary is normally replaced automatically. To promote a replica now and lose any "
                       "unreplicated writes, pass --force"},
     {"no replica", "Add a replica with `keyway-cli node add HOST:PORT --replica-of NODE`"},
@@ -93,6 +94,10 @@ static void report_success(const struct kw_cli_context *cli, const char *old, co
         kw_cli_json_print(json_pack("{so so sI sb sI}", "primary", kw_json_text(promoted), "old_primary",
                                     kw_json_text(old), "took_ms", took_ms, "stale", stale, "stale_ms",
                                     stale ? kw_cli_map_int(before, "stale_ms", -1) : -1));
+        return;
+    }
+    if (strcmp(old, promoted) == 0) {
+        (void)printf("Kept %s as the primary. Its replicas will copy it.\n", old);
         return;
     }
     (void)printf("Promoted %s to primary, replacing %s. Writes were paused for less than %llums.\n", promoted, old,
@@ -145,7 +150,7 @@ static int run(struct kw_cli_context *cli) {
     const redisReply *to = node != primary ? node : NULL;
     if (replica_name != NULL) to = kw_cli_cluster_require(cluster, replica_name);
     if (primary == NULL || (replica_name != NULL && to == NULL)) return KW_EXIT_FAILED;
-    if (to == NULL || (to != primary && kw_cli_cluster_primary(cluster, to) == primary))
+    if (to == NULL || ((to != primary || cli->force) && kw_cli_cluster_primary(cluster, to) == primary))
         return fail_over(cli, primary, to);
     kw_report_error(to == primary
                         ? "Node %s is already the primary."

@@ -180,12 +180,15 @@ static bool wait_until_unlisted(struct kw_cli_meta_link *link, const struct kw_c
     uint64_t deadline_ms = kw_clock_ms() + options->timeout_s * 1000ULL;
     struct kw_cli_cluster now = {0};
     bool gone = false;
-    for (uint64_t retry_ms = kw_clock_ms() + FORGET_RETRY_MS; !gone;) {
+    for (uint64_t retry_ms = kw_clock_ms() + FORGET_RETRY_MS, reset_ms = 0; !gone;) {
         if (!kw_cli_cluster_read(&now, link, "node remove")) break;
         const redisReply *node = kw_cli_cluster_by_id(&now, id);
         gone = node == NULL;
-        if (!gone && *emptied == RESET_FAILED && kw_cli_map_int(node, "reachable", 0) == 1)
+        if (!gone && *emptied == RESET_FAILED && kw_cli_map_int(node, "reachable", 0) == 1 &&
+            kw_clock_ms() >= reset_ms) {
             *emptied = reset(kw_cli_map_text(node, "address"), id, &options->login);
+            reset_ms = kw_clock_ms() + FORGET_RETRY_MS;
+        }
         if (!gone && kw_clock_ms() >= retry_ms) {
             forget_again(&now, &options->login, id);
             retry_ms = kw_clock_ms() + FORGET_RETRY_MS;

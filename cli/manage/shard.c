@@ -72,8 +72,7 @@ static bool read_info(const char *address, const struct kw_cli_login *login, str
 /* Checks that the new primary can receive keys from every shard. Returns false after reporting an error. */
 static bool check_dump_formats(struct kw_cli_context *cli) {
     struct kw_node_info added, existing;
-    if (!kw_cli_cluster_read(&cli->cluster, cli->meta, cli->command) || !read_info(cli->args[0], &cli->login, &added))
-        return false;
+    if (!read_info(cli->args[0], &cli->login, &added)) return false;
     KW_CLI_FOREACH (node, cli->cluster.nodes) {
         const char *address = kw_cli_map_text(node, "address");
         if (kw_cli_map_int(node, "slots", 0) == 0 || kw_cli_map_int(node, "reachable", -1) == 0) continue;
@@ -87,13 +86,27 @@ static bool check_dump_formats(struct kw_cli_context *cli) {
     return true;
 }
 
+/* Returns the new shard's primary. If the command is repeated after a failover, it swaps places with a replica. */
+static const char *choose_primary(const struct kw_cli_context *cli) {
+    const redisReply *first = kw_cli_cluster_find(&cli->cluster, cli->args[0]);
+    const redisReply *primary = first != NULL ? kw_cli_cluster_primary(&cli->cluster, first) : NULL;
+    for (unsigned i = 0; primary != NULL && i < request.replica_count; i++) {
+        const char *address = request.replicas[i];
+        if (kw_cli_cluster_find(&cli->cluster, address) != primary) continue;
+        request.replicas[i] = cli->args[0];
+        return address;
+    }
+    return cli->args[0];
+}
+
 static int add(struct kw_cli_context *cli) {
-    struct kw_cli_node_options options = {
-        .login = cli->login, .command = cli->command, .address = cli->args[0], .timeout_s = TIMEOUT_S};
     if (cli->json) kw_report_reserve_output();
+    if (!kw_cli_cluster_read(&cli->cluster, cli->meta, cli->command)) return KW_EXIT_FAILED;
+    struct kw_cli_node_options options = {
+        .login = cli->login, .command = cli->command, .address = choose_primary(cli), .timeout_s = TIMEOUT_S};
     if (!request.empty && !check_dump_formats(cli)) return KW_EXIT_FAILED;
     if (kw_cli_node_add(cli->meta, &options) != KW_EXIT_OK) return KW_EXIT_FAILED;
-    options.replica_of = cli->args[0];
+    options.replica_of = options.address;
     for (unsigned i = 0; i < request.replica_count; i++) {
         options.address = request.replicas[i];
         if (kw_cli_node_add(cli->meta, &options) != KW_EXIT_OK) return KW_EXIT_FAILED;

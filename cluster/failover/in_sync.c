@@ -51,8 +51,8 @@ enum kw_sync kw_sync_next(struct kw_sync_watch *watch, const struct kw_sync_inpu
     if (input->sync == KW_SYNC_OUT) {
         bool can_promise = !input->leased || (input->replica && input->replica->lease == KW_LEASE_HELD);
         /* After a full sync, the append-only file has the earlier data until it is rewritten. */
-        return caught_up && can_promise && input->replica && !input->replica->aof_rewriting ? KW_SYNC_JOINING
-                                                                                            : KW_SYNC_OUT;
+        bool has_saved = input->replica && !input->replica->aof_rewriting && !input->replica->aof_stale;
+        return caught_up && can_promise && has_saved ? KW_SYNC_JOINING : KW_SYNC_OUT;
     }
     if (is_behind(watch, input)) return KW_SYNC_OUT;
     /* A grant from this leader has voided any delayed one that omits the replica. */

@@ -17,6 +17,7 @@
  */
 #include "cluster/failover/plan.h"
 
+#include <stdlib.h>
 #include <string.h>
 
 #include "cluster/failover/in_sync.h"
@@ -58,7 +59,8 @@ static void wait_for(struct kw_failover_next *next, unsigned ms) {
 }
 
 static bool is_primary(const struct kw_failover_input *input, unsigned index) {
-    return input->nodes[index].primary_index == (int)index && input->nodes[index].slots > 0;
+    const struct kw_failover_node *node = &input->nodes[index];
+    return node->primary_index == (int)index && (node->slots > 0 || node->importing);
 }
 
 static int find_node(const struct kw_failover_input *input, const char *id) {
@@ -78,7 +80,23 @@ static bool is_planned(const struct kw_failover_input *input) {
     return input->op && input->op->reason == KW_FAILOVER_PLANNED;
 }
 
+static bool accepts_loss(const struct kw_failover_input *input) {
+    return is_forced(input) || (input->unclean && !is_planned(input));
+}
+
 enum lead { LEAD_NONE, LEAD_POSSIBLE, LEAD_CERTAIN };
+
+/* Compares the replica with a restarted primary whose append-only file lacked confirmed writes. */
+static enum lead find_lead_over_short_file(const struct kw_failover_input *input,
+                                           const struct kw_failover_node *replica) {
+    const struct kw_node_info *info = replica->info, *primary = input->nodes[replica->primary_index].info;
+    bool running = kw_witness_is_valid(info), complete = info->aof_offset > 0;
+    bool ahead = !primary->aof_stale && (running ? info->offset : llabs(info->aof_offset)) > -primary->aof_offset;
+    if (replica->sync != KW_SYNC_IN) return ahead || (complete && input->durable) ? LEAD_POSSIBLE : LEAD_NONE;
+    if (!running && !complete && !ahead) return LEAD_NONE;
+    /* An operator may have removed a FLUSHALL from the primary's file. */
+    return !running && info->keys == 0 && primary->keys > 0 ? LEAD_POSSIBLE : LEAD_CERTAIN;
+}
 
 /* Returns whether the replica has writes that its primary lost in a restart. An append-only file stores no offset. */
 static enum lead find_lead(const struct kw_failover_input *input, const struct kw_failover_node *replica) {
@@ -86,14 +104,18 @@ static enum lead find_lead(const struct kw_failover_input *input, const struct k
     const struct kw_replication_position *recovered = &input->nodes[replica->primary_index].recovered;
     if (primary->loading) return LEAD_POSSIBLE;
     if (info->keys > 0 && primary->keys == 0) return LEAD_CERTAIN;
+    bool member = replica->sync == KW_SYNC_IN;
+    enum lead lead = primary->aof_offset < 0 ? find_lead_over_short_file(input, replica) : LEAD_NONE;
+    if (lead != LEAD_NONE) return lead;
+    if (info->keys > 0 && primary->aof_stale) return LEAD_POSSIBLE;
     if (strcmp(info->replid, primary->replid2) == 0) /* it has loaded a snapshot of the same history */
         return info->offset >= primary->second_offset ? LEAD_CERTAIN : LEAD_NONE;
     bool stale =
         recovered->replid[0] && strcmp(info->replid, recovered->replid) == 0 && info->offset <= recovered->offset;
-    if (stale && replica->sync != KW_SYNC_IN) return LEAD_NONE;
+    if ((stale || primary->aof_offset > 0) && !member) return LEAD_NONE;
     if (kw_witness_is_valid(info)) return !primary->aof_enabled || input->durable ? LEAD_POSSIBLE : LEAD_NONE;
     if (primary->aof_enabled || info->keys == 0) return LEAD_NONE;
-    if (replica->sync != KW_SYNC_IN) return LEAD_POSSIBLE;
+    if (!member) return LEAD_POSSIBLE;
     if (info->aof_enabled) return LEAD_CERTAIN;
     if (replica->history != kw_sync_history(info->replid)) return LEAD_NONE;
     /* The primary's snapshot predates its promotion, unless the record is out of date. Offsets continue across one. */
@@ -109,8 +131,7 @@ static const char *check_membership(const struct kw_failover_input *input, const
     const struct kw_node_info *info = node->info;
     bool restarted = input->nodes[node->primary_index].restarted;
     enum lead lead = restarted ? find_lead(input, node) : LEAD_NONE;
-    bool accepts_loss = is_forced(input) || (input->unclean && !is_planned(input));
-    if (accepts_loss && (!restarted || lead == LEAD_CERTAIN)) return NULL;
+    if (accepts_loss(input) && (!restarted || lead == LEAD_CERTAIN)) return NULL;
     if (is_forced(input) && strcmp(input->op->to, node->id) == 0) return NULL;
     if (lead == LEAD_POSSIBLE && (node->sync != KW_SYNC_IN || !kw_witness_is_valid(info)))
         return "the data of a replica may be newer or older than what the primary has loaded";
@@ -135,10 +156,12 @@ static const char *check_candidate(const struct kw_failover_input *input, const 
     if (info->syncing || info->loading) return "its replicas are still loading data";
     const struct kw_failover_node *primary = &input->nodes[node->primary_index];
     bool abandons_data = is_forced(input) && primary->health != KW_HEALTH_UP && !primary->restarted;
-    if (!kw_witness_is_valid(info) && info->keys == 0 && !abandons_data) return "its replicas have never been in sync";
-    if (info->maxmemory && info->used_memory > info->maxmemory) {
+    if (!kw_witness_is_valid(info) && info->keys == 0 && llabs(info->aof_offset) <= 1 && !abandons_data)
+        return "its replicas have never been in sync";
+    /* The replica of a full cache is always near its limit, on either side. */
+    bool too_small = info->maxmemory && info->used_memory - info->maxmemory > info->maxmemory / 4;
+    if (too_small && !info->never_evicts && !accepts_loss(input))
         return "its replicas exceed their maxmemory and would evict keys if promoted";
-    }
     return check_membership(input, node);
 }
 
@@ -227,6 +250,10 @@ static bool took_over_recently(const struct kw_failover_input *input, const stru
     return node->took_over_ms && input->now_ms - node->took_over_ms < FLAP_GRACE_MS;
 }
 
+static bool is_target_up(const struct kw_failover_node *source) {
+    return source->handover_target->health == KW_HEALTH_UP;
+}
+
 /*
  * Starts a failover. An unresponsive primary is fenced before its replicas' offsets are read, so here they only show
  * that a candidate exists. A recently promoted primary gets a grace period, or two slow nodes would flap forever.
@@ -240,8 +267,10 @@ static void start_failover(struct kw_failover_next *next, const struct kw_failov
             "it is unresponsive, but it recently replaced another unresponsive primary and gets more time to recover");
         return;
     }
-    if (node->handover_target && node->handover_target->health != KW_HEALTH_UP) {
-        raise_alarm(next, primary, handover_unknown); /* that shard's failover comes first */
+    /* A failover that gave up on the handover is retried after a pause, which is longer while the target is down. */
+    if (node->handover_target && node->aborted_ms &&
+        input->now_ms - node->aborted_ms < (is_target_up(node) ? GOSSIP_MS : GIVE_UP_MS)) {
+        raise_alarm(next, primary, handover_unknown);
         return;
     }
     int to = choose_replica(next, input, primary, gone ? node->health_ms : 1);
@@ -253,16 +282,18 @@ static void start_failover(struct kw_failover_next *next, const struct kw_failov
 }
 
 /*
- * Starts the first possible failover, skipping shards that cannot be recovered. Any number of primaries may be down.
- * If the metadata nodes are merely cut off from one, its lease ends before a replica takes over.
+ * Unless `next` has a step already, starts the first possible failover, skipping shards that cannot be recovered. Any
+ * number of primaries may be down. If the metadata nodes are merely cut off from one, its lease ends before a replica
+ * takes over.
  *
  * A pause does not cover a restarted primary that has lost data, because only its replicas still have that.
  */
 static void start_first_failover(struct kw_failover_next *next, const struct kw_failover_input *input,
-                                 enum kw_health health) {
+                                 enum kw_health health, bool hands_over) {
+    if (next->action != KW_DO_NOTHING && next->action != KW_DO_ALARM) return;
     for (unsigned i = 0; i < input->count; i++) {
         const struct kw_failover_node *node = &input->nodes[i];
-        if (!is_primary(input, i) || node->health != health) continue;
+        if (!is_primary(input, i) || node->health != health || hands_over != (node->handover_target != NULL)) continue;
         if (node->restarted && kw_failover_may_keep(input, i)) continue;
         if (input->paused && (!node->restarted || node->info->loading)) {
             raise_alarm(next, i, "automatic failover is paused");
@@ -278,36 +309,42 @@ static void detect(struct kw_failover_next *next, const struct kw_failover_input
         wait_for(next, SETTLE_MS);
         return;
     }
-    start_first_failover(next, input, KW_HEALTH_GONE);
-    if (next->action == KW_DO_NOTHING || next->action == KW_DO_ALARM)
-        start_first_failover(next, input, KW_HEALTH_UNRESPONSIVE);
+    /* The sources of handovers come last, because their failovers may have to wait for another shard. */
+    start_first_failover(next, input, KW_HEALTH_GONE, false);
+    start_first_failover(next, input, KW_HEALTH_UNRESPONSIVE, false);
+    start_first_failover(next, input, KW_HEALTH_GONE, true);
+    start_first_failover(next, input, KW_HEALTH_UNRESPONSIVE, true);
 }
 
 /* ---- restarted primaries */
 
 /*
- * Returns true if the restarted primary must wait for this replica, or be replaced by it. Any replica can confirm a
- * durable write, even one outside the in-sync set.
+ * Returns true if the restarted primary must wait for this replica, or be replaced by it. A replica outside the in-sync
+ * set counts too if it can have confirmed a durable write, or if the primary has no up-to-date append-only file.
  */
 static bool outranks(const struct kw_failover_input *input, const struct kw_failover_node *replica,
                      const struct kw_failover_node *primary) {
     const struct kw_node_info *own = primary->info, *info = replica->info;
     bool member = replica->sync == KW_SYNC_IN, needed = member || input->durable;
-    if (replica->health == KW_HEALTH_GONE)
-        return needed && !replica->volatile_only && (own->keys == 0 || !own->aof_enabled);
+    bool lost_data = own->keys == 0 || own->aof_stale, in_doubt = lost_data || !own->aof_enabled;
+    if (replica->health == KW_HEALTH_GONE) {
+        if (replica->volatile_only) return false;
+        if (needed && own->aof_offset < 0) return true;
+        return !replica->was_empty && (needed ? in_doubt : lost_data && !input->unclean);
+    }
     if (replica->health == KW_HEALTH_UNRESPONSIVE) /* it may still have its data in memory */
-        return needed || (own->keys == 0 && !input->unclean);
-    if (!info || info->loading || replica->info_ms < primary->health_ms) return needed || own->keys == 0;
-    if (!needed) return info->keys > 0 && own->keys == 0;
-    if (!kw_node_info_is_replica(info)) return member || (info->keys > 0 && own->keys == 0);
-    return find_lead(input, replica) != LEAD_NONE ||
-           (!input->paused && !input->durable && !check_candidate(input, replica));
+        return needed || (in_doubt && !input->unclean);
+    if (!info || info->loading || replica->info_ms < primary->health_ms) return needed || in_doubt;
+    if (!kw_node_info_is_replica(info)) return member || (info->keys > 0 && lost_data);
+    enum lead lead = find_lead(input, replica);
+    if (!needed) return lead == LEAD_CERTAIN || (lead == LEAD_POSSIBLE && !input->unclean);
+    return lead != LEAD_NONE || (!input->paused && !input->durable && !check_candidate(input, replica));
 }
 
-/* A primary without slots cannot be replaced. */
+/* The primary of an empty shard is not replaced. */
 bool kw_failover_may_keep(const struct kw_failover_input *input, unsigned primary) {
     const struct kw_failover_node *node = &input->nodes[primary];
-    for (unsigned i = 0; i < input->count && node->slots > 0; i++) {
+    for (unsigned i = 0; i < input->count && is_primary(input, primary); i++) {
         if (i != primary && input->nodes[i].primary_index == (int)primary && outranks(input, &input->nodes[i], node))
             return false;
     }
@@ -636,13 +673,24 @@ static bool is_still_unleased(struct kw_failover_next *next, const struct kw_fai
     return false;
 }
 
-/* A replica that has not heard of a handover would win the slots back, and both shards would lose keys. */
+/*
+ * A replica that has not heard of a handover would win the slots back, and both shards would lose keys. It is not
+ * enough to unassign them there. The old primary can restart and claim them again, and its successor then inherits that
+ * claim.
+ */
 static bool knows_handover(struct kw_failover_next *next, const struct kw_failover_input *input, unsigned from,
                            unsigned to) {
-    if (!input->nodes[from].handover_target || input->progress.handover_canceled || is_forced(input)) return true;
-    wait_for(next, EPOCH_POLL_MS);
-    if (input->now_ms - input->progress.since_ms >= GIVE_UP_MS)
+    const struct kw_failover_progress *progress = &input->progress;
+    if (!input->nodes[from].handover_target || progress->handover_canceled || progress->handover_known ||
+        progress->handover_waived || is_forced(input))
+        return true;
+    if (input->now_ms - progress->since_ms >= GIVE_UP_MS || !is_target_up(&input->nodes[from])) {
         cancel_when_safe(next, input, from, to, handover_unknown);
+    } else if (input->now_ms - progress->view_ms < EPOCH_POLL_MS) {
+        wait_for(next, EPOCH_POLL_MS);
+    } else {
+        set_action(next, KW_DO_VIEW, (int)to, NULL);
+    }
     return false;
 }
 
@@ -668,7 +716,7 @@ static void promote(struct kw_failover_next *next, const struct kw_failover_inpu
     enum kw_health health = input->nodes[to].health;
     /* Without a leader to extend its first lease, a promoted node drops its slots. */
     bool dropped = input->nodes[to].info && kw_node_info_is_fenced(input->nodes[to].info);
-    if (progress->view_ms && progress->primary && (progress->slots || dropped)) {
+    if (progress->view_ms && progress->primary && (progress->slots || dropped || input->nodes[from].importing)) {
         complete_promotion(next, input, from, to);
     } else if (is_lost(input, to)) {
         choose_again(next, input, from, to);

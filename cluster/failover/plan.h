@@ -19,6 +19,7 @@ struct kw_failover_node {
     const char *id;                  /* borrowed */
     int primary_index;               /* its own index for a primary; -1 if unknown */
     unsigned slots;                  /* number of slots owned */
+    bool importing;                  /* it owns none yet, but may have the only copy of migrated keys */
     enum kw_health health;           /* majority vote of the metadata nodes */
     uint64_t health_ms;              /* time of the last health change */
     uint64_t took_over_ms;           /* when it replaced an unresponsive primary under this leader; 0 if never */
@@ -28,12 +29,14 @@ struct kw_failover_node {
     enum kw_sync sync;               /* a replica's place in the in-sync set */
     uint64_t history;                /* of a member; see kw_map_node */
     bool restarted;                  /* a primary whose new process has no lease yet; its health is GONE */
-    bool volatile_only;              /* when it last reported, it had no keys or saved none to disk */
+    bool volatile_only;              /* when it last reported, it saved nothing to disk */
+    bool was_empty;                  /* when it last reported, it had no keys */
     bool restricted;                 /* a replica that must not be promoted, because needed commands are denied */
     bool needs_module;               /* a replica that may be promoted only if it has loaded the module */
     struct kw_replication_position recovered; /* a restarted primary has every write up to here */
-    /* Borrowed; the primary that may have taken slots from this one in an atomic migration, or NULL. */
+    /* Borrowed; the primary to which this one is handing slots over, or NULL. */
     const struct kw_failover_node *handover_target;
+    uint64_t aborted_ms; /* when its last failover was canceled; 0 if none */
 };
 
 enum {
@@ -62,6 +65,8 @@ struct kw_failover_progress {
     uint64_t bumped_ms;            /* when BUMP was sent to `to` or another node */
     uint64_t fenced_ms;            /* when the proxies stopped sending to `from` (if planned: durable writes); or 0 */
     bool handover_canceled;        /* the `handover_target` of `from` has not taken the slots, and never will */
+    bool handover_known;           /* `to` has heard that the target has taken the slots */
+    bool handover_waived;          /* an operator has forced the failover without waiting for the outcome */
     uint64_t revoke_ms;            /* send time of the last REVOKE that got a reply; 0 if none */
     long long revoke_serial;       /* of that replica's lease; a restart or another primary changes it */
     uint64_t unleased_ms;          /* since when `from` has had no lease, as of that reply; 0 if it may have one */

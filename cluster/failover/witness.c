@@ -1,6 +1,7 @@
 /* Quorum checks for durable writes. Offsets are comparable only within one history, identified by a replication ID. */
 #include "cluster/failover/witness.h"
 
+#include <stdlib.h>
 #include <string.h>
 
 #include "cluster/failover/in_sync.h"
@@ -21,7 +22,24 @@ bool kw_witness_is_valid(const struct kw_node_info *replica) {
     return strcmp(replica->link, "up") == 0 || replica->link_down_s >= 0;
 }
 
+/* Returns true for a member that has restarted, and knows which offset its append-only file reaches. */
+static bool has_reloaded(const struct kw_failover_node *node) {
+    return node->sync == KW_SYNC_IN && llabs(node->info->aof_offset) > 1;
+}
+
+static long long offset_of(const struct kw_failover_node *node) {
+    return has_reloaded(node) ? llabs(node->info->aof_offset) : node->info->offset;
+}
+
+/* A power failure can falsify what a restarted member reports, so it counts only if the primary has lost writes. */
+static bool is_witness(const struct kw_failover_node *node, const struct kw_failover_node *primary) {
+    return kw_witness_is_valid(node->info) ||
+           (primary->restarted && primary->info->aof_offset < 0 && has_reloaded(node));
+}
+
 bool kw_witness_covers(const struct kw_failover_node *one, const struct kw_failover_node *other) {
+    if (one->sync == other->sync && (has_reloaded(one) || has_reloaded(other)))
+        return offset_of(one) >= offset_of(other); /* the members share a history */
     if (strcmp(one->info->replid, other->info->replid) == 0) return one->info->offset >= other->info->offset;
     /* A replica that is still in an earlier history has confirmed nothing to this primary, whatever its offset. */
     if (strcmp(one->info->replid2, other->info->replid) == 0) return true;
@@ -32,11 +50,11 @@ bool kw_witness_covers(const struct kw_failover_node *one, const struct kw_failo
 bool kw_witness_has_quorum(const struct kw_failover_input *input, unsigned primary, unsigned candidate,
                            uint64_t since_ms) {
     unsigned covered = 0;
-    if (!kw_witness_is_valid(input->nodes[candidate].info)) return false;
+    if (!is_witness(&input->nodes[candidate], &input->nodes[primary])) return false;
     for (unsigned i = 0; i < input->count; i++) {
         const struct kw_failover_node *node = &input->nodes[i];
         if (!is_replica_of(input, i, primary) || !node->info || node->info_ms < since_ms) continue;
-        covered += kw_witness_is_valid(node->info) && kw_witness_covers(&input->nodes[candidate], node);
+        covered += is_witness(node, &input->nodes[primary]) && kw_witness_covers(&input->nodes[candidate], node);
     }
     return covered >= quorum_size(input, primary);
 }

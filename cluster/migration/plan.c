@@ -18,7 +18,7 @@
  *   - A large key blocks both nodes. Its size is recorded first, so that no leader mistakes that for a failure.
  *   - The source dies. Its successor is promoted and marked as migrating atomically (raft/failover/takeover.c).
  *   - The source dies after TAKE. An uninformed successor would reclaim the slots, and the target would drop their
- *     keys, so the promotion also removes those slots from the successor.
+ *     keys, so the failover waits until the successor has heard of TAKE. A forced one unassigns the slots instead.
  */
 #include "cluster/migration/plan.h"
 

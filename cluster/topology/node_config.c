@@ -6,6 +6,8 @@
  *
  * One atomic CONFIG SET writes this marker and the managed values. CONFIG REWRITE saves both, and a restart without it
  * loses both. A marker with the run ID of an earlier process therefore came from the configuration file.
+ *
+ * After a restart, the module changes the first setting by itself, and adds only that word (module/lease.c).
  */
 #include "cluster/topology/node_config.h"
 
@@ -55,9 +57,13 @@ static const char *current_value(const redisReply *config, const char *name) {
     return kw_redis_text(kw_redis_map_get(config, name));
 }
 
-static const char *find_marker(const redisReply *config) {
+static const char *find_word(const redisReply *config, const char *prefix) {
     const char *value = current_value(config, MARKER_SETTING);
-    return value ? strstr(value, MARKER_PREFIX) : NULL;
+    return value ? strstr(value, prefix) : NULL;
+}
+
+static const char *find_marker(const redisReply *config) {
+    return find_word(config, MARKER_PREFIX);
 }
 
 static const char *run_id_of(const char *info) {
@@ -75,16 +81,15 @@ static bool has_managed_values(const redisReply *config) {
 
 /* Returns true if the node is managed, but its marker was overwritten. */
 static bool lost_marker(const redisReply *config) {
-    return !find_marker(config) && has_managed_values(config);
+    return !find_word(config, "keyway:") && has_managed_values(config);
 }
 
 /* Fills plan->saved with the values that the node had before it was managed. */
 static void read_saved_values(struct kw_node_config_plan *plan, const redisReply *config) {
-    const char *marker = find_marker(config);
     for (size_t i = 0; i < KW_MANAGED_SETTINGS; i++) {
         char field[FIELD_SIZE];
-        int field_len = snprintf(field, sizeof(field), " keyway:%s=", managed[i].name);
-        const char *found = marker ? strstr(marker, field) : NULL;
+        int field_len = snprintf(field, sizeof(field), "keyway:%s=", managed[i].name);
+        const char *found = find_word(config, field);
         const char *value = found ? found + field_len : current_value(config, managed[i].name);
         if (lost_marker(config) && managed[i].fallback) value = managed[i].fallback;
         if (value) snprintf(plan->saved[i], sizeof(plan->saved[i]), "%.*s", (int)strcspn(value, " "), value);
@@ -126,7 +131,7 @@ static bool is_file_affected(const char *info, const redisReply *config) {
 }
 
 void kw_node_config_plan_restore(struct kw_node_config_plan *plan, const char *info, const redisReply *config) {
-    const char *ignored = current_value(config, MARKER_SETTING), *marker = find_marker(config);
+    const char *ignored = current_value(config, MARKER_SETTING), *marker = find_word(config, "keyway:");
     *plan = (struct kw_node_config_plan){.file_affected = is_file_affected(info, config)};
     read_saved_values(plan, config);
     for (size_t i = 0; i < KW_MANAGED_SETTINGS; i++) {

@@ -52,6 +52,8 @@ static const struct field fields[] = {
     NUMBER("expired_keys", expired_keys),
     NUMBER("keyspace_hits", hits),
     NUMBER("keyspace_misses", misses),
+    NUMBER("keyway_lacks_aof", aof_stale),
+    NUMBER("keyway_aof_offset", aof_offset),
     NUMBER("keyway_lease_serial", lease_serial),
     NUMBER("keyway_lease_tag", lease_tag),
     NUMBER("keyway_lease_confirmed_mask", lease_confirmed),
@@ -120,6 +122,8 @@ bool kw_node_info_parse(struct kw_node_info *out, const char *text, size_t len) 
             out->module_version = kw_signed_digits(line.data + strlen(module), line.data + line.len);
         if (kw_starts_with(line.data, line.len, keys))
             out->keys = kw_signed_digits(line.data + strlen(keys), line.data + line.len);
+        out->aof_rewriting |= kw_arg_equals(line, "aof_rewrite_scheduled:1");
+        out->never_evicts |= kw_arg_equals(line, "maxmemory_policy:noeviction");
         out->followers += kw_node_info_is_follower(line.data, line.len);
         struct kw_arg value = line, name = kw_arg_cut(&value, ':');
         if (kw_arg_equals(name, "keyway_lease")) out->lease = parse_lease(value);
@@ -129,6 +133,7 @@ bool kw_node_info_parse(struct kw_node_info *out, const char *text, size_t len) 
         }
     }
     out->replicas -= out->followers;
+    if (!out->aof_enabled) out->aof_stale = out->aof_offset = 0;
     return out->role[0] != '\0';
 }
 

@@ -45,7 +45,9 @@ struct kw_node_info {
     long long replicas;              /* connected replicas, even if still syncing, but not followers */
     long long followers;             /* see kw_node_info_is_follower() */
     long long syncing, loading;      /* 1 during a full sync, or while loading data */
-    long long aof_rewriting;         /* 1 while the append-only file is incomplete after a full sync */
+    long long aof_rewriting;         /* 1 while a rewrite of the append-only file runs or awaits a retry */
+    long long aof_stale;             /* 1 if the append-only file, or the one that a restarted primary loaded, is old */
+    long long aof_offset;            /* negative if that file lacked confirmed writes; see kw_aof_loaded_offset */
     long long maxmemory, used_memory;
     long long aof_enabled;                         /* 1 if the append-only file is enabled */
     long long aof_size, aof_base_size, aof_buffer; /* AOF bytes: total, base snapshot, and buffered */
@@ -55,6 +57,7 @@ struct kw_node_info {
     long long hits, misses;                        /* key lookups */
     long long module_version;                      /* of keyway.so, or 0 */
     bool has_module;                               /* keyway.so is loaded */
+    bool never_evicts;                             /* maxmemory-policy is noeviction */
     enum kw_lease_status lease;
     long long lease_serial, lease_tag;        /* identify the last grant; see module/lease.c */
     long long lease_confirmed, lease_overdue; /* masks with a bit for each member of that grant */

@@ -19,6 +19,7 @@
 #include "base/resp/command.h"
 #include "base/tls/tls.h"
 #include "cluster/keyspace/namespace.h"
+#include "cluster/topology/node_info.h"
 #include "cluster/topology/shard_ids.h"
 #include "lua/rewrite/database_scripts.h"
 #include "lua/scripts/embedded.h"
@@ -44,6 +45,7 @@ struct info {
     struct kw_server *server;
     struct kw_topology *topology; /* owned reference */
     struct kw_args sections;      /* the Redis sections that the client requested */
+    struct kw_args fenced;        /* the addresses of the primaries that have no lease */
     bool shows_cluster;
     struct kw_local_address address;
     bool with_sizes; /* the shards also report their database sizes */
@@ -59,6 +61,7 @@ static void info_free(void *context) {
     kw_stats_deinit(&info->stats);
     kw_topology_unref(info->topology);
     kw_args_deinit(&info->sections);
+    kw_args_deinit(&info->fenced);
     kw_free(info);
 }
 
@@ -226,6 +229,9 @@ static void print_shards(const struct info *info, struct kw_str *out) {
     for (int i = kw_topology_next_shard(topology, ids, 0); i >= 0; i = kw_topology_next_shard(topology, ids, ids[i])) {
         const struct kw_topo_node *node = &topology->nodes[i];
         const char *state = node->failed ? "failed" : node->reachable ? "ok" : "unreachable";
+        for (size_t j = 0; j < info->fenced.argc; j++) {
+            if (kw_arg_equals(info->fenced.argv[j], node->addr)) state = "fenced";
+        }
         kw_str_printf(out, "shard%u:primary=%s,slots=%u,replicas=%u,state=%s\r\n", ids[i], node->addr, node->slot_count,
                       node->replica_count, state);
     }
@@ -350,7 +356,12 @@ static void merge_shard_reply(struct kw_worker *worker, struct info *info, struc
     }
     const char *end = memchr(text, '\n', len);
     size_t header = end ? (size_t)(end - text) + 1 : len;
-    if (len - header > 2) kw_info_merge_add(&info->text, text + header, len - header - 2);
+    struct kw_node_info node;
+    if (info->redis && len - header > 2) kw_info_merge_add(&info->text, text + header, len - header - 2);
+    if (info->keyway && kw_node_info_parse(&node, text, len) && kw_node_info_is_fenced(&node)) {
+        struct kw_arg address = kw_arg_of(kw_group_part_name(worker, part));
+        kw_args_add(&info->fenced, &address, 1);
+    }
     kw_free(text);
 }
 
@@ -363,7 +374,7 @@ static bool on_shard_replies(struct kw_worker *worker, struct kw_request *parent
     for (uint32_t i = 0; i < group->part_count; i++) {
         if (group->parts[i]->reply_type == '-') continue;
         info->replied++;
-        if (info->redis) merge_shard_reply(worker, info, group->parts[i]);
+        merge_shard_reply(worker, info, group->parts[i]);
     }
     kw_info_merge_derive(&info->text);
     if (info->with_sizes) set_keyspace(info);
@@ -410,8 +421,8 @@ static void build_query(const struct info *info, struct kw_str *query) {
         kw_db_script_put_shard_call(query, kw_lua_shard_info, NULL, info->sections.argv, info->sections.argc);
         return;
     }
-    /* If no Redis section is requested, the query only checks which shards reply. */
-    kw_resp_command_start(query, info->sections.argc, info->redis ? "INFO" : "INFO server");
+    /* If no Redis section is requested, the query only checks which shards serve. */
+    kw_resp_command_start(query, info->sections.argc, info->redis ? "INFO" : "INFO replication keyway");
     kw_resp_args(query, info->sections.argv, info->sections.argc);
 }
 

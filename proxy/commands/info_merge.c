@@ -389,7 +389,7 @@ static void parse_field(struct kw_info_merge *merge, size_t section, const char 
 
 /* Keyway's module is hidden from clients. */
 static bool is_keyway_module_line(const char *line, size_t len) {
-    static const char *const prefixes[] = {"module:name=keyway,", "keyway_lease", "latency_percentiles_usec_kw."};
+    static const char *const prefixes[] = {"module:name=keyway,", "keyway_", "latency_percentiles_usec_kw."};
     for (size_t i = 0; i < KW_ARRAY_LEN(prefixes); i++) {
         if (len >= strlen(prefixes[i]) && strncasecmp(line, prefixes[i], strlen(prefixes[i])) == 0) return true;
     }

@@ -269,6 +269,16 @@ static unsigned weakest_durable(const struct kw_meta_sync *sync) {
     return weakest;
 }
 
+static unsigned strongest_durable(const struct kw_meta_sync *sync) {
+    const struct kw_families *families = kw_namespace_families();
+    unsigned strongest = kw_server_limits(sync->server)->durable;
+    for (size_t i = 0; i < kw_families_count(families); i++) {
+        unsigned level = (unsigned)kw_families_rules(families, i)->durable;
+        if (level > strongest) strongest = level;
+    }
+    return strongest;
+}
+
 static void on_durable_recorded(void *ctx, int err, const char *reply, size_t len) {
     struct kw_meta_sync *sync = ctx;
     unsigned level = sync->durable_sent;
@@ -282,7 +292,9 @@ static void on_durable_recorded(void *ctx, int err, const char *reply, size_t le
 
 void kw_meta_sync_record_durable(struct kw_meta_sync *sync) {
     unsigned level = weakest_durable(sync);
-    if (!level || sync->durable_sent || sync->closed) return;
+    if (sync->closed) return;
+    kw_meta_client_set_durable(sync->client, strongest_durable(sync));
+    if (!level || sync->durable_sent) return;
     if (level == sync->server->durable_recorded && !sync->durable_stale) return;
     char key[KW_DURABLE_KEY_SIZE];
     snprintf(key, sizeof(key), KW_DURABLE_KEY_FORMAT, level);

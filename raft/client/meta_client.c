@@ -56,7 +56,7 @@ struct kw_meta_client {
     struct kw_meta_client_options opts;        /* its strings are not used */
     char *secret;                              /* owned; may be NULL */
     char *id, *address, *proxy_version, *user; /* owned; id is NULL if it does not register */
-    unsigned workers, sentinel_port;
+    unsigned workers, sentinel_port, durable;
     char *settings; /* owned; report on cluster-wide settings, or NULL */
     struct kw_meta_nodes nodes;
     struct kw_meta_calls calls;
@@ -176,6 +176,7 @@ static void send_register(struct kw_meta_client *c) {
     struct kw_str report = {0};
     if (c->draining) kw_str_append_text(&report, "draining;");
     if (c->sentinel_port) kw_str_printf(&report, "sentinel %u;", c->sentinel_port);
+    if (c->durable) kw_str_printf(&report, "replicas %u;", c->durable);
     if (c->user) kw_str_printf(&report, "user %s;", c->user);
     if (c->settings) kw_str_append_text(&report, c->settings);
     send_internal(c, KW_META_CALL_REGISTER,
@@ -726,6 +727,10 @@ void kw_meta_client_set_draining(struct kw_meta_client *c, bool draining) {
     c->draining = draining;
     c->register_due_ms = kw_clock_ms();
     arm_timer(c);
+}
+
+void kw_meta_client_set_durable(struct kw_meta_client *c, unsigned replicas) {
+    c->durable = replicas;
 }
 
 void kw_meta_client_status(const struct kw_meta_client *c, struct kw_meta_client_status *status) {

@@ -119,6 +119,8 @@ void kw_meta_client_report(struct kw_meta_client *client, const char *settings);
 
 /* Sets the `draining` field of this proxy in KEYWAY PROXIES, and registers again if it changed. */
 void kw_meta_client_set_draining(struct kw_meta_client *client, bool draining);
+/* Reports with the next registration that some writes of this proxy need this many replicas. */
+void kw_meta_client_set_durable(struct kw_meta_client *client, unsigned replicas);
 
 void kw_meta_client_status(const struct kw_meta_client *client, struct kw_meta_client_status *status);
 

@@ -57,7 +57,7 @@ static void handle_failover(struct kw_api_call *call) {
     if (node < 0 || !parse_options(call, map, &to, &force)) return;
     int from = map->nodes[node].primary_index;
     if (to < 0 && from != node && call->arg_count == 1) to = node; /* naming a replica selects it as the target */
-    if (from < 0 || (to >= 0 && (map->nodes[to].primary_index != from || to == from))) {
+    if (from < 0 || (to >= 0 && (map->nodes[to].primary_index != from || (to == from && !force)))) {
         kw_str_resp_error(call->out,
                           "ERR the TO node is not a replica in that shard. KEYWAY SHARDS lists the replicas");
         return;

@@ -10,6 +10,7 @@
 #include "base/base.h"
 #include "base/clock.h"
 #include "raft/commands/history.h"
+#include "raft/commands/proxies.h"
 #include "raft/failover/maintenance.h"
 #include "raft/state/history/history.h"
 
@@ -143,6 +144,23 @@ static void add_unprotected_shards(const struct kw_api *api, struct kw_api_list 
         kw_str_deinit(&text);
     }
     kw_free(shard_ids);
+}
+
+void kw_api_durability_problems(const struct kw_api *api, struct kw_api_list *list) {
+    const struct kw_map *map = kw_api_slot_map(api);
+    unsigned needed = kw_api_proxies_durable(api), count = 0;
+    const struct kw_map_node *first = NULL;
+    for (unsigned i = 0; i < map->node_count && needed; i++) {
+        const struct kw_probe *probe = kw_failover_probe(api->failover, map->nodes[i].id);
+        if (!probe || !probe->info_ms || probe->info.replicas >= needed || !kw_map_owns_slots(map, (int)i)) continue;
+        if (count++ == 0) first = &map->nodes[i];
+    }
+    if (!first) return;
+    kw_api_list_printf(
+        list,
+        "Too few replicas are connected for 'durable %u' in %u shard%s, such as that of primary %s. Such "
+        "writes there fail with NOREPLICAS. Add or restart replicas, or lower 'durable'.",
+        needed, count, count == 1 ? "" : "s", kw_api_node_address(first).text);
 }
 
 struct kw_api_list kw_api_shard_problems(const struct kw_api *api) {

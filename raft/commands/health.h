@@ -31,6 +31,9 @@ struct kw_api_exposure kw_api_exposure(const struct kw_api *api, unsigned primar
 /* Appends a phrase that completes "If the primary crashes: ". */
 void kw_api_describe_exposure(const struct kw_api *api, const struct kw_api_exposure *exposure, struct kw_str *out);
 
+/* Appends a message if a proxy's 'durable' setting makes it reject the writes to some shards. */
+void kw_api_durability_problems(const struct kw_api *api, struct kw_api_list *list);
+
 /* Appends a message for each feature that is disabled because a node denies a command. */
 void kw_api_disabled_features(const struct kw_api *api, struct kw_api_list *list);
 

@@ -1,8 +1,8 @@
 /*
  * KEYWAY PROXIES and PROXY: the proxy registry. A proxy registers every five seconds, but a record is written only on a
  * change: "address version workers map_version settings" (see cluster_config.c for settings, which may start with
- * "draining;", "sentinel PORT;" and "user NAME;"). The leader tracks when it last saw each proxy, in memory, and
- * deletes the record after 30 seconds. A new leader counts from its election.
+ * "draining;", "sentinel PORT;", "replicas N;" and "user NAME;"). The leader tracks when it last saw each proxy, in
+ * memory, and deletes the record after 30 seconds. A new leader counts from its election.
  *
  * Proxies also renew their family lease every second (proxy/meta/family_lease.c).
  */
@@ -18,6 +18,7 @@
 #include "raft/state/proxy_record.h"
 
 enum { REGISTRATION_TTL_MS = KW_PROXY_EXPIRY_S * 1000, RECENT_MS = 7 * 1000, DELETES_PER_TICK = 256, TEXT_MAX = 256 };
+enum { LATE_MS = 1500 };    /* a proxy renews its lease every second */
 enum { OVERDUE_MS = 3000 }; /* a proxy that has not renewed its lease for this long is probably gone */
 _Static_assert(RECENT_MS > KW_FAMILY_LEASE_MS + KW_FAMILY_LEASE_SLACK_MS, "a proxy expires only after its lease");
 
@@ -129,7 +130,8 @@ bool kw_api_proxies_are_fenced(const struct kw_api *api, uint64_t version) {
     uint64_t cursor = 0;
     while (kw_ptable_next(table, &cursor, &item)) {
         const struct proxy_state *state = state_find(api, item.key, item.key_len);
-        if (!state || state->acks[KW_PROXY_FENCED] != version) return false;
+        if (!state || (state->acks[KW_PROXY_FENCED] != version && uv_now(api->loop) - state->at_ms < LATE_MS))
+            return false;
     }
     return true;
 }
@@ -206,6 +208,16 @@ static void handle_proxy_agrees(struct kw_api_call *call) {
 static long long number_of(struct kw_arg token) {
     long long value;
     return kw_api_int(&token, &value) ? value : 0;
+}
+
+unsigned kw_api_proxies_durable(const struct kw_api *api) {
+    struct kw_ptable_item item;
+    unsigned highest = 0;
+    for (uint64_t cursor = 0; kw_ptable_next(kw_api_table(api, KW_META_PROXIES), &cursor, &item);) {
+        unsigned level = (unsigned)number_of(kw_proxy_record_item(&item, "replicas"));
+        if (level > highest) highest = level;
+    }
+    return highest;
 }
 
 void kw_api_proxies(struct kw_api_call *call) {

@@ -16,10 +16,12 @@ enum kw_proxy_ack {
 kw_api_handler kw_api_proxies;
 /* Handles the arguments "id version" and writes the reply. Returns true if the acknowledgment was recorded. */
 bool kw_api_proxy_acknowledge(struct kw_api_call *call, enum kw_proxy_ack ack);
-/* Returns true if every proxy that may be alive has acknowledged the fence with that version. */
+/* Returns true if every responsive proxy has acknowledged the fence with that version. */
 bool kw_api_proxies_are_fenced(const struct kw_api *api, uint64_t version);
 /* Returns true if every recently seen proxy has acknowledged that script flush. */
 bool kw_api_proxies_have_flushed(const struct kw_api *api, uint64_t version);
+/* Returns the highest 'durable' level of any registered proxy or its key families. */
+unsigned kw_api_proxies_durable(const struct kw_api *api);
 /* Records that a proxy has read the families and must acknowledge changes. Returns the number of other proxies. */
 size_t kw_api_proxy_starting(struct kw_api *api, const struct kw_arg *id);
 /*

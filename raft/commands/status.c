@@ -71,6 +71,7 @@ void kw_api_status(struct kw_api_call *call) {
     kw_str_resp_text(call->out, "problems");
     struct kw_api_list problems = {0};
     problems.count = kw_failover_problems(call->api->failover, &problems.items);
+    kw_api_durability_problems(call->api, &problems);
     kw_api_list_write(&problems, call->out);
     kw_str_resp_text(call->out, "shard_problems");
     problems = kw_api_shard_problems(call->api);

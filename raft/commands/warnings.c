@@ -41,8 +41,8 @@ static const struct fault_text {
          "Failover is not possible without one. Restart a replica, or add one with `keyway-cli node add`."},
     [NOT_REPLICATING] = {"has rejoined but is not yet replicating from the new primary",
                          "have rejoined but are not yet replicating from the new primaries",
-                         "This normally resolves within seconds. With 'keep-lost yes', save the node's data, then run "
-                         "`FLUSHALL` and `CLUSTER REPLICATE` on it."},
+                         "This normally resolves within seconds. With 'keep-lost yes', save the node's data, then set "
+                         "'keep-lost no' until it has rejoined."},
     [SYNCING] = {"is still syncing from its primary", "are still syncing from their primaries",
                  "A replica cannot be promoted until the sync completes."},
     [NO_LINK] = {"has no replication link to its primary", "have no replication link to their primaries",
@@ -186,10 +186,11 @@ static void warn_failover_paused(struct kw_api_list *list, const struct kw_api *
 static void warn_operations(struct kw_api_list *list, const struct kw_api *api) {
     const char *text = kw_failover_alarm(api->failover);
     if (text) {
-        kw_api_list_printf(list,
-                           "%s. The shard may be unavailable. Restart that node or its replicas. If a replica is "
-                           "reachable and in sync, `keyway-cli failover NODE --force` promotes it without waiting.",
-                           text);
+        kw_api_list_printf(
+            list,
+            "%s. The shard may be unavailable. Restart that node or its replicas. If a replica is "
+            "reachable, `keyway-cli failover NODE --force` promotes it, and loses the writes that it lacks.",
+            text);
     }
     warn_failover_running(list, api);
     for (unsigned i = 0; (text = kw_failover_loss(api->failover, i)); i++) kw_api_list_printf(list, "%s", text);

@@ -110,46 +110,64 @@ static void update_health(struct kw_failover *failover, uint64_t now) {
     kw_free(counts);
 }
 
+/* Looks only at primaries that may be replaced, because it parses the migration's record. */
+static bool find_handover(struct kw_handover *handover, const struct kw_failover *failover, unsigned index) {
+    const struct kw_map_node *node = &failover->map->nodes[index];
+    bool at_risk = failover->node_states[index].health != KW_HEALTH_UP ||
+                   (failover->op_version && strcmp(failover->op.from, node->id) == 0);
+    return node->primary && at_risk && kw_handover_find(handover, kw_failover_state(failover), (int)index);
+}
+
+/* Redis does not demote a primary without slots, so a planned failover of one is not possible. */
+static bool is_importing_first_slots(const struct kw_failover *failover, unsigned index) {
+    bool planned = failover->op_version && failover->op.reason == KW_FAILOVER_PLANNED;
+    if (!failover->map->nodes[index].primary || failover->node_states[index].slots > 0) return false;
+    return (!planned || has_restarted(failover, index)) &&
+           kw_handover_is_target(kw_failover_state(failover), (int)index);
+}
+
 static void fill_nodes(const struct kw_failover *failover, struct kw_failover_node *nodes) {
     const struct kw_map *map = failover->map;
     for (unsigned i = 0; i < map->node_count; i++) {
         const struct kw_probe *probe = kw_failover_probe_at(failover, i);
         const struct kw_failover_node_state *node_state = &failover->node_states[i];
         bool excused = node_state->health == KW_HEALTH_UNRESPONSIVE && kw_clock_ms() < node_state->excused_ms;
+        bool has_reported = probe && probe->info.role[0] && !probe->info.loading;
         nodes[i] = (struct kw_failover_node){
             .id = map->nodes[i].id,
             .primary_index = map->nodes[i].primary_index,
             .slots = node_state->slots,
+            .importing = is_importing_first_slots(failover, i),
             .health = excused ? KW_HEALTH_UNKNOWN : node_state->health,
             .health_ms = node_state->health_ms,
             .took_over_ms = node_state->relieved_ms,
+            .aborted_ms = node_state->aborted_ms,
             .queried_ms = probe ? probe->queried_ms : 0,
             .info = probe && probe->info_ms ? &probe->info : NULL,
             .info_ms = probe ? probe->info_ms : 0,
             .sync = map->nodes[i].sync,
             .history = map->nodes[i].history,
             .restarted = has_restarted(failover, i),
-            .volatile_only = probe && probe->info.role[0] && !probe->info.loading &&
-                             (probe->info.keys == 0 || (!probe->info.aof_enabled && probe->save_points < 0)),
+            .volatile_only = has_reported && !probe->info.aof_enabled && probe->save_points < 0,
+            .was_empty = has_reported && probe->info.keys == 0,
         };
         if (probe) nodes[i].recovered = probe->recovered;
         kw_failover_restrict(failover, i, &nodes[i]);
+        struct kw_handover handover;
+        if (find_handover(&handover, failover, i)) nodes[i].handover_target = &nodes[handover.target];
     }
-    int source = kw_handover_pausing_primary(kw_failover_state(failover));
-    int target = source < 0 ? -1 : kw_handover_uncertain_target(kw_failover_state(failover));
-    if (target >= 0 && target != source && map == kw_meta_state_map(kw_failover_state(failover)))
-        nodes[source].handover_target = &nodes[target];
 }
 
 /* Decides which restarted primaries may serve again. in_sync.c then empties their sets and starts their leases. */
 static void review_restarts(struct kw_failover *failover, const struct kw_failover_input *world) {
     for (unsigned i = 0; i < world->count; i++) {
         struct kw_failover_node_state *node_state = &failover->node_states[i];
-        if (!world->nodes[i].restarted) node_state->forced = 0;
+        if (!world->nodes[i].restarted) node_state->forced = false;
         /* The new process has forgotten any commit, and would serve slots that the target may have taken. */
-        bool settled = !world->nodes[i].handover_target || node_state->canceled_ms > node_state->health_ms;
-        bool kept =
-            world->nodes[i].restarted && (node_state->forced > 1 || (settled && kw_failover_may_keep(world, i)));
+        struct kw_handover handover;
+        bool settled = !find_handover(&handover, failover, i) || !handover.undecided ||
+                       node_state->canceled_ms > node_state->health_ms;
+        bool kept = world->nodes[i].restarted && (node_state->forced || (settled && kw_failover_may_keep(world, i)));
         if (kept && !node_state->kept) {
             kw_log(KW_LOG_WARNING,
                    "failover: Primary %s has restarted, and stays the primary. Its replicas will copy it. Any writes "
@@ -158,6 +176,15 @@ static void review_restarts(struct kw_failover *failover, const struct kw_failov
         }
         node_state->kept = kept;
     }
+}
+
+const char *kw_failover_keep_primary(struct kw_failover *failover, const char *id) {
+    int index = kw_map_find(failover->map, id);
+    if (index < 0 || !has_restarted(failover, (unsigned)index)) return "the node is already the primary";
+    if (failover->op_version && strcmp(failover->op.from, id) == 0) return "another failover is in progress";
+    failover->node_states[index].forced = true;
+    kw_task_schedule(&failover->task, 0);
+    return NULL;
 }
 
 static void execute_step(struct kw_failover *failover, const struct kw_failover_next *next) {
@@ -229,6 +256,8 @@ static void evaluate(struct kw_failover *failover) {
     if (!failover->is_leader || !failover->prober || failover->busy || failover->op_unsupported ||
         !kw_failover_enabled(failover))
         return;
+    /* The indexes would not match. kw_failover_update() is about to load the new map, and then evaluates again. */
+    if (failover->map != kw_meta_state_map(kw_failover_state(failover))) return;
     struct kw_failover_next next;
     uint64_t now = kw_clock_ms();
     update_health(failover, now);
@@ -284,7 +313,8 @@ static void track_lost_writes(struct kw_failover *failover, int from, int to) {
 /* Handles the end of an operation: success if the map has the new primary, otherwise cancellation. */
 static void on_op_ended(struct kw_failover *failover) {
     int from = kw_map_find(failover->map, failover->op.from), to = kw_map_find(failover->map, failover->op.to);
-    bool done = from >= 0 && kw_map_owns_slots(failover->map, to) && !kw_map_owns_slots(failover->map, from);
+    bool done = from >= 0 && to >= 0 && !kw_map_owns_slots(failover->map, from) &&
+                (kw_map_owns_slots(failover->map, to) || failover->map->nodes[from].primary_index == to);
     struct kw_str why = {0};
     if (done) {
         failover->ended_ms = kw_clock_ms();
@@ -296,13 +326,10 @@ static void on_op_ended(struct kw_failover *failover) {
     } else {
         kw_str_append_text(&why, failover->cancel_reason ? failover->cancel_reason : "another leader canceled it");
         if (failover->step_error.len) kw_str_printf(&why, ", after %s", failover->step_error.data);
-        /* Keeping a restarted primary overwrites its replicas, so the operator must first be told. */
-        bool found_none = failover->op.reason == KW_FAILOVER_FORCED && !failover->op.to[0];
-        if (from >= 0 && found_none && has_restarted(failover, (unsigned)from)) {
-            kw_str_append_text(&why, ++failover->node_states[from].forced > 1
-                                         ? ". The restarted primary serves again"
-                                         : ". The primary has restarted, and its replicas may have more data");
-        }
+        if (from >= 0 && failover->op.reason == KW_FAILOVER_FORCED && !failover->op.to[0] &&
+            has_restarted(failover, (unsigned)from))
+            kw_str_append_text(&why, ". The primary has restarted, and its replicas may have more data");
+        if (from >= 0) failover->node_states[from].aborted_ms = kw_clock_ms();
         kw_log(KW_LOG_WARNING, "failover: Aborted: %s.", why.data);
     }
     /* If the next operation has already begun, `op_version` is its version, and its request keeps waiting. */
@@ -343,6 +370,7 @@ void kw_failover_load_op(struct kw_failover *failover) {
     struct kw_failover_progress progress = {.since_ms = kw_clock_ms()};
     if (had_op && !ended && before.reason != KW_FAILOVER_PLANNED) {
         progress.fenced_ms = failover->progress.fenced_ms;
+        progress.handover_waived = failover->progress.handover_waived;
         progress.unleased_ms = failover->progress.unleased_ms;
     }
     failover->progress = progress;

@@ -100,12 +100,15 @@ static enum lease_change find_change(const struct kw_failover *failover, const s
         return LEASE_KEEP;
     const struct kw_node_info *info = &probe->info;
     if (node->primary == kw_node_info_is_replica(info)) return LEASE_KEEP;
+    /* Even with the lease turned off, a restarted primary is first compared with its replicas. */
+    const struct kw_failover_node_state *node_state = &failover->node_states[index];
+    if (info->lease == KW_LEASE_WAITING && !node_state->kept && !node_state->delegated && kw_failover_enabled(failover))
+        return LEASE_KEEP;
     if (!wants_lease(failover, shards, node->primary_index))
         return info->lease == KW_LEASE_OFF ? LEASE_KEEP : LEASE_OFF;
     if (!node->primary) return info->lease == KW_LEASE_OFF ? LEASE_GRANT : LEASE_KEEP;
     struct grant grant = describe_grant(failover, shards, index);
-    if (info->lease == KW_LEASE_WAITING)
-        return failover->node_states[index].kept && grant.argc == GRANT_ARGS ? LEASE_GRANT : LEASE_KEEP;
+    if (info->lease == KW_LEASE_WAITING) return grant.argc == GRANT_ARGS ? LEASE_GRANT : LEASE_KEEP;
     return info->lease_tag != grant.tag || grant.joining ? LEASE_GRANT : LEASE_KEEP;
 }
 

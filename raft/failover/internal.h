@@ -20,6 +20,7 @@
 struct kw_failover_node_state {
     enum kw_health health; /* as determined by a majority vote */
     uint64_t health_ms, relieved_ms;
+    uint64_t aborted_ms;                /* when its last failover was canceled */
     uint64_t excused_ms;                /* until then, a large key that it migrates explains why it is unresponsive */
     struct kw_sync_watch watch;         /* of a replica */
     uint64_t granted_ms;                /* send time of this leader's last grant that the node accepted; 0 if none */
@@ -28,7 +29,7 @@ struct kw_failover_node_state {
     bool grant_due;                     /* when that read completes */
     uint64_t canceled_ms;               /* of the last kw_failover_report_canceled_handover() for it */
     bool kept;                          /* a restarted primary may serve again */
-    unsigned forced;                    /* how many forced failovers have found no replica to replace it */
+    bool forced;                        /* an operator has decided that */
     unsigned slots;                     /* number of slots that it owns in the map */
     uint64_t detached_ms;               /* when it stopped following its successor; 0 if it follows or has none */
     uint64_t reconnect_ms;              /* when a replica was last told to check its primary's address */
@@ -154,6 +155,9 @@ int kw_takeover_send(struct kw_prober *prober, const char *replica, const struct
 bool kw_failover_take_over(struct kw_failover *failover);
 
 /* ---- manual failover requests */
+
+/* Lets a restarted primary serve again, whatever its replicas have. Returns NULL, or a static reason for failure. */
+const char *kw_failover_keep_primary(struct kw_failover *failover, const char *id);
 
 /*
  * Completes the requests whose operation has started, only for primary `from` if given. Skips the request that wrote

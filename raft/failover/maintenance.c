@@ -144,12 +144,12 @@ static const struct {
                             "Scripts, slot migration and cross-slot operations fail on its shard. If an ACL denies "
                             "the script, grant the permission. Otherwise, run `keyway-cli failover` for the shard, "
                             "then restart the node."},
-    [KW_PROBLEM_LEASE] = {"rejects its lease",
-                          "A replaced or restarted primary could overwrite its shard's data. Allow the "
-                          "'cluster-username' user to run KW.LEASE, and check the node's log."},
+    [KW_PROBLEM_LEASE] =
+        {"rejects its lease",
+         "A replaced or restarted primary could overwrite its shard's data. Allow the "
+         "'cluster-username' user to run KW.LEASE, and check that the node can write to its data directory."},
     [KW_PROBLEM_REJOIN] = {"cannot rejoin its shard as a replica",
-                           "The shard has one less replica. Fix the error, or run `FLUSHALL` and `CLUSTER REPLICATE` "
-                           "on the node."},
+                           "The shard has one less replica. Fix the error, or replace the node."},
     [KW_PROBLEM_WRITES] = {"rejects writes", NULL},
 };
 

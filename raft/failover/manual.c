@@ -5,6 +5,7 @@
 #include "base/alloc.h"
 #include "base/error.h"
 #include "raft/failover/internal.h"
+#include "raft/leader/handover.h"
 
 struct kw_failover_waiter {
     LIST_ENTRY(kw_failover_waiter) entry;
@@ -57,6 +58,15 @@ static bool reject_if_denied(const struct kw_failover *failover, const char *fro
     return denied;
 }
 
+/* Returns true if the running failover would promote this replica, but may be waiting for the outcome of a handover. */
+static bool awaits_handover(const struct kw_failover *failover, const char *from, const char *to) {
+    const struct kw_failover_op *op = &failover->op;
+    const struct kw_meta_state *state = kw_failover_state(failover);
+    return failover->is_leader && failover->op_version && op->step == KW_FAILOVER_PROMOTE &&
+           op->reason != KW_FAILOVER_PLANNED && strcmp(op->from, from) == 0 && (!to || strcmp(op->to, to) == 0) &&
+           kw_handover_find(&(struct kw_handover){0}, state, kw_map_find(kw_meta_state_map(state), from));
+}
+
 void kw_failover_request(struct kw_failover *failover, const char *from, const char *to, bool force,
                          kw_failover_done *done, void *ctx) {
     if (!failover) {
@@ -67,6 +77,10 @@ void kw_failover_request(struct kw_failover *failover, const char *from, const c
         done(ctx, "Redis Cluster handles failover ('failover no'). Send CLUSTER FAILOVER to the replica");
         return;
     }
+    if (to && strcmp(to, from) == 0) {
+        done(ctx, kw_failover_keep_primary(failover, from));
+        return;
+    }
     if (reject_if_denied(failover, from, to, force, done, ctx)) return;
     struct kw_failover_op op = {.reason = force ? KW_FAILOVER_FORCED : KW_FAILOVER_PLANNED, .step = KW_FAILOVER_FENCE};
     struct kw_failover_waiter *waiter = kw_calloc(1, sizeof(*waiter));
@@ -75,6 +89,11 @@ void kw_failover_request(struct kw_failover *failover, const char *from, const c
     *waiter = (struct kw_failover_waiter){.failover = failover, .done = done, .ctx = ctx};
     memcpy(waiter->from, op.from, sizeof(waiter->from));
     LIST_INSERT_HEAD(&failover->waiters, waiter, entry);
+    if (force && awaits_handover(failover, from, to)) {
+        failover->progress.handover_waived = true;
+        waiter->version = failover->op_version;
+        return;
+    }
     /* A forced failover replaces a blocked one of the same primary, as long as that has not chosen a replica. */
     bool blocked =
         failover->alarm.len && failover->op.step == KW_FAILOVER_FENCE && strcmp(failover->op.from, from) == 0;

@@ -2,7 +2,7 @@
  * Returns a replaced primary to its shard. Redis normally makes it a replica of its successor. If it has dropped its
  * slots for lack of a lease, or they have moved to several shards, it stays a primary, so the leader makes it a
  * replica. If it follows a new shard that received some of its slots, the leader redirects it. So it does with a
- * replica that keeps connecting to its primary's former address, or that follows another replica.
+ * replica that keeps connecting to its primary's former address, or that follows a former primary.
  */
 #include <hiredis/hiredis.h>
 #include <stdio.h>
@@ -102,17 +102,6 @@ static int find_redirect_target(struct kw_failover *failover, unsigned index) {
     return follows >= 0 && follows != target && follows != (int)index ? target : -1;
 }
 
-/* Returns true if another replica of the node's shard has replicas of its own. */
-static bool may_be_chained(const struct kw_failover *failover, unsigned index) {
-    const struct kw_map *map = failover->map;
-    for (unsigned i = 0; i < map->node_count; i++) {
-        if (i == index || map->nodes[i].primary_index != map->nodes[index].primary_index) continue;
-        const struct kw_probe *probe = kw_failover_probe_at(failover, i);
-        if (probe && probe->info_ms && kw_node_info_is_replica(&probe->info) && probe->info.replicas > 0) return true;
-    }
-    return false;
-}
-
 /*
  * The script decides from the replica's own state, so it is harmless if the map is out of date. A primary that is not
  * up may have restarted without its data, which the replica must not copy before a failover.
@@ -127,8 +116,9 @@ static void follow_moved_primary(struct kw_failover *failover, unsigned index, u
     const struct kw_map_node *primary = &failover->map->nodes[node->primary_index];
     bool moved = strcmp(probe->info.primary_host, primary->host) != 0 &&
                  (probe->unlinked_ms || !has_synced(failover, index, (unsigned)node->primary_index));
-    if (!moved && (node->sync == KW_SYNC_IN || !may_be_chained(failover, index))) return;
-    const char *argv[] = {"EVAL", kw_lua_failover_reconnect, "0", primary->id};
+    const struct kw_probe *primary_probe = kw_failover_probe(failover, primary->id);
+    if ((!moved && node->sync == KW_SYNC_IN) || !primary_probe) return;
+    const char *argv[] = {"EVAL", kw_lua_failover_reconnect, "0", primary->id, primary_probe->info.replid2};
     node_state->reconnect_ms = now;
     (void)kw_prober_command(failover->prober, node->id, NULL, NULL, KW_ARRAY_LEN(argv), argv, NULL);
 }

@@ -11,6 +11,7 @@
 #include "lua/scripts/embedded.h"
 #include "raft/failover/internal.h"
 #include "raft/leader/expiry.h"
+#include "raft/leader/handover.h"
 
 enum { CONFIRM_TIMEOUT_MS = 100 };
 
@@ -58,6 +59,9 @@ static void record_view(struct kw_failover *failover, const redisReply *reply) {
     failover->progress.primary = kw_topo_view_self_primary(view);
     kw_topo_view_self_claims(view, &failover->progress.slots, &failover->progress.epoch);
     failover->progress.highest_epoch = kw_topo_view_highest_epoch(view);
+    const struct kw_meta_state *state = kw_failover_state(failover);
+    failover->progress.handover_known =
+        kw_handover_is_known(state, kw_handover_primary(kw_meta_state_map(state), failover->op.from), view);
     failover->progress.view_ms = failover->step_started_ms;
     if (!failover->progress.first_view_ms) failover->progress.first_view_ms = kw_clock_ms();
     kw_topo_view_free(view);

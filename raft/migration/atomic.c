@@ -8,6 +8,7 @@
  * revokes the handover once the target's shard has a primary again.
  */
 #include <hiredis/hiredis.h>
+#include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -136,6 +137,7 @@ static bool parse_report(struct kw_atomic_report *report, const redisReply *repl
     }
     snprintf(report->owner, sizeof(report->owner), "%s", owner ? owner : "");
     snprintf(report->peer, sizeof(report->peer), "%s", field_text(reply, JOB_PEER));
+    memcpy(report->replid, info.replid, sizeof(report->replid));
     kw_topo_view_free(view);
     return true;
 }
@@ -147,6 +149,11 @@ static bool read_report(struct kw_migration *mig, const redisReply *reply) {
     if (!kw_migration_check_reply(mig, reply) || mig->task.closing || !mig->is_leader ||
         mig->op.step != KW_MIGRATION_ATOMIC || !parse_report(report, reply, kw_slot_set_next(&mig->op.window, 0)))
         return false;
+    if (report == &window->source) {
+        const char *info = field_text(reply, JOB_INFO);
+        window->deleted_on =
+            kw_node_info_replicas_at((struct kw_arg){info, strlen(info)}, (uint64_t)window->deletion.offset);
+    }
     bool has_failed = report->state == (kw_migration_is_valkey(mig, mig->replying) ? KW_JOB_NONE : KW_JOB_FAILED);
     if (has_failed && window->started && !window->problem[0])
         snprintf(window->problem, sizeof(window->problem), "%s", field_text(reply, JOB_PROBLEM));
@@ -440,6 +447,40 @@ static void on_source_purged(void *ctx, const redisReply *reply) {
 }
 
 /*
+ * Returns true once the source's in-sync replicas have deleted the window's keys too. A successor would otherwise keep
+ * them, and they would return with the slots. The first report of each source process can predate the deletion.
+ */
+static bool is_deletion_replicated(struct kw_migration *mig) {
+    struct kw_atomic_window *window = &mig->atomic_state.window;
+    struct kw_replication_position *deletion = &window->deletion;
+    const struct kw_map *map = kw_migration_map(mig);
+    int source = kw_map_find(map, mig->from.id);
+    unsigned replicas = 0;
+    bool all = true;
+    if (strcmp(deletion->replid, window->source.replid) != 0) {
+        memcpy(deletion->replid, window->source.replid, sizeof(deletion->replid));
+        deletion->offset = LLONG_MAX;
+        window->deleted_on = 0;
+    } else if (deletion->offset == LLONG_MAX) {
+        deletion->offset = window->source.offset;
+    }
+    for (unsigned i = 0; i < map->node_count; i++) {
+        if (map->nodes[i].primary_index != source || (int)i == source) continue;
+        replicas++;
+        if (map->nodes[i].sync == KW_SYNC_OUT) continue;
+        const struct kw_probe *probe = kw_failover_probe(mig->options.failover, map->nodes[i].id);
+        if (probe && strcmp(probe->info.replid, deletion->replid) == 0 && probe->info.offset >= deletion->offset)
+            continue;
+        kw_failover_query(mig->options.failover, map->nodes[i].id);
+        all = false;
+    }
+    if (all || window->deleted_on >= replicas) return true; /* the leader may be unable to reach a member */
+    kw_migration_record_stall(mig, false,
+                              "an in-sync replica of the source has not confirmed that it deleted its keys");
+    return false;
+}
+
+/*
  * The source has given up the window. A successor of the target may not know that its shard has taken it, and then
  * claims it like a window that was migrated key by key. That would destroy the keys if their owner were alive.
  */
@@ -450,8 +491,9 @@ static void finish_job(struct kw_migration *mig) {
     } else if (window->source.state == KW_JOB_COMMITTED) {
         purge_source(mig, on_source_purged); /* it heard of the takeover too late to delete its keys */
     } else {
-        if (!window->source.moved && !window->source.owns && kw_migration_is_valkey(mig, &mig->from))
+        if (!window->source.moved && !window->source.owns)
             purge_source(mig, kw_migration_expect_success); /* a successor may still have the keys */
+        if (!is_deletion_replicated(mig)) return;
         end_guards(mig);
         kw_atomic_repair_libraries(mig);
         kw_pace_record_batch(&mig->pace, mig->options.limits, 0, kw_clock_us() - BLOCKED_US, kw_clock_us());

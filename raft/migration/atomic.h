@@ -12,6 +12,7 @@
 #include <stdint.h>
 
 #include "base/str.h"
+#include "cluster/topology/node_info.h"
 #include "cluster/topology/topology.h"
 
 struct kw_migration;
@@ -30,6 +31,7 @@ struct kw_atomic_report {
     bool able;                      /* it permits the commands, and has no slot that is migrating key by key */
     bool full;                      /* it is low on memory */
     long long replicas, offset;     /* connected replicas, and the replication offset */
+    char replid[KW_RUN_ID_LEN + 1]; /* of that offset */
     unsigned slots;                 /* how many it owns */
     uint64_t highest_epoch;         /* in its view */
 };
@@ -41,7 +43,10 @@ struct kw_atomic_window {
     long long checkpoint;   /* an offset of the target that its replicas must reach */
     uint64_t checkpoint_ms; /* when it was set; 0 if there is none */
     long long replicas;     /* how many have reached it */
-    char problem[160];      /* why the job failed, or "" */
+    /* The source's history when it had given up the window, and an offset that includes the deletion of the keys. */
+    struct kw_replication_position deletion;
+    unsigned deleted_on; /* replicas that have acknowledged that offset, according to the source */
+    char problem[160];   /* why the job failed, or "" */
 };
 
 struct kw_atomic_state {

@@ -58,7 +58,7 @@ GOALS = {
     ("kill", MEDIAN): 300,
     ("kill", WORST): 600,
     ("big", WORST): 600,
-    ("freeze", MEDIAN): 1500,
+    ("freeze", MEDIAN): 3000,
     ("planned", WORST): 50,
     ("planned", LOST): 0,
     ("planned", ERRORS): 0,

@@ -1,7 +1,7 @@
 """
 Count the instructions that GET and SET cost a primary that holds a lease, next to the module of an earlier commit.
 
-Each primary has one replica and runs under callgrind, which slows requests about 50 times but does not slow timers. So
+Each primary has one replica and an append-only file. It runs under callgrind, which slows requests but not timers. So
 the work of timers and of the cluster bus is counted per second, on an idle node, and is spread over --rate commands.
 """
 
@@ -60,7 +60,7 @@ def per_command(node, command, depth, requests):
 
 def measure(directory, leased, requests):
     """Returns the idle cost and the cost of each workload. The server is new, because its hash seed changes them by 1%."""
-    cluster = harness.Cluster(1, 1, 60000, machines=[Counted(directory), harness.LOCAL])
+    cluster = harness.Cluster(1, 1, 60000, {"appendonly": "yes"}, machines=[Counted(directory), harness.LOCAL])
     primary, replica = cluster.nodes
     for node, members in ((replica, []), (primary, [replica.id])) if leased else ():
         node("KW.LEASE", "GRANT", node.info("keyway")["keyway_lease_serial"], 1, 1, *members)

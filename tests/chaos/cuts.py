@@ -7,6 +7,7 @@ from 50 ms to several times `down-after`.
 import time
 
 import data
+from harness import wait_until
 
 MAX_PARTITION_S = 8
 
@@ -110,6 +111,23 @@ def cut_replica_and_kill(run):
     run.net.cut()
     time.sleep(run.rng.uniform(0, 3))
     node.start()
+    wait_until(lambda: has_recovered(run, node, replicas), 60, "the restarted primary to serve or be replaced")
+
+
+def has_recovered(run, primary, replicas):
+    """Acts as the operator if the only in-sync copy has lost the end of its file, and a replica outside the set has it.
+
+    The kernel can deliver a dead primary's last writes when the partition ends.
+    """
+    info = primary.info("keyway")
+    if info["keyway_lease"] != "waiting":
+        return True
+    if int(info["keyway_aof_offset"]) < 0 and "may be newer or older" in repr(run.meta.leader().keyway("STATUS")):
+        offsets = {node.id: int(node.info("replication")["slave_repl_offset"]) for node in replicas}
+        offsets[primary.id] = -int(info["keyway_aof_offset"])
+        print("         choosing the copy with the highest offset", flush=True)
+        run.meta.leader().keyway("FAILOVER", primary.id, "TO", max(offsets, key=offsets.get), "FORCE")
+    return False
 
 
 def old_friends(run):

@@ -1,12 +1,21 @@
--- Points a replica at the address that its own node table has for its primary. If the replica learns of a new address
--- through gossip, Redis updates the table but keeps replicating from the old address.
--- Redis 7.0 can also leave a replica following a former primary that is now a replica of ARGV[1], the shard's primary.
-local nodes = redis.call('CLUSTER', 'NODES')
-local primary_id = nodes:match('myself,slave%S* (%x+)')
-if primary_id and nodes:match(primary_id .. ' %S+@%S+ slave%S* (%x+)') == ARGV[1] then
+-- Reconnects a replica to its shard's primary. ARGV: that primary's ID, and its previous replication ID.
+local nodes, replication = redis.call('CLUSTER', 'NODES'), redis.call('INFO', 'replication')
+local followed = nodes:match('myself,slave%S* (%x+)')
+local line = followed and nodes:match(followed .. ' (%S+@[^\n]*)')
+if not line then
+  return
+end
+
+-- Redis 7.0 can leave a replica following a former primary that is now a replica itself. Redis also reassigns no replicas
+-- when a primary without slots is replaced. A replica that has restarted no longer knows its replication ID.
+local is_orphan = line:find('connected$') and replication:match('master_replid:(%x+)') == ARGV[2]
+  or line:find('disconnected$') and replication:find('master_link_down_since_seconds:-1', 1, true)
+if is_orphan and followed ~= ARGV[1] or line:match(' slave%S* (%x+)') == ARGV[1] then
   return redis.call('CLUSTER', 'REPLICATE', ARGV[1])
 end
-local address = primary_id and nodes:match(primary_id .. ' (%S+):%d+@')
-if address and address ~= redis.call('INFO', 'replication'):match('master_host:(%S+)') then
-  return redis.call('CLUSTER', 'REPLICATE', primary_id)
+
+-- If the replica learns of a new address through gossip, Redis updates its node table but keeps using the old address.
+local address = line:match('^(%S+):%d+@')
+if address and address ~= replication:match('master_host:(%S+)') then
+  return redis.call('CLUSTER', 'REPLICATE', followed)
 end

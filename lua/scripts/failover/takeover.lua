@@ -91,6 +91,17 @@ local function reopen_window()
   end
 end
 
+-- Marks the slots whose keys have begun to arrive as importing again. Redis 8.8 would hide them from SCAN and KEYS, and
+-- from the count.
+local function accept_window()
+  for slot in string.gmatch(window, '%d+') do
+    local is_marked = redis.pcall('CLUSTER', 'SETSLOT', slot, 'IMPORTING', target).ok
+    if is_marked and redis.pcall('CLUSTER', 'COUNTKEYSINSLOT', slot) == 0 then
+      redis.pcall('CLUSTER', 'SETSLOT', slot, 'STABLE')
+    end
+  end
+end
+
 -- Returns true if TAKEOVER would leave this node with its primary's epoch, so that the primary could win its slots
 -- back. A replica at another node's former address pings itself and adopts that epoch, and Redis never raises an epoch
 -- that is already the highest. Only BUMPEPOCH reveals this. In any other case, it takes the same epoch that TAKEOVER
@@ -102,13 +113,14 @@ local function needs_election()
   local nodes, count = '\n' .. redis.call('CLUSTER', 'NODES'), 0
   local primary = nodes:match('myself,slave%S* (%x+)') or '-'
   local epoch, slots = nodes:match('\n' .. primary .. ' [^\n]- (%d+) %a*connected([^\n]*)')
-  if not epoch or step ~= 'none' or redis.pcall('CLUSTER', 'BUMPEPOCH').ok ~= 'STILL ' .. epoch then
+  local may_elect = epoch and (step == 'none' or step == 'accept')
+  if not may_elect or redis.pcall('CLUSTER', 'BUMPEPOCH').ok ~= 'STILL ' .. epoch then
     return false
   end
   for_each_slot(slots, function()
     count = count + 1
   end)
-  return count >= tonumber(expected_count)
+  return count > 0 and count >= tonumber(expected_count)
 end
 
 -- Returns the slots of an atomic import that the old primary is not known to own. It may have taken them all the same,
@@ -148,5 +160,7 @@ forget_foreign_slots() -- Valkey has taken those in which it has keys
 local added = add_missing_slots()
 if step == 'open' then
   reopen_window()
+elseif step == 'accept' then
+  accept_window()
 end
 return added > 0 and added or reply

@@ -242,6 +242,7 @@ class Create(CliTest):
 class Tools(AttachedTest):
     """Diagnostic and data tools: doctor, slots, bigkeys, hotkeys, top and import."""
 
+    TEST_TIMEOUT = 360
     shards = {**AttachedTest.shards, "node_timeout": 15000}
 
     @classmethod

@@ -1,6 +1,8 @@
 """`durable` keeps every acknowledged write: after retries, with lagging replicas, and when primaries restart empty."""
 
+import os
 import select
+import subprocess
 
 import pytest
 
@@ -200,7 +202,8 @@ class Quorum(Base):
         with self.meta.raw() as c:
             wait_until(lambda: "may have more data" in c("KEYWAY", "FAILOVER", primary.addr, "FORCE").text, 30, "the warning")
             self.assertEqual(primary.info("keyway")["keyway_lease"], "waiting")
-            wait_until(lambda: "serves again" in c("KEYWAY", "FAILOVER", primary.addr, "FORCE").text, 30, "the second attempt")
+        command = [harness.bin_path("keyway-cli"), "failover", "1", "--force", "--to", primary.addr, "--meta", self.meta.leader().addr]
+        self.assertIn("Kept " + primary.addr, subprocess.check_output(command, env={**os.environ, "KEYWAY_SECRET": SECRET}, text=True))
         self.assertIsNone(self.read(0))
 
 

@@ -19,8 +19,8 @@ def machine(host):
 
 
 class Failback(unittest.TestCase):
-    def setUp(self):
-        self.cluster = harness.Cluster(3, 1, 60000, machines=[machine(host) for host in HOSTS + HOSTS[1:] + HOSTS[:1]])
+    def start(self, replica_hosts=HOSTS[1:] + HOSTS[:1]):
+        self.cluster = harness.Cluster(3, 1, 60000, machines=[machine(host) for host in HOSTS + replica_hosts])
         self.addCleanup(self.cluster.stop)
         self.meta = MetaCluster(1, {"failback-interval": INTERVAL_S, "down-after": 10000})
         self.addCleanup(self.meta.close)
@@ -76,6 +76,7 @@ class Failback(unittest.TestCase):
         self.assertEqual([replies for nth, replies in enumerate(rounds, 1) if replies != [nth] * 3], [])
 
     def test_primaries_spread_again_after_a_host_returns(self):
+        self.start()
         lost = [node for node in self.cluster.nodes if node.machine.host == HOSTS[1]]
         for times in (1, 2):  # a failback must not count as an operator's failover
             self.configure("failback-interval", 0)
@@ -93,7 +94,17 @@ class Failback(unittest.TestCase):
         self.assertEqual([reason in message for message in self.failbacks()], [True] * 2)
         self.assertIn(reason, self.leader.log())
 
+    def test_primaries_spread_over_zones(self):
+        self.start(replica_hosts=["127.0.1.%d" % number for number in (2, 3, 4)])
+        self.assert_no_failback()
+        self.configure("zones", "a=127.0.0.* b=127.0.1.*")
+        wait_until(lambda: len(set(self.primary_hosts()) & set(HOSTS)) == 2, 30, "one primary to move to the other zone")
+        self.wait_in_sync()
+        self.assert_no_failback()
+        self.assertEqual(["one of 3 primaries in its zone" in message for message in self.failbacks()], [True])
+
     def test_waits_for_the_operator_and_for_an_idle_cluster(self):
+        self.start()
         self.leader.keyway("RESHARD", 1, "FROM", self.cluster.nodes[0].addr, "TO", self.cluster.nodes[2].addr)
         wait_until(lambda: not self.leader.keyway("OPS"), 30, "the migration to end")  # its record remains
         self.leader.keyway("FAILOVER", self.cluster.nodes[1].addr)

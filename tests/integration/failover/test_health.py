@@ -55,6 +55,12 @@ class HealthTest(CliTest):
         for node in self.cluster.nodes:
             self.wait_setting(node, "yes")
 
+    def start_managed_proxy(self, **settings):
+        proxy = harness.Proxy(None, {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "cluster-password": PASSWORD, **settings})
+        self.addCleanup(proxy.stop)
+        wait_until(lambda: proxy.info("keyway")["shards_answering"] != "0", what="the proxy to reach the shards")
+        return proxy
+
     def wait_setting(self, node, value):
         wait_until(lambda: setting(node, "cluster-replica-no-failover") == value, what="cluster-replica-no-failover " + value)
 
@@ -316,6 +322,19 @@ class RejectedWrites(HealthTest):
             self.assertEqual((node("DBSIZE"), node.info("persistence")["rdb_changes_since_last_save"]), (0, "0"))
             self.assertEqual(node.info("stats")["keyspace_misses"], "0")
 
+    def test_too_few_replicas_for_durable(self):
+        self.start_meta()
+        self.start_cluster()
+        self.attach_and_wait()
+        proxy = self.start_managed_proxy(durable=2)
+        self.wait_status(DEGRADED, "Too few replicas are connected for 'durable 2' in 1 shard")
+        self.assertExit(self.cli("doctor", env=LOGIN), DEGRADED, "NOREPLICAS")
+        with proxy.client() as c:
+            c.ok("CONFIG", "SET", "durable", 1)
+            self.wait_status(HEALTHY)
+            c.ok("KEYWAY", "FAMILY", "SET", "events", "events:*", "durable", 3)
+            self.wait_status(DEGRADED, "'durable 3'")
+
     def test_a_node_that_considers_the_cluster_down(self):
         self.start_meta()
         first, second = self.start_cluster(primaries=2, replicas=0, config={"cluster-require-full-coverage": "yes"})
@@ -420,6 +439,17 @@ class InSyncSets(HealthTest):
 
 
 class Down(HealthTest):
+    def test_a_proxy_reports_a_fenced_primary_without_the_service(self):
+        self.start_meta()
+        primary, replica = self.start_cluster()
+        self.attach_and_wait()
+        proxy = self.start_managed_proxy()
+        self.meta.nodes[0].kill()
+        replica.kill()
+        wait_until(lambda: proxy.info("keyway")["shard1"].endswith("state=fenced"), 30, "the lease to end")
+        status = self.cli("status", "--proxy", "%s:%d" % (harness.HOST, proxy.port), meta=False)
+        self.assertExit(status, DOWN, primary.addr + " is DOWN (fenced)")
+
     def test_a_restarted_primary_without_the_service(self):
         """`doctor` explains the outage, and `detach --nodes` does not let the replica copy the empty primary."""
         self.start_meta()

@@ -5,6 +5,7 @@ import os
 import re
 import shutil
 import signal
+import socket
 import subprocess
 import time
 
@@ -80,6 +81,16 @@ class Base(harness.ProxyTest):
         read = process.log if hasattr(process, "log") else lambda: process.log_tail(1000)
         wait_until(lambda: text in read(), 30, "the log to say: " + text)
 
+    def promote_former_primary(self):
+        """Follows the procedure in the docs."""
+        with open(os.path.join(harness.REPO, "docs/operate/troubleshooting.md")) as f:
+            command = re.search(r"sed -i\.bak .*?nodes\.conf", f.read(), re.S).group()
+        self.primary.kill(signal.SIGTERM)
+        subprocess.run(command, shell=True, check=True, cwd=self.primary.dir, env={**os.environ, "LOST": self.replica.id})
+        self.primary.start()
+        with self.meta.raw() as c:
+            wait_until(lambda: c("KEYWAY", "FAILOVER", self.replica.id, "FORCE") == b"OK", 30, "the forced failover")
+
     def remove_from_set(self):
         """Leaves the replica frozen, with the first writes only."""
         self.replica.freeze()
@@ -107,6 +118,7 @@ class Lease(Base):
             self.assertIsInstance(direct("INCR", self.key), ReplyError)
             self.assertError(direct("PSYNC", "?", "-1"), "LOADING")
             self.assertError(direct("SCAN", 0), "LOADING")
+            self.assertIsInstance(direct("FLUSHALL"), ReplyError)
         wait_until(lambda: not self.owns_slots(self.primary), 30, "the primary to drop its slots")
         self.replica.thaw()
         self.write()
@@ -169,6 +181,21 @@ class Lease(Base):
         self.assertIn("Dropping this node's slots", self.primary.log_tail(1000))
         self.assertWrites(2 * WRITES)
 
+    def test_a_demoted_primary_receives_its_own_earlier_message(self):
+        """A node that restarts at another node's former address sends its messages for that node to itself."""
+        with socket.create_server((harness.HOST, 0)) as listener:
+            self.primary("CLUSTER", "MEET", harness.HOST, 1, listener.getsockname()[1])
+            with listener.accept()[0] as bus:
+                header = bus.recv(8, socket.MSG_WAITALL)
+                message = header + bus.recv(int.from_bytes(header[4:], "big") - len(header), socket.MSG_WAITALL)
+        self.service.keyway("FAILOVER", self.primary.id)
+        with socket.create_connection((harness.HOST, self.primary.bus_port)) as bus:
+            bus.sendall(message)
+            bus.recv(1)
+        wait_until(lambda: b"myself,slave" in self.primary("CLUSTER", "NODES"), 30, "the node to list itself as a replica")
+        self.write()
+        self.wait_copied(self.primary, 2 * WRITES)
+
     def test_long_commands_cause_no_fence(self):
         """No leader helps. A script keeps the cluster bus open, and a stall is followed by a short pause."""
         script = "local start = redis.call('TIME') repeat until redis.call('TIME')[1] - start[1] > 3 return redis.call('INCR', KEYS[1])"
@@ -195,6 +222,50 @@ class Lease(Base):
         self.write()
         self.assertEqual(glob.glob(os.path.join(self.primary.dir, "*.lease")), [])
 
+    def test_turning_it_off_does_not_release_a_primary_that_restarted_empty(self):
+        self.service.kill()
+        self.replica.freeze()
+        self.primary.restart()
+        self.service.start()
+        self.service("CONFIG", "SET", "primary-lease", "no")
+        self.wait_lease(self.cluster.nodes[1], "off")
+        self.wait_log(self.service, "Cannot fail over")
+        self.assertEqual(self.lease(self.primary), "waiting")
+        self.replica.thaw()
+        self.assertWrites(WRITES)
+
+    def test_a_primary_that_cannot_save_its_lease_outlives_its_replica(self):
+        self.service("CONFIG", "SET", "primary-lease", "no")
+        self.wait_lease(self.primary, "off")
+        os.symlink("missing/file", os.path.join(self.primary.dir, "keyway-%s.lease" % self.primary.id))
+        self.service("CONFIG", "SET", "primary-lease", "yes")
+        self.wait_log(self.primary, "Cannot write")
+        self.replica.kill()
+        wait_until(lambda: not self.meta.in_sync()[self.replica.id], 30, "the replica to leave the set")
+        self.assertEqual(self.lease(self.primary), "off")
+        self.write()
+
+
+class FullCache(Base):
+    def exceed_maxmemory(self, factor, policy="volatile-lru"):
+        used = int(self.replica.info("memory")["used_memory"])
+        self.replica("CONFIG", "SET", "maxmemory", int(used / factor), "maxmemory-policy", policy)
+        self.primary.kill()
+
+    def test_a_replica_just_above_its_limit_is_promoted(self):
+        self.exceed_maxmemory(1.1)
+        self.wait_primary(self.replica)
+
+    def test_a_replica_that_never_evicts_is_promoted(self):
+        self.exceed_maxmemory(2, "noeviction")
+        self.assertWrites(WRITES)
+
+    def test_a_replica_with_far_too_little_memory_needs_force(self):
+        self.exceed_maxmemory(2)
+        self.wait_log(self.service, "exceed their maxmemory")
+        self.service.keyway("FAILOVER", self.primary.id, "FORCE")
+        self.assertWrites(WRITES)
+
 
 class HostFailure(Base):
     PRIMARIES = 3
@@ -206,6 +277,32 @@ class HostFailure(Base):
             self.wait_primary(node)
         self.assertWrites(WRITES)
         self.assertEqual(self.c("SET", self.cluster.key(1), 1), b"OK")
+
+    def test_redis_does_not_elect_a_replica_that_restarted_without_the_service(self):
+        self.service.kill()
+        self.replica.restart()
+        wait_until(lambda: b"myself,slave,nofailover" in self.replica("CLUSTER", "NODES"), 30, "elections to be disabled")
+        self.service.start()
+        wait_until(lambda: b"keyway:run" in self.replica("CONFIG", "GET", "ignore-warnings")[1], 30, "the leader's settings")
+        self.service.keyway("DETACH")
+        for name, value in (("cluster-replica-no-failover", b"no"), ("ignore-warnings", b"")):
+            self.assertEqual(self.replica("CONFIG", "GET", name)[1], value)
+
+
+class LargeHostFailure(Base):
+    PRIMARIES = 9
+
+    @pytest.mark.timing
+    def test_eight_primaries_and_a_proxy_go_silent(self):
+        """The failovers run one at a time, but the leases end together."""
+        self.proxy.proc.send_signal(signal.SIGSTOP)
+        self.addCleanup(self.proxy.proc.send_signal, signal.SIGCONT)
+        for node in self.cluster.nodes[:8]:
+            node.freeze()
+        began = time.monotonic()
+        for node in self.cluster.nodes[9:17]:
+            self.wait_primary(node)
+        self.assertLess(time.monotonic() - began, 2 * LEASE_S * harness.TIME_SCALE)
 
 
 class Snapshots(Base):
@@ -222,6 +319,18 @@ class Snapshots(Base):
         self.service.start()
         self.wait_log(self.service, "Cannot fail over")
         self.replica.start()
+        self.assertWrites(2 * WRITES)
+
+    def test_an_old_snapshot_does_not_overwrite_a_replica_outside_the_set(self):
+        self.primary("SAVE")
+        self.write()
+        self.wait_copied(self.replica, 2 * WRITES)
+        self.remove_from_set()
+        self.primary.restart()
+        self.replica.thaw()
+        self.wait_log(self.service, "it has no in-sync replica")
+        self.assertEqual(self.lease(self.primary), "waiting")
+        self.service.keyway("FAILOVER", self.primary.id, "FORCE")
         self.assertWrites(2 * WRITES)
 
     def test_a_snapshot_from_before_the_promotion_does_not_overwrite_a_later_one(self):
@@ -255,12 +364,76 @@ class TwoReplicas(Base):
         self.service.start()
         self.wait_log(self.service, "Cannot fail over")
         with self.meta.raw() as c:
-            for to, outcome in (((), "may have more data"), (("TO", member.id), "unreachable"), ((), "serves again")):
+            for to, outcome in (((), "may have more data"), (("TO", member.id), "unreachable"), (("TO", self.primary.id), "OK")):
                 self.assertEqual(self.lease(self.primary), "waiting")
-                reply = str(c("KEYWAY", "FAILOVER", self.primary.id, *to, "FORCE"))
-                self.assertIn(outcome, reply)
-                self.assertEqual("serves again" in reply, outcome == "serves again")
+                self.assertIn(outcome, str(c("KEYWAY", "FAILOVER", self.primary.id, *to, "FORCE")))
         self.assertWrites(2 * WRITES)
+
+
+class PostponedWrites(Base):
+    """With 'appendfsync everysec', a process crash loses the writes that were postponed during an fsync."""
+
+    PRIMARIES, REPLICAS = 1, 2
+    CONFIG = TwoReplicas.CONFIG
+
+    def end_of_file(self, node):
+        (path,) = glob.glob(os.path.join(node.dir, "appendonlydir", "*.incr.aof"))
+        return path, os.path.getsize(path)
+
+    def write_confirmed(self, count=1):
+        with self.primary.client() as direct:
+            self.assertEqual(direct.pipeline([("INCR", self.key)] * count + [("WAIT", 2, 0)])[-1], 2)
+
+    def write_and_cut_off(self, how=signal.SIGKILL):
+        """Stops the primary just after one more confirmed write, and removes that write from its file."""
+        end = self.end_of_file(self.primary)
+        self.write_confirmed()
+        self.service.kill()
+        self.primary.kill(how)
+        os.truncate(*end)
+
+    def test_the_longest_of_the_short_files_wins(self):
+        self.service.keyway("PUT", "families", "durable-1", "1")
+        ends = []
+        for node in self.cluster.nodes:
+            ends.append(self.end_of_file(node))
+            self.write_confirmed(10)
+        self.service.kill()
+        for node, end in zip(self.cluster.nodes, ends):
+            node.kill()
+            os.truncate(*end)
+        for node in self.cluster.nodes:
+            node.start()
+        self.service.start()
+        self.assertWrites(WRITES + 20)
+
+    def test_a_file_that_was_repaired_after_a_clean_shutdown_wins(self):
+        self.write_and_cut_off(signal.SIGTERM)
+        for node in self.cluster.nodes[1:]:
+            node.restart()
+        self.primary.start()
+        self.service.start()
+        self.assertWrites(WRITES)
+
+    @pytest.mark.core
+    def test_a_restarted_member_with_a_complete_file_is_promoted(self):
+        self.service.keyway("PUT", "families", "durable-1", "1")
+        self.write_and_cut_off()
+        for node in self.cluster.nodes[1:]:
+            node.kill()
+        self.primary.start().restart()
+        self.service.start()
+        self.wait_log(self.service, "Cannot fail over")
+        for node in self.cluster.nodes[1:]:
+            node.start()
+        self.assertWrites(WRITES + 1)
+
+    def test_a_pause_of_failover_does_not_let_the_primary_overwrite_its_members(self):
+        self.service.keyway("FAILOVER", "PAUSE")
+        self.write_and_cut_off()
+        self.primary.start()
+        self.service.start()
+        self.assertWrites(WRITES + 1)
 
 
 class FormerPrimary(Base):
@@ -268,19 +441,13 @@ class FormerPrimary(Base):
     CONFIG = {"appendonly": "yes", "appendfsync": "no"}
 
     def test_the_documented_recovery_after_the_loss_of_its_successor(self):
-        with open(os.path.join(harness.REPO, "docs/operate/troubleshooting.md")) as f:
-            command = re.search(r"sed -i\.bak .*?nodes\.conf", f.read(), re.S).group()
         self.primary.kill()
         self.wait_primary(self.replica)
         self.replica.kill()
         self.primary.start()
         wait_until(lambda: not self.owns_slots(self.primary), 30, "the former primary to drop its slots")
         self.wait_log(self.service, "do not report the replica role")
-        self.primary.kill(signal.SIGTERM)
-        subprocess.run(command, shell=True, check=True, cwd=self.primary.dir, env={**os.environ, "LOST": self.replica.id})
-        self.primary.start()
-        with self.meta.raw() as c:
-            wait_until(lambda: c("KEYWAY", "FAILOVER", self.replica.id, "FORCE") == b"OK", 30, "the forced failover")
+        self.promote_former_primary()
         self.write()
         self.assertWrites(2 * WRITES)
 
@@ -313,6 +480,50 @@ class InSyncSet(Base):
         self.assertEqual(persistence["aof_rewrite_in_progress"], "0")
         self.assertGreaterEqual(int(persistence["aof_last_rewrite_time_sec"]), 2)
 
+    def test_an_append_only_file_from_before_a_full_sync_does_not_overwrite_the_former_primary(self):
+        """The replica is promoted, and crashes, before it has rewritten the file."""
+        self.replica("CONFIG", "SET", "rdb-key-save-delay", 600000000)  # microseconds
+        self.remove_from_set()
+        self.primary("DEBUG", "CHANGE-REPL-ID")
+        self.replica.thaw()
+        self.wait_copied(self.replica, 2 * WRITES)
+        self.primary.kill()
+        self.service.keyway("FAILOVER", self.primary.id, "FORCE")
+        wait_until(lambda: self.replica.info("keyway")["keyway_lacks_aof"] == "1", 30, "the module to notice")
+        wait_until(lambda: self.lease(self.replica, "_tag") != "0", 30, "the leader to confirm its epoch")
+        self.replica("CONFIG", "SET", "appendonly", "no")  # stops the rewrite, whose process would outlive the server
+        self.replica.restart()
+        wait_until(lambda: not self.owns_slots(self.replica), 30, "the successor to drop its slots")
+        # The record must outlast a process that never served. Redis now claims only the slot in which it has a key.
+        self.replica.restart()
+        self.primary.start()
+        wait_until(lambda: not self.owns_slots(self.primary), 30, "the former primary to drop its old claim")
+        self.assertIn("db0", self.primary.info("keyspace"))
+        self.assertEqual(self.lease(self.replica), "waiting")
+        self.wait_primary(self.replica)
+        self.replica.kill()
+        self.promote_former_primary()
+        self.assertWrites(2 * WRITES)
+
+    def test_a_damaged_lease_file_does_not_vouch_for_the_append_only_file(self):
+        self.crash_with_stale_replica()
+        os.truncate(os.path.join(self.primary.dir, "keyway-%s.lease" % self.primary.id), 0)
+        self.primary.start()
+        self.wait_log(self.service, "may be newer or older")
+        self.assertEqual(self.lease(self.primary), "waiting")
+
+    def test_a_failed_update_of_the_lease_file_is_repeated(self):
+        path = os.path.join(self.primary.dir, "keyway-%s.lease" % self.primary.id)
+        os.rename(path, path + ".saved")
+        os.symlink("missing/file", path)
+        self.primary("CONFIG", "SET", "appendonly", "no")
+        self.wait_log(self.primary, "Cannot write")
+        os.utime(path + ".saved", (0, 0))
+        os.rename(path + ".saved", path)
+        wait_until(lambda: os.path.getmtime(path), 30, "the module to write the file")
+        self.service.kill()
+        self.assertEqual(self.primary.restart().info("keyway")["keyway_lacks_aof"], "1")
+
     def test_a_restarted_primary_does_not_overwrite_durable_writes_outside_the_set(self):
         """A rewrite keeps the replica out of the set while it confirms writes. The primary loses the end of its file."""
         self.replica("CONFIG", "SET", "rdb-key-save-delay", 600000000)  # microseconds
@@ -343,6 +554,28 @@ class InSyncSet(Base):
         self.primary.start()
         self.assertWrites(3 * WRITES)
 
+    def restart_under_a_new_leader(self, rebooted):
+        """That leader has never seen the size of the primary's file."""
+        self.service.keyway("PUT", "families", "durable-1", "1")
+        self.remove_from_set()
+        self.service.kill()
+        self.primary.kill()
+        if rebooted:
+            with open(os.path.join(self.primary.dir, "keyway-%s.lease" % self.primary.id), "r+b") as file:
+                file.seek(-1, os.SEEK_END)  # in the boot ID
+                file.write(b"x")
+        self.replica.thaw()
+        self.primary.start()
+        self.service.start()
+
+    def test_a_complete_file_has_every_durable_write(self):
+        self.restart_under_a_new_leader(rebooted=False)
+        self.assertWrites(2 * WRITES)
+
+    def test_no_file_is_known_to_be_complete_after_a_reboot(self):
+        self.restart_under_a_new_leader(rebooted=True)
+        self.wait_log(self.service, "may be newer or older")
+
     def test_force_promotes_an_empty_replica_of_a_lost_primary(self):
         self.service.kill()
         for node in (self.primary, self.replica):
@@ -357,6 +590,20 @@ class InSyncSet(Base):
     def test_attaching_again_keeps_the_set(self):
         self.service.keyway("ATTACH", self.primary("CLUSTER", "NODES"))
         self.assertTrue(all(self.meta.in_sync().values()))
+
+    def test_a_metadata_backup_does_not_bring_back_the_set(self):
+        path = os.path.join(self.cluster.dir, "backup")
+
+        def run(action, meta):
+            argv = [harness.bin_path("keyway-cli"), "meta", action, path, "--meta", meta.leader().addr]
+            subprocess.run(argv, env={**os.environ, "KEYWAY_SECRET": SECRET}, check=True)
+
+        run("backup", self.meta)
+        self.crash_with_stale_replica()
+        self.service.kill()
+        with MetaCluster(1) as restored:
+            run("restore", restored)
+            self.wait_log(restored.leader(), "it has no in-sync replica")
 
     def test_force_promotes_a_stale_replica(self):
         self.crash_with_stale_replica()

@@ -12,6 +12,7 @@ import pytest
 import harness
 from harness import Cluster, Proxy, Worker, lock_hash, newer_server, slot_of, wait_until
 from meta_harness import SECRET, MetaCluster, pairs
+from migration_harness import set_gossip
 from notifications import Subscriber
 
 LIBRARY = "#!lua name=versioned\nredis.register_function('version', function() return %d end)"
@@ -140,12 +141,6 @@ class AtomicTest(unittest.TestCase):
             self.prevent_takeover(False)
             resume_leader()
 
-    def set_gossip(self, nodes, on):
-        """Without it, the nodes send no pings and miss broadcasts. Their replication and their leases still work."""
-        for node in nodes:
-            node("DEBUG", "PAUSE-CRON", int(not on))
-            node("DEBUG", "DROP-CLUSTER-PACKET-FILTER", -1 if on else 1)
-
     def take_over_unnoticed(self, *informed):
         """Completes the handover while the leader is stopped. Only the target and the `informed` nodes hear of it.
         Returns the other nodes, which have no gossip, and a function that resumes the leader.
@@ -156,7 +151,7 @@ class AtomicTest(unittest.TestCase):
         while True:
             self.wait_before_handover()
             resume_leader = self.stop_leader()
-            self.set_gossip([node for node in unaware if node is not self.source], False)
+            set_gossip([node for node in unaware if node is not self.source], False)
             self.source("DEBUG", "DROP-CLUSTER-PACKET-FILTER", 1 if self.source in unaware else -1)
             self.permit_handover()
             wait_until(lambda: self.jobs(self.target)[0] in (*MOVED, *ABORTED), 30, "the takeover")
@@ -165,17 +160,33 @@ class AtomicTest(unittest.TestCase):
                     node("DEBUG", "PAUSE-CRON", 1)
                 return unaware, resume_leader
             self.delay_handover(True)  # the host has stalled, so the leader starts another job
-            self.set_gossip(unaware, True)
+            set_gossip(unaware, True)
             resume_leader()
+
+    def start_with_unnoticed_takeover(self, prepare=lambda: None):
+        """Like take_over_unnoticed(), but starts again if a ping has spread the news before the gossip was off."""
+        while True:
+            self.start()
+            prepare()
+            unaware, resume_leader = self.take_over_unnoticed()
+            for _ in range(2):  # each reply takes an iteration of the event loop, which sends the queued messages
+                self.target("PING")
+            if all(self.lists_as_owner(node, self.source.id, True) for node in unaware):
+                return unaware, resume_leader
+            self.doCleanups()
+
+    def lists_as_owner(self, node, owner_id, or_none=False):
+        """Returns True if `node` has the slot assigned to that owner, or with `or_none`, to no other node."""
+        owners = [
+            node_id
+            for node_id, _, _, ranges in self.cluster.node_table(node)
+            if any(int(text.split("-")[0]) <= self.slot <= int(text.split("-")[-1]) for text in ranges)
+        ]
+        return owners == [owner_id] or (or_none and not owners)
 
     def owners(self):
         """Returns the running nodes that claim the slot."""
-
-        def claims(node):
-            ranges = next(ranges for _, flags, _, ranges in self.cluster.node_table(node) if "myself" in flags)
-            return any(int(text.split("-")[0]) <= self.slot <= int(text.split("-")[-1]) for text in ranges)
-
-        return [node for node in self.cluster.live_nodes() if claims(node)]
+        return [node for node in self.cluster.live_nodes() if self.lists_as_owner(node, node.id)]
 
     def write_on_target(self):
         with self.target.client() as c:
@@ -265,11 +276,8 @@ class Faults:
         with self.source.client(timeout=30) as c:
             self.assertEqual(c("SET", self.tag, "lost").code, "CLUSTERDOWN")
             self.assertEqual(c("SET", self.cluster.key(0, n=1), "resumed"), b"OK")
-        time.sleep(1)  # the target's lease must expire
         self.target.thaw()
         self.prevent_takeover(False)
-        if self.is_valkey:
-            self.assertEqual(self.target.calls("client|pause"), 0, "the fence paused a node with an import")
         resume_leader()
         self.finish()
         self.assert_idle(self.source, self.target)
@@ -311,7 +319,7 @@ class Faults:
         self.target.kill()
         with successor.client() as c:
             c("KW.TAKEN", 0)  # as if the target's last command had not arrived
-        self.set_gossip(unaware, True)
+        set_gossip(unaware, True)
         resume_leader()
         self.finish()
         self.assertEqual(self.owners(), [successor])
@@ -321,41 +329,90 @@ class Faults:
         unaware, resume_leader = self.take_over_unnoticed()
         self.write_on_target()
         self.target.kill()
-        self.set_gossip(unaware, True)
+        set_gossip(unaware, True)
         resume_leader()
         self.finish()
         self.assertEqual(self.c("GET", self.tag), b"replicated")
 
-    def test_successor_of_the_source_leaves_the_slot_to_the_target(self):
+    def test_forced_successor_of_the_source_leaves_the_slot_to_the_target(self):
         """Only the leader has heard of the takeover. Valkey takes the unassigned slots in which it has keys."""
-        self.start()
+        _, resume_leader = self.start_with_unnoticed_takeover()
         successor = self.replica_of(self.source)
-        unaware, resume_leader = self.take_over_unnoticed()
         self.source.kill()
         self.write_on_target()
         resume_leader()
+        wait_until(lambda: "Promoting" in self.meta.leader().log(), 30, "the failover to start")
+        self.meta.leader().keyway("FAILOVER", self.source.addr, "FORCE")
         wait_until(lambda: successor("ROLE")[0] == b"master", 30, "the failover")
-        self.set_gossip([node for node in self.cluster.nodes if node.alive()], True)
+        set_gossip([node for node in self.cluster.nodes if node.alive()], True)
         self.finish()
         self.assertEqual(self.c("GET", self.tag), b"replicated")
         wait_until(lambda: self.key_count(successor) == 0, 30, "the successor to delete its copies")
 
+    def test_replica_of_the_source_is_promoted_only_once_it_has_heard_of_the_takeover(self):
+        """It would otherwise accept the restarted source's old claim, and inherit it with a higher epoch."""
+        _, resume_leader = self.start_with_unnoticed_takeover()
+        successor = self.replica_of(self.source)
+        self.source.kill()
+        self.write_on_target()
+        resume_leader()
+        leader = self.meta.leader()
+        wait_until(lambda: "failover: Aborted" in leader.log() or successor("ROLE")[0] == b"master", 30, "a decision")
+        self.assertEqual(successor("ROLE")[0], b"slave")
+        self.source.restart()
+        set_gossip(self.cluster.nodes, True)
+        self.finish()
+        self.assertEqual((self.owners(), self.c("GET", self.tag)), ([self.target], b"replicated"))
+
+    def test_informed_replica_of_the_source_is_promoted_without_the_target(self):
+        self.start()
+        successor = self.replica_of(self.source)
+        _, resume_leader = self.take_over_unnoticed(successor)
+        wait_until(lambda: self.lists_as_owner(successor, self.target.id), 30, "the replica to hear of the handover")
+        self.freeze(self.target)
+        self.source.kill()
+        resume_leader()
+        wait_until(lambda: successor("ROLE")[0] == b"master", 30, "the failover")
+        self.target.thaw()
+        set_gossip(self.cluster.live_nodes(), True)
+        self.finish()
+        self.assertEqual(self.owners(), [self.target])
+
+    def test_successor_of_the_source_deletes_the_copies_that_it_has_kept(self):
+        """It has missed the whole job. Keys that are deleted on the target would return with the slot."""
+        self.start()
+        successor = self.replica_of(self.source)
+        wait_until(lambda: self.key_count(successor) == len(self.names), 30, "the replica to have the keys")
+        successor("CONFIG", "SET", "masterauth", "wrong")
+        self.source("CLIENT", "KILL", "TYPE", "replica")
+        self.begin()
+        wait_until(lambda: self.jobs(self.source)[:1] in (["completed"], ["success"]), 60, "the handover")
+        time.sleep(0.1)  # long enough for a leader that does not wait for the replica
+        self.source.kill()
+        wait_until(lambda: successor("ROLE")[0] == b"master" or "no in-sync replica" in self.meta.leader().log(), 30, "a decision")
+        if successor("ROLE")[0] != b"master":
+            self.skipTest("the host was so slow that the replica left the in-sync set first")
+        self.finish()
+        wait_until(lambda: self.key_count(successor) == 0, 30, "the successor to delete its copies")
+
     def test_restarted_source_waits_for_the_outcome(self):
         """The new process does not know of the commit. Writes that it accepted would be lost when the target returns."""
-        self.start()
-        self.meta.leader().keyway("FAILOVER", "PAUSE")  # the source then stays the primary
-        self.source("CONFIG", "SET", "appendonly", "yes")
-        wait_until(lambda: self.source.info("persistence")["aof_rewrite_in_progress"] == "0", 30, "the append-only file")
-        self.source.config["appendonly"] = "yes"
-        unaware, resume_leader = self.take_over_unnoticed()
+
+        def prepare():
+            self.meta.leader().keyway("FAILOVER", "PAUSE")  # the source then stays the primary
+            self.source("CONFIG", "SET", "appendonly", "yes")
+            wait_until(lambda: self.source.info("persistence")["aof_rewrite_in_progress"] == "0", 30, "the append-only file")
+            self.source.config["appendonly"] = "yes"
+
+        unaware, resume_leader = self.start_with_unnoticed_takeover(prepare)
         self.freeze(self.target)
         self.source.restart()
-        self.set_gossip(unaware, True)
+        set_gossip(unaware, True)
         resume_leader()
         wait_until(lambda: "stalled" in self.meta.leader().log(), 30, "the migration to stall")
         self.assertEqual(self.source.info("keyway")["keyway_lease"], "waiting")
         self.target.thaw()
-        self.set_gossip([self.target], True)
+        set_gossip([self.target], True)
         self.finish()
         self.assertEqual(self.owners(), [self.target])
         wait_until(lambda: self.source.info("keyway")["keyway_lease"] == "held", 30, "the source to serve again")
@@ -366,11 +423,11 @@ class Faults:
         unaware, resume_leader = self.take_over_unnoticed(self.cluster.nodes[2])
         self.freeze(self.target)
         self.source.restart()
-        self.set_gossip(unaware, True)
+        set_gossip(unaware, True)
         resume_leader()
         wait_until(lambda: "stalled" in self.meta.leader().log(), 30, "the migration to stall")
         self.target.thaw()
-        self.set_gossip([self.target], True)
+        set_gossip([self.target], True)
         self.finish()
         self.assertEqual(self.owners(), [self.target])
 
@@ -577,7 +634,16 @@ class Contents:
 
 
 @pytest.mark.asan
-class OnRedis(Faults, Contents, AtomicTest):
+class FaultsOnRedis(Faults, AtomicTest):
+    release = "redis-8.8"
+
+
+class FaultsOnValkey(Faults, AtomicTest):
+    release = "valkey-9.1"
+
+
+@pytest.mark.asan
+class OnRedis(Contents, AtomicTest):
     release = "redis-8.8"
 
     def test_function_libraries_keep_their_versions(self):
@@ -656,8 +722,24 @@ class OnRedis(Faults, Contents, AtomicTest):
         self.assertEqual(self.jobs(self.target), [])
 
 
-class OnValkey(Faults, Contents, AtomicTest):
+class OnValkey(Contents, AtomicTest):
     release = "valkey-9.1"
+
+    def test_fence_does_not_pause_an_import(self):
+        self.start()
+        self.begin_and_stop_before_handover()
+        resume_leader = self.stop_leader()
+        pauses, replica = self.target.calls("client|pause"), self.replica_of(self.target)
+        self.freeze(replica)
+        self.freeze(self.target)
+        time.sleep(2)  # the lease must expire
+        self.target.thaw()
+        wait_until(lambda: self.target.info("keyway")["keyway_lease_fences"] != "0", 30, "the fence")
+        self.assertEqual(self.target.calls("client|pause"), pauses)
+        replica.thaw()
+        self.delay_handover(False)
+        resume_leader()
+        self.finish()
 
 
 @pytest.mark.slow

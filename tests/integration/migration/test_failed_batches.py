@@ -10,7 +10,7 @@ import pytest
 import harness
 from harness import wait_until
 from meta_harness import LONG_TIMEOUTS, SECRET, MetaCluster
-from migration_harness import forbid_atomic_migration
+from migration_harness import forbid_atomic_migration, set_gossip
 from notifications import Subscriber
 
 
@@ -187,6 +187,39 @@ class FailedBatches(harness.ProxyTest):
         self.target.kill()
         self.wait_promoted(replica, self.target)
         self.check_deleted(names)
+
+    @pytest.mark.core
+    def test_the_successor_of_the_target_lists_the_migrated_keys(self):
+        """Redis 8.8 hides the keys of slots that it neither owns nor imports, and does not replicate that mark."""
+        self.start_slowly("listed")
+        allow = self.deny(self.source, "wait")  # also keeps the leader from marking the slot again
+        wait_until(lambda: self.source.error_count("NOPERM"), 30, "the confirmation to fail")
+        replica = self.wait_replicated(self.target)
+        self.target.kill()
+        self.wait_promoted(replica, self.target)
+        self.assertTrue(replica("KEYS", "{listed}ok*"))
+        allow()
+        self.hurry()
+        self.wait_finished()
+        self.assertEqual(self.c("EXISTS", *self.names), len(self.names))
+
+    def test_replica_of_the_source_is_promoted_only_once_it_has_heard_of_the_claim(self):
+        self.start_slowly("claimed")
+        (replica,) = self.cluster.replicas_of(self.source)
+        leader = self.meta.leader()
+        aborts = leader.log().count("failover: Aborted")
+        self.addCleanup(lambda: set_gossip(self.cluster.live_nodes(), True))
+        set_gossip(self.cluster.nodes, False)
+        self.deny(self.source, "cluster|setslot")
+        self.hurry()
+        wait_until(lambda: self.cluster.owner_reported(self.slot, self.target)[0] is self.target, 60, "the claim")
+        self.source.kill()
+        wait_until(lambda: leader.log().count("failover: Aborted") > aborts or replica("ROLE")[0] == b"master", 30, "a decision")
+        self.assertEqual(replica("ROLE")[0], b"slave")
+        set_gossip(self.cluster.live_nodes(), True)
+        self.wait_promoted(replica, self.source)
+        self.wait_finished()
+        self.assertEqual(self.c("EXISTS", *self.names), len(self.names))
 
     def test_no_key_is_created_on_the_target_until_the_source_has_replicated(self):
         """Until then, a replica may have an old lock in the window, and would not redirect clients if it were promoted."""

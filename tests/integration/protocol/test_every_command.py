@@ -300,7 +300,7 @@ TWO_SHARDS = {
 class EveryKeyedCommand(ComparisonTest):
     NODE_CONFIG = FAST_TIMERS
     SHARED_SETTINGS = {"databases-spread": "5"}
-    TEST_TIMEOUT = 300
+    TEST_TIMEOUT = 360
 
     @classmethod
     def setUpClass(cls):

@@ -31,6 +31,7 @@ static void test_replica_changes_its_place(void **state KW_UNUSED) {
         {{.sync = KW_SYNC_OUT, .replica = behind}, KW_SYNC_OUT, NEVER},
         {{.sync = KW_SYNC_OUT, .replica = unlinked}, KW_SYNC_OUT, NEVER},
         {{.sync = KW_SYNC_OUT, .replica = foreign}, KW_SYNC_OUT, NEVER},
+        {{.sync = KW_SYNC_OUT, .replica = LINKED(.offset = 100, .aof_stale = 1)}, KW_SYNC_OUT, NEVER},
         {{.sync = KW_SYNC_JOINING, .replica = level}, KW_SYNC_IN, 750},
         {{.sync = KW_SYNC_JOINING, .replica = behind}, KW_SYNC_OUT, KW_SYNC_LAG_MS},
         {{.sync = KW_SYNC_IN, .replica = level}, KW_SYNC_IN, NEVER},
@@ -98,6 +99,7 @@ static void test_restarted_primary_yields_to_better_copies(void **state KW_UNUSE
         {&empty, {.sync = KW_SYNC_IN, .health = KW_HEALTH_UNRESPONSIVE}, false, false},
         {&empty, {.sync = KW_SYNC_IN, .health = KW_HEALTH_GONE}, false, false},
         {&empty, {.sync = KW_SYNC_IN, .health = KW_HEALTH_GONE, .volatile_only = true}, false, true},
+        {&empty, {.sync = KW_SYNC_IN, .health = KW_HEALTH_GONE, .was_empty = true}, false, true},
         {&aof, {.sync = KW_SYNC_IN, .health = KW_HEALTH_UP, .info = intact}, false, false},
         {&aof, {.sync = KW_SYNC_IN, .health = KW_HEALTH_UP, .info = intact}, true, true},
         {&aof, {.sync = KW_SYNC_OUT, .health = KW_HEALTH_UP, .info = intact}, false, true},
@@ -174,7 +176,57 @@ static void test_snapshot_of_another_history(void **state KW_UNUSED) {
     assert_int_equal(plan_restart(input, &later, RUNNING(KW_SYNC_IN, current)), WAITS);
     assert_int_equal(plan_restart(input, &aof, RUNNING(KW_SYNC_IN, current)), KEPT);
     assert_int_equal(plan_restart(input, &later, RUNNING(KW_SYNC_IN, foreign)), KEPT);
-    assert_int_equal(plan_restart(input, &earlier, RUNNING(KW_SYNC_OUT, current)), KEPT);
+    assert_int_equal(plan_restart(input, &earlier, RUNNING(KW_SYNC_OUT, current)), WAITS);
+}
+
+static void test_non_member_outranks_a_primary_that_lost_data(void **state KW_UNUSED) {
+    const struct kw_node_info rdb = {.keys = 5, .replid2 = "a", .second_offset = 101};
+    const struct kw_node_info aof = {.keys = 5, .aof_enabled = 1}, old = {.keys = 5, .aof_enabled = 1, .aof_stale = 1};
+    const struct kw_failover_node ahead = RUNNING(KW_SYNC_OUT, LINKED(.keys = 5, .offset = 101));
+    const struct kw_failover_node frozen = {.sync = KW_SYNC_OUT, .health = KW_HEALTH_UNRESPONSIVE};
+    const struct kw_failover_node dead = {.sync = KW_SYNC_OUT, .health = KW_HEALTH_GONE};
+    const struct kw_failover_node others[] = {ahead, frozen, dead};
+    const struct kw_failover_input input = {0}, unclean = {.unclean = true};
+    for (size_t i = 0; i < KW_ARRAY_LEN(others); i++) {
+        assert_int_equal(plan_restart(input, &aof, others[i]), KEPT);
+        assert_int_equal(plan_restart(input, &old, others[i]), WAITS);
+        assert_int_equal(plan_restart(unclean, &old, others[i]), KEPT);
+    }
+    assert_int_equal(plan_restart(input, &old, RUNNING(KW_SYNC_OUT, &aof)), WAITS); /* a former primary */
+    assert_int_equal(plan_restart(input, &old, RUNNING(KW_SYNC_IN, ahead.info)), REPLACED);
+    assert_int_equal(plan_restart(input, &rdb, ahead), WAITS);
+    assert_int_equal(plan_restart(input, &rdb, frozen), WAITS);
+    assert_int_equal(plan_restart(input, &rdb, dead), KEPT);
+    assert_int_equal(plan_restart(input, &rdb, RUNNING(KW_SYNC_OUT, LINKED(.keys = 5, .offset = 100))), KEPT);
+    assert_int_equal(plan_restart(unclean, &rdb, ahead), REPLACED);
+}
+
+#define RELOADED(...) REPLICA(.replid = "b", .link_down_s = -1, .aof_enabled = 1, __VA_ARGS__)
+
+static void test_short_append_only_file(void **state KW_UNUSED) {
+    const struct kw_node_info cut = {.keys = 5, .aof_enabled = 1, .aof_offset = -100};
+    const struct {
+        struct kw_failover_node replica;
+        enum outcome outcome, if_durable;
+    } cases[] = {
+        {RUNNING(KW_SYNC_IN, RELOADED(.keys = 5, .aof_offset = 90)), REPLACED, REPLACED},
+        {RUNNING(KW_SYNC_IN, RELOADED(.keys = 5, .aof_offset = -101)), REPLACED, REPLACED},
+        {RUNNING(KW_SYNC_IN, RELOADED(.keys = 5, .aof_offset = -100)), KEPT, KEPT},
+        {RUNNING(KW_SYNC_IN, RELOADED(.keys = 5, .aof_offset = -1)), KEPT, KEPT},
+        {RUNNING(KW_SYNC_IN, RELOADED(.aof_offset = 120)), WAITS, WAITS},
+        {RUNNING(KW_SYNC_OUT, RELOADED(.keys = 5, .aof_offset = 101)), WAITS, WAITS},
+        {RUNNING(KW_SYNC_OUT, RELOADED(.keys = 5, .aof_offset = 100)), KEPT, WAITS},
+        {RUNNING(KW_SYNC_OUT, LINKED(.keys = 5, .offset = 101)), WAITS, WAITS},
+        {RUNNING(KW_SYNC_OUT, LINKED(.keys = 5, .offset = 100)), KEPT, WAITS},
+        {{.sync = KW_SYNC_IN, .health = KW_HEALTH_GONE, .was_empty = true}, WAITS, WAITS},
+        {{.sync = KW_SYNC_IN, .health = KW_HEALTH_GONE, .volatile_only = true}, KEPT, KEPT},
+        {{.sync = KW_SYNC_OUT, .health = KW_HEALTH_GONE}, KEPT, WAITS},
+    };
+    for (size_t i = 0; i < KW_ARRAY_LEN(cases); i++) {
+        if (plan_restart((struct kw_failover_input){0}, &cut, cases[i].replica) != cases[i].outcome ||
+            plan_restart((struct kw_failover_input){.durable = 1}, &cut, cases[i].replica) != cases[i].if_durable)
+            fail_msg("case %zu", i);
+    }
 }
 
 static void test_force_spares_a_restarted_primary_that_may_have_more(void **state KW_UNUSED) {
@@ -196,6 +248,31 @@ static void test_force_spares_a_restarted_primary_that_may_have_more(void **stat
     assert_int_equal(plan_restart(durable, &aof, stale), REPLACED);
 }
 
+/* Only one failover runs at a time, and the source's would wait for the target, which needs a failover itself. */
+static void test_source_of_a_handover_is_replaced_last(void **state KW_UNUSED) {
+    static const char ids[][KW_TOPO_ID_LEN + 1] = {"source", "target", "source's replica", "target's replica"};
+    struct kw_failover_node nodes[] = {{.slots = 1, .health = KW_HEALTH_GONE},
+                                       {.slots = 1, .health = KW_HEALTH_UNRESPONSIVE},
+                                       RUNNING(KW_SYNC_IN, LINKED(.keys = 5)),
+                                       RUNNING(KW_SYNC_IN, LINKED(.keys = 5))};
+    for (int i = 0; i < 4; i++) {
+        nodes[i].id = ids[i];
+        nodes[i].primary_index = i % 2;
+        nodes[i].history = kw_sync_history("a");
+        nodes[i].info_ms = START_MS;
+    }
+    const struct kw_failover_input input = {.now_ms = START_MS, .nodes = nodes, .count = KW_ARRAY_LEN(nodes)};
+    struct kw_failover_next next;
+    kw_failover_plan(&next, &input);
+    assert_string_equal(next.op.from, "source");
+    nodes[0].handover_target = &nodes[1];
+    kw_failover_plan(&next, &input);
+    assert_string_equal(next.op.from, "target");
+    nodes[3].health = KW_HEALTH_GONE;
+    kw_failover_plan(&next, &input);
+    assert_string_equal(next.op.from, "source");
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_replica_changes_its_place),
@@ -203,7 +280,10 @@ int main(void) {
         cmocka_unit_test(test_restarted_primary_yields_to_better_copies),
         cmocka_unit_test(test_non_member_may_have_durable_writes),
         cmocka_unit_test(test_snapshot_of_another_history),
+        cmocka_unit_test(test_non_member_outranks_a_primary_that_lost_data),
+        cmocka_unit_test(test_short_append_only_file),
         cmocka_unit_test(test_force_spares_a_restarted_primary_that_may_have_more),
+        cmocka_unit_test(test_source_of_a_handover_is_replaced_last),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
