@@ -578,8 +578,9 @@ class Server:
         return sum(self._receive_queues().values())
 
     @contextlib.contextmanager
-    def receiving(self, size=1):
+    def receiving(self, size):
         """On exit, waits until one connection to this frozen server has received `size` more bytes than on entry."""
+        assert size >= 1000, "the polls of a proxy or the ACKs of a replica could add up to that size"
         before = self._receive_queues()
         yield
         wait_until(

@@ -56,7 +56,7 @@ class InFlight(Base):
     @pytest.mark.core
     def test_writes_in_flight_are_in_doubt_and_never_repeated(self):
         c = self.client()
-        key = self.cluster.key(1, "counter")
+        key = self.cluster.key(1, "counter-in-flight")
         c.ok("SET", key, 100)
         primary = self.freeze_with(1, c, harness.encode("INCR", key) * 30)
         primary.kill()
@@ -71,7 +71,7 @@ class InFlight(Base):
         other = self.cluster.key(0, "other")
         c.ok("SET", key, "old")
         c.ok("SET", other, "there")
-        data = [("GET", key), ("SET", key, "new"), ("GET", key), ("STRLEN", key)]
+        data = [("GET", key), ("SET", key, "new" * 2000), ("GET", key), ("STRLEN", key)]
         primary = self.freeze_with(2, c, b"".join(harness.encode(*x) for x in data))
         c.cmd("GET", other)
         primary.kill()

@@ -169,10 +169,11 @@ class WatchDuringFailures(harness.ProxyTest):
         key, other = self.cluster.key(0, "doubt"), self.cluster.key(1, "other")
         old = self.cluster.primary_of(0)
         c = self.watch(key)
-        c.pipeline([("MULTI",), ("INCR", key)])
+        commands = [("MULTI",), ("SET", key, "x" * 8192)]  # more than the proxy's polls and the replica's ACKs add up to
+        c.pipeline(commands)
         try:
             old.freeze()
-            with old.receiving(len(harness.encode("MULTI") + harness.encode("INCR", key) + harness.encode("EXEC"))):
+            with old.receiving(sum(len(harness.encode(*command)) for command in [*commands, ("EXEC",)])):
                 c.cmd("EXEC")
             old.kill()
             self.assertError(c.read(), "INDOUBT")
