@@ -6,7 +6,8 @@
  * - With 'appendfsync everysec', the server postpones writing to it while an fsync is in progress.
  *
  * The node therefore stores the file's intended size in the lease file before a confirmation leaves the process. That
- * record is not synced, so it proves that a file is complete only if the host has not booted since.
+ * record is not synced, so it proves that a file is complete only if the host has not booted since. A primary that
+ * cannot store it confirms nothing.
  */
 #include "module/module.h"
 
@@ -16,6 +17,7 @@
 long long kw_aof_loaded_offset;
 
 static bool needs_update, has_started_up;
+static int64_t recorded_offset; /* by this process, since it last loaded data */
 
 static int64_t number_in(rm_info *info, const char *field) {
     const char *text = rm.ServerInfoGetFieldC(info, field);
@@ -52,6 +54,7 @@ static void check_loaded_file(kw_aof_record *record) {
 
 void kw_aof_on_loading(bool finished) {
     kw_aof_record record = kw_fence_aof();
+    recorded_offset = 0;
     if (has_started_up) {
         record.is_outdated = true;
         kw_aof_loaded_offset = 0;
@@ -100,5 +103,24 @@ void kw_aof_update(void) {
         rm.FreeServerInfo(NULL, info);
     }
     kw_aof_loaded_offset = 0;
+    recorded_offset = record.offset;
     kw_fence_save_aof(record);
+}
+
+/*
+ * A replica sends its ACK later in this iteration of the event loop. A primary releases WAIT as soon as it has run one,
+ * so it cannot defer the update. It ignores an ACK with an offset of 0.
+ */
+void kw_aof_on_replconf(rm_command *replconf) {
+    uint64_t offset;
+    int argc = rm.CommandFilterArgsCount(replconf);
+    if (argc < 3 || !kw_text_is(kw_text_of(rm.CommandFilterArgGet(replconf, 1)), "ack") ||
+        !kw_string_to_number(rm.CommandFilterArgGet(replconf, 2), INT64_MAX, &offset)) {
+        kw_aof_invalidate();
+        return;
+    }
+    needs_update |= (int64_t)offset > recorded_offset;
+    kw_aof_update();
+    for (int i = 2; i < argc && kw_fence_is_unsaved(); i += 2)
+        rm.CommandFilterArgReplace(replconf, i, rm.CreateString(NULL, "0", 1));
 }

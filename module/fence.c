@@ -108,6 +108,10 @@ void kw_fence_save_aof(kw_aof_record record) {
     if (has_file) (void)write_file(durably);
 }
 
+bool kw_fence_is_unsaved(void) {
+    return has_file && write_failed;
+}
+
 kw_aof_record kw_fence_aof(void) {
     return saved.aof;
 }

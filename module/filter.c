@@ -270,7 +270,7 @@ void kw_filter(rm_command *command) {
         return;
     if (kind == SELECT) kw_imports_filter_select(command);
     if (kind == REPLCONF) kw_identity_check(command);
-    if (kind == REPLCONF) kw_aof_invalidate(); /* ACK on a primary, and GETACK on a replica */
+    if (kind == REPLCONF) kw_aof_on_replconf(command);
     if (exposes_unleased_data(kind, name)) rm.CommandFilterArgReplace(command, 0, new_string("KW.UNLEASED"));
     if (kind == CLUSTER || kind == WHOLE_SLOT) kw_handover_filter(command);
     inspect(command, kind, tag_slot, overtakes);

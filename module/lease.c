@@ -277,7 +277,8 @@ static void print_info(rm_info_context *info, int for_crash_report) {
     rm.InfoAddFieldLongLong(info, "lease_confirmed_mask", confirmed);
     rm.InfoAddFieldLongLong(info, "lease_overdue_mask", overdue);
     rm.InfoAddFieldLongLong(info, "lease_fences", kw_fence_count);
-    rm.InfoAddFieldLongLong(info, "lacks_aof", kw_fence_aof().is_outdated);
+    rm.InfoAddFieldLongLong(info, "lease_unsaved", kw_fence_is_unsaved());
+    rm.InfoAddFieldLongLong(info, "lacks_aof", kw_fence_aof().is_outdated || kw_fence_is_unsaved());
     rm.InfoAddFieldLongLong(info, "aof_offset", kw_aof_loaded_offset);
     if (kw_taken_window) rm.InfoAddFieldLongLong(info, "taken_window", (long long)kw_taken_window);
 }

@@ -158,7 +158,9 @@ extern long long kw_aof_loaded_offset;
 /* Call it when the server starts to load data, and when it has finished. */
 void kw_aof_on_loading(bool finished);
 void kw_aof_on_shutdown(void);
-/* Requests an update of the record. Call it periodically, and for each message that confirms writes. */
+/* Records the writes that a REPLCONF confirms. If that fails on a primary, rewrites it so that it confirms nothing. */
+void kw_aof_on_replconf(rm_command *replconf);
+/* Requests an update of the record. Call it periodically. */
 void kw_aof_invalidate(void);
 /* Runs the requested update, if any. Call it before the server sends its replies. */
 void kw_aof_update(void);
@@ -175,6 +177,8 @@ bool kw_fence_enable(uint64_t epoch);
 bool kw_fence_disable(void);
 /* Stores the record for the next process. A failed write is repeated with the next call. */
 void kw_fence_save_aof(kw_aof_record record);
+/* Returns true if the file is out of date, because its last update has failed. */
+bool kw_fence_is_unsaved(void);
 /* Returns what this process, or else the previous one, has stored. */
 kw_aof_record kw_fence_aof(void);
 /* Disables the lease without restoring any slots, because the node has left its cluster. */

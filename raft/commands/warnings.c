@@ -27,6 +27,7 @@ enum fault {
     LAGGING,
     NO_PERSISTENCE,
     NO_MODULE,
+    LEASE_UNSAVED,
     FAULT_COUNT
 };
 
@@ -55,6 +56,9 @@ static const struct fault_text {
     [NO_MODULE] = {"has not loaded the Keyway module", "have not loaded the Keyway module",
                    "Such a replica is not promoted, and such a primary ignores locks and fails cross-slot "
                    "writes. " KW_MODULE_FIX},
+    [LEASE_UNSAVED] = {"cannot update its lease file", "cannot update their lease files",
+                       "Such a primary confirms no writes, so durable writes and cross-slot transactions fail. Check "
+                       "its log, and that it can write to its data directory."},
 };
 
 struct finding {
@@ -65,7 +69,7 @@ struct finding {
 struct findings {
     const struct kw_api *api;
     const struct kw_map *map;
-    struct finding *list; /* owned; capacity for three per node */
+    struct finding *list; /* owned; capacity for four per node */
     size_t count;
 };
 
@@ -82,6 +86,7 @@ static bool is_up(const struct kw_probe *probe) {
 static void check_replica(struct findings *all, unsigned node, const struct kw_probe *primary) {
     const struct kw_probe *probe = kw_failover_probe(all->api->failover, all->map->nodes[node].id);
     enum kw_sync sync = kw_api_sync(all->api, &all->map->nodes[node]);
+    if (is_up(probe) && probe->info.lease_unsaved) add(all, LEASE_UNSAVED, node);
     if (sync > KW_SYNC_OUT || !is_up(probe) || !is_up(primary)) return;
     if (!kw_node_info_is_replica(&probe->info)) {
         add(all, NOT_REPLICATING, node);
@@ -110,12 +115,13 @@ static void check_shard(struct findings *all, unsigned shard) {
     if (replicas == 0) add(all, NO_REPLICA, shard);
     if (replicas > 0 && down == replicas) add(all, NO_REACHABLE_REPLICA, shard);
     if (is_up(primary) && !primary->info.aof_enabled && primary->save_points < 0) add(all, NO_PERSISTENCE, shard);
+    if (is_up(primary) && primary->info.lease_unsaved) add(all, LEASE_UNSAVED, shard);
 }
 
 static void findings_init(struct findings *all, const struct kw_api *api) {
     const struct kw_map *map = kw_api_slot_map(api);
     *all = (struct findings){.api = api, .map = map};
-    all->list = kw_calloc(3 * (size_t)map->node_count + 1, sizeof(*all->list));
+    all->list = kw_calloc(4 * (size_t)map->node_count + 1, sizeof(*all->list));
 }
 
 static void check_all_shards(struct findings *all) {

@@ -524,6 +524,17 @@ class InSyncSet(Base):
         self.service.kill()
         self.assertEqual(self.primary.restart().info("keyway")["keyway_lacks_aof"], "1")
 
+    def test_a_primary_confirms_no_write_that_its_lease_file_omits(self):
+        """After a crash, the earlier record would vouch for an append-only file that lacks such a write."""
+        path = os.path.join(self.primary.dir, "keyway-%s.lease" % self.primary.id)
+        os.symlink("missing/file", path + ".broken")
+        os.rename(path + ".broken", path)
+        with self.primary.client() as direct:
+            self.assertEqual(direct.pipeline([("INCR", self.key), ("WAIT", 1, 1500)]), [WRITES + 1, 0])
+            wait_until(lambda: "cannot update its lease file" in repr(self.service.keyway("STATUS")), 30, "a warning")
+            os.unlink(path)
+            self.assertEqual(direct("WAIT", 1, 30000), 1)
+
     def test_a_restarted_primary_does_not_overwrite_durable_writes_outside_the_set(self):
         """A rewrite keeps the replica out of the set while it confirms writes. The primary loses the end of its file."""
         self.replica("CONFIG", "SET", "rdb-key-save-delay", 600000000)  # microseconds
