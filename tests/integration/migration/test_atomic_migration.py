@@ -378,20 +378,44 @@ class Faults:
         self.finish()
         self.assertEqual(self.owners(), [self.target])
 
-    def test_successor_of_the_source_deletes_the_copies_that_it_has_kept(self):
-        """It has missed the whole job. Keys that are deleted on the target would return with the slot."""
+    def unlink_replica_of_source(self):
+        replica = self.replica_of(self.source)
+        wait_until(lambda: self.key_count(replica) == len(self.names), 30, "the replica to have the keys")
+        replica("CONFIG", "SET", "masterauth", "wrong")
+        replica("CLIENT", "KILL", "TYPE", "master")
+        return replica
+
+    def test_migration_does_not_end_while_a_member_of_the_source_has_the_keys(self):
+        """If it were promoted, keys that are deleted on the target would return with the slot."""
         self.start()
-        successor = self.replica_of(self.source)
-        wait_until(lambda: self.key_count(successor) == len(self.names), 30, "the replica to have the keys")
-        successor("CONFIG", "SET", "masterauth", "wrong")
-        self.source("CLIENT", "KILL", "TYPE", "replica")
+        replica = self.unlink_replica_of_source()
         self.begin()
-        wait_until(lambda: self.jobs(self.source)[:1] in (["completed"], ["success"]), 60, "the handover")
-        time.sleep(0.1)  # long enough for a leader that does not wait for the replica
+        self.finish()
+        self.assertFalse(self.meta.in_sync()[replica.id])
+
+    def test_source_confirms_the_deletion_for_a_member_that_the_leader_cannot_query(self):
+        self.start(password="secret", user="keyway")
+        replica = self.replica_of(self.source)
+        self.begin_and_stop_before_handover()
+        replica("ACL", "DELUSER", "keyway")
+        self.delay_handover(False)
+        self.finish()
+        self.assertEqual((self.meta.in_sync()[replica.id], self.key_count(replica)), (True, 0))
+
+    def test_successor_of_the_source_deletes_the_copies_that_it_has_kept(self):
+        """Its link fails just before the handover, and no leader removes it from the in-sync set. If a stall of the host
+        aborts the job, the successor migrates the slot again.
+        """
+        self.start()
+        self.begin_and_stop_before_handover()
+        resume_leader = self.stop_leader()
+        successor = self.unlink_replica_of_source()
+        self.permit_handover()
+        wait_until(lambda: self.jobs(self.source)[0] in (*MOVED, *ABORTED), 30, "the end of the job")
         self.source.kill()
-        wait_until(lambda: successor("ROLE")[0] == b"master" or "no in-sync replica" in self.meta.leader().log(), 30, "a decision")
-        if successor("ROLE")[0] != b"master":
-            self.skipTest("the host was so slow that the replica left the in-sync set first")
+        self.assertEqual(self.key_count(successor), len(self.names))
+        resume_leader()
+        wait_until(lambda: successor("ROLE")[0] == b"master", 30, "the failover")
         self.finish()
         wait_until(lambda: self.key_count(successor) == 0, 30, "the successor to delete its copies")
 
