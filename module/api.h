@@ -91,6 +91,7 @@ enum { RM_OPTION_NO_IMPLICIT_SIGNAL = 1 << 1, RM_OPTION_ASYNC_LOAD = 1 << 2, RM_
     X(unsigned long long, GetClientId, rm_context *)                                                                   \
     X(int, AvoidReplicaTraffic, void)                                                                                  \
     X(float, GetUsedMemoryRatio, void)                                                                                 \
+    X(long long, Milliseconds, void)                                                                                   \
     X(uint64_t, MonotonicMicroseconds, void)                                                                           \
     X(rm_info *, GetServerInfo, rm_context *, const char *)                                                            \
     X(const char *, ServerInfoGetFieldC, rm_info *, const char *)                                                      \

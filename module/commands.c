@@ -1,12 +1,12 @@
 /* Implements the KW.* commands. docs/internals/module.md describes their arguments and replies. */
-#include "module/module.h"
+#include "module/steps.h"
 
 #include <inttypes.h>
 #include <limits.h>
 #include <stdio.h>
 #include <string.h>
 
-enum { MAX_RESERVATION_MS = 1000, MAX_LISTED_SLOTS = 1000, MIN_BULK_BYTES = sizeof "$0\r\n\r\n" - 1 };
+enum { MAX_LISTED_SLOTS = 1000, MIN_BULK_BYTES = sizeof "$0\r\n\r\n" - 1 };
 #define EVICTION_THRESHOLD 0.9f
 
 #define NOT_IN_SCRIPT "ERR this command can only be called from a script"
@@ -32,10 +32,7 @@ static bool parse_slot(const rm_string *string, int *slot) {
 }
 
 static bool parse_reservation(rm_string **argv, uint64_t *since_ms, uint64_t *ttl_ms) {
-    if (!kw_string_to_number(argv[0], INT64_MAX, since_ms) || !kw_string_to_number(argv[1], INT64_MAX, ttl_ms))
-        return false;
-    if (*ttl_ms > MAX_RESERVATION_MS) *ttl_ms = MAX_RESERVATION_MS;
-    return true;
+    return kw_string_to_number(argv[0], INT64_MAX, since_ms) && kw_string_to_number(argv[1], INT64_MAX, ttl_ms);
 }
 
 void kw_commands_on_config_change(void) {
@@ -53,6 +50,12 @@ static bool may_evict_locks(void) {
     return eviction_policy == POLICY_ALL_KEYS;
 }
 
+/* Returns why the node cannot take locks now, or NULL. */
+static const char *lock_obstacle(bool reserved) {
+    if (kw_filter_has_postponed()) return "PAUSED";
+    return reserved ? "RESERVED" : may_evict_locks() ? "EVICTING" : NULL;
+}
+
 /* KW.ENTER [since_ms reserve_ms slot ...] */
 static int enter_command(rm_context *context, rm_string **argv, int argc) {
     if (argc == 2) return rm.WrongArity(context);
@@ -66,15 +69,11 @@ static int enter_command(rm_context *context, rm_string **argv, int argc) {
     kw_filter_enter();
     bool reserved = false;
     for (int i = 3; i < argc && parse_slot(argv[i], &slot); i++) {
-        if (reserve_ms > 0)
-            kw_reservation_add(slot, since_ms, reserve_ms);
-        else
-            kw_reservation_drop(slot, since_ms);
+        kw_reservation_set(slot, since_ms, reserve_ms);
         reserved = reserved || kw_reservation_blocks(slot, since_ms);
     }
-    if (kw_filter_has_postponed()) return rm.ReplyWithSimpleString(context, "PAUSED");
-    if (reserved) return rm.ReplyWithSimpleString(context, "RESERVED");
-    return rm.ReplyWithSimpleString(context, may_evict_locks() ? "EVICTING" : "OK");
+    const char *obstacle = lock_obstacle(reserved);
+    return rm.ReplyWithSimpleString(context, obstacle ? obstacle : "OK");
 }
 
 /* KW.RESERVE slot|NODE since_ms ttl_ms */
@@ -85,10 +84,7 @@ static int reserve_command(rm_context *context, rm_string **argv, int argc) {
     bool is_node = kw_text_is(kw_text_of(argv[1]), "node");
     if ((!is_node && !parse_slot(argv[1], &slot)) || !parse_reservation(argv + 2, &since_ms, &ttl_ms))
         return rm.ReplyWithError(context, BAD_NUMBER);
-    if (ttl_ms > 0)
-        kw_reservation_add(slot, since_ms, ttl_ms);
-    else
-        kw_reservation_drop(slot, since_ms);
+    kw_reservation_set(slot, since_ms, ttl_ms);
     return rm.ReplyWithSimpleString(context, "OK");
 }
 
@@ -144,7 +140,7 @@ static int locked_command(rm_context *context, rm_string **argv, int argc) {
 /* KW.EXPIREAT key ms */
 static int expireat_command(rm_context *context, rm_string **argv, int argc) {
     if (argc != 3) return rm.WrongArity(context);
-    if (!in_script(context)) return rm.ReplyWithError(context, NOT_IN_SCRIPT);
+    if (!kw_step_is_running && !in_script(context)) return rm.ReplyWithError(context, NOT_IN_SCRIPT);
     uint64_t at_ms = 0;
     bool persist = kw_text_is(kw_text_of(argv[2]), "-1");
     if (!persist && !kw_string_to_number(argv[2], INT64_MAX, &at_ms)) return rm.ReplyWithError(context, BAD_NUMBER);
@@ -181,26 +177,12 @@ static int slots_command(rm_context *context, rm_string **argv, int argc) {
     int count = 0;
     int slot = rm.GetContextFlags(context) & RM_IS_REPLICA ? KW_SLOTS : kw_locks_next_slot(0);
     for (; slot < KW_SLOTS && count < MAX_LISTED_SLOTS; slot = kw_locks_next_slot(slot + 1))
-        if (kw_locks_of_transactions(slot) && kw_locks_age_ms(slot) >= min_age_ms && kw_locks_slot_is_served(slot))
+        if (kw_locks_transaction_hash(slot).length && kw_locks_age_ms(slot) >= min_age_ms &&
+            kw_locks_slot_is_served(slot))
             found[count++] = (uint16_t)slot;
     rm.ReplyWithArray(context, count);
     for (int i = 0; i < count; i++) rm.ReplyWithLongLong(context, found[i]);
     return RM_OK;
-}
-
-/* Reads a RESP header such as "$3\r\n". */
-static bool read_header(kw_text *frame, const char *type, uint64_t max, uint64_t *number) {
-    return kw_text_skip(frame, type) && kw_text_read_number(frame, max, number) && kw_text_skip(frame, "\r\n");
-}
-
-/* Returns a new string, or NULL if the frame does not continue with a bulk string. */
-static rm_string *read_bulk(kw_text *frame) {
-    uint64_t length;
-    if (!read_header(frame, "$", UINT64_MAX, &length) || length > frame->length) return NULL;
-    const char *bytes = frame->bytes;
-    frame->bytes += length;
-    frame->length -= length;
-    return kw_text_skip(frame, "\r\n") ? rm.CreateString(NULL, bytes, length) : NULL;
 }
 
 static bool crosses_slots(rm_context *context, rm_string **argv, int argc) {
@@ -246,42 +228,147 @@ static void reply_with_raw_result(rm_context *context, const char *format, rm_st
     rm.FreeCallReply(reply);
 }
 
-/* `format` is for Call() and starts with the 3 that selects RESP3. */
-static int call_frame(rm_context *context, rm_string **argv, int argc, const char *format) {
-    if (argc != 3) return rm.WrongArity(context);
-    if (!in_script(context)) return rm.ReplyWithError(context, NOT_IN_SCRIPT);
-    uint64_t resp, count;
-    if (!kw_string_to_number(argv[1], 3, &resp) || resp < 2) return rm.ReplyWithError(context, BAD_NUMBER);
-    kw_text frame = kw_text_of(argv[2]);
-    if (!read_header(&frame, "*", INT_MAX / 2, &count) || count == 0 || count > frame.length / MIN_BULK_BYTES)
-        return rm.ReplyWithError(context, "ERR invalid frame");
-
+/*
+ * Runs the command in `frame`, and replies with its raw reply. In the format of Call(), 3 selects RESP3, C applies the
+ * caller's ACL, S the rules for scripts, E returns errors, W rejects writes, and ! replicates. A read replicates
+ * nothing, because it can run during a pause.
+ */
+static void run_frame(rm_context *context, kw_text frame, int resp, bool writes) {
+    const char *format = writes ? "3CSE!v" : "3CSEWv";
+    uint64_t count;
+    if (!kw_text_read_header(&frame, "*", INT_MAX / 2, &count) || count == 0 || count > frame.length / MIN_BULK_BYTES) {
+        rm.ReplyWithError(context, "ERR invalid frame");
+        return;
+    }
     rm_string **args = rm.Calloc(count, sizeof *args);
     size_t parsed = 0;
-    while (parsed < count && (args[parsed] = read_bulk(&frame))) parsed++;
+    for (kw_text arg; parsed < count && kw_text_read_bulk(&frame, &arg);)
+        args[parsed++] = rm.CreateString(NULL, arg.bytes, arg.length);
     if (parsed == count && frame.length == 0)
         reply_with_raw_result(context, resp == 3 ? format : format + 1, args, count);
     else
         rm.ReplyWithError(context, "ERR invalid frame");
     for (size_t i = 0; i < parsed; i++) rm.FreeString(NULL, args[i]);
     rm.Free(args);
-    return RM_OK;
 }
 
-/* KW.CALL resp frame. C applies the caller's ACL, S the rules for scripts, E returns errors, and ! replicates. */
+static bool is_read_only(rm_string *name) {
+    kw_text text = kw_text_of(name);
+    return kw_text_is((kw_text){text.bytes + text.length - strlen("_ro"), strlen("_ro")}, "_ro");
+}
+
+/* KW.CALL|KW.CALL_RO resp frame */
 static int call_command(rm_context *context, rm_string **argv, int argc) {
-    return call_frame(context, argv, argc, "3CSE!v");
-}
-
-/* KW.CALL_RO resp frame. W rejects writes. Nothing is replicated, because this command can run during a pause. */
-static int call_ro_command(rm_context *context, rm_string **argv, int argc) {
-    return call_frame(context, argv, argc, "3CSEWv");
+    if (argc != 3) return rm.WrongArity(context);
+    if (!in_script(context)) return rm.ReplyWithError(context, NOT_IN_SCRIPT);
+    uint64_t resp;
+    if (!kw_string_to_number(argv[1], 3, &resp) || resp < 2) return rm.ReplyWithError(context, BAD_NUMBER);
+    run_frame(context, kw_text_of(argv[2]), (int)resp, !is_read_only(argv[0]));
+    return RM_OK;
 }
 
 /* The filter's replacement for PSYNC and SCAN. Replicas and proxies treat this error as temporary, and retry. */
 static int unleased_command(rm_context *context, rm_string **argv, int argc) {
     (void)argv, (void)argc;
     return rm.ReplyWithError(context, "LOADING this primary has no lease, so its data may be out of date");
+}
+
+/* ---- The server functions of steps.h */
+
+bool kw_step_is_running;
+
+typedef struct kept_reply {
+    struct kept_reply *next;
+    rm_reply *reply;
+} kept_reply;
+
+static struct {
+    rm_context *context;
+    kept_reply *replies; /* owned list */
+    bool may_write;
+} step;
+
+static kw_text keep_reply(rm_reply *reply) {
+    static const char failure[] = "-ERR the server could not run the command\r\n";
+    kw_text text = {failure, sizeof failure - 1};
+    if (!reply) return text;
+    kept_reply *kept = rm.Calloc(1, sizeof *kept);
+    *kept = (kept_reply){step.replies, reply};
+    step.replies = kept;
+    size_t length = 0;
+    const char *bytes = rm.CallReplyProto(reply, &length);
+    return length ? (kw_text){bytes, length} : text;
+}
+
+static kw_text step_call(const kw_text *argv, size_t argc) {
+    rm_string *args[KW_STEP_MAX_CALL_ARGS];
+    for (size_t i = 1; i < argc; i++) args[i - 1] = rm.CreateString(NULL, argv[i].bytes, argv[i].length);
+    rm_reply *reply = rm.Call(step.context, argv[0].bytes, step.may_write ? "E!v" : "EWv", args, argc - 1);
+    for (size_t i = 1; i < argc; i++) rm.FreeString(NULL, args[i - 1]);
+    return keep_reply(reply);
+}
+
+static void step_run(kw_text frame, int resp, bool writes) {
+    run_frame(step.context, frame, resp, writes && step.may_write);
+}
+
+/* M applies maxmemory to a write that changes nothing. */
+static kw_text step_check_memory(kw_text key) {
+    if (rm.GetUsedMemoryRatio() < EVICTION_THRESHOLD) return (kw_text){"", 0};
+    return keep_reply(rm.Call(step.context, "SET", "EMbcc", key.bytes, key.length, "", "XX"));
+}
+
+static void step_unblock(kw_text key) {
+    if (step.may_write) (void)kw_waiters_unblock(step.context, key, true);
+}
+
+static void step_reply_array(size_t length) {
+    rm.ReplyWithArray(step.context, (long)length);
+}
+
+static void step_reply_text(kw_text text) {
+    rm.ReplyWithStringBuffer(step.context, text.bytes, text.length);
+}
+
+static void step_reply_integer(long long number) {
+    rm.ReplyWithLongLong(step.context, number);
+}
+
+static void step_reply_error(const char *text) {
+    rm.ReplyWithError(step.context, text);
+}
+
+/* KW.STEP|KW.STEP_RO step argument... It declares no key, or newer servers would look for all keys in that key's slot.
+ */
+static int step_command(rm_context *context, rm_string **argv, int argc) {
+    const kw_step_server server = {.call = step_call,
+                                   .run = step_run,
+                                   .check_memory = step_check_memory,
+                                   .obstacle = lock_obstacle,
+                                   .lock_hash = kw_locks_transaction_hash,
+                                   .unblock = step_unblock,
+                                   .reserve = kw_reservation_set,
+                                   .is_reserved = kw_reservation_blocks,
+                                   .now_ms = rm.Milliseconds,
+                                   .reply_array = step_reply_array,
+                                   .reply_text = step_reply_text,
+                                   .reply_integer = step_reply_integer,
+                                   .reply_error = step_reply_error};
+    if (kw_step_is_running) return rm.ReplyWithError(context, "ERR steps cannot be nested");
+    if (kw_fenced) return unleased_command(context, argv, argc);
+    kw_text *args = rm.Calloc((size_t)argc, sizeof *args);
+    for (int i = 1; i < argc; i++) args[i - 1] = kw_text_of(argv[i]);
+    step.context = context;
+    step.may_write = !is_read_only(argv[0]);
+    kw_step_is_running = true;
+    kw_step_run(&server, args, (size_t)argc - 1);
+    kw_step_is_running = false;
+    for (kept_reply *kept; (kept = step.replies); rm.Free(kept)) {
+        step.replies = kept->next;
+        rm.FreeCallReply(kept->reply);
+    }
+    rm.Free(args);
+    return RM_OK;
 }
 
 bool kw_commands_register(rm_context *context) {
@@ -307,7 +394,9 @@ bool kw_commands_register(rm_context *context) {
         {"kw.import", kw_import_command, "fast may-replicate", 0},
         {"kw.slots", slots_command, "", 0},
         {"kw.call", call_command, "write", 0},
-        {"kw.call_ro", call_ro_command, "", 0},
+        {"kw.call_ro", call_command, "", 0},
+        {"kw.step", step_command, "write deny-script", 0},
+        {"kw.step_ro", step_command, "deny-script", 0},
     };
     for (size_t i = 0; i < sizeof commands / sizeof *commands; i++) {
         int key = commands[i].key;

@@ -130,7 +130,7 @@ static bool keys_conflict(request *r) {
     rm.Free(positions);
     if (r->slot == KW_NO_SLOT) return false;
     if (kw_text_is(kw_text_of(r->argv[0]), "migrate"))
-        kw_reservation_add(r->slot, ADMIN_PRIORITY, ADMIN_RESERVATION_MS);
+        kw_reservation_set(r->slot, ADMIN_PRIORITY, ADMIN_RESERVATION_MS);
     return true;
 }
 
@@ -140,15 +140,15 @@ static bool setslot_conflicts(request *r) {
         !kw_string_to_number(r->argv[2], KW_SLOTS - 1, &slot) || !kw_text_is(kw_text_of(r->argv[3]), "migrating"))
         return false;
     if (r->multi) r->multi->needs_node = true;
-    if (!kw_locks_of_transactions((int)slot)) return false;
+    if (kw_locks_transaction_hash((int)slot).length == 0) return false;
     r->slot = (int)slot;
-    kw_reservation_add(r->slot, ADMIN_PRIORITY, ADMIN_RESERVATION_MS);
+    kw_reservation_set(r->slot, ADMIN_PRIORITY, ADMIN_RESERVATION_MS);
     return true;
 }
 
 static bool flush_conflicts(request *r) {
     if (r->multi) r->multi->needs_node = true;
-    kw_reservation_add(KW_NO_SLOT, ADMIN_PRIORITY, ADMIN_RESERVATION_MS);
+    kw_reservation_set(KW_NO_SLOT, ADMIN_PRIORITY, ADMIN_RESERVATION_MS);
     return kw_locked_slots > 0;
 }
 
@@ -254,6 +254,7 @@ static bool may_be_tracked(rm_command *command) {
 }
 
 void kw_filter(rm_command *command) {
+    if (kw_step_is_running) return;
     if (rm.AvoidReplicaTraffic()) loops_until_clear = LOOPS_AFTER_PAUSE;
     if (entered) entered = in_script();
 

@@ -12,6 +12,8 @@
 
 #define RECORD_PREFIX "keyway:{"
 
+enum { MAX_RESERVATION_MS = 1000 };
+
 typedef struct {
     rm_string *name; /* NULL if the slot has no locks */
     uint64_t created_us;
@@ -31,16 +33,16 @@ static lock_hash hashes[KW_SLOTS];
 static uint64_t bitmap[KW_SLOTS / 64]; /* keeps the common lookup within 2 KB */
 static bool needs_verification;
 static bool is_importing[KW_SLOTS]; /* Valkey only */
-static reservation slot_reservations[KW_SLOTS], node_reservation;
+static reservation slot_reservations[2 * KW_SLOTS], node_reservation;
 
 bool kw_locks_in_slot(int slot) {
     return (bitmap[slot / 64] >> (slot % 64)) & 1;
 }
 
-bool kw_locks_of_transactions(int slot) {
-    if (!kw_locks_in_slot(slot)) return false;
+kw_text kw_locks_transaction_hash(int slot) {
+    if (!kw_locks_in_slot(slot)) return (kw_text){"", 0};
     kw_text name = kw_text_of(hashes[slot].name);
-    return memcmp(name.bytes + name.length - strlen("locks"), "locks", strlen("locks")) == 0;
+    return memcmp(name.bytes + name.length - strlen("locks"), "locks", strlen("locks")) == 0 ? name : (kw_text){"", 0};
 }
 
 int kw_locks_next_slot(int first) {
@@ -170,14 +172,12 @@ static bool is_older(const reservation *held, uint64_t since_ms) {
     return held->since_ms < since_ms && held->expires_us > rm.MonotonicMicroseconds();
 }
 
-void kw_reservation_add(int slot, uint64_t since_ms, uint64_t ttl_ms) {
+void kw_reservation_set(int slot, uint64_t since_ms, uint64_t ttl_ms) {
     reservation *held = slot == KW_NO_SLOT ? &node_reservation : &slot_reservations[slot];
-    if (!is_older(held, since_ms)) *held = (reservation){since_ms, rm.MonotonicMicroseconds() + ttl_ms * 1000};
-}
-
-void kw_reservation_drop(int slot, uint64_t since_ms) {
-    reservation *held = slot == KW_NO_SLOT ? &node_reservation : &slot_reservations[slot];
-    if (held->since_ms == since_ms) held->expires_us = 0;
+    if (ttl_ms > MAX_RESERVATION_MS) ttl_ms = MAX_RESERVATION_MS;
+    if (ttl_ms == 0 && held->since_ms == since_ms) held->expires_us = 0;
+    if (ttl_ms > 0 && !is_older(held, since_ms))
+        *held = (reservation){since_ms, rm.MonotonicMicroseconds() + ttl_ms * 1000};
 }
 
 bool kw_reservation_blocks(int slot, uint64_t since_ms) {

@@ -47,7 +47,13 @@ bool kw_text_skip(kw_text *text, const char *prefix);
 /* Removes a decimal number from the start of the text. Returns false if there is none or it exceeds `max`. */
 bool kw_text_read_number(kw_text *text, uint64_t max, uint64_t *number);
 /* Like kw_text_read_number(), but the number must be the entire string. */
-bool kw_string_to_number(const rm_string *string, uint64_t max, uint64_t *number);
+static inline bool kw_string_to_number(const rm_string *string, uint64_t max, uint64_t *number) {
+    kw_text text = kw_text_of(string);
+    return kw_text_read_number(&text, max, number) && text.length == 0;
+}
+/* These remove a RESP header such as "$3\r\n", or a bulk string. They return false if the text has none. */
+bool kw_text_read_header(kw_text *text, const char *type, uint64_t max, uint64_t *number);
+bool kw_text_read_bulk(kw_text *text, kw_text *string);
 /* Returns the hash slot of a key. */
 int kw_text_slot(kw_text key);
 
@@ -62,8 +68,8 @@ void kw_locks_invalidate(void);
 /* Runs the requested check, if any. Call it only from a server event between commands. */
 void kw_locks_verify(void);
 bool kw_locks_in_slot(int slot);
-/* Returns true if the slot has locks, and they are not those of a slot migration's batch. */
-bool kw_locks_of_transactions(int slot);
+/* Returns the name of the slot's lock hash, or an empty text if it has none or only that of a migration's batch. */
+kw_text kw_locks_transaction_hash(int slot);
 /* Returns the lowest slot with locks that is at least `first`, or KW_SLOTS if there is none. */
 int kw_locks_next_slot(int first);
 /* Returns true if the slot has locks and its hash has changed since kw_lock_changes had the value `changes`. */
@@ -79,10 +85,11 @@ void kw_locks_set_importing(int first_slot, int last_slot, bool importing);
 /* Returns true while Valkey runs an atomic import. */
 bool kw_locks_any_importing(void);
 
-/* Reserves a slot, or the node if `slot` is KW_NO_SLOT, unless an older reservation holds it. */
-void kw_reservation_add(int slot, uint64_t since_ms, uint64_t ttl_ms);
-/* Drops the reservation of the slot or the node if it has exactly this priority. */
-void kw_reservation_drop(int slot, uint64_t since_ms);
+/*
+ * Reserves a slot, unless an older reservation holds it. With `ttl_ms` 0, drops the reservation if it has exactly this
+ * priority. KW_NO_SLOT stands for the node, and KW_SLOTS plus the hash slot of a key prefix for its token.
+ */
+void kw_reservation_set(int slot, uint64_t since_ms, uint64_t ttl_ms);
 /* Returns true if the slot or the node has a reservation that is older than `since_ms`. */
 bool kw_reservation_blocks(int slot, uint64_t since_ms);
 
@@ -241,6 +248,8 @@ void kw_handover_tick(bool is_timer);
 void kw_handover_reset(void);
 
 /* commands.c */
+
+extern bool kw_step_is_running; /* the current command is KW.STEP, whose calls the filter ignores */
 
 /* Registers the KW.* commands. Returns false on failure. */
 bool kw_commands_register(rm_context *context);

@@ -32,9 +32,16 @@ bool kw_text_read_number(kw_text *text, uint64_t max, uint64_t *number) {
     return digits > 0;
 }
 
-bool kw_string_to_number(const rm_string *string, uint64_t max, uint64_t *number) {
-    kw_text text = kw_text_of(string);
-    return kw_text_read_number(&text, max, number) && text.length == 0;
+bool kw_text_read_header(kw_text *text, const char *type, uint64_t max, uint64_t *number) {
+    return kw_text_skip(text, type) && kw_text_read_number(text, max, number) && kw_text_skip(text, "\r\n");
+}
+
+bool kw_text_read_bulk(kw_text *text, kw_text *string) {
+    uint64_t length;
+    if (!kw_text_read_header(text, "$", UINT64_MAX, &length) || length > text->length) return false;
+    *string = (kw_text){text->bytes, length};
+    *text = (kw_text){text->bytes + length, text->length - length};
+    return kw_text_skip(text, "\r\n");
 }
 
 int kw_text_slot(kw_text key) {

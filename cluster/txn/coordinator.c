@@ -29,7 +29,7 @@ enum {
     HEARTBEAT_TIMEOUT_US = 400 * 1000, /* without a heartbeat, before a recovery takes over */
     TOKEN_WAIT_US = 200 * 1000,        /* for an unavailable token, before the script runs without it */
     ABANDON_US = 5 * 1000 * 1000,      /* after the timeout, before the rest is left to a recovery */
-    TOMBSTONE_US = 20 * 1000 * 1000,   /* less than TOMBSTONE_MS in records.lua */
+    TOMBSTONE_US = 20 * 1000 * 1000,   /* less than TOMBSTONE_MS in module/steps.c */
 };
 
 /* xorshift64, for backoff and nonces. */
@@ -170,6 +170,7 @@ static void reset_attempt(struct kw_txn *txn, const struct kw_txn_time *time) {
 /* Returns the first phase of an attempt without locks, or KW_PHASE_FINISHED after setting the reply. */
 static enum kw_txn_phase choose_without_locks(struct kw_txn *txn, const struct kw_txn_time *time, const char *reason) {
     bool only_reads = !kw_txn_program_may_write(&txn->program);
+    txn->program.needs_hops = true; /* a batch needs the module */
     if (txn->program.max_argc > MAX_ARGS_WITHOUT_MODULE) {
         kw_txn_reply_error(txn, time,
                            "ERR A cross-slot transaction needs the module for a command with over 7,000 arguments. ",

@@ -70,7 +70,7 @@ enum kw_txn_call_kind {
 struct kw_txn_call {
     enum kw_txn_call_kind kind;
     uint16_t slot;
-    const struct kw_txn_script *script; /* to be called without declared keys */
+    const struct kw_txn_script *script; /* to be called without declared keys; NULL for the module's KW.STEP */
     struct kw_str args;                 /* in RESP */
     size_t argc;
     bool read_only;

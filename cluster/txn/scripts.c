@@ -1,4 +1,4 @@
-/* Builds the transaction scripts once, by inserting the slot tags and database prefixes into the embedded Lua. */
+/* Builds the hop script once, by inserting the slot tags and database prefixes into the embedded Lua. */
 #include "cluster/txn/scripts.h"
 
 #include <pthread.h>
@@ -11,13 +11,7 @@
 
 enum { TAG_TABLE_SLOTS = 128 };
 
-static const char *const bodies[KW_TXN_SCRIPT_COUNT] = {
-    [KW_TXN_SCRIPT_CONTROL] = kw_lua_txn_control,
-    [KW_TXN_SCRIPT_BATCH] = kw_lua_txn_batch,
-    [KW_TXN_SCRIPT_HOPS] = kw_lua_txn_hops,
-};
-
-static struct kw_txn_script scripts[KW_TXN_SCRIPT_COUNT];
+static struct kw_txn_script hop_script;
 static pthread_once_t once = PTHREAD_ONCE_INIT;
 
 struct kw_txn_script *kw_txn_script_new(void) {
@@ -36,8 +30,9 @@ void kw_txn_script_release(struct kw_txn_script *script) {
 }
 
 /* Fills in the values of lua/scripts/txn/constants.lua. */
-static void append_script(struct kw_str *out, const char *body) {
-    const char *rest = kw_lua_append_until(out, body, "PROXY_SLOT_TAGS");
+static void build_script(void) {
+    struct kw_str *out = &hop_script.text;
+    const char *rest = kw_lua_append_until(out, kw_lua_txn_hops, "PROXY_SLOT_TAGS");
     for (unsigned i = 0; i < 2 * TAG_TABLE_SLOTS; i++) {
         unsigned slot = i < TAG_TABLE_SLOTS ? i : (i - TAG_TABLE_SLOTS) * TAG_TABLE_SLOTS;
         kw_str_append(out, kw_slot_tag(slot), KW_SLOT_TAG_LEN);
@@ -47,23 +42,16 @@ static void append_script(struct kw_str *out, const char *body) {
         kw_str_append(out, kw_namespace_get(database)->tag, kw_namespace_get(database)->tag_len);
     }
     kw_str_append_text(out, rest);
+    kw_sha1_hex(out->data, out->len, hop_script.sha1);
 }
 
-static void build_scripts(void) {
-    for (size_t kind = 0; kind < KW_TXN_SCRIPT_COUNT; kind++) {
-        struct kw_str *text = &scripts[kind].text;
-        append_script(text, bodies[kind]);
-        kw_sha1_hex(text->data, text->len, scripts[kind].sha1);
-    }
-}
-
-const struct kw_txn_script *kw_txn_script(enum kw_txn_script_kind kind) {
-    pthread_once(&once, build_scripts);
-    return &scripts[kind];
+const struct kw_txn_script *kw_txn_hop_script(void) {
+    pthread_once(&once, build_script);
+    return &hop_script;
 }
 
 struct kw_arg kw_txn_runtime(void) {
-    const struct kw_str *text = &kw_txn_script(KW_TXN_SCRIPT_HOPS)->text;
+    const struct kw_str *text = &kw_txn_hop_script()->text;
     size_t first_line = strcspn(text->data, "\n");
     return (struct kw_arg){text->data + first_line, text->len - first_line};
 }

@@ -1,6 +1,6 @@
 /*
- * The Lua scripts that run transaction steps on the nodes, assembled from lua/scripts/. They are built on first use,
- * after the databases are configured, and are then constant. Thread-safe.
+ * The Lua script that runs the hops of a transaction on the nodes, assembled from lua/scripts/. It is built on first
+ * use, after the databases are configured, and is then constant. Thread-safe.
  */
 #ifndef KW_CLUSTER_TXN_SCRIPTS_H
 #define KW_CLUSTER_TXN_SCRIPTS_H
@@ -22,16 +22,11 @@ struct kw_txn_script *kw_txn_script_retain(struct kw_txn_script *script);
 /* Drops a reference, and frees the script with the last one. Accepts NULL. */
 void kw_txn_script_release(struct kw_txn_script *script);
 
-enum kw_txn_script_kind {
-    KW_TXN_SCRIPT_CONTROL, /* takes and releases locks, and maintains the transaction record */
-    KW_TXN_SCRIPT_BATCH,   /* runs single-slot commands */
-    KW_TXN_SCRIPT_HOPS,    /* runs anything, and compiles the user's scripts on every call */
-    KW_TXN_SCRIPT_COUNT,
-};
+/* Returns the script that runs any hop. It compiles the user's scripts on every call. */
+const struct kw_txn_script *kw_txn_hop_script(void);
 
-const struct kw_txn_script *kw_txn_script(enum kw_txn_script_kind kind);
-
-/* Returns KW_TXN_SCRIPT_HOPS without its definition of the local EMBEDDED, which lua/registry/profile.c supplies. */
+/* Returns the text of that script without its definition of the local EMBEDDED, which lua/registry/profile.c supplies.
+ */
 struct kw_arg kw_txn_runtime(void);
 
 #endif

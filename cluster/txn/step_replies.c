@@ -194,8 +194,11 @@ static bool take_record(struct kw_txn *txn, struct kw_resp_reader *reader) {
 }
 
 static enum kw_txn_status take_error(struct kw_txn *txn, const struct kw_arg *reply) {
-    /* After the commit point, only a failure inside the step's own script can have left partial work. */
+    if (!txn->attempt.committed && kw_starts_with(reply->data, reply->len, "-ERR unknown command 'KW.STEP"))
+        return KW_STATUS_NOMODULE;
+    /* After the commit point, only a failure inside the step itself can have left partial work. */
     bool is_final = memmem(reply->data, reply->len, "script: ", 8) != NULL ||
+                    kw_starts_with(reply->data, reply->len, "-ERR A step ") ||
                     (!txn->attempt.committed && !kw_txn_is_transient_error(reply->data, reply->len));
     set_text(is_final ? &txn->detail : &txn->last_error, reply);
     return is_final ? KW_STATUS_ERROR : KW_STATUS_MOVED;

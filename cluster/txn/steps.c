@@ -1,4 +1,5 @@
-/* Writes the requests for the steps of each phase. read_request() in lua/scripts/txn/locks.lua reads them. */
+/* Writes the requests for the steps of each phase. module/steps.c reads them, and lua/scripts/txn/locks.lua for hops.
+ */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -65,7 +66,6 @@ void kw_txn_step_free(struct kw_txn_step *step) {
 static struct kw_txn_step *new_step(const struct kw_txn *txn, unsigned slot) {
     struct kw_txn_step *step = kw_calloc(1, sizeof(*step));
     step->call.slot = (uint16_t)slot;
-    step->call.script = kw_txn_script(KW_TXN_SCRIPT_CONTROL);
     step->shard = kw_txn_shard(txn, slot);
     return step;
 }
@@ -200,7 +200,6 @@ static bool is_pending_on(const struct kw_txn *txn, size_t index, unsigned shard
 
 /* Writes the commands of a batch that are to run on the step's shard. */
 static void put_batch(const struct kw_txn *txn, struct kw_txn_step *step) {
-    step->call.script = kw_txn_script(KW_TXN_SCRIPT_BATCH);
     for (size_t i = 0; i < txn->program.command_count; i++) {
         if (is_pending_on(txn, i, step->shard)) kw_str_append(&step->commands, &i, sizeof(i));
     }
@@ -244,7 +243,7 @@ static void put_hop_program(const struct kw_txn *txn, struct kw_txn_step *step) 
     const struct kw_txn_program *program = &txn->program;
     bool embedded = program->runtime != NULL;
     struct kw_str kinds = {0};
-    step->call.script = embedded ? program->runtime : kw_txn_script(KW_TXN_SCRIPT_HOPS);
+    step->call.script = embedded ? program->runtime : kw_txn_hop_script();
     put_number(step, (unsigned long long)txn->options.max_bytes);
     for (size_t i = txn->hops.cursor; i < txn->hops.window_end; i++) {
         kw_str_append(&kinds, &(char){(char)program->commands[i].kind}, 1);
@@ -458,10 +457,9 @@ static void plan_release(struct kw_txn *txn) {
         each_locked_slot(txn, add_slot_to_its_step);
     }
     for (struct kw_txn_step *step = txn->unsent; step; step = step->next) {
-        struct header header = new_header(txn, "release");
+        struct header header = new_header(txn, txn->phase == KW_PHASE_PURGING ? "purge" : "release");
         if (txn->attempt.retry_after_release) header.reserve_ms = txn->reserve_ms; /* zero drops the reservations */
         set_flag(&header, "home_first", home_first);
-        set_flag(&header, "everywhere", txn->phase == KW_PHASE_PURGING);
         put_header(step, &header, txn->program.resp);
         step->call.replicate = home_first;
     }
@@ -496,7 +494,7 @@ void kw_txn_plan_steps(struct kw_txn *txn, const struct kw_txn_time *time) {
 }
 
 void kw_txn_sample_call(struct kw_txn_call *call, const uint16_t *slots, size_t count) {
-    struct kw_txn_step step = {.call = {.slot = slots[0], .script = kw_txn_script(KW_TXN_SCRIPT_CONTROL)}};
+    struct kw_txn_step step = {.call = {.slot = slots[0], .read_only = true}};
     struct header header = {.step = "sample", .id = "0-0"};
     kw_str_append(&step.slots, slots, count * sizeof(*slots));
     put_header(&step, &header, 2);

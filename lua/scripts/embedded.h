@@ -24,7 +24,7 @@ extern const char kw_lua_migration_begin[], kw_lua_migration_clear[], kw_lua_mig
     kw_lua_migration_touch[];
 extern const char kw_lua_migration_atomic[], kw_lua_migration_count[], kw_lua_migration_purge[];
 extern const char kw_lua_migration_lock[], kw_lua_migration_forget[], kw_lua_migration_unlock[];
-extern const char kw_lua_txn_batch[], kw_lua_txn_control[], kw_lua_txn_hops[], kw_lua_txn_embedded[];
+extern const char kw_lua_txn_hops[], kw_lua_txn_embedded[];
 extern const char kw_lua_wrappers_command[], kw_lua_wrappers_error[], kw_lua_wrappers_function[],
     kw_lua_wrappers_no_function[], kw_lua_wrappers_no_script[];
 

@@ -61,9 +61,7 @@ lua_script(LINE migration/send)
 lua_script(LINE migration/take)
 lua_script(LINE migration/touch)
 
-# The mutations in tests/unit/cluster/test_txn_sim.c match the compacted text of these three.
-lua_script(COMPACT txn/batch)
-lua_script(COMPACT txn/control)
+# The mutations in tests/unit/cluster/test_txn_sim.c match the compacted text of this one.
 lua_script(COMPACT txn/hops)
 lua_script(LINE txn/embedded)
 

@@ -87,9 +87,8 @@ void kw_txn_transfer_start(struct kw_txn_run *run, struct kw_txn_call *call);
 void kw_txn_transfers_collect(struct kw_txn_engine *engine);
 /* Queues the transfer's outcome for kw_txn_transfers_collect(). */
 void kw_txn_transfer_complete(struct kw_txn_transfer *transfer);
-/* Queues a script call on the link, after SCRIPT LOAD if `loads_script`. Returns false if out of memory. */
-bool kw_txn_send_script(struct kw_link *link, const struct kw_txn_call *call, bool loads_script,
-                        struct kw_internal_call *own);
+/* Queues a step on the link. Returns false if out of memory. */
+bool kw_txn_send_step(struct kw_link *link, const struct kw_txn_call *call, struct kw_internal_call *own);
 
 /* replication.c: returns how many of a primary's replicas a step must wait for. */
 unsigned kw_txn_awaited_replicas(const struct kw_node *node);

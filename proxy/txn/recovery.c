@@ -42,7 +42,7 @@ static void sample_locks(struct kw_worker *worker, void *ctx) {
     struct kw_txn_call call = {0};
     sweep->call.on_reply = on_holders;
     kw_txn_sample_call(&call, sweep->slots, sweep->slot_count);
-    if (!link || !kw_txn_send_script(link, &call, true, &sweep->call)) kw_free(sweep);
+    if (!link || !kw_txn_send_step(link, &call, &sweep->call)) kw_free(sweep);
     kw_str_deinit(&call.args);
 }
 

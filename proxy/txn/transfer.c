@@ -51,22 +51,25 @@ static bool load_script(struct kw_link *link, const struct kw_txn_script *script
     return sent;
 }
 
-bool kw_txn_send_script(struct kw_link *link, const struct kw_txn_call *call, bool loads_script,
-                        struct kw_internal_call *own) {
+bool kw_txn_send_step(struct kw_link *link, const struct kw_txn_call *call, struct kw_internal_call *own) {
     bool guarded = call->kind == KW_TXN_CALL_GUARDED_SCRIPT;
     struct kw_str frame = {0};
-    if ((loads_script || guarded) && !load_script(link, call->script)) return false;
+    if (guarded && call->script && !load_script(link, call->script)) return false;
     if (guarded) kw_str_append_text(&frame, KW_RESP_MULTI);
-    kw_str_resp_array(&frame, 3 + call->argc);
-    kw_str_resp_text(&frame, call->read_only ? "EVALSHA_RO" : "EVALSHA");
-    kw_str_resp_bulk(&frame, call->script->sha1, KW_SHA1_HEX);
-    kw_str_append_text(&frame, "$1\r\n0\r\n");
+    kw_str_resp_array(&frame, (call->script ? 3 : 1) + call->argc);
+    if (call->script) {
+        kw_str_resp_text(&frame, call->read_only ? "EVALSHA_RO" : "EVALSHA");
+        kw_str_resp_bulk(&frame, call->script->sha1, KW_SHA1_HEX);
+        kw_str_resp_count(&frame, 0);
+    } else {
+        kw_str_resp_text(&frame, call->read_only ? "KW.STEP_RO" : "KW.STEP");
+    }
     kw_str_append(&frame, call->args.data, call->args.len);
     if (guarded) kw_str_append_text(&frame, KW_RESP_EXEC);
     bool sent = kw_link_send_call(link, frame.data, frame.len, own) == 0;
     if (sent && guarded) link->tail->skip = 2;
     /* so that a slow script does not block other clients */
-    if (sent && call->runs_commands) link->tail->flags |= KW_REQF_SCRIPT;
+    if (sent && call->script) link->tail->flags |= KW_REQF_SCRIPT;
     kw_str_deinit(&frame);
     return sent;
 }
@@ -110,7 +113,7 @@ static bool send_caching(struct kw_link *link, const struct kw_request *client) 
 }
 
 /* Returns false if nothing was sent. `error` then has the reason, if the client should get one. */
-static bool send_script_call(struct kw_txn_transfer *transfer, struct kw_str *error) {
+static bool send_call(struct kw_txn_transfer *transfer, struct kw_str *error) {
     struct kw_txn_run *run = transfer->run;
     struct kw_worker *worker = run->engine->worker;
     struct kw_node *node = kw_worker_owner(worker, transfer->call->slot);
@@ -140,7 +143,7 @@ static bool send_script_call(struct kw_txn_transfer *transfer, struct kw_str *er
     if (!link || kw_link_set_no_touch(link, no_touch) ||
         (transfer->loads_script && !load_script(link, transfer->call->script)) ||
         (is_tracked(transfer) && !send_caching(link, run->client)) ||
-        !kw_txn_send_script(link, transfer->call, false, &transfer->node_call)) {
+        !kw_txn_send_step(link, transfer->call, &transfer->node_call)) {
         return false;
     }
     transfer->state = KW_TRANSFER_SENT;
@@ -167,7 +170,7 @@ static void finish(struct kw_txn_transfer *transfer, enum kw_txn_outcome outcome
 
 static void send_or_finish(struct kw_txn_transfer *transfer) {
     struct kw_str error = {0};
-    if (!send_script_call(transfer, &error))
+    if (!send_call(transfer, &error))
         finish(transfer, KW_TXN_NOT_SENT, error.len ? &(struct kw_arg){error.data, error.len} : NULL);
     kw_str_deinit(&error);
 }
@@ -196,7 +199,8 @@ void kw_txn_transfer_start(struct kw_txn_run *run, struct kw_txn_call *call) {
 
 static void collect(struct kw_txn_transfer *transfer) {
     struct kw_arg reply = {transfer->reply, transfer->reply_len};
-    bool lacks_script = reply.data && !transfer->loads_script && kw_resp_is_error(reply.data, reply.len, "NOSCRIPT");
+    bool lacks_script = reply.data && transfer->call->script && !transfer->loads_script &&
+                        kw_resp_is_error(reply.data, reply.len, "NOSCRIPT");
     if (transfer->state == KW_TRANSFER_WATCHING || lacks_script) {
         kw_free(transfer->reply);
         transfer->reply = NULL;

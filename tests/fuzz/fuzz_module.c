@@ -6,6 +6,7 @@
  *     s COMMAND...          a call from a script, which runs until a line of another kind
  *     k EVENT KEY [FIELD]   changes the keyspace: hset, del, expire, or vanish (a deletion without an event)
  *     e EVENT PHASE [SLOT]  a server event
+ *     r REPLY               sets the reply to the module's own calls, in which _ stands for a space
  *     d CLIENT              a disconnection
  *     t r|p|m               toggles the replica role, a client pause, or memory pressure
  *     old                   as the first line: behave like Redis 7.0, whose filter cannot identify clients
@@ -56,6 +57,7 @@ static struct {
     rm_event_fn *on_event[MAX_EVENTS];
     rm_key keys[MAX_KEYS];
     void *clients[CLIENTS + 1]; /* the module's only dictionary */
+    char reply[256];            /* see the step r */
     uint64_t client, now_us;
     long allocations, open_keys, replies_due;
     bool in_script, in_filter, in_key_event, is_replica, is_paused, is_full, has_migrated;
@@ -213,7 +215,8 @@ static rm_reply *fake_Call(rm_context *c, const char *name, const char *format, 
         for (size_t i = 0; i < argc && command.argc < MAX_ARGS; i++) command.argv[command.argc++] = copy_of(argv[i]);
     }
     run_command(&command);
-    return server.is_full ? NULL : fake_Calloc(1, 1);
+    const char *reply = server.reply[0] ? server.reply : "$-1\r\n";
+    return server.is_full ? NULL : (rm_reply *)fake_CreateString(NULL, reply, strlen(reply));
 }
 
 static int count_reply(long elements) {
@@ -238,6 +241,7 @@ static unsigned long long fake_GetClientId(rm_context *c) { return id_of(server.
 static unsigned long long fake_CommandFilterGetClientId(rm_command *command) { return id_of(server.client); }
 static int fake_AvoidReplicaTraffic(void) { return server.is_paused; }
 static float fake_GetUsedMemoryRatio(void) { return server.is_full ? 1 : 0; }
+static long long fake_Milliseconds(void) { return (long long)(server.now_us / 1000); }
 static uint64_t fake_MonotonicMicroseconds(void) { return server.now_us; }
 static rm_info *fake_GetServerInfo(rm_context *c, const char *section) { return fake_Calloc(1, 1); }
 static const char *fake_ServerInfoGetFieldC(rm_info *info, const char *name) { return server.is_paused ? NULL : "0"; }
@@ -246,7 +250,7 @@ static void fake_Log(rm_context *c, const char *level, const char *format, ...) 
 static int fake_CommandFilterArgsCount(rm_command *command) { return command->argc; }
 static int fake_CallReplyType(rm_reply *reply) { return RM_REPLY_INTEGER; }
 static long long fake_CallReplyInteger(rm_reply *reply) { return !server.is_paused; }
-static const char *fake_CallReplyProto(rm_reply *reply, size_t *length) { *length = 1; return (char *)reply; }
+static const char *fake_CallReplyProto(rm_reply *reply, size_t *length) { return fake_StringPtrLen((rm_string *)reply, length); }
 static void fake_FreeCallReply(rm_reply *reply) { fake_Free(reply); }
 static int fake_Replicate(rm_context *c, const char *name, const char *format, ...) { return RM_OK; }
 static int fake_ReplyWithError(rm_context *c, const char *text) { return count_reply(0); }
@@ -369,6 +373,9 @@ static void run_step(char step, rm_string **args, int count) {
         server.has_migrated |= number(args[0], MAX_EVENTS) == RM_EVENT_VALKEY_MIGRATION;
         int range[2] = {first, first + 2};
         fire(number(args[0], MAX_EVENTS), number(args[1], 8), &(rm_migration_info){1, "", (void *)range, 1});
+    } else if (step == 'r') {
+        snprintf(server.reply, sizeof server.reply, "%s", args[0]->bytes);
+        for (char *at = server.reply; (at = strchr(at, '_'));) *at = ' ';
     } else if (step == 'd') {
         disconnect(number(args[0], CLIENTS));
     } else if (step == 't') {
@@ -404,6 +411,7 @@ static void run_line(const char *line, const char *end) {
 static void reset(void) {
     server.in_script = server.is_replica = server.is_paused = server.is_full = has_rival_hash = false;
     server.now_us += 2000000;
+    server.reply[0] = '\0';
     for (int i = 0; i < MAX_KEYS; i++) delete_key(&server.keys[i]);
     for (uint64_t client = 0; client <= CLIENTS; client++) disconnect(client);
     if (server.has_migrated) fire(RM_EVENT_ROLE, 0, NULL); /* slow under the sanitizers */

@@ -1,5 +1,5 @@
 -- cluster/txn/scripts.c fills in these strings.
--- The scripts use different parts of the files that they share, and inner blocks reuse names.
+-- Some parts are included in several places, and inner blocks reuse names.
 -- luacheck: ignore 211 231 43.
 
 -- The hash tags of slots 0 to 127, followed by those of the multiples of 128. See slots.lua.

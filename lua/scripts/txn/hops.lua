@@ -10,7 +10,6 @@ local EMBEDDED = { specs = {} }
 --#include constants
 --#include direct
 --#include locks
---#include commit
 --#include parse_frame
 --#include keys
 

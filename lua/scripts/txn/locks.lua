@@ -1,4 +1,4 @@
--- The part that all transaction scripts include: the request, and access to locks.
+-- The request of a hop, and access to locks. module/steps.c has the other steps.
 -- docs/decisions/0015-cross-slot.md describes the protocol, and cluster/txn/steps.c writes the requests.
 --
 -- A slot is represented by the prefix of its internal keys, "keyway:{TAG}", where TAG is kw_slot_tag(). The keys are:
@@ -181,5 +181,13 @@ local function release_slot(slot)
         try('KW.EXPIREAT', key, sub(lock, #prefix + 2))
       end
     end
+  end
+end
+
+-- Returns the step's reply if it is too late to take locks in the slot, because the transaction may have ended.
+local function check_deadline(slot)
+  local now = now_ms()
+  if now > tonumber(match(request.id, '^%d+')) or call('MEMORY', 'USAGE', slot .. 'ended:' .. request.id) then
+    return { 'LATE', now }
   end
 end

@@ -22,13 +22,19 @@ local function store_hop(number, replies, slots, continues)
   return result
 end
 
--- Ends the first hop of a transaction that continues on other shards. This is the commit point.
+-- Ends the first hop of a transaction that continues on other shards. This is the commit point, which stores what a
+-- recovery needs. The lock on the record lets the sweeper find it, and keeps a key-by-key migration away from the slot.
 local function commit(replies)
   for i, key in ipairs(request.keys) do
     if not availability[key] then
       take_lock(request.key_slots[i], key, '')
     end
   end
-  create_record('hops', table.concat(program.frames), program.scripts)
+  local record = request.home_slot .. 'txn:' .. request.id
+  call('HSET', record, 'program', table.concat(program.frames), 'protocol', 'hops', 'resp', request.resp == 3 and '3' or '2')
+  for sha1, script in pairs(program.scripts) do
+    call('HSET', record, sha1, script.source)
+  end
+  set_lock(request.home_slot, record, '')
   return store_hop('0', replies, request.home_slot .. table.concat(request.key_slots), hop.suspended)
 end

@@ -1,8 +1,8 @@
 /*
- * Runs real coordinators and step scripts against the model nodes in txn_sim/model.lua, under a fake clock. Steps are
- * lost, or arrive after their own retry. Coordinators crash and stall, primaries fail over and lose unreplicated
- * writes, and slots migrate. Every transaction must run exactly once or not at all, in a serializable order, and leave
- * nothing behind. Each mutation removes one rule of the protocol, and must cause a violation.
+ * Runs real coordinators, hop scripts and module steps against the model nodes in txn_sim/model.lua, under a fake
+ * clock. Steps are lost, or arrive after their own retry. Coordinators crash and stall, primaries fail over and lose
+ * unreplicated writes, and slots migrate. Every transaction must run exactly once or not at all, in a serializable
+ * order, and leave nothing behind. Each mutation removes one rule of the protocol, and must cause a violation.
  *
  *   test_txn_sim FIRST_SEED [COUNT]    runs only these seeds, and traces the steps if there is just one
  */
@@ -26,6 +26,7 @@
 #include "cluster/txn/coordinator.h"
 #include "lua/registry/profile.h"
 #include "lua/registry/scripts.h"
+#include "module/steps.h"
 
 enum { SHARDS = 3, KEYS = 5, PROXIES = 2, TRANSACTIONS = 8, MAX_RUNS = 64, MAX_MESSAGES = 256 };
 enum { SEEDS = 150, MAX_MUTATION_SEEDS = 2000 };
@@ -90,6 +91,7 @@ static enum sabotage { NONE, HOME_RELEASED_LAST, NO_WAIT, NO_BARRIER } sabotage;
 static lua_State *lua;
 static struct kw_scripts *scripts;
 static struct kw_script_profiles profiles;
+static unsigned used_slots[KEYS + 1]; /* of the keys and the tokens */
 static bool tracing;
 
 static unsigned random_below(unsigned limit) {
@@ -142,6 +144,71 @@ static int lua_xor4(lua_State *state) {
     return 1;
 }
 
+/* ---- The server functions of the module's steps. The model has no reservations, pauses or memory limit. */
+
+static struct kw_str step_reply;
+
+/* Returns the result of the model's function on the stack, which keeps it until the step ends. */
+static kw_text call_server(const kw_text *argv, size_t argc) {
+    kw_text result;
+    luaL_checkstack(lua, (int)argc + 2, NULL);
+    for (size_t i = 0; i < argc; i++) lua_pushlstring(lua, argv[i].bytes, argv[i].length);
+    lua_call(lua, (int)argc, 1);
+    result.bytes = lua_tolstring(lua, -1, &result.length);
+    return result;
+}
+
+static kw_text server_call(const kw_text *argv, size_t argc) {
+    lua_getglobal(lua, "step_call");
+    return call_server(argv, argc);
+}
+
+static void server_run(kw_text frame, int resp KW_UNUSED, bool writes KW_UNUSED) {
+    lua_getglobal(lua, "step_run");
+    kw_text reply = call_server(&frame, 1);
+    kw_str_resp_bulk(&step_reply, reply.bytes, reply.length);
+}
+
+static kw_text server_lock_hash(int slot) {
+    static struct kw_str name;
+    kw_str_clear(&name);
+    for (unsigned i = 0; i <= KEYS && !name.len; i++) {
+        if (slot == (int)used_slots[i]) kw_txn_append_lock_hash(&name, (unsigned)slot);
+    }
+    return (kw_text){name.data, name.len};
+}
+
+/* clang-format off */
+static kw_text server_check_memory(kw_text key KW_UNUSED) { return (kw_text){"", 0}; }
+static const char *server_obstacle(bool reserved KW_UNUSED) { return NULL; }
+static void server_unblock(kw_text key KW_UNUSED) {}
+static void server_reserve(int slot KW_UNUSED, uint64_t since_ms KW_UNUSED, uint64_t ttl_ms KW_UNUSED) {}
+static bool server_is_reserved(int slot KW_UNUSED, uint64_t since_ms KW_UNUSED) { return false; }
+static long long server_now_ms(void) { return now().wall_ms; }
+static void server_reply_array(size_t length) { kw_str_resp_array(&step_reply, length); }
+static void server_reply_text(kw_text text) { kw_str_resp_bulk(&step_reply, text.bytes, text.length); }
+static void server_reply_integer(long long number) { kw_str_printf(&step_reply, ":%lld\r\n", number); }
+static void server_reply_error(const char *text) { kw_str_resp_error(&step_reply, "%s", text); }
+/* clang-format on */
+
+/* Runs a step of the module with the given arguments, and returns its reply in RESP. */
+static int lua_run_step(lua_State *state) {
+    static const kw_step_server server = {
+        server_call,       server_run,           server_check_memory, server_obstacle, server_lock_hash,
+        server_unblock,    server_reserve,       server_is_reserved,  server_now_ms,   server_reply_array,
+        server_reply_text, server_reply_integer, server_reply_error};
+    kw_text argv[64];
+    size_t argc = (size_t)lua_gettop(state);
+    assert_true(argc <= KW_ARRAY_LEN(argv));
+    for (size_t i = 0; i < argc; i++) argv[i].bytes = lua_tolstring(state, (int)i + 1, &argv[i].length);
+    kw_step_run(&server, argv, argc);
+    lua_pushlstring(state, step_reply.data, step_reply.len);
+    kw_str_deinit(&step_reply);
+    return 1;
+}
+
+/* ---- Calls of the model */
+
 /* The stack indexes of the model and of the results of its last call. */
 enum { MODEL = 1, RESULT, SECOND_RESULT };
 
@@ -168,26 +235,26 @@ static struct kw_txn_script *runtime_of(const char *source) {
     return kw_script_profile_runtime(&profiles, profile, scripts);
 }
 
-/* Loads the step scripts, with `old` replaced by `new`. */
+/* Loads the hop scripts, with `old` replaced by `new`. If `old` is NULL, `new` goes to model.intercept() instead. */
 static void open_model(const char *old, const char *new) {
-    bool found = false;
     lua = luaL_newstate();
     luaL_openlibs(lua);
     lua_register(lua, "slot_of", lua_slot_of);
     lua_register(lua, "shard_of", lua_shard_of);
     lua_register(lua, "now_ms", lua_now_ms);
     lua_register(lua, "xor4", lua_xor4);
+    lua_register(lua, "run_step", lua_run_step);
     if (luaL_dofile(lua, "tests/unit/cluster/txn_sim/model.lua")) fail_msg("%s", lua_tostring(lua, -1));
-    for (int kind = 0; kind < KW_TXN_SCRIPT_COUNT; kind++) {
-        const struct kw_txn_script *script = kw_txn_script((enum kw_txn_script_kind)kind);
-        call_model("load", "ssss", script->sha1, script->text.data, old, new);
-        found |= lua_toboolean(lua, RESULT);
+    if (!old) {
+        call_model("intercept", "s", new);
+        old = new = "";
     }
+    call_model("load", "ssss", kw_txn_hop_script()->sha1, kw_txn_hop_script()->text.data, old, new);
+    if (!lua_toboolean(lua, RESULT)) fail_msg("The hop script does not contain: %s", old);
     static const char *const sources[] = {WRITE_SCRIPT, READ_SCRIPT, HOME_READ_SCRIPT};
     for (size_t i = 0; i < KW_ARRAY_LEN(sources); i++) {
         call_model("load", "ssss", runtime_of(sources[i])->sha1, runtime_of(sources[i])->text.data, old, new);
     }
-    if (!found) fail_msg("No step script contains: %s", old);
 }
 
 /* Returns the ID of a random lock holder in the slot, or NULL. It is valid until the next call of the model. */
@@ -331,7 +398,7 @@ static bool sweep(void) {
     /* Proxies also learn the slot map without a redirect, which a purge of the wrong node does not cause. */
     if (world.now_us > FAULTS_END_US) memcpy(world.known_owner, world.owner, sizeof(world.owner));
     for (unsigned i = 0; i <= KEYS; i++) {
-        unsigned slot = slot_of(i < KEYS ? keys[i] : "{@@@@}token"), proxy = random_below(PROXIES);
+        unsigned slot = used_slots[i], proxy = random_below(PROXIES);
         const char *id = lock_holder(slot);
         found |= id != NULL;
         if (!id || is_running(proxy, id)) continue;
@@ -557,23 +624,29 @@ static void test_every_rule_is_needed(void **state) {
         const char *rule, *old, *new;
         enum sabotage sabotage;
     } mutations[] = {
-        {"locks are respected", "if owner and owner ~= request.id then\nreturn { 'CONFLICT'",
+        {"a lock step respects locks", NULL, "if step == 'lock' and name == 'HGET' then return false end", NONE},
+        {"a batch respects locks", NULL, "if step == 'begin' and name == 'HGET' then return false end", NONE},
+        {"a first hop respects locks", "if owner and owner ~= request.id then\nreturn { 'CONFLICT'",
          "if false then\nreturn { 'CONFLICT'", NONE},
         {"locks on undeclared keys are respected", "owner, detail = lock_of(slot, key)\nend", "owner = nil end", NONE},
         {"a hop returns its stored result", "if stored then", "if false then", NONE},
         {"a hop needs its lock", "or not request.takes_lock or check_deadline(entry_slot)", "", NONE},
         {"a hop locks only a free key", "(owner or not request.takes_lock", "(not request.takes_lock", NONE},
-        {"a tombstone stops a hop that locks its own key", "if request.leaves_tombstone then", "if false then", NONE},
+        {"a tombstone stops a hop that locks its own key", NULL,
+         "if step == 'acquire' and name == 'SET' then return 0 end", NONE},
         {"an attempt without locks stops before it writes", "hop.watched or request.tries_home", "hop.watched", NONE},
         {"the fast path replays the journal", "if past[at + 1] then", "if false then", NONE},
         {"the runtime replays the fast path's calls", "if at and direct_log[at + 1] then", "if false then", NONE},
-        {"a batch is applied only under its locks", "pending[slot] or lock_of(slot, key) == request.id", "true", NONE},
+        {"a batch is applied only under its locks", NULL, "if step == 'apply' and name == 'HGET' then return id end",
+         NONE},
         {"an aborted transaction never commits", "return { 'LATE', now }", "", NONE},
+        {"a tombstone stops a batch", NULL, "if name == 'MEMORY' and argument:find('ended:') then return false end",
+         NONE},
         {"a tombstone stops a commit before the deadline", "or call('MEMORY', 'USAGE', slot .. 'ended:'",
          "or false and call('MEMORY', 'USAGE', slot .. 'ended:'", NONE},
-        {"a takeover leaves a tombstone", "if request.take_over then", "if false then", NONE},
-        {"a tentative lock is confirmed", "return { 'OK', nonce }", "set_lock(slot, key, '') return { 'OK', '' }",
-         NONE},
+        {"a takeover leaves a tombstone", NULL,
+         "if step == 'resolve' and name == 'SET' and argument == 'GONE' then return 0 end", NONE},
+        {"a tentative lock is confirmed", NULL, "if step == 'renew' and argument == 'program' then return 1 end", NONE},
         {"the home slot is released first", "", "", HOME_RELEASED_LAST},
         {"each step is replicated before the next one", "", "", NO_WAIT},
         {"a repeated step waits for the first one's writes", "", "", NO_BARRIER},
@@ -603,6 +676,7 @@ int main(int argc, char **argv) {
         tracing = seed_count == 1;
         cmocka_set_test_filter("test_transactions_*");
     }
+    for (unsigned i = 0; i <= KEYS; i++) used_slots[i] = slot_of(i < KEYS ? keys[i] : "{@@@@}");
     scripts = kw_scripts_new();
     int failures = cmocka_run_group_tests(tests, NULL, NULL);
     kw_script_profiles_deinit(&profiles);

@@ -1,7 +1,7 @@
--- The nodes of test_txn_sim.c, and its checker. The nodes run the real step scripts on a small model of Redis.
+-- The nodes of test_txn_sim.c, and its checker. The nodes run the real steps on a small model of Redis.
 --
 -- Each shard has a log of the steps that its replica does not have yet. A failover undoes some of them.
--- The test supplies the globals slot_of(), xor4(), shard_of() and now_ms().
+-- The test supplies the globals slot_of(), xor4(), shard_of(), now_ms() and run_step().
 
 local model = {}
 
@@ -76,18 +76,6 @@ local function encode(value)
   return '*' .. #parts .. '\r\n' .. table.concat(parts)
 end
 
--- Returns the slots of a shard that have a lock hash.
-local function locked_slots(owner)
-  local slots = {}
-  for key in pairs(data) do
-    if string.find(key, '}locks$') and shard_of(slot_of(key)) == owner then
-      slots[#slots + 1] = slot_of(key)
-    end
-  end
-  table.sort(slots)
-  return slots
-end
-
 local keyed = { DEL = delete, UNLINK = delete, HGET = read_field, HDEL = write_field }
 local keyless = {}
 
@@ -141,14 +129,6 @@ function keyed.HSET(key, field, value, ...)
   return ... and keyed.HSET(key, ...) or 1
 end
 
-function keyed.HMGET(key, ...)
-  local values = {}
-  for i, field in ipairs({ ... }) do
-    values[i] = read_field(key, field)
-  end
-  return values
-end
-
 function keyed.HKEYS(key)
   local fields = {}
   for field in pairs(data[key] or {}) do
@@ -193,15 +173,33 @@ keyless['KW.UNBLOCK'] = function()
   return 0
 end
 
-keyless['KW.SLOTS'] = function()
-  return locked_slots(shard)
-end
-
 keyless['KW.CALL'] = function(_, frame)
   return encode(try(unpack(parse_array(frame))))
 end
 
 keyless['KW.CALL_RO'] = keyless['KW.CALL']
+
+-- The server functions of the module's steps -----------------------------------------------------------------------
+
+local request, intercept
+
+function _G.step_call(name, key, argument, ...)
+  local reply = intercept and intercept(request[1], request[2], name, argument)
+  if reply == nil then
+    reply = try(name, key, argument, ...)
+  end
+  return encode(reply)
+end
+
+function _G.step_run(frame)
+  return keyless['KW.CALL'](2, frame)
+end
+
+-- Breaks a rule of the module's steps. If `code` returns a value, that replaces the reply of a call, which does not run.
+-- `argument` is the call's second one.
+function model.intercept(code)
+  intercept = assert(loadstring('local step, id, name, argument = ... ' .. code))
+end
 
 -- The globals of a script -----------------------------------------------------------------------------------------
 
@@ -249,10 +247,11 @@ function model.reset()
   backlogs = { [0] = {}, {}, {} }
 end
 
--- Runs a step on a shard. Returns its reply in RESP, and whether it has written.
+-- Runs a script on a shard, or a step of the module if `sha1` is empty. Returns its reply in RESP, and whether it has written.
 function model.run(target, sha1, args)
-  shard, undo, globals.ARGV = target, {}, parse_array(args)
-  local reply = encode(scripts[sha1]())
+  shard, undo, request = target, {}, parse_array(args)
+  globals.ARGV = request
+  local reply = sha1 == '' and run_step(unpack(request)) or encode(scripts[sha1]())
   if undo[1] then
     table.insert(backlogs[shard], undo)
   end
