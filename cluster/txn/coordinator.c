@@ -5,6 +5,7 @@
  */
 #include "cluster/txn/coordinator.h"
 
+#include <limits.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -20,6 +21,8 @@ enum {
     CONFLICTS_BEFORE_RESERVING = 2,
     MAX_RELEASE_RETRIES = 8, /* the sweeper releases the rest */
     MAX_WAIT_CHAIN = 32,
+    NEW_KEYS_PER_HOP = 100, /* for 'cross-slot-max-hops', which must not stop a long loop that makes progress */
+    MAX_PREFIX_BYTES = 128,
     WATCHED_DEADLINE_MS = 4000,
     MAX_DEADLINE_MS = 16000,
     MAX_BACKOFF_US = 4000,
@@ -118,6 +121,40 @@ static void release(struct kw_txn *txn, bool home_first) {
     advance(txn, home_first && holds_record ? KW_PHASE_RELEASING_HOME : KW_PHASE_RELEASING);
 }
 
+/* ---- Tokens */
+
+static void shorten(struct kw_arg *prefix) {
+    const char *colon = memrchr(prefix->data, ':', prefix->len);
+    prefix->len = colon ? (size_t)(colon - prefix->data) : 0;
+}
+
+static bool covers(struct kw_arg prefix, struct kw_arg key) {
+    if (prefix.len == 0) return true;
+    return key.len >= prefix.len && memcmp(key.data, prefix.data, prefix.len) == 0 &&
+           (key.len == prefix.len || key.data[prefix.len] == ':');
+}
+
+void kw_txn_cover_key(struct kw_txn *txn, struct kw_arg key) {
+    for (; !covers(txn->prefix, key); txn->summary.levels++) shorten(&txn->prefix);
+}
+
+static void find_common_prefix(struct kw_txn *txn) {
+    txn->prefix = (struct kw_arg){"", 0};
+    for (size_t i = 0; i < txn->program.key_count; i++) {
+        struct kw_arg key = {txn->program.keys[i]->name, txn->program.keys[i]->len};
+        if (i == 0) txn->prefix = (struct kw_arg){key.data, key.len < MAX_PREFIX_BYTES ? key.len : MAX_PREFIX_BYTES};
+        kw_txn_cover_key(txn, key);
+    }
+    txn->summary.levels = 0;
+}
+
+struct kw_arg kw_txn_token_prefix(const struct kw_txn *txn) {
+    struct kw_arg prefix = txn->prefix;
+    for (unsigned level = txn->summary.levels; level < txn->options.token_levels && prefix.len; level++)
+        shorten(&prefix);
+    return prefix;
+}
+
 /* ---- Attempts */
 
 static bool spans_shards(const struct kw_txn *txn) {
@@ -150,7 +187,7 @@ static bool prefers_reading(const struct kw_txn *txn) {
 }
 
 static void rewind_hops(struct kw_txn_hops *hops) {
-    hops->cursor = hops->segment_count = hops->count = 0;
+    hops->cursor = hops->segment_count = hops->revisits = hops->count = 0;
     hops->at_home = true;
     kw_str_clear(&hops->segments);
 }
@@ -191,6 +228,7 @@ static enum kw_txn_phase choose_with_locks(struct kw_txn *txn) {
     txn->tries_reads = false;
     txn->wants_token |= txn->options.client_watches && txn->program.has_undeclared;
     txn->attempt.has_token = txn->wants_token && !txn->token_failed;
+    txn->attempt.excludes_all = txn->attempt.has_token && kw_txn_token_prefix(txn).len == 0;
     txn->attempt.locks_home = txn->options.client_watches;
     return KW_PHASE_LOCKING;
 }
@@ -216,7 +254,11 @@ static void start_attempt(struct kw_txn *txn, const struct kw_txn_time *time) {
     txn->tries_home &= txn->attempt.can_lock && txn->summary.distributed;
     advance(txn, txn->attempt.can_lock ? choose_with_locks(txn) : choose_without_locks(txn, time, reason));
     snprintf(txn->id, sizeof(txn->id), "%lld-%u-%c-%s.%u", time->wall_ms + txn->skew_ms + txn->deadline_ms,
-             txn->home_slot, txn->attempt.has_token ? 'T' : 'N', txn->options.name, txn->summary.attempts);
+             txn->home_slot,
+             txn->attempt.excludes_all ? 'T'
+             : txn->attempt.has_token  ? 'P'
+                                       : 'N',
+             txn->options.name, txn->summary.attempts);
 }
 
 /* Rolls back an attempt that has changed nothing, and starts another after releasing its locks. */
@@ -284,7 +326,8 @@ static bool stops_script(struct kw_txn *txn, const struct kw_txn_time *time) {
         return true;
     }
     bool is_script = txn->program.commands[txn->hops.cursor].kind == KW_TXN_SCRIPT;
-    if (!is_script || txn->options.max_hops == 0 || txn->hops.segment_count <= txn->options.max_hops) return false;
+    size_t cost = txn->hops.revisits + (txn->hops.segment_count - txn->hops.revisits) / NEW_KEYS_PER_HOP;
+    if (!is_script || txn->options.max_hops == 0 || cost <= txn->options.max_hops) return false;
     kw_txn_reply_error(txn, time, "ERR ", too_long);
     if (txn->hops.has_written) txn->summary.fault = too_long;
     return true;
@@ -295,7 +338,11 @@ static void end_reading(struct kw_txn *txn, const struct kw_txn_time *time) {
     if (txn->status == KW_STATUS_OK) {
         bool more = txn->program.needs_hops && txn->hops.cursor < txn->program.command_count;
         bool stops = more && (txn->replied || stops_script(txn, time));
-        advance(txn, stops ? KW_PHASE_FINISHED : more ? KW_PHASE_READING : KW_PHASE_CHECKING_READS);
+        if (more && !stops && txn->attempt.can_lock && !prefers_reading(txn)) {
+            retry(txn); /* it has found too many keys to watch */
+        } else {
+            advance(txn, stops ? KW_PHASE_FINISHED : more ? KW_PHASE_READING : KW_PHASE_CHECKING_READS);
+        }
         return;
     }
     if (txn->status == KW_STATUS_WRITE) {
@@ -416,7 +463,7 @@ static void end_beginning(struct kw_txn *txn, const struct kw_txn_time *time) {
         txn->progress_us = time->now_us;
         if (txn->attempt.committed) kw_slot_set_add(&txn->attempt.locked, txn->home_slot);
         advance(txn, KW_PHASE_APPLYING);
-    } else if (txn->attempt.committed && !txn->attempt.distributed && !txn->attempt.has_token) {
+    } else if (txn->attempt.committed && !txn->attempt.distributed) {
         continue_from_record(txn, time); /* BEGIN was not expected to commit, so it has not been replicated */
     } else {
         continue_hops(txn, time);
@@ -490,13 +537,14 @@ static void end_confirming(struct kw_txn *txn, const struct kw_txn_time *time) {
     }
     memcpy(txn->wait.inspected, txn->wait.holder, sizeof(txn->wait.inspected));
     txn->wait.chain_length = 0;
-    txn->wait.is_victim = !txn->attempt.has_token;
+    txn->wait.is_victim = !txn->attempt.excludes_all;
     advance(txn, KW_PHASE_INSPECTING);
 }
 
 /* A victim that has not written starts over. Otherwise, the call that it is waiting to make fails. */
 static void break_deadlock(struct kw_txn *txn) {
     txn->wants_token = true;
+    txn->options.token_levels = UINT_MAX;
     if (!txn->hops.has_written) {
         retry(txn);
         return;
@@ -506,16 +554,16 @@ static void break_deadlock(struct kw_txn *txn) {
     advance(txn, KW_PHASE_HOPPING);
 }
 
-/* Follows the chain of waiting transactions. In a cycle, the youngest one without the token is the victim. */
+/* Follows the chain of waiting transactions. In a cycle, the victim is the youngest one without the widest token. */
 static void end_inspecting(struct kw_txn *txn, bool had_step) {
     struct kw_txn_id_fields other;
     if (txn->wait.chain_length++ == 0 && kw_txn_parse_id(txn->wait.holder, &other))
-        txn->wait.is_victim &= other.has_token || strcmp(txn->wait.holder, txn->id) < 0;
+        txn->wait.is_victim &= other.excludes_all || strcmp(txn->wait.holder, txn->id) < 0;
     if (!had_step || txn->status != KW_STATUS_OK || txn->wait.chain_length > MAX_WAIT_CHAIN ||
         !kw_txn_parse_id(txn->wait.inspected, &other)) {
         advance(txn, KW_PHASE_ACQUIRING);
     } else if (strcmp(txn->wait.inspected, txn->id) != 0) {
-        txn->wait.is_victim &= other.has_token || strcmp(txn->wait.inspected, txn->id) < 0;
+        txn->wait.is_victim &= other.excludes_all || strcmp(txn->wait.inspected, txn->id) < 0;
         advance(txn, KW_PHASE_INSPECTING);
     } else if (txn->wait.is_victim) {
         break_deadlock(txn);
@@ -580,6 +628,7 @@ static struct kw_txn *create(struct kw_txn_program *program, const struct kw_txn
     txn->heartbeat = -1;
     txn->summary.better_home = SIZE_MAX;
     txn->replies = kw_calloc(txn->program.command_count + 1, sizeof(*txn->replies));
+    find_common_prefix(txn);
     txn->random = time->now_us | 1;
     for (const char *at = options->name; *at; at++) txn->random = (txn->random * 31 + (unsigned char)*at) | 1;
     return txn;
@@ -619,6 +668,7 @@ static struct kw_txn *create_for_id(const struct kw_arg *id, struct kw_txn_progr
     memcpy(txn->id, text, sizeof(text));
     txn->home_slot = fields.home_slot;
     txn->attempt.has_token = fields.has_token;
+    txn->attempt.excludes_all = fields.excludes_all;
     *deadline_ms = fields.deadline_ms;
     return txn;
 }

@@ -52,6 +52,7 @@ struct kw_txn_options {
     long long max_bytes;   /* size limit for a value that a command copies to another slot */
     size_t max_hops;       /* hop limit per script; 0 means unlimited */
     uint16_t default_slot; /* home slot of a program without keys */
+    unsigned token_levels; /* its token's prefix has this many parts less than the common prefix of its keys */
     bool takes_token;      /* its scripts are expected to lock undeclared keys */
     bool expects_reads;    /* its scripts are not expected to write, although they may */
     bool expects_home;     /* its script is expected to only read, and only on the home shard */
@@ -92,6 +93,7 @@ struct kw_txn_summary {
     unsigned attempts;
     bool distributed;    /* it involved several shards */
     bool used_remote;    /* it needed an undeclared key on another shard */
+    unsigned levels;     /* the token_levels that would have covered the keys that it has used */
     bool read_at_home;   /* it finished in its first hop, without writing */
     size_t better_home;  /* index of a key that it needed before any on the home shard, or SIZE_MAX */
     bool ran;            /* all commands ran, and all scripts compiled */
@@ -155,6 +157,12 @@ bool kw_txn_is_finished(const struct kw_txn *txn);
 
 /* Returns true if the first attempt is going to take locks. */
 bool kw_txn_will_lock(const struct kw_txn *txn);
+
+/*
+ * Returns the key prefix of the token that the next attempt would take. It ends before a colon or with a key, and is
+ * empty if it covers all keys. It is borrowed from the transaction.
+ */
+struct kw_arg kw_txn_token_prefix(const struct kw_txn *txn);
 
 /* These are borrowed from the transaction. The ID is that of the current attempt. */
 const char *kw_txn_id(const struct kw_txn *txn);

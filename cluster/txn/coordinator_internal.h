@@ -9,10 +9,10 @@
 #include "cluster/txn/coordinator.h"
 
 /*
- * Scripts that lock undeclared keys wait for them after the commit point, so two of them could deadlock. They lock this
- * key first, which keeps them from running at the same time.
+ * Scripts that lock undeclared keys wait for them after the commit point, so two of them could deadlock. They first
+ * lock a token, which is this name followed by a prefix of all their keys. It excludes wider and narrower tokens.
  */
-#define KW_TXN_TOKEN "keyway:{@@@@}token"
+#define KW_TXN_TOKEN "keyway:{@@@@}token:"
 
 enum kw_txn_phase {
     KW_PHASE_STARTING,
@@ -71,8 +71,9 @@ struct kw_txn_attempt {
     uint64_t started_us;
     struct kw_slot_set locked; /* slots where it may hold locks */
     bool can_lock, has_token;
-    bool distributed; /* it took locks before BEGIN */
-    bool locks_home;  /* also on the home shard */
+    bool excludes_all; /* its token has an empty prefix */
+    bool distributed;  /* it took locks before BEGIN */
+    bool locks_home;   /* also on the home shard */
     bool committed;
     bool retry_after_release;
 };
@@ -83,6 +84,7 @@ struct kw_txn_hops {
     unsigned count;            /* finished hops */
     struct kw_str segments;    /* owned; journal of the command at `cursor`, as RESP strings */
     size_t segment_count;
+    size_t revisits;         /* of those, the hops that ended at a key that the command had already used */
     struct kw_str entry_key; /* owned; where the next hop starts, unless `at_home` */
     char nonce[KW_TXN_ID_SIZE];
     bool at_home, has_written, acquired, deadlocked;
@@ -120,6 +122,7 @@ struct kw_txn {
 
     /* State that carries over between attempts. */
     uint16_t home_slot;
+    struct kw_arg prefix; /* common to all keys that it is known to use; points into the first one */
     unsigned conflicts, failed_reads, deadline_ms, reserve_ms;
     long long skew_ms;        /* the home node's clock minus ours */
     const char *lock_failure; /* static; why a node rejected the locks */
@@ -150,6 +153,9 @@ static inline unsigned kw_txn_shard(const struct kw_txn *txn, unsigned slot) {
     return txn->options.cluster.shard_of(txn->options.cluster.ctx, slot);
 }
 
+/* Shortens txn->prefix until it covers the key, which may also be a prefix. */
+void kw_txn_cover_key(struct kw_txn *txn, struct kw_arg key);
+
 /* Creates the steps of the current phase in txn->unsent. There may be none. */
 void kw_txn_plan_steps(struct kw_txn *txn, const struct kw_txn_time *time);
 
@@ -169,7 +175,7 @@ const char *kw_txn_lock_failure(enum kw_txn_status status);
 struct kw_txn_id_fields {
     long long deadline_ms; /* on the home node's wall clock */
     uint16_t home_slot;
-    bool has_token;
+    bool has_token, excludes_all;
 };
 
 /* Reads the fields of an ID. Returns false if it is malformed. */

@@ -73,6 +73,11 @@ static inline bool kw_txn_program_may_write(const struct kw_txn_program *program
     return program->writes || program->script_writes;
 }
 
+/* Returns the name of the first key, borrowed, or an empty string. */
+static inline struct kw_arg kw_txn_program_first_key(const struct kw_txn_program *program) {
+    return program->key_count ? (struct kw_arg){program->keys[0]->name, program->keys[0]->len} : (struct kw_arg){"", 0};
+}
+
 /* Appends a command other than a script call. The arguments are copied, and must be contiguous. */
 void kw_txn_program_add_command(struct kw_txn_program *program, const struct kw_command *cmd, const struct kw_arg *argv,
                                 size_t argc);

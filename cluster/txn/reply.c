@@ -104,8 +104,10 @@ void kw_txn_reply_timeout(struct kw_txn *txn, const struct kw_txn_time *time) {
 }
 
 struct kw_str *kw_txn_take_reply(struct kw_txn *txn, const struct kw_txn_time *time) {
-    if (txn->replied || !txn->reply.len || (txn->phase != KW_PHASE_FINISHED && time->now_us < txn->reply_us))
-        return NULL;
+    /* Once the last releases have been sent, they are ahead of the client's next command. */
+    bool is_done =
+        txn->phase == KW_PHASE_FINISHED || (txn->phase == KW_PHASE_RELEASING && txn->planned && !txn->unsent);
+    if (txn->replied || !txn->reply.len || (!is_done && time->now_us < txn->reply_us)) return NULL;
     txn->replied = true;
     return &txn->reply;
 }

@@ -113,19 +113,22 @@ static void take_hop_result(struct kw_txn *txn, struct kw_resp_reader *reader) {
     for (size_t i = 0; i < finished && !reader->failed; i++) take_command_reply(txn, txn->hops.cursor++, reader);
     if (finished > 0) {
         kw_str_clear(&txn->hops.segments);
-        txn->hops.segment_count = 0;
+        txn->hops.segment_count = txn->hops.revisits = 0;
     }
     take_slot_list(txn, reader, true);
     take_slot_list(txn, reader, false);
+    if (kw_resp_take_array(reader) > 0) kw_txn_cover_key(txn, kw_resp_take_string(reader));
     struct kw_arg segment = kw_resp_take_string(reader);
     if (segment.len > 0) {
         kw_str_resp_bulk(&txn->hops.segments, segment.data, segment.len);
         txn->hops.segment_count++;
+        txn->hops.revisits += txn->hops.acquired;
     }
     txn->hops.at_home = kw_resp_peek(reader) != '$';
     for (size_t i = 0; kw_resp_peek(reader) == '$'; i++) {
         struct kw_arg key = kw_resp_take_string(reader);
         if (i == 0) set_text(&txn->hops.entry_key, &key);
+        kw_txn_cover_key(txn, key);
         if (i == 0 && txn->hops.count == 0 && txn->hops.cursor == 0 && segment.len == 0) record_better_home(txn, &key);
         if (txn->phase == KW_PHASE_READING) (void)kw_txn_program_add_key(&txn->program, &key);
     }
@@ -174,6 +177,7 @@ static void take_restart(struct kw_txn *txn, struct kw_resp_reader *reader) {
     bool touched_keys = kw_resp_take_integer(reader) > 0, had_keys = txn->program.key_count > 0;
     struct kw_arg module = kw_resp_take_string(reader);
     unsigned slot = kw_txn_program_add_key(&txn->program, &name)->slot;
+    kw_txn_cover_key(txn, name);
     if (!had_keys && !touched_keys) {
         txn->home_slot = (uint16_t)slot;
         txn->has_moved = true;

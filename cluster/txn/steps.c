@@ -51,7 +51,7 @@ bool kw_txn_parse_id(const char *id, struct kw_txn_id_fields *fields) {
     long long deadline_ms = strtoll(id, &rest, 10);
     long slot = rest > id && *rest == '-' ? strtol(rest + 1, &rest, 10) : -1;
     if (slot < 0 || slot >= KW_SLOT_COUNT || *rest != '-') return false;
-    *fields = (struct kw_txn_id_fields){deadline_ms, (uint16_t)slot, rest[1] == 'T'};
+    *fields = (struct kw_txn_id_fields){deadline_ms, (uint16_t)slot, rest[1] == 'T' || rest[1] == 'P', rest[1] == 'T'};
     return true;
 }
 
@@ -149,21 +149,24 @@ static unsigned token_slot(void) {
     return kw_slot_of_key(KW_TXN_TOKEN, strlen(KW_TXN_TOKEN));
 }
 
-/* Adds the program's keys on the step's shard, and the token if it is there. Returns how many are not the token. */
-static size_t add_shard_keys(const struct kw_txn *txn, struct kw_txn_step *step, struct header *header,
-                             bool adds_slots) {
+static void add_token(const struct kw_txn *txn, struct kw_txn_step *step, struct header *header) {
+    struct kw_arg prefix = kw_txn_token_prefix(txn);
+    struct kw_str name = {0};
+    kw_str_append_text(&name, KW_TXN_TOKEN);
+    kw_str_append(&name, prefix.data, prefix.len);
+    add_key(header, name.data, name.len, token_slot());
+    add_slot(step, token_slot());
+    kw_str_deinit(&name);
+}
+
+/* Adds the program's keys on the step's shard. */
+static void add_shard_keys(const struct kw_txn *txn, struct kw_txn_step *step, struct header *header, bool adds_slots) {
     for (size_t i = 0; i < txn->program.key_count; i++) {
         const struct kw_txn_key *key = txn->program.keys[i];
         if (kw_txn_shard(txn, key->slot) != step->shard) continue;
         add_key(header, key->name, key->len, key->slot);
         if (adds_slots && (i == 0 || txn->program.keys[i - 1]->slot != key->slot)) add_slot(step, key->slot);
     }
-    size_t count = header->key_count;
-    if (txn->attempt.has_token && kw_txn_shard(txn, token_slot()) == step->shard) {
-        add_key(header, KW_TXN_TOKEN, strlen(KW_TXN_TOKEN), token_slot());
-        if (adds_slots) add_slot(step, token_slot());
-    }
-    return count;
 }
 
 /* Calls `visit` for each slot that may have the transaction's locks. */
@@ -270,6 +273,7 @@ static struct header command_header(const struct kw_txn *txn, struct kw_txn_step
     struct header header = new_header(txn, name);
     step->call.runs_commands = true;
     set_flag(&header, "can_lock", txn->attempt.can_lock);
+    set_flag(&header, "has_undeclared", txn->program.has_undeclared);
     set_flag(&header, "lone_script",
              txn->program.command_count == 1 && txn->program.runtime && !txn->hops.skips_fast_path);
     return header;
@@ -318,12 +322,14 @@ static void plan_lock(struct kw_txn *txn) {
         unsigned slot = txn->program.keys[i]->slot;
         if (txn->attempt.locks_home || kw_txn_shard(txn, slot) != home) step_for(txn, slot);
     }
-    if (txn->attempt.has_token && (txn->attempt.locks_home || kw_txn_shard(txn, token_slot()) != home))
-        step_for(txn, token_slot());
+    const struct kw_txn_step *token_step = txn->attempt.has_token ? step_for(txn, token_slot()) : NULL;
     for (struct kw_txn_step *step = txn->unsent; step; step = step->next) {
         struct header header = new_header(txn, "lock");
         header.reserve_ms = txn->reserve_ms;
-        set_flag(&header, "needs_memory", add_shard_keys(txn, step, &header, true) && txn->program.needs_memory);
+        if (txn->attempt.locks_home || step->shard != home) add_shard_keys(txn, step, &header, true);
+        set_flag(&header, "needs_memory", header.key_count && txn->program.needs_memory);
+        set_flag(&header, "has_token", step == token_step);
+        if (step == token_step) add_token(txn, step, &header);
         put_header(step, &header, txn->program.resp);
         step->call.replicate = true;
     }
@@ -333,7 +339,7 @@ static void plan_begin(struct kw_txn *txn) {
     const struct kw_txn_program *program = &txn->program;
     struct kw_txn_step *step = step_for(txn, txn->home_slot);
     struct header header = command_header(txn, step, "begin");
-    bool will_lock = txn->attempt.distributed || txn->attempt.has_token, may_write = kw_txn_program_may_write(program);
+    bool will_lock = txn->attempt.distributed, may_write = kw_txn_program_may_write(program);
     bool is_lone_script = !program->is_multi && program->source_count > 0; /* the node applies its own rule to that */
     header.reserve_ms = txn->reserve_ms;
     add_shard_keys(txn, step, &header, (will_lock || txn->reserve_ms) && !txn->attempt.locks_home);
@@ -460,6 +466,7 @@ static void plan_release(struct kw_txn *txn) {
         struct header header = new_header(txn, txn->phase == KW_PHASE_PURGING ? "purge" : "release");
         if (txn->attempt.retry_after_release) header.reserve_ms = txn->reserve_ms; /* zero drops the reservations */
         set_flag(&header, "home_first", home_first);
+        set_flag(&header, "has_token", txn->attempt.has_token);
         put_header(step, &header, txn->program.resp);
         step->call.replicate = home_first;
     }

@@ -2,12 +2,15 @@
 #include "lua/registry/profile.h"
 
 #include <ctype.h>
+#include <limits.h>
 #include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"
 #include "base/base.h"
 #include "cluster/catalog/command.h"
+#include "cluster/slot.h"
+#include "cluster/txn/coordinator.h"
 #include "lua/registry/scripts.h"
 #include "lua/rewrite/analysis.h"
 #include "lua/rewrite/shebang.h"
@@ -165,7 +168,8 @@ static void build_runtime(struct kw_script_profile *profile) {
 struct kw_txn_script *kw_script_profile_runtime(struct kw_script_profiles *profiles, struct kw_script_profile *profile,
                                                 struct kw_scripts *scripts) {
     uint64_t changes = kw_scripts_changes(scripts);
-    if (profile->runs < 2) return NULL; /* not worth it for a script that is called only once */
+    if (profile->untagged.runs + profile->tagged.runs < 2)
+        return NULL; /* not worth it for a script that is called only once */
     if (!profile->runtime) {
         build_runtime(profile);
         profiles->bytes += profile->runtime->text.len;
@@ -176,14 +180,23 @@ struct kw_txn_script *kw_script_profile_runtime(struct kw_script_profiles *profi
     return profile->runtime;
 }
 
-bool kw_script_profile_needs_token(const struct kw_script_profile *profile, uint64_t now_us) {
-    return profile->runs < PROBATION_RUNS || (profile->remote_us && now_us - profile->remote_us < REMOTE_MEMORY_US);
+struct kw_script_reach *kw_script_profile_reach(struct kw_script_profile *profile, struct kw_arg first_key) {
+    return kw_slot_has_tag(first_key.data, first_key.len) ? &profile->tagged : &profile->untagged;
 }
 
-void kw_script_profile_record_run(struct kw_script_profile *profile, bool completed, bool used_remote,
-                                  uint64_t now_us) {
-    if (completed && profile->runs < PROBATION_RUNS) profile->runs++;
-    if (used_remote) profile->remote_us = now_us;
+bool kw_script_reach_needs_token(const struct kw_script_reach *reach, uint64_t now_us) {
+    return reach->runs < PROBATION_RUNS || (reach->remote_us && now_us - reach->remote_us < REMOTE_MEMORY_US);
+}
+
+unsigned kw_script_reach_token_levels(const struct kw_script_reach *reach) {
+    return reach->remote_runs < PROBATION_RUNS ? UINT_MAX : reach->levels;
+}
+
+void kw_script_reach_record(struct kw_script_reach *reach, const struct kw_txn_summary *summary, uint64_t now_us) {
+    if (summary->ran && reach->runs < PROBATION_RUNS) reach->runs++;
+    if (summary->ran && summary->used_remote && reach->remote_runs < PROBATION_RUNS) reach->remote_runs++;
+    if (summary->used_remote) reach->remote_us = now_us;
+    if (summary->levels > reach->levels) reach->levels = summary->levels;
 }
 
 bool kw_script_profile_expects_home(const struct kw_script_profile *profile) {

@@ -1,6 +1,7 @@
 /* Builds engine jobs from cross-slot commands, scripts, EXEC and WATCH. Wrapped scripts: see step_forwarded.lua. */
 #include "proxy/txn/cross_slot.h"
 
+#include <limits.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -171,7 +172,6 @@ static void add_script(struct kw_worker *worker, struct kw_txn_job *job, struct 
     struct kw_txn_program *program = &job->program;
     bool may_leave_slots = profile->analysis & KW_ANALYSIS_UNDECLARED_KEYS;
     job->expects_reads = (job->expects_reads || program->source_count == 0) && !profile->mentions_writes;
-    job->takes_token |= may_leave_slots && kw_script_profile_needs_token(profile, kw_worker_now_us(worker));
     program->has_undeclared |= may_leave_slots;
     job->client->sets_seed |= (profile->analysis & KW_ANALYSIS_RANDOMSEED) != 0;
     program->needs_memory |= !read_only && !kw_script_has_flag(profile->source.data, profile->source.len, "allow-oom");
@@ -181,6 +181,11 @@ static void add_script(struct kw_worker *worker, struct kw_txn_job *job, struct 
     }
     kw_txn_program_add_script(program, profile->sha1, &(struct kw_arg){profile->source.data, profile->source.len},
                               read_only, args, count);
+    if (!may_leave_slots) return;
+    const struct kw_script_reach *reach = kw_script_profile_reach(profile, kw_txn_program_first_key(program));
+    job->takes_token |= kw_script_reach_needs_token(reach, kw_worker_now_us(worker));
+    if (job->token_levels < kw_script_reach_token_levels(reach))
+        job->token_levels = kw_script_reach_token_levels(reach);
 }
 
 bool kw_cross_slot_wrap_script(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
@@ -188,7 +193,8 @@ bool kw_cross_slot_wrap_script(struct kw_session *session, const struct kw_comma
     struct kw_worker *worker = session->worker;
     struct kw_script_profile *profile = is_script(cmd) ? profile_of_call(worker, cmd, argv[1]) : NULL;
     char name[KW_TXN_NAME_SIZE] = "";
-    if (!profile || kw_script_profile_needs_token(profile, kw_worker_now_us(worker))) return false;
+    if (!profile || kw_script_reach_needs_token(kw_script_profile_reach(profile, argv[3]), kw_worker_now_us(worker)))
+        return false;
     if (!worker->server->may_lock_known) return false; /* a coordinator waits for that before the first write */
     if (session->pipeline.tracking && !kw_command_accepts_newer()) return false; /* it would track only the first key */
     check_call(cmd, argv, argc, profile, frame);
@@ -283,7 +289,10 @@ static void add_command(struct kw_worker *worker, struct kw_txn_job *job, const 
         add_script(worker, job, profile, is_read_only_call(cmd, profile), argv + 2, argc - 2);
     } else {
         kw_txn_program_add_command(&job->program, cmd, argv, argc);
-        job->takes_token |= kw_command_has_sort_patterns(cmd, argv, argc);
+        if (kw_command_has_sort_patterns(cmd, argv, argc)) {
+            job->takes_token = true;
+            job->token_levels = UINT_MAX;
+        }
     }
     kw_str_deinit(&reply);
 }

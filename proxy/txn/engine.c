@@ -7,6 +7,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/clock.h"
+#include "base/hash.h"
 #include "base/log.h"
 #include "cluster/catalog/command.h"
 #include "cluster/failover/witness.h"
@@ -26,7 +27,6 @@
 
 enum {
     QUEUE_STALL_US = 1000 * 1000, /* after this, a run stops blocking its successors, whose shards may be healthy */
-    TOKEN_BUCKET = 0,
     LONG_SCRIPT_US = 1000 * 1000, /* minimum age for SCRIPT KILL of a cross-slot script */
 };
 
@@ -146,7 +146,8 @@ static void join_queue(struct kw_txn_run *run, bool takes_token) {
     const struct kw_txn_program *program = kw_txn_program_of(run->txn);
     for (size_t i = 0; i < program->key_count; i++)
         join_bucket(run, program->keys[i]->node.hash % KW_TXN_QUEUE_BUCKETS);
-    if (takes_token) join_bucket(run, TOKEN_BUCKET);
+    struct kw_arg prefix = kw_txn_token_prefix(run->txn);
+    if (takes_token) join_bucket(run, kw_hash(prefix.data, prefix.len) % KW_TXN_QUEUE_BUCKETS);
 }
 
 static void leave_queue(struct kw_txn_run *run) {
@@ -222,8 +223,8 @@ static void update_script_profiles(struct kw_txn_run *run) {
             kw_scripts_unregister(run->engine->worker->server->scripts, source->text.data, source->text.len);
         struct kw_script_profile *profile = kw_script_profile_find(&run->engine->profiles, source->sha1);
         if (profile)
-            kw_script_profile_record_run(profile, summary->ran, summary->used_remote,
-                                         kw_worker_now_us(run->engine->worker));
+            kw_script_reach_record(kw_script_profile_reach(profile, kw_txn_program_first_key(program)), summary,
+                                   kw_worker_now_us(run->engine->worker));
     }
     struct kw_script_profile *single =
         summary->ran && summary->distributed ? single_script_profile(run->engine, program) : NULL;
@@ -298,6 +299,7 @@ void kw_txn_engine_start(struct kw_worker *worker, struct kw_txn_job *job) {
     struct kw_txn_time time = kw_txn_now(worker);
     options.default_slot = job->program.key_count ? 0 : any_available_slot(worker);
     options.takes_token = job->takes_token;
+    options.token_levels = job->token_levels;
     if (job->copies_any_size) options.max_bytes = INT64_MAX;
     options.expects_reads = job->expects_reads;
     const struct kw_script_profile *profile = single_script_profile(engine, &job->program);

@@ -22,6 +22,7 @@ struct kw_txn_job {
     struct kw_request *client;       /* has KW_REQF_ASYNC; the transaction finishes even if the client disconnects */
     struct kw_watch_set *watches;    /* owned; the client's WATCH state, or NULL */
     bool takes_token, expects_reads; /* see struct kw_txn_options */
+    unsigned token_levels;           /* likewise */
     bool copies_any_size;            /* ignores cross-slot-max-bytes */
     struct kw_arg resumed_id;        /* ID of a transaction that a forwarded script committed, or data == NULL */
     /* If set, receives the reply once instead of the client, and may modify it. */

@@ -3,7 +3,7 @@ Measure cross-slot transactions next to commit 997cb7a and a standalone Redis, a
 
 Commit 997cb7a has the previous engine, which copied values between shards. The first run builds it in build-baseline/.
 Each version of Keyway gets three shards, a metadata node and a proxy with one worker. Slots are never co-located. The
-three systems take turns in every round, and results are medians.
+three systems take turns in every round, and results are medians. The rows named cost-* compare with commit 215912fe.
 
   ./dev bench transactions --quick
   ./dev bench transactions --only bullmq,size-lmove --no-baseline
@@ -26,6 +26,7 @@ import generator
 import harness
 import measure
 import meta_harness
+import transaction_costs
 
 BASELINE = "997cb7a"
 KEYWAY, REDIS = "Keyway", "Redis"
@@ -360,8 +361,9 @@ SECTIONS = [(run_sizes, SIZE_ROWS), (run_one_shard, SHARD_ROWS), (run_small, SMA
 
 
 def parse(args):
-    ids = [row for _, rows in SECTIONS for row in rows]
-    epilog = "Rows:\n" + "\n".join("  " + " ".join(rows) for _, rows in SECTIONS)
+    groups = [transaction_costs.ROWS, *(rows for _, rows in SECTIONS)]
+    ids = [row for rows in groups for row in rows]
+    epilog = "Rows:\n" + "\n".join("  " + " ".join(rows) for rows in groups)
     parser = argparse.ArgumentParser("./dev bench transactions", description=__doc__, epilog=epilog,
                                      formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", metavar="ROW,...", default="", help="Run only the rows whose names start with one of these")
@@ -370,7 +372,7 @@ def parse(args):
     parser.add_argument("--seconds", type=float, help="Measure for this many seconds, and queues three times as long (default: 0.5)")
     parser.add_argument("--timeout", type=float, default=15, help="Give up on a measurement after this many extra seconds (default: 15)")
     parser.add_argument("--replicas", type=int, default=0, help="Start this many replicas per shard (default: 0)")
-    parser.add_argument("--no-baseline", action="store_true", help="Do not build or run commit " + BASELINE)
+    parser.add_argument("--no-baseline", action="store_true", help="Do not build or run the earlier commits")
     options = parser.parse_args(args)
     options.rounds = options.rounds or (1 if options.quick else 5)
     options.seconds = options.seconds or (0.2 if options.quick else 0.5)
@@ -384,8 +386,12 @@ def parse(args):
 
 def main(args):
     options = parse(args)
-    run = Run(options)
     print("{date}, commit {commit}, Redis {redis}, {processors} CPUs ({processor})".format(**measure.host_info()))
+    if costs := [row for row in transaction_costs.ROWS if row in options.rows]:
+        transaction_costs.run(costs, options)
+    if len(costs) == len(options.rows):
+        return
+    run = Run(options)
     pids = [os.getpid(), *(pid for system in run.systems for group in system.pids.values() for pid in group)]
     with measure.ExternalLoad(pids) as others:
         for section, rows in SECTIONS:

@@ -13,6 +13,8 @@ local EMBEDDED = { specs = {} }
 --#include parse_frame
 --#include keys
 
+local LOOP_HOPS = 12 -- after this many, a script is treated as a loop; see loops.lua
+
 local program -- the kinds and the frames of the commands, and their scripts by SHA1
 local segments -- the journal of the first command, as the logs of the earlier hops
 
@@ -44,7 +46,7 @@ else
 end
 
 local replies
-if request.lone_script and has_fast_path then
+if request.lone_script and has_fast_path and not (segments and segments[LOOP_HOPS]) then
   --#include lone_script
 end
 if not replies then

@@ -13,22 +13,7 @@ local position
 local past -- by position: the names, keys and replies that earlier hops have recorded; nil if there are none
 local log, log_length -- hop.log and its length
 local deferred_key
-
--- Starts the journal of a command. `segments` are the logs of the earlier hops.
-local function open_journal(segments)
-  position, log, log_length, deferred_key, past = 0, {}, 0, nil, nil
-  hop.log = log
-  if segments and segments[1] then
-    past = { names = {}, keys = {}, replies = {}, last_use = {}, last_flush = 0 }
-    for _, segment in ipairs(segments) do
-      local entries = cmsgpack.unpack(segment)
-      for i = 1, #entries, 4 do
-        local at = entries[i]
-        past.names[at], past.keys[at], past.replies[at] = entries[i + 1], entries[i + 2], entries[i + 3]
-      end
-    end
-  end
-end
+local loop -- the functions of loops.lua, once the command has taken many hops
 
 -- Returns a recorded reply, if the script is making the same call as before.
 local function recall(is_same_call, reply)
@@ -53,7 +38,7 @@ local function replay(name, key, other_keys)
 end
 
 -- Tables are packed at once, because the script can modify them.
-local function record(name, key, reply)
+local function record(name, key, reply, at)
   if not past and log_length > 4 * MAX_LOCAL_CALLS and not request.distributed then
     hop.can_lock = false
   end
@@ -67,7 +52,7 @@ local function record(name, key, reply)
       reply = cmsgpack.unpack(stored[1]) -- so that pairs() visits a map in the same order in every hop
     end
   end
-  log[log_length + 1], log[log_length + 2], log[log_length + 3], log[log_length + 4] = position, name, key or false, stored
+  log[log_length + 1], log[log_length + 2], log[log_length + 3], log[log_length + 4] = at or position, name, key or false, stored
   log_length = log_length + 4
   return reply
 end
@@ -137,6 +122,12 @@ local function attempt(name, key, other_keys, writes, action, ...)
     error(SUSPENDED, 0)
   end
   position = position + 1
+  if loop then
+    local is_known, reply = loop.intercept(name, key, other_keys, writes, action, ...)
+    if is_known then
+      return true, reply
+    end
+  end
   if past and past.names[position] then
     return true, replay(name, key, other_keys)
   end
@@ -150,7 +141,11 @@ local function attempt(name, key, other_keys, writes, action, ...)
     if reply then
       return true, record(name, key, reply)
     end
+    local is_first = not hop.wanted
     want(unavailable)
+    if loop and is_first then
+      loop.prefetch(unavailable)
+    end
     return false
   end
   if writes then
@@ -172,7 +167,27 @@ local function invoke(...)
   return reply
 end
 
--- Ends the journal of a command that has returned. It is not finished while pushes are deferred.
+-- Starts the journal of a command. `segments` are the logs of the earlier hops.
+local function open_journal(segments)
+  position, log, log_length, deferred_key, past, loop = 0, {}, 0, nil, nil, nil
+  hop.log = log
+  if segments and segments[1] then
+    past = { names = {}, keys = {}, replies = {}, last_use = {}, last_flush = 0 }
+    for _, segment in ipairs(segments) do
+      local entries = cmsgpack.unpack(segment)
+      for i = 1, #entries, 4 do
+        local at = entries[i]
+        past.names[at], past.keys[at], past.replies[at] = entries[i + 1], entries[i + 2], entries[i + 3]
+      end
+    end
+  end
+  if segments and segments[LOOP_HOPS] then
+    --#include loops
+    loop = { intercept = intercept, prefetch = prefetch }
+  end
+end
+
+-- Ends the journal of a command that has returned. It is not finished while writes are deferred.
 local function close_journal()
   if deferred_key and not hop.suspended then
     want(deferred_key)

@@ -9,6 +9,7 @@
 --                          and the text of each script under its SHA1.
 --   keyway:{TAG}ended:ID   Tombstone, which stops a delayed step from taking locks in this slot. It expires.
 --   keyway:{TAG}ended:     Sorted set of the tombstones that have no expiry, by the time when they can be deleted.
+--   keyway:{TAG}token:P    Is locked as the token of the key prefix P, in one fixed slot. The key never exists.
 --   keyway:{TAG}tmp:N      Exists only during one step.
 --
 -- An ID is "DEADLINE-HOME_SLOT-TOKEN-UNIQUE". DETAIL is empty, "?NONCE" for a tentative lock, or "@EXPIRY" for a key

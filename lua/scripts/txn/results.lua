@@ -1,11 +1,23 @@
 -- The end of a hop.
 
+-- Returns a list with the longest prefix, up to a colon, of all keys that the hop has used. See kw_txn_token_prefix().
+local function common_prefix()
+  local prefix = touched[1]
+  for i = 2, #touched do
+    while prefix ~= '' and sub(touched[i] .. ':', 1, #prefix + 1) ~= prefix .. ':' do
+      prefix = match(sub(prefix, 1, 256), '^(.*):') or ''
+    end
+  end
+  return { prefix }
+end
+
 -- take_hop_result() in cluster/txn/step_replies.c reads these fields and names the flags. A slot list is one string.
 local function hop_result(replies, locked_slots, released_slots)
   local log = hop.suspended and hop.log[1] and cmsgpack.pack(hop.log) or ''
   local wanted = hop.wanted or {}
   local flags = (hop.wrote and 1 or 0) + (hop.wanted_is_held and 2 or 0) + (hop.log == direct_log and 0 or 4)
-  local result = { 'OK', flags, replies, locked_slots, released_slots, log, wanted[1] }
+  local prefix = request.has_undeclared and common_prefix() or {}
+  local result = { 'OK', flags, replies, locked_slots, released_slots, prefix, log, wanted[1] }
   for i = 2, #wanted do
     result[#result + 1] = wanted[i]
   end

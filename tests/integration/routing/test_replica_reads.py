@@ -3,43 +3,14 @@
 Writes always go to the primary. With prefer-replica, reads fall back to the primary if no replica is available.
 """
 
-import socket
-import threading
 import time
 
 import pytest
 
 import harness
+from delay_relay import DelayRelay
 
 READS = 60
-
-
-class DelayRelay:
-    """A TCP relay that adds latency in front of a node."""
-
-    def __init__(self, port, seconds):
-        self.port, self.seconds = port, seconds
-        self.listener = socket.create_server((harness.HOST, 0))
-        threading.Thread(target=self.accept, daemon=True).start()
-
-    def accept(self):
-        while True:
-            try:
-                near = self.listener.accept()[0]
-                far = socket.create_connection((harness.HOST, self.port))
-            except OSError:  # the node has stopped, so the test is over
-                return
-            for ends in ((near, far), (far, near)):
-                threading.Thread(target=self.forward, args=ends, daemon=True).start()
-
-    def forward(self, source, target):
-        try:
-            while data := source.recv(65536):
-                time.sleep(self.seconds)
-                target.sendall(data)
-            target.shutdown(socket.SHUT_RDWR)
-        except OSError:
-            pass
 
 
 class Nearest(harness.ProxyTest):

@@ -365,6 +365,47 @@ class HeldTransactions(FaultTest):
         self.assertEqual(winner, 102)
         self.assertEqual(sorted(self.balances()), [101, 102])
 
+    def test_scripts_wait_only_for_the_tokens_of_related_prefixes(self):
+        def key(prefix, shard):
+            return prefix + ":" + self.cluster.key(shard, "")
+
+        def call(prefix, other_prefix, shard=PARTICIPANT):
+            """Each pair of depths has its own script, because the proxy learns how far a script reaches."""
+            script = "redis.call('INCR', KEYS[1]) return redis.call('INCR', ARGV[1]) -- %d %d" % (prefix.count(":"), prefix == other_prefix)
+            return "EVAL", script, 1, key(prefix, shard), key(other_prefix, OTHER)
+
+        calls = {"unrelated": call("app:q2", "app:q2"), "narrower": call("app:q1:x", "app:q1:x"), "wider": call("app:q3", "app:q4")}
+        second_proxy, held = self.coordinator_client(), call("app:q1", "app:q1", HOME)
+        self.assertNoErrors(self.c.pipeline([held] * 10) + second_proxy.pipeline(list(calls.values()) * 10))
+        for name, command in calls.items():
+            with self.subTest(name):
+                reply = self.hold_after_commit([held])
+                attempts = self.cluster.primary_of(OTHER).calls("kw.step")
+                result = send(second_proxy, [command])
+                if name == "unrelated":
+                    self.assertEqual(result(), 11)
+                else:
+                    wait_until(lambda: self.cluster.primary_of(OTHER).calls("kw.step") > attempts + 10, what="the script to retry")
+                    self.assertEqual(self.c("GET", command[3]), b"10")
+                self.thaw(self.home)
+                self.assertNoErrors([reply()] + ([] if name == "unrelated" else [result()]))
+
+    def test_another_proxy_finishes_a_loop_with_deferred_writes(self):
+        """The loop alternates between two shards, and then needs a key on the third one."""
+        keys = [self.cluster.key((OTHER, PARTICIPANT)[n % 2], "count%d" % n) for n in range(100)]
+        script = "for i = 2, #ARGV do redis.call('INCR', ARGV[i]) end redis.call('INCR', ARGV[1])"
+        self.c.ok("MSET", *[word for key in keys for word in (key, 0)])
+        client = self.coordinator_client()
+        self.freeze(self.home)
+        send(client, [("EVAL", script, 1, self.b, self.a, *keys)])
+        wait_until(lambda: blocked_clients(self.home), what="the last call to wait for the replica")
+        last_counts = [self.cluster.owner(harness.slot_of(key))("EVAL", PEEK, 0, key) for key in keys[-2:]]
+        self.assertEqual(sorted(last_counts), [b"0", b"1"])
+        self.kill_coordinator()
+        self.thaw(self.home)
+        self.assertEqual(self.balances(), [101, 100])
+        self.assertEqual(set(self.c("MGET", *keys)), {b"1"})
+
     def test_finished_wait_is_not_part_of_deadlock(self):
         lock = (lock_hash(self.b), self.b)
         self.participant("EVAL", ENTER_AND_CALL, 0, "HSET", *lock, "holder")

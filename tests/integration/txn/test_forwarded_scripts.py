@@ -73,11 +73,20 @@ class ForwardedScripts(harness.ReferenceTest):
 
     def test_a_hop_locks_an_undeclared_key_itself(self):
         script = "redis.call('INCR', KEYS[1]) return redis.call('INCR', ARGV[1])"
-        first, second = self.cluster.key(2, "declared"), self.cluster.key(1, "undeclared")  # the token is on shard 2
+        first, second = self.cluster.key(2, "declared"), self.cluster.key(1, "undeclared")
         c = self.client()
         harness.wait_until(lambda: c("SMOVE", first, second, "x") == 0, what="cross-slot writes to be enabled")
-        self.assertEqual(self.count_steps(c, "EVAL", script, 1, first, second), 4)  # BEGIN, a hop and two releases
+        self.assertEqual(self.count_steps(c, "EVAL", script, 1, first, second), 2)  # BEGIN and a hop
         self.assertEqual(c("GET", first), c("GET", second))
+
+    def test_calls_without_a_hash_tag_do_not_slow_down_those_with_one(self):
+        script, c = "redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[1] .. ':count')", self.client()
+        harness.wait_until(lambda: c("SMOVE", "a", "b", "x") == 0, what="cross-slot writes to be enabled")
+        for key in ["{tagged}"] * 10 + ["untagged%d" % i for i in range(10)]:
+            c.ok("EVAL", script, 1, key)
+        before = sum(node.calls("kw.step") for node in self.cluster.nodes)
+        c.pipeline([("EVAL", script, 1, "{tagged}")] * 50)
+        self.assertLess(sum(node.calls("kw.step") for node in self.cluster.nodes) - before, 5)  # a release may have been in flight
 
     def leave_the_fast_path(self, *keys):
         key, remote = keys[0], self.cluster.key(1, "remote%d" % len(keys))

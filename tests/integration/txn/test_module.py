@@ -560,6 +560,30 @@ class Commands(ModuleTest):
         for declared in ((), ("",), ("BLPOP",), ("NOSUCH", 1), ("BLMPOP", 0, 9, self.a, "LEFT"), ("XREAD", "BLOCK", 0, "STREAMS")):
             self.assertEqual(self.c("KW.BLOCKING", *declared), b"OK")
 
+    def batch(self, *frames):
+        """Returns the arguments of a step that runs the frames on this node alone."""
+        slot = harness.lock_hash(self.a)[: -len("locks")]
+        commands = [word for frame in frames for word in (slot, frame)]
+        return ["begin", "1-0-N-x", "writes", 1, 0, 2, slot, 1, self.a, 1, slot, 0, len(commands), *commands, ""]
+
+    def test_step_checks_permissions(self):
+        self.admin.ok("ACL", "SETUSER", "narrow", "on", "nopass", "~" + self.a, "+@all")
+        self.c = self.connect(user="narrow")
+        step = self.batch(encode("SET", self.a, 1), encode("SET", self.b, 1), encode("KW.STEP"))
+        self.assertRegex(b"".join(self.c.ok("KW.STEP_RO", *step)[1]), rb"^(-[^\r]*\r\n){3}$")
+        self.assertRegex(b"".join(self.c.ok("KW.STEP", *step)[1]), rb"^\+OK\r\n(-[^\r]*\r\n){2}$")
+        self.assertError(self.c("EVAL", CALL, 0, "KW.STEP", *step), "not allowed")
+        self.assertEqual(self.admin("MGET", self.a, self.b), [b"1", None])
+
+    def test_malformed_steps(self):
+        step = self.batch(encode("INCR", self.a))
+        broken = [step[:length] for length in range(len(step))] + [step + ["extra"]]
+        for position in (0, 3, 4, 5, 6, 7, 9, 10, 11, 12, 13):
+            broken += [[*step[:position], bad, *step[position + 1 :]] for bad in ("", "x" * 200, "-1", 2**63, 2**64)]
+        for bad in broken + [[step[0], name, *step[2:]] for name in ("", "a b", "x" * 81)]:
+            self.assertError(self.c("KW.STEP", *bad), "invalid step")
+        self.assertEqual(self.c("KW.STEP", *step), [b"OK", [b":1\r\n"]])
+
     def test_malformed_frames(self):
         frame = encode("SET", self.a, "value")
         frames = [frame[:length] for length in range(len(frame))] + [frame + b"x", frame + frame, b"*0\r\n", b"*-1\r\n", b"PING\r\n"]

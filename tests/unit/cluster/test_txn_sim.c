@@ -33,7 +33,7 @@ enum { SEEDS = 150, MAX_MUTATION_SEEDS = 2000 };
 enum { MAX_STEP_BYTES = 2048 }; /* only the journal of a script that hops forever makes a step larger */
 enum { MS = 1000, SWEEP_US = 200 * MS, FAULTS_END_US = 3000 * MS, END_US = 15000 * MS, START_WALL_MS = 1000000 };
 
-static const char *const keys[KEYS] = {"{a}1", "{a}2", "{b}1", "{c}1", "{d}1"};
+static const char *const keys[KEYS] = {"p:{a}1", "q:{a}2", "p:{b}1", "p:{c}1", "q:{d}1"};
 
 /* model.lua describes what a transaction writes. The second key is either declared or an argument. */
 #define WRITE_SCRIPT                                                                                                   \
@@ -230,8 +230,7 @@ static void call_model(const char *name, const char *types, ...) {
 static struct kw_txn_script *runtime_of(const char *source) {
     struct kw_arg text = arg_of(source);
     struct kw_script_profile *profile = kw_script_profile_of_text(&profiles, scripts, &text);
-    kw_script_profile_record_run(profile, true, false, 0);
-    kw_script_profile_record_run(profile, true, false, 0);
+    profile->tagged.runs = 2;
     return kw_script_profile_runtime(&profiles, profile, scripts);
 }
 
@@ -326,6 +325,7 @@ static void start_client(struct client *client) {
         add_script(&program, client, entry);
     }
     options.takes_token = client->workload == UNDECLARED_WITH_TOKEN;
+    options.token_levels = random_below(3); /* a script can leave the prefix of its token, and deadlock */
     options.expects_home = client->workload == HOME_READ || random_below(3) == 0;
     program.home_key = program.needs_hops && program.key_count == 2 && random_below(4) == 0;
     client->start_us = UINT64_MAX;

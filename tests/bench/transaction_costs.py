@@ -1,0 +1,117 @@
+"""The rows of `./dev bench transactions` that measure fixed costs: instructions, round trips, tokens and loops."""
+
+import os
+import statistics
+import time
+from unittest import mock
+
+import baseline
+import generator
+import harness
+import lease
+import meta_harness
+from delay_relay import DelayRelay
+
+BASELINE = "215912fe"
+TRANSFER = "redis.call('DECRBY', KEYS[1], 1) return redis.call('INCRBY', KEYS[2], 1)"
+UNDECLARED = "redis.call('INCR', KEYS[1]) redis.call('INCR', KEYS[1] .. ':a') return redis.call('INCR', KEYS[1] .. ':b')"
+LOOP = "for _, key in ipairs(redis.call('SMEMBERS', KEYS[1])) do redis.call('%s', key) end"
+# The hash tags {a} and {b} are on different shards.
+SCRIPT = [("EVAL", TRANSFER, 2, "{a}x", "{b}x")]
+MULTI = [("MULTI",), ("DECRBY", "{a}x", 1), ("INCRBY", "{b}x", 1), ("EXEC",)]
+
+
+class Keyway:
+    """Three shards, a metadata node and a proxy with one worker. `round_trip` seconds are added in front of each primary."""
+
+    def __init__(self, bin_dir, replicas=0, round_trip=0, counted=False):
+        with mock.patch.dict(os.environ, KEYWAY_BIN_DIR=bin_dir):
+            self.cluster = harness.Cluster(3, replicas, 60000, **({"machines": [lease.Counted(bin_dir)] * 3} if counted else {}))
+            self.primaries = self.cluster.nodes[:3]
+            for node in self.primaries if round_trip else ():
+                self.add_distance(node, round_trip)
+            self.meta = meta_harness.MetaCluster(1, {"move-together-for": 0, **meta_harness.LONG_TIMEOUTS})
+            self.meta.attach(self.cluster)
+            settings = {"workers": 1, "request-timeout": 60000, "meta-nodes": self.meta.addresses(), "meta-secret": meta_harness.SECRET}
+            self.proxy = harness.Proxy(None, settings)
+        self.client = self.proxy.client(timeout=120)
+        harness.wait_until(lambda: self.client("SMOVE", "{a}y", "{b}y", "x") == 0, 60, "cross-slot writes to be enabled")
+
+    def add_distance(self, node, round_trip):
+        port = DelayRelay(node.port, round_trip / 2).listener.getsockname()[1]
+        node("CONFIG", "SET", "cluster-announce-port", port)
+        harness.wait_until(lambda: all(b":%d@" % port in other("CLUSTER", "NODES") for other in self.cluster.nodes), 90, "the new port")
+
+    def run(self, commands, count):
+        """Returns the time of each repetition, in milliseconds."""
+        times = []
+        for _ in range(count):
+            began = time.perf_counter()
+            reply = self.client.pipeline(commands)[-1]
+            times.append(1000 * (time.perf_counter() - began))
+            assert not isinstance(reply, harness.ReplyError), reply
+        return times
+
+    def close(self):
+        self.proxy.stop()
+        self.meta.close()
+        self.cluster.stop()
+
+
+def instructions(commands):
+    def sample(system):
+        system.run(commands, 20)
+        for node in system.primaries:
+            lease.instructions(node)
+        system.run(commands, 100)
+        return sum(count - periodic for count, periodic in map(lease.instructions, system.primaries)) / 100
+
+    return sample
+
+
+def unrelated_scripts(system):
+    digest = system.client.ok("SCRIPT", "LOAD", UNDECLARED).decode()
+    args = ["--workload", "command", "--command", "EVALSHA %s 1 queue__rand__" % digest, "--connections", 32, "--keys", 5000]
+    result = generator.run(["--targets", "%s:%d" % (harness.HOST, system.proxy.port)], args + ["--seconds", 2])
+    assert not result["errors"], result["first_error"]
+    return result["per_second"]
+
+
+def loop(command, count):
+    def sample(system):
+        keys = ["entry:%d" % n for n in range(count)]
+        system.client.ok("MSET", *[word for key in keys for word in (key, "x")])
+        system.client.ok("SADD", "tag%d" % count, *keys)
+        return system.run([("EVAL", LOOP % command, 1, "tag%d" % count)], 1)[0]
+
+    return sample
+
+
+# ID: (title, the options of Keyway, a function that takes one sample, the target ratio to the baseline)
+ROWS = {
+    "cost-script": ("Two-shard script, node instructions", {"counted": True}, instructions(SCRIPT), 0.25),
+    "cost-multi": ("Two-shard MULTI, node instructions", {"counted": True}, instructions(MULTI), 0.125),
+    "cost-tokens": ("Scripts on unrelated prefixes at 0.5 ms, per second", {"round_trip": 0.0005}, unrelated_scripts, 10),
+    "cost-distance": ("Transfer at 2 ms with replicas, ms", {"replicas": 1, "round_trip": 0.002}, lambda s: statistics.median(s.run(SCRIPT, 30)), 0.5),
+    "cost-unlink": ("UNLINK of 1,000 keys in a script, ms", {}, loop("UNLINK", 1000), 0.05),
+    "cost-get": ("GET of 1,000 keys in a script, ms", {}, loop("GET", 1000), 0.05),
+    "cost-long-loop": ("UNLINK of 20,000 keys in a script, ms", {}, loop("UNLINK", 20000), None),  # too slow for the baseline
+}
+
+
+def run(rows, options):
+    """Prints a table of medians. The two builds take turns in every round."""
+    builds = [harness.bin_path("")]
+    if not options.no_baseline:
+        builds.append(baseline.build(BASELINE, ["keyway-proxy", "keyway-meta", "keyway-module"]))
+    print("\n### Fixed costs\n\n| Measurement | Keyway | %s | Ratio | Target |\n|---|--:|--:|--:|---|" % BASELINE)
+    for title, settings, sample, target in (ROWS[row] for row in rows):
+        systems = [Keyway(build, **settings) for build in builds[: None if target else 1]]
+        now, *before = map(statistics.median, zip(*[[sample(system) for system in systems] for _ in range(options.rounds)]))
+        cells = ["-"] * 3
+        if before:
+            met = now / before[0] >= target if target > 1 else now / before[0] <= target
+            cells = [format(before[0], ",.0f"), "%.3f" % (now / before[0]), "%s %g: %s" % ("≥" if target > 1 else "≤", target, "met" if met else "**missed**")]
+        print("| %s |" % " | ".join([title, format(now, ",.0f"), *cells]), flush=True)
+        for system in systems:
+            system.close()

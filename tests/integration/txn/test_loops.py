@@ -1,0 +1,127 @@
+"""A script that walks keys on several shards behaves as on one plain server, and takes few hops (lua/scripts/txn/loops.lua)."""
+
+import random
+
+import pytest
+
+import harness
+from cross_slot_comparison import ComparisonTest
+
+KEYS = 300
+MAX_HOPS = 60  # one per switch would be about 200
+
+# The start of a loop that defines `id`.
+SOURCES = {
+    "forward": "for _, id in ipairs(redis.call('LRANGE', 'list', 0, -1)) do",
+    "backward": "local ids = redis.call('LRANGE', 'list', 0, -1) for i = #ids, 1, -1 do local id = ids[i]",
+    "scores": "local ids = redis.call('ZRANGE', 'ranking', 0, -1, 'WITHSCORES') for i = 1, #ids, 2 do local id = ids[i]",
+    "arguments": "for _, id in ipairs(ARGV) do",
+    "counter": "for id = 0, %d do" % (KEYS - 1),
+}
+# The calls of one iteration. The setup creates keys of every type, and leaves some missing.
+BATCHED = [
+    ["'GET', 'string:' .. id"],
+    ["'UNLINK', 'string:' .. id"],
+    ["'GET', 'string:' .. id", "'DEL', 'string:' .. id"],
+    ["'HGETALL', 'hash:' .. id", "'DEL', 'hash:' .. id", "'SET', 'string:' .. id, 'new'"],
+    ["'EXPIRE', 'string:' .. id, 5000"],
+    ["'INCRBY', 'string:' .. id, -7"],
+    ["'INCR', 'string:' .. id"],
+    ["'RPUSH', 'list:' .. id, 'x'"],
+    ["'HSET', 'hash:' .. id, 'field', 'x'"],
+    ["'HDEL', 'hash:' .. id, 'field'"],
+    ["'HINCRBY', 'hash:' .. id, 'field', 3"],
+    ["'SADD', 'set:' .. id, 'member'"],
+    ["'SREM', 'set:' .. id, 'member'"],
+    ["'ZADD', 'zset:' .. id, 5, 'member'"],
+    ["'ZREM', 'zset:' .. id, 'member'"],
+]
+KINDS = {"string": ("SET", 41), "hash": ("HSET", "field", 1), "list": ("RPUSH", "a"), "set": ("SADD", "member"), "zset": ("ZADD", 1, "member")}
+
+
+def loop(source, calls, function="call"):
+    body = " ".join("out[#out + 1] = redis.%s(%s) or 0" % (function, call) for call in calls)
+    return "local out = {} %s %s end return out" % (source, body)
+
+
+class Loops(ComparisonTest):
+    def fill(self, ids, odd_ids=()):
+        """The keys of `odd_ids` hold a string that is not a number, so most commands fail on them."""
+        commands = [("FLUSHALL",), ("RPUSH", "list", *ids), ("ZADD", "ranking", *[word for n, id_ in enumerate(ids) for word in (n, id_)])]
+        commands += [(name, "%s:%d" % (kind, id_), *rest) for kind, (name, *rest) in KINDS.items() for id_ in set(ids) if id_ % 5]
+        commands += [("SET", "%s:%d" % (kind, id_), "odd") for kind in KINDS for id_ in odd_ids]
+        with self.reference.client() as plain:
+            for client in (self.c, plain):
+                self.assertNoErrors(client.pipeline(commands))
+
+    def hops(self):
+        return sum(node.calls("evalsha") for node in self.cluster.nodes)
+
+    def run_and_compare(self, script, ids):
+        """Returns the number of hops."""
+        before = self.hops()
+        reply, hops = self.c("EVAL", script, 1, "ids", *ids), self.hops() - before
+        readers = {"string": ("GET",), "hash": ("HGETALL",), "list": ("LRANGE", 0, -1), "set": ("SCARD",), "zset": ("ZSCORE", "member")}
+        reads = [(name, "%s:%d" % (kind, id_), *rest) for kind, (name, *rest) in readers.items() if kind in script for id_ in ids]
+        with self.reference.client() as plain:
+            self.assertEqual(repr(reply), repr(plain("EVAL", script, 1, "ids", *ids)), script)
+            self.assertEqual(repr(self.c.pipeline(reads)), repr(plain.pipeline(reads)), script)
+            self.assertEqual(self.c("INFO", "keyspace").split(b",avg")[0], plain("INFO", "keyspace").split(b",avg")[0], script)
+        return hops
+
+    @pytest.mark.core
+    def test_each_kind_of_loop_takes_few_hops(self):
+        ids = list(range(KEYS))
+        for name, source in SOURCES.items():
+            for calls in BATCHED[:2]:
+                with self.subTest(source=name, calls=calls):
+                    self.fill(ids)
+                    self.assertLess(self.run_and_compare(loop(source, calls), ids), MAX_HOPS)
+
+    def test_each_predictable_write_takes_few_hops(self):
+        ids = list(range(KEYS))
+        for calls in BATCHED[2:]:
+            with self.subTest(calls=calls):
+                self.fill(ids)
+                self.assertLess(self.run_and_compare(loop(SOURCES["arguments"], calls), ids), MAX_HOPS, calls)
+
+    def test_random_loops_with_repeated_keys_and_failing_calls(self):
+        rng = random.Random(harness.SEED)
+        others = ["'APPEND', 'string:' .. id, 1", "'GET', 'string:' .. id + 1", "'DEL', 'string:' .. id + 3, 'hash:' .. id", "'INCR', 'total'",
+                  "'RPUSH', 'list:1', id", "'RENAME', 'string:' .. id, 'string:' .. id + 2"]  # fmt: skip
+        for _ in range(25):
+            ids = [rng.randrange(70) if rng.random() < 0.15 else n for n in range(70)]
+            calls = [call for calls in rng.sample(BATCHED, rng.randint(1, 2)) for call in calls] + rng.sample(others, rng.randint(0, 1))
+            self.fill(ids, rng.sample(range(40, 70), 2))
+            self.run_and_compare(loop(SOURCES["arguments"], calls, rng.choice(["call", "pcall"])), ids)
+
+    def test_a_flush_invalidates_the_prefetched_replies(self):
+        ids = list(range(100))
+        self.fill(ids)
+        flush_once = SOURCES["arguments"] + " if id == '80' then redis.call('FLUSHDB') end"
+        self.run_and_compare(loop(flush_once, BATCHED[0]), ids)
+
+    def test_the_hop_limit_does_not_stop_a_loop_over_new_keys(self):
+        self.configure(self.proxy, "cross-slot-max-hops", 20)
+        ids = list(range(100))
+        self.fill(ids)
+        self.assertGreater(self.run_and_compare(loop(SOURCES["arguments"], ["'APPEND', 'string:' .. id, 'x'"]), ids), 40)
+        self.configure(self.proxy, "cross-slot-max-hops", 1)
+        self.assertError(self.c("EVAL", "for i = 1, 1e9 do redis.call('APPEND', 'key:' .. i, 'x') end", 0), "ERR The script switched between shards")
+
+    def test_a_read_of_more_keys_than_can_be_watched(self):
+        ids = list(range(3000))
+        self.c.ok("MSET", *[word for id_ in ids for word in ("string:%d" % id_, id_)])
+        before = self.hops()
+        self.assertEqual(self.c("EVAL_RO", loop(SOURCES["arguments"], BATCHED[0]), 1, "ids", *ids), [b"%d" % id_ for id_ in ids])
+        self.assertLess(self.hops() - before, MAX_HOPS)
+
+
+class WithoutModule(ComparisonTest):
+    MODULE = False
+
+    def test_a_loop_of_reads_takes_few_hops(self):
+        self.c.ok("MSET", *[word for id_ in range(KEYS) for word in ("string:%d" % id_, id_)])
+        before = sum(node.calls("evalsha") for node in self.cluster.nodes)
+        self.assertEqual(self.c("EVAL_RO", loop(SOURCES["counter"], BATCHED[0]), 0), [b"%d" % id_ for id_ in range(KEYS)])
+        self.assertLess(sum(node.calls("evalsha") for node in self.cluster.nodes) - before, MAX_HOPS)
