@@ -8,7 +8,8 @@
  *   before the node reads another message.
  *
  * The file keyway-<node ID>.lease holds that epoch and the dropped slots. It tells a new process that it needs a lease,
- * and what its append-only file should contain (aof.c).
+ * and what its append-only file should contain (aof.c). It is stored next to the node table, so that a node that keeps
+ * its identity but loses its data directory still needs a lease.
  */
 #include "module/module.h"
 
@@ -41,7 +42,7 @@ static struct {
     slot_set dropped;
     kw_aof_record aof;
 } saved;
-static char file_name[sizeof "keyway-.lease" + KW_RULE_ID_LEN];
+static char file_name[KW_SETTING_SIZE + sizeof "keyway-.lease" + KW_RULE_ID_LEN];
 static bool enabled, has_file;
 static bool write_failed;   /* the file is out of date */
 static bool paused;         /* this module has paused the clients */
@@ -81,7 +82,11 @@ static bool update_file(void) {
 
 /* A file that cannot be read still counts. Its epoch is then unknown, and the append-only file may be outdated. */
 bool kw_fence_load(void) {
-    snprintf(file_name, sizeof file_name, "keyway-%s.lease", kw_own_id.bytes);
+    static char node_table_path[KW_SETTING_SIZE];
+    if (!node_table_path[0]) (void)kw_setting_get("cluster-config-file", node_table_path);
+    const char *slash = strrchr(node_table_path, '/');
+    snprintf(file_name, sizeof file_name, "%.*skeyway-%s.lease", slash ? (int)(slash + 1 - node_table_path) : 0,
+             node_table_path, kw_own_id.bytes);
     int fd = open(file_name, O_RDONLY | O_CLOEXEC);
     enabled = has_file = fd >= 0 || errno != ENOENT;
     if (fd < 0 || read(fd, &saved, sizeof saved) != sizeof saved) {

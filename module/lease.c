@@ -216,7 +216,7 @@ static bool read_ids(kw_node_id *ids, rm_string **argv, int count) {
 
 static int reply_saved(rm_context *context, bool saved) {
     if (saved) return rm.ReplyWithSimpleString(context, "OK");
-    return rm.ReplyWithError(context, "ERR cannot update the lease file in the data directory");
+    return rm.ReplyWithError(context, "ERR cannot update the lease file next to 'cluster-config-file'");
 }
 
 static int grant(rm_context *context, rm_string **argv, int argc, uint64_t now) {

@@ -73,6 +73,9 @@ static void check_writes(struct kw_cli_doctor *doctor, struct kw_cli_pool_node *
         kw_str_append_text(&error, failure);
     else if (strncmp(failure, "NOPERM", 6) == 0)
         kw_cli_doctor_add_skipped(doctor, "Writes on %s, because SETRANGE is denied on that node.", node->topo->addr);
+    const char *info = kw_cli_doctor_info(doctor, (unsigned)(node - doctor->pool->nodes));
+    if (error.len == 0 && info != NULL && strstr(info, "keyway_lease_unsaved:1") != NULL)
+        kw_str_append_text(&error, KW_WRITE_PROBE_UNSAVED);
     check_users(doctor, node, slot, &error);
     if (error.len > 0) {
         kw_str_printf(&text, "%s rejects writes (%s). %s", node->topo->addr, error.data,

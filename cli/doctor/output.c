@@ -37,9 +37,10 @@ static const struct fault_texts {
     [KW_FAULT_UNREACHABLE] = {"no-answer", "is unreachable", "are unreachable",
                               "The shard has one less copy of its data, and is unavailable if no copy is left. Restart "
                               "the node, or check the network and the password."},
-    [KW_FAULT_NO_REPLICA] =
-        {"no-replica", "has no replica", "have no replica",
-         "If the primary fails, its keys are unavailable until it restarts, and may be lost. Add a replica."},
+    [KW_FAULT_NO_REPLICA] = {"no-replica", "has no replica", "have no replica",
+                             "If the primary fails, its keys are unavailable until it restarts, and may be lost. Add a "
+                             "replica, or restart one "
+                             "that is down."},
     [KW_FAULT_NO_IN_SYNC] =
         {"no-in-sync-replica", "has no in-sync replica", "have no in-sync replica",
          "A failover would lose writes of any age. Wait for a replica to catch up, or restart one that is down."},

@@ -13,7 +13,7 @@
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 
-enum { ID_PREFIX_MIN = 6, NUMBER_DIGITS_MAX = 5, IN_SYNC_WAIT_MS = 10000, IN_SYNC_POLL_MS = 25 };
+enum { ID_PREFIX_MIN = 6, NUMBER_DIGITS_MAX = 5, RECONNECT_MS = 2000, IN_SYNC_WAIT_MS = 10000, IN_SYNC_POLL_MS = 25 };
 
 bool kw_cli_cluster_read(struct kw_cli_cluster *cluster, struct kw_cli_meta_link *link, const char *command) {
     kw_cli_cluster_deinit(cluster);
@@ -152,11 +152,12 @@ struct kw_cli_age kw_cli_data_age(const redisReply *entry) {
     return age;
 }
 
-static const redisReply *find_out_of_sync(const redisReply *nodes, const char *id) {
+static const redisReply *find_out_of_sync(const redisReply *nodes, const char *id, bool even_unreachable) {
     KW_CLI_FOREACH (node, nodes) {
         bool selected = id == NULL || strcmp(kw_cli_map_text(node, "id"), id) == 0 ||
                         strcmp(kw_cli_map_text(node, "primary"), id) == 0;
-        if (selected && kw_cli_node_is_out_of_sync(node) && kw_cli_map_int(node, "reachable", -1) != 0) return node;
+        bool counts = even_unreachable || kw_cli_map_int(node, "reachable", -1) != 0;
+        if (selected && counts && kw_cli_node_is_out_of_sync(node)) return node;
     }
     return NULL;
 }
@@ -164,7 +165,9 @@ static const redisReply *find_out_of_sync(const redisReply *nodes, const char *i
 bool kw_cli_cluster_wait_in_sync(struct kw_cli_meta_link *link, const char *id) {
     for (uint64_t deadline_ms = kw_clock_ms() + IN_SYNC_WAIT_MS;; kw_process_pause_ms(IN_SYNC_POLL_MS)) {
         redisReply *nodes = kw_cli_meta_call(link, KW_CLI_META_LEADER, "NODES", NULL);
-        const redisReply *behind = find_out_of_sync(nodes, id);
+        /* The leader may not have noticed yet that a replica has restarted. */
+        bool is_early = id == NULL && kw_clock_ms() < deadline_ms - IN_SYNC_WAIT_MS + RECONNECT_MS;
+        const redisReply *behind = find_out_of_sync(nodes, id, is_early);
         bool done = nodes != NULL && behind == NULL, expired = kw_clock_ms() >= deadline_ms;
         if (!done && expired)
             kw_report_error("Warning: %s %s is not in sync yet, so it cannot replace its primary automatically. Run "

@@ -152,6 +152,7 @@ static const char *check_candidate(const struct kw_failover_input *input, const 
         return "its replicas have not loaded the Keyway module and would ignore cross-slot locks (add 'loadmodule' for "
                "keyway.so to their configuration and restart them)";
     }
+    if (info->lease_unsaved && is_planned(input)) return "its replicas cannot update their lease files";
     if (info->priority == 0) return "its replicas have replica-priority 0";
     if (info->syncing || info->loading) return "its replicas are still loading data";
     const struct kw_failover_node *primary = &input->nodes[node->primary_index];
@@ -169,6 +170,7 @@ static bool is_better(const struct kw_failover_node *one, const struct kw_failov
     bool covers = kw_witness_covers(one, than);
     if (covers != kw_witness_covers(than, one)) return covers;
     if (one->info->offset != than->info->offset) return one->info->offset > than->info->offset;
+    if (one->info->lease_unsaved != than->info->lease_unsaved) return than->info->lease_unsaved;
     if (one->info->aof_rewriting != than->info->aof_rewriting) return than->info->aof_rewriting;
     return one->info->priority < than->info->priority;
 }
@@ -338,6 +340,9 @@ static bool outranks(const struct kw_failover_input *input, const struct kw_fail
     if (!kw_node_info_is_replica(info)) return member || (info->keys > 0 && lost_data);
     enum lead lead = find_lead(input, replica);
     if (!needed) return lead == LEAD_CERTAIN || (lead == LEAD_POSSIBLE && !input->unclean);
+    /* A complete file has every confirmed write, so it beats a replica that lacks the witnesses for a promotion. */
+    if (input->durable && lead == LEAD_POSSIBLE && member && own->aof_offset > 0 && !in_doubt)
+        return kw_witness_has_quorum(input, (unsigned)replica->primary_index, (unsigned)(replica - input->nodes), 0);
     return lead != LEAD_NONE || (!input->paused && !input->durable && !check_candidate(input, replica));
 }
 

@@ -47,6 +47,13 @@ bool kw_witness_covers(const struct kw_failover_node *one, const struct kw_failo
     return one->sync == KW_SYNC_IN && one->history == kw_sync_history(one->info->replid);
 }
 
+/* A member with a short file may have confirmed writes that only the primary's file still has. */
+static bool may_be_behind_primary(const struct kw_failover_node *candidate, const struct kw_failover_node *witness,
+                                  const struct kw_failover_node *primary) {
+    return !kw_witness_is_valid(witness->info) && witness->info->aof_offset < 0 && !primary->info->aof_stale &&
+           offset_of(candidate) <= -primary->info->aof_offset;
+}
+
 bool kw_witness_has_quorum(const struct kw_failover_input *input, unsigned primary, unsigned candidate,
                            uint64_t since_ms) {
     unsigned covered = 0;
@@ -54,7 +61,8 @@ bool kw_witness_has_quorum(const struct kw_failover_input *input, unsigned prima
     for (unsigned i = 0; i < input->count; i++) {
         const struct kw_failover_node *node = &input->nodes[i];
         if (!is_replica_of(input, i, primary) || !node->info || node->info_ms < since_ms) continue;
-        covered += is_witness(node, &input->nodes[primary]) && kw_witness_covers(&input->nodes[candidate], node);
+        covered += is_witness(node, &input->nodes[primary]) && kw_witness_covers(&input->nodes[candidate], node) &&
+                   !may_be_behind_primary(&input->nodes[candidate], node, &input->nodes[primary]);
     }
     return covered >= quorum_size(input, primary);
 }

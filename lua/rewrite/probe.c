@@ -42,6 +42,8 @@ const char *kw_write_probe_explain(const char *error) {
                          "and check that the nodes can reach each other's cluster bus port."},
         {"BUSY ", "A script is blocking it. Run `SCRIPT KILL` or `FUNCTION KILL` on it."},
         {"NOPERM for the proxies' ", "Restore that user's permissions on the node with `ACL SETUSER`."},
+        {KW_WRITE_PROBE_UNSAVED, "It confirms no writes, so durable writes and cross-slot transactions fail. Check its "
+                                 "log, and that it can write to the directory of its 'cluster-config-file'."},
         {KW_WRITE_PROBE_TIMEOUT, "Its writes are probably paused. Run `CLIENT UNPAUSE` on it."},
     };
     for (size_t i = 0; i < KW_ARRAY_LEN(causes); i++) {

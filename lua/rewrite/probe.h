@@ -11,6 +11,8 @@ enum { KW_SCRIPT_PROBE_ARGS = 4, KW_WRITE_PROBE_ARGS = 4, KW_USER_PROBE_ARGS = 6
 
 /* The error to report if a node replies to other commands, but holds `write_argv`. */
 #define KW_WRITE_PROBE_TIMEOUT "TIMEOUT a write did not complete"
+/* The error to report if a primary's INFO shows that it cannot update its lease file. */
+#define KW_WRITE_PROBE_UNSAVED "IOERR it cannot update its lease file"
 /* The prefix that turns a denial in the reply to `user_argv` into an error. Its argument is the user's name. */
 #define KW_USER_PROBE_DENIED "NOPERM for the proxies' user '%s': "
 

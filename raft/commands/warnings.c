@@ -57,8 +57,8 @@ static const struct fault_text {
                    "Such a replica is not promoted, and such a primary ignores locks and fails cross-slot "
                    "writes. " KW_MODULE_FIX},
     [LEASE_UNSAVED] = {"cannot update its lease file", "cannot update their lease files",
-                       "Such a primary confirms no writes, so durable writes and cross-slot transactions fail. Check "
-                       "its log, and that it can write to its data directory."},
+                       "Such a replica would confirm no writes as a primary. Check its log, and that it can write to "
+                       "the directory of its 'cluster-config-file'."},
 };
 
 struct finding {
@@ -115,7 +115,6 @@ static void check_shard(struct findings *all, unsigned shard) {
     if (replicas == 0) add(all, NO_REPLICA, shard);
     if (replicas > 0 && down == replicas) add(all, NO_REACHABLE_REPLICA, shard);
     if (is_up(primary) && !primary->info.aof_enabled && primary->save_points < 0) add(all, NO_PERSISTENCE, shard);
-    if (is_up(primary) && primary->info.lease_unsaved) add(all, LEASE_UNSAVED, shard);
 }
 
 static void findings_init(struct findings *all, const struct kw_api *api) {

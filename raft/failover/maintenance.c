@@ -584,7 +584,8 @@ static void begin_probe(struct node *node) {
     select_user(node);
     kw_script_probe_init(&probe, (unsigned)node->slot, node->probed_user);
     begin_step(node, finish_probe);
-    node->write_error[0] = '\0';
+    snprintf(node->write_error, sizeof(node->write_error), "%s",
+             running_probe(node)->info.lease_unsaved ? KW_WRITE_PROBE_UNSAVED : "");
     node->probe_sent_ms = kw_clock_ms();
     send_command(node, on_write_probed, KW_WRITE_PROBE_ARGS, probe.write_argv, NULL);
     if (node->probed_user[0]) send_command(node, on_user_probed, KW_USER_PROBE_ARGS, probe.user_argv, NULL);

@@ -407,6 +407,36 @@ class PostponedWrites(Base):
         self.service.start()
         self.assertWrites(WRITES + 20)
 
+    def test_an_older_complete_file_does_not_replace_writes_that_another_member_confirmed(self):
+        self.service.keyway("PUT", "families", "durable-1", "1")
+        short_member = self.cluster.nodes[2]
+        member_end = self.end_of_file(short_member)
+        self.write_confirmed()
+        self.service.kill()
+        self.replica.kill()
+        with self.primary.client() as direct:
+            direct.pipeline([("INCR", self.key)] * 50 + [("WAIT", 1, 0)])
+            primary_end = self.end_of_file(self.primary)
+            self.assertEqual(direct.pipeline([("INCR", self.key), ("WAIT", 1, 0)]), [WRITES + 52, 1])
+        for node, end in ((self.primary, primary_end), (short_member, member_end)):
+            node.kill()
+            os.truncate(*end)
+        for node in self.cluster.nodes:
+            node.start()
+        self.service.start()
+        self.wait_log(self.service, "may have durable writes")
+        self.service.keyway("FAILOVER", self.primary.id, "TO", self.primary.id, "FORCE")
+        self.assertWrites(WRITES + 51)
+
+    def test_a_complete_file_serves_again_if_no_replica_has_enough_witnesses(self):
+        self.service.keyway("PUT", "families", "durable-1", "1")
+        self.write_confirmed()
+        self.service.kill()
+        self.replica.restart()
+        self.primary.restart()
+        self.service.start()
+        self.assertWrites(WRITES + 1)
+
     def test_a_file_that_was_repaired_after_a_clean_shutdown_wins(self):
         self.write_and_cut_off(signal.SIGTERM)
         for node in self.cluster.nodes[1:]:
@@ -524,14 +554,42 @@ class InSyncSet(Base):
         self.service.kill()
         self.assertEqual(self.primary.restart().info("keyway")["keyway_lacks_aof"], "1")
 
-    def test_a_primary_confirms_no_write_that_its_lease_file_omits(self):
-        """After a crash, the earlier record would vouch for an append-only file that lacks such a write."""
-        path = os.path.join(self.primary.dir, "keyway-%s.lease" % self.primary.id)
+    def break_lease_file(self, node):
+        path = os.path.join(node.dir, "keyway-%s.lease" % node.id)
         os.symlink("missing/file", path + ".broken")
         os.rename(path + ".broken", path)
+        return path
+
+    def test_a_planned_failover_does_not_promote_a_replica_that_cannot_update_its_lease_file(self):
+        self.break_lease_file(self.replica)
+        self.write()
+        wait_until(lambda: "cannot update its lease file" in repr(self.service.keyway("STATUS")), 30, "a warning")
+        with self.meta.raw() as c:
+            self.assertIn("lease files", str(c("KEYWAY", "FAILOVER", self.primary.id)))
+
+    def test_a_primary_that_loses_only_its_data_directory_needs_a_lease(self):
+        self.service.kill()
+        self.primary.kill()
+        elsewhere = os.path.join(self.replica.dir, "identity")
+        os.mkdir(elsewhere)
+        for name in ("nodes.conf", "keyway-%s.lease" % self.primary.id):
+            os.rename(os.path.join(self.primary.dir, name), os.path.join(elsewhere, name))
+        shutil.rmtree(os.path.join(self.primary.dir, "appendonlydir"))
+        self.primary.config = {**self.primary.config, "cluster-config-file": os.path.join(elsewhere, "nodes.conf")}
+        self.assertEqual(self.lease(self.primary.start()), "waiting")
+        self.service.start()
+        self.assertWrites(WRITES)
+
+    def test_a_primary_confirms_no_write_that_its_lease_file_omits(self):
+        """After a crash, the earlier record would vouch for an append-only file that lacks such a write."""
+        path = self.break_lease_file(self.primary)
         with self.primary.client() as direct:
             self.assertEqual(direct.pipeline([("INCR", self.key), ("WAIT", 1, 1500)]), [WRITES + 1, 0])
-            wait_until(lambda: "cannot update its lease file" in repr(self.service.keyway("STATUS")), 30, "a warning")
+            wait_until(lambda: "rejects writes" in repr(self.service.keyway("STATUS")), 30, "the service to report it")
+            for command in ("status", "doctor"):
+                argv = [harness.bin_path("keyway-cli"), command, "--meta", self.service.addr]
+                done = subprocess.run(argv, env={**os.environ, "KEYWAY_SECRET": SECRET}, capture_output=True, text=True, timeout=60)
+                self.assertEqual((done.returncode != 0, "lease file" in " ".join(done.stdout.split())), (True, True), done.stdout)
             os.unlink(path)
             self.assertEqual(direct("WAIT", 1, 30000), 1)
 
