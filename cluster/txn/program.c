@@ -165,5 +165,6 @@ bool kw_txn_program_load(struct kw_txn_program *program, struct kw_resp_reader *
     struct kw_resp_reader frames = kw_resp_reader_over(bytes.data, bytes.len);
     bool valid = !record->failed;
     while (valid && kw_resp_peek(&frames)) valid = load_command(program, &frames);
+    program->needs_hops |= kw_arg_is(&protocol, "hops"); /* a batch whose first attempt had no locks runs in hops */
     return valid && program->needs_hops == kw_arg_is(&protocol, "hops");
 }

@@ -59,12 +59,15 @@ class Keyway:
 
 
 def instructions(commands):
+    """The third shard is idle, so it shows what polling by the proxy and the metadata node costs each node."""
+
     def sample(system):
         system.run(commands, 20)
         for node in system.primaries:
             lease.instructions(node)
-        system.run(commands, 100)
-        return sum(count - periodic for count, periodic in map(lease.instructions, system.primaries)) / 100
+        system.run(commands, 200)
+        idle, *busy = sorted(count - periodic for count, periodic in map(lease.instructions, system.primaries))
+        return sum(count - idle for count in busy) / 200
 
     return sample
 

@@ -321,6 +321,7 @@ static void start_client(struct client *client) {
         add_append(&program, client->second, entry);
         add_append(&program, client->first, entry);
         add_append(&program, keys[random_below(KEYS)], ""); /* a third key, which can be the only remote one */
+        program.needs_hops = random_below(4) == 0;          /* as after an attempt without locks */
     } else {
         add_script(&program, client, entry);
     }
