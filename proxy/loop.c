@@ -39,6 +39,7 @@
 #include "proxy/session/session.h"
 #include "proxy/tracking/tracking.h"
 #include "proxy/txn/engine.h"
+#include "proxy/upstream/long_scripts.h"
 #include "proxy/upstream/upstream.h"
 
 enum {
@@ -93,6 +94,8 @@ static void finish_iteration(struct kw_worker *worker) {
         if (KW_UNLIKELY(worker->monitor->lines.len > 0)) kw_monitor_flush(worker);
         if (KW_UNLIKELY(worker->txn != NULL)) kw_txn_engine_process(worker);
         kw_link_flush_all(worker);
+        /* A client that has the reply to a long script must not get BUSY for it afterward. */
+        if (KW_UNLIKELY(worker->scripts.long_scripts)) kw_long_scripts_publish(worker);
         kw_session_flush_all(worker);
         if (worker->links.recheck_paused) kw_upstream_recheck_paused(worker);
         if (!has_work(worker)) break;

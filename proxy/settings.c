@@ -187,7 +187,8 @@ const struct kw_config_row kw_settings_rows[] = {
     INT("slowlog-log-slower-than", slowlog_slower_us, KW_CONFIG_MUTABLE, "10000", -1, LLONG_MAX, "microseconds", "Record requests that take longer than this many microseconds in the slow log. -1 disables the slow log", kw_apply_limits),
     INT("slowlog-max-len", slowlog_max_len, KW_CONFIG_MUTABLE, "128", 0, 1000000, "entries", "Maximum number of slow log entries per worker", kw_apply_limits),
     INT("script-slow-ms", script_slow_ms, KW_CONFIG_MUTABLE, "100", 0, INT_MAX, "milliseconds", "Count scripts and functions that take longer than this many milliseconds as slow in KEYWAY SCRIPTS, and log a rate-limited warning. 0 disables both", kw_apply_limits),
-    INT("script-kill-after", script_kill_ms, KW_CONFIG_MUTABLE, "0", 0, INT_MAX, "milliseconds", "Kill a script or function that runs longer than this many milliseconds, as SCRIPT KILL does, unless it has already written. The node accepts the kill only after its 'busy-reply-threshold'. 0 disables it", kw_apply_limits),
+    INT("script-kill-after", script_kill_ms, KW_CONFIG_MUTABLE, "0", 0, INT_MAX, "milliseconds", "Kill a script or function that runs longer than this many milliseconds, as SCRIPT KILL does, unless it has already written. The node accepts the kill only after its own 'busy-reply-threshold'. 0 disables it", kw_apply_limits),
+    INT("busy-reply-threshold", busy_threshold_ms, KW_CONFIG_MUTABLE, "5000", 0, LLONG_MAX, "milliseconds", "Reject commands for a shard with BUSY once a script or function has blocked it for this many milliseconds. With any value other than the default, also reject commands without keys, such as PING and EXEC, as Redis does. 0 makes commands wait until 'request-timeout'. CONFIG also accepts the name 'lua-time-limit'", kw_apply_limits),
     INT("drain-delay", drain_delay_s, KW_CONFIG_MUTABLE, "0", 0, KW_DRAIN_MAX_S, "seconds", "Time in seconds between SIGTERM and closing the client connections. During it, /readyz fails but clients are still served. Set it longer than your load balancer needs to mark the proxy as down. SIGINT skips it", NULL),
     INT("drain-timeout", drain_timeout_s, KW_CONFIG_MUTABLE, "5", 0, KW_DRAIN_MAX_S, "seconds", "Maximum time in seconds that a drain waits for a client to finish its WATCH or MULTI, or to reconnect after a MOVING notification. SIGINT skips it", NULL),
     TEXT("drain-redirect", KW_CONFIG_STRING, drain_redirect, KW_CONFIG_MUTABLE, "", "Address to which a drain sends the clients that support maintenance notifications, as host or host:port. Clients keep using it afterward, so use a stable address such as your load balancer's. If unset, the connections are closed instead", valid_redirect, NULL),
@@ -241,6 +242,8 @@ static int parse_output_limit(void *ctx, const struct kw_arg *argv, size_t count
 }
 
 struct kw_limits *kw_limits_new(const struct kw_settings *settings, struct kw_limits *older) {
+    enum { DEFAULT_BUSY_THRESHOLD_MS = 5000 };
+    uint64_t busy_ms = (uint64_t)settings->busy_threshold_ms;
     struct kw_limits *limits = kw_calloc(1, sizeof(*limits));
     *limits = (struct kw_limits){
         .request_timeout_us = (uint64_t)settings->request_timeout_ms * 1000,
@@ -276,6 +279,8 @@ struct kw_limits *kw_limits_new(const struct kw_settings *settings, struct kw_li
         .slowlog_max_len = (size_t)settings->slowlog_max_len,
         .script_slow_us = settings->script_slow_ms ? (uint64_t)settings->script_slow_ms * 1000 : UINT64_MAX,
         .script_kill_us = (uint64_t)settings->script_kill_ms * 1000,
+        .busy_threshold_us = busy_ms && busy_ms < UINT64_MAX / 1000 ? busy_ms * 1000 : UINT64_MAX,
+        .busy_rejects_keyless = busy_ms != DEFAULT_BUSY_THRESHOLD_MS,
         .password = kw_strdup(settings->requirepass),
         .password_also = kw_strdup(settings->requirepass_also),
         .cluster_username = kw_strdup(settings->cluster_username),

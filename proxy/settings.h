@@ -94,6 +94,7 @@ struct kw_settings {
     long long slowlog_max_len;
     long long script_slow_ms;
     long long script_kill_ms;
+    long long busy_threshold_ms;
     long long shutdown_timeout_s;
     long long hot_restart_timeout_s;
     long long drain_delay_s;
@@ -143,6 +144,8 @@ struct kw_limits {
     size_t slowlog_max_len;
     uint64_t script_slow_us;        /* UINT64_MAX: off */
     uint64_t script_kill_us;        /* 0: off */
+    uint64_t busy_threshold_us;     /* UINT64_MAX: off */
+    bool busy_rejects_keyless;      /* the threshold differs from its default */
     char *password, *password_also; /* owned */
     char *cluster_username;         /* owned */
     char *cluster_password;         /* owned */

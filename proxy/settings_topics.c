@@ -23,7 +23,8 @@ const struct kw_config_topic kw_settings_topics[] = {
      "tls-session-cache-size tls-session-cache-timeout tls-handshake-timeout"},
     {"Client limits", "maxclients maxmemory-clients client-output-buffer-limit client-query-buffer-limit "
                       "proto-max-bulk-len client-max-inflight"},
-    {"Slow commands and scripts", "slowlog-log-slower-than slowlog-max-len script-slow-ms script-kill-after"},
+    {"Slow commands and scripts",
+     "slowlog-log-slower-than slowlog-max-len script-slow-ms script-kill-after busy-reply-threshold"},
     {"Metrics and status page", "metrics-port metrics-bind metrics-tls"},
     {"Logging", "loglevel log-format log-rate-limit logfile"},
     {"Drain and shutdown", "drain-delay drain-timeout drain-redirect shutdown-timeout hot-restart-timeout"},

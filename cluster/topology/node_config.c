@@ -40,7 +40,7 @@ static const struct managed_setting {
     /* A replica must not change shards while a failover relies on it. */
     {"cluster-allow-replica-migration", "no", NULL},
     /* A node that runs a long script must reply BUSY before it is considered failed. */
-    {"busy-reply-threshold", "300", "5000"},
+    {"busy-reply-threshold", KW_MANAGED_BUSY_THRESHOLD, "5000"},
 };
 
 /* ---- managed settings */

@@ -18,6 +18,8 @@
 
 struct redisReply;
 
+#define KW_MANAGED_BUSY_THRESHOLD "300" /* milliseconds */
+
 enum {
     KW_MANAGED_SETTINGS = 4,
     KW_NODE_CONFIG_QUERY_ARGS = 2 + KW_MANAGED_SETTINGS + 1,

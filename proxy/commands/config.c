@@ -36,6 +36,9 @@ static bool is_fixed(const struct kw_arg *name) {
     return kw_arg_is(name, cluster_enabled);
 }
 
+/* A setting of both the proxy and the nodes, and its old name. */
+static const char busy_threshold[] = "busy-reply-threshold", busy_threshold_alias[] = "lua-time-limit";
+
 static bool is_proxy_setting(const struct kw_arg *name) {
     for (size_t i = 0; i < kw_settings_row_count; i++) {
         if (kw_arg_is(name, kw_settings_rows[i].name)) return true;
@@ -81,6 +84,10 @@ static void add_pair(void *ctx, const char *name, const char *value) {
     pairs->count++;
 }
 
+static void add_value(void *ctx, const char *name KW_UNUSED, const char *value) {
+    kw_str_resp_text(&((struct pairs *)ctx)->text, value);
+}
+
 static bool matches_any(const struct kw_arg *patterns, size_t count, const char *name) {
     for (size_t i = 0; i < count; i++) {
         if (kw_glob_match(patterns[i].data, patterns[i].len, name, strlen(name), true)) return true;
@@ -108,7 +115,10 @@ static void run_get(struct kw_server *server, const struct kw_arg *argv, size_t 
     for (size_t i = patterns + 1; i + 1 < argc; i += 2) {
         if (is_proxy_setting(&argv[i]) || is_fixed(&argv[i])) continue;
         kw_str_resp_bulk(&pairs.text, argv[i].data, argv[i].len);
-        if (argv[i + 1].len && kw_secret_name(argv[i].data, argv[i].len)) {
+        if (kw_arg_is(&argv[i], busy_threshold_alias)) {
+            struct kw_arg name = kw_arg_of(busy_threshold);
+            (void)kw_config_get(server->cfg, &name, 1, add_value, &pairs);
+        } else if (argv[i + 1].len && kw_secret_name(argv[i].data, argv[i].len)) {
             kw_str_resp_text(&pairs.text, KW_SECRET_REDACTED);
         } else {
             kw_str_resp_bulk(&pairs.text, argv[i + 1].data, argv[i + 1].len);
@@ -315,6 +325,20 @@ static bool rejects_loglevel(struct kw_command_call *call) {
     return false;
 }
 
+/*
+ * The nodes get the threshold too, because they accept SCRIPT KILL only after theirs. A node that the metadata service
+ * watches must not get a higher one than the service sets, or a long script would look like a failure.
+ */
+static void add_busy_threshold(const struct kw_server *server, struct kw_arg value, struct kw_args *proxy_args,
+                               struct kw_args *node_args) {
+    struct kw_arg pair[] = {kw_arg_of(busy_threshold), value}, managed = kw_arg_of(KW_MANAGED_BUSY_THRESHOLD);
+    long long ms, managed_ms;
+    kw_args_add(proxy_args, pair, 2);
+    bool is_lower = kw_arg_int(&value, &ms) && kw_arg_int(&managed, &managed_ms) && ms > 0 && ms < managed_ms;
+    if (server->meta_sync && !server->detached && !is_lower) pair[1] = managed;
+    kw_args_add(node_args, pair, 2);
+}
+
 void kw_cmd_config_set(struct kw_command_call *call) {
     if (call->argc % 2) {
         kw_str_resp_error(call->out, "ERR syntax error");
@@ -323,9 +347,15 @@ void kw_cmd_config_set(struct kw_command_call *call) {
     if (rejects_loglevel(call)) return;
     struct kw_args proxy_args = {0}, node_args = {0};
     struct kw_config_error err;
-    for (size_t i = 2; i < call->argc; i += 2)
-        kw_args_add(is_proxy_setting(&call->argv[i]) ? &proxy_args : &node_args, &call->argv[i], 2);
     struct kw_worker *worker = call->session->worker;
+    for (size_t i = 2; i < call->argc; i += 2) {
+        const struct kw_arg *name = &call->argv[i];
+        if (kw_arg_is(name, busy_threshold) || kw_arg_is(name, busy_threshold_alias)) {
+            add_busy_threshold(worker->server, name[1], &proxy_args, &node_args);
+        } else {
+            kw_args_add(is_proxy_setting(name) ? &proxy_args : &node_args, name, 2);
+        }
+    }
     const char *down = find_failed_node(worker);
     const struct kw_arg *placeholder = find_placeholder_secret(&node_args);
     if (node_args.argc == 0) {

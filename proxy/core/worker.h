@@ -69,6 +69,7 @@ struct kw_worker_scripts {
     struct kw_functions *functions;          /* see lua/registry/functions.h */
     struct kw_restricted_script *restricted; /* array; see acl/scripts.h */
     unsigned writes;                         /* script bodies being written to the metadata service */
+    _Atomic unsigned long_scripts;           /* flags of those in flight; see upstream/long_scripts.h */
     _Atomic unsigned long_running;           /* a bit for each enum kw_txn_script_state of its long-running scripts */
     _Atomic bool kill_long_running;          /* any worker may set it */
 };

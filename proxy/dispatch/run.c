@@ -11,6 +11,7 @@
 #include "base/dialect.h"
 #include "base/log.h"
 #include "base/resp/command.h"
+#include "base/resp/reader.h"
 #include "cluster/catalog/client_user.h"
 #include "cluster/keyspace/rules.h"
 #include "cluster/slot.h"
@@ -50,6 +51,7 @@
 #include "proxy/tracking/tracking.h"
 #include "proxy/txn/cross_slot.h"
 #include "proxy/txn/multi.h"
+#include "proxy/upstream/long_scripts.h"
 
 /* An invalid EXEC aborts its transaction with EXECABORT. */
 static void reject_exec(struct kw_session *session, const struct kw_str *reply) {
@@ -68,7 +70,8 @@ void kw_command_reject(struct kw_session *session, const struct kw_command *cmd,
     kw_stats_error(&worker->stats, reply->data, reply->len);
     if (cmd) kw_stats_rejected(&worker->stats, cmd);
     if (cmd && cmd->traits & KW_TRAIT_EXEC &&
-        (strncmp(reply->data, "-ERR ", 5) == 0 || strncmp(reply->data, "-NOPERM ", 8) == 0)) {
+        (kw_resp_is_error(reply->data, reply->len, "ERR") || kw_resp_is_error(reply->data, reply->len, "NOPERM") ||
+         kw_resp_is_error(reply->data, reply->len, "BUSY"))) {
         reject_exec(session, reply);
         return;
     }
@@ -605,7 +608,37 @@ static KW_NOINLINE bool run_restricted(struct kw_session *session, const struct 
     return taken;
 }
 
-/* The slow path while MONITOR, CLIENT PAUSE or a key family change is active, or the family lease has ended. */
+/*
+ * Returns true if an overdue script on any shard stands in the command's way. A command that goes to the shard of its
+ * keys gets BUSY from there instead. Keyway's own commands keep working, so that locks do not expire.
+ */
+static KW_NOINLINE bool is_blocked_by_script(struct kw_session *session, const struct kw_command *cmd, size_t argc) {
+    struct kw_worker *worker = session->worker;
+    if (cmd->flags & KW_CMD_ALLOW_BUSY || cmd->origin == KW_COMMAND_OWN) return false;
+    struct kw_key_positions keys;
+    kw_key_positions_init(&keys);
+    bool has_shard = !session->transaction && kw_command_keys(cmd, worker->argv, argc, &keys) > 0;
+    kw_key_positions_deinit(&keys);
+    if (has_shard) return false;
+    kw_long_scripts_publish(worker); /* the script may have just finished */
+    return kw_alert_flags(worker->alert) & KW_ALERT_BUSY;
+}
+
+/* Returns false if the command must wait, because the script may be the client's own. */
+static KW_NOINLINE bool reject_busy(struct kw_session *session, const struct kw_command *cmd) {
+    struct kw_worker *worker = session->worker;
+    if (kw_command_awaits_earlier(session)) return false;
+    kw_script_registry_reset(session);
+    kw_str_clear(&worker->scratch);
+    kw_str_resp_error(&worker->scratch,
+                      "BUSY %s is busy running a script. You can only call %s KILL or SHUTDOWN NOSAVE.",
+                      kw_dialect_has(KW_DIALECT_REDIS_BRAND) ? "Redis" : "Valkey",
+                      kw_long_scripts_get(worker->server) & KW_LONG_OVERDUE_FUNCTION ? "FUNCTION" : "SCRIPT");
+    kw_command_reject(session, cmd, &worker->scratch);
+    return true;
+}
+
+/* The slow path while any flag of core/alert.h is set. */
 static KW_NOINLINE bool run_alert(struct kw_session *session, const struct kw_command *cmd,
                                   const struct kw_frame_source *frame, size_t argc) {
     struct kw_worker *worker = session->worker;
@@ -615,6 +648,8 @@ static KW_NOINLINE bool run_alert(struct kw_session *session, const struct kw_co
         kw_command_reject(session, cmd, &worker->scratch);
         return true;
     }
+    if (kw_alert_flags(worker->alert) & KW_ALERT_BUSY && is_blocked_by_script(session, cmd, argc))
+        return reject_busy(session, cmd);
     if (kw_pause_defer(session, cmd, worker->argv, argc)) return false;
     enum kw_barrier_verdict verdict =
         kw_family_barrier_check(session, cmd, worker->argv, argc, kw_transaction_spans_databases(session));
@@ -702,6 +737,9 @@ static KW_NOINLINE bool run_script(struct kw_session *session, const struct kw_c
                                    const struct kw_frame_source *frame, size_t argc) {
     struct kw_worker *worker = session->worker;
     worker->scripts.use = 0;
+    /* Preparing SCRIPT LOAD or SCRIPT FLUSH already has effects. */
+    if (KW_UNLIKELY(kw_alert_flags(worker->alert) & KW_ALERT_BUSY) && is_blocked_by_script(session, cmd, argc))
+        return reject_busy(session, cmd);
     enum kw_script_readiness status = kw_script_registry_prepare(session, cmd, worker->argv, argc);
     if (status != KW_SCRIPT_READY) return status == KW_SCRIPT_REJECTED;
     /* Name mapping reads the cached result. */

@@ -14,6 +14,7 @@
 #include "proxy/scripting/handlers.h"
 #include "proxy/session/gather.h"
 #include "proxy/txn/engine.h"
+#include "proxy/upstream/long_scripts.h"
 
 /* ---- SCRIPT EXISTS: 1 if every shard has the script, or if the proxy has it and can load it on demand. */
 
@@ -131,7 +132,11 @@ void kw_cmd_script_kill(struct kw_command_call *call) {
     }
     struct kw_broadcast_options options = {
         .merge = state == KW_TXN_NO_SCRIPT ? merge_kill : merge_unkillable, .tolerant = true, .admin = true};
-    kw_command_broadcast_same(call, &options);
+    if (kw_long_scripts_get(call->session->worker->server) & KW_LONG_FUNCTION_AS_SCRIPT) {
+        kw_command_broadcast(call, &options, "SCRIPT KILL");
+    } else {
+        kw_command_broadcast_same(call, &options);
+    }
 }
 
 /* ---- FUNCTION STATS: from the shard that runs a script. The libraries are the same on all shards. */

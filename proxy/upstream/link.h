@@ -34,9 +34,6 @@ bool kw_link_awaits(const struct kw_link *link, const struct kw_request *req);
 /* Returns how many of the bytes ever queued on the link may have reached the node. */
 uint64_t kw_link_sent_offset(const struct kw_link *link);
 
-/* Kills the link's script or function if it exceeds `script-kill-after` and has not written. Call on every tick. */
-void kw_script_kill_if_overdue(struct kw_link *link, uint64_t now_us);
-
 /*
  * Returns true if the node with this ID is behind the link. A node can take over the address of another, and a command
  * without keys gets no redirect that would reveal it. Valid once a broadcast with `needs_run_id` has its reply.

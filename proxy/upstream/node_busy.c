@@ -6,12 +6,12 @@
 
 #include "base/resp/reader.h"
 #include "proxy/core/request.h"
+#include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"
 
 enum {
     PROBE_INTERVAL_US = 20 * 1000,
-    REPORT_AFTER_US = 5 * 1000 * 1000,
     STALE_US = 1000 * 1000, /* after this gap, the node may have been free in between */
 };
 
@@ -22,7 +22,8 @@ bool kw_reply_is_node_busy(const char *text, size_t len) {
 }
 
 static bool lasts_too_long(const struct kw_node *node, uint64_t now_us) {
-    return now_us - node->busy.since_us >= REPORT_AFTER_US && now_us - node->busy.seen_us < STALE_US;
+    uint64_t threshold_us = kw_server_limits(node->worker->server)->busy_threshold_us;
+    return now_us - node->busy.since_us >= threshold_us && now_us - node->busy.seen_us < STALE_US;
 }
 
 bool kw_node_busy_record(struct kw_node *node, const struct kw_request *req, const char *text, size_t len) {

@@ -1,7 +1,7 @@
 /*
  * A node that returns -BUSY is running a long script or function. It is alive, and the rejected command did not run. So
- * requests wait, and one of them periodically probes the node. Clients get the error only after five seconds, the
- * default busy-reply-threshold of a single Redis, even if the nodes use a lower one. Worker thread only.
+ * requests wait, and one of them periodically probes the node. Clients get the error only after the proxy's own
+ * `busy-reply-threshold`, even if the nodes use a lower one. Worker thread only.
  */
 #ifndef KW_PROXY_UPSTREAM_NODE_BUSY_H
 #define KW_PROXY_UPSTREAM_NODE_BUSY_H

@@ -12,8 +12,9 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/upstream/link.h"
+#include "proxy/upstream/long_scripts.h"
 
-enum { PRIVATE_IDLE_MAX = 32, PRIVATE_IDLE_US = 30 * 1000 * 1000, HELD_US = 200 * 1000, NO_FDS_BACKOFF_US = 50 * 1000 };
+enum { PRIVATE_IDLE_MAX = 32, PRIVATE_IDLE_US = 30 * 1000 * 1000, NO_FDS_BACKOFF_US = 50 * 1000 };
 enum { PRIVATE_IDLE_MAX_TLS = 256 }; /* a new TLS link costs a handshake */
 
 struct kw_node *kw_node_find(struct kw_worker *worker, const char *addr, size_t len) {
@@ -269,15 +270,6 @@ void kw_upstream_remove_link(struct kw_link *link) {
     if (link->next) link->next->prev = link->prev;
 }
 
-/* During a long script, new requests use another link, on which the node can report that it is busy. */
-static void check_held(struct kw_link *link, uint64_t now_us) {
-    const struct kw_request *req = kw_link_first_work(link);
-    bool held = req && req->flags & KW_REQF_SCRIPT && now_us - req->sent_us > HELD_US;
-    if (held == link->held) return;
-    link->held = held;
-    link->worker->routes.seq++;
-}
-
 static void tick_link(struct kw_link *link, uint64_t now_us, uint64_t timeout_us) {
     if (!link->connected) {
         bool late = now_us >= link->connect_deadline_us && !kw_handshakes_is_progressing(link, now_us);
@@ -309,8 +301,7 @@ static void tick_link(struct kw_link *link, uint64_t now_us, uint64_t timeout_us
             return;
         }
     }
-    check_held(link, now_us);
-    kw_script_kill_if_overdue(link, now_us);
+    kw_long_scripts_check_link(link, now_us);
     kw_internal_resend_setup(link);
     if (!link->closing) kw_node_history_tick(link);
     if (link->head) kw_link_user.tick(link, now_us, timeout_us);
@@ -328,6 +319,7 @@ void kw_upstream_tick(struct kw_worker *worker) {
         for (int kind = 0; kind < KW_LINK_SHARED_KINDS; kind++) drop_surplus(node, (enum kw_link_kind)kind);
         kw_node_errors_tick(node);
     }
+    kw_long_scripts_publish(worker);
     kw_rtt_tick(worker);
 }
 

@@ -218,7 +218,9 @@ class Attached(MaintenanceTest):
 
     def test_a_changed_managed_setting_is_set_again(self):
         client = self.start_proxy()
-        client.ok("CONFIG", "SET", "cluster-replica-no-failover", "no", "lua-time-limit", 5000)
+        client.ok("CONFIG", "SET", "lua-time-limit", 60000)
+        self.assertEqual(settings(self.primary, MANAGED), MANAGED, "a long script would look like a failure")
+        client.ok("CONFIG", "SET", "cluster-replica-no-failover", "no", "lua-time-limit", 10)
         wait_until(lambda: all(settings(node, MANAGED) == MANAGED for node in self.cluster.nodes), 30, "the managed settings")
 
     def test_a_rejected_stored_setting_is_reported(self):

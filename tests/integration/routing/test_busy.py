@@ -124,3 +124,115 @@ class Busy(harness.ProxyTest):
         raising = c.ok("SCRIPT", "LOAD", "redis.call('INCR', KEYS[1]) error({err='NOSCRIPT No matching script.'})")
         self.assertError(c("EVALSHA", raising, 1, self.key), "NOSCRIPT")
         self.assertEqual(self.node("GET", self.key), b"%d" % (len(codes) + 1))
+
+
+class Threshold(harness.ReferenceTest):
+    """A client sets busy-reply-threshold. The nodes start with the default of five seconds."""
+
+    NODE_TIMEOUT = 60000
+    DIRECTIVES = {"workers": 2, "request-timeout": 60000}
+    LIBRARY = "#!lua name=spin\nredis.register_function('spin', function() %s end)" % ENDLESS
+
+    def setUp(self):
+        self.key = self.cluster.key(1)
+        for server in (self.proxy, self.reference):
+            with server.client() as c:
+                c.ok("FUNCTION", "LOAD", "REPLACE", self.LIBRARY)
+                c.ok("CONFIG", "SET", "lua-time-limit", 10)
+
+    def tearDown(self):
+        for node in self.cluster.nodes + [self.reference]:
+            with node.client() as c:
+                harness.wait_until(lambda: (c("SCRIPT", "KILL"), c("FUNCTION", "KILL"), c("PING"))[2] == b"PONG")
+        self.client().ok("CONFIG", "SET", "lua-time-limit", 5000)
+
+    def assert_same(self, scenario):
+        """Runs scenario(runner, a, b) with three clients of each server, and compares what it yields."""
+        results = []
+        for server in (self.reference, self.proxy):
+            with server.client() as runner, server.client() as a, server.client() as b:
+                results.append([str(reply).split(" script: ")[0] for reply in scenario(runner, a, b)])
+        self.assertEqual(results[1], results[0])
+
+    def wait_busy(self, client):
+        harness.wait_until(lambda: getattr(client("PING"), "code", "") == "BUSY", 10, "PING to fail")
+
+    def test_both_names_are_one_setting(self):
+        def scenario(c, *_):
+            for name, value in (("busy-reply-threshold", 0), ("LUA-time-limit", 2**63 - 1), ("busy-reply-threshold", -1)):
+                yield c("CONFIG", "SET", name, value) == b"OK"
+                yield from (c("CONFIG", "GET", pattern) for pattern in ("busy-reply-threshold", "lua-time-*"))
+
+        self.assert_same(scenario)
+
+    def test_commands_fail_until_the_kill(self):
+        for call, kill, other_kill in ((("EVAL", ENDLESS), "SCRIPT", "FUNCTION"), (("FCALL", "spin"), "FUNCTION", "SCRIPT")):
+
+            def scenario(runner, a, b):
+                runner.send(harness.encode(*call, 1, self.key) + harness.encode("PING"))
+                self.wait_busy(a)
+                for c in (a, b):
+                    yield from (c(*words.split()) for words in ("PING", "ECHO a", "CONFIG SET timeout 0", "SCRIPT FLUSH", "HELLO 4"))
+                    yield from (c("GET", self.key), c("EVAL", "return 1", 0), c(other_kill, "KILL"))
+                yield from (a(kill, "KILL"), runner.read(), runner.read(), a("PING"), b("PING"), b("GET", self.key))
+
+            with self.subTest(kill):
+                self.assert_same(scenario)
+
+    def test_a_transaction_is_discarded(self):
+        """The script starts before the first of these commands, and is killed after the last."""
+        commands = [("MULTI",), ("INCR", self.cluster.key(0)), ("INCR", self.cluster.key(0)), ("EXEC",), ("PING",)]
+        for first, last in ((0, 1), (2, 2), (2, 3), (3, 3)):
+
+            def scenario(runner, a, b):
+                for i, command in enumerate(commands):
+                    if i == first:
+                        runner.cmd("EVAL", ENDLESS, 1, self.key)
+                        self.wait_busy(a)
+                    yield b(*command)
+                    if i == last:
+                        yield from (a("SCRIPT", "KILL"), runner.read())
+                yield b("GET", self.cluster.key(0))
+
+            with self.subTest(first=first, last=last):
+                self.assert_same(scenario)
+
+    def test_scripts_in_other_forms(self):
+        """Keyway runs a function in database 3 as a script, and one with undeclared keys in the cross-slot runtime."""
+        undeclared = "redis.call('GET', ARGV[1]) " + ENDLESS
+        for commands, kill in (
+            ([("SELECT", 3), ("FCALL", "spin", 0)], "FUNCTION"),
+            ([("MULTI",), ("EVAL", ENDLESS, 1, self.key), ("EXEC",)], "SCRIPT"),
+            ([("EVAL_RO", undeclared, 1, self.key, self.key)], "SCRIPT"),
+        ):
+
+            def scenario(runner, a, _):
+                runner.send(b"".join(harness.encode(*command) for command in commands))
+                self.wait_busy(a)
+                yield from (a("PING"), a(kill, "KILL"), "killed by user" in str(runner.read_n(len(commands))), a("PING"))
+
+            with self.subTest(commands):
+                self.assert_same(scenario)
+
+    def test_a_client_never_gets_busy_for_its_own_script(self):
+        c = self.client()
+        c.cmd("EVAL", LONG, 1, self.key, 1)
+        self.wait_busy(self.client())
+        c.cmd("PING")
+        self.assertEqual(c.read_n(2) + [c("PING")], [b"done", b"PONG", b"PONG"])
+
+    def test_other_shards_keep_working(self):
+        c, runner = self.client(), self.client()
+        runner.cmd("EVAL", ENDLESS, 1, self.key)
+        self.wait_busy(c)
+        self.assertIsNone(c("GET", self.cluster.key(2)))
+        c.ok("KEYWAY", "SCRIPTS")
+
+    def test_the_default_value_keeps_ping_working(self):
+        c, runner = self.client(), self.client()
+        c.ok("CONFIG", "SET", "lua-time-limit", 5000)
+        runner.cmd("EVAL", ENDLESS, 1, self.key)
+        with self.cluster.nodes[1].client() as node:
+            self.wait_busy(node)
+        self.assertError(c("GET", self.key), "BUSY")
+        self.assertEqual(c("PING"), b"PONG")
