@@ -100,16 +100,18 @@ static bool is_http(const struct kw_arg *name) {
     return kw_arg_is(name, "post") || kw_arg_is(name, "host:");
 }
 
-/* RESP2 cannot distinguish replies from messages, so subscribers get few commands. Returns true if it sent an error. */
-static KW_NOINLINE bool rejects_subscriber(struct kw_session *session, const struct kw_command *cmd) {
+/* RESP2 cannot distinguish replies from messages, so subscribers get few commands. */
+static KW_INLINE bool subscriber_may_run(const struct kw_session *session, const struct kw_command *cmd) {
+    return KW_LIKELY(!session->subscribed) || session->pipeline.resp3 || cmd->traits & KW_TRAIT_SUBSCRIBED;
+}
+
+static KW_NOINLINE void reject_subscriber(struct kw_session *session, const struct kw_command *cmd) {
     struct kw_str *text = &session->worker->scratch;
-    if (session->pipeline.resp3 || cmd->traits & KW_TRAIT_SUBSCRIBED) return false;
     kw_str_resp_error(text,
                       "ERR Can't execute '%s': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are "
                       "allowed in this context",
                       cmd->name);
     kw_command_reject(session, cmd, text);
-    return true;
 }
 
 /* Sends the unknown command or arity error in worker->scratch, or NOAUTH if that takes precedence. */
@@ -136,39 +138,53 @@ static KW_NOINLINE void reject_unknown(struct kw_session *session, size_t argc_s
     reject_invalid(session, NULL);
 }
 
-/* Looks up the command or subcommand. Returns NULL after sending an error. */
-static KW_INLINE const struct kw_command *find_command(struct kw_session *session, size_t argc, size_t argc_seen) {
-    struct kw_worker *worker = session->worker;
-    const struct kw_arg *argv = worker->argv;
-    struct kw_str *text = &worker->scratch;
-    kw_str_clear(text);
-    const struct kw_command *cmd = argv[0].data ? kw_command_lookup(argv[0].data, argv[0].len) : NULL;
-    if (KW_UNLIKELY(!cmd || !kw_command_is_accepted(cmd))) {
-        reject_unknown(session, argc_seen);
-        return NULL;
-    }
+enum admission { ADMITTED, UNKNOWN_COMMAND, UNKNOWN_SUBCOMMAND, WRONG_ARITY, UNAUTHENTICATED, SUBSCRIBED };
+
+/*
+ * The checks that every command passes, buffered or streamed, before those of the user's permissions. Sets `*found` to
+ * the command or subcommand, and has no other effect. worker->argv holds `argc_seen` of the `argc` arguments.
+ */
+static KW_INLINE enum admission admit(const struct kw_session *session, size_t argc, size_t argc_seen,
+                                      const struct kw_command **found) {
+    const struct kw_arg *argv = session->worker->argv;
+    const struct kw_command *cmd = *found = argv[0].data ? kw_command_lookup(argv[0].data, argv[0].len) : NULL;
+    if (KW_UNLIKELY(!cmd || !kw_command_is_accepted(cmd))) return UNKNOWN_COMMAND;
     if (KW_UNLIKELY(cmd->container && argc_seen > 1)) {
-        const struct kw_command *sub = argv[1].data ? kw_command_lookup_sub(cmd, argv[1].data, argv[1].len) : NULL;
-        if (!sub || !kw_command_is_accepted(sub)) {
-            kw_planner_unknown_sub_error(text, cmd, argv);
-            reject_invalid(session, cmd);
-            return NULL;
-        }
-        cmd = sub;
+        cmd = argv[1].data ? kw_command_lookup_sub(cmd, argv[1].data, argv[1].len) : NULL;
+        if (!cmd || !kw_command_is_accepted(cmd)) return UNKNOWN_SUBCOMMAND;
+        *found = cmd;
     }
-    if (KW_UNLIKELY(!kw_command_arity_ok(cmd, argc))) {
+    if (KW_UNLIKELY(!kw_command_arity_ok(cmd, argc))) return WRONG_ARITY;
+    if (KW_UNLIKELY(!session->authenticated && !(cmd->flags & KW_CMD_NO_AUTH))) return UNAUTHENTICATED;
+    return subscriber_may_run(session, cmd) ? ADMITTED : SUBSCRIBED;
+}
+
+/* Sends the error and returns true, unless the command may continue after all. */
+static KW_NOINLINE bool rejects_unadmitted(struct kw_session *session, const struct kw_command *cmd,
+                                           enum admission admission, size_t argc) {
+    struct kw_str *text = &session->worker->scratch;
+    if (admission == UNKNOWN_COMMAND) {
+        reject_unknown(session, argc);
+    } else if (admission == UNKNOWN_SUBCOMMAND) {
+        kw_planner_unknown_sub_error(text, cmd, session->worker->argv);
+        reject_invalid(session, cmd);
+    } else if (admission == WRONG_ARITY) {
         kw_planner_arity_error(text, cmd);
         reject_invalid(session, cmd);
-        return NULL;
-    }
-    if (KW_UNLIKELY(!session->authenticated && !(cmd->flags & KW_CMD_NO_AUTH)) &&
-        !kw_access_login_default(session, text)) {
+    } else if (admission == UNAUTHENTICATED && !kw_access_login_default(session, text)) {
         kw_command_reject(session, cmd, text);
-        return NULL;
+    } else if (!subscriber_may_run(session, cmd) && !session->checked) { /* run_checked() reports NOPERM first */
+        reject_subscriber(session, cmd);
+    } else {
+        return false;
     }
-    if (KW_UNLIKELY(session->subscribed) && !session->checked && rejects_subscriber(session, cmd)) return NULL;
+    return true;
+}
+
+/* Records the start of an admitted command, which uses up the options that apply only to the next one. */
+static KW_INLINE void begin_command(struct kw_session *session, const struct kw_command *cmd) {
     session->last_command = (uint16_t)(cmd->id + 1);
-    return cmd;
+    if (KW_UNLIKELY(session->pipeline.tracking)) kw_tracking_next_command(session, cmd);
 }
 
 /* Creates and enqueues a request. */
@@ -769,7 +785,10 @@ static KW_NOINLINE bool run_checked(struct kw_session *session, const struct kw_
         kw_command_reject(session, cmd, &worker->scratch);
         return true;
     }
-    if (session->subscribed && rejects_subscriber(session, cmd)) return true;
+    if (!subscriber_may_run(session, cmd)) {
+        reject_subscriber(session, cmd);
+        return true;
+    }
     if (!kw_command_run_wrapped(session, cmd, frame, argc)) return false;
     kw_session_charge(session, KW_QUOTA_REQUESTS, 1);
     kw_session_charge(session, KW_QUOTA_BYTES, bytes);
@@ -801,9 +820,11 @@ bool kw_command_request(struct kw_session *session, const struct kw_frame_source
         kw_session_close(session);
         return true;
     }
-    const struct kw_command *cmd = find_command(session, argc, argc);
-    if (!cmd) return true;
-    if (KW_UNLIKELY(session->pipeline.tracking)) kw_tracking_next_command(session, cmd);
+    const struct kw_command *cmd;
+    kw_str_clear(&session->worker->scratch);
+    enum admission admission = admit(session, argc, argc, &cmd);
+    if (KW_UNLIKELY(admission != ADMITTED) && rejects_unadmitted(session, cmd, admission, argc)) return true;
+    begin_command(session, cmd);
     bool taken = KW_UNLIKELY(frame->big_count > 0)           ? run_large(session, cmd, frame, argc)
                  : KW_UNLIKELY(session->checked)             ? run_checked(session, cmd, frame, argc)
                  : KW_UNLIKELY(cmd->flags & KW_CMD_NOSCRIPT) ? run_script(session, cmd, frame, argc)
@@ -821,11 +842,11 @@ bool kw_command_stream(struct kw_session *session, struct kw_intake *intake) {
     const struct kw_request_parse *parse = &intake->parse;
     uint32_t argc_seen = parse->argc_seen;
     if (intake->big_count > 1 || !fill_argv(worker, parse, intake->partial->data, intake->big_count)) return false;
-    const struct kw_command *cmd = kw_command_lookup(worker->argv[0].data, worker->argv[0].len);
+    const struct kw_command *cmd;
     int slot;
     /* Unusual commands are handled by kw_command_request, which reports errors. */
-    if (!cmd || session->transaction || cmd->container || cmd->flags & KW_CMD_NOSCRIPT || kw_script_wrap_wanted(cmd) ||
-        !kw_command_arity_ok(cmd, parse->argc) || !session->authenticated || session->monitor || session->subscribed ||
+    if (admit(session, parse->argc, argc_seen, &cmd) != ADMITTED || session->transaction || cmd->container ||
+        cmd->parent || cmd->flags & KW_CMD_NOSCRIPT || kw_script_wrap_wanted(cmd) || session->monitor ||
         kw_alert_flags(worker->alert) & (KW_ALERT_FAMILIES | KW_ALERT_LEASE))
         return false;
     if (session->checked && !kw_access_allows_stream(session, cmd, worker->argv, parse->argc, argc_seen)) return false;
@@ -850,11 +871,11 @@ bool kw_command_stream(struct kw_session *session, struct kw_intake *intake) {
     if (key && key->len < KW_REF_MIN) {
         session->pipeline.reply_skip = session->reply_skip_next;
         session->reply_skip_next = false;
+        begin_command(session, cmd);
         req = request_for(session, cmd, slot);
         if (session->pipeline.ns) kw_names_mark(req, session->pipeline.ns);
         req->flags |= KW_REQF_EXCLUSIVE | KW_REQF_STREAMED;
         session->pipeline.hold = true;
-        session->last_command = (uint16_t)(cmd->id + 1);
         if (kw_request_copy_frame(worker, req, key->data, key->len)) {
             fail_out_of_memory(session, req);
             session->pipeline.hold = false;

@@ -68,6 +68,12 @@ class Modes(harness.ReferenceTest):
             ("b", "DEL", "k"),
         ])
 
+    def test_a_streamed_command_uses_up_client_caching(self):
+        self.compare([
+            ("a", "HELLO", "3"), ("a", "CLIENT", "TRACKING", "ON", "OPTIN"), ("a", "CLIENT", "CACHING", "YES"),
+            ("a", "SET", "large", "x" * 3000000), ("a", "CLIENT", "TRACKINGINFO"),
+        ])  # fmt: skip
+
     def test_optin(self):
         self.compare([
             ("a", "HELLO", "3"), ("a", "CLIENT", "TRACKING", "ON", "OPTIN"), ("a", "GET", "k"), ("b", "SET", "k", "1"),
