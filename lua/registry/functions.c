@@ -89,7 +89,7 @@ static void write_script(const struct function *row, struct kw_str *out) {
     const char *rest = kw_lua_append_until(out, kw_lua_wrappers_function, "PROXY_FUNCTION_NAME");
     kw_lua_append_string(out, row->name->str, row->name->len);
     rest = kw_lua_append_until(out, rest, "PROXY_LIBRARY_CODE()");
-    kw_str_append(out, body, row->code->len - (size_t)(body - row->code->str));
+    (void)kw_script_protect_globals(body, row->code->len - (size_t)(body - row->code->str), true, out);
     kw_str_printf(out, "\n%s", rest);
 }
 

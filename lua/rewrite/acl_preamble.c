@@ -10,6 +10,7 @@
 #include "base/base.h"
 #include "base/glob.h"
 #include "cluster/keyspace/namespace.h"
+#include "lua/rewrite/analysis.h"
 #include "lua/rewrite/shebang.h"
 #include "lua/rewrite/template.h"
 #include "lua/rewrite/tokens.h"
@@ -468,39 +469,43 @@ static void put_value(void *ctx, struct kw_arg name, struct kw_str *out) {
 
 /* ---- the preamble */
 
-void kw_acl_preamble_add(const struct kw_user *user, unsigned database, const struct kw_arg *script,
-                         struct kw_str *out) {
+/* The client's script follows the first end marker, because no preamble contains one. */
+static const char preamble_start[] = KW_SCRIPT_MARKER ":acl]]", preamble_end[] = "--[[/keyway:acl]]";
+
+static void put_checks(const struct kw_user *user, unsigned database, struct kw_arg body, struct kw_str *out) {
     static const struct kw_lua_template template = {kw_lua_acl_preamble, enter_section, put_value};
-    size_t from = kw_script_skip_shebang(script->data, script->len);
-    struct preamble preamble = {.user = user, .database = database, .body = {script->data + from, script->len - from}};
-    kw_str_append(out, script->data, from);
-    if (preamble.body.len == 0) return;
+    struct preamble preamble = {.user = user, .database = database, .body = body};
     preamble.reserved = may_match_reserved(user);
     add_commands(&preamble);
     kw_lua_template_expand(&template, &preamble, out);
     kw_str_printf(out, " %s", kw_lua_acl_shadows);
-    kw_str_append(out, preamble.body.data, preamble.body.len);
     kw_str_deinit(&preamble.entries);
     kw_str_deinit(&preamble.other_entries);
 }
 
-static const char node_guard_end[] = " --[[end of node guard]];";
-
-void kw_node_guard_add(const struct kw_arg *script, struct kw_str *out) {
-    size_t body = kw_script_skip_shebang(script->data, script->len);
-    kw_str_append(out, script->data, body);
-    if (body < script->len) kw_str_printf(out, "%s%s", kw_lua_node_guard, node_guard_end);
-    kw_str_append(out, script->data + body, script->len - body);
+/* The guard comes first, so that the user's permissions are checked before it. */
+void kw_acl_preamble_add(const struct kw_user *user, unsigned database, bool guards_node, const struct kw_arg *script,
+                         struct kw_str *out) {
+    size_t from = kw_script_skip_shebang(script->data, script->len);
+    struct kw_arg body = {script->data + from, script->len - from};
+    kw_str_append(out, script->data, from);
+    if (body.len == 0) return;
+    kw_str_append_text(out, preamble_start);
+    if (guards_node) kw_str_printf(out, "%s;", kw_lua_node_guard);
+    if (user) put_checks(user, database, body, out);
+    kw_str_append_text(out, preamble_end);
+    kw_str_append(out, body.data, body.len);
 }
 
-struct kw_arg kw_acl_preamble_skip(const struct kw_arg *text) {
-    static const char *const ends[] = {kw_lua_acl_shadows, node_guard_end};
-    size_t from = 0;
-    for (size_t i = 0; i < KW_ARRAY_LEN(ends) && from == 0; i++) {
-        const char *found = memmem(text->data, text->len, ends[i], strlen(ends[i]));
-        if (found) from = (size_t)(found - text->data) + strlen(ends[i]);
-    }
-    return (struct kw_arg){text->data + from, text->len - from};
+struct kw_arg kw_acl_preamble_remove(struct kw_arg text, struct kw_str *buffer) {
+    size_t from = kw_script_skip_shebang(text.data, text.len);
+    if (!kw_starts_with(text.data + from, text.len - from, preamble_start)) return text;
+    const char *body = memmem(text.data + from, text.len - from, preamble_end, strlen(preamble_end));
+    if (!body) return text;
+    body += strlen(preamble_end);
+    kw_str_append(buffer, text.data, from);
+    kw_str_append(buffer, body, (size_t)(text.data + text.len - body));
+    return (struct kw_arg){buffer->data, buffer->len};
 }
 
 /* ---- denial errors */

@@ -16,24 +16,21 @@
 struct kw_lua_token;
 
 /*
- * Appends the script with its preamble, which depends on the user's permissions, the known commands and, if the user
- * has database rules, the selected `database`.
+ * Appends the script with a preamble on its first line of code. The checks depend on the user's permissions, the known
+ * commands and, if the user has database rules, the selected `database`. If `user` is NULL, there are none.
+ *
+ * The node guard is for a script that runs on one node without the cross-slot runtime, in a database that spans all
+ * shards. It rejects FLUSHDB, KEYS and similar calls, and hides the module's commands. It only prevents accidents: the
+ * script can still reach the server's table through `_G`.
  */
-void kw_acl_preamble_add(const struct kw_user *user, unsigned database, const struct kw_arg *script,
+void kw_acl_preamble_add(const struct kw_user *user, unsigned database, bool guards_node, const struct kw_arg *script,
                          struct kw_str *out);
+
+/* Returns the script without its preamble. The result points into `text`, or into `buffer`, which must be empty. */
+struct kw_arg kw_acl_preamble_remove(struct kw_arg text, struct kw_str *buffer);
 
 /* Returns true for a field of `redis` that runs no commands, and that restricted users may therefore use. */
 bool kw_acl_preamble_is_harmless(const struct kw_lua_token *field);
-
-/*
- * Appends the script with the node guard on its first line of code. The guard is for a script that runs on one node
- * without the cross-slot runtime, in a database that spans all shards. It rejects FLUSHDB, KEYS and similar calls, and
- * hides the module's commands. It only prevents accidents: the script can still reach the server's table through `_G`.
- */
-void kw_node_guard_add(const struct kw_arg *script, struct kw_str *out);
-
-/* Returns the text after the preamble or node guard, or all of it if it has neither. */
-struct kw_arg kw_acl_preamble_skip(const struct kw_arg *text);
 
 /* Returns true if an error reply, or a prefix of it, is a denial from the preamble. */
 bool kw_acl_preamble_is_error(const char *error, size_t len);

@@ -70,6 +70,7 @@ struct name {
 struct target {
     const struct name *local; /* NULL unless it is a local variable */
     struct value table;       /* of a field; REDIS for a global, because Keyway's preambles may let it be replaced */
+    bool is_replaced;         /* read-only on a server, but a variable or a plain table inside Keyway's wrappers */
 };
 
 struct parser {
@@ -86,6 +87,9 @@ struct parser {
     unsigned name_count;
     struct value values[VALUES_MAX]; /* a stack of the expression lists being parsed */
     unsigned value_count;
+    struct kw_str protected; /* owned; this pass's result for kw_script_protect_globals(), for the text up to `copied`
+                              */
+    const char *copied;
 };
 
 static const struct value nothing = {.kind = NOTHING}, unknown = {.kind = UNKNOWN};
@@ -211,6 +215,7 @@ static struct value find_built_in(enum kind table, struct kw_arg name) {
     /* clang-format off */
     static const struct { const char *name; enum kind table, kind; } rows[] = {
         {"KEYS", NOTHING, KEY_TABLE}, {"redis", NOTHING, REDIS}, {"server", NOTHING, REDIS},
+        {"_G", NOTHING, REDIS}, /* just as read-only; parse_variable() assumes the worst about its fields */
         {"table", NOTHING, TABLE_LIBRARY}, {"cjson", NOTHING, CODEC}, {"cmsgpack", NOTHING, CODEC},
         {"unpack", NOTHING, UNPACK}, {"ipairs", NOTHING, PAIRS}, {"pairs", NOTHING, PAIRS},
         {"tostring", NOTHING, PURE}, {"tonumber", NOTHING, PURE}, {"type", NOTHING, PURE},
@@ -234,13 +239,27 @@ static struct value read_field(struct parser *p, struct value table, struct valu
 
 static struct value parse_variable(struct parser *p, struct target *target) {
     if (IS_AT(p, "_G", "load", "loadstring", "getfenv", "setfenv")) p->flags |= ANYTHING;
+    /* The names that scripts/acl_shadows.lua, scripts/keyspace/globals.lua and scripts/txn/guards.lua declare. */
+    bool is_replaced = IS_AT(p, "redis", "server", "KEYS", "ARGV", "pcall", "xpcall", "math", "coroutine", "_G", "load",
+                             "loadstring", "getfenv", "setfenv");
     struct kw_arg name = take_name(p);
-    *target = (struct target){find_local(p, name), {.kind = REDIS}};
+    const struct name *local = find_local(p, name);
+    *target = (struct target){local, {.kind = REDIS}, is_replaced && !local};
     if (!target->local) return find_built_in(NOTHING, name);
     struct value value = p->variables[target->local->variable].value;
     bool leads_to_key = value.kind == KEY || value.kind == KEY_TABLE || value.kind == FUNCTION;
     p->captures += leads_to_key && target->local->level < p->level;
     return value;
+}
+
+static struct target field_of(struct value table) {
+    return (struct target){.table = table, .is_replaced = table.kind == REDIS};
+}
+
+static void insert(struct parser *p, const char *at, const char *text) {
+    kw_str_append(&p->protected, p->copied, (size_t)(at - p->copied));
+    kw_str_append_text(&p->protected, text);
+    p->copied = at;
 }
 
 /* A library's upvalues last from one call to the next, which has other keys. */
@@ -438,7 +457,7 @@ static struct value parse_prefix(struct parser *p, struct target *target) {
         value = parse_variable(p, target);
     }
     while (IS_AT(p, ".", "[", ":", "(", "{") || p->token.kind == KW_LUA_STRING) {
-        *target = (struct target){.table = value};
+        *target = field_of(value);
         if (take(p, ".")) {
             value = read_field(p, value, (struct value){.kind = STRING, .text = take_name(p)});
         } else if (take(p, "[")) {
@@ -516,14 +535,16 @@ static void parse_declaration(struct parser *p, bool is_loop) {
 }
 
 /* Parses a call, or the rest of an assignment from its nth target. Leaves the values on the stack. */
-static void parse_assignment(struct parser *p, unsigned first, unsigned nth) {
+static void parse_assignment(struct parser *p, unsigned first, unsigned nth, bool must_fail) {
     struct target target;
     (void)parse_prefix(p, &target);
+    must_fail |= target.is_replaced;
     if (nth == 0 && !IS_AT(p, ",", "=")) return;
     if (++p->depth > DEPTH_MAX) fail(p);
     if (take(p, ",")) {
-        parse_assignment(p, first, nth + 1);
+        parse_assignment(p, first, nth + 1, must_fail);
     } else {
+        if (must_fail) insert(p, p->token.data, ",__keyway"); /* Lua assigns to the last target first */
         expect(p, "=");
         parse_list(p, false);
     }
@@ -533,12 +554,15 @@ static void parse_assignment(struct parser *p, unsigned first, unsigned nth) {
 
 static void parse_function_statement(struct parser *p) {
     struct target target;
+    const char *start = p->token.data;
+    advance(p);
     struct value value = parse_variable(p, &target);
     bool is_method = false;
     while (!is_method && (take(p, ".") || (is_method = take(p, ":")))) {
-        target = (struct target){.table = value};
+        target = field_of(value);
         value = read_field(p, value, (struct value){.kind = STRING, .text = take_name(p)});
     }
+    if (target.is_replaced) insert(p, start, "__keyway=nil ");
     assign(p, &target, parse_function(p, is_method));
 }
 
@@ -589,13 +613,13 @@ static void parse_statement(struct parser *p) {
         expect(p, "until");
         (void)parse_expression(p, false);
         p->name_count = scope;
-    } else if (take(p, "function")) {
+    } else if (IS_AT(p, "function")) {
         parse_function_statement(p);
     } else if (take(p, "return")) {
         if (!is_at_end_of_block(p) && !IS_AT(p, ";")) parse_list(p, false);
         escape_list(p, first);
     } else if (!take(p, "break") && !take(p, ";")) {
-        parse_assignment(p, first, 0);
+        parse_assignment(p, first, 0, false);
         p->value_count = first;
     }
 }
@@ -606,11 +630,14 @@ static void parse_block(struct parser *p) {
     p->depth--;
 }
 
-unsigned kw_script_analyze(const char *text, size_t len, bool is_library) {
+unsigned kw_script_protect_globals(const char *text, size_t len, bool is_library, struct kw_str *out) {
+    size_t from = kw_script_skip_shebang(text, len);
     struct parser *p = kw_calloc(1, sizeof(*p));
     p->is_library = is_library;
     do {
-        p->scan = (struct kw_lua_scan){text + kw_script_skip_shebang(text, len), text + len};
+        p->scan = (struct kw_lua_scan){text + from, text + len};
+        p->copied = text;
+        kw_str_clear(&p->protected);
         p->changed = p->deleted = false;
         p->variable_count = 0;
         p->steps += len / BYTES_PER_STEP;
@@ -621,7 +648,22 @@ unsigned kw_script_analyze(const char *text, size_t len, bool is_library) {
     unsigned flags = p->flags | (p->failed ? ANYTHING : KW_ANALYSIS_DONE);
     if (p->deleted && p->jumps) flags |= KW_ANALYSIS_USE_AFTER_DELETE;
     if (memmem(text, len, "randomseed", strlen("randomseed"))) flags |= KW_ANALYSIS_RANDOMSEED;
+    if (p->failed) { /* a syntax error must quote the client's text */
+        p->copied = text;
+        kw_str_clear(&p->protected);
+    }
+    if (p->protected.len || kw_starts_with(text + from, len - from, KW_SCRIPT_MARKER))
+        flags |= KW_ANALYSIS_MISLEADS_WRAPPERS;
+    if (out) {
+        insert(p, text + len, "");
+        kw_str_append(out, p->protected.data, p->protected.len);
+    }
+    kw_str_deinit(&p->protected);
     kw_free(p->variables);
     kw_free(p);
     return flags;
+}
+
+unsigned kw_script_analyze(const char *text, size_t len, bool is_library) {
+    return kw_script_protect_globals(text, len, is_library, NULL);
 }

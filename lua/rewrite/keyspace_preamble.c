@@ -14,6 +14,7 @@
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
 #include "cluster/keyspace/rules.h"
+#include "lua/rewrite/analysis.h"
 #include "lua/rewrite/shebang.h"
 #include "lua/rewrite/template.h"
 #include "lua/rewrite/tokens.h"
@@ -24,7 +25,7 @@ enum {
     MAX_ARGUMENT_TOKENS = 64, /* keeps the work linear for nested calls */
 };
 
-static const char preamble_start[] = "--[[keyway]]", preamble_end[] = ";--[[/keyway]]";
+static const char preamble_start[] = KW_SCRIPT_MARKER "]]", preamble_end[] = ";--[[/keyway]]";
 
 /* The text that direct calls insert. Each piece has MARK, which the client's text must not contain. */
 #define MARK         "__kw_"

@@ -94,12 +94,13 @@ void kw_original_args_init(struct kw_original_args *args, unsigned ns_id, const 
     restore_names(args, ns_id, argv, argc);
     const struct kw_command *cmd = kw_command_resolve(args->argv, args->argc);
     if (cmd && cmd->traits & KW_TRAIT_SCRIPT_TEXT && args->argc > 1)
-        args->argv[1] = kw_acl_preamble_skip(&args->argv[1]);
+        args->argv[1] = kw_acl_preamble_remove(args->argv[1], &args->unchecked_script);
 }
 
 void kw_original_args_deinit(struct kw_original_args *args) {
     kw_free(args->argv);
     kw_str_deinit(&args->script);
+    kw_str_deinit(&args->unchecked_script);
     kw_free(args->names);
 }
 

@@ -10,8 +10,8 @@
 struct kw_original_args {
     struct kw_arg *argv; /* owned; the bytes point into the command or the fields below */
     size_t argc;
-    struct kw_str script;
-    char *names; /* owned; buffer for restored key family names */
+    struct kw_str script, unchecked_script; /* without the keyspace preamble; also without the ACL preamble */
+    char *names;                            /* owned; buffer for restored key family names */
     char key_count[24];
 };
 

@@ -60,34 +60,32 @@ static bool is_confined(const struct kw_session *session) {
     return !(ns && kw_namespace_is_single_slot(ns)) && !(worker->topology && worker->topology->standalone);
 }
 
+/* Returns the results of the analysis for which a script gets a preamble, even if the user's permissions need none. */
+static unsigned reasons_to_rewrite(const struct kw_session *session) {
+    return KW_ANALYSIS_MISLEADS_WRAPPERS | (is_confined(session) ? KW_ANALYSIS_NODE_WIDE : 0);
+}
+
 bool kw_script_is_restricted(const struct kw_session *session, const struct kw_command *cmd) {
     struct kw_worker *worker = session->worker;
-    if (!(session->user->restricts_scripts || is_confined(session)) || !kw_name_rule_runs_script(kw_name_rule(cmd)))
-        return false;
+    enum kw_name_rule rule = kw_name_rule(cmd);
+    if (!kw_name_rule_runs_script(rule)) return false;
     if (session->user->restricts_scripts) return true;
-    if (kw_name_rule(cmd) == KW_NAMES_FUNCTION && kw_library_has(&worker->argv[1])) return false;
-    return kw_current_script_effects(worker, cmd, worker->argv) & KW_ANALYSIS_NODE_WIDE;
+    if (rule != KW_NAMES_FUNCTION)
+        return kw_current_script_effects(worker, cmd, worker->argv) & reasons_to_rewrite(session);
+    /* A function is protected when it is turned into a script. */
+    return is_confined(session) && !kw_library_has(&worker->argv[1]) &&
+           kw_current_script_effects(worker, cmd, worker->argv) & KW_ANALYSIS_NODE_WIDE;
 }
 
-static bool needs_node_guard(const struct kw_session *session, const struct kw_arg *text) {
-    return is_confined(session) && kw_script_analyze(text->data, text->len, false) & KW_ANALYSIS_NODE_WIDE;
-}
-
-/* The guard comes first, so that the user's permissions are checked before it. */
-static void add_preambles(const struct kw_session *session, const struct kw_arg *text, struct kw_str *out) {
-    struct kw_str checked = {0};
-    kw_str_append(&checked, "", 0);
-    if (session->user->restricts_scripts) {
-        kw_acl_preamble_add(session->user, acl_database(session), text, &checked);
-    } else {
-        kw_str_append(&checked, text->data, text->len);
-    }
-    if (needs_node_guard(session, text)) {
-        kw_node_guard_add(&(struct kw_arg){checked.data, checked.len}, out);
-    } else {
-        kw_str_append(out, checked.data, checked.len);
-    }
-    kw_str_deinit(&checked);
+/* Returns false if the preamble serves only to check the user's permissions. */
+static bool add_preambles(const struct kw_session *session, const struct kw_arg *text, struct kw_str *out) {
+    struct kw_str protected = {0};
+    unsigned reasons =
+        kw_script_protect_globals(text->data, text->len, false, &protected) & reasons_to_rewrite(session);
+    kw_acl_preamble_add(session->user->restricts_scripts ? session->user : NULL, acl_database(session),
+                        reasons & KW_ANALYSIS_NODE_WIDE, &(struct kw_arg){protected.data, protected.len}, out);
+    kw_str_deinit(&protected);
+    return reasons;
 }
 
 /* Returns the script's row, valid until the next call, or NULL if `text` is NULL and `sha1` is unknown. */
@@ -115,10 +113,10 @@ static const struct kw_restricted_script *find_row(struct kw_session *session, c
     bool registered = find_text(scripts, sha1, &found), known = registered || text;
     if (known) {
         struct kw_arg script = registered ? (struct kw_arg){found.data, found.len} : *text;
-        add_preambles(session, &script, &rewritten);
+        bool is_required = add_preambles(session, &script, &rewritten);
         (void)kw_scripts_add(scripts, rewritten.data, rewritten.len, row->sha1);
         row->source = source;
-        row->approval = registered && session->user->restricts_scripts && !needs_node_guard(session, &script)
+        row->approval = registered && session->user->restricts_scripts && !is_required
                             ? kw_acl_approve(session->user, acl_database(session), &script)
                             : (struct kw_acl_approval){0};
     }
@@ -149,7 +147,7 @@ static bool replace_script(struct kw_session *session, const struct kw_command *
         char original_sha1[KW_SHA1_HEX + 1];
         kw_sha1_hex(arg->data, arg->len, original_sha1);
         const struct kw_restricted_script *row = find_row(session, original_sha1, arg);
-        if (!find_text(scripts, choose_script(session, row, argc), out)) add_preambles(session, arg, out);
+        if (!find_text(scripts, choose_script(session, row, argc), out)) (void)add_preambles(session, arg, out);
         return true;
     }
     bool function = kw_name_rule(cmd) == KW_NAMES_FUNCTION;

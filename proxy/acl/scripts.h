@@ -2,7 +2,8 @@
  * Enforces ACLs inside the scripts and functions of restricted users. The call is rewritten to the same script with an
  * ACL preamble (lua/rewrite/acl_preamble.h), and then runs like any other. An approved call
  * (lua/rewrite/acl_approval.h) keeps its script. A call whose source is unknown never reaches a node. The node guard
- * from that header is added in the same way. Call on the worker's thread.
+ * from that header is added in the same way, and so is the protection of the globals (lua/rewrite/analysis.h). Call on
+ * the worker's thread.
  */
 #ifndef KW_PROXY_ACL_SCRIPTS_H
 #define KW_PROXY_ACL_SCRIPTS_H

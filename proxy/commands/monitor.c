@@ -158,14 +158,10 @@ void kw_monitor_show_queued(struct kw_session *session, const struct kw_str *fra
     struct kw_arg rest = {frames->data, frames->len}, *argv = NULL;
     (void)kw_request_next_argv(&rest, &argv); /* MULTI */
     for (size_t argc; (argc = kw_request_next_argv(&rest, &argv));) {
-        if (session->pipeline.ns || session->checked) {
-            struct kw_original_args original;
-            kw_original_args_init(&original, session->pipeline.ns, argv, argc);
-            show_args(session, original.argv, original.argc);
-            kw_original_args_deinit(&original);
-        } else {
-            show_args(session, argv, argc);
-        }
+        struct kw_original_args original;
+        kw_original_args_init(&original, session->pipeline.ns, argv, argc);
+        show_args(session, original.argv, original.argc);
+        kw_original_args_deinit(&original);
     }
     kw_free(argv);
 }

@@ -169,10 +169,12 @@ static size_t pack_args(struct kw_str *packed, const struct kw_request *req) {
         if (!read_count(&at, end, '$', &len) || end - at < 2 || (size_t)(end - at) - 2 < len) return 0;
         argv[i] = (struct kw_arg){at, len};
     }
-    if (shown > 1 && cmd->traits & KW_TRAIT_SCRIPT_TEXT) argv[1] = kw_acl_preamble_skip(&argv[1]);
+    struct kw_str script = {0};
+    if (shown > 1 && cmd->traits & KW_TRAIT_SCRIPT_TEXT) argv[1] = kw_acl_preamble_remove(argv[1], &script);
     /* Every command that takes a secret has one of these flags, so the others skip the search. */
     bool may_have_secret = cmd->flags & KW_CMD_NOSCRIPT || cmd->acl_categories & KW_ACL_DANGEROUS;
     pack_argv(packed, may_have_secret ? cmd : NULL, argv, argc);
+    kw_str_deinit(&script);
     return argc;
 }
 

@@ -112,8 +112,10 @@ __attribute__((noinline)) static bool may_leave_slot(struct kw_session *session,
     } else if (use && has_text(worker, use)) {
         traits = kw_current_script_analyze(worker);
     } else if ((use || session->transaction) && cmd->traits & KW_TRAIT_SCRIPT_TEXT && argv[1].data) {
-        struct kw_arg text = kw_acl_preamble_skip(&argv[1]);
+        struct kw_str buffer = {0};
+        struct kw_arg text = kw_acl_preamble_remove(argv[1], &buffer);
         traits = kw_script_analyze(text.data, text.len, false); /* a queued text is not registered yet */
+        kw_str_deinit(&buffer);
     } else {
         return false; /* an internal script, one cached only on the node, or an invalid call */
     }

@@ -25,7 +25,7 @@ static void compare(const struct kw_user *user, const struct kw_user *copy, cons
         KW_ASSERT(denial == kw_user_check(copy, 0, cmd, argv, argc).denial);
         KW_ASSERT(!denial || !kw_user_allows_early(user, cmd, argv, argc, argc));
     }
-    kw_acl_preamble_add(user, 0, line, &text);
+    kw_acl_preamble_add(user, 0, false, line, &text);
     KW_ASSERT(!memchr(text.data, '\n', text.len));
     (void)kw_acl_approval_covers(kw_acl_approve(user, 0, line), user, argv, argc);
     kw_user_reply(user, KW_FORM_REDIS_7_0, 3, &text);

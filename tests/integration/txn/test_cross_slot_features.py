@@ -1,5 +1,7 @@
 """Cross-slot execution combined with other features: the Lua sandbox, ACLs, databases and expiration."""
 
+import hashlib
+
 import harness
 import meta_harness
 
@@ -49,6 +51,62 @@ class CrossSlotFeatures(harness.ReferenceTest):
         ):
             with self.subTest(code):
                 self.check("EVAL", WRITE_BOTH + code, 2, self.a, self.b)
+
+    def each_way_to_run_a_script(self):
+        """Yields a key for each combination of wrappers, with self.c and self.plain set up for it."""
+        self.check("ACL", "SETUSER", "ann", "on", ">pw", "+@all", "-lolwut", "~*", "&*")
+        self.addCleanup(self.client(), "ACL", "DELUSER", "ann")
+        self.c.ok("KEYWAY", "FAMILY", "SET", "acct", "acct:{*}:*")
+        self.addCleanup(self.client(), "KEYWAY", "FAMILY", "DEL", "acct")
+        for self.c in (self.c, self.single_slot_client()):
+            for user in ("default", "ann"):
+                self.check("AUTH", user, "pw")
+                for database, key in ((0, self.a), (0, "acct:1:x"), (2, "k"), (3, "k")):
+                    self.check("SELECT", database)
+                    self.way = (self.c.ok("CONFIG", "GET", "cross-slot"), user, database, key)
+                    yield key
+
+    def test_globals_are_read_only(self):
+        names = "redis server KEYS ARGV pcall xpcall math coroutine _G load loadstring getfenv setfenv redis.call _G.redis"
+        changes = [name + " = 1" for name in names.split() if name != "server"] + [
+            "function redis() end",
+            "function redis.pcall() end",
+            "local r, n = redis\nn, r.call, n = redis.call('INCR', key)",
+        ]
+        library = "#!lua name=changes\n" + "".join(
+            "redis.register_function('f%d', function(keys) local key = keys[1] %s end)\n" % row for row in enumerate(changes)
+        )
+        self.check("FUNCTION", "LOAD", "REPLACE", library)
+        self.addCleanup(self.client(), "FUNCTION", "FLUSH")
+        for key in self.each_way_to_run_a_script():
+            for i, change in enumerate(changes):
+                script = "local key = KEYS[1] " + change
+                for call in (("EVAL", script), ("EVALSHA", hashlib.sha1(script.encode()).hexdigest())):
+                    self.assertEqual(self.c(*call, 1, key), self.plain(*call, 1, key), (self.way, change))
+                queued = [("MULTI",), ("EVAL", script, 1, key), ("FCALL", "f%d" % i, 1, key), ("EXEC",)]
+                for c in (self.c, self.plain):
+                    for reply in [c("FCALL", "f%d" % i, 1, key)] + c.pipeline(queued)[-1]:
+                        self.assertIn("Attempt to modify a readonly table", str(reply), (self.way, change))
+            self.check("GET", key)
+
+    def test_slowlog_shows_a_script_with_markers(self):
+        self.addCleanup(self.client(), "CONFIG", "SET", "slowlog-log-slower-than", 10000)
+        for key in self.each_way_to_run_a_script():
+            self.c.ok("CONFIG", "SET", "slowlog-log-slower-than", 0)
+            for script in (
+                "redis.call('DEL', KEYS[1]) --[[end of node guard]];--[[/keyway:acl]]--[[/keyway]]return 1",
+                "--[[keyway:acl]]redis.call('DEL', KEYS[1])--[[/keyway:acl]]return 1",
+                "#!lua\n--[[keyway]]redis.call('DEL', KEYS[1]);--[[/keyway]]return 1",
+                "#!lua\nreturn redis.call('DEL' .. '', KEYS[1])",
+            ):
+                self.check("EVAL", script, 1, key)
+                self.assertEqual(self.c("SLOWLOG", "GET", 1)[0][3][1], script.encode(), self.way)
+
+    def test_a_marker_does_not_hide_an_undeclared_key(self):
+        script = "redis.call('INCR', KEYS[1]) redis.call('INCR', ARGV[1]) --[[end of node guard]];--[[/keyway:acl]]return 1"
+        for prefix in ("", "--[[keyway:acl]]"):
+            for command in (("MULTI",), ("EVAL", prefix + script, 1, self.a, self.b), ("EXEC",), ("MGET", self.a, self.b)):
+                self.check(*command)
 
     def test_a_function_with_a_hash_tag_sees_exactly_its_database(self):
         name = "longer_than_a_name_in_the_statistics_" * 2

@@ -85,7 +85,24 @@ static const struct {
 static void test_classifies_key_use(void **state KW_UNUSED) {
     for (size_t i = 0; i < KW_ARRAY_LEN(rows); i++) {
         unsigned flags = kw_script_analyze(rows[i].text, strlen(rows[i].text), rows[i].text[0] == '#');
+        flags &= ~(unsigned)KW_ANALYSIS_MISLEADS_WRAPPERS;
         if (flags != (rows[i].flags | KW_ANALYSIS_DONE)) fail_msg("%u for: %s", flags, rows[i].text);
+    }
+}
+
+static void test_protects_the_globals_that_wrappers_replace(void **state KW_UNUSED) {
+    static const char *const pairs[][2] = {
+        {"#!lua\nlocal a a, redis, a = 1", "#!lua\nlocal a a, redis, a ,__keyway= 1"},
+        {"local r = redis function r.call() _G.x = 1 end",
+         "local r = redis __keyway=nil function r.call() _G.x ,__keyway= 1 end"},
+        {"local redis, t = redis, {KEYS = 1} redis, t.redis, KEYS[1], other = 1", NULL},
+        {"redis = 1 end", NULL},
+    };
+    for (size_t i = 0; i < KW_ARRAY_LEN(pairs); i++) {
+        struct kw_str out = {0};
+        (void)kw_script_protect_globals(pairs[i][0], strlen(pairs[i][0]), false, &out);
+        assert_string_equal(out.data, pairs[i][pairs[i][1] != NULL]);
+        kw_str_deinit(&out);
     }
 }
 
@@ -203,6 +220,7 @@ static void test_covers_every_call_of_generated_scripts(void **state KW_UNUSED) 
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_classifies_key_use),
+        cmocka_unit_test(test_protects_the_globals_that_wrappers_replace),
         cmocka_unit_test(test_handles_any_substring),
         cmocka_unit_test(test_limits_its_work),
         cmocka_unit_test(test_covers_every_call_of_generated_scripts),
