@@ -220,6 +220,16 @@ class OneSlot(UserScriptsTest):
         replies = [self.compare(rules, ["EVAL_RO", SCRIPTS[0], 1, key], exact=True) for key in (MINE, OTHER, MINE)]
         self.assertEqual(without_messages(replies), [b"1", "error", b"1"])
 
+    def test_an_approved_script_needs_permission_for_every_key(self):
+        """The first selector allows the call, but not GET. The second one allows GET, but only for one key."""
+        rules = "+eval ~* (+get ~%s)" % MINE
+        self.set_rules(rules)
+        for keys in ((MINE, OTHER), (OTHER, MINE), (MINE, MINE, OTHER)):
+            for index, key in enumerate(keys, 1):
+                reply = self.compare(rules, ["EVAL", "return redis.call('GET', KEYS[%d])" % index, len(keys), *keys])
+                self.assertEqual(reply == b"1", key == MINE, reply)
+                self.assertNotEqual(reply, b"hidden")
+
     def test_numbers_as_keys(self):
         rules = "+@all ~1* ~0.5"
         self.set_rules(rules)
