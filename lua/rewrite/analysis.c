@@ -630,6 +630,14 @@ static void parse_block(struct parser *p) {
     p->depth--;
 }
 
+bool kw_script_names_spublish(const char *text, size_t len) {
+    struct kw_lua_scan scan = {text, text + len};
+    for (struct kw_lua_token token; (token = kw_lua_next(&scan)).kind != KW_LUA_END;) {
+        if (token.kind == KW_LUA_STRING && kw_arg_is(&(struct kw_arg){token.data, token.len}, "spublish")) return true;
+    }
+    return false;
+}
+
 unsigned kw_script_protect_globals(const char *text, size_t len, bool is_library, struct kw_str *out) {
     size_t from = kw_script_skip_shebang(text, len);
     struct parser *p = kw_calloc(1, sizeof(*p));
@@ -648,6 +656,7 @@ unsigned kw_script_protect_globals(const char *text, size_t len, bool is_library
     unsigned flags = p->flags | (p->failed ? ANYTHING : KW_ANALYSIS_DONE);
     if (p->deleted && p->jumps) flags |= KW_ANALYSIS_USE_AFTER_DELETE;
     if (memmem(text, len, "randomseed", strlen("randomseed"))) flags |= KW_ANALYSIS_RANDOMSEED;
+    if (kw_script_names_spublish(text + from, len - from)) flags |= KW_ANALYSIS_SPUBLISH;
     if (p->failed) { /* a syntax error must quote the client's text */
         p->copied = text;
         kw_str_clear(&p->protected);

@@ -25,6 +25,7 @@ enum kw_script_analysis {
      * real preamble, so that its own text is never mistaken for one, and kw_script_protect_globals() is applied to it.
      */
     KW_ANALYSIS_MISLEADS_WRAPPERS = 1 << 5,
+    KW_ANALYSIS_SPUBLISH = 1 << 6, /* see kw_script_names_spublish() */
 };
 
 /*
@@ -39,5 +40,8 @@ unsigned kw_script_analyze(const char *text, size_t len, bool is_library);
  * raises its own read-only table error. Line numbers do not change.
  */
 unsigned kw_script_protect_globals(const char *text, size_t len, bool is_library, struct kw_str *out);
+
+/* Returns true if a string in the text is the name of SPUBLISH. This is much faster than the analysis. */
+bool kw_script_names_spublish(const char *text, size_t len);
 
 #endif

@@ -92,14 +92,31 @@ static bool has_text(struct kw_worker *worker, const struct kw_script_stat *use)
     return use->known == kw_scripts_changes(scripts) || kw_scripts_touch(scripts, use->name);
 }
 
+/* Returns true if the script names SPUBLISH, or may take that name from its arguments. */
+static bool may_call_spublish(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
+                              size_t argc) {
+    unsigned traits = kw_current_script_analyze(session->worker);
+    bool is_queued_text = session->transaction && !session->worker->scripts.use && cmd->traits & KW_TRAIT_SCRIPT_TEXT &&
+                          argv[1].data && !kw_db_script_args_start(argv, argc);
+    if (is_queued_text ? kw_script_names_spublish(argv[1].data, argv[1].len) : traits & KW_ANALYSIS_SPUBLISH)
+        return true;
+    for (size_t i = 3; (is_queued_text || traits & KW_ANALYSIS_NODE_WIDE) && i < argc; i++) {
+        if (kw_arg_is(&argv[i], "spublish")) return true;
+    }
+    return false;
+}
+
 __attribute__((noinline)) static bool may_leave_slot(struct kw_session *session, const struct kw_command *cmd,
                                                      const struct kw_arg *argv, size_t argc,
                                                      const struct kw_plan *plan) {
     struct kw_worker *worker = session->worker;
     const struct kw_namespace *ns = session->pipeline.ns ? kw_namespace_get(session->pipeline.ns) : NULL;
-    if (!kw_cross_slot_is_on(session) || (ns && kw_namespace_is_single_slot(ns))) return false;
+    if (!kw_cross_slot_is_on(session)) return false;
     if (worker->topology ? worker->topology->standalone : !worker->server->meta_sync) return false;
     if (!is_script(cmd)) return !ns && kw_command_has_sort_patterns(cmd, argv, argc);
+    /* A shard channel keeps its name, so its slot is not that of the database or of a declared key. */
+    if (ns && may_call_spublish(session, cmd, argv, argc)) return kw_script_numkeys_is_valid(&argv[2], argc);
+    if (ns && kw_namespace_is_single_slot(ns)) return false;
     /* Where names are mapped, a SORT with patterns has been rewritten as a script. */
     size_t cmd_index = ns ? kw_db_script_args_start(argv, argc) : 0;
     if (cmd_index && (kw_arg_is(&argv[cmd_index], "sort") || kw_arg_is(&argv[cmd_index], "sort_ro"))) return true;
@@ -129,7 +146,7 @@ bool kw_cross_slot_may_leave_slot(struct kw_session *session, const struct kw_co
     const struct kw_script_stat *use =
         worker->scripts.uses ? kw_script_stat_deref(worker->scripts.uses, worker->scripts.use) : NULL;
     if (use && cmd->traits & (KW_TRAIT_SCRIPT_TEXT | KW_TRAIT_SCRIPT_DIGEST) && !use->function && use->analysis &&
-        !(use->analysis & KW_ANALYSIS_UNDECLARED_KEYS))
+        !(use->analysis & (KW_ANALYSIS_UNDECLARED_KEYS | KW_ANALYSIS_SPUBLISH)))
         return false;
     return may_leave_slot(session, cmd, argv, argc, plan);
 }

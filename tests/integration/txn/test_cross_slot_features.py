@@ -102,6 +102,26 @@ class CrossSlotFeatures(harness.ReferenceTest):
                 self.check("EVAL", script, 1, key)
                 self.assertEqual(self.c("SLOWLOG", "GET", 1)[0][3][1], script.encode(), self.way)
 
+    def test_a_script_publishes_to_a_shard_channel(self):
+        channels = [self.cluster.key(shard, "channel") for shard in range(self.PRIMARIES)] + ["acct:1:channel"]
+        subscribers = {channel: self.client() for channel in channels}
+        for channel, subscriber in subscribers.items():
+            subscriber.ok("SSUBSCRIBE", channel)
+        body = "redis.call('SET', 'n', 1) redis.call('SPUBLISH', ARGV[1], 'hello') return redis.call('INCR', 'n')"
+        self.c.ok("FUNCTION", "LOAD", "REPLACE", "#!lua name=send\nredis.register_function('send', function(_, ARGV) %s end)" % body)
+        self.addCleanup(self.client(), "FUNCTION", "FLUSH")
+        for _ in self.each_way_to_run_a_script():
+            for channel in channels if self.way[0][1] == b"yes" else []:
+                for call, reply in (
+                    (("EVAL", body, 0, channel), 2),
+                    (("FCALL", "send", 0, channel), 2),
+                    (("EVAL", "redis.call('spublish', KEYS[1], 'hello') return 2", 1, channel), 2),
+                    (("EVAL", "redis.call(unpack(ARGV))", 0, "SPUBLISH", channel, "hello"), None),
+                ):
+                    self.assertEqual(self.c(*call), reply, (self.way, call))
+                    self.assertEqual(self.c.pipeline([("MULTI",), call, ("EXEC",)])[-1], [reply], (self.way, call))
+                    self.assertEqual(subscribers[channel].read_n(2), [[b"smessage", channel.encode(), b"hello"]] * 2)
+
     def test_a_marker_does_not_hide_an_undeclared_key(self):
         script = "redis.call('INCR', KEYS[1]) redis.call('INCR', ARGV[1]) --[[end of node guard]];--[[/keyway:acl]]return 1"
         for prefix in ("", "--[[keyway:acl]]"):
