@@ -21,7 +21,7 @@ enum {
     CONFLICTS_BEFORE_RESERVING = 2,
     MAX_RELEASE_RETRIES = 8, /* the sweeper releases the rest */
     MAX_WAIT_CHAIN = 32,
-    NEW_KEYS_PER_HOP = 100, /* for 'cross-slot-max-hops', which must not stop a long loop that makes progress */
+    NEW_KEYS_PER_HOP = 10, /* for 'cross-slot-max-hops', which must not stop a long loop that makes progress */
     MAX_PREFIX_BYTES = 128,
     WATCHED_DEADLINE_MS = 4000,
     MAX_DEADLINE_MS = 16000,
@@ -228,7 +228,7 @@ static enum kw_txn_phase choose_with_locks(struct kw_txn *txn) {
     txn->tries_reads = false;
     txn->wants_token |= txn->options.client_watches && txn->program.has_undeclared;
     txn->attempt.has_token = txn->wants_token && !txn->token_failed;
-    txn->attempt.excludes_all = txn->attempt.has_token && kw_txn_token_prefix(txn).len == 0;
+    txn->attempt.token_len = kw_txn_token_prefix(txn).len;
     txn->attempt.locks_home = txn->options.client_watches;
     return KW_PHASE_LOCKING;
 }
@@ -255,9 +255,9 @@ static void start_attempt(struct kw_txn *txn, const struct kw_txn_time *time) {
     advance(txn, txn->attempt.can_lock ? choose_with_locks(txn) : choose_without_locks(txn, time, reason));
     snprintf(txn->id, sizeof(txn->id), "%lld-%u-%c-%s.%u", time->wall_ms + txn->skew_ms + txn->deadline_ms,
              txn->home_slot,
-             txn->attempt.excludes_all ? 'T'
-             : txn->attempt.has_token  ? 'P'
-                                       : 'N',
+             !txn->attempt.has_token  ? 'N'
+             : txn->attempt.token_len ? 'P'
+                                      : 'T',
              txn->options.name, txn->summary.attempts);
 }
 
@@ -537,7 +537,7 @@ static void end_confirming(struct kw_txn *txn, const struct kw_txn_time *time) {
     }
     memcpy(txn->wait.inspected, txn->wait.holder, sizeof(txn->wait.inspected));
     txn->wait.chain_length = 0;
-    txn->wait.is_victim = !txn->attempt.excludes_all;
+    txn->wait.is_victim = true;
     advance(txn, KW_PHASE_INSPECTING);
 }
 
@@ -554,16 +554,21 @@ static void break_deadlock(struct kw_txn *txn) {
     advance(txn, KW_PHASE_HOPPING);
 }
 
-/* Follows the chain of waiting transactions. In a cycle, the victim is the youngest one without the widest token. */
-static void end_inspecting(struct kw_txn *txn, bool had_step) {
+/* The victim is a transaction without a token, or else one that has left its prefix. Among equals, it is the youngest.
+ */
+bool kw_txn_yields(const struct kw_txn *txn, bool other_has_left_prefix) {
     struct kw_txn_id_fields other;
-    if (txn->wait.chain_length++ == 0 && kw_txn_parse_id(txn->wait.holder, &other))
-        txn->wait.is_victim &= other.excludes_all || strcmp(txn->wait.holder, txn->id) < 0;
-    if (!had_step || txn->status != KW_STATUS_OK || txn->wait.chain_length > MAX_WAIT_CHAIN ||
-        !kw_txn_parse_id(txn->wait.inspected, &other)) {
+    int own_rank = txn->attempt.has_token ? 2 - kw_txn_has_left_prefix(txn) : 0;
+    int other_rank = kw_txn_parse_id(txn->wait.inspected, &other) && other.has_token ? 2 - other_has_left_prefix : 0;
+    return own_rank == other_rank ? strcmp(txn->wait.inspected, txn->id) < 0 : own_rank < other_rank;
+}
+
+/* Follows the chain of waiting transactions, to find out whether it is a cycle. */
+static void end_inspecting(struct kw_txn *txn, bool had_step) {
+    if (!had_step || txn->status != KW_STATUS_OK || ++txn->wait.chain_length > MAX_WAIT_CHAIN ||
+        !kw_txn_parse_id(txn->wait.inspected, &(struct kw_txn_id_fields){0})) {
         advance(txn, KW_PHASE_ACQUIRING);
     } else if (strcmp(txn->wait.inspected, txn->id) != 0) {
-        txn->wait.is_victim &= other.excludes_all || strcmp(txn->wait.inspected, txn->id) < 0;
         advance(txn, KW_PHASE_INSPECTING);
     } else if (txn->wait.is_victim) {
         break_deadlock(txn);
@@ -668,7 +673,7 @@ static struct kw_txn *create_for_id(const struct kw_arg *id, struct kw_txn_progr
     memcpy(txn->id, text, sizeof(text));
     txn->home_slot = fields.home_slot;
     txn->attempt.has_token = fields.has_token;
-    txn->attempt.excludes_all = fields.excludes_all;
+    txn->attempt.token_len = fields.excludes_all ? 0 : SIZE_MAX;
     *deadline_ms = fields.deadline_ms;
     return txn;
 }

@@ -71,9 +71,9 @@ struct kw_txn_attempt {
     uint64_t started_us;
     struct kw_slot_set locked; /* slots where it may hold locks */
     bool can_lock, has_token;
-    bool excludes_all; /* its token has an empty prefix */
-    bool distributed;  /* it took locks before BEGIN */
-    bool locks_home;   /* also on the home shard */
+    size_t token_len; /* of its token's prefix; SIZE_MAX if that is unknown */
+    bool distributed; /* it took locks before BEGIN */
+    bool locks_home;  /* also on the home shard */
     bool committed;
     bool retry_after_release;
 };
@@ -152,6 +152,14 @@ struct kw_txn {
 static inline unsigned kw_txn_shard(const struct kw_txn *txn, unsigned slot) {
     return txn->options.cluster.shard_of(txn->options.cluster.ctx, slot);
 }
+
+/* Returns true if the attempt has a token, and has used a key outside that token's prefix. */
+static inline bool kw_txn_has_left_prefix(const struct kw_txn *txn) {
+    return txn->attempt.has_token && txn->prefix.len < txn->attempt.token_len;
+}
+
+/* Returns true if this transaction, rather than wait.inspected, should be the victim of a deadlock between them. */
+bool kw_txn_yields(const struct kw_txn *txn, bool other_has_left_prefix);
 
 /* Shortens txn->prefix until it covers the key, which may also be a prefix. */
 void kw_txn_cover_key(struct kw_txn *txn, struct kw_arg key);

@@ -166,7 +166,9 @@ static void take_success(struct kw_txn *txn, const struct kw_txn_step *step, str
     case KW_PHASE_CONFIRMING: txn->hops.at_home = kw_resp_take_integer(reader) != 0; break;
     case KW_PHASE_INSPECTING:
         text = kw_resp_take_string(reader);
-        take_id(txn->wait.inspected, &text);
+        bool has_left = kw_starts_with(text.data, text.len, "!"); /* see put_renewal() */
+        txn->wait.is_victim &= kw_txn_yields(txn, has_left);
+        take_id(txn->wait.inspected, &(struct kw_arg){text.data + has_left, text.len - has_left});
         break;
     default: mark_step_slots(txn, step, false);
     }

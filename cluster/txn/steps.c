@@ -422,11 +422,15 @@ static void plan_acquire(struct kw_txn *txn) {
     put_text(step, txn->hops.nonce);
 }
 
+/* A leading '!' tells other coordinators that this transaction has left its prefix. */
 static void put_renewal(const struct kw_txn *txn, struct kw_txn_step *step) {
+    char waits_for[KW_TXN_ID_SIZE + 1];
+    snprintf(waits_for, sizeof(waits_for), "%s%s", txn->wait.holder[0] && kw_txn_has_left_prefix(txn) ? "!" : "",
+             txn->wait.holder);
     struct header header = new_header(txn, "renew");
     put_header(step, &header, txn->program.resp);
     put_number(step, txn->hops.count);
-    put_text(step, txn->wait.holder);
+    put_text(step, waits_for);
 }
 
 struct kw_txn_step *kw_txn_renewal_step(struct kw_txn *txn) {

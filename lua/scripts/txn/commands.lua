@@ -87,7 +87,10 @@ local function dispatch_slowly(...)
     suspend({ 'RESTART' }) -- the node does not allow temporary keys in a read-only call
   end
   hop.emulate = hop.emulate or create_emulator(false)
-  return blocking_error(args, keys) or hop.emulate(args, keys, writes)
+  is_emulating = true
+  local reply = blocking_error(args, keys) or hop.emulate(args, keys, writes)
+  is_emulating = false
+  return reply
 end
 
 -- Commands of a client --------------------------------------------------------------------------------------------
@@ -106,6 +109,7 @@ local function run_emulated_frame(frame)
   if not keys[1] then
     return invoke(args[1], nil, nil, false, run_frame, frame, writes) -- the server reports what is wrong
   end
+  is_emulating = true
   local reply = create_emulator(true)(args, keys, writes)
   return type(reply) == 'table' and reply.client_reply or { reply }
 end

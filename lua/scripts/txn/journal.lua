@@ -13,6 +13,7 @@ local position
 local past -- by position: the names, keys and replies that earlier hops have recorded; nil if there are none
 local log, log_length -- hop.log and its length
 local deferred_key
+local is_emulating -- the calls are not the script's own, and may use another protocol
 local loop -- the functions of loops.lua, once the command has taken many hops
 
 -- Returns a recorded reply, if the script is making the same call as before.
@@ -170,7 +171,7 @@ end
 -- Starts the journal of a command. `segments` are the logs of the earlier hops.
 local function open_journal(segments)
   position, log, log_length, deferred_key, past, loop = 0, {}, 0, nil, nil, nil
-  hop.log = log
+  hop.log, is_emulating = log, false
   if segments and segments[1] then
     past = { names = {}, keys = {}, replies = {}, last_use = {}, last_flush = 0 }
     for _, segment in ipairs(segments) do

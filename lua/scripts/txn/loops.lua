@@ -7,17 +7,20 @@
 -- position in place of a name.
 
 local MAX_ITERATION_CALLS = 32
-local COUNTER_LOOKAHEAD = 4 -- times the calls so far
+local LOOKAHEAD = 8 -- iterations for each call so far, because the loop may end early
+local MAX_LOOKAHEAD = 10000
+local MAX_PREFETCHED_BYTES = 4000000 -- per hop
 local STRIDES = { -1, 2, 1 } -- the last one that fits wins
 local NONE = {}
 
 local last_write = {} -- positions, by key
+local prefetched_bytes = 0
 local keys_at, reads_at, writes_at = {}, {}, {} -- by position
 
 -- Writes ----------------------------------------------------------------------------------------------------------
 
 local function to_integer(value)
-  local text = tostring(value)
+  local text = type(value) == 'number' and format('%.17g', value) or tostring(value)
   return #text < 15 and (text == '0' or find(text, '^%-?[1-9]%d*$')) and tonumber(text) or nil
 end
 
@@ -67,7 +70,7 @@ local PREDICTABLE = {
   zrem = { 3, 'ZSCORE', one_if_present, 3 },
 }
 
--- Returns the read that determines a call's reply, or nil. For a write, also returns the function from PREDICTABLE.
+-- Returns the read that determines a call's reply, or nil, as for SRANDMEMBER. For a write, also returns its function.
 local function read_for(key, writes, ...)
   local args, count = { ... }, select('#', ...)
   for i = 1, count do
@@ -75,8 +78,9 @@ local function read_for(key, writes, ...)
       return nil
     end
   end
-  local rule = writes and PREDICTABLE[lower(args[1])]
-  if args[2] ~= key or writes and not (rule and rule[1] == count) then
+  local name = lower(args[1])
+  local rule = writes and PREDICTABLE[name]
+  if args[2] ~= key or find(name, 'rand', 1, true) or writes and not (rule and rule[1] == count) then
     return nil
   end
   return rule and { rule[2], key, args[rule[4]] } or args, rule and rule[3]
@@ -93,7 +97,7 @@ end
 -- Takes the arguments of attempt(). Returns true and the reply if a prefetched read determines it.
 local function intercept(name, key, other_keys, writes, action, ...)
   local read, predict, id, is_valid
-  if key and not other_keys and action == try then
+  if key and not other_keys and action == try and not is_emulating then
     read, predict = read_for(key, writes, ...)
   end
   if read and not past.names[position] then
@@ -122,12 +126,20 @@ local function intercept(name, key, other_keys, writes, action, ...)
     return true, reply
   elseif writes then
     prepare_write(key)
-    try(...) -- earlier hops have continued with the predicted reply
+    local result = try(...) -- earlier hops have continued with the predicted reply
+    if is_error(result) then
+      hop.failure = result
+      suspend()
+    end
   end
   return true, record(name, key, reply)
 end
 
 -- Guessing the next keys ------------------------------------------------------------------------------------------
+
+local function lookahead()
+  return math.min(LOOKAHEAD * position, MAX_LOOKAHEAD)
+end
 
 -- Describes the loop if `key` contains an element of `list`, and a recent key has a neighbor of it in the same place.
 local function match_list(list, key, recent)
@@ -163,7 +175,7 @@ local function find_loop(key)
   end
   local number = to_integer(match(key, '(%d+)%D*$'))
   local found = number and match_list({ tostring(number - 1), tostring(number) }, key, recent)
-  for i = 1, found and COUNTER_LOOKAHEAD * position or 0 do
+  for i = 1, found and lookahead() or 0 do
     found.list[i + 2] = tostring(number + i)
   end
   return found
@@ -198,7 +210,10 @@ end
 
 local function prefetch_template(template, found, previous)
   local list, stride, is_first = found.list, found.stride, true
-  for i = found.index + stride, stride > 0 and #list or 1, stride do
+  for i = found.index + stride, found.index + stride * lookahead(), stride do
+    if list[i] == nil or prefetched_bytes > MAX_PREFETCHED_BYTES then
+      return
+    end
     local key = type(list[i]) == 'string' and template.before .. list[i] .. template.after
     key = key and not is_internal(key) and key
     if key and hop.watched and not hop.watched[key] then
@@ -214,6 +229,8 @@ local function prefetch_template(template, found, previous)
       end
       is_first = false
       record(position, false, try(unpack(read)), id)
+      local stored = log[log_length]
+      prefetched_bytes = prefetched_bytes + (type(stored) == 'table' and #stored[1] or type(stored) == 'string' and #stored or 0)
     end
   end
 end

@@ -365,6 +365,24 @@ class HeldTransactions(FaultTest):
         self.assertEqual(winner, 102)
         self.assertEqual(sorted(self.balances()), [101, 102])
 
+    def test_a_script_that_stays_in_its_prefix_is_not_the_victim_of_a_deadlock(self):
+        """The other script is older. It has either no token, or one of another prefix."""
+        a, b = "queue:1:" + self.a, "queue:1:" + self.b
+        script = "redis.call('INCR', ARGV[1]) return redis.call('INCR', ARGV[2]) -- %s"
+        for kind, usual in (("no token", "queue:2:" + self.b), ("other token", "queue:2:" + self.cluster.key(OTHER))):
+            with self.subTest(kind):
+                regular, first = ("EVAL", script % "regular", 1, a, a, b), "queue:2:" + self.b
+                self.assertNoErrors(self.c.pipeline([regular] * 10 + [("EVAL", script % kind, 1, first, first, usual)] * 10))
+                wait_until(lambda: not any(has_locks(self.cluster.primary_of(shard)) for shard in range(3)), what="the releases")
+                self.freeze(self.home, self.participant)
+                intruder = send(self.client(), [("EVAL", script % kind, 1, first, b, a)])
+                wait_until(lambda: has_record(self.participant), what="the intruder to commit")
+                reply = send(self.c, [regular])
+                wait_until(lambda: has_record(self.home), what="the regular script to commit")
+                self.thaw(self.home, self.participant)
+                self.assertNoErrors([reply()])
+                self.assertError(intruder(), "DEADLOCK")
+
     def test_scripts_wait_only_for_the_tokens_of_related_prefixes(self):
         def key(prefix, shard):
             return prefix + ":" + self.cluster.key(shard, "")

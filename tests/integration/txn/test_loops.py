@@ -95,6 +95,32 @@ class Loops(ComparisonTest):
             self.fill(ids, rng.sample(range(40, 70), 2))
             self.run_and_compare(loop(SOURCES["arguments"], calls, rng.choice(["call", "pcall"])), ids)
 
+    def test_a_number_that_only_looks_like_an_integer_fails(self):
+        ids = list(range(100))
+        for call in ("'INCRBY', 'string:' .. id, id == '80' and 1.1 * 100 or 1", "'EXPIRE', 'string:' .. id, 3000 * 1.1"):
+            self.fill(ids)
+            self.run_and_compare(loop(SOURCES["arguments"], [call], "pcall"), ids)
+
+    def test_random_replies_are_not_reused(self):
+        self.assertNoErrors(self.c.pipeline([("SADD", "set:%d" % id_, "a", "b") for id_ in range(100)]))
+        script = """for id = 0, 99 do
+            local first, tries = redis.call('SRANDMEMBER', 'set:' .. id), 0
+            repeat tries = tries + 1 until tries == 60 or redis.call('SRANDMEMBER', 'set:' .. id) ~= first
+            if tries == 60 then return id end
+        end"""
+        self.assertIsNone(self.c("EVAL", script, 0))
+
+    def test_an_emulated_command_does_not_change_the_protocol_of_other_calls(self):
+        ids = list(range(100))
+        self.fill(ids)
+        body = "redis.call('SORT_RO', 'list:' .. id, 'ALPHA', 'GET', '#') out[#out + 1] = type(redis.call('HGETALL', 'hash:' .. id).map)"
+        self.run_and_compare("redis.setresp(3) local out = {} %s %s end return out" % (SOURCES["arguments"], body), ids)
+
+    def test_a_loop_that_ends_early_locks_few_keys(self):
+        before = sum(node.calls("hset") for node in self.cluster.nodes)
+        self.c.ok("EVAL", "for i = 1, 40 do redis.call('SET', 'key:' .. ARGV[i], 1) end", 0, *range(5000))
+        self.assertLess(sum(node.calls("hset") for node in self.cluster.nodes) - before, 600)
+
     def test_a_flush_invalidates_the_prefetched_replies(self):
         ids = list(range(100))
         self.fill(ids)
