@@ -70,11 +70,11 @@ bool kw_script_is_restricted(const struct kw_session *session, const struct kw_c
     enum kw_name_rule rule = kw_name_rule(cmd);
     if (!kw_name_rule_runs_script(rule)) return false;
     if (session->user->restricts_scripts) return true;
-    if (rule != KW_NAMES_FUNCTION)
-        return kw_current_script_effects(worker, cmd, worker->argv) & reasons_to_rewrite(session);
-    /* A function is protected when it is turned into a script. */
-    return is_confined(session) && !kw_library_has(&worker->argv[1]) &&
-           kw_current_script_effects(worker, cmd, worker->argv) & KW_ANALYSIS_NODE_WIDE;
+    unsigned effects = kw_current_script_effects(worker, cmd, worker->argv);
+    if (!(effects & (KW_ANALYSIS_MISLEADS_WRAPPERS | KW_ANALYSIS_NODE_WIDE))) return false;
+    if (rule != KW_NAMES_FUNCTION) return effects & reasons_to_rewrite(session);
+    /* A function's globals are protected when it is turned into a script. */
+    return effects & KW_ANALYSIS_NODE_WIDE && is_confined(session) && !kw_library_has(&worker->argv[1]);
 }
 
 /* Returns false if the preamble serves only to check the user's permissions. */
