@@ -23,7 +23,7 @@ static bool is_txn_step(const struct kw_request *req) {
 }
 
 static bool is_native_function(const struct kw_request *req) {
-    if (req->flags & (KW_REQF_INTERNAL | KW_REQF_EVALSHA)) return false;
+    if (!req->cmd || req->flags & (KW_REQF_INTERNAL | KW_REQF_EVALSHA)) return false;
     return !(req->cmd->traits & (KW_TRAIT_SCRIPT_TEXT | KW_TRAIT_SCRIPT_DIGEST));
 }
 
