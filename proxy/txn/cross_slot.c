@@ -23,6 +23,7 @@
 #include "lua/rewrite/acl_preamble.h"
 #include "lua/rewrite/analysis.h"
 #include "lua/rewrite/database_scripts.h"
+#include "lua/rewrite/keyspace_preamble.h"
 #include "lua/rewrite/shebang.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
@@ -92,6 +93,18 @@ static bool has_text(struct kw_worker *worker, const struct kw_script_stat *use)
     return use->known == kw_scripts_changes(scripts) || kw_scripts_touch(scripts, use->name);
 }
 
+/* Analyzes a script without its preambles. */
+static unsigned analyze_client_text(struct kw_arg text) {
+    struct kw_str unmapped = {0}, unchecked = {0};
+    if (kw_keyspace_preamble_remove(text.data, text.len, &unmapped))
+        text = (struct kw_arg){unmapped.data, unmapped.len};
+    text = kw_acl_preamble_remove(text, &unchecked);
+    unsigned traits = kw_script_analyze(text.data, text.len, false);
+    kw_str_deinit(&unmapped);
+    kw_str_deinit(&unchecked);
+    return traits;
+}
+
 /* Returns true if the script names SPUBLISH, or may take that name from its arguments. */
 static bool may_call_spublish(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
                               size_t argc) {
@@ -129,10 +142,7 @@ __attribute__((noinline)) static bool may_leave_slot(struct kw_session *session,
     } else if (use && has_text(worker, use)) {
         traits = kw_current_script_analyze(worker);
     } else if ((use || session->transaction) && cmd->traits & KW_TRAIT_SCRIPT_TEXT && argv[1].data) {
-        struct kw_str buffer = {0};
-        struct kw_arg text = kw_acl_preamble_remove(argv[1], &buffer);
-        traits = kw_script_analyze(text.data, text.len, false); /* a queued text is not registered yet */
-        kw_str_deinit(&buffer);
+        traits = analyze_client_text(argv[1]); /* a queued text is not registered yet */
     } else {
         return false; /* an internal script, one cached only on the node, or an invalid call */
     }
