@@ -196,12 +196,28 @@ static bool crosses_slots(rm_context *context, rm_string **argv, int argc) {
     return crosses && (rm.GetContextFlags(context) & RM_IS_CLUSTER);
 }
 
+/* Returns false for a module's command, and for any command that the server does not describe. */
+static bool is_built_in(rm_context *context, kw_text name) {
+    static char known[256][32]; /* a cache, by a hash of the name */
+    char *entry = known[kw_text_slot(name) % 256];
+    if (entry[0] && kw_text_is(name, entry)) return true;
+    size_t length = 0;
+    rm_reply *reply = rm.Call(context, "COMMAND", "cb", "INFO", name.bytes, name.length);
+    const char *info = reply ? rm.CallReplyProto(reply, &length) : "";
+    bool built_in = length > 0 && info[0] == '*' && !memmem(info, length, "+module\r\n", strlen("+module\r\n"));
+    if (built_in && memchr(info + 1, '*', length - 1)) snprintf(entry, sizeof *known, "%s", name.bytes);
+    if (reply) rm.FreeCallReply(reply);
+    return built_in;
+}
+
 static void reply_with_raw_result(rm_context *context, const char *format, rm_string **argv, size_t argc) {
     static bool running; /* unbounded recursion would overflow the stack */
     kw_text name = kw_text_of(argv[0]);
     const char *error = NULL;
     if (running || memchr(name.bytes, '\0', name.length))
         error = "-ERR unknown command\r\n";
+    else if (kw_step_is_running && !is_built_in(context, name)) /* outside a script, it may try to block */
+        error = "-ERR a module's command cannot run in a step\r\n";
     else if (crosses_slots(context, argv, (int)argc)) /* the servers handle this case differently */
         error = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
     if (error) {

@@ -90,6 +90,7 @@ void kw_txn_program_add_command(struct kw_txn_program *program, const struct kw_
     program->writes |= writes;
     program->needs_memory |= (cmd->flags & KW_CMD_DENYOOM) != 0;
     program->has_undeclared |= has_patterns;
+    program->needs_hops |= (cmd->flags & KW_CMD_MODULE) != 0; /* it may block, unless it runs in a script */
     if (argc > program->max_argc && (!emulated || !cmd->keys_simple)) program->max_argc = argc;
     /* LMOVE and similar commands finish at their destination. Starting there too saves a hop. */
     if (program->command_count == 1 && program->key_count == 2 && is_move(cmd)) program->home_key = 1;

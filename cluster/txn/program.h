@@ -60,7 +60,7 @@ struct kw_txn_program {
     size_t max_argc;
     int resp;
     bool is_multi;       /* the reply is an array of the commands' replies */
-    bool needs_hops;     /* false for a batch, whose commands each use one slot */
+    bool needs_hops;     /* false for a batch, whose commands are built in and each use one slot */
     bool writes;         /* some command other than a script writes */
     bool script_writes;  /* some script is allowed to write */
     bool needs_memory;   /* some command is rejected above maxmemory */

@@ -575,6 +575,10 @@ class Commands(ModuleTest):
         self.assertError(self.c("EVAL", CALL, 0, "KW.STEP", *step), "not allowed")
         self.assertEqual(self.admin("MGET", self.a, self.b), [b"1", None])
 
+    def test_step_runs_no_command_of_a_module(self):
+        replies = self.c.ok("KW.STEP", *self.batch(encode("KW.SLOTS", 0), encode("PING"), encode("kw.slots", 0)))[1]
+        self.assertEqual([b"module's command" in reply for reply in replies], [True, False, True])
+
     def test_malformed_steps(self):
         step = self.batch(encode("INCR", self.a))
         broken = [step[:length] for length in range(len(step))] + [step + ["extra"]]
