@@ -2,7 +2,8 @@
 Count the instructions that GET and SET cost a primary that holds a lease, next to the module of an earlier commit.
 
 Each primary has one replica and an append-only file. It runs under callgrind, which slows requests but not timers. So
-the work of timers and of the cluster bus is counted per second, on an idle node, and is spread over --rate commands.
+the work of timers, of the cluster bus and of the lease file is counted per second, on an idle node, and is spread over
+--rate commands.
 """
 
 import argparse
@@ -17,7 +18,7 @@ import cost_meter
 import harness
 
 WORKLOADS = [(command, depth) for command in ("get", "set") for depth in (1, 50)]
-PERIODIC = re.compile(r"^ *([\d,]+) .*:(?:serverCron|moduleTimerHandler|clusterReadHandler) ", re.M)
+PERIODIC = re.compile(r"^ *([\d,]+) (?:.*:(?:serverCron|moduleTimerHandler|clusterReadHandler) |.* /\S*:kw_aof_update\b)", re.M)
 IDLE_SECONDS = 2
 
 
