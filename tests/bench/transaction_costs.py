@@ -1,5 +1,6 @@
 """The rows of `./dev bench transactions` that measure fixed costs: instructions, round trips, tokens and loops."""
 
+import contextlib
 import os
 import statistics
 import time
@@ -31,7 +32,8 @@ class Keyway:
             for node in self.primaries if round_trip else ():
                 self.add_distance(node, round_trip)
             self.meta = meta_harness.MetaCluster(1, {"move-together-for": 0, **meta_harness.LONG_TIMEOUTS})
-            self.meta.attach(self.cluster)
+            with mock.patch.object(self.meta, "wait_in_sync") if BASELINE in bin_dir else contextlib.nullcontext():  # it has no such set
+                self.meta.attach(self.cluster)
             settings = {"workers": 1, "request-timeout": 60000, "meta-nodes": self.meta.addresses(), "meta-secret": meta_harness.SECRET}
             self.proxy = harness.Proxy(None, settings)
         self.client = self.proxy.client(timeout=120)
