@@ -354,8 +354,7 @@ static void step_reply_error(const char *text) {
     rm.ReplyWithError(step.context, text);
 }
 
-/* KW.STEP|KW.STEP_RO step argument... It declares no key, or newer servers would look for all keys in that key's slot.
- */
+/* KW.STEP|KW.STEP_RO step argument... With a declared key, newer servers would look for all keys in its slot. */
 static int step_command(rm_context *context, rm_string **argv, int argc) {
     const kw_step_server server = {.call = step_call,
                                    .run = step_run,

@@ -554,8 +554,7 @@ static void break_deadlock(struct kw_txn *txn) {
     advance(txn, KW_PHASE_HOPPING);
 }
 
-/* The victim is a transaction without a token, or else one that has left its prefix. Among equals, it is the youngest.
- */
+/* The victim is the youngest transaction without a token, or else the youngest one that has left its prefix. */
 bool kw_txn_yields(const struct kw_txn *txn, bool other_has_left_prefix) {
     struct kw_txn_id_fields other;
     int own_rank = txn->attempt.has_token ? 2 - kw_txn_has_left_prefix(txn) : 0;

@@ -3,8 +3,8 @@
 -- When such a loop is suspended, the hop guesses its next keys, locks the local ones, and prefetches the reads that the
 -- last iteration has made. A later hop on any shard uses such a reply, unless the script has written to the key since.
 -- A prefetched read also determines the reply of some writes, which are then deferred until a hop reaches their shard.
--- A wrong guess costs only time. In the journal, a prefetched read has its arguments in place of a position, and its
--- position in place of a name.
+-- A wrong guess costs only time. The journal indexes a prefetched read by its arguments instead of its position, and
+-- stores the position in the name field.
 
 local MAX_ITERATION_CALLS = 32
 local LOOKAHEAD = 8 -- iterations for each call so far, because the loop may end early
