@@ -346,9 +346,13 @@ static bool outranks(const struct kw_failover_input *input, const struct kw_fail
     return lead != LEAD_NONE || (!input->paused && !input->durable && !check_candidate(input, replica));
 }
 
-/* The primary of an empty shard is not replaced. */
+/*
+ * The primary of an empty shard is not replaced. The decision to keep a primary is final, because it empties the
+ * in-sync set. The primary's keys can still expire or leave with their slots, and no replica could then replace it.
+ */
 bool kw_failover_may_keep(const struct kw_failover_input *input, unsigned primary) {
     const struct kw_failover_node *node = &input->nodes[primary];
+    if (node->kept) return true;
     for (unsigned i = 0; i < input->count && is_primary(input, primary); i++) {
         if (i != primary && input->nodes[i].primary_index == (int)primary && outranks(input, &input->nodes[i], node))
             return false;

@@ -29,6 +29,7 @@ struct kw_failover_node {
     enum kw_sync sync;               /* a replica's place in the in-sync set */
     uint64_t history;                /* of a member; see kw_map_node */
     bool restarted;                  /* a primary whose new process has no lease yet; its health is GONE */
+    bool kept;                       /* the leader has already decided that this process stays the primary */
     bool volatile_only;              /* when it last reported, it saved nothing to disk */
     bool was_empty;                  /* when it last reported, it had no keys */
     bool restricted;                 /* a replica that must not be promoted, because needed commands are denied */

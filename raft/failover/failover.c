@@ -152,6 +152,7 @@ static void fill_nodes(const struct kw_failover *failover, struct kw_failover_no
             .was_empty = has_reported && probe->info.keys == 0,
         };
         if (probe) nodes[i].recovered = probe->recovered;
+        nodes[i].kept = probe && node_state->kept && strcmp(node_state->kept_run_id, probe->info.run_id) == 0;
         kw_failover_restrict(failover, i, &nodes[i]);
         struct kw_handover handover;
         if (find_handover(&handover, failover, i)) nodes[i].handover_target = &nodes[handover.target];
@@ -175,6 +176,7 @@ static void review_restarts(struct kw_failover *failover, const struct kw_failov
                    node_name(&failover->map->nodes[i]));
         }
         node_state->kept = kept;
+        if (kept) memcpy(node_state->kept_run_id, world->nodes[i].info->run_id, sizeof(node_state->kept_run_id));
     }
 }
 

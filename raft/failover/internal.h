@@ -20,21 +20,22 @@
 struct kw_failover_node_state {
     enum kw_health health; /* as determined by a majority vote */
     uint64_t health_ms, relieved_ms;
-    uint64_t aborted_ms;                /* when its last failover was canceled */
-    uint64_t excused_ms;                /* until then, a large key that it migrates explains why it is unresponsive */
-    struct kw_sync_watch watch;         /* of a replica */
-    uint64_t granted_ms;                /* send time of this leader's last grant that the node accepted; 0 if none */
-    uint64_t grant_retry_ms;            /* no grant is sent before then */
-    uint64_t serial;                    /* of its lease, from before the quorum read */
-    bool grant_due;                     /* when that read completes */
-    uint64_t canceled_ms;               /* of the last kw_failover_report_canceled_handover() for it */
-    bool kept;                          /* a restarted primary may serve again */
-    bool forced;                        /* an operator has decided that */
-    unsigned slots;                     /* number of slots that it owns in the map */
-    uint64_t detached_ms;               /* when it stopped following its successor; 0 if it follows or has none */
-    uint64_t reconnect_ms;              /* when a replica was last told to check its primary's address */
-    char successor[KW_TOPO_ID_LEN + 1]; /* of a replaced primary, until it has synced from that shard, or "" */
-    bool delegated;                     /* failover of its shard is left to Redis Cluster (failover/access.c) */
+    uint64_t aborted_ms;                 /* when its last failover was canceled */
+    uint64_t excused_ms;                 /* until then, a large key that it migrates explains why it is unresponsive */
+    struct kw_sync_watch watch;          /* of a replica */
+    uint64_t granted_ms;                 /* send time of this leader's last grant that the node accepted; 0 if none */
+    uint64_t grant_retry_ms;             /* no grant is sent before then */
+    uint64_t serial;                     /* of its lease, from before the quorum read */
+    bool grant_due;                      /* when that read completes */
+    uint64_t canceled_ms;                /* of the last kw_failover_report_canceled_handover() for it */
+    bool kept;                           /* a restarted primary may serve again */
+    char kept_run_id[KW_RUN_ID_LEN + 1]; /* the process for which that was decided */
+    bool forced;                         /* an operator has decided that */
+    unsigned slots;                      /* number of slots that it owns in the map */
+    uint64_t detached_ms;                /* when it stopped following its successor; 0 if it follows or has none */
+    uint64_t reconnect_ms;               /* when a replica was last told to check its primary's address */
+    char successor[KW_TOPO_ID_LEN + 1];  /* of a replaced primary, until it has synced from that shard, or "" */
+    bool delegated;                      /* failover of its shard is left to Redis Cluster (failover/access.c) */
 };
 
 struct kw_failover {

@@ -142,6 +142,17 @@ static enum outcome plan_restart(struct kw_failover_input input, const struct kw
 
 #define RUNNING(place, report) ((struct kw_failover_node){.sync = (place), .health = KW_HEALTH_UP, .info = (report)})
 
+/* The set is empty by then, so a change of mind would leave the shard without a primary. */
+static void test_a_kept_primary_may_lose_its_last_keys(void **state KW_UNUSED) {
+    const struct kw_node_info emptied = {.aof_enabled = 1};
+    struct kw_failover_node nodes[] = {{.slots = 1, .health = KW_HEALTH_GONE, .restarted = true, .info = &emptied},
+                                       RUNNING(KW_SYNC_OUT, LINKED(.keys = 5, .offset = 100))};
+    const struct kw_failover_input input = {.nodes = nodes, .count = KW_ARRAY_LEN(nodes)};
+    assert_false(kw_failover_may_keep(&input, 0));
+    nodes[0].kept = true;
+    assert_true(kw_failover_may_keep(&input, 0));
+}
+
 /* Offsets cannot show whether such a replica is ahead of an append-only file, or hours behind it. */
 static void test_non_member_may_have_durable_writes(void **state KW_UNUSED) {
     const struct kw_node_info aof = {.keys = 5, .aof_enabled = 1}, empty = {.aof_enabled = 1};
@@ -278,6 +289,7 @@ int main(void) {
         cmocka_unit_test(test_replica_changes_its_place),
         cmocka_unit_test(test_silent_primary_keeps_its_set),
         cmocka_unit_test(test_restarted_primary_yields_to_better_copies),
+        cmocka_unit_test(test_a_kept_primary_may_lose_its_last_keys),
         cmocka_unit_test(test_non_member_may_have_durable_writes),
         cmocka_unit_test(test_snapshot_of_another_history),
         cmocka_unit_test(test_non_member_outranks_a_primary_that_lost_data),
