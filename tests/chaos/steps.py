@@ -191,6 +191,17 @@ class Run(moves.Run):
     def breakpoint(self, step, roles):
         return Breakpoint(roles.leader.proc, "kw_migration_step_done", step, self.STEP_DELAY_S)
 
+    def restore_leadership(self, leader):
+        """On a slow host, gdb can pause the leader for longer than the election timeout while it attaches."""
+
+        def leads():
+            current = self.meta.wait_leader()
+            if current is not leader:
+                current.keyway("META", "TRANSFER", leader.id)
+            return current is leader and not isinstance(leader.keyway("GET", "operations", "move"), harness.ReplyError)
+
+        wait_until(leads, 60, "the halted node to lead")
+
     def fault_after(self, step, fault):
         """Migrates the slot to the next shard. Returns False if the migration had fewer steps, so no fault was injected."""
         self.checker.settle()
@@ -205,6 +216,7 @@ class Run(moves.Run):
         with leader.raw() as c:
             halt = self.breakpoint(step, roles)
             try:
+                self.restore_leadership(leader)
                 next(injection)
                 c.cmd("KEYWAY", "RESHARD", "SLOTS", slot, "FROM", owner, "TO", shards[at - 1]["id"])
                 try:

@@ -71,25 +71,21 @@ class Shutdown(harness.ProxyTest):
                 self.direct.ok("XGROUP", "CREATE", key, "g", "$", "MKSTREAM")
         clients = self.block(proxy, [[w % key if "%s" in w else w for w in pops[pop]] for pop, key in names])
 
-        def push(when):
-            for pop, key in names:
-                if not key.endswith(when):
-                    continue
-                if pop == "xreadgroup":
-                    self.direct.cmd("XADD", key, "*", "f", "element")
-                elif pop == "bzpopmin":
-                    self.direct.cmd("ZADD", key, 1, "element")
-                else:
-                    self.direct.cmd("RPUSH", key, "element")
+        def pushes(when):
+            adds = {"xreadgroup": ("XADD", "*", "f"), "bzpopmin": ("ZADD", 1)}
+            commands = [(adds.get(pop, ("RPUSH",)), key) for pop, key in names if key.endswith(when)]
+            return b"".join(harness.encode(name, key, *args, "element") for (name, *args), key in commands)
 
+        # The node runs the commands that it has read before those of any other connection.
+        self.direct.send(harness.encode("DEBUG", "SLEEP", 0.5) + pushes("before"))
+        wait_until(lambda: self.node.unread_bytes() < len(pushes("before")), 10, "the node to read the pushes")
         self.node.freeze()
-        push("before")
         self.begin_shutdown(proxy)
-        push("after")
+        self.direct.send(pushes("after"))
         self.node.thaw()
         replies = [c.read_until_close(20) for c in clients]
         self.assert_clean_exit(proxy)
-        self.direct.read_n(len(names))
+        self.direct.read_n(1 + len(names))
         for (pop, key), reply in zip(names, replies):
             with self.subTest(key=key, reply=reply):
                 if pop == "xreadgroup":

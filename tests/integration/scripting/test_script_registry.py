@@ -198,7 +198,7 @@ class Registry(harness.ProxyTest):
         first.ok("CONFIG", "SET", "script-kill-after", 400)
         self.addCleanup(first, "CONFIG", "SET", "script-kill-after", 0)
         self.assertIn("SCRIPT KILL", first("EVAL", "while true do end", 1, key).text)
-        written = "redis.call('SET', KEYS[1], 1) " + harness.LUA_BUSY + "busy(1) return 'written'"
+        written = "redis.call('SET', KEYS[1], 1) " + harness.LUA_BUSY + "busy(3) return 'written'"
         self.assertEqual(first("EVAL", written, 1, key), b"written")
         wait_until(lambda: "because it has already written" in self.proxy.log(), 5, "the log message")
 
