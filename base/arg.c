@@ -1,7 +1,6 @@
 /* Compares, parses and copies command arguments. */
 #include "base/arg.h"
 
-#include <errno.h>
 #include <stdlib.h>
 #include <string.h>
 #include <strings.h>
@@ -32,16 +31,18 @@ bool kw_arg_is_visible(const struct kw_arg *arg) {
 }
 
 bool kw_arg_int(const struct kw_arg *arg, long long *out) {
-    char text[32];
-    if (arg->len == 0 || arg->len >= sizeof(text)) return false;
-    memcpy(text, arg->data, arg->len);
-    text[arg->len] = '\0';
-    char first = text[text[0] == '-']; /* strtoll() also accepts spaces, '+' and leading zeros */
-    if ((first < '1' || first > '9') && strcmp(text, "0") != 0) return false;
-    char *end;
-    errno = 0;
-    *out = strtoll(text, &end, 10);
-    return errno != ERANGE && end == text + arg->len;
+    if (arg->len == 0 || arg->len > sizeof("-9223372036854775808") - 1) return false;
+    bool is_negative = arg->data[0] == '-';
+    if (arg->len == is_negative || (arg->data[is_negative] == '0' && arg->len > 1)) return false;
+    long long value = 0;
+    for (size_t i = is_negative; i < arg->len; i++) {
+        int digit = arg->data[i] - '0';
+        if (digit < 0 || digit > 9 || __builtin_mul_overflow(value, 10, &value) ||
+            __builtin_add_overflow(value, is_negative ? -digit : digit, &value))
+            return false;
+    }
+    *out = value;
+    return true;
 }
 
 bool kw_arg_uint(struct kw_arg arg, uint64_t max, uint64_t *out) {
