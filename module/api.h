@@ -16,6 +16,7 @@ typedef struct rm_reply rm_reply;
 typedef struct rm_info rm_info;
 typedef struct rm_info_context rm_info_context;
 typedef struct rm_blocked rm_blocked;
+typedef struct rm_cursor rm_cursor;
 typedef struct rm_command rm_command; /* the command that a filter is inspecting */
 
 typedef struct {
@@ -54,6 +55,7 @@ typedef void rm_event_fn(rm_context *context, rm_event event, uint64_t phase, vo
 typedef void rm_filter_fn(rm_command *command);
 typedef void rm_message_fn(rm_context *context, const char *sender, uint8_t type, const unsigned char *payload,
                            uint32_t length);
+typedef void rm_field_fn(rm_key *hash, rm_string *field, rm_string *value, void *data);
 typedef void rm_timer_fn(rm_context *context, void *data);
 typedef void rm_info_fn(rm_info_context *info, int for_crash_report);
 
@@ -63,13 +65,14 @@ enum {
     RM_IS_REPLICA = 1 << 3,
     RM_IS_CLUSTER = 1 << 5,
     RM_HAS_AOF = 1 << 6,
-    RM_IS_LOADING = 1 << 13
+    RM_IS_LOADING = 1 << 13,
+    RM_USES_RESP3 = 1 << 22
 };
 enum { RM_ON_GENERIC = 1 << 2, RM_ON_HASH = 1 << 6, RM_ON_EXPIRED = 1 << 8, RM_ON_EVICTED = 1 << 9 };
 enum { RM_ON_LOADED = 1 << 12 };
 enum { RM_NODE_REPLICA = 1 << 2, RM_REPLY_ERROR = 1 };
 enum { RM_EVENT_ROLE = 0, RM_EVENT_FLUSH = 2, RM_EVENT_LOADING = 3, RM_EVENT_CLIENT = 4, RM_EVENT_SHUTDOWN = 5 };
-enum { RM_EVENT_CRON = 8, RM_EVENT_LOOP = 15, RM_EVENT_CONFIG = 16 };
+enum { RM_EVENT_CRON = 8, RM_EVENT_MODULE = 9, RM_EVENT_LOOP = 15, RM_EVENT_CONFIG = 16 };
 enum { RM_EVENT_REDIS_MIGRATION = 18, RM_EVENT_VALKEY_MIGRATION = 19 };
 enum { RM_IMPORT_STARTED = 0, RM_IMPORT_ABORTED = 2, RM_IMPORT_COMPLETED = 4, RM_REDIS_IMPORT_COMPLETED = 2 };
 enum { RM_CLIENT_DISCONNECTED = 1, RM_LOOP_AFTER_SLEEP = 1, RM_LOADING_ENDED = 3 };
@@ -77,6 +80,8 @@ enum { RM_OPEN_READ = 1 << 0, RM_OPEN_WRITE = 1 << 1, RM_OPEN_NO_TOUCH = 1 << 16
 enum { RM_OPEN_NO_EVENT = 1 << 17, RM_OPEN_NO_STATS = 1 << 18 }; /* Redis 7.0 ignores these two */
 enum { RM_TYPE_EMPTY = 0, RM_TYPE_HASH = 3, RM_HASH_EXISTS = 1 << 3, RM_REPLY_INTEGER = 2, RM_NO_EXPIRY = -1 };
 enum { RM_OPTION_NO_IMPLICIT_SIGNAL = 1 << 1, RM_OPTION_ASYNC_LOAD = 1 << 2, RM_OPTION_VALKEY_MIGRATION = 1 << 5 };
+
+#define RM_HASH_DELETE ((rm_string *)1)
 
 #define RM_REQUIRED_API(X)                                                                                             \
     X(void, SetModuleAttribs, rm_context *, const char *, int, int)                                                    \
@@ -114,6 +119,14 @@ enum { RM_OPTION_NO_IMPLICIT_SIGNAL = 1 << 1, RM_OPTION_ASYNC_LOAD = 1 << 2, RM_
     X(int, ReplyWithStringBuffer, rm_context *, const char *, size_t)                                                  \
     X(int, ReplyWithLongLong, rm_context *, long long)                                                                 \
     X(int, ReplyWithArray, rm_context *, long)                                                                         \
+    X(int, ReplyWithMap, rm_context *, long)                                                                           \
+    X(int, ReplyWithSet, rm_context *, long)                                                                           \
+    X(int, ReplyWithNull, rm_context *)                                                                                \
+    X(int, ReplyWithBool, rm_context *, int)                                                                           \
+    X(int, ReplyWithDouble, rm_context *, double)                                                                      \
+    X(int, ReplyWithBigNumber, rm_context *, const char *, size_t)                                                     \
+    X(int, ReplyWithVerbatimStringType, rm_context *, const char *, size_t, const char *)                              \
+    X(int, ReplyWithCallReply, rm_context *, rm_reply *)                                                               \
     X(int, WrongArity, rm_context *)                                                                                   \
     X(rm_string *, CreateString, rm_context *, const char *, size_t)                                                   \
     X(const char *, StringPtrLen, const rm_string *, size_t *)                                                         \
@@ -122,6 +135,11 @@ enum { RM_OPTION_NO_IMPLICIT_SIGNAL = 1 << 1, RM_OPTION_ASYNC_LOAD = 1 << 2, RM_
     X(int, KeyType, rm_key *)                                                                                          \
     X(int, HashGet, rm_key *, int, ...)                                                                                \
     X(int, HashSet, rm_key *, int, ...)                                                                                \
+    X(rm_cursor *, ScanCursorCreate, void)                                                                             \
+    X(int, ScanKey, rm_key *, rm_cursor *, rm_field_fn *, void *)                                                      \
+    X(void, ScanCursorDestroy, rm_cursor *)                                                                            \
+    X(int, UnlinkKey, rm_key *)                                                                                        \
+    X(int, SignalModifiedKey, rm_context *, rm_string *)                                                               \
     X(long long, GetAbsExpire, rm_key *)                                                                               \
     X(int, SetAbsExpire, rm_key *, long long)                                                                          \
     X(void, CloseKey, rm_key *)                                                                                        \
@@ -129,6 +147,8 @@ enum { RM_OPTION_NO_IMPLICIT_SIGNAL = 1 << 1, RM_OPTION_ASYNC_LOAD = 1 << 2, RM_
     X(int, DictSetC, rm_dict *, void *, size_t, void *)                                                                \
     X(void *, DictGetC, rm_dict *, void *, size_t, int *)                                                              \
     X(int, DictDelC, rm_dict *, void *, size_t, void *)                                                                \
+    X(void, GetRandomBytes, unsigned char *, size_t)                                                                   \
+    X(void *, Alloc, size_t)                                                                                           \
     X(void *, Calloc, size_t, size_t)                                                                                  \
     X(void, Free, void *)
 
@@ -147,7 +167,6 @@ enum { RM_OPTION_NO_IMPLICIT_SIGNAL = 1 << 1, RM_OPTION_ASYNC_LOAD = 1 << 2, RM_
     X(int, SendClusterMessage, rm_context *, const char *, uint8_t, const char *, uint32_t)                            \
     X(void, RegisterClusterMessageReceiver, rm_context *, uint8_t, rm_message_fn *)                                    \
     X(uint64_t, CreateTimer, rm_context *, long long, rm_timer_fn *, void *)                                           \
-    X(void, GetRandomBytes, unsigned char *, size_t)                                                                   \
     X(const char *, CallReplyStringPtr, rm_reply *, size_t *)                                                          \
     X(rm_reply *, CallReplyArrayElement, rm_reply *, size_t)                                                           \
     X(rm_blocked *, BlockClient, rm_context *, rm_command_fn *, rm_command_fn *, void *, long long)                    \
@@ -162,6 +181,8 @@ typedef struct {
     RM_REQUIRED_API(RM_DECLARE)
     RM_OPTIONAL_API(RM_DECLARE)
 } rm_api;
+
+extern rm_api rm;
 
 /* The entry points that the server looks up. */
 __attribute__((visibility("default"))) int RedisModule_OnLoad(rm_context *context, rm_string **argv, int argc);

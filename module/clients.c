@@ -87,7 +87,7 @@ void kw_waiter_set(uint64_t id, rm_string **argv, int argc) {
     client *c = find_client(id);
     if (c) remove_waiter(c);
     int count = 0;
-    int *positions = argc > 0 ? rm.GetCommandKeys(kw_context, argv, argc, &count) : NULL;
+    int *positions = argc > 0 ? kw_catalog_keys(argv, argc, &count) : NULL;
     if (!positions) return;
 
     if (count > 0) {

@@ -8,7 +8,15 @@
 #include <stdio.h>
 #include <string.h>
 
-enum { ADMIN_PRIORITY = 1, ADMIN_RESERVATION_MS = 100, LOOPS_AFTER_PAUSE = 2, INLINE_ARGUMENTS = 16 };
+#include "module/names.h"
+
+enum {
+    ADMIN_PRIORITY = 1,
+    ADMIN_RESERVATION_MS = 100,
+    LOOPS_AFTER_PAUSE = 2,
+    INLINE_ARGUMENTS = 16,
+    INLINE_NAME = 512
+};
 
 typedef enum {
     ORDINARY,
@@ -91,6 +99,7 @@ void kw_filter_enter(void) {
 
 void kw_filter_on_loop(void) {
     if (entered) entered = in_script();
+    kw_server_check_hop();
     if (loops_until_clear) loops_until_clear = rm.AvoidReplicaTraffic() ? LOOPS_AFTER_PAUSE : loops_until_clear - 1;
 }
 
@@ -117,7 +126,7 @@ static int remove_order_tag(rm_command *command, kw_text name, bool *overtakes) 
 
 static bool keys_conflict(request *r) {
     int count = 0;
-    int *positions = rm.GetCommandKeys(kw_context, r->argv, r->argc, &count);
+    int *positions = kw_catalog_keys(r->argv, r->argc, &count);
     if (!positions) return false;
     for (int i = 0; i < count && r->slot == KW_NO_SLOT; i++) {
         rm_string *key = r->argv[positions[i]];
@@ -192,6 +201,55 @@ static rm_string *new_string(const char *text) {
     return rm.CreateString(NULL, text, strlen(text));
 }
 
+/* Replaces the key at this position with its stored name. Returns false if it has rejected the command instead. */
+static bool rename_key(rm_command *command, kw_text rule, int position) {
+    kw_text name = kw_text_of(rm.CommandFilterArgGet(command, position));
+    char inline_name[INLINE_NAME];
+    size_t size = rule.length + name.length, length;
+    char *buffer = size > sizeof inline_name ? rm.Calloc(size, 1) : inline_name;
+    kw_name_result result = kw_name_store(rule, name, buffer, &length);
+    if (result == KW_NAME_CHANGED) rm.CommandFilterArgReplace(command, position, rm.CreateString(NULL, buffer, length));
+    if (buffer != inline_name) rm.Free(buffer);
+    if (result != KW_NAME_COLLIDES) return true;
+    rm.CommandFilterArgReplace(command, 1, kw_string_new(name));
+    rm.CommandFilterArgReplace(command, 0, new_string("KW.COLLISION"));
+    return false;
+}
+
+/* Renames the keys of a command that takes them from varying positions. It starts at the second argument. */
+static bool rename_movable_keys(rm_command *command, kw_text rule, int argc) {
+    rm_string **argv = rm.Calloc((size_t)argc, sizeof(rm_string *));
+    int count = 0;
+    for (int i = 0; i < argc; i++) argv[i] = rm.CommandFilterArgGet(command, i + 1);
+    int *positions = kw_catalog_keys(argv, argc, &count);
+    bool is_valid = true;
+    for (int i = 0; positions && i < count && is_valid; i++)
+        is_valid = positions[i] <= 0 || positions[i] >= argc || rename_key(command, rule, positions[i] + 1);
+    if (positions) rm.Free(positions);
+    rm.Free(argv);
+    return is_valid;
+}
+
+/*
+ * Renames the keys of the command that follows KW.NAMES:<rule>, and removes that tag. Returns false if it has rejected
+ * the command. If the command is unknown, the tag stays, so that the server rejects it.
+ */
+static bool remove_names_tag(rm_command *command, kw_text rule) {
+    int argc = rm.CommandFilterArgsCount(command) - 1;
+    kw_text words[2] = {0};
+    for (int i = 0; i < argc && i < 2; i++) words[i] = kw_text_of(rm.CommandFilterArgGet(command, i + 1));
+    const kw_command_info *found = argc > 0 ? kw_catalog_find((kw_list){words, argc > 1 ? 2 : 1}) : NULL;
+    if (!found && argc > 1) found = kw_catalog_find((kw_list){words, 1}); /* the server rejects the subcommand */
+    if (!found) return false;
+    if (found->has_movable_keys && !rename_movable_keys(command, rule, argc)) return false;
+    long long last =
+        found->has_movable_keys || found->key_step <= 0 ? 0 : found->last_key + (found->last_key < 0 ? argc : 0);
+    for (long long at = found->first_key; at > 0 && at <= last && at < argc; at += found->key_step)
+        if (!rename_key(command, rule, (int)at + 1)) return false;
+    rm.CommandFilterArgDelete(command, 0);
+    return true;
+}
+
 static void reject(const request *r, bool from_script) {
     if (r->kind == EXEC) {
         /* With an extra argument, EXEC discards the transaction. While a script runs, EXEC fails anyway. */
@@ -225,7 +283,7 @@ static bool enforce(request *r, int tag_slot, bool overtakes) {
 }
 
 static void track_client(const request *r, uint64_t id, bool rejected) {
-    /* Any command ends the previous wait. Otherwise, KW.UNBLOCK could interrupt a command such as WAIT. */
+    /* Any command ends the previous wait. Otherwise, a step could interrupt a command such as WAIT. */
     bool may_block = r->kind == BLOCKING && !rejected && !in_script();
     kw_waiter_set(id, r->argv, may_block ? r->argc : 0);
     if (r->kind == MULTI) kw_multi_begin(id);
@@ -243,7 +301,7 @@ __attribute__((noinline)) static void inspect(rm_command *command, command_kind 
         id = rm.CommandFilterGetClientId(command);
         r.multi = kw_multi_find(id);
     }
-    bool rejected = (!entered || kw_fenced) && enforce(&r, tag_slot, overtakes);
+    bool rejected = (!(entered || kw_script_is_hop) || kw_fenced) && enforce(&r, tag_slot, overtakes);
     if (rm.CommandFilterGetClientId) track_client(&r, id, rejected);
     if (r.argv != inline_argv) rm.Free(r.argv);
 }
@@ -254,7 +312,7 @@ static bool may_be_tracked(rm_command *command) {
 }
 
 void kw_filter(rm_command *command) {
-    if (kw_step_is_running) return;
+    if (kw_is_calling) return;
     if (rm.AvoidReplicaTraffic()) loops_until_clear = LOOPS_AFTER_PAUSE;
     if (entered) entered = in_script();
 
@@ -262,9 +320,14 @@ void kw_filter(rm_command *command) {
     bool overtakes = false;
     kw_text name = kw_text_of(rm.CommandFilterArgGet(command, 0));
     if (name.length > 8 && name.bytes[8] == ':') {
-        tag_slot = remove_order_tag(command, name, &overtakes);
+        if (!kw_text_skip(&name, "KW.NAMES:"))
+            tag_slot = remove_order_tag(command, name, &overtakes);
+        else if (!remove_names_tag(command, name))
+            return;
         name = kw_text_of(rm.CommandFilterArgGet(command, 0));
     }
+    if (kw_script_is_hop) kw_server_check_hop();
+    if (kw_script_is_hop && kw_server_divert(command)) return;
     /* Special commands are inspected even after KW.ENTER, because other clients can send MULTI during a busy script. */
     command_kind kind = kind_of(name);
     if (kind == ORDINARY && !kw_fenced && (entered || !(kw_locked_slots || overtakes || may_be_tracked(command))))

@@ -5,7 +5,7 @@
 #include <string.h>
 
 /* Shown by MODULE LIST. Increase it when the commands or the rules of the filter change. */
-enum { MODULE_VERSION = 4, API_VERSION = 1 };
+enum { MODULE_VERSION = 5, API_VERSION = 1 };
 
 rm_api rm;
 rm_context *kw_context;
@@ -102,6 +102,7 @@ static void on_server_event(rm_context *context, rm_event event, uint64_t phase,
     case RM_EVENT_LOOP:
         if (phase == RM_LOOP_AFTER_SLEEP) kw_filter_on_loop();
         kw_locks_verify();
+        (void)kw_catalog_load(); /* each step reports a failure */
         break;
     case RM_EVENT_CLIENT:
         if (phase != RM_CLIENT_DISCONNECTED) break;
@@ -112,6 +113,7 @@ static void on_server_event(rm_context *context, rm_event event, uint64_t phase,
         kw_locks_set_importing(0, KW_SLOTS - 1, false);
         kw_imports_revoke();
         break;
+    case RM_EVENT_MODULE: kw_catalog_forget(); break;
     case RM_EVENT_CONFIG: kw_commands_on_config_change(); break;
     default: /* a flush, a load, or the periodic timer */
         if (kw_locked_slots > 0) kw_locks_invalidate();
@@ -119,8 +121,9 @@ static void on_server_event(rm_context *context, rm_event event, uint64_t phase,
 }
 
 static bool subscribe(rm_context *context) {
-    static const uint64_t events[] = {RM_EVENT_ROLE,  RM_EVENT_LOOP,    RM_EVENT_CLIENT, RM_EVENT_CONFIG,
-                                      RM_EVENT_FLUSH, RM_EVENT_LOADING, RM_EVENT_CRON,   RM_EVENT_SHUTDOWN};
+    static const uint64_t events[] = {RM_EVENT_ROLE,   RM_EVENT_LOOP,     RM_EVENT_CLIENT,
+                                      RM_EVENT_CONFIG, RM_EVENT_FLUSH,    RM_EVENT_LOADING,
+                                      RM_EVENT_CRON,   RM_EVENT_SHUTDOWN, RM_EVENT_MODULE};
     for (size_t i = 0; i < sizeof events / sizeof *events; i++)
         if (rm.SubscribeToServerEvent(context, (rm_event){events[i], 1}, on_server_event) != RM_OK) return false;
     int types = RM_ON_GENERIC | RM_ON_HASH | RM_ON_EXPIRED | RM_ON_EVICTED | RM_ON_LOADED;
@@ -163,7 +166,7 @@ int RedisModule_OnLoad(rm_context *context, rm_string **argv, int argc) {
         rm.SubscribeToServerEvent(context, (rm_event){RM_EVENT_VALKEY_MIGRATION, 1}, on_valkey_migration) == RM_OK;
     if (!valkey_migration && rm.ClusterCanAccessKeysInSlot)
         rm.SubscribeToServerEvent(context, (rm_event){RM_EVENT_REDIS_MIGRATION, 1}, on_redis_migration);
-    /* Without the implicit signal, KW.EXPIREAT leaves WATCH and client tracking alone. */
+    /* Without the implicit signal, suspending an expiration leaves WATCH and client tracking alone. */
     rm.SetModuleOptions(context, RM_OPTION_NO_IMPLICIT_SIGNAL | RM_OPTION_ASYNC_LOAD |
                                      (valkey_migration ? RM_OPTION_VALKEY_MIGRATION : 0));
 
@@ -171,6 +174,7 @@ int RedisModule_OnLoad(rm_context *context, rm_string **argv, int argc) {
     kw_lease_init(context);
     kw_clients_init();
     kw_filter_init();
+    kw_server_init();
     if (!kw_handover_init(context, valkey_migration)) return RM_ERROR;
     bool ready = kw_commands_register(context) && subscribe(context) && rm.RegisterCommandFilter(context, kw_filter, 0);
     return ready ? RM_OK : RM_ERROR;

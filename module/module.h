@@ -10,20 +10,14 @@
 
 #include "module/api.h"
 #include "module/lease_rule.h"
+#include "module/steps.h"
 
 #include <stdbool.h>
 
-enum { KW_SLOTS = 16384, KW_NO_SLOT = -1, KW_SETTING_SIZE = 512 };
-
-/* Borrowed bytes. */
-typedef struct {
-    const char *bytes;
-    size_t length;
-} kw_text;
+enum { KW_NO_SLOT = -1, KW_SETTING_SIZE = 512 };
 
 /* main.c */
 
-extern rm_api rm;
 extern rm_context *kw_context; /* for calls outside of a command; has database 0 selected */
 
 /* Frees the result of rm.Call(), which may be NULL. On failure, logs "Cannot <action>" and returns false. */
@@ -31,31 +25,32 @@ bool kw_call_succeeded(rm_reply *reply, const char *action);
 /* Copies a server setting to `value`, truncated if necessary, and returns the copy. It is empty on failure. */
 kw_text kw_setting_get(const char *name, char value[KW_SETTING_SIZE]);
 
-/* text.c */
-
 static inline kw_text kw_text_of(const rm_string *string) {
     kw_text text;
     text.bytes = rm.StringPtrLen(string, &text.length);
     return text;
 }
 
-bool kw_text_equals(kw_text a, kw_text b);
-/* Compares with `word`, ignoring case. */
-bool kw_text_is(kw_text text, const char *word);
-/* Removes `prefix` from the start of the text. Returns false if the text does not start with it. */
-bool kw_text_skip(kw_text *text, const char *prefix);
-/* Removes a decimal number from the start of the text. Returns false if there is none or it exceeds `max`. */
-bool kw_text_read_number(kw_text *text, uint64_t max, uint64_t *number);
-/* Like kw_text_read_number(), but the number must be the entire string. */
-static inline bool kw_string_to_number(const rm_string *string, uint64_t max, uint64_t *number) {
-    kw_text text = kw_text_of(string);
-    return kw_text_read_number(&text, max, number) && text.length == 0;
+static inline rm_string *kw_string_new(kw_text text) {
+    return rm.CreateString(NULL, text.bytes, text.length);
 }
-/* These remove a RESP header such as "$3\r\n", or a bulk string. They return false if the text has none. */
-bool kw_text_read_header(kw_text *text, const char *type, uint64_t max, uint64_t *number);
-bool kw_text_read_bulk(kw_text *text, kw_text *string);
-/* Returns the hash slot of a key. */
-int kw_text_slot(kw_text key);
+
+static inline bool kw_string_to_number(const rm_string *string, uint64_t max, uint64_t *number) {
+    return kw_text_to_number(kw_text_of(string), max, number);
+}
+
+/* catalog.c: the server's commands */
+
+enum { KW_MAX_COMMAND_NAME = 127 };
+
+/* Loads the commands unless it already has. Returns false if COMMAND has failed. Never call it from the filter. */
+bool kw_catalog_load(void);
+/* Call it when a module is loaded or unloaded. */
+void kw_catalog_forget(void);
+/* Returns the command or its subcommand, valid until kw_catalog_forget(), or NULL. */
+const kw_command_info *kw_catalog_find(kw_list argv);
+/* Returns the positions of a command's keys, which the caller frees with rm.Free(), or NULL. */
+int *kw_catalog_keys(rm_string **argv, int argc, int *count);
 
 /* locks.c: the slots that have a lock hash, and reservations */
 
@@ -249,11 +244,27 @@ void kw_handover_reset(void);
 
 /* commands.c */
 
-extern bool kw_step_is_running; /* the current command is KW.STEP, whose calls the filter ignores */
+#define KW_EVICTION_THRESHOLD 0.9f /* of maxmemory */
 
+rm_command_fn kw_unleased_command;
 /* Registers the KW.* commands. Returns false on failure. */
 bool kw_commands_register(rm_context *context);
 /* Discards the cached eviction policy. */
 void kw_commands_on_config_change(void);
+/* Returns why the node cannot take locks now, as a status of KW.ENTER, or NULL. One reason is `reserved`. */
+const char *kw_lock_obstacle(bool reserved);
+
+/* server.c: runs the steps of steps.h on this server */
+
+extern bool kw_is_calling;    /* the current command is the module's own call, which the filter ignores */
+extern bool kw_script_is_hop; /* the running script is part of a hop, so its calls must pass kw_server_divert() */
+
+void kw_server_init(void);
+rm_command_fn kw_step_command; /* KW.STEP, KW.STEP_RO and KW.HOP */
+rm_command_fn kw_call_command; /* KW.CALL and KW.CALL_RO */
+/* Returns true if it has rewritten the command as a call of the hop's script. Call it only from the filter. */
+bool kw_server_divert(rm_command *command);
+/* Drops the hop if its script has ended without finishing it, as after SCRIPT KILL. */
+void kw_server_check_hop(void);
 
 #endif

@@ -1,261 +1,181 @@
-/*
- * A step parses its request, checks everything that could make it refuse, and only then writes. A slot is represented
- * by the prefix of its internal keys, "keyway:{TAG}". lua/scripts/txn/locks.lua lists those keys.
- */
-#include "module/steps.h"
-
-#include <inttypes.h>
-#include <stdio.h>
+/* A step parses its request, checks everything that could make it refuse, and only then writes. */
 #include <string.h>
 
-#define TEXT(literal) ((kw_text){literal, sizeof(literal) - 1})
-#define CALL(step, ...)                                                                                                \
-    call(step, (const kw_text[]){__VA_ARGS__}, sizeof((const kw_text[]){__VA_ARGS__}) / sizeof(kw_text))
+#include "module/steps_internal.h"
 
-#define TOKEN_SLOT "keyway:{@@@@}"
+#define TOKEN_PREFIX "keyway:{@@@@}token:"
 
-enum { SLOT_LENGTH = sizeof TOKEN_SLOT - 1, MAX_ID_LENGTH = 80, SHA1_LENGTH = 40, HEADER_ARGS = 7 };
-enum { TOMBSTONE_MS = 30000, MAX_SAMPLES = 1024 };
-
-typedef struct {
-    const kw_text *items;
-    size_t count;
-} list;
-
-/* Storage for the name of an internal key, a lock's value, or a number. */
-typedef struct {
-    char bytes[2 * MAX_ID_LENGTH + 8];
-} buffer;
-
-typedef struct {
-    const kw_step_server *server;
-    kw_text id, flags, home_slot;
-    uint64_t since_ms, reserve_ms, resp;
-    list keys, key_slots, slots;
-    list rest;      /* the arguments that depend on the step */
-    kw_text error;  /* the first error reply to one of the step's own calls */
-    kw_text probed; /* the last slot that was found to be local */
-} step;
+enum { MAX_ID_LENGTH = 80, TOMBSTONE_MS = 30000, MAX_SAMPLES = 512, MIN_BULK_BYTES = sizeof "$0\r\n\r\n" - 1 };
 
 /* ---- Requests and replies */
 
-static kw_text join(buffer *storage, kw_text first, const char *middle, kw_text last) {
-    size_t length = strlen(middle);
-    memcpy(storage->bytes, first.bytes, first.length);
-    memcpy(storage->bytes + first.length, middle, length);
-    memcpy(storage->bytes + first.length + length, last.bytes, last.length);
-    return (kw_text){storage->bytes, first.length + length + last.length};
+kw_text kw_step_take(kw_step *s) {
+    kw_text argument = TEXT("");
+    s->is_malformed = s->is_malformed || !kw_text_read_bulk(&s->rest, &argument);
+    return argument;
 }
 
-static kw_text format_number(buffer *storage, uint64_t number) {
-    return (kw_text){storage->bytes, (size_t)snprintf(storage->bytes, sizeof storage->bytes, "%" PRIu64, number)};
+static uint64_t to_number(kw_step *s, kw_text text, uint64_t max) {
+    uint64_t number;
+    if (kw_text_to_number(text, max, &number)) return number;
+    s->is_malformed = true;
+    return 0;
 }
 
-static bool parse_number(kw_text text, uint64_t *number) {
-    return kw_text_read_number(&text, INT64_MAX, number) && text.length == 0;
+kw_list kw_step_take_list(kw_step *s) {
+    size_t count = to_number(s, kw_step_take(s), s->rest.length / MIN_BULK_BYTES);
+    kw_text *items = kw_arena_alloc(&s->arena, count * sizeof *items);
+    for (size_t i = 0; i < count; i++) items[i] = kw_step_take(s);
+    return (kw_list){items, count};
 }
 
-static bool is_slot(kw_text text) {
-    return text.length == SLOT_LENGTH && text.bytes[SLOT_LENGTH - 1] == '}' && kw_text_skip(&text, "keyway:{");
-}
-
-static bool are_slots(list slots, size_t stride) {
-    for (size_t i = 0; i < slots.count; i += stride)
-        if (!is_slot(slots.items[i])) return false;
-    return slots.count % stride == 0;
-}
-
-/* Removes a count and that many items from the start of `from`. */
-static bool take_list(list *from, list *taken) {
-    uint64_t count;
-    if (from->count == 0 || !parse_number(from->items[0], &count) || count >= from->count) return false;
-    *taken = (list){from->items + 1, count};
-    *from = (list){from->items + 1 + count, from->count - 1 - count};
-    return true;
-}
-
-static bool parse_request(step *s, const kw_text *argv, size_t argc) {
-    if (argc < HEADER_ARGS) return false;
-    s->id = argv[1];
-    s->flags = argv[2];
-    s->home_slot = argv[6];
-    s->rest = (list){argv + HEADER_ARGS, argc - HEADER_ARGS};
-    return s->id.length > 0 && s->id.length <= MAX_ID_LENGTH && !memchr(s->id.bytes, ' ', s->id.length) &&
-           parse_number(argv[3], &s->since_ms) && parse_number(argv[4], &s->reserve_ms) &&
-           parse_number(argv[5], &s->resp) && (s->resp == 2 || s->resp == 3) && is_slot(s->home_slot) &&
-           take_list(&s->rest, &s->keys) && take_list(&s->rest, &s->key_slots) && take_list(&s->rest, &s->slots) &&
-           s->keys.count == s->key_slots.count && are_slots(s->key_slots, 1) && are_slots(s->slots, 1);
-}
-
-/* No flag's name is part of another's. */
-static bool has_flag(const step *s, const char *name) {
-    return memmem(s->flags.bytes, s->flags.length, name, strlen(name)) != NULL;
-}
-
-static bool is_error(kw_text reply) {
-    return reply.length > 0 && reply.bytes[0] == '-';
-}
-
-/* Does nothing after a call has failed, so that the step stops at its first error. */
-static kw_text call(step *s, const kw_text *argv, size_t argc) {
-    if (s->error.length) return s->error;
-    kw_text reply = s->server->call(argv, argc);
-    if (is_error(reply)) s->error = reply;
-    return reply;
-}
-
-/* Returns the first string of a reply, or an empty text if there is none. */
-static kw_text string_of(kw_text reply) {
-    kw_text string = TEXT("");
-    (void)kw_text_read_bulk(&reply, &string);
-    return string;
-}
-
-static kw_text elements_of(kw_text reply) {
-    uint64_t count;
-    return kw_text_read_header(&reply, "*", UINT64_MAX, &count) ? reply : TEXT("");
-}
-
-static bool is_one(kw_text reply) {
-    return kw_text_skip(&reply, ":1\r");
-}
-
-static void reply_with_error(const step *s, kw_text error, const char *prefix) {
-    char line[320];
-    snprintf(line, sizeof line, "%s%.*s", prefix, error.length > 256 ? 256 : (int)error.length - 1, error.bytes + 1);
-    line[strcspn(line, "\r\n")] = '\0';
-    s->server->reply_error(line);
-}
-
-/* Starts the reply, which the caller completes with `fields` more elements. Returns false if it is an error instead. */
-static bool reply(const step *s, const char *status, size_t fields) {
-    if (s->error.length) {
-        reply_with_error(s, s->error, "ERR A step of the transaction failed: ");
-        return false;
+/* Each name is followed by a space. */
+static void parse_flags(kw_step *s, kw_text names) {
+    for (size_t before = 0; names.length && names.length != before;) {
+        before = names.length;
+#define READ_FLAG(name)                                                                                                \
+    if (names.length >= sizeof #name && memcmp(names.bytes, #name " ", sizeof #name) == 0) {                           \
+        s->flags.name = true;                                                                                          \
+        names = kw_text_from(names, sizeof #name);                                                                     \
     }
-    s->server->reply_array(1 + fields);
-    s->server->reply_text((kw_text){status, strlen(status)});
-    return true;
+        KW_STEP_FLAGS(READ_FLAG)
+    }
+    s->is_malformed |= names.length > 0;
 }
 
-/* The functions whose names start with check_ return true if the step can continue. Otherwise, they have replied. */
-static bool check(const step *s, bool condition, const char *status) {
-    if (!condition) reply(s, status, 0);
+static void parse_header(kw_step *s) {
+    s->id = kw_step_take(s);
+    s->is_malformed |= s->id.length == 0 || s->id.length > MAX_ID_LENGTH || memchr(s->id.bytes, ' ', s->id.length);
+    parse_flags(s, kw_step_take(s));
+    s->since_ms = to_number(s, kw_step_take(s), INT64_MAX);
+    s->reserve_ms = to_number(s, kw_step_take(s), INT64_MAX);
+    s->resp = (int)to_number(s, kw_step_take(s), 3);
+    s->is_malformed |= s->resp < 2;
+    s->home_slot = (int)to_number(s, kw_step_take(s), KW_SLOTS - 1);
+    s->keys = kw_step_take_list(s);
+    kw_list numbers = kw_step_take_list(s);
+    int *slots = kw_arena_alloc(&s->arena, numbers.count * sizeof *slots);
+    for (size_t i = 0; i < numbers.count; i++) slots[i] = (int)to_number(s, numbers.items[i], KW_SLOTS - 1);
+    s->slots = slots;
+    s->slot_count = numbers.count;
+}
+
+void kw_step_status(kw_step *s, const char *status) {
+    s->reply.length = 0;
+    kw_buffer_bulk(&s->reply, (kw_text){status, strlen(status)});
+}
+
+bool kw_step_check(kw_step *s, bool condition, const char *status) {
+    if (!condition) kw_step_status(s, status);
     return condition;
 }
 
-static bool check_request(const step *s, bool is_valid) {
-    if (!is_valid) s->server->reply_error("ERR invalid step");
-    return is_valid;
+bool kw_step_check_request(kw_step *s, bool is_valid) {
+    if (!is_valid || s->is_malformed || s->rest.length) s->error = TEXT("-ERR invalid step\r\n");
+    return !s->error.length;
+}
+
+void kw_step_require(kw_step *s, bool succeeded) {
+    if (!succeeded && !s->error.length)
+        s->error =
+            TEXT("-ERR A step of the transaction failed: the node cannot update its locks or unblock a client\r\n");
+}
+
+void kw_step_set_fields(kw_step *s, kw_text hash, kw_list pairs) {
+    kw_step_require(s, s->error.length || s->server->set_fields(hash, pairs));
+}
+
+/* Runs one of the step's own commands, which must succeed. */
+static kw_text call(kw_step *s, kw_list argv) {
+    kw_text reply = s->error.length ? s->error : s->server->call(&s->arena, argv, 0);
+    if (kw_reply_is_error(reply) && !s->error.length)
+        s->error =
+            kw_arena_join(&s->arena, LIST(TEXT("-ERR A step of the transaction failed: "), kw_text_from(reply, 1)));
+    return reply;
 }
 
 /* ---- Slots */
 
-/*
- * Returns true if this node has the entire slot. The node rejects access to a missing key in a slot that it does not
- * own or is migrating. Unlike EXISTS, MEMORY USAGE is not a miss.
- */
-static bool is_local(step *s, kw_text slot) {
-    buffer storage;
-    if (kw_text_equals(slot, s->probed)) return true;
-    const kw_text argv[] = {TEXT("MEMORY"), TEXT("USAGE"), join(&storage, slot, "tmp:0", TEXT(""))};
-    if (is_error(s->server->call(argv, 3))) return false;
-    s->probed = slot;
-    return true;
+/* The node rejects a missing key in a slot that it does not own or is migrating. Unlike EXISTS, this is not a miss. */
+bool kw_step_is_local(kw_step *s, int slot) {
+    int *probed = &s->probed[slot % KW_PROBED_SLOTS];
+    if (*probed != slot + 1 && *probed != -(slot + 1)) {
+        kw_text missing = kw_slot_key(&s->scratch, slot, "tmp:0", TEXT(""));
+        kw_text reply = s->server->call(&s->scratch, LIST(TEXT("MEMORY"), TEXT("USAGE"), missing), KW_CALL_READ);
+        *probed = kw_reply_is_error(reply) ? -(slot + 1) : slot + 1;
+    }
+    return *probed > 0;
 }
 
-static bool check_local(step *s, list slots) {
-    for (size_t i = 0; i < slots.count; i++)
-        if (!check(s, is_local(s, slots.items[i]), "MOVED")) return false;
-    return true;
+static bool check_local(kw_step *s, int slot) {
+    return kw_step_check(s, kw_step_is_local(s, slot), "MOVED");
 }
 
-static bool check_home(step *s) {
-    return check_local(s, (list){&s->home_slot, 1});
+bool kw_step_check_memory(kw_step *s, int slot) {
+    if (s->flags.needs_memory && !s->error.length) s->error = s->server->check_memory(&s->arena, slot);
+    s->flags.needs_memory = false;
+    return !s->error.length;
 }
 
-static bool check_memory(const step *s, kw_text slot) {
-    buffer storage;
-    if (!has_flag(s, "needs_memory")) return true;
-    kw_text result = s->server->check_memory(join(&storage, slot, "tmp:0", TEXT("")));
-    if (is_error(result)) reply_with_error(s, result, "");
-    return !is_error(result);
-}
-
-/* Reserves the request's slots, or drops its reservations. Returns why it cannot take locks, or NULL. */
-static const char *enter(const step *s) {
+const char *kw_step_enter(kw_step *s) {
     bool reserved = false;
-    for (size_t i = 0; i < s->slots.count; i++) {
-        int slot = kw_text_slot(s->slots.items[i]);
+    for (size_t i = 0; i < s->slot_count; i++) {
         /* All tokens share a slot, so each has its own reservation instead. */
-        if (!kw_text_equals(s->slots.items[i], TEXT(TOKEN_SLOT)) || !has_flag(s, "has_token"))
-            s->server->reserve(slot, s->since_ms, s->reserve_ms);
-        reserved = reserved || s->server->is_reserved(slot, s->since_ms);
+        if (!s->flags.has_token || s->slots[i] != kw_text_slot(TEXT(TOKEN_PREFIX)))
+            s->server->reserve(s->slots[i], s->since_ms, s->reserve_ms);
+        reserved = reserved || s->server->is_reserved(s->slots[i], s->since_ms);
     }
     return s->server->obstacle(reserved);
 }
 
 /* ---- Locks */
 
-typedef struct {
-    kw_text owner; /* empty if the key is free */
-    kw_text detail;
-} lock;
-
-static lock parse_lock(kw_text value) {
-    const char *space = memchr(value.bytes, ' ', value.length);
-    size_t length = space ? (size_t)(space - value.bytes) : value.length, skipped = length + (space != NULL);
-    return (lock){{value.bytes, length}, {value.bytes + skipped, value.length - skipped}};
+static kw_text lock_hash(kw_step *s, int slot) {
+    return kw_slot_key(&s->scratch, slot, "locks", TEXT(""));
 }
 
-static bool has_locks(const step *s, kw_text slot) {
-    return s->server->lock_hash(kw_text_slot(slot)).length > 0;
+static kw_lock parse_lock(kw_text value) {
+    const char *space = value.length ? memchr(value.bytes, ' ', value.length) : NULL;
+    if (!space) return (kw_lock){value.length ? value : TEXT(""), TEXT("")};
+    size_t length = (size_t)(space - value.bytes);
+    return (kw_lock){{value.bytes, length}, kw_text_from(value, length + 1)};
 }
 
-static lock find_lock(step *s, kw_text slot, kw_text key) {
-    buffer hash;
-    if (!has_locks(s, slot)) return parse_lock(TEXT(""));
-    return parse_lock(string_of(CALL(s, TEXT("HGET"), join(&hash, slot, "locks", TEXT("")), key)));
+kw_lock kw_lock_find(kw_step *s, kw_text key) {
+    int slot = kw_text_slot(key);
+    return parse_lock(s->server->has_locks(slot) ? s->server->get_field(&s->arena, lock_hash(s, slot), key) : TEXT(""));
 }
 
-/* Returns the slot's keys and their locks, for next_lock(). */
-static kw_text list_locks(step *s, kw_text slot) {
-    buffer hash;
-    if (!has_locks(s, slot)) return TEXT("");
-    return elements_of(CALL(s, TEXT("HGETALL"), join(&hash, slot, "locks", TEXT(""))));
+/* Returns the slot's keys and the values of their locks, in turns. */
+static kw_list list_locks(kw_step *s, int slot) {
+    return s->server->has_locks(slot) ? s->server->get_fields(&s->scratch, lock_hash(s, slot)) : (kw_list){0};
 }
 
-static bool next_lock(kw_text *locks, kw_text *key, lock *found) {
-    kw_text value;
-    if (!kw_text_read_bulk(locks, key) || !kw_text_read_bulk(locks, &value)) return false;
-    *found = parse_lock(value);
-    return true;
+void kw_lock_set(kw_step *s, kw_text key, kw_text detail) {
+    kw_text value = kw_arena_join(&s->scratch, LIST(s->id, TEXT(" "), detail));
+    kw_step_set_fields(s, lock_hash(s, kw_text_slot(key)), LIST(key, value));
 }
 
-/* With a nonce, the lock is tentative. A client that is blocked in BLMOVE would push to the key without a check. */
-static void take_lock(step *s, kw_text slot, kw_text key, kw_text nonce) {
-    buffer hash, value;
-    CALL(s, TEXT("HSET"), join(&hash, slot, "locks", TEXT("")), key,
-         join(&value, s->id, nonce.length ? " ?" : " ", nonce));
-    s->server->unblock(key);
+/* A client that is blocked in BLMOVE would push to the key without passing the filter again. */
+void kw_lock_take(kw_step *s, kw_text key, kw_text detail) {
+    kw_step_require(s, s->error.length || s->server->unblock(key, true));
+    kw_lock_set(s, key, detail);
 }
 
-static bool check_owner(const step *s, lock held) {
-    if (held.owner.length == 0 || kw_text_equals(held.owner, s->id)) return true;
-    if (reply(s, "CONFLICT", 1)) s->server->reply_text(held.owner);
+static bool check_owner(kw_step *s, kw_lock held) {
+    if (kw_step_check(s, held.owner.length == 0 || kw_text_equals(held.owner, s->id), "CONFLICT")) return true;
+    kw_buffer_bulk(&s->reply, held.owner);
     return false;
 }
 
 /* Turns the name of a token into its key prefix. Returns false for any other key. */
 static bool is_token(kw_text *key) {
-    return kw_text_skip(key, TOKEN_SLOT "token:");
+    return kw_text_skip(key, TOKEN_PREFIX);
 }
 
-/* Returns true if the keys with the prefix `wide` include those with the prefix `narrow`. */
-static bool covers(kw_text wide, kw_text narrow) {
-    if (wide.length == 0) return true;
+bool kw_prefix_covers(kw_text wide, kw_text narrow) {
     if (narrow.length > wide.length && narrow.bytes[wide.length] == ':') narrow.length = wide.length;
-    return kw_text_equals(wide, narrow);
+    return wide.length == 0 || kw_text_equals(wide, narrow);
 }
 
 static int token_reservation(kw_text prefix) {
@@ -263,316 +183,368 @@ static int token_reservation(kw_text prefix) {
 }
 
 /* A token excludes the tokens of all wider and narrower prefixes. */
-static bool check_token(step *s, kw_text prefix) {
+static bool check_token(kw_step *s, kw_text prefix) {
     s->server->reserve(token_reservation(prefix), s->since_ms, s->reserve_ms);
     for (size_t length = 0; length <= prefix.length; length++) {
         bool is_boundary = length == 0 || length == prefix.length || prefix.bytes[length] == ':';
         if (is_boundary && s->server->is_reserved(token_reservation((kw_text){prefix.bytes, length}), s->since_ms))
-            return check(s, false, "RESERVED");
+            return kw_step_check(s, false, "RESERVED");
     }
-    lock held;
-    for (kw_text locks = list_locks(s, TEXT(TOKEN_SLOT)), other; next_lock(&locks, &other, &held);) {
-        if (is_token(&other) && (covers(prefix, other) || covers(other, prefix)) && !check_owner(s, held)) return false;
+    kw_list locks = list_locks(s, kw_text_slot(TEXT(TOKEN_PREFIX)));
+    for (size_t i = 0; i < locks.count; i += 2) {
+        kw_text other = locks.items[i];
+        bool overlaps = is_token(&other) && (kw_prefix_covers(prefix, other) || kw_prefix_covers(other, prefix));
+        if (overlaps && !check_owner(s, parse_lock(locks.items[i + 1]))) return false;
     }
     return true;
 }
 
-/* Checks that the request's keys are on this node, and that no other transaction has locked them. */
-static bool check_keys(step *s) {
+bool kw_step_check_keys(kw_step *s) {
     for (size_t i = 0; i < s->keys.count; i++) {
-        kw_text key = s->keys.items[i], slot = s->key_slots.items[i];
-        if (!check_local(s, (list){&slot, 1})) return false;
-        if (is_token(&key) ? !check_token(s, key) : !check_owner(s, find_lock(s, slot, key))) return false;
+        kw_text key = s->keys.items[i];
+        if (!check_local(s, kw_text_slot(key))) return false;
+        if (is_token(&key) ? !check_token(s, key) : !check_owner(s, kw_lock_find(s, key))) return false;
     }
     return true;
 }
 
-/*
- * Releases this transaction's locks in the slot and deletes its record there. Both must happen together, because a hop
- * runs again if its key is still locked but its result is gone.
- */
-static void release_slot(step *s, kw_text slot, bool may_have_record) {
-    buffer name;
-    lock held;
-    if (may_have_record) CALL(s, TEXT("UNLINK"), join(&name, slot, "txn:", s->id));
-    for (kw_text locks = list_locks(s, slot), key; next_lock(&locks, &key, &held);) {
+static void release_locks(kw_step *s, int slot) {
+    kw_list locks = list_locks(s, slot);
+    kw_buffer released = {.arena = &s->scratch};
+    for (size_t i = 0; i < locks.count && !s->error.length; i += 2) {
+        kw_text key = locks.items[i];
+        kw_lock held = parse_lock(locks.items[i + 1]);
+        uint64_t expiry_ms;
         if (!kw_text_equals(held.owner, s->id)) continue;
-        CALL(s, TEXT("HDEL"), join(&name, slot, "locks", TEXT("")), key);
-        if (kw_text_skip(&held.detail, "@")) CALL(s, TEXT("KW.EXPIREAT"), key, held.detail);
+        kw_buffer_push(&released, key);
+        kw_buffer_push(&released, (kw_text){0});
+        if (kw_text_skip(&held.detail, "@") && kw_text_to_number(held.detail, INT64_MAX, &expiry_ms))
+            kw_step_require(s, s->server->set_expiry(key, (long long)expiry_ms));
         if (is_token(&key)) s->server->reserve(token_reservation(key), s->since_ms, s->reserve_ms);
     }
+    if (released.length) kw_step_set_fields(s, lock_hash(s, slot), kw_buffer_list(&released));
+}
+
+/* Both must happen together, because a hop runs again if its key is still locked but its result is gone. */
+void kw_step_release_slot(kw_step *s, int slot) {
+    kw_step_require(s, s->error.length || s->server->remove(kw_slot_key(&s->scratch, slot, "txn:", s->id)));
+    release_locks(s, slot);
 }
 
 /* Before the commit point: locks all of the request's keys or none. */
-static void step_lock(step *s) {
-    const char *obstacle = enter(s);
-    if (!check_request(s, s->keys.count > 0) || !check(s, !obstacle, obstacle) || !check_keys(s) ||
-        !check_memory(s, s->key_slots.items[0]))
+static void step_lock(kw_step *s) {
+    if (!kw_step_check_request(s, s->keys.count > 0)) return;
+    const char *obstacle = kw_step_enter(s);
+    if (!kw_step_check(s, !obstacle, obstacle) || !kw_step_check_keys(s) ||
+        !kw_step_check_memory(s, kw_text_slot(s->keys.items[0])))
         return;
-    for (size_t i = 0; i < s->keys.count; i++) take_lock(s, s->key_slots.items[i], s->keys.items[i], TEXT(""));
-    reply(s, "OK", 0);
+    for (size_t i = 0; i < s->keys.count; i++) kw_lock_take(s, s->keys.items[i], TEXT(""));
 }
 
-/* With the flag `home_first`, releases nothing unless that also deletes the transaction record. */
-static void step_release(step *s) {
-    const char *status = "OK";
-    (void)enter(s);
-    if (has_flag(s, "home_first") && !check_home(s)) return;
-    for (size_t i = 0; i < s->slots.count; i++) {
-        if (is_local(s, s->slots.items[i]))
-            release_slot(s, s->slots.items[i], true);
-        else
-            status = "MOVED";
-    }
-    reply(s, status, 0);
+static void step_release(kw_step *s) {
+    if (!kw_step_check_request(s, true)) return;
+    (void)kw_step_enter(s);
+    if (s->flags.home_first && !check_local(s, s->home_slot)) return;
+    for (size_t i = 0; i < s->slot_count; i++)
+        if (check_local(s, s->slots[i])) kw_step_release_slot(s, s->slots[i]);
 }
 
 /* Releases every slot of this node, for a transaction that has no record. */
-static void step_purge(step *s) {
-    for (int number = 0; number < KW_SLOTS; number++) {
-        buffer storage;
-        kw_text hash = s->server->lock_hash(number);
-        if (hash.length != SLOT_LENGTH + strlen("locks")) continue;
-        kw_text slot = join(&storage, (kw_text){hash.bytes, SLOT_LENGTH}, "", TEXT(""));
-        if (is_local(s, slot)) release_slot(s, slot, true);
-        s->probed = TEXT("");
-    }
-    reply(s, "OK", 0);
+static void step_purge(kw_step *s) {
+    for (int slot = 0; slot < KW_SLOTS && kw_step_check_request(s, true); slot++)
+        if (s->server->has_locks(slot) && kw_step_is_local(s, slot)) kw_step_release_slot(s, slot);
 }
 
 /* ---- Records and recovery */
 
-static uint64_t deadline_ms(const step *s) {
+static long long deadline_ms(const kw_step *s) {
     uint64_t deadline;
-    return kw_text_read_number(&(kw_text){s->id.bytes, s->id.length}, INT64_MAX / 2, &deadline) ? deadline : 0;
+    kw_text id = s->id;
+    return kw_text_read_number(&id, INT64_MAX / 2, &deadline) ? (long long)deadline : 0;
 }
 
-static bool contains(kw_text text, const char *part) {
-    return memmem(text.bytes, text.length, part, strlen(part)) != NULL;
+bool kw_step_check_deadline(kw_step *s, int slot) {
+    long long now = s->server->now_ms();
+    bool has_tombstone = s->server->get_expiry(kw_slot_key(&s->scratch, slot, "ended:", s->id)) != KW_NO_KEY;
+    if (kw_step_check(s, now <= deadline_ms(s) && !has_tombstone, "LATE")) return true;
+    kw_buffer_header(&s->reply, ':', now);
+    return false;
 }
 
 /* A volatile-* policy could evict a tombstone that expires. It then gets no expiry, and a later one deletes it. */
-static void leave_tombstone(step *s, kw_text slot, kw_text outcome) {
-    buffer names[2], number;
-    kw_text index = join(&names[0], slot, "ended:", TEXT("")), tombstone = join(&names[1], slot, "ended:", s->id);
-    uint64_t now = (uint64_t)s->server->now_ms(), end = (deadline_ms(s) > now ? deadline_ms(s) : now) + TOMBSTONE_MS;
-    kw_text memory = s->server->call((const kw_text[]){TEXT("INFO"), TEXT("memory")}, 2);
-    if (!is_error(memory) &&
-        (contains(memory, "\nmaxmemory:0\r") || !contains(memory, "\nmaxmemory_policy:volatile"))) {
-        CALL(s, TEXT("SET"), tombstone, outcome, TEXT("PX"), format_number(&number, end - now));
+static void leave_tombstone(kw_step *s, int slot, kw_text outcome) {
+    kw_arena *arena = &s->arena;
+    kw_text index = kw_slot_key(arena, slot, "ended:", TEXT("")), tombstone = kw_slot_key(arena, slot, "ended:", s->id);
+    long long now = s->server->now_ms(), end = (deadline_ms(s) > now ? deadline_ms(s) : now) + TOMBSTONE_MS;
+    kw_text memory = s->server->call(arena, LIST(TEXT("INFO"), TEXT("memory")), KW_CALL_READ);
+    if (!kw_reply_is_error(memory) &&
+        (kw_text_contains(memory, "\nmaxmemory:0\r") || !kw_text_contains(memory, "\nmaxmemory_policy:volatile"))) {
+        call(s, LIST(TEXT("SET"), tombstone, outcome, TEXT("PX"), kw_arena_integer(arena, end - now)));
         return;
     }
-    kw_text limit = format_number(&number, now);
-    kw_text all =
-        elements_of(CALL(s, TEXT("ZRANGEBYSCORE"), index, TEXT("0"), limit, TEXT("LIMIT"), TEXT("0"), TEXT("100")));
-    for (kw_text expired; kw_text_read_bulk(&all, &expired);) {
-        CALL(s, TEXT("DEL"), expired);
-        CALL(s, TEXT("ZREM"), index, expired);
+    kw_text limit = kw_arena_integer(arena, now);
+    kw_list expired = kw_reply_strings(
+        arena, call(s, LIST(TEXT("ZRANGEBYSCORE"), index, TEXT("0"), limit, TEXT("LIMIT"), TEXT("0"), TEXT("100"))));
+    for (size_t i = 0; i < expired.count; i++) {
+        call(s, LIST(TEXT("DEL"), expired.items[i]));
+        call(s, LIST(TEXT("ZREM"), index, expired.items[i]));
     }
-    CALL(s, TEXT("SET"), tombstone, outcome);
-    CALL(s, TEXT("ZADD"), index, format_number(&number, end), tombstone);
+    call(s, LIST(TEXT("SET"), tombstone, outcome));
+    call(s, LIST(TEXT("ZADD"), index, kw_arena_integer(arena, end), tombstone));
 }
 
 /*
  * After the commit point: locks an undeclared key and returns the lock's nonce. The lock is tentative, because the
- * transaction may have finished by now. The coordinator checks that with a renew step before it runs a hop. The flag
- * `leaves_tombstone` stops a delayed hop that would lock the key itself.
+ * transaction may have finished by now. The coordinator checks that with a renew step before it runs a hop.
  */
-static void step_acquire(step *s) {
-    if (!check_request(s, s->keys.count == 1 && s->rest.count == 1 && s->rest.items[0].length <= MAX_ID_LENGTH)) return;
-    kw_text slot = s->key_slots.items[0], key = s->keys.items[0], nonce = s->rest.items[0];
-    const char *obstacle = enter(s);
-    if (!check(s, !obstacle || strcmp(obstacle, "PAUSED") != 0, obstacle) || !check_local(s, s->key_slots)) return;
-    if (has_flag(s, "leaves_tombstone")) leave_tombstone(s, slot, TEXT("GONE"));
-    lock held = find_lock(s, slot, key);
+static void step_acquire(kw_step *s) {
+    kw_text nonce = kw_step_take(s);
+    if (!kw_step_check_request(s, s->keys.count == 1)) return;
+    kw_text key = s->keys.items[0];
+    const char *obstacle = kw_step_enter(s);
+    if (!kw_step_check(s, !obstacle || strcmp(obstacle, "PAUSED") != 0, obstacle) || !check_local(s, kw_text_slot(key)))
+        return;
+    if (s->flags.leaves_tombstone) leave_tombstone(s, kw_text_slot(key), TEXT("GONE"));
+    kw_lock held = kw_lock_find(s, key);
     if (!check_owner(s, held)) return;
     if (held.owner.length == 0)
-        take_lock(s, slot, key, nonce);
+        kw_lock_take(s, key, kw_arena_join(&s->arena, LIST(TEXT("?"), nonce)));
     else
         nonce = kw_text_skip(&held.detail, "?") ? held.detail : TEXT("");
-    if (reply(s, "OK", 1)) s->server->reply_text(nonce);
+    kw_buffer_bulk(&s->reply, nonce);
+}
+
+static kw_text record_name(kw_step *s) {
+    return kw_slot_key(&s->arena, s->home_slot, "txn:", s->id);
+}
+
+static kw_text record_field(kw_step *s, kw_text field) {
+    return s->server->get_field(&s->arena, record_name(s), field);
+}
+
+static long long heartbeat(kw_step *s) {
+    uint64_t count;
+    return kw_text_to_number(record_field(s, TEXT("heartbeat")), INT64_MAX - 1, &count) ? (long long)count : 0;
 }
 
 /*
  * Shows that the coordinator is alive, and records which transaction it is waiting for, if any. Also reports whether
  * the given hop has already run in the home slot, which happens when another coordinator has broken a deadlock.
  */
-static void step_renew(step *s) {
-    buffer storage;
-    kw_text record = join(&storage, s->home_slot, "txn:", s->id);
-    if (!check_request(s, s->rest.count == 2) || !check_home(s) ||
-        !check(s, is_one(CALL(s, TEXT("HEXISTS"), record, TEXT("program"))), "GONE"))
+static void step_renew(kw_step *s) {
+    kw_text hop = kw_step_take(s), waits_for = kw_step_take(s);
+    if (!kw_step_check_request(s, true) || !check_local(s, s->home_slot) ||
+        !kw_step_check(s, record_field(s, TEXT("protocol")).bytes, "GONE"))
         return;
-    CALL(s, TEXT("HINCRBY"), record, TEXT("heartbeat"), TEXT("1"));
-    if (s->rest.items[1].length)
-        CALL(s, TEXT("HSET"), record, TEXT("waits_for"), s->rest.items[1]);
-    else
-        CALL(s, TEXT("HDEL"), record, TEXT("waits_for"));
-    bool has_run = is_one(CALL(s, TEXT("HEXISTS"), record, s->rest.items[0]));
-    if (reply(s, "OK", 1)) s->server->reply_integer(has_run);
+    kw_text count = kw_arena_integer(&s->arena, heartbeat(s) + 1);
+    kw_step_set_fields(s, record_name(s), LIST(TEXT("heartbeat"), count, TEXT("waits_for"), waits_for));
+    kw_buffer_header(&s->reply, ':', record_field(s, hop).bytes != NULL);
 }
 
 /* Returns the transaction that this one is waiting for, or an empty string. */
-static void step_inspect(step *s) {
-    buffer record;
-    if (!check_home(s)) return;
-    kw_text holder = string_of(CALL(s, TEXT("HGET"), join(&record, s->home_slot, "txn:", s->id), TEXT("waits_for")));
-    if (reply(s, "OK", 1)) s->server->reply_text(holder);
+static void step_inspect(kw_step *s) {
+    if (kw_step_check_request(s, true) && check_local(s, s->home_slot))
+        kw_buffer_bulk(&s->reply, record_field(s, TEXT("waits_for")));
 }
 
-/* Adds the record's protocol, resp and program, followed by the digest and the text of each script. */
-static void reply_with_program(step *s, kw_text record, kw_text fields) {
-    const kw_text fixed[] = {TEXT("protocol"), TEXT("resp"), TEXT("program")};
-    size_t count = 3;
-    for (kw_text rest = fields, field; kw_text_read_bulk(&rest, &field);) count += field.length == SHA1_LENGTH ? 2 : 0;
-    s->server->reply_array(count);
-    for (size_t i = 0; i < 3; i++) s->server->reply_text(string_of(CALL(s, TEXT("HGET"), record, fixed[i])));
-    for (kw_text field; kw_text_read_bulk(&fields, &field);) {
-        if (field.length != SHA1_LENGTH) continue;
-        s->server->reply_text(field);
-        s->server->reply_text(string_of(CALL(s, TEXT("HGET"), record, field)));
+/* Adds the record's protocol and program, followed by the digest and the text of each script. */
+static void reply_with_program(kw_step *s) {
+    kw_list fields = s->server->get_fields(&s->arena, record_name(s));
+    kw_buffer_bulk(&s->reply, record_field(s, TEXT("protocol")));
+    kw_buffer_bulk(&s->reply, record_field(s, TEXT("program")));
+    for (size_t i = 0; i < fields.count; i += 2) {
+        if (fields.items[i].length != KW_SHA1_LENGTH) continue;
+        kw_buffer_bulk(&s->reply, fields.items[i]);
+        kw_buffer_bulk(&s->reply, fields.items[i + 1]);
     }
 }
 
-/*
- * Reports whether the transaction has committed. If it has not, it never will. With the flag `take_over`, the caller is
- * going to finish the transaction, and also gets its program.
- */
-static void step_resolve(step *s) {
-    buffer names[2];
-    uint64_t heartbeat;
-    kw_text record = join(&names[0], s->home_slot, "txn:", s->id);
-    if (!check_home(s)) return;
-    if (!is_one(CALL(s, TEXT("HEXISTS"), record, TEXT("program")))) {
-        kw_text outcome = string_of(CALL(s, TEXT("GET"), join(&names[1], s->home_slot, "ended:", s->id)));
+/* Reports whether the transaction has committed. If it has not, it never will. */
+static void step_resolve(kw_step *s) {
+    if (!kw_step_check_request(s, true) || !check_local(s, s->home_slot)) return;
+    if (!record_field(s, TEXT("protocol")).bytes) {
+        kw_text tombstone = kw_slot_key(&s->arena, s->home_slot, "ended:", s->id);
+        kw_text outcome = kw_reply_string(call(s, LIST(TEXT("GET"), tombstone)));
         if (outcome.length == 0) leave_tombstone(s, s->home_slot, TEXT("ABORTED"));
-        reply(s, kw_text_is(outcome, "GONE") ? "GONE" : "ABORTED", 0);
+        kw_step_status(s, kw_text_is(outcome, "GONE") ? "GONE" : "ABORTED");
         return;
     }
-    bool takes_over = has_flag(s, "take_over");
-    if (takes_over) leave_tombstone(s, s->home_slot, TEXT("GONE"));
-    kw_text fields = takes_over ? elements_of(CALL(s, TEXT("HKEYS"), record)) : TEXT("");
-    if (!parse_number(string_of(CALL(s, TEXT("HGET"), record, TEXT("heartbeat"))), &heartbeat)) heartbeat = 0;
-    if (!reply(s, "COMMITTED", 1 + takes_over)) return;
-    s->server->reply_integer((long long)heartbeat);
-    if (takes_over) reply_with_program(s, record, fields);
+    if (s->flags.take_over) leave_tombstone(s, s->home_slot, TEXT("GONE"));
+    kw_step_status(s, "COMMITTED");
+    kw_buffer_header(&s->reply, ':', heartbeat(s));
+    if (s->flags.take_over) reply_with_program(s);
 }
 
 /* Samples the locks of the request's slots, and returns the ID of each holder, followed by one of its slots. */
-static void step_sample(step *s) {
-    kw_text found[MAX_SAMPLES];
-    size_t count = 0;
-    for (size_t i = 0; i < s->slots.count; i++) {
-        buffer hash;
-        lock held;
-        kw_text slot = s->slots.items[i];
-        const kw_text argv[] = {TEXT("HRANDFIELD"), join(&hash, slot, "locks", TEXT("")), TEXT("16"),
-                                TEXT("WITHVALUES")};
-        kw_text locks = is_local(s, slot) ? elements_of(s->server->call(argv, 4)) : TEXT("");
-        for (kw_text key; count < MAX_SAMPLES && next_lock(&locks, &key, &held);) {
-            size_t at = 0;
-            while (at < count && !kw_text_equals(found[at], held.owner)) at += 2;
-            if (at < count) continue;
-            found[count++] = held.owner;
-            found[count++] = slot;
+static void step_sample(kw_step *s) {
+    kw_table holders = {0};
+    for (size_t i = 0; i < s->slot_count && kw_step_check_request(s, true); i++) {
+        if (!kw_step_is_local(s, s->slots[i])) continue;
+        kw_list argv = LIST(TEXT("HRANDFIELD"), lock_hash(s, s->slots[i]), TEXT("16"), TEXT("WITHVALUES"));
+        kw_list locks = kw_reply_strings(&s->scratch, s->server->call(&s->scratch, argv, KW_CALL_READ));
+        for (size_t at = 1; at < locks.count && holders.count < MAX_SAMPLES; at += 2) {
+            kw_text owner = parse_lock(locks.items[at]).owner;
+            if (kw_table_get(&holders, owner)) continue;
+            (void)kw_table_put(&holders, &s->arena, owner, sizeof owner);
+            kw_buffer_bulk(&s->reply, owner);
+            kw_buffer_header(&s->reply, ':', s->slots[i]);
         }
     }
-    reply(s, "OK", count);
-    for (size_t i = 0; i < count; i++) s->server->reply_text(found[i]);
+}
+
+/* ---- Commands */
+
+kw_keys kw_step_keys_of(kw_step *s, const kw_command_info *command, kw_list argv) {
+    long long argc = (long long)argv.count;
+    if (!command || (command->arity > 0 ? argc != command->arity : argc < -command->arity)) return (kw_keys){0};
+    size_t *positions = kw_arena_alloc(&s->scratch, argv.count * sizeof *positions), count = 0;
+    if (command->has_movable_keys) {
+        count = s->server->find_keys(argv, positions);
+    } else if (command->first_key > 0 && command->key_step > 0) {
+        long long last = command->last_key < 0 ? argc + command->last_key : command->last_key;
+        for (long long at = command->first_key; at <= last && at < argc; at += command->key_step)
+            positions[count++] = (size_t)at;
+    }
+    /* The server lists a destination last. */
+    for (size_t i = count; i > 1 && positions[i - 1] < positions[i - 2]; i--) {
+        size_t later = positions[i - 2];
+        positions[i - 2] = positions[i - 1];
+        positions[i - 1] = later;
+    }
+    kw_text *names = kw_arena_alloc(&s->scratch, count * sizeof *names);
+    for (size_t i = 0; i < count; i++) names[i] = argv.items[positions[i]];
+    return (kw_keys){{names, count}, positions};
+}
+
+bool kw_keys_share_slot(kw_list keys) {
+    for (size_t i = 1; i < keys.count; i++)
+        if (kw_text_slot(keys.items[i]) != kw_text_slot(keys.items[0])) return false;
+    return true;
+}
+
+kw_text kw_step_run_command(kw_step *s, kw_list argv, bool writes) {
+    const kw_command_info *command = argv.count ? s->server->describe(argv) : NULL;
+    if (!command) return argv.count ? TEXT("-ERR unknown command\r\n") : TEXT("-ERR invalid frame\r\n");
+    if (command->is_from_module && !s->secret.length) return KW_NEEDS_SCRIPT;
+    if (!kw_keys_share_slot(kw_step_keys_of(s, command, argv).names)) /* the servers handle this case differently */
+        return TEXT("-CROSSSLOT Keys in request don't hash to the same slot\r\n");
+    unsigned flags = KW_CALL_CLIENT | (s->resp == 3 ? KW_CALL_RESP3 : 0) | (writes ? 0 : KW_CALL_READ);
+    return s->server->call(&s->scratch, argv, flags);
 }
 
 /* ---- Batches. A request has the slot and the frame of each command. */
 
-static bool check_commands(step *s, list *commands, size_t more_args) {
-    return check_request(s, take_list(&s->rest, commands) && are_slots(*commands, 2) && s->rest.count == more_args);
+static kw_list take_commands(kw_step *s) {
+    kw_list commands = kw_step_take_list(s);
+    s->is_malformed |= commands.count % 2 != 0;
+    for (size_t i = 0; i < commands.count; i += 2) (void)to_number(s, commands.items[i], KW_SLOTS - 1);
+    return commands;
 }
 
-/* Skips the commands whose slots have no bit in `pending`, unless that is NULL. A zero stands for such a reply. */
-static void run_commands(const step *s, list commands, bool writes, const uint64_t *pending) {
-    if (!reply(s, "OK", 1)) return;
-    s->server->reply_array(commands.count / 2);
-    for (size_t i = 0; i < commands.count; i += 2) {
-        int slot = kw_text_slot(commands.items[i]);
+/* Skips the commands whose slots are in `finished`, if any. A zero stands for such a reply. */
+static void run_commands(kw_step *s, kw_list commands, bool writes, const kw_table *finished) {
+    for (size_t i = 0; i < commands.count && !s->error.length; i += 2) {
         kw_text frame = commands.items[i + 1];
-        if (pending && !(pending[slot / 64] >> (slot % 64) & 1))
-            s->server->reply_integer(0);
+        if (finished && kw_table_get(finished, commands.items[i]))
+            kw_buffer_header(&s->reply, ':', 0);
         else if (frame.length > 0 && frame.bytes[0] == '*')
-            s->server->run(frame, (int)s->resp, writes);
+            kw_buffer_bulk(&s->reply, kw_step_run_command(s, kw_reply_strings(&s->scratch, frame), writes));
         else
-            s->server->reply_text(frame); /* the proxy has determined this reply in advance */
+            kw_buffer_bulk(&s->reply, frame); /* the proxy has determined this reply in advance */
+        kw_arena_clear(&s->scratch);
     }
 }
 
 /* Runs one shard's part of a read without locks. The coordinator is watching the keys. */
-static void step_read(step *s) {
-    list commands;
-    if (check_commands(s, &commands, 0) && check_keys(s)) run_commands(s, commands, false, NULL);
-}
-
-/* Checks that it is not too late to commit, because a recovery may have aborted the transaction. */
-static bool check_deadline(step *s) {
-    buffer tombstone;
-    long long now = s->server->now_ms();
-    kw_text size = CALL(s, TEXT("MEMORY"), TEXT("USAGE"), join(&tombstone, s->home_slot, "ended:", s->id));
-    if ((uint64_t)now <= deadline_ms(s) && !kw_text_skip(&size, ":")) return true;
-    if (reply(s, "LATE", 1)) s->server->reply_integer(now);
-    return false;
+static void step_read(kw_step *s) {
+    kw_list commands = take_commands(s);
+    if (kw_step_check_request(s, true) && kw_step_check_keys(s)) run_commands(s, commands, false, NULL);
 }
 
 /*
- * Runs the home shard's commands if none of their keys is locked. With the flag `distributed`, other shards hold locks,
- * and this is the commit point. The record then keeps the other shards' commands. The lock on the record lets the
- * sweeper find it, and keeps a key-by-key migration away from the slot.
+ * Runs the home shard's commands if none of their keys is locked. If other shards hold locks, this is the commit point,
+ * and the record keeps their commands. The lock on the record lets the sweeper find it, and keeps a key-by-key
+ * migration away from the slot.
  */
-static void step_begin(step *s) {
-    list commands;
-    bool distributed = has_flag(s, "distributed");
-    if (!check_commands(s, &commands, 1)) return;
-    const char *obstacle = enter(s);
-    if (!check(s, !obstacle || (!distributed && strcmp(obstacle, "RESERVED") != 0), obstacle) || !check_home(s) ||
-        !check_keys(s) || (distributed && !check_deadline(s)) || !check_memory(s, s->home_slot))
+static void step_begin(kw_step *s) {
+    kw_list commands = take_commands(s);
+    kw_text others = kw_step_take(s);
+    bool distributed = s->flags.distributed;
+    if (!kw_step_check_request(s, true)) return;
+    const char *obstacle = kw_step_enter(s);
+    if (!kw_step_check(s, !obstacle || (!distributed && strcmp(obstacle, "RESERVED") != 0), obstacle) ||
+        !check_local(s, s->home_slot) || !kw_step_check_keys(s) ||
+        (distributed && !kw_step_check_deadline(s, s->home_slot)) || !kw_step_check_memory(s, s->home_slot))
         return;
     if (distributed) {
-        buffer storage;
-        kw_text record = join(&storage, s->home_slot, "txn:", s->id);
-        CALL(s, TEXT("HSET"), record, TEXT("program"), s->rest.items[0], TEXT("protocol"), TEXT("batch"), TEXT("resp"),
-             s->resp == 3 ? TEXT("3") : TEXT("2"));
-        take_lock(s, s->home_slot, record, TEXT(""));
+        kw_text record = record_name(s), protocol = s->resp == 3 ? TEXT("batch3") : TEXT("batch2");
+        kw_step_set_fields(s, record, LIST(TEXT("protocol"), protocol, TEXT("program"), others));
+        kw_lock_set(s, record, TEXT(""));
     }
-    run_commands(s, commands, has_flag(s, "writes"), NULL);
+    run_commands(s, commands, s->flags.writes, NULL);
 }
 
 /*
  * Releases a participant's locks and runs its commands. The request has one key of each slot. The commands of a slot
  * whose locks are gone have already run.
  */
-static void step_apply(step *s) {
-    uint64_t pending[KW_SLOTS / 64] = {0};
-    list commands;
-    if (!check_commands(s, &commands, 0) || !check_local(s, s->key_slots)) return;
+static void step_apply(kw_step *s) {
+    kw_list commands = take_commands(s);
+    kw_table finished = {0};
+    if (!kw_step_check_request(s, true)) return;
+    for (size_t i = 0; i < s->keys.count; i++)
+        if (!check_local(s, kw_text_slot(s->keys.items[i]))) return;
     for (size_t i = 0; i < s->keys.count; i++) {
-        int slot = kw_text_slot(s->key_slots.items[i]);
-        if (kw_text_equals(find_lock(s, s->key_slots.items[i], s->keys.items[i]).owner, s->id))
-            pending[slot / 64] |= 1ULL << (slot % 64);
+        int slot = kw_text_slot(s->keys.items[i]);
+        if (kw_text_equals(kw_lock_find(s, s->keys.items[i]).owner, s->id))
+            release_locks(s, slot);
+        else
+            (void)kw_table_put(&finished, &s->arena, kw_arena_integer(&s->arena, slot), sizeof(kw_text));
     }
-    for (size_t i = 0; i < s->keys.count; i++) release_slot(s, s->key_slots.items[i], false);
-    run_commands(s, commands, true, pending);
+    run_commands(s, commands, true, &finished);
 }
 
-void kw_step_run(const kw_step_server *server, const kw_text *argv, size_t argc) {
+/* ---- Interface */
+
+void kw_step_free(kw_step *s) {
+    kw_arena arena = s->arena; /* which holds the step */
+    kw_arena_clear(&s->scratch);
+    kw_arena_clear(&arena);
+}
+
+static kw_step *end_unless(kw_step *s, bool has_paused) {
+    if (has_paused) return s;
+    if (s->error.length)
+        s->server->reply(s->error);
+    else
+        s->server->reply_string(kw_buffer_contents(&s->reply));
+    kw_step_free(s);
+    return NULL;
+}
+
+kw_step *kw_step_start(const kw_step_server *server, kw_text request, kw_text secret) {
     static const struct {
         const char *name;
-        void (*run)(step *s);
+        void (*run)(kw_step *s);
     } steps[] = {{"lock", step_lock},       {"begin", step_begin},     {"apply", step_apply},
                  {"release", step_release}, {"read", step_read},       {"acquire", step_acquire},
                  {"renew", step_renew},     {"inspect", step_inspect}, {"resolve", step_resolve},
                  {"purge", step_purge},     {"sample", step_sample}};
-    step s = {.server = server, .probed = TEXT("")};
-    bool is_valid = parse_request(&s, argv, argc);
-    for (size_t i = 0; is_valid && i < sizeof steps / sizeof *steps; i++) {
-        if (!kw_text_is(argv[0], steps[i].name)) continue;
-        steps[i].run(&s);
-        return;
+    kw_arena arena = {0};
+    kw_step *s = kw_arena_alloc(&arena, sizeof *s);
+    *s = (kw_step){.server = server, .arena = arena, .secret = secret, .reply.arena = &s->arena};
+    s->rest = secret.length ? kw_arena_copy(&s->arena, request) : request;
+    kw_text name = kw_step_take(s);
+    parse_header(s);
+    kw_step_status(s, "OK");
+    for (size_t i = 0; i < sizeof steps / sizeof *steps; i++) {
+        if (!kw_text_is(name, steps[i].name)) continue;
+        steps[i].run(s);
+        return end_unless(s, false);
     }
-    (void)check_request(&s, false);
+    return end_unless(s, kw_hop_start(s, name));
+}
+
+kw_step *kw_step_resume(kw_step *s, kw_list args) {
+    return end_unless(s, kw_hop_resume(s->hop, args));
 }

@@ -1,46 +1,93 @@
 /*
- * The steps of a cross-slot transaction that need no Lua: locking, batches, the transaction record, and recovery.
- * docs/decisions/0015-cross-slot.md describes the protocol, and cluster/txn/steps.c writes the requests.
+ * The steps of a cross-slot transaction on a node. docs/decisions/0015-cross-slot.md describes the protocol,
+ * cluster/txn/steps.c writes the requests, and cluster/txn/step_replies.c reads the replies.
  *
- * The steps keep no state, and reach the server only through a table of functions. The simulator
- * (tests/unit/cluster/test_txn_sim.c) and the fuzzer supply their own.
+ * A step that runs a client's script is itself called from a script, lua/scripts/txn/hop.lua. It pauses while that
+ * runs the client's code, whose calls it then receives. It keeps nothing once it has ended.
+ *
+ * The steps reach the server only through a table of functions. The simulator (tests/unit/cluster/test_txn_sim.c)
+ * supplies its own. Main thread only.
  */
 #ifndef KW_MODULE_STEPS_H
 #define KW_MODULE_STEPS_H
 
-#include "module/module.h"
+#include "module/text.h"
 
-enum { KW_STEP_MAX_CALL_ARGS = 8 };
-
+/* What COMMAND reports about a command or a subcommand. */
 typedef struct {
-    /*
-     * Runs a command with the module's permissions, regardless of maxmemory. argv[0] is null-terminated. Returns the
-     * reply in RESP2, which is valid until the step ends.
+    kw_text name; /* in lowercase */
+    long long arity, first_key, last_key, key_step;
+    bool writes;        /* includes publishing */
+    bool may_replicate; /* a read-only script cannot call it. COMMAND does not show this flag. */
+    bool denies_oom, denies_scripts, has_movable_keys, has_subcommands, is_from_module;
+    bool is_own; /* a command of this module */
+} kw_command_info;
+
+enum {
+    KW_CALL_CLIENT = 1 << 0, /* applies the caller's permissions, and the rules for the calls of a script */
+    KW_CALL_RESP3 = 1 << 1,
+    KW_CALL_READ = 1 << 2,  /* rejects a write */
+    KW_CALL_LOCAL = 1 << 3, /* is not replicated */
+};
+
+enum { KW_NO_EXPIRY = -1, KW_NO_KEY = -2 };
+
+/* Results are allocated from the arena. The functions that change something return false if they could not. */
+typedef struct {
+    /* Runs a command, regardless of maxmemory, and returns its reply. */
+    kw_text (*call)(kw_arena *arena, kw_list argv, unsigned flags);
+    /* Returns NULL for an unknown command, and for the module's own. */
+    const kw_command_info *(*describe)(kw_list argv);
+    /* Stores the positions of a command's keys, in any order, and returns their number. There is room for argv.count.
      */
-    kw_text (*call)(const kw_text *argv, size_t argc);
-    /* Runs a client's command, and adds its raw reply to the step's as one string. `frame` may be malformed. */
-    void (*run)(kw_text frame, int resp, bool writes);
-    /* Returns the server's error in RESP2 if it is above maxmemory. `key` is a missing key in a local slot. */
-    kw_text (*check_memory)(kw_text key);
-    /* Returns why the node cannot take locks now, as a status of KW.ENTER, or NULL. One reason is `reserved`. */
+    size_t (*find_keys)(kw_list argv, size_t *positions);
+
+    /* Internal keys. `pairs` alternates fields and values, and a value without bytes deletes its field. */
+    kw_text (*get_field)(kw_arena *arena, kw_text hash, kw_text field); /* without bytes if it is missing */
+    kw_list (*get_fields)(kw_arena *arena, kw_text hash);
+    bool (*set_fields)(kw_text hash, kw_list pairs);
+    bool (*remove)(kw_text key);
+    /* Returns false if the slot certainly has no lock hash. */
+    bool (*has_locks)(int slot);
+
+    /* A Unix time in milliseconds, or one of the constants above. Clients do not see a change as a write. */
+    long long (*get_expiry)(kw_text key);
+    bool (*set_expiry)(kw_text key, long long at_ms);
+    /* Unblocks the clients that wait on the key, or would push to it. */
+    bool (*unblock)(kw_text key, bool as_destination);
+
+    /* Returns the server's error if it is above maxmemory, or an empty text. `slot` is local. */
+    kw_text (*check_memory)(kw_arena *arena, int slot);
+    /* See kw_lock_obstacle(), kw_reservation_set(), kw_reservation_blocks() and kw_filter_count_rejection(). */
     const char *(*obstacle)(bool reserved);
-    /* Returns the name of the slot's lock hash, or an empty text if it certainly has none. A write invalidates it. */
-    kw_text (*lock_hash)(int slot);
-    /* Unblocks the clients that would push to the key. */
-    void (*unblock)(kw_text key);
-    /* See kw_reservation_set() and kw_reservation_blocks(). */
     void (*reserve)(int slot, uint64_t since_ms, uint64_t ttl_ms);
     bool (*is_reserved)(int slot, uint64_t since_ms);
+    void (*count_rejection)(int slot);
     long long (*now_ms)(void); /* wall clock */
 
-    /* These build the step's reply. An error is one line, without its leading '-'. */
-    void (*reply_array)(size_t length);
-    void (*reply_text)(kw_text text);
-    void (*reply_integer)(long long number);
-    void (*reply_error)(const char *text);
+    /* Each function below replies once, with a well-formed reply or with a bulk string. */
+    void (*reply)(kw_text reply);
+    void (*reply_string)(kw_text string);
 } kw_step_server;
 
-/* Runs a step, and always replies. `argv` starts with the name of the step, and is not trusted. */
-void kw_step_run(const kw_step_server *server, const kw_text *argv, size_t argc);
+typedef struct kw_step kw_step;
+
+/*
+ * Runs a step. `request` is a sequence of bulk strings, and is not trusted. `secret` is empty unless the caller is a
+ * script, which gets it in order to resume the step. Returns the step if it has paused, and otherwise NULL.
+ */
+kw_step *kw_step_start(const kw_step_server *server, kw_text request, kw_text secret);
+
+/* Continues a paused step with the script's arguments after the secret. Returns like kw_step_start(). */
+kw_step *kw_step_resume(kw_step *step, kw_list args);
+
+/* Handles a call of the client's script, in the protocol version that the script has chosen. */
+void kw_step_call(kw_step *step, kw_list argv, int resp);
+
+/* Returns true if the server must count this call as a write, after which the script cannot be killed. */
+bool kw_step_call_writes(const kw_step *step, const kw_command_info *command);
+
+/* Drops a paused step without a reply. */
+void kw_step_free(kw_step *step);
 
 #endif

@@ -12,8 +12,6 @@
 #include "base/error.h"
 #include "base/log.h"
 #include "cluster/acl/users.h"
-#include "lua/registry/mapper.h"
-#include "proxy/acl/scripts.h"
 #include "proxy/clients/pause.h"
 #include "proxy/commands/monitor.h"
 #include "proxy/commands/monitor_scripts.h"
@@ -189,10 +187,7 @@ static void free_worker_state(struct kw_worker *worker) {
     kw_hot_keys_deinit(&worker->hot_keys);
     kw_free(worker->drain);
     kw_free(worker->argv);
-    kw_script_mapper_free(worker->keyspace.script_mapper);
     kw_script_registry_deinit(worker);
-    kw_script_mapper_free(worker->keyspace.family_mapper);
-    kw_script_mapper_free(worker->keyspace.spread_mapper);
     kw_free(worker->keyspace.family_uses);
     kw_str_deinit(&worker->scratch);
     kw_str_deinit(&worker->monitor->lines);
@@ -252,7 +247,6 @@ void kw_worker_join(struct kw_worker *worker) {
 }
 
 void kw_worker_deinit(struct kw_worker *worker) {
-    kw_restricted_scripts_free(worker);
     kw_users_unref(worker->users);
     kw_free(worker->monitor); /* other workers read it until they exit */
     kw_free(worker->thread);

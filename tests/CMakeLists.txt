@@ -36,7 +36,10 @@ if(KEYWAY_TESTS)
   foreach(name test_failover_plan test_lease_rule)
     target_sources(${name} PRIVATE ${PROJECT_SOURCE_DIR}/module/lease_rule.c)
   endforeach()
-  target_sources(test_txn_sim PRIVATE ${PROJECT_SOURCE_DIR}/module/steps.c ${PROJECT_SOURCE_DIR}/module/text.c)
+  target_sources(test_family PRIVATE ${PROJECT_SOURCE_DIR}/module/names.c)
+  foreach(name steps hops journal loops emulate emulate_copies emulate_database text)
+    target_sources(test_txn_sim PRIVATE ${PROJECT_SOURCE_DIR}/module/${name}.c)
+  endforeach()
 endif()
 
 # The Raft simulator. It links libraft statically because it calls a function that the shared library does not export.

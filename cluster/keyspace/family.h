@@ -103,4 +103,8 @@ bool kw_families_affect_scripts(const struct kw_families *families);
 /* Returns the families as a one-line Lua table (borrowed), for lua/scripts/keyspace/families.lua. */
 const char *kw_families_lua(const struct kw_families *families);
 
+/* Returns the families as the module takes them (module/names.h), borrowed. Its data is NULL if their prefixes overlap.
+ */
+struct kw_arg kw_families_rule(const struct kw_families *families);
+
 #endif

@@ -31,7 +31,7 @@ struct kw_families {
     struct kw_family_rules strictest;
     bool may_match[256]; /* by first byte: a name or stored name may match a family */
     struct kw_str text;  /* returned by kw_families_text() */
-    struct kw_str lua;
+    struct kw_str lua, rule;
     char *why; /* error buffer, only during parsing */
     size_t why_size;
 };
@@ -40,7 +40,8 @@ struct kw_families {
 void kw_family_append_arg(struct kw_str *out, const char *arg, size_t len);
 void kw_family_append_line(struct kw_str *out, const struct kw_family *family);
 
-/* family_lua.c: see kw_families_lua(). */
+/* family_lua.c: see kw_families_lua() and kw_families_rule(). */
+void kw_family_append_rule(const struct kw_family *list, size_t count, struct kw_str *out);
 void kw_family_append_lua(const struct kw_family *list, size_t count, struct kw_str *out);
 
 #endif

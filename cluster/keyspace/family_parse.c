@@ -243,6 +243,7 @@ struct kw_families *kw_families_new(const char *lines, char *why, size_t why_siz
     }
     build_index(families);
     kw_family_append_lua(families->list, families->count, &families->lua);
+    kw_family_append_rule(families->list, families->count, &families->rule);
     return families;
 }
 
@@ -258,6 +259,7 @@ void kw_families_free(struct kw_families *families) {
     }
     kw_str_deinit(&families->text);
     kw_str_deinit(&families->lua);
+    kw_str_deinit(&families->rule);
     kw_free(families->list);
     kw_free(families);
 }
@@ -280,6 +282,10 @@ const struct kw_family_rules *kw_families_strictest(const struct kw_families *fa
 
 const char *kw_families_text(const struct kw_families *families) {
     return families->text.data ? families->text.data : "";
+}
+
+struct kw_arg kw_families_rule(const struct kw_families *families) {
+    return (struct kw_arg){families->rule.data, families->rule.len};
 }
 
 const char *kw_families_lua(const struct kw_families *families) {

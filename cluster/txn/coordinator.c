@@ -17,7 +17,6 @@
 enum {
     MAX_FAILED_READS = 3,    /* before a read takes locks, if it can */
     MAX_WATCHED_KEYS = 1000, /* likewise, because WATCH takes quadratic time on Redis */
-    MAX_ARGS_WITHOUT_MODULE = 7000,
     CONFLICTS_BEFORE_RESERVING = 2,
     MAX_RELEASE_RETRIES = 8, /* the sweeper releases the rest */
     MAX_WAIT_CHAIN = 32,
@@ -176,7 +175,7 @@ static bool has_unlocked_remote_key(const struct kw_txn *txn) {
 }
 
 static enum kw_txn_locking check_locking(const struct kw_txn *txn, const char **reason) {
-    *reason = txn->lock_failure;
+    *reason = txn->lacks_module ? kw_txn_lock_failure(KW_STATUS_NOMODULE) : txn->lock_failure;
     return *reason ? KW_TXN_LOCKING_UNAVAILABLE : txn->options.cluster.locking(txn->options.cluster.ctx, reason);
 }
 
@@ -206,17 +205,16 @@ static void reset_attempt(struct kw_txn *txn, const struct kw_txn_time *time) {
 
 /* Returns the first phase of an attempt without locks, or KW_PHASE_FINISHED after setting the reply. */
 static enum kw_txn_phase choose_without_locks(struct kw_txn *txn, const struct kw_txn_time *time, const char *reason) {
-    bool only_reads = !kw_txn_program_may_write(&txn->program);
-    txn->program.needs_hops = true; /* a batch needs the module */
-    if (txn->program.max_argc > MAX_ARGS_WITHOUT_MODULE) {
-        kw_txn_reply_error(txn, time,
-                           "ERR A cross-slot transaction needs the module for a command with over 7,000 arguments. ",
-                           reason);
+    const struct kw_txn_program *program = &txn->program;
+    bool only_reads = !kw_txn_program_may_write(program);
+    bool is_plain_read = only_reads && !program->is_multi && !program->has_undeclared && !program->source_count;
+    if (txn->lacks_module && !is_plain_read) {
+        kw_txn_reply_error(txn, time, "CROSSSLOT ", kw_txn_lock_failure(KW_STATUS_NOMODULE));
         return KW_PHASE_FINISHED;
     }
-    if (!txn->summary.distributed)
+    if (!txn->summary.distributed && !txn->lacks_module)
         return only_reads && txn->options.client_watches ? KW_PHASE_READING : KW_PHASE_BEGINNING;
-    if (!txn->program.writes) return KW_PHASE_READING; /* it stops before any write */
+    if (!program->writes) return KW_PHASE_READING; /* it stops before any write */
     kw_txn_reply_error(txn, time, "CROSSSLOT Cannot write to keys on different shards. ", reason);
     return KW_PHASE_FINISHED;
 }
@@ -279,7 +277,7 @@ static void abort_attempt(struct kw_txn *txn, const struct kw_txn_time *time) {
     case KW_STATUS_CONFLICT:
     case KW_STATUS_RESERVED: record_conflict(txn, time); break;
     case KW_STATUS_LATE: txn->deadline_ms *= txn->deadline_ms < MAX_DEADLINE_MS ? 2 : 1; break;
-    case KW_STATUS_NOMODULE:
+    case KW_STATUS_NOMODULE: txn->lacks_module = true; break;
     case KW_STATUS_EVICTING: txn->lock_failure = kw_txn_lock_failure(txn->status); break;
     case KW_STATUS_CHANGED: kw_txn_reply_watch_failed(txn, time); break;
     case KW_STATUS_ERROR: kw_txn_reply_node_error(txn, time); break;
@@ -646,6 +644,7 @@ struct kw_txn *kw_txn_new(struct kw_txn_program *program, const struct kw_txn_op
     txn->tries_reads = !program->writes && (!program->script_writes || options->expects_reads);
     txn->tries_home = options->expects_home && program->needs_hops && !options->client_watches;
     txn->wants_token = options->takes_token;
+    txn->lacks_module = options->lacks_module;
     /* The watches can be checked only once, so an attempt that is late makes EXEC return a null. */
     if (options->client_watches) txn->deadline_ms = WATCHED_DEADLINE_MS;
     return txn;

@@ -25,7 +25,6 @@
 enum {
     KW_TXN_NAME_SIZE = 40, /* bytes, with the terminator */
     KW_TXN_ID_SIZE = 80,
-    KW_TXN_SLOT_LEN = sizeof("keyway:{@@@@}") - 1,
     KW_TXN_DEADLINE_MS = 500, /* from the start of an attempt until a recovery may abort it */
 };
 
@@ -57,6 +56,7 @@ struct kw_txn_options {
     bool expects_reads;    /* its scripts are not expected to write, although they may */
     bool expects_home;     /* its script is expected to only read, and only on the home shard */
     bool client_watches;   /* the client has watched keys, which are among the program's */
+    bool lacks_module;     /* a node is known not to have the Keyway module */
     bool durable;          /* even a single shard's writes must be replicated before the reply */
 };
 
@@ -71,9 +71,9 @@ enum kw_txn_call_kind {
 struct kw_txn_call {
     enum kw_txn_call_kind kind;
     uint16_t slot;
-    const struct kw_txn_script *script; /* to be called without declared keys; NULL for the module's KW.STEP */
-    struct kw_str args;                 /* in RESP */
-    size_t argc;
+    const char *command;                /* static; the module's command that gets the request */
+    const struct kw_txn_script *script; /* if not NULL, this gets the request and that name as its arguments */
+    struct kw_str request;              /* a sequence of bulk strings */
     bool read_only;
     bool runs_commands;        /* runs client commands, so it can be slow and can read tracked keys */
     bool replicate;            /* the outcome is final only once the in-sync replicas have its writes */
@@ -149,6 +149,9 @@ void kw_txn_abandon(struct kw_txn *txn);
 /* Returns the client's reply once, as soon as it is due. The caller may modify it. Otherwise returns NULL. */
 struct kw_str *kw_txn_take_reply(struct kw_txn *txn, const struct kw_txn_time *time);
 
+/* Returns true if it has ended and sent its last releases, so that later steps are likely to find its keys free. */
+bool kw_txn_has_sent_releases(const struct kw_txn *txn);
+
 /* Returns when kw_txn_next_call() has work even without an outcome, or UINT64_MAX. */
 uint64_t kw_txn_wake_us(const struct kw_txn *txn);
 
@@ -169,13 +172,27 @@ const char *kw_txn_id(const struct kw_txn *txn);
 const struct kw_txn_program *kw_txn_program_of(const struct kw_txn *txn);
 const struct kw_txn_summary *kw_txn_summary_of(const struct kw_txn *txn);
 
-/* Appends a bulk string with the prefix of the slot's internal keys, which represents a slot in the steps. */
-void kw_txn_append_slot(struct kw_str *out, unsigned slot);
+/* Describes a script that a node runs without a coordinator, unless it turns out to need another shard. */
+struct kw_txn_forwarded {
+    const char *name; /* see struct kw_txn_options */
+    const char *sha1;
+    unsigned slot;
+    int resp;
+    long long max_bytes;
+    bool read_only, can_lock, needs_memory;
+};
+
+/* Appends the two bulk strings that the hop script with this script embedded gets in front of the client's call. */
+void kw_txn_append_forwarded(struct kw_str *out, const struct kw_txn_forwarded *script);
+
+/* Returns the name in the first of those strings, borrowed. */
+struct kw_arg kw_txn_forwarded_name(struct kw_arg request);
 
 /* Appends the name of the slot's lock hash. */
 void kw_txn_append_lock_hash(struct kw_str *out, unsigned slot);
 
-/* Fills `call`, which must be all zeros, with a step that lists lock holders in `slots`. Free call->args afterward. */
+/* Fills `call`, which must be all zeros, with a step that lists lock holders in `slots`. Free call->request afterward.
+ */
 void kw_txn_sample_call(struct kw_txn_call *call, const uint16_t *slots, size_t count);
 
 /* Returns true for an error that means that the node ran nothing and a retry may succeed. */

@@ -91,7 +91,6 @@ struct kw_txn_hops {
     bool locked_on_demand; /* so a stale coordinator could lock a key again after its release */
     bool takes_lock;       /* the next hop locks `entry_key` itself, without ACQUIRING and CONFIRMING */
     bool was_lost;         /* such a hop may still reach its node */
-    bool skips_fast_path;  /* a hop has needed the full runtime, so the next ones will too */
 };
 
 /* Deadlock detection, while the transaction waits for an undeclared key. */
@@ -128,6 +127,7 @@ struct kw_txn {
     const char *lock_failure; /* static; why a node rejected the locks */
     struct kw_str last_error; /* owned; from an unavailable node */
     bool tries_home;          /* BEGIN runs without locks, and gives up before it would write or leave its shard */
+    bool lacks_module;        /* only a single read can still run, in a script */
     bool tries_reads, wants_token, token_failed, has_moved, watches_consumed;
 
     struct kw_txn_attempt attempt;

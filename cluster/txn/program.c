@@ -90,8 +90,8 @@ void kw_txn_program_add_command(struct kw_txn_program *program, const struct kw_
     program->writes |= writes;
     program->needs_memory |= (cmd->flags & KW_CMD_DENYOOM) != 0;
     program->has_undeclared |= has_patterns;
-    program->needs_hops |= (cmd->flags & KW_CMD_MODULE) != 0; /* it may block, unless it runs in a script */
-    if (argc > program->max_argc && (!emulated || !cmd->keys_simple)) program->max_argc = argc;
+    program->needs_script |= (cmd->flags & KW_CMD_MODULE) != 0;
+    program->needs_hops |= program->needs_script;
     /* LMOVE and similar commands finish at their destination. Starting there too saves a hop. */
     if (program->command_count == 1 && program->key_count == 2 && is_move(cmd)) program->home_key = 1;
     kw_str_resp_array(&program->frames, argc);
@@ -155,17 +155,16 @@ static bool load_command(struct kw_txn_program *program, struct kw_resp_reader *
 }
 
 bool kw_txn_program_load(struct kw_txn_program *program, struct kw_resp_reader *record) {
-    size_t count = kw_resp_take_array(record);
-    struct kw_arg protocol = kw_resp_take_string(record), resp = kw_resp_take_string(record);
-    struct kw_arg bytes = kw_resp_take_string(record);
-    for (size_t i = 3; i + 1 < count; i += 2) {
+    struct kw_arg protocol = kw_resp_take_string(record), bytes = kw_resp_take_string(record);
+    while (kw_resp_peek(record)) {
         struct kw_arg sha1 = kw_resp_take_string(record), text = kw_resp_take_string(record);
         add_source(program, &sha1, &text);
     }
-    program->resp = kw_arg_is(&resp, "3") ? 3 : 2;
+    bool has_hops = kw_starts_with(protocol.data, protocol.len, "hops");
+    program->resp = protocol.len && protocol.data[protocol.len - 1] == '3' ? 3 : 2;
     struct kw_resp_reader frames = kw_resp_reader_over(bytes.data, bytes.len);
     bool valid = !record->failed;
     while (valid && kw_resp_peek(&frames)) valid = load_command(program, &frames);
-    program->needs_hops |= kw_arg_is(&protocol, "hops"); /* a batch whose first attempt had no locks runs in hops */
-    return valid && program->needs_hops == kw_arg_is(&protocol, "hops");
+    program->needs_hops |= has_hops; /* the record decides, even if this proxy classifies a command differently */
+    return valid && program->needs_hops == has_hops;
 }

@@ -17,7 +17,7 @@
 
 struct kw_command;
 
-/* How a node runs a command. lua/scripts/txn/program.lua uses the same letters. */
+/* How a node runs a command. module/hops.c uses the same letters. */
 enum kw_txn_kind {
     KW_TXN_READ = 'r',     /* natively, in one slot or without keys */
     KW_TXN_WRITE = 'w',    /* likewise */
@@ -55,12 +55,12 @@ struct kw_txn_program {
     struct kw_table key_index;
     struct kw_txn_source *sources; /* owned; the scripts that the commands call */
     size_t source_count;
-    struct kw_txn_script *runtime; /* a reference to the runtime with sources[0] embedded, or NULL */
+    struct kw_txn_script *runtime; /* a reference to the hop script with sources[0] embedded, or NULL */
     size_t home_key;               /* index of the key whose shard should run the first hop */
-    size_t max_argc;
     int resp;
     bool is_multi;       /* the reply is an array of the commands' replies */
     bool needs_hops;     /* false for a batch, whose commands are built in and each use one slot */
+    bool needs_script;   /* some command belongs to another module, and may try to block outside a script */
     bool writes;         /* some command other than a script writes */
     bool script_writes;  /* some script is allowed to write */
     bool needs_memory;   /* some command is rejected above maxmemory */
@@ -95,7 +95,7 @@ struct kw_txn_key *kw_txn_program_add_key(struct kw_txn_program *program, const 
 /* Returns NULL if the program does not have the key. */
 struct kw_txn_key *kw_txn_program_find_key(const struct kw_txn_program *program, const struct kw_arg *name);
 
-/* Fills an empty program from the array in a transaction record. Returns false if that is malformed. */
+/* Fills an empty program from the rest of a reply with a transaction record. Returns false if that is malformed. */
 bool kw_txn_program_load(struct kw_txn_program *program, struct kw_resp_reader *record);
 
 #endif

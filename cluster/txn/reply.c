@@ -58,7 +58,6 @@ void kw_txn_reply_watch_failed(struct kw_txn *txn, const struct kw_txn_time *tim
 }
 
 void kw_txn_reply_results(struct kw_txn *txn, const struct kw_txn_time *time) {
-    txn->summary.ran = true;
     txn->summary.read_at_home = txn->hops.count == 1 && !txn->hops.has_written;
     for (size_t i = 0; i < txn->program.command_count; i++) {
         const struct kw_txn_reply *result = &txn->replies[i];
@@ -103,11 +102,16 @@ void kw_txn_reply_timeout(struct kw_txn *txn, const struct kw_txn_time *time) {
     txn->reply_us = 0;
 }
 
+bool kw_txn_has_sent_releases(const struct kw_txn *txn) {
+    bool has_ended = txn->replied || txn->reply.len;
+    return txn->phase == KW_PHASE_FINISHED ||
+           (has_ended && txn->phase == KW_PHASE_RELEASING && txn->planned && !txn->unsent);
+}
+
 struct kw_str *kw_txn_take_reply(struct kw_txn *txn, const struct kw_txn_time *time) {
     /* Once the last releases have been sent, they are ahead of the client's next command. */
-    bool is_done =
-        txn->phase == KW_PHASE_FINISHED || (txn->phase == KW_PHASE_RELEASING && txn->planned && !txn->unsent);
-    if (txn->replied || !txn->reply.len || (!is_done && time->now_us < txn->reply_us)) return NULL;
+    if (txn->replied || !txn->reply.len || (!kw_txn_has_sent_releases(txn) && time->now_us < txn->reply_us))
+        return NULL;
     txn->replied = true;
     return &txn->reply;
 }

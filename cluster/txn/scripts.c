@@ -1,4 +1,4 @@
-/* Builds the hop script once, by inserting the slot tags and database prefixes into the embedded Lua. */
+/* Computes the digests of the embedded scripts once. */
 #include "cluster/txn/scripts.h"
 
 #include <pthread.h>
@@ -6,12 +6,10 @@
 
 #include "base/alloc.h"
 #include "cluster/keyspace/namespace.h"
-#include "cluster/slot.h"
 #include "lua/scripts/embedded.h"
 
-enum { TAG_TABLE_SLOTS = 128 };
-
-static struct kw_txn_script hop_script;
+static struct kw_txn_script hop_script, read_script;
+static struct kw_str database_prefixes;
 static pthread_once_t once = PTHREAD_ONCE_INIT;
 
 struct kw_txn_script *kw_txn_script_new(void) {
@@ -29,25 +27,33 @@ void kw_txn_script_release(struct kw_txn_script *script) {
     kw_free(script);
 }
 
-/* Fills in the values of lua/scripts/txn/constants.lua. */
-static void build_script(void) {
-    struct kw_str *out = &hop_script.text;
-    const char *rest = kw_lua_append_until(out, kw_lua_txn_hops, "PROXY_SLOT_TAGS");
-    for (unsigned i = 0; i < 2 * TAG_TABLE_SLOTS; i++) {
-        unsigned slot = i < TAG_TABLE_SLOTS ? i : (i - TAG_TABLE_SLOTS) * TAG_TABLE_SLOTS;
-        kw_str_append(out, kw_slot_tag(slot), KW_SLOT_TAG_LEN);
-    }
-    rest = kw_lua_append_until(out, rest, "PROXY_DATABASE_PREFIXES");
+static void set_text(struct kw_txn_script *script, const char *text) {
+    kw_str_append_text(&script->text, text);
+    kw_sha1_hex(text, script->text.len, script->sha1);
+}
+
+static void initialize(void) {
+    set_text(&hop_script, kw_lua_txn_hop);
+    set_text(&read_script, kw_lua_txn_read);
+    kw_str_append(&database_prefixes, "", 0);
     for (unsigned database = 1; database < KW_DATABASES_MAX; database++) {
-        kw_str_append(out, kw_namespace_get(database)->tag, kw_namespace_get(database)->tag_len);
+        kw_str_append(&database_prefixes, kw_namespace_get(database)->tag, kw_namespace_get(database)->tag_len);
     }
-    kw_str_append_text(out, rest);
-    kw_sha1_hex(out->data, out->len, hop_script.sha1);
 }
 
 const struct kw_txn_script *kw_txn_hop_script(void) {
-    pthread_once(&once, build_script);
+    pthread_once(&once, initialize);
     return &hop_script;
+}
+
+const struct kw_txn_script *kw_txn_read_script(void) {
+    pthread_once(&once, initialize);
+    return &read_script;
+}
+
+const char *kw_txn_database_prefixes(void) {
+    pthread_once(&once, initialize);
+    return database_prefixes.data;
 }
 
 struct kw_arg kw_txn_runtime(void) {

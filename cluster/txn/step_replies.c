@@ -14,7 +14,8 @@ const char *kw_txn_lock_failure(enum kw_txn_status status) {
     return status == KW_STATUS_EVICTING
                ? "A node is close to 'maxmemory' and could evict the locks. Add memory, choose a "
                  "volatile-* eviction policy, or give the keys a common hash tag."
-               : "A node does not have the Keyway module. Run `keyway-cli doctor`, or give the keys a common hash tag.";
+               : "This request may use keys in several slots, which requires the Keyway module on every node. Nothing "
+                 "was changed. Add 'loadmodule' for keyway.so to the nodes, or give the keys a common hash tag.";
 }
 
 bool kw_txn_is_transient_error(const char *reply, size_t len) {
@@ -44,7 +45,6 @@ static enum kw_txn_status parse_status(const struct kw_arg *token) {
         [KW_STATUS_PAUSED] = "PAUSED",
         [KW_STATUS_LATE] = "LATE",
         [KW_STATUS_MOVED] = "MOVED",
-        [KW_STATUS_NOMODULE] = "NOMODULE",
         [KW_STATUS_EVICTING] = "EVICTING",
     };
     for (size_t i = 0; i < KW_ARRAY_LEN(names); i++) {
@@ -53,17 +53,32 @@ static enum kw_txn_status parse_status(const struct kw_arg *token) {
     return KW_STATUS_ERROR;
 }
 
-/* Stores one command's reply, in the form that lua/scripts/txn/frames.lua describes. */
-static void take_command_reply(struct kw_txn *txn, size_t index, struct kw_resp_reader *reader) {
+/* Splits a node's reply into the step's own and the results of its scripts, each of which is an array of at most one.
+ */
+struct step_reply {
+    struct kw_resp_reader fields, results;
+    long long skipped_results;
+};
+
+static struct step_reply split_reply(const struct kw_arg *reply) {
+    struct step_reply parts = {.results = kw_resp_reader_over(reply->data, reply->len)};
+    if (kw_resp_peek(&parts.results) == '*') (void)kw_resp_take_array(&parts.results);
+    struct kw_arg text = kw_resp_take_string(&parts.results);
+    parts.fields = kw_resp_reader_over(text.data, text.len);
+    return parts;
+}
+
+/* Stores one command's reply. That is a string of raw RESP, the number of a script's result, or 0 if it is lost. */
+static void take_command_reply(struct kw_txn *txn, size_t index, struct step_reply *parts) {
     struct kw_arg bytes = {"", 0};
     size_t offset = txn->reply_bytes.len;
-    if (kw_resp_peek(reader) == '$') {
-        bytes = kw_resp_take_string(reader);
-    } else if (kw_resp_peek(reader) != '*') {
-        (void)kw_resp_take_raw(reader);
-    } else if (kw_resp_take_array(reader) > 0) {
-        bytes = kw_resp_take_raw(reader);
-    } else {
+    long long number = kw_resp_peek(&parts->fields) == ':' ? kw_resp_take_integer(&parts->fields) : -1;
+    if (number < 0) bytes = kw_resp_take_string(&parts->fields);
+    while (!parts->results.failed && number > 0 && ++parts->skipped_results < number)
+        (void)kw_resp_take_raw(&parts->results);
+    if (number > 0 && kw_resp_take_array(&parts->results) > 0) {
+        bytes = kw_resp_take_raw(&parts->results);
+    } else if (number > 0) {
         kw_str_resp_null(&txn->reply_bytes, txn->program.resp);
     }
     kw_str_append(&txn->reply_bytes, bytes.data, bytes.len);
@@ -76,18 +91,16 @@ static void mark_step_slots(struct kw_txn *txn, const struct kw_txn_step *step, 
     }
 }
 
-static void take_batch_replies(struct kw_txn *txn, const struct kw_txn_step *step, struct kw_resp_reader *reader) {
-    size_t count = step->commands.len / sizeof(size_t);
-    reader->failed |= kw_resp_take_array(reader) != count;
-    for (size_t i = 0; i < count && !reader->failed; i++) {
-        take_command_reply(txn, ((const size_t *)step->commands.data)[i], reader);
+static void take_batch_replies(struct kw_txn *txn, const struct kw_txn_step *step, struct step_reply *parts) {
+    for (size_t i = 0; i < step->commands.len / sizeof(size_t) && !parts->fields.failed; i++) {
+        take_command_reply(txn, ((const size_t *)step->commands.data)[i], parts);
     }
 }
 
 static void take_slot_list(struct kw_txn *txn, struct kw_resp_reader *reader, bool locked) {
     struct kw_arg list = kw_resp_take_string(reader);
-    for (size_t at = 0; at + KW_TXN_SLOT_LEN <= list.len; at += KW_TXN_SLOT_LEN) {
-        unsigned slot = kw_slot_of_key(list.data + at, KW_TXN_SLOT_LEN);
+    for (struct kw_resp_reader slots = kw_resp_reader_over(list.data, list.len); kw_resp_peek(&slots);) {
+        unsigned slot = (unsigned)kw_resp_take_integer(&slots) % KW_SLOT_COUNT;
         (locked ? kw_slot_set_add : kw_slot_set_remove)(&txn->attempt.locked, slot);
         txn->attempt.committed |= locked;
     }
@@ -101,16 +114,16 @@ static void record_better_home(struct kw_txn *txn, const struct kw_arg *wanted) 
     }
 }
 
-/* Reads the fields of hop_result() in lua/scripts/txn/results.lua. */
-static void take_hop_result(struct kw_txn *txn, struct kw_resp_reader *reader) {
-    enum { WROTE = 1, HOLDS_WANTED_KEY = 2, USED_FULL_RUNTIME = 4 };
+/* Reads the fields of reply_with_result() in module/hops.c. */
+static void take_hop_result(struct kw_txn *txn, struct step_reply *parts) {
+    enum { WROTE = 1, HOLDS_WANTED_KEY = 2 };
+    struct kw_resp_reader *reader = &parts->fields;
     long long flags = kw_resp_take_integer(reader);
     txn->hops.has_written = flags & WROTE;
     txn->hops.acquired = flags & HOLDS_WANTED_KEY;
-    txn->hops.skips_fast_path = flags & USED_FULL_RUNTIME;
     size_t finished = kw_resp_take_array(reader);
     reader->failed |= finished > txn->program.command_count - txn->hops.cursor;
-    for (size_t i = 0; i < finished && !reader->failed; i++) take_command_reply(txn, txn->hops.cursor++, reader);
+    for (size_t i = 0; i < finished && !reader->failed; i++) take_command_reply(txn, txn->hops.cursor++, parts);
     if (finished > 0) {
         kw_str_clear(&txn->hops.segments);
         txn->hops.segment_count = txn->hops.revisits = 0;
@@ -141,7 +154,8 @@ static void take_id(char id[KW_TXN_ID_SIZE], const struct kw_arg *text) {
     snprintf(id, KW_TXN_ID_SIZE, "%.*s", (int)text->len, text->data);
 }
 
-static void take_success(struct kw_txn *txn, const struct kw_txn_step *step, struct kw_resp_reader *reader) {
+static void take_success(struct kw_txn *txn, const struct kw_txn_step *step, struct step_reply *parts) {
+    struct kw_resp_reader *reader = &parts->fields;
     struct kw_arg text;
     switch (txn->phase) {
     case KW_PHASE_LOCKING: mark_step_slots(txn, step, true); break;
@@ -149,13 +163,13 @@ static void take_success(struct kw_txn *txn, const struct kw_txn_step *step, str
     case KW_PHASE_BEGINNING:
     case KW_PHASE_HOPPING:
         if (txn->program.needs_hops) {
-            take_hop_result(txn, reader);
+            take_hop_result(txn, parts);
         } else {
-            take_batch_replies(txn, step, reader);
+            take_batch_replies(txn, step, parts);
         }
         break;
     case KW_PHASE_APPLYING:
-        take_batch_replies(txn, step, reader);
+        take_batch_replies(txn, step, parts);
         mark_step_slots(txn, step, false);
         break;
     case KW_PHASE_ACQUIRING:
@@ -177,7 +191,7 @@ static void take_success(struct kw_txn *txn, const struct kw_txn_step *step, str
 static void take_restart(struct kw_txn *txn, struct kw_resp_reader *reader) {
     struct kw_arg name = kw_resp_take_string(reader);
     bool touched_keys = kw_resp_take_integer(reader) > 0, had_keys = txn->program.key_count > 0;
-    struct kw_arg module = kw_resp_take_string(reader);
+    struct kw_arg obstacle = kw_resp_take_string(reader);
     unsigned slot = kw_txn_program_add_key(&txn->program, &name)->slot;
     kw_txn_cover_key(txn, name);
     if (!had_keys && !touched_keys) {
@@ -185,8 +199,7 @@ static void take_restart(struct kw_txn *txn, struct kw_resp_reader *reader) {
         txn->has_moved = true;
         return;
     }
-    if (txn->attempt.can_lock && !kw_arg_is(&module, "OK"))
-        txn->lock_failure = kw_txn_lock_failure(parse_status(&module));
+    if (!kw_arg_is(&obstacle, "OK")) txn->lock_failure = kw_txn_lock_failure(parse_status(&obstacle));
     txn->wants_token = true;
     txn->summary.used_remote |= kw_txn_shard(txn, slot) != kw_txn_shard(txn, txn->home_slot);
 }
@@ -200,7 +213,7 @@ static bool take_record(struct kw_txn *txn, struct kw_resp_reader *reader) {
 }
 
 static enum kw_txn_status take_error(struct kw_txn *txn, const struct kw_arg *reply) {
-    if (!txn->attempt.committed && kw_starts_with(reply->data, reply->len, "-ERR unknown command 'KW.STEP"))
+    if (!txn->attempt.committed && kw_starts_with(reply->data, reply->len, "-ERR unknown command 'KW."))
         return KW_STATUS_NOMODULE;
     /* After the commit point, only a failure inside the step itself can have left partial work. */
     bool is_final = memmem(reply->data, reply->len, "script: ", 8) != NULL ||
@@ -213,31 +226,32 @@ static enum kw_txn_status take_error(struct kw_txn *txn, const struct kw_arg *re
 static enum kw_txn_status take_reply(struct kw_txn *txn, const struct kw_txn_step *step, const struct kw_arg *reply,
                                      const struct kw_txn_time *time) {
     static const char malformed[] = "-ERR A node returned an unexpected reply to a step of the transaction.\r\n";
-    struct kw_resp_reader reader = kw_resp_reader_over(reply->data, reply->len);
-    if (kw_resp_peek(&reader) == '-') return take_error(txn, reply);
-    if (kw_resp_peek(&reader) == '_' || kw_starts_with(reply->data, reply->len, "*-1")) return KW_STATUS_CHANGED;
-    (void)kw_resp_take_array(&reader);
-    struct kw_arg token = kw_resp_take_string(&reader);
+    if (kw_starts_with(reply->data, reply->len, "-")) return take_error(txn, reply);
+    if (kw_starts_with(reply->data, reply->len, "_") || kw_starts_with(reply->data, reply->len, "*-1"))
+        return KW_STATUS_CHANGED;
+    struct step_reply parts = split_reply(reply);
+    struct kw_resp_reader *reader = &parts.fields;
+    struct kw_arg token = kw_resp_take_string(reader);
     enum kw_txn_status status = parse_status(&token);
     if (status == KW_STATUS_OK) {
-        take_success(txn, step, &reader);
+        take_success(txn, step, &parts);
     } else if (status == KW_STATUS_CONFLICT) {
-        token = kw_resp_take_string(&reader);
+        token = kw_resp_take_string(reader);
         take_id(txn->wait.holder, &token);
     } else if (status == KW_STATUS_LATE) {
-        txn->skew_ms = kw_resp_take_integer(&reader) - time->wall_ms;
+        txn->skew_ms = kw_resp_take_integer(reader) - time->wall_ms;
     } else if (status == KW_STATUS_RESTART && !txn->tries_home) {
-        take_restart(txn, &reader);
+        take_restart(txn, reader);
     } else if (status == KW_STATUS_COMMITTED) {
-        long long heartbeat = kw_resp_take_integer(&reader);
+        long long heartbeat = kw_resp_take_integer(reader);
         if (txn->recovering && txn->heartbeat >= 0 && heartbeat != txn->heartbeat && !txn->takes_over) {
             status = KW_STATUS_CONFLICT; /* its coordinator is alive */
-        } else if (txn->takes_over && !take_record(txn, &reader)) {
-            reader.failed = true;
+        } else if (txn->takes_over && !take_record(txn, reader)) {
+            reader->failed = true;
         }
         txn->heartbeat = heartbeat;
     }
-    if (status != KW_STATUS_ERROR && !reader.failed) return status;
+    if (status != KW_STATUS_ERROR && !reader->failed && !parts.results.failed) return status;
     set_text(&txn->detail, &(struct kw_arg){malformed, strlen(malformed)});
     return KW_STATUS_ERROR;
 }

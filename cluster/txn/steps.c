@@ -1,11 +1,11 @@
-/* Writes the requests for the steps of each phase. module/steps.c reads them, and lua/scripts/txn/locks.lua for hops.
- */
+/* Writes the requests for the steps of each phase. module/steps.c and module/hops.c read them. */
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "cluster/catalog/command.h"
 #include "cluster/slot.h"
 #include "cluster/txn/coordinator_internal.h"
 
@@ -19,7 +19,7 @@ enum {
 /* The arguments common to all steps. */
 struct header {
     const char *step, *id;
-    struct kw_str flags, keys, key_slots;
+    struct kw_str flags, keys;
     uint16_t home_slot;
     size_t key_count;
     long long since_ms;
@@ -28,22 +28,10 @@ struct header {
 
 /* ---- Building blocks */
 
-static void append_slot_prefix(struct kw_str *out, unsigned slot) {
-    char prefix[] = "keyway:{@@@@}";
-    memcpy(prefix + sizeof("keyway:{") - 1, kw_slot_tag(slot), KW_SLOT_TAG_LEN);
-    kw_str_append(out, prefix, KW_TXN_SLOT_LEN);
-}
-
 void kw_txn_append_lock_hash(struct kw_str *out, unsigned slot) {
-    append_slot_prefix(out, slot);
-    kw_str_append_text(out, "locks");
-}
-
-void kw_txn_append_slot(struct kw_str *out, unsigned slot) {
-    _Static_assert(KW_TXN_SLOT_LEN == 13, "the length in the header");
-    kw_str_append_text(out, "$13\r\n");
-    append_slot_prefix(out, slot);
-    kw_str_append_text(out, "\r\n");
+    kw_str_append_text(out, "keyway:{");
+    kw_str_append(out, kw_slot_tag(slot), KW_SLOT_TAG_LEN);
+    kw_str_append_text(out, "}locks");
 }
 
 bool kw_txn_parse_id(const char *id, struct kw_txn_id_fields *fields) {
@@ -56,7 +44,7 @@ bool kw_txn_parse_id(const char *id, struct kw_txn_id_fields *fields) {
 }
 
 void kw_txn_step_free(struct kw_txn_step *step) {
-    kw_str_deinit(&step->call.args);
+    kw_str_deinit(&step->call.request);
     kw_str_deinit(&step->slots);
     kw_str_deinit(&step->commands);
     kw_free(step->call.watch);
@@ -66,6 +54,7 @@ void kw_txn_step_free(struct kw_txn_step *step) {
 static struct kw_txn_step *new_step(const struct kw_txn *txn, unsigned slot) {
     struct kw_txn_step *step = kw_calloc(1, sizeof(*step));
     step->call.slot = (uint16_t)slot;
+    step->call.command = "KW.STEP";
     step->shard = kw_txn_shard(txn, slot);
     return step;
 }
@@ -79,14 +68,18 @@ static struct kw_txn_step *step_for(struct kw_txn *txn, unsigned slot) {
     return *at;
 }
 
+static void make_read_only(struct kw_txn_step *step) {
+    step->call.command = "KW.STEP_RO";
+    step->call.read_only = true;
+}
+
 static void add_slot(struct kw_txn_step *step, unsigned slot) {
     uint16_t value = (uint16_t)slot;
     kw_str_append(&step->slots, &value, sizeof(value));
 }
 
 static void put_bytes(struct kw_txn_step *step, const char *bytes, size_t len) {
-    kw_str_resp_bulk(&step->call.args, bytes ? bytes : "", len);
-    step->call.argc++;
+    kw_str_resp_bulk(&step->call.request, bytes ? bytes : "", len);
 }
 
 static void put_text(struct kw_txn_step *step, const char *text) {
@@ -94,20 +87,13 @@ static void put_text(struct kw_txn_step *step, const char *text) {
 }
 
 static void put_number(struct kw_txn_step *step, unsigned long long number) {
-    kw_str_resp_count(&step->call.args, number);
-    step->call.argc++;
-}
-
-static void put_slot(struct kw_txn_step *step, unsigned slot) {
-    kw_txn_append_slot(&step->call.args, slot);
-    step->call.argc++;
+    kw_str_resp_count(&step->call.request, number);
 }
 
 /* `items` has `count` bulk strings. */
 static void put_list(struct kw_txn_step *step, const struct kw_str *items, size_t count) {
     put_number(step, count);
-    if (count) kw_str_append(&step->call.args, items->data, items->len);
-    step->call.argc += count;
+    if (count) kw_str_append(&step->call.request, items->data, items->len);
 }
 
 static struct header new_header(const struct kw_txn *txn, const char *step) {
@@ -120,8 +106,7 @@ static void set_flag(struct header *header, const char *name, bool value) {
     kw_str_append(&header->flags, " ", 1);
 }
 
-static void add_key(struct header *header, const char *name, size_t len, unsigned slot) {
-    kw_txn_append_slot(&header->key_slots, slot);
+static void add_key(struct header *header, const char *name, size_t len) {
     kw_str_resp_bulk(&header->keys, name ? name : "", len);
     header->key_count++;
 }
@@ -135,14 +120,12 @@ static void put_header(struct kw_txn_step *step, struct header *header, int resp
     put_number(step, (unsigned long long)header->since_ms);
     put_number(step, header->reserve_ms);
     put_number(step, (unsigned)resp);
-    put_slot(step, header->home_slot);
+    put_number(step, header->home_slot);
     put_list(step, &header->keys, header->key_count);
-    put_list(step, &header->key_slots, header->key_count);
     put_number(step, slot_count);
-    for (size_t i = 0; i < slot_count; i++) put_slot(step, ((const uint16_t *)step->slots.data)[i]);
+    for (size_t i = 0; i < slot_count; i++) put_number(step, ((const uint16_t *)step->slots.data)[i]);
     kw_str_deinit(&header->flags);
     kw_str_deinit(&header->keys);
-    kw_str_deinit(&header->key_slots);
 }
 
 static unsigned token_slot(void) {
@@ -154,7 +137,7 @@ static void add_token(const struct kw_txn *txn, struct kw_txn_step *step, struct
     struct kw_str name = {0};
     kw_str_append_text(&name, KW_TXN_TOKEN);
     kw_str_append(&name, prefix.data, prefix.len);
-    add_key(header, name.data, name.len, token_slot());
+    add_key(header, name.data, name.len);
     add_slot(step, token_slot());
     kw_str_deinit(&name);
 }
@@ -164,7 +147,7 @@ static void add_shard_keys(const struct kw_txn *txn, struct kw_txn_step *step, s
     for (size_t i = 0; i < txn->program.key_count; i++) {
         const struct kw_txn_key *key = txn->program.keys[i];
         if (kw_txn_shard(txn, key->slot) != step->shard) continue;
-        add_key(header, key->name, key->len, key->slot);
+        add_key(header, key->name, key->len);
         if (adds_slots && (i == 0 || txn->program.keys[i - 1]->slot != key->slot)) add_slot(step, key->slot);
     }
 }
@@ -210,7 +193,7 @@ static void put_batch(const struct kw_txn *txn, struct kw_txn_step *step) {
     put_number(step, 2 * count);
     for (size_t i = 0; i < count; i++) {
         size_t index = ((const size_t *)step->commands.data)[i];
-        put_slot(step, slot_of_command(txn, index));
+        put_number(step, slot_of_command(txn, index));
         put_frame(step, &txn->program, index);
     }
 }
@@ -241,32 +224,31 @@ static size_t window_end(const struct kw_txn *txn) {
     return end < txn->program.command_count ? end : txn->program.command_count;
 }
 
-/* Writes the commands from txn->hops.cursor to txn->hops.window_end, and the scripts that they call. */
-static void put_hop_program(const struct kw_txn *txn, struct kw_txn_step *step) {
+/* Writes the commands from txn->hops.cursor to txn->hops.window_end, their scripts, and the state of the first one. */
+static void put_hop(const struct kw_txn *txn, struct kw_txn_step *step) {
     const struct kw_txn_program *program = &txn->program;
-    bool embedded = program->runtime != NULL;
     struct kw_str kinds = {0};
-    step->call.script = embedded ? program->runtime : kw_txn_hop_script();
+    if (program->source_count || program->needs_script)
+        step->call.script = program->runtime ? program->runtime : kw_txn_hop_script();
+    if (!program->writes && !txn->hops.has_written) step->call.command = "KW.HOP";
     put_number(step, (unsigned long long)txn->options.max_bytes);
+    put_text(step, kw_txn_database_prefixes());
     for (size_t i = txn->hops.cursor; i < txn->hops.window_end; i++) {
         kw_str_append(&kinds, &(char){(char)program->commands[i].kind}, 1);
     }
     put_bytes(step, kinds.data, kinds.len);
     put_number(step, kinds.len);
     for (size_t i = txn->hops.cursor; i < txn->hops.window_end; i++) put_frame(step, program, i);
-    put_number(step, program->source_count);
+    put_number(step, 2 * program->source_count);
     for (size_t i = 0; i < program->source_count; i++) {
         put_text(step, program->sources[i].sha1);
-        put_bytes(step, program->sources[i].text.data, embedded && i == 0 ? 0 : program->sources[i].text.len);
+        put_bytes(step, program->sources[i].text.data, program->runtime && i == 0 ? 0 : program->sources[i].text.len);
     }
-    kw_str_deinit(&kinds);
-}
-
-static void put_hop_state(const struct kw_txn *txn, struct kw_txn_step *step) {
     put_number(step, txn->hops.count);
     put_text(step, txn->hops.nonce);
     put_bytes(step, txn->hops.entry_key.data, txn->hops.deadlocked ? txn->hops.entry_key.len : 0);
     put_list(step, &txn->hops.segments, txn->hops.segment_count);
+    kw_str_deinit(&kinds);
 }
 
 static struct header command_header(const struct kw_txn *txn, struct kw_txn_step *step, const char *name) {
@@ -274,8 +256,6 @@ static struct header command_header(const struct kw_txn *txn, struct kw_txn_step
     step->call.runs_commands = true;
     set_flag(&header, "can_lock", txn->attempt.can_lock);
     set_flag(&header, "has_undeclared", txn->program.has_undeclared);
-    set_flag(&header, "lone_script",
-             txn->program.command_count == 1 && txn->program.runtime && !txn->hops.skips_fast_path);
     return header;
 }
 
@@ -295,6 +275,35 @@ static void watch_shard_keys(struct kw_txn *txn, struct kw_txn_step *step) {
     }
 }
 
+/* lua/scripts/txn/read.lua describes the request. */
+static void put_read_without_module(const struct kw_txn *txn, struct kw_txn_step *step) {
+    struct kw_arg *argv = NULL;
+    struct kw_resp_reader frame = kw_resp_reader_over(txn->program.frames.data, txn->program.frames.len);
+    struct kw_key_positions keys;
+    size_t argc = kw_resp_take_array(&frame);
+    argv = kw_calloc(argc + 1, sizeof(*argv));
+    put_number(step, (unsigned)txn->program.resp);
+    put_number(step, (unsigned long long)txn->options.max_bytes);
+    put_number(step, argc);
+    for (size_t i = 0; i < argc; i++) {
+        argv[i] = kw_resp_take_string(&frame);
+        put_bytes(step, argv[i].data, argv[i].len);
+    }
+    kw_key_positions_init(&keys);
+    (void)kw_command_keys(kw_command_resolve(argv, argc), argv, argc, &keys);
+    put_number(step, 2ULL * keys.count);
+    for (unsigned i = 0; i < keys.count; i++) {
+        unsigned slot = kw_slot_of_key(argv[keys.pos[i]].data, argv[keys.pos[i]].len);
+        put_number(step, keys.pos[i] + 1ULL);
+        put_bytes(step, kw_slot_tag(slot), kw_txn_shard(txn, slot) == step->shard ? KW_SLOT_TAG_LEN : 0);
+    }
+    put_list(step, &txn->hops.segments, txn->hops.segment_count);
+    step->call.script = kw_txn_read_script();
+    step->call.runs_commands = true;
+    kw_key_positions_deinit(&keys);
+    kw_free(argv);
+}
+
 static void plan_read(struct kw_txn *txn) {
     step_for(txn, entry_slot(txn));
     for (size_t i = 0; i < txn->program.key_count && !txn->program.needs_hops; i++) {
@@ -302,16 +311,19 @@ static void plan_read(struct kw_txn *txn) {
     }
     txn->hops.window_end = window_end(txn);
     for (struct kw_txn_step *step = txn->unsent; step; step = step->next) {
-        struct header header = command_header(txn, step, "read");
-        add_shard_keys(txn, step, &header, false);
         watch_shard_keys(txn, step);
+        if (txn->lacks_module) {
+            put_read_without_module(txn, step);
+            continue;
+        }
+        struct header header = command_header(txn, step, txn->program.needs_hops ? "watched" : "read");
+        add_shard_keys(txn, step, &header, false);
         put_header(step, &header, txn->program.resp);
         if (txn->program.needs_hops) {
-            put_hop_program(txn, step); /* it may need temporary keys, so it is not read-only */
-            put_hop_state(txn, step);
+            put_hop(txn, step); /* it may need temporary keys, so it is not read-only */
         } else {
             put_batch(txn, step);
-            step->call.read_only = true;
+            make_read_only(step);
         }
     }
 }
@@ -338,7 +350,7 @@ static void plan_lock(struct kw_txn *txn) {
 static void plan_begin(struct kw_txn *txn) {
     const struct kw_txn_program *program = &txn->program;
     struct kw_txn_step *step = step_for(txn, txn->home_slot);
-    struct header header = command_header(txn, step, "begin");
+    struct header header = command_header(txn, step, program->needs_hops ? "first" : "begin");
     bool will_lock = txn->attempt.distributed, may_write = kw_txn_program_may_write(program);
     bool is_lone_script = !program->is_multi && program->source_count > 0; /* the node applies its own rule to that */
     header.reserve_ms = txn->reserve_ms;
@@ -347,16 +359,17 @@ static void plan_begin(struct kw_txn *txn) {
     set_flag(&header, "tries_home", txn->tries_home);
     set_flag(&header, "writes", program->writes);
     set_flag(&header, "needs_memory", program->needs_memory && (!is_lone_script || txn->summary.distributed));
+    set_flag(&header, "limits_memory", program->needs_memory && is_lone_script);
     set_flag(&header, "may_move", program->key_count == 0 && !txn->has_moved);
     set_flag(&header, "may_restart", !txn->wants_token || txn->tries_reads);
     put_header(step, &header, program->resp);
     txn->hops.window_end = program->command_count;
     if (program->needs_hops) {
-        put_hop_program(txn, step);
+        put_hop(txn, step);
     } else {
         put_batch(txn, step);
         put_remote_frames(txn, step);
-        step->call.read_only = !may_write && !txn->attempt.distributed;
+        if (!may_write && !txn->attempt.distributed) make_read_only(step);
     }
     step->call.replicate = will_lock || (txn->options.durable && may_write);
     if (txn->options.client_watches && !txn->watches_consumed) {
@@ -379,7 +392,7 @@ static void plan_apply(struct kw_txn *txn) {
             const struct kw_txn_key *key = txn->program.keys[i];
             if (!kw_slot_set_has(&pending, key->slot) || kw_txn_shard(txn, key->slot) != step->shard) continue;
             kw_slot_set_remove(&pending, key->slot); /* a slot's locks are released together, so one key suffices */
-            add_key(&header, key->name, key->len, key->slot);
+            add_key(&header, key->name, key->len);
         }
         put_header(step, &header, txn->program.resp);
         put_batch(txn, step);
@@ -391,7 +404,7 @@ static void plan_hop(struct kw_txn *txn) {
     struct kw_txn_step *step = step_for(txn, entry_slot(txn));
     struct header header = command_header(txn, step, "hop");
     txn->hops.window_end = window_end(txn);
-    add_key(&header, txn->hops.entry_key.data, txn->hops.at_home ? 0 : txn->hops.entry_key.len, entry_slot(txn));
+    if (!txn->hops.at_home) add_key(&header, txn->hops.entry_key.data, txn->hops.entry_key.len);
     if (!txn->hops.locked_on_demand) each_locked_slot(txn, add_slot_to_first_step);
     set_flag(&header, "distributed", true);
     set_flag(&header, "at_home", txn->hops.at_home);
@@ -401,8 +414,7 @@ static void plan_hop(struct kw_txn *txn) {
     set_flag(&header, "deadlocked", txn->hops.deadlocked);
     set_flag(&header, "takes_lock", txn->hops.takes_lock);
     put_header(step, &header, txn->program.resp);
-    put_hop_program(txn, step);
-    put_hop_state(txn, step);
+    put_hop(txn, step);
     step->call.replicate = true;
     step->call.needs_barrier = txn->hops.count == 0; /* this only fetches a result */
 }
@@ -415,7 +427,7 @@ static void plan_acquire(struct kw_txn *txn) {
     header.reserve_ms = txn->retries ? ACQUIRE_RESERVE_MS : 0;
     step->call.replicate = txn->recovering || txn->hops.was_lost;
     set_flag(&header, "leaves_tombstone", step->call.replicate);
-    add_key(&header, txn->hops.entry_key.data, txn->hops.entry_key.len, entry_slot(txn));
+    add_key(&header, txn->hops.entry_key.data, txn->hops.entry_key.len);
     add_slot(step, entry_slot(txn));
     put_header(step, &header, txn->program.resp);
     snprintf(txn->hops.nonce, sizeof(txn->hops.nonce), "%s.%llx", txn->options.name, (unsigned long long)txn->random);
@@ -505,10 +517,35 @@ void kw_txn_plan_steps(struct kw_txn *txn, const struct kw_txn_time *time) {
 }
 
 void kw_txn_sample_call(struct kw_txn_call *call, const uint16_t *slots, size_t count) {
-    struct kw_txn_step step = {.call = {.slot = slots[0], .read_only = true}};
+    struct kw_txn_step step = {.call = {.slot = slots[0]}};
     struct header header = {.step = "sample", .id = "0-0"};
     kw_str_append(&step.slots, slots, count * sizeof(*slots));
+    make_read_only(&step);
     put_header(&step, &header, 2);
     kw_str_deinit(&step.slots);
     *call = step.call;
+}
+
+void kw_txn_append_forwarded(struct kw_str *out, const struct kw_txn_forwarded *script) {
+    struct kw_txn_step step = {0};
+    struct header header = {.step = "forwarded", .id = script->name, .home_slot = (uint16_t)script->slot};
+    set_flag(&header, "can_lock", script->can_lock);
+    set_flag(&header, "limits_memory", script->needs_memory);
+    set_flag(&header, "has_undeclared", true);
+    set_flag(&header, "read_only", script->read_only);
+    put_header(&step, &header, script->resp);
+    put_number(&step, (unsigned long long)script->max_bytes);
+    put_text(&step, kw_txn_database_prefixes());
+    /* The node's script supplies the frame and the text if a record needs them. The rest is as in put_hop(). */
+    const char *const program[] = {"s", "1", "", "2", script->sha1, "", "0", "", "", "0"};
+    for (size_t i = 0; i < KW_ARRAY_LEN(program); i++) put_text(&step, program[i]);
+    kw_str_resp_bulk(out, step.call.request.data, step.call.request.len);
+    kw_str_resp_text(out, script->read_only ? "KW.STEP_RO" : "KW.HOP");
+    kw_str_deinit(&step.call.request);
+}
+
+struct kw_arg kw_txn_forwarded_name(struct kw_arg request) {
+    struct kw_resp_reader reader = kw_resp_reader_over(request.data, request.len);
+    (void)kw_resp_take_string(&reader);
+    return kw_resp_take_string(&reader);
 }

@@ -10,10 +10,8 @@
 #include "base/base.h"
 #include "base/glob.h"
 #include "cluster/keyspace/namespace.h"
-#include "lua/rewrite/analysis.h"
-#include "lua/rewrite/shebang.h"
 #include "lua/rewrite/template.h"
-#include "lua/rewrite/tokens.h"
+#include "lua/script/parse.h"
 #include "lua/scripts/embedded.h"
 
 enum { ZERO = 'M', NUMBER_MAX = 12 }; /* each number in an entry is encoded as one letter */
@@ -37,7 +35,8 @@ struct shortcut {
 struct preamble {
     const struct kw_user *user;
     unsigned database;
-    struct kw_arg body;                   /* the script after its shebang */
+    struct kw_arg body; /* the script after its shebang */
+    const struct kw_script_facts *facts;
     struct kw_str entries, other_entries; /* owned */
     bool dynamic;                         /* the script may call commands that it does not name */
     bool has_subcommands;                 /* an entry starts with "|" */
@@ -46,21 +45,6 @@ struct preamble {
     struct shortcut shortcut;
     size_t function, command, pattern, rule; /* the current items of the template's loops */
 };
-
-/* The fields of `redis` that scripts may use. Fields that newer servers add stay hidden, as they might run commands. */
-static const char *const harmless[] = {
-    "sha1hex",     "error_reply",    "status_reply",       "setresp",       "set_repl",          "replicate_commands",
-    "log",         "debug",          "breakpoint",         "LOG_DEBUG",     "LOG_VERBOSE",       "LOG_NOTICE",
-    "LOG_WARNING", "REPL_ALL",       "REPL_AOF",           "REPL_NONE",     "REPL_REPLICA",      "REPL_SLAVE",
-    "SERVER_NAME", "VALKEY_VERSION", "VALKEY_VERSION_NUM", "REDIS_VERSION", "REDIS_VERSION_NUM",
-};
-
-bool kw_acl_preamble_is_harmless(const struct kw_lua_token *field) {
-    for (size_t i = 0; i < KW_ARRAY_LEN(harmless); i++) {
-        if (kw_lua_is(field, harmless[i])) return true;
-    }
-    return false;
-}
 
 /* ---- patterns */
 
@@ -319,10 +303,6 @@ static void add_shortcut(struct preamble *preamble, const struct kw_command *cmd
     struct shortcut *shortcut = &preamble->shortcut;
     struct demand demand;
     if (shortcut->command_count == COMMANDS_MAX || cmd->container || cmd->origin == KW_COMMAND_OWN) return;
-    for (size_t i = 0; i < shortcut->command_count; i++) {
-        const struct kw_arg *other = &shortcut->commands[i].name;
-        if (other->len == name.len && memcmp(other->data, name.data, name.len) == 0) return;
-    }
     if (!find_demand(preamble->user, cmd, &demand)) return;
 
     bool allowed = false;
@@ -346,32 +326,17 @@ static void add_shortcut(struct preamble *preamble, const struct kw_command *cmd
 
 /* ---- the script */
 
-static const struct kw_command *command_in(const struct kw_lua_token *token) {
-    return token->kind == KW_LUA_STRING ? kw_command_lookup(token->data, token->len) : NULL;
-}
-
-/* Returns true if this use of `redis` calls no command, or one whose full name is a literal. */
-static bool is_plain_use(struct kw_lua_scan scan) {
-    struct kw_lua_token next[5];
-    for (size_t i = 0; i < KW_ARRAY_LEN(next); i++) next[i] = kw_lua_next(&scan);
-    if (!kw_lua_is(&next[0], ".")) return false;
-    if (!kw_lua_is(&next[1], "call") && !kw_lua_is(&next[1], "pcall")) return !kw_lua_is(&next[1], "acl_check_cmd");
-    const struct kw_command *cmd = kw_lua_is(&next[2], "(") ? command_in(&next[3]) : NULL;
-    return cmd && !cmd->container && (kw_lua_is(&next[4], ",") || kw_lua_is(&next[4], ")"));
-}
-
 /* Adds the commands in the script's literals, and entries for all others if it may call them dynamically. */
 static void add_commands(struct preamble *preamble) {
-    struct kw_lua_scan scan = {preamble->body.data, preamble->body.data + preamble->body.len};
+    const struct kw_script_facts *facts = preamble->facts;
     unsigned count = kw_command_count();
     bool *named = kw_calloc(count, sizeof(*named));
-    for (struct kw_lua_token token; (token = kw_lua_next(&scan)).kind != KW_LUA_END;) {
-        const struct kw_command *cmd = command_in(&token);
-        if (cmd && cmd->id < count) {
-            named[cmd->id] = true;
-            add_shortcut(preamble, cmd, (struct kw_arg){token.data, token.len});
-        }
-        if (kw_lua_is(&token, "redis") || kw_lua_is(&token, "server")) preamble->dynamic |= !is_plain_use(scan);
+    preamble->dynamic = facts->flags & (KW_SCRIPT_COMPUTED_CALLS | KW_SCRIPT_UNKNOWN_API);
+    for (size_t i = 0; i < facts->literal_count; i++) {
+        const struct kw_command *cmd = facts->literals[i].cmd;
+        named[cmd->id] = true;
+        add_shortcut(preamble, cmd, facts->literals[i].text);
+        preamble->dynamic |= cmd->container && facts->called >> i & 1;
     }
     kw_str_append(&preamble->entries, "", 0);
     kw_str_append_text(&preamble->other_entries, "\n");
@@ -419,7 +384,7 @@ static bool enter_section(void *ctx, struct kw_arg name, size_t round) {
     const struct shortcut *shortcut = &preamble->shortcut;
     if (kw_arg_equals(name, "function")) {
         preamble->function = round;
-        return round == 0 || (round == 1 && (preamble->dynamic || mentions(preamble, "pcall")));
+        return round == 0 || (round == 1 && (preamble->dynamic || preamble->facts->flags & KW_SCRIPT_CATCHES));
     }
     if (kw_arg_equals(name, "command")) return (preamble->command = round) < shortcut->command_count;
     if (kw_arg_equals(name, "pattern")) return (preamble->pattern = round) < shortcut->pattern_count;
@@ -461,51 +426,24 @@ static void put_value(void *ctx, struct kw_arg name, struct kw_str *out) {
         kw_lua_append_string(out, preamble->other_entries.data, preamble->other_entries.len);
     } else {
         KW_ASSERT(kw_arg_equals(name, "HARMLESS_FIELDS"));
-        for (size_t i = 0; i < KW_ARRAY_LEN(harmless); i++) {
-            if (mentions(preamble, harmless[i])) kw_str_printf(out, "%s=redis.%s,", harmless[i], harmless[i]);
+        for (const char *const *field = kw_script_harmless_fields; *field; field++) {
+            if (mentions(preamble, *field)) kw_str_printf(out, "%s=redis.%s,", *field, *field);
         }
     }
 }
 
 /* ---- the preamble */
 
-/* The client's script follows the first end marker, because no preamble contains one. */
-static const char preamble_start[] = KW_SCRIPT_MARKER ":acl]]", preamble_end[] = "--[[/keyway:acl]]";
-
-static void put_checks(const struct kw_user *user, unsigned database, struct kw_arg body, struct kw_str *out) {
+void kw_acl_preamble_append(const struct kw_user *user, unsigned database, const struct kw_script_facts *facts,
+                            struct kw_arg body, struct kw_str *out) {
     static const struct kw_lua_template template = {kw_lua_acl_preamble, enter_section, put_value};
-    struct preamble preamble = {.user = user, .database = database, .body = body};
+    struct preamble preamble = {.user = user, .database = database, .body = body, .facts = facts};
     preamble.reserved = may_match_reserved(user);
     add_commands(&preamble);
     kw_lua_template_expand(&template, &preamble, out);
     kw_str_printf(out, " %s", kw_lua_acl_shadows);
     kw_str_deinit(&preamble.entries);
     kw_str_deinit(&preamble.other_entries);
-}
-
-/* The guard comes first, so that the user's permissions are checked before it. */
-void kw_acl_preamble_add(const struct kw_user *user, unsigned database, bool guards_node, const struct kw_arg *script,
-                         struct kw_str *out) {
-    size_t from = kw_script_skip_shebang(script->data, script->len);
-    struct kw_arg body = {script->data + from, script->len - from};
-    kw_str_append(out, script->data, from);
-    if (body.len == 0) return;
-    kw_str_append_text(out, preamble_start);
-    if (guards_node) kw_str_printf(out, "%s;", kw_lua_node_guard);
-    if (user) put_checks(user, database, body, out);
-    kw_str_append_text(out, preamble_end);
-    kw_str_append(out, body.data, body.len);
-}
-
-struct kw_arg kw_acl_preamble_remove(struct kw_arg text, struct kw_str *buffer) {
-    size_t from = kw_script_skip_shebang(text.data, text.len);
-    if (!kw_starts_with(text.data + from, text.len - from, preamble_start)) return text;
-    const char *body = memmem(text.data + from, text.len - from, preamble_end, strlen(preamble_end));
-    if (!body) return text;
-    body += strlen(preamble_end);
-    kw_str_append(buffer, text.data, from);
-    kw_str_append(buffer, body, (size_t)(text.data + text.len - body));
-    return (struct kw_arg){buffer->data, buffer->len};
 }
 
 /* ---- denial errors */

@@ -3,8 +3,8 @@
  * shadows `redis` with a table whose call() and pcall() check each command (acl_preamble.lua), and hides every name
  * that leads to the globals. The script follows in the same block, so it cannot escape that scope.
  *
- * The script is analyzed only to keep the preamble short and fast. The check fails closed: a wrong analysis may deny a
- * permitted command, but never runs one unchecked. See docs/decisions/0017-script-rights.md. Thread-safe.
+ * The facts serve only to keep the preamble short and fast. The check fails closed: wrong facts may deny a
+ * permitted command, but never run one unchecked. See docs/decisions/0017-script-rights.md. Thread-safe.
  */
 #ifndef KW_LUA_REWRITE_ACL_PREAMBLE_H
 #define KW_LUA_REWRITE_ACL_PREAMBLE_H
@@ -13,24 +13,15 @@
 #include "base/str.h"
 #include "cluster/acl/check.h"
 
-struct kw_lua_token;
+struct kw_script_facts;
 
 /*
- * Appends the script with a preamble on its first line of code. The checks depend on the user's permissions, the known
- * commands and, if the user has database rules, the selected `database`. If `user` is NULL, there are none.
- *
- * The node guard is for a script that runs on one node without the cross-slot runtime, in a database that spans all
- * shards. It rejects FLUSHDB, KEYS and similar calls, and hides the module's commands. It only prevents accidents: the
- * script can still reach the server's table through `_G`.
+ * Appends the preamble, as one line, for the script with these facts. `body` is the text that will follow it. The
+ * checks depend on the user's permissions, the known commands and, if the user has database rules, the selected
+ * `database`.
  */
-void kw_acl_preamble_add(const struct kw_user *user, unsigned database, bool guards_node, const struct kw_arg *script,
-                         struct kw_str *out);
-
-/* Returns the script without its preamble. The result points into `text`, or into `buffer`, which must be empty. */
-struct kw_arg kw_acl_preamble_remove(struct kw_arg text, struct kw_str *buffer);
-
-/* Returns true for a field of `redis` that runs no commands, and that restricted users may therefore use. */
-bool kw_acl_preamble_is_harmless(const struct kw_lua_token *field);
+void kw_acl_preamble_append(const struct kw_user *user, unsigned database, const struct kw_script_facts *facts,
+                            struct kw_arg body, struct kw_str *out);
 
 /* Returns true if an error reply, or a prefix of it, is a denial from the preamble. */
 bool kw_acl_preamble_is_error(const char *error, size_t len);

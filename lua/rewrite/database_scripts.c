@@ -8,9 +8,6 @@
 #include "lua/rewrite/keyspace_preamble.h"
 #include "lua/scripts/embedded.h"
 
-/* The first line of every script that implements a client's command. */
-#define MARK "--keyway\n"
-
 static const struct {
     const char *command, *script;
 } scripts[] = {
@@ -26,13 +23,13 @@ const char *kw_db_script_find(const struct kw_command *cmd) {
 }
 
 void kw_db_script_put_sort(const struct kw_namespace *ns, struct kw_str *out) {
-    kw_str_append_text(out, MARK);
-    kw_keyspace_preamble_put_sort(ns, out);
+    kw_str_append_text(out, KW_DB_SCRIPT_MARK);
+    kw_keyspace_append_sort(ns, out);
 }
 
 size_t kw_db_script_args_start(const struct kw_arg *argv, size_t argc) {
     long long number_of_keys;
-    if (argc < 4 || !kw_starts_with(argv[1].data, argv[1].len, MARK)) return 0;
+    if (argc < 4 || !kw_starts_with(argv[1].data, argv[1].len, KW_DB_SCRIPT_MARK)) return 0;
     if (!kw_arg_int(&argv[2], &number_of_keys) || number_of_keys < 0) return 0;
     size_t at = 3 + (size_t)number_of_keys;
     return at < argc ? at : 0;

@@ -1,16 +1,12 @@
 /*
  * The keyspace preamble lets a script use the client's key names in databases 1 to 15 and in key families. Nodes store
  * such keys under other names (see cluster/keyspace/namespace.h), and a script can compute names that it did not
- * declare. The preamble therefore restores the client's names in KEYS, and shadows `redis` with a table whose call()
- * and pcall() translate names in commands and replies. Its source is scripts/keyspace/preamble.lua.
+ * declare. The preamble therefore restores the client's names in KEYS, and has the names in each call translated. The
+ * planner (lua/rewrite/plan.h) chooses between two forms:
  *
- * That wrapper costs about as much as a short command. Where the text shows the command and its keys, the call is
- * therefore rewritten to a direct call of the server's function, with each key looked up in a table of stored names:
- *
- *   redis.call('HGET', id .. ':x', field)   becomes   __kw_redis.call('HGET', __kw_[(id .. ':x')], field)
- *
- * A script that contains "__kw_" gets no direct calls, so no script can refer to these variables. If the analysis
- * overlooks a call, that call still goes to the preamble's `redis`, and cannot leave the database.
+ *   For the module   Each call gets the rule as an additional first argument, which the filter removes
+ * (module/names.h). redis.call('HGET', id .. ':x', field) becomes redis.call(__keyspace,'HGET', id .. ':x', field). For
+ * Lua          `redis` is shadowed with a table whose call() and pcall() translate commands and replies.
  *
  * The preamble is prepended to the script's first line, so line numbers do not change. It depends only on the kind of
  * database, so one text serves all databases of a kind. It expects this in addition to the client's arguments:
@@ -19,8 +15,8 @@
  *   distributed database   that prefix as the last argument, if there are no keys
  *   families               the client's names of all keys as the last arguments
  *
- * A script that can publish accepts one more argument after all of these: KW_SCRIPT_SUBSCRIBERS, followed by the
- * entries that scripts/keyspace/publish.lua describes. Thread-safe.
+ * A script that may use the reply of PUBLISH accepts one more argument after all of these: KW_SCRIPT_SUBSCRIBERS,
+ * followed by the entries that scripts/keyspace/publish.lua describes. Thread-safe.
  */
 #ifndef KW_LUA_REWRITE_KEYSPACE_PREAMBLE_H
 #define KW_LUA_REWRITE_KEYSPACE_PREAMBLE_H
@@ -28,34 +24,30 @@
 #include <stdbool.h>
 #include <stddef.h>
 
+#include "base/arg.h"
 #include "base/str.h"
 
+struct kw_command;
 struct kw_namespace;
+struct kw_script_facts;
 
 #define KW_SCRIPT_SUBSCRIBERS "\0\0keyway:subscribers "
 
-enum kw_script_mapping {
-    KW_SCRIPT_PLAIN,     /* provably works with stored names in KEYS, and is sent unchanged */
-    KW_SCRIPT_PREAMBLE,  /* needs the preamble and its extra arguments */
-    KW_SCRIPT_COMPUTED,  /* likewise, and may call a computed command, such as PUBLISH */
-    KW_SCRIPT_PUBLISHES, /* likewise, and may use the reply of a literal PUBLISH */
-};
+/* Returns true if renaming the command's keys is not enough, so that only the form for Lua can translate it. */
+bool kw_keyspace_needs_handler(const struct kw_namespace *ns, const struct kw_command *cmd, bool counts_subscribers);
 
-/* Appends the script with its preamble to `out`, if it needs one. */
-enum kw_script_mapping kw_keyspace_preamble_add(const char *text, size_t len, const struct kw_namespace *ns,
-                                                struct kw_str *out);
+/* Appends the script in the form for the module. `facts` are those of `text`, and must show every command. */
+void kw_keyspace_append_for_module(const struct kw_namespace *ns, const struct kw_script_facts *facts,
+                                   struct kw_arg text, struct kw_str *out);
+
+/* Appends the script in the form for Lua. With `is_wrapped`, `text` is a variant of the script that has these facts. */
+void kw_keyspace_append_for_lua(const struct kw_namespace *ns, const struct kw_script_facts *facts, struct kw_arg text,
+                                bool is_wrapped, struct kw_str *out);
 
 /*
  * Appends a script that runs the SORT or SORT_RO command in its ARGV, which has the client's names. It needs the
  * additional key of a database in one slot, and no additional arguments.
  */
-void kw_keyspace_preamble_put_sort(const struct kw_namespace *ns, struct kw_str *out);
-
-/* Appends the client's text of a rewritten script to `out`. Returns false, and appends nothing, if it has no preamble.
- */
-bool kw_keyspace_preamble_remove(const char *text, size_t len, struct kw_str *out);
-
-/* Restores the client's name of a function that a rewritten script's syntax error quotes. `error` must not be empty. */
-void kw_keyspace_preamble_restore_error(struct kw_str *error);
+void kw_keyspace_append_sort(const struct kw_namespace *ns, struct kw_str *out);
 
 #endif

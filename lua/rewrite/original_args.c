@@ -1,4 +1,4 @@
-/* Undoes command rewriting: strips preambles, extra arguments and namespace prefixes. */
+/* Strips extra arguments and namespace prefixes, and looks up the client's script. */
 #include "lua/rewrite/original_args.h"
 
 #include <stdio.h>
@@ -7,25 +7,17 @@
 #include "base/alloc.h"
 #include "cluster/catalog/command.h"
 #include "cluster/keyspace/namespace.h"
-#include "lua/rewrite/acl_preamble.h"
 #include "lua/rewrite/database_scripts.h"
 #include "lua/rewrite/keyspace_preamble.h"
+#include "lua/script/script.h"
 #include "lua/scripts/embedded.h"
 
-/* Removes the keyspace preamble from the script. */
-static void strip_preamble(struct kw_original_args *args) {
-    struct kw_arg *text = &args->argv[1];
-    if (!kw_keyspace_preamble_remove(text->data, text->len, &args->script)) return;
-    *text = (struct kw_arg){args->script.data, args->script.len};
-}
-
-/* Removes the preamble and the extra key that it requires. */
-static void strip_preamble_and_key(struct kw_original_args *args, const struct kw_namespace *ns) {
+/* Removes the extra key that the keyspace preamble requires. */
+static void strip_extra_key(struct kw_original_args *args, const struct kw_namespace *ns) {
     long long keys;
     if (args->argc < 4 || !kw_arg_int(&args->argv[2], &keys) || keys < 1 || keys > (long long)args->argc - 3) return;
     const struct kw_arg *last = &args->argv[2 + keys];
     if (last->len != ns->tag_len || memcmp(last->data, ns->tag, last->len) != 0) return;
-    strip_preamble(args);
     int len = snprintf(args->key_count, sizeof(args->key_count), "%lld", keys - 1);
     args->argv[2] = (struct kw_arg){args->key_count, (size_t)len};
     memmove(&args->argv[2 + keys], &args->argv[3 + keys], (args->argc - 3 - (size_t)keys) * sizeof(*args->argv));
@@ -46,7 +38,6 @@ static void strip_appended_names(struct kw_original_args *args, size_t count) {
 static void restore_keys(struct kw_original_args *args, const struct kw_namespace *ns, const struct kw_command *cmd) {
     struct kw_key_positions keys;
     size_t bytes = 1;
-    if (cmd->traits & KW_TRAIT_SCRIPT_TEXT && args->argc > 1) strip_preamble(args);
     kw_key_positions_init(&keys);
     if (kw_command_keys(cmd, args->argv, args->argc, &keys) > 0) {
         for (unsigned i = 0; i < keys.count; i++) bytes += args->argv[keys.pos[i]].len;
@@ -82,7 +73,7 @@ static void restore_names(struct kw_original_args *args, unsigned ns_id, const s
         if (cmd) restore_keys(args, ns, cmd);
         return;
     }
-    if (cmd && cmd->traits & (KW_TRAIT_SCRIPT_TEXT | KW_TRAIT_SCRIPT_DIGEST)) strip_preamble_and_key(args, ns);
+    if (cmd && cmd->traits & (KW_TRAIT_SCRIPT_TEXT | KW_TRAIT_SCRIPT_DIGEST)) strip_extra_key(args, ns);
     for (size_t i = 1; i < args->argc; i++) {
         /* The name points into the stored one. Values that resemble stored names are too rare to matter. */
         struct kw_arg name = kw_namespace_restore(ns, args->argv[i].data, args->argv[i].len, NULL);
@@ -90,17 +81,20 @@ static void restore_names(struct kw_original_args *args, unsigned ns_id, const s
     }
 }
 
-void kw_original_args_init(struct kw_original_args *args, unsigned ns_id, const struct kw_arg *argv, size_t argc) {
+void kw_original_args_restore_script(const struct kw_script_cache *cache, const struct kw_command *cmd,
+                                     struct kw_arg *argv, size_t argc) {
+    if (cmd && cmd->traits & (KW_TRAIT_SCRIPT_TEXT | KW_TRAIT_SCRIPT_DIGEST) && argc > 1)
+        argv[1] = kw_script_original(cache, argv[1], cmd->traits & KW_TRAIT_SCRIPT_DIGEST);
+}
+
+void kw_original_args_init(struct kw_original_args *args, const struct kw_script_cache *cache, unsigned ns_id,
+                           const struct kw_arg *argv, size_t argc) {
     restore_names(args, ns_id, argv, argc);
-    const struct kw_command *cmd = kw_command_resolve(args->argv, args->argc);
-    if (cmd && cmd->traits & KW_TRAIT_SCRIPT_TEXT && args->argc > 1)
-        args->argv[1] = kw_acl_preamble_remove(args->argv[1], &args->unchecked_script);
+    kw_original_args_restore_script(cache, kw_command_resolve(args->argv, args->argc), args->argv, args->argc);
 }
 
 void kw_original_args_deinit(struct kw_original_args *args) {
     kw_free(args->argv);
-    kw_str_deinit(&args->script);
-    kw_str_deinit(&args->unchecked_script);
     kw_free(args->names);
 }
 

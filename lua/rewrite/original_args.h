@@ -1,23 +1,29 @@
-/* Recovers a client's original command from the rewritten one sent to a node, for MONITOR and SLOWLOG. Thread-safe. */
+/* Recovers a client's original command from the rewritten one sent to a node, for MONITOR and SLOWLOG. */
 #ifndef KW_LUA_REWRITE_ORIGINAL_ARGS_H
 #define KW_LUA_REWRITE_ORIGINAL_ARGS_H
 
 #include <stddef.h>
 
 #include "base/arg.h"
-#include "base/str.h"
+
+struct kw_command;
+struct kw_script_cache;
 
 struct kw_original_args {
-    struct kw_arg *argv; /* owned; the bytes point into the command or the fields below */
+    struct kw_arg *argv; /* owned; the bytes point into the command, the cache or the fields below */
     size_t argc;
-    struct kw_str script, unchecked_script; /* without the keyspace preamble; also without the ACL preamble */
-    char *names;                            /* owned; buffer for restored key family names */
+    char *names; /* owned; buffer for restored key family names */
     char key_count[24];
 };
 
 /* `argv` is the command sent to the node, and `ns_id` the number of its namespace. */
-void kw_original_args_init(struct kw_original_args *args, unsigned ns_id, const struct kw_arg *argv, size_t argc);
+void kw_original_args_init(struct kw_original_args *args, const struct kw_script_cache *cache, unsigned ns_id,
+                           const struct kw_arg *argv, size_t argc);
 void kw_original_args_deinit(struct kw_original_args *args);
+
+/* Does only this part: replaces the script or digest of an EVAL or EVALSHA. `cmd` may be any command, or NULL. */
+void kw_original_args_restore_script(const struct kw_script_cache *cache, const struct kw_command *cmd,
+                                     struct kw_arg *argv, size_t argc);
 
 /*
  * If `argv` is an EVAL that wraps a FENCED command (lua/scripts/fence/), returns the index at which that command

@@ -7,8 +7,11 @@
 
 #include "base/str.h"
 
+/* The first line of every script that implements a client's command. */
+#define KW_DB_SCRIPT_MARK "--keyway\n"
+
 extern const char kw_lua_library[], kw_lua_acl_preamble[], kw_lua_acl_shadows[], kw_lua_node_guard[], kw_lua_seed[],
-    kw_lua_state_library[], kw_lua_keyspace_preamble[], kw_lua_keyspace_sort_command[];
+    kw_lua_state_library[], kw_lua_keyspace_module[], kw_lua_keyspace_preamble[], kw_lua_keyspace_sort_command[];
 extern const char kw_lua_checks_denied_commands[], kw_lua_checks_probe[], kw_lua_checks_slot_costs[];
 extern const char kw_lua_database_copy[], kw_lua_database_copy_read[], kw_lua_database_copy_step[],
     kw_lua_database_dbsize[], kw_lua_database_flushdb[], kw_lua_database_keys[], kw_lua_database_randomkey[],
@@ -24,7 +27,7 @@ extern const char kw_lua_migration_begin[], kw_lua_migration_clear[], kw_lua_mig
     kw_lua_migration_touch[];
 extern const char kw_lua_migration_atomic[], kw_lua_migration_count[], kw_lua_migration_purge[];
 extern const char kw_lua_migration_lock[], kw_lua_migration_forget[], kw_lua_migration_unlock[];
-extern const char kw_lua_txn_hops[], kw_lua_txn_embedded[];
+extern const char kw_lua_txn_hop[], kw_lua_txn_read[], kw_lua_txn_embedded[];
 extern const char kw_lua_wrappers_command[], kw_lua_wrappers_error[], kw_lua_wrappers_function[],
     kw_lua_wrappers_no_function[], kw_lua_wrappers_no_script[];
 

@@ -1,5 +1,6 @@
 -- Returns a `redis` table that rejects commands which would act on a whole node, and the module's commands. A node holds
--- a part of every database, and Keyway's own keys. See lua/rewrite/acl_preamble.h.
+-- a part of every database, and Keyway's own keys. This only prevents accidents: the script can still reach the server's
+-- table through `_G`.
 -- luacheck: ignore 211/server
 local redis = (function(native)
   local node_commands = { dbsize = true, flushall = true, flushdb = true, keys = true, randomkey = true, scan = true }

@@ -8,6 +8,7 @@ lua_script(LINE acl_shadows)
 lua_script(LINE node_guard)
 lua_script(LINE seed)
 lua_script(COMPACT state_library)
+lua_script(SECTIONS keyspace/module)
 lua_script(SECTIONS keyspace/preamble)
 lua_script(LINE keyspace/sort_command)
 
@@ -61,8 +62,8 @@ lua_script(LINE migration/send)
 lua_script(LINE migration/take)
 lua_script(LINE migration/touch)
 
-# The mutations in tests/unit/cluster/test_txn_sim.c match the compacted text of this one.
-lua_script(COMPACT txn/hops)
+lua_script(COMPACT txn/hop)
+lua_script(COMPACT txn/read)
 lua_script(LINE txn/embedded)
 
 lua_script(LINE wrappers/command)

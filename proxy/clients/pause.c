@@ -10,8 +10,8 @@
 #include "base/base.h"
 #include "base/clock.h"
 #include "base/str.h"
-#include "lua/registry/scripts.h"
-#include "lua/rewrite/shebang.h"
+#include "lua/script/script.h"
+#include "lua/script/shebang.h"
 #include "proxy/core/alert.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
@@ -95,32 +95,24 @@ void kw_pause_recheck(struct kw_server *server) {
 }
 
 /* Returns true if EVAL or EVALSHA runs a script declared read-only. Only the nodes know the flags of functions. */
-static bool script_is_read_only(struct kw_worker *worker, const struct kw_command *cmd, const struct kw_arg *script) {
-    if (!script->data) return false;
-    if (cmd->traits & KW_TRAIT_SCRIPT_TEXT) return kw_script_declares_no_writes(script->data, script->len);
-    if (!(cmd->traits & KW_TRAIT_SCRIPT_DIGEST) || script->len != KW_SHA1_HEX) return false;
-    struct kw_scripts *scripts = worker->server->scripts;
-    struct kw_str text = {0};
-    bool read_only = kw_scripts_find(scripts, script->data, script->len, kw_scripts_sequence(scripts), &text) &&
-                     kw_script_declares_no_writes(text.data, text.len);
-    kw_str_deinit(&text);
-    return read_only;
+static bool script_is_read_only(const struct kw_script *script) {
+    return script && script->text.data && !script->is_function &&
+           kw_script_declares_no_writes(script->text.data, script->text.len);
 }
 
-bool kw_pause_may_write(const struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                        size_t argc) {
+bool kw_pause_may_write(const struct kw_session *session, const struct kw_command *cmd) {
     if (cmd->traits & KW_TRAIT_EXEC) return kw_transaction_length(session) > 0 && session->queued_write;
     if (!(cmd->flags & (KW_CMD_WRITE | KW_CMD_MAY_REPLICATE))) return false;
-    return !(cmd->flags & KW_CMD_NOSCRIPT && argc > 1 && script_is_read_only(session->worker, cmd, &argv[1]));
+    return !script_is_read_only(session->worker->scripts.current.script);
 }
 
-bool kw_pause_defer(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
+bool kw_pause_defer(struct kw_session *session, const struct kw_command *cmd) {
     struct kw_worker *worker = session->worker;
     struct kw_alert *alert = worker->alert;
     uint32_t kind = kw_alert_flags(alert) & KW_ALERT_PAUSE;
     /* A monitor is not paused, as in Redis. */
     if (!kind || session->monitor) return false;
-    if (!(kind & KW_ALERT_PAUSE_ALL) && !kw_pause_may_write(session, cmd, argv, argc)) return false;
+    if (!(kind & KW_ALERT_PAUSE_ALL) && !kw_pause_may_write(session, cmd)) return false;
     uint64_t us = remaining_us(alert);
     if (us == 0) {
         uv_mutex_lock(&alert->lock);

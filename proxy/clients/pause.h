@@ -16,10 +16,9 @@ kw_command_handler kw_cmd_client_pause, kw_cmd_client_unpause;
 void kw_pause_recheck(struct kw_server *server);
 
 /* Returns true if CLIENT PAUSE WRITE delays the command. Scripts that are declared read-only are not delayed. */
-bool kw_pause_may_write(const struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                        size_t argc);
+bool kw_pause_may_write(const struct kw_session *session, const struct kw_command *cmd);
 /* Returns true if the command must wait, and marks the session to resume when the pause ends. Worker thread only. */
-bool kw_pause_defer(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc);
+bool kw_pause_defer(struct kw_session *session, const struct kw_command *cmd);
 
 /* Initialize and close the worker's pause expiry timer. */
 void kw_pause_worker_init(struct kw_worker *worker);

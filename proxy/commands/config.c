@@ -17,7 +17,7 @@
 #include "base/resp/command.h"
 #include "base/secret.h"
 #include "cluster/topology/node_config.h"
-#include "lua/registry/stats.h"
+#include "lua/script/script.h"
 #include "proxy/acl/user_store.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
@@ -413,7 +413,8 @@ static void reset_visit(struct kw_worker *worker, void *context) {
     (void)context;
     kw_stats_deinit(&worker->stats);
     kw_hot_keys_reset(&worker->hot_keys, kw_worker_now_us(worker));
-    if (worker->scripts.uses) kw_script_stat_table_reset(worker->scripts.uses);
+    struct kw_script *script;
+    TAILQ_FOREACH(script, &worker->scripts.cache->all, link) script->stats = (struct kw_script_stats){0};
 }
 
 static void reset_finish(struct kw_worker *worker, void *context, int resp, struct kw_str *out) {

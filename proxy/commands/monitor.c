@@ -159,7 +159,7 @@ void kw_monitor_show_queued(struct kw_session *session, const struct kw_str *fra
     (void)kw_request_next_argv(&rest, &argv); /* MULTI */
     for (size_t argc; (argc = kw_request_next_argv(&rest, &argv));) {
         struct kw_original_args original;
-        kw_original_args_init(&original, session->pipeline.ns, argv, argc);
+        kw_original_args_init(&original, session->worker->scripts.cache, session->pipeline.ns, argv, argc);
         show_args(session, original.argv, original.argc);
         kw_original_args_deinit(&original);
     }

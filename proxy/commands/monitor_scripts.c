@@ -5,6 +5,9 @@
  *   +1700000000.000002 [0 10.0.0.1:5000] "EVALSHA" ...
  *   +1700000000.000003 [0 lua] "set" "{db3q}foo" "bar"
  *
+ * In a hop of a cross-slot transaction, the module makes the calls. Their lines have no address, and a KW.CALL from the
+ * script follows those that were made for it.
+ *
  * To synchronize, the worker sends PING on each feed. The reply comes after all earlier lines.
  */
 #include "proxy/commands/monitor_scripts.h"
@@ -19,6 +22,7 @@
 #include "cluster/keyspace/namespace.h"
 #include "cluster/keyspace/rules.h"
 #include "lua/rewrite/original_args.h"
+#include "lua/scripts/embedded.h"
 #include "proxy/commands/monitor.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
@@ -40,7 +44,7 @@ enum {
 /* Describes the next script or transaction on a backend connection. */
 struct marker {
     char address[64]; /* the connection's address as the node sees it; empty if unused */
-    unsigned database, ns, kind;
+    unsigned database, ns;
     bool in_multi;
 };
 
@@ -54,6 +58,7 @@ struct feed {
     struct marker markers[MAX_MARKERS];
     unsigned next_marker;
     struct marker running; /* of the script whose calls come next */
+    struct kw_str calls;   /* owned; the quoted arguments of the module's calls since the script's last one, by line */
 };
 
 struct kw_script_feeds {
@@ -88,21 +93,29 @@ static bool starts_with(const struct kw_arg *arg, const char *prefix) {
 }
 
 /* Returns true for an internal call made by Keyway's script wrappers. */
-static bool is_internal(const struct marker *marker, const struct kw_arg *argv, size_t argc) {
+static bool is_internal(const struct kw_arg *argv, size_t argc) {
     if (starts_with(argv, "kw.") || kw_arg_is(argv, "cluster") || kw_arg_is(argv, "command")) return true;
     for (size_t i = 1; i < argc && i <= 2; i++) {
         if (kw_namespace_is_internal(argv[i].data, argv[i].len)) return true;
     }
-    return marker->kind == KW_MARKER_STEP &&
-           (kw_arg_is(argv, "time") || kw_arg_is(argv, "pttl") || kw_arg_is(argv, "pexpiretime"));
+    return false;
 }
 
 static void handle_script_call(struct feed *feed, const struct kw_arg *argv, size_t argc) {
     struct kw_original_args original;
-    if (!feed->running.address[0] || is_internal(&feed->running, argv, argc)) return;
-    kw_original_args_init(&original, feed->running.ns, argv, argc);
+    if (!feed->running.address[0] || argc == 0 || is_internal(argv, argc)) return;
+    kw_original_args_init(&original, feed->link->worker->scripts.cache, feed->running.ns, argv, argc);
     kw_monitor_show_script_call(feed->link->worker, feed->running.database, original.argv, original.argc);
     kw_original_args_deinit(&original);
+}
+
+static void show_module_calls(struct feed *feed) {
+    struct kw_arg *argv = NULL;
+    for (char *at = feed->calls.data, *end; feed->calls.len && (end = strchr(at, '\n')); at = end + 1) {
+        size_t argc = unquote(at, end, &argv);
+        handle_script_call(feed, argv, argc);
+    }
+    kw_free(argv);
 }
 
 static struct marker *find_marker(struct feed *feed, const char *address) {
@@ -115,7 +128,7 @@ static struct marker *find_marker(struct feed *feed, const char *address) {
 static void handle_marker(struct feed *feed, const char *address, const struct kw_arg *text) {
     const struct kw_str *prefix = &feed->link->worker->monitor->script_feeds->marker_prefix;
     struct marker *marker = find_marker(feed, address), parsed = {0};
-    unsigned *const fields[] = {&parsed.database, &parsed.ns, &parsed.kind};
+    unsigned *const fields[] = {&parsed.database, &parsed.ns};
     if (!starts_with(text, prefix->data) || strlen(address) >= sizeof(parsed.address)) return;
     char *at = (char *)text->data + prefix->len;
     for (size_t i = 0; i < KW_ARRAY_LEN(fields); i++) *fields[i] = (unsigned)strtoul(at, &at, 10);
@@ -132,7 +145,7 @@ static void handle_command(struct feed *feed, const char *address, const struct 
     if (argc == 2 && kw_arg_is(argv, "echo")) handle_marker(feed, address, &argv[1]);
     if (!is_script && !kw_arg_is(argv, "multi") && !kw_arg_is(argv, "exec")) return;
     struct marker *marker = find_marker(feed, address);
-    bool is_database_script = argc > 1 && starts_with(&argv[1], "--keyway\n"); /* see lua/rewrite/database_scripts.h */
+    bool is_database_script = argc > 1 && starts_with(&argv[1], KW_DB_SCRIPT_MARK);
     feed->running = marker && is_script && !is_database_script ? *marker : (struct marker){0};
     if (!marker) return;
     marker->in_multi = is_script ? marker->in_multi : kw_arg_is(argv, "multi");
@@ -149,14 +162,22 @@ static void handle_line(struct feed *feed) {
     char *database = strstr(line, " ["), *source = database ? strchr(database + 2, ' ') : NULL;
     char *source_end = source ? strstr(source, "] \"") : NULL;
     struct kw_arg *argv = NULL;
-    if (!source_end || source_end == ++source) return;
+    if (!source_end) return;
+    source++;
     *source_end = '\0';
+    if (source[0] == '\0' || strcmp(source, "?:0") == 0) {
+        if (feed->running.address[0] && feed->calls.len < MAX_CALL_BYTES)
+            kw_str_printf(&feed->calls, "%s\n", source_end + 1);
+        return;
+    }
     size_t argc = unquote(source_end + 1, end, &argv);
     if (argc > 0 && strcmp(source, "lua") == 0) {
+        if (starts_with(argv, "kw.call")) show_module_calls(feed);
         handle_script_call(feed, argv, argc);
     } else if (argc > 0) {
         handle_command(feed, source, argv, argc);
     }
+    kw_str_clear(&feed->calls);
     kw_free(argv);
 }
 
@@ -233,6 +254,7 @@ static void on_lost(struct kw_link *link) {
     while (*at != feed) at = &(*at)->next;
     *at = feed->next;
     kw_str_deinit(&feed->line);
+    kw_str_deinit(&feed->calls);
     kw_free(feed);
     link->worker->monitor->script_feeds->reopen_us = kw_worker_now_us(link->worker) + REOPEN_US;
 }

@@ -11,6 +11,7 @@
 #include "base/resp/reader.h"
 #include "base/resp/request.h"
 #include "base/str.h"
+#include "lua/script/script.h"
 #include "proxy/core/blocked_order.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/server.h"
@@ -76,13 +77,15 @@ void kw_frame_clear(struct kw_worker *worker, struct kw_frame *frame) {
 /* Frees the things that few requests have. */
 static KW_NOINLINE void free_extras(struct kw_worker *worker, struct kw_request *req) {
     if (req->fence && req->fence_query && worker->leader) kw_leader_cancel(worker->leader, req->fence_query);
+    kw_script_release(req->script);
     if (req->place) kw_blocked_order_free(req);
     kw_outq_clear(&req->frame.rest, worker->pool);
     if (req->group) kw_group_free(worker, req->group);
 }
 
 KW_INLINE void kw_request_free(struct kw_worker *worker, struct kw_request *req) {
-    if (KW_UNLIKELY(req->fence || req->place || req->frame.rest.head || req->group)) free_extras(worker, req);
+    if (KW_UNLIKELY(req->fence || req->place || req->frame.rest.head || req->group || req->script))
+        free_extras(worker, req);
     if (req->frame.chunk) kw_chunk_unref(req->frame.chunk);
     kw_outq_clear(&req->reply, worker->pool);
     if (KW_UNLIKELY(worker->requests.free_count >= FREE_REQUESTS_MAX)) {

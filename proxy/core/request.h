@@ -97,7 +97,7 @@ struct kw_frame {
 };
 
 /* In the frame of a request with `wrapped_script`, the client's own call starts at this argument. */
-enum { KW_WRAPPED_CALL_ARG = 8 };
+enum { KW_WRAPPED_CALL_ARG = 6 };
 
 struct kw_request {
     struct kw_request *queue_next;
@@ -118,6 +118,7 @@ struct kw_request {
     struct kw_node *target;       /* borrowed; the node chosen by a redirect or broadcast, or NULL */
     const struct kw_command *cmd;
     struct kw_blocked_place *place; /* owned; set after a lock conflict while blocking; see blocked_order.h */
+    struct kw_script *script;       /* a reference, or NULL; the client's script or function, for its statistics */
     struct kw_frame frame;
     struct kw_outq reply;
     uint64_t start_us; /* when it was parsed */
@@ -129,10 +130,7 @@ struct kw_request {
         struct kw_leader_call *fence_query; /* with `fence`: borrowed; set while the token is being verified */
     };
     uint32_t reply_bytes;
-    union {
-        uint32_t part_index; /* for a part, or a COALESCED request */
-        uint32_t script_use; /* for a script call; see lua/registry/stats.h */
-    };
+    uint32_t part_index; /* for a part, or a COALESCED request */
     uint32_t skip_total; /* replies to discard before the real one (MULTI and queued commands) */
     uint32_t skip;       /* how many of these are still to come */
     uint32_t flags;
@@ -151,7 +149,7 @@ struct kw_request {
     bool watches_locks : 1;     /* a nil reply to its EXEC is a rejection */
     bool unblock_requested : 1; /* this proxy has sent CLIENT UNBLOCK for it */
     bool interrupted : 1;       /* a hot restart has sent CLIENT UNBLOCK for it; see abandoned.h */
-    bool wrapped_script : 1;    /* it calls a script inside the cross-slot runtime: see txn/cross_slot.h */
+    bool wrapped_script : 1;    /* it calls a script inside the hop script: see txn/cross_slot.h */
     bool sets_seed : 1;         /* it runs a script that may call math.randomseed: see upstream/script_seed.h */
     bool has_call : 1;          /* `frame` only holds the client's arguments for SLOWLOG */
     char reply_type;            /* first byte of the reply */

@@ -19,7 +19,6 @@
 #include "base/resp/request.h"
 #include "base/secret.h"
 #include "cluster/keyspace/rules.h"
-#include "lua/rewrite/acl_preamble.h"
 #include "lua/rewrite/original_args.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
@@ -154,7 +153,7 @@ static inline void pack_argv(struct kw_str *packed, const struct kw_command *cmd
 }
 
 /* Adds the request's arguments that are shown. Returns how many it has, or 0 if its frame cannot be read. */
-static size_t pack_args(struct kw_str *packed, const struct kw_request *req) {
+static size_t pack_args(const struct kw_worker *worker, struct kw_str *packed, const struct kw_request *req) {
     const struct kw_command *cmd = req->cmd;
     const char *at = req->frame.chunk->data + req->frame.off, *end = at + req->frame.len;
     size_t argc, len;
@@ -169,22 +168,21 @@ static size_t pack_args(struct kw_str *packed, const struct kw_request *req) {
         if (!read_count(&at, end, '$', &len) || end - at < 2 || (size_t)(end - at) - 2 < len) return 0;
         argv[i] = (struct kw_arg){at, len};
     }
-    struct kw_str script = {0};
-    if (shown > 1 && cmd->traits & KW_TRAIT_SCRIPT_TEXT) argv[1] = kw_acl_preamble_remove(argv[1], &script);
+    kw_original_args_restore_script(worker->scripts.cache, cmd, argv, shown);
     /* Every command that takes a secret has one of these flags, so the others skip the search. */
     bool may_have_secret = cmd->flags & KW_CMD_NOSCRIPT || cmd->acl_categories & KW_ACL_DANGEROUS;
     pack_argv(packed, may_have_secret ? cmd : NULL, argv, argc);
-    kw_str_deinit(&script);
     return argc;
 }
 
 /* Like pack_args(), but restores the client's key names. Reads one command of `req` from `frames` and advances it. */
-static size_t pack_original_args(struct kw_str *packed, const struct kw_request *req, struct kw_arg *frames) {
+static size_t pack_original_args(const struct kw_worker *worker, struct kw_str *packed, const struct kw_request *req,
+                                 struct kw_arg *frames) {
     struct kw_arg *argv = NULL;
     size_t argc = kw_request_next_argv(frames, &argv);
     if (argc == 0) return 0;
     struct kw_original_args original;
-    kw_original_args_init(&original, req->ns, argv + first_arg(req), argc - first_arg(req));
+    kw_original_args_init(&original, worker->scripts.cache, req->ns, argv + first_arg(req), argc - first_arg(req));
     argc = original.argc;
     pack_argv(packed, kw_command_resolve(original.argv, argc), original.argv, argc);
     kw_original_args_deinit(&original);
@@ -196,14 +194,14 @@ static struct kw_arg frames_of(const struct kw_request *req) {
     return (struct kw_arg){req->frame.chunk->data + req->frame.off, req->frame.len};
 }
 
-static void describe_args(struct kw_slow_entry *entry, const struct kw_request *req) {
+static void describe_args(const struct kw_worker *worker, struct kw_slow_entry *entry, const struct kw_request *req) {
     size_t before = entry->packed.len;
     /* Show a split command as its first part, and a streamed or very large one by name only. */
     if (!req->has_call && req->group && req->group->part_count > 0 && req->group->parts[0]) req = req->group->parts[0];
     if (req->frame.chunk && !req->frame.rest.bytes && !(req->flags & KW_REQF_STREAMED)) {
         struct kw_arg frames = frames_of(req);
-        entry->argc = req->ns && !req->has_call ? pack_original_args(&entry->packed, req, &frames)
-                                                : pack_args(&entry->packed, req);
+        entry->argc = req->ns && !req->has_call ? pack_original_args(worker, &entry->packed, req, &frames)
+                                                : pack_args(worker, &entry->packed, req);
     }
     if (entry->argc) return;
     entry->packed.len = before;
@@ -284,12 +282,12 @@ static bool add_queued_commands(struct kw_worker *worker, const struct kw_reques
     if (!is_slow(worker, total_us / count)) return false;
     struct kw_arg frames = frames_of(req);
     struct kw_str multi = {0};
-    (void)pack_original_args(&multi, req, &frames);
+    (void)pack_original_args(worker, &multi, req, &frames);
     kw_str_deinit(&multi);
     for (uint32_t i = 0; i < count; i++) {
         struct kw_slow_entry *entry = add_entry(worker, req->pipeline, total_us / count);
         entry->node_us = node_time(req, kw_worker_now_us(worker), total_us) / count;
-        entry->argc = pack_original_args(&entry->packed, req, &frames);
+        entry->argc = pack_original_args(worker, &entry->packed, req, &frames);
     }
     return true;
 }
@@ -299,7 +297,7 @@ static KW_NOINLINE void add_request(struct kw_worker *worker, const struct kw_re
     if (req->flags & KW_REQF_UNBOUNDED || add_queued_commands(worker, req, total_us)) return;
     struct kw_slow_entry *entry = add_entry(worker, req->pipeline, total_us);
     entry->node_us = node_time(req, kw_worker_now_us(worker), total_us);
-    describe_args(entry, req);
+    describe_args(worker, entry, req);
 }
 
 KW_INLINE void kw_slowlog_observe(struct kw_worker *worker, const struct kw_request *req, uint64_t total_us) {

@@ -20,6 +20,7 @@
 #include "base/str.h"
 #include "cluster/catalog/planner.h"
 #include "cluster/topology/topology.h"
+#include "lua/rewrite/plan.h"
 #include "proxy/core/hot_keys.h"
 #include "proxy/core/mailbox.h"
 #include "proxy/core/routing.h"
@@ -51,6 +52,8 @@ struct kw_worker_links {
     bool recheck_paused;      /* a slow client has read, so paused links may be able to resume */
     uint64_t no_fds_until_us; /* out of descriptors: open no private link before this time */
     uint64_t eval_calls;      /* at least the number of script bodies sent to nodes; see upstream/script_load.c */
+    uint8_t module;           /* the enum kw_module_state that a node has reported most recently */
+    bool has_missed_module;   /* some node has reported that it lacks the module */
 };
 
 /* Recycled memory for requests. See request.h. */
@@ -61,24 +64,26 @@ struct kw_request_pool {
     struct kw_chunk *park; /* one reference, or NULL; takes small frames and replies that have to wait */
 };
 
-/* The state of scripting that the reply path and other features share. Pointers are owned, and NULL until needed. */
+/* The script or function that the current command calls. All zeros for other commands, and for Keyway's own scripts. */
+struct kw_current_script {
+    struct kw_script *script;  /* borrowed; the client's */
+    struct kw_script *variant; /* borrowed; what the command calls by now; NULL if the proxy does not have the script */
+    struct kw_script_plan plan;
+};
+
+/* The state of scripting that the reply path and other features share. Pointers are owned. */
 struct kw_worker_scripts {
-    struct kw_script_registry *registry;     /* always set; see scripting/registry.h */
-    struct kw_script_stat_table *uses;       /* see lua/registry/stats.h */
-    uint32_t use;                            /* the row in `uses` of the current command; 0: none */
-    struct kw_functions *functions;          /* see lua/registry/functions.h */
-    struct kw_restricted_script *restricted; /* array; see acl/scripts.h */
-    unsigned writes;                         /* script bodies being written to the metadata service */
-    _Atomic unsigned long_scripts;           /* flags of those in flight; see upstream/long_scripts.h */
-    _Atomic unsigned long_running;           /* a bit for each enum kw_txn_script_state of its long-running scripts */
-    _Atomic bool kill_long_running;          /* any worker may set it */
+    struct kw_script_registry *registry; /* always set; see scripting/registry.h */
+    struct kw_script_cache *cache;       /* always set */
+    struct kw_current_script current;
+    unsigned writes;                /* script bodies being written to the metadata service */
+    _Atomic unsigned long_scripts;  /* flags of those in flight; see upstream/long_scripts.h */
+    _Atomic unsigned long_running;  /* a bit for each enum kw_txn_script_state of its long-running scripts */
+    _Atomic bool kill_long_running; /* any worker may set it */
 };
 
 /* Key renaming state that keyspace/ shares with the reply path. Pointers are owned, and NULL until needed. */
 struct kw_worker_keyspace {
-    struct kw_script_mapper *script_mapper;       /* for scripts in numbered databases */
-    struct kw_script_mapper *family_mapper;       /* for scripts with keys of a family */
-    struct kw_script_mapper *spread_mapper;       /* for scripts in spread databases */
     struct kw_family_stats *family_uses;          /* reset when the families change */
     uint64_t family_reported, family_reported_us; /* their last reported total, and when; see keyspace/family_stats.c */
     uint8_t names_durable;                        /* replicas that the families of the current command's keys require */

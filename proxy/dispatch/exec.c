@@ -14,7 +14,7 @@
 #include "cluster/catalog/client_user.h"
 #include "cluster/keyspace/rules.h"
 #include "lua/registry/calls.h"
-#include "lua/rewrite/analysis.h"
+#include "lua/script/parse.h"
 #include "lua/scripts/embedded.h"
 #include "proxy/acl/access.h"
 #include "proxy/commands/monitor.h"
@@ -28,7 +28,6 @@
 #include "proxy/locks/fenced.h"
 #include "proxy/pubsub/publish.h"
 #include "proxy/request/complete.h"
-#include "proxy/request/current_script.h"
 #include "proxy/request/durable.h"
 #include "proxy/request/names.h"
 #include "proxy/request/script_wrap.h"
@@ -83,10 +82,9 @@ static bool slot_of(struct kw_session *session, const struct kw_command *cmd, co
     case KW_PLAN_FORWARD:
     case KW_PLAN_EXCLUSIVE:
         *slot = plan.slot;
-        if (cmd->flags & KW_CMD_MOVABLEKEYS && kw_cross_slot_may_leave_slot(session, cmd, argv, argc, &plan)) {
+        if (cmd->flags & KW_CMD_MOVABLEKEYS && kw_cross_slot_may_leave_slot(session, cmd, argv, argc)) {
             session->transaction->may_leave_slot = true;
-            session->transaction->needs_guard |=
-                kw_current_script_effects(session->worker, cmd, argv) & KW_ANALYSIS_NODE_WIDE;
+            session->transaction->needs_guard |= session->worker->scripts.current.plan.flags & KW_SCRIPT_NODE_WIDE;
         }
         if (kw_client_user_allows(cmd)) return true;
         break;
@@ -201,7 +199,7 @@ static void queue_implicit(struct kw_session *session, const struct kw_command *
         kw_command_reject(session, cmd, &error);
     } else {
         record_command(txn, cmd, slot);
-        txn->sets_seed |= kw_current_script_effects(session->worker, cmd, argv) & KW_ANALYSIS_RANDOMSEED;
+        txn->sets_seed |= session->worker->scripts.current.plan.flags & KW_SCRIPT_RANDOMSEED;
         txn->replicas = session->worker->keyspace.names_durable;
         append_frame(&txn->frames, cmd, argv, argc, frame);
     }
@@ -260,7 +258,7 @@ bool kw_transaction_queue(struct kw_session *session, const struct kw_command *c
         if (!txn->cross_slot_error.len) (void)kw_cross_slot_accepts(session, sent, &txn->cross_slot_error);
         if (session->pipeline.database) txn->mapped_database = session->pipeline.database;
         record_command(txn, cmd, slot);
-        txn->sets_seed |= kw_current_script_effects(session->worker, cmd, argv) & KW_ANALYSIS_RANDOMSEED;
+        txn->sets_seed |= session->worker->scripts.current.plan.flags & KW_SCRIPT_RANDOMSEED;
         if (txn->replicas < session->worker->keyspace.names_durable)
             txn->replicas = session->worker->keyspace.names_durable;
         if (!txn->dirty && exec_error.len) append_error(&txn->frames, &exec_error);

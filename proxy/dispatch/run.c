@@ -17,7 +17,7 @@
 #include "cluster/slot.h"
 #include "lua/registry/calls.h"
 #include "lua/registry/scripts.h"
-#include "lua/rewrite/analysis.h"
+#include "lua/script/script.h"
 #include "proxy/acl/access.h"
 #include "proxy/acl/scripts.h"
 #include "proxy/clients/pause.h"
@@ -38,7 +38,6 @@
 #include "proxy/pubsub/publish.h"
 #include "proxy/request/coalesce.h"
 #include "proxy/request/complete.h"
-#include "proxy/request/current_script.h"
 #include "proxy/request/group.h"
 #include "proxy/request/names.h"
 #include "proxy/request/script_wrap.h"
@@ -235,12 +234,12 @@ void kw_command_send(struct kw_session *session, struct kw_request *req, const s
 
 /* Prepares a script call. An EVALSHA records which scripts are known now; see lua/registry/scripts.h. */
 static void prepare_script_call(struct kw_worker *worker, struct kw_request *req) {
-    req->script_use = worker->scripts.use;
+    req->script = kw_script_retain(worker->scripts.current.script);
     bool migrating =
         worker->routes.any_open || worker->server->migration_id; /* slots may be migrating: see request/bundle.h */
-    unsigned effects = kw_current_script_analyze(worker);
-    req->sets_seed = effects & KW_ANALYSIS_RANDOMSEED;
-    if (migrating && req->slot >= 0 && effects & KW_ANALYSIS_USE_AFTER_DELETE) {
+    unsigned effects = req->script ? worker->scripts.current.plan.flags : KW_SCRIPT_ANY_KEY;
+    req->sets_seed = effects & KW_SCRIPT_RANDOMSEED;
+    if (migrating && req->slot >= 0 && effects & KW_SCRIPT_USE_AFTER_DELETE) {
         req->guard = KW_GUARD_WANTED;
         req->flags |= KW_REQF_MULTIKEY;
     }
@@ -321,10 +320,7 @@ static bool needs_contiguous(const struct kw_command *cmd, uint32_t arg, size_t 
     enum kw_serve serve = cmd->serving->how;
     if (serve == KW_SERVE_LOCAL || serve == KW_SERVE_SHARDS) return true;
     if (serve == KW_SERVE_SPLIT_SET) return arg % 2 == 1;
-    if (cmd->flags & KW_CMD_MOVABLEKEYS || !cmd->keys_simple) {
-        /* Script bodies are not read. Any other argument may be a key. */
-        return !(cmd->flags & KW_CMD_NOSCRIPT) || arg != 1 || cmd->origin == KW_COMMAND_LEARNED;
-    }
+    if (cmd->flags & KW_CMD_MOVABLEKEYS || !cmd->keys_simple) return true; /* any argument may be a key */
     int last = cmd->last_key < 0 ? (int)argc + cmd->last_key : cmd->last_key;
     return cmd->first_key > 0 && (int)arg >= cmd->first_key && (int)arg <= last &&
            ((int)arg - cmd->first_key) % cmd->key_step == 0;
@@ -333,9 +329,7 @@ static bool needs_contiguous(const struct kw_command *cmd, uint32_t arg, size_t 
 static bool flatten_large_args(struct kw_session *session, const struct kw_command *cmd,
                                const struct kw_frame_source *frame, struct kw_outq *keep) {
     const struct kw_request_parse *parse = frame->parse;
-    /* A script may need a preamble. */
-    bool all = cmd->traits & KW_TRAIT_SCRIPT_TEXT;
-    all |= session->user->restricted; /* any argument may be a channel or a privileged option */
+    bool all = session->user->restricted; /* any argument may be a channel or a privileged option */
     /* It may become a cross-slot transaction. */
     const struct kw_limits *limits = kw_server_limits(session->worker->server);
     bool is_split = cmd->serving->how == KW_SERVE_SPLIT_SET && !limits->mset_atomic;
@@ -404,10 +398,10 @@ static bool must_wait(struct kw_session *session, const struct kw_command *cmd, 
 }
 
 /* Records whether the transaction writes, for CLIENT PAUSE. */
-static void track_queued_write(struct kw_session *session, const struct kw_command *cmd, size_t argc) {
+static void track_queued_write(struct kw_session *session, const struct kw_command *cmd) {
     bool first = kw_transaction_length(session) <= 1;
     bool before = !first && session->queued_write;
-    session->queued_write = before || kw_pause_may_write(session, cmd, session->worker->argv, argc);
+    session->queued_write = before || kw_pause_may_write(session, cmd);
 }
 
 /* Performs the checks that the planner omits. Returns true if it rejected the command. */
@@ -479,9 +473,9 @@ static KW_NOINLINE bool run_with_undeclared_keys(struct kw_session *session, con
         return run_cross_slot(session, cmd, argc, kw_cross_slot_run);
     struct kw_request *req = request_for(session, cmd, slot);
     req->wrapped_script = true;
-    req->sets_seed = kw_current_script_analyze(worker) & KW_ANALYSIS_RANDOMSEED;
+    req->sets_seed = worker->scripts.current.plan.flags & KW_SCRIPT_RANDOMSEED;
     req->flags |= KW_REQF_EVALSHA;
-    req->script_use = worker->scripts.use;
+    req->script = kw_script_retain(worker->scripts.current.script);
     req->logical_time = kw_scripts_sequence(worker->server->scripts);
     req->replicas = worker->keyspace.names_durable;
     if (session->pipeline.ns) kw_names_mark(req, session->pipeline.ns);
@@ -521,7 +515,7 @@ static KW_NOINLINE bool run_named(struct kw_session *session, const struct kw_co
         update_script_cache(session, cmd, argc);
     }
     if (KW_UNLIKELY(session->transaction != NULL) && kw_transaction_queue(session, cmd, worker->argv, argc, frame)) {
-        track_queued_write(session, cmd, argc);
+        track_queued_write(session, cmd);
         *queued = true;
         return true;
     }
@@ -541,7 +535,7 @@ static KW_NOINLINE bool run_named(struct kw_session *session, const struct kw_co
             break;
         }
         if (KW_UNLIKELY(cmd->flags & KW_CMD_MOVABLEKEYS) &&
-            kw_cross_slot_may_leave_slot(session, cmd, worker->argv, argc, &plan))
+            kw_cross_slot_may_leave_slot(session, cmd, worker->argv, argc))
             return run_with_undeclared_keys(session, cmd, plan.slot, argc);
         /* KW_SERVE_SLOT or KW_SERVE_WATCH, in one comparison. */
         if (KW_UNLIKELY(plan.serve >= KW_SERVE_SLOT) && rejects_forward(session, cmd, &plan)) break;
@@ -608,12 +602,12 @@ static inline bool run_plan(struct kw_session *session, const struct kw_command 
     return run_renamed(session, cmd, frame, argc, queued);
 }
 
-/* Like run_plan(), but applies the caller's permissions to a script. */
+/* Like run_plan(), but first replaces a script that must be guarded. */
 static KW_NOINLINE bool run_restricted(struct kw_session *session, const struct kw_command *cmd,
                                        const struct kw_frame_source *frame, size_t argc, bool *queued) {
     struct kw_mapped_command call;
     struct kw_str error = {0};
-    if (!kw_script_is_restricted(session, cmd)) return run_plan(session, cmd, frame, argc, queued);
+    if (!session->worker->scripts.current.plan.is_replaced) return run_plan(session, cmd, frame, argc, queued);
     if (!kw_restricted_script_begin(session, cmd, frame, argc, &call, &error)) {
         kw_command_reject(session, cmd, &error);
         kw_str_deinit(&error);
@@ -666,7 +660,7 @@ static KW_NOINLINE bool run_alert(struct kw_session *session, const struct kw_co
     }
     if (kw_alert_flags(worker->alert) & KW_ALERT_BUSY && is_blocked_by_script(session, cmd, argc))
         return reject_busy(session, cmd);
-    if (kw_pause_defer(session, cmd, worker->argv, argc)) return false;
+    if (kw_pause_defer(session, cmd)) return false;
     enum kw_barrier_verdict verdict =
         kw_family_barrier_check(session, cmd, worker->argv, argc, kw_transaction_spans_databases(session));
     if (verdict == KW_BARRIER_WAIT) return false;
@@ -752,18 +746,15 @@ static KW_INLINE bool run(struct kw_session *session, const struct kw_command *c
 static KW_NOINLINE bool run_script(struct kw_session *session, const struct kw_command *cmd,
                                    const struct kw_frame_source *frame, size_t argc) {
     struct kw_worker *worker = session->worker;
-    worker->scripts.use = 0;
     /* Preparing SCRIPT LOAD or SCRIPT FLUSH already has effects. */
     if (KW_UNLIKELY(kw_alert_flags(worker->alert) & KW_ALERT_BUSY) && is_blocked_by_script(session, cmd, argc))
         return reject_busy(session, cmd);
     enum kw_script_readiness status = kw_script_registry_prepare(session, cmd, worker->argv, argc);
     if (status != KW_SCRIPT_READY) return status == KW_SCRIPT_REJECTED;
-    /* Name mapping reads the cached result. */
-    if (KW_UNLIKELY(session->pipeline.ns == KW_NAMESPACE_FAMILIES)) (void)kw_current_script_analyze(worker);
     bool queued = false;
     bool taken = KW_UNLIKELY(kw_alert_flags(worker->alert)) ? run_alert(session, cmd, frame, argc)
                                                             : run_restricted(session, cmd, frame, argc, &queued);
-    worker->scripts.use = 0; /* Keyway's own scripts have no statistics row */
+    worker->scripts.current = (struct kw_current_script){0};
     if (taken) kw_script_registry_reset(session);
     return taken;
 }
@@ -889,7 +880,7 @@ bool kw_command_stream(struct kw_session *session, struct kw_intake *intake) {
     intake->upload.request = req;
     if (KW_UNLIKELY(kw_alert_flags(worker->alert))) {
         monitor_stream(session, cmd, parse);
-        if (kw_pause_defer(session, cmd, worker->argv, argc_seen)) return true;
+        if (kw_pause_defer(session, cmd)) return true;
     }
     kw_dispatch_new(&session->pipeline, req, NULL, 0);
     return true;

@@ -5,7 +5,6 @@
 
 #include "base/alloc.h"
 #include "base/buffer.h"
-#include "cluster/acl/user.h"
 #include "cluster/catalog/command.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
@@ -45,16 +44,9 @@ static bool (*const mappers[])(struct kw_mapping *mapping) = {
 };
 
 /* Returns true if a command may use a family's key or rules even though its declared keys keep their names. */
-static bool needs_mapping(const struct kw_mapping *mapping, const struct kw_family_match_result *found) {
-    const struct kw_user *user = mapping->session->user;
-    const struct kw_families *families = mapping->ns->families;
-    enum kw_name_rule rule = kw_name_rule(mapping->cmd);
-    if (rule == KW_NAMES_SORT) return kw_command_has_sort_patterns(mapping->cmd, mapping->argv, mapping->argc);
-    if (!kw_name_rule_runs_script(rule)) return false;
-    /* An unmapped script could reach a family's key by its stored name if the user's key patterns match that name. */
-    if (rule == KW_NAMES_SCRIPT && user->restricts_scripts && user->matches_braces) return true;
-    if (found->family >= 0 && kw_families_strictest(families)->stream_maxlen) return true;
-    return kw_families_affect_scripts(families) && kw_script_may_use_undeclared_keys(mapping);
+static bool needs_mapping(const struct kw_mapping *mapping) {
+    if (kw_name_rule(mapping->cmd) != KW_NAMES_SORT) return mapping->worker->scripts.current.plan.names;
+    return kw_command_has_sort_patterns(mapping->cmd, mapping->argv, mapping->argc);
 }
 
 static bool map(struct kw_mapping *mapping) {
@@ -65,7 +57,7 @@ static bool map(struct kw_mapping *mapping) {
         enum kw_family_action action =
             kw_family_classify(families, mapping->cmd, mapping->argv, mapping->argc, &found, mapping->error);
         if (found.family >= 0 && action != KW_FAMILY_REJECT) action = kw_family_rules_apply(mapping, &found, action);
-        if (action == KW_FAMILY_PASS && needs_mapping(mapping, &found)) action = KW_FAMILY_MAP;
+        if (action == KW_FAMILY_PASS && needs_mapping(mapping)) action = KW_FAMILY_MAP;
         if (action != KW_FAMILY_MAP) return action != KW_FAMILY_REJECT;
     }
     if (mapping->session->transaction && strcmp(mapping->cmd->name, "flushdb") == 0)

@@ -16,7 +16,6 @@
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/family_change.h"
 #include "cluster/keyspace/namespace.h"
-#include "lua/registry/mapper.h"
 #include "proxy/clients/pause.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
@@ -144,8 +143,6 @@ static void rename_all(struct kw_worker *worker, void *ctx KW_UNUSED) {
     const struct kw_family_barrier *change = worker->server->family_barrier;
     bool same_names = kw_families_same_mapping(atomic_load(&change->from), atomic_load(&change->next));
     struct kw_session *next;
-    kw_script_mapper_free(worker->keyspace.family_mapper);
-    worker->keyspace.family_mapper = NULL;
     kw_free(worker->keyspace.family_uses); /* family indexes have changed */
     worker->keyspace.family_uses = NULL;
     for (struct kw_session *session = worker->sessions; session; session = next) {

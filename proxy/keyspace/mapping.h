@@ -57,8 +57,6 @@ bool kw_map_database_command(struct kw_mapping *mapping);
 /* script.c */
 bool kw_map_script(struct kw_mapping *mapping);
 bool kw_map_function(struct kw_mapping *mapping);
-/* Returns false only if the called script or function is known to use none but its declared keys. */
-bool kw_script_may_use_undeclared_keys(const struct kw_mapping *mapping);
 
 /* database_args.c */
 bool kw_map_copy(struct kw_mapping *mapping);

@@ -2,15 +2,12 @@
 #include <string.h>
 
 #include "cluster/catalog/command.h"
-#include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
 #include "cluster/keyspace/rules.h"
 #include "lua/library/library.h"
 #include "lua/registry/calls.h"
-#include "lua/registry/functions.h"
-#include "lua/registry/mapper.h"
-#include "lua/registry/stats.h"
-#include "lua/rewrite/analysis.h"
+#include "lua/rewrite/keyspace_preamble.h"
+#include "lua/script/script.h"
 #include "lua/scripts/embedded.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
@@ -36,15 +33,24 @@ static bool fail_when_run(struct kw_mapping *mapping, const char *error) {
     return kw_mapping_replace(mapping, kw_command_lookup("eval", 4), &text);
 }
 
-static struct kw_script_mapper *mapper_of(struct kw_mapping *mapping) {
-    struct kw_worker *worker = mapping->worker;
-    const struct kw_families *families = mapping->ns->families;
-    bool is_spread = mapping->ns->spread;
-    struct kw_script_mapper **mapper = is_spread  ? &worker->keyspace.spread_mapper
-                                       : families ? &worker->keyspace.family_mapper
-                                                  : &worker->keyspace.script_mapper;
-    if (!*mapper) *mapper = kw_script_mapper_new(worker->server->scripts, mapping->ns);
-    return *mapper;
+static void emit_mapped(struct kw_script *script, const void *context, struct kw_str *out) {
+    const struct kw_mapping *mapping = context;
+    const struct kw_current_script *current = &mapping->worker->scripts.current;
+    const struct kw_script_facts *facts = kw_script_facts_of(current->script);
+    if (current->plan.names == KW_SCRIPT_NAMES_MODULE)
+        kw_keyspace_append_for_module(mapping->ns, facts, script->text, out);
+    else
+        kw_keyspace_append_for_lua(mapping->ns, facts, script->text, script != current->script, out);
+}
+
+/* Returns the variant with the preamble. Families are never freed, so their address identifies them. */
+static struct kw_script *mapped_variant(const struct kw_mapping *mapping, struct kw_script *script) {
+    struct kw_script_cache *cache = mapping->worker->scripts.cache;
+    const uintptr_t recipe[] = {mapping->worker->scripts.current.plan.names, (uintptr_t)mapping->ns->families,
+                                mapping->ns->spread, kw_command_count()};
+    (void)kw_script_load(cache, script); /* EXEC finds only the variant */
+    return kw_script_variant(cache, script, (struct kw_arg){(const char *)recipe, sizeof(recipe)}, emit_mapped,
+                             mapping);
 }
 
 static void put_subscribers(void *out, enum kw_topic_kind kind, const struct kw_arg *name, long clients) {
@@ -53,10 +59,10 @@ static void put_subscribers(void *out, enum kw_topic_kind kind, const struct kw_
 }
 
 /* Writes the argument with this proxy's subscriber counts, or nothing if the script has no use for it. */
-static void describe_subscribers(const struct kw_mapping *mapping, enum kw_script_mapping fit, struct kw_str *out) {
-    bool publishes = fit == KW_SCRIPT_PUBLISHES;
-    for (size_t i = 3; fit == KW_SCRIPT_COMPUTED && !publishes && i < mapping->argc; i++)
-        publishes = kw_arg_is(&mapping->argv[i], "publish");
+static void describe_subscribers(const struct kw_mapping *mapping, unsigned flags, struct kw_str *out) {
+    if (!(flags & KW_SCRIPT_COUNTS_SUBSCRIBERS)) return;
+    bool publishes = flags & KW_SCRIPT_NAMES_PUBLISH;
+    for (size_t i = 3; !publishes && i < mapping->argc; i++) publishes = kw_arg_is(&mapping->argv[i], "publish");
     if (!publishes) return;
     kw_str_append(out, KW_SCRIPT_SUBSCRIBERS, sizeof(KW_SCRIPT_SUBSCRIBERS) - 1);
     kw_receivers_sample(mapping->worker->server->receivers, mapping->argv + 3, mapping->argc - 3, put_subscribers, out);
@@ -65,23 +71,21 @@ static void describe_subscribers(const struct kw_mapping *mapping, enum kw_scrip
 bool kw_map_script(struct kw_mapping *mapping) {
     /* A node rejects an invalid key count before it reads the script. */
     if (!kw_script_numkeys_is_valid(&mapping->argv[2], mapping->argc)) return true;
-    struct kw_script_mapper *mapper = mapper_of(mapping);
-    struct kw_arg script = mapping->argv[1];
-    enum kw_script_mapping fit;
-    if (mapping->cmd->traits & KW_TRAIT_SCRIPT_TEXT) {
-        fit = kw_script_map_text(mapper, &script);
-    } else if (!kw_script_map_digest(mapper, &script, &fit)) {
-        return fail_when_run(mapping, "NOSCRIPT No matching script. Please use EVAL.");
-    }
+    struct kw_current_script *current = &mapping->worker->scripts.current;
+    bool has_text = mapping->cmd->traits & KW_TRAIT_SCRIPT_TEXT;
+    if (!current->variant && !has_text) return fail_when_run(mapping, "NOSCRIPT No matching script. Please use EVAL.");
+    if (current->plan.names < KW_SCRIPT_NAMES_MODULE) return kw_map_keys(mapping);
+    current->variant = mapped_variant(mapping, current->variant);
+    struct kw_arg script = has_text ? current->variant->text : kw_arg_of(current->variant->name);
     long long key_count = 0;
     (void)kw_arg_int(&mapping->argv[2], &key_count);
     /* See lua/rewrite/keyspace_preamble.h for the additional arguments. */
-    bool needs_tag_key = fit != KW_SCRIPT_PLAIN && kw_namespace_is_single_slot(mapping->ns);
-    bool needs_prefix = fit != KW_SCRIPT_PLAIN && mapping->ns->spread && key_count == 0;
-    size_t names = fit != KW_SCRIPT_PLAIN && mapping->ns->families ? (size_t)key_count : 0;
+    bool needs_tag_key = kw_namespace_is_single_slot(mapping->ns);
+    bool needs_prefix = mapping->ns->spread && key_count == 0;
+    size_t names = mapping->ns->families ? (size_t)key_count : 0;
     size_t keys_end = 3 + (size_t)key_count;
     struct kw_str text = {0}, subscribers = {0};
-    describe_subscribers(mapping, fit, &subscribers);
+    describe_subscribers(mapping, current->plan.flags, &subscribers);
     kw_str_resp_array(&text, mapping->argc + needs_tag_key + needs_prefix + names + (subscribers.len > 0));
     kw_mapping_put_arg(mapping, 0, &text);
     kw_str_resp_bulk(&text, script.data, script.len);
@@ -94,20 +98,6 @@ bool kw_map_script(struct kw_mapping *mapping) {
     if (subscribers.len) kw_str_resp_bulk(&text, subscribers.data, subscribers.len);
     kw_str_deinit(&subscribers);
     return kw_mapping_replace(mapping, mapping->cmd, &text);
-}
-
-bool kw_script_may_use_undeclared_keys(const struct kw_mapping *mapping) {
-    struct kw_worker *worker = mapping->worker;
-    const struct kw_arg *script = &mapping->argv[1];
-    if (!script->data) return true;
-    if (kw_name_rule(mapping->cmd) == KW_NAMES_FUNCTION)
-        return !kw_library_has(script) &&
-               kw_functions_analyze(worker->scripts.functions, script) & KW_ANALYSIS_UNDECLARED_KEYS;
-    const struct kw_script_stat *use =
-        worker->scripts.uses ? kw_script_stat_deref(worker->scripts.uses, worker->scripts.use) : NULL;
-    if (use && use->analysis && !use->function) return use->analysis & KW_ANALYSIS_UNDECLARED_KEYS;
-    return !(mapping->cmd->traits & KW_TRAIT_SCRIPT_TEXT) ||
-           kw_script_analyze(script->data, script->len, false) & KW_ANALYSIS_UNDECLARED_KEYS;
 }
 
 /* ---- Functions */
@@ -127,11 +117,12 @@ static bool fences_one_key(const struct kw_mapping *mapping) {
 static bool map_as_script(struct kw_mapping *mapping) {
     struct kw_worker *worker = mapping->worker;
     if (!kw_script_numkeys_is_valid(&mapping->argv[2], mapping->argc)) return true; /* the node reports the error */
-    const char *sha1 = kw_functions_script(worker->scripts.functions, &mapping->argv[1], worker->server->scripts);
+    struct kw_script *script = kw_script_runnable(worker->scripts.cache, worker->scripts.current.script);
     const char *call = mapping->cmd->flags & KW_CMD_READONLY ? "evalsha_ro" : "evalsha";
-    if (!sha1) return fail_when_run(mapping, "ERR Function not found");
+    if (!script) return fail_when_run(mapping, "ERR Function not found");
     worker->argv[0] = (struct kw_arg){call, strlen(call)};
-    worker->argv[1] = (struct kw_arg){sha1, strlen(sha1)};
+    worker->argv[1] = kw_arg_of(script->name);
+    worker->scripts.current.variant = script;
     mapping->cmd = kw_command_lookup(call, strlen(call));
     return kw_map_script(mapping);
 }

@@ -10,9 +10,8 @@
 #include "cluster/catalog/planner.h"
 #include "cluster/keyspace/rules.h"
 #include "lua/registry/calls.h"
-#include "lua/registry/functions.h"
-#include "lua/registry/scripts.h"
-#include "lua/rewrite/shebang.h"
+#include "lua/script/script.h"
+#include "lua/script/shebang.h"
 #include "lua/scripts/embedded.h"
 #include "proxy/core/leader.h"
 #include "proxy/core/server.h"
@@ -66,30 +65,22 @@ static void append_command(struct rewrite *rewrite, const struct kw_command *cmd
     kw_key_positions_deinit(&positions);
 }
 
-/* Appends the source of the called script or function. If it is unknown, appends a script that returns the error. */
-static void find_script(struct kw_worker *worker, const struct kw_command *cmd, const struct kw_arg *name,
-                        struct kw_str *text) {
-    struct kw_scripts *scripts = worker->server->scripts;
-    if (cmd->traits & KW_TRAIT_SCRIPT_TEXT) {
-        kw_str_append(text, name->data, name->len);
-    } else if (cmd->traits & KW_TRAIT_SCRIPT_DIGEST) {
-        if (!kw_scripts_find(scripts, name->data, name->len, kw_scripts_sequence(scripts), text))
-            kw_str_append_text(text, kw_lua_wrappers_no_script);
-    } else {
-        const char *sha1 = kw_functions_script(worker->scripts.functions, name, scripts);
-        if (!sha1 || !kw_scripts_find(scripts, sha1, KW_SHA1_HEX, kw_scripts_sequence(scripts), text))
-            kw_str_append_text(text, kw_lua_wrappers_no_function);
-    }
+/* Returns the source of the called script or function. If it is unknown, returns a script that returns the error. */
+static struct kw_arg find_script(struct kw_script_cache *cache, const struct kw_command *cmd, struct kw_arg name) {
+    if (cmd->traits & KW_TRAIT_SCRIPT_TEXT) return name;
+    bool is_digest = cmd->traits & KW_TRAIT_SCRIPT_DIGEST;
+    const struct kw_script *script =
+        kw_script_runnable(cache, is_digest ? kw_script_of_digest(cache, name) : kw_script_of_function(cache, name));
+    return script ? script->text : kw_arg_of(is_digest ? kw_lua_wrappers_no_script : kw_lua_wrappers_no_function);
 }
 
 /* The fencing check runs first, before the keyspace and ACL preambles. */
 static void append_script(struct rewrite *rewrite, const struct kw_command *cmd, const struct kw_arg *argv,
                           size_t argc) {
-    struct kw_str text = {0}, checked = {0};
+    struct kw_arg text = find_script(rewrite->session->worker->scripts.cache, cmd, argv[1]);
+    struct kw_str checked = {0};
     long long key_count = 0;
     (void)kw_arg_int(&argv[2], &key_count);
-    kw_str_append(&text, "", 0);
-    find_script(rewrite->session->worker, cmd, &argv[1], &text);
     size_t body = kw_script_skip_shebang(text.data, text.len);
     kw_str_append(&checked, text.data, body);
     kw_str_printf(&checked, "%s ", kw_lua_fence_check);
@@ -97,7 +88,6 @@ static void append_script(struct rewrite *rewrite, const struct kw_command *cmd,
     append_eval(rewrite, (struct kw_arg){checked.data, checked.len}, argv + 3, (size_t)key_count, argv + 3 + key_count,
                 argc - 3 - (size_t)key_count);
     kw_str_deinit(&checked);
-    kw_str_deinit(&text);
 }
 
 static bool runs_script(const struct kw_command *cmd) {
@@ -154,7 +144,7 @@ static const char *slot_error(struct kw_session *session, const struct kw_comman
     if (plan->kind != KW_PLAN_FORWARD || plan->slot < 0) return "it has no key";
     /* With a hash tag, a script's other keys are assumed to have the same tag. */
     bool is_tagged_script = kw_name_rule_runs_script(kw_name_rule(cmd)) && kw_slot_has_tag(argv[3].data, argv[3].len);
-    if (!is_tagged_script && kw_cross_slot_may_leave_slot(session, cmd, argv, argc, plan))
+    if (!is_tagged_script && kw_cross_slot_may_leave_slot(session, cmd, argv, argc))
         return "it may use keys in other slots. Declare all its keys, and give them a common hash tag.";
     return kw_client_user_allows(cmd) ? NULL : "it is not allowed in scripts";
 }

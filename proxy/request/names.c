@@ -5,15 +5,13 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/digest.h"
 #include "base/glob.h"
 #include "base/resp/request.h"
 #include "cluster/keyspace/namespace.h"
 #include "cluster/keyspace/rules.h"
-#include "lua/registry/mapper.h"
 #include "lua/rewrite/database_scripts.h"
-#include "lua/rewrite/keyspace_preamble.h"
 #include "lua/rewrite/original_args.h"
+#include "lua/script/script.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
@@ -120,44 +118,14 @@ static void map_name(struct pass *pass) {
     kw_free(owned);
 }
 
-static const struct kw_script_mapper *mapper_of(const struct pass *pass) {
-    if (pass->ns->spread) return pass->worker->keyspace.spread_mapper;
-    return pass->ns->families ? pass->worker->keyspace.family_mapper : pass->worker->keyspace.script_mapper;
-}
-
-/* A script's error includes its SHA-1, which the preamble changed. Restores the one that the client knows. */
-static void restore_digest(struct pass *pass, const struct kw_arg *script, struct kw_str *error) {
-    char at_node[KW_SHA1_HEX + 1];
-    struct kw_arg original;
-    char *found = NULL;
-    if (script->len == KW_SHA1_HEX) {
-        found = memmem(error->data, error->len, script->data, KW_SHA1_HEX);
-        if (found && kw_script_unmap_digest(mapper_of(pass), script, &original)) {
-            memcpy(found, original.data, KW_SHA1_HEX);
-        }
-        return;
-    }
-    struct kw_str text = {0};
-    if (!kw_keyspace_preamble_remove(script->data, script->len, &text)) return;
-    kw_keyspace_preamble_restore_error(error);
-    kw_sha1_hex(script->data, script->len, at_node);
-    found = memmem(error->data, error->len, at_node, KW_SHA1_HEX);
-    if (found) {
-        kw_sha1_hex(text.data, text.len, at_node);
-        memcpy(found, at_node, KW_SHA1_HEX);
-    }
-    kw_str_deinit(&text);
-}
-
-/* `argv` is the command if it runs a script. Otherwise `count` is 0. */
-static void map_error(struct pass *pass, const struct kw_arg *argv, size_t count) {
+static void map_error(struct pass *pass) {
     size_t len = kw_element_bytes(pass->from);
     char *text = kw_malloc(len + 1);
     struct kw_str clean = {0};
     kw_outq_peek(pass->from, text, len);
     kw_namespace_restore_text(pass->ns, text, len, &clean);
     kw_outq_consume(pass->from, pass->worker->pool, len);
-    if (count > 1) restore_digest(pass, &argv[1], &clean);
+    kw_script_restore_digest(pass->worker->scripts.cache, clean.data, clean.len);
     put(pass, clean.data, clean.len);
     kw_str_deinit(&clean);
     kw_free(text);
@@ -241,7 +209,7 @@ static void map_reply(struct pass *pass, const struct kw_command *cmd, const str
     size_t first = 0;
     enum kw_name_rule rule = cmd ? kw_name_rule(cmd) : KW_NAMES_NONE;
     if (next_type(pass) == '-') {
-        map_error(pass, argv, rule == KW_NAMES_SCRIPT ? count : 0);
+        map_error(pass);
     } else if (rule == KW_NAMES_FIRST) {
         map_first(pass);
     } else if (rule == KW_NAMES_STREAMS) {
@@ -328,11 +296,8 @@ bool kw_names_map_reply(struct kw_worker *worker, struct kw_request *req) {
 void kw_names_map_error(struct kw_worker *worker, struct kw_request *req) {
     size_t before = req->reply.bytes;
     struct pass pass = {.worker = worker, .ns = kw_namespace_get(req->ns), .from = &req->reply};
-    struct kw_arg *argv = NULL, sent = kw_frame_chunk(&req->frame);
     if (kw_element_bytes(&req->reply) != before) return;
-    size_t argc = req->flags & KW_REQF_SCRIPT ? kw_request_next_argv(&sent, &argv) : 0;
-    map_error(&pass, argv, argc);
-    kw_free(argv);
+    map_error(&pass);
     replace_reply(req, &pass, before);
 }
 
@@ -381,6 +346,7 @@ static bool append_if_visible(struct pass *pass, const struct kw_arg *stored, co
     char small[512];
     char *buf = stored->len <= sizeof(small) ? small : kw_malloc(stored->len);
     struct kw_arg name = kw_namespace_restore(pass->ns, stored->data, stored->len, buf);
+    if (pattern && kw_arg_equals(*pattern, "*")) pattern = NULL; /* which also matches the empty name */
     bool shown = name.data && (!pattern || kw_glob_match(pattern->data, pattern->len, name.data, name.len, false));
     if (shown) put_bulk(pass, &name);
     if (buf != small) kw_free(buf);

@@ -9,27 +9,28 @@
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/family_stats.h"
 #include "cluster/keyspace/namespace.h"
-#include "lua/registry/stats.h"
+#include "lua/script/script.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"
 
-static void log_slow(const struct kw_script_stat *use, const struct kw_node *node, uint64_t us) {
+static void log_slow(const struct kw_script *script, const struct kw_node *node, uint64_t us) {
     static struct kw_log_limit limit;
     kw_log_limited(&limit, KW_LOG_WARNING,
-                   "Slow %s %s took %llums on node %s and blocked other commands there. Run KEYWAY SCRIPTS for "
+                   "Slow %s %.64s took %llums on node %s and blocked other commands there. Run KEYWAY SCRIPTS for "
                    "statistics. Do less work per call, or raise 'script-slow-ms'.",
-                   use->function ? "function" : "script", use->name, (unsigned long long)us / 1000,
+                   script->is_function ? "function" : "script", script->name, (unsigned long long)us / 1000,
                    node ? node->addr : "(unknown)");
 }
 
-static void log_slow_cross_slot(const struct kw_script_stat *use, uint64_t us) {
+static void log_slow_cross_slot(const struct kw_script *script, uint64_t us) {
     static struct kw_log_limit limit;
-    kw_log_limited(&limit, KW_LOG_WARNING,
-                   "Slow cross-slot %s %s took %llums, including the time that it waited for locks and replicas. Run "
-                   "KEYWAY SCRIPTS for statistics and KEYWAY ADVICE for suggestions, or raise 'script-slow-ms'.",
-                   use->function ? "function" : "script", use->name, (unsigned long long)us / 1000);
+    kw_log_limited(
+        &limit, KW_LOG_WARNING,
+        "Slow cross-slot %s %.64s took %llums, including the time that it waited for locks and replicas. Run "
+        "KEYWAY SCRIPTS for statistics and KEYWAY ADVICE for suggestions, or raise 'script-slow-ms'.",
+        script->is_function ? "function" : "script", script->name, (unsigned long long)us / 1000);
 }
 
 /* Returns the script's first key as the client names it. Its data is NULL if there is no key or no frame. */
@@ -44,8 +45,8 @@ static struct kw_arg first_key(const struct kw_request *req, char *buf, size_t s
 }
 
 /* Checks the call against the time limit of its key family. */
-static void check_family_limit(struct kw_worker *worker, const struct kw_request *req,
-                               const struct kw_script_stat *script, uint64_t us) {
+static void check_family_limit(struct kw_worker *worker, const struct kw_request *req, const struct kw_script *script,
+                               uint64_t us) {
     const struct kw_families *families = kw_namespace_families();
     uint64_t strictest_ms = (uint64_t)kw_families_strictest(families)->script_ms;
     char buf[512];
@@ -62,21 +63,20 @@ static void check_family_limit(struct kw_worker *worker, const struct kw_request
 }
 
 void kw_script_count(struct kw_worker *worker, const struct kw_request *req) {
-    struct kw_script_stat *use =
-        worker->scripts.uses ? kw_script_stat_deref(worker->scripts.uses, req->script_use) : NULL;
-    if (!use || !req->sent_us) return;
+    struct kw_script *script = req->script;
+    if (!script || !req->sent_us) return;
     uint64_t us = kw_worker_now_us(worker) - req->sent_us;
     const struct kw_node *node = req->slot >= 0 ? kw_worker_owner(worker, (unsigned)req->slot) : NULL;
-    if (node) use->shards |= UINT64_C(1) << (node->index % 64);
-    kw_script_stat_record(use, us, req->reply_type == '-');
+    if (node) script->stats.shards |= UINT64_C(1) << (node->index % 64);
+    kw_script_stats_record(&script->stats, us, req->reply_type == '-');
     bool slow = us >= kw_server_limits(worker->server)->script_slow_us, families = req->ns == KW_NAMESPACE_FAMILIES;
     if (KW_LIKELY(!(slow | families))) return;
-    if (families) check_family_limit(worker, req, use, us);
+    if (families) check_family_limit(worker, req, script, us);
     if (!slow) return;
-    use->slow++;
+    script->stats.slow++;
     if (req->flags & KW_REQF_LOCAL) {
-        log_slow_cross_slot(use, us);
+        log_slow_cross_slot(script, us);
     } else {
-        log_slow(use, node, us);
+        log_slow(script, node, us);
     }
 }

@@ -1,4 +1,4 @@
-/* Counts script and function calls for KEYWAY SCRIPTS (lua/registry/stats.h), and logs slow ones. */
+/* Counts script and function calls for KEYWAY SCRIPTS (lua/script/stats.h), and logs slow ones. */
 #ifndef KW_PROXY_REQUEST_SCRIPT_COUNT_H
 #define KW_PROXY_REQUEST_SCRIPT_COUNT_H
 

@@ -13,21 +13,21 @@
 #include "base/base.h"
 #include "base/resp/reader.h"
 #include "cluster/acl/user.h"
-#include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/rules.h"
 #include "lua/library/library.h"
 #include "lua/registry/calls.h"
-#include "lua/registry/functions.h"
 #include "lua/registry/scripts.h"
-#include "lua/registry/stats.h"
-#include "lua/rewrite/analysis.h"
+#include "lua/script/functions.h"
+#include "lua/script/script.h"
 #include "proxy/core/leader.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/keyspace/database.h"
-#include "proxy/keyspace/family.h"
 #include "proxy/session/call.h"
+#include "proxy/txn/cross_slot.h"
 #include "proxy/txn/multi.h"
+#include "proxy/upstream/key_locks.h"
 #include "proxy/upstream/upstream.h"
 
 enum {
@@ -71,7 +71,7 @@ struct kw_script_registry {
     struct kw_script_query *queries; /* owned list of the queries in flight */
     uint64_t store_bucket_us;        /* rate limit for storing the scripts of EVAL in the metadata service */
     uint64_t report_us;              /* when to report the scripts in use next */
-    uint64_t functions_us;           /* when worker->scripts.functions was requested */
+    uint64_t functions_us;           /* when the list of functions was requested */
 };
 
 static struct kw_scripts *scripts_of(const struct kw_worker *worker) {
@@ -205,9 +205,9 @@ static bool on_fetched(void *ctx, const char *reply, size_t len) {
         kw_scripts_add(scripts, text.data, text.len, sha1);
         kw_scripts_set_shared(scripts, sha1, true);
     } else {
-        uint64_t now_us = kw_worker_now_us(worker);
-        struct kw_script_stat *use = kw_script_stat_of_digest(worker->scripts.uses, query->sha1, KW_SHA1_HEX, now_us);
-        use->absent_until_us = now_us + (reply[0] == '-' ? DOWN_US : ABSENT_US);
+        struct kw_script *script = kw_script_of_digest(worker->scripts.cache, kw_arg_of(query->sha1));
+        script->is_absent = reply[0] != '-';
+        script->fetch_after_us = kw_worker_now_us(worker) + (script->is_absent ? ABSENT_US : DOWN_US);
     }
     finish(query, NULL);
     return true;
@@ -236,12 +236,11 @@ static void on_listed(struct kw_internal_call *own, char *text, size_t len) {
     struct kw_script_query *query = KW_CONTAINER_OF(own, struct kw_script_query, call);
     struct kw_worker *worker = query->worker;
     struct kw_functions *functions = text ? kw_functions_new(text, len) : NULL;
-    bool done = kw_functions_analyze(functions, &(struct kw_arg){query->name.data, query->name.len}) ||
+    bool done = kw_functions_code(functions, &(struct kw_arg){query->name.data, query->name.len}).data ||
                 !query_next_shard(query);
     kw_free(text);
     if (done && functions && query->sent_us >= worker->scripts.registry->functions_us) {
-        kw_functions_free(worker->scripts.functions);
-        worker->scripts.functions = functions;
+        kw_script_cache_set_functions(worker->scripts.cache, functions);
         worker->scripts.registry->functions_us = query->sent_us;
     } else {
         kw_functions_free(functions);
@@ -263,44 +262,13 @@ static struct kw_script_query *list_functions(struct kw_worker *worker, const st
 /* ---- commands */
 
 /* Returns true if the script's source must be fetched. */
-static bool needs_fetch(struct kw_worker *worker, struct kw_script_stat *use) {
-    uint64_t changes = kw_scripts_changes(scripts_of(worker));
-    if (KW_LIKELY(use->known == changes)) return false;
-    if (kw_scripts_touch(scripts_of(worker), use->name)) {
-        use->known = changes;
-        return false;
-    }
-    return use->absent_until_us <= kw_worker_now_us(worker) && kw_worker_leader(worker);
+static bool needs_fetch(struct kw_worker *worker, struct kw_script *script) {
+    return script && !kw_script_is_loaded(worker->scripts.cache, script) &&
+           script->fetch_after_us <= kw_worker_now_us(worker) && kw_worker_leader(worker);
 }
 
 static bool was_queried(const struct kw_session *session) {
     return session->cold && session->cold->script_query_done;
-}
-
-static enum kw_script_readiness prepare_evalsha(struct kw_session *session, const struct kw_arg *sha1) {
-    struct kw_worker *worker = session->worker;
-    if (!sha1->data) return KW_SCRIPT_READY;
-    struct kw_script_stat *use =
-        kw_script_stat_of_digest(worker->scripts.uses, sha1->data, sha1->len, kw_worker_now_us(worker));
-    if (!use) return KW_SCRIPT_READY;
-    worker->scripts.use = kw_script_stat_ref(worker->scripts.uses, use);
-    if (KW_LIKELY(!needs_fetch(worker, use)) || was_queried(session)) return KW_SCRIPT_READY;
-    return wait_for(session, fetch(worker, use->name));
-}
-
-static void register_source(struct kw_worker *worker, const struct kw_arg *text) {
-    struct kw_scripts *scripts = scripts_of(worker);
-    uint64_t now_us = kw_worker_now_us(worker);
-    struct kw_script_stat *use = kw_script_stat_of_text(worker->scripts.uses, text, now_us);
-    if (KW_UNLIKELY(!use || use->known != kw_scripts_changes(scripts))) {
-        char sha1[KW_SHA1_HEX + 1];
-        bool unshared = kw_scripts_add(scripts, text->data, text->len, sha1);
-        use = kw_script_stat_of_digest(worker->scripts.uses, sha1, KW_SHA1_HEX, now_us);
-        use->known = kw_scripts_changes(scripts);
-        kw_script_stat_set_text(worker->scripts.uses, text, use);
-        if (unshared && may_share(worker, text) && take_store_token(worker)) store(worker, sha1, text);
-    }
-    worker->scripts.use = kw_script_stat_ref(worker->scripts.uses, use);
 }
 
 static enum kw_script_readiness prepare_load(struct kw_session *session, const struct kw_arg *text) {
@@ -345,69 +313,120 @@ static enum kw_script_readiness prepare_exists(struct kw_session *session, const
     struct kw_worker *worker = session->worker;
     struct kw_script_query *last = NULL;
     for (size_t i = 0; i < argc && argc <= EXISTS_MAX && !was_queried(session); i++) {
-        struct kw_script_stat *use =
-            kw_script_stat_of_digest(worker->scripts.uses, argv[i].data, argv[i].len, kw_worker_now_us(worker));
-        if (use && needs_fetch(worker, use)) last = fetch(worker, use->name);
+        struct kw_script *script = kw_script_of_digest(worker->scripts.cache, argv[i]);
+        if (needs_fetch(worker, script)) last = fetch(worker, script->name);
     }
     /* The service replies in order, so it is enough to wait for the last query. */
     return last ? wait_for(session, last) : KW_SCRIPT_READY;
 }
 
-/*
- * Returns the maximum acceptable age of the function list, or 0 if it is not needed. The list is needed if the function
- * may have to run as a script: to apply the caller's permissions, to map key names, or to span slots.
- */
-static uint64_t functions_max_age_us(struct kw_session *session, const struct kw_command *cmd,
-                                     const struct kw_arg *argv, size_t argc) {
-    const struct kw_namespace *ns = kw_namespace_get(session->pipeline.ns);
-    if (session->user->restricts_scripts || kw_transaction_is_fenced(session)) return FUNCTIONS_US;
-    uint64_t native_us = 0;
-    if (ns && !kw_library_has(&argv[1])) {
-        struct kw_family_match_result found;
-        struct kw_str error = {0};
-        bool maps = !ns->families || kw_family_classify(ns->families, cmd, argv, argc, &found, &error) == KW_FAMILY_MAP;
-        kw_str_deinit(&error);
-        if (maps || (kw_families_strictest(ns->families)->stream_maxlen && found.family >= 0)) return FUNCTIONS_US;
-        /* A function that computes key names runs as a script, because one of them can belong to a family. */
-        if (kw_families_affect_scripts(ns->families)) {
-            if (kw_functions_analyze(session->worker->scripts.functions, &argv[1]) & KW_ANALYSIS_UNDECLARED_KEYS)
-                return FUNCTIONS_US;
-            native_us = NATIVE_US;
-        }
-    }
-    if (ns && kw_namespace_is_single_slot(ns)) return native_us;
-    if (!kw_server_limits(session->worker->server)->cross_slot) {
-        if (kw_library_has(&argv[1])) return 0;
-        return kw_functions_analyze(session->worker->scripts.functions, &argv[1]) & KW_ANALYSIS_NODE_WIDE ? FUNCTIONS_US
-                                                                                                          : NATIVE_US;
-    }
-    struct kw_plan plan;
-    kw_planner_plan(session->worker->planner, cmd, argv, argc, &plan);
-    if (session->transaction || plan.cross_slot) return FUNCTIONS_US;
-    if (kw_library_has(&argv[1])) return native_us;
-    bool tagged = plan.slot >= 0 && kw_slot_has_tag(argv[3].data, argv[3].len);
-    unsigned traits = kw_functions_analyze(session->worker->scripts.functions, &argv[1]);
-    return traits & (tagged ? KW_ANALYSIS_NODE_WIDE : KW_ANALYSIS_UNDECLARED_KEYS) ? FUNCTIONS_US : NATIVE_US;
+static struct kw_script_plan plan_call(const struct kw_session *session, const struct kw_script *script,
+                                       const struct kw_script_facts *facts, const struct kw_arg *argv, size_t argc) {
+    const struct kw_worker *worker = session->worker;
+    long long key_count = 0;
+    if (kw_script_numkeys_is_valid(&argv[2], argc)) (void)kw_arg_int(&argv[2], &key_count);
+    bool is_function = script && script->is_function;
+    return kw_script_plan(&(struct kw_script_context){
+        .facts = facts,
+        .user = session->user,
+        .ns = kw_namespace_get(session->pipeline.ns),
+        .args = argv + 3,
+        .key_count = (size_t)key_count,
+        .arg_count = argc - 3,
+        .database = session->user->limits_databases ? session->pipeline.database : 0,
+        .is_function = is_function,
+        .is_built_in = is_function && kw_library_has(&argv[1]),
+        .is_fenced = kw_transaction_is_fenced(session),
+        .is_standalone = worker->topology && worker->topology->standalone,
+        .cross_slot = kw_cross_slot_is_on(session),
+        .may_exist = is_function ? !worker->scripts.registry->functions_us
+                                 : script && !script->is_absent && worker->server->meta_sync,
+        .has_module = kw_worker_has_module(worker),
+        .lacks_module = kw_worker_lacks_module(worker),
+    });
 }
 
-static enum kw_script_readiness prepare_fcall(struct kw_session *session, const struct kw_command *cmd,
-                                              const struct kw_arg *argv, size_t argc) {
+/* Returns the maximum acceptable age of the function list, or 0 if it is not needed. It is short if the proxy's copy
+ * runs. */
+static uint64_t functions_max_age_us(struct kw_session *session, const struct kw_command *cmd,
+                                     const struct kw_script_plan *plan, const struct kw_arg *argv, size_t argc) {
+    const struct kw_namespace *ns = kw_namespace_get(session->pipeline.ns);
+    bool is_built_in = kw_library_has(&argv[1]);
+    if (plan->is_replaced || plan->may_leave_slot || (plan->names && !is_built_in) || kw_transaction_is_fenced(session))
+        return FUNCTIONS_US;
+    if (kw_cross_slot_is_on(session) && !(ns && kw_namespace_is_single_slot(ns))) {
+        struct kw_plan keys;
+        kw_planner_plan(session->worker->planner, cmd, argv, argc, &keys);
+        if (session->transaction || keys.cross_slot) return FUNCTIONS_US;
+    }
+    return is_built_in ? 0 : NATIVE_US;
+}
+
+/* Returns true if the call must wait for a newer list of functions. */
+static bool awaits_functions(struct kw_session *session, const struct kw_arg *name, bool is_known,
+                             uint64_t max_age_us) {
     struct kw_worker *worker = session->worker;
-    const struct kw_arg *name = &argv[1];
-    uint64_t now_us = kw_worker_now_us(worker);
-    if (!name->data) return KW_SCRIPT_READY;
-    struct kw_script_stat *use = kw_script_stat_of_function(worker->scripts.uses, name, now_us);
-    use->analysis = (uint8_t)kw_functions_analyze(worker->scripts.functions, name); /* the row's name may be cut off */
-    worker->scripts.use = kw_script_stat_ref(worker->scripts.uses, use);
-    uint64_t max_age_us = was_queried(session) ? 0 : functions_max_age_us(session, cmd, argv, argc);
-    if (!max_age_us) return KW_SCRIPT_READY;
-    bool known =
-        worker->scripts.registry->functions_us > worker->server->functions_changed_us + CHANGING_US && use->analysis;
-    if (known && now_us - worker->scripts.registry->functions_us < max_age_us) return KW_SCRIPT_READY;
-    if (kw_command_awaits_earlier(session)) return KW_SCRIPT_WAITING; /* FUNCTION LOAD may be in flight */
-    struct kw_script_query *query = known ? find_query(worker, QUERY_FUNCTIONS, "") : NULL;
+    uint64_t listed_us = worker->scripts.registry->functions_us;
+    is_known = is_known && listed_us > worker->server->functions_changed_us + CHANGING_US;
+    if (!max_age_us || (is_known && kw_worker_now_us(worker) - listed_us < max_age_us)) return false;
+    if (kw_command_awaits_earlier(session)) return true; /* FUNCTION LOAD may be in flight */
+    struct kw_script_query *query = is_known ? find_query(worker, QUERY_FUNCTIONS, "") : NULL;
     if (!query) query = list_functions(worker, name);
-    return query ? wait_for(session, query) : KW_SCRIPT_READY;
+    return query && wait_for(session, query) == KW_SCRIPT_WAITING;
+}
+
+/* A queued script is loaded at EXEC, since it may never run, or when a later command of its transaction calls it. */
+static void note_queued(struct kw_transaction *txn, const struct kw_script *script) {
+    kw_str_append(&txn->digests, script->name, KW_SHA1_HEX);
+}
+
+static struct kw_script *take_digest(const struct kw_session *session, struct kw_arg sha1) {
+    struct kw_script_cache *cache = session->worker->scripts.cache;
+    struct kw_script *script = kw_script_of_digest(cache, sha1);
+    const struct kw_str *queued = session->transaction ? &session->transaction->digests : NULL;
+    if (queued && queued->len && script && script->text.data && !kw_script_is_loaded(cache, script) &&
+        memmem(queued->data, queued->len, script->name, KW_SHA1_HEX))
+        (void)kw_script_load(cache, script);
+    return script;
+}
+
+static struct kw_script *take_text(const struct kw_session *session, const struct kw_arg *argv, size_t argc) {
+    struct kw_worker *worker = session->worker;
+    struct kw_script *script = kw_script_of_text(worker->scripts.cache, argv[1]);
+    if (session->transaction) note_queued(session->transaction, script);
+    if (!session->transaction && kw_script_numkeys_is_valid(&argv[2], argc) &&
+        kw_script_load(worker->scripts.cache, script) && may_share(worker, &script->text) && take_store_token(worker))
+        store(worker, script->name, &script->text);
+    return script;
+}
+
+static enum kw_script_readiness prepare_call(struct kw_session *session, const struct kw_command *cmd,
+                                             const struct kw_arg *argv, size_t argc) {
+    struct kw_worker *worker = session->worker;
+    struct kw_script_cache *cache = worker->scripts.cache;
+    bool has_text = cmd->traits & KW_TRAIT_SCRIPT_TEXT, has_digest = cmd->traits & KW_TRAIT_SCRIPT_DIGEST;
+    KW_ASSERT(argv[1].data || !has_text);
+    struct kw_script *script = has_text       ? take_text(session, argv, argc)
+                               : has_digest   ? take_digest(session, argv[1])
+                               : argv[1].data ? kw_script_of_function(cache, argv[1])
+                                              : NULL;
+    bool is_known = has_text || (script && kw_script_is_loaded(cache, script));
+    const struct kw_script_facts *facts = is_known ? kw_script_facts_of(script) : NULL;
+    bool is_plain = facts && !script->is_function && !session->pipeline.ns && !session->user->restricts_scripts;
+    if (KW_LIKELY(is_plain && kw_script_needs_no_plan(facts))) {
+        worker->scripts.current = (struct kw_current_script){script, script, {.flags = facts->flags}};
+        return KW_SCRIPT_READY;
+    }
+    if (has_digest && !is_known && needs_fetch(worker, script) && !was_queried(session))
+        return wait_for(session, fetch(worker, script->name));
+    struct kw_script_plan plan = plan_call(session, script, facts, argv, argc);
+    if (script && script->is_function && !was_queried(session) &&
+        awaits_functions(session, &argv[1], is_known, functions_max_age_us(session, cmd, &plan, argv, argc)))
+        return KW_SCRIPT_WAITING;
+    if (is_known && plan.flags & KW_SCRIPT_UNDECLARED_KEYS && kw_cross_slot_awaits_probe(session))
+        return KW_SCRIPT_WAITING;
+    worker->scripts.current = (struct kw_current_script){script, is_known ? script : NULL, plan};
+    return KW_SCRIPT_READY;
 }
 
 /* Handles SCRIPT, FUNCTION and other commands that scripts cannot call. */
@@ -424,17 +443,11 @@ static enum kw_script_readiness prepare_subcommand(struct kw_session *session, c
 
 enum kw_script_readiness kw_script_registry_prepare(struct kw_session *session, const struct kw_command *cmd,
                                                     const struct kw_arg *argv, size_t argc) {
-    struct kw_worker *worker = session->worker;
-    bool calls = cmd->flags & KW_CMD_MOVABLEKEYS;
-    if (KW_UNLIKELY(!worker->scripts.uses) && (calls || cmd->serving->handler == KW_HANDLER_script_exists)) {
-        worker->scripts.uses = kw_script_stat_table_new();
-    }
-    if (!calls) return session->transaction ? KW_SCRIPT_READY : prepare_subcommand(session, cmd, argv, argc);
-    if (cmd->traits & KW_TRAIT_SCRIPT_DIGEST) return prepare_evalsha(session, &argv[1]);
-    if (!(cmd->traits & KW_TRAIT_SCRIPT_TEXT)) return prepare_fcall(session, cmd, argv, argc);
-    if (!session->transaction && argv[1].data && kw_script_numkeys_is_valid(&argv[2], argc)) {
-        register_source(worker, &argv[1]); /* a queued script is registered at EXEC, since it may never run */
-    }
+    kw_script_cache_trim(session->worker->scripts.cache);
+    if (kw_name_rule_runs_script(kw_name_rule(cmd))) return prepare_call(session, cmd, argv, argc);
+    if (!session->transaction) return prepare_subcommand(session, cmd, argv, argc);
+    if (cmd->traits & KW_TRAIT_SCRIPT_LOAD && argc == 3)
+        note_queued(session->transaction, kw_script_of_text(session->worker->scripts.cache, argv[2]));
     return KW_SCRIPT_READY;
 }
 
@@ -478,21 +491,24 @@ static bool on_reported(void *ctx, const char *reply, size_t len) {
 
 void kw_script_registry_tick(struct kw_worker *worker) {
     uint64_t now_us = kw_worker_now_us(worker);
-    if (!worker->scripts.uses || now_us < worker->scripts.registry->report_us) return;
+    if (now_us < worker->scripts.registry->report_us) return;
     worker->scripts.registry->report_us = now_us + REPORT_US;
     struct kw_arg argv[REPORT_MAX + 3] = {{"KEYWAY", 6}, {"SCRIPTS", 7}, {"USED", 4}};
-    size_t argc = 3, at = 0;
-    for (struct kw_script_stat *use;
-         argc < KW_ARRAY_LEN(argv) && (use = kw_script_stat_table_next(worker->scripts.uses, &at));) {
-        if (use->function || use->calls == use->reported) continue;
-        use->reported = use->calls;
-        if (kw_scripts_touch(scripts_of(worker), use->name)) argv[argc++] = (struct kw_arg){use->name, KW_SHA1_HEX};
+    size_t argc = 3;
+    struct kw_script *script;
+    TAILQ_FOREACH(script, &worker->scripts.cache->all, link) {
+        if (script->is_function || script->stats.calls == script->stats.reported || argc == KW_ARRAY_LEN(argv))
+            continue;
+        script->stats.reported = script->stats.calls;
+        if (kw_scripts_touch(scripts_of(worker), script->name))
+            argv[argc++] = (struct kw_arg){script->name, KW_SHA1_HEX};
     }
     if (argc > 3 && kw_worker_leader(worker)) send_query(worker, QUERY_REPORT, "", argv, argc, REPORT_MS, on_reported);
 }
 
 void kw_script_registry_init(struct kw_worker *worker) {
     worker->scripts.registry = kw_calloc(1, sizeof(*worker->scripts.registry));
+    worker->scripts.cache = kw_script_cache_new(scripts_of(worker));
 }
 
 void kw_script_registry_deinit(struct kw_worker *worker) {
@@ -503,6 +519,5 @@ void kw_script_registry_deinit(struct kw_worker *worker) {
         kw_free(query);
     }
     kw_free(worker->scripts.registry);
-    kw_script_stat_table_free(worker->scripts.uses);
-    kw_functions_free(worker->scripts.functions);
+    kw_script_cache_free(worker->scripts.cache);
 }

@@ -30,7 +30,7 @@ enum kw_script_readiness {
 
 /*
  * Call before running a KW_CMD_NOSCRIPT command, with the client's original arguments. If the command calls a script or
- * function, sets worker->scripts.use to its statistics entry.
+ * function, plans the call and sets worker->scripts.current, which the caller must clear afterward.
  */
 enum kw_script_readiness kw_script_registry_prepare(struct kw_session *session, const struct kw_command *cmd,
                                                     const struct kw_arg *argv, size_t argc);

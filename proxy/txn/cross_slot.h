@@ -20,15 +20,21 @@ struct kw_session;
 bool kw_cross_slot_is_on(const struct kw_session *session);
 
 /*
- * Returns true if the setting is on and the command's declared keys are in at most one slot, but it may use others:
- * SORT with patterns, or a script that computes key names. A function whose first key has a hash tag is assumed to stay
- * in that slot.
+ * Call before planning a script that may use undeclared keys. Its plan depends on the topology, and on whether the
+ * nodes have the module. Returns true if those are not known yet, and the command must be retried when the pipeline is
+ * idle.
  */
-bool kw_cross_slot_may_leave_slot(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                                  size_t argc, const struct kw_plan *plan);
+bool kw_cross_slot_awaits_probe(struct kw_session *session);
 
 /*
- * Wraps a script that may leave its slot but is not expected to. Writes the runtime call to `frame`, to be forwarded
+ * Returns true if the setting is on and the current command's declared keys are in at most one slot, but it may use
+ * others: SORT with patterns, or a script whose plan says so.
+ */
+bool kw_cross_slot_may_leave_slot(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
+                                  size_t argc);
+
+/*
+ * Wraps a script that may leave its slot but is not expected to. Writes the hop's call to `frame`, to be forwarded
  * like any other command with req->wrapped_script set. Returns false if the script needs a coordinator.
  */
 bool kw_cross_slot_wrap_script(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,

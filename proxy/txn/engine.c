@@ -13,6 +13,7 @@
 #include "cluster/failover/witness.h"
 #include "cluster/keyspace/namespace.h"
 #include "lua/registry/scripts.h"
+#include "lua/script/script.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/server.h"
 #include "proxy/core/slowlog.h"
@@ -23,6 +24,7 @@
 #include "proxy/request/watch_set.h"
 #include "proxy/txn/blocking_wait.h"
 #include "proxy/txn/engine_internal.h"
+#include "proxy/upstream/key_locks.h"
 #include "proxy/upstream/upstream.h"
 
 enum {
@@ -49,10 +51,6 @@ struct kw_txn_engine *kw_txn_engine_of(struct kw_worker *worker) {
     uv_timer_init(&worker->loop, &engine->timer);
     engine->timer.data = engine;
     return worker->txn = engine;
-}
-
-struct kw_script_profiles *kw_txn_engine_profiles(struct kw_worker *worker) {
-    return &kw_txn_engine_of(worker)->profiles;
 }
 
 static void arm_timer(struct kw_txn_engine *engine, uint64_t wake_us) {
@@ -207,11 +205,15 @@ static void remove_run(struct kw_txn_run *run) {
     kw_free(run);
 }
 
-/* Returns the profile of a program that consists of one script call, if it is cached. */
+static struct kw_script_profile *profile_of(struct kw_txn_engine *engine, const struct kw_txn_source *source) {
+    return &kw_script_of_digest(engine->worker->scripts.cache, (struct kw_arg){source->sha1, KW_SHA1_HEX})->profile;
+}
+
+/* Returns the profile of a program that consists of one script call, and otherwise NULL. */
 static struct kw_script_profile *single_script_profile(struct kw_txn_engine *engine,
                                                        const struct kw_txn_program *program) {
     bool is_single = !program->is_multi && program->source_count == 1;
-    return is_single ? kw_script_profile_find(&engine->profiles, program->sources[0].sha1) : NULL;
+    return is_single ? profile_of(engine, program->sources) : NULL;
 }
 
 static void update_script_profiles(struct kw_txn_run *run) {
@@ -221,10 +223,9 @@ static void update_script_profiles(struct kw_txn_run *run) {
         const struct kw_txn_source *source = &program->sources[i];
         if (summary->invalid_script && program->source_count == 1)
             kw_scripts_unregister(run->engine->worker->server->scripts, source->text.data, source->text.len);
-        struct kw_script_profile *profile = kw_script_profile_find(&run->engine->profiles, source->sha1);
-        if (profile)
-            kw_script_reach_record(kw_script_profile_reach(profile, kw_txn_program_first_key(program)), summary,
-                                   kw_worker_now_us(run->engine->worker));
+        struct kw_script_profile *profile = profile_of(run->engine, source);
+        kw_script_reach_record(kw_script_profile_reach(profile, kw_txn_program_first_key(program)), summary,
+                               kw_worker_now_us(run->engine->worker));
     }
     struct kw_script_profile *single =
         summary->ran && summary->distributed ? single_script_profile(run->engine, program) : NULL;
@@ -285,6 +286,7 @@ static void drive(struct kw_txn_run *run) {
     for (struct kw_txn_call *call; (call = kw_txn_next_call(run->txn, &time));) kw_txn_transfer_start(run, call);
     struct kw_str *reply = kw_txn_take_reply(run->txn, &time);
     if (reply) deliver_reply(run, reply);
+    if (kw_txn_has_sent_releases(run->txn)) leave_queue(run);
     run->due = false;
     if (kw_txn_is_finished(run->txn)) {
         remove_run(run);
@@ -306,6 +308,7 @@ void kw_txn_engine_start(struct kw_worker *worker, struct kw_txn_job *job) {
     if (profile && profile->home_key < job->program.key_count) job->program.home_key = profile->home_key;
     options.expects_home = profile && kw_script_profile_expects_home(profile);
     options.client_watches = job->watches != NULL;
+    options.lacks_module = kw_worker_lacks_module(worker);
     struct kw_txn *txn = job->resumed_id.data ? kw_txn_resume(&job->resumed_id, &job->program, &options, &time)
                                               : kw_txn_new(&job->program, &options, &time);
     KW_ASSERT(txn);
@@ -448,7 +451,6 @@ void kw_txn_engine_deinit(struct kw_worker *worker) {
     if (!engine) return;
     KW_ASSERT(!engine->runs); /* they count as asynchronous requests, which the worker waits for */
     kw_txn_waits_deinit(engine);
-    kw_script_profiles_deinit(&engine->profiles);
     kw_free(engine);
     worker->txn = NULL;
 }

@@ -12,7 +12,6 @@
 #include "cluster/txn/coordinator.h"
 
 struct kw_request;
-struct kw_script_profiles;
 struct kw_server;
 struct kw_watch_set;
 struct kw_worker;
@@ -41,9 +40,6 @@ bool kw_txn_engine_can_lock(struct kw_worker *worker);
  * families require, or 0. The name carries the durability to any proxy that recovers the transaction.
  */
 void kw_txn_engine_new_name(struct kw_worker *worker, unsigned replicas, char name[KW_TXN_NAME_SIZE]);
-
-/* Returns the worker's script profile cache, which is valid until the worker stops. */
-struct kw_script_profiles *kw_txn_engine_profiles(struct kw_worker *worker);
 
 /* Handles this iteration's replies and sends the next steps. Call before flushing links, if worker->txn is set. */
 void kw_txn_engine_process(struct kw_worker *worker);

@@ -7,7 +7,6 @@
 #include <uv.h>
 
 #include "cluster/slot.h"
-#include "lua/registry/profile.h"
 #include "proxy/core/request.h"
 #include "proxy/txn/engine.h"
 #include "proxy/upstream/internal.h"
@@ -58,7 +57,6 @@ struct kw_txn_engine {
     uint64_t timer_us; /* expiry time, or UINT64_MAX if the timer is stopped */
     bool timer_fired, waits_due;
     uint64_t name_seq;
-    struct kw_script_profiles profiles;
     struct kw_txn_run *last_in_bucket[KW_TXN_QUEUE_BUCKETS];
     struct kw_txn_waits *waits; /* owned; NULL until a client blocks */
 

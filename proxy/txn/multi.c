@@ -45,6 +45,7 @@ void kw_transaction_discard(struct kw_session *session) {
     if (!session->transaction) return;
     kw_session_select(session, session->transaction->exit_database);
     kw_str_deinit(&session->transaction->frames);
+    kw_str_deinit(&session->transaction->digests);
     kw_str_deinit(&session->transaction->cross_slot_error);
     kw_str_deinit(&session->transaction->fence.lock);
     kw_str_deinit(&session->transaction->fence.token);

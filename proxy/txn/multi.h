@@ -18,7 +18,8 @@ struct kw_fence {
 };
 
 struct kw_transaction {
-    struct kw_str frames; /* owned; MULTI and the queued commands, as sent to the node */
+    struct kw_str frames;  /* owned; MULTI and the queued commands, as sent to the node */
+    struct kw_str digests; /* owned; of the scripts whose text has been queued, one after the other */
     unsigned count;
     int slot; /* -1 while no command has a key */
     bool dirty;

@@ -23,13 +23,14 @@ struct sweep {
 
 static void on_holders(struct kw_internal_call *own, char *text, size_t len) {
     struct sweep *sweep = KW_CONTAINER_OF(own, struct sweep, call);
-    struct kw_resp_reader reader = kw_resp_reader_over(text ? text : "", len);
-    size_t count = kw_resp_take_array(&reader);
+    struct kw_resp_reader reply = kw_resp_reader_over(text ? text : "", len);
+    struct kw_arg fields = kw_resp_take_string(&reply);
+    struct kw_resp_reader reader = kw_resp_reader_over(fields.data, fields.len);
     (void)kw_resp_take_string(&reader);
-    for (size_t i = 1; i + 1 < count && !sweep->engine->worker->draining; i += 2) {
+    while (kw_resp_peek(&reader) && !sweep->engine->worker->draining) {
         struct kw_arg id = kw_resp_take_string(&reader);
-        struct kw_arg slot = kw_resp_take_string(&reader);
-        if (!reader.failed) kw_txn_engine_recover(sweep->engine, &id, kw_slot_of_key(slot.data, slot.len));
+        unsigned slot = (unsigned)kw_resp_take_integer(&reader) % KW_SLOT_COUNT;
+        if (!reader.failed) kw_txn_engine_recover(sweep->engine, &id, slot);
     }
     kw_free(text);
     kw_free(sweep);
@@ -43,7 +44,7 @@ static void sample_locks(struct kw_worker *worker, void *ctx) {
     sweep->call.on_reply = on_holders;
     kw_txn_sample_call(&call, sweep->slots, sweep->slot_count);
     if (!link || !kw_txn_send_step(link, &call, &sweep->call)) kw_free(sweep);
-    kw_str_deinit(&call.args);
+    kw_str_deinit(&call.request);
 }
 
 /* If there are many slots, the sample starts at a different one each time. */

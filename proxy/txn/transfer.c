@@ -56,15 +56,14 @@ bool kw_txn_send_step(struct kw_link *link, const struct kw_txn_call *call, stru
     struct kw_str frame = {0};
     if (guarded && call->script && !load_script(link, call->script)) return false;
     if (guarded) kw_str_append_text(&frame, KW_RESP_MULTI);
-    kw_str_resp_array(&frame, (call->script ? 3 : 1) + call->argc);
+    kw_str_resp_array(&frame, call->script ? 5 : 2);
+    kw_str_resp_text(&frame, call->script ? "EVALSHA" : call->command);
     if (call->script) {
-        kw_str_resp_text(&frame, call->read_only ? "EVALSHA_RO" : "EVALSHA");
         kw_str_resp_bulk(&frame, call->script->sha1, KW_SHA1_HEX);
         kw_str_resp_count(&frame, 0);
-    } else {
-        kw_str_resp_text(&frame, call->read_only ? "KW.STEP_RO" : "KW.STEP");
     }
-    kw_str_append(&frame, call->args.data, call->args.len);
+    kw_str_resp_bulk(&frame, call->request.data, call->request.len);
+    if (call->script) kw_str_resp_text(&frame, call->command);
     if (guarded) kw_str_append_text(&frame, KW_RESP_EXEC);
     bool sent = kw_link_send_call(link, frame.data, frame.len, own) == 0;
     if (sent && guarded) link->tail->skip = 2;
@@ -137,7 +136,7 @@ static bool send_call(struct kw_txn_transfer *transfer, struct kw_str *error) {
     if (link && replicates && kw_node_history_begin_write(link)) return false;
     if (link && transfer->call->runs_commands && kw_txn_program_of(run->txn)->source_count > 0) {
         kw_script_seed_prepare(link, run->client && run->client->sets_seed);
-        kw_script_marker_send(link, run->client, KW_MARKER_STEP);
+        kw_script_marker_send(link, run->client);
     }
     bool no_touch = run->client && run->client->pipeline && run->client->pipeline->no_touch;
     if (!link || kw_link_set_no_touch(link, no_touch) ||

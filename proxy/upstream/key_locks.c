@@ -11,6 +11,7 @@
 #include "base/error.h"
 #include "base/resp/reader.h"
 #include "cluster/slot.h"
+#include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/upstream/link.h"
 
@@ -64,6 +65,17 @@ static void on_probe_reply(struct kw_link *link, struct kw_request *req KW_UNUSE
         link->locks.module = lists_command(text, len, "\nwaitaof\r") ? KW_MODULE_LOADED : KW_MODULE_LOADED_7_0;
     }
     link->node->module = link->locks.module;
+    if (text[0] != '*') return;
+    link->worker->links.module = link->locks.module;
+    link->worker->links.has_missed_module |= link->locks.module == KW_MODULE_ABSENT;
+}
+
+bool kw_worker_has_module(const struct kw_worker *worker) {
+    return worker->server->may_lock || (worker->links.module >= KW_MODULE_LOADED && !worker->links.has_missed_module);
+}
+
+bool kw_worker_lacks_module(const struct kw_worker *worker) {
+    return worker->links.module == KW_MODULE_ABSENT && !worker->server->may_lock;
 }
 
 void kw_key_locks_probe(struct kw_link *link) {

@@ -11,6 +11,7 @@
 
 struct kw_link;
 struct kw_request;
+struct kw_worker;
 
 enum kw_module_state {
     KW_MODULE_UNKNOWN, /* the probe is still in flight */
@@ -42,6 +43,10 @@ bool kw_reply_mentions_lock(const char *text, size_t len);
 
 /* Queues the probe for the module as part of the connection's setup. */
 void kw_key_locks_probe(struct kw_link *link);
+/* Returns true if the nodes are known to have the module. */
+bool kw_worker_has_module(const struct kw_worker *worker);
+/* Returns true if the nodes are known not to have the module. Only a read-only command can then span slots. */
+bool kw_worker_lacks_module(const struct kw_worker *worker);
 /* Like link->locks.module, but falls back to the node's last known state until the probe returns. */
 enum kw_module_state kw_key_locks_expected(const struct kw_link *link);
 

@@ -4,7 +4,7 @@
 #include "base/base.h"
 #include "base/log.h"
 #include "base/resp/reader.h"
-#include "lua/registry/stats.h"
+#include "lua/script/script.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
@@ -75,19 +75,11 @@ void kw_long_scripts_check_link(struct kw_link *link, uint64_t now_us) {
 
 /* ---- The flags */
 
-/* Returns true if the client called a function, whatever the node runs. */
-static bool is_function(const struct kw_worker *worker, const struct kw_request *req) {
-    if (is_native_function(req)) return true;
-    if (req->flags & KW_REQF_INTERNAL || !(req->flags & KW_REQF_SCRIPT) || !worker->scripts.uses) return false;
-    const struct kw_script_stat *use = kw_script_stat_deref(worker->scripts.uses, req->script_use);
-    return use && use->function;
-}
-
 static unsigned flags_of(const struct kw_link *link, uint64_t now_us) {
     const struct kw_limits *limits = kw_server_limits(link->worker->server);
     const struct kw_request *req = link->held && !link->paused ? first_script(link) : NULL;
     if (!req) return 0;
-    bool function = is_function(link->worker, req);
+    bool function = is_native_function(req) || (req->script && req->script->is_function);
     /* A step does not show what it runs. */
     unsigned flags = is_txn_step(req) || (function && !is_native_function(req)) ? KW_LONG_FUNCTION_AS_SCRIPT : 0;
     if (limits->busy_rejects_keyless && kw_link_stalled_us(link, now_us) >= limits->busy_threshold_us)

@@ -86,6 +86,6 @@ void kw_script_ensure(struct kw_link *link, const struct kw_request *req, const 
 void kw_script_prepare(struct kw_link *link, const struct kw_request *req, const char *bytes, size_t len) {
     kw_script_seed_prepare(link, req->sets_seed);
     if (req->flags & KW_REQF_EVALSHA) kw_script_ensure(link, req, bytes, len);
-    kw_script_marker_send(link, req, KW_MARKER_SCRIPT);
+    kw_script_marker_send(link, req);
     link->worker->links.eval_calls += req->flags & KW_REQF_EVALSHA ? req->skip_total : 1;
 }

@@ -2,7 +2,7 @@
  * While a client is in MONITOR, an ECHO precedes each script on its backend connection. The node's own MONITOR output
  * then shows whose script follows (see commands/monitor_scripts.h). Worker thread only. The argument is
  *
- *   keyway-monitor:<run ID of the proxy>:<worker>:<database> <namespace> <kind>
+ *   keyway-monitor:<run ID of the proxy>:<worker>:<database> <namespace>
  */
 #ifndef KW_PROXY_UPSTREAM_SCRIPT_MARKER_H
 #define KW_PROXY_UPSTREAM_SCRIPT_MARKER_H
@@ -13,15 +13,10 @@ struct kw_link;
 struct kw_request;
 struct kw_worker;
 
-enum kw_script_marker_kind {
-    KW_MARKER_SCRIPT, /* the client's script, possibly in a wrapper */
-    KW_MARKER_STEP,   /* a step of a cross-slot transaction, which also reads the time and the keys' expiry times */
-};
-
 /* Appends the part of the argument before the database. */
 void kw_script_marker_prefix(const struct kw_worker *worker, struct kw_str *out);
 
 /* Queues the marker if there are monitors and `req` is a client's script, function or transaction. */
-void kw_script_marker_send(struct kw_link *link, const struct kw_request *req, enum kw_script_marker_kind kind);
+void kw_script_marker_send(struct kw_link *link, const struct kw_request *req);
 
 #endif

@@ -9,8 +9,8 @@
 #include "base/base.h"
 #include "cluster/acl/check.h"
 #include "cluster/acl/users.h"
-#include "lua/rewrite/acl_approval.h"
 #include "lua/rewrite/acl_preamble.h"
+#include "lua/rewrite/plan.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
@@ -25,9 +25,13 @@ static void compare(const struct kw_user *user, const struct kw_user *copy, cons
         KW_ASSERT(denial == kw_user_check(copy, 0, cmd, argv, argc).denial);
         KW_ASSERT(!denial || !kw_user_allows_early(user, cmd, argv, argc, argc));
     }
-    kw_acl_preamble_add(user, 0, false, line, &text);
+    struct kw_script_facts facts;
+    kw_script_facts_init(&facts, *line, false);
+    kw_acl_preamble_append(user, 0, &facts, *line, &text);
     KW_ASSERT(!memchr(text.data, '\n', text.len));
-    (void)kw_acl_approval_covers(kw_acl_approve(user, 0, line), user, argv, argc);
+    (void)kw_script_plan(
+        &(struct kw_script_context){.facts = &facts, .user = user, .args = argv, .key_count = argc, .arg_count = argc});
+    kw_script_facts_deinit(&facts);
     kw_user_reply(user, KW_FORM_REDIS_7_0, 3, &text);
     kw_str_deinit(&text);
     kw_free(argv);

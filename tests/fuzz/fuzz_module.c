@@ -1,12 +1,13 @@
 /*
  * Drives the filter and the commands of keyway.so through a fake server. Each line of the input is one step. Words are
- * separated by spaces, and within a word, ~ stands for CRLF and ^ for a null byte. The first word selects the step:
+ * separated by spaces, and within a word, ~ stands for CRLF and ^ for a null byte. A word that starts with = becomes
+ * a request of KW.STEP, with a comma after each argument and ; for a space. The first word selects the step:
  *
  *     0 to 3 COMMAND...     a top-level command from that client
  *     s COMMAND...          a call from a script, which runs until a line of another kind
  *     k EVENT KEY [FIELD]   changes the keyspace: hset, del, expire, or vanish (a deletion without an event)
  *     e EVENT PHASE [SLOT]  a server event
- *     r REPLY               sets the reply to the module's own calls, in which _ stands for a space
+ *     r REPLY...            sets the replies, used in turn, to the module's own calls. _ stands for a space.
  *     d CLIENT              a disconnection
  *     t r|p|m               toggles the replica role, a client pause, or memory pressure
  *     old                   as the first line: behave like Redis 7.0, whose filter cannot identify clients
@@ -29,6 +30,7 @@
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 
 enum { CLIENTS = 4, SCRIPT_CLIENT = CLIENTS, MAX_ARGS = 40, MAX_KEYS = 8, MAX_COMMANDS = 32, MAX_EVENTS = 32 };
+enum { MAX_REPLIES = 8 };
 
 struct rm_context {
     int (*look_up)(const char *, void *);
@@ -56,8 +58,9 @@ static struct {
     rm_key_event_fn *on_key;
     rm_event_fn *on_event[MAX_EVENTS];
     rm_key keys[MAX_KEYS];
-    void *clients[CLIENTS + 1]; /* the module's only dictionary */
-    char reply[256];            /* see the step r */
+    void *clients[CLIENTS + 1];     /* the module's only dictionary */
+    char replies[MAX_REPLIES][256]; /* see the step r */
+    int reply_count, next_reply;
     uint64_t client, now_us;
     long allocations, open_keys, replies_due;
     bool in_script, in_filter, in_key_event, is_replica, is_paused, is_full, has_migrated;
@@ -73,6 +76,11 @@ static rm_context context = {look_up};
 static void *fake_Calloc(size_t count, size_t size) {
     server.allocations++;
     return calloc(count, size);
+}
+
+static void *fake_Alloc(size_t size) {
+    server.allocations++;
+    return malloc(size);
 }
 
 static void fake_Free(void *memory) {
@@ -175,11 +183,30 @@ static rm_key *fake_OpenKey(rm_context *c, rm_string *name, int mode) {
     return key;
 }
 
+static const char *next_reply(void) {
+    return server.reply_count ? server.replies[server.next_reply++ % server.reply_count] : "$-1\r\n";
+}
+
+static rm_string *field_value(void) {
+    const char *value = next_reply();
+    return fake_CreateString(NULL, value, strlen(value));
+}
+
+static int fake_ScanKey(rm_key *key, rm_cursor *cursor, rm_field_fn *visit, void *data) {
+    rm_string *value = field_value();
+    visit(key, key->field, value, data);
+    fake_Free(value);
+    return 0;
+}
+
 static int fake_HashGet(rm_key *key, int flags, ...) {
     va_list arguments;
     va_start(arguments, flags);
     bool exists = kw_text_equals(kw_text_of(key->field), kw_text_of(va_arg(arguments, rm_string *)));
-    *va_arg(arguments, int *) = exists;
+    if (flags & RM_HASH_EXISTS)
+        *va_arg(arguments, int *) = exists;
+    else
+        *va_arg(arguments, rm_string **) = exists ? field_value() : NULL;
     va_end(arguments);
     return RM_OK;
 }
@@ -203,6 +230,37 @@ static uint64_t id_of(uint64_t client) {
 
 static void run_command(rm_command *command);
 
+/* Returns the reply to COMMAND. */
+static rm_string *list_commands(void) {
+    static const struct {
+        const char *names, *flag;
+        int arity, first, last, step;
+    } groups[] = {
+        {"get", "readonly", 2, 1, 1, 1},
+        {"set rpush incr hset zadd", "write", -2, 1, 1, 1},
+        {"del mget sunion sinter sdiffstore", "write", -2, 1, -1, 1},
+        {"mset msetnx", "write", -3, 1, -1, 2},
+        {"rename renamenx copy lmove blmove smove zrangestore georadius", "write", -3, 1, 2, 1},
+        {"blpop bzpopmin", "write", -3, 1, -2, 1},
+        {"sort xread xreadgroup lmpop blmpop msetex", "movablekeys", -2, 1, 1, 1},
+        {"keys scan dbsize randomkey flushdb ping", "readonly", -1, 0, 0, 0},
+        {"multi exec eval", "noscript", -1, 0, 0, 0},
+        {"kw.step kw.hop kw.enter other.command", "module", -1, 0, 0, 0},
+    };
+    char entries[8000] = "", text[sizeof entries + 16];
+    int count = 0;
+    for (size_t i = 0; i < sizeof groups / sizeof *groups; i++) {
+        for (const char *name = groups[i].names; *name; name += strspn(name, " "), count++) {
+            int length = (int)strcspn(name, " ");
+            snprintf(strchr(entries, '\0'), 128,
+                     "*10\r\n$%d\r\n%.*s\r\n:%d\r\n*1\r\n+%s\r\n:%d\r\n:%d\r\n:%d\r\n*0\r\n*0\r\n*0\r\n*0\r\n", length,
+                     length, name, groups[i].arity, groups[i].flag, groups[i].first, groups[i].last, groups[i].step);
+            name += length;
+        }
+    }
+    return fake_CreateString(NULL, text, (size_t)snprintf(text, sizeof text, "*%d\r\n%s", count, entries));
+}
+
 static rm_reply *fake_Call(rm_context *c, const char *name, const char *format, ...) {
     CHECK(!server.in_filter && !server.in_key_event);
     rm_command command = {{fake_CreateString(NULL, name, strlen(name))}, 1};
@@ -214,9 +272,13 @@ static rm_reply *fake_Call(rm_context *c, const char *name, const char *format, 
         va_end(arguments);
         for (size_t i = 0; i < argc && command.argc < MAX_ARGS; i++) command.argv[command.argc++] = copy_of(argv[i]);
     }
+    bool lists_commands = command.argc == 1 && strcmp(name, "COMMAND") == 0;
     run_command(&command);
-    const char *reply = server.reply[0] ? server.reply : "$-1\r\n";
-    return server.is_full ? NULL : (rm_reply *)fake_CreateString(NULL, reply, strlen(reply));
+    if (lists_commands) return (rm_reply *)list_commands();
+    kw_text rest = {next_reply(), 0}, reply;
+    rest.length = strlen(rest.bytes);
+    if (!kw_text_read_reply(&rest, &reply)) reply = KW_TEXT("$-1\r\n"); /* a server's replies are well-formed */
+    return server.is_full ? NULL : (rm_reply *)fake_CreateString(NULL, reply.bytes, reply.length);
 }
 
 static int count_reply(long elements) {
@@ -261,9 +323,24 @@ static int fake_ReplyWithStringBuffer(rm_context *c, const char *bytes, size_t l
 }
 static int fake_ReplyWithLongLong(rm_context *c, long long number) { return count_reply(0); }
 static int fake_ReplyWithArray(rm_context *c, long length) { return count_reply(length); }
+static int fake_ReplyWithMap(rm_context *c, long length) { return count_reply(2 * length); }
+static int fake_ReplyWithSet(rm_context *c, long length) { return count_reply(length); }
+static int fake_ReplyWithNull(rm_context *c) { return count_reply(0); }
+static int fake_ReplyWithBool(rm_context *c, int value) { return count_reply(0); }
+static int fake_ReplyWithDouble(rm_context *c, double value) { return count_reply(0); }
+static int fake_ReplyWithBigNumber(rm_context *c, const char *bytes, size_t length) { return fake_ReplyWithStringBuffer(c, bytes, length); }
+static int fake_ReplyWithVerbatimStringType(rm_context *c, const char *bytes, size_t length, const char *format) {
+    return fake_ReplyWithStringBuffer(c, bytes, length);
+}
+static int fake_ReplyWithCallReply(rm_context *c, rm_reply *reply) { return count_reply(0); }
+static void fake_GetRandomBytes(unsigned char *bytes, size_t length) { memset(bytes, 0, length); }
+static rm_cursor *fake_ScanCursorCreate(void) { return fake_Alloc(1); }
+static void fake_ScanCursorDestroy(rm_cursor *cursor) { fake_Free(cursor); }
+static int fake_UnlinkKey(rm_key *key) { return RM_OK; }
+static int fake_SignalModifiedKey(rm_context *c, rm_string *name) { return RM_OK; }
 static int fake_WrongArity(rm_context *c) { return count_reply(0); }
 static void fake_FreeString(rm_context *c, rm_string *string) { fake_Free(string); }
-static int fake_KeyType(rm_key *key) { return RM_TYPE_HASH; }
+static int fake_KeyType(rm_key *key) { return key ? RM_TYPE_HASH : RM_TYPE_EMPTY; }
 static long long fake_GetAbsExpire(rm_key *key) { return key->expires ? 1 : RM_NO_EXPIRY; }
 static int fake_SetAbsExpire(rm_key *key, long long at_ms) { return key ? RM_OK : RM_ERROR; }
 static void fake_CloseKey(rm_key *key) { if (key) server.open_keys--; }
@@ -304,8 +381,8 @@ static bool has_rival_hash; /* another key name in the slot of keyway:{a}locks h
 
 /* Filters and runs the command, and frees its arguments. */
 static void run_command(rm_command *command) {
-    bool must_reject = !server.in_script && !server.is_replica && !has_rival_hash && command->argc == 2 &&
-                       is(command->argv[0], "get") && is_locked(command->argv[1]);
+    bool must_reject = !server.in_script && !kw_is_calling && !server.is_replica && !has_rival_hash &&
+                       command->argc == 2 && is(command->argv[0], "get") && is_locked(command->argv[1]);
     uint64_t rejections = kw_rejections;
     server.in_filter = true;
     server.filter(command);
@@ -374,8 +451,12 @@ static void run_step(char step, rm_string **args, int count) {
         int range[2] = {first, first + 2};
         fire(number(args[0], MAX_EVENTS), number(args[1], 8), &(rm_migration_info){1, "", (void *)range, 1});
     } else if (step == 'r') {
-        snprintf(server.reply, sizeof server.reply, "%s", args[0]->bytes);
-        for (char *at = server.reply; (at = strchr(at, '_'));) *at = ' ';
+        server.next_reply = 0;
+        for (server.reply_count = 0; server.reply_count < count && server.reply_count < MAX_REPLIES;) {
+            char *reply = server.replies[server.reply_count];
+            snprintf(reply, sizeof *server.replies, "%s", args[server.reply_count++]->bytes);
+            while ((reply = strchr(reply, '_'))) *reply = ' ';
+        }
     } else if (step == 'd') {
         disconnect(number(args[0], CLIENTS));
     } else if (step == 't') {
@@ -392,7 +473,16 @@ static rm_string *decode_arg(const char *start, const char *end) {
         if (*start == '~') arg->bytes[arg->length++] = '\r';
         arg->bytes[arg->length++] = *start == '~' ? '\n' : *start == '^' ? '\0' : *start;
     }
-    return arg;
+    if (arg->bytes[0] != '=') return arg;
+    rm_string *request = fake_Calloc(1, sizeof *request + 16 * arg->length);
+    const char *first = arg->bytes + 1, *last = arg->bytes + arg->length;
+    for (const char *comma; (comma = memchr(first, ',', (size_t)(last - first))); first = comma + 1) {
+        request->length += (size_t)sprintf(request->bytes + request->length, "$%td\r\n", comma - first);
+        for (; first < comma; first++) request->bytes[request->length++] = *first == ';' ? ' ' : *first;
+        request->length += (size_t)sprintf(request->bytes + request->length, "\r\n");
+    }
+    fake_Free(arg);
+    return request;
 }
 
 static void run_line(const char *line, const char *end) {
@@ -411,7 +501,7 @@ static void run_line(const char *line, const char *end) {
 static void reset(void) {
     server.in_script = server.is_replica = server.is_paused = server.is_full = has_rival_hash = false;
     server.now_us += 2000000;
-    server.reply[0] = '\0';
+    server.reply_count = 0;
     for (int i = 0; i < MAX_KEYS; i++) delete_key(&server.keys[i]);
     for (uint64_t client = 0; client <= CLIENTS; client++) disconnect(client);
     if (server.has_migrated) fire(RM_EVENT_ROLE, 0, NULL); /* slow under the sanitizers */
@@ -419,6 +509,7 @@ static void reset(void) {
     fire(RM_EVENT_CONFIG, 0, NULL);
     fire(RM_EVENT_FLUSH, 0, NULL);
     for (int i = 0; i < 2; i++) fire(RM_EVENT_LOOP, RM_LOOP_AFTER_SLEEP, NULL);
+    fire(RM_EVENT_MODULE, 0, NULL);
     CHECK(kw_locked_slots == 0 && kw_tracked_clients == 0 && !kw_filter_has_postponed() && server.allocations == 0);
 }
 

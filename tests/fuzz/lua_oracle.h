@@ -1,5 +1,5 @@
 /*
- * Checks lua/rewrite/tokens.c and lua/rewrite/keyspace_preamble.c against liblua. Used by fuzz_lua.c and by
+ * Checks lua/script/tokens.c and lua/rewrite/keyspace_preamble.c against liblua. Used by fuzz_lua.c and by
  * unit/lua/test_keyspace_preamble.c.
  *
  * A text is written again from its tokens, without comments and with the same line breaks. Both must compile to the
@@ -19,9 +19,9 @@
 #include "base/str.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
-#include "lua/rewrite/analysis.h"
 #include "lua/rewrite/keyspace_preamble.h"
-#include "lua/rewrite/tokens.h"
+#include "lua/script/parse.h"
+#include "lua/script/tokens.h"
 
 static int append_bytecode(lua_State *lua, const void *bytes, size_t len, void *out) {
     (void)lua;
@@ -75,18 +75,21 @@ static size_t count_line_breaks(const char *text, size_t len) {
     return count;
 }
 
-/* Checks that the preamble does not affect whether a script compiles, and that it can be removed again. */
-static void check_preamble(const char *text, size_t len, const struct kw_namespace *ns, bool compiles) {
-    struct kw_str prefixed = {0}, restored = {0};
-    if (kw_keyspace_preamble_add(text, len, ns, &prefixed) != KW_SCRIPT_PLAIN) {
-        KW_ASSERT(kw_keyspace_preamble_remove(prefixed.data, prefixed.len, &restored));
-        KW_ASSERT(restored.len == len && memcmp(restored.data, text, len) == 0);
-        KW_ASSERT(count_line_breaks(prefixed.data, prefixed.len) == count_line_breaks(text, len));
+/* Checks that neither form of the preamble affects whether a script compiles, or its line numbers. */
+static void check_preambles(const char *text, size_t len, const struct kw_namespace *ns, bool compiles) {
+    struct kw_script_facts facts;
+    struct kw_str forms[2] = {0};
+    kw_script_facts_init(&facts, (struct kw_arg){text, len}, false);
+    kw_keyspace_append_for_lua(ns, &facts, (struct kw_arg){text, len}, false, &forms[0]);
+    if (!(facts.flags & KW_SCRIPT_COMPUTED_CALLS))
+        kw_keyspace_append_for_module(ns, &facts, (struct kw_arg){text, len}, &forms[1]);
+    for (size_t i = 0; i < KW_ARRAY_LEN(forms) && forms[i].len; i++) {
+        KW_ASSERT(count_line_breaks(forms[i].data, forms[i].len) == count_line_breaks(text, len));
         /* A long script can be at the limit for local variables. */
-        KW_ASSERT(len > 300 || compile(prefixed.data, prefixed.len, NULL) == compiles);
+        KW_ASSERT(len > 300 || compile(forms[i].data, forms[i].len, NULL) == compiles);
+        kw_str_deinit(&forms[i]);
     }
-    kw_str_deinit(&prefixed);
-    kw_str_deinit(&restored);
+    kw_script_facts_deinit(&facts);
 }
 
 /* Aborts on a difference. Returns true if the text is valid Lua. */
@@ -95,7 +98,9 @@ static bool check_lua_text(const char *text, size_t len) {
     char why[128];
     if (!with_families.families)
         with_families.families = kw_families_new("a a:{*}:* stream-maxlen 5", why, sizeof(why));
-    (void)kw_script_analyze(text, len, len % 2);
+    struct kw_script_facts facts;
+    kw_script_facts_init(&facts, (struct kw_arg){text, len}, len % 2);
+    kw_script_facts_deinit(&facts);
     if (len == 0 || text[0] == LUA_SIGNATURE[0] || text[0] == '#') return false; /* bytecode, or a shebang */
 
     struct kw_str expected = {0}, rewritten = {0}, actual = {0};
@@ -105,7 +110,7 @@ static bool check_lua_text(const char *text, size_t len) {
         KW_ASSERT(compile(rewritten.data, rewritten.len, &actual));
         KW_ASSERT(actual.len == expected.len && memcmp(actual.data, expected.data, actual.len) == 0);
     }
-    if (compiles || len % 16 == 0) check_preamble(text, len, len % 3 ? kw_namespace_get(3) : &with_families, compiles);
+    if (compiles || len % 16 == 0) check_preambles(text, len, len % 3 ? kw_namespace_get(3) : &with_families, compiles);
     kw_str_deinit(&expected);
     kw_str_deinit(&rewritten);
     kw_str_deinit(&actual);

@@ -21,8 +21,9 @@ cluster/keyspace
 cluster/acl
 cluster/failover cluster/migration
 cluster/txn
-lua/rewrite
 lua/registry lua/library
+lua/script
+lua/rewrite
 
 cli/lib
 cli/inspect

@@ -1,25 +1,17 @@
--- The line in front of a client's script that translates key names. See lua/rewrite/keyspace_preamble.h.
+-- The line in front of a client's script that translates key names in Lua. See lua/rewrite/keyspace_preamble.h.
 --
 -- The build minifies this file to one line. For each script, the proxy then selects the "#if" sections that the script
 -- can need and fills in the PROXY_ values. A node creates every function again on each run, so only the common calls are
--- set up in advance: direct calls, and commands with one key. commands.lua handles the rest on demand.
+-- set up in advance: commands with one key. commands.lua handles the rest on demand.
 --
 -- The sections for different kinds of databases define the same names.
 -- luacheck: ignore 211 231 311 411 431, globals KEYS ARGV
 
---#if direct
--- Direct calls use these instead of `redis` and the script's own name for redis.call. `__kw_` gives stored names.
---#keep __kw_redis __kw_
-local __kw_redis, PROXY_ALIAS, __kw_ = redis, redis.call
---#end
-
 local redis = (function()
   local try, type, KEYS = redis.pcall, type, KEYS
-  --#if wrapper
   -- `specs` maps command names to true (one key, in the first argument), false (no keys), 'all' (only keys), or a
   -- spec of commands.lua.
   local select, specs = select, PROXY_SPECS
-  --#end
 
   --#if publish
   local subscribers = ARGV[1] and ARGV[#ARGV]:match('^%z%zkeyway:subscribers (.*)')
@@ -28,35 +20,9 @@ local redis = (function()
   end
   --#end
 
-  --#if whole
-  local prefix = KEYS[#KEYS]
-  KEYS[#KEYS] = nil
-  --#end
-  --#if spread
-  local prefix = KEYS[1] and KEYS[1]:match('^<%w+>') or table.remove(ARGV)
-  --#end
-
+  --#include keys
   local stored_names = {} -- by the client's name
-  --#if prefix
-  local sub, name_start = string.sub, #prefix + 1
-  for i = 1, #KEYS do
-    local stored = KEYS[i]
-    local name = sub(stored, name_start)
-    stored_names[name] = stored
-    KEYS[i] = name
-  end
-  --#end
-  --#if families
-  --#if not served
-  local last_argument = #ARGV - #KEYS
-  for i = 1, #KEYS do
-    local name = ARGV[last_argument + i]
-    stored_names[name], KEYS[i], ARGV[last_argument + i] = KEYS[i], name, nil
-  end
-  --#end
-  --#end
 
-  --#if converters
   local to_stored, to_client, run_other
   --#if limits
   local stream_limit
@@ -84,30 +50,7 @@ local redis = (function()
       return type(name) == 'string' and store(name) or name
     end
   end
-  --#end
 
-  --#if direct
-  __kw_ = setmetatable(stored_names, {
-    __index = function(_, name)
-      --#if prefix
-      if type(name) == 'string' then
-        return prefix .. name
-      end
-      name = type(name) == 'number' and try('ECHO', name) or name
-      name = type(name) == 'string' and prefix .. name or name
-      --#end
-      --#if families
-      if not to_stored then
-        load_names()
-      end
-      name = to_stored(name)
-      --#end
-      return name
-    end,
-  })
-  --#end
-
-  --#if wrapper
   local function create_call(raises_errors)
     return function(...)
       local command, key = ...
@@ -118,7 +61,7 @@ local redis = (function()
       end
       --#end
       --#if prefix
-      local stored = spec == true and (stored_names[key] or type(key) == 'string' and prefix .. key)
+      local stored = spec == true and type(key) == 'string' and prefix .. key
       --#end
       --#if families
       local stored = spec == true and stored_names[key]
@@ -172,17 +115,11 @@ local redis = (function()
       error(setmetatable(reply, { __newindex = set_field }))
     end
   end
-  --#end
 
-  -- Without a wrapper, the fields are false, so that the server's own functions stay out of reach.
-  local api = { call = false, pcall = false }
-  --#if wrapper
-  api.call = create_call(true)
-  --#end
+  -- The server's own pcall() must stay out of reach.
+  local api = { call = create_call(true), pcall = false }
   --#if api
-  --#if wrapper
   api.pcall = create_call(false)
-  --#end
   setmetatable(api, { __index = redis, __newindex = redis, __metatable = false })
   --#end
   return api

@@ -1,5 +1,5 @@
--- Embeds a client's script in the runtime, by replacing the first line of hops.lua. The script comes first, so that it
--- keeps its line numbers and cannot see the runtime's variables.
+-- Embeds a client's script in hop.lua, by replacing the first line of that. The script comes first, so that it keeps its
+-- line numbers and cannot see the other variables.
 --#keep EMBEDDED
 -- luacheck: ignore 211 212
 
@@ -9,7 +9,6 @@ local EMBEDDED = {
     PROXY_CODE()
   end,
   sha1 = PROXY_SHA1,
-  specs = PROXY_SPECS, -- see keyspecs.lua
-  needs_guards = PROXY_NEEDS_GUARDS,
+  guards = PROXY_GUARDS,
   source = PROXY_SOURCE,
 }

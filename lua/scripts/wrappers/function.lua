@@ -1,4 +1,4 @@
--- Runs one function of a library as a script. See lua/registry/functions.h.
+-- Runs one function of a library as a script. See lua/script/functions.h.
 --
 -- txn/errors.lua finds the function's name in the minified text, after the declaration of `kw_called`. The library's code
 -- can see that variable, so it must not get a short name.

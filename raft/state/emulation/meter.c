@@ -14,7 +14,7 @@
 #include <lua.h>
 #include <string.h>
 
-#include "lua/rewrite/tokens.h"
+#include "lua/script/tokens.h"
 #include "raft/state/emulation/internal.h"
 
 enum {

@@ -101,7 +101,7 @@ SCRIPTS = [
         "tonumber = function() return 0 end",
     )),
     "pcall(function() unpack = function() return 'get', ARGV[1] end end) return redis.call('mget', KEYS[#KEYS], KEYS[1])",
-    "local k = KEYS[1] redis.call('get', k) return __kw_redis.call('get', ARGV[1])",  # from the keyspace preamble
+    "local k = KEYS[1] redis.call('get', k) return redis.call(__keyspace, 'get', ARGV[1])",  # from the keyspace preamble
     # Line numbers, and arguments that are not strings
     "\n\nlocal reply = redis.call('get', ARGV[1])\nreturn reply",
     "\nlocal reply = redis.call('lpop', KEYS[#KEYS])\nreturn reply",

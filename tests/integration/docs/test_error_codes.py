@@ -33,5 +33,5 @@ def test_every_code_is_documented():
 
 
 def test_every_documented_code_exists():
-    # LOCKED comes from the server module, and the proxy passes it on.
-    assert codes_on_page() - codes_in_sources() == {"LOCKED"}
+    # These come from the server module, and the proxy passes them on.
+    assert codes_on_page() - codes_in_sources() == {"LOCKED", "DEADLOCK"}

@@ -4,6 +4,7 @@ on a plain server, and the replies and the resulting data must be equal.
 """
 
 import hashlib
+import itertools
 import random
 
 import pytest
@@ -130,8 +131,8 @@ class ScriptNames(harness.ReferenceTest):
                 self.check("EVALSHA", hashlib.sha1(text.encode()).hexdigest(), 1, prefix + "a")
                 self.check_data(text)
 
-    def test_direct_calls(self):
-        """The proxy rewrites calls whose command and keys it can read from the text. Errors must not show that."""
+    def test_literal_commands(self):
+        """The module translates the keys of a script that names its commands. Errors must not show that."""
         for prefix in self.namespaces():
             for statements in (
                 "rcall('MSET', k, 1, k .. 'b', k) rcall('RENAME', k .. 'b', ARGV[1]) return rcall('MGET', k, ARGV[1], k .. 'b')",
@@ -143,8 +144,13 @@ class ScriptNames(harness.ReferenceTest):
                 "local push = 'LPUSH' rcall(push, k .. 'l', 1, 2) rcall('SORT', k .. 'l') return rcall('so' .. 'rt', k .. 'l', 'DESC')",
                 "k = k .. 'l' rcall('so' .. 'rt', k, 'STORE', k .. 'sorted') return rcall('DEL', k, k .. 'sorted')",
                 "local function f(rcall) return rcall('GET', k) end return f(function(_, name) return name end)",
-                "rcall('GET', k)\nreturn __kw_redis.call('GET', k)",
-                "rcall('GET', k)\nreturn __kw_rcall('GET', k)",
+                "rcall('GET', k)\nreturn __keyspace",
+                "local __keyspace = 'ECHO' return rcall('SET', k, __keyspace)",
+                "rcall('ZADD', k .. 'z', 1, k) return rcall('ZUNIONSTORE', k .. 'u', 2, k .. 'z', k .. 'none', 'WEIGHTS', 2, 3)",
+                "rcall('XGROUP', 'CREATE', k .. 's', 'g', 0, 'MKSTREAM') return rcall('OBJECT', 'REFCOUNT', k .. 's')",
+                "return rcall(ARGV[2] and 'LPUSH' or 'RPUSH', k .. ('long'):rep(200), k)",
+                "return rcall('OBJECT', 'NONSENSE', k .. 'x')",
+                "return rcall('ZUNIONSTORE', k .. 'u', 9, k)",
                 "rcall('GET', k)\n\nreturn rcall('GET', nil)",
                 "rcall('GET', setmetatable({}, {__concat = function() return 'outside' end}))",
                 "rcall('GET', true)",
@@ -160,6 +166,28 @@ class ScriptNames(harness.ReferenceTest):
             for text in ("local x = 1. redis.call('SET', 'rq:dot', x)", "if k redis.call('GET', k) end", "redis.call('GET', k k)"):
                 self.check("EVAL", text, 1, prefix + "a")
             self.check_data(prefix)
+
+    def test_the_empty_name_and_integer_values(self):
+        for prefix in self.namespaces():
+            self.check("EVAL", "redis.call('SET', '', 123456789012) redis.call('SETEX', KEYS[1] .. 'n', 99, 123456789012)", 1, prefix)
+            for name in ("", prefix + "n"):  # Valkey does not compact a script's values
+                self.assertIn(self.c("OBJECT", "ENCODING", name), (b"int", self.plain("OBJECT", "ENCODING", name)))
+            self.check_data(prefix)
+
+    def test_declared_keys_that_become_values(self):
+        text = "local function set(key, ...) redis.call('SET', key, ...) end set(unpack(KEYS))"
+        for prefix in self.namespaces():
+            self.check("EVAL", text, 2, prefix + "a", prefix + "b")
+            self.check_data(text)
+
+    def test_a_transaction_calls_a_script_that_it_has_just_sent(self):
+        for n, prefix in enumerate(self.namespaces()):
+            for key, name, verb in itertools.product((prefix + "a", "other"), ("KEYS[1]", "KEYS[1] .. ''"), ("EVAL", "LOAD")):
+                text = "return redis.call('INCR', %s) -- %s %s %d" % (name, key, verb, n)
+                self.check("MULTI")
+                self.check(*(("EVAL", text, 1, key) if verb == "EVAL" else ("SCRIPT", "LOAD", text)))
+                self.check("EVALSHA", hashlib.sha1(text.encode()).hexdigest(), 1, key)
+                self.check("EXEC")
 
     def test_scripts_and_functions_with_undeclared_keys(self):
         library = "#!lua name=names\nredis.register_function('bump', function(_, args) return redis.call('INCR', args[1]) end)"

@@ -77,12 +77,12 @@ class FailedBatches(harness.ProxyTest):
         """Sends the commands, and waits until they have run or the source has made them wait for a lock."""
 
         def rejections():
-            return source("EVAL", "return redis.call('KW.REJECT', 0)", 0)  # counts one more
+            return int(source.info("stats")["total_error_replies"])
 
         def is_rejected():
             before = rejections()
             self.replies.join(0.1)
-            return rejections() > before + 1
+            return rejections() > before
 
         self.c.send(b"".join(harness.encode(*command) for command in commands))
         self.replies = harness.Worker(self.c.read_n, len(commands))

@@ -19,7 +19,7 @@ def sha1(text):
     return hashlib.sha1(text.encode()).hexdigest()
 
 
-class Registry(harness.ProxyTest):
+class TwoProxies(harness.ProxyTest):
     PRIMARIES = 2
     REPLICAS = 1
 
@@ -63,6 +63,8 @@ class Registry(harness.ProxyTest):
         rows = [pairs(row) for row in client.ok("KEYWAY", "SCRIPTS", -1)]
         return next((row for row in rows if digest_or_name in (row["sha1"], row["name"])), None)
 
+
+class Registry(TwoProxies):
     @pytest.mark.core
     def test_loaded_script_runs_on_other_proxy(self):
         first, second = self.client(), self.connect()
@@ -218,6 +220,18 @@ class Registry(harness.ProxyTest):
         self.cluster.primary_of(1)("FUNCTION", "FLUSH")
         with self.start_proxy({"workers": 1}).client() as c:
             self.assertEqual(c.pipeline([("MULTI",), ("FCALL", "first", 1, keys[1]), ("EXEC",)])[-1], [3])
+
+
+class ServiceOutage(TwoProxies):
+    REPLICAS = 0
+
+    def test_a_script_that_cannot_be_fetched_does_not_run_unanalyzed(self):
+        """The nodes have the script, but it would fail at its second key, after it has written the first."""
+        first, second, keys = self.client(), self.connect(), (self.cluster.key(0, "unfetched"), self.cluster.key(1, "unfetched"))
+        digest = first.ok("SCRIPT", "LOAD", "redis.call('INCR', KEYS[1]) return redis.call('INCR', ARGV[1])")
+        self.meta.nodes[0].kill()
+        self.assertError(second("EVALSHA", digest, 1, *keys), "NOSCRIPT")
+        self.assertEqual(second("MGET", *keys), [None, None])
 
 
 class WithoutService(harness.ProxyTest):

@@ -433,7 +433,7 @@ class HeldTransactions(FaultTest):
         self.freeze(self.participant)
         self.participant("EVAL", ENTER_AND_CALL, 0, "HDEL", *lock)
         self.wait_for_credit()
-        wait_until(lambda: record_field(self.home, "waits_for") is None, what="the script to withdraw its wait")
+        wait_until(lambda: not record_field(self.home, "waits_for"), what="the script to withdraw its wait")
         self.thaw(self.participant)
         self.assertEqual(reply(), 70)
 

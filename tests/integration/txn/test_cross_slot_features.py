@@ -97,6 +97,7 @@ class CrossSlotFeatures(harness.ReferenceTest):
                 "redis.call('DEL', KEYS[1]) --[[end of node guard]];--[[/keyway:acl]]--[[/keyway]]return 1",
                 "--[[keyway:acl]]redis.call('DEL', KEYS[1])--[[/keyway:acl]]return 1",
                 "#!lua\n--[[keyway]]redis.call('DEL', KEYS[1]);--[[/keyway]]return 1",
+                "--keyway\nreturn redis.call('DEL', KEYS[1])",
                 "#!lua\nreturn redis.call('DEL' .. '', KEYS[1])",
             ):
                 self.check("EVAL", script, 1, key)

@@ -137,6 +137,26 @@ class WithModule(LimitsTest):
         self.assertReadsWork()
         self.assertEqual(self.run_steps(multi("INCR b", "INCR f")), [6, 1])
 
+    def test_replies_that_would_not_fit_do_not_evict_keys(self):
+        self.fill_keys()
+        node = self.node_of("a")
+        self.c.ok("SET", "{a}large", "x" * 100000)
+        self.configure(node, "maxmemory-policy", "allkeys-lru")
+        self.configure(node, "maxmemory", int(node.info("memory")["used_memory"]) + (20 << 20))
+        evicted = node.info("stats")["evicted_keys"]
+        reads, keys = "for i = 1, 250 do redis.call('GET', KEYS[3]) end ", (3, "a", "b", "{a}large")
+        self.assertRejected([[("EVAL", reads + "redis.call('INCR', KEYS[1]) redis.call('INCR', KEYS[2])", *keys)]], "CROSSSLOT", "maxmemory")
+        self.assertEqual(node.info("stats")["evicted_keys"], evicted)
+        # This one is also tried without locks, and that large reply may evict keys. It must not commit.
+        self.assertError(self.c("EVAL", reads + "redis.call('INCR', KEYS[2])", *keys), "CROSSSLOT")
+        self.assertEqual(self.c("GET", "b"), b"5")
+
+    def test_a_node_records_a_bounded_amount_of_replies(self):
+        self.c.ok("SET", "{a}large", "x" * (1 << 20))
+        script = "for i = 1, 140 do redis.call('GET', KEYS[1] .. 'large') end return redis.call('INCR', ARGV[1])"
+        self.assertEqual(self.c("EVAL", script, 1, "{a}", "{a}count"), 1)
+        self.assertError(self.c("EVAL", script, 1, "{a}", "{b}count"), "ERR The script has read too much")
+
 
 class Colocation(ComparisonTest):
     def test_a_slow_pair_of_slots_moves_to_one_shard(self):
@@ -191,8 +211,8 @@ class Colocation(ComparisonTest):
         wait_until(lambda: len(owners()) == 3 and self.meta.leader().keyway("OPS") == [], 30, "the slots to move back")
 
 
-class WithoutLocks:
-    FIX = None  # part of the error message
+class WithoutMetadataService(LimitsTest):
+    ATTACHED = False
 
     def test_reads_work(self):
         self.fill_keys()
@@ -213,7 +233,7 @@ class WithoutLocks:
     def test_writes_on_several_shards_are_rejected(self):
         self.fill_keys()
         read_first = "redis.call('GET', ARGV[1]) redis.call('INCR', KEYS[1])"
-        self.assertRejected([*WRITES, [("EVAL", read_first, 1, "a", "b")], ["WATCH a b", *multi("INCR a")]], "CROSSSLOT", self.FIX)
+        self.assertRejected([*WRITES, [("EVAL", read_first, 1, "a", "b")], ["WATCH a b", *multi("INCR a")]], "CROSSSLOT", "meta-nodes")
 
     def test_an_undeclared_key_after_a_write_fails_that_call(self):
         reply = self.c("EVAL", "redis.call('INCR', KEYS[1]) redis.call('INCR', ARGV[1])", 1, "a", "b")
@@ -222,14 +242,33 @@ class WithoutLocks:
 
 
 @pytest.mark.core
-class WithoutModule(WithoutLocks, LimitsTest):
+class WithoutModule(LimitsTest):
     MODULE = False
-    FIX = "module"
 
+    def test_read_only_commands_work(self):
+        self.assertSameReplies(
+            "SADD a 1 2", "SADD b 2 3", "SADD f 2", "SINTER a b f", "SUNION f c", "SDIFF a b", "ZADD c 1.5 2", "ZINTER 2 a c WITHSCORES", "LCS a b",
+            "XADD {a}s 1-1 f v", "XADD {b}s 2-1 f v", "XREAD STREAMS {b}s {c}s {a}s 0 0 0", "XREAD STREAMS {a}s {b}s 5 5", "XREAD STREAMS {a}s b 0 0",
+            "XREAD BLOCK 1 STREAMS {a}s {b}s 0 5", "MSET a 1 b 2", "MGET a b", "DEL a b",
+        )  # fmt: skip
 
-class WithoutMetadataService(WithoutLocks, LimitsTest):
-    ATTACHED = False
-    FIX = "meta-nodes"
+    def test_a_very_long_command_is_rejected(self):
+        self.assertError(self.c("SUNION", *["a", "b"] * 4000), "CROSSSLOT A command on several slots can have only")
+
+    def test_everything_else_is_rejected_before_it_changes_anything(self):
+        self.fill_keys()
+        write_first = "redis.call('INCR', KEYS[1]) redis.call('INCR', ARGV[1])"
+        others = [[("EVAL", write_first, 1, "a", "b")], ["RENAME b f"], multi("INCR b", "INCR f"), ["BLPOP {a}list c 0"], ["WATCH a b", *multi("INCR a")]]
+        self.assertRejected([*WRITES, *others, *[steps for steps in READS if steps != ["LCS a b"]]], "CROSSSLOT", "loadmodule")
+
+    def test_a_script_with_a_hash_tag_runs_as_on_redis_cluster(self):
+        """A proxy that has just started does not know yet that the nodes lack the module."""
+        script = ("EVAL", "redis.call('INCR', KEYS[1]) return redis.call('INCR', ARGV[1])", 1, "{a}x", "{a}y")
+        for count, (steps, expected) in enumerate((([script], 1), (multi(script), [2])), 1):
+            with self.start_proxy(self.DIRECTIVES).client() as c:
+                self.assertEqual(c.pipeline([to_argv(step) for step in steps])[-1], expected)
+                self.assertError(c("EVAL", "return redis.call('FLUSHDB')", 1, "{a}x"), "ERR A script that is confined to one shard")
+                self.assertEqual(c("GET", "{a}x"), b"%d" % count)
 
 
 class EndlessScripts(ComparisonTest):

@@ -121,6 +121,27 @@ class OneShardGenerator(Generator):
         return self.r.sample(self.names, 2)
 
 
+class ReadsGenerator(Generator):
+    """Only read-only commands span slots."""
+
+    SPLIT = ("MGET", "MSET", "DEL", "EXISTS", "TOUCH", "UNLINK")
+
+    def reads(self):
+        k, other, third = self.key(), self.key(), self.key()
+        return self.pick(
+            ["SUNION", k, other, third], ["SINTER", k, other], ["SDIFF", k, other], ["SINTERCARD", 2, k, other], ["LCS", k, other],
+            ["ZUNION", 3, k, other, third, "WITHSCORES"], ["ZINTER", 2, k, other, "WEIGHTS", 2, 3], ["ZDIFF", 2, k, other], ["PFCOUNT", k, k + b"x"],
+            ["XREAD", "COUNT", 2, "STREAMS", k[:-1] + b"s", other[:-1] + b"t", 0, 0],
+        )  # fmt: skip
+
+    def is_in_one_slot(self, command):
+        keys = {arg for arg in command if isinstance(arg, bytes) and re.fullmatch(rb"\d+-\d\w", arg)}
+        return len(keys) < 2 or command[0] in self.SPLIT
+
+    def unit(self):
+        return [self.reads() if self.r.random() < 0.3 else self.draw(lambda: self.r.choice(self.single + [self.multi_key])(), self.is_in_one_slot)]
+
+
 class RandomTest(ComparisonTest, random_commands.DifferentialTest):
     TEST_TIMEOUT = 600
     GENERATOR = Generator
@@ -198,9 +219,17 @@ class WithModule(RandomTest):
 
 
 class WithoutModule(RandomTest):
+    MODULE = False
+    ATTACHED = False
+    GENERATOR = ReadsGenerator
+
+    def test_replies(self):
+        self.compare_replies(COMMANDS // 2)
+
+
+class WithoutMetadataService(RandomTest):
     """Without locks, the keys must be in different slots of one shard."""
 
-    MODULE = False
     ATTACHED = False
     GENERATOR = OneShardGenerator
 

@@ -1,11 +1,11 @@
-"""A script that leaves the fast path of lua/scripts/txn/direct.lua must still make each call exactly once."""
+"""A script that is forwarded without a coordinator must make each call exactly once."""
 
 import re
 
 import harness
 import meta_harness
 
-# Mode "plain" stays on the fast path. Every other mode leaves it after the script has written.
+# Every mode but "plain" does something unusual after the script has written.
 SCRIPT = """local rcall = redis.call
 local list = KEYS[1] .. ':list'
 rcall('RPUSH', list, rcall('INCR', KEYS[1]))

@@ -14,6 +14,7 @@ import threading
 import pytest
 
 import harness
+import module_steps
 from harness import encode, slot_of, wait_until
 from meta_harness import SECRET, MetaCluster
 
@@ -301,7 +302,7 @@ class BlockedClients(LockTest):
 
     def evict(self, key, role="SOURCE"):
         self.lock(key)
-        self.as_lock_holder("KW.UNBLOCK", role, key)
+        module_steps.unblock(self.node, key, role)
         self.assertEqual(blocked_clients(self.node), 0)
         self.await_retries()
 
@@ -356,7 +357,7 @@ class BlockedClients(LockTest):
         with proxy.client() as c:
             self.assertIsNone(c("BLPOP", self.a, 0.01))
             self.block("WAIT", 1, 0, client=c)
-            self.as_lock_holder("KW.UNBLOCK", "SOURCE", self.a)
+            module_steps.unblock(self.node, self.a, "SOURCE")
             self.assertEqual(blocked_clients(self.node), 1)
 
     def test_element_is_requeued_after_lock_is_released(self):
@@ -386,7 +387,7 @@ class HiddenModule(LockTest):
         self.through_lock(self.a, ("GET", self.a))
         self.assertError(self.c("KW.SLOTS", 0), "ERR unknown command")
         self.assertError(self.c("KW.AFTER:0:0", "GET", self.a), "ERR unknown command")
-        self.assertError(self.c("COMMAND", "GETKEYS", "KW.EXPIREAT", "k", 1), "ERR Invalid command")
+        self.assertError(self.c("COMMAND", "GETKEYS", "KW.CREATE", "k"), "ERR Invalid command")
         for protocol in (2, 3):
             self.assertNotIn("keyway.so", repr(self.c.ok("HELLO", protocol)))
             self.assertNotIn(b"$6\r\nkeyway\r\n", self.c.raw.partition(b"modules")[2])

@@ -1,4 +1,4 @@
-"""A script that walks keys on several shards behaves as on one plain server, and takes few hops (lua/scripts/txn/loops.lua)."""
+"""A script that walks keys on several shards behaves as on one plain server, and takes few hops (module/loops.c)."""
 
 import random
 
@@ -141,13 +141,3 @@ class Loops(ComparisonTest):
         before = self.hops()
         self.assertEqual(self.c("EVAL_RO", loop(SOURCES["arguments"], BATCHED[0]), 1, "ids", *ids), [b"%d" % id_ for id_ in ids])
         self.assertLess(self.hops() - before, MAX_HOPS)
-
-
-class WithoutModule(ComparisonTest):
-    MODULE = False
-
-    def test_a_loop_of_reads_takes_few_hops(self):
-        self.c.ok("MSET", *[word for id_ in range(KEYS) for word in ("string:%d" % id_, id_)])
-        before = sum(node.calls("evalsha") for node in self.cluster.nodes)
-        self.assertEqual(self.c("EVAL_RO", loop(SOURCES["counter"], BATCHED[0]), 0), [b"%d" % id_ for id_ in range(KEYS)])
-        self.assertLess(sum(node.calls("evalsha") for node in self.cluster.nodes) - before, MAX_HOPS)

@@ -3,13 +3,16 @@
 import binascii
 import os
 import random
+import os
 import re
+import struct
 import time
 import unittest
 
 import pytest
 
 import harness
+import module_steps
 from harness import Cluster, ReplyError, Server, encode, slot_of, wait_until
 
 pytestmark = [pytest.mark.core, pytest.mark.asan]
@@ -29,7 +32,7 @@ def lock_hash(key):
 
 
 def engine(client, *command):
-    """Runs a command as the engine does: in a script without keys, after KW.ENTER."""
+    """Runs a command regardless of locks: in a script without keys, after KW.ENTER."""
     return client("EVAL", ENTER_AND_CALL, 0, *command)
 
 
@@ -157,6 +160,13 @@ class Filter(ModuleTest):
                         ("MIGRATE", "127.0.0.1", 1, self.b, 0, 1), ("MIGRATE", "127.0.0.1", 1, "", 0, 1, "KEYS", self.b)):  # fmt: skip
             self.assertRejected(self.admin(*command))
 
+    def test_keys_that_only_a_key_specification_describes(self):
+        if is_redis_7_0():
+            self.skipTest("the server has no MSETEX")
+        lock(self.c, self.a)
+        self.assertRejected(self.c("MSETEX", 2, self.b, 1, self.a, 1))
+        self.assertEqual(self.c("MSETEX", 1, self.b, self.a), 1)
+
     def test_calls_in_scripts_need_the_whole_slot_unless_they_enter(self):
         lock(self.c, self.a)
         for _ in range(2):
@@ -164,7 +174,6 @@ class Filter(ModuleTest):
             self.assertEqual(entered, b"OK")
             self.assertError(plain, "^LOCKED ")
         self.assertEqual(self.c("EVAL", CALL, 0, "SET", self.other, 1), b"OK")
-        self.assertRegex(self.c("EVAL", CALL, 0, "KW.CALL", 2, encode("GET", self.b)), b"^-LOCKED ")
         self.assertError(self.c("EVAL", "redis.call('KW.ENTER') error('failed')", 0), "failed")
         self.assertRejected(self.c("GET", self.a))
 
@@ -263,6 +272,28 @@ class Filter(ModuleTest):
             self.assertIn("Cannot load into a running server", server.log_tail())
 
 
+class Names(ModuleTest):
+    FAMILY = b"KW.NAMES:*\x00\x02\x01\x01rq:"  # {rq}:*
+
+    def test_renames_keys_but_not_values(self):
+        prefix = self.a + ":"
+        self.c.ok("EVAL", CALL, 0, "KW.NAMES:=" + prefix, "MSET", "x", "y", "y", "x")
+        self.assertEqual(self.c("MGET", prefix + "x", prefix + "y"), [b"y", b"x"])
+
+    def test_a_renamed_key_is_subject_to_locks(self):
+        lock(self.admin, self.a)
+        self.assertError(self.c("EVAL", CALL, 0, "KW.NAMES:=" + self.a, "GET", ""), "LOCKED")
+
+    def test_rejects_the_stored_name_of_a_family_key(self):
+        self.assertError(self.c("EVAL", CALL, 0, self.FAMILY, "DEL", "other", "{rq}:x\r\n"), "^ERR the key {rq}:x   cannot be used")
+
+    def test_malformed_rules_and_commands(self):
+        for length in range(len("KW.NAMES:"), len(self.FAMILY)):
+            self.assertEqual(self.c("EVAL", CALL, 0, self.FAMILY[:length], "EXISTS", self.a), 0)
+        for command in ((), ("NONSENSE", "x"), ("OBJECT",), ("GET",), ("ZUNION", 5, "x"), ("KW.NAMES:=", "GET", self.a)):
+            self.assertError(self.c("EVAL", CALL, 0, "KW.NAMES:=x", *command))
+
+
 class PipelineOrder(ModuleTest):
     def test_followers_of_a_rejected_command_are_rejected(self):
         lock(self.c, self.a)
@@ -277,13 +308,19 @@ class PipelineOrder(ModuleTest):
         ])  # fmt: skip
         self.assertEqual([rejection_number(r) or r for r in replies], [b"OK", seen + 1, seen + 2, seen + 3, b"OK", b"1"])
 
+    def reject_one(self):
+        lock(self.c, self.a)
+        seen = self.assertRejected(self.c("GET", self.a))
+        unlock(self.c, self.a)
+        return seen
+
     def test_reject_command_without_any_lock(self):
-        seen = self.c("EVAL_RO", CALL, 0, "KW.REJECT", self.slot)
+        seen = self.reject_one()
         self.assertEqual(self.assertRejected(self.c(after(self.a, seen - 1), "EVAL", "return 1", 0)), seen + 1)
         self.assertEqual(self.c(after(self.a, seen + 1), "EVAL", "return 1", 0), 1)
 
     def test_tagged_transactions(self):
-        seen = self.c("EVAL", CALL, 0, "KW.REJECT", self.slot)
+        seen = self.reject_one()
         for tagged in (1, 2):
             commands = [(after(self.a, 0), "MULTI"), ("SET", self.a, 1), ("EXEC",), ("GET", self.a)]
             commands[tagged] = (after(self.a, seen - 1), *commands[tagged])
@@ -343,10 +380,12 @@ class Commands(ModuleTest):
         return int(self.node.info("clients")["blocked_clients"])
 
     def unblock(self, role, key):
-        return engine(self.c, "KW.UNBLOCK", role, key)
+        before = self.blocked_clients()
+        module_steps.unblock(self.c, key, role)
+        return before - self.blocked_clients()
 
-    def call(self, *command, resp=2, name="KW.CALL"):
-        return engine(self.c, name, resp, encode(*command))
+    def call(self, *command, resp=2, name="KW.STEP"):
+        return module_steps.run(self.c, module_steps.batch(self.a, encode(*command), resp=resp), name)[1]
 
     def tearDown(self):
         self.admin.ok("CLIENT", "KILL", "USER", "restricted")
@@ -371,9 +410,8 @@ class Commands(ModuleTest):
         popper = self.block("BLPOP", self.a, self.b + "x", 0)
         self.assertEqual([self.unblock("SOURCE", self.b), self.unblock("DESTINATION", self.a)], [0, 0])
         self.assertEqual(self.unblock("DESTINATION", self.b + "x"), 0)
-        # The push comes first, so the clients are about to be served.
-        script = "redis.call('RPUSH', ARGV[1], 'job') return redis.call('KW.UNBLOCK', 'destination', ARGV[2])"
-        self.assertEqual(self.c("EVAL", script, 0, self.a, self.b), 2)
+        self.assertEqual(self.unblock("DESTINATION", self.b), 2)
+        self.c.ok("RPUSH", self.a, "job")
         for mover in movers:
             self.assertError(mover.read(), "^UNBLOCKED")
         self.assertEqual(popper.read(), [self.a.encode(), b"job"])
@@ -426,9 +464,6 @@ class Commands(ModuleTest):
         # A younger request does not displace the reservation, and an older one does.
         self.assertEqual(statuses("50, 1000, 1", "60, 1000, 1", "55, 0, 1", "40, 1000, 1", "50, 0, 1"), b"OK RESERVED RESERVED OK RESERVED")
         self.assertEqual(statuses("0, 0, 1", "40, 0, 1", "60, 0, 1"), b"OK OK OK")
-        # The prefix of a slot's internal keys is equivalent to the slot number.
-        slot = self.c("CLUSTER", "KEYSLOT", "a")
-        self.assertEqual(statuses("50, 1000, 'keyway:{a}'", "60, 0, %d" % slot, "50, 0, %d" % slot), b"OK RESERVED OK")
 
     def test_reserve_is_capped(self):
         self.assertEqual(self.reserved_after(("KW.RESERVE", 7, 50, 10**9), 51, 7), b"RESERVED")
@@ -450,7 +485,8 @@ class Commands(ModuleTest):
         writer.cmd("SET", self.a, "postponed")
         wait_until(self.blocked_clients)
         self.assertEqual(self.enter(), b"PAUSED")
-        self.assertEqual(self.c("EVAL_RO", CALL, 0, "KW.CALL_RO", 2, encode("SPUBLISH", self.a, 1)), b":0\r\n")
+        self.assertEqual(self.call("SPUBLISH", self.a, 1, name="KW.STEP_RO"), b":0\r\n")
+        self.assertEqual(module_steps.run(self.c, module_steps.request("lock", keys=[self.a]), "KW.STEP_RO"), [b"PAUSED"])
         read = ("EVAL", "return {redis.call('KW.ENTER'), redis.call('GET', ARGV[1])}", 0, self.a)
         self.assertEqual(self.admin.pipeline([("CLIENT", "UNPAUSE"), read])[1], [b"PAUSED", None])
         self.assertEqual(wait_until(lambda: (reply := self.c(*read))[0] == b"OK" and reply), [b"OK", b"postponed"])
@@ -482,19 +518,22 @@ class Commands(ModuleTest):
         self.c.ok("EVAL", script, 0, *tags)
         self.assertEqual(len(self.c("KW.SLOTS", 0)), 1000)
 
-    def test_expireat_is_invisible(self):
+    def test_suspending_an_expiration_is_invisible(self):
         self.configure("notify-keyspace-events", "KA")
-        self.c.ok("SET", self.a, 1)
-        observer = self.connect()
+        self.c.ok("SET", self.a, 1, "EX", 50)
+        expiry, observer = self.c("PEXPIRETIME", self.a), self.connect()
         observer.pipeline([("HELLO", 3), ("CLIENT", "TRACKING", "ON"), ("GET", self.a), ("WATCH", self.a), ("PSUBSCRIBE", "*")])
-        for at_ms in (FAR_FUTURE_MS, -1):
-            self.assertEqual(engine(self.c, "KW.EXPIREAT", self.a, at_ms), 1)
-            self.assertEqual(self.c("PEXPIRETIME", self.a), at_ms)
+        for step in (module_steps.request("lock", keys=[self.a]), module_steps.hop(self.a, encode("GET", self.a))):
+            self.assertEqual(module_steps.run(self.c, step), [b"OK"])
+        self.assertEqual(module_steps.run(self.c, module_steps.batch(self.a, encode("PTTL", self.a)))[1], b":-1\r\n")
+        self.assertEqual(module_steps.run(self.c, module_steps.request("release", slots=[self.slot])), [b"OK"])
+        self.assertEqual(self.c("PEXPIRETIME", self.a), expiry)
         self.assertEqual(observer.pipeline([("MULTI",), ("EXEC",)]), [b"OK", []])
 
-    def test_expireat_in_the_past_and_of_a_missing_key(self):
+    def test_restoring_an_expiry_in_the_past_and_of_a_missing_key(self):
         self.c.ok("SET", self.a, 1)
-        self.assertEqual([engine(self.c, "KW.EXPIREAT", key, 1) for key in (self.a, self.b)], [1, 0])
+        for key in (self.a, self.b):
+            module_steps.release_with_expiry(self.c, key, 1)
         self.assertEqual(self.c("EXISTS", self.a, self.b), 0)
 
     def test_call_returns_the_raw_reply(self):
@@ -505,22 +544,25 @@ class Commands(ModuleTest):
             plain.ok("HELLO", resp)
             for command in (("ZSCORE", self.a, "m"), ("HGETALL", self.b), ("HMGET", self.b, "x", "f"), ("GET", self.a), ("PING",)):
                 plain(*command)
-                for name in ("KW.CALL", "KW.CALL_RO"):
+                for name in ("KW.STEP", "KW.STEP_RO"):
                     self.assertEqual(self.call(*command, resp=resp, name=name), plain.raw)
 
     def test_call_with_many_arguments_and_slots(self):
-        script = "redis.call('KW.ENTER') redis.call('SET', ARGV[1], 1) for i = 2, #ARGV do redis.call('KW.CALL', 2, ARGV[i]) end"
         keys = [self.other, self.cluster.key(0, n=2), self.b]
-        self.c.ok("EVAL", script, 0, self.a, *[encode("RPUSH", key, *range(20000)) for key in keys])
+        module_steps.run(self.c, module_steps.batch(self.a, *[encode("RPUSH", key, *range(20000)) for key in keys]))
         self.assertEqual([self.c("LLEN", key) for key in keys], [20000] * 3)
 
     def test_call_restrictions(self):
         for command in (("KEYS", "*"), ("MULTI",), ("EVAL", "return 1", 0), ("SUBSCRIBE", "c"), ("GET",), ("NOSUCH",), ("PING\0",),
-                        ("GET", self.cluster.key(1)), ("KW.CALL", 2, encode("PING"))):  # fmt: skip
-            self.assertRegex(self.call(*command), rb"^(\$\d+\r\n)?-[A-Z]+ [^\r]*\r\n", command)
+                        ("GET", self.cluster.key(1)), ("KW.SLOTS", 0), ("kw.step", ""), ("OBJECT|ENCODING", self.a)):  # fmt: skip
+            self.assertRegex(self.call(*command), rb"^-[A-Z]+ [^\r]*\r\n", command)
         self.assertRegex(self.call("MGET", self.a, self.other), b"^-CROSSSLOT ")
-        self.assertRegex(self.call("SET", self.a, 1, name="KW.CALL_RO"), b"^-ERR ")
-        self.assertError(self.c("EVAL_RO", CALL, 0, "KW.CALL", 2, encode("SET", self.a, 1)), "read-only")
+        self.assertRegex(self.call("SET", self.a, 1, name="KW.STEP_RO"), b"^-ERR ")
+        write = module_steps.pack(*module_steps.batch(self.a, encode("SET", self.a, 1)))
+        for name in ("KW.STEP", "KW.HOP"):
+            self.assertError(self.c("EVAL_RO", CALL, 0, name, write), "read-only")
+        self.assertError(module_steps.run(self.c, module_steps.request("lock", keys=[self.a]), "KW.STEP_RO"), "cannot update its locks")
+        self.assertError(self.c("EVAL", CALL, 0, "KW.CALL", self.a), "only the filter")
         self.assertIsNone(self.c("GET", self.a))
         self.assertIn(self.call("BLPOP", self.a, 0)[:2], (b"*-", b"-E"))
         self.assertEqual(self.call("XREAD", "BLOCK", 0, "STREAMS", self.a, "$"), b"*-1\r\n")
@@ -535,13 +577,18 @@ class Commands(ModuleTest):
         self.configure("maxmemory", 1)
         self.assertError(self.c("SET", self.a, 1), "^OOM")
         self.assertEqual(self.call("SET", self.a, 1), b"+OK\r\n")
-        self.assertEqual(engine(self.c, "KW.EXPIREAT", self.a, FAR_FUTURE_MS), 1)
+
+    def test_the_documented_rule_denies_every_command_that_affects_locks(self):
+        with open(os.path.join(harness.REPO, "docs/deploy/module.md")) as page:
+            rules = re.search(r"^ACL SETUSER reports (.*)", page.read(), re.M)[1].encode().split()
+        self.admin.ok("ACL", "SETUSER", "reports", *rules)
+        names = {info[0] for info in self.admin("COMMAND") if info[0].startswith(b"kw.") and b"admin" not in info[2]}
+        harmless = {b"kw.slots", b"kw.locked", b"kw.unleased", b"kw.collision", b"kw.call", b"kw.call_ro"}
+        self.assertEqual({name for name in names if b"-" + name not in rules}, harmless)
 
     def test_malformed_arguments(self):
         self.c.ok("SET", self.a, 1)
-        valid = [("KW.ENTER", 1, 0, 5), ("KW.REJECT", 5), ("KW.SLOTS", 0), ("KW.UNBLOCK", "SOURCE", self.a),
-                 ("KW.EXPIREAT", self.a, -1), ("KW.CALL", 2, encode("PING")), ("KW.CALL_RO", 3, encode("PING")),
-                 ("KW.RESERVE", 5, 1, 0), ("KW.QUEUE", "LEAVE", 1, self.a)]  # fmt: skip
+        valid = [("KW.ENTER", 1, 0, 5), ("KW.SLOTS", 0), ("KW.RESERVE", 5, 1, 0), ("KW.QUEUE", "LEAVE", 1, self.a)]
         for command in valid:
             prefix = () if command[0] in ("KW.RESERVE", "KW.QUEUE") else ("EVAL", CALL, 0)
             self.c.ok(*prefix, *command)
@@ -554,46 +601,64 @@ class Commands(ModuleTest):
             for position in (i for i in range(1, len(command)) if command[i] != self.a):
                 for bad in ("", "x", "-2", "1.5", " 1", "1\0", 2**63, 2**64):
                     self.assertError(self.c(*prefix, *command[:position], bad, *command[position + 1 :]), "^ERR ")
-        for command in (("KW.ENTER", 1, 0, 16384), ("KW.REJECT", 16384), ("KW.CALL", 1, encode("PING")), ("KW.CALL", 4, encode("PING"))):
-            self.assertError(self.c("EVAL", CALL, 0, *command), "out of range")
+        self.assertError(self.enter(1, 0, 16384), "out of range")
         self.assertError(self.c("KW.RESERVE", 16384, 1, 1), "out of range")
         for declared in ((), ("",), ("BLPOP",), ("NOSUCH", 1), ("BLMPOP", 0, 9, self.a, "LEFT"), ("XREAD", "BLOCK", 0, "STREAMS")):
             self.assertEqual(self.c("KW.BLOCKING", *declared), b"OK")
 
-    def batch(self, *frames):
-        """Returns the arguments of a step that runs the frames on this node alone."""
-        slot = harness.lock_hash(self.a)[: -len("locks")]
-        commands = [word for frame in frames for word in (slot, frame)]
-        return ["begin", "1-0-N-x", "writes", 1, 0, 2, slot, 1, self.a, 1, slot, 0, len(commands), *commands, ""]
-
-    def test_step_checks_permissions(self):
-        self.admin.ok("ACL", "SETUSER", "narrow", "on", "nopass", "~" + self.a, "+@all")
-        self.c = self.connect(user="narrow")
-        step = self.batch(encode("SET", self.a, 1), encode("SET", self.b, 1), encode("KW.STEP"))
-        self.assertRegex(b"".join(self.c.ok("KW.STEP_RO", *step)[1]), rb"^(-[^\r]*\r\n){3}$")
-        self.assertRegex(b"".join(self.c.ok("KW.STEP", *step)[1]), rb"^\+OK\r\n(-[^\r]*\r\n){2}$")
-        self.assertError(self.c("EVAL", CALL, 0, "KW.STEP", *step), "not allowed")
-        self.assertEqual(self.admin("MGET", self.a, self.b), [b"1", None])
-
-    def test_step_runs_no_command_of_a_module(self):
-        replies = self.c.ok("KW.STEP", *self.batch(encode("KW.SLOTS", 0), encode("PING"), encode("kw.slots", 0)))[1]
-        self.assertEqual([b"module's command" in reply for reply in replies], [True, False, True])
-
     def test_malformed_steps(self):
-        step = self.batch(encode("INCR", self.a))
-        broken = [step[:length] for length in range(len(step))] + [step + ["extra"]]
-        for position in (0, 3, 4, 5, 6, 7, 9, 10, 11, 12, 13):
-            broken += [[*step[:position], bad, *step[position + 1 :]] for bad in ("", "x" * 200, "-1", 2**63, 2**64)]
-        for bad in broken + [[step[0], name, *step[2:]] for name in ("", "a b", "x" * 81)]:
-            self.assertError(self.c("KW.STEP", *bad), "invalid step")
-        self.assertEqual(self.c("KW.STEP", *step), [b"OK", [b":1\r\n"]])
+        batch, hop = module_steps.batch(self.a, encode("INCR", self.a)), module_steps.hop(self.a, encode("INCR", self.a))
+        broken = [step[:length] for step in (batch, hop) for length in range(len(step))] + [batch + ["extra"], hop + ["extra"]]
+        for step, positions in ((batch, (0, 3, 4, 5, 6, 7, 8, 9, 10)), (hop, (9, 12, 13, 15, 19))):
+            broken += [[*step[:at], bad, *step[at + 1 :]] for at in positions for bad in ("", "x" * 200, "-1", 2**63, 2**64)]
+        broken += [[batch[0], name, *batch[2:]] for name in ("", "a b", "x" * 81)] + [[*batch[:2], "unknown ", *batch[3:]]]
+        for bad in broken:
+            self.assertError(module_steps.run(self.c, bad), "invalid step")
+        self.assertEqual(module_steps.run(self.c, batch), [b"OK", b":1\r\n"])
+
+    def test_malformed_journals(self):
+        def entry(reply):
+            return struct.pack("<4I", 4, 1, 0, len(reply)) + reply
+
+        module_steps.run(self.c, module_steps.request("lock", keys=[self.a]))
+        segments = [entry(b":1\r\n")[:length] for length in range(1, 20)]
+        segments += map(entry, (b"", b"*2\r\n:1\r\n", b"$9\r\nx\r\n", b"?\r\n", b"*1\r\n" * 1000 + b":1\r\n", b"%%%d\r\n" % 2**62))
+        for segment in segments:
+            self.assertError(module_steps.run(self.c, module_steps.hop(self.a, encode("INCR", self.a), segments=[segment])), "invalid step")
+        self.assertIsNone(engine(self.c, "GET", self.a))
 
     def test_malformed_frames(self):
         frame = encode("SET", self.a, "value")
-        frames = [frame[:length] for length in range(len(frame))] + [frame + b"x", frame + frame, b"*0\r\n", b"*-1\r\n", b"PING\r\n"]
+        frames = [frame[:length] for length in range(1, len(frame))] + [frame + b"x", frame + frame, b"*0\r\n", b"*-1\r\n"]
         frames += [b"*%d\r\n$1\r\nx\r\n" % 2**30, b"*1\r\n$%d\r\nx\r\n" % (2**64 - 1), b"*1\r\n$-1\r\n\r\n", b"*1\r\n:1234\r\n"]
-        for bad in frames:
-            self.assertError(engine(self.c, "KW.CALL", 2, bad), "invalid frame")
+        self.assertEqual(module_steps.run(self.c, module_steps.batch(self.a, *frames))[1:], [b"-ERR invalid frame\r\n"] * len(frames))
+
+    def forwarded(self):
+        """Returns a request with which a script makes the rest of its own calls those of a hop."""
+        program = [1024, "", "s", 1, "", 2, "digest", "", 0, "", "", 0]
+        return module_steps.pack(*module_steps.request("forwarded", *program, home=self.slot))
+
+    def test_the_calls_of_a_hop_check_permissions(self):
+        self.admin.ok("ACL", "SETUSER", "narrow", "on", "nopass", "~" + self.a, "~keyway:*", "+@all", "-incr")
+        script = "redis.call('KW.HOP', ARGV[1]) return {redis.pcall(unpack(ARGV, 2))}"
+        for command, is_allowed in ((("SET", self.a, 1), True), (("INCR", self.a), False), (("SET", self.b, 1), False),
+                                    (("MSET", self.a, 1, self.other, 1), False), (("RENAME", self.a, self.other), False)):  # fmt: skip
+            reply = self.connect(user="narrow")("EVAL", script, 0, self.forwarded(), *command)[0]
+            self.assertEqual(not isinstance(reply, ReplyError), is_allowed, command)
+        self.assertEqual([self.admin("GET", key) for key in (self.a, self.b, self.other)], [b"1", None, None])
+
+    def test_a_hop_ends_with_its_script(self):
+        """A script that is killed never resumes its hop. Other clients can connect and stop it in the meantime."""
+        self.configure("busy-reply-threshold", 10)
+        busy = self.connect()
+        busy.cmd("EVAL", "redis.call('KW.HOP', ARGV[1]) while true do redis.call('GET', ARGV[2]) end", 0, self.forwarded(), self.a)
+        busy.cmd("GET", self.a)
+        wait_until(lambda: isinstance(self.c("PING"), ReplyError))
+        self.assertError(self.c("SET", self.a, 1), "^BUSY")
+        self.admin.ok("SCRIPT", "KILL")
+        self.assertError(busy.read(), "killed")
+        self.assertIsNone(busy.read())
+        self.assertEqual(self.c("EVAL", CALL, 0, "KW.ENTER"), b"OK")
 
 
 class Replication(ModuleTest):
@@ -616,19 +681,20 @@ class Replication(ModuleTest):
         self.c = self.connect()
 
     def test_a_replica_applies_everything_and_enforces_once_promoted(self):
-        lock(self.c, self.a)
-        for command in (("KW.CALL", 2, encode("SADD", self.a, 1, 2)), ("KW.CALL", 2, encode("SPOP", self.a)), ("SET", self.b, 1, "EX", 999),
-                        ("KW.EXPIREAT", self.a, FAR_FUTURE_MS), ("KW.EXPIREAT", self.b, -1)):  # fmt: skip
-            self.assertNotIsInstance(engine(self.c, *command), ReplyError)
+        self.c.ok("SET", self.b, 1, "EX", 50)
+        module_steps.run(self.c, module_steps.batch(self.a, encode("SADD", self.a, 1, 2), encode("SPOP", self.a)))
+        module_steps.release_with_expiry(self.c, self.a, FAR_FUTURE_MS)
+        module_steps.run(self.c, module_steps.request("lock", keys=[self.a]))
+        self.assertEqual(module_steps.run(self.c, module_steps.hop(self.a, encode("GET", self.b))), [b"OK"])
         self.synchronize()
         reader = self.connect(self.replica)
         reader.ok("READONLY")
         self.assertEqual(reader("SMEMBERS", self.a), engine(self.c, "SMEMBERS", self.a))
         self.assertEqual([reader("PEXPIRETIME", key) for key in (self.a, self.b)], [FAR_FUTURE_MS, -1])
-        self.assertEqual(reader("EVAL_RO", CALL, 0, "KW.CALL_RO", 2, encode("GET", self.b)), b"$1\r\n1\r\n")
+        self.assertEqual(module_steps.run(reader, module_steps.batch(self.a, encode("GET", self.b)), "KW.STEP_RO")[1], b"$1\r\n1\r\n")
         self.assertEqual(reader("KW.SLOTS", 0), [])
         self.promote()
-        self.assertEnforces(self.node, self.a, self.b)
+        self.assertEnforces(self.node, self.b, self.b + "free")
 
     def test_full_resynchronization(self):
         for mode in ("swapdb", "disabled"):
@@ -654,11 +720,11 @@ class Restart(unittest.TestCase):
     def check(self, config, save):
         with Server(config=config, module="instrumented") as server:
             with server.client() as client:
-                lock(client, "{t}a")
+                module_steps.run(client, module_steps.batch("{t}a", encode("SET", "{t}a", "written")))
+                module_steps.release_with_expiry(client, "{t}a", FAR_FUTURE_MS)
+                module_steps.run(client, module_steps.request("lock", keys=["{t}a"]))
                 lock(client, "{u}a")
                 unlock(client, "{u}a")
-                engine(client, "KW.CALL", 2, encode("SET", "{t}a", "written"))
-                engine(client, "KW.EXPIREAT", "{t}a", FAR_FUTURE_MS)
                 client.ok(*save)
             with server.restart().client() as client:
                 self.assertIsNotNone(rejection_number(client("GET", "{t}a")))
@@ -738,17 +804,14 @@ class AtomicMigration(ModuleTest):
         try:
             lock(self.c, late)
             unlock(self.c, released)
-            # One script alternates between slots, because the server must attribute each effect to the right one.
-            script = """
-                redis.call('KW.ENTER')
-                for i = 2, #ARGV, 3 do
-                    redis.call('INCR', ARGV[1])
-                    redis.call(ARGV[i], ARGV[i + 1], ARGV[i + 2])
-                end"""
-            self.c.ok("EVAL", script, 0, staying,
-                      "KW.CALL", 2, encode("RPUSH", a, "stream"), "KW.CALL", 2, encode("HSET", record, "stream", 1),
-                      "KW.CALL", 2, encode("SET", late, "stream"), "KW.EXPIREAT", a, FAR_FUTURE_MS, "KW.EXPIREAT", b, -1)  # fmt: skip
-            self.c.ok("EVAL", script, 0, a + "count", "KW.CALL", 2, encode("SET", staying, "stays"), "KW.EXPIREAT", staying, FAR_FUTURE_MS)
+            # One step alternates between slots, because the server must attribute each effect to the right one.
+            writes = [("RPUSH", a, "stream"), ("HSET", record, "stream", 1), ("SET", late, "stream"), ("PEXPIREAT", a, FAR_FUTURE_MS),
+                      ("SET", a + "count", 2), ("PERSIST", b)]  # fmt: skip
+            frames = [encode(*command) for write in writes for command in (write, ("SET", staying, "stays"))]
+            self.assertEqual(module_steps.run(self.c, module_steps.batch(staying, *frames))[0], b"OK")
+            # It also writes through the module API, without a command.
+            module_steps.run(self.c, module_steps.request("lock", keys=[staying, released]))
+            module_steps.run(self.c, module_steps.request("release", slots=[slot_of(staying), slot_of(released)]))
             self.c.ok("INCR", b)
         finally:
             target.thaw()
@@ -773,7 +836,8 @@ class AtomicMigration(ModuleTest):
             self.assertEqual(engine(client, "LRANGE", a, 0, -1), [b"snapshot", b"stream"])
             self.assertEqual(sorted(engine(client, "HKEYS", record)), [b"snapshot", b"stream"])
             self.assertEqual([engine(client, "GET", key) for key in (late, b, a + "count")], [b"stream", b"1", b"2"])
-            self.assertEqual([engine(client, "KW.CALL", 2, encode("PEXPIRETIME", key)) for key in (a, b)], [b":%d\r\n" % FAR_FUTURE_MS, b":-1\r\n"])
+            self.assertEqual(
+                module_steps.run(client, module_steps.batch(a, *[encode("PEXPIRETIME", key) for key in (a, b)]))[1:], [b":%d\r\n" % FAR_FUTURE_MS, b":-1\r\n"])
             self.assertEqual(client("CLUSTER", "COUNTKEYSINSLOT", slot_of(staying)), 0)
 
         check(target)

@@ -18,6 +18,8 @@
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
 #include "lua/rewrite/keyspace_preamble.h"
+#include "lua/script/parse.h"
+#include "module/names.h"
 
 static struct kw_families *parse_families(const char *lines) {
     char reason[160] = "";
@@ -274,7 +276,11 @@ static void test_scripts_use_the_same_mapping(void **state) {
                                      "function u(k) found = k return redis.call('randomkey') end";
         kw_str_append_text(&text, "KEYS, ARGV, redis = {}, {}, {pcall = function(_, k) return k or found end} "
                                   "redis.call = redis.pcall ");
-        kw_keyspace_preamble_add(script, sizeof(script) - 1, &(struct kw_namespace){.families = families}, &text);
+        struct kw_script_facts facts;
+        kw_script_facts_init(&facts, kw_arg_of(script), false);
+        kw_keyspace_append_for_lua(&(struct kw_namespace){.families = families}, &facts, kw_arg_of(script), false,
+                                   &text);
+        kw_script_facts_deinit(&facts);
         if (luaL_dostring(lua, text.data)) fail_msg("%s", lua_tostring(lua, -1));
         for (size_t i = 0; i < NAMES; i++) {
             char name[MAX_NAME_LEN], stored[MAX_NAME_LEN + 2];
@@ -304,6 +310,33 @@ static void test_scripts_use_the_same_mapping(void **state) {
     }
 }
 
+static void test_the_module_uses_the_same_mapping(void **state) {
+    (void)state;
+    size_t checked = 0;
+    for (size_t s = 0; s < sizeof(configs) / sizeof(configs[0]); s++) {
+        struct kw_families *families = parse_families(configs[s]);
+        struct kw_arg rule = kw_families_rule(families);
+        checked += rule.data != NULL;
+        if (rule.data) (void)kw_arg_cut(&rule, ':');
+        for (size_t i = 0; rule.data && i < NAMES; i++) {
+            char name[MAX_NAME_LEN], stored[MAX_NAME_LEN + 2], got[MAX_NAME_LEN + 2];
+            size_t len = nth_name(i, name), size = 0;
+            enum kw_family_match fit = kw_families_classify(families, name, len);
+            kw_name_result result = kw_name_store((kw_text){rule.data, rule.len}, (kw_text){name, len}, got, &size);
+            if (fit == KW_FAMILY_TAG_MISSING) continue; /* scripts may use untagged names */
+            if (result != (fit == KW_FAMILY_COLLISION ? KW_NAME_COLLIDES
+                           : fit == KW_FAMILY_TAGGED  ? KW_NAME_CHANGED
+                                                      : KW_NAME_UNCHANGED))
+                fail_msg("%s: %.*s: %d", configs[s], (int)len, name, (int)result);
+            if (result != KW_NAME_CHANGED) continue;
+            assert_int_equal(size, kw_families_store(families, name, len, stored));
+            assert_memory_equal(got, stored, size);
+        }
+        kw_families_free(families);
+    }
+    assert_true(checked >= 4);
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_patterns),
@@ -314,6 +347,7 @@ int main(void) {
         cmocka_unit_test(test_preexisting_keys_have_no_client_name),
         cmocka_unit_test(test_stored_names_do_not_collide),
         cmocka_unit_test(test_scripts_use_the_same_mapping),
+        cmocka_unit_test(test_the_module_uses_the_same_mapping),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

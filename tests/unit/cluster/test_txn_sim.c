@@ -1,5 +1,5 @@
 /*
- * Runs real coordinators, hop scripts and module steps against the model nodes in txn_sim/model.lua, under a fake
+ * Runs real coordinators, module steps and the hop script against the model nodes in txn_sim/model.lua, under a fake
  * clock. Steps are lost, or arrive after their own retry. Coordinators crash and stall, primaries fail over and lose
  * unreplicated writes, and slots migrate. Every transaction must run exactly once or not at all, in a serializable
  * order, and leave nothing behind. Each mutation removes one rule of the protocol, and must cause a violation.
@@ -24,8 +24,9 @@
 #include "cluster/catalog/command.h"
 #include "cluster/slot.h"
 #include "cluster/txn/coordinator.h"
-#include "lua/registry/profile.h"
 #include "lua/registry/scripts.h"
+#include "lua/script/script.h"
+#include "module/api.h"
 #include "module/steps.h"
 
 enum { SHARDS = 3, KEYS = 5, PROXIES = 2, TRANSACTIONS = 8, MAX_RUNS = 64, MAX_MESSAGES = 256 };
@@ -39,7 +40,7 @@ static const char *const keys[KEYS] = {"p:{a}1", "q:{a}2", "p:{b}1", "p:{c}1", "
 #define WRITE_SCRIPT                                                                                                   \
     "redis.call('APPEND', KEYS[1], ARGV[1]) "                                                                          \
     "local reply = redis.pcall('APPEND', KEYS[2] or ARGV[2], ARGV[1]) "                                                \
-    "if ARGV[1] % 3 == 0 then math.random() end " /* leaves the fast path */                                           \
+    "if ARGV[1] % 3 == 0 then math.random() end " /* is journaled too */                                               \
     "return redis.call('APPEND', KEYS[1], (type(reply) == 'table' and '-' or '') .. ARGV[1])"
 /* Finishes on its home shard. */
 #define HOME_READ_SCRIPT "return redis.call('GET', KEYS[1]) or ''"
@@ -71,6 +72,7 @@ struct message {
     struct run *run; /* NULL if the step was already reported as lost */
     struct kw_txn_call *call;
     char sha1[KW_SHA1_HEX + 1];
+    const char *command;
     struct kw_str args, reply; /* an empty reply means that it was lost */
     unsigned shard;
 };
@@ -90,7 +92,7 @@ static struct { unsigned steps, recoveries, deadlocks; } totals;
 static enum sabotage { NONE, HOME_RELEASED_LAST, NO_WAIT, NO_BARRIER } sabotage;
 static lua_State *lua;
 static struct kw_scripts *scripts;
-static struct kw_script_profiles profiles;
+static struct kw_script_cache *cache;
 static unsigned used_slots[KEYS + 1]; /* of the keys and the tokens */
 static bool tracing;
 
@@ -136,72 +138,107 @@ static int lua_now_ms(lua_State *state) {
     return 1;
 }
 
-static int lua_xor4(lua_State *state) {
-    const char *a = lua_tostring(state, 1), *b = lua_tostring(state, 2), *c = lua_tostring(state, 3);
-    char result[4];
-    for (size_t i = 0; i < sizeof(result); i++) result[i] = (char)(a[i] ^ b[i] ^ c[i]);
-    lua_pushlstring(state, result, sizeof(result));
-    return 1;
-}
+/* ---- The server functions of the module's steps. The model has no reservations, pauses, expiry or memory limit. */
 
-/* ---- The server functions of the module's steps. The model has no reservations, pauses or memory limit. */
-
+rm_api rm = {.Alloc = malloc, .Free = free};
 static struct kw_str step_reply;
+static kw_step *paused_step;
 
-/* Returns the result of the model's function on the stack, which keeps it until the step ends. */
-static kw_text call_server(const kw_text *argv, size_t argc) {
+static kw_text server_call(kw_arena *arena, kw_list argv, unsigned flags KW_UNUSED) {
     kw_text result;
-    luaL_checkstack(lua, (int)argc + 2, NULL);
-    for (size_t i = 0; i < argc; i++) lua_pushlstring(lua, argv[i].bytes, argv[i].length);
-    lua_call(lua, (int)argc, 1);
+    luaL_checkstack(lua, (int)argv.count + 1, NULL);
+    lua_getglobal(lua, "server_call");
+    for (size_t i = 0; i < argv.count; i++) lua_pushlstring(lua, argv.items[i].bytes, argv.items[i].length);
+    lua_call(lua, (int)argv.count, 1);
     result.bytes = lua_tolstring(lua, -1, &result.length);
+    result = kw_arena_copy(arena, result);
+    lua_pop(lua, 1);
     return result;
 }
 
-static kw_text server_call(const kw_text *argv, size_t argc) {
-    lua_getglobal(lua, "step_call");
-    return call_server(argv, argc);
+static long long call_for_integer(kw_list argv) {
+    kw_arena arena = {0};
+    long long integer = kw_reply_head(server_call(&arena, argv, 0)).integer;
+    kw_arena_clear(&arena);
+    return integer;
 }
 
-static void server_run(kw_text frame, int resp KW_UNUSED, bool writes KW_UNUSED) {
-    lua_getglobal(lua, "step_run");
-    kw_text reply = call_server(&frame, 1);
-    kw_str_resp_bulk(&step_reply, reply.bytes, reply.length);
+static const kw_command_info *server_describe(kw_list argv) {
+    static const kw_command_info commands[] = {
+        {.name = {"get", 3}, .arity = 2, .first_key = 1, .last_key = 1, .key_step = 1},
+        {.name = {"append", 6}, .arity = 3, .first_key = 1, .last_key = 1, .key_step = 1, .writes = true},
+        {.name = {"echo", 4}, .arity = 2}};
+    const kw_command_info *command = commands;
+    while (!kw_text_is(argv.items[0], command->name.bytes)) assert_true(++command < commands + KW_ARRAY_LEN(commands));
+    return command;
 }
 
-static kw_text server_lock_hash(int slot) {
-    static struct kw_str name;
-    kw_str_clear(&name);
-    for (unsigned i = 0; i <= KEYS && !name.len; i++) {
-        if (slot == (int)used_slots[i]) kw_txn_append_lock_hash(&name, (unsigned)slot);
+static kw_text server_get_field(kw_arena *arena, kw_text hash, kw_text field) {
+    kw_token value = kw_reply_head(server_call(arena, KW_LIST(KW_TEXT("HGET"), hash, field), 0));
+    return value.type == '$' ? value.text : (kw_text){0};
+}
+
+static kw_list server_get_fields(kw_arena *arena, kw_text hash) {
+    return kw_reply_strings(arena, server_call(arena, KW_LIST(KW_TEXT("HGETALL"), hash), 0));
+}
+
+static bool server_set_fields(kw_text hash, kw_list pairs) {
+    for (const kw_text *pair = pairs.items; pair < pairs.items + pairs.count; pair += 2) {
+        (void)call_for_integer(pair[1].bytes ? KW_LIST(KW_TEXT("HSET"), hash, pair[0], pair[1])
+                                             : KW_LIST(KW_TEXT("HDEL"), hash, pair[0]));
     }
-    return (kw_text){name.data, name.len};
+    return true;
+}
+
+static bool server_has_locks(int slot) {
+    for (unsigned i = 0; i <= KEYS; i++) {
+        if (slot == (int)used_slots[i]) return true;
+    }
+    return false;
 }
 
 /* clang-format off */
-static kw_text server_check_memory(kw_text key KW_UNUSED) { return (kw_text){"", 0}; }
+static bool server_remove(kw_text key) { return call_for_integer(KW_LIST(KW_TEXT("UNLINK"), key)) == 0; }
+static long long server_get_expiry(kw_text key) { return call_for_integer(KW_LIST(KW_TEXT("PTTL"), key)); }
+static bool server_unblock(kw_text key KW_UNUSED, bool as_destination KW_UNUSED) { return true; }
+static kw_text server_check_memory(kw_arena *arena KW_UNUSED, int slot KW_UNUSED) { return KW_TEXT(""); }
 static const char *server_obstacle(bool reserved KW_UNUSED) { return NULL; }
-static void server_unblock(kw_text key KW_UNUSED) {}
 static void server_reserve(int slot KW_UNUSED, uint64_t since_ms KW_UNUSED, uint64_t ttl_ms KW_UNUSED) {}
 static bool server_is_reserved(int slot KW_UNUSED, uint64_t since_ms KW_UNUSED) { return false; }
-static long long server_now_ms(void) { return now().wall_ms; }
-static void server_reply_array(size_t length) { kw_str_resp_array(&step_reply, length); }
-static void server_reply_text(kw_text text) { kw_str_resp_bulk(&step_reply, text.bytes, text.length); }
-static void server_reply_integer(long long number) { kw_str_printf(&step_reply, ":%lld\r\n", number); }
-static void server_reply_error(const char *text) { kw_str_resp_error(&step_reply, "%s", text); }
+static long long server_now_ms(void) { return call_for_integer(KW_LIST(KW_TEXT("NOW"))); }
+static void server_reply(kw_text reply) { kw_str_append(&step_reply, reply.bytes, reply.length); }
+static void server_reply_string(kw_text text) { kw_str_resp_bulk(&step_reply, text.bytes, text.length); }
 /* clang-format on */
 
-/* Runs a step of the module with the given arguments, and returns its reply in RESP. */
-static int lua_run_step(lua_State *state) {
-    static const kw_step_server server = {
-        server_call,       server_run,           server_check_memory, server_obstacle, server_lock_hash,
-        server_unblock,    server_reserve,       server_is_reserved,  server_now_ms,   server_reply_array,
-        server_reply_text, server_reply_integer, server_reply_error};
-    kw_text argv[64];
-    size_t argc = (size_t)lua_gettop(state);
-    assert_true(argc <= KW_ARRAY_LEN(argv));
-    for (size_t i = 0; i < argc; i++) argv[i].bytes = lua_tolstring(state, (int)i + 1, &argv[i].length);
-    kw_step_run(&server, argv, argc);
+/* Runs a command of a script or a coordinator in the module, and returns its reply in RESP. */
+static int lua_run_in_module(lua_State *state) {
+    static const kw_step_server server = {.call = server_call,
+                                          .describe = server_describe,
+                                          .get_field = server_get_field,
+                                          .get_fields = server_get_fields,
+                                          .set_fields = server_set_fields,
+                                          .remove = server_remove,
+                                          .has_locks = server_has_locks,
+                                          .get_expiry = server_get_expiry,
+                                          .unblock = server_unblock,
+                                          .check_memory = server_check_memory,
+                                          .obstacle = server_obstacle,
+                                          .reserve = server_reserve,
+                                          .is_reserved = server_is_reserved,
+                                          .now_ms = server_now_ms,
+                                          .reply = server_reply,
+                                          .reply_string = server_reply_string};
+    kw_text argv[8];
+    size_t argc = (size_t)lua_gettop(state) - 1;
+    assert_in_range(argc, 2, KW_ARRAY_LEN(argv));
+    for (size_t i = 0; i < argc; i++) argv[i].bytes = lua_tolstring(state, (int)i + 2, &argv[i].length);
+    if (!paused_step) {
+        paused_step = kw_step_start(&server, argv[1], lua_toboolean(state, 1) ? KW_TEXT("secret") : KW_TEXT(""));
+    } else if (kw_text_is(argv[1], "secret")) {
+        paused_step = kw_step_resume(paused_step, (kw_list){argv + 2, argc - 2});
+    } else {
+        kw_step_call(paused_step, (kw_list){argv, argc}, 2);
+    }
     lua_pushlstring(state, step_reply.data, step_reply.len);
     kw_str_deinit(&step_reply);
     return 1;
@@ -212,7 +249,7 @@ static int lua_run_step(lua_State *state) {
 /* The stack indexes of the model and of the results of its last call. */
 enum { MODEL = 1, RESULT, SECOND_RESULT };
 
-/* Calls a function of the model. `types` has an 's' for each string argument and a 'u' for each unsigned one. */
+/* Calls a function of the model. `types` has an 's' for each string, a 'b' for a kw_str and a 'u' for an unsigned. */
 static void call_model(const char *name, const char *types, ...) {
     va_list args;
     va_start(args, types);
@@ -220,6 +257,8 @@ static void call_model(const char *name, const char *types, ...) {
     lua_getfield(lua, MODEL, name);
     for (const char *type = types; *type; type++) {
         if (*type == 's') lua_pushstring(lua, va_arg(args, const char *));
+        const struct kw_str *bytes = *type == 'b' ? va_arg(args, const struct kw_str *) : NULL;
+        if (bytes) lua_pushlstring(lua, bytes->data, bytes->len);
         if (*type == 'u') lua_pushinteger(lua, va_arg(args, unsigned));
     }
     va_end(args);
@@ -228,31 +267,25 @@ static void call_model(const char *name, const char *types, ...) {
 
 /* Returns the runtime with the script embedded, which a proxy uses once the script has run twice. */
 static struct kw_txn_script *runtime_of(const char *source) {
-    struct kw_arg text = arg_of(source);
-    struct kw_script_profile *profile = kw_script_profile_of_text(&profiles, scripts, &text);
-    profile->tagged.runs = 2;
-    return kw_script_profile_runtime(&profiles, profile, scripts);
+    struct kw_script *script = kw_script_of_text(cache, arg_of(source));
+    script->profile.tagged.runs = 2;
+    return kw_script_runtime(cache, script);
 }
 
-/* Loads the hop scripts, with `old` replaced by `new`. If `old` is NULL, `new` goes to model.intercept() instead. */
-static void open_model(const char *old, const char *new) {
+/* Loads the hop scripts. `mutation` goes to model.intercept(). */
+static void open_model(const char *mutation) {
     lua = luaL_newstate();
     luaL_openlibs(lua);
     lua_register(lua, "slot_of", lua_slot_of);
     lua_register(lua, "shard_of", lua_shard_of);
     lua_register(lua, "now_ms", lua_now_ms);
-    lua_register(lua, "xor4", lua_xor4);
-    lua_register(lua, "run_step", lua_run_step);
+    lua_register(lua, "run_in_module", lua_run_in_module);
     if (luaL_dofile(lua, "tests/unit/cluster/txn_sim/model.lua")) fail_msg("%s", lua_tostring(lua, -1));
-    if (!old) {
-        call_model("intercept", "s", new);
-        old = new = "";
-    }
-    call_model("load", "ssss", kw_txn_hop_script()->sha1, kw_txn_hop_script()->text.data, old, new);
-    if (!lua_toboolean(lua, RESULT)) fail_msg("The hop script does not contain: %s", old);
+    call_model("intercept", "s", mutation);
+    call_model("load", "ss", kw_txn_hop_script()->sha1, kw_txn_hop_script()->text.data);
     static const char *const sources[] = {WRITE_SCRIPT, READ_SCRIPT, HOME_READ_SCRIPT};
     for (size_t i = 0; i < KW_ARRAY_LEN(sources); i++) {
-        call_model("load", "ssss", runtime_of(sources[i])->sha1, runtime_of(sources[i])->text.data, old, new);
+        call_model("load", "ss", runtime_of(sources[i])->sha1, runtime_of(sources[i])->text.data);
     }
 }
 
@@ -321,7 +354,7 @@ static void start_client(struct client *client) {
         add_append(&program, client->second, entry);
         add_append(&program, client->first, entry);
         add_append(&program, keys[random_below(KEYS)], ""); /* a third key, which can be the only remote one */
-        program.needs_hops = random_below(4) == 0;          /* as after an attempt without locks */
+        program.needs_hops = random_below(4) == 0;          /* as with an emulated command */
     } else {
         add_script(&program, client, entry);
     }
@@ -342,21 +375,22 @@ static struct message *new_message(void) {
 /* Sends the message's step without reporting its outcome. */
 static void send_late(const struct message *message, unsigned max_delay_us) {
     struct message *late = new_message();
-    *late = (struct message){TO_NODE, after(max_delay_us), .shard = message->shard};
+    *late = (struct message){TO_NODE, after(max_delay_us), .command = message->command, .shard = message->shard};
     memcpy(late->sha1, message->sha1, sizeof(late->sha1));
     kw_str_append(&late->args, message->args.data, message->args.len);
 }
 
 static void send_call(struct run *run, struct kw_txn_call *call) {
     struct message *message = new_message();
-    *message = (struct message){TO_NODE, after(2 * MS), run, call, .shard = world.known_owner[call->slot]};
+    *message = (struct message){
+        TO_NODE, after(2 * MS), run, call, .command = call->command, .shard = world.known_owner[call->slot]};
     if (call->script) memcpy(message->sha1, call->script->sha1, sizeof(message->sha1));
-    kw_str_append(&message->args, call->args.data ? call->args.data : "", call->args.len);
+    kw_str_append(&message->args, call->request.data ? call->request.data : "", call->request.len);
     run->outstanding++;
-    world.hops_forever |= call->args.len > MAX_STEP_BYTES;
+    world.hops_forever |= call->request.len > MAX_STEP_BYTES;
     if (sabotage == HOME_RELEASED_LAST && strstr(message->args.data, "home_first")) {
         send_late(message, 1500 * MS);
-        kw_str_append_text(&message->reply, "*1\r\n$2\r\nOK\r\n");
+        kw_str_resp_text(&message->reply, "$2\r\nOK\r\n");
         message->stage = TO_PROXY;
     } else if (strstr(message->args.data, "takes_lock") && fault_occurs(10)) {
         send_late(message, 200 * MS); /* before the deadline, so that only a tombstone can stop it */
@@ -434,9 +468,10 @@ static void watch_keys(const struct run *run, const struct kw_txn_call *call) {
     }
 }
 
-static void trace(const char *label, const char *resp) {
+static void trace(const char *label, const struct kw_str *resp) {
     printf(" %s", label);
-    for (const char *line = resp; *line; line += strcspn(line, "\n") + 1) {
+    for (const char *line = resp->data, *end = line + resp->len, *next; line < end; line = next + 1) {
+        next = memchr(line, '\n', (size_t)(end - line));
         if (*line != '$' && *line != '*') printf(" %.*s", (int)(strcspn(line, "\r") % 40), line);
     }
 }
@@ -449,8 +484,9 @@ static void execute(struct message *message) {
         if (lua_toboolean(lua, RESULT)) kw_str_resp_simple(&message->reply, "OK");
     } else {
         if (call) watch_keys(message->run, call);
-        call_model("run", "uss", message->shard, message->sha1, message->args.data);
-        kw_str_append_text(&message->reply, lua_tostring(lua, RESULT));
+        call_model("run", "usbs", message->shard, message->sha1, &message->args, message->command);
+        assert_null(paused_step);
+        kw_str_append(&message->reply, lua_tostring(lua, RESULT), lua_objlen(lua, RESULT));
         /* Without a barrier, WAIT returns at once after a step that has written nothing. */
         bool has_barrier = call && call->needs_barrier && sabotage != NO_BARRIER;
         waits = call && call->replicate && sabotage != NO_WAIT && (has_barrier || lua_toboolean(lua, SECOND_RESULT));
@@ -458,8 +494,8 @@ static void execute(struct message *message) {
         totals.deadlocks += strstr(message->args.data, "deadlocked") != NULL;
         if (tracing) {
             printf("%9.3f run%u shard %u", (double)world.now_us / MS, call ? message->run->number : 0, message->shard);
-            trace(":", message->args.data);
-            trace("=>", message->reply.data);
+            trace(":", &message->args);
+            trace("=>", &message->reply);
             printf("\n");
         }
     }
@@ -610,7 +646,7 @@ static unsigned first_seed = 1, seed_count = SEEDS;
 
 static void test_transactions_are_atomic_and_isolated(void **state) {
     (void)state;
-    open_model("", "");
+    open_model("");
     for (unsigned seed = first_seed; seed < first_seed + seed_count; seed++) {
         const char *violation = simulate(seed);
         if (violation) fail_msg("Seed %u: %s", seed, violation);
@@ -622,42 +658,44 @@ static void test_transactions_are_atomic_and_isolated(void **state) {
 
 static void test_every_rule_is_needed(void **state) {
     static const struct {
-        const char *rule, *old, *new;
+        const char *rule, *code;
         enum sabotage sabotage;
     } mutations[] = {
-        {"a lock step respects locks", NULL, "if step == 'lock' and name == 'HGET' then return false end", NONE},
-        {"a batch respects locks", NULL, "if step == 'begin' and name == 'HGET' then return false end", NONE},
-        {"a first hop respects locks", "if owner and owner ~= request.id then\nreturn { 'CONFLICT'",
-         "if false then\nreturn { 'CONFLICT'", NONE},
-        {"locks on undeclared keys are respected", "owner, detail = lock_of(slot, key)\nend", "owner = nil end", NONE},
-        {"a hop returns its stored result", "if stored then", "if false then", NONE},
-        {"a hop needs its lock", "or not request.takes_lock or check_deadline(entry_slot)", "", NONE},
-        {"a hop locks only a free key", "(owner or not request.takes_lock", "(not request.takes_lock", NONE},
-        {"a tombstone stops a hop that locks its own key", NULL,
-         "if step == 'acquire' and name == 'SET' then return 0 end", NONE},
-        {"an attempt without locks stops before it writes", "hop.watched or request.tries_home", "hop.watched", NONE},
-        {"the fast path replays the journal", "if past[at + 1] then", "if false then", NONE},
-        {"the runtime replays the fast path's calls", "if at and direct_log[at + 1] then", "if false then", NONE},
-        {"a batch is applied only under its locks", NULL, "if step == 'apply' and name == 'HGET' then return id end",
+        {"a lock step respects locks", "if step == 'lock' and is_lock then return false end", NONE},
+        {"a batch respects locks", "if step == 'begin' and is_lock then return false end", NONE},
+        {"a first hop respects locks", "if step == 'first' and is_lock then return false end", NONE},
+        {"locks on undeclared keys are respected",
+         "if step == 'hop' and is_foreign and argument ~= request[9] then return false end", NONE},
+        {"a hop returns its stored result", "if step == 'hop' and name == 'HGET' and not is_lock then return false end",
          NONE},
-        {"an aborted transaction never commits", "return { 'LATE', now }", "", NONE},
-        {"a tombstone stops a batch", NULL, "if name == 'MEMORY' and argument:find('ended:') then return false end",
+        {"a hop needs its lock", "if step == 'hop' and is_lock and not value then return id end", NONE},
+        {"a hop locks only a free key",
+         "if step == 'hop' and is_foreign and argument == request[9] then return false end", NONE},
+        {"a tombstone stops a hop that locks its own key", "if step == 'acquire' and name == 'SET' then return 0 end",
          NONE},
-        {"a tombstone stops a commit before the deadline", "or call('MEMORY', 'USAGE', slot .. 'ended:'",
-         "or false and call('MEMORY', 'USAGE', slot .. 'ended:'", NONE},
-        {"a takeover leaves a tombstone", NULL,
+        {"an attempt without locks stops before it writes", "request[3] = request[3]:gsub('tries_home ', '')", NONE},
+        {"a hop replays the journal",
+         "if name == 'START' and request[#request - 1] == '1' and step == 'hop' then request[#request] = '' end", NONE},
+        {"a batch is applied only under its locks", "if step == 'apply' and is_lock then return id end", NONE},
+        {"an aborted transaction never commits",
+         "if step == 'first' and (name == 'PTTL' or name == 'NOW') then return -2 end", NONE},
+        {"a tombstone stops a batch", "if step == 'begin' and name == 'PTTL' then return -2 end", NONE},
+        {"a tombstone stops a commit before the deadline", "if step == 'first' and name == 'PTTL' then return -2 end",
+         NONE},
+        {"a takeover leaves a tombstone",
          "if step == 'resolve' and name == 'SET' and argument == 'GONE' then return 0 end", NONE},
-        {"a tentative lock is confirmed", NULL, "if step == 'renew' and argument == 'program' then return 1 end", NONE},
-        {"the home slot is released first", "", "", HOME_RELEASED_LAST},
-        {"each step is replicated before the next one", "", "", NO_WAIT},
-        {"a repeated step waits for the first one's writes", "", "", NO_BARRIER},
+        {"a tentative lock is confirmed", "if step == 'renew' and argument == 'protocol' then return 'hops2' end",
+         NONE},
+        {"the home slot is released first", "", HOME_RELEASED_LAST},
+        {"each step is replicated before the next one", "", NO_WAIT},
+        {"a repeated step waits for the first one's writes", "", NO_BARRIER},
     };
     (void)state;
     for (size_t i = 0; i < KW_ARRAY_LEN(mutations); i++) {
         const char *violation = NULL;
         unsigned seed = 0;
         sabotage = mutations[i].sabotage;
-        open_model(mutations[i].old, mutations[i].new);
+        open_model(mutations[i].code);
         while (!violation && seed < MAX_MUTATION_SEEDS) violation = simulate(++seed);
         if (violation) {
             print_message("%s: without it, seed %u: %.60s\n", mutations[i].rule, seed, violation);
@@ -679,8 +717,9 @@ int main(int argc, char **argv) {
     }
     for (unsigned i = 0; i <= KEYS; i++) used_slots[i] = slot_of(i < KEYS ? keys[i] : "{@@@@}");
     scripts = kw_scripts_new();
+    cache = kw_script_cache_new(scripts);
     int failures = cmocka_run_group_tests(tests, NULL, NULL);
-    kw_script_profiles_deinit(&profiles);
+    kw_script_cache_free(cache);
     kw_scripts_free(scripts);
     return failures;
 }

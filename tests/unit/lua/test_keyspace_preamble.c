@@ -1,4 +1,4 @@
-/* The keyspace preamble: which scripts need it, their direct calls, and undoing both. Also the Lua tokenizer. */
+/* The keyspace preamble: its form for the module, and whether scripts still compile. Also the Lua tokenizer. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -9,125 +9,40 @@
 
 #include "cluster/keyspace/namespace.h"
 #include "lua/rewrite/keyspace_preamble.h"
-#include "lua/rewrite/tokens.h"
+#include "lua/script/tokens.h"
 #include "tests/fuzz/lua_oracle.h"
 
-static const struct {
-    enum kw_script_mapping mapping;
-    const char *text;
-} scripts[] = {
-    {KW_SCRIPT_PLAIN, ""},
-    {KW_SCRIPT_PLAIN, "return 1"},
-    {KW_SCRIPT_PLAIN, "return redis.call('get', KEYS[1])"},
-    {KW_SCRIPT_PLAIN, "if redis.call(\"get\",KEYS[1]) == ARGV[1] then return redis.call(\"expire\",KEYS[1], 9) end"},
-    {KW_SCRIPT_PLAIN, "-- KEYS[2] and redis\nredis.call( 'SET' , KEYS [ 2 ] .. ':x', 1) return redis.call('TIME')"},
-    {KW_SCRIPT_PLAIN, "return redis.status_reply('KEYS')"},
-    {KW_SCRIPT_PREAMBLE, "return redis.call('get', 'a')"},
-    {KW_SCRIPT_PREAMBLE, "return redis.call('get', KEYS[i])"},
-    {KW_SCRIPT_PREAMBLE, "return redis.call('mget', KEYS[1])"},
-    {KW_SCRIPT_PREAMBLE, "return redis.call(ARGV[1], KEYS[1])"},
-    {KW_SCRIPT_PREAMBLE, "return KEYS[1]"},
-    {KW_SCRIPT_PREAMBLE, "local r = redis return r.call('get', 'a')"},
-    {KW_SCRIPT_PREAMBLE, "return redis['call']('get', 'a')"},
-    {KW_SCRIPT_PREAMBLE, "return redis.call('dbsize')"},
-    {KW_SCRIPT_PREAMBLE, "local f = redis.call return f('get', 'a')"},
-    {KW_SCRIPT_PREAMBLE, "#!lua flags=no-writes\nreturn redis.call('get', 'a')"},
-    {KW_SCRIPT_PREAMBLE, "return loadstring('return 1')()"},
-    {KW_SCRIPT_PREAMBLE, "return _G['redis'].call('get', 'a')"},
-    {KW_SCRIPT_PREAMBLE, "local t = {load} return t[1]('return 1')"},
-    {KW_SCRIPT_PREAMBLE, "return getfenv(0)"},
-    {KW_SCRIPT_PREAMBLE, "do local load end return load"},
-    {KW_SCRIPT_PREAMBLE, "local load = load return load"},
-    {KW_SCRIPT_PREAMBLE, "return 'a'.._G.KEYS[1]"},
-    {KW_SCRIPT_PLAIN, "local load local t = {} return load, t.loadstring"},
-    {KW_SCRIPT_PREAMBLE, "return redis.call('set', KEYS[1]:gsub('a', 'b') .. '', 1)"},
-    {KW_SCRIPT_PREAMBLE, "return redis.call('get', KEYS[1] and 'a')"},
-    {KW_SCRIPT_PREAMBLE, "return redis.call('get', KEYS[1] .. 'a' and 'b')"},
-    {KW_SCRIPT_PREAMBLE, "return redis.call('get', KEYS[1] .. x)"},
-    {KW_SCRIPT_PREAMBLE, "return redis.call('echo' and 'get', 'a')"},
-    {KW_SCRIPT_PREAMBLE, "return redis.call('g\\101t', KEYS[1])"},
-    {KW_SCRIPT_PREAMBLE, "return 'a'..redis.call('get', 'a')"},
-    {KW_SCRIPT_PREAMBLE, "return 'a'..KEYS[1]"},
-    {KW_SCRIPT_PREAMBLE, "local x = 1. redis.call('get', 'a')"},
-    {KW_SCRIPT_PLAIN, "local t1 = {} return t1.load"},
-    {KW_SCRIPT_PREAMBLE, "-- a\rreturn KEYS[1]"},
-    {KW_SCRIPT_PREAMBLE, "local KEYS = {'a'} return redis.call('get', KEYS[1])"},
-    {KW_SCRIPT_PREAMBLE, "local redis = t return redis.call('get', KEYS[1])"},
-    {KW_SCRIPT_PREAMBLE, "return t.redis.call('get', KEYS[1])"},
-    {KW_SCRIPT_PREAMBLE, "return redis.pcall('xpending', KEYS[1], 'g').err"},
-    {KW_SCRIPT_PREAMBLE, "return pcall(function() redis.call('xpending', KEYS[1], 'g') end)"},
-    {KW_SCRIPT_PLAIN, "return 'a'..redis.call('get', KEYS[1])"},
-    {KW_SCRIPT_PLAIN, "return 'loadstring' --[[ loadstring ]]"},
-};
-
-static void test_adds_preamble_only_when_needed(void **state) {
-    (void)state;
-    for (size_t i = 0; i < sizeof(scripts) / sizeof(scripts[0]); i++) {
-        const char *text = scripts[i].text;
-        struct kw_str out = {0}, restored = {0};
-        size_t len = strlen(text);
-        enum kw_script_mapping mapping = kw_keyspace_preamble_add(text, len, kw_namespace_get(3), &out);
-        if ((mapping == KW_SCRIPT_PLAIN) != (scripts[i].mapping == KW_SCRIPT_PLAIN))
-            fail_msg("%s: %d", text, (int)mapping);
-        assert_false(kw_keyspace_preamble_remove(text, len, &restored));
-        if (out.len) {
-            assert_true(kw_keyspace_preamble_remove(out.data, out.len, &restored));
-            assert_string_equal(restored.data, text);
-            assert_int_equal(count_line_breaks(out.data, out.len), count_line_breaks(text, len));
-        }
-        kw_str_deinit(&out);
-        kw_str_deinit(&restored);
-    }
-}
-
-/* In these scripts, "@" marks a direct call, and "<" and ">" enclose its keys. */
-static const char *const direct_calls[] = {
-    "return @redis.call('hget',< id .. ':x'>, f(x))",
-    "local r = redis.call @r('DEL',<a>,<t[1]>,<'k'>) r(name, a) @r('time') t.r('get', a)",
-    "@redis.call('mset',<a>,b,<f(c, d)>,e) @redis.call('lmove',<a>,<b>,...)",
-    "@redis.call('get',< --,\n t[{1, ')'}]> --)\n)",
-    "redis.call('set', @redis.call('get',<a>), 1)",
-    "redis.pcall('get', a) server.call('get', a) @redis.call('get',<a>)",
-    /* The number of arguments is unknown. */
-    "redis.call('get', f(a)) redis.call('get', f'a') redis.call('get', f{a}) redis.call('get', ...)",
-    "redis.call('del', a, unpack(t)) redis.call('mset', a, unpack(t)) redis.call('rename', a, f())",
-    "redis.call('set', function() return a, b end, 1)",
-    /* Key positions do not describe these commands. */
-    "redis.call('sort', a) redis.call('lmpop', 1, a) redis.call('keys', a) redis.call('object', 'freq', a)",
-    /* The name may mean something else. */
-    "local r = redis.call r = f r('get', a)",
-    "local r = redis.call local function r(a) end r('get', a)",
+/* In these scripts, "@" marks where the rule is passed. */
+static const char *const tagged_calls[] = {
+    "return redis.call(@'hget', id .. ':x', f(x))",
+    "local r = redis.call r(@'DEL', a) r(@ a and 'LPUSH' or 'RPUSH', a) t.r('get', a)",
+    "redis.call --[[(]] (@ --,\n'get', t[{1, ')'}])",
+    "server.call(@'set', redis.pcall(@'get', a), ...)",
     "local r = redis.call local function f(r) r('get', a) end",
     "do local r = redis.call end r('get', a)",
-    "r('get', a) local r = redis.call",
-    "redis.call('get', a) local redis = t",
-    "local redis = redis.call redis.call('get', a)",
-    /* The script could see a stored name, or use the server's function. */
-    "pcall(function() redis.call('get', a) end)",
-    "coroutine.wrap(f)() redis.call('get', a)",
-    "redis.call('get', a) return _G",
-    "redis.call('get', a) __kw_redis.call('get', a)",
+    "redis.call(@'get', a) local redis = t redis.call('get', a)",
+    "local function f(call) call(@'get', a) end f(redis.call)",
 };
 
-static void test_rewrites_only_evident_calls(void **state) {
+static void test_passes_the_rule_to_every_call(void **state) {
     (void)state;
-    for (size_t i = 0; i < KW_ARRAY_LEN(direct_calls); i++) {
-        struct kw_str text = {0}, want = {0}, out = {0}, restored = {0};
-        kw_str_append_text(&want, "--[[/keyway]]");
-        for (const char *at = direct_calls[i]; *at; at++) {
-            const char *inserted = *at == '@' ? "__kw_" : *at == '<' ? "__kw_[(" : *at == '>' ? ")]--[[__kw_]]" : NULL;
-            kw_str_append(&want, inserted ? inserted : at, inserted ? strlen(inserted) : 1);
-            if (!inserted) kw_str_append(&text, at, 1);
+    for (size_t i = 0; i < KW_ARRAY_LEN(tagged_calls); i++) {
+        struct kw_str text = {0}, want = {0}, out = {0};
+        struct kw_script_facts facts;
+        kw_str_append_text(&want, ";");
+        for (const char *at = tagged_calls[i]; *at; at++) {
+            kw_str_append(*at == '@' ? &want : &text, *at == '@' ? "__keyspace," : at,
+                          *at == '@' ? strlen("__keyspace,") : 1);
+            if (*at != '@') kw_str_append(&want, at, 1);
         }
-        assert_int_not_equal(kw_keyspace_preamble_add(text.data, text.len, kw_namespace_get(3), &out), KW_SCRIPT_PLAIN);
-        assert_string_equal(strstr(out.data, "--[[/keyway]]"), want.data);
-        assert_true(kw_keyspace_preamble_remove(out.data, out.len, &restored));
-        assert_string_equal(restored.data, text.data);
+        kw_script_facts_init(&facts, (struct kw_arg){text.data, text.len}, false);
+        kw_keyspace_append_for_module(kw_namespace_get(3), &facts, (struct kw_arg){text.data, text.len}, &out);
+        assert_string_equal(out.data + out.len - want.len, want.data);
         assert_true(check_lua_text(text.data, text.len));
+        kw_script_facts_deinit(&facts);
         kw_str_deinit(&text);
         kw_str_deinit(&want);
         kw_str_deinit(&out);
-        kw_str_deinit(&restored);
     }
 }
 
@@ -142,19 +57,6 @@ static void test_tokenizes_comments_and_strings(void **state) {
         assert_memory_equal(token.data, want[i], token.len);
     }
     assert_int_equal(kw_lua_next(&scan).kind, KW_LUA_END);
-}
-
-/* Truncated scripts must not crash the analysis. */
-static void test_handles_truncated_scripts(void **state) {
-    (void)state;
-    static const char text[] = "#!lua\nlocal x = [==[a]=]]==] --[[c]] .. 'd\\\\' redis.call('get', KEYS[1]) -- e";
-    for (size_t len = 0; len < sizeof(text); len++) {
-        char copy[sizeof(text)];
-        struct kw_str out = {0};
-        memcpy(copy, text, len);
-        (void)kw_keyspace_preamble_add(copy, len, kw_namespace_get(3), &out);
-        kw_str_deinit(&out);
-    }
 }
 
 /* A short, deterministic run of fuzz/fuzz_lua.c, with fragments that affect how the following text is tokenized. */
@@ -210,7 +112,7 @@ static void test_agrees_with_liblua(void **state) {
         "local r=redis.call r('set',",
         ")",
         ",",
-        "__kw_",
+        "__keyspace",
         "server",
         "_G",
         " x=",
@@ -235,10 +137,8 @@ static void test_agrees_with_liblua(void **state) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_adds_preamble_only_when_needed),
-        cmocka_unit_test(test_rewrites_only_evident_calls),
+        cmocka_unit_test(test_passes_the_rule_to_every_call),
         cmocka_unit_test(test_tokenizes_comments_and_strings),
-        cmocka_unit_test(test_handles_truncated_scripts),
         cmocka_unit_test(test_agrees_with_liblua),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -1,7 +1,7 @@
 -- The nodes of test_txn_sim.c, and its checker. The nodes run the real steps on a small model of Redis.
 --
 -- Each shard has a log of the steps that its replica does not have yet. A failover undoes some of them.
--- The test supplies the globals slot_of(), xor4(), shard_of(), now_ms() and run_step().
+-- The test supplies the globals slot_of(), shard_of(), now_ms() and run_in_module().
 
 local model = {}
 
@@ -36,7 +36,7 @@ local function write_field(key, field, value)
   local hash = copy(data[key]) or {}
   hash[tostring(field)] = value
   write(key, next(hash) and hash or nil)
-  return value
+  return 1
 end
 
 local function read_field(key, field)
@@ -76,7 +76,7 @@ local function encode(value)
   return '*' .. #parts .. '\r\n' .. table.concat(parts)
 end
 
-local keyed = { DEL = delete, UNLINK = delete, HGET = read_field, HDEL = write_field }
+local keyed = { DEL = delete, UNLINK = delete, HGET = read_field, HSET = write_field, HDEL = write_field }
 local keyless = {}
 
 local function try(name, ...)
@@ -88,12 +88,6 @@ local function try(name, ...)
     return { err = 'ERR Script attempted to access a non local key in a cluster node' }
   end
   return keyed[name](...)
-end
-
-local function call(...)
-  local reply = try(...)
-  assert(type(reply) ~= 'table' or not reply.err, 'a call failed')
-  return reply
 end
 
 function keyless.INFO()
@@ -120,29 +114,8 @@ function keyed.MEMORY(_, key)
   return data[key] and 1 or false
 end
 
-function keyed.PTTL()
-  return -1
-end
-
-function keyed.HSET(key, field, value, ...)
-  write_field(key, field, value)
-  return ... and keyed.HSET(key, ...) or 1
-end
-
-function keyed.HKEYS(key)
-  local fields = {}
-  for field in pairs(data[key] or {}) do
-    fields[#fields + 1] = field
-  end
-  return fields
-end
-
-function keyed.HEXISTS(key, field)
-  return read_field(key, field) and 1 or 0
-end
-
-function keyed.HINCRBY(key, field, amount)
-  return write_field(key, field, tostring((read_field(key, field) or 0) + amount))
+function keyed.PTTL(key)
+  return data[key] and -1 or -2
 end
 
 function keyed.HGETALL(key)
@@ -153,72 +126,67 @@ function keyed.HGETALL(key)
   return list
 end
 
-function keyless.TIME()
-  return { math.floor(now_ms() / 1000), now_ms() % 1000 * 1000 }
+function keyless.NOW()
+  return now_ms()
 end
 
-function keyless.CLUSTER(_, key)
-  return slot_of(key)
+function keyless.ECHO(text)
+  return text
 end
-
-function keyless.COMMAND(_, name)
-  return { { name, -2, { { ok = name == 'get' and 'readonly' or 'write' } }, 1, 1, 1 } }
-end
-
-keyless['KW.ENTER'] = function()
-  return { ok = 'OK' }
-end
-
-keyless['KW.UNBLOCK'] = function()
-  return 0
-end
-
-keyless['KW.CALL'] = function(_, frame)
-  return encode(try(unpack(parse_array(frame))))
-end
-
-keyless['KW.CALL_RO'] = keyless['KW.CALL']
 
 -- The server functions of the module's steps -----------------------------------------------------------------------
 
 local request, intercept
 
-function _G.step_call(name, key, argument, ...)
-  local reply = intercept and intercept(request[1], request[2], name, argument)
+function _G.server_call(name, key, argument, ...)
+  local value = name == 'HGET' and read_field(key, argument)
+  local reply = intercept(request, name, key, argument, value)
   if reply == nil then
     reply = try(name, key, argument, ...)
   end
   return encode(reply)
 end
 
-function _G.step_run(frame)
-  return keyless['KW.CALL'](2, frame)
-end
-
 -- Breaks a rule of the module's steps. If `code` returns a value, that replaces the reply of a call, which does not run.
--- `argument` is the call's second one.
+-- `argument` is the call's second one, and `value` the reply to an HGET. Before a step, `code` runs with the name START,
+-- and can change the request.
 function model.intercept(code)
-  intercept = assert(loadstring('local step, id, name, argument = ... ' .. code))
+  intercept = assert(loadstring([[
+    local request, name, key, argument, value = ...
+    local step, id, is_lock = request[1], request[2], name == 'HGET' and key:find('locks$')
+    local is_foreign = is_lock and value and not value:find(id, 1, true)
+  ]] .. code))
 end
 
 -- The globals of a script -----------------------------------------------------------------------------------------
 
-local function identity(value)
-  return value
+-- Converts a reply as the server does for a script. Also returns the position after it.
+local function decode(resp, position)
+  local kind, line, after = string.match(resp, '^(.)(.-)\r\n()', position)
+  if kind == '$' then
+    return line ~= '-1' and string.sub(resp, after, after + line - 1), line == '-1' and after or after + line + 2
+  elseif kind ~= '*' then
+    return kind == ':' and tonumber(line) or { err = line }, after
+  end
+  local list = {}
+  for i = 1, line do
+    list[i], after = decode(resp, after)
+  end
+  return list, after
+end
+
+local function script_pcall(...)
+  return (decode(run_in_module(true, ...)))
+end
+
+local function script_call(...)
+  local reply = script_pcall(...)
+  return type(reply) == 'table' and reply.err and error(reply) or reply
 end
 
 local globals = setmetatable({
   KEYS = {},
-  redis = { call = call, pcall = try, setresp = identity, set_repl = identity },
-  bit = { bxor = xor4 },
-  struct = { -- only for hash tags, which stay strings
-    pack = function(_, tag)
-      return tag
-    end,
-    unpack = function(_, text, at)
-      return string.sub(text, at, at + 3)
-    end,
-  },
+  redis = { call = script_call, pcall = script_pcall, setresp = tonumber },
   cmsgpack = {
     pack = function(value)
       packed[#packed + 1] = { copy(value) }
@@ -232,14 +200,8 @@ local globals = setmetatable({
 
 -- The cluster -----------------------------------------------------------------------------------------------------
 
--- Compiles a step script, with `old` replaced by `new`. Returns whether the script contains `old`.
-function model.load(sha1, text, old, new)
-  local first, last = string.find(text, old, 1, true)
-  if first then
-    text = string.sub(text, 1, first - 1) .. new .. string.sub(text, last + 1)
-  end
+function model.load(sha1, text)
   scripts[sha1] = setfenv(assert(loadstring(text, '=step')), globals)
-  return first ~= nil
 end
 
 function model.reset()
@@ -247,11 +209,13 @@ function model.reset()
   backlogs = { [0] = {}, {}, {} }
 end
 
--- Runs a script on a shard, or a step of the module if `sha1` is empty. Returns its reply in RESP, and whether it has written.
-function model.run(target, sha1, args)
+-- Runs a step on a shard, in a script unless `sha1` is empty. Returns its reply in RESP, and whether it has written.
+function model.run(target, sha1, args, command)
   shard, undo, request = target, {}, parse_array(args)
-  globals.ARGV = request
-  local reply = sha1 == '' and run_step(unpack(request)) or encode(scripts[sha1]())
+  intercept(request, 'START')
+  args = string.match(encode(request), '^.-\n(.*)')
+  globals.ARGV = { args, command }
+  local reply = sha1 == '' and run_in_module(false, command, args) or encode(scripts[sha1]())
   if undo[1] then
     table.insert(backlogs[shard], undo)
   end

@@ -1,0 +1,97 @@
+-- Runs the client's scripts for a hop of a cross-slot transaction. The module does the rest (module/hops.c), and gets
+-- each of their calls through its command filter. It cannot run a script itself, because the server would then keep
+-- serving the connection that is waiting for the step.
+--
+-- ARGV is the request and the name of the module's command. That returns the step's reply, or an array with an action and
+-- the secret that resumes the step:
+--
+--   run      Run a script. Its digest, text, keys and arguments follow.
+--   store    Supply what the transaction record needs.
+--   stored   The hop has run before. Its scripts' results follow.
+--
+-- The result is an array of the step's reply and, for each script that ran, an array with its result.
+--
+-- A forwarded script has one declared key, and the client's call follows in ARGV. Its result is the script's own, or an
+-- error that makes the proxy start a coordinator.
+-- luacheck: ignore 211 43.
+
+-- This must be the first line of code, because embedded.lua replaces it.
+local EMBEDDED = {}
+
+local try, type, match = redis.pcall, type, string.match
+
+-- The message handler for a script. Adds the line of the innermost Lua function to the error.
+local function locate_error(failure)
+  if type(failure) == 'table' and failure.err == 'KWSTOP The script continues on another shard' then
+    return nil
+  end
+  local _, location = pcall(error, '', 3)
+  if location == '' then
+    _, location = pcall(error, '', 4)
+  end
+  failure = type(failure) == 'table' and failure or { err = 'ERR ' .. tostring(failure) }
+  failure.line = match(location, ':(%d+): $')
+  return failure
+end
+
+-- Runs a script from its beginning, and returns its result. That is meaningless if the script was suspended.
+local function run_script(script, keys, args)
+  local main, message
+  if script.guards == 0 then
+    main = function()
+      return script.main(redis, redis, keys, args, nil, nil, math)
+    end
+  else
+    --#include guards
+  end
+  if not main then
+    return { err = 'ERR Error compiling script (new function): ' .. message }
+  end
+  local succeeded, result = xpcall(main, locate_error)
+  if succeeded or not result then
+    return result
+  end
+  --#include errors
+end
+
+local results = { false }
+local reply = try(ARGV[2], ARGV[1])
+while reply[1] do
+  local action, secret = reply[1], reply[2]
+  if action == 'store' then
+    local frame = { '*' .. #ARGV - 2 .. '\r\n' }
+    for i = 3, #ARGV do
+      frame[i - 1] = '$' .. #ARGV[i] .. '\r\n' .. ARGV[i] .. '\r\n'
+    end
+    reply = try('KW.STEP', secret, cmsgpack.pack(results), EMBEDDED.source or '', table.concat(frame))
+  else
+    if action == 'stored' then
+      results = cmsgpack.unpack(reply[3])
+    elseif KEYS[1] then
+      local last_key, keys, args = 5 + ARGV[5], {}, {}
+      for i = 6, last_key do
+        keys[i - 5] = ARGV[i]
+      end
+      for i = last_key + 1, #ARGV do
+        args[i - last_key] = ARGV[i]
+      end
+      results[2] = { run_script(EMBEDDED, keys, args) }
+    else
+      local script = reply[3] == EMBEDDED.sha1 and EMBEDDED or { sha1 = reply[3], source = reply[4] }
+      results[#results + 1] = { run_script(script, reply[5], reply[6]) }
+    end
+    reply = try(ARGV[2], secret)
+    if results[3] or reply[1] == 'run' then
+      redis.setresp(2) -- a lone script's choice still decides how the server converts its booleans
+    end
+  end
+end
+
+if reply.err then
+  local is_unknown = match(reply.err, '^ERR Unknown .*command') -- the server does not name it
+  return is_unknown and { err = "ERR unknown command 'KW.HOP'" } or reply
+elseif KEYS[1] then
+  return results[2][1]
+end
+results[1] = reply
+return results

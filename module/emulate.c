@@ -1,0 +1,382 @@
+/* Chooses a command's handler, and has those for strings, lists, sets and streams. None of these copies a value. */
+#include "module/emulate.h"
+
+#include <ctype.h>
+#include <math.h>
+#include <stdlib.h>
+#include <string.h>
+
+#define WRONG_TYPE TEXT("-WRONGTYPE Operation against a key holding the wrong kind of value\r\n")
+
+/* ---- Helpers */
+
+static kw_list keys_of(const kw_emulation *e) {
+    return (kw_list){e->keys, e->key_count};
+}
+
+kw_text kw_emulate_send(kw_emulation *e, kw_list argv, unsigned flags) {
+    kw_step *s = e->hop->step;
+    return s->server->call(e->arena, argv, flags | KW_CALL_CLIENT | (s->flags.read_only ? KW_CALL_READ : 0));
+}
+
+kw_text kw_emulate_call(kw_emulation *e, bool writes, kw_list argv) {
+    return kw_call_run(e->hop, &(kw_call){argv.items[0], {argv.items + 1, 1}, writes, argv}, 0);
+}
+
+/* Makes a call whose reply is the command's. */
+static kw_text finish_with(kw_emulation *e, kw_list keys, kw_list argv) {
+    return kw_call_run(e->hop, &(kw_call){e->name, keys, true, argv}, e->is_resp3 ? KW_CALL_RESP3 : 0);
+}
+
+kw_text kw_emulate_each(kw_emulation *e, kw_list keys, bool writes, kw_key_action *action, const void *data,
+                        kw_text **replies) {
+    kw_text *all = kw_arena_alloc(e->arena, keys.count * sizeof *all), error = TEXT("");
+    kw_scatter_begin(e->hop);
+    for (size_t i = 0; i < keys.count; i++) {
+        if (kw_call_start(e->hop, &(kw_call){e->name, {keys.items + i, 1}, writes, {0}}, &all[i]))
+            all[i] = kw_call_finish(e->hop, action(e, keys.items[i], i, data));
+        if (!error.length && kw_reply_is_error(all[i])) error = all[i];
+    }
+    if (replies) *replies = all;
+    return kw_scatter_end(e->hop) ? error : KW_SUSPENDED;
+}
+
+kw_text kw_run_on_key(kw_emulation *e, kw_text key, size_t index, const void *data) {
+    (void)index;
+    return kw_emulate_send(e, LIST({data, strlen(data)}, key), 0);
+}
+
+kw_text kw_integer_reply(kw_emulation *e, long long integer) {
+    kw_buffer reply = {.arena = e->arena};
+    kw_buffer_header(&reply, ':', integer);
+    return kw_buffer_contents(&reply);
+}
+
+kw_text kw_null_reply(const kw_emulation *e, bool is_array) {
+    return e->is_resp3 ? TEXT("_\r\n") : is_array ? TEXT("*-1\r\n") : TEXT("$-1\r\n");
+}
+
+long long kw_sum(const kw_text *replies, size_t count) {
+    uint64_t total = 0;
+    for (size_t i = 0; i < count; i++) total += (uint64_t)kw_reply_head(replies[i]).integer;
+    return (long long)total;
+}
+
+kw_text kw_find_types(kw_emulation *e, kw_text *source, kw_text *destination) {
+    kw_text *types, error = kw_emulate_each(e, (kw_list){e->keys, 2}, false, kw_run_on_key, "TYPE", &types);
+    *source = kw_reply_string(types[0]);
+    *destination = kw_reply_string(types[1]);
+    return error;
+}
+
+/* Returns `first`, followed by the command's arguments from `start` up to `end`. */
+static kw_buffer with_arguments(const kw_emulation *e, kw_list first, size_t start, size_t end) {
+    kw_buffer argv = {.arena = e->arena};
+    kw_buffer_append(&argv, first.items, first.count * sizeof(kw_text));
+    for (size_t i = start; i < end; i++) kw_buffer_push(&argv, e->argv.items[i]);
+    return argv;
+}
+
+/* ---- Strings and key names */
+
+static kw_text count_keys(kw_emulation *e) {
+    kw_text *counts, error = kw_emulate_each(e, keys_of(e), e->writes, kw_run_on_key, e->name.bytes, &counts);
+    return error.length ? error : kw_integer_reply(e, kw_sum(counts, e->key_count));
+}
+
+static kw_text mget(kw_emulation *e) {
+    kw_text *values, error = kw_emulate_each(e, keys_of(e), false, kw_run_on_key, "MGET", &values);
+    kw_buffer reply = {.arena = e->arena};
+    kw_buffer_header(&reply, '*', (long long)e->key_count);
+    for (size_t i = 0; i < e->key_count && !error.length; i++) {
+        kw_list value = kw_reply_strings(e->arena, values[i]);
+        if (value.count)
+            kw_buffer_bulk(&reply, value.items[0]);
+        else
+            kw_buffer_text(&reply, kw_null_reply(e, false));
+    }
+    return error.length ? error : kw_buffer_contents(&reply);
+}
+
+/* `data` is a list of options. */
+static kw_text set_key(kw_emulation *e, kw_text key, size_t index, const void *data) {
+    const kw_list *options = data;
+    kw_buffer argv = with_arguments(e, LIST(TEXT("SET"), key, e->argv.items[e->positions[index] + 1]), 0, 0);
+    kw_buffer_append(&argv, options->items, options->count * sizeof(kw_text));
+    return kw_emulate_send(e, kw_buffer_list(&argv), 0);
+}
+
+/* MSET, MSETNX and MSETEX. */
+static kw_text mset(kw_emulation *e) {
+    size_t end = e->positions[e->key_count - 1] + 2;
+    long long required = kw_text_is(e->name, "msetnx") ? 0 : -1; /* the number of keys that must exist */
+    kw_buffer options = {.arena = e->arena};
+    if (end > e->argv.count)
+        return kw_arena_join(e->arena,
+                             LIST(TEXT("-ERR wrong number of arguments for '"), e->name, TEXT("' command\r\n")));
+    for (size_t i = end; i < e->argv.count; i++) {
+        kw_text word = e->argv.items[i];
+        long long wanted = kw_text_is(word, "nx") ? 0 : kw_text_is(word, "xx") ? (long long)e->key_count : -1;
+        if (kw_text_is(word, "get") || (wanted >= 0 && required >= 0 && wanted != required)) return KW_SYNTAX_ERROR;
+        if (wanted < 0)
+            kw_buffer_push(&options, word);
+        else
+            required = wanted;
+    }
+    kw_text *exists,
+        error = required < 0 ? TEXT("") : kw_emulate_each(e, keys_of(e), false, kw_run_on_key, "EXISTS", &exists);
+    if (error.length) return error;
+    if (required >= 0 && kw_sum(exists, e->key_count) != required) return TEXT(":0\r\n");
+    kw_list set_options = kw_buffer_list(&options);
+    error = kw_emulate_each(e, keys_of(e), true, set_key, &set_options, NULL);
+    return error.length ? error : kw_text_is(e->name, "mset") ? KW_OK_REPLY : TEXT(":1\r\n");
+}
+
+/* ---- Lists, sets and sorted sets */
+
+/* Returns the reply if nothing can be moved, or else an empty text. */
+static kw_text check_move(kw_emulation *e, const char *type, kw_text if_missing) {
+    kw_text source, destination, error = kw_find_types(e, &source, &destination);
+    if (error.length) return error;
+    if (kw_text_is(source, "none")) return if_missing;
+    bool fits = kw_text_is(source, type) && (kw_text_is(destination, type) || kw_text_is(destination, "none"));
+    return fits ? TEXT("") : WRONG_TYPE;
+}
+
+/* LMOVE and RPOPLPUSH. The push comes last, so that clients that are blocked on the destination keep their places. */
+static kw_text lmove(kw_emulation *e) {
+    kw_text from = e->argv.count > 4 ? e->argv.items[3] : TEXT("right"),
+            to = e->argv.count > 4 ? e->argv.items[4] : TEXT("left");
+    if (kw_keys_share_slot(keys_of(e))) return finish_with(e, keys_of(e), e->argv);
+    if (!(kw_text_is(from, "left") || kw_text_is(from, "right")) ||
+        !(kw_text_is(to, "left") || kw_text_is(to, "right")))
+        return KW_SYNTAX_ERROR;
+    kw_text reply = check_move(e, "list", kw_null_reply(e, false));
+    if (reply.length) return reply;
+    reply = kw_emulate_call(e, true, LIST(kw_text_is(from, "left") ? TEXT("LPOP") : TEXT("RPOP"), e->keys[0]));
+    if (kw_reply_is_error(reply)) return reply;
+    kw_text push = kw_text_is(to, "left") ? TEXT("LPUSH") : TEXT("RPUSH");
+    kw_text length = kw_emulate_call(e, true, LIST(push, e->keys[1], kw_reply_string(reply)));
+    return kw_reply_is_error(length) ? length : reply;
+}
+
+static kw_text smove(kw_emulation *e) {
+    kw_text reply = check_move(e, "set", TEXT(":0\r\n")), member = e->argv.items[e->argv.count - 1];
+    if (reply.length) return reply;
+    reply = kw_emulate_call(e, true, LIST(TEXT("SREM"), e->keys[0], member));
+    if (kw_reply_head(reply).integer == 0) return reply;
+    kw_text added = kw_emulate_call(e, true, LIST(TEXT("SADD"), e->keys[1], member));
+    return kw_reply_is_error(added) ? added : reply;
+}
+
+/* Finds the first key that exists, or else the last one. Returns like kw_emulate_each(). */
+static kw_text find_first_existing(kw_emulation *e, const kw_text **key) {
+    kw_text *exists, error = kw_emulate_each(e, keys_of(e), false, kw_run_on_key, "EXISTS", &exists);
+    size_t index = 0;
+    while (index + 1 < e->key_count && kw_reply_head(exists[index]).integer == 0) index++;
+    *key = &e->keys[index];
+    return error;
+}
+
+/* LMPOP and ZMPOP. */
+static kw_text pop_many(kw_emulation *e) {
+    const kw_text *key;
+    kw_text error = find_first_existing(e, &key);
+    if (error.length) return error;
+    kw_buffer argv = with_arguments(e, LIST(e->name, TEXT("1"), *key), 2 + e->key_count, e->argv.count);
+    return finish_with(e, (kw_list){key, 1}, kw_buffer_list(&argv));
+}
+
+/* BLPOP, BRPOP, BZPOPMIN and BZPOPMAX, without the "B". */
+static kw_text pop_first(kw_emulation *e) {
+    const kw_text *key;
+    kw_text error = find_first_existing(e, &key);
+    kw_text popped = error.length ? error : kw_emulate_call(e, true, LIST(e->name, *key));
+    kw_list pair = kw_reply_strings(e->arena, popped);
+    kw_buffer reply = {.arena = e->arena};
+    if (kw_reply_is_error(popped)) return popped;
+    if (pair.count != 2 && kw_reply_head(popped).type != '$') return kw_null_reply(e, true);
+    kw_buffer_header(&reply, '*', pair.count ? 3 : 2);
+    kw_buffer_bulk(&reply, *key);
+    kw_buffer_bulk(&reply, pair.count ? pair.items[0] : kw_reply_string(popped));
+    if (pair.count && e->is_resp3)
+        return kw_arena_join(e->arena, LIST(kw_buffer_contents(&reply), TEXT(","), pair.items[1], TEXT("\r\n")));
+    if (pair.count) kw_buffer_bulk(&reply, pair.items[1]);
+    return kw_buffer_contents(&reply);
+}
+
+/* A blocking command does not block in a transaction or a script. Turns it into the plain one, or returns an error. */
+static kw_text remove_timeout(kw_emulation *e) {
+    size_t at = kw_text_contains(e->name, "mpop") ? 1 : e->argv.count - 1;
+    kw_text timeout = kw_arena_copy(e->arena, e->argv.items[at]);
+    char *end;
+    double seconds = strtod(timeout.bytes, &end);
+    if (!timeout.length || isspace((unsigned char)timeout.bytes[0]) || end != timeout.bytes + timeout.length ||
+        isnan(seconds))
+        return TEXT("-ERR timeout is not a float or out of range\r\n");
+    if (seconds < 0) return TEXT("-ERR timeout is negative\r\n");
+    e->name = kw_text_from(e->name, 1);
+    kw_buffer argv = with_arguments(e, LIST(e->name), at == 1 ? 2 : 1, at == 1 ? e->argv.count : at);
+    e->argv = kw_buffer_list(&argv);
+    return TEXT("");
+}
+
+/* ---- Streams */
+
+typedef struct {
+    kw_list options; /* the command up to and including STREAMS, without BLOCK */
+    kw_text group;
+} stream_read;
+
+static kw_text stream_id(const kw_emulation *e, size_t index) {
+    return e->argv.items[e->argv.count - e->key_count + index];
+}
+
+static kw_text read_stream(kw_emulation *e, kw_text key, size_t index, const void *data) {
+    kw_buffer argv = with_arguments(e, ((const stream_read *)data)->options, 0, 0);
+    kw_buffer_push(&argv, key);
+    kw_buffer_push(&argv, stream_id(e, index));
+    return kw_emulate_send(e, kw_buffer_list(&argv), e->is_resp3 ? KW_CALL_RESP3 : 0);
+}
+
+/* Returns the error that XREADGROUP would return for the stream, in which case that changes nothing. */
+static kw_text check_stream(kw_emulation *e, kw_text key, size_t index, const void *data) {
+    kw_text id = stream_id(e, index), rest = id, group = ((const stream_read *)data)->group;
+    uint64_t part;
+    bool is_new = kw_text_is(id, ">"), is_valid = kw_text_read_number(&rest, UINT64_MAX, &part);
+    is_valid =
+        is_valid && (rest.length == 0 || (kw_text_skip(&rest, "-") && kw_text_to_number(rest, UINT64_MAX, &part)));
+    kw_list probe = LIST(TEXT("XPENDING"), key, group, is_new ? TEXT("-") : id, TEXT("+"), TEXT("1"));
+    return (is_new || is_valid) && !kw_reply_is_error(kw_emulate_send(e, probe, 0)) ? KW_OK_REPLY
+                                                                                    : read_stream(e, key, index, data);
+}
+
+/* Returns an error or an empty text. */
+static kw_text parse_stream_read(kw_emulation *e, stream_read *read) {
+    kw_buffer options = with_arguments(e, LIST(e->name), 0, 0);
+    size_t end = e->positions[0];
+    long long timeout_ms;
+    for (size_t at = 1, next; at < end; at = next) {
+        kw_text word = e->argv.items[at], value = e->argv.items[at + 1];
+        next = at + (kw_text_is(word, "group") ? 3 : kw_text_is(word, "noack") ? 1 : 2);
+        next = next < end ? next : end;
+        if (kw_text_is(word, "group")) read->group = value;
+        if (!kw_text_is(word, "block"))
+            kw_buffer_append(&options, e->argv.items + at, (next - at) * sizeof word);
+        else if (!kw_text_to_integer(value, &timeout_ms))
+            return TEXT("-ERR timeout is not an integer or out of range\r\n");
+        else if (timeout_ms < 0)
+            return TEXT("-ERR timeout is negative\r\n");
+    }
+    read->options = kw_buffer_list(&options);
+    return TEXT("");
+}
+
+/* XREAD and XREADGROUP. Nothing may be delivered if any stream has an error. */
+static kw_text xread(kw_emulation *e) {
+    stream_read read = {.group = TEXT("")};
+    kw_text *replies = NULL, error = parse_stream_read(e, &read);
+    if (!error.length && e->writes) error = kw_emulate_each(e, keys_of(e), false, check_stream, &read, NULL);
+    if (!error.length) error = kw_emulate_each(e, keys_of(e), e->writes, read_stream, &read, &replies);
+    if (error.length) return error;
+    kw_buffer streams = {.arena = e->arena}, header = {.arena = e->arena};
+    long long count = 0;
+    for (size_t i = 0; i < e->key_count; i++) {
+        kw_token head;
+        if (!kw_text_read_token(&replies[i], &head) || head.children != (e->is_resp3 ? 2 : 1)) continue;
+        kw_buffer_text(&streams, replies[i]);
+        count++;
+    }
+    kw_buffer_header(&header, e->is_resp3 ? '%' : '*', count);
+    kw_buffer_text(&header, kw_buffer_contents(&streams));
+    return count ? kw_buffer_contents(&header) : kw_null_reply(e, true);
+}
+
+/* ---- Interface */
+
+typedef struct {
+    const char *name;
+    kw_handler *run;
+    size_t min_keys; /* 0 for a command on the entire database */
+    bool blocks;
+} handler;
+
+static const handler handlers[] = {
+    {"del", count_keys, 1, false},
+    {"unlink", count_keys, 1, false},
+    {"exists", count_keys, 1, false},
+    {"touch", count_keys, 1, false},
+    {"lmove", lmove, 2, false},
+    {"rpoplpush", lmove, 2, false},
+    {"blmove", lmove, 2, true},
+    {"brpoplpush", lmove, 2, true},
+    {"mget", mget, 1, false},
+    {"mset", mset, 1, false},
+    {"msetnx", mset, 1, false},
+    {"msetex", mset, 1, false},
+    {"smove", smove, 2, false},
+    {"lmpop", pop_many, 1, false},
+    {"zmpop", pop_many, 1, false},
+    {"blmpop", pop_many, 1, true},
+    {"bzmpop", pop_many, 1, true},
+    {"blpop", pop_first, 1, true},
+    {"brpop", pop_first, 1, true},
+    {"bzpopmin", pop_first, 1, true},
+    {"bzpopmax", pop_first, 1, true},
+    {"xread", xread, 1, false},
+    {"xreadgroup", xread, 1, false},
+    {"rename", kw_emulate_rename, 2, false},
+    {"renamenx", kw_emulate_rename, 2, false},
+    {"copy", kw_emulate_copy, 2, false},
+    {"zrangestore", kw_emulate_store_range, 2, false},
+    {"geosearchstore", kw_emulate_store_range, 2, false},
+    {"georadius", kw_emulate_store_range, 2, false},
+    {"georadiusbymember", kw_emulate_store_range, 2, false},
+    {"sort", kw_emulate_sort, 1, false},
+    {"sort_ro", kw_emulate_sort, 1, false},
+    {"keys", kw_emulate_keys, 0, false},
+    {"scan", kw_emulate_scan, 0, false},
+    {"dbsize", kw_emulate_dbsize, 0, false},
+    {"randomkey", kw_emulate_randomkey, 0, false},
+    {"flushdb", kw_emulate_flush, 0, false},
+    {"flushall", kw_emulate_flush, 0, false},
+};
+
+static const handler *find_handler(kw_text name) {
+    for (size_t i = 0; i < sizeof handlers / sizeof *handlers; i++) {
+        if (handlers[i].name[0] == (name.bytes[0] | ' ') && kw_text_is(name, handlers[i].name)) return &handlers[i];
+    }
+    return NULL;
+}
+
+bool kw_needs_emulation(kw_list argv, const kw_command_info *command) {
+    const handler *found = command->first_key == 0 || command->has_movable_keys ? find_handler(command->name) : NULL;
+    for (size_t i = 2; found && found->run == kw_emulate_sort && i + 1 < argv.count; i++)
+        if (kw_text_is(argv.items[i], "by") || kw_text_is(argv.items[i], "get")) return true;
+    return found && found->min_keys == 0;
+}
+
+kw_text kw_emulate(kw_hop *h, kw_list argv, kw_keys keys, bool writes, bool is_top_level) {
+    kw_arena *arena = &h->step->scratch;
+    char *name = kw_arena_alloc(arena, argv.items[0].length + 1);
+    for (size_t i = 0; i <= argv.items[0].length; i++)
+        name[i] = i < argv.items[0].length ? (char)tolower((unsigned char)argv.items[0].bytes[i]) : '\0';
+    kw_emulation e = {.hop = h,
+                      .arena = arena,
+                      .name = {name, argv.items[0].length},
+                      .argv = argv,
+                      .keys = keys.names.items,
+                      .positions = keys.positions,
+                      .key_count = keys.names.count,
+                      .writes = writes,
+                      .is_top_level = is_top_level,
+                      .is_resp3 = (is_top_level ? h->step->resp : h->resp) == 3};
+    const handler *found = find_handler(e.name);
+    kw_text reply = found && e.key_count < found->min_keys ? KW_SYNTAX_ERROR
+                    : found && found->blocks               ? remove_timeout(&e)
+                                                           : TEXT("");
+    h->journal.is_emulating = true;
+    if (!reply.length) reply = found ? found->run(&e) : kw_emulate_on_copies(&e);
+    h->journal.is_emulating = false;
+    return h->is_suspended ? KW_SUSPENDED : reply;
+}

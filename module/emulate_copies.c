@@ -1,0 +1,449 @@
+/* Handlers for commands that copy, combine or sort entire values. They carry a value to another slot as a DUMP payload.
+ */
+#include <errno.h>
+#include <math.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "module/emulate.h"
+
+/* ---- Temporary keys */
+
+/* The temporary keys of one call. They are replicated only if a replicated command uses them. */
+typedef struct {
+    kw_emulation *emulation;
+    int slot;
+    unsigned flags;
+    long long count;
+    kw_text error; /* the first one, after which nothing runs */
+} workspace;
+
+static workspace open_workspace(kw_emulation *e, kw_text neighbor, bool is_replicated) {
+    if (e->hop->step->flags.read_only) kw_hop_refuse(e->hop, "RESTART"); /* a coordinator can use temporary keys */
+    return (workspace){e, kw_text_slot(neighbor), is_replicated ? 0 : KW_CALL_LOCAL, 0,
+                       e->hop->is_refused ? KW_SUSPENDED : TEXT("")};
+}
+
+static kw_text run_in(workspace *w, kw_list argv) {
+    kw_text reply = w->error.length ? w->error : kw_emulate_send(w->emulation, argv, w->flags);
+    if (!kw_reply_is_error(reply)) return reply;
+    if (kw_text_contains(reply, "payload version")) {
+        reply = TEXT("-ERR Cannot copy a value between shards whose DUMP formats differ. The command changed nothing. "
+                     "Upgrade all shards to the same server version.\r\n");
+    }
+    return w->error = reply;
+}
+
+static kw_text temporary_name(const workspace *w, long long number) {
+    return kw_slot_key(w->emulation->arena, w->slot, "tmp:", kw_arena_integer(w->emulation->arena, number));
+}
+
+/* Returns a new key that holds the value in a reply to DUMP. The key does not exist if that is a null or empty. */
+static kw_text add_temporary(workspace *w, kw_text dump) {
+    kw_text name = temporary_name(w, ++w->count), payload = kw_reply_string(dump);
+    if (payload.length) run_in(w, LIST(TEXT("RESTORE"), name, TEXT("0"), payload, TEXT("REPLACE")));
+    return name;
+}
+
+/* Deletes the keys, and returns the first error, or else `reply`. */
+static kw_text close_workspace(workspace *w, kw_text reply) {
+    for (long long i = 1; i <= w->count && !w->emulation->hop->is_refused; i++)
+        (void)kw_emulate_send(w->emulation, LIST(TEXT("UNLINK"), temporary_name(w, i)), w->flags & KW_CALL_LOCAL);
+    return w->error.length ? w->error : reply;
+}
+
+static bool starts_on(kw_emulation *e, const kw_text *key, bool writes, kw_text *reply) {
+    return kw_call_start(e->hop, &(kw_call){e->name, {key, 1}, writes, {0}}, reply);
+}
+
+static kw_text size_of(kw_emulation *e, kw_text key, size_t index, const void *data) {
+    (void)index, (void)data;
+    return kw_emulate_send(e, LIST(TEXT("MEMORY"), TEXT("USAGE"), key), 0);
+}
+
+/* Returns the reply to DUMP, unless the value is too large. The error then calls the key `name`. */
+static kw_text dump(kw_emulation *e, kw_text key, kw_text name) {
+    long long size = kw_reply_head(size_of(e, key, 0, NULL)).integer, limit = 0;
+    if (kw_text_to_integer(e->hop->max_bytes, &limit) && size <= limit)
+        return kw_emulate_send(e, LIST(TEXT("DUMP"), key), 0);
+    kw_text before = kw_arena_join(e->arena, LIST(TEXT("-CROSSSLOT This command would copy "),
+                                                  kw_arena_integer(e->arena, size), TEXT(" bytes of '")));
+    return kw_error_about(
+        e->arena, before, name,
+        TEXT("' to another slot, which exceeds 'cross-slot-max-bytes'. Give the keys a common hash tag.\r\n"));
+}
+
+/* ---- RENAME and COPY */
+
+/* Reads the first key. Returns its reply to DUMP, or an error. */
+static kw_text read_source(kw_emulation *e, long long *expiry_ms) {
+    kw_text payload;
+    if (starts_on(e, e->keys, false, &payload)) payload = kw_call_finish(e->hop, dump(e, e->keys[0], e->keys[0]));
+    if (kw_reply_is_error(payload)) return payload;
+    kw_text expiry = kw_emulate_call(e, false, LIST(TEXT("PEXPIRETIME"), e->keys[0]));
+    *expiry_ms = kw_reply_head(expiry).integer;
+    return kw_reply_is_error(expiry) ? expiry : payload;
+}
+
+/* Copies the first key to the second with RENAME or COPY, so that the server sends the usual notification. */
+static kw_text copy_value(kw_emulation *e, bool renames) {
+    long long expiry_ms = 0, soon_ms = e->hop->step->server->now_ms() + 1;
+    kw_text payload = read_source(e, &expiry_ms), reply;
+    if (kw_reply_is_error(payload)) return payload;
+    if (!starts_on(e, &e->keys[1], true, &reply)) return reply;
+    workspace w = open_workspace(e, e->keys[1], true);
+    kw_text copy = add_temporary(&w, payload);
+    if (expiry_ms >= 0)
+        run_in(&w,
+               LIST(TEXT("PEXPIREAT"), copy, kw_arena_integer(e->arena, expiry_ms > soon_ms ? expiry_ms : soon_ms)));
+    reply = run_in(&w, renames ? LIST(TEXT("RENAME"), copy, e->keys[1])
+                               : LIST(TEXT("COPY"), copy, e->keys[1], TEXT("REPLACE")));
+    return kw_call_finish(e->hop, close_workspace(&w, reply));
+}
+
+static kw_text write_marked(kw_emulation *e, kw_text marker, kw_list argv) {
+    kw_text reply;
+    if (!starts_on(e, &argv.items[1], true, &reply)) return reply;
+    workspace w = open_workspace(e, argv.items[1], true);
+    bool is_marked = kw_publish_marker(e, marker);
+    reply = run_in(&w, argv);
+    if (is_marked) (void)kw_publish_marker(e, TEXT("end"));
+    return kw_call_finish(e->hop, reply);
+}
+
+/* Only MOVE renames a key into another database. The markers give its notifications their proper names. */
+static kw_text move(kw_emulation *e) {
+    long long expiry_ms = 0;
+    kw_text reply = read_source(e, &expiry_ms), expiry = kw_arena_integer(e->arena, expiry_ms < 0 ? 0 : expiry_ms);
+    if (kw_reply_is_error(reply)) return reply;
+    reply = write_marked(e, TEXT("as move_to"),
+                         LIST(TEXT("RESTORE"), e->keys[1], expiry, kw_reply_string(reply), TEXT("ABSTTL")));
+    if (!kw_reply_is_error(reply)) reply = write_marked(e, TEXT("as move_from"), LIST(TEXT("UNLINK"), e->keys[0]));
+    return kw_reply_is_error(reply) ? reply : TEXT(":1\r\n");
+}
+
+/* The source is removed last, because RESTORE fails if the destination runs an older server version. */
+kw_text kw_emulate_rename(kw_emulation *e) {
+    bool only_if_new = kw_text_is(e->name, "renamenx");
+    kw_text source, destination, reply = kw_find_types(e, &source, &destination);
+    if (reply.length) return reply;
+    if (kw_text_is(source, "none")) return TEXT("-ERR no such key\r\n");
+    if (only_if_new && !kw_text_is(destination, "none")) return TEXT(":0\r\n");
+    if (only_if_new && !kw_text_equals(kw_database_of(e, e->keys[0]), kw_database_of(e, e->keys[1]))) return move(e);
+    reply = copy_value(e, true);
+    if (!kw_reply_is_error(reply) && starts_on(e, e->keys, true, &reply)) {
+        workspace w = open_workspace(e, e->keys[0], true);
+        reply = run_in(&w, LIST(TEXT("RENAME"), e->keys[0], add_temporary(&w, TEXT(""))));
+        reply = kw_call_finish(e->hop, close_workspace(&w, reply));
+    }
+    return only_if_new && !kw_reply_is_error(reply) ? TEXT(":1\r\n") : reply;
+}
+
+kw_text kw_emulate_copy(kw_emulation *e) {
+    bool replaces = false;
+    for (size_t i = 3; i < e->argv.count; i++) {
+        if (kw_text_is(e->argv.items[i], "replace"))
+            replaces = true;
+        else if (!kw_text_is(e->argv.items[i], "db") || ++i == e->argv.count || !kw_text_is(e->argv.items[i], "0"))
+            return KW_SYNTAX_ERROR;
+    }
+    kw_text source, destination, error = kw_find_types(e, &source, &destination);
+    if (error.length) return error;
+    return kw_text_is(source, "none") || (!replaces && !kw_text_is(destination, "none")) ? TEXT(":0\r\n")
+                                                                                         : copy_value(e, false);
+}
+
+/* ---- Commands that combine values */
+
+static kw_text *copy_arguments(kw_emulation *e) {
+    return memcpy(kw_arena_alloc(e->arena, e->argv.count * sizeof(kw_text)), e->argv.items,
+                  e->argv.count * sizeof(kw_text));
+}
+
+/* For a command that stores part of one sorted set: computes the result next to the source, and copies only that. */
+kw_text kw_emulate_store_range(kw_emulation *e) {
+    size_t source = kw_text_contains(e->name, "radius") ? 0 : 1, destination = 1 - source;
+    kw_text payload, reply;
+    if (starts_on(e, &e->keys[source], false, &payload)) {
+        workspace w = open_workspace(e, e->keys[source], false);
+        kw_text *argv = copy_arguments(e), result = add_temporary(&w, TEXT(""));
+        argv[e->positions[destination]] = result;
+        run_in(&w, (kw_list){argv, e->argv.count});
+        payload = kw_call_finish(e->hop, close_workspace(&w, dump(e, result, e->keys[destination])));
+    }
+    if (kw_reply_is_error(payload)) return payload;
+    if (!starts_on(e, &e->keys[destination], true, &reply)) return reply;
+    workspace w = open_workspace(e, e->keys[destination], true);
+    reply =
+        run_in(&w, LIST(TEXT("ZRANGESTORE"), e->keys[destination], add_temporary(&w, payload), TEXT("0"), TEXT("-1")));
+    return kw_call_finish(e->hop, close_workspace(&w, reply));
+}
+
+static kw_list written_keys(kw_emulation *e) {
+    kw_buffer query = {.arena = e->arena}, keys = {.arena = e->arena};
+    kw_buffer_push(&query, TEXT("COMMAND"));
+    kw_buffer_push(&query, TEXT("GETKEYSANDFLAGS"));
+    kw_buffer_append(&query, e->argv.items, e->argv.count * sizeof(kw_text));
+    kw_list entries =
+        kw_reply_elements(e->arena, e->hop->step->server->call(e->arena, kw_buffer_list(&query), KW_CALL_READ));
+    for (size_t i = 0; i < entries.count; i++) {
+        kw_list entry = kw_reply_elements(e->arena, entries.items[i]);
+        if (entry.count == 2 && !kw_text_contains(entry.items[1], "+RO\r"))
+            kw_buffer_push(&keys, kw_reply_string(entry.items[0]));
+    }
+    return kw_buffer_list(&keys);
+}
+
+/* A key in another slot than the one where the command runs. */
+typedef struct {
+    kw_text name;
+    bool is_large; /* only those of its members are copied that are also in `bound` */
+    const kw_text *bound;
+    kw_text payload;
+} input;
+
+static kw_text dump_input(kw_emulation *e, kw_text key, size_t index, const void *inputs) {
+    (void)index;
+    const input *in = kw_table_get(inputs, key);
+    if (!in->is_large) return dump(e, key, key);
+    workspace w = open_workspace(e, key, false);
+    kw_text result = add_temporary(&w, TEXT("")), bound = add_temporary(&w, *in->bound);
+    run_in(&w, e->name.bytes[0] == 's'
+                   ? LIST(TEXT("SINTERSTORE"), result, key, bound)
+                   : LIST(TEXT("ZINTERSTORE"), result, TEXT("2"), key, bound, TEXT("WEIGHTS"), TEXT("1"), TEXT("0")));
+    return close_workspace(&w, dump(e, result, key));
+}
+
+/* Returns the index of the input that bounds the result of an intersection or a difference, or else of the largest. */
+static size_t choose_anchor(const kw_emulation *e, const kw_text *sizes, size_t count, bool *is_bound) {
+    kw_text operation = kw_text_from(e->name, e->name.bytes[0] == 's' || e->name.bytes[0] == 'z');
+    bool is_difference = kw_text_skip(&operation, "diff"), is_intersection = kw_text_skip(&operation, "inter");
+    size_t chosen = 0;
+    for (size_t i = 1; i < count && !is_difference; i++) {
+        long long size = kw_reply_head(sizes[i]).integer, best = kw_reply_head(sizes[chosen]).integer;
+        if (is_intersection ? size < best : size > best) chosen = i;
+    }
+    *is_bound = is_difference || is_intersection;
+    return chosen;
+}
+
+/* Adds the payload of each input outside the slot of `*anchor`, which is chosen if it is NULL. Returns any error. */
+static kw_text fetch_inputs(kw_emulation *e, kw_list keys, const kw_text **anchor, kw_table *inputs) {
+    kw_text *sizes, *payloads, bound = TEXT(""), error = kw_emulate_each(e, keys, false, size_of, NULL, &sizes);
+    if (error.length) return error;
+    bool is_bound, needs_bound = false;
+    size_t chosen = choose_anchor(e, sizes, keys.count, &is_bound);
+    kw_buffer remote = {.arena = e->arena};
+    if (!*anchor) *anchor = &keys.items[chosen];
+    for (size_t i = 0; i < keys.count; i++) {
+        if (kw_text_slot(keys.items[i]) == kw_text_slot(**anchor) || kw_table_get(inputs, keys.items[i])) continue;
+        input *in = kw_table_put(inputs, e->arena, keys.items[i], sizeof *in);
+        in->is_large = is_bound && kw_reply_head(sizes[i]).integer / 4 - 1024 > kw_reply_head(sizes[chosen]).integer;
+        in->bound = &bound;
+        needs_bound |= in->is_large;
+        kw_buffer_push(&remote, in->name);
+    }
+    if (needs_bound && starts_on(e, &keys.items[chosen], false, &bound))
+        bound = kw_call_finish(e->hop, dump(e, keys.items[chosen], keys.items[chosen]));
+    if (kw_reply_is_error(bound)) return bound;
+    kw_list names = kw_buffer_list(&remote);
+    error = kw_emulate_each(e, names, false, dump_input, inputs, &payloads);
+    for (size_t i = 0; i < names.count; i++) ((input *)kw_table_get(inputs, names.items[i]))->payload = payloads[i];
+    return error;
+}
+
+/*
+ * Any other command runs in one slot, on temporary copies of the inputs from the other slots. That slot is the
+ * destination's. Without a destination, it is the slot of the bounding input or else of the largest one.
+ */
+kw_text kw_emulate_on_copies(kw_emulation *e) {
+    kw_list outputs = e->writes ? written_keys(e) : (kw_list){0};
+    if (!kw_keys_share_slot(outputs))
+        return kw_error_about(e->arena, TEXT("-CROSSSLOT Cannot run '"), e->name,
+                              TEXT("' across slots, because it writes to several keys.\r\n"));
+    size_t skipped =
+        e->key_count > 1 && kw_text_contains(e->name, "store"); /* such a command does not read its destination */
+    const kw_text *anchor = outputs.items;
+    kw_table inputs = {0};
+    kw_buffer local = {.arena = e->arena};
+    kw_text reply = fetch_inputs(e, (kw_list){e->keys + skipped, e->key_count - skipped}, &anchor, &inputs);
+    if (reply.length) return reply;
+    for (size_t i = 0; i < e->key_count; i++)
+        if (!kw_table_get(&inputs, e->keys[i])) kw_buffer_push(&local, e->keys[i]);
+    if (!kw_call_start(e->hop, &(kw_call){e->name, kw_buffer_list(&local), e->writes, {0}}, &reply)) return reply;
+    workspace w = open_workspace(e, *anchor, e->writes);
+    kw_text *argv = copy_arguments(e);
+    for (size_t i = 0; i < e->key_count; i++) {
+        const input *in = kw_table_get(&inputs, e->keys[i]);
+        if (in) argv[e->positions[i]] = add_temporary(&w, in->payload);
+    }
+    const kw_command_info *command = e->hop->step->server->describe(e->argv);
+    if (!w.error.length && command && command->is_from_module && !e->hop->step->secret.length)
+        w.error = KW_NEEDS_SCRIPT;
+    w.flags |= e->is_resp3 ? KW_CALL_RESP3 : 0;
+    reply = run_in(&w, (kw_list){argv, e->argv.count});
+    return kw_call_finish(e->hop, close_workspace(&w, reply));
+}
+
+/* ---- SORT */
+
+typedef struct {
+    kw_text by, destination; /* without bytes if there is none */
+    kw_buffer patterns;      /* of GET */
+    kw_buffer plain;         /* a SORT_RO with the options that a cluster node accepts, except for BY */
+    bool is_unsorted, is_alphabetical, is_descending;
+    long long offset, count;
+} sort_options;
+
+static bool parse_sort(kw_emulation *e, sort_options *sort) {
+    kw_buffer_push(&sort->plain, TEXT("SORT_RO"));
+    kw_buffer_push(&sort->plain, e->keys[0]);
+    for (size_t at = 2, count; at < e->argv.count; at += count) {
+        const kw_text *words = e->argv.items + at;
+        bool is_store = kw_text_is(words[0], "store") && kw_text_is(e->name, "sort");
+        count = kw_text_is(words[0], "limit")                                           ? 3
+                : is_store || kw_text_is(words[0], "by") || kw_text_is(words[0], "get") ? 2
+                                                                                        : 1;
+        if (at + count > e->argv.count) return false;
+        if (is_store) {
+            sort->destination = words[1];
+        } else if (kw_text_is(words[0], "get")) {
+            kw_buffer_push(&sort->patterns, words[1]);
+        } else if (kw_text_is(words[0], "by")) {
+            sort->by = words[1];
+            sort->is_unsorted |= !memchr(words[1].bytes, '*', words[1].length);
+        } else {
+            kw_buffer_append(&sort->plain, words, count * sizeof *words);
+            sort->is_alphabetical |= kw_text_is(words[0], "alpha");
+            sort->is_descending = kw_text_is(words[0], "desc") || (sort->is_descending && !kw_text_is(words[0], "asc"));
+            if (count == 3)
+                (void)(kw_text_to_integer(words[1], &sort->offset) && kw_text_to_integer(words[2], &sort->count));
+        }
+    }
+    return true;
+}
+
+/* `data` is the field of a hash, or has no bytes. A value of another type counts as missing. */
+static kw_text read_selected(kw_emulation *e, kw_text key, size_t index, const void *data) {
+    (void)index;
+    const kw_text *field = data;
+    if (kw_key_is_internal(key)) return TEXT("$-1\r\n");
+    kw_text reply = kw_emulate_send(e, field->bytes ? LIST(TEXT("HGET"), key, *field) : LIST(TEXT("GET"), key), 0);
+    return kw_reply_is_error(reply) ? TEXT("$-1\r\n") : reply;
+}
+
+/* Sets the values that a pattern selects for the elements, without bytes if they are missing. Returns any error. */
+static kw_text look_up(kw_emulation *e, kw_text pattern, kw_list elements, kw_text **values) {
+    const char *star = memchr(pattern.bytes, '*', pattern.length);
+    kw_text *names = *values = kw_arena_alloc(e->arena, elements.count * sizeof *names), field = {0};
+    for (size_t i = 0; !star && i < elements.count; i++)
+        names[i] = kw_text_is(pattern, "#") ? elements.items[i] : field;
+    if (!star) return TEXT("");
+    kw_text before = {pattern.bytes, (size_t)(star - pattern.bytes)}, after = kw_text_from(pattern, before.length + 1);
+    const char *arrow = memmem(after.bytes, after.length, "->", 2);
+    if (arrow && arrow + 2 < after.bytes + after.length) {
+        field = kw_text_from(after, (size_t)(arrow + 2 - after.bytes));
+        after.length = (size_t)(arrow - after.bytes);
+    }
+    for (size_t i = 0; i < elements.count; i++)
+        names[i] = kw_arena_join(e->arena, LIST(before, elements.items[i], after));
+    kw_text error = kw_emulate_each(e, (kw_list){names, elements.count}, false, read_selected, &field, values);
+    for (size_t i = 0; i < elements.count; i++) {
+        kw_token value = kw_reply_head((*values)[i]);
+        (*values)[i] = value.type == '$' ? value.text : (kw_text){0};
+    }
+    return error;
+}
+
+typedef struct {
+    kw_text element, weight; /* the weight is null-terminated, or has no bytes */
+    double score;
+} sort_item;
+
+static int compare_items(const void *first, const void *second, void *options) {
+    const sort_options *sort = options;
+    const sort_item *a = sort->is_descending ? second : first, *b = sort->is_descending ? first : second;
+    int order = (a->score > b->score) - (a->score < b->score);
+    if (sort->is_alphabetical && a->weight.bytes && b->weight.bytes) order = strcoll(a->weight.bytes, b->weight.bytes);
+    if (sort->is_alphabetical && !order) order = !b->weight.bytes - !a->weight.bytes;
+    size_t a_length = a->element.length, b_length = b->element.length;
+    if (!order) order = memcmp(a->element.bytes, b->element.bytes, a_length < b_length ? a_length : b_length);
+    return order ? order : (a_length > b_length) - (a_length < b_length);
+}
+
+/* Replaces the elements with those in the range of LIMIT, sorted by their weights. Returns any error. */
+static kw_text sort_by_pattern(kw_emulation *e, sort_options *sort, kw_list *elements) {
+    kw_text *weights, error = look_up(e, sort->by, *elements, &weights);
+    sort_item *items = kw_arena_alloc(e->arena, elements->count * sizeof *items);
+    if (error.length) return error;
+    for (size_t i = 0; i < elements->count; i++) {
+        sort_item *item = &items[i];
+        char *end = "";
+        *item = (sort_item){elements->items[i], weights[i].bytes ? kw_arena_copy(e->arena, weights[i]) : weights[i], 0};
+        errno = 0;
+        if (!sort->is_alphabetical && item->weight.bytes) item->score = strtod(item->weight.bytes, &end);
+        if (*end || errno == ERANGE || isnan(item->score))
+            return TEXT("-ERR One or more scores can't be converted into double\r\n");
+    }
+    qsort_r(items, elements->count, sizeof *items, compare_items, sort);
+    size_t count = 0;
+    for (size_t i = sort->offset > 0 ? (size_t)sort->offset : 0; i < elements->count && count < (size_t)sort->count;
+         i++)
+        weights[count++] = items[i].element;
+    *elements = (kw_list){weights, count};
+    return TEXT("");
+}
+
+/* Sets the elements in their final order. Returns any error. */
+static kw_text sort_elements(kw_emulation *e, sort_options *sort, kw_list *elements) {
+    bool by_pattern = sort->by.bytes && !sort->is_unsorted, keeps_order = sort->by.bytes;
+    if (sort->is_unsorted && (sort->destination.bytes || !e->is_top_level)) { /* the server then sorts a set anyway */
+        kw_text type = kw_emulate_call(e, false, LIST(TEXT("TYPE"), e->keys[0]));
+        keeps_order = !kw_text_is(kw_reply_string(type), "set");
+        if (!keeps_order) kw_buffer_push(&sort->plain, TEXT("ALPHA"));
+    }
+    kw_list order = LIST(TEXT("BY"), TEXT("nosort"), TEXT("LIMIT"), TEXT("0"), TEXT("-1"));
+    if (keeps_order) kw_buffer_append(&sort->plain, order.items, (by_pattern ? order.count : 2) * sizeof(kw_text));
+    kw_text reply = kw_emulate_call(e, false, kw_buffer_list(&sort->plain));
+    *elements = kw_reply_strings(e->arena, reply);
+    return kw_reply_is_error(reply) ? reply : by_pattern ? sort_by_pattern(e, sort, elements) : TEXT("");
+}
+
+/* A SORT of a temporary list makes the server send the usual notification. */
+static kw_text store_list(kw_emulation *e, kw_text destination, kw_list values) {
+    kw_text reply;
+    if (!starts_on(e, &destination, true, &reply)) return reply;
+    workspace w = open_workspace(e, destination, true);
+    kw_buffer push = {.arena = e->arena};
+    kw_text list = add_temporary(&w, TEXT(""));
+    kw_buffer_push(&push, TEXT("RPUSH"));
+    kw_buffer_push(&push, list);
+    for (size_t i = 0; i < values.count; i++) kw_buffer_push(&push, values.items[i].bytes ? values.items[i] : TEXT(""));
+    if (values.count) run_in(&w, kw_buffer_list(&push));
+    reply = run_in(&w, LIST(TEXT("SORT"), list, TEXT("BY"), TEXT("nosort"), TEXT("STORE"), destination));
+    return kw_call_finish(e->hop, close_workspace(&w, reply));
+}
+
+kw_text kw_emulate_sort(kw_emulation *e) {
+    sort_options sort = {.patterns.arena = e->arena, .plain.arena = e->arena, .count = -1};
+    kw_list elements;
+    kw_text error = parse_sort(e, &sort) ? sort_elements(e, &sort, &elements) : KW_SYNTAX_ERROR;
+    if (error.length) return error;
+    kw_list patterns = sort.patterns.length ? kw_buffer_list(&sort.patterns) : LIST(TEXT("#"));
+    kw_text *values = kw_arena_alloc(e->arena, elements.count * patterns.count * sizeof *values), *column;
+    for (size_t i = 0; i < patterns.count; i++) {
+        if ((error = look_up(e, patterns.items[i], elements, &column)).length) return error;
+        for (size_t row = 0; row < elements.count; row++) values[row * patterns.count + i] = column[row];
+    }
+    size_t count = elements.count * patterns.count;
+    if (sort.destination.bytes) return store_list(e, sort.destination, (kw_list){values, count});
+    kw_buffer reply = {.arena = e->arena};
+    kw_buffer_header(&reply, '*', (long long)count);
+    for (size_t i = 0; i < count; i++) {
+        if (values[i].bytes)
+            kw_buffer_bulk(&reply, values[i]);
+        else
+            kw_buffer_text(&reply, kw_null_reply(e, false));
+    }
+    return kw_buffer_contents(&reply);
+}

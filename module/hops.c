@@ -1,0 +1,576 @@
+/*
+ * The steps that run a program with scripts, or with commands that span slots. A hop runs the program as far as this
+ * node can. If the transaction continues elsewhere, the hop locks the keys that it has used and stores its result.
+ *
+ *   first       Commits, unless the program finishes here and no other shard holds locks for it
+ *   hop         Continues at a key that the transaction has locked, which is the request's only key
+ *   watched     Reads without locks. It may use only the request's keys, which the coordinator is watching.
+ *   forwarded   Runs one script without a coordinator, and starts a transaction only if it needs another shard
+ *
+ * While it is paused, a hop has replied to lua/scripts/txn/hop.lua with one of the arrays that are described there.
+ */
+#include <string.h>
+
+#include "module/steps_internal.h"
+
+enum { EXPIRY_HORIZON_MS = 60000, FORWARDED_DEADLINE_MS = 500, MAX_PREFIX_BYTES = 256, LARGE_JOURNAL_BYTES = 65536 };
+enum { RESULT_WROTE = 1, RESULT_HOLDS_WANTED_KEY = 2 };
+
+/* ---- Keys */
+
+kw_key *kw_hop_key(kw_hop *h, kw_text name) {
+    return kw_table_put(&h->keys, &h->step->arena, name, sizeof(kw_key));
+}
+
+static void set_expiry(kw_step *s, const kw_key *key, long long at_ms) {
+    kw_step_require(s, s->error.length || s->server->set_expiry(key->name, at_ms));
+}
+
+/* A key whose expiration is suspended gets its expiry time back for this hop. Time stands still within a script. */
+static void resume_expiration(kw_step *s, kw_key *key) {
+    kw_text detail = key->detail;
+    uint64_t expiry_ms;
+    if (!kw_text_skip(&detail, "@") || !kw_text_to_number(detail, INT64_MAX, &expiry_ms)) return;
+    long long soon_ms = s->server->now_ms() + 1;
+    key->expiry_ms = (long long)expiry_ms;
+    key->temporary_expiry_ms = key->expiry_ms < soon_ms ? soon_ms : 0;
+    set_expiry(s, key, key->expiry_ms < soon_ms ? soon_ms : key->expiry_ms);
+    key->detail = TEXT("");
+    kw_lock_set(s, key->name, key->detail);
+}
+
+bool kw_hop_acquire(kw_hop *h, kw_key *key) {
+    kw_step *s = h->step;
+    if (key->state != KW_KEY_UNTRIED) return key->state == KW_KEY_AVAILABLE;
+    key->state = KW_KEY_UNAVAILABLE;
+    if ((h->is_watched && !key->is_watched) || !kw_step_is_local(s, kw_text_slot(key->name))) return false;
+    kw_lock held = kw_lock_find(s, key->name);
+    if (held.owner.length && !kw_text_equals(held.owner, s->id)) return false;
+    if (held.owner.length) key->detail = held.detail;
+    resume_expiration(s, key);
+    key->state = KW_KEY_AVAILABLE;
+    *h->last_used = key;
+    h->last_used = &key->next_used;
+    return true;
+}
+
+void kw_hop_refuse(kw_hop *h, const char *status) {
+    if (!h->is_refused) kw_step_status(h->step, status);
+    h->is_suspended = h->is_refused = true;
+}
+
+/* Storing a large journal could make the node evict keys and locks. Until it writes, a first hop can still give up. */
+static void check_room_for_journal(kw_hop *h) {
+    if (!h->can_lock || h->has_written || h->entry || h->journal.log.length < LARGE_JOURNAL_BYTES) return;
+    h->obstacle = h->step->server->obstacle(false);
+    h->can_lock = !h->obstacle;
+    if (h->obstacle && h->step->flags.distributed) kw_hop_refuse(h, h->obstacle);
+}
+
+bool kw_hop_prepare_write(kw_hop *h, kw_list keys) {
+    check_room_for_journal(h);
+    if (h->is_refused) return false;
+    if (h->is_watched || h->step->flags.tries_home || !kw_step_check_memory(h->step, h->entry_slot)) {
+        kw_hop_refuse(h, "WRITE");
+        return false;
+    }
+    for (size_t i = 0; i < keys.count; i++) kw_hop_key(h, keys.items[i])->is_written = true;
+    return h->has_written = true;
+}
+
+/* Returns the lock's detail. Until the next hop, the key must not expire. */
+static kw_text suspend_expiration(kw_step *s, const kw_key *key) {
+    long long at_ms = s->server->get_expiry(key->name);
+    if (at_ms < 0 || at_ms - s->server->now_ms() >= EXPIRY_HORIZON_MS) return TEXT("");
+    set_expiry(s, key, KW_NO_EXPIRY);
+    kw_text real = kw_arena_integer(&s->scratch, at_ms == key->temporary_expiry_ms ? key->expiry_ms : at_ms);
+    return kw_arena_join(&s->scratch, LIST(TEXT("@"), real));
+}
+
+static void undo_temporary_expiry(kw_step *s, const kw_key *key) {
+    if (key->temporary_expiry_ms && s->server->get_expiry(key->name) == key->temporary_expiry_ms)
+        set_expiry(s, key, key->expiry_ms);
+}
+
+/* Locks the keys that this hop has used. Until the next hop, their new elements must not reach a blocked client. */
+static void hold_used_keys(kw_hop *h, kw_buffer *slots, bool continues) {
+    kw_step *s = h->step;
+    for (const kw_key *key = h->used; key; key = key->next_used) {
+        kw_text detail = continues ? suspend_expiration(s, key) : TEXT("");
+        undo_temporary_expiry(s, key);
+        kw_buffer_header(slots, ':', kw_text_slot(key->name));
+        if (!key->detail.bytes)
+            kw_lock_take(s, key->name, detail);
+        else if (!kw_text_equals(key->detail, detail))
+            kw_lock_set(s, key->name, detail);
+        if (key->is_written && continues) kw_step_require(s, s->server->unblock(key->name, false));
+        kw_arena_clear(&s->scratch);
+    }
+}
+
+/* ---- Results */
+
+/* Returns the longest prefix, up to a colon, of all keys that the hop has used. See kw_txn_token_prefix(). */
+static kw_text common_prefix(const kw_hop *h) {
+    kw_text prefix = h->used->name;
+    for (const kw_key *key = h->used; key; key = key->next_used) {
+        while (!kw_prefix_covers(prefix, key->name)) {
+            const char *colon =
+                memrchr(prefix.bytes, ':', prefix.length < MAX_PREFIX_BYTES ? prefix.length : MAX_PREFIX_BYTES);
+            prefix.length = colon ? (size_t)(colon - prefix.bytes) : 0;
+        }
+    }
+    return prefix;
+}
+
+/* take_hop_result() in cluster/txn/step_replies.c reads these fields. `locked` and `released` are slot numbers. */
+static void reply_with_result(kw_hop *h, kw_text locked, kw_text released) {
+    kw_buffer *reply = &h->step->reply;
+    kw_list wanted = kw_buffer_list(&h->wanted);
+    bool has_prefix = h->step->flags.has_undeclared && h->used;
+    kw_buffer_header(reply, ':', (h->has_written ? RESULT_WROTE : 0) | (h->holds_wanted ? RESULT_HOLDS_WANTED_KEY : 0));
+    kw_buffer_header(reply, '*', (long long)h->finished);
+    kw_buffer_text(reply, kw_buffer_contents(&h->replies));
+    kw_buffer_bulk(reply, locked);
+    kw_buffer_bulk(reply, released);
+    kw_buffer_strings(reply, has_prefix ? LIST(common_prefix(h)) : (kw_list){0});
+    kw_buffer_bulk(reply, h->is_suspended ? kw_buffer_contents(&h->journal.log) : TEXT(""));
+    for (size_t i = 0; i < wanted.count; i++) kw_buffer_bulk(reply, wanted.items[i]);
+}
+
+/*
+ * Ends a hop that leaves locks behind, also in `slots`. Storing its result in the same step makes the hop idempotent.
+ * `fields` has what else the record gets.
+ */
+static void store_result(kw_hop *h, kw_buffer *slots, kw_buffer *fields, bool continues) {
+    kw_step *s = h->step;
+    kw_buffer stored = {.arena = &s->arena};
+    kw_buffer_header(slots, ':', h->entry_slot);
+    hold_used_keys(h, slots, continues);
+    reply_with_result(h, kw_buffer_contents(slots), TEXT(""));
+    kw_buffer_bulk(&stored, kw_buffer_contents(&s->reply));
+    kw_buffer_bulk(&stored, h->packed_results);
+    kw_buffer_push(fields, h->number);
+    kw_buffer_push(fields, kw_buffer_contents(&stored));
+    kw_step_set_fields(s, kw_slot_key(&s->arena, h->entry_slot, "txn:", s->id), kw_buffer_list(fields));
+}
+
+/* Starts a reply that pauses the hop, or passes stored results to the script. `count` more elements follow. */
+static kw_buffer tell_script(kw_hop *h, const char *action, size_t count) {
+    kw_buffer message = {.arena = &h->step->scratch};
+    kw_buffer_header(&message, '*', (long long)count + 2);
+    kw_buffer_bulk(&message, (kw_text){action, strlen(action)});
+    kw_buffer_bulk(&message, h->step->secret);
+    return message;
+}
+
+/* Returns true if the hop must first get its scripts' results or the embedded script's text. */
+static bool pauses_to_store(kw_hop *h, bool commits) {
+    bool lacks_source = commits && h->sources.count > 0 && h->sources.items[1].length == 0;
+    if (h->is_storing || !h->step->secret.length || !(h->has_results || lacks_source)) return h->is_storing = false;
+    kw_buffer message = tell_script(h, "store", 0);
+    h->step->server->reply(kw_buffer_contents(&message));
+    return h->is_storing = true;
+}
+
+/*
+ * Ends the first hop of a transaction that continues on other shards. This is the commit point, which stores what a
+ * recovery needs. The lock on the record lets the sweeper find it, and keeps a key-by-key migration away from the slot.
+ */
+static void commit(kw_hop *h) {
+    kw_step *s = h->step;
+    kw_buffer slots = {.arena = &s->arena}, fields = {.arena = &s->arena};
+    for (size_t i = 0; i < s->keys.count; i++) {
+        if (kw_hop_key(h, s->keys.items[i])->state == KW_KEY_AVAILABLE) continue;
+        kw_lock_take(s, s->keys.items[i], TEXT(""));
+        kw_buffer_header(&slots, ':', kw_text_slot(s->keys.items[i]));
+    }
+    kw_lock_set(s, kw_slot_key(&s->arena, s->home_slot, "txn:", s->id), TEXT(""));
+    kw_list record = LIST(TEXT("protocol"), s->resp == 3 ? TEXT("hops3") : TEXT("hops2"), TEXT("program"),
+                          kw_arena_join(&s->arena, h->frames));
+    kw_buffer_append(&fields, record.items, record.count * sizeof(kw_text));
+    kw_buffer_append(&fields, h->sources.items, h->sources.count * sizeof(kw_text));
+    store_result(h, &slots, &fields, h->is_suspended);
+}
+
+/* ---- Commands */
+
+static void declare(kw_hop *h, kw_list keys) {
+    for (size_t i = 0; i < keys.count; i++) kw_hop_key(h, keys.items[i])->is_declared = true;
+}
+
+/* Returns the keys of a call of a script, which is EVALSHA, the digest, the number of keys, and the arguments. */
+static kw_list script_keys(kw_step *s, kw_list argv) {
+    uint64_t count = 0;
+    bool is_valid = argv.count >= 3 && kw_text_to_number(argv.items[2], argv.count - 3, &count);
+    return kw_step_check_request(s, is_valid && s->secret.length) ? (kw_list){argv.items + 3, count} : (kw_list){0};
+}
+
+/* Has the script run the client's script. Returns false if the frame is invalid. */
+static bool start_script(kw_hop *h, kw_text frame) {
+    kw_step *s = h->step;
+    kw_buffer message = tell_script(h, "run", h->is_forwarded ? 0 : 4);
+    h->is_read_only = s->flags.read_only;
+    if (!h->is_forwarded) {
+        kw_list argv = kw_reply_strings(&s->scratch, frame), keys = script_keys(s, argv);
+        size_t at = 0;
+        while (!s->error.length && at < h->sources.count && !kw_text_equals(h->sources.items[at], argv.items[1]))
+            at += 2;
+        if (!kw_step_check_request(s, at < h->sources.count)) return false;
+        for (size_t i = 0; i < keys.count; i++) {
+            kw_key *key = kw_hop_key(h, keys.items[i]);
+            if (!key->is_declared && !h->entry && !h->is_watched && key->state == KW_KEY_UNTRIED)
+                key->state = KW_KEY_UNAVAILABLE; /* a first hop's request has all of this shard's declared keys */
+            key->is_declared = true;
+        }
+        h->is_read_only = kw_text_is(argv.items[0], "evalsha_ro");
+        kw_buffer_bulk(&message, h->sources.items[at]);
+        kw_buffer_bulk(&message, h->sources.items[at + 1]);
+        kw_buffer_strings(&message, keys);
+        kw_buffer_strings(&message, (kw_list){keys.items + keys.count, argv.count - 3 - keys.count});
+    }
+    h->script_runs++;
+    s->server->reply(kw_buffer_contents(&message));
+    return true;
+}
+
+/* The keys are journaled unless they are fixed, so that a shard whose server lacks the command can continue it. */
+static kw_keys find_emulated_keys(kw_hop *h, kw_list argv, bool *writes) {
+    kw_step *s = h->step;
+    const kw_command_info *command = s->server->describe(argv);
+    kw_keys keys = kw_step_keys_of(s, command, argv);
+    kw_text reply;
+    *writes = command && command->writes;
+    if (command && !command->has_movable_keys) return keys;
+    if (kw_call_start(h, &(kw_call){.name = TEXT("GETKEYS")}, &reply)) {
+        kw_buffer description = {.arena = &s->scratch};
+        kw_buffer_header(&description, '*', (long long)keys.names.count + 1);
+        kw_buffer_header(&description, ':', *writes);
+        for (size_t i = 0; i < keys.names.count; i++) kw_buffer_header(&description, ':', (long long)keys.positions[i]);
+        (void)kw_call_finish(h, kw_buffer_contents(&description));
+        return keys;
+    }
+    kw_list fields = kw_reply_elements(&s->scratch, reply);
+    kw_text *names = kw_arena_alloc(&s->scratch, fields.count * sizeof *names);
+    size_t *positions = kw_arena_alloc(&s->scratch, fields.count * sizeof *positions);
+    for (size_t i = 1; i < fields.count; i++) {
+        positions[i - 1] = (size_t)kw_reply_head(fields.items[i]).integer;
+        if (positions[i - 1] >= argv.count || positions[i - 1] <= (i > 1 ? positions[i - 2] : 0)) return (kw_keys){0};
+        names[i - 1] = argv.items[positions[i - 1]];
+    }
+    *writes = fields.count && kw_reply_head(fields.items[0]).integer;
+    return (kw_keys){{names, fields.count ? fields.count - 1 : 0}, positions};
+}
+
+/* Runs a command on one slot, or takes the reply that the proxy has determined in advance. */
+static kw_text run_frame(kw_hop *h, kw_text frame, bool writes) {
+    kw_step *s = h->step;
+    kw_list argv = kw_reply_strings(&s->scratch, frame);
+    if (frame.length == 0 || frame.bytes[0] != '*') return frame;
+    kw_list keys = argv.count ? kw_step_keys_of(s, s->server->describe(argv), argv).names : argv;
+    kw_text reply;
+    declare(h, keys);
+    if (!kw_call_start(h, &(kw_call){.name = TEXT("frame"), .keys = keys, .writes = writes}, &reply)) return reply;
+    return kw_call_finish(h, kw_step_run_command(s, argv, writes));
+}
+
+static kw_text emulate_frame(kw_hop *h, kw_text frame) {
+    kw_list argv = kw_reply_strings(&h->step->scratch, frame);
+    bool writes = false;
+    kw_keys keys = argv.count ? find_emulated_keys(h, argv, &writes) : (kw_keys){0};
+    if (keys.names.count == 0) return run_frame(h, frame, writes); /* the server reports what is wrong */
+    declare(h, keys.names);
+    return kw_emulate(h, argv, keys, writes, true);
+}
+
+/* Runs the next command, or all of the single-slot commands that come next. Returns their number. */
+static size_t run_commands(kw_hop *h, kw_buffer *replies) {
+    const char *kinds = h->kinds.bytes;
+    size_t at = h->finished;
+    if (kinds[at] != 'r' && kinds[at] != 'w') {
+        kw_buffer_bulk(replies, emulate_frame(h, h->frames.items[at]));
+        return 1;
+    }
+    kw_scatter_begin(h);
+    for (; at < h->frames.count && (kinds[at] == 'r' || kinds[at] == 'w'); at++) {
+        kw_buffer_bulk(replies, run_frame(h, h->frames.items[at], kinds[at] == 'w'));
+        kw_arena_clear(&h->step->scratch);
+    }
+    (void)kw_scatter_end(h);
+    return at - h->finished;
+}
+
+/* Accepts the replies of `count` commands, unless they must continue in another hop. Returns true if it did. */
+static bool end_commands(kw_hop *h, const kw_buffer *replies, size_t count) {
+    if (h->journal.deferred && !h->is_suspended) {
+        kw_journal_want(h, h->journal.deferred);
+        h->is_suspended = true;
+    }
+    if (h->is_refused || (h->is_suspended && !h->failure.length)) return false;
+    for (size_t i = 0; h->failure.length && i < count; i++) kw_buffer_bulk(&h->replies, h->failure);
+    if (!h->failure.length) kw_buffer_text(&h->replies, kw_buffer_contents(replies));
+    h->finished += count;
+    h->failure.length = h->wanted.length = 0;
+    h->is_suspended = h->holds_wanted = false;
+    return true;
+}
+
+/* Runs commands until one is suspended or is a script, and then ends the hop or pauses it. */
+static bool run_program(kw_hop *h) {
+    kw_step *s = h->step;
+    while (h->finished < h->frames.count && !h->is_suspended && kw_step_check_request(s, kw_journal_open(h))) {
+        kw_buffer replies = {.arena = &s->arena};
+        kw_arena_clear(&s->scratch);
+        if (h->kinds.bytes[h->finished] == 's') return start_script(h, h->frames.items[h->finished]);
+        size_t count = run_commands(h, &replies);
+        (void)end_commands(h, &replies, count);
+    }
+    if (!s->error.length && (!h->is_refused || h->is_forwarded)) h->finish(h);
+    return h->is_storing;
+}
+
+/* ---- The calls of a script */
+
+/* Redis 7.0 rejects blocking commands in scripts, and XREAD if it has this option. */
+static bool rejects_block_option(kw_step *s, const kw_command_info *command, kw_list argv, size_t key_count) {
+    kw_text name = command->name;
+    if (!command->has_movable_keys || !kw_text_skip(&name, "xread") || key_count == 0) return false;
+    const kw_command_info *blpop = s->server->describe(LIST(TEXT("blpop")));
+    for (size_t i = kw_text_is(argv.items[1], "group") ? 4 : 1; i + 2 * key_count < argv.count; i++)
+        if (kw_text_is(argv.items[i], "block")) return blpop && blpop->denies_scripts;
+    return false;
+}
+
+static kw_text run_call(kw_hop *h, kw_list argv) {
+    kw_step *s = h->step;
+    const kw_command_info *command = s->server->describe(argv);
+    if (h->is_suspended || h->is_storing) return KW_SUSPENDED;
+    if (!command) return TEXT("-ERR Unknown Redis command called from script\r\n");
+    kw_keys keys = kw_step_keys_of(s, command, argv);
+    if (command->may_replicate && h->is_read_only)
+        return TEXT("-ERR Write commands are not allowed from read-only scripts.\r\n");
+    for (size_t i = 0; i < keys.names.count; i++) {
+        if (kw_key_is_internal(keys.names.items[i]))
+            return TEXT("-ERR Key names that begin with 'keyway:{' or 'keyway:fence:{' are reserved for Keyway\r\n");
+    }
+    if (rejects_block_option(s, command, argv, keys.names.count)) {
+        kw_text reason = TEXT(" command is not allowed with BLOCK option from scripts\r\n");
+        return kw_arena_join(&s->scratch, LIST(TEXT("-ERR "), argv.items[0], reason));
+    }
+    h->journal.denies_oom = command->denies_oom;
+    if (!kw_keys_share_slot(keys.names) || kw_needs_emulation(argv, command))
+        return kw_emulate(h, argv, keys, command->writes, false);
+    return kw_call_run(h, &(kw_call){argv.items[0], keys.names, command->writes, argv},
+                       h->resp == 3 ? KW_CALL_RESP3 : 0);
+}
+
+void kw_step_call(kw_step *s, kw_list argv, int resp) {
+    s->hop->resp = resp;
+    s->server->reply(run_call(s->hop, argv));
+    kw_arena_clear(&s->scratch);
+}
+
+bool kw_step_call_writes(const kw_step *s, const kw_command_info *command) {
+    return command && command->writes && !s->hop->is_read_only && !s->hop->is_watched;
+}
+
+/* ---- The kinds of hops. An open_*() function returns true if the program can run. */
+
+/*
+ * A hop that was suspended before it wrote can give up, so that the coordinator starts over. It can then lock the other
+ * shards, choose a better home, take the token before it locks an undeclared key, or read without locks.
+ */
+static bool restarts(kw_hop *h) {
+    kw_step *s = h->step;
+    if (!h->is_suspended || h->has_written) return false;
+    kw_text wanted = kw_buffer_list(&h->wanted).items[0];
+    bool is_misplaced = s->flags.tries_home || (s->flags.may_move && !h->used);
+    if (!is_misplaced && h->can_lock && (!s->flags.may_restart || kw_hop_key(h, wanted)->is_declared)) return false;
+    kw_step_status(s, "RESTART");
+    kw_buffer_bulk(&s->reply, wanted);
+    kw_buffer_header(&s->reply, ':', h->used != NULL);
+    kw_buffer_bulk(&s->reply, h->obstacle ? (kw_text){h->obstacle, strlen(h->obstacle)} : TEXT("OK"));
+    return true;
+}
+
+static void finish_first(kw_hop *h) {
+    if (h->is_suspended) check_room_for_journal(h);
+    if (h->is_refused) return;
+    if (!h->is_suspended && !(h->step->flags.distributed && h->has_written))
+        reply_with_result(h, TEXT(""), TEXT(""));
+    else if (!restarts(h) && kw_step_check_memory(h->step, h->entry_slot) && !pauses_to_store(h, true))
+        commit(h);
+}
+
+static bool open_first(kw_hop *h) {
+    kw_step *s = h->step;
+    h->obstacle = s->flags.can_lock ? kw_step_enter(s) : NULL;
+    h->can_lock = s->flags.can_lock && !h->obstacle;
+    for (size_t i = 0; i < s->keys.count; i++) kw_hop_key(h, s->keys.items[i])->is_declared = true;
+    bool may_run = !h->obstacle || (!s->flags.distributed && strcmp(h->obstacle, "EVICTING") == 0);
+    return kw_step_check(s, may_run, h->obstacle) && kw_step_check(s, kw_step_is_local(s, s->home_slot), "MOVED") &&
+           kw_step_check_keys(s) && (!s->flags.distributed || kw_step_check_deadline(s, s->home_slot)) &&
+           (kw_text_is(h->kinds, "s") || kw_step_check_memory(s, s->home_slot));
+}
+
+static void finish_later(kw_hop *h) {
+    kw_step *s = h->step;
+    kw_buffer slots = {.arena = &s->arena}, fields = {.arena = &s->arena};
+    bool continues = h->is_suspended || s->flags.has_more;
+    if (continues || !s->flags.releases) {
+        if (pauses_to_store(h, false)) return;
+        if (!h->entry->detail.bytes && h->entry->state != KW_KEY_AVAILABLE) kw_lock_take(s, h->entry->name, TEXT(""));
+        store_result(h, &slots, &fields, continues);
+        return;
+    }
+    for (const kw_key *key = h->used; key; key = key->next_used) undo_temporary_expiry(s, key);
+    for (size_t i = 0; i < s->slot_count; i++) {
+        if (!kw_step_is_local(s, s->slots[i])) continue;
+        kw_step_release_slot(s, s->slots[i]);
+        kw_buffer_header(&slots, ':', s->slots[i]);
+    }
+    reply_with_result(h, TEXT(""), kw_buffer_contents(&slots));
+}
+
+/* Replies with the result of a hop that has run before. Returns false if there is none. */
+static bool repeat_result(kw_hop *h, kw_text record) {
+    kw_step *s = h->step;
+    kw_text stored =
+        s->server->has_locks(h->entry_slot) ? s->server->get_field(&s->arena, record, h->number) : (kw_text){0};
+    kw_text result = TEXT("");
+    if (!stored.bytes) return false;
+    (void)kw_step_check_request(s,
+                                kw_text_read_bulk(&stored, &result) && kw_text_read_bulk(&stored, &h->packed_results));
+    s->reply.length = 0;
+    kw_buffer_text(&s->reply, result);
+    if (s->error.length || !h->packed_results.length || !s->secret.length) return true;
+    kw_buffer message = tell_script(h, "stored", 1);
+    kw_buffer_bulk(&message, h->packed_results);
+    s->server->reply(kw_buffer_contents(&message));
+    return h->is_storing = h->is_refused = true;
+}
+
+/* With the flag `takes_lock`, the hop can lock its key itself, unless the transaction may have ended. */
+static bool open_later(kw_hop *h, kw_text nonce, kw_text deadlocked_key) {
+    kw_step *s = h->step;
+    const char *obstacle = s->server->obstacle(false);
+    h->entry_slot = s->flags.at_home ? s->home_slot : kw_text_slot(s->keys.items[0]);
+    kw_text record = kw_slot_key(&s->arena, h->entry_slot, "txn:", s->id);
+    if (!kw_step_check(s, !obstacle || strcmp(obstacle, "PAUSED") != 0, obstacle) ||
+        !kw_step_check(s, kw_step_is_local(s, h->entry_slot), "MOVED") || repeat_result(h, record))
+        return false;
+    h->entry = kw_hop_key(h, s->flags.at_home ? record : s->keys.items[0]);
+    kw_lock held = kw_lock_find(s, h->entry->name);
+    kw_text tentative = held.detail;
+    bool is_held =
+        kw_text_equals(held.owner, s->id) && (!kw_text_skip(&tentative, "?") || kw_text_equals(tentative, nonce));
+    bool may_lock = !is_held && !held.owner.length && s->flags.takes_lock && kw_step_check_deadline(s, h->entry_slot);
+    if (is_held) h->entry->detail = held.detail;
+    h->deadlocked = s->flags.deadlocked ? kw_hop_key(h, deadlocked_key) : NULL;
+    h->has_written = s->flags.has_written;
+    h->can_lock = true;
+    return kw_step_check(s, is_held || may_lock, "GONE");
+}
+
+static void finish_watched(kw_hop *h) {
+    reply_with_result(h, TEXT(""), TEXT(""));
+}
+
+static bool open_watched(kw_hop *h) {
+    h->is_watched = true;
+    for (size_t i = 0; i < h->step->keys.count; i++) kw_hop_key(h, h->step->keys.items[i])->is_watched = true;
+    return kw_step_check_keys(h->step);
+}
+
+/*
+ * The request's ID is only its unique part. If the script needs another shard, an error makes the proxy start a
+ * coordinator. Counting a rejection keeps the client's pipelined commands in order.
+ */
+static void finish_forwarded(kw_hop *h) {
+    kw_step *s = h->step;
+    if (!h->is_suspended || (h->has_written && pauses_to_store(h, true))) return;
+    s->server->count_rejection(s->home_slot);
+    if (h->has_written) {
+        kw_text deadline = kw_arena_integer(&s->arena, s->server->now_ms() + FORWARDED_DEADLINE_MS);
+        kw_text slot = kw_arena_integer(&s->arena, s->home_slot);
+        s->id = kw_arena_join(&s->arena, LIST(deadline, TEXT("-"), slot, TEXT("-N-"), s->id));
+        s->keys = script_keys(s, kw_reply_strings(&s->arena, h->frames.items[0]));
+        commit(h);
+    }
+    kw_text code = h->has_written ? TEXT("-KWSUSPENDED ") : TEXT("-KWRESTART ");
+    if (!s->error.length) s->error = kw_arena_join(&s->arena, LIST(code, s->id, TEXT("\r\n")));
+}
+
+static bool open_forwarded(kw_hop *h) {
+    kw_step *s = h->step;
+    const char *obstacle = s->flags.can_lock ? s->server->obstacle(false) : NULL;
+    h->is_forwarded = true;
+    h->can_lock = s->flags.can_lock && !obstacle;
+    if (!kw_step_check_request(s, s->secret.length && kw_text_is(h->kinds, "s") && s->home_slot == h->entry_slot))
+        return false;
+    if ((!obstacle || strcmp(obstacle, "PAUSED") != 0) && kw_step_is_local(s, s->home_slot)) return true;
+    s->server->count_rejection(s->home_slot);
+    s->error = TEXT("-TRYAGAIN Multiple keys request during rehashing of slot\r\n");
+    return false;
+}
+
+/* ---- Interface */
+
+bool kw_hop_start(kw_step *s, kw_text name) {
+    kw_hop *h = s->hop = kw_arena_alloc(&s->arena, sizeof *h);
+    *h = (kw_hop){.step = s,
+                  .entry_slot = s->home_slot,
+                  .last_used = &h->used,
+                  .replies.arena = &s->arena,
+                  .wanted.arena = &s->arena};
+    h->max_bytes = kw_step_take(s);
+    h->database_prefixes = kw_step_take(s);
+    h->kinds = kw_step_take(s);
+    h->frames = kw_step_take_list(s);
+    h->sources = kw_step_take_list(s);
+    h->number = kw_step_take(s);
+    kw_text nonce = kw_step_take(s), deadlocked_key = kw_step_take(s);
+    h->segments = kw_step_take_list(s);
+    if (!kw_step_check_request(s, h->frames.count == h->kinds.length && h->sources.count % 2 == 0)) return false;
+    bool may_run = false;
+    if (kw_text_is(name, "forwarded")) {
+        h->finish = finish_forwarded;
+        may_run = open_forwarded(h);
+    } else if (kw_text_is(name, "first")) {
+        h->finish = finish_first;
+        may_run = open_first(h);
+    } else if (kw_text_is(name, "watched")) {
+        h->finish = finish_watched;
+        may_run = open_watched(h);
+    } else if (kw_step_check_request(s, kw_text_is(name, "hop") && (s->flags.at_home || s->keys.count == 1))) {
+        h->finish = finish_later;
+        may_run = open_later(h, nonce, deadlocked_key);
+    }
+    return may_run ? run_program(h) : h->is_storing;
+}
+
+/* Returns a copy of the list in which one item is replaced. */
+static kw_list replace_item(kw_arena *arena, kw_list list, size_t index, kw_text item) {
+    kw_text *items = memcpy(kw_arena_alloc(arena, list.count * sizeof *items), list.items, list.count * sizeof *items);
+    items[index] = kw_arena_copy(arena, item);
+    return (kw_list){items, list.count};
+}
+
+bool kw_hop_resume(kw_hop *h, kw_list args) {
+    kw_step *s = h->step;
+    if (!h->is_storing) {
+        kw_buffer reply = {.arena = &s->arena};
+        kw_buffer_header(&reply, ':', (long long)h->script_runs); /* stands for the script's result */
+        if (h->is_forwarded && h->failure.length) s->error = h->failure;
+        h->has_results |= end_commands(h, &reply, 1);
+        return run_program(h);
+    }
+    if (h->is_refused && !h->is_forwarded) return false; /* the stored result */
+    if (!kw_step_check_request(s, args.count == 3)) return false;
+    if (h->has_results) h->packed_results = kw_arena_copy(&s->arena, args.items[0]);
+    if (h->sources.count > 0 && h->sources.items[1].length == 0 && !h->entry)
+        h->sources = replace_item(&s->arena, h->sources, 1, args.items[1]);
+    if (h->is_forwarded) h->frames = replace_item(&s->arena, h->frames, 0, args.items[2]);
+    h->finish(h);
+    return false;
+}

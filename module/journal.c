@@ -1,0 +1,209 @@
+/*
+ * The journal makes each call of a script run exactly once, although the script itself runs once per hop. A call that
+ * an earlier hop has run returns its recorded reply. A call whose keys are available on this node runs and is recorded.
+ * Any other call suspends the script. An emulated command is a sequence of such calls too.
+ *
+ * A segment has the entries of one hop. Each is an ID, a tag and a reply. Numbers and the lengths in front of the
+ * strings have four bytes, in little-endian order.
+ */
+#include <endian.h>
+#include <string.h>
+
+#include "module/steps_internal.h"
+
+enum {
+    /* These bound the replies that a script's hop records, apart from the largest one. Most are never needed. */
+    MAX_BYTES = 128 << 20,
+    MAX_LOCAL_BYTES = 32 << 20, /* if it is expected to stay on this node */
+    LOOP_HOPS = 12,             /* after this many, a command is treated as a loop */
+};
+
+/* ---- Entries */
+
+static bool read_word(kw_text *segment, uint32_t *word) {
+    if (segment->length < sizeof *word) return false;
+    memcpy(word, segment->bytes, sizeof *word);
+    *word = le32toh(*word);
+    *segment = kw_text_from(*segment, sizeof *word);
+    return true;
+}
+
+static bool read_string(kw_text *segment, kw_text *string) {
+    uint32_t length;
+    if (!read_word(segment, &length) || length > segment->length) return false;
+    *string = (kw_text){segment->bytes, length};
+    *segment = kw_text_from(*segment, length);
+    return true;
+}
+
+static bool load_segment(kw_hop *h, kw_text segment) {
+    while (segment.length) {
+        kw_text id, rest, reply;
+        uint32_t tag;
+        if (!read_string(&segment, &id) || !read_word(&segment, &tag) || !read_string(&segment, &rest) ||
+            !kw_text_read_reply(&rest, &reply))
+            return false;
+        kw_entry *entry = kw_table_put(&h->journal.past, &h->step->arena, id, sizeof *entry);
+        entry->tag = tag;
+        entry->reply = reply;
+    }
+    return true;
+}
+
+bool kw_journal_open(kw_hop *h) {
+    kw_list segments = h->segments;
+    h->journal = (kw_journal){.log.arena = &h->step->arena};
+    h->segments.count = 0; /* only the first command has run before */
+    h->is_read_only = false;
+    if (segments.count >= LOOP_HOPS) h->journal.loop = kw_loop_new(&h->step->arena);
+    for (size_t i = 0; i < segments.count; i++)
+        if (!load_segment(h, segments.items[i])) return false;
+    return true;
+}
+
+void kw_journal_add(kw_journal *journal, kw_text id, uint32_t tag, kw_text reply) {
+    const uint32_t id_length = htole32((uint32_t)id.length), rest[] = {htole32(tag), htole32((uint32_t)reply.length)};
+    kw_buffer_append(&journal->log, &id_length, sizeof id_length);
+    kw_buffer_text(&journal->log, id);
+    kw_buffer_append(&journal->log, rest, sizeof rest);
+    kw_buffer_text(&journal->log, reply);
+}
+
+const kw_entry *kw_journal_at(const kw_journal *journal, size_t position) {
+    const uint32_t id = htole32((uint32_t)position);
+    return kw_table_get(&journal->past, (kw_text){(const char *)&id, sizeof id});
+}
+
+kw_text kw_call_finish(kw_hop *h, kw_text reply) {
+    kw_journal *journal = &h->journal;
+    const uint32_t id = htole32((uint32_t)journal->position);
+    bool is_local = !journal->past.count && !h->step->flags.distributed && !h->is_watched;
+    if (reply.length > journal->largest_reply) journal->largest_reply = reply.length;
+    journal->is_full |=
+        h->kinds.bytes[h->finished] == 's' &&
+        journal->log.length + reply.length > journal->largest_reply + (is_local ? MAX_LOCAL_BYTES : MAX_BYTES);
+    if (journal->is_full && is_local) h->can_lock = false;
+    if (!journal->is_full && (h->can_lock || h->is_watched))
+        kw_journal_add(journal, (kw_text){(const char *)&id, sizeof id}, journal->fingerprint, reply);
+    return reply;
+}
+
+/* ---- Calls */
+
+void kw_journal_want(kw_hop *h, const kw_key *key) {
+    if (h->wanted.length == 0) h->holds_wanted = h->journal.past.count && key->last_use;
+    kw_buffer_push(&h->wanted, key->name);
+}
+
+void kw_journal_fail(kw_hop *h, kw_text error) {
+    h->failure = kw_arena_copy(&h->step->arena, error);
+    h->is_suspended = true;
+}
+
+static bool is_push(const kw_call *call) {
+    return call->argv.count >= 3 && (kw_text_is(call->name, "lpush") || kw_text_is(call->name, "rpush"));
+}
+
+static kw_text replay(kw_hop *h, const kw_call *call, const kw_entry *entry) {
+    if (entry->tag != h->journal.fingerprint) {
+        kw_journal_fail(h, TEXT("-ERR The script made different calls when it was resumed on another shard. A "
+                                "cross-slot script must be deterministic.\r\n"));
+        return KW_SUSPENDED;
+    }
+    for (size_t i = 0; i < call->keys.count; i++) {
+        kw_key *key = kw_hop_key(h, call->keys.items[i]);
+        key->last_use = h->journal.position;
+        if (entry->reply.bytes[0] != ':' || !is_push(call)) continue;
+        key->last_push = key->last_use;
+        key->length = kw_reply_head(entry->reply).integer;
+    }
+    return entry->reply;
+}
+
+/*
+ * A push that follows a successful push to the same locked list cannot fail, and its reply is known. Deferring it to a
+ * later hop saves two hops for each iteration of a loop that moves elements to a list on another shard.
+ */
+static bool defer_push(kw_hop *h, const kw_call *call, kw_key *key, kw_text *reply) {
+    kw_journal *journal = &h->journal;
+    kw_buffer length = {.arena = &h->step->scratch};
+    bool is_known = journal->past.count && key->last_push == key->last_use && key->last_use > journal->last_flush;
+    if (!is_known || !is_push(call) || key->length > INT64_MAX / 2) return false;
+    key->last_use = key->last_push = journal->position;
+    key->length += (long long)call->argv.count - 2;
+    if (!journal->deferred) journal->deferred = key;
+    kw_buffer_header(&length, ':', key->length);
+    *reply = kw_buffer_contents(&length);
+    return true;
+}
+
+/* Returns the reply to a call whose key this hop cannot use. */
+static kw_text handle_unavailable(kw_hop *h, const kw_call *call, kw_key *key) {
+    kw_text reply;
+    if (h->journal.is_full && (h->can_lock || h->is_watched || h->has_written)) {
+        kw_journal_fail(h,
+                        TEXT("-ERR The script has read too much data to continue on another shard. Its earlier writes "
+                             "remain. Read less per call, or give the keys a common hash tag.\r\n"));
+        return KW_SUSPENDED;
+    }
+    if (defer_push(h, call, key, &reply)) return reply;
+    if (key == h->deadlocked) {
+        kw_text reason =
+            TEXT("-DEADLOCK The script and another one each waited for a key that the other had locked. Declare '");
+        return kw_call_finish(h, kw_error_about(&h->step->scratch, reason, key->name, TEXT("' in KEYS.\r\n")));
+    }
+    if (h->has_written && !h->can_lock) {
+        return kw_error_about(
+            &h->step->scratch, TEXT("-CROSSSLOT The script accessed '"), key->name,
+            TEXT("' on another shard after it had written, and cross-slot writes are unavailable. Run "
+                 "`keyway-cli doctor`, or give the keys a common hash tag.\r\n"));
+    }
+    bool is_first = h->wanted.length == 0;
+    kw_journal_want(h, key);
+    if (h->journal.loop && is_first) kw_loop_prefetch(h, key->name);
+    h->is_suspended = !h->journal.is_scattering;
+    return KW_SUSPENDED;
+}
+
+bool kw_call_start(kw_hop *h, const kw_call *call, kw_text *reply) {
+    kw_journal *journal = &h->journal;
+    *reply = KW_SUSPENDED;
+    if (h->is_suspended) return false;
+    journal->position++;
+    journal->fingerprint = kw_text_hash(call->name) * 31 + (call->keys.count ? kw_text_hash(call->keys.items[0]) : 0);
+    if (journal->loop && kw_loop_intercept(h, call, reply)) return false;
+    const kw_entry *entry = kw_journal_at(journal, journal->position);
+    if (entry) {
+        *reply = replay(h, call, entry);
+        return false;
+    }
+    for (size_t i = 0; i < call->keys.count; i++) {
+        kw_key *key = kw_hop_key(h, call->keys.items[i]);
+        if (kw_hop_acquire(h, key)) continue;
+        *reply = handle_unavailable(h, call, key);
+        return false;
+    }
+    if (call->writes && journal->denies_oom && !h->has_written && h->step->flags.limits_memory) {
+        kw_text error = h->step->server->check_memory(&h->step->scratch, h->entry_slot);
+        if (error.length) *reply = kw_call_finish(h, error);
+        if (error.length) return false;
+    }
+    return !call->writes || kw_hop_prepare_write(h, call->keys);
+}
+
+kw_text kw_call_run(kw_hop *h, const kw_call *call, unsigned flags) {
+    kw_text reply;
+    if (!kw_call_start(h, call, &reply)) return reply;
+    flags |= KW_CALL_CLIENT | (h->step->flags.read_only ? KW_CALL_READ : 0);
+    return kw_call_finish(h, h->step->server->call(&h->step->scratch, call->argv, flags));
+}
+
+void kw_scatter_begin(kw_hop *h) {
+    h->journal.is_scattering = true;
+}
+
+bool kw_scatter_end(kw_hop *h) {
+    h->journal.is_scattering = false;
+    h->is_suspended |= h->wanted.length > 0;
+    return !h->is_suspended;
+}

@@ -1,0 +1,263 @@
+/*
+ * The state of a step, shared by steps.c (requests, locks, batches and recovery), hops.c (programs), journal.c (their
+ * calls), loops.c (prefetching) and emulate*.c (commands that span slots).
+ *
+ * A transaction keeps its state in these keys, where TAG is a hash tag of the slot:
+ *
+ *   keyway:{TAG}locks      Hash from each locked key to "ID DETAIL". The filter enforces these locks.
+ *   keyway:{TAG}txn:ID     Hash with the results of the hops that started in this slot, by hop number. In the home
+ *                          slot, it is also the transaction record: program, protocol, heartbeat, waits_for, and the
+ *                          text of each script under its SHA1.
+ *   keyway:{TAG}ended:ID   Tombstone, which stops a delayed step from taking locks in this slot. It expires.
+ *   keyway:{TAG}ended:     Sorted set of the tombstones that have no expiry, by the time when they can be deleted.
+ *   keyway:{TAG}token:P    Is locked as the token of the key prefix P, in one fixed slot. The key never exists.
+ *   keyway:{TAG}tmp:N      Exists only during one step.
+ *
+ * An ID is "DEADLINE-HOME_SLOT-TOKEN-UNIQUE". DETAIL is empty, "?NONCE" for a tentative lock, or "@EXPIRY" for a key
+ * whose expiration is suspended.
+ */
+#ifndef KW_MODULE_STEPS_INTERNAL_H
+#define KW_MODULE_STEPS_INTERNAL_H
+
+#include "module/steps.h"
+
+#define TEXT KW_TEXT
+#define LIST KW_LIST
+
+/* The flags of a request. cluster/txn/steps.c decides when each one is set. */
+#define KW_STEP_FLAGS(X)                                                                                               \
+    X(distributed)      /* other shards hold locks */                                                                  \
+    X(can_lock)         /* the transaction may take locks */                                                           \
+    X(needs_memory)     /* it must not start above maxmemory */                                                        \
+    X(limits_memory)    /* until its script has written, each call is subject to maxmemory */                          \
+    X(has_undeclared)   /* it may use keys that it does not declare */                                                 \
+    X(writes)           /* the batch is not read-only */                                                               \
+    X(read_only)        /* the forwarded script must not write, not even to temporary keys */                          \
+    X(has_token)        /* it holds or wants a token */                                                                \
+    X(tries_home)       /* the first hop gives up before it writes or leaves its shard */                              \
+    X(may_move)         /* it gives up if its first key is on another shard */                                         \
+    X(may_restart)      /* it gives up before it locks an undeclared key */                                            \
+    X(at_home)          /* the hop starts at the transaction record */                                                 \
+    X(has_written)      /* an earlier hop has written */                                                               \
+    X(has_more)         /* more commands follow those in the request */                                                \
+    X(releases)         /* the last hop releases the request's slots */                                                \
+    X(deadlocked)       /* the calls that wait for the request's other key fail */                                     \
+    X(takes_lock)       /* the hop may lock its first key itself */                                                    \
+    X(leaves_tombstone) /* no delayed hop may do that anymore */                                                       \
+    X(take_over)        /* the caller is going to finish the transaction */                                            \
+    X(home_first)       /* nothing is released unless the transaction record is deleted too */
+
+#define KW_STEP_FLAG_FIELD(name) bool name;
+
+enum { KW_PROBED_SLOTS = 64, KW_SHA1_LENGTH = 40 };
+
+typedef struct kw_hop kw_hop;
+
+struct kw_step {
+    const kw_step_server *server;
+    kw_arena arena;   /* lasts as long as the step */
+    kw_arena scratch; /* lasts for one command or call */
+    kw_text secret;
+
+    /* The arguments that all requests have. */
+    kw_text id;
+    struct {
+        KW_STEP_FLAGS(KW_STEP_FLAG_FIELD)
+    } flags;
+    uint64_t since_ms, reserve_ms;
+    int resp, home_slot;
+    kw_list keys;
+    const int *slots;
+    size_t slot_count;
+    kw_text rest; /* the unread arguments */
+    bool is_malformed;
+
+    kw_buffer reply;             /* a status and its fields, as a sequence of replies */
+    kw_text error;               /* replaces the reply. Once it is set, the step changes nothing more. */
+    int probed[KW_PROBED_SLOTS]; /* a cache: one more than a slot, negated if it is not local */
+    kw_hop *hop;                 /* NULL for other steps */
+};
+
+typedef struct {
+    kw_text owner; /* empty if the key is free */
+    kw_text detail;
+} kw_lock;
+
+/* ---- steps.c */
+
+/* These read the next arguments. On failure, they set `is_malformed`. A list is a count and that many arguments. */
+kw_text kw_step_take(kw_step *s);
+kw_list kw_step_take_list(kw_step *s);
+/* Starts the reply over with this status. */
+void kw_step_status(kw_step *s, const char *status);
+
+/* The functions whose names contain "check" return true if the step can continue. Otherwise, they set its reply. */
+bool kw_step_check(kw_step *s, bool condition, const char *status);
+bool kw_step_check_request(kw_step *s, bool is_valid); /* also checks that all arguments were read */
+bool kw_step_check_keys(kw_step *s);                   /* they are local, and no other transaction has locked them */
+bool kw_step_check_deadline(kw_step *s, int slot);     /* no recovery can have ended the transaction there */
+bool kw_step_check_memory(kw_step *s, int slot);
+
+/* Reserves the request's slots, or drops its reservations. Returns why it cannot take locks, or NULL. */
+const char *kw_step_enter(kw_step *s);
+/* Returns true if this node has the entire slot. */
+bool kw_step_is_local(kw_step *s, int slot);
+/* Fails the step unless `succeeded`. */
+void kw_step_require(kw_step *s, bool succeeded);
+void kw_step_set_fields(kw_step *s, kw_text hash, kw_list pairs);
+
+/* The key's slot must be local. */
+kw_lock kw_lock_find(kw_step *s, kw_text key);
+void kw_lock_set(kw_step *s, kw_text key, kw_text detail);
+/* Like kw_lock_set(), for a client's key that the transaction does not hold yet. */
+void kw_lock_take(kw_step *s, kw_text key, kw_text detail);
+/* Releases the transaction's locks in the slot, and deletes its record there. */
+void kw_step_release_slot(kw_step *s, int slot);
+/* Returns true if the keys with the prefix `wide` include those with the prefix `narrow`. Prefixes end at a colon. */
+bool kw_prefix_covers(kw_text wide, kw_text narrow);
+
+/* Outside a script, another module's command may try to block. */
+#define KW_NEEDS_SCRIPT TEXT("-ERR a module's command cannot run in a step\r\n")
+
+/* A command's keys, in the order of its arguments. */
+typedef struct {
+    kw_list names;
+    const size_t *positions;
+} kw_keys;
+
+/* Returns no keys for invalid arguments, which the server rejects without looking at any slot. Uses `scratch`. */
+kw_keys kw_step_keys_of(kw_step *s, const kw_command_info *command, kw_list argv);
+bool kw_keys_share_slot(kw_list keys);
+/* Runs a client's command on one slot, and returns its reply in `scratch`. `argv` is empty for an invalid frame. */
+kw_text kw_step_run_command(kw_step *s, kw_list argv, bool writes);
+
+/* ---- hops.c */
+
+typedef struct kw_key {
+    kw_text name;
+    struct kw_key *next_used;
+    enum { KW_KEY_UNTRIED, KW_KEY_AVAILABLE, KW_KEY_UNAVAILABLE } state; /* in this hop */
+    bool is_declared, is_watched, is_written;
+    kw_text detail;                           /* of the transaction's lock; without bytes if it has none */
+    long long expiry_ms, temporary_expiry_ms; /* if it would have expired between hops */
+    size_t last_use, last_write, last_push;   /* positions in the journal, or 0 */
+    long long length;                         /* of the list after `last_push` */
+} kw_key;
+
+/* A reply that an earlier hop has recorded. */
+typedef struct {
+    kw_text id;   /* the call's position, or a prefetched read */
+    uint32_t tag; /* the call's fingerprint, or the position at the time of the prefetch */
+    kw_text reply;
+} kw_entry;
+
+/* The calls of one command of the program. They are numbered from 1, in the order in which they are made. */
+typedef struct {
+    kw_table past; /* of kw_entry */
+    kw_buffer log; /* the new entries */
+    size_t position, last_flush;
+    size_t largest_reply;
+    bool is_full;         /* it has stopped recording, so the command cannot be resumed */
+    uint32_t fingerprint; /* of the current call */
+    kw_key *deferred;     /* the first key with a write that a later hop must run */
+    struct kw_loop *loop; /* NULL until the command has taken many hops */
+    bool is_scattering;   /* a call that must wait does not stop the later ones */
+    bool is_emulating;    /* the calls are not the script's own */
+    bool denies_oom;      /* the script's current call does */
+} kw_journal;
+
+struct kw_hop {
+    kw_step *step;
+    void (*finish)(kw_hop *h);
+    kw_text number, max_bytes, database_prefixes;
+    int entry_slot;
+    const char *obstacle; /* why the first hop cannot take locks, or NULL */
+
+    /* The program. A kind is a letter of enum kw_txn_kind. `sources` alternates digests and texts. */
+    kw_text kinds;
+    kw_list frames, sources, segments;
+    size_t finished;    /* commands */
+    kw_buffer replies;  /* theirs */
+    size_t script_runs; /* in this hop */
+    bool has_results;   /* some script has finished */
+    bool is_storing;    /* it has paused to get what the record needs from the script */
+    kw_text packed_results;
+
+    kw_table keys; /* of kw_key */
+    kw_key *used, **last_used;
+    kw_key *entry, *deadlocked;
+    kw_buffer wanted; /* the names of the keys that it could not use; the next hop starts at the first one */
+    bool holds_wanted;
+
+    kw_journal journal;
+    int resp;          /* of the current script's calls */
+    bool is_read_only; /* the current script is */
+    bool is_forwarded, is_watched;
+    bool can_lock;     /* locks can protect the keys that it has written */
+    bool has_written;  /* the transaction has changed something, in this hop or before */
+    bool is_suspended; /* the current command cannot make more calls */
+    bool is_refused;   /* the step has its reply, and cannot continue */
+    kw_text failure;   /* the error that ends the current command */
+};
+
+/* These return true if the step has paused and replied. */
+bool kw_hop_start(kw_step *s, kw_text name);
+bool kw_hop_resume(kw_hop *h, kw_list args);
+
+kw_key *kw_hop_key(kw_hop *h, kw_text name);
+/* Returns true if this hop can use the key. It is then locked when the hop leaves locks behind. */
+bool kw_hop_acquire(kw_hop *h, kw_key *key);
+/* Returns false, and suspends the command, if the hop must not write. */
+bool kw_hop_prepare_write(kw_hop *h, kw_list keys);
+/* Ends the step with this status. */
+void kw_hop_refuse(kw_hop *h, const char *status);
+
+/* ---- journal.c */
+
+/* The reply to a call that must wait for another hop. lua/scripts/txn/guards.lua recognizes its code. */
+#define KW_SUSPENDED TEXT("-KWSTOP The script continues on another shard\r\n")
+
+typedef struct {
+    kw_text name;
+    kw_list keys; /* it runs on the node that has them all */
+    bool writes;
+    kw_list argv; /* empty unless the call consists of this one command */
+} kw_call;
+
+/* Starts the journal of the next command. Returns false if the request's segments are malformed. */
+bool kw_journal_open(kw_hop *h);
+/*
+ * Makes the next call. Returns true if the caller must run it now, and pass the reply to kw_call_finish(), which
+ * returns it. Otherwise, sets `*reply` to the recorded reply or to an error.
+ */
+bool kw_call_start(kw_hop *h, const kw_call *call, kw_text *reply);
+kw_text kw_call_finish(kw_hop *h, kw_text reply);
+/* Makes a call that has `argv`, with these flags of kw_step_server.call, and returns its reply. */
+kw_text kw_call_run(kw_hop *h, const kw_call *call, unsigned flags);
+/* The calls between these two may run in any order, so they take one hop per shard. The second returns false to wait.
+ */
+void kw_scatter_begin(kw_hop *h);
+bool kw_scatter_end(kw_hop *h);
+
+const kw_entry *kw_journal_at(const kw_journal *journal, size_t position);
+void kw_journal_add(kw_journal *journal, kw_text id, uint32_t tag, kw_text reply);
+void kw_journal_want(kw_hop *h, const kw_key *key);
+/* Ends the current command with this error. */
+void kw_journal_fail(kw_hop *h, kw_text error);
+
+/* ---- loops.c */
+
+struct kw_loop *kw_loop_new(kw_arena *arena);
+/* Returns true, and sets `*reply`, if a prefetched read determines the reply to the current call. */
+bool kw_loop_intercept(kw_hop *h, const kw_call *call, kw_text *reply);
+/* Prefetches for the loop that has just been suspended at this key, if any. */
+void kw_loop_prefetch(kw_hop *h, kw_text key);
+
+/* ---- emulate.c */
+
+/* Returns true if a node would reject or misinterpret the command although its keys share a slot. */
+bool kw_needs_emulation(kw_list argv, const kw_command_info *command);
+/* Runs a command as journaled calls, and returns its reply. `is_top_level` is false for the call of a script. */
+kw_text kw_emulate(kw_hop *h, kw_list argv, kw_keys keys, bool writes, bool is_top_level);
+
+#endif
