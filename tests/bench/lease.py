@@ -33,7 +33,7 @@ class Counted(harness.Machine):
         return super().spawn(["valgrind", "-q", "--tool=callgrind", "--callgrind-out-file=callgrind", *argv], *args, **kw)
 
 
-def instructions(node):
+def instructions(node, periodic=PERIODIC):
     """Returns the count since the previous call, and its periodic part."""
     subprocess.run(["vgdb", "--pid=%d" % node.proc.pid, "dump"], check=True, capture_output=True)
     (path,) = [os.path.join(node.dir, name) for name in os.listdir(node.dir) if name.startswith("callgrind.")]
@@ -42,7 +42,7 @@ def instructions(node):
     argv = ["callgrind_annotate", "--inclusive=yes", "--auto=no", "--threshold=100", path]
     calls = subprocess.run(argv, check=True, capture_output=True, text=True).stdout
     os.unlink(path)
-    return count, sum(int(cost.replace(",", "")) for cost in PERIODIC.findall(calls))
+    return count, sum(int(cost.replace(",", "")) for cost in periodic.findall(calls))
 
 
 def per_idle_second(node):

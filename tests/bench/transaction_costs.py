@@ -2,7 +2,9 @@
 
 import contextlib
 import os
+import re
 import statistics
+import subprocess
 import time
 from unittest import mock
 
@@ -17,6 +19,10 @@ BASELINE = "215912fe"
 TRANSFER = "redis.call('DECRBY', KEYS[1], 1) return redis.call('INCRBY', KEYS[2], 1)"
 UNDECLARED = "redis.call('INCR', KEYS[1]) redis.call('INCR', KEYS[1] .. ':a') return redis.call('INCR', KEYS[1] .. ':b')"
 LOOP = "for _, key in ipairs(redis.call('SMEMBERS', KEYS[1])) do redis.call('%s', key) end"
+BULLMQ = os.path.join(os.path.dirname(os.path.abspath(__file__)), "bullmq.js")
+WARM_UP_JOBS, JOBS = 90, 600
+POLLING = re.compile(lease.PERIODIC.pattern.replace("serverCron", "serverCron|clusterCommand|evalRoCommand"), re.M)
+FAMILY = ("bull", "bull:{*}:*")
 # The hash tags {a} and {b} are on different shards.
 SCRIPT = [("EVAL", TRANSFER, 2, "{a}x", "{b}x")]
 MULTI = [("MULTI",), ("DECRBY", "{a}x", 1), ("INCRBY", "{b}x", 1), ("EXEC",)]
@@ -25,7 +31,7 @@ MULTI = [("MULTI",), ("DECRBY", "{a}x", 1), ("INCRBY", "{b}x", 1), ("EXEC",)]
 class Keyway:
     """Three shards, a metadata node and a proxy with one worker. `round_trip` seconds are added in front of each primary."""
 
-    def __init__(self, bin_dir, replicas=0, round_trip=0, counted=False):
+    def __init__(self, bin_dir, replicas=0, round_trip=0, counted=False, family=None):
         with mock.patch.dict(os.environ, KEYWAY_BIN_DIR=bin_dir):
             self.cluster = harness.Cluster(3, replicas, 60000, **({"machines": [lease.Counted(bin_dir)] * 3} if counted else {}))
             self.primaries = self.cluster.nodes[:3]
@@ -38,6 +44,8 @@ class Keyway:
             self.proxy = harness.Proxy(None, settings)
         self.client = self.proxy.client(timeout=120)
         harness.wait_until(lambda: self.client("SMOVE", "{a}y", "{b}y", "x") == 0, 60, "cross-slot writes to be enabled")
+        if family:
+            self.client.ok("KEYWAY", "FAMILY", "SET", *family)
 
     def add_distance(self, node, round_trip):
         port = DelayRelay(node.port, round_trip / 2).listener.getsockname()[1]
@@ -74,6 +82,29 @@ def instructions(commands):
     return sample
 
 
+def bullmq(database):
+    """Returns the instructions for each further job, without most polling. A short run shows what connecting costs."""
+
+    def per_job(port, nodes):
+        def count(jobs):
+            subprocess.run(["node", BULLMQ, str(port), str(jobs), str(database), "bull"], check=True, capture_output=True, timeout=600)
+            return sum(total - polling for total, polling in (lease.instructions(node, POLLING) for node in nodes))
+
+        for node in nodes:
+            node("CONFIG", "SET", "slowlog-log-slower-than", 10**7)  # every script is slow under callgrind
+        _, short, long = map(count, (WARM_UP_JOBS, WARM_UP_JOBS, WARM_UP_JOBS + JOBS))
+        return (long - short) / JOBS
+
+    def sample(system):
+        harness.ensure_node_packages()
+        if system:
+            return per_job(system.proxy.port, system.primaries)
+        with harness.Server(module=False, machine=lease.Counted("")) as plain:
+            return per_job(plain.port, [plain])
+
+    return sample
+
+
 def unrelated_scripts(system):
     digest = system.client.ok("SCRIPT", "LOAD", UNDECLARED).decode()
     args = ["--workload", "command", "--command", "EVALSHA %s 1 queue__rand__" % digest, "--connections", 32, "--keys", 5000]
@@ -101,22 +132,29 @@ ROWS = {
     "cost-unlink": ("UNLINK of 1,000 keys in a script, ms", {}, loop("UNLINK", 1000), 0.05),
     "cost-get": ("GET of 1,000 keys in a script, ms", {}, loop("GET", 1000), 0.05),
     "cost-long-loop": ("UNLINK of 20,000 keys in a script, ms", {}, loop("UNLINK", 20000), None),  # too slow for the baseline
+    "cost-bullmq-family": ("BullMQ in a family, node instructions per job", {"counted": True, "family": FAMILY}, bullmq(0), 1.8),
+    "cost-bullmq-database": ("BullMQ in database 3, node instructions per job", {"counted": True}, bullmq(3), 1.25),
 }
+RELATIVE_TO_PLAIN = ("cost-bullmq-family", "cost-bullmq-database")
 
 
 def run(rows, options):
-    """Prints a table of medians. The two builds take turns in every round."""
+    """Prints a table of medians. The systems take turns in every round. A ratio is relative to the last one."""
     builds = [harness.bin_path("")]
     if not options.no_baseline:
         builds.append(baseline.build(BASELINE, ["keyway-proxy", "keyway-meta", "keyway-module"]))
-    print("\n### Fixed costs\n\n| Measurement | Keyway | %s | Ratio | Target |\n|---|--:|--:|--:|---|" % BASELINE)
-    for title, settings, sample, target in (ROWS[row] for row in rows):
-        systems = [Keyway(build, **settings) for build in builds[: None if target else 1]]
-        now, *before = map(statistics.median, zip(*[[sample(system) for system in systems] for _ in range(options.rounds)]))
-        cells = ["-"] * 3
-        if before:
-            met = now / before[0] >= target if target > 1 else now / before[0] <= target
-            cells = [format(before[0], ",.0f"), "%.3f" % (now / before[0]), "%s %g: %s" % ("≥" if target > 1 else "≤", target, "met" if met else "**missed**")]
-        print("| %s |" % " | ".join([title, format(now, ",.0f"), *cells]), flush=True)
-        for system in systems:
+    print("\n### Fixed costs\n\n| Measurement | Keyway | %s | Plain server | Ratio | Target |\n|---|--:|--:|--:|--:|---|" % BASELINE)
+    for row in rows:
+        title, settings, sample, target = ROWS[row]
+        systems = {column: Keyway(build, **settings) for column, build in enumerate(builds[: None if target else 1])}
+        if row in RELATIVE_TO_PLAIN:
+            systems[2] = None
+        medians = dict(zip(systems, map(statistics.median, zip(*[list(map(sample, systems.values())) for _ in range(options.rounds)]))))
+        cells = [format(medians[column], ",.0f") if column in medians else "-" for column in range(3)] + ["-", "-"]
+        if len(medians) > 1:
+            ratio, is_minimum = medians[0] / medians[max(medians)], target > 1 and row not in RELATIVE_TO_PLAIN
+            met = ratio >= target if is_minimum else ratio <= target
+            cells[3:] = "%.3f" % ratio, "%s %g: %s" % ("≥" if is_minimum else "≤", target, "met" if met else "**missed**")
+        print("| %s |" % " | ".join([title, *cells]), flush=True)
+        for system in filter(None, systems.values()):
             system.close()
