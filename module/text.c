@@ -38,8 +38,7 @@ bool kw_text_read_number(kw_text *text, uint64_t max, uint64_t *number) {
         if (digit > max || *number > (max - digit) / 10) return false;
         *number = *number * 10 + digit;
     }
-    text->bytes += digits;
-    text->length -= digits;
+    *text = kw_text_from(*text, digits);
     return digits > 0;
 }
 
@@ -210,7 +209,8 @@ kw_text kw_arena_integer(kw_arena *arena, long long integer) {
 kw_text kw_arena_join(kw_arena *arena, kw_list parts) {
     size_t length = 0;
     for (size_t i = 0; i < parts.count; i++) length += parts.items[i].length;
-    kw_buffer joined = {arena, kw_arena_alloc(arena, length), 0, length};
+    kw_buffer joined = {arena, kw_arena_alloc(arena, length + 1), 0, length};
+    joined.bytes[length] = '\0';
     for (size_t i = 0; i < parts.count; i++) kw_buffer_text(&joined, parts.items[i]);
     return kw_buffer_contents(&joined);
 }

@@ -28,7 +28,7 @@ typedef struct {
     ((kw_list){(const kw_text[]){__VA_ARGS__}, sizeof((const kw_text[]){__VA_ARGS__}) / sizeof(kw_text)})
 
 static inline kw_text kw_text_from(kw_text text, size_t offset) {
-    return (kw_text){text.bytes + offset, text.length - offset};
+    return offset ? (kw_text){text.bytes + offset, text.length - offset} : text; /* `bytes` may be NULL */
 }
 
 bool kw_text_equals(kw_text a, kw_text b);
