@@ -5,8 +5,9 @@
  *   +1700000000.000002 [0 10.0.0.1:5000] "EVALSHA" ...
  *   +1700000000.000003 [0 lua] "set" "{db3q}foo" "bar"
  *
- * In a hop of a cross-slot transaction, the module makes the calls. Their lines have no address, and a KW.CALL from the
- * script follows those that were made for it.
+ * In a hop of a cross-slot transaction, the module makes the calls. Their lines have no address, and the script's own
+ * call follows those that were made for it. Redis shows that call as the filter has changed it, and Valkey as it was
+ * made.
  *
  * To synchronize, the worker sends PING on each feed. The reply comes after all earlier lines.
  */
@@ -57,6 +58,7 @@ struct feed {
     bool listening;
     struct marker markers[MAX_MARKERS];
     unsigned next_marker;
+    bool in_hop;           /* the running script is a hop */
     struct marker running; /* of the script whose calls come next */
     struct kw_str calls;   /* owned; the quoted arguments of the module's calls since the script's last one, by line */
 };
@@ -172,9 +174,13 @@ static void handle_line(struct feed *feed) {
     }
     size_t argc = unquote(source_end + 1, end, &argv);
     if (argc > 0 && strcmp(source, "lua") == 0) {
-        if (starts_with(argv, "kw.call")) show_module_calls(feed);
-        handle_script_call(feed, argv, argc);
+        bool is_step = starts_with(argv, "kw.step") || starts_with(argv, "kw.hop");
+        bool has_rule = starts_with(argv, "kw.names:");
+        feed->in_hop |= is_step;
+        if (!feed->in_hop) handle_script_call(feed, argv + has_rule, argc - has_rule);
+        if (feed->in_hop && !is_step) show_module_calls(feed);
     } else if (argc > 0) {
+        feed->in_hop = false;
         handle_command(feed, source, argv, argc);
     }
     kw_str_clear(&feed->calls);
