@@ -40,8 +40,8 @@ class InFlight(Base):
         """Freezes the shard's primary, sends `data` and waits until it is in the node's receive buffer."""
         primary = self.cluster.primary_of(shard)
         self.wait_replicated(primary)
-        primary.freeze()
-        with primary.receiving(len(data)):
+        with primary.receiving(len(data)):  # first, because the proxy sends nothing to a node that has been frozen for a second
+            primary.freeze()
             client.send(data)
         return primary
 

@@ -68,10 +68,10 @@ class Generator(random_commands.Generator):
         )  # fmt: skip
 
     def large(self):
-        """These values outgrow the compact encodings. Sets of integers keep their order."""
+        """These values outgrow the compact encodings. Sets of integers keep their order. LCS takes quadratic time."""
         k, many = self.key(), range(self.r.randrange(100), 300)
         return self.pick(
-            ["RPUSH", k, *many], ["ZADD", k, *[arg for i in many for arg in (i % 7, i)]], ["SET", k, self.r.randbytes(8) * 1000], ["DEL", k], ["DEL", k],
+            ["RPUSH", k, *many], ["ZADD", k, *[arg for i in many for arg in (i % 7, i)]], ["SET", k, self.r.randbytes(8) * 100], ["DEL", k], ["DEL", k],
         )  # fmt: skip
 
     def declared_keys(self):
