@@ -132,6 +132,7 @@ enum { RM_OPTION_NO_IMPLICIT_SIGNAL = 1 << 1, RM_OPTION_ASYNC_LOAD = 1 << 2, RM_
     X(const char *, StringPtrLen, const rm_string *, size_t *)                                                         \
     X(void, FreeString, rm_context *, rm_string *)                                                                     \
     X(rm_key *, OpenKey, rm_context *, rm_string *, int)                                                               \
+    X(size_t, ValueLength, rm_key *)                                                                                   \
     X(int, KeyType, rm_key *)                                                                                          \
     X(int, HashGet, rm_key *, int, ...)                                                                                \
     X(int, HashSet, rm_key *, int, ...)                                                                                \

@@ -85,15 +85,34 @@ static int blocking_command(rm_context *context, rm_string **argv, int argc) {
     return rm.ReplyWithSimpleString(context, "OK");
 }
 
-/* KW.QUEUE JOIN|LEAVE ticket key */
+/* A key of any type counts as at least one element, so that a pop reports WRONGTYPE. */
+static int reply_with_position(rm_context *context, uint64_t ticket, rm_string *name) {
+    rm_key *key = rm.OpenKey(context, name, RM_OPEN_READ | RM_OPEN_NO_TOUCH | RM_OPEN_NO_EVENT | RM_OPEN_NO_STATS);
+    size_t length = key ? rm.ValueLength(key) : 0;
+    rm.ReplyWithArray(context, 3);
+    rm.ReplyWithLongLong(context, key && length == 0 ? 1 : (long long)length);
+    rm.ReplyWithLongLong(context, kw_queue_ahead(rm.GetClientId(context), ticket, kw_text_of(name)));
+    if (key) rm.CloseKey(key);
+    return rm.ReplyWithLongLong(context, (long long)kw_queue_version(kw_text_of(name)));
+}
+
+/* KW.QUEUE JOIN ticket wanted key [key ...] | LEAVE ticket key [key ...] | PEEK ticket key */
 static int queue_command(rm_context *context, rm_string **argv, int argc) {
-    if (argc != 4) return rm.WrongArity(context);
-    uint64_t ticket, client_id = rm.GetClientId(context);
-    if (!kw_string_to_number(argv[2], INT64_MAX, &ticket)) return rm.ReplyWithError(context, BAD_NUMBER);
-    if (kw_text_is(kw_text_of(argv[1]), "join"))
-        return rm.ReplyWithLongLong(context, kw_queue_join(client_id, ticket, kw_text_of(argv[3])));
-    if (!kw_text_is(kw_text_of(argv[1]), "leave")) return rm.ReplyWithError(context, "ERR syntax error");
-    kw_queue_leave(client_id, ticket, kw_text_of(argv[3]));
+    if (argc < 4) return rm.WrongArity(context);
+    kw_text action = kw_text_of(argv[1]);
+    bool joins = kw_text_is(action, "join");
+    uint64_t ticket, wanted = 0, client_id = rm.GetClientId(context);
+    if (!kw_string_to_number(argv[2], INT64_MAX, &ticket) ||
+        (joins && !kw_string_to_number(argv[3], UINT32_MAX, &wanted)))
+        return rm.ReplyWithError(context, BAD_NUMBER);
+    if (kw_text_is(action, "peek") && argc == 4) return reply_with_position(context, ticket, argv[3]);
+    if (!joins && !kw_text_is(action, "leave")) return rm.ReplyWithError(context, "ERR syntax error");
+    for (int i = 3 + joins; i < argc; i++) {
+        if (joins)
+            kw_queue_join(client_id, ticket, kw_text_of(argv[i]), (uint32_t)wanted);
+        else
+            kw_queue_leave(client_id, ticket, kw_text_of(argv[i]));
+    }
     return rm.ReplyWithSimpleString(context, "OK");
 }
 

@@ -119,11 +119,20 @@ long long kw_waiters_unblock(rm_context *context, kw_text key, bool as_destinati
 
 /* queues.c: the order of clients that wait in a proxy. A ticket identifies one of them within a connection. */
 
-/* Appends the ticket to the key's queue unless it is already there. Returns the number of tickets ahead of it. */
-long long kw_queue_join(uint64_t client_id, uint64_t ticket, kw_text key);
+/* Appends the ticket to the key's queue unless it is already there. Its client is going to pop `wanted` elements. */
+void kw_queue_join(uint64_t client_id, uint64_t ticket, kw_text key, uint32_t wanted);
+/* Returns the number of elements that the tickets ahead of this one want. All are ahead of one that has not joined. */
+long long kw_queue_ahead(uint64_t client_id, uint64_t ticket, kw_text key);
 void kw_queue_leave(uint64_t client_id, uint64_t ticket, kw_text key);
 /* Removes all of the client's tickets. */
 void kw_queues_forget_client(uint64_t client_id);
+/* Returns a positive number that changes when a step writes to the key's slot, except with LMPOP or ZMPOP. */
+uint64_t kw_queue_version(kw_text key);
+/*
+ * Call before a step runs a client's command that may write. If that is LMPOP or ZMPOP and its last argument is
+ * KW.VERSION:<version>, removes the argument, and returns false unless the slot still has that version.
+ */
+bool kw_queues_admit_call(kw_list *argv);
 
 /* lease.c: the primary's lease */
 

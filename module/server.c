@@ -113,6 +113,7 @@ static size_t find_integer_value(kw_list argv) {
 static kw_text call(kw_arena *arena, kw_list argv, unsigned flags) {
     char format[12] = "E", *at = format + 1;
     bool may_write = current.may_replicate && !(flags & KW_CALL_READ);
+    if (may_write && flags & KW_CALL_CLIENT && !kw_queues_admit_call(&argv)) return KW_TEXT("*-1\r\n");
     if (flags & KW_CALL_RESP3) *at++ = '3';
     if (flags & KW_CALL_CLIENT) at = mempcpy(at, "CS", 2);
     if (!may_write || !(flags & KW_CALL_LOCAL)) *at++ = may_write ? '!' : 'W';

@@ -68,9 +68,8 @@ static uint16_t choose_anchor(struct kw_txn_engine *engine, const struct kw_txn_
     return anchor;
 }
 
-void kw_txn_affinity_record(struct kw_txn_engine *engine, const struct kw_txn *txn, uint64_t elapsed_us) {
-    const struct kw_txn_program *program = kw_txn_program_of(txn);
-    const struct kw_txn_summary *summary = kw_txn_summary_of(txn);
+void kw_txn_affinity_record(struct kw_txn_engine *engine, const struct kw_txn_program *program,
+                            const struct kw_txn_summary *summary, uint64_t elapsed_us) {
     struct kw_advice_sample sample = {.runs = summary->ran ? summary->attempts : 0, .us = elapsed_us};
     uint64_t now_us = kw_worker_now_us(engine->worker);
     if (now_us - engine->round_us > ROUND_US) {

@@ -2,8 +2,11 @@
  * State machine for blocking pops and XREAD across slots. Node replies only change a waiter's state, and
  * kw_txn_waits_drive() acts on it at the end of the loop iteration. An unreachable shard causes a TIMEOUT error.
  *
- *   ASLEEP -> CHECKING -> CHECKED -> ASLEEP             no key exists, or another client is first
- *                                \-> POPPING -> done    or ASLEEP, if another client was faster
+ *   WAITING -> PEEKED -> VERIFYING -> POPPING -> done
+ *
+ * A waiter peeks at the first of its keys that exists, to find out whether older clients leave it an element. It then
+ * verifies that the earlier keys are empty, and pops. It returns to WAITING if anything has changed. Stream readers
+ * alternate between WAITING and READING. docs/decisions/0015-cross-slot.md explains why the steps have this order.
  */
 #include "proxy/txn/blocking_wait.h"
 
@@ -25,22 +28,20 @@
 #include "proxy/request/blocking.h"
 #include "proxy/request/visit.h"
 #include "proxy/txn/engine_internal.h"
+#include "proxy/txn/tracked_keys.h"
 #include "proxy/upstream/key_locks.h"
 #include "proxy/upstream/upstream.h"
 #include "raft/client/meta_frame.h"
 
 enum {
-    POLL_US = 1000,               /* between checks while a node is unavailable, or another client is first */
-    STALL_US = 100 * 1000,        /* a waiter that makes no progress for this long can be overtaken */
-    RECHECK_US = 5 * 1000 * 1000, /* in case a tracking connection has died silently */
-    IDLE_US = 10 * 1000 * 1000,   /* until unused tracking connections are closed */
+    POLL_US = 2000,        /* between queries while a node is unavailable, or other clients are first */
+    STALL_US = 100 * 1000, /* clients that make no progress for this long can be overtaken */
+    MAX_FAILED_POPS = 3,   /* before a pop locks the earlier keys */
 };
 
-/* A waiter's position in the module's queue for one key. */
-struct position {
-    uint64_t tracker_id; /* the connection that holds the ticket; 0 if it has not joined */
-    size_t ahead;        /* the number of clients ahead of it */
-    uint64_t since_us;   /* start of the time with elements and `ahead` unchanged; 0 if the key is empty */
+struct source {
+    struct kw_tracked_key *key; /* a reference */
+    uint64_t tracker_id;        /* the connection that holds the ticket for the key's queue; 0 if it has not joined */
 };
 
 struct wait {
@@ -49,171 +50,151 @@ struct wait {
     struct kw_request *client;
     struct kw_txn_wait_spec spec; /* points into `args` */
     struct kw_args args;          /* the keys, then the remaining arguments */
-    enum { ASLEEP, CHECKING, CHECKED, POPPING } state;
+    enum { WAITING, PEEKED, VERIFYING, POPPING, READING } state;
     uint64_t ticket;
-    struct position *positions; /* owned; one per key. NULL until the client has found nothing to pop */
-    uint64_t check_us;          /* when a sleeping waiter checks its keys again */
-    uint64_t unknown_since_us;  /* 0 if the last check got all its replies */
-    unsigned pending;           /* queries in flight */
-    bool changed;               /* a key has changed since the check began */
-    bool unknown;               /* a node did not report whether a key exists */
-    bool tried;                 /* it has found nothing at least once, so it may time out */
-    bool unblocked;             /* fails with the CLIENT UNBLOCK error */
-    size_t first;               /* index of the first existing key, or spec.source_count if there is none */
+    uint64_t since;      /* it needs newer answers than that of this query; see tracked_keys.h */
+    size_t chosen;       /* index of the key that it has last peeked at */
+    long long version;   /* of that key's slot */
+    long long ahead;     /* the elements of that key that older clients want */
+    uint64_t stalled_us; /* since when it has yielded to them without progress, or 0 */
+    uint64_t retry_us;   /* when it may query a node again, or 0 */
+    uint64_t failed_us;  /* since when a key that it needs has been unavailable, or 0 */
+    uint64_t attempt_us; /* when its last attempt to pop started */
+    unsigned pending;    /* its own queries in flight */
+    unsigned failed_pops;
+    bool takes_locks; /* its pop is a transaction on the chosen key and all earlier ones */
+    bool failed;      /* a key is unavailable */
+    bool queued;      /* it has found nothing to pop, and belongs in the nodes' queues */
+    bool tried;       /* it has found all keys empty, so it may time out */
+    bool hung_up;     /* the client has closed its socket */
+    bool unblocked;   /* fails with the CLIENT UNBLOCK error */
+    struct source sources[];
 };
-
-enum query_kind { QUERY_EXISTS, QUERY_STREAM, QUERY_POSITION };
 
 struct query {
     struct kw_internal_call call;
     struct wait *wait;
-    size_t key;
-    enum query_kind kind;
-};
-
-/* A connection with CLIENT TRACKING, on which a node reports changed keys. */
-struct tracker {
-    LIST_ENTRY(tracker) entry;
-    uint64_t id;
-    struct kw_txn_engine *engine;
-    struct kw_node *node;
-    struct kw_link *link; /* borrowed until on_lost() */
+    size_t source;
 };
 
 struct kw_txn_waits {
     TAILQ_HEAD(, wait) queue;
-    LIST_HEAD(, tracker) trackers; /* owned */
-    uint64_t used_us;
-    uint64_t last_id; /* for tickets and trackers */
+    struct kw_tracked_keys keys;
+    uint64_t last_ticket;
 };
 
-/* ---- change notifications */
-
-static bool waits_for_key(const struct wait *wait, const struct kw_arg *key) {
-    for (size_t i = 0; i < wait->spec.source_count; i++) {
-        const struct kw_arg *candidate = &wait->spec.keys[i];
-        if (candidate->len == key->len && memcmp(candidate->data, key->data, key->len) == 0) return true;
-    }
-    return false;
+static uint64_t now_us(const struct wait *wait) {
+    return kw_worker_now_us(wait->engine->worker);
 }
 
-static void schedule_check(struct wait *wait) {
-    wait->changed = true;
-    wait->check_us = 0;
-    wait->engine->waits_due = true;
+/* Ignores all answers that have been requested so far. */
+static void require_new_answers(struct wait *wait) {
+    wait->since = wait->engine->waits->keys.last_query;
 }
 
-/* Wakes the oldest waiter for a key, which wakes the next one when it finishes. All stream readers wake up. */
-static void wake(struct wait *wait, const struct kw_arg *key) {
-    for (; wait; wait = TAILQ_NEXT(wait, entry)) {
-        if (!waits_for_key(wait, key)) continue;
-        schedule_check(wait);
-        if (!wait->spec.streams) return;
-    }
+/* Sends a command to the node that tracks the key. `on_reply` gets a lost reply if that is not possible. */
+static void send_query(struct wait *wait, size_t source, struct kw_str *frame,
+                       void (*on_reply)(struct kw_internal_call *own, char *text, size_t len)) {
+    struct kw_link *link = kw_tracked_keys_link(&wait->engine->waits->keys, wait->sources[source].key->tracker_id);
+    struct query *query = kw_malloc(sizeof(*query));
+    *query = (struct query){{on_reply}, wait, source};
+    wait->pending++;
+    if (!link || kw_link_send_call(link, frame->data, frame->len, &query->call)) on_reply(&query->call, NULL, 0);
+    kw_str_deinit(frame);
 }
 
-static void wake_all(struct kw_txn_engine *engine) {
-    for (struct wait *wait = TAILQ_FIRST(&engine->waits->queue); wait; wait = TAILQ_NEXT(wait, entry))
-        schedule_check(wait);
-}
-
-/* Handles an invalidation message, which has an array of keys, or null after FLUSHALL. */
-static void on_pushed(struct kw_link *link, struct kw_outq *frame) {
-    static const char head[] = ">2\r\n$10\r\ninvalidate\r\n";
-    struct tracker *tracker = link->owner_ref;
-    size_t len = frame->bytes;
-    char *text = kw_malloc(len + 1);
-    len = kw_outq_peek(frame, text, len);
-    if (len > sizeof(head) && memcmp(text, head, sizeof(head) - 1) == 0) {
-        struct kw_resp_reader keys = kw_resp_reader_over(text + sizeof(head) - 1, len - (sizeof(head) - 1));
-        for (size_t left = kw_resp_take_array(&keys); left > 0; left--) {
-            struct kw_arg key = kw_resp_take_string(&keys);
-            wake(TAILQ_FIRST(&tracker->engine->waits->queue), &key);
-        }
-        if (keys.failed) wake_all(tracker->engine);
-    }
+static void finish_query(struct query *query, char *text) {
+    query->wait->engine->waits_due |= --query->wait->pending == 0;
     kw_free(text);
+    kw_free(query);
 }
 
-static void on_lost(struct kw_link *link) {
-    struct tracker *tracker = link->owner_ref;
-    LIST_REMOVE(tracker, entry);
-    wake_all(tracker->engine);
-    kw_free(tracker);
-}
+/* ---- The module's wait queues, which order the clients of all workers and proxies */
 
-static const struct kw_link_owner owner = {.pushed = on_pushed, .lost = on_lost};
-
-/* Returns the tracker for the node that owns the key, or NULL if the node is unreachable. */
-static struct tracker *tracker_of(struct kw_txn_engine *engine, const struct kw_arg *key) {
-    struct kw_node *node = kw_worker_owner(engine->worker, kw_slot_of_key(key->data, key->len));
-    if (!node || node->failed) return NULL;
-    struct tracker *tracker = LIST_FIRST(&engine->waits->trackers);
-    while (tracker && tracker->node != node) tracker = LIST_NEXT(tracker, entry);
-    if (tracker) return tracker;
-    struct kw_link *link = kw_link_get_private(node, 3);
-    if (!link) return NULL;
-    tracker = kw_malloc(sizeof(*tracker));
-    *tracker = (struct tracker){.id = ++engine->waits->last_id, .engine = engine, .node = node, .link = link};
-    LIST_INSERT_HEAD(&engine->waits->trackers, tracker, entry);
-    link->owner = &owner;
-    link->owner_ref = tracker;
-    if (kw_link_send_command(link, &kw_setup_reply, "CLIENT TRACKING on") == 0) return tracker;
-    kw_link_close(link, "out of memory");
-    return NULL;
-}
-
-/* ---- the module's wait queues, which order the clients of different workers and proxies */
-
-static void append_queue_command(const struct wait *wait, const char *action, size_t key, struct kw_str *frame) {
-    kw_resp_command(frame, "KW.QUEUE %s %llu %.*s", action, (unsigned long long)wait->ticket,
-                    KW_ARG(wait->spec.keys[key]));
-}
-
-static void leave_queue(struct wait *wait, size_t key) {
-    struct tracker *tracker = LIST_FIRST(&wait->engine->waits->trackers);
-    while (tracker && tracker->id != wait->positions[key].tracker_id) tracker = LIST_NEXT(tracker, entry);
-    wait->positions[key] = (struct position){0};
-    if (!tracker) return; /* the ticket was released with its connection */
-    struct kw_str frame = {0};
-    append_queue_command(wait, "LEAVE", key, &frame);
-    if (kw_link_send_internal(tracker->link, NULL, frame.data, frame.len) != 0)
-        kw_link_close(tracker->link, "out of memory");
+/* Joins or leaves the queues of all keys that use the same connection as this one. */
+static void send_queue_command(struct wait *wait, size_t first, bool joins) {
+    uint64_t tracker_id = joins ? wait->sources[first].key->tracker_id : wait->sources[first].tracker_id;
+    struct kw_link *link = kw_tracked_keys_link(&wait->engine->waits->keys, tracker_id);
+    struct kw_str names = {0}, frame = {0};
+    size_t count = 0;
+    for (struct source *source = wait->sources + first; source < wait->sources + wait->spec.source_count; source++) {
+        if (joins ? source->tracker_id || source->key->tracker_id != tracker_id : source->tracker_id != tracker_id)
+            continue;
+        source->tracker_id = joins ? tracker_id : 0;
+        kw_str_resp_bulk(&names, source->key->name.data, source->key->name.len);
+        count++;
+    }
+    kw_resp_command_start(&frame, joins + count, "KW.QUEUE %s %llu", joins ? "JOIN" : "LEAVE",
+                          (unsigned long long)wait->ticket);
+    if (joins) kw_str_resp_count(&frame, wait->spec.wanted);
+    kw_str_append(&frame, names.data, names.len);
+    /* A closed connection has released its tickets. */
+    if (link && kw_link_send_internal(link, &kw_ignore_reply, frame.data, frame.len) != 0)
+        kw_link_close(link, "out of memory");
+    kw_str_deinit(&names);
     kw_str_deinit(&frame);
 }
 
-/*
- * Called when a client has found nothing to pop. Its next check joins the queues. A client that finds an element on
- * arrival never joins, so that the consumers of a backlog do not have to take turns.
- */
-static void start_waiting(struct wait *wait) {
-    wait->tried = true;
-    if (wait->positions || wait->spec.streams) return;
-    wait->positions = kw_calloc(wait->spec.source_count, sizeof(*wait->positions));
-    wait->changed = true;
-}
-
-/* Returns true if a client of another worker is ahead in the queue of the key that has elements. */
-static bool must_yield(struct wait *wait, uint64_t now_us) {
-    if (!wait->positions) return false;
+/* Also follows keys whose slots have a new owner. */
+static void join_queues(struct wait *wait) {
     for (size_t i = 0; i < wait->spec.source_count; i++) {
-        if (i != wait->first || !wait->positions[i].since_us)
-            wait->positions[i].since_us = i == wait->first ? now_us : 0;
+        const struct source *source = &wait->sources[i];
+        if (source->tracker_id && source->tracker_id != source->key->tracker_id) send_queue_command(wait, i, false);
     }
-    if (wait->first == wait->spec.source_count) return false;
-    const struct position *position = &wait->positions[wait->first];
-    return position->ahead > 0 && now_us - position->since_us < STALL_US;
+    for (size_t i = 0; i < wait->spec.source_count; i++) {
+        if (wait->sources[i].tracker_id != wait->sources[i].key->tracker_id) send_queue_command(wait, i, true);
+    }
 }
 
-/* ---- completion */
+/* Moves are served one at a time once they have blocked, so that their elements keep their order. */
+static bool must_yield(const struct wait *wait, uint64_t length, uint64_t ahead) {
+    return ahead >= (wait->queued && !wait->spec.has_numkeys ? 1 : length);
+}
+
+static void on_peeked(struct kw_internal_call *own, char *text, size_t len) {
+    struct query *query = KW_CONTAINER_OF(own, struct query, call);
+    struct wait *wait = query->wait;
+    struct kw_tracked_key *key = wait->sources[query->source].key;
+    struct kw_resp_reader reply = kw_resp_reader_over(text ? text : "", text ? len : 0);
+    (void)kw_resp_take_array(&reply);
+    long long length = kw_resp_take_integer(&reply), ahead = kw_resp_take_integer(&reply);
+    wait->version = kw_resp_take_integer(&reply);
+    if (ahead != wait->ahead || !wait->stalled_us) wait->stalled_us = now_us(wait);
+    wait->ahead = ahead;
+    if (reply.failed) {
+        wait->state = PEEKED; /* without a version, the pop takes locks and reports any error */
+    } else if (length == 0) {
+        kw_tracked_key_forget(key);
+    } else if (must_yield(wait, (uint64_t)length, (uint64_t)ahead) && now_us(wait) - wait->stalled_us < STALL_US) {
+        wait->queued = true;
+        wait->retry_us = now_us(wait) + POLL_US;
+    } else {
+        wait->state = PEEKED;
+    }
+    if (length > 0) key->length = (uint64_t)length;
+    finish_query(query, text);
+}
+
+static void peek(struct wait *wait, size_t source) {
+    struct kw_str frame = {0};
+    if (source != wait->chosen) wait->stalled_us = 0;
+    wait->chosen = source;
+    kw_resp_command(&frame, "KW.QUEUE PEEK %llu %.*s", (unsigned long long)wait->ticket,
+                    KW_ARG(wait->spec.keys[source]));
+    send_query(wait, source, &frame, on_peeked);
+}
+
+/* ---- Completion */
 
 static bool is_disconnected(const struct wait *wait) {
-    return !wait->client->pipeline || wait->client->pipeline->input_closed;
+    return !wait->client->pipeline || wait->client->pipeline->input_closed || wait->hung_up;
 }
 
 /* Like is_disconnected(), but also polls the socket. */
-static bool poll_disconnected(const struct wait *wait) {
-    return !wait->client->pipeline || kw_pipeline_client.is_disconnected(wait->client->pipeline);
+static bool poll_disconnected(struct wait *wait) {
+    wait->hung_up = !wait->client->pipeline || kw_pipeline_client.is_disconnected(wait->client->pipeline);
+    wait->engine->waits_due |= wait->hung_up;
+    return wait->hung_up;
 }
 
 static void finish_wait(struct wait *wait, struct kw_str *reply) {
@@ -221,12 +202,12 @@ static void finish_wait(struct wait *wait, struct kw_str *reply) {
     TAILQ_REMOVE(&engine->waits->queue, wait, entry);
     if (wait->client->pipeline) wait->client->pipeline->blocked = false;
     kw_request_finish_async(engine->worker, wait->client, reply);
-    for (size_t i = 0; wait->positions && i < wait->spec.source_count; i++) leave_queue(wait, i);
-    /* The next waiter gets any elements that are left. */
-    for (size_t i = 0; i < wait->spec.source_count && !wait->spec.streams; i++)
-        wake(TAILQ_FIRST(&engine->waits->queue), &wait->spec.keys[i]);
+    for (size_t i = 0; i < wait->spec.source_count; i++) {
+        if (wait->sources[i].tracker_id) send_queue_command(wait, i, false);
+        wait->sources[i].key->users--;
+    }
+    engine->waits_due = true; /* the next waiter gets any elements that are left */
     kw_streams_free(wait->spec.streams);
-    kw_free(wait->positions);
     kw_args_deinit(&wait->args);
     kw_free(wait);
 }
@@ -250,7 +231,7 @@ static void finish_unreachable(struct wait *wait) {
     kw_str_deinit(&reply);
 }
 
-/* ---- popping */
+/* ---- Popping */
 
 static bool is_nil(const struct kw_str *reply) {
     return reply->data[0] == '_' || strncmp(reply->data + 1, "-1\r\n", 4) == 0;
@@ -292,133 +273,156 @@ static void push_back(const struct wait *wait, const struct kw_str *reply) {
     kw_outq_clear(&client->reply, worker->pool);
 }
 
-static void on_popped(void *ctx, struct kw_str *reply) {
-    struct wait *wait = ctx;
-    if (!is_nil(reply)) {
-        reshape(wait, reply);
-        if (poll_disconnected(wait)) push_back(wait, reply);
-        finish_wait(wait, reply);
-        return;
+/* The engine sees only the keys that a pop has used, but co-location must cover all of them. */
+static void record_affinity(const struct wait *wait) {
+    struct kw_txn_program program = {0};
+    struct kw_txn_summary summary = {.attempts = wait->failed_pops + 1, .ran = true};
+    for (size_t i = 0; i < wait->spec.source_count; i++) {
+        kw_txn_program_add_key(&program, &wait->spec.keys[i])->declared = true;
+        summary.distributed |= wait->sources[i].key->tracker_id != wait->sources[0].key->tracker_id;
     }
-    start_waiting(wait);
-    /* If the last check found no key, all of them are still tracked. */
-    bool check = wait->changed || wait->first < wait->spec.source_count;
-    wait->state = ASLEEP;
-    wait->check_us = check ? 0 : kw_worker_now_us(wait->engine->worker) + RECHECK_US;
-    wait->engine->waits_due = true;
+    kw_txn_affinity_record(wait->engine, &program, &summary, now_us(wait) - wait->attempt_us);
+    kw_txn_program_deinit(&program);
 }
 
+static void on_popped(void *ctx, struct kw_str *reply) {
+    struct wait *wait = ctx;
+    struct kw_tracked_key *key = wait->sources[wait->chosen].key;
+    /* The key is probably empty now, so the next waiter need not peek at it. */
+    if (is_nil(reply) || key->length <= wait->spec.wanted) kw_tracked_key_forget(key);
+    if (is_nil(reply)) {
+        wait->state = WAITING;
+        wait->failed_pops++;
+        return;
+    }
+    reshape(wait, reply);
+    if (poll_disconnected(wait)) push_back(wait, reply);
+    if (wait->spec.has_numkeys && !wait->takes_locks) record_affinity(wait);
+    finish_wait(wait, reply);
+}
+
+/* Returns true if a key before the chosen one is in another slot, so that no single command covers both. */
+static bool skips_other_slots(const struct wait *wait) {
+    for (size_t i = 0; i < wait->chosen; i++) {
+        if (wait->sources[i].key->slot != wait->sources[wait->chosen].key->slot) return true;
+    }
+    return false;
+}
+
+/* Runs the nonblocking command on the chosen key's slot, or as a cross-slot transaction on all keys up to that one. */
 static void pop(struct wait *wait) {
     const struct kw_txn_wait_spec *spec = &wait->spec;
-    struct kw_worker *worker = wait->engine->worker;
-    bool use_prefix = spec->has_numkeys && wait->first < spec->source_count;
-    size_t keys = use_prefix ? wait->first + 1 : spec->key_count, argc = 0;
-    struct kw_arg *argv = kw_calloc(2 + keys + spec->tail_count, sizeof(*argv));
+    struct kw_arg *argv = kw_calloc(3 + spec->key_count + spec->tail_count, sizeof(*argv));
     struct kw_txn_job job = {
         .program.resp = kw_request_resp(wait->client), .client = wait->client, .on_reply = on_popped, .ctx = wait};
-    char count[24];
-    argv[argc++] = (struct kw_arg){spec->name, strlen(spec->name)};
-    if (spec->has_numkeys) argv[argc++] = (struct kw_arg){count, (size_t)snprintf(count, sizeof(count), "%zu", keys)};
-    for (size_t i = 0; i < keys; i++) argv[argc++] = spec->keys[i];
+    size_t argc = 1 + spec->has_numkeys;
+    char count[24], condition[40];
+    for (size_t i = 0; i < (spec->has_numkeys ? wait->chosen + 1 : spec->key_count); i++) {
+        if (!spec->has_numkeys || wait->takes_locks ||
+            wait->sources[i].key->slot == wait->sources[wait->chosen].key->slot)
+            argv[argc++] = spec->keys[i];
+    }
+    argv[0] = (struct kw_arg){spec->name, strlen(spec->name)};
+    if (spec->has_numkeys) argv[1] = (struct kw_arg){count, (size_t)snprintf(count, sizeof(count), "%zu", argc - 2)};
     for (size_t i = 0; i < spec->tail_count; i++) argv[argc++] = spec->tail[i];
+    if (wait->state == VERIFYING)
+        argv[argc++] = (struct kw_arg){
+            condition, (size_t)snprintf(condition, sizeof(condition), "KW.VERSION:%lld", wait->version)};
     kw_txn_program_add_command(&job.program, kw_command_resolve(argv, argc), argv, argc);
     kw_free(argv);
     wait->state = POPPING;
-    kw_txn_engine_start(worker, &job);
+    wait->stalled_us = 0;
+    kw_txn_engine_start(wait->engine->worker, &job);
 }
 
-/* ---- checking keys */
-
-static void finish_query(struct wait *wait) {
-    if (--wait->pending > 0) return;
-    wait->state = CHECKED;
-    wait->engine->waits_due = true;
+/* Returns true if each key in the range has a new enough answer. Otherwise, requests those that are missing. */
+static bool has_answers(struct wait *wait, size_t first, size_t end) {
+    bool complete = true;
+    for (size_t i = first; i < end; i++) {
+        complete &= kw_tracked_key_refresh(wait->sources[i].key, wait->since);
+        wait->failed |= wait->sources[i].key->failed_us != 0;
+    }
+    return complete;
 }
 
-static void on_query_reply(struct kw_internal_call *own, char *text, size_t len) {
+/* Handles a waiter none of whose keys is known to exist. */
+static void wait_for_elements(struct wait *wait) {
+    wait->stalled_us = 0;
+    if (!wait->tried && !has_answers(wait, 0, wait->spec.source_count)) return;
+    if (!wait->tried && !wait->failed_pops && wait->spec.shape == KW_SHAPE_SAME && wait->spec.tail_count > 0) {
+        wait->chosen = 0;
+        wait->takes_locks = false;
+        wait->attempt_us = now_us(wait);
+        pop(wait); /* so that a node validates the arguments */
+        return;
+    }
+    wait->queued = wait->tried = true;
+    wait->failed_pops = 0;
+}
+
+/* Returns true if a waiter that has peeked at its chosen key can pop from it now. */
+static bool is_verified(struct wait *wait) {
+    if (wait->state == PEEKED) {
+        bool skips = skips_other_slots(wait);
+        wait->takes_locks = skips && (!wait->version || wait->failed_pops >= MAX_FAILED_POPS);
+        if (!skips || wait->takes_locks) return true;
+        /* A script that still holds the chosen key may not have locked an earlier one yet. */
+        if (!has_answers(wait, wait->chosen, wait->chosen + 1)) return false;
+        wait->state = VERIFYING;
+        require_new_answers(wait);
+    }
+    return has_answers(wait, 0, wait->chosen);
+}
+
+static void drive_pop(struct wait *wait) {
+    size_t first = 0;
+    bool is_known = true;
+    wait->failed = false;
+    for (; first < wait->spec.source_count && !wait->sources[first].key->exists; first++) {
+        is_known &= wait->sources[first].key->answered != 0;
+        wait->failed |= wait->sources[first].key->failed_us != 0;
+    }
+    if (first != wait->chosen) wait->state = WAITING;
+    if (first == wait->spec.source_count) {
+        wait_for_elements(wait);
+        return;
+    }
+    struct kw_tracked_key *key = wait->sources[first].key;
+    if (wait->state != WAITING) {
+        if (is_verified(wait) && !poll_disconnected(wait)) pop(wait);
+    } else if (!is_known) {
+        return;
+    } else if (must_yield(wait, key->length, key->claimed)) {
+        wait->queued = true;
+    } else if (now_us(wait) >= wait->retry_us) {
+        wait->attempt_us = now_us(wait);
+        peek(wait, first);
+        require_new_answers(wait);
+        if (skips_other_slots(wait)) (void)kw_tracked_key_refresh(key, wait->since);
+    }
+    /* A waiter that is stuck on another key does not hold up the younger ones. */
+    if (!wait->failed_us || now_us(wait) - wait->failed_us < STALL_US) key->claimed += wait->spec.wanted;
+}
+
+/* ---- Streams */
+
+static void on_stream_reply(struct kw_internal_call *own, char *text, size_t len) {
     struct query *query = KW_CONTAINER_OF(own, struct query, call);
     struct wait *wait = query->wait;
-    bool locked = text && kw_reply_is_lock_rejection(text, len);
-    if (query->kind == QUERY_POSITION) {
-        struct position *position = &wait->positions[query->key];
-        size_t ahead = text && text[0] == ':' ? kw_digits(text + 1, text + len - 2) : 0;
-        if (ahead != position->ahead) position->since_us = 0;
-        position->ahead = ahead;
-    } else if (query->kind == QUERY_STREAM) {
-        wait->unknown |= locked || !kw_streams_on_reply(wait->spec.streams, query->key, text, len);
-    } else if (locked ? wait->spec.streams != NULL : !text || text[0] != ':') {
-        wait->unknown = true;
-    } else if ((locked || text[1] != '0') && query->key < wait->first) { /* a locked key may have elements */
-        wait->first = query->key;
-    }
-    kw_free(text);
-    kw_free(query);
-    finish_query(wait);
+    wait->failed |= (text && kw_reply_is_lock_rejection(text, len)) ||
+                    !kw_streams_on_reply(wait->spec.streams, query->source, text, len);
+    finish_query(query, text);
 }
 
-/* Returns false if the query could not be sent. */
-static bool send_query(struct wait *wait, size_t key, enum query_kind kind) {
-    const struct kw_arg *name = &wait->spec.keys[key];
-    struct tracker *tracker = tracker_of(wait->engine, name);
-    struct kw_str frame = {0};
-    if (!tracker) return false;
-    if (kind == QUERY_POSITION) {
-        if (kw_key_locks_expected(tracker->link) == KW_MODULE_ABSENT) return true;
-        if (wait->positions[key].tracker_id != tracker->id) leave_queue(wait, key); /* the slot has a new owner */
-        wait->positions[key].tracker_id = tracker->id;
-        append_queue_command(wait, "JOIN", key, &frame);
-    } else if (kind == QUERY_STREAM) {
-        kw_streams_query(wait->spec.streams, key, &frame);
-    } else {
-        kw_resp_command(&frame, "EXISTS %.*s", KW_ARG(*name));
-    }
-    struct query *query = kw_malloc(sizeof(*query));
-    *query = (struct query){{on_query_reply}, wait, key, kind};
-    int err = kw_link_send_call(tracker->link, frame.data, frame.len, &query->call);
-    kw_str_deinit(&frame);
-    if (err) kw_free(query);
-    wait->pending += !err;
-    return !err;
-}
-
-static void check_keys(struct wait *wait) {
-    wait->state = CHECKING;
-    wait->pending = 1; /* keeps the check open until all queries are sent */
-    wait->changed = wait->unknown = false;
-    wait->first = wait->spec.source_count;
-    for (size_t i = 0; i < wait->spec.source_count; i++) {
-        /* Query the position first: a client that was ahead and has left has already popped its element. */
-        bool sent = (!wait->positions || send_query(wait, i, QUERY_POSITION)) && send_query(wait, i, QUERY_EXISTS) &&
-                    (!wait->spec.streams || send_query(wait, i, QUERY_STREAM));
-        if (!sent) wait->unknown = true;
-    }
-    finish_query(wait);
-}
-
-/* Returns an older waiter of this worker that can pop from the key that has elements, or NULL. */
-static struct wait *older_waiter(const struct wait *wait, uint64_t now_us) {
-    if (wait->first == wait->spec.source_count) return NULL;
-    for (struct wait *other = TAILQ_FIRST(&wait->engine->waits->queue); other != wait;
-         other = TAILQ_NEXT(other, entry)) {
-        bool stuck = other->unknown_since_us && now_us - other->unknown_since_us > STALL_US;
-        if (!stuck && !other->spec.streams && waits_for_key(other, &wait->spec.keys[wait->first])) return other;
-    }
-    return NULL;
-}
-
-/* Returns true if the command must run once even without elements, so that a node validates its arguments. */
-static bool needs_validation(const struct wait *wait) {
-    return !wait->tried && wait->spec.shape == KW_SHAPE_SAME && wait->spec.tail_count > 0;
-}
-
-/* Completes an XREAD or XREADGROUP if the last check found entries. Returns true if it did. */
+/* Ends a round of queries. Returns true if that has completed the command. */
 static bool finish_if_entries(struct wait *wait) {
     struct kw_str reply = {0}, plain = {0};
     int resp = kw_request_resp(wait->client);
     enum kw_streams_end round = kw_streams_end(wait->spec.streams, resp, &reply);
-    wait->first = wait->spec.source_count;
-    wait->changed |= round == KW_STREAMS_AGAIN;
-    wait->tried |= round == KW_STREAMS_EMPTY && !wait->unknown;
+    wait->state = WAITING;
+    wait->tried |= round == KW_STREAMS_EMPTY && !wait->failed;
+    if (round == KW_STREAMS_AGAIN || wait->failed) wait->since = 0;
+    wait->retry_us = wait->failed ? now_us(wait) + POLL_US : 0;
     if (round != KW_STREAMS_REPLY) return false;
     finish_wait(wait, resp == 2 && kw_meta_to_resp2(&plain, reply.data, reply.len) == 0 ? &plain : &reply);
     kw_str_deinit(&reply);
@@ -426,56 +430,62 @@ static bool finish_if_entries(struct wait *wait) {
     return true;
 }
 
-static void handle_check_result(struct wait *wait) {
-    struct kw_worker *worker = wait->engine->worker;
-    uint64_t now_us = kw_worker_now_us(worker);
-    if (!wait->unknown) wait->unknown_since_us = 0;
-    wait->state = ASLEEP;
-    if (wait->spec.streams && finish_if_entries(wait)) return;
-    struct wait *older = older_waiter(wait, now_us);
-    if (poll_disconnected(wait)) {
+/* Starts a round whenever a key has been queried again, which happens after each change. */
+static void drive_streams(struct wait *wait) {
+    bool has_changed = false;
+    for (size_t i = 0; i < wait->spec.source_count; i++) has_changed |= wait->sources[i].key->sent > wait->since;
+    if (!has_changed || now_us(wait) < wait->retry_us || poll_disconnected(wait)) return;
+    require_new_answers(wait);
+    wait->state = READING;
+    wait->failed = false;
+    for (size_t i = 0; i < wait->spec.source_count; i++) {
+        struct kw_str frame = {0};
+        kw_streams_query(wait->spec.streams, i, &frame);
+        send_query(wait, i, &frame, on_stream_reply);
+    }
+}
+
+/* ---- Event loop */
+
+/* Returns true if no reply is outstanding, so that the wait can end. */
+static bool is_idle(const struct wait *wait) {
+    return wait->pending == 0 && wait->state != POPPING && wait->state != READING;
+}
+
+static void drive(struct wait *wait) {
+    if (wait->state == READING && wait->pending == 0 && finish_if_entries(wait)) return;
+    if (!is_idle(wait)) {
+        if (!wait->spec.streams) wait->sources[wait->chosen].key->claimed += wait->spec.wanted;
+        return;
+    }
+    if (!wait->failed || !wait->failed_us) wait->failed_us = wait->failed ? now_us(wait) : 0;
+    if (is_disconnected(wait) || (wait->tried && now_us(wait) >= wait->spec.deadline_us)) {
         finish_empty(wait);
-    } else if (wait->unknown) {
-        if (!wait->unknown_since_us) wait->unknown_since_us = now_us;
-        wait->check_us = now_us + POLL_US;
-        if (now_us - wait->unknown_since_us > STALL_US && wait->first < wait->spec.source_count)
-            wake(TAILQ_NEXT(wait, entry), &wait->spec.keys[wait->first]);
-        if (now_us - wait->unknown_since_us > kw_server_limits(worker->server)->request_timeout_us)
-            finish_unreachable(wait);
-    } else if (older) {
-        schedule_check(older);
-        wait->check_us = now_us + STALL_US;
-    } else if (must_yield(wait, now_us)) {
-        wait->check_us = now_us + POLL_US;
-    } else if (wait->first < wait->spec.source_count || needs_validation(wait)) {
-        pop(wait);
+    } else if (wait->failed && now_us(wait) - wait->failed_us > kw_request_timeout_us(wait->engine->worker)) {
+        finish_unreachable(wait);
+    } else if (wait->spec.streams) {
+        drive_streams(wait);
     } else {
-        if (!wait->spec.streams) start_waiting(wait);
-        wait->check_us = wait->changed ? 0 : now_us + RECHECK_US;
-        wait->engine->waits_due |= wait->changed;
+        drive_pop(wait);
+        if (wait->queued) join_queues(wait);
     }
 }
 
 uint64_t kw_txn_waits_drive(struct kw_txn_engine *engine) {
-    uint64_t now_us = kw_worker_now_us(engine->worker), due_us = UINT64_MAX;
+    struct kw_txn_waits *waits = engine->waits;
     struct wait *next;
     engine->waits_due = false;
-    if (!engine->waits) return due_us;
-    for (struct wait *wait = TAILQ_FIRST(&engine->waits->queue); wait; wait = next) {
+    if (!waits) return UINT64_MAX;
+    (void)kw_tracked_keys_query(&waits->keys); /* a node must track a stream before it is read */
+    for (struct wait *wait = TAILQ_FIRST(&waits->queue); wait; wait = next) {
         next = TAILQ_NEXT(wait, entry);
-        if (wait->state == CHECKED) {
-            handle_check_result(wait);
-        } else if (wait->state == ASLEEP &&
-                   (is_disconnected(wait) || (wait->tried && now_us >= wait->spec.deadline_us))) {
-            finish_empty(wait);
-        } else if (wait->state == ASLEEP && now_us >= wait->check_us) {
-            check_keys(wait);
-        }
+        drive(wait);
     }
-    for (const struct wait *wait = TAILQ_FIRST(&engine->waits->queue); wait; wait = TAILQ_NEXT(wait, entry)) {
-        if (wait->state != ASLEEP) continue;
-        if (wait->tried && !wait->changed && wait->client->pipeline) wait->client->pipeline->blocked = true;
-        if (wait->check_us < due_us) due_us = wait->check_us;
+    uint64_t due_us = kw_tracked_keys_query(&waits->keys);
+    for (const struct wait *wait = TAILQ_FIRST(&waits->queue); wait; wait = TAILQ_NEXT(wait, entry)) {
+        if (!is_idle(wait)) continue;
+        if (wait->tried && wait->client->pipeline) wait->client->pipeline->blocked = true;
+        if (wait->retry_us > now_us(wait) && wait->retry_us < due_us) due_us = wait->retry_us;
         if (wait->tried && wait->spec.deadline_us < due_us) due_us = wait->spec.deadline_us;
     }
     return due_us;
@@ -494,8 +504,7 @@ bool kw_txn_unblock(struct kw_worker *worker, uint64_t client_id, bool error) {
 bool kw_txn_wait_rewind(struct kw_worker *worker, struct kw_request *client, struct kw_str *command) {
     struct wait *wait = worker->txn && worker->txn->waits ? TAILQ_FIRST(&worker->txn->waits->queue) : NULL;
     while (wait && wait->client != client) wait = TAILQ_NEXT(wait, entry);
-    if (!wait || wait->state != ASLEEP || !wait->tried || kw_worker_now_us(worker) >= wait->spec.deadline_us)
-        return false;
+    if (!wait || !is_idle(wait) || !wait->tried || now_us(wait) >= wait->spec.deadline_us) return false;
     /* Read from the same IDs. Resolving `$` again would skip the entries that are added in between. */
     struct kw_arg *argv;
     size_t first_id = kw_request_args(client, &argv) - wait->spec.key_count;
@@ -511,43 +520,43 @@ bool kw_txn_wait_rewind(struct kw_worker *worker, struct kw_request *client, str
 
 void kw_txn_waits_tick(struct kw_txn_engine *engine) {
     struct kw_txn_waits *waits = engine->waits;
-    uint64_t now_us = kw_worker_now_us(engine->worker);
     if (!waits) return;
     for (struct wait *wait = TAILQ_FIRST(&waits->queue); wait; wait = TAILQ_NEXT(wait, entry)) {
-        bool must_close = wait->state == ASLEEP && wait->client->pipeline && wait->client->pipeline->leaving;
+        bool must_close = is_idle(wait) && wait->client->pipeline && wait->client->pipeline->leaving;
         if (must_close) kw_pipeline_client.close(wait->client->pipeline);
-    }
-    if (TAILQ_FIRST(&waits->queue)) {
-        waits->used_us = now_us;
         engine->waits_due = true; /* to notice disconnected clients */
-    } else if (now_us - waits->used_us > IDLE_US) {
-        while (LIST_FIRST(&waits->trackers)) kw_link_close(LIST_FIRST(&waits->trackers)->link, "no longer needed");
     }
+    kw_tracked_keys_tick(&waits->keys);
 }
 
-/* ---- setup */
+/* ---- Setup */
 
 void kw_txn_wait(struct kw_worker *worker, struct kw_request *client, const struct kw_txn_wait_spec *spec) {
     struct kw_txn_engine *engine = kw_txn_engine_of(worker);
-    struct wait *wait = kw_calloc(1, sizeof(*wait));
+    struct wait *wait = kw_calloc(1, sizeof(*wait) + spec->source_count * sizeof(*wait->sources));
     if (!engine->waits) {
         engine->waits = kw_calloc(1, sizeof(*engine->waits));
+        engine->waits->keys.engine = engine;
         TAILQ_INIT(&engine->waits->queue);
     }
     wait->engine = engine;
     wait->client = client;
-    wait->ticket = ++engine->waits->last_id;
+    wait->ticket = ++engine->waits->last_ticket;
     kw_args_add(&wait->args, spec->keys, spec->key_count);
     kw_args_add(&wait->args, spec->tail, spec->tail_count);
     wait->spec = *spec;
     wait->spec.keys = wait->args.argv;
     wait->spec.tail = wait->args.argv + spec->key_count;
+    for (size_t i = 0; i < spec->source_count; i++)
+        wait->sources[i].key = kw_tracked_key_get(&engine->waits->keys, &spec->keys[i]);
+    if (!spec->streams) require_new_answers(wait);
     TAILQ_INSERT_TAIL(&engine->waits->queue, wait, entry);
     engine->waits_due = true;
 }
 
 void kw_txn_waits_deinit(struct kw_txn_engine *engine) {
     if (!engine->waits) return;
-    KW_ASSERT(!TAILQ_FIRST(&engine->waits->queue) && !LIST_FIRST(&engine->waits->trackers));
+    KW_ASSERT(!TAILQ_FIRST(&engine->waits->queue));
+    kw_tracked_keys_deinit(&engine->waits->keys);
     kw_free(engine->waits);
 }

@@ -1,9 +1,10 @@
 /*
  * Blocking commands with keys in several slots: BLPOP a b and other pops, and XREAD across slots (also XREADGROUP). No
- * single node can wait for all the keys, so the proxy does. It checks which keys exist, on connections that report
- * changes with CLIENT TRACKING. When one exists, it runs the nonblocking form of the command as a transaction.
+ * single node can wait for all the keys, so the proxy does (tracked_keys.h). When one exists, it runs the nonblocking
+ * form of the command on that key. Such pops run concurrently, and take no locks.
  *
- * The client that has waited longest is served first. Call these functions on the worker's thread.
+ * While elements are scarce, the clients that have waited longest get them. Call these functions on the worker's
+ * thread.
  */
 #ifndef KW_PROXY_TXN_BLOCKING_WAIT_H
 #define KW_PROXY_TXN_BLOCKING_WAIT_H
@@ -32,6 +33,7 @@ struct kw_txn_wait_spec {
     const struct kw_arg *keys, *tail; /* `tail` holds the arguments after the keys */
     size_t key_count, tail_count;
     size_t source_count;  /* the client waits for this many leading keys; the rest are destinations */
+    uint32_t wanted;      /* the most elements that it pops */
     uint64_t deadline_us; /* monotonic; UINT64_MAX for no timeout */
     enum kw_txn_reply_shape shape;
     struct kw_streams *streams; /* for XREAD and XREADGROUP, otherwise NULL; the wait takes ownership */
@@ -45,7 +47,7 @@ bool kw_txn_unblock(struct kw_worker *worker, uint64_t client_id, bool error);
 
 /*
  * Completes `client` without a reply, and appends the command that continues its wait (see kw_blocking_rewind()).
- * Returns false if it is not waiting here, or is checking or popping now.
+ * Returns false if it is not waiting here, or is waiting for a node.
  */
 bool kw_txn_wait_rewind(struct kw_worker *worker, struct kw_request *client, struct kw_str *command);
 

@@ -70,6 +70,8 @@ static void parse_pop_args(const struct form *form, const struct kw_arg *argv, s
     spec->source_count = counted ? spec->key_count : 1;
     spec->tail = form->where ? where : argv + first + count;
     spec->tail_count = form->where ? 1 : argc - first - (size_t)count - !counted;
+    bool has_count = counted && spec->tail_count == 3 && kw_arg_int(&spec->tail[2], &count) && count > 0;
+    spec->wanted = !has_count ? 1 : count < UINT32_MAX ? (uint32_t)count : UINT32_MAX;
 }
 
 /* Returns false and appends an error if the timeout is invalid. */

@@ -166,8 +166,9 @@ static void leave_queue(struct kw_txn_run *run) {
 void kw_txn_run_wake(struct kw_txn_run *run) {
     if (run->due) return;
     run->due = true;
-    run->next_due = run->engine->due;
-    run->engine->due = run;
+    run->next_due = NULL;
+    *(run->engine->due ? &run->engine->last_due->next_due : &run->engine->due) = run;
+    run->engine->last_due = run;
 }
 
 static struct kw_txn_run *add_run(struct kw_txn_engine *engine, struct kw_txn *txn, unsigned replicas) {
@@ -264,7 +265,8 @@ static void deliver_reply(struct kw_txn_run *run, struct kw_str *reply) {
     run->client = NULL;
     count_reply(&worker->stats, kw_txn_summary_of(run->txn), reply);
     update_script_profiles(run);
-    kw_txn_affinity_record(run->engine, run->txn, kw_worker_now_us(worker) - run->start_us);
+    kw_txn_affinity_record(run->engine, kw_txn_program_of(run->txn), kw_txn_summary_of(run->txn),
+                           kw_worker_now_us(worker) - run->start_us);
     if (run->on_reply) {
         run->on_reply(run->ctx, reply);
         return;

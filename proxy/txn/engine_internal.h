@@ -49,7 +49,8 @@ struct kw_txn_transfer {
 
 struct kw_txn_engine {
     struct kw_worker *worker;
-    struct kw_txn_run *runs, *due;
+    struct kw_txn_run *runs;
+    struct kw_txn_run *due, *last_due; /* in the order in which they became due, so that pops keep their order */
     struct kw_txn_transfer *completed, **completed_tail;
     struct kw_txn_replication *replications; /* owned list, by link; their WAIT has not been sent */
     struct kw_txn_replication *confirming;   /* owned list; their WAIT is in flight */
@@ -100,7 +101,8 @@ void kw_txn_run_wake(struct kw_txn_run *run);
 struct kw_txn_time kw_txn_now(struct kw_worker *worker);
 
 /* affinity.c: records which keys and slots a finished transaction has used together. */
-void kw_txn_affinity_record(struct kw_txn_engine *engine, const struct kw_txn *txn, uint64_t elapsed_us);
+void kw_txn_affinity_record(struct kw_txn_engine *engine, const struct kw_txn_program *program,
+                            const struct kw_txn_summary *summary, uint64_t elapsed_us);
 
 /* recovery.c: scans all primaries for overdue locks. Rate-limited, so it can be called on every tick. */
 void kw_txn_recovery_sweep(struct kw_txn_engine *engine);

@@ -1,8 +1,9 @@
-"""The rows of `./dev bench transactions` that measure fixed costs: instructions, round trips, tokens and loops."""
+"""The rows of `./dev bench transactions` that measure fixed costs: instructions, round trips, tokens, loops and pops."""
 
 import contextlib
 import os
 import re
+import select
 import statistics
 import subprocess
 import time
@@ -26,12 +27,14 @@ FAMILY = ("bull", "bull:{*}:*")
 # The hash tags {a} and {b} are on different shards.
 SCRIPT = [("EVAL", TRANSFER, 2, "{a}x", "{b}x")]
 MULTI = [("MULTI",), ("DECRBY", "{a}x", 1), ("INCRBY", "{b}x", 1), ("EXEC",)]
+QUEUES = ["a", "b", "c"]  # on three shards
+IDLE_QUEUES = ["queue%d" % number for number in range(7)]
 
 
 class Keyway:
-    """Three shards, a metadata node and a proxy with one worker. `round_trip` seconds are added in front of each primary."""
+    """Three shards, a metadata node and a proxy. `round_trip` seconds are added in front of each primary."""
 
-    def __init__(self, bin_dir, replicas=0, round_trip=0, counted=False, family=None):
+    def __init__(self, bin_dir, replicas=0, round_trip=0, counted=False, family=None, workers=1):
         with mock.patch.dict(os.environ, KEYWAY_BIN_DIR=bin_dir):
             self.cluster = harness.Cluster(3, replicas, 60000, **({"machines": [lease.Counted(bin_dir)] * 3} if counted else {}))
             self.primaries = self.cluster.nodes[:3]
@@ -40,7 +43,7 @@ class Keyway:
             self.meta = meta_harness.MetaCluster(1, {"move-together-for": 0, **meta_harness.LONG_TIMEOUTS})
             with mock.patch.object(self.meta, "wait_in_sync") if BASELINE in bin_dir else contextlib.nullcontext():  # it has no such set
                 self.meta.attach(self.cluster)
-            settings = {"workers": 1, "request-timeout": 60000, "meta-nodes": self.meta.addresses(), "meta-secret": meta_harness.SECRET}
+            settings = {"workers": workers, "request-timeout": 60000, "meta-nodes": self.meta.addresses(), "meta-secret": meta_harness.SECRET}
             self.proxy = harness.Proxy(None, settings)
         self.client = self.proxy.client(timeout=120)
         harness.wait_until(lambda: self.client("SMOVE", "{a}y", "{b}y", "x") == 0, 60, "cross-slot writes to be enabled")
@@ -123,6 +126,58 @@ def loop(command, count):
     return sample
 
 
+def pop_backlog(system):
+    """Returns the pops per second of 32 workers. The jobs are in the last queue, which is the most expensive case."""
+
+    def rate(client, port):
+        client.ok("DEL", *QUEUES)
+        client.pipeline([("LPUSH", QUEUES[-1], *["job"] * 1000)] * 200)
+        args = ["--workload", "command", "--command", "BRPOP %s 1" % " ".join(QUEUES), "--connections", 32, "--seconds", 2]
+        result = generator.run(["--targets", "%s:%d" % (harness.HOST, port)], args)
+        assert not result["errors"] and client("LLEN", QUEUES[-1]) > 0, result
+        return result["per_second"]
+
+    if system:
+        return rate(system.client, system.proxy.port)
+    with harness.Server(module=False) as plain, plain.client() as client:
+        return rate(client, DelayRelay(plain.port, 0.00025).listener.getsockname()[1])
+
+
+def wake_worker(system):
+    """Returns the commands on all nodes for a job in the last queue, from its push until its worker blocks again."""
+
+    def per_job(endpoint, nodes, jobs=30):
+        def count(work):
+            before = sum(int(node.info("stats")["total_commands_processed"]) for node in nodes)
+            began = time.monotonic()
+            work()
+            return sum(int(node.info("stats")["total_commands_processed"]) for node in nodes) - before, time.monotonic() - began
+
+        def block(worker):
+            worker.cmd("BRPOP", *IDLE_QUEUES, 0)
+            time.sleep(0.05)
+
+        def push_jobs():
+            for _ in range(jobs):
+                producer.ok("LPUSH", IDLE_QUEUES[-1], "job")
+                worker = workers[select.select(workers, [], [], 60)[0][0]]
+                worker.read()
+                block(worker)
+
+        with contextlib.ExitStack() as stack:
+            producer, *clients = [stack.enter_context(endpoint.client()) for _ in range(11)]
+            workers = {client.sock: client for client in clients}
+            for worker in clients:
+                block(worker)
+            busy, seconds = count(push_jobs)
+            return (busy - count(lambda: time.sleep(seconds))[0]) / jobs
+
+    if system:
+        return per_job(system.proxy, system.cluster.nodes)
+    with harness.Server(module=False) as plain:
+        return per_job(plain, [plain])
+
+
 # ID: (title, the options of Keyway, a function that takes one sample, the target ratio to the baseline)
 ROWS = {
     "cost-script": ("Two-shard script, node instructions", {"counted": True}, instructions(SCRIPT), 0.25),
@@ -134,12 +189,19 @@ ROWS = {
     "cost-long-loop": ("UNLINK of 20,000 keys in a script, ms", {}, loop("UNLINK", 20000), None),  # too slow for the baseline
     "cost-bullmq-family": ("BullMQ in a family, node instructions per job", {"counted": True, "family": FAMILY}, bullmq(0), 1.8),
     "cost-bullmq-database": ("BullMQ in database 3, node instructions per job", {"counted": True}, bullmq(3), 1.25),
+    "cost-pops": ("BRPOP on three shards, 32 clients at 0.5 ms, per second", {"round_trip": 0.0005}, pop_backlog, 20),
+    "cost-pops-threads": ("BRPOP with four proxy workers, per second", {"round_trip": 0.0005, "workers": 4}, pop_backlog, 20),
+    "cost-wake": ("Waking one of ten clients on seven queues, node commands", {}, wake_worker, 40),
+    "cost-wake-replicas": ("Waking a client with replicas, node commands", {"replicas": 1}, wake_worker, 40),
+    "cost-wake-threads": ("Waking a client with four proxy workers, node commands", {"workers": 4}, wake_worker, 40),
 }
 RELATIVE_TO_PLAIN = ("cost-bullmq-family", "cost-bullmq-database")
+ABSOLUTE = ("cost-wake", "cost-wake-replicas", "cost-wake-threads")  # the target is a limit for Keyway's own figure
+WITH_PLAIN = (*RELATIVE_TO_PLAIN, *ABSOLUTE, "cost-pops", "cost-pops-threads")
 
 
 def run(rows, options):
-    """Prints a table of medians. The systems take turns in every round. A ratio is relative to the last one."""
+    """Prints a table of medians. The systems take turns in every round. A ratio is relative to the baseline by default."""
     builds = [harness.bin_path("")]
     if not options.no_baseline:
         builds.append(baseline.build(BASELINE, ["keyway-proxy", "keyway-meta", "keyway-module"]))
@@ -147,13 +209,13 @@ def run(rows, options):
     for row in rows:
         title, settings, sample, target = ROWS[row]
         systems = {column: Keyway(build, **settings) for column, build in enumerate(builds[: None if target else 1])}
-        if row in RELATIVE_TO_PLAIN:
+        if row in WITH_PLAIN:
             systems[2] = None
         medians = dict(zip(systems, map(statistics.median, zip(*[list(map(sample, systems.values())) for _ in range(options.rounds)]))))
         cells = [format(medians[column], ",.0f") if column in medians else "-" for column in range(3)] + ["-", "-"]
-        if len(medians) > 1:
-            ratio, is_minimum = medians[0] / medians[max(medians)], target > 1 and row not in RELATIVE_TO_PLAIN
-            met = ratio >= target if is_minimum else ratio <= target
+        if base := medians.get(2 if row in RELATIVE_TO_PLAIN else 1):
+            ratio, is_minimum = medians[0] / base, target > 1 and row not in RELATIVE_TO_PLAIN + ABSOLUTE
+            met = ratio >= target if is_minimum else (medians[0] if row in ABSOLUTE else ratio) <= target
             cells[3:] = "%.3f" % ratio, "%s %g: %s" % ("≥" if is_minimum else "≤", target, "met" if met else "**missed**")
         print("| %s |" % " | ".join([title, *cells]), flush=True)
         for system in filter(None, systems.values()):

@@ -340,6 +340,7 @@ static int fake_UnlinkKey(rm_key *key) { return RM_OK; }
 static int fake_SignalModifiedKey(rm_context *c, rm_string *name) { return RM_OK; }
 static int fake_WrongArity(rm_context *c) { return count_reply(0); }
 static void fake_FreeString(rm_context *c, rm_string *string) { fake_Free(string); }
+static size_t fake_ValueLength(rm_key *key) { return key != NULL; }
 static int fake_KeyType(rm_key *key) { return key ? RM_TYPE_HASH : RM_TYPE_EMPTY; }
 static long long fake_GetAbsExpire(rm_key *key) { return key->expires ? 1 : RM_NO_EXPIRY; }
 static int fake_SetAbsExpire(rm_key *key, long long at_ms) { return key ? RM_OK : RM_ERROR; }

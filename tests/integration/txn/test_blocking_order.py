@@ -1,5 +1,6 @@
-"""Clients that block on keys in several slots are served in arrival order, whichever proxy they use."""
+"""Clients that block on keys in several slots pop concurrently, and in arrival order if they had to wait, on any proxy."""
 
+import collections
 import signal
 
 import harness
@@ -33,7 +34,7 @@ class BlockingOrder(harness.ProxyTest):
 
     def queue_length(self, key):
         with harness.Client(self.cluster.owner(harness.slot_of(key)).port) as node:
-            return node.pipeline([("KW.QUEUE", "JOIN", 1, key), ("KW.QUEUE", "LEAVE", 1, key)])[0]
+            return node("KW.QUEUE", "PEEK", 1, key)[1]
 
     def block(self, proxy, key, *command):
         """Returns a new client that waits in the queue of `key`."""
@@ -81,3 +82,93 @@ class BlockingOrder(harness.ProxyTest):
         self.addCleanup(self.second.proc.send_signal, signal.SIGCONT)
         self.c.ok("RPUSH", a, "job")
         self.assertEqual(later.read(), [a.encode(), b"job"])
+
+    def test_a_new_client_gets_only_what_waiting_clients_leave(self):
+        a, b, _ = self.keys
+        waiting = self.block(self.second, b, "BLMPOP", 0, 2, a, b, "LEFT", "COUNT", 2)
+        self.assertEqual(self.queue_length(b), 2)
+        with harness.Client(self.cluster.owner(harness.slot_of(b)).port) as node:
+            node.ok("KW.QUEUE", "JOIN", 1, 1, b)  # stands for a client that is slow to take its element
+            self.c.ok("RPUSH", b, 1, 2, 3, 4)
+            self.assertEqual(waiting.read(), [b.encode(), [b"1", b"2"]])
+            wait_until(lambda: self.queue_length(b) == 1, what="the client to leave the queue")
+            before = self.node_commands()
+            self.assertEqual(self.c("BLPOP", a, b, 0), [b.encode(), b"3"])
+            self.assertEqual((self.node_commands() - before)["kw.queue"], 1)  # it has not joined the queue
+            before = self.node_commands()
+            self.assertEqual(self.c("BLPOP", a, b, 0), [b.encode(), b"4"])
+            self.assertGreater((self.node_commands() - before)["kw.queue"], 1)  # it has waited until the other one stalled
+
+    def node_commands(self):
+        counts = collections.Counter()
+        for node in self.cluster.nodes:
+            counts.update({name[8:]: int(value[6:].split(",")[0]) for name, value in node.info("commandstats").items()})
+        return counts
+
+    def test_consumers_of_a_backlog_do_not_wait_for_each_other(self):
+        a, b, c = self.keys
+        words = sorted([*range(4 * CLIENTS)] * 2)
+        for fill, pop, plain in (("RPUSH", "BRPOP", "lmpop"), ("ZADD", "BZPOPMIN", "zmpop")):
+            self.c.ok(fill, c, *words)
+            node, clients = self.cluster.owner(harness.slot_of(c)), [self.client() for _ in range(CLIENTS)]
+            before = self.node_commands()
+            self.addCleanup(node, "CLIENT", "UNPAUSE")
+            node("CLIENT", "PAUSE", 60000, "WRITE")
+            for client in clients:
+                client.cmd(pop, a, b, c, 0)
+            wait_until(lambda: (self.node_commands() - before)["kw.queue"] >= CLIENTS, what="all pops to start")
+            node("CLIENT", "UNPAUSE")
+            self.assertEqual([client.read()[0] for client in clients], [c.encode()] * CLIENTS)
+            used = self.node_commands() - before
+            self.assertEqual((used["kw.step"], used[plain]), (CLIENTS, CLIENTS))  # one step each, and no locks
+            self.c.ok("DEL", c)
+
+    def test_a_job_wakes_one_idle_worker(self):
+        queues = [self.cluster.key(number % 3, n=number) for number in range(7)]
+        proxy = self.start_proxy({**self.DIRECTIVES, "workers": 1})
+        workers, costs = [self.block(proxy, queues[-1], "BRPOP", *queues, 0) for _ in range(10)], []
+        for worker in workers[:3]:  # the minimum excludes periodic queries
+            before = self.node_commands()
+            self.c.ok("LPUSH", queues[-1], "job")
+            self.assertEqual(worker.read(), [queues[-1].encode(), b"job"])
+            worker.cmd("BRPOP", *queues, 0)
+            wait_until(lambda: proxy.info("clients")["blocked_clients"] == "10", what="the worker to block again")
+            used = self.node_commands() - before
+            costs.append(sum(used[name] for name in used if name.split("|")[0] not in ("info", "cluster", "ping", "kw.slots")))
+        self.assertLessEqual(min(costs), 40)
+
+    def test_pops_never_see_half_of_a_transaction(self):
+        """Each transaction pushes to both lists, and the first one has priority, so that one can never be longer."""
+        a, b, _ = self.keys
+        script = "local second = redis.call('RPUSH', KEYS[1], 1) return {redis.call('RPUSH', ARGV[1], 1), second}"
+        pushes = [[("MULTI",), ("RPUSH", a, 1), ("RPUSH", b, 1), ("EXEC",)], [("EVAL", script, 1, b, a)]]
+
+        def consume(proxy):
+            with proxy.client() as c:
+                while c.ok("BLPOP", a, b, 0)[1] != b"stop":
+                    pass
+
+        consumers = [harness.Worker(consume, proxy) for proxy in (self.proxy, self.second) * 3]
+        lengths = [self.c.pipeline(pushes[number % 2])[-1] for number in range(300 * harness.SIZE)]
+        self.c.ok("RPUSH", b, *["stop"] * len(consumers))
+        for consumer in consumers:
+            consumer.finish()
+        self.assertEqual([pair for pair in lengths if pair[0] > pair[1]], [])
+
+    def test_a_conditional_pop_fails_after_a_transaction_has_written(self):
+        a, b, _ = self.keys
+        self.c.ok("RPUSH", b, 1, 2, 3)
+        version = self.cluster.owner(harness.slot_of(b))("KW.QUEUE", "PEEK", 1, b)[2]
+
+        def pop_after(*command):
+            self.c.pipeline([("MULTI",), ("INCR", a), command, ("EXEC",)])
+            return self.c.pipeline([("MULTI",), ("INCR", a), ("LMPOP", 1, b, "LEFT", "KW.VERSION:%d" % version), ("EXEC",)])[-1][1]
+
+        self.assertEqual(pop_after("LLEN", b), [b.encode(), [b"1"]])
+        self.assertIsNone(pop_after("RPUSH", b, 4))
+
+    def test_pops_are_sampled_for_advice(self):
+        queues = ["jobs:high", "jobs:low"]
+        self.c.ok("RPUSH", queues[0], 1)
+        self.c.ok("BLPOP", *queues, 0)
+        self.assertIn("jobs:*", [meta_harness.pairs(row)["keys"] for row in self.c.ok("KEYWAY", "ADVICE")])

@@ -588,7 +588,7 @@ class Commands(ModuleTest):
 
     def test_malformed_arguments(self):
         self.c.ok("SET", self.a, 1)
-        valid = [("KW.ENTER", 1, 0, 5), ("KW.SLOTS", 0), ("KW.RESERVE", 5, 1, 0), ("KW.QUEUE", "LEAVE", 1, self.a)]
+        valid = [("KW.ENTER", 1, 0, 5), ("KW.SLOTS", 0), ("KW.RESERVE", 5, 1, 0), ("KW.QUEUE", "PEEK", 1, self.a)]
         for command in valid:
             prefix = () if command[0] in ("KW.RESERVE", "KW.QUEUE") else ("EVAL", CALL, 0)
             self.c.ok(*prefix, *command)

@@ -1,0 +1,227 @@
+/* Sends EXISTS for each tracked key, which also makes the node report the key's next change. Retries with backoff. */
+#include "proxy/txn/tracked_keys.h"
+
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/resp/command.h"
+#include "base/resp/reader.h"
+#include "cluster/slot.h"
+#include "proxy/core/worker.h"
+#include "proxy/request/locked.h"
+#include "proxy/txn/engine_internal.h"
+#include "proxy/upstream/key_locks.h"
+#include "proxy/upstream/upstream.h"
+
+enum {
+    RECHECK_US = 5 * 1000 * 1000, /* in case a tracking connection has died silently */
+    IDLE_US = 10 * 1000 * 1000,   /* until unused tracking connections are closed */
+};
+
+/* A connection with CLIENT TRACKING, on which a node reports changed keys. */
+struct kw_tracker {
+    LIST_ENTRY(kw_tracker) entry;
+    uint64_t id;
+    struct kw_tracked_keys *keys;
+    struct kw_link *link; /* borrowed until on_lost() */
+};
+
+struct query {
+    struct kw_internal_call call;
+    struct kw_tracked_key *key;
+    uint64_t number, sent_us;
+};
+
+/* ---- Connections */
+
+static struct kw_tracked_key *find_key(const struct kw_tracked_keys *keys, const struct kw_arg *name) {
+    struct kw_table_node *node = kw_table_find(&keys->index, name->data, name->len);
+    return node ? KW_CONTAINER_OF(node, struct kw_tracked_key, node) : NULL;
+}
+
+static void schedule_query(struct kw_tracked_key *key) {
+    key->due_us = 0;
+    key->keys->engine->waits_due = true;
+}
+
+static void schedule_all(const struct kw_tracker *tracker) {
+    for (struct kw_tracked_key *key = LIST_FIRST(&tracker->keys->all); key; key = LIST_NEXT(key, entry)) {
+        if (key->tracker_id == tracker->id) schedule_query(key);
+    }
+}
+
+/* Handles an invalidation message, which has an array of keys, or null after FLUSHALL. */
+static void on_pushed(struct kw_link *link, struct kw_outq *frame) {
+    static const char head[] = ">2\r\n$10\r\ninvalidate\r\n";
+    struct kw_tracker *tracker = link->owner_ref;
+    size_t len = frame->bytes;
+    char *text = kw_malloc(len + 1);
+    len = kw_outq_peek(frame, text, len);
+    if (len > sizeof(head) && memcmp(text, head, sizeof(head) - 1) == 0) {
+        struct kw_resp_reader names = kw_resp_reader_over(text + sizeof(head) - 1, len - (sizeof(head) - 1));
+        for (size_t left = kw_resp_take_array(&names); left > 0; left--) {
+            struct kw_arg name = kw_resp_take_string(&names);
+            struct kw_tracked_key *key = find_key(tracker->keys, &name);
+            if (key) schedule_query(key);
+        }
+        if (names.failed) schedule_all(tracker);
+    }
+    kw_free(text);
+}
+
+static void on_lost(struct kw_link *link) {
+    struct kw_tracker *tracker = link->owner_ref;
+    LIST_REMOVE(tracker, entry);
+    schedule_all(tracker);
+    kw_free(tracker);
+}
+
+/* Returns the tracker for the node that owns the key, or NULL if the node is unreachable. */
+static struct kw_tracker *tracker_of(const struct kw_tracked_key *key) {
+    static const struct kw_link_owner owner = {.pushed = on_pushed, .lost = on_lost};
+    struct kw_tracked_keys *keys = key->keys;
+    struct kw_node *node = kw_worker_owner(keys->engine->worker, key->slot);
+    if (!node || node->failed) return NULL;
+    struct kw_tracker *tracker = LIST_FIRST(&keys->trackers);
+    while (tracker && tracker->link->node != node) tracker = LIST_NEXT(tracker, entry);
+    if (tracker) return tracker;
+    struct kw_link *link = kw_link_get_private(node, 3);
+    if (!link) return NULL;
+    tracker = kw_malloc(sizeof(*tracker));
+    *tracker = (struct kw_tracker){.id = ++keys->last_tracker_id, .keys = keys, .link = link};
+    LIST_INSERT_HEAD(&keys->trackers, tracker, entry);
+    link->owner = &owner;
+    link->owner_ref = tracker;
+    if (kw_link_send_command(link, &kw_setup_reply, "CLIENT TRACKING on") == 0) return tracker;
+    kw_link_close(link, "out of memory");
+    return NULL;
+}
+
+struct kw_link *kw_tracked_keys_link(const struct kw_tracked_keys *keys, uint64_t tracker_id) {
+    const struct kw_tracker *tracker = LIST_FIRST(&keys->trackers);
+    while (tracker && tracker->id != tracker_id) tracker = LIST_NEXT(tracker, entry);
+    return tracker ? tracker->link : NULL;
+}
+
+/* ---- Queries */
+
+static void record_failure(struct kw_tracked_key *key) {
+    uint64_t now_us = kw_worker_now_us(key->keys->engine->worker);
+    if (!key->failed_us) key->failed_us = now_us;
+    key->answered = 0;
+    key->due_us = now_us + kw_locked_backoff_us(key->failures++);
+    key->keys->engine->waits_due = true;
+}
+
+static void on_reply(struct kw_internal_call *own, char *text, size_t len) {
+    struct query *query = KW_CONTAINER_OF(own, struct query, call);
+    struct kw_tracked_key *key = query->key;
+    struct kw_txn_engine *engine = key->keys->engine;
+    struct kw_node *node = kw_worker_owner(engine->worker, key->slot);
+    key->queries--;
+    if (!text || text[0] != ':') {
+        if (text && node && kw_reply_is_lock_rejection(text, len))
+            node->rejection_rtt_us = kw_worker_now_us(engine->worker) - query->sent_us;
+        record_failure(key);
+    } else if (query->number > key->answered) { /* the slot's previous owner may reply last */
+        key->answered = query->number;
+        key->failed_us = key->failures = 0;
+        key->exists = text[1] != '0';
+        if (!key->exists || key->length == 0) key->length = key->exists;
+        engine->waits_due = true;
+    }
+    kw_free(text);
+    kw_free(query);
+}
+
+/* Returns false if the query could not be sent. */
+static bool send_query(struct kw_tracked_key *key, uint64_t now_us) {
+    struct kw_tracker *tracker = tracker_of(key);
+    key->sent = ++key->keys->last_query;
+    key->due_us = now_us + RECHECK_US;
+    key->tracker_id = tracker ? tracker->id : 0;
+    if (!tracker || kw_locked_reserve_since(tracker->link, (int)key->slot, key->failed_us, key->failures)) return false;
+    struct query *query = kw_malloc(sizeof(*query));
+    *query = (struct query){{on_reply}, key, key->sent, now_us};
+    int err = kw_link_call_command(tracker->link, &query->call, "EXISTS %.*s", KW_ARG(key->name));
+    if (err) kw_free(query);
+    key->queries += !err;
+    return !err;
+}
+
+uint64_t kw_tracked_keys_query(struct kw_tracked_keys *keys) {
+    uint64_t now_us = kw_worker_now_us(keys->engine->worker), due_us = UINT64_MAX;
+    for (struct kw_tracked_key *key = LIST_FIRST(&keys->all); key; key = LIST_NEXT(key, entry)) {
+        key->claimed = 0;
+        if (key->users == 0) continue;
+        if (now_us >= key->due_us && !send_query(key, now_us)) record_failure(key);
+        if (key->due_us < due_us) due_us = key->due_us;
+    }
+    return due_us;
+}
+
+bool kw_tracked_key_refresh(struct kw_tracked_key *key, uint64_t since) {
+    if (key->sent <= since && !key->failed_us) key->due_us = 0;
+    return key->answered > since;
+}
+
+void kw_tracked_key_forget(struct kw_tracked_key *key) {
+    key->exists = false;
+    key->answered = key->length = 0;
+    schedule_query(key);
+}
+
+/* ---- Lifetime */
+
+struct kw_tracked_key *kw_tracked_key_get(struct kw_tracked_keys *keys, const struct kw_arg *name) {
+    struct kw_tracked_key *key = find_key(keys, name);
+    if (!key) {
+        key = kw_calloc(1, sizeof(*key) + name->len);
+        key->keys = keys;
+        key->name = (struct kw_arg){memcpy(key + 1, name->data, name->len), name->len};
+        key->slot = kw_slot_of_key(name->data, name->len);
+        kw_table_add(&keys->index, &key->node, key->name.data, key->name.len);
+        LIST_INSERT_HEAD(&keys->all, key, entry);
+    }
+    key->users++;
+    return key;
+}
+
+static void free_key(struct kw_tracked_key *key) {
+    kw_table_remove(&key->keys->index, &key->node);
+    LIST_REMOVE(key, entry);
+    kw_free(key);
+}
+
+/* A node reports nothing when it loses the slot of a key that does not exist. */
+static bool has_moved(const struct kw_tracked_key *key) {
+    const struct kw_link *link = kw_tracked_keys_link(key->keys, key->tracker_id);
+    return link && link->node != kw_worker_owner(key->keys->engine->worker, key->slot);
+}
+
+void kw_tracked_keys_tick(struct kw_tracked_keys *keys) {
+    uint64_t now_us = kw_worker_now_us(keys->engine->worker);
+    struct kw_tracked_key *next;
+    for (struct kw_tracked_key *key = LIST_FIRST(&keys->all); key; key = next) {
+        next = LIST_NEXT(key, entry);
+        keys->used_us = now_us;
+        if (key->users == 0 && key->queries == 0) {
+            free_key(key);
+        } else if (has_moved(key)) {
+            schedule_query(key);
+        }
+    }
+    while (now_us - keys->used_us > IDLE_US && LIST_FIRST(&keys->trackers))
+        kw_link_close(LIST_FIRST(&keys->trackers)->link, "no longer needed");
+}
+
+void kw_tracked_keys_deinit(struct kw_tracked_keys *keys) {
+    struct kw_tracked_key *next;
+    KW_ASSERT(!LIST_FIRST(&keys->trackers));
+    for (struct kw_tracked_key *key = LIST_FIRST(&keys->all); key; key = next) {
+        next = LIST_NEXT(key, entry);
+        free_key(key);
+    }
+    kw_table_deinit(&keys->index);
+}

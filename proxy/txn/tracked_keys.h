@@ -1,0 +1,71 @@
+/*
+ * Whether the keys that a worker's clients block on exist. The worker queries them on connections with CLIENT TRACKING,
+ * and again after each change, so one query serves all of its clients. Call these functions on the worker's thread.
+ *
+ * Queries are numbered in the order in which they are sent. A caller that needs an answer from after a certain event
+ * remembers `last_query` at that event, and waits for a higher number.
+ */
+#ifndef KW_PROXY_TXN_TRACKED_KEYS_H
+#define KW_PROXY_TXN_TRACKED_KEYS_H
+
+#include <stdbool.h>
+#include <stdint.h>
+#include <sys/queue.h>
+
+#include "base/arg.h"
+#include "base/table.h"
+
+struct kw_link;
+struct kw_tracker;
+struct kw_txn_engine;
+
+/* Callers can read all fields, and can write the last two. */
+struct kw_tracked_key {
+    struct kw_table_node node;
+    LIST_ENTRY(kw_tracked_key) entry;
+    struct kw_tracked_keys *keys;
+    struct kw_arg name; /* allocated with this struct */
+    unsigned slot;
+    unsigned users, queries; /* references, and queries in flight */
+    uint64_t tracker_id;     /* the connection of the last query */
+    uint64_t sent;           /* the number of that query */
+    uint64_t answered;       /* the number of the query that `exists` comes from; 0 if the last one failed */
+    uint64_t due_us;         /* when to send the next query */
+    uint64_t failed_us;      /* since when the key has been locked or unreachable; 0 if it is neither */
+    unsigned failures;
+    bool exists;
+    uint64_t length;  /* its elements, as last seen; at least 1 if it exists */
+    uint64_t claimed; /* the elements that older clients want; reset by kw_tracked_keys_query() */
+};
+
+struct kw_tracked_keys {
+    struct kw_txn_engine *engine; /* each reply and each change sets its `waits_due` */
+    struct kw_table index;
+    LIST_HEAD(, kw_tracked_key) all;  /* owned */
+    LIST_HEAD(, kw_tracker) trackers; /* owned */
+    uint64_t last_query, last_tracker_id;
+    uint64_t used_us;
+};
+
+/* Starts to track a key, and returns a reference to it. Decrement `users` to release that. */
+struct kw_tracked_key *kw_tracked_key_get(struct kw_tracked_keys *keys, const struct kw_arg *name);
+
+/* Returns true if the key's answer is newer than query number `since`. Otherwise, makes sure that one will be. */
+bool kw_tracked_key_refresh(struct kw_tracked_key *key, uint64_t since);
+
+/* Discards the key's answer, and queries it again. */
+void kw_tracked_key_forget(struct kw_tracked_key *key);
+
+/* Returns the connection with this ID, borrowed, or NULL if it has been closed. It uses RESP3. */
+struct kw_link *kw_tracked_keys_link(const struct kw_tracked_keys *keys, uint64_t tracker_id);
+
+/* Sends the queries that are due. Returns the monotonic time of the next one in microseconds, or UINT64_MAX. */
+uint64_t kw_tracked_keys_query(struct kw_tracked_keys *keys);
+
+/* Frees unused keys and connections, and follows slots that have moved. Call it about 10 times per second. */
+void kw_tracked_keys_tick(struct kw_tracked_keys *keys);
+
+/* Call after all connections have been closed. */
+void kw_tracked_keys_deinit(struct kw_tracked_keys *keys);
+
+#endif
