@@ -802,6 +802,11 @@ bool kw_txn_is_finished(const struct kw_txn *txn) {
     return txn->phase == KW_PHASE_FINISHED && txn->replied && !txn->renewal;
 }
 
+bool kw_txn_is_locking(const struct kw_txn *txn) {
+    if (txn->attempt.retry_after_release) return txn->conflicts > 0;
+    return 1U << txn->phase & (PHASE(LOCKING) | PHASE(ACQUIRING) | PHASE(CONFIRMING) | PHASE(INSPECTING));
+}
+
 bool kw_txn_will_lock(const struct kw_txn *txn) {
     const char *reason;
     return !prefers_reading(txn) && check_locking(txn, &reason) == KW_TXN_LOCKING_AVAILABLE &&

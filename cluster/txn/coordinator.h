@@ -158,6 +158,9 @@ uint64_t kw_txn_wake_us(const struct kw_txn *txn);
 /* Returns true if no call is outstanding and there will be no more. */
 bool kw_txn_is_finished(const struct kw_txn *txn);
 
+/* Returns true while it is taking locks, waiting for them, or backing off after a conflict. */
+bool kw_txn_is_locking(const struct kw_txn *txn);
+
 /* Returns true if the first attempt is going to take locks. */
 bool kw_txn_will_lock(const struct kw_txn *txn);
 

@@ -20,6 +20,7 @@
 #include "base/secret.h"
 #include "cluster/keyspace/rules.h"
 #include "lua/rewrite/original_args.h"
+#include "lua/script/script.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
@@ -229,6 +230,11 @@ static void describe_client(struct kw_slowlog *log, struct kw_slow_entry *entry,
     entry->address = *address_of(log, pipeline);
 }
 
+static void describe_script(struct kw_slow_entry *entry, const struct kw_script *script) {
+    if (!script->is_function && script->text.data) kw_script_title(script->text.data, script->text.len, entry->script);
+    if (!entry->script[0]) memcpy(entry->script, script->name, strnlen(script->name, sizeof(entry->script) - 1));
+}
+
 static uint64_t node_time(const struct kw_request *req, uint64_t now_us, uint64_t total_us) {
     if (req->group) {
         uint64_t first = UINT64_MAX;
@@ -262,7 +268,7 @@ static bool may_leak_secret(const struct kw_command *cmd, bool failed) {
     return failed && strcmp(cmd->name, "config|set") == 0;
 }
 
-/* Returns a new entry that has everything but the arguments and the node's time. */
+/* Returns a new entry that has everything but the arguments and the parts of its time. */
 static struct kw_slow_entry *add_entry(struct kw_worker *worker, const struct kw_pipeline *pipeline,
                                        uint64_t total_us) {
     struct kw_slowlog *log = worker->slowlog;
@@ -276,7 +282,8 @@ static struct kw_slow_entry *add_entry(struct kw_worker *worker, const struct kw
 }
 
 /* Redis logs a transaction's commands instead of EXEC. Their own times are unknown, so each gets an equal share. */
-static bool add_queued_commands(struct kw_worker *worker, const struct kw_request *req, uint64_t total_us) {
+static bool add_queued_commands(struct kw_worker *worker, const struct kw_request *req, uint64_t total_us,
+                                const struct kw_slow_times *times) {
     if (req->skip_total < 2 || req->fence || !req->frame.chunk) return false;
     uint32_t count = req->skip_total - 1;
     if (!is_slow(worker, total_us / count)) return false;
@@ -286,22 +293,43 @@ static bool add_queued_commands(struct kw_worker *worker, const struct kw_reques
     kw_str_deinit(&multi);
     for (uint32_t i = 0; i < count; i++) {
         struct kw_slow_entry *entry = add_entry(worker, req->pipeline, total_us / count);
-        entry->node_us = node_time(req, kw_worker_now_us(worker), total_us) / count;
+        entry->times = (struct kw_slow_times){times->node_us / count, times->lock_us / count, times->hop_us / count};
         entry->argc = pack_original_args(worker, &entry->packed, req, &frames);
     }
     return true;
 }
 
-static KW_NOINLINE void add_request(struct kw_worker *worker, const struct kw_request *req, uint64_t total_us) {
+static void add_request(struct kw_worker *worker, const struct kw_request *req, uint64_t total_us,
+                        const struct kw_slow_times *times) {
     if (may_leak_secret(req->cmd, req->reply_type == '-')) return;
-    if (req->flags & KW_REQF_UNBOUNDED || add_queued_commands(worker, req, total_us)) return;
+    if (req->flags & KW_REQF_UNBOUNDED || add_queued_commands(worker, req, total_us, times)) return;
     struct kw_slow_entry *entry = add_entry(worker, req->pipeline, total_us);
-    entry->node_us = node_time(req, kw_worker_now_us(worker), total_us);
+    entry->times = *times;
     describe_args(worker, entry, req);
+    if (req->script) describe_script(entry, req->script);
+}
+
+/* A request that a lock has rejected was waiting for that lock until it was last sent. */
+static KW_NOINLINE void add_forwarded(struct kw_worker *worker, const struct kw_request *req, uint64_t total_us) {
+    uint64_t node_us = node_time(req, kw_worker_now_us(worker), total_us);
+    bool was_rejected = req->rejected;
+    for (uint32_t i = 0; req->group && i < req->group->part_count; i++) {
+        const struct kw_request *part = req->group->parts[i];
+        if (!part || !part->rejected) continue;
+        uint64_t part_us = node_time(part, kw_worker_now_us(worker), total_us);
+        if (part_us < node_us) node_us = part_us;
+        was_rejected = true;
+    }
+    add_request(worker, req, total_us, &(struct kw_slow_times){node_us, was_rejected ? total_us - node_us : 0, 0});
 }
 
 KW_INLINE void kw_slowlog_observe(struct kw_worker *worker, const struct kw_request *req, uint64_t total_us) {
-    if (KW_UNLIKELY(is_slow(worker, total_us))) add_request(worker, req, total_us);
+    if (KW_UNLIKELY(is_slow(worker, total_us))) add_forwarded(worker, req, total_us);
+}
+
+void kw_slowlog_observe_txn(struct kw_worker *worker, const struct kw_request *req, uint64_t total_us,
+                            const struct kw_slow_times *times) {
+    if (is_slow(worker, total_us)) add_request(worker, req, total_us, times);
 }
 
 void kw_slowlog_observe_call(const struct kw_pipeline *pipeline, const struct kw_command *cmd,
@@ -371,12 +399,17 @@ void kw_slow_entry_print_client(struct kw_str *out, const struct kw_slow_entry *
 }
 
 void kw_slow_entry_print_named(struct kw_str *out, int resp, const struct kw_slow_entry *entry) {
-    kw_str_resp_map(out, resp, 7);
+    const struct kw_slow_times *times = &entry->times;
+    kw_str_resp_map(out, resp, 10);
     kw_str_resp_named_int(out, "id", (long long)entry->id);
     kw_str_resp_named_int(out, "timestamp", (long long)entry->wall_s);
     kw_str_resp_named_int(out, "microseconds", (long long)entry->total_us);
-    kw_str_resp_named_int(out, "node-microseconds", (long long)entry->node_us);
-    kw_str_resp_named_int(out, "proxy-microseconds", (long long)(entry->total_us - entry->node_us));
+    kw_str_resp_named_int(out, "node-microseconds", (long long)times->node_us);
+    kw_str_resp_named_int(out, "lock-microseconds", (long long)times->lock_us);
+    kw_str_resp_named_int(out, "hop-microseconds", (long long)times->hop_us);
+    kw_str_resp_named_int(out, "proxy-microseconds",
+                          (long long)(entry->total_us - times->node_us - times->lock_us - times->hop_us));
+    kw_str_resp_named_text(out, "script", entry->script);
     kw_str_resp_text(out, "arguments");
     kw_slow_entry_print_args(out, entry);
     kw_str_resp_text(out, "client");

@@ -1,7 +1,6 @@
 /*
  * The slow log: one ring buffer per worker of the requests that exceeded slowlog-log-slower-than. An entry has the
- * total time and the node's share. The rest was spent waiting for redirects, a failover, other parts or earlier
- * replies.
+ * total time and its parts. The rest was spent in the proxy, waiting for redirects, a failover or earlier requests.
  *
  * A stalled node makes many requests slow at once, so entries are stored raw and formatted only when they are read.
  */
@@ -13,6 +12,7 @@
 #include "base/arg.h"
 #include "base/net/address.h"
 #include "base/str.h"
+#include "lua/script/shebang.h"
 
 struct kw_command;
 struct kw_pipeline;
@@ -20,21 +20,32 @@ struct kw_worker;
 struct kw_request;
 struct kw_slowlog;
 
+/* The parts of a request's time, which do not overlap. */
+struct kw_slow_times {
+    uint64_t node_us; /* running on nodes, including one round trip */
+    uint64_t lock_us; /* taking locks, and waiting for other transactions to release theirs */
+    uint64_t hop_us;  /* the other round trips of a cross-slot transaction, and its waits for replicas */
+};
+
 struct kw_slow_entry {
     uint64_t id;
     uint64_t wall_s;
     uint64_t total_us;
-    uint64_t node_us;
+    struct kw_slow_times times;
     uint64_t client_id; /* 0: the client had disconnected */
     size_t argc;
     struct kw_str packed; /* owned; the client's name and the arguments, packed by slowlog.c */
     union kw_address address;
+    char script[KW_SCRIPT_TITLE_SIZE]; /* the name of its script or function, or else the digest; may be empty */
 };
 
 struct kw_slowlog *kw_slowlog_new(void);
 void kw_slowlog_free(struct kw_slowlog *log);
 /* Records a completed request if it was slow. */
 void kw_slowlog_observe(struct kw_worker *worker, const struct kw_request *req, uint64_t total_us);
+/* Does the same for a cross-slot transaction, whose engine has measured the parts. */
+void kw_slowlog_observe_txn(struct kw_worker *worker, const struct kw_request *req, uint64_t total_us,
+                            const struct kw_slow_times *times);
 /* Does the same for a command that the proxy handled without a request. */
 void kw_slowlog_observe_call(const struct kw_pipeline *pipeline, const struct kw_command *cmd,
                              const struct kw_arg *argv, size_t argc, uint64_t total_us, bool failed);

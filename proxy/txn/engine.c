@@ -259,6 +259,16 @@ static void count_reply(struct kw_stats *stats, const struct kw_txn_summary *sum
     if (summary->attempts > 1) stats->txn_retries += summary->attempts - 1;
 }
 
+/* The fastest step shows how much of each further round trip was spent in the network. */
+static void record_slow(const struct kw_txn_run *run, const struct kw_request *client, uint64_t total_us) {
+    uint64_t first_us = client->wrapped_script ? client->sent_us : client->start_us;
+    uint64_t network_us = run->timing.rounds ? (run->timing.rounds - 1) * run->timing.round_trip_us : 0;
+    struct kw_slow_times times = {.node_us = run->timing.commands_us - network_us, .lock_us = run->timing.lock_us};
+    uint64_t running_us = kw_worker_now_us(run->engine->worker) - first_us;
+    if (running_us > times.node_us + times.lock_us) times.hop_us = running_us - times.node_us - times.lock_us;
+    kw_slowlog_observe_txn(run->engine->worker, client, total_us, &times);
+}
+
 static void deliver_reply(struct kw_txn_run *run, struct kw_str *reply) {
     struct kw_worker *worker = run->engine->worker;
     struct kw_request *client = run->client;
@@ -276,7 +286,7 @@ static void deliver_reply(struct kw_txn_run *run, struct kw_str *reply) {
     struct kw_pipeline *pipeline = client->pipeline;
     uint64_t total_us = kw_worker_now_us(worker) - client->start_us;
     kw_stats_time(&worker->stats, client->cmd, total_us);
-    kw_slowlog_observe(worker, client, total_us);
+    record_slow(run, client, total_us);
     kw_request_finish_async(worker, client, reply);
     if (pipeline && pipeline->tracking && !pipeline->closing && !kw_command_accepts_newer())
         invalidate_reads(pipeline, kw_txn_program_of(run->txn));
@@ -286,6 +296,8 @@ static void drive(struct kw_txn_run *run) {
     struct kw_txn_time time = kw_txn_now(run->engine->worker);
     if (!run->start_us) run->start_us = time.now_us;
     for (struct kw_txn_call *call; (call = kw_txn_next_call(run->txn, &time));) kw_txn_transfer_start(run, call);
+    if (run->timing.locking_since_us) run->timing.lock_us += time.now_us - run->timing.locking_since_us;
+    run->timing.locking_since_us = kw_txn_is_locking(run->txn) ? time.now_us : 0;
     struct kw_str *reply = kw_txn_take_reply(run->txn, &time);
     if (reply) deliver_reply(run, reply);
     if (kw_txn_has_sent_releases(run->txn)) leave_queue(run);
@@ -321,6 +333,8 @@ void kw_txn_engine_start(struct kw_worker *worker, struct kw_txn_job *job) {
     run->client_watches = job->watches;
     job->watches = NULL;
     if (!job->resumed_id.data && kw_txn_will_lock(txn)) join_queue(run, job->takes_token);
+    if (job->client->wrapped_script) kw_txn_run_time_step(run, job->client->sent_us, true); /* its first hop */
+    if (run->predecessors > 0) run->timing.locking_since_us = time.now_us;
     if (run->predecessors == 0) kw_txn_run_wake(run);
 }
 

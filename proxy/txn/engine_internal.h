@@ -28,6 +28,15 @@ struct kw_txn_run {
     uint64_t start_us;
     bool due; /* queued in engine->due */
 
+    /* For the slow log. */
+    struct {
+        uint64_t lock_us, commands_us; /* spent on locks, and with a step in flight that runs commands */
+        uint64_t locking_since_us;     /* 0 unless it is taking or waiting for locks */
+        uint64_t replied_us;           /* when the last step that runs commands replied */
+        uint64_t round_trip_us;        /* of the fastest step; 0: none yet */
+        unsigned rounds;               /* the round trips in `commands_us` */
+    } timing;
+
     /* The admission queue. */
     struct kw_str buckets;    /* owned array of unsigned: the buckets of its keys */
     struct kw_str successors; /* owned array of pointers to the runs that wait for this one */
@@ -42,6 +51,7 @@ struct kw_txn_transfer {
     struct kw_txn_call *call; /* borrowed from the coordinator */
     char *reply;              /* owned; NULL if pending or lost */
     size_t reply_len;
+    uint64_t sent_us;
     enum { KW_TRANSFER_WATCHING, KW_TRANSFER_SENT, KW_TRANSFER_REPLICATING, KW_TRANSFER_VALIDATING } state;
     bool unchanged;    /* the outcome of a validation */
     bool loads_script; /* this is a retry after NOSCRIPT */
@@ -86,6 +96,8 @@ void kw_txn_transfer_start(struct kw_txn_run *run, struct kw_txn_call *call);
 void kw_txn_transfers_collect(struct kw_txn_engine *engine);
 /* Queues the transfer's outcome for kw_txn_transfers_collect(). */
 void kw_txn_transfer_complete(struct kw_txn_transfer *transfer);
+/* Records the time of a step that was sent at `sent_us` and has just replied. */
+void kw_txn_run_time_step(struct kw_txn_run *run, uint64_t sent_us, bool runs_commands);
 /* Queues a step on the link. Returns false if out of memory. */
 bool kw_txn_send_step(struct kw_link *link, const struct kw_txn_call *call, struct kw_internal_call *own);
 

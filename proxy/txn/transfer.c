@@ -28,10 +28,23 @@ void kw_txn_transfer_complete(struct kw_txn_transfer *transfer) {
     engine->completed_tail = &transfer->next;
 }
 
+void kw_txn_run_time_step(struct kw_txn_run *run, uint64_t sent_us, bool runs_commands) {
+    uint64_t now_us = kw_worker_now_us(run->engine->worker);
+    if (!run->timing.round_trip_us || now_us - sent_us < run->timing.round_trip_us)
+        run->timing.round_trip_us = now_us - sent_us;
+    if (!runs_commands) return;
+    bool is_parallel = sent_us < run->timing.replied_us;
+    run->timing.commands_us += now_us - (is_parallel ? run->timing.replied_us : sent_us);
+    run->timing.rounds += !is_parallel;
+    run->timing.replied_us = now_us;
+}
+
 static void on_reply(struct kw_internal_call *own, char *text, size_t len) {
     struct kw_txn_transfer *transfer = KW_CONTAINER_OF(own, struct kw_txn_transfer, node_call);
     transfer->reply = text;
     transfer->reply_len = len;
+    if (text && transfer->sent_us)
+        kw_txn_run_time_step(transfer->run, transfer->sent_us, transfer->call->runs_commands);
     if (transfer->state != KW_TRANSFER_REPLICATING) kw_txn_transfer_complete(transfer);
 }
 
@@ -146,6 +159,7 @@ static bool send_call(struct kw_txn_transfer *transfer, struct kw_str *error) {
         return false;
     }
     transfer->state = KW_TRANSFER_SENT;
+    transfer->sent_us = kw_worker_now_us(worker);
     if (replicates) kw_txn_replication_add(transfer, link);
     return true;
 }

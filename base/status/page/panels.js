@@ -130,13 +130,18 @@ export const hotKeys = (model) => hot(model.hotKeys,
   ["Key", "fill", (row) => [row.database > 0 && html("small", {}, `db ${row.database} `), literal(row.key)]], "wide");
 export const hotSlots = (model) => hot(model.hotSlots, ["Slot", "", (row) => row.slot], "fill");
 
+// A script's name replaces its text or digest.
+const slowCommand = ({ script, arguments: [name, ...rest] }) => [name, ...(script ? [script, ...rest.slice(1)] : rest)].join(" ");
+
 export function slow(model) {
   if (!model.slow.length) return empty("The slow log is empty.");
   return table(model.slow,
-    ["Command", "fill", (entry) => literal(entry.arguments.join(" "))],
+    ["Command", "fill", (entry) => literal(slowCommand(entry))],
     ["Client", "clip wide", ({ client: [address, name] }) => (name ? literal(name) : address)],
     ["Duration", "number", (entry) => micros(entry.microseconds)],
-    ["Node time", "number wide", (entry) => micros(entry["node-microseconds"])],
+    ["Node", "number wide", (entry) => micros(entry["node-microseconds"])],
+    ["Locks", "number wide", (entry) => micros(entry["lock-microseconds"])],
+    ["Hops", "number wide", (entry) => micros(entry["hop-microseconds"])],
     ["Age", "number", (entry) => duration(model.now - entry.timestamp)]);
 }
 

@@ -68,6 +68,8 @@ class Deployment(harness.ProxyTest):
             page.wait_text("#hotKeys", HOSTILE + "\ufffd\\u{0}\\u{202e}")
             page.wait_text("#hotSlots", "%")
             page.wait_text("#slow", "GET " + HOSTILE)
+            c.ok("EVAL", "-- name: <b>reserve\nreturn 1", 1, "seats")
+            page.wait_text("#slow", "EVAL <b>reserve 1 seats")
             page.wait_text("#locks", "%s\texclusive\t%s\t1" % (HOSTILE, HOSTILE))
             page.wait_text("#slots", "16,384", self.cluster.primary_of(1).addr)
             page.wait_text("#nodes", "0 B", *self.cluster.addresses())

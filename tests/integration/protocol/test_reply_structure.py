@@ -353,6 +353,7 @@ class ShapesTest:
             entry = dict(c.ok("KEYWAY", "SLOWLOG", "GET", 1)[0])
             self.assertEqual(entry[b"arguments"], [b"GET", b"b"])
             self.assertEqual(entry[b"microseconds"], entry[b"node-microseconds"] + entry[b"proxy-microseconds"])
+            self.assertEqual((entry[b"lock-microseconds"], entry[b"hop-microseconds"], entry[b"script"]), (0, 0, b""))
             self.assertEqual(c.ok("KEYWAY", "SLOWLOG", "LEN"), c.ok("SLOWLOG", "LEN"))
             self.assertRegex(c.ok("KEYWAY", "CLIENTS", "ID", c.ok("CLIENT", "ID")), rb"^id=\d+ .* inflight=1 waiting=0 .*\n$")
             for section, ours in (("default", False), ("all", False), ("everything", True), ("keyway", True)):

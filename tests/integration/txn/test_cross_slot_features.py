@@ -103,6 +103,59 @@ class CrossSlotFeatures(harness.ReferenceTest):
                 self.check("EVAL", script, 1, key)
                 self.assertEqual(self.c("SLOWLOG", "GET", 1)[0][3][1], script.encode(), self.way)
 
+    def slow_entry(self, *command, meanwhile=lambda: None):
+        """Runs the command. Returns its only entry in the slow log, with its times in milliseconds."""
+        self.addCleanup(self.client(), "CONFIG", "SET", "slowlog-log-slower-than", 10000)
+        self.c.pipeline([("CONFIG", "SET", "slowlog-log-slower-than", 0), ("SLOWLOG", "RESET")])
+        self.c.cmd(*command)
+        meanwhile()
+        self.assertNotIsInstance(self.c.read(), harness.ReplyError)
+        entry, _ = map(meta_harness.pairs, self.c.ok("KEYWAY", "SLOWLOG", "GET"))
+        times = {part: entry[part + "-microseconds"] for part in ("node", "lock", "hop", "proxy")}
+        self.assertEqual((sum(times.values()), min(times.values()) >= 0), (entry["microseconds"], True), entry)
+        return {"script": entry["script"], **{part: us / 1000 for part, us in times.items()}}
+
+    def test_slowlog_names_scripts(self):
+        unnamed = "return redis.call('EXISTS', unpack(KEYS))"
+        named = "-- name: probe\n" + unnamed
+        library = "#!lua name=slow\nredis.register_function('look', function(KEYS) %s end)" % unnamed
+        self.c.ok("FUNCTION", "LOAD", "REPLACE", library)
+        self.addCleanup(self.client(), "FUNCTION", "FLUSH")
+        calls = {
+            ("EVAL", unnamed): hashlib.sha1(unnamed.encode()).hexdigest(),
+            ("EVAL", named + " " * 20000): "probe",  # too long for the log to keep its arguments
+            ("EVALSHA", self.c.ok("SCRIPT", "LOAD", named)): "probe",
+            ("FCALL", "look"): "look",
+        }
+        for database, keys in ((0, [self.a]), (0, [self.a, self.b]), (3, ["x", "y"])):
+            self.c.ok("SELECT", database)
+            for call, name in calls.items():
+                self.assertEqual(self.slow_entry(*call, len(keys), *keys)["script"], name, (database, keys, call[0]))
+
+    def test_slowlog_separates_node_time_from_locks_and_hops(self):
+        busy = self.slow_entry("EVAL", WRITE_BOTH + "for _ = 1, 2e7 do end", 2, self.a, self.b)
+        self.assertGreater(busy["node"], 20, busy)
+        hops = self.slow_entry("EVAL", "for _ = 1, 20 do %s end" % WRITE_BOTH, 2, self.a, self.b)
+        self.assertGreater(hops["hop"], 0.4, hops)  # 40 round trips
+
+    def test_slowlog_shows_the_wait_for_a_lock(self):
+        node, locks = self.cluster.owner(harness.slot_of(self.b)), harness.lock_hash(self.b)
+
+        def attempts():
+            stats = node.info("commandstats").get("cmdstat_kw.step", "calls=0")
+            return int(node.info("stats")["total_error_replies"]) + int(stats[6:].split(",")[0])
+
+        def unlock():
+            goal = attempts() + 12
+            harness.wait_until(lambda: attempts() >= goal, what="the proxy to retry")
+            node("EVAL", "redis.call('KW.ENTER') redis.call('DEL', ARGV[1])", 0, locks)
+
+        for command in (("EVAL", WRITE_BOTH, 2, self.a, self.b), ("GET", self.b), ("MGET", self.a, self.b)):
+            harness.wait_until(lambda: node("KEYS", locks) == [], what="the previous locks to be released")
+            node("HSET", locks, self.b, "owner")
+            waited = self.slow_entry(*command, meanwhile=unlock)
+            self.assertGreater(waited["lock"], 2, (command, waited))
+
     def test_a_script_publishes_to_a_shard_channel(self):
         channels = [self.cluster.key(shard, "channel") for shard in range(self.PRIMARIES)] + ["acct:1:channel"]
         subscribers = {channel: self.client() for channel in channels}

@@ -253,7 +253,7 @@ static void test_split_command_is_shown_by_its_first_part(void **state KW_UNUSED
     }
     assert_args("*1\r\n$5\r\nFIRST\r\n");
     struct kw_slow_entry entry = newest();
-    assert_int_equal(entry.node_us, 300);
+    assert_int_equal(entry.times.node_us, 300);
     kw_slow_entry_deinit(&entry);
 }
 
@@ -388,7 +388,7 @@ static void test_logs_only_slow_commands(void **state KW_UNUSED) {
     record();
     struct kw_slow_entry entry = newest();
     assert_int_equal(entry.total_us, SLOW_US);
-    assert_int_equal(entry.node_us, 200);
+    assert_int_equal(entry.times.node_us, 200);
     assert_int_equal(entry.wall_s, WALL_S);
     kw_slow_entry_deinit(&entry);
 }
