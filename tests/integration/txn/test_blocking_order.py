@@ -8,6 +8,8 @@ import meta_harness
 from harness import wait_until
 
 CLIENTS = 8
+# Pushes to the low-priority list first, and to the other one without declaring it.
+PUSH_BOTH = "local low = redis.call('RPUSH', KEYS[1], ARGV[2]) return {redis.call('RPUSH', ARGV[1], ARGV[2]), low}"
 
 
 class BlockingOrder(harness.ProxyTest):
@@ -83,6 +85,18 @@ class BlockingOrder(harness.ProxyTest):
         self.c.ok("RPUSH", a, "job")
         self.assertEqual(later.read(), [a.encode(), b"job"])
 
+    def test_a_waiting_client_follows_a_slot_and_a_lost_connection(self):
+        a, b = self.keys[0], self.cluster.key(1, n=9)
+        client, target = self.block(self.proxy, b, "BLPOP", a, b, 0), self.cluster.primary_of(2)
+        self.cluster.migrate_slot(harness.slot_of(b), target)
+        wait_until(lambda: self.queue_length(b) == 1, what="the client to join the new owner's queue")
+        for line in target("CLIENT", "LIST").decode().splitlines():
+            if " flags=t " in line:
+                target("CLIENT", "KILL", "ID", line.split()[0][3:])
+        wait_until(lambda: self.queue_length(b) == 1, what="the client to join the queue again")
+        self.c.ok("RPUSH", b, "job")
+        self.assertEqual(client.read(), [b.encode(), b"job"])
+
     def test_a_new_client_gets_only_what_waiting_clients_leave(self):
         a, b, _ = self.keys
         waiting = self.block(self.second, b, "BLMPOP", 0, 2, a, b, "LEFT", "COUNT", 2)
@@ -140,8 +154,7 @@ class BlockingOrder(harness.ProxyTest):
     def test_pops_never_see_half_of_a_transaction(self):
         """Each transaction pushes to both lists, and the first one has priority, so that one can never be longer."""
         a, b, _ = self.keys
-        script = "local second = redis.call('RPUSH', KEYS[1], 1) return {redis.call('RPUSH', ARGV[1], 1), second}"
-        pushes = [[("MULTI",), ("RPUSH", a, 1), ("RPUSH", b, 1), ("EXEC",)], [("EVAL", script, 1, b, a)]]
+        pushes = [[("MULTI",), ("RPUSH", a, 1), ("RPUSH", b, 1), ("EXEC",)], [("EVAL", PUSH_BOTH, 1, b, a, 1)]]
 
         def consume(proxy):
             with proxy.client() as c:
@@ -155,17 +168,30 @@ class BlockingOrder(harness.ProxyTest):
             consumer.finish()
         self.assertEqual([pair for pair in lengths if pair[0] > pair[1]], [])
 
-    def test_a_conditional_pop_fails_after_a_transaction_has_written(self):
+    def test_a_transaction_between_the_check_and_the_pop_redirects_it(self):
         a, b, _ = self.keys
-        self.c.ok("RPUSH", b, 1, 2, 3)
-        version = self.cluster.owner(harness.slot_of(b))("KW.QUEUE", "PEEK", 1, b)[2]
+        first, second = (self.cluster.owner(harness.slot_of(key)) for key in (a, b))
+        for process in (first.proc, self.second.proc):
+            self.addCleanup(process.send_signal, signal.SIGCONT)
 
-        def pop_after(*command):
-            self.c.pipeline([("MULTI",), ("INCR", a), command, ("EXEC",)])
-            return self.c.pipeline([("MULTI",), ("INCR", a), ("LMPOP", 1, b, "LEFT", "KW.VERSION:%d" % version), ("EXEC",)])[-1][1]
+        def checks():
+            return int(second.info("commandstats")["cmdstat_exists"].split(",")[0][6:])
 
-        self.assertEqual(pop_after("LLEN", b), [b.encode(), [b"1"]])
-        self.assertIsNone(pop_after("RPUSH", b, 4))
+        for commands in ([("MULTI",), ("RPUSH", a, "new"), ("RPUSH", b, "new"), ("EXEC",)], [("EVAL", PUSH_BOTH, 1, b, a, "new")]):
+            self.c.ok("DEL", a, b)
+            client = self.block(self.second, b, "BRPOP", a, b, 0)
+            before = checks()
+            first.proc.send_signal(signal.SIGSTOP)
+            self.c.ok("RPUSH", b, "old")
+            wait_until(lambda: checks() >= before + 2, what="the proxy to choose the second key")
+            with self.second.client() as other:
+                other.ok("LLEN", b)  # the proxy has queried the first key by now
+            self.second.proc.send_signal(signal.SIGSTOP)
+            first.proc.send_signal(signal.SIGCONT)
+            self.assertEqual(self.c.pipeline(commands)[-1], [1, 2])
+            self.second.proc.send_signal(signal.SIGCONT)
+            self.assertEqual(client.read(), [a.encode(), b"new"])
+            wait_until(lambda: self.queue_length(b) == 0, what="the client to leave the queue")
 
     def test_pops_are_sampled_for_advice(self):
         queues = ["jobs:high", "jobs:low"]
