@@ -62,6 +62,7 @@ struct wait {
     uint64_t attempt_us; /* when its last attempt to pop started */
     unsigned pending;    /* its own queries in flight */
     unsigned failed_pops;
+    bool saw_locks;   /* the chosen key's slot had locks at the peek */
     bool takes_locks; /* its pop is a transaction on the chosen key and all earlier ones */
     bool failed;      /* a key is unavailable */
     bool queued;      /* it has found nothing to pop, and belongs in the nodes' queues */
@@ -159,6 +160,7 @@ static void on_peeked(struct kw_internal_call *own, char *text, size_t len) {
     (void)kw_resp_take_array(&reply);
     long long length = kw_resp_take_integer(&reply), ahead = kw_resp_take_integer(&reply);
     wait->version = kw_resp_take_integer(&reply);
+    wait->saw_locks = kw_resp_take_integer(&reply) != 0;
     if (ahead != wait->ahead || !wait->stalled_us) wait->stalled_us = now_us(wait);
     wait->ahead = ahead;
     if (reply.failed) {
@@ -367,7 +369,7 @@ static bool is_verified(struct wait *wait) {
         wait->takes_locks = skips && (!wait->version || wait->failed_pops >= MAX_FAILED_POPS);
         if (!skips || wait->takes_locks) return true;
         /* A script that still holds the chosen key may not have locked an earlier one yet. */
-        if (!has_answers(wait, wait->chosen, wait->chosen + 1)) return false;
+        if (wait->saw_locks && !has_answers(wait, wait->chosen, wait->chosen + 1)) return false;
         wait->state = VERIFYING;
         require_new_answers(wait);
     }
@@ -398,7 +400,6 @@ static void drive_pop(struct wait *wait) {
         wait->attempt_us = now_us(wait);
         peek(wait, first);
         require_new_answers(wait);
-        if (skips_other_slots(wait)) (void)kw_tracked_key_refresh(key, wait->since);
     }
     /* A waiter that is stuck on another key does not hold up the younger ones. */
     if (!wait->failed_us || now_us(wait) - wait->failed_us < STALL_US) key->claimed += wait->spec.wanted;

@@ -174,16 +174,16 @@ class BlockingOrder(harness.ProxyTest):
         for process in (first.proc, self.second.proc):
             self.addCleanup(process.send_signal, signal.SIGCONT)
 
-        def checks():
-            return int(second.info("commandstats")["cmdstat_exists"].split(",")[0][6:])
+        def peeks():
+            return int(second.info("commandstats")["cmdstat_kw.queue"].split(",")[0][6:])
 
         for commands in ([("MULTI",), ("RPUSH", a, "new"), ("RPUSH", b, "new"), ("EXEC",)], [("EVAL", PUSH_BOTH, 1, b, a, "new")]):
             self.c.ok("DEL", a, b)
             client = self.block(self.second, b, "BRPOP", a, b, 0)
-            before = checks()
+            before = peeks()
             first.proc.send_signal(signal.SIGSTOP)
             self.c.ok("RPUSH", b, "old")
-            wait_until(lambda: checks() >= before + 2, what="the proxy to choose the second key")
+            wait_until(lambda: peeks() > before, what="the proxy to choose the second key")
             with self.second.client() as other:
                 other.ok("LLEN", b)  # the proxy has queried the first key by now
             self.second.proc.send_signal(signal.SIGSTOP)
