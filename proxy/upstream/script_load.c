@@ -35,7 +35,7 @@ static uint64_t eviction_clock(struct kw_worker *worker) {
     return worker->links.eval_calls + kw_scripts_sequence(worker->server->scripts) + kw_worker_now_us(worker) / 1000;
 }
 
-static void ensure(struct kw_link *link, const char *sha1, size_t len, uint32_t logical_time) {
+static void ensure(struct kw_link *link, const char *sha1, size_t len, uint32_t logical_time, bool is_evictable) {
     if (len != KW_SHA1_HEX) return;
     struct kw_script_set *set = &link->scripts;
     uint64_t generation = kw_scripts_generation(link->worker->server->scripts);
@@ -45,7 +45,7 @@ static void ensure(struct kw_link *link, const char *sha1, size_t len, uint32_t 
     }
     struct kw_script_entry *entry = kw_script_set_find(set, sha1);
     uint64_t now = eviction_clock(link->worker);
-    if (KW_UNLIKELY(!entry || now - entry->used > MAX_IDLE)) {
+    if (KW_UNLIKELY(!entry || (is_evictable && now - entry->used > MAX_IDLE))) {
         if (!kw_script_send(link, sha1, len, logical_time)) return;
         if (!entry) entry = kw_script_set_add(set, sha1);
     }
@@ -67,7 +67,7 @@ struct calls {
 
 static void ensure_call(void *context, const struct kw_arg *sha1) {
     const struct calls *calls = context;
-    ensure(calls->link, sha1->data, sha1->len, calls->logical_time);
+    ensure(calls->link, sha1->data, sha1->len, calls->logical_time, true);
 }
 
 void kw_script_ensure(struct kw_link *link, const struct kw_request *req, const char *bytes, size_t len) {
@@ -79,7 +79,7 @@ void kw_script_ensure(struct kw_link *link, const struct kw_request *req, const 
         struct calls calls = {link, kw_scripts_sequence(link->worker->server->scripts)};
         kw_script_each_digest(head.data, head.len, ensure_call, &calls);
     } else if (kw_request_peek_arg(head.data, head.len, 1, &sha1)) {
-        ensure(link, sha1.data, sha1.len, req->logical_time);
+        ensure(link, sha1.data, sha1.len, req->logical_time, !req->wrapped_script); /* no EVAL brings a hop script */
     }
 }
 
