@@ -22,7 +22,9 @@ UNDECLARED = "redis.call('INCR', KEYS[1]) redis.call('INCR', KEYS[1] .. ':a') re
 LOOP = "for _, key in ipairs(redis.call('SMEMBERS', KEYS[1])) do redis.call('%s', key) end"
 BULLMQ = os.path.join(os.path.dirname(os.path.abspath(__file__)), "bullmq.js")
 WARM_UP_JOBS, JOBS = 90, 600
-POLLING = re.compile(lease.PERIODIC.pattern.replace("serverCron", "serverCron|clusterCommand|evalRoCommand"), re.M)
+# Callgrind slows the jobs but not the timers. These commands poll the nodes, or reload a script after an idle period.
+POLLED = "|".join(name + "Command" for name in ("cluster", "command", "info", "configGet", "acl", "evalRo", "script"))
+POLLING = re.compile(lease.PERIODIC.pattern.replace("serverCron", "serverCron|" + POLLED), re.M)
 FAMILY = ("bull", "bull:{*}:*")
 # The hash tags {a} and {b} are on different shards.
 SCRIPT = [("EVAL", TRANSFER, 2, "{a}x", "{b}x")]
