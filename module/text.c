@@ -1,8 +1,7 @@
 /* Parses and builds arguments and replies. The hash slot function is that of the Redis Cluster specification. */
 #include "module/text.h"
 
-#include <string.h>
-#include <strings.h>
+#include <endian.h>
 
 #include "module/api.h"
 
@@ -14,22 +13,6 @@ enum { BLOCK_BYTES = 4000 };
 #endif
 
 enum { MAX_REPLY_DEPTH = 32, ALIGNMENT = 8 };
-
-bool kw_text_equals(kw_text a, kw_text b) {
-    return a.length == b.length && memcmp(a.bytes, b.bytes, a.length) == 0;
-}
-
-bool kw_text_is(kw_text text, const char *word) {
-    return text.length == strlen(word) && strncasecmp(text.bytes, word, text.length) == 0;
-}
-
-bool kw_text_skip(kw_text *text, const char *prefix) {
-    size_t length = strlen(prefix);
-    if (text->length < length || memcmp(text->bytes, prefix, length) != 0) return false;
-    text->bytes += length;
-    text->length -= length;
-    return true;
-}
 
 bool kw_text_read_number(kw_text *text, uint64_t max, uint64_t *number) {
     size_t digits = 0;
@@ -181,6 +164,14 @@ void kw_arena_clear(kw_arena *arena) {
     *arena = (kw_arena){0};
 }
 
+void kw_arena_reset(kw_arena *arena) {
+    /* A large allocation has its own block, which is never `available`. */
+    if (arena->available && !arena->blocks->next)
+        *arena = (kw_arena){arena->blocks, arena->blocks->bytes, BLOCK_BYTES};
+    else
+        kw_arena_clear(arena);
+}
+
 void kw_buffer_append(kw_buffer *buffer, const void *bytes, size_t length) {
     if (length == 0) return;
     if (length > buffer->capacity - buffer->length) {
@@ -232,10 +223,26 @@ void kw_buffer_strings(kw_buffer *buffer, kw_list strings) {
     for (size_t i = 0; i < strings.count; i++) kw_buffer_bulk(buffer, strings.items[i]);
 }
 
+/* Multiplicative hashing, eight bytes at a time. The factor is 2^64 divided by the golden ratio. */
+static uint64_t mix(uint64_t hash, uint64_t word) {
+    hash = (hash ^ word) * 0x9e3779b97f4a7c15U;
+    return hash ^ hash >> 32;
+}
+
+static uint64_t load_word(const char *bytes) {
+    uint64_t word;
+    memcpy(&word, bytes, sizeof word);
+    return le64toh(word);
+}
+
 uint32_t kw_text_hash(kw_text text) {
-    uint32_t hash = 2166136261U; /* FNV-1a */
-    for (size_t i = 0; i < text.length; i++) hash = (hash ^ (uint8_t)text.bytes[i]) * 16777619U;
-    return hash;
+    uint64_t hash = mix(0, text.length), last = 0;
+    for (size_t at = 0; at + sizeof last < text.length; at += sizeof last) hash = mix(hash, load_word(text.bytes + at));
+    if (text.length >= sizeof last)
+        last = load_word(text.bytes + text.length - sizeof last); /* it may overlap the previous word */
+    else
+        for (size_t i = 0; i < text.length; i++) last = last << 8 | (uint8_t)text.bytes[i];
+    return (uint32_t)mix(mix(hash, last), 0);
 }
 
 static kw_text **find_cell(const kw_table *table, kw_text name) {

@@ -8,6 +8,8 @@
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
+#include <string.h>
+#include <strings.h>
 
 enum { KW_SLOTS = 16384 };
 
@@ -31,17 +33,32 @@ static inline kw_text kw_text_from(kw_text text, size_t offset) {
     return offset ? (kw_text){text.bytes + offset, text.length - offset} : text; /* `bytes` may be NULL */
 }
 
-bool kw_text_equals(kw_text a, kw_text b);
+/* The next three are inline, so that the compiler can expand their comparisons with literals. */
+static inline bool kw_text_equals(kw_text a, kw_text b) {
+    return a.length == b.length && memcmp(a.bytes, b.bytes, a.length) == 0;
+}
+
 /* Compares with `word`, ignoring case. */
-bool kw_text_is(kw_text text, const char *word);
-bool kw_text_contains(kw_text text, const char *part);
+static inline bool kw_text_is(kw_text text, const char *word) {
+    return text.length == strlen(word) && strncasecmp(text.bytes, word, text.length) == 0;
+}
+
 /* Removes `prefix` from the start of the text. Returns false if the text does not start with it. */
-bool kw_text_skip(kw_text *text, const char *prefix);
+static inline bool kw_text_skip(kw_text *text, const char *prefix) {
+    size_t length = strlen(prefix);
+    if (text->length < length || memcmp(text->bytes, prefix, length) != 0) return false;
+    text->bytes += length;
+    text->length -= length;
+    return true;
+}
+
+bool kw_text_contains(kw_text text, const char *part);
 /* Removes a decimal number from the start of the text. Returns false if there is none or it exceeds `max`. */
 bool kw_text_read_number(kw_text *text, uint64_t max, uint64_t *number);
 /* These return false unless the entire text is a number in range. */
 bool kw_text_to_number(kw_text text, uint64_t max, uint64_t *number);
 bool kw_text_to_integer(kw_text text, long long *integer);
+/* Has the same result on every node, because the journal stores it. */
 uint32_t kw_text_hash(kw_text text);
 
 /* ---- Memory */
@@ -61,6 +78,8 @@ kw_text kw_arena_join(kw_arena *arena, kw_list parts);
 /* Returns an error that consists of these parts, with any line breaks in the name replaced. */
 kw_text kw_error_about(kw_arena *arena, kw_text before, kw_text name, kw_text after);
 void kw_arena_clear(kw_arena *arena);
+/* Like kw_arena_clear(), but may keep a block for the next allocations. */
+void kw_arena_reset(kw_arena *arena);
 
 /* Growing bytes, or a growing list. Initialize it with its arena alone. */
 typedef struct {
