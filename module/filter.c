@@ -318,6 +318,7 @@ void kw_filter(rm_command *command) {
 
     int tag_slot = KW_NO_SLOT;
     bool overtakes = false;
+    bool is_unused = kw_script_is_hop && kw_server_remove_unused_tag(command);
     kw_text name = kw_text_of(rm.CommandFilterArgGet(command, 0));
     if (name.length > 8 && name.bytes[8] == ':') {
         if (!kw_text_skip(&name, "KW.NAMES:"))
@@ -327,7 +328,7 @@ void kw_filter(rm_command *command) {
         name = kw_text_of(rm.CommandFilterArgGet(command, 0));
     }
     if (kw_script_is_hop) kw_server_check_hop();
-    if (kw_script_is_hop && kw_server_divert(command)) return;
+    if (kw_script_is_hop && kw_server_divert(command, is_unused)) return;
     /* Special commands are inspected even after KW.ENTER, because other clients can send MULTI during a busy script. */
     command_kind kind = kind_of(name);
     if (kind == ORDINARY && !kw_fenced && (entered || !(kw_locked_slots || overtakes || may_be_tracked(command))))

@@ -104,7 +104,7 @@ static void hold_used_keys(kw_hop *h, kw_buffer *slots, bool continues) {
         else if (!kw_text_equals(key->detail, detail))
             kw_lock_set(s, key->name, detail);
         if (key->is_written && continues) kw_step_require(s, s->server->unblock(key->name, false));
-        kw_arena_clear(&s->scratch);
+        kw_arena_reset(&s->scratch);
     }
 }
 
@@ -294,7 +294,7 @@ static size_t run_commands(kw_hop *h, kw_buffer *replies) {
     kw_scatter_begin(h);
     for (; at < h->frames.count && (kinds[at] == 'r' || kinds[at] == 'w'); at++) {
         kw_buffer_bulk(replies, run_frame(h, h->frames.items[at], kinds[at] == 'w'));
-        kw_arena_clear(&h->step->scratch);
+        kw_arena_reset(&h->step->scratch);
     }
     (void)kw_scatter_end(h);
     return at - h->finished;
@@ -320,7 +320,7 @@ static bool run_program(kw_hop *h) {
     kw_step *s = h->step;
     while (h->finished < h->frames.count && !h->is_suspended && kw_step_check_request(s, kw_journal_open(h))) {
         kw_buffer replies = {.arena = &s->arena};
-        kw_arena_clear(&s->scratch);
+        kw_arena_reset(&s->scratch);
         if (h->kinds.bytes[h->finished] == 's') return start_script(h, h->frames.items[h->finished]);
         size_t count = run_commands(h, &replies);
         (void)end_commands(h, &replies, count);
@@ -367,7 +367,34 @@ static kw_text run_call(kw_hop *h, kw_list argv) {
 void kw_step_call(kw_step *s, kw_list argv, int resp) {
     s->hop->resp = resp;
     s->server->reply(run_call(s->hop, argv));
-    kw_arena_clear(&s->scratch);
+    kw_arena_reset(&s->scratch);
+}
+
+/* Acquiring a key in a slot without locks needs no lookup. The server applies maxmemory as it does for any script. */
+static bool can_run_directly(kw_hop *h, const kw_command_info *command, kw_list argv, kw_list *keys) {
+    kw_step *s = h->step;
+    if (!s->flags.runs_directly || !h->is_forwarded || h->is_suspended || h->is_storing) return false;
+    if (!command->writes || h->is_read_only || !s->flags.limits_memory || command->has_movable_keys ||
+        command->is_from_module || !kw_step_is_known_local(s, s->home_slot) || s->server->has_locks(s->home_slot))
+        return false;
+    *keys = kw_step_keys_of(s, command, argv).names;
+    for (size_t i = 0; i < keys->count; i++) {
+        kw_text name = keys->items[i];
+        if (kw_text_slot(name) != s->home_slot || kw_key_is_internal(name) || !kw_hop_acquire(h, kw_hop_key(h, name)))
+            return false;
+    }
+    return keys->count > 0;
+}
+
+bool kw_step_call_directly(kw_step *s, const kw_command_info *command, kw_list argv) {
+    kw_hop *h = s->hop;
+    kw_call call = {.name = argv.items[0], .writes = true};
+    kw_text reply;
+    h->journal.denies_oom = false;
+    bool runs = can_run_directly(h, command, argv, &call.keys) && kw_call_start(h, &call, &reply);
+    if (runs) (void)kw_call_finish(h, TEXT("$-1\r\n")); /* not an integer, which would pass for a list's length */
+    kw_arena_reset(&s->scratch);
+    return runs;
 }
 
 bool kw_step_call_writes(const kw_step *s, const kw_command_info *command) {

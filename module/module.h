@@ -271,8 +271,10 @@ extern bool kw_script_is_hop; /* the running script is part of a hop, so its cal
 void kw_server_init(void);
 rm_command_fn kw_step_command; /* KW.STEP, KW.STEP_RO and KW.HOP */
 rm_command_fn kw_call_command; /* KW.CALL and KW.CALL_RO */
-/* Returns true if it has rewritten the command as a call of the hop's script. Call it only from the filter. */
-bool kw_server_divert(rm_command *command);
+/* Only the filter calls the next two. The first returns true if it has removed the tag of a call without a result. */
+bool kw_server_remove_unused_tag(rm_command *command);
+/* Returns true if it has accepted the command as a call of the hop's script, which it may have rewritten. */
+bool kw_server_divert(rm_command *command, bool is_unused);
 /* Drops the hop if its script has ended without finishing it, as after SCRIPT KILL. */
 void kw_server_check_hop(void);
 

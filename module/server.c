@@ -5,6 +5,9 @@
  * A filter cannot see replies. It therefore renames each call of a hop's script to KW.CALL, which runs the original
  * command. While a script is busy, other clients' commands pass the filter too. The server rejects them as busy under
  * either name, and those that it allows are never renamed, because scripts cannot call them.
+ *
+ * KW.CALL costs about twice as much as a short command. A call whose result is unused needs no reply in the journal, so
+ * it can keep its name. Its tag is the secret as a first argument, which no other client can forge.
  */
 #include <stdio.h>
 #include <stdlib.h>
@@ -30,12 +33,13 @@ static char secret[2 * SECRET_BYTES + 1];
 static struct {
     char bytes[KW_MAX_COMMAND_NAME];
     size_t length;
-} diverted; /* the name of the command that the next KW.CALL stands for */
+    const kw_command_info *info;
+} diverted; /* the command that the next KW.CALL stands for */
 
 /* ---- Calls */
 
 static const kw_command_info *describe(kw_list argv) {
-    const kw_command_info *command = kw_catalog_find(argv);
+    const kw_command_info *command = argv.items == current.argv ? diverted.info : kw_catalog_find(argv);
     return command && !command->is_own ? command : NULL;
 }
 
@@ -366,16 +370,33 @@ int kw_step_command(rm_context *context, rm_string **argv, int argc) {
     return RM_OK;
 }
 
-bool kw_server_divert(rm_command *command) {
+bool kw_server_remove_unused_tag(rm_command *command) {
+    if (!is_secret(kw_text_of(rm.CommandFilterArgGet(command, 0))) || rm.CommandFilterArgsCount(command) < 2)
+        return false;
+    rm.CommandFilterArgDelete(command, 0);
+    return true;
+}
+
+static bool call_directly(rm_command *command, const kw_command_info *found, int argc) {
+    kw_text buffer[INLINE_ARGUMENTS], *args = argc > INLINE_ARGUMENTS ? rm.Calloc((size_t)argc, sizeof *args) : buffer;
+    for (int i = 0; i < argc; i++) args[i] = kw_text_of(rm.CommandFilterArgGet(command, i));
+    bool runs = kw_step_call_directly(paused, found, (kw_list){args, (size_t)argc});
+    if (args != buffer) rm.Free(args);
+    return runs;
+}
+
+bool kw_server_divert(rm_command *command, bool is_unused) {
     int argc = rm.CommandFilterArgsCount(command);
     kw_text name = kw_text_of(rm.CommandFilterArgGet(command, 0));
     const kw_text words[] = {name, argc > 1 ? kw_text_of(rm.CommandFilterArgGet(command, 1)) : name};
     const kw_command_info *found = kw_catalog_find((kw_list){words, argc > 1 ? 2 : 1});
+    diverted.info = found;
     if (found && found->is_own && is_secret(words[1])) return true;
     /* The server's own errors are the right ones for these. */
     if (!found && kw_catalog_find((kw_list){words, 1})) return false; /* an unknown subcommand */
     if (found && (found->denies_scripts || (found->arity > 0 ? argc != found->arity : argc < -found->arity)))
         return false;
+    if (found && is_unused && call_directly(command, found, argc)) return true;
     diverted.length = found ? name.length : 0;
     memcpy(diverted.bytes, name.bytes, diverted.length);
     kw_text replacement = !found                               ? KW_TEXT("")

@@ -107,6 +107,10 @@ bool kw_step_is_local(kw_step *s, int slot) {
     return *probed > 0;
 }
 
+bool kw_step_is_known_local(const kw_step *s, int slot) {
+    return s->probed[slot % KW_PROBED_SLOTS] == slot + 1;
+}
+
 static bool check_local(kw_step *s, int slot) {
     return kw_step_check(s, kw_step_is_local(s, slot), "MOVED");
 }
@@ -451,7 +455,7 @@ static void run_commands(kw_step *s, kw_list commands, bool writes, const kw_tab
             kw_buffer_bulk(&s->reply, kw_step_run_command(s, kw_reply_strings(&s->scratch, frame), writes));
         else
             kw_buffer_bulk(&s->reply, frame); /* the proxy has determined this reply in advance */
-        kw_arena_clear(&s->scratch);
+        kw_arena_reset(&s->scratch);
     }
 }
 

@@ -239,10 +239,13 @@ static void put_hop(const struct kw_txn *txn, struct kw_txn_step *step) {
     put_bytes(step, kinds.data, kinds.len);
     put_number(step, kinds.len);
     for (size_t i = txn->hops.cursor; i < txn->hops.window_end; i++) put_frame(step, program, i);
+    /* The node has the embedded script. If the record is going to need its text, sending that is cheaper than asking.
+     */
+    bool omits_text = program->runtime && !(txn->phase == KW_PHASE_BEGINNING && txn->attempt.distributed);
     put_number(step, 2 * program->source_count);
     for (size_t i = 0; i < program->source_count; i++) {
         put_text(step, program->sources[i].sha1);
-        put_bytes(step, program->sources[i].text.data, program->runtime && i == 0 ? 0 : program->sources[i].text.len);
+        put_bytes(step, program->sources[i].text.data, omits_text && i == 0 ? 0 : program->sources[i].text.len);
     }
     put_number(step, txn->hops.count);
     put_text(step, txn->hops.nonce);
@@ -533,6 +536,7 @@ void kw_txn_append_forwarded(struct kw_str *out, const struct kw_txn_forwarded *
     set_flag(&header, "limits_memory", script->needs_memory);
     set_flag(&header, "has_undeclared", true);
     set_flag(&header, "read_only", script->read_only);
+    set_flag(&header, "runs_directly", !script->is_monitored);
     put_header(&step, &header, script->resp);
     put_number(&step, (unsigned long long)script->max_bytes);
     put_text(&step, kw_txn_database_prefixes());

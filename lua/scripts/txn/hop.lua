@@ -35,11 +35,11 @@ local function locate_error(failure)
 end
 
 -- Runs a script from its beginning, and returns its result. That is meaningless if the script was suspended.
-local function run_script(script, keys, args)
+local function run_script(script, keys, args, secret)
   local main, message
   if script.guards == 0 then
     main = function()
-      return script.main(redis, redis, keys, args, nil, nil, math)
+      return script.main(redis, redis, keys, args, nil, secret, math) -- see append_with_tags() in script.c
     end
   else
     --#include guards
@@ -52,6 +52,15 @@ local function run_script(script, keys, args)
     return result
   end
   --#include errors
+end
+
+-- A constructor sizes its table once, but unpack() cannot return more than a few thousand values.
+local function copy_arguments(first, last)
+  local copy = { unpack(ARGV, first, last < first + 1000 and last or first + 1000) }
+  for i = first + #copy, last do
+    copy[i - first + 1] = ARGV[i]
+  end
+  return copy
 end
 
 local results = { false }
@@ -68,17 +77,11 @@ while reply[1] do
     if action == 'stored' then
       results = cmsgpack.unpack(reply[3])
     elseif KEYS[1] then
-      local last_key, keys, args = 5 + ARGV[5], {}, {}
-      for i = 6, last_key do
-        keys[i - 5] = ARGV[i]
-      end
-      for i = last_key + 1, #ARGV do
-        args[i - last_key] = ARGV[i]
-      end
-      results[2] = { run_script(EMBEDDED, keys, args) }
+      local last_key = 5 + ARGV[5]
+      results[2] = { run_script(EMBEDDED, copy_arguments(6, last_key), copy_arguments(last_key + 1, #ARGV), secret) }
     else
       local script = reply[3] == EMBEDDED.sha1 and EMBEDDED or { sha1 = reply[3], source = reply[4] }
-      results[#results + 1] = { run_script(script, reply[5], reply[6]) }
+      results[#results + 1] = { run_script(script, reply[5], reply[6], secret) }
     end
     reply = try(ARGV[2], secret)
     if results[3] or reply[1] == 'run' then

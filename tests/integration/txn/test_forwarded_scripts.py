@@ -30,6 +30,18 @@ end
 table.insert(items, rcall('LLEN', list))
 return items"""
 
+# It catches no errors, so the server itself runs the writes whose results it does not use.
+UNUSED_RESULTS = """local rcall, list = redis.call, KEYS[1] .. ':list'
+rcall('INCR', KEYS[1])
+rcall('RPUSH', list, rcall('GET', KEYS[1]), #ARGV, ARGV[#ARGV])
+rcall('SET', KEYS[1] .. ':copy', rcall('LLEN', list))
+if ARGV[1] ~= 'plain' then
+  rcall(ARGV[1] == 'push' and 'RPUSH' or 'INCRBY', ARGV[2], 1)
+  rcall('RPUSH', list, 'after')
+  rcall('RPUSH', list, rcall('TYPE', ARGV[2]).ok)
+end
+return {rcall('GET', KEYS[1]), rcall('LRANGE', list, -5, -1), rcall('LLEN', list)}"""
+
 
 class ForwardedScripts(harness.ReferenceTest):
     NODE_TIMEOUT = 60000
@@ -39,6 +51,7 @@ class ForwardedScripts(harness.ReferenceTest):
         cls.meta = meta_harness.MetaCluster(1, {"move-together-for": 0, **meta_harness.LONG_TIMEOUTS})
         cls.addClassCleanup(cls.meta.close)
         cls.DIRECTIVES = {"workers": 1, "meta-secret": meta_harness.SECRET, "meta-nodes": cls.meta.addresses()}
+        cls.DIRECTIVES["family"] = ["fam", "fam:{*}:*"]
         super().setUpClass()
         cls.meta.attach(cls.cluster)
 
@@ -87,6 +100,36 @@ class ForwardedScripts(harness.ReferenceTest):
         before = sum(node.calls("kw.step") for node in self.cluster.nodes)
         c.pipeline([("EVAL", script, 1, "{tagged}")] * 50)
         self.assertLess(sum(node.calls("kw.step") for node in self.cluster.nodes) - before, 5)  # a release may have been in flight
+
+    def test_calls_whose_results_are_unused(self):
+        c, reference = self.client(), self.reference.client()
+        self.addCleanup(reference.close)
+        harness.wait_until(lambda: c("SMOVE", "a", "b", "x") == 0, what="cross-slot writes to be enabled")
+
+        def check(*args):
+            """Returns how many writes the module has made."""
+            before = sum(node.calls("kw.call") for node in self.cluster.nodes)
+            self.assertEqual(c("EVAL", script, 1, key, *args), reference("EVAL", script, 1, key, *args), args[:2])
+            return sum(node.calls("kw.call") for node in self.cluster.nodes) - before
+
+        for key in (self.cluster.key(0, "unused"), "fam:1:unused"):
+            for shard in range(3):
+                # Each text has its own profile, and is forwarded until it needs another shard.
+                script, other = "%s -- %s %d" % (UNUSED_RESULTS, key, shard), self.cluster.key(shard, key, 1)
+                self.assertEqual([check("plain") for _ in range(10)][-1], 0)
+                check("plain", *range(9000))
+                check("add", key + ":list")  # fails
+                check("push", other)
+                self.assertEqual(c("LRANGE", other, 0, -1), [b"1"])
+
+    def test_monitor_shows_calls_whose_results_are_unused(self):
+        script, key, c = "redis.call('INCR', KEYS[1] .. ':n') return 1", self.cluster.key(0, "seen"), self.client()
+        harness.wait_until(lambda: c("SMOVE", "a", "b", "x") == 0, what="cross-slot writes to be enabled")
+        c.pipeline([("EVAL", script, 1, key)] * 10)
+        monitor = self.client()
+        monitor.ok("MONITOR")
+        c.ok("EVAL", script, 1, key)
+        self.assertEqual([monitor.read(5).decode().split("] ")[1] for _ in range(2)][1].lower(), ('"incr" "%s:n"' % key).lower())
 
     def leave_the_fast_path(self, *keys):
         key, remote = keys[0], self.cluster.key(1, "remote%d" % len(keys))

@@ -633,10 +633,10 @@ class Commands(ModuleTest):
         frames += [b"*%d\r\n$1\r\nx\r\n" % 2**30, b"*1\r\n$%d\r\nx\r\n" % (2**64 - 1), b"*1\r\n$-1\r\n\r\n", b"*1\r\n:1234\r\n"]
         self.assertEqual(module_steps.run(self.c, module_steps.batch(self.a, *frames))[1:], [b"-ERR invalid frame\r\n"] * len(frames))
 
-    def forwarded(self):
+    def forwarded(self, *flags):
         """Returns a request with which a script makes the rest of its own calls those of a hop."""
         program = [1024, "", "s", 1, "", 2, "digest", "", 0, "", "", 0]
-        return module_steps.pack(*module_steps.request("forwarded", *program, home=self.slot))
+        return module_steps.pack(*module_steps.request("forwarded", *program, flags=flags, home=self.slot))
 
     def test_the_calls_of_a_hop_check_permissions(self):
         self.admin.ok("ACL", "SETUSER", "narrow", "on", "nopass", "~" + self.a, "~keyway:*", "+@all", "-incr")
@@ -646,6 +646,21 @@ class Commands(ModuleTest):
             reply = self.connect(user="narrow")("EVAL", script, 0, self.forwarded(), *command)[0]
             self.assertEqual(not isinstance(reply, ReplyError), is_allowed, command)
         self.assertEqual([self.admin("GET", key) for key in (self.a, self.b, self.other)], [b"1", None, None])
+
+    def test_the_server_runs_a_call_whose_result_is_unused(self):
+        self.admin.ok("ACL", "SETUSER", "narrow", "on", "nopass", "~" + self.a, "~keyway:*", "+@all", "-incr")
+        script = "local secret = redis.call('KW.HOP', ARGV[1])[2] return {redis.pcall(secret, unpack(ARGV, 2))}"
+        client, before = self.connect(user="narrow"), self.node.calls("kw.call")
+
+        def call(*command):
+            return client("EVAL", script, 0, self.forwarded("runs_directly", "limits_memory"), *command)[0]
+
+        self.assertEqual(call("SET", self.a, 1), b"OK")
+        self.assertError(call("INCR", self.a))
+        self.assertEqual(self.node.calls("kw.call"), before)
+        self.assertError(call("HSET", harness.lock_hash(self.a), "x", 1), "reserved")
+        self.admin.ok("EVAL", module_steps.ENTER_AND_CALL, 0, "HSET", harness.lock_hash(self.a), self.a, "other")
+        self.assertError(call("SET", self.a, 2), "KWSTOP")
 
     def test_a_hop_ends_with_its_script(self):
         """A script that is killed never resumes its hop. Other clients can connect and stop it in the meantime."""
@@ -679,6 +694,19 @@ class Replication(ModuleTest):
         self.node, self.replica = self.replica, self.node
         self.cluster.wait_ok()
         self.c = self.connect()
+
+    def test_a_replica_gets_the_stored_names(self):
+        """The server replicates SPOP and EXPIRE as other commands, which it builds from the renamed arguments."""
+        calls = (("MSET", "x", 1, "y", 2), ("RENAME", "y", "z"), ("SADD", "s", "m"), ("SPOP", "s"), ("EXPIRE", "x", 1000), ("INCR", "z"))
+        self.synchronize()
+        for call in calls:
+            self.c.ok("EVAL", CALL, 0, "KW.NAMES:=" + self.a, *call)
+        self.assertEqual(self.c("WAIT", 1, 30000), 1)
+        reader = self.connect(self.replica)
+        reader.ok("READONLY")
+        self.assertEqual(sorted(self.replica("KEYS", "*")), [(self.a + name).encode() for name in "xz"])
+        self.assertEqual(reader("MGET", self.a + "x", self.a + "z"), [b"1", b"3"])
+        self.assertGreater(reader("TTL", self.a + "x"), 0)
 
     def test_a_replica_applies_everything_and_enforces_once_promoted(self):
         self.c.ok("SET", self.b, 1, "EX", 50)
