@@ -274,7 +274,7 @@ static void reply_with_line(const kw_token *token) {
 
 static void reply(kw_text text) {
     rm_context *context = current.context;
-    kw_text last = {0};
+    kw_text last = KW_TEXT("");
     if (current.last_reply) last.bytes = rm.CallReplyProto(current.last_reply, &last.length);
     if (kw_text_equals(text, last) && rm.ReplyWithCallReply(context, current.last_reply) == RM_OK) return;
     for (kw_token token; kw_text_read_token(&text, &token);) {

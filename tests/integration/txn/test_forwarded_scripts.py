@@ -122,10 +122,15 @@ class ForwardedScripts(harness.ReferenceTest):
                 check("push", other)
                 self.assertEqual(c("LRANGE", other, 0, -1), [b"1"])
 
-    def test_monitor_shows_calls_whose_results_are_unused(self):
+    def test_maxmemory_and_monitor_apply_to_calls_whose_results_are_unused(self):
         script, key, c = "redis.call('INCR', KEYS[1] .. ':n') return 1", self.cluster.key(0, "seen"), self.client()
         harness.wait_until(lambda: c("SMOVE", "a", "b", "x") == 0, what="cross-slot writes to be enabled")
         c.pipeline([("EVAL", script, 1, key)] * 10)
+        self.addCleanup(self.cluster.primary_of(0), "CONFIG", "SET", "maxmemory", 0)
+        self.cluster.primary_of(0)("CONFIG", "SET", "maxmemory", 1)
+        self.assertRegex(str(c("EVAL", script, 1, key)), "OOM")
+        self.cluster.primary_of(0)("CONFIG", "SET", "maxmemory", 0)
+        self.assertEqual(c("GET", key + ":n"), b"10")
         monitor = self.client()
         monitor.ok("MONITOR")
         c.ok("EVAL", script, 1, key)
