@@ -13,9 +13,9 @@
     "0    The command succeeded\n"                                                                                     \
     "1    The command failed, or some slots were not migrated\n"                                                       \
     "130  You pressed Ctrl-C, and the migration is still running"
-#define FAMILY_MIGRATION                                                                                               \
-    "With --migrate, existing keys are renamed while clients keep running. That needs memory for a second copy of "    \
-    "them, and briefly pauses all commands in database 0. If the command is interrupted, run it again to resume. "     \
+#define FAMILY_MOVE                                                                                                    \
+    "Requires the metadata service and the module. Existing keys move while clients keep running, and only commands "  \
+    "on those keys pause. Without --force, the change is rejected if they would pause for more than two seconds. "     \
     "See docs/develop/families.md."
 
 const struct kw_cli_help_page kw_cli_help_pages[] = {
@@ -409,8 +409,8 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
         .name = "proxy remove",
         .summary = "Remove the registration of a proxy that is gone",
         .usage = "PROXY [--force] [options]",
-        .description = "Tells the metadata service that a proxy has stopped permanently, so that failovers and key "
-                       "family changes no longer wait for it. PROXY is its address or ID. A proxy that shuts down "
+        .description = "Tells the metadata service that a proxy has stopped permanently, so that failovers "
+                       "no longer wait for it. PROXY is its address or ID. A proxy that shuts down "
                        "cleanly removes itself, and any other expires after 30 seconds.\n\n"
                        "The command fails if the proxy still responds.",
         .examples = "# Remove a proxy whose host was destroyed\n"
@@ -494,12 +494,10 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
     {
         .name = "families set",
         .summary = "Create or change a key family",
-        .usage = "NAME PATTERN [RULE ...] [--force | --migrate]\n"
-                 "  [--share PERCENT] [--username USER] [options]\n"
+        .usage = "NAME PATTERN [RULE ...] [--force] [options]\n"
                  "NAME preset PRESET [prefix TEXT] [RULE ...]\n"
-                 "  [--force | --migrate] [options]",
-        .description = "Applies the family on all proxies at the same time. Requires the metadata service. The "
-                       "change is rejected if it would make existing keys inaccessible.\n\n" FAMILY_MIGRATION "\n\n"
+                 "  [--force] [options]",
+        .description = "Applies the family on all proxies. " FAMILY_MOVE "\n\n"
                        "PATTERN is the stored key name, with braces around the hash tag. PRESET is bullmq, "
                        "bullmq-flows, rq, leaderboard, limiter or stream. Add 'prefix TEXT' if your keys do not "
                        "use the preset's default prefix. RULE is one of:\n\n"
@@ -512,26 +510,33 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
         .examples = "# Keep all keys of each rate limiter in one slot\n"
                     "keyway-cli families set limiter 'limiter:{*}:*'\n\n"
                     "# Use the preset for BullMQ\n"
-                    "keyway-cli families set jobs preset bullmq\n\n"
-                    "# Also rename the keys that exist already\n"
-                    "keyway-cli families set jobs preset bullmq --migrate",
+                    "keyway-cli families set jobs preset bullmq",
     },
     {
         .name = "families del",
         .summary = "Delete a key family",
-        .usage = "NAME [--force | --migrate] [options]",
-        .description = "Removes the family from all proxies at the same time. Requires the metadata service. The "
-                       "change is rejected if it would make existing keys inaccessible.\n\n" FAMILY_MIGRATION,
+        .usage = "NAME [--force] [options]",
+        .description =
+            "Removes the family from all proxies. Its stored names stay reserved until you release them. " FAMILY_MOVE,
         .examples = "# Delete the family named limiter\n"
                     "keyway-cli families del limiter",
     },
     {
+        .name = "families release",
+        .summary = "Let clients use the stored names of a deleted key family",
+        .usage = "NAME [options]",
+        .description = "The nodes reject the stored names of a deleted family, so that a proxy that has missed the "
+                       "deletion cannot write to them. Release the names only if your applications need them, and "
+                       "no proxy has been cut off since the deletion. Keyway may then learn the family again.",
+        .examples = "# Allow keys such as limiter:{42}:hour again\n"
+                    "keyway-cli families release limiter",
+    },
+    {
         .name = "families cancel",
-        .summary = "Abandon an unfinished migration of a family's keys",
+        .summary = "Stop a running change of the key families",
         .usage = "[options]",
-        .description = "Deletes the copies that --migrate has made, and keeps the previous families. If the proxies "
-                       "already use the new key names, finishes the migration instead.",
-        .examples = "# Clean up after an interrupted migration\n"
+        .description = "Keeps the previous families, and moves back the keys that have already moved.",
+        .examples = "# Stop a move that takes too long\n"
                     "keyway-cli families cancel",
     },
     {

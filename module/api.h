@@ -56,6 +56,7 @@ typedef void rm_filter_fn(rm_command *command);
 typedef void rm_message_fn(rm_context *context, const char *sender, uint8_t type, const unsigned char *payload,
                            uint32_t length);
 typedef void rm_field_fn(rm_key *hash, rm_string *field, rm_string *value, void *data);
+typedef void rm_scan_fn(rm_context *context, rm_string *name, rm_key *key, void *data);
 typedef void rm_timer_fn(rm_context *context, void *data);
 typedef void rm_info_fn(rm_info_context *info, int for_crash_report);
 
@@ -69,7 +70,7 @@ enum {
     RM_USES_RESP3 = 1 << 22
 };
 enum { RM_ON_GENERIC = 1 << 2, RM_ON_HASH = 1 << 6, RM_ON_EXPIRED = 1 << 8, RM_ON_EVICTED = 1 << 9 };
-enum { RM_ON_LOADED = 1 << 12 };
+enum { RM_ON_LOADED = 1 << 12, RM_ON_NEW = 1 << 14 };
 enum { RM_NODE_REPLICA = 1 << 2, RM_REPLY_ERROR = 1 };
 enum { RM_EVENT_ROLE = 0, RM_EVENT_FLUSH = 2, RM_EVENT_LOADING = 3, RM_EVENT_CLIENT = 4, RM_EVENT_SHUTDOWN = 5 };
 enum { RM_EVENT_CRON = 8, RM_EVENT_MODULE = 9, RM_EVENT_LOOP = 15, RM_EVENT_CONFIG = 16 };
@@ -137,6 +138,7 @@ enum { RM_OPTION_NO_IMPLICIT_SIGNAL = 1 << 1, RM_OPTION_ASYNC_LOAD = 1 << 2, RM_
     X(int, HashGet, rm_key *, int, ...)                                                                                \
     X(int, HashSet, rm_key *, int, ...)                                                                                \
     X(rm_cursor *, ScanCursorCreate, void)                                                                             \
+    X(int, Scan, rm_context *, rm_cursor *, rm_scan_fn *, void *)                                                      \
     X(int, ScanKey, rm_key *, rm_cursor *, rm_field_fn *, void *)                                                      \
     X(void, ScanCursorDestroy, rm_cursor *)                                                                            \
     X(int, UnlinkKey, rm_key *)                                                                                        \

@@ -126,18 +126,38 @@ static long long unblock(rm_context *context, uint64_t id) {
     return result;
 }
 
-long long kw_waiters_unblock(rm_context *context, kw_text key, bool as_destination) {
+/* Returns like unblock(), and may free the client. */
+static long long unblock_waiter(rm_context *context, client *c) {
     /* A client that is not blocked has been served, unless its command has yet to run: KW.BLOCKING arrives ahead of
      * the command, and a pause postpones it. */
     bool may_block_later = !rm.CommandFilterGetClientId || kw_filter_has_postponed();
+    long long unblocked = unblock(context, c->id);
+    if (unblocked > 0 || (unblocked == 0 && !may_block_later)) remove_waiter(c);
+    return unblocked;
+}
+
+long long kw_waiters_unblock(rm_context *context, kw_text key, bool as_destination) {
     long long count = 0;
     for (client *c = waiters[kw_text_slot(key)].oldest, *next; c; c = next) {
         next = c->next;
-        if (!uses_key(c, key, as_destination)) continue;
-        long long unblocked = unblock(context, c->id);
+        long long unblocked = uses_key(c, key, as_destination) ? unblock_waiter(context, c) : 0;
         if (unblocked < 0) return -1;
-        if (unblocked || !may_block_later) remove_waiter(c);
         count += unblocked;
+    }
+    return count;
+}
+
+long long kw_waiters_unblock_all(rm_context *context, bool (*test)(kw_text key)) {
+    long long count = 0;
+    for (int slot = 0; slot < KW_SLOTS; slot++) {
+        for (client *c = waiters[slot].oldest, *next; c; c = next) {
+            int key = 0;
+            next = c->next;
+            while (key < c->key_count && !test(kw_text_of(c->keys[key]))) key++;
+            long long unblocked = key < c->key_count ? unblock_waiter(context, c) : 0;
+            if (unblocked < 0) return -1;
+            count += unblocked;
+        }
     }
     return count;
 }

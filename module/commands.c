@@ -198,6 +198,8 @@ bool kw_commands_register(rm_context *context) {
         {"kw.lease", lease_command, "admin deny-script allow-stale allow-loading allow-busy"},
         {"kw.create", create_command, "write fast"},
         {"kw.import", kw_import_command, "fast may-replicate"},
+        {"kw.families", kw_families_command, "fast deny-script"},
+        {"kw.move", kw_move_command, "write admin deny-script no-slowlog"},
         {"kw.slots", slots_command, ""},
         {"kw.step", kw_step_command, "write"},
         {"kw.step_ro", kw_step_command, ""},

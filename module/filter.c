@@ -8,8 +8,6 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "module/names.h"
-
 enum {
     ADMIN_PRIORITY = 1,
     ADMIN_RESERVATION_MS = 100,
@@ -31,6 +29,7 @@ typedef enum {
     REPLCONF,
     CLUSTER,
     SELECT,
+    FUNCTION,
 } command_kind;
 
 static const struct {
@@ -52,7 +51,7 @@ static const struct {
     {"psync", SYNC},          {"sync", SYNC},
     {"replconf", REPLCONF},   {"flushall", FLUSH},
     {"flushdb", FLUSH},       {"cluster", CLUSTER},
-    {"select", SELECT},
+    {"select", SELECT},       {"function", FUNCTION},
 };
 #define SPECIAL_COMMANDS (sizeof special_commands / sizeof *special_commands)
 
@@ -64,6 +63,9 @@ typedef struct {
     int argc;
     kw_multi *multi; /* NULL outside of MULTI, and always on Redis 7.0 */
     int slot;        /* the slot in which a conflict was found, or KW_NO_SLOT */
+    int tag_slot;    /* from KW.AFTER, or KW_NO_SLOT */
+    bool overtakes;  /* it follows a rejected command */
+    bool is_blocked; /* by the key families */
 } request;
 
 uint64_t kw_rejections;
@@ -201,13 +203,18 @@ static rm_string *new_string(const char *text) {
     return rm.CreateString(NULL, text, strlen(text));
 }
 
+static bool uses_own_families(kw_text rule) {
+    return rule.length == 1 && rule.bytes[0] == '@';
+}
+
 /* Replaces the key at this position with its stored name. Returns false if it has rejected the command instead. */
 static bool rename_key(rm_command *command, kw_text rule, int position) {
     kw_text name = kw_text_of(rm.CommandFilterArgGet(command, position));
     char inline_name[INLINE_NAME];
-    size_t size = rule.length + name.length, length;
+    size_t size = rule.length + name.length + 1, length;
     char *buffer = size > sizeof inline_name ? rm.Calloc(size, 1) : inline_name;
-    kw_name_result result = kw_name_store(rule, name, buffer, &length);
+    kw_name_result result =
+        uses_own_families(rule) ? kw_families_store(name, buffer, &length) : kw_name_store(rule, name, buffer, &length);
     if (result == KW_NAME_CHANGED) rm.CommandFilterArgReplace(command, position, rm.CreateString(NULL, buffer, length));
     if (buffer != inline_name) rm.Free(buffer);
     if (result != KW_NAME_COLLIDES) return true;
@@ -240,7 +247,7 @@ static bool remove_names_tag(rm_command *command, kw_text rule) {
     for (int i = 0; i < argc && i < 2; i++) words[i] = kw_text_of(rm.CommandFilterArgGet(command, i + 1));
     const kw_command_info *found = argc > 0 ? kw_catalog_find((kw_list){words, argc > 1 ? 2 : 1}) : NULL;
     if (!found && argc > 1) found = kw_catalog_find((kw_list){words, 1}); /* the server rejects the subcommand */
-    if (!found) return false;
+    if (!found || (uses_own_families(rule) && !kw_has_families)) return false;
     if (found->has_movable_keys && !rename_movable_keys(command, rule, argc)) return false;
     long long last =
         found->has_movable_keys || found->key_step <= 0 ? 0 : found->last_key + (found->last_key < 0 ? argc : 0);
@@ -265,18 +272,18 @@ static void reject(const request *r, bool from_script) {
 }
 
 /* Rejects the command if necessary. Returns true if it did. */
-static bool enforce(request *r, int tag_slot, bool overtakes) {
+static bool enforce(request *r) {
     /* Without its MULTI, a transaction's commands would run one by one. Without its DISCARD, it would stay open. */
     if (r->kind == MULTI || r->kind == DISCARD) return false;
-    if (!conflicts(r) && !overtakes) return false;
+    if (!r->is_blocked && !conflicts(r) && !r->overtakes) return false;
 
     /* The replication stream and the stream of an atomic slot import must be applied, whatever is locked. */
     int flags = rm.GetContextFlags(kw_context);
-    if (flags & (RM_IS_REPLICA | RM_IS_LOADING)) return false;
+    if (flags & (RM_IS_REPLICA | RM_IS_LOADING) && !r->is_blocked) return false;
     if (r->slot != KW_NO_SLOT && !kw_locks_slot_is_served(r->slot)) return false;
 
     kw_filter_count_rejection(r->slot);
-    if (tag_slot != KW_NO_SLOT) last_rejection[tag_slot] = kw_rejections;
+    if (r->tag_slot != KW_NO_SLOT) last_rejection[r->tag_slot] = kw_rejections;
     if (r->multi && r->multi->slot != KW_NO_SLOT) last_rejection[r->multi->slot] = kw_rejections;
     reject(r, flags & RM_IN_SCRIPT);
     return true;
@@ -290,9 +297,19 @@ static void track_client(const request *r, uint64_t id, bool rejected) {
     if (r->kind == EXEC || r->kind == DISCARD) kw_client_forget(id);
 }
 
-__attribute__((noinline)) static void inspect(rm_command *command, command_kind kind, int tag_slot, bool overtakes) {
+/* A FUNCTION inside MULTI runs at EXEC, possibly in a later iteration of the event loop. */
+static void watch_libraries(const request *r) {
+    static bool may_be_queued;
+    bool changes = r->kind == FUNCTION && r->argc > 1 && !kw_text_is(kw_text_of(r->argv[1]), "list");
+    if (changes || (r->kind == EXEC && may_be_queued)) kw_families_invalidate();
+    may_be_queued = changes || (may_be_queued && r->kind != EXEC);
+}
+
+__attribute__((noinline)) static void inspect(request r) {
+    rm_command *command = r.command;
     rm_string *inline_argv[INLINE_ARGUMENTS];
-    request r = {command, kind, inline_argv, rm.CommandFilterArgsCount(command), NULL, KW_NO_SLOT};
+    r.argv = inline_argv;
+    r.argc = rm.CommandFilterArgsCount(command);
     if (r.argc > INLINE_ARGUMENTS) r.argv = rm.Calloc((size_t)r.argc, sizeof *r.argv);
     for (int i = 0; i < r.argc; i++) r.argv[i] = rm.CommandFilterArgGet(command, i);
 
@@ -301,7 +318,8 @@ __attribute__((noinline)) static void inspect(rm_command *command, command_kind 
         id = rm.CommandFilterGetClientId(command);
         r.multi = kw_multi_find(id);
     }
-    bool rejected = (!(entered || kw_script_is_hop) || kw_fenced) && enforce(&r, tag_slot, overtakes);
+    watch_libraries(&r);
+    bool rejected = (!(entered || kw_script_is_hop) || kw_fenced) && enforce(&r);
     if (rm.CommandFilterGetClientId) track_client(&r, id, rejected);
     if (r.argv != inline_argv) rm.Free(r.argv);
 }
@@ -316,27 +334,32 @@ void kw_filter(rm_command *command) {
     if (rm.AvoidReplicaTraffic()) loops_until_clear = LOOPS_AFTER_PAUSE;
     if (entered) entered = in_script();
 
-    int tag_slot = KW_NO_SLOT;
-    bool overtakes = false;
+    int slot = KW_NO_SLOT, tag_slot = KW_NO_SLOT;
+    bool overtakes = false, checks_names = kw_has_families && !entered;
     bool is_unused = kw_script_is_hop && kw_server_remove_unused_tag(command);
     kw_text name = kw_text_of(rm.CommandFilterArgGet(command, 0));
     if (name.length > 8 && name.bytes[8] == ':') {
-        if (!kw_text_skip(&name, "KW.NAMES:"))
+        if (!kw_text_skip(&name, "KW.NAMES:")) {
             tag_slot = remove_order_tag(command, name, &overtakes);
-        else if (!remove_names_tag(command, name))
-            return;
+        } else {
+            checks_names = checks_names && !(name.length && kw_families_are(kw_text_from(name, 1)));
+            if (!remove_names_tag(command, name)) return;
+        }
         name = kw_text_of(rm.CommandFilterArgGet(command, 0));
     }
     if (kw_script_is_hop) kw_server_check_hop();
+    bool is_blocked = checks_names && kw_families_filter(command, &slot);
     if (kw_script_is_hop && kw_server_divert(command, is_unused)) return;
     /* Special commands are inspected even after KW.ENTER, because other clients can send MULTI during a busy script. */
     command_kind kind = kind_of(name);
-    if (kind == ORDINARY && !kw_fenced && (entered || !(kw_locked_slots || overtakes || may_be_tracked(command))))
+    if (kind == ORDINARY && !kw_fenced && !is_blocked &&
+        (entered || !(kw_locked_slots || overtakes || may_be_tracked(command))))
         return;
     if (kind == SELECT) kw_imports_filter_select(command);
     if (kind == REPLCONF) kw_identity_check(command);
     if (kind == REPLCONF) kw_aof_on_replconf(command);
     if (exposes_unleased_data(kind, name)) rm.CommandFilterArgReplace(command, 0, new_string("KW.UNLEASED"));
     if (kind == CLUSTER || kind == WHOLE_SLOT) kw_handover_filter(command);
-    inspect(command, kind, tag_slot, overtakes);
+    inspect(
+        (request){command, kind, .slot = slot, .tag_slot = tag_slot, .overtakes = overtakes, .is_blocked = is_blocked});
 }

@@ -44,6 +44,7 @@ bool kw_hop_acquire(kw_hop *h, kw_key *key) {
     if (key->state != KW_KEY_UNTRIED) return key->state == KW_KEY_AVAILABLE;
     key->state = KW_KEY_UNAVAILABLE;
     if ((h->is_watched && !key->is_watched) || !kw_step_is_local(s, kw_text_slot(key->name))) return false;
+    if (s->server->is_blocked(key->name, true)) return false;
     kw_lock held = kw_lock_find(s, key->name);
     if (held.owner.length && !kw_text_equals(held.owner, s->id)) return false;
     if (held.owner.length) key->detail = held.detail;
@@ -487,6 +488,7 @@ static bool open_later(kw_hop *h, kw_text nonce, kw_text deadlocked_key) {
         !kw_step_check(s, kw_step_is_local(s, h->entry_slot), "MOVED") || repeat_result(h, record))
         return false;
     h->entry = kw_hop_key(h, s->flags.at_home ? record : s->keys.items[0]);
+    if (!kw_step_check(s, !s->server->is_blocked(h->entry->name, true), "PAUSED")) return false;
     kw_lock held = kw_lock_find(s, h->entry->name);
     kw_text tentative = held.detail;
     bool is_held =

@@ -106,6 +106,9 @@ static bool is_push(const kw_call *call) {
 
 static kw_text replay(kw_hop *h, const kw_call *call, const kw_entry *entry) {
     if (entry->tag != h->journal.fingerprint) {
+        /* Without locks, a key can get a new name between two hops. */
+        if (h->is_watched && call->keys.count && h->step->server->is_blocked(call->keys.items[0], true))
+            kw_hop_refuse(h, "PAUSED");
         kw_journal_fail(h, TEXT("-ERR The script made different calls when it was resumed on another shard. A "
                                 "cross-slot script must be deterministic.\r\n"));
         return KW_SUSPENDED;

@@ -5,7 +5,7 @@
 #include <string.h>
 
 /* Shown by MODULE LIST. Increase it when the commands or the rules of the filter change. */
-enum { MODULE_VERSION = 5, API_VERSION = 1 };
+enum { MODULE_VERSION = 6, API_VERSION = 1 };
 
 rm_api rm;
 rm_context *kw_context;
@@ -97,11 +97,16 @@ static void on_server_event(rm_context *context, rm_event event, uint64_t phase,
     (void)context;
     if (event.id == RM_EVENT_LOOP || event.id == RM_EVENT_CRON) kw_handover_tick(event.id == RM_EVENT_CRON);
     if (event.id == RM_EVENT_ROLE) kw_handover_reset();
+    if (event.id == RM_EVENT_ROLE || event.id == RM_EVENT_LOADING) {
+        kw_families_reset_search();
+        kw_families_invalidate();
+    }
     update_lease(event.id, phase);
     switch (event.id) {
     case RM_EVENT_LOOP:
         if (phase == RM_LOOP_AFTER_SLEEP) kw_filter_on_loop();
         kw_locks_verify();
+        kw_families_reload();
         (void)kw_catalog_load(); /* each step reports a failure */
         break;
     case RM_EVENT_CLIENT:

@@ -10,6 +10,7 @@
 
 #include "module/api.h"
 #include "module/lease_rule.h"
+#include "module/names.h"
 #include "module/steps.h"
 
 #include <stdbool.h>
@@ -116,6 +117,29 @@ void kw_multi_begin(uint64_t id);
 void kw_waiter_set(uint64_t id, rm_string **argv, int argc);
 /* Unblocks the clients that wait on the key, or would push to it. Returns their number, or -1 on failure. */
 long long kw_waiters_unblock(rm_context *context, kw_text key, bool as_destination);
+/* Likewise for all keys that pass the test. */
+long long kw_waiters_unblock_all(rm_context *context, bool (*test)(kw_text key));
+
+/* families.c: the key families that the metadata leader has stored on this node */
+
+extern bool kw_has_families;
+extern uint64_t kw_families_stored; /* the serial of the state in the function library, or 0 */
+
+rm_command_fn kw_move_command, kw_families_command;
+/* Requests kw_families_reload(), because the function libraries may have changed. */
+void kw_families_invalidate(void);
+/* Reads the state, if requested. Call it only from a server event between commands. */
+void kw_families_reload(void);
+/* Forgets the keys that were found for a move, because the data has been replaced. */
+void kw_families_reset_search(void);
+/* Returns true if a script or transaction cannot use the key now. One that has started gets updated names instead. */
+bool kw_families_block(kw_text key, bool has_started);
+/* Returns true if the node has exactly these patterns, and no move is in progress. */
+bool kw_families_are(kw_text encoded);
+/* Like kw_name_store(), with the node's families. It requires kw_has_families, as does the next function. */
+kw_name_result kw_families_store(kw_text name, char *buffer, size_t *length);
+/* Updates the outdated names in a script's call. Returns true to reject the command, and then may set `*slot`. */
+bool kw_families_filter(rm_command *command, int *slot);
 
 /* queues.c: the order of clients that wait in a proxy. A ticket identifies one of them within a connection. */
 

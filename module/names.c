@@ -3,6 +3,8 @@
 
 #include <string.h>
 
+#include "base/key_patterns.h"
+
 enum { HEADER_BYTES = 4 };
 
 typedef struct {
@@ -15,8 +17,10 @@ static bool read_family(kw_text *rule, family *f) {
     if (rule->length < HEADER_BYTES || rule->length - HEADER_BYTES < (size_t)header[0] + header[1] + header[2])
         return false;
     const char *texts = rule->bytes + HEADER_BYTES;
-    *f = (family){
-        {texts, header[0]}, {texts + header[0], header[1]}, {texts + header[0] + header[1], header[2]}, header[3]};
+    *f = (family){{texts, header[0]},
+                  {texts + header[0], header[1]},
+                  {texts + header[0] + header[1], header[2]},
+                  header[3] & KW_PATTERN_OPEN};
     *rule = kw_text_from(*rule, HEADER_BYTES + f->before.length + f->tag.length + f->after.length);
     return true;
 }

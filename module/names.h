@@ -4,10 +4,9 @@
  *
  *   =PREFIX   Every name gets the prefix.
  *   *FAMILIES Names in a family get braces around their tag. No two families may match the same name.
+ *   @         The families that the node stores apply (families.c). This file does not handle that form.
  *
- * A family starts with four bytes: the lengths of the text before the tag, of the tag and of the text after it, and 1
- * if more may follow. The three texts come next. An empty tag is a wildcard. Accepts any bytes, and has no side
- * effects.
+ * base/key_patterns.h describes the encoding of the families. Accepts any bytes, and has no side effects.
  */
 #ifndef KW_MODULE_NAMES_H
 #define KW_MODULE_NAMES_H

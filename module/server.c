@@ -315,6 +315,7 @@ static const kw_step_server server = {
     .get_expiry = get_expiry,
     .set_expiry = set_expiry,
     .unblock = unblock,
+    .is_blocked = kw_families_block,
     .check_memory = check_memory,
     .obstacle = kw_lock_obstacle,
     .reserve = kw_reservation_set,

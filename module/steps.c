@@ -206,7 +206,8 @@ static bool check_token(kw_step *s, kw_text prefix) {
 bool kw_step_check_keys(kw_step *s) {
     for (size_t i = 0; i < s->keys.count; i++) {
         kw_text key = s->keys.items[i];
-        if (!check_local(s, kw_text_slot(key))) return false;
+        if (!check_local(s, kw_text_slot(key)) || !kw_step_check(s, !s->server->is_blocked(key, false), "PAUSED"))
+            return false;
         if (is_token(&key) ? !check_token(s, key) : !check_owner(s, kw_lock_find(s, key))) return false;
     }
     return true;

@@ -55,6 +55,8 @@ typedef struct {
     bool (*set_expiry)(kw_text key, long long at_ms);
     /* Unblocks the clients that wait on the key, or would push to it. */
     bool (*unblock)(kw_text key, bool as_destination);
+    /* See kw_families_block(). */
+    bool (*is_blocked)(kw_text key, bool has_started);
 
     /* Returns the server's error if it is above maxmemory, or an empty text. `slot` is local. */
     kw_text (*check_memory)(kw_arena *arena, int slot);

@@ -7,6 +7,7 @@
 #include "proxy/commands/wait.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
+#include "proxy/dispatch/replay.h"
 #include "proxy/dispatch/run.h"
 #include "proxy/locks/lock.h"
 #include "proxy/pubsub/publish.h"
@@ -95,6 +96,7 @@ static void on_session_closing(struct kw_session *session) {
 const struct kw_session_reader kw_session_reader = {
     .frame = kw_command_request,
     .stream = kw_command_stream,
+    .replay = kw_replay,
     .closing = on_session_closing,
     .freed = kw_transaction_discard,
 };

@@ -24,6 +24,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/drain/clients.h"
 #include "proxy/keyspace/family.h"
+#include "proxy/keyspace/family_switch.h"
 #include "proxy/locks/lock.h"
 #include "proxy/pubsub/pubsub.h"
 #include "proxy/request/coalesce.h"
@@ -164,6 +165,7 @@ static void on_tick(uv_timer_t *handle) {
     kw_script_registry_tick(worker);
     kw_monitor_scripts_tick(worker);
     kw_family_stats_tick(worker);
+    kw_family_switch_tick(worker);
     kw_hot_keys_tick(&worker->hot_keys, kw_worker_now_us(worker));
     kw_history_record(worker->server->history, &worker->stats, kw_worker_now_us(worker));
     if (worker->drain && kw_drain_step(worker)) begin_stop(worker);
@@ -197,6 +199,7 @@ static void free_worker_state(struct kw_worker *worker) {
 
 static void run(void *arg) {
     struct kw_worker *worker = arg;
+    kw_family_switch_start(worker);
     uv_run(&worker->loop, UV_RUN_DEFAULT);
     free_worker_state(worker);
     int err = uv_loop_close(&worker->loop);

@@ -66,7 +66,6 @@ struct kw_process {
     uv_timer_t startup_timer;            /* bounds the wait for the first topology and the key families */
     bool topology_known, families_known; /* also set when the wait times out */
     bool topology_timed_out;             /* the topology did not arrive in time */
-    struct kw_family_switch *families;   /* owned */
     struct kw_fingerprint *fingerprint;  /* owned; NULL with a metadata service or until a shard is known */
     struct kw_takeover *takeover;        /* borrowed; NULL unless this process has replaced another */
     bool paused;                         /* the other process of a hot restart accepts the clients */
@@ -176,7 +175,7 @@ static void on_topology(void *ctx, struct kw_topology *topology) {
         process->fingerprint =
             kw_fingerprint_check(&process->loop, topology, process->settings, on_families_known, process);
     }
-    if (process->server.meta_sync) kw_meta_sync_on_topology(process->server.meta_sync, topology);
+    if (process->server.meta_sync) kw_meta_sync_on_topology(topology);
     kw_user_store_set_topology(process->server.user_store, topology);
     share_topology(process);
 }
@@ -271,7 +270,6 @@ static void on_wakeup(uv_async_t *handle) {
     kw_proxy_watch_close(process->proxies);
     process->proxies = NULL;
     kw_fingerprint_free(process->fingerprint);
-    kw_family_switch_close(process->families);
     kw_drain_close(process->server.drain);
     kw_restart_close(process->server.restart);
     uv_close((uv_handle_t *)&process->server.mailbox.wakeup, NULL);
@@ -370,7 +368,7 @@ static const char *takeover_unready(void *ctx, unsigned old_served_slots) {
     if (served_slots(process) == 0) return "no shard is reachable";
     if (served_slots(process) < old_served_slots) return "it reaches fewer shards than the old process";
     if (server->users->state != KW_USERS_FINAL) return "the ACL users are not loaded";
-    if (!kw_status_is_ready(process->status)) return "the key families are not confirmed";
+    if (!kw_status_is_ready(process->status)) return "it is starting";
     return kw_sentinel_is_settled(process->sentinel) ? NULL : "it is waiting for the other proxies";
 }
 
@@ -510,7 +508,7 @@ static int start_meta_sync(struct kw_process *process) {
         .discovery = process->discovery,
         .server = &process->server,
         .cfg = process->server.cfg,
-        .families = {kw_family_switch_enter, kw_family_switch_set_lease, on_families_known, process->families, process},
+        .families = {kw_family_switch_apply, on_families_known, &process->server, process},
         .on_report = kw_status_report,
         .report_ctx = process->status,
         .on_users = kw_user_store_refresh,
@@ -568,7 +566,7 @@ static void process_init(struct kw_process *process, struct kw_config *cfg, stru
     fill_identity(&process->server, settings, kw_takeover_stable_id(process->takeover));
     unsigned databases;
     if (kw_namespace_parse_spread(settings->databases_spread, &databases)) kw_namespace_set_spread(databases);
-    process->families = kw_family_switch_new(&process->loop, &process->server, settings->families);
+    kw_family_switch_init(&process->server, settings->families);
     settings_changed(process);
     kw_config_bind(cfg, process);
 }
@@ -642,7 +640,7 @@ int kw_process_run(struct kw_config *cfg, struct kw_settings *settings, struct k
     kw_limits_free(atomic_load(&process->server.limits));
     for (unsigned i = 0; i < process->server.worker_count; i++) kw_worker_deinit(&process->server.workers[i]);
     kw_user_store_free(process->server.user_store);
-    kw_family_switch_free(process->families);
+    kw_family_switch_deinit(&process->server);
     kw_free(process->server.workers);
     uv_mutex_destroy(&process->server.mailbox.lock);
     uv_loop_close(&process->loop);

@@ -3,7 +3,7 @@
  *
  *   1. Verify the files and check the cluster (target.h).
  *   2. Record that a restore is in progress, and merge the metadata, which also raises the fencing tokens.
- *   3. If the key families have changed, wait until no proxy can use the previous ones.
+ *   3. Wait until the nodes have the backup's key families.
  *   4. Empty the shards, and send each key to the primary of its slot.
  *   5. Check that nothing was lost on the way, and remove the record.
  *
@@ -21,13 +21,13 @@
 #include "base/file.h"
 #include "base/resp/command.h"
 #include "cli/backup/load.h"
-#include "cli/backup/proxies.h"
 #include "cli/backup/target.h"
 #include "cli/lib/json.h"
 #include "cli/lib/link.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cluster/keyspace/family.h"
+#include "cluster/keyspace/namespace.h"
 #include "cluster/restore.h"
 #include "cluster/topology/lock_module.h"
 #include "lua/library/library.h"
@@ -50,33 +50,18 @@ struct restore {
     struct kw_backup_shards shards;
     struct destination *destinations; /* owned; one per shard */
     uint16_t owners[KW_SLOT_COUNT];   /* shard index by slot */
-    unsigned long long keys, expired_keys;
-    struct kw_str unfinished; /* owned; the backup ID of an interrupted restore, or "" */
-    struct kw_str families;   /* owned; the cluster's list when it was last read */
+    unsigned long long keys, expired_keys, unreachable_keys;
+    struct kw_families *families; /* owned; those of the backup */
+    struct kw_str unfinished;     /* owned; the backup ID of an interrupted restore, or "" */
 };
 
 /* ---- Checks */
 
-/* A running family migration would write its copies into the restored data. */
-static bool has_no_family_migration(struct kw_backup_shards *shards) {
-    struct kw_str record = {0};
-    bool good =
-        kw_backup_read_record(shards->cli, "families", KW_FAMILIES_MIGRATION, &record) &&
-        (record.len == 0 || kw_backup_postpone(shards, "`keyway-cli families --migrate` has not finished (if it "
-                                                       "was interrupted, repeat or cancel it)"));
-    kw_str_deinit(&record);
-    return good;
-}
-
-/* After an interrupted restore, the record of a family migration comes from that backup. */
 static bool open_target(struct kw_backup_shards *shards, void *ctx) {
     struct restore *restore = ctx;
-    if (!kw_backup_read_record(shards->cli, "families", KW_RESTORE_KEY, &restore->unfinished) ||
-        !kw_backup_read_record(shards->cli, "families", KW_FAMILIES_ROW, &restore->families))
-        return false;
+    if (!kw_backup_read_record(shards->cli, "families", KW_RESTORE_KEY, &restore->unfinished)) return false;
     bool repeats = strcmp(restore->unfinished.data, kw_archive_text(restore->archive.manifest, "id")) == 0;
-    return kw_backup_shards_open(shards) && (request.replace || repeats || kw_target_check_empty(shards)) &&
-           (restore->unfinished.len > 0 || has_no_family_migration(shards));
+    return kw_backup_shards_open(shards) && (request.replace || repeats || kw_target_check_empty(shards));
 }
 
 /* The cluster is checked twice, because verifying a large backup takes minutes. */
@@ -131,14 +116,37 @@ static bool mark_finished(struct kw_cli_context *cli) {
                          kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "DELETE", "families", KW_RESTORE_KEY, NULL));
 }
 
-/* An interrupted restore may have changed the families without waiting. */
-static bool await_proxies(struct restore *restore) {
-    struct kw_str before = restore->families;
-    restore->families = (struct kw_str){0};
-    bool good = kw_backup_read_record(restore->shards.cli, "families", KW_FAMILIES_ROW, &restore->families);
-    bool changed = restore->unfinished.len > 0 || strcmp(before.data, restore->families.data) != 0;
-    kw_str_deinit(&before);
-    return good && (!changed || kw_backup_await_proxies(&restore->shards, restore->families.data));
+/* The nodes reject the names that other families produce, also those of a proxy that has not switched yet. */
+static bool have_families(struct kw_backup_shards *shards, void *ctx KW_UNUSED) {
+    static const char field[] = "keyway_families_serial";
+    struct kw_str change = {0};
+    redisReply *reply = kw_cli_meta_call(shards->cli->meta, KW_CLI_META_LEADER, "FAMILY", "STATE", "keyway-cli", NULL);
+    long long version = kw_cli_reply_int(kw_cli_list_at(reply, 0), 0);
+    bool has_any = kw_cli_reply_text(kw_cli_list_at(reply, 1))[0] != '\0';
+    bool good = check_written(shards->cli, reply) &&
+                kw_backup_read_record(shards->cli, "families", KW_FAMILIES_CHANGE, &change) &&
+                kw_backup_broadcast(shards, "INFO keyway");
+    if (change.len > 0) kw_report_error("The key families are being changed.");
+    good = good && change.len == 0;
+    for (size_t i = 0; good && i < shards->count; i++) {
+        const char *info = kw_cli_reply_text(shards->at[i].reply);
+        long long serial = kw_cli_info_number(info, field);
+        if (strstr(info, field) != NULL && (has_any || serial != 0) && serial != version)
+            good = kw_backup_postpone(shards, "the primaries are receiving the key families");
+    }
+    kw_str_deinit(&change);
+    return good;
+}
+
+static bool load_families(struct restore *restore) {
+    char why[160];
+    struct kw_str lines = {0};
+    bool good = kw_backup_retry(&restore->shards, have_families, NULL) &&
+                kw_backup_read_record(restore->shards.cli, "families", KW_FAMILIES_ROW, &lines);
+    restore->families = good ? kw_families_new(lines.data, why, sizeof(why)) : NULL;
+    if (restore->families != NULL) kw_namespace_set_families(restore->families);
+    kw_str_deinit(&lines);
+    return good;
 }
 
 /* Sets a Redis setting on every reachable node. Returns false after printing why a node rejected it. */
@@ -185,8 +193,8 @@ static bool flush_shards(struct kw_backup_shards *shards, void *ctx KW_UNUSED) {
 }
 
 /*
- * The lease epoch must never fall, and the users marker must not disappear while the default user has rules
- * (lua/library/library.h). The other libraries belong to the data.
+ * The metadata leader maintains the key families, and the users marker must not disappear while the default user has
+ * rules (lua/library/library.h). The other libraries belong to the data.
  */
 static bool delete_libraries(struct kw_backup_shards *shards) {
     char error[200];
@@ -194,7 +202,7 @@ static bool delete_libraries(struct kw_backup_shards *shards) {
     for (const struct kw_backup_shard *shard = shards->at; shard < shards->at + shards->count; shard++) {
         KW_CLI_FOREACH (library, shard->reply) {
             const char *name = kw_cli_map_text(library, "library_name");
-            if (strcmp(name, KW_EPOCH_LIBRARY) == 0 || strcmp(name, KW_USERS_LIBRARY) == 0 ||
+            if (strcmp(name, KW_FAMILIES_LIBRARY) == 0 || strcmp(name, KW_USERS_LIBRARY) == 0 ||
                 kw_cli_link_succeeds(shard->node.link, error, sizeof(error), "FUNCTION DELETE %s", name))
                 continue;
             kw_report_error("Cannot delete the function library '%s' on node %s: %s", name, shard->node.name, error);
@@ -234,7 +242,7 @@ static bool prepare_shards(struct restore *restore) {
 /* Every primary needs every library, including one that only some shards of the backup had. */
 static bool load_library(struct restore *restore, const struct kw_str *code) {
     struct kw_arg first_line = {code->data, strcspn(code->data, "\r\n")};
-    if (kw_arg_equals(first_line, "#!lua name=" KW_EPOCH_LIBRARY)) return true; /* concerns the source's proxies */
+    if (kw_arg_equals(first_line, "#!lua name=" KW_FAMILIES_LIBRARY)) return true; /* they come from the metadata */
     for (size_t i = 0; i < restore->shards.count; i++) {
         struct kw_sender *sender = &restore->destinations[i].sender;
         kw_resp_command(&sender->out, "FUNCTION LOAD REPLACE %.*s", KW_ARG(*code));
@@ -248,6 +256,10 @@ static bool load_entry(void *ctx, struct kw_rdb *rdb) {
     struct restore *restore = ctx;
     const struct kw_rdb_entry *entry = &rdb->entry;
     if (entry->type == NULL) return load_library(restore, &entry->name);
+    if (kw_namespace_is_outdated((struct kw_arg){entry->name.data, entry->name.len})) {
+        restore->unreachable_keys++; /* the node would reject it */
+        return true;
+    }
     struct destination *to = &restore->destinations[restore->owners[kw_slot_of_key(entry->name.data, entry->name.len)]];
     /* The node's clock decides whether a key has expired. This one is only for the summary. */
     bool expired = entry->expires_ms > 0 && (uint64_t)entry->expires_ms <= kw_clock_wall_us() / 1000;
@@ -307,7 +319,7 @@ static bool replace_everything(struct restore *restore) {
         if (unchanged) (void)mark_finished(cli);
         return false;
     }
-    bool good = await_proxies(restore) && prepare_shards(restore) &&
+    bool good = load_families(restore) && prepare_shards(restore) &&
                 kw_archive_read(archive, "Restoring", load_entry, restore) && finish_loading(restore) &&
                 check_loaded(restore) && apply_redis_settings(cli, archive) && mark_finished(cli);
     if (!good)
@@ -330,6 +342,9 @@ static void print_result(const struct restore *restore) {
         if (restore->expired_keys > 0) (void)printf(" Another %llu had expired.", restore->expired_keys);
         (void)printf("\n");
     }
+    if (restore->unreachable_keys > 0)
+        kw_report_progress("Skipped %llu key%s that the key families make inaccessible.", restore->unreachable_keys,
+                           KW_CLI_PLURAL(restore->unreachable_keys));
 }
 
 static int run(struct kw_cli_context *cli) {
@@ -350,7 +365,8 @@ static int run(struct kw_cli_context *cli) {
     kw_backup_shards_close(&restore.shards);
     kw_archive_close(&restore.archive);
     kw_str_deinit(&restore.unfinished);
-    kw_str_deinit(&restore.families);
+    kw_namespace_set_families(&kw_families_none);
+    kw_families_free(restore.families);
     kw_str_deinit(&description);
     return good ? KW_EXIT_OK : KW_EXIT_FAILED;
 }

@@ -7,8 +7,6 @@
 #include <string.h>
 
 #include "base/clock.h"
-#include "base/hash.h"
-#include "cli/families/barrier.h"
 #include "cli/families/naming.h"
 #include "cli/import/external.h"
 #include "cli/import/import.h"
@@ -21,7 +19,7 @@
 #include "cluster/keyspace/family_change.h"
 #include "lua/library/library.h"
 
-enum { TIMEOUT_MS = 30000, NAME_SIZE = 512, LOCKS_POLL_MS = 2 };
+enum { TIMEOUT_MS = 30000, NAME_SIZE = 512, LOCKS_POLL_MS = 2, RESERVE_MS = 1000 };
 
 static bool switches;
 static struct kw_external_options target;
@@ -55,21 +53,25 @@ static bool to_source(struct kw_import_job *job, unsigned *database, struct kw_a
     return true;
 }
 
-/* Keys that were copied under other families have the wrong names. Only the metadata service changes them online. */
+/* Keys that were copied under other families have the wrong names. They do not change while an export is connected. */
 static void check_families(struct kw_import_job *job) {
     const struct export *export = job->options->ctx;
     struct kw_cli_meta_link *meta = export->cli->pool.meta;
     char why[160];
     if (meta == NULL) return;
     redisReply *lines = kw_cli_meta_call(meta, KW_CLI_META_LEADER, "GET", "families", KW_FAMILIES_ROW, NULL);
+    redisReply *change = kw_cli_meta_call(meta, KW_CLI_META_LEADER, "GET", "families", KW_FAMILIES_CHANGE, NULL);
     struct kw_families *now = kw_families_new(kw_cli_reply_text(lines), why, sizeof(why));
-    if (lines == NULL)
+    if (lines == NULL || change == NULL)
         kw_import_fail(job, "Cannot check the key families (%s). Run the same command again to resume.", meta->error);
-    else if (now == NULL || !kw_families_equal(now, export->naming.families))
+    else if (kw_cli_reply_text(change)[0] != '\0')
+        kw_import_fail(job, "The keys of a family are moving. Run the same command again when that has finished.");
+    else if (now == NULL || !kw_families_same_mapping(now, export->naming.families))
         kw_import_fail(job, "The key families have changed during the export, so the copy may have wrong key names. "
                             "Empty the target, and run the command again.");
     kw_families_free(now);
     freeReplyObject(lines);
+    freeReplyObject(change);
 }
 
 /* ---- Functions */
@@ -107,23 +109,19 @@ static void finish_copy(struct kw_import_job *job) {
     copy_functions(job);
 }
 
-/*
- * Pausing the nodes can catch a cross-slot transaction halfway. Under load that happens every time, so the second
- * attempt first has the proxies stop starting new ones. The nodes still decide whether it is safe to cut over.
- */
+/* Keeps new cross-slot transactions from starting for `ms`, as a backup does (cli/backup/pause.c). */
+static void reserve_nodes(const struct kw_import_job *job, unsigned ms) {
+    for (unsigned i = 0; i < job->count; i++)
+        freeReplyObject(kw_cli_link_command(job->sources[i].source, "KW.RESERVE NODE 2 %u", ms));
+}
+
+/* Pausing the nodes can catch a cross-slot transaction halfway. Under load that happens every time. */
 static bool cut_over(struct kw_import_job *job) {
-    const struct export *export = job->options->ctx;
-    struct kw_cli_barrier barrier = {
-        .meta = export->cli->pool.meta, .ignores_expired = true, .lines = kw_families_text(export->naming.families)};
-    if (kw_import_switch(job, finish_copy)) return true;
-    if (!job->found_locks || barrier.meta == NULL || kw_import_failed(job)) return false;
-    bool watching = kw_cli_barrier_watch(&barrier);
-    uint64_t begun_ms = kw_clock_ms(), deadline_ms = begun_ms + KW_IMPORT_SWITCH_MS;
-    bool held = watching && kw_cli_barrier_hold(&barrier, deadline_ms);
-    if (!held) kw_report_progress("The proxies did not pause their clients, because %s.", barrier.error);
-    while (held && kw_import_has_locks(job, 0) && kw_clock_ms() < deadline_ms) kw_process_pause_ms(LOCKS_POLL_MS);
-    bool switched = held && kw_import_switch(job, finish_copy);
-    kw_cli_barrier_release(&barrier);
+    uint64_t begun_ms = kw_clock_ms();
+    reserve_nodes(job, RESERVE_MS);
+    while (kw_import_has_locks(job) && kw_clock_ms() - begun_ms < RESERVE_MS / 2) kw_process_pause_ms(LOCKS_POLL_MS);
+    bool switched = kw_import_switch(job, finish_copy);
+    reserve_nodes(job, 0);
     job->paused_ms = kw_clock_ms() - begun_ms;
     return switched;
 }
@@ -176,7 +174,7 @@ static int run_export(struct kw_cli_context *cli) {
         kw_cli_node_pool_open(&cli->pool, &cli->meta_options, &cli->login, NULL, false, cli->command)) {
         (void)snprintf(state, sizeof(state), "keyway-export-%s", options.target);
         (void)snprintf(scope, sizeof(scope), "export-%u-%u-%08x", export.naming.databases, export.naming.spread,
-                       (unsigned)kw_fnv1a_text(KW_FNV1A_INIT, kw_families_text(export.naming.families)));
+                       (unsigned)kw_families_hash(export.naming.families));
         if (options.state == NULL) options.state = state;
         options.scope = scope;
         options.source_login = cli->login;

@@ -6,7 +6,6 @@
 
 #include "base/base.h"
 #include "base/str.h"
-#include "cli/import/import.h"
 #include "cli/lib/args.h"
 #include "cli/lib/command.h"
 #include "cli/lib/link.h"
@@ -14,19 +13,11 @@
 #include "cli/lib/report.h"
 #include "cli/lib/table.h"
 
-enum { ARGS_MAX = 24, CHANGE_TIMEOUT_S = 3600, ON_CHANGE = 1, ON_CANCEL = 2 };
-
-static bool migrates;
-static unsigned share = KW_IMPORT_DEFAULT_SHARE;
+enum { ARGS_MAX = 24, CHANGE_TIMEOUT_S = 3600, ON_CHANGE = 1 };
 
 static const struct kw_cli_option options[] = {
-    {"force", NULL, "Apply the change even if it makes existing keys inaccessible", .flag = &kw_cli.force,
-     .actions = ON_CHANGE},
-    {"migrate", NULL, "Rename existing keys while clients keep running", .flag = &migrates, .actions = ON_CHANGE},
-    {"share", "PERCENT", "Use at most this percentage of each primary's time to migrate keys (default: 30)",
-     .number = &share, .min = 1, .max = 100, .actions = ON_CHANGE | ON_CANCEL},
-    {"username", "USER", "Log in to the Redis nodes as this ACL user to migrate keys (default: the default user)",
-     .string = &kw_cli.login.user, .actions = ON_CHANGE | ON_CANCEL},
+    {"force", NULL, "Accept a long pause, and the loss of keys whose names conflict with the family",
+     .flag = &kw_cli.force, .actions = ON_CHANGE},
     {0},
 };
 
@@ -89,7 +80,7 @@ static int list(struct kw_cli_context *cli) {
     return code;
 }
 
-static int send_change(const struct kw_cli_context *cli, const char *subcommand) {
+static int change(const struct kw_cli_context *cli, const char *subcommand, const char *outcome) {
     const char *argv[ARGS_MAX + 4] = {"KEYWAY", "FAMILY", subcommand};
     int count = 3;
     for (unsigned i = 0; i < cli->arg_count; i++) argv[count++] = cli->args[i];
@@ -97,47 +88,40 @@ static int send_change(const struct kw_cli_context *cli, const char *subcommand)
     redisReply *reply = redisCommandArgv(cli->proxy, count, argv, NULL);
     bool ok = reply && reply->type == REDIS_REPLY_STATUS;
     int code = ok ? KW_EXIT_OK : fail(cli, reply);
+    if (ok && cli->arg_count) (void)printf("Family '%s' ", cli->args[0]);
+    if (ok) (void)printf("%s.\n", outcome);
     freeReplyObject(reply);
     return code;
 }
 
-static int change(struct kw_cli_context *cli, const char *subcommand, const char *outcome) {
-    bool migrated = false;
-    int code = migrates ? kw_cli_families_migrate(cli, share, &migrated) : KW_EXIT_OK;
-    if (code == KW_EXIT_OK && !migrated) code = send_change(cli, subcommand);
-    if (code == KW_EXIT_OK) (void)printf("Family '%s' is now %s all proxies.\n", cli->args[0], outcome);
-    return code;
-}
-
 static int set(struct kw_cli_context *cli) {
-    return change(cli, "SET", "active on");
+    return change(cli, "SET", "is now active on all proxies");
 }
 
 static int del(struct kw_cli_context *cli) {
-    return change(cli, "DEL", "removed from");
+    return change(cli, "DEL", "is now removed from all proxies");
+}
+
+static int release(struct kw_cli_context *cli) {
+    return change(cli, "RELEASE", "no longer reserves any key names");
 }
 
 static int cancel(struct kw_cli_context *cli) {
-    return kw_cli_families_cancel(cli, share);
+    return change(cli, "CANCEL", "Canceled the change. Its keys are moving back");
 }
 
-static bool check_change(struct kw_cli_context *cli) {
-    if (migrates && cli->force)
-        kw_report_error("Pass either --migrate to keep existing keys, or --force to abandon them.");
-    return !migrates || !cli->force;
-}
-
-static bool check_del(struct kw_cli_context *cli) {
-    if (cli->arg_count != 1) kw_report_error("`families del` requires exactly one family name.");
-    return cli->arg_count == 1 && check_change(cli);
+static bool check_name(struct kw_cli_context *cli) {
+    if (cli->arg_count != 1) kw_report_error("This action requires exactly one family name.");
+    return cli->arg_count == 1;
 }
 
 static const struct kw_cli_command actions[] = {
     {"list", .run = list},
-    {"set", set, ON_CHANGE, .check = check_change, .timeout_s = CHANGE_TIMEOUT_S, .min_args = 2, .max_args = ARGS_MAX,
+    {"set", set, ON_CHANGE, .timeout_s = CHANGE_TIMEOUT_S, .min_args = 2, .max_args = ARGS_MAX,
      .missing_args = "`families set` requires a name and a pattern. See `keyway-cli families --help`."},
-    {"del", del, ON_CHANGE, .check = check_del, .timeout_s = CHANGE_TIMEOUT_S, .max_args = ARGS_MAX},
-    {"cancel", cancel, .bit = ON_CANCEL, .timeout_s = CHANGE_TIMEOUT_S},
+    {"del", del, ON_CHANGE, .check = check_name, .timeout_s = CHANGE_TIMEOUT_S, .max_args = ARGS_MAX},
+    {"release", release, .check = check_name, .timeout_s = CHANGE_TIMEOUT_S, .max_args = ARGS_MAX},
+    {"cancel", .run = cancel},
     {"check", kw_cli_families_check, .options = kw_cli_families_check_options, .needs = KW_CLI_NODE_POOL,
      KW_CLI_NODE_POOL_ARGS},
     {0},

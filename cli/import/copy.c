@@ -39,10 +39,7 @@ redisReply *kw_import_source_reply(struct kw_import *import, const struct kw_imp
 }
 
 redisReply *kw_import_target_reply(struct kw_import *import, const struct kw_import_key *key) {
-    struct kw_import_job *job = import->job;
-    const char *address = job->options->target;
-    if (address == NULL) address = kw_import_owner(job, (struct kw_arg){key->copy, key->copy_len})->address;
-    return next_reply(job, key->to, address);
+    return next_reply(import->job, key->to, import->job->options->target);
 }
 
 static bool has_code(const char *error, const char *code) {
@@ -53,14 +50,6 @@ static bool is_redirect(const char *error) {
     return has_code(error, "MOVED ") || has_code(error, "ASK ");
 }
 
-/* A job that runs in place routes its copies by the slot map that it began with. */
-static void fail_slots_moved(struct kw_import_job *job, const char *redirect) {
-    kw_import_fail(job,
-                   "The %s stopped because the cluster has failed over or is migrating slots (%s). Run the same "
-                   "command again to resume.",
-                   job->options->noun, redirect);
-}
-
 /*
  * Hands a key to the source that a redirect names. While its slot is migrating, the two sources pass the key back and
  * forth. Fails the job if that primary is not one of the sources. Running the command again adds it.
@@ -68,13 +57,16 @@ static void fail_slots_moved(struct kw_import_job *job, const char *redirect) {
 static void follow_redirect(struct kw_import *import, const struct kw_import_key *key, const char *redirect) {
     struct kw_import_job *job = import->job;
     const char *address = strrchr(redirect, ' ') + 1;
-    for (unsigned i = 0; i < job->count && job->options->target != NULL; i++) {
+    for (unsigned i = 0; i < job->count; i++) {
         if (strcmp(job->sources[i].address, address) != 0) continue;
         kw_import_hand_over(&job->sources[i], key);
         return;
     }
     kw_import_requeue(import, key);
-    fail_slots_moved(job, redirect);
+    kw_import_fail(job,
+                   "The %s stopped because the cluster has failed over or is migrating slots (%s). Run the same "
+                   "command again to resume.",
+                   job->options->noun, redirect);
 }
 
 /* Returns true if a cross-slot transaction on the source holds the key. It can be read again within moments. */
@@ -102,11 +94,10 @@ void kw_import_record_result(struct kw_import *import, const struct kw_import_ke
         kw_import_set_remove(&import->rejected, key);
     } else if (error == NULL || is_transient(error) || has_code(error, "NOGROUP")) {
         kw_import_requeue(import, key);
-        if (error != NULL && is_redirect(error) && job->options->target == NULL) fail_slots_moved(job, error);
     } else if (has_code(error, "OOM") || has_code(error, "NO") || has_code(error, "READONLY")) {
         kw_import_requeue(import, key);
         kw_import_fail(job, "The %s stopped because %s is rejecting writes: %s", job->options->noun,
-                       job->options->target != NULL ? job->options->target : "a shard", error);
+                       job->options->target, error);
     } else if (!kw_import_set_has(&import->rejected, key)) {
         kw_import_set_add(&import->rejected, key);
         import->rejected.last->reason = kw_strdup(error);

@@ -19,7 +19,6 @@
 #include "cluster/catalog/command.h"
 
 enum { TIMEOUT_MS = 5000, BACKLOG_WAIT_MS = 5000, POLL_MS = 20, ACK_MS = 1000, ARGS_INLINE = 64, READ_MS = 100 };
-enum { KEEP_UP_MS = 1000 };
 
 /* ---- Stream position */
 
@@ -112,17 +111,6 @@ static void record_change(struct kw_import *import, int database, struct kw_arg 
     }
 }
 
-/* In place, the stream also shows copies being deleted. The job may not have done that: the server may have evicted
- * them. */
-static void record_deleted_copies(struct kw_import *import, const struct kw_arg *argv, size_t argc) {
-    for (size_t i = 1; i < argc; i++) {
-        struct kw_import *owner;
-        struct kw_import_key *key = kw_import_key_of_copy(import->job, 0, argv[i], &owner);
-        if (key != NULL) kw_import_set_add(&owner->suspects, key);
-        kw_free(key);
-    }
-}
-
 static void query_keys(struct kw_import *import, int database, const struct kw_arg *argv, size_t argc) {
     const char **getkeys = (const char **)kw_calloc(argc + 2, sizeof(*getkeys));
     size_t *lens = kw_calloc(argc + 2, sizeof(*lens));
@@ -173,8 +161,6 @@ static void record_changes(struct kw_import *import, const struct kw_arg *argv, 
         record_keys(import, options->all_databases ? KW_IMPORT_UNKNOWN : database, argv, argc);
     } else if (ours) {
         record_keys(import, database, argv, argc);
-        if (options->target == NULL && (kw_arg_is(&argv[0], "del") || kw_arg_is(&argv[0], "unlink")))
-            record_deleted_copies(import, argv, argc);
     }
 }
 
@@ -252,7 +238,5 @@ void kw_import_feed_keep_up(struct kw_import_job *job) {
         uint64_t deadline_ms = kw_clock_ms() + TIMEOUT_MS;
         while (import->feed != NULL && import->offset < end && kw_clock_ms() < deadline_ms)
             kw_import_feed_read(import, POLL_MS);
-        if (import->target != NULL && import->replicas > 0)
-            freeReplyObject(kw_cli_link_command(import->target, "WAIT %u %d", import->replicas, KEEP_UP_MS));
     }
 }

@@ -30,8 +30,7 @@ static void learn_commands(struct kw_import *import) {
 
 bool kw_import_open(struct kw_import *import) {
     const struct kw_import_options *options = import->job->options;
-    const struct kw_cli_login *login = &options->source_login;
-    char run_id[KW_IMPORT_REPLID + 1] = "", error[256];
+    char run_id[KW_IMPORT_REPLID + 1] = "";
     import->source = kw_import_source_link(import, options->database);
     if (import->source == NULL) return false;
     redisReply *info = kw_cli_link_command(import->source, "INFO server");
@@ -41,14 +40,11 @@ bool kw_import_open(struct kw_import *import) {
     if (strcmp(run_id, import->run_id) != 0) import->job->needs_rescan = true;
     memcpy(import->run_id, run_id, sizeof(run_id));
     learn_commands(import);
-    if (options->target != NULL) return true;
-    import->target = kw_cli_link_open_address(login->peer, import->address, login, TIMEOUT_MS, error, sizeof(error));
-    return import->target != NULL || kw_import_fail(import->job, "Cannot connect to %s: %s", import->address, error);
+    return true;
 }
 
 void kw_import_close(struct kw_import *import) {
     for (unsigned i = 0; i < KW_DATABASES_MAX; i++) redisFree(import->links[i]);
-    redisFree(import->target);
     redisFree(import->feed);
     kw_import_set_clear(&import->changed);
     kw_import_set_clear(&import->round);
@@ -90,7 +86,6 @@ void kw_import_restart(struct kw_import *import) {
 static unsigned databases_to_scan(const struct kw_import *import) {
     const struct kw_import_job *job = import->job;
     if (import->phase != KW_IMPORT_SWEEP) return job->options->all_databases ? job->claimed : 1;
-    if (job->options->target == NULL) return 1;
     return import == job->sources ? job->claimed : 0;
 }
 
@@ -133,14 +128,14 @@ static void process_page(struct kw_import *import, redisReply *const *names, siz
 /* Scans one page. The cursor advances only if the entire page succeeds. */
 static void scan_page(struct kw_import *import) {
     struct kw_import_job *job = import->job;
-    bool sweeps = import->phase == KW_IMPORT_SWEEP, remote = sweeps && job->options->target != NULL;
+    bool sweeps = import->phase == KW_IMPORT_SWEEP;
     redisContext *link =
-        remote ? kw_import_target_link(job, import->scanned) : kw_import_source_link(import, scanned_database(import));
+        sweeps ? kw_import_target_link(job, import->scanned) : kw_import_source_link(import, scanned_database(import));
     redisReply *reply = kw_cli_link_command(link, "SCAN %s COUNT %d", import->cursor, KW_IMPORT_PAGE);
     const redisReply *names = kw_cli_list_at(reply, 1);
     if (names == NULL)
         kw_import_fail(job, "Cannot scan the keys on %s (%s). Run the same command again to resume.",
-                       remote ? job->options->target : import->address, kw_cli_reply_error(reply, "no response"));
+                       sweeps ? job->options->target : import->address, kw_cli_reply_error(reply, "no response"));
     for (size_t at = 0; names != NULL && at < names->elements && !kw_import_failed(job); at += KW_IMPORT_PAGE)
         process_page(import, names->element + at, names->elements - at);
     if (!kw_import_failed(job)) {

@@ -1,7 +1,6 @@
 /*
  * Copies the keys of running Redis servers by value, and follows their replication streams to learn which ones change.
- * `keyway-cli import`, `export` and `families set --migrate` each run one job. They differ in where a key's copy goes,
- * and in how they cut over.
+ * `keyway-cli import` and `export` each run one job. They differ in where a key's copy goes, and in how they cut over.
  *
  * After an interruption, a stream resumes at the same offset. Its commands are not replayed. Instead, each changed key
  * is copied again with DUMP and RESTORE, including its TTL, so copying is idempotent and safe after any crash. Both
@@ -67,8 +66,7 @@ typedef bool kw_import_map_fn(struct kw_import_job *job, unsigned *database, str
 struct kw_import_options {
     const char *noun; /* for messages, such as "import" */
     struct kw_cli_login source_login, target_login;
-    /* "host:port". If it is NULL, the job runs in place: each copy goes to the source that owns its slot. */
-    const char *target;
+    const char *target;         /* "host:port" */
     const char *not_empty_hint; /* how to proceed if a database of the target has keys */
 
     /* With `all_databases`, the mapping must keep the database. Otherwise, only `database` of the source is read. */
@@ -92,10 +90,8 @@ struct kw_import_options {
 struct kw_import {
     struct kw_import_job *job; /* borrowed */
     char address[KW_TOPO_ADDR_SIZE];
-    unsigned replicas;                     /* in a cluster: those that had not failed when the job began */
     redisContext *links[KW_DATABASES_MAX]; /* owned; by database, or only the first without `all_databases` */
     redisContext *source;                  /* links[0], for commands on the entire server */
-    redisContext *target;                  /* owned; writes the copies to this server if the job runs in place */
     redisContext *feed;                    /* owned; the replication stream, or NULL while disconnected */
     bool expires_at;                       /* the source supports PEXPIRETIME (Redis 7) */
     bool has_field_ttls;                   /* the source supports HPEXPIRETIME */
@@ -174,7 +170,7 @@ static inline bool kw_import_failed(const struct kw_import_job *job) {
 
 /* These return a borrowed connection, or NULL after failing the job. */
 redisContext *kw_import_source_link(struct kw_import *import, unsigned database);
-/* Claims the database on first use, which requires it to be empty. Not for a job that runs in place. */
+/* Claims the database on first use, which requires it to be empty. */
 redisContext *kw_import_target_link(struct kw_import_job *job, unsigned database);
 
 /* Returns the source that owned the key's slot when the job began. */
@@ -234,7 +230,7 @@ bool kw_import_feed_open(struct kw_import *import);
 void kw_import_feed_read(struct kw_import *import, unsigned wait_ms);
 /*
  * Reads every stream to its current end, because a server drops a replica that falls behind. Call it after copying
- * megabytes. In place, the streams carry the copies too, so this also waits briefly for the real replicas.
+ * megabytes.
  */
 void kw_import_feed_keep_up(struct kw_import_job *job);
 

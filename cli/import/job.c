@@ -275,9 +275,7 @@ static void add_primaries(struct kw_import_job *job, const struct kw_topology *t
         for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
             if (topology->owner[slot] == (int)node) job->owners[slot] = (uint16_t)job->count;
         }
-        struct kw_import *import = add_source(job, topology->nodes[node].addr);
-        for (unsigned nth = 0; nth < topology->nodes[node].replica_count; nth++)
-            import->replicas += !topology->nodes[kw_topology_replica(topology, node, nth)].failed;
+        (void)add_source(job, topology->nodes[node].addr);
     }
     if (topology->owned_slots < KW_SLOT_COUNT)
         kw_import_fail(job,

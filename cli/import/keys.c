@@ -144,7 +144,7 @@ struct kw_import_key *kw_import_key_new(struct kw_import *import, unsigned datab
         .database = database, .name = name.data, .len = name.len, .copy = copy.data, .copy_len = copy.len};
     key.from = kw_import_source_link(import, database);
     if (key.from == NULL) return NULL;
-    key.to = job->options->target != NULL ? kw_import_target_link(job, into) : kw_import_owner(job, copy)->target;
+    key.to = kw_import_target_link(job, into);
     return key.to != NULL ? key_alloc(&key) : NULL;
 }
 

@@ -28,11 +28,10 @@ enum { READ_ONLY = 1000000, DEFAULT_LAG_S = 10 };
 
 /* ---- Checks */
 
-bool kw_import_has_locks(struct kw_import_job *job, uint64_t min_age_ms) {
+bool kw_import_has_locks(struct kw_import_job *job) {
     bool found = false;
     for (unsigned i = 0; i < job->count && job->owners != NULL && !found; i++) {
-        redisReply *slots =
-            kw_cli_link_command(job->sources[i].source, "KW.SLOTS %llu", (unsigned long long)min_age_ms);
+        redisReply *slots = kw_cli_link_command(job->sources[i].source, "KW.SLOTS 0");
         const char *error = kw_cli_reply_error(slots, slots == NULL ? "no response" : NULL);
         if (error != NULL && strstr(error, "unknown command") == NULL && !kw_import_failed(job) &&
             job->options->source_login.role == NULL)
@@ -43,16 +42,14 @@ bool kw_import_has_locks(struct kw_import_job *job, uint64_t min_age_ms) {
     return found;
 }
 
-/* Marks the slots that the source at `index` serves. Returns false if it does not respond, or serves the wrong ones. */
+/* Marks the slots that the source at `index` serves. Returns false if it does not respond, or is migrating some. */
 static bool mark_slots(const struct kw_import_job *job, unsigned index, bool served[KW_SLOT_COUNT]) {
     struct kw_topo_view *view = NULL;
     redisReply *reply = kw_cli_link_command(job->sources[index].source, "CLUSTER NODES");
     const char *text = kw_cli_reply_text(reply);
     bool good = kw_topo_view_parse(&view, text, strlen(text), "127.0.0.1") == 0;
     for (unsigned slot = 0; good && slot < KW_SLOT_COUNT; slot++) {
-        if (!kw_topo_view_self_serves(view, slot)) continue;
-        served[slot] = true;
-        good = job->options->target != NULL || job->owners[slot] == index;
+        served[slot] |= kw_topo_view_self_serves(view, slot);
     }
     /* "[slot->-node]" shows that keys are leaving, possibly for a node that is not a source. */
     good = good && strstr(text, "->-") == NULL;
@@ -92,7 +89,8 @@ static bool catch_up_step(struct kw_import *import, unsigned *mismatches) {
     return false;
 }
 
-bool kw_import_catch_up(struct kw_import_job *job, uint64_t deadline_ms) {
+/* Copies every change up to the sources' current offsets, and rechecks the suspect keys. Writes must have stopped. */
+static bool catch_up(struct kw_import_job *job, uint64_t deadline_ms) {
     unsigned mismatches = 0;
     bool done = false, primary;
     if (!kw_import_check_slots(job)) return false;
@@ -183,8 +181,8 @@ static bool pause_writes(struct kw_import *import) {
 
 /* A transaction that holds locks may have written only some of its keys. */
 static bool settle(struct kw_import_job *job, uint64_t deadline_ms) {
-    job->found_locks = kw_import_has_locks(job, 0);
-    return !job->found_locks && kw_import_catch_up(job, deadline_ms);
+    job->found_locks = kw_import_has_locks(job);
+    return !job->found_locks && catch_up(job, deadline_ms);
 }
 
 /* Settles twice, because a large value can outlast the pause and let writes in before they are rejected. */

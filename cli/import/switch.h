@@ -18,16 +18,10 @@ bool kw_import_switch(struct kw_import_job *job, void (*check)(struct kw_import_
 /* Prints that the sources are read-only, and how to undo that. */
 void kw_import_switch_report(const struct kw_import_job *job);
 
-/*
- * Copies every change up to the sources' current offsets, and rechecks the suspect keys. The caller must have stopped
- * the writes to the job's keys. Returns false if that is not done by `deadline_ms` (kw_clock_ms).
- */
-bool kw_import_catch_up(struct kw_import_job *job, uint64_t deadline_ms);
+/* Returns true if a cross-slot transaction has locks on a source. */
+bool kw_import_has_locks(struct kw_import_job *job);
 
-/* Returns true if a cross-slot transaction has had locks on a source for at least `min_age_ms`. */
-bool kw_import_has_locks(struct kw_import_job *job, uint64_t min_age_ms);
-
-/* Fails the job unless its sources still own all slots. In place, each must own the slots that it began with. */
+/* Fails the job unless its sources still own all slots. */
 bool kw_import_check_slots(struct kw_import_job *job);
 
 #endif

@@ -6,8 +6,8 @@
  * text, or a * that matches up to the character after the braces. The first matching family wins. The mapping is
  * injective: a name that collides with another name's stored form is rejected.
  *
- * A family with `tag reserved` changes no names. It makes the stored names of its pattern unreachable, unless another
- * family stores keys under them. A migration (cli/families/migration.h) keeps its copies there.
+ * A deleted family stays in the list with `tag reserved`. It changes no names, and makes the stored names of its
+ * pattern unreachable, so that the nodes can reject a proxy that still uses them. It has no index.
  *
  * Immutable after creation, and thread-safe.
  */
@@ -21,10 +21,9 @@
 #include "base/str.h"
 
 /* Records of the metadata service's `families` table. One record has all families, because their order matters. */
-#define KW_FAMILIES_ROW       "of-all-proxies"
-#define KW_FAMILIES_CHANGE    "change"    /* exists while the families are being changed */
-#define KW_FAMILIES_EXPIRED   "expired"   /* exists after a proxy expired, until the next change revokes its lease */
-#define KW_FAMILIES_MIGRATION "migration" /* exists while keys are being renamed (cli/families/migration.h) */
+#define KW_FAMILIES_ROW    "of-all-proxies"
+#define KW_FAMILIES_CHANGE "change"      /* exists while keys are being moved (raft/migration/family_move.h) */
+#define KW_FAMILIES_EVENT  "last-change" /* describes it for the event history */
 
 struct kw_families;
 
@@ -48,15 +47,20 @@ struct kw_family_rules {
 };
 
 /*
- * Parses a configuration with one family per line: `NAME PATTERN [tag add|required|warn] [OPTION NUMBER ...]`. A
+ * Parses a configuration with one family per line: `NAME PATTERN [tag add|required|warn] [OPTION VALUE ...]`. A
  * pattern without braces only applies options and changes no names. The caller owns the result. Returns NULL and fills
  * `why` if a line is invalid.
  */
 struct kw_families *kw_families_new(const char *lines, char *why, size_t why_size);
 void kw_families_free(struct kw_families *families);
 size_t kw_families_count(const struct kw_families *families);
+/* Returns true if there is no family, and no deleted one either. */
+bool kw_families_are_empty(const struct kw_families *families);
 /* Returns the configuration in canonical form (borrowed), so equal lists have equal text. */
 const char *kw_families_text(const struct kw_families *families);
+
+/* Returns a hash of what the nodes see of the families, which is the same in all processes, and 0 for no families. */
+uint64_t kw_families_hash(const struct kw_families *families);
 
 /* The empty list. */
 extern const struct kw_families kw_families_none;
@@ -67,7 +71,9 @@ enum kw_family_match kw_families_classify(const struct kw_families *families, co
 /* Like kw_families_classify(), and sets `*family` to the index of the matching family, or -1. */
 enum kw_family_match kw_families_find(const struct kw_families *families, const char *name, size_t len, int *family);
 
-/* Return the name and rules of the family at this index. */
+/* Return the fields of the family at this index. The reason is NULL unless Keyway has learned the family. */
+const char *kw_families_pattern(const struct kw_families *families, size_t family);
+const char *kw_families_reason(const struct kw_families *families, size_t family);
 const char *kw_families_name(const struct kw_families *families, size_t family);
 const struct kw_family_rules *kw_families_rules(const struct kw_families *families, size_t family);
 /* Returns the strictest stream length, script time and replica count of any family, each 0 if unset. */
@@ -85,8 +91,14 @@ size_t kw_families_store(const struct kw_families *families, const char *name, s
  */
 struct kw_arg kw_families_restore(const struct kw_families *families, const char *stored, size_t len, char *buf);
 
-/* Returns how many leading bytes of `prefix` are unchanged in the stored form of every name that starts with it. */
-size_t kw_families_common_prefix(const struct kw_families *families, const char *prefix, size_t len);
+/* Like kw_families_restore(), but for an unreachable key, returns the name that it had under earlier families. */
+struct kw_arg kw_families_restore_any(const struct kw_families *families, const char *stored, size_t len, char *buf);
+
+/* Returns true if a family with this pattern has been deleted, and its stored names are still reserved. */
+bool kw_families_was_deleted(const struct kw_families *families, const char *pattern);
+
+/* Adds the other prefixes that the stored form of a name with this prefix can have. */
+void kw_families_add_prefixes(const struct kw_families *families, struct kw_arg prefix, struct kw_args *out);
 
 /*
  * Appends a glob pattern that matches at least the stored names of all keys that `pattern` matches. Returns false and
@@ -103,8 +115,15 @@ bool kw_families_affect_scripts(const struct kw_families *families);
 /* Returns the families as a one-line Lua table (borrowed), for lua/scripts/keyspace/families.lua. */
 const char *kw_families_lua(const struct kw_families *families);
 
-/* Returns the families as the module takes them (module/names.h), borrowed. Its data is NULL if their prefixes overlap.
+/* Returns all patterns as base/key_patterns.h encodes them, borrowed. */
+struct kw_arg kw_families_encoded(const struct kw_families *families);
+
+/*
+ * Returns the rule for the calls of a script (module/names.h), borrowed. Its data is NULL if there are many families or
+ * their prefixes overlap, unless the nodes store them.
  */
 struct kw_arg kw_families_rule(const struct kw_families *families);
+/* Declares that the nodes store these families. Call it before sharing them. */
+void kw_families_use_nodes(struct kw_families *families);
 
 #endif

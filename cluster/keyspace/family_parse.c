@@ -1,5 +1,6 @@
 /* Parses family configuration lines, including presets, and formats them in canonical form. */
 #include <ctype.h>
+#include <limits.h>
 #include <stddef.h>
 #include <stdio.h>
 #include <string.h>
@@ -12,45 +13,37 @@
 
 const struct kw_families kw_families_none;
 
-static struct kw_pattern_part copy_part(const char *text, size_t len) {
-    return (struct kw_pattern_part){kw_strndup(text, len), len};
-}
-
 /* Parses a pattern without braces, which changes no names. */
-static const char *parse_plain(struct kw_family *family, const char *pattern) {
+static const char *parse_plain(struct kw_pattern *parts, const char *pattern) {
     size_t len = strlen(pattern);
-    family->open = len > 0 && pattern[len - 1] == '*';
-    len -= family->open;
+    bool is_open = len > 0 && pattern[len - 1] == '*';
+    len -= is_open;
     if (len == 0 || strpbrk(pattern, "{}") || memchr(pattern, '*', len))
         return "a pattern without braces must be literal text, optionally followed by one '*'";
-    family->pattern = kw_strdup(pattern);
-    family->before = copy_part(pattern, len);
-    family->tag = copy_part("", 0);
-    family->after = copy_part("", 0);
+    *parts = (struct kw_pattern){{pattern, len}, {"", 0}, {"", 0}, is_open ? KW_PATTERN_OPEN : 0};
     return NULL;
 }
 
 /* Splits the pattern into its parts. Returns an error message, or NULL on success. */
-static const char *parse_pattern(struct kw_family *family, const char *pattern) {
+static const char *parse_pattern(struct kw_pattern *parts, const char *pattern) {
     const char *open = strchr(pattern, '{'), *close = open ? strchr(open, '}') : NULL;
     if (!close) return "the pattern must mark the hash tag with braces, as in limiter:{*}:*";
     const char *after = close + 1;
     size_t tag_len = (size_t)(close - open) - 1, after_len = strlen(after);
-    family->wildcard = tag_len == 1 && open[1] == '*';
-    family->open = after_len > 0 && after[after_len - 1] == '*';
-    after_len -= family->open;
+    bool wildcard = tag_len == 1 && open[1] == '*';
+    bool is_open = after_len > 0 && after[after_len - 1] == '*';
+    after_len -= is_open;
     if (memchr(pattern, '*', (size_t)(open - pattern))) return "'*' is not allowed before the braces";
     if (tag_len == 0) return "the braces must not be empty";
-    if (!family->wildcard && (memchr(open, '*', tag_len + 1) || memchr(open + 1, '{', tag_len)))
+    if (!wildcard && (memchr(open, '*', tag_len + 1) || memchr(open + 1, '{', tag_len)))
         return "the braces must contain either a single '*' or text without '*' and '{'";
     if (memchr(after, '*', after_len)) return "after the braces, '*' is allowed only at the end";
     if (strpbrk(after, "{}")) return "the pattern has more than one pair of braces";
-    if (family->wildcard && family->open && after_len == 0)
-        return "a separator is required between '{*}' and the final '*'";
-    family->pattern = kw_strdup(pattern);
-    family->before = copy_part(pattern, (size_t)(open - pattern));
-    family->tag = copy_part(open + 1, family->wildcard ? 0 : tag_len);
-    family->after = copy_part(after, after_len);
+    if (wildcard && is_open && after_len == 0) return "a separator is required between '{*}' and the final '*'";
+    parts->before = (struct kw_arg){pattern, (size_t)(open - pattern)};
+    parts->tag = (struct kw_arg){open + 1, wildcard ? 0 : tag_len};
+    parts->after = (struct kw_arg){after, after_len};
+    parts->flags |= (is_open ? KW_PATTERN_OPEN : 0U) | (wildcard ? KW_PATTERN_WILDCARD : 0U);
     return NULL;
 }
 
@@ -72,7 +65,13 @@ void kw_family_append_arg(struct kw_str *out, const char *arg, size_t len) {
     kw_str_append(out, "\"", 1);
 }
 
-static const char *const tag_modes[] = {"add", "required", "warn", "reserved"};
+static const struct {
+    const char *name;
+    unsigned flag;
+} tag_modes[] = {{"add", KW_PATTERN_ADDS_TAG},
+                 {"required", KW_PATTERN_REQUIRES_TAG},
+                 {"reserved", KW_PATTERN_RESERVED},
+                 {"warn", 0}};
 
 /* Numeric options that can follow the pattern. */
 static const struct number {
@@ -96,16 +95,25 @@ void kw_family_append_line(struct kw_str *out, const struct kw_family *family) {
     kw_family_append_arg(out, family->name, strlen(family->name));
     kw_str_append(out, " ", 1);
     kw_family_append_arg(out, family->pattern, strlen(family->pattern));
-    if (family->requires_tag || family->warns) kw_str_printf(out, " tag %s", tag_modes[family->requires_tag ? 1 : 2]);
-    if (family->reserves) kw_str_printf(out, " tag %s", tag_modes[3]);
+    for (size_t i = 1; i < KW_ARRAY_LEN(tag_modes); i++) {
+        if (tag_modes[i].flag ? family->parts.flags & tag_modes[i].flag : family->warns)
+            kw_str_printf(out, " tag %s", tag_modes[i].name);
+    }
     for (size_t i = 0; i < KW_ARRAY_LEN(numbers); i++) {
         long long value = *number_at(&rules, &numbers[i]);
         if (value) kw_str_printf(out, " %s %lld", numbers[i].name, value);
     }
+    if (!family->reason) return;
+    kw_str_append_text(out, " reason ");
+    kw_family_append_arg(out, family->reason, strlen(family->reason));
+}
+
+bool kw_family_has_same_pattern(const struct kw_family *a, const struct kw_family *b) {
+    return strcmp(a->pattern, b->pattern) == 0;
 }
 
 static bool has_family(const struct kw_families *families, const char *name) {
-    for (size_t i = 0; i < families->count; i++) {
+    for (size_t i = 0; i < kw_families_count(families); i++) {
         if (strcmp(families->list[i].name, name) == 0) return true;
     }
     return false;
@@ -124,12 +132,10 @@ static const struct preset {
     {"stream", "stream", "%s:*", "stream-maxlen", "100000"},
 };
 
-static const char *parse_family(const struct kw_families *families, struct kw_family *family, const struct kw_arg *args,
-                                size_t count);
+static const char *parse_family(struct kw_family *family, const struct kw_arg *args, size_t count);
 
 /* Parses NAME preset PRESET [prefix TEXT] [OPTION ...]. Explicit options override the preset's. */
-static const char *parse_preset(const struct kw_families *families, struct kw_family *family, const struct kw_arg *args,
-                                size_t count) {
+static const char *parse_preset(struct kw_family *family, const struct kw_arg *args, size_t count) {
     enum { ARGS_MAX = 24 };
     struct kw_arg expanded[ARGS_MAX];
     char pattern[512];
@@ -152,7 +158,7 @@ static const char *parse_preset(const struct kw_families *families, struct kw_fa
         expanded[at++] = (struct kw_arg){preset->number, strlen(preset->number)};
     }
     for (size_t i = from; i < count; i++) expanded[at++] = args[i];
-    return parse_family(families, family, expanded, at);
+    return parse_family(family, expanded, at);
 }
 
 static const char *parse_number(struct kw_family *family, const struct kw_arg *name, const struct kw_arg *value) {
@@ -166,48 +172,63 @@ static const char *parse_number(struct kw_family *family, const struct kw_arg *n
     return "unknown option (expected tag, stream-maxlen, member-max, script-budget or durable)";
 }
 
-/* Parses the options, and sets `*tag` to the value of the tag option if there is one. */
-static const char *parse_options(struct kw_family *family, const struct kw_arg *args, size_t count,
-                                 const struct kw_arg **tag) {
-    const char *error = count % 2 ? "each option requires one value" : NULL;
-    for (size_t i = 0; i + 1 < count && !error; i += 2) {
-        if (kw_arg_is(&args[i], "tag"))
-            *tag = &args[i + 1];
-        else
-            error = parse_number(family, &args[i], &args[i + 1]);
+static const char *parse_tag(struct kw_family *family, const struct kw_arg *mode) {
+    for (size_t i = 0; i < KW_ARRAY_LEN(tag_modes); i++) {
+        if (!kw_arg_is(mode, tag_modes[i].name)) continue;
+        family->parts.flags = tag_modes[i].flag;
+        family->warns = !tag_modes[i].flag;
+        return NULL;
     }
-    return error;
+    return "'tag' must be add, required or warn";
 }
 
-static const char *parse_family(const struct kw_families *families, struct kw_family *family, const struct kw_arg *args,
-                                size_t count) {
-    const struct kw_arg *tag = NULL;
+/* Allocates the family's pattern and reason, even if it fails. */
+static const char *parse_family(struct kw_family *family, const struct kw_arg *args, size_t count) {
     if (count < 2) return "expected NAME PATTERN [OPTION VALUE ...]";
-    if (has_family(families, args[0].data)) return "duplicate family name";
-    if (count > 2 && kw_arg_is(&args[1], "preset")) return parse_preset(families, family, args, count);
-    const char *error = parse_options(family, args + 2, count - 2, &tag);
+    if (count > 2 && kw_arg_is(&args[1], "preset")) return parse_preset(family, args, count);
+    const char *error = count % 2 ? "each option requires one value" : NULL;
+    bool has_tag_option = false;
+    family->parts.flags = KW_PATTERN_ADDS_TAG;
+    for (size_t i = 2; i + 1 < count && !error; i += 2) {
+        if (kw_arg_is(&args[i], "tag")) {
+            has_tag_option = true;
+            error = parse_tag(family, &args[i + 1]);
+        } else if (kw_arg_is(&args[i], "reason") && !family->reason) {
+            family->reason = kw_strdup(args[i + 1].data);
+        } else {
+            error = parse_number(family, &args[i], &args[i + 1]);
+        }
+    }
     if (error) return error;
-    if (!tag && count > 2 && !strpbrk(args[1].data, "{}")) return parse_plain(family, args[1].data);
-    family->requires_tag = tag && kw_arg_is(tag, tag_modes[1]);
-    family->warns = tag && kw_arg_is(tag, tag_modes[2]);
-    family->reserves = tag && kw_arg_is(tag, tag_modes[3]);
-    family->adds_tag = !tag || kw_arg_is(tag, tag_modes[0]);
-    if (!family->requires_tag && !family->warns && !family->reserves && !family->adds_tag)
-        return "'tag' must be add, required or warn";
-    return parse_pattern(family, args[1].data);
+    if (args[1].len > UCHAR_MAX) return "the pattern is longer than 255 bytes";
+    family->pattern = kw_strdup(args[1].data);
+    bool is_plain = !has_tag_option && count > 2 && !strpbrk(family->pattern, "{}");
+    return (is_plain ? parse_plain : parse_pattern)(&family->parts, family->pattern);
+}
+
+static void family_deinit(struct kw_family *family) {
+    kw_free(family->name);
+    kw_free(family->pattern);
+    kw_free(family->reason);
 }
 
 static int add_family(void *ctx, const struct kw_arg *args, size_t count) {
     struct kw_families *families = ctx;
     struct kw_family family = {0};
-    const char *error = parse_family(families, &family, args, count);
-    if (error)
+    const char *error = parse_family(&family, args, count);
+    bool is_deleted = family.parts.flags & KW_PATTERN_RESERVED;
+    if (!error && !is_deleted && has_family(families, args[0].data)) error = "duplicate family name";
+    if (error) {
+        family_deinit(&family);
         return kw_error_explain(KW_EINVALID, families->why, families->why_size, "family '%.64s': %s",
                                 count ? args[0].data : "", error);
+    }
     family.name = kw_strdup(args[0].data);
+    size_t at = is_deleted ? families->count : kw_families_count(families);
     families->list = kw_realloc(families->list, (families->count + 1) * sizeof(family));
-    families->list[families->count++] = family;
-    kw_family_append_line(&families->text, &family);
+    memmove(families->list + at + 1, families->list + at, (families->count++ - at) * sizeof(family));
+    families->list[at] = family;
+    families->deleted += is_deleted;
     return 0;
 }
 
@@ -221,16 +242,14 @@ static void update_strictest(struct kw_family_rules *strictest, const struct kw_
 
 static void build_index(struct kw_families *families) {
     for (size_t i = 0; i < families->count; i++) {
-        const struct kw_family *family = &families->list[i];
-        update_strictest(&families->strictest, &family->rules);
-        if (family->before.len) {
-            families->may_match[(unsigned char)family->before.data[0]] = true;
-        } else if (family->wildcard) {
-            memset(families->may_match, true, sizeof(families->may_match));
-        } else {
-            families->may_match[(unsigned char)family->tag.data[0]] = families->may_match['{'] = true;
-        }
+        update_strictest(&families->strictest, &families->list[i].rules);
+        kw_family_append_line(&families->text, &families->list[i]);
     }
+    kw_families_encode(families);
+    if (families->count == 0) return;
+    families->patterns = kw_calloc(1, kw_patterns_size(kw_families_encoded(families)));
+    kw_patterns_init(families->patterns, kw_families_encoded(families));
+    memcpy(families->first_bytes, families->patterns->first_bytes, sizeof(families->first_bytes));
 }
 
 struct kw_families *kw_families_new(const char *lines, char *why, size_t why_size) {
@@ -242,21 +261,14 @@ struct kw_families *kw_families_new(const char *lines, char *why, size_t why_siz
         return NULL;
     }
     build_index(families);
-    kw_family_append_lua(families->list, families->count, &families->lua);
-    kw_family_append_rule(families->list, families->count, &families->rule);
     return families;
 }
 
 void kw_families_free(struct kw_families *families) {
     if (!families) return;
-    for (size_t i = 0; i < families->count; i++) {
-        struct kw_family *family = &families->list[i];
-        kw_free(family->name);
-        kw_free(family->pattern);
-        kw_free(family->before.data);
-        kw_free(family->tag.data);
-        kw_free(family->after.data);
-    }
+    for (size_t i = 0; i < families->count; i++) family_deinit(&families->list[i]);
+    kw_free(families->patterns);
+    kw_str_deinit(&families->encoded);
     kw_str_deinit(&families->text);
     kw_str_deinit(&families->lua);
     kw_str_deinit(&families->rule);
@@ -265,7 +277,26 @@ void kw_families_free(struct kw_families *families) {
 }
 
 size_t kw_families_count(const struct kw_families *families) {
-    return families->count;
+    return families->count - families->deleted;
+}
+
+bool kw_families_are_empty(const struct kw_families *families) {
+    return families->count == 0;
+}
+
+bool kw_families_was_deleted(const struct kw_families *families, const char *pattern) {
+    for (size_t i = kw_families_count(families); i < families->count; i++) {
+        if (strcmp(families->list[i].pattern, pattern) == 0) return true;
+    }
+    return false;
+}
+
+const char *kw_families_pattern(const struct kw_families *families, size_t family) {
+    return families->list[family].pattern;
+}
+
+const char *kw_families_reason(const struct kw_families *families, size_t family) {
+    return families->list[family].reason;
 }
 
 const char *kw_families_name(const struct kw_families *families, size_t family) {
@@ -282,6 +313,10 @@ const struct kw_family_rules *kw_families_strictest(const struct kw_families *fa
 
 const char *kw_families_text(const struct kw_families *families) {
     return families->text.data ? families->text.data : "";
+}
+
+struct kw_arg kw_families_encoded(const struct kw_families *families) {
+    return (struct kw_arg){families->encoded.data ? families->encoded.data : "", families->encoded.len};
 }
 
 struct kw_arg kw_families_rule(const struct kw_families *families) {

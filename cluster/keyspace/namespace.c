@@ -5,7 +5,6 @@
  */
 #include "cluster/keyspace/namespace.h"
 
-#include <stdatomic.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -79,38 +78,25 @@ bool kw_namespace_any_spread(void) {
     return spread != 0;
 }
 
-/* A version of database 0's namespace. Old versions are never freed, because other threads may still use them. */
-struct version {
-    struct kw_namespace ns;
-    struct version *older;
-};
-static _Atomic(struct version *) families_version; /* NULL until families are first set */
+static _Thread_local struct kw_namespace database_0; /* its families are NULL until there are any */
 
 void kw_namespace_set_families(const struct kw_families *families) {
-    struct version *version = kw_calloc(1, sizeof(*version));
-    version->ns.families = families;
-    version->older = atomic_load(&families_version);
-    atomic_store_explicit(&families_version, version, memory_order_release);
-}
-
-static const struct version *current_version(void) {
-    return atomic_load_explicit(&families_version, memory_order_acquire);
+    /* Requests that are in flight may still ask for this namespace after its last family is gone. */
+    if (database_0.families || !kw_families_are_empty(families)) database_0.families = families;
 }
 
 const struct kw_families *kw_namespace_families(void) {
-    const struct version *version = current_version();
-    return version ? version->ns.families : &kw_families_none;
+    return database_0.families ? database_0.families : &kw_families_none;
 }
 
 KW_INLINE const struct kw_namespace *kw_namespace_get(unsigned number) {
-    const struct version *version = number == KW_NAMESPACE_FAMILIES ? current_version() : NULL;
-    if (version) return &version->ns;
+    if (number == KW_NAMESPACE_FAMILIES && database_0.families) return &database_0;
     if (number == 0 || number >= KW_DATABASES_MAX) return NULL;
     return spread >> number & 1 ? &spread_namespaces[number] : &namespaces[number];
 }
 
 unsigned kw_namespace_number(unsigned database) {
-    return database == 0 && kw_families_count(kw_namespace_families()) ? KW_NAMESPACE_FAMILIES : database;
+    return database == 0 && !kw_families_are_empty(kw_namespace_families()) ? KW_NAMESPACE_FAMILIES : database;
 }
 
 const struct kw_namespace *kw_namespace_of_stored(const char *stored, size_t len) {
@@ -192,6 +178,24 @@ void kw_namespace_restore_text(const struct kw_namespace *ns, const char *text, 
 }
 
 struct kw_arg kw_namespace_client_name(const struct kw_namespace *ns, struct kw_arg stored, char *buf) {
+    if (ns && ns->families && buf) return kw_families_restore_any(ns->families, stored.data, stored.len, buf);
     struct kw_arg name = ns ? kw_namespace_restore(ns, stored.data, stored.len, buf) : stored;
     return name.data ? name : stored;
+}
+
+bool kw_namespace_is_outdated(struct kw_arg stored) {
+    if (!kw_families_may_match(kw_namespace_families(), stored.data, stored.len) ||
+        kw_namespace_database_of(stored.data, stored.len) || kw_namespace_is_internal(stored.data, stored.len))
+        return false;
+    char *buf = kw_malloc(stored.len + 1);
+    bool is_outdated = !kw_families_restore(kw_namespace_families(), stored.data, stored.len, buf).data;
+    kw_free(buf);
+    return is_outdated;
+}
+
+void kw_namespace_append_current(struct kw_arg stored, struct kw_str *out) {
+    char *buf = kw_malloc(stored.len + 1);
+    struct kw_arg name = kw_families_restore_any(kw_namespace_families(), stored.data, stored.len, buf);
+    kw_namespace_append_bulk(&database_0, &name, out);
+    kw_free(buf);
 }

@@ -51,12 +51,9 @@ bool kw_namespace_any_spread(void);
 /* Returns the current namespace number of a database. */
 unsigned kw_namespace_number(unsigned database);
 
-/*
- * Sets the key families of database 0. They are borrowed for the life of the process, even after they are replaced.
- * Call this from one thread only; other threads see the change on their next call.
- */
+/* Sets the key families of database 0 for the calling thread. They are borrowed until its next call. */
 void kw_namespace_set_families(const struct kw_families *families);
-/* Returns the active key families. */
+/* Returns the calling thread's key families. */
 const struct kw_families *kw_namespace_families(void);
 
 /* Returns the length of the stored name, at most `len` + KW_NAME_GROWTH. */
@@ -74,8 +71,16 @@ void kw_namespace_append_bulk(const struct kw_namespace *ns, const struct kw_arg
  */
 struct kw_arg kw_namespace_restore(const struct kw_namespace *ns, const char *stored, size_t len, char *buf);
 
-/* Like kw_namespace_restore(), but returns `stored` itself if `ns` is NULL or does not contain the name. */
+/*
+ * Like kw_namespace_restore(), but also accepts a name that earlier key families have produced. Returns `stored` itself
+ * if `ns` is NULL or does not contain the name.
+ */
 struct kw_arg kw_namespace_client_name(const struct kw_namespace *ns, struct kw_arg stored, char *buf);
+
+/* Returns true for a stored name that only earlier key families have produced. */
+bool kw_namespace_is_outdated(struct kw_arg stored);
+/* Appends the current stored name of a key in database 0 as a RESP bulk string. `stored` may be outdated. */
+void kw_namespace_append_current(struct kw_arg stored, struct kw_str *out);
 
 /* Returns the namespace of a stored name, or NULL for an unmapped name in database 0. */
 const struct kw_namespace *kw_namespace_of_stored(const char *stored, size_t len);

@@ -51,6 +51,8 @@ static void plan_ready(struct kw_migration_next *next, const struct kw_migration
         wait_for(next, RETRY_MS, "a primary is unreachable");
     } else if (input->target_lacks_module) {
         finish(next, "the target primary has not loaded the Keyway module (see docs/deploy/module.md)");
+    } else if (input->families_pending) {
+        wait_for(next, RETRY_MS, "the key families are being updated");
     } else if (input->formats_differ) {
         finish(next, "a target shard cannot read the DUMP format of its source shard. Upgrade the shards to the same "
                      "server version first");

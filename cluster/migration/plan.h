@@ -49,6 +49,7 @@ struct kw_migration_input {
     bool nodes_known;                 /* the slot map has both shards of the first transfer */
     bool source_up, target_up;        /* health of their primaries */
     bool target_full;                 /* the target is low on memory */
+    bool families_pending;            /* keys of a family are moving, or the target lacks the current families */
     bool target_lacks_module;         /* the target would ignore cross-slot locks */
     bool formats_differ;              /* some transfer's target cannot read its source's DUMP format */
     bool owned;                       /* the slot map already assigns the window to the target */

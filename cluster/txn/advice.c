@@ -114,7 +114,7 @@ static void print_row(const struct row *row, int resp, struct kw_str *out) {
     } else {
         kw_str_printf(&pattern, row->wide ? "{%s}:*" : "%s:{*}:*", row->segment);
         kw_str_printf(&command, "KEYWAY FAMILY SET %s %s", row->segment, pattern.data);
-        kw_str_printf(&migrate, "keyway-cli families set %s '%s' --migrate", row->segment, pattern.data);
+        kw_str_printf(&migrate, "keyway-cli families set %s '%s'", row->segment, pattern.data);
         effect = row->wide ? "stores all of these keys on one shard"
                            : "stores keys with the same second segment on one shard";
     }

@@ -807,6 +807,10 @@ bool kw_txn_is_locking(const struct kw_txn *txn) {
     return 1U << txn->phase & (PHASE(LOCKING) | PHASE(ACQUIRING) | PHASE(CONFIRMING) | PHASE(INSPECTING));
 }
 
+bool kw_txn_is_between_attempts(const struct kw_txn *txn) {
+    return txn->phase == KW_PHASE_STARTING && !txn->renewal && !txn->reply.len && !txn->replied;
+}
+
 bool kw_txn_will_lock(const struct kw_txn *txn) {
     const char *reason;
     return !prefers_reading(txn) && check_locking(txn, &reason) == KW_TXN_LOCKING_AVAILABLE &&

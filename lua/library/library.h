@@ -15,9 +15,9 @@
  * Libraries in which proxies keep state on the shards. See proxy/acl/mark.h, proxy/keyspace/fingerprint.h and
  * proxy/meta/family_epoch.h.
  */
-#define KW_USERS_LIBRARY "keyway_users"
-#define KW_NAMES_LIBRARY "keyway_names"
-#define KW_EPOCH_LIBRARY "keyway_epoch"
+#define KW_USERS_LIBRARY    "keyway_users"
+#define KW_NAMES_LIBRARY    "keyway_names"
+#define KW_FAMILIES_LIBRARY "keyway_families"
 
 /* Returns true for the names of those libraries. Thread-safe. */
 bool kw_library_is_internal(const char *name);

@@ -24,18 +24,9 @@ static void strip_extra_key(struct kw_original_args *args, const struct kw_names
     args->argc--;
 }
 
-/* Removes the copies of the key names that were appended for the preamble. */
-static void strip_appended_names(struct kw_original_args *args, size_t count) {
-    if (count == 0 || args->argc < 3 + 2 * count) return;
-    for (size_t i = 0; i < count; i++) {
-        const struct kw_arg *key = &args->argv[3 + i], *name = &args->argv[args->argc - count + i];
-        if (key->len != name->len || memcmp(key->data, name->data, key->len) != 0) return;
-    }
-    args->argc -= count;
-}
-
 /* Restores key names for key families and distributed databases. Other arguments are left unchanged. */
-static void restore_keys(struct kw_original_args *args, const struct kw_namespace *ns, const struct kw_command *cmd) {
+static void restore_keys(struct kw_original_args *args, const struct kw_script_cache *cache,
+                         const struct kw_namespace *ns, const struct kw_command *cmd) {
     struct kw_key_positions keys;
     size_t bytes = 1;
     kw_key_positions_init(&keys);
@@ -44,20 +35,23 @@ static void restore_keys(struct kw_original_args *args, const struct kw_namespac
         char *buffer = args->names = kw_malloc(bytes);
         for (unsigned i = 0; i < keys.count; i++) {
             struct kw_arg *key = &args->argv[keys.pos[i]];
-            struct kw_arg name = kw_namespace_restore(ns, key->data, key->len, buffer);
-            buffer += key->len;
-            if (name.data) *key = name;
+            size_t len = key->len;
+            *key = kw_namespace_client_name(ns, *key, buffer);
+            buffer += len;
         }
     }
     if (cmd->traits & (KW_TRAIT_SCRIPT_TEXT | KW_TRAIT_SCRIPT_DIGEST)) {
-        if (ns->families) strip_appended_names(args, keys.count);
+        if (args->argc >= 3 + 2 * (size_t)keys.count &&
+            kw_script_takes_names(cache, args->argv[1], cmd->traits & KW_TRAIT_SCRIPT_DIGEST))
+            args->argc -= keys.count;
         if (ns->spread && keys.count == 0 && args->argc > 3 && kw_arg_is(&args->argv[args->argc - 1], ns->tag))
             args->argc--;
     }
     kw_key_positions_deinit(&keys);
 }
 
-static void restore_names(struct kw_original_args *args, unsigned ns_id, const struct kw_arg *argv, size_t argc) {
+static void restore_names(struct kw_original_args *args, const struct kw_script_cache *cache, unsigned ns_id,
+                          const struct kw_arg *argv, size_t argc) {
     const struct kw_namespace *ns = kw_namespace_get(ns_id);
     const struct kw_command *cmd = kw_command_resolve(argv, argc);
     size_t from = kw_db_script_args_start(argv, argc);
@@ -70,7 +64,7 @@ static void restore_names(struct kw_original_args *args, unsigned ns_id, const s
         if (last->data && last->len >= mark && memcmp(last->data, KW_SCRIPT_SUBSCRIBERS, mark) == 0) args->argc--;
     }
     if (!kw_namespace_is_single_slot(ns)) {
-        if (cmd) restore_keys(args, ns, cmd);
+        if (cmd) restore_keys(args, cache, ns, cmd);
         return;
     }
     if (cmd && cmd->traits & (KW_TRAIT_SCRIPT_TEXT | KW_TRAIT_SCRIPT_DIGEST)) strip_extra_key(args, ns);
@@ -89,7 +83,7 @@ void kw_original_args_restore_script(const struct kw_script_cache *cache, const 
 
 void kw_original_args_init(struct kw_original_args *args, const struct kw_script_cache *cache, unsigned ns_id,
                            const struct kw_arg *argv, size_t argc) {
-    restore_names(args, ns_id, argv, argc);
+    restore_names(args, cache, ns_id, argv, argc);
     kw_original_args_restore_script(cache, kw_command_resolve(args->argv, args->argc), args->argv, args->argc);
 }
 

@@ -1,4 +1,4 @@
-/* Recovers a client's original command from the rewritten one sent to a node, for MONITOR and SLOWLOG. */
+/* Recovers a client's original command from the rewritten one sent to a node, for MONITOR, SLOWLOG and replays. */
 #ifndef KW_LUA_REWRITE_ORIGINAL_ARGS_H
 #define KW_LUA_REWRITE_ORIGINAL_ARGS_H
 

@@ -303,6 +303,12 @@ struct kw_arg kw_script_original(const struct kw_script_cache *cache, struct kw_
     return variant;
 }
 
+bool kw_script_takes_names(const struct kw_script_cache *cache, struct kw_arg variant, bool is_digest) {
+    const struct kw_script *script =
+        is_digest ? find_name(&cache->digests, variant.data, variant.len) : find_text(cache, variant);
+    return script && script->takes_names;
+}
+
 void kw_script_restore_digest(const struct kw_script_cache *cache, char *error, size_t len) {
     static const char mark[] = " script: ";
     for (char *at = error; (at = memmem(at, (size_t)(error + len - at), mark, strlen(mark)));) {

@@ -75,7 +75,7 @@ bool kw_access_allows_queued(struct kw_session *session, struct kw_arg *argv, si
  * LIST, which proxies use to find their libraries, ignores case.
  */
 static bool may_name_internal_library(const struct kw_arg *code) {
-    static const char *const patterns[] = {KW_USERS_LIBRARY, KW_NAMES_LIBRARY, KW_EPOCH_LIBRARY, "\"", "'"};
+    static const char *const patterns[] = {KW_USERS_LIBRARY, KW_NAMES_LIBRARY, KW_FAMILIES_LIBRARY, "\"", "'"};
     const char *newline = memchr(code->data, '\n', code->len);
     size_t len = newline ? (size_t)(newline - code->data) : code->len;
     for (size_t i = 0; i < KW_ARRAY_LEN(patterns); i++) {
@@ -94,7 +94,7 @@ static bool affects_internal_library(const struct kw_command *cmd, const struct 
     if (kw_arg_is(&argv[1], "load")) return may_name_internal_library(&argv[argc - 1]);
     if (!kw_arg_is(&argv[1], "delete")) return true; /* FLUSH and RESTORE */
     return kw_arg_is(&argv[2], KW_USERS_LIBRARY) || kw_arg_is(&argv[2], KW_NAMES_LIBRARY) ||
-           kw_arg_is(&argv[2], KW_EPOCH_LIBRARY);
+           kw_arg_is(&argv[2], KW_FAMILIES_LIBRARY);
 }
 
 /* A user who can change every user's rules gains nothing by tampering with those libraries. */

@@ -110,9 +110,7 @@ static const char *why_unready(const struct kw_status *status) {
     if (status->phase != KW_STATUS_SERVING) return status->phase == KW_STATUS_STARTING ? "starting" : "stopping";
     if (atomic_load(&status->next.server->drain_phase) != KW_DRAIN_OFF) return "draining";
     if (is_loading_users(status->next.server)) return "ACL users are not loaded yet";
-    if (kw_topology_served_slots(status->next.topology) == 0) return "no shard is reachable";
-    return kw_alert_lease_has_ended(&status->next.server->alert, kw_clock_us()) ? "key families are not confirmed"
-                                                                                : NULL;
+    return kw_topology_served_slots(status->next.topology) == 0 ? "no shard is reachable" : NULL;
 }
 
 static const char *unready_reason(void *ctx) {

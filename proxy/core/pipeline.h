@@ -39,7 +39,7 @@ struct kw_pipeline_cold {
     int watch_slot;                 /* slot of the watched keys; -1: none */
     bool watch_lost;                /* EXEC must return nil, for example because the link was lost */
     struct kw_watch_set *watch_set; /* owned; replaces watch_link when the keys span slots */
-    struct kw_str watched;          /* owned; the watched keys in RESP, if cross-slot is on */
+    struct kw_str watched;          /* owned; the watched keys in RESP */
     struct kw_outq *capture;        /* borrowed; captures the replies; see txn/non_atomic.h */
     bool restricted_scripts;        /* it has run scripts as a restricted user; see acl/scripts.h */
 };
@@ -84,6 +84,7 @@ struct kw_pipeline {
     bool leaving : 1;         /* a drain closes it between requests; see kw_flow_is_leaving() */
     bool writes_lost : 1;     /* one of its writes may be lost, and WAIT has not reported that yet */
     bool loss_reported : 1;   /* the last WAIT has reported it */
+    bool has_outdated : 1;    /* the queue may have an outdated request; see dispatch/replay.h */
     bool close_after_reply : 1;
     bool input_closed : 1; /* no more input will be read */
     bool closing : 1;      /* no more output will be sent */

@@ -5,6 +5,8 @@
  *                       |          ^
  *                       +-> REPLICATING    (durable writes: see request/durable.h)
  *
+ * A request that is withdrawn goes back from PARKED to NEW (dispatch/replay.h).
+ *
  * A hot read goes from NEW to COALESCED, and from there like a new request (request/coalesce.h).
  *
  * A parked request is waiting to be sent or resent. pipeline->queue links a client's commands in reply order.
@@ -34,7 +36,7 @@ struct kw_reply_handler;
 #define KW_REQUEST_STATES(X)                                                                                           \
     X(NEW, BIT(COALESCED) | BIT(PARKED) | BIT(INFLIGHT) | BIT(DONE))                                                   \
     X(COALESCED, BIT(PARKED) | BIT(INFLIGHT) | BIT(DONE))                                                              \
-    X(PARKED, BIT(INFLIGHT) | BIT(DONE))                                                                               \
+    X(PARKED, BIT(NEW) | BIT(INFLIGHT) | BIT(DONE))                                                                    \
     X(INFLIGHT, BIT(PARKED) | BIT(REPLICATING) | BIT(DONE))                                                            \
     X(REPLICATING, BIT(DONE))                                                                                          \
     X(DONE, 0)
@@ -75,6 +77,8 @@ enum kw_request_flag {
     KW_REQF_NAMES = 1 << 26,     /* its reply may contain key names: see request/names.h */
     KW_REQF_FCALL = 1 << 27,     /* a transaction that calls functions */
     KW_REQF_PROBE = 1 << 28,     /* kw_node_history_probe() precedes it */
+    KW_REQF_OUTDATED = 1 << 29,  /* its names were mapped before the key families last changed */
+    KW_REQF_WITHDRAWN = 1 << 30, /* it is outdated, has not run, and waits to be mapped again */
     KW_REQF_RUNS_SCRIPTS = KW_REQF_SCRIPT | KW_REQF_EVALSHA, /* a mask */
 };
 
@@ -169,6 +173,7 @@ struct kw_group {
     uint32_t pending;
     uint32_t *key_part;       /* allocated after `parts`; maps each key to its part (MGET) */
     uint32_t key_count;       /* 0: `key_part` is not needed */
+    bool is_split;            /* each part has some of a command's keys */
     bool tolerant;            /* `merge` handles failed parts; otherwise their error is the reply */
     struct kw_request *cause; /* borrowed; the blocking part whose failure canceled the others */
     void *context;            /* owned; freed by free_context */

@@ -17,7 +17,7 @@
 
 struct kw_config;
 struct kw_meta_sync;
-struct kw_family_barrier;
+struct kw_family_version;
 struct kw_scripts;
 struct kw_receivers;
 
@@ -45,14 +45,17 @@ struct kw_server {
     struct kw_history *history;     /* owned */
     struct kw_receivers *receivers; /* owned */
     struct kw_alert alert;
-    struct kw_family_barrier *family_barrier; /* borrowed; see keyspace/family_barrier.h */
-    struct kw_meta_sync *meta_sync;           /* owned; NULL without a metadata service */
-    const char *meta_nodes, *meta_secret;     /* borrowed; "": none */
-    const char *lock_prefix;                  /* borrowed; "": none */
-    struct kw_config *cfg;                    /* borrowed; main thread */
-    const char *aclfile;                      /* borrowed; "": none */
-    struct kw_user_store *user_store;         /* owned; main thread; see acl/user_store.h */
-    struct kw_users *users;                   /* owned reference; workers must use kw_server_users() */
+    _Atomic(struct kw_family_version *) families; /* owned; see keyspace/family_switch.h */
+    _Atomic uint64_t families_version;            /* of their record, or 0 if they come from the configuration */
+    _Atomic uint64_t families_confirmed_until_ms; /* see kw_families_are_confirmed() */
+    bool has_configured_families;
+    struct kw_meta_sync *meta_sync;       /* owned; NULL without a metadata service */
+    const char *meta_nodes, *meta_secret; /* borrowed; "": none */
+    const char *lock_prefix;              /* borrowed; "": none */
+    struct kw_config *cfg;                /* borrowed; main thread */
+    const char *aclfile;                  /* borrowed; "": none */
+    struct kw_user_store *user_store;     /* owned; main thread; see acl/user_store.h */
+    struct kw_users *users;               /* owned reference; workers must use kw_server_users() */
     uv_mutex_t users_lock;
     struct kw_restart *restart; /* owned; main thread; see restart/restart.h */
     bool handing_over;          /* a hot restart is moving the clients to a new process; main thread only */

@@ -8,12 +8,9 @@
 
 enum { READ_CHUNK = 64 * 1024 };
 
-/* Each worker checks the lease itself, because after a freeze it may run before the main thread does. */
 KW_NOINLINE void kw_worker_read_clock(struct kw_worker *worker) {
     worker->clock.now_us = worker->clock.received_us = kw_clock_us();
     worker->clock.now_valid = true;
-    if (worker->alert && kw_alert_lease_has_ended(worker->alert, worker->clock.now_us))
-        atomic_fetch_or(&worker->alert->flags, KW_ALERT_LEASE);
 }
 
 struct kw_chunk *kw_worker_read_chunk(struct kw_worker *worker) {

@@ -86,6 +86,7 @@ struct kw_worker_scripts {
 struct kw_worker_keyspace {
     struct kw_family_stats *family_uses;          /* reset when the families change */
     uint64_t family_reported, family_reported_us; /* their last reported total, and when; see keyspace/family_stats.c */
+    uint64_t families_polled_us;                  /* see keyspace/family_switch.c */
     uint8_t names_durable;                        /* replicas that the families of the current command's keys require */
     char renamed[1024];                           /* the current command; see kw_map_single_key() */
 };
@@ -161,7 +162,7 @@ static inline void kw_worker_wake(struct kw_worker *worker) {
     uv_async_send(&worker->mailbox.wakeup);
 }
 
-/* Refreshes the cached time, and raises KW_ALERT_LEASE if that is due. Use kw_worker_now_us() instead. */
+/* Refreshes the cached time. Use kw_worker_now_us() instead. */
 void kw_worker_read_clock(struct kw_worker *worker);
 
 /* Returns the monotonic time of this loop iteration. Worker thread only. */

@@ -27,6 +27,7 @@
 #include "proxy/keyspace/reserved.h"
 #include "proxy/locks/fenced.h"
 #include "proxy/pubsub/publish.h"
+#include "proxy/request/active.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/durable.h"
 #include "proxy/request/names.h"
@@ -388,6 +389,7 @@ static void run_queued(struct kw_session *session, const struct kw_command *cmd)
         } else {
             send_transaction(session, cmd);
         }
+        if (txn->is_outdated) kw_dispatch_mark_outdated(&session->pipeline);
     }
     kw_command_send_reply(session, &reply);
     kw_str_deinit(&reply);

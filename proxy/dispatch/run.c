@@ -32,7 +32,6 @@
 #include "proxy/drain/moving.h"
 #include "proxy/keyspace/command.h"
 #include "proxy/keyspace/database.h"
-#include "proxy/keyspace/family_barrier.h"
 #include "proxy/keyspace/reserved.h"
 #include "proxy/locks/emulation.h"
 #include "proxy/pubsub/publish.h"
@@ -661,19 +660,6 @@ static KW_NOINLINE bool run_alert(struct kw_session *session, const struct kw_co
     if (kw_alert_flags(worker->alert) & KW_ALERT_BUSY && is_blocked_by_script(session, cmd, argc))
         return reject_busy(session, cmd);
     if (kw_pause_defer(session, cmd)) return false;
-    enum kw_barrier_verdict verdict =
-        kw_family_barrier_check(session, cmd, worker->argv, argc, kw_transaction_spans_databases(session));
-    if (verdict == KW_BARRIER_WAIT) return false;
-    if (verdict == KW_BARRIER_REJECT) {
-        kw_str_clear(&worker->scratch);
-        kw_str_resp_error(&worker->scratch, "CLUSTERDOWN This proxy cannot reach the metadata service to confirm its "
-                                            "key families. The command did not run. Use another proxy.");
-        if (cmd->traits & KW_TRAIT_EXEC)
-            reject_exec(session, &worker->scratch);
-        else
-            kw_command_reject(session, cmd, &worker->scratch);
-        return true;
-    }
     if (kw_monitor_scripts_defer(session, cmd)) return false;
     struct kw_str line = {0};
     bool queued = false;
@@ -837,8 +823,7 @@ bool kw_command_stream(struct kw_session *session, struct kw_intake *intake) {
     int slot;
     /* Unusual commands are handled by kw_command_request, which reports errors. */
     if (admit(session, parse->argc, argc_seen, &cmd) != ADMITTED || session->transaction || cmd->container ||
-        cmd->parent || cmd->flags & KW_CMD_NOSCRIPT || kw_script_wrap_wanted(cmd) || session->monitor ||
-        kw_alert_flags(worker->alert) & (KW_ALERT_FAMILIES | KW_ALERT_LEASE))
+        cmd->parent || cmd->flags & KW_CMD_NOSCRIPT || kw_script_wrap_wanted(cmd) || session->monitor)
         return false;
     if (session->checked && !kw_access_allows_stream(session, cmd, worker->argv, parse->argc, argc_seen)) return false;
     if (session->pipeline.ns) {

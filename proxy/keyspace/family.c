@@ -41,33 +41,11 @@ static enum kw_family_action classify_keys(const struct kw_families *families, c
     return action;
 }
 
-/*
- * Checks the prefixes of CLIENT TRACKING. The node matches stored names, so each prefix must map to a single stored
- * prefix.
- */
-static enum kw_family_action classify_prefixes(const struct kw_families *families, const struct kw_arg *argv,
-                                               size_t argc, struct kw_str *error) {
-    for (size_t i = 3; i + 1 < argc; i++) {
-        if (kw_arg_is(&argv[i], "redirect")) i++;
-        if (i + 1 >= argc || !kw_arg_is(&argv[i], "prefix")) continue;
-        const struct kw_arg *prefix = &argv[++i];
-        if (kw_families_common_prefix(families, prefix->data, prefix->len) == prefix->len ||
-            kw_families_classify(families, prefix->data, prefix->len) == KW_FAMILY_TAGGED) {
-            continue;
-        }
-        kw_str_resp_error(error,
-                          "ERR This PREFIX ends inside the hash tag of a key family. Use a shorter or longer prefix.");
-        return KW_FAMILY_REJECT;
-    }
-    return KW_FAMILY_MAP;
-}
-
 enum kw_family_action kw_family_classify(const struct kw_families *families, const struct kw_command *cmd,
                                          const struct kw_arg *argv, size_t argc, struct kw_family_match_result *found,
                                          struct kw_str *error) {
     *found = (struct kw_family_match_result){.family = -1};
     enum kw_name_rule rule = kw_name_rule(cmd);
-    if (rule == KW_NAMES_PREFIXES) return classify_prefixes(families, argv, argc, error);
     enum kw_family_action action = classify_keys(families, cmd, argv, argc, found, error);
     if (rule == KW_NAMES_FENCED && argc > KW_FENCED_PREFIX_ARGC) {
         const struct kw_command *inner = kw_command_resolve(argv + KW_FENCED_PREFIX_ARGC, argc - KW_FENCED_PREFIX_ARGC);

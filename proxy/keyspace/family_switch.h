@@ -1,28 +1,26 @@
 /*
- * Applies a key family change to the workers, as directed by proxy/meta/families.h. Commands pause briefly. Clients
- * that block on a renamed key, or get notifications by an old name, are disconnected. Affected transactions abort as if
- * another client had written the key. Call on the main thread.
+ * Switches the workers to new key families, while their clients keep running. Requests that were mapped with the old
+ * ones are mapped again if the nodes reject them (proxy/dispatch/replay.h). Call on the main thread, unless noted.
  */
 #ifndef KW_PROXY_KEYSPACE_FAMILY_SWITCH_H
 #define KW_PROXY_KEYSPACE_FAMILY_SWITCH_H
 
-#include <uv.h>
-
 #include "proxy/meta/families.h"
 
-struct kw_family_switch;
-struct kw_server;
+struct kw_worker;
 
-/* Activates the valid family definitions in `lines` and installs the server's barrier. Call before workers start. */
-struct kw_family_switch *kw_family_switch_new(uv_loop_t *loop, struct kw_server *server, const char *lines);
-/* Implements the callback in struct kw_family_hooks. `sw` is a struct kw_family_switch. */
-void kw_family_switch_enter(void *sw, enum kw_family_phase phase, const char *lines, kw_family_done_fn *done,
-                            void *ctx);
-/* Implements the callback in struct kw_family_hooks, and resumes commands that wait for the lease. */
-void kw_family_switch_set_lease(void *sw, uint64_t end_ms, bool rejects);
-/* Stops processing phases. The loop must run once more to close the timer. */
-void kw_family_switch_close(struct kw_family_switch *sw);
+/* Activates the valid family definitions in `lines`, and sets server->families. Call before the workers start. */
+void kw_family_switch_init(struct kw_server *server, const char *lines);
 /* Call after the workers and the loop have stopped. */
-void kw_family_switch_free(struct kw_family_switch *sw);
+void kw_family_switch_deinit(struct kw_server *server);
+
+/* Implements the callback in struct kw_family_hooks. `server` is a struct kw_server. */
+void kw_family_switch_apply(void *server, const struct kw_stored_families *stored, void (*done)(void *ctx, bool),
+                            void *ctx);
+
+/* Activates the current families on a worker. Call it on its thread, before it has clients. */
+void kw_family_switch_start(struct kw_worker *worker);
+/* Asks a node for newer families while the metadata service is silent. Call it on each of the worker's ticks. */
+void kw_family_switch_tick(struct kw_worker *worker);
 
 #endif

@@ -124,6 +124,7 @@ static struct kw_scan_slots current_slots(const struct kw_worker *worker) {
     uint32_t move = atomic_load_explicit(&worker->server->migration_id, memory_order_relaxed);
     struct kw_scan_slots slots = {.migrating = move != 0};
     if (topology) slots.layout = move ? move ^ topology->order_hash : topology->layout_hash;
+    slots.layout ^= (uint32_t)kw_families_hash(kw_namespace_families()); /* their keys move between shards too */
     for (unsigned i = 0; move && topology && i < topology->node_count; i++) {
         const struct kw_topo_node *node = &topology->nodes[i];
         if (may_be_new_shard(node)) slots.layout ^= kw_fnv1a_text(KW_FNV1A_INIT, node->id);

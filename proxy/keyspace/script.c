@@ -2,6 +2,7 @@
 #include <string.h>
 
 #include "cluster/catalog/command.h"
+#include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
 #include "cluster/keyspace/rules.h"
 #include "lua/library/library.h"
@@ -43,14 +44,17 @@ static void emit_mapped(struct kw_script *script, const void *context, struct kw
         kw_keyspace_append_for_lua(mapping->ns, facts, script->text, script != current->script, out);
 }
 
-/* Returns the variant with the preamble. Families are never freed, so their address identifies them. */
+/* Returns the variant with the preamble. */
 static struct kw_script *mapped_variant(const struct kw_mapping *mapping, struct kw_script *script) {
     struct kw_script_cache *cache = mapping->worker->scripts.cache;
-    const uintptr_t recipe[] = {mapping->worker->scripts.current.plan.names, (uintptr_t)mapping->ns->families,
-                                mapping->ns->spread, kw_command_count()};
+    const struct kw_families *families = mapping->ns->families;
+    const uint64_t recipe[] = {mapping->worker->scripts.current.plan.names,
+                               families ? kw_families_hash(families) + 1 : 0, mapping->ns->spread, kw_command_count()};
     (void)kw_script_load(cache, script); /* EXEC finds only the variant */
-    return kw_script_variant(cache, script, (struct kw_arg){(const char *)recipe, sizeof(recipe)}, emit_mapped,
-                             mapping);
+    script =
+        kw_script_variant(cache, script, (struct kw_arg){(const char *)recipe, sizeof(recipe)}, emit_mapped, mapping);
+    script->takes_names = families != NULL;
+    return script;
 }
 
 static void put_subscribers(void *out, enum kw_topic_kind kind, const struct kw_arg *name, long clients) {

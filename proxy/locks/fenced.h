@@ -18,6 +18,7 @@ struct kw_command;
 struct kw_fence;
 struct kw_frame_source;
 struct kw_mapped_command;
+struct kw_request;
 struct kw_session;
 struct kw_worker;
 
@@ -41,5 +42,8 @@ int kw_fenced_slot(struct kw_session *session, const struct kw_command *cmd, con
  */
 bool kw_fenced_rewrite(struct kw_session *session, const struct kw_fence *fence, unsigned slot, struct kw_str *frames,
                        struct kw_str *reason);
+
+/* Undoes kw_fenced_rewrite(): adds "FENCED lock token" to `prefix`, and appends the request's unfenced commands. */
+void kw_fenced_restore(const struct kw_request *req, struct kw_args *prefix, struct kw_str *frames);
 
 #endif

@@ -81,9 +81,8 @@ struct kw_meta_sync {
  * received a slot map. A new proxy relies on the Redis nodes, whose own failover is disabled while they are attached.
  * Once the guard is on, it stays on.
  */
-void kw_meta_sync_on_topology(struct kw_meta_sync *sync, struct kw_topology *topology) {
+void kw_meta_sync_on_topology(const struct kw_topology *topology) {
     bool reachable = false;
-    kw_families_set_topology(sync->families, topology);
     for (unsigned i = 0; i < topology->node_count; i++) reachable |= topology->nodes[i].reachable;
     if (!reachable || kw_meta_guard_get() == KW_META_GUARD_ON) return;
     kw_meta_guard_set(topology->failover_disabled ? KW_META_GUARD_ON : KW_META_GUARD_OFF);
@@ -303,12 +302,6 @@ void kw_meta_sync_record_durable(struct kw_meta_sync *sync) {
         return;
     sync->durable_sent = level;
     sync->durable_stale = false;
-}
-
-/* ---- families ---- */
-
-struct kw_family_sync *kw_meta_sync_families(struct kw_meta_sync *sync) {
-    return sync->families;
 }
 
 /* ---- cluster-wide settings ---- */

@@ -51,14 +51,11 @@ struct kw_meta_client *kw_meta_sync_client(const struct kw_meta_sync *sync);
 /* The size, with the NUL, of a random ID for KEYWAY ID, which makes a write safe to retry. */
 enum { KW_REQUEST_ID_TEXT = 33 };
 
-/* Returns the handle for starting key family changes. Main thread. */
-struct kw_family_sync *kw_meta_sync_families(struct kw_meta_sync *sync);
-
 /* Returns true if connected to a metadata node that knows a leader. Main thread. */
 bool kw_meta_sync_has_leader(const struct kw_meta_sync *sync);
 
 /* Takes a reference to a new topology, which also shows whether an empty service is acceptable. Main thread. */
-void kw_meta_sync_on_topology(struct kw_meta_sync *sync, struct kw_topology *topology);
+void kw_meta_sync_on_topology(const struct kw_topology *topology);
 
 /* Returns true while the service is rejected because it is empty. Main thread. */
 bool kw_meta_sync_rejects_service(const struct kw_meta_sync *sync);

@@ -172,6 +172,13 @@ void kw_pubsub_restore(struct kw_session *session, enum kw_topic_kind kind, cons
     update_subscribed(session);
 }
 
+/* A client's subscriptions that need another name on the nodes. */
+struct renamed {
+    const struct kw_session *session;
+    struct kw_args names[KW_TOPIC_KINDS];
+    bool is_in_use; /* a SUBSCRIBE or a hot restart is waiting for one of them */
+};
+
 static bool is_renamed(unsigned databases, const struct kw_membership *member) {
     const struct kw_topic *topic = member->companion ? member->companion->topic : member->topic;
     struct kw_arg name = {member->node.key, member->node.len}, now = name;
@@ -184,16 +191,27 @@ static bool is_renamed(unsigned databases, const struct kw_membership *member) {
     return !same;
 }
 
-bool kw_pubsub_is_renamed(const struct kw_session *session) {
-    const struct kw_subscriber *sub = session->cold ? session->cold->sub : NULL;
-    unsigned databases = kw_server_limits(session->worker->server)->databases;
-    for (int kind = 0; sub && kind < KW_TOPIC_KINDS; kind++) {
-        for (struct kw_table_node *node = kw_table_next(&sub->tables[kind], NULL); node;
-             node = kw_table_next(&sub->tables[kind], node)) {
-            if (is_renamed(databases, KW_CONTAINER_OF(node, struct kw_membership, node))) return true;
+static void add_if_renamed(void *ctx, enum kw_topic_kind kind, struct kw_arg name) {
+    struct renamed *renamed = ctx;
+    const struct kw_session *session = renamed->session;
+    const struct kw_membership *member = member_find(session->cold->sub, kind, name.data, name.len);
+    if (!is_renamed(kw_server_limits(session->worker->server)->databases, member)) return;
+    renamed->is_in_use |= member->pending || member->cut;
+    kw_args_add(&renamed->names[kind], &name, 1);
+}
+
+void kw_pubsub_rename(struct kw_session *session) {
+    struct renamed renamed = {.session = session};
+    kw_pubsub_each(session, add_if_renamed, &renamed);
+    if (renamed.is_in_use) kw_session_close(session);
+    for (enum kw_topic_kind kind = 0; kind < KW_TOPIC_KINDS; kind++) {
+        for (size_t i = 0; i < renamed.names[kind].argc && !renamed.is_in_use; i++) {
+            const struct kw_arg *name = &renamed.names[kind].argv[i];
+            member_free(member_find(session->cold->sub, kind, name->data, name->len));
+            member_activate(member_get(session, kind, name));
         }
+        kw_args_deinit(&renamed.names[kind]);
     }
-    return false;
 }
 
 /* ---- SUBSCRIBE */

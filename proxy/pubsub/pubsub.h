@@ -57,8 +57,8 @@ void kw_pubsub_publish_local(struct kw_worker *worker, const struct kw_arg *chan
 /* Drops all subscriptions immediately, when the session closes or is reset. */
 void kw_pubsub_leave(struct kw_session *session);
 
-/* Returns true if a key family change has altered the stored name of one of the session's subscriptions. */
-bool kw_pubsub_is_renamed(const struct kw_session *session);
+/* Moves the client's subscriptions to keyspace notifications after the key families have changed. May close it. */
+void kw_pubsub_rename(struct kw_session *session);
 
 /* Returns true if the user's ACL allows all of the session's subscriptions. */
 bool kw_pubsub_is_allowed(const struct kw_session *session, const struct kw_user *user);

@@ -104,6 +104,29 @@ void kw_dispatch_park(struct kw_request *req, uint64_t delay_us) {
     request_pass(pipeline);
 }
 
+void kw_dispatch_mark_outdated(struct kw_pipeline *pipeline) {
+    if (!pipeline->queue_head) return;
+    for (struct kw_request *req = pipeline->queue_head; req; req = req->queue_next) req->flags |= KW_REQF_OUTDATED;
+    for (struct kw_request *req = pipeline->active_head; req; req = req->active_next) req->flags |= KW_REQF_OUTDATED;
+    pipeline->has_outdated = pipeline->wait_idle = true;
+    request_pass(pipeline);
+}
+
+void kw_dispatch_withdraw(struct kw_request *req) {
+    if (req->state == KW_REQ_PARKED) {
+        kw_dispatch_remove(req);
+        kw_request_set_state(req, KW_REQ_NEW);
+    }
+    req->flags |= KW_REQF_WITHDRAWN;
+    kw_pipeline_wake(req->pipeline);
+}
+
+void kw_dispatch_resume(struct kw_request *req) {
+    req->flags &= ~(uint32_t)(KW_REQF_OUTDATED | KW_REQF_WITHDRAWN);
+    kw_dispatch_append(req->pipeline, req);
+    kw_dispatch_park(req, 0);
+}
+
 void kw_dispatch_drop(struct kw_pipeline *pipeline) {
     set_waiting(pipeline, false);
     for (struct kw_request *req = pipeline->active_head; req && pipeline->multikey > 0; req = req->active_next) {

@@ -19,6 +19,13 @@ void kw_dispatch_unpark(struct kw_request *req);
 /* Removes the request from pipeline->active, which may unblock later ones for its slot. */
 void kw_dispatch_remove(struct kw_request *req);
 
+/* Marks the client's requests as outdated, and makes its next command wait for them. See dispatch/replay.h. */
+void kw_dispatch_mark_outdated(struct kw_pipeline *pipeline);
+/* Withdraws an outdated request that has not run. It is parked, or has never been in pipeline->active. */
+void kw_dispatch_withdraw(struct kw_request *req);
+/* Parks a withdrawn request again, to be sent unchanged. */
+void kw_dispatch_resume(struct kw_request *req);
+
 /* Removes a closing client's pipeline from the worker's dispatch state. */
 void kw_dispatch_drop(struct kw_pipeline *pipeline);
 

@@ -64,6 +64,14 @@ static struct gate read_gate(const struct kw_request *req) {
     return gate;
 }
 
+struct kw_arg kw_fence_read(const struct kw_request *req, struct kw_arg *lock, struct kw_arg *token) {
+    const size_t prefix_len = strlen(KW_FENCE_PREFIX) + KW_SLOT_TAG_LEN + 1;
+    struct gate gate = read_gate(req);
+    *lock = (struct kw_arg){gate.argv[GATE_RECORD].data + prefix_len, gate.argv[GATE_RECORD].len - prefix_len};
+    *token = gate.argv[GATE_TOKEN];
+    return gate.rest;
+}
+
 /* Replaces the request's frame, which invalidates `gate`. On failure, sets the reply and returns false. */
 static bool write_gate(struct kw_worker *worker, struct kw_request *req, const struct gate *gate) {
     struct kw_str frames = {0};
@@ -121,12 +129,9 @@ static bool on_holders(void *ctx, const char *reply, size_t len) {
 }
 
 static void query_holders(struct kw_worker *worker, struct kw_request *req) {
-    const size_t prefix_len = strlen(KW_FENCE_PREFIX) + KW_SLOT_TAG_LEN + 1;
     struct kw_leader_client *leader = kw_worker_leader(worker);
-    struct gate gate = read_gate(req);
-    const struct kw_arg *record = &gate.argv[GATE_RECORD];
-    const struct kw_arg argv[] = {
-        {"KEYWAY", 6}, {"HOLDERS", 7}, {record->data + prefix_len, record->len - prefix_len}, gate.argv[GATE_TOKEN]};
+    struct kw_arg argv[4] = {{"KEYWAY", 6}, {"HOLDERS", 7}};
+    (void)kw_fence_read(req, &argv[2], &argv[3]);
     struct kw_leader_request query = {
         .argv = argv,
         .argc = KW_ARRAY_LEN(argv),

@@ -34,6 +34,9 @@ void kw_fence_record_name(struct kw_str *out, const struct kw_arg *lock, unsigne
 /* Appends MULTI and the call of the gate, in RESP. */
 void kw_fence_begin_frames(struct kw_str *out, const struct kw_arg *record, const struct kw_arg *token);
 
+/* Reads the lock's name and the token, and returns the frames after the gate. All are borrowed from the request. */
+struct kw_arg kw_fence_read(const struct kw_request *req, struct kw_arg *lock, struct kw_arg *token);
+
 /*
  * Acts on the gate's verdict when req->reply is the complete reply to EXEC. If the token was rejected, the reply
  * becomes an error. Returns false if the request was taken off the link and parked to verify the token.

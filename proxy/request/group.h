@@ -20,6 +20,11 @@ void kw_group_cancel(struct kw_group *group);
 void kw_split_request(struct kw_pipeline *pipeline, const struct kw_command *cmd, const struct kw_plan *plan,
                       const struct kw_arg *argv, struct kw_outq *bigs);
 
+/* Replaces the command of a withdrawn part with `frame`, whose arguments are `argv`, and sends or splits it as planned.
+ */
+void kw_split_again(struct kw_request *part, const struct kw_plan *plan, const struct kw_arg *argv,
+                    struct kw_arg frame);
+
 /* Which nodes get a broadcast. */
 enum kw_broadcast_to {
     KW_TO_SHARDS,     /* every primary that owns slots */

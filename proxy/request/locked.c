@@ -116,9 +116,8 @@ bool kw_locked_recently(const struct kw_node *node) {
 }
 
 void kw_locked_reply_timeout(struct kw_worker *worker, struct kw_request *req) {
-    static const char text[] = "-TRYAGAIN A cross-slot transaction held a lock for longer than 'request-timeout', or "
-                               "the shard's primary has no lease. The "
-                               "command did not run.\r\n";
+    static const char text[] = "-TRYAGAIN A cross-slot transaction held a lock for longer than 'request-timeout', the "
+                               "shard's primary has no lease, or a key family is moving. The command did not run.\r\n";
     kw_request_reply_text(worker, req, text, sizeof(text) - 1);
 }
 

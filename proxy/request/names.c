@@ -109,8 +109,8 @@ static void map_name(struct pass *pass) {
     struct kw_arg stored = take_bulk(pass, small, sizeof(small), &owned);
     if (stored.data) {
         char *buf = kw_malloc(stored.len + 1);
-        struct kw_arg name = kw_namespace_restore(pass->ns, stored.data, stored.len, buf);
-        put_bulk(pass, name.data ? &name : &stored);
+        struct kw_arg name = kw_namespace_client_name(pass->ns, stored, buf);
+        put_bulk(pass, &name);
         kw_free(buf);
     } else {
         move_element(pass);
@@ -355,7 +355,9 @@ static bool append_if_visible(struct pass *pass, const struct kw_arg *stored, co
 
 size_t kw_names_filter_list(struct kw_worker *worker, struct kw_outq *names, size_t count,
                             const struct kw_names_filter *filter) {
-    const struct kw_namespace *ns = kw_namespace_get(filter ? filter->ns : kw_namespace_number(0));
+    /* The families may have changed since the command was sent. */
+    unsigned database = filter && filter->ns != KW_NAMESPACE_FAMILIES ? filter->ns : 0;
+    const struct kw_namespace *ns = kw_namespace_get(kw_namespace_number(database));
     const struct kw_arg *pattern = filter && filter->pattern.data ? &filter->pattern : NULL;
     if (KW_LIKELY(!ns && !kw_namespace_any_spread() && !may_have_hidden_names(names))) return count;
     struct pass pass = {.worker = worker, .ns = ns, .from = names};

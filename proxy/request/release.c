@@ -28,6 +28,18 @@ static void release_part(struct kw_worker *worker, struct kw_request *part) {
     part->parent = NULL;
 }
 
+static void release_group(struct kw_worker *worker, struct kw_request *parent) {
+    for (uint32_t i = 0; i < parent->group->part_count; i++) {
+        struct kw_request *part = parent->group->parts[i];
+        parent->group->parts[i] = NULL;
+        if (!part) continue;
+        struct kw_link *link = part->flags & KW_REQF_EXCLUSIVE && has_link(part) ? part->link : NULL;
+        (part->group ? release_group : release_part)(worker, part);
+        if (link) kw_link_abandon(link);
+    }
+    kw_request_free(worker, parent);
+}
+
 /* Frees a disconnected client's request, now or when its reply arrives. */
 static void release_request(struct kw_worker *worker, struct kw_request *req) {
     req->queue_next = NULL;
@@ -36,16 +48,7 @@ static void release_request(struct kw_worker *worker, struct kw_request *req) {
         return;
     }
     if (req->group) {
-        for (uint32_t i = 0; i < req->group->part_count; i++) {
-            struct kw_request *part = req->group->parts[i];
-            req->group->parts[i] = NULL;
-            if (!part) continue;
-            bool alone = part->flags & KW_REQF_EXCLUSIVE && has_link(part);
-            struct kw_link *link = alone ? part->link : NULL;
-            release_part(worker, part);
-            if (link) kw_link_abandon(link);
-        }
-        kw_request_free(worker, req);
+        release_group(worker, req);
         return;
     }
     struct kw_link *link = has_link(req) ? req->link : NULL;
@@ -79,8 +82,17 @@ void kw_release_all(struct kw_pipeline *pipeline) {
     kw_watch_release(pipeline);
 }
 
-static void remove_if_active(struct kw_request *req) {
-    if (req && (req->state == KW_REQ_PARKED || req->state == KW_REQ_INFLIGHT)) kw_dispatch_remove(req);
+static void deactivate(struct kw_pipeline *pipeline, struct kw_request *req) {
+    if (!req || !req->pipeline) return;
+    pipeline->held_bytes -= req->reply.bytes;
+    if (!req->group && (req->state == KW_REQ_PARKED || req->state == KW_REQ_INFLIGHT)) kw_dispatch_remove(req);
+    for (uint32_t i = 0; req->group && i < req->group->part_count; i++) deactivate(pipeline, req->group->parts[i]);
+}
+
+void kw_release_unlinked(struct kw_pipeline *pipeline, struct kw_request *req) {
+    deactivate(pipeline, req);
+    pipeline->inflight--;
+    release_request(pipeline->worker, req);
 }
 
 void kw_release_last(struct kw_pipeline *pipeline) {
@@ -88,10 +100,6 @@ void kw_release_last(struct kw_pipeline *pipeline) {
     pipeline->queue_tail = NULL;
     for (; *at != last; at = &(*at)->queue_next) pipeline->queue_tail = *at;
     *at = NULL;
-    for (uint32_t i = 0; last->group && i < last->group->part_count; i++) remove_if_active(last->group->parts[i]);
-    if (!last->group) remove_if_active(last);
-    pipeline->inflight--;
-    pipeline->held_bytes -= last->reply.bytes;
     pipeline->hold = false;
-    release_request(pipeline->worker, last);
+    kw_release_unlinked(pipeline, last);
 }

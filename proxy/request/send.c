@@ -189,9 +189,14 @@ KW_NOINLINE void kw_dispatch_new(struct kw_pipeline *pipeline, struct kw_request
     kw_dispatch_new_inline(pipeline, req, bytes, len);
 }
 
+/* Returns true if a parked request only holds its place, while the metadata service or a transaction works on it. */
+static bool is_delegated(const struct kw_request *req) {
+    return (req->fence && req->fence_query) || req->flags & KW_REQF_ASYNC;
+}
+
 /* Sends a parked request, on `prefer` only if that is set (see order.h). Returns true if it is no longer parked. */
 static bool try_send(struct kw_worker *worker, struct kw_request *req, struct kw_link *prefer) {
-    if ((req->fence && req->fence_query) || req->flags & KW_REQF_ASYNC) return false;
+    if (is_delegated(req)) return false;
     if (req->flags & KW_REQF_EXCLUSIVE) return kw_exclusive_start(worker, req);
     struct kw_link *link = kw_route_link(worker, req, prefer);
     if (!link) {
@@ -240,6 +245,10 @@ static void pass(struct kw_pipeline *pipeline) {
             /* Running it now would reverse the order, so the client gets the node's rejection. */
             kw_request_complete_active(worker, req);
             if (pipeline->closing) return;
+            continue;
+        }
+        if (req->flags & KW_REQF_OUTDATED && !is_delegated(req)) {
+            kw_dispatch_withdraw(req);
             continue;
         }
         struct kw_link *prefer = NULL;

@@ -6,6 +6,7 @@
 
 #include "base/base.h"
 #include "cluster/catalog/client_user.h"
+#include "cluster/keyspace/namespace.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/complete.h"
@@ -68,17 +69,22 @@ static bool add_big(struct kw_worker *worker, struct kw_request *part, struct kw
     return true;
 }
 
-void kw_split_request(struct kw_pipeline *pipeline, const struct kw_command *cmd, const struct kw_plan *plan,
-                      const struct kw_arg *argv, struct kw_outq *bigs) {
+static uint32_t keys_in_order(const struct kw_plan *plan) {
+    return plan->serve == KW_SERVE_SPLIT_GET ? plan->key_count : 0;
+}
+
+static void send_parts(struct kw_request *parent, unsigned ns, const struct kw_plan *plan, const struct kw_arg *argv,
+                       struct kw_outq *bigs) {
+    struct kw_pipeline *pipeline = parent->pipeline;
     struct kw_worker *worker = pipeline->worker;
-    uint32_t part_count = plan->part_count;
-    bool pairs = plan->serve == KW_SERVE_SPLIT_SET;
-    uint32_t in_order = plan->serve == KW_SERVE_SPLIT_GET ? plan->key_count : 0;
-    struct kw_request *parent = parent_new(pipeline, cmd, part_count, in_order);
+    const struct kw_command *cmd = parent->cmd;
     struct kw_group *group = parent->group;
+    uint32_t part_count = plan->part_count, in_order = keys_in_order(plan);
+    bool pairs = plan->serve == KW_SERVE_SPLIT_SET;
+    group->is_split = true;
     group->merge = kw_merge_for(cmd, plan->serve);
     if (in_order) memcpy(group->key_part, plan->key_part, in_order * sizeof(uint32_t));
-    for (uint32_t p = 0; p < part_count; p++) part_new(pipeline, parent, p, plan->parts[p].slot)->ns = pipeline->ns;
+    for (uint32_t p = 0; p < part_count; p++) part_new(pipeline, parent, p, plan->parts[p].slot)->ns = (uint8_t)ns;
     /* Borrow the buffer of worker->scratch. A part that fails during the loop allocates a new one. */
     struct kw_str text = worker->scratch;
     worker->scratch = (struct kw_str){0};
@@ -111,6 +117,28 @@ void kw_split_request(struct kw_pipeline *pipeline, const struct kw_command *cmd
     }
     kw_str_deinit(&worker->scratch);
     worker->scratch = text;
+}
+
+void kw_split_request(struct kw_pipeline *pipeline, const struct kw_command *cmd, const struct kw_plan *plan,
+                      const struct kw_arg *argv, struct kw_outq *bigs) {
+    send_parts(parent_new(pipeline, cmd, plan->part_count, keys_in_order(plan)), pipeline->ns, plan, argv, bigs);
+}
+
+void kw_split_again(struct kw_request *part, const struct kw_plan *plan, const struct kw_arg *argv,
+                    struct kw_arg frame) {
+    struct kw_pipeline *pipeline = part->pipeline;
+    kw_request_clear_reply(pipeline->worker, part);
+    kw_frame_clear(pipeline->worker, &part->frame);
+    part->flags &= ~(uint32_t)(KW_REQF_OUTDATED | KW_REQF_WITHDRAWN);
+    part->rejected = false;
+    part->start_us = kw_worker_now_us(pipeline->worker);
+    if (plan->kind == KW_PLAN_SPLIT) {
+        part->group = kw_group_new(plan->part_count, keys_in_order(plan));
+        send_parts(part, KW_NAMESPACE_FAMILIES, plan, argv, NULL);
+    } else {
+        part->slot = (int16_t)plan->slot;
+        send_part(pipeline, part, frame.data, frame.len);
+    }
 }
 
 static bool is_target(const struct kw_node *node, const struct kw_broadcast_options *options) {

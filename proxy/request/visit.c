@@ -9,6 +9,7 @@
 #include "proxy/core/server.h"
 #include "proxy/core/slowlog.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/active.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/names.h"
 #include "proxy/request/script_count.h"
@@ -58,6 +59,14 @@ void kw_request_finish_async(struct kw_worker *worker, struct kw_request *req, c
         kw_request_reply_error(worker, req, "ERR out of memory");
     }
     kw_request_complete(worker, req);
+}
+
+void kw_request_withdraw_async(struct kw_worker *worker, struct kw_request *req) {
+    kw_request_end_async(worker, req);
+    if (req->pipeline)
+        kw_dispatch_withdraw(req);
+    else
+        kw_request_free(worker, req);
 }
 
 static void finish_walk(struct kw_worker *worker, void *ctx) {

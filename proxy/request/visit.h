@@ -33,6 +33,10 @@ struct kw_request *kw_request_new_async(struct kw_pipeline *pipeline, const stru
 /* Completes an asynchronous request with a copy of `reply`. */
 void kw_request_finish_async(struct kw_worker *worker, struct kw_request *req, const struct kw_str *reply);
 
+/* Withdraws an outdated asynchronous request that has done nothing (see active.h), or frees it if its client is gone.
+ */
+void kw_request_withdraw_async(struct kw_worker *worker, struct kw_request *req);
+
 /* Makes `req` asynchronous and starts the visit that completes it. */
 void kw_visit_start(struct kw_worker *home, struct kw_request *req, const struct kw_visit *round);
 

@@ -3,6 +3,8 @@
 
 #include <string.h>
 
+#include "base/resp/reader.h"
+#include "cluster/keyspace/namespace.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/request/complete.h"
@@ -29,8 +31,15 @@ bool kw_watch_is_open(const struct kw_pipeline *pipeline) {
     return kw_watch_is_active(pipeline) || kw_watch_spans_slots(pipeline);
 }
 
+/* A key that moves is not watched under its new name. */
 bool kw_watch_is_lost(const struct kw_pipeline *pipeline) {
-    return pipeline->cold && pipeline->cold->watch_lost;
+    const struct kw_pipeline_cold *cold = pipeline->cold;
+    if (!cold || cold->watch_lost || !cold->watched.len || !kw_namespace_number(0)) return cold && cold->watch_lost;
+    struct kw_resp_reader keys = kw_resp_reader_over(cold->watched.data, cold->watched.len);
+    while (kw_resp_peek(&keys)) {
+        if (kw_namespace_is_outdated(kw_resp_take_string(&keys))) return kw_watch_is_open(pipeline);
+    }
+    return false;
 }
 
 bool kw_watch_is_exec(const struct kw_request *req) {

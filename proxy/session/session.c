@@ -338,6 +338,7 @@ void kw_session_flush_all(struct kw_worker *worker) {
         struct kw_session *session = kw_session_of(pipeline);
         worker->clients.dirty = pipeline->dirty_next;
         pipeline->dirty = false;
+        if (KW_UNLIKELY(pipeline->has_outdated) && !pipeline->closing) kw_session_reader.replay(session);
         if (!session->pipeline.closing && session->intake_due) {
             session->intake_due = false;
             kw_intake_resume(session);
@@ -351,6 +352,7 @@ void kw_session_flush_all(struct kw_worker *worker) {
 void kw_session_tick(struct kw_session *session) {
     const struct kw_limits *limits = kw_server_limits(session->worker->server);
     uint32_t now_s = kw_worker_now_s(session->worker);
+    if (session->pipeline.has_outdated) kw_session_mark_dirty(session); /* a replay may have had to wait */
     if (session->pipeline.out.bytes || session->stream.writing || session->pipeline.held_bytes || session->intake) {
         if (kw_flow_over_limit(session)) {
             kw_session_close(session);

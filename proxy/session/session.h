@@ -111,6 +111,8 @@ struct kw_session_reader {
     bool (*frame)(struct kw_session *session, const struct kw_frame_source *frame);
     /* Called when a large value begins. Returns true if its request is queued and the value will be streamed. */
     bool (*stream)(struct kw_session *session, struct kw_intake *intake);
+    /* Called at the end of a loop iteration while the client has outdated requests. */
+    void (*replay)(struct kw_session *session);
     /* Cancels a closing client's subscriptions, tracking and monitoring. */
     void (*closing)(struct kw_session *session);
     /* Called just before the session is freed. */

@@ -10,6 +10,7 @@
 #include "base/alloc.h"
 #include "base/resp/command.h"
 #include "base/resp/reader.h"
+#include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
@@ -267,13 +268,32 @@ static bool has_all_keys(const struct kw_tracking_options *options) {
     return false;
 }
 
+static bool covers(struct kw_arg prefix, struct kw_arg other) {
+    return prefix.len <= other.len && memcmp(prefix.data, other.data, prefix.len) == 0;
+}
+
+/* Adds the prefixes that the stored names can have. A node rejects prefixes that overlap. */
+static void add_stored_prefixes(const struct kw_arg *prefixes, size_t count, struct kw_args *out) {
+    struct kw_args all = {0};
+    kw_args_add(&all, prefixes, count);
+    for (size_t i = 0; i < count; i++) kw_families_add_prefixes(kw_namespace_families(), prefixes[i], &all);
+    for (size_t i = 0; i < all.argc; i++) {
+        bool is_covered = false;
+        for (size_t k = 0; k < all.argc && all.argc > count && !is_covered; k++)
+            is_covered = covers(all.argv[k], all.argv[i]) && (all.argv[k].len < all.argv[i].len || k < i);
+        if (!is_covered) kw_args_add(out, &all.argv[i], 1);
+    }
+    kw_args_deinit(&all);
+}
+
 /* Sends CLIENT TRACKING ON with the client's options, and the first `prefix_count` of its prefixes. */
 static int send_tracking_on(struct kw_link *link, const struct tracked_node *tracked, size_t prefix_count) {
     const struct kw_tracking_options *options = &tracked->tracker->options;
     struct kw_str text = {0};
     /* To track all keys in addition to other prefixes, the command must be sent without any prefix. */
-    if (has_all_keys(options)) prefix_count = 0;
-    size_t argc = (tracked->invalidations ? 2U : 0) + (options->bcast ? 1U : 0) + prefix_count * 2 +
+    struct kw_args prefixes = {0};
+    if (prefix_count && !has_all_keys(options)) add_stored_prefixes(options->prefixes.argv, prefix_count, &prefixes);
+    size_t argc = (tracked->invalidations ? 2U : 0) + (options->bcast ? 1U : 0) + prefixes.argc * 2 +
                   (options->optin ? 1U : 0) + (options->optout ? 1U : 0) + (options->noloop ? 1U : 0);
     kw_resp_command_start(&text, argc, "CLIENT TRACKING ON");
     if (tracked->invalidations) {
@@ -281,10 +301,11 @@ static int send_tracking_on(struct kw_link *link, const struct tracked_node *tra
         kw_str_resp_count(&text, tracked->invalidations->node_client_id);
     }
     if (options->bcast) kw_str_resp_text(&text, "BCAST");
-    for (size_t i = 0; i < prefix_count; i++) {
+    for (size_t i = 0; i < prefixes.argc; i++) {
         kw_str_resp_text(&text, "PREFIX");
-        kw_str_resp_bulk(&text, options->prefixes.argv[i].data, options->prefixes.argv[i].len);
+        kw_str_resp_bulk(&text, prefixes.argv[i].data, prefixes.argv[i].len);
     }
+    kw_args_deinit(&prefixes);
     if (options->optin) kw_str_resp_text(&text, "OPTIN");
     if (options->optout) kw_str_resp_text(&text, "OPTOUT");
     if (options->noloop) kw_str_resp_text(&text, "NOLOOP");
@@ -496,6 +517,18 @@ void kw_tracking_flush_all(struct kw_worker *worker) {
         next = LIST_NEXT(tracker, entry);
         if (!tracker->session->pipeline.closing) flush(tracker);
     }
+}
+
+void kw_tracking_rename_all(struct kw_worker *worker) {
+    for (struct kw_tracker *tracker = LIST_FIRST(&worker->tracking->trackers); tracker;
+         tracker = LIST_NEXT(tracker, entry)) {
+        if (!tracker->options.prefixes.argc) continue;
+        tracked_close_all(tracker);
+        tracker->reopened = true;
+        open_all(tracker);
+    }
+    worker->routes.seq++; /* later commands must not overtake those on the old links */
+    kw_tracking_flush_all(worker);
 }
 
 /* In BCAST mode every primary sends invalidations, so a link to each is needed. */

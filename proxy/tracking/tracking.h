@@ -78,6 +78,8 @@ void kw_tracking_invalidate(struct kw_session *session, const char *frame, size_
  * Invalidates the caches of all tracking clients after slots change owner. The new owners did not track earlier reads.
  */
 void kw_tracking_flush_all(struct kw_worker *worker);
+/* Does the same after the key families have changed, and tracks the new stored names of the prefixes. */
+void kw_tracking_rename_all(struct kw_worker *worker);
 /* Opens missing links to primaries, and closes links to nodes without slots. */
 void kw_tracking_tick(struct kw_worker *worker);
 

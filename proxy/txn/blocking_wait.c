@@ -18,6 +18,7 @@
 #include "base/base.h"
 #include "base/resp/command.h"
 #include "base/resp/reader.h"
+#include "cluster/keyspace/namespace.h"
 #include "cluster/slot.h"
 #include "cluster/txn/streams.h"
 #include "proxy/core/pipeline.h"
@@ -199,11 +200,15 @@ static bool poll_disconnected(struct wait *wait) {
     return wait->hung_up;
 }
 
+/* Without a reply, the client's request is withdrawn. */
 static void finish_wait(struct wait *wait, struct kw_str *reply) {
     struct kw_txn_engine *engine = wait->engine;
     TAILQ_REMOVE(&engine->waits->queue, wait, entry);
     if (wait->client->pipeline) wait->client->pipeline->blocked = false;
-    kw_request_finish_async(engine->worker, wait->client, reply);
+    if (reply)
+        kw_request_finish_async(engine->worker, wait->client, reply);
+    else
+        kw_request_withdraw_async(engine->worker, wait->client);
     for (size_t i = 0; i < wait->spec.source_count; i++) {
         if (wait->sources[i].tracker_id) send_queue_command(wait, i, false);
         wait->sources[i].key->users--;
@@ -453,6 +458,24 @@ static bool is_idle(const struct wait *wait) {
     return wait->pending == 0 && wait->state != POPPING && wait->state != READING;
 }
 
+/* Updates the client's request, so that its command continues this wait. */
+static void save_position(const struct wait *wait) {
+    /* Read from the same IDs. Resolving `$` again would skip the entries that are added in between. */
+    struct kw_arg *argv;
+    size_t first_id = kw_request_args(wait->client, &argv) - wait->spec.key_count;
+    kw_free(argv);
+    for (size_t i = 0; wait->spec.streams && i < wait->spec.key_count; i++)
+        kw_blocking_replace_arg(wait->engine->worker, wait->client, first_id + i, kw_streams_id(wait->spec.streams, i));
+    wait->client->until_us = wait->spec.deadline_us;
+}
+
+static bool is_outdated(const struct wait *wait) {
+    for (size_t i = 0; wait->client->flags & KW_REQF_OUTDATED && i < wait->spec.key_count; i++) {
+        if (kw_namespace_is_outdated(wait->spec.keys[i])) return true;
+    }
+    return false;
+}
+
 static void drive(struct wait *wait) {
     if (wait->state == READING && wait->pending == 0 && finish_if_entries(wait)) return;
     if (!is_idle(wait)) {
@@ -462,6 +485,9 @@ static void drive(struct wait *wait) {
     if (!wait->failed || !wait->failed_us) wait->failed_us = wait->failed ? now_us(wait) : 0;
     if (is_disconnected(wait) || (wait->tried && now_us(wait) >= wait->spec.deadline_us)) {
         finish_empty(wait);
+    } else if (is_outdated(wait)) {
+        save_position(wait);
+        finish_wait(wait, NULL);
     } else if (wait->failed && now_us(wait) - wait->failed_us > kw_request_timeout_us(wait->engine->worker)) {
         finish_unreachable(wait);
     } else if (wait->spec.streams) {
@@ -506,13 +532,7 @@ bool kw_txn_wait_rewind(struct kw_worker *worker, struct kw_request *client, str
     struct wait *wait = worker->txn && worker->txn->waits ? TAILQ_FIRST(&worker->txn->waits->queue) : NULL;
     while (wait && wait->client != client) wait = TAILQ_NEXT(wait, entry);
     if (!wait || !is_idle(wait) || !wait->tried || now_us(wait) >= wait->spec.deadline_us) return false;
-    /* Read from the same IDs. Resolving `$` again would skip the entries that are added in between. */
-    struct kw_arg *argv;
-    size_t first_id = kw_request_args(client, &argv) - wait->spec.key_count;
-    kw_free(argv);
-    for (size_t i = 0; wait->spec.streams && i < wait->spec.key_count; i++)
-        kw_blocking_replace_arg(worker, client, first_id + i, kw_streams_id(wait->spec.streams, i));
-    client->until_us = wait->spec.deadline_us;
+    save_position(wait);
     client->flags |= KW_REQF_SILENT;
     kw_blocking_rewind(worker, client, command);
     finish_empty(wait);

@@ -32,10 +32,7 @@
 #include "proxy/txn/multi.h"
 #include "proxy/upstream/key_locks.h"
 
-enum {
-    WRAPPED_REQUEST_ARG = 4,       /* in the call of a wrapped script */
-    SAVED_COMMAND_MAX = 16 * 1024, /* bytes; SLOWLOG shows only the name of a larger command */
-};
+enum { WRAPPED_REQUEST_ARG = 4 }; /* in the call of a wrapped script */
 
 bool kw_cross_slot_is_on(const struct kw_session *session) {
     return kw_server_limits(session->worker->server)->cross_slot;
@@ -287,12 +284,9 @@ static struct kw_request *new_request(struct kw_session *session, const struct k
     return req;
 }
 
-/* Keeps a copy of the command in the request, for SLOWLOG and for restoring the key names in the reply. */
+/* Keeps a copy of the command in the request, for SLOWLOG, for replays and for restoring the key names in the reply. */
 static void save_command(struct kw_worker *worker, struct kw_request *req, const struct kw_arg *argv, size_t argc) {
     struct kw_str frame = {0};
-    size_t bytes = 0;
-    for (size_t i = 0; i < argc; i++) bytes += argv[i].len;
-    if (bytes > SAVED_COMMAND_MAX && !req->ns) return;
     kw_resp_command_argv(&frame, argv, argc);
     if (kw_request_copy_frame(worker, req, frame.data, frame.len)) req->flags |= KW_REQF_CLOSE;
     kw_str_deinit(&frame);
@@ -337,8 +331,8 @@ void kw_cross_slot_exec(struct kw_session *session, const struct kw_command *cmd
     struct kw_arg rest = {frames->data, frames->len}, *argv = NULL;
     job.client->skip_total = count + 1;
     job.client->replicas = replicas;
-    /* Keep the commands, which are needed to restore the key names in their replies. */
-    if (session->pipeline.ns && kw_request_copy_frame(session->worker, job.client, frames->data, frames->len))
+    /* Keep the commands, for a replay and to restore the key names in their replies. */
+    if (kw_request_copy_frame(session->worker, job.client, frames->data, frames->len))
         job.client->flags |= KW_REQF_CLOSE;
     (void)kw_request_next_argv(&rest, &argv); /* MULTI */
     for (size_t argc; (argc = kw_request_next_argv(&rest, &argv));) {
@@ -365,10 +359,9 @@ static void remember_watched(struct kw_session *session, const struct kw_arg *ar
 bool kw_cross_slot_record_watch(struct kw_session *session, const struct kw_arg *argv, size_t argc,
                                 const struct kw_plan *plan) {
     const struct kw_pipeline *pipeline = &session->pipeline;
-    if (!kw_cross_slot_is_on(session)) return false;
     if (plan->cross_slot || kw_watch_spans_slots(pipeline) ||
         (kw_watch_is_active(pipeline) && kw_watch_slot(pipeline) != plan->slot)) {
-        return true;
+        return kw_cross_slot_is_on(session);
     }
     remember_watched(session, argv, argc);
     return false;
@@ -393,7 +386,7 @@ static void add_keys_of_commands(struct kw_txn_program *set, const struct kw_str
  */
 void kw_cross_slot_await_watched(struct kw_session *session, const struct kw_str *frames) {
     const struct kw_str *watched = &session->pipeline.cold->watched;
-    if (!kw_txn_engine_can_lock(session->worker) || watched->len == 0) return;
+    if (!kw_cross_slot_is_on(session) || !kw_txn_engine_can_lock(session->worker) || watched->len == 0) return;
     struct kw_txn_program used = {0};
     struct kw_str unused = {0};
     size_t count = 0;

@@ -292,7 +292,32 @@ static void deliver_reply(struct kw_txn_run *run, struct kw_str *reply) {
         invalidate_reads(pipeline, kw_txn_program_of(run->txn));
 }
 
+static bool uses_outdated_name(const struct kw_txn_program *program) {
+    for (size_t i = 0; i < program->key_count; i++) {
+        if (kw_namespace_is_outdated((struct kw_arg){program->keys[i]->name, program->keys[i]->len})) return true;
+    }
+    return false;
+}
+
+/* Gives up a transaction whose keys have moved, so that its command is mapped again. Returns true if it did. */
+static bool withdraws(struct kw_txn_run *run) {
+    struct kw_request *client = run->client;
+    if (!client || !(client->flags & KW_REQF_OUTDATED) || !kw_txn_is_between_attempts(run->txn) ||
+        (client->ns && client->ns != KW_NAMESPACE_FAMILIES) || !uses_outdated_name(kw_txn_program_of(run->txn)))
+        return false;
+    struct kw_str nil = {0};
+    kw_str_resp_null_array(&nil, kw_request_resp(client));
+    if (run->on_reply || run->client_watches)
+        deliver_reply(run, &nil);
+    else
+        kw_request_withdraw_async(run->engine->worker, client);
+    kw_str_deinit(&nil);
+    remove_run(run);
+    return true;
+}
+
 static void drive(struct kw_txn_run *run) {
+    if (withdraws(run)) return;
     struct kw_txn_time time = kw_txn_now(run->engine->worker);
     if (!run->start_us) run->start_us = time.now_us;
     for (struct kw_txn_call *call; (call = kw_txn_next_call(run->txn, &time));) kw_txn_transfer_start(run, call);
@@ -422,17 +447,6 @@ enum kw_txn_script_state kw_txn_engine_kill_scripts(struct kw_server *server) {
 
 bool kw_txn_engine_is_busy(const struct kw_worker *worker) {
     return worker->txn && worker->txn->runs;
-}
-
-bool kw_txn_engine_uses_database_0(const struct kw_worker *worker) {
-    for (const struct kw_txn_run *run = worker->txn ? worker->txn->runs : NULL; run; run = run->next) {
-        const struct kw_txn_program *program = kw_txn_program_of(run->txn);
-        if (program->key_count == 0) return true;
-        for (size_t i = 0; i < program->key_count; i++) {
-            if (kw_namespace_database_of(program->keys[i]->name, program->keys[i]->len) == 0) return true;
-        }
-    }
-    return false;
 }
 
 void kw_txn_engine_abandon(struct kw_worker *worker) {

@@ -63,7 +63,5 @@ void kw_txn_engine_deinit(struct kw_worker *worker);
 
 /* Returns true while a transaction runs, even one that has replied. The worker must not exit until then. */
 bool kw_txn_engine_is_busy(const struct kw_worker *worker);
-/* Likewise, but ignores transactions whose declared keys are all in databases 1 to 15. */
-bool kw_txn_engine_uses_database_0(const struct kw_worker *worker);
 
 #endif

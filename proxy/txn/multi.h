@@ -23,6 +23,7 @@ struct kw_transaction {
     unsigned count;
     int slot; /* -1 while no command has a key */
     bool dirty;
+    bool is_outdated;                 /* the key families have changed since MULTI */
     bool cross_slot;                  /* the keys span several slots; see cross_slot.h */
     bool may_leave_slot;              /* a queued script may use undeclared keys */
     struct kw_str cross_slot_error;   /* owned; error for a command that cannot run across slots */

@@ -7,6 +7,7 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "cluster/migration/operation.h"
+#include "raft/commands/families.h"
 #include "raft/commands/status.h"
 #include "raft/failover/cross_slot.h"
 #include "raft/failover/maintenance.h"
@@ -36,7 +37,8 @@ static struct kw_map *parse_cluster_nodes(struct kw_api_call *call, const struct
 }
 
 #define MIGRATION_RUNNING                                                                                              \
-    "ERR a slot migration is in progress. Run KEYWAY CANCEL move, then retry when KEYWAY OPS is empty"
+    "ERR a slot migration is in progress, or a key family is moving. Run KEYWAY CANCEL move, then retry when KEYWAY "  \
+    "OPS is empty"
 
 /* A DETACH, or an ATTACH that replaces the cluster. The old nodes are restored before `record` is submitted. */
 struct detach {
@@ -48,6 +50,7 @@ struct detach {
 
 static bool is_migration_running(const struct kw_api *api) {
     struct kw_ptable_item item;
+    if (kw_api_lookup(api, KW_META_FAMILIES, KW_FAMILIES_CHANGE, &item) && !kw_api_families_alarm(api)) return true;
     return kw_api_lookup(api, KW_META_OPERATIONS, KW_MIGRATION_KEY, &item) && kw_api_op_is_running(&item);
 }
 

@@ -1,109 +1,152 @@
 /*
- * KEYWAY FAMILY: switches all proxies to new key families (cluster/keyspace/family.h) atomically. The `families` table
- * has a record for the active families, which the proxies write and compare, and a second one during a change:
- *
- *   change    the phase, followed by the new families, one per line
- *
- * The coordinating proxy writes each phase, then polls until all proxies have acknowledged it (proxy/meta/families.h).
- * It commits with one group of writes that activates the new families and deletes the change. If the coordinator stops
- * polling, the leader rolls the change back.
- *
- * A partitioned proxy cannot acknowledge, but may still serve clients. Whenever a registration expires, the leader
- * therefore writes the record `expired`, which blocks changes. The coordinator deletes it after it has revoked the
- * leases of all unregistered proxies (proxy/meta/family_lease.c).
+ * KEYWAY FAMILY: reads and changes the key families (cluster/keyspace/family.h). The leader carries out one change at a
+ * time (raft/migration/family_move.h), and replies when its keys have moved.
  */
+#include "raft/commands/families.h"
+
+#include "base/alloc.h"
 #include "base/base.h"
-#include "cluster/keyspace/family.h"
 #include "raft/commands/features.h"
 #include "raft/commands/proxies.h"
 
-enum { ABANDONED_MS = 5000 };
+enum { MAX_PAUSE_MS = 2000 }; /* without FORCE; well below the default request-timeout */
+enum { SET, DEL, RELEASE };
 
-static const char active_key[] = KW_FAMILIES_ROW, change_key[] = KW_FAMILIES_CHANGE,
-                  expired_key[] = KW_FAMILIES_EXPIRED;
-
-/* The change that the leader is supervising. */
-struct supervision {
-    uint64_t version;   /* 0: none */
-    uint64_t polled_ms; /* when its proxy last polled it */
+struct families {
+    struct kw_family_mover *mover; /* owned; NULL unless this node leads */
+    struct kw_families *parsed;    /* owned; the families with `version` */
+    uint64_t version;
 };
+
+static struct families *state_of(const struct kw_api *api) {
+    return kw_api_feature_state(api, &kw_families_feature);
+}
 
 uint64_t kw_api_families_version(const struct kw_api *api) {
     struct kw_ptable_item item;
-    return kw_api_lookup(api, KW_META_FAMILIES, active_key, &item) ? item.version : 0;
+    return kw_api_lookup(api, KW_META_FAMILIES, KW_FAMILIES_ROW, &item) ? item.version : 0;
 }
 
-bool kw_api_families_record_expiry(struct kw_api *api, const struct kw_ptable_item *proxy) {
-    struct kw_arg address = kw_api_proxy_address(proxy);
-    struct kw_record record = kw_api_record(KW_META_FAMILIES, kw_arg_of(expired_key), &address, KW_EXPECT_ANY);
-    return kw_raft_node_submit(api->raft_node, &record, NULL, NULL) == 0;
+const struct kw_families *kw_api_families(const struct kw_api *api) {
+    struct families *state = state_of(api);
+    struct kw_ptable_item item;
+    kw_api_lookup(api, KW_META_FAMILIES, KW_FAMILIES_ROW, &item);
+    if (item.version != state->version) {
+        char why[160], *lines = kw_strndup(item.value, item.value_len);
+        kw_families_free(state->parsed);
+        state->parsed = kw_families_new(lines, why, sizeof(why));
+        state->version = item.version;
+        kw_free(lines);
+    }
+    return state->parsed ? state->parsed : &kw_families_none;
 }
 
-/* ---- changes */
+const char *kw_api_families_alarm(const struct kw_api *api) {
+    return kw_family_mover_alarm(state_of(api)->mover);
+}
 
-/* STATE id: returns the active families, the pending change, their versions, and the number of other proxies. */
+static void request_change(struct kw_api *api, const struct kw_family_request *request) {
+    struct kw_family_mover *mover = state_of(api)->mover;
+    const char *error = !mover                         ? "this metadata node is not the leader"
+                        : kw_family_mover_alarm(mover) ? "an earlier move is stalled. Run `keyway-cli status`"
+                                                       : NULL;
+    if (error)
+        request->done(request->ctx, &(struct kw_family_outcome){KW_FAMILY_BUSY, .error = error});
+    else
+        kw_family_mover_request(mover, request);
+}
+
+void kw_api_families_change(struct kw_api *api, const struct kw_arg *args, size_t count, uint64_t max_pause_ms,
+                            kw_family_done_fn *done, void *ctx) {
+    request_change(api, &(struct kw_family_request){KW_FAMILY_EDIT, args, count, max_pause_ms, done, ctx});
+}
+
+/* ---- commands */
+
+static void on_changed(void *ctx, const struct kw_family_outcome *outcome) {
+    struct kw_api_pending *pending = ctx;
+    if (outcome->in_doubt)
+        kw_str_resp_error(&pending->reply, "INDOUBT %s, so the change may or may not be applied. It is safe to retry",
+                          outcome->error);
+    else if (outcome->error)
+        kw_str_resp_error(&pending->reply, "ERR Cannot update the families: %s. No changes were made.%s",
+                          outcome->error, outcome->status == KW_FAMILY_BUSY ? " Try again." : "");
+    else
+        kw_str_resp_simple(&pending->reply, "OK");
+    kw_api_pending_done(pending);
+}
+
+static void handle_family_change(struct kw_api_call *call) {
+    int variant = call->command->variant;
+    bool force = call->arg_count > 1 && kw_arg_is(&call->args[call->arg_count - 1], "force");
+    size_t count = call->arg_count - force;
+    if (variant == SET ? count < 2 : count != 1) {
+        kw_str_resp_error(call->out, "ERR wrong number of arguments for '%s' command", call->command->name);
+    } else if (kw_api_require_leader(call)) {
+        request_change(call->api,
+                       &(struct kw_family_request){variant == RELEASE ? KW_FAMILY_RELEASE : KW_FAMILY_EDIT, call->args,
+                                                   count, force ? 0 : MAX_PAUSE_MS, on_changed, kw_api_defer(call)});
+    }
+}
+
+static void handle_family_cancel(struct kw_api_call *call) {
+    struct kw_family_mover *mover = state_of(call->api)->mover;
+    if (!kw_api_require_leader(call)) return;
+    if (mover && kw_family_mover_cancel(mover))
+        kw_str_resp_simple(call->out, "OK");
+    else
+        kw_str_resp_error(call->out, "ERR no change of the key families is in progress");
+}
+
+/* STATE id: returns the active families' version and lines, 1 if the nodes have them, and the number of other proxies.
+ */
 static void handle_family_state(struct kw_api_call *call) {
-    struct kw_ptable_item active, next;
-    kw_api_lookup(call->api, KW_META_FAMILIES, active_key, &active);
-    kw_api_lookup(call->api, KW_META_FAMILIES, change_key, &next);
-    kw_str_resp_array(call->out, 5);
+    const struct kw_ptable *proxies = kw_api_table(call->api, KW_META_PROXIES);
+    struct kw_ptable_item active, item;
+    kw_api_lookup(call->api, KW_META_FAMILIES, KW_FAMILIES_ROW, &active);
+    kw_str_resp_array(call->out, 4);
     kw_str_resp_int(call->out, (long long)active.version);
     kw_str_resp_bulk(call->out, active.value, active.value_len);
-    kw_str_resp_int(call->out, (long long)next.version);
-    kw_str_resp_bulk(call->out, next.value, next.value_len);
-    kw_str_resp_int(call->out, (long long)kw_api_proxy_starting(call->api, &call->args[0]));
+    kw_str_resp_int(call->out, kw_api_slot_map(call->api)->node_count > 0 &&
+                                   kw_api_lookup(call->api, KW_META_FAMILIES, KW_FAMILIES_EVENT, &item));
+    kw_str_resp_int(call->out, (long long)kw_ptable_count(proxies) -
+                                   kw_ptable_get(proxies, call->args[0].data, call->args[0].len, &item));
 }
 
-/*
- * AGREED version: returns the proxies that have not acknowledged that phase yet, or else any expiry as an error. That
- * has the version of the record, or 0 if a proxy has crashed and restarted, and its old registration is about to
- * expire.
- */
-static void handle_family_agreed(struct kw_api_call *call) {
-    struct kw_api *api = call->api;
-    struct kw_ptable_item item;
-    struct kw_api_list list = {0};
-    struct supervision *supervision = kw_api_feature_state(api, &kw_families_feature);
-    uint64_t version;
-    if (!kw_api_parse_u64(call, &call->args[0], &version)) return;
-    if (!kw_api_lookup(api, KW_META_FAMILIES, change_key, &item) || item.version != version) {
-        kw_str_resp_error(call->out, "CHANGED %.*s", item.value_len > 512 ? 512 : (int)item.value_len,
-                          (const char *)item.value);
-        return;
-    }
-    supervision->polled_ms = uv_now(api->loop);
-    bool expiring = kw_api_proxies_list_unacked(api, version, &list);
-    if (list.count == 0 && expiring)
-        kw_str_resp_error(call->out, "EXPIRED 0");
-    else if (list.count == 0 && kw_api_lookup(api, KW_META_FAMILIES, expired_key, &item))
-        kw_str_resp_error(call->out, "EXPIRED %llu", (unsigned long long)item.version);
-    else
-        kw_api_list_write(&list, call->out);
+/* ---- lifecycle */
+
+static bool is_loaded(void *api, uint64_t version) {
+    return kw_api_proxies_have_families(api, version);
 }
 
-/* Rolls back a change whose coordinator has stopped polling. */
-static void on_tick(struct kw_api *api) {
-    struct supervision *supervision = kw_api_feature_state(api, &kw_families_feature);
-    struct kw_ptable_item item;
-    uint64_t now = uv_now(api->loop);
-    if (!api->leading || !kw_api_lookup(api, KW_META_FAMILIES, change_key, &item)) {
-        supervision->version = 0;
-        return;
-    }
-    if (supervision->version != item.version) {
-        supervision->version = item.version;
-        supervision->polled_ms = now;
-    }
-    if (now - supervision->polled_ms < ABANDONED_MS) return;
-    kw_api_discard(api, KW_META_FAMILIES, (struct kw_arg){change_key, sizeof(change_key) - 1}, item.version);
+static void on_stop(struct kw_api *api) {
+    struct kw_family_mover *mover = state_of(api)->mover;
+    state_of(api)->mover = NULL;
+    if (mover) kw_family_mover_close(mover);
+}
+
+static void on_leadership(struct kw_api *api) {
+    const struct kw_family_mover_options options = {api->raft_node, api->failover, is_loaded, api};
+    on_stop(api);
+    if (api->leading && api->failover) state_of(api)->mover = kw_family_mover_new(api->loop, &options);
+}
+
+static void on_free(struct kw_api *api) {
+    kw_families_free(state_of(api)->parsed);
 }
 
 /* clang-format off */
 static const struct kw_api_command commands[] = {
     {"keyway|family", -3, KW_API_GROUP, 0, NULL, 0, NULL, NULL},
-    {"keyway|family|agreed", 4, KW_API_READ, KW_API_LEADER_ONLY, handle_family_agreed, 0, "<version>", "Return the proxies that have not yet acknowledged a key family change."},
-    {"keyway|family|state", 4, KW_API_READ, KW_API_LEADER_ONLY, handle_family_state, 0, "<id>", "Return the active key families and any change in progress. Used by proxies."},
+    {"keyway|family|cancel", 3, KW_API_WRITE, KW_API_NO_ID, handle_family_cancel, 0, "", "Stop the running change of the key families, and move its keys back."},
+    {"keyway|family|del", -4, KW_API_WRITE, KW_API_NO_ID, handle_family_change, DEL, "<name> [FORCE]", "Delete a key family, and move its keys back."},
+    {"keyway|family|release", 4, KW_API_WRITE, KW_API_NO_ID, handle_family_change, RELEASE, "<name>", "Let clients use the stored names of a deleted key family."},
+    {"keyway|family|set", -5, KW_API_WRITE, KW_API_NO_ID, handle_family_change, SET, "<name> <pattern> [<option> <value> ...] [FORCE]", "Add or replace a key family, and move its keys."},
+    {"keyway|family|state", 4, KW_API_READ, KW_API_LEADER_ONLY, handle_family_state, 0, "<id>", "Return the active key families. Used by proxies."},
 };
 /* clang-format on */
 const struct kw_api_feature kw_families_feature = {
-    commands, KW_ARRAY_LEN(commands), sizeof(struct supervision), {[KW_API_ON_TICK] = on_tick}};
+    commands,
+    KW_ARRAY_LEN(commands),
+    sizeof(struct families),
+    {[KW_API_ON_LEADERSHIP] = on_leadership, [KW_API_ON_STOP] = on_stop, [KW_API_ON_FREE] = on_free}};

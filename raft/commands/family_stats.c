@@ -5,6 +5,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "raft/commands/families.h"
 #include "raft/commands/features.h"
 #include "raft/commands/proxies.h"
 

@@ -37,7 +37,7 @@ static const struct {
     [KW_EVENT_SETTING_CHANGED] = {"setting-changed", NULL, false},
     [KW_EVENT_NODE_SETTING_CHANGED] = {"setting-changed", NULL, false},
     [KW_EVENT_USERS_CHANGED] = {"users-changed", "Updated the ACL users.", false},
-    [KW_EVENT_FAMILIES_CHANGED] = {"families-changed", "Updated the key families.", false},
+    [KW_EVENT_FAMILIES_CHANGED] = {"families-changed", "%a", false},
     [KW_EVENT_PROXY_ADDED] = {"proxy-added", "Proxy %s (version %a) registered.", false},
     [KW_EVENT_PROXY_REMOVED] = {"proxy-removed", "Proxy %s (version %a) stopped, or its registration expired.", false},
     [KW_EVENT_META_LEADER_CHANGED] = {"meta-leader-changed", NULL, false},

@@ -4,7 +4,7 @@
  * "draining;", "sentinel PORT;", "replicas N;" and "user NAME;"). The leader tracks when it last saw each proxy, in
  * memory, and deletes the record after 30 seconds. A new leader counts from its election.
  *
- * Proxies also renew their family lease every second (proxy/meta/family_lease.c).
+ * A proxy also reports every second that it is alive, so that a failover does not wait for one that is gone.
  */
 #include <string.h>
 
@@ -18,16 +18,13 @@
 #include "raft/state/proxy_record.h"
 
 enum { REGISTRATION_TTL_MS = KW_PROXY_EXPIRY_S * 1000, RECENT_MS = 7 * 1000, DELETES_PER_TICK = 256, TEXT_MAX = 256 };
-enum { LATE_MS = 1500 };    /* a proxy renews its lease every second */
-enum { OVERDUE_MS = 3000 }; /* a proxy that has not renewed its lease for this long is probably gone */
-_Static_assert(RECENT_MS > KW_FAMILY_LEASE_MS + KW_FAMILY_LEASE_SLACK_MS, "a proxy expires only after its lease");
+enum { LATE_MS = 1500 };
 
 struct proxy_state {
     struct kw_table_node node;
     uint64_t at_ms;
     uint64_t acks[KW_PROXY_ACK_COUNT]; /* versions */
     uint64_t expired_version;          /* of the record whose deletion was submitted, or 0 */
-    bool starting;                     /* has read the families, but may not be registered yet */
     bool registered;                   /* registered with this leader; otherwise at_ms is its election */
     size_t id_len;
     char id[];
@@ -87,9 +84,7 @@ static const struct proxy_state *successor(const struct kw_api *api, const struc
     return NULL;
 }
 
-/* A successor does not prove that the proxy is dead, because two hosts can both use 127.0.0.1. */
 static void expire_proxy(struct kw_api *api, struct proxy_state *state, const struct kw_ptable_item *item) {
-    if (!kw_api_families_record_expiry(api, item)) return;
     state->expired_version = item->version;
     /* If the proxy updates its record concurrently, the version check keeps it. */
     kw_api_discard(api, KW_META_PROXIES, (struct kw_arg){item->key, item->key_len}, item->version);
@@ -122,70 +117,31 @@ static void on_free(struct kw_api *api) {
     kw_table_deinit(state_table(api));
 }
 
-/* ---- fences */
+/* ---- acknowledgments: id version */
+
+/* Returns true if every proxy that was seen in the last `recent_ms` has acknowledged that version. */
+static bool have_acknowledged(const struct kw_api *api, enum kw_proxy_ack ack, uint64_t version, uint64_t recent_ms) {
+    const struct kw_ptable *table = kw_api_table(api, KW_META_PROXIES);
+    struct kw_ptable_item item;
+    uint64_t cursor = 0;
+    while (kw_ptable_next(table, &cursor, &item)) {
+        const struct proxy_state *state = state_find(api, item.key, item.key_len);
+        if (!state || (state->acks[ack] < version && uv_now(api->loop) - state->at_ms < recent_ms)) return false;
+    }
+    return true;
+}
 
 bool kw_api_proxies_are_fenced(const struct kw_api *api, uint64_t version) {
-    const struct kw_ptable *table = kw_api_table(api, KW_META_PROXIES);
-    struct kw_ptable_item item;
-    uint64_t cursor = 0;
-    while (kw_ptable_next(table, &cursor, &item)) {
-        const struct proxy_state *state = state_find(api, item.key, item.key_len);
-        if (!state || (state->acks[KW_PROXY_FENCED] != version && uv_now(api->loop) - state->at_ms < LATE_MS))
-            return false;
-    }
-    return true;
+    return have_acknowledged(api, KW_PROXY_FENCED, version, LATE_MS);
 }
-
-/* ---- script flushes */
 
 bool kw_api_proxies_have_flushed(const struct kw_api *api, uint64_t version) {
-    const struct kw_ptable *table = kw_api_table(api, KW_META_PROXIES);
-    struct kw_ptable_item item;
-    uint64_t cursor = 0;
-    while (kw_ptable_next(table, &cursor, &item)) {
-        const struct proxy_state *state = state_find(api, item.key, item.key_len);
-        if (!state || (state->acks[KW_PROXY_FLUSHED] < version && uv_now(api->loop) - state->at_ms < RECENT_MS))
-            return false;
-    }
-    return true;
+    return have_acknowledged(api, KW_PROXY_FLUSHED, version, RECENT_MS);
 }
 
-/* ---- key family changes */
-
-size_t kw_api_proxy_starting(struct kw_api *api, const struct kw_arg *id) {
-    const struct kw_ptable *table = kw_api_table(api, KW_META_PROXIES);
-    struct kw_ptable_item item;
-    state_get(api, id->data, id->len)->starting = true;
-    return kw_ptable_count(table) - kw_ptable_get(table, id->data, id->len, &item);
+bool kw_api_proxies_have_families(const struct kw_api *api, uint64_t version) {
+    return have_acknowledged(api, KW_PROXY_LOADED, version, LATE_MS);
 }
-
-bool kw_api_proxies_list_unacked(struct kw_api *api, uint64_t version, struct kw_api_list *list) {
-    bool expiring = false;
-    const struct kw_ptable *table = kw_api_table(api, KW_META_PROXIES);
-    struct kw_ptable_item item;
-    uint64_t cursor = 0;
-    while (kw_ptable_next(table, &cursor, &item)) {
-        const struct proxy_state *state = state_find(api, item.key, item.key_len);
-        if (state && state->acks[KW_PROXY_AGREED] == version) continue;
-        if (state && uv_now(api->loop) - state->at_ms >= OVERDUE_MS && successor(api, &item)) {
-            expiring = true;
-            continue;
-        }
-        struct kw_arg address = kw_api_proxy_address(&item);
-        kw_api_list_printf(list, "%.*s", (int)address.len, address.data);
-    }
-    for (struct kw_table_node *node = kw_table_next(state_table(api), NULL); node;
-         node = kw_table_next(state_table(api), node)) {
-        const struct proxy_state *state = KW_CONTAINER_OF(node, struct proxy_state, node);
-        if (!state->starting || state->acks[KW_PROXY_AGREED] == version ||
-            kw_ptable_get(table, state->id, state->id_len, &item))
-            continue;
-        kw_api_list_printf(list, "%.*s, which is starting", (int)state->id_len, state->id);
-    }
-    return expiring;
-}
-
-/* ---- acknowledgments: id version */
 
 bool kw_api_proxy_acknowledge(struct kw_api_call *call, enum kw_proxy_ack ack) {
     uint64_t version;
@@ -199,8 +155,10 @@ static void handle_proxy_fenced(struct kw_api_call *call) {
     if (kw_api_proxy_acknowledge(call, KW_PROXY_FENCED)) kw_failover_update(call->api->failover);
 }
 
-static void handle_proxy_agrees(struct kw_api_call *call) {
-    kw_api_proxy_acknowledge(call, KW_PROXY_AGREED);
+/* ALIVE id version: the version is that of the proxy's key families. */
+static void handle_proxy_alive(struct kw_api_call *call) {
+    if (kw_api_proxy_acknowledge(call, KW_PROXY_LOADED))
+        state_get(call->api, call->args[0].data, call->args[0].len)->at_ms = uv_now(call->api->loop);
 }
 
 /* ---- PROXIES */
@@ -245,7 +203,7 @@ void kw_api_proxies(struct kw_api_call *call) {
     }
 }
 
-/* ---- PROXY REGISTER, LEASE, REMOVE */
+/* ---- PROXY REGISTER, REMOVE */
 
 static bool is_token(const struct kw_arg *arg) {
     for (size_t i = 0; i < arg->len; i++) {
@@ -302,21 +260,6 @@ static void handle_proxy_register(struct kw_api_call *call) {
     kw_str_deinit(&value);
 }
 
-/* LEASE id: postpones the expiry of a registered proxy, and returns the version of the active families. */
-static void handle_proxy_lease(struct kw_api_call *call) {
-    struct kw_api *api = call->api;
-    const struct kw_arg *id = &call->args[0];
-    struct kw_ptable_item item;
-    bool known = kw_ptable_get(kw_api_table(api, KW_META_PROXIES), id->data, id->len, &item);
-    struct proxy_state *state = known ? state_get(api, id->data, id->len) : NULL;
-    if (!state || state->expired_version == item.version) {
-        kw_str_resp_error(call->out, "ERR the proxy is not registered");
-        return;
-    }
-    state->at_ms = uv_now(api->loop);
-    kw_str_resp_int(call->out, (long long)kw_api_families_version(api));
-}
-
 static void handle_proxy_remove(struct kw_api_call *call) {
     const struct kw_arg *id = &call->args[0];
     if (!check_id(call, id)) return;
@@ -328,9 +271,8 @@ static void handle_proxy_remove(struct kw_api_call *call) {
 static const struct kw_api_command commands[] = {
     {"keyway|proxies", 2, KW_API_READ, 0, kw_api_proxies, 0, "", "List the registered proxies."},
     {"keyway|proxy", -3, KW_API_GROUP, 0, NULL, 0, NULL, NULL},
-    {"keyway|proxy|agrees", 5, KW_API_WRITE, KW_API_NO_ID, handle_proxy_agrees, 0, "<id> <version>", "Report that a proxy has acknowledged a key family change."},
+    {"keyway|proxy|alive", 5, KW_API_WRITE, KW_API_NO_ID, handle_proxy_alive, 0, "<id> <version>", "Report that a proxy is running, and the version of its key families."},
     {"keyway|proxy|fenced", 5, KW_API_WRITE, KW_API_NO_ID, handle_proxy_fenced, 0, "<id> <version>", "Report that a proxy has stopped sending commands to the primary that a failover is replacing."},
-    {"keyway|proxy|lease", 4, KW_API_READ, KW_API_LEADER_ONLY, handle_proxy_lease, 0, "<id>", "Renew a registered proxy's lease on the key families, and return their version."},
     {"keyway|proxy|register", -8, KW_API_WRITE, 0, handle_proxy_register, 0, "<id> <address> <version> <workers> <map_version> [<settings>]", "Register a proxy or renew its registration."},
     {"keyway|proxy|remove", 4, KW_API_WRITE, 0, handle_proxy_remove, 0, "<id>", "Remove a proxy's registration."},
 };

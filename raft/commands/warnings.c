@@ -11,6 +11,7 @@
 #include "cluster/failover/operation.h"
 #include "cluster/restore.h"
 #include "cluster/topology/lock_module.h"
+#include "raft/commands/families.h"
 #include "raft/commands/health.h"
 #include "raft/commands/history.h"
 #include "raft/commands/quota.h"
@@ -201,6 +202,13 @@ static void warn_operations(struct kw_api_list *list, const struct kw_api *api) 
     for (unsigned i = 0; (text = kw_failover_loss(api->failover, i)); i++) kw_api_list_printf(list, "%s", text);
     text = kw_migration_alarm(api->migration);
     if (text) kw_api_list_printf(list, "The slot migration is stalled: %s. Run `keyway-cli ops` for details.", text);
+    text = kw_api_families_alarm(api);
+    if (text) {
+        kw_api_list_printf(list,
+                           "The move of a key family is stalled, and its keys are unavailable: %s. The move continues "
+                           "when that shard recovers.",
+                           text);
+    }
     struct kw_ptable_item item;
     if (kw_api_lookup(api, KW_META_FAMILIES, KW_RESTORE_KEY, &item)) {
         kw_api_list_printf(list, "A restore has not finished, so the data is incomplete. If `keyway-cli restore` is no "

@@ -49,7 +49,6 @@ static bool is_idle(const struct kw_failover *failover) {
     struct kw_ptable_item item;
     if (failover->op_version || is_migrating(state) || kw_failover_pause_left_ms(state) != 0 ||
         kw_meta_state_get(state, KW_META_FAMILIES, KW_FAMILIES_CHANGE, &item) ||
-        kw_meta_state_get(state, KW_META_FAMILIES, KW_FAMILIES_MIGRATION, &item) ||
         kw_meta_state_get(state, KW_META_FAMILIES, KW_RESTORE_KEY, &item))
         return false;
     for (unsigned i = 0; i < failover->map->node_count; i++) {

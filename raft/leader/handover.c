@@ -1,6 +1,8 @@
 /* Reads the recorded slot migration and derives what a failover needs to know about it. No I/O. */
 #include "raft/leader/handover.h"
 
+#include "cluster/keyspace/family.h"
+
 bool kw_handover_read(struct kw_migration_op *op, const struct kw_meta_state *state) {
     struct kw_ptable_item item;
     return kw_meta_state_get(state, KW_META_OPERATIONS, KW_MIGRATION_KEY, &item) &&
@@ -141,10 +143,21 @@ bool kw_handover_is_known(const struct kw_meta_state *state, int shard, const st
     return true;
 }
 
+/* Returns the size of the largest key that a change of the key families is moving, if it is large, or 0. */
+static unsigned long long large_family_key_bytes(const struct kw_meta_state *state) {
+    enum { LARGE_BYTES = 8 << 20 };
+    struct kw_ptable_item item;
+    if (!kw_meta_state_get(state, KW_META_FAMILIES, KW_FAMILIES_CHANGE, &item) ||
+        !kw_starts_with(item.value, item.value_len, "move "))
+        return 0;
+    size_t bytes = kw_digits((const char *)item.value + strlen("move "), (const char *)item.value + item.value_len);
+    return bytes >= LARGE_BYTES ? bytes : 0;
+}
+
 unsigned kw_handover_block_ms(const struct kw_meta_state *state, int shard) {
     struct kw_migration_op op = {0};
-    unsigned long long bytes = 0;
-    if (!kw_handover_read(&op, state)) return 0;
+    unsigned long long bytes = large_family_key_bytes(state);
+    if (!kw_handover_read(&op, state)) return kw_migration_block_ms(bytes);
     for (unsigned i = 0; i < op.transfer_count; i++) {
         if (involves(&op.transfers[i], kw_meta_state_map(state), shard))
             bytes += i == 0 ? op.large_bytes : op.transfers[i].large_bytes;

@@ -16,10 +16,10 @@
 #include "base/random.h"
 #include "base/warning.h"
 #include "cluster/failover/operation.h"
-#include "cluster/keyspace/family.h"
 #include "cluster/restore.h"
 #include "raft/failover/cross_slot.h"
 #include "raft/leader/handover.h"
+#include "raft/migration/family_move.h"
 
 enum { RETRY_MS = 20, ALARM_GRACE_MS = 1000, COMMAND_TIMEOUT_MS = 2000, AFFINITY_CHECK_MS = 1000 };
 enum { REPLY_MAX = 256 << 20 }; /* one reply has the code of all function libraries */
@@ -262,20 +262,13 @@ static bool is_restoring(const struct kw_migration *mig) {
     return kw_meta_state_get(kw_raft_node_state(mig->options.raft_node), KW_META_FAMILIES, KW_RESTORE_KEY, &item);
 }
 
-/* A slot migration would stop the migration of a key family, which then has to copy its keys again. */
-static bool is_renaming_keys(const struct kw_migration *mig) {
-    struct kw_ptable_item item;
-    return kw_meta_state_get(kw_raft_node_state(mig->options.raft_node), KW_META_FAMILIES, KW_FAMILIES_MIGRATION,
-                             &item);
-}
-
 /* Starts an affinity migration while idle, after a delay that lets clients read the previous result. */
 static void plan_affinity(struct kw_migration *mig) {
     struct kw_migration_op op = {0};
     uint64_t now_ms = kw_clock_ms(), ttl_ms = (uint64_t)*mig->options.affinity_ttl_s * 1000;
     kw_task_schedule(&mig->task, AFFINITY_CHECK_MS);
     if (mig->failover || now_ms - mig->phase_started_ms < AFFINITY_CHECK_MS || is_restoring(mig) ||
-        is_renaming_keys(mig))
+        kw_families_delay_slots(kw_raft_node_state(mig->options.raft_node), NULL))
         return;
     if (kw_affinity_plan(&mig->migrator->affinity, kw_migration_map(mig), ttl_ms, now_ms, &op)) {
         kw_log(KW_LOG_NOTICE, "migration: Colocating slots that are often used together, or separating those that no "
@@ -306,6 +299,8 @@ static void evaluate(struct kw_migration *mig) {
         .target_up = is_up(mig, &mig->to),
         .target_full = is_full(kw_migration_probe(mig, &mig->to)),
         .target_lacks_module = kw_cross_slot_excludes(mig->options.failover, mig->to.id),
+        .families_pending =
+            kw_families_delay_slots(kw_raft_node_state(mig->options.raft_node), kw_migration_probe(mig, &mig->to)),
         .formats_differ = runs && op->step == KW_MIGRATION_READY && formats_differ(mig),
         .owned = runs && target_owns(mig),
         .failover = mig->failover != 0,

@@ -25,7 +25,7 @@ enum {
 #define KW_META_TABLES(X)                                                                                              \
     X(CONFIG, "config", 256, 64 * 1024, 10000)               /* cluster-wide settings */                               \
     X(SCRIPTS, "scripts", 64, 4 * 1024 * 1024, 1000000)      /* sha1 -> text, and function libraries */                \
-    X(FAMILIES, "families", 256, 64 * 1024, 1000000)         /* co-location rules */                                   \
+    X(FAMILIES, "families", 256, 1024 * 1024, 1000000)       /* co-location rules */                                   \
     X(PROXIES, "proxies", 64, 4096, 10000)                   /* proxy id -> address, version */                        \
     X(OPERATIONS, "operations", 64, 64 * 1024, 1000)         /* running failovers and migrations */                    \
     X(SESSIONS, "sessions", 128, 4096, 10000000)             /* leases */                                              \

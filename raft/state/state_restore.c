@@ -173,26 +173,20 @@ static void copy_records(struct kw_meta_state *state, const struct kw_meta_state
     }
 }
 
-/* With `missing_is_empty`, a record that the backup lacks becomes empty instead of being deleted. */
-static void replace_family_record(struct kw_meta_state *state, const struct kw_meta_state *backup, const char *key,
-                                  bool missing_is_empty) {
-    struct kw_ptable *table = state->tables[KW_META_FAMILIES];
-    struct kw_ptable_item saved, current;
-    if (kw_meta_state_get(backup, KW_META_FAMILIES, key, &saved) ||
-        (missing_is_empty && kw_meta_state_get(state, KW_META_FAMILIES, key, &current)))
-        kw_ptable_put(table, key, strlen(key), saved.value, saved.value_len, kw_meta_next_version(state));
-    else
-        kw_ptable_delete(table, key, strlen(key));
-}
-
 /*
- * If the list were missing, the running proxies would write their families back. A backup from the middle of a family
- * migration needs that migration's record, so that it can be resumed. The other records describe the running cluster.
+ * If the list were missing, the running proxies would write their families back. The event makes the list replace that
+ * of the Redis nodes. Keys that are moving need the families of their change.
  */
 static void merge_families(struct kw_meta_state *state, const struct kw_meta_state *backup) {
-    replace_family_record(state, backup, KW_FAMILIES_ROW, true);
-    replace_family_record(state, backup, KW_FAMILIES_MIGRATION, false);
-    kw_ptable_delete(state->tables[KW_META_FAMILIES], KW_FAMILIES_CHANGE, strlen(KW_FAMILIES_CHANGE));
+    struct kw_ptable *table = state->tables[KW_META_FAMILIES];
+    struct kw_ptable_item saved, current;
+    if (kw_meta_state_get(state, KW_META_FAMILIES, KW_FAMILIES_CHANGE, &current) ||
+        (!kw_meta_state_get(backup, KW_META_FAMILIES, KW_FAMILIES_ROW, &saved) &&
+         !kw_meta_state_get(state, KW_META_FAMILIES, KW_FAMILIES_ROW, &current)))
+        return;
+    kw_ptable_put(table, KW_FAMILIES_EVENT, strlen(KW_FAMILIES_EVENT), "", 0, kw_meta_next_version(state));
+    kw_ptable_put(table, KW_FAMILIES_ROW, strlen(KW_FAMILIES_ROW), saved.value, saved.value_len,
+                  kw_meta_next_version(state));
 }
 
 /* Keys under the lock prefix can be counters as well as locks, so they are restored unless that could break a lock. */

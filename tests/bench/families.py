@@ -24,7 +24,9 @@ import cost_meter
 import cost_workloads
 import generator
 import harness
+import lease
 import measure
+import meta_harness
 
 BASELINE = "997cb7a"
 FAMILIES = " --family ".join("f%d fam%d:{*}:*" % (n, n) for n in range(10)).split()
@@ -92,6 +94,32 @@ def show_requests(cluster, proxies, options):
         print("| %s | %s | %s | %.2f |" % (row.title, " | ".join(times[row]), goal, measured / other), flush=True)
     for meter in meters.values():
         meter.stop()
+
+
+def show_many_families(options):
+    """The other keys look like those of the families, so the first bytes do not rule them out."""
+    print("| Instructions for other keys | No families | 1,000 families | Ratio | Goal |\n|---|--:|--:|--:|--:|")
+    counts = collections.defaultdict(list)
+    for names in ([], range(1000)):
+        with contextlib.ExitStack() as stack:
+            cluster = harness.Cluster(1, node_timeout=60000)
+            counted = harness.Cluster(1, node_timeout=60000, machines=[lease.Counted(os.path.dirname(harness.bin_path("keyway.so")))])
+            meta = stack.enter_context(meta_harness.MetaCluster(1, {"down-after": 60000}))
+            for each in (cluster, counted):
+                stack.callback(each.stop)
+            lines = ["f%d key:f%d:{*}:*" % (n, n) for n in names]
+            meta.leader().keyway("PUT", "families", "of-all-proxies", "\n".join(lines))
+            meta.attach(counted)
+            harness.wait_until(lambda: not lines or counted.nodes[0].info("keyway")["keyway_families_serial"] != "0", 120, "the families")
+            meta.leader().keyway("DETACH")  # its probes would be counted too
+            meter = cost_meter.Instructions(cluster, {"family": " --family ".join(lines).split()} if lines else {})
+            stack.callback(meter.stop)
+            for command in ("GET", "SET"):
+                counts[command + ", proxy"].append(instructions(meter, command, "key:%s", 0))
+                samples = [lease.per_command(counted.nodes[0], command.lower(), 1, 3000) for _ in range(options.rounds)]
+                counts[command + ", node"].append(statistics.median(samples))
+    for title, (none, many) in counts.items():
+        print("| %s | %.0f | %.0f | %.3f | 1.05 |" % (title, none, many, many / none))
 
 
 class System:
@@ -209,13 +237,15 @@ def main(args):
     parser.add_argument("--rounds", type=int, default=7, help="Run this many rounds (default: %(default)s)")
     parser.add_argument("--seconds", type=float, default=0.5, help="Run each measurement for this many seconds (default: %(default)s)")
     parser.add_argument("--jobs", type=int, default=3000, help="Run this many BullMQ jobs per round (default: %(default)s)")
-    parser.add_argument("--only", choices=["requests", "scripts", "queues"], help="Run only this part")
+    parser.add_argument("--only", choices=["requests", "many", "scripts", "queues"], help="Run only this part")
     parser.add_argument("--no-baseline", action="store_true", help="Do not build or run commit " + BASELINE)
     parser.add_argument("--no-family", action="store_true", help="Run BullMQ only in database 3, not in a key family")
     options = parser.parse_args(args)
     if options.only in (None, "requests"):
         with contextlib.ExitStack() as stack:
             compare_proxies(stack, options)
-    if options.only != "requests":
+    if options.only in (None, "many"):
+        show_many_families(options)
+    if options.only not in ("requests", "many"):
         with contextlib.ExitStack() as stack:
             compare_nodes(stack, options)

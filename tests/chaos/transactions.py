@@ -1,7 +1,7 @@
 #!/usr/bin/python3
 """
 Run cross-slot transactions through two proxies under the faults of `./dev chaos failover`, and while slots
-migrate. Clients transfer money between accounts with MULTI, scripts and scripts with undeclared keys, and move jobs
+migrate and key families change. Clients transfer money between accounts with MULTI, scripts and scripts with undeclared keys, and move jobs
 between lists with LMOVE and BLMOVE. Single-slot commands, MULTIs and scripts use the same keys. Checks:
 
 * An atomic read of a group of accounts always sees the same total, and one of the lists sees every job exactly once.
@@ -160,6 +160,16 @@ class SingleSlotClient(Client):
         time.sleep(0.002)
 
 
+class FamilyMover(Client):
+    """Keeps moving the accounts, or the lists and the counters, to new stored names and back."""
+
+    PAUSE_S = 0.5
+
+    def step(self):
+        name, pattern = self.rng.choice((("accounts", "{*}.*"), ("others", "{*}t*")))
+        self.request("family change", [("KEYWAY", "FAMILY", *self.rng.choice((("SET", name, pattern), ("DEL", name))))], ("ERR",))
+
+
 class Run(failover.Run):
     META_DIRECTIVES = {"move-together-for": 0}  # otherwise, the accounts would be co-located on one shard
     FAULTS = (*failover.Run.FAULTS, "kill_primary_ahead", "move_slots")
@@ -174,7 +184,7 @@ class Run(failover.Run):
         return Checker(durable)
 
     def create_clients(self):
-        kinds = [Teller] * 5 + [Auditor, JobMover, BlockedClient, BlockedClient, SingleSlotClient, SingleSlotClient]
+        kinds = [Teller] * 5 + [Auditor, JobMover, BlockedClient, BlockedClient, SingleSlotClient, SingleSlotClient, FamilyMover]
         return [kind(self, number) for number, kind in enumerate(kinds)]
 
     def kill_primary_ahead(self):

@@ -345,6 +345,7 @@ static int fake_KeyType(rm_key *key) { return key ? RM_TYPE_HASH : RM_TYPE_EMPTY
 static long long fake_GetAbsExpire(rm_key *key) { return key->expires ? 1 : RM_NO_EXPIRY; }
 static int fake_SetAbsExpire(rm_key *key, long long at_ms) { return key ? RM_OK : RM_ERROR; }
 static void fake_CloseKey(rm_key *key) { if (key) server.open_keys--; }
+static int fake_Scan(rm_context *c, rm_cursor *cursor, void (*fn)(rm_context *, rm_string *, rm_key *, void *), void *data) { return 0; }
 static rm_dict *fake_CreateDict(rm_context *c) { return (rm_dict *)server.clients; }
 static int fake_DictSetC(rm_dict *d, void *key, size_t n, void *value) { *client_entry(key, n) = value; return RM_OK; }
 static void *fake_DictGetC(rm_dict *d, void *key, size_t n, int *missing) { return *client_entry(key, n); }

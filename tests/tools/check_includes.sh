@@ -8,8 +8,8 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 layers='
-base module
-base/resp
+base
+base/resp module
 base/config
 base/tls
 base/net base/metrics base/daemon

@@ -48,7 +48,7 @@ enum kw_event_type {
     KW_EVENT_SETTING_CHANGED,      /* subject: the name; before, after: the values; numbers: whether each exists */
     KW_EVENT_NODE_SETTING_CHANGED, /* the same */
     KW_EVENT_USERS_CHANGED,
-    KW_EVENT_FAMILIES_CHANGED,
+    KW_EVENT_FAMILIES_CHANGED,     /* after: the value of KW_FAMILIES_EVENT */
     KW_EVENT_PROXY_ADDED,          /* subject: its address; after: its version */
     KW_EVENT_PROXY_REMOVED,        /* the same */
     KW_EVENT_META_LEADER_CHANGED,  /* after: the value of KW_META_LEADER_KEY */

@@ -158,8 +158,8 @@ void kw_history_on_write(struct kw_meta_state *state, const struct kw_record *re
         break;
     case KW_META_USERS: append_type(state, KW_EVENT_USERS_CHANGED, 0); break;
     case KW_META_FAMILIES:
-        if (kw_arg_equals(change.key, KW_FAMILIES_ROW) && !kw_arg_same(change.before, change.after))
-            append_type(state, KW_EVENT_FAMILIES_CHANGED, 0);
+        if (kw_arg_equals(change.key, KW_FAMILIES_EVENT) && change.exists)
+            kw_history_append(state, &(struct kw_event){.type = KW_EVENT_FAMILIES_CHANGED, .after = change.after});
         break;
     case KW_META_OPERATIONS:
         if (kw_arg_equals(change.key, KW_FAILOVER_KEY)) on_failover(state, &change);

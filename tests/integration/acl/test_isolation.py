@@ -73,8 +73,8 @@ class InternalLibraries(harness.ProxyTest):
         for command in (
             ("DELETE", "keyway_users"),
             ("DELETE", "keyway_names"),
-            ("DELETE", "keyway_epoch"),
-            ("LOAD", self.library("keyway_epoch", "other")),
+            ("DELETE", "keyway_families"),
+            ("LOAD", self.library("keyway_families", "other")),
             ("FLUSH",),
             ("RESTORE", empty, "FLUSH"),
             ("LOAD", "REPLACE", self.library("keyway_names", "other")),

@@ -21,7 +21,6 @@ from tls_harness import Authority, TlsOnly
 
 LIBRARY = "#!lua name=greetings\nredis.register_function('greet', function(keys, args) return 'hello ' .. args[1] end)"
 TRANSFER = "redis.call('DECR', KEYS[1]) return redis.call('INCR', KEYS[2])"
-EPOCH = "#!lua name=keyway_epoch\nredis.register_function('keyway_epoch', function() end)\n-- %d"
 MB = 1024 * 1024
 
 
@@ -59,11 +58,6 @@ class Deployment:
 
     def families(self):
         return [pairs(family)["name"] for family in self("KEYWAY", "FAMILY", "LIST")]
-
-    def epochs(self):
-        """Returns the code of the family lease's library on each primary."""
-        listed = (node("FUNCTION", "LIST", "LIBRARYNAME", "keyway_epoch", "WITHCODE") for node in self.primaries)
-        return [libraries[0][-1].decode() if libraries else None for libraries in listed]
 
     def token(self, name="job"):
         token = self("LOCK", "ACQUIRE", name, "OWNER", "me", "PX", 600000)
@@ -236,8 +230,6 @@ class BackupAndRestore(BackupTest):
         def shard_ids():
             return {pairs(shard)["address"]: pairs(shard)["shard"] for shard in self.target.keyway("SHARDS")}
 
-        for deployment, epoch in ((self.source, 2), (self.target, 1)):
-            deployment("FUNCTION", "LOAD", EPOCH % epoch)
         self.target.cluster.owner(slot_of("a"))("SET", "keyway:fence:{a}job", "hidden from clients")
         self.target.keyway("FAILOVER", "PAUSE")
         self.addCleanup(self.target.keyway, "FAILOVER", "RESUME")
@@ -245,60 +237,27 @@ class BackupAndRestore(BackupTest):
         self.assertSuccess(self.backup())
         self.assertSuccess(self.restore())
 
-        self.assertEqual((self.target.epochs(), shard_ids()), ([EPOCH % 1] * 2, ids))
+        self.assertEqual(shard_ids(), ids)
         self.assertIsNotNone(self.target.keyway("GET", "cluster", "failover-pause"))
         self.assertEqual(history()[: len(events)], events)
         self.assertEqual([event["type"] for event in history()[len(events) :]].count("meta-restored"), 1)
 
-    def test_waits_until_no_proxy_can_use_the_previous_families(self):
-        self.source("KEYWAY", "FAMILY", "SET", "cart", "cart:{*}:*")
+    def test_proxy_that_misses_the_restore_gets_its_families(self):
+        self.source("KEYWAY", "FAMILY", "SET", "cart", "cart:{*}:*", "reason", "it was learned")
         self.source("SET", "cart:7:a", 1)
         self.assertSuccess(self.backup())
-        self.target.signal_proxy(signal.SIGSTOP)
-        try:
-            process = self.start("restore", self.target)
-            self.assertTrue(any("Waiting, because a proxy is unresponsive" in line for line in process.stdout))
-            self.assertEqual(self.target.contents(), {})
-            marked, merged = (self.target.keyway("VERSION", "families", key) for key in ("restore", "of-all-proxies"))
-            self.assertTrue(0 < marked < merged, "a kill right after the merge must leave the mark")
-        finally:
-            self.target.signal_proxy(signal.SIGCONT)
-        self.assertEqual(process.wait(), 0)
-        self.assertEqual(self.target("GET", "cart:7:a"), b"1")
-
-    def test_revokes_the_lease_of_an_expired_proxy(self):
-        self.source("KEYWAY", "FAMILY", "SET", "cart", "cart:{*}:*")
-        self.assertSuccess(self.backup())
-        self.target.primaries[1]("FUNCTION", "LOAD", EPOCH % 2**60)
-        self.target.keyway("PUT", "families", "expired", "192.0.2.1:7379")
-        self.assertSuccess(self.restore(), "Waiting for the lease of an expired proxy")
-        self.assertEqual([int(code.split()[-1]) for code in self.target.epochs()], [2**60 + 1] * 2)
-        self.assertIsNone(self.target.keyway("GET", "families", "expired"))
-
-    def test_family_migration_continues_after_a_restore(self):
-        """The clusters swap roles, because only a frozen replica keeps the migration from finishing."""
-        self.source, self.target = self.target, self.source
-        migrate, keys = ("families", "set", "app", "app:{*}:*", "--migrate"), ["app:%d:key" % n for n in range(50)]
-        for key in keys:
-            self.source("SET", key, key)
-        replica = self.source.cluster.replicas_of(self.source.cluster.owner(slot_of("0")))[0]
-        replica.freeze()
-        try:
-            process = self.start(migrate, self.source)
-            wait_until(lambda: b"app:{0}:key" in self.source.contents(), 60, "the first copies")
-            process.kill()
-            process.wait()
-        finally:
-            replica.thaw()
-        self.assertSuccess(self.backup())
-        self.assertExit(self.restore("--replace", "--timeout", 0, into=self.source), FAILED, "has not finished")
-        self.assertSuccess(self.cli("families", "cancel", meta=self.source.meta.addresses()))
-
-        self.assertSuccess(self.restore())
-        self.assertEqual(sorted(self.target("KEYS", "*")), sorted(key.encode() for key in keys))
-        self.assertSuccess(self.cli(*migrate, meta=self.target.meta.addresses()))
-        self.assertEqual(self.target("MGET", *keys), [key.encode() for key in keys])
-        self.assertEqual(self.target.contents().keys(), {b"app:{%d}:key" % n for n in range(50)})
+        self.target("KEYWAY", "FAMILY", "SET", "cart", "{cart}:*")
+        with self.target.proxy.client() as sleeper:
+            sleeper.ok("PING")
+            self.target.signal_proxy(signal.SIGSTOP)
+            try:
+                self.assertSuccess(self.restore())
+                sleeper.cmd("INCR", "cart:7:a")
+            finally:
+                self.target.signal_proxy(signal.SIGCONT)
+            self.assertEqual(sleeper.read(), 2)
+        self.assertEqual(self.target.contents().keys(), {b"cart:{7}:a"})
+        self.assertEqual(pairs(self.target("KEYWAY", "FAMILY", "LIST")[0])["reason"], "it was learned")
 
     def test_restores_the_lock_prefix_unless_it_is_in_use(self):
         for deployment in (self.source, self.target):

@@ -92,7 +92,7 @@ class ThroughProxy(AttachedTest):
 
     def test_commands_that_need_the_secret_fail_before_they_start(self):
         directory = os.path.join(harness.temp_dir("backup"), "new")
-        for command in (["backup", directory], ["restore", directory], ["families", "set", "f", "f:{*}:*", "--migrate"], ["failover", "1"]):
+        for command in (["backup", directory], ["restore", directory], ["failover", "1"]):
             with self.subTest(command):
                 self.assertExit(self.bare(*command, "--proxy", self.address), FAILED, "direct connection", "requires a secret")
         self.assertFalse(os.path.exists(directory))

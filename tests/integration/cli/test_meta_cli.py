@@ -362,7 +362,7 @@ class Tools(AttachedTest):
 
     def test_shows_client_key_names(self):
         with self.meta.raw() as c:
-            c.ok("KEYWAY", "PUT", "families", "of-all-proxies", "cart cart:{*}:*")
+            c.ok("KEYWAY", "FAMILY", "SET", "cart", "cart:{*}:*")
         stored = "cart:{%s}:lines" % self.cluster.tag(0)
         self.first.client().ok("SET", stored, 1)
         try:
@@ -371,8 +371,8 @@ class Tools(AttachedTest):
             self.assertNotIn(stored, shown.stdout)
         finally:
             with self.meta.raw() as c:
-                c.ok("KEYWAY", "DELETE", "families", "of-all-proxies")
-            self.cluster.flush()
+                self.cluster.flush()
+                c.ok("KEYWAY", "FAMILY", "DEL", "cart")
 
     def test_hotkeys(self):
         self.fill()

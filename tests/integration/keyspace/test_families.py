@@ -6,8 +6,6 @@ import fnmatch
 import hashlib
 import json
 import os
-import select
-import signal
 import subprocess
 import threading
 
@@ -199,11 +197,11 @@ class Families(harness.ProxyTest):
         self.other.ok("SET", "limiter:1:a", 1)
         self.assertEqual(c.read(5), [b"invalidate", [b"limiter:1:a"]])
         broadcast = self.resp3()
-        self.assertError(broadcast("CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "limiter:1"), "ERR This PREFIX ends inside")
-        broadcast.ok("CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "limiter:1:")
-        self.other.ok("SET", "limiter:2:b", 1)
-        self.other.ok("SET", "limiter:1:b", 1)
-        self.assertEqual(broadcast.read(5), [b"invalidate", [b"limiter:1:b"]])
+        broadcast.ok("CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "limiter:1:", "PREFIX", "limiter:3")
+        for name in (b"limiter:1:b", b"limiter:34:b", b"limiter:3"):
+            self.other.ok("SET", "limiter:2:b", 1)
+            self.other.ok("SET", name, 1)
+            self.assertEqual(broadcast.read(5), [b"invalidate", [name]])
 
     def test_monitor_and_slowlog(self):
         c, monitor = self.c, self.client()
@@ -228,6 +226,7 @@ class Live(harness.ProxyTest):
     def setUpClass(cls):
         cls.cluster = harness.Cluster(cls.PRIMARIES)
         cls.meta = MetaCluster(1)
+        cls.meta.attach(cls.cluster)
         cls.directives = {"meta-nodes": [n.addr for n in cls.meta.nodes], "meta-secret": cls.meta.secret, "workers": 2}
         cls.proxy = harness.Proxy(cls.cluster, cls.directives)
         cls.second = harness.Proxy(cls.cluster, cls.directives)
@@ -241,8 +240,8 @@ class Live(harness.ProxyTest):
             cls.meta.close()
 
     def setUp(self):
-        self.cluster.flush()
         self.c = self.client()
+        self.c.ok("FLUSHALL")
         self.other = self.second.client()
         self.addCleanup(self.other.close)
         for name in self.names():
@@ -264,16 +263,8 @@ class Live(harness.ProxyTest):
         self.assertEqual(c("GET", "limiter:1:a"), b"1")
         self.assertEqual(self.stored(), [b"limiter:{1}:a"])
         self.assertEqual([pairs(f) for f in other("KEYWAY", "FAMILY", "LIST")], [{"name": "l", "pattern": "limiter:{*}:*", "options": ""}])
-        self.assertError(c("KEYWAY", "FAMILY", "DEL", "l"), "ERR Cannot update the families: existing key 'limiter:{1}:a'")
-        self.assertError(c("KEYWAY", "FAMILY", "SET", "l", "limiter:{*}"), "ERR Cannot update the families: existing key")
-        self.assertEqual(other("GET", "limiter:1:a"), b"1")
-        c.ok("DEL", "limiter:1:a")
         c.ok("KEYWAY", "FAMILY", "DEL", "l")
-        other.ok("SET", "limiter:1:a", 1)
-        self.assertEqual(self.stored(), [b"limiter:1:a"])
-        self.assertError(c("KEYWAY", "FAMILY", "SET", "l", "limiter:{*}:*"), "ERR Cannot update the families: existing key 'limiter:1:a'")
-        c.ok("KEYWAY", "FAMILY", "SET", "l", "limiter:{*}:*", "FORCE")
-        self.assertIsNone(other("GET", "limiter:1:a"))
+        self.assertEqual((other("GET", "limiter:1:a"), self.stored(), self.names(other)), (b"1", [b"limiter:1:a"], []))
 
     def test_order_and_errors(self):
         c = self.c
@@ -285,12 +276,12 @@ class Live(harness.ProxyTest):
         self.assertError(self.other("GET", "bb:1:x"), "NOTAG")
         for argv, error in (
             (("SET", "d"), "ERR wrong number"),
-            (("SET", "d", "x"), "ERR family 'd': the pattern must mark"),
-            (("DEL", "d"), "ERR family 'd' does not exist"),
+            (("SET", "d", "x"), "ERR Cannot update the families: family 'd': the pattern must mark"),
+            (("DEL", "d"), "ERR Cannot update the families: family 'd' does not exist"),
             (("DEL",), "ERR wrong number"),
         ):
             self.assertError(c("KEYWAY", "FAMILY", *argv), error)
-        self.assertError(self.start_proxy({"workers": 1}).client()("KEYWAY", "FAMILY", "DEL", "a"), "ERR family 'a' does not exist")
+        self.assertError(self.start_proxy({"workers": 1}).client()("KEYWAY", "FAMILY", "DEL", "a"), "ERR Changing families at run time requires the metadata service")
 
     def stats(self, name):
         return pairs(self.c.ok("KEYWAY", "FAMILY", "STATS", name)[0])
@@ -397,10 +388,7 @@ class Live(harness.ProxyTest):
         listed = self.cli("list", *at)
         self.assertRegex(listed, r"q +jobs:\{\*\}:\* +1200 +-\n")
         self.assertIn("without a hash tag in family 'b': 1 (most recent: board:7:top)", listed)
-        self.assertIn("existing key 'jobs:{mail}", self.cli("del", "q", *at, code=1))
-        self.cli("set", "o", "old:{*}:*", "--force", *at)
-        self.meta.nodes[0]("KEYWAY", "ATTACH", self.cluster.nodes[0]("CLUSTER", "NODES"))
-        self.addCleanup(self.meta.nodes[0], "KEYWAY", "DETACH")
+        self.meta.leader().keyway("PUT", "families", "of-all-proxies", "b board:{*}:* tag warn\nq jobs:{*}:*\no old:{*}:*")  # moves no keys
         found = self.cli("check", "--meta", self.meta.nodes[0].addr, code=3)
         for text in ("'b' without a hash tag: 1, for example board:7:top", "'o' was defined: 1, for example old:1:x", "1200 keys of family 'q'"):
             self.assertIn(text, " ".join(found.split()))
@@ -418,16 +406,14 @@ class Live(harness.ProxyTest):
 
     @pytest.mark.tsan
     def test_concurrent_changes(self):
-        """Each change is either applied atomically or rejected."""
+        """The leader applies them one after the other."""
         created = []
 
         def work(proxy, letter):
             with proxy.client() as c:
                 for i in range(4):
                     name = "%s%d" % (letter, i)
-                    while isinstance(reply := c("KEYWAY", "FAMILY", "SET", name, name + ":{*}:*"), harness.ReplyError):
-                        if "Try again" not in reply.text:
-                            created.append(reply.text)
+                    c.ok("KEYWAY", "FAMILY", "SET", name, name + ":{*}:*")
                     created.append(name)
 
         threads = [threading.Thread(target=work, args=a) for a in ((self.proxy, "a"), (self.second, "b"))]
@@ -471,59 +457,6 @@ class Live(harness.ProxyTest):
         self.assertEqual(errors, [])
         self.assertEqual(sum(int(self.c("GET", "n:%d" % i) or 0) for i in range(50)), sum(counts))
 
-    def test_phases(self):
-        """Drives a change manually. The proxies first watch for conflicting writes, then hold requests."""
-        c, other, m = self.c, self.other, self.meta.nodes[0].raw()
-        self.addCleanup(m.close)
-        change = lambda phase: m("KEYWAY", "PUT", "families", "change", phase + "\nl limiter:{*}:*")
-        agreed = lambda version: m("KEYWAY", "FAMILY", "AGREED", version)
-        version = change("watch")
-        harness.wait_until(lambda: agreed(version) == [], 5, "all proxies to watch")
-        other.ok("SET", "x", 1)
-        other.ok("GET", "limiter:2:b")
-        version = change("hold")
-        harness.wait_until(lambda: agreed(version) == [], 5, "all proxies to hold requests")
-        other.cmd("GET", "x")
-        c.cmd("SELECT", 1)  # other databases are not affected
-        self.assertEqual(c.read(5), b"OK")
-        c.ok("SET", "limiter:1:a", 3)
-        self.assertError(self.client()("KEYWAY", "FAMILY", "DEL", "l"), "ERR family 'l' does not exist")
-        self.assertFalse(select.select([other.sock], [], [], 0.1)[0])
-        self.assertEqual(m("KEYWAY", "DELETE", "families", "change"), 1)
-        self.assertEqual(other.read(5), b"1")
-        # The change was aborted. Retry with a client writing a conflicting key.
-        version = change("watch")
-        harness.wait_until(lambda: agreed(version) == [], 5, "all proxies to watch")
-        other.ok("SET", "limiter:2:a", 1)
-        version = change("hold")
-        harness.wait_until(lambda: "'limiter:2:a'" in getattr(agreed(version), "text", ""), 5, "the change to be rejected")
-        self.assertEqual(other("GET", "limiter:2:a"), b"1")
-        self.assertEqual(m("KEYWAY", "DELETE", "families", "change"), 1)
-
-    def test_change_invalidates_client_state(self):
-        """Transactions, blocked commands, subscriptions and tracking on keys whose stored name changes."""
-        c, queue, tracker = self.c, self.client(), self.client()
-        c.ok("WATCH", "limiter:1:a")
-        c.pipeline([("MULTI",), ("INCR", "limiter:1:a")])
-        blocked, other_blocked, subscription = self.client(), self.client(), self.client()
-        blocked.cmd("BLPOP", "limiter:1:l", 0)
-        other_blocked.cmd("BLPOP", "l", 0)
-        subscription.pipeline([("PSUBSCRIBE", "__keyspace@0__:limiter:1:*")])
-        tracker.ok("HELLO", 3)
-        tracker.ok("CLIENT", "TRACKING", "ON")
-        tracker("GET", "limiter:1:a")
-        harness.wait_until(lambda: b"blocked_clients:2" in queue("INFO", "clients"), 10, "both to block")
-        queue.ok("KEYWAY", "FAMILY", "SET", "l", "limiter:{*}:*")
-        for client in (blocked, subscription):
-            with self.assertRaises(harness.ConnectionClosed):
-                client.read(5)
-        queue.ok("RPUSH", "l", 1)
-        self.assertEqual(other_blocked.read(5), [b"l", b"1"])
-        self.assertEqual(tracker.read(5), [b"invalidate", None])
-        self.assertError(c("EXEC"), "EXECABORT")
-        self.assertEqual(c.pipeline([("MULTI",), ("INCR", "limiter:1:a"), ("EXEC",)])[-1], [1])
-        self.assertEqual(self.stored(), [b"limiter:{1}:a"])
-
     def test_proxy_configuration_must_match_cluster(self):
         """A proxy without families adopts the cluster's. A proxy with different ones does not start."""
         self.c.ok("KEYWAY", "FAMILY", "SET", "l", "limiter:{*}:*")
@@ -534,17 +467,3 @@ class Live(harness.ProxyTest):
         different = harness.Proxy(self.cluster, dict(self.directives, family=FAMILIES[3:5]), wait=False)
         self.assertEqual(different.wait(), 1)
         self.assertRegex(different.log(), "only on this proxy: 'family rq {rq}:\\*'; only in the cluster: 'family l limiter")
-
-    def test_unresponsive_proxy_blocks_change(self):
-        """The unresponsive proxy may still use the old names, so the change is rejected."""
-        third = self.start_proxy(self.directives)
-        with third.client() as c:
-            self.assertEqual(self.names(c), [])
-        third.proc.send_signal(signal.SIGSTOP)
-        try:
-            self.assertError(self.c("KEYWAY", "FAMILY", "SET", "l", "limiter:{*}:*"), "ERR No changes were made, because a proxy is unresponsive")
-        finally:
-            third.proc.send_signal(signal.SIGCONT)
-        self.c.ok("KEYWAY", "FAMILY", "SET", "l", "limiter:{*}:*")
-        with third.client() as c:
-            harness.wait_until(lambda: self.names(c) == ["l"], 5, "the proxy to apply the change")

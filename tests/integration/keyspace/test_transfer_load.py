@@ -48,8 +48,6 @@ class Load(AttachedTest):
                 if any(isinstance(each, ReplyError) and "NOREPLICAS" in each.text for each in reply):
                     break
                 longest = max(longest, time.monotonic() - begun)
-                if reply[-1] is None:  # A family change can abort an open transaction.
-                    continue
                 self.assertIsInstance(reply[-1], list, reply)
                 self.counts[index] += 1
                 count += 1
@@ -63,7 +61,7 @@ class Load(AttachedTest):
         self.addCleanup(stopping.set)
         writers = [harness.Worker(self.write, server, index, stopping) for index in range(WRITERS)]
         begun = time.monotonic()
-        result = self.cli(*args, "--share", 100, "--proxy", "127.0.0.1:%d" % self.proxy.port, meta=False, cwd=temp_dir("transfer"))
+        result = self.cli(*args, *(() if args[0] == "families" else ("--share", 100)), "--proxy", "127.0.0.1:%d" % self.proxy.port, meta=False, cwd=temp_dir("transfer"))
         took = time.monotonic() - begun
         stopping.set()
         self.assertSuccess(result)
@@ -79,7 +77,7 @@ class Load(AttachedTest):
         self.fill(source)
 
         self.run_with_writers(source, "import", source.addr, "--switch")
-        self.run_with_writers(self.proxy, "families", "set", "app", "app:{*}:*", "--migrate")
+        self.run_with_writers(self.proxy, "families", "set", "app", "app:{*}:*", "--force")
         self.run_with_writers(self.proxy, "export", target.addr, "--switch")
 
         # Without the writers' keys, which are checked one by one, the two servers must have the same digest.

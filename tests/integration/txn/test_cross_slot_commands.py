@@ -343,4 +343,4 @@ class Commands(ComparisonTest):
         with disabled.client() as c:
             self.assertError(c("RPOPLPUSH", *moves[0]), "CROSSSLOT")
         out = subprocess.check_output([harness.bin_path("keyway-cli"), "advice", "--port", str(disabled.port)], text=True)
-        self.assertIn("Rejected with CROSSSLOT: 1\n  To avoid the cross-slot overhead: keyway-cli families set bull 'bull:{*}:*' --migrate", out)
+        self.assertIn("Rejected with CROSSSLOT: 1\n  To avoid the cross-slot overhead: keyway-cli families set bull 'bull:{*}:*'", out)

@@ -3,6 +3,7 @@ Random cross-slot commands, transactions and scripts get the same replies as on 
 notifications and invalidations. KEYWAY_TEST_SIZE multiplies the number of commands, and KEYWAY_TEST_SEED selects them.
 """
 
+import itertools
 import re
 import threading
 
@@ -216,6 +217,35 @@ class WithModule(RandomTest):
             cached |= got[1]
             self.assertLessEqual(want[1], cached, context)
             cached -= want[1] - got[1]
+
+
+class WithMoves(RandomTest):
+    """The keys keep moving between families: all to one slot, to one slot per client, and back."""
+
+    class GENERATOR(Generator):
+        def transaction(self):
+            """A move aborts a transaction that watches one of its keys."""
+            return [["MULTI"], *[self.one() for _ in range(self.r.randrange(1, 8))], ["EXEC"]]
+
+    def keys_for(self, client):
+        return [b"k%d-%d" % (client, i) for i in range(10, 40)]
+
+    @pytest.mark.asan
+    def test_replies(self):
+        done = threading.Event()
+
+        def move(c):
+            for count, pattern in enumerate(itertools.cycle(["k{*}-*", "{k}*", None, "{k}*", "k{*}-*", None])):
+                c.ok("KEYWAY", "FAMILY", *(("SET", "k", pattern) if pattern else ("DEL", "k")), "FORCE")
+                if done.wait(0.05):
+                    return count
+
+        mover = harness.Worker(move, self.client())
+        try:
+            self.compare_replies(COMMANDS)
+        finally:
+            done.set()
+        self.assertGreater(mover.finish(), 2)
 
 
 class WithoutModule(RandomTest):

@@ -1,5 +1,5 @@
 /*
- * Changing the list of key families: editing it, describing differences, and detecting keys that become inaccessible.
+ * Changing the list of key families: editing it, describing differences, and finding the keys that move.
  */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -9,6 +9,7 @@
 
 #include <cmocka.h>
 
+#include "base/key_patterns.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/family_change.h"
 
@@ -37,9 +38,11 @@ static void test_edit(void **state) {
     } edits[] = {
         {"", "a x:{*}:*", "a x:{*}:*"},
         {"a x:{*}:*", "b y:{*}:* tag required", "a x:{*}:*\nb y:{*}:* tag required"},
-        {"a x:{*}:*\nb y:{*}:*", "a z:{*}:* tag add", "a z:{*}:*\nb y:{*}:*"},
-        {"a x:{*}:*\nb y:{*}:*", "a", "b y:{*}:*"},
-        {"a x:{*}:*", "a", ""},
+        {"a x:{*}:*\nb y:{*}:*", "a z:{*}:* tag add", "a z:{*}:*\nb y:{*}:*\na x:{*}:* tag reserved"},
+        {"a x:{*}:*\nb y:{*}:*", "a", "b y:{*}:*\na x:{*}:* tag reserved"},
+        {"a x:{*}:* tag warn", "a", ""},
+        {"a x:{*}:* tag reserved", "a", "a x:{*}:* tag reserved"},
+        {"a x:{*}:* tag reserved", "b x:{*}:*", "b x:{*}:*"},
         {"a x:{*}:*", "b", "family 'b' does not exist"},
         {"a x:{*}:*", "b y",
          "family 'b': the pattern must mark the hash tag with braces, as in "
@@ -69,6 +72,7 @@ static void test_difference(void **state) {
     (void)state;
     static const char *const rows[][3] = {
         {"a x:{*}:*", "a x:{*}:* tag add", ""},
+        {"", "a x:{*}:* reason busy\nb {b}* tag reserved", ""},
         {"a x:{*}:*", "", "only on this proxy: 'family a x:{*}:*'"},
         {"", "a x:{*}:*", "only in the cluster: 'family a x:{*}:*'"},
         {"a x:{*}:*\nb {b}*", "a x:{*}\nb {b}*",
@@ -86,35 +90,44 @@ static void test_difference(void **state) {
     }
 }
 
-static void test_detects_inaccessible_keys(void **state) {
+static struct kw_patterns *index_patterns(const struct kw_families *families) {
+    struct kw_patterns *patterns = test_calloc(1, kw_patterns_size(kw_families_encoded(families)));
+    kw_patterns_init(patterns, kw_families_encoded(families));
+    return patterns;
+}
+
+static void test_fate_of_keys(void **state) {
     (void)state;
     static const struct {
         const char *from, *to, *stored;
-        bool kept;
+        enum kw_key_fate fate;
+        const char *moved;
     } keys[] = {
-        {"", "a x:{*}:*", "x:1:a", false},
-        {"", "a x:{*}:*", "x:{1}:a", false},
-        {"", "a x:{*}:*", "y:1:a", true},
-        {"", "a x:{*}:*", "x:1", true},
-        {"", "a {rq}:*", "{rq}:1", false}, /* the name is now rejected */
-        {"", "a x:{*}:* tag reserved", "x:1:a", true},
-        {"", "a x:{*}:* tag reserved", "x:{1}:a", false},
-        {"a x:{*}:*", "a x:{*}:*\nb x:{*}:* tag reserved", "x:{1}:a", true},
-        {"a x:{*}:* tag reserved", "a x:{*}:*", "x:{1}:a", true}, /* was inaccessible */
-        {"a x:{*}:*", "", "x:{1}:a", false},
-        {"a x:{*}:*", "", "x:1:a", true}, /* was inaccessible, and is now accessible again */
-        {"a x:{*}:*", "a x:{*}:*\nb y:{*}:*", "x:{1}:a", true},
-        {"a x:{*}:*", "b {x}:*\na x:{*}:*", "x:{1}:a", false}, /* another family now matches first */
-        {"a x:{*}:*", "a x:{*}:* tag required", "x:{1}:a", false},
-        {"", "a x:{*}:* tag required", "x:{1}:a", true},
-        {"", "a x:{*}:* tag required", "x:1:a", false},
-        {"a x:{*}:* tag required", "", "x:1:a", true},
+        {"", "a x:{*}:*", "x:1:a", KW_KEY_MOVES, "x:{1}:a"},
+        {"", "a x:{*}:*", "y:1:a", KW_KEY_STAYS, NULL},
+        {"", "a x:{*}:*", "x:1", KW_KEY_STAYS, NULL},
+        {"", "a x:{*}:*", "x:{1}:a", KW_KEY_ARRIVES, NULL},
+        {"", "a {rq}:*", "{rq}:1", KW_KEY_ARRIVES, NULL},
+        {"a x:{*}:* tag reserved", "a x:{*}:*", "x:{1}:a", KW_KEY_ARRIVES, NULL},
+        {"a x:{*}:*", "a x:{*}:* tag reserved", "x:{1}:a", KW_KEY_MOVES, "x:1:a"},
+        {"a x:{*}:*", "a x:{*}:* tag reserved", "x:1:a", KW_KEY_ARRIVES, NULL},
+        {"a x:{*}:*", "a x:{*}:*\nb y:{*}:*", "x:{1}:a", KW_KEY_STAYS, NULL},
+        {"a x:{*}:*", "a x:{*}:*\nb y:{*}:*", "x:1:a", KW_KEY_OUTDATED, NULL},
+        {"a x:{*}:*", "b {x}:*\na x:{*}:*", "x:{1}:a", KW_KEY_MOVES, "{x}:1:a"}, /* another family now matches first */
+        {"", "a x:{*}:* tag required", "x:{1}:a", KW_KEY_STAYS, NULL},
+        {"", "a x:{*}:* tag required", "x:1:a", KW_KEY_REJECTED, NULL},
+        {"a x:{*}:* tag required", "", "x:1:a", KW_KEY_STAYS, NULL},
     };
     for (size_t i = 0; i < sizeof(keys) / sizeof(keys[0]); i++) {
+        char buffer[128];
+        struct kw_arg moved;
         struct kw_families *from = parse_families(keys[i].from), *to = parse_families(keys[i].to);
-        if (kw_families_keep_key(from, to, keys[i].stored, strlen(keys[i].stored)) != keys[i].kept)
-            fail_msg("'%s' to '%s': %s", keys[i].from, keys[i].to, keys[i].stored);
-        assert_true(kw_families_keep_key(from, from, keys[i].stored, strlen(keys[i].stored)));
+        struct kw_patterns *before = index_patterns(from), *after = index_patterns(to);
+        enum kw_key_fate fate = kw_patterns_fate(before, after, kw_arg_of(keys[i].stored), buffer, &moved);
+        if (fate != keys[i].fate || (keys[i].moved && !kw_arg_equals(moved, keys[i].moved)))
+            fail_msg("'%s' to '%s': %s has the fate %d", keys[i].from, keys[i].to, keys[i].stored, fate);
+        test_free(before);
+        test_free(after);
         kw_families_free(from);
         kw_families_free(to);
     }
@@ -124,7 +137,7 @@ int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_edit),
         cmocka_unit_test(test_difference),
-        cmocka_unit_test(test_detects_inaccessible_keys),
+        cmocka_unit_test(test_fate_of_keys),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }

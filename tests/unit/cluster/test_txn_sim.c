@@ -200,6 +200,11 @@ static bool server_has_locks(int slot) {
 /* clang-format off */
 static bool server_remove(kw_text key) { return call_for_integer(KW_LIST(KW_TEXT("UNLINK"), key)) == 0; }
 static long long server_get_expiry(kw_text key) { return call_for_integer(KW_LIST(KW_TEXT("PTTL"), key)); }
+static bool server_is_blocked(kw_text key, bool has_started) {
+    (void)key, (void)has_started;
+    return false;
+}
+
 static bool server_unblock(kw_text key KW_UNUSED, bool as_destination KW_UNUSED) { return true; }
 static kw_text server_check_memory(kw_arena *arena KW_UNUSED, int slot KW_UNUSED) { return KW_TEXT(""); }
 static const char *server_obstacle(bool reserved KW_UNUSED) { return NULL; }
@@ -225,6 +230,7 @@ static int lua_run_in_module(lua_State *state) {
                                           .obstacle = server_obstacle,
                                           .reserve = server_reserve,
                                           .is_reserved = server_is_reserved,
+                                          .is_blocked = server_is_blocked,
                                           .now_ms = server_now_ms,
                                           .reply = server_reply,
                                           .reply_string = server_reply_string};

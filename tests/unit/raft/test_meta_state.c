@@ -910,8 +910,7 @@ static void test_merge_keeps_cluster_and_raises_versions(void **state) {
     put(meta, KW_META_CONFIG, "b", "2", KW_EXPECT_ANY);
     put(meta, KW_META_USERS, "of-all-proxies", "user ann", KW_EXPECT_ANY);
     put(meta, KW_META_FAMILIES, "of-all-proxies", "cart cart:{*}", KW_EXPECT_ANY);
-    put(meta, KW_META_FAMILIES, "expired", "kept", KW_EXPECT_ANY);
-    put(meta, KW_META_FAMILIES, "migration", "of the previous families", KW_EXPECT_ANY);
+    put(meta, KW_META_FAMILIES, "restore", "kept", KW_EXPECT_ANY);
     uint64_t last = first_version(7000, NULL, &backup);
 
     /* The wall clock is ahead of the backup, then behind it twice. */
@@ -928,8 +927,7 @@ static void test_merge_keeps_cluster_and_raises_versions(void **state) {
     assert_false(kw_meta_state_get(meta, KW_META_CONFIG, "b", &item));
     assert_value(meta, KW_META_USERS, "of-all-proxies", "user ann");
     assert_value(meta, KW_META_FAMILIES, "of-all-proxies", "");
-    assert_value(meta, KW_META_FAMILIES, "expired", "kept");
-    assert_false(kw_meta_state_get(meta, KW_META_FAMILIES, "migration", &item));
+    assert_value(meta, KW_META_FAMILIES, "restore", "kept");
     assert_int_equal(kw_meta_state_map(meta)->node_count, 2);
     assert_int_equal(kw_meta_state_recovery_epoch(meta), 3);
     kw_str_deinit(&backup);

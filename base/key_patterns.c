@@ -1,0 +1,241 @@
+/*
+ * A lookup hashes ever longer prefixes of a name, and stops at the first one with which no pattern starts. Its cost
+ * therefore does not depend on the number of patterns. The text before a tag never contains a brace, so the first brace
+ * in a stored name belongs to its pattern.
+ */
+#include "base/key_patterns.h"
+
+#include <string.h>
+
+enum { HEAD_MAX = 63 }; /* longer heads are indexed by this many bytes */
+
+static const uint32_t HASH_START = 2166136261U;
+
+/* ---- Matching one pattern */
+
+static bool has_at(struct kw_arg name, size_t at, struct kw_arg part) {
+    return at + part.len <= name.len && memcmp(name.data + at, part.data, part.len) == 0;
+}
+
+/* Matches the tag at `from` and the rest of the name. `gap` bytes are between the two. */
+static bool matches_from(const struct kw_pattern *pattern, struct kw_arg name, size_t from, size_t gap,
+                         struct kw_tag_range *tag) {
+    size_t rest = from + pattern->tag.len + gap;
+    if (!has_at(name, from, pattern->tag)) return false;
+    if (pattern->flags & KW_PATTERN_WILDCARD) {
+        const char *end = pattern->after.len ? memchr(name.data + from, pattern->after.data[0], name.len - from)
+                                             : name.data + name.len;
+        if (!end || end <= name.data + rest || name.data[from] == '}') return false;
+        rest = (size_t)(end - name.data);
+    }
+    *tag = (struct kw_tag_range){from, rest - gap};
+    return has_at(name, rest, pattern->after) &&
+           (pattern->flags & KW_PATTERN_OPEN || name.len == rest + pattern->after.len);
+}
+
+static bool matches(const struct kw_pattern *pattern, struct kw_arg name, struct kw_tag_range *tag) {
+    return has_at(name, 0, pattern->before) && matches_from(pattern, name, pattern->before.len, 0, tag);
+}
+
+/* If `stored` has the pattern's tag, writes the name without its braces to `buffer`, unless that is NULL. */
+static bool remove_tag(const struct kw_pattern *pattern, struct kw_arg stored, char *buffer) {
+    struct kw_tag_range tag;
+    size_t open = pattern->before.len;
+    if (open >= stored.len || stored.data[open] != '{' || !has_at(stored, 0, pattern->before) ||
+        !matches_from(pattern, stored, open + 1, 1, &tag) || stored.data[tag.to] != '}')
+        return false;
+    if (!buffer) return true;
+    memcpy(buffer, stored.data, open);
+    memcpy(buffer + open, stored.data + tag.from, tag.to - tag.from);
+    memcpy(buffer + tag.to - 1, stored.data + tag.to + 1, stored.len - tag.to - 1);
+    return true;
+}
+
+struct kw_arg kw_patterns_add_tag(struct kw_arg name, struct kw_tag_range tag, char *buffer) {
+    memcpy(buffer, name.data, tag.from);
+    buffer[tag.from] = '{';
+    memcpy(buffer + tag.from + 1, name.data + tag.from, tag.to - tag.from);
+    buffer[tag.to + 1] = '}';
+    memcpy(buffer + tag.to + 2, name.data + tag.to, name.len - tag.to);
+    return (struct kw_arg){buffer, name.len + KW_PATTERN_GROWTH};
+}
+
+/* ---- The index */
+
+static uint32_t hash_byte(uint32_t hash, char byte) {
+    return (hash ^ (unsigned char)byte) * 16777619U;
+}
+
+static size_t prefix_bit(const struct kw_patterns *patterns, uint32_t hash) {
+    return hash % (8 * sizeof(patterns->prefixes));
+}
+
+static bool read_pattern(struct kw_arg *encoded, struct kw_pattern *pattern) {
+    const unsigned char *header = (const unsigned char *)encoded->data;
+    if (encoded->len < KW_PATTERN_HEADER) return false;
+    size_t size = KW_PATTERN_HEADER + (size_t)header[0] + header[1] + header[2];
+    if (encoded->len < size) return false;
+    const char *before = encoded->data + KW_PATTERN_HEADER, *tag = before + header[0];
+    *pattern = (struct kw_pattern){{before, header[0]}, {tag, header[1]}, {tag + header[1], header[2]}, header[3]};
+    *encoded = (struct kw_arg){encoded->data + size, encoded->len - size};
+    return true;
+}
+
+/* Each pattern has two cells, and at least half of all cells stay empty. */
+static size_t cell_count(size_t patterns) {
+    size_t count = 4;
+    while (count < 4 * patterns) count *= 2;
+    return count;
+}
+
+size_t kw_patterns_size(struct kw_arg encoded) {
+    size_t count = 0;
+    for (struct kw_pattern pattern; read_pattern(&encoded, &pattern);) count++;
+    return sizeof(struct kw_patterns) + count * sizeof(struct kw_pattern) + cell_count(count) * sizeof(uint32_t);
+}
+
+/* Indexes the literal text with which the pattern's names start. The braces are empty for the clients' names. */
+static void add_head(struct kw_patterns *patterns, size_t index, struct kw_arg open, struct kw_arg close) {
+    const struct kw_pattern *pattern = &patterns->list[index];
+    const struct kw_arg parts[] = {pattern->before, open, pattern->tag, close, pattern->after};
+    size_t length = 0, part_count = pattern->flags & KW_PATTERN_WILDCARD ? 2 : sizeof(parts) / sizeof(*parts);
+    uint32_t hash = HASH_START;
+    for (const struct kw_arg *part = parts; part < parts + part_count; part++) {
+        for (size_t i = 0; i < part->len && length < HEAD_MAX; i++) {
+            if (length++ == 0) patterns->first_bytes[(unsigned char)part->data[i]] = true;
+            hash = hash_byte(hash, part->data[i]);
+            patterns->prefixes[prefix_bit(patterns, hash) / 8] |= (uint8_t)(1U << prefix_bit(patterns, hash) % 8);
+        }
+    }
+    if (length == 0) memset(patterns->first_bytes, true, sizeof(patterns->first_bytes));
+    patterns->head_lengths |= 1ULL << length;
+    size_t cell = hash & patterns->cell_mask;
+    while (patterns->cells[cell]) cell = (cell + 1) & patterns->cell_mask;
+    patterns->cells[cell] = (uint32_t)index + 1;
+}
+
+void kw_patterns_init(struct kw_patterns *patterns, struct kw_arg encoded) {
+    for (struct kw_pattern pattern; read_pattern(&encoded, &pattern);) patterns->list[patterns->count++] = pattern;
+    patterns->cells = (uint32_t *)(void *)(patterns->list + patterns->count);
+    patterns->cell_mask = cell_count(patterns->count) - 1;
+    for (size_t i = 0; i < patterns->count; i++) {
+        if (!(patterns->list[i].flags & KW_PATTERN_RESERVED)) add_head(patterns, i, kw_arg_of(""), kw_arg_of(""));
+        add_head(patterns, i, kw_arg_of("{"), kw_arg_of("}"));
+    }
+}
+
+struct search {
+    const struct kw_patterns *patterns;
+    struct kw_arg name;
+    struct kw_tag_range tag;
+    char *buffer;
+};
+
+/* Returns the first pattern that passes the test, among at least those with whose head the name starts. */
+static inline const struct kw_pattern *find_first(struct search *search,
+                                                  bool (*test)(struct search *, const struct kw_pattern *)) {
+    const struct kw_patterns *patterns = search->patterns;
+    const struct kw_pattern *first = NULL;
+    uint32_t hash = HASH_START;
+    if (search->name.len == 0 || !patterns->first_bytes[(unsigned char)search->name.data[0]]) return NULL;
+    for (uint64_t length = 0, lengths = patterns->head_lengths;; lengths >>= 1) {
+        size_t cell = hash & patterns->cell_mask;
+        for (; lengths & 1 && patterns->cells[cell]; cell = (cell + 1) & patterns->cell_mask) {
+            const struct kw_pattern *pattern = &patterns->list[patterns->cells[cell] - 1];
+            if ((!first || pattern < first) && test(search, pattern)) first = pattern;
+        }
+        if (lengths <= 1 || length == search->name.len) return first;
+        hash = hash_byte(hash, search->name.data[length++]);
+        if (!(patterns->prefixes[prefix_bit(patterns, hash) / 8] >> prefix_bit(patterns, hash) % 8 & 1)) return first;
+    }
+}
+
+/* ---- Names */
+
+static bool has_either_form(struct search *search, const struct kw_pattern *pattern) {
+    return matches(pattern, search->name, &search->tag) || remove_tag(pattern, search->name, NULL);
+}
+
+bool kw_patterns_may_match(const struct kw_patterns *patterns, struct kw_arg name) {
+    return find_first(&(struct search){.patterns = patterns, .name = name}, has_either_form) != NULL;
+}
+
+static bool applies(struct search *search, const struct kw_pattern *pattern) {
+    struct kw_tag_range tag;
+    if (pattern->flags & KW_PATTERN_RESERVED || !matches(pattern, search->name, &tag)) return false;
+    search->tag = tag;
+    return true;
+}
+
+const struct kw_pattern *kw_patterns_find(const struct kw_patterns *patterns, struct kw_arg name,
+                                          struct kw_tag_range *tag) {
+    struct search search = {.patterns = patterns, .name = name};
+    const struct kw_pattern *pattern = find_first(&search, applies);
+    *tag = search.tag;
+    return pattern;
+}
+
+static bool reserves(struct search *search, const struct kw_pattern *pattern) {
+    return pattern->flags & KW_PATTERN_RESERVED && remove_tag(pattern, search->name, NULL);
+}
+
+const struct kw_pattern *kw_patterns_find_reserved(const struct kw_patterns *patterns, struct kw_arg stored) {
+    return find_first(&(struct search){.patterns = patterns, .name = stored}, reserves);
+}
+
+static bool adds_tag(const struct kw_patterns *patterns, struct kw_arg name, struct kw_tag_range *tag) {
+    const struct kw_pattern *pattern = kw_patterns_find(patterns, name, tag);
+    return pattern && pattern->flags & KW_PATTERN_ADDS_TAG;
+}
+
+struct kw_arg kw_patterns_store(const struct kw_patterns *patterns, struct kw_arg name, char *buffer) {
+    struct kw_tag_range tag;
+    return adds_tag(patterns, name, &tag) ? kw_patterns_add_tag(name, tag, buffer) : name;
+}
+
+/* An earlier pattern may apply to the name without the braces. */
+static bool has_added_tag(struct search *search, const struct kw_pattern *pattern) {
+    if (!(pattern->flags & KW_PATTERN_ADDS_TAG) || !remove_tag(pattern, search->name, search->buffer)) return false;
+    struct kw_arg name = {search->buffer, search->name.len - KW_PATTERN_GROWTH};
+    return kw_patterns_find(search->patterns, name, &search->tag) == pattern;
+}
+
+struct kw_arg kw_patterns_restore(const struct kw_patterns *patterns, struct kw_arg stored, char *buffer) {
+    struct search search = {.patterns = patterns, .name = stored, .buffer = buffer};
+    const struct kw_pattern *pattern = find_first(&search, has_added_tag);
+    if (pattern && remove_tag(pattern, stored, buffer)) return (struct kw_arg){buffer, stored.len - KW_PATTERN_GROWTH};
+    bool is_outdated = adds_tag(patterns, stored, &search.tag) || kw_patterns_find_reserved(patterns, stored);
+    return is_outdated ? (struct kw_arg){NULL, 0} : stored;
+}
+
+struct kw_arg kw_patterns_restore_any(const struct kw_patterns *patterns, struct kw_arg stored, char *buffer) {
+    struct kw_arg name = kw_patterns_restore(patterns, stored, buffer);
+    if (name.data) return name;
+    const struct kw_pattern *pattern = kw_patterns_find_reserved(patterns, stored);
+    if (!pattern || !remove_tag(pattern, stored, buffer)) return stored;
+    return (struct kw_arg){buffer, stored.len - KW_PATTERN_GROWTH};
+}
+
+struct kw_arg kw_patterns_store_checked(const struct kw_patterns *patterns, struct kw_arg name, char *buffer) {
+    struct kw_arg stored = kw_patterns_store(patterns, name, buffer);
+    struct kw_arg back = kw_patterns_restore(patterns, stored, buffer + name.len + KW_PATTERN_GROWTH);
+    return back.data && kw_arg_same(back, name) ? stored : (struct kw_arg){NULL, 0};
+}
+
+static bool lacks_required_tag(const struct kw_patterns *patterns, struct kw_arg name) {
+    struct kw_tag_range tag;
+    const struct kw_pattern *pattern = kw_patterns_find(patterns, name, &tag);
+    return pattern && pattern->flags & KW_PATTERN_REQUIRES_TAG && (tag.from == name.len || name.data[tag.from] != '{');
+}
+
+enum kw_key_fate kw_patterns_fate(const struct kw_patterns *from, const struct kw_patterns *to, struct kw_arg stored,
+                                  char *buffer, struct kw_arg *moved) {
+    struct kw_arg before = kw_patterns_restore(from, stored, buffer);
+    struct kw_arg after = kw_patterns_restore(to, stored, buffer + stored.len);
+    if (after.data && !(before.data && kw_arg_same(before, after))) return KW_KEY_ARRIVES;
+    if (!before.data) return KW_KEY_OUTDATED;
+    if (lacks_required_tag(to, before) && !lacks_required_tag(from, before)) return KW_KEY_REJECTED;
+    if (after.data) return KW_KEY_STAYS;
+    *moved = kw_patterns_store_checked(to, before, buffer + stored.len);
+    return moved->data ? KW_KEY_MOVES : KW_KEY_REJECTED;
+}

@@ -1,0 +1,464 @@
+/*
+ * Enforces the key families, so that no proxy can use a key under an outdated name, and moves keys when the families
+ * change. docs/decisions/0013-families.md describes the protocol, and raft/migration/family_move.c runs it.
+ *
+ *   KW.MOVE SET serial step phase from to record   stores the state, unless the node has a later one
+ *   KW.MOVE NEXT serial                            continues the scan for affected keys, and returns the next batch
+ *   KW.MOVE RESTORE serial [name expiry payload ...]
+ *   KW.MOVE DELETE serial [name ...]
+ *   KW.FAMILIES serial                             returns a later serial, whether its phase is "settled", and its
+ * record
+ *
+ * The state is a comment in a function library. It is therefore saved and replicated in order with the keys, and a
+ * flush or an eviction does not remove it.
+ */
+#include <errno.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "base/key_patterns.h"
+#include "module/module.h"
+
+#define LIBRARY      "keyway_families"
+#define LIBRARY_CODE "#!lua name=" LIBRARY "\nredis.register_function('" LIBRARY "', function() end)\n-- "
+
+enum { SCAN_US = 2000, BATCH_KEYS = 1000, BATCH_BYTES = 1 << 20, INLINE_BUFFER = 512 };
+enum { SERIAL, STEP, PHASE, FROM, TO, RECORD, STATE_FIELDS };
+
+typedef enum {
+    SETTLED,
+    SCANNING, /* nothing waits yet */
+    DRAINING, /* only the scripts and transactions that have started can use the moving keys */
+    FROZEN,
+    MOVING, /* like FROZEN, and scripts get the new names */
+    PHASES
+} move_phase;
+
+static const char *const phase_names[PHASES] = {"settled", "scanning", "draining", "frozen", "moving"};
+
+bool kw_has_families;
+uint64_t kw_families_stored;
+
+static struct {
+    kw_arena arena; /* owns everything below */
+    kw_text fields[STATE_FIELDS];
+    uint64_t serial, step;
+    move_phase phase;
+    const struct kw_patterns *from, *to, *active;
+} state;
+
+/* This primary's search for the keys that must move. Keys that are created during it are added by their event. */
+static struct {
+    kw_arena arena;
+    rm_cursor *cursor; /* NULL until it starts */
+    kw_buffer names;   /* a list, which may repeat a name or have one that no longer exists */
+    kw_buffer fences;  /* a list of the records of fencing tokens (proxy/request/fence.h) */
+    size_t measured, finished;
+    long long keys, bytes, largest;
+    kw_text conflict; /* a key that cannot be moved, or whose name is needed */
+    bool is_complete;
+    bool saw_no_multi, has_dropped_fences;
+} search;
+
+static bool must_reload;
+
+/* ---- Names */
+
+static struct kw_arg arg_of(kw_text text) {
+    return (struct kw_arg){text.bytes, text.length};
+}
+
+/* Keyway's own keys, and those of the numbered databases (cluster/keyspace/namespace.c), belong to no family. */
+static bool is_exempt(kw_text name) {
+    uint64_t database;
+    if (kw_key_is_internal(name)) return true;
+    return (kw_text_skip(&name, "{db") || kw_text_skip(&name, "<db")) && kw_text_read_number(&name, 15, &database) &&
+           name.length >= 2 && (name.bytes[1] == '}' || name.bytes[1] == '>');
+}
+
+static bool may_match(kw_text name) {
+    return (kw_patterns_may_match(state.to, arg_of(name)) ||
+            (state.phase != SETTLED && kw_patterns_may_match(state.from, arg_of(name)))) &&
+           !is_exempt(name);
+}
+
+static char *buffer_for(kw_text name, char inline_buffer[INLINE_BUFFER]) {
+    size_t size = 2 * kw_patterns_buffer_size(arg_of(name));
+    return size > INLINE_BUFFER ? rm.Alloc(size) : inline_buffer;
+}
+
+/* With KW_KEY_MOVES, copies the new name to `arena` if that is not NULL. */
+static enum kw_key_fate fate_of(kw_text name, kw_arena *arena, kw_text *new_name) {
+    if (!may_match(name)) return KW_KEY_STAYS;
+    char inline_buffer[INLINE_BUFFER], *buffer = buffer_for(name, inline_buffer);
+    struct kw_arg moved;
+    enum kw_key_fate fate = kw_patterns_fate(state.from, state.to, arg_of(name), buffer, &moved);
+    if (fate == KW_KEY_MOVES && arena) *new_name = kw_arena_copy(arena, (kw_text){moved.data, moved.len});
+    if (buffer != inline_buffer) rm.Free(buffer);
+    return fate;
+}
+
+static bool is_outdated(kw_text name) {
+    if (!may_match(name)) return false;
+    char inline_buffer[INLINE_BUFFER], *buffer = buffer_for(name, inline_buffer);
+    bool result = !kw_patterns_restore(state.active, arg_of(name), buffer).data;
+    if (buffer != inline_buffer) rm.Free(buffer);
+    return result;
+}
+
+static bool is_moving(kw_text name) {
+    return fate_of(name, NULL, NULL) != KW_KEY_STAYS;
+}
+
+bool kw_families_block(kw_text key, bool has_started) {
+    if (!kw_has_families) return false;
+    if (state.phase >= (has_started ? FROZEN : DRAINING)) return is_moving(key);
+    return !has_started && is_outdated(key);
+}
+
+bool kw_families_are(kw_text encoded) {
+    return state.phase == SETTLED && kw_text_equals(encoded, state.fields[TO]);
+}
+
+kw_name_result kw_families_store(kw_text name, char *buffer, size_t *length) {
+    char inline_buffer[INLINE_BUFFER], *scratch = buffer_for(name, inline_buffer);
+    struct kw_arg stored = kw_patterns_store_checked(state.active, arg_of(name), scratch);
+    *length = stored.len;
+    if (stored.data) memcpy(buffer, stored.data, stored.len);
+    if (scratch != inline_buffer) rm.Free(scratch);
+    return !stored.data ? KW_NAME_COLLIDES : stored.len == name.length ? KW_NAME_UNCHANGED : KW_NAME_CHANGED;
+}
+
+/* A script that has started cannot be rejected, so it gets the name that a current proxy would have produced. */
+static void update_name(rm_command *command, int position) {
+    kw_text name = kw_text_of(rm.CommandFilterArgGet(command, position));
+    char inline_buffer[INLINE_BUFFER], *buffer = buffer_for(name, inline_buffer);
+    struct kw_arg stored = kw_patterns_store(state.active, kw_patterns_restore_any(state.active, arg_of(name), buffer),
+                                             buffer + name.length);
+    rm.CommandFilterArgReplace(command, position, rm.CreateString(NULL, stored.data, stored.len));
+    if (buffer != inline_buffer) rm.Free(buffer);
+}
+
+/* ---- The filter */
+
+static kw_text argument(rm_command *command, int position) {
+    return kw_text_of(rm.CommandFilterArgGet(command, position));
+}
+
+/* The replication stream must be applied. It has no reads. */
+static bool may_be_replicated(kw_text name, int flags) {
+    const kw_command_info *command = kw_catalog_find(KW_LIST(name));
+    return flags & RM_IS_LOADING || (flags & RM_IS_REPLICA && (!command || command->may_replicate));
+}
+
+/* While keys move, a listing would show some of them twice, and a flush would miss the batch that is in flight. */
+static bool needs_all_keys(kw_text name, int flags) {
+    if (kw_text_is(name, "flushall") || kw_text_is(name, "flushdb")) return true;
+    return !(flags & RM_IN_SCRIPT) && (kw_text_is(name, "scan") || kw_text_is(name, "keys") ||
+                                       kw_text_is(name, "randomkey") || kw_text_is(name, "dbsize"));
+}
+
+static bool rejects_keys(rm_command *command, int argc, int *slot) {
+    kw_text name = argument(command, 0);
+    int flags = rm.GetContextFlags(kw_context), count = 0;
+    bool in_script = flags & RM_IN_SCRIPT, rejects = state.phase >= FROZEN && needs_all_keys(name, flags);
+    /* A slot migration also copies the keys that no client can reach. */
+    if (may_be_replicated(name, flags) || kw_text_is(name, "watch") || kw_text_is(name, "migrate") ||
+        kw_text_is(name, "restore-asking"))
+        return false;
+    rm_string **argv = rm.Calloc((size_t)argc, sizeof(rm_string *));
+    for (int i = 0; i < argc; i++) argv[i] = rm.CommandFilterArgGet(command, i);
+    int *positions = kw_catalog_keys(argv, argc, &count);
+    for (int i = 0; positions && i < count && !rejects; i++) {
+        if (positions[i] <= 0 || positions[i] >= argc) continue;
+        if (in_script && is_outdated(argument(command, positions[i]))) update_name(command, positions[i]);
+        rejects = !kw_script_is_hop && kw_families_block(argument(command, positions[i]), in_script);
+        if (rejects) *slot = kw_text_slot(argument(command, positions[i]));
+    }
+    if (positions) rm.Free(positions);
+    rm.Free(argv);
+    return rejects && !kw_script_is_hop;
+}
+
+/* Finding a command's keys costs more than testing every argument. */
+bool kw_families_filter(rm_command *command, int *slot) {
+    int argc = rm.CommandFilterArgsCount(command);
+    bool is_suspect = state.phase >= DRAINING;
+    for (int i = 1; i < argc && !is_suspect; i++) {
+        kw_text text = argument(command, i);
+        is_suspect = text.length && state.active->first_bytes[(unsigned char)text.bytes[0]] && is_outdated(text);
+    }
+    return is_suspect && rejects_keys(command, argc, slot);
+}
+
+/* ---- The state */
+
+void kw_families_reset_search(void) {
+    if (search.cursor) rm.ScanCursorDestroy(search.cursor);
+    kw_arena_clear(&search.arena);
+    memset(&search, 0, sizeof search);
+}
+
+static const struct kw_patterns *index_patterns(kw_text encoded) {
+    size_t size = kw_patterns_size(arg_of(encoded));
+    struct kw_patterns *patterns = memset(kw_arena_alloc(&state.arena, size), 0, size);
+    kw_patterns_init(patterns, arg_of(encoded));
+    return patterns;
+}
+
+/* Applies a state. Returns its serial, or 0 if it is invalid or the node has a later one. */
+static uint64_t apply(const kw_text fields[STATE_FIELDS]) {
+    uint64_t serial, step;
+    move_phase phase = SETTLED;
+    while (phase < PHASES && !kw_text_is(fields[PHASE], phase_names[phase])) phase++;
+    if (phase == PHASES || !kw_text_to_number(fields[SERIAL], INT64_MAX, &serial) ||
+        !kw_text_to_number(fields[STEP], INT64_MAX, &step) || serial == 0 || serial < state.serial ||
+        (serial == state.serial && step < state.step))
+        return 0;
+    if (phase <= SCANNING || !kw_text_equals(fields[FROM], state.fields[FROM]) ||
+        !kw_text_equals(fields[TO], state.fields[TO]))
+        kw_families_reset_search();
+    kw_arena_clear(&state.arena);
+    for (int i = 0; i < STATE_FIELDS; i++) state.fields[i] = kw_arena_copy(&state.arena, fields[i]);
+    state.serial = serial;
+    state.step = step;
+    state.phase = phase;
+    state.to = index_patterns(state.fields[TO]);
+    state.from = phase == SETTLED ? state.to : index_patterns(state.fields[FROM]);
+    state.active = phase == MOVING ? state.to : state.from;
+    kw_has_families = state.from->count || state.to->count;
+    return serial;
+}
+
+/* Each byte is written as two letters. */
+static bool store(rm_context *context) {
+    kw_arena arena = {0};
+    kw_buffer fields = {.arena = &arena}, code = {.arena = &arena};
+    kw_buffer_strings(&fields, (kw_list){state.fields, STATE_FIELDS});
+    kw_buffer_text(&code, KW_TEXT(LIBRARY_CODE));
+    for (const char *at = fields.bytes; at < fields.bytes + fields.length; at++)
+        kw_buffer_append(&code, (char[]){(char)('a' + ((unsigned char)*at >> 4)), (char)('a' + (*at & 15))}, 2);
+    bool stored = kw_call_succeeded(rm.Call(context, "FUNCTION", "E!ccb", "LOAD", "REPLACE", code.bytes, code.length),
+                                    "store the key families");
+    kw_families_stored = stored ? state.serial : 0;
+    kw_arena_clear(&arena);
+    return stored;
+}
+
+static kw_text copy_reply(kw_arena *arena, rm_reply *reply) {
+    kw_text text = KW_TEXT("");
+    if (reply) text.bytes = rm.CallReplyProto(reply, &text.length);
+    text = kw_arena_copy(arena, text);
+    if (reply) rm.FreeCallReply(reply);
+    return text;
+}
+
+void kw_families_invalidate(void) {
+    must_reload = true;
+}
+
+/* If a client has removed the library, the state stays in force. The leader notices the serial 0, and stores it again.
+ */
+void kw_families_reload(void) {
+    if (!must_reload || rm.GetContextFlags(kw_context) & (RM_IN_SCRIPT | RM_IS_LOADING)) return;
+    kw_arena arena = {0};
+    kw_buffer decoded = {.arena = &arena};
+    kw_text list =
+        copy_reply(&arena, rm.Call(kw_context, "FUNCTION", "cccc", "LIST", "LIBRARYNAME", LIBRARY, "WITHCODE"));
+    const char *at = memmem(list.bytes, list.length, LIBRARY_CODE, strlen(LIBRARY_CODE));
+    for (at = at ? at + strlen(LIBRARY_CODE) : ""; at[0] >= 'a' && at[1] >= 'a'; at += 2)
+        kw_buffer_append(&decoded, (char[]){(char)((at[0] - 'a') << 4 | (at[1] - 'a'))}, 1);
+    kw_list fields = kw_reply_strings(&arena, kw_buffer_contents(&decoded));
+    bool is_same = fields.count == STATE_FIELDS && kw_text_equals(fields.items[SERIAL], state.fields[SERIAL]) &&
+                   kw_text_equals(fields.items[STEP], state.fields[STEP]);
+    kw_families_stored = is_same ? state.serial : fields.count == STATE_FIELDS ? apply(fields.items) : 0;
+    must_reload = false;
+    kw_arena_clear(&arena);
+}
+
+/* ---- Finding the keys */
+
+static void note_key(kw_text name) {
+    enum kw_key_fate fate = fate_of(name, NULL, NULL);
+    kw_text rest = name;
+    if (kw_text_skip(&rest, "keyway:fence:{")) kw_buffer_push(&search.fences, kw_arena_copy(&search.arena, name));
+    if (fate == KW_KEY_MOVES) kw_buffer_push(&search.names, kw_arena_copy(&search.arena, name));
+    if ((fate == KW_KEY_ARRIVES || fate == KW_KEY_REJECTED) && state.phase < MOVING && !search.conflict.length)
+        search.conflict = kw_arena_copy(&search.arena, name);
+}
+
+static void on_scanned(rm_context *context, rm_string *name, rm_key *key, void *data) {
+    (void)context, (void)key, (void)data;
+    note_key(kw_text_of(name));
+}
+
+static int on_new_key(rm_context *context, int type, const char *event, rm_string *name) {
+    (void)context, (void)type, (void)event;
+    if (search.cursor) note_key(kw_text_of(name));
+    return RM_OK;
+}
+
+static void measure(rm_context *context, kw_text name) {
+    rm_reply *reply = rm.Call(context, "MEMORY", "cb", "USAGE", name.bytes, name.length);
+    long long bytes = reply && rm.CallReplyType(reply) == RM_REPLY_INTEGER ? rm.CallReplyInteger(reply) : 0;
+    if (reply) rm.FreeCallReply(reply);
+    search.keys += bytes > 0;
+    search.bytes += bytes;
+    if (bytes > search.largest) search.largest = bytes;
+}
+
+/* The event slows down the creation of every key, so a node subscribes to it only for its first move. */
+static void continue_search(rm_context *context) {
+    static bool is_subscribed;
+    if (!is_subscribed) is_subscribed = rm.SubscribeToKeyspaceEvents(kw_context, RM_ON_NEW, on_new_key) == RM_OK;
+    if (!search.cursor) {
+        search.cursor = rm.ScanCursorCreate();
+        search.names.arena = search.fences.arena = &search.arena;
+    }
+    for (uint64_t end_us = rm.MonotonicMicroseconds() + SCAN_US; rm.MonotonicMicroseconds() < end_us;) {
+        kw_list names = kw_buffer_list(&search.names);
+        if (search.is_complete) return;
+        if (search.measured < names.count)
+            measure(context, names.items[search.measured++]);
+        else
+            search.is_complete = !rm.Scan(context, search.cursor, on_scanned, NULL);
+    }
+}
+
+/* Returns true if something that has passed the filter may still use a moving key. */
+static bool is_busy(rm_context *context, kw_arena *arena) {
+    if (kw_waiters_unblock_all(context, is_moving) < 0 || kw_filter_has_postponed()) return true;
+    for (int slot = kw_locks_next_slot(0); slot < KW_SLOTS; slot = kw_locks_next_slot(slot + 1)) {
+        kw_text hash = kw_locks_transaction_hash(slot);
+        kw_list keys =
+            kw_reply_strings(arena, copy_reply(arena, rm.Call(context, "HKEYS", "b", hash.bytes, hash.length)));
+        for (size_t i = 0; i < keys.count; i++)
+            if (is_moving(keys.items[i])) return true;
+    }
+    if (search.saw_no_multi) return false;
+    kw_text clients = copy_reply(arena, rm.Call(context, "CLIENT", "c", "LIST"));
+    /* Valkey 9 reports multi=0 for every client that has ever used MULTI, so only the flag tells. */
+    for (const char *at = clients.bytes; (at = strstr(at, " flags=")); at++)
+        if (at[1 + strcspn(at + 1, "x ")] == 'x') return true;
+    search.saw_no_multi = clients.length > 0;
+    return !search.saw_no_multi;
+}
+
+/* ---- Moving them */
+
+/* Adds the old name, the new name, the expiry time and the value of the next keys. Returns false on failure. */
+static bool dump_batch(rm_context *context, kw_buffer *batch) {
+    size_t bytes = 0, count = 0;
+    for (size_t i = search.finished;
+         i < kw_buffer_list(&search.names).count && count < BATCH_KEYS && bytes < BATCH_BYTES; i++) {
+        kw_text name = kw_buffer_list(&search.names).items[i], new_name = name;
+        errno = 0;
+        rm_reply *dump = rm.Call(context, "DUMP", "b", name.bytes, name.length);
+        if (!dump && errno != EPERM) return false; /* a key in another node's slot is a leftover */
+        kw_text value = kw_reply_string(copy_reply(batch->arena, dump));
+        kw_text expiry = copy_reply(batch->arena, rm.Call(context, "PEXPIRETIME", "b", name.bytes, name.length));
+        long long expiry_ms = kw_reply_head(expiry).integer;
+        if (value.length == 0 || expiry_ms == KW_NO_KEY) {
+            search.finished += i == search.finished;
+            continue;
+        }
+        (void)fate_of(name, batch->arena, &new_name);
+        const kw_text entry[] = {name, new_name, kw_arena_integer(batch->arena, expiry_ms < 0 ? 0 : expiry_ms), value};
+        kw_buffer_append(batch, entry, sizeof entry);
+        bytes += value.length;
+        count++;
+    }
+    return true;
+}
+
+/* raft/migration/family_move.c reads these fields. */
+static int reply_with_progress(rm_context *context, kw_arena *arena, bool with_batch) {
+    kw_buffer batch = {.arena = arena};
+    bool busy = (state.phase == DRAINING || state.phase == FROZEN) && is_busy(context, arena);
+    if (with_batch && !dump_batch(context, &batch)) return rm.ReplyWithError(context, "ERR cannot read a key");
+    kw_list entries = kw_buffer_list(&batch);
+    const long long numbers[] = {search.is_complete, busy, search.keys, search.bytes, search.largest};
+    rm.ReplyWithArray(context, (long)(sizeof numbers / sizeof *numbers + 1 + entries.count));
+    for (size_t i = 0; i < sizeof numbers / sizeof *numbers; i++) rm.ReplyWithLongLong(context, numbers[i]);
+    rm.ReplyWithStringBuffer(context, search.conflict.length ? search.conflict.bytes : "", search.conflict.length);
+    for (size_t i = 0; i < entries.count; i++)
+        rm.ReplyWithStringBuffer(context, entries.items[i].bytes, entries.items[i].length);
+    return RM_OK;
+}
+
+/* Keeps the move out of the clients' keyspace notifications (lua/rewrite/events.h). */
+static void publish_marker(rm_context *context, kw_arena *arena, kw_text marker) {
+    static const char channel[] = "__keyway__:events";
+    kw_list subscribers =
+        kw_reply_elements(arena, copy_reply(arena, rm.Call(context, "PUBSUB", "cc", "NUMSUB", channel)));
+    if (subscribers.count != 2 || kw_reply_head(subscribers.items[1]).integer == 0) return;
+    marker = kw_arena_join(arena, KW_LIST((kw_text){kw_own_id.bytes, strlen(kw_own_id.bytes)}, KW_TEXT(" "), marker));
+    (void)copy_reply(arena, rm.Call(context, "PUBLISH", "cb", channel, marker.bytes, marker.length));
+}
+
+/* A key's new slot may still list a token that its old slot knew to be stale. Without a record, tokens are verified. */
+static void drop_fences(rm_context *context, kw_arena *arena) {
+    kw_list names = kw_buffer_list(&search.fences);
+    for (size_t i = 0; i < names.count && !search.has_dropped_fences; i++)
+        (void)copy_reply(arena, rm.Call(context, "UNLINK", "!b", names.items[i].bytes, names.items[i].length));
+    search.has_dropped_fences = true;
+}
+
+static int write_batch(rm_context *context, kw_arena *arena, bool restores, rm_string **args, int count) {
+    kw_text reply = KW_TEXT("+OK\r\n");
+    if (restores && count % 3) return rm.WrongArity(context);
+    publish_marker(context, arena, KW_TEXT("mute"));
+    for (rm_string **at = args; at < args + count && reply.length && !kw_reply_is_error(reply);
+         at += restores ? 3 : 1) {
+        reply = copy_reply(arena, restores ? rm.Call(context, "RESTORE", "E!vcc", at, (size_t)3, "REPLACE", "ABSTTL")
+                                           : rm.Call(context, "UNLINK", "E!s", *at));
+    }
+    publish_marker(context, arena, KW_TEXT("end"));
+    if (reply.length && !kw_reply_is_error(reply)) return rm.ReplyWithSimpleString(context, "OK");
+    return rm.ReplyWithError(context, kw_arena_copy(arena, kw_reply_head(reply).text).bytes);
+}
+
+static int run_move(rm_context *context, kw_arena *arena, rm_string **argv, int argc) {
+    static const char outdated[] = "ERR the node has other key families";
+    kw_text action = kw_text_of(argv[1]), fields[STATE_FIELDS];
+    uint64_t serial;
+    if (kw_text_is(action, "set") && argc == 2 + STATE_FIELDS) {
+        for (int i = 0; i < STATE_FIELDS; i++) fields[i] = kw_text_of(argv[2 + i]);
+        if (!apply(fields)) return rm.ReplyWithError(context, outdated);
+        if (!store(context)) return rm.ReplyWithError(context, "ERR cannot store the key families");
+        return reply_with_progress(context, arena, false);
+    }
+    if (!kw_string_to_number(argv[2], INT64_MAX, &serial) || serial != state.serial || state.phase == SETTLED)
+        return rm.ReplyWithError(context, outdated);
+    if (kw_text_is(action, "next")) {
+        continue_search(context);
+        bool has_batch = state.phase == MOVING && search.is_complete;
+        if (has_batch) drop_fences(context, arena);
+        return reply_with_progress(context, arena, has_batch);
+    }
+    bool restores = kw_text_is(action, "restore");
+    if (state.phase != MOVING || !(restores || kw_text_is(action, "delete")))
+        return rm.ReplyWithError(context, "ERR syntax error");
+    return write_batch(context, arena, restores, argv + 3, argc - 3);
+}
+
+int kw_move_command(rm_context *context, rm_string **argv, int argc) {
+    if (argc < 3) return rm.WrongArity(context);
+    if (kw_fenced) return kw_unleased_command(context, argv, argc);
+    kw_arena arena = {0};
+    kw_is_calling = true;
+    int result = run_move(context, &arena, argv, argc);
+    kw_is_calling = false;
+    kw_arena_clear(&arena);
+    return result;
+}
+
+int kw_families_command(rm_context *context, rm_string **argv, int argc) {
+    uint64_t known;
+    if (argc != 2 || !kw_string_to_number(argv[1], INT64_MAX, &known)) return rm.WrongArity(context);
+    if (state.serial <= known) return rm.ReplyWithNull(context);
+    rm.ReplyWithArray(context, 3);
+    rm.ReplyWithLongLong(context, (long long)state.serial);
+    rm.ReplyWithLongLong(context, state.phase == SETTLED);
+    return rm.ReplyWithStringBuffer(context, state.fields[RECORD].bytes, state.fields[RECORD].length);
+}

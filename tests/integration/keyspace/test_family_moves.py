@@ -1,0 +1,473 @@
+"""Changes of the key families, and keyway-cli export, while clients keep running. See docs/decisions/0013-families.md."""
+
+import contextlib
+import os
+import re
+import select
+import shlex
+import signal
+import socket
+import socketserver
+import threading
+
+import pytest
+
+import harness
+import meta_harness
+from cli_harness import FAILED, AttachedTest
+from harness import ReplyError, temp_dir, wait_until
+from meta_harness import pairs
+
+FUTURE_MS = 4_000_000_000_000
+SET, DEL = ("KEYWAY", "FAMILY", "SET", "app", "app:{*}:*"), ("KEYWAY", "FAMILY", "DEL", "app")
+# Computes a key name that no proxy sees.
+COUNT = "return redis.call('INCR', KEYS[1] .. ':computed')"
+TRANSFER = "redis.call('DECR', KEYS[1]) return redis.call('INCR', KEYS[2])"
+
+
+class Gate(socketserver.ThreadingTCPServer):
+    """Relays connections to a metadata node while `is_open` is set, and hides the node's own address from the proxy."""
+
+    daemon_threads = True
+
+    def __init__(self, port):
+        super().__init__((harness.HOST, harness.free_port()), None)
+        self.port, self.is_open = port, True
+        self.addr = "%s:%d" % self.server_address
+        threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
+
+    def finish_request(self, client, _address):
+        real = b"%s:%d" % (harness.HOST.encode(), self.port)
+        with contextlib.suppress(OSError), socket.create_connection((harness.HOST, self.port)) as node:
+            while (data := (source := select.select([client, node], [], [])[0][0]).recv(65536)) and self.is_open:
+                (client if source is node else node).sendall(data.replace(real, self.addr.encode()))
+
+    def __exit__(self, *_):
+        self.shutdown()
+        self.server_close()
+
+
+class MovesTest(AttachedTest):
+    shards = {"primaries": 2, "replicas": 1, "node_timeout": 60000}
+    meta_directives = {"move-together-for": 0, "down-after": 60000, **meta_harness.LONG_TIMEOUTS}
+
+    @classmethod
+    def setUpClass(cls):
+        super().setUpClass()
+        cls.meta.leader().keyway("PUT", "config", "databases-spread", 2)
+        directives = {"meta-nodes": cls.meta.addresses(), "meta-secret": meta_harness.SECRET, "workers": 2, "databases-spread": 2}
+        directives["request-timeout"] = 60000
+        cls.directives = directives
+        cls.proxies = [harness.Proxy(cls.cluster, directives) for _ in range(2)]
+        for proxy in cls.proxies:
+            cls.addClassCleanup(proxy.stop)
+            wait_until(lambda proxy=proxy: proxy.info()["meta_cross_slot_writes"] == "enabled", 30, "cross-slot writes")
+        cls.address = "127.0.0.1:%d" % cls.proxies[0].port
+
+    def setUp(self):
+        self.c = self.connect(1)
+        self.directory = temp_dir("transfer")
+        self.healthy()
+        self.c.ok("FLUSHALL")
+        for name in self.families():
+            self.c.ok("KEYWAY", "FAMILY", "DEL", name)
+        for name in ("app", "all", "jobs"):
+            self.c.ok("KEYWAY", "FAMILY", "RELEASE", name)
+        self.stopping = threading.Event()
+        self.addCleanup(self.stopping.set)
+
+    def connect(self, proxy):
+        c = self.proxies[proxy].client()
+        self.addCleanup(c.close)
+        return c
+
+    def start_proxy(self, directives):
+        proxy = harness.Proxy(self.cluster, directives)
+        self.addCleanup(proxy.stop)
+        return proxy
+
+    def keyway(self, *args, **kw):
+        return self.cli(*args, "--proxy", self.address, meta=False, cwd=self.directory, **kw)
+
+    def families(self):
+        return [pairs(family)["name"] for family in self.c.ok("KEYWAY", "FAMILY", "LIST")]
+
+    def stored(self):
+        keys = (key for shard in range(2) for key in self.cluster.primary_of(shard)("KEYS", "*"))
+        return sorted(key.decode() for key in keys if not key.startswith(b"keyway:"))
+
+    def repeat(self, proxy, *command):
+        """Repeats a command that increments a counter, until the test stops it or the cluster becomes read-only."""
+
+        def work(c):
+            count = 0
+            while not self.stopping.is_set():
+                reply = c(*command)
+                if isinstance(reply, ReplyError) and "NOREPLICAS" in reply.text:
+                    break
+                count += 1
+                self.assertEqual(reply, count, command)
+            return count
+
+        return harness.Worker(work, self.connect(proxy))
+
+    def start_writers(self):
+        writers = {
+            "app:1:plain": self.repeat(0, "INCR", "app:1:plain"),
+            "app:2:script:computed": self.repeat(1, "EVAL", COUNT, 1, "app:2:script"),
+            "app:4:to": self.repeat(0, "EVAL", TRANSFER, 2, "app:3:from", "app:4:to"),
+            "other:to": self.repeat(1, "EVAL", TRANSFER, 2, "app:5:from", "other:to"),
+        }
+        wait_until(lambda: all(self.c("GET", key) for key in writers), 30, "the writers")
+        return writers
+
+    def assert_counted(self, server, writers):
+        self.stopping.set()
+        counts = {key: writer.finish() for key, writer in writers.items()}
+        counts.update({"app:3:from": -counts["app:4:to"], "app:5:from": -counts["other:to"]})
+        self.assertEqual({key: int(server("GET", key)) for key in counts}, counts)
+
+    def fill(self, count):
+        self.c.pipeline([("SET", "app:%d:key" % i, i, "PXAT", FUTURE_MS + i) for i in range(count)])
+
+    def assert_filled(self, server, count):
+        reads = [(read, "app:%d:key" % i) for i in range(count) for read in ("GET", "PEXPIRETIME")]
+        self.assertTrue(server.pipeline(reads) == [value for i in range(count) for value in (b"%d" % i, FUTURE_MS + i)])
+
+    def start_change(self, *command, proxy=0):
+        return harness.Worker(lambda c: c(*command), self.connect(proxy))
+
+    def phase(self):
+        return (self.meta.leader().keyway("GET", "families", "change") or b"").decode().split(" ")[0]
+
+    def blocked_clients(self):
+        return sum(int(proxy.info()["blocked_clients"]) for proxy in self.proxies)
+
+
+class Moves(MovesTest):
+    @pytest.mark.core
+    @pytest.mark.asan
+    @pytest.mark.tsan
+    def test_no_write_is_lost(self):
+        self.fill(2000)
+        self.c.ok("XADD", "app:1:stream", "1-1", "a", 1)
+        self.c.ok("XGROUP", "CREATE", "app:1:stream", "group", 0)
+        self.c.ok("XREADGROUP", "GROUP", "group", "reader", "STREAMS", "app:1:stream", ">")
+        writers = self.start_writers()
+        self.assertSuccess(self.keyway("families", "set", *SET[3:]), "Family 'app' is now active")
+        self.assertEqual(self.families(), ["app"])
+        self.assertEqual([key for key in self.stored() if not key.startswith("app:{")], ["other:to"])
+        self.assertSuccess(self.keyway("families", "set", "app", "{app}:*"))
+        self.assertEqual([key for key in self.stored() if not key.startswith("{app}:")], ["other:to"])
+        self.assertSuccess(self.keyway("families", "del", "app"))
+        self.assertEqual((self.families(), [key for key in self.stored() if "{" in key]), ([], []))
+        self.assert_counted(self.c, writers)
+        self.assert_filled(self.c, 2000)
+        self.assertEqual(self.c("XPENDING", "app:1:stream", "group")[0], 1)
+        self.assertRegex(self.keyway("events").stdout, r"Set key family 'app' \(app:\{\*\}:\*\)\. Moved 20\d\d keys, which paused for \d+ ms")
+
+    @pytest.mark.asan
+    def test_pipelines_keep_their_order_and_state(self):
+        names = ["app:%d:m%d" % (i % 5, i) for i in range(40)] + ["other:%d" % i for i in range(5)]
+        same_args = "return {redis.call('INCR', KEYS[1]), unpack(ARGV)}"
+
+        def work(c, n):
+            mine, count = ["%s:%d" % (name, n) for name in names], 0
+            a, b = mine[0] + "a", mine[1] + "b"
+            fence = ("FENCED", "door%d" % n, c.ok("LOCK", "ACQUIRE", "door%d" % n, "OWNER", "ann", "PX", 600000))
+            while not self.stopping.is_set():
+                value, large = b"%d" % count, b"%d" % count * 20000
+                steps = [
+                    (("MSET", *[arg for name in mine for arg in (name, value)]), b"OK"),
+                    (("MGET", *mine), [value] * len(mine)),
+                    (("SET", b, large), b"OK"),
+                    (("CLIENT", "REPLY", "SKIP"),),
+                    (("SET", a, 10),),
+                    (("MULTI",), b"OK"), (("INCR", a), b"QUEUED"), (("GETDEL", b), b"QUEUED"), (("EXEC",), [11, large]),
+                    (("EVAL", same_args, 1, a, a), [12, a.encode()]),
+                    (("MULTI",), b"OK"), (("INCR", a), b"QUEUED"), (("EXEC",), [13]),
+                    ((*fence, "INCR", a), 14), ((*fence, "EVAL", same_args, 1, a, "x"), [15, b"x"]),
+                    (("MULTI",), b"OK"), ((*fence, "INCR", a), b"QUEUED"), (("GET", a), b"QUEUED"), (("EXEC",), [16, b"16"]),
+                    (("SELECT", 1), b"OK"), (("GET", a), None), (("SELECT", 0), b"OK"),
+                    (("RPUSH", b, value), 1), (("BLPOP", a + "none", b, 5), [b.encode(), value]),
+                    (("KEYS", a), [a.encode()]),
+                    (("DEL", *mine), len(mine)),
+                ]  # fmt: skip
+                c.send(b"".join(harness.encode(*step[0]) for step in steps))
+                for command, wanted in (step for step in steps if len(step) == 2):
+                    self.assertEqual(c.read(), wanted, command[:4])
+                count += 1
+            return count
+
+        workers = [harness.Worker(work, self.connect(n % 2), n) for n in range(4)]
+        for change in (SET, DEL, (*SET[:4], "{app}:*"), SET, DEL) * 2:
+            self.c.ok(*change)
+        self.stopping.set()
+        self.assertTrue(all([worker.finish() for worker in workers]))
+
+    def test_advice_works_with_existing_keys(self):
+        self.c.ok("RPUSH", "jobs:mail:wait", "a", "b")
+        first = self.connect(0)
+        first.ok("KEYWAY", "ADVICE", "RESET")
+        first.ok("RPOPLPUSH", "jobs:mail:wait", "jobs:mail:active")
+        command = shlex.split(re.search("overhead: keyway-cli (.*)", self.keyway("advice").stdout)[1])
+        self.assertSuccess(self.cli(*command, meta=False))
+        self.assertEqual(self.stored(), ["jobs:{mail}:active", "jobs:{mail}:wait"])
+        self.assertSuccess(self.cli(*command, meta=False))
+
+    def test_other_databases_keep_their_names(self):
+        for number in (1, 2, 0):
+            self.c.pipeline([("SELECT", number), ("SET", "a:b", number)])
+        self.c.ok("KEYWAY", "FAMILY", "SET", "all", "{*}:*")
+        self.assertEqual(self.stored(), ["<db2s>a:b", "{a}:b", "{db1h}a:b"])
+
+    @pytest.mark.asan
+    def test_waiting_clients_carry_on(self):
+        c = self.c
+        for node in self.cluster.nodes:
+            node("CONFIG", "SET", "notify-keyspace-events", "KA")
+            self.addCleanup(node, "CONFIG", "SET", "notify-keyspace-events", "")
+        for change in (SET, DEL):
+            c.pipeline([("FLUSHALL",), ("SET", "app:1:a", 1), ("XADD", "app:1:s", "1-1", "f", 1)])
+            blocked, across, reader, queued, watcher, bystander, listener, tracker, broadcast = (self.connect(n % 2) for n in range(9))
+            blocked.cmd("BLPOP", "app:1:queue", 0)
+            across.cmd("BLMOVE", "app:2:queue", "app:3:active", "LEFT", "LEFT", 0)
+            reader.cmd("XREAD", "BLOCK", 0, "STREAMS", "app:1:s", "$")
+            wait_until(lambda: self.blocked_clients() >= 3, 30, "the clients to block")
+            queued.pipeline([("MULTI",), ("INCR", "app:1:a")])
+            watcher.ok("WATCH", "app:1:missing")
+            bystander.ok("WATCH", "other")
+            listener.pipeline([("SUBSCRIBE", "__keyspace@0__:app:1:a")])
+            tracker.pipeline([("HELLO", 3), ("CLIENT", "TRACKING", "ON"), ("GET", "app:1:missing")])
+            broadcast.pipeline([("HELLO", 3), ("CLIENT", "TRACKING", "ON", "BCAST", "PREFIX", "app:4")])
+            c.ok(*change)
+            c.pipeline([("RPUSH", "app:1:queue", "a"), ("RPUSH", "app:2:queue", "b"), ("XADD", "app:1:s", "2-1", "f", 2), ("SET", "app:1:missing", 1)])
+            self.assertEqual((blocked.read(), across.read()), ([b"app:1:queue", b"a"], b"b"))
+            self.assertEqual(reader.read(), [[b"app:1:s", [[b"2-1", [b"f", b"2"]]]]])
+            self.assertEqual(queued.pipeline([("INCR", "app:1:a"), ("EXEC",)])[1], [2, 3])
+            self.assertIsNone(watcher.pipeline([("MULTI",), ("SET", "other", 2), ("EXEC",)])[2])
+            self.assertEqual(bystander.pipeline([("MULTI",), ("INCR", "other"), ("EXEC",)])[2], [1])
+            self.assertEqual(listener.read(), [b"message", b"__keyspace@0__:app:1:a", b"incrby"])  # and nothing about the move
+            self.assertEqual(tracker.read(), [b"invalidate", None])
+            self.assertEqual(broadcast.read(), [b"invalidate", None])
+            c.ok("SET", "app:41:x", 1)
+            self.assertIn(broadcast.read(), ([b"invalidate", [b"app:41:x"]], [b"invalidate", None]))
+            c.ok("SET", "app:42:x", 1)
+            wait_until(lambda: broadcast.read() == [b"invalidate", [b"app:42:x"]], 10, "an invalidation by prefix")
+
+    def test_consumers_lose_no_element(self):
+        def produce(c):
+            count = 0
+            while not self.stopping.is_set():
+                c.ok("RPUSH", "app:%d:queue" % (count % 2), count)
+                count += 1
+            return count
+
+        def consume(c, queues):
+            taken = []
+            while (element := c.ok("BLPOP", *queues, 0)[1]) != b"stop":
+                taken.append(int(element))
+            return taken
+
+        queues = (["app:1:queue"], ["app:0:queue", "app:1:queue"])
+        producer, consumers = harness.Worker(produce, self.connect(0)), [harness.Worker(consume, self.connect(i % 2), queues[i // 2]) for i in range(4)]
+        for change in (SET, (*SET[:4], "{app}:*"), DEL) * 2:
+            self.c.ok(*change)
+        self.stopping.set()
+        count = producer.finish()
+        self.c.ok("RPUSH", "app:1:queue", *["stop"] * 4)
+        self.assertTrue(sorted(element for consumer in consumers for element in consumer.finish()) == list(range(count)))
+
+    def test_stale_token_stays_stale(self):
+        """The key's new slot has seen the first token, but not its successor."""
+        c = self.c
+        first = c.ok("LOCK", "ACQUIRE", "gate", "OWNER", "ann", "PX", 60000)
+        c.ok("FENCED", "gate", first, "SET", "{1}other", 1)
+        c.ok("LOCK", "RELEASE", "gate", "OWNER", "ann")
+        c.ok("FENCED", "gate", c.ok("LOCK", "ACQUIRE", "gate", "OWNER", "bob", "PX", 60000), "SET", "app:1:a", "bob")
+        c.ok(*SET)
+        self.assertEqual(c("FENCED", "gate", first, "SET", "app:1:a", "ann").code, "STALETOKEN")
+
+    def test_scan_misses_no_key(self):
+        self.fill(300)
+        cursor, seen = self.c.ok("SCAN", 0, "COUNT", 100)
+        self.c.ok(*SET[:4], "{app}:*")
+        while cursor != b"0":
+            cursor, page = self.c.ok("SCAN", cursor, "COUNT", 100)
+            seen += page
+        self.assertEqual(set(seen), {b"app:%d:key" % i for i in range(300)})
+
+    def test_values_beyond_the_replication_buffer(self):
+        """Only one batch is unconfirmed at a time."""
+        value = os.urandom(1 << 20)
+        self.c.pipeline([("SET", "app:1:%d" % i, value) for i in range(32)])
+        primary = self.cluster.owner(harness.slot_of("1"))
+        wait_until(lambda: self.c.pipeline([("SET", "app:1:last", 1), ("WAIT", 1, 1000)])[1] == 1, 60, "the replica")
+        self.addCleanup(primary, "CONFIG", "SET", "client-output-buffer-limit", "replica 256mb 64mb 60")
+        primary("CONFIG", "SET", "client-output-buffer-limit", "replica 16mb 0 0")
+        syncs = primary.info()["sync_full"]
+        self.c.ok(*SET)
+        self.assertTrue(all(self.c("GET", "app:1:%d" % i) == value for i in range(32)))
+        self.assertEqual(primary.info()["sync_full"], syncs)
+
+    def test_rejected_changes_change_nothing(self):
+        c = self.c
+        c.ok("MSET", "app:1:a", "plain", "app:{1}:a", "tagged")
+        self.assertExit(self.keyway("families", "set", *SET[3:]), FAILED, "the existing key 'app:{1}:a'")
+        self.assertIn("the existing key 'app:1:a'", c(*SET, "tag", "required").text)
+        self.assertIn("must mark the hash tag", c(*SET[:4], "app").text)
+        c.ok("DEL", "app:{1}:a")
+        for node in map(self.cluster.primary_of, range(2)):
+            self.addCleanup(node, "CONFIG", "SET", "maxmemory", 0)
+        c.pipeline([("SETRANGE", "app:%d:large" % i, 1 << 20, "x") for i in range(8)])
+        target = self.cluster.owner(harness.slot_of("app"))
+        target("CONFIG", "SET", "maxmemory", int(target.info()["used_memory"]) + (1 << 20))
+        self.assertIn("of its maxmemory free", c(*SET[:4], "{app}:*", "FORCE").text)
+        target("CONFIG", "SET", "maxmemory", 0)
+        with target.client() as direct:
+            direct.ok("MULTI")
+            self.assertIn("open MULTI", c(*SET).text)
+        self.assertEqual((self.families(), c("GET", "app:1:a"), self.phase()), ([], b"plain", ""))
+
+    def test_nodes_reject_outdated_names(self):
+        c = self.c
+        c.ok(*SET)
+        self.assertRaisesRegex(ReplyError, "LOCKED", self.cluster.owner(harness.slot_of("app:1:a")), "SET", "app:1:a", 1)
+        c.ok(*DEL)
+        self.assertRaisesRegex(ReplyError, "LOCKED", self.cluster.owner(harness.slot_of("1")), "SET", "app:{1}:a", 1)
+        self.assertIn("of a deleted key family", c("SET", "app:{1}:a", 1).text)
+        self.assertSuccess(self.keyway("families", "release", "app"))
+        wait_until(lambda: c("SET", "app:{1}:a", 1) == b"OK", 10, "the name to be free")
+
+    @pytest.mark.asan
+    def test_frozen_and_partitioned_proxies_do_not_matter(self):
+        gate = self.enterContext(Gate(self.meta.leader().port))
+        frozen, partitioned = (self.start_proxy({**self.directives, "meta-nodes": meta}) for meta in (self.meta.addresses(), gate.addr))
+        sleeper, stranded = (self.enterContext(proxy.client()) for proxy in (frozen, partitioned))
+        self.assertEqual((sleeper("INCR", "app:1:a"), stranded("INCR", "app:1:a")), (1, 2))
+        frozen.proc.send_signal(signal.SIGSTOP)
+        self.addCleanup(frozen.proc.send_signal, signal.SIGCONT)
+        gate.is_open = False
+        self.c.ok(*SET)
+        self.assertEqual(stranded("INCR", "app:1:a"), 3)
+        sleeper.cmd("INCR", "app:1:a")  # waits in the socket, so a worker sees it as soon as the process resumes
+        frozen.proc.send_signal(signal.SIGCONT)
+        self.assertEqual(sleeper.read(), 4)
+        with self.start_proxy({"databases-spread": 2}).client() as unmanaged:
+            self.assertEqual(unmanaged("INCR", "app:1:a"), 5)
+        self.assertEqual(self.stored(), ["app:{1}:a"])
+
+    def test_cancel(self):
+        self.fill(20000)
+        self.assertExit(self.keyway("families", "cancel"), FAILED, "no change")
+        replica = self.cluster.replicas_of(self.cluster.primary_of(0))[0]
+        change = self.start_change(*SET, "FORCE")
+        wait_until(lambda: self.phase() == "move", 30, "the move")
+        replica.freeze()  # no batch is confirmed from now on
+        try:
+            self.assertEqual(self.c("SET", "other", 1), b"OK")
+            self.assertSuccess(self.keyway("families", "cancel"))
+            self.assertIn("canceled", change.finish().text)
+        finally:
+            replica.thaw()
+        self.assert_filled(self.c, 20000)
+        self.assertEqual((self.families(), [key for key in self.stored() if "{" in key]), ([], []))
+
+    # ---- Export
+
+    @pytest.mark.core
+    def test_export(self):
+        target = harness.Server(password="target's").start()
+        self.addCleanup(target.kill)
+        for node in map(self.cluster.primary_of, range(2)):
+            self.addCleanup(node, "CONFIG", "SET", "min-replicas-to-write", 0)
+        self.c.ok("KEYWAY", "FAMILY", "SET", "app", "app:{*}:*")
+        self.c.ok("FUNCTION", "LOAD", "REPLACE", "#!lua name=mine\nredis.register_function('answer', function() return 42 end)")
+        self.c.ok("FENCED", "door", self.c.ok("LOCK", "ACQUIRE", "door", "OWNER", "ann", "PX", 60000), "SET", "fenced", 1)
+        self.fill(1000)
+        for number in (1, 2, 0):
+            self.c.pipeline([("SELECT", number), ("SET", "deleted", 1), ("SET", "name", number)])
+        writers = self.start_writers()
+
+        def export(*args, **kw):
+            return self.keyway("export", target.addr, *args, env={"KEYWAY_TARGET_PASSWORD": "target's"}, **kw)
+
+        self.assertExit(self.keyway("export", target.addr), FAILED, "'target-password'")
+        self.assertExit(self.keyway("export", self.cluster.nodes[0].addr), FAILED, "is a Redis Cluster node")
+        self.assertSuccess(export("--no-follow", secret=None), "in databases 0, 1, 2")
+        for number in (1, 2, 0):
+            self.c.pipeline([("SELECT", number), ("DEL", "deleted")])
+        self.assertSuccess(export("--switch"), "is now read-only")
+        with target.client() as new:
+            self.assert_counted(new, writers)
+            self.assert_filled(new, 1000)
+            self.assertEqual([pairs(library)["library_name"] for library in new("FUNCTION", "LIST")], ["mine"])
+            for number in range(3):
+                old_keys, new_keys = [c.pipeline([("SELECT", number), ("KEYS", "*"), ("GET", "name")]) for c in (self.c, new)]
+                self.assertEqual((sorted(new_keys[1]), new_keys[2]), (sorted(old_keys[1]), b"%d" % number))
+        self.assertExit(export(), FAILED, "because it is not empty")
+
+
+class Crashes(MovesTest):
+    meta_nodes = 3
+    meta_directives = {"move-together-for": 0}
+    KEYS = 30000
+
+    def crash_during(self, phase, crash):
+        """The change may fail before it is decided. Either way, every key keeps its value, under one name."""
+        self.fill(self.KEYS)
+        change = self.start_change(*SET, "FORCE")
+        wait_until(lambda: self.phase() == phase, 30, "the phase")
+        crash()
+        with contextlib.suppress(harness.ConnectionClosed, ConnectionError):
+            change.finish()
+        self.assert_filled(self.c, self.KEYS)
+        wait_until(lambda: self.phase() == "", 30, "the change to end")
+        self.healthy()
+        if phase == "move":
+            self.assertEqual(self.families(), ["app"])
+        self.assertEqual(self.stored(), sorted(("app:{%d}:key" if self.families() else "app:%d:key") % i for i in range(self.KEYS)))
+
+    def restart_leader(self):
+        leader = self.meta.leader()
+        leader.kill()
+        self.meta.wait_leader(other_than=leader)
+        leader.start()
+
+    def restart_primary(self):
+        primary = self.cluster.primary_of(0)
+        primary.kill()
+        self.cluster.wait_promoted(0, primary)
+        primary.start()
+
+    def restart_proxy(self):
+        self.proxies[0].kill()
+        self.proxies[0].start()
+
+    def test_leader_before_the_decision(self):
+        self.crash_during("prepare", self.restart_leader)
+
+    @pytest.mark.asan
+    def test_leader_during_the_move(self):
+        self.crash_during("move", self.restart_leader)
+
+    def test_primary_before_the_decision(self):
+        self.crash_during("prepare", self.restart_primary)
+
+    def test_primary_during_the_move(self):
+        self.crash_during("move", self.restart_primary)
+
+    def test_proxy_during_the_move(self):
+        self.crash_during("move", self.restart_proxy)
+
+
+class NewService(MovesTest):
+    def test_adopts_the_families_of_the_nodes(self):
+        self.fill(10)
+        self.c.ok(*SET)
+        self.meta.leader().keyway("DETACH")
+        with meta_harness.MetaCluster(1) as meta:
+            meta.attach(self.cluster)
+            wait_until(lambda: meta.leader().keyway("GET", "families", "of-all-proxies") == b"app app:{*}:*", 30, "the families")
+            with self.start_proxy({"meta-nodes": meta.addresses(), "meta-secret": meta.secret}).client() as c:
+                self.assert_filled(c, 10)
