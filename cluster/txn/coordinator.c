@@ -517,7 +517,9 @@ static void end_hopping(struct kw_txn *txn, const struct kw_txn_time *time) {
 static void end_acquiring(struct kw_txn *txn, const struct kw_txn_time *time) {
     txn->hops.acquired = txn->status == KW_STATUS_OK;
     if (txn->hops.acquired) txn->wait.holder[0] = '\0';
-    if (txn->status == KW_STATUS_CONFLICT && time->now_us - txn->wait.blocked_us > DEADLOCK_CHECK_US) {
+    if (txn->is_outdated && !txn->hops.has_written && !txn->recovering) {
+        retry(txn);
+    } else if (txn->status == KW_STATUS_CONFLICT && time->now_us - txn->wait.blocked_us > DEADLOCK_CHECK_US) {
         txn->wait.blocked_us = time->now_us;
         advance(txn, KW_PHASE_CONFIRMING);
     } else if (txn->status == KW_STATUS_CONFLICT) {
@@ -807,7 +809,8 @@ bool kw_txn_is_locking(const struct kw_txn *txn) {
     return 1U << txn->phase & (PHASE(LOCKING) | PHASE(ACQUIRING) | PHASE(CONFIRMING) | PHASE(INSPECTING));
 }
 
-bool kw_txn_is_between_attempts(const struct kw_txn *txn) {
+bool kw_txn_withdraw(struct kw_txn *txn) {
+    txn->is_outdated = true;
     return txn->phase == KW_PHASE_STARTING && !txn->renewal && !txn->reply.len && !txn->replied;
 }
 

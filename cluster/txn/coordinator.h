@@ -157,8 +157,11 @@ uint64_t kw_txn_wake_us(const struct kw_txn *txn);
 
 /* Returns true if no call is outstanding and there will be no more. */
 bool kw_txn_is_finished(const struct kw_txn *txn);
-/* Returns true if it has had no effect, holds no locks and has no step in flight, so that it can be freed. */
-bool kw_txn_is_between_attempts(const struct kw_txn *txn);
+/*
+ * Asks the transaction to roll back unless it has written. Returns true once it has had no effect, holds no locks and
+ * has no step in flight, so that it can be freed.
+ */
+bool kw_txn_withdraw(struct kw_txn *txn);
 
 /* Returns true while it is taking locks, waiting for them, or backing off after a conflict. */
 bool kw_txn_is_locking(const struct kw_txn *txn);

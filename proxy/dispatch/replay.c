@@ -25,15 +25,15 @@ static void copy_frame(const struct kw_request *req, struct kw_str *out) {
         kw_str_append(out, seg->chunk->data + seg->off, seg->len);
 }
 
-static bool has_outdated_key(struct kw_arg frames, size_t first) {
+static bool has_outdated_key(struct kw_arg frames) {
     struct kw_arg *argv = NULL;
     bool found = false;
-    for (size_t argc; !found && (argc = kw_request_next_argv(&frames, &argv)) > first;) {
-        const struct kw_command *cmd = kw_command_resolve(argv + first, argc - first);
+    for (size_t argc; !found && (argc = kw_request_next_argv(&frames, &argv));) {
+        const struct kw_command *cmd = kw_command_resolve(argv, argc);
         struct kw_key_positions keys;
         kw_key_positions_init(&keys);
-        if (cmd) (void)kw_command_keys(cmd, argv + first, argc - first, &keys);
-        for (unsigned i = 0; i < keys.count; i++) found |= kw_namespace_is_outdated(argv[first + keys.pos[i]]);
+        if (cmd) (void)kw_command_keys(cmd, argv, argc, &keys);
+        for (unsigned i = 0; i < keys.count; i++) found |= kw_namespace_is_outdated(argv[keys.pos[i]]);
         kw_key_positions_deinit(&keys);
     }
     kw_free(argv);
@@ -49,7 +49,7 @@ static void resend_part(struct kw_worker *worker, struct kw_request *part) {
     struct kw_plan plan;
     copy_frame(part, &frame);
     struct kw_arg rest = {frame.data, frame.len};
-    if (part->parent->group->is_split && has_outdated_key(rest, 0)) {
+    if (part->parent->group->is_split && has_outdated_key(rest)) {
         size_t argc = kw_request_next_argv(&rest, &argv);
         kw_str_resp_array(&renamed, argc);
         for (size_t i = 0; i < argc; i++) {
@@ -188,9 +188,8 @@ static bool read_sent(struct kw_worker *worker, struct kw_request *req, struct s
         copy_frame(req, &sent->frames);
     bool is_cross_slot = req->flags & KW_REQF_LOCAL;
     if (is_cross_slot && req->skip_total) kw_str_append_text(&sent->frames, KW_RESP_EXEC);
-    return is_cross_slot || req->group ||
-           has_outdated_key((struct kw_arg){sent->frames.data, sent->frames.len},
-                            req->wrapped_script ? KW_WRAPPED_CALL_ARG : 0);
+    return is_cross_slot || req->group || req->wrapped_script ||
+           has_outdated_key((struct kw_arg){sent->frames.data, sent->frames.len});
 }
 
 static void replay_head(struct kw_session *session, struct kw_request *head) {

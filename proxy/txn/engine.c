@@ -292,18 +292,18 @@ static void deliver_reply(struct kw_txn_run *run, struct kw_str *reply) {
         invalidate_reads(pipeline, kw_txn_program_of(run->txn));
 }
 
-static bool uses_outdated_name(const struct kw_txn_program *program) {
+static bool may_use_outdated_name(const struct kw_txn_program *program) {
     for (size_t i = 0; i < program->key_count; i++) {
         if (kw_namespace_is_outdated((struct kw_arg){program->keys[i]->name, program->keys[i]->len})) return true;
     }
-    return false;
+    return program->has_undeclared;
 }
 
 /* Gives up a transaction whose keys have moved, so that its command is mapped again. Returns true if it did. */
 static bool withdraws(struct kw_txn_run *run) {
     struct kw_request *client = run->client;
-    if (!client || !(client->flags & KW_REQF_OUTDATED) || !kw_txn_is_between_attempts(run->txn) ||
-        (client->ns && client->ns != KW_NAMESPACE_FAMILIES) || !uses_outdated_name(kw_txn_program_of(run->txn)))
+    if (!client || !(client->flags & KW_REQF_OUTDATED) || (client->ns && client->ns != KW_NAMESPACE_FAMILIES) ||
+        !may_use_outdated_name(kw_txn_program_of(run->txn)) || !kw_txn_withdraw(run->txn))
         return false;
     struct kw_str nil = {0};
     kw_str_resp_null_array(&nil, kw_request_resp(client));
