@@ -134,9 +134,9 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
         .name = "advice",
         .summary = "Find frequent cross-slot operations and how to avoid them",
         .usage = "[options]",
-        .description = "Lists the key patterns that appear together in cross-slot commands on one proxy, and how "
-                       "long those commands take. For each group, it suggests a key family or numbered database "
-                       "that would put the keys in one slot.",
+        .description = "Lists the last minute's cross-slot operations by key prefix, with their rate and latency. For "
+                       "each prefix, it shows whether Keyway has learned a key family or why it has not, and the "
+                       "command that creates one. With the metadata service, it covers all proxies.",
         .examples = "# Query the proxy on 10.0.0.1\n"
                     "keyway-cli advice --proxy 10.0.0.1:7379",
     },

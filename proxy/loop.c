@@ -37,6 +37,7 @@
 #include "proxy/session/linger.h"
 #include "proxy/session/session.h"
 #include "proxy/tracking/tracking.h"
+#include "proxy/txn/advice.h"
 #include "proxy/txn/engine.h"
 #include "proxy/upstream/long_scripts.h"
 #include "proxy/upstream/upstream.h"
@@ -166,6 +167,7 @@ static void on_tick(uv_timer_t *handle) {
     kw_monitor_scripts_tick(worker);
     kw_family_stats_tick(worker);
     kw_family_switch_tick(worker);
+    kw_advice_tick(worker);
     kw_hot_keys_tick(&worker->hot_keys, kw_worker_now_us(worker));
     kw_history_record(worker->server->history, &worker->stats, kw_worker_now_us(worker));
     if (worker->drain && kw_drain_step(worker)) begin_stop(worker);

@@ -29,7 +29,6 @@
 #include "cluster/topology/discovery.h"
 #include "cluster/topology/proxy_watch.h"
 #include "cluster/topology/seeds.h"
-#include "cluster/txn/advice.h"
 #include "lua/registry/scripts.h"
 #include "proxy/acl/user_store.h"
 #include "proxy/admin/status.h"
@@ -47,6 +46,7 @@
 #include "proxy/restart/restart.h"
 #include "proxy/restart/takeover.h"
 #include "proxy/sentinel/sentinel.h"
+#include "proxy/txn/advice.h"
 
 enum { TOPOLOGY_TIMEOUT_MS = 500, FAMILIES_TIMEOUT_MS = 3000, TICK_MS = 1000 };
 

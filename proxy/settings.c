@@ -18,6 +18,7 @@
 #include "cluster/topology/discovery.h"
 
 static const char *const no_yes[] = {"no", "yes", NULL};
+static const char *const learning_names[] = {"off", "advise", "auto", NULL}; /* enum kw_learning */
 static const char *const certificate_fields[] = {"off", "CN", NULL};
 static const char *const read_from_names[] = {"primary", "prefer-replica", "replica", "nearest", NULL};
 static const char *const sentinel_spread_names[] = {"connection", "address", NULL};
@@ -166,6 +167,8 @@ const struct kw_config_row kw_settings_rows[] = {
     ENUM("cross-slot", cross_slot, "yes", no_yes, "Run scripts, transactions and multi-key commands atomically when their keys are in different slots. Except for read-only commands such as SUNION, this requires the Keyway module on the nodes. Writes to several shards also require 'meta-nodes'. With 'no', such commands fail with CROSSSLOT. See docs/develop/cross-slot.md", kw_apply_limits),
     BYTES("cross-slot-max-bytes", cross_slot_max_bytes, "10mb", 1024, LLONG_MAX, "Maximum size of a value that a command copies to another slot, as RENAME, COPY and the set operations do. Other commands, transactions and scripts work on values of any size"),
     INT("cross-slot-max-hops", cross_slot_max_hops, KW_CONFIG_MUTABLE, "10000", 0, INT_MAX, "hops", "Maximum number of times that a script can continue on another shard. Continuing at a key that it has not used yet counts one tenth. A script that exceeds it fails and releases its locks, and its earlier writes remain. 0 disables the limit", kw_apply_limits),
+    ENUM("family-learning", family_learning, "advise", learning_names, "Find key prefixes whose cross-slot operations would be faster in one slot. With 'auto', Keyway creates a key family for them and moves their keys online, which changes their stored names. With 'advise', it only reports them. With 'off', it takes no samples. keyway-cli create and keyway-cli local set 'auto' for the whole cluster, so change it with KEYWAY CONFIG SET. See docs/develop/families.md", kw_apply_limits),
+    {"family-learning-deny", KW_CONFIG_STRING, KW_CONFIG_MUTABLE, KW_CONFIG_TEXT_AT(S, family_learning_deny), "", 0, 0, NULL, NULL, NULL, "Key prefixes that Keyway never moves into a learned family. Separate several prefixes with spaces and quote the list", valid_prefix, kw_apply_limits},
     ENUM("mset-atomic", mset_atomic, "no", no_yes, "Make a cross-slot MSET or MGET atomic. Requires 'cross-slot'. With 'no', they are split by slot, which is much faster", kw_apply_limits),
     INT("databases", databases, 0, "16", 1, 16, "databases", "Number of databases that clients can SELECT. Database 0 is distributed across all shards. Each other database is stored on a single shard, so a command can combine any of its keys", NULL),
     TEXT("databases-spread", KW_CONFIG_LIST, databases_spread, 0, "", "Databases from 1 to 15 to distribute across all shards like database 0, typically caches. Must be the same on every proxy. Set it before writing keys to those databases", valid_spread, NULL),
@@ -268,6 +271,8 @@ struct kw_limits *kw_limits_new(const struct kw_settings *settings, struct kw_li
         .durable = (unsigned)settings->durable,
         .databases = (unsigned)settings->databases,
         .cross_slot = settings->cross_slot,
+        .family_learning = settings->family_learning,
+        .family_learning_deny = kw_strdup(settings->family_learning_deny),
         .cross_slot_max_hops = (size_t)settings->cross_slot_max_hops,
         .cross_slot_max_bytes = settings->cross_slot_max_bytes,
         .certificate_names_user = settings->tls_auth_clients_user != 0,
@@ -307,6 +312,7 @@ void kw_limits_free(struct kw_limits *limits) {
         kw_free(limits->cluster_username);
         kw_free(limits->cluster_password);
         kw_free(limits->client_username);
+        kw_free(limits->family_learning_deny);
         kw_proxies_deinit(&limits->proxies);
         kw_free(limits);
         limits = older;

@@ -77,6 +77,8 @@ struct kw_settings {
     int cross_slot;
     long long cross_slot_max_bytes;
     long long cross_slot_max_hops;
+    int family_learning; /* enum kw_learning */
+    char *family_learning_deny;
     int mset_atomic;
     long long databases;
     char *databases_spread;
@@ -135,6 +137,8 @@ struct kw_limits {
     bool certificate_names_user;
     long long cross_slot_max_bytes;
     size_t cross_slot_max_hops;
+    int family_learning;        /* enum kw_learning */
+    char *family_learning_deny; /* owned */
     size_t acllog_max_len;
     bool cluster_emulation;    /* `port` presents a cluster, like the cluster port */
     struct kw_proxies proxies; /* owned; empty: only this proxy */

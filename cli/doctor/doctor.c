@@ -8,6 +8,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "cli/inspect/hot.h"
 #include "cli/inspect/status.h"
 #include "cli/lib/cluster.h"
 #include "cli/lib/command.h"
@@ -135,6 +136,22 @@ static void check_module(struct kw_cli_doctor *doctor) {
     }
 }
 
+/* Reports the prefixes that Keyway would co-locate if it could, and others with many cross-slot operations. */
+static void check_cross_slot(struct kw_cli_doctor *doctor) {
+    enum { FREQUENT_PER_SECOND = 100 };
+    redisReply *rows = kw_cli_advice_fetch(doctor->pool);
+    KW_CLI_FOREACH (row, rows) {
+        const char *state = kw_cli_map_text(row, "state");
+        bool is_frequent = kw_cli_map_int(row, "per_second", 0) >= FREQUENT_PER_SECOND;
+        if (strcmp(state, "advised") != 0 && (!is_frequent || strcmp(state, "colocated") == 0)) continue;
+        struct kw_str text = {0};
+        kw_cli_advice_summarize(row, &text);
+        kw_cli_doctor_add(doctor, KW_FAULT_CROSS_SLOT, text.data, NULL, "%s", kw_cli_map_text(row, "fix"));
+        kw_str_deinit(&text);
+    }
+    freeReplyObject(rows);
+}
+
 static void run_checks(struct kw_cli_doctor *doctor) {
     struct kw_cli_node_pool *pool = doctor->pool;
     doctor->infos = kw_cli_node_pool_broadcast(pool, "INFO default keyway");
@@ -148,6 +165,7 @@ static void run_checks(struct kw_cli_doctor *doctor) {
     kw_cli_doctor_check_settings(doctor);
     kw_cli_doctor_probe_primaries(doctor);
     check_module(doctor);
+    check_cross_slot(doctor);
     kw_cli_doctor_sort(doctor);
 }
 

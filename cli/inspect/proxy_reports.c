@@ -1,16 +1,19 @@
 /*
  * Commands that print a list from one proxy. `keyway-cli databases` shows where the databases are and how large they
- * are. `keyway-cli advice` shows which keys are often used together across slots, and how to avoid the overhead.
+ * are. `keyway-cli advice` shows which keys are often used together across slots, and what Keyway has done about it.
  */
 #include <stdio.h>
 #include <string.h>
 
+#include "cli/inspect/hot.h"
 #include "cli/lib/command.h"
 #include "cli/lib/json.h"
 #include "cli/lib/link.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
+#include "cli/lib/screen.h"
 #include "cli/lib/table.h"
+#include "cli/lib/text.h"
 
 enum { LARGE_KEYS = 100000, LARGE_SHARE = 50 };
 
@@ -39,33 +42,58 @@ static void print_databases(const redisReply *databases) {
     kw_cli_output(&out);
 }
 
-static void print_advice_row(const redisReply *row) {
-    long long all = kw_cli_map_int(row, "commands", 0), served = all - kw_cli_map_int(row, "refused", 0);
-    struct kw_str example = {0};
-    kw_cli_json_append(&example, kw_cli_json_value(kw_cli_map_get(row, "example"))); /* names may have any bytes */
-    printf("%s: %lld cross-slot command%s, for example %s\n", kw_cli_map_text(row, "keys"), all, KW_CLI_PLURAL(all),
-           example.data);
-    if (served > 0) {
-        printf("  Average: %.2fms, %.1f attempts per command\n",
-               (double)kw_cli_map_int(row, "total_us", 0) / 1000 / (double)served,
-               (double)kw_cli_map_int(row, "runs", 0) / (double)served);
+redisReply *kw_cli_advice_fetch(struct kw_cli_node_pool *pool) {
+    enum { LIMIT_MS = 1000 }; /* the callers have more to show, so do not wait for an election */
+    if (pool->meta != NULL) {
+        unsigned limit_ms = pool->meta->limit_ms;
+        pool->meta->limit_ms = LIMIT_MS;
+        redisReply *reply = kw_cli_meta_call(pool->meta, KW_CLI_META_ANY, "ADVICE", NULL);
+        pool->meta->limit_ms = limit_ms;
+        return reply;
     }
-    if (served < all) printf("  Rejected with CROSSSLOT: %lld\n", all - served);
-    char proxy[KW_CLI_ADDRESS_SIZE];
-    const char *migrate = kw_cli_map_text(row, "migrate"); /* unlike the advice, it works if the keys exist */
-    printf("  To avoid the cross-slot overhead: %s", migrate[0] != '\0' ? migrate : kw_cli_map_text(row, "advice"));
-    if (migrate[0] != '\0') printf(" --proxy %s", kw_cli_address_format(proxy, kw_cli.host, kw_cli.port));
-    printf("\n  (%s)\n", kw_cli_map_text(row, "effect"));
-    kw_str_deinit(&example);
+    char error[128];
+    bool has_proxy = pool->proxy[0] != '\0' && !pool->meta_unreachable;
+    redisContext *proxy = has_proxy ? kw_cli_link_open_proxy(pool->proxy, error, sizeof(error)) : NULL;
+    redisReply *reply = proxy != NULL ? kw_cli_link_command(proxy, "KEYWAY ADVICE") : NULL;
+    redisFree(proxy);
+    return reply;
+}
+
+void kw_cli_advice_summarize(const redisReply *row, struct kw_str *out) {
+    long long all = kw_cli_map_int(row, "commands", 0), rejected = kw_cli_map_int(row, "refused", 0);
+    long long total_us = kw_cli_map_int(row, "total_us", 0);
+    char time[KW_CLI_AMOUNT_SIZE];
+    kw_str_printf(out, "%s (%s): %lld cross-slot operation%s in the last minute, now %lld per second",
+                  kw_cli_map_text(row, "keys"), kw_cli_map_text(row, "state"), all, KW_CLI_PLURAL(all),
+                  kw_cli_map_int(row, "per_second", 0));
+    if (total_us > 0) kw_str_printf(out, ", %s each", kw_cli_amount_time(time, (double)total_us / (double)all));
+    if (rejected > 0) kw_str_printf(out, ", %lld rejected", rejected);
+    kw_str_printf(out, ". %s", kw_cli_map_text(row, "reason"));
+}
+
+void kw_cli_advice_print(const redisReply *rows, size_t limit, const char *proxy, unsigned width, struct kw_str *out) {
+    for (size_t i = 0; i < kw_cli_list_len(rows) && i < limit; i++) {
+        const redisReply *row = kw_cli_list_at(rows, i), *example = kw_cli_map_get(row, "example");
+        const char *fix = kw_cli_map_text(row, "fix");
+        struct kw_str text = {0};
+        kw_cli_advice_summarize(row, &text);
+        if (kw_cli_list_len(example) > 0) {
+            kw_str_append_text(&text, " Example: ");
+            kw_cli_json_append(&text, kw_cli_json_value(example)); /* names may have any bytes */
+        }
+        kw_cli_paragraph_print(out, "- ", text.data, text.len, width);
+        if (fix[0] != '\0') kw_str_printf(out, "    %s%s%s\n", fix, proxy ? " --proxy " : "", proxy ? proxy : "");
+        kw_str_deinit(&text);
+    }
 }
 
 static void print_advice(const redisReply *rows) {
-    if (kw_cli_list_len(rows) == 0)
-        puts("This proxy has not recorded any commands that need atomic cross-slot execution.");
-    for (size_t i = 0; i < kw_cli_list_len(rows); i++) {
-        if (i > 0) puts("");
-        print_advice_row(kw_cli_list_at(rows, i));
-    }
+    struct kw_str out = {0};
+    char proxy[KW_CLI_ADDRESS_SIZE];
+    if (kw_cli_list_len(rows) == 0) puts("No cross-slot operations were sampled in the last minute.");
+    kw_cli_advice_print(rows, SIZE_MAX, kw_cli_address_format(proxy, kw_cli.host, kw_cli.port), kw_cli_screen_width(),
+                        &out);
+    kw_cli_output(&out);
 }
 
 /* Sends the KEYWAY subcommand that has the name of this command. */

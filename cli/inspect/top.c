@@ -11,14 +11,16 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "cli/inspect/hot.h"
 #include "cli/lib/command.h"
 #include "cli/lib/json.h"
+#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
 #include "cli/lib/table.h"
 #include "cli/lib/text.h"
 
-enum { COMMANDS_SHOWN = 15 };
+enum { COMMANDS_SHOWN = 15, PREFIXES_SHOWN = 3 };
 
 static bool once;
 static unsigned interval_ms = 1000;
@@ -38,6 +40,7 @@ struct sums {
     struct kw_top_table commands; /* owned; call counts come from the proxies, if there are any */
     struct kw_top_row proxies, nodes;
     unsigned proxy_count;
+    redisReply *advice; /* owned; may be NULL */
 };
 
 static int by_calls(const void *a, const void *b) {
@@ -59,7 +62,7 @@ static void source_sum(struct sums *sums, const struct kw_top_source *source) {
 }
 
 static struct sums compute_sums(const struct kw_top *top) {
-    struct sums sums = {0};
+    struct sums sums = {.advice = kw_cli_advice_fetch(&top->cli->pool)};
     for (size_t i = 0; i < top->count; i++) sums.proxy_count += top->sources[i].shard == 0 && top->sources[i].reachable;
     for (size_t i = 0; i < top->count; i++) {
         if (top->sources[i].reachable) source_sum(&sums, &top->sources[i]);
@@ -176,6 +179,9 @@ static void print(const struct kw_top *top, const struct sums *sums, unsigned wi
     proxies_print(top, width, out);
     nodes_print(top, width, out);
     commands_print(top, sums, width, out);
+    if (kw_cli_map_int(kw_cli_list_at(sums->advice, 0), "commands", 0) == 0) return;
+    kw_str_append_text(out, "\nCross-slot operations by key prefix:\n");
+    kw_cli_advice_print(sums->advice, PREFIXES_SHOWN, NULL, width, out);
 }
 
 /* ---- JSON output */
@@ -219,7 +225,8 @@ static json_t *to_json(const struct kw_top *top, const struct sums *sums) {
     }
     json_t *object = json_pack("{so}", "seconds", rounded(top->seconds, 3));
     add_row(object, top, sums->proxy_count > 0 ? &sums->proxies : &sums->nodes, true);
-    return kw_cli_json_add(object, "{so so so}", "proxies", proxies, "nodes", nodes, "commands", commands);
+    return kw_cli_json_add(object, "{so so so so}", "proxies", proxies, "nodes", nodes, "commands", commands,
+                           "cross_slot", kw_cli_json_maps(sums->advice));
 }
 
 /* ---- Command */
@@ -237,6 +244,7 @@ static void report(const struct kw_top *top) {
         kw_cli_screen_draw(out.data);
     kw_str_deinit(&out);
     kw_free(sums.commands.rows);
+    freeReplyObject(sums.advice);
 }
 
 static int run(struct kw_cli_context *cli) {

@@ -19,6 +19,7 @@
 #include "cli/lib/report.h"
 #include "cli/local/local.h"
 #include "cli/local/view.h"
+#include "cli/manage/attach.h"
 
 enum { NODE_MS = 2000, CALL_MS = 4000, POLL_MS = 50 };
 
@@ -46,6 +47,7 @@ static bool send_attach(const struct kw_cli_local_state *state, struct kw_cli_me
         redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_WRITE, "ATTACH", text->str, NULL);
         good = reply != NULL;
         if (!good) (void)snprintf(why, KW_CLI_LOCAL_WHY_SIZE, "%.159s", link->error);
+        if (good) kw_cli_enable_learning(link);
         freeReplyObject(reply);
     }
     freeReplyObject(text);

@@ -17,6 +17,7 @@
 #include "cli/lib/screen.h"
 #include "cli/manage/access_check.h"
 #include "cluster/topology/topology.h"
+#include "cluster/txn/learner.h"
 
 static bool replace;
 
@@ -96,6 +97,16 @@ static bool check_access(struct kw_cli_meta_link *link, const struct kw_str *tex
     kw_topology_unref(topology);
     kw_topo_view_free(view);
     return passed;
+}
+
+void kw_cli_enable_learning(struct kw_cli_meta_link *link) {
+    redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_WRITE, "PUT", "config", KW_LEARNING_SETTING, "auto",
+                                         "EXPECT", "ABSENT", NULL);
+    if (reply == NULL && link->code != KW_ECONFLICT) {
+        kw_report_error("Cannot enable the learning of key families: %s. Run `KEYWAY CONFIG SET %s auto` on a proxy.",
+                        link->error, KW_LEARNING_SETTING);
+    }
+    freeReplyObject(reply);
 }
 
 int kw_cli_attach_run(const struct kw_cli_context *cli, bool access_checked) {

@@ -17,6 +17,9 @@ int kw_cli_attach_addresses(const struct kw_cli_context *cli, struct kw_seed **n
  */
 int kw_cli_attach_run(const struct kw_cli_context *cli, bool access_checked);
 
+/* Sets 'family-learning auto' for a cluster that Keyway has created, unless it is set. Reports a failure. */
+void kw_cli_enable_learning(struct kw_cli_meta_link *link);
+
 /*
  * Checks that one node reports a healthy cluster, and appends its CLUSTER NODES output, with its own address filled in,
  * to `text`. Warns of nodes that this host cannot reach. Returns 0 or an error that was reported. After

@@ -146,7 +146,9 @@ static int create_cluster(const struct kw_cli_context *cli, struct creation *cre
     for (unsigned i = 0; i < create->count; i++) {
         if (!assign_slots(create, i)) return KW_EXIT_FAILED;
     }
-    return wait_for_convergence(create) ? kw_cli_attach_run(cli, true) : KW_EXIT_FAILED;
+    int code = wait_for_convergence(create) ? kw_cli_attach_run(cli, true) : KW_EXIT_FAILED;
+    if (code == KW_EXIT_OK) kw_cli_enable_learning(cli->meta);
+    return code;
 }
 
 /* ---- Command line */

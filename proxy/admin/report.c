@@ -3,12 +3,13 @@
 
 #include "base/clock.h"
 #include "proxy/core/history.h"
+#include "proxy/txn/advice.h"
 
 enum { RESP = 3 };
 
 void kw_status_put_traffic(struct kw_str *out, const struct kw_snapshot *snapshot) {
     const struct kw_server *server = snapshot->server;
-    kw_str_resp_map(out, RESP, 9);
+    kw_str_resp_map(out, RESP, 10);
     kw_str_resp_named_text(out, "id", server->info.run_id);
     kw_str_resp_named_text(out, "address", server->address);
     kw_str_resp_named_text(out, "version", KW_VERSION);
@@ -20,6 +21,8 @@ void kw_status_put_traffic(struct kw_str *out, const struct kw_snapshot *snapsho
     kw_hot_ranking_print(&snapshot->hot, KW_HOT_KEYS, KW_SNAPSHOT_ROWS, RESP, out);
     kw_str_resp_text(out, "hot_slots");
     kw_hot_ranking_print(&snapshot->hot, KW_HOT_SLOTS, KW_SNAPSHOT_ROWS, RESP, out);
+    kw_str_resp_text(out, "advice");
+    kw_advice_print_latest(server->advice, out);
     kw_str_resp_text(out, "slow");
     kw_str_resp_array(out, snapshot->slow.count);
     for (size_t i = 0; i < snapshot->slow.count; i++) kw_slow_entry_print_named(out, RESP, &snapshot->slow.entries[i]);

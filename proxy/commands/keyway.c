@@ -6,7 +6,6 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/secret.h"
-#include "cluster/txn/advice.h"
 #include "proxy/clients/handlers.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/core/server.h"
@@ -16,10 +15,11 @@
 #include "proxy/meta/call.h"
 #include "proxy/request/visit.h"
 #include "proxy/scripting/handlers.h"
+#include "proxy/txn/advice.h"
 
 enum { NAME_SHOWN_BYTES = 64 };
 
-static kw_command_handler print_help, print_advice, upgrade;
+static kw_command_handler print_help, upgrade;
 
 /* The subcommands, in HELP order. */
 static const struct subcommand {
@@ -29,8 +29,8 @@ static const struct subcommand {
     size_t max_args;         /* arguments that `run` accepts */
     const char *args, *help;
 } subcommands[] = {
-    {"advice", NULL, print_advice, false, 1, "[RESET]",
-     "Return frequent cross-slot operations, their cost, and a key family or database that avoids it."},
+    {"advice", NULL, kw_cmd_keyway_advice, false, 1, "[RESET]",
+     "Return the last minute's cross-slot operations by key prefix, and what Keyway has done about them."},
     {"clients", NULL, kw_cmd_keyway_clients, false, SIZE_MAX / 2, "[<filter> <value> ...]",
      "Return the clients of this proxy and their pending requests. Accepts the filters of CLIENT LIST."},
     {"databases", NULL, kw_cmd_keyway_databases, false, 0, "",
@@ -97,18 +97,6 @@ static const struct subcommand {
      "Forget stored Redis settings. The nodes keep their current values."},
     {"help", NULL, print_help, false, 0, "", "Print this help."},
 };
-
-static void print_advice(struct kw_command_call *call) {
-    struct kw_advice *advice = call->session->worker->server->advice;
-    if (call->argc == 2) {
-        kw_advice_print(advice, call->resp, call->out);
-    } else if (kw_arg_is(&call->argv[2], "reset")) {
-        kw_advice_reset(advice);
-        kw_str_resp_simple(call->out, "OK");
-    } else {
-        kw_str_resp_error(call->out, "ERR syntax error");
-    }
-}
 
 static void upgrade(struct kw_command_call *call) {
     struct kw_worker *worker = call->session->worker;

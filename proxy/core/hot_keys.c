@@ -18,15 +18,17 @@ enum {
     SAMPLES_MIN = 2,      /* a single sample is noise */
 };
 
-struct kw_hot_period {
-    struct kw_sketch sketches[KW_HOT_KINDS];
-    uint64_t samples;
-};
-
 /* A sketch item. Only the used prefix is significant, and a slot's item has no name. */
 struct item {
     uint16_t slot;
     char name[NAME_MAX_BYTES];
+};
+
+struct kw_hot_period {
+    struct kw_sketch sketches[KW_HOT_KINDS];
+    uint64_t samples, taken; /* `taken` is the value of `samples` at the last kw_hot_keys_take_latest() */
+    struct item latest;
+    size_t latest_len; /* of its name */
 };
 
 /* ---- sampling ---- */
@@ -76,18 +78,28 @@ static uint8_t hash_of(const struct item *item, size_t len) {
 
 /* `slot` is -1 for a cross-slot command. */
 static void record_sample(struct kw_hot_keys *hot, const struct kw_arg *key, int slot) {
-    struct item item;
     size_t len = key->len < NAME_MAX_BYTES ? key->len : NAME_MAX_BYTES;
     if (!key->data) return;
-    item.slot = (uint16_t)(slot >= 0 ? (unsigned)slot : kw_slot_of_key(key->data, key->len));
-    memcpy(item.name, key->data, len);
     if (!hot->periods[0]) hot->periods[0] = kw_calloc(1, sizeof(struct kw_hot_period));
     struct kw_hot_period *period = hot->periods[0];
+    struct item *item = &period->latest;
+    item->slot = (uint16_t)(slot >= 0 ? (unsigned)slot : kw_slot_of_key(key->data, key->len));
+    memcpy(item->name, key->data, len);
+    period->latest_len = len;
     period->samples++;
     uint32_t samples =
-        kw_sketch_add(&period->sketches[KW_HOT_KEYS], &item, sizeof(item.slot) + len, hash_of(&item, len));
+        kw_sketch_add(&period->sketches[KW_HOT_KEYS], item, sizeof(item->slot) + len, hash_of(item, len));
     if (samples >= SAMPLES_MIN) hot->signals |= KW_HOT_SAMPLED;
-    kw_sketch_add(&period->sketches[KW_HOT_SLOTS], &item, sizeof(item.slot), hash_of(&item, 0));
+    kw_sketch_add(&period->sketches[KW_HOT_SLOTS], item, sizeof(item->slot), hash_of(item, 0));
+}
+
+uint32_t kw_hot_keys_take_latest(struct kw_hot_keys *hot, struct kw_arg *key) {
+    struct kw_hot_period *period = hot->periods[0];
+    if (!period) return 0;
+    uint64_t samples = period->samples - period->taken;
+    period->taken = period->samples;
+    *key = (struct kw_arg){period->latest.name, period->latest_len};
+    return (uint32_t)(samples * KW_HOT_INTERVAL);
 }
 
 KW_NOINLINE void kw_hot_keys_sample(struct kw_hot_keys *hot, const struct kw_plan *plan, const struct kw_arg *argv) {

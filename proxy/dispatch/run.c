@@ -47,6 +47,7 @@
 #include "proxy/session/identity.h"
 #include "proxy/session/intake.h"
 #include "proxy/tracking/tracking.h"
+#include "proxy/txn/advice.h"
 #include "proxy/txn/cross_slot.h"
 #include "proxy/txn/multi.h"
 #include "proxy/upstream/long_scripts.h"
@@ -496,7 +497,7 @@ static KW_NOINLINE bool run_unplannable(struct kw_session *session, const struct
     } else {
         kw_names_clean(session->pipeline.ns, plan->error, &worker->scratch);
     }
-    if (plan->cross_slot) kw_cross_slot_record_rejected(session, worker->argv, plan);
+    if (plan->cross_slot) kw_advice_record_rejected(worker, worker->argv, plan);
     kw_command_reject(session, cmd, &worker->scratch);
     return true;
 }

@@ -1,5 +1,5 @@
 /*
- * Records which keys are used together: by name for KEYWAY ADVICE, and by slot so that the metadata leader can move
+ * Records which keys are used together: by name for advice.h, and by slot so that the metadata leader can move
  * slots to one shard (raft/migration/affinity.h).
  *
  * A transaction's anchor is the lowest of its most frequently used slots, so that scripts whose keys overlap agree on
@@ -10,10 +10,10 @@
  */
 #include <string.h>
 
-#include "cluster/txn/advice.h"
 #include "proxy/core/leader.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/txn/advice.h"
 #include "proxy/txn/engine_internal.h"
 
 enum {
@@ -68,21 +68,28 @@ static uint16_t choose_anchor(struct kw_txn_engine *engine, const struct kw_txn_
     return anchor;
 }
 
+/* Unlike affinity, a key family also helps with the keys that a script has not declared. */
+static void sample_keys(struct kw_worker *worker, const struct kw_txn_program *program, unsigned attempts,
+                        uint64_t elapsed_us) {
+    struct kw_sample sample = {.weight = 1, .us = (uint32_t)elapsed_us, .attempts = (uint16_t)attempts};
+    bool spans_slots = false;
+    for (size_t i = 0; i < program->key_count; i++) {
+        kw_advice_add_key(&sample, (struct kw_arg){program->keys[i]->name, program->keys[i]->len});
+        spans_slots |= program->keys[i]->slot != program->keys[0]->slot;
+    }
+    if (spans_slots) kw_advice_record(worker, &sample);
+}
+
 void kw_txn_affinity_record(struct kw_txn_engine *engine, const struct kw_txn_program *program,
                             const struct kw_txn_summary *summary, uint64_t elapsed_us) {
-    struct kw_advice_sample sample = {.runs = summary->ran ? summary->attempts : 0, .us = elapsed_us};
     uint64_t now_us = kw_worker_now_us(engine->worker);
     if (now_us - engine->round_us > ROUND_US) {
         memset(engine->partners, 0, sizeof(engine->partners));
         engine->round_us = now_us;
     }
+    sample_keys(engine->worker, program, summary->ran ? summary->attempts : 0, elapsed_us);
     uint16_t anchor = choose_anchor(engine, program);
     if (anchor == KW_SLOT_COUNT) return;
-    for (size_t i = 0; i < program->key_count; i++) {
-        const struct kw_txn_key *key = program->keys[i];
-        if (key->declared) kw_advice_sample_add(&sample, &(struct kw_arg){key->name, key->len});
-    }
-    kw_advice_record(engine->worker->server->advice, &sample);
     uint32_t cost_us = cost_of(engine, summary->distributed, elapsed_us);
     for (size_t i = 0; i < program->key_count && summary->ran; i++) {
         const struct kw_txn_key *key = program->keys[i];

@@ -12,7 +12,6 @@
 #include "cluster/catalog/planner.h"
 #include "cluster/keyspace/namespace.h"
 #include "cluster/keyspace/rules.h"
-#include "cluster/txn/advice.h"
 #include "cluster/txn/streams.h"
 #include "lua/registry/calls.h"
 #include "lua/rewrite/database_scripts.h"
@@ -57,13 +56,6 @@ bool kw_cross_slot_accepts(const struct kw_session *session, const struct kw_com
                       "transaction. Give the keys a common hash tag.",
                       cmd->name);
     return false;
-}
-
-void kw_cross_slot_record_rejected(const struct kw_session *session, const struct kw_arg *argv,
-                                   const struct kw_plan *plan) {
-    struct kw_advice_sample sample = {0};
-    for (unsigned i = 0; i < plan->key_count; i++) kw_advice_sample_add(&sample, &argv[plan->keys[i]]);
-    kw_advice_record(session->worker->server->advice, &sample);
 }
 
 /* Sends a command on behalf of the client, and discards the reply. `args` are in RESP. */

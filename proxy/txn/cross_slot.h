@@ -46,10 +46,6 @@ bool kw_cross_slot_wrap_script(struct kw_session *session, const struct kw_comma
  */
 bool kw_cross_slot_resume_script(struct kw_request *req, const char *error, size_t len);
 
-/* Counts a command that was rejected because of its keys' slots, for KEYWAY ADVICE. */
-void kw_cross_slot_record_rejected(const struct kw_session *session, const struct kw_arg *argv,
-                                   const struct kw_plan *plan);
-
 /* Returns true if the command can be part of a transaction. Otherwise, writes the error, unless the setting is off. */
 bool kw_cross_slot_accepts(const struct kw_session *session, const struct kw_command *cmd, struct kw_str *error);
 

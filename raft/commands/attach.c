@@ -7,6 +7,7 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "cluster/migration/operation.h"
+#include "cluster/txn/learner.h"
 #include "raft/commands/families.h"
 #include "raft/commands/status.h"
 #include "raft/failover/cross_slot.h"
@@ -62,6 +63,14 @@ static void clear_node_config(struct kw_api *api) {
     }
 }
 
+/* The next cluster may have other clients, which would see the names of learned families' keys change. */
+static void stop_learning(struct kw_api *api) {
+    struct kw_ptable_item item;
+    kw_api_lookup(api, KW_META_CONFIG, KW_LEARNING_SETTING, &item);
+    if (kw_arg_is(&(struct kw_arg){item.value, item.value_len}, "auto"))
+        kw_api_discard(api, KW_META_CONFIG, kw_arg_of(KW_LEARNING_SETTING), item.version);
+}
+
 static void detach_free(void *data) {
     struct detach *detach = data;
     kw_str_deinit(&detach->failures);
@@ -91,6 +100,7 @@ static void on_released(void *ctx, const struct kw_str *failures) {
         kw_str_append(&detach->failures, failures->data, failures->len);
         detach->record.expect = KW_EXPECT_ANY; /* a change of an in-sync set may be in flight */
         clear_node_config(api);
+        stop_learning(api);
         kw_cross_slot_reset(api->raft_node);
         kw_api_submit_for(pending, &detach->record, kw_api_on_submitted);
         return;

@@ -227,6 +227,7 @@ struct kw_api_list kw_api_warnings(const struct kw_api *api) {
     kw_api_node_problems(api, &list);
     for (enum fault fault = 0; fault < FAULT_COUNT; fault++) warn_fault(&list, &all, fault);
     kw_quota_warnings(api, &list);
+    (void)kw_api_outgrown_shards(api, &list);
     kw_free(all.list);
     return list;
 }

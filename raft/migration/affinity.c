@@ -43,6 +43,15 @@ void kw_affinity_record(struct kw_affinity_table *affinity, const struct kw_map 
     if (anchor_of(affinity, anchor) == slot) (void)join(affinity, map, anchor, slot, now_ms);
 }
 
+void kw_affinity_release(struct kw_affinity_table *affinity, unsigned slot, uint64_t until_ms) {
+    affinity->held_until_ms = until_ms;
+    for (unsigned i = affinity->count; i-- > 0;) {
+        struct kw_colocated_slot *entry = &affinity->entries[i];
+        if (entry->anchor == slot) entry->anchor = entry->slot;
+        if (entry->slot == slot) *entry = affinity->entries[--affinity->count];
+    }
+}
+
 static bool has_capacity(const struct kw_affinity_table *affinity, const struct kw_map *map, int shard,
                          unsigned incoming) {
     unsigned slots = 0;
@@ -66,6 +75,7 @@ static bool add_to_migration(struct kw_migration_op *op, const char *from, const
 bool kw_affinity_plan(struct kw_affinity_table *affinity, const struct kw_map *map, uint64_t ttl_ms, uint64_t now_ms,
                       struct kw_migration_op *op) {
     if (map->node_count == 0) affinity->count = 0;
+    if (now_ms < affinity->held_until_ms) return false;
     for (unsigned i = affinity->count; i-- > 0;) {
         struct kw_colocated_slot *entry = &affinity->entries[i];
         bool expired = now_ms - entry->reported_ms >= ttl_ms;

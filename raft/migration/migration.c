@@ -22,6 +22,7 @@
 #include "raft/migration/family_move.h"
 
 enum { RETRY_MS = 20, ALARM_GRACE_MS = 1000, COMMAND_TIMEOUT_MS = 2000, AFFINITY_CHECK_MS = 1000 };
+enum { AFFINITY_HOLD_MS = 3000 };
 enum { REPLY_MAX = 256 << 20 }; /* one reply has the code of all function libraries */
 enum { STALL_GRACE_MS = 3000, STALL_MEMORY_MS = 5000 };
 
@@ -262,6 +263,28 @@ static bool is_restoring(const struct kw_migration *mig) {
     return kw_meta_state_get(kw_raft_node_state(mig->options.raft_node), KW_META_FAMILIES, KW_RESTORE_KEY, &item);
 }
 
+static void start_automatic(struct kw_migration *mig, const struct kw_migration_op *op) {
+    mig->busy = record(mig, op, NULL);
+    mig->automatic = op->transfers[0].slots;
+}
+
+bool kw_migration_reserve_slot(struct kw_migrator *migrator, unsigned slot) {
+    if (!migrator) return false;
+    const struct kw_migration *mig = migrator->sources;
+    kw_affinity_release(&migrator->affinity, slot, kw_clock_ms() + AFFINITY_HOLD_MS);
+    return mig->is_leader && !mig->busy && !mig->failover && migrator->op.step == KW_MIGRATION_ENDED &&
+           !is_restoring(mig) && !kw_families_delay_slots(kw_raft_node_state(mig->options.raft_node), NULL);
+}
+
+void kw_migration_place_slot(struct kw_migrator *migrator, unsigned slot, unsigned target) {
+    const struct kw_map *map = kw_migration_map(migrator->sources);
+    struct kw_migration_op op = {.total = 1};
+    kw_slot_set_add(&kw_migration_op_add(&op, map->nodes[map->owner[slot]].id, map->nodes[target].id)->slots, slot);
+    kw_log(KW_LOG_NOTICE, "migration: Migrating slot %u to the least loaded shard, for a learned key family.", slot);
+    start_automatic(migrator->sources, &op);
+    kw_migration_op_deinit(&op);
+}
+
 /* Starts an affinity migration while idle, after a delay that lets clients read the previous result. */
 static void plan_affinity(struct kw_migration *mig) {
     struct kw_migration_op op = {0};
@@ -273,8 +296,7 @@ static void plan_affinity(struct kw_migration *mig) {
     if (kw_affinity_plan(&mig->migrator->affinity, kw_migration_map(mig), ttl_ms, now_ms, &op)) {
         kw_log(KW_LOG_NOTICE, "migration: Colocating slots that are often used together, or separating those that no "
                               "longer are ('move-together-for').");
-        mig->busy = record(mig, &op, NULL);
-        mig->automatic = op.transfers[0].slots;
+        start_automatic(mig, &op);
     }
     kw_migration_op_deinit(&op);
 }

@@ -67,7 +67,8 @@ function readOperation({ kind, step, detail }, nodes) {
 }
 
 // Returns a list of [severity, message], most severe first.
-function findProblems({ unready, service, nodes, served }) {
+function findProblems({ unready, service, nodes, served, advice }) {
+  const advised = advice.find((row) => row.state === "advised" && row.per_second > 0);
   const named = (list) => list.slice(0, 5).map((node) => node.address).join(", ") + (list.length > 5 ? " …" : "");
   const down = nodes.filter((node) => node.failed || node.reachable === 0);
   const unlinked = nodes.filter((node) => node.up && node.linked === 0);
@@ -81,6 +82,7 @@ function findProblems({ unready, service, nodes, served }) {
     service === null && ["warn", "The metadata service is unreachable. Locks and automatic failover may be unavailable."],
     service?.status.leader === 0 && !unready && ["warn", "The metadata service has no leader. Locks and automatic failover are unavailable."],
     service?.status.members.some((member) => isAbsent(member, service.status)) && ["warn", "A metadata node is unreachable."],
+    advised && ["warn", `Operations on \`${advised.keys}\` are slow because they span slots. Run \`${advised.fix}\`.`],
     ...(service?.status.warnings ?? []).map((text) => ["warn", text]),
   ].filter(Boolean);
 }
@@ -97,6 +99,7 @@ export function readModel(status) {
     reports,
     atProxy: status.program === "keyway-proxy",
     history: readHistory(reports),
+    advice: reports.find((report) => report.advice?.length)?.advice ?? [], // each proxy has the leader's list
     hotKeys: readHot(reports.map((report) => report.hot_keys), cluster.shards),
     hotSlots: readHot(reports.map((report) => report.hot_slots), cluster.shards),
     slow: highest(reports.flatMap((report) => report.slow), "timestamp"),

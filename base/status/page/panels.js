@@ -117,6 +117,17 @@ export function events(model) {
   ];
 }
 
+export function crossSlot(model) {
+  if (!model.advice.length) return empty("None detected.");
+  const tones = { colocated: "good", moving: "good", advised: "warn" };
+  return table(model.advice,
+    ["Keys", "clip", (row) => literal(row.keys)],
+    ["Per second", "number", (row) => amount(row.per_second)],
+    ["Average", "number wide", (row) => micros(row.total_us ? row.total_us / row.commands : NaN)],
+    ["State", "", (row) => state(tones[row.state] ?? "muted", row.state)],
+    ["Details", "fill wrap", (row) => [row.reason, row.fix && [" To co-locate the keys, run ", literal(row.fix)]]]);
+}
+
 function hot(rows, name, barClasses) {
   if (!rows.length) return empty("None detected.");
   return table(rows, name,

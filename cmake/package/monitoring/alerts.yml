@@ -258,6 +258,16 @@ groups:
             At the quota, new locks are rejected. Run `keyway-cli status` to see which quota and user are affected, then
             delete unused locks or raise the quota.
 
+      - alert: KeywayFamilyOutgrowsShard
+        expr: max by (job) (keyway_meta_outgrown_shards) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A shard that stores a learned key family is filling up faster than the others"
+          description: >-
+            A family cannot span shards, so this shard may run out of memory. Run `keyway-cli status` to see the shard
+            and the family.
+
       - alert: KeywayClusterAtRisk
         expr: max by (job) (keyway_meta_warnings) > 0
         for: 15m

@@ -8,6 +8,7 @@ require 'sidekiq/api'
 require 'sidekiq/launcher'
 
 Sidekiq.logger = Logger.new($stderr, level: Logger::ERROR)
+Redis.sadd_returns_boolean = false if Redis.respond_to?(:sadd_returns_boolean=) # avoids a warning for each push
 
 class Report
   include Sidekiq::Worker

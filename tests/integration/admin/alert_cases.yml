@@ -35,6 +35,7 @@ tests:
       - {series: 'keyway_meta_term', values: 0x60 0+1x90}
       - {series: 'keyway_meta_disk_free_bytes', values: 9000000000x60 1000x90}
       - {series: 'keyway_meta_warnings', values: 0x60 1x90}
+      - {series: 'keyway_meta_outgrown_shards', values: 0x60 1x90}
       - {series: 'keyway_meta_primaries_rejecting_scripts', values: 0x60 1x90}
       - {series: 'keyway_meta_primaries_rejecting_writes', values: 0x60 1x90}
       - {series: 'keyway_meta_shard_replicas{shard="1"}', values: 1x150}
@@ -49,7 +50,7 @@ tests:
       - {series: 'keyway_tls_certificate_expiry_timestamp_seconds', values: 1214000x150}
     promql_expr_test:
       - {eval_time: 1h, expr: 'count_over_time(ALERTS{alertstate="firing"}[1h])', exp_samples: []}
-      - {eval_time: 140m, expr: 'count(ALERTS{alertstate="firing"})', exp_samples: [{labels: '{}', value: 28}]}
+      - {eval_time: 140m, expr: 'count(ALERTS{alertstate="firing"})', exp_samples: [{labels: '{}', value: 29}]}
     alert_rule_test:
       - eval_time: 140m
         alertname: KeywayNoInSyncReplica

@@ -210,9 +210,9 @@ class Moves(MovesTest):
         first = self.connect(0)
         first.ok("KEYWAY", "ADVICE", "RESET")
         first.ok("RPOPLPUSH", "jobs:mail:wait", "jobs:mail:active")
-        command = shlex.split(re.search("overhead: keyway-cli (.*)", self.keyway("advice").stdout)[1])
+        command = shlex.split(re.search(" keyway-cli (.*)", self.keyway("advice").stdout)[1])
         self.assertSuccess(self.cli(*command, meta=False))
-        self.assertEqual(self.stored(), ["jobs:{mail}:active", "jobs:{mail}:wait"])
+        self.assertEqual(self.stored(), ["{jobs:mail}:active", "{jobs:mail}:wait"])
         self.assertSuccess(self.cli(*command, meta=False))
 
     def test_other_databases_keep_their_names(self):

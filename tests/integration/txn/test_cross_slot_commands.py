@@ -337,10 +337,12 @@ class Commands(ComparisonTest):
         self.c.ok("KEYWAY", "ADVICE", "RESET")
         moves = [("bull:%s:wait" % queue, "bull:%s:active" % queue) for queue in "xyz"] + [("rq:job:1", "rq:job:2"), ("rq:job:1", "rq:queues"), "ab"]
         self.c.pipeline([("RPOPLPUSH", *keys) for keys in moves])
-        rows = [(row["keys"], row["commands"], row["advice"]) for row in map(pairs, self.c("KEYWAY", "ADVICE"))]
-        self.assertEqual(rows, [("bull:*", 3, "KEYWAY FAMILY SET bull bull:{*}:*"), ("rq:*", 2, "KEYWAY FAMILY SET rq {rq}:*"), ("*", 1, "SELECT 1")])
+        rows = {row["keys"]: (row["commands"], row["fix"]) for row in map(pairs, self.c("KEYWAY", "ADVICE"))}
+        expected = {"bull:%s:*" % queue: (1, "keyway-cli families set bull:%s '{bull:%s}:*'" % (queue, queue)) for queue in "xyz"}
+        self.assertEqual(rows, {**expected, "rq:*": (2, "keyway-cli families set rq '{rq}:*'"), "*": (1, "")})
+        self.c.ok("KEYWAY", "ADVICE", "RESET")
         disabled = self.start_proxy({"cross-slot": "no"})
         with disabled.client() as c:
             self.assertError(c("RPOPLPUSH", *moves[0]), "CROSSSLOT")
         out = subprocess.check_output([harness.bin_path("keyway-cli"), "advice", "--port", str(disabled.port)], text=True)
-        self.assertIn("Rejected with CROSSSLOT: 1\n  To avoid the cross-slot overhead: keyway-cli families set bull 'bull:{*}:*'", out)
+        self.assertRegex(out, r"(?s)bull:x:\* \(observing\): 1 cross-slot .* 1 rejected.*keyway-cli families set bull:x '{bull:x}:\*'")

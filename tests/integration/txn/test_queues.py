@@ -3,6 +3,7 @@ cross-slot execution. KEYWAY ADVICE suggests a key family, which then removes th
 """
 
 import os
+import shlex
 import subprocess
 import sys
 
@@ -40,24 +41,28 @@ class Queues(harness.ProxyTest):
         done = subprocess.run(argv, cwd=COMPAT, env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=550)
         self.assertEqual(done.returncode, 0, done.stdout[max(done.stdout.find("not ok"), 0) :][:4000])
         c.ok("FLUSHALL")
-        return [pairs(row)["advice"] for row in c.ok("KEYWAY", "ADVICE")]
+        return {row["keys"]: row for row in map(pairs, c.ok("KEYWAY", "ADVICE"))}
 
-    def check_advised_family(self, family, *argv):
-        advice = "KEYWAY FAMILY SET " + family
-        self.assertIn(advice, self.run_and_get_advice(*argv))
-        self.client().ok(*advice.split())
-        self.addCleanup(self.client().ok, "KEYWAY", "FAMILY", "DEL", family.split()[0], "FORCE")
-        self.assertEqual(self.run_and_get_advice(*argv), [])
+    def check_advised_families(self, prefix, *argv):
+        rows = self.run_and_get_advice(*argv)
+        self.assertEqual({keys.split(":")[0] for keys in rows}, {prefix})
+        self.assertEqual([row for row in rows.values() if not row["fix"]], [])
+        for row in rows.values():
+            name, pattern = shlex.split(row["fix"])[3:]
+            self.client().ok("KEYWAY", "FAMILY", "SET", name, pattern)
+            self.addCleanup(self.client().ok, "KEYWAY", "FAMILY", "DEL", name, "FORCE")
+        remaining = {keys for keys, row in self.run_and_get_advice(*argv).items() if row["commands"]}
+        self.assertEqual(remaining & set(rows), set())  # BullMQ's few flows still span two queues.
 
     def test_bullmq(self):
         if int(subprocess.check_output(["node", "--version"])[1:3]) < 20:
             self.skipTest("needs Node.js 20")
         harness.ensure_node_packages()
-        self.check_advised_family("BullMQ-5 {BullMQ-5}:*", "node", "--test-force-exit", "--test-name-pattern=BullMQ 5", "bullmq.js")
+        self.check_advised_families("BullMQ-5", "node", "--test-force-exit", "--test-name-pattern=BullMQ 5", "bullmq.js")
 
     def test_rq(self):
-        self.check_advised_family("rq {rq}:*", sys.executable, "-B", "rq_database.py")
+        self.check_advised_families("rq", sys.executable, "-B", "rq_database.py")
 
     def test_keys_without_common_prefix(self):
         for program in ("celery_database.py", "sidekiq_database.py"):
-            self.assertIn("SELECT 1", self.run_and_get_advice(sys.executable, "-B", program))
+            self.assertIn("numbered database", self.run_and_get_advice(sys.executable, "-B", program)["*"]["reason"])

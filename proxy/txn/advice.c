@@ -1,0 +1,190 @@
+/* Collects this proxy's samples under a mutex. Single-key commands cost nothing extra: see sample_accesses(). */
+#include "proxy/txn/advice.h"
+
+#include <pthread.h>
+
+#include "base/alloc.h"
+#include "base/clock.h"
+#include "cluster/keyspace/namespace.h"
+#include "cluster/txn/learner.h"
+#include "proxy/core/leader.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
+#include "proxy/request/visit.h"
+
+enum {
+    REPORT_MS = 1000,
+    LATEST_TTL_MS = 10 * 1000,
+    TIMEOUT_MS = 2000,
+    ACCESSES_MIN = 256, /* per tick; a worker with less traffic reports none */
+};
+
+struct kw_advice {
+    pthread_mutex_t lock;
+    struct kw_sampler sampler;
+    bool is_due; /* there are new samples, or the status page wants new results */
+    uint64_t reported_ms;
+    struct kw_learner *learner; /* owned; only without a metadata service, and NULL until it is needed */
+    struct kw_str latest;       /* owned; the results in RESP3 */
+    uint64_t latest_ms;
+};
+
+struct kw_advice *kw_advice_new(void) {
+    struct kw_advice *advice = kw_calloc(1, sizeof(*advice));
+    pthread_mutex_init(&advice->lock, NULL);
+    return advice;
+}
+
+void kw_advice_free(struct kw_advice *advice) {
+    pthread_mutex_destroy(&advice->lock);
+    kw_learner_free(advice->learner);
+    kw_str_deinit(&advice->latest);
+    kw_free(advice);
+}
+
+/* ---- Sampling */
+
+void kw_advice_add_key(struct kw_sample *sample, struct kw_arg stored) {
+    char buf[512];
+    if (!stored.data || kw_namespace_is_internal(stored.data, stored.len)) return;
+    if (stored.len > sizeof(buf)) stored.len = sizeof(buf);
+    struct kw_arg name = kw_families_restore(kw_namespace_families(), stored.data, stored.len, buf);
+    kw_sample_add_key(sample, name.data ? name : stored);
+}
+
+static void add_sample(struct kw_server *server, const struct kw_sample *sample) {
+    if (kw_server_limits(server)->family_learning == KW_LEARNING_OFF) return;
+    pthread_mutex_lock(&server->advice->lock);
+    kw_sampler_add(&server->advice->sampler, sample);
+    server->advice->is_due = true;
+    pthread_mutex_unlock(&server->advice->lock);
+}
+
+void kw_advice_record(struct kw_worker *worker, const struct kw_sample *sample) {
+    if (sample->key_count > 1) add_sample(worker->server, sample);
+}
+
+void kw_advice_record_rejected(struct kw_worker *worker, const struct kw_arg *argv, const struct kw_plan *plan) {
+    struct kw_sample sample = {.weight = 1};
+    for (unsigned i = 0; i < plan->key_count; i++) kw_advice_add_key(&sample, argv[plan->keys[i]]);
+    kw_advice_record(worker, &sample);
+}
+
+/* The last key that hot key detection has sampled stands for all accesses since the previous tick. */
+static void sample_accesses(struct kw_worker *worker) {
+    struct kw_arg key;
+    uint32_t accesses = kw_hot_keys_take_latest(&worker->hot_keys, &key);
+    if (accesses < ACCESSES_MIN) return;
+    struct kw_sample sample = {.weight = accesses};
+    kw_advice_add_key(&sample, key);
+    if (sample.key_count == 1) add_sample(worker->server, &sample);
+}
+
+/* ---- Results. The caller of these two functions holds the lock. */
+
+static void evaluate_locally(struct kw_server *server, int resp, struct kw_str *out) {
+    struct kw_advice *advice = server->advice;
+    struct kw_learner_policy policy = {kw_namespace_families(), kw_server_limits(server)->family_learning_deny,
+                                       "Moving keys requires the metadata service. Without it, set 'family'."};
+    if (!advice->learner) advice->learner = kw_learner_new();
+    kw_learner_update(advice->learner, &advice->sampler, &policy, kw_clock_ms());
+    kw_learner_print(advice->learner, resp, out);
+}
+
+/* Sends the samples, and then `option` unless that is NULL. `request` specifies how to handle the results. */
+static void send_samples(struct kw_worker *worker, const char *option, struct kw_leader_request request) {
+    const struct kw_limits *limits = kw_server_limits(worker->server);
+    struct kw_str samples = {0};
+    kw_sampler_drain(&worker->server->advice->sampler, &samples);
+    const struct kw_arg argv[] = {kw_arg_of("KEYWAY"),
+                                  kw_arg_of("SAMPLES"),
+                                  kw_arg_of(limits->family_learning == KW_LEARNING_AUTO ? "auto" : "advise"),
+                                  kw_arg_of(limits->family_learning_deny),
+                                  {samples.len ? samples.data : "", samples.len},
+                                  kw_arg_of(option ? option : "")};
+    request.argv = argv;
+    request.argc = KW_ARRAY_LEN(argv) - !option;
+    request.timeout_ms = TIMEOUT_MS;
+    kw_leader_send(worker->leader, &request);
+    kw_str_deinit(&samples);
+}
+
+static bool on_reported(void *ctx, const char *reply, size_t len) {
+    struct kw_advice *advice = ctx;
+    if (reply[0] != '*') return true;
+    pthread_mutex_lock(&advice->lock);
+    kw_str_clear(&advice->latest);
+    kw_str_append(&advice->latest, reply, len);
+    advice->latest_ms = kw_clock_ms();
+    pthread_mutex_unlock(&advice->lock);
+    return true;
+}
+
+void kw_advice_tick(struct kw_worker *worker) {
+    struct kw_advice *advice = worker->server->advice;
+    uint64_t now_ms = kw_worker_now_us(worker) / 1000;
+    sample_accesses(worker);
+    if (worker->index != 0 || worker->draining || now_ms - advice->reported_ms < REPORT_MS) return;
+    pthread_mutex_lock(&advice->lock);
+    if (advice->is_due && !worker->server->meta_sync) {
+        kw_str_clear(&advice->latest);
+        evaluate_locally(worker->server, 3, &advice->latest);
+        advice->latest_ms = now_ms;
+    } else if (advice->is_due && kw_worker_leader(worker)) {
+        send_samples(worker, NULL, (struct kw_leader_request){.resp = 3, .fn = on_reported, .ctx = advice});
+    }
+    advice->is_due = false;
+    advice->reported_ms = now_ms;
+    pthread_mutex_unlock(&advice->lock);
+}
+
+void kw_advice_print_latest(struct kw_advice *advice, struct kw_str *out) {
+    pthread_mutex_lock(&advice->lock);
+    if (advice->latest.len > 0 && kw_clock_ms() - advice->latest_ms < LATEST_TTL_MS) {
+        kw_str_append(out, advice->latest.data, advice->latest.len);
+    } else {
+        kw_str_resp_array(out, 0);
+    }
+    advice->is_due = true;
+    pthread_mutex_unlock(&advice->lock);
+}
+
+/* ---- KEYWAY ADVICE */
+
+struct query {
+    struct kw_worker *worker;
+    struct kw_request *req;
+};
+
+static bool on_advice(void *ctx, const char *reply, size_t len) {
+    struct query *query = ctx;
+    kw_request_finish_async(query->worker, query->req, &(struct kw_str){.data = (char *)reply, .len = len});
+    kw_worker_wake(query->worker); /* this may run from a timer */
+    kw_free(query);
+    return true;
+}
+
+void kw_cmd_keyway_advice(struct kw_command_call *call) {
+    struct kw_worker *worker = call->session->worker;
+    struct kw_advice *advice = worker->server->advice;
+    bool resets = call->argc > 2;
+    if (resets && !kw_arg_is(&call->argv[2], "reset")) {
+        kw_str_resp_error(call->out, "ERR syntax error");
+        return;
+    }
+    pthread_mutex_lock(&advice->lock);
+    if (kw_worker_leader(worker)) {
+        struct query *query = kw_malloc(sizeof(*query));
+        *query = (struct query){worker, kw_request_new_async(&call->session->pipeline, call->cmd)};
+        send_samples(worker, resets ? "RESET" : "NOW",
+                     (struct kw_leader_request){.resp = call->resp, .fn = on_advice, .ctx = query});
+    } else if (resets) {
+        kw_learner_free(advice->learner);
+        advice->learner = NULL;
+        memset(&advice->sampler, 0, sizeof(advice->sampler));
+        kw_str_resp_simple(call->out, "OK");
+    } else {
+        evaluate_locally(worker->server, call->resp, call->out);
+    }
+    pthread_mutex_unlock(&advice->lock);
+}

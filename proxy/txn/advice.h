@@ -1,0 +1,34 @@
+/*
+ * Samples the keys of cross-slot operations, and sends the samples to the metadata leader once per second. The leader
+ * learns key families from them (cluster/txn/learner.h), and its reply has the results. Without a metadata service, the
+ * proxy evaluates its own samples. All workers share one instance. Thread-safe.
+ */
+#ifndef KW_PROXY_TXN_ADVICE_H
+#define KW_PROXY_TXN_ADVICE_H
+
+#include "cluster/txn/samples.h"
+#include "proxy/session/call.h"
+
+struct kw_advice;
+struct kw_plan;
+
+struct kw_advice *kw_advice_new(void);
+void kw_advice_free(struct kw_advice *advice);
+
+/* Adds a key to a sample by its stored name. */
+void kw_advice_add_key(struct kw_sample *sample, struct kw_arg stored);
+/* Records an operation on the worker's thread. Ignores one with fewer than two keys. */
+void kw_advice_record(struct kw_worker *worker, const struct kw_sample *sample);
+/* The same for a command that was rejected because of its keys' slots. */
+void kw_advice_record_rejected(struct kw_worker *worker, const struct kw_arg *argv, const struct kw_plan *plan);
+
+/* Call this on every tick of every worker. */
+void kw_advice_tick(struct kw_worker *worker);
+
+/* Appends the latest results in RESP3 for the status page, and requests new ones. */
+void kw_advice_print_latest(struct kw_advice *advice, struct kw_str *out);
+
+/* KEYWAY ADVICE [RESET] */
+kw_command_handler kw_cmd_keyway_advice;
+
+#endif
