@@ -107,6 +107,13 @@ CHARTS = [
 ]
 
 
+# The only line chart. Each row of its table is one second, and each other column is a line.
+TIMELINE = "BullMQ jobs per second from the first job on, 0.5 ms round trip"
+TIMELINE_SERIES = {"Keyway": "Keyway", "Without learning (215912fe)": "215912fe", "One plain Redis server": "Plain server"}
+LINE_CSS = ".axis.x text { text-anchor: middle } .axis.y .line { display: inline; stroke: #d0d7de }\n" + "".join(
+    f".color-{i} path {{ fill: none; stroke: {color}; stroke-width: 3 }}\n" for i, color in enumerate(COLORS))
+
+
 def read_rows(markdown):
     """Returns every table row as a dict from column name to cell, plus the heading above the table as "section"."""
     rows, section, header = [], "", None
@@ -156,6 +163,31 @@ def render(chart, bars):
             {"value": values.get((group, name)), "formatter": lambda _, text=bars.get((group, name), ""): text}
             for group in groups
         ])
+    return to_svg(plot)
+
+
+def read_lines(rows):
+    """Returns {series: its value in each second}."""
+    rows = [row for row in rows if row["section"] == TIMELINE and row["Second"].isdigit()]
+    return {name: [int(row[column].replace(",", "")) for row in rows] for name, column in TIMELINE_SERIES.items() if rows and column in rows[0]}
+
+
+def render_lines(lines):
+    import pygal
+
+    plot = pygal.Line(
+        title=TIMELINE, x_title="Seconds", x_labels=range(1, len(lines["Keyway"]) + 1), width=760, height=320,
+        explicit_size=True, include_x_axis=True, max_scale=6, show_dots=False, truncate_legend=-1,
+        legend_at_bottom=True, legend_at_bottom_columns=len(lines),
+        style=pygal.style.Style(font_family=FONT, label_font_size=13, legend_font_size=13),
+        css=["inline:" + CSS + LINE_CSS], js=[], no_prefix=True,
+    )
+    for name, values in lines.items():
+        plot.add(name, values)
+    return to_svg(plot)
+
+
+def to_svg(plot):
     # Parsing drops the comments, which contain the current date. The script holds only pygal's configuration.
     svg = ElementTree.fromstring(plot.render())
     for definitions in svg.findall("{*}defs"):
@@ -177,11 +209,13 @@ def main(args):
         rows = [row for path in options.files or [RESULTS] for row in read_rows(path.read_text(encoding="utf-8"))]
     except OSError as error:
         raise SystemExit(f"bench: Cannot read '{error.filename}': {error.strerror}.")
-    found = [(chart, bars) for chart in CHARTS if (bars := read_bars(chart, rows))]
+    found = {chart.name: render(chart, bars) for chart in CHARTS if (bars := read_bars(chart, rows))}
+    if lines := read_lines(rows):
+        found["learning"] = render_lines(lines)
     if not found:
-        raise SystemExit("bench: No results to chart. Pass the output of `./dev bench` proxies, failover, meta or transactions.")
+        raise SystemExit("bench: No results to chart. Pass the output of `./dev bench` proxies, failover, meta, transactions or learning.")
     out.mkdir(parents=True, exist_ok=True)
-    for chart, bars in found:
-        path = out / f"bench-{chart.name}.svg"
-        path.write_text(render(chart, bars), encoding="utf-8")
+    for name, svg in found.items():
+        path = out / f"bench-{name}.svg"
+        path.write_text(svg, encoding="utf-8")
         print(path)

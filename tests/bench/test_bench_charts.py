@@ -4,6 +4,7 @@ import collections
 import json
 import os
 import re
+import statistics
 import subprocess
 from xml.etree import ElementTree
 
@@ -76,6 +77,11 @@ def test_charts_command_draws_every_chart(tmp_path):
     output(RUN, "charts", "--out", tmp_path)
     for chart in charts.CHARTS:
         assert_matches_results(tmp_path, chart)
+    for directory in (tmp_path, charts.IMAGES):
+        paths = ElementTree.parse(directory / "bench-learning.svg").findall(".//{*}g[@class='plot']/{*}g/{*}path[@class='line reactive nofill']")
+        heights = [-float(y) for path in paths for y in re.findall(r"[\d.]+", path.get("d"))[1::2]]
+        values = sum(charts.read_lines(charts.read_rows(docs.read(charts.RESULTS))).values(), [])
+        assert statistics.correlation(heights, values) == pytest.approx(1), STALE
 
 
 def test_charts_from_a_partial_run(tmp_path):

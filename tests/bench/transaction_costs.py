@@ -36,19 +36,21 @@ IDLE_QUEUES = ["queue%d" % number for number in range(7)]
 class Keyway:
     """Three shards, a metadata node and a proxy. `round_trip` seconds are added in front of each primary."""
 
-    def __init__(self, bin_dir, replicas=0, round_trip=0, counted=False, family=None, workers=1):
+    def __init__(self, bin_dir, replicas=0, round_trip=0, counted=False, family=None, workers=1, learns=False):
         with mock.patch.dict(os.environ, KEYWAY_BIN_DIR=bin_dir):
             self.cluster = harness.Cluster(3, replicas, 60000, **({"machines": [lease.Counted(bin_dir)] * 3} if counted else {}))
             self.primaries = self.cluster.nodes[:3]
             for node in self.primaries if round_trip else ():
                 self.add_distance(node, round_trip)
-            self.meta = meta_harness.MetaCluster(1, {"move-together-for": 0, **meta_harness.LONG_TIMEOUTS})
+            self.meta = meta_harness.MetaCluster(1, {"move-together-for": 600 if learns else 0, **meta_harness.LONG_TIMEOUTS})
             with mock.patch.object(self.meta, "wait_in_sync") if BASELINE in bin_dir else contextlib.nullcontext():  # it has no such set
                 self.meta.attach(self.cluster)
             settings = {"workers": workers, "request-timeout": 60000, "meta-nodes": self.meta.addresses(), "meta-secret": meta_harness.SECRET}
             self.proxy = harness.Proxy(None, settings)
         self.client = self.proxy.client(timeout=120)
         harness.wait_until(lambda: self.client("SMOVE", "{a}y", "{b}y", "x") == 0, 60, "cross-slot writes to be enabled")
+        if learns and BASELINE not in bin_dir:  # as `keyway-cli create` does
+            self.client.ok("KEYWAY", "CONFIG", "SET", "family-learning", "auto")
         if family:
             self.client.ok("KEYWAY", "FAMILY", "SET", *family)
 
