@@ -208,10 +208,17 @@ struct kw_arg kw_patterns_restore(const struct kw_patterns *patterns, struct kw_
     return is_outdated ? (struct kw_arg){NULL, 0} : stored;
 }
 
+/* The family has been deleted, or an earlier one applies to its names now. */
+static bool had_added_tag(struct search *search, const struct kw_pattern *pattern) {
+    return pattern->flags & (KW_PATTERN_ADDS_TAG | KW_PATTERN_RESERVED) &&
+           remove_tag(pattern, search->name, search->buffer);
+}
+
 struct kw_arg kw_patterns_restore_any(const struct kw_patterns *patterns, struct kw_arg stored, char *buffer) {
     struct kw_arg name = kw_patterns_restore(patterns, stored, buffer);
     if (name.data) return name;
-    const struct kw_pattern *pattern = kw_patterns_find_reserved(patterns, stored);
+    struct search search = {.patterns = patterns, .name = stored, .buffer = buffer};
+    const struct kw_pattern *pattern = find_first(&search, had_added_tag);
     if (!pattern || !remove_tag(pattern, stored, buffer)) return stored;
     return (struct kw_arg){buffer, stored.len - KW_PATTERN_GROWTH};
 }

@@ -23,7 +23,7 @@
 #define LIBRARY_CODE "#!lua name=" LIBRARY "\nredis.register_function('" LIBRARY "', function() end)\n-- "
 
 enum { SCAN_US = 2000, BATCH_KEYS = 1000, BATCH_BYTES = 1 << 20, INLINE_BUFFER = 512 };
-enum { SERIAL, STEP, PHASE, FROM, TO, RECORD, STATE_FIELDS };
+enum { SERIAL, STEP, PHASE, FROM, TO, RECORD, AUTHOR, STATE_FIELDS }; /* the author is the primary's node ID */
 
 typedef enum {
     SETTLED,
@@ -55,8 +55,8 @@ static struct {
     kw_buffer fences;  /* a list of the records of fencing tokens (proxy/request/fence.h) */
     size_t measured, finished;
     long long keys, bytes, largest;
-    kw_text conflict; /* a key that cannot be moved, or whose name is needed */
-    bool is_complete;
+    kw_text conflict;            /* a key that cannot be moved, or whose name is needed */
+    bool has_ended, is_complete; /* the scan, and also the measuring */
     bool saw_no_multi, has_dropped_fences;
 } search;
 
@@ -253,6 +253,15 @@ static kw_text copy_reply(kw_arena *arena, rm_reply *reply) {
     return text;
 }
 
+/* A client may have restored the function libraries of another cluster. */
+static bool is_of_this_cluster(kw_list fields) {
+    if (fields.count != STATE_FIELDS) return false;
+    kw_text author = fields.items[AUTHOR];
+    if (!(rm.GetContextFlags(kw_context) & RM_IS_CLUSTER)) return author.length == 0;
+    return author.length == KW_RULE_ID_LEN &&
+           rm.GetClusterNodeInfo(kw_context, author.bytes, NULL, NULL, NULL, NULL) == RM_OK;
+}
+
 void kw_families_invalidate(void) {
     must_reload = true;
 }
@@ -271,7 +280,7 @@ void kw_families_reload(void) {
     kw_list fields = kw_reply_strings(&arena, kw_buffer_contents(&decoded));
     bool is_same = fields.count == STATE_FIELDS && kw_text_equals(fields.items[SERIAL], state.fields[SERIAL]) &&
                    kw_text_equals(fields.items[STEP], state.fields[STEP]);
-    kw_families_stored = is_same ? state.serial : fields.count == STATE_FIELDS ? apply(fields.items) : 0;
+    kw_families_stored = is_same ? state.serial : is_of_this_cluster(fields) ? apply(fields.items) : 0;
     must_reload = false;
     kw_arena_clear(&arena);
 }
@@ -315,13 +324,15 @@ static void continue_search(rm_context *context) {
         search.cursor = rm.ScanCursorCreate();
         search.names.arena = search.fences.arena = &search.arena;
     }
-    for (uint64_t end_us = rm.MonotonicMicroseconds() + SCAN_US; rm.MonotonicMicroseconds() < end_us;) {
+    for (uint64_t end_us = rm.MonotonicMicroseconds() + SCAN_US;
+         !search.is_complete && rm.MonotonicMicroseconds() < end_us;) {
         kw_list names = kw_buffer_list(&search.names);
-        if (search.is_complete) return;
         if (search.measured < names.count)
             measure(context, names.items[search.measured++]);
+        else if (!search.has_ended)
+            search.has_ended = !rm.Scan(context, search.cursor, on_scanned, NULL);
         else
-            search.is_complete = !rm.Scan(context, search.cursor, on_scanned, NULL);
+            search.is_complete = true;
     }
 }
 
@@ -422,8 +433,9 @@ static int run_move(rm_context *context, kw_arena *arena, rm_string **argv, int 
     static const char outdated[] = "ERR the node has other key families";
     kw_text action = kw_text_of(argv[1]), fields[STATE_FIELDS];
     uint64_t serial;
-    if (kw_text_is(action, "set") && argc == 2 + STATE_FIELDS) {
-        for (int i = 0; i < STATE_FIELDS; i++) fields[i] = kw_text_of(argv[2 + i]);
+    if (kw_text_is(action, "set") && argc == 2 + AUTHOR) {
+        for (int i = 0; i < AUTHOR; i++) fields[i] = kw_text_of(argv[2 + i]);
+        fields[AUTHOR] = (kw_text){kw_own_id.bytes, strlen(kw_own_id.bytes)};
         if (!apply(fields)) return rm.ReplyWithError(context, outdated);
         if (!store(context)) return rm.ReplyWithError(context, "ERR cannot store the key families");
         return reply_with_progress(context, arena, false);

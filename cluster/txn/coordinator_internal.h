@@ -147,7 +147,7 @@ struct kw_txn {
     struct kw_str reply; /* owned; empty until it is known */
     bool replied;
     bool killed, abandoned; /* see kw_txn_kill() and kw_txn_abandon() */
-    bool is_outdated; /* see kw_txn_withdraw() */
+    bool is_outdated;       /* see kw_txn_withdraw() */
 };
 
 static inline unsigned kw_txn_shard(const struct kw_txn *txn, unsigned slot) {

@@ -173,6 +173,7 @@ struct kw_group {
     uint32_t pending;
     uint32_t *key_part;       /* allocated after `parts`; maps each key to its part (MGET) */
     uint32_t key_count;       /* 0: `key_part` is not needed */
+    uint8_t database;         /* the client's, when it sent the command */
     bool is_split;            /* each part has some of a command's keys */
     bool tolerant;            /* `merge` handles failed parts; otherwise their error is the reply */
     struct kw_request *cause; /* borrowed; the blocking part whose failure canceled the others */

@@ -1,6 +1,8 @@
 /* Recovers the client's command from the frame that was sent, so that no other request pays for a copy. */
 #include "proxy/dispatch/replay.h"
 
+#include <string.h>
+
 #include "base/alloc.h"
 #include "base/resp/command.h"
 #include "cluster/keyspace/namespace.h"
@@ -25,19 +27,34 @@ static void copy_frame(const struct kw_request *req, struct kw_str *out) {
         kw_str_append(out, seg->chunk->data + seg->off, seg->len);
 }
 
-static bool has_outdated_key(struct kw_arg frames) {
-    struct kw_arg *argv = NULL;
-    bool found = false;
-    for (size_t argc; !found && (argc = kw_request_next_argv(&frames, &argv));) {
-        const struct kw_command *cmd = kw_command_resolve(argv, argc);
-        struct kw_key_positions keys;
-        kw_key_positions_init(&keys);
-        if (cmd) (void)kw_command_keys(cmd, argv, argc, &keys);
-        for (unsigned i = 0; i < keys.count; i++) found |= kw_namespace_is_outdated(argv[keys.pos[i]]);
-        kw_key_positions_deinit(&keys);
+/* What the keys of some commands are like. */
+struct key_survey {
+    bool has_outdated;
+    bool mixes_databases; /* in one command, which is how MOVE and COPY are sent inside MULTI */
+    int database;         /* of the last key, or -1 */
+};
+
+static void survey_command(struct key_survey *survey, const struct kw_arg *argv, size_t argc) {
+    const struct kw_command *cmd = kw_command_resolve(argv, argc);
+    struct kw_key_positions keys;
+    kw_key_positions_init(&keys);
+    if (cmd) (void)kw_command_keys(cmd, argv, argc, &keys);
+    for (unsigned i = 0; i < keys.count; i++) {
+        struct kw_arg key = argv[keys.pos[i]];
+        int database = (int)kw_namespace_database_of(key.data, key.len);
+        survey->has_outdated |= kw_namespace_is_outdated(key);
+        survey->mixes_databases |= i > 0 && database != survey->database;
+        survey->database = database;
     }
+    kw_key_positions_deinit(&keys);
+}
+
+static struct key_survey survey_frames(const struct kw_str *text) {
+    struct key_survey survey = {.database = -1};
+    struct kw_arg frames = {text->data, text->len}, *argv = NULL;
+    for (size_t argc; (argc = kw_request_next_argv(&frames, &argv));) survey_command(&survey, argv, argc);
     kw_free(argv);
-    return found;
+    return survey;
 }
 
 /* ---- Parts */
@@ -49,7 +66,7 @@ static void resend_part(struct kw_worker *worker, struct kw_request *part) {
     struct kw_plan plan;
     copy_frame(part, &frame);
     struct kw_arg rest = {frame.data, frame.len};
-    if (part->parent->group->is_split && has_outdated_key(rest)) {
+    if (part->parent->group->is_split && survey_frames(&frame).has_outdated) {
         size_t argc = kw_request_next_argv(&rest, &argv);
         kw_str_resp_array(&renamed, argc);
         for (size_t i = 0; i < argc; i++) {
@@ -87,13 +104,27 @@ struct sent {
     struct kw_args fence; /* the words to put in front of each command, or none */
 };
 
+static unsigned database_of(const struct kw_request *req) {
+    return req->group ? req->group->database : req->ns == KW_NAMESPACE_FAMILIES ? 0 : req->ns;
+}
+
+/* Selects the database of a command, and returns the namespace of its names. A transaction can have several. */
+static unsigned select_database(struct kw_session *session, const struct kw_request *req, const struct kw_arg *argv,
+                                size_t argc) {
+    struct key_survey survey = {.database = -1};
+    if (req->skip_total && database_of(req)) survey_command(&survey, argv, argc);
+    kw_session_select(session, survey.database < 0 ? database_of(req) : (unsigned)survey.database);
+    return req->has_call ? 0 : database_of(req) ? session->pipeline.ns : req->ns;
+}
+
 /* Runs a command that the client was already allowed to run. Returns false if it must wait. */
 static bool run_original(struct kw_session *session, const struct sent *sent, const struct kw_arg *argv, size_t argc) {
     struct kw_worker *worker = session->worker;
     struct kw_original_args original;
     struct kw_mapped_command command = {0};
     struct kw_str text = {0}, error = {0};
-    kw_original_args_init(&original, worker->scripts.cache, sent->req->has_call ? 0 : sent->req->ns, argv, argc);
+    kw_original_args_init(&original, worker->scripts.cache, select_database(session, sent->req, argv, argc), argv,
+                          argc);
     const struct kw_command *cmd = kw_command_resolve(original.argv, original.argc);
     size_t words = cmd->traits & KW_TRAIT_MULTI_NOW ? 0 : sent->fence.argc;
     if (words) cmd = kw_command_resolve(sent->fence.argv, words);
@@ -138,7 +169,6 @@ static bool run_as_before(struct kw_session *session, const struct sent *sent) {
                         : req->flags & KW_REQF_CACHING_NO ? KW_CACHING_NO
                                                           : KW_CACHING_UNSET;
     if (req->flags & KW_REQF_EXCLUSIVE) pipeline->hold = false;
-    kw_session_select(session, 0);
     bool taken = run_frames(session, sent);
     if (taken && now.cold && now.cold->pipeline.capture && pipeline->queue_head)
         pipeline->queue_head->flags |= KW_REQF_NAMES; /* buffers the entire reply */
@@ -172,14 +202,19 @@ static void replace_head(struct kw_session *session, const struct sent *sent) {
         kw_request_emit_ready(pipeline);
 }
 
-/* A command on all shards may have missed the keys that moved between its parts. */
+/* A listing or a flush may have missed the keys that moved between its parts. The slow log keeps only short calls. */
 static bool must_repeat(const struct kw_request *parent) {
-    return parent->has_call && parent->cmd->acl_categories & KW_ACL_KEYSPACE;
+    const struct kw_command *cmd = parent->cmd;
+    struct kw_arg *argv = NULL;
+    bool has_call = parent->has_call && kw_request_args(parent, &argv) > 0;
+    kw_free(argv);
+    return has_call && cmd->acl_categories & KW_ACL_KEYSPACE && cmd->key_spec_count == 0 &&
+           (cmd->flags & KW_CMD_READONLY || strncmp(cmd->name, "flush", strlen("flush")) == 0);
 }
 
 /* Returns true if the request must be mapped again. A streamed value has not been kept. */
 static bool read_sent(struct kw_worker *worker, struct kw_request *req, struct sent *sent) {
-    if (req->flags & KW_REQF_STREAMED || (req->ns && req->ns != KW_NAMESPACE_FAMILIES)) return false;
+    if (req->flags & KW_REQF_STREAMED || req->fence == KW_FENCED_GATE_ONLY) return false;
     if (req->cmd->flags & KW_CMD_BLOCKING && !req->skip_total && req->until_us)
         kw_blocking_begin(worker, req); /* deducts the time that it has waited */
     if (req->fence)
@@ -188,8 +223,9 @@ static bool read_sent(struct kw_worker *worker, struct kw_request *req, struct s
         copy_frame(req, &sent->frames);
     bool is_cross_slot = req->flags & KW_REQF_LOCAL;
     if (is_cross_slot && req->skip_total) kw_str_append_text(&sent->frames, KW_RESP_EXEC);
-    return is_cross_slot || req->group || req->wrapped_script ||
-           has_outdated_key((struct kw_arg){sent->frames.data, sent->frames.len});
+    struct key_survey survey = survey_frames(&sent->frames);
+    if (is_cross_slot || req->group) return true;
+    return !survey.mixes_databases && (survey.has_outdated || (database_of(req) == 0 && req->slot >= 0));
 }
 
 static void replay_head(struct kw_session *session, struct kw_request *head) {

@@ -21,6 +21,7 @@ static struct kw_request *parent_new(struct kw_pipeline *pipeline, const struct 
     parent->cmd = cmd;
     parent->start_us = kw_worker_now_us(worker);
     parent->group = kw_group_new(part_count, key_count);
+    parent->group->database = pipeline->database;
     kw_request_enqueue(pipeline, parent);
     return parent;
 }
@@ -233,6 +234,7 @@ void kw_broadcast_again(struct kw_request *parent, const char *frame, size_t len
     uint32_t count = count_targets(worker, options);
     KW_ASSERT(previous->pending == 0);
     parent->group = kw_group_new(count ? count : 1, 0);
+    parent->group->database = previous->database;
     parent->group->merge = previous->merge;
     parent->group->context = previous->context;
     parent->group->free_context = previous->free_context;

@@ -292,18 +292,20 @@ static void deliver_reply(struct kw_txn_run *run, struct kw_str *reply) {
         invalidate_reads(pipeline, kw_txn_program_of(run->txn));
 }
 
-static bool may_use_outdated_name(const struct kw_txn_program *program) {
+/* A script or a SORT can compute such a name. A client with watches would have to start over for nothing. */
+static bool may_use_outdated_name(const struct kw_txn_run *run) {
+    const struct kw_txn_program *program = kw_txn_program_of(run->txn);
     for (size_t i = 0; i < program->key_count; i++) {
         if (kw_namespace_is_outdated((struct kw_arg){program->keys[i]->name, program->keys[i]->len})) return true;
     }
-    return program->has_undeclared;
+    return program->needs_hops && !run->client_watches &&
+           (!run->client->ns || run->client->ns == KW_NAMESPACE_FAMILIES);
 }
 
 /* Gives up a transaction whose keys have moved, so that its command is mapped again. Returns true if it did. */
 static bool withdraws(struct kw_txn_run *run) {
     struct kw_request *client = run->client;
-    if (!client || !(client->flags & KW_REQF_OUTDATED) || (client->ns && client->ns != KW_NAMESPACE_FAMILIES) ||
-        !may_use_outdated_name(kw_txn_program_of(run->txn)) || !kw_txn_withdraw(run->txn))
+    if (!client || !(client->flags & KW_REQF_OUTDATED) || !may_use_outdated_name(run) || !kw_txn_withdraw(run->txn))
         return false;
     struct kw_str nil = {0};
     kw_str_resp_null_array(&nil, kw_request_resp(client));

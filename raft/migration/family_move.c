@@ -26,12 +26,13 @@
 #include "raft/migration/family_round.h"
 
 #define SEPARATOR "\n->\n"
+#define CANCELED  "Canceled a change of the key families."
 
 enum {
     IDLE_MS = 250,
     RETRY_MS = 20,
     SCAN_GAP_MS = 8, /* a node scans for 2 ms at a time */
-    CONNECT_MS = 2000,
+    CONNECT_MS = 3000,
     FORCED_DRAIN_MS = 5000,
     PROXIES_MS = 200, /* for them to move their subscriptions before the first write */
     ALARM_MS = 3000,
@@ -412,7 +413,7 @@ static void begin(struct kw_family_mover *mover) {
         reject(mover, KW_FAMILY_FAILED, "there are too many families");
     } else if (kw_families_same_mapping(mover->from, mover->to)) {
         if (strcmp(kw_families_text(mover->from), kw_families_text(mover->to)) != 0) record_result(mover);
-    } else if (check_cluster(mover)) {
+    } else if (check_cluster(mover) || mover->outcome.status == KW_FAMILY_BUSY) {
         mover->step = CONNECTING;
         mover->deadline_ms = kw_clock_ms() + CONNECT_MS;
         kw_family_round_connect(&mover->round, true);
@@ -433,7 +434,9 @@ static void start_pause(struct kw_family_mover *mover) {
 /* Runs the step after a round of the first half. Returns false if the change fails. */
 static bool prepare(struct kw_family_mover *mover) {
     struct kw_family_progress found = kw_family_round_progress(&mover->round);
-    if (!check_cluster(mover) || !check_keys(mover, &found)) return false;
+    /* An obstacle such as a replica that is joining may be gone in a moment. */
+    if (!check_cluster(mover)) return mover->step == CONNECTING && mover->outcome.status == KW_FAMILY_BUSY;
+    if (!check_keys(mover, &found)) return false;
     if (mover->step == CONNECTING) {
         for (unsigned i = 0; i < mover->round.count; i++) {
             if (!kw_control_link_is_up(mover->round.shards[i].link)) return true;
@@ -463,6 +466,7 @@ static bool may_go_on(struct kw_family_mover *mover, bool has_new_shards) {
     if (has_new_shards) return reject(mover, KW_FAMILY_BUSY, "the primaries have changed");
     if (mover->round.error[0]) return reject(mover, KW_FAMILY_BUSY, "%s", mover->round.error);
     if (!mover->deadline_ms || kw_clock_ms() < mover->deadline_ms) return true;
+    if (mover->step == CONNECTING && !check_cluster(mover)) return false;
     if (mover->step == CONNECTING || !kw_family_round_progress(&mover->round).is_busy)
         return reject(mover, KW_FAMILY_BUSY, "a node is slow or unreachable");
     return reject(mover, KW_FAMILY_BUSY,
@@ -497,7 +501,7 @@ static void reverse(struct kw_family_mover *mover) {
     mover->request = NULL;
     mover->outcome = (struct kw_family_outcome){0};
     kw_str_clear(&mover->description);
-    kw_str_append_text(&mover->description, "Canceled a change of the key families.");
+    kw_str_append_text(&mover->description, CANCELED);
     reconnect(mover);
     record_change(mover, DECIDING);
 }
@@ -678,8 +682,9 @@ void kw_family_mover_request(struct kw_family_mover *mover, const struct kw_fami
 }
 
 bool kw_family_mover_cancel(struct kw_family_mover *mover) {
-    mover->cancels = mover->step >= CONNECTING && mover->step < FINISHING;
-    return mover->cancels;
+    if (mover->step < CONNECTING || mover->step >= FINISHING) return false;
+    mover->cancels = strcmp(mover->description.data, CANCELED) != 0;
+    return true;
 }
 
 static void destroy(void *owner) {

@@ -246,7 +246,6 @@ class BackupAndRestore(BackupTest):
         self.source("KEYWAY", "FAMILY", "SET", "cart", "cart:{*}:*", "reason", "it was learned")
         self.source("SET", "cart:7:a", 1)
         self.assertSuccess(self.backup())
-        self.target("KEYWAY", "FAMILY", "SET", "cart", "{cart}:*")
         with self.target.proxy.client() as sleeper:
             sleeper.ok("PING")
             self.target.signal_proxy(signal.SIGSTOP)

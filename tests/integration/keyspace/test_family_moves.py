@@ -71,8 +71,8 @@ class MovesTest(AttachedTest):
         self.c.ok("FLUSHALL")
         for name in self.families():
             self.c.ok("KEYWAY", "FAMILY", "DEL", name)
-        for name in ("app", "all", "jobs"):
-            self.c.ok("KEYWAY", "FAMILY", "RELEASE", name)
+        for line in (self.meta.leader().keyway("GET", "families", "of-all-proxies") or b"").splitlines():
+            self.c.ok("KEYWAY", "FAMILY", "RELEASE", line.split()[0])
         self.stopping = threading.Event()
         self.addCleanup(self.stopping.set)
 
@@ -278,6 +278,52 @@ class Moves(MovesTest):
         self.c.ok("RPUSH", "app:1:queue", *["stop"] * 4)
         self.assertTrue(sorted(element for consumer in consumers for element in consumer.finish()) == list(range(count)))
 
+    @pytest.mark.asan
+    def test_paused_commands_keep_their_meaning(self):
+        """Each pipeline waits for the move, and ends with the replies that are listed."""
+        cases = [
+            ("INCR app:1:a; SELECT 2; FLUSHDB; DBSIZE; SELECT 0; GET zero", [0, b"OK", b"0"]),
+            ("SELECT 3; KEYS *", [[b"three"]]),
+            ("SELECT 1; MOVE app:2:a 0; SELECT 0; GET app:2:a", [1, b"OK", b"one"]),
+            ("MULTI; INCR app:3:a; SELECT 1; INCRBY app:3:a 5; EXEC; SELECT 0; GET app:3:a", [[1, b"OK", 5], b"OK", b"1"]),
+            ("SORT list GET app:*:v", [[b"x", b"y"]]),
+            ("SET app:{4}:a theirs; GET app:4:a", [b"mine"]),
+        ]
+        setup = "MSET zero 0 app:4:a mine app:5:v x app:6:v y; RPUSH list 5 6; SELECT 1; SET app:2:a one; SELECT 2; SET two 2; SELECT 3; SET three 3"
+        self.c.pipeline([command.split() for command in setup.split(";")] + [("SELECT", 0)])
+        proxy = self.start_proxy({**self.directives, "workers": 1})
+        replica = self.cluster.replicas_of(self.cluster.primary_of(0))[0]
+        replica.freeze()  # keeps the keys frozen
+        try:
+            change = self.start_change(*SET, "FORCE")
+            with self.cluster.owner(harness.slot_of("app:1:a")).client() as node:
+                wait_until(lambda: isinstance(node("DBSIZE"), ReplyError), 30, "the keys to be frozen")
+            clients = [self.enterContext(proxy.client()) for _ in cases]
+            for c, (text, _) in zip(clients, cases):
+                c.send(b"".join(harness.encode(*command.split()) for command in text.split(";")))
+            self.enterContext(proxy.client()).ok("GET", "zero")
+        finally:
+            replica.thaw()
+        self.assertEqual(change.finish(), b"OK")
+        for c, (text, wanted) in zip(clients, cases):
+            self.assertEqual(c.read_n(text.count(";") + 1)[-len(wanted) :], wanted, text)
+
+    def test_family_that_shadows_another(self):
+        c, queued = self.c, self.connect(0)
+        c.pipeline([("KEYWAY", "FAMILY", "SET", "jobs", "jobs:{*}:*"), SET, ("SET", "app:1:a", 10)])
+        queued.pipeline([("MULTI",), ("INCR", "app:1:a")])
+        c.ok("KEYWAY", "FAMILY", "SET", "jobs", "{app}:*")
+        self.assertEqual((queued("EXEC"), self.stored()), ([11], ["{app}:1:a"]))
+
+    def test_families_of_another_cluster_are_ignored(self):
+        other = harness.Cluster(1)
+        self.addCleanup(other.stop)
+        other.nodes[0]("KW.MOVE", "SET", 2**62, 1, "settled", "", bytes([0, 3, 1, 5]) + b"app:", "app {app}:*")
+        self.c.ok("SET", "app:1:a", 1)
+        self.c.ok("FUNCTION", "RESTORE", other.nodes[0]("FUNCTION", "DUMP"), "REPLACE")
+        self.assertEqual([self.cluster.primary_of(shard)("KW.FAMILIES", 2**61) for shard in range(2)], [None, None])
+        self.assertEqual(self.c("GET", "app:1:a"), b"1")
+
     def test_stale_token_stays_stale(self):
         """The key's new slot has seen the first token, but not its successor."""
         c = self.c
@@ -319,8 +365,8 @@ class Moves(MovesTest):
         c.ok("DEL", "app:{1}:a")
         for node in map(self.cluster.primary_of, range(2)):
             self.addCleanup(node, "CONFIG", "SET", "maxmemory", 0)
-        c.pipeline([("SETRANGE", "app:%d:large" % i, 1 << 20, "x") for i in range(8)])
         target = self.cluster.owner(harness.slot_of("app"))
+        c.ok("SETRANGE", next(key for i in range(99) if self.cluster.owner(harness.slot_of(key := "app:%d:large" % i)) is not target), 8 << 20, "x")
         target("CONFIG", "SET", "maxmemory", int(target.info()["used_memory"]) + (1 << 20))
         self.assertIn("of its maxmemory free", c(*SET[:4], "{app}:*", "FORCE").text)
         target("CONFIG", "SET", "maxmemory", 0)
@@ -368,6 +414,7 @@ class Moves(MovesTest):
             self.assertEqual(self.c("SET", "other", 1), b"OK")
             self.assertSuccess(self.keyway("families", "cancel"))
             self.assertIn("canceled", change.finish().text)
+            self.assertSuccess(self.keyway("families", "cancel"))  # must not reverse the reversal
         finally:
             replica.thaw()
         self.assert_filled(self.c, 20000)

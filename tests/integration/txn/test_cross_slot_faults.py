@@ -628,7 +628,7 @@ class InSyncSet(FaultTest):
 
 
 class DurableFamily(FaultTest):
-    """Has its own metadata service, because families cannot change until a killed proxy has expired."""
+    """Has its own metadata service, because the family outlives the test."""
 
     def test_recovery_of_a_durable_transaction_waits_for_a_replica_that_is_down(self):
         """Only a key family makes this transaction durable, which the recovering proxy cannot see."""
