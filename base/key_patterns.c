@@ -41,7 +41,7 @@ static bool matches(const struct kw_pattern *pattern, struct kw_arg name, struct
 static bool remove_tag(const struct kw_pattern *pattern, struct kw_arg stored, char *buffer) {
     struct kw_tag_range tag;
     size_t open = pattern->before.len;
-    if (open >= stored.len || stored.data[open] != '{' || !has_at(stored, 0, pattern->before) ||
+    if (!stored.data || open >= stored.len || stored.data[open] != '{' || !has_at(stored, 0, pattern->before) ||
         !matches_from(pattern, stored, open + 1, 1, &tag) || stored.data[tag.to] != '}')
         return false;
     if (!buffer) return true;
@@ -137,7 +137,8 @@ static inline const struct kw_pattern *find_first(struct search *search,
     const struct kw_patterns *patterns = search->patterns;
     const struct kw_pattern *first = NULL;
     uint32_t hash = HASH_START;
-    if (search->name.len == 0 || !patterns->first_bytes[(unsigned char)search->name.data[0]]) return NULL;
+    if (!search->name.data || search->name.len == 0 || !patterns->first_bytes[(unsigned char)search->name.data[0]])
+        return NULL;
     for (uint64_t length = 0, lengths = patterns->head_lengths;; lengths >>= 1) {
         size_t cell = hash & patterns->cell_mask;
         for (; lengths & 1 && patterns->cells[cell]; cell = (cell + 1) & patterns->cell_mask) {

@@ -129,14 +129,19 @@ kw_name_result kw_families_store(kw_text name, char *buffer, size_t *length) {
     return !stored.data ? KW_NAME_COLLIDES : stored.len == name.length ? KW_NAME_UNCHANGED : KW_NAME_CHANGED;
 }
 
-/* A script that has started cannot be rejected, so it gets the name that a current proxy would have produced. */
+kw_text kw_families_update(kw_arena *arena, kw_text key) {
+    if (!kw_has_families || !is_outdated(key)) return key;
+    char *buffer = kw_arena_alloc(arena, 2 * kw_patterns_buffer_size(arg_of(key)));
+    struct kw_arg stored = kw_patterns_store(state.active, kw_patterns_restore_any(state.active, arg_of(key), buffer),
+                                             buffer + key.length);
+    return (kw_text){stored.data, stored.len};
+}
+
 static void update_name(rm_command *command, int position) {
-    kw_text name = kw_text_of(rm.CommandFilterArgGet(command, position));
-    char inline_buffer[INLINE_BUFFER], *buffer = buffer_for(name, inline_buffer);
-    struct kw_arg stored = kw_patterns_store(state.active, kw_patterns_restore_any(state.active, arg_of(name), buffer),
-                                             buffer + name.length);
-    rm.CommandFilterArgReplace(command, position, rm.CreateString(NULL, stored.data, stored.len));
-    if (buffer != inline_buffer) rm.Free(buffer);
+    kw_arena arena = {0};
+    kw_text name = kw_families_update(&arena, kw_text_of(rm.CommandFilterArgGet(command, position)));
+    rm.CommandFilterArgReplace(command, position, rm.CreateString(NULL, name.bytes, name.length));
+    kw_arena_clear(&arena);
 }
 
 /* ---- The filter */

@@ -138,6 +138,8 @@ bool kw_families_block(kw_text key, bool has_started);
 bool kw_families_are(kw_text encoded);
 /* Like kw_name_store(), with the node's families. It requires kw_has_families, as does the next function. */
 kw_name_result kw_families_store(kw_text name, char *buffer, size_t *length);
+/* Returns the name that a current proxy would have produced, for work that has started and cannot be rejected. */
+kw_text kw_families_update(kw_arena *arena, kw_text key);
 /* Updates the outdated names in a script's call. Returns true to reject the command, and then may set `*slot`. */
 bool kw_families_filter(rm_command *command, int *slot);
 

@@ -316,6 +316,7 @@ static const kw_step_server server = {
     .set_expiry = set_expiry,
     .unblock = unblock,
     .is_blocked = kw_families_block,
+    .update_name = kw_families_update,
     .check_memory = check_memory,
     .obstacle = kw_lock_obstacle,
     .reserve = kw_reservation_set,

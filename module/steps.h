@@ -55,8 +55,9 @@ typedef struct {
     bool (*set_expiry)(kw_text key, long long at_ms);
     /* Unblocks the clients that wait on the key, or would push to it. */
     bool (*unblock)(kw_text key, bool as_destination);
-    /* See kw_families_block(). */
+    /* See kw_families_block() and kw_families_update(). */
     bool (*is_blocked)(kw_text key, bool has_started);
+    kw_text (*update_name)(kw_arena *arena, kw_text key);
 
     /* Returns the server's error if it is above maxmemory, or an empty text. `slot` is local. */
     kw_text (*check_memory)(kw_arena *arena, int slot);

@@ -118,7 +118,6 @@ static bool mark_finished(struct kw_cli_context *cli) {
 
 /* The nodes reject the names that other families produce, also those of a proxy that has not switched yet. */
 static bool have_families(struct kw_backup_shards *shards, void *ctx KW_UNUSED) {
-    static const char field[] = "keyway_families_serial";
     struct kw_str change = {0};
     redisReply *reply = kw_cli_meta_call(shards->cli->meta, KW_CLI_META_LEADER, "FAMILY", "STATE", "keyway-cli", NULL);
     long long version = kw_cli_reply_int(kw_cli_list_at(reply, 0), 0);
@@ -130,8 +129,8 @@ static bool have_families(struct kw_backup_shards *shards, void *ctx KW_UNUSED) 
     good = good && change.len == 0;
     for (size_t i = 0; good && i < shards->count; i++) {
         const char *info = kw_cli_reply_text(shards->at[i].reply);
-        long long serial = kw_cli_info_number(info, field);
-        if (strstr(info, field) != NULL && (has_any || serial != 0) && serial != version)
+        long long serial = kw_cli_info_number(info, "keyway_families_serial");
+        if (strstr(info, "keyway_lease") != NULL && (has_any || serial != 0) && serial != version)
             good = kw_backup_postpone(shards, "the primaries are receiving the key families");
     }
     kw_str_deinit(&change);

@@ -130,7 +130,7 @@ void kw_families_append_diff(const struct kw_families *local, const struct kw_fa
     list_defined(remote, &there);
     size_t found = append_unique(out, "only on this proxy: ", &here, &there), same = 0;
     found += append_unique(out, found ? "; only in the cluster: " : "only in the cluster: ", &there, &here);
-    while (!found && same < here.argc && kw_arg_same(here.argv[same], there.argv[same])) same++;
+    while (!found && same < here.argc && same < there.argc && kw_arg_same(here.argv[same], there.argv[same])) same++;
     if (!found && same < here.argc) kw_str_append_text(out, "the families are in a different order");
     kw_args_deinit(&here);
     kw_args_deinit(&there);

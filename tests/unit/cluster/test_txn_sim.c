@@ -200,6 +200,11 @@ static bool server_has_locks(int slot) {
 /* clang-format off */
 static bool server_remove(kw_text key) { return call_for_integer(KW_LIST(KW_TEXT("UNLINK"), key)) == 0; }
 static long long server_get_expiry(kw_text key) { return call_for_integer(KW_LIST(KW_TEXT("PTTL"), key)); }
+static kw_text server_update_name(kw_arena *arena, kw_text key) {
+    (void)arena;
+    return key;
+}
+
 static bool server_is_blocked(kw_text key, bool has_started) {
     (void)key, (void)has_started;
     return false;
@@ -231,6 +236,7 @@ static int lua_run_in_module(lua_State *state) {
                                           .reserve = server_reserve,
                                           .is_reserved = server_is_reserved,
                                           .is_blocked = server_is_blocked,
+                                          .update_name = server_update_name,
                                           .now_ms = server_now_ms,
                                           .reply = server_reply,
                                           .reply_string = server_reply_string};
