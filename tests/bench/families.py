@@ -110,7 +110,7 @@ def show_many_families(options):
             lines = ["f%d key:f%d:{*}:*" % (n, n) for n in names]
             meta.leader().keyway("PUT", "families", "of-all-proxies", "\n".join(lines))
             meta.attach(counted)
-            harness.wait_until(lambda: not lines or counted.nodes[0].info("keyway")["keyway_families_serial"] != "0", 120, "the families")
+            harness.wait_until(lambda: not lines or "keyway_families_serial" in counted.nodes[0].info("keyway"), 120, "the families")
             meta.leader().keyway("DETACH")  # its probes would be counted too
             meter = cost_meter.Instructions(cluster, {"family": " --family ".join(lines).split()} if lines else {})
             stack.callback(meter.stop)
