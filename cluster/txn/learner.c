@@ -67,20 +67,22 @@ static const struct {
     const char *state, *reason; /* a reason of NULL depends on the row */
     bool has_fix;
 } verdicts[] = {
-    [KW_VERDICT_NO_PREFIX] = {"distributed", "The keys have no common prefix. The metadata service migrates slots that "
-                                             "keep being used together. A numbered database avoids the overhead."},
+    [KW_VERDICT_NO_PREFIX] = {"distributed",
+                              "The keys have no common prefix. The metadata service migrates slots that "
+                              "keep being used together. A numbered database avoids the overhead.",
+                              false},
     [KW_VERDICT_OBSERVING] = {"observing", "Keyway needs more samples.", true},
-    [KW_VERDICT_PARALLEL] = {"distributed", "The operations use many different keys, so they run in parallel."},
-    [KW_VERDICT_BUSY] = {"distributed", "Other commands use these keys too often for one shard."},
+    [KW_VERDICT_PARALLEL] = {"distributed", "The operations use many different keys, so they run in parallel.", false},
+    [KW_VERDICT_BUSY] = {"distributed", "Other commands use these keys too often for one shard.", false},
     [KW_VERDICT_MANY_GROUPS] = {"advised", "The keys form many small groups. Each can have its own slot.", true},
     [KW_VERDICT_DENIED] = {"denied", "The prefix is listed in 'family-learning-deny'.", true},
     [KW_VERDICT_DELETED] = {"denied", "An operator has deleted this family.", true},
-    [KW_VERDICT_OVERLAPS] = {"distributed", "A family for this prefix would overlap with existing families."},
+    [KW_VERDICT_OVERLAPS] = {"distributed", "A family for this prefix would overlap with existing families.", false},
     [KW_VERDICT_ADVISED] = {"advised", NULL, true},
     [KW_VERDICT_TOO_LARGE] = {"advised", NULL, true},
     [KW_VERDICT_POSTPONED] = {"advised", NULL, true},
-    [KW_VERDICT_MOVE] = {"moving"},
-    [KW_VERDICT_COLOCATED] = {"colocated"},
+    [KW_VERDICT_MOVE] = {"moving", NULL, false},
+    [KW_VERDICT_COLOCATED] = {"colocated", NULL, false},
 };
 
 struct kw_learner *kw_learner_new(void) {
