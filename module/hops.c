@@ -351,7 +351,7 @@ static kw_text run_call(kw_hop *h, kw_list argv) {
     if (command->may_replicate && h->is_read_only)
         return TEXT("-ERR Write commands are not allowed from read-only scripts.\r\n");
     for (size_t i = 0; i < keys.names.count; i++) {
-        if (kw_key_is_internal(keys.names.items[i]))
+        if (kw_key_is_internal(argv.items[keys.positions[i]]))
             return TEXT("-ERR Key names that begin with 'keyway:{' or 'keyway:fence:{' are reserved for Keyway\r\n");
     }
     if (rejects_block_option(s, command, argv, keys.names.count)) {

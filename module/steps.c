@@ -418,6 +418,9 @@ kw_keys kw_step_keys_of(kw_step *s, const kw_command_info *command, kw_list argv
     }
     kw_text *names = kw_arena_alloc(&s->scratch, count * sizeof *names);
     for (size_t i = 0; i < count; i++) names[i] = argv.items[positions[i]];
+    /* A shard channel is not a key, so no family applies to it. cluster/txn/program.c declares the same name. */
+    if (count == 1 && kw_text_is(argv.items[0], "spublish"))
+        names[0] = kw_slot_key(&s->scratch, kw_text_slot(names[0]), "channels", TEXT(""));
     return (kw_keys){{names, count}, positions};
 }
 

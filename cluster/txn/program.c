@@ -67,6 +67,14 @@ static bool declare_key(struct kw_txn_program *program, struct kw_txn_command *c
     return command->slot == key->slot;
 }
 
+/* A shard channel is not a key, so no family applies to it. module/steps.c locks the same name in its place. */
+static void declare_channel(struct kw_txn_program *program, struct kw_txn_command *command,
+                            const struct kw_arg *channel) {
+    char name[] = "keyway:{....}channels";
+    memcpy(strchr(name, '.'), kw_slot_tag(kw_slot_of_key(channel->data, channel->len)), KW_SLOT_TAG_LEN);
+    (void)declare_key(program, command, &(struct kw_arg){name, sizeof(name) - 1});
+}
+
 static bool is_move(const struct kw_command *cmd) {
     return strcmp(cmd->name, "lmove") == 0 || strcmp(cmd->name, "rpoplpush") == 0 || strcmp(cmd->name, "smove") == 0;
 }
@@ -80,7 +88,11 @@ void kw_txn_program_add_command(struct kw_txn_program *program, const struct kw_
     bool emulated = has_patterns || kw_txn_command_blocks(cmd, argv, argc);
     kw_key_positions_init(&keys);
     (void)kw_command_keys(cmd, argv, argc, &keys); /* the node reports invalid arguments */
-    for (unsigned i = 0; i < keys.count; i++) emulated |= !declare_key(program, command, &argv[keys.pos[i]]);
+    if (keys.count == 1 && strcmp(cmd->name, "spublish") == 0) {
+        declare_channel(program, command, &argv[keys.pos[0]]);
+    } else {
+        for (unsigned i = 0; i < keys.count; i++) emulated |= !declare_key(program, command, &argv[keys.pos[i]]);
+    }
     kw_key_positions_deinit(&keys);
 
     /* PFCOUNT of one key can update the key's cached cardinality. */

@@ -176,6 +176,15 @@ class CrossSlotFeatures(harness.ReferenceTest):
                     self.assertEqual(self.c.pipeline([("MULTI",), call, ("EXEC",)])[-1], [reply], (self.way, call))
                     self.assertEqual(subscribers[channel].read_n(2), [[b"smessage", channel.encode(), b"hello"]] * 2)
 
+    def test_a_transaction_publishes_to_a_channel_that_resembles_a_family_key(self):
+        self.c.ok("KEYWAY", "FAMILY", "SET", "acct", "acct:{*}:*")
+        self.addCleanup(self.client(), "KEYWAY", "FAMILY", "DEL", "acct")
+        subscriber = self.client()
+        subscriber.ok("SSUBSCRIBE", "acct:1:channel")
+        commands = [("SET", self.a, 1), ("SET", self.b, 1), ("SPUBLISH", "acct:1:channel", "hello")]
+        self.assertEqual(self.c.pipeline([("MULTI",), *commands, ("EXEC",)])[-1], [b"OK", b"OK", 1])
+        self.assertEqual(subscriber.read(), [b"smessage", b"acct:1:channel", b"hello"])
+
     def test_a_marker_does_not_hide_an_undeclared_key(self):
         script = "redis.call('INCR', KEYS[1]) redis.call('INCR', ARGV[1]) --[[end of node guard]];--[[/keyway:acl]]return 1"
         for prefix in ("", "--[[keyway:acl]]"):
