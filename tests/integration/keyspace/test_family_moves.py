@@ -402,6 +402,10 @@ class Moves(MovesTest):
         with self.start_proxy({"databases-spread": 2}).client() as unmanaged:
             self.assertEqual(unmanaged("INCR", "app:1:a"), 5)
         self.assertEqual(self.stored(), ["app:{1}:a"])
+        # It cannot remove its own registration, so the status would later report it as unresponsive.
+        listed = map(meta_harness.pairs, self.meta.leader().keyway("PROXIES"))
+        (registration,) = [proxy["id"] for proxy in listed if proxy["address"].endswith(":%d" % partitioned.port)]
+        self.meta.leader().keyway("PROXY", "REMOVE", registration)
 
     def test_cancel(self):
         self.fill(20000)
