@@ -280,7 +280,7 @@ static void enter_phase(struct kw_family_mover *mover, enum step step, const cha
 static void send_action(struct kw_family_mover *mover, enum step step, const char *action) {
     bool writes = step == RESTORING || step == DELETING;
     mover->step = step;
-    for (struct kw_family_shard *shard = mover->round.shards; shard < mover->round.shards + mover->round.count;
+    for (struct kw_family_shard *shard = mover->round.shards; shard && shard < mover->round.shards + mover->round.count;
          shard++) {
         struct kw_migration_call call = {0}, *part = step == RESTORING ? &shard->restores : &shard->deletes;
         if (writes && part->count == 0) continue;
@@ -295,7 +295,7 @@ static void send_action(struct kw_family_mover *mover, enum step step, const cha
 
 static bool check_nodes(struct kw_family_mover *mover, const struct kw_map *map) {
     const struct kw_probe *first = NULL;
-    for (const struct kw_map_node *node = map->nodes; node < map->nodes + map->node_count; node++) {
+    for (const struct kw_map_node *node = map->nodes; node && node < map->nodes + map->node_count; node++) {
         const struct kw_probe *probe = kw_failover_probe(mover->options.failover, node->id);
         bool is_up = probe && probe->health == KW_HEALTH_UP && probe->info_ms, is_protected = node->primary;
         if (is_up && !probe->info.has_module) {
@@ -338,7 +338,7 @@ static bool check_memory(struct kw_family_mover *mover, uint64_t bytes) {
     const struct kw_family_round *round = &mover->round;
     const struct kw_family_shard *target =
         pattern ? kw_family_round_owner(round, kw_slot_of_key(pattern->data, pattern->len)) : NULL;
-    for (const struct kw_family_shard *shard = round->shards; shard < round->shards + round->count; shard++) {
+    for (const struct kw_family_shard *shard = round->shards; shard && shard < round->shards + round->count; shard++) {
         const struct kw_probe *probe = kw_failover_probe(mover->options.failover, shard->primary.id);
         long long gain = (long long)(!target           ? bytes / round->count
                                      : shard == target ? bytes
@@ -532,7 +532,7 @@ static void retry_move(struct kw_family_mover *mover) {
     struct kw_family_round *round = &mover->round;
     snprintf(mover->error, sizeof(mover->error), "%s", round->count ? round->error : "no cluster is attached");
     if (!mover->failing_ms) mover->failing_ms = kw_clock_ms();
-    for (struct kw_family_shard *shard = round->shards; shard < round->shards + round->count; shard++) {
+    for (struct kw_family_shard *shard = round->shards; shard && shard < round->shards + round->count; shard++) {
         kw_migration_call_deinit(&shard->restores);
         kw_migration_call_deinit(&shard->deletes);
         shard->unconfirmed.replid[0] = '\0';

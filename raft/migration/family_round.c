@@ -29,7 +29,7 @@ static bool takes_part(const struct kw_map *map, const struct kw_map_node *node)
 
 static bool has_same_primaries(const struct kw_family_round *round, const struct kw_map *map) {
     unsigned count = 0;
-    for (const struct kw_map_node *node = map->nodes; node < map->nodes + map->node_count; node++) {
+    for (const struct kw_map_node *node = map->nodes; node && node < map->nodes + map->node_count; node++) {
         if (!takes_part(map, node)) continue;
         const struct kw_map_node *known = count < round->count ? &round->shards[count++].primary : NULL;
         if (!known || strcmp(known->id, node->id) != 0 || strcmp(known->host, node->host) != 0 ||
@@ -154,7 +154,7 @@ void kw_family_round_send(struct kw_family_shard *shard, struct kw_migration_cal
 bool kw_family_round_is_confirmed(struct kw_family_round *round) {
     const struct kw_map *map = map_of(round);
     bool is_confirmed = true;
-    for (struct kw_family_shard *shard = round->shards; shard < round->shards + round->count; shard++) {
+    for (struct kw_family_shard *shard = round->shards; shard && shard < round->shards + round->count; shard++) {
         int primary = shard->unconfirmed.replid[0] ? kw_map_find(map, shard->primary.id) : -1;
         bool lags = false;
         for (const struct kw_map_node *node = map->nodes; primary >= 0 && node < map->nodes + map->node_count; node++) {
@@ -174,7 +174,7 @@ bool kw_family_round_is_confirmed(struct kw_family_round *round) {
 
 struct kw_family_progress kw_family_round_progress(const struct kw_family_round *round) {
     struct kw_family_progress total = {.is_scanned = true};
-    for (const struct kw_family_shard *shard = round->shards; shard < round->shards + round->count; shard++) {
+    for (const struct kw_family_shard *shard = round->shards; shard && shard < round->shards + round->count; shard++) {
         total.is_scanned &= shard->progress.is_scanned;
         total.is_busy |= shard->progress.is_busy;
         total.keys += shard->progress.keys;
