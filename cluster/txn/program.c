@@ -88,8 +88,8 @@ void kw_txn_program_add_command(struct kw_txn_program *program, const struct kw_
     bool emulated = has_patterns || kw_txn_command_blocks(cmd, argv, argc);
     kw_key_positions_init(&keys);
     (void)kw_command_keys(cmd, argv, argc, &keys); /* the node reports invalid arguments */
-    if (keys.count == 1 && strcmp(cmd->name, "spublish") == 0) {
-        declare_channel(program, command, &argv[keys.pos[0]]);
+    if (argc > 1 && strcmp(cmd->name, "spublish") == 0) {
+        declare_channel(program, command, &argv[1]);
     } else {
         for (unsigned i = 0; i < keys.count; i++) emulated |= !declare_key(program, command, &argv[keys.pos[i]]);
     }

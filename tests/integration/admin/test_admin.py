@@ -195,7 +195,7 @@ class Slowlog(Admin):
             self.assertLessEqual(c("SLOWLOG", "LEN"), 1)
 
     def test_logs_only_slow_commands(self):
-        proxy = self.start_proxy({"slowlog-log-slower-than": 100000})
+        proxy = self.start_proxy({"slowlog-log-slower-than": 100000, "request-timeout": 60000})
         with proxy.client() as c:
             # If the host stalls, a fast command is logged too, so count the commands that were slow for the client.
             waited = 0

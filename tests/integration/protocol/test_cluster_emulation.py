@@ -61,6 +61,9 @@ class Emulation(ProxyTest):
         for port in ports:
             directives = {"cluster-port": port, "cluster-announce-proxies": cls.names, "workers": 2}
             cls.proxies.append(Proxy(cls.cluster, directives))
+        for proxy in cls.proxies:
+            with proxy.cluster_client() as c:
+                harness.wait_until(lambda c=c: len(c.ok("CLUSTER", "SLOTS")) == 3, what="the proxies to find each other")
 
     @classmethod
     def tearDownClass(cls):
