@@ -6,8 +6,7 @@
  *   KW.MOVE NEXT serial                            continues the scan for affected keys, and returns the next batch
  *   KW.MOVE RESTORE serial [name expiry payload ...]
  *   KW.MOVE DELETE serial [name ...]
- *   KW.FAMILIES serial                             returns a later serial, whether its phase is "settled", and its
- * record
+ *   KW.FAMILIES serial                             returns any later serial, whether it is settled, and its record
  *
  * The state is a comment in a function library. It is therefore saved and replicated in order with the keys, and a
  * flush or an eviction does not remove it.
@@ -271,8 +270,7 @@ void kw_families_invalidate(void) {
     must_reload = true;
 }
 
-/* If a client has removed the library, the state stays in force. The leader notices the serial 0, and stores it again.
- */
+/* If a client has removed the library, the state stays in force, and the leader stores it again. */
 void kw_families_reload(void) {
     if (!must_reload || rm.GetContextFlags(kw_context) & (RM_IN_SCRIPT | RM_IS_LOADING)) return;
     kw_arena arena = {0};

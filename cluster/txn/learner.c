@@ -21,7 +21,7 @@ enum {
     COUNTERS = 4096,
     HOT_PERCENT = 5,               /* a hot key is in this share of the operations */
     SIMILAR_IDS = 12,              /* this many keys with one shape are a population, in which none counts as hot */
-    SIMILAR_WORDS = 32,            /* the same for names without an ID after the prefix; a BullMQ queue has 20 */
+    SIMILAR_WORDS = 32,            /* replaces SIMILAR_IDS if no ID follows the prefix; a BullMQ queue has 20 */
     ONE_HOT_PERCENT = 80,          /* of each window's operations must use a hot key */
     TWO_HOT_PERCENT = 15,          /* of all operations must use two */
     SPANNING_PERCENT = 5,          /* fewer operations across longer prefixes do not unite them */

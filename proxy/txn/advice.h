@@ -19,7 +19,7 @@ void kw_advice_free(struct kw_advice *advice);
 void kw_advice_add_key(struct kw_sample *sample, struct kw_arg stored);
 /* Records an operation on the worker's thread. Ignores one with fewer than two keys. */
 void kw_advice_record(struct kw_worker *worker, const struct kw_sample *sample);
-/* The same for a command that was rejected because of its keys' slots. */
+/* Records a command that was rejected because its keys are in different slots. */
 void kw_advice_record_rejected(struct kw_worker *worker, const struct kw_arg *argv, const struct kw_plan *plan);
 
 /* Call this on every tick of every worker. */
