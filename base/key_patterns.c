@@ -7,6 +7,8 @@
 
 #include <string.h>
 
+#include "base/base.h"
+
 enum { HEAD_MAX = 63 }; /* longer heads are indexed by this many bytes */
 
 static const uint32_t HASH_START = 2166136261U;
@@ -66,8 +68,28 @@ static uint32_t hash_byte(uint32_t hash, char byte) {
     return (hash ^ (unsigned char)byte) * 16777619U;
 }
 
-static size_t prefix_bit(const struct kw_patterns *patterns, uint32_t hash) {
-    return hash % (8 * sizeof(patterns->prefixes));
+static void add_prefix(struct kw_patterns *patterns, uint32_t hash) {
+    patterns->prefixes[hash / 8 % sizeof(patterns->prefixes)] |= (uint8_t)(1U << hash % 8);
+}
+
+static bool has_prefix(const struct kw_patterns *patterns, uint32_t hash) {
+    return patterns->prefixes[hash / 8 % sizeof(patterns->prefixes)] >> hash % 8 & 1;
+}
+
+/* Hashes the first and the last four bytes of a prefix that has at least four. */
+static uint32_t hash_ends(const char *prefix, size_t length) {
+    uint32_t first, last;
+    memcpy(&first, prefix, sizeof(first));
+    memcpy(&last, prefix + length - sizeof(last), sizeof(last));
+    return (uint32_t)(((uint64_t)first << 32 | last) * 0x9e3779b97f4a7c15ULL >> 47);
+}
+
+/* Rules out most names in one step, even those that start like every pattern. */
+static bool may_have_head(const struct kw_patterns *patterns, struct kw_arg name) {
+    size_t length = patterns->shortest_head;
+    if (!name.data || name.len == 0 || name.len < length) return false;
+    return length < sizeof(uint32_t) ? patterns->first_bytes[(unsigned char)name.data[0]]
+                                     : has_prefix(patterns, hash_ends(name.data, length));
 }
 
 static bool read_pattern(struct kw_arg *encoded, struct kw_pattern *pattern) {
@@ -94,19 +116,26 @@ size_t kw_patterns_size(struct kw_arg encoded) {
     return sizeof(struct kw_patterns) + count * sizeof(struct kw_pattern) + cell_count(count) * sizeof(uint32_t);
 }
 
-/* Indexes the literal text with which the pattern's names start. The braces are empty for the clients' names. */
-static void add_head(struct kw_patterns *patterns, size_t index, struct kw_arg open, struct kw_arg close) {
-    const struct kw_pattern *pattern = &patterns->list[index];
-    const struct kw_arg parts[] = {pattern->before, open, pattern->tag, close, pattern->after};
+/* Writes the literal text with which a pattern's names or its stored names start. Returns its length. */
+static size_t write_head(const struct kw_pattern *pattern, bool stored, char head[HEAD_MAX]) {
+    const struct kw_arg parts[] = {pattern->before, {"{", stored}, pattern->tag, {"}", stored}, pattern->after};
     size_t length = 0, part_count = pattern->flags & KW_PATTERN_WILDCARD ? 2 : sizeof(parts) / sizeof(*parts);
-    uint32_t hash = HASH_START;
     for (const struct kw_arg *part = parts; part < parts + part_count; part++) {
-        for (size_t i = 0; i < part->len && length < HEAD_MAX; i++) {
-            if (length++ == 0) patterns->first_bytes[(unsigned char)part->data[i]] = true;
-            hash = hash_byte(hash, part->data[i]);
-            patterns->prefixes[prefix_bit(patterns, hash) / 8] |= (uint8_t)(1U << prefix_bit(patterns, hash) % 8);
-        }
+        for (size_t i = 0; i < part->len && length < HEAD_MAX; i++) head[length++] = part->data[i];
     }
+    return length;
+}
+
+static void add_head(struct kw_patterns *patterns, size_t index, bool stored) {
+    char head[HEAD_MAX];
+    size_t length = write_head(&patterns->list[index], stored, head);
+    uint32_t hash = HASH_START;
+    for (size_t i = 0; i < length; i++) {
+        hash = hash_byte(hash, head[i]);
+        add_prefix(patterns, hash);
+    }
+    if (patterns->shortest_head >= sizeof(uint32_t)) add_prefix(patterns, hash_ends(head, patterns->shortest_head));
+    if (length > 0) patterns->first_bytes[(unsigned char)head[0]] = true;
     if (length == 0) memset(patterns->first_bytes, true, sizeof(patterns->first_bytes));
     patterns->head_lengths |= 1ULL << length;
     size_t cell = hash & patterns->cell_mask;
@@ -115,12 +144,17 @@ static void add_head(struct kw_patterns *patterns, size_t index, struct kw_arg o
 }
 
 void kw_patterns_init(struct kw_patterns *patterns, struct kw_arg encoded) {
-    for (struct kw_pattern pattern; read_pattern(&encoded, &pattern);) patterns->list[patterns->count++] = pattern;
+    patterns->shortest_head = HEAD_MAX;
+    for (struct kw_pattern pattern; read_pattern(&encoded, &pattern);) {
+        size_t length = write_head(&pattern, false, (char[HEAD_MAX]){0});
+        if (length < patterns->shortest_head) patterns->shortest_head = length;
+        patterns->list[patterns->count++] = pattern;
+    }
     patterns->cells = (uint32_t *)(void *)(patterns->list + patterns->count);
     patterns->cell_mask = cell_count(patterns->count) - 1;
     for (size_t i = 0; i < patterns->count; i++) {
-        if (!(patterns->list[i].flags & KW_PATTERN_RESERVED)) add_head(patterns, i, kw_arg_of(""), kw_arg_of(""));
-        add_head(patterns, i, kw_arg_of("{"), kw_arg_of("}"));
+        if (!(patterns->list[i].flags & KW_PATTERN_RESERVED)) add_head(patterns, i, false);
+        add_head(patterns, i, true);
     }
 }
 
@@ -137,8 +171,7 @@ static inline const struct kw_pattern *find_first(struct search *search,
     const struct kw_patterns *patterns = search->patterns;
     const struct kw_pattern *first = NULL;
     uint32_t hash = HASH_START;
-    if (!search->name.data || search->name.len == 0 || !patterns->first_bytes[(unsigned char)search->name.data[0]])
-        return NULL;
+    if (!may_have_head(patterns, search->name)) return NULL;
     for (uint64_t length = 0, lengths = patterns->head_lengths;; lengths >>= 1) {
         size_t cell = hash & patterns->cell_mask;
         for (; lengths & 1 && patterns->cells[cell]; cell = (cell + 1) & patterns->cell_mask) {
@@ -147,7 +180,7 @@ static inline const struct kw_pattern *find_first(struct search *search,
         }
         if (lengths <= 1 || length == search->name.len) return first;
         hash = hash_byte(hash, search->name.data[length++]);
-        if (!(patterns->prefixes[prefix_bit(patterns, hash) / 8] >> prefix_bit(patterns, hash) % 8 & 1)) return first;
+        if (!has_prefix(patterns, hash)) return first;
     }
 }
 
@@ -157,8 +190,12 @@ static bool has_either_form(struct search *search, const struct kw_pattern *patt
     return matches(pattern, search->name, &search->tag) || remove_tag(pattern, search->name, NULL);
 }
 
-bool kw_patterns_may_match(const struct kw_patterns *patterns, struct kw_arg name) {
+static KW_NOINLINE bool matches_either_form(const struct kw_patterns *patterns, struct kw_arg name) {
     return find_first(&(struct search){.patterns = patterns, .name = name}, has_either_form) != NULL;
+}
+
+bool kw_patterns_may_match(const struct kw_patterns *patterns, struct kw_arg name) {
+    return may_have_head(patterns, name) && matches_either_form(patterns, name);
 }
 
 static bool applies(struct search *search, const struct kw_pattern *pattern) {

@@ -39,6 +39,7 @@ struct kw_pattern {
 struct kw_patterns {
     bool first_bytes[256];     /* a name or a stored name that starts with this byte may match */
     uint64_t head_lengths;     /* a bit for each length of the literal text with which some pattern's names start */
+    size_t shortest_head;      /* no such text is shorter */
     uint8_t prefixes[1 << 14]; /* a Bloom filter of all prefixes of those texts */
     uint32_t *cells;           /* a hash table of the texts; each cell has a pattern's index plus 1, or 0 */
     size_t cell_mask, count;
