@@ -85,15 +85,12 @@ static int blocking_command(rm_context *context, rm_string **argv, int argc) {
     return rm.ReplyWithSimpleString(context, "OK");
 }
 
-/* A key of any type counts as at least one element, so that a pop reports WRONGTYPE. */
 static int reply_with_position(rm_context *context, uint64_t ticket, rm_string *name) {
-    rm_key *key = rm.OpenKey(context, name, RM_OPEN_READ | RM_OPEN_NO_TOUCH | RM_OPEN_NO_EVENT | RM_OPEN_NO_STATS);
-    size_t length = key ? rm.ValueLength(key) : 0;
+    size_t length = kw_queue_length(context, name);
     rm.ReplyWithArray(context, 4);
-    rm.ReplyWithLongLong(context, key && length == 0 ? 1 : (long long)length);
+    rm.ReplyWithLongLong(context, (long long)length);
     rm.ReplyWithLongLong(context, kw_queue_ahead(rm.GetClientId(context), ticket, kw_text_of(name)));
-    rm.ReplyWithLongLong(context, (long long)kw_queue_version(kw_text_of(name)));
-    if (key) rm.CloseKey(key);
+    rm.ReplyWithLongLong(context, (long long)kw_queue_version(kw_text_of(name), length));
     return rm.ReplyWithLongLong(context, kw_locks_in_slot(kw_text_slot(kw_text_of(name))));
 }
 

@@ -122,6 +122,7 @@ static void on_server_event(rm_context *context, rm_event event, uint64_t phase,
     case RM_EVENT_CONFIG: kw_commands_on_config_change(); break;
     default: /* a flush, a load, or the periodic timer */
         if (kw_locked_slots > 0) kw_locks_invalidate();
+        kw_queues_expire_versions(event.id != RM_EVENT_CRON);
     }
 }
 

@@ -152,11 +152,19 @@ long long kw_queue_ahead(uint64_t client_id, uint64_t ticket, kw_text key);
 void kw_queue_leave(uint64_t client_id, uint64_t ticket, kw_text key);
 /* Removes all of the client's tickets. */
 void kw_queues_forget_client(uint64_t client_id);
-/* Returns a positive number that changes when a step writes to the key's slot, except with LMPOP or ZMPOP. */
-uint64_t kw_queue_version(kw_text key);
+/* Returns 0 if the key is missing. Any other key has at least one element, so that a pop reports WRONGTYPE. */
+size_t kw_queue_length(rm_context *context, rm_string *name);
+/*
+ * Returns a version of a key that has this length now, or 0 if it is missing. The version becomes invalid when the key
+ * is deleted or replaced, when a step writes to it except with LMPOP or ZMPOP, or after a few seconds without a peek.
+ */
+uint64_t kw_queue_version(kw_text key, size_t length);
+/* Invalidates the versions of the keys that have not been peeked at recently, or of all keys. */
+void kw_queues_expire_versions(bool all);
 /*
  * Call before a step runs a client's command that may write. If that is LMPOP or ZMPOP and its last argument is
- * KW.VERSION:<version>, removes the argument, and returns false unless the slot still has that version.
+ * KW.VERSION:<version>, removes the argument. It then returns false if the version is invalid, or if the pop needs an
+ * element that has been pushed to the list since.
  */
 bool kw_queues_admit_call(kw_list *argv);
 

@@ -55,7 +55,8 @@ static struct {
     } commands[MAX_COMMANDS];
     int command_count;
     rm_filter_fn *filter;
-    rm_key_event_fn *on_key;
+    rm_key_event_fn *on_key[3];
+    int key_types[3], subscribers;
     rm_event_fn *on_event[MAX_EVENTS];
     rm_key keys[MAX_KEYS];
     void *clients[CLIENTS + 1];     /* the module's only dictionary */
@@ -159,7 +160,8 @@ static rm_key *find_key(const rm_string *name) {
 
 static void notify(int type, const char *event, rm_string *name) {
     server.in_key_event = true;
-    server.on_key(&context, type, event, name);
+    for (int i = 0; i < server.subscribers; i++)
+        if (server.key_types[i] & type) server.on_key[i](&context, type, event, name);
     server.in_key_event = false;
 }
 
@@ -292,7 +294,11 @@ static void fake_SetModuleAttribs(rm_context *c, const char *name, int version, 
 static void fake_SetModuleOptions(rm_context *c, int options) {}
 static int fake_GetModuleOptionsAll(void) { return RM_OPTION_VALKEY_MIGRATION; }
 static void *fake_RegisterCommandFilter(rm_context *c, rm_filter_fn *f, int flags) { server.filter = f; return c; }
-static int fake_SubscribeToKeyspaceEvents(rm_context *c, int types, rm_key_event_fn *f) { server.on_key = f; return 0; }
+static int fake_SubscribeToKeyspaceEvents(rm_context *c, int types, rm_key_event_fn *f) {
+    server.key_types[server.subscribers] = types;
+    server.on_key[server.subscribers++] = f;
+    return 0;
+}
 static int fake_SubscribeToServerEvent(rm_context *c, rm_event e, rm_event_fn *f) { server.on_event[e.id] = f; return 0; }
 static rm_context *fake_GetDetachedThreadSafeContext(rm_context *c) { return c; }
 static int fake_GetContextFlags(rm_context *c) {
