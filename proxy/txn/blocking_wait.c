@@ -55,7 +55,7 @@ struct wait {
     uint64_t ticket;
     uint64_t since;      /* it needs newer answers than that of this query; see tracked_keys.h */
     size_t chosen;       /* index of the key that it has last peeked at */
-    long long version;   /* of that key's slot */
+    long long version;   /* of that key */
     long long ahead;     /* the elements of that key that older clients want */
     uint64_t stalled_us; /* since when it has yielded to them without progress, or 0 */
     uint64_t retry_us;   /* when it may query a node again, or 0 */
@@ -67,7 +67,7 @@ struct wait {
     bool takes_locks; /* its pop is a transaction on the chosen key and all earlier ones */
     bool failed;      /* a key is unavailable */
     bool queued;      /* it has found nothing to pop, and belongs in the nodes' queues */
-    bool tried;       /* it has found all keys empty, so it may time out */
+    bool tried;       /* it has found all keys empty or has been unblocked, so it may time out */
     bool hung_up;     /* the client has closed its socket */
     bool unblocked;   /* fails with the CLIENT UNBLOCK error */
     struct source sources[];
@@ -268,16 +268,17 @@ static void reshape(const struct wait *wait, struct kw_str *reply) {
     *reply = out;
 }
 
-/* Pushes back elements that were popped for a client that has disconnected. */
-static void push_back(const struct wait *wait, const struct kw_str *reply) {
+/* Pushes back elements that were popped for a client that has disconnected. Returns false if there are none. */
+static bool push_back(const struct wait *wait, const struct kw_str *reply) {
     struct kw_request *client = wait->client;
     struct kw_worker *worker = wait->engine->worker;
     struct kw_arg key;
-    if (!kw_abandoned_can_requeue(client) || !key_of(reply, &key)) return;
+    if (!kw_abandoned_can_requeue(client) || !key_of(reply, &key)) return false;
     client->slot = (int16_t)kw_slot_of_key(key.data, key.len);
     kw_request_reply_text(worker, client, reply->data, reply->len);
     kw_abandoned_requeue(worker, client);
     kw_outq_clear(&client->reply, worker->pool);
+    return true;
 }
 
 /* The engine sees only the keys that a pop has used, but co-location must cover all of them. */
@@ -300,12 +301,15 @@ static void on_popped(void *ctx, struct kw_str *reply) {
     if (is_nil(reply)) {
         wait->state = WAITING;
         wait->failed_pops++;
+        wait->queued = true; /* so that it does not lose to a newer client again */
         return;
     }
     reshape(wait, reply);
-    if (poll_disconnected(wait)) push_back(wait, reply);
     if (wait->spec.has_numkeys && !wait->takes_locks) record_affinity(wait);
-    finish_wait(wait, reply);
+    if (poll_disconnected(wait) && push_back(wait, reply))
+        finish_empty(wait); /* a client that has closed only its sending side can still read a reply */
+    else
+        finish_wait(wait, reply);
 }
 
 /* Returns true if a key before the chosen one is in another slot, so that no single command covers both. */
@@ -316,7 +320,7 @@ static bool skips_other_slots(const struct wait *wait) {
     return false;
 }
 
-/* Runs the nonblocking command on the chosen key's slot, or as a cross-slot transaction on all keys up to that one. */
+/* Runs the nonblocking command on the chosen key alone if it is conditional, and otherwise on all keys up to it. */
 static void pop(struct wait *wait) {
     const struct kw_txn_wait_spec *spec = &wait->spec;
     struct kw_arg *argv = kw_calloc(3 + spec->key_count + spec->tail_count, sizeof(*argv));
@@ -324,11 +328,8 @@ static void pop(struct wait *wait) {
         .program.resp = kw_request_resp(wait->client), .client = wait->client, .on_reply = on_popped, .ctx = wait};
     size_t argc = 1 + spec->has_numkeys;
     char count[24], condition[40];
-    for (size_t i = 0; i < (spec->has_numkeys ? wait->chosen + 1 : spec->key_count); i++) {
-        if (!spec->has_numkeys || wait->takes_locks ||
-            wait->sources[i].key->slot == wait->sources[wait->chosen].key->slot)
-            argv[argc++] = spec->keys[i];
-    }
+    size_t end = spec->has_numkeys ? wait->chosen + 1 : spec->key_count;
+    for (size_t i = wait->state == VERIFYING ? wait->chosen : 0; i < end; i++) argv[argc++] = spec->keys[i];
     argv[0] = (struct kw_arg){spec->name, strlen(spec->name)};
     if (spec->has_numkeys) argv[1] = (struct kw_arg){count, (size_t)snprintf(count, sizeof(count), "%zu", argc - 2)};
     for (size_t i = 0; i < spec->tail_count; i++) argv[argc++] = spec->tail[i];
@@ -353,7 +354,7 @@ static bool has_answers(struct wait *wait, size_t first, size_t end) {
 }
 
 /* Handles a waiter none of whose keys is known to exist. */
-static void wait_for_elements(struct wait *wait) {
+static void wait_for_elements(struct wait *wait, bool is_known) {
     wait->stalled_us = 0;
     if (!wait->tried && !has_answers(wait, 0, wait->spec.source_count)) return;
     if (!wait->tried && !wait->failed_pops && wait->spec.shape == KW_SHAPE_SAME && wait->spec.tail_count > 0) {
@@ -364,7 +365,7 @@ static void wait_for_elements(struct wait *wait) {
         return;
     }
     wait->queued = wait->tried = true;
-    wait->failed_pops = 0;
+    if (is_known) wait->failed_pops = 0; /* a failed pop has discarded the answer for its key */
 }
 
 /* Returns true if a waiter that has peeked at its chosen key can pop from it now. */
@@ -381,17 +382,23 @@ static bool is_verified(struct wait *wait) {
     return has_answers(wait, 0, wait->chosen);
 }
 
+/* As in Redis, a key of the wrong type is an error for a new command, but does not wake a blocked client. */
+static bool is_ready(const struct wait *wait, const struct kw_tracked_key *key) {
+    if (!wait->tried) return key->type != KW_TRACKED_NONE;
+    return key->type == (strcmp(wait->spec.name, "ZMPOP") == 0 ? KW_TRACKED_ZSET : KW_TRACKED_LIST);
+}
+
 static void drive_pop(struct wait *wait) {
     size_t first = 0;
     bool is_known = true;
     wait->failed = false;
-    for (; first < wait->spec.source_count && !wait->sources[first].key->exists; first++) {
+    for (; first < wait->spec.source_count && !is_ready(wait, wait->sources[first].key); first++) {
         is_known &= wait->sources[first].key->answered != 0;
         wait->failed |= wait->sources[first].key->failed_us != 0;
     }
     if (first != wait->chosen) wait->state = WAITING;
     if (first == wait->spec.source_count) {
-        wait_for_elements(wait);
+        wait_for_elements(wait, is_known);
         return;
     }
     struct kw_tracked_key *key = wait->sources[first].key;
@@ -523,6 +530,7 @@ bool kw_txn_unblock(struct kw_worker *worker, uint64_t client_id, bool error) {
     while (wait && !(wait->client->pipeline && wait->client->pipeline->id == client_id)) wait = TAILQ_NEXT(wait, entry);
     if (!wait || wait->state == POPPING) return false;
     wait->spec.deadline_us = 0;
+    wait->tried = true;
     wait->unblocked = error;
     wait->engine->waits_due = true;
     return true;

@@ -1,4 +1,4 @@
-/* Sends EXISTS for each tracked key, which also makes the node report the key's next change. Retries with backoff. */
+/* Sends TYPE for each tracked key, which also makes the node report the key's next change. Retries with backoff. */
 #include "proxy/txn/tracked_keys.h"
 
 #include <string.h>
@@ -114,21 +114,28 @@ static void record_failure(struct kw_tracked_key *key) {
     key->keys->engine->waits_due = true;
 }
 
+static enum kw_tracked_type parse_type(const char *text, size_t len) {
+    if (kw_starts_with(text, len, "+none\r")) return KW_TRACKED_NONE;
+    if (kw_starts_with(text, len, "+list\r")) return KW_TRACKED_LIST;
+    return kw_starts_with(text, len, "+zset\r") ? KW_TRACKED_ZSET : KW_TRACKED_OTHER;
+}
+
 static void on_reply(struct kw_internal_call *own, char *text, size_t len) {
     struct query *query = KW_CONTAINER_OF(own, struct query, call);
     struct kw_tracked_key *key = query->key;
     struct kw_txn_engine *engine = key->keys->engine;
     struct kw_node *node = kw_worker_owner(engine->worker, key->slot);
     key->queries--;
-    if (!text || text[0] != ':') {
+    if (!text || text[0] != '+') {
         if (text && node && kw_reply_is_lock_rejection(text, len))
             node->rejection_rtt_us = kw_worker_now_us(engine->worker) - query->sent_us;
         record_failure(key);
     } else if (query->number > key->answered) { /* the slot's previous owner may reply last */
         key->answered = query->number;
         key->failed_us = key->failures = 0;
-        key->exists = text[1] != '0';
-        if (!key->exists || key->length == 0) key->length = key->exists;
+        enum kw_tracked_type type = parse_type(text, len);
+        if (type != key->type) key->length = type != KW_TRACKED_NONE;
+        key->type = type;
         engine->waits_due = true;
     }
     kw_free(text);
@@ -144,7 +151,7 @@ static bool send_query(struct kw_tracked_key *key, uint64_t now_us) {
     if (!tracker || kw_locked_reserve_since(tracker->link, (int)key->slot, key->failed_us, key->failures)) return false;
     struct query *query = kw_malloc(sizeof(*query));
     *query = (struct query){{on_reply}, key, key->sent, now_us};
-    int err = kw_link_call_command(tracker->link, &query->call, "EXISTS %.*s", KW_ARG(key->name));
+    int err = kw_link_call_command(tracker->link, &query->call, "TYPE %.*s", KW_ARG(key->name));
     if (err) kw_free(query);
     key->queries += !err;
     return !err;
@@ -167,7 +174,7 @@ bool kw_tracked_key_refresh(struct kw_tracked_key *key, uint64_t since) {
 }
 
 void kw_tracked_key_forget(struct kw_tracked_key *key) {
-    key->exists = false;
+    key->type = KW_TRACKED_NONE;
     key->answered = key->length = 0;
     schedule_query(key);
 }

@@ -19,6 +19,8 @@ struct kw_link;
 struct kw_tracker;
 struct kw_txn_engine;
 
+enum kw_tracked_type { KW_TRACKED_NONE, KW_TRACKED_LIST, KW_TRACKED_ZSET, KW_TRACKED_OTHER };
+
 /* Callers can read all fields, and can write the last two. */
 struct kw_tracked_key {
     struct kw_table_node node;
@@ -29,11 +31,11 @@ struct kw_tracked_key {
     unsigned users, queries; /* references, and queries in flight */
     uint64_t tracker_id;     /* the connection of the last query */
     uint64_t sent;           /* the number of that query */
-    uint64_t answered;       /* the number of the query that `exists` comes from; 0 if the last one failed */
+    uint64_t answered;       /* the number of the query that `type` comes from; 0 if the last one failed */
     uint64_t due_us;         /* when to send the next query */
     uint64_t failed_us;      /* since when the key has been locked or unreachable; 0 if it is neither */
     unsigned failures;
-    bool exists;
+    enum kw_tracked_type type;
     uint64_t length;  /* its elements, as last seen; at least 1 if it exists */
     uint64_t claimed; /* the elements that older clients want; reset by kw_tracked_keys_query() */
 };

@@ -1,7 +1,9 @@
 """Clients that block on keys in several slots pop concurrently, and in arrival order if they had to wait, on any proxy."""
 
 import collections
+import re
 import signal
+import socket
 
 import harness
 import meta_harness
@@ -10,6 +12,8 @@ from harness import wait_until
 CLIENTS = 8
 # Pushes to the low-priority list first, and to the other one without declaring it.
 PUSH_BOTH = "local low = redis.call('RPUSH', KEYS[1], ARGV[2]) return {redis.call('RPUSH', ARGV[1], ARGV[2]), low}"
+# The same without using the results, so that the first call can bypass the module's command.
+PUSH_BOTH_UNUSED = "redis.call('RPUSH', KEYS[1], ARGV[2]) redis.call('RPUSH', ARGV[1], ARGV[2])"
 
 
 class BlockingOrder(harness.ProxyTest):
@@ -122,14 +126,20 @@ class BlockingOrder(harness.ProxyTest):
     def test_consumers_of_a_backlog_do_not_wait_for_each_other(self):
         a, b, c = self.keys
         words = sorted([*range(4 * CLIENTS)] * 2)
-        for fill, pop, plain in (("RPUSH", "BRPOP", "lmpop"), ("ZADD", "BZPOPMIN", "zmpop")):
+        for fill, plain, pop in (
+            ("RPUSH", "lmpop", ("BRPOP", a, b, c, 0)),
+            ("RPUSH", "lmpop", ("BLMPOP", 0, 3, a, b, c, "LEFT", "COUNT", 2)),
+            ("ZADD", "zmpop", ("BZPOPMIN", a, b, c, 0)),
+            ("ZADD", "zmpop", ("BZPOPMAX", a, b, c, 0)),
+            ("ZADD", "zmpop", ("BZMPOP", 0, 3, a, b, c, "MAX", "COUNT", 2)),
+        ):
             self.c.ok(fill, c, *words)
             node, clients = self.cluster.owner(harness.slot_of(c)), [self.client() for _ in range(CLIENTS)]
             before = self.node_commands()
             self.addCleanup(node, "CLIENT", "UNPAUSE")
             node("CLIENT", "PAUSE", 60000, "WRITE")
             for client in clients:
-                client.cmd(pop, a, b, c, 0)
+                client.cmd(*pop)
             wait_until(lambda: (self.node_commands() - before)["kw.queue"] >= CLIENTS, what="all pops to start")
             node("CLIENT", "UNPAUSE")
             self.assertEqual([client.read()[0] for client in clients], [c.encode()] * CLIENTS)
@@ -168,30 +178,125 @@ class BlockingOrder(harness.ProxyTest):
             consumer.finish()
         self.assertEqual([pair for pair in lengths if pair[0] > pair[1]], [])
 
-    def test_a_transaction_between_the_check_and_the_pop_redirects_it(self):
+    def interrupt_pop(self, command, fill, *rounds):
+        """Blocks a client, and wakes it with `fill`. Runs each round of commands after it has found its first key empty, and
+        before it pops. Returns its reply and the number of steps on the first key's node."""
         a, b, _ = self.keys
         first, second = (self.cluster.owner(harness.slot_of(key)) for key in (a, b))
-        for process in (first.proc, self.second.proc):
-            self.addCleanup(process.send_signal, signal.SIGCONT)
-
-        def peeks():
-            return int(second.info("commandstats")["cmdstat_kw.queue"].split(",")[0][6:])
-
-        for commands in ([("MULTI",), ("RPUSH", a, "new"), ("RPUSH", b, "new"), ("EXEC",)], [("EVAL", PUSH_BOTH, 1, b, a, "new")]):
-            self.c.ok("DEL", a, b)
-            client = self.block(self.second, b, "BRPOP", a, b, 0)
-            before = peeks()
-            first.proc.send_signal(signal.SIGSTOP)
-            self.c.ok("RPUSH", b, "old")
-            wait_until(lambda: peeks() > before, what="the proxy to choose the second key")
-            with self.second.client() as other:
-                other.ok("LLEN", b)  # the proxy has queried the first key by now
-            self.second.proc.send_signal(signal.SIGSTOP)
+        if not hasattr(self, "single"):
+            self.single = self.start_proxy({**self.DIRECTIVES, "workers": 1})
+            for process in (first.proc, self.single.proc):
+                self.addCleanup(process.send_signal, signal.SIGCONT)
+            with self.single.client() as c:
+                wait_until(lambda: c("SMOVE", a, b, "x") == 0, what="cross-slot writes to be enabled")
+        self.c.ok("DEL", a, b)
+        client = self.block(self.single, b, *command)
+        wait_until(lambda: self.single.info("clients")["blocked_clients"] == "1", what="the client to find all keys empty")
+        steps, peeks = first.calls("kw.step"), second.calls("kw.queue")
+        first.proc.send_signal(signal.SIGSTOP)
+        self.c.ok(*fill)
+        for commands in rounds:
+            wait_until(lambda: second.calls("kw.queue") > peeks, what="the proxy to choose the second key")
+            with self.single.client() as other:
+                other.ok("EXISTS", b)
+                other.ok("EXISTS", b)  # the proxy has queried the first key by now
+            self.single.proc.send_signal(signal.SIGSTOP)
+            peeks = second.calls("kw.queue")
             first.proc.send_signal(signal.SIGCONT)
-            self.assertEqual(self.c.pipeline(commands)[-1], [1, 2])
-            self.second.proc.send_signal(signal.SIGCONT)
-            self.assertEqual(client.read(), [a.encode(), b"new"])
-            wait_until(lambda: self.queue_length(b) == 0, what="the client to leave the queue")
+            first("PING")
+            self.assertNotIsInstance(self.c.pipeline(commands)[-1], harness.ReplyError)
+            first.proc.send_signal(signal.SIGSTOP)
+            self.single.proc.send_signal(signal.SIGCONT)
+        first.proc.send_signal(signal.SIGCONT)
+        reply = client.read()
+        wait_until(lambda: self.queue_length(b) == 0, what="the client to leave the queue")
+        return reply, first.calls("kw.step") - steps
+
+    def test_a_transaction_between_the_check_and_the_pop_redirects_it(self):
+        a, b, _ = self.keys
+        for _ in range(20):  # so that the proxy forwards it
+            self.c.ok("EVAL", PUSH_BOTH_UNUSED, 1, b, b, 1)
+        for commands in (
+            [("EVAL", PUSH_BOTH_UNUSED, 1, b, a, "new")],
+            [("EVAL", PUSH_BOTH, 1, b, a, "new")],
+            [("MULTI",), ("RPUSH", a, "new"), ("RPUSH", b, "new"), ("EXEC",)],
+        ):
+            self.assertEqual(self.interrupt_pop(("BRPOP", a, b, 0), ("RPUSH", b, "old"), commands)[0], [a.encode(), b"new"])
+        commands = [("MULTI",), ("ZADD", a, 1, "new"), ("ZADD", b, 1, "new"), ("EXEC",)]
+        self.assertEqual(self.interrupt_pop(("BZPOPMIN", a, b, 0), ("ZADD", b, 2, "old"), commands)[0], [a.encode(), b"new", b"1"])
+
+    def test_a_pop_keeps_the_order_of_pushes(self):
+        a, b, _ = self.keys
+        pop, fill, sibling = ("BRPOP", a, b, 0), ("LPUSH", b, "old"), self.cluster.key(1, "sibling")
+        both, steal = [("LPUSH", a, "first"), ("LPUSH", b, "second")], [("RPOP", b)]
+        for commands in (both + steal, steal + both, [("FLUSHALL",)] + both):
+            self.assertEqual(self.interrupt_pop(pop, fill, commands)[0], [a.encode(), b"first"])
+        self.assertEqual(self.interrupt_pop(("BLMPOP", 0, 2, a, b, "RIGHT", "COUNT", 2), fill, both)[0], [a.encode(), [b"first"]])
+        # A pop that was under way can take an older element, so producers do not make it start over.
+        self.assertEqual(self.interrupt_pop(pop, fill, both), ([b.encode(), b"old"], 0))
+        commands = [("LPUSH", a, "first"), ("LPUSH", sibling, "second")]
+        self.assertEqual(self.interrupt_pop(("BRPOP", a, sibling, b, 0), fill, commands)[0], [b.encode(), b"old"])
+
+    def test_a_pop_that_keeps_failing_takes_locks(self):
+        a, b, _ = self.keys
+        commands = [("MULTI",), ("LPUSH", b, "new"), ("INCR", self.cluster.key(1, n=5)), ("EXEC",)]
+        reply, steps = self.interrupt_pop(("BRPOP", a, b, 0), ("LPUSH", b, "old"), *[commands] * 3)
+        self.assertEqual(reply, [b.encode(), b"old"])
+        self.assertGreater(steps, 0)
+
+    def test_a_client_that_leaves_during_its_pop_does_not_get_the_element(self):
+        a, b, _ = self.keys
+        node = self.cluster.owner(harness.slot_of(b))
+        self.addCleanup(node, "CLIENT", "UNPAUSE")
+        self.c.ok("RPUSH", b, 1, 2, 3)
+        for how in ("shutdown", "close", "kill"):
+            client, pushes = self.client(), node.calls("rpush")
+            client_id = client.ok("CLIENT", "ID")
+            node("CLIENT", "PAUSE", 60000, "WRITE")
+            client.cmd("BLMPOP", 0, 2, a, b, "RIGHT", "COUNT", 2)
+            wait_until(lambda: re.search(rb"flags=b .*cmd=kw\.step", node("CLIENT", "LIST")), what="the pop to reach the node")
+            if how == "kill":
+                self.assertEqual(self.c("CLIENT", "KILL", "ID", client_id), 1)
+            elif how == "close":
+                client.close()
+            else:
+                client.sock.shutdown(socket.SHUT_WR)
+            node("CLIENT", "UNPAUSE")
+            wait_until(lambda: node.calls("rpush") > pushes, what="the elements to be pushed back")
+            self.assertEqual(self.c("LRANGE", b, 0, -1), [b"1", b"2", b"3"])
+            if how == "shutdown":
+                self.assertIn(client.sock.recv(100), (b"", b"*-1\r\n"))
+
+    def test_an_unblocked_client_pops_nothing(self):
+        a, b, _ = self.keys
+        first, client = self.cluster.owner(harness.slot_of(a)), self.client()
+        client_id = client.ok("CLIENT", "ID")
+        self.c.ok("RPUSH", b, "job")
+        self.addCleanup(first.proc.send_signal, signal.SIGCONT)
+        first.proc.send_signal(signal.SIGSTOP)
+        client.cmd("BLPOP", a, b, 0)
+        wait_until(lambda: self.c("CLIENT", "UNBLOCK", client_id) == 1, what="the client to be unblocked")
+        first.proc.send_signal(signal.SIGCONT)
+        self.assertEqual((client.read(), self.c("LLEN", b)), (None, 1))
+
+    def test_a_key_of_another_type_does_not_wake_a_client(self):
+        a, b, _ = self.keys
+        lists, sets = self.block(self.proxy, b, "BLPOP", b, a, 0), self.block(self.proxy, b, "BZPOPMIN", b, a, 0)
+        self.c.ok("ZADD", b, 1, "member")
+        self.assertEqual(sets.read(), [b.encode(), b"member", b"1"])
+        self.c.ok("SET", a, "text")
+        self.assertIn("WRONGTYPE", str(self.c("BLPOP", b, a, 0)))
+        self.c.ok("RPUSH", b, "job")
+        self.assertEqual(lists.read(), [b.encode(), b"job"])
+
+    def test_a_user_needs_only_the_blocking_command(self):
+        a, b, _ = self.keys
+        self.c.ok("ACL", "SETUSER", "consumer", "on", ">secret", "~*", "+brpop")
+        self.addCleanup(self.c, "ACL", "DELUSER", "consumer")
+        self.c.ok("RPUSH", b, "job")
+        client = self.client()
+        client.ok("HELLO", 3, "AUTH", "consumer", "secret")
+        self.assertEqual([client("BRPOP", a, b, 0.01) for _ in range(2)], [[b.encode(), b"job"], None])
 
     def test_pops_are_sampled_for_advice(self):
         queues = ["jobs:high", "jobs:low"]
