@@ -234,9 +234,15 @@ class Create(CliTest):
         for node in nodes:
             self.assertIn(b"cluster_state:ok", node("CLUSTER", "INFO"))
         self.assertSuccess(self.cli("create", *addresses), "Attached the cluster: 3 shards, 3 nodes")  # idempotent
+        self.assertEqual(self.meta.leader().keyway("GET", "config", "family-learning"), b"auto")
         self.assertExit(self.cli("create", *addresses[:2]), FAILED, "belongs to a cluster with other nodes")
         with harness.Server() as single:
             self.assertExit(self.cli("create", single.addr), FAILED, single.addr)
+
+        # An attached cluster may have direct clients, so the proxies' default applies.
+        self.assertSuccess(self.cli("detach", "--yes"))
+        self.assertSuccess(self.cli("attach", addresses[0]))
+        self.assertIsNone(self.meta.leader().keyway("GET", "config", "family-learning"))
 
 
 class Tools(AttachedTest):
