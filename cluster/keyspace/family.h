@@ -94,7 +94,7 @@ struct kw_arg kw_families_restore(const struct kw_families *families, const char
 /* Like kw_families_restore(), but for an unreachable key, returns the name that it had under earlier families. */
 struct kw_arg kw_families_restore_any(const struct kw_families *families, const char *stored, size_t len, char *buf);
 
-/* Returns true if a family with this pattern has been deleted, and its stored names are still reserved. */
+/* Returns true if the pattern is reserved, or may match keys of a deleted family that has not been released. */
 bool kw_families_was_deleted(const struct kw_families *families, const char *pattern);
 
 /* Adds the other prefixes that the stored form of a name with this prefix can have. */

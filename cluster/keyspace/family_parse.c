@@ -284,9 +284,23 @@ bool kw_families_are_empty(const struct kw_families *families) {
     return families->count == 0;
 }
 
+/* Compares two patterns without their braces, up to the first wildcard. */
+static bool may_overlap(const char *a, const char *b) {
+    for (;; a++, b++) {
+        a += strspn(a, "{}");
+        b += strspn(b, "{}");
+        if (*a == '*' || *b == '*') return true;
+        if (*a != *b || !*a) return *a == *b;
+    }
+}
+
 bool kw_families_was_deleted(const struct kw_families *families, const char *pattern) {
     for (size_t i = kw_families_count(families); i < families->count; i++) {
-        if (strcmp(families->list[i].pattern, pattern) == 0) return true;
+        const struct kw_family *old = &families->list[i];
+        /* If its name is still in use, the family only has a new pattern. */
+        if (strcmp(old->pattern, pattern) == 0 ||
+            (may_overlap(old->pattern, pattern) && !has_family(families, old->name)))
+            return true;
     }
     return false;
 }

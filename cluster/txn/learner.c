@@ -18,15 +18,19 @@ enum {
     WINDOWS = 3, /* must qualify in a row */
     WINDOW_MS = 1500,
     WINDOW_SAMPLES = 24,
+    CROWDED_WINDOW_SAMPLES = 8, /* for one of many queues, which share a reservoir */
     COUNTERS = 4096,
-    HOT_PERCENT = 5,               /* a hot key is in this share of the operations */
-    SIMILAR_IDS = 12,              /* this many keys with one shape are a population, in which none counts as hot */
-    SIMILAR_WORDS = 32,            /* replaces SIMILAR_IDS if no ID follows the prefix; a BullMQ queue has 20 */
-    ONE_HOT_PERCENT = 80,          /* of each window's operations must use a hot key */
-    TWO_HOT_PERCENT = 15,          /* of all operations must use two */
-    SPANNING_PERCENT = 5,          /* fewer operations across longer prefixes do not unite them */
-    GROUPS_MAX = 32,               /* longer prefixes that get their own rows */
-    RARE_IDS_MAX = 4,              /* more rarely used IDs among them suggest many that were not sampled */
+    HOT_PERCENT = 5,      /* a hot key is in this share of the operations */
+    SIMILAR_IDS = 12,     /* this many keys with one shape are a population, in which none counts as hot */
+    SIMILAR_WORDS = 32,   /* replaces SIMILAR_IDS if no ID follows the prefix; a BullMQ queue has 20 */
+    ONE_HOT_PERCENT = 80, /* of each window's operations must use a hot key */
+    TWO_HOT_PERCENT = 15, /* of all operations must use two */
+    QUEUE_KEYS = 6,       /* this many fixed keys in one operation are the structure of a queue; BullMQ's have more */
+    PAIRS_PERCENT = 50,   /* of the operations relate two keys of a population, like transfers: a data set */
+    ALIKE_PERCENT = 95,   /* use two hot keys and one of a population, like deposits; a job has other steps too */
+    SPANNING_PERCENT = 5, /* fewer operations across longer prefixes do not unite them */
+    GROUPS_MAX = 32,      /* longer prefixes that get their own rows */
+    RARE_IDS_MAX = 4,     /* more rarely used IDs among them suggest many that were not sampled */
     OTHER_ACCESSES_MAX = 20 * 1000 /* per second; about a fifth of what a shard serves without pipelining */
 };
 
@@ -73,10 +77,14 @@ static const struct {
                               false},
     [KW_VERDICT_OBSERVING] = {"observing", "Keyway needs more samples.", true},
     [KW_VERDICT_PARALLEL] = {"distributed", "The operations use many different keys, so they run in parallel.", false},
+    [KW_VERDICT_DATA_SET] = {"distributed",
+                             "The operations share some keys, but many others have the same prefix. Create the family "
+                             "only if all of them will fit on one shard.",
+                             true},
     [KW_VERDICT_BUSY] = {"distributed", "Other commands use these keys too often for one shard.", false},
     [KW_VERDICT_MANY_GROUPS] = {"advised", "The keys form many small groups. Each can have its own slot.", true},
     [KW_VERDICT_DENIED] = {"denied", "The prefix is listed in 'family-learning-deny'.", true},
-    [KW_VERDICT_DELETED] = {"denied", "An operator has deleted this family.", true},
+    [KW_VERDICT_DELETED] = {"denied", "An operator has deleted a family for these keys.", true},
     [KW_VERDICT_OVERLAPS] = {"distributed", "A family for this prefix would overlap with existing families.", false},
     [KW_VERDICT_ADVISED] = {"advised", NULL, true},
     [KW_VERDICT_TOO_LARGE] = {"advised", NULL, true},
@@ -120,40 +128,92 @@ static void count_keys(struct kw_learner *learner, struct group group) {
     }
 }
 
-/* Returns how many hot keys an operation uses, after count_keys() has seen `total` operations. */
-static unsigned hot_keys_of(struct kw_learner *learner, const struct entry *entry, size_t total) {
-    const struct kw_sample *sample = &entry->sample;
-    unsigned hot = 0;
-    for (unsigned k = 0; k < sample->key_count && k < KW_SAMPLE_KEYS; k++) {
-        const struct kw_sample_key *key = &sample->keys[k];
-        hot += (size_t)*counter_of(learner->uses, key->hash) * 100 >= total * HOT_PERCENT &&
-               *counter_of(learner->shapes, key->shape) <
-                   (key->id_offset > entry->prefix.len ? SIMILAR_IDS : SIMILAR_WORDS);
-    }
-    return hot;
+/* Returns how many keys with this one's shape make a population. */
+static unsigned population_min(const struct kw_sample_key *key, size_t prefix_len) {
+    return key->id_offset > prefix_len ? SIMILAR_IDS : SIMILAR_WORDS;
 }
 
-/* Judges the latest windows of a group that is sorted by age. Returns OBSERVING, PARALLEL or MOVE. */
-static enum kw_verdict judge_operations(struct kw_learner *learner, struct group group) {
-    size_t starts[WINDOWS + 1] = {0}, windows = 0, with_two = 0;
+/* The keys of one operation. */
+struct usage {
+    unsigned hot;
+    bool has_member, has_pair; /* of a population; a pair is two different members of the same one */
+};
+
+/* Classifies an operation's keys, after count_keys() has seen `total` operations. */
+static struct usage usage_of(struct kw_learner *learner, const struct entry *entry, size_t total) {
+    const struct kw_sample *sample = &entry->sample;
+    struct usage usage = {0};
+    for (unsigned k = 0; k < sample->key_count && k < KW_SAMPLE_KEYS; k++) {
+        const struct kw_sample_key *key = &sample->keys[k];
+        if (*counter_of(learner->shapes, key->shape) < population_min(key, entry->prefix.len)) {
+            usage.hot += (size_t)*counter_of(learner->uses, key->hash) * 100 >= total * HOT_PERCENT;
+            continue;
+        }
+        bool has_id = key->id_offset > entry->prefix.len;
+        usage.has_member = true;
+        for (const struct kw_sample_key *other = sample->keys; other < key; other++)
+            usage.has_pair |= other->shape == key->shape && (!has_id || other->id_hash != key->id_hash);
+    }
+    if (usage.hot >= QUEUE_KEYS) usage.has_member = usage.has_pair = false; /* it finishes one job and takes the next */
+    return usage;
+}
+
+/* Finds the latest windows of a group that is sorted by age. Returns false if there are too few. */
+static bool find_windows(struct group group, size_t window_samples, size_t starts[WINDOWS + 1]) {
+    size_t windows = 0;
+    starts[0] = 0;
     for (size_t i = 0; i < group.count && windows < WINDOWS; i++) {
         size_t first = starts[windows];
-        if (i - first >= WINDOW_SAMPLES && group.entries[first]->at_ms - group.entries[i]->at_ms >= WINDOW_MS)
+        if (i - first >= window_samples && group.entries[first]->at_ms - group.entries[i]->at_ms >= WINDOW_MS)
             starts[++windows] = i;
     }
-    if (windows < WINDOWS) return KW_VERDICT_OBSERVING;
+    return windows == WINDOWS;
+}
+
+/* Judges a group that is sorted by age. Returns OBSERVING, PARALLEL, DATA_SET or MOVE. */
+static enum kw_verdict judge_operations(struct kw_learner *learner, struct group group, size_t window_samples) {
+    size_t starts[WINDOWS + 1], with_two = 0, pairs = 0, alike = 0;
+    if (!find_windows(group, window_samples, starts)) return KW_VERDICT_OBSERVING;
     group.count = starts[WINDOWS];
     count_keys(learner, group);
     for (size_t window = 0; window < WINDOWS; window++) {
         size_t with_one = 0;
         for (size_t i = starts[window]; i < starts[window + 1]; i++) {
-            unsigned hot = hot_keys_of(learner, group.entries[i], group.count);
-            with_one += hot >= 1;
-            with_two += hot >= 2;
+            struct usage usage = usage_of(learner, group.entries[i], group.count);
+            with_one += usage.hot >= 1;
+            with_two += usage.hot >= 2;
+            pairs += usage.has_pair;
+            alike += usage.hot >= 2 && usage.has_member;
         }
         if (with_one * 100 < (starts[window + 1] - starts[window]) * ONE_HOT_PERCENT) return KW_VERDICT_PARALLEL;
     }
-    return with_two * 100 < group.count * TWO_HOT_PERCENT ? KW_VERDICT_PARALLEL : KW_VERDICT_MOVE;
+    if (with_two * 100 < group.count * TWO_HOT_PERCENT) return KW_VERDICT_PARALLEL;
+    bool is_data_set = pairs * 100 >= group.count * PAIRS_PERCENT || alike * 100 >= group.count * ALIKE_PERCENT;
+    return is_data_set ? KW_VERDICT_DATA_SET : KW_VERDICT_MOVE;
+}
+
+static int by_age(const void *a, const void *b) {
+    const struct entry *one = *(const struct entry *const *)a, *other = *(const struct entry *const *)b;
+    return (one->at_ms < other->at_ms) - (one->at_ms > other->at_ms);
+}
+
+/* Returns true if most operations in each window use many keys without an ID of their own. Sorts the group by age. */
+static bool are_queues(struct group group) {
+    size_t starts[WINDOWS + 1];
+    qsort((void *)group.entries, group.count, sizeof(struct entry *), by_age);
+    if (!find_windows(group, WINDOW_SAMPLES, starts)) return false;
+    for (size_t window = 0; window < WINDOWS; window++) {
+        size_t wide = 0;
+        for (size_t i = starts[window]; i < starts[window + 1]; i++) {
+            const struct entry *entry = group.entries[i];
+            unsigned fixed = 0;
+            for (unsigned k = 0; k < entry->sample.key_count && k < KW_SAMPLE_KEYS; k++)
+                fixed += entry->sample.keys[k].id_offset <= entry->prefix.len;
+            wide += fixed >= QUEUE_KEYS;
+        }
+        if (2 * wide < starts[window + 1] - starts[window]) return false;
+    }
+    return true;
 }
 
 /* ---- May the keys move? `start` is the text with which all of their names begin. */
@@ -162,12 +222,30 @@ static bool is_recent(const struct kw_learner *learner, const struct entry *entr
     return learner->now_ms - entry->at_ms < RATE_MS;
 }
 
+static bool is_within(const struct entry *access, struct kw_arg start) {
+    return begins_with((struct kw_arg){access->sample.names[0], access->sample.name_lens[0]}, start);
+}
+
+/* Returns true if other commands use a population that the group's operations do not, as under an application's name.
+ */
+static bool has_other_data(struct kw_learner *learner, struct group group, struct kw_arg start) {
+    count_keys(learner, group);
+    memset(learner->uses, 0, sizeof(learner->uses)); /* now counts the other keys, and those of each shape */
+    for (size_t i = 0; i < learner->access_count; i++) {
+        const struct kw_sample_key *key = learner->accesses[i]->sample.keys;
+        if (!is_within(learner->accesses[i], start) || *counter_of(learner->shapes, key->shape) > 0) continue;
+        if (++*counter_of(learner->uses, key->hash) > 1) continue;
+        if (++*counter_of(learner->uses, key->shape) >= population_min(key, start.len - 1)) return true;
+    }
+    return false;
+}
+
 /* The sampled accesses include those of the group's own operations. */
 static bool is_busy(const struct kw_learner *learner, struct group group, struct kw_arg start) {
     long long accesses = 0;
     for (size_t i = 0; i < learner->access_count; i++) {
-        const struct kw_sample *sample = &learner->accesses[i]->sample;
-        if (begins_with((struct kw_arg){sample->names[0], sample->name_lens[0]}, start)) accesses += sample->weight;
+        const struct entry *access = learner->accesses[i];
+        if (is_recent(learner, access) && is_within(access, start)) accesses += access->sample.weight;
     }
     for (size_t i = 0; i < group.count; i++) {
         const struct kw_sample *sample = &group.entries[i]->sample;
@@ -184,6 +262,10 @@ static bool is_denied(const char *deny, struct kw_arg start) {
     return false;
 }
 
+bool kw_learner_uses_one_slot(const char *pattern) {
+    return pattern[0] == '{' && pattern[1] != '*';
+}
+
 /* Writes the text with which all names that match a pattern begin, and returns it. */
 static struct kw_arg start_of_pattern(const char *pattern, char out[KW_LEARNER_TEXT_SIZE]) {
     size_t len = 0;
@@ -195,15 +277,17 @@ static struct kw_arg start_of_pattern(const char *pattern, char out[KW_LEARNER_T
 
 /*
  * Families never nest. A single learned family within the prefix is widened instead, by reusing its name: idle RQ
- * workers show only rq:queue:*, but their jobs use all of rq:*. Returns false if other families are in the way.
+ * workers show only rq:queue:*, but their jobs use all of rq:*. A pattern with {*} comes after the families within it,
+ * which therefore keep their keys. Returns false if other families are in the way.
  */
 static bool choose_name(const struct kw_families *families, struct kw_prefix_row *row, struct kw_arg start) {
     const char *name = NULL;
     char buf[KW_LEARNER_TEXT_SIZE];
     for (size_t i = 0; i < kw_families_count(families); i++) {
-        struct kw_arg other = start_of_pattern(kw_families_pattern(families, i), buf);
-        bool is_inside = other.len > start.len && begins_with(other, start);
-        if (is_inside && !name && kw_families_reason(families, i)) {
+        const char *pattern = kw_families_pattern(families, i);
+        struct kw_arg other = start_of_pattern(pattern, buf);
+        bool is_inside = other.len > start.len && begins_with(other, start) && kw_learner_uses_one_slot(row->pattern);
+        if (is_inside && !name && kw_families_reason(families, i) && kw_learner_uses_one_slot(pattern)) {
             name = kw_families_name(families, i);
         } else if (is_inside || begins_with(start, other) || strcmp(kw_families_name(families, i), row->name) == 0) {
             return false;
@@ -218,10 +302,11 @@ static enum kw_verdict explain(struct kw_prefix_row *row, enum kw_verdict verdic
 }
 
 /* Applies the guards and the policy to a row whose operations qualify. */
-static enum kw_verdict judge_move(const struct kw_learner *learner, struct kw_prefix_row *row, struct group group) {
+static enum kw_verdict judge_move(struct kw_learner *learner, struct kw_prefix_row *row, struct group group) {
     const struct kw_learner_policy *policy = learner->policy;
     struct kw_arg start = {row->keys, strlen(row->keys) - 1};
     if (is_busy(learner, group, start)) return KW_VERDICT_BUSY;
+    if (has_other_data(learner, group, start)) return KW_VERDICT_DATA_SET;
     if (!choose_name(policy->families, row, start)) return KW_VERDICT_OVERLAPS;
     if (is_denied(policy->deny, start)) return KW_VERDICT_DENIED;
     if (kw_families_was_deleted(policy->families, row->pattern)) return KW_VERDICT_DELETED;
@@ -272,22 +357,21 @@ static void insert_row(struct kw_learner *learner, const struct kw_prefix_row *r
     learner->rows[at] = *row;
 }
 
-static void add_row(struct kw_learner *learner, struct group group, struct kw_arg prefix, enum kw_verdict verdict) {
+/* Adds a row for one family, or with `is_wildcard` for a slot per next segment. Returns its final verdict. */
+static enum kw_verdict add_row(struct kw_learner *learner, struct group group, struct kw_arg prefix,
+                               enum kw_verdict verdict, bool is_wildcard) {
     struct kw_prefix_row row = {0};
-    bool has_bare_key = false, is_wildcard = verdict == KW_VERDICT_MANY_GROUPS;
-    for (size_t i = 0; i < group.count; i++) {
-        const struct entry *entry = group.entries[i];
-        has_bare_key |= entry->sample.shortest == (is_wildcard ? entry->prefix.len : prefix.len);
-    }
-    const char *rest = prefix.len == 0 || (has_bare_key && !is_wildcard) ? "*" : ":*";
+    bool has_bare_key = false;
+    for (size_t i = 0; i < group.count; i++) has_bare_key |= group.entries[i]->sample.shortest == prefix.len;
+    const char *rest = prefix.len == 0 || has_bare_key ? "*" : ":*";
     snprintf(row.name, sizeof(row.name), "%.*s", (int)prefix.len, prefix.data);
     snprintf(row.keys, sizeof(row.keys), "%.*s%s", (int)prefix.len, prefix.data, rest);
     snprintf(row.pattern, sizeof(row.pattern), is_wildcard ? "%.*s:{*}%s" : "{%.*s}%s", (int)prefix.len, prefix.data,
              rest);
     add_totals(learner, &row, group);
-    if (is_wildcard && has_bare_key) verdict = KW_VERDICT_PARALLEL; /* no pattern matches both user:7 and user:7:cart */
     row.verdict = verdict == KW_VERDICT_MOVE ? judge_move(learner, &row, group) : verdict;
     insert_row(learner, &row);
+    return row.verdict;
 }
 
 /* Marks the rows whose family exists, and lists the other learned families as far as there is room. */
@@ -317,7 +401,7 @@ static int by_prefix(const void *a, const void *b) {
         if (left != right) return left == ':' || (right != ':' && left < right) ? -1 : 1;
     }
     if (one->prefix.len != other->prefix.len) return one->prefix.len < other->prefix.len ? -1 : 1;
-    return (one->at_ms < other->at_ms) - (one->at_ms > other->at_ms);
+    return by_age(a, b);
 }
 
 /* Removes the first operations of `rest` that share the segment after `len` bytes. Sets `prefix` to end with it. */
@@ -334,35 +418,54 @@ static struct group take_child(struct group *rest, size_t len, struct kw_arg *pr
     return child;
 }
 
-/* Returns true for a prefix such as `user`, where even the busiest user should not get a family. */
-static bool has_many_children(struct group rest, size_t len) {
-    size_t children = 0, rare_ids = 0;
-    for (struct kw_arg prefix; rest.count > 0; children++) {
-        bool is_rare = take_child(&rest, len, &prefix).count <= 2;
-        rare_ids += is_rare && kw_segment_is_id((struct kw_arg){prefix.data + len, prefix.len - len});
+/* The prefixes that are one segment longer than a given one. */
+struct children {
+    size_t count, ids, rare, rare_ids;
+    bool has_bare_key; /* one of them is also a key; no pattern matches both user:7 and user:7:cart */
+};
+
+static struct children count_children(struct group rest, size_t len) {
+    struct children children = {0};
+    for (struct kw_arg prefix; rest.count > 0; children.count++) {
+        struct group child = take_child(&rest, len, &prefix);
+        bool is_rare = child.count <= 2, is_id = kw_segment_is_id((struct kw_arg){prefix.data + len, prefix.len - len});
+        children.ids += is_id;
+        children.rare += is_rare;
+        children.rare_ids += is_rare && is_id;
+        for (size_t i = 0; i < child.count; i++)
+            children.has_bare_key |= child.entries[i]->sample.shortest == prefix.len;
     }
-    return children > GROUPS_MAX || rare_ids > RARE_IDS_MAX;
+    return children;
 }
 
 /* Adds the rows for the operations within a prefix. Each call is one segment deeper, which bounds the recursion. */
-static void visit(struct kw_learner *learner, struct group group, struct kw_arg prefix) {
+static void visit(struct kw_learner *learner, struct group group, struct kw_arg prefix, size_t window_samples) {
     struct group own = {group.entries, 0};
     while (own.count < group.count && group.entries[own.count]->prefix.len == prefix.len) own.count++;
     struct group longer = {group.entries + own.count, group.count - own.count};
     if (own.count > 0 && (prefix.len == 0 || own.count * 100 >= group.count * SPANNING_PERCENT)) {
-        enum kw_verdict verdict = prefix.len ? judge_operations(learner, own) : KW_VERDICT_NO_PREFIX;
+        enum kw_verdict verdict = prefix.len ? judge_operations(learner, own, window_samples) : KW_VERDICT_NO_PREFIX;
         bool unites = verdict == KW_VERDICT_MOVE || verdict == KW_VERDICT_OBSERVING;
-        add_row(learner, unites ? group : own, prefix, verdict);
-        if (unites) return;
+        verdict = add_row(learner, unites ? group : own, prefix, verdict, false);
+        /* These guards may object to keys that the longer prefixes do not have. */
+        if (unites && verdict != KW_VERDICT_DATA_SET && verdict != KW_VERDICT_BUSY && verdict != KW_VERDICT_DENIED)
+            return;
     }
-    if (prefix.len > 0 && has_many_children(longer, prefix.len)) {
-        add_row(learner, longer, prefix, KW_VERDICT_MANY_GROUPS);
+    struct children children = count_children(longer, prefix.len);
+    bool is_crowded = prefix.len > 0 && (children.count > GROUPS_MAX || children.rare_ids > RARE_IDS_MAX);
+    /* Laravel's queues need a family each. Unlike users, they have names, and keep recurring. */
+    bool are_named = children.ids <= GROUPS_MAX && children.rare <= RARE_IDS_MAX;
+    if (is_crowded && !(children.has_bare_key && are_named)) {
+        enum kw_verdict verdict = children.has_bare_key ? KW_VERDICT_PARALLEL
+                                  : are_queues(longer)  ? KW_VERDICT_MOVE
+                                                        : KW_VERDICT_MANY_GROUPS;
+        add_row(learner, longer, prefix, verdict, true);
         return;
     }
     while (longer.count > 0) {
         struct kw_arg child_prefix;
         struct group child = take_child(&longer, prefix.len, &child_prefix);
-        visit(learner, child, child_prefix);
+        visit(learner, child, child_prefix, is_crowded ? CROWDED_WINDOW_SAMPLES : WINDOW_SAMPLES);
     }
 }
 
@@ -384,12 +487,12 @@ void kw_learner_update(struct kw_learner *learner, struct kw_sampler *sampler, c
     learner->row_count = learner->access_count = 0;
     for (size_t i = 0; i < learner->added && i < RING_SIZE; i++) {
         const struct entry *entry = &learner->ring[i];
-        if (entry->sample.key_count > 1 && now_ms - entry->at_ms < HISTORY_MS) all.entries[all.count++] = entry;
-        if (entry->sample.key_count == 1 && is_recent(learner, entry))
-            learner->accesses[learner->access_count++] = entry;
+        if (now_ms - entry->at_ms >= HISTORY_MS) continue;
+        if (entry->sample.key_count > 1) all.entries[all.count++] = entry;
+        if (entry->sample.key_count == 1) learner->accesses[learner->access_count++] = entry;
     }
     qsort((void *)all.entries, all.count, sizeof(struct entry *), by_prefix);
-    visit(learner, all, kw_arg_of(""));
+    visit(learner, all, kw_arg_of(""), WINDOW_SAMPLES);
     add_families(learner);
     learner->policy = NULL;
 }

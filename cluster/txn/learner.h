@@ -4,8 +4,9 @@
  * the status page, `top` and `doctor` show it. A proxy without a metadata service has its own learner.
  *
  * A prefix qualifies if its operations keep using the same few keys, as those of a job queue do. They already take
- * turns on these keys, so one slot costs them no parallelism. The ledger key of a bank is not enough, because nothing
- * else ties its accounts together. Nor are the most popular keys among many similar ones.
+ * turns on these keys, so one slot costs them no parallelism. The most popular keys among many similar ones do not
+ * count. A family also takes all other keys with its prefix, so a prefix with signs of a data set does not qualify,
+ * such as a bank whose transfers share a ledger.
  *
  * No I/O. Not thread-safe. Times are monotonic milliseconds.
  */
@@ -24,6 +25,7 @@ enum kw_verdict {
     KW_VERDICT_NO_PREFIX,
     KW_VERDICT_OBSERVING,   /* too few windows so far */
     KW_VERDICT_PARALLEL,    /* its operations do not keep using the same keys */
+    KW_VERDICT_DATA_SET,    /* it has many other keys, which may outgrow one shard */
     KW_VERDICT_BUSY,        /* its other traffic would overload one shard */
     KW_VERDICT_MANY_GROUPS, /* each operation stays within one of many longer prefixes, such as a user's */
     KW_VERDICT_DENIED,
@@ -54,6 +56,9 @@ struct kw_prefix_row {
     uint64_t operations, rejected, attempts, us; /* estimated totals */
     uint64_t per_second;                         /* operations, in the last few seconds */
 };
+
+/* Returns true for a learned pattern such as {rq}:*, and false for one such as bull:{*}:*. */
+bool kw_learner_uses_one_slot(const char *pattern);
 
 struct kw_learner;
 

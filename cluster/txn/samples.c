@@ -20,14 +20,18 @@ bool kw_segment_is_id(struct kw_arg segment) {
 
 static struct kw_sample_key summarize(struct kw_arg name) {
     struct kw_sample_key key = {.hash = hash_bytes(KW_FNV1A_INIT, name)};
-    uint32_t shape = KW_FNV1A_INIT;
+    uint32_t shape = KW_FNV1A_INIT, id_hash = KW_FNV1A_INIT;
     for (struct kw_arg rest = name; rest.len > 0;) {
         struct kw_arg segment = kw_arg_cut(&rest, ':');
         bool is_id = kw_segment_is_id(segment);
         shape = kw_fnv1a_step(is_id || rest.len == 0 ? shape : hash_bytes(shape, segment), is_id);
-        if (is_id) key.id_offset = (uint16_t)(segment.data - name.data);
+        if (!is_id) continue;
+        size_t offset = (size_t)(segment.data - name.data);
+        key.id_offset = offset < UINT8_MAX ? (uint8_t)offset : UINT8_MAX;
+        id_hash = hash_bytes(id_hash, segment);
     }
     key.shape = (uint16_t)(shape ^ shape >> 16);
+    key.id_hash = (uint8_t)(id_hash ^ id_hash >> 16);
     return key;
 }
 

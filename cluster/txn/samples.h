@@ -27,8 +27,9 @@ struct kw_sample {
     char names[2][KW_SAMPLE_NAME_MAX]; /* truncated: the first key, and the one that differs from it earliest */
     struct kw_sample_key {
         uint32_t hash;
-        uint16_t shape;     /* equal for names that differ only in IDs or in their last segment */
-        uint16_t id_offset; /* of its last segment that is an ID, or 0 */
+        uint16_t shape;    /* equal for names that differ only in IDs or in their last segment */
+        uint8_t id_offset; /* of its last segment that is an ID, or 0; at most 255 */
+        uint8_t id_hash;   /* of all segments that are IDs */
     } keys[KW_SAMPLE_KEYS];
 };
 

@@ -16,7 +16,7 @@ enum {
     REPORT_MS = 1000,
     LATEST_TTL_MS = 10 * 1000,
     TIMEOUT_MS = 2000,
-    ACCESSES_MIN = 256, /* per tick; a worker with less traffic reports none */
+    ACCESSES_MIN = 256, /* per tick; fewer wait for the next report instead of causing one */
 };
 
 struct kw_advice {
@@ -56,7 +56,7 @@ static void add_sample(struct kw_server *server, const struct kw_sample *sample)
     if (kw_server_limits(server)->family_learning == KW_LEARNING_OFF) return;
     pthread_mutex_lock(&server->advice->lock);
     kw_sampler_add(&server->advice->sampler, sample);
-    server->advice->is_due = true;
+    server->advice->is_due |= sample->key_count > 1 || sample->weight >= ACCESSES_MIN;
     pthread_mutex_unlock(&server->advice->lock);
 }
 
@@ -74,7 +74,7 @@ void kw_advice_record_rejected(struct kw_worker *worker, const struct kw_arg *ar
 static void sample_accesses(struct kw_worker *worker) {
     struct kw_arg key;
     uint32_t accesses = kw_hot_keys_take_latest(&worker->hot_keys, &key);
-    if (accesses < ACCESSES_MIN) return;
+    if (accesses == 0) return;
     struct kw_sample sample = {.weight = accesses};
     kw_advice_add_key(&sample, key);
     if (sample.key_count == 1) add_sample(worker->server, &sample);

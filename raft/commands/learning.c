@@ -28,11 +28,11 @@ struct learning {
     struct kw_learner *learner; /* owned; NULL until the first samples arrive */
     struct kw_sampler sampler;
     uint64_t auto_until_ms, advise_until_ms; /* a proxy has recently reported this mode */
-    struct kw_str deny;                      /* owned */
-    uint64_t deny_until_ms;
-    uint64_t retry_ms;                 /* the last delay after a failure, or 0 */
-    char placed[KW_LEARNER_TEXT_SIZE]; /* the last pattern whose slot has started to migrate */
-    char moving[KW_LEARNER_TEXT_SIZE]; /* the pattern of the move in progress, or "" */
+    struct kw_str deny, next_deny;           /* owned; the prefixes of the last two periods, and of the current one */
+    uint64_t deny_until_ms;                  /* the end of the current period */
+    uint64_t retry_ms;                       /* the last delay after a failure, or 0 */
+    char placed[KW_LEARNER_TEXT_SIZE];       /* the last pattern whose slot has started to migrate */
+    char moving[KW_LEARNER_TEXT_SIZE];       /* the pattern of the move in progress, or "" */
 };
 
 static struct learning *state_of(const struct kw_api *api) {
@@ -41,10 +41,11 @@ static struct learning *state_of(const struct kw_api *api) {
 
 /* ---- Placement */
 
-/* Returns the index of the primary that stores a learned family, or -1 for another kind of family. */
+/* Returns the index of the primary that stores a learned family, or -1 for another kind or for many slots. */
 static int owner_of(const struct kw_map *map, const struct kw_families *families, size_t family) {
     const char *pattern = kw_families_pattern(families, family);
-    return kw_families_reason(families, family) ? map->owner[kw_slot_of_key(pattern, strlen(pattern))] : -1;
+    bool has_owner = kw_families_reason(families, family) && kw_learner_uses_one_slot(pattern);
+    return has_owner ? map->owner[kw_slot_of_key(pattern, strlen(pattern))] : -1;
 }
 
 /* Returns the INFO fields of a responsive primary that has slots, and otherwise NULL. */
@@ -138,7 +139,8 @@ static void advance(struct kw_api *api, const struct kw_prefix_row *row) {
     if (owner < 0 || !kw_migration_reserve_slot(api->migration, slot)) return;
     /* The slot gets one chance to migrate. It stays if it is large, for example. */
     struct kw_str obstacle = {0};
-    bool may_migrate = strcmp(state->placed, row->pattern) != 0 && api->options.settings->failover &&
+    bool may_migrate = kw_learner_uses_one_slot(row->pattern) && strcmp(state->placed, row->pattern) != 0 &&
+                       api->options.settings->failover &&
                        !kw_failover_find_obstacle(api->failover, NULL, KW_CAN_FAIL_OVER | KW_CAN_MIGRATE, &obstacle);
     kw_str_deinit(&obstacle);
     int target = may_migrate ? least_loaded(api, owner) : owner;
@@ -153,19 +155,51 @@ static void advance(struct kw_api *api, const struct kw_prefix_row *row) {
     kw_api_families_change(api, args, KW_ARRAY_LEN(args), PAUSE_MAX_MS, on_moved, api);
 }
 
+/* ---- Policy. Proxies normally agree. While they do not, `advise` prevails, and all deny lists apply. */
+
+/* Returns a cluster-wide setting, or `fallback`. It takes effect here before any proxy has reported it. */
+static struct kw_arg setting_of(const struct kw_api *api, const char *name, const char *fallback) {
+    struct kw_ptable_item item;
+    return kw_api_lookup(api, KW_META_CONFIG, name, &item) ? (struct kw_arg){item.value, item.value_len}
+                                                           : kw_arg_of(fallback);
+}
+
+static void add_prefixes(struct kw_str *list, struct kw_arg prefixes) {
+    struct kw_str padded = {0};
+    kw_str_printf(&padded, " %.*s ", (int)prefixes.len, prefixes.data);
+    if (!list->len || !strstr(list->data, padded.data)) kw_str_append(list, padded.data, padded.len);
+    kw_str_deinit(&padded);
+}
+
+static void note_policy(struct kw_api *api, const struct kw_arg *mode, const struct kw_arg *deny) {
+    struct learning *state = state_of(api);
+    uint64_t now_ms = uv_now(api->loop);
+    *(kw_arg_is(mode, "auto") ? &state->auto_until_ms : &state->advise_until_ms) = now_ms + POLICY_TTL_MS;
+    if (now_ms >= state->deny_until_ms) {
+        kw_str_deinit(&state->deny);
+        state->deny = state->next_deny;
+        state->next_deny = (struct kw_str){0};
+        state->deny_until_ms = now_ms + POLICY_TTL_MS;
+    }
+    add_prefixes(&state->deny, *deny);
+    add_prefixes(&state->next_deny, *deny);
+}
+
 static const char *find_obstacle(struct kw_api *api) {
     const struct learning *state = state_of(api);
+    struct kw_arg mode = setting_of(api, KW_LEARNING_SETTING, "auto");
     if (!kw_cross_slot_is_enabled(kw_api_state(api)))
         return "Moving keys requires 'cross-slot', an attached cluster and the Keyway module on every node.";
-    if (uv_now(api->loop) < state->advise_until_ms || state->auto_until_ms <= state->advise_until_ms)
+    if (!kw_arg_is(&mode, "auto") || uv_now(api->loop) < state->advise_until_ms ||
+        state->auto_until_ms <= state->advise_until_ms)
         return "One slot would make these operations faster, but 'family-learning' is not set to auto.";
     return kw_families_count(kw_api_families(api)) >= LEARNED_MAX ? "There are too many families to learn more." : NULL;
 }
 
 static void update(struct kw_api *api) {
     struct learning *state = state_of(api);
-    struct kw_learner_policy policy = {kw_api_families(api), state->deny.len ? state->deny.data : "",
-                                       find_obstacle(api)};
+    add_prefixes(&state->deny, setting_of(api, KW_LEARNING_SETTING "-deny", ""));
+    struct kw_learner_policy policy = {kw_api_families(api), state->deny.data, find_obstacle(api)};
     if (!state->learner) state->learner = kw_learner_new();
     kw_learner_update(state->learner, &state->sampler, &policy, uv_now(api->loop));
 }
@@ -192,20 +226,10 @@ static void forget_samples(struct kw_api *api) {
 static void on_free(struct kw_api *api) {
     forget_samples(api);
     kw_str_deinit(&state_of(api)->deny);
+    kw_str_deinit(&state_of(api)->next_deny);
 }
 
 /* ---- Commands */
-
-/* Proxies normally agree. While they do not, `advise` and the longest deny list prevail. */
-static void note_policy(struct kw_api *api, const struct kw_arg *mode, const struct kw_arg *deny) {
-    struct learning *state = state_of(api);
-    uint64_t now_ms = uv_now(api->loop);
-    *(kw_arg_is(mode, "auto") ? &state->auto_until_ms : &state->advise_until_ms) = now_ms + POLICY_TTL_MS;
-    if (deny->len < state->deny.len && now_ms < state->deny_until_ms) return;
-    kw_str_clear(&state->deny);
-    kw_str_append(&state->deny, deny->data, deny->len);
-    state->deny_until_ms = now_ms + POLICY_TTL_MS;
-}
 
 static void handle_advice(struct kw_api_call *call) {
     update(call->api);

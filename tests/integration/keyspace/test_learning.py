@@ -22,17 +22,24 @@ LEARN_S = 60
 
 class LearningTest(CliTest):
     meta_nodes = 1
+    has_replicas = False
 
     @classmethod
     def setUpClass(cls):
         cls.metrics_port = harness.free_port()
-        cls.meta_directives = {"metrics-port": cls.metrics_port, **meta_harness.LONG_TIMEOUTS}
+        cls.meta_directives = {"metrics-port": cls.metrics_port, **meta_harness.LONG_TIMEOUTS} if cls.meta_nodes == 1 else {"down-after": 60000}
         super().setUpClass()
         cls.nodes = [harness.Server(cluster=True).start() for _ in range(3)]
         for node in cls.nodes:
             cls.addClassCleanup(node.kill)
         created = cls.cli(cls, "create", *(node.addr for node in cls.nodes))
         assert created.returncode == 0, created.stdout
+        cls.replicas = [harness.Server(cluster=True).start() for _ in cls.nodes if cls.has_replicas]
+        for node, replica in zip(cls.nodes, cls.replicas):
+            cls.addClassCleanup(replica.kill)
+        for added in [harness.Worker(cls.cli, cls, "node", "add", replica.addr, "--replica-of", node.addr) for node, replica in zip(cls.nodes, cls.replicas)]:
+            result = added.finish(90)
+            assert result.returncode == 0, result.stdout
         settings = {"workers": 2, "request-timeout": 60000, "meta-secret": meta_harness.SECRET, "meta-nodes": cls.meta.addresses()}
         cls.proxies = [harness.Proxy(None, settings) for _ in range(2)]
         for proxy in cls.proxies:
@@ -102,23 +109,63 @@ class Placement(LearningTest):
         self.assertRegex(" ".join(self.cli("status").stdout.split()), node.addr + " uses .* the learned family 'jobs:q")
 
 
+class Failures(LearningTest):
+    meta_nodes = 3
+    has_replicas = True
+
+    def crash_leader(self):
+        leader = self.meta.leader()
+        leader.kill()
+        self.meta.wait_leader(other_than=leader)
+        leader.start()
+
+    def test_learning_outlives_two_leaders(self):
+        """One leader crashes while it observes, and the next one after its first family. The 40 queues share a family."""
+
+        def patterns():
+            return {pairs(family)["pattern"] for family in self.c.ok("KEYWAY", "FAMILY", "LIST")}
+
+        count_up = "for _, key in ipairs(KEYS) do redis.call('INCR', key) end"
+        self.queue("mail")
+        self.queue("video", 1)
+        self.repeat(lambda n: [("EVAL", count_up, 6, *("bull:q%d:%s" % (n % 40, word) for word in "abcdef"))], 1)
+        wait_until(lambda: "mail:*" in self.advice(), LEARN_S, "the first samples")
+        self.crash_leader()
+        wait_until(patterns, LEARN_S, "the first family")
+        self.crash_leader()
+        wait_until(lambda: patterns() >= {"{mail}:*", "{video}:*", "bull:{*}:*"}, 2 * LEARN_S, "all families")
+        mail, video, calls = self.finish()
+        for prefix, count in (("mail", mail), ("video", video)):
+            self.assertEqual(self.c.ok("LRANGE", prefix + ":done", 0, -1), [b"%d" % n for n in reversed(range(count))])
+        self.assertEqual(sum(map(int, self.c.ok("MGET", *("bull:q%d:f" % n for n in range(40))))), calls)
+        self.assertTrue(all(self.stored("bull:{q*}:f")), "the queues are not on all shards")
+        wait_until(lambda: [sorted(node("KEYS", "*:done")) for node in self.replicas] == self.stored("*:done"), what="the replicas")
+        self.assertEqual(sorted(self.stored("*:done")), [[], [b"{mail}:done"], [b"{video}:done"]])
+
+
 class Control(LearningTest):
     def test_guards_and_settings(self):
         self.c.ok("KEYWAY", "CONFIG", "SET", "family-learning", "advise")
         self.c.ok("KEYWAY", "CONFIG", "SET", "family-learning-deny", "other private:")
         for first in range(0, 200000, 10000):
             self.c.ok("MSET", *(word for n in range(first, first + 10000) for word in ("large:%d" % n, 0)))
+        self.c.ok("KEYWAY", "ADVICE", "RESET")  # so that only the move finds these keys
         for prefix in ("mail", "private", "large"):
             self.queue(prefix)
         transfer = "for _, key in ipairs(KEYS) do redis.call('INCR', key) end"
-        self.repeat(lambda n: [("EVAL", transfer, 3, "bank:ledger", "bank:%d" % (n % 500), "bank:%d" % (500 + n * 7 % 500))], 1)
-        self.wait_states({"mail:*": "advised", "large:*": "advised", "private:*": "denied", "bank:*": "distributed"})
+        self.repeat(lambda n: [("EVAL", transfer, 4, "bank:ledger", "bank:fees", "bank:%d" % (n % 500), "bank:%d" % (500 + n * 7 % 500))], 1)
+        self.repeat(lambda n: [("EVAL", transfer, 2, "shop:orders", "shop:revenue"), *(("GET", "shop:item:%d" % (20 * n + i)) for i in range(20))], 1)
+        self.wait_states({"mail:*": "advised", "large:*": "advised", "private:*": "denied", "bank:*": "distributed", "shop:*": "distributed"})
         self.assertEqual(self.c.ok("KEYWAY", "FAMILY", "LIST"), [])
 
         fix = "keyway-cli families set mail '{mail}:*'"
         self.assertIn(fix, self.cli("doctor").stdout)
         self.assertIn(fix, [row["fix"] for row in json.loads(self.cli("top", "--once", "--json").stdout)["cross_slot"]])
         wait_until(lambda: fix in get(self.metrics_port, "/status.json", ":" + meta_harness.SECRET).text, what="the status page")
+
+        # Another proxy reports a shorter deny list. Both apply, until that one expires.
+        rows = map(pairs, self.meta.leader().keyway("SAMPLES", "advise", "mail:", "", "NOW"))
+        self.assertEqual({row["keys"] for row in rows if row["state"] == "denied"}, {"mail:*", "private:*"})
 
         self.c.ok("KEYWAY", "CONFIG", "SET", "family-learning", "auto")
         wait_until(lambda: "would pause for" in self.advice()["large:*"]["reason"], LEARN_S, "the large prefix to be refused")

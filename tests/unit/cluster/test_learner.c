@@ -97,15 +97,23 @@ static void bullmq(void) {
     char q[32];
     unsigned job = next_id++;
     snprintf(q, sizeof(q), "bull:q%u", pick());
-    use("%s:wait %s:meta %s:id %s:events %s:marker %s:%u", q, q, q, q, q, q, job);
+    use("%s:wait %s:meta %s:id %s:events %s:marker %s:paused %s:%u", q, q, q, q, q, q, q, job);
     use("%s:wait %s:active %s:stalled %s:meta %s: %s:%u %s:%u:lock", q, q, q, q, q, q, job, q, job);
     use("%s:active %s:completed %s:delayed %s:paused %s:limiter %s:pc %s:prioritized", q, q, q, q, q, q, q);
     if (job % 8 == 0) use("%s:%u %s:%u:logs", q, job, q, job);
 }
 
+/* A worker with a backlog. Each call finishes one job and takes the next. */
+static void bullmq_backlog(void) {
+    unsigned job = next_id++;
+    use("b:m:wait b:m:active b:m:pc b:m:events b:m:stalled b:m:meta b:m:%u b:m:%u:lock b:m:%u", job, job, job + 1);
+}
+
 static void bullmq_flows(void) {
+    unsigned job = next_id++;
     bullmq();
-    use("bull:q0:active bull:q0:meta bull:q1:wait bull:q1:%u:dependencies", next_id);
+    use("bull:a:active bull:a:meta bull:a:completed bull:a:events bull:a:%u bull:b:wait bull:b:meta bull:b:%u", job,
+        job);
 }
 
 static void idle_rq(void) {
@@ -126,6 +134,13 @@ static void laravel(void) {
     use("queues:default queues:default:reserved queues:default:notify");
 }
 
+static void named_laravel_queues(void) {
+    char q[32];
+    unsigned number = pick();
+    snprintf(q, sizeof(q), "queues:%c%c", 'a' + number / 26, 'a' + number % 26);
+    if (kw_families_classify(families, q, strlen(q)) == KW_FAMILY_NONE) use("%s %s:reserved %s:notify", q, q, q);
+}
+
 static void celery(void) {
     use("unacked_index unacked");
     use("celery celery\x06\x16%d low", 3);
@@ -139,6 +154,41 @@ static void bank(void) {
 static void bank_with_ledger(void) {
     unsigned from = pick(), to = pick();
     if (from != to) use("bank:ledger bank:account:%u bank:account:%u", from, to);
+}
+
+static void bank_with_fees(void) {
+    unsigned from = pick(), to = pick();
+    if (from != to) use("bank:ledger bank:fees bank:account:%u bank:account:%u", from, to);
+    if (next_id++ % 4 == 0) use("bank:ledger bank:fees");
+}
+
+static void deposits_with_fees(void) {
+    unsigned account = pick();
+    use("bank:ledger bank:fees bank:%u:balance bank:%u:history", account, account);
+}
+
+static void users_with_bare_keys(void) {
+    unsigned user = pick();
+    use("user:%u user:%u:cart", user, user);
+}
+
+/* Each tenant has a data set. */
+static void tenants(void) {
+    char t[32];
+    unsigned row = next_id++;
+    snprintf(t, sizeof(t), "tenant:%u", pick());
+    use("%s:%u %s:a%u %s:b%u %s:c%u %s:d%u %s:e%u", t, row, t, row, t, row, t, row, t, row, t, row);
+}
+
+/* All keys begin with the application's name. Two of them are used together, and it also has a queue. */
+static void application(void) {
+    char key[32];
+    struct kw_sample reads = {.weight = 64};
+    snprintf(key, sizeof(key), "shop:customer:%u", next_id++);
+    kw_sample_add_key(&reads, kw_arg_of(key));
+    kw_sampler_add(&proxy, &reads);
+    use("shop:orders shop:revenue");
+    use("shop:mail:wait shop:mail:active");
 }
 
 static void cache(void) {
@@ -177,8 +227,15 @@ static void test_queues_are_learned_after_three_windows(void **state) {
         void (*workload)(void);
         unsigned population;
         const char *patterns;
-    } cases[] = {{bullmq, 1, "{bull:q0}:* "}, {bullmq_flows, 2, "{bull}:* "}, {rq, 1, "{rq}:* "},
-                 {rq, 64, "{rq}:* "},         {idle_rq, 1, "{rq:queue}:* "},  {laravel, 1, "{queues:default}* "}};
+    } cases[] = {{bullmq, 1, "{bull:q0}:* "},
+                 {bullmq_flows, 2, "{bull}:* "},
+                 {rq, 1, "{rq}:* "},
+                 {rq, 64, "{rq}:* "},
+                 {idle_rq, 1, "{rq:queue}:* "},
+                 {laravel, 1, "{queues:default}* "},
+                 {bullmq_backlog, 1, "{b:m}:* "},
+                 {bullmq, 40, "bull:{*}:* "},
+                 {bullmq, 5000, "bull:{*}:* "}};
     for (size_t i = 0; i < 2 * KW_ARRAY_LEN(cases); i++) {
         start_over(state);
         population = cases[i / 2].population;
@@ -200,17 +257,43 @@ static void test_each_of_twenty_queues_gets_a_family(void **state KW_UNUSED) {
     assert_null(strstr(proposed, "{bull}"));
 }
 
-static void test_parallel_workloads_stay_distributed(void **state) {
-    static void (*const workloads[])(void) = {bank, bank_with_ledger, cache, users};
-    static const unsigned populations[] = {100, 1000, 100000}, rates[] = {15, 300};
-    for (unsigned i = 0; i < 4 * 3 * 3 * 2; i++) {
-        start_over(state);
-        population = populations[i / 4 % 3];
-        skew = i / 12 % 3;
-        run(workloads[i % 4], rates[i / 36], 70);
-        if (proposed[0])
-            fail_msg("workload %u, %u keys, skew %u, %u/s: %s", i % 4, population, skew, rates[i / 36], proposed);
+static void test_each_of_a_hundred_named_queues_gets_a_family(void **state KW_UNUSED) {
+    struct kw_str lines = {0};
+    const struct kw_prefix_row *row;
+    population = 100;
+    for (unsigned second = 0; second < 400 && kw_families_count(families) < population; second++) {
+        /* The leader creates one family per second, after which that queue is no longer sampled. */
+        run(named_laravel_queues, 200, 1);
+        size_t i = 0;
+        while ((row = kw_learner_row(learner, i)) && row->verdict != KW_VERDICT_MOVE) i++;
+        if (!row) continue;
+        kw_str_printf(&lines, "%s %s reason x\n", row->name, row->pattern);
+        set_families(lines.data);
     }
+    assert_int_equal(kw_families_count(families), population);
+    kw_str_deinit(&lines);
+}
+
+static void test_parallel_workloads_stay_distributed(void **state) {
+    static void (*const workloads[])(void) = {bank,  bank_with_ledger,     bank_with_fees, deposits_with_fees, cache,
+                                              users, users_with_bare_keys, tenants};
+    static const unsigned populations[] = {100, 1000, 100000}, rates[] = {15, 300};
+    for (unsigned i = 0; i < 3 * 3 * 2; i++) {
+        for (size_t w = 0; w < KW_ARRAY_LEN(workloads); w++) {
+            start_over(state);
+            population = populations[i % 3];
+            skew = i / 3 % 3;
+            run(workloads[w], rates[i / 9], 70);
+            if (proposed[0])
+                fail_msg("workload %zu, %u keys, skew %u, %u/s: %s", w, population, skew, rates[i / 9], proposed);
+        }
+    }
+}
+
+static void test_an_application_prefix_stays_distributed(void **state KW_UNUSED) {
+    run(application, 20, 10);
+    assert_first_row("{shop}:*", KW_VERDICT_DATA_SET);
+    assert_string_equal(proposed, "{shop:mail}:* ");
 }
 
 static void test_rows_explain_distributed_workloads(void **state) {
@@ -275,6 +358,11 @@ static void test_families_never_nest(void **state KW_UNUSED) {
         {"each rq:{*}:*", "rq", KW_VERDICT_OVERLAPS},
         {"rq {unrelated}:*", "rq", KW_VERDICT_OVERLAPS},
         {"rq {rq}:* tag reserved", "rq", KW_VERDICT_DELETED},
+        {"part {rq:queue}:* tag reserved", "rq", KW_VERDICT_DELETED},
+        {"each rq:{*}:* tag reserved", "rq", KW_VERDICT_DELETED},
+        {"other {rqx}:* tag reserved", "rq", KW_VERDICT_MOVE},
+        {"first {rq:a}:* reason x\nfirst {rq:a:b}:* tag reserved", "first", KW_VERDICT_MOVE},
+        {"each rq:a:{*}:* reason x", "rq", KW_VERDICT_OVERLAPS},
         {"rq {rq}:* reason x", "rq", KW_VERDICT_COLOCATED},
     };
     run(rq, 20, 10);
@@ -317,7 +405,9 @@ int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_queues_are_learned_after_three_windows),
         cmocka_unit_test_setup(test_each_of_twenty_queues_gets_a_family, start_over),
+        cmocka_unit_test_setup(test_each_of_a_hundred_named_queues_gets_a_family, start_over),
         cmocka_unit_test(test_parallel_workloads_stay_distributed),
+        cmocka_unit_test_setup(test_an_application_prefix_stays_distributed, start_over),
         cmocka_unit_test_setup(test_rows_explain_distributed_workloads, start_over),
         cmocka_unit_test_setup(test_a_burst_is_not_enough, start_over),
         cmocka_unit_test_setup(test_a_busy_application_does_not_hide_a_slow_queue, start_over),
