@@ -84,7 +84,7 @@ void kw_families_append_error(const struct kw_families *families, const struct k
     const struct kw_pattern *reserved = kw_patterns_find_reserved(families->patterns, *name);
     char *buf = kw_malloc(name->len + KW_FAMILY_GROWTH);
     int shown = name->len > SHOWN ? SHOWN : (int)name->len;
-    if (requires_tag(family)) {
+    if (requires_tag(family) && !reserved) {
         size_t len = kw_patterns_add_tag(*name, tag, buf).len;
         kw_str_resp_error(out, "NOTAG Key '%.*s' has no hash tag, but family '%s' requires one. Use '%.*s'.", shown,
                           name->data, family->name, len > SHOWN ? SHOWN : (int)len, buf);

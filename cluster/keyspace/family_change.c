@@ -25,10 +25,15 @@ static void append_args(struct kw_str *lines, const struct kw_arg *args, size_t 
     }
 }
 
-/* Returns true if one of the first `count` families has the same pattern. The search starts at `hint`. */
+static bool owns_stored_names(const struct kw_family *family) {
+    return family->parts.flags & (KW_PATTERN_ADDS_TAG | KW_PATTERN_RESERVED);
+}
+
+/* Returns true if one of the first `count` families owns the same stored names. The search starts at `hint`. */
 static bool has_pattern(const struct kw_families *families, size_t count, const struct kw_family *family, size_t hint) {
     for (size_t i = 0; i < count; i++) {
-        if (kw_family_has_same_pattern(&families->list[(hint + i) % count], family)) return true;
+        const struct kw_family *other = &families->list[(hint + i) % count];
+        if (owns_stored_names(other) && kw_family_has_same_pattern(other, family)) return true;
     }
     return false;
 }
@@ -43,8 +48,7 @@ struct kw_families *kw_families_succeed(const struct kw_families *previous, cons
         const struct kw_family *family = &previous->list[i];
         struct kw_family deleted = {
             .name = family->name, .pattern = family->pattern, .parts.flags = KW_PATTERN_RESERVED};
-        if (family->parts.flags & (KW_PATTERN_ADDS_TAG | KW_PATTERN_RESERVED) &&
-            !has_pattern(next, next->count, family, i ? i - 1 : 0))
+        if (owns_stored_names(family) && !has_pattern(next, next->count, family, i ? i - 1 : 0))
             kw_family_append_line(&lines, &deleted);
     }
     return take_lines(&lines);

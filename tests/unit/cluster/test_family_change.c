@@ -41,6 +41,8 @@ static void test_edit(void **state) {
         {"a x:{*}:*\nb y:{*}:*", "a z:{*}:* tag add", "a z:{*}:*\nb y:{*}:*\na x:{*}:* tag reserved"},
         {"a x:{*}:*\nb y:{*}:*", "a", "b y:{*}:*\na x:{*}:* tag reserved"},
         {"a x:{*}:* tag warn", "a", ""},
+        {"a x:{*}:*", "a x:{*}:* tag warn", "a x:{*}:* tag warn\na x:{*}:* tag reserved"},
+        {"a x:{*}:* tag reserved", "b x:{*}:* tag required", "b x:{*}:* tag required\na x:{*}:* tag reserved"},
         {"a x:{*}:* tag reserved", "a", "a x:{*}:* tag reserved"},
         {"a x:{*}:* tag reserved", "b x:{*}:*", "b x:{*}:*"},
         {"a x:{*}:*", "b", "family 'b' does not exist"},
