@@ -49,6 +49,20 @@ static bool have_no_locks(struct kw_backup_shards *shards) {
     return true;
 }
 
+/* A key family move may have started since the metadata was read. Its keys would be saved under both kinds of names. */
+static bool have_settled_families(struct kw_backup_shards *shards) {
+    if (!kw_backup_ask(shards, "KW.FAMILIES 0")) return false;
+    for (size_t i = 0; i < shards->count; i++) {
+        const redisReply *reply = shards->at[i].reply;
+        if (kw_cli_list_len(reply) > 1 && !kw_cli_reply_int(kw_cli_list_at(reply, 1), 0))
+            return kw_backup_postpone(shards, "the keys of a family are moving");
+        if (reply->type == REDIS_REPLY_ERROR && strstr(reply->str, "unknown command") == NULL)
+            return kw_backup_postpone(shards,
+                                      "a primary rejects KW.FAMILIES (it is busy, or the user lacks permission)");
+    }
+    return true;
+}
+
 static bool drain_transactions(struct kw_backup_shards *shards) {
     uint64_t deadline_ms = kw_clock_ms() + DRAIN_MS;
     if (!kw_backup_ask(shards, RESERVE "1000")) return false;
@@ -73,7 +87,8 @@ static bool may_unpause(struct kw_cli_meta_link *meta) {
 static bool fork_during_pause(struct kw_backup_shards *shards, struct kw_backup_pause *pause) {
     uint64_t began_ms = kw_clock_ms();
     bool good = kw_backup_broadcast(shards, PAUSE) && are_idle(shards) && kw_backup_shards_are_unchanged(shards) &&
-                (!pause->between_transactions || have_no_locks(shards)) && pause->fork(shards, pause->ctx);
+                have_settled_families(shards) && (!pause->between_transactions || have_no_locks(shards)) &&
+                pause->fork(shards, pause->ctx);
     if (good && kw_clock_ms() - began_ms >= PAUSE_MS)
         good = kw_backup_postpone(shards, "the primaries took more than 3 seconds to fork");
     if (may_unpause(shards->cli->meta))
