@@ -114,13 +114,21 @@ static int queue_command(rm_context *context, rm_string **argv, int argc) {
     return rm.ReplyWithSimpleString(context, "OK");
 }
 
-/* KW.LOCKED, which replaces a rejected command. A script may have written by now, so it must not be retried. */
+/*
+ * KW.LOCKED [KW.LARGE: argument ...], which replaces a rejected command. A script may have written by now, so it must
+ * not be retried. The arguments of a large command are returned as a second reply.
+ */
 static int locked_command(rm_context *context, rm_string **argv, int argc) {
-    (void)argv, (void)argc;
     char text[96];
     snprintf(text, sizeof text, "LOCKED %" PRIu64 " a cross-slot transaction holds a lock%s", kw_rejections,
              in_script(context) ? " (in a script)" : ", try again");
-    return rm.ReplyWithError(context, text);
+    rm.ReplyWithError(context, text);
+    if (argc < 3 || !kw_text_equals(kw_text_of(argv[1]), KW_TEXT(KW_LARGE_TAG)) || in_script(context) || kw_is_calling)
+        return RM_OK;
+    rm.ReplyWithArray(context, argc - 2);
+    for (int i = 2; i < argc; i++)
+        rm.ReplyWithStringBuffer(context, kw_text_of(argv[i]).bytes, kw_text_of(argv[i]).length);
+    return RM_OK;
 }
 
 /* KW.COLLISION name [argument ...], which replaces a script's call that uses the stored name of a family's key. */

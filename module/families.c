@@ -35,7 +35,7 @@ typedef enum {
 
 static const char *const phase_names[PHASES] = {"settled", "scanning", "draining", "frozen", "moving"};
 
-bool kw_has_families;
+bool kw_has_families, kw_families_are_stale;
 uint64_t kw_families_stored;
 
 static struct {
@@ -58,8 +58,6 @@ static struct {
     bool has_ended, is_complete; /* the scan, and also the measuring */
     bool saw_no_multi, has_dropped_fences;
 } search;
-
-static bool must_reload;
 
 /* ---- Names */
 
@@ -150,9 +148,10 @@ static kw_text argument(rm_command *command, int position) {
 }
 
 /* The replication stream must be applied. It has no reads. */
-static bool may_be_replicated(kw_text name, int flags) {
-    const kw_command_info *command = kw_catalog_find(KW_LIST(name));
-    return flags & RM_IS_LOADING || (flags & RM_IS_REPLICA && (!command || command->may_replicate));
+static bool may_be_replicated(rm_command *command, int argc, int flags) {
+    const kw_text words[] = {argument(command, 0), argument(command, argc > 1)};
+    const kw_command_info *info = kw_catalog_find((kw_list){words, argc > 1 ? 2 : 1});
+    return flags & RM_IS_LOADING || (flags & RM_IS_REPLICA && (!info || info->may_replicate));
 }
 
 /* While keys move, a listing would show some of them twice, and a flush would miss the batch that is in flight. */
@@ -162,12 +161,19 @@ static bool needs_all_keys(kw_text name, int flags) {
                                        kw_text_is(name, "randomkey") || kw_text_is(name, "dbsize"));
 }
 
+/* The move can neither read nor write some keys of a migrating slot. */
+static bool starts_migration(rm_command *command, int argc, int flags) {
+    return argc > 3 && !(flags & RM_IS_REPLICA) && kw_text_is(argument(command, 0), "cluster") &&
+           kw_text_is(argument(command, 3), "migrating");
+}
+
 static bool rejects_keys(rm_command *command, int argc, int *slot) {
     kw_text name = argument(command, 0);
     int flags = rm.GetContextFlags(kw_context), count = 0;
-    bool in_script = flags & RM_IN_SCRIPT, rejects = state.phase >= FROZEN && needs_all_keys(name, flags);
+    bool in_script = flags & RM_IN_SCRIPT;
+    bool rejects = state.phase >= FROZEN && (needs_all_keys(name, flags) || starts_migration(command, argc, flags));
     /* A slot migration also copies the keys that no client can reach. */
-    if (may_be_replicated(name, flags) || kw_text_is(name, "watch") || kw_text_is(name, "migrate") ||
+    if (may_be_replicated(command, argc, flags) || kw_text_is(name, "watch") || kw_text_is(name, "migrate") ||
         kw_text_is(name, "restore-asking"))
         return false;
     rm_string **argv = rm.Calloc((size_t)argc, sizeof(rm_string *));
@@ -258,21 +264,18 @@ static kw_text copy_reply(kw_arena *arena, rm_reply *reply) {
 }
 
 /* A client may have restored the function libraries of another cluster. */
-static bool is_of_this_cluster(kw_list fields) {
+static bool is_of_this_cluster(kw_arena *arena, kw_list fields) {
     if (fields.count != STATE_FIELDS) return false;
-    kw_text author = fields.items[AUTHOR];
+    kw_text author = kw_arena_copy(arena, fields.items[AUTHOR]); /* the server needs a terminated string */
     if (!(rm.GetContextFlags(kw_context) & RM_IS_CLUSTER)) return author.length == 0;
     return author.length == KW_RULE_ID_LEN &&
            rm.GetClusterNodeInfo(kw_context, author.bytes, NULL, NULL, NULL, NULL) == RM_OK;
 }
 
-void kw_families_invalidate(void) {
-    must_reload = true;
-}
-
 /* If a client has removed the library, the state stays in force, and the leader stores it again. */
 void kw_families_reload(void) {
-    if (!must_reload || rm.GetContextFlags(kw_context) & (RM_IN_SCRIPT | RM_IS_LOADING)) return;
+    if (!kw_families_are_stale || rm.GetContextFlags(kw_context) & (RM_IN_SCRIPT | RM_IS_LOADING)) return;
+    kw_families_are_stale = false; /* the filter also sees the call below */
     kw_arena arena = {0};
     kw_buffer decoded = {.arena = &arena};
     kw_text list =
@@ -283,8 +286,8 @@ void kw_families_reload(void) {
     kw_list fields = kw_reply_strings(&arena, kw_buffer_contents(&decoded));
     bool is_same = fields.count == STATE_FIELDS && kw_text_equals(fields.items[SERIAL], state.fields[SERIAL]) &&
                    kw_text_equals(fields.items[STEP], state.fields[STEP]);
-    kw_families_stored = is_same ? state.serial : is_of_this_cluster(fields) ? apply(fields.items) : 0;
-    must_reload = false;
+    kw_families_stored = is_same ? state.serial : is_of_this_cluster(&arena, fields) ? apply(fields.items) : 0;
+    kw_families_are_stale = kw_filter_has_postponed(); /* the command that changes the library may not have run */
     kw_arena_clear(&arena);
 }
 
@@ -310,17 +313,21 @@ static int on_new_key(rm_context *context, int type, const char *event, rm_strin
     return RM_OK;
 }
 
-static void measure(rm_context *context, kw_text name) {
+/* Appends the key's new slot and its size to `sizes`, each followed by a space. */
+static void measure(rm_context *context, kw_text name, kw_buffer *sizes) {
     rm_reply *reply = rm.Call(context, "MEMORY", "cb", "USAGE", name.bytes, name.length);
     long long bytes = reply && rm.CallReplyType(reply) == RM_REPLY_INTEGER ? rm.CallReplyInteger(reply) : 0;
     if (reply) rm.FreeCallReply(reply);
     search.keys += bytes > 0;
     search.bytes += bytes;
     if (bytes > search.largest) search.largest = bytes;
+    char text[48];
+    (void)fate_of(name, sizes->arena, &name);
+    kw_buffer_append(sizes, text, (size_t)snprintf(text, sizeof text, "%d %lld ", kw_text_slot(name), bytes));
 }
 
 /* The event slows down the creation of every key, so a node subscribes to it only for its first move. */
-static void continue_search(rm_context *context) {
+static void continue_search(rm_context *context, kw_buffer *sizes) {
     static bool is_subscribed;
     if (!is_subscribed) is_subscribed = rm.SubscribeToKeyspaceEvents(kw_context, RM_ON_NEW, on_new_key) == RM_OK;
     if (!search.cursor) {
@@ -331,7 +338,7 @@ static void continue_search(rm_context *context) {
          !search.is_complete && rm.MonotonicMicroseconds() < end_us;) {
         kw_list names = kw_buffer_list(&search.names);
         if (search.measured < names.count)
-            measure(context, names.items[search.measured++]);
+            measure(context, names.items[search.measured++], sizes);
         else if (!search.has_ended)
             search.has_ended = !rm.Scan(context, search.cursor, on_scanned, NULL);
         else
@@ -356,6 +363,12 @@ static bool is_busy(rm_context *context, kw_arena *arena) {
         if (at[1 + strcspn(at + 1, "x ")] == 'x') return true;
     search.saw_no_multi = clients.length > 0;
     return !search.saw_no_multi;
+}
+
+/* The leader knows only of its own slot migrations. */
+static bool has_migrating_slot(rm_context *context, kw_arena *arena) {
+    kw_text nodes = copy_reply(arena, rm.Call(context, "CLUSTER", "c", "NODES"));
+    return memmem(nodes.bytes, nodes.length, "->-", 3) != NULL;
 }
 
 /* ---- Moving them */
@@ -386,15 +399,16 @@ static bool dump_batch(rm_context *context, kw_buffer *batch) {
 }
 
 /* raft/migration/family_move.c reads these fields. */
-static int reply_with_progress(rm_context *context, kw_arena *arena, bool with_batch) {
+static int reply_with_progress(rm_context *context, kw_arena *arena, kw_text sizes, bool with_batch) {
     kw_buffer batch = {.arena = arena};
     bool busy = (state.phase == DRAINING || state.phase == FROZEN) && is_busy(context, arena);
     if (with_batch && !dump_batch(context, &batch)) return rm.ReplyWithError(context, "ERR cannot read a key");
     kw_list entries = kw_buffer_list(&batch);
     const long long numbers[] = {search.is_complete, busy, search.keys, search.bytes, search.largest};
-    rm.ReplyWithArray(context, (long)(sizeof numbers / sizeof *numbers + 1 + entries.count));
+    rm.ReplyWithArray(context, (long)(sizeof numbers / sizeof *numbers + 2 + entries.count));
     for (size_t i = 0; i < sizeof numbers / sizeof *numbers; i++) rm.ReplyWithLongLong(context, numbers[i]);
     rm.ReplyWithStringBuffer(context, search.conflict.length ? search.conflict.bytes : "", search.conflict.length);
+    rm.ReplyWithStringBuffer(context, sizes.length ? sizes.bytes : "", sizes.length);
     for (size_t i = 0; i < entries.count; i++)
         rm.ReplyWithStringBuffer(context, entries.items[i].bytes, entries.items[i].length);
     return RM_OK;
@@ -441,15 +455,18 @@ static int run_move(rm_context *context, kw_arena *arena, rm_string **argv, int 
         fields[AUTHOR] = (kw_text){kw_own_id.bytes, strlen(kw_own_id.bytes)};
         if (!apply(fields)) return rm.ReplyWithError(context, outdated);
         if (!store(context)) return rm.ReplyWithError(context, "ERR cannot store the key families");
-        return reply_with_progress(context, arena, false);
+        if ((state.phase == SCANNING || state.phase == FROZEN) && has_migrating_slot(context, arena))
+            return rm.ReplyWithError(context, "ERR a slot migration is in progress");
+        return reply_with_progress(context, arena, KW_TEXT(""), false);
     }
     if (!kw_string_to_number(argv[2], INT64_MAX, &serial) || serial != state.serial || state.phase == SETTLED)
         return rm.ReplyWithError(context, outdated);
     if (kw_text_is(action, "next")) {
-        continue_search(context);
+        kw_buffer sizes = {.arena = arena};
+        continue_search(context, &sizes);
         bool has_batch = state.phase == MOVING && search.is_complete;
         if (has_batch) drop_fences(context, arena);
-        return reply_with_progress(context, arena, has_batch);
+        return reply_with_progress(context, arena, kw_buffer_contents(&sizes), has_batch);
     }
     bool restores = kw_text_is(action, "restore");
     if (state.phase != MOVING || !(restores || kw_text_is(action, "delete")))

@@ -66,6 +66,7 @@ typedef struct {
     int tag_slot;    /* from KW.AFTER, or KW_NO_SLOT */
     bool overtakes;  /* it follows a rejected command */
     bool is_blocked; /* by the key families */
+    bool is_large;   /* it had the KW.LARGE: tag, so the proxy has no copy of it */
 } request;
 
 uint64_t kw_rejections;
@@ -263,6 +264,11 @@ static void reject(const request *r, bool from_script) {
         if (!from_script) rm.CommandFilterArgInsert(r->command, 1, new_string("LOCKED"));
         return;
     }
+    if (r->is_large && !from_script && !r->multi) {
+        rm.CommandFilterArgInsert(r->command, 0, new_string(KW_LARGE_TAG));
+        rm.CommandFilterArgInsert(r->command, 0, new_string("KW.LOCKED"));
+        return;
+    }
     /* Inside MULTI, KW.LOCKED would be queued and the other commands would run. An unknown command aborts them all. */
     char name[32] = "KW.LOCKED";
     if (!from_script && (r->multi || !rm.CommandFilterGetClientId))
@@ -301,7 +307,7 @@ static void track_client(const request *r, uint64_t id, bool rejected) {
 static void watch_libraries(const request *r) {
     static bool may_be_queued;
     bool changes = r->kind == FUNCTION && r->argc > 1 && !kw_text_is(kw_text_of(r->argv[1]), "list");
-    if (changes || (r->kind == EXEC && may_be_queued)) kw_families_invalidate();
+    if (changes || (r->kind == EXEC && may_be_queued)) kw_families_are_stale = true;
     may_be_queued = changes || (may_be_queued && r->kind != EXEC);
 }
 
@@ -333,14 +339,18 @@ void kw_filter(rm_command *command) {
     if (kw_is_calling) return;
     if (rm.AvoidReplicaTraffic()) loops_until_clear = LOOPS_AFTER_PAUSE;
     if (entered) entered = in_script();
+    /* A replica that catches up can apply an entire move and serve a read in one iteration of its event loop. */
+    if (kw_families_are_stale && rm.GetContextFlags(kw_context) & RM_IS_REPLICA) kw_families_reload();
 
     int slot = KW_NO_SLOT, tag_slot = KW_NO_SLOT;
-    bool overtakes = false, checks_names = kw_has_families && !entered;
+    bool overtakes = false, is_large = false, checks_names = kw_has_families && !entered;
     bool is_unused = kw_script_is_hop && kw_server_remove_unused_tag(command);
     kw_text name = kw_text_of(rm.CommandFilterArgGet(command, 0));
     if (name.length > 8 && name.bytes[8] == ':') {
         if (!kw_text_skip(&name, "KW.NAMES:")) {
+            is_large = kw_text_equals(name, KW_TEXT(KW_LARGE_TAG)) && rm.CommandFilterArgsCount(command) > 1;
             tag_slot = remove_order_tag(command, name, &overtakes);
+            if (is_large) rm.CommandFilterArgDelete(command, 0);
         } else {
             checks_names = checks_names && !(name.length && kw_families_are(kw_text_from(name, 1)));
             if (!remove_names_tag(command, name)) return;
@@ -360,6 +370,6 @@ void kw_filter(rm_command *command) {
     if (kind == REPLCONF) kw_aof_on_replconf(command);
     if (exposes_unleased_data(kind, name)) rm.CommandFilterArgReplace(command, 0, new_string("KW.UNLEASED"));
     if (kind == CLUSTER || kind == WHOLE_SLOT) kw_handover_filter(command);
-    inspect(
-        (request){command, kind, .slot = slot, .tag_slot = tag_slot, .overtakes = overtakes, .is_blocked = is_blocked});
+    inspect((request){command, kind, .slot = slot, .tag_slot = tag_slot, .overtakes = overtakes,
+                      .is_blocked = is_blocked, .is_large = is_large});
 }

@@ -5,7 +5,7 @@
 #include <string.h>
 
 /* Shown by MODULE LIST. Increase it when the commands or the rules of the filter change. */
-enum { MODULE_VERSION = 6, API_VERSION = 1 };
+enum { MODULE_VERSION = 7, API_VERSION = 1 };
 
 rm_api rm;
 rm_context *kw_context;
@@ -99,7 +99,7 @@ static void on_server_event(rm_context *context, rm_event event, uint64_t phase,
     if (event.id == RM_EVENT_ROLE) kw_handover_reset();
     if (event.id == RM_EVENT_ROLE || event.id == RM_EVENT_LOADING) {
         kw_families_reset_search();
-        kw_families_invalidate();
+        kw_families_are_stale = true;
     }
     update_lease(event.id, phase);
     switch (event.id) {

@@ -123,12 +123,11 @@ long long kw_waiters_unblock_all(rm_context *context, bool (*test)(kw_text key))
 /* families.c: the key families that the metadata leader has stored on this node */
 
 extern bool kw_has_families;
+extern bool kw_families_are_stale;  /* set it when the function libraries may have changed */
 extern uint64_t kw_families_stored; /* the serial of the state in the function library, or 0 */
 
 rm_command_fn kw_move_command, kw_families_command;
-/* Requests kw_families_reload(), because the function libraries may have changed. */
-void kw_families_invalidate(void);
-/* Reads the state, if requested. Call it only from a server event between commands. */
+/* Reads the state if it is stale. Call it only between commands. */
 void kw_families_reload(void);
 /* Forgets the keys that were found for a move, because the data has been replaced. */
 void kw_families_reset_search(void);
@@ -253,6 +252,8 @@ void kw_imports_revoke(void);
 void kw_imports_filter_select(rm_command *command);
 
 /* filter.c */
+
+#define KW_LARGE_TAG "KW.LARGE:" /* precedes a command that must be returned if it is rejected */
 
 extern uint64_t kw_rejections; /* the sequence number of the last rejection */
 

@@ -28,7 +28,7 @@ enum kw_caching { KW_CACHING_UNSET, KW_CACHING_YES, KW_CACHING_NO };
 struct kw_upload {
     struct kw_request *request; /* borrowed; NULL: further bytes are dropped */
     bool open;                  /* the link accepts bytes now */
-    bool discard;               /* the bytes are not buffered, so a lock conflict fails the request */
+    bool needs_tag;             /* the next bytes start the command, which the node must return if it rejects it */
     size_t sent;                /* bytes of the command forwarded so far */
 };
 

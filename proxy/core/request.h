@@ -51,7 +51,7 @@ enum kw_request_flag {
     KW_REQF_READONLY = 1 << 0,     /* safe to retry */
     KW_REQF_INTERNAL = 1 << 1,     /* sent by the proxy (HELLO, ASKING); `handler` gets the reply */
     KW_REQF_EXCLUSIVE = 1 << 2,    /* runs alone, on a private link */
-    KW_REQF_STREAMED = 1 << 3,     /* streamed without buffering, so it cannot be retried */
+    KW_REQF_STREAMED = 1 << 3,     /* streamed without buffering: see request/exclusive.h */
     KW_REQF_REPLYING = 1 << 4,     /* part of the reply has been sent to the client */
     KW_REQF_CLOSE = 1 << 5,        /* the client is closed after its reply */
     KW_REQF_ANY_SLOT = 1 << 6,     /* a barrier: no later request of the client overtakes it */

@@ -87,6 +87,7 @@ struct kw_worker_keyspace {
     struct kw_family_stats *family_uses;          /* reset when the families change */
     uint64_t family_reported, family_reported_us; /* their last reported total, and when; see keyspace/family_stats.c */
     uint64_t families_polled_us;                  /* see keyspace/family_switch.c */
+    uint64_t families_serial;                     /* the nodes' serial of the current families; 0: they store none */
     uint8_t names_durable;                        /* replicas that the families of the current command's keys require */
     char renamed[1024];                           /* the current command; see kw_map_single_key() */
 };

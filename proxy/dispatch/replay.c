@@ -212,9 +212,9 @@ static bool must_repeat(const struct kw_request *parent) {
            (cmd->flags & KW_CMD_READONLY || strncmp(cmd->name, "flush", strlen("flush")) == 0);
 }
 
-/* Returns true if the request must be mapped again. A streamed value has not been kept. */
+/* Returns true if the request must be mapped again. */
 static bool read_sent(struct kw_worker *worker, struct kw_request *req, struct sent *sent) {
-    if (req->flags & KW_REQF_STREAMED || req->fence == KW_FENCED_GATE_ONLY) return false;
+    if (req->fence == KW_FENCED_GATE_ONLY) return false;
     if (req->cmd->flags & KW_CMD_BLOCKING && !req->skip_total && req->until_us)
         kw_blocking_begin(worker, req); /* deducts the time that it has waited */
     if (req->fence)

@@ -28,17 +28,23 @@ struct kw_family_version {
     struct kw_families *families;    /* owned */
     struct kw_family_version *older; /* owned; a request that spans the switch may still read it */
     uint64_t since_ms;
-    bool is_on_nodes;
+    uint64_t serial;          /* under which the nodes store them, or 0 */
     _Atomic unsigned workers; /* that have yet to switch to it */
 };
 
 /* ---- Worker threads */
 
+static void activate(struct kw_worker *worker, const struct kw_family_version *version) {
+    kw_namespace_set_families(version->families);
+    /* A new node does not get an empty list. */
+    worker->keyspace.families_serial = kw_families_are_empty(version->families) ? 0 : version->serial;
+}
+
 static void switch_worker(struct kw_worker *worker, void *ctx) {
     struct kw_family_version *version = ctx;
     bool renames = !kw_families_same_mapping(kw_namespace_families(), version->families);
     struct kw_session *next;
-    kw_namespace_set_families(version->families);
+    activate(worker, version);
     kw_free(worker->keyspace.family_uses); /* the indexes have changed */
     worker->keyspace.family_uses = NULL;
     for (struct kw_session *session = worker->sessions; session; session = next) {
@@ -54,7 +60,7 @@ static void switch_worker(struct kw_worker *worker, void *ctx) {
 }
 
 void kw_family_switch_start(struct kw_worker *worker) {
-    kw_namespace_set_families(atomic_load(&worker->server->families)->families);
+    activate(worker, atomic_load(&worker->server->families));
 }
 
 /* ---- The main thread */
@@ -67,10 +73,10 @@ static void free_versions(struct kw_family_version *version) {
     }
 }
 
-static void add_version(struct kw_server *server, struct kw_families *families, bool is_on_nodes) {
+static void add_version(struct kw_server *server, struct kw_families *families, uint64_t serial) {
     struct kw_family_version *version = kw_malloc(sizeof(*version));
-    if (is_on_nodes) kw_families_use_nodes(families);
-    *version = (struct kw_family_version){families, server->families, kw_clock_ms(), is_on_nodes, server->worker_count};
+    if (serial) kw_families_use_nodes(families);
+    *version = (struct kw_family_version){families, server->families, kw_clock_ms(), serial, server->worker_count};
     kw_namespace_set_families(families);
     atomic_store(&server->families, version);
     while (version && (version->workers || kw_clock_ms() - version->since_ms < KEPT_MS)) version = version->older;
@@ -83,8 +89,7 @@ static void switch_to(struct kw_server *server, const struct kw_stored_families 
     const struct kw_family_version *current = server->families;
     if (stored->version < server->families_version) return;
     server->families_version = stored->version;
-    if (kw_arg_equals(stored->lines, kw_families_text(current->families)) &&
-        stored->is_on_nodes <= current->is_on_nodes)
+    if (kw_arg_equals(stored->lines, kw_families_text(current->families)) && (current->serial || !stored->is_on_nodes))
         return;
     char error[160], *lines = kw_strndup(stored->lines.data, stored->lines.len);
     struct kw_families *families = kw_families_new(lines, error, sizeof(error));
@@ -96,7 +101,7 @@ static void switch_to(struct kw_server *server, const struct kw_stored_families 
             error);
         _exit(1);
     }
-    add_version(server, families, stored->is_on_nodes);
+    add_version(server, families, stored->is_on_nodes ? stored->version : 0);
     kw_log(KW_LOG_NOTICE, "Key families updated (%zu active).", kw_families_count(families));
     kw_server_broadcast(server, switch_worker, server->families);
 }
@@ -112,7 +117,7 @@ void kw_family_switch_init(struct kw_server *server, const char *lines) {
     struct kw_families *families = kw_families_new(lines, error, sizeof(error));
     KW_ASSERT(families); /* the setting was already validated */
     server->has_configured_families = !kw_families_are_empty(families);
-    add_version(server, families, false);
+    add_version(server, families, 0);
 }
 
 void kw_family_switch_deinit(struct kw_server *server) {

@@ -1,7 +1,7 @@
 /*
  * Sends requests on private links. Before streaming a large value, it probes the key with EXISTS, which gets the same
- * redirect as the command would. A lock can still be taken before the last byte arrives, so if the node has the module,
- * the bytes are buffered in frame.rest up to a limit.
+ * redirect as the command would. A lock or a key family move can still reject the command when its last byte arrives.
+ * The module then returns the command, so the proxy buffers it only in that case.
  */
 #include "proxy/request/exclusive.h"
 
@@ -32,7 +32,8 @@ static struct kw_upload *upload_of(const struct kw_request *req) {
 static void on_probe_reply(struct kw_link *link, struct kw_request *probe KW_UNUSED, const char *text, size_t len) {
     struct kw_request *req = link->streaming;
     if (!req) return;
-    if (text[0] == '-') {
+    /* An outdated name would be rejected forever, and only a complete command can be mapped again. */
+    if (text[0] == '-' && !(req->flags & KW_REQF_OUTDATED && kw_reply_is_lock_rejection(text, len))) {
         /* Treat the error as the command's reply: a redirect parks it, and anything else completes it. */
         kw_request_reply_text(link->worker, req, text, len);
         req->flags &= ~(uint32_t)KW_REQF_STREAMED;
@@ -51,7 +52,7 @@ static void on_probe_reply(struct kw_link *link, struct kw_request *probe KW_UNU
     struct kw_upload *upload = upload_of(req);
     KW_ASSERT(upload);
     upload->open = true;
-    upload->discard |= !kw_key_locks_enforced(&link->locks) || !kw_locked_is_possible(link, req);
+    upload->needs_tag = kw_key_locks_enforced(&link->locks);
     kw_link_await(link, req);
     kw_pipeline_client.resume(req->pipeline);
 }
@@ -154,28 +155,35 @@ bool kw_upload_ready(const struct kw_pipeline *pipeline) {
 }
 
 bool kw_upload_bytes(struct kw_pipeline *pipeline, struct kw_chunk *chunk, size_t off, size_t len) {
+    static const char tag[] = "$9\r\nKW.LARGE:\r\n";
     struct kw_upload *upload = pipeline->upload;
     if (!upload->request || len == 0) return upload->request != NULL;
     struct kw_link *link = upload->request->link;
-    if (kw_link_send_bytes(link, chunk, off, len)) {
-        kw_link_close(link, "out of memory");
-        return false;
-    }
-    struct kw_outq *kept = &upload->request->frame.rest;
-    struct kw_pool *pool = link->worker->pool;
-    if (upload->discard || kept->bytes + len > KW_STREAM_KEPT_MAX || kw_outq_add_try(kept, pool, chunk, off, len)) {
-        upload->discard = true;
-        kw_outq_clear(kept, pool);
-    }
-    return true;
+    const struct kw_frame start = {.chunk = chunk, .off = off, .len = len};
+    int err = upload->needs_tag ? kw_link_queue_prefixed(link, &start, &(struct kw_arg){tag, sizeof(tag) - 1})
+                                : kw_link_send_bytes(link, chunk, off, len);
+    upload->needs_tag = false;
+    kw_link_mark_dirty(link);
+    if (err) kw_link_close(link, "out of memory");
+    return !err;
 }
 
-bool kw_upload_rewind(struct kw_request *req) {
-    if (upload_of(req) || !req->frame.rest.bytes) return false;
-    kw_chunk_unref(req->frame.chunk); /* the key, for the probe */
-    req->frame = (struct kw_frame){.rest = req->frame.rest};
+static void on_returned(struct kw_link *link, struct kw_request *returned, const char *text KW_UNUSED,
+                        size_t len KW_UNUSED) {
+    struct kw_request *req = link->streaming;
+    if (!req) return;
+    kw_frame_clear(link->worker, &req->frame); /* the key, for the probe */
+    kw_outq_splice(&req->frame.rest, &returned->reply);
     req->flags &= ~(uint32_t)KW_REQF_STREAMED;
-    return true;
+    req->start_us = kw_worker_now_us(link->worker); /* the transfer does not count toward request-timeout */
+    (void)kw_locked_retry(link, req, "", 0);
+}
+
+void kw_upload_take_back(struct kw_link *link, struct kw_request *req) {
+    static const struct kw_reply_handler handler = {.reply = on_returned, .keeps_reply = true};
+    KW_ASSERT(req->flags & KW_REQF_STREAMED);
+    link->streaming = req; /* as during the probe */
+    if (kw_link_send_internal(link, &handler, "", 0)) kw_link_close(link, "out of memory");
 }
 
 void kw_upload_sent(struct kw_pipeline *pipeline) {

@@ -15,8 +15,6 @@ struct kw_pipeline;
 
 /* A value announced with this many bytes or more is streamed, if its slot is known by then. */
 enum { KW_STREAM_MIN = 1024 * 1024 };
-/* A streamed command of up to this many bytes is also kept, so that it can be retried if a lock rejects it. */
-enum { KW_STREAM_KEPT_MAX = 8 * 1024 * 1024 };
 
 /* Acquires a private link and sends the request. Returns false if it must stay parked. */
 bool kw_exclusive_start(struct kw_worker *worker, struct kw_request *req);
@@ -36,8 +34,11 @@ bool kw_upload_bytes(struct kw_pipeline *pipeline, struct kw_chunk *chunk, size_
 /* Marks the streamed frame as fully forwarded. */
 void kw_upload_sent(struct kw_pipeline *pipeline);
 
-/* Turns a streamed request into one that can be sent again. Returns false if its bytes were not all kept. */
-bool kw_upload_rewind(struct kw_request *req);
+/*
+ * Reads the command that the node returns after it has rejected a streamed request, and retries that like a buffered
+ * one. The request has been taken off the link. If the link is lost first, the request fails.
+ */
+void kw_upload_take_back(struct kw_link *link, struct kw_request *req);
 
 /* Returns true if the streamed request can accept more bytes. */
 bool kw_upload_ready(const struct kw_pipeline *pipeline);

@@ -106,7 +106,8 @@ bool kw_locked_is_cause(const struct kw_link *link, const struct kw_request *req
                !(req->flags & KW_REQF_CLOSE);
     }
     /* Only a script can forge this error, and on a node without the module it is the script's own. */
-    if (req->flags & KW_REQF_SCRIPT && link->locks.module == KW_MODULE_ABSENT) return false;
+    if (req->flags & KW_REQF_SCRIPT && link->locks.module == KW_MODULE_ABSENT && !kw_link_is_replica(link))
+        return false;
     /* Parts run only the proxy's own scripts (lua/rewrite/database_scripts.h), which are safe to repeat. */
     return req->parent ? kw_reply_mentions_lock(text, len) : kw_reply_is_lock_rejection(text, len);
 }
@@ -142,19 +143,19 @@ bool kw_locked_retry(struct kw_link *link, struct kw_request *req, const char *t
     uint64_t now_us = kw_worker_now_us(worker);
     kw_key_locks_note_rejection(link, text, len);
     link->node->rejection_us = now_us;
-    /* Only a slot migration locks the keys of a numbered database. */
-    if (req->slot >= 0 && !kw_locked_is_possible(link, req)) kw_slots_open(worker, (unsigned)req->slot);
+    if (kw_link_is_replica(link)) {
+        req->attempts = 1; /* goes to the primary, because the replica may lag behind a key family move */
+    } else if (req->slot >= 0 && !kw_locked_is_possible(link, req)) {
+        kw_slots_open(worker, (unsigned)req->slot); /* only a slot migration locks the keys of a numbered database */
+    }
     req->flags &= ~(uint32_t)KW_REQF_QUEUE_ERROR;
     if (kw_watch_is_exec(req)) {
         kw_watch_reply_nil(worker, req); /* EXEC has ended the client's WATCH */
         return false;
     }
-    if (req->flags & KW_REQF_STREAMED && !kw_upload_rewind(req)) {
-        req->flags &= ~(uint32_t)KW_REQF_DURABLE;
-        kw_request_reply_error(worker, req,
-                               "TRYAGAIN A cross-slot transaction locked the key while a large value was being sent. "
-                               "The command did not run.");
-        return false;
+    if (req->flags & KW_REQF_STREAMED) {
+        kw_upload_take_back(link, req);
+        return true;
     }
     join_blocked_order(req);
     uint64_t delay_us =

@@ -38,7 +38,7 @@ bool kw_locked_is_cause(const struct kw_link *link, const struct kw_request *req
 
 /*
  * Handles a request that a lock kept from running, and that has been taken off the connection. `text` is the error,
- * if there was one. Returns true if the request was parked for a retry. Otherwise req->reply is its final reply.
+ * if there was one. Returns true if the request will be retried. Otherwise req->reply is its final reply.
  */
 bool kw_locked_retry(struct kw_link *link, struct kw_request *req, const char *text, size_t len);
 

@@ -39,10 +39,31 @@ static struct kw_node *pick_replica(struct kw_node *primary, int read_from, cons
     return NULL;
 }
 
+static void on_families(struct kw_link *link, struct kw_request *req KW_UNUSED, const char *text, size_t len) {
+    bool has_them = text[0] == '*' && text[1] == '3';
+    /* Without the module, no key has moved. */
+    if (has_them || kw_starts_with(text, len, "-ERR unknown command")) link->families_serial = link->families_asked;
+    link->families_asked = 0;
+}
+
+/*
+ * Returns true if the replica is known to have the worker's key families, and otherwise asks it. They follow the moved
+ * keys in the replication stream. A replica that lacks them would report those keys as missing.
+ */
+static bool has_families(struct kw_link *link) {
+    static const struct kw_reply_handler handler = {.reply = on_families};
+    uint64_t serial = link->worker->keyspace.families_serial;
+    if (link->families_serial >= serial) return true;
+    if (!link->families_asked &&
+        kw_link_send_command(link, &handler, "KW.FAMILIES %llu", (unsigned long long)serial - 1) == 0)
+        link->families_asked = serial;
+    return false;
+}
+
 struct kw_link *kw_replica_read_link(struct kw_node *primary, const struct kw_request *req) {
     int read_from = kw_server_limits(primary->worker->server)->read_from;
     struct kw_node *replica = pick_replica(primary, read_from, req);
     struct kw_link *link = replica ? kw_link_for(replica, req, KW_LINK_REPLICA, KW_LINK_REPLICA3) : NULL;
-    if (link || (read_from == KW_READ_REPLICA && primary->replica_count > 0)) return link;
+    if (link ? has_families(link) : read_from == KW_READ_REPLICA && primary->replica_count > 0) return link;
     return kw_link_for(primary, req, KW_LINK_SHARED, KW_LINK_SHARED3);
 }

@@ -247,7 +247,7 @@ static void pass(struct kw_pipeline *pipeline) {
             if (pipeline->closing) return;
             continue;
         }
-        if (req->flags & KW_REQF_OUTDATED && !is_delegated(req)) {
+        if (req->flags & KW_REQF_OUTDATED && !(req->flags & KW_REQF_STREAMED) && !is_delegated(req)) {
             kw_dispatch_withdraw(req);
             continue;
         }

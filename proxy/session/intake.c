@@ -188,7 +188,6 @@ static KW_NOINLINE bool big_begin(struct kw_session *session) {
         out_of_memory(session);
         return false;
     }
-    if (intake->parse.bulk_len >= KW_STREAM_KEPT_MAX) intake->upload.discard = true;
     return true;
 }
 

@@ -205,7 +205,7 @@ static void on_client_id(struct kw_link *link, struct kw_request *req, const cha
 /* Errors are ignored, because nothing can work if these few bytes cannot be allocated. */
 static void queue_handshake(struct kw_link *link) {
     static const struct kw_reply_handler id_handler = {.reply = on_client_id, .is_setup = true};
-    bool readonly = link->kind == KW_LINK_REPLICA || link->kind == KW_LINK_REPLICA3;
+    bool readonly = kw_link_is_replica(link);
     kw_login_new(link);
     if (uses_resp3[link->kind]) kw_link_set_protocol(link, 3);
     if (readonly) kw_link_send_command(link, &kw_setup_reply, "READONLY");

@@ -150,6 +150,8 @@ struct kw_link {
     uint64_t node_client_id;           /* CLIENT ID on the node; 0: unknown */
     uint32_t run;                      /* identifies the node's process; 0: unknown. See node_history.h */
     uint32_t identity;                 /* the start of the ID of the node that has the address; 0: unknown */
+    uint64_t families_serial;          /* a replica has at least these key families; see request/replica_reads.c */
+    uint64_t families_asked;           /* the serial that is being checked, or 0 */
     uint64_t connect_deadline_us;
     struct kw_handshake_ticket handshake;
     uint64_t last_read_us;
@@ -174,6 +176,10 @@ struct kw_link {
 
 static inline bool kw_link_is_admin(const struct kw_link *link) {
     return link->kind == KW_LINK_ADMIN || link->kind == KW_LINK_ADMIN3;
+}
+
+static inline bool kw_link_is_replica(const struct kw_link *link) {
+    return link->kind == KW_LINK_REPLICA || link->kind == KW_LINK_REPLICA3;
 }
 
 static inline bool kw_link_is_durable(const struct kw_link *link) {

@@ -331,24 +331,36 @@ static bool check_cluster(struct kw_family_mover *mover) {
     return check_nodes(mover, kw_meta_state_map(state));
 }
 
-/* A family with a literal tag goes to one shard. Other changes spread their keys. */
-static bool check_memory(struct kw_family_mover *mover, uint64_t bytes) {
-    const struct kw_args *args = &mover->request->args;
-    const struct kw_arg *pattern = args->argc > 1 && !strstr(args->argv[1].data, "{*}") ? &args->argv[1] : NULL;
+static long long gain_of(const struct kw_family_shard *shard) {
+    return (long long)shard->incoming_bytes - (long long)shard->progress.bytes;
+}
+
+static bool reject_full(struct kw_family_mover *mover, const struct kw_family_shard *shard) {
+    return reject(mover, KW_FAMILY_TOO_LARGE, "%s:%u would have less than 10%% of its maxmemory free",
+                  shard->primary.host, shard->primary.port);
+}
+
+static bool check_memory(struct kw_family_mover *mover) {
     const struct kw_family_round *round = &mover->round;
-    const struct kw_family_shard *target =
-        pattern ? kw_family_round_owner(round, kw_slot_of_key(pattern->data, pattern->len)) : NULL;
     for (const struct kw_family_shard *shard = round->shards; shard && shard < round->shards + round->count; shard++) {
         const struct kw_probe *probe = kw_failover_probe(mover->options.failover, shard->primary.id);
-        long long gain = (long long)(!target           ? bytes / round->count
-                                     : shard == target ? bytes
-                                                       : 0) -
-                         (long long)shard->progress.bytes;
-        if (gain <= 0 || !probe || !probe->info.maxmemory ||
-            probe->info.used_memory + gain <= probe->info.maxmemory / 10 * 9)
-            continue;
-        return reject(mover, KW_FAMILY_TOO_LARGE, "%s:%u would have less than 10%% of its maxmemory free",
-                      shard->primary.host, shard->primary.port);
+        if (gain_of(shard) > 0 && probe && probe->info.maxmemory &&
+            probe->info.used_memory + gain_of(shard) > probe->info.maxmemory / 10 * 9)
+            return reject_full(mover, shard);
+    }
+    return true;
+}
+
+/*
+ * Other writes can fill a shard during the move, and it would then evict keys. A batch needs room for its command, its
+ * values and the replication stream. A change that is resumed or reversed has no request, and always completes.
+ */
+static bool check_batch(struct kw_family_mover *mover) {
+    const struct kw_family_round *round = &mover->round;
+    for (const struct kw_family_shard *shard = round->shards; shard && shard < round->shards + round->count; shard++) {
+        if (mover->request && gain_of(shard) > 0 && shard->maxmemory &&
+            shard->used_memory + 3 * (long long)shard->restores.bytes.len > shard->maxmemory / 20 * 19)
+            return reject_full(mover, shard);
     }
     return true;
 }
@@ -373,7 +385,7 @@ static bool check_keys(struct kw_family_mover *mover, const struct kw_family_pro
                       " ms. Add FORCE to accept a longer pause",
                       found->keys, found->bytes >> 20, limit_ms);
     }
-    return check_memory(mover, found->bytes);
+    return check_memory(mover);
 }
 
 /* ---- a change */
@@ -417,8 +429,11 @@ static void begin(struct kw_family_mover *mover) {
         mover->step = CONNECTING;
         mover->deadline_ms = kw_clock_ms() + CONNECT_MS;
         kw_family_round_connect(&mover->round, true);
-        for (unsigned i = 0; i < mover->round.count; i++) /* the checks are repeated after each round */
+        for (unsigned i = 0; i < mover->round.count; i++) { /* the checks are repeated after each round */
+            mover->round.shards[i].progress = (struct kw_family_progress){0};
+            mover->round.shards[i].incoming_bytes = 0;
             kw_failover_query(mover->options.failover, mover->round.shards[i].primary.id);
+        }
         kw_task_schedule(&mover->task, 0);
     }
     if (mover->step == IDLE) end_change(mover);
@@ -477,6 +492,7 @@ static bool may_go_on(struct kw_family_mover *mover, bool has_new_shards) {
 static void reconnect(struct kw_family_mover *mover) {
     kw_family_round_connect(&mover->round, false);
     kw_family_round_connect(&mover->round, true);
+    mover->round.batch_keys = 0;
     mover->round.error[0] = '\0';
 }
 
@@ -489,14 +505,14 @@ static void abandon(struct kw_family_mover *mover) {
         record_result(mover);
 }
 
-/* The keys that have moved are now the ones to move. */
+/* Fails the request with the current outcome. The keys that have moved are now the ones to move. */
 static void reverse(struct kw_family_mover *mover) {
     struct kw_families *to = kw_families_succeed(mover->to, mover->from);
     kw_families_free(mover->from);
     mover->from = mover->to;
     mover->to = to;
     mover->cancels = false;
-    reject(mover, KW_FAMILY_FAILED, "the change was canceled");
+    kw_log(KW_LOG_NOTICE, "families: Moving the keys back: %s.", mover->outcome.error);
     if (mover->request) complete(mover->request, &mover->outcome);
     mover->request = NULL;
     mover->outcome = (struct kw_family_outcome){0};
@@ -518,6 +534,8 @@ static void move(struct kw_family_mover *mover) {
     } else if (mover->step == RESTORING) {
         mover->failing_ms = 0;
         send_action(mover, DELETING, "DELETE");
+    } else if (round->batch_keys && !check_batch(mover)) {
+        reverse(mover);
     } else if (round->batch_keys) {
         send_action(mover, RESTORING, "RESTORE");
     } else if (!kw_family_round_progress(round).is_scanned) {
@@ -647,6 +665,7 @@ static void run(uv_timer_t *timer) {
     if (is_preparing && !may_go_on(mover, has_new_shards)) {
         abandon(mover);
     } else if (is_moving && mover->cancels) {
+        reject(mover, KW_FAMILY_FAILED, "the change was canceled");
         reverse(mover);
     } else if (round->waiting) {
         return;

@@ -9,7 +9,7 @@
 #include "cluster/slot.h"
 
 enum { COMMAND_TIMEOUT_MS = 60 * 1000, REPLY_MAX = 512 << 20 }; /* for one large key */
-enum { SCANNED, BUSY, KEYS, BYTES, LARGEST, CONFLICT, PROGRESS_FIELDS };
+enum { SCANNED, BUSY, KEYS, BYTES, LARGEST, CONFLICT, SIZES, PROGRESS_FIELDS };
 enum { OLD_NAME, NEW_NAME, EXPIRY, PAYLOAD, ENTRY_FIELDS };
 
 static const struct kw_map *map_of(const struct kw_family_round *round) {
@@ -111,6 +111,16 @@ static void add_to_batch(struct kw_family_shard *source, redisReply *const *entr
     source->round->batch_keys++;
 }
 
+/* `sizes` has the new slot and the size of each key that the node has found since its last reply. */
+static void add_incoming(struct kw_family_round *round, struct kw_arg sizes) {
+    uint64_t slot, bytes;
+    while (kw_arg_uint(kw_arg_cut(&sizes, ' '), KW_SLOT_COUNT - 1, &slot) &&
+           kw_arg_uint(kw_arg_cut(&sizes, ' '), INT64_MAX, &bytes)) {
+        struct kw_family_shard *target = kw_family_round_owner(round, (unsigned)slot);
+        if (target) target->incoming_bytes += bytes;
+    }
+}
+
 static void on_reply(void *ctx, const redisReply *reply) {
     struct kw_family_shard *shard = ctx;
     if (!kw_family_round_accept(shard, reply) || reply->elements < PROGRESS_FIELDS) return;
@@ -120,6 +130,7 @@ static void on_reply(void *ctx, const redisReply *reply) {
                                     (uint64_t)fields[BYTES]->integer, (uint64_t)fields[LARGEST]->integer};
     if (fields[CONFLICT]->len)
         snprintf(shard->round->conflict, sizeof(shard->round->conflict), "%s", fields[CONFLICT]->str);
+    add_incoming(shard->round, (struct kw_arg){fields[SIZES]->str, fields[SIZES]->len});
     for (size_t i = PROGRESS_FIELDS; i + ENTRY_FIELDS <= reply->elements; i += ENTRY_FIELDS)
         add_to_batch(shard, &fields[i]);
 }
@@ -134,6 +145,8 @@ static void on_position(void *ctx, const redisReply *reply) {
     }
     memcpy(shard->unconfirmed.replid, info.replid, sizeof(info.replid));
     shard->unconfirmed.offset = info.offset;
+    shard->used_memory = info.used_memory;
+    shard->maxmemory = info.maxmemory;
 }
 
 static void count_request(struct kw_family_shard *shard, int err) {
@@ -145,9 +158,9 @@ static void count_request(struct kw_family_shard *shard, int err) {
 
 void kw_family_round_send(struct kw_family_shard *shard, struct kw_migration_call *call, bool confirms,
                           kw_control_link_reply_fn *fn) {
-    const char *info[] = {"INFO", "replication"};
+    const char *info[] = {"INFO", "replication", "memory"};
     count_request(shard, kw_migration_call_send(call, shard->link, fn ? fn : on_reply, shard));
-    if (confirms) count_request(shard, kw_control_link_command(shard->link, on_position, shard, 2, info, NULL));
+    if (confirms) count_request(shard, kw_control_link_command(shard->link, on_position, shard, 3, info, NULL));
 }
 
 /* WAIT would also count the replicas that cannot be promoted. */

@@ -18,6 +18,8 @@ struct kw_family_shard {
     struct kw_map_node primary;
     struct kw_control_link *link; /* owned */
     struct kw_family_progress progress;
+    uint64_t incoming_bytes;                    /* of the keys that move to it, among those found so far */
+    long long used_memory, maxmemory;           /* after the last command that was sent with `confirms` */
     struct kw_replication_position unconfirmed; /* that its in-sync replicas must reach */
     struct kw_migration_call restores, deletes; /* its part of the current batch */
 };

@@ -264,7 +264,8 @@ static rm_string *list_commands(void) {
 }
 
 static rm_reply *fake_Call(rm_context *c, const char *name, const char *format, ...) {
-    CHECK(!server.in_filter && !server.in_key_event);
+    bool reloads_families = server.is_replica && !server.in_script && strcmp(name, "FUNCTION") == 0;
+    CHECK((!server.in_filter || reloads_families) && !server.in_key_event);
     rm_command command = {{fake_CreateString(NULL, name, strlen(name))}, 1};
     if (strchr(format, 'v')) {
         va_list arguments;
@@ -392,16 +393,19 @@ static void run_command(rm_command *command) {
     bool must_reject = !server.in_script && !kw_is_calling && !server.is_replica && !has_rival_hash &&
                        command->argc == 2 && is(command->argv[0], "get") && is_locked(command->argv[1]);
     uint64_t rejections = kw_rejections;
+    bool was_in_filter = server.in_filter;
     server.in_filter = true;
     server.filter(command);
-    server.in_filter = false;
+    server.in_filter = was_in_filter;
     if (must_reject) CHECK(kw_rejections == rejections + 1 && strncmp(command->argv[0]->bytes, "KW.LOCKED", 9) == 0);
     if (server.is_replica) CHECK(kw_rejections == rejections);
 
     for (int i = 0; i < server.command_count; i++) {
         if (!is(command->argv[0], server.commands[i].name)) continue;
         long outer = server.replies_due;
-        server.replies_due = 1;
+        bool returns = is(command->argv[0], "kw.locked") && command->argc > 2 && !server.in_script && !kw_is_calling &&
+                       kw_text_equals(kw_text_of(command->argv[1]), KW_TEXT(KW_LARGE_TAG));
+        server.replies_due = 1 + returns;
         server.commands[i].run(&context, command->argv, command->argc);
         CHECK(server.replies_due == 0);
         server.replies_due = outer;

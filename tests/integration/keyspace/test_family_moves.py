@@ -8,6 +8,7 @@ import shlex
 import signal
 import socket
 import socketserver
+import subprocess
 import threading
 
 import pytest
@@ -17,6 +18,7 @@ import meta_harness
 from cli_harness import FAILED, AttachedTest
 from harness import ReplyError, temp_dir, wait_until
 from meta_harness import pairs
+from restart_harness import upgrade
 
 FUTURE_MS = 4_000_000_000_000
 SET, DEL = ("KEYWAY", "FAMILY", "SET", "app", "app:{*}:*"), ("KEYWAY", "FAMILY", "DEL", "app")
@@ -33,13 +35,18 @@ class Gate(socketserver.ThreadingTCPServer):
     def __init__(self, port):
         super().__init__((harness.HOST, harness.free_port()), None)
         self.port, self.is_open = port, True
+        self.on_reply = lambda request: None  # called before a reply is relayed
         self.addr = "%s:%d" % self.server_address
         threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
 
     def finish_request(self, client, _address):
-        real = b"%s:%d" % (harness.HOST.encode(), self.port)
+        real, request = b"%s:%d" % (harness.HOST.encode(), self.port), b""
         with contextlib.suppress(OSError), socket.create_connection((harness.HOST, self.port)) as node:
             while (data := (source := select.select([client, node], [], [])[0][0]).recv(65536)) and self.is_open:
+                if source is client:
+                    request = data
+                else:
+                    self.on_reply(request)
                 (client if source is node else node).sendall(data.replace(real, self.addr.encode()))
 
     def __exit__(self, *_):
@@ -139,6 +146,22 @@ class MovesTest(AttachedTest):
 
     def phase(self):
         return (self.meta.leader().keyway("GET", "families", "change") or b"").decode().split(" ")[0]
+
+    def allow_moves(self, *rules):
+        for node in self.cluster.nodes:
+            node("ACL", "SETUSER", "default", *(rules or ["+@all"]))
+
+    def start_stalled_change(self, *command):
+        """Returns when the nodes have started to move keys. They delete none until allow_moves() is called."""
+        self.addCleanup(self.allow_moves)
+        self.allow_moves("-kw.move", "+kw.move|set", "+kw.move|next", "+kw.move|restore")
+
+        def denials():
+            return sum(node.error_count("NOPERM") for node in self.cluster.nodes)
+
+        before, change = denials(), self.start_change(*command, "FORCE")
+        wait_until(lambda: denials() > before, 30, "the move to stall")
+        return change
 
     def blocked_clients(self):
         return sum(int(proxy.info()["blocked_clients"]) for proxy in self.proxies)
@@ -424,6 +447,112 @@ class Moves(MovesTest):
         self.assert_filled(self.c, 20000)
         self.assertEqual((self.families(), [key for key in self.stored() if "{" in key]), ([], []))
 
+    def test_names_stay_reserved_when_the_tag_is_no_longer_added(self):
+        self.c.pipeline([SET, ("SET", "app:1:a", 1), (*SET, "tag", "warn")])
+        self.assertEqual((self.c("GET", "app:1:a"), self.stored()), (b"1", ["app:1:a"]))
+        self.assertRaisesRegex(ReplyError, "LOCKED", self.cluster.owner(harness.slot_of("1")), "INCR", "app:{1}:a")
+        self.c.ok(*SET, "tag", "required", "FORCE")
+        self.assertIn("RELEASE app", self.c("SET", "app:{1}:a", 1).text)
+        self.c.ok("KEYWAY", "FAMILY", "RELEASE", "app")
+        wait_until(lambda: self.c("SET", "app:{1}:a", 1) == b"OK", 10, "the name to be free")
+
+    # ---- Next to other operations
+
+    @pytest.mark.asan
+    def test_streamed_values(self):
+        """One value is in transit during the entire move, and the other starts while its key is frozen."""
+        value = os.urandom(9 << 20)
+        for command in (SET, DEL):
+            self.c.pipeline([("FLUSHALL",), ("MSET", "app:1:a", "a", "app:2:b", "b")])
+            early, late, request = self.connect(0), self.connect(1), harness.encode("APPEND", "app:1:a", value)
+            early.send(request[:-100])
+            change = self.start_stalled_change(*command)
+            probes = sum(node.error_count("ERR") + node.error_count("LOCKED") for node in self.cluster.nodes)
+            sender = harness.Worker(late.pipeline, [("APPEND", "app:2:b", value), ("APPEND", "app:2:b", "z")])
+            wait_until(lambda: sum(node.error_count("ERR") + node.error_count("LOCKED") for node in self.cluster.nodes) > probes + 2)
+            self.allow_moves()
+            self.assertEqual(change.finish(), b"OK")
+            early.send(request[-100:])
+            self.assertEqual((early.read(), sender.finish()), (len(value) + 1, [len(value) + 1, len(value) + 2]))
+            self.assertTrue(self.c("MGET", "app:1:a", "app:2:b") == [b"a" + value, b"b" + value + b"z"])
+
+    def test_hot_restart(self):
+        """The first restart is inside the move, and the second races with the next move."""
+        for node in self.cluster.nodes:
+            node("CONFIG", "SET", "notify-keyspace-events", "K$")
+            self.addCleanup(node, "CONFIG", "SET", "notify-keyspace-events", "")
+        proxy = self.start_proxy(self.directives)
+        counter, blocked, queued, listener = (self.enterContext(proxy.client()) for _ in range(4))
+        self.c.ok("SET", "app:1:a", 0)
+        blocked.cmd("BLPOP", "app:1:queue", 0)
+        queued.pipeline([("MULTI",), ("INCR", "app:2:a")])
+        listener.pipeline([("SUBSCRIBE", "__keyspace@0__:app:2:a")])
+        change = self.start_stalled_change(*SET)
+        counter.send(harness.encode("INCR", "app:1:a") * 3)
+        old = upgrade(proxy)
+        newcomer = self.enterContext(proxy.client())
+        newcomer.cmd("INCR", "app:3:a")
+        self.allow_moves()
+        self.assertEqual((change.finish(), counter.read_n(3), newcomer.read(), queued("EXEC")), (b"OK", [1, 2, 3], 1, [1]))
+        self.assertEqual(listener.read()[1:], [b"__keyspace@0__:app:2:a", b"incrby"])
+        self.assertEqual(old.wait(60 * harness.TIME_SCALE), 0)
+        listener.close()
+        restart = harness.Worker(upgrade, proxy)
+        self.c.ok(*DEL)
+        self.assertEqual(counter("INCR", "app:1:a"), 4)
+        self.assertEqual(restart.finish().wait(60 * harness.TIME_SCALE), 0)
+        self.c.ok("RPUSH", "app:1:queue", "job")
+        self.assertEqual((blocked.read(), self.stored()), ([b"app:1:queue", b"job"], ["app:1:a", "app:2:a", "app:3:a"]))
+
+    def test_full_target_evicts_nothing(self):
+        target, value = self.cluster.owner(harness.slot_of("1")), os.urandom(256 << 10)
+        names = [name for i in range(99) if self.cluster.owner(harness.slot_of(name := "app:1:%d" % i)) is not target][:32]
+        self.c.pipeline([("SETRANGE", "{1}ballast", 40 << 20, "x")] + [("SET", name, value) for name in names])
+        self.addCleanup(target, "CONFIG", "SET", "maxmemory", 0, "maxmemory-policy", "noeviction")
+
+        def leave_free(megabytes, percent):
+            limit = (int(target.info()["used_memory"]) + (megabytes << 20)) * 100 // percent
+            target("CONFIG", "SET", "maxmemory", limit, "maxmemory-policy", "allkeys-random")
+
+        leave_free(7, 90)  # enough only if the keys were spread over both shards
+        self.assertIn("of its maxmemory free", self.c(*SET, "FORCE").text)
+        target("CONFIG", "SET", "maxmemory", 0)
+        change = self.start_stalled_change(*SET)
+        leave_free(5, 95)
+        self.allow_moves()
+        self.assertIn("of its maxmemory free", str(change.finish()))
+        self.assertTrue(self.c("MGET", *names) == [value] * len(names))
+        self.assertEqual((self.families(), self.stored()), ([], sorted(names) + ["{1}ballast"]))
+
+    def test_slot_migration_by_another_tool(self):
+        self.c.ok("SET", "app:1:a", 1)
+        slot = harness.slot_of("app:1:a")
+        source = self.cluster.owner(slot)
+        target = next(node for node in map(self.cluster.primary_of, range(2)) if node is not source)
+        source("CLUSTER", "SETSLOT", slot, "MIGRATING", target.id)
+        try:
+            self.assertIn("a slot migration is in progress", str(self.c(*SET)))
+        finally:
+            source("CLUSTER", "SETSLOT", slot, "STABLE")
+        change = self.start_stalled_change(*SET)
+        self.assertRaisesRegex(ReplyError, "LOCKED", source, "CLUSTER", "SETSLOT", slot, "MIGRATING", target.id)
+        self.allow_moves()
+        self.assertEqual((change.finish(), self.c("GET", "app:1:a")), (b"OK", b"1"))
+
+    def test_backup(self):
+        """The move starts just after the backup has checked that there is none."""
+        self.fill(100)
+        gate, changes = self.enterContext(Gate(self.meta.leader().port)), []
+        gate.on_reply = lambda request: b"\nchange\r" in request and not changes and changes.append(self.start_stalled_change(*SET))
+        argv = [harness.bin_path("keyway-cli"), "backup", os.path.join(self.directory, "backup"), "--meta", gate.addr]
+        env = {**os.environ, "KEYWAY_SECRET": meta_harness.SECRET}
+        with subprocess.Popen(argv, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, env=env) as backup:
+            first = backup.stdout.readline()
+            self.allow_moves()
+            self.assertIn("the keys of a family are moving", first)
+            self.assertIn("is complete: 100 keys", backup.stdout.read())
+        self.assertEqual(changes[0].finish(), b"OK")
+
     # ---- Export
 
     @pytest.mark.core
@@ -457,6 +586,53 @@ class Moves(MovesTest):
                 old_keys, new_keys = [c.pipeline([("SELECT", number), ("KEYS", "*"), ("GET", "name")]) for c in (self.c, new)]
                 self.assertEqual((sorted(new_keys[1]), new_keys[2]), (sorted(old_keys[1]), b"%d" % number))
         self.assertExit(export(), FAILED, "because it is not empty")
+
+
+class OneShard(MovesTest):
+    shards = {"primaries": 1, "replicas": 2, "node_timeout": 60000}
+
+    def test_lagging_replica(self):
+        """The replica falls behind before the first move, and in the middle of the second."""
+        primary = self.cluster.primary_of(0)
+        lagging, other = self.cluster.replicas_of(primary)
+        reader = self.enterContext(self.start_proxy({**self.directives, "workers": 1, "read-from": "replica"}).client())
+        reads = [("GET", "app:1:a"), ("EVAL_RO", "return redis.call('GET', KEYS[1])", 1, "app:1:a"), ("GET", "app:1:a")] * 2
+        self.assertEqual(self.c.pipeline([("SET", "app:1:a", 1), ("WAIT", 2, 30000)])[1], 2)
+        self.addCleanup(lagging, "CLIENT", "UNPAUSE")
+        lagging("CLIENT", "PAUSE", 600000, "WRITE")
+        self.c.ok(*SET, "FORCE")
+        self.assertEqual([reader(*read) for read in reads], [b"1"] * len(reads))
+        with lagging.client() as direct:  # like a proxy that has missed the move
+            direct.ok("READONLY")
+            lagging("CLIENT", "UNPAUSE")
+            while (reply := direct("GET", "app:1:a")) == b"1":
+                pass
+            self.assertIn("LOCKED", str(reply))
+        served = lagging.calls("get")
+        wait_until(lambda: reader("GET", "app:1:a") == b"1" and lagging.calls("get") > served, 30, "a read from the replica")
+        self.meta.wait_in_sync(lagging, other)
+        change = self.start_stalled_change(*DEL)
+        lagging("CLIENT", "PAUSE", 600000, "WRITE")
+        rejections = primary.error_count("ERR") + primary.error_count("LOCKED")
+        reader.send(b"".join(harness.encode(*read) for read in reads))
+        wait_until(lambda: primary.error_count("ERR") + primary.error_count("LOCKED") > rejections, 30, "a retry on the primary")
+        self.allow_moves()
+        self.assertEqual((change.finish(), reader.read_n(len(reads))), (b"OK", [b"1"] * len(reads)))
+
+    def test_new_shard_and_slot_migration(self):
+        self.fill(100)
+        primary, slot = self.cluster.primary_of(0), harness.slot_of("app")
+        fresh = self.enterContext(harness.Server(cluster=True))
+        change = self.start_stalled_change(*SET[:4], "{app}:*")
+        self.assertSuccess(self.cli("shard", "add", fresh.addr, "--empty"))
+        self.meta.leader().keyway("RESHARD", "SLOTS", "%d-%d" % (slot, slot), "FROM", primary.addr, "TO", fresh.addr)
+        self.allow_moves()
+        self.assertEqual(change.finish(), b"OK")
+        self.assertSuccess(self.cli("ops", "watch"))
+        self.assertEqual(len(fresh("KEYS", "{app}:*")), 100)
+        self.c.ok(*DEL)
+        self.assert_filled(self.c, 100)
+        self.assertSuccess(self.cli("shard", "remove", fresh.addr, "--yes"))
 
 
 class Crashes(MovesTest):

@@ -247,9 +247,6 @@ class Retries(LockTest):
             wait_until(lambda: int(self.node.info("stats")["total_net_input_bytes"]) > before + MIB, 15, "the upload")
             self.lock(self.a)
             self.c.send(frame[-100:])
-            if size > 8 * MIB:
-                self.assertError(self.c.read(), "TRYAGAIN")
-                continue
             self.await_retries()
             self.unlock(self.a)
             self.assertEqual(self.c.read(), size)
