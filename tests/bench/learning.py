@@ -219,10 +219,10 @@ def main(args):
     parser = argparse.ArgumentParser("./dev bench learning", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--only", nargs="+", choices=SECTIONS, default=SECTIONS, help="Run only these sections")
     parser.add_argument("--libraries", nargs="+", choices=LIBRARIES, default=LIBRARIES, help="Measure only these libraries")
-    parser.add_argument("--quick", action="store_true", help="Measure throughput once for 2 seconds instead of five times for 3")
+    parser.add_argument("--quick", action="store_true", help="Measure throughput three times for 1 second instead of five times for 3")
     parser.add_argument("--no-baseline", action="store_true", help="Do not build or run commit %s" % BASELINE)
     options = parser.parse_args(args)
-    options.rounds, options.seconds = (1, 2) if options.quick else (5, 3)
+    options.rounds, options.seconds = (3, 1) if options.quick else (5, 3)
     options.builds = {KEYWAY: harness.bin_path("")}
     if not options.no_baseline:
         options.builds[BASELINE] = baseline.build(BASELINE, ["keyway-proxy", "keyway-meta", "keyway-module"])
