@@ -6,13 +6,18 @@
  * The BIO hides EOF from OpenSSL, which treats EOF without close_notify as fatal. A client that half-closes must still
  * get its replies, and RESP framing detects truncation anyway.
  *
+ * A handshake costs milliseconds of CPU time. When thousands of clients connect at once, they wait in line, so that the
+ * thread keeps serving its other connections. The handshake timeout starts again when a client's turn comes.
+ *
  * The timer first enforces the handshake timeout. Later it delivers data that OpenSSL has read ahead, for which the
  * socket raises no event. Its close callback frees the layer.
  */
 #include <errno.h>
 #include <openssl/err.h>
 #include <openssl/ssl.h>
+#include <poll.h>
 #include <string.h>
+#include <sys/queue.h>
 
 #include "base/alloc.h"
 #include "base/base.h"
@@ -26,6 +31,7 @@ enum {
     RECORDS_PER_ITERATION = 64,     /* per direction, for fairness between connections */
     CONTROL_BYTES_MAX = 256 * 1024, /* bytes */
     ALLOC_RETRY_MS = 10,
+    ITERATION_MS = 5, /* an event loop iteration that has taken this long starts no more handshakes */
 };
 
 struct kw_stream_tls {
@@ -34,6 +40,9 @@ struct kw_stream_tls {
     int fd;
     union kw_address peer; /* saved for the log, because a reset makes it unavailable */
     uv_timer_t timer;
+    uint64_t timeout_ms;
+    TAILQ_ENTRY(kw_stream_tls) place; /* in `line` */
+    bool in_line;
     struct kw_str early;        /* owned; data written before the handshake completed */
     struct kw_str why;          /* owned; the TLS error, if `read_status` is UV_EPROTO */
     bool handshake_cut_off;     /* the connection ended during the handshake, without a TLS error */
@@ -46,6 +55,9 @@ struct kw_stream_tls {
     bool in_write;     /* inside SSL_write */
     bool more_follows; /* another record follows immediately */
 };
+
+/* Accepted connections whose first message has arrived, oldest first. Only the first one's timer is running. */
+static _Thread_local TAILQ_HEAD(, kw_stream_tls) line;
 
 /* ---- the BIO ---- */
 
@@ -259,8 +271,52 @@ static void on_alloc(uv_handle_t *handle KW_UNUSED, size_t suggested KW_UNUSED, 
     *buf = (uv_buf_t){0};
 }
 
+static bool has_time_left(const struct kw_stream_tls *tls) {
+    return uv_hrtime() / 1000000 < uv_now(tls->timer.loop) + ITERATION_MS;
+}
+
+static void on_turn(uv_timer_t *timer);
+
+/* A timer without a delay runs before the loop polls again. */
+static void call_next(void) {
+    struct kw_stream_tls *first = TAILQ_FIRST(&line);
+    if (first) uv_timer_start(&first->timer, on_turn, has_time_left(first) ? 0 : 1, 0);
+}
+
+static void join_line(struct kw_stream_tls *tls) {
+    uv_read_stop((uv_stream_t *)&tls->stream->tcp);
+    if (tls->in_line) return;
+    if (TAILQ_EMPTY(&line)) TAILQ_INIT(&line);
+    TAILQ_INSERT_TAIL(&line, tls, place);
+    tls->in_line = true;
+    uv_timer_stop(&tls->timer);
+    if (TAILQ_FIRST(&line) == tls) call_next();
+}
+
+static void leave_line(struct kw_stream_tls *tls) {
+    TAILQ_REMOVE(&line, tls, place);
+    tls->in_line = false;
+}
+
+static void on_turn(uv_timer_t *timer) {
+    struct kw_stream_tls *tls = KW_CONTAINER_OF(timer, struct kw_stream_tls, timer);
+    leave_line(tls);
+    uv_timer_start(timer, on_timer, tls->timeout_ms, 0);
+    kw_stream_tls_read(tls, tls->reading);
+    /* Otherwise, clients that time out and reconnect could keep the thread busy with abandoned handshakes. */
+    if (poll(&(struct pollfd){.fd = tls->fd, .events = POLLRDHUP}, 1, 0) > 0) tls->read_status = UV_EOF;
+    pump(tls);
+    call_next();
+}
+
 static void on_readable(uv_stream_t *tcp, ssize_t status KW_UNUSED, const uv_buf_t *buf KW_UNUSED) {
-    pump(KW_CONTAINER_OF(tcp, struct kw_stream, tcp)->tls);
+    struct kw_stream_tls *tls = KW_CONTAINER_OF(tcp, struct kw_stream, tcp)->tls;
+    if (KW_UNLIKELY(!tls->secured) && SSL_in_before(tls->ssl) && !tls->read_status &&
+        !(TAILQ_EMPTY(&line) && has_time_left(tls))) {
+        join_line(tls);
+    } else {
+        pump(tls);
+    }
 }
 
 static void deliver_soon(struct kw_stream_tls *tls) {
@@ -304,6 +360,7 @@ int kw_stream_secure(struct kw_stream *stream, enum kw_tls_role role, const char
     struct kw_stream_tls *tls = stream->tls = kw_calloc(1, sizeof(*tls));
     tls->stream = stream;
     tls->ssl = ssl;
+    tls->timeout_ms = timeout_ms;
     tls->fd = kw_stream_fd(stream);
     struct sockaddr_storage peer = kw_stream_peer(stream);
     tls->peer = kw_address_of(&peer);
@@ -354,6 +411,10 @@ static void on_closed(uv_handle_t *timer) {
 }
 
 void kw_stream_tls_close(struct kw_stream_tls *tls) {
+    if (tls->in_line) {
+        leave_line(tls);
+        call_next();
+    }
     kw_stream_notify_close(tls->stream);
     tls->reading = false;
     tls->stream->tls = NULL;

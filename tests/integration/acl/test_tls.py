@@ -261,3 +261,28 @@ class Tls(harness.ProxyTest):
             self.assertEqual(c.read_until_close(), b"")
         self.wait_for_log("handshake timed out")
         self.assertEqual(before("PING"), b"PONG")
+
+    def test_reconnect_storm_does_not_delay_other_clients(self):
+        port, count = free_port(), 100
+        proxy = self.start_proxy({"workers": 1, "tls-port": port, **self.cert_files.directives()})
+        storm = [Client(port) for _ in range(count + 2)]
+        bystander, context = proxy.client(), ANN.context()
+        wait_until(lambda: bystander.ok("CLIENT", "LIST").count(b"\n") == count + 3)
+        proxy.proc.send_signal(signal.SIGSTOP)
+        try:
+            for c in storm[:-1]:
+                c.sock.setblocking(False)
+                c.sock = context.wrap_socket(c.sock, do_handshake_on_connect=False)
+                self.assertRaises(ssl.SSLWantReadError, c.sock.do_handshake)
+            storm[-2].close()
+            storm[-1].cmd("PING")  # fails as soon as its turn comes
+            bystander.cmd("INFO", "keyway")
+        finally:
+            proxy.proc.send_signal(signal.SIGCONT)
+        self.assertIn(b"tls_handshakes_accepted:full=0,resumed=0,failed=0", bystander.read())
+        for c in storm[:count]:
+            c.sock.settimeout(c.timeout)
+            self.assertEqual(c("PING"), b"PONG")
+            c.close()
+        storm[-1].read_until_close()
+        self.assertEqual(proxy.info("keyway")["tls_handshakes_accepted"], "full=%d,resumed=0,failed=1" % count)
