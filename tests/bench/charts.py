@@ -107,9 +107,17 @@ CHARTS = [
 ]
 
 
-# The only line chart. Each row of its table is one second, and each other column is a line.
+# A line chart. Each row of its table is one second, and each other column is a line.
 TIMELINE = "BullMQ jobs per second from the first job on, 0.5 ms round trip"
 TIMELINE_SERIES = {"Keyway": "Keyway", "Without learning (215912fe)": "215912fe", "One plain Redis server": "Plain server"}
+# The curves of `./dev bench scale`, by file name. Each is a measurement in the table under CURVES_SECTION.
+CURVES_SECTION = "Real shards"
+CURVES = {
+    "scale-idle": "Idle: node tables sent, kB/s",
+    "scale-get": "GET: proxy CPU, µs",
+    "scale-publish": "PUBLISH: CPU of the busiest node, µs",
+    "scale-failover": "Failover after a crash, ms",
+}
 LINE_CSS = ".axis.x text { text-anchor: middle } .axis.y .line { display: inline; stroke: #d0d7de }\n" + "".join(
     f".color-{i} path {{ fill: none; stroke: {color}; stroke-width: 3 }}\n" for i, color in enumerate(COLORS))
 
@@ -172,11 +180,20 @@ def read_lines(rows):
     return {name: [int(row[column].replace(",", "")) for row in rows] for name, column in TIMELINE_SERIES.items() if rows and column in rows[0]}
 
 
-def render_lines(lines):
+def read_curves(rows, measurement):
+    """Returns {build: [(shards, value)]}."""
+    return {
+        row["Build"]: [(int(column.split()[0]), float(cell.replace(",", ""))) for column, cell in row.items() if column.endswith(" shards") and cell != "-"]
+        for row in rows if row["section"] == CURVES_SECTION and row.get("Measurement") == measurement
+    }
+
+
+def render_lines(title, x_title, lines):
+    """`lines` maps each legend entry to its (x, y) points."""
     import pygal
 
-    plot = pygal.Line(
-        title=TIMELINE, x_title="Seconds", x_labels=range(1, len(lines["Keyway"]) + 1), width=760, height=320,
+    plot = pygal.XY(
+        title=title, x_title=x_title, x_labels=sorted({x for points in lines.values() for x, _ in points}), width=760, height=320,
         explicit_size=True, include_x_axis=True, max_scale=6, show_dots=False, truncate_legend=-1,
         legend_at_bottom=True, legend_at_bottom_columns=len(lines),
         style=pygal.style.Style(font_family=FONT, label_font_size=13, legend_font_size=13),
@@ -211,9 +228,10 @@ def main(args):
         raise SystemExit(f"bench: Cannot read '{error.filename}': {error.strerror}.")
     found = {chart.name: render(chart, bars) for chart in CHARTS if (bars := read_bars(chart, rows))}
     if lines := read_lines(rows):
-        found["learning"] = render_lines(lines)
+        found["learning"] = render_lines(TIMELINE, "Seconds", {name: list(enumerate(values, 1)) for name, values in lines.items()})
+    found.update({name: render_lines(title, "Shards", curves) for name, title in CURVES.items() if (curves := read_curves(rows, title))})
     if not found:
-        raise SystemExit("bench: No results to chart. Pass the output of `./dev bench` proxies, failover, meta, transactions or learning.")
+        raise SystemExit("bench: No results to chart. Pass the output of `./dev bench` proxies, failover, meta, transactions, learning or scale.")
     out.mkdir(parents=True, exist_ok=True)
     for name, svg in found.items():
         path = out / f"bench-{name}.svg"

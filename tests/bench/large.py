@@ -1,4 +1,4 @@
-"""`./dev bench scale`: measures a large leaderboard, a busy stream, a channel with many subscribers, a huge value and a
+"""`./dev bench large`: measures a large leaderboard, a busy stream, a channel with many subscribers, a huge value and a
 large MGET. Each runs through Keyway and, where the comparison is meaningful, directly against the nodes.
 """
 
@@ -100,10 +100,10 @@ def workloads(quick):
 
 
 def main(args):
-    options = session.parser("scale", DESCRIPTION, 3, "bench-scale.json").parse_args(args)
+    options = session.parser("large", DESCRIPTION, 3, "bench-large.json").parse_args(args)
     rows = session.selected_rows(workloads(options.quick), options.only)
     kinds = [kind for kind in targets.BUILTIN if kind.name in ("direct", "keyway")]
-    with session.Session("scale", options, session.selected_kinds(options, kinds)) as run:
+    with session.Session("large", options, session.selected_kinds(options, kinds)) as run:
         run.describe_rows(rows)
         for number in range(options.rounds):
             print("round %d of %d" % (number + 1, options.rounds), file=sys.stderr)

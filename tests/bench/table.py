@@ -35,7 +35,7 @@ TABLES = {
         Table("Redis CPU time, seconds per million requests", [Column("redis_cpu", digits=2)], without_proxy=True),
         Table("Memory per idle connection, bytes", [Column("idle_bytes")]),
     ],
-    "scale": [
+    "large": [
         Table("Requests or messages per second", [Column("throughput")], without_proxy=True),
         Table("Latency in microseconds, p50 / p99 / p99.9",
               [Column("p50", "p50"), Column("p99", "p99"), Column("p999", "p99.9")], without_proxy=True),

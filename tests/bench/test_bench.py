@@ -137,7 +137,7 @@ class Bench(unittest.TestCase):
             done = self.bench(*self.argv(*args), code=1)
             self.assertIn(message, done.stderr)
         self.assertIn("Unknown command 'nonesuch'", self.bench(RUN, "nonesuch", code=1).stderr)
-        for args in (["--help"], ["proxies", "--help"], ["scale", "--help"]):
+        for args in (["--help"], ["proxies", "--help"], ["large", "--help"], ["scale", "--help"]):
             self.assertIn("usage", self.bench(RUN, *args).stdout)
 
 

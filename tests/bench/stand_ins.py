@@ -1,0 +1,79 @@
+"""Stand-in nodes, for a cluster that is too large to run on one host.
+
+Each stand-in has its own loopback address, and describes the entire cluster in its reply to CLUSTER NODES. For any other
+command, it repeats the reply that one real node gave. It stores no keys, and there is no cluster bus.
+"""
+
+import asyncio
+import functools
+import hashlib
+import multiprocessing
+
+import harness
+
+
+def node_id(index):
+    return hashlib.sha1(b"%d" % index).hexdigest()
+
+
+def cluster_nodes(addresses, shards):
+    """Returns the node table. Each address is host:port@bus. Those after the primaries are replicas, in shard order."""
+    lines = []
+    for index, address in enumerate(addresses):
+        shard = index % shards
+        slots = " %d-%d" % (harness.SLOTS * shard // shards, harness.SLOTS * (shard + 1) // shards - 1)
+        role, slots = ("master -", slots) if index < shards else ("slave " + node_id(shard), "")
+        lines.append("%s %s %s 0 0 %d connected%s\n" % (node_id(index), address, role, shard + 1, slots))
+    return "".join(lines)
+
+
+def as_seen_by(table, address):
+    return table.replace(" %s " % address, " %s myself," % address)
+
+
+class StandIns:
+    """Serves `shards` primaries with one replica each from a child process. `sent.value` counts the bytes of node tables."""
+
+    def __init__(self, shards, real):
+        self.real, self.port = real, harness.free_port()
+        self.hosts = ["127.1.%d.%d" % (index // 250, index % 250 + 1) for index in range(2 * shards)]
+        self.addresses = ["%s:%d@%d" % (host, self.port, self.port + 1) for host in self.hosts]
+        self.table = cluster_nodes(self.addresses, shards)
+        self.sent, listening = multiprocessing.Value("q", lock=False), multiprocessing.Event()
+        self.process = multiprocessing.Process(target=lambda: asyncio.run(self._serve(listening)), daemon=True)
+        self.process.start()
+        assert listening.wait(60), "the stand-in nodes did not start"
+
+    def close(self):
+        self.process.kill()
+        self.process.join()
+
+    async def _serve(self, listening):
+        for index, host in enumerate(self.hosts):
+            await asyncio.start_server(functools.partial(self._converse, index), host, self.port)
+        listening.set()
+        await asyncio.Event().wait()
+
+    async def _converse(self, index, reader, writer):
+        try:
+            while header := await reader.readline():
+                words = []
+                for _ in range(int(header[1:])):
+                    words.append((await reader.readexactly(int((await reader.readline())[1:]) + 2))[:-2])
+                writer.write(self._reply(index, tuple(words)))
+        except (OSError, asyncio.IncompleteReadError):
+            pass
+        writer.close()
+
+    def _reply(self, index, words):
+        if words == (b"CLUSTER", b"NODES"):
+            self.sent.value += len(self.table)
+            text = as_seen_by(self.table, self.addresses[index]).encode()
+            return b"$%d\r\n%s\r\n" % (len(text), text)
+        return self._real_reply(words)
+
+    @functools.cache
+    def _real_reply(self, words):
+        with self.real.client() as client:
+            client(*words)
+            return client.raw
