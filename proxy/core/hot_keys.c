@@ -1,6 +1,7 @@
 /*
  * Samples and ranks hot keys. Sampling gaps are random, to avoid aliasing with a client that repeats a pattern of
  * commands. A ranking sums the sketches' lower bounds, so a key does not inherit the count of the one it evicted.
+ * Each slot has its own counter, because in a large cluster a sketch would miss even a slot that saturates its shard.
  */
 #include "proxy/core/hot_keys.h"
 
@@ -18,17 +19,18 @@ enum {
     SAMPLES_MIN = 2,      /* a single sample is noise */
 };
 
-/* A sketch item. Only the used prefix is significant, and a slot's item has no name. */
+/* A sketch item. Only the used prefix is significant. */
 struct item {
     uint16_t slot;
     char name[NAME_MAX_BYTES];
 };
 
 struct kw_hot_period {
-    struct kw_sketch sketches[KW_HOT_KINDS];
+    struct kw_sketch keys;
     uint64_t samples, taken; /* `taken` is the value of `samples` at the last kw_hot_keys_take_latest() */
     struct item latest;
-    size_t latest_len; /* of its name */
+    size_t latest_len;             /* of its name */
+    uint32_t slots[KW_SLOT_COUNT]; /* samples */
 };
 
 /* ---- sampling ---- */
@@ -46,7 +48,7 @@ void kw_hot_keys_init(struct kw_hot_keys *hot, uint64_t now_us) {
 
 static void next_period(struct kw_hot_keys *hot) {
     struct kw_hot_period *old = hot->periods[1];
-    for (unsigned kind = 0; old && kind < KW_HOT_KINDS; kind++) kw_sketch_deinit(&old->sketches[kind]);
+    if (old) kw_sketch_deinit(&old->keys);
     kw_free(old);
     hot->periods[1] = hot->periods[0];
     hot->periods[0] = NULL;
@@ -87,10 +89,9 @@ static void record_sample(struct kw_hot_keys *hot, const struct kw_arg *key, int
     memcpy(item->name, key->data, len);
     period->latest_len = len;
     period->samples++;
-    uint32_t samples =
-        kw_sketch_add(&period->sketches[KW_HOT_KEYS], item, sizeof(item->slot) + len, hash_of(item, len));
+    period->slots[item->slot]++;
+    uint32_t samples = kw_sketch_add(&period->keys, item, sizeof(item->slot) + len, hash_of(item, len));
     if (samples >= SAMPLES_MIN) hot->signals |= KW_HOT_SAMPLED;
-    kw_sketch_add(&period->sketches[KW_HOT_SLOTS], item, sizeof(item->slot), hash_of(item, 0));
 }
 
 uint32_t kw_hot_keys_take_latest(struct kw_hot_keys *hot, struct kw_arg *key) {
@@ -146,14 +147,43 @@ void kw_hot_ranking_add(struct kw_hot_ranking *ranking, const struct kw_hot_keys
         const struct kw_hot_period *period = hot->periods[i];
         if (!period) continue;
         ranking->samples += period->samples;
-        for (unsigned kind = 0; kind < KW_HOT_KINDS; kind++) add_sketch(&ranking->rows[kind], &period->sketches[kind]);
+        add_sketch(&ranking->keys, &period->keys);
+        if (!ranking->slots) ranking->slots = kw_calloc(KW_SLOT_COUNT, sizeof(*ranking->slots));
+        for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) ranking->slots[slot] += period->slots[slot];
     }
 }
 
+/* A line of a reply. */
+struct rank {
+    uint64_t samples;
+    unsigned slot;
+    const struct row *key; /* borrowed; NULL for a slot */
+};
+
 static int hottest_first(const void *a, const void *b) {
-    const struct row *one = *(const struct row *const *)a, *other = *(const struct row *const *)b;
+    const struct rank *one = a, *other = b;
     if (one->samples != other->samples) return one->samples > other->samples ? -1 : 1;
-    return memcmp(&one->item, &other->item, sizeof(one->item));
+    return one->key ? memcmp(&one->key->item, &other->key->item, sizeof(struct item))
+                    : (int)one->slot - (int)other->slot;
+}
+
+static size_t list_keys(const struct kw_table *table, struct rank *ranks) {
+    size_t count = 0;
+    for (struct kw_table_node *node = kw_table_next(table, NULL); node; node = kw_table_next(table, node)) {
+        const struct row *row = KW_CONTAINER_OF(node, struct row, node);
+        if (row->samples >= SAMPLES_MIN) ranks[count++] = (struct rank){row->samples, row->item.slot, row};
+    }
+    return count;
+}
+
+/* Single samples add up to the load of a shard, so a request for all slots includes them. */
+static size_t list_slots(const uint64_t *slots, size_t limit, struct rank *ranks) {
+    size_t count = 0;
+    for (unsigned slot = 0; slots && slot < KW_SLOT_COUNT; slot++) {
+        if (slots[slot] >= (limit < KW_SLOT_COUNT ? SAMPLES_MIN : 1))
+            ranks[count++] = (struct rank){slots[slot], slot, NULL};
+    }
+    return count;
 }
 
 static void print_names(const struct row *row, struct kw_str *out) {
@@ -171,38 +201,35 @@ static void print_names(const struct row *row, struct kw_str *out) {
 
 void kw_hot_ranking_print(const struct kw_hot_ranking *ranking, enum kw_hot_kind kind, size_t limit, int resp,
                           struct kw_str *out) {
-    const struct kw_table *table = &ranking->rows[kind];
-    const struct row **rows = (const struct row **)kw_calloc(table->count + 1, sizeof(struct row *));
+    bool keys = kind == KW_HOT_KEYS;
+    struct rank *ranks = kw_malloc((keys ? ranking->keys.count + 1 : KW_SLOT_COUNT) * sizeof(*ranks));
     uint64_t span_ms = ranking->span_us > 1000000 ? ranking->span_us / 1000 : 1000;
-    size_t shown = 0;
-    for (struct kw_table_node *node = kw_table_next(table, NULL); node; node = kw_table_next(table, node)) {
-        const struct row *row = KW_CONTAINER_OF(node, struct row, node);
-        if (row->samples >= SAMPLES_MIN) rows[shown++] = row;
-    }
-    qsort((void *)rows, shown, sizeof(struct row *), hottest_first);
+    size_t shown = keys ? list_keys(&ranking->keys, ranks) : list_slots(ranking->slots, limit, ranks);
+    qsort(ranks, shown, sizeof(*ranks), hottest_first);
     if (shown > limit) shown = limit;
     kw_str_resp_array(out, shown);
     for (size_t i = 0; i < shown; i++) {
-        uint64_t uses = rows[i]->samples * KW_HOT_INTERVAL;
-        kw_str_resp_map(out, resp, kind == KW_HOT_KEYS ? 7 : 4);
-        if (kind == KW_HOT_KEYS) print_names(rows[i], out);
-        kw_str_resp_named_int(out, "slot", rows[i]->item.slot);
+        uint64_t uses = ranks[i].samples * KW_HOT_INTERVAL;
+        kw_str_resp_map(out, resp, keys ? 7 : 6);
+        if (keys) print_names(ranks[i].key, out);
+        kw_str_resp_named_int(out, "slot", ranks[i].slot);
         kw_str_resp_named_int(out, "per_second", (long long)(uses * 1000 / span_ms));
         kw_str_resp_named_int(out, "uses", (long long)uses);
         kw_str_resp_named_int(out, "of", (long long)ranking->samples * KW_HOT_INTERVAL);
+        if (keys) continue;
+        kw_str_resp_named_int(out, "samples", (long long)ranks[i].samples);
+        kw_str_resp_named_int(out, "period_ms", (long long)span_ms);
     }
-    kw_free((void *)rows);
+    kw_free(ranks);
 }
 
 void kw_hot_ranking_deinit(struct kw_hot_ranking *ranking) {
-    for (unsigned kind = 0; kind < KW_HOT_KINDS; kind++) {
-        struct kw_table *table = &ranking->rows[kind];
-        struct kw_table_node *next;
-        for (struct kw_table_node *node = kw_table_next(table, NULL); node; node = next) {
-            next = kw_table_next(table, node);
-            kw_free(KW_CONTAINER_OF(node, struct row, node));
-        }
-        kw_table_deinit(table);
+    struct kw_table_node *next;
+    for (struct kw_table_node *node = kw_table_next(&ranking->keys, NULL); node; node = next) {
+        next = kw_table_next(&ranking->keys, node);
+        kw_free(KW_CONTAINER_OF(node, struct row, node));
     }
+    kw_table_deinit(&ranking->keys);
+    kw_free(ranking->slots);
     *ranking = (struct kw_hot_ranking){0};
 }

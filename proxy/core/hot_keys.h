@@ -1,6 +1,7 @@
 /*
  * Finds the most used keys and slots. Each worker randomly samples one in KW_HOT_INTERVAL key accesses into its own
- * sketches (base/metrics/sketch.h), for the current and the previous 30-second period. A ranking merges all workers.
+ * sketch (base/metrics/sketch.h) and slot counters, for the current and the previous 30-second period. A ranking merges
+ * all workers.
  */
 #ifndef KW_PROXY_CORE_HOT_KEYS_H
 #define KW_PROXY_CORE_HOT_KEYS_H
@@ -16,7 +17,7 @@
 
 enum { KW_HOT_INTERVAL = 64 };
 
-enum kw_hot_kind { KW_HOT_KEYS, KW_HOT_SLOTS, KW_HOT_KINDS };
+enum kw_hot_kind { KW_HOT_KEYS, KW_HOT_SLOTS };
 
 /* The reasons why request/coalesce.h must look at a request. They share a byte, so that others pay for one test. */
 enum kw_hot_signal {
@@ -65,7 +66,8 @@ static KW_INLINE void kw_hot_keys_observe_one(struct kw_hot_keys *hot, int slot,
 
 /* Samples merged from all workers. Zero-initialize it. Not thread-safe. */
 struct kw_hot_ranking {
-    struct kw_table rows[KW_HOT_KINDS];
+    struct kw_table keys;
+    uint64_t *slots; /* owned; the samples of each slot, or NULL if there are none */
     uint64_t samples;
     uint64_t span_us; /* sampling duration */
 };

@@ -10,6 +10,7 @@
 
 #include "base/metrics/sketch.h"
 #include "base/resp/json.h"
+#include "cluster/slot.h"
 #include "proxy/core/history.h"
 #include "proxy/core/hot_keys.h"
 
@@ -64,6 +65,29 @@ static void test_alternating_keys_share_rate_and_decay(void **state KW_UNUSED) {
     kw_hot_keys_deinit(&hot);
 }
 
+/* One of 500 shards serves 0.2% of the accesses, which is too little for a sketch to track. */
+static void test_slot_samples_are_complete(void **state KW_UNUSED) {
+    static const char field[] = "samples\r\n:";
+    struct kw_hot_keys hot;
+    struct kw_hot_ranking ranking = {0};
+    struct kw_str out = {0};
+    uint64_t listed = 0;
+    kw_hot_keys_init(&hot, 0);
+    for (int i = 0; i < 2000000; i++)
+        kw_hot_keys_observe_one(&hot, i % 500 ? i % KW_SLOT_COUNT : 7, (struct kw_arg[]){{"GET", 3}, {"a", 1}});
+    kw_hot_ranking_add(&ranking, &hot);
+    kw_hot_ranking_print(&ranking, KW_HOT_SLOTS, KW_SLOT_COUNT, 3, &out);
+    assert_ptr_equal(strstr(out.data, "slot\r\n:7\r\n"), strstr(out.data, "slot"));
+    for (size_t at = 0; at + sizeof(field) < out.len; at++) {
+        if (memcmp(out.data + at, field, strlen(field)) == 0)
+            listed += kw_digits(out.data + at + strlen(field), out.data + out.len);
+    }
+    assert_int_equal(listed, ranking.samples);
+    kw_str_deinit(&out);
+    kw_hot_ranking_deinit(&ranking);
+    kw_hot_keys_deinit(&hot);
+}
+
 static void assert_history_begins(struct kw_history *history, uint64_t now_s, const char *points) {
     struct kw_str resp = {0}, json = {0};
     kw_history_print(history, now_s * second, &resp);
@@ -92,6 +116,7 @@ int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_sketch_error_is_bounded),
         cmocka_unit_test(test_alternating_keys_share_rate_and_decay),
+        cmocka_unit_test(test_slot_samples_are_complete),
         cmocka_unit_test(test_history_spans_an_hour_and_survives_reset),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
