@@ -5,7 +5,7 @@
 
 #include "raft/leader/handover.h"
 
-enum { COOLDOWN_MS = 60 * 1000, SLOTS_PER_COLOCATED = 100 };
+enum { COOLDOWN_MS = 60 * 1000 };
 
 static struct kw_colocated_slot *find_entry(struct kw_affinity_table *affinity, unsigned slot) {
     for (unsigned i = 0; i < affinity->count; i++) {
@@ -52,15 +52,16 @@ void kw_affinity_release(struct kw_affinity_table *affinity, unsigned slot, uint
     }
 }
 
-static bool has_capacity(const struct kw_affinity_table *affinity, const struct kw_map *map, int shard,
-                         unsigned incoming) {
-    unsigned slots = 0;
-    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) slots += map->owner[slot] == shard;
+/* Returns true if `to` has room for `count` more co-located slots, and `from` keeps a slot for them to return to. */
+static bool may_move(const struct kw_affinity_table *affinity, const struct kw_map *map, int from, int to,
+                     unsigned count) {
+    unsigned owned = 0, guests = 0;
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) owned += map->owner[slot] == from;
     for (unsigned i = 0; i < affinity->count; i++) {
         const struct kw_colocated_slot *entry = &affinity->entries[i];
-        incoming += map->owner[entry->slot] == shard && kw_handover_primary(map, entry->home) != shard;
+        guests += map->owner[entry->slot] == to && kw_handover_primary(map, entry->home) != to;
     }
-    return incoming * SLOTS_PER_COLOCATED <= slots;
+    return count < owned && guests + count <= KW_AFFINITY_GUESTS_MAX;
 }
 
 /* Adds a slot to the migration. Returns false if its source or target differs from the existing transfer. */
@@ -83,7 +84,7 @@ bool kw_affinity_plan(struct kw_affinity_table *affinity, const struct kw_map *m
         int to = expired ? kw_handover_primary(map, entry->home) : map->owner[entry->anchor];
         if (from >= 0 && to >= 0 && from != to && (expired || now_ms >= entry->cooldown_until_ms)) {
             /* A shard without slots is about to be removed. */
-            bool allowed = expired ? kw_map_owns_slots(map, to) : has_capacity(affinity, map, to, op->total + 1);
+            bool allowed = expired ? kw_map_owns_slots(map, to) : may_move(affinity, map, from, to, op->total + 1);
             if (allowed && !add_to_migration(op, map->nodes[from].id, map->nodes[to].id, entry->slot)) continue;
             entry->cooldown_until_ms = now_ms + COOLDOWN_MS;
         }

@@ -3,9 +3,9 @@
  * report a slot and its anchor (proxy/txn/affinity.c). The slot follows its anchor, even if that migrates, and returns
  * to its home shard when the reports stop.
  *
- * A co-located slot keeps its anchor, and an anchor never follows another slot, so slots cannot oscillate. Such slots
- * make up at most 1% of a shard. The state is in the leader's memory only. A new leader relearns it within seconds, and
- * treats each slot's current shard as its home.
+ * A co-located slot keeps its anchor, and an anchor never follows another slot, so slots cannot oscillate. The state is
+ * in the leader's memory only. A new leader relearns it within seconds, and treats each slot's current shard as its
+ * home.
  *
  * No I/O. Times are monotonic milliseconds.
  */
@@ -18,7 +18,10 @@
 #include "cluster/migration/operation.h"
 #include "raft/state/map.h"
 
-enum { KW_AFFINITY_SLOTS_MAX = 1024 };
+enum {
+    KW_AFFINITY_SLOTS_MAX = 1024,
+    KW_AFFINITY_GUESTS_MAX = 64, /* slots that one shard takes from others; only small slots move (window.c) */
+};
 
 struct kw_affinity_table {
     struct kw_colocated_slot {
