@@ -32,8 +32,12 @@ redis_node() {
         *) include="include $(quote "$1")" && shift ;;
     esac
     password=$(quote "${KEYWAY_CLUSTER_PASSWORD:-}")
+    # Older servers do not start with this setting, and Redis 8.8 accepts it only at startup.
+    slot_stats=
+    if grep -qs cluster-slot-stats-enabled "$(command -v redis-server)"; then slot_stats='cluster-slot-stats-enabled yes'; fi
     exec redis-server - "$@" <<CONF
 cluster-enabled yes
+$slot_stats
 cluster-require-full-coverage no
 cluster-allow-replica-migration no
 loadmodule /usr/lib/keyway/keyway.so

@@ -2,7 +2,8 @@
  * `keyway-cli slots`: shows the slot map by shard, and the slots with the most keys or CPU time.
  *
  * All primaries count their keys in parallel, with pipelines of CLUSTER COUNTKEYSINSLOT, which is O(1). An example key
- * from each of the largest slots usually reveals the hash tag responsible. CPU time per slot requires Valkey 8.
+ * from each of the largest slots usually reveals the hash tag responsible. CPU time per slot requires the server
+ * setting 'cluster-slot-stats-enabled'.
  */
 #include <stdlib.h>
 

@@ -9,6 +9,7 @@
  */
 #include <errno.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/stat.h>
 
@@ -30,7 +31,21 @@ static void write_loadmodule(FILE *file, const char *module) {
     (void)fputs("\"\n", file);
 }
 
-static int conf_write(const char *path, uint16_t port, const char *module) {
+/* Returns true if the server's executable contains the name of a setting. A server does not start with an unknown one.
+ */
+static bool has_setting(const char *server, const char *name) {
+    FILE *file = fopen(server, "re");
+    char *text = NULL;
+    size_t size = 0;
+    bool found = false;
+    if (file == NULL) return false;
+    while (!found && getdelim(&text, &size, '\0', file) > 0) found = strstr(text, name) != NULL;
+    free(text);
+    (void)fclose(file);
+    return found;
+}
+
+static int conf_write(const char *path, uint16_t port, const struct kw_cli_local_state *state) {
     FILE *file = fopen(path, "we");
     if (file == NULL) return KW_EIO;
     (void)fprintf(file,
@@ -51,7 +66,9 @@ static int conf_write(const char *path, uint16_t port, const char *module) {
                   "repl-diskless-sync yes\n"
                   "repl-diskless-sync-delay 0\n",
                   (unsigned)port, (unsigned)port + KW_PORT_BUS_OFFSET, NODE_TIMEOUT_MS);
-    if (module[0] != '\0') write_loadmodule(file, module);
+    /* Redis 8.8 accepts this only at startup. */
+    if (has_setting(state->server, "cluster-slot-stats-enabled")) (void)fputs("cluster-slot-stats-enabled yes\n", file);
+    if (state->module[0] != '\0') write_loadmodule(file, state->module);
     bool good = ferror(file) == 0;
     if (fclose(file) == 0 && good) return 0;
     return KW_EIO;
@@ -64,7 +81,7 @@ static int node_start(struct kw_cli_local_state *state, unsigned index) {
     (void)snprintf(dir, sizeof(dir), "%s", kw_cli_local_node_path(state, index, ""));
     (void)snprintf(log, sizeof(log), "%s", kw_cli_local_node_path(state, index, "node.log"));
     if ((mkdir(dir, 0755) != 0 && errno != EEXIST) ||
-        conf_write(kw_cli_local_node_path(state, index, "node.conf"), node->port, state->module) != 0) {
+        conf_write(kw_cli_local_node_path(state, index, "node.conf"), node->port, state) != 0) {
         kw_report_error("Cannot set up directory %s: %s.", dir, strerror(errno));
         return KW_EIO;
     }

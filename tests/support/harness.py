@@ -53,6 +53,12 @@ def redis_server():
 
 
 @functools.cache
+def has_slot_stats(program):
+    """Returns true if the server has the setting 'cluster-slot-stats-enabled'."""
+    return subprocess.run(["grep", "-qs", "cluster-slot-stats-enabled", shutil.which(program) or program]).returncode == 0
+
+
+@functools.cache
 def newer_server(name):
     """The path of "redis-8.8" or "valkey-9.1", installed if necessary. Skips the test if the server is not available."""
     script = os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "tools", "servers.sh")
@@ -495,6 +501,8 @@ class Server:
             argv += ["--" + name, str(value)]
         if self.cluster:
             argv += ["--cluster-enabled", "yes", "--cluster-port", str(self.bus_port)]
+        if self.cluster and has_slot_stats(self.program):  # as the installers do
+            argv += ["--cluster-slot-stats-enabled", "yes"]
         if self.module:
             argv += ["--loadmodule", os.path.abspath(bin_path("keyway-asan.so" if self._instrumented() else "keyway.so"))]
         if self._instrumented():

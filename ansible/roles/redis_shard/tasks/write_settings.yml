@@ -1,3 +1,11 @@
+# Older servers do not start with this setting, and Redis 8.8 accepts it only at startup.
+- name: Check whether the server has slot statistics
+  ansible.builtin.command: grep -qs cluster-slot-stats-enabled /usr/bin/{{ keyway_redis_server }}-server
+  register: keyway_redis_slot_stats
+  changed_when: false
+  failed_when: false
+  check_mode: false
+
 # `validate` runs just before a file changes. With keyway_redis_marks_restart, it creates the node's restart marker.
 - name: Configure the nodes
   block:
