@@ -89,8 +89,8 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
         .usage = "[HOST:PORT] [options]",
         .description = "Lists each shard's slots and its share of the keys and memory. Also lists the slots with "
                        "the most keys, with an example key for each, and the busiest slots according to the "
-                       "proxies' samples. On Valkey with 'cluster-slot-stats-enabled yes', it also shows the "
-                       "slots that use the most CPU.\n\n"
+                       "proxies' samples. On Redis 8.2 or later and on Valkey, it also shows the slots that use the "
+                       "most CPU if the nodes have 'cluster-slot-stats-enabled yes'.\n\n"
                        "A slot cannot be split across shards. An oversized slot usually means that many keys have "
                        "the same hash tag.\n\n" WITHOUT_META,
         .examples = "# Show the distribution and the 5 largest slots\n"
@@ -300,7 +300,8 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
         .usage = "[--by METRIC] [--weights NODE=N,...] [options]",
         .description = "Migrates slots until every shard has an equal share of the slots, keys, bytes or load. "
                        "Clients are served during the migration. Bytes are estimated from 10 keys per slot. Load "
-                       "is the CPU time used during a 3-second measurement.\n\n" MIGRATION "\n\n" NODE_NAMES,
+                       "is the rate of key accesses that the proxies have sampled in the last minute. Hot slots move "
+                       "first.\n\n" MIGRATION "\n\n" NODE_NAMES,
         .examples = "# Preview the plan\n"
                     "keyway-cli rebalance --dry-run\n\n"
                     "# Even out memory use\n"

@@ -11,7 +11,8 @@
 
 enum { SPARE_ROWS = 100 }; /* the hottest key overall may not be the hottest on any one proxy */
 
-static void row_add(struct kw_cli_hot *hot, const redisReply *map) {
+static void row_add(void *ctx, const redisReply *map) {
+    struct kw_cli_hot *hot = ctx;
     const redisReply *stored = kw_cli_map_get(map, "stored");
     const char *name = kw_cli_reply_text(stored);
     size_t len = stored != NULL && stored->type == REDIS_REPLY_STRING ? stored->len : 0;
@@ -27,18 +28,38 @@ static void row_add(struct kw_cli_hot *hot, const redisReply *map) {
     hot->rows[hot->count++] = (struct kw_cli_hot_row){kw_strndup(name, len), len, (unsigned)slot, per_second};
 }
 
-static void query_proxy(struct kw_cli_hot *hot, const char *address, const char *subcommand, unsigned limit) {
+/* Returns the proxy's rows, which the caller frees, or NULL after reporting an error. */
+static redisReply *query_proxy(const char *address, const char *subcommand, unsigned limit) {
     char error[128] = "no response";
     redisContext *link = kw_cli_link_open_proxy(address, error, sizeof(error));
-    redisReply *reply = kw_cli_link_command(link, "KEYWAY %s %u", subcommand, limit + SPARE_ROWS);
-    if (reply != NULL && reply->type == REDIS_REPLY_ARRAY)
-        hot->proxies++;
-    else
-        kw_report_error("The results do not include samples from proxy %s: %s", address,
-                        reply != NULL ? kw_cli_reply_text(reply) : error);
-    for (size_t i = 0; i < kw_cli_list_len(reply); i++) row_add(hot, kw_cli_list_at(reply, i));
-    freeReplyObject(reply);
+    redisReply *reply = kw_cli_link_command(link, "KEYWAY %s %u", subcommand, limit);
     redisFree(link);
+    if (reply != NULL && reply->type == REDIS_REPLY_ARRAY) return reply;
+    kw_report_error("The results do not include samples from proxy %s: %s", address,
+                    reply != NULL ? kw_cli_reply_text(reply) : error);
+    freeReplyObject(reply);
+    return NULL;
+}
+
+unsigned kw_cli_hot_query(struct kw_cli_node_pool *pool, const char *proxy, const char *subcommand, unsigned limit,
+                          void (*add)(void *ctx, const redisReply *row), void *ctx, unsigned *missing) {
+    redisReply *list = NULL;
+    unsigned responded = 0;
+    *missing = 0;
+    if (proxy == NULL && pool->proxy[0] != '\0') proxy = pool->proxy;
+    if (proxy == NULL && pool->meta != NULL) list = kw_cli_meta_call(pool->meta, KW_CLI_META_ANY, "PROXIES", NULL);
+    for (size_t i = 0; i < (proxy != NULL ? 1 : kw_cli_list_len(list)); i++) {
+        const char *address = proxy != NULL ? proxy : kw_cli_map_text(kw_cli_list_at(list, i), "address");
+        /* A restarted proxy is listed twice for a while. */
+        if (kw_cli_list_find(list, "address", address) != kw_cli_list_at(list, i)) continue;
+        redisReply *rows = query_proxy(address, subcommand, limit);
+        KW_CLI_FOREACH (row, rows) add(ctx, row);
+        responded += rows != NULL;
+        *missing += rows == NULL;
+        freeReplyObject(rows);
+    }
+    freeReplyObject(list);
+    return responded;
 }
 
 static int hottest_first(const void *a, const void *b) {
@@ -49,18 +70,9 @@ static int hottest_first(const void *a, const void *b) {
 
 void kw_cli_hot_fetch(struct kw_cli_hot *hot, struct kw_cli_node_pool *pool, const char *proxy, const char *subcommand,
                       unsigned limit) {
+    unsigned missing;
     *hot = (struct kw_cli_hot){0};
-    if (proxy == NULL && pool->proxy[0] != '\0') proxy = pool->proxy;
-    if (proxy != NULL) {
-        query_proxy(hot, proxy, subcommand, limit);
-    } else if (pool->meta != NULL) {
-        redisReply *list = kw_cli_meta_call(pool->meta, KW_CLI_META_ANY, "PROXIES", NULL);
-        KW_CLI_FOREACH (entry, list) { /* A restarted proxy is listed twice for a while. */
-            const char *address = kw_cli_map_text(entry, "address");
-            if (kw_cli_list_find(list, "address", address) == entry) query_proxy(hot, address, subcommand, limit);
-        }
-        freeReplyObject(list);
-    }
+    hot->proxies = kw_cli_hot_query(pool, proxy, subcommand, limit + SPARE_ROWS, row_add, hot, &missing);
     if (hot->count > 0) qsort(hot->rows, hot->count, sizeof(*hot->rows), hottest_first);
     while (hot->count > limit) kw_free(hot->rows[--hot->count].name);
 }

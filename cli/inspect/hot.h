@@ -18,8 +18,15 @@ struct kw_cli_hot {
 };
 
 /*
- * Fetches the `limit` hottest entries from `proxy`, or from all registered proxies if it is NULL. Reports proxies that
- * do not respond. `subcommand` is "HOTKEYS" or "HOTSLOTS".
+ * Sends KEYWAY `subcommand` `limit` to `proxy`, or to all registered proxies if it is NULL, and passes each row of the
+ * replies to `add`. Reports the proxies that do not respond, and sets `*missing` to their number. Returns the number
+ * that do.
+ */
+unsigned kw_cli_hot_query(struct kw_cli_node_pool *pool, const char *proxy, const char *subcommand, unsigned limit,
+                          void (*add)(void *ctx, const redisReply *row), void *ctx, unsigned *missing);
+
+/*
+ * Fetches the `limit` hottest entries with kw_cli_hot_query(). `subcommand` is "HOTKEYS" or "HOTSLOTS".
  */
 void kw_cli_hot_fetch(struct kw_cli_hot *hot, struct kw_cli_node_pool *pool, const char *proxy, const char *subcommand,
                       unsigned limit);

@@ -40,12 +40,13 @@ static unsigned long long field(const char *text, const char *name) {
 /* ---- Plan */
 
 static redisReply *submit(struct kw_cli_meta_link *link, bool dry_run) {
-    const char *argv[KW_CLI_MIGRATION_ARGS_MAX + 2];
     size_t count = kw_cli_migration.count;
-    memcpy((void *)argv, (const void *)kw_cli_migration.argv, count * sizeof(argv[0]));
-    if (kw_cli_migration.large) argv[count++] = "LARGE";
-    if (dry_run) argv[count++] = "DRYRUN";
-    return kw_cli_meta_call_argv(link, dry_run ? KW_CLI_META_ONCE : KW_CLI_META_WRITE, argv, NULL, count);
+    if (kw_cli_migration.large) kw_cli_migration_add_arg("LARGE");
+    if (dry_run) kw_cli_migration_add_arg("DRYRUN");
+    redisReply *reply = kw_cli_meta_call_argv(link, dry_run ? KW_CLI_META_ONCE : KW_CLI_META_WRITE,
+                                              kw_cli_migration.argv, NULL, kw_cli_migration.count);
+    kw_cli_migration.count = count;
+    return reply;
 }
 
 static void plan_print(const redisReply *plan) {

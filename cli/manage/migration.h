@@ -8,8 +8,10 @@
 #include "base/str.h"
 #include "cli/lib/command.h"
 #include "cli/lib/meta_link.h"
+#include "cluster/slot.h"
 
-enum { KW_CLI_MIGRATION_ARGS_MAX = 2048 };
+/* Enough for any plan, because a transfer takes six arguments and has at least one slot. */
+enum { KW_CLI_MIGRATION_ARGS_MAX = 6 * KW_SLOT_COUNT + 3 };
 
 /* A migration request: the borrowed arguments after KEYWAY, and its options. */
 struct kw_cli_migration_request {

@@ -17,7 +17,7 @@
 #include "cli/manage/slot_costs.h"
 #include "cluster/migration/rebalance.h"
 
-enum { WEIGHTS_MAX = 256, LEG_ARGS = 6 };
+enum { WEIGHTS_MAX = KW_TOPO_NODES_MAX };
 
 static const struct {
     const char *name;
@@ -106,7 +106,7 @@ struct plan {
     struct kw_rebalance_shard *shards; /* owned; the IDs are borrowed from the cluster */
     const char **addresses;            /* owned; the primaries' addresses, borrowed from the cluster */
     unsigned count;
-    uint64_t costs[KW_SLOT_COUNT];
+    struct kw_slot_costs costs;
     struct kw_migration_op op; /* owned */
 };
 
@@ -162,7 +162,7 @@ static bool apply_weights(struct plan *plan, const struct kw_cli_context *cli) {
 static uint64_t cost_of(const struct plan *plan, const struct kw_slot_set *slots) {
     uint64_t cost = 0;
     unsigned slot = kw_slot_set_next(slots, 0);
-    for (; slot < KW_SLOT_COUNT; slot = kw_slot_set_next(slots, slot + 1)) cost += plan->costs[slot];
+    for (; slot < KW_SLOT_COUNT; slot = kw_slot_set_next(slots, slot + 1)) cost += plan->costs.slots[slot];
     return cost;
 }
 
@@ -170,7 +170,7 @@ static uint64_t cost_of(const struct plan *plan, const struct kw_slot_set *slots
 static void shares_print(const struct plan *plan, const struct kw_cli_cluster *cluster, const char *title) {
     struct kw_cli_table table = {.titles = {"#", "PRIMARY", title, ">AFTER"}};
     uint64_t all = 0;
-    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) all += plan->costs[slot];
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) all += plan->costs.slots[slot];
     for (unsigned i = 0; i < plan->count; i++) {
         uint64_t now = cost_of(plan, &plan->shards[i].slots), after = now;
         for (unsigned l = 0; l < plan->op.transfer_count; l++) {
@@ -191,37 +191,48 @@ static void shares_print(const struct plan *plan, const struct kw_cli_cluster *c
 static int plan_run(struct kw_cli_meta_link *link, const struct kw_cli_context *cli, const struct plan *plan) {
     const struct kw_migration_op *op = &plan->op;
     struct kw_str *ranges = kw_calloc(op->transfer_count + 1, sizeof(*ranges));
-    int code = KW_EXIT_FAILED;
-    if (op->transfer_count * LEG_ARGS + 1 > KW_CLI_MIGRATION_ARGS_MAX) {
-        kw_report_error("The rebalancing plan is too large to submit. Use `keyway-cli reshard` to migrate slots "
-                        "between a few shards at a time.");
-    } else if (op->transfer_count == 0) {
-        code = kw_cli_migration_report_none(cli);
-    } else {
-        kw_cli_migration_add_arg("RESHARD");
-        for (unsigned i = 0; i < op->transfer_count; i++) {
-            kw_slot_set_print(&ranges[i], &op->transfers[i].slots);
-            const char *args[LEG_ARGS] = {"SLOTS", ranges[i].data,     "FROM", op->transfers[i].from,
-                                          "TO",    op->transfers[i].to};
-            for (size_t w = 0; w < LEG_ARGS; w++) kw_cli_migration_add_arg(args[w]);
-        }
-        code = kw_cli_migration_run(link, cli);
+    kw_cli_migration.count = 0;
+    kw_cli_migration_add_arg("RESHARD");
+    for (unsigned i = 0; i < op->transfer_count; i++) {
+        kw_slot_set_print(&ranges[i], &op->transfers[i].slots);
+        const char *args[] = {"SLOTS", ranges[i].data, "FROM", op->transfers[i].from, "TO", op->transfers[i].to};
+        for (size_t w = 0; w < KW_ARRAY_LEN(args); w++) kw_cli_migration_add_arg(args[w]);
     }
+    int code = kw_cli_migration_run(link, cli);
     for (unsigned i = 0; i < op->transfer_count; i++) kw_str_deinit(&ranges[i]);
     kw_free(ranges);
     return code;
+}
+
+/* Plans the next migration. Returns false if the shards are balanced. */
+static bool plan_next(struct plan *plan) {
+    kw_rebalance_apply(plan->shards, plan->count, &plan->op);
+    kw_migration_op_deinit(&plan->op);
+    kw_rebalance_costs(&plan->op, plan->shards, plan->count, &plan->costs, costs_table[request.by].percent);
+    return plan->op.transfer_count > 0;
+}
+
+static int run_migrations(struct kw_cli_meta_link *link, const struct kw_cli_context *cli, struct plan *plan) {
+    for (bool due = plan_next(plan);;) {
+        if (!cli->json) shares_print(plan, &cli->cluster, costs_table[request.by].title);
+        int code = due ? plan_run(link, cli, plan) : kw_cli_migration_report_none(cli);
+        if (code != KW_EXIT_OK || !plan_next(plan)) return code;
+        if (cli->json || kw_cli_migration.dry_run || kw_cli_migration.no_watch) {
+            kw_report_progress("Another migration must follow this one, because a shard cannot send and receive "
+                               "slots at once. Without --dry-run, --no-watch and --json, the command runs them all.");
+            return code;
+        }
+    }
 }
 
 static int by_costs(struct kw_cli_node_pool *pool, const struct kw_cli_context *cli) {
     struct plan *plan = kw_calloc(1, sizeof(*plan));
     int code = KW_EXIT_FAILED;
     KW_ASSERT(pool->topology != NULL);
+    if (cli->json) kw_report_reserve_output();
     collect_shards(plan, &cli->cluster, pool->topology);
-    if (apply_weights(plan, cli) && kw_cli_slot_costs(pool, request.by, plan->costs)) {
-        kw_rebalance_costs(&plan->op, plan->shards, plan->count, plan->costs, costs_table[request.by].percent);
-        if (!cli->json) shares_print(plan, &cli->cluster, costs_table[request.by].title);
-        code = plan_run(pool->meta, cli, plan);
-    }
+    if (apply_weights(plan, cli) && kw_cli_slot_costs(pool, request.by, &plan->costs))
+        code = run_migrations(pool->meta, cli, plan);
     kw_migration_op_deinit(&plan->op);
     kw_free(plan->shards);
     kw_free((void *)plan->addresses);

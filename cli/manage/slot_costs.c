@@ -1,8 +1,9 @@
 /*
- * Runs a script on all primaries in parallel. Each call measures a small batch of slots, so no node blocks for long.
+ * Keys and bytes come from a script that runs on all primaries in parallel. Each call measures a small batch of slots,
+ * so no node blocks for long.
  *
- * Only Valkey 8 tracks CPU time per slot, and only if that is enabled. Otherwise, a node's CPU time is assumed to be
- * spread evenly across its keys.
+ * Load comes from the proxies' samples of key accesses. CLUSTER SLOT-STATS is no substitute: older servers lack it, and
+ * it charges no CPU time for a script without a shebang (findings/slot-stats-miss-scripts.sh).
  */
 #include "cli/manage/slot_costs.h"
 
@@ -10,12 +11,13 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "cli/lib/process.h"
+#include "cli/inspect/hot.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "lua/scripts/embedded.h"
 
-enum { BATCH = 64, SAMPLE_MS = 3000, IDLE_PERCENT = 1, SECOND_US = 1000000 };
+enum { BATCH = 64, SAMPLES_MIN = 100 };
+enum { SHARD_SAMPLES_PRECISE = 1600 }; /* with fewer per shard, the sampling error exceeds the tolerance of 10% */
 
 struct batch {
     unsigned at, count;
@@ -70,77 +72,52 @@ static bool measure_keys(struct kw_cli_node_pool *pool, const char *sample_size,
     return good;
 }
 
-/* ---- CPU time */
+/* ---- Load */
 
-/* Adds each slot's CPU time, multiplied by `sign`, to `costs`. Returns false if no node tracks it. */
-static bool add_slot_times(struct kw_cli_node_pool *pool, int sign, uint64_t *costs) {
-    bool counted = false;
-    redisReply **replies = kw_cli_node_pool_broadcast(pool, "CLUSTER SLOT-STATS SLOTSRANGE 0 16383");
-    for (unsigned i = 0; i < pool->shard_count; i++) {
-        const redisReply *rows = replies[pool->primaries[i]];
-        for (size_t r = 0; r < kw_cli_list_len(rows); r++) {
-            const redisReply *row = kw_cli_list_at(rows, r), *us = kw_cli_map_get(kw_cli_list_at(row, 1), "cpu-usec");
-            long long slot = kw_cli_reply_int(kw_cli_list_at(row, 0), -1);
-            if (us == NULL || slot < 0 || slot >= KW_SLOT_COUNT) continue;
-            costs[slot] += (uint64_t)(sign * kw_cli_reply_int(us, 0));
-            counted = true;
-        }
-    }
-    kw_cli_node_pool_free_replies(pool, replies);
-    return counted;
+struct load {
+    struct kw_slot_costs *costs; /* borrowed; in accesses per 1,000 seconds */
+    double samples, total, variance;
+};
+
+/* The proxies report on periods of different lengths, so a sample of one that has just started weighs more. */
+static void add_load(void *ctx, const redisReply *row) {
+    struct load *load = ctx;
+    long long slot = kw_cli_map_int(row, "slot", -1), uses = kw_cli_map_int(row, "uses", 0);
+    long long samples = kw_cli_map_int(row, "samples", 0), period_ms = kw_cli_map_int(row, "period_ms", 0);
+    if (slot < 0 || slot >= KW_SLOT_COUNT || uses <= 0 || samples <= 0 || period_ms <= 0) return;
+    double rate = (double)uses * 1e6 / (double)period_ms;
+    load->costs->slots[slot] += (uint64_t)rate;
+    load->samples += (double)samples;
+    load->total += rate;
+    load->variance += rate * rate / (double)samples;
 }
 
-static void add_node_times(struct kw_cli_node_pool *pool, int sign, uint64_t *times) {
-    redisReply **replies = kw_cli_node_pool_broadcast(pool, "INFO cpu");
-    for (unsigned i = 0; i < pool->shard_count; i++)
-        times[i] += (uint64_t)(sign * (long long)(kw_cli_info_cpu_s(kw_cli_reply_text(replies[pool->primaries[i]])) *
-                                                  SECOND_US));
-    kw_cli_node_pool_free_replies(pool, replies);
-}
-
-static void spread(const struct kw_cli_node_pool *pool, const uint64_t *times, uint64_t *costs) {
-    for (unsigned i = 0; i < pool->shard_count; i++) {
-        int owner = (int)pool->primaries[i];
-        uint64_t keys = 0;
-        for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++)
-            keys += pool->topology->owner[slot] == owner ? costs[slot] : 0;
-        for (unsigned slot = 0; slot < KW_SLOT_COUNT && keys > 0; slot++) {
-            if (pool->topology->owner[slot] == owner)
-                costs[slot] = (uint64_t)((double)times[i] * 1000 * (double)costs[slot] / (double)keys);
-        }
+static bool measure_load(struct kw_cli_node_pool *pool, struct kw_slot_costs *costs) {
+    struct load load = {.costs = costs};
+    unsigned missing, responded = kw_cli_hot_query(pool, NULL, "HOTSLOTS", KW_SLOT_COUNT, add_load, &load, &missing);
+    if (missing > 0 || responded == 0) {
+        kw_report_error("Cannot rebalance by load: it needs the samples of every proxy. No slots were migrated. Check "
+                        "the proxies with `keyway-cli status`. A dead proxy is listed for 30 seconds.");
+        return false;
     }
-}
-
-static bool measure_load(struct kw_cli_node_pool *pool, uint64_t *costs) {
-    uint64_t *times = kw_calloc(pool->shard_count + 1, sizeof(*times));
-    uint64_t all = 0;
-    bool good = true;
-    add_node_times(pool, -1, times);
-    bool counted = add_slot_times(pool, -1, costs);
-    kw_process_pause_ms(SAMPLE_MS);
-    add_node_times(pool, 1, times);
-    if (counted) {
-        (void)add_slot_times(pool, 1, costs);
-    } else {
-        good = measure_keys(pool, "0", costs);
-        spread(pool, times, costs);
-    }
-    for (unsigned i = 0; i < pool->shard_count; i++) all += times[i];
-    if (good && all * 100 < (uint64_t)pool->shard_count * SAMPLE_MS * 1000 * IDLE_PERCENT) {
-        kw_report_error("Cannot rebalance by load: the nodes are almost idle. Try again under typical load, or pass "
+    if (load.samples < SAMPLES_MIN) {
+        kw_report_error("Cannot rebalance by load: the proxies are almost idle. Try again under typical load, or pass "
                         "--by keys or --by bytes.");
-        good = false;
+        return false;
     }
-    kw_free(times);
-    return good;
+    if (load.samples < (double)pool->shard_count * SHARD_SAMPLES_PRECISE)
+        kw_report_progress("The proxies have only %.0f samples, so the plan corrects only large differences in load.",
+                           load.samples);
+    costs->sample = (uint64_t)(load.variance / load.total);
+    return true;
 }
 
-bool kw_cli_slot_costs(struct kw_cli_node_pool *pool, enum kw_cli_cost metric, uint64_t costs[KW_SLOT_COUNT]) {
+bool kw_cli_slot_costs(struct kw_cli_node_pool *pool, enum kw_cli_cost metric, struct kw_slot_costs *costs) {
     bool good = false;
-    memset(costs, 0, KW_SLOT_COUNT * sizeof(*costs));
+    memset(costs, 0, sizeof(*costs));
     switch (metric) {
-    case KW_CLI_COST_KEYS: good = measure_keys(pool, "0", costs); break;
-    case KW_CLI_COST_BYTES: good = measure_keys(pool, "10", costs); break;
+    case KW_CLI_COST_KEYS: good = measure_keys(pool, "0", costs->slots); break;
+    case KW_CLI_COST_BYTES: good = measure_keys(pool, "10", costs->slots); break;
     case KW_CLI_COST_LOAD: good = measure_load(pool, costs); break;
     default: break;
     }

@@ -4,10 +4,13 @@
  */
 #include "cluster/migration/rebalance.h"
 
+#include <math.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "base/alloc.h"
 #include "base/arg.h"
+#include "base/base.h"
 #include "cluster/keyspace/namespace.h"
 
 static bool has_database(unsigned slot) {
@@ -126,94 +129,249 @@ void kw_rebalance(struct kw_migration_op *op, const struct kw_rebalance_shard *s
     kw_free(parts);
 }
 
-/* ---- balancing by cost */
-
-struct costs {
-    const struct kw_rebalance_shard *shards;
-    unsigned count;
-    struct part *parts; /* owned */
-    bool *is_source;    /* owned; source shards, which receive no slots */
-    uint64_t slack;     /* tolerated deviation from a shard's share */
-};
-
-static bool is_unbalanced(const struct costs *costs, unsigned index, unsigned percent) {
-    const struct part *part = &costs->parts[index];
-    uint64_t away = part->load > part->share ? part->load - part->share : part->share - part->load;
-    return costs->shards[index].draining ? costs->shards[index].count > 0
-                                         : away * 100 > part->share * percent && away > costs->slack;
+void kw_rebalance_apply(struct kw_rebalance_shard *shards, unsigned count, const struct kw_migration_op *op) {
+    for (struct kw_rebalance_shard *shard = shards; shard < shards + count; shard++) {
+        for (unsigned i = 0; i < op->transfer_count; i++) {
+            const struct kw_slot_set *slots = &op->transfers[i].slots;
+            if (strcmp(op->transfers[i].from, shard->id) == 0) kw_slot_set_subtract(&shard->slots, slots);
+            if (strcmp(op->transfers[i].to, shard->id) != 0) continue;
+            for (size_t word = 0; word < KW_ARRAY_LEN(slots->bits); word++)
+                shard->slots.bits[word] |= slots->bits[word];
+        }
+        shard->count = kw_slot_set_count(&shard->slots);
+    }
 }
 
-/* Returns the first shard with capacity for the slot. Otherwise returns the emptiest one if `required`, or -1. */
-static int choose_target(const struct costs *costs, uint64_t cost, bool required) {
-    int best = -1;
-    uint64_t max_deficit = 0;
-    for (unsigned i = 0; i < costs->count; i++) {
-        const struct part *part = &costs->parts[i];
-        uint64_t deficit = part->share > part->load ? part->share - part->load : 0;
-        if (costs->is_source[i]) continue;
-        if (deficit > costs->slack && deficit + costs->slack >= cost) return (int)i;
-        if (required && (best < 0 || deficit > max_deficit)) {
-            best = (int)i;
-            max_deficit = deficit;
-        }
+/* ---- balancing by cost */
+
+enum {
+    DEVIATIONS = 4, /* chance exceeds this many standard deviations in about one of 30,000 shards */
+    HOT_FACTOR = 8, /* a hot slot costs more than this many average slots */
+    NONE = -1,
+};
+
+struct role {
+    bool is_source;     /* it started above its share, so it receives no slots */
+    bool is_unbalanced; /* it was outside its tolerance when the current phase began */
+    bool keeps_hot;     /* one of its hot slots stays */
+    bool is_done;       /* it has no more slots to offer */
+    uint64_t cold_load; /* of its slots that are not hot */
+    int first;          /* the head of its list in `next`, or NONE */
+};
+
+struct balance {
+    struct kw_migration_op *op; /* borrowed, like the next two */
+    const struct kw_rebalance_shard *shards;
+    const struct kw_slot_costs *costs;
+    unsigned count, percent;
+    struct part *parts;       /* owned */
+    struct role *roles;       /* owned */
+    uint64_t hot_cost;        /* a slot that costs more is hot */
+    int owner[KW_SLOT_COUNT]; /* a shard's index, or NONE if the slot is unassigned or already in the plan */
+    int next[KW_SLOT_COUNT];  /* lists each shard's slots, highest first, and those of numbered databases last */
+};
+
+/* Returns how far chance can take a sampled cost from `expected`. The number of samples has a Poisson distribution. */
+static uint64_t sampling_error(const struct balance *balance, uint64_t expected) {
+    double sample = (double)balance->costs->sample;
+    return (uint64_t)(DEVIATIONS * (sqrt((double)expected * sample) + sample));
+}
+
+static uint64_t tolerance(const struct balance *balance, uint64_t load) {
+    uint64_t allowed = load * balance->percent / 100, error = sampling_error(balance, load);
+    return allowed > error ? allowed : error;
+}
+
+/* Negative for a shard below its share. */
+static int64_t surplus_of(const struct balance *balance, int shard) {
+    return (int64_t)balance->parts[shard].load - (int64_t)balance->parts[shard].share;
+}
+
+static void mark_unbalanced(struct balance *balance) {
+    for (int i = 0; i < (int)balance->count; i++) {
+        balance->roles[i].is_unbalanced =
+            (uint64_t)llabs(surplus_of(balance, i)) > tolerance(balance, balance->parts[i].share);
+    }
+}
+
+static int emptiest_target(const struct balance *balance) {
+    int best = NONE;
+    for (int i = 0; i < (int)balance->count; i++) {
+        if (!balance->roles[i].is_source && (best == NONE || surplus_of(balance, i) < surplus_of(balance, best)))
+            best = i;
+    }
+    KW_ASSERT(best != NONE); /* not every shard can be above its share */
+    return best;
+}
+
+static int fullest_source(const struct balance *balance) {
+    int best = NONE;
+    for (int i = 0; i < (int)balance->count; i++) {
+        if (!balance->roles[i].is_done && (best == NONE || surplus_of(balance, i) > surplus_of(balance, best)))
+            best = i;
     }
     return best;
 }
 
-static void transfer_slot(struct kw_migration_op *op, const char *from, const char *to, unsigned slot) {
-    unsigned i = 0;
-    while (i < op->transfer_count && (strcmp(op->transfers[i].from, from) != 0 || strcmp(op->transfers[i].to, to) != 0))
-        i++;
-    struct kw_migration_transfer *transfer =
-        i < op->transfer_count ? &op->transfers[i] : kw_migration_op_add(op, from, to);
-    kw_slot_set_add(&transfer->slots, slot);
-    op->total++;
+/* Two shards that are both within their tolerance exchange nothing, whatever the state of the others. */
+static bool is_due(const struct balance *balance, int from, int to) {
+    return balance->roles[from].is_source && surplus_of(balance, from) > 0 &&
+           (balance->roles[from].is_unbalanced || balance->roles[to].is_unbalanced);
 }
 
-/* Transfers the shard's highest slots until it is within its share. Slots of numbered databases go last. */
-static void shed_cost(struct kw_migration_op *op, const struct costs *costs, unsigned from,
-                      const uint64_t *slot_costs) {
-    const struct kw_rebalance_shard *shard = &costs->shards[from];
-    struct part *part = &costs->parts[from];
-    for (int round = 0; round < 2; round++) {
-        for (unsigned slot = KW_SLOT_COUNT; slot-- > 0;) {
-            if (!kw_slot_set_has(&shard->slots, slot) || has_database(slot) != (round == 1)) continue;
-            uint64_t surplus = part->load > part->share ? part->load - part->share : 0;
-            if (!shard->draining &&
-                (slot_costs[slot] == 0 || surplus <= costs->slack || slot_costs[slot] > surplus + costs->slack))
-                continue;
-            int to = choose_target(costs, slot_costs[slot], shard->draining);
-            if (to < 0) continue;
-            transfer_slot(op, shard->id, costs->shards[to].id, slot);
-            part->load -= slot_costs[slot];
-            costs->parts[to].load += slot_costs[slot];
-        }
+/* Returns true if neither shard would pass its share. */
+static bool fits(const struct balance *balance, int from, int to, uint64_t cost) {
+    return (int64_t)cost <= surplus_of(balance, from) && (int64_t)cost <= -surplus_of(balance, to);
+}
+
+/* Returns true if the gap between the shards would shrink enough that the slot does not return in the next plan. */
+static bool narrows_gap(const struct balance *balance, int from, int to, uint64_t cost) {
+    return 3 * (int64_t)cost <= 2 * (surplus_of(balance, from) - surplus_of(balance, to));
+}
+
+static void transfer_slot(struct balance *balance, int slot, int to) {
+    struct kw_migration_op *op = balance->op;
+    int from = balance->owner[slot];
+    const char *source = balance->shards[from].id, *target = balance->shards[to].id;
+    unsigned i = op->transfer_count;
+    while (i > 0 && (strcmp(op->transfers[i - 1].from, source) != 0 || strcmp(op->transfers[i - 1].to, target) != 0))
+        i--;
+    struct kw_migration_transfer *transfer = i > 0 ? &op->transfers[i - 1] : kw_migration_op_add(op, source, target);
+    kw_slot_set_add(&transfer->slots, (unsigned)slot);
+    op->total++;
+    balance->parts[from].load -= balance->costs->slots[slot];
+    balance->parts[to].load += balance->costs->slots[slot];
+    balance->owner[slot] = NONE;
+}
+
+struct hot_slot {
+    uint64_t cost;
+    int slot;
+};
+
+static int hottest_first(const void *a, const void *b) {
+    const struct hot_slot *one = a, *other = b;
+    if (one->cost != other->cost) return one->cost > other->cost ? -1 : 1;
+    return one->slot - other->slot;
+}
+
+/* Moves hot slots, hottest first. One may overload its target only if it leaves a hotter one behind. */
+static void move_hot_slots(struct balance *balance) {
+    struct hot_slot *hot = kw_calloc(KW_SLOT_COUNT, sizeof(*hot));
+    size_t count = 0;
+    for (int slot = 0; slot < KW_SLOT_COUNT; slot++) {
+        if (balance->owner[slot] == NONE) continue;
+        uint64_t cost = balance->costs->slots[slot];
+        if (cost > balance->hot_cost)
+            hot[count++] = (struct hot_slot){cost, slot};
+        else
+            balance->roles[balance->owner[slot]].cold_load += cost;
     }
+    qsort(hot, count, sizeof(*hot), hottest_first);
+    mark_unbalanced(balance);
+    for (size_t i = 0; i < count; i++) {
+        int from = balance->owner[hot[i].slot], to = emptiest_target(balance);
+        if (is_due(balance, from, to) &&
+            (balance->roles[from].keeps_hot ? narrows_gap : fits)(balance, from, to, hot[i].cost))
+            transfer_slot(balance, hot[i].slot, to);
+        else
+            balance->roles[from].keeps_hot = true;
+    }
+    kw_free(hot);
+}
+
+/* Fills one target after another, so that their ranges are contiguous. */
+static void drain(struct balance *balance, int from) {
+    for (int slot = balance->roles[from].first, to = NONE; slot != NONE; slot = balance->next[slot]) {
+        if (balance->owner[slot] != from) continue;
+        if (to == NONE || !fits(balance, from, to, balance->costs->slots[slot])) to = emptiest_target(balance);
+        transfer_slot(balance, slot, to);
+    }
+}
+
+/*
+ * A cold slot's samples stand for its neighbors without samples too. Moving only the slots that happened to be sampled
+ * would move much less load than planned.
+ */
+static void transfer_cold_slot(struct balance *balance, int slot, int to) {
+    int from = balance->owner[slot];
+    do {
+        transfer_slot(balance, slot++, to);
+    } while (balance->costs->sample && slot < KW_SLOT_COUNT && balance->owner[slot] == from &&
+             balance->costs->slots[slot] == 0 && !has_database((unsigned)slot));
+}
+
+/*
+ * Moves the cold slots that fit. In a large cluster none may, because a surplus is often less than one slot. Then it
+ * moves one that narrows the gap. Returns false if it has moved nothing.
+ */
+static bool move_cold_slots(struct balance *balance, int from, int to) {
+    unsigned before = balance->op->total;
+    int single = NONE;
+    for (int slot = balance->roles[from].first; slot != NONE; slot = balance->next[slot]) {
+        uint64_t cost = balance->costs->slots[slot];
+        if (balance->owner[slot] != from || cost == 0 || cost > balance->hot_cost) continue;
+        if (fits(balance, from, to, cost))
+            transfer_cold_slot(balance, slot, to);
+        else if (single == NONE && narrows_gap(balance, from, to, cost))
+            single = slot;
+    }
+    if (balance->op->total == before && single != NONE) transfer_cold_slot(balance, single, to);
+    return balance->op->total > before;
+}
+
+static void level_cold_slots(struct balance *balance) {
+    mark_unbalanced(balance);
+    for (int from; (from = fullest_source(balance)) != NONE;) {
+        struct role *role = &balance->roles[from];
+        int to = emptiest_target(balance);
+        /* Thousands of slots are not worth moving if hot slots cause nearly all of the shard's load. */
+        bool pays_off = role->cold_load > tolerance(balance, balance->parts[from].load);
+        role->is_done = !pays_off || !is_due(balance, from, to) || !move_cold_slots(balance, from, to);
+    }
+}
+
+/* Fills in the owners, the lists and the loads. Returns the total load. */
+static uint64_t index_slots(struct balance *balance) {
+    uint64_t all = 0;
+    for (int slot = 0; slot < KW_SLOT_COUNT; slot++) balance->owner[slot] = NONE;
+    for (int i = 0; i < (int)balance->count; i++) {
+        const struct kw_slot_set *slots = &balance->shards[i].slots;
+        balance->roles[i].first = NONE;
+        for (int round = 0; round < 2; round++) {
+            for (unsigned slot = 0; (slot = kw_slot_set_next(slots, slot)) < KW_SLOT_COUNT; slot++) {
+                if (has_database(slot) != (round == 0)) continue;
+                balance->owner[slot] = i;
+                balance->next[slot] = balance->roles[i].first;
+                balance->roles[i].first = (int)slot;
+                balance->parts[i].load += balance->costs->slots[slot];
+            }
+        }
+        all += balance->parts[i].load;
+    }
+    return all;
 }
 
 void kw_rebalance_costs(struct kw_migration_op *op, const struct kw_rebalance_shard *shards, unsigned count,
-                        const uint64_t slot_costs[KW_SLOT_COUNT], unsigned percent) {
-    struct costs costs = {.shards = shards,
-                          .count = count,
-                          .parts = kw_calloc(count + 1, sizeof(*costs.parts)),
-                          .is_source = kw_calloc(count + 1, sizeof(*costs.is_source))};
-    uint64_t all = 0;
-    bool unbalanced = false;
-    for (unsigned i = 0; i < count; i++) {
-        unsigned slot = kw_slot_set_next(&shards[i].slots, 0);
-        for (; slot < KW_SLOT_COUNT; slot = kw_slot_set_next(&shards[i].slots, slot + 1))
-            costs.parts[i].load += slot_costs[slot];
-        all += costs.parts[i].load;
+                        const struct kw_slot_costs *costs, unsigned percent) {
+    KW_ASSERT(op->transfer_count == 0);
+    struct balance *balance = kw_malloc(sizeof(*balance));
+    *balance = (struct balance){.op = op, .shards = shards, .costs = costs, .count = count, .percent = percent};
+    balance->parts = kw_calloc(count + 1, sizeof(*balance->parts));
+    balance->roles = kw_calloc(count + 1, sizeof(*balance->roles));
+    uint64_t average = index_slots(balance) / KW_SLOT_COUNT;
+    /* A slot with many keys or bytes is the most disruptive one to move, so only traffic makes a slot hot. */
+    balance->hot_cost = costs->sample ? HOT_FACTOR * average + sampling_error(balance, average) : UINT64_MAX;
+    if (compute_shares(balance->parts, shards, count)) {
+        for (int i = 0; i < (int)count; i++) /* shares are rounded down */
+            balance->roles[i].is_source = shards[i].draining || surplus_of(balance, i) > 1;
+        move_hot_slots(balance);
+        for (int i = 0; i < (int)count; i++) {
+            if (shards[i].draining) drain(balance, i);
+        }
+        level_cold_slots(balance);
     }
-    bool has_targets = compute_shares(costs.parts, shards, count);
-    costs.slack = all / (count + 1) / 400;
-    for (unsigned i = 0; has_targets && i < count; i++) {
-        costs.is_source[i] = shards[i].draining || costs.parts[i].load > costs.parts[i].share;
-        unbalanced = unbalanced || is_unbalanced(&costs, i, percent);
-    }
-    for (unsigned i = 0; unbalanced && i < count; i++) {
-        if (costs.is_source[i]) shed_cost(op, &costs, i, slot_costs);
-    }
-    kw_free(costs.is_source);
-    kw_free(costs.parts);
+    kw_free(balance->roles);
+    kw_free(balance->parts);
+    kw_free(balance);
 }

@@ -33,9 +33,10 @@ static struct kw_rebalance_shard *shard_of(struct plan *plan, unsigned node) {
 static void plan_init(struct plan *plan, struct kw_api *api) {
     const struct kw_map *map = kw_api_slot_map(api);
     *plan = (struct plan){.map = map, .shards = kw_calloc(map->node_count + 1, sizeof(*plan->shards))};
+    struct kw_rebalance_shard *shard = NULL;
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
         if (map->owner[slot] < 0) continue;
-        struct kw_rebalance_shard *shard = shard_of(plan, (unsigned)map->owner[slot]);
+        if (!shard || map->owner[slot] != map->owner[slot - 1]) shard = shard_of(plan, (unsigned)map->owner[slot]);
         kw_slot_set_add(&shard->slots, slot);
         shard->count++;
     }

@@ -27,7 +27,7 @@ enum {
     X(SCRIPTS, "scripts", 64, 4 * 1024 * 1024, 1000000)      /* sha1 -> text, and function libraries */                \
     X(FAMILIES, "families", 256, 1024 * 1024, 1000000)       /* co-location rules */                                   \
     X(PROXIES, "proxies", 64, 4096, 10000)                   /* proxy id -> address, version */                        \
-    X(OPERATIONS, "operations", 64, 64 * 1024, 1000)         /* running failovers and migrations */                    \
+    X(OPERATIONS, "operations", 64, 1024 * 1024, 1000)       /* running failovers and migrations */                    \
     X(SESSIONS, "sessions", 128, 4096, 10000000)             /* leases */                                              \
     X(LOCKS, "locks", 1024, 4096, 10000000)                  /* name -> holders and queue (lock.h) */                  \
     X(CLAIMS, "claims", 8, 1024, 20000000)                   /* one per owner and lock */                              \

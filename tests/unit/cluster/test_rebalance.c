@@ -5,9 +5,12 @@
 #include <stdint.h>
 
 #include <cmocka.h>
+#include <stdio.h>
 #include <string.h>
 
+#include "base/base.h"
 #include "cluster/migration/rebalance.h"
+#include "raft/state/record.h"
 
 #define ID_A "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa"
 #define ID_B "bbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbb"
@@ -21,23 +24,12 @@ static struct kw_rebalance_shard shard(const char *id, unsigned first, unsigned 
     return result;
 }
 
-/* Applies the plan to `shards`. */
+/* Applies the plan to `shards`, and checks that each source owned its slots. */
 static void apply(struct kw_rebalance_shard *shards, unsigned count, const struct kw_migration_op *op) {
-    for (unsigned l = 0; l < op->transfer_count; l++) {
-        unsigned slots = kw_slot_set_count(&op->transfers[l].slots);
-        for (unsigned i = 0; i < count; i++) {
-            if (strcmp(shards[i].id, op->transfers[l].from) == 0) {
-                kw_slot_set_subtract(&shards[i].slots, &op->transfers[l].slots);
-                shards[i].count -= slots;
-                assert_int_equal(kw_slot_set_count(&shards[i].slots), shards[i].count); /* the source owned them */
-            } else if (strcmp(shards[i].id, op->transfers[l].to) == 0) {
-                for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
-                    if (kw_slot_set_has(&op->transfers[l].slots, slot)) kw_slot_set_add(&shards[i].slots, slot);
-                }
-                shards[i].count += slots;
-            }
-        }
-    }
+    unsigned owned = 0;
+    kw_rebalance_apply(shards, count, op);
+    for (unsigned i = 0; i < count; i++) owned += shards[i].count;
+    assert_int_equal(owned, KW_SLOT_COUNT);
 }
 
 static void test_new_shard_gets_its_share(void **state) {
@@ -124,27 +116,28 @@ static void test_balances_by_cost(void **state) {
     (void)state;
     struct kw_rebalance_shard shards[] = {shard(ID_A, 0, 5461), shard(ID_B, 5461, 10922), shard(ID_C, 10922, 16384),
                                           shard(ID_D, 0, 0)};
-    static uint64_t slot_costs[KW_SLOT_COUNT];
+    static struct kw_slot_costs costs;
+    uint64_t *slot_costs = costs.slots;
     uint64_t all = 0;
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
         slot_costs[slot] = slot % 7 == 0 ? 0 : slot < 5461 ? 30 : slot % 11;
         all += slot_costs[slot];
     }
     struct kw_migration_op op = {0}, again = {0};
-    kw_rebalance_costs(&op, shards, 4, slot_costs, 2);
-    kw_rebalance_costs(&again, shards, 4, slot_costs, 2);
+    kw_rebalance_costs(&op, shards, 4, &costs, 2);
+    kw_rebalance_costs(&again, shards, 4, &costs, 2);
     assert_int_equal(op.transfer_count, again.transfer_count);
     assert_memory_equal(op.transfers, again.transfers, op.transfer_count * sizeof(*op.transfers));
     kw_migration_op_deinit(&again);
     check_one_way(&op);
     apply(shards, 4, &op);
     for (int i = 0; i < 4; i++) assert_in_range(cost_of(&shards[i], slot_costs), all * 99 / 400, all * 101 / 400);
-    kw_rebalance_costs(&again, shards, 4, slot_costs, 2);
+    kw_rebalance_costs(&again, shards, 4, &costs, 2);
     assert_int_equal(again.transfer_count, 0);
     kw_migration_op_deinit(&op);
 
     shards[3].draining = true;
-    kw_rebalance_costs(&op, shards, 4, slot_costs, 2);
+    kw_rebalance_costs(&op, shards, 4, &costs, 2);
     check_one_way(&op);
     apply(shards, 4, &op);
     assert_int_equal(shards[3].count, 0);
@@ -155,15 +148,152 @@ static void test_balances_by_cost(void **state) {
 static void test_oversized_slot_is_isolated(void **state) {
     (void)state;
     struct kw_rebalance_shard shards[] = {shard(ID_A, 0, 8192), shard(ID_B, 8192, 16384)};
-    static uint64_t slot_costs[KW_SLOT_COUNT];
+    static struct kw_slot_costs costs;
+    uint64_t *slot_costs = costs.slots;
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) slot_costs[slot] = 1;
     slot_costs[77] = 100000;
     struct kw_migration_op op = {0};
-    kw_rebalance_costs(&op, shards, 2, slot_costs, 2);
+    kw_rebalance_costs(&op, shards, 2, &costs, 2);
     apply(shards, 2, &op);
     assert_true(kw_slot_set_has(&shards[0].slots, 77));
     assert_in_range(shards[0].count, 1, 300);
     kw_migration_op_deinit(&op);
+}
+
+/* ---- Clusters of any size, and sampled load */
+
+enum { SHARDS_MAX = 1000, SAMPLE = 1000 };
+
+static struct {
+    struct kw_rebalance_shard shards[SHARDS_MAX];
+    char ids[SHARDS_MAX][KW_TOPO_ID_LEN + 1];
+    unsigned count;
+    struct kw_slot_costs costs;
+} cluster;
+
+/* Creates `full` shards with equal ranges, followed by `empty` ones. */
+static void create_cluster(unsigned full, unsigned empty) {
+    cluster.count = full + empty;
+    memset(&cluster.costs, 0, sizeof(cluster.costs));
+    for (unsigned i = 0; i < cluster.count; i++) {
+        (void)snprintf(cluster.ids[i], sizeof(cluster.ids[i]), "%040u", i);
+        cluster.shards[i] = i < full ? shard(cluster.ids[i], i * KW_SLOT_COUNT / full, (i + 1) * KW_SLOT_COUNT / full)
+                                     : shard(cluster.ids[i], 0, 0);
+    }
+}
+
+static unsigned pick(unsigned below) {
+    static uint64_t seed = 1;
+    seed = seed * UINT64_C(6364136223846793005) + UINT64_C(1442695040888963407);
+    return (unsigned)((seed >> 33) % below);
+}
+
+/* Replaces the costs with random samples. About `each` of them fall on each of the first `hot` slots. */
+static void sample_load(unsigned spread, unsigned hot, unsigned each) {
+    cluster.costs = (struct kw_slot_costs){.sample = SAMPLE};
+    for (unsigned i = 0; i < spread; i++) cluster.costs.slots[pick(KW_SLOT_COUNT)] += SAMPLE;
+    for (unsigned i = 0; i < hot * each; i++) cluster.costs.slots[pick(hot)] += SAMPLE;
+}
+
+/* Applies a plan after checking that the metadata service would accept it. Returns the number of slots. */
+static unsigned run_plan(struct kw_migration_op *op) {
+    struct kw_str text = {0};
+    unsigned total = op->total;
+    kw_migration_op_print(&text, op);
+    struct kw_record record = kw_record_set(KW_META_OPERATIONS, KW_MIGRATION_KEY, text.data, text.len, KW_EXPECT_ANY);
+    assert_int_equal(kw_record_check(&record), 0);
+    check_one_way(op);
+    apply(cluster.shards, cluster.count, op);
+    kw_str_deinit(&text);
+    kw_migration_op_deinit(op);
+    return total;
+}
+
+static unsigned balance_slots(void) {
+    struct kw_migration_op op = {0};
+    kw_rebalance(&op, cluster.shards, cluster.count);
+    return run_plan(&op);
+}
+
+/* Plans until nothing is left to do, as keyway-cli does. Returns the number of slots. */
+static unsigned balance_costs(unsigned percent) {
+    for (unsigned round = 0, total = 0;; round++) {
+        struct kw_migration_op op = {0};
+        kw_rebalance_costs(&op, cluster.shards, cluster.count, &cluster.costs, percent);
+        if (op.total == 0) return total;
+        assert_in_range(round, 0, 2);
+        total += run_plan(&op);
+    }
+}
+
+static unsigned hot_slots_of(unsigned index, unsigned hot) {
+    unsigned count = 0;
+    for (unsigned slot = 0; slot < hot; slot++) count += kw_slot_set_has(&cluster.shards[index].slots, slot);
+    return count;
+}
+
+static void test_large_cluster_grows_and_shrinks(void **state KW_UNUSED) {
+    create_cluster(500, 1);
+    assert_int_equal(balance_slots(), 32);
+    assert_int_equal(balance_slots(), 0);
+    cluster.shards[500].draining = true;
+    assert_int_equal(balance_slots(), 32);
+
+    create_cluster(400, 600); /* has more transfers than fit in 64 KB */
+    balance_slots();
+    for (unsigned i = 0; i < cluster.count; i++) assert_in_range(cluster.shards[i].count, 16, 17);
+}
+
+/* Each of the old shards is above its share by much less than one slot. */
+static void test_large_cluster_fills_a_new_shard_by_cost(void **state KW_UNUSED) {
+    create_cluster(500, 1);
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) cluster.costs.slots[slot] = 1000;
+    assert_int_equal(balance_costs(2), 32);
+    assert_int_equal(cluster.shards[500].count, 32);
+}
+
+static void test_hot_slots_are_separated(void **state KW_UNUSED) {
+    /* Shards, spread samples, samples per hot slot, and the most slots that may move. */
+    static const unsigned cases[][4] = {
+        {3, 0, 100, 2}, {3, 470, 200, 2}, {3, 30000, 10000, 2}, {4, 100, 1000, 2}, {500, 200000, 2000, 100},
+    };
+    for (size_t i = 0; i < KW_ARRAY_LEN(cases); i++) {
+        create_cluster(cases[i][0], 0);
+        sample_load(cases[i][1], 3, cases[i][2]);
+        assert_in_range(balance_costs(10), 2, cases[i][3]);
+        for (unsigned s = 0; s < cluster.count; s++) assert_in_range(hot_slots_of(s, 3), 0, 1);
+        sample_load(cases[i][1], 3, cases[i][2]);
+        assert_int_equal(balance_costs(10), 0);
+    }
+}
+
+/* One shard must keep two of them. */
+static void test_surplus_hot_slot_does_not_bounce(void **state KW_UNUSED) {
+    create_cluster(3, 0);
+    for (int run = 0; run < 10; run++) {
+        sample_load(100, 4, 500);
+        assert_int_equal(balance_costs(10), run == 0 ? 2 : 0);
+    }
+}
+
+static void test_sampling_error_moves_nothing(void **state KW_UNUSED) {
+    static const unsigned sizes[] = {2, 3, 48, 500};
+    for (size_t i = 0; i < KW_ARRAY_LEN(sizes); i++) {
+        create_cluster(sizes[i], 0);
+        for (unsigned samples = 100; samples < 500000; samples *= 4) {
+            sample_load(samples, 0, 0);
+            assert_int_equal(balance_costs(10), 0);
+        }
+    }
+}
+
+/* Most slots have no sample, but they carry the load. */
+static void test_spread_load_moves_in_ranges(void **state KW_UNUSED) {
+    create_cluster(3, 1);
+    sample_load(4000, 0, 0);
+    assert_in_range(balance_costs(10), 3600, 4600);
+    sample_load(4000, 0, 0);
+    assert_int_equal(balance_costs(10), 0);
 }
 
 static void test_no_plan_if_all_shards_leave(void **state) {
@@ -238,6 +368,12 @@ int main(void) {
         cmocka_unit_test(test_parses_weights),
         cmocka_unit_test(test_balances_by_cost),
         cmocka_unit_test(test_oversized_slot_is_isolated),
+        cmocka_unit_test(test_large_cluster_grows_and_shrinks),
+        cmocka_unit_test(test_large_cluster_fills_a_new_shard_by_cost),
+        cmocka_unit_test(test_hot_slots_are_separated),
+        cmocka_unit_test(test_surplus_hot_slot_does_not_bounce),
+        cmocka_unit_test(test_sampling_error_moves_nothing),
+        cmocka_unit_test(test_spread_load_moves_in_ranges),
         cmocka_unit_test(test_no_plan_if_all_shards_leave),
         cmocka_unit_test(test_record_round_trips),
         cmocka_unit_test(test_rejects_malformed_records),
