@@ -54,8 +54,9 @@ def redis_server():
 
 @functools.cache
 def has_slot_stats(program):
-    """Returns true if the server has the setting 'cluster-slot-stats-enabled'."""
-    return subprocess.run(["grep", "-qs", "cluster-slot-stats-enabled", shutil.which(program) or program]).returncode == 0
+    """Returns true if the installers set 'cluster-slot-stats-enabled yes' on this server."""
+    version = re.search(rb" v=(\d+)\.(\d+)", subprocess.run([program, "--version"], capture_output=True).stdout)
+    return bool(version) and (int(version[1]), int(version[2])) >= (8, 2)
 
 
 @functools.cache

@@ -1,9 +1,9 @@
-# Older servers do not start with this setting, and Redis 8.8 accepts it only at startup.
-- name: Check whether the server has slot statistics
-  ansible.builtin.command: grep -qs cluster-slot-stats-enabled /usr/bin/{{ keyway_redis_server }}-server
-  register: keyway_redis_slot_stats
+# Servers before 8.2 lack 'cluster-slot-stats-enabled', or can crash with it. Redis 8.8 accepts it only at startup.
+- name: Read the server's version
+  ansible.builtin.command: "{{ keyway_redis_server }}-server --version"
+  register: keyway_redis_banner
   changed_when: false
-  failed_when: false
+  failed_when: keyway_redis_banner.rc != 0 and not ansible_check_mode # The server is not installed before the first run.
   check_mode: false
 
 # `validate` runs just before a file changes. With keyway_redis_marks_restart, it creates the node's restart marker.
