@@ -41,6 +41,7 @@
 #include "proxy/txn/engine.h"
 #include "proxy/upstream/long_scripts.h"
 #include "proxy/upstream/upstream.h"
+#include "raft/state/proxy_record.h"
 
 enum {
     TICK_MS = 100,
@@ -275,8 +276,9 @@ static void on_client_message(struct kw_worker *worker, void *ctx) {
 void kw_worker_post_client(struct kw_worker *worker, int fd, unsigned port_kind, const struct kw_origin *origin) {
     struct client_message *client = kw_malloc(sizeof(*client));
     /* The ID is assigned here, not on the worker, so that IDs increase in the order in which clients were accepted. */
-    *client = (struct client_message){atomic_fetch_add(&worker->server->next_client_id, 1), fd, port_kind,
-                                      .has_origin = origin != NULL};
+    uint64_t offset = atomic_fetch_add(&worker->server->next_client_id, 1) % KW_CLIENT_ID_SPAN;
+    *client =
+        (struct client_message){worker->server->client_id_base + offset, fd, port_kind, .has_origin = origin != NULL};
     if (origin) client->origin = *origin;
     atomic_fetch_add_explicit(&worker->clients.load, 1, memory_order_relaxed);
     if (kw_mailbox_call(&worker->mailbox, on_client_message, client)) return;

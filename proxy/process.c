@@ -32,6 +32,7 @@
 #include "lua/registry/scripts.h"
 #include "proxy/acl/user_store.h"
 #include "proxy/admin/status.h"
+#include "proxy/clients/handlers.h"
 #include "proxy/core/client_limit.h"
 #include "proxy/core/history.h"
 #include "proxy/core/server.h"
@@ -47,6 +48,7 @@
 #include "proxy/restart/takeover.h"
 #include "proxy/sentinel/sentinel.h"
 #include "proxy/txn/advice.h"
+#include "raft/state/proxy_record.h"
 
 enum { TOPOLOGY_TIMEOUT_MS = 500, FAMILIES_TIMEOUT_MS = 3000, TICK_MS = 1000 };
 
@@ -219,7 +221,7 @@ static bool may_accept(void *ctx, int fd) {
     }
     if (kw_client_limit_allows(&process->server.client_limit, clients, fd)) return true;
     kw_warning("clients", 1,
-               "Rejecting connections because 'maxclients' (%lld) is reached. Run CLIENT LIST to see the connected "
+               "Rejecting connections because 'maxclients' (%lld) is reached. Run KEYWAY CLIENTS to see the connected "
                "clients. Raise 'maxclients', or set 'timeout' to close idle connections.",
                atomic_load(&process->server.client_limit.clients));
     atomic_fetch_add(&process->server.rejected_connections, 1);
@@ -385,7 +387,9 @@ static void on_takeover_accept(void *ctx) {
 }
 
 static void on_takeover_commit(void *ctx) {
-    kw_pidfile_write(((struct kw_process *)ctx)->settings->daemon.pidfile);
+    struct kw_process *process = ctx;
+    process->server.taking_over = false;
+    kw_pidfile_write(process->settings->daemon.pidfile);
 }
 
 /* ---- startup */
@@ -411,6 +415,11 @@ static void fill_identity(struct kw_server *server, const struct kw_settings *se
     };
     kw_random_hex(server->info.run_id, sizeof(server->info.run_id));
     memcpy(server->info.stable_id, stable_id ? stable_id : server->info.run_id, sizeof(server->info.stable_id));
+    /* A random range needs no metadata service at startup, and stays the same across hot restarts. */
+    uint64_t random = 0;
+    for (size_t i = 0; i < 2 * sizeof(random); i++)
+        random = random << 4 | (uint64_t)kw_hex_digit(server->info.stable_id[i]);
+    server->client_id_base = 1 + random % (KW_CLIENT_ID_LIMIT - KW_CLIENT_ID_SPAN);
     ssize_t len = readlink("/proc/self/exe", server->info.executable, sizeof(server->info.executable) - 1);
     server->info.executable[len > 0 ? len : 0] = '\0';
     const char *cursor = settings->bind;
@@ -512,6 +521,7 @@ static int start_meta_sync(struct kw_process *process) {
         .on_report = kw_status_report,
         .report_ctx = process->status,
         .on_users = kw_user_store_refresh,
+        .on_question = kw_clients_answer,
     };
     int err = kw_meta_sync_start(&process->server.meta_sync, &process->loop, &options);
     if (err)
@@ -585,6 +595,7 @@ int kw_process_run(struct kw_config *cfg, struct kw_settings *settings, struct k
     struct kw_process *process = &instance;
     process->takeover = takeover;
     process->paused = takeover != NULL;
+    process->server.taking_over = takeover != NULL;
     process_init(process, cfg, settings);
     process->server.user_store = kw_user_store_new(&process->loop, &process->server, settings, share_topology, process);
     if (!process->server.user_store) return 1;

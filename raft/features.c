@@ -5,6 +5,7 @@
 
 const struct kw_api_feature *const kw_meta_features[] = {
     &kw_proxies_feature,
+    &kw_relay_feature,
     &kw_lock_emulation_feature,
     &kw_scripts_feature,
     &kw_families_feature,

@@ -1,5 +1,33 @@
-/* CLIENT subcommands that affect only the calling connection. The tracking subcommands are in proxy/tracking/. */
+/*
+ * CLIENT subcommands that affect only the calling connection, and the entry point for those that other proxies pass on.
+ * The tracking subcommands are in proxy/tracking/.
+ */
+#include "base/base.h"
+#include "base/resp/reader.h"
 #include "proxy/clients/handlers.h"
+
+void kw_clients_answer(struct kw_server *server, uint64_t question_id, struct kw_arg question) {
+    static const struct {
+        const char *name;
+        size_t min_argc;
+        const struct kw_peer_command *command;
+    } commands[] = {
+        {"list", 2, &kw_client_list_command},       {"kill", 3, &kw_client_kill_command},
+        {"unblock", 3, &kw_client_unblock_command}, {"pause", 3, &kw_client_pause_command},
+        {"unpause", 2, &kw_client_unpause_command},
+    };
+    struct kw_resp_reader reader = kw_resp_reader_over(question.data, question.len);
+    struct kw_args args = {0};
+    for (size_t argc = kw_resp_take_array(&reader); argc > 0 && !reader.failed; argc--) {
+        struct kw_arg arg = kw_resp_take_string(&reader);
+        kw_args_add(&args, &arg, 1);
+    }
+    for (size_t i = 0; i < KW_ARRAY_LEN(commands) && !reader.failed; i++) {
+        if (args.argc >= commands[i].min_argc && kw_arg_is(&args.argv[1], commands[i].name))
+            kw_peers_answer(server, question_id, &args, commands[i].command);
+    }
+    kw_args_deinit(&args);
+}
 
 void kw_cmd_client_id(struct kw_command_call *call) {
     kw_str_resp_int(call->out, (long long)call->session->pipeline.id);

@@ -1,34 +1,23 @@
 /*
  * CLIENT LIST, CLIENT INFO, CLIENT KILL and KEYWAY CLIENTS. A selection visits every worker, picks clients with
- * filter.c and formats them with fields.c.
+ * filter.c and formats them with fields.c. LIST and KILL run one selection on each proxy (meta/peers.c).
  */
 #include <stdlib.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "cluster/topology/topology.h"
 #include "proxy/clients/fields.h"
 #include "proxy/clients/filter.h"
 #include "proxy/clients/handlers.h"
+#include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/visit.h"
-
-/* One line of output. */
-struct client_line {
-    uint64_t id;
-    size_t offset, len; /* range in the selection's text */
-};
 
 struct selection {
+    struct kw_peer_task *task;      /* borrowed; collects the count and the lines */
     struct kw_client_filter filter; /* owned */
     struct kw_client_fields fields;
     struct kw_topology *topology; /* owned reference, because the fields borrow from its profile; may be NULL */
-    uint64_t caller_id;
-    bool kill;
-    bool legacy_form; /* the legacy form CLIENT KILL addr */
-    uint64_t killed;
-    struct kw_str text;
-    struct client_line *lines; /* owned */
-    size_t line_count, line_cap;
 };
 
 static const struct kw_server_profile *profile_of(const struct kw_topology *topology) {
@@ -44,32 +33,19 @@ void kw_cmd_client_info(struct kw_command_call *call) {
     kw_str_deinit(&text);
 }
 
-/* ---- On each worker. */
-
-static void add_line(struct selection *sel, const struct kw_session *session) {
-    if (sel->line_count == sel->line_cap) {
-        sel->line_cap = sel->line_cap ? sel->line_cap * 2 : 16;
-        sel->lines = kw_realloc(sel->lines, sel->line_cap * sizeof(*sel->lines));
-    }
-    struct client_line *line = &sel->lines[sel->line_count++];
-    *line = (struct client_line){.id = session->pipeline.id, .offset = sel->text.len};
-    kw_client_fields_print(&sel->fields, session, &sel->text);
-    line->len = sel->text.len - line->offset;
-}
+/* ---- Selecting the clients of this proxy. */
 
 static void select_clients(struct kw_worker *worker, void *context) {
     struct selection *sel = context;
+    struct kw_peer_task *task = sel->task;
     struct kw_session *next;
     for (struct kw_session *session = worker->sessions; session; session = next) {
         next = session->next;
-        if (!kw_client_filter_match(&sel->filter, session, sel->caller_id)) continue;
-        if (!sel->kill) {
-            add_line(sel, session);
-            continue;
-        }
-        sel->killed++;
-        /* A client that kills itself gets the reply before its connection is closed. */
-        if (session->pipeline.id == sel->caller_id) {
+        if (!kw_client_filter_match(&sel->filter, session, task->caller_id)) continue;
+        task->count++;
+        if (task->command != &kw_client_kill_command) {
+            kw_client_fields_print(&sel->fields, session, &task->text);
+        } else if (session->pipeline.id == task->caller_id) {
             kw_session_close_after_reply(session);
         } else {
             kw_session_close(session);
@@ -77,105 +53,145 @@ static void select_clients(struct kw_worker *worker, void *context) {
     }
 }
 
-/* ---- On the calling client's worker. */
+static struct selection *selection_new(struct kw_peer_task *task) {
+    struct kw_topology *topology = task->home->topology;
+    struct selection *sel = kw_calloc(1, sizeof(*sel));
+    sel->task = task;
+    sel->filter.users = task->home->users;
+    sel->topology = topology ? kw_topology_ref(topology) : NULL;
+    return sel;
+}
+
+static void selection_free(struct selection *sel) {
+    kw_client_filter_deinit(&sel->filter);
+    kw_topology_unref(sel->topology);
+    kw_free(sel);
+}
+
+static void on_selected(struct kw_worker *home, void *context) {
+    struct kw_peer_task *task = ((struct selection *)context)->task;
+    selection_free(context);
+    kw_peer_task_done(home, task);
+}
+
+/* Starts visiting the workers, unless parsing has written an error. */
+static bool run_selection(struct selection *sel, const struct kw_str *error) {
+    struct kw_peer_task *task = sel->task;
+    const struct kw_client_condition *ids = &sel->filter.is[KW_BY_ID];
+    if (error->len) {
+        selection_free(sel);
+        return false;
+    }
+    task->ids = ids->ids;
+    task->id_count = ids->id_count;
+    if (ids->id_count == 1) task->is_single = true;
+    sel->filter.is[KW_BY_ID].ids = NULL; /* matching uses the sorted copy */
+    kw_server_walk(task->home->server, &task->home->mailbox, select_clients, on_selected, sel);
+    return true;
+}
+
+/* ---- CLIENT LIST and KEYWAY CLIENTS. */
+
+struct client_line {
+    uint64_t id;
+    struct kw_arg text; /* borrowed; without the newline */
+};
 
 static int compare_by_id(const void *a, const void *b) {
     const struct client_line *x = a, *y = b;
     return (x->id > y->id) - (x->id < y->id);
 }
 
-static void append_line(const struct selection *sel, const struct client_line *line, struct kw_str *out) {
-    if (line) kw_str_append(out, sel->text.data + line->offset, line->len);
+static void append_line(struct kw_str *out, const struct client_line *line) {
+    if (!line) return;
+    kw_str_append(out, line->text.data, line->text.len);
+    kw_str_append(out, "\n", 1);
 }
 
-/* Lists clients from oldest to newest, or in argument order if IDs were given. */
-static void finish_list(struct kw_worker *worker, void *context, int resp, struct kw_str *out) {
-    (void)worker;
-    struct selection *sel = context;
-    const struct kw_client_condition *ids = &sel->filter.is[KW_BY_ID];
+/* Lists clients by ID, or in argument order if IDs were given. */
+static void reply_list(const struct kw_peer_task *task, int resp, struct kw_str *out) {
+    static const char id_field[] = "id=";
+    struct client_line *lines = kw_calloc(task->count + 1, sizeof(*lines));
     struct kw_str text = {0};
-    if (sel->line_count) qsort(sel->lines, sel->line_count, sizeof(*sel->lines), compare_by_id);
-    for (size_t i = 0; !ids->set && i < sel->line_count; i++) append_line(sel, &sel->lines[i], &text);
-    for (size_t i = 0; sel->line_count && i < ids->id_count; i++) {
-        struct client_line key = {.id = ids->ids[i]};
-        append_line(sel, bsearch(&key, sel->lines, sel->line_count, sizeof(key), compare_by_id), &text);
+    size_t count = 0;
+    for (struct kw_arg rest = {task->text.data, task->text.len}; rest.len && count < task->count;) {
+        struct kw_arg line = kw_arg_cut(&rest, '\n');
+        if (!kw_starts_with(line.data, line.len, id_field)) continue;
+        lines[count++] = (struct client_line){kw_digits(line.data + strlen(id_field), line.data + line.len), line};
+    }
+    qsort(lines, count, sizeof(*lines), compare_by_id);
+    for (size_t i = 0; !task->id_count && i < count; i++) {
+        /* Both processes of a hot restart can report the same client. */
+        if (i == 0 || lines[i].id != lines[i - 1].id) append_line(&text, &lines[i]);
+    }
+    for (size_t i = 0; i < task->id_count; i++) {
+        struct client_line key = {.id = task->ids[i]};
+        append_line(&text, bsearch(&key, lines, count, sizeof(key), compare_by_id));
     }
     kw_str_resp_verbatim(out, resp, text.data ? text.data : "", text.len);
     kw_str_deinit(&text);
+    kw_free(lines);
 }
 
-static void finish_kill(struct kw_worker *worker, void *context, int resp, struct kw_str *out) {
-    (void)worker;
-    (void)resp;
-    struct selection *sel = context;
-    if (!sel->legacy_form) {
-        kw_str_resp_int(out, (long long)sel->killed);
-    } else if (sel->killed) {
+static bool start_list(struct kw_peer_task *task, struct kw_str *error) {
+    struct selection *sel = selection_new(task);
+    kw_client_fields_init(&sel->fields, profile_of(sel->topology));
+    kw_client_filter_parse_list(&sel->filter, kw_topology_generation(sel->topology), task->args.argv + 2,
+                                task->args.argc - 2, error);
+    return run_selection(sel, error);
+}
+
+const struct kw_peer_command kw_client_list_command = {.start = start_list, .reply = reply_list};
+
+void kw_cmd_client_list(struct kw_command_call *call) {
+    kw_peers_run(call, &kw_client_list_command);
+}
+
+/* Accepts every filter, whatever the servers support. */
+static bool start_keyway_list(struct kw_peer_task *task, struct kw_str *error) {
+    struct selection *sel = selection_new(task);
+    kw_client_fields_init_keyway(&sel->fields);
+    kw_client_filter_parse_list(&sel->filter, KW_VALKEY_9_0, task->args.argv + 2, task->args.argc - 2, error);
+    return run_selection(sel, error);
+}
+
+void kw_cmd_keyway_clients(struct kw_command_call *call) {
+    static const struct kw_peer_command command = {start_keyway_list, reply_list, .is_local = true};
+    kw_peers_run(call, &command);
+}
+
+/* ---- CLIENT KILL. */
+
+/* Returns true for CLIENT KILL addr. */
+static bool is_legacy_kill(const struct kw_peer_task *task) {
+    return task->args.argc == 3;
+}
+
+static bool start_kill(struct kw_peer_task *task, struct kw_str *error) {
+    struct selection *sel = selection_new(task);
+    if (is_legacy_kill(task)) {
+        task->is_single = true;
+        kw_client_filter_addr(&sel->filter, &task->args.argv[2]);
+    } else {
+        sel->filter.skip_me = true;
+        kw_client_filter_parse_kill(&sel->filter, kw_topology_generation(sel->topology), task->args.argv + 2,
+                                    task->args.argc - 2, error);
+    }
+    return run_selection(sel, error);
+}
+
+static void reply_kill(const struct kw_peer_task *task, int resp KW_UNUSED, struct kw_str *out) {
+    if (!is_legacy_kill(task)) {
+        kw_str_resp_int(out, (long long)task->count);
+    } else if (task->count) {
         kw_str_resp_simple(out, "OK");
     } else {
         kw_str_resp_error(out, "ERR No such client");
     }
 }
 
-/* ---- Command handlers. */
-
-static void selection_free(void *context) {
-    struct selection *sel = context;
-    kw_client_filter_deinit(&sel->filter);
-    kw_topology_unref(sel->topology);
-    kw_str_deinit(&sel->text);
-    kw_free(sel->lines);
-    kw_free(sel);
-}
-
-static struct selection *selection_new(struct kw_command_call *call) {
-    struct kw_topology *topology = call->session->worker->topology;
-    struct selection *sel = kw_calloc(1, sizeof(*sel));
-    sel->caller_id = call->session->pipeline.id;
-    sel->filter.users = call->session->worker->users;
-    sel->topology = topology ? kw_topology_ref(topology) : NULL;
-    return sel;
-}
-
-/* Starts visiting the workers, unless parsing has already written an error. */
-static void run_selection(struct kw_command_call *call, struct selection *sel) {
-    if (call->out->len) {
-        selection_free(sel);
-        return;
-    }
-    struct kw_request *req = kw_request_new_async(&call->session->pipeline, call->cmd);
-    struct kw_visit visit = {select_clients, sel->kill ? finish_kill : finish_list, selection_free, sel};
-    /* A client that kills itself must not run the commands pipelined after this one. */
-    if (sel->kill && !sel->filter.skip_me) call->session->pipeline.wait_idle = true;
-    kw_visit_start(call->session->worker, req, &visit);
-}
-
-void kw_cmd_client_list(struct kw_command_call *call) {
-    struct selection *sel = selection_new(call);
-    kw_client_fields_init(&sel->fields, profile_of(sel->topology));
-    kw_client_filter_parse_list(&sel->filter, kw_topology_generation(sel->topology), call->argv + 2, call->argc - 2,
-                                call->out);
-    run_selection(call, sel);
-}
-
-/* Accepts every filter, whatever the servers support. */
-void kw_cmd_keyway_clients(struct kw_command_call *call) {
-    struct selection *sel = selection_new(call);
-    kw_client_fields_init_keyway(&sel->fields);
-    kw_client_filter_parse_list(&sel->filter, KW_VALKEY_9_0, call->argv + 2, call->argc - 2, call->out);
-    run_selection(call, sel);
-}
+const struct kw_peer_command kw_client_kill_command = {start_kill, reply_kill, .changes = true};
 
 void kw_cmd_client_kill(struct kw_command_call *call) {
-    struct selection *sel = selection_new(call);
-    sel->kill = true;
-    sel->legacy_form = call->argc == 3;
-    if (sel->legacy_form) {
-        kw_client_filter_addr(&sel->filter, &call->argv[2]);
-    } else {
-        sel->filter.skip_me = true;
-        kw_client_filter_parse_kill(&sel->filter, kw_topology_generation(sel->topology), call->argv + 2, call->argc - 2,
-                                    call->out);
-    }
-    run_selection(call, sel);
+    kw_peers_run(call, &kw_client_kill_command);
 }

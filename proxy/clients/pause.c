@@ -1,7 +1,7 @@
 /*
- * CLIENT PAUSE and CLIENT UNPAUSE. The state is process-wide (struct kw_alert). A worker with paused commands arms its
- * own expiry timer and rechecks when it fires, because the pause may have been extended. The first worker to notice the
- * expiry clears the state.
+ * CLIENT PAUSE and CLIENT UNPAUSE. Each proxy has its own state (struct kw_alert). A worker with paused commands arms
+ * its own expiry timer and rechecks when it fires, because the pause may have been extended. The first worker to notice
+ * the expiry clears the state.
  */
 #include "proxy/clients/pause.h"
 
@@ -136,38 +136,50 @@ void kw_pause_worker_close(struct kw_worker *worker) {
 
 /* ---- Command handlers ---- */
 
-void kw_cmd_client_pause(struct kw_command_call *call) {
-    struct kw_server *server = call->session->worker->server;
-    bool all = true;
+static bool start_pausing(struct kw_peer_task *task, struct kw_str *error) {
+    const struct kw_arg *argv = task->args.argv;
+    bool all = task->args.argc < 4 || kw_arg_is(&argv[3], "all");
     long long timeout_ms;
-    if (call->argc > 4) {
-        kw_command_too_many_args(call);
-        return;
-    }
-    if (call->argc == 4) {
-        all = kw_arg_is(&call->argv[3], "all");
-        if (!all && !kw_arg_is(&call->argv[3], "write")) {
-            kw_str_resp_error(call->out, "ERR CLIENT PAUSE mode must be WRITE or ALL");
-            return;
-        }
-    }
-    if (!kw_arg_int(&call->argv[2], &timeout_ms)) {
-        kw_str_resp_error(call->out, "ERR timeout is not an integer or out of range");
+    if (!all && !kw_arg_is(&argv[3], "write")) {
+        kw_str_resp_error(error, "ERR CLIENT PAUSE mode must be WRITE or ALL");
+    } else if (!kw_arg_int(&argv[2], &timeout_ms)) {
+        kw_str_resp_error(error, "ERR timeout is not an integer or out of range");
     } else if (timeout_ms < 0) {
-        kw_str_resp_error(call->out, "ERR timeout is negative");
+        kw_str_resp_error(error, "ERR timeout is negative");
     } else {
         /* As in Redis, a timeout that overflows the clock expires immediately. */
         bool in_range = timeout_ms <= (LLONG_MAX - (long long)(kw_clock_wall_us() / 1000)) / 1000;
-        if (in_range) start_pause(&server->alert, (uint64_t)timeout_ms, all);
-        kw_str_resp_simple(call->out, "OK");
+        if (in_range) start_pause(task->home->alert, (uint64_t)timeout_ms, all);
+        kw_mailbox_call(&task->home->mailbox, kw_peer_task_done, task);
     }
+    return error->len == 0;
 }
 
-void kw_cmd_client_unpause(struct kw_command_call *call) {
-    struct kw_server *server = call->session->worker->server;
+static bool start_unpausing(struct kw_peer_task *task, struct kw_str *error KW_UNUSED) {
+    struct kw_server *server = task->home->server;
     uv_mutex_lock(&server->alert.lock);
     clear_pause(&server->alert);
     uv_mutex_unlock(&server->alert.lock);
     kw_pause_recheck(server);
-    kw_str_resp_simple(call->out, "OK");
+    kw_mailbox_call(&task->home->mailbox, kw_peer_task_done, task);
+    return true;
+}
+
+static void reply_ok(const struct kw_peer_task *task KW_UNUSED, int resp KW_UNUSED, struct kw_str *out) {
+    kw_str_resp_simple(out, "OK");
+}
+
+const struct kw_peer_command kw_client_pause_command = {start_pausing, reply_ok, .changes = true};
+const struct kw_peer_command kw_client_unpause_command = {start_unpausing, reply_ok, .changes = true};
+
+void kw_cmd_client_pause(struct kw_command_call *call) {
+    if (call->argc > 4) {
+        kw_command_too_many_args(call);
+    } else {
+        kw_peers_run(call, &kw_client_pause_command);
+    }
+}
+
+void kw_cmd_client_unpause(struct kw_command_call *call) {
+    kw_peers_run(call, &kw_client_unpause_command);
 }

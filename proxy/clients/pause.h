@@ -6,11 +6,10 @@
 #ifndef KW_PROXY_CLIENTS_PAUSE_H
 #define KW_PROXY_CLIENTS_PAUSE_H
 
-#include "proxy/session/call.h"
-
-struct kw_server;
+#include "proxy/meta/call.h"
 
 kw_command_handler kw_cmd_client_pause, kw_cmd_client_unpause;
+extern const struct kw_peer_command kw_client_pause_command, kw_client_unpause_command;
 
 /* Makes every worker reevaluate its paused commands. Thread-safe. */
 void kw_pause_recheck(struct kw_server *server);

@@ -1,44 +1,33 @@
 /*
- * CLIENT UNBLOCK. Searches each worker for the blocked client. A command that is blocked on a node must be unblocked
- * there, so that its reply has the right format: the proxy sends CLIENT UNBLOCK with the dedicated connection's client
- * ID and relays the node's reply. A command that waits in the proxy, for its node or for a lock, is completed locally.
- * If a new connection has no client ID yet, the search retries on that worker.
+ * CLIENT UNBLOCK. The client's proxy (meta/peers.c) searches each worker for it. A command that is blocked on a node
+ * must be unblocked there, so that its reply has the right format: the worker sends CLIENT UNBLOCK with the dedicated
+ * connection's client ID. A command that waits in the proxy, for its node or for a lock, is completed locally. If a new
+ * connection has no client ID yet, the search retries on that worker.
  */
-#include <string.h>
-
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/resp/command.h"
 #include "proxy/clients/handlers.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/locks/lock.h"
 #include "proxy/request/complete.h"
-#include "proxy/request/send.h"
-#include "proxy/request/visit.h"
 #include "proxy/txn/blocking_wait.h"
+#include "proxy/upstream/internal.h"
 #include "proxy/upstream/link.h"
 
 enum { RETRY_MS = 2 };
 
 struct search {
     uv_timer_t retry_timer;
-    struct kw_worker *origin;
-    struct kw_request *req; /* borrowed; asynchronous until the search returns to `origin` */
+    struct kw_internal_call node_call;
+    struct kw_peer_task *task; /* borrowed */
     unsigned next_worker;
     uint64_t id;
-    bool error; /* ERROR was given, not TIMEOUT */
-    bool done;  /* the proxy has unblocked the client */
-    char *host; /* owned; the node on which the client is blocked */
-    unsigned port;
-    uint64_t node_client_id; /* 0 if it is not blocked on a node */
+    bool error;   /* ERROR was given, not TIMEOUT */
+    bool done;    /* the client has been unblocked */
+    bool on_node; /* `node_call` has been sent, and its reply continues the search */
 };
-
-static void search_free(struct search *search) {
-    kw_free(search->host);
-    kw_free(search);
-}
 
 /* Returns the client's blocking command if it is at the head of the queue, otherwise NULL. */
 static struct kw_request *blocked_request(struct kw_worker *worker, uint64_t id) {
@@ -61,7 +50,17 @@ static void unblock_parked(struct kw_worker *worker, struct kw_request *req, boo
     kw_request_complete_active(worker, req);
 }
 
-/* Unblocks the request or records its node. Returns false if the client ID is unknown or the send is incomplete. */
+static void search_continue(struct search *search);
+
+static void on_node_reply(struct kw_internal_call *call, char *text, size_t len) {
+    struct search *search = KW_CONTAINER_OF(call, struct search, node_call);
+    if (!kw_starts_with(text, len, ":")) kw_peer_task_doubt(search->task, "the client's node did not confirm it");
+    search->done = kw_starts_with(text, len, ":1");
+    kw_free(text);
+    search_continue(search);
+}
+
+/* Unblocks the request or asks its node to. Returns false if the client ID is unknown or the send is incomplete. */
 static bool try_unblock(struct search *search, struct kw_request *req) {
     struct kw_link *link = req->link;
     if (kw_lock_unblock(kw_session_of(req->pipeline), search->error)) {
@@ -75,23 +74,25 @@ static bool try_unblock(struct search *search, struct kw_request *req) {
     }
     if (req->state != KW_REQ_INFLIGHT || !link || !link->node) return true;
     if (!link->node_client_id || kw_link_sent_offset(link) < req->link_end) return false;
-    search->host = kw_strndup(link->node->host, strlen(link->node->host));
+    struct kw_link *admin = kw_link_pick(link->node, KW_LINK_ADMIN, 0);
     req->unblock_requested |= search->error;
-    search->port = link->node->port;
-    search->node_client_id = link->node_client_id;
+    search->on_node = admin && kw_link_call_command(admin, &search->node_call, "CLIENT UNBLOCK %llu %s",
+                                                    (unsigned long long)link->node_client_id,
+                                                    search->error ? "ERROR" : "TIMEOUT") == 0;
+    if (!search->on_node) kw_peer_task_doubt(search->task, "the client's node is unreachable");
     return true;
 }
 
 static kw_thread_fn search_step, search_finish;
 
 static void search_continue(struct search *search) {
-    struct kw_server *server = search->origin->server;
-    bool found = search->done || search->node_client_id;
+    struct kw_server *server = search->task->home->server;
+    bool found = search->done || search->on_node;
     while (!found && search->next_worker < server->worker_count) {
         if (kw_mailbox_call(&server->workers[search->next_worker].mailbox, search_step, search)) return;
         search->next_worker++;
     }
-    bool posted = kw_mailbox_call(&search->origin->mailbox, search_finish, search);
+    bool posted = kw_mailbox_call(&search->task->home->mailbox, search_finish, search);
     KW_ASSERT(posted); /* a worker does not exit while it has an asynchronous request */
 }
 
@@ -114,60 +115,49 @@ static void search_step(struct kw_worker *worker, void *ctx) {
     }
     if (!req) search->done = kw_txn_unblock(worker, search->id, search->error);
     search->next_worker++;
-    search_continue(search);
+    if (!search->on_node) search_continue(search);
 }
 
-/* Converts the request into a regular CLIENT UNBLOCK for the node. */
-static void forward_to_node(struct kw_worker *worker, struct search *search) {
-    struct kw_request *req = search->req;
-    struct kw_str text = {0};
-    kw_resp_command(&text, "CLIENT UNBLOCK %llu %s", (unsigned long long)search->node_client_id,
-                    search->error ? "ERROR" : "TIMEOUT");
-    kw_request_end_async(worker, req);
-    req->flags &= ~(uint32_t)KW_REQF_LOCAL;
-    req->flags |= KW_REQF_ADMIN;
-    kw_frame_clear(worker, &req->frame); /* the copy for SLOWLOG */
-    req->has_call = false;
-    req->target = kw_node_get(worker, search->host, search->port);
-    kw_dispatch_new(req->pipeline, req, text.data, text.len);
-    kw_str_deinit(&text);
-}
-
-static void search_finish(struct kw_worker *worker, void *ctx) {
+static void search_finish(struct kw_worker *home, void *ctx) {
     struct search *search = ctx;
-    if (search->node_client_id && search->req->pipeline) {
-        forward_to_node(worker, search);
-    } else {
-        struct kw_str reply = {0};
-        kw_str_resp_int(&reply, search->done);
-        kw_request_finish_async(worker, search->req, &reply);
-        kw_str_deinit(&reply);
-    }
-    search_free(search);
+    struct kw_peer_task *task = search->task;
+    task->count = search->done;
+    kw_free(search);
+    kw_peer_task_done(home, task);
 }
+
+static bool start_search(struct kw_peer_task *task, struct kw_str *error) {
+    const struct kw_arg *argv = task->args.argv;
+    bool with_error = task->args.argc > 3 && kw_arg_is(&argv[3], "error");
+    long long id;
+    if (task->args.argc > 3 && !with_error && !kw_arg_is(&argv[3], "timeout")) {
+        kw_str_resp_error(error, "ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR");
+        return false;
+    }
+    if (!kw_arg_int(&argv[2], &id)) {
+        kw_str_resp_error(error, "ERR value is not an integer or out of range");
+        return false;
+    }
+    struct search *search = kw_malloc(sizeof(*search));
+    *search = (struct search){.node_call = {on_node_reply}, .task = task, .id = (uint64_t)id, .error = with_error};
+    task->is_single = true;
+    task->id_count = 1;
+    task->ids = kw_malloc(sizeof(*task->ids));
+    task->ids[0] = search->id;
+    search_continue(search);
+    return true;
+}
+
+static void reply_count(const struct kw_peer_task *task, int resp KW_UNUSED, struct kw_str *out) {
+    kw_str_resp_int(out, task->count > 0);
+}
+
+const struct kw_peer_command kw_client_unblock_command = {start_search, reply_count, .changes = true};
 
 void kw_cmd_client_unblock(struct kw_command_call *call) {
-    long long id;
-    bool error = false;
     if (call->argc > 4) {
         kw_command_too_many_args(call);
-        return;
+    } else {
+        kw_peers_run(call, &kw_client_unblock_command);
     }
-    if (call->argc == 4) {
-        error = kw_arg_is(&call->argv[3], "error");
-        if (!error && !kw_arg_is(&call->argv[3], "timeout")) {
-            kw_str_resp_error(call->out, "ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR");
-            return;
-        }
-    }
-    if (!kw_arg_int(&call->argv[2], &id)) {
-        kw_str_resp_error(call->out, "ERR value is not an integer or out of range");
-        return;
-    }
-    struct search *search = kw_calloc(1, sizeof(*search));
-    search->origin = call->session->worker;
-    search->req = kw_request_new_async(&call->session->pipeline, call->cmd);
-    search->id = (uint64_t)id;
-    search->error = error;
-    search_continue(search);
 }

@@ -59,13 +59,15 @@ struct kw_server {
     uv_mutex_t users_lock;
     struct kw_restart *restart; /* owned; main thread; see restart/restart.h */
     bool handing_over;          /* a hot restart is moving the clients to a new process; main thread only */
+    _Atomic bool taking_over;   /* this is the new process of a hot restart that has not finished */
     kw_thread_fn *upgrade;      /* runs the job of KEYWAY UPGRADE on the main thread */
     struct kw_client_limit client_limit;
     struct kw_server_info info;
     char address[80];       /* host:port that clients connect to */
     struct kw_drain *drain; /* owned; main thread */
     _Atomic enum kw_drain_phase drain_phase;
-    _Atomic uint64_t next_client_id;
+    uint64_t client_id_base;               /* the first of this proxy's client IDs; see raft/state/proxy_record.h */
+    _Atomic uint64_t next_client_id;       /* relative to `client_id_base` */
     _Atomic uint64_t rejected_connections; /* because of maxclients */
     _Atomic uint64_t functions_changed_us; /* last function load or delete through this proxy */
     _Atomic uint64_t seeded_node;      /* the node whose math.random a script seeded last; see upstream/script_seed.h */

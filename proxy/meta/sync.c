@@ -64,6 +64,7 @@ struct kw_meta_sync {
     bool reading_cross_slot;                                                           /* a read of it is in flight */
     bool cross_slot_stale;                                                             /* it must be read again */
     void (*on_users)(struct kw_user_store *store);
+    void (*on_question)(struct kw_server *server, uint64_t id, struct kw_arg question);
     uv_mutex_t lock;
     struct kw_meta_client_status status; /* guarded by `lock` */
     struct kw_str shard_registry;        /* owned; guarded by `lock`; kept while the service is unreachable */
@@ -419,6 +420,7 @@ static void on_push(void *ctx, const struct kw_meta_push *push) {
     case KW_META_PUSH_LEAVING: on_fence(sync, push); break;
     case KW_META_PUSH_CONFIG: read_settings(sync); break;
     case KW_META_PUSH_REPORT: sync->on_report(sync->report_ctx); break;
+    case KW_META_PUSH_ASK: sync->on_question(sync->server, push->number, push->bytes); break;
     case KW_META_PUSH_FLUSH: kw_flush_apply(sync->flush, push->number); break;
     case KW_META_PUSH_MIGRATION: on_migration(sync, (uint32_t)push->number); break;
     case KW_META_PUSH_USERS: sync->on_users(sync->server->user_store); break;
@@ -471,6 +473,7 @@ int kw_meta_sync_start(struct kw_meta_sync **out, uv_loop_t *loop, const struct 
         .workers = opts->workers,
         .sentinel_port = opts->sentinel_port,
         .user = opts->user,
+        .client_id_base = opts->server->client_id_base,
     };
     struct kw_meta_sync *sync = kw_calloc(1, sizeof(*sync));
     sync->discovery = opts->discovery;
@@ -478,6 +481,7 @@ int kw_meta_sync_start(struct kw_meta_sync **out, uv_loop_t *loop, const struct 
     sync->on_report = opts->on_report;
     sync->report_ctx = opts->report_ctx;
     sync->on_users = opts->on_users;
+    sync->on_question = opts->on_question;
     sync->id = kw_strdup(opts->id);
     sync->overrides = kw_overrides_new(opts->cfg);
     struct kw_meta_client_options options = {

@@ -34,6 +34,8 @@ struct kw_meta_sync_options {
     void (*on_report)(void *ctx);    /* the service wants a report for its status page */
     void *report_ctx;
     void (*on_users)(struct kw_user_store *store); /* called when the users may have changed */
+    /* Called with a question from another proxy, borrowed for the call. See kw_peers_answer(). */
+    void (*on_question)(struct kw_server *server, uint64_t id, struct kw_arg question);
 };
 
 /* Connects to the service. Returns 0 or KW_EINVALID. Main thread. */

@@ -29,6 +29,7 @@
 #include "proxy/restart/request.h"
 
 enum { POLL_MS = 5, STALL_US = 5 * 1000 * 1000, WORKERS_MAX = 1024, ERRORS_BYTES = 4096 };
+enum { SKIPPED_CLIENT_IDS = 1 << 24 }; /* after a failure: more than the new process can have assigned */
 
 enum state { IDLE, STARTING, MOVING, COMMITTING, COMMITTED, RETIRED, ABORTING };
 
@@ -152,6 +153,7 @@ KW_PRINTF(3, 4) static void abort_restart(struct kw_restart *restart, int signum
     va_end(values);
     relay_errors(successor, &restart->failure);
     if (restart->state == STARTING) restart->handover.finished = restart->server->worker_count;
+    restart->server->next_client_id += SKIPPED_CLIENT_IDS;
     restart->handover.canceled = true;
     restart->state = ABORTING;
     restart->hooks.set_accepting(restart->hooks.ctx, true);

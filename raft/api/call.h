@@ -129,6 +129,9 @@ struct kw_api_session {
     /* Output */
     struct kw_outq out;
     struct kw_api_watch watch;
+    /* relay.c */
+    char *proxy_id;          /* owned; the proxy that has registered on this connection, or NULL */
+    uint64_t asked_until_ms; /* uv_now() time until which it may be working on a question */
     /* tagged.c */
     bool tagged;
     uint64_t tag, tag_seed; /* current request's tag; hash of the connection's name */
@@ -254,6 +257,11 @@ uint64_t kw_api_scripts_flushed(const struct kw_api *api);
 void kw_api_watch_request_reports(struct kw_api *api); /* see raft/admin/reports.c */
 void kw_api_watch_stop(struct kw_api_session *session);
 kw_api_handler kw_api_watch, kw_api_events;
+
+/* ---- relay.c */
+extern const struct kw_api_feature kw_relay_feature;
+/* Makes this connection the one that gets the proxy's questions. Copies the ID. */
+void kw_api_relay_attach(struct kw_api_session *session, struct kw_arg proxy_id);
 
 /* ---- pending.c */
 /* Reserves the next position in the session's reply order. Copies the arguments. */

@@ -266,6 +266,7 @@ static void on_closed(struct kw_stream *stream) {
     kw_outq_clear(&session->out, api->pool);
     kw_request_parse_deinit(&session->parse);
     query_buf_free(session);
+    kw_free(session->proxy_id);
     kw_free(session->name);
     kw_free(session->lib_name);
     kw_free(session->lib_version);

@@ -94,7 +94,7 @@ struct kw_leader_call {
     uint64_t until_ms; /* end of the command's wait; 0: it does not wait */
     unsigned timeout_ms;
     int resp;
-    bool grants, any_reply;
+    bool grants, any_reply, at_most_once;
     bool sent;     /* to the current leader */
     bool in_doubt; /* an earlier leader may have run it */
     bool canceled; /* waiting for the service to acknowledge the cancellation */
@@ -145,6 +145,10 @@ static void append_command(struct kw_leader_client *client, const struct kw_lead
 
 static void send_call(struct kw_leader_client *client, struct kw_leader_call *call) {
     uint64_t now = kw_clock_ms();
+    if (call->at_most_once && call->in_doubt) {
+        call->due_ms = now; /* the timer fails it */
+        return;
+    }
     append_command(client, call, now);
     if (call->canceled) append_cancel(client, call);
     call->sent = true;
@@ -526,6 +530,7 @@ struct kw_leader_call *kw_leader_send(struct kw_leader_client *client, const str
     call->resp = request->resp;
     call->grants = request->grants;
     call->any_reply = request->any_reply;
+    call->at_most_once = request->at_most_once;
     call->fn = request->fn;
     call->ctx = request->ctx;
     kw_str_deinit(&frame);

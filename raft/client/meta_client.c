@@ -57,6 +57,7 @@ struct kw_meta_client {
     char *secret;                              /* owned; may be NULL */
     char *id, *address, *proxy_version, *user; /* owned; id is NULL if it does not register */
     unsigned workers, sentinel_port, durable;
+    uint64_t client_id_base;
     char *settings; /* owned; report on cluster-wide settings, or NULL */
     struct kw_meta_nodes nodes;
     struct kw_meta_calls calls;
@@ -178,6 +179,7 @@ static void send_register(struct kw_meta_client *c) {
     if (c->sentinel_port) kw_str_printf(&report, "sentinel %u;", c->sentinel_port);
     if (c->durable) kw_str_printf(&report, "replicas %u;", c->durable);
     if (c->user) kw_str_printf(&report, "user %s;", c->user);
+    if (c->client_id_base) kw_str_printf(&report, "clients %llu;", (unsigned long long)c->client_id_base);
     if (c->settings) kw_str_append_text(&report, c->settings);
     send_internal(c, KW_META_CALL_REGISTER,
                   report.len ? "KEYWAY PROXY REGISTER %s %s %s %u %llu %s" : "KEYWAY PROXY REGISTER %s %s %s %u %llu",
@@ -635,6 +637,7 @@ int kw_meta_client_new(struct kw_meta_client **out, uv_loop_t *loop, const struc
         if (opts->identity->user) c->user = kw_strdup(opts->identity->user);
         c->workers = opts->identity->workers;
         c->sentinel_port = opts->identity->sentinel_port;
+        c->client_id_base = opts->identity->client_id_base;
     }
     if (opts->secret && opts->secret[0]) c->secret = kw_strdup(opts->secret);
     or_default(&c->opts.connect_timeout_ms, CONNECT_TIMEOUT_MS);

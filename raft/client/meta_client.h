@@ -34,8 +34,9 @@ struct kw_meta_client_identity {
     const char *address; /* "host:port", or ":port" to use the connection's local address */
     const char *version;
     unsigned workers;
-    unsigned sentinel_port; /* at which other proxies check this one; 0: none */
-    const char *user;       /* the ACL user that runs its clients' commands on the Redis nodes; may be NULL */
+    unsigned sentinel_port;  /* at which other proxies check this one; 0: none */
+    const char *user;        /* the ACL user that runs its clients' commands on the Redis nodes; may be NULL */
+    uint64_t client_id_base; /* the first of its client IDs; 0: unknown */
 };
 
 /* The state of the connection. Unknown strings are "". */

@@ -50,7 +50,7 @@ static const struct push_type {
     {"leaving", "nb", KW_META_PUSH_LEAVING}, {"flush", "n", KW_META_PUSH_FLUSH},
     {"move", "n", KW_META_PUSH_MIGRATION},   {"report", "", KW_META_PUSH_REPORT},
     {"config", "", KW_META_PUSH_CONFIG},     {"families", "", KW_META_PUSH_FAMILIES},
-    {"users", "", KW_META_PUSH_USERS},
+    {"users", "", KW_META_PUSH_USERS},       {"ask", "nb", KW_META_PUSH_ASK},
 };
 
 static int parse_push(struct kw_meta_push *out, struct kw_resp_cursor *c, const struct push_type *type,

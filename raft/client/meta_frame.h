@@ -25,6 +25,7 @@ enum kw_meta_push_kind {
     KW_META_PUSH_LEAVING,   /* the same, for a planned failover (see topology.h) */
     KW_META_PUSH_LOCK,      /* `text` is an event of the lock named `bytes` */
     KW_META_PUSH_REPORT,    /* a status page needs a report */
+    KW_META_PUSH_ASK,       /* `bytes` is a question from another proxy, and `number` its ID */
     KW_META_PUSH_OTHER,     /* unknown type, to be ignored */
 };
 

@@ -1,8 +1,8 @@
 /*
  * KEYWAY PROXIES and PROXY: the proxy registry. A proxy registers every five seconds, but a record is written only on a
  * change: "address version workers map_version settings" (see cluster_config.c for settings, which may start with
- * "draining;", "sentinel PORT;", "replicas N;" and "user NAME;"). The leader tracks when it last saw each proxy, in
- * memory, and deletes the record after 30 seconds. A new leader counts from its election.
+ * "draining;", "sentinel PORT;", "replicas N;", "user NAME;" and "clients FIRST-ID;"). The leader tracks when it last
+ * saw each proxy, in memory, and deletes the record after 30 seconds. A new leader counts from its election.
  *
  * A proxy also reports every second that it is alive, so that a failover does not wait for one that is gone.
  */
@@ -57,13 +57,17 @@ static void state_free(struct kw_api *api, struct proxy_state *state) {
 
 /* ---- expiry */
 
-/* Frees the entries of proxies that have no record in `registry`, or all entries if it is NULL. */
+/*
+ * Frees the entries of proxies that have no record in `registry`, or all entries if it is NULL. A recent entry stays,
+ * because its record may not be committed yet.
+ */
 static void prune_states(struct kw_api *api, const struct kw_ptable *registry) {
     struct kw_table_node *next;
     for (struct kw_table_node *node = kw_table_next(state_table(api), NULL); node; node = next) {
         struct proxy_state *state = KW_CONTAINER_OF(node, struct proxy_state, node);
         struct kw_ptable_item item;
         next = kw_table_next(state_table(api), node);
+        if (registry && uv_now(api->loop) - state->at_ms < RECENT_MS) continue;
         if (!registry || !kw_ptable_get(registry, state->id, state->id_len, &item)) state_free(api, state);
     }
 }
@@ -258,6 +262,7 @@ static void handle_proxy_register(struct kw_api_call *call) {
         kw_api_submit(call, &record, kw_api_reply_ok);
     }
     kw_str_deinit(&value);
+    kw_api_relay_attach(call->session, *id);
 }
 
 static void handle_proxy_remove(struct kw_api_call *call) {

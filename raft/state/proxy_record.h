@@ -5,6 +5,16 @@
 #include "base/arg.h"
 #include "raft/state/table.h"
 
+/*
+ * A proxy's client IDs are the KW_CLIENT_ID_SPAN numbers that start at the item "clients". All are below
+ * KW_CLIENT_ID_LIMIT, so they are exact in a double.
+ */
+#define KW_CLIENT_ID_SPAN  (UINT64_C(1) << 40)
+#define KW_CLIENT_ID_LIMIT (UINT64_C(1) << 53)
+
+/* The bytes of all answers to one relayed question (raft/api/relay.c). They must fit in KW_META_CLIENT_REPLY_MAX. */
+enum { KW_RELAY_ANSWERS_MAX = 12 * 1024 * 1024 };
+
 /* Returns the value of the item "name value", borrowed from the record. It is empty if there is no such item. */
 static inline struct kw_arg kw_proxy_record_item(const struct kw_ptable_item *proxy, const char *name) {
     struct kw_arg rest = {proxy->value, proxy->value_len};

@@ -112,7 +112,7 @@ groups:
         annotations:
           summary: "Proxy {{ $labels.instance }} has reached {{ $value | humanizePercentage }} of maxclients"
           description: >-
-            At the limit, the proxy rejects new connections. Check `CLIENT LIST` for leaked connections, then raise
+            At the limit, the proxy rejects new connections. Check `KEYWAY CLIENTS` for leaked connections, then raise
             'maxclients' or set 'timeout'.
 
       - alert: KeywayAuthFailures

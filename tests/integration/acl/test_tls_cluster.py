@@ -25,7 +25,8 @@ class TlsEverywhere(harness.ProxyTest):
         cls.addClassCleanup(cls.meta.close)
         cls.meta_cli("attach", cls.cluster.nodes[0].addr)
         directives = {"meta-nodes": cls.meta.addresses(), "meta-secret": meta_harness.SECRET, "tls-verify-host": "yes"}
-        cls.proxy = harness.Proxy(None, {"request-timeout": 30000, **directives}, machine=TLS_HOST)
+        cls.DIRECTIVES = {"request-timeout": 30000, **directives}
+        cls.proxy = harness.Proxy(None, cls.DIRECTIVES, machine=TLS_HOST)
         cls.address = "%s:%d" % (harness.HOST, cls.proxy.port)
 
     @classmethod
@@ -52,6 +53,12 @@ class TlsEverywhere(harness.ProxyTest):
         c.ok("RPUSH", "jobs", "job")
         self.assertEqual(blocked.read(), [b"jobs", b"job"])
         self.assertIsInstance(c("LOCK", "ACQUIRE", "door", "OWNER", "ann", "PX", 1000), int)
+
+    def test_client_of_another_proxy(self):
+        second = harness.Proxy(None, self.DIRECTIVES, machine=TLS_HOST)
+        self.addCleanup(second.stop)
+        with second.client() as c:
+            self.assertEqual(self.client()("CLIENT", "KILL", "ID", c.ok("CLIENT", "ID")), 1)
 
     def test_blocked_clients_do_not_flood_node_with_handshakes(self):
         cluster = harness.Cluster(1, machines=[TLS_HOST])
