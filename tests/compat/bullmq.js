@@ -60,6 +60,7 @@ for (const { name, bull, connection } of variants) {
       return { squared: job.data.n ** 2 };
     };
     for (const _ of range(4)) await createWorker('many', work, { concurrency: 5 });
+    await until(async () => (await queue.getWorkers()).length === 4, 'CLIENT LIST to show the workers of both proxies');
     const jobs = await queue.addBulk(range(JOBS).map((n) => ({ name: 'square', data: { n } })));
     await until(() => completed.size === JOBS, 'all jobs to complete');
     assert.deepEqual([...seen].sort((a, b) => a - b), range(JOBS));

@@ -37,7 +37,12 @@ for (const { name, Redis, options } of require('./ioredis_versions')) {
   test(`${name} Cluster: cross-slot pipelines, MULTI, scripts, streams, blocking pops`, async () => {
     const cluster = connect({ scripts: { bucket: { numberOfKeys: 1, lua: script('limiter_bucket') } } });
     await cluster.get(named('first'));
-    const replies = await cluster.pipeline(range(200).map((i) => ['incrby', named(`{s${i % 50}}n`), i])).exec();
+    // ioredis requires the keys of a pipeline to belong to one node.
+    const all = range(100).map((i) => named(`{s${i}}n`));
+    const owners = await Promise.all(all.map(async (one) => cluster.slots[await cluster.cluster('KEYSLOT', one)][0]));
+    const keys = all.filter((_, i) => owners[i] === owners[0]);
+    assert.ok(keys.length > 20 && keys.length < 80);
+    const replies = await cluster.pipeline(range(200).map((i) => ['incrby', keys[i % keys.length], i])).exec();
     assert.equal(replies.length, 200);
     assert.ok(replies.every(([error]) => error === null));
     const key = named('{tag}a');

@@ -1,6 +1,6 @@
 /*
  * Tests the blocking and asynchronous (libuv) hiredis APIs against the proxy. hiredis_client.py compiles and runs this
- * program, and sets KEYWAY_PORT, KEYWAY_AUTH_PORT and KEYWAY_AUTH_PASSWORD.
+ * program, and sets KEYWAY_PORT, KEYWAY_PROXY_PORT, KEYWAY_AUTH_PORT and KEYWAY_AUTH_PASSWORD.
  *
  * A test returns true if it passes, and prints the failed check otherwise. The RESP3 tests are skipped with hiredis
  * versions before 1.0. A failure to connect exits the program.
@@ -375,8 +375,8 @@ static void on_disconnect(const redisAsyncContext *ac, int status) {
     s->errors += status != REDIS_OK;
 }
 
-static redisAsyncContext *dial_async(struct fixture *s) {
-    redisAsyncContext *ac = redisAsyncConnect("127.0.0.1", port_of("KEYWAY_PORT"));
+static redisAsyncContext *dial_async(struct fixture *s, const char *port) {
+    redisAsyncContext *ac = redisAsyncConnect("127.0.0.1", port_of(port));
 
     if (!ac || ac->err) {
         printf("no connection: %s\n", ac ? ac->errstr : "no memory");
@@ -396,15 +396,15 @@ static void on_timeout(uv_timer_t *timer) {
     uv_stop(&s->loop);
 }
 
-static void fixture_init(struct fixture *s, bool two) {
+static void fixture_init(struct fixture *s, bool two, const char *port) {
     memset(s, 0, sizeof(*s));
     uv_loop_init(&s->loop);
     uv_timer_init(&s->loop, &s->timeout);
     s->timeout.data = s;
     uv_timer_start(&s->timeout, on_timeout, TIMEOUT_S * 1000, 0);
     uv_unref((uv_handle_t *)&s->timeout);
-    s->first = dial_async(s);
-    s->second = two ? dial_async(s) : NULL;
+    s->first = dial_async(s, port);
+    s->second = two ? dial_async(s, port) : NULL;
 }
 
 /* Runs the loop until all connections are closed. Returns true if no errors occurred. */
@@ -432,7 +432,7 @@ static void on_incr(redisAsyncContext *ac, void *reply, void *privdata) {
 static bool test_async_replies_in_order(void) {
     struct fixture s;
 
-    fixture_init(&s, false);
+    fixture_init(&s, false, "KEYWAY_PORT");
     redisAsyncCommand(s.first, NULL, NULL, "DEL h:async");
     for (long i = 0; i < REQUEST_COUNT; i++) redisAsyncCommand(s.first, on_incr, (void *)(intptr_t)i, "INCR h:async");
     MUST(fixture_run(&s) && s.received == REQUEST_COUNT);
@@ -466,7 +466,7 @@ static bool test_async_subscribe(void) {
     static const char by_pattern = 'p';
     struct fixture s;
 
-    fixture_init(&s, true);
+    fixture_init(&s, true, "KEYWAY_PORT");
     redisAsyncCommand(s.first, on_message, NULL, "SUBSCRIBE h:room:7");
     redisAsyncCommand(s.first, on_message, (void *)(uintptr_t)&by_pattern, "PSUBSCRIBE h:room:*");
     MUST(fixture_run(&s) && s.received == 1000);
@@ -498,7 +498,7 @@ static void on_incr_while_blocked(redisAsyncContext *ac, void *reply, void *priv
 static bool test_async_blocking_pop(void) {
     struct fixture s;
 
-    fixture_init(&s, true);
+    fixture_init(&s, true, "KEYWAY_PORT");
     redisAsyncCommand(s.first, on_popped, NULL, "BLPOP h:async-queue 20");
     for (long i = 0; i < 100; i++)
         redisAsyncCommand(s.second, on_incr_while_blocked, (void *)(intptr_t)i, "INCR h:meanwhile");
@@ -526,7 +526,7 @@ static void on_monitored(redisAsyncContext *ac, void *reply, void *privdata) {
 static bool test_async_monitor(void) {
     struct fixture s;
 
-    fixture_init(&s, true);
+    fixture_init(&s, true, "KEYWAY_PROXY_PORT"); /* MONITOR covers one proxy */
     redisAsyncCommand(s.first, on_monitored, NULL, "MONITOR");
     MUST(fixture_run(&s) && s.received == 1);
     return true;

@@ -1,7 +1,7 @@
 'use strict';
 /*
  * Drains a proxy under clients that support maintenance notifications. The clients start on the proxy that has a
- * password. The other one has none, and accepts any.
+ * password. Those behind the load balancer have none, and accept any.
  */
 
 const Redis = require('ioredis6');
@@ -53,7 +53,7 @@ for (const [name, open] of Object.entries(libraries)) {
     await admin.config('SET', 'drain-timeout', 600);
     const client = await open();
     await underLoad(client, `${name}:moved`, () => drain('REDIRECT', `${host}:${port}`));
-    assert.equal(await portOf(client), port);
+    assert.notEqual(await portOf(client), auth.port);
     close(client);
   });
 

@@ -37,8 +37,8 @@ def watch(*args, seconds=20 * support.TIME_SCALE):
 class Running:
     """Runs a redis-cli mode that never exits, and collects its output in the background."""
 
-    def __init__(self, *args):
-        argv = ["stdbuf", "-oL", CLI, "-h", support.HOST, "-p", str(support.PORT), *args]
+    def __init__(self, *args, port=support.PORT):
+        argv = ["stdbuf", "-oL", CLI, "-h", support.HOST, "-p", str(port), *args]
         self.proc = subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
         self.text = ""
         self.reader = threading.Thread(target=self.read, daemon=True)
@@ -225,9 +225,9 @@ class RedisCli(unittest.TestCase):
             sub.until(r"^pmessage\ncli:\*\ncli:any\nwords$")
 
     def test_monitor(self):
-        with Running("MONITOR") as monitor:
+        with Running("MONITOR", port=support.PROXY_PORT) as monitor:
             monitor.until(r"^OK$")
-            self.assert_prints("OK", "SET", "cli:monitored", 'a "b"\t\x01')
+            self.assert_prints("OK", "SET", "cli:monitored", 'a "b"\t\x01', port=support.PROXY_PORT)
             monitor.until(r'^\d+\.\d{6} \[0 127\.0\.0\.1:\d+\] "SET" "cli:monitored" "a \\"b\\"\\t\\x01"$')
 
     def test_latency_history(self):
@@ -286,11 +286,10 @@ class RedisCli(unittest.TestCase):
         self.assertEqual(code, 0, out)
         self.assertRegex(out, r"(?m)^ *GET: [\d.]+ requests per second")
 
-    def test_benchmark_cluster_mode_parses_topology(self):
-        """redis-benchmark parses CLUSTER NODES, then rejects the cluster because the proxy appears as a single node.
-        """
+    def test_benchmark_in_cluster_mode(self):
         code, out = benchmark("--cluster", "-t", "set", "-n", 10, "-q", port=support.CLUSTER_PORT)
-        self.assertEqual((code, out.strip()), (1, "Invalid cluster: 1 node(s)."))
+        self.assertEqual(code, 0, out)
+        self.assertRegex(out, r"(?s)Cluster has 2 .*SET: [\d.]+ requests per second")
 
     def test_benchmark_can_read_the_persistence_settings(self):
         done = subprocess.run([BENCHMARK, "-p", str(support.PORT), "-t", "ping", "-n", "1", "-q"], capture_output=True, timeout=30)

@@ -255,9 +255,11 @@ class RedisAsyncio(unittest.IsolatedAsyncioTestCase):
         self.assertEqual({key async for key in self.r.scan_iter("a:scan:*", count=20)}, {"a:scan:%d" % i for i in range(500)})
 
     async def test_monitor(self):
-        async with self.r.monitor() as m:
-            await self.r.set("a:mon", 1)
-            await self.r.echo("a:end")
+        r = redis.asyncio.Redis(host=support.HOST, port=support.PROXY_PORT, decode_responses=True)
+        self.addAsyncCleanup(r.connection_pool.disconnect)
+        async with r.monitor() as m:
+            await r.set("a:mon", 1)
+            await r.echo("a:end")
             seen = []
             while not seen or seen[-1] != "ECHO a:end":
                 seen.append((await m.next_command())["command"])

@@ -49,6 +49,8 @@ class RedisCluster(unittest.TestCase):
         self.assertRegex(str(second), "not an integer")
 
     def test_keyspace_commands_see_each_key_once(self):
+        """The proxy with a password announces only itself."""
+        self.r = self.connect(port=support.AUTH_CLUSTER_PORT, password=support.AUTH_PASSWORD)
         self.r.flushall()
         self.r.mset_nonatomic({"rc:all:%d" % i: i for i in range(400)})
         keys = {"rc:all:%d" % i for i in range(400)}
@@ -58,6 +60,13 @@ class RedisCluster(unittest.TestCase):
         self.assertIn(self.r.randomkey(), keys)
         self.assertTrue(self.r.flushdb())
         self.assertEqual(self.r.dbsize(target_nodes=self.r.PRIMARIES), 0)
+
+    def test_each_announced_proxy_reports_all_keys(self):
+        self.r.flushall()
+        keys = {"rc:each:%d" % i for i in range(400)}
+        self.r.mset_nonatomic(dict.fromkeys(keys, 1))
+        self.assertEqual(set(self.r.scan_iter("rc:each:*", count=50)), keys)
+        self.assertEqual([self.r.dbsize(target_nodes=node) for node in self.r.get_primaries()], [400, 400])
 
     def test_cluster_commands(self):
         self.assertEqual(self.r.cluster_keyslot("user:7"), self.r.keyslot("user:7"))
@@ -86,7 +95,7 @@ class RedisCluster(unittest.TestCase):
         for i in range(50):
             self.r.publish("rc:ch", i)
         self.assertEqual([ps.get_message(timeout=20)["data"] for _ in range(50)], [str(i) for i in range(50)])
-        self.assertEqual(self.r.pubsub_numsub("rc:ch", target_nodes=self.r.ALL_NODES), [("rc:ch", 1)])
+        self.assertEqual([self.r.pubsub_numsub("rc:ch", target_nodes=node) for node in self.r.get_nodes()], [[("rc:ch", 1)]] * 2)
         ps.close()
 
     def test_multi_key_commands_with_hash_tag(self):

@@ -111,19 +111,20 @@ for (const { name, make, pair } of adapters) {
     await closeAll(hubs);
   });
 
-  test(`${name}: fetchSockets, socketsJoin, socketsLeave, serverSideEmit, disconnectSockets across three servers`, async () => {
-    const hubs = await cluster(3);
-    const clients = await Promise.all(range(6).map((i) => join(hubs[i % 3], i < 4 ? 'most' : 'few')));
+  // There are more servers than proxy threads, so some servers share a subscription on the node.
+  test(`${name}: fetchSockets, socketsJoin, socketsLeave, serverSideEmit, acknowledgments across six servers`, async () => {
+    const hubs = await cluster(6);
+    const clients = await Promise.all(range(6).map((i) => join(hubs[i], i < 4 ? 'most' : 'few')));
     const ids = async (hub, room) => (await hub.in(room).fetchSockets()).map(({ id }) => id).sort();
     assert.deepEqual(await ids(hubs[0], 'most'), clients.slice(0, 4).map(({ id }) => id).sort());
     const ports = (await hubs[2].fetchSockets()).map(({ data }) => data.port);
-    assert.equal(new Set(ports).size, 3);
+    assert.equal(new Set(ports).size, 6);
     hubs[0].in('few').socketsJoin('most');
     await until(async () => (await ids(hubs[1], 'most')).length === 6, 'six in the room');
     hubs[1].in('most').socketsLeave('most');
     await until(async () => (await ids(hubs[2], 'most')).length === 0, 'the room to be empty');
     hubs.forEach((hub, i) => hub.on('sum', (n, done) => done(n + i)));
-    assert.deepEqual((await hubs[0].serverSideEmitWithAck('sum', 10)).sort(), [11, 12]);
+    assert.deepEqual((await hubs[0].serverSideEmitWithAck('sum', 10)).sort(), [11, 12, 13, 14, 15]);
     const replies = hubs[0].timeout(20000).emitWithAck('ask');
     clients.forEach(({ socket }, i) => socket.on('ask', (done) => done(i)));
     assert.deepEqual((await replies).sort(), range(6));

@@ -1,5 +1,5 @@
 """
-Real client libraries, frameworks and tools against the proxy.
+Real client libraries, frameworks and tools against two proxies behind a load balancer.
 
 Each program in this directory contains the test cases for one client and runs as one pytest test. JavaScript programs
 use node:test and print TAP. The other programs end with the line "N passed, N failed, N skipped".
@@ -14,6 +14,7 @@ import warnings
 import pytest
 
 import harness
+import meta_harness
 
 HERE = os.path.dirname(os.path.abspath(__file__))
 
@@ -99,23 +100,34 @@ def command_for(program):
 
 @pytest.fixture
 def environment(cluster_pool):
-    """The variables that point a program to an empty cluster with two proxies. The second one requires a password."""
+    """
+    The variables that point a program to an empty cluster. KEYWAY_PORT spreads the connections over two proxies, and so
+    does the slot map of KEYWAY_CLUSTER_PORT. KEYWAY_PROXY_PORT is the first of them, for features that cover only one
+    proxy. A third proxy requires a password.
+    """
     cluster = cluster_pool.acquire(primaries=3, node_timeout=15000)
     harness.add_cleanup(lambda: cluster_pool.release(cluster))
-    proxy = harness.Proxy(cluster, {"workers": 2, "cluster-port": harness.free_port()})
+    # The cluster is not attached, so that the next test can reuse it.
+    meta = meta_harness.MetaCluster(1, meta_harness.LONG_TIMEOUTS)
+    cluster_ports = [harness.free_port() for _ in range(2)]
+    directives = {"workers": 2, "meta-nodes": meta.addresses(), "meta-secret": meta_harness.SECRET}
+    directives["cluster-announce-proxies"] = ["%s:%d" % (harness.HOST, port) for port in cluster_ports]
+    proxies = [harness.Proxy(cluster, {**directives, "cluster-port": port}) for port in cluster_ports]
     protected = harness.Proxy(cluster, {"workers": 1, "requirepass": PASSWORD, "cluster-port": harness.free_port()})
     yield dict(
         os.environ,
-        KEYWAY_PORT=str(proxy.port),
-        KEYWAY_CLUSTER_PORT=str(proxy.cluster_port),
+        KEYWAY_PORT=str(harness.load_balancer(*proxies)),
+        KEYWAY_PROXY_PORT=str(proxies[0].port),
+        KEYWAY_CLUSTER_PORT=str(cluster_ports[0]),
         KEYWAY_AUTH_PORT=str(protected.port),
         KEYWAY_AUTH_CLUSTER_PORT=str(protected.cluster_port),
         KEYWAY_AUTH_PASSWORD=PASSWORD,
         KEYWAY_NODE_PORTS=" ".join(str(node.port) for node in cluster.nodes),
         KEYWAY_TIME_SCALE=str(harness.TIME_SCALE),
     )
-    proxy.stop()
-    protected.stop()
+    for proxy in (*proxies, protected):
+        proxy.stop()
+    meta.close()
 
 
 @pytest.mark.parametrize("program", [pytest.param(name, marks=[pytest.mark.slow] * (name in SLOW)) for name in PROGRAMS])

@@ -1112,6 +1112,22 @@ class Proxy:
             raise AssertionError("keyway-proxy exited with status %d after SIGTERM: %s" % (status, self.log()[-3000:]))
 
 
+def load_balancer(first, second):
+    """
+    Starts HAProxy in front of two proxies, and returns its port. Every third connection goes to the second proxy. With
+    strict alternation, the subscribers of a library that opens its connections in pairs would all share one proxy.
+    """
+    port, config = free_port(), os.path.join(temp_dir("haproxy"), "haproxy.cfg")
+    with open(config, "w") as f:
+        f.write("global\n maxconn 4000\n nbthread 1\n no strict-limits\n")
+        f.write("listen keyway\n mode tcp\n timeout connect 1m\n timeout client 1h\n timeout server 1h\n balance roundrobin\n")
+        f.write(" bind {0}:{1}\n server a {0}:{2} weight 2\n server b {0}:{3} weight 1\n".format(HOST, port, first.port, second.port))
+    process = spawn([shutil.which("haproxy") or "/usr/sbin/haproxy", "-db", "-f", config], subprocess.DEVNULL, subprocess.DEVNULL)
+    add_cleanup(lambda: stop_process(process))
+    wait_until(lambda: Client(port).close() or True, 20, "haproxy")
+    return port
+
+
 def load_library(proxy):
     """Loads the bundled function library through a proxy with keyway-cli."""
     argv = [bin_path("keyway-cli"), "library", "load", "--host", proxy.machine.host, "--port", str(proxy.port)]

@@ -1,6 +1,6 @@
 """
 Job queue libraries with their default key names in database 0, on three shards. Each test enqueues a backlog, processes
-it with one worker on each of two proxies, and checks that every job ran exactly once.
+it with two workers whose connections are spread over two proxies, and checks that every job ran exactly once.
 
 The programs are in tests/compat/backlog/. `PROGRAM enqueue PORT JOBS` adds jobs that are numbered from 0, and
 `PROGRAM work PORT JOBS` prints the number of each job that it runs, until it is killed. KEYWAY_TEST_SIZE
@@ -39,6 +39,7 @@ class QueueBacklog(harness.ProxyTest):
         cls.meta.attach(cls.cluster)
         cls.second = harness.Proxy(cls.cluster, cls.DIRECTIVES)
         cls.addClassCleanup(cls.second.stop)
+        cls.port = harness.load_balancer(cls.proxy, cls.second)
         keys = [cls.cluster.key(shard) for shard in range(2)]
         for proxy in (cls.proxy, cls.second):
             with proxy.client() as c:
@@ -56,16 +57,16 @@ class QueueBacklog(harness.ProxyTest):
         directory = Path(harness.temp_dir("backlog"))
         output, errors = directory / "output", directory / "errors"
 
-        def argv(action, proxy):
+        def argv(action):
             path = PROGRAMS / program
-            return [INTERPRETERS[path.suffix], str(path), action, str(proxy.port), str(jobs), *arguments]
+            return [INTERPRETERS[path.suffix], str(path), action, str(self.port), str(jobs), *arguments]
 
-        done = subprocess.run(argv("enqueue", self.proxy), capture_output=True, text=True, timeout=TIMEOUT_S * harness.TIME_SCALE)
+        done = subprocess.run(argv("enqueue"), capture_output=True, text=True, timeout=TIMEOUT_S * harness.TIME_SCALE)
         self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
         self.assertGreater(c.ok("EXISTS", *pending_keys), 0)
 
         with open(output, "ab") as out, open(errors, "ab") as err:
-            workers = [harness.spawn(argv("work", proxy), out, err) for proxy in (self.proxy, self.second)]
+            workers = [harness.spawn(argv("work"), out, err) for _ in range(2)]
 
         def finished():
             return output.read_bytes().count(b"\n") >= jobs and c.ok("EXISTS", *pending_keys) == 0
