@@ -13,6 +13,8 @@
 #include "base/resp/command.h"
 #include "base/resp/cursor.h"
 #include "base/str.h"
+#include "cluster/keyspace/namespace.h"
+#include "cluster/slot.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/requeue.h"
@@ -127,7 +129,7 @@ static void requeue_elements(struct kw_worker *worker, const struct kw_request *
         if (taken == KW_POPPED_MEMBERS) from = i % 2 ? i + 1 : i - 1; /* score first */
         kw_str_resp_bulk(&text, values[from].data, values[from].len);
     }
-    kw_requeue(worker, req->slot, &values[0], &text);
+    kw_requeue(worker, (int)kw_slot_of_key(values[0].data, values[0].len), &values[0], &text);
 }
 
 void kw_abandoned_lost(struct kw_link *link, const struct kw_request *req, const char *why) {
@@ -141,15 +143,21 @@ void kw_abandoned_lost(struct kw_link *link, const struct kw_request *req, const
 
 void kw_abandoned_on_reply(struct kw_link *link, struct kw_request *req) {
     link->worker->abandoned--;
-    kw_abandoned_requeue(link->worker, req);
+    kw_abandoned_requeue(link->worker, req, 0);
 }
 
-void kw_abandoned_requeue(struct kw_worker *worker, const struct kw_request *req) {
+void kw_abandoned_requeue(struct kw_worker *worker, const struct kw_request *req, unsigned ns) {
+    struct kw_str key = {0};
     size_t count = 0;
     char *text = kw_request_copy_reply(req);
     struct kw_arg *values = scalars(text, req->reply.bytes, &count);
     bool pairs = req->cmd->serving->popped == KW_POPPED_MEMBERS;
-    if (count > 1 && (!pairs || count % 2 == 1)) requeue_elements(worker, req, values, count);
+    if (count > 1 && (!pairs || count % 2 == 1)) {
+        kw_namespace_append_stored(kw_namespace_get(ns), &values[0], &key);
+        if (key.len) values[0] = (struct kw_arg){key.data, key.len};
+        requeue_elements(worker, req, values, count);
+    }
+    kw_str_deinit(&key);
     kw_free(values);
     kw_free(text);
 }

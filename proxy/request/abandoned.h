@@ -37,8 +37,11 @@ bool kw_unblock_all(const struct kw_request *req);
 
 /* Returns true if the request pops elements that can be requeued. */
 bool kw_abandoned_can_requeue(const struct kw_request *req);
-/* Requeues the elements in req->reply. The caller still owns the request. */
-void kw_abandoned_requeue(struct kw_worker *worker, const struct kw_request *req);
+/*
+ * Requeues the elements in req->reply. `ns` is the namespace of its key if that has the client's name by now, and
+ * otherwise 0. The caller still owns the request.
+ */
+void kw_abandoned_requeue(struct kw_worker *worker, const struct kw_request *req, unsigned ns);
 
 /* Handles the reply to an abandoned request by requeuing what it popped. The caller still owns the request. */
 void kw_abandoned_on_reply(struct kw_link *link, struct kw_request *req);

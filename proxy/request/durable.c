@@ -170,7 +170,7 @@ static void unlink_unconfirmed(struct kw_request *req) {
 /* Requeues the elements that a blocking pop removed, because the client will not get them. */
 static void requeue_popped(struct kw_worker *worker, const struct kw_request *req) {
     if (req->reply_type == '-' || worker->stopping) return;
-    if (kw_request_is_blocking(req) && kw_abandoned_can_requeue(req)) kw_abandoned_requeue(worker, req);
+    if (kw_request_is_blocking(req) && kw_abandoned_can_requeue(req)) kw_abandoned_requeue(worker, req, req->ns);
 }
 
 /* The client may have disconnected since its element was popped; see session/delivery.h. */

@@ -9,8 +9,11 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/log.h"
+#include "base/resp/command.h"
 #include "base/resp/reader.h"
 #include "base/str.h"
+#include "cluster/keyspace/namespace.h"
+#include "cluster/slot.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
@@ -75,6 +78,7 @@ static void on_reply(struct kw_link *link, struct kw_request *req, const char *t
     } else if (kw_reply_is_lock_rejection(text, len)) {
         uint64_t now_us = kw_worker_now_us(worker);
         if (!entry->locked_since_us) entry->locked_since_us = now_us;
+        link->node->rejection_us = now_us; /* the key families may be outdated */
         entry->sent = NULL;
         entry->retry_us = now_us + kw_locked_backoff_us(++entry->rejections);
         kw_worker_arm_retry(worker);
@@ -98,8 +102,29 @@ static void on_lost(struct kw_link *link, struct kw_request *req, bool ran) {
     }
 }
 
+/* Follows a key that a change of the key families has moved. The nodes reject its old name forever. */
+static void update_key(struct kw_requeue *entry) {
+    struct kw_arg rest = {entry->frame.data, entry->frame.len}, *argv = NULL;
+    size_t argc = kw_request_next_argv(&rest, &argv);
+    KW_ASSERT(argc > 2);
+    if (kw_namespace_is_outdated(argv[1])) {
+        struct kw_str frame = {0};
+        kw_str_resp_array(&frame, argc);
+        kw_resp_args(&frame, argv, 1);
+        kw_namespace_append_current(argv[1], &frame);
+        kw_resp_args(&frame, argv + 2, argc - 2);
+        kw_str_deinit(&entry->frame);
+        entry->frame = frame;
+        rest = (struct kw_arg){frame.data, frame.len};
+        (void)kw_request_next_argv(&rest, &argv);
+        entry->slot = (int)kw_slot_of_key(argv[1].data, argv[1].len);
+    }
+    kw_free(argv);
+}
+
 static void try_send(struct kw_worker *worker, struct kw_requeue *entry) {
     static const struct kw_reply_handler handler = {.reply = on_reply, .lost = on_lost};
+    update_key(entry);
     struct kw_node *owner = entry->slot >= 0 ? kw_worker_owner(worker, (unsigned)entry->slot) : NULL;
     struct kw_link *link = owner && !owner->failed ? kw_link_pick(owner, KW_LINK_SHARED, 0) : NULL;
     entry->retry_us = 0;

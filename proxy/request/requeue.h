@@ -1,6 +1,6 @@
 /*
- * Requeues list and sorted set elements that were popped for a disconnected client. Retries across failovers and slot
- * migrations.
+ * Requeues list and sorted set elements that were popped for a disconnected client. Retries across failovers, slot
+ * migrations and key family moves.
  */
 #ifndef KW_PROXY_REQUEST_REQUEUE_H
 #define KW_PROXY_REQUEST_REQUEUE_H

@@ -16,7 +16,7 @@ static struct kw_request *add_copy(const struct kw_request *req) {
     struct kw_worker *worker = session->worker;
     struct kw_request *copy = kw_request_new(worker);
     copy->cmd = req->cmd;
-    copy->slot = req->slot;
+    if (req->state == KW_REQ_REPLICATING) copy->ns = req->ns; /* the reply already has the client's key name */
     if (req->frame.chunk && !req->frame.rest.bytes) {
         copy->frame = req->frame;
         kw_chunk_ref(copy->frame.chunk);
@@ -76,7 +76,7 @@ void kw_delivery_settle(struct kw_session *session) {
         session->cold->unconfirmed = copy->queue_next;
         copy->queue_next = NULL;
         worker->abandoned--;
-        if (!delivered && !worker->stopping) kw_abandoned_requeue(worker, copy);
+        if (!delivered && !worker->stopping) kw_abandoned_requeue(worker, copy, copy->ns);
         kw_request_free(worker, copy);
     }
 }

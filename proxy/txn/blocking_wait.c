@@ -276,7 +276,7 @@ static bool push_back(const struct wait *wait, const struct kw_str *reply) {
     if (!kw_abandoned_can_requeue(client) || !key_of(reply, &key)) return false;
     client->slot = (int16_t)kw_slot_of_key(key.data, key.len);
     kw_request_reply_text(worker, client, reply->data, reply->len);
-    kw_abandoned_requeue(worker, client);
+    kw_abandoned_requeue(worker, client, 0);
     kw_outq_clear(&client->reply, worker->pool);
     return true;
 }

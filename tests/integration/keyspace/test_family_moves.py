@@ -189,6 +189,40 @@ class Moves(MovesTest):
         self.assertEqual(self.c("XPENDING", "app:1:stream", "group")[0], 1)
         self.assertRegex(self.keyway("events").stdout, r"Set key family 'app' \(app:\{\*\}:\*\)\. Moved 20\d\d keys, which paused for \d+ ms")
 
+    def test_a_crowd_of_blocked_clients_follows_its_key(self):
+        crowds = {key: [self.connect(n % 2) for n in range(100)] for key in ("app:1:jobs", "other:jobs")}
+        for key, clients in crowds.items():
+            for c in clients:
+                c.cmd("BLPOP", key, 0)
+        wait_until(lambda: self.blocked_clients() == 200, what="the clients to block")
+        self.c.ok(*SET)
+        for key, clients in crowds.items():
+            self.c.ok("RPUSH", key, *range(100))
+            self.assertEqual(sorted((name.decode(), int(job)) for name, job in (c.read() for c in clients)), [(key, n) for n in range(100)])
+
+    def test_an_element_is_pushed_back_to_a_key_that_has_moved(self):
+        key, leaver = "app:1:jobs", self.connect(0)
+        node = self.cluster.owner(harness.slot_of(key))
+        self.c.ok("RPUSH", key, "first", "second")
+        # The node rejects the push, so the proxy still has the element when the key moves.
+        self.addCleanup(node, "CONFIG", "SET", "maxmemory", 0)
+        node("CONFIG", "SET", "maxmemory", 1)
+        rejections = node.error_count("OOM")
+        self.proxies[0].proc.send_signal(signal.SIGSTOP)
+        leaver.cmd("BLPOP", key, 0)
+        leaver.close()
+        self.proxies[0].proc.send_signal(signal.SIGCONT)
+        wait_until(lambda: node.error_count("OOM") > rejections, what="the push to be rejected")
+        self.addCleanup(self.proxies[0].proc.send_signal, signal.SIGCONT)
+        self.proxies[0].proc.send_signal(signal.SIGSTOP)
+        node("PING")  # it has rejected every push that was sent
+        node("CONFIG", "SET", "maxmemory", 0)
+        change = self.start_change(*SET, "FORCE", proxy=1)
+        wait_until(lambda: self.stored() == ["app:{1}:jobs"], 60, "the key to move")
+        self.proxies[0].proc.send_signal(signal.SIGCONT)
+        change.finish()
+        wait_until(lambda: self.c("LRANGE", key, 0, -1) == [b"first", b"second"], what="the element to be pushed back")
+
     @pytest.mark.asan
     def test_pipelines_keep_their_order_and_state(self):
         names = ["app:%d:m%d" % (i % 5, i) for i in range(40)] + ["other:%d" % i for i in range(5)]
