@@ -57,6 +57,7 @@ typedef void rm_message_fn(rm_context *context, const char *sender, uint8_t type
                            uint32_t length);
 typedef void rm_field_fn(rm_key *hash, rm_string *field, rm_string *value, void *data);
 typedef void rm_scan_fn(rm_context *context, rm_string *name, rm_key *key, void *data);
+typedef void rm_free_fn(rm_context *context, void *data);
 typedef void rm_timer_fn(rm_context *context, void *data);
 typedef void rm_info_fn(rm_info_context *info, int for_crash_report);
 
@@ -172,7 +173,7 @@ enum { RM_OPTION_NO_IMPLICIT_SIGNAL = 1 << 1, RM_OPTION_ASYNC_LOAD = 1 << 2, RM_
     X(uint64_t, CreateTimer, rm_context *, long long, rm_timer_fn *, void *)                                           \
     X(const char *, CallReplyStringPtr, rm_reply *, size_t *)                                                          \
     X(rm_reply *, CallReplyArrayElement, rm_reply *, size_t)                                                           \
-    X(rm_blocked *, BlockClient, rm_context *, rm_command_fn *, rm_command_fn *, void *, long long)                    \
+    X(rm_blocked *, BlockClient, rm_context *, rm_command_fn *, rm_command_fn *, rm_free_fn *, long long)              \
     X(int, UnblockClient, rm_blocked *, void *)                                                                        \
     /* Only Redis with atomic slot migration has the last group. */                                                    \
     X(int, ClusterCanAccessKeysInSlot, int)                                                                            \

@@ -89,12 +89,12 @@ static int reply_with_position(rm_context *context, uint64_t ticket, rm_string *
     size_t length = kw_queue_length(context, name);
     rm.ReplyWithArray(context, 4);
     rm.ReplyWithLongLong(context, (long long)length);
-    rm.ReplyWithLongLong(context, kw_queue_ahead(rm.GetClientId(context), ticket, kw_text_of(name)));
+    rm.ReplyWithLongLong(context, kw_queue_ahead(ticket, kw_text_of(name)));
     rm.ReplyWithLongLong(context, (long long)kw_queue_version(kw_text_of(name), length));
     return rm.ReplyWithLongLong(context, kw_locks_in_slot(kw_text_slot(kw_text_of(name))));
 }
 
-/* KW.QUEUE JOIN ticket wanted key [key ...] | LEAVE ticket key [key ...] | PEEK ticket key */
+/* KW.QUEUE JOIN ticket wanted key [key ...] | LEAVE ticket key [key ...] | PEEK ticket key | TURN ticket key */
 static int queue_command(rm_context *context, rm_string **argv, int argc) {
     if (argc < 4) return rm.WrongArity(context);
     kw_text action = kw_text_of(argv[1]);
@@ -104,12 +104,13 @@ static int queue_command(rm_context *context, rm_string **argv, int argc) {
         (joins && !kw_string_to_number(argv[3], UINT32_MAX, &wanted)))
         return rm.ReplyWithError(context, BAD_NUMBER);
     if (kw_text_is(action, "peek") && argc == 4) return reply_with_position(context, ticket, argv[3]);
+    if (kw_text_is(action, "turn") && argc == 4) return kw_queue_await_turn(context, ticket, kw_text_of(argv[3]));
     if (!joins && !kw_text_is(action, "leave")) return rm.ReplyWithError(context, "ERR syntax error");
     for (int i = 3 + joins; i < argc; i++) {
         if (joins)
             kw_queue_join(client_id, ticket, kw_text_of(argv[i]), (uint32_t)wanted);
         else
-            kw_queue_leave(client_id, ticket, kw_text_of(argv[i]));
+            kw_queue_leave(ticket, kw_text_of(argv[i]));
     }
     return rm.ReplyWithSimpleString(context, "OK");
 }

@@ -347,7 +347,11 @@ void kw_filter(rm_command *command) {
     bool is_unused = kw_script_is_hop && kw_server_remove_unused_tag(command);
     kw_text name = kw_text_of(rm.CommandFilterArgGet(command, 0));
     if (name.length > 8 && name.bytes[8] == ':') {
-        if (!kw_text_skip(&name, "KW.NAMES:")) {
+        if (kw_text_skip(&name, "KW.FIRST:")) {
+            /* If other clients wait in this queue, the tag stays, so that the server rejects the command. */
+            if (kw_queue_exists(name) || rm.CommandFilterArgsCount(command) < 2) return;
+            rm.CommandFilterArgDelete(command, 0);
+        } else if (!kw_text_skip(&name, "KW.NAMES:")) {
             is_large = kw_text_equals(name, KW_TEXT(KW_LARGE_TAG)) && rm.CommandFilterArgsCount(command) > 1;
             tag_slot = remove_order_tag(command, name, &overtakes);
             if (is_large) rm.CommandFilterArgDelete(command, 0);

@@ -123,6 +123,7 @@ static void on_server_event(rm_context *context, rm_event event, uint64_t phase,
     default: /* a flush, a load, or the periodic timer */
         if (kw_locked_slots > 0) kw_locks_invalidate();
         kw_queues_expire_versions(event.id != RM_EVENT_CRON);
+        kw_queues_tick();
     }
 }
 

@@ -142,13 +142,24 @@ kw_text kw_families_update(kw_arena *arena, kw_text key);
 /* Updates the outdated names in a script's call. Returns true to reject the command, and then may set `*slot`. */
 bool kw_families_filter(rm_command *command, int *slot);
 
-/* queues.c: the order of clients that wait in a proxy. A ticket identifies one of them within a connection. */
+/* queues.c: the order of clients that wait in a proxy. A ticket identifies one of them among those of all proxies. */
 
-/* Appends the ticket to the key's queue unless it is already there. Its client is going to pop `wanted` elements. */
+/*
+ * Appends the ticket to the key's queue unless it is already there, and makes this connection its owner. Its client is
+ * going to pop `wanted` elements.
+ */
 void kw_queue_join(uint64_t client_id, uint64_t ticket, kw_text key, uint32_t wanted);
+bool kw_queue_exists(kw_text key);
 /* Returns the number of elements that the tickets ahead of this one want. All are ahead of one that has not joined. */
-long long kw_queue_ahead(uint64_t client_id, uint64_t ticket, kw_text key);
-void kw_queue_leave(uint64_t client_id, uint64_t ticket, kw_text key);
+long long kw_queue_ahead(uint64_t ticket, kw_text key);
+void kw_queue_leave(uint64_t ticket, kw_text key);
+/*
+ * Blocks the calling connection until the ticket is first, and then removes the ticket and replies. Joins the queue if
+ * necessary. Does not wait for the tickets of an owner that has not joined any queue for two seconds.
+ */
+int kw_queue_await_turn(rm_context *context, uint64_t ticket, kw_text key);
+/* Call from the server's periodic timer. */
+void kw_queues_tick(void);
 /* Removes all of the client's tickets. */
 void kw_queues_forget_client(uint64_t client_id);
 /* Returns 0 if the key is missing. Any other key has at least one element, so that a pop reports WRONGTYPE. */

@@ -1,6 +1,7 @@
 /*
- * Wait queues. A client that blocks on keys in several slots waits in its proxy, so the node cannot serve it. The
- * proxies queue such clients here instead, to agree on which ones have waited longest for a key.
+ * Wait queues. The node cannot serve a client that waits in its proxy, so the proxies queue such clients here to agree
+ * on which ones have waited longest. A client that blocks on keys in several slots peeks at its position before it
+ * pops. Any other client waits for its turn on a blocked connection, whose next command is the client's own.
  *
  * A proxy pops from a key without locking the client's other keys. Versions let it make that pop conditional, so that
  * it does not take an element that may have been pushed after one on those keys.
@@ -10,13 +11,34 @@
 #include <string.h>
 #include <sys/queue.h>
 
-enum { BUCKETS = 1024, HISTORY_US = 5 * 1000 * 1000 };
+enum { BUCKETS = 1024, TICKET_BUCKETS = 16384, HISTORY_US = 5 * 1000 * 1000 };
+enum { SILENT_US = 2 * 1000 * 1000, CLOCK_STEP_MAX_US = 500 * 1000 };
+
+typedef struct queue {
+    LIST_ENTRY(queue) link;
+    TAILQ_HEAD(, entry) entries; /* oldest first */
+    long long wanted;            /* by all entries */
+    size_t blocked;              /* entries with a connection that waits for its turn */
+    size_t passing;              /* connections that have got their turn, but have not run their next command yet */
+    rm_string *key;
+} queue;
+
+/* A connection that holds tickets. */
+typedef struct owner {
+    LIST_ENTRY(owner) link;
+    LIST_HEAD(, entry) entries;
+    uint64_t client_id;
+    uint64_t joined_us; /* clock_us at its last JOIN */
+} owner;
 
 typedef struct entry {
-    LIST_ENTRY(entry) link;
-    uint64_t client_id, ticket;
+    TAILQ_ENTRY(entry) in_queue;
+    LIST_ENTRY(entry) of_owner, by_ticket;
+    queue *queue;
+    owner *owner;
+    rm_blocked *blocked; /* the connection that waits for this ticket's turn, or NULL */
+    uint64_t ticket;
     uint32_t wanted; /* elements */
-    rm_string *key;
 } entry;
 
 /* The valid versions of a key that has been peeked at. Each element that is pushed to a list adds one. */
@@ -28,10 +50,13 @@ typedef struct history {
     rm_string *key;
 } history;
 
-/* Both are indexed by a hash of the key. */
-static LIST_HEAD(bucket, entry) buckets[BUCKETS]; /* newest first */
+/* The first two are indexed by a hash of the key. */
+static LIST_HEAD(, queue) queues[BUCKETS];
 static LIST_HEAD(, history) histories[BUCKETS];
-static uint32_t client_entries[BUCKETS]; /* by a hash of the client ID */
+static LIST_HEAD(, owner) owners[BUCKETS];
+static LIST_HEAD(, entry) tickets[TICKET_BUCKETS];
+static size_t queue_count;
+static uint64_t clock_us; /* stands still while the node is stalled, so that its own silence does not count */
 static size_t history_count;
 static uint64_t last_version;
 static bool is_popping; /* the step's current command is LMPOP or ZMPOP */
@@ -42,56 +67,179 @@ static size_t hash_of(kw_text key) {
     return hash;
 }
 
-static struct bucket *bucket_of(kw_text key) {
-    return &buckets[hash_of(key)];
+static queue *find_queue(kw_text key) {
+    queue *q = queue_count ? LIST_FIRST(&queues[hash_of(key)]) : NULL;
+    while (q && !kw_text_equals(kw_text_of(q->key), key)) q = LIST_NEXT(q, link);
+    return q;
 }
 
-static entry *find(uint64_t client_id, uint64_t ticket, kw_text key) {
-    entry *e;
-    LIST_FOREACH(e, bucket_of(key), link) {
-        if (e->client_id == client_id && e->ticket == ticket && kw_text_equals(kw_text_of(e->key), key)) return e;
-    }
-    return NULL;
+static owner *find_owner(uint64_t client_id) {
+    owner *o = LIST_FIRST(&owners[client_id % BUCKETS]);
+    while (o && o->client_id != client_id) o = LIST_NEXT(o, link);
+    return o;
 }
 
+static entry *find_entry(const queue *q, uint64_t ticket) {
+    entry *e = LIST_FIRST(&tickets[ticket % TICKET_BUCKETS]);
+    while (e && (e->queue != q || e->ticket != ticket)) e = LIST_NEXT(e, by_ticket);
+    return e;
+}
+
+static void disown(entry *e) {
+    LIST_REMOVE(e, of_owner);
+    if (LIST_FIRST(&e->owner->entries)) return;
+    LIST_REMOVE(e->owner, link);
+    rm.Free(e->owner);
+}
+
+/* The server resumes connections in the order in which they are unblocked. */
+static void unblock(entry *e) {
+    if (!e->blocked) return;
+    e->queue->blocked--;
+    e->queue->passing++;
+    rm.UnblockClient(e->blocked, e->queue);
+    e->blocked = NULL;
+}
+
+/* Call settle() afterward. */
 static void remove_entry(entry *e) {
-    LIST_REMOVE(e, link);
-    client_entries[e->client_id % BUCKETS]--;
-    rm.FreeString(NULL, e->key);
+    unblock(e);
+    disown(e);
+    LIST_REMOVE(e, by_ticket);
+    TAILQ_REMOVE(&e->queue->entries, e, in_queue);
+    e->queue->wanted -= e->wanted;
     rm.Free(e);
 }
 
-void kw_queue_join(uint64_t client_id, uint64_t ticket, kw_text key, uint32_t wanted) {
-    if (find(client_id, ticket, key)) return;
-    entry *e = rm.Calloc(1, sizeof *e);
-    e->client_id = client_id;
-    e->ticket = ticket;
-    e->wanted = wanted;
-    e->key = rm.CreateString(NULL, key.bytes, key.length);
-    LIST_INSERT_HEAD(bucket_of(key), e, link);
-    client_entries[client_id % BUCKETS]++;
+/* Gives the first tickets their turn, up to one that still waits in a responsive proxy. Frees an unused queue. */
+static void settle(queue *q) {
+    for (entry *e = TAILQ_FIRST(&q->entries), *next; e && q->blocked > 0; e = next) {
+        next = TAILQ_NEXT(e, in_queue);
+        if (e->blocked)
+            remove_entry(e);
+        else if (clock_us - e->owner->joined_us < SILENT_US)
+            break;
+    }
+    if (TAILQ_FIRST(&q->entries) || q->passing > 0) return;
+    LIST_REMOVE(q, link);
+    queue_count--;
+    rm.FreeString(NULL, q->key);
+    rm.Free(q);
 }
 
-long long kw_queue_ahead(uint64_t client_id, uint64_t ticket, kw_text key) {
-    entry *own = find(client_id, ticket, key);
+static void settle_all(void) {
+    for (size_t i = 0; i < BUCKETS && queue_count > 0; i++) {
+        for (queue *q = LIST_FIRST(&queues[i]), *next; q; q = next) {
+            next = LIST_NEXT(q, link);
+            settle(q);
+        }
+    }
+}
+
+void kw_queue_join(uint64_t client_id, uint64_t ticket, kw_text key, uint32_t wanted) {
+    queue *q = find_queue(key);
+    if (!q) {
+        q = rm.Calloc(1, sizeof *q);
+        TAILQ_INIT(&q->entries);
+        q->key = kw_string_new(key);
+        LIST_INSERT_HEAD(&queues[hash_of(key)], q, link);
+        queue_count++;
+    }
+    entry *e = find_entry(q, ticket);
+    if (e) {
+        disown(e);
+    } else {
+        e = rm.Alloc(sizeof *e);
+        *e = (entry){.queue = q, .ticket = ticket, .wanted = wanted};
+        TAILQ_INSERT_TAIL(&q->entries, e, in_queue);
+        LIST_INSERT_HEAD(&tickets[ticket % TICKET_BUCKETS], e, by_ticket);
+        q->wanted += wanted;
+    }
+    e->owner = find_owner(client_id);
+    if (!e->owner) {
+        e->owner = rm.Calloc(1, sizeof *e->owner);
+        e->owner->client_id = client_id;
+        LIST_INSERT_HEAD(&owners[client_id % BUCKETS], e->owner, link);
+    }
+    e->owner->joined_us = clock_us;
+    LIST_INSERT_HEAD(&e->owner->entries, e, of_owner);
+}
+
+bool kw_queue_exists(kw_text key) {
+    return find_queue(key) != NULL;
+}
+
+long long kw_queue_ahead(uint64_t ticket, kw_text key) {
+    const queue *q = find_queue(key);
+    const entry *own = find_entry(q, ticket);
     long long ahead = 0;
-    for (entry *e = own ? LIST_NEXT(own, link) : LIST_FIRST(bucket_of(key)); e; e = LIST_NEXT(e, link))
-        if (kw_text_equals(kw_text_of(e->key), key)) ahead += e->wanted;
+    if (!own) return q ? q->wanted : 0;
+    for (const entry *e = TAILQ_FIRST(&q->entries); e != own; e = TAILQ_NEXT(e, in_queue)) ahead += e->wanted;
     return ahead;
 }
 
-void kw_queue_leave(uint64_t client_id, uint64_t ticket, kw_text key) {
-    entry *e = find(client_id, ticket, key);
-    if (e) remove_entry(e);
+void kw_queue_leave(uint64_t ticket, kw_text key) {
+    queue *q = find_queue(key);
+    entry *e = find_entry(q, ticket);
+    if (!e) return;
+    remove_entry(e);
+    settle(q);
 }
 
 void kw_queues_forget_client(uint64_t client_id) {
-    for (size_t i = 0; i < BUCKETS && client_entries[client_id % BUCKETS] > 0; i++) {
-        for (entry *e = LIST_FIRST(&buckets[i]), *next; e; e = next) {
-            next = LIST_NEXT(e, link);
-            if (e->client_id == client_id) remove_entry(e);
-        }
+    const owner *o = find_owner(client_id);
+    if (!o) return;
+    for (entry *e = LIST_FIRST(&o->entries), *next; e; e = next) {
+        next = LIST_NEXT(e, of_owner);
+        remove_entry(e);
     }
+    settle_all();
+}
+
+void kw_queues_tick(void) {
+    static uint64_t last_us;
+    uint64_t now_us = rm.MonotonicMicroseconds();
+    clock_us += now_us - last_us < CLOCK_STEP_MAX_US ? now_us - last_us : CLOCK_STEP_MAX_US;
+    last_us = now_us;
+    settle_all();
+}
+
+/* ---- Turns */
+
+static int reply_with_turn(rm_context *context, rm_string **argv, int argc) {
+    (void)argv, (void)argc;
+    return rm.ReplyWithSimpleString(context, "OK");
+}
+
+/* CLIENT UNBLOCK needs this callback. The ticket keeps its handle, which the server frees only in UnblockClient(). */
+static int reply_canceled(rm_context *context, rm_string **argv, int argc) {
+    (void)argv, (void)argc;
+    return rm.ReplyWithNull(context);
+}
+
+/* The server runs the connection's next command before it reads from any other. */
+static void on_passed(rm_context *context, void *data) {
+    queue *q = data;
+    (void)context;
+    q->passing--;
+    settle(q);
+}
+
+int kw_queue_await_turn(rm_context *context, uint64_t ticket, kw_text key) {
+    queue *q = find_queue(key);
+    if (!q || !rm.BlockClient) return reply_with_turn(context, NULL, 0);
+    if (!find_entry(q, ticket)) kw_queue_join(rm.GetClientId(context), ticket, key, 1);
+    entry *e = find_entry(q, ticket);
+    if (e == TAILQ_FIRST(&q->entries) && q->passing == 0) {
+        reply_with_turn(context, NULL, 0);
+        remove_entry(e);
+    } else {
+        unblock(e);
+        e->blocked = rm.BlockClient(context, reply_with_turn, reply_canceled, on_passed, 0);
+        q->blocked++;
+    }
+    settle(q);
+    return RM_OK;
 }
 
 /* ---- Conditional pops */

@@ -16,6 +16,7 @@
 #include "proxy/request/durable.h"
 #include "proxy/request/reply.h"
 #include "proxy/request/slots.h"
+#include "proxy/request/wait_queue.h"
 #include "proxy/scripting/registry.h"
 #include "proxy/session/delivery.h"
 #include "proxy/session/flow.h"
@@ -79,6 +80,7 @@ const struct kw_pipeline_client kw_pipeline_client = {
     .published = kw_publish_correct_count,
     .script_reply = kw_restricted_script_reply,
     .resume_script = kw_cross_slot_resume_script,
+    .stop_waiting = kw_wait_queue_leave,
     .send_alone = kw_coalesce_send_alone,
     .name = client_name,
     .address = client_address,

@@ -31,6 +31,7 @@
 #include "proxy/request/requeue.h"
 #include "proxy/request/send.h"
 #include "proxy/request/slots.h"
+#include "proxy/request/wait_queue.h"
 #include "proxy/restart/lanes.h"
 #include "proxy/scripting/registry.h"
 #include "proxy/session/evict.h"
@@ -153,6 +154,7 @@ static void on_tick(uv_timer_t *handle) {
     kw_upstream_tick(worker);
     kw_pubsub_tick(worker->pubsub);
     kw_tracking_tick(worker);
+    kw_wait_queue_tick(worker);
     kw_dispatch_expire(worker);
     kw_slots_expire_open(worker);
     kw_migration_latency_tick(&worker->thread->migration_latency, worker, active);
@@ -180,6 +182,7 @@ static void free_worker_state(struct kw_worker *worker) {
     kw_node_sweep(worker);
     kw_free(worker->routes.node_table);
     kw_free(worker->dispatch.waiting);
+    kw_table_deinit(&worker->dispatch.wait_queues);
     kw_topology_unref(worker->topology);
     kw_request_parse_deinit(&worker->parse);
     kw_planner_free(worker->planner);

@@ -18,6 +18,7 @@
 struct kw_link;
 struct kw_node;
 struct kw_request;
+struct kw_waiter;
 struct kw_watch_set;
 struct kw_worker;
 
@@ -49,6 +50,7 @@ struct kw_pipeline {
     struct kw_pipeline *dirty_next; /* in worker->clients.dirty */
     struct kw_pipeline_cold *cold;  /* owned by the session; usually NULL */
     struct kw_upload *upload;       /* owned by the session; usually NULL */
+    struct kw_waiter *waiter;       /* owned; set during a blocking command; see request/wait_queue.h */
     struct kw_outq out;             /* replies that are ready to write */
     struct kw_request *queue_head, *queue_tail;
     struct kw_request *active_head, *active_tail;
@@ -115,6 +117,8 @@ struct kw_pipeline_client {
     void (*script_reply)(struct kw_pipeline *pipeline, struct kw_request *req);
     /* Returns true if the error reply to a wrapped script has started a transaction, which completes `req`. */
     bool (*resume_script)(struct kw_request *req, const char *error, size_t len);
+    /* Called when a request has completed, if the client has a `waiter`. */
+    void (*stop_waiting)(struct kw_pipeline *pipeline, const struct kw_request *req);
     /* Dispatches a COALESCED request, because its client has sent another command. */
     void (*send_alone)(struct kw_request *req);
     /* Return the client's name (borrowed, "" if unset) and its address. */

@@ -8,6 +8,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 
+#include "base/table.h"
 #include "cluster/slot.h"
 
 /* The routing table: the latest topology, corrected by redirects. request/slots.c maintains it. */
@@ -37,7 +38,9 @@ struct kw_dispatch_state {
     uint32_t last_arrival[KW_SLOT_COUNT + 1]; /* of the newest request for each slot, by slot + 1 */
     struct kw_pipeline **waiting;             /* owned array of the pipelines with parked requests */
     uint32_t waiting_count, waiting_cap;
-    bool retry_wanted; /* start the retry timer at the end of this loop iteration */
+    bool retry_wanted;           /* start the retry timer at the end of this loop iteration */
+    struct kw_table wait_queues; /* owned; see request/wait_queue.h */
+    uint64_t last_ticket;
 };
 
 /* Which later requests of a slot may be sent in a dispatch pass: all, reads only, or none. */

@@ -104,6 +104,11 @@ void kw_dispatch_park(struct kw_request *req, uint64_t delay_us) {
     request_pass(pipeline);
 }
 
+void kw_dispatch_set_asleep(struct kw_pipeline *pipeline, bool asleep) {
+    set_waiting(pipeline, pipeline->parked > (asleep ? 1 : 0));
+    if (!asleep) kw_dispatch_retry_now(pipeline);
+}
+
 void kw_dispatch_mark_outdated(struct kw_pipeline *pipeline) {
     if (!pipeline->queue_head) return;
     for (struct kw_request *req = pipeline->queue_head; req; req = req->queue_next) req->flags |= KW_REQF_OUTDATED;

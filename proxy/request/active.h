@@ -13,6 +13,9 @@ void kw_dispatch_append(struct kw_pipeline *pipeline, struct kw_request *req);
 /* Parks a request that was rejected or lost its link. It is retried after at least `delay_us`. */
 void kw_dispatch_park(struct kw_request *req, uint64_t delay_us);
 
+/* Exempts a client whose only active request is parked from passes and from request-timeout, or ends that. */
+void kw_dispatch_set_asleep(struct kw_pipeline *pipeline, bool asleep);
+
 /* Marks a parked request as in flight. */
 void kw_dispatch_unpark(struct kw_request *req);
 

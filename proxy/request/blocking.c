@@ -3,12 +3,14 @@
  */
 #include "proxy/request/blocking.h"
 
+#include <ctype.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "base/digest.h"
 #include "base/resp/command.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
@@ -130,33 +132,130 @@ uint64_t kw_blocking_key_filter(const struct kw_request *req) {
     return filter;
 }
 
-/* Replaces the `$` at lookup->part_index in the frame that a retry would send. */
-static void on_last_id(struct kw_link *link, struct kw_request *lookup, const char *text, size_t len) {
-    struct kw_request *req = link->tail;
-    char head[80], id[48] = "0-0";
-    if (!req || !req->pipeline || text[0] != '*') return;
-    snprintf(head, sizeof(head), "%.*s", (int)(len < sizeof(head) ? len : sizeof(head)), text);
-    if (head[1] != '0' && sscanf(head, "*1 *2 $%*u %47[0-9-]", id) != 1) return;
-    kw_blocking_replace_arg(link->worker, req, lookup->part_index, kw_arg_of(id));
+/* ---- Commands that wait for the same thing */
+
+static int compare_keys(const void *left, const void *right) {
+    const struct kw_arg *a = left, *b = right;
+    return a->len != b->len ? (a->len < b->len ? -1 : 1) : memcmp(a->data, b->data, a->len);
 }
 
-static int look_up_id(struct kw_link *link, const struct kw_arg *key, uint32_t position) {
-    static const struct kw_reply_handler handler = {.reply = on_last_id};
-    int err = kw_link_send_command(link, &handler, "XREVRANGE %.*s + - COUNT 1", KW_ARG(*key));
-    if (!err) link->tail->part_index = position;
+static bool is_at_least(const struct kw_arg *arg, long long min) {
+    long long value;
+    return kw_arg_int(arg, &value) && value >= min && value < INT32_MAX;
+}
+
+static bool is_valid_timeout(const struct kw_arg *arg) {
+    char text[40], *end;
+    if (arg->len == 0 || arg->len >= sizeof(text) || !isdigit((unsigned char)arg->data[0])) return false;
+    memcpy(text, arg->data, arg->len);
+    text[arg->len] = '\0';
+    return strtod(text, &end) * 1e6 < MAX_TIMEOUT_US && end == text + arg->len;
+}
+
+/* Appends the type that a pop waits for. Returns the number of keys that it waits on, or 0 if it is invalid. */
+static size_t describe_pop(const struct kw_request *req, const struct kw_request_keys *parsed, struct kw_str *out) {
+    const struct kw_arg *argv = parsed->argv;
+    bool is_zset = req->cmd->serving->popped == KW_POPPED_MEMBERS;
+    size_t timeout = find_timeout(req, argv, parsed->argc), at = parsed->keys.pos[0] + parsed->keys.count,
+           end = timeout;
+    if (!timeout || !is_valid_timeout(&argv[timeout])) return 0;
+    if (req->cmd->serving->timeout == KW_TIMEOUT_FIRST) {
+        bool has_count = parsed->argc == at + 3 && kw_arg_is(&argv[at + 1], "count") && is_at_least(&argv[at + 2], 1);
+        end = at + 1;
+        if (parsed->argc != end && !has_count) return 0;
+    }
+    for (; at < end; at++) {
+        if (!kw_arg_is(&argv[at], is_zset ? "min" : "left") && !kw_arg_is(&argv[at], is_zset ? "max" : "right"))
+            return 0;
+    }
+    kw_str_resp_simple(out, is_zset ? "zset" : "list");
+    return req->cmd->serving->popped == KW_POPPED_NOTHING ? 1 : parsed->keys.count; /* a move has one source */
+}
+
+/* Does the same for a stream read, which waits for a group or for entries after its IDs. */
+static size_t describe_read(const struct kw_request *req, const struct kw_request_keys *parsed, struct kw_str *out) {
+    const struct kw_arg *argv = parsed->argv;
+    bool needs_group = !(req->flags & KW_REQF_READONLY);
+    size_t first = parsed->keys.pos[0], count = parsed->keys.count, at = 1;
+    if (parsed->argc != first + 2 * count) return 0;
+    while (at + 1 < first) {
+        if (needs_group && kw_arg_is(&argv[at], "group")) {
+            kw_str_resp_bulk(out, argv[at + 1].data, argv[at + 1].len);
+            at += 3;
+        } else if (needs_group && kw_arg_is(&argv[at], "noack")) {
+            at++;
+        } else if ((kw_arg_is(&argv[at], "count") || kw_arg_is(&argv[at], "block")) && is_at_least(&argv[at + 1], 0)) {
+            at += 2;
+        } else {
+            return 0;
+        }
+    }
+    if (at + 1 != first || (needs_group && out->len == 0)) return 0;
+    kw_str_resp_simple(out, req->cmd->name);
+    for (at = first + count; at < parsed->argc; at++) {
+        if (needs_group && !kw_arg_is(&argv[at], ">")) return 0;
+        kw_str_resp_bulk(out, argv[at].data, argv[at].len);
+    }
+    return count;
+}
+
+bool kw_blocking_name(const struct kw_request *req, char name[KW_BLOCKING_NAME_LEN]) {
+    struct kw_request_keys parsed;
+    struct kw_str text = {0};
+    char digest[KW_SHA1_HEX + 1];
+    bool is_read = req->cmd->serving->timeout == KW_TIMEOUT_AFTER_BLOCK;
+    size_t count =
+        kw_request_keys_init(&parsed, req) ? (is_read ? describe_read : describe_pop)(req, &parsed, &text) : 0;
+    if (count) {
+        struct kw_arg *keys = parsed.argv + parsed.keys.pos[0];
+        if (!(req->flags & KW_REQF_READONLY)) qsort(keys, count, sizeof(*keys), compare_keys);
+        kw_resp_args(&text, keys, count);
+        kw_sha1_hex(text.data, text.len, digest);
+        memcpy(name, digest, KW_BLOCKING_NAME_LEN);
+    }
+    kw_request_keys_deinit(&parsed);
+    kw_str_deinit(&text);
+    return count > 0;
+}
+
+/* ---- The ID `$` */
+
+bool kw_blocking_apply_lookup(struct kw_request *req, const struct kw_request *lookup, const char *text, size_t len) {
+    char head[80], id[48] = "0-0";
+    if (text[0] != '*') return false;
+    snprintf(head, sizeof(head), "%.*s", (int)(len < sizeof(head) ? len : sizeof(head)), text);
+    if (head[1] != '0' && sscanf(head, "*1 *2 $%*u %47[0-9-]", id) != 1) return false;
+    kw_blocking_replace_arg(req->pipeline->worker, req, lookup->part_index, kw_arg_of(id));
+    return true;
+}
+
+int kw_blocking_send_lookups(struct kw_link *link, const struct kw_request *req, const struct kw_reply_handler *handler,
+                             void *context, unsigned *count) {
+    if (req->asking || strcmp(req->cmd->name, "xread") != 0) return 0;
+    struct kw_request_keys parsed;
+    int err = 0;
+    kw_request_keys_init(&parsed, req);
+    for (unsigned i = 0; i < parsed.keys.count; i++) {
+        uint32_t position = parsed.keys.pos[i] + parsed.keys.count;
+        if (position >= parsed.argc || !kw_arg_is(&parsed.argv[position], "$")) continue;
+        err =
+            kw_link_send_command(link, handler, "XREVRANGE %.*s + - COUNT 1", KW_ARG(parsed.argv[parsed.keys.pos[i]]));
+        if (err) break;
+        link->tail->part_index = position;
+        link->tail->context = context;
+        ++*count;
+    }
+    kw_request_keys_deinit(&parsed);
     return err;
 }
 
+/* Replaces a `$` in the frame that a retry would send. */
+static void on_last_id(struct kw_link *link, struct kw_request *lookup, const char *text, size_t len) {
+    if (link->tail && link->tail->pipeline) (void)kw_blocking_apply_lookup(link->tail, lookup, text, len);
+}
+
 int kw_blocking_look_up_ids(struct kw_link *link, const struct kw_request *req) {
-    if (req->asking || strcmp(req->cmd->name, "xread") != 0) return 0;
-    struct kw_request_keys parsed;
-    int count = 0;
-    kw_request_keys_init(&parsed, req);
-    for (unsigned i = 0; i < parsed.keys.count && count >= 0; i++) {
-        uint32_t position = parsed.keys.pos[i] + parsed.keys.count;
-        if (position >= parsed.argc || !kw_arg_is(&parsed.argv[position], "$")) continue;
-        count = look_up_id(link, &parsed.argv[parsed.keys.pos[i]], position) ? -1 : count + 1;
-    }
-    kw_request_keys_deinit(&parsed);
-    return count;
+    static const struct kw_reply_handler handler = {.reply = on_last_id};
+    unsigned count = 0;
+    return kw_blocking_send_lookups(link, req, &handler, NULL, &count) ? -1 : (int)count;
 }

@@ -12,6 +12,7 @@
 #include "base/str.h"
 
 struct kw_link;
+struct kw_reply_handler;
 struct kw_request;
 struct kw_worker;
 
@@ -41,10 +42,23 @@ bool kw_blocking_is_overdue(const struct kw_request *req, uint64_t now_us, uint6
 /* Returns a 64-bit Bloom filter of the command's keys. */
 uint64_t kw_blocking_key_filter(const struct kw_request *req);
 
+enum { KW_BLOCKING_NAME_LEN = 24 };
+
+/*
+ * Writes a digest of what the command waits for, without a NUL. While one command blocks, any other with the same name
+ * would block too. Returns false if the command is invalid, or has options or a size that the proxy cannot judge.
+ */
+bool kw_blocking_name(const struct kw_request *req, char name[KW_BLOCKING_NAME_LEN]);
+
 /*
  * An XREAD that is sent again must not read from `$` again, or it would miss the entries added since. This queues a
  * lookup of the last ID for each `$`, to go right before the command. Returns their number, or -1 if memory runs out.
  */
 int kw_blocking_look_up_ids(struct kw_link *link, const struct kw_request *req);
+/* Queues such lookups with another handler and its context, and adds their number to *count. Returns 0 or KW_ENOMEM. */
+int kw_blocking_send_lookups(struct kw_link *link, const struct kw_request *req, const struct kw_reply_handler *handler,
+                             void *context, unsigned *count);
+/* Replaces the `$` with the ID in a lookup's reply. Returns false if that is an error. */
+bool kw_blocking_apply_lookup(struct kw_request *req, const struct kw_request *lookup, const char *text, size_t len);
 
 #endif

@@ -98,6 +98,7 @@ static KW_NOINLINE void emit_special(struct kw_pipeline *pipeline, struct kw_req
     if (pipeline->cold) kw_outq_splice(&pipeline->out, &pipeline->cold->pushes);
     if (req->flags & KW_REQF_CLOSE) pipeline->close_after_reply = true;
     if (req->flags & KW_REQF_EXCLUSIVE) pipeline->hold = false;
+    if (pipeline->waiter) kw_pipeline_client.stop_waiting(pipeline, req);
     /* EXEC clears the client's watches, whatever its outcome. */
     if (req->flags & KW_REQF_WATCH && kw_watch_is_exec(req)) kw_watch_release(pipeline);
 }

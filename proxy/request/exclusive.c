@@ -17,6 +17,7 @@
 #include "proxy/request/locked.h"
 #include "proxy/request/redirect.h"
 #include "proxy/request/route.h"
+#include "proxy/request/wait_queue.h"
 #include "proxy/request/watch.h"
 #include "proxy/upstream/link.h"
 
@@ -74,17 +75,28 @@ static struct kw_link *link_for(struct kw_worker *worker, const struct kw_reques
     return kw_link_get_private(node, kw_request_resp(req));
 }
 
+bool kw_exclusive_fail_if_refused(struct kw_worker *worker, struct kw_request *req) {
+    const struct kw_node *node = kw_request_node(worker, req);
+    const char *error = node ? kw_login_refusal(node, req->flags & KW_REQF_EXCLUSIVE || req->pipeline->tracking) : NULL;
+    if (!error || (req->flags & KW_REQF_IN_DOUBT && !(req->flags & KW_REQF_READONLY))) return false;
+    kw_request_reply_error(worker, req, "%s", error);
+    kw_upload_cancel(req);
+    kw_request_complete_active(worker, req);
+    return true;
+}
+
 bool kw_exclusive_start(struct kw_worker *worker, struct kw_request *req) {
     if (kw_watch_is_exec(req) && !kw_watch_link(req->pipeline)) {
         kw_watch_exec_failed(worker, req);
         return true;
     }
-    if (kw_locked_waits_for_older(worker, req)) return false;
+    if (kw_request_is_blocking(req) && !kw_wait_queue_admit(req)) return false;
+    if (!kw_wait_queue_has_ticket(req) && kw_locked_waits_for_older(worker, req)) return false;
     struct kw_link *link = link_for(worker, req);
     if (link && kw_request_is_blocking(req)) kw_blocking_begin(worker, req);
     if (!link) {
         req->retry_us = kw_worker_now_us(worker) + 10000;
-        return false;
+        return kw_exclusive_fail_if_refused(worker, req);
     }
     kw_dispatch_unpark(req);
     req->link = link;

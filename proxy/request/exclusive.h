@@ -19,6 +19,10 @@ enum { KW_STREAM_MIN = 1024 * 1024 };
 /* Acquires a private link and sends the request. Returns false if it must stay parked. */
 bool kw_exclusive_start(struct kw_worker *worker, struct kw_request *req);
 
+/* Fails a parked request that got no link, if that is because of the node's connection limits. Returns true if it did.
+ */
+bool kw_exclusive_fail_if_refused(struct kw_worker *worker, struct kw_request *req);
+
 /* Returns the link to the pool, or closes it, after the reply has arrived. */
 void kw_exclusive_finished(struct kw_link *link, struct kw_request *req);
 

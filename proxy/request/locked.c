@@ -14,6 +14,7 @@
 #include "proxy/request/blocking.h"
 #include "proxy/request/exclusive.h"
 #include "proxy/request/slots.h"
+#include "proxy/request/wait_queue.h"
 #include "proxy/request/watch.h"
 #include "proxy/upstream/link.h"
 
@@ -58,6 +59,7 @@ int kw_locked_reserve(struct kw_link *link, const struct kw_request *req) {
 
 static int prepare_blocking(struct kw_link *link, struct kw_request *req) {
     if (!kw_request_is_blocking(req)) return kw_key_locks_clear_blocking(link);
+    if (kw_wait_queue_prepare(link, req)) return KW_ENOMEM;
     /* The node reads both commands before it replies, so PONG without a second reply means that the client blocks. */
     if (req->place && kw_link_send_command(link, &kw_ignore_reply, "PING")) return KW_ENOMEM;
     if (kw_key_locks_expected(link) == KW_MODULE_ABSENT) return 0;
@@ -77,7 +79,8 @@ int kw_locked_send(struct kw_link *link, struct kw_request *req, const char *byt
         if (req->flags & KW_REQF_UNBOUNDED && prepare_blocking(link, req)) return KW_ENOMEM;
     }
     req->watches_locks = watching && !kw_watch_is_exec(req);
-    return req->follows ? kw_key_locks_send_follower(link, req, bytes, len) : kw_link_send(link, req, bytes, len);
+    if (req->follows) return kw_key_locks_send_follower(link, req, bytes, len);
+    return kw_request_is_blocking(req) ? kw_wait_queue_send(link, req) : kw_link_send(link, req, bytes, len);
 }
 
 /* XREAD takes nothing away from other clients, so its position does not matter. */

@@ -23,6 +23,7 @@
 #include "proxy/request/functions.h"
 #include "proxy/request/locked.h"
 #include "proxy/request/slots.h"
+#include "proxy/request/wait_queue.h"
 #include "proxy/request/watch.h"
 #include "proxy/upstream/link.h"
 #include "proxy/upstream/script_load.h"
@@ -192,6 +193,12 @@ static bool park_interrupted(struct kw_link *link, struct kw_request *req, const
 }
 
 bool kw_redirect_handle(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {
+    if (kw_wait_queue_is_behind(req, text, len)) {
+        kw_request_clear_reply(link->worker, req);
+        kw_exclusive_finished(link, req);
+        kw_dispatch_park(req, 0);
+        return true;
+    }
     if (req->interrupted && park_interrupted(link, req, text, len)) return true;
     if (req->wrapped_script && kw_pipeline_client.resume_script(req, text, len)) return true;
     if (kw_locked_is_cause(link, req, text, len)) return kw_locked_retry(link, req, text, len);

@@ -8,6 +8,7 @@
 #include "proxy/request/active.h"
 #include "proxy/request/coalesce.h"
 #include "proxy/request/durable.h"
+#include "proxy/request/wait_queue.h"
 #include "proxy/request/watch.h"
 #include "proxy/upstream/link.h"
 
@@ -76,6 +77,7 @@ void kw_release_all(struct kw_pipeline *pipeline) {
     pipeline->held_bytes = 0;
     while (req) {
         struct kw_request *next = req->queue_next;
+        kw_wait_queue_leave(pipeline, req);
         release_request(pipeline->worker, req);
         req = next;
     }
@@ -92,6 +94,7 @@ static void deactivate(struct kw_pipeline *pipeline, struct kw_request *req) {
 void kw_release_unlinked(struct kw_pipeline *pipeline, struct kw_request *req) {
     deactivate(pipeline, req);
     pipeline->inflight--;
+    kw_wait_queue_leave(pipeline, req);
     release_request(pipeline->worker, req);
 }
 

@@ -27,6 +27,7 @@
 #include "proxy/request/names.h"
 #include "proxy/request/order.h"
 #include "proxy/request/redirect.h"
+#include "proxy/request/wait_queue.h"
 #include "proxy/request/watch.h"
 #include "proxy/upstream/link.h"
 
@@ -329,8 +330,9 @@ void kw_reply_link_lost(struct kw_link *link, const char *why) {
     struct kw_request *probing = link->streaming;
     if (probing && kw_link_awaits(link, probing)) probing = NULL;
     struct kw_request *req = link->head;
-    if (req && req->flags & KW_REQF_UNBOUNDED && link->connected) {
-        kw_blocking_prepare_retry(req, kw_worker_now_us(link->worker), kw_request_timeout_us(link->worker));
+    struct kw_request *blocked = kw_wait_queue_awaits_turn(link) ? link->tail : req;
+    if (blocked && blocked->flags & KW_REQF_UNBOUNDED && link->connected) {
+        kw_blocking_prepare_retry(blocked, kw_worker_now_us(link->worker), kw_request_timeout_us(link->worker));
     }
     link->head = link->tail = NULL;
     link->streaming = NULL;
@@ -367,7 +369,8 @@ static bool expire_inflight(struct kw_link *link, struct kw_request *req) {
     }
     if (link->tail == req) link->tail = placeholder;
     if (link->streaming == req) link->streaming = NULL;
-    bool keep_link = kw_request_is_blocking(req) && kw_abandoned_replace(link, placeholder, req);
+    bool has_started = kw_link_sent_offset(link) > 0; /* otherwise, it is still queued or logging in */
+    bool keep_link = has_started && kw_request_is_blocking(req) && kw_abandoned_replace(link, placeholder, req);
     /* Queued bytes are still sent when the node recovers, unless the link closes. */
     bool may_run = req->link_end <= kw_link_sent_offset(link) || keep_link || !(req->flags & KW_REQF_EXCLUSIVE);
     if (req->flags & KW_REQF_READONLY) {
@@ -394,7 +397,8 @@ static bool is_overdue(const struct kw_link *link, const struct kw_request *req,
     if (req->flags & KW_REQF_REPLYING) return false;
     if (link->resumed_us && now_us - link->resumed_us < timeout_us) return false;
     /* Only the handshake can precede a blocking command, so at the head it has reached the node. */
-    if (req->flags & KW_REQF_UNBOUNDED && link->head == req) return kw_blocking_is_overdue(req, now_us, timeout_us);
+    if (req->flags & KW_REQF_UNBOUNDED && (link->head == req || kw_wait_queue_awaits_turn(link)))
+        return kw_blocking_is_overdue(req, now_us, timeout_us);
     /* The timeout of a streamed request starts at its last byte. */
     if (req->flags & KW_REQF_STREAMED) return req->link_end != UINT64_MAX && now_us - req->sent_us >= timeout_us;
     /* Give a recent retry a grace period, so that the client gets the rejection instead of a timeout. */
@@ -455,7 +459,7 @@ static void expire(struct kw_link *link, uint64_t now_us, uint64_t timeout_us) {
 }
 
 void kw_reply_tick(struct kw_link *link, uint64_t now_us, uint64_t timeout_us) {
-    if (link->head && link->head->flags & KW_REQF_ABANDONED) kw_unblock(link, false);
+    if (link->head && (link->head->flags | link->tail->flags) & KW_REQF_ABANDONED) kw_unblock(link, false);
     if (link->head && !link->paused) expire(link, now_us, timeout_us);
     /* WAIT returns within request-timeout, so the node itself is unresponsive while writes await confirmation. */
     if (KW_UNLIKELY(link->confirm.unconfirmed != NULL) && link->head && !link->closing &&

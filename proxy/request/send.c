@@ -201,7 +201,7 @@ static bool try_send(struct kw_worker *worker, struct kw_request *req, struct kw
     struct kw_link *link = kw_route_link(worker, req, prefer);
     if (!link) {
         req->retry_us = kw_worker_now_us(worker) + NODE_RETRY_US;
-        return false;
+        return kw_exclusive_fail_if_refused(worker, req);
     }
     if (prefer && prefer != link) return false;
     if (prefer && !kw_locked_may_follow(link, req)) return false;
@@ -261,6 +261,7 @@ static void pass(struct kw_pipeline *pipeline) {
         }
         retries += ready && req->rejected;
         if (ready && try_send(worker, req, prefer)) {
+            if (pipeline->closing) return;
             sent = true;
             if (req->state == KW_REQ_INFLIGHT) kw_order_note_inflight(worker, req);
         } else {

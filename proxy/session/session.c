@@ -21,6 +21,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/request/abandoned.h"
 #include "proxy/request/release.h"
+#include "proxy/request/wait_queue.h"
 #include "proxy/session/delivery.h"
 #include "proxy/session/evict.h"
 #include "proxy/session/flow.h"
@@ -122,7 +123,8 @@ static void stop_reading(struct kw_session *session) {
  */
 static bool unblock_last(struct kw_session *session) {
     struct kw_request *last = session->pipeline.queue_tail;
-    if (session->wait_unpause || !kw_flow_is_blocked(session)) return false;
+    if (session->wait_unpause || !kw_flow_is_blocked(session) || kw_wait_queue_is_blocked(&session->pipeline))
+        return false;
     bool at_node = kw_unblock_all(last);
     /* A command that was just sent may still be waiting for earlier ones. */
     uint32_t age_s = kw_worker_now_s(session->worker) - session->last_s;

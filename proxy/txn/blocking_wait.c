@@ -7,6 +7,9 @@
  * A waiter peeks at the first of its keys that exists, to find out whether older clients leave it an element. It then
  * verifies that the earlier keys are empty, and pops. It returns to WAITING if anything has changed. Stream readers
  * alternate between WAITING and READING. docs/decisions/0015-cross-slot.md explains why the steps have this order.
+ *
+ * A waiter that has nothing to do sleeps. A key wakes only as many as its elements can serve. A periodic scan wakes all
+ * of them, to handle timeouts, disconnects and failures.
  */
 #include "proxy/txn/blocking_wait.h"
 
@@ -16,10 +19,10 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "base/random.h"
 #include "base/resp/command.h"
 #include "base/resp/reader.h"
 #include "cluster/keyspace/namespace.h"
-#include "cluster/slot.h"
 #include "cluster/txn/streams.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
@@ -37,16 +40,19 @@
 enum {
     POLL_US = 2000,        /* between queries while a node is unavailable, or other clients are first */
     STALL_US = 100 * 1000, /* clients that make no progress for this long can be overtaken */
+    SCAN_US = 5,           /* between scans for timeouts, for each waiter */
     MAX_FAILED_POPS = 3,   /* before a pop locks the earlier keys */
 };
 
-struct source {
+struct kw_wait_source {
+    TAILQ_ENTRY(kw_wait_source) entry; /* in key->sources */
+    struct wait *wait;
     struct kw_tracked_key *key; /* a reference */
     uint64_t tracker_id;        /* the connection that holds the ticket for the key's queue; 0 if it has not joined */
 };
 
 struct wait {
-    TAILQ_ENTRY(wait) entry; /* in arrival order */
+    TAILQ_ENTRY(wait) entry, awake_entry;
     struct kw_txn_engine *engine;
     struct kw_request *client;
     struct kw_txn_wait_spec spec; /* points into `args` */
@@ -63,6 +69,7 @@ struct wait {
     uint64_t attempt_us; /* when its last attempt to pop started */
     unsigned pending;    /* its own queries in flight */
     unsigned failed_pops;
+    bool is_awake;
     bool saw_locks;   /* the chosen key's slot had locks at the peek */
     bool takes_locks; /* its pop is a transaction on the chosen key and all earlier ones */
     bool failed;      /* a key is unavailable */
@@ -70,7 +77,7 @@ struct wait {
     bool tried;       /* it has found all keys empty or has been unblocked, so it may time out */
     bool hung_up;     /* the client has closed its socket */
     bool unblocked;   /* fails with the CLIENT UNBLOCK error */
-    struct source sources[];
+    struct kw_wait_source sources[];
 };
 
 struct query {
@@ -80,7 +87,9 @@ struct query {
 };
 
 struct kw_txn_waits {
-    TAILQ_HEAD(, wait) queue;
+    TAILQ_HEAD(wait_list, wait) queue, awake; /* in arrival order */
+    size_t count;
+    uint64_t scan_us; /* when to wake all waiters */
     struct kw_tracked_keys keys;
     uint64_t last_ticket;
 };
@@ -119,7 +128,8 @@ static void send_queue_command(struct wait *wait, size_t first, bool joins) {
     struct kw_link *link = kw_tracked_keys_link(&wait->engine->waits->keys, tracker_id);
     struct kw_str names = {0}, frame = {0};
     size_t count = 0;
-    for (struct source *source = wait->sources + first; source < wait->sources + wait->spec.source_count; source++) {
+    for (struct kw_wait_source *source = wait->sources + first; source < wait->sources + wait->spec.source_count;
+         source++) {
         if (joins ? source->tracker_id || source->key->tracker_id != tracker_id : source->tracker_id != tracker_id)
             continue;
         source->tracker_id = joins ? tracker_id : 0;
@@ -140,7 +150,7 @@ static void send_queue_command(struct wait *wait, size_t first, bool joins) {
 /* Also follows keys whose slots have a new owner. */
 static void join_queues(struct wait *wait) {
     for (size_t i = 0; i < wait->spec.source_count; i++) {
-        const struct source *source = &wait->sources[i];
+        const struct kw_wait_source *source = &wait->sources[i];
         if (source->tracker_id && source->tracker_id != source->key->tracker_id) send_queue_command(wait, i, false);
     }
     for (size_t i = 0; i < wait->spec.source_count; i++) {
@@ -204,6 +214,8 @@ static bool poll_disconnected(struct wait *wait) {
 static void finish_wait(struct wait *wait, struct kw_str *reply) {
     struct kw_txn_engine *engine = wait->engine;
     TAILQ_REMOVE(&engine->waits->queue, wait, entry);
+    if (wait->is_awake) TAILQ_REMOVE(&engine->waits->awake, wait, awake_entry);
+    engine->waits->count--;
     if (wait->client->pipeline) wait->client->pipeline->blocked = false;
     if (reply)
         kw_request_finish_async(engine->worker, wait->client, reply);
@@ -211,6 +223,8 @@ static void finish_wait(struct wait *wait, struct kw_str *reply) {
         kw_request_withdraw_async(engine->worker, wait->client);
     for (size_t i = 0; i < wait->spec.source_count; i++) {
         if (wait->sources[i].tracker_id) send_queue_command(wait, i, false);
+        TAILQ_REMOVE(&wait->sources[i].key->sources, &wait->sources[i], entry);
+        wait->sources[i].key->readers -= wait->spec.streams != NULL;
         wait->sources[i].key->users--;
     }
     engine->waits_due = true; /* the next waiter gets any elements that are left */
@@ -274,7 +288,6 @@ static bool push_back(const struct wait *wait, const struct kw_str *reply) {
     struct kw_worker *worker = wait->engine->worker;
     struct kw_arg key;
     if (!kw_abandoned_can_requeue(client) || !key_of(reply, &key)) return false;
-    client->slot = (int16_t)kw_slot_of_key(key.data, key.len);
     kw_request_reply_text(worker, client, reply->data, reply->len);
     kw_abandoned_requeue(worker, client, 0);
     kw_outq_clear(&client->reply, worker->pool);
@@ -505,24 +518,81 @@ static void drive(struct wait *wait) {
     }
 }
 
+static void wake(struct wait *wait) {
+    struct wait_list *awake = &wait->engine->waits->awake;
+    if (wait->is_awake) return;
+    wait->is_awake = true;
+    struct wait *older = TAILQ_LAST(awake, wait_list);
+    while (older && older->ticket > wait->ticket) older = TAILQ_PREV(older, wait_list, awake_entry);
+    if (older)
+        TAILQ_INSERT_AFTER(awake, older, wait, awake_entry);
+    else
+        TAILQ_INSERT_HEAD(awake, wait, awake_entry);
+}
+
+/* Wakes the readers of a stream that has changed, or the oldest clients that the key has elements for. */
+static void wake_for_key(struct kw_tracked_key *key) {
+    bool wakes_readers = key->readers > 0 && key->woken != key->sent;
+    uint64_t left = key->type == KW_TRACKED_LIST || key->type == KW_TRACKED_ZSET ? key->length : 0;
+    key->woken = key->sent;
+    for (struct kw_wait_source *at = TAILQ_FIRST(&key->sources); at && (wakes_readers || left);
+         at = TAILQ_NEXT(at, entry)) {
+        struct wait *wait = at->wait;
+        if (wait->spec.streams ? !wakes_readers : !left || !is_ready(wait, key)) continue;
+        wake(wait);
+        if (wait->spec.streams || wait->failed) continue;
+        left = wait->spec.has_numkeys && left > wait->spec.wanted ? left - wait->spec.wanted : 0;
+    }
+}
+
+static void wake_waiters(struct kw_txn_waits *waits, uint64_t now) {
+    for (struct kw_tracked_key *key = LIST_FIRST(&waits->keys.all); key; key = LIST_NEXT(key, entry)) {
+        /* They must join the queue on a new connection in their order. */
+        if (key->users > 1 && key->woken_tracker_id != key->tracker_id) waits->scan_us = 0;
+        key->woken_tracker_id = key->tracker_id;
+        wake_for_key(key);
+    }
+    if (now < waits->scan_us) return;
+    waits->scan_us = UINT64_MAX;
+    TAILQ_INIT(&waits->awake);
+    for (struct wait *wait = TAILQ_FIRST(&waits->queue); wait; wait = TAILQ_NEXT(wait, entry)) {
+        wait->is_awake = false;
+        wake(wait);
+    }
+}
+
+static void sleep_if_blocked(struct kw_txn_waits *waits, struct wait *wait) {
+    bool is_blocked = wait->tried && wait->state == WAITING && (wait->queued || wait->spec.streams);
+    if (!is_blocked || wait->failed || wait->failed_pops || wait->retry_us > now_us(wait) || is_disconnected(wait))
+        return;
+    TAILQ_REMOVE(&waits->awake, wait, awake_entry);
+    wait->is_awake = false;
+    uint64_t scan_us = now_us(wait) + waits->count * SCAN_US;
+    if (scan_us < wait->spec.deadline_us) scan_us = wait->spec.deadline_us;
+    if (scan_us < waits->scan_us) waits->scan_us = scan_us;
+}
+
 uint64_t kw_txn_waits_drive(struct kw_txn_engine *engine) {
     struct kw_txn_waits *waits = engine->waits;
     struct wait *next;
     engine->waits_due = false;
     if (!waits) return UINT64_MAX;
     (void)kw_tracked_keys_query(&waits->keys); /* a node must track a stream before it is read */
-    for (struct wait *wait = TAILQ_FIRST(&waits->queue); wait; wait = next) {
-        next = TAILQ_NEXT(wait, entry);
+    wake_waiters(waits, kw_worker_now_us(engine->worker));
+    for (struct wait *wait = TAILQ_FIRST(&waits->awake); wait; wait = next) {
+        next = TAILQ_NEXT(wait, awake_entry);
         drive(wait);
     }
     uint64_t due_us = kw_tracked_keys_query(&waits->keys);
-    for (const struct wait *wait = TAILQ_FIRST(&waits->queue); wait; wait = TAILQ_NEXT(wait, entry)) {
+    for (struct wait *wait = TAILQ_FIRST(&waits->awake); wait; wait = next) {
+        next = TAILQ_NEXT(wait, awake_entry);
         if (!is_idle(wait)) continue;
         if (wait->tried && wait->client->pipeline) wait->client->pipeline->blocked = true;
         if (wait->retry_us > now_us(wait) && wait->retry_us < due_us) due_us = wait->retry_us;
-        if (wait->tried && wait->spec.deadline_us < due_us) due_us = wait->spec.deadline_us;
+        sleep_if_blocked(waits, wait);
+        if (wait->is_awake && wait->tried && wait->spec.deadline_us < due_us) due_us = wait->spec.deadline_us;
     }
-    return due_us;
+    return waits->scan_us < due_us ? waits->scan_us : due_us;
 }
 
 bool kw_txn_unblock(struct kw_worker *worker, uint64_t client_id, bool error) {
@@ -532,6 +602,7 @@ bool kw_txn_unblock(struct kw_worker *worker, uint64_t client_id, bool error) {
     wait->spec.deadline_us = 0;
     wait->tried = true;
     wait->unblocked = error;
+    wake(wait);
     wait->engine->waits_due = true;
     return true;
 }
@@ -553,8 +624,9 @@ void kw_txn_waits_tick(struct kw_txn_engine *engine) {
     for (struct wait *wait = TAILQ_FIRST(&waits->queue); wait; wait = TAILQ_NEXT(wait, entry)) {
         bool must_close = is_idle(wait) && wait->client->pipeline && wait->client->pipeline->leaving;
         if (must_close) kw_pipeline_client.close(wait->client->pipeline);
-        engine->waits_due = true; /* to notice disconnected clients */
+        engine->waits_due = true;
     }
+    waits->scan_us = 0;
     kw_tracked_keys_tick(&waits->keys);
 }
 
@@ -566,7 +638,9 @@ void kw_txn_wait(struct kw_worker *worker, struct kw_request *client, const stru
     if (!engine->waits) {
         engine->waits = kw_calloc(1, sizeof(*engine->waits));
         engine->waits->keys.engine = engine;
+        engine->waits->last_ticket = kw_random_u64() >> 2;
         TAILQ_INIT(&engine->waits->queue);
+        TAILQ_INIT(&engine->waits->awake);
     }
     wait->engine = engine;
     wait->client = client;
@@ -576,10 +650,16 @@ void kw_txn_wait(struct kw_worker *worker, struct kw_request *client, const stru
     wait->spec = *spec;
     wait->spec.keys = wait->args.argv;
     wait->spec.tail = wait->args.argv + spec->key_count;
-    for (size_t i = 0; i < spec->source_count; i++)
-        wait->sources[i].key = kw_tracked_key_get(&engine->waits->keys, &spec->keys[i]);
+    for (size_t i = 0; i < spec->source_count; i++) {
+        struct kw_tracked_key *key = kw_tracked_key_get(&engine->waits->keys, &spec->keys[i]);
+        wait->sources[i] = (struct kw_wait_source){.wait = wait, .key = key};
+        TAILQ_INSERT_TAIL(&key->sources, &wait->sources[i], entry);
+        key->readers += spec->streams != NULL;
+    }
     if (!spec->streams) require_new_answers(wait);
     TAILQ_INSERT_TAIL(&engine->waits->queue, wait, entry);
+    engine->waits->count++;
+    wake(wait);
     engine->waits_due = true;
 }
 

@@ -30,6 +30,7 @@
 #include "proxy/txn/engine.h"
 #include "proxy/txn/multi.h"
 #include "proxy/upstream/key_locks.h"
+#include "proxy/upstream/upstream.h"
 
 enum { WRAPPED_REQUEST_ARG = 4 }; /* in the call of a wrapped script */
 
@@ -399,10 +400,16 @@ struct pending_watch {
     struct kw_request *req;
 };
 
-/* WATCH always succeeds. If a node could not watch a key, EXEC returns null. */
-static void on_watching(void *ctx, bool unchanged KW_UNUSED) {
+/* WATCH fails only at a connection limit. If a node could not watch a key, EXEC returns null. */
+static void on_watching(void *ctx, bool unchanged) {
     struct pending_watch *pending = ctx;
-    kw_request_finish_async(pending->worker, pending->req, &(struct kw_str){.data = (char *)"+OK\r\n", .len = 5});
+    struct kw_str reply = {0};
+    const char *error = NULL;
+    for (const struct kw_node *node = pending->worker->nodes; node && !unchanged && !error; node = node->next)
+        error = kw_login_refusal(node, true);
+    kw_str_printf(&reply, "%c%s\r\n", error ? '-' : '+', error ? error : "OK");
+    kw_request_finish_async(pending->worker, pending->req, &reply);
+    kw_str_deinit(&reply);
     kw_free(pending);
 }
 

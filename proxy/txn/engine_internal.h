@@ -52,6 +52,8 @@ struct kw_txn_transfer {
     char *reply;              /* owned; NULL if pending or lost */
     size_t reply_len;
     uint64_t sent_us;
+    const struct kw_link *link; /* borrowed until the reply */
+    bool was_refused;           /* the node had no room for that link, so the step has not run */
     enum { KW_TRANSFER_WATCHING, KW_TRANSFER_SENT, KW_TRANSFER_REPLICATING, KW_TRANSFER_VALIDATING } state;
     bool unchanged;    /* the outcome of a validation */
     bool loads_script; /* this is a retry after NOSCRIPT */

@@ -12,7 +12,7 @@
 #include "proxy/request/locked.h"
 #include "proxy/txn/engine_internal.h"
 #include "proxy/upstream/key_locks.h"
-#include "proxy/upstream/upstream.h"
+#include "proxy/upstream/link.h"
 
 enum {
     RECHECK_US = 5 * 1000 * 1000, /* in case a tracking connection has died silently */
@@ -79,21 +79,21 @@ static void on_lost(struct kw_link *link) {
 
 /* Returns the tracker for the node that owns the key, or NULL if the node is unreachable. */
 static struct kw_tracker *tracker_of(const struct kw_tracked_key *key) {
-    static const struct kw_link_owner owner = {.pushed = on_pushed, .lost = on_lost};
+    static const struct kw_link_owner owner = {.pushed = on_pushed, .lost = on_lost, .is_shared = true};
     struct kw_tracked_keys *keys = key->keys;
     struct kw_node *node = kw_worker_owner(keys->engine->worker, key->slot);
     if (!node || node->failed) return NULL;
     struct kw_tracker *tracker = LIST_FIRST(&keys->trackers);
     while (tracker && tracker->link->node != node) tracker = LIST_NEXT(tracker, entry);
     if (tracker) return tracker;
-    struct kw_link *link = kw_link_get_private(node, 3);
+    struct kw_link *link = kw_link_new_owned(node, &owner, NULL);
     if (!link) return NULL;
     tracker = kw_malloc(sizeof(*tracker));
     *tracker = (struct kw_tracker){.id = ++keys->last_tracker_id, .keys = keys, .link = link};
     LIST_INSERT_HEAD(&keys->trackers, tracker, entry);
-    link->owner = &owner;
     link->owner_ref = tracker;
-    if (kw_link_send_command(link, &kw_setup_reply, "CLIENT TRACKING on") == 0) return tracker;
+    if (!kw_link_set_protocol(link, 3) && !kw_link_send_command(link, &kw_setup_reply, "CLIENT TRACKING on"))
+        return tracker;
     kw_link_close(link, "out of memory");
     return NULL;
 }
@@ -186,6 +186,7 @@ struct kw_tracked_key *kw_tracked_key_get(struct kw_tracked_keys *keys, const st
     if (!key) {
         key = kw_calloc(1, sizeof(*key) + name->len);
         key->keys = keys;
+        TAILQ_INIT(&key->sources);
         key->name = (struct kw_arg){memcpy(key + 1, name->data, name->len), name->len};
         key->slot = kw_slot_of_key(name->data, name->len);
         kw_table_add(&keys->index, &key->node, key->name.data, key->name.len);

@@ -21,7 +21,7 @@ struct kw_txn_engine;
 
 enum kw_tracked_type { KW_TRACKED_NONE, KW_TRACKED_LIST, KW_TRACKED_ZSET, KW_TRACKED_OTHER };
 
-/* Callers can read all fields, and can write the last two. */
+/* Callers can read all fields, and can write those from `length` on. */
 struct kw_tracked_key {
     struct kw_table_node node;
     LIST_ENTRY(kw_tracked_key) entry;
@@ -36,8 +36,11 @@ struct kw_tracked_key {
     uint64_t failed_us;      /* since when the key has been locked or unreachable; 0 if it is neither */
     unsigned failures;
     enum kw_tracked_type type;
-    uint64_t length;  /* its elements, as last seen; at least 1 if it exists */
-    uint64_t claimed; /* the elements that older clients want; reset by kw_tracked_keys_query() */
+    uint64_t length;                      /* its elements, as last seen; at least 1 if it exists */
+    uint64_t claimed;                     /* the elements that older clients want; reset by kw_tracked_keys_query() */
+    TAILQ_HEAD(, kw_wait_source) sources; /* the clients that wait for it, in arrival order */
+    unsigned readers;                     /* those that read it as a stream */
+    uint64_t woken, woken_tracker_id;     /* `sent` and `tracker_id` when they were last woken */
 };
 
 struct kw_tracked_keys {

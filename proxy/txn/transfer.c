@@ -43,6 +43,7 @@ static void on_reply(struct kw_internal_call *own, char *text, size_t len) {
     struct kw_txn_transfer *transfer = KW_CONTAINER_OF(own, struct kw_txn_transfer, node_call);
     transfer->reply = text;
     transfer->reply_len = len;
+    transfer->was_refused = !text && transfer->link && transfer->link->unwanted && !transfer->link->connected;
     if (text && transfer->sent_us)
         kw_txn_run_time_step(transfer->run, transfer->sent_us, transfer->call->runs_commands);
     if (transfer->state != KW_TRANSFER_REPLICATING) kw_txn_transfer_complete(transfer);
@@ -146,6 +147,8 @@ static bool send_call(struct kw_txn_transfer *transfer, struct kw_str *error) {
     }
     bool replicates = durable || (transfer->call->replicate && kw_txn_awaited_replicas(node) > 0);
     struct kw_link *link = choose_link(transfer, node, replicates);
+    const char *refusal = link ? NULL : kw_login_refusal(node, is_tracked(transfer));
+    if (refusal) kw_str_resp_error(error, "%s", refusal);
     if (link && replicates && kw_node_history_begin_write(link)) return false;
     if (link && transfer->call->runs_commands && kw_txn_program_of(run->txn)->source_count > 0) {
         kw_script_seed_prepare(link, run->client && run->client->sets_seed);
@@ -159,6 +162,7 @@ static bool send_call(struct kw_txn_transfer *transfer, struct kw_str *error) {
         return false;
     }
     transfer->state = KW_TRANSFER_SENT;
+    transfer->link = link;
     transfer->sent_us = kw_worker_now_us(worker);
     if (replicates) kw_txn_replication_add(transfer, link);
     return true;
@@ -214,7 +218,7 @@ static void collect(struct kw_txn_transfer *transfer) {
     struct kw_arg reply = {transfer->reply, transfer->reply_len};
     bool lacks_script = reply.data && transfer->call->script && !transfer->loads_script &&
                         kw_resp_is_error(reply.data, reply.len, "NOSCRIPT");
-    if (transfer->state == KW_TRANSFER_WATCHING || lacks_script) {
+    if (transfer->state == KW_TRANSFER_WATCHING || lacks_script || transfer->was_refused) {
         kw_free(transfer->reply);
         transfer->reply = NULL;
         transfer->loads_script = lacks_script;

@@ -1,4 +1,4 @@
-/* A counting semaphore with RUNNING_MAX permits. A finished handshake hands its permit to the oldest waiter. */
+/* A counting semaphore for each node. A finished handshake hands its permit to the oldest waiter. */
 #include "proxy/upstream/handshakes.h"
 
 #include "base/tls/tls.h"
@@ -6,12 +6,13 @@
 #include "proxy/core/worker.h"
 #include "proxy/upstream/upstream.h"
 
-enum { RUNNING_MAX = 4 };
+enum { RUNNING_MAX = 8, RUNNING_MAX_TLS = 4 };
 
 bool kw_handshakes_acquire(struct kw_link *link) {
     struct kw_handshakes *all = &link->node->handshakes;
-    if (link->kind < KW_LINK_SHARED_KINDS || !kw_tls_enabled_for(KW_TLS_NODES)) return true;
-    if (all->running < RUNNING_MAX) {
+    bool uses_tls = kw_tls_enabled_for(KW_TLS_NODES);
+    if (link->kind < KW_LINK_SHARED_KINDS || (link->kind == KW_LINK_PUSH && !uses_tls)) return true;
+    if (all->running < (uses_tls ? RUNNING_MAX_TLS : RUNNING_MAX)) {
         all->running++;
         link->handshake.state = KW_HANDSHAKE_RUNNING;
         return true;
@@ -42,5 +43,6 @@ struct kw_link *kw_handshakes_release(struct kw_link *link) {
 }
 
 bool kw_handshakes_is_progressing(const struct kw_link *link, uint64_t now_us) {
-    return link->handshake.state == KW_HANDSHAKE_WAITING && now_us < link->node->handshakes.grace_until_us;
+    if (link->handshake.state != KW_HANDSHAKE_WAITING) return false;
+    return !kw_tls_enabled_for(KW_TLS_NODES) || now_us < link->node->handshakes.grace_until_us;
 }

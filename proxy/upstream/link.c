@@ -63,9 +63,16 @@ static void set_connect_deadline(struct kw_link *link) {
         kw_worker_now_us(link->worker) + kw_server_limits(link->worker->server)->connect_timeout_us;
 }
 
+/* A queued link has no descriptor yet, and others may have taken the spare ones since it was created. */
 static void start_next_handshake(struct kw_link *link) {
     struct kw_link *next = kw_handshakes_release(link);
-    if (!next) return;
+    while (next && kw_link_is_dedicated(next) && !kw_upstream_has_spare_fd(next->node)) {
+        struct kw_link *dropped = next;
+        next = kw_handshakes_release(dropped);
+        dropped->unwanted = true;
+        kw_link_close(dropped, dropped->node->last_error);
+    }
+    if (!next || next->closing) return;
     set_connect_deadline(next);
     start_connect(next);
 }
@@ -114,9 +121,11 @@ static void on_end(struct kw_stream *stream, int err) {
 static void on_read(struct kw_stream *stream, size_t len) {
     struct kw_link *link = KW_CONTAINER_OF(stream, struct kw_link, stream);
     if (link->closing) return;
+    if (KW_UNLIKELY(!link->last_read_us) && kw_login_is_refused(link, link->worker->rbuf->data, len)) return;
     link->last_read_us = kw_worker_now_us(link->worker);
     if (KW_UNLIKELY(link->login != NULL)) {
         kw_login_bytes(link, link->worker->rbuf->data, len);
+        if (!link->login) start_next_handshake(link);
         return;
     }
     if (KW_UNLIKELY(link->raw)) {
@@ -148,11 +157,11 @@ static void on_connected(struct kw_stream *stream) {
     struct kw_link *link = KW_CONTAINER_OF(stream, struct kw_link, stream);
     if (link->closing) return;
     link->connected = true;
-    start_next_handshake(link);
     link->node->failures = 0;
     link->node->last_error[0] = '\0';
     link->node->memory.last_good = kw_stream_peer(&link->stream); /* fallback if name resolution fails later */
     int err = link->login ? kw_login_start(link) : 0;
+    if (!link->login || link->stream.tls) start_next_handshake(link); /* TLS alone paces the logins enough */
     if (err) {
         kw_link_close(link, uv_strerror(err));
     } else if (link->out.bytes) {

@@ -16,6 +16,14 @@ int kw_link_send_prefixed(struct kw_link *link, struct kw_request *req, const ch
 /* Queues only the bytes of such a command. Returns 0, or KW_ENOMEM after closing the link. */
 int kw_link_queue_prefixed(struct kw_link *link, const struct kw_frame *frame, const struct kw_arg *prefix);
 
+/* Returns true for a link that serves one client at a time. */
+static inline bool kw_link_is_dedicated(const struct kw_link *link) {
+    return link->kind == KW_LINK_PRIVATE && !(link->owner && link->owner->is_shared);
+}
+
+/* Returns false if a dedicated link would take a descriptor that shared links need, and then sets node->last_error. */
+bool kw_upstream_has_spare_fd(struct kw_node *node);
+
 /* Removes the link from all of its node's lists. */
 void kw_upstream_remove_link(struct kw_link *link);
 

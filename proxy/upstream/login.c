@@ -9,6 +9,8 @@
  * are pending. It is sent alone if the node is known to have the user. A node that restarted without the user rejects
  * it, and then gets all three.
  *
+ * A link for one client then sends INFO as the step CHECK_ROOM.
+ *
  * Creating the user is idempotent. Every proxy uses the same rules and password (cluster-password), and an unchanged
  * ACL SETUSER does not affect the user's connections (Redis 7.0, Valkey 8).
  */
@@ -23,19 +25,22 @@
 #include "base/resp/command.h"
 #include "base/secret.h"
 #include "base/str.h"
+#include "base/warning.h"
 #include "cluster/catalog/client_user.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/upstream/upstream.h"
+#include "proxy/upstream/link.h"
 
-enum { AUTH_ADMIN = 1, CREATE_USER = 2, AUTH_CLIENT = 4 };
+enum { AUTH_ADMIN = 1, CREATE_USER = 2, AUTH_CLIENT = 4, CHECK_ROOM = 8 };
+enum { RESERVE_DIVISOR = 10, RESERVE_MIN = 32, REFUSAL_US = 100 * 1000 };
 enum { TRIES_MAX = 3, RETRY_US = 100 * 1000, LINE_BYTES = 300 };
 
 struct kw_login {
-    unsigned awaited;  /* bitmask of the steps that await a reply */
-    unsigned tries;    /* how often the node rejected the user right after creating it */
-    bool create_sent;  /* CREATE_USER was sent in this attempt */
-    uint64_t retry_us; /* when to retry; 0: waiting for a reply */
+    unsigned awaited;               /* bitmask of the steps that await a reply */
+    unsigned tries;                 /* how often the node rejected the user right after creating it */
+    bool create_sent;               /* CREATE_USER was sent in this attempt */
+    uint64_t retry_us;              /* when to retry; 0: waiting for a reply */
+    size_t connections, maxclients; /* of the node; 0: unknown */
     size_t len;
     char line[LINE_BYTES];  /* the current reply, truncated to fit */
     char cause[LINE_BYTES]; /* why CREATE_USER failed, or "" */
@@ -59,7 +64,8 @@ void kw_login_new(struct kw_link *link) {
         node->client_user = KW_CLIENT_USER_UNKNOWN;
     }
     link->credentials_version = limits->credentials_version;
-    if (limits->cluster_password[0] || wants_client_user(link)) link->login = kw_calloc(1, sizeof(*link->login));
+    if (limits->cluster_password[0] || wants_client_user(link) || link->kind == KW_LINK_PRIVATE)
+        link->login = kw_calloc(1, sizeof(*link->login));
 }
 
 static void add_auth(struct kw_str *text, const char *user, const char *password) {
@@ -68,11 +74,87 @@ static void add_auth(struct kw_str *text, const char *user, const char *password
     kw_str_resp_text(text, password);
 }
 
-static void finish(struct kw_link *link) {
+static void release_requests(struct kw_link *link) {
     kw_free(link->login);
     link->login = NULL;
     if (link->out.bytes) kw_link_mark_dirty(link);
 }
+
+static void finish(struct kw_link *link) {
+    static const char info[] = "*2\r\n$4\r\nINFO\r\n$7\r\nclients\r\n";
+    if (!kw_link_is_dedicated(link)) {
+        release_requests(link);
+        return;
+    }
+    link->login->awaited = CHECK_ROOM;
+    int err = kw_stream_write_now(&link->stream, info, sizeof(info) - 1);
+    if (err) kw_link_close(link, uv_strerror(err));
+}
+
+/* ---- Connection limits */
+
+const char *kw_login_refusal(const struct kw_node *node, bool is_dedicated) {
+    const struct kw_refusal *refusal = &node->refusal;
+    bool applies = (is_dedicated || refusal->is_total) && kw_worker_now_us(node->worker) < refusal->until_us;
+    return applies ? refusal->error : NULL;
+}
+
+/* Closes a link on which nothing has run. Its requests then fail, because they cannot get another. */
+static void refuse(struct kw_link *link, bool is_total) {
+    struct kw_node *node = link->node;
+    node->refusal.until_us = kw_worker_now_us(link->worker) + REFUSAL_US;
+    node->refusal.is_total = is_total;
+    if (is_total) node->connect_not_before_us = node->refusal.until_us;
+    snprintf(node->last_error, sizeof(node->last_error), "its 'maxclients' allows no more connections");
+    link->connected = false;
+    link->unwanted = true;
+    kw_link_close(link, node->last_error);
+}
+
+bool kw_login_is_refused(struct kw_link *link, const char *bytes, size_t len) {
+    struct kw_node *node = link->node;
+    if (!kw_starts_with(bytes, len, "-ERR max number of clients")) return false;
+    (void)kw_node_errors_record(node, bytes, len);
+    snprintf(node->refusal.error, sizeof(node->refusal.error),
+             "ERR max number of clients reached on node %s. The command did not run. Raise 'maxclients' on the node.",
+             node->addr);
+    refuse(link, true);
+    return true;
+}
+
+static void check_room(struct kw_link *link) {
+    struct kw_node *node = link->node;
+    size_t maxclients = link->login->maxclients, reserve = maxclients / RESERVE_DIVISOR;
+    char subject[320];
+    if (reserve < RESERVE_MIN) reserve = maxclients / 2 < RESERVE_MIN ? maxclients / 2 : RESERVE_MIN;
+    if (!maxclients || link->login->connections + reserve <= maxclients) {
+        release_requests(link);
+        return;
+    }
+    snprintf(node->refusal.error, sizeof(node->refusal.error),
+             "ERR max number of clients reached for dedicated connections to node %s: the last %zu of its %zu are "
+             "reserved for shared connections. The command did not run. Raise 'maxclients' on the node.",
+             node->addr, reserve, maxclients);
+    snprintf(subject, sizeof(subject), "node %s", node->addr);
+    kw_warning(subject, 1,
+               "No room for more dedicated connections. Commands that need one, such as BLPOP and WATCH, fail. Raise "
+               "'maxclients' on the node.");
+    refuse(link, false);
+}
+
+/* Takes a line of the reply to INFO, which ends with an empty one. A node that is busy or denies INFO is not checked.
+ */
+static void on_info_line(struct kw_link *link, const char *line) {
+    size_t len = strlen(line);
+    const char *colon = strchr(line, ':');
+    size_t value = colon ? kw_digits(colon + 1, line + len) : 0;
+    if (kw_starts_with(line, len, "connected_clients:") || kw_starts_with(line, len, "cluster_connections:"))
+        link->login->connections += value;
+    if (kw_starts_with(line, len, "maxclients:")) link->login->maxclients = value;
+    if (len == 0 || line[0] == '-') check_room(link);
+}
+
+/* ---- Authentication */
 
 /* Sends `text`, then erases and frees it. So few bytes always fit a new connection's socket buffer. */
 static int send_secret(struct kw_link *link, struct kw_str *text) {
@@ -217,11 +299,13 @@ void kw_login_bytes(struct kw_link *link, const char *bytes, size_t len) {
         memcpy(line, login->line, login->len);
         line[kw_secret_error_len(line, login->len)] = '\0';
         login->len = 0;
-        if (!login->awaited || (line[0] != '+' && line[0] != '-')) {
+        if (login->awaited == CHECK_ROOM) {
+            on_info_line(link, line);
+        } else if (login->awaited && (line[0] == '+' || line[0] == '-')) {
+            on_reply(link, line);
+        } else {
             kw_link_close(link, "the node sent invalid RESP");
-            return;
         }
-        on_reply(link, line);
     }
 }
 

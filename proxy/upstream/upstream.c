@@ -170,8 +170,7 @@ static void drop_surplus(struct kw_node *node, enum kw_link_kind kind) {
     if (!last->head && last->connected) kw_link_close(last, "no longer needed");
 }
 
-/* Private links must not take the descriptors that shared links need. */
-static bool has_spare_fd(struct kw_node *node) {
+bool kw_upstream_has_spare_fd(struct kw_node *node) {
     struct kw_worker *worker = node->worker;
     uint64_t now_us = kw_worker_now_us(worker);
     if (now_us < worker->links.no_fds_until_us) return false;
@@ -192,7 +191,7 @@ struct kw_link *kw_link_get_private(struct kw_node *node, int resp) {
     while ((link = LIST_FIRST(&node->idle_private)) && is_outdated(link)) kw_link_close(link, "no longer needed");
     if (link) {
         remove_from_idle(link);
-    } else if (may_connect(node) && has_spare_fd(node)) {
+    } else if (may_connect(node) && !kw_login_refusal(node, true) && kw_upstream_has_spare_fd(node)) {
         link = kw_link_new(node, KW_LINK_PRIVATE);
     }
     if (link && link->resp != resp && kw_link_set_protocol(link, resp)) {
@@ -210,6 +209,10 @@ static struct kw_link *new_owned(struct kw_node *node, enum kw_link_kind kind, c
     link->owner_ref = owner_ref;
     link->raw = kind == KW_LINK_ADMIN;
     return link;
+}
+
+struct kw_link *kw_link_new_owned(struct kw_node *node, const struct kw_link_owner *owner, void *owner_ref) {
+    return new_owned(node, KW_LINK_PRIVATE, owner, owner_ref);
 }
 
 struct kw_link *kw_link_new_push(struct kw_node *node, const struct kw_link_owner *owner, void *owner_ref) {

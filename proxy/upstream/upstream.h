@@ -97,6 +97,7 @@ struct kw_node {
     enum kw_client_user client_user;
     unsigned credentials_version; /* credentials version when client_user was set */
     uint64_t connect_not_before_us;
+    struct kw_refusal refusal;
     struct kw_handshakes handshakes;
     struct kw_rtt rtt; /* for read-from nearest */
     char last_error[96];
@@ -120,6 +121,8 @@ struct kw_link_owner {
     void (*received)(struct kw_link *link, const char *bytes, size_t len);
     /* Called when the link closes. It is freed at the end of the loop iteration. */
     void (*lost)(struct kw_link *link);
+    /* The link serves many clients, so it may use the node's reserve: see login.h. */
+    bool is_shared;
 };
 
 enum kw_touch_mode { KW_TOUCH_DEFAULT, KW_TOUCH_DISABLED, KW_TOUCH_UNKNOWN };
@@ -166,7 +169,7 @@ struct kw_link {
     bool closing;
     bool set_up_late; /* setup was rejected at first, so some requests ran without it */
     bool retiring;    /* close it once nothing is in flight */
-    bool unwanted;    /* closed for a client's disconnect, not a node failure */
+    bool unwanted;    /* closed for a disconnect or a connection limit, not a node failure */
     bool seeded;      /* it has seeded the node's math.random: see script_seed.h */
     bool raw;         /* see struct kw_link_owner */
     bool dirty;
@@ -223,6 +226,8 @@ static KW_INLINE struct kw_link *kw_link_for(struct kw_node *node, const struct 
 /* Returns an idle or new private link that uses `resp`, or NULL. Release it with kw_link_put_private(). */
 struct kw_link *kw_link_get_private(struct kw_node *node, int resp);
 void kw_link_put_private(struct kw_link *link);
+/* Opens a private link outside the pool, which the caller closes. Returns NULL while the node is unreachable. */
+struct kw_link *kw_link_new_owned(struct kw_node *node, const struct kw_link_owner *owner, void *owner_ref);
 /* Opens a link for pushes, which the caller closes. Returns NULL while the node is unreachable. */
 struct kw_link *kw_link_new_push(struct kw_node *node, const struct kw_link_owner *owner, void *owner_ref);
 /* Like kw_link_new_push(), but logs in as the configured user and passes all bytes to owner->received. */

@@ -68,9 +68,9 @@ class TlsEverywhere(harness.ProxyTest):
         wait_until(lambda: c.ok("SET", "warm", "up") and all(client("PING") for client in clients))
         before = len(os.listdir("/proc/%d/fd" % proxy.pid))
         node.freeze()
-        for client in clients:
+        for i, client in enumerate(clients):
             self.addCleanup(client.close)
-            client.cmd("BLPOP", "jobs", 0)
+            client.cmd("BLPOP", "jobs", "{jobs}%d" % i, 0)
         wait_until(lambda: c("CLIENT", "LIST").count(b"cmd=blpop") == 60)
         self.assertLess(len(os.listdir("/proc/%d/fd" % proxy.pid)) - before, 10)
         for client in clients[::2]:

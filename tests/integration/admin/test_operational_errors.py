@@ -107,8 +107,8 @@ class Descriptors(harness.ProxyTest):
         keys = [self.cluster.key(i, "few") for i in range(3)]
         queue = self.cluster.key(0, "queue")
         log = Log(proxy)
-        for c in blocking:
-            c.cmd("BLPOP", queue, 0)
+        for i, c in enumerate(blocking):
+            c.cmd("BLPOP", queue, queue + str(i), 0)  # clients that wait for the same keys would share connections
         log.wait("clients: Out of file descriptors", "ulimit -n")
         for c in others:  # needs new backend connections
             self.assertNoErrors([c("MGET", *keys)])

@@ -212,7 +212,7 @@ class Disconnects(Base):
         self.assertEqual(len(set(taken)), len(taken))
 
     def test_thousands_of_blocked_clients(self):
-        """Each blocked client holds a connection without slowing other clients."""
+        """Blocked clients do not slow other clients."""
         count = 300 if harness.SANITIZER else 2000
         p = self.client()
 

@@ -40,7 +40,7 @@ class BlockingOrder(harness.ProxyTest):
 
     def queue_length(self, key):
         with harness.Client(self.cluster.owner(harness.slot_of(key)).port) as node:
-            return node("KW.QUEUE", "PEEK", 1, key)[1]
+            return node("KW.QUEUE", "PEEK", 0, key)[1]
 
     def block(self, proxy, key, *command):
         """Returns a new client that waits in the queue of `key`."""

@@ -1,0 +1,293 @@
+"""Clients that block on the same keys share backend connections and keep their order. Nodes keep a reserve of connections."""
+
+import hashlib
+import signal
+import socket
+import struct
+import time
+
+import pytest
+
+import harness
+from harness import ReplyError, wait_until
+from restart_harness import upgrade
+
+ADMITTED = 16  # clients of one worker that wait on the node
+CROWD = 3 * ADMITTED
+
+
+def bulk(text):
+    return "$%d\r\n%s\r\n" % (len(text), text)
+
+
+def numbers(reply):
+    """Returns the first element, member or field in a reply. Those are numbers, unlike keys and IDs."""
+    return [n for item in reply for n in numbers(item)][:1] if isinstance(reply, list) else [int(reply)] if reply.isdigit() else []
+
+
+class Base(harness.ProxyTest):
+    PRIMARIES = 2
+    NODE_TIMEOUT = 60000
+    DIRECTIVES = {"workers": 1, "request-timeout": 60000}
+
+    def setUp(self):
+        super().setUp()
+        self.key, self.other = self.cluster.key(0, "jobs"), self.cluster.key(0, "other")
+        self.c = self.client()
+        self.wait_blocked(0)
+        self.c.ok("FLUSHALL")
+
+    @property
+    def node(self):
+        return self.cluster.owner(harness.slot_of(self.key))
+
+    def connect(self, proxy):
+        c = proxy.client()
+        self.addCleanup(c.close)
+        return c
+
+    def wait_blocked(self, count, proxy=None):
+        wait_until(lambda: int((proxy or self.proxy).info("clients")["blocked_clients"]) == count, 30, "%d blocked clients" % count)
+
+    def crowd(self, command, count=CROWD, proxy=None):
+        proxy = proxy or self.proxy
+        before, clients = int(proxy.info("clients")["blocked_clients"]), [self.connect(proxy) for _ in range(count)]
+        for c in clients:
+            c.cmd(*command)
+        self.wait_blocked(before + count, proxy)
+        return clients
+
+    def fill(self, count):
+        return [("RPUSH", self.key, n) for n in range(count)]
+
+    def assert_served(self, clients, c=None):
+        self.assertNoErrors((c or self.c).pipeline(self.fill(len(clients))))
+        self.assertEqual(sorted(numbers(client.read()) for client in clients), [[n] for n in range(len(clients))])
+
+
+class Sharing:
+    """Tests that run with and without the module."""
+
+    def test_a_crowd_needs_few_connections(self):
+        count, key = 400, self.key
+        self.c.ok("XGROUP", "CREATE", key + "g", "g", "$", "MKSTREAM")
+        for command, fill, expected in (
+            (("BRPOP", key, self.other, 0), ("LPUSH", key), range(count)),
+            (("BRPOPLPUSH", key, self.other + "2", 0), ("LPUSH", key), range(count)),
+            (("BZPOPMAX", key, 0), ("ZADD", key, 1), range(count)),
+            (("XREADGROUP", "GROUP", "g", "c", "COUNT", 1, "BLOCK", 0, "STREAMS", key + "g", ">"), ("XADD", key + "g", "*", "f"), range(count)),
+        ):
+            with self.subTest(command=command):
+                before = int(self.node.info("stats")["total_connections_received"])
+                clients = self.crowd(command, count)
+                self.assertNoErrors(self.c.pipeline([(*fill, n) for n in range(count)]))
+                self.assertEqual(sorted(numbers(c.read()) for c in clients), [[n] for n in expected])
+                self.assertLess(int(self.node.info("stats")["total_connections_received"]) - before, 2 * ADMITTED)
+                for c in clients:
+                    c.close()
+
+    def test_every_reader_gets_the_next_entry(self):
+        self.c.ok("XADD", self.key, "1-1", "f", 0)
+        clients = self.crowd(("XREAD", "BLOCK", 0, "STREAMS", self.key, "$"), 200)
+        wait_until(lambda: self.node.info("clients")["blocked_clients"] == str(2 * ADMITTED), what="the readers to block")
+        self.assertEqual(numbers(self.c("XREAD", "BLOCK", 0, "STREAMS", self.key, 0)), [0])
+        self.c.ok("XADD", self.key, "2-1", "f", 1)
+        self.assertEqual([numbers(c.read()) for c in clients], [[1]] * 200)
+        self.assertLess(int(self.node.info("clients")["connected_clients"]), 100)
+
+    def test_sleepers_time_out_but_not_during_a_backlog(self):
+        clients = self.crowd(("BLPOP", self.key, 0))
+        start = time.monotonic()
+        self.assertIsNone(self.c("BLPOP", self.key, 0.2))
+        self.assertGreaterEqual(time.monotonic() - start, 0.2)
+        self.assert_served(clients)
+        self.c.pipeline(self.fill(CROWD))
+        for c in clients:
+            c.cmd("BLPOP", self.key, 0.001)
+        self.assertEqual(sorted(numbers(c.read()) for c in clients), [[n] for n in range(CROWD)])
+
+    def test_a_crowd_does_not_delay_other_commands(self):
+        clients = self.crowd(("BLPOP", self.key, 0))
+        self.c.ok("RPUSH", self.other, 1)
+        self.assertEqual(numbers(self.c("BLPOP", self.key, self.other, 0)), [1])
+        for command in (("BLPOP", self.key, -1), ("BLPOP", self.key, "1x"), ("BLMOVE", self.key, self.other, "UP", "LEFT", 0),
+                        ("BLMPOP", 0, 1, self.key, "LEFT", "COUNT", 0), ("BLMPOP", 0, 1, self.key, "MIN")):  # fmt: skip
+            self.assertError(self.c(*command), "ERR")
+        popper = self.crowd(("BZPOPMIN", self.key, 0), 1)[0]
+        self.c.ok("ZADD", self.key, 1, 7)
+        self.assertEqual(numbers(popper.read()), [7])
+        self.assert_served(clients)
+
+
+class WithoutModule(Sharing, Base):
+    MODULE = False
+
+
+class WithModule(Sharing, Base):
+    def positions(self, node, kind):
+        """Grows whenever a client reaches the node or its queue."""
+        name = hashlib.sha1((kind + bulk(self.key)).encode()).hexdigest()[:24]
+        return int(harness.parse_info(node("INFO", "clients"))["blocked_clients"]) + node("KW.QUEUE", "PEEK", 0, name)[1]
+
+    def line_up(self, proxies, commands, kind="+list\r\n"):
+        """Blocks one client on each proxy, in this order."""
+        clients = [self.connect(proxy) for proxy in proxies]
+        with self.node.client() as node:
+            for n, c in enumerate(clients):
+                before = self.positions(node, kind)
+                c.id = c.ok("CLIENT", "ID")
+                c.cmd(*commands[n % len(commands)])
+                wait_until(lambda: self.positions(node, kind) > before, what="client %d to block" % n)
+        return clients
+
+    @pytest.mark.core
+    @pytest.mark.asan
+    def test_the_longest_waiting_client_is_served_first(self):
+        key, second = self.key, self.start_proxy({**self.DIRECTIVES, "workers": 2})
+        proxies = [self.proxy] * 20 + [second, second, self.proxy] * 20
+        lists = [("BLPOP", key, 0), ("BLMOVE", key, self.other, "LEFT", "LEFT", 0), ("BLMPOP", 0, 1, key, "LEFT")]
+        for commands, kind, fill in (
+            (lists, "+list\r\n", lambda n: ("RPUSH", key, n)),
+            ([("BZPOPMIN", key, 0), ("BZMPOP", 0, 1, key, "MIN")], "+zset\r\n", lambda n: ("ZADD", key, n, n)),
+            ([("XREADGROUP", "GROUP", "g", "c", "COUNT", 1, "BLOCK", 0, "STREAMS", key, ">")],
+             bulk("g") + "+xreadgroup\r\n" + bulk(">"), lambda n: ("XADD", key, "*", "f", n)),
+        ):  # fmt: skip
+            with self.subTest(kind=kind):
+                if "group" in kind:
+                    self.c.ok("XGROUP", "CREATE", key, "g", "$", "MKSTREAM")
+                clients = self.line_up(proxies, commands, kind)
+                for n in range(25):
+                    self.c.ok(*fill(n))
+                    self.assertEqual(numbers(clients[n].read()), [n])
+                self.c.pipeline([("MULTI",), *map(fill, range(25, len(clients))), ("EXEC",)])
+                self.assertEqual([numbers(c.read()) for c in clients[25:]], [[n] for n in range(25, len(clients))])
+
+    @pytest.mark.core
+    @pytest.mark.asan
+    def test_clients_can_leave_at_every_stage(self):
+        """The clients of the first proxy are on the node or asleep. Those of the second wait for their turn."""
+        second = self.start_proxy(self.DIRECTIVES)
+        clients = self.line_up([self.proxy] * 24 + [second] * 8, [("BLPOP", self.key, 0)])
+        self.assertIsNone(self.connect(second)("BLPOP", self.key, 0.05))
+        for proxy, first in ((self.proxy, 18), (second, 25), (self.proxy, 1)):
+            admin, (timeout, error, killed, closed) = self.connect(proxy), clients[first : first + 4]
+            self.assertEqual((admin("CLIENT", "UNBLOCK", timeout.id), timeout.read()), (1, None))
+            self.assertEqual(admin("CLIENT", "UNBLOCK", error.id, "ERROR"), 1)
+            self.assertError(error.read(), "UNBLOCKED")
+            self.assertEqual(admin("CLIENT", "KILL", "ID", killed.id), 1)
+            closed.close()
+        self.wait_blocked(16)
+        self.wait_blocked(4, second)
+        wait_until(lambda: self.node.info("clients")["blocked_clients"] == "20", what="the node to drop the others")
+        self.assert_served(clients[:1] + clients[5:18] + clients[22:25] + clients[29:])
+
+    def test_a_frozen_proxy_does_not_block_the_queue(self):
+        second = self.start_proxy(self.DIRECTIVES)
+        *frozen, later = self.line_up([second] * (ADMITTED + 1) + [self.proxy], [("BLPOP", self.key, 0)])
+        self.addCleanup(second.proc.send_signal, signal.SIGCONT)
+        second.proc.send_signal(signal.SIGSTOP)
+        self.c.pipeline(self.fill(ADMITTED + 2))
+        self.assertEqual(numbers(later.read()), [ADMITTED])
+        second.proc.send_signal(signal.SIGCONT)
+        self.assertEqual([numbers(c.read()) for c in frozen], [[n] for n in (*range(ADMITTED), ADMITTED + 1)])
+
+    def test_hot_restart_and_shutdown(self):
+        proxy = self.start_proxy(self.DIRECTIVES)
+        clients = self.crowd(("BLPOP", self.key, 0)) + self.crowd(("BLPOP", self.key, 0), proxy=proxy)
+        upgrade(proxy)
+        self.wait_blocked(CROWD, proxy)
+        self.assert_served(clients)
+        clients, leaving = self.crowd(("BLPOP", self.key, 0)), self.crowd(("BLPOP", self.key, 0), proxy=proxy)
+        proxy.stop()
+        self.assertEqual([c.read_until_close() for c in leaving], [b""] * CROWD)
+        self.assert_served(clients)
+
+    def limit_node(self, room):
+        """Returns a connection to the node, which then accepts this many more."""
+        node = self.connect(self.node)
+        self.addCleanup(node.ok, "CONFIG", "SET", "maxclients", node.ok("CONFIG", "GET", "maxclients")[1])
+        info = harness.parse_info(node.ok("INFO", "clients"))
+        node.ok("CONFIG", "SET", "maxclients", max(1, int(info["connected_clients"]) + int(info["cluster_connections"]) + room))
+        return node
+
+    def test_dedicated_connections_leave_a_reserve(self):
+        proxies = [self.start_proxy(self.DIRECTIVES) for _ in range(2)]
+        node, clients = self.limit_node(80), [self.connect(proxies[n % 2]) for n in range(120)]
+        rejected = harness.parse_info(node.ok("INFO", "stats"))["rejected_connections"]
+        for n, c in enumerate(clients):
+            c.cmd("BLPOP", self.key + str(n), 0)
+            c.cmd("PING")
+        blocked = lambda: sum(int(proxy.info("clients")["blocked_clients"]) for proxy in proxies)  # noqa: E731
+        wait_until(lambda: 0 < blocked() == int(harness.parse_info(node.ok("INFO", "clients"))["blocked_clients"]), what="the errors")
+        for proxy in proxies:
+            c = self.connect(proxy)
+            c.ok("HELLO", 3)
+            self.assertIsNone(c("GET", self.key))
+            c.cmd("SUBSCRIBE", "news")
+            self.assertEqual(c.read()[0], b"subscribe")
+        self.assertEqual(harness.parse_info(node.ok("INFO", "stats"))["rejected_connections"], rejected)
+        node.pipeline([("RPUSH", self.key + str(n), n) for n in range(120)])
+        errors = [reply for reply in (c.read() for c in clients) if isinstance(reply, ReplyError)]
+        self.assertTrue(60 < len(errors) < 110, len(errors))
+        for error in errors:
+            self.assertRegex(error.text, r"^ERR max number of clients reached .* reserved .* did not run.* 'maxclients'")
+
+    def test_a_full_node_is_reported_at_once(self):
+        for directives in ({}, {"cluster-client-username": ""}):
+            with self.subTest(directives=directives):
+                c = self.connect(self.start_proxy({**self.DIRECTIVES, **directives}))
+                node = self.limit_node(-100)
+                c.ok("HELLO", 3)
+                for command in (("INCR", self.key), ("BLPOP", self.key, 0), ("WATCH", self.key), ("WATCH", self.key, self.cluster.key(1))):
+                    self.assertError(c(*command), "ERR max number of clients reached on node " + self.node_address(node))
+                node.ok("CONFIG", "SET", "maxclients", 1000)
+                wait_until(lambda: c("GET", self.key) is None, what="the node to accept connections")
+
+    @staticmethod
+    def node_address(client):
+        return "%s:%d" % client.sock.getpeername()
+
+
+@pytest.mark.asan
+class TopologyChanges(Base):
+    REPLICAS = 1
+
+    def crowds(self):
+        second = self.start_proxy(self.DIRECTIVES)
+        return self.crowd(("BLPOP", self.key, 0)) + self.crowd(("BLPOP", self.key, 0), proxy=second)
+
+    def test_failover_and_slot_migration(self):
+        clients = self.crowds()
+        self.cluster.failover(0)
+        self.assert_served(clients)
+        clients, source = self.crowds(), self.node
+        self.cluster.migrate_slot(harness.slot_of(self.key), self.cluster.primary_of(1))
+        self.addCleanup(self.cluster.migrate_slot, harness.slot_of(self.key), source)
+        self.assert_served(clients)
+
+    def test_a_durable_pop_in_a_numbered_database_is_pushed_back(self):
+        c = self.connect(self.start_proxy({**self.DIRECTIVES, "durable": 1}))
+        for client in (c, self.c):
+            client.ok("SELECT", 3)
+        wait_until(lambda: c("RPUSH", "jobs", "job") == 1, what="durable writes to work")
+        for replica in self.cluster.replicas_of(self.cluster.primary_of(0)) + self.cluster.replicas_of(self.cluster.primary_of(1)):
+            self.addCleanup(replica.thaw)
+            replica.freeze()
+        c.cmd("BLPOP", "jobs", 0)
+        wait_until(lambda: self.c("LLEN", "jobs") == 0, what="the pop")
+        c.sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        c.close()
+        for node in self.cluster.nodes:
+            node.thaw()
+        wait_until(lambda: self.c("LRANGE", "jobs", 0, -1) == [b"job"], what="the element to be pushed back")
+
+    def test_an_outage_fails_all_clients_in_time(self):
+        proxy = self.start_proxy(self.DIRECTIVES)
+        clients = self.crowd(("BLPOP", self.key, 0), 300, proxy)
+        self.addCleanup(self.cluster.heal)
+        self.node.kill()
+        self.connect(proxy).ok("CONFIG", "SET", "request-timeout", 1500)
+        start = time.monotonic()
+        for c in clients:
+            self.assertError(c.read(), ("CLUSTERDOWN", "INDOUBT"))
+        self.assertLess(time.monotonic() - start, 15)  # not one request-timeout for every 16 clients
