@@ -197,6 +197,7 @@ bool kw_commands_register(rm_context *context) {
         {"kw.reserve", reserve_command, "fast deny-script"},
         {"kw.blocking", blocking_command, "fast deny-script"},
         {"kw.queue", queue_command, "fast deny-script"},
+        {"kw.pubsub", kw_pubsub_command, "fast deny-script allow-stale allow-loading allow-busy"},
         /* "no-auth" exempts it from ACL rules, so that restricted users get LOCKED instead of NOPERM. */
         {"kw.locked", locked_command, "fast no-auth"},
         {"kw.collision", collision_command, "fast no-auth"},

@@ -113,6 +113,7 @@ static void on_server_event(rm_context *context, rm_event event, uint64_t phase,
         if (phase != RM_CLIENT_DISCONNECTED) break;
         kw_client_forget(((const rm_client_info *)data)->id);
         kw_queues_forget_client(((const rm_client_info *)data)->id);
+        kw_channels_forget_client(((const rm_client_info *)data)->id);
         break;
     case RM_EVENT_ROLE:
         kw_locks_set_importing(0, KW_SLOTS - 1, false);
@@ -180,6 +181,7 @@ int RedisModule_OnLoad(rm_context *context, rm_string **argv, int argc) {
     kw_context = rm.GetDetachedThreadSafeContext(context);
     kw_lease_init(context);
     kw_clients_init();
+    kw_channels_init();
     kw_filter_init();
     kw_server_init();
     if (!kw_handover_init(context, valkey_migration)) return RM_ERROR;

@@ -178,6 +178,13 @@ void kw_queues_expire_versions(bool all);
  */
 bool kw_queues_admit_call(kw_list *argv);
 
+/* channels.c: the pub/sub subscribers behind the proxies */
+
+void kw_channels_init(void);
+rm_command_fn kw_pubsub_command;
+/* Removes the weights of the client's subscriptions. */
+void kw_channels_forget_client(uint64_t client_id);
+
 /* lease.c: the primary's lease */
 
 extern kw_node_id kw_own_id;     /* empty outside of a cluster, and until the first server event */

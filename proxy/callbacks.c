@@ -77,6 +77,7 @@ const struct kw_pipeline_client kw_pipeline_client = {
     .tracking_link = tracking_link,
     .invalidate = invalidate,
     .blocked_piece = kw_delivery_piece,
+    .publishing = kw_publish_query_counts,
     .published = kw_publish_correct_count,
     .script_reply = kw_restricted_script_reply,
     .resume_script = kw_cross_slot_resume_script,

@@ -108,10 +108,8 @@ struct kw_pipeline_client {
     void (*invalidate)(struct kw_pipeline *pipeline, const char *frame, size_t len);
     /* Called before each piece of a blocking command's reply is sent. `first` marks the start of the reply. */
     void (*blocked_piece)(struct kw_request *req, struct kw_chunk *chunk, size_t off, size_t len, bool first);
-    /*
-     * Replaces the node's complete PUBLISH reply in req->reply with the receiver count that a single Redis would
-     * return.
-     */
+    /* Called before a request with KW_REQF_PUBLISH is queued, and with its complete reply. See pubsub/publish.h. */
+    int (*publishing)(struct kw_link *link, const struct kw_request *req, const char *bytes, size_t len);
     void (*published)(struct kw_link *link, struct kw_request *req);
     /* Called before req->reply is sent to a client with `restricted_scripts`. */
     void (*script_reply)(struct kw_pipeline *pipeline, struct kw_request *req);

@@ -72,7 +72,7 @@ enum kw_request_flag {
     KW_REQF_ADMIN = 1 << 21,     /* uses a link of the admin user; see upstream/login.h */
     KW_REQF_RUN = 1 << 22,       /* valid for one node process only; see upstream/node_history.h */
     KW_REQF_WATCH = 1 << 23,     /* WATCH or its EXEC; uses the watching link */
-    KW_REQF_PUBLISH = 1 << 24,   /* its reply counts receivers: see publish.h */
+    KW_REQF_PUBLISH = 1 << 24,   /* its reply counts subscribers: see publish.h */
     KW_REQF_DURABLE = 1 << 25,   /* a write that replicas must have: see request/durable.h */
     KW_REQF_NAMES = 1 << 26,     /* its reply may contain key names: see request/names.h */
     KW_REQF_FCALL = 1 << 27,     /* a transaction that calls functions */
@@ -138,7 +138,7 @@ struct kw_request {
     uint32_t skip_total; /* replies to discard before the real one (MULTI and queued commands) */
     uint32_t skip;       /* how many of these are still to come */
     uint32_t flags;
-    uint32_t logical_time; /* of a PUBLISH (receivers.h) or EVALSHA (scripts.h); functions.c: a node index */
+    uint32_t logical_time; /* of an EVALSHA (scripts.h); functions.c: a node index */
     uint32_t arrival;      /* worker->dispatch.arrivals when it became active */
     int16_t slot;          /* -1: any primary will do */
     uint8_t state;

@@ -26,7 +26,6 @@
 #include "proxy/keyspace/database.h"
 #include "proxy/keyspace/reserved.h"
 #include "proxy/locks/fenced.h"
-#include "proxy/pubsub/publish.h"
 #include "proxy/request/active.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/durable.h"
@@ -334,7 +333,7 @@ static void send_transaction(struct kw_session *session, const struct kw_command
                                               (txn->calls_scripts || txn->has_script_source));
     if (rewrites_reply || fenced) req->flags |= KW_REQF_NAMES; /* buffer the entire reply */
     if (txn->calls_functions) req->flags |= KW_REQF_FCALL;
-    if (txn->publishes) kw_publish_mark(worker, req);
+    if (txn->publishes) req->flags |= KW_REQF_PUBLISH;
     if (session->queued_write || fenced) kw_durable_mark(worker, req, txn->replicas); /* the gate may write */
     if (watches) {
         req->flags |= KW_REQF_EXCLUSIVE | KW_REQF_WATCH;

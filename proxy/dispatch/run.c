@@ -34,7 +34,6 @@
 #include "proxy/keyspace/database.h"
 #include "proxy/keyspace/reserved.h"
 #include "proxy/locks/emulation.h"
-#include "proxy/pubsub/publish.h"
 #include "proxy/request/coalesce.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/group.h"
@@ -265,7 +264,7 @@ static void forward(struct kw_session *session, const struct kw_command *cmd, co
     if (KW_UNLIKELY(plan->serve == KW_SERVE_PUBLISH)) {
         /* Publish all channels on one node, so that messages are ordered as in a single Redis. */
         if (plan->slot < 0) req->slot = (int16_t)worker->routes.home_slot;
-        kw_publish_mark(worker, req);
+        req->flags |= KW_REQF_PUBLISH;
     }
     if (KW_UNLIKELY(plan->kind == KW_PLAN_EXCLUSIVE)) {
         if (plan->serve == KW_SERVE_WATCH) kw_session_cold(session); /* the state of WATCH is kept there */

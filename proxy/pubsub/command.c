@@ -1,13 +1,10 @@
-/*
- * SUBSCRIBE and related commands. PUBSUB queries every node, and counts this proxy's clients instead of the proxy's own
- * subscriptions.
- */
+/* SUBSCRIBE and related commands. PUBSUB lists the channels of every shard, and counts only on a channel's own. */
 #include <hiredis/hiredis.h>
 
 #include "base/alloc.h"
 #include "base/table.h"
+#include "cluster/slot.h"
 #include "lua/rewrite/events.h"
-#include "proxy/core/server.h"
 #include "proxy/core/stats.h"
 #include "proxy/core/worker.h"
 #include "proxy/pubsub/handlers.h"
@@ -40,7 +37,7 @@ void kw_cmd_unsubscribe(struct kw_command_call *call) {
 
 /* ---- PUBSUB */
 
-/* Lists the nodes' channels without duplicates, and without those to which only Keyway itself is still subscribed. */
+/* Lists the nodes' channels without duplicates, and without Keyway's own. */
 static void finish_channels(struct kw_gathered *all) {
     struct kw_table names = {0};
     struct kw_table_node *nodes = kw_calloc(kw_gather_elements(all) + 1, sizeof(*nodes));
@@ -48,8 +45,7 @@ static void finish_channels(struct kw_gathered *all) {
         const redisReply *name;
         for (size_t n = 0; (name = kw_reply_at(all->replies[i], n, REDIS_REPLY_STRING)); n++) {
             bool internal = kw_arg_equals((struct kw_arg){name->str, name->len}, KW_EVENTS_CHANNEL);
-            if (!internal && !kw_table_find(&names, name->str, name->len) &&
-                kw_receivers_may_show(all->worker->server->receivers, kind_of(all->cmd), name->str, name->len))
+            if (!internal && !kw_table_find(&names, name->str, name->len))
                 kw_table_add(&names, &nodes[names.count], name->str, name->len);
         }
     }
@@ -60,39 +56,49 @@ static void finish_channels(struct kw_gathered *all) {
     kw_free(nodes);
 }
 
-/* Adds up the counts of all nodes. Each reply is "name count name count ...", in the order of the arguments. */
+/* Each reply is "name count name count ...". Only a channel's own shard has all of its subscribers. */
 static void finish_numsub(struct kw_gathered *all) {
     size_t len = kw_reply_len(all->replies[0]) / 2 * 2;
     kw_str_resp_array(all->out, len);
     for (size_t n = 0; n < len; n += 2) {
         const redisReply *name = all->replies[0]->element[n];
-        long long sum = 0;
+        long long most = 0;
         for (uint32_t i = 0; i < all->count; i++) {
             const redisReply *count = kw_reply_at(all->replies[i], n + 1, REDIS_REPLY_INTEGER);
-            if (count) sum += count->integer;
+            if (count && count->integer > most) most = count->integer;
         }
         kw_str_resp_bulk(all->out, name->str, name->len);
-        kw_str_resp_int(all->out, kw_receivers_subscribers(all->worker->server->receivers, kind_of(all->cmd), name->str,
-                                                           name->len, sum));
+        kw_str_resp_int(all->out, most);
     }
 }
 
-/* Unlike kw_gather(), this keeps the client's protocol, so that the command is ordered after its earlier ones. */
-static void query_nodes(struct kw_command_call *call, kw_gather_finish *finish) {
-    struct kw_broadcast_options options = kw_gather_options(finish, (struct kw_broadcast_options){0});
+static void finish_numpat(struct kw_gathered *all) {
+    kw_str_resp_int(all->out, all->replies[0]->integer);
+}
+
+/*
+ * Queries the owners of the slots for counts, or all shards if `slots` is NULL. Unlike kw_gather(), this keeps the
+ * client's protocol, so that the command is ordered after its earlier ones.
+ */
+static void query_nodes(struct kw_command_call *call, kw_gather_finish *finish, const int *slots, size_t count) {
+    struct kw_broadcast_options options =
+        kw_gather_options(finish, (struct kw_broadcast_options){.slots = slots, .slot_count = count, .counts = slots});
     kw_command_broadcast_same(call, &options);
 }
 
 void kw_cmd_pubsub_channels(struct kw_command_call *call) {
-    query_nodes(call, finish_channels);
+    query_nodes(call, finish_channels, NULL, 0);
 }
 
 void kw_cmd_pubsub_numsub(struct kw_command_call *call) {
-    query_nodes(call, finish_numsub);
+    size_t count = kind_of(call->cmd) == KW_TOPIC_SHARD ? call->argc - 2 : 0;
+    int *slots = kw_calloc(count + 1, sizeof(*slots));
+    slots[0] = call->session->worker->routes.home_slot;
+    for (size_t i = 0; i < count; i++) slots[i] = (int)kw_slot_of_key(call->argv[i + 2].data, call->argv[i + 2].len);
+    query_nodes(call, finish_numsub, slots, count ? count : 1);
+    kw_free(slots);
 }
 
-/* Counts only the patterns of this proxy's clients, because the nodes' counts cannot be deduplicated. */
 void kw_cmd_pubsub_numpat(struct kw_command_call *call) {
-    size_t count = kw_receivers_count(call->session->worker->server->receivers, KW_TOPIC_PATTERN);
-    kw_str_resp_int(call->out, (long long)count);
+    query_nodes(call, finish_numpat, &call->session->worker->routes.home_slot, 1);
 }

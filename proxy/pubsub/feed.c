@@ -1,6 +1,6 @@
 /*
  * A feed is the connection that carries all of a worker's subscriptions on one node. Each command names one topic and
- * gets one push or error, in order, so that a rejection can be matched to its topic. If a feed is lost, its topics
+ * gets one push or reply, in order, so that a rejection can be matched to its topic. If a feed is lost, its topics
  * resubscribe.
  *
  * A feed that carries notifications also subscribes to Keyway's markers and queries the node's slots. Both are inputs
@@ -34,10 +34,9 @@ struct op {
     uint64_t serial;
     uint64_t sent_us;
     enum kw_topic_kind kind;
-    bool subscribe;
+    enum kw_feed_command command;
     bool slots_query;                       /* CLUSTER NODES; the other members do not apply */
     struct kw_unsubscribing *unsubscribing; /* borrowed; notified when the reply arrives */
-    bool uncount;                           /* the reply ends a subscription that kw_receivers counts */
     size_t len;
     char name[];
 };
@@ -48,8 +47,9 @@ struct kw_feed {
     struct kw_node *node; /* borrowed; outlives the link */
     struct kw_link *link; /* borrowed until on_lost() */
     STAILQ_HEAD(, op) ops;
-    unsigned users; /* number of sources that use this feed */
-    bool broken;    /* a command could not be sent; the feed is closed at the next tick */
+    unsigned users;    /* number of sources that use this feed */
+    bool broken;       /* it is lost, or a command could not be sent; the feed is closed at the next tick */
+    bool lacks_module; /* the node has rejected KW.PUBSUB */
     struct kw_event_filter filter;
     bool filtering; /* the feed has carried a subscription to notifications */
     enum { MARKERS_OFF, MARKERS_REQUESTED, MARKERS_ON, MARKERS_DENIED } markers; /* its subscription to them */
@@ -65,28 +65,23 @@ static const struct {
     [KW_TOPIC_SHARD] = {"ssubscribe", "sunsubscribe", "smessage"},
 };
 
-static struct kw_receivers *receivers_of(const struct kw_feed *feed) {
-    return feed->pubsub->worker->server->receivers;
-}
-
 struct kw_node *kw_feed_node(const struct kw_feed *feed) {
     return feed->node;
-}
-
-/* Uncounts a subscription that the node canceled or that was lost with the feed. */
-static void uncount_topic(struct kw_feed *feed, const struct kw_topic *topic) {
-    kw_receivers_add_upstream(receivers_of(feed), topic->kind, topic->name, topic->node.len, feed->node->addr, -1);
 }
 
 void kw_feed_use(struct kw_feed *feed, int change) {
     feed->users += (unsigned)change;
 }
 
-static void send_op(struct kw_feed *feed, struct op *op, const char *command, const char *argument, size_t len) {
+/* See base/resp/command.h for the format. */
+static KW_PRINTF(3, 4) void send_op(struct kw_feed *feed, struct op *op, const char *format, ...) {
     op->sent_us = kw_worker_now_us(feed->pubsub->worker);
     STAILQ_INSERT_TAIL(&feed->ops, op, entry);
     struct kw_str text = {0};
-    kw_resp_command(&text, "%s %.*s", command, (int)len, argument);
+    va_list values;
+    va_start(values, format);
+    kw_resp_command_vstart(&text, 0, format, values);
+    va_end(values);
     if (kw_link_send_untracked(feed->link, text.data, text.len)) feed->broken = true;
     kw_str_deinit(&text);
 }
@@ -102,9 +97,9 @@ static struct op *op_new(enum kw_topic_kind kind, const char *name, size_t len) 
 bool kw_feed_watch_markers(struct kw_feed *feed) {
     if (feed->markers == MARKERS_OFF) {
         struct op *op = op_new(KW_TOPIC_CHANNEL, KW_EVENTS_CHANNEL, strlen(KW_EVENTS_CHANNEL));
-        op->subscribe = true;
+        op->command = KW_FEED_SUBSCRIBE;
         feed->markers = MARKERS_REQUESTED;
-        send_op(feed, op, "subscribe", op->name, op->len);
+        send_op(feed, op, "SUBSCRIBE %s", op->name);
     }
     return feed->markers == MARKERS_ON;
 }
@@ -123,26 +118,34 @@ static void update_filter(struct kw_feed *feed) {
         struct op *op = op_new(KW_TOPIC_CHANNEL, "", 0);
         op->slots_query = feed->querying_slots = true;
         feed->slots_version = topology->version;
-        send_op(feed, op, "cluster", "nodes", strlen("nodes"));
+        send_op(feed, op, "CLUSTER NODES");
     }
 }
 
-uint64_t kw_feed_send(struct kw_feed *feed, const struct kw_topic *topic, bool subscribe) {
-    if (subscribe && topic->everywhere) {
+static bool is_for_module(enum kw_feed_command command) {
+    return command != KW_FEED_SUBSCRIBE && command != KW_FEED_UNSUBSCRIBE;
+}
+
+uint64_t kw_feed_send(struct kw_feed *feed, const struct kw_topic *topic, enum kw_feed_command command) {
+    if (feed->broken || (feed->lacks_module && is_for_module(command))) return 0;
+    if (command == KW_FEED_SUBSCRIBE && topic->everywhere) {
         feed->filtering = true;
         update_filter(feed);
     }
     struct op *op = op_new(topic->kind, topic->name, topic->node.len);
-    uint64_t serial = op->serial = ++feed->pubsub->next_serial;
-    op->subscribe = subscribe;
-    op->uncount = !subscribe;
-    op->unsubscribing = subscribe ? NULL : feed->pubsub->unsubscribing;
+    struct kw_arg name = {op->name, op->len};
+    const char *kind = kw_count_names[op->kind];
+    op->serial = ++feed->pubsub->next_serial;
+    op->command = command;
+    op->unsubscribing = feed->pubsub->unsubscribing;
     if (op->unsubscribing) op->unsubscribing->pending++;
-    if (subscribe) {
-        kw_receivers_add_upstream(receivers_of(feed), op->kind, op->name, op->len, feed->node->addr, 1);
+    switch (command) {
+    case KW_FEED_SUBSCRIBE: send_op(feed, op, "%s %.*s", verbs[op->kind].subscribe, KW_ARG(name)); break;
+    case KW_FEED_UNSUBSCRIBE: send_op(feed, op, "%s %.*s", verbs[op->kind].unsubscribe, KW_ARG(name)); break;
+    case KW_FEED_SET_WEIGHT: send_op(feed, op, "KW.PUBSUB SET %s %.*s %u", kind, KW_ARG(name), topic->weight); break;
+    case KW_FEED_DELETE_WEIGHT: send_op(feed, op, "KW.PUBSUB DEL %s %.*s", kind, KW_ARG(name)); break;
     }
-    send_op(feed, op, subscribe ? verbs[op->kind].subscribe : verbs[op->kind].unsubscribe, op->name, op->len);
-    return serial;
+    return op->serial;
 }
 
 static struct op *pop(struct kw_feed *feed) {
@@ -157,8 +160,13 @@ static void op_free(struct op *op) {
     if (unsubscribing) kw_pubsub_unsubscribing_step(unsubscribing);
 }
 
-static void uncount_op(struct kw_feed *feed, const struct op *op) {
-    kw_receivers_add_upstream(receivers_of(feed), op->kind, op->name, op->len, feed->node->addr, -1);
+/* Completes the oldest command, which is for a topic or the markers. */
+static void complete_op(struct kw_feed *feed) {
+    struct op *op = pop(feed);
+    struct kw_topic *topic = kw_topic_find(feed->pubsub, op->kind, op->name, op->len);
+    if (op->serial == 0) feed->markers = MARKERS_ON;
+    if (topic) kw_topic_confirmed(topic, feed, op->serial);
+    op_free(op);
 }
 
 /* ---- replies and messages from the node */
@@ -179,24 +187,17 @@ static bool read_bulk(const char **at, const char *end, struct kw_arg *out) {
  * Handles a confirmation. If it does not match the oldest command, the node canceled the subscription because the slot
  * migrated.
  */
-static void handle_confirmation(struct kw_feed *feed, enum kw_topic_kind kind, bool subscribe,
+static void handle_confirmation(struct kw_feed *feed, enum kw_topic_kind kind, enum kw_feed_command command,
                                 const struct kw_arg *name) {
-    struct op *op = STAILQ_FIRST(&feed->ops);
+    const struct op *op = STAILQ_FIRST(&feed->ops);
     struct kw_topic *topic = kw_topic_find(feed->pubsub, kind, name->data, name->len);
-    bool expected = op && !op->slots_query && op->kind == kind && op->subscribe == subscribe && op->len == name->len &&
-                    memcmp(op->name, name->data, name->len) == 0;
-    if (!expected) {
-        if (subscribe || !topic) return;
-        uncount_topic(feed, topic);
+    if (op && !op->slots_query && op->kind == kind && op->command == command && op->len == name->len &&
+        memcmp(op->name, name->data, name->len) == 0) {
+        complete_op(feed);
+    } else if (command == KW_FEED_UNSUBSCRIBE && topic) {
         kw_topic_source_lost(topic, feed);
         kw_server_refresh_topology(feed->pubsub->worker->server);
-        return;
     }
-    pop(feed);
-    if (op->serial == 0) feed->markers = MARKERS_ON;
-    if (!subscribe && op->uncount) uncount_op(feed, op);
-    if (subscribe && topic) kw_topic_confirmed(topic, feed, op->serial);
-    op_free(op);
 }
 
 static void deliver_notifications(struct kw_feed *feed) {
@@ -250,7 +251,11 @@ static void handle_slots(struct kw_feed *feed, const struct kw_topo_view *view) 
 
 static void on_replied(struct kw_link *link, const struct kw_outq *reply) {
     struct kw_feed *feed = link->owner_ref;
-    if (STAILQ_EMPTY(&feed->ops) || !STAILQ_FIRST(&feed->ops)->slots_query) return;
+    const struct op *op = STAILQ_FIRST(&feed->ops);
+    if (!op || !op->slots_query) {
+        if (op && is_for_module(op->command)) complete_op(feed);
+        return;
+    }
     struct kw_topo_view *view = NULL;
     struct kw_arg text;
     char *copy = copy_element(reply, 0, &text);
@@ -301,7 +306,7 @@ static bool handle_push(struct kw_feed *feed, const char *head, size_t len, cons
             if (kind == KW_TOPIC_PATTERN && !read_bulk(&at, end, &channel)) return false;
             handle_message(feed, kind, &name, &channel, frame);
         } else if (subscribe || kw_arg_equals(type, verbs[kind].unsubscribe)) {
-            handle_confirmation(feed, kind, subscribe, &name);
+            handle_confirmation(feed, kind, subscribe ? KW_FEED_SUBSCRIBE : KW_FEED_UNSUBSCRIBE, &name);
         }
     }
     return true;
@@ -341,15 +346,16 @@ static void learn_owner(struct kw_feed *feed, const struct op *op, const char *t
     kw_server_refresh_topology(worker->server);
 }
 
-/*
- * Handles an error reply. If a SUBSCRIBE failed and an UNSUBSCRIBE for the same name is in flight, the latter's reply
- * must not decrement the count again.
- */
 static void on_error(struct kw_link *link, const char *text, size_t len) {
     struct kw_feed *feed = link->owner_ref;
     if (STAILQ_EMPTY(&feed->ops)) return;
     if (STAILQ_FIRST(&feed->ops)->slots_query) {
         handle_slots(feed, NULL);
+        return;
+    }
+    if (is_for_module(STAILQ_FIRST(&feed->ops)->command)) {
+        feed->lacks_module = true; /* the module accepts it even while the node is busy or loading */
+        complete_op(feed);
         return;
     }
     struct op *op = pop(feed);
@@ -361,20 +367,10 @@ static void on_error(struct kw_link *link, const char *text, size_t len) {
     if (op->serial == 0) {
         /* The subscription to the markers. Repeat it only if the error is temporary. */
         feed->markers = kw_resp_is_error(text, len, "NOPERM") ? MARKERS_DENIED : MARKERS_OFF;
-    } else if (op->subscribe) {
-        uncount_op(feed, op);
+    } else if (op->command == KW_FEED_SUBSCRIBE) {
         learn_owner(feed, op, text, len);
         struct kw_topic *topic = kw_topic_find(feed->pubsub, op->kind, op->name, op->len);
         if (topic) kw_topic_source_lost(topic, feed);
-        for (struct op *later = STAILQ_FIRST(&feed->ops); later; later = STAILQ_NEXT(later, entry)) {
-            if (later->subscribe || later->kind != op->kind || later->len != op->len ||
-                memcmp(later->name, op->name, op->len) != 0)
-                continue;
-            later->uncount = false;
-            break;
-        }
-    } else if (op->uncount) {
-        uncount_op(feed, op);
     }
     op_free(op);
 }
@@ -383,20 +379,11 @@ static void on_lost(struct kw_link *link) {
     struct kw_feed *feed = link->owner_ref;
     struct kw_pubsub *pubsub = feed->pubsub;
     LIST_REMOVE(feed, entry);
-    while (!STAILQ_EMPTY(&feed->ops)) {
-        struct op *op = pop(feed);
-        if (!op->subscribe && op->uncount) uncount_op(feed, op);
-        op_free(op);
-    }
+    feed->broken = true;
+    while (!STAILQ_EMPTY(&feed->ops)) op_free(pop(feed));
     for (int kind = 0; kind < KW_TOPIC_KINDS; kind++) {
-        struct kw_table_node *node = kw_table_next(&pubsub->topics[kind], NULL);
-        for (; node; node = kw_table_next(&pubsub->topics[kind], node)) {
-            struct kw_topic *topic = KW_CONTAINER_OF(node, struct kw_topic, node);
-            for (unsigned i = 0; i < topic->source_count; i++) {
-                if (topic->sources[i].feed == feed) uncount_topic(feed, topic);
-            }
-            kw_topic_source_lost(topic, feed);
-        }
+        for (struct kw_table_node *node = NULL; (node = kw_table_next(&pubsub->topics[kind], node));)
+            kw_topic_source_lost(KW_CONTAINER_OF(node, struct kw_topic, node), feed);
     }
     pubsub->needs_placement = true;
     link->owner = NULL;

@@ -19,6 +19,8 @@
 #include "proxy/session/session.h"
 #include "proxy/settings.h"
 
+enum { EARLY_MAX = 1024 * 1024 }; /* bytes of messages that wait for the reply to SUBSCRIBE */
+
 static const char *const subscribe_verbs[] = {"subscribe", "psubscribe", "ssubscribe"};
 static const char *const unsubscribe_verbs[] = {"unsubscribe", "punsubscribe", "sunsubscribe"};
 
@@ -85,7 +87,8 @@ static struct kw_membership *member_find(const struct kw_subscriber *sub, enum k
 
 /* Adds the session to the topic `on_node`. `client_name` is the client's name for it, or NULL if that is the same. */
 static struct kw_membership *join_topic(struct kw_session *session, enum kw_topic_kind kind,
-                                        const struct kw_arg *on_node, const struct kw_arg *client_name) {
+                                        const struct kw_arg *on_node, const struct kw_arg *client_name,
+                                        bool is_companion) {
     struct kw_topic *topic = kw_topic_get(session->worker->pubsub, kind, on_node->data, on_node->len);
     struct kw_membership *member = kw_calloc(1, sizeof(*member));
     member->topic = topic;
@@ -94,16 +97,37 @@ static struct kw_membership *join_topic(struct kw_session *session, enum kw_topi
     member->node.len = client_name ? client_name->len : on_node->len;
     member->session = session;
     member->pending = true;
+    member->is_companion = is_companion;
     LIST_INSERT_HEAD(&topic->members, member, entry);
+    topic->pending++;
+    topic->weight += !is_companion;
+    member->serial = kw_topic_update(topic);
     return member;
+}
+
+/* Adds a confirmed member to the counts of the process, or removes it. */
+static void count_member(const struct kw_membership *member, int change) {
+    struct kw_topic *topic = member->topic;
+    topic->active += (unsigned)change;
+    bool is_only = topic->active == (change > 0 ? 1 : 0);
+    kw_receivers_add(topic->pubsub->worker->server->receivers, topic->kind,
+                     (struct kw_arg){topic->name, topic->node.len}, member->is_companion ? 0 : change,
+                     is_only ? change : 0);
 }
 
 static void leave_topic(struct kw_membership *member) {
     struct kw_topic *topic = member->topic;
+    if (!member->pending) count_member(member, -1);
+    topic->pending -= member->pending;
+    topic->weight -= !member->is_companion;
     LIST_REMOVE(member, entry);
     kw_free(member->client_name);
     kw_free(member);
-    if (LIST_EMPTY(&topic->members)) kw_topic_free(topic);
+    if (LIST_EMPTY(&topic->members)) {
+        kw_topic_free(topic);
+    } else {
+        kw_topic_update(topic);
+    }
 }
 
 static struct kw_membership *member_get(struct kw_session *session, enum kw_topic_kind kind,
@@ -115,9 +139,9 @@ static struct kw_membership *member_get(struct kw_session *session, enum kw_topi
     enum kw_notify_route route =
         kw_notify_route(kw_server_limits(session->worker->server)->databases, kind, name, &text);
     struct kw_arg other = {text.data, text.len};
-    member =
-        route == KW_NOTIFY_RENAMED ? join_topic(session, kind, &other, name) : join_topic(session, kind, name, NULL);
-    if (route == KW_NOTIFY_SPLIT) member->companion = join_topic(session, kind, &other, name);
+    bool renames = route == KW_NOTIFY_RENAMED;
+    member = join_topic(session, kind, renames ? &other : name, renames ? name : NULL, false);
+    if (route == KW_NOTIFY_SPLIT) member->companion = join_topic(session, kind, &other, name, true);
     kw_str_deinit(&text);
     kw_table_add(&sub->tables[kind], &member->node, member->node.key, name->len);
     return member;
@@ -125,21 +149,18 @@ static struct kw_membership *member_get(struct kw_session *session, enum kw_topi
 
 static void member_activate(struct kw_membership *member) {
     if (!member->pending) return;
-    member->pending = false;
-    if (member->companion) member->companion->pending = false;
-    struct kw_topic *topic = member->topic;
-    member->session->cold->sub->active[topic->kind]++;
-    kw_receivers_add_clients(member->session->worker->server->receivers, topic->kind, topic->name, topic->node.len, 1);
+    member->session->cold->sub->active[member->topic->kind]++;
+    for (; member; member = member->companion) {
+        member->pending = false;
+        member->topic->pending--;
+        count_member(member, 1);
+    }
 }
 
 static void member_free(struct kw_membership *member) {
     struct kw_topic *topic = member->topic;
-    struct kw_session *session = member->session;
-    struct kw_subscriber *sub = session->cold->sub;
-    if (!member->pending) {
-        sub->active[topic->kind]--;
-        kw_receivers_add_clients(session->worker->server->receivers, topic->kind, topic->name, topic->node.len, -1);
-    }
+    struct kw_subscriber *sub = member->session->cold->sub;
+    sub->active[topic->kind] -= !member->pending;
     kw_table_remove(&sub->tables[topic->kind], &member->node);
     if (member->companion) leave_topic(member->companion);
     leave_topic(member);
@@ -219,6 +240,7 @@ void kw_pubsub_rename(struct kw_session *session) {
 static void wait_free(struct kw_subscribe_wait *wait) {
     LIST_REMOVE(wait, entry);
     wait->session->cold->sub->wait = NULL;
+    kw_outq_clear(&wait->early, wait->session->worker->pool);
     kw_free(wait->members);
     kw_free(wait);
 }
@@ -226,7 +248,8 @@ static void wait_free(struct kw_subscribe_wait *wait) {
 static bool all_ready(const struct kw_subscribe_wait *wait) {
     for (size_t i = 0; i < wait->count; i++) {
         for (const struct kw_membership *member = wait->members[i]; member; member = member->companion) {
-            if (member->pending && !kw_topic_ready(member->topic)) return false;
+            if (member->pending && !(kw_topic_ready(member->topic) && kw_topic_counts(member->topic, member->serial)))
+                return false;
         }
     }
     return true;
@@ -244,6 +267,8 @@ static void finish(struct kw_subscribe_wait *wait) {
         confirm(&out, kw_session_resp(session), subscribe_verbs[wait->kind], member->node.key, member->node.len,
                 confirmation_count(session->cold->sub, wait->kind));
     }
+    for (const struct kw_seg *seg = wait->early.head; seg; seg = seg->next)
+        kw_str_append(&out, seg->chunk->data + seg->off, seg->len);
     update_subscribed(session);
     wait_free(wait);
     /* Sent even after CLIENT REPLY OFF, because these are pushes and not replies. */
@@ -283,9 +308,10 @@ static void check_waits(struct kw_pubsub *pubsub, uint64_t now_us) {
 }
 
 void kw_pubsub_ready(struct kw_topic *topic) {
-    struct kw_membership *next;
-    for (struct kw_membership *member = LIST_FIRST(&topic->members); member; member = next) {
+    unsigned left = topic->pending; /* they are among the newest members, which come first */
+    for (struct kw_membership *member = LIST_FIRST(&topic->members), *next; member && left > 0; member = next) {
         next = LIST_NEXT(member, entry);
+        left -= member->pending;
         struct kw_subscribe_wait *wait = member->pending ? member->session->cold->sub->wait : NULL;
         if (wait && all_ready(wait)) finish(wait);
     }
@@ -435,8 +461,17 @@ static struct kw_membership *close_subscriber(struct kw_membership *member) {
     return next;
 }
 
+/* A SUBSCRIBE can wait for several commands, and PUBLISH counts the client as soon as one of them has run. */
+static struct kw_outq *early_queue(const struct kw_membership *member) {
+    struct kw_subscribe_wait *wait = member->session->cold->sub->wait;
+    wait->drops_early |= wait->early.bytes > EARLY_MAX;
+    if (wait->drops_early) kw_outq_clear(&wait->early, member->session->worker->pool);
+    return !wait->drops_early && kw_topic_counts(member->topic, member->serial) ? &wait->early : NULL;
+}
+
 /* Returns the queue for the member's copy of the current message, or NULL if it gets none from this process. */
 static struct kw_outq *queue_of(const struct kw_membership *member) {
+    if (KW_UNLIKELY(member->pending)) return early_queue(member);
     if (KW_UNLIKELY(member->cut != NULL)) return kw_cut_route(member->cut, member->session);
     return kw_session_push_queue(member->session);
 }
@@ -447,7 +482,7 @@ void kw_pubsub_deliver(struct kw_topic *topic, const struct kw_outq *frame) {
     for (struct kw_membership *member = LIST_FIRST(&topic->members); member; member = next) {
         next = LIST_NEXT(member, entry);
         struct kw_session *session = member->session;
-        if (member->pending || session->pipeline.closing) continue;
+        if (session->pipeline.closing) continue;
         if (member->client_name) continue; /* receives only notifications; see kw_pubsub_notify() */
         struct kw_outq *to = queue_of(member);
         if (!to) continue;

@@ -20,7 +20,9 @@ struct kw_membership {
     struct kw_session *session;      /* borrowed */
     LIST_ENTRY(kw_membership) entry; /* in the topic's list */
     struct kw_cut *cut;              /* borrowed; set while the client moves between processes; see cut.h */
-    bool pending;                    /* the client has no confirmation yet, and gets no messages */
+    uint64_t serial;                 /* of the command that makes the node count the client */
+    bool pending;                    /* the client has no confirmation yet */
+    bool is_companion;               /* so it is not counted as a client */
     char *client_name;               /* owned; the client's name for the topic if different (notify.h) */
     /* Owned. For KW_NOTIFY_SPLIT, the membership that receives the notifications. It is in no subscriber's table. */
     struct kw_membership *companion;
@@ -28,9 +30,12 @@ struct kw_membership {
 
 /* The worker's subscription to a topic on one node. */
 struct kw_source {
-    struct kw_feed *feed; /* borrowed */
-    uint64_t serial;      /* of the SUBSCRIBE command that created it */
-    bool active;          /* the node has confirmed it */
+    struct kw_feed *feed;     /* borrowed */
+    uint64_t serial;          /* of the SUBSCRIBE command that created it */
+    uint64_t sent, confirmed; /* serials of its last command, and of the last one that has a reply */
+    unsigned weight;          /* the number of clients that the node counts for it */
+    bool is_weighed;          /* the module has been told that number */
+    bool active;              /* the node has confirmed it */
     bool wanted;
 };
 
@@ -41,6 +46,8 @@ struct kw_topic {
     int slot;        /* for KW_TOPIC_SHARD, otherwise -1 */
     bool everywhere; /* may match keyspace notifications, so it needs every primary */
     LIST_HEAD(, kw_membership) members;
+    unsigned weight;           /* members that are not companions */
+    unsigned pending, active;  /* members without and with a confirmation */
     struct kw_source *sources; /* owned */
     unsigned source_count;
     struct kw_feed *main;     /* borrowed; the feed whose messages are delivered */
@@ -57,6 +64,8 @@ struct kw_subscribe_wait {
     struct kw_membership **members; /* owned; in command order, including duplicates */
     size_t count;
     uint64_t deadline_us;
+    struct kw_outq early; /* messages that a node has counted the client for; they follow the reply */
+    bool drops_early;     /* there were too many, so the subscriptions start with the reply */
 };
 
 /*
@@ -106,18 +115,24 @@ struct kw_topic *kw_topic_get(struct kw_pubsub *pubsub, enum kw_topic_kind kind,
 void kw_topic_free(struct kw_topic *topic);
 /* Subscribes and unsubscribes on nodes to match the current topology. */
 void kw_topic_place(struct kw_topic *topic);
+/* Call after a member has joined or left. Returns the serial for kw_topic_counts(). */
+uint64_t kw_topic_update(struct kw_topic *topic);
+/* Returns true if the node counts the members up to the one with this serial in all further messages. */
+bool kw_topic_counts(const struct kw_topic *topic, uint64_t serial);
 /* Returns true if every reachable node that the topic needs has confirmed. */
 bool kw_topic_ready(const struct kw_topic *topic);
-/* Record that a node has confirmed the subscription, or has rejected or canceled it. */
+/* Records the node's reply to the command with this serial. */
 void kw_topic_confirmed(struct kw_topic *topic, const struct kw_feed *feed, uint64_t serial);
+/* Records that the node has rejected or canceled the subscription, or that the feed is lost. */
 void kw_topic_source_lost(struct kw_topic *topic, const struct kw_feed *feed);
 
 /* ---- feed.c */
 /* Returns the node's feed, and creates it if necessary. Returns NULL if the node is unreachable. */
 struct kw_feed *kw_feed_get(struct kw_pubsub *pubsub, struct kw_node *node);
 struct kw_node *kw_feed_node(const struct kw_feed *feed);
-/* Sends SUBSCRIBE or UNSUBSCRIBE to the node. Returns the command's serial. */
-uint64_t kw_feed_send(struct kw_feed *feed, const struct kw_topic *topic, bool subscribe);
+enum kw_feed_command { KW_FEED_SUBSCRIBE, KW_FEED_UNSUBSCRIBE, KW_FEED_SET_WEIGHT, KW_FEED_DELETE_WEIGHT };
+/* Sends a command for the topic. Returns its serial, or 0 if the feed is lost or the node cannot take weights. */
+uint64_t kw_feed_send(struct kw_feed *feed, const struct kw_topic *topic, enum kw_feed_command command);
 /* Adds `change` to the number of sources that use the feed. A feed without sources is closed. */
 void kw_feed_use(struct kw_feed *feed, int change);
 /* Subscribes to the markers if necessary. Returns true once the node has confirmed that. */

@@ -1,7 +1,7 @@
 /*
- * Process-wide subscriber counts: the clients of all workers, and the workers' subscriptions on the nodes. A node
- * counts each worker as one subscriber, so these are needed to compute the true number of receivers. A mutex protects
- * the counts. Message delivery does not use them.
+ * Process-wide subscriber counts, for INFO and for the replies of nodes that do not know a channel's subscribers: those
+ * without the module, and other shards than the channel's. A mutex protects the counts. Message delivery does not use
+ * them.
  */
 #ifndef KW_PROXY_PUBSUB_RECEIVERS_H
 #define KW_PROXY_PUBSUB_RECEIVERS_H
@@ -19,35 +19,21 @@ struct kw_receivers;
 struct kw_receivers *kw_receivers_new(void);
 void kw_receivers_free(struct kw_receivers *receivers);
 
-/* Adds `change` to the number of subscribed clients. Any thread. */
-void kw_receivers_add_clients(struct kw_receivers *receivers, enum kw_topic_kind kind, const char *name, size_t len,
-                              int change);
+/* Adds to the number of subscribed clients, and to the number of workers that subscribe for them. Any thread. */
+void kw_receivers_add(struct kw_receivers *receivers, enum kw_topic_kind kind, struct kw_arg name, int clients,
+                      int workers);
 
-/* Adds `change` to the number of this proxy's subscriptions on the node with this address. Any thread. */
-void kw_receivers_add_upstream(struct kw_receivers *receivers, enum kw_topic_kind kind, const char *name, size_t len,
-                               const char *node, int change);
+/* What a reply counts: NUMSUB, NUMPAT, SHARDNUMSUB or SPUBLISH, and PUBLISH. The first three match the topic kinds. */
+enum kw_count_kind { KW_COUNT_CHANNEL, KW_COUNT_PATTERNS, KW_COUNT_SHARD, KW_COUNT_MESSAGE };
+extern const char *const kw_count_names[]; /* in KW.PUBSUB */
 
-/* Returns a wrapping change counter for kw_receivers_of(). Lock-free. Any thread. */
-uint32_t kw_receivers_version(struct kw_receivers *receivers);
+struct kw_count {
+    long long correction; /* to add to the node's count */
+    long long minimum;    /* the count of this process alone */
+};
 
-/*
- * Returns the number of receivers of a message for which the node counted `at_node`: this proxy's clients plus the
- * node's other subscribers. `kind` is CHANNEL, which includes patterns, or SHARD. `since` is the value of
- * kw_receivers_version() before the message was sent.
- *
- * Clients are counted as of `since`, because they can receive the message and leave before the node's reply is read. A
- * subscription that was canceled since then may have been in the node's count, so it still counts as this proxy's. Any
- * thread.
- */
-long long kw_receivers_of(struct kw_receivers *receivers, enum kw_topic_kind kind, const char *name, size_t len,
-                          const char *node, long long at_node, uint32_t since);
-
-/* Returns a channel's subscriber count for PUBSUB NUMSUB, given the nodes' total `at_nodes`. Any thread. */
-long long kw_receivers_subscribers(struct kw_receivers *receivers, enum kw_topic_kind kind, const char *name,
-                                   size_t len, long long at_nodes);
-
-/* Returns false if this proxy is still subscribed to the name although none of its clients is. Any thread. */
-bool kw_receivers_may_show(struct kw_receivers *receivers, enum kw_topic_kind kind, const char *name, size_t len);
+/* Returns this process's part of a count. KW_COUNT_PATTERNS ignores the name. Any thread. */
+struct kw_count kw_receivers_of(struct kw_receivers *receivers, enum kw_count_kind kind, struct kw_arg name);
 
 /*
  * Calls `visit` with the client count of each subscribed channel and pattern. The work is bounded by

@@ -29,13 +29,13 @@ struct kw_topic *kw_topic_get(struct kw_pubsub *pubsub, enum kw_topic_kind kind,
     topic->slot = kind == KW_TOPIC_SHARD ? (int)kw_slot_of_key(name, len) : -1;
     topic->everywhere = kw_notify_may_match(kind, &(struct kw_arg){name, len});
     kw_table_add(&pubsub->topics[kind], &topic->node, topic->name, len);
-    kw_topic_place(topic);
     return topic;
 }
 
 static void drop_source(struct kw_topic *topic, unsigned at, bool unsubscribe) {
     struct kw_feed *feed = topic->sources[at].feed;
-    if (unsubscribe) kw_feed_send(feed, topic, false);
+    if (unsubscribe) kw_feed_send(feed, topic, KW_FEED_UNSUBSCRIBE);
+    if (topic->sources[at].is_weighed) kw_feed_send(feed, topic, KW_FEED_DELETE_WEIGHT);
     kw_feed_use(feed, -1);
     if (topic->main == feed) topic->main = NULL;
     topic->sources[at] = topic->sources[--topic->source_count];
@@ -70,6 +70,16 @@ static bool may_notify(const struct kw_node *node) {
     return index >= 0 && topology->nodes[index].primary && topology->nodes[index].reachable;
 }
 
+/* Reports a change in the number of clients. Other nodes only supply notifications, which nothing counts. */
+static void update_weight(struct kw_topic *topic, struct kw_source *source) {
+    if (source->weight == topic->weight) return;
+    if (source->feed != topic->main && kw_feed_node(source->feed) != main_node(topic)) return;
+    uint64_t serial = kw_feed_send(source->feed, topic, KW_FEED_SET_WEIGHT);
+    if (serial) source->sent = serial;
+    source->weight = topic->weight;
+    source->is_weighed = true;
+}
+
 static void require_source(struct kw_topic *topic, struct kw_node *node) {
     struct kw_feed *feed = kw_feed_get(topic->pubsub, node);
     if (!feed) {
@@ -80,9 +90,11 @@ static void require_source(struct kw_topic *topic, struct kw_node *node) {
     if (!source) {
         topic->sources = kw_realloc(topic->sources, (topic->source_count + 1) * sizeof(*topic->sources));
         source = &topic->sources[topic->source_count++];
-        *source = (struct kw_source){.feed = feed, .serial = kw_feed_send(feed, topic, true)};
+        *source = (struct kw_source){.feed = feed, .weight = 1};
         kw_feed_use(feed, 1);
     }
+    update_weight(topic, source);
+    if (!source->serial) source->sent = source->serial = kw_feed_send(feed, topic, KW_FEED_SUBSCRIBE);
     source->wanted = true;
 }
 
@@ -128,6 +140,21 @@ void kw_topic_place(struct kw_topic *topic) {
     }
 }
 
+uint64_t kw_topic_update(struct kw_topic *topic) {
+    uint64_t serial = 0;
+    if (topic->source_count == 0) kw_topic_place(topic);
+    for (unsigned i = 0; i < topic->source_count; i++) {
+        update_weight(topic, &topic->sources[i]);
+        if (topic->sources[i].feed == topic->main) serial = topic->sources[i].sent;
+    }
+    return serial;
+}
+
+bool kw_topic_counts(const struct kw_topic *topic, uint64_t serial) {
+    const struct kw_source *source = source_at(topic, topic->main);
+    return source && (source->confirmed >= serial || source->confirmed == source->sent);
+}
+
 bool kw_topic_ready(const struct kw_topic *topic) {
     if (!topic->main) return false;
     for (unsigned i = 0; i < topic->source_count; i++) {
@@ -139,9 +166,12 @@ bool kw_topic_ready(const struct kw_topic *topic) {
 
 void kw_topic_confirmed(struct kw_topic *topic, const struct kw_feed *feed, uint64_t serial) {
     struct kw_source *source = source_at(topic, feed);
-    if (!source || source->serial != serial) return;
-    source->active = true;
-    kw_topic_place(topic);
+    if (!source) return;
+    source->confirmed = serial;
+    if (source->serial == serial) {
+        source->active = true;
+        kw_topic_place(topic);
+    }
     if (kw_topic_ready(topic)) kw_pubsub_ready(topic);
 }
 

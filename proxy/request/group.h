@@ -39,6 +39,9 @@ struct kw_broadcast_options {
     struct kw_node *only; /* borrowed; if set, send only to this primary's shard */
     bool by_slot;         /* send only to the owner of `slot` at send time */
     uint16_t slot;
+    const int *slots; /* borrowed; if set, send only to the shards that own one of these; -1 is ignored */
+    size_t slot_count;
+    bool counts;        /* the replies count subscribers: see KW_REQF_PUBLISH */
     bool tolerant;      /* a failed part does not fail the parent */
     bool plain;         /* the nodes reply in RESP2, whatever the client uses */
     bool blocks;        /* the command blocks, as do later ones; requires private_links */

@@ -144,6 +144,10 @@ void kw_split_again(struct kw_request *part, const struct kw_plan *plan, const s
 
 static bool is_target(const struct kw_node *node, const struct kw_broadcast_options *options) {
     if (options->only || options->by_slot) return node == options->only;
+    for (size_t i = 0; i < options->slot_count; i++) {
+        if (options->slots[i] >= 0 && kw_worker_owner(node->worker, (unsigned)options->slots[i]) == node) return true;
+    }
+    if (options->slots) return false;
     switch (options->to) {
     case KW_TO_NODES: return node->in_topology;
     case KW_TO_LIVE_NODES: return node->in_topology && !node->failed;
@@ -166,6 +170,7 @@ static void broadcast_part(struct kw_pipeline *pipeline, struct kw_request *pare
     if (!options->by_slot) part->flags |= KW_REQF_ANY_SLOT;
     if (options->only || options->to == KW_TO_SHARDS) part->flags |= KW_REQF_SHARD;
     if (options->needs_run_id) part->flags |= KW_REQF_RUN;
+    if (options->counts) part->flags |= KW_REQF_PUBLISH;
     if (options->probes) part->flags |= KW_REQF_PROBE;
     if (options->private_links) part->flags |= KW_REQF_EXCLUSIVE;
     if (options->admin || !kw_client_user_allows(part->cmd)) part->flags |= KW_REQF_ADMIN;

@@ -53,6 +53,7 @@ static void on_closed(struct kw_stream *stream) {
     kw_outq_clear(&link->push, link->worker->pool);
     kw_script_set_deinit(&link->scripts);
     kw_free(link->login);
+    kw_free(link->counts);
     kw_free(link);
 }
 
@@ -437,10 +438,11 @@ bool kw_link_reaches(struct kw_link *link, const char *node_id) {
     return false;
 }
 
-/* Handles uncommon prerequisites: scripts, CLIENT CACHING and WAIT. Returns 0 or KW_ENOMEM. */
+/* Handles uncommon prerequisites: scripts, subscriber counts, CLIENT CACHING and WAIT. Returns 0 or KW_ENOMEM. */
 static KW_NOINLINE int prepare(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len) {
     if (req->flags & KW_REQF_DURABLE && kw_node_history_begin_write(link)) return KW_ENOMEM;
     if (req->flags & KW_REQF_RUNS_SCRIPTS) kw_script_prepare(link, req, bytes, len);
+    if (req->flags & KW_REQF_PUBLISH && kw_pipeline_client.publishing(link, req, bytes, len)) return KW_ENOMEM;
     bool probes = req->flags & KW_REQF_PROBE || (req->flags & KW_REQF_RUN && !link->run);
     if (probes && kw_node_history_probe(link)) return KW_ENOMEM;
     if (req->flags & KW_REQF_RUN && req->flags & KW_REQF_SHARD && identify_node(link)) return KW_ENOMEM;
@@ -455,7 +457,7 @@ static KW_NOINLINE int prepare(struct kw_link *link, struct kw_request *req, con
 /* Queues the commands that go in front of a request. Returns 0 or KW_ENOMEM. */
 static KW_INLINE int begin_send(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len) {
     const uint32_t special = KW_REQF_RUNS_SCRIPTS | KW_REQF_ANY_SLOT | KW_REQF_CACHING_YES | KW_REQF_CACHING_NO |
-                             KW_REQF_RUN | KW_REQF_DURABLE | KW_REQF_PROBE;
+                             KW_REQF_RUN | KW_REQF_DURABLE | KW_REQF_PROBE | KW_REQF_PUBLISH;
     expect_reply(link, req);
     bool no_touch = req->pipeline && req->pipeline->no_touch;
     if (KW_UNLIKELY(no_touch || link->touch) && kw_link_set_no_touch(link, no_touch)) return KW_ENOMEM;

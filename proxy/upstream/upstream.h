@@ -32,6 +32,7 @@
 #include "proxy/upstream/node_history.h"
 #include "proxy/upstream/rtt.h"
 
+struct kw_reply_counts;
 struct kw_worker;
 
 /* RESP2 and RESP3 replies differ, so each shared kind exists for both protocols. */
@@ -142,6 +143,7 @@ struct kw_link {
     struct kw_request *streaming;      /* borrowed; its bytes are still arriving from the client */
     uint64_t enqueued;                 /* total bytes ever queued */
     struct kw_request *rejected_setup; /* owned list of setup commands to resend to a busy node */
+    struct kw_reply_counts *counts;    /* owned; for the next reply with subscriber counts: see pubsub/publish.c */
     struct kw_confirm confirm;
     struct kw_key_locks locks;
     struct kw_reply_scan scan;

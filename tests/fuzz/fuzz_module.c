@@ -48,6 +48,13 @@ struct rm_key {
     bool expires;
 };
 
+typedef struct dict_entry {
+    struct dict_entry *next;
+    rm_dict *dict;
+    rm_string *key;
+    void *value;
+} dict_entry;
+
 static struct {
     struct {
         const char *name;
@@ -59,7 +66,9 @@ static struct {
     int key_types[3], subscribers;
     rm_event_fn *on_event[MAX_EVENTS];
     rm_key keys[MAX_KEYS];
-    void *clients[CLIENTS + 1];     /* the module's only dictionary */
+    void *clients[CLIENTS + 1]; /* the module's first dictionary */
+    dict_entry *entries;        /* of all others */
+    size_t dict_count;
     char replies[MAX_REPLIES][256]; /* see the step r */
     int reply_count, next_reply;
     uint64_t client, now_us;
@@ -225,6 +234,42 @@ static void **client_entry(const void *key, size_t length) {
     return &server.clients[id / KW_CLIENT_BUCKETS];
 }
 
+static rm_dict *fake_CreateDict(rm_context *c) {
+    return (rm_dict *)((char *)server.clients + server.dict_count++);
+}
+
+static dict_entry **find_entry(rm_dict *dict, const void *key, size_t length) {
+    dict_entry **at = &server.entries;
+    while (*at && ((*at)->dict != dict || !kw_text_equals(kw_text_of((*at)->key), (kw_text){key, length})))
+        at = &(*at)->next;
+    return at;
+}
+
+static int fake_DictSetC(rm_dict *dict, void *key, size_t length, void *value) {
+    if (dict == (rm_dict *)server.clients) return *client_entry(key, length) = value, RM_OK;
+    dict_entry **at = find_entry(dict, key, length);
+    CHECK(!*at);
+    *at = fake_Alloc(sizeof **at);
+    **at = (dict_entry){NULL, dict, fake_CreateString(NULL, key, length), value};
+    return RM_OK;
+}
+
+static void *fake_DictGetC(rm_dict *dict, void *key, size_t length, int *missing) {
+    if (dict == (rm_dict *)server.clients) return *client_entry(key, length);
+    const dict_entry *entry = *find_entry(dict, key, length);
+    return entry ? entry->value : NULL;
+}
+
+static int fake_DictDelC(rm_dict *dict, void *key, size_t length, void *old) {
+    if (dict == (rm_dict *)server.clients) return *client_entry(key, length) = NULL, RM_OK;
+    dict_entry **at = find_entry(dict, key, length), *entry = *at;
+    CHECK(entry);
+    *at = entry->next;
+    fake_Free(entry->key);
+    fake_Free(entry);
+    return RM_OK;
+}
+
 /* Some of the IDs share a bucket. */
 static uint64_t id_of(uint64_t client) {
     return client * KW_CLIENT_BUCKETS + client % 2;
@@ -353,10 +398,6 @@ static long long fake_GetAbsExpire(rm_key *key) { return key->expires ? 1 : RM_N
 static int fake_SetAbsExpire(rm_key *key, long long at_ms) { return key ? RM_OK : RM_ERROR; }
 static void fake_CloseKey(rm_key *key) { if (key) server.open_keys--; }
 static int fake_Scan(rm_context *c, rm_cursor *cursor, void (*fn)(rm_context *, rm_string *, rm_key *, void *), void *data) { return 0; }
-static rm_dict *fake_CreateDict(rm_context *c) { return (rm_dict *)server.clients; }
-static int fake_DictSetC(rm_dict *d, void *key, size_t n, void *value) { *client_entry(key, n) = value; return RM_OK; }
-static void *fake_DictGetC(rm_dict *d, void *key, size_t n, int *missing) { return *client_entry(key, n); }
-static int fake_DictDelC(rm_dict *d, void *key, size_t n, void *old) { *client_entry(key, n) = NULL; return RM_OK; }
 /* clang-format on */
 
 static int look_up(const char *name, void *target) {

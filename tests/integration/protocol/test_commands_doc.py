@@ -143,15 +143,6 @@ class Differences(harness.ProxyTest):
         for s in subscribers:
             self.assertEqual([s.read()[2] for _ in range(4)], [b"1", b"2", b"2", b"2"])
 
-    def test_publish_receiver_count_across_proxies(self):
-        other = self.start_proxy({"workers": 1})
-        with other.client() as one, other.client() as two:
-            one.ok("SUBSCRIBE", "far")
-            two.ok("SUBSCRIBE", "far")
-            self.assertEqual(self.client()("PUBLISH", "far", "1"), 1)
-            with other.client() as c:
-                self.assertEqual(c("PUBLISH", "far", "2"), 2)
-
     def test_fixed_settings(self):
         """Checks the main port. test_cluster_emulation.py covers the cluster port."""
         c = self.client()

@@ -140,6 +140,20 @@ class MatchesRedis(harness.ReferenceTest, Base):
             self.assertEqual(c.read(20), [b"message", name, b"m"])
 
 
+class WithoutModule(Base):
+    MODULE = False
+    DIRECTIVES = {"workers": 2}
+
+    def test_other_proxies_count_once_per_worker(self):
+        other, p = self.start_proxy({"workers": 1}), self.client()
+        for proxy in (self.proxy,) * 5 + (other,) * 3:
+            self.subscribe("plain", proxy=proxy)
+        self.subscribe("*ain", command="PSUBSCRIBE")
+        self.assertEqual(p("PUBSUB", "NUMSUB", "plain"), [b"plain", 6])
+        self.assertEqual(p("PUBSUB", "NUMPAT"), 1)
+        self.assertEqual(p("PUBLISH", "plain", "m"), 7)
+
+
 @pytest.mark.tsan
 class Fanout(Base):
     DIRECTIVES = {"workers": 2, "client-output-buffer-limit": ["pubsub", "4mb", "1mb", "60"]}
@@ -182,6 +196,60 @@ class Fanout(Base):
         with harness.Client(self.cluster.owner(0).port) as direct:
             direct("SUBSCRIBE", "far")
             self.assertEqual(p("PUBLISH", "far", "m"), 3)
+
+    def test_counts_cover_all_proxies(self):
+        other = self.start_proxy({"workers": 2})
+        names = [self.cluster.key(i, "all").encode() for i in range(3)]
+
+        def subscribe(proxy, pattern):
+            c = self.subscribe("all", resp=3, proxy=proxy)
+            c("PSUBSCRIBE", pattern)
+            for name in names[1:]:
+                c("SSUBSCRIBE", name)
+            return c
+
+        def expected(clients, patterns):
+            return [[b"none", 0, b"all", clients], [names[0], 0, names[1], clients, names[2], clients], patterns, 2 * clients, clients]
+
+        def counts(c):
+            c.send(encode("PUBSUB", "NUMSUB", "none", "all") + encode("PUBSUB", "SHARDNUMSUB", *names) + encode("PUBSUB", "NUMPAT")
+                   + encode("PUBLISH", "all", "m") + encode("SPUBLISH", names[2], "m"))
+            return c.read_n(5)
+
+        p = self.client()
+        wait_until(lambda: p("PUBSUB", "NUMPAT") == 0, what="earlier subscribers to disconnect")
+        for _ in range(3):
+            subscribe(self.proxy, "al*")
+        remote = [subscribe(other, pattern) for pattern in ("al*", "al*", "*ll", "*ll", "*ll")]  # *ll needs a companion
+        with self.start_proxy().client() as fresh, other.client() as far:
+            for c in (fresh, far, p):
+                self.assertEqual(counts(c), expected(8, 2))
+        p.ok("MULTI"), p.ok("PUBLISH", "all", "m"), p.ok("INCR", names[0]), p.ok("PUBLISH", "none", "m")
+        self.assertEqual(p("EXEC"), [16, 1, 0])
+        remote[-1].cmd("RESET")
+        while remote[-1].read(10) != b"RESET":
+            pass
+        self.assertEqual(counts(p), expected(7, 2))
+        other.kill()
+        wait_until(lambda: counts(p) == expected(3, 1), what="the crashed proxy to stop counting")
+
+    def test_counting_uses_one_shard(self):
+        p, name = self.client(), self.cluster.key(2, "one")
+        for command, shard in (("NUMSUB", 0), ("SHARDNUMSUB", 2)):
+            before = [n.calls("pubsub|" + command.lower()) for n in self.cluster.nodes]
+            self.assertEqual(p("PUBSUB", command, name), [name.encode(), 0])
+            queried = [n for n, calls in zip(self.cluster.nodes, before) if n.calls("pubsub|" + command.lower()) > calls]
+            self.assertEqual(queried, [self.cluster.primary_of(shard)])
+
+    def test_counted_client_gets_message_while_subscribing(self):
+        """One shard has confirmed a subscription and counts the client, while the other has yet to confirm."""
+        names = [self.cluster.key(i, "early") for i in (1, 2)]
+        c, p, slow = self.client(), self.client(), self.cluster.primary_of(2)
+        with slow.client() as pause:
+            pause.ok("CLIENT", "PAUSE", 1000, "ALL")
+            c.cmd("SSUBSCRIBE", *names)
+            wait_until(lambda: p("SPUBLISH", names[0], "m") == 1, what="the first subscription")
+        self.assertEqual([c.read(10)[0] for _ in range(3)], [b"ssubscribe", b"ssubscribe", b"smessage"])
 
     def test_pushes_between_replies(self):
         """RESP3 messages arrive between replies, never inside one, even while a large reply is being sent."""

@@ -1,6 +1,6 @@
 /*
  * Correction of the receiver count in PUBLISH and SPUBLISH replies, inside and outside transactions, and the replies
- * that must pass through unchanged. Uses a real subscriber registry and a stub worker.
+ * that must pass through unchanged. Uses a real subscriber registry, and a stub worker and node.
  */
 #include <setjmp.h>
 #include <stdarg.h>
@@ -21,13 +21,25 @@
 #include "proxy/pubsub/receivers.h"
 #include "proxy/upstream/upstream.h"
 
-static char node_addr[] = "127.0.0.1:7001";
 static struct kw_server server;
 static struct kw_receivers *receivers;
 static struct kw_worker *worker;
 static struct kw_node node;
 static struct kw_link *upstream;
 static struct kw_request *req;
+static const char *corrections; /* the node's reply to the query */
+
+int __wrap_kw_link_send_call(struct kw_link *link, const char *bytes, size_t len, struct kw_internal_call *call);
+
+int __wrap_kw_link_send_call(struct kw_link *link KW_UNUSED, const char *bytes KW_UNUSED, size_t len KW_UNUSED,
+                             struct kw_internal_call *call) {
+    call->on_reply(call, kw_strdup(corrections), strlen(corrections));
+    return 0;
+}
+
+static void send_request(void) {
+    assert_int_equal(kw_publish_query_counts(upstream, req, NULL, 0), 0);
+}
 
 /* "news" has 3 clients that share one subscription on the node. The shard channel of that name has 5. */
 static int set_up(void **state KW_UNUSED) {
@@ -35,16 +47,13 @@ static int set_up(void **state KW_UNUSED) {
     worker = kw_calloc(1, sizeof(*worker));
     worker->server = &server;
     worker->pool = kw_pool_new();
-    node.addr = node_addr;
+    corrections = "-ERR unknown command\r\n";
     upstream = kw_calloc(1, sizeof(*upstream));
     upstream->worker = worker;
     upstream->node = &node;
     req = kw_request_new(worker);
-    kw_receivers_add_clients(receivers, KW_TOPIC_CHANNEL, "news", 4, 3);
-    kw_receivers_add_upstream(receivers, KW_TOPIC_CHANNEL, "news", 4, node_addr, 1);
-    kw_receivers_add_clients(receivers, KW_TOPIC_SHARD, "news", 4, 5);
-    kw_receivers_add_upstream(receivers, KW_TOPIC_SHARD, "news", 4, node_addr, 1);
-    kw_publish_mark(worker, req);
+    kw_receivers_add(receivers, KW_TOPIC_CHANNEL, kw_arg_of("news"), 3, 1);
+    kw_receivers_add(receivers, KW_TOPIC_SHARD, kw_arg_of("news"), 5, 1);
     return 0;
 }
 
@@ -52,22 +61,28 @@ static int tear_down(void **state KW_UNUSED) {
     kw_request_free(worker, req);
     kw_request_pool_deinit(worker);
     kw_pool_free(worker->pool);
+    kw_free(upstream->counts);
     kw_free(upstream);
     kw_free(worker);
     kw_receivers_free(receivers);
     return 0;
 }
 
-/* Checks the client's reply when the node responds to `frame` with `reply`. */
-static void assert_counted(const char *frame, const char *reply, const char *want) {
+/* Checks the client's reply when the node sends `reply`. */
+static void assert_reply(const char *reply, const char *want) {
     char got[512] = "";
-    kw_frame_clear(worker, &req->frame);
-    assert_int_equal(kw_request_copy_frame(worker, req, frame, strlen(frame)), 0);
     kw_request_reply_text(worker, req, reply, strlen(reply));
     kw_publish_correct_count(upstream, req);
     assert_true(req->reply.bytes < sizeof(got));
     kw_outq_peek(&req->reply, got, sizeof(got) - 1);
     assert_string_equal(got, want);
+}
+
+static void assert_counted(const char *frame, const char *reply, const char *want) {
+    kw_frame_clear(worker, &req->frame);
+    assert_int_equal(kw_request_copy_frame(worker, req, frame, strlen(frame)), 0);
+    send_request();
+    assert_reply(reply, want);
 }
 
 static void set_command(const char *name) {
@@ -90,13 +105,27 @@ static void test_corrects_receiver_count(void **state KW_UNUSED) {
     assert_counted(SPUBLISH("news"), ":1\r\n", ":5\r\n");
 }
 
-/* Clients that subscribe while the message is in flight are not counted. */
-static void test_ignores_later_subscribers(void **state KW_UNUSED) {
+static void test_prefers_the_corrections_of_the_module(void **state KW_UNUSED) {
+    set_command("exec");
+    req->skip_total = 4;
+    corrections = "*2\r\n:10\r\n:-1\r\n";
+    assert_counted(MULTI PUBLISH("news") INCR PUBLISH("none") EXEC, "*3\r\n:2\r\n:1\r\n:1\r\n",
+                   "*3\r\n:12\r\n:1\r\n:0\r\n");
+    corrections = "*2\r\n:0\r\n:0\r\n"; /* from another shard than the channel's */
+    assert_counted(MULTI PUBLISH("news") INCR PUBLISH("none") EXEC, "*3\r\n:0\r\n:1\r\n:0\r\n",
+                   "*3\r\n:3\r\n:1\r\n:0\r\n");
+}
+
+/* A message can reach its subscribers, and they can leave, before the publisher's worker reads the node's reply. */
+static void test_counts_clients_as_of_sending(void **state KW_UNUSED) {
     set_command("publish");
-    kw_receivers_add_clients(receivers, KW_TOPIC_CHANNEL, "news", 4, 2);
     assert_counted(PUBLISH("news"), ":1\r\n", ":3\r\n");
-    kw_publish_mark(worker, req);
-    assert_counted(PUBLISH("news"), ":1\r\n", ":5\r\n");
+    send_request();
+    kw_receivers_add(receivers, KW_TOPIC_CHANNEL, kw_arg_of("news"), 2, 0);
+    assert_reply(":1\r\n", ":3\r\n");
+    send_request();
+    kw_receivers_add(receivers, KW_TOPIC_CHANNEL, kw_arg_of("news"), -5, -1);
+    assert_reply(":1\r\n", ":5\r\n");
 }
 
 static void test_errors_are_unchanged(void **state KW_UNUSED) {
@@ -108,13 +137,10 @@ static void test_errors_are_unchanged(void **state KW_UNUSED) {
 /* Only the channel is needed. A large message is not retained. */
 static void test_finds_channel_of_large_message(void **state KW_UNUSED) {
     static const char head[] = "*3\r\n$7\r\nPUBLISH\r\n$4\r\nnews\r\n$99999\r\n";
-    char got[16] = "";
     set_command("publish");
     assert_non_null(kw_outq_copy_try(&req->frame.rest, worker->pool, head, sizeof(head) - 1, 64));
-    kw_request_reply_text(worker, req, ":1\r\n", 4);
-    kw_publish_correct_count(upstream, req);
-    kw_outq_peek(&req->reply, got, sizeof(got) - 1);
-    assert_string_equal(got, ":3\r\n");
+    send_request();
+    assert_reply(":1\r\n", ":3\r\n");
 }
 
 /* The count is corrected only if the retained bytes include the entire channel name. */
@@ -152,7 +178,7 @@ static void test_aborted_transaction_is_unchanged(void **state KW_UNUSED) {
     assert_counted(MULTI PUBLISH("news") EXEC, "-EXECABORT no\r\n", "-EXECABORT no\r\n");
 }
 
-/* If the reply has too few elements or either side is truncated, the node's reply is unchanged. */
+/* A count is corrected only if its command was retained, and the reply is complete. */
 static void test_mismatched_reply_is_unchanged(void **state KW_UNUSED) {
     static const char commands[] = MULTI PUBLISH("news") PUBLISH("news") EXEC, reply[] = "*2\r\n:1\r\n:1\r\n";
     set_command("exec");
@@ -168,7 +194,8 @@ static void test_mismatched_reply_is_unchanged(void **state KW_UNUSED) {
     for (size_t len = 1; len < sizeof(commands); len++) {
         char cut[sizeof(commands)] = "";
         memcpy(cut, commands, len);
-        assert_counted(cut, reply, len >= needed ? "*2\r\n:3\r\n:3\r\n" : reply);
+        const char *first = len >= strlen(MULTI PUBLISH("news")) ? "*2\r\n:3\r\n:1\r\n" : reply;
+        assert_counted(cut, reply, len >= needed ? "*2\r\n:3\r\n:3\r\n" : first);
     }
 }
 
@@ -180,6 +207,7 @@ static void test_fragmented_reply(void **state KW_UNUSED) {
     assert_int_equal(
         kw_request_copy_frame(worker, req, MULTI INCR PUBLISH("news") EXEC, strlen(MULTI INCR PUBLISH("news") EXEC)),
         0);
+    send_request();
     for (size_t i = 0; i < sizeof(reply) - 1; i++) {
         struct kw_chunk *chunk = kw_chunk_new_try(worker->pool, 1);
         assert_non_null(chunk);
@@ -198,7 +226,8 @@ static void test_fragmented_reply(void **state KW_UNUSED) {
 int main(void) {
     const struct CMUnitTest tests[] = {
         TEST(test_corrects_receiver_count),
-        TEST(test_ignores_later_subscribers),
+        TEST(test_prefers_the_corrections_of_the_module),
+        TEST(test_counts_clients_as_of_sending),
         TEST(test_errors_are_unchanged),
         TEST(test_finds_channel_of_large_message),
         TEST(test_truncated_frame),
