@@ -2,12 +2,30 @@
  * The subscribers behind the proxies. A worker subscribes to a channel or pattern once, so the server counts it as one
  * subscriber. The worker reports how many clients that subscription stands for, which is called its weight. A weight
  * belongs to its connection, and is neither saved nor replicated. See decision 4.
+ *
+ * The weights also show in which slots workers still listen to shard channels here. When such a slot changes its owner,
+ * no node accepts its messages until those workers have moved:
+ *
+ *   - The old owner rejects them while it is paused or a replica, and once a worker has left for the new owner. The
+ *     server would run them even on a replica.
+ *   - The old owner announces these slots on the cluster bus, and the new owner rejects their messages meanwhile.
+ *
+ * The proxies retry a rejected message. Every hold has a time limit, because a worker or a node may be stuck.
  */
 #include "module/module.h"
 
 #include <sys/queue.h>
 
 #include "base/glob.h"
+
+enum { MESSAGE_LISTENERS = 193 };
+enum {
+    HOLD_MS = 2000,     /* the new owner waits this long for the workers */
+    CLOSED_MS = 1500,   /* the old owner keeps rejecting, until all proxies have the new slot map */
+    REPEAT_MS = 500,    /* between announcements */
+    VALID_MS = 1500,    /* of an announcement */
+    UNSETTLED_MS = 3000 /* the old owner announces this long after a handover may have happened */
+};
 
 typedef enum { CHANNEL, PATTERN, SHARD, KINDS, MESSAGE = KINDS, INVALID } topic_kind;
 
@@ -34,6 +52,137 @@ static rm_dict *weights;       /* by key */
 static rm_dict *connections;   /* a weight_list by client ID */
 static LIST_HEAD(, topic) patterns;
 
+static struct slot {
+    uint32_t channels;                           /* shard channels with a weight */
+    uint32_t announcer;                          /* a hash of the ID of the node that has listeners */
+    enum { STABLE, MIGRATING, IMPORTING } state; /* according to CLUSTER SETSLOT */
+    uint64_t closed_until_ms, announced_until_ms;
+    uint64_t held_since_ms; /* the first rejection because of the announcer, or 0 */
+} slots[KW_SLOTS];
+
+static struct {
+    uint8_t slots[KW_SLOTS / 8];
+    bool has_slots, is_stale;
+    uint64_t sent_ms;
+    uint64_t unsettled_until_ms; /* it covers all slots until then, and otherwise the migrating ones; 0 afterward */
+} announcement;
+
+static size_t shard_channels;
+static uint64_t holds_until_ms; /* the end of the last hold, or 0 afterward */
+
+static uint64_t now_ms(void) {
+    return rm.MonotonicMicroseconds() / 1000;
+}
+
+static bool is_replica(void) {
+    return rm.GetContextFlags(kw_context) & RM_IS_REPLICA;
+}
+
+/* ---- Handovers */
+
+static uint64_t hold_for(uint64_t ms) {
+    uint64_t until_ms = now_ms() + ms;
+    if (until_ms > holds_until_ms) holds_until_ms = until_ms;
+    return until_ms;
+}
+
+static void unsettle(void) {
+    announcement.is_stale |= !announcement.unsettled_until_ms;
+    announcement.unsettled_until_ms = now_ms() + UNSETTLED_MS;
+}
+
+static void close_slot(kw_text channel) {
+    slots[kw_text_slot(channel)].closed_until_ms = hold_for(CLOSED_MS);
+    unsettle();
+}
+
+static void count_shard_channel(kw_text name, int change) {
+    struct slot *slot = &slots[kw_text_slot(name)];
+    slot->channels += (uint32_t)change;
+    shard_channels += (size_t)change;
+    announcement.is_stale |= slot->state == MIGRATING || announcement.unsettled_until_ms;
+    if (change < 0 && is_replica()) close_slot(name);
+}
+
+static void on_announcement(rm_context *context, const char *sender, uint8_t type, const unsigned char *payload,
+                            uint32_t length) {
+    (void)context, (void)type;
+    if (length != sizeof announcement.slots) return;
+    uint32_t announcer = kw_text_hash((kw_text){sender, KW_RULE_ID_LEN});
+    uint64_t now = now_ms(), until_ms = hold_for(VALID_MS);
+    for (int i = 0; i < KW_SLOTS; i++) {
+        struct slot *slot = &slots[i];
+        if (payload[i / 8] >> i % 8 & 1) {
+            if (now >= slot->announced_until_ms) slot->held_since_ms = 0;
+            slot->announcer = announcer;
+            slot->announced_until_ms = until_ms;
+        } else if (slot->announcer == announcer) {
+            slot->announced_until_ms = 0;
+        }
+    }
+}
+
+static void announce(uint64_t now) {
+    uint8_t bits[sizeof announcement.slots] = {0};
+    announcement.has_slots = announcement.is_stale = false;
+    for (int i = 0; i < KW_SLOTS; i++) {
+        if (!slots[i].channels || (slots[i].state != MIGRATING && !announcement.unsettled_until_ms)) continue;
+        bits[i / 8] |= (uint8_t)(1 << i % 8);
+        announcement.has_slots = true;
+    }
+    bool is_due = announcement.has_slots && now - announcement.sent_ms >= REPEAT_MS;
+    if (!is_due && memcmp(bits, announcement.slots, sizeof bits) == 0) return;
+    memcpy(announcement.slots, bits, sizeof bits);
+    announcement.sent_ms = now;
+    if (rm.SendClusterMessage)
+        rm.SendClusterMessage(kw_context, NULL, MESSAGE_LISTENERS, (const char *)bits, sizeof bits);
+}
+
+void kw_channels_tick(void) {
+    /* A planned failover and an atomic migration both begin with a pause. */
+    if (shard_channels && (rm.AvoidReplicaTraffic() || is_replica())) unsettle();
+    if (!holds_until_ms && !announcement.unsettled_until_ms && !announcement.has_slots && !announcement.is_stale)
+        return;
+    uint64_t now = now_ms();
+    if (now >= holds_until_ms) holds_until_ms = 0;
+    if (announcement.unsettled_until_ms && now >= announcement.unsettled_until_ms) {
+        announcement.unsettled_until_ms = 0;
+        announcement.is_stale = true;
+    }
+    if (announcement.is_stale || (announcement.has_slots && now - announcement.sent_ms >= REPEAT_MS)) announce(now);
+}
+
+void kw_channels_on_setslot(int number, kw_text action) {
+    struct slot *slot = &slots[number];
+    if (slot->state == MIGRATING && slot->channels) unsettle();
+    slot->state = kw_text_is(action, "migrating") ? MIGRATING : kw_text_is(action, "importing") ? IMPORTING : STABLE;
+    if (slot->state == IMPORTING) slot->closed_until_ms = 0;
+    announcement.is_stale |= slot->channels > 0;
+}
+
+void kw_channels_on_role_change(void) {
+    bool is_promoted = !is_replica();
+    for (struct slot *slot = slots; slot < slots + KW_SLOTS; slot++) {
+        if (slot->state != STABLE) slot->state = STABLE;
+        if (is_promoted && slot->closed_until_ms) slot->closed_until_ms = 0;
+    }
+}
+
+bool kw_channels_may_hold(void) {
+    return holds_until_ms > 0;
+}
+
+bool kw_channels_hold(int number, bool is_message) {
+    struct slot *slot = &slots[number];
+    if (is_message && slot->channels && (rm.AvoidReplicaTraffic() || is_replica())) return true;
+    if (!holds_until_ms || (!is_message && is_replica())) return false;
+    uint64_t now = now_ms();
+    if (now < slot->closed_until_ms) return true;
+    if (now >= slot->announced_until_ms || slot->state == IMPORTING) return false;
+    if (!slot->held_since_ms) slot->held_since_ms = now;
+    return now - slot->held_since_ms < HOLD_MS;
+}
+
 /* ---- Weights */
 
 static topic *find_topic(topic_kind kind, kw_text name) {
@@ -51,6 +200,7 @@ static topic *add_topic(topic_kind kind, kw_text name) {
     t->name = kw_string_new(name);
     rm.DictSetC(topics[kind], (void *)name.bytes, name.length, t);
     if (kind == PATTERN) LIST_INSERT_HEAD(&patterns, t, link);
+    if (kind == SHARD) count_shard_channel(name, 1);
     return t;
 }
 
@@ -86,6 +236,7 @@ static void remove_weight(weight *w) {
     rm.Free(w);
     if (--t->subscriptions > 0) return;
     if (t->kind == PATTERN) LIST_REMOVE(t, link);
+    if (t->kind == SHARD) count_shard_channel(kw_text_of(t->name), -1);
     rm.DictDelC(topics[t->kind], (void *)kw_text_of(t->name).bytes, kw_text_of(t->name).length, NULL);
     rm.FreeString(NULL, t->name);
     rm.Free(t);
@@ -136,7 +287,7 @@ static int reply_with_corrections(rm_context *context, rm_string **argv, int arg
     return RM_OK;
 }
 
-/* KW.PUBSUB SET kind name clients | DEL kind name | COUNT kind name [kind name ...] */
+/* KW.PUBSUB SET kind name clients | DEL kind name | LEAVE SHARD name | COUNT kind name [kind name ...] */
 int kw_pubsub_command(rm_context *context, rm_string **argv, int argc) {
     if (argc < 4) return rm.WrongArity(context);
     kw_text action = kw_text_of(argv[1]), name = kw_text_of(argv[3]);
@@ -148,13 +299,17 @@ int kw_pubsub_command(rm_context *context, rm_string **argv, int argc) {
     } else if (kind < KINDS && argc == 4 && kw_text_is(action, "del")) {
         weight *w = find_weight(client_id, find_topic(kind, name));
         if (w) remove_weight(w);
+    } else if (kind == SHARD && argc == 4 && kw_text_is(action, "leave")) {
+        close_slot(name);
     } else {
         return rm.ReplyWithError(context, "ERR syntax error");
     }
     return rm.ReplyWithSimpleString(context, "OK");
 }
 
-void kw_channels_init(void) {
+void kw_channels_init(rm_context *context) {
+    if (rm.RegisterClusterMessageReceiver)
+        rm.RegisterClusterMessageReceiver(context, MESSAGE_LISTENERS, on_announcement);
     for (int kind = 0; kind < KINDS; kind++) topics[kind] = rm.CreateDict(NULL);
     weights = rm.CreateDict(NULL);
     connections = rm.CreateDict(NULL);

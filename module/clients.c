@@ -80,7 +80,7 @@ void kw_multi_begin(uint64_t id) {
         return;
     }
     c->in_multi = true;
-    c->multi = (kw_multi){kw_lock_changes, KW_NO_SLOT, false};
+    c->multi = (kw_multi){kw_lock_changes, KW_NO_SLOT, false, KW_NO_SLOT};
 }
 
 void kw_waiter_set(uint64_t id, rm_string **argv, int argc) {

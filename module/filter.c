@@ -30,6 +30,7 @@ typedef enum {
     CLUSTER,
     SELECT,
     FUNCTION,
+    SPUBLISH,
 } command_kind;
 
 static const struct {
@@ -52,6 +53,7 @@ static const struct {
     {"replconf", REPLCONF},   {"flushall", FLUSH},
     {"flushdb", FLUSH},       {"cluster", CLUSTER},
     {"select", SELECT},       {"function", FUNCTION},
+    {"spublish", SPUBLISH},
 };
 #define SPECIAL_COMMANDS (sizeof special_commands / sizeof *special_commands)
 
@@ -65,7 +67,7 @@ typedef struct {
     int slot;        /* the slot in which a conflict was found, or KW_NO_SLOT */
     int tag_slot;    /* from KW.AFTER, or KW_NO_SLOT */
     bool overtakes;  /* it follows a rejected command */
-    bool is_blocked; /* by the key families */
+    bool is_blocked; /* by the key families, or while subscribers move */
     bool is_large;   /* it had the KW.LARGE: tag, so the proxy has no copy of it */
 } request;
 
@@ -75,18 +77,18 @@ static uint64_t last_rejection[KW_SLOTS];
 static bool entered;          /* the most recent script has called KW.ENTER */
 static int loops_until_clear; /* iterations of the event loop until postponed commands have run */
 /* Indexed by a name's first letter and length, both modulo 32. Bit i is set if special_commands[i] may match. */
-static uint32_t candidates[32][32];
-_Static_assert(SPECIAL_COMMANDS <= 32, "each special command needs a bit");
+static uint64_t candidates[32][32];
+_Static_assert(SPECIAL_COMMANDS <= 64, "each special command needs a bit");
 
 void kw_filter_init(void) {
     for (size_t i = 0; i < SPECIAL_COMMANDS; i++)
-        candidates[special_commands[i].name[0] & 31][strlen(special_commands[i].name) & 31] |= 1U << i;
+        candidates[special_commands[i].name[0] & 31][strlen(special_commands[i].name) & 31] |= 1ULL << i;
 }
 
 static command_kind kind_of(kw_text name) {
     if (name.length == 0) return ORDINARY;
-    for (uint32_t bits = candidates[name.bytes[0] & 31][name.length & 31]; bits; bits &= bits - 1) {
-        int i = __builtin_ctz(bits);
+    for (uint64_t bits = candidates[name.bytes[0] & 31][name.length & 31]; bits; bits &= bits - 1) {
+        int i = __builtin_ctzll(bits);
         if (kw_text_is(name, special_commands[i].name)) return special_commands[i].kind;
     }
     return ORDINARY;
@@ -192,12 +194,38 @@ static bool conflicts(request *r) {
     switch (r->kind) {
     case ORDINARY:
     case WHOLE_SLOT:
+    case SPUBLISH:
     case BLOCKING: return (kw_locked_slots > 0 || (r->multi && r->multi->slot == KW_NO_SLOT)) && keys_conflict(r);
     case CLUSTER: return setslot_conflicts(r);
     case FLUSH: return flush_conflicts(r);
     case EXEC: return exec_conflicts(r);
     default: return false;
     }
+}
+
+/* Returns the slot to whose shard channels the command may publish, or KW_NO_SLOT. */
+static int message_slot(const request *r) {
+    if (r->kind == SPUBLISH && r->argc == 3) return kw_text_slot(kw_text_of(r->argv[1]));
+    if (r->kind == EXEC && r->multi && rm.AvoidReplicaTraffic()) return r->multi->message_slot;
+    if (r->kind != WHOLE_SLOT || r->argc < 4 || !kw_channels_may_hold()) return KW_NO_SLOT;
+    kw_text name = kw_text_of(r->argv[0]), key = kw_text_of(r->argv[3]), rest = key;
+    bool is_script = kw_text_is(name, "evalsha") || kw_text_is(name, "eval") || kw_text_is(name, "fcall");
+    /* The proxies do not keep a numbered database's commands in order across rejections. */
+    bool is_exempt = !is_script || kw_text_is(kw_text_of(r->argv[2]), "0") || kw_text_skip(&rest, "{db");
+    return is_exempt ? KW_NO_SLOT : kw_text_slot(key);
+}
+
+static void watch_channels(request *r) {
+    uint64_t number;
+    if (r->kind == CLUSTER && r->argc >= 4 && kw_text_is(kw_text_of(r->argv[1]), "setslot") &&
+        kw_string_to_number(r->argv[2], KW_SLOTS - 1, &number))
+        kw_channels_on_setslot((int)number, kw_text_of(r->argv[3]));
+    int slot = message_slot(r);
+    if (slot == KW_NO_SLOT) return;
+    if (r->multi && r->kind == SPUBLISH) r->multi->message_slot = slot;
+    if (!kw_channels_hold(slot, r->kind != WHOLE_SLOT) || in_script()) return;
+    r->is_blocked = true;
+    r->slot = slot;
 }
 
 static rm_string *new_string(const char *text) {
@@ -325,6 +353,7 @@ __attribute__((noinline)) static void inspect(request r) {
         r.multi = kw_multi_find(id);
     }
     watch_libraries(&r);
+    watch_channels(&r);
     bool rejected = (!(entered || kw_script_is_hop) || kw_fenced) && enforce(&r);
     if (rm.CommandFilterGetClientId) track_client(&r, id, rejected);
     if (r.argv != inline_argv) rm.Free(r.argv);

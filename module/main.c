@@ -106,6 +106,7 @@ static void on_server_event(rm_context *context, rm_event event, uint64_t phase,
     case RM_EVENT_LOOP:
         if (phase == RM_LOOP_AFTER_SLEEP) kw_filter_on_loop();
         kw_locks_verify();
+        kw_channels_tick();
         kw_families_reload();
         (void)kw_catalog_load(); /* each step reports a failure */
         break;
@@ -118,6 +119,7 @@ static void on_server_event(rm_context *context, rm_event event, uint64_t phase,
     case RM_EVENT_ROLE:
         kw_locks_set_importing(0, KW_SLOTS - 1, false);
         kw_imports_revoke();
+        kw_channels_on_role_change();
         break;
     case RM_EVENT_MODULE: kw_catalog_forget(); break;
     case RM_EVENT_CONFIG: kw_commands_on_config_change(); break;
@@ -181,7 +183,7 @@ int RedisModule_OnLoad(rm_context *context, rm_string **argv, int argc) {
     kw_context = rm.GetDetachedThreadSafeContext(context);
     kw_lease_init(context);
     kw_clients_init();
-    kw_channels_init();
+    kw_channels_init(context);
     kw_filter_init();
     kw_server_init();
     if (!kw_handover_init(context, valkey_migration)) return RM_ERROR;

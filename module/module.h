@@ -96,6 +96,7 @@ typedef struct {
     uint64_t lock_changes; /* kw_lock_changes at the time of MULTI */
     int slot;              /* KW_NO_SLOT until a command with a key is queued */
     bool needs_node;       /* conflicts with a lock in any slot */
+    int message_slot;      /* of a queued SPUBLISH, or KW_NO_SLOT */
 } kw_multi;
 
 /* How many clients have a transaction or a blocking command, in total and by a hash of their ID. */
@@ -180,10 +181,18 @@ bool kw_queues_admit_call(kw_list *argv);
 
 /* channels.c: the pub/sub subscribers behind the proxies */
 
-void kw_channels_init(void);
+void kw_channels_init(rm_context *context);
 rm_command_fn kw_pubsub_command;
 /* Removes the weights of the client's subscriptions. */
 void kw_channels_forget_client(uint64_t client_id);
+/* Tells the other nodes in which slots workers listen, if those may move. Call it before and after each sleep. */
+void kw_channels_tick(void);
+void kw_channels_on_setslot(int slot, kw_text action);
+void kw_channels_on_role_change(void);
+/* Returns true if an SPUBLISH, or else a script, must be rejected while the slot's subscribers move. */
+bool kw_channels_hold(int slot, bool is_message);
+/* Returns false if kw_channels_hold() would accept every script. */
+bool kw_channels_may_hold(void);
 
 /* lease.c: the primary's lease */
 

@@ -127,7 +127,7 @@ static bool is_for_module(enum kw_feed_command command) {
 }
 
 uint64_t kw_feed_send(struct kw_feed *feed, const struct kw_topic *topic, enum kw_feed_command command) {
-    if (feed->broken || (feed->lacks_module && is_for_module(command))) return 0;
+    if (feed->broken || (feed->lacks_module && is_for_module(command) && command != KW_FEED_LEAVE)) return 0;
     if (command == KW_FEED_SUBSCRIBE && topic->everywhere) {
         feed->filtering = true;
         update_filter(feed);
@@ -143,6 +143,7 @@ uint64_t kw_feed_send(struct kw_feed *feed, const struct kw_topic *topic, enum k
     case KW_FEED_SUBSCRIBE: send_op(feed, op, "%s %.*s", verbs[op->kind].subscribe, KW_ARG(name)); break;
     case KW_FEED_UNSUBSCRIBE: send_op(feed, op, "%s %.*s", verbs[op->kind].unsubscribe, KW_ARG(name)); break;
     case KW_FEED_SET_WEIGHT: send_op(feed, op, "KW.PUBSUB SET %s %.*s %u", kind, KW_ARG(name), topic->weight); break;
+    case KW_FEED_LEAVE: send_op(feed, op, "KW.PUBSUB LEAVE %s %.*s", kind, KW_ARG(name)); break;
     case KW_FEED_DELETE_WEIGHT: send_op(feed, op, "KW.PUBSUB DEL %s %.*s", kind, KW_ARG(name)); break;
     }
     return op->serial;
@@ -195,7 +196,7 @@ static void handle_confirmation(struct kw_feed *feed, enum kw_topic_kind kind, e
         memcmp(op->name, name->data, name->len) == 0) {
         complete_op(feed);
     } else if (command == KW_FEED_UNSUBSCRIBE && topic) {
-        kw_topic_source_lost(topic, feed);
+        kw_topic_source_ended(topic, feed);
         kw_server_refresh_topology(feed->pubsub->worker->server);
     }
 }
@@ -354,6 +355,8 @@ static void on_error(struct kw_link *link, const char *text, size_t len) {
         return;
     }
     if (is_for_module(STAILQ_FIRST(&feed->ops)->command)) {
+        /* If the node has canceled a subscription first, that push was taken for the reply to SUNSUBSCRIBE. */
+        if (kw_resp_is_error(text, len, "MOVED") || kw_resp_is_error(text, len, "CLUSTERDOWN")) return;
         feed->lacks_module = true; /* the module accepts it even while the node is busy or loading */
         complete_op(feed);
         return;
@@ -370,7 +373,7 @@ static void on_error(struct kw_link *link, const char *text, size_t len) {
     } else if (op->command == KW_FEED_SUBSCRIBE) {
         learn_owner(feed, op, text, len);
         struct kw_topic *topic = kw_topic_find(feed->pubsub, op->kind, op->name, op->len);
-        if (topic) kw_topic_source_lost(topic, feed);
+        if (topic) kw_topic_source_ended(topic, feed);
     }
     op_free(op);
 }

@@ -31,7 +31,8 @@ struct kw_membership {
 /* The worker's subscription to a topic on one node. */
 struct kw_source {
     struct kw_feed *feed;     /* borrowed */
-    uint64_t serial;          /* of the SUBSCRIBE command that created it */
+    uint64_t serial;          /* of its SUBSCRIBE command; 0 after the node has ended it */
+    uint64_t leave;           /* serial of the command after which the node sends no more messages, or 0 */
     uint64_t sent, confirmed; /* serials of its last command, and of the last one that has a reply */
     unsigned weight;          /* the number of clients that the node counts for it */
     bool is_weighed;          /* the module has been told that number */
@@ -123,14 +124,21 @@ bool kw_topic_counts(const struct kw_topic *topic, uint64_t serial);
 bool kw_topic_ready(const struct kw_topic *topic);
 /* Records the node's reply to the command with this serial. */
 void kw_topic_confirmed(struct kw_topic *topic, const struct kw_feed *feed, uint64_t serial);
-/* Records that the node has rejected or canceled the subscription, or that the feed is lost. */
+/* Record that the node has rejected or canceled the subscription, or that the feed is lost. */
+void kw_topic_source_ended(struct kw_topic *topic, const struct kw_feed *feed);
 void kw_topic_source_lost(struct kw_topic *topic, const struct kw_feed *feed);
 
 /* ---- feed.c */
 /* Returns the node's feed, and creates it if necessary. Returns NULL if the node is unreachable. */
 struct kw_feed *kw_feed_get(struct kw_pubsub *pubsub, struct kw_node *node);
 struct kw_node *kw_feed_node(const struct kw_feed *feed);
-enum kw_feed_command { KW_FEED_SUBSCRIBE, KW_FEED_UNSUBSCRIBE, KW_FEED_SET_WEIGHT, KW_FEED_DELETE_WEIGHT };
+enum kw_feed_command {
+    KW_FEED_SUBSCRIBE,
+    KW_FEED_UNSUBSCRIBE,
+    KW_FEED_SET_WEIGHT,
+    KW_FEED_DELETE_WEIGHT,
+    KW_FEED_LEAVE
+};
 /* Sends a command for the topic. Returns its serial, or 0 if the feed is lost or the node cannot take weights. */
 uint64_t kw_feed_send(struct kw_feed *feed, const struct kw_topic *topic, enum kw_feed_command command);
 /* Adds `change` to the number of sources that use the feed. A feed without sources is closed. */

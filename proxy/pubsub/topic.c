@@ -34,7 +34,7 @@ struct kw_topic *kw_topic_get(struct kw_pubsub *pubsub, enum kw_topic_kind kind,
 
 static void drop_source(struct kw_topic *topic, unsigned at, bool unsubscribe) {
     struct kw_feed *feed = topic->sources[at].feed;
-    if (unsubscribe) kw_feed_send(feed, topic, KW_FEED_UNSUBSCRIBE);
+    if (unsubscribe && topic->sources[at].serial) kw_feed_send(feed, topic, KW_FEED_UNSUBSCRIBE);
     if (topic->sources[at].is_weighed) kw_feed_send(feed, topic, KW_FEED_DELETE_WEIGHT);
     kw_feed_use(feed, -1);
     if (topic->main == feed) topic->main = NULL;
@@ -70,9 +70,12 @@ static bool may_notify(const struct kw_node *node) {
     return index >= 0 && topology->nodes[index].primary && topology->nodes[index].reachable;
 }
 
-/* Reports a change in the number of clients. Other nodes only supply notifications, which nothing counts. */
+/*
+ * Reports the number of clients, except to nodes that only supply notifications. A shard channel always has a weight,
+ * because the module holds back the slot's messages during a handover until the old owner's weights are gone.
+ */
 static void update_weight(struct kw_topic *topic, struct kw_source *source) {
-    if (source->weight == topic->weight) return;
+    if (source->weight == topic->weight && (source->is_weighed || topic->slot < 0)) return;
     if (source->feed != topic->main && kw_feed_node(source->feed) != main_node(topic)) return;
     uint64_t serial = kw_feed_send(source->feed, topic, KW_FEED_SET_WEIGHT);
     if (serial) source->sent = serial;
@@ -96,6 +99,14 @@ static void require_source(struct kw_topic *topic, struct kw_node *node) {
     update_weight(topic, source);
     if (!source->serial) source->sent = source->serial = kw_feed_send(feed, topic, KW_FEED_SUBSCRIBE);
     source->wanted = true;
+    source->leave = 0;
+}
+
+/* Closes a shard channel on its old node. Returns true once all of that node's messages have arrived. */
+static bool has_left(struct kw_topic *topic, struct kw_source *source) {
+    if (!source->active) return true;
+    if (!source->leave) source->sent = source->leave = kw_feed_send(source->feed, topic, KW_FEED_LEAVE);
+    return source->leave && source->confirmed >= source->leave;
 }
 
 /*
@@ -103,10 +114,11 @@ static void require_source(struct kw_topic *topic, struct kw_node *node) {
  * but not at the same time as the new one. Switching mid-stream would duplicate or lose messages, so this waits for a
  * quiet period.
  */
-static bool may_switch(const struct kw_topic *topic, const struct kw_feed *to) {
+static bool may_switch(struct kw_topic *topic, const struct kw_feed *to) {
     if (!topic->main || topic->main == to) return true;
     const struct kw_node *old = kw_feed_node(topic->main);
     if (!old->in_topology || old->failed) return true;
+    if (topic->slot >= 0) return has_left(topic, source_at(topic, topic->main));
     return kw_worker_now_us(topic->pubsub->worker) - topic->last_message_us > QUIET_US;
 }
 
@@ -159,20 +171,32 @@ bool kw_topic_ready(const struct kw_topic *topic) {
     if (!topic->main) return false;
     for (unsigned i = 0; i < topic->source_count; i++) {
         const struct kw_source *source = &topic->sources[i];
-        if (!source->active && kw_feed_node(source->feed)->serves_slots) return false;
+        if (!source->active && (source->feed == topic->main || kw_feed_node(source->feed)->serves_slots)) return false;
     }
     return true;
 }
 
 void kw_topic_confirmed(struct kw_topic *topic, const struct kw_feed *feed, uint64_t serial) {
     struct kw_source *source = source_at(topic, feed);
-    if (!source) return;
+    if (!source || !serial) return;
     source->confirmed = serial;
-    if (source->serial == serial) {
-        source->active = true;
-        kw_topic_place(topic);
-    }
+    source->active |= source->serial == serial;
+    if (source->serial == serial || source->leave == serial) kw_topic_place(topic);
     if (kw_topic_ready(topic)) kw_pubsub_ready(topic);
+}
+
+void kw_topic_source_ended(struct kw_topic *topic, const struct kw_feed *feed) {
+    struct kw_source *source = source_at(topic, feed);
+    if (topic->slot < 0 || feed != topic->main) {
+        kw_topic_source_lost(topic, feed);
+        return;
+    }
+    /* Keep the weight until the new owner has confirmed. Publishers wait for that, so look for the owner right away. */
+    bool may_find_owner = source->active || main_node(topic) != kw_feed_node(feed);
+    source->active = false;
+    source->serial = 0;
+    topic->pubsub->needs_placement = true;
+    if (may_find_owner) kw_topic_place(topic);
 }
 
 void kw_topic_source_lost(struct kw_topic *topic, const struct kw_feed *feed) {

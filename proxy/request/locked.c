@@ -1,6 +1,6 @@
 /*
  * Retries requests that a key lock rejected, with backoff, and reserves the slot for those that starve. A rejection is
- * routine: it is not logged or counted as a node error, and does not trigger a topology refresh.
+ * routine: it is not logged or counted as a node error, and triggers a topology refresh only for a message.
  */
 #include "proxy/request/locked.h"
 
@@ -9,6 +9,7 @@
 #include "cluster/keyspace/namespace.h"
 #include "proxy/core/blocked_order.h"
 #include "proxy/core/pipeline.h"
+#include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/active.h"
 #include "proxy/request/blocking.h"
@@ -33,7 +34,7 @@ static const char evicted[] = "-UNBLOCKED client unblocked via CLIENT UNBLOCK";
 
 KW_INLINE bool kw_locked_is_possible(const struct kw_link *link, const struct kw_request *req) {
     if (link->locks.module == KW_MODULE_ABSENT) return false;
-    return !req->ns || !kw_namespace_is_single_slot(kw_namespace_get(req->ns));
+    return !req->ns || !kw_namespace_is_single_slot(kw_namespace_get(req->ns)) || req->flags & KW_REQF_PUBLISH;
 }
 
 bool kw_locked_may_follow(const struct kw_link *link, const struct kw_request *req) {
@@ -146,6 +147,7 @@ bool kw_locked_retry(struct kw_link *link, struct kw_request *req, const char *t
     uint64_t now_us = kw_worker_now_us(worker);
     kw_key_locks_note_rejection(link, text, len);
     link->node->rejection_us = now_us;
+    if (kw_request_is_message(req)) kw_server_refresh_topology(worker->server); /* its slot is changing owners */
     if (kw_link_is_replica(link)) {
         req->attempts = 1; /* goes to the primary, because the replica may lag behind a key family move */
     } else if (req->slot >= 0 && !kw_locked_is_possible(link, req)) {

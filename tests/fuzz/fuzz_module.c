@@ -12,7 +12,7 @@
  *     t r|p|m               toggles the replica role, a client pause, or memory pressure
  *     old                   as the first line: behave like Redis 7.0, whose filter cannot identify clients
  *
- * Besides memory errors and leaks, it checks that locked keys are rejected, that a replica rejects nothing, and that
+ * Besides memory errors and leaks, it checks that locked keys are rejected, that a replica rejects no write, and that
  * the module looks keys up only where that is safe.
  */
 #include "module/module.h"
@@ -434,12 +434,15 @@ static void run_command(rm_command *command) {
     bool must_reject = !server.in_script && !kw_is_calling && !server.is_replica && !has_rival_hash &&
                        command->argc == 2 && is(command->argv[0], "get") && is_locked(command->argv[1]);
     uint64_t rejections = kw_rejections;
+    bool may_publish = false;
+    for (int i = 0; i < command->argc; i++)
+        may_publish |= is(command->argv[i], "spublish") || is(command->argv[i], "exec");
     bool was_in_filter = server.in_filter;
     server.in_filter = true;
     server.filter(command);
     server.in_filter = was_in_filter;
     if (must_reject) CHECK(kw_rejections == rejections + 1 && strncmp(command->argv[0]->bytes, "KW.LOCKED", 9) == 0);
-    if (server.is_replica) CHECK(kw_rejections == rejections);
+    if (server.is_replica && !may_publish) CHECK(kw_rejections == rejections);
 
     for (int i = 0; i < server.command_count; i++) {
         if (!is(command->argv[0], server.commands[i].name)) continue;

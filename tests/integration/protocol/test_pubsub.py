@@ -5,12 +5,14 @@ keyspace notifications, failover and slot migration.
 """
 
 import random
+import threading
 import time
 
 import pytest
 
 import harness
 from harness import Push, encode, wait_until
+from meta_harness import SECRET, MetaCluster
 
 
 def flat(value):
@@ -524,3 +526,95 @@ class Failures(Base):
                 got.append(int(body))
         self.assertEqual(got, sorted(set(got)))
         self.assertLessEqual(got[-1], last)
+
+
+class Handover(Base):
+    """Planned changes under load. One proxy follows the metadata service, and the other only polls the nodes."""
+
+    @classmethod
+    def setUpClass(cls):
+        cls.cluster = harness.Cluster(2, 1, 60000)
+        cls.addClassCleanup(cls.cluster.stop)
+        cls.meta = MetaCluster(1)
+        cls.addClassCleanup(cls.meta.close)
+        cls.meta.attach(cls.cluster)
+        directives = {"workers": 1, "request-timeout": 15000}
+        cls.proxy = harness.Proxy(None, {"meta-nodes": cls.meta.addresses(), "meta-secret": SECRET, **directives})
+        cls.polling = harness.Proxy(cls.cluster, directives)
+        cls.addClassCleanup(cls.polling.stop)
+
+    def publish(self, proxy, command, names, stop, counts):
+        """Pipelines numbered messages to alternating channels. A shard channel also gets them from MULTI and scripts."""
+        with proxy.client() as c:
+            c.ok("SELECT", int(proxy is self.polling))
+            while not stop.is_set():
+                batch = [(command, names[n % len(names)], "%d %d" % (proxy.port, n)) for n in range(len(counts), len(counts) + 6)]
+                frames = [encode(*message) for message in batch]
+                wraps = command == "SPUBLISH" and proxy is self.proxy
+                if wraps:
+                    frames[4] = encode("EVAL", "return redis.call('spublish', KEYS[1], ARGV[1])", 1, *batch[4][1:])
+                    frames[5] = encode("MULTI") + frames[5] + encode("EXEC")
+                c.send(b"".join(frames))
+                replies = c.read_n(8 if wraps else 6)
+                counts += replies[:5] + [replies[7][0] if isinstance(replies[7], list) else replies[7]] if wraps else replies
+                stop.wait(0.001)
+
+    def assert_lossless(self, slot, *changes, shard):
+        """Each change returns the node that loses the slot. Its subscriptions must end although messages keep coming."""
+        subscribe, command, numsub = ("SSUBSCRIBE", "SPUBLISH", "SHARDNUMSUB") if shard else ("SUBSCRIBE", "PUBLISH", "NUMSUB")
+        tag = next(t for t in map(str, range(10**6)) if harness.slot_of(t) == slot)
+        names = ["{%s}%s%d" % (tag, self._testMethodName, i) for i in range(2)]
+        proxies, stop = (self.proxy, self.polling), threading.Event()
+        subscribers = [self.subscribe(*names, command=subscribe, proxy=proxy) for proxy in proxies]
+        counts = {proxy.port: [] for proxy in proxies}
+        publishers = [harness.Worker(self.publish, proxy, command, names, stop, counts[proxy.port]) for proxy in proxies]
+        self.addCleanup(stop.set)
+
+        def wait_for_messages():
+            goals = {port: len(sent) + 30 for port, sent in counts.items()}
+            wait_until(lambda: all(len(counts[port]) >= goal for port, goal in goals.items()), 30, "more messages")
+
+        for change in changes:
+            wait_for_messages()
+            old = change()
+            wait_until(lambda: old("PUBSUB", numsub, names[0])[1] == 0, 30, "the subscriptions to move")
+        wait_for_messages()
+        stop.set()
+        for publisher in publishers:
+            publisher.finish()
+        for sent in counts.values():
+            self.assertNoErrors(sent)
+            self.assertEqual(set(sent if shard else sent[-1:]), {2})
+        self.client().ok(command, names[0], "end")
+        for c in subscribers:
+            received = {port: [] for port in counts}
+            while (body := c.read(20)[2]) != b"end":
+                port, number = map(int, body.split())
+                received[port].append(number)
+            for port, sent in counts.items():
+                wrong = next(((n, got) for n, got in enumerate(received[port]) if n != got), None)
+                self.assertEqual((wrong, len(received[port])), (None, len(sent)))
+
+    def fail_over(self):
+        old = self.cluster.current_owner(0)
+        replica = wait_until(lambda: self.cluster.replicas_of(old), 30, "a replica")[0]
+        self.meta.wait_in_sync(replica)
+        self.meta.leader().keyway("FAILOVER", replica.addr)
+        wait_until(lambda: old("ROLE")[0] == b"slave" and self.cluster.current_owner(0) is replica, 30, "the failover")
+        return old
+
+    def migrate(self, slot):
+        old = self.cluster.current_owner(slot)
+        new = next(n for n in self.cluster.nodes if n is not old and n("ROLE")[0] == b"master")
+        new("CLUSTER", "SETSLOT", slot, "IMPORTING", old.id)
+        old("CLUSTER", "SETSLOT", slot, "MIGRATING", new.id)
+        for node in (new, old):
+            self.assertEqual(node("CLUSTER", "SETSLOT", slot, "NODE", new.id), b"OK")
+        wait_until(lambda: all(self.cluster.owner_reported(slot, n)[0] is new for n in self.cluster.nodes), 30, "the new owner")
+        return old
+
+    def test_failover_with_shard_channels(self):
+        self.assert_lossless(0, self.fail_over, self.fail_over, shard=True)
+
+    def test_migration_with_shard_channels(self):
+        self.assert_lossless(7, *[lambda: self.migrate(7)] * 2, shard=True)
