@@ -235,6 +235,8 @@ static void handle_marker(struct kw_feed *feed, const struct kw_outq *frame) {
     struct kw_arg marker = space ? (struct kw_arg){space + 1, payload.len - id.len - 1} : id;
     if (kw_starts_with(payload.data, payload.len, KW_CUT_MARKER)) {
         kw_cut_on_marker(feed->pubsub, feed->node, marker);
+    } else if (kw_starts_with(payload.data, payload.len, KW_MOVE_MARKER)) {
+        kw_home_on_marker(feed->pubsub, feed, marker);
     } else if (space && is_own_node(feed, &id)) {
         kw_event_filter_mark(&feed->filter, &marker, kw_worker_now_us(feed->pubsub->worker));
         deliver_notifications(feed);
@@ -275,13 +277,13 @@ static void handle_message(struct kw_feed *feed, enum kw_topic_kind kind, const 
     }
     struct kw_topic *topic = kw_topic_find(feed->pubsub, kind, name->data, name->len);
     if (!topic) return;
-    topic->last_message_us = kw_worker_now_us(feed->pubsub->worker);
     bool may_notify = topic->everywhere && kw_notify_may_match(KW_TOPIC_CHANNEL, channel);
     struct kw_notification *notification = may_notify ? kw_notification_new(kind, frame) : NULL;
     if (!notification) {
         /* Every node receives what is published anywhere in the cluster, so only one feed delivers it. */
         feed->pubsub->delivering = (struct kw_stream_position){feed->node, feed->pubsub->markers};
         if (feed == topic->main) kw_pubsub_deliver(topic, frame);
+        if (feed->pubsub->move.to && kind != KW_TOPIC_SHARD) kw_home_on_message(feed->pubsub, feed, frame);
     } else if (kw_namespace_is_internal(notification->key.data, notification->key.len)) {
         kw_free(notification);
     } else {
@@ -383,6 +385,8 @@ static void on_lost(struct kw_link *link) {
     struct kw_pubsub *pubsub = feed->pubsub;
     LIST_REMOVE(feed, entry);
     feed->broken = true;
+    if (feed == pubsub->home || feed == pubsub->move.to) pubsub->move = (struct kw_home_move){0};
+    if (feed == pubsub->home) pubsub->home = NULL;
     while (!STAILQ_EMPTY(&feed->ops)) op_free(pop(feed));
     for (int kind = 0; kind < KW_TOPIC_KINDS; kind++) {
         for (struct kw_table_node *node = NULL; (node = kw_table_next(&pubsub->topics[kind], node));)

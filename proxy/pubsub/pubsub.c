@@ -40,10 +40,6 @@ void kw_pubsub_free(struct kw_pubsub *pubsub) {
     kw_free(pubsub);
 }
 
-struct kw_node *kw_pubsub_home(struct kw_worker *worker) {
-    return worker->routes.home_slot >= 0 ? kw_worker_owner(worker, (unsigned)worker->routes.home_slot) : NULL;
-}
-
 size_t kw_pubsub_count(const struct kw_session *session, enum kw_topic_kind kind) {
     return session->cold && session->cold->sub ? session->cold->sub->active[kind] : 0;
 }
@@ -535,23 +531,16 @@ void kw_pubsub_notify(struct kw_topic *topic, const struct kw_notification *noti
 
 /* ---- topology changes */
 
-static void place_all(struct kw_pubsub *pubsub) {
-    pubsub->needs_placement = false;
-    for (int kind = 0; kind < KW_TOPIC_KINDS; kind++) {
-        struct kw_table_node *node = kw_table_next(&pubsub->topics[kind], NULL);
-        for (; node; node = kw_table_next(&pubsub->topics[kind], node)) {
-            kw_topic_place(KW_CONTAINER_OF(node, struct kw_topic, node));
-        }
-    }
-}
-
 void kw_pubsub_on_topology(struct kw_pubsub *pubsub) {
-    place_all(pubsub);
+    kw_topic_place_all(pubsub);
+    kw_home_advance(pubsub);
     check_waits(pubsub, kw_worker_now_us(pubsub->worker));
 }
 
 void kw_pubsub_tick(struct kw_pubsub *pubsub) {
-    if (pubsub->needs_placement) place_all(pubsub); /* first, because kw_feed_tick() closes feeds without sources */
+    /* This comes first, because kw_feed_tick() closes feeds without sources. */
+    if (pubsub->needs_placement) kw_topic_place_all(pubsub);
+    kw_home_advance(pubsub);
     kw_feed_tick(pubsub);
     check_waits(pubsub, kw_worker_now_us(pubsub->worker));
 }

@@ -51,8 +51,7 @@ struct kw_topic {
     unsigned pending, active;  /* members without and with a confirmation */
     struct kw_source *sources; /* owned */
     unsigned source_count;
-    struct kw_feed *main;     /* borrowed; the feed whose messages are delivered */
-    uint64_t last_message_us; /* when any node last sent a message */
+    struct kw_feed *main; /* borrowed; the feed whose messages are delivered */
     char name[];
 };
 
@@ -96,10 +95,22 @@ struct kw_stream_position {
     uint64_t markers;           /* kw_pubsub.markers at that point */
 };
 
+/* The switch of all channels and patterns to a new home; see home.c. Each array has the old feed first. */
+struct kw_home_move {
+    struct kw_feed *to; /* borrowed; NULL if there is no move */
+    uint64_t marker;    /* the ID of the last one, or 0 */
+    uint64_t marker_us; /* when it was last sent or received */
+    uint64_t alive_us;  /* when the old node last delivered a marker, or could not be expected to */
+    bool has_marker[2];
+    uint64_t sums[2]; /* of the hashes of the messages since the marker */
+};
+
 struct kw_pubsub {
     struct kw_worker *worker;
     struct kw_table topics[KW_TOPIC_KINDS]; /* owned */
     LIST_HEAD(, kw_feed) feeds;             /* owned */
+    struct kw_feed *home;                   /* borrowed; delivers the messages of channels and patterns, or NULL */
+    struct kw_home_move move;
     LIST_HEAD(, kw_subscribe_wait) waits;
     LIST_HEAD(, kw_cut) cuts;             /* borrowed */
     uint64_t markers;                     /* number of cut markers received */
@@ -116,6 +127,9 @@ struct kw_topic *kw_topic_get(struct kw_pubsub *pubsub, enum kw_topic_kind kind,
 void kw_topic_free(struct kw_topic *topic);
 /* Subscribes and unsubscribes on nodes to match the current topology. */
 void kw_topic_place(struct kw_topic *topic);
+void kw_topic_place_all(struct kw_pubsub *pubsub);
+/* Returns true if the feed's node has confirmed the subscription. */
+bool kw_topic_is_active(const struct kw_topic *topic, const struct kw_feed *feed);
 /* Call after a member has joined or left. Returns the serial for kw_topic_counts(). */
 uint64_t kw_topic_update(struct kw_topic *topic);
 /* Returns true if the node counts the members up to the one with this serial in all further messages. */
@@ -149,6 +163,15 @@ bool kw_feed_watch_markers(struct kw_feed *feed);
 bool kw_feed_holds_before(const struct kw_feed *feed, uint64_t markers);
 /* Closes feeds that have failed, or that no source uses. */
 void kw_feed_tick(struct kw_pubsub *pubsub);
+
+/* ---- home.c */
+/* A move's marker is this prefix and its ID, on KW_EVENTS_CHANNEL. */
+#define KW_MOVE_MARKER "move "
+/* Starts or continues the move to a new home, if one is due. Call it periodically. */
+void kw_home_advance(struct kw_pubsub *pubsub);
+void kw_home_on_marker(struct kw_pubsub *pubsub, const struct kw_feed *feed, struct kw_arg id);
+/* Call it during a move with each message of a channel or pattern, after its delivery. */
+void kw_home_on_message(struct kw_pubsub *pubsub, const struct kw_feed *feed, const struct kw_outq *frame);
 
 /* ---- cut.c */
 /* A cut's marker is this prefix and the cut's ID, on KW_EVENTS_CHANNEL. */

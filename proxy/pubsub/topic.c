@@ -12,8 +12,6 @@
 #include "proxy/pubsub/pubsub_internal.h"
 #include "proxy/upstream/upstream.h"
 
-enum { QUIET_US = 250 * 1000 };
-
 struct kw_topic *kw_topic_find(struct kw_pubsub *pubsub, enum kw_topic_kind kind, const void *name, size_t len) {
     struct kw_table_node *node = kw_table_find(&pubsub->topics[kind], name, len);
     return node ? KW_CONTAINER_OF(node, struct kw_topic, node) : NULL;
@@ -43,7 +41,12 @@ static void drop_source(struct kw_topic *topic, unsigned at, bool unsubscribe) {
 
 void kw_topic_free(struct kw_topic *topic) {
     while (topic->source_count > 0) drop_source(topic, 0, true);
-    kw_table_remove(&topic->pubsub->topics[topic->kind], &topic->node);
+    struct kw_pubsub *pubsub = topic->pubsub;
+    kw_table_remove(&pubsub->topics[topic->kind], &topic->node);
+    if (pubsub->topics[KW_TOPIC_CHANNEL].count + pubsub->topics[KW_TOPIC_PATTERN].count == 0) {
+        pubsub->home = NULL;
+        pubsub->move = (struct kw_home_move){0};
+    }
     kw_free(topic->sources);
     kw_free(topic);
 }
@@ -102,24 +105,34 @@ static void require_source(struct kw_topic *topic, struct kw_node *node) {
     source->leave = 0;
 }
 
+bool kw_topic_is_active(const struct kw_topic *topic, const struct kw_feed *feed) {
+    const struct kw_source *source = source_at(topic, feed);
+    return source && source->active;
+}
+
 /* Closes a shard channel on its old node. Returns true once all of that node's messages have arrived. */
-static bool has_left(struct kw_topic *topic, struct kw_source *source) {
-    if (!source->active) return true;
+static bool leave_old_owner(struct kw_topic *topic) {
+    struct kw_source *source = source_at(topic, topic->main);
+    if (!source || !source->active) return true;
+    const struct kw_node *old = kw_feed_node(source->feed);
+    if (!old->in_topology || old->failed) return true;
     if (!source->leave) source->sent = source->leave = kw_feed_send(source->feed, topic, KW_FEED_LEAVE);
     return source->leave && source->confirmed >= source->leave;
 }
 
-/*
- * Returns true if delivery may switch to another node. After a planned failover, the old node still gets all messages,
- * but not at the same time as the new one. Switching mid-stream would duplicate or lose messages, so this waits for a
- * quiet period.
- */
-static bool may_switch(struct kw_topic *topic, const struct kw_feed *to) {
-    if (!topic->main || topic->main == to) return true;
-    const struct kw_node *old = kw_feed_node(topic->main);
-    if (!old->in_topology || old->failed) return true;
-    if (topic->slot >= 0) return has_left(topic, source_at(topic, topic->main));
-    return kw_worker_now_us(topic->pubsub->worker) - topic->last_message_us > QUIET_US;
+/* Channels and patterns all use one feed, which only home.c replaces. */
+static void choose_main(struct kw_topic *topic, const struct kw_node *node) {
+    struct kw_pubsub *pubsub = topic->pubsub;
+    struct kw_feed *feed = NULL;
+    for (unsigned i = 0; i < topic->source_count; i++) {
+        if (topic->sources[i].active && kw_feed_node(topic->sources[i].feed) == node) feed = topic->sources[i].feed;
+    }
+    if (topic->slot < 0) {
+        if (!pubsub->home) pubsub->home = feed;
+        topic->main = kw_topic_is_active(topic, pubsub->home) ? pubsub->home : NULL;
+    } else if (feed && feed != topic->main && leave_old_owner(topic)) {
+        topic->main = feed;
+    }
 }
 
 void kw_topic_place(struct kw_topic *topic) {
@@ -134,12 +147,8 @@ void kw_topic_place(struct kw_topic *topic) {
     for (struct kw_node *node = worker->nodes; node && topic->everywhere; node = node->next) {
         if (node != main && may_notify(node)) require_source(topic, node);
     }
-    for (unsigned i = 0; i < topic->source_count; i++) {
-        struct kw_source *source = &topic->sources[i];
-        if (source->active && kw_feed_node(source->feed) == main && may_switch(topic, source->feed)) {
-            topic->main = source->feed;
-        }
-    }
+    if (topic->slot < 0 && topic->pubsub->home) require_source(topic, kw_feed_node(topic->pubsub->home));
+    choose_main(topic, main);
     /* Keep the old subscription until delivery has switched to the new one. */
     for (unsigned i = topic->source_count; i-- > 0;) {
         struct kw_source *source = &topic->sources[i];
@@ -148,6 +157,16 @@ void kw_topic_place(struct kw_topic *topic) {
             drop_source(topic, i, true);
         } else {
             topic->pubsub->needs_placement = true;
+        }
+    }
+}
+
+void kw_topic_place_all(struct kw_pubsub *pubsub) {
+    pubsub->needs_placement = false;
+    for (int kind = 0; kind < KW_TOPIC_KINDS; kind++) {
+        struct kw_table_node *node = kw_table_next(&pubsub->topics[kind], NULL);
+        for (; node; node = kw_table_next(&pubsub->topics[kind], node)) {
+            kw_topic_place(KW_CONTAINER_OF(node, struct kw_topic, node));
         }
     }
 }

@@ -618,3 +618,9 @@ class Handover(Base):
 
     def test_migration_with_shard_channels(self):
         self.assert_lossless(7, *[lambda: self.migrate(7)] * 2, shard=True)
+
+    def test_failover_with_channels(self):
+        self.assert_lossless(0, self.fail_over, shard=False)
+
+    def test_migration_with_channels(self):
+        self.assert_lossless(0, lambda: self.migrate(0), shard=False)
