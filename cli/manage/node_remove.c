@@ -6,6 +6,7 @@
  * Every step is idempotent, so an interrupted command can be repeated.
  */
 #include <string.h>
+#include <uv.h>
 
 #include "base/clock.h"
 #include "cli/lib/cluster.h"
@@ -15,7 +16,7 @@
 #include "cli/lib/report.h"
 #include "cli/manage/node.h"
 
-enum { FORGET_RETRY_MS = 3000 };
+enum { FORGET_RETRY_MS = 3000, SUBSCRIBERS_MS = 3000, SUBSCRIBERS_POLL_MS = 100 };
 
 /* ---- Checks */
 
@@ -87,6 +88,23 @@ static bool can_log_in(const struct kw_cli_cluster *cluster, const struct kw_cli
 }
 
 /* ---- Removal */
+
+static bool has_subscribers(redisContext *link) {
+    redisReply *channels = kw_cli_link_command(link, "PUBSUB CHANNELS");
+    bool any = channels != NULL && channels->elements > 0;
+    freeReplyObject(channels);
+    return any || kw_cli_link_number(link, "PUBSUB NUMPAT", 0) > 0;
+}
+
+/* A node that has just lost its slots may still carry the proxies' channels, and gets no messages once it is forgotten.
+ */
+static void wait_for_subscribers_to_leave(const char *address, const struct kw_cli_login *login) {
+    struct kw_cli_redis_node node;
+    if (kw_cli_redis_node_open_at(&node, address, login, KW_CLI_NODE_ANSWER_MS) != 0) return;
+    uint64_t deadline_ms = kw_clock_ms() + SUBSCRIBERS_MS;
+    while (has_subscribers(node.link) && kw_clock_ms() < deadline_ms) uv_sleep(SUBSCRIBERS_POLL_MS);
+    kw_cli_redis_node_close(&node);
+}
 
 /* Sends CLUSTER FORGET to one node. Returns false if it is unreachable or rejects the command. */
 static bool forget_at(const redisReply *at, const struct kw_cli_login *login, const char *id) {
@@ -218,6 +236,7 @@ static int remove_node(struct kw_cli_meta_link *link, const struct kw_cli_node_o
                        const struct kw_cli_cluster *cluster, const redisReply *node) {
     const char *address = kw_cli_map_text(node, "address");
     const char *id = kw_cli_map_text(node, "id");
+    if (kw_cli_map_int(node, "reachable", -1) != 0) wait_for_subscribers_to_leave(address, &options->login);
     unsigned missed = forget_everywhere(cluster, &options->login, id);
     enum reset_result emptied = reset(address, id, &options->login);
     if (!wait_until_unlisted(link, options, id, &emptied)) return KW_EXIT_FAILED;

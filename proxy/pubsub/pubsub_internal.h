@@ -1,4 +1,4 @@
-/* Private state shared by pubsub.c (clients), topic.c (placement on nodes) and feed.c (connections to nodes). */
+/* Private state shared by pubsub.c (clients), topic.c and home.c (placement on nodes), and feed.c (connections). */
 #ifndef KW_PROXY_PUBSUB_PUBSUB_INTERNAL_H
 #define KW_PROXY_PUBSUB_PUBSUB_INTERNAL_H
 

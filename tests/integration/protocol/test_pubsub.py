@@ -4,7 +4,9 @@ Covers replies, ordering, receiver counts, fan-out from one upstream subscriptio
 keyspace notifications, failover and slot migration.
 """
 
+import os
 import random
+import subprocess
 import threading
 import time
 
@@ -528,7 +530,7 @@ class Failures(Base):
         self.assertLessEqual(got[-1], last)
 
 
-class Handover(Base):
+class HandoverBase(Base):
     """Planned changes under load. One proxy follows the metadata service, and the other only polls the nodes."""
 
     @classmethod
@@ -603,13 +605,19 @@ class Handover(Base):
         wait_until(lambda: old("ROLE")[0] == b"slave" and self.cluster.current_owner(0) is replica, 30, "the failover")
         return old
 
-    def migrate(self, slot):
+
+class Handover(HandoverBase):
+    def migrate(self, slot, manually=False):
+        """Keyway migrates atomically if the servers can. The manual steps are those of redis-cli."""
         old = self.cluster.current_owner(slot)
         new = next(n for n in self.cluster.nodes if n is not old and n("ROLE")[0] == b"master")
-        new("CLUSTER", "SETSLOT", slot, "IMPORTING", old.id)
-        old("CLUSTER", "SETSLOT", slot, "MIGRATING", new.id)
-        for node in (new, old):
-            self.assertEqual(node("CLUSTER", "SETSLOT", slot, "NODE", new.id), b"OK")
+        if manually:
+            for node, action, peer in ((new, "IMPORTING", old), (old, "MIGRATING", new), (new, "NODE", new), (old, "NODE", new)):
+                self.assertEqual(node("CLUSTER", "SETSLOT", slot, action, peer.id), b"OK")
+        else:
+            self.meta.wait_in_sync()
+            self.meta.leader().keyway("RESHARD", "SLOTS", slot, "FROM", old.id, "TO", new.id)
+            wait_until(lambda: not self.meta.leader().keyway("OPS"), 60, "the migration")
         wait_until(lambda: all(self.cluster.owner_reported(slot, n)[0] is new for n in self.cluster.nodes), 30, "the new owner")
         return old
 
@@ -617,10 +625,21 @@ class Handover(Base):
         self.assert_lossless(0, self.fail_over, self.fail_over, shard=True)
 
     def test_migration_with_shard_channels(self):
-        self.assert_lossless(7, *[lambda: self.migrate(7)] * 2, shard=True)
+        self.assert_lossless(7, lambda: self.migrate(7), lambda: self.migrate(7, manually=True), shard=True)
 
     def test_failover_with_channels(self):
         self.assert_lossless(0, self.fail_over, shard=False)
 
     def test_migration_with_channels(self):
         self.assert_lossless(0, lambda: self.migrate(0), shard=False)
+
+
+class Removal(HandoverBase):
+    def test_old_node_is_removed_right_after_failover(self):
+        def replace():
+            old = self.fail_over()
+            argv = [harness.bin_path("keyway-cli"), "node", "remove", old.addr, "--yes", "--meta", self.meta.leader().addr]
+            subprocess.run(argv, env={**os.environ, "KEYWAY_SECRET": SECRET}, check=True, timeout=60, capture_output=True)
+            return old
+
+        self.assert_lossless(0, replace, shard=False)
