@@ -230,6 +230,8 @@ class Fanout(Base):
                 self.assertEqual(counts(c), expected(8, 2))
         p.ok("MULTI"), p.ok("PUBLISH", "all", "m"), p.ok("INCR", names[0]), p.ok("PUBLISH", "none", "m")
         self.assertEqual(p("EXEC"), [16, 1, 0])
+        p.ok("MULTI"), p.ok("PUBLISH", "all", "m")
+        self.assertEqual(p("EXEC"), [16])
         remote[-1].cmd("RESET")
         while remote[-1].read(10) != b"RESET":
             pass
