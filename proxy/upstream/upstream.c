@@ -14,8 +14,18 @@
 #include "proxy/upstream/link.h"
 #include "proxy/upstream/long_scripts.h"
 
-enum { PRIVATE_IDLE_MAX = 32, PRIVATE_IDLE_US = 30 * 1000 * 1000, NO_FDS_BACKOFF_US = 50 * 1000 };
-enum { PRIVATE_IDLE_MAX_TLS = 256 }; /* a new TLS link costs a handshake */
+enum { NO_FDS_BACKOFF_US = 50 * 1000 };
+
+/*
+ * The pool of private links is a stack without a size limit, so the links that the demand does not reach stay idle and
+ * expire. Most expire well within the default request-timeout, because other workers may need their descriptors.
+ */
+enum {
+    SURPLUS_IDLE_US = 3 * 1000 * 1000,
+    SPARE_IDLE_US = 30 * 1000 * 1000,
+    SPARE_LINKS = 32,
+    SPARE_LINKS_TLS = 256, /* a new TLS link costs a handshake */
+};
 
 struct kw_node *kw_node_find(struct kw_worker *worker, const char *addr, size_t len) {
     for (struct kw_node *node = worker->nodes; node; node = node->next) {
@@ -235,7 +245,7 @@ void kw_link_put_private(struct kw_link *link) {
     if (link->closing || !node) return;
     link->owner = NULL;
     link->owner_ref = NULL;
-    if (is_used(link) || node->idle_private_count >= (link->stream.tls ? PRIVATE_IDLE_MAX_TLS : PRIVATE_IDLE_MAX)) {
+    if (is_used(link)) {
         kw_link_close(link, "no longer needed");
         return;
     }
@@ -273,6 +283,11 @@ void kw_upstream_remove_link(struct kw_link *link) {
     if (link->next) link->next->prev = link->prev;
 }
 
+static bool is_expired(const struct kw_link *link, uint64_t now_us) {
+    bool is_surplus = link->node->idle_private_count > (link->stream.tls ? SPARE_LINKS_TLS : SPARE_LINKS);
+    return link->idle_since_us && now_us - link->idle_since_us > (is_surplus ? SURPLUS_IDLE_US : SPARE_IDLE_US);
+}
+
 static void tick_link(struct kw_link *link, uint64_t now_us, uint64_t timeout_us) {
     if (!link->connected) {
         bool late = now_us >= link->connect_deadline_us && !kw_handshakes_is_progressing(link, now_us);
@@ -286,7 +301,7 @@ static void tick_link(struct kw_link *link, uint64_t now_us, uint64_t timeout_us
         link->retiring = true;
         add_link(link->node, link->kind); /* immediately, to update the restricted user's password on the node */
     }
-    if (link->idle_since_us && now_us - link->idle_since_us > PRIVATE_IDLE_US) {
+    if (is_expired(link, now_us)) {
         kw_link_close(link, "idle");
         return;
     }

@@ -101,3 +101,31 @@ class ConnectionState(harness.ProxyTest):
             self.assertIsInstance(outside, harness.ReplyError)
             self.assertEqual(c.pipeline([("MULTI",), ("SELECT", wrong), ("GET", "a"), ("EXEC",)])[-1], [outside, b"1"])
         self.assertEqual(c("GET", "a"), b"1")
+
+
+class Pool(harness.ProxyTest):
+    PRIMARIES = 1
+    DIRECTIVES = {"workers": 1}
+
+    def test_dedicated_connections_follow_the_demand(self):
+        node, clients = self.cluster.nodes[0], [self.client() for _ in range(80)]
+
+        def watching_connections():
+            for c in clients:
+                c.cmd("WATCH", "k")
+            self.assertEqual([c.read() for c in clients], [b"OK"] * len(clients))
+            ids = {line.split()[0] for line in node("CLIENT", "LIST").splitlines() if b" cmd=watch " in line}
+            for c in clients:
+                c.cmd("UNWATCH")
+            self.assertEqual([c.read() for c in clients], [b"OK"] * len(clients))
+            return ids
+
+        first = watching_connections()
+        self.assertEqual(len(first), len(clients))
+        self.assertEqual(watching_connections(), first)
+
+        def shrunk():
+            clients[0].pipeline([("WATCH", "k"), ("UNWATCH",)])
+            return node("CLIENT", "LIST").count(b"watch ") <= 33
+
+        harness.wait_until(shrunk, 20, "the pool to shrink while one client still uses it")
