@@ -56,7 +56,7 @@ HOW("lastsave", "returns the minimum")
 /* ---- Data sources of commands that the proxy handles itself. */
 HOW("bgsave", "runs on every primary")
 HOW("save", "runs BGSAVE on every primary and waits for it")
-HOW("waitaof", "waits on every primary")
+HOW("waitaof", "waits on the shards that the client wrote to")
 HOW("script|show", "queries the shards for a script that it has not cached")
 HOW("client|tracking", "uses dedicated backend connections")
 HOW("client|unblock", "unblocks the command on its node, or cancels a lock wait")
@@ -113,7 +113,7 @@ HOW("script|exists", "returns 1 if Keyway or every shard has the script")
 HOW("spublish", "the owner of the channel's slot")
 HOW("ssubscribe", "subscribes on the owner of the channel's slot")
 HOW("subscribe", "subscribes on the pub/sub shard, or on all shards for keyspace notifications")
-HOW("wait", "queries all shards and returns the minimum")
+HOW("wait", "waits on the shards that the client wrote to")
 
 /* ---- Keys. */
 DEVIATION("copy", "Copying to another database is atomic only where cross-slot writes are available.")
@@ -130,10 +130,10 @@ DEVIATION("sscan", "See HSCAN.")
 DEVIATION("zscan", "See HSCAN.")
 DEVIATION("sort", "GET and BY with a pattern require `cross-slot yes` or one of databases 1 to 15. BY with a constant always works.")
 DEVIATION("sort_ro", "GET and BY with a pattern require `cross-slot yes` or one of databases 1 to 15. BY with a constant always works.")
-DEVIATION("wait", "Returns the lowest replica count of any shard.")
+DEVIATION("wait", "Returns the lowest replica count of those shards.")
 
 /* ---- Strings. */
-DEVIATION("waitaof", "Returns the lowest counts of any shard.")
+DEVIATION("waitaof", "Returns the lowest counts of those shards.")
 DEVIATION("mget", "Not a point-in-time snapshot across slots unless `cross-slot` and `mset-atomic` are enabled.")
 DEVIATION("mset", "Not atomic across slots unless `cross-slot` and `mset-atomic` are enabled. After an error, only some keys may have been set.")
 

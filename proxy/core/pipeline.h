@@ -33,6 +33,19 @@ struct kw_upload {
     size_t sent;                /* bytes of the command forwarded so far */
 };
 
+enum { KW_WRITTEN_SLOTS = 16 };
+
+/* Where a client has written, for WAIT (commands/wait.c). request/active.h adds to it. */
+struct kw_written {
+    uint64_t ranges;                  /* of slots, for detecting lost writes; see upstream/node_history.h */
+    uint16_t slots[KW_WRITTEN_SLOTS]; /* distinct */
+    uint16_t unconfirmed;             /* a bit for each of `slots` that was written since the last successful WAIT */
+    uint8_t count;                    /* of `slots` */
+    bool unlisted;                    /* it has also written to other slots */
+    bool unlisted_unconfirmed;        /* and has done so since the last successful WAIT */
+    uint8_t confirmed[3];             /* the result of that call: the count of WAIT, or the two of WAITAOF */
+};
+
 /* Rarely used fields. The session allocates them on first use. */
 struct kw_pipeline_cold {
     struct kw_outq pushes;          /* push frames deferred until the current reply ends */
@@ -54,8 +67,8 @@ struct kw_pipeline {
     struct kw_outq out;             /* replies that are ready to write */
     struct kw_request *queue_head, *queue_tail;
     struct kw_request *active_head, *active_tail;
+    struct kw_written written;
     uint64_t id;              /* CLIENT ID */
-    uint64_t written;         /* the slot ranges that it has written to; see commands/wait.c */
     size_t held_bytes;        /* size of the replies that wait for earlier ones */
     uint32_t waiting_index;   /* 1-based index in worker->dispatch.waiting; 0: nothing is parked */
     uint32_t pass_due_ms;     /* latest time for the next retry of parked requests */

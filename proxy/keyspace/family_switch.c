@@ -53,6 +53,7 @@ static void switch_worker(struct kw_worker *worker, void *ctx) {
         if (!renames) continue;
         if (session->transaction) session->transaction->is_outdated = true;
         kw_dispatch_mark_outdated(&session->pipeline);
+        if (session->pipeline.written.ranges) kw_written_add(&session->pipeline.written, -1); /* its keys have moved */
         kw_pubsub_rename(session);
     }
     if (renames) kw_tracking_rename_all(worker);

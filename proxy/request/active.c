@@ -59,12 +59,29 @@ static void request_pass(struct kw_pipeline *pipeline) {
     kw_pipeline_wake(pipeline);
 }
 
+KW_NOINLINE void kw_written_add(struct kw_written *written, int slot) {
+    unsigned at = 0;
+    while (at < written->count && written->slots[at] != slot) at++;
+    if (slot < 0 || at == KW_WRITTEN_SLOTS) {
+        written->unlisted = true;
+        written->unlisted_unconfirmed |= slot < 0 || written->unconfirmed == UINT16_MAX;
+        if (written->unlisted_unconfirmed) return;
+        at = (unsigned)__builtin_ctz(~(unsigned)written->unconfirmed); /* replace a confirmed slot */
+    }
+    if (at == written->count) written->count++;
+    written->slots[at] = (uint16_t)slot;
+    written->unconfirmed |= (uint16_t)(1U << at);
+}
+
 static KW_INLINE void finish_write(struct kw_pipeline *pipeline, const struct kw_request *req) {
+    struct kw_written *written = &pipeline->written;
     pipeline->writes--;
     if (KW_LIKELY(req->slot >= 0)) {
-        pipeline->written |= kw_slot_range_bit((unsigned)req->slot);
+        written->ranges |= kw_slot_range_bit((unsigned)req->slot);
+        if (!written->unlisted_unconfirmed) kw_written_add(written, req->wrapped_script ? -1 : req->slot);
     } else if (req->skip_total || (req->cmd && req->cmd->flags & (KW_CMD_WRITE | KW_CMD_MAY_REPLICATE))) {
-        pipeline->written = UINT64_MAX;
+        written->ranges = UINT64_MAX;
+        kw_written_add(written, -1);
     }
 }
 

@@ -7,6 +7,8 @@
 
 #include "proxy/core/request.h"
 
+struct kw_written;
+
 /* Appends a new request to pipeline->active. */
 void kw_dispatch_append(struct kw_pipeline *pipeline, struct kw_request *req);
 
@@ -36,5 +38,8 @@ void kw_dispatch_drop(struct kw_pipeline *pipeline);
 void kw_dispatch_retry_now(struct kw_pipeline *pipeline);
 /* Does the same for all of the worker's pipelines. */
 void kw_dispatch_retry_all(struct kw_worker *worker);
+
+/* Makes the client's next WAIT cover the slot, or all slots if it is -1. */
+void kw_written_add(struct kw_written *written, int slot);
 
 #endif

@@ -54,6 +54,10 @@ struct kw_broadcast_options {
     uint64_t wait_us;   /* timeout of a part, if shorter than request-timeout; 0: request-timeout */
     void *context;      /* owned; freed by free_context */
     void (*free_context)(void *context);
+    /* If set, replaces `to` in choosing the primaries. Both functions get `context`. */
+    bool (*selects)(const struct kw_node *node, const void *context);
+    /* If set, writes commands that precede the frame for this node. Returns their number, which adds to `skip`. */
+    uint32_t (*prepend)(const struct kw_node *node, const void *context, struct kw_str *out);
 };
 
 /* Sends `frame` (RESP) to the selected nodes. The client gets an error if there is no topology yet. */

@@ -130,6 +130,7 @@ static bool park_for_retry(struct kw_link *link, struct kw_request *req, const s
         node = parse_redirect(link, req, text, len, &valid);
         if (!valid) return false;
         if (!node) delay_ms = 5;
+        if (node) node->redirected_us = kw_worker_now_us(worker);
     }
     /*
      * ASKING applies only to the next command. So WATCH, transactions and commands after CLIENT CACHING wait until the

@@ -13,7 +13,10 @@ enum { OPEN_MARK_US = 3 * 1000 * 1000 };
 
 static void mark_node(struct kw_node *node, const struct kw_topo_node *from) {
     kw_node_set_name(node, from->name);
-    if (node->serves_slots) node->successor = NULL;
+    if (node->serves_slots) {
+        node->successor = NULL;
+        node->redirected_us = 0;
+    }
     /* Reset the backoff, so that a promoted or recovered node is contacted immediately. */
     if (node->serves_slots || from->reachable) node->connect_not_before_us = 0;
     if (from->reachable) node->failures = 0;

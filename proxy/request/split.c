@@ -148,6 +148,7 @@ static bool is_target(const struct kw_node *node, const struct kw_broadcast_opti
         if (options->slots[i] >= 0 && kw_worker_owner(node->worker, (unsigned)options->slots[i]) == node) return true;
     }
     if (options->slots) return false;
+    if (options->selects) return options->selects(node, options->context);
     switch (options->to) {
     case KW_TO_NODES: return node->in_topology;
     case KW_TO_LIVE_NODES: return node->in_topology && !node->failed;
@@ -216,9 +217,19 @@ static void send_round(struct kw_request *parent, uint32_t count, const char *fr
         if (is_target(node, options)) broadcast_part(pipeline, parent, index++, node, options);
     }
     /* The caller's frame may be in worker->scratch or in the context, which a part that fails at once can change. */
-    struct kw_str text = {0};
-    kw_str_append(&text, frame, len);
-    for (uint32_t i = 0; i < count; i++) send_part(pipeline, group->parts[i], text.data, text.len);
+    struct kw_str common = {0}, text = {0};
+    kw_str_append(&common, frame, len);
+    for (uint32_t i = 0; i < count; i++) {
+        struct kw_request *part = group->parts[i];
+        if (options->prepend) {
+            kw_str_clear(&text);
+            part->skip_total += options->prepend(part->target, options->context, &text);
+            kw_str_append(&text, common.data, common.len);
+        }
+        const struct kw_str *sent = options->prepend ? &text : &common;
+        send_part(pipeline, part, sent->data, sent->len);
+    }
+    kw_str_deinit(&common);
     kw_str_deinit(&text);
 }
 

@@ -19,6 +19,7 @@
 #include "proxy/pubsub/cut.h"
 #include "proxy/pubsub/pubsub.h"
 #include "proxy/request/abandoned.h"
+#include "proxy/request/active.h"
 #include "proxy/request/blocking.h"
 #include "proxy/request/release.h"
 #include "proxy/request/watch.h"
@@ -155,7 +156,7 @@ void kw_client_save_connection(const struct kw_session *session, struct kw_args 
     kw_record_put_flag(record, "monitor", session->monitor);
     if (kw_watch_is_open(&session->pipeline))
         kw_record_put_number(record, "lost-watch", watch_slot < 0 ? 0 : (unsigned)watch_slot);
-    kw_record_put_number(record, "written", session->pipeline.written);
+    kw_record_put_number(record, "written", session->pipeline.written.ranges);
     kw_record_put_flag(record, "writes-lost", kw_wait_may_have_lost(&session->pipeline));
     kw_record_put_flag(record, "loss-reported", session->pipeline.loss_reported);
     put_tracking(record, session);
@@ -276,7 +277,8 @@ void kw_client_attach(struct kw_session *session, int fd, const struct kw_arg *f
     }
     session->last_s = (uint32_t)kw_record_number(record, "active");
     session->moving_endpoint = kw_record_number(record, "moving-endpoint") & 3;
-    session->pipeline.written = kw_record_number(record, "written");
+    session->pipeline.written.ranges = kw_record_number(record, "written");
+    if (session->pipeline.written.ranges) kw_written_add(&session->pipeline.written, -1);
     session->pipeline.writes_lost = kw_record_find(record, "writes-lost") != NULL;
     session->pipeline.loss_reported = kw_record_find(record, "loss-reported") != NULL;
     kw_wait_watch_primaries(&session->pipeline);

@@ -269,12 +269,20 @@ static void record_slow(const struct kw_txn_run *run, const struct kw_request *c
     kw_slowlog_observe_txn(run->engine->worker, client, total_us, &times);
 }
 
+/* A step names only one of the slots that it writes to, and some steps can follow the reply. */
+static void record_writes(struct kw_pipeline *pipeline, const struct kw_txn_program *program) {
+    if (!pipeline || !kw_txn_program_may_write(program)) return;
+    if (program->has_undeclared) kw_written_add(&pipeline->written, -1);
+    for (size_t i = 0; i < program->key_count; i++) kw_written_add(&pipeline->written, program->keys[i]->slot);
+}
+
 static void deliver_reply(struct kw_txn_run *run, struct kw_str *reply) {
     struct kw_worker *worker = run->engine->worker;
     struct kw_request *client = run->client;
     run->client = NULL;
     count_reply(&worker->stats, kw_txn_summary_of(run->txn), reply);
     update_script_profiles(run);
+    record_writes(client->pipeline, kw_txn_program_of(run->txn));
     kw_txn_affinity_record(run->engine, kw_txn_program_of(run->txn), kw_txn_summary_of(run->txn),
                            kw_worker_now_us(worker) - run->start_us);
     if (run->on_reply) {

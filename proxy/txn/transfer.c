@@ -14,6 +14,7 @@
 #include "proxy/core/pipeline.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/active.h"
 #include "proxy/request/durable.h"
 #include "proxy/request/watch_set.h"
 #include "proxy/txn/engine_internal.h"
@@ -171,8 +172,10 @@ static bool send_call(struct kw_txn_transfer *transfer, struct kw_str *error) {
 static void finish(struct kw_txn_transfer *transfer, enum kw_txn_outcome outcome, const struct kw_arg *reply) {
     struct kw_txn_run *run = transfer->run;
     struct kw_pipeline *pipeline = run->client ? run->client->pipeline : NULL;
-    if (pipeline && outcome != KW_TXN_NOT_SENT && transfer->call->runs_commands && !transfer->call->read_only)
-        pipeline->written |= kw_slot_range_bit(transfer->call->slot);
+    if (pipeline && outcome != KW_TXN_NOT_SENT && transfer->call->runs_commands && !transfer->call->read_only) {
+        pipeline->written.ranges |= kw_slot_range_bit(transfer->call->slot);
+        kw_written_add(&pipeline->written, transfer->call->slot);
+    }
     struct kw_txn_time time = kw_txn_now(run->engine->worker);
     if (transfer->state == KW_TRANSFER_VALIDATING) {
         kw_txn_on_validation(run->txn, transfer->call, transfer->unchanged, &time);

@@ -14,7 +14,7 @@
 #include "proxy/upstream/link.h"
 #include "proxy/upstream/long_scripts.h"
 
-enum { NO_FDS_BACKOFF_US = 50 * 1000 };
+enum { NO_FDS_BACKOFF_US = 50 * 1000, TOPOLOGY_LAG_US = 10 * 1000 * 1000 };
 
 /*
  * The pool of private links is a stack without a size limit, so the links that the demand does not reach stay idle and
@@ -76,6 +76,13 @@ struct kw_node *kw_node_get(struct kw_worker *worker, const char *host, unsigned
     worker->nodes = node;
     assign_index(worker, node);
     return node;
+}
+
+bool kw_node_may_have_keys(const struct kw_node *node) {
+    if (node->serves_slots) return true;
+    if (!node->redirected_us || !node->in_topology || node->failed || node->history.role == KW_HISTORY_REPLICA)
+        return false;
+    return node->worker->routes.any_open || kw_worker_now_us(node->worker) - node->redirected_us < TOPOLOGY_LAG_US;
 }
 
 void kw_node_close_links(struct kw_node *node, const char *why) {

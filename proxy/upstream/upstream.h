@@ -80,6 +80,7 @@ struct kw_node {
     struct kw_link *all; /* every link that is not closed */
     bool in_topology;
     bool serves_slots;         /* a primary that owns slots */
+    uint64_t redirected_us;    /* when MOVED or ASK last pointed to it; 0: not since it owned slots */
     struct kw_node *successor; /* borrowed; the replica that took over from this primary; NULL: none */
     struct kw_node **replicas; /* owned array of borrowed nodes */
     unsigned replica_count;
@@ -213,6 +214,8 @@ struct kw_node *kw_node_get(struct kw_worker *worker, const char *host, unsigned
 struct kw_node *kw_node_find(struct kw_worker *worker, const char *addr, size_t len);
 /* Sets the host name that the node announces, or "" for none. */
 void kw_node_set_name(struct kw_node *node, const char *name);
+/* Returns true for a primary that owns slots, or that is importing its first one. */
+bool kw_node_may_have_keys(const struct kw_node *node);
 /* Frees nodes that left the topology and have no link. */
 void kw_node_sweep(struct kw_worker *worker);
 void kw_node_close_links(struct kw_node *node, const char *why);

@@ -161,6 +161,22 @@ class Repromoted(Base):
             self.assert_lost(self.lose_write(send, proxy_notices))
 
 
+class EmptyShard(Base):
+    REPLICAS = 1
+
+    def test_write_to_the_first_slot_of_a_shard(self):
+        c, primary = self.client(), self.cluster.primary_of(0)
+        wait_synced(primary, 1)
+        with harness.Server(cluster=True) as empty:
+            primary("CLUSTER", "MEET", harness.HOST, empty.port, empty.bus_port)
+            source, target = primary("CLUSTER", "MYID"), empty("CLUSTER", "MYID")
+            wait_until(lambda: b"cluster_state:ok" in empty("CLUSTER", "INFO"), 30, "the node to learn the slots")
+            empty("CLUSTER", "SETSLOT", harness.slot_of("k"), "IMPORTING", source)
+            wait_until(lambda: primary("CLUSTER", "SETSLOT", harness.slot_of("k"), "MIGRATING", target) == b"OK", 30, "the export")
+            self.assertEqual(c.pipeline([("SET", "k", 1), ("WAIT", 1, 50)]), [b"OK", 0])
+            self.assertEqual(empty("DBSIZE"), 1)
+
+
 class Managed(Base):
     PRIMARIES = 2
     REPLICAS = 1
@@ -203,6 +219,60 @@ class Managed(Base):
         c.ok("SET", key, 1)
         self.cluster.migrate_slot(harness.slot_of(key), self.cluster.primary_of(1))
         self.assertEqual(c.pipeline([("INCR", key), ("WAIT", 1, 0)]), [2, 1])
+
+    def cut_shard(self, shard):
+        """From now on, WAIT returns 0 exactly if it asks this shard."""
+        primary = self.cluster.primary_of(shard)
+        replicas = self.cluster.replicas_of(primary)
+        self.addCleanup(resume_replication, replicas)
+        cut_replication(primary, replicas)
+
+    def test_only_the_written_shards_are_asked(self):
+        good, other, cut = self.cluster.key(0), self.cluster.key(0, n=1), self.cluster.key(1)
+        script = "for _, key in ipairs(KEYS) do redis.call('SET', key, 1) end"
+        forms = [
+            lambda key: [("SET", key, 1)],
+            lambda key: [("MSET", other, 1, key, 1)],
+            lambda key: [("EVAL", "redis.call('SET', KEYS[1], 1)", 1, key)],
+            lambda key: [("EVAL", "redis.call('SET', KEYS[1], 1) redis.call('SET', KEYS[2], 1)", 2, other, key)],
+            lambda key: [("MULTI",), ("SET", key, 1), ("EXEC",)],
+            lambda key: [("MULTI",), ("SET", other, 1), ("SET", key, 1), ("EXEC",)],
+            lambda key: [("SET", other, 1), ("RENAME", other, key)],
+            lambda key: [("BLPOP", other + "none", key + "list", 0)],
+        ]
+        many = [("SET", self.cluster.key(0, n=n), 1) for n in range(10, 30)]
+
+        def after(commands):
+            c = self.client()
+            self.assertNoErrors(c.pipeline(commands))
+            return c
+
+        c = self.client()
+        wait_until(lambda: c("EVAL", script, 2, good, cut) is None, 30, "a cross-slot write")
+        c.pipeline([("RPUSH", key + "list", 1) for key in (good, cut)])
+        spared = [after(form(good) + [("GET", cut)]) for form in forms]
+        affected = [after(form(cut)) for form in forms]
+        affected += [after(many + [("SET", cut, 1)]), after([("EVAL", "redis.call('SET', ARGV[1], 1)", 1, good, cut)])]
+        affected += [after([("SET", good, 1), ("FLUSHALL",)]), self.client()]
+        confirmed = after([("SET", cut, 1), *many, ("WAIT", 1, 0)])
+        self.cut_shard(1)
+        self.assertEqual([c("WAIT", 1, 10000) for c in spared], [1] * len(spared))
+        self.assertEqual([c("WAIT", 1, 10) for c in affected], [0] * len(affected))
+        for write in many:
+            self.assertEqual(confirmed.pipeline([write, ("WAIT", 1, 10000)]), [b"OK", 1])
+        self.assertEqual(confirmed.pipeline([many[0], ("WAIT", 2, 10)]), [b"OK", 0], "the first write has only one replica")
+        replies = confirmed.pipeline([("SET", cut, 2), ("WAIT", 1, 10), many[0], ("WAIT", 1, 10)])
+        self.assertEqual(replies, [b"OK", 0, b"OK", 0], "a call that timed out confirms nothing")
+
+    def test_write_follows_a_migrating_slot(self):
+        key, before, during = self.cluster.key(0, n=6), self.client(), self.client()
+        before.ok("SET", key, 1)
+        self.cut_shard(1)
+        move = self.cluster.move(harness.slot_of(key), self.cluster.primary_of(1)).begin().move_all()
+        during.ok("SET", key, 2)
+        self.assertEqual([c("WAIT", 1, 50) for c in (before, during)], [0, 0])
+        move.finish()
+        self.assertEqual([c("WAIT", 1, 50) for c in (before, during)], [0, 0])
 
     def test_crash_concerns_only_the_writers_of_that_shard(self):
         keys = [self.cluster.key(shard) for shard in range(2)]
