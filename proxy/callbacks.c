@@ -52,14 +52,6 @@ static bool client_is_backlogged(const struct kw_pipeline *pipeline) {
     return kw_flow_is_backlogged(KW_CONTAINER_OF(pipeline, const struct kw_session, pipeline));
 }
 
-static void invalidate(struct kw_pipeline *pipeline, const char *frame, size_t len) {
-    kw_tracking_invalidate(kw_session_of(pipeline), frame, len);
-}
-
-static struct kw_link *tracking_link(struct kw_pipeline *pipeline, struct kw_node *node) {
-    return kw_tracking_link(kw_session_of(pipeline), node);
-}
-
 static const char *client_name(const struct kw_pipeline *pipeline) {
     const struct kw_session *session = KW_CONTAINER_OF(pipeline, const struct kw_session, pipeline);
     return session->cold && session->cold->name ? session->cold->name : "";
@@ -74,8 +66,9 @@ const struct kw_pipeline_client kw_pipeline_client = {
     .is_disconnected = client_has_left,
     .resume = resume_client,
     .is_backlogged = client_is_backlogged,
-    .tracking_link = tracking_link,
-    .invalidate = invalidate,
+    .tracking_route = kw_tracking_route,
+    .tracking_send = kw_tracking_on_send,
+    .tracking_reply = kw_tracking_on_reply,
     .blocked_piece = kw_delivery_piece,
     .publishing = kw_publish_query_counts,
     .published = kw_publish_correct_count,

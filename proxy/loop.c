@@ -188,8 +188,7 @@ static void free_worker_state(struct kw_worker *worker) {
     kw_planner_free(worker->planner);
     kw_slowlog_free(worker->slowlog);
     kw_pubsub_free(worker->pubsub);
-    kw_free(worker->tracking->targets);
-    kw_free(worker->tracking);
+    kw_tracking_deinit(worker);
     kw_stats_deinit(&worker->stats);
     kw_coalesce_deinit(worker);
     kw_hot_keys_deinit(&worker->hot_keys);
@@ -226,7 +225,7 @@ int kw_worker_start(struct kw_worker *worker, struct kw_server *server, unsigned
     kw_hot_keys_init(&worker->hot_keys, kw_clock_us());
     kw_coalesce_init(worker);
     worker->pubsub = kw_pubsub_new(worker);
-    worker->tracking = kw_calloc(1, sizeof(*worker->tracking));
+    kw_tracking_init(worker);
     worker->monitor = kw_calloc(1, sizeof(*worker->monitor));
     kw_script_registry_init(worker);
     worker->routes.home_slot = -1;

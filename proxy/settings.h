@@ -76,6 +76,7 @@ struct kw_settings {
     long long durable;
     int cross_slot;
     long long cross_slot_max_bytes;
+    long long tracking_max_memory;
     long long cross_slot_max_hops;
     int family_learning; /* enum kw_learning */
     char *family_learning_deny;
@@ -136,6 +137,7 @@ struct kw_limits {
     bool coalesce_reads;
     bool certificate_names_user;
     long long cross_slot_max_bytes;
+    long long tracking_max_memory;
     size_t cross_slot_max_hops;
     int family_learning;        /* enum kw_learning */
     char *family_learning_deny; /* owned */

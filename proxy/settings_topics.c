@@ -23,7 +23,7 @@ const struct kw_config_topic kw_settings_topics[] = {
      "tls-protocols tls-ciphers tls-ciphersuites tls-prefer-server-ciphers tls-dh-params-file tls-session-caching "
      "tls-session-cache-size tls-session-cache-timeout tls-handshake-timeout"},
     {"Client limits", "maxclients maxmemory-clients client-output-buffer-limit client-query-buffer-limit "
-                      "proto-max-bulk-len client-max-inflight"},
+                      "proto-max-bulk-len client-max-inflight tracking-max-memory"},
     {"Slow commands and scripts",
      "slowlog-log-slower-than slowlog-max-len script-slow-ms script-kill-after busy-reply-threshold"},
     {"Metrics and status page", "metrics-port metrics-bind metrics-tls"},

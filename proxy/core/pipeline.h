@@ -93,7 +93,8 @@ struct kw_pipeline {
     bool resp3 : 1;           /* the client speaks RESP3 */
     bool reply_off : 1;       /* CLIENT REPLY OFF */
     bool reply_skip : 1;      /* CLIENT REPLY SKIP applies to the current command */
-    bool tracking : 1;        /* CLIENT TRACKING is on; see kw_pipeline_client.tracking_link */
+    bool tracking : 1;        /* CLIENT TRACKING is on */
+    bool caches : 1;          /* with `tracking`: it applies to the current command */
     bool no_touch : 1;        /* CLIENT NO-TOUCH is on */
     bool stalls_link : 1;     /* a link is paused until this client reads */
     bool leaving : 1;         /* a drain closes it between requests; see kw_flow_is_leaving() */
@@ -115,10 +116,12 @@ struct kw_pipeline_client {
     void (*resume)(struct kw_pipeline *pipeline);
     /* True while the client has too many unread replies. */
     bool (*is_backlogged)(const struct kw_pipeline *pipeline);
-    /* Returns the link to `node` for a client with CLIENT TRACKING, or NULL if there is none yet. */
-    struct kw_link *(*tracking_link)(struct kw_pipeline *pipeline, struct kw_node *node);
-    /* Sends an invalidation to a client with CLIENT TRACKING. `frame` is a RESP3 push as a node writes it. */
-    void (*invalidate)(struct kw_pipeline *pipeline, const char *frame, size_t len);
+    /* With CLIENT TRACKING: returns false for an ordinary link. Otherwise sets `*link`, to NULL if `req` must wait. */
+    bool (*tracking_route)(const struct kw_request *req, struct kw_node *node, struct kw_link **link);
+    /* With CLIENT TRACKING: called before `req` is queued, with the arguments and the result of kw_link_send(). */
+    int (*tracking_send)(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len);
+    /* With CLIENT TRACKING: called before req->reply moves to the output, where cold->pushes follow it. */
+    void (*tracking_reply)(struct kw_pipeline *pipeline, const struct kw_request *req);
     /* Called before each piece of a blocking command's reply is sent. `first` marks the start of the reply. */
     void (*blocked_piece)(struct kw_request *req, struct kw_chunk *chunk, size_t off, size_t len, bool first);
     /* Called before a request with KW_REQF_PUBLISH is queued, and with its complete reply. See pubsub/publish.h. */

@@ -64,22 +64,23 @@ enum kw_request_flag {
     KW_REQF_SILENT = 1 << 13,      /* the reply is dropped: CLIENT REPLY OFF or SKIP, or an unimportant error */
     KW_REQF_QUEUE_ERROR = 1 << 14, /* a node rejected a queued command; `reply` holds the error */
     KW_REQF_RESP3 = 1 << 15,       /* the node must reply in RESP3 */
-    KW_REQF_CACHING_YES = 1 << 16, /* preceded by CLIENT CACHING */
-    KW_REQF_CACHING_NO = 1 << 17,
-    KW_REQF_EVALSHA = 1 << 18,   /* it calls a script by digest, or is a transaction with scripts */
-    KW_REQF_ABANDONED = 1 << 19, /* its client disconnected while blocked; see abandoned.h */
-    KW_REQF_IN_DOUBT = 1 << 20,  /* in doubt: the link failed after it was sent */
-    KW_REQF_ADMIN = 1 << 21,     /* uses a link of the admin user; see upstream/login.h */
-    KW_REQF_RUN = 1 << 22,       /* valid for one node process only; see upstream/node_history.h */
-    KW_REQF_WATCH = 1 << 23,     /* WATCH or its EXEC; uses the watching link */
-    KW_REQF_PUBLISH = 1 << 24,   /* its reply counts subscribers: see publish.h */
-    KW_REQF_DURABLE = 1 << 25,   /* a write that replicas must have: see request/durable.h */
-    KW_REQF_NAMES = 1 << 26,     /* its reply may contain key names: see request/names.h */
-    KW_REQF_FCALL = 1 << 27,     /* a transaction that calls functions */
-    KW_REQF_PROBE = 1 << 28,     /* kw_node_history_probe() precedes it */
-    KW_REQF_OUTDATED = 1 << 29,  /* its names were mapped before the key families last changed */
-    KW_REQF_WITHDRAWN = 1 << 30, /* it is outdated, has not run, and waits to be mapped again */
+    KW_REQF_CACHED = 1 << 16,      /* its client has CLIENT TRACKING, which applies to its reads */
+    KW_REQF_UNCACHED = 1 << 17,    /* its client has CLIENT TRACKING, but has not opted in or has opted out */
+    KW_REQF_EVALSHA = 1 << 18,     /* it calls a script by digest, or is a transaction with scripts */
+    KW_REQF_ABANDONED = 1 << 19,   /* its client disconnected while blocked; see abandoned.h */
+    KW_REQF_IN_DOUBT = 1 << 20,    /* in doubt: the link failed after it was sent */
+    KW_REQF_ADMIN = 1 << 21,       /* uses a link of the admin user; see upstream/login.h */
+    KW_REQF_RUN = 1 << 22,         /* valid for one node process only; see upstream/node_history.h */
+    KW_REQF_WATCH = 1 << 23,       /* WATCH or its EXEC; uses the watching link */
+    KW_REQF_PUBLISH = 1 << 24,     /* its reply counts subscribers: see publish.h */
+    KW_REQF_DURABLE = 1 << 25,     /* a write that replicas must have: see request/durable.h */
+    KW_REQF_NAMES = 1 << 26,       /* its reply may contain key names: see request/names.h */
+    KW_REQF_FCALL = 1 << 27,       /* a transaction that calls functions */
+    KW_REQF_PROBE = 1 << 28,       /* kw_node_history_probe() precedes it */
+    KW_REQF_OUTDATED = 1 << 29,    /* its names were mapped before the key families last changed */
+    KW_REQF_WITHDRAWN = 1 << 30,   /* it is outdated, has not run, and waits to be mapped again */
     KW_REQF_RUNS_SCRIPTS = KW_REQF_SCRIPT | KW_REQF_EVALSHA, /* a mask */
+    KW_REQF_TRACKING = KW_REQF_CACHED | KW_REQF_UNCACHED,    /* a mask */
 };
 
 /* Whether a script needs a node that holds its entire slot; see request/bundle.h. */
@@ -98,6 +99,15 @@ struct kw_frame {
     size_t off;
     size_t len;
     struct kw_outq rest;
+};
+
+enum { KW_TRACKING_CLOCK_MASK = (1 << 30) - 1 };
+
+/* The state of a request with KW_REQF_TRACKING; see tracking/reads.c. */
+struct kw_request_tracking {
+    uint32_t at : 30;     /* the low bits of worker->tracking_clock before it ran */
+    uint32_t tracked : 1; /* it has run on a link with CLIENT TRACKING */
+    uint32_t muted : 1;   /* NOLOOP: its client no longer gets the invalidations of its keys */
 };
 
 /* In the frame of a request with `wrapped_script`, the client's own call starts at this argument. */
@@ -140,7 +150,8 @@ struct kw_request {
     uint32_t flags;
     uint32_t logical_time; /* of an EVALSHA (scripts.h); functions.c: a node index */
     uint32_t arrival;      /* worker->dispatch.arrivals when it became active */
-    int16_t slot;          /* -1: any primary will do */
+    struct kw_request_tracking tracking;
+    int16_t slot; /* -1: any primary will do */
     uint8_t state;
     uint8_t attempts;
     bool asking;         /* send it to `target` after ASKING */

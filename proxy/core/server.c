@@ -23,7 +23,7 @@ bool kw_server_can_open_link(struct kw_server *server, int open_fd) {
     if (kw_client_limit_allows_link(&server->client_limit, open_fd)) return true;
     kw_warning(
         "clients", 1,
-        "Out of file descriptors for dedicated backend connections. Blocking commands, WATCH, client tracking and "
+        "Out of file descriptors for dedicated backend connections. Blocking commands, WATCH, WAIT and "
         "large values must wait. Raise the limit (`ulimit -n`, or LimitNOFILE= with systemd) to twice 'maxclients'.");
     return false;
 }

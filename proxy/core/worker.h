@@ -147,6 +147,7 @@ struct kw_worker {
     struct kw_leader_client *leader; /* NULL until needed; see leader.h */
     struct kw_pubsub *pubsub;
     struct kw_tracking_state *tracking;
+    uint32_t tracking_clock; /* counts invalidations, and wraps; see tracking/reads.c */
     struct kw_monitor_state *monitor;
     struct kw_users *users; /* see acl/user_store.h */
     uint8_t serves_locks;   /* 1 if there is a lock-prefix; see locks/emulation.h */

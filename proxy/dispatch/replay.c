@@ -165,9 +165,7 @@ static bool run_as_before(struct kw_session *session, const struct sent *sent) {
     const struct kw_session now = *session;
     session->transaction = NULL;
     pipeline->reply_skip = false;
-    pipeline->caching = req->flags & KW_REQF_CACHING_YES  ? KW_CACHING_YES
-                        : req->flags & KW_REQF_CACHING_NO ? KW_CACHING_NO
-                                                          : KW_CACHING_UNSET;
+    pipeline->caches = req->flags & KW_REQF_CACHED;
     if (req->flags & KW_REQF_EXCLUSIVE) pipeline->hold = false;
     bool taken = run_frames(session, sent);
     if (taken && now.cold && now.cold->pipeline.capture && pipeline->queue_head)
@@ -178,7 +176,7 @@ static bool run_as_before(struct kw_session *session, const struct sent *sent) {
     session->permissions_changed = now.permissions_changed;
     pipeline->reply_off = now.pipeline.reply_off;
     pipeline->reply_skip = now.pipeline.reply_skip;
-    pipeline->caching = now.pipeline.caching;
+    pipeline->caches = now.pipeline.caches;
     if (!taken) pipeline->hold = now.pipeline.hold;
     return taken;
 }

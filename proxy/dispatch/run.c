@@ -728,6 +728,12 @@ static KW_INLINE bool run(struct kw_session *session, const struct kw_command *c
            run_any(session, cmd, frame, argc);
 }
 
+static bool may_use_undeclared_keys(const struct kw_worker *worker, const struct kw_command *cmd) {
+    const struct kw_current_script *current = &worker->scripts.current;
+    return kw_name_rule_runs_script(kw_name_rule(cmd)) &&
+           (!current->script || current->plan.flags & KW_SCRIPT_UNDECLARED_KEYS || current->plan.may_leave_slot);
+}
+
 /* Runs a scripting command, unless it must wait for a script body. */
 static KW_NOINLINE bool run_script(struct kw_session *session, const struct kw_command *cmd,
                                    const struct kw_frame_source *frame, size_t argc) {
@@ -737,6 +743,8 @@ static KW_NOINLINE bool run_script(struct kw_session *session, const struct kw_c
         return reject_busy(session, cmd);
     enum kw_script_readiness status = kw_script_registry_prepare(session, cmd, worker->argv, argc);
     if (status != KW_SCRIPT_READY) return status == KW_SCRIPT_REJECTED;
+    if (KW_UNLIKELY(session->pipeline.tracking) && may_use_undeclared_keys(worker, cmd))
+        kw_tracking_expect_any_key(session);
     bool queued = false;
     bool taken = KW_UNLIKELY(kw_alert_flags(worker->alert)) ? run_alert(session, cmd, frame, argc)
                                                             : run_restricted(session, cmd, frame, argc, &queued);

@@ -29,7 +29,7 @@ enum {
 /* Excludes commands that need special handling, were already rejected, or are subject to the script time limit. */
 static bool can_bundle(const struct kw_request *req) {
     const uint32_t alone = KW_REQF_ANY_SLOT | KW_REQF_EXCLUSIVE | KW_REQF_STREAMED | KW_REQF_ADMIN | KW_REQF_DURABLE |
-                           KW_REQF_WATCH | KW_REQF_PUBLISH | KW_REQF_RUN | KW_REQF_CACHING_YES | KW_REQF_CACHING_NO;
+                           KW_REQF_WATCH | KW_REQF_PUBLISH | KW_REQF_RUN;
     const struct kw_worker *worker = req->pipeline->worker;
     if (req->flags & alone || req->skip_total || req->parent || req->target || req->attempts) return false;
     if (req->wrapped_script) return false; /* it can take locks, which the rest of a MULTI would ignore */

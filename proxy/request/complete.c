@@ -19,10 +19,12 @@ enum { STREAM_OUT_FROM = 64 * 1024, COPY_OUT_MAX = 1024 };
 KW_INLINE void kw_request_enqueue(struct kw_pipeline *pipeline, struct kw_request *req) {
     req->pipeline = pipeline;
     if (KW_UNLIKELY(pipeline->resp3 || pipeline->reply_off || pipeline->reply_skip || pipeline->tracking)) {
-        static const uint32_t caching_flags[] = {0, KW_REQF_CACHING_YES, KW_REQF_CACHING_NO};
         if (pipeline->resp3) req->flags |= KW_REQF_RESP3;
         if (pipeline->reply_off || pipeline->reply_skip) req->flags |= KW_REQF_SILENT;
-        if (pipeline->tracking) req->flags |= caching_flags[pipeline->caching];
+        if (pipeline->tracking) {
+            req->flags |= pipeline->caches ? KW_REQF_CACHED : KW_REQF_UNCACHED;
+            req->tracking.at = pipeline->worker->tracking_clock & KW_TRACKING_CLOCK_MASK;
+        }
     }
     struct kw_request *last = pipeline->queue_tail;
     if (last && KW_UNLIKELY(last->state == KW_REQ_COALESCED)) {
@@ -91,11 +93,12 @@ static KW_INLINE void update_reply_avg(struct kw_pipeline *pipeline, uint32_t by
 /* Moves the reply to the output of a client with uncommon state, or of a request whose end changes that state. */
 static KW_NOINLINE void emit_special(struct kw_pipeline *pipeline, struct kw_request *req) {
     struct kw_pool *pool = pipeline->worker->pool;
+    if (pipeline->tracking) kw_pipeline_client.tracking_reply(pipeline, req);
     if (req->flags & KW_REQF_SILENT) kw_outq_clear(&req->reply, pool);
     if (pipeline->cold && pipeline->cold->restricted_scripts) kw_pipeline_client.script_reply(pipeline, req);
     if (pipeline->cold && pipeline->cold->capture) kw_outq_splice(pipeline->cold->capture, &req->reply);
     kw_outq_splice_or_copy(&pipeline->out, &req->reply, pool, COPY_OUT_MAX);
-    if (pipeline->cold) kw_outq_splice(&pipeline->out, &pipeline->cold->pushes);
+    if (pipeline->cold && !pipeline->cold->capture) kw_outq_splice(&pipeline->out, &pipeline->cold->pushes);
     if (req->flags & KW_REQF_CLOSE) pipeline->close_after_reply = true;
     if (req->flags & KW_REQF_EXCLUSIVE) pipeline->hold = false;
     if (pipeline->waiter) kw_pipeline_client.stop_waiting(pipeline, req);

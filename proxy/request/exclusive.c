@@ -77,7 +77,7 @@ static struct kw_link *link_for(struct kw_worker *worker, const struct kw_reques
 
 bool kw_exclusive_fail_if_refused(struct kw_worker *worker, struct kw_request *req) {
     const struct kw_node *node = kw_request_node(worker, req);
-    const char *error = node ? kw_login_refusal(node, req->flags & KW_REQF_EXCLUSIVE || req->pipeline->tracking) : NULL;
+    const char *error = node ? kw_login_refusal(node, req->flags & KW_REQF_EXCLUSIVE) : NULL;
     if (!error || (req->flags & KW_REQF_IN_DOUBT && !(req->flags & KW_REQF_READONLY))) return false;
     kw_request_reply_error(worker, req, "%s", error);
     kw_upload_cancel(req);

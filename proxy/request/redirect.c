@@ -132,11 +132,8 @@ static bool park_for_retry(struct kw_link *link, struct kw_request *req, const s
         if (!node) delay_ms = 5;
         if (node) node->redirected_us = kw_worker_now_us(worker);
     }
-    /*
-     * ASKING applies only to the next command. So WATCH, transactions and commands after CLIENT CACHING wait until the
-     * slot has migrated.
-     */
-    bool alone = !req->skip_total && !(req->flags & (KW_REQF_WATCH | KW_REQF_CACHING_YES | KW_REQF_CACHING_NO));
+    /* ASKING applies only to the next command. So WATCH and transactions wait until the slot has migrated. */
+    bool alone = !req->skip_total && !(req->flags & KW_REQF_WATCH);
     bool asking = row->action == ACT_ASK && node && alone && !needs_entire_slot(req);
     if (req->guard) req->guard = KW_GUARD_WANTED;
     if (row->action == ACT_ASK && !asking) delay_ms = 5;

@@ -47,8 +47,13 @@ static KW_NOINLINE void clear_busy(struct kw_link *link, const struct kw_request
     kw_dispatch_retry_all(link->worker);
 }
 
+static void tell_owner(struct kw_link *link, struct kw_request *req) {
+    if (link->owner && link->owner->answered) link->owner->answered(link, req);
+}
+
 /* Releases the request's link. Returns false if the request must first wait there for replicas. */
 static KW_NOINLINE bool release_link(struct kw_link *link, struct kw_request *req) {
+    tell_owner(link, req);
     if (req->flags & KW_REQF_DURABLE && req->pipeline && kw_durable_needs_replicas(link, req)) return false;
     if (req->flags & KW_REQF_EXCLUSIVE) {
         kw_exclusive_finished(link, req);
@@ -62,7 +67,8 @@ static KW_INLINE void finish(struct kw_link *link, struct kw_request *req) {
         kw_histogram_observe(&link->node->times, kw_worker_now_us(link->worker) - req->sent_us);
     }
     if (KW_UNLIKELY(link->node->busy.since_us)) clear_busy(link, req);
-    bool replicates = KW_UNLIKELY(req->flags & (KW_REQF_EXCLUSIVE | KW_REQF_DURABLE)) && !release_link(link, req);
+    const uint32_t special = KW_REQF_EXCLUSIVE | KW_REQF_DURABLE | KW_REQF_TRACKING;
+    bool replicates = KW_UNLIKELY(req->flags & special) && !release_link(link, req);
     if (KW_UNLIKELY(req->pipeline && req->pipeline->parked > 0)) {
         if (req->rejected && req->pipeline->retry_window < UINT8_MAX) req->pipeline->retry_window++;
         if (req->reply_type != '-') kw_order_note_ran(req);
@@ -238,6 +244,7 @@ static KW_NOINLINE void orphaned_piece(struct kw_link *link, struct kw_request *
     }
     if (!done) return;
     kw_link_pop(link);
+    tell_owner(link, req);
     if (abandoned) kw_abandoned_on_reply(link, req);
     kw_request_free(link->worker, req);
     /* Do not reuse the link: another CLIENT UNBLOCK may be in flight and would hit its next user. */

@@ -57,10 +57,12 @@ static KW_NOINLINE struct kw_link *special_link(struct kw_node *node, const stru
     if (req->flags & KW_REQF_ADMIN) {
         return kw_link_for(node, req, KW_LINK_ADMIN, KW_LINK_ADMIN3);
     }
-    if (req->pipeline->tracking) return kw_pipeline_client.tracking_link(req->pipeline, node);
+    struct kw_link *link;
+    if (req->pipeline->tracking && kw_pipeline_client.tracking_route(req, node, &link)) return link;
     if (req->flags & KW_REQF_DURABLE || (prefer && kw_link_is_durable(prefer))) return durable_link(node, req, prefer);
-    return prefer && prefer->node == node && !prefer->closing ? prefer
-                                                              : kw_link_for(node, req, KW_LINK_SHARED, KW_LINK_SHARED3);
+    return prefer && prefer->node == node && !prefer->closing && !prefer->owner
+               ? prefer
+               : kw_link_for(node, req, KW_LINK_SHARED, KW_LINK_SHARED3);
 }
 
 KW_INLINE struct kw_link *kw_route_link(struct kw_worker *worker, const struct kw_request *req,

@@ -34,7 +34,8 @@ static struct kw_request *part_new(struct kw_pipeline *pipeline, struct kw_reque
     part->part_index = index;
     part->start_us = parent->start_us;
     part->slot = (int16_t)slot;
-    part->flags |= parent->flags & (KW_REQF_RESP3 | KW_REQF_CACHING_YES | KW_REQF_CACHING_NO);
+    part->flags |= parent->flags & (KW_REQF_RESP3 | KW_REQF_TRACKING);
+    part->tracking.at = parent->tracking.at;
     if (parent->cmd->flags & KW_CMD_READONLY) part->flags |= KW_REQF_READONLY;
     parent->group->parts[index] = part;
     return part;

@@ -437,10 +437,10 @@ struct kw_session_cold *kw_session_cold(struct kw_session *session) {
     return session->cold;
 }
 
-/* Returns true if a reply is partly written, so a push must wait. */
+/* Returns true if a reply is partly written or collected, so a push must wait. */
 static bool in_reply(const struct kw_session *session) {
     const struct kw_request *head = session->pipeline.queue_head;
-    return head && head->flags & KW_REQF_REPLYING;
+    return (head && head->flags & KW_REQF_REPLYING) || (session->cold && session->pipeline.cold->capture);
 }
 
 struct kw_outq *kw_session_push_queue(struct kw_session *session) {

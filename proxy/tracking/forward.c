@@ -11,7 +11,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/session/flow.h"
 #include "proxy/session/session.h"
-#include "proxy/tracking/tracking.h"
+#include "proxy/tracking/internal.h"
 
 struct invalidation {
     struct kw_worker *sender_worker;

@@ -1,239 +1,175 @@
 /*
- * Manages a worker's tracking clients. Each session owns a tracker, which owns its dedicated links to the nodes. Losing
- * a link invalidates the client's entire cache.
+ * Manages a worker's tracking clients, and writes their invalidations. In the default mode, reads.c knows whom a change
+ * concerns. A client with BCAST, or one whose scripts may read any key, listens to a feed instead.
  */
-#include "proxy/tracking/tracking.h"
-
 #include <string.h>
-#include <sys/queue.h>
 
 #include "base/alloc.h"
-#include "base/resp/command.h"
-#include "base/resp/reader.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
 #include "proxy/core/request.h"
-#include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/active.h"
 #include "proxy/request/visit.h"
 #include "proxy/session/flow.h"
 #include "proxy/session/session.h"
-#include "proxy/upstream/link.h"
-#include "proxy/upstream/upstream.h"
+#include "proxy/tracking/internal.h"
 
-/* The links of one tracker to one node. */
-struct tracked_node {
-    LIST_ENTRY(tracked_node) entry;
-    struct kw_tracker *tracker;
-    struct kw_node *node;          /* borrowed; outlives its links */
-    struct kw_link *data;          /* borrowed; for commands; NULL until the invalidation link is ready */
-    struct kw_link *invalidations; /* borrowed; NULL in RESP3 without REDIRECT, where `data` carries them */
-    bool confirmed;                /* the node has confirmed CLIENT TRACKING */
-    bool may_be_cached;            /* the client may have cached keys from this node since the last flush */
-};
+enum { REPEATED_MAX = 256, REPEATED_NAME_MAX = 1024, PRUNE_US = 3 * 1000 * 1000 };
 
-struct kw_tracker {
-    LIST_ENTRY(kw_tracker) entry; /* in the worker's list */
-    struct kw_session *session;   /* borrowed */
-    struct kw_tracking_options options;
-    LIST_HEAD(, tracked_node) nodes; /* owned */
-    enum kw_caching caching_next;    /* pending CLIENT CACHING for the next command */
-    struct kw_request *confirm;      /* borrowed; CLIENT TRACKING, completed when all nodes confirm */
-    uint64_t confirm_due_us;
-    bool acknowledged; /* the client has received the reply to CLIENT TRACKING ON */
-    bool broken;
-    bool flushed;  /* the client's cache was flushed, and it has read nothing since */
-    bool reopened; /* BCAST: invalidations may be missed until all nodes confirm again */
-};
+#define FOR_EACH_TRACKER(tracker, list, field)                                                                         \
+    for (struct kw_tracker *tracker = LIST_FIRST(list); tracker; tracker = LIST_NEXT(tracker, field))
 
-static struct kw_tracker *tracker_of(const struct kw_session *session) {
+struct kw_tracker *kw_tracker_of(const struct kw_session *session) {
     return session->cold ? session->cold->tracker : NULL;
 }
 
 const struct kw_tracking_options *kw_tracking_options(const struct kw_session *session) {
-    const struct kw_tracker *tracker = tracker_of(session);
+    const struct kw_tracker *tracker = kw_tracker_of(session);
     return tracker ? &tracker->options : NULL;
 }
 
 bool kw_tracking_is_broken(const struct kw_session *session) {
-    const struct kw_tracker *tracker = tracker_of(session);
+    const struct kw_tracker *tracker = kw_tracker_of(session);
     return tracker && tracker->broken;
 }
 
-/* ---- invalidations to the client */
+/* ---- Messages to the client */
 
-static void push_text(struct kw_session *session, const char *text, size_t len) {
-    struct kw_outq *to = kw_session_push_queue(session);
-    if (!kw_outq_copy_try(to, session->worker->pool, text, len, 4096) || kw_flow_over_limit(session)) {
-        kw_session_close(session);
-    }
+static void push_text(struct kw_tracker *tracker, const char *text, size_t len) {
+    struct kw_session *session = tracker->session;
+    if (tracker->overflowed || !session->pipeline.resp3) return;
+    struct kw_outq *to = tracker->after_reply ? &session->pipeline.cold->pushes : kw_session_push_queue(session);
+    tracker->overflowed = !kw_outq_copy_try(to, session->worker->pool, text, len, 4096) || kw_flow_over_limit(session);
 }
 
-static void on_target_gone(void *ref) {
-    struct kw_session *session = ref;
-    struct kw_tracker *tracker = tracker_of(session);
+static void on_target_gone(void *session) {
+    struct kw_tracker *tracker = kw_tracker_of(session);
     if (!tracker || tracker->broken) return;
     tracker->broken = true;
-    if (!session->pipeline.resp3) return;
     struct kw_str text = {0};
     kw_str_resp_push(&text, 3, 2);
     kw_str_resp_named_int(&text, "tracking-redir-broken", (long long)tracker->options.redirect);
-    push_text(session, text.data, text.len);
+    push_text(tracker, text.data, text.len);
     kw_str_deinit(&text);
 }
 
-static const char invalidate_all[] = ">2\r\n$10\r\ninvalidate\r\n_\r\n";
+/* Sends a RESP3 invalidation to the client or its REDIRECT target, but not before the reply to CLIENT TRACKING ON. */
+static void send_invalidation(struct kw_tracker *tracker, const char *frame, size_t len) {
+    const struct kw_tracking_options *options = &tracker->options;
+    if (!tracker->acknowledged) return;
+    if (options->redirect) {
+        kw_tracking_forward(tracker->session, options->redirect_worker, options->redirect, frame, len, on_target_gone);
+    } else {
+        push_text(tracker, frame, len);
+    }
+}
 
-/* Returns true if reads are in flight, whose replies the client may still cache. */
-static bool has_reads_in_flight(const struct kw_session *session) {
-    for (const struct kw_request *req = session->pipeline.active_head; req; req = req->active_next) {
-        if (req->flags & KW_REQF_READONLY) return true;
+bool kw_prefixes_match(const struct kw_args *prefixes, struct kw_arg name) {
+    for (size_t i = 0; i < prefixes->argc; i++) {
+        struct kw_arg prefix = prefixes->argv[i];
+        if (prefix.len <= name.len && kw_arg_same(prefix, (struct kw_arg){name.data, prefix.len})) return true;
     }
     return false;
 }
 
-/* Records a flush of the client's cache. Further flushes are redundant unless reads are in flight. */
-static void mark_flushed(struct kw_tracker *tracker) {
-    bool reads = has_reads_in_flight(tracker->session);
-    tracker->flushed = !reads;
-    struct tracked_node *tracked;
-    LIST_FOREACH(tracked, &tracker->nodes, entry) tracked->may_be_cached = reads;
+static bool concerns(const struct kw_tracker *tracker, struct kw_arg key) {
+    return (!tracker->options.bcast || kw_prefixes_match(&tracker->prefixes, key)) &&
+           !kw_namespace_is_internal(key.data, key.len);
 }
 
-/*
- * Sends a RESP3 invalidation to the client or its REDIRECT target. `tracked` is the source node, or NULL if the proxy
- * generated it. After FLUSHALL every shard invalidates all keys, but the client gets only one message unless it has
- * read in between. Nothing is pushed before the reply to CLIENT TRACKING ON.
- */
-static void invalidate(struct kw_tracker *tracker, struct tracked_node *tracked, const char *frame, size_t len) {
-    struct kw_session *session = tracker->session;
-    bool all = len == sizeof(invalidate_all) - 1 && memcmp(frame, invalidate_all, len) == 0;
-    if (!tracker->acknowledged) return;
-    if (all && (tracked ? !tracked->may_be_cached : tracker->flushed)) return;
-    if (all) {
-        mark_flushed(tracker);
-    } else {
-        tracker->flushed = false;
-        if (tracked) tracked->may_be_cached = true;
+/* As in Redis, the message does not identify the database. */
+void kw_tracker_invalidate(struct kw_tracker *tracker, const struct kw_arg *keys, size_t count) {
+    size_t matches = 0;
+    for (size_t i = 0; i < count; i++) matches += concerns(tracker, keys[i]);
+    if (!matches) return;
+    struct kw_str frame = {0};
+    kw_str_resp_push(&frame, 3, 2);
+    kw_str_resp_text(&frame, "invalidate");
+    kw_str_resp_array(&frame, matches);
+    for (size_t i = 0; i < count; i++) {
+        if (!concerns(tracker, keys[i])) continue;
+        char *buf = kw_malloc(keys[i].len + 1);
+        struct kw_arg name = kw_namespace_client_name(kw_namespace_of_stored(keys[i].data, keys[i].len), keys[i], buf);
+        kw_str_resp_bulk(&frame, name.data, name.len);
+        kw_free(buf);
     }
-    if (tracker->options.redirect) {
-        kw_tracking_forward(session, tracker->options.redirect_worker, tracker->options.redirect, frame, len,
-                            on_target_gone);
-    } else if (session->pipeline.resp3) {
-        push_text(session, frame, len);
+    tracker->flushed = false;
+    send_invalidation(tracker, frame.data, frame.len);
+    kw_str_deinit(&frame);
+}
+
+/* After FLUSHALL every shard invalidates all keys, but the client gets one message unless it has read in between. */
+void kw_tracker_flush(struct kw_tracker *tracker) {
+    static const char frame[] = ">2\r\n$10\r\ninvalidate\r\n_\r\n";
+    tracker->flushed_at = ++tracker->session->worker->tracking_clock;
+    kw_reads_forget(tracker);
+    if (!tracker->flushed) send_invalidation(tracker, frame, sizeof(frame) - 1);
+    tracker->flushed = tracker->acknowledged;
+}
+
+void kw_tracking_feed_flush(struct kw_tracking_feed *feed) {
+    FOR_EACH_TRACKER(tracker, &feed->worker->tracking->trackers, entry) {
+        if (kw_tracking_feed_is_bcast(feed) ? tracker->feed == feed : !tracker->options.bcast)
+            kw_tracker_flush(tracker);
     }
 }
 
-static void flush(struct kw_tracker *tracker) {
-    invalidate(tracker, NULL, invalidate_all, sizeof(invalidate_all) - 1);
+void kw_tracking_flush_all(struct kw_worker *worker) {
+    FOR_EACH_TRACKER(tracker, &worker->tracking->trackers, entry) kw_tracker_flush(tracker);
 }
 
-/* ---- links */
-
-static struct tracked_node *tracked_find(const struct kw_tracker *tracker, const struct kw_node *node) {
-    struct tracked_node *tracked = LIST_FIRST(&tracker->nodes);
-    while (tracked && tracked->node != node) tracked = LIST_NEXT(tracked, entry);
-    return tracked;
-}
-
-static void disown(struct kw_link *link) {
-    if (!link) return;
-    link->owner = NULL;
-    link->owner_ref = NULL;
-}
-
-/* Closes both links gracefully. Commands that the client has already sent still run. */
-static void tracked_close(struct tracked_node *tracked, const char *reason) {
-    LIST_REMOVE(tracked, entry);
-    disown(tracked->data);
-    disown(tracked->invalidations);
-    if (tracked->data) kw_link_retire(tracked->data);
-    if (tracked->invalidations) kw_link_close(tracked->invalidations, reason);
-    kw_free(tracked);
-}
-
-static void on_lost(struct kw_link *link) {
-    struct tracked_node *tracked = link->owner_ref;
-    struct kw_tracker *tracker = tracked->tracker;
-    if (tracked->data == link) tracked->data = NULL;
-    if (tracked->invalidations == link) tracked->invalidations = NULL;
-    disown(link);
-    tracked_close(tracked, "the paired tracking connection was lost");
-    tracker->reopened = tracker->options.bcast;
-    if (!tracker->session->pipeline.closing) flush(tracker);
-}
-
-/*
- * Rewrites an invalidation that may contain stored names from numbered databases or key families. As in Redis, the
- * result does not identify the database. Internal keys are omitted, and `out` stays empty if no key remains. Returns
- * false if the frame needs no change.
- */
-static bool restore_names(const struct kw_worker *worker, const char *frame, size_t len, struct kw_str *out) {
-    const char *end = frame + len, *at = frame;
-    bool has_databases = kw_server_limits(worker->server)->databases > 1 &&
-                         (kw_namespace_any_spread() || memmem(frame, len, "\r\n{db", 5));
-    if (!has_databases && !kw_namespace_number(0) && !memmem(frame, len, "\r\nkeyway:", 9)) return false;
-    for (int line = 0; at && line < 4; line++) {
-        at = memchr(at, '\n', (size_t)(end - at)); /* skip ">2", "$10", "invalidate" and the array header */
-        if (at) at++;
+/* A pending script may have read the keys, so their invalidations must follow its reply too. */
+static void repeat_later(struct kw_tracker *tracker, const struct kw_arg *keys, size_t count) {
+    for (size_t i = 0; i < count; i++) {
+        if (!concerns(tracker, keys[i])) continue;
+        if (tracker->repeated.argc == REPEATED_MAX || keys[i].len > REPEATED_NAME_MAX) {
+            kw_args_deinit(&tracker->repeated);
+            tracker->flushed_at = ++tracker->session->worker->tracking_clock; /* a flush follows the reply instead */
+        } else {
+            kw_args_add(&tracker->repeated, &keys[i], 1);
+        }
     }
-    if (!at || at == end) return false;
-    struct kw_str names = {0};
-    size_t count = 0;
-    char *buf = kw_malloc(len);
-    struct kw_resp_reader reader = kw_resp_reader_over(at, (size_t)(end - at));
-    while (kw_resp_peek(&reader)) {
-        struct kw_arg stored = kw_resp_take_string(&reader);
-        if (reader.failed || kw_namespace_is_internal(stored.data, stored.len)) continue;
-        struct kw_arg name = kw_namespace_client_name(kw_namespace_of_stored(stored.data, stored.len), stored, buf);
-        kw_str_resp_bulk(&names, name.data, name.len);
-        count++;
-    }
-    if (count) {
-        kw_str_resp_push(out, 3, 2);
-        kw_str_resp_text(out, "invalidate");
-        kw_str_resp_array(out, count);
-        kw_str_append(out, names.data, names.len);
-    }
-    kw_str_deinit(&names);
-    kw_free(buf);
-    return !reader.failed;
 }
 
-static void invalidate_stored(struct kw_tracker *tracker, struct tracked_node *tracked, const char *frame, size_t len) {
-    struct kw_str restored = {0};
-    if (!restore_names(tracker->session->worker, frame, len, &restored)) {
-        invalidate(tracker, tracked, frame, len);
-    } else if (restored.len) {
-        invalidate(tracker, tracked, restored.data, restored.len);
+/* Clients in the default mode listen here, for all links that carry their requests. */
+static struct kw_tracking_feed *any_key_feed(const struct kw_worker *worker) {
+    return &worker->tracking->feeds[KW_FEED_READS][1];
+}
+
+void kw_tracking_on_change(struct kw_tracking_feed *feed, const struct kw_arg *keys, size_t count,
+                           const struct kw_tracker *except) {
+    bool bcast = kw_tracking_feed_is_bcast(feed);
+    for (size_t i = 0; i < count; i++) kw_reads_on_change(feed->worker, keys[i], !bcast);
+    FOR_EACH_TRACKER(tracker, &(bcast ? feed : any_key_feed(feed->worker))->listeners, listener_entry) {
+        if (tracker == except) continue;
+        kw_tracker_invalidate(tracker, keys, count);
+        if (tracker->reads_any_key && tracker->session->pipeline.queue_head) repeat_later(tracker, keys, count);
     }
-    kw_str_deinit(&restored);
 }
 
-void kw_tracking_invalidate(struct kw_session *session, const char *frame, size_t len) {
-    struct kw_tracker *tracker = tracker_of(session);
-    if (!tracker->options.bcast) invalidate_stored(tracker, NULL, frame, len);
+/* ---- Listening */
+
+static void listen_to(struct kw_tracker *tracker, struct kw_tracking_feed *feed) {
+    struct kw_tracking_feed *old = tracker->feed;
+    if (old) LIST_REMOVE(tracker, listener_entry);
+    if (old && !old->prune_us) old->prune_us = kw_worker_now_us(old->worker) + PRUNE_US;
+    if (feed) LIST_INSERT_HEAD(&feed->listeners, tracker, listener_entry);
+    tracker->feed = feed;
 }
 
-static void on_pushed(struct kw_link *link, struct kw_outq *frame) {
-    struct tracked_node *tracked = link->owner_ref;
-    char small[512];
-    char *text = frame->bytes <= sizeof(small) ? small : kw_malloc(frame->bytes);
-    size_t len = kw_outq_peek(frame, text, frame->bytes);
-    static const char prefix[] = ">2\r\n$10\r\ninvalidate\r\n";
-    bool known = len >= sizeof(prefix) && memcmp(text, prefix, sizeof(prefix) - 1) == 0;
-    if (known) invalidate_stored(tracked->tracker, tracked, text, len);
-    if (text != small) kw_free(text);
-}
-
-static bool all_confirmed(const struct kw_tracker *tracker) {
-    const struct kw_worker *worker = tracker->session->worker;
-    for (const struct kw_node *node = worker->nodes; node; node = node->next) {
-        const struct tracked_node *tracked = node->serves_slots ? tracked_find(tracker, node) : NULL;
-        if (node->serves_slots && (!tracked || !tracked->confirmed)) return false;
-    }
-    return true;
+/* Moves a client with BCAST to the feed for its options and protocol, and adds its prefixes there. */
+static void subscribe(struct kw_tracker *tracker) {
+    const struct kw_tracking_options *options = &tracker->options;
+    struct kw_tracking_feed(*feeds)[2] = tracker->session->worker->tracking->feeds;
+    struct kw_tracking_feed *feed =
+        options->noloop ? &feeds[KW_FEED_NOLOOP][tracker->session->pipeline.resp3] : &feeds[KW_FEED_PREFIXES][1];
+    tracker->has_gap |= tracker->acknowledged && tracker->feed != feed;
+    listen_to(tracker, feed);
+    kw_args_deinit(&tracker->prefixes);
+    kw_args_add(&tracker->prefixes, options->prefixes.argv, options->prefixes.argc);
+    for (size_t i = 0; i < options->prefixes.argc; i++)
+        kw_families_add_prefixes(kw_namespace_families(), options->prefixes.argv[i], &tracker->prefixes);
+    kw_tracking_feed_add_prefixes(feed, &tracker->prefixes);
 }
 
 static void finish_confirm(struct kw_tracker *tracker, const char *reply) {
@@ -245,304 +181,163 @@ static void finish_confirm(struct kw_tracker *tracker, const char *reply) {
                             &(struct kw_str){.data = (char *)reply, .len = strlen(reply)});
 }
 
-static void on_ready(struct kw_link *link);
-/* Sends CLIENT CACHING immediately before the command that it applies to. */
-static int send_caching(struct kw_link *link, const struct kw_request *req) {
-    return kw_link_send_command(link, NULL, "CLIENT CACHING %s", req->flags & KW_REQF_CACHING_YES ? "YES" : "NO");
+static void settle(struct kw_tracker *tracker, bool is_confirmed) {
+    if (is_confirmed) finish_confirm(tracker, "+OK\r\n");
+    if (tracker->has_gap && !tracker->confirm) kw_tracker_flush(tracker);
+    if (is_confirmed) tracker->has_gap = false;
 }
 
-static const struct kw_link_owner tracking_owner = {
-    .pushed = on_pushed, .ready = on_ready, .before = send_caching, .lost = on_lost};
-
-static void on_tracking_reply(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {
-    kw_internal_check_reply(link, req, text, len);
-    if (text[0] != '-' && link->owner == &tracking_owner) on_ready(link);
-}
-
-static const struct kw_reply_handler tracking_handler = {.reply = on_tracking_reply, .is_setup = true};
-
-static bool has_all_keys(const struct kw_tracking_options *options) {
-    for (size_t i = 0; i < options->prefixes.argc; i++) {
-        if (options->prefixes.argv[i].len == 0) return true;
-    }
-    return false;
-}
-
-static bool covers(struct kw_arg prefix, struct kw_arg other) {
-    return prefix.len <= other.len && memcmp(prefix.data, other.data, prefix.len) == 0;
-}
-
-/* Adds the prefixes that the stored names can have. A node rejects prefixes that overlap. */
-static void add_stored_prefixes(const struct kw_arg *prefixes, size_t count, struct kw_args *out) {
-    struct kw_args all = {0};
-    kw_args_add(&all, prefixes, count);
-    for (size_t i = 0; i < count; i++) kw_families_add_prefixes(kw_namespace_families(), prefixes[i], &all);
-    for (size_t i = 0; i < all.argc; i++) {
-        bool is_covered = false;
-        for (size_t k = 0; k < all.argc && all.argc > count && !is_covered; k++)
-            is_covered = covers(all.argv[k], all.argv[i]) && (all.argv[k].len < all.argv[i].len || k < i);
-        if (!is_covered) kw_args_add(out, &all.argv[i], 1);
-    }
-    kw_args_deinit(&all);
-}
-
-/* Sends CLIENT TRACKING ON with the client's options, and the first `prefix_count` of its prefixes. */
-static int send_tracking_on(struct kw_link *link, const struct tracked_node *tracked, size_t prefix_count) {
-    const struct kw_tracking_options *options = &tracked->tracker->options;
-    struct kw_str text = {0};
-    /* To track all keys in addition to other prefixes, the command must be sent without any prefix. */
-    struct kw_args prefixes = {0};
-    if (prefix_count && !has_all_keys(options)) add_stored_prefixes(options->prefixes.argv, prefix_count, &prefixes);
-    size_t argc = (tracked->invalidations ? 2U : 0) + (options->bcast ? 1U : 0) + prefixes.argc * 2 +
-                  (options->optin ? 1U : 0) + (options->optout ? 1U : 0) + (options->noloop ? 1U : 0);
-    kw_resp_command_start(&text, argc, "CLIENT TRACKING ON");
-    if (tracked->invalidations) {
-        kw_str_resp_text(&text, "REDIRECT");
-        kw_str_resp_count(&text, tracked->invalidations->node_client_id);
-    }
-    if (options->bcast) kw_str_resp_text(&text, "BCAST");
-    for (size_t i = 0; i < prefixes.argc; i++) {
-        kw_str_resp_text(&text, "PREFIX");
-        kw_str_resp_bulk(&text, prefixes.argv[i].data, prefixes.argv[i].len);
-    }
-    kw_args_deinit(&prefixes);
-    if (options->optin) kw_str_resp_text(&text, "OPTIN");
-    if (options->optout) kw_str_resp_text(&text, "OPTOUT");
-    if (options->noloop) kw_str_resp_text(&text, "NOLOOP");
-    int err = kw_link_send_internal(link, &tracking_handler, text.data, text.len);
-    kw_str_deinit(&text);
-    return err;
-}
-
-/* Opens the command link. Closes it again if CLIENT TRACKING cannot be sent. */
-static void open_data(struct tracked_node *tracked) {
-    struct kw_link *link = kw_link_get_private(tracked->node, kw_session_resp(tracked->tracker->session));
-    if (!link) return;
-    link->owner = &tracking_owner;
-    link->owner_ref = tracked;
-    tracked->data = link;
-    if (send_tracking_on(link, tracked, tracked->tracker->options.prefixes.argc)) kw_link_close(link, "out of memory");
-}
-
-static struct tracked_node *tracked_open(struct kw_tracker *tracker, struct kw_node *node) {
-    struct tracked_node *tracked = kw_calloc(1, sizeof(*tracked));
-    tracked->tracker = tracker;
-    tracked->node = node;
-    tracked->may_be_cached = true;
-    LIST_INSERT_HEAD(&tracker->nodes, tracked, entry);
-    if (tracker->session->pipeline.resp3 && !tracker->options.redirect) {
-        open_data(tracked);
-    } else {
-        tracked->invalidations = kw_link_new_push(node, &tracking_owner, tracked);
-    }
-    if (tracked->data || tracked->invalidations) return tracked;
-    LIST_REMOVE(tracked, entry);
-    kw_free(tracked);
-    return NULL;
-}
-
-/* Called when the invalidation link has its client ID, or when the node confirms CLIENT TRACKING. */
-static void on_ready(struct kw_link *link) {
-    struct tracked_node *tracked = link->owner_ref;
-    struct kw_tracker *tracker = tracked->tracker;
-    if (link == tracked->invalidations) {
-        if (!tracked->data) open_data(tracked);
-        kw_dispatch_retry_now(&tracker->session->pipeline);
-        return;
-    }
-    if (link != tracked->data) return;
-    tracked->confirmed = true;
-    if (link->set_up_late) {
-        /* The node was busy during setup, so it has not tracked the reads so far. */
-        link->set_up_late = false;
-        flush(tracker);
-    }
-    if (!all_confirmed(tracker)) return;
-    bool missed = tracker->reopened;
-    tracker->reopened = false;
-    if (tracker->confirm) {
-        finish_confirm(tracker, "+OK\r\n");
-    } else if (missed) {
-        flush(tracker);
+void kw_tracking_on_confirmed(struct kw_tracking_feed *feed, bool after_gap) {
+    bool is_confirmed = kw_tracking_feed_is_confirmed(feed);
+    FOR_EACH_TRACKER(tracker, &feed->listeners, listener_entry) {
+        if (after_gap && tracker->acknowledged) kw_tracker_flush(tracker);
+        settle(tracker, is_confirmed);
     }
 }
 
-struct kw_link *kw_tracking_link(struct kw_session *session, struct kw_node *node) {
-    struct kw_tracker *tracker = tracker_of(session);
-    struct tracked_node *tracked = tracked_find(tracker, node);
-    tracker->flushed = false; /* the client is about to read something */
-    if (!tracked) tracked = tracked_open(tracker, node);
-    if (tracked) tracked->may_be_cached = true;
-    return tracked && tracked->data && !tracked->data->closing ? tracked->data : NULL;
+static void resubscribe(struct kw_tracker *tracker) {
+    if (!tracker->options.bcast) return;
+    subscribe(tracker);
+    settle(tracker, kw_tracking_feed_is_confirmed(tracker->feed));
 }
 
-/* ---- start and stop */
-
-static void tracked_close_all(struct kw_tracker *tracker) {
-    while (!LIST_EMPTY(&tracker->nodes)) tracked_close(LIST_FIRST(&tracker->nodes), "the client disabled tracking");
+void kw_tracking_switch_protocol(struct kw_session *session) {
+    if (session->pipeline.tracking) resubscribe(kw_tracker_of(session));
 }
 
-static struct kw_tracker *tracker_new(struct kw_session *session) {
-    struct kw_worker *worker = session->worker;
-    struct kw_tracker *tracker = kw_calloc(1, sizeof(*tracker));
-    tracker->session = session;
-    LIST_INSERT_HEAD(&worker->tracking->trackers, tracker, entry);
-    return tracker;
-}
-
-/* Resends CLIENT TRACKING on all links. Closes a link if that fails. */
-static void resend_tracking(struct kw_tracker *tracker, size_t new_prefixes) {
-    struct tracked_node *next;
-    for (struct tracked_node *tracked = LIST_FIRST(&tracker->nodes); tracked; tracked = next) {
-        next = LIST_NEXT(tracked, entry);
-        if (!tracked->data) continue; /* CLIENT TRACKING will be sent when the link is ready */
-        tracked->confirmed = false;
-        if (send_tracking_on(tracked->data, tracked, new_prefixes)) kw_link_close(tracked->data, "out of memory");
+void kw_tracking_rename_all(struct kw_worker *worker) {
+    kw_tracking_flush_all(worker);
+    FOR_EACH_TRACKER(tracker, &worker->tracking->trackers, entry) {
+        tracker->has_gap = tracker->options.bcast && tracker->acknowledged;
+        resubscribe(tracker);
     }
+}
+
+void kw_tracking_expect_any_key(struct kw_session *session) {
+    struct kw_tracker *tracker = kw_tracker_of(session);
+    if (!session->pipeline.caches || tracker->reads_any_key) return;
+    /* Redis 7.0 tracks only a script's declared keys. */
+    tracker->reads_any_key = tracker->options.bcast || kw_command_accepts_newer();
+    if (tracker->options.bcast || !tracker->reads_any_key) return;
+    listen_to(tracker, any_key_feed(session->worker));
+    kw_reads_forget(tracker);
+}
+
+/* ---- Start and stop */
+
+static void set_caching(struct kw_tracker *tracker, enum kw_caching caching) {
+    struct kw_pipeline *pipeline = &tracker->session->pipeline;
+    pipeline->caching = (uint8_t)caching;
+    pipeline->caches = tracker->options.optin ? caching == KW_CACHING_YES : caching != KW_CACHING_NO;
 }
 
 void kw_tracking_start(struct kw_session *session, struct kw_tracking_options *options) {
-    struct kw_session_cold *cold = kw_session_cold(session);
-    struct kw_tracker *tracker = cold->tracker;
-    struct kw_tracking_options before = {0};
-    bool again = tracker != NULL;
-    if (again) {
-        before = tracker->options;
-    } else {
-        tracker = cold->tracker = tracker_new(session);
+    struct kw_tracker *tracker = kw_tracker_of(session);
+    if (!tracker) {
+        tracker = kw_session_cold(session)->tracker = kw_malloc(sizeof(*tracker));
+        *tracker = (struct kw_tracker){.session = session, .flushed_at = session->worker->tracking_clock};
+        LIST_INSERT_HEAD(&session->worker->tracking->trackers, tracker, entry);
     }
+    kw_args_deinit(&tracker->options.prefixes);
     tracker->options = *options;
     *options = (struct kw_tracking_options){0};
     tracker->broken = false;
     session->pipeline.tracking = true;
-    session->worker->routes.seq++;
-    if (again && !before.redirect == !tracker->options.redirect) {
-        /* The nodes keep their tracking tables. */
-        resend_tracking(tracker, tracker->options.prefixes.argc - before.prefixes.argc);
-    } else if (again) {
-        /* Invalidations now need different links, on which earlier reads are not tracked. */
-        tracked_close_all(tracker);
-        flush(tracker);
-    }
-    kw_args_deinit(&before.prefixes);
-}
-
-static void open_all(struct kw_tracker *tracker) {
-    struct kw_worker *worker = tracker->session->worker;
-    for (struct kw_node *node = worker->nodes; node; node = node->next) {
-        if (node->serves_slots && !node->failed && !tracked_find(tracker, node)) tracked_open(tracker, node);
-    }
+    set_caching(tracker, session->pipeline.caching);
 }
 
 void kw_tracking_confirm(struct kw_session *session, struct kw_request *req) {
-    struct kw_tracker *tracker = tracker_of(session);
-    struct kw_worker *worker = session->worker;
+    struct kw_tracker *tracker = kw_tracker_of(session);
     tracker->confirm = req;
-    tracker->confirm_due_us = kw_worker_now_us(worker) + kw_server_limits(worker->server)->request_timeout_us;
-    if (tracker->options.bcast) {
-        open_all(tracker);
-    } else {
-        finish_confirm(tracker, "+OK\r\n");
-    }
+    tracker->confirm_due_us = kw_worker_now_us(session->worker) + kw_request_timeout_us(session->worker);
+    if (!tracker->options.bcast) finish_confirm(tracker, "+OK\r\n");
+    resubscribe(tracker);
 }
 
 void kw_tracking_restore(struct kw_session *session, struct kw_tracking_options *options, enum kw_caching caching) {
     kw_tracking_start(session, options);
-    struct kw_tracker *tracker = tracker_of(session);
+    struct kw_tracker *tracker = kw_tracker_of(session);
     tracker->caching_next = caching;
     tracker->acknowledged = true;
-    tracker->reopened = tracker->options.bcast;
-    if (tracker->options.bcast) open_all(tracker);
-    flush(tracker);
+    kw_tracker_flush(tracker);
+    resubscribe(tracker);
 }
 
 void kw_tracking_stop(struct kw_session *session) {
-    struct kw_worker *worker = session->worker;
-    struct kw_tracker *tracker = tracker_of(session);
+    struct kw_tracker *tracker = kw_tracker_of(session);
     if (!tracker) return;
-    tracked_close_all(tracker);
-    finish_confirm(tracker,
-                   "-CLUSTERDOWN Cannot reach every primary within 'request-timeout'. Tracking is not enabled.\r\n");
-    LIST_REMOVE(tracker, entry);
-    kw_args_deinit(&tracker->options.prefixes);
-    kw_free(tracker);
     session->cold->tracker = NULL;
     session->pipeline.tracking = false;
     session->pipeline.caching = KW_CACHING_UNSET;
-    worker->routes.seq++;
-}
-
-/* Switches the links' protocol without interrupting tracking. Closes a link if that fails. */
-static void switch_link_protocol(struct kw_tracker *tracker) {
-    struct tracked_node *next;
-    for (struct tracked_node *tracked = LIST_FIRST(&tracker->nodes); tracked; tracked = next) {
-        next = LIST_NEXT(tracked, entry);
-        if (tracked->data && kw_link_set_protocol(tracked->data, kw_session_resp(tracker->session))) {
-            kw_link_close(tracked->data, "out of memory");
-        }
-    }
-}
-
-void kw_tracking_switch_protocol(struct kw_session *session) {
-    struct kw_tracker *tracker = tracker_of(session);
-    if (!tracker || LIST_EMPTY(&tracker->nodes)) return;
-    if (!session->pipeline.resp3 || tracker->options.redirect) {
-        switch_link_protocol(tracker);
-        return;
-    }
-    /* In RESP3, invalidations must arrive on the command link. In RESP2 they used a separate one. */
-    tracked_close_all(tracker);
-    flush(tracker);
+    finish_confirm(tracker,
+                   "-CLUSTERDOWN Cannot reach every primary within 'request-timeout'. Tracking is not enabled.\r\n");
+    listen_to(tracker, NULL);
+    kw_reads_forget(tracker);
+    LIST_REMOVE(tracker, entry);
+    kw_args_deinit(&tracker->options.prefixes);
+    kw_args_deinit(&tracker->prefixes);
+    kw_args_deinit(&tracker->repeated);
+    kw_free(tracker);
 }
 
 void kw_tracking_set_caching(struct kw_session *session, enum kw_caching caching) {
-    tracker_of(session)->caching_next = caching;
+    kw_tracker_of(session)->caching_next = caching;
 }
 
 enum kw_caching kw_tracking_pending_caching(const struct kw_session *session) {
-    return tracker_of(session)->caching_next;
+    return kw_tracker_of(session)->caching_next;
 }
 
 void kw_tracking_next_command(struct kw_session *session, const struct kw_command *cmd) {
-    struct kw_tracker *tracker = tracker_of(session);
-    /* CLIENT CACHING before MULTI applies until EXEC. */
-    if (session->transaction) return;
-    session->pipeline.caching = (uint8_t)tracker->caching_next;
-    if (!(cmd->traits & KW_TRAIT_CACHING)) tracker->caching_next = KW_CACHING_UNSET;
+    struct kw_tracker *tracker = kw_tracker_of(session);
+    /* CLIENT CACHING before MULTI applies until EXEC has finished. */
+    bool in_transaction = session->transaction || session->pipeline.cold->capture;
+    if (!in_transaction) set_caching(tracker, tracker->caching_next);
+    if (in_transaction || !(cmd->traits & KW_TRAIT_CACHING)) tracker->caching_next = KW_CACHING_UNSET;
 }
 
-void kw_tracking_flush_all(struct kw_worker *worker) {
-    struct kw_tracker *next;
-    for (struct kw_tracker *tracker = LIST_FIRST(&worker->tracking->trackers); tracker; tracker = next) {
-        next = LIST_NEXT(tracker, entry);
-        if (!tracker->session->pipeline.closing) flush(tracker);
-    }
+/* ---- The worker */
+
+void kw_tracking_init(struct kw_worker *worker) {
+    struct kw_tracking_state *state = worker->tracking = kw_calloc(1, sizeof(*state));
+    TAILQ_INIT(&state->by_age);
+    for (int i = 0; i < KW_FEED_KINDS * 2; i++)
+        state->feeds[i / 2][i % 2] =
+            (struct kw_tracking_feed){.worker = worker, .kind = (enum kw_tracking_feed_kind)(i / 2), .resp = 2 + i % 2};
 }
 
-void kw_tracking_rename_all(struct kw_worker *worker) {
-    for (struct kw_tracker *tracker = LIST_FIRST(&worker->tracking->trackers); tracker;
-         tracker = LIST_NEXT(tracker, entry)) {
-        if (!tracker->options.prefixes.argc) continue;
-        tracked_close_all(tracker);
-        tracker->reopened = true;
-        open_all(tracker);
-    }
-    worker->routes.seq++; /* later commands must not overtake those on the old links */
-    kw_tracking_flush_all(worker);
-}
-
-/* In BCAST mode every primary sends invalidations, so a link to each is needed. */
 void kw_tracking_tick(struct kw_worker *worker) {
-    struct kw_tracker *next_tracker;
-    for (struct kw_tracker *tracker = LIST_FIRST(&worker->tracking->trackers); tracker; tracker = next_tracker) {
-        next_tracker = LIST_NEXT(tracker, entry);
-        struct tracked_node *next;
-        for (struct tracked_node *tracked = LIST_FIRST(&tracker->nodes); tracked; tracked = next) {
-            next = LIST_NEXT(tracked, entry);
-            bool idle = !tracked->data || !tracked->data->head;
-            if (!tracked->node->serves_slots && idle) tracked_close(tracked, "the node no longer serves any slots");
+    struct kw_tracking_state *state = worker->tracking;
+    struct kw_tracker *next;
+    bool has_readers = false;
+    for (struct kw_tracker *tracker = LIST_FIRST(&state->trackers); tracker; tracker = next) {
+        next = LIST_NEXT(tracker, entry);
+        has_readers |= !tracker->options.bcast;
+        if (tracker->overflowed) {
+            kw_session_close(tracker->session);
+        } else if (tracker->confirm && kw_worker_now_us(worker) >= tracker->confirm_due_us) {
+            kw_tracking_stop(tracker->session);
         }
-        if (tracker->options.bcast && !tracker->session->pipeline.closing) open_all(tracker);
-        if (tracker->confirm && kw_worker_now_us(worker) >= tracker->confirm_due_us) kw_tracking_stop(tracker->session);
     }
+    for (int i = 0; i < KW_FEED_KINDS * 2; i++) {
+        struct kw_tracking_feed *feed = &state->feeds[i / 2][i % 2];
+        kw_tracking_feed_tick(feed, kw_tracking_feed_is_bcast(feed) ? !LIST_EMPTY(&feed->listeners) : has_readers);
+    }
+    if (has_readers) return;
+    state->denied = false;
+    kw_table_deinit(&state->keys);
+    kw_table_deinit(&state->reads);
+}
+
+void kw_tracking_deinit(struct kw_worker *worker) {
+    struct kw_tracking_state *state = worker->tracking;
+    KW_ASSERT(LIST_EMPTY(&state->trackers));
+    for (int i = 0; i < KW_FEED_KINDS * 2; i++) {
+        kw_args_deinit(&state->feeds[i / 2][i % 2].prefixes);
+        kw_free((void *)state->feeds[i / 2][i % 2].current);
+    }
+    kw_table_deinit(&state->keys);
+    kw_table_deinit(&state->reads);
+    kw_free((void *)state->targets);
+    kw_free(state);
 }

@@ -1,12 +1,10 @@
 /*
- * CLIENT TRACKING. A node tracks the keys that each *connection* has read, so a tracking client has a dedicated link to
- * every node that it uses, which carries all its commands. Invalidations arrive in one of two ways:
+ * CLIENT TRACKING. A worker's tracking clients share a few links to each node, on which the node reports changes. The
+ * worker knows which client has read which key, or wants which prefix, and passes each invalidation on. It may send a
+ * client more invalidations than Redis would, but never fewer. If one may have been missed, because a link was lost or
+ * a slot changed owner, it invalidates the client's entire cache. See docs/decisions/0005-tracking.md.
  *
- *   RESP3                      on the same link as the replies
- *   RESP2, or with REDIRECT    on a second link; the first one uses the client's protocol
- *
- * If an invalidation may have been missed, because a link was lost or a slot changed owner, the proxy invalidates the
- * client's entire cache.
+ * Worker thread only.
  */
 #ifndef KW_PROXY_TRACKING_TRACKING_H
 #define KW_PROXY_TRACKING_TRACKING_H
@@ -27,13 +25,6 @@ struct kw_request;
 struct kw_session;
 struct kw_worker;
 
-/* Per-worker CLIENT TRACKING state. Zero-initialize it. */
-struct kw_tracking_state {
-    LIST_HEAD(, kw_tracker) trackers; /* owned by their sessions */
-    struct kw_session **targets;      /* owned array of the clients that receive redirected invalidations */
-    size_t target_count;
-};
-
 struct kw_tracking_options {
     bool bcast, optin, optout, noloop;
     uint64_t redirect;        /* client ID, or 0 */
@@ -41,7 +32,11 @@ struct kw_tracking_options {
     struct kw_args prefixes;
 };
 
-/* Starts tracking, or adds prefixes. Takes ownership of the options. The session must have no requests in flight. */
+/* Create and free worker->tracking. All sessions and links must be closed before it is freed. */
+void kw_tracking_init(struct kw_worker *worker);
+void kw_tracking_deinit(struct kw_worker *worker);
+
+/* Starts tracking, or changes its options, which it takes. The session must have no requests in flight. */
 void kw_tracking_start(struct kw_session *session, struct kw_tracking_options *options);
 /* Completes the asynchronous `req` with OK once the required nodes confirm, or with an error after request-timeout. */
 void kw_tracking_confirm(struct kw_session *session, struct kw_request *req);
@@ -49,7 +44,7 @@ void kw_tracking_confirm(struct kw_session *session, struct kw_request *req);
 void kw_tracking_restore(struct kw_session *session, struct kw_tracking_options *options, enum kw_caching caching);
 /* Stops tracking. Also call it when the session closes. */
 void kw_tracking_stop(struct kw_session *session);
-/* Adapts the links after the client has switched protocols. The session must have no requests in flight. */
+/* Call after the client has switched protocols. The session must have no requests in flight. */
 void kw_tracking_switch_protocol(struct kw_session *session);
 
 /* Returns the current options, or NULL if tracking is off. */
@@ -65,14 +60,18 @@ enum kw_caching kw_tracking_pending_caching(const struct kw_session *session);
  */
 void kw_tracking_next_command(struct kw_session *session, const struct kw_command *cmd);
 
-/* Returns the session's dedicated link to the node, or NULL if it is not ready. */
-struct kw_link *kw_tracking_link(struct kw_session *session, struct kw_node *node);
+/* Call before a script that may read undeclared keys. The client then gets all of the worker's invalidations. */
+void kw_tracking_expect_any_key(struct kw_session *session);
 
-/*
- * Sends an invalidation for keys whose reads no node has tracked. `frame` is a RESP3 push with stored key names. It
- * does nothing in BCAST mode, which does not depend on reads.
- */
-void kw_tracking_invalidate(struct kw_session *session, const char *frame, size_t len);
+/* The steps of a tracking client's request. See struct kw_pipeline_client. */
+bool kw_tracking_route(const struct kw_request *req, struct kw_node *node, struct kw_link **link);
+int kw_tracking_on_send(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len);
+void kw_tracking_on_reply(struct kw_pipeline *pipeline, const struct kw_request *req);
+
+/* Returns true if the nodes must track the reads of the cross-slot transaction for `client`, which may be NULL. */
+bool kw_tracking_covers_steps(const struct kw_request *client);
+/* Returns the link for such a step, borrowed, or NULL if it is not ready. `replicates`: a WAIT follows the step. */
+struct kw_link *kw_tracking_step_link(const struct kw_request *client, struct kw_node *node, bool replicates);
 
 /*
  * Invalidates the caches of all tracking clients after slots change owner. The new owners did not track earlier reads.
@@ -80,7 +79,7 @@ void kw_tracking_invalidate(struct kw_session *session, const char *frame, size_
 void kw_tracking_flush_all(struct kw_worker *worker);
 /* Does the same after the key families have changed, and tracks the new stored names of the prefixes. */
 void kw_tracking_rename_all(struct kw_worker *worker);
-/* Opens missing links to primaries, and closes links to nodes without slots. */
+/* Opens and closes links as needed, and checks deadlines. Call it about ten times per second. */
 void kw_tracking_tick(struct kw_worker *worker);
 
 /* Adds or removes the session as a REDIRECT target for other clients' invalidations. */

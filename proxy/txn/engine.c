@@ -235,23 +235,6 @@ static void update_script_profiles(struct kw_txn_run *run) {
     if (summary->better_home != SIZE_MAX) single->home_key = (unsigned)summary->better_home;
 }
 
-/* Redis 7.0 tracks only a script's declared keys, and a step declares none, so the client must not cache its reads. */
-static void invalidate_reads(struct kw_pipeline *pipeline, const struct kw_txn_program *program) {
-    struct kw_str frame = {0};
-    bool reads = false;
-    for (size_t i = 0; i < program->command_count; i++) {
-        reads |= program->commands[i].kind != KW_TXN_WRITE && program->commands[i].slot >= 0;
-    }
-    if (!reads) return;
-    kw_str_resp_push(&frame, 3, 2);
-    kw_str_resp_text(&frame, "invalidate");
-    kw_str_resp_array(&frame, program->key_count);
-    for (size_t i = 0; i < program->key_count; i++)
-        kw_str_resp_bulk(&frame, program->keys[i]->name, program->keys[i]->len);
-    kw_pipeline_client.invalidate(pipeline, frame.data, frame.len);
-    kw_str_deinit(&frame);
-}
-
 static void count_reply(struct kw_stats *stats, const struct kw_txn_summary *summary, const struct kw_str *reply) {
     stats->txns++;
     stats->txns_distributed += summary->distributed;
@@ -291,13 +274,12 @@ static void deliver_reply(struct kw_txn_run *run, struct kw_str *reply) {
     }
     /* a forwarded script was parked to keep its order */
     if (client->state == KW_REQ_PARKED) kw_dispatch_remove(client);
-    struct kw_pipeline *pipeline = client->pipeline;
+    /* Redis 7.0 tracks only a script's declared keys, and a step declares none. */
+    client->tracking.tracked = kw_command_accepts_newer() && !run->used_watch_link;
     uint64_t total_us = kw_worker_now_us(worker) - client->start_us;
     kw_stats_time(&worker->stats, client->cmd, total_us);
     record_slow(run, client, total_us);
     kw_request_finish_async(worker, client, reply);
-    if (pipeline && pipeline->tracking && !pipeline->closing && !kw_command_accepts_newer())
-        invalidate_reads(pipeline, kw_txn_program_of(run->txn));
 }
 
 /* A script or a SORT can compute such a name. A client with watches would have to start over for nothing. */

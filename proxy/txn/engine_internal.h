@@ -26,7 +26,8 @@ struct kw_txn_run {
     unsigned read_attempt;                              /* the attempt that created `read_watches` */
     unsigned replicas;                                  /* required acks, apart from the in-sync set */
     uint64_t start_us;
-    bool due; /* queued in engine->due */
+    bool due;             /* queued in engine->due */
+    bool used_watch_link; /* a step has run commands on the link with the client's watches, which tracks no reads */
 
     /* For the slow log. */
     struct {

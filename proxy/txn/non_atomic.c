@@ -73,7 +73,9 @@ void kw_non_atomic_add(struct kw_non_atomic **queue, struct kw_session *session,
 void kw_non_atomic_free(struct kw_non_atomic *queue) {
     if (!queue) return;
     struct kw_session *session = queue->session;
-    if (session->cold) session->pipeline.cold->capture = NULL;
+    struct kw_pipeline_cold *cold = session->cold ? session->pipeline.cold : NULL;
+    if (cold && cold->capture && !session->pipeline.closing) kw_outq_splice(&session->pipeline.out, &cold->pushes);
+    if (cold) cold->capture = NULL;
     kw_outq_clear(&queue->replies, session->worker->pool);
     kw_outq_clear(&queue->atomic_reply, session->worker->pool);
     kw_str_deinit(&queue->frames);

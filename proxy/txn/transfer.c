@@ -17,6 +17,7 @@
 #include "proxy/request/active.h"
 #include "proxy/request/durable.h"
 #include "proxy/request/watch_set.h"
+#include "proxy/tracking/tracking.h"
 #include "proxy/txn/engine_internal.h"
 #include "proxy/upstream/script_marker.h"
 #include "proxy/upstream/script_seed.h"
@@ -105,25 +106,19 @@ static void watch_keys(struct kw_txn_run *run, const struct kw_txn_call *call) {
     kw_str_deinit(&lock_hash);
 }
 
-/* Returns true if the step must use the client's tracking connection, so that the node tracks its reads. */
+/* Returns true if the step must use a link with CLIENT TRACKING, so that the node tracks its reads. */
 static bool is_tracked(const struct kw_txn_transfer *transfer) {
-    const struct kw_request *client = transfer->run->client;
-    return transfer->call->runs_commands && client && client->pipeline && client->pipeline->tracking;
+    return transfer->call->runs_commands && kw_tracking_covers_steps(transfer->run->client);
 }
 
 static struct kw_link *choose_link(const struct kw_txn_transfer *transfer, struct kw_node *node, bool replicates) {
     static const enum kw_link_kind kinds[2][2] = {{KW_LINK_SHARED, KW_LINK_SHARED3}, {KW_LINK_TXN, KW_LINK_TXN3}};
     const struct kw_txn_run *run = transfer->run;
     if (transfer->call->kind == KW_TXN_CALL_GUARDED_SCRIPT) return kw_watch_set_link(run->client_watches, node);
-    if (is_tracked(transfer)) return kw_pipeline_client.tracking_link(run->client->pipeline, node);
+    if (is_tracked(transfer)) return kw_tracking_step_link(run->client, node, replicates);
     struct kw_link *watching = transfer->call->watch ? kw_watch_set_link(run->read_watches, node) : NULL;
     if (watching) return watching;
     return kw_link_pick(node, kinds[replicates][kw_txn_program_of(run->txn)->resp == 3], 0);
-}
-
-static bool send_caching(struct kw_link *link, const struct kw_request *client) {
-    bool wanted = client->flags & (KW_REQF_CACHING_YES | KW_REQF_CACHING_NO);
-    return !wanted || !link->owner || !link->owner->before || link->owner->before(link, client) == 0;
 }
 
 /* Returns false if nothing was sent. `error` then has the reason, if the client should get one. */
@@ -148,7 +143,7 @@ static bool send_call(struct kw_txn_transfer *transfer, struct kw_str *error) {
     }
     bool replicates = durable || (transfer->call->replicate && kw_txn_awaited_replicas(node) > 0);
     struct kw_link *link = choose_link(transfer, node, replicates);
-    const char *refusal = link ? NULL : kw_login_refusal(node, is_tracked(transfer));
+    const char *refusal = link ? NULL : kw_login_refusal(node, false);
     if (refusal) kw_str_resp_error(error, "%s", refusal);
     if (link && replicates && kw_node_history_begin_write(link)) return false;
     if (link && transfer->call->runs_commands && kw_txn_program_of(run->txn)->source_count > 0) {
@@ -158,10 +153,10 @@ static bool send_call(struct kw_txn_transfer *transfer, struct kw_str *error) {
     bool no_touch = run->client && run->client->pipeline && run->client->pipeline->no_touch;
     if (!link || kw_link_set_no_touch(link, no_touch) ||
         (transfer->loads_script && !load_script(link, transfer->call->script)) ||
-        (is_tracked(transfer) && !send_caching(link, run->client)) ||
         !kw_txn_send_step(link, transfer->call, &transfer->node_call)) {
         return false;
     }
+    run->used_watch_link |= transfer->call->kind == KW_TXN_CALL_GUARDED_SCRIPT;
     transfer->state = KW_TRANSFER_SENT;
     transfer->link = link;
     transfer->sent_us = kw_worker_now_us(worker);

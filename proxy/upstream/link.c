@@ -438,7 +438,7 @@ bool kw_link_reaches(struct kw_link *link, const char *node_id) {
     return false;
 }
 
-/* Handles uncommon prerequisites: scripts, subscriber counts, CLIENT CACHING and WAIT. Returns 0 or KW_ENOMEM. */
+/* Handles uncommon prerequisites: scripts, subscriber counts, CLIENT TRACKING and WAIT. Returns 0 or KW_ENOMEM. */
 static KW_NOINLINE int prepare(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len) {
     if (req->flags & KW_REQF_DURABLE && kw_node_history_begin_write(link)) return KW_ENOMEM;
     if (req->flags & KW_REQF_RUNS_SCRIPTS) kw_script_prepare(link, req, bytes, len);
@@ -450,14 +450,13 @@ static KW_NOINLINE int prepare(struct kw_link *link, struct kw_request *req, con
         kw_confirm_schedule(link, req->start_us, req->replicas);
     /* A broadcast part (INFO) may time out before earlier requests; see can_stop_scan() in reply.c. */
     if (req->flags & KW_REQF_ANY_SLOT) link->repeated++;
-    bool caching = req->flags & (KW_REQF_CACHING_YES | KW_REQF_CACHING_NO);
-    return caching && link->owner && link->owner->before ? link->owner->before(link, req) : 0;
+    return req->flags & KW_REQF_TRACKING ? kw_pipeline_client.tracking_send(link, req, bytes, len) : 0;
 }
 
 /* Queues the commands that go in front of a request. Returns 0 or KW_ENOMEM. */
 static KW_INLINE int begin_send(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len) {
-    const uint32_t special = KW_REQF_RUNS_SCRIPTS | KW_REQF_ANY_SLOT | KW_REQF_CACHING_YES | KW_REQF_CACHING_NO |
-                             KW_REQF_RUN | KW_REQF_DURABLE | KW_REQF_PROBE | KW_REQF_PUBLISH;
+    const uint32_t special = KW_REQF_RUNS_SCRIPTS | KW_REQF_ANY_SLOT | KW_REQF_TRACKING | KW_REQF_RUN |
+                             KW_REQF_DURABLE | KW_REQF_PROBE | KW_REQF_PUBLISH;
     expect_reply(link, req);
     bool no_touch = req->pipeline && req->pipeline->no_touch;
     if (KW_UNLIKELY(no_touch || link->touch) && kw_link_set_no_touch(link, no_touch)) return KW_ENOMEM;
@@ -518,7 +517,8 @@ static bool client_is_backlogged(const struct kw_link *link) {
 }
 
 void kw_link_check_pause(struct kw_link *link) {
-    bool pause = link->head && !link->closing && client_is_backlogged(link) && only_one_client(link);
+    bool pause = link->head && !link->closing && client_is_backlogged(link) && only_one_client(link) &&
+                 !(link->owner && link->owner->pushed);
     if (pause) link->head->pipeline->stalls_link = true;
     if (pause == link->paused) return;
     link->paused = pause;

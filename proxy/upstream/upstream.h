@@ -117,8 +117,8 @@ struct kw_link_owner {
     void (*replied)(struct kw_link *link, const struct kw_outq *reply);
     /* Called when a KW_LINK_PUSH link has its CLIENT ID. */
     void (*ready)(struct kw_link *link);
-    /* Called before queuing a request that follows CLIENT CACHING. Returns 0 or KW_ENOMEM. */
-    int (*before)(struct kw_link *link, const struct kw_request *req);
+    /* Called with a request whose final reply has arrived, if its client has CLIENT TRACKING or no longer waits. */
+    void (*answered)(struct kw_link *link, struct kw_request *req);
     /* Gets everything that the node sends, unparsed, if link->raw is set. No request may be in flight then. */
     void (*received)(struct kw_link *link, const char *bytes, size_t len);
     /* Called when the link closes. It is freed at the end of the loop iteration. */
@@ -271,7 +271,7 @@ void kw_link_abandon(struct kw_link *link);
 /* Closes the link once nothing is in flight. */
 void kw_link_retire(struct kw_link *link);
 
-/* Pauses or resumes reading. A link pauses while its only client is backlogged. */
+/* Pauses or resumes reading. A link pauses while its only client is backlogged, unless it carries pushes. */
 void kw_link_check_pause(struct kw_link *link);
 void kw_upstream_recheck_paused(struct kw_worker *worker);
 

@@ -4,6 +4,8 @@ Every mode is compared with a standalone redis-server. The cluster tests (all sh
 migration) check one invariant: a cached value that has not been invalidated matches the server.
 """
 
+import collections
+import itertools
 import random
 
 import pytest
@@ -67,6 +69,14 @@ class Modes(harness.ReferenceTest):
             ("a", "PING"), ("a", "GET", "k"), ("b", "SET", "k", "2"), ("a", None, 1), ("a", "CLIENT", "TRACKINGINFO"),
             ("b", "DEL", "k"),
         ])
+
+    def test_noloop_in_resp2(self):
+        for mode in ((), ("BCAST",)):
+            self.compare([
+                ("b", "SUBSCRIBE", "__redis__:invalidate"), ("a", "CLIENT", "TRACKING", "ON", "NOLOOP", "REDIRECT", "@b", *mode),
+                ("a", "GET", "k"), ("a", "GET", "l"), ("a", "SET", "k", "1"), ("c", "SET", "l", "1"), ("b", None, 1), ("b", "PING"),
+                ("a", "CLIENT", "TRACKING", "OFF"), ("c", "DEL", "k", "l"),
+            ])
 
     def test_a_streamed_command_uses_up_client_caching(self):
         self.compare([
@@ -281,6 +291,21 @@ class Cluster(harness.ProxyTest):
             p.ok("SET", here, "newer")
             self.wait_consistent(cache, {here.encode(): b"newer", absent.encode(): b"new"})
 
+    def test_durable_writes(self):
+        key, script = self.cluster.key(0, "durable").encode(), "redis.call('INCR', KEYS[1]) return redis.call('GET', KEYS[1])"
+        cache = Cache(self.start_proxy({"durable": 1}).port)
+        self.addCleanup(cache.c.close)
+        wait_until(lambda: cache.call("SET", key, 0) == b"OK", 30, "a durable write")
+        commands = [("GET", key), ("INCR", key), ("GET", key), ("EVAL", script, 1, key)]
+        cache.c.send(b"".join(harness.encode(*command) for command in commands))
+        replies = []
+        while len(replies) < len(commands):
+            replies += [frame for frame in [cache.c.read(20)] if not isinstance(frame, Push)]
+        self.assertEqual(replies, [b"0", 1, b"1", b"2"])
+        cache.known[key] = cache.call("EVAL", script, 1, key)
+        self.client().ok("SET", key, "new")
+        self.wait_consistent(cache, {key: b"new"})
+
     def test_no_push_before_tracking_reply(self):
         """Some nodes already send invalidations while a frozen node delays the reply to CLIENT TRACKING."""
         p = self.client()
@@ -352,13 +377,186 @@ class Cluster(harness.ProxyTest):
         self.assertEqual(c.read(10), Push([b"tracking-redir-broken", number]))
         self.assertIn(b"broken_redirect", dict(c("CLIENT", "TRACKINGINFO"))[b"flags"])
 
-    def test_tracking_connections_close_with_client(self):
+    def test_connections_are_shared_and_close_with_the_last_client(self):
         def links():
             return sum(n("CLIENT", "LIST").count(b"flags=t") for n in self.cluster.live_nodes())
 
-        wait_until(lambda: links() == 0, what="the tracking connections of earlier tests to be gone")
-        caches = [self.cache("BCAST") for _ in range(5)]
-        self.assertEqual(links(), 15)
-        for cache in caches:
-            cache.c.close()
+        keys = [self.cluster.key(shard) for shard in range(3)]
+        for options in ((), ("NOLOOP",), ("OPTIN",), ("BCAST", "PREFIX", "%d:"), ("BCAST", "NOLOOP", "PREFIX", "%d:")):
+            wait_until(lambda: links() == 0, what="no tracking connection to be left")
+            caches = [self.cache(*[word.replace("%d", str(i)) for word in options]) for i in range(10)]
+            for cache in caches:
+                cache.call("MGET", *keys)
+            self.assertIn(links(), (3, 6), options)
+            for cache in caches:
+                cache.c.close()
         wait_until(lambda: links() == 0, what="no tracking connection to be left")
+
+
+class SharedConnections(harness.ProxyTest):
+    """All clients are on one worker, so they share its connections."""
+
+    PRIMARIES = 2
+    DIRECTIVES = {"workers": 1}
+
+    def setUp(self):
+        self.writer = self.client()
+        self.received, self.serial = collections.defaultdict(list), itertools.count()
+        self.node = self.cluster.primary_of(0)
+        self.prefix = self.cluster.key(0, self._testMethodName).encode()
+        self.a, self.b, self.marker = (self.prefix + name for name in (b"a", b"b", b"marker"))
+
+    def tracker(self, *options):
+        c = self.client()
+        c.ok("HELLO", 3)
+        c.ok("CLIENT", "TRACKING", "ON", *options)
+        return c
+
+    def call(self, c, *command):
+        """Returns the reply, and keeps the invalidations before it for pending()."""
+        c.cmd(*command)
+        while isinstance(frame := c.read(10), Push):
+            self.received[c] += invalidated(frame) or [None]
+        return frame
+
+    def pending(self, c):
+        """Returns the keys in the client's invalidations, up to one that a new write causes. None stands for a flush."""
+        marker = self.marker + b"%d" % next(self.serial)
+        self.call(c, "CLIENT", "CACHING", "YES")
+        self.call(c, "GET", marker)
+        self.node("SET", marker, 1)
+        while marker not in self.received[c]:
+            self.received[c] += invalidated(c.read(10)) or [None]
+        return [key for key in self.received.pop(c) if not key or not key.startswith(self.marker)]
+
+    @pytest.mark.core
+    def test_each_client_gets_its_own_keys(self):
+        first, second, optin = self.tracker(), self.tracker(), self.tracker("OPTIN")
+        first.ok("GET", self.a)
+        second.pipeline([("MULTI",), ("GET", self.b), ("EXEC",)])
+        optin.pipeline([("CLIENT", "CACHING", "YES"), ("EVAL", "return redis.call('GET', KEYS[1])", 1, self.a), ("GET", self.b)])
+        self.writer.ok("MSET", self.a, 1, self.b, 1)
+        self.assertEqual([self.pending(c) for c in (first, second, optin)], [[self.a], [self.b], [self.a]])
+
+    def test_invalidation_follows_a_delayed_reply(self):
+        slow, elsewhere = self.cluster.primary_of(1), self.cluster.key(1)
+        for options in ((), ("BCAST", "PREFIX", self.prefix)):
+            c, witness = self.tracker(*options), self.tracker(*options)
+            self.writer.ok("SET", self.a, "old")
+            self.pending(c), self.pending(witness)
+            before = self.node.calls("get")
+            slow.freeze()
+            try:
+                c.send(harness.encode("GET", elsewhere) + harness.encode("GET", self.a))
+                wait_until(lambda: self.node.calls("get") > before, what="the second read to run")
+                self.call(witness, "GET", self.a)
+                self.writer.ok("SET", self.a, "new")
+                self.assertEqual(self.pending(witness), [self.a])
+            finally:
+                slow.thaw()
+            while c.read(10) != b"old":
+                pass
+            self.assertEqual(self.pending(c), [self.a], options)
+
+    def test_reads_on_dedicated_connections(self):
+        c = self.tracker()
+        self.writer.ok("XADD", self.b, "*", "f", 1)
+        reads = {
+            self.a: [("WATCH", self.a), ("MULTI",), ("EXISTS", self.a), ("EXEC",)],
+            self.b: [("XREAD", "BLOCK", 0, "STREAMS", self.b, 0)],
+        }
+        for key, commands in reads.items():
+            self.assertNoErrors(c.pipeline(commands))
+            self.writer.ok("XADD", key, "*", "f", 1)
+            self.assertEqual(self.pending(c), [key])
+
+    def test_invalidation_follows_a_transaction_with_local_commands(self):
+        c = self.tracker()
+        replies = c.pipeline([("MULTI",), ("GET", self.a), ("SET", self.a, 1), ("DBSIZE",), ("EXEC",)])
+        self.assertEqual(replies[-1][:2], [None, b"OK"])
+        self.assertEqual(self.pending(c), [self.a])
+
+    @pytest.mark.core
+    def test_undeclared_keys_of_a_script(self):
+        c = self.tracker()
+        c.ok("EVAL", "return redis.call('GET', ARGV[1])", 1, self.a, self.b)
+        key = self.a if harness.server_release() == "redis-7.0" else self.b  # what a plain server tracks
+        self.writer.ok("SET", key, 1)
+        self.assertIn(key, self.pending(c))
+
+    @pytest.mark.core
+    def test_noloop_hides_a_write_only_from_its_client(self):
+        for options in ((), ("BCAST", "PREFIX", self.prefix)):
+            own, other = self.tracker("NOLOOP", *options), self.tracker("NOLOOP", *options)
+            for write in (("SET", self.a, 1), ("INCR", self.a), ("DEL", self.a)):
+                for c in (own, other):
+                    self.pending(c)
+                    self.call(c, "GET", self.a)
+                self.call(own, *write)
+                self.assertEqual([self.pending(own), self.pending(other)], [[], [self.a]], (options, write))
+            self.call(own, "GET", self.a)
+            self.assertIsNone(self.call(own, "SET", self.a, 1, "XX"))
+            self.writer.ok("SET", self.a, 2)
+            self.assertEqual(self.pending(own), [self.a], "a write that changes nothing keeps the key tracked")
+            self.pending(other)
+            self.call(other, "GET", self.a)
+            self.call(own, "EVAL", "redis.call('DEL', ARGV[1])", 1, self.b, self.a)
+            self.assertEqual(self.pending(other), [self.a], "an undeclared key")
+            own.close(), other.close()
+
+    def test_overlapping_prefixes_of_different_clients(self):
+        def prefixes():
+            return int(self.node.info("stats")["tracking_total_prefixes"]), int(self.node.info("clients")["tracking_clients"])
+
+        narrow = self.tracker("BCAST", "PREFIX", self.a, "PREFIX", self.marker)
+        wide = self.tracker("BCAST", "PREFIX", self.prefix)
+        wait_until(lambda: prefixes() == (1, 1), what="one connection with the wide prefix")
+        self.writer.ok("MSET", self.a, 1, self.b, 1)
+        self.assertEqual([self.pending(narrow), sorted(self.pending(wide))], [[self.a], [self.a, self.b]])
+        wide.close()
+        wait_until(lambda: prefixes() == (2, 1), what="one connection with the narrow prefixes")
+        self.writer.ok("MSET", self.a, 2, self.b, 2)
+        self.assertEqual(self.pending(narrow), [self.a])
+
+    def test_memory_limit_invalidates_the_oldest_keys(self):
+        self.writer.ok("CONFIG", "SET", "tracking-max-memory", 4096)
+        self.addCleanup(self.writer.ok, "CONFIG", "SET", "tracking-max-memory", "256mb")
+        cache = Cache(self.proxy.port)
+        self.addCleanup(cache.c.close)
+        keys = [self.prefix + b"%d" % i for i in range(100)]
+        for key in keys:
+            cache.get(key)
+        cache.drain()
+        self.assertIn(len(cache.known), range(10, 30))
+        self.assertEqual(list(cache.known), keys[-len(cache.known) :])
+
+    def test_lost_connection_flushes_the_cache(self):
+        clients = [self.tracker(), self.tracker("BCAST", "PREFIX", self.prefix)]
+        for c in clients:
+            c.ok("GET", self.a)
+        self.node("CLIENT", "KILL", "TYPE", "normal")
+        self.assertEqual([c.read(10) for c in clients], [[b"invalidate", None]] * 2)
+
+    @pytest.mark.core
+    def test_no_cache_stays_stale_under_concurrent_writes(self):
+        keys = [self.cluster.key(i % 2, "race", n=i).encode() for i in range(4)]
+        modes = ((), (), ("NOLOOP",), ("BCAST",), ("BCAST", "NOLOOP"), ("BCAST", "NOLOOP"))
+        caches = [Cache(self.proxy.port, *options) for options in modes]
+        rng = random.Random(harness.SEED)
+        for cache in caches:
+            self.addCleanup(cache.c.close)
+        for _ in range(60):
+            batches = [[(rng.choice(("GET", "GET", "INCR")), rng.choice(keys)) for _ in range(6)] for _ in caches]
+            for cache, batch in zip(caches, batches):
+                cache.c.send(b"".join(harness.encode(*command) for command in batch))
+            for cache, batch in zip(caches, batches):
+                for name, key in batch:
+                    while isinstance(frame := cache.c.read(20), Push):
+                        cache.invalidate(frame)
+                    cache.known.pop(key, None)
+                    if name == "GET":
+                        cache.known[key] = frame
+            actual = dict(zip(keys, self.writer("MGET", *keys)))
+            for cache in caches:
+                while cache.known.items() - actual.items():
+                    cache.invalidate(cache.c.read(10))

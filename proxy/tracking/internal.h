@@ -1,0 +1,120 @@
+/*
+ * Private state of CLIENT TRACKING, shared by the files in this directory. Worker thread only.
+ *
+ *   tracking.c   the tracking clients, and the messages to them
+ *   feed.c       the connections on which the nodes report changes
+ *   reads.c      which client has read which key, and what each request means for that
+ *
+ * Key names are stored names, until a message is written to a client.
+ */
+#ifndef KW_PROXY_TRACKING_INTERNAL_H
+#define KW_PROXY_TRACKING_INTERNAL_H
+
+#include "base/table.h"
+#include "proxy/tracking/tracking.h"
+
+enum kw_tracking_feed_kind {
+    KW_FEED_READS,      /* carries the requests of clients in the default mode */
+    KW_FEED_REPLICATED, /* carries those that read and then wait for replicas, which blocks a link */
+    KW_FEED_PREFIXES,   /* BCAST; carries no requests */
+    KW_FEED_NOLOOP,     /* BCAST with NOLOOP; carries its clients' requests, so that the node omits their writes */
+    KW_FEED_KINDS,
+};
+
+/* A worker's links with the same CLIENT TRACKING options and protocol, one for each node in use. */
+struct kw_tracking_feed {
+    struct kw_worker *worker;
+    enum kw_tracking_feed_kind kind;
+    int resp;
+    LIST_HEAD(, kw_tracker) listeners;       /* borrowed; they get its invalidations, whatever they have read */
+    LIST_HEAD(, kw_tracking_source) sources; /* owned */
+    struct kw_tracking_source **current;     /* owned array, by node->index; the sources that have not been replaced */
+    unsigned current_size;
+    struct kw_args prefixes; /* BCAST: they cover those of all listeners, and do not overlap */
+    uint64_t prune_us;       /* when to drop the prefixes of listeners that have left; 0: none has */
+};
+
+/* A client with CLIENT TRACKING. Its session owns it. */
+struct kw_tracker {
+    LIST_ENTRY(kw_tracker) entry, listener_entry;
+    struct kw_session *session; /* borrowed */
+    struct kw_tracking_options options;
+    struct kw_tracking_feed *feed;       /* the feed that it listens to, or NULL */
+    struct kw_args prefixes;             /* BCAST: those that the stored names of its keys can have */
+    LIST_HEAD(, kw_tracking_read) reads; /* owned */
+    enum kw_caching caching_next;        /* pending CLIENT CACHING for the next command */
+    struct kw_request *confirm;          /* borrowed; CLIENT TRACKING, completed when all nodes confirm */
+    uint64_t confirm_due_us;
+    uint32_t flushed_at;     /* worker->tracking_clock at its last flush; earlier reads are void */
+    struct kw_args repeated; /* with `reads_any_key`: keys that were invalidated while requests were pending */
+    bool reads_any_key;      /* it has run a script that may read undeclared keys */
+    bool acknowledged;       /* it has received the reply to CLIENT TRACKING ON */
+    bool broken;             /* its REDIRECT target has disconnected */
+    bool flushed;            /* its cache was flushed, and it has read nothing since */
+    bool has_gap;            /* BCAST: invalidations may be missed until all nodes confirm */
+    bool after_reply;        /* messages must follow the reply that is about to be written */
+    bool overflowed;         /* a message did not fit in its output, so the next tick closes it */
+};
+
+enum { KW_RECENT_BUCKETS = 4096 };
+
+struct kw_tracking_state {
+    LIST_HEAD(, kw_tracker) trackers;
+    struct kw_tracking_feed feeds[KW_FEED_KINDS][2]; /* RESP2 and RESP3 */
+    bool denied;                                     /* a node has rejected CLIENT TRACKING */
+    struct kw_session **targets; /* owned array of the clients that receive redirected invalidations */
+    size_t target_count;
+
+    /* reads.c */
+    struct kw_table keys, reads;
+    TAILQ_HEAD(, kw_tracking_key) by_age; /* owned; the least recently read key is first */
+    size_t bytes;                         /* of the keys and reads */
+    struct kw_recent_change {
+        uint32_t hash, at;  /* of the last invalidated key in this bucket, and worker->tracking_clock then */
+        uint32_t others_at; /* the same for any other key */
+    } recent[KW_RECENT_BUCKETS];
+};
+
+/* ---- tracking.c. None of these functions closes a client or frees a tracker. */
+
+/* Returns the session's tracker, or NULL. */
+struct kw_tracker *kw_tracker_of(const struct kw_session *session);
+/* Returns true if the name starts with one of the prefixes. */
+bool kw_prefixes_match(const struct kw_args *prefixes, struct kw_arg name);
+/* Sends one invalidation for those of the keys that can concern the client, if there are any. */
+void kw_tracker_invalidate(struct kw_tracker *tracker, const struct kw_arg *keys, size_t count);
+/* Invalidates the client's entire cache, and the replies to its pending reads. */
+void kw_tracker_flush(struct kw_tracker *tracker);
+/* Does that for every client that depends on the feed. */
+void kw_tracking_feed_flush(struct kw_tracking_feed *feed);
+/* Distributes a feed's invalidation. `except` is a client to leave out, or NULL. */
+void kw_tracking_on_change(struct kw_tracking_feed *feed, const struct kw_arg *keys, size_t count,
+                           const struct kw_tracker *except);
+/* Call when a node has confirmed a BCAST feed's prefixes. `after_gap`: it has not reported changes until now. */
+void kw_tracking_on_confirmed(struct kw_tracking_feed *feed, bool after_gap);
+
+/* ---- feed.c */
+
+static inline bool kw_tracking_feed_is_bcast(const struct kw_tracking_feed *feed) {
+    return feed->kind >= KW_FEED_PREFIXES;
+}
+
+/* Returns the feed's link for requests to the node, borrowed, or NULL if it is not ready. */
+struct kw_link *kw_tracking_feed_link(struct kw_tracking_feed *feed, struct kw_node *node);
+/* Makes every primary report changes under these prefixes too. */
+void kw_tracking_feed_add_prefixes(struct kw_tracking_feed *feed, const struct kw_args *prefixes);
+/* Returns true if every primary has confirmed the feed's prefixes. */
+bool kw_tracking_feed_is_confirmed(const struct kw_tracking_feed *feed);
+/* Opens missing links, and closes those that are not needed, which is all of them unless `is_used`. */
+void kw_tracking_feed_tick(struct kw_tracking_feed *feed, bool is_used);
+
+/* ---- reads.c */
+
+/* Records that the key has changed, and invalidates it for the clients that have read it if `notifies`. */
+void kw_reads_on_change(struct kw_worker *worker, struct kw_arg key, bool notifies);
+/* Forgets all of the client's reads. */
+void kw_reads_forget(struct kw_tracker *tracker);
+/* Call when a feed's link has the reply to a request. `in_order`: that link has delivered all earlier invalidations. */
+void kw_reads_on_answer(struct kw_tracking_feed *feed, struct kw_request *req, bool in_order);
+
+#endif
