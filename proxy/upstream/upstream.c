@@ -208,6 +208,8 @@ struct kw_link *kw_link_get_private(struct kw_node *node, int resp) {
     while ((link = LIST_FIRST(&node->idle_private)) && is_outdated(link)) kw_link_close(link, "no longer needed");
     if (link) {
         remove_from_idle(link);
+        kw_internal_resend_setup(link); /* it would otherwise wait behind a blocking command */
+        if (link->closing) return NULL;
     } else if (may_connect(node) && !kw_login_refusal(node, true) && kw_upstream_has_spare_fd(node)) {
         link = kw_link_new(node, KW_LINK_PRIVATE);
     }
