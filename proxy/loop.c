@@ -181,6 +181,7 @@ static void free_worker_state(struct kw_worker *worker) {
     if (worker->rbuf) kw_chunk_unref(worker->rbuf);
     kw_node_sweep(worker);
     kw_free(worker->routes.node_table);
+    kw_table_deinit(&worker->routes.nodes_by_addr);
     kw_free(worker->dispatch.waiting);
     kw_table_deinit(&worker->dispatch.wait_queues);
     kw_topology_unref(worker->topology);

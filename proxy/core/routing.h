@@ -23,6 +23,7 @@ struct kw_routes {
     int home_slot;    /* lowest slot with an owner, whose node carries the channels; -1: none */
     uint32_t seq;     /* incremented whenever a request might take a different link than the previous one */
     unsigned durable; /* the highest replica count that any write needs; see request/durable.h */
+    struct kw_table nodes_by_addr;
 };
 
 /* The number of multi-key commands that are parked or in flight for one slot. */

@@ -82,7 +82,7 @@ static void mark_successors(struct kw_worker *worker, const struct kw_topology *
         if (old->owner[slot] == before && topology->owner[slot] == now) continue;
         before = old->owner[slot];
         now = topology->owner[slot];
-        if (before < 0 || now < 0) continue;
+        if (before < 0 || now < 0 || strcmp(old->nodes[before].addr, topology->nodes[now].addr) == 0) continue;
         struct kw_node *node = kw_node_find(worker, old->nodes[before].addr, strlen(old->nodes[before].addr));
         int was = kw_topology_find_addr(old, topology->nodes[now].host, topology->nodes[now].port);
         bool served = was >= 0 && old->nodes[was].slot_count > 0;

@@ -28,9 +28,8 @@ enum {
 };
 
 struct kw_node *kw_node_find(struct kw_worker *worker, const char *addr, size_t len) {
-    for (struct kw_node *node = worker->nodes; node; node = node->next) {
-        if (strlen(node->addr) == len && memcmp(node->addr, addr, len) == 0) return node;
-    }
+    struct kw_table_node *entry = kw_table_find(&worker->routes.nodes_by_addr, addr, len);
+    if (entry) return KW_CONTAINER_OF(entry, struct kw_node, entry);
     for (struct kw_node *node = worker->nodes; node; node = node->next) {
         if (node->alias && strlen(node->alias) == len && memcmp(node->alias, addr, len) == 0) return node;
     }
@@ -75,6 +74,7 @@ struct kw_node *kw_node_get(struct kw_worker *worker, const char *host, unsigned
     node->next = worker->nodes;
     worker->nodes = node;
     assign_index(worker, node);
+    kw_table_add(&worker->routes.nodes_by_addr, &node->entry, node->addr, strlen(node->addr));
     return node;
 }
 
@@ -115,6 +115,7 @@ void kw_node_sweep(struct kw_worker *worker) {
         *at = node->next;
         clear_successor(worker, node);
         worker->routes.node_table[node->index] = NULL;
+        kw_table_remove(&worker->routes.nodes_by_addr, &node->entry);
         kw_free(node->replicas);
         kw_str_deinit(&node->functions.largest_dump);
         kw_free(node->host);

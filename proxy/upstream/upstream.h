@@ -18,6 +18,7 @@
 #include "base/net/stream.h"
 #include "base/resp/reply.h"
 #include "base/str.h"
+#include "base/table.h"
 #include "cluster/topology/topology.h"
 #include "lua/registry/sent_scripts.h"
 #include "proxy/core/pipeline.h"
@@ -105,6 +106,7 @@ struct kw_node {
     char last_error[96];
     struct kw_node_errors errors; /* not logged yet */
     struct kw_histogram times;    /* from send to reply, excluding blocking commands */
+    struct kw_table_node entry;   /* in worker->routes.nodes_by_addr */
 };
 
 /* Callbacks for the owner of a private link. Each may be NULL. */

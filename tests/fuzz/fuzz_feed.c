@@ -128,6 +128,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     worker->pubsub = kw_pubsub_new(worker);
     worker->clock.now_valid = true;
     worker->nodes = &node;
+    kw_table_add(&worker->routes.nodes_by_addr, &node.entry, node.addr, strlen(node.addr));
     node.worker = worker;
     static struct kw_node *table[] = {NULL, &node};
     worker->routes.node_table = table;
@@ -145,6 +146,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     worker->routes.home_slot = -1; /* prevents a reconnect */
     memset(worker->routes.owner, 0, sizeof(worker->routes.owner));
     worker->nodes = NULL;
+    kw_table_deinit(&worker->routes.nodes_by_addr);
     if (feed_link.owner) feed_link.owner->lost(&feed_link);
     KW_ASSERT(!feed_link.owner);
     for (unsigned i = 0; i < CLIENTS; i++) session_free(worker, sessions[i]);

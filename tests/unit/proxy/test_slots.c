@@ -40,6 +40,7 @@ static int tear_down(void **state KW_UNUSED) {
     kw_topology_unref(worker->topology);
     kw_pubsub_free(worker->pubsub);
     kw_free(worker->routes.node_table);
+    kw_table_deinit(&worker->routes.nodes_by_addr);
     kw_free(worker);
     return 0;
 }
