@@ -86,9 +86,12 @@ static void print_denial(struct kw_str *out, const struct kw_probe *probe, unsig
 
 bool kw_failover_find_obstacle(const struct kw_failover *failover, const char *id, unsigned capabilities,
                                struct kw_str *out) {
-    for (unsigned i = 0; failover && i < failover->map->node_count; i++) {
+    int first = !failover ? -1 : id ? kw_map_find(failover->map, id) : 0;
+    if (first < 0) return false;
+    unsigned end = id ? (unsigned)first + 1 : failover->map->node_count;
+    for (unsigned i = (unsigned)first; i < end; i++) {
         const struct kw_probe *probe = kw_failover_probe_at(failover, i);
-        if (!probe || is_down(probe) || (id && strcmp(id, probe->id) != 0)) continue;
+        if (!probe || is_down(probe)) continue;
         if (probe->access.login_error[0] && !probe->info_ms) {
             print_node(out, probe);
             kw_str_printf(out, " rejects the metadata service (%s)", probe->access.login_error);
