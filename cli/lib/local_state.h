@@ -9,9 +9,9 @@
 #include "cli/lib/process.h"
 
 enum {
-    KW_CLI_LOCAL_SHARDS_MAX = 64,
+    KW_CLI_LOCAL_SHARDS_MAX = 512,
     KW_CLI_LOCAL_REPLICAS_MAX = 5,
-    KW_CLI_LOCAL_NODES_MAX = 256,
+    KW_CLI_LOCAL_NODES_MAX = 1024,
     KW_CLI_LOCAL_META_MAX = 5
 };
 
