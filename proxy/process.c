@@ -258,6 +258,8 @@ static void on_wakeup(uv_async_t *handle) {
     struct kw_process *process = handle->data;
     bool done = atomic_load(&process->workers_done); /* read first, so that their last messages are drained */
     if (atomic_exchange(&process->server.refresh_requested, false) && process->discovery && !process->stopping) {
+        unsigned slot = atomic_exchange(&process->server.redirected_slot, 0);
+        if (slot) kw_discovery_prefer_owner(process->discovery, slot - 1);
         kw_discovery_refresh_soon(process->discovery);
     }
     kw_mailbox_run(&process->server.mailbox, NULL);
@@ -483,6 +485,7 @@ static int start_discovery(struct kw_process *process) {
         .refresh_ms = (unsigned)settings->topology_refresh_ms,
         .connect_timeout_ms = (unsigned)settings->connect_timeout_ms,
         .command_timeout_ms = 1000,
+        .follows_hints = true,
         .own_id = process->server.info.run_id,
         .on_no_valid_seed = on_stranded,
         .on_topology = on_topology,

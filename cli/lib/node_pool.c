@@ -25,6 +25,7 @@ enum {
     FAILED_NODE_TIMEOUT_MS = 300,
     MIN_TIMEOUT_MS = 50,
     SEED_TIMEOUT_MS = 1000,
+    CONFIRMING_VIEWS = 16,
     PROXY_TIMEOUT_MS = 10000
 };
 
@@ -167,15 +168,25 @@ static void adopt_topology(struct kw_cli_node_pool *pool, struct kw_topology *to
     shards_count(pool);
 }
 
-/* Merges every node's view. Only a node itself reports its open slots, and some may know nodes that others do not. */
+/*
+ * Merges the nodes' views. Only a node itself reports its open slots, and some may know nodes that others do not. Most
+ * views of a large cluster only confirm the topology, and are not kept.
+ */
 static void views_merge(struct kw_cli_node_pool *pool) {
     redisReply **texts = kw_cli_node_pool_broadcast(pool, "CLUSTER NODES");
     struct kw_topo_view **views = (struct kw_topo_view **)kw_calloc(pool->count + 1, sizeof(*views));
+    bool *disputed = kw_calloc(pool->count + 1, sizeof(*disputed));
     size_t count = 0;
     for (unsigned i = 0; i < pool->count; i++) {
         const char *text = kw_cli_reply_text(texts[i]);
-        if (kw_topo_view_parse(&views[count], text, strlen(text), pool->nodes[i].topo->host) == 0) count++;
+        if (kw_topo_view_parse(&views[count], text, strlen(text), pool->nodes[i].topo->host) != 0) continue;
+        bool agrees = kw_topo_view_compare(views[count], pool->topology, disputed);
+        if (count < CONFIRMING_VIEWS || !agrees || disputed[i])
+            count++;
+        else
+            kw_topo_view_free(views[count]);
     }
+    kw_free(disputed);
     kw_cli_node_pool_free_replies(pool, texts);
     struct kw_topology *merged = kw_topology_merge((const struct kw_topo_view *const *)views, count, pool->topology);
     if (merged != NULL) adopt_topology(pool, merged);

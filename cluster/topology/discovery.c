@@ -1,17 +1,19 @@
 /*
- * Keeps the topology up to date. Each seed becomes a peer: an address with a control link. A peer is queried for its
- * view of the cluster when it connects. The first merge reveals the other nodes, which also become peers. The topology
- * is published when all have replied, or after a short timeout.
+ * Keeps the topology up to date. Each seed becomes a peer: an address with a control link. The first peers to connect
+ * are queried for their views of the cluster. The first merge reveals the other nodes, which also become peers. The
+ * topology is published when all have replied, or after a short timeout.
  *
- * After that, a timer starts rounds that poll all peers. When a view or link changes, the views are merged again: 2 ms
+ * After that, a timer starts rounds that poll some peers. When a view or link changes, the views are merged again: 2 ms
  * after the last reply, or 20 ms after the first change if a reply is outstanding. A hint (discovery_hint.c) is merged
  * immediately, even before any node has replied.
  *
- * discovery_peer.c reduces every node failure to "this peer has no view". Discovery owns the peers, the seeds and one
+ * discovery_peer.c reduces every node failure to "this peer has no ID". Discovery owns the peers, the seeds and one
  * reference to the published topology. After kw_discovery_close(), they are freed when the last libuv handle closes.
  */
 #include "cluster/topology/discovery.h"
 
+#include <inttypes.h>
+#include <stdatomic.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -20,6 +22,7 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/log.h"
+#include "base/random.h"
 #include "cluster/topology/discovery_internal.h"
 #include "cluster/topology/topology_internal.h"
 
@@ -31,10 +34,12 @@ enum {
     GRACE_MS = 20,           /* from the first change to the merge, while a reply is outstanding */
     FIRST_TOPOLOGY_MS = 150, /* how long the first topology waits for nodes that are still connecting */
     UNLISTED_MS = 10 * 1000, /* how long to keep a peer that is not in the topology */
-    SAMPLE_ABOVE = 64,       /* above this many peers, replicas are polled in rotation */
-    SAMPLE_REPLICAS = 16,    /* approximate number of replicas polled per round */
+    VERIFY_ROUNDS = 10,      /* between polls while following the hints, whose source may be cut off from the nodes */
+    CONNECTING_MAX = 64,     /* first attempts in progress; a thousand at once would all time out */
     PEERS_MAX = KW_TOPO_NODES_MAX + KW_SEEDS_MAX,
 };
+
+struct kw_disc_stats kw_disc_stats;
 
 static void on_round(uv_timer_t *timer);
 static void on_merge(uv_timer_t *timer);
@@ -49,33 +54,38 @@ static void start_timer(uv_timer_t *timer, uv_timer_cb callback, uint64_t delay_
 /* ---- peers ---- */
 
 struct kw_disc_peer *kw_disc_find_peer(const struct kw_discovery *d, const char *host, unsigned port) {
-    for (unsigned i = 0; i < d->peer_count; i++) {
-        if (d->peers[i]->port == port && strcmp(d->peers[i]->host, host) == 0) return d->peers[i];
-    }
-    return NULL;
+    char addr[KW_TOPO_ADDR_SIZE];
+    snprintf(addr, sizeof(addr), "%s:%u", host, port);
+    struct kw_table_node *entry = kw_table_find(&d->peers_by_addr, addr, strlen(addr));
+    return entry ? KW_CONTAINER_OF(entry, struct kw_disc_peer, entry) : NULL;
 }
 
-void kw_disc_add_peer(struct kw_discovery *d, const char *host, unsigned port, bool seed) {
-    if (d->peer_count >= PEERS_MAX || kw_disc_find_peer(d, host, port)) return;
+struct kw_disc_peer *kw_disc_add_peer(struct kw_discovery *d, const char *host, unsigned port, bool seed) {
+    struct kw_disc_peer *peer = kw_disc_find_peer(d, host, port);
+    if (peer || d->peer_count >= PEERS_MAX) return peer;
     if (d->peer_count == d->peer_cap) {
         d->peer_cap = d->peer_cap ? d->peer_cap * 2 : 16;
         d->peers = kw_realloc((void *)d->peers, d->peer_cap * sizeof(struct kw_disc_peer *));
     }
-    d->peers[d->peer_count++] = kw_disc_peer_new(d, host, port, seed);
+    peer = d->peers[d->peer_count++] = kw_disc_peer_new(d, host, port, seed);
+    kw_table_add(&d->peers_by_addr, &peer->entry, peer->addr, strlen(peer->addr));
     d->open_handles++;
+    return peer;
 }
 
 static void remove_peer(struct kw_discovery *d, unsigned index) {
     struct kw_disc_peer *peer = d->peers[index];
     kw_log(KW_LOG_VERBOSE, "Closed the control connection to %s:%u.", peer->host, peer->port);
     d->peers[index] = d->peers[--d->peer_count];
+    kw_table_remove(&d->peers_by_addr, &peer->entry);
     kw_disc_peer_close(peer);
 }
 
-static unsigned count_views(const struct kw_discovery *d) {
-    unsigned views = 0;
-    for (unsigned i = 0; i < d->peer_count; i++) views += d->peers[i]->view != NULL;
-    return views;
+static bool any_peer_responds(const struct kw_discovery *d) {
+    for (unsigned i = 0; i < d->peer_count; i++) {
+        if (d->peers[i]->id[0]) return true;
+    }
+    return false;
 }
 
 /* Adds the seeds as peers. While no node responds, they are tried in addition to the known nodes. */
@@ -83,7 +93,7 @@ static void ensure_seeds(struct kw_discovery *d) {
     for (int i = 0; i < d->seed_count; i++) kw_disc_add_peer(d, d->seeds[i].host, d->seeds[i].port, true);
 }
 
-/* Adds the hint's nodes as peers. They may not be in the topology. */
+/* Adds the nodes of a hint for another cluster as peers. They are not in the topology yet. */
 static void ensure_hinted(struct kw_discovery *d) {
     const char *host;
     unsigned port;
@@ -94,31 +104,44 @@ static void ensure_hinted(struct kw_discovery *d) {
 
 /* Returns true if the peer is a seed name for a node that is also connected by its own address. */
 static bool is_duplicate(const struct kw_discovery *d, const struct kw_disc_peer *peer) {
-    if (!peer->view) return false;
-    int index = kw_topology_find_id(d->current, kw_topo_view_self_id(peer->view));
+    int index = kw_topology_find_id(d->current, peer->id);
     if (index < 0) return false;
     const struct kw_disc_peer *canonical =
         kw_disc_find_peer(d, d->current->nodes[index].host, d->current->nodes[index].port);
     return canonical != peer && kw_disc_peer_is(canonical, d->current->nodes[index].id);
 }
 
-/* Adds a peer for every node of the topology, and removes peers that have not been in it for a while. */
-static void sync_peers(struct kw_discovery *d, bool connect) {
-    const struct kw_topology *topo = d->current;
-    uint64_t now = kw_clock_ms();
-    unsigned views = count_views(d);
+/* Adds peers for the topology's nodes, some at a time. Returns true if all peers have replied or failed. */
+static bool connect_nodes(struct kw_discovery *d, const struct kw_topology *topo) {
+    unsigned connecting = 0;
+    for (unsigned i = 0; i < d->peer_count; i++) {
+        connecting += !d->peers[i]->decided;
+        d->peers[i]->listed = false;
+    }
+    for (unsigned i = 0; i < topo->node_count; i++) {
+        struct kw_disc_peer *peer = kw_disc_find_peer(d, topo->nodes[i].host, topo->nodes[i].port);
+        if (!peer && connecting++ < CONNECTING_MAX)
+            peer = kw_disc_add_peer(d, topo->nodes[i].host, topo->nodes[i].port, false);
+        if (peer) peer->listed = true;
+    }
+    return connecting == 0;
+}
 
-    for (unsigned i = 0; connect && i < topo->node_count; i++)
-        kw_disc_add_peer(d, topo->nodes[i].host, topo->nodes[i].port, false);
+/* Connects to the nodes of the topology, and removes peers that have not been in it for a while. */
+static void sync_peers(struct kw_discovery *d) {
+    uint64_t now = kw_clock_ms();
+    bool keeps_seeds = !any_peer_responds(d);
+
+    (void)connect_nodes(d, d->current);
     for (unsigned i = 0; i < d->peer_count;) {
         struct kw_disc_peer *peer = d->peers[i];
-        bool named = kw_topology_find_addr(topo, peer->host, peer->port) >= 0;
+        bool named = peer->listed;
         if (named) {
             peer->unlisted_since_ms = 0;
         } else if (peer->unlisted_since_ms == 0) {
             peer->unlisted_since_ms = now;
         }
-        bool stale = !named && now - peer->unlisted_since_ms > UNLISTED_MS && !(peer->seed && views == 0);
+        bool stale = !named && now - peer->unlisted_since_ms > UNLISTED_MS && !(peer->seed && keeps_seeds);
         if (stale || (!named && is_duplicate(d, peer))) {
             remove_peer(d, i);
         } else {
@@ -138,30 +161,40 @@ static void schedule_round(struct kw_discovery *d) {
     if (is_degraded(d) && period > DEGRADED_MS) period = DEGRADED_MS;
     if (d->soon && period > SOON_MS) period = SOON_MS;
     uint64_t due = d->round_began_ms + period, now = kw_clock_ms();
+    if (d->checked_ms + d->opts.refresh_ms < due) due = d->checked_ms + d->opts.refresh_ms;
     start_timer(&d->round_timer, on_round, due > now ? due - now : 0);
 }
 
-/* Returns true if the peer is polled in this round. Large clusters sample only replicas that already have a view. */
-static bool should_poll(const struct kw_discovery *d, unsigned index) {
-    const struct kw_disc_peer *peer = d->peers[index];
-    if (d->peer_count <= SAMPLE_ABOVE || !peer->view || kw_topo_view_self_primary(peer->view)) return true;
-    unsigned period = d->peer_count / SAMPLE_REPLICAS;
-    return (index + d->round) % period == 0;
+/* Returns true if the next change is expected to arrive as a hint, so polling is unnecessary. */
+static bool is_following(const struct kw_discovery *d) {
+    if (!d->opts.follows_hints || d->hint_is_stale || !d->hint_agrees || !d->settled || is_degraded(d)) return false;
+    for (unsigned i = 0; i < d->peer_count; i++) {
+        if (d->peers[i]->wanted && d->peers[i]->identified) return false;
+    }
+    return true;
 }
 
 static void on_round(uv_timer_t *timer) {
     struct kw_discovery *d = timer->data;
+    uint64_t now = kw_clock_ms();
+    bool polls = d->soon || !is_following(d) || now - d->polled_ms >= (uint64_t)VERIFY_ROUNDS * d->opts.refresh_ms;
+    bool checks = now - d->checked_ms + SOON_MS / 2 >= d->opts.refresh_ms; /* the timer may fire early */
 
     d->round++;
-    d->round_began_ms = kw_clock_ms();
+    d->round_began_ms = now;
     d->soon = false;
     d->waiting = 0;
-    if (count_views(d) == 0) ensure_seeds(d);
-    if (d->hint && (!d->current || kw_disc_hint_is_foreign(d->hint, d->current))) ensure_hinted(d);
-    if (d->current) sync_peers(d, false);
+    if (!any_peer_responds(d)) ensure_seeds(d);
+    if (d->hint && d->current && kw_disc_hint_is_foreign(d->hint, d->current)) ensure_hinted(d);
+    if (d->current) sync_peers(d);
     if (d->locator) kw_disc_locator_run(d->locator);
-    for (unsigned i = 0; i < d->peer_count; i++) {
-        if (should_poll(d, i)) kw_disc_peer_poll(d->peers[i]);
+    if (polls) {
+        d->polled_ms = now;
+        kw_disc_poll_round(d);
+    }
+    if (checks) {
+        d->checked_ms = now;
+        for (unsigned i = 0; i < d->peer_count; i++) kw_disc_peer_check(d->peers[i]);
     }
     schedule_round(d);
 }
@@ -179,7 +212,7 @@ static void describe_server(const struct kw_discovery *d, struct kw_topology *to
     const struct kw_disc_peer *lowest = NULL;
     for (unsigned i = 0; i < d->peer_count; i++) {
         const struct kw_disc_peer *peer = d->peers[i];
-        bool member = peer->view ? kw_topology_find_id(topo, kw_topo_view_self_id(peer->view)) >= 0 : topo->standalone;
+        bool member = peer->id[0] ? kw_topology_find_id(topo, peer->id) >= 0 : topo->standalone;
         if (!member || !peer->server_version[0]) continue;
         if (!lowest || strverscmp(peer->server_version, lowest->server_version) < 0) lowest = peer;
     }
@@ -194,16 +227,20 @@ static void describe_server(const struct kw_discovery *d, struct kw_topology *to
     }
 }
 
+/* Marks the nodes that respond as reachable. After a merge, those with a view are skipped: it has judged them. */
+static void mark_reachable(const struct kw_discovery *d, struct kw_topology *topo, bool merged) {
+    for (unsigned i = 0; i < d->peer_count; i++) {
+        int index = merged && d->peers[i]->view ? -1 : kw_topology_find_id(topo, d->peers[i]->id);
+        if (index >= 0) topo->nodes[index].reachable = true;
+    }
+}
+
 /* Returns a copy of the current topology with `reachable` updated. */
 static struct kw_topology *copy_current(const struct kw_discovery *d) {
     if (!d->current) return NULL;
     struct kw_topology *topo = kw_topology_clone(d->current);
     for (unsigned i = 0; i < topo->node_count; i++) topo->nodes[i].reachable = false;
-    for (unsigned i = 0; i < d->peer_count; i++) {
-        if (!d->peers[i]->view) continue;
-        int index = kw_topology_find_id(topo, kw_topo_view_self_id(d->peers[i]->view));
-        if (index >= 0) topo->nodes[index].reachable = true;
-    }
+    mark_reachable(d, topo, false);
     return topo;
 }
 
@@ -235,6 +272,7 @@ static struct kw_topology *build_topology(struct kw_discovery *d) {
     for (unsigned i = 0; i < d->peer_count; i++) {
         if (d->peers[i]->view) views[count++] = d->peers[i]->view;
     }
+    kw_disc_stats.views = count;
     if (d->hint) {
         count = (unsigned)kw_disc_hint_drop_removed(d->hint, views, count);
         /* A different cluster was attached and its nodes respond, so the current topology is obsolete. */
@@ -247,6 +285,7 @@ static struct kw_topology *build_topology(struct kw_discovery *d) {
     }
     struct kw_topology *topo = kw_topology_merge(views, count, current);
     kw_free((void *)all);
+    if (topo) mark_reachable(d, topo, true);
 
     if (topo && topo->owned_slots == 0 && d->current && d->current->owned_slots > 0) {
         /* The only nodes that respond have lost their configuration. Keep the current topology. */
@@ -281,16 +320,13 @@ static void publish(struct kw_discovery *d, struct kw_topology *topo) {
 static bool first_topology_ready(struct kw_discovery *d, const struct kw_topology *topo) {
     uint64_t now = kw_clock_ms();
     if (d->first_view_ms == 0) d->first_view_ms = now;
-    for (unsigned i = 0; i < topo->node_count; i++)
-        kw_disc_add_peer(d, topo->nodes[i].host, topo->nodes[i].port, false);
-    bool decided = true;
-    for (unsigned i = 0; i < d->peer_count; i++) decided = decided && d->peers[i]->decided;
-    if (decided || now - d->first_view_ms >= FIRST_TOPOLOGY_MS) return true;
+    if (connect_nodes(d, topo) || now - d->first_view_ms >= FIRST_TOPOLOGY_MS) return true;
     start_timer(&d->merge_timer, on_merge, d->first_view_ms + FIRST_TOPOLOGY_MS - now);
     return false;
 }
 
 static void merge_now(struct kw_discovery *d) {
+    kw_disc_prune_views(d);
     struct kw_topology *topo = build_topology(d);
 
     d->dirty = false;
@@ -305,13 +341,19 @@ static void merge_now(struct kw_discovery *d) {
         publish(d, topo);
         if (d->closing) return;
     }
-    sync_peers(d, true);
+    sync_peers(d);
+    kw_disc_review(d);
+    d->soon |= d->hint_is_new && !d->hint_agrees;
+    d->hint_is_new = false;
     schedule_round(d);
 }
 
 static void on_merge(uv_timer_t *timer) {
     struct kw_discovery *d = timer->data;
+    uint64_t began_us = kw_clock_thread_us();
     merge_now(d);
+    kw_disc_stats.merges++;
+    kw_disc_stats.merge_cpu_us += kw_clock_thread_us() - began_us;
     void (*done)(void *ctx) = d->fence_done;
     d->fence_done = NULL;
     if (done && !d->closing) done(d->fence_ctx);
@@ -347,11 +389,21 @@ void kw_disc_release(struct kw_discovery *d) {
     kw_free((void *)d->auth.password);
     kw_free(d->seeds);
     kw_free((void *)d->peers);
+    kw_table_deinit(&d->peers_by_addr);
     kw_free(d);
     if (closed) closed(ctx);
 }
 
 /* ---- public functions ---- */
+
+void kw_discovery_print_stats(struct kw_str *out) {
+    kw_str_printf(out,
+                  "topology_polls:%" PRIu64 "\r\ntopology_poll_bytes:%" PRIu64 "\r\ntopology_merges:%" PRIu64
+                  "\r\ntopology_merge_cpu_us:%" PRIu64 "\r\ntopology_views:%" PRIu64 "\r\n",
+                  atomic_load(&kw_disc_stats.polls), atomic_load(&kw_disc_stats.poll_bytes),
+                  atomic_load(&kw_disc_stats.merges), atomic_load(&kw_disc_stats.merge_cpu_us),
+                  atomic_load(&kw_disc_stats.views));
+}
 
 int kw_discovery_seeds_check(const char *seeds, char *why, size_t why_len) {
     int count = kw_seeds_parse(NULL, seeds, why, why_len);
@@ -376,6 +428,7 @@ int kw_discovery_new(struct kw_discovery **out, uv_loop_t *loop, const struct kw
     d->opts.seeds = d->opts.names = d->opts.user = d->opts.password = d->opts.own_id = NULL;
     d->seeds = seeds;
     d->seed_count = count;
+    d->cursor = (uint16_t)kw_random_u64(); /* spreads the proxies over the nodes */
     if (opts->refresh_ms == 0) d->opts.refresh_ms = REFRESH_MS;
     kw_discovery_set_auth(d, opts->user, opts->password);
     int rc = uv_timer_init(loop, &d->round_timer);
@@ -401,13 +454,22 @@ void kw_discovery_refresh_soon(struct kw_discovery *d) {
     schedule_round(d);
 }
 
+void kw_discovery_prefer_owner(struct kw_discovery *d, unsigned slot) {
+    KW_ASSERT(slot < KW_SLOT_COUNT);
+    if (d->closing) return;
+    int owner = d->current && !d->current->standalone ? d->current->owner[slot] : -1;
+    struct kw_disc_peer *peer =
+        owner < 0 ? NULL : kw_disc_find_peer(d, d->current->nodes[owner].host, d->current->nodes[owner].port);
+    if (peer && peer->id[0]) peer->wanted = true;
+}
+
 void kw_discovery_hint(struct kw_discovery *d, struct kw_topo_view *view) {
     KW_ASSERT(!d->closing);
     kw_disc_hint_free(d->hint);
     d->hint = view ? kw_disc_hint_new(view) : NULL;
-    d->dirty = true;
+    d->dirty = d->hint_is_new = true;
     start_timer(&d->merge_timer, on_merge, 0);
-    kw_discovery_refresh_soon(d);
+    if (!d->opts.follows_hints) kw_discovery_refresh_soon(d);
 }
 
 void kw_discovery_fence(struct kw_discovery *d, const char *id, bool leaving, void (*done)(void *ctx), void *ctx) {
@@ -439,14 +501,9 @@ void kw_discovery_set_auth(struct kw_discovery *d, const char *user, const char 
 int kw_discovery_info(struct kw_discovery *d, const struct kw_topo_node *node, kw_control_link_reply_fn *fn,
                       void *ctx) {
     const char *argv[] = {"INFO"};
-    for (unsigned i = 0; i < d->peer_count; i++) {
-        const struct kw_disc_peer *peer = d->peers[i];
-        /* A seed's name may differ from its address in the cluster. */
-        bool same = peer->view ? strcmp(kw_topo_view_self_id(peer->view), node->id) == 0
-                               : peer->port == node->port && strcmp(peer->host, node->host) == 0;
-        if (same) return kw_control_link_command(peer->link, fn, ctx, 1, argv, NULL);
-    }
-    return KW_EUNREACHABLE;
+    const struct kw_disc_peer *peer = d->closing ? NULL : kw_disc_find_peer(d, node->host, node->port);
+    if (!peer || (peer->id[0] && !kw_disc_peer_is(peer, node->id))) return KW_EUNREACHABLE;
+    return kw_control_link_command(peer->link, fn, ctx, 1, argv, NULL);
 }
 
 static void on_timer_closed(uv_handle_t *handle) {

@@ -1,6 +1,7 @@
 /*
  * Discovers the cluster's nodes and keeps the topology up to date. It has a control link to every known node. Each
- * round sends CLUSTER NODES to all of them, merges their views (topology_merge.c), and publishes any change.
+ * round sends CLUSTER NODES to a few of them (discovery_sample.c), merges their views (topology_merge.c), and publishes
+ * any change. CLUSTER MYID shows whether the other nodes respond.
  *
  * Discovery starts from the seeds, which may all be down, and runs until it is closed. Rounds are more frequent after a
  * lost connection, after kw_discovery_refresh_soon(), and while a slot has no working owner. An unresponsive node does
@@ -19,6 +20,7 @@
 #include <stddef.h>
 #include <uv.h>
 
+#include "base/str.h"
 #include "cluster/topology/control_link.h"
 #include "cluster/topology/topology.h"
 
@@ -37,6 +39,11 @@ struct kw_discovery_options {
     unsigned refresh_ms;         /* between rounds while all nodes are healthy; default 1000 */
     unsigned connect_timeout_ms; /* default 500 */
     unsigned command_timeout_ms; /* a node is unreachable after this long without a reply; default 1000 */
+    /*
+     * Another process observes the cluster and supplies the hints. Only every tenth round then polls, unless the hint
+     * is stale or disputed, a slot is migrating or unavailable, or Redis Cluster's own failover is on.
+     */
+    bool follows_hints;
     /* A sentence for the log that states the impact of failing to authenticate to a node. Static, or NULL. */
     const char *auth_impact;
     /* This process's `run_id`, to detect a seed that points back to it. NULL if this is not a proxy. */
@@ -45,7 +52,7 @@ struct kw_discovery_options {
     void (*on_no_valid_seed)(void *ctx);
     /* Called with each new topology, which is borrowed; use kw_topology_ref() to keep it. Never runs inline. */
     void (*on_topology)(void *ctx, struct kw_topology *topo);
-    /* Receives each node's reply to COMMAND, once per connection. Errors are logged. If NULL, COMMAND is not sent. */
+    /* Receives a reply to COMMAND from each kind of server. Errors are logged. If NULL, COMMAND is not sent. */
     int (*learn)(void *ctx, const struct redisReply *reply);
     void *ctx;
 };
@@ -59,10 +66,14 @@ void kw_discovery_start(struct kw_discovery *d);
 /* Starts a round now, or 50 ms after the last one started. Calls are coalesced. Use this after MOVED or a lost link. */
 void kw_discovery_refresh_soon(struct kw_discovery *d);
 
+/* Has a later round poll the slot's owner. Use this when it has redirected or rejected a request. */
+void kw_discovery_prefer_owner(struct kw_discovery *d, unsigned slot);
+
 /*
  * Sets the metadata service's view of the cluster, or removes it if `view` is NULL. Takes ownership. Its "myself" node
- * is ignored. The view is included in every merge, and covers nodes that have not replied yet. A higher configuration
- * epoch from any node overrides it, and it never marks a node reachable. Starts a round immediately.
+ * is ignored, and its nodes must be sorted by ID. The view is included in every merge, and covers nodes that have not
+ * replied yet. A higher configuration epoch from any node overrides it, and it never marks a node reachable. Starts a
+ * round, unless `follows_hints` is set and the merge confirms the view.
  */
 void kw_discovery_hint(struct kw_discovery *d, struct kw_topo_view *view);
 
@@ -83,6 +94,9 @@ void kw_discovery_set_auth(struct kw_discovery *d, const char *user, const char 
 
 /* Closes all links. Only `closed` (may be NULL) still runs: from the loop, after `d` is freed. */
 void kw_discovery_close(struct kw_discovery *d, void (*closed)(void *ctx), void *ctx);
+
+/* Appends INFO fields with this process's cost of polling and merging. Thread-safe. */
+void kw_discovery_print_stats(struct kw_str *out);
 
 /* Validates a configured seed list. Returns 0, or KW_EINVALID with the reason in `why`. Thread-safe. */
 int kw_discovery_seeds_check(const char *seeds, char *why, size_t why_len);

@@ -8,16 +8,18 @@
  * A hint may be older than the nodes' views. A node without slots that appears only in the hint has left the cluster,
  * and is omitted while the cluster's nodes respond.
  */
+#include <stdlib.h>
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "cluster/topology/discovery_internal.h"
 #include "cluster/topology/topology_internal.h"
 
 struct kw_disc_hint {
     struct kw_topo_view *source;     /* owned; the given view, plus the synthetic source node */
     struct kw_topo_view *echo;       /* owned; lists only the echo and source nodes */
-    struct kw_topo_view_node *nodes; /* owned; copy of the original nodes */
+    struct kw_topo_view_node *nodes; /* owned; copy of the original nodes, sorted by ID */
     unsigned node_count;
 };
 
@@ -36,6 +38,7 @@ static struct kw_topo_view_node synthetic_node(const char *id) {
 struct kw_disc_hint *kw_disc_hint_new(struct kw_topo_view *view) {
     struct kw_disc_hint *hint = kw_calloc(1, sizeof(*hint));
     unsigned count = view->node_count;
+    for (unsigned i = 1; i < count; i++) KW_ASSERT(strcmp(view->nodes[i - 1].id, view->nodes[i].id) < 0);
     hint->source = view;
     hint->node_count = count;
     view->nodes = kw_realloc(view->nodes, (count + 1) * sizeof(*view->nodes));
@@ -63,23 +66,22 @@ void kw_disc_hint_free(struct kw_disc_hint *hint) {
     kw_free(hint);
 }
 
-static const struct kw_topo_view_node *find_node(const struct kw_topo_view_node *nodes, unsigned count,
-                                                 const char *id) {
-    for (unsigned i = 0; i < count; i++) {
-        if (strcmp(nodes[i].id, id) == 0) return &nodes[i];
-    }
-    return NULL;
+static int compare_id(const void *id, const void *node) {
+    return strcmp(id, ((const struct kw_topo_view_node *)node)->id);
+}
+
+static const struct kw_topo_view_node *find_hinted(const struct kw_disc_hint *hint, const char *id) {
+    return bsearch(id, hint->nodes, hint->node_count, sizeof(*hint->nodes), compare_id);
 }
 
 /* Returns true if the view comes from a node in the hint, and includes other nodes or slots. */
 static bool confirms_hint(const struct kw_disc_hint *hint, const struct kw_topo_view *view) {
-    return (view->node_count > 1 || view->owned_slots > 0) &&
-           find_node(hint->nodes, hint->node_count, view->nodes[view->self].id);
+    return (view->node_count > 1 || view->owned_slots > 0) && find_hinted(hint, kw_topo_view_self_id(view));
 }
 
-static bool listed_by_any(const struct kw_topo_view *const *views, size_t n, const char *id) {
-    for (size_t i = 0; i < n; i++) {
-        if (find_node(views[i]->nodes, views[i]->node_count, id)) return true;
+static bool lists(const struct kw_topo_view *view, const char *id) {
+    for (unsigned i = 0; i < view->node_count; i++) {
+        if (strcmp(view->nodes[i].id, id) == 0) return true;
     }
     return false;
 }
@@ -88,12 +90,12 @@ static bool listed_by_any(const struct kw_topo_view *const *views, size_t n, con
 static bool is_removed(const struct kw_disc_hint *hint, const struct kw_topo_view *const *views, size_t n,
                        const struct kw_topo_view *view) {
     const struct kw_topo_view_node *self = &view->nodes[view->self];
-    const struct kw_topo_view_node *hinted = find_node(hint->nodes, hint->node_count, self->id);
+    const struct kw_topo_view_node *hinted = find_hinted(hint, self->id);
     bool has_witness = false;
     if (!hinted || self->slot_count == 0 || (hinted->slot_count > 0 && self->epoch <= hinted->epoch)) return false;
     for (size_t i = 0; i < n; i++) {
         if (strcmp(kw_topo_view_self_id(views[i]), self->id) == 0) continue;
-        if (find_node(views[i]->nodes, views[i]->node_count, self->id)) return false;
+        if (lists(views[i], self->id)) return false;
         has_witness |= confirms_hint(hint, views[i]);
     }
     return has_witness;
@@ -115,9 +117,16 @@ size_t kw_disc_hint_drop_removed(const struct kw_disc_hint *hint, const struct k
 void kw_disc_hint_views(struct kw_disc_hint *hint, const struct kw_topo_view *const *views, size_t n,
                         const struct kw_topo_view *out[KW_DISC_HINT_VIEWS]) {
     bool confirmed = kw_disc_hint_is_confirmed(hint, views, n);
+    bool *listed = kw_calloc(hint->node_count + 1, sizeof(*listed));
+    for (size_t i = 0; i < n; i++) {
+        for (unsigned j = 0; j < views[i]->node_count; j++) {
+            const struct kw_topo_view_node *hinted = find_hinted(hint, views[i]->nodes[j].id);
+            if (hinted) listed[hinted - hint->nodes] = true;
+        }
+    }
     for (unsigned i = 0; i < hint->node_count; i++) {
         const struct kw_topo_view_node *original = &hint->nodes[i];
-        bool gone = confirmed && original->slot_count == 0 && !listed_by_any(views, n, original->id);
+        bool gone = confirmed && original->slot_count == 0 && !listed[i];
         struct kw_topo_view_node *shown = &hint->source->nodes[i];
         *shown = *original;
         if (gone) {
@@ -125,8 +134,16 @@ void kw_disc_hint_views(struct kw_disc_hint *hint, const struct kw_topo_view *co
             shown->port = 0;
         }
     }
+    kw_free(listed);
     out[0] = hint->source;
     out[1] = hint->echo;
+}
+
+bool kw_disc_hint_compare(const struct kw_disc_hint *hint, const struct kw_topology *topo, bool *disputed) {
+    struct kw_topo_view original = *hint->source;
+    original.nodes = hint->nodes;
+    original.node_count = hint->node_count;
+    return kw_topo_view_compare(&original, topo, disputed);
 }
 
 void kw_disc_hint_mark_in_sync(const struct kw_disc_hint *hint, struct kw_topology *topo) {

@@ -98,21 +98,24 @@ static bool is_node_missing(const struct kw_discovery *d) {
 /* Returns true if the node in `line` is known not to be at the address in it. It responds as `home`. */
 static bool is_outdated(const struct kw_discovery *d, const struct kw_topo_view_node *line,
                         const struct kw_disc_peer *home) {
-    if (strcmp(line->host, home->view->reached_at) == 0) return false;
+    if (strcmp(line->host, kw_control_link_address(home->link)) == 0) return false;
     /* A node can have several addresses. */
     const struct kw_disc_peer *listed = kw_disc_find_peer(d, line->host, line->port);
     return !listed || (listed->decided && !kw_disc_peer_is(listed, line->id));
 }
 
-static void send_meet(const struct kw_disc_peer *peer, const struct kw_disc_peer *moved) {
+/* Introduces `moved` to `peer`, whose view describes it in `line`. */
+static void send_meet(const struct kw_disc_peer *peer, const struct kw_topo_view_node *line,
+                      const struct kw_disc_peer *moved) {
     static struct kw_log_limit limit;
-    const struct kw_topo_view_node *self = &moved->view->nodes[moved->view->self];
+    if (moved->view) line = &moved->view->nodes[moved->view->self];
+    if (line->bus_port == 0) return; /* the node is disputed, so its view will arrive */
     char port[16], bus_port[16];
     snprintf(port, sizeof(port), "%u", moved->port);
-    snprintf(bus_port, sizeof(bus_port), "%u", self->bus_port);
-    const char *argv[] = {"CLUSTER", "MEET", moved->view->reached_at, port, bus_port};
-    kw_log_limited(&limit, KW_LOG_NOTICE, "Node %.8s has moved to %s:%u. Sending CLUSTER MEET to %s:%u.", self->id,
-                   moved->view->reached_at, moved->port, peer->host, peer->port);
+    snprintf(bus_port, sizeof(bus_port), "%u", line->bus_port);
+    const char *argv[] = {"CLUSTER", "MEET", kw_control_link_address(moved->link), port, bus_port};
+    kw_log_limited(&limit, KW_LOG_NOTICE, "Node %.8s has moved to %s:%u. Sending CLUSTER MEET to %s:%u.", moved->id,
+                   argv[2], moved->port, peer->host, peer->port);
     (void)kw_control_link_command(peer->link, NULL, NULL, KW_ARRAY_LEN(argv), argv, NULL);
 }
 
@@ -123,7 +126,7 @@ static const struct kw_disc_peer **find_homes(const struct kw_discovery *d) {
         (const struct kw_disc_peer **)kw_calloc(topo->node_count + 1, sizeof(struct kw_disc_peer *));
     for (unsigned i = 0; i < d->peer_count; i++) {
         const struct kw_disc_peer *peer = d->peers[i];
-        int index = peer->view ? kw_topology_find_id(topo, kw_topo_view_self_id(peer->view)) : -1;
+        int index = kw_topology_find_id(topo, peer->id);
         if (index >= 0 && (!homes[index] || strcmp(peer->host, topo->nodes[index].host) == 0)) homes[index] = peer;
     }
     return homes;
@@ -132,10 +135,11 @@ static const struct kw_disc_peer **find_homes(const struct kw_discovery *d) {
 static void introduce_nodes(const struct kw_discovery *d) {
     const struct kw_disc_peer **homes = find_homes(d);
     for (unsigned i = 0; i < d->current->node_count; i++) {
-        for (unsigned j = 0; homes[i] && j < homes[i]->view->node_count; j++) {
+        for (unsigned j = 0; homes[i] && homes[i]->view && j < homes[i]->view->node_count; j++) {
             const struct kw_topo_view_node *line = &homes[i]->view->nodes[j];
             int index = line->unusable_address ? -1 : kw_topology_find_id(d->current, line->id);
-            if (index >= 0 && homes[index] && is_outdated(d, line, homes[index])) send_meet(homes[i], homes[index]);
+            if (index >= 0 && homes[index] && is_outdated(d, line, homes[index]))
+                send_meet(homes[i], line, homes[index]);
         }
     }
     kw_free((void *)homes);

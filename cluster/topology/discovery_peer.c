@@ -1,8 +1,9 @@
 /*
  * Polls one node for discovery. On connect, INFO metadata shows whether the peer is a proxy. If it is not, the peer is
- * queried for its server profile (HELLO, CLIENT INFO, INFO server), its view (CLUSTER NODES) and its commands
- * (COMMAND). After that, CLUSTER NODES is sent once per round. The peer has a view while the link is up and its replies
- * are valid. Any failure clears the view and is logged; the link reconnects automatically.
+ * queried for its server profile (HELLO, CLIENT INFO, INFO server). The first few peers are also queried for their view
+ * (CLUSTER NODES) and their commands (COMMAND), and the others only for their ID. The peer has an ID while the link is
+ * up and its replies are valid. Any failure clears the ID and the view and is logged; the link reconnects
+ * automatically.
  */
 #include <hiredis/hiredis.h>
 #include <stdio.h>
@@ -14,6 +15,7 @@
 #include "base/error.h"
 #include "base/log.h"
 #include "base/warning.h"
+#include "cluster/redis_reply.h"
 #include "cluster/topology/discovery_internal.h"
 
 /* Suggested fixes, by a substring of the error. The first match wins. */
@@ -63,11 +65,13 @@ static void recovered(struct kw_disc_peer *peer) {
     kw_log(KW_LOG_NOTICE, "%s: Responding again after %.1fs.", subject, (double)lasted_ms / 1000);
 }
 
-/* Replaces the peer's view and takes ownership of `view`, which may be NULL. Returns true if it changed. */
+/* Replaces the peer's view and ID. Takes ownership of `view`, which may be NULL. Returns true if either changed. */
 static bool set_view(struct kw_disc_peer *peer, struct kw_topo_view *view) {
-    bool same = peer->view && view ? kw_topo_view_equal(peer->view, view) : peer->view == view;
+    bool same = peer->view && view ? kw_topo_view_equal(peer->view, view) : !view && !peer->id[0];
     kw_topo_view_free(peer->view);
     peer->view = view;
+    peer->viewed_us = kw_clock_us();
+    snprintf(peer->id, sizeof(peer->id), "%s", view ? kw_topo_view_self_id(view) : "");
     return !same;
 }
 
@@ -83,29 +87,35 @@ static bool set_standalone(struct kw_disc_peer *peer, bool standalone) {
     return changed;
 }
 
+/* Handles an error reply to a CLUSTER subcommand. Returns true if the topology may be affected. */
+static bool handle_error(struct kw_disc_peer *peer, const char *what, const redisReply *reply) {
+    if (strstr(reply->str, "cluster support disabled")) {
+        recovered(peer);
+        bool changed = set_standalone(peer, true);
+        return set_view(peer, NULL) || changed;
+    }
+    /* The node is alive but running a long script, so keep its view. */
+    if (kw_redis_is_error(reply, "BUSY ")) return false;
+    warn_failure(peer, what, reply->str);
+    return set_view(peer, NULL);
+}
+
 /* Parses the reply to CLUSTER NODES into a view. Returns true if the topology may be affected. */
 static bool handle_nodes_reply(struct kw_disc_peer *peer, const redisReply *reply) {
-    if (reply->type == REDIS_REPLY_ERROR) {
-        if (strstr(reply->str, "cluster support disabled")) {
-            recovered(peer);
-            bool changed = set_standalone(peer, true);
-            return set_view(peer, NULL) || changed;
-        }
-        /* The node is alive but running a long script, so keep its view. */
-        if (strncmp(reply->str, "BUSY ", 5) == 0) return false;
-        warn_failure(peer, "CLUSTER NODES failed", reply->str);
-        return set_view(peer, NULL);
-    }
+    if (reply->type == REDIS_REPLY_ERROR) return handle_error(peer, "CLUSTER NODES failed", reply);
     struct kw_topo_view *view = NULL;
     int rc = KW_EPROTOCOL;
     if (reply->type == REDIS_REPLY_STRING) {
+        kw_disc_stats.poll_bytes += reply->len;
         rc = kw_topo_view_parse(&view, reply->str, (size_t)reply->len, kw_control_link_address(peer->link));
     }
     if (rc != 0) {
         warn_failure(peer, "Cannot parse the reply to CLUSTER NODES", kw_error_text(rc));
         return set_view(peer, NULL);
     }
-    if (kw_topo_view_unusable_address(view, 0) && !(peer->view && kw_topo_view_unusable_address(peer->view, 0))) {
+    bool was_mixed = peer->mixed;
+    peer->mixed = kw_topo_view_unusable_address(view, 0) != NULL;
+    if (peer->mixed && !was_mixed) {
         kw_log(
             KW_LOG_WARNING,
             "Node %s:%u reports unusable addresses because the cluster mixes Valkey and Redis nodes. The Redis nodes "
@@ -126,17 +136,56 @@ static void on_nodes(void *ctx, const redisReply *reply) {
     peer->decided = true;
     if (peer->ignored) return;
     bool changed = handle_nodes_reply(peer, reply);
+    peer->wanted = !peer->view;
+    if (changed && peer->view) kw_disc_follow_up(peer);
     kw_disc_peer_done(peer, changed);
 }
 
-void kw_disc_peer_poll(struct kw_disc_peer *peer) {
-    static const char *argv[] = {"CLUSTER", "NODES"};
-    if (peer->polling || !peer->identified || peer->ignored ||
-        kw_control_link_command(peer->link, on_nodes, peer, 2, argv, NULL) != 0)
-        return;
+static bool send_cluster(struct kw_disc_peer *peer, const char *subcommand, kw_control_link_reply_fn *fn) {
+    const char *argv[] = {"CLUSTER", subcommand};
+    if (peer->polling || !peer->identified || peer->ignored) return false;
+    return kw_control_link_command(peer->link, fn, peer, KW_ARRAY_LEN(argv), argv, NULL) == 0;
+}
+
+bool kw_disc_peer_poll(struct kw_disc_peer *peer) {
+    if (!send_cluster(peer, "NODES", on_nodes)) return false;
     peer->polling = true;
     peer->polled_round = peer->d->round;
+    peer->polled_ms = kw_clock_ms();
     peer->d->waiting++;
+    kw_disc_stats.polls++;
+    return true;
+}
+
+/* Returns true if the topology has this node at the peer's address, or if there is no topology yet. */
+static bool is_expected(const struct kw_disc_peer *peer, const char *id) {
+    const struct kw_topology *topo = peer->d->current;
+    int index = topo ? kw_topology_find_id(topo, id) : -1;
+    return !topo || (index >= 0 && strcmp(topo->nodes[index].addr, peer->addr) == 0);
+}
+
+/* Only a view can explain an unexpected ID, and only a view can clear a failure of CLUSTER NODES. */
+static void on_id(void *ctx, const redisReply *reply) {
+    struct kw_disc_peer *peer = ctx;
+    if (!reply || peer->ignored || peer->wanted) return;
+    bool is_id = reply->type == REDIS_REPLY_STRING && reply->len == KW_TOPO_ID_LEN;
+    bool denied = kw_redis_is_error(reply, "NOPERM");
+    if (is_id ? kw_disc_peer_is(peer, reply->str) : denied && peer->id[0]) return;
+    peer->decided = true;
+    if (reply->type == REDIS_REPLY_ERROR && !denied) {
+        kw_disc_peer_done(peer, handle_error(peer, "CLUSTER MYID failed", reply));
+    } else if (is_id && !peer->id[0] && is_expected(peer, reply->str)) {
+        memcpy(peer->id, reply->str, sizeof(peer->id));
+        recovered(peer);
+        kw_disc_peer_done(peer, true);
+    } else {
+        peer->wanted = true;
+        kw_discovery_refresh_soon(peer->d);
+    }
+}
+
+void kw_disc_peer_check(struct kw_disc_peer *peer) {
+    (void)send_cluster(peer, "MYID", on_id);
 }
 
 /* Copies the value of an INFO field, truncated to `size`. */
@@ -156,13 +205,12 @@ static void ignore_peer(struct kw_disc_peer *peer, const char *what) {
     kw_log(KW_LOG_WARNING, "Ignoring %s%s:%u, which is %s, not a Redis node.%s", peer->seed ? "seed node " : "node ",
            peer->host, peer->port, what, peer->seed ? " List only Redis Cluster nodes in 'cluster-nodes'." : "");
     peer->ignored = peer->decided = true;
+    peer->wanted = false;
     kw_disc_peer_done(peer, true);
     kw_disc_peer_ignored(peer);
 }
 
-static void on_info(void *ctx, const redisReply *reply) {
-    struct kw_disc_peer *peer = ctx;
-    if (!reply || reply->type != REDIS_REPLY_STRING) return;
+static void read_server_info(struct kw_disc_peer *peer, const redisReply *reply) {
     if (strstr(reply->str, "\nredis_mode:sentinel")) {
         ignore_peer(peer, "a Sentinel");
         return;
@@ -196,6 +244,7 @@ static void on_commands(void *ctx, const redisReply *reply) {
     struct kw_disc_peer *peer = ctx;
     if (!reply || peer->ignored) return;
     if (reply->type == REDIS_REPLY_ERROR) {
+        peer->described = false;
         kw_log(KW_LOG_WARNING,
                "COMMAND failed on node %s:%u (%s). The proxy cannot discover that node's module commands. Allow "
                "'cluster-username' to run COMMAND.",
@@ -211,19 +260,48 @@ static void on_commands(void *ctx, const redisReply *reply) {
     }
 }
 
+static void query_commands(struct kw_disc_peer *peer) {
+    static const char *argv[] = {"COMMAND"};
+    if (!peer->d->opts.learn || peer->described) return;
+    peer->described = kw_control_link_command(peer->link, on_commands, peer, 1, argv, NULL) == 0;
+}
+
+/* Returns true if COMMAND was sent to a node with the same version and modules. Its reply is large and slow to parse.
+ */
+static bool has_described_twin(const struct kw_disc_peer *peer) {
+    for (unsigned i = 0; peer->profile.name[0] && i < peer->d->peer_count; i++) {
+        const struct kw_disc_peer *other = peer->d->peers[i];
+        if (other->described && strcmp(other->server_name, peer->server_name) == 0 &&
+            strcmp(other->server_version, peer->server_version) == 0 &&
+            strcmp(other->profile.modules[0], peer->profile.modules[0]) == 0)
+            return true;
+    }
+    return false;
+}
+
+static void on_server_info(void *ctx, const redisReply *reply) {
+    struct kw_disc_peer *peer = ctx;
+    if (!reply) return;
+    if (reply->type == REDIS_REPLY_STRING) read_server_info(peer, reply);
+    if (!peer->ignored && !has_described_twin(peer)) query_commands(peer);
+}
+
 /* Sends the initial queries. Send errors are ignored, because on_down reports a lost link. */
 static void query_node(struct kw_disc_peer *peer) {
     static const char *hello[] = {"HELLO"};
     static const char *client_info[] = {"CLIENT", "INFO"};
     static const char *info[] = {"INFO", "server"};
-    static const char *commands[] = {"COMMAND"};
 
     /* Get the version before the topology, so that the first client sees the correct one. */
     (void)kw_control_link_command(peer->link, on_hello, peer, 1, hello, NULL);
     (void)kw_control_link_command(peer->link, on_client_info, peer, 2, client_info, NULL);
-    (void)kw_control_link_command(peer->link, on_info, peer, 2, info, NULL);
-    kw_disc_peer_poll(peer);
-    if (peer->d->opts.learn) (void)kw_control_link_command(peer->link, on_commands, peer, 1, commands, NULL);
+    (void)kw_control_link_command(peer->link, on_server_info, peer, 2, info, NULL);
+    if (kw_disc_is_sampled(peer->d)) {
+        kw_disc_peer_check(peer);
+    } else {
+        (void)kw_disc_peer_poll(peer);
+        query_commands(peer);
+    }
 }
 
 /* Only a proxy has this INFO section. */
@@ -247,7 +325,7 @@ static void on_up(void *ctx) {
     struct kw_disc_peer *peer = ctx;
 
     kw_log(KW_LOG_VERBOSE, "Opened a control connection to %s:%u.", peer->host, peer->port);
-    peer->identified = peer->ignored = false;
+    peer->ignored = false;
     /* This fails only when the link is about to be lost. */
     (void)kw_control_link_command(peer->link, on_metadata, peer, 2, metadata, NULL);
 }
@@ -255,9 +333,11 @@ static void on_up(void *ctx) {
 static void on_down(void *ctx, int err KW_UNUSED, const char *why, bool was_up) {
     struct kw_disc_peer *peer = ctx;
     warn_failure(peer, was_up ? "Connection lost" : "Cannot connect", why);
+    bool is_first = !peer->decided; /* the merge connects to the next nodes */
     peer->decided = true;
+    peer->identified = peer->described = peer->wanted = false;
     bool changed = set_view(peer, NULL);
-    kw_disc_peer_done(peer, changed || was_up);
+    kw_disc_peer_done(peer, changed || was_up || is_first);
     if (was_up) kw_discovery_refresh_soon(peer->d);
 }
 
@@ -267,6 +347,7 @@ struct kw_disc_peer *kw_disc_peer_new(struct kw_discovery *d, const char *host, 
     peer->seed = seed;
     peer->port = port;
     snprintf(peer->host, sizeof(peer->host), "%s", host);
+    snprintf(peer->addr, sizeof(peer->addr), "%s:%u", host, port);
     peer->link = kw_control_link_new(d->loop, &(struct kw_control_link_options){
                                                   .host = peer->host,
                                                   .port = port,
@@ -281,7 +362,7 @@ struct kw_disc_peer *kw_disc_peer_new(struct kw_discovery *d, const char *host, 
 }
 
 bool kw_disc_peer_is(const struct kw_disc_peer *peer, const char *id) {
-    return peer && peer->view && strcmp(kw_topo_view_self_id(peer->view), id) == 0;
+    return peer && peer->id[0] && strcmp(peer->id, id) == 0;
 }
 
 static void on_link_closed(void *ctx) {

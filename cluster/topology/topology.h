@@ -50,14 +50,13 @@ struct kw_topo_node {
     bool failed;
     bool fenced;            /* a failover is reassigning its slots; send it nothing */
     bool leaving;           /* planned failover; only durable writes wait for the new primary */
-    bool reachable;         /* the control link is up, and the node has sent a view */
+    bool reachable;         /* the node responds on its control link, and is still a member */
     enum kw_sync sync;      /* from the latest slot map; unknown while the metadata service is unreachable */
     int primary_index;      /* index of a replica's primary; its own for a primary; -1 if unknown */
     unsigned slot_count;    /* number of slots owned */
     unsigned replica_first; /* index of its first replica in kw_topology.replicas */
     unsigned replica_count;
     uint64_t config_epoch;
-    uint64_t repl_offset; /* 0 if unknown */
 };
 
 struct kw_topology {
@@ -166,6 +165,12 @@ const char *kw_topo_view_unusable_address(const struct kw_topo_view *view, unsig
 size_t kw_topo_unusable_host_len(const char *text, size_t len);
 /* Returns true if two views are equal. Ping and pong times are not part of a view. */
 bool kw_topo_view_equal(const struct kw_topo_view *a, const struct kw_topo_view *b);
+
+/*
+ * Returns true if the view agrees with the topology, apart from epochs and host names, and has no open slots. Sets
+ * `disputed[i]` for each node of the topology whose own view would settle a difference, and leaves the others as is.
+ */
+bool kw_topo_view_compare(const struct kw_topo_view *view, const struct kw_topology *topo, bool *disputed);
 
 /*
  * Merges borrowed views into a new topology by the rules in topology_merge.c. The caller owns the reference. Returns

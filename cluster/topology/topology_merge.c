@@ -8,7 +8,7 @@
  *   2. Slots. The claim with the highest configuration epoch wins, as in Redis Cluster, so a stale minority cannot
  *      undo a change. Ties go to the owner's own view, then to the most views, then to the smaller ID. A claim is
  *      void if the node itself denies it at the same or a later epoch. Without views from a majority of the current
- *      shards, claims older than the current topology are ignored, because only stale nodes may be reachable.
+ *      shards, claims older than the current topology are ignored, because the views may all be stale.
  *   3. Roles. A slot owner is a primary. For other nodes, the view with the highest epoch decides, preferring the
  *      node's own. A node that calls itself a replica is always believed, because it reports its primary's epoch,
  *      which may be lower than its earlier one.

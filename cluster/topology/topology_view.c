@@ -13,6 +13,7 @@
 
 #include "base/alloc.h"
 #include "base/arg.h"
+#include "base/base.h"
 #include "base/error.h"
 #include "base/net/address.h"
 #include "cluster/topology/topology_internal.h"
@@ -290,4 +291,49 @@ bool kw_topo_view_equal(const struct kw_topo_view *a, const struct kw_topo_view 
         if (!view_node_equal(&a->nodes[i], &b->nodes[i])) return false;
     }
     return true;
+}
+
+static bool describes(const struct kw_topo_view_node *line, const struct kw_topology *topo,
+                      const struct kw_topo_node *node) {
+    const char *primary_id = node->primary || node->primary_index < 0 ? "" : topo->nodes[node->primary_index].id;
+    return line->primary == node->primary && strcmp(line->primary_id, primary_id) == 0 && line->port == node->port &&
+           strcmp(line->host, node->host) == 0;
+}
+
+/* Marks a node of the topology, or none if `index` is -1. Returns false. */
+static bool dispute(bool *disputed, int index) {
+    if (index >= 0) disputed[index] = true;
+    return false;
+}
+
+bool kw_topo_view_compare(const struct kw_topo_view *view, const struct kw_topology *topo, bool *disputed) {
+    int *indexes = kw_calloc(view->node_count + 1, sizeof(*indexes));
+    bool *listed = kw_calloc(topo->node_count + 1, sizeof(*listed));
+    bool agrees = true;
+    for (unsigned i = 0; i < view->node_count; i++) {
+        const struct kw_topo_view_node *line = &view->nodes[i];
+        int index = indexes[i] = kw_topology_find_id(topo, line->id);
+        if (index >= 0) {
+            listed[index] = true;
+            agrees &= line->fail == topo->nodes[index].failed; /* a node cannot vouch for itself */
+            if (!describes(line, topo, &topo->nodes[index])) agrees = dispute(disputed, index);
+        } else if (line->host[0]) {
+            agrees = dispute(disputed, kw_topology_find_id(topo, line->primary_id)); /* it knows its replica first */
+        }
+    }
+    for (unsigned i = 0; i < topo->node_count; i++) {
+        if (!listed[i]) agrees = dispute(disputed, (int)i);
+    }
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
+        int owner = view->owner[slot] < 0 ? -1 : indexes[view->owner[slot]];
+        if (owner == topo->owner[slot]) continue;
+        (void)dispute(disputed, owner);
+        agrees = dispute(disputed, topo->owner[slot]);
+    }
+    for (size_t word = 0; word < KW_ARRAY_LEN(view->open_slots); word++) {
+        if (view->open_slots[word]) agrees = dispute(disputed, indexes[view->self]);
+    }
+    kw_free(listed);
+    kw_free(indexes);
+    return agrees;
 }

@@ -19,6 +19,7 @@
 #include "base/resp/command.h"
 #include "base/tls/tls.h"
 #include "cluster/keyspace/namespace.h"
+#include "cluster/topology/discovery.h"
 #include "cluster/topology/node_info.h"
 #include "cluster/topology/shard_ids.h"
 #include "lua/rewrite/database_scripts.h"
@@ -263,6 +264,7 @@ static void print_keyway(struct info *info, struct kw_str *out) {
                   (unsigned long long)info->stats.txns, (unsigned long long)info->stats.txn_errors,
                   (unsigned long long)info->stats.txn_retries, (unsigned long long)info->stats.txn_recoveries);
     kw_str_printf(out, "coalesced_reads:%llu\r\n", (unsigned long long)info->stats.coalesced);
+    kw_discovery_print_stats(out);
     kw_tls_info(out);
     kw_str_printf(out, "metrics_port:%u\r\n", info->server->info.metrics_port);
     kw_str_append_text(out, "latency_histogram_usec:");

@@ -76,6 +76,7 @@ struct kw_server {
     _Atomic bool may_lock_known;       /* false while `may_lock` is off only because the service has not decided yet */
     _Atomic bool detached;             /* the cluster was detached from the metadata service */
     _Atomic bool refresh_requested;    /* the main thread should poll the nodes soon */
+    _Atomic unsigned redirected_slot;  /* 1 + a slot whose owner it should poll; 0: none */
     _Atomic uint32_t migration_id;     /* ID of the running slot migration; 0: none */
     _Atomic bool stranded;             /* see kw_server_is_stranded */
     struct kw_mailbox mailbox;         /* of the main thread; never closed */

@@ -143,12 +143,17 @@ static bool park_for_retry(struct kw_link *link, struct kw_request *req, const s
         req->target = asks_again ? link->node : asking ? node : NULL;
         req->asking = asking && !asks_again;
     }
+    /* Only the owner lists a migrating slot, and it is the first to know the next owner. */
+    bool is_known = row->action == ACT_ASK && (req->slot < 0 || kw_slots_is_open(worker, (unsigned)req->slot));
+    if (!is_known && row->action != ACT_WAIT_BUSY) {
+        if (req->slot >= 0) worker->server->redirected_slot = (unsigned)req->slot + 1;
+        kw_server_refresh_topology(worker->server);
+    }
     if (row->action == ACT_MOVED && node && req->slot >= 0) {
         kw_slots_moved(worker, (unsigned)req->slot, node);
     } else if ((row->action == ACT_ASK || row->action == ACT_WAIT_OPEN) && req->slot >= 0) {
         kw_slots_open(worker, (unsigned)req->slot);
     }
-    if (row->action != ACT_ASK && row->action != ACT_WAIT_BUSY) kw_server_refresh_topology(worker->server);
     worker->stats.redirects++;
     if (req->attempts < UINT8_MAX) req->attempts++;
     if (req->flags & KW_REQF_UNBOUNDED) {

@@ -10,6 +10,7 @@
 #include "base/clock.h"
 #include "base/metrics/process.h"
 #include "base/tls/tls.h"
+#include "cluster/topology/discovery.h"
 #include "raft/commands/features.h"
 
 typedef unsigned long long ull;
@@ -106,6 +107,7 @@ static void print_raft(struct kw_api *api, struct kw_str *out) {
     for (size_t i = 0; i < KW_ARRAY_LEN(stats.guard); i++) {
         kw_str_printf(out, "guard_rule_%zu:%llu\r\n", i + 1, (ull)stats.guard[i]);
     }
+    kw_discovery_print_stats(out);
     print_members(&stats, out);
 }
 

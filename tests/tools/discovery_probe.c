@@ -4,10 +4,12 @@
  *
  *   discovery_probe SEEDS [PASSWORD [USER]]
  *
- * On standard input, "refresh" requests a refresh, and "quit" or EOF shuts down cleanly. Logs go to standard error. The
- * exit status is 0 on success, 2 for invalid seeds, and 3 if a libuv handle leaked.
+ * On standard input, "refresh" requests a refresh, "slot N" prefers that slot's owner, "stats" logs the cost so far,
+ * and "quit" or EOF shuts down cleanly. Logs go to standard error.
+ * The exit status is 0 on success, 2 for invalid seeds, and 3 if a libuv handle leaked.
  */
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <uv.h>
 
@@ -34,12 +36,13 @@ static int learn(void *ctx KW_UNUSED, const struct redisReply *reply) {
 
 static void print_slots(struct kw_str *out, const struct kw_topology *topo, int node) {
     const char *comma = "";
-    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
+    for (unsigned slot = 0, left = topo->nodes[node].slot_count; left > 0; slot++) {
         if (topo->owner[slot] != node) continue;
         unsigned first = slot;
         while (slot + 1 < KW_SLOT_COUNT && topo->owner[slot + 1] == node) slot++;
         kw_str_printf(out, "%s[%u,%u]", comma, first, slot);
         comma = ",";
+        left -= slot - first + 1;
     }
 }
 
@@ -87,12 +90,24 @@ static void on_topology(void *ctx, struct kw_topology *topo) {
 static void on_alloc(uv_handle_t *handle, size_t suggested, uv_buf_t *buf) {
     struct probe *probe = handle->data;
     (void)suggested;
-    *buf = uv_buf_init(probe->line, sizeof(probe->line));
+    *buf = uv_buf_init(probe->line, sizeof(probe->line) - 1);
+}
+
+static void run_commands(struct probe *probe, const char *text) {
+    const char *slot = strstr(text, "slot ");
+    if (slot) kw_discovery_prefer_owner(probe->discovery, (unsigned)strtoul(slot + strlen("slot "), NULL, 10));
+    if (strstr(text, "refresh")) kw_discovery_refresh_soon(probe->discovery);
+    if (!strstr(text, "stats")) return;
+    struct kw_str stats = {0};
+    kw_discovery_print_stats(&stats);
+    fputs(stats.data, stderr);
+    kw_str_deinit(&stats);
 }
 
 static void on_input(uv_stream_t *stream, ssize_t nread, const uv_buf_t *buf) {
     struct probe *probe = stream->data;
-    if (nread > 0 && memmem(buf->base, (size_t)nread, "refresh", 7)) kw_discovery_refresh_soon(probe->discovery);
+    probe->line[nread > 0 ? nread : 0] = '\0';
+    run_commands(probe, probe->line);
     if (probe->closing || (nread >= 0 && !(nread > 0 && memmem(buf->base, (size_t)nread, "quit", 4)))) return;
     probe->closing = true;
     kw_discovery_close(probe->discovery, NULL, NULL);

@@ -1,11 +1,17 @@
-"""Topology discovery against real clusters.
+"""Topology discovery against real clusters, and against stand-in nodes for large ones.
 
 tests/tools/discovery_probe.c prints each published topology as a line of JSON. The tests wait for a topology that
 satisfies a condition. Timing tests also measure how far it lags the nodes.
 """
 
+import collections
+import hashlib
 import json
 import os
+import re
+import resource
+import selectors
+import socket
 import subprocess
 import tempfile
 import threading
@@ -16,6 +22,7 @@ import pytest
 
 import harness
 from harness import Cluster, Server, wait_until
+from meta_harness import SECRET, MetaCluster
 
 
 class Probe:
@@ -29,7 +36,7 @@ class Probe:
         self.reader.start()
 
     def _read(self):
-        for line in self.proc.stdout:
+        for line in open(self.proc.stdout.fileno(), "rb", 1 << 20, closefd=False):  # short reads of long lines would stall the probe
             seen = json.loads(line)
             seen["at"] = time.monotonic()
             self.maps.append(seen)
@@ -390,3 +397,235 @@ class Standalone(DiscoveryTest):
                                   stdout=subprocess.PIPE, stderr=subprocess.PIPE, timeout=10 * harness.TIME_SCALE)
             self.assertEqual(done.returncode, 2, seeds)
             self.assertIn(b"seed nodes:", done.stderr)
+
+
+class StandIns:
+    """Nodes that answer only discovery's commands. Node i < shards is a primary, and node shards + i is its replica.
+
+    `rows` is the node table that all of them report. `views[i]` overrides rows in the reply of node i; None omits one.
+    """
+
+    FIXED = {
+        b"PING": b"+PONG\r\n",
+        b"HELLO": b"*4\r\n+server\r\n+redis\r\n+version\r\n+7.0.15\r\n",
+        b"INFO server": b"$32\r\n# Server\r\nredis_version:7.0.15\r\n\r\n",
+        b"COMMAND": b"*0\r\n",
+    }
+
+    def __init__(self, shards):
+        self.shards, self.views, self.silent, self.calls = shards, {}, set(), collections.Counter()
+        self.selector, self.running = selectors.DefaultSelector(), True
+        listeners = [socket.create_server((harness.HOST, 0)) for _ in range(2 * shards)]
+        self.addrs = ["%s:%d" % listener.getsockname() for listener in listeners]
+        self.ids = [hashlib.sha1(b"%d" % i).hexdigest() for i in range(2 * shards)]
+        self.rows = [self.primary(i, i + 1, self.slots(i)) for i in range(shards)] + [self.replica(shards + i, i) for i in range(shards)]
+        for i, listener in enumerate(listeners):
+            self.selector.register(listener, selectors.EVENT_READ, [i, None])
+        self.thread = threading.Thread(target=self._serve, daemon=True)
+        self.thread.start()
+
+    def first_slot(self, shard):
+        return 16384 * shard // self.shards
+
+    def slots(self, shard):
+        return "%d-%d" % (self.first_slot(shard), self.first_slot(shard + 1) - 1)
+
+    def primary(self, i, epoch, slots):
+        return "%s %s@1 master - 0 0 %d connected %s\n" % (self.ids[i], self.addrs[i], epoch, slots)
+
+    def replica(self, i, of):
+        return "%s %s@1 slave %s 0 0 %d connected\n" % (self.ids[i], self.addrs[i], self.ids[of], of + 1)
+
+    def _answer(self, i, command):
+        self.calls[command] += 1
+        self.calls[command, i] += 1
+        if command == b"CLUSTER MYID":
+            text = self.ids[i]
+        elif command == b"CLUSTER NODES":
+            rows = list(self.rows)
+            for node, row in self.views.get(i, {}).items():
+                rows[node] = row
+            rows[i] = rows[i].replace("@1 ", "@1 myself,")
+            text = "".join(filter(None, rows))
+        else:
+            return self.FIXED.get(command, b"$0\r\n\r\n")
+        return b"$%d\r\n%s\r\n" % (len(text), text.encode())
+
+    def _read(self, link, state):
+        data = link.recv(65536)
+        if not data:
+            raise ConnectionResetError
+        lines, replies = (state[1] + data).split(b"\r\n"), []
+        while len(lines) > 1 and len(lines) > (size := 2 * int(lines[0][1:]) + 1):
+            replies.append(self._answer(state[0], b" ".join(lines[2:size:2])))
+            lines = lines[size:]
+        state[1] = b"\r\n".join(lines)
+        if state[0] not in self.silent:
+            link.sendall(b"".join(replies))
+
+    def _serve(self):
+        while self.running:
+            for key, _ in self.selector.select(0.05):
+                if key.data[1] is None:
+                    self.selector.register(key.fileobj.accept()[0], selectors.EVENT_READ, [key.data[0], b""])
+                    continue
+                try:
+                    self._read(key.fileobj, key.data)
+                except ConnectionError:
+                    self.selector.unregister(key.fileobj).fileobj.close()
+
+    def close(self):
+        self.running = False
+        self.thread.join()
+        for key in list(self.selector.get_map().values()):
+            key.fileobj.close()
+        self.selector.close()
+
+
+class Sampled(DiscoveryTest):
+    """Clusters that are too large to poll entirely. Stand-in nodes can disagree for as long as a test needs."""
+
+    def start(self, shards=12):
+        limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+        resource.setrlimit(resource.RLIMIT_NOFILE, (limits[1], limits[1]))
+        self.addCleanup(resource.setrlimit, resource.RLIMIT_NOFILE, limits)
+        self.nodes = StandIns(shards)
+        self.addCleanup(self.nodes.close)
+        self.watcher = self.probe(self.nodes.addrs[0])
+        self.watcher.wait(lambda t: is_complete(t, 2 * shards, shards), "the complete map", 100)
+
+    def node(self, topo, i):
+        return next(node for node in topo["nodes"] if node["addr"] == self.nodes.addrs[i])
+
+    def refresh_until(self, cond, what):
+        return wait_until(lambda: self.watcher.send("refresh") or self.watcher.satisfying(cond), 30, what)
+
+    def poll(self, count):
+        goal = self.nodes.calls[b"CLUSTER NODES"] + count
+        self.refresh_until(lambda t: self.nodes.calls[b"CLUSTER NODES"] >= goal, "%d polls" % count)
+
+    def assertStays(self, cond, what):
+        """Waits for a topology that satisfies cond. So must all later ones, while the sample rotates twice."""
+        first = self.refresh_until(cond, what)
+        self.poll(4 * len(self.nodes.ids))
+        for topo in self.watcher.maps[self.watcher.maps.index(first):]:
+            self.assertTrue(cond(topo), "%s: %r" % (what, topo))
+
+    def stats(self):
+        seen = self.watcher.log().count("topology_views")
+        self.watcher.send("stats")
+        wait_until(lambda: self.watcher.log().count("topology_views") > seen, 10, "the statistics")
+        return {name: int(value) for name, value in re.findall(r"^topology_(\w+):(\d+)", self.watcher.log(), re.M)}
+
+    def merge_us(self):
+        before = self.stats()
+        self.poll(40)
+        after = self.stats()
+        return (after["merge_cpu_us"] - before["merge_cpu_us"]) / (after["merges"] - before["merges"])
+
+    @pytest.mark.release_only
+    def test_cost_at_500_shards(self):
+        self.start(50)
+        small_us = self.merge_us()
+        began = time.monotonic()
+        self.start(500)
+        self.assertLess(self.merge_us(), 15 * small_us, "a merge is at most linear in the nodes")
+        self.assertLessEqual(self.stats()["views"], 16)
+        self.assertLess(harness.rss_kb(self.watcher.proc.pid, "VmHWM"), 60 * 1024)
+        self.assertLess(self.nodes.calls[b"COMMAND"], 50)
+        self.assertLess(self.nodes.calls[b"CLUSTER NODES"], 50 + 4 * (time.monotonic() - began) / 0.05)
+
+    def test_unresponsive_primary_is_noticed_without_polling_every_node(self):
+        self.start(100)
+        self.nodes.silent.add(7)
+        self.watcher.wait(lambda t: not self.node(t, 7)["reachable"], "the primary to be unreachable")
+        began, before = time.monotonic(), self.nodes.calls.copy()
+        wait_until(lambda: (self.nodes.calls - before)[b"CLUSTER NODES", 107] >= 2, 10, "two polls of its replica")
+        self.assertLessEqual((self.nodes.calls - before)[b"CLUSTER NODES"], 4 * ((time.monotonic() - began) / 0.1 + 3))
+        self.nodes.silent.clear()
+        self.watcher.wait(lambda t: is_complete(t, 200, 100), "the primary to return")
+
+    def test_failover_that_the_other_nodes_have_missed(self):
+        self.start()
+        self.nodes.views[15] = {3: self.nodes.primary(3, 4, ""), 15: self.nodes.primary(15, 13, self.nodes.slots(3))}
+        self.assertStays(lambda t: owner_of(t, self.nodes.first_slot(3))["id"] == self.nodes.ids[15], "the new primary")
+
+    def test_replica_that_moves_to_a_lower_epoch(self):
+        self.start()
+        self.nodes.views[20] = {20: self.nodes.replica(20, 0)}
+        self.assertStays(lambda t: t["nodes"][self.node(t, 20)["primary_index"]]["id"] == self.nodes.ids[0], "its new primary")
+
+    def test_node_that_only_one_other_still_knows(self):
+        self.start()
+        self.nodes.silent.add(23)
+        self.nodes.views[5] = {23: self.nodes.rows[23]}
+        polls = self.nodes.calls[b"CLUSTER NODES", 5]
+        self.nodes.rows[23] = None
+        self.nodes.views[23] = self.nodes.views[5]
+        self.refresh_until(lambda t: self.nodes.calls[b"CLUSTER NODES", 5] > polls + 1, "the view that lists it")
+        self.assertStays(lambda t: len(t["nodes"]) == 24, "the node to be listed")
+        del self.nodes.views[5]
+        self.refresh_until(lambda t: len(t["nodes"]) == 23, "the node to leave")
+
+    def test_reset_node_stays_unreachable(self):
+        self.start()
+        self.nodes.views[16] = {**dict.fromkeys(range(24)), 16: self.nodes.primary(16, 0, "")}
+        self.assertStays(lambda t: not self.node(t, 16)["reachable"] and t["owned"] == 16384, "the node to be unreachable")
+
+    def test_redirect_finds_a_migrating_slot(self):
+        self.start(100)
+        slot = self.nodes.first_slot(40)
+        self.nodes.views[40] = {40: self.nodes.primary(40, 41, "%s [%d->-%s]" % (self.nodes.slots(40), slot, self.nodes.ids[0]))}
+        before = self.nodes.calls[b"CLUSTER NODES"]
+        self.watcher.send("slot %d refresh" % slot)
+        self.watcher.wait(lambda t: t["open"] == [slot], "the open slot")
+        self.assertLessEqual(self.nodes.calls[b"CLUSTER NODES"] - before, 16)
+        self.poll(40)
+        self.assertEqual(self.watcher.maps[-1]["open"], [slot])
+        del self.nodes.views[40]
+        self.watcher.wait(lambda t: not t["open"], "the slot to be stable")
+
+
+class WithMetadataService(unittest.TestCase):
+    """Ten real nodes, which is enough for the leader and the proxy to sample them."""
+
+    def wait_quiet(self, proxy, node):
+        """Waits for two liveness checks in a row without a poll."""
+
+        def quiet():
+            polls, checks = proxy.info("keyway")["topology_polls"], node.calls("cluster|myid")
+            wait_until(lambda: node.calls("cluster|myid") >= checks + 2, 20, "two checks")
+            return proxy.info("keyway")["topology_polls"] == polls
+
+        wait_until(quiet, 30, "the proxy to stop polling")
+
+    def test_proxy_follows_the_service(self):
+        cluster = Cluster(primaries=5, replicas=1, node_timeout=4000)
+        self.addCleanup(cluster.stop)
+        meta = MetaCluster(1)
+        self.addCleanup(meta.close)
+        meta.attach(cluster)
+        proxy = harness.Proxy(None, {"meta-nodes": meta.addresses(), "meta-secret": SECRET, "topology-refresh": 200})
+        self.addCleanup(proxy.stop)
+        self.wait_quiet(proxy, cluster.nodes[0])
+
+        def shards():
+            return [value for name, value in proxy.info("keyway").items() if re.fullmatch(r"shard\d+", name)]
+
+        # Another tool migrates a slot. The first ASK makes the proxy poll its owner.
+        key, slots = cluster.key(1), int(re.search(r"slots=(\d+)", shards()[2]).group(1))
+        version = proxy.info("keyway")["topology_version"]
+        move = cluster.move(harness.slot_of(key), cluster.nodes[2]).begin()
+        with proxy.client() as c:
+            c.ok("SET", key, "v")
+            wait_until(lambda: proxy.info("keyway")["topology_version"] != version, 10, "the open slot")
+            move.move_all().finish()
+            wait_until(lambda: "slots=%d," % (slots + 1) in shards()[2], 20, "the new owner")
+            self.assertEqual(c("GET", key), b"v")
+            cluster.nodes[3].kill()
+            wait_until(lambda: c("SET", cluster.key(3), "v") == b"OK", 30, "the failover")
+        self.wait_quiet(proxy, cluster.nodes[0])
+
+        meta.leader().kill()
+        polls = int(proxy.info("keyway")["topology_polls"])
+        wait_until(lambda: int(proxy.info("keyway")["topology_polls"]) >= polls + 12, 20, "the proxy to poll again")
