@@ -204,12 +204,15 @@ def run_shards(options):
 
 
 def run_stand_ins(options):
-    def cost(name, nodes, pid):
+    def cost(name, nodes, process):
         time.sleep(2 * options.seconds)
         sent, began = nodes.sent.value, time.monotonic()
-        yield "%s: CPU, %%" % name, cpu_percent({name: [pid]}, 2 * options.seconds)[0]
+        yield "%s: CPU, %%" % name, cpu_percent({name: [process.pid]}, 2 * options.seconds)[0]
         yield "%s: node tables read, kB/s" % name, (nodes.sent.value - sent) / (time.monotonic() - began) / 1000
-        yield "%s: memory, MB" % name, measure.anonymous_bytes(pid) / 1e6
+        yield "%s: memory, MB" % name, measure.anonymous_bytes(process.pid) / 1e6
+        info = process.info("keyway" if isinstance(process, harness.Proxy) else "raft")
+        if "topology_merges" in info:  # the baseline does not count them
+            yield "%s: one merge, ms" % name, int(info["topology_merge_cpu_us"]) / int(info["topology_merges"]) / 1000
 
     def sample(stack, shards):
         (real,) = start_shards(stack, 1, 0)
@@ -217,13 +220,13 @@ def run_stand_ins(options):
         proxy = harness.Proxy(["%s:%d" % (nodes.hosts[0], nodes.port)], {"workers": 1}, wait=False)
         stack.callback(lambda: proxy.proc and proxy.kill())
         wait_until(lambda: call(proxy, "GET", "x") is None, 120, "the proxy to route a request")
-        yield from cost("Proxy without the metadata service", nodes, proxy.pid)
+        yield from cost("Proxy without the metadata service", nodes, proxy)
         proxy.kill()
         meta = meta_harness.MetaCluster(1, {"failover": "no", **meta_harness.LONG_TIMEOUTS})
         leader = meta.leader()
         stack.callback(leader.kill)
         leader.keyway("ATTACH", stand_ins.as_seen_by(nodes.table, nodes.addresses[0]))
-        yield from cost("Metadata leader", nodes, leader.pid)
+        yield from cost("Metadata leader", nodes, leader)
 
     compare(options, "Stand-in nodes", "%d shards", options.stand_ins, sample)
 

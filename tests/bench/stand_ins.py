@@ -1,6 +1,6 @@
 """Stand-in nodes, for a cluster that is too large to run on one host.
 
-Each stand-in has its own loopback address, and describes the entire cluster in its reply to CLUSTER NODES. For any other
+Each stand-in has its own loopback address, and its own ID, and describes the entire cluster in CLUSTER NODES. For any other
 command, it repeats the reply that one real node gave. It stores no keys, and there is no cluster bus.
 """
 
@@ -70,6 +70,8 @@ class StandIns:
             self.sent.value += len(self.table)
             text = as_seen_by(self.table, self.addresses[index]).encode()
             return b"$%d\r\n%s\r\n" % (len(text), text)
+        if words == (b"CLUSTER", b"MYID"):
+            return b"$40\r\n%s\r\n" % node_id(index).encode()
         return self._real_reply(words)
 
     @functools.cache

@@ -19,7 +19,7 @@
 #include "proxy/pubsub/pubsub.h"
 #include "proxy/request/route.h"
 #include "proxy/request/slots.h"
-#include "proxy/tracking/tracking.h"
+#include "proxy/tracking/internal.h"
 #include "proxy/upstream/upstream.h"
 
 static struct kw_worker *worker;

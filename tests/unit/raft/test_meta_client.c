@@ -444,7 +444,7 @@ static void client_start(struct kw_meta_client_options *opts) {
     assert_int_equal(kw_meta_client_new(&client, &loop, opts), 0);
 }
 
-static const struct kw_meta_client_identity identity = {"proxy-1", ":7379", "0.1.0", 4, 0, NULL};
+static const struct kw_meta_client_identity identity = {"proxy-1", ":7379", "0.1.0", 4, 0, NULL, 0};
 
 /* Starts the client with the addresses of the first `count` nodes. */
 static void client_start_with(unsigned count, const char *secret, bool registers) {
