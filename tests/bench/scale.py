@@ -39,7 +39,8 @@ KEYWAY = "Keyway"
 BENCH_LOAD = harness.bin_path("bench_load")  # the baseline has none
 CLIENTS = 200  # that use tracking, WATCH or WAIT
 # The cluster bus is quadratic on one host, so the nodes rarely ping each other.
-NODE_CONFIG = {"cluster-node-timeout": 120000, "cluster-require-full-coverage": "no", "hz": 2, "maxclients": 15000}
+NODE_CONFIG = {"cluster-node-timeout": 120000, "cluster-require-full-coverage": "no", "cluster-replica-no-failover": "yes",
+               "hz": 2, "maxclients": 15000}
 
 
 def start_shards(stack, shards, replicas):
@@ -67,12 +68,15 @@ class System:
         self.meta = stack.enter_context(meta_harness.MetaCluster(1, {"down-after": 10000, **meta_harness.LONG_TIMEOUTS}))
         self.leader = self.meta.leader()
         self.leader.keyway("ATTACH", self.nodes[0]("CLUSTER", "NODES"))
-        if BASELINE not in harness.bin_path(""):  # it has no in-sync sets
-            self.meta.wait_in_sync(timeout=120)
+        self.wait_in_sync()
         self.settings = {"workers": 1, "meta-nodes": self.meta.addresses(), "meta-secret": meta_harness.SECRET, **settings}
         self.proxies = [self.start_proxy(stack) for _ in range(proxies)]
         for proxy in self.proxies:
             wait_until(lambda: call(proxy, "DBSIZE") == 0, 120, "a proxy to reach every shard")
+
+    def wait_in_sync(self):
+        if BASELINE not in harness.bin_path(""):  # it has no in-sync sets
+            self.meta.wait_in_sync(timeout=120)
 
     def start_proxy(self, stack, **settings):
         proxy = harness.Proxy(None, {**self.settings, **settings}, wait=False)
@@ -113,7 +117,7 @@ def compare(options, title, heading, sizes, sample):
                     for measurement, value in sample(stack, size):
                         results.setdefault(measurement, {})[name, size] = value
                 except (AssertionError, OSError, harness.ConnectionClosed, subprocess.SubprocessError) as error:
-                    print("\n%s did not finish with %s: %s" % (name, heading % size, str(error).splitlines()[0]))
+                    print("\n%s did not finish with %s: %s" % (name, heading % size, repr(error)[:200]))
     rows = [[measurement, name, *(cell(values.get((name, size))) for size in sizes)]
             for measurement, values in results.items() for name in options.builds]
     print_table(title, ["Measurement", "Build", *(heading % size for size in sizes)], rows)
@@ -159,10 +163,11 @@ def get_us(proxy, pipeline):
 
 def publish_us(system, publisher, subscriber):
     """Returns the CPU time of the busiest node for each message to one channel."""
-    batch, batches = 100, 20
-    with measure.CpuTimer({node: [node.proc.pid] for node in system.nodes}) as cpu:
+    batch, batches = 50, 6
+    with measure.CpuTimer({node: [node.proc.pid] for node in system.nodes if node.alive()}) as cpu:
         for _ in range(batches):
-            assert set(publisher.pipeline([("PUBLISH", "news", "x")] * batch)) == {1}
+            replies = set(publisher.pipeline([("PUBLISH", "news", "x")] * batch))
+            assert replies == {1}, replies
             subscriber.read_n(batch)
     return 1e6 * max(cpu.spent.values()) / (batch * batches)
 
@@ -170,6 +175,7 @@ def publish_us(system, publisher, subscriber):
 def failover_ms(system):
     """Returns the time from a primary's crash until every proxy has accepted a write to its shard."""
     key = system.key(0)
+    system.wait_in_sync()
     system.nodes[0].kill()
     began = time.monotonic()
     for proxy in system.proxies:
@@ -188,10 +194,10 @@ def run_shards(options):
         yield "Idle: memory of a proxy, MB", measure.anonymous_bytes(system.proxies[0].pid) / 1e6
         for title, pipeline in (("GET", 1), ("GET at pipeline depth 32", 32)):
             yield "%s: proxy CPU, µs" % title, statistics.median(get_us(system.proxies[0], pipeline) for _ in range(3))
+        yield "Failover after a crash, ms", failover_ms(system)
         publisher, subscriber = connect(stack, system.proxies, 2)
         subscriber.ok("SUBSCRIBE", "news")
         yield "PUBLISH: CPU of the busiest node, µs", statistics.median(publish_us(system, publisher, subscriber) for _ in range(3))
-        yield "Failover after a crash, ms", failover_ms(system)
         for title, process in (("One shard down", system.nodes[-1]), ("Metadata service down too", system.leader)):
             process.kill()
             time.sleep(1)
@@ -222,7 +228,7 @@ def run_stand_ins(options):
         wait_until(lambda: call(proxy, "GET", "x") is None, 120, "the proxy to route a request")
         yield from cost("Proxy without the metadata service", nodes, proxy)
         proxy.kill()
-        meta = meta_harness.MetaCluster(1, {"failover": "no", **meta_harness.LONG_TIMEOUTS})
+        meta = meta_harness.MetaCluster(1, {"failover": "no", "down-after": 10000, **meta_harness.LONG_TIMEOUTS})
         leader = meta.leader()
         stack.callback(leader.kill)
         leader.keyway("ATTACH", stand_ins.as_seen_by(nodes.table, nodes.addresses[0]))

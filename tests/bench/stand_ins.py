@@ -4,10 +4,11 @@ Each stand-in has its own loopback address, and its own ID, and describes the en
 command, it repeats the reply that one real node gave. It stores no keys, and there is no cluster bus.
 """
 
-import asyncio
 import functools
 import hashlib
 import multiprocessing
+import selectors
+import socket
 
 import harness
 
@@ -17,12 +18,12 @@ def node_id(index):
 
 
 def cluster_nodes(addresses, shards):
-    """Returns the node table. Each address is host:port@bus. Those after the primaries are replicas, in shard order."""
+    """Returns the node table of an attached cluster. Each address is host:port@bus. Those after the primaries are replicas, in shard order."""
     lines = []
     for index, address in enumerate(addresses):
         shard = index % shards
         slots = " %d-%d" % (harness.SLOTS * shard // shards, harness.SLOTS * (shard + 1) // shards - 1)
-        role, slots = ("master -", slots) if index < shards else ("slave " + node_id(shard), "")
+        role, slots = ("master,nofailover -", slots) if index < shards else ("slave,nofailover " + node_id(shard), "")
         lines.append("%s %s %s 0 0 %d connected%s\n" % (node_id(index), address, role, shard + 1, slots))
     return "".join(lines)
 
@@ -40,7 +41,7 @@ class StandIns:
         self.addresses = ["%s:%d@%d" % (host, self.port, self.port + 1) for host in self.hosts]
         self.table = cluster_nodes(self.addresses, shards)
         self.sent, listening = multiprocessing.Value("q", lock=False), multiprocessing.Event()
-        self.process = multiprocessing.Process(target=lambda: asyncio.run(self._serve(listening)), daemon=True)
+        self.process = multiprocessing.Process(target=self._serve, args=[listening], daemon=True)
         self.process.start()
         assert listening.wait(60), "the stand-in nodes did not start"
 
@@ -48,22 +49,32 @@ class StandIns:
         self.process.kill()
         self.process.join()
 
-    async def _serve(self, listening):
+    def _serve(self, listening):
+        selector = selectors.DefaultSelector()
         for index, host in enumerate(self.hosts):
-            await asyncio.start_server(functools.partial(self._converse, index), host, self.port)
+            selector.register(socket.create_server((host, self.port)), selectors.EVENT_READ, (index, None))
         listening.set()
-        await asyncio.Event().wait()
+        while True:
+            for (sock, _, _, (index, unread)), _ in selector.select():
+                if unread is None:
+                    selector.register(sock.accept()[0], selectors.EVENT_READ, (index, bytearray()))
+                elif not self._answer(sock, index, unread):
+                    selector.unregister(sock)
+                    sock.close()
 
-    async def _converse(self, index, reader, writer):
+    def _answer(self, sock, index, unread):
+        """Returns False once the connection has ended. No argument may contain a line break."""
         try:
-            while header := await reader.readline():
-                words = []
-                for _ in range(int(header[1:])):
-                    words.append((await reader.readexactly(int((await reader.readline())[1:]) + 2))[:-2])
-                writer.write(self._reply(index, tuple(words)))
-        except (OSError, asyncio.IncompleteReadError):
-            pass
-        writer.close()
+            received = sock.recv(65536)
+            lines, replies = bytes(unread + received).split(b"\r\n"), []
+            while len(lines) > 1 and len(lines) > (end := 2 * int(lines[0][1:]) + 1):
+                replies.append(self._reply(index, tuple(lines[2:end:2])))
+                del lines[:end]
+            unread[:] = b"\r\n".join(lines)
+            sock.sendall(b"".join(replies))
+            return bool(received)
+        except OSError:
+            return False
 
     def _reply(self, index, words):
         if words == (b"CLUSTER", b"NODES"):
