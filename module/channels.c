@@ -253,18 +253,42 @@ void kw_channels_forget_client(uint64_t client_id) {
     rm.Free(list);
 }
 
+static bool matches(kw_text pattern, kw_text channel) {
+    return kw_glob_match(pattern.bytes, pattern.length, channel.bytes, channel.length, false);
+}
+
 /* Returns what must be added to the server's reply to NUMSUB, NUMPAT, SHARDNUMSUB or PUBLISH. */
 static long long correction(topic_kind kind, kw_text name) {
     const topic *t = kind == PATTERN ? NULL : find_topic(kind == MESSAGE ? CHANNEL : kind, name);
     long long sum = t ? t->clients - t->subscriptions : 0;
     if (kind == CHANNEL || kind == SHARD) return sum;
     LIST_FOREACH(t, &patterns, link) {
-        kw_text pattern = kw_text_of(t->name);
         if (kind == PATTERN)
             sum -= t->clients == 0; /* a proxy's own pattern */
-        else if (kw_glob_match(pattern.bytes, pattern.length, name.bytes, name.length, false))
+        else if (matches(kw_text_of(t->name), name))
             sum += t->clients - t->subscriptions;
     }
+    return sum;
+}
+
+/* Returns the server's own number of subscribers to a channel or shard channel, or 0 while a script is busy. */
+static long long server_count(rm_context *context, topic_kind kind, kw_text name) {
+    if (rm.GetContextFlags(context) & RM_IN_SCRIPT || !rm.CallReplyArrayElement) return 0;
+    kw_is_calling = true;
+    rm_reply *reply =
+        rm.Call(context, "PUBSUB", "cb", kind == SHARD ? "SHARDNUMSUB" : "NUMSUB", name.bytes, name.length);
+    kw_is_calling = false;
+    rm_reply *element = reply ? rm.CallReplyArrayElement(reply, 1) : NULL;
+    long long count = element ? rm.CallReplyInteger(element) : 0;
+    if (reply) rm.FreeCallReply(reply);
+    return count;
+}
+
+/* Returns the number of clients that a message would reach. Only the proxies' patterns are known. */
+static long long total(rm_context *context, topic_kind kind, kw_text name) {
+    long long sum = server_count(context, kind, name) + correction(kind == SHARD ? SHARD : CHANNEL, name);
+    for (const topic *t = kind == SHARD ? NULL : LIST_FIRST(&patterns); t; t = LIST_NEXT(t, link))
+        sum += matches(kw_text_of(t->name), name) ? t->clients : 0;
     return sum;
 }
 
@@ -287,12 +311,15 @@ static int reply_with_corrections(rm_context *context, rm_string **argv, int arg
     return RM_OK;
 }
 
-/* KW.PUBSUB SET kind name clients | DEL kind name | LEAVE SHARD name | COUNT kind name [kind name ...] */
+/* KW.PUBSUB SET kind name clients | DEL kind name | LEAVE SHARD name | COUNT kind name [kind name ...] | TOTAL kind
+ * name */
 int kw_pubsub_command(rm_context *context, rm_string **argv, int argc) {
     if (argc < 4) return rm.WrongArity(context);
     kw_text action = kw_text_of(argv[1]), name = kw_text_of(argv[3]);
     if (kw_text_is(action, "count")) return reply_with_corrections(context, argv + 2, argc - 2);
     topic_kind kind = parse_kind(argv[2]);
+    if ((kind == MESSAGE || kind == SHARD) && argc == 4 && kw_text_is(action, "total"))
+        return rm.ReplyWithLongLong(context, total(context, kind, name));
     uint64_t clients, client_id = rm.GetClientId(context);
     if (kind < KINDS && argc == 5 && kw_text_is(action, "set") && kw_string_to_number(argv[4], INT32_MAX, &clients)) {
         set_weight(client_id, kind, name, (long long)clients);

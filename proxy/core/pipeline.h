@@ -14,6 +14,7 @@
 #include "base/buffer.h"
 #include "base/net/address.h"
 #include "base/str.h"
+#include "base/table.h"
 
 struct kw_link;
 struct kw_node;
@@ -55,6 +56,7 @@ struct kw_pipeline_cold {
     struct kw_watch_set *watch_set; /* owned; replaces watch_link when the keys span slots */
     struct kw_str watched;          /* owned; the watched keys in RESP */
     struct kw_outq *capture;        /* borrowed; captures the replies; see txn/non_atomic.h */
+    struct kw_table totals;         /* subscriber counts for its EXECs, by request; see pubsub/publish.h */
     bool restricted_scripts;        /* it has run scripts as a restricted user; see acl/scripts.h */
 };
 
@@ -127,6 +129,9 @@ struct kw_pipeline_client {
     /* Called before a request with KW_REQF_PUBLISH is queued, and with its complete reply. See pubsub/publish.h. */
     int (*publishing)(struct kw_link *link, const struct kw_request *req, const char *bytes, size_t len);
     void (*published)(struct kw_link *link, struct kw_request *req);
+    /* For a client with `totals`. The first is called before a reply is sent, and returns false if that must wait. */
+    bool (*apply_totals)(struct kw_request *req);
+    void (*drop_totals)(struct kw_request *req);
     /* Called before req->reply is sent to a client with `restricted_scripts`. */
     void (*script_reply)(struct kw_pipeline *pipeline, struct kw_request *req);
     /* Returns true if the error reply to a wrapped script has started a transaction, which completes `req`. */

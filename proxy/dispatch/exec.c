@@ -26,6 +26,7 @@
 #include "proxy/keyspace/database.h"
 #include "proxy/keyspace/reserved.h"
 #include "proxy/locks/fenced.h"
+#include "proxy/pubsub/publish.h"
 #include "proxy/request/active.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/durable.h"
@@ -342,6 +343,7 @@ static void send_transaction(struct kw_session *session, const struct kw_command
         session->pipeline.hold = true;
     }
     kw_request_enqueue(&session->pipeline, req);
+    if (txn->publishes) kw_publish_query_totals(session, req, &txn->frames);
     kw_command_send(session, req, &txn->frames);
 }
 

@@ -75,10 +75,11 @@ static bool may_notify(const struct kw_node *node) {
 
 /*
  * Reports the number of clients, except to nodes that only supply notifications. A shard channel always has a weight,
- * because the module holds back the slot's messages during a handover until the old owner's weights are gone.
+ * because the module holds back the slot's messages during a handover until the old owner's weights are gone. So does a
+ * pattern, because the server does not tell the module which patterns it has.
  */
 static void update_weight(struct kw_topic *topic, struct kw_source *source) {
-    if (source->weight == topic->weight && (source->is_weighed || topic->slot < 0)) return;
+    if (source->weight == topic->weight && (source->is_weighed || topic->kind == KW_TOPIC_CHANNEL)) return;
     if (source->feed != topic->main && kw_feed_node(source->feed) != main_node(topic)) return;
     uint64_t serial = kw_feed_send(source->feed, topic, KW_FEED_SET_WEIGHT);
     if (serial) source->sent = serial;

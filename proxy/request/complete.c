@@ -106,33 +106,38 @@ static KW_NOINLINE void emit_special(struct kw_pipeline *pipeline, struct kw_req
     if (req->flags & KW_REQF_WATCH && kw_watch_is_exec(req)) kw_watch_release(pipeline);
 }
 
-static KW_INLINE void emit_request(struct kw_worker *worker, struct kw_pipeline *pipeline, struct kw_request *req) {
-    const uint32_t special = KW_REQF_SILENT | KW_REQF_CLOSE | KW_REQF_EXCLUSIVE | KW_REQF_WATCH;
+static KW_INLINE void dequeue(struct kw_pipeline *pipeline, const struct kw_request *req) {
     size_t held = req->reply.bytes;
     pipeline->queue_head = req->queue_next;
     if (!pipeline->queue_head) pipeline->queue_tail = NULL;
     pipeline->inflight--;
     pipeline->held_bytes -= held;
     update_reply_avg(pipeline, req->reply_bytes + (uint32_t)held);
+}
+
+/* Returns false if the reply still waits for subscriber counts. */
+static KW_INLINE bool emit_request(struct kw_worker *worker, struct kw_pipeline *pipeline, struct kw_request *req) {
+    const uint32_t special = KW_REQF_SILENT | KW_REQF_CLOSE | KW_REQF_EXCLUSIVE | KW_REQF_WATCH;
     if (KW_UNLIKELY(req->flags & special || pipeline->cold)) {
+        if (pipeline->cold && pipeline->cold->totals.count > 0 && !kw_pipeline_client.apply_totals(req)) return false;
+        dequeue(pipeline, req);
         emit_special(pipeline, req);
     } else {
+        dequeue(pipeline, req);
         kw_outq_splice_or_copy(&pipeline->out, &req->reply, worker->pool, COPY_OUT_MAX);
     }
     kw_request_free(worker, req);
     if (!pipeline->queue_head) pipeline->wait_idle = false;
+    return true;
 }
 
 KW_NOINLINE void kw_request_emit_ready(struct kw_pipeline *pipeline) {
     struct kw_worker *worker = pipeline->worker;
     struct kw_request *req = pipeline->queue_head;
-    while (req && req->state == KW_REQ_DONE) {
-        emit_request(worker, pipeline, req);
-        req = pipeline->queue_head;
-    }
+    while (req && req->state == KW_REQ_DONE && emit_request(worker, pipeline, req)) req = pipeline->queue_head;
     /* Stream a large reply as it arrives once it is next in order. */
     if (req && KW_UNLIKELY(req->reply.bytes >= STREAM_OUT_FROM) && req->state == KW_REQ_INFLIGHT && !req->group &&
-        req->reply_type != '-' && !(req->flags & (KW_REQF_RUN | KW_REQF_DURABLE | KW_REQF_NAMES))) {
+        req->reply_type != '-' && !(req->flags & (KW_REQF_PUBLISH | KW_REQF_RUN | KW_REQF_DURABLE | KW_REQF_NAMES))) {
         req->flags |= KW_REQF_REPLYING;
         req->reply_bytes += (uint32_t)req->reply.bytes;
         pipeline->held_bytes -= req->reply.bytes;

@@ -19,6 +19,7 @@
 #include "lua/script/shebang.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/pubsub/publish.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/names.h"
 #include "proxy/request/send.h"
@@ -339,6 +340,7 @@ void kw_cross_slot_exec(struct kw_session *session, const struct kw_command *cmd
         if (!kw_namespace_is_internal(key.data, key.len)) (void)kw_txn_program_add_key(&job.program, &key);
     }
     job.watches = kw_watch_take_set(&session->pipeline);
+    if (session->transaction->publishes) kw_publish_query_totals(session, job.client, frames);
     kw_txn_engine_start(session->worker, &job);
 }
 

@@ -239,6 +239,36 @@ class Fanout(Base):
         other.kill()
         wait_until(lambda: counts(p) == expected(3, 1), what="the crashed proxy to stop counting")
 
+    def test_transaction_on_another_shard_counts_all_proxies(self):
+        other, p = self.start_proxy({"workers": 1}), self.client()
+        keys = [self.cluster.key(i, "counter") for i in range(3)]
+        for name, command in (("single", "SUBSCRIBE"), ("pair", "SUBSCRIBE"), ("pair", "SUBSCRIBE"), ("pa?r", "PSUBSCRIBE")):
+            self.subscribe(name, command=command, proxy=other)
+        self.subscribe("pair")
+
+        def transaction(*reads):
+            commands = [("MULTI",), ("PUBLISH", "single", "m"), *(("STRLEN", key) for key in reads), ("PUBLISH", "pair", "m"), ("EXEC",)]
+            return b"".join(encode(*command) for command in commands)
+
+        for key in keys:
+            p.send(transaction(key) * 20)
+            self.assertEqual(p.read_n(100)[4::5], [[1, 0, 4]] * 20)
+            p.send(encode("WATCH", key) + transaction(key))
+            self.assertEqual(p.read_n(6)[-1], [1, 0, 4])
+
+        # The transaction runs while the channel's shard is frozen, and its reply does not wait for 'request-timeout'.
+        frozen, gone = self.cluster.owner(0), self.client()
+        for c in (p, gone):
+            c.ok("MULTI"), c.ok("INCR", keys[2]), c.ok("PUBLISH", "pair", "m")
+        frozen.freeze()
+        try:
+            gone.cmd("EXEC")
+            wait_until(lambda: self.client()("GET", keys[2]) == b"1", what="the transaction")
+            gone.close()
+            self.assertEqual(p("EXEC"), [2, 1])
+        finally:
+            frozen.thaw()
+
     def test_counting_uses_one_shard(self):
         p, name = self.client(), self.cluster.key(2, "one")
         for command, shard in (("NUMSUB", 0), ("SHARDNUMSUB", 2)):
@@ -622,6 +652,13 @@ class Handover(HandoverBase):
             wait_until(lambda: not self.meta.leader().keyway("OPS"), 60, "the migration")
         wait_until(lambda: all(self.cluster.owner_reported(slot, n)[0] is new for n in self.cluster.nodes), 30, "the new owner")
         return old
+
+    def test_cross_slot_transaction_counts_all_proxies(self):
+        name, p = self.cluster.key(1, "counted"), self.client()
+        for command in ("SUBSCRIBE", "SSUBSCRIBE") * 2:
+            self.subscribe(name, command=command, proxy=self.polling)
+        p.ok("MULTI"), p.ok("INCR", self.cluster.key(1)), p.ok("PUBLISH", name, "m"), p.ok("INCR", self.cluster.key(0)), p.ok("SPUBLISH", name, "m")
+        self.assertEqual(p("EXEC"), [1, 2, 1, 2])
 
     def test_failover_with_shard_channels(self):
         self.assert_lossless(0, self.fail_over, self.fail_over, shard=True)
