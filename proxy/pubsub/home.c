@@ -94,6 +94,7 @@ void kw_home_on_message(struct kw_pubsub *pubsub, const struct kw_feed *feed, co
     for (const struct kw_seg *seg = frame->head; seg; seg = seg->next) {
         for (size_t i = 0; i < seg->len; i++) hash = kw_fnv1a_step(hash, (unsigned char)seg->chunk->data[seg->off + i]);
     }
-    move->sums[feed == move->to] += hash;
+    /* Sums of plain FNV hashes are often equal for messages that differ only in a counter. */
+    move->sums[feed == move->to] += kw_hash(&hash, sizeof(hash));
     if (are_aligned(move, kw_worker_now_us(pubsub->worker))) switch_home(pubsub);
 }
