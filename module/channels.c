@@ -18,7 +18,7 @@
 
 #include "base/glob.h"
 
-enum { MESSAGE_LISTENERS = 193 };
+enum { MESSAGE_LISTENERS = 193, TAG_LENGTH = 4 };
 enum {
     HOLD_MS = 2000,     /* the new owner waits this long for the workers */
     CLOSED_MS = 1500,   /* the old owner keeps rejecting, until all proxies have the new slot map */
@@ -30,7 +30,7 @@ enum {
 typedef enum { CHANNEL, PATTERN, SHARD, KINDS, MESSAGE = KINDS, INVALID } topic_kind;
 
 typedef struct topic {
-    LIST_ENTRY(topic) link; /* among the patterns */
+    LIST_ENTRY(topic) link; /* among the patterns, or among their carriers in its slot */
     topic_kind kind;
     long long clients, subscriptions; /* the sum and the number of its weights */
     rm_string *name;
@@ -58,6 +58,7 @@ static struct slot {
     enum { STABLE, MIGRATING, IMPORTING } state; /* according to CLUSTER SETSLOT */
     uint64_t closed_until_ms, announced_until_ms;
     uint64_t held_since_ms; /* the first rejection because of the announcer, or 0 */
+    LIST_HEAD(, topic) pattern_carriers;
 } slots[KW_SLOTS];
 
 static struct {
@@ -194,6 +195,14 @@ static weight *find_weight(uint64_t client_id, const topic *t) {
     return rm.DictGetC(weights, &key, sizeof key, NULL);
 }
 
+/* Returns true if the topic is a shard channel that carries the messages of a pattern; see proxy/pubsub/lanes.c. */
+static bool carries_pattern(const topic *t, kw_text *pattern) {
+    *pattern = kw_text_of(t->name);
+    if (t->kind != SHARD || !kw_text_skip(pattern, "keyway:{") || pattern->length < TAG_LENGTH) return false;
+    *pattern = kw_text_from(*pattern, TAG_LENGTH);
+    return kw_text_skip(pattern, "}p:");
+}
+
 static topic *add_topic(topic_kind kind, kw_text name) {
     topic *t = rm.Calloc(1, sizeof *t);
     t->kind = kind;
@@ -201,6 +210,7 @@ static topic *add_topic(topic_kind kind, kw_text name) {
     rm.DictSetC(topics[kind], (void *)name.bytes, name.length, t);
     if (kind == PATTERN) LIST_INSERT_HEAD(&patterns, t, link);
     if (kind == SHARD) count_shard_channel(name, 1);
+    if (carries_pattern(t, &(kw_text){0})) LIST_INSERT_HEAD(&slots[kw_text_slot(name)].pattern_carriers, t, link);
     return t;
 }
 
@@ -235,7 +245,7 @@ static void remove_weight(weight *w) {
     rm.DictDelC(weights, &w->key, sizeof w->key, NULL);
     rm.Free(w);
     if (--t->subscriptions > 0) return;
-    if (t->kind == PATTERN) LIST_REMOVE(t, link);
+    if (t->kind == PATTERN || carries_pattern(t, &(kw_text){0})) LIST_REMOVE(t, link);
     if (t->kind == SHARD) count_shard_channel(kw_text_of(t->name), -1);
     rm.DictDelC(topics[t->kind], (void *)kw_text_of(t->name).bytes, kw_text_of(t->name).length, NULL);
     rm.FreeString(NULL, t->name);
@@ -289,6 +299,35 @@ static long long total(rm_context *context, topic_kind kind, kw_text name) {
     long long sum = server_count(context, kind, name) + correction(kind == SHARD ? SHARD : CHANNEL, name);
     for (const topic *t = kind == SHARD ? NULL : LIST_FIRST(&patterns); t; t = LIST_NEXT(t, link))
         sum += matches(kw_text_of(t->name), name) ? t->clients : 0;
+    return sum;
+}
+
+/* ---- Carriers */
+
+/* Returns the number of clients, or -1 if the node does not own the slot. */
+static long long carry(rm_context *context, kw_text carrier, kw_text payload) {
+    kw_is_calling = true;
+    rm_reply *reply = rm.Call(context, "SPUBLISH", "bb", carrier.bytes, carrier.length, payload.bytes, payload.length);
+    kw_is_calling = false;
+    if (!reply) return -1;
+    long long count = rm.CallReplyType(reply) == RM_REPLY_INTEGER ? rm.CallReplyInteger(reply) : -1;
+    rm.FreeCallReply(reply);
+    return count > 0 ? count + correction(SHARD, carrier) : count;
+}
+
+long long kw_channels_publish(rm_context *context, int slot, kw_text channel, kw_text message) {
+    /* A paused node may have lost the slot, and a replica does not know the patterns on its primary. */
+    if (rm.AvoidReplicaTraffic() || is_replica() || kw_channels_hold(slot, true)) return -1;
+    kw_arena arena = {0};
+    kw_text length = kw_arena_integer(&arena, (long long)channel.length), pattern;
+    kw_text payload = kw_arena_join(&arena, KW_LIST(length, KW_TEXT(":"), channel, message));
+    long long sum = carry(context, kw_slot_key(&arena, slot, "c:", channel), payload);
+    for (const topic *t = LIST_FIRST(&slots[slot].pattern_carriers); t && sum >= 0; t = LIST_NEXT(t, link)) {
+        if (!carries_pattern(t, &pattern) || !matches(pattern, channel)) continue;
+        long long count = carry(context, kw_text_of(t->name), payload);
+        if (count > 0) sum += count;
+    }
+    kw_arena_clear(&arena);
     return sum;
 }
 

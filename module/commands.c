@@ -132,6 +132,17 @@ static int locked_command(rm_context *context, rm_string **argv, int argc) {
     return RM_OK;
 }
 
+/* KW.LANE slot PUBLISH channel message */
+static int lane_command(rm_context *context, rm_string **argv, int argc) {
+    int slot;
+    if (argc != 5) return rm.WrongArity(context);
+    if (!parse_slot(argv[1], &slot)) return rm.ReplyWithError(context, BAD_NUMBER);
+    long long clients = kw_channels_publish(context, slot, kw_text_of(argv[3]), kw_text_of(argv[4]));
+    if (clients >= 0) return rm.ReplyWithLongLong(context, clients);
+    kw_filter_count_rejection(slot);
+    return locked_command(context, argv, 1);
+}
+
 /* KW.COLLISION name [argument ...], which replaces a script's call that uses the stored name of a family's key. */
 static int collision_command(rm_context *context, rm_string **argv, int argc) {
     if (argc < 2) return rm.WrongArity(context);
@@ -198,6 +209,7 @@ bool kw_commands_register(rm_context *context) {
         {"kw.blocking", blocking_command, "fast deny-script"},
         {"kw.queue", queue_command, "fast deny-script"},
         {"kw.pubsub", kw_pubsub_command, "fast deny-script allow-stale allow-loading allow-busy"},
+        {"kw.lane", lane_command, "fast deny-script allow-stale allow-loading"},
         /* "no-auth" exempts it from ACL rules, so that restricted users get LOCKED instead of NOPERM. */
         {"kw.locked", locked_command, "fast no-auth"},
         {"kw.collision", collision_command, "fast no-auth"},

@@ -193,6 +193,8 @@ void kw_channels_on_role_change(void);
 bool kw_channels_hold(int slot, bool is_message);
 /* Returns false if kw_channels_hold() would accept every script. */
 bool kw_channels_may_hold(void);
+/* Sends a message to its carriers in the slot. Returns the number of clients, or -1 if it must be sent again later. */
+long long kw_channels_publish(rm_context *context, int slot, kw_text channel, kw_text message);
 
 /* lease.c: the primary's lease */
 

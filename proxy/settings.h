@@ -83,6 +83,7 @@ struct kw_settings {
     int mset_atomic;
     long long databases;
     char *databases_spread;
+    int channels_spread;
     char *families;
     char *requirepass, *requirepass_also;
     char *users, *aclfile;
@@ -132,7 +133,8 @@ struct kw_limits {
     int read_from;
     unsigned durable; /* replicas that must acknowledge a write; 0: none */
     unsigned databases;
-    bool cross_slot; /* cross-slot commands run atomically */
+    bool channels_spread; /* never changes */
+    bool cross_slot;      /* cross-slot commands run atomically */
     bool mset_atomic;
     bool coalesce_reads;
     bool certificate_names_user;

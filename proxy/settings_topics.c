@@ -11,6 +11,7 @@ const struct kw_config_topic kw_settings_topics[] = {
     {"Databases and key families", "databases databases-spread family"},
     {"Cross-slot operations",
      "cross-slot cross-slot-max-bytes cross-slot-max-hops mset-atomic family-learning family-learning-deny"},
+    {"Pub/sub", "channels-spread"},
     {"Cluster-aware clients", "cluster-port tls-cluster-port cluster-announce-proxies cluster-emulation"},
     {"Sentinel-aware clients", "sentinel-port tls-sentinel-port sentinel-master-names sentinel-peers "
                                "sentinel-announce-host sentinel-username sentinel-password sentinel-spread "

@@ -145,6 +145,15 @@ KW_INLINE int kw_request_buffer_reply(struct kw_worker *worker, struct kw_reques
     return kw_outq_add_try(&req->reply, worker->pool, chunk, off, len);
 }
 
+bool kw_request_uses_lane(const struct kw_request *req, struct kw_arg frame) {
+    return req->flags & KW_REQF_PUBLISH && frame.data && kw_starts_with(frame.data, frame.len, KW_LANE_CALL);
+}
+
+size_t kw_request_first_arg(const struct kw_request *req) {
+    if (req->wrapped_script) return KW_WRAPPED_CALL_ARG;
+    return kw_request_uses_lane(req, kw_frame_head(&req->frame)) ? 2 : 0;
+}
+
 size_t kw_request_args(const struct kw_request *req, struct kw_arg **argv) {
     struct kw_arg frame = kw_frame_chunk(&req->frame);
     *argv = NULL;

@@ -112,6 +112,8 @@ struct kw_request_tracking {
 
 /* In the frame of a request with `wrapped_script`, the client's own call starts at this argument. */
 enum { KW_WRAPPED_CALL_ARG = 6 };
+/* The start of a PUBLISH that avoids the cluster bus. A slot and the client's own call follow; see pubsub/lanes.c. */
+#define KW_LANE_CALL "*5\r\n$7\r\nKW.LANE\r\n"
 
 struct kw_request {
     struct kw_request *queue_next;
@@ -253,6 +255,11 @@ static inline struct kw_arg kw_frame_head(const struct kw_frame *frame) {
  * array. Returns their number, or 0 if the frame is not in one piece.
  */
 size_t kw_request_args(const struct kw_request *req, struct kw_arg **argv);
+
+/* Returns true if `frame`, which is the start of the request's command, is a KW_LANE_CALL. */
+bool kw_request_uses_lane(const struct kw_request *req, struct kw_arg frame);
+/* Returns the position of the client's own command among the arguments in the request's frame. */
+size_t kw_request_first_arg(const struct kw_request *req);
 
 /* A request's arguments and the positions of its keys. Both are empty if the frame is not in one piece. */
 struct kw_request_keys {

@@ -132,11 +132,6 @@ static bool read_count(const char **at, const char *end, char type, size_t *out)
     return true;
 }
 
-/* Returns the position of the client's command in the request's frame. */
-static size_t first_arg(const struct kw_request *req) {
-    return req->wrapped_script ? KW_WRAPPED_CALL_ARG : 0;
-}
-
 /* Adds the arguments that are shown, with secrets redacted unless `cmd` is NULL. */
 static inline void pack_argv(struct kw_str *packed, const struct kw_command *cmd, const struct kw_arg *argv,
                              size_t argc) {
@@ -159,7 +154,7 @@ static size_t pack_args(const struct kw_worker *worker, struct kw_str *packed, c
     const char *at = req->frame.chunk->data + req->frame.off, *end = at + req->frame.len;
     size_t argc, len;
     if (!read_count(&at, end, '*', &argc)) return 0;
-    for (size_t i = 0; i < first_arg(req); i++, argc--) {
+    for (size_t skip = kw_request_first_arg(req); skip > 0; skip--, argc--) {
         if (!read_count(&at, end, '$', &len)) return 0;
         at += len + 2;
     }
@@ -182,8 +177,9 @@ static size_t pack_original_args(const struct kw_worker *worker, struct kw_str *
     struct kw_arg *argv = NULL;
     size_t argc = kw_request_next_argv(frames, &argv);
     if (argc == 0) return 0;
+    size_t first = kw_request_first_arg(req);
     struct kw_original_args original;
-    kw_original_args_init(&original, worker->scripts.cache, req->ns, argv + first_arg(req), argc - first_arg(req));
+    kw_original_args_init(&original, worker->scripts.cache, req->ns, argv + first, argc - first);
     argc = original.argc;
     pack_argv(packed, kw_command_resolve(original.argv, argc), original.argv, argc);
     kw_original_args_deinit(&original);

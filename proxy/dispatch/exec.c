@@ -335,8 +335,9 @@ static void send_transaction(struct kw_session *session, const struct kw_command
     if (rewrites_reply || fenced) req->flags |= KW_REQF_NAMES; /* buffer the entire reply */
     if (txn->calls_functions) req->flags |= KW_REQF_FCALL;
     if (txn->publishes) req->flags |= KW_REQF_PUBLISH;
-    /* Only the home node knows the subscribers, and keeps the messages in order with those of a plain PUBLISH. */
-    if (txn->publishes && req->slot < 0 && !watches) req->slot = (int16_t)worker->routes.home_slot;
+    /* The channel's own node keeps the messages in order with those of a plain PUBLISH. */
+    if (txn->publishes && req->slot < 0 && !watches)
+        req->slot = (int16_t)kw_publish_first_slot(worker, req, &txn->frames);
     if (session->queued_write || fenced) kw_durable_mark(worker, req, txn->replicas); /* the gate may write */
     if (watches) {
         req->flags |= KW_REQF_EXCLUSIVE | KW_REQF_WATCH;

@@ -146,7 +146,7 @@ static bool run_original(struct kw_session *session, const struct sent *sent, co
 static bool run_frames(struct kw_session *session, const struct sent *sent) {
     const struct kw_request *req = sent->req;
     struct kw_arg frames = {sent->frames.data, sent->frames.len};
-    size_t first = req->wrapped_script ? KW_WRAPPED_CALL_ARG : 0;
+    size_t first = kw_request_first_arg(req);
     struct kw_arg *argv = NULL;
     bool taken = true;
     for (size_t argc; taken && !session->pipeline.closing && (argc = kw_request_next_argv(&frames, &argv));) {

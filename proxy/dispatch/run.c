@@ -34,6 +34,7 @@
 #include "proxy/keyspace/database.h"
 #include "proxy/keyspace/reserved.h"
 #include "proxy/locks/emulation.h"
+#include "proxy/pubsub/pubsub.h"
 #include "proxy/request/coalesce.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/group.h"
@@ -262,9 +263,11 @@ static void forward(struct kw_session *session, const struct kw_command *cmd, co
     }
     if (KW_UNLIKELY(cmd->traits & KW_TRAIT_CURSOR)) req->flags |= KW_REQF_RUN;
     if (KW_UNLIKELY(plan->serve == KW_SERVE_PUBLISH)) {
-        /* Publish all channels on one node, so that messages are ordered as in a single Redis. */
-        if (plan->slot < 0) req->slot = (int16_t)worker->routes.home_slot;
         req->flags |= KW_REQF_PUBLISH;
+        if (plan->slot < 0 && kw_pubsub_route(worker, req, worker->argv, &worker->scratch)) {
+            kw_command_send(session, req, &worker->scratch);
+            return;
+        }
     }
     if (KW_UNLIKELY(plan->kind == KW_PLAN_EXCLUSIVE)) {
         if (plan->serve == KW_SERVE_WATCH) kw_session_cold(session); /* the state of WATCH is kept there */
@@ -333,6 +336,7 @@ static bool flatten_large_args(struct kw_session *session, const struct kw_comma
     const struct kw_limits *limits = kw_server_limits(session->worker->server);
     bool is_split = cmd->serving->how == KW_SERVE_SPLIT_SET && !limits->mset_atomic;
     all |= limits->cross_slot && !(cmd->keys_simple && cmd->last_key == 1) && !is_split;
+    all |= limits->channels_spread && cmd->serving->how == KW_SERVE_PUBLISH;
     for (uint32_t i = 0; i < parse->argc_seen; i++) {
         if (!parse->args[i].big || (!all && !needs_contiguous(cmd, i, parse->argc_seen))) continue;
         if (!flatten(session->worker, frame, i, keep)) return false;

@@ -1,6 +1,6 @@
 /*
  * Applies cluster-wide settings, and restores a directive's local value when its setting is removed. The database
- * settings and 'lock-prefix' are only compared, and a mismatch exits the process.
+ * settings, 'channels-spread' and 'lock-prefix' are only compared, and a mismatch exits the process.
  */
 #include "proxy/meta/overrides.h"
 
@@ -18,10 +18,13 @@
 #include "cluster/keyspace/namespace.h"
 #include "raft/state/emulation/emulation.h"
 
-/* Settings that must match the cluster's, because they determine the stored key names. */
-static const struct {
+/* Settings that must match the cluster's, because they determine the names of keys or channels on the nodes. */
+static const struct compared_setting {
     const char *name, *fallback; /* the default applies if the service has no value */
-} compared[] = {{"databases", "16"}, {"databases-spread", ""}};
+    const char *topic, *page;
+} compared[] = {{"databases", "16", "database", "databases"},
+                {"databases-spread", "", "database", "databases"},
+                {"channels-spread", "no", "pub/sub", "pubsub"}};
 
 enum { ERROR_SHOWN_BYTES = 160, REPORT_BYTES_MAX = 3000 };
 
@@ -92,17 +95,18 @@ static bool is_same(const char *a, const char *b) {
     return kw_namespace_parse_spread(a, &a_mask) && kw_namespace_parse_spread(b, &b_mask) && a_mask == b_mask;
 }
 
-static void check_setting(struct kw_overrides *overrides, const redisReply *items, const char *name,
-                          const char *value) {
+static void check_setting(struct kw_overrides *overrides, const redisReply *items,
+                          const struct compared_setting *setting) {
+    const char *name = setting->name, *value = setting->fallback;
     for (size_t i = 0; i < items->elements; i += 3) {
         if (strcmp(items->element[i]->str, name) == 0) value = items->element[i + 1]->str;
     }
     char *local = current_value(overrides, name);
     if (local && !is_same(local, value)) {
         kw_log(KW_LOG_WARNING,
-               "Exiting: database setting '%s' is %s on this proxy but %s in the cluster. Set it to the cluster's "
-               "value, or see docs/develop/databases.md to change it on all proxies.",
-               name, local[0] ? local : "\"\"", value[0] ? value : "\"\"");
+               "Exiting: %s setting '%s' is %s on this proxy but %s in the cluster. Set it to the cluster's "
+               "value, or see docs/develop/%s.md to change it on all proxies.",
+               setting->topic, name, local[0] ? local : "\"\"", value[0] ? value : "\"\"", setting->page);
         _exit(1);
     }
     kw_free(local);
@@ -114,7 +118,7 @@ static void check_setting(struct kw_overrides *overrides, const redisReply *item
  */
 static void check_databases(struct kw_overrides *overrides, const redisReply *items) {
     for (size_t i = 0; i < KW_ARRAY_LEN(compared) && !overrides->databases_checked; i++) {
-        check_setting(overrides, items, compared[i].name, compared[i].fallback);
+        check_setting(overrides, items, &compared[i]);
     }
     overrides->databases_checked = true;
 }

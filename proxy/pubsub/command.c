@@ -3,12 +3,11 @@
 
 #include "base/alloc.h"
 #include "base/table.h"
-#include "cluster/slot.h"
 #include "lua/rewrite/events.h"
 #include "proxy/core/stats.h"
 #include "proxy/core/worker.h"
 #include "proxy/pubsub/handlers.h"
-#include "proxy/pubsub/pubsub.h"
+#include "proxy/pubsub/pubsub_internal.h"
 #include "proxy/request/group.h"
 #include "proxy/session/gather.h"
 
@@ -26,6 +25,11 @@ static enum kw_topic_kind kind_of(const struct kw_command *cmd) {
 
 void kw_cmd_subscribe(struct kw_command_call *call) {
     enum kw_topic_kind kind = kind_of(call->cmd);
+    for (size_t i = 1; kind == KW_TOPIC_SHARD && i < call->argc; i++) {
+        if (!kw_lane_is_carrier(call->argv[i])) continue;
+        kw_str_resp_error(call->out, "ERR Keyway reserves this shard channel name. Use another prefix than 'keyway:'.");
+        return;
+    }
     kw_stats_command(&call->session->worker->stats, call->cmd, 0, false);
     if (kind != KW_TOPIC_SHARD) kw_lock_subscribed(call->session->worker, call->argv + 1, call->argc - 1);
     kw_pubsub_subscribe(call->session, kind, call->argv + 1, call->argc - 1);
@@ -44,7 +48,8 @@ static void finish_channels(struct kw_gathered *all) {
     for (uint32_t i = 0; i < all->count; i++) {
         const redisReply *name;
         for (size_t n = 0; (name = kw_reply_at(all->replies[i], n, REDIS_REPLY_STRING)); n++) {
-            bool internal = kw_arg_equals((struct kw_arg){name->str, name->len}, KW_EVENTS_CHANNEL);
+            struct kw_arg text = {name->str, name->len};
+            bool internal = kw_arg_equals(text, KW_EVENTS_CHANNEL) || kw_lane_is_carrier(text);
             if (!internal && !kw_table_find(&names, name->str, name->len))
                 kw_table_add(&names, &nodes[names.count], name->str, name->len);
         }
@@ -91,10 +96,11 @@ void kw_cmd_pubsub_channels(struct kw_command_call *call) {
 }
 
 void kw_cmd_pubsub_numsub(struct kw_command_call *call) {
-    size_t count = kind_of(call->cmd) == KW_TOPIC_SHARD ? call->argc - 2 : 0;
+    size_t count = call->argc - 2;
     int *slots = kw_calloc(count + 1, sizeof(*slots));
     slots[0] = call->session->worker->routes.home_slot;
-    for (size_t i = 0; i < count; i++) slots[i] = (int)kw_slot_of_key(call->argv[i + 2].data, call->argv[i + 2].len);
+    for (size_t i = 0; i < count; i++)
+        slots[i] = kw_pubsub_slot(call->session->worker, kind_of(call->cmd), call->argv[i + 2]);
     query_nodes(call, finish_numsub, slots, count ? count : 1);
     kw_free(slots);
 }

@@ -281,9 +281,13 @@ static void handle_message(struct kw_feed *feed, enum kw_topic_kind kind, const 
     struct kw_notification *notification = may_notify ? kw_notification_new(kind, frame) : NULL;
     if (!notification) {
         /* Every node receives what is published anywhere in the cluster, so only one feed delivers it. */
-        feed->pubsub->delivering = (struct kw_stream_position){feed->node, feed->pubsub->markers};
-        if (feed == topic->main) kw_pubsub_deliver(topic, frame);
-        if (feed->pubsub->move.to && kind != KW_TOPIC_SHARD) kw_home_on_message(feed->pubsub, feed, frame);
+        struct kw_pubsub *pubsub = feed->pubsub;
+        bool spans_lanes = topic->lanes.end - topic->lanes.first > 1;
+        unsigned lane = spans_lanes ? kw_lane_of(pubsub->worker, *channel) : topic->lanes.first;
+        pubsub->delivering = (struct kw_stream_position){feed->node, pubsub->markers};
+        if (spans_lanes ? feed == pubsub->lanes[lane].home && kw_topic_is_active(topic, feed) : feed == topic->main)
+            kw_pubsub_deliver(topic, frame);
+        if (pubsub->lanes[lane].move.to && kind != KW_TOPIC_SHARD) kw_home_on_message(pubsub, lane, feed, frame);
     } else if (kw_namespace_is_internal(notification->key.data, notification->key.len)) {
         kw_free(notification);
     } else {
@@ -292,6 +296,14 @@ static void handle_message(struct kw_feed *feed, enum kw_topic_kind kind, const 
         if (feed->filter.needs_slots) update_filter(feed);
         deliver_notifications(feed);
     }
+}
+
+/* See kw_lane_deliver(). */
+static bool handle_carried(struct kw_feed *feed, struct kw_arg name, struct kw_arg head, size_t payload_at,
+                           const struct kw_outq *frame) {
+    struct kw_topic *carrier = kw_topic_find(feed->pubsub, KW_TOPIC_SHARD, name.data, name.len);
+    feed->pubsub->delivering = (struct kw_stream_position){feed->node, feed->pubsub->markers};
+    return !carrier || feed != carrier->main || kw_lane_deliver(carrier, head, payload_at, frame);
 }
 
 /* Handles a push whose first `len` bytes are in `head`. Returns false if more bytes are needed. */
@@ -305,6 +317,8 @@ static bool handle_push(struct kw_feed *feed, const char *head, size_t len, cons
         enum kw_topic_kind kind = (enum kw_topic_kind)i;
         bool subscribe = kw_arg_equals(type, verbs[kind].subscribe);
         if (kw_arg_equals(type, verbs[kind].message)) {
+            if (kind == KW_TOPIC_SHARD && kw_lane_is_carrier(name))
+                return handle_carried(feed, name, (struct kw_arg){head, len}, (size_t)(at - head), frame);
             channel = name;
             if (kind == KW_TOPIC_PATTERN && !read_bulk(&at, end, &channel)) return false;
             handle_message(feed, kind, &name, &channel, frame);
@@ -385,8 +399,10 @@ static void on_lost(struct kw_link *link) {
     struct kw_pubsub *pubsub = feed->pubsub;
     LIST_REMOVE(feed, entry);
     feed->broken = true;
-    if (feed == pubsub->home || feed == pubsub->move.to) pubsub->move = (struct kw_home_move){0};
-    if (feed == pubsub->home) pubsub->home = NULL;
+    for (struct kw_lane *lane = pubsub->lanes; lane < pubsub->lanes + KW_LANES; lane++) {
+        if (feed == lane->home || feed == lane->move.to) lane->move = (struct kw_home_move){0};
+        if (feed == lane->home) lane->home = NULL;
+    }
     while (!STAILQ_EMPTY(&feed->ops)) op_free(pop(feed));
     for (int kind = 0; kind < KW_TOPIC_KINDS; kind++) {
         for (struct kw_table_node *node = NULL; (node = kw_table_next(&pubsub->topics[kind], node));)

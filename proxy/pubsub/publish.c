@@ -12,7 +12,6 @@
 #include "base/resp/command.h"
 #include "base/resp/reply.h"
 #include "base/resp/request.h"
-#include "cluster/slot.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
@@ -49,13 +48,21 @@ static void add_count(struct query *query, enum kw_count_kind kind, struct kw_ar
     kw_str_resp_bulk(&query->arguments, name.data, name.len);
 }
 
+static int slot_of(const struct kw_worker *worker, enum kw_count_kind kind, struct kw_arg channel) {
+    return kw_pubsub_slot(worker, kind == KW_COUNT_SHARD ? KW_TOPIC_SHARD : KW_TOPIC_CHANNEL, channel);
+}
+
+static struct kw_node *node_of(struct kw_worker *worker, enum kw_count_kind kind, struct kw_arg channel) {
+    int slot = slot_of(worker, kind, channel);
+    return slot >= 0 ? kw_worker_owner(worker, (unsigned)slot) : NULL;
+}
+
 static void add_pubsub_counts(struct query *query, const struct kw_arg *argv, size_t argc) {
     const struct kw_link *link = query->counts->link;
-    bool shard = kw_arg_is(&argv[1], "shardnumsub");
+    enum kw_count_kind kind = kw_arg_is(&argv[1], "shardnumsub") ? KW_COUNT_SHARD : KW_COUNT_CHANNEL;
     if (kw_arg_is(&argv[1], "numpat")) add_count(query, KW_COUNT_PATTERNS, kw_arg_of(""), 0);
     for (size_t i = 2; i < argc; i++) {
-        if (shard && kw_worker_owner(link->worker, kw_slot_of_key(argv[i].data, argv[i].len)) != link->node) continue;
-        add_count(query, shard ? KW_COUNT_SHARD : KW_COUNT_CHANNEL, argv[i], 2 * (argc - 1 - i));
+        if (node_of(link->worker, kind, argv[i]) == link->node) add_count(query, kind, argv[i], 2 * (argc - 1 - i));
     }
 }
 
@@ -107,6 +114,7 @@ static void on_corrections(struct kw_internal_call *call, char *text, size_t len
 
 int kw_publish_query_counts(struct kw_link *link, const struct kw_request *req, const char *bytes, size_t len) {
     struct kw_arg frame = bytes ? (struct kw_arg){bytes, len} : kw_frame_head(&req->frame);
+    if (kw_request_uses_lane(req, frame)) return 0; /* the module's reply is exact */
     struct query query = {.counts = kw_malloc(sizeof(*query.counts))};
     *query.counts = (struct kw_reply_counts){.call = {on_corrections}, .link = link};
     if (frame.data) add_counts(&query, req, frame);
@@ -158,10 +166,18 @@ static void correct_reply(struct kw_worker *worker, struct kw_request *req, cons
 }
 
 void kw_publish_correct_count(struct kw_link *link, struct kw_request *req) {
-    if (link->counts) correct_reply(link->worker, req, link->counts);
+    if (link->counts && !kw_request_uses_lane(req, kw_frame_head(&req->frame)))
+        correct_reply(link->worker, req, link->counts);
 }
 
 /* ---- Transactions on other nodes */
+
+int kw_publish_first_slot(const struct kw_worker *worker, const struct kw_request *req, const struct kw_str *frames) {
+    struct messages at = {.frames = {frames->data, frames->len}, .position = req->skip_total};
+    int slot = next_message(&at) ? slot_of(worker, at.kind, at.argv[1]) : -1;
+    kw_free(at.argv);
+    return slot;
+}
 
 struct totals {
     struct kw_table_node node;      /* in the client's table; the key is `req` */
@@ -198,9 +214,7 @@ static void on_total(struct kw_internal_call *call, char *text, size_t len KW_UN
 /* Returns NULL if the transaction's own node counts the message, or if the channel's node would only delay it. */
 static struct kw_link *link_for_total(struct kw_worker *worker, const struct kw_request *req,
                                       const struct messages *at) {
-    struct kw_arg name = at->argv[1];
-    struct kw_node *node = at->kind == KW_COUNT_SHARD ? kw_worker_owner(worker, kw_slot_of_key(name.data, name.len))
-                                                      : kw_pubsub_home(worker);
+    struct kw_node *node = node_of(worker, at->kind, at->argv[1]);
     if (!node || node->failed || (req->slot >= 0 && node == kw_worker_owner(worker, (unsigned)req->slot))) return NULL;
     struct kw_link *link = kw_link_pick(node, KW_LINK_SHARED, req->pipeline->id);
     return link && link->head && kw_link_stalled_us(link, kw_worker_now_us(worker)) >= TOTALS_WAIT_US ? NULL : link;

@@ -14,6 +14,7 @@ struct kw_link;
 struct kw_request;
 struct kw_session;
 struct kw_str;
+struct kw_worker;
 
 /* Queues the query for a request with KW_REQF_PUBLISH. `bytes` is its frame, or NULL for req->frame. Returns 0 or
  * KW_ENOMEM. */
@@ -21,6 +22,9 @@ int kw_publish_query_counts(struct kw_link *link, const struct kw_request *req, 
 
 /* Corrects the reply, which must be complete in req->reply. */
 void kw_publish_correct_count(struct kw_link *link, struct kw_request *req);
+
+/* Returns the slot that serves the first message among an EXEC's commands, or -1. */
+int kw_publish_first_slot(const struct kw_worker *worker, const struct kw_request *req, const struct kw_str *frames);
 
 /*
  * A transaction can run on another node than the one that knows a channel's subscribers. This queries that node for the

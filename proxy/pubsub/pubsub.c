@@ -104,6 +104,7 @@ static struct kw_membership *join_topic(struct kw_session *session, enum kw_topi
 /* Adds a confirmed member to the counts of the process, or removes it. */
 static void count_member(const struct kw_membership *member, int change) {
     struct kw_topic *topic = member->topic;
+    if (topic->is_carrier) return;
     topic->active += (unsigned)change;
     bool is_only = topic->active == (change > 0 ? 1 : 0);
     kw_receivers_add(topic->pubsub->worker->server->receivers, topic->kind,
@@ -126,6 +127,26 @@ static void leave_topic(struct kw_membership *member) {
     }
 }
 
+/* Returns the membership that receives the notifications for this one, which may be itself. */
+static const struct kw_membership *notified_member(const struct kw_membership *member) {
+    return member->companion && member->companion->is_companion ? member->companion : member;
+}
+
+static void join_carriers(struct kw_membership *member) {
+    const struct kw_topic *topic = member->topic;
+    struct kw_arg name = {topic->name, topic->node.len};
+    struct kw_membership *last = member->companion ? member->companion : member;
+    struct kw_str carrier = {0};
+    if (!kw_lane_uses_carriers(member->session->worker, name)) return;
+    for (unsigned lane = topic->lanes.first; lane < topic->lanes.end; lane++, last = last->companion) {
+        kw_str_clear(&carrier);
+        kw_lane_append_carrier(lane, topic->kind, name, &carrier);
+        last->companion =
+            join_topic(member->session, KW_TOPIC_SHARD, &(struct kw_arg){carrier.data, carrier.len}, NULL, false);
+    }
+    kw_str_deinit(&carrier);
+}
+
 static struct kw_membership *member_get(struct kw_session *session, enum kw_topic_kind kind,
                                         const struct kw_arg *name) {
     struct kw_subscriber *sub = session->cold->sub;
@@ -138,6 +159,7 @@ static struct kw_membership *member_get(struct kw_session *session, enum kw_topi
     bool renames = route == KW_NOTIFY_RENAMED;
     member = join_topic(session, kind, renames ? &other : name, renames ? name : NULL, false);
     if (route == KW_NOTIFY_SPLIT) member->companion = join_topic(session, kind, &other, name, true);
+    join_carriers(member);
     kw_str_deinit(&text);
     kw_table_add(&sub->tables[kind], &member->node, member->node.key, name->len);
     return member;
@@ -158,7 +180,10 @@ static void member_free(struct kw_membership *member) {
     struct kw_subscriber *sub = member->session->cold->sub;
     sub->active[topic->kind] -= !member->pending;
     kw_table_remove(&sub->tables[topic->kind], &member->node);
-    if (member->companion) leave_topic(member->companion);
+    for (struct kw_membership *companion = member->companion, *next; companion; companion = next) {
+        next = companion->companion;
+        leave_topic(companion);
+    }
     leave_topic(member);
 }
 
@@ -197,7 +222,7 @@ struct renamed {
 };
 
 static bool is_renamed(unsigned databases, const struct kw_membership *member) {
-    const struct kw_topic *topic = member->companion ? member->companion->topic : member->topic;
+    const struct kw_topic *topic = notified_member(member)->topic;
     struct kw_arg name = {member->node.key, member->node.len}, now = name;
     struct kw_str other = {0};
     if (kw_notify_route(databases, topic->kind, &name, &other) != KW_NOTIFY_SAME) {
@@ -483,7 +508,8 @@ void kw_pubsub_deliver(struct kw_topic *topic, const struct kw_outq *frame) {
         struct kw_outq *to = queue_of(member);
         if (!to) continue;
         /* Disconnect the client if memory is exhausted or its output is over the limit. */
-        if (append_frame(to, pool, frame, session->pipeline.resp3 ? '>' : '*') || kw_flow_over_limit(session)) {
+        if (!frame || append_frame(to, pool, frame, session->pipeline.resp3 ? '>' : '*') ||
+            kw_flow_over_limit(session)) {
             next = close_subscriber(member);
         }
     }
@@ -510,7 +536,7 @@ void kw_pubsub_notify(struct kw_topic *topic, const struct kw_notification *noti
         next = LIST_NEXT(member, entry);
         struct kw_session *session = member->session;
         struct kw_arg name = {member->node.key, member->node.len};
-        if (member->pending || member->companion || session->pipeline.closing) continue;
+        if (member->pending || notified_member(member) != member || session->pipeline.closing) continue;
         bool matches = kind == KW_TOPIC_PATTERN
                            ? kw_glob_match(name.data, name.len, channel.data, channel.len, false)
                            : name.len == channel.len && memcmp(name.data, channel.data, name.len) == 0;

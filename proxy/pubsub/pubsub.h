@@ -4,10 +4,11 @@
  *
  *   client -- membership -- topic -- source -- feed -- node
  *
- * Channels and patterns use the home node, which owns the lowest slot. Messages are published there too, so ordering
- * and receiver counts match a single Redis server. A name that may match keyspace notifications is subscribed on every
- * primary, because nodes do not forward those. A shard channel uses the owner of its slot. After a failover, a slot
- * migration or a lost connection, the worker resubscribes before it drops the old subscription.
+ * Channels and patterns use a home node, which by default is the owner of the lowest slot (see lanes.c). Messages are
+ * published there too, so ordering and receiver counts match a single Redis server. A name that may match keyspace
+ * notifications is subscribed on every primary, because nodes do not forward those. A shard channel uses the owner of
+ * its slot. After a failover, a slot migration or a lost connection, the worker resubscribes before it drops the old
+ * subscription.
  */
 #ifndef KW_PROXY_PUBSUB_PUBSUB_H
 #define KW_PROXY_PUBSUB_PUBSUB_H
@@ -19,7 +20,6 @@
 #include "base/str.h"
 #include "proxy/pubsub/receivers.h"
 
-struct kw_node;
 struct kw_pubsub;
 struct kw_request;
 struct kw_session;
@@ -66,8 +66,14 @@ bool kw_pubsub_is_allowed(const struct kw_session *session, const struct kw_user
 /* Returns the number of the session's subscriptions of that kind. */
 size_t kw_pubsub_count(const struct kw_session *session, enum kw_topic_kind kind);
 
-/* Returns the node that serves channels and patterns, or NULL if no slot has an owner. */
-struct kw_node *kw_pubsub_home(struct kw_worker *worker);
+/* Returns the slot whose owner serves a channel or shard channel, or -1 if there is none yet. */
+int kw_pubsub_slot(const struct kw_worker *worker, enum kw_topic_kind kind, struct kw_arg channel);
+/*
+ * Sets the slot of a PUBLISH. Returns true if `frame` now has a command to send instead. With 'channels-spread', all
+ * three arguments must be contiguous.
+ */
+bool kw_pubsub_route(const struct kw_worker *worker, struct kw_request *req, const struct kw_arg *argv,
+                     struct kw_str *frame);
 
 /* Resubscribes after slots have changed owners. */
 void kw_pubsub_on_topology(struct kw_pubsub *pubsub);

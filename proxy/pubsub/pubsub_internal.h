@@ -1,4 +1,4 @@
-/* Private state shared by pubsub.c (clients), topic.c and home.c (placement on nodes), and feed.c (connections). */
+/* Private state shared by pubsub.c (clients), topic.c, lanes.c and home.c (placement), and feed.c (connections). */
 #ifndef KW_PROXY_PUBSUB_PUBSUB_INTERNAL_H
 #define KW_PROXY_PUBSUB_PUBSUB_INTERNAL_H
 
@@ -11,7 +11,14 @@
 
 struct kw_feed;
 struct kw_link;
+struct kw_node;
 struct kw_notification;
+
+enum { KW_LANES = 64 }; /* all proxies must agree on it */
+
+struct kw_lane_range {
+    unsigned first, end;
+};
 
 /* The subscription of a client to a topic. */
 struct kw_membership {
@@ -22,9 +29,12 @@ struct kw_membership {
     struct kw_cut *cut;              /* borrowed; set while the client moves between processes; see cut.h */
     uint64_t serial;                 /* of the command that makes the node count the client */
     bool pending;                    /* the client has no confirmation yet */
-    bool is_companion;               /* so it is not counted as a client */
+    bool is_companion;               /* it only receives notifications, so it is not counted as a client */
     char *client_name;               /* owned; the client's name for the topic if different (notify.h) */
-    /* Owned. For KW_NOTIFY_SPLIT, the membership that receives the notifications. It is in no subscriber's table. */
+    /*
+     * An owned list of further memberships, which are in no subscriber's table. For KW_NOTIFY_SPLIT, the first one
+     * receives the notifications. The others are in the topic's carriers.
+     */
     struct kw_membership *companion;
 };
 
@@ -44,14 +54,16 @@ struct kw_topic {
     struct kw_table_node node;
     struct kw_pubsub *pubsub;
     enum kw_topic_kind kind;
-    int slot;        /* for KW_TOPIC_SHARD, otherwise -1 */
-    bool everywhere; /* may match keyspace notifications, so it needs every primary */
+    int slot;                   /* for KW_TOPIC_SHARD, otherwise -1 */
+    bool everywhere;            /* may match keyspace notifications, so it needs every primary */
+    bool is_carrier;            /* a shard channel that carries the messages of a channel or pattern; see lanes.c */
+    struct kw_lane_range lanes; /* empty for KW_TOPIC_SHARD */
     LIST_HEAD(, kw_membership) members;
     unsigned weight;           /* members that are not companions */
     unsigned pending, active;  /* members without and with a confirmation */
     struct kw_source *sources; /* owned */
     unsigned source_count;
-    struct kw_feed *main; /* borrowed; the feed whose messages are delivered */
+    struct kw_feed *main; /* borrowed; the feed that delivers its messages, or those of its first lane */
     char name[];
 };
 
@@ -95,7 +107,7 @@ struct kw_stream_position {
     uint64_t markers;           /* kw_pubsub.markers at that point */
 };
 
-/* The switch of all channels and patterns to a new home; see home.c. Each array has the old feed first. */
+/* The switch of a lane to a new home; see home.c. Each array has the old feed first. */
 struct kw_home_move {
     struct kw_feed *to; /* borrowed; NULL if there is no move */
     uint64_t marker;    /* the ID of the last one, or 0 */
@@ -105,12 +117,17 @@ struct kw_home_move {
     uint64_t sums[2]; /* of the hashes of the messages since the marker */
 };
 
+struct kw_lane {
+    struct kw_feed *home; /* borrowed; delivers the lane's ordinary messages, or NULL */
+    struct kw_home_move move;
+    size_t topics;
+};
+
 struct kw_pubsub {
     struct kw_worker *worker;
     struct kw_table topics[KW_TOPIC_KINDS]; /* owned */
     LIST_HEAD(, kw_feed) feeds;             /* owned */
-    struct kw_feed *home;                   /* borrowed; delivers the messages of channels and patterns, or NULL */
-    struct kw_home_move move;
+    struct kw_lane lanes[KW_LANES];
     LIST_HEAD(, kw_subscribe_wait) waits;
     LIST_HEAD(, kw_cut) cuts;             /* borrowed */
     uint64_t markers;                     /* number of cut markers received */
@@ -164,14 +181,31 @@ bool kw_feed_holds_before(const struct kw_feed *feed, uint64_t markers);
 /* Closes feeds that have failed, or that no source uses. */
 void kw_feed_tick(struct kw_pubsub *pubsub);
 
+/* ---- lanes.c */
+unsigned kw_lane_of(const struct kw_worker *worker, struct kw_arg channel);
+/* Returns the lanes in which a topic can have messages. */
+struct kw_lane_range kw_lanes_of(const struct kw_worker *worker, enum kw_topic_kind kind, struct kw_arg name);
+/* Returns NULL if the lane's slot has no owner. */
+struct kw_node *kw_lane_owner(struct kw_worker *worker, unsigned lane);
+/* Returns true if a channel or pattern has a carrier in each of its lanes. */
+bool kw_lane_uses_carriers(const struct kw_worker *worker, struct kw_arg name);
+void kw_lane_append_carrier(unsigned lane, enum kw_topic_kind kind, struct kw_arg name, struct kw_str *out);
+bool kw_lane_is_carrier(struct kw_arg name);
+/*
+ * Delivers the message in a carrier's push, and may free the topic. `head` is the start of `frame`, and has the payload
+ * at offset `payload_at`. Returns false if it is too short or malformed.
+ */
+bool kw_lane_deliver(struct kw_topic *carrier, struct kw_arg head, size_t payload_at, const struct kw_outq *frame);
+
 /* ---- home.c */
 /* A move's marker is this prefix and its ID, on KW_EVENTS_CHANNEL. */
 #define KW_MOVE_MARKER "move "
-/* Starts or continues the move to a new home, if one is due. Call it periodically. */
+/* Starts or continues the moves to new homes that are due. Call it periodically. */
 void kw_home_advance(struct kw_pubsub *pubsub);
 void kw_home_on_marker(struct kw_pubsub *pubsub, const struct kw_feed *feed, struct kw_arg id);
-/* Call it during a move with each message of a channel or pattern, after its delivery. */
-void kw_home_on_message(struct kw_pubsub *pubsub, const struct kw_feed *feed, const struct kw_outq *frame);
+/* Call it during a move with each ordinary message of the lane, after its delivery. */
+void kw_home_on_message(struct kw_pubsub *pubsub, unsigned index, const struct kw_feed *feed,
+                        const struct kw_outq *frame);
 
 /* ---- cut.c */
 /* A cut's marker is this prefix and the cut's ID, on KW_EVENTS_CHANNEL. */
@@ -183,7 +217,7 @@ struct kw_outq *kw_cut_route(const struct kw_cut *cut, struct kw_session *sessio
 void kw_cut_leave(struct kw_subscriber *sub);
 
 /* ---- pubsub.c */
-/* Delivers a message to all subscribers. `frame` is the node's push, in RESP3. */
+/* Delivers a message to all subscribers. `frame` is a RESP3 push, or NULL to close them for lack of memory. */
 void kw_pubsub_deliver(struct kw_topic *topic, const struct kw_outq *frame);
 /* Delivers a notification to the subscribers whose own channel or pattern matches it. */
 void kw_pubsub_notify(struct kw_topic *topic, const struct kw_notification *notification);

@@ -26,6 +26,9 @@ struct kw_topic *kw_topic_get(struct kw_pubsub *pubsub, enum kw_topic_kind kind,
     topic->kind = kind;
     topic->slot = kind == KW_TOPIC_SHARD ? (int)kw_slot_of_key(name, len) : -1;
     topic->everywhere = kw_notify_may_match(kind, &(struct kw_arg){name, len});
+    topic->is_carrier = kind == KW_TOPIC_SHARD && kw_lane_is_carrier((struct kw_arg){name, len});
+    topic->lanes = kw_lanes_of(pubsub->worker, kind, (struct kw_arg){name, len});
+    for (unsigned i = topic->lanes.first; i < topic->lanes.end; i++) pubsub->lanes[i].topics++;
     kw_table_add(&pubsub->topics[kind], &topic->node, topic->name, len);
     return topic;
 }
@@ -43,9 +46,8 @@ void kw_topic_free(struct kw_topic *topic) {
     while (topic->source_count > 0) drop_source(topic, 0, true);
     struct kw_pubsub *pubsub = topic->pubsub;
     kw_table_remove(&pubsub->topics[topic->kind], &topic->node);
-    if (pubsub->topics[KW_TOPIC_CHANNEL].count + pubsub->topics[KW_TOPIC_PATTERN].count == 0) {
-        pubsub->home = NULL;
-        pubsub->move = (struct kw_home_move){0};
+    for (unsigned i = topic->lanes.first; i < topic->lanes.end; i++) {
+        if (--pubsub->lanes[i].topics == 0) pubsub->lanes[i] = (struct kw_lane){0};
     }
     kw_free(topic->sources);
     kw_free(topic);
@@ -58,10 +60,20 @@ static struct kw_source *source_at(const struct kw_topic *topic, const struct kw
     return NULL;
 }
 
-/* Returns the node that receives every message of the topic. */
+/* Returns the node that serves the topic, or its first lane. */
 static struct kw_node *main_node(const struct kw_topic *topic) {
     struct kw_worker *worker = topic->pubsub->worker;
-    return topic->slot >= 0 ? kw_worker_owner(worker, (unsigned)topic->slot) : kw_pubsub_home(worker);
+    return topic->slot >= 0 ? kw_worker_owner(worker, (unsigned)topic->slot)
+                            : kw_lane_owner(worker, topic->lanes.first);
+}
+
+/* Returns false if the feed only supplies notifications. */
+static bool serves(const struct kw_topic *topic, const struct kw_feed *feed) {
+    struct kw_pubsub *pubsub = topic->pubsub;
+    for (unsigned i = topic->lanes.first + 1; i < topic->lanes.end; i++) {
+        if (feed == pubsub->lanes[i].home || kw_feed_node(feed) == kw_lane_owner(pubsub->worker, i)) return true;
+    }
+    return feed == topic->main || kw_feed_node(feed) == main_node(topic);
 }
 
 /* A primary without slots counts too, because it serves clients as soon as it starts to import one. */
@@ -80,7 +92,7 @@ static bool may_notify(const struct kw_node *node) {
  */
 static void update_weight(struct kw_topic *topic, struct kw_source *source) {
     if (source->weight == topic->weight && (source->is_weighed || topic->kind == KW_TOPIC_CHANNEL)) return;
-    if (source->feed != topic->main && kw_feed_node(source->feed) != main_node(topic)) return;
+    if (!source->is_weighed && !serves(topic, source->feed)) return;
     uint64_t serial = kw_feed_send(source->feed, topic, KW_FEED_SET_WEIGHT);
     if (serial) source->sent = serial;
     source->weight = topic->weight;
@@ -88,7 +100,7 @@ static void update_weight(struct kw_topic *topic, struct kw_source *source) {
 }
 
 static void require_source(struct kw_topic *topic, struct kw_node *node) {
-    struct kw_feed *feed = kw_feed_get(topic->pubsub, node);
+    struct kw_feed *feed = node ? kw_feed_get(topic->pubsub, node) : NULL;
     if (!feed) {
         topic->pubsub->needs_placement = true;
         return;
@@ -121,16 +133,27 @@ static bool leave_old_owner(struct kw_topic *topic) {
     return source->leave && source->confirmed >= source->leave;
 }
 
-/* Channels and patterns all use one feed, which only home.c replaces. */
-static void choose_main(struct kw_topic *topic, const struct kw_node *node) {
-    struct kw_pubsub *pubsub = topic->pubsub;
-    struct kw_feed *feed = NULL;
+/* Returns the node's feed if it has confirmed the subscription, and otherwise NULL. */
+static struct kw_feed *active_feed(const struct kw_topic *topic, const struct kw_node *node) {
     for (unsigned i = 0; i < topic->source_count; i++) {
-        if (topic->sources[i].active && kw_feed_node(topic->sources[i].feed) == node) feed = topic->sources[i].feed;
+        if (topic->sources[i].active && kw_feed_node(topic->sources[i].feed) == node) return topic->sources[i].feed;
     }
+    return NULL;
+}
+
+/* The channels and patterns of a lane all use one feed, which only home.c replaces. */
+static void place_in_lane(struct kw_topic *topic, unsigned index) {
+    struct kw_lane *lane = &topic->pubsub->lanes[index];
+    struct kw_node *owner = kw_lane_owner(topic->pubsub->worker, index);
+    if (index != topic->lanes.first) require_source(topic, owner);
+    if (!lane->home) lane->home = active_feed(topic, owner);
+    if (lane->home && kw_feed_node(lane->home) != owner) require_source(topic, kw_feed_node(lane->home));
+}
+
+static void choose_main(struct kw_topic *topic, const struct kw_node *node) {
+    struct kw_feed *feed = topic->slot < 0 ? topic->pubsub->lanes[topic->lanes.first].home : active_feed(topic, node);
     if (topic->slot < 0) {
-        if (!pubsub->home) pubsub->home = feed;
-        topic->main = kw_topic_is_active(topic, pubsub->home) ? pubsub->home : NULL;
+        topic->main = kw_topic_is_active(topic, feed) ? feed : NULL;
     } else if (feed && feed != topic->main && leave_old_owner(topic)) {
         topic->main = feed;
     }
@@ -140,15 +163,11 @@ void kw_topic_place(struct kw_topic *topic) {
     struct kw_worker *worker = topic->pubsub->worker;
     struct kw_node *main = main_node(topic);
     for (unsigned i = 0; i < topic->source_count; i++) topic->sources[i].wanted = false;
-    if (main) {
-        require_source(topic, main);
-    } else {
-        topic->pubsub->needs_placement = true;
-    }
+    require_source(topic, main);
     for (struct kw_node *node = worker->nodes; node && topic->everywhere; node = node->next) {
         if (node != main && may_notify(node)) require_source(topic, node);
     }
-    if (topic->slot < 0 && topic->pubsub->home) require_source(topic, kw_feed_node(topic->pubsub->home));
+    for (unsigned i = topic->lanes.first; i < topic->lanes.end; i++) place_in_lane(topic, i);
     choose_main(topic, main);
     /* Keep the old subscription until delivery has switched to the new one. */
     for (unsigned i = topic->source_count; i-- > 0;) {
@@ -189,6 +208,9 @@ bool kw_topic_counts(const struct kw_topic *topic, uint64_t serial) {
 
 bool kw_topic_ready(const struct kw_topic *topic) {
     if (!topic->main) return false;
+    for (unsigned i = topic->lanes.first + 1; i < topic->lanes.end; i++) {
+        if (!kw_topic_is_active(topic, topic->pubsub->lanes[i].home)) return false;
+    }
     for (unsigned i = 0; i < topic->source_count; i++) {
         const struct kw_source *source = &topic->sources[i];
         if (!source->active && (source->feed == topic->main || kw_feed_node(source->feed)->serves_slots)) return false;

@@ -69,6 +69,9 @@ class System:
         self.leader = self.meta.leader()
         self.leader.keyway("ATTACH", self.nodes[0]("CLUSTER", "NODES"))
         self.wait_in_sync()
+        if BASELINE not in harness.bin_path(""):  # it lacks the setting
+            self.leader.keyway("PUT", "config", "channels-spread", "yes")
+            settings["channels-spread"] = "yes"
         self.settings = {"workers": 1, "meta-nodes": self.meta.addresses(), "meta-secret": meta_harness.SECRET, **settings}
         self.proxies = [self.start_proxy(stack) for _ in range(proxies)]
         for proxy in self.proxies:

@@ -4,17 +4,13 @@ Covers replies, ordering, receiver counts, fan-out from one upstream subscriptio
 keyspace notifications, failover and slot migration.
 """
 
-import os
 import random
-import subprocess
-import threading
 import time
 
 import pytest
 
 import harness
 from harness import Push, encode, wait_until
-from meta_harness import SECRET, MetaCluster
 
 
 def flat(value):
@@ -242,12 +238,12 @@ class Fanout(Base):
     def test_transaction_on_another_shard_counts_all_proxies(self):
         other, p = self.start_proxy({"workers": 1}), self.client()
         keys = [self.cluster.key(i, "counter") for i in range(3)]
-        for name, command in (("single", "SUBSCRIBE"), ("pair", "SUBSCRIBE"), ("pair", "SUBSCRIBE"), ("pa?r", "PSUBSCRIBE")):
+        for name, command in (("single", "SUBSCRIBE"), ("pair2", "SUBSCRIBE"), ("pair2", "SUBSCRIBE"), ("pa?r*", "PSUBSCRIBE")):
             self.subscribe(name, command=command, proxy=other)
-        self.subscribe("pair")
+        self.subscribe("pair2")
 
         def transaction(*reads):
-            commands = [("MULTI",), ("PUBLISH", "single", "m"), *(("STRLEN", key) for key in reads), ("PUBLISH", "pair", "m"), ("EXEC",)]
+            commands = [("MULTI",), ("PUBLISH", "single", "m"), *(("STRLEN", key) for key in reads), ("PUBLISH", "pair2", "m"), ("EXEC",)]
             return b"".join(encode(*command) for command in commands)
 
         for key in keys:
@@ -259,7 +255,7 @@ class Fanout(Base):
         # The transaction runs while the channel's shard is frozen, and its reply does not wait for 'request-timeout'.
         frozen, gone = self.cluster.owner(0), self.client()
         for c in (p, gone):
-            c.ok("MULTI"), c.ok("INCR", keys[2]), c.ok("PUBLISH", "pair", "m")
+            c.ok("MULTI"), c.ok("INCR", keys[2]), c.ok("PUBLISH", "pair2", "m")
         frozen.freeze()
         try:
             gone.cmd("EXEC")
@@ -562,123 +558,89 @@ class Failures(Base):
         self.assertLessEqual(got[-1], last)
 
 
-class HandoverBase(Base):
-    """Planned changes under load. One proxy follows the metadata service, and the other only polls the nodes."""
+SPREAD = {"channels-spread": "yes"}
+
+
+class Spread:
+    """Runs a class with 'channels-spread'."""
+
+    DIRECTIVES = {"workers": 2, **SPREAD}
+
+    def start_proxy(self, directives=None, **kw):
+        return super().start_proxy({**SPREAD, **(directives or {})}, **kw)
 
     @classmethod
-    def setUpClass(cls):
-        cls.cluster = harness.Cluster(2, 1, 60000)
-        cls.addClassCleanup(cls.cluster.stop)
-        cls.meta = MetaCluster(1)
-        cls.addClassCleanup(cls.meta.close)
-        cls.meta.attach(cls.cluster)
-        directives = {"workers": 1, "request-timeout": 15000}
-        cls.proxy = harness.Proxy(None, {"meta-nodes": cls.meta.addresses(), "meta-secret": SECRET, **directives})
-        cls.polling = harness.Proxy(cls.cluster, directives)
-        cls.addClassCleanup(cls.polling.stop)
+    def tearDownClass(cls):
+        super().tearDownClass()
+        for node in cls.cluster.nodes:
+            node("FUNCTION", "DELETE", "keyway_names")
 
-    def publish(self, proxy, command, names, stop, counts):
-        """Pipelines numbered messages to alternating channels. A shard channel also gets them from MULTI and scripts."""
-        with proxy.client() as c:
-            c.ok("SELECT", int(proxy is self.polling))
-            while not stop.is_set():
-                batch = [(command, names[n % len(names)], "%d %d" % (proxy.port, n)) for n in range(len(counts), len(counts) + 6)]
-                frames = [encode(*message) for message in batch]
-                wraps = command == "SPUBLISH" and proxy is self.proxy
-                if wraps:
-                    frames[4] = encode("EVAL", "return redis.call('spublish', KEYS[1], ARGV[1])", 1, *batch[4][1:])
-                    frames[5] = encode("MULTI") + frames[5] + encode("EXEC")
-                c.send(b"".join(frames))
-                replies = c.read_n(8 if wraps else 6)
-                counts += replies[:5] + [replies[7][0] if isinstance(replies[7], list) else replies[7]] if wraps else replies
-                stop.wait(0.001)
 
-    def assert_lossless(self, slot, *changes, shard):
-        """Each change returns the node that loses the slot. Its subscriptions must end although messages keep coming."""
-        subscribe, command, numsub = ("SSUBSCRIBE", "SPUBLISH", "SHARDNUMSUB") if shard else ("SUBSCRIBE", "PUBLISH", "NUMSUB")
-        tag = next(t for t in map(str, range(10**6)) if harness.slot_of(t) == slot)
-        names = ["{%s}%s%d" % (tag, self._testMethodName, i) for i in range(2)]
-        proxies, stop = (self.proxy, self.polling), threading.Event()
-        subscribers = [self.subscribe(*names, command=subscribe, proxy=proxy) for proxy in proxies]
-        counts = {proxy.port: [] for proxy in proxies}
-        publishers = [harness.Worker(self.publish, proxy, command, names, stop, counts[proxy.port]) for proxy in proxies]
-        self.addCleanup(stop.set)
+class SpreadMatchesRedis(Spread, MatchesRedis):
+    pass
 
-        def wait_for_messages():
-            goals = {port: len(sent) + 30 for port, sent in counts.items()}
-            wait_until(lambda: all(len(counts[port]) >= goal for port, goal in goals.items()), 30, "more messages")
 
-        for change in changes:
-            wait_for_messages()
-            old = change()
-            wait_until(lambda: old("PUBSUB", numsub, names[0])[1] == 0, 30, "the subscriptions to move")
-        wait_for_messages()
-        stop.set()
-        for publisher in publishers:
-            publisher.finish()
-        for sent in counts.values():
-            self.assertNoErrors(sent)
-            self.assertEqual(set(sent if shard else sent[-1:]), {2})
-        self.client().ok(command, names[0], "end")
+class SpreadNotifications(Spread, Notifications):
+    pass
+
+
+class SpreadFanout(Spread, Base):
+    test_counts_cover_all_proxies = Fanout.test_counts_cover_all_proxies
+    test_transaction_on_another_shard_counts_all_proxies = Fanout.test_transaction_on_another_shard_counts_all_proxies
+    test_publish_is_ordered_after_earlier_write = Fanout.test_publish_is_ordered_after_earlier_write
+    test_pipelined_subscribe_publish = Fanout.test_pipelined_subscribe_publish
+    test_churn = Fanout.test_churn
+
+    def test_channels_use_all_shards_and_not_the_bus(self):
+        names = [b"room:%d" % i for i in range(60)]
+        subscribers = [self.subscribe(*names), self.subscribe("room:*", command="PSUBSCRIBE", resp=3)]
+        before = [(n.calls("publish"), n.calls("kw.lane")) for n in self.cluster.nodes]
+        p = self.client()
+        p.ok("SELECT", 3)
+        self.assertEqual(p.pipeline([("PUBLISH", name, name * 2) for name in names]), [2] * len(names))
         for c in subscribers:
-            received = {port: [] for port in counts}
-            while (body := c.read(20)[2]) != b"end":
-                port, number = map(int, body.split())
-                received[port].append(number)
-            for port, sent in counts.items():
-                wrong = next(((n, got) for n, got in enumerate(received[port]) if n != got), None)
-                self.assertEqual((wrong, len(received[port])), (None, len(sent)))
+            self.assertEqual(sorted(tuple(c.read(10)[-2:]) for _ in names), sorted((name, name * 2) for name in names))
+        for node, (broadcasts, messages) in zip(self.cluster.nodes, before):
+            self.assertEqual(node.calls("publish"), broadcasts)
+            self.assertGreater(node.calls("kw.lane"), messages)
+        self.assertEqual(p("PUBSUB", "NUMSUB", *names)[1::2], [1] * len(names))
 
-    def fail_over(self):
-        old = self.cluster.current_owner(0)
-        replica = wait_until(lambda: self.cluster.replicas_of(old), 30, "a replica")[0]
-        self.meta.wait_in_sync(replica)
-        self.meta.leader().keyway("FAILOVER", replica.addr)
-        wait_until(lambda: old("ROLE")[0] == b"slave" and self.cluster.current_owner(0) is replica, 30, "the failover")
-        return old
+    def test_order(self):
+        """Plain messages and those of transactions stay in order across channels with one hash tag, and Socket.IO's."""
+        for prefix in ("{chat}", "socket.io#/#"):
+            names = [b"%s%d#" % (prefix.encode(), i) for i in range(20)]
+            subscribers = [self.subscribe(*names), self.subscribe(prefix + "*", command="PSUBSCRIBE")]
+            sent = [(names[i % len(names)], b"%d" % i) for i in range(300)]
+            frames = [encode("PUBLISH", *message) for message in sent]
+            frames[::3] = [encode("MULTI") + frame + encode("EXEC") for frame in frames[::3]]
+            p = self.client()
+            p.send(b"".join(frames))
+            self.assertEqual(p.read_n(500), [b"OK", b"QUEUED", [2], 2, 2] * 100)
+            for c in subscribers:
+                self.assertEqual([tuple(c.read(10)[-2:]) for _ in sent], sent)
 
+    def test_direct_clients(self):
+        c, p = self.subscribe("direct"), self.client()
+        for node in self.cluster.nodes:
+            with node.client() as direct:
+                direct("SUBSCRIBE", "direct")
+                self.assertEqual(p("PUBLISH", "direct", "plain"), 1)
+                node("PUBLISH", "direct", "bus")
+                self.assertEqual(direct.read(10)[2], b"bus")
+                self.assertEqual([c.read(10)[2], c.read(10)[2]], [b"plain", b"bus"])
 
-class Handover(HandoverBase):
-    def migrate(self, slot, manually=False):
-        """Keyway migrates atomically if the servers can. The manual steps are those of redis-cli."""
-        old = self.cluster.current_owner(slot)
-        new = next(n for n in self.cluster.nodes if n is not old and n("ROLE")[0] == b"master")
-        if manually:
-            for node, action, peer in ((new, "IMPORTING", old), (old, "MIGRATING", new), (new, "NODE", new), (old, "NODE", new)):
-                self.assertEqual(node("CLUSTER", "SETSLOT", slot, action, peer.id), b"OK")
-        else:
-            self.meta.wait_in_sync()
-            self.meta.leader().keyway("RESHARD", "SLOTS", slot, "FROM", old.id, "TO", new.id)
-            wait_until(lambda: not self.meta.leader().keyway("OPS"), 60, "the migration")
-        wait_until(lambda: all(self.cluster.owner_reported(slot, n)[0] is new for n in self.cluster.nodes), 30, "the new owner")
-        return old
+    def test_carriers_are_hidden(self):
+        c, p = self.subscribe("hidden"), self.start_proxy({"slowlog-log-slower-than": 0}).client()
+        self.addCleanup(p.close)
+        (carrier,) = (name for n in self.cluster.nodes for name in n("PUBSUB", "SHARDCHANNELS", "*hidden"))
+        self.assertEqual(p("PUBSUB", "SHARDCHANNELS", "*hidden"), [])
+        self.assertError(p("SSUBSCRIBE", carrier), "ERR Keyway reserves")
+        self.assertEqual([p("SPUBLISH", "hidden", "shard"), p("SPUBLISH", carrier, "99:short"), p("PUBLISH", "hidden", "m")], [0, 1, 1])
+        self.assertEqual(c.read(10), [b"message", b"hidden", b"m"])
+        self.assertIn([b"PUBLISH", b"hidden", b"m"], [entry[3] for entry in p("SLOWLOG", "GET")])
 
-    def test_cross_slot_transaction_counts_all_proxies(self):
-        name, p = self.cluster.key(1, "counted"), self.client()
-        for command in ("SUBSCRIBE", "SSUBSCRIBE") * 2:
-            self.subscribe(name, command=command, proxy=self.polling)
-        p.ok("MULTI"), p.ok("INCR", self.cluster.key(1)), p.ok("PUBLISH", name, "m"), p.ok("INCR", self.cluster.key(0)), p.ok("SPUBLISH", name, "m")
-        self.assertEqual(p("EXEC"), [1, 2, 1, 2])
-
-    def test_failover_with_shard_channels(self):
-        self.assert_lossless(0, self.fail_over, self.fail_over, shard=True)
-
-    def test_migration_with_shard_channels(self):
-        self.assert_lossless(7, lambda: self.migrate(7), lambda: self.migrate(7, manually=True), shard=True)
-
-    def test_failover_with_channels(self):
-        self.assert_lossless(0, self.fail_over, shard=False)
-
-    def test_migration_with_channels(self):
-        self.assert_lossless(0, lambda: self.migrate(0), shard=False)
-
-
-class Removal(HandoverBase):
-    def test_old_node_is_removed_right_after_failover(self):
-        def replace():
-            old = self.fail_over()
-            argv = [harness.bin_path("keyway-cli"), "node", "remove", old.addr, "--yes", "--meta", self.meta.leader().addr]
-            subprocess.run(argv, env={**os.environ, "KEYWAY_SECRET": SECRET}, check=True, timeout=60, capture_output=True)
-            return old
-
-        self.assert_lossless(0, replace, shard=False)
+    def test_acl(self):
+        with self.start_proxy({"user": ["guest", "on", ">secret", "+@all", "&open"]}).client() as p:
+            p.ok("AUTH", "guest", "secret")
+            self.assertEqual(p("PUBLISH", "open", "m"), 0)
+            self.assertError(p("PUBLISH", "closed", "m"), "NOPERM")

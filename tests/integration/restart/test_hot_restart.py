@@ -145,9 +145,17 @@ class Handover(RestartTest):
     @pytest.mark.core
     @pytest.mark.tsan
     def test_subscribers_get_every_message_once(self):
+        self.assert_every_message_once({}, ("PUBLISH",))
+
+    def test_subscribers_of_spread_channels_get_every_message_once(self):
+        for node in self.cluster.nodes:
+            self.addCleanup(node, "FUNCTION", "DELETE", "keyway_names")
+        self.assert_every_message_once({"channels-spread": "yes"}, ("KW.LANE", harness.slot_of("news") // 256 * 256, "PUBLISH"))
+
+    def assert_every_message_once(self, directives, verb):
         self.cluster.nodes[0]("CONFIG", "SET", "notify-keyspace-events", "E$")
         self.addCleanup(self.cluster.nodes[0], "CONFIG", "SET", "notify-keyspace-events", "")
-        self.start()
+        self.start(directives)
         commands = [("SUBSCRIBE", "news"), ("PSUBSCRIBE", "ne*"), ("SSUBSCRIBE", "shard"), ("SUBSCRIBE", "__keyevent@0__:set")]
         subscribers = [(self.client(), command) for command in commands * 2]
         for i, (client, command) in enumerate(subscribers):
@@ -166,7 +174,7 @@ class Handover(RestartTest):
                 while not stop.is_set():
                     receive(len(names) - 200)  # a slow proxy must not fall so far behind that the cut times out
                     batch = [b"%s%d" % (tag, len(names) + i) for i in range(5)]
-                    home.pipeline([command for name in batch for command in (("PUBLISH", "news", name), ("SET", name, ""))])
+                    home.pipeline([command for name in batch for command in ((*verb, "news", name), ("SET", name, ""))])
                     owner.pipeline([("SPUBLISH", "shard", name) for name in batch])
                     names += batch
                 return names

@@ -1,0 +1,129 @@
+/*
+ * Divides the channels into lanes, each of which is served by the owner of one slot. By default, there is one lane.
+ * With 'channels-spread', there are KW_LANES, and PUBLISH avoids the cluster bus. The module then sends the message to
+ * carriers, which are shard channels in the lane's slot: one for the channel, and one for each pattern that matches.
+ *
+ *   name      keyway:{TAG}c:CHANNEL or keyway:{TAG}p:PATTERN
+ *   payload   LENGTH:CHANNEL, followed by the message
+ *
+ * Carriers change nodes like any shard channel. Scripts, transactions and direct clients still use the bus, so a worker
+ * also has an ordinary subscription on the same connection, which keeps both kinds of messages in order.
+ */
+#include <string.h>
+
+#include "base/base.h"
+#include "base/resp/command.h"
+#include "base/resp/reader.h"
+#include "cluster/slot.h"
+#include "proxy/core/request.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
+#include "proxy/pubsub/notify.h"
+#include "proxy/pubsub/pubsub_internal.h"
+#include "proxy/settings.h"
+
+#define CARRIER_START "keyway:{"
+
+enum {
+    LANE_SLOTS = KW_SLOT_COUNT / KW_LANES,
+    TAG_END = sizeof(CARRIER_START) - 1 + KW_SLOT_TAG_LEN,
+    CARRIER_PREFIX_LEN = TAG_END + sizeof("}c:") - 1,
+};
+
+/* Notifications and markers, whose names start with two underscores, are ordinary messages. */
+bool kw_lane_uses_carriers(const struct kw_worker *worker, struct kw_arg name) {
+    return kw_server_limits(worker->server)->channels_spread && !kw_starts_with(name.data, name.len, "__");
+}
+
+/* Socket.IO promises the order of events across rooms, and each room has its own channel. */
+static bool stays_in_first_lane(const struct kw_worker *worker, struct kw_arg name) {
+    return !kw_lane_uses_carriers(worker, name) || kw_starts_with(name.data, name.len, "socket.io");
+}
+
+unsigned kw_lane_of(const struct kw_worker *worker, struct kw_arg channel) {
+    return stays_in_first_lane(worker, channel) ? 0 : kw_slot_of_key(channel.data, channel.len) / LANE_SLOTS;
+}
+
+struct kw_lane_range kw_lanes_of(const struct kw_worker *worker, enum kw_topic_kind kind, struct kw_arg name) {
+    if (kind == KW_TOPIC_SHARD) return (struct kw_lane_range){0, 0};
+    if (kind == KW_TOPIC_PATTERN) return (struct kw_lane_range){0, stays_in_first_lane(worker, name) ? 1 : KW_LANES};
+    unsigned lane = kw_lane_of(worker, name);
+    return (struct kw_lane_range){lane, lane + 1};
+}
+
+static int slot_of_lane(const struct kw_worker *worker, unsigned lane) {
+    return kw_server_limits(worker->server)->channels_spread ? (int)(lane * LANE_SLOTS) : worker->routes.home_slot;
+}
+
+struct kw_node *kw_lane_owner(struct kw_worker *worker, unsigned lane) {
+    KW_ASSERT(lane < KW_LANES);
+    int slot = slot_of_lane(worker, lane);
+    return slot >= 0 ? kw_worker_owner(worker, (unsigned)slot) : NULL;
+}
+
+int kw_pubsub_slot(const struct kw_worker *worker, enum kw_topic_kind kind, struct kw_arg channel) {
+    if (kind == KW_TOPIC_SHARD) return (int)kw_slot_of_key(channel.data, channel.len);
+    return slot_of_lane(worker, kw_lane_of(worker, channel));
+}
+
+bool kw_pubsub_route(const struct kw_worker *worker, struct kw_request *req, const struct kw_arg *argv,
+                     struct kw_str *frame) {
+    req->slot = (int16_t)kw_pubsub_slot(worker, KW_TOPIC_CHANNEL, argv[1]);
+    if (!kw_lane_uses_carriers(worker, argv[1])) return false;
+    kw_str_clear(frame);
+    kw_str_append_text(frame, KW_LANE_CALL);
+    kw_str_resp_count(frame, (unsigned)req->slot);
+    kw_resp_args(frame, argv, 3);
+    return true;
+}
+
+/* ---- Carriers */
+
+void kw_lane_append_carrier(unsigned lane, enum kw_topic_kind kind, struct kw_arg name, struct kw_str *out) {
+    KW_ASSERT(lane < KW_LANES && kind != KW_TOPIC_SHARD);
+    kw_str_printf(out, CARRIER_START "%.*s}%c:", KW_SLOT_TAG_LEN, kw_slot_tag(lane * LANE_SLOTS),
+                  kind == KW_TOPIC_PATTERN ? 'p' : 'c');
+    kw_str_append(out, name.data, name.len);
+}
+
+bool kw_lane_is_carrier(struct kw_arg name) {
+    return name.len >= CARRIER_PREFIX_LEN && kw_starts_with(name.data, name.len, CARRIER_START) &&
+           (memcmp(name.data + TAG_END, "}c:", 3) == 0 || memcmp(name.data + TAG_END, "}p:", 3) == 0);
+}
+
+/* Appends the frame from offset `skip` on. Large pieces are shared. Returns 0 or KW_ENOMEM. */
+static int append_tail(struct kw_outq *to, struct kw_pool *pool, const struct kw_outq *frame, size_t skip) {
+    int err = 0;
+    for (const struct kw_seg *seg = frame->head; seg && !err; seg = seg->next) {
+        if (seg->len > skip) err = kw_outq_add_try(to, pool, seg->chunk, seg->off + skip, seg->len - skip);
+        skip -= skip < seg->len ? skip : seg->len;
+    }
+    return err;
+}
+
+bool kw_lane_deliver(struct kw_topic *carrier, struct kw_arg head, size_t payload_at, const struct kw_outq *frame) {
+    KW_ASSERT(carrier->is_carrier && payload_at <= head.len);
+    const char *end = head.data + head.len, *line_end = memchr(head.data + payload_at, '\n', head.len - payload_at);
+    if (!line_end) return false;
+    struct kw_arg rest = {line_end + 1, (size_t)(end - line_end - 1)}, channel;
+    if (!kw_notify_take_counted(&rest, &channel) || rest.len < strlen("\r\n")) return false;
+    size_t message_at = head.len - rest.len;
+
+    bool is_pattern = carrier->name[TAG_END + 1] == 'p';
+    struct kw_str text = {0};
+    kw_str_resp_push(&text, 3, is_pattern ? 4 : 3);
+    kw_str_resp_text(&text, is_pattern ? "pmessage" : "message");
+    kw_str_resp_bulk(&text, carrier->name + CARRIER_PREFIX_LEN, carrier->node.len - CARRIER_PREFIX_LEN);
+    if (is_pattern) kw_str_resp_bulk(&text, channel.data, channel.len);
+    kw_str_printf(&text, "$%zu\r\n", frame->bytes - message_at - strlen("\r\n"));
+
+    struct kw_pool *pool = carrier->pubsub->worker->pool;
+    struct kw_outq message = {0};
+    size_t capacity = text.len + (frame->bytes < KW_REF_MIN ? frame->bytes : 0);
+    bool is_built = kw_outq_copy_try(&message, pool, text.data, text.len, capacity) &&
+                    append_tail(&message, pool, frame, message_at) == 0;
+    kw_pubsub_deliver(carrier, is_built ? &message : NULL);
+    kw_outq_clear(&message, pool);
+    kw_str_deinit(&text);
+    return true;
+}
