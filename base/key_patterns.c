@@ -87,7 +87,7 @@ static uint32_t hash_ends(const char *prefix, size_t length) {
 /* Rules out most names in one step, even those that start like every pattern. */
 static bool may_have_head(const struct kw_patterns *patterns, struct kw_arg name) {
     size_t length = patterns->shortest_head;
-    if (!name.data || name.len == 0 || name.len < length) return false;
+    if (name.len == 0 || name.len < length) return false;
     return length < sizeof(uint32_t) ? patterns->first_bytes[(unsigned char)name.data[0]]
                                      : has_prefix(patterns, hash_ends(name.data, length));
 }
@@ -171,7 +171,7 @@ static inline const struct kw_pattern *find_first(struct search *search,
     const struct kw_patterns *patterns = search->patterns;
     const struct kw_pattern *first = NULL;
     uint32_t hash = HASH_START;
-    if (!may_have_head(patterns, search->name)) return NULL;
+    if (!search->name.data || !may_have_head(patterns, search->name)) return NULL;
     for (uint64_t length = 0, lengths = patterns->head_lengths;; lengths >>= 1) {
         size_t cell = hash & patterns->cell_mask;
         for (; lengths & 1 && patterns->cells[cell]; cell = (cell + 1) & patterns->cell_mask) {

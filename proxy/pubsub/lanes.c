@@ -72,7 +72,7 @@ bool kw_pubsub_route(const struct kw_worker *worker, struct kw_request *req, con
     if (!kw_lane_uses_carriers(worker, argv[1])) return false;
     kw_str_clear(frame);
     kw_str_append_text(frame, KW_LANE_CALL);
-    kw_str_resp_count(frame, (unsigned)req->slot);
+    kw_str_resp_count(frame, (uint16_t)req->slot);
     kw_resp_args(frame, argv, 3);
     return true;
 }
