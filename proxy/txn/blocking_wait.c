@@ -29,6 +29,7 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/abandoned.h"
+#include "proxy/request/active.h"
 #include "proxy/request/blocking.h"
 #include "proxy/request/visit.h"
 #include "proxy/txn/engine_internal.h"
@@ -210,12 +211,23 @@ static bool poll_disconnected(struct wait *wait) {
     return wait->hung_up;
 }
 
+/* Makes WAIT cover XREADGROUP. The engine does that for a pop. */
+static void record_group_reads(const struct wait *wait) {
+    struct kw_pipeline *pipeline = wait->client->pipeline;
+    if (!pipeline || !wait->spec.streams || !(wait->client->cmd->flags & KW_CMD_WRITE)) return;
+    for (size_t i = 0; i < wait->spec.source_count; i++) {
+        pipeline->written.ranges |= kw_slot_range_bit(wait->sources[i].key->slot);
+        kw_written_add(&pipeline->written, (int)wait->sources[i].key->slot);
+    }
+}
+
 /* Without a reply, the client's request is withdrawn. */
 static void finish_wait(struct wait *wait, struct kw_str *reply) {
     struct kw_txn_engine *engine = wait->engine;
     TAILQ_REMOVE(&engine->waits->queue, wait, entry);
     if (wait->is_awake) TAILQ_REMOVE(&engine->waits->awake, wait, awake_entry);
     engine->waits->count--;
+    record_group_reads(wait);
     if (wait->client->pipeline) wait->client->pipeline->blocked = false;
     if (reply)
         kw_request_finish_async(engine->worker, wait->client, reply);

@@ -239,6 +239,7 @@ class Managed(Base):
             lambda key: [("MULTI",), ("SET", other, 1), ("SET", key, 1), ("EXEC",)],
             lambda key: [("SET", other, 1), ("RENAME", other, key)],
             lambda key: [("BLPOP", other + "none", key + "list", 0)],
+            lambda key: [("SET", other, 1), ("XREADGROUP", "GROUP", "g", "c", "BLOCK", 0, "STREAMS", other + "s", key + "s", ">", ">")],
         ]
         many = [("SET", self.cluster.key(0, n=n), 1) for n in range(10, 30)]
 
@@ -250,6 +251,8 @@ class Managed(Base):
         c = self.client()
         wait_until(lambda: c("EVAL", script, 2, good, cut) is None, 30, "a cross-slot write")
         c.pipeline([("RPUSH", key + "list", 1) for key in (good, cut)])
+        c.pipeline([("XGROUP", "CREATE", key + "s", "g", 0, "MKSTREAM") for key in (good, other, cut)])
+        c.pipeline([("XADD", key + "s", "*", "f", 1) for key in (good, cut)])
         spared = [after(form(good) + [("GET", cut)]) for form in forms]
         affected = [after(form(cut)) for form in forms]
         affected += [after(many + [("SET", cut, 1)]), after([("EVAL", "redis.call('SET', ARGV[1], 1)", 1, good, cut)])]
