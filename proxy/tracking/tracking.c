@@ -190,7 +190,10 @@ static void settle(struct kw_tracker *tracker, bool is_confirmed) {
 void kw_tracking_on_confirmed(struct kw_tracking_feed *feed, bool after_gap) {
     bool is_confirmed = kw_tracking_feed_is_confirmed(feed);
     FOR_EACH_TRACKER(tracker, &feed->listeners, listener_entry) {
-        if (after_gap && tracker->acknowledged) kw_tracker_flush(tracker);
+        if (after_gap && tracker->acknowledged) {
+            tracker->flushed = false; /* other connections may have filled its cache during the gap */
+            kw_tracker_flush(tracker);
+        }
         settle(tracker, is_confirmed);
     }
 }

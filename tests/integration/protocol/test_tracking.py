@@ -536,6 +536,7 @@ class SharedConnections(harness.ProxyTest):
             c.ok("GET", self.a)
         self.node("CLIENT", "KILL", "TYPE", "normal")
         self.assertEqual([c.read(10) for c in clients], [[b"invalidate", None]] * 2)
+        self.assertEqual(clients[1].read(10), [b"invalidate", None], "other connections may have filled the cache during the gap")
 
     @pytest.mark.core
     def test_no_cache_stays_stale_under_concurrent_writes(self):
