@@ -90,10 +90,17 @@ static void on_link_lost(struct kw_link *link) {
 
 static const struct kw_link_owner link_owner = {.lost = on_link_lost, .is_shared = true};
 
-/* Starts over after an error, because later tickets must not get ahead of this one. */
+/*
+ * Starts over after an error, because later tickets must not get ahead of this one. A link that is back in the pool
+ * must close too. It may still hold tickets, which would block their queue whenever it joins one.
+ */
 static void on_queue_reply(struct kw_link *link, struct kw_request *req KW_UNUSED, const char *text,
                            size_t len KW_UNUSED) {
-    if (text[0] == '-' && link->owner == &link_owner) kw_link_close(link, "the node rejected KW.QUEUE");
+    if (text[0] != '-') return;
+    if (link->owner == &link_owner)
+        kw_link_close(link, "the node rejected KW.QUEUE");
+    else
+        kw_link_retire(link);
 }
 
 static void set_joined(struct kw_waiter *waiter, bool joins) {

@@ -191,6 +191,20 @@ class WithModule(Sharing, Base):
         second.proc.send_signal(signal.SIGCONT)
         self.assertEqual([numbers(c.read()) for c in frozen], [[n] for n in (*range(ADMITTED), ADMITTED + 1)])
 
+    def test_a_busy_node_keeps_no_tickets(self):
+        clients = self.line_up([self.proxy] * (ADMITTED + 1), [("BLPOP", self.key, 0)])
+        node, script = self.connect(self.node), self.connect(self.node)
+        self.addCleanup(node.ok, "CONFIG", "SET", *node.ok("CONFIG", "GET", "busy-reply-threshold"))
+        node.ok("CONFIG", "SET", "busy-reply-threshold", 500)
+        script.cmd("EVAL", "while true do end", 0)
+        for c in reversed(clients):
+            c.sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            c.close()
+        wait_until(lambda: isinstance(node("PING"), ReplyError), what="the node to reject commands")
+        node.ok("SCRIPT", "KILL")
+        script.read()
+        wait_until(lambda: self.positions(node, "+list\r\n") == 0, 10, "the tickets to be removed")
+
     def test_hot_restart_and_shutdown(self):
         proxy = self.start_proxy(self.DIRECTIVES)
         clients = self.crowd(("BLPOP", self.key, 0)) + self.crowd(("BLPOP", self.key, 0), proxy=proxy)
