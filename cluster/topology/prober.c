@@ -30,7 +30,6 @@ enum {
     STALL_MS = 3 * TICK_MS,
     /* How long a restarted primary is still reported as GONE. Redis starts serving after two seconds. */
     RESTARTED_MS = 1500,
-    REPLY_MAX = 256 * 1024,
     CONNECT_BATCH = 64, /* new nodes to connect to per tick */
     AOF_MARKS = 5,      /* one per INFO_MS; with appendfsync everysec, the oldest survives a power failure */
 };
@@ -314,7 +313,6 @@ static void connect_node(struct monitor *monitor) {
         .port = monitor->probe.port,
         .auth = prober->options.auth,
         .command_timeout_ms = 2 * (unsigned)*prober->options.down_after_ms,
-        .reply_max = REPLY_MAX,
         .on_up = on_up,
         .on_down = on_down,
         .ctx = monitor,

@@ -8,6 +8,7 @@ import re
 import signal
 import threading
 import time
+import unittest
 
 import pytest
 
@@ -389,3 +390,21 @@ class EpochTie(Base):
 
 class EpochTieInOnlyShard(EpochTie):
     PRIMARIES = 1
+
+
+class LargeNodeTable(unittest.TestCase):
+    def test_replica_is_promoted(self):
+        """The failover reads the replica's node table. Nodes without an address make it as long as in a large cluster."""
+        cluster = harness.Cluster(1, 1, GOSSIP_MS)
+        self.addCleanup(cluster.stop)
+        primary, replica = cluster.nodes
+        replica.kill()
+        with open(os.path.join(replica.dir, "nodes.conf"), "a") as table:
+            table.writelines("%040x :0@0,%s master,noaddr - 0 0 0 disconnected\n" % (n + 1, "h" * 240) for n in range(1000))
+        replica.start()
+        self.assertGreater(len(replica("CLUSTER", "NODES")), 300000)
+        meta = MetaCluster(1)
+        self.addCleanup(meta.close)
+        meta.attach(cluster)
+        primary.kill()
+        wait_until(lambda: replica.info("replication")["role"] == "master", 10, "the replica to be promoted")
