@@ -11,6 +11,7 @@
 #include <errno.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
+#include <poll.h>
 #include <stdio.h>
 #include <string.h>
 #include <unistd.h>
@@ -102,8 +103,14 @@ static void on_ready(uv_poll_t *poll, int status, int events) {
     finish(dial)(dial->ctx, fd, 0);
 }
 
+/* Timers run before the loop polls, so a busy loop may not have seen a result that arrived in time. */
 static void on_address_timeout(uv_timer_t *timer) {
-    abandon_address(KW_CONTAINER_OF(timer, struct kw_dial, timer), UV_ETIMEDOUT);
+    struct kw_dial *dial = KW_CONTAINER_OF(timer, struct kw_dial, timer);
+    if (poll(&(struct pollfd){.fd = dial->fd, .events = POLLOUT}, 1, 0) > 0) {
+        on_ready(&dial->poll, 0, UV_WRITABLE);
+    } else {
+        abandon_address(dial, UV_ETIMEDOUT);
+    }
 }
 
 static void set_options(int fd, const struct kw_dial_options *options) {

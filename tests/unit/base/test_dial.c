@@ -255,6 +255,24 @@ static void test_unresponsive_address_times_out(void **state) {
     blackhole_close(&blackhole);
 }
 
+/* The timeout is already due when the loop runs, as after a long iteration. */
+static void test_busy_loop_does_not_hide_the_result(void **state) {
+    (void)state;
+    int server = listen_at("127.0.0.1", 0, 8);
+    const unsigned ports[] = {closed_port(), port_of(server)};
+    struct result results[2] = {{0}};
+    for (size_t i = 0; i < KW_ARRAY_LEN(ports); i++) {
+        struct kw_dial_options options = {.host = "127.0.0.1", .port = ports[i], .address_timeout_ms = 1};
+        kw_dial_start(&loop, &options, on_done, &results[i]);
+    }
+    uv_sleep(100);
+    uv_run(&loop, UV_RUN_DEFAULT);
+    assert_int_equal(results[0].err, UV_ECONNREFUSED);
+    assert_int_equal(results[1].err, 0);
+    close(results[1].fd);
+    close(server);
+}
+
 static void test_reports_descriptor_exhaustion(void **state) {
     (void)state;
     int server = listen_at("127.0.0.1", 0, 8);
@@ -449,6 +467,7 @@ int main(void) {
         cmocka_unit_test_setup_teardown(test_reuses_working_address, open_loop, close_loop),
         cmocka_unit_test_setup_teardown(test_unresolved_name_uses_last_good_address, open_loop, close_loop),
         cmocka_unit_test_setup_teardown(test_unresponsive_address_times_out, open_loop, close_loop),
+        cmocka_unit_test_setup_teardown(test_busy_loop_does_not_hide_the_result, open_loop, close_loop),
         cmocka_unit_test_setup_teardown(test_reports_descriptor_exhaustion, open_loop, close_loop),
         cmocka_unit_test_setup_teardown(test_cancel_in_every_iteration, open_loop, close_loop),
         cmocka_unit_test_setup_teardown(test_cancel_while_connecting, open_loop, close_loop),
