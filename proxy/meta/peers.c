@@ -181,9 +181,24 @@ static void send_answer(struct kw_worker *worker KW_UNUSED, void *ctx) {
     task_free(task);
 }
 
+static kw_thread_fn run_question;
+
+/* Passes the task to the first worker that still runs. Any thread. */
+static void post_question(struct kw_server *server, struct kw_peer_task *task) {
+    for (unsigned i = 0; i < server->worker_count; i++) {
+        if (kw_mailbox_call(&server->workers[i].mailbox, run_question, task)) return;
+    }
+    task_free(task); /* the process has no clients left, and is about to deregister */
+}
+
 static void run_question(struct kw_worker *worker, void *ctx) {
     struct kw_peer_task *task = ctx;
     struct kw_str error = {0};
+    /* An earlier message of the same batch has closed the mailbox, so the task could not return here. */
+    if (worker->stopping) {
+        post_question(worker->server, task);
+        return;
+    }
     task->req = kw_request_new(worker);
     kw_request_begin_async(worker, task->req);
     if (!start(task, worker, &error)) {
@@ -198,10 +213,7 @@ void kw_peers_answer(struct kw_server *server, uint64_t question_id, struct kw_a
     struct kw_peer_task *task = kw_malloc(sizeof(*task));
     *task = (struct kw_peer_task){.command = command, .args = *args, .question_id = question_id};
     *args = (struct kw_args){0};
-    for (unsigned i = 0; i < server->worker_count; i++) {
-        if (kw_mailbox_call(&server->workers[i].mailbox, run_question, task)) return;
-    }
-    task_free(task); /* the process has no clients left, and is about to deregister */
+    post_question(server, task);
 }
 
 void kw_peer_task_done(struct kw_worker *home, void *ctx) {
