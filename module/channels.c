@@ -9,6 +9,7 @@
  *   - The old owner rejects them while it is paused or a replica, and once a worker has left for the new owner. The
  *     server would run them even on a replica.
  *   - The old owner announces these slots on the cluster bus, and the new owner rejects their messages meanwhile.
+ *   - SETSLOT can overtake that announcement. A node that has imported a slot without one waits briefly for it.
  *
  * The proxies retry a rejected message. Every hold has a time limit, because a worker or a node may be stuck.
  */
@@ -22,6 +23,7 @@ enum { MESSAGE_LISTENERS = 193, TAG_LENGTH = 4 };
 enum {
     HOLD_MS = 2000,     /* the new owner waits this long for the workers */
     CLOSED_MS = 1500,   /* the old owner keeps rejecting, until all proxies have the new slot map */
+    EXPECT_MS = 500,    /* the new owner waits this long for a first announcement */
     REPEAT_MS = 500,    /* between announcements */
     VALID_MS = 1500,    /* of an announcement */
     UNSETTLED_MS = 3000 /* the old owner announces this long after a handover may have happened */
@@ -56,7 +58,7 @@ static struct slot {
     uint32_t channels;                           /* shard channels with a weight */
     uint32_t announcer;                          /* a hash of the ID of the node that has listeners */
     enum { STABLE, MIGRATING, IMPORTING } state; /* according to CLUSTER SETSLOT */
-    uint64_t closed_until_ms, announced_until_ms;
+    uint64_t closed_until_ms, announced_until_ms, expected_until_ms;
     uint64_t held_since_ms; /* the first rejection because of the announcer, or 0 */
     LIST_HEAD(, topic) pattern_carriers;
 } slots[KW_SLOTS];
@@ -117,6 +119,7 @@ static void on_announcement(rm_context *context, const char *sender, uint8_t typ
             if (now >= slot->announced_until_ms) slot->held_since_ms = 0;
             slot->announcer = announcer;
             slot->announced_until_ms = until_ms;
+            slot->expected_until_ms = 0;
         } else if (slot->announcer == announcer) {
             slot->announced_until_ms = 0;
         }
@@ -156,6 +159,8 @@ void kw_channels_tick(void) {
 void kw_channels_on_setslot(int number, kw_text action) {
     struct slot *slot = &slots[number];
     if (slot->state == MIGRATING && slot->channels) unsettle();
+    if (slot->state == IMPORTING && !kw_text_is(action, "importing") && now_ms() >= slot->announced_until_ms)
+        slot->expected_until_ms = hold_for(EXPECT_MS);
     slot->state = kw_text_is(action, "migrating") ? MIGRATING : kw_text_is(action, "importing") ? IMPORTING : STABLE;
     if (slot->state == IMPORTING) slot->closed_until_ms = 0;
     announcement.is_stale |= slot->channels > 0;
@@ -178,7 +183,7 @@ bool kw_channels_hold(int number, bool is_message) {
     if (is_message && slot->channels && (rm.AvoidReplicaTraffic() || is_replica())) return true;
     if (!holds_until_ms || (!is_message && is_replica())) return false;
     uint64_t now = now_ms();
-    if (now < slot->closed_until_ms) return true;
+    if (now < slot->closed_until_ms || (is_message && now < slot->expected_until_ms)) return true;
     if (now >= slot->announced_until_ms || slot->state == IMPORTING) return false;
     if (!slot->held_since_ms) slot->held_since_ms = now;
     return now - slot->held_since_ms < HOLD_MS;

@@ -124,6 +124,18 @@ class Handover(HandoverBase):
     def test_migration_with_shard_channels(self):
         self.assert_lossless(7, lambda: self.migrate(7), lambda: self.migrate(7, manually=True), shard=True)
 
+    def test_new_owner_waits_for_a_late_announcement(self):
+        """The old owner has said nothing yet. One pipeline arrives within the same read, however busy the host is."""
+        slot = 9
+        old = self.cluster.current_owner(slot)
+        new = next(n for n in self.cluster.nodes if n is not old and n("ROLE")[0] == b"master")
+        name = next(t for t in map(str, range(10**6)) if harness.slot_of(t) == slot)
+        with new.client() as c:
+            steps = [("CLUSTER", "SETSLOT", slot, action, peer.id) for action, peer in (("IMPORTING", old), ("NODE", new))]
+            self.assertRegex(c.pipeline(steps + [("SPUBLISH", name, "m")])[-1].text, "LOCKED")
+            wait_until(lambda: c("SPUBLISH", name, "m") == 0, 10, "the hold to end")
+        wait_until(lambda: all(self.cluster.owner_reported(slot, n)[0] is new for n in self.cluster.nodes), 30, "the new owner")
+
     def test_failover_with_channels(self):
         self.assert_lossless(0, self.fail_over, shard=False)
 
