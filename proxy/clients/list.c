@@ -2,6 +2,7 @@
  * CLIENT LIST, CLIENT INFO, CLIENT KILL and KEYWAY CLIENTS. A selection visits every worker, picks clients with
  * filter.c and formats them with fields.c. LIST and KILL run one selection on each proxy (meta/peers.c).
  */
+#include <stdatomic.h>
 #include <stdlib.h>
 
 #include "base/alloc.h"
@@ -12,12 +13,14 @@
 #include "proxy/clients/handlers.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/pubsub/pubsub.h"
 
 struct selection {
     struct kw_peer_task *task;      /* borrowed; collects the count and the lines */
     struct kw_client_filter filter; /* owned */
     struct kw_client_fields fields;
     struct kw_topology *topology; /* owned reference, because the fields borrow from its profile; may be NULL */
+    atomic_uint steps;            /* calls of on_selected() to come: one for the visit, and one per killed subscriber */
 };
 
 static const struct kw_server_profile *profile_of(const struct kw_topology *topology) {
@@ -35,6 +38,13 @@ void kw_cmd_client_info(struct kw_command_call *call) {
 
 /* ---- Selecting the clients of this proxy. */
 
+static kw_thread_fn on_selected;
+
+static void on_unsubscribed(struct kw_worker *worker KW_UNUSED, void *context) {
+    struct selection *sel = context;
+    kw_mailbox_call(&sel->task->home->mailbox, on_selected, sel);
+}
+
 static void select_clients(struct kw_worker *worker, void *context) {
     struct selection *sel = context;
     struct kw_peer_task *task = sel->task;
@@ -47,6 +57,9 @@ static void select_clients(struct kw_worker *worker, void *context) {
             kw_client_fields_print(&sel->fields, session, &task->text);
         } else if (session->pipeline.id == task->caller_id) {
             kw_session_close_after_reply(session);
+        } else if (session->subscribed) {
+            sel->steps++; /* the caller's next PUBLISH must not count it */
+            kw_pubsub_close(session, on_unsubscribed, sel);
         } else {
             kw_session_close(session);
         }
@@ -57,6 +70,7 @@ static struct selection *selection_new(struct kw_peer_task *task) {
     struct kw_topology *topology = task->home->topology;
     struct selection *sel = kw_calloc(1, sizeof(*sel));
     sel->task = task;
+    sel->steps = 1;
     sel->filter.users = task->home->users;
     sel->topology = topology ? kw_topology_ref(topology) : NULL;
     return sel;
@@ -69,8 +83,10 @@ static void selection_free(struct selection *sel) {
 }
 
 static void on_selected(struct kw_worker *home, void *context) {
-    struct kw_peer_task *task = ((struct selection *)context)->task;
-    selection_free(context);
+    struct selection *sel = context;
+    struct kw_peer_task *task = sel->task;
+    if (--sel->steps > 0) return;
+    selection_free(sel);
     kw_peer_task_done(home, task);
 }
 

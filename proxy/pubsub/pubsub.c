@@ -383,6 +383,7 @@ static void unsubscribing_done(struct kw_unsubscribing *unsubscribing) {
     struct kw_session *session = unsubscribing->session;
     struct kw_request *req = unsubscribing->req;
     if (session && session->cold && session->cold->sub) session->cold->sub->unsubscribing = NULL;
+    if (unsubscribing->done) unsubscribing->done(unsubscribing->worker, unsubscribing->ctx);
     kw_free(unsubscribing);
     if (!session || !req) return;
     /* The request already contains the reply. */
@@ -416,6 +417,15 @@ void kw_pubsub_reset(struct kw_session *session, struct kw_str *out) {
     unsubscribing_begin(session);
     kw_pubsub_leave(session);
     unsubscribing_end(session, out);
+}
+
+void kw_pubsub_close(struct kw_session *session, kw_thread_fn *done, void *ctx) {
+    struct kw_pubsub *pubsub = session->worker->pubsub;
+    struct kw_unsubscribing *unsubscribing = pubsub->unsubscribing = kw_malloc(sizeof(*unsubscribing));
+    *unsubscribing = (struct kw_unsubscribing){.pending = 1, .done = done, .worker = session->worker, .ctx = ctx};
+    kw_session_close(session);
+    pubsub->unsubscribing = NULL;
+    kw_pubsub_unsubscribing_step(unsubscribing);
 }
 
 void kw_pubsub_unsubscribe(struct kw_session *session, enum kw_topic_kind kind, const struct kw_arg *names,

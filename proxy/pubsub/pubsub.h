@@ -18,6 +18,7 @@
 
 #include "base/arg.h"
 #include "base/str.h"
+#include "proxy/core/mailbox.h"
 #include "proxy/pubsub/receivers.h"
 
 struct kw_pubsub;
@@ -56,6 +57,12 @@ void kw_pubsub_publish_local(struct kw_worker *worker, const struct kw_arg *chan
 
 /* Drops all subscriptions immediately, when the session closes or is reset. */
 void kw_pubsub_leave(struct kw_session *session);
+
+/*
+ * Closes the session, and calls `done` on its worker once the nodes no longer count its subscriptions, or after
+ * 'request-timeout'. That may happen before this function returns.
+ */
+void kw_pubsub_close(struct kw_session *session, kw_thread_fn *done, void *ctx);
 
 /* Moves the client's subscriptions to keyspace notifications after the key families have changed. May close it. */
 void kw_pubsub_rename(struct kw_session *session);

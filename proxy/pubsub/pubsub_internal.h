@@ -88,7 +88,10 @@ struct kw_unsubscribing {
     struct kw_session *session; /* borrowed; NULL after a disconnect */
     /* Borrowed from the session's queue. NULL unless the reply has been deferred. */
     struct kw_request *req;
-    unsigned pending; /* node commands that await a reply */
+    unsigned pending;   /* node commands that await a reply */
+    kw_thread_fn *done; /* only for kw_pubsub_close(), like the next two */
+    struct kw_worker *worker;
+    void *ctx;
 };
 
 /* The subscriptions of one client. */
