@@ -287,6 +287,6 @@ class Managed(Base):
         primary = self.cluster.primary_of(1)
         primary.kill()
         self.assertEqual(elsewhere("GET", keys[1]), b"1")
-        self.assertEqual(elsewhere("WAIT", 0, 0), 0)
+        self.assertEqual(elsewhere("WAIT", 1, 0), 1)
         for client in (transaction, flush):
             self.assert_lost(client("WAIT", 0, 0))
