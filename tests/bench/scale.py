@@ -3,7 +3,8 @@ Measure how Keyway's cost grows with the number of shards, proxies and clients, 
 
   shards      Idle cost, request cost and failover time of real shards. Only the first shard has a replica.
   stand-ins   One proxy and one metadata node in front of stand-in nodes, with a replica for each shard
-  clients     Backend connections for blocked, tracking, WATCH and WAIT clients, and a storm of TLS reconnects
+  clients     Backend connections for blocked, tracking, WATCH and WAIT clients
+  tls         A storm of TLS reconnects
   rebalance   The plan of `rebalance --by load` for three hot leaderboards on one shard
 
 All processes share this host. If they saturate it, CPU shares are too low and elapsed times too high.
@@ -72,19 +73,16 @@ class System:
         if BASELINE not in harness.bin_path(""):  # it lacks the setting
             self.leader.keyway("PUT", "config", "channels-spread", "yes")
             settings["channels-spread"] = "yes"
-        self.settings = {"workers": 1, "meta-nodes": self.meta.addresses(), "meta-secret": meta_harness.SECRET, **settings}
-        self.proxies = [self.start_proxy(stack) for _ in range(proxies)]
+        settings = {"workers": 1, "meta-nodes": self.meta.addresses(), "meta-secret": meta_harness.SECRET, **settings}
+        self.proxies = [harness.Proxy(None, settings, wait=False) for _ in range(proxies)]
+        for proxy in self.proxies:
+            stack.callback(proxy.kill)
         for proxy in self.proxies:
             wait_until(lambda: call(proxy, "DBSIZE") == 0, 120, "a proxy to reach every shard")
 
     def wait_in_sync(self):
         if BASELINE not in harness.bin_path(""):  # it has no in-sync sets
             self.meta.wait_in_sync(timeout=120)
-
-    def start_proxy(self, stack, **settings):
-        proxy = harness.Proxy(None, {**self.settings, **settings}, wait=False)
-        stack.callback(proxy.kill)
-        return proxy
 
     def key(self, shard):
         return next(key for key in map(str, range(10**6)) if (harness.slot_of(key) + 0.5) * self.shards // harness.SLOTS == shard)
@@ -270,33 +268,74 @@ def connections_opened(system, rounds, *steps):
         return system.total("stats", "total_connections_received") - before - len(system.nodes)
 
 
-def tls_storm(ports, context, count):
-    """Connects all clients at once, and sends one GET on each. Returns the number that failed."""
-    failed = 0
-    with selectors.DefaultSelector() as selector, contextlib.ExitStack() as stack:
-        for n in range(count):
-            plain = socket.socket()
-            plain.setblocking(False)
-            plain.connect_ex((harness.HOST, ports[n % len(ports)]))
-            selector.register(stack.enter_context(plain), selectors.EVENT_WRITE, "connect")
-        while selector.get_map():
-            events = selector.select(30)
-            assert events, "no TLS client has made progress for 30 seconds"
-            for (sock, _, _, step), _ in events:
+class TlsClient:
+    """Sends one GET. It computes its first message in advance, so that this process is not the bottleneck of a storm."""
+
+    def __init__(self, context):
+        self.incoming, self.outgoing, self.sock = ssl.MemoryBIO(), ssl.MemoryBIO(), socket.socket()
+        self.tls, self.request, self.reply = context.wrap_bio(self.incoming, self.outgoing), harness.encode("GET", "x"), None
+        self.sock.setblocking(False)
+        self.advance()
+
+    def advance(self):
+        with contextlib.suppress(ssl.SSLWantReadError):
+            if self.request:
+                self.tls.write(self.request)
+                self.request = None
+            self.reply = self.tls.read()
+
+    def on_ready(self):
+        """Returns True if it needs more input."""
+        try:
+            if not self.outgoing.pending:
+                self.incoming.write(received := self.sock.recv(65536))
+                if not received:
+                    return False
+                self.advance()
+            self.sock.send(self.outgoing.read())
+            return self.reply is None
+        except OSError:
+            return False
+
+
+def tls_storm(port, clients):
+    """Connects all clients at once. Returns the number that got no reply."""
+    with selectors.DefaultSelector() as selector:
+        for client in clients:
+            client.sock.connect_ex((harness.HOST, port))
+            selector.register(client.sock, selectors.EVENT_WRITE, client)
+        while selector.get_map() and (events := selector.select(60)):
+            for (sock, _, _, client), _ in events:
                 selector.unregister(sock)
-                try:
-                    if step == "connect":
-                        sock, step = stack.enter_context(context.wrap_socket(sock, do_handshake_on_connect=False)), "handshake"
-                    if step == "handshake":
-                        sock.do_handshake()
-                        sock.send(harness.encode("GET", "missing:%d" % sock.fileno()))
-                        step = "reply"
-                    failed += sock.recv(100) != b"$-1\r\n"
-                except ssl.SSLWantReadError:
-                    selector.register(sock, selectors.EVENT_READ, step)
-                except OSError:
-                    failed += 1
-    return failed
+                if client.on_ready():
+                    selector.register(sock, selectors.EVENT_READ, client)
+    return sum(client.reply != b"$-1\r\n" for client in clients)
+
+
+def run_tls(options):
+    def sample(stack, count):
+        authority, port = tls_harness.Authority(), harness.free_port()
+        settings = {**authority.issue("proxy").directives(), "tls-auth-clients": "no", "tls-port": port, "maxclients": count + 10}
+        (proxy,) = System(stack, 3, 0, 1, **settings).proxies
+        context = authority.client_context()
+        context.verify_mode = ssl.CERT_NONE
+        clients = [TlsClient(context) for _ in range(count)]
+        for client in clients:
+            stack.enter_context(client.sock)
+        bystander, longest, began = stack.enter_context(proxy.client(timeout=120)), 0, time.monotonic()
+        with measure.CpuTimer({"proxy": [proxy.pid]}) as cpu:
+            storm = harness.Worker(tls_storm, port, clients)
+            while storm.is_alive():
+                sent = time.monotonic()
+                bystander("GET", "x")
+                longest = max(longest, time.monotonic() - sent)
+                storm.join(0.05)
+        yield "Clients without a reply", storm.finish()
+        yield "Elapsed time, s", time.monotonic() - began
+        yield "Proxy CPU, s", cpu.spent["proxy"]
+        yield "Slowest GET of a connected client, ms", round(1000 * longest)
+
+    compare(options, "TLS reconnects to one worker", "%d clients", [options.clients], sample)
 
 
 def run_clients(options):
@@ -307,25 +346,6 @@ def run_clients(options):
         yield "Connections for %d tracking clients" % CLIENTS, connections_opened(system, 1, ["HELLO 3", "CLIENT TRACKING ON", *reads])
         yield "Connections opened for 2,000 transactions with WATCH", connections_opened(system, 10, ["WATCH {{a}}{}"], ["MULTI", "INCR {{a}}{}", "EXEC"])
         yield "Connections opened for 2,000 WAITs", connections_opened(system, 10, ["INCR {{a}}{}", "WAIT 1 10"])
-
-        authority, ports = tls_harness.Authority(), [harness.free_port() for _ in range(2)]
-        certificate = {**authority.issue("proxy").directives(), "tls-auth-clients": "no"}
-        proxies = [system.start_proxy(stack, **certificate, **{"tls-port": port}) for port in ports]
-        for proxy in proxies:
-            wait_until(lambda: call(proxy, "GET", "x") is None, 60, "the proxy")
-        title, began = "%s TLS reconnects" % number(options.clients), time.monotonic()
-        bystander, longest = stack.enter_context(proxies[0].client(timeout=120)), 0
-        with measure.CpuTimer({"proxies": [proxy.pid for proxy in proxies]}) as cpu:
-            storm = harness.Worker(tls_storm, ports, authority.client_context(), options.clients)
-            while storm.is_alive():
-                sent = time.monotonic()
-                bystander("GET", "x")
-                longest = max(longest, time.monotonic() - sent)
-                storm.join(0.05)
-        yield title + ": failed", storm.finish()
-        yield title + ": elapsed time, s", time.monotonic() - began
-        yield title + ": proxy CPU, s", cpu.spent["proxies"]
-        yield title + ": slowest GET of another client, ms", round(1000 * longest)
 
     compare(options, "Many clients on two proxies", "%d shards", [12], sample)
 
@@ -352,7 +372,7 @@ def run_rebalance(options):
     compare(options, "Three hot leaderboards on one shard", "%d shards", [3], sample)
 
 
-SECTIONS = {"shards": run_shards, "stand-ins": run_stand_ins, "clients": run_clients, "rebalance": run_rebalance}
+SECTIONS = {"shards": run_shards, "stand-ins": run_stand_ins, "clients": run_clients, "tls": run_tls, "rebalance": run_rebalance}
 
 
 def main(args):
