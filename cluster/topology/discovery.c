@@ -179,6 +179,7 @@ static void on_round(uv_timer_t *timer) {
     uint64_t now = kw_clock_ms();
     bool polls = d->soon || !is_following(d) || now - d->polled_ms >= (uint64_t)VERIFY_ROUNDS * d->opts.refresh_ms;
     bool checks = now - d->checked_ms + SOON_MS / 2 >= d->opts.refresh_ms; /* the timer may fire early */
+    bool full = d->soon || checks; /* a new primary announces itself to all nodes, so one can report a failover */
 
     d->round++;
     d->round_began_ms = now;
@@ -190,7 +191,7 @@ static void on_round(uv_timer_t *timer) {
     if (d->locator) kw_disc_locator_run(d->locator);
     if (polls) {
         d->polled_ms = now;
-        kw_disc_poll_round(d);
+        kw_disc_poll_round(d, full);
     }
     if (checks) {
         d->checked_ms = now;

@@ -118,8 +118,8 @@ bool kw_disc_peer_is(const struct kw_disc_peer *peer, const char *id);
 
 /* Returns true if too many peers are connected to poll all of them. */
 bool kw_disc_is_sampled(const struct kw_discovery *d);
-/* Polls the peers of the round that has just begun. */
-void kw_disc_poll_round(struct kw_discovery *d);
+/* Polls the peers of the round that has just begun. Unless the round is `full`, a sample is a single peer. */
+void kw_disc_poll_round(struct kw_discovery *d, bool full);
 /* Polls the nodes that the peer's new view disputes. */
 void kw_disc_follow_up(struct kw_disc_peer *from);
 /* Frees the views that are no longer in the sample. Call this before a merge. */

@@ -16,7 +16,7 @@
 #include "cluster/topology/topology_internal.h"
 
 enum {
-    SAMPLE = 4,       /* polls per round; as many again may follow up on new disputes */
+    SAMPLE = 4,       /* polls per full round; as many again may follow up on new disputes */
     RECENT_VIEWS = 8, /* the latest views are kept; a cluster with no more nodes is polled entirely */
     EXTRA_VIEWS = 8,  /* older views that are kept because their nodes are disputed or not members */
     REPEAT_MS = 750,  /* between polls of a preferred node, because every proxy prefers the same one */
@@ -58,11 +58,12 @@ static struct kw_disc_peer *next_preferred(const struct kw_discovery *d, uint64_
     return best;
 }
 
-void kw_disc_poll_round(struct kw_discovery *d) {
-    unsigned left = kw_disc_is_sampled(d) ? SAMPLE : d->peer_count;
+void kw_disc_poll_round(struct kw_discovery *d, bool full) {
+    unsigned sample = full ? SAMPLE : 1, left = kw_disc_is_sampled(d) ? sample : d->peer_count;
+    unsigned rotating = full ? 1 : 0; /* polls that the preferred peers cannot take */
     struct kw_disc_peer *peer;
     d->follow_ups = SAMPLE;
-    while (left > 1 && (peer = next_preferred(d, d->round_began_ms)) && kw_disc_peer_poll(peer)) left--;
+    while (left > rotating && (peer = next_preferred(d, d->round_began_ms)) && kw_disc_peer_poll(peer)) left--;
     for (unsigned i = 0; left > 0 && i < d->peer_count; i++)
         left -= kw_disc_peer_poll(d->peers[d->cursor++ % d->peer_count]);
 }

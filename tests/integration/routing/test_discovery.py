@@ -541,7 +541,7 @@ class Sampled(DiscoveryTest):
         self.watcher.wait(lambda t: not self.node(t, 7)["reachable"], "the primary to be unreachable")
         began, before = time.monotonic(), self.nodes.calls.copy()
         wait_until(lambda: (self.nodes.calls - before)[b"CLUSTER NODES", 107] >= 2, 10, "two polls of its replica")
-        self.assertLessEqual((self.nodes.calls - before)[b"CLUSTER NODES"], 4 * ((time.monotonic() - began) / 0.1 + 3))
+        self.assertLessEqual((self.nodes.calls - before)[b"CLUSTER NODES"], (4 + 9) * (time.monotonic() - began) + 12)  # 4 in one round of 10
         self.nodes.silent.clear()
         self.watcher.wait(lambda t: is_complete(t, 200, 100), "the primary to return")
 
