@@ -23,6 +23,7 @@
 #include "base/error.h"
 #include "base/random.h"
 #include "base/resp/command.h"
+#include "base/resp/reader.h"
 #include "base/table.h"
 #include "cluster/keyspace/namespace.h"
 #include "proxy/core/blocked_order.h"
@@ -36,7 +37,7 @@
 
 enum {
     ADMITTED_MAX = 16,       /* also the most pops that a worker makes from a backlog in one round trip */
-    BLOCKED_US = 100 * 1000, /* a command without a reply for this long counts as blocked */
+    BLOCKED_US = 100 * 1000, /* a command without a reply for this long may be blocked */
     TURN_US = 250 * 1000,    /* a command may wait this long for its turn, because canceling it costs a connection */
     REJOIN_US = 500 * 1000,  /* between signs of life to the module, and after it has rejected a ticket */
 };
@@ -52,6 +53,7 @@ struct kw_waiter {
     bool has_joined;  /* queue->link holds its ticket */
     uint64_t ticket;
     uint64_t sent_us, turn_us; /* when it was last sent, and when it then got its turn, or 0 */
+    uint64_t overdue_us;       /* when it was first seen without a reply for BLOCKED_US, or 0 */
 };
 
 struct queue {
@@ -66,6 +68,8 @@ struct queue {
     uint64_t join_us;     /* when to use that link or to open it next */
     uint64_t blocked_us;  /* when an admitted command was last seen to block */
     uint64_t alive_us;    /* when one was last seen on its node */
+    uint64_t check_us;    /* when the check in progress began, or 0; see check_node() */
+    uint64_t checked_us;  /* when the last completed one began */
     char name[KW_BLOCKING_NAME_LEN];
 };
 
@@ -311,7 +315,7 @@ int kw_wait_queue_prepare(struct kw_link *link, struct kw_request *req) {
     const struct queue *queue = waiter->queue;
     enum kw_module_state module = queue->is_ordered ? kw_key_locks_expected(link) : KW_MODULE_ABSENT;
     waiter->sent_us = now_us(queue);
-    waiter->turn_us = 0;
+    waiter->turn_us = waiter->overdue_us = 0;
     if (waiter->state != ADMITTED || (module == KW_MODULE_ABSENT && !queue->is_contended)) {
         pass(waiter);
         return 0;
@@ -351,12 +355,59 @@ bool kw_wait_queue_is_blocked(const struct kw_pipeline *pipeline) {
     return waiter && waiter->state == ASLEEP && waiter->queue->blocked_us >= waiter->req->start_us;
 }
 
+static void finish_check(struct queue *queue) {
+    if (queue->check_us) queue->checked_us = queue->check_us;
+    queue->check_us = 0;
+}
+
+/* Returns the queue that a reply to PING names, or NULL. */
+static struct queue *echoed_queue(const struct kw_link *link, const char *text, size_t len) {
+    struct kw_resp_reader reader = kw_resp_reader_over(text, len);
+    struct kw_arg name = kw_resp_take_string(&reader);
+    if (reader.failed) return NULL;
+    struct kw_table_node *node = kw_table_find(&link->worker->dispatch.wait_queues, name.data, name.len);
+    return node ? KW_CONTAINER_OF(node, struct queue, node) : NULL;
+}
+
+static void ping(struct kw_link *link, const struct queue *queue, const struct kw_reply_handler *handler) {
+    (void)kw_link_send_command(link, handler, "PING %.*s", (int)sizeof(queue->name), queue->name);
+}
+
+static void on_second_ping(struct kw_link *link, struct kw_request *req KW_UNUSED, const char *text, size_t len) {
+    struct queue *queue = echoed_queue(link, text, len);
+    if (queue) finish_check(queue);
+}
+
+static void on_first_ping(struct kw_link *link, struct kw_request *req KW_UNUSED, const char *text, size_t len) {
+    static const struct kw_reply_handler handler = {.reply = on_second_ping};
+    const struct queue *queue = echoed_queue(link, text, len);
+    if (queue) ping(link, queue, &handler);
+}
+
+/*
+ * A command may be overdue because the node or this thread has stalled. After two round trips, the node has sent the
+ * replies to all earlier commands that did not block. If it stays silent, the sleepers must still time out.
+ */
+static void check_node(struct queue *queue) {
+    static const struct kw_reply_handler handler = {.reply = on_first_ping};
+    if (queue->check_us) {
+        if (now_us(queue) - queue->check_us >= kw_request_timeout_us(queue->worker) / 2) finish_check(queue);
+        return;
+    }
+    struct kw_node *node = kw_worker_owner(queue->worker, queue->slot);
+    struct kw_link *link = node ? kw_link_pick(node, KW_LINK_SHARED, 0) : NULL;
+    queue->check_us = now_us(queue);
+    if (link) ping(link, queue, &handler);
+}
+
 static void tick_admitted(struct queue *queue, struct kw_waiter *waiter) {
     struct kw_request *req = waiter->req;
     uint64_t now = now_us(queue);
     if (req->state != KW_REQ_INFLIGHT || !req->link->connected || req->link->login) return;
     queue->alive_us = now;
-    if (now - waiter->sent_us >= BLOCKED_US) queue->blocked_us = now;
+    if (!waiter->overdue_us && now - waiter->sent_us >= BLOCKED_US) waiter->overdue_us = now;
+    if (waiter->overdue_us && waiter->overdue_us <= queue->checked_us && queue->blocked_us < queue->checked_us)
+        queue->blocked_us = queue->checked_us;
     bool awaits_turn = kw_wait_queue_awaits_turn(req->link);
     if (awaits_turn && req->place) kw_blocked_order_leave(req);
     /* The node starts the command's timeout only at its turn. */
@@ -386,11 +437,17 @@ static void tick_sleeper(struct queue *queue, struct kw_waiter *waiter) {
 
 static void tick_queue(struct queue *queue) {
     struct kw_waiter *waiter, *next;
-    TAILQ_FOREACH(waiter, &queue->admitted, entry) tick_admitted(queue, waiter);
+    bool is_overdue = false, has_new_sleeper = false;
+    TAILQ_FOREACH(waiter, &queue->admitted, entry) {
+        tick_admitted(queue, waiter);
+        is_overdue |= waiter->overdue_us != 0;
+    }
     for (waiter = TAILQ_FIRST(&queue->asleep); waiter; waiter = next) {
         next = TAILQ_NEXT(waiter, entry);
+        has_new_sleeper |= waiter->req->start_us > queue->blocked_us;
         tick_sleeper(queue, waiter);
     }
+    if (is_overdue && has_new_sleeper) check_node(queue);
     if (queue->link && queue->link->node != kw_worker_owner(queue->worker, queue->slot))
         kw_link_close(queue->link, "no longer needed");
     waiter = TAILQ_FIRST(&queue->asleep);

@@ -101,10 +101,28 @@ class Sharing:
         self.assertIsNone(self.c("BLPOP", self.key, 0.2))
         self.assertGreaterEqual(time.monotonic() - start, 0.2)
         self.assert_served(clients)
-        self.c.pipeline(self.fill(CROWD))
-        for c in clients:
-            c.cmd("BLPOP", self.key, 0.001)
-        self.assertEqual(sorted(numbers(c.read()) for c in clients), [[n] for n in range(CROWD)])
+        node = self.node
+        self.addCleanup(node.thaw)
+        for stalls in (False, True):
+            self.c.pipeline(self.fill(CROWD))
+            if stalls:
+                node.freeze()
+            for c in clients:
+                c.cmd("BLPOP", self.key, 0.001)
+            time.sleep(0.4 * stalls)  # long enough for the admitted commands to look blocked
+            node.thaw()
+            replies = [c.read() for c in clients]
+            self.assertNotIn(None, replies)
+            self.assertEqual(sorted(map(numbers, replies)), [[n] for n in range(CROWD)])
+
+    def test_sleepers_time_out_on_a_frozen_node(self):
+        proxy, node = self.start_proxy(self.DIRECTIVES), self.node
+        c, _ = self.connect(proxy), self.crowd(("BLPOP", self.key, 0), proxy=proxy)
+        wait_until(lambda: node.info("clients")["blocked_clients"] == str(ADMITTED), what="the clients to block")
+        c.ok("CONFIG", "SET", "request-timeout", 600)
+        self.addCleanup(node.thaw)
+        node.freeze()
+        self.assertIsNone(c("BLPOP", self.key, 0.01))
 
     def test_a_crowd_does_not_delay_other_commands(self):
         clients = self.crowd(("BLPOP", self.key, 0))
@@ -250,6 +268,7 @@ class WithModule(Sharing, Base):
         for directives in ({}, {"cluster-client-username": ""}):
             with self.subTest(directives=directives):
                 c = self.connect(self.start_proxy({**self.DIRECTIVES, **directives}))
+                c.ok("EXISTS", self.cluster.key(1))  # the proxy has the topology
                 node = self.limit_node(-100)
                 c.ok("HELLO", 3)
                 for command in (("INCR", self.key), ("BLPOP", self.key, 0), ("WATCH", self.key), ("WATCH", self.key, self.cluster.key(1))):
@@ -283,7 +302,8 @@ class TopologyChanges(Base):
         c = self.connect(self.start_proxy({**self.DIRECTIVES, "durable": 1}))
         for client in (c, self.c):
             client.ok("SELECT", 3)
-        wait_until(lambda: c("RPUSH", "jobs", "job") == 1, what="durable writes to work")
+        wait_until(lambda: c("SET", "ready", 1) == b"OK", what="durable writes to work")
+        c.ok("RPUSH", "jobs", "job")
         for replica in self.cluster.replicas_of(self.cluster.primary_of(0)) + self.cluster.replicas_of(self.cluster.primary_of(1)):
             self.addCleanup(replica.thaw)
             replica.freeze()
