@@ -43,6 +43,11 @@ for (const { name, bull, connection } of variants) {
   async function createEvents(queue) {
     const events = await create(bull.QueueEvents, queue, {});
     await events.waitUntilReady();
+    // It misses the events that are added before its first XREAD reaches the node.
+    const producer = await create(bull.QueueEventsProducer, queue, {});
+    let listening = false;
+    events.on('probe', () => (listening = true));
+    await until(() => producer.publishEvent({ eventName: 'probe' }).then(() => listening), 'the first event');
     return events;
   }
   const createWorker = (queue, work, options = {}) => create(bull.Worker, queue, work, options);

@@ -114,6 +114,8 @@ class Clients(Admin):
         self.assertEqual(self.r.get("ad:p"), "new")
 
     def test_pause_all_expires(self):
+        # The pause starts later on the other proxy. If the next test's pause overlapped it, that would block reads too.
+        self.addCleanup(self.r.client_unpause)
         c = self.connection()
         began = time.monotonic()
         c.send_command("CLIENT", "PAUSE", 400)

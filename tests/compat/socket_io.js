@@ -69,7 +69,14 @@ for (const { name, make, pair } of adapters) {
   const key = `io-${name.replace(/[ ,]+/g, '-')}`;
   const options = { key, channelPrefix: key, requestsTimeout: 20000 };
   const cluster = async (n) => {
-    const hubs = await Promise.all(range(n).map(async () => serve(make(...(await pair()), options))));
+    const hubs = await Promise.all(
+      range(n).map(async () => {
+        const [publisher, subscriber] = await pair();
+        const hub = await serve(make(publisher, subscriber, options));
+        await subscriber.ping(); // the adapter does not wait for its subscriptions, and counts only one of them
+        return hub;
+      })
+    );
     await until(async () => {
       const counts = await Promise.all(hubs.map((hub) => hub.of('/').adapter.serverCount()));
       return counts.every((count) => Number(count) === n);

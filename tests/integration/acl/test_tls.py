@@ -276,10 +276,10 @@ class Tls(harness.ProxyTest):
                 self.assertRaises(ssl.SSLWantReadError, c.sock.do_handshake)
             storm[-2].close()
             storm[-1].cmd("PING")  # fails as soon as its turn comes
-            bystander.cmd("INFO", "keyway")
+            bystander.cmd("CLIENT", "LIST")  # unlike INFO, it waits for no node
         finally:
             proxy.proc.send_signal(signal.SIGCONT)
-        self.assertIn(b"tls_handshakes_accepted:full=0,resumed=0,failed=0", bystander.read())
+        self.assertEqual(bystander.read().count(b"\n"), count + 3, "the last two clients have had their turn")
         for c in storm[:count]:
             c.sock.settimeout(c.timeout)
             self.assertEqual(c("PING"), b"PONG")

@@ -58,7 +58,9 @@ class TlsEverywhere(harness.ProxyTest):
         second = harness.Proxy(None, self.DIRECTIVES, machine=TLS_HOST)
         self.addCleanup(second.stop)
         with second.client() as c:
-            self.assertEqual(self.client()("CLIENT", "KILL", "ID", c.ok("CLIENT", "ID")), 1)
+            admin, client_id = self.client(), c.ok("CLIENT", "ID")
+            wait_until(lambda: admin.ok("CLIENT", "LIST", "ID", client_id), what="the proxy to register with the leader")
+            self.assertEqual(admin("CLIENT", "KILL", "ID", client_id), 1)
 
     def test_blocked_clients_do_not_flood_node_with_handshakes(self):
         cluster = harness.Cluster(1, machines=[TLS_HOST])

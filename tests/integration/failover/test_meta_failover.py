@@ -403,8 +403,8 @@ class LargeNodeTable(unittest.TestCase):
             table.writelines("%040x :0@0,%s master,noaddr - 0 0 0 disconnected\n" % (n + 1, "h" * 240) for n in range(1000))
         replica.start()
         self.assertGreater(len(replica("CLUSTER", "NODES")), 300000)
-        meta = MetaCluster(1)
+        meta = MetaCluster(1, {"down-after": 60000})  # a crash is still detected at once
         self.addCleanup(meta.close)
         meta.attach(cluster)
         primary.kill()
-        wait_until(lambda: replica.info("replication")["role"] == "master", 10, "the replica to be promoted")
+        wait_until(lambda: replica.info("replication")["role"] == "master", 30, "the replica to be promoted")

@@ -223,7 +223,7 @@ class Managed(Base):
     def cut_shard(self, shard):
         """From now on, WAIT returns 0 exactly if it asks this shard."""
         primary = self.cluster.primary_of(shard)
-        replicas = self.cluster.replicas_of(primary)
+        replicas = self.cluster.replicas_of(primary, at=primary)  # other nodes may have missed the last failover
         self.addCleanup(resume_replication, replicas)
         cut_replication(primary, replicas)
 

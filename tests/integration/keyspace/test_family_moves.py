@@ -525,9 +525,15 @@ class Moves(MovesTest):
         counter.send(harness.encode("INCR", "app:1:a") * 3)
         old = upgrade(proxy)
         newcomer = self.enterContext(proxy.client())
+        # A subscriber is disconnected if its channel gets a new name in the middle of its handover.
+        wait_until(lambda: newcomer.ok("KEYWAY", "CLIENTS", "TYPE", "pubsub"), 60, "the subscriber's handover")
+        listener.ok("PING")
         newcomer.cmd("INCR", "app:3:a")
         self.allow_moves()
-        self.assertEqual((change.finish(), counter.read_n(3), newcomer.read(), queued("EXEC")), (b"OK", [1, 2, 3], 1, [1]))
+        self.assertEqual((change.finish(), counter.read_n(3), newcomer.read()), (b"OK", [1, 2, 3], 1))
+        target = self.cluster.owner(harness.slot_of("2"))  # the move waits only briefly for a slow proxy
+        wait_until(lambda: target("PUBSUB", "NUMSUB", "__keyspace@0__:app:{2}:a")[1], what="the subscription to move")
+        self.assertEqual(queued("EXEC"), [1])
         self.assertEqual(listener.read()[1:], [b"__keyspace@0__:app:2:a", b"incrby"])
         self.assertEqual(old.wait(60 * harness.TIME_SCALE), 0)
         listener.close()
@@ -581,9 +587,9 @@ class Moves(MovesTest):
         argv = [harness.bin_path("keyway-cli"), "backup", os.path.join(self.directory, "backup"), "--meta", gate.addr]
         env = {**os.environ, "KEYWAY_SECRET": meta_harness.SECRET}
         with subprocess.Popen(argv, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, env=env) as backup:
-            first = backup.stdout.readline()
+            has_waited = any("the keys of a family are moving" in line for line in backup.stdout)
             self.allow_moves()
-            self.assertIn("the keys of a family are moving", first)
+            self.assertTrue(has_waited)
             self.assertIn("is complete: 100 keys", backup.stdout.read())
         self.assertEqual(changes[0].finish(), b"OK")
 

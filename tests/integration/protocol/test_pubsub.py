@@ -39,6 +39,8 @@ class MatchesRedis(harness.ReferenceTest, Base):
         """Waits for earlier subscribers to disconnect, because PUBLISH would count them."""
         with self.proxy.client() as c:
             self.wait_only_client(c)
+        for node in self.cluster.nodes:  # they keep the counts, and learn of a disconnect later than the proxy
+            wait_until(lambda: not any(node("PUBSUB", query) for query in ("CHANNELS", "SHARDCHANNELS", "NUMPAT")), what="no subscriptions")
 
     def compare(self, steps, resp="2"):
         """Runs the steps on the proxy and the reference server, and compares every frame.

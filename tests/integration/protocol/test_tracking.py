@@ -166,13 +166,14 @@ class Modes(harness.ReferenceTest):
     def test_flushall_invalidates_once(self):
         """Every shard sends a flush invalidation, but the client receives only one, as from a standalone Redis.
 
-        The last shard sends its invalidation after its reply to b, so b does another round trip first. Otherwise, a
-        read by a in between could be invalidated again.
+        A shard can send its invalidation after its reply to b, so b does another round trip to all shards. Otherwise, it
+        could invalidate a later read by a, or reach the next test's client.
         """
         self.compare([
             ("a", "HELLO", "3"), ("a", "CLIENT", "TRACKING", "ON"), ("b", "SET", "k", "1"), ("b", "SET", "l", "1"),
             ("b", "SET", "m", "1"), ("a", "GET", "k"), ("a", "GET", "l"), ("a", "GET", "m"), ("b", "FLUSHALL"),
-            ("b", "GET", "k"), ("a", None, 1), ("a", "PING"), ("a", "GET", "k"), ("b", "FLUSHALL"), ("a", None, 1), ("a", "PING"),
+            ("b", "DBSIZE"), ("a", None, 1), ("a", "PING"), ("a", "GET", "k"), ("b", "FLUSHALL"), ("b", "DBSIZE"),
+            ("a", None, 1), ("a", "PING"),
         ])
 
     def test_reset_disables_tracking(self):
@@ -229,6 +230,11 @@ class Cluster(harness.ProxyTest):
         cache = Cache(self.proxy.port, *options)
         self.addCleanup(cache.c.close)
         return cache
+
+    def rule_out_failovers(self):
+        for node in self.cluster.nodes:
+            node("CONFIG", "SET", "cluster-node-timeout", 15000)
+            self.addCleanup(node, "CONFIG", "SET", "cluster-node-timeout", self.NODE_TIMEOUT)
 
     def wait_consistent(self, cache, expected):
         """Waits until the cache holds no stale value."""
@@ -293,7 +299,8 @@ class Cluster(harness.ProxyTest):
 
     def test_durable_writes(self):
         key, script = self.cluster.key(0, "durable").encode(), "redis.call('INCR', KEYS[1]) return redis.call('GET', KEYS[1])"
-        cache = Cache(self.start_proxy({"durable": 1}).port)
+        self.rule_out_failovers()
+        cache = Cache(self.start_proxy({"durable": 1, "request-timeout": 30000}).port)
         self.addCleanup(cache.c.close)
         wait_until(lambda: cache.call("SET", key, 0) == b"OK", 30, "a durable write")
         commands = [("GET", key), ("INCR", key), ("GET", key), ("EVAL", script, 1, key)]
@@ -381,6 +388,7 @@ class Cluster(harness.ProxyTest):
         def links():
             return sum(n("CLIENT", "LIST").count(b"flags=t") for n in self.cluster.live_nodes())
 
+        self.rule_out_failovers()
         keys = [self.cluster.key(shard) for shard in range(3)]
         for options in ((), ("NOLOOP",), ("OPTIN",), ("BCAST", "PREFIX", "%d:"), ("BCAST", "NOLOOP", "PREFIX", "%d:")):
             wait_until(lambda: links() == 0, what="no tracking connection to be left")

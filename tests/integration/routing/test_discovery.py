@@ -540,8 +540,12 @@ class Sampled(DiscoveryTest):
         self.nodes.silent.add(7)
         self.watcher.wait(lambda t: not self.node(t, 7)["reachable"], "the primary to be unreachable")
         began, before = time.monotonic(), self.nodes.calls.copy()
-        wait_until(lambda: (self.nodes.calls - before)[b"CLUSTER NODES", 107] >= 2, 10, "two polls of its replica")
-        self.assertLessEqual((self.nodes.calls - before)[b"CLUSTER NODES"], (4 + 9) * (time.monotonic() - began) + 12)  # 4 in one round of 10
+
+        def added(call):  # subtracting the counters would iterate over one while the nodes' thread changes it
+            return self.nodes.calls[call] - before[call]
+
+        wait_until(lambda: added((b"CLUSTER NODES", 107)) >= 2, 10, "two polls of its replica")
+        self.assertLessEqual(added(b"CLUSTER NODES"), (4 + 9) * (time.monotonic() - began) + 12)  # 4 in one round of 10
         self.nodes.silent.clear()
         self.watcher.wait(lambda t: is_complete(t, 200, 100), "the primary to return")
 
@@ -558,10 +562,9 @@ class Sampled(DiscoveryTest):
     def test_node_that_only_one_other_still_knows(self):
         self.start()
         self.nodes.silent.add(23)
-        self.nodes.views[5] = {23: self.nodes.rows[23]}
+        self.nodes.views[5] = self.nodes.views[23] = {23: self.nodes.rows[23]}
         polls = self.nodes.calls[b"CLUSTER NODES", 5]
         self.nodes.rows[23] = None
-        self.nodes.views[23] = self.nodes.views[5]
         self.refresh_until(lambda t: self.nodes.calls[b"CLUSTER NODES", 5] > polls + 1, "the view that lists it")
         self.assertStays(lambda t: len(t["nodes"]) == 24, "the node to be listed")
         del self.nodes.views[5]
@@ -602,7 +605,7 @@ class WithMetadataService(unittest.TestCase):
     def test_proxy_follows_the_service(self):
         cluster = Cluster(primaries=5, replicas=1, node_timeout=4000)
         self.addCleanup(cluster.stop)
-        meta = MetaCluster(1)
+        meta = MetaCluster(1, {"down-after": 60000})  # a busy host must not cause a failover
         self.addCleanup(meta.close)
         meta.attach(cluster)
         proxy = harness.Proxy(None, {"meta-nodes": meta.addresses(), "meta-secret": SECRET, "topology-refresh": 200})
