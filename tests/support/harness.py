@@ -16,7 +16,6 @@ Environment variables:
 """
 
 import binascii
-import contextlib
 import fcntl
 import functools
 import os
@@ -35,6 +34,7 @@ from processes import HOST, add_cleanup, stop_process, free_port, hold_port, spa
 
 REPO = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 SLOTS = 16384
+TCP_ESTABLISHED, TCP_CLOSE_WAIT = "01", "08"  # as in /proc/net/tcp
 _START_DIRECTORY = os.getcwd()  # The tests run in another one.
 
 
@@ -565,26 +565,23 @@ class Server:
         value = self.info("commandstats").get("cmdstat_" + command.lower(), "calls=0,")
         return int(re.match(r"calls=(\d+)", value).group(1))
 
-    def _receive_queues(self):
-        """Maps the address of each connected peer to the number of bytes that this server has not read yet."""
+    def _receive_queues(self, *states):
+        """Returns the number of bytes that this server has not read yet, for each connection in one of the TCP states."""
         # The file is not a snapshot. It can repeat or omit a line while other tests open and close connections.
         with open("/proc/net/tcp") as f:
             rows = [line.split() for line in f.readlines()[1:]]
-        ours = [row for row in rows if int(row[1].split(":")[1], 16) == self.port and row[3] == "01"]
-        return {row[2]: int(row[4].split(":")[1], 16) for row in ours}
+        ours = [row for row in rows if int(row[1].split(":")[1], 16) == self.port and row[3] in states]
+        return {row[2]: int(row[4].split(":")[1], 16) for row in ours}.values()
 
     def unread_bytes(self):
         """Returns the number of bytes in the kernel's receive queues of this frozen server."""
-        return sum(self._receive_queues().values())
+        return sum(self._receive_queues(TCP_ESTABLISHED))
 
-    @contextlib.contextmanager
-    def receiving(self, size):
-        """On exit, waits until one connection to this frozen server has received `size` more bytes than on entry."""
+    def wait_received(self, size):
+        """Waits until one connection to this frozen server has `size` unread bytes, even if the peer has closed it since."""
         assert size >= 1000, "the polls of a proxy or the ACKs of a replica could add up to that size"
-        before = self._receive_queues()
-        yield
         wait_until(
-            lambda: any(unread >= before.get(peer, 0) + size for peer, unread in self._receive_queues().items()),
+            lambda: any(unread >= size for unread in self._receive_queues(TCP_ESTABLISHED, TCP_CLOSE_WAIT)),
             10,
             "%d bytes to reach the frozen node" % size,
         )

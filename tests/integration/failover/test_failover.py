@@ -40,9 +40,9 @@ class InFlight(Base):
         """Freezes the shard's primary, sends `data` and waits until it is in the node's receive buffer."""
         primary = self.cluster.primary_of(shard)
         self.wait_replicated(primary)
-        with primary.receiving(len(data)):  # first, because the proxy sends nothing to a node that has been frozen for a second
-            primary.freeze()
-            client.send(data)
+        primary.freeze()
+        client.send(data)
+        primary.wait_received(len(data))
         return primary
 
     def test_reads_in_flight_are_retried_silently(self):

@@ -169,12 +169,11 @@ class WatchDuringFailures(harness.ProxyTest):
         key, other = self.cluster.key(0, "doubt"), self.cluster.key(1, "other")
         old = self.cluster.primary_of(0)
         c = self.watch(key)
-        commands = [("MULTI",), ("SET", key, "x" * 8192)]  # more than the proxy's polls and the replica's ACKs add up to
-        c.pipeline(commands)
+        c.pipeline([("MULTI",), ("SET", key, "2")])
         try:
-            old.freeze()
-            with old.receiving(sum(len(harness.encode(*command)) for command in [*commands, ("EXEC",)])):
-                c.cmd("EXEC")
+            old("CLIENT", "PAUSE", 600000, "WRITE")  # a frozen node could be replaced before EXEC is sent
+            c.cmd("EXEC")
+            wait_until(lambda: old.info("clients")["blocked_clients"] == "1", what="the transaction to reach the node")
             old.kill()
             self.assertError(c.read(), "INDOUBT")
             self.assertEqual(c("WATCH", other), b"OK")
