@@ -85,21 +85,25 @@ class Work(QuotaTest):
                 c.close()
 
     def test_another_user_overtakes_a_backlog(self):
-        """The requests arrive in one read, so the order of the replies shows how the leader schedules them."""
-        for script in (SPIN, "redis.call('set', KEYS[1], 1) " + SPIN):
+        """
+        The requests arrive in one read, so the order of the replies shows how the leader schedules them. Bob writes only
+        if the flood does. Otherwise he alone would wait for the disk, and its speed would decide his place.
+        """
+        floods = [(SPIN, ("GET", "lock:ready"), b"1"), ("redis.call('set', KEYS[1], 1) " + SPIN, ("SET", "lock:b", "bob"), b"OK")]
+        for script, command, result in floods:
             with self.leader.raw() as c:
                 c.ok("HELLO", 3)
                 c.ok("KEYWAY", "TAGGED", script)
                 requests = [(tag, "KEYWAY", "RECIPE", 0, "EVAL", script, 1, "lock:flood") for tag in range(1, 201)]
-                requests.append((201, "KEYWAY", "RECIPE", "USER", "bob", 0, "SET", "lock:b", "bob"))
+                requests.append((201, "KEYWAY", "RECIPE", "USER", "bob", 0, *command))
                 c.send(b"".join(harness.encode(*request) for request in requests))
                 replies = {}
                 while len(replies) < len(requests):
                     reply = c.read()
                     if isinstance(reply[0], int):
                         replies[reply[0]] = reply[1]
-            self.assertLess(list(replies).index(201), 40)
-            self.assertEqual(replies.pop(201), b"OK")
+            self.assertLess(list(replies).index(201), 20)  # a user has at most 16 requests in progress
+            self.assertEqual(replies.pop(201), result)
             self.assertTrue(all(is_error(reply, "execution limit") for reply in replies.values()))
 
     def test_shutdown_with_a_backlog(self):
