@@ -1,7 +1,9 @@
 """The proxy's TLS ports: client libraries, directives, certificate reload, session resumption and misbehaving peers.
 """
 
+import fcntl
 import os
+import select
 import shutil
 import signal
 import socket
@@ -13,6 +15,7 @@ import redis
 import pytest
 
 import harness
+import processes
 from harness import HOST, Client, ConnectionClosed, encode, free_port, wait_until
 from tls_harness import Authority, openssl
 
@@ -261,6 +264,40 @@ class Tls(harness.ProxyTest):
             self.assertEqual(c.read_until_close(), b"")
         self.wait_for_log("handshake timed out")
         self.assertEqual(before("PING"), b"PONG")
+
+    def test_waiting_in_line_does_not_count_toward_the_deadline(self):
+        port, timeout_s = free_port(), 2 * min(2, harness.TIME_SCALE)
+        proxy = self.start_proxy({"workers": 1, "tls-port": port, **self.cert_files.directives()})
+        storm, bystander, context = [Client(port) for _ in range(100)], proxy.client(), ANN.context()
+        wait_until(lambda: bystander.ok("CLIENT", "LIST").count(b"\n") == len(storm) + 1)
+        hello = ssl.MemoryBIO()
+        self.assertRaises(ssl.SSLWantReadError, context.wrap_bio(ssl.MemoryBIO(), hello).do_handshake)
+        hello = hello.read()
+        bystander.ok("CONFIG", "SET", "tls-handshake-timeout", int(timeout_s * 1000))
+        last = Client(port)
+        for c in (*storm, bystander, last):
+            self.addCleanup(c.close)
+        wait_until(lambda: bystander.ok("CLIENT", "LIST").count(b"\n") == len(storm) + 2)
+        self.addCleanup(proxy.proc.send_signal, signal.SIGCONT)
+        proxy.proc.send_signal(signal.SIGSTOP)
+        wait_until(lambda: processes.thread_states(proxy.pid) == {"T"})
+        for c in storm:
+            c.send(hello)
+        last.sock.setblocking(False)
+        last.sock = context.wrap_socket(last.sock, do_handshake_on_connect=False)
+        self.assertRaises(ssl.SSLWantReadError, last.sock.do_handshake)
+        # The proxy replies to PING once all clients are in line. That reply makes the kernel stop it again.
+        fcntl.fcntl(bystander.sock, fcntl.F_SETOWN, proxy.pid)
+        fcntl.fcntl(bystander.sock, fcntl.F_SETSIG, signal.SIGSTOP)
+        fcntl.fcntl(bystander.sock, fcntl.F_SETFL, os.O_ASYNC | os.O_NONBLOCK)
+        bystander.cmd("PING")
+        proxy.proc.send_signal(signal.SIGCONT)
+        self.assertEqual(bystander.read(), b"PONG")
+        self.assertEqual(select.select([last.sock], [], [], timeout_s)[0], [], "the last client did not have to wait")
+        bystander.close()
+        proxy.proc.send_signal(signal.SIGCONT)
+        last.sock.settimeout(last.timeout)
+        self.assertEqual(last("PING"), b"PONG")
 
     def test_reconnect_storm_does_not_delay_other_clients(self):
         port, count = free_port(), 100
