@@ -231,7 +231,8 @@ static bool may_accept(void *ctx, int fd) {
 static void on_startup_timeout(uv_timer_t *timer) {
     struct kw_process *process = timer->data;
     if (process->topology_timed_out) kw_user_store_stop_waiting(process->server.user_store);
-    process->families_known |= process->topology_timed_out || !process->settings->meta_nodes[0];
+    if (process->topology_timed_out && process->server.meta_sync) kw_meta_sync_stop_waiting(process->server.meta_sync);
+    process->families_known |= !process->settings->meta_nodes[0];
     process->topology_known = process->topology_timed_out = true;
     if (!process->families_known) uv_timer_start(timer, on_startup_timeout, FAMILIES_TIMEOUT_MS, 0);
     accept_if_ready(process);

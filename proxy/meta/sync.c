@@ -97,6 +97,10 @@ bool kw_meta_sync_is_loaded(const struct kw_meta_sync *sync) {
     return sync->settings_loaded && kw_families_are_loaded(sync->families);
 }
 
+void kw_meta_sync_stop_waiting(struct kw_meta_sync *sync) {
+    kw_families_unreachable(sync->families);
+}
+
 bool kw_meta_sync_overrides(const struct kw_meta_sync *sync, const char *name) {
     return kw_overrides_include(sync->overrides, name);
 }
@@ -409,7 +413,8 @@ static void on_link(void *ctx, bool up, const struct kw_meta_client_status *stat
                status->node, status->why,
                status->auth_failed ? "Correct 'meta-secret'." : "Start the metadata nodes, or correct 'meta-nodes'.");
     }
-    kw_families_unreachable(sync->families);
+    /* A timeout may only mean a busy host. Until this proxy has registered, the others cannot reach its clients. */
+    if (!status->timed_out) kw_families_unreachable(sync->families);
     on_fence(sync, &(struct kw_meta_push){.kind = KW_META_PUSH_FENCE, .bytes = {"", 0}}); /* no push would lift it */
 }
 

@@ -65,6 +65,9 @@ bool kw_meta_sync_rejects_service(const struct kw_meta_sync *sync);
 /* Returns true once the service's key families and cluster-wide settings have been applied. Main thread. */
 bool kw_meta_sync_is_loaded(const struct kw_meta_sync *sync);
 
+/* Admits clients, through the hook `families.on_ready`, although the service has not responded. Main thread. */
+void kw_meta_sync_stop_waiting(struct kw_meta_sync *sync);
+
 /*
  * Returns each node's shard ID, as kw_topology_shard_ids() does, from the last registry that the service has sent.
  * `sync` is NULL when no service is configured. Any thread.

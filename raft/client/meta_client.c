@@ -413,7 +413,7 @@ static void on_following(struct kw_meta_client *c) {
     kw_meta_nodes_trust(&c->nodes, c->nodes.current);
     c->status.up = true;
     c->status.auth_failed = false;
-    c->status.empty = false;
+    c->status.empty = c->status.timed_out = false;
     c->status.why[0] = '\0';
     c->status.reconnects += c->was_followed;
     c->was_followed = true;
@@ -542,6 +542,7 @@ static void retry_later(struct kw_meta_client *c, int err, const char *why) {
     c->hinted = false;
     c->state = WAITING;
     c->failures++;
+    c->status.timed_out |= err == KW_ETIMEOUT;
     c->due_ms = now + next_retry_delay_ms(c);
     snprintf(c->status.why, sizeof(c->status.why), "%s", why);
     kw_log(KW_LOG_VERBOSE, "metadata node %s: Connection failed: %s (%s).", c->status.node, why, kw_error_text(err));

@@ -44,6 +44,7 @@ struct kw_meta_client_status {
     bool up;                                  /* connected and watching */
     bool overdue;                             /* heartbeats are late, so updates may be missing too */
     bool auth_failed;                         /* the last attempt failed authentication */
+    bool timed_out;                           /* a node has timed out since the last connection */
     bool empty;                               /* a node was rejected as empty since the last connection */
     char node[KW_META_CLIENT_ADDRESS_SIZE];   /* current node, or the last one tried */
     char leader[KW_META_CLIENT_ADDRESS_SIZE]; /* as that node last reported */
