@@ -85,6 +85,10 @@ static bool wants_last(const struct kw_streams *streams, const struct stream *st
     return !streams->group && strcmp(stream->id.data, "$1\r\n$\r\n") == 0;
 }
 
+bool kw_streams_round_writes(const struct kw_streams *streams) {
+    return streams->group && streams->checked;
+}
+
 void kw_streams_query(const struct kw_streams *streams, size_t nth, struct kw_str *out) {
     const struct stream *stream = &streams->each[nth];
     if (wants_last(streams, stream)) {
@@ -127,14 +131,17 @@ bool kw_streams_on_reply(struct kw_streams *streams, size_t nth, const char *rep
 enum kw_streams_end kw_streams_end(struct kw_streams *streams, int resp, struct kw_str *reply) {
     const struct kw_str *error = NULL;
     size_t full = 0, checked = 0;
+    bool in_doubt = false;
     for (size_t i = streams->count; i-- > 0;) {
         const struct kw_str *reply_data = &streams->each[i].reply_data;
         checked += streams->each[i].checked;
         full += reply_data->len && reply_data->data[0] == '%';
-        if (reply_data->len && reply_data->data[0] == '-') error = reply_data;
+        if (in_doubt || !reply_data->len || reply_data->data[0] != '-') continue;
+        error = reply_data;
+        in_doubt = kw_resp_is_error(error->data, error->len, "INDOUBT");
     }
-    /* Entries that a group has delivered must reach the consumer. The next call reports the error. */
-    if (error && !(full && streams->group)) {
+    /* Entries that a group has delivered must reach the consumer. The next call reports any other error. */
+    if (in_doubt || (error && !(full && streams->group))) {
         kw_str_append(reply, error->data, error->len);
         return KW_STREAMS_REPLY;
     }

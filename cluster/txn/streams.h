@@ -29,6 +29,9 @@ bool kw_txn_command_blocks(const struct kw_command *cmd, const struct kw_arg *ar
 /* Returns the ID after which the nth stream is read (borrowed). It is `$` only until the first round has ended. */
 struct kw_arg kw_streams_id(const struct kw_streams *streams, size_t nth);
 
+/* Returns true if this round's commands deliver entries to a consumer group, which is a write. */
+bool kw_streams_round_writes(const struct kw_streams *streams);
+
 /* Appends this round's command for the nth stream. */
 void kw_streams_query(const struct kw_streams *streams, size_t nth, struct kw_str *out);
 

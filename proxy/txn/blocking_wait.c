@@ -452,6 +452,32 @@ static void on_stream_reply(struct kw_internal_call *own, char *text, size_t len
     finish_query(query, text);
 }
 
+static void on_durable_reply(void *ctx, struct kw_str *reply) {
+    on_stream_reply(&((struct query *)ctx)->call, kw_strndup(reply->data, reply->len), reply->len);
+}
+
+/* With 'durable', a read for a consumer group runs as a transaction on its key, which waits for the replicas. */
+static void read_stream(struct wait *wait, size_t source) {
+    struct kw_worker *worker = wait->engine->worker;
+    struct kw_str frame = {0};
+    bool is_durable = wait->client->replicas || kw_server_limits(worker->server)->durable;
+    kw_streams_query(wait->spec.streams, source, &frame);
+    if (!is_durable || !kw_streams_round_writes(wait->spec.streams)) {
+        send_query(wait, source, &frame, on_stream_reply);
+        return;
+    }
+    struct query *query = kw_malloc(sizeof(*query));
+    *query = (struct query){.wait = wait, .source = source};
+    struct kw_txn_job job = {.program.resp = 3, .client = wait->client, .on_reply = on_durable_reply, .ctx = query};
+    struct kw_arg *argv = NULL;
+    size_t argc = kw_request_next_argv(&(struct kw_arg){frame.data, frame.len}, &argv);
+    kw_txn_program_add_command(&job.program, wait->client->cmd, argv, argc);
+    wait->pending++;
+    kw_txn_engine_start(worker, &job);
+    kw_free(argv);
+    kw_str_deinit(&frame);
+}
+
 /* Ends a round of queries. Returns true if that has completed the command. */
 static bool finish_if_entries(struct wait *wait) {
     struct kw_str reply = {0}, plain = {0};
@@ -476,11 +502,7 @@ static void drive_streams(struct wait *wait) {
     require_new_answers(wait);
     wait->state = READING;
     wait->failed = false;
-    for (size_t i = 0; i < wait->spec.source_count; i++) {
-        struct kw_str frame = {0};
-        kw_streams_query(wait->spec.streams, i, &frame);
-        send_query(wait, i, &frame, on_stream_reply);
-    }
+    for (size_t i = 0; i < wait->spec.source_count; i++) read_stream(wait, i);
 }
 
 /* ---- Event loop */

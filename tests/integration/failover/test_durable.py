@@ -165,6 +165,20 @@ class Frozen(Base):
         self.assert_in_doubt(c, "BLPOP", list_key, 0)
         harness.wait_until(lambda: c("LRANGE", list_key, 0, -1) == [b"1", b"2", b"3"], 10, "the element to be back")
 
+    def test_blocking_xreadgroup_on_several_slots(self):
+        c, streams = self.client(), [self.key("stream", shard) for shard in (0, 1)]
+        read = ("XREADGROUP", "GROUP", "g", "c", "BLOCK", 0, "STREAMS", *streams, ">", ">")
+        self.wait_writable(1)
+        self.assertNoErrors(c.pipeline([("XGROUP", "CREATE", key, "g", 0, "MKSTREAM") for key in streams]))
+        c.cmd(*read)
+        self.client().ok("XADD", streams[0], 1, "f", "v")
+        self.assertEqual(c.read(), [[streams[0].encode(), [[b"1-0", [b"f", b"v"]]]]])
+        self.assertNoErrors(c.pipeline([("XADD", key, 2, "f", "v") for key in streams]))
+        self.replica(0).freeze()
+        with self.short_timeout():
+            self.assertError(c(*read), "INDOUBT")
+        self.assertEqual(c("XPENDING", streams[0], "g")[0], 2)
+
     def test_reads_continue_while_write_waits(self):
         writer, reader = self.client(), self.client()
         key = self.key("k")
