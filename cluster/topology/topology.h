@@ -50,6 +50,7 @@ struct kw_topo_node {
     bool failed;
     bool fenced;            /* a failover is reassigning its slots; send it nothing */
     bool leaving;           /* planned failover; only durable writes wait for the new primary */
+    bool has_open_slots;    /* it reports that it is migrating or importing a slot */
     bool reachable;         /* the node responds on its control link, and is still a member */
     enum kw_sync sync;      /* from the latest slot map; unknown while the metadata service is unreachable */
     int primary_index;      /* index of a replica's primary; its own for a primary; -1 if unknown */

@@ -460,8 +460,10 @@ static void build_links(struct merge *m, struct kw_topology *topo) {
     for (size_t i = 0; i < m->entry_count; i++) {
         const struct entry *e = &m->entries[i];
         if (!e->used || !e->view->nodes[e->view->self].primary) continue;
+        int self = e->global[e->view->self] == NONE ? -1 : m->nodes[e->global[e->view->self]].out;
         for (size_t word = 0; word < KW_ARRAY_LEN(topo->open_slots); word++) {
             topo->open_slots[word] |= e->view->open_slots[word];
+            if (self >= 0 && e->view->open_slots[word]) topo->nodes[self].has_open_slots = true;
         }
     }
 }

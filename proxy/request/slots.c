@@ -16,6 +16,8 @@ static void mark_node(struct kw_node *node, const struct kw_topo_node *from) {
     if (node->serves_slots) {
         node->successor = NULL;
         node->redirected_us = 0;
+    } else if (from->has_open_slots) {
+        node->redirected_us = kw_worker_now_us(node->worker); /* it may have keys that were written elsewhere */
     }
     /* Reset the backoff, so that a promoted or recovered node is contacted immediately. */
     if (node->serves_slots || from->reachable) node->connect_not_before_us = 0;

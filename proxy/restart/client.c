@@ -29,6 +29,7 @@
 #include "proxy/session/session.h"
 #include "proxy/tracking/tracking.h"
 #include "proxy/txn/blocking_wait.h"
+#include "proxy/upstream/upstream.h"
 
 /* X(field, member of struct kw_session) */
 #define FLAGS(X)                                                                                                       \
@@ -148,6 +149,16 @@ static void put_lease(void *record, const struct kw_lock_session *lease) {
     kw_record_put_bytes(record, "lease", &text);
 }
 
+/* WAIT must cover the shards that are importing their first slot, which the new process may not know yet. */
+static void put_writes(struct kw_args *record, const struct kw_pipeline *pipeline) {
+    kw_record_put_number(record, "written", pipeline->written.ranges);
+    kw_record_put_flag(record, "writes-lost", kw_wait_may_have_lost(pipeline));
+    kw_record_put_flag(record, "loss-reported", pipeline->loss_reported);
+    for (const struct kw_node *node = pipeline->worker->nodes; node && pipeline->written.ranges; node = node->next) {
+        if (!node->serves_slots && kw_node_may_have_keys(node)) kw_record_put_text(record, "importer", node->addr);
+    }
+}
+
 void kw_client_save_connection(const struct kw_session *session, struct kw_args *record) {
     struct kw_str bytes = {0};
     int watch_slot = kw_watch_slot(&session->pipeline);
@@ -156,9 +167,7 @@ void kw_client_save_connection(const struct kw_session *session, struct kw_args 
     kw_record_put_flag(record, "monitor", session->monitor);
     if (kw_watch_is_open(&session->pipeline))
         kw_record_put_number(record, "lost-watch", watch_slot < 0 ? 0 : (unsigned)watch_slot);
-    kw_record_put_number(record, "written", session->pipeline.written.ranges);
-    kw_record_put_flag(record, "writes-lost", kw_wait_may_have_lost(&session->pipeline));
-    kw_record_put_flag(record, "loss-reported", session->pipeline.loss_reported);
+    put_writes(record, &session->pipeline);
     put_tracking(record, session);
     kw_lock_each_session(session, put_lease, record);
     kw_intake_copy(session, &bytes);
@@ -250,6 +259,18 @@ static void restore_tracking(struct kw_session *session, struct kw_record record
     kw_tracking_restore(session, &options, caching <= KW_CACHING_NO ? (enum kw_caching)caching : KW_CACHING_UNSET);
 }
 
+static void restore_writes(struct kw_pipeline *pipeline, struct kw_record record) {
+    pipeline->written.ranges = kw_record_number(record, "written");
+    if (pipeline->written.ranges) kw_written_add(&pipeline->written, -1);
+    pipeline->writes_lost = kw_record_find(record, "writes-lost") != NULL;
+    pipeline->loss_reported = kw_record_find(record, "loss-reported") != NULL;
+    for (const struct kw_arg *addr; (addr = kw_record_next(&record, "importer"));) {
+        struct kw_node *node = kw_node_find(pipeline->worker, addr->data, addr->len);
+        if (node) node->redirected_us = kw_worker_now_us(pipeline->worker);
+    }
+    kw_wait_watch_primaries(pipeline);
+}
+
 static void restore_lease(struct kw_session *session, struct kw_arg text) {
     uint64_t id, ttl_ms;
     if (!kw_arg_uint(kw_arg_cut(&text, ' '), UINT64_MAX, &id)) return;
@@ -277,11 +298,7 @@ void kw_client_attach(struct kw_session *session, int fd, const struct kw_arg *f
     }
     session->last_s = (uint32_t)kw_record_number(record, "active");
     session->moving_endpoint = kw_record_number(record, "moving-endpoint") & 3;
-    session->pipeline.written.ranges = kw_record_number(record, "written");
-    if (session->pipeline.written.ranges) kw_written_add(&session->pipeline.written, -1);
-    session->pipeline.writes_lost = kw_record_find(record, "writes-lost") != NULL;
-    session->pipeline.loss_reported = kw_record_find(record, "loss-reported") != NULL;
-    kw_wait_watch_primaries(&session->pipeline);
+    restore_writes(&session->pipeline, record);
     if (kw_record_find(record, "monitor")) kw_monitor_start(session);
     if (kw_record_find(record, "lost-watch")) {
         struct kw_pipeline_cold *cold = &kw_session_cold(session)->pipeline;

@@ -167,14 +167,20 @@ class EmptyShard(Base):
     def test_write_to_the_first_slot_of_a_shard(self):
         c, primary = self.client(), self.cluster.primary_of(0)
         wait_synced(primary, 1)
+        unredirected = self.start_proxy(self.DIRECTIVES).client()
+        self.addCleanup(unredirected.close)
+        self.assertEqual(unredirected.pipeline([("FLUSHALL",), ("WAIT", 1, 0)]), [b"OK", 1])
         with harness.Server(cluster=True) as empty:
             primary("CLUSTER", "MEET", harness.HOST, empty.port, empty.bus_port)
             source, target = primary("CLUSTER", "MYID"), empty("CLUSTER", "MYID")
             wait_until(lambda: b"cluster_state:ok" in empty("CLUSTER", "INFO"), 30, "the node to learn the slots")
             empty("CLUSTER", "SETSLOT", harness.slot_of("k"), "IMPORTING", source)
             wait_until(lambda: primary("CLUSTER", "SETSLOT", harness.slot_of("k"), "MIGRATING", target) == b"OK", 30, "the export")
+            wait_until(lambda: unredirected("WAIT", 1, 50) == 0 and empty.calls("WAIT"), what="the proxy to poll the importing node")
             self.assertEqual(c.pipeline([("SET", "k", 1), ("WAIT", 1, 50)]), [b"OK", 0])
             self.assertEqual(empty("DBSIZE"), 1)
+            self.assertEqual(upgrade(self.proxy).wait(60 * harness.TIME_SCALE), 0)
+            self.assertEqual(c("WAIT", 1, 50), 0)
 
 
 class Managed(Base):
