@@ -2,6 +2,7 @@
 
 import contextlib
 import re
+import select
 import signal
 import time
 
@@ -84,6 +85,21 @@ class Commands(TwoProxies):
         self.assert_closed(by_id)
         self.assert_closed(by_address)
 
+    def test_kill_waits_until_the_node_has_dropped_a_subscriber(self):
+        subscriber = self.connect(self.proxy)
+        subscriber.ok("SUBSCRIBE", "killed")
+        try:
+            for node in self.cluster.nodes:
+                node.freeze()
+            self.admin.cmd("CLIENT", "KILL", "ID", subscriber.id)
+            self.assertRaises(ConnectionClosed, subscriber.read)
+            self.assertEqual(select.select([self.admin.sock], [], [], 0.3)[0], [])
+        finally:
+            for node in self.cluster.nodes:
+                node.thaw()
+        self.assertEqual(self.admin.read(), 1)
+        self.assertEqual([node("PUBSUB", "NUMSUB", "killed")[1] for node in self.cluster.nodes], [0] * len(self.cluster.nodes))
+
     def test_kill_user(self):
         self.admin.ok("ACL", "SETUSER", "ann", "on", ">secret", "+@connection", "-@dangerous")
         self.addCleanup(self.admin.ok, "ACL", "DELUSER", "ann")
@@ -125,6 +141,18 @@ class Commands(TwoProxies):
         self.assertEqual(self.admin("CLIENT", "KILL", "ID", self.connect(third).id), 1)
         third.stop()
         self.assertEqual(self.admin("CLIENT", "KILL", "ADDR", "192.0.2.1:1"), 0)
+
+
+class SlowService(TwoProxies):
+    def test_new_proxy_keeps_trying_to_register_before_it_serves(self):
+        """Other proxies cannot reach the clients of an unregistered one. Its first attempt times out after a second."""
+        leader = self.meta.leader()
+        leader.stop()
+        self.addCleanup(leader.cont)
+        began = time.monotonic()
+        third = self.start_proxy(self.DIRECTIVES)
+        self.assertGreater(time.monotonic() - began, 3)
+        self.assertIn("Cannot get the key families", third.log())
 
 
 class HotRestart(TwoProxies):
