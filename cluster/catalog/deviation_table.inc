@@ -190,7 +190,7 @@ DEVIATION("client|list", "Covers the same proxies as CLIENT KILL, but omits thos
 DEVIATION("client|maint_notifications", "The only notification is MOVING, which a draining proxy sends. Requires RESP3.")
 DEVIATION("client|no-evict", "Shown in CLIENT LIST, but has no effect.")
 DEVIATION("client|pause", "Covers the same proxies as CLIENT KILL. Keys continue to expire. FCALL always counts as a write.")
-DEVIATION("client|tracking", "Tracking clients always read from primaries. BCAST waits for every primary to confirm. The REDIRECT target must be on the same proxy.")
+DEVIATION("client|tracking", "Tracking clients always read from primaries. BCAST waits for every primary to confirm. A REDIRECT to a client of another proxy requires the metadata service.")
 DEVIATION("hello", "`role` is always `master`. `mode` is `cluster` on `cluster-port` and `standalone` otherwise.")
 DEVIATION("replicaof", "Only `NO ONE` is supported. It has no effect, because the proxy always appears as a primary.")
 DEVIATION("slaveof", "Only `NO ONE` is supported. It has no effect, because the proxy always appears as a primary.")

@@ -5,6 +5,7 @@
 #include "base/base.h"
 #include "base/resp/reader.h"
 #include "proxy/clients/handlers.h"
+#include "proxy/tracking/tracking.h"
 
 void kw_clients_answer(struct kw_server *server, uint64_t question_id, struct kw_arg question) {
     static const struct {
@@ -14,7 +15,7 @@ void kw_clients_answer(struct kw_server *server, uint64_t question_id, struct kw
     } commands[] = {
         {"list", 2, &kw_client_list_command},       {"kill", 3, &kw_client_kill_command},
         {"unblock", 3, &kw_client_unblock_command}, {"pause", 3, &kw_client_pause_command},
-        {"unpause", 2, &kw_client_unpause_command},
+        {"unpause", 2, &kw_client_unpause_command}, {"invalidate", 4, &kw_tracking_invalidate_command},
     };
     struct kw_resp_reader reader = kw_resp_reader_over(question.data, question.len);
     struct kw_args args = {0};

@@ -39,14 +39,19 @@ struct kw_peer_command {
     bool is_local; /* it covers only this proxy */
 };
 
+/* Receives the results of kw_peers_ask(). The task is borrowed for the call. */
+typedef void kw_peer_results_fn(const struct kw_peer_task *task, void *ctx);
+
 /* One call of such a command. */
 struct kw_peer_task {
     const struct kw_peer_command *command;
     struct kw_args args; /* owned; includes the command's name */
     struct kw_worker *home;
-    struct kw_request *req; /* asynchronous */
-    uint64_t caller_id;     /* the calling client; 0 if it is connected to another proxy */
-    uint64_t question_id;   /* with a caller on another proxy */
+    struct kw_request *req;         /* asynchronous */
+    uint64_t caller_id;             /* the calling client; 0 if it is connected to another proxy */
+    uint64_t question_id;           /* with a caller on another proxy */
+    kw_peer_results_fn *on_results; /* only for kw_peers_ask(), like `ctx` */
+    void *ctx;
     /* Set by `start`. */
     bool is_single; /* the command is complete once it has found one client */
     uint64_t *ids;  /* owned; the client IDs in the command. If there is one, only its proxy is asked. */
@@ -59,6 +64,12 @@ struct kw_peer_task {
 
 /* Runs the client's command on all proxies. The client's later commands wait for the reply. */
 void kw_peers_run(struct kw_command_call *call, const struct kw_peer_command *command);
+/*
+ * Runs a command of this proxy's own on the other proxy that has this client ID, possibly more than once. Takes
+ * ownership of `args`, and leaves it empty. `on_results` runs once on `home`, possibly before this returns.
+ */
+void kw_peers_ask(struct kw_worker *home, uint64_t client_id, struct kw_args *args, kw_peer_results_fn *on_results,
+                  void *ctx);
 /* Runs another proxy's command and sends the answer. Takes ownership of `args`, and leaves it empty. Main thread. */
 void kw_peers_answer(struct kw_server *server, uint64_t question_id, struct kw_args *args,
                      const struct kw_peer_command *command);

@@ -55,6 +55,12 @@ static bool start(struct kw_peer_task *task, struct kw_worker *home, struct kw_s
 /* ---- asking */
 
 static void finish(struct kw_peer_task *task) {
+    if (task->on_results) {
+        task->on_results(task, task->ctx);
+        kw_request_withdraw_async(task->home, task->req);
+        task_free(task);
+        return;
+    }
     struct kw_str out = {0};
     const char *name = task->req->cmd->name;
     bool in_doubt = is_in_doubt(task);
@@ -151,6 +157,25 @@ void kw_peers_run(struct kw_command_call *call, const struct kw_peer_command *co
     }
     task->req = kw_request_new_async(pipeline, call->cmd);
     pipeline->wait_idle = true; /* later commands must see the effect, which may be to close this connection */
+}
+
+void kw_peers_ask(struct kw_worker *home, uint64_t client_id, struct kw_args *args, kw_peer_results_fn *on_results,
+                  void *ctx) {
+    static const struct kw_peer_command repeatable = {.changes = false};
+    KW_ASSERT(on_results);
+    struct kw_peer_task *task = kw_malloc(sizeof(*task));
+    *task = (struct kw_peer_task){.command = &repeatable,
+                                  .args = *args,
+                                  .home = home,
+                                  .req = kw_request_new(home),
+                                  .on_results = on_results,
+                                  .ctx = ctx,
+                                  .ids = kw_malloc(sizeof(client_id)),
+                                  .id_count = 1};
+    *args = (struct kw_args){0};
+    task->ids[0] = client_id;
+    kw_request_begin_async(home, task->req);
+    if (!ask_others(task)) finish(task);
 }
 
 /* ---- answering */

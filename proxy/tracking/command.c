@@ -7,10 +7,11 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "cluster/keyspace/namespace.h"
+#include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/visit.h"
 #include "proxy/tracking/handlers.h"
-#include "proxy/tracking/tracking.h"
+#include "proxy/tracking/internal.h"
 
 enum action { ACTION_ON, ACTION_OFF, ACTION_INVALID };
 
@@ -26,11 +27,6 @@ struct tracking_args {
 static void args_deinit(struct tracking_args *args) {
     kw_args_deinit(&args->options.prefixes);
     kw_str_deinit(&args->error);
-}
-
-static void args_free(void *context) {
-    args_deinit(context);
-    kw_free(context);
 }
 
 /* Parses the option at argv[*i]. Returns false and writes args->error if it is invalid. */
@@ -157,32 +153,52 @@ static void lookup_target(struct kw_worker *worker, void *context) {
     struct tracking_args *args = context;
     struct kw_session *session = kw_session_find(worker, args->options.redirect);
     if (!session) return;
-    kw_tracking_add_target(session);
+    kw_tracking_add_target(session, false);
     args->options.redirect_worker = worker->index;
     args->found = true;
 }
 
-static void on_lookup_done(struct kw_worker *worker, void *context, int resp, struct kw_str *out) {
-    struct tracking_args *args = context;
+/* `doubt` says why the target may exist although it was not found, or is NULL. */
+static void finish_lookup(struct kw_worker *worker, struct tracking_args *args, const char *doubt) {
     struct kw_session *session = kw_session_of(args->req->pipeline);
-    (void)worker;
-    (void)resp;
-    if (!args->found) {
-        kw_str_resp_error(out, "ERR The client ID you want redirect to does not exist");
+    struct kw_str out = {0};
+    if (!args->found && doubt) {
+        kw_str_resp_error(&out, "TRYAGAIN Cannot find the REDIRECT client, because %s. Tracking is unchanged.", doubt);
+    } else if (!args->found) {
+        kw_str_resp_error(&out, "ERR The client ID you want redirect to does not exist");
     } else if (!session) {
-        kw_str_resp_simple(out, "OK"); /* the requesting client has disconnected */
-    } else if (wants_start(session, args, out)) {
+        kw_str_resp_simple(&out, "OK"); /* the requesting client has disconnected */
+    } else if (wants_start(session, args, &out)) {
         start_tracking(session, &args->options);
         kw_tracking_confirm(session, args->req);
     }
+    if (out.len) kw_request_finish_async(worker, args->req, &out);
+    kw_str_deinit(&out);
+    args_deinit(args);
+    kw_free(args);
+}
+
+static void on_remote_lookup(const struct kw_peer_task *task, void *context) {
+    struct tracking_args *args = context;
+    args->found = task->count > 0;
+    if (args->found) args->options.redirect_proxy = kw_digits(task->text.data, task->text.data + task->text.len);
+    finish_lookup(task->home, args, task->doubt.data);
+}
+
+static void on_local_lookup(struct kw_worker *worker, void *context) {
+    struct tracking_args *args = context;
+    if (args->found)
+        finish_lookup(worker, args, NULL);
+    else
+        kw_tracking_add_remote_target(worker, args->options.redirect, on_remote_lookup, args);
 }
 
 static void find_target(struct kw_command_call *call, const struct tracking_args *parsed) {
     struct tracking_args *args = kw_malloc(sizeof(*args));
     *args = *parsed;
     args->req = reply_later(call);
-    struct kw_visit round = {lookup_target, on_lookup_done, args_free, args};
-    kw_visit_start(call->session->worker, args->req, &round);
+    struct kw_worker *worker = call->session->worker;
+    kw_server_walk(worker->server, &worker->mailbox, lookup_target, on_local_lookup, args);
 }
 
 /* As in Redis, options are parsed left to right, so an unknown REDIRECT client takes precedence over later errors. */

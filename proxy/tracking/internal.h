@@ -3,6 +3,7 @@
  *
  *   tracking.c   the tracking clients, and the messages to them
  *   feed.c       the connections on which the nodes report changes
+ *   forward.c    the delivery of invalidations to REDIRECT targets
  *   reads.c      which client has read which key, and what each request means for that
  *
  * Key names are stored names, until a message is written to a client.
@@ -11,6 +12,7 @@
 #define KW_PROXY_TRACKING_INTERNAL_H
 
 #include "base/table.h"
+#include "proxy/meta/call.h"
 #include "proxy/tracking/tracking.h"
 
 enum kw_tracking_feed_kind {
@@ -53,7 +55,14 @@ struct kw_tracker {
     bool flushed;            /* its cache was flushed, and it has read nothing since */
     bool has_gap;            /* BCAST: invalidations may be missed until all nodes confirm */
     bool after_reply;        /* messages must follow the reply that is about to be written */
-    bool overflowed;         /* a message did not fit in its output, so the next tick closes it */
+    bool flush_queued;       /* an outbox has a flush for its target, which covers any further invalidations */
+    bool must_close;         /* a message could not be delivered, so the next tick closes it */
+};
+
+/* A client that receives redirected invalidations. */
+struct kw_tracking_target {
+    struct kw_session *session; /* borrowed */
+    bool is_remote;             /* a client of another proxy redirects to it */
 };
 
 enum { KW_RECENT_BUCKETS = 4096 };
@@ -62,8 +71,11 @@ struct kw_tracking_state {
     LIST_HEAD(, kw_tracker) trackers;
     struct kw_tracking_feed feeds[KW_FEED_KINDS][2]; /* RESP2 and RESP3 */
     bool denied;                                     /* a node has rejected CLIENT TRACKING */
-    struct kw_session **targets; /* owned array of the clients that receive redirected invalidations */
+
+    /* forward.c */
+    struct kw_tracking_target *targets; /* owned array */
     size_t target_count;
+    LIST_HEAD(, kw_tracking_outbox) outboxes; /* owned */
 
     /* reads.c */
     struct kw_table keys, reads;
@@ -83,6 +95,8 @@ struct kw_tracker *kw_tracker_of(const struct kw_session *session);
 bool kw_prefixes_match(const struct kw_args *prefixes, struct kw_arg name);
 /* Sends one invalidation for those of the keys that can concern the client, if there are any. */
 void kw_tracker_invalidate(struct kw_tracker *tracker, const struct kw_arg *keys, size_t count);
+/* Tells the client, once, that its REDIRECT target has disconnected. */
+void kw_tracker_on_target_gone(struct kw_tracker *tracker);
 /* Invalidates the client's entire cache, and the replies to its pending reads. */
 void kw_tracker_flush(struct kw_tracker *tracker);
 /* Does that for every client that depends on the feed. */
@@ -92,6 +106,19 @@ void kw_tracking_on_change(struct kw_tracking_feed *feed, const struct kw_arg *k
                            const struct kw_tracker *except);
 /* Call when a node has confirmed a BCAST feed's prefixes. `after_gap`: it has not reported changes until now. */
 void kw_tracking_on_confirmed(struct kw_tracking_feed *feed, bool after_gap);
+
+/* ---- forward.c */
+
+#define KW_FLUSH_FRAME ">2\r\n$10\r\ninvalidate\r\n_\r\n"
+
+/* Makes the session a REDIRECT target, for a client of this proxy or of another one. */
+void kw_tracking_add_target(struct kw_session *session, bool is_remote);
+/* Does that for a client of another proxy. If it exists, the count is positive and the text has `redirect_proxy`. */
+void kw_tracking_add_remote_target(struct kw_worker *worker, uint64_t id, kw_peer_results_fn *on_results, void *ctx);
+/* Sends a copy of `frame`, a RESP3 invalidation, to the client's REDIRECT target. Never closes a client. */
+void kw_tracking_forward(struct kw_tracker *tracker, struct kw_arg frame);
+/* Closes the targets that other proxies can no longer reach, so that their clients flush their caches. */
+void kw_tracking_check_targets(struct kw_worker *worker);
 
 /* ---- feed.c */
 

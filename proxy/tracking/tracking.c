@@ -37,14 +37,13 @@ bool kw_tracking_is_broken(const struct kw_session *session) {
 
 static void push_text(struct kw_tracker *tracker, const char *text, size_t len) {
     struct kw_session *session = tracker->session;
-    if (tracker->overflowed || !session->pipeline.resp3) return;
+    if (tracker->must_close || !session->pipeline.resp3) return;
     struct kw_outq *to = tracker->after_reply ? &session->pipeline.cold->pushes : kw_session_push_queue(session);
-    tracker->overflowed = !kw_outq_copy_try(to, session->worker->pool, text, len, 4096) || kw_flow_over_limit(session);
+    tracker->must_close = !kw_outq_copy_try(to, session->worker->pool, text, len, 4096) || kw_flow_over_limit(session);
 }
 
-static void on_target_gone(void *session) {
-    struct kw_tracker *tracker = kw_tracker_of(session);
-    if (!tracker || tracker->broken) return;
+void kw_tracker_on_target_gone(struct kw_tracker *tracker) {
+    if (tracker->broken) return;
     tracker->broken = true;
     struct kw_str text = {0};
     kw_str_resp_push(&text, 3, 2);
@@ -55,10 +54,9 @@ static void on_target_gone(void *session) {
 
 /* Sends a RESP3 invalidation to the client or its REDIRECT target, but not before the reply to CLIENT TRACKING ON. */
 static void send_invalidation(struct kw_tracker *tracker, const char *frame, size_t len) {
-    const struct kw_tracking_options *options = &tracker->options;
     if (!tracker->acknowledged) return;
-    if (options->redirect) {
-        kw_tracking_forward(tracker->session, options->redirect_worker, options->redirect, frame, len, on_target_gone);
+    if (tracker->options.redirect) {
+        kw_tracking_forward(tracker, (struct kw_arg){frame, len});
     } else {
         push_text(tracker, frame, len);
     }
@@ -100,10 +98,9 @@ void kw_tracker_invalidate(struct kw_tracker *tracker, const struct kw_arg *keys
 
 /* After FLUSHALL every shard invalidates all keys, but the client gets one message unless it has read in between. */
 void kw_tracker_flush(struct kw_tracker *tracker) {
-    static const char frame[] = ">2\r\n$10\r\ninvalidate\r\n_\r\n";
     tracker->flushed_at = ++tracker->session->worker->tracking_clock;
     kw_reads_forget(tracker);
-    if (!tracker->flushed) send_invalidation(tracker, frame, sizeof(frame) - 1);
+    if (!tracker->flushed) send_invalidation(tracker, KW_FLUSH_FRAME, strlen(KW_FLUSH_FRAME));
     tracker->flushed = tracker->acknowledged;
 }
 
@@ -244,7 +241,7 @@ void kw_tracking_start(struct kw_session *session, struct kw_tracking_options *o
     kw_args_deinit(&tracker->options.prefixes);
     tracker->options = *options;
     *options = (struct kw_tracking_options){0};
-    tracker->broken = false;
+    tracker->broken = tracker->flush_queued = false;
     session->pipeline.tracking = true;
     set_caching(tracker, session->pipeline.caching);
 }
@@ -313,10 +310,11 @@ void kw_tracking_tick(struct kw_worker *worker) {
     struct kw_tracking_state *state = worker->tracking;
     struct kw_tracker *next;
     bool has_readers = false;
+    kw_tracking_check_targets(worker);
     for (struct kw_tracker *tracker = LIST_FIRST(&state->trackers); tracker; tracker = next) {
         next = LIST_NEXT(tracker, entry);
         has_readers |= !tracker->options.bcast;
-        if (tracker->overflowed) {
+        if (tracker->must_close) {
             kw_session_close(tracker->session);
         } else if (tracker->confirm && kw_worker_now_us(worker) >= tracker->confirm_due_us) {
             kw_tracking_stop(tracker->session);
@@ -334,13 +332,13 @@ void kw_tracking_tick(struct kw_worker *worker) {
 
 void kw_tracking_deinit(struct kw_worker *worker) {
     struct kw_tracking_state *state = worker->tracking;
-    KW_ASSERT(LIST_EMPTY(&state->trackers));
+    KW_ASSERT(LIST_EMPTY(&state->trackers) && LIST_EMPTY(&state->outboxes));
     for (int i = 0; i < KW_FEED_KINDS * 2; i++) {
         kw_args_deinit(&state->feeds[i / 2][i % 2].prefixes);
         kw_free((void *)state->feeds[i / 2][i % 2].current);
     }
     kw_table_deinit(&state->keys);
     kw_table_deinit(&state->reads);
-    kw_free((void *)state->targets);
+    kw_free(state->targets);
     kw_free(state);
 }

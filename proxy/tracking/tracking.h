@@ -21,6 +21,7 @@
 struct kw_command;
 struct kw_link;
 struct kw_node;
+struct kw_peer_command;
 struct kw_request;
 struct kw_session;
 struct kw_worker;
@@ -28,7 +29,8 @@ struct kw_worker;
 struct kw_tracking_options {
     bool bcast, optin, optout, noloop;
     uint64_t redirect;        /* client ID, or 0 */
-    unsigned redirect_worker; /* index of that client's worker */
+    uint64_t redirect_proxy;  /* the first client ID of that client's proxy; 0: this proxy */
+    unsigned redirect_worker; /* on this proxy: index of that client's worker */
     struct kw_args prefixes;
 };
 
@@ -82,16 +84,11 @@ void kw_tracking_rename_all(struct kw_worker *worker);
 /* Opens and closes links as needed, and checks deadlines. Call it about ten times per second. */
 void kw_tracking_tick(struct kw_worker *worker);
 
-/* Adds or removes the session as a REDIRECT target for other clients' invalidations. */
-void kw_tracking_add_target(struct kw_session *session);
+/* Removes the session as a REDIRECT target for other clients' invalidations, if it is one. */
 void kw_tracking_remove_target(struct kw_session *session);
 bool kw_tracking_is_target(const struct kw_session *session);
 
-/*
- * forward.c: sends a copy of `frame`, a RESP3 invalidation, to client `id`. If there is no such client, calls
- * `on_target_gone` on the sender's worker with the sender's session, if that still exists.
- */
-void kw_tracking_forward(struct kw_session *from, unsigned worker, uint64_t id, const char *frame, size_t len,
-                         void (*on_target_gone)(void *session));
+/* Delivers another proxy's invalidations to the REDIRECT targets on this one. See forward.c. */
+extern const struct kw_peer_command kw_tracking_invalidate_command;
 
 #endif

@@ -21,8 +21,8 @@ class Admin(unittest.TestCase):
         self.addCleanup(r.connection_pool.disconnect)
         return r
 
-    def connection(self, port=support.PORT, **kw):
-        c = redis.Connection(support.HOST, port, socket_timeout=20, decode_responses=True, **kw)
+    def connection(self, **kw):
+        c = redis.Connection(support.HOST, support.PORT, socket_timeout=20, decode_responses=True, **kw)
         self.addCleanup(c.disconnect)
         return c
 
@@ -145,11 +145,11 @@ class Clients(Admin):
 
 
 class Tracking(Admin):
-    """With RESP2, invalidations arrive as pub/sub messages on another connection, which must use the same proxy."""
+    """With RESP2, invalidations arrive as pub/sub messages on another connection."""
 
     def setUp(self):
         super().setUp()
-        self.listener = self.connection(support.PROXY_PORT)
+        self.listener = self.connection()
         self.listener.send_command("CLIENT", "ID")
         self.listener_id = self.listener.read_response()
         self.listener.send_command("SUBSCRIBE", "__redis__:invalidate")
@@ -161,7 +161,7 @@ class Tracking(Admin):
         return keys
 
     def test_write_invalidates_tracked_key(self):
-        cache = self.connect(support.PROXY_PORT, single_connection_client=True)
+        cache = self.connect(single_connection_client=True)
         keys = ["ad:t:%d" % i for i in range(20)]
         self.r.mset(dict.fromkeys(keys, "old"))
         self.assertEqual(cache.client_tracking_on(clientid=self.listener_id), "OK")
@@ -181,7 +181,7 @@ class Tracking(Admin):
         self.assertEqual(cache.client_tracking_off(), "OK")
 
     def test_broadcast_by_prefix(self):
-        cache = self.connect(support.PROXY_PORT, single_connection_client=True)
+        cache = self.connect(single_connection_client=True)
         cache.client_tracking_on(clientid=self.listener_id, prefix=["ad:b:"], bcast=True, noloop=True)
         self.r.set("ad:other", 1)
         cache.set("ad:b:own", 1)
@@ -193,7 +193,7 @@ class Tracking(Admin):
         self.assertEqual(got, {"ad:b:%d" % i for i in range(20)})
 
     def test_flush_invalidates_all_keys(self):
-        cache = self.connect(support.PROXY_PORT, single_connection_client=True)
+        cache = self.connect(single_connection_client=True)
         cache.client_tracking_on(clientid=self.listener_id)
         self.r.set("ad:flush", 1)
         cache.get("ad:flush")
@@ -201,7 +201,7 @@ class Tracking(Admin):
         self.assertIsNone(self.invalidated())
 
     def test_expired_keys(self):
-        cache = self.connect(support.PROXY_PORT, single_connection_client=True)
+        cache = self.connect(single_connection_client=True)
         cache.client_tracking_on(clientid=self.listener_id)
         for ttl_ms in (200, 2000, 15000):  # the key must outlive the read, which takes longer on a busy host
             key = "ad:ttl:%d" % ttl_ms

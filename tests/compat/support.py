@@ -14,7 +14,7 @@ import redis
 HERE = os.path.dirname(os.path.abspath(__file__))
 HOST = "127.0.0.1"
 PORT = int(os.environ["KEYWAY_PORT"])
-PROXY_PORT = int(os.environ["KEYWAY_PROXY_PORT"])  # bypasses the load balancer, for MONITOR and tracking with REDIRECT
+PROXY_PORT = int(os.environ["KEYWAY_PROXY_PORT"])  # bypasses the load balancer, for MONITOR
 DATABASE = int(os.environ.get("KEYWAY_DATABASE", "3"))  # for the job queue tests
 CLUSTER_PORT = int(os.environ["KEYWAY_CLUSTER_PORT"])
 AUTH_PORT = int(os.environ["KEYWAY_AUTH_PORT"])

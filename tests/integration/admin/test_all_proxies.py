@@ -1,4 +1,6 @@
-"""CLIENT LIST, KILL, UNBLOCK and PAUSE cover the clients of all proxies, and never claim to have reached one that is down."""
+"""CLIENT LIST, KILL, UNBLOCK, PAUSE and TRACKING cover the clients of all proxies, and never claim to have reached one
+that is down.
+"""
 
 import contextlib
 import re
@@ -43,6 +45,13 @@ class TwoProxies(harness.ProxyTest):
 
     def assert_closed(self, client):
         self.assertRaises((ConnectionClosed, ConnectionError), client, "PING")
+
+    def redirect(self, proxy, *options):
+        """Returns a tracking client of the first proxy, and the client of `proxy` that gets its invalidations."""
+        tracker, listener = self.connect(self.proxy), self.connect(proxy)
+        listener.ok("SUBSCRIBE", "__redis__:invalidate")
+        tracker.ok("CLIENT", "TRACKING", "ON", "REDIRECT", listener.id, *options)
+        return tracker, listener
 
     def wait_blocked(self, client):
         wait_until(lambda: b" flags=b " in self.admin.ok("CLIENT", "LIST", "ID", client.id), what="the client to block")
@@ -130,6 +139,30 @@ class Commands(TwoProxies):
         self.admin.ok("CLIENT", "UNPAUSE")
         self.assertEqual(there.read(), b"OK")
 
+    def test_tracking_redirects_to_another_proxy(self):
+        (tracker, listener), (other, bystander) = self.redirect(self.second), self.redirect(self.second, "BCAST", "PREFIX", "all:")
+        self.assertEqual(tracker("CLIENT", "GETREDIR"), listener.id)
+        keys = [b"cached:%d" % n for n in range(200)]
+        tracker.pipeline([("GET", key) for key in keys])
+        self.admin.pipeline([("SET", key, 1) for key in (*keys, "all:1")])
+        self.assertCountEqual([listener.read()[2] for _ in keys], [[key] for key in keys])
+        self.assertEqual(bystander.read(), [b"message", b"__redis__:invalidate", [b"all:1"]])
+        self.assertError(other("CLIENT", "TRACKING", "ON", "REDIRECT", listener.id + 1000), "ERR The client ID you want redirect to")
+
+    def test_oversized_invalidation_becomes_a_flush(self):
+        _, listener = self.redirect(self.second, "BCAST", "PREFIX", "long:")
+        self.admin.ok("SET", "long:" + "x" * 1100000, 1)
+        self.assertIsNone(listener.read()[2])
+        self.admin.ok("SET", "long:short", 1)
+        self.assertEqual(listener.read()[2], [b"long:short"])
+
+    def test_redirect_target_disconnects(self):
+        tracker, listener = self.redirect(self.second)
+        tracker.pipeline([("HELLO", 3), ("GET", "orphan")])
+        self.assertEqual(self.admin("CLIENT", "KILL", "ID", listener.id), 1)
+        self.admin.ok("SET", "orphan", 1)
+        self.assertEqual(tracker.read(), [b"tracking-redir-broken", listener.id])
+
     def test_tracking_never_redirects_to_another_client(self):
         """Both proxies are new, so they would assign the same IDs if each counted from 1. No metadata service is needed."""
         tracker, listener = (self.connect(self.start_proxy({"workers": 1})) for _ in range(2))
@@ -180,14 +213,17 @@ class Failures(TwoProxies):
         lost, there, other = self.connect(third), self.connect(self.second), self.connect(self.second)
         commands = [("KILL", "ADDR", "192.0.2.1:1"), ("KILL", "192.0.2.1:1"), ("UNBLOCK", lost.id), ("PAUSE", 0), ("LIST",)]
         callers = [self.connect(self.proxy) for _ in commands]
+        tracker, _ = self.redirect(third, "BCAST")
         with self.frozen(third):
             began = time.monotonic()
+            self.admin.ok("SET", "undeliverable", 1)
             for c, command in zip(callers, commands):
                 c.cmd("CLIENT", *command)
             # These commands do not involve the frozen proxy.
             self.assertEqual([self.admin("CLIENT", "KILL", "ID", there.id) for _ in range(2)], [1, 0])
             *errors, listing = [c.read() for c in callers]
             self.assertLess(time.monotonic() - began, 6 * harness.TIME_SCALE)
+            self.assertRaises(ConnectionClosed, tracker.read)
         for error in errors:
             self.assertError(error, "INDOUBT")
             self.assertIn(":%d " % third.port, error.text)
@@ -212,10 +248,14 @@ class Failures(TwoProxies):
 
 
 class NoService(TwoProxies):
-    def test_only_local_clients_can_be_killed(self):
+    def test_only_local_clients_can_be_reached(self):
         here, there = self.connect(self.proxy), self.connect(self.second)
+        (_, listener), (_, local) = self.redirect(self.second), self.redirect(self.proxy)
         self.meta.leader().kill()
         self.assertError(self.admin("CLIENT", "KILL", "ID", there.id), "INDOUBT")
         self.assertEqual(self.admin("CLIENT", "KILL", "ID", here.id), 1)
         self.assertIn(self.admin.id, listed_ids(self.admin))
         self.assertEqual(there("PING"), b"PONG")
+        self.assertRaises(ConnectionClosed, listener.read)
+        self.assertError(self.admin("CLIENT", "TRACKING", "ON", "REDIRECT", there.id), "TRYAGAIN")
+        self.assertEqual(local("PING"), [b"pong", b""])
