@@ -108,6 +108,10 @@ static unsigned database_of(const struct kw_request *req) {
     return req->group ? req->group->database : req->ns == KW_NAMESPACE_FAMILIES ? 0 : req->ns;
 }
 
+static bool has_own_deadline(const struct kw_request *req) {
+    return req->cmd->flags & KW_CMD_BLOCKING && !req->skip_total && req->until_us;
+}
+
 /* Selects the database of a command, and returns the namespace of its names. A transaction can have several. */
 static unsigned select_database(struct kw_session *session, const struct kw_request *req, const struct kw_arg *argv,
                                 size_t argc) {
@@ -181,12 +185,20 @@ static bool run_as_before(struct kw_session *session, const struct sent *sent) {
     return taken;
 }
 
+/* Makes request-timeout count from the original request. Otherwise, each change of the families would restart it. */
+static void inherit_start(struct kw_request *req, uint64_t start_us) {
+    if (req->start_us > start_us) req->start_us = start_us;
+    for (uint32_t i = 0; req->group && i < req->group->part_count; i++) inherit_start(req->group->parts[i], start_us);
+}
+
 /* The command runs with an empty queue, as if nothing had been sent after it. The rest is then attached again. */
 static void replace_head(struct kw_session *session, const struct sent *sent) {
     struct kw_pipeline *pipeline = &session->pipeline;
     struct kw_request *head = pipeline->queue_head, *rest = head, *tail = pipeline->queue_tail;
     pipeline->queue_head = pipeline->queue_tail = NULL;
     if (run_as_before(session, sent) && !pipeline->closing) {
+        bool blocks = head->flags & KW_REQF_UNBOUNDED || has_own_deadline(head);
+        if (pipeline->queue_tail && !blocks) inherit_start(pipeline->queue_tail, head->start_us);
         rest = head->queue_next;
         kw_release_unlinked(pipeline, head);
     }
@@ -212,9 +224,8 @@ static bool must_repeat(const struct kw_request *parent) {
 
 /* Returns true if the request must be mapped again. */
 static bool read_sent(struct kw_worker *worker, struct kw_request *req, struct sent *sent) {
-    if (req->fence == KW_FENCED_GATE_ONLY) return false;
-    if (req->cmd->flags & KW_CMD_BLOCKING && !req->skip_total && req->until_us)
-        kw_blocking_begin(worker, req); /* deducts the time that it has waited */
+    if (req->fence == KW_FENCED_GATE_ONLY || req->flags & KW_REQF_STREAMED) return false;
+    if (has_own_deadline(req)) kw_blocking_begin(worker, req); /* deducts the time that it has waited */
     if (req->fence)
         kw_fenced_restore(req, &sent->fence, &sent->frames);
     else

@@ -144,7 +144,8 @@ void kw_dispatch_withdraw(struct kw_request *req) {
 }
 
 void kw_dispatch_resume(struct kw_request *req) {
-    req->flags &= ~(uint32_t)(KW_REQF_OUTDATED | KW_REQF_WITHDRAWN);
+    req->flags &= ~(uint32_t)KW_REQF_WITHDRAWN;
+    if (!(req->flags & KW_REQF_STREAMED)) req->flags &= ~(uint32_t)KW_REQF_OUTDATED; /* an upload is mapped later */
     kw_dispatch_append(req->pipeline, req);
     kw_dispatch_park(req, 0);
 }

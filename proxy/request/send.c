@@ -194,6 +194,11 @@ static bool is_delegated(const struct kw_request *req) {
     return (req->fence && req->fence_query) || req->flags & KW_REQF_ASYNC;
 }
 
+/* An upload cannot be mapped again before it is complete, but it must not overtake a request that is withdrawn. */
+static bool must_withdraw(const struct kw_pipeline *pipeline, const struct kw_request *req) {
+    return req->flags & KW_REQF_STREAMED ? req != pipeline->queue_head : !is_delegated(req);
+}
+
 /* Sends a parked request, on `prefer` only if that is set (see order.h). Returns true if it is no longer parked. */
 static bool try_send(struct kw_worker *worker, struct kw_request *req, struct kw_link *prefer) {
     if (is_delegated(req)) return false;
@@ -247,7 +252,7 @@ static void pass(struct kw_pipeline *pipeline) {
             if (pipeline->closing) return;
             continue;
         }
-        if (req->flags & KW_REQF_OUTDATED && !(req->flags & KW_REQF_STREAMED) && !is_delegated(req)) {
+        if (req->flags & KW_REQF_OUTDATED && must_withdraw(pipeline, req)) {
             kw_dispatch_withdraw(req);
             continue;
         }

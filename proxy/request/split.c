@@ -133,7 +133,6 @@ void kw_split_again(struct kw_request *part, const struct kw_plan *plan, const s
     kw_frame_clear(pipeline->worker, &part->frame);
     part->flags &= ~(uint32_t)(KW_REQF_OUTDATED | KW_REQF_WITHDRAWN);
     part->rejected = false;
-    part->start_us = kw_worker_now_us(pipeline->worker);
     if (plan->kind == KW_PLAN_SPLIT) {
         part->group = kw_group_new(plan->part_count, keys_in_order(plan));
         send_parts(part, KW_NAMESPACE_FAMILIES, plan, argv, NULL);

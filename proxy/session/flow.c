@@ -102,8 +102,9 @@ static KW_NOINLINE bool is_held_back(const struct kw_session *session) {
     const struct kw_pipeline *pipeline = &session->pipeline;
     if (pipeline->closing || pipeline->close_after_reply) return true;
     if (pipeline->hold) return !(session->intake && session->intake->streaming && kw_upload_ready(pipeline));
-    return kw_flow_is_leaving(session) || pipeline->wait_idle || (is_flagged(session) && must_pause(session)) ||
-           is_at_limit(session);
+    /* Only a reply clears wait_idle, but a request can also leave the queue without one, when it is replayed. */
+    if (pipeline->wait_idle && pipeline->queue_head) return true;
+    return kw_flow_is_leaving(session) || (is_flagged(session) && must_pause(session)) || is_at_limit(session);
 }
 
 KW_INLINE bool kw_flow_full(const struct kw_session *session) {

@@ -292,10 +292,18 @@ static bool may_use_outdated_name(const struct kw_txn_run *run) {
            (!run->client->ns || run->client->ns == KW_NAMESPACE_FAMILIES);
 }
 
+/* A replay starts a new transaction with a new timeout. One that has waited long enough is left to time out instead. */
+static bool is_overdue(const struct kw_txn_run *run) {
+    struct kw_worker *worker = run->engine->worker;
+    uint64_t deadline_us = run->client->start_us + run->timing.commands_us + kw_request_timeout_us(worker);
+    return !run->on_reply && kw_worker_now_us(worker) >= deadline_us;
+}
+
 /* Gives up a transaction whose keys have moved, so that its command is mapped again. Returns true if it did. */
 static bool withdraws(struct kw_txn_run *run) {
     struct kw_request *client = run->client;
-    if (!client || !(client->flags & KW_REQF_OUTDATED) || !may_use_outdated_name(run) || !kw_txn_withdraw(run->txn))
+    if (!client || !(client->flags & KW_REQF_OUTDATED) || !may_use_outdated_name(run) || is_overdue(run) ||
+        !kw_txn_withdraw(run->txn))
         return false;
     struct kw_str nil = {0};
     kw_str_resp_null_array(&nil, kw_request_resp(client));

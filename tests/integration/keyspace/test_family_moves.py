@@ -1,6 +1,7 @@
 """Changes of the key families, and keyway-cli export, while clients keep running. See docs/decisions/0013-families.md."""
 
 import contextlib
+import itertools
 import os
 import re
 import select
@@ -25,6 +26,7 @@ SET, DEL = ("KEYWAY", "FAMILY", "SET", "app", "app:{*}:*"), ("KEYWAY", "FAMILY",
 # Computes a key name that no proxy sees.
 COUNT = "return redis.call('INCR', KEYS[1] .. ':computed')"
 TRANSFER = "redis.call('DECR', KEYS[1]) return redis.call('INCR', KEYS[2])"
+IGNORE_LOCKS = "redis.call('KW.ENTER') return redis.call(unpack(ARGV))"
 
 
 class Gate(socketserver.ThreadingTCPServer):
@@ -147,8 +149,8 @@ class MovesTest(AttachedTest):
     def phase(self):
         return (self.meta.leader().keyway("GET", "families", "change") or b"").decode().split(" ")[0]
 
-    def allow_moves(self, *rules):
-        for node in self.cluster.nodes:
+    def allow_moves(self, *rules, nodes=None):
+        for node in nodes or self.cluster.nodes:
             node("ACL", "SETUSER", "default", *(rules or ["+@all"]))
 
     def start_stalled_change(self, *command):
@@ -162,6 +164,21 @@ class MovesTest(AttachedTest):
         before, change = denials(), self.start_change(*command, "FORCE")
         wait_until(lambda: denials() > before, 30, "the move to stall")
         return change
+
+    @contextlib.contextmanager
+    def locked(self, key):
+        """Holds the lock of a cross-slot transaction. Yields a function that waits until the node has rejected a command."""
+        node = self.cluster.owner(harness.slot_of(key))
+
+        def rejections():
+            return node.error_count("ERR") + node.error_count("LOCKED")
+
+        node("EVAL", IGNORE_LOCKS, 0, "HSET", harness.lock_hash(key), key, "owner")
+        before = rejections()
+        try:
+            yield lambda: wait_until(lambda: rejections() > before + 3, 30, "the proxy to retry")
+        finally:
+            node("EVAL", IGNORE_LOCKS, 0, "HDEL", harness.lock_hash(key), key)
 
     def blocked_clients(self):
         return sum(int(proxy.info()["blocked_clients"]) for proxy in self.proxies)
@@ -265,7 +282,10 @@ class Moves(MovesTest):
     def test_advice_works_with_existing_keys(self):
         self.c.ok("RPUSH", "jobs:mail:wait", "a", "b")
         first = self.connect(0)
-        first.ok("KEYWAY", "ADVICE", "RESET")
+        self.c("RPOPLPUSH", "earlier:from", "earlier:to")
+        for c in (self.c, first):
+            c.ok("KEYWAY", "ADVICE", "RESET")
+        self.assertEqual(self.c("KEYWAY", "ADVICE"), [])
         first.ok("RPOPLPUSH", "jobs:mail:wait", "jobs:mail:active")
         command = shlex.split(re.search(" keyway-cli (.*)", self.keyway("advice").stdout)[1])
         self.assertSuccess(self.cli(*command, meta=False))
@@ -364,6 +384,38 @@ class Moves(MovesTest):
         self.assertEqual(change.finish(), b"OK")
         for c, (text, wanted) in zip(clients, cases):
             self.assertEqual(c.read_n(text.count(";") + 1)[-len(wanted) :], wanted, text)
+
+    def test_client_continues_after_the_proxy_rejects_a_replayed_command(self):
+        """The node decides about an unknown script only while there are no families."""
+        with self.locked("other") as wait_retries:
+            self.c.cmd("EVALSHA", "f" * 40, 1, "other")
+            wait_retries()
+            self.connect(1).ok(*SET)
+            self.assertEqual(self.c.read().code, "NOSCRIPT")
+        self.assertEqual(self.c("PING"), b"PONG")
+
+    def test_streamed_value_does_not_overtake_a_replayed_command(self):
+        size = 9 << 20
+        requests = harness.encode("SET", "other", "a") + harness.encode("APPEND", "other", bytes(size))
+        with self.locked("other") as wait_retries:
+            sender = harness.Worker(self.c.send, requests[:-100])
+            wait_retries()
+            self.connect(1).ok(*SET)
+        sender.finish()
+        self.c.send(requests[-100:])
+        self.assertEqual(self.c.read_n(2), [b"OK", 1 + size])
+
+    def test_replays_do_not_restart_the_timeout(self):
+        proxy = self.start_proxy({**self.directives, "request-timeout": 1000})
+        commands = [("GET", "other"), ("MGET", "app:1:a", "other"), ("MSETNX", "app:1:a", 1, "other", 1), ("ZINTERCARD", 2, "app:1:a", "other")]
+        clients = [self.enterContext(proxy.client()) for _ in commands]
+        wait_until(lambda: clients[0].ok("DEL", "other") == clients[0].ok("SMOVE", "app:1:a", "other", 1), 30, "the proxy")
+        changes = itertools.cycle((SET, DEL))
+        with self.locked("other"):
+            waiting = [harness.Worker(c, *command) for c, command in zip(clients, commands)]
+            wait_until(lambda: self.c(*next(changes)) and not any(worker.is_alive() for worker in waiting), 15, "the commands to time out")
+        for worker in waiting:
+            self.assertIn(worker.finish().code, ("TRYAGAIN", "TIMEOUT"))
 
     def test_family_that_shadows_another(self):
         c, queued = self.c, self.connect(0)
@@ -468,10 +520,10 @@ class Moves(MovesTest):
         self.fill(20000)
         self.assertExit(self.keyway("families", "cancel"), FAILED, "no change")
         replica = self.cluster.replicas_of(self.cluster.primary_of(0))[0]
-        change = self.start_change(*SET, "FORCE")
-        wait_until(lambda: self.phase() == "move", 30, "the move")
+        change = self.start_stalled_change(*SET)
         replica.freeze()  # no batch is confirmed from now on
         try:
+            self.allow_moves(nodes=[node for node in self.cluster.nodes if node is not replica])
             self.assertEqual(self.c("SET", "other", 1), b"OK")
             self.assertSuccess(self.keyway("families", "cancel"))
             self.assertIn("canceled", change.finish().text)
@@ -683,8 +735,14 @@ class Crashes(MovesTest):
     def crash_during(self, phase, crash):
         """The change may fail before it is decided. Either way, every key keeps its value, under one name."""
         self.fill(self.KEYS)
-        change = self.start_change(*SET, "FORCE")
-        wait_until(lambda: self.phase() == phase, 30, "the phase")
+        if phase == "move":
+            change = self.start_stalled_change(*SET)
+            self.allow_moves()
+        else:
+            with self.cluster.primary_of(1).client() as direct:
+                direct.ok("MULTI")  # delays the decision
+                change = self.start_change(*SET, "FORCE")
+                wait_until(lambda: self.phase() == phase, 30, "the phase")
         crash()
         with contextlib.suppress(harness.ConnectionClosed, ConnectionError):
             change.finish()
