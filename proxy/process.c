@@ -50,7 +50,7 @@
 #include "proxy/txn/advice.h"
 #include "raft/state/proxy_record.h"
 
-enum { TOPOLOGY_TIMEOUT_MS = 500, FAMILIES_TIMEOUT_MS = 3000, TICK_MS = 1000 };
+enum { TOPOLOGY_TIMEOUT_MS = 500, METADATA_TIMEOUT_MS = 3000, TICK_MS = 1000 };
 
 struct kw_process {
     struct kw_server server; /* shared with the workers */
@@ -65,7 +65,7 @@ struct kw_process {
     struct kw_settings *settings;   /* borrowed */
     uv_thread_t joiner;
     struct kw_topology *topology;        /* owned reference */
-    uv_timer_t startup_timer;            /* bounds the wait for the first topology and the key families */
+    uv_timer_t startup_timer;            /* bounds the wait for the first topology and the metadata */
     bool topology_known, families_known; /* also set when the wait times out */
     bool topology_timed_out;             /* the topology did not arrive in time */
     struct kw_fingerprint *fingerprint;  /* owned; NULL with a metadata service or until a shard is known */
@@ -135,9 +135,17 @@ int kw_apply_log(void *process, char *why KW_UNUSED, size_t why_size KW_UNUSED) 
     return 0;
 }
 
-/* Starts accepting clients once both the slot owners and the key families are known. */
+/* Returns true if the ACL users are only slow to load. Without them, commands such as KEYWAY and LOCK would fail. */
+static bool awaits_users(const struct kw_process *process) {
+    const struct kw_server *server = &process->server;
+    return uv_is_active((const uv_handle_t *)&process->startup_timer) && process->topology &&
+           process->topology->primary_count > 0 && server->meta_sync && kw_meta_sync_has_leader(server->meta_sync) &&
+           !kw_user_store_is_ready(server->user_store);
+}
+
+/* Starts accepting clients once the slot owners, the key families and the ACL users are known. */
 static void accept_if_ready(struct kw_process *process) {
-    if (!process->topology_known || !process->families_known || process->stopping) return;
+    if (!process->topology_known || !process->families_known || process->stopping || awaits_users(process)) return;
     uv_timer_stop(&process->startup_timer);
     if (!process->paused) kw_listener_start(process->listener);
     kw_status_set_phase(process->status, KW_STATUS_SERVING);
@@ -230,11 +238,14 @@ static bool may_accept(void *ctx, int fd) {
 
 static void on_startup_timeout(uv_timer_t *timer) {
     struct kw_process *process = timer->data;
-    if (process->topology_timed_out) kw_user_store_stop_waiting(process->server.user_store);
-    if (process->topology_timed_out && process->server.meta_sync) kw_meta_sync_stop_waiting(process->server.meta_sync);
+    if (process->topology_timed_out) {
+        kw_user_store_stop_waiting(process->server.user_store);
+        if (process->server.meta_sync) kw_meta_sync_stop_waiting(process->server.meta_sync);
+    } else {
+        uv_timer_start(timer, on_startup_timeout, METADATA_TIMEOUT_MS, 0);
+    }
     process->families_known |= !process->settings->meta_nodes[0];
     process->topology_known = process->topology_timed_out = true;
-    if (!process->families_known) uv_timer_start(timer, on_startup_timeout, FAMILIES_TIMEOUT_MS, 0);
     accept_if_ready(process);
 }
 

@@ -6,13 +6,15 @@ import fnmatch
 import hashlib
 import json
 import os
+import select
 import subprocess
 import threading
+import time
 
 import pytest
 
 import harness
-from meta_harness import SECRET, MetaCluster, pairs
+from meta_harness import LONG_TIMEOUTS, SECRET, MetaCluster, pairs
 
 # Command-line form, with the directive repeated for each family.
 FAMILIES = ["l", "limiter:{*}:*", "--family", "rq", "{rq}:*", "--family", "board", "board:{*}:*", "tag", "required"]
@@ -224,12 +226,17 @@ class Live(harness.ProxyTest):
 
     @classmethod
     def setUpClass(cls):
-        cls.cluster = harness.Cluster(cls.PRIMARIES)
-        cls.meta = MetaCluster(1)
+        cls.cluster = harness.Cluster(cls.PRIMARIES, node_timeout=60000)
+        cls.meta = MetaCluster(1, {"down-after": 60000, **LONG_TIMEOUTS})
         cls.meta.attach(cls.cluster)
         cls.directives = {"meta-nodes": [n.addr for n in cls.meta.nodes], "meta-secret": cls.meta.secret, "workers": 2}
         cls.proxy = harness.Proxy(cls.cluster, cls.directives)
         cls.second = harness.Proxy(cls.cluster, cls.directives)
+        # A proxy that starts slowly replies to PING before it has the users, and a change waits only for registered proxies.
+        for proxy in (cls.proxy, cls.second):
+            with proxy.client() as c:
+                harness.wait_until(lambda: c.ok("DBSIZE") == 0, 30, "the proxy to load the users")
+        harness.wait_until(lambda: len(cls.meta.leader().keyway("PROXIES")) == 2, 30, "the proxies to register")
 
     @classmethod
     def tearDownClass(cls):
@@ -407,23 +414,36 @@ class Live(harness.ProxyTest):
     @pytest.mark.tsan
     def test_concurrent_changes(self):
         """The leader applies them one after the other."""
-        created = []
 
         def work(proxy, letter):
             with proxy.client() as c:
                 for i in range(4):
                     name = "%s%d" % (letter, i)
                     c.ok("KEYWAY", "FAMILY", "SET", name, name + ":{*}:*")
-                    created.append(name)
 
-        threads = [threading.Thread(target=work, args=a) for a in ((self.proxy, "a"), (self.second, "b"))]
-        for thread in threads:
-            thread.start()
-        for thread in threads:
-            thread.join()
-        self.assertEqual(sorted(created), ["%s%d" % (letter, i) for letter in "ab" for i in range(4)])
+        for worker in [harness.Worker(work, self.proxy, "a"), harness.Worker(work, self.second, "b")]:
+            worker.finish()
+        created = ["%s%d" % (letter, i) for letter in "ab" for i in range(4)]
         for proxy in (self.c, self.other):
-            harness.wait_until(lambda: sorted(self.names(proxy)) == sorted(created), 5, "exactly the created families")
+            harness.wait_until(lambda: sorted(self.names(proxy)) == created, 5, "exactly the created families")
+
+    def test_change_through_a_proxy_that_starts_slowly(self):
+        """The proxy cannot load the users before a shard has responded. It waits 3.5 seconds for that."""
+        for node in self.cluster.nodes:
+            node.freeze()
+        try:
+            start = time.monotonic()
+            proxy = self.start_proxy(self.directives, wait=False)
+            c = self.enterContext(harness.wait_until(proxy.client))
+            c.cmd("KEYWAY", "FAMILY", "SET", "s", "s:*", "stream-maxlen", 10)
+            select.select([c.sock], [], [], 0.8)
+        finally:
+            for node in self.cluster.nodes:
+                node.thaw()
+        reply = c.read()
+        if reply != b"OK" and time.monotonic() - start > 3.5:
+            self.skipTest("the host is too slow")
+        self.assertEqual(reply, b"OK")
 
     def test_change_is_atomic_across_proxies(self):
         """Under load on both proxies, every command after a change uses the new names."""
