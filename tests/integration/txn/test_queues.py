@@ -30,21 +30,27 @@ class Queues(harness.ProxyTest):
         cls.DIRECTIVES = {"workers": 2, "request-timeout": 120000, "meta-secret": meta_harness.SECRET, "meta-nodes": cls.meta.addresses()}
         super().setUpClass()
         cls.meta.attach(cls.cluster)
-        proxies = [cls.proxy, harness.Proxy(cls.cluster, cls.DIRECTIVES)]
+        cls.proxies = proxies = [cls.proxy, harness.Proxy(cls.cluster, cls.DIRECTIVES)]
         cls.addClassCleanup(proxies[1].stop)
         cls.port = harness.load_balancer(*proxies)
         harness.wait_until(lambda: all(p.info()["meta_cross_slot_writes"] == "enabled" for p in proxies), 30, "cross-slot writes to be enabled")
 
+    def advice(self, *options):
+        """Each proxy reports its latest samples with this command, and otherwise only once per second."""
+        for proxy in self.proxies:
+            with proxy.client() as c:
+                reply = c.ok("KEYWAY", "ADVICE", *options)
+        return reply
+
     def run_and_get_advice(self, *argv):
         """Runs a program that must succeed, and returns the resulting advice."""
-        c = self.client()
-        c.ok("KEYWAY", "ADVICE", "RESET")
+        self.advice("RESET")
         ports = {"KEYWAY_" + name: str(self.port) for name in ("PORT", "PROXY_PORT", "CLUSTER_PORT", "AUTH_PORT", "AUTH_CLUSTER_PORT")}
         env = dict(os.environ, **ports, KEYWAY_AUTH_PASSWORD="", KEYWAY_NODE_PORTS="", KEYWAY_DATABASE="0", KEYWAY_TIME_SCALE="4")
         done = subprocess.run(argv, cwd=COMPAT, env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=550)
         self.assertEqual(done.returncode, 0, done.stdout[max(done.stdout.find("not ok"), 0) :][:4000])
-        c.ok("FLUSHALL")
-        return {row["keys"]: row for row in map(pairs, c.ok("KEYWAY", "ADVICE"))}
+        self.client().ok("FLUSHALL")
+        return {row["keys"]: row for row in map(pairs, self.advice())}
 
     def check_advised_families(self, prefix, *argv):
         rows = self.run_and_get_advice(*argv)
