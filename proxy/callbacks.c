@@ -70,6 +70,7 @@ const struct kw_pipeline_client kw_pipeline_client = {
     .tracking_send = kw_tracking_on_send,
     .tracking_reply = kw_tracking_on_reply,
     .blocked_piece = kw_delivery_piece,
+    .may_publish = kw_pubsub_may_publish,
     .publishing = kw_publish_query_counts,
     .published = kw_publish_correct_count,
     .apply_totals = kw_publish_apply_totals,
@@ -104,6 +105,7 @@ static void topology_changed(struct kw_worker *worker) {
 }
 
 const struct kw_topology_listener kw_topology_listener = {
+    .handed_over = kw_pubsub_on_new_owner,
     .slots_moved = kw_tracking_flush_all,
     .changed = topology_changed,
 };

@@ -399,10 +399,7 @@ static void on_lost(struct kw_link *link) {
     struct kw_pubsub *pubsub = feed->pubsub;
     LIST_REMOVE(feed, entry);
     feed->broken = true;
-    for (struct kw_lane *lane = pubsub->lanes; lane < pubsub->lanes + KW_LANES; lane++) {
-        if (feed == lane->home || feed == lane->move.to) lane->move = (struct kw_home_move){0};
-        if (feed == lane->home) lane->home = NULL;
-    }
+    kw_home_on_feed_lost(pubsub, feed);
     while (!STAILQ_EMPTY(&feed->ops)) op_free(pop(feed));
     for (int kind = 0; kind < KW_TOPIC_KINDS; kind++) {
         for (struct kw_table_node *node = NULL; (node = kw_table_next(&pubsub->topics[kind], node));)

@@ -1,13 +1,20 @@
 /*
- * Moves a lane's channels and patterns to a new home node. The cluster bus carries every message to both nodes, but
- * with different delays, and messages have no IDs. The worker therefore subscribes on both, and delivers the old node's
- * messages until both streams have had the same ones. It detects that by summing their hashes from a common marker on.
- * All its topics switch at once, which keeps the order across channels.
+ * Keeps messages complete and in order when their slot gets a new owner. The cluster bus carries every message to both
+ * nodes, but with different delays, and messages have no IDs. Both halves below rely on markers, which follow a node's
+ * earlier messages on the bus. If the old node has failed or gets no markers, they continue without it.
  *
- * A message that crosses the marker on the bus makes the sums differ, and the worker tries again. If the old node has
- * failed or gets no markers, the worker switches anyway.
+ * Publishers: a message for the new owner could overtake those that are still on the bus, and the old owner's
+ * announcement of its subscribers (module/channels.c). A barrier holds it until a marker has made the same trip.
+ *
+ * Subscribers: the worker subscribes on both nodes, and delivers the old node's messages until both streams have had
+ * the same ones. It detects that by summing their hashes from a marker on, which the new node publishes. A message that
+ * crosses the marker makes the sums differ, and the worker tries again. The sums count only after a second marker, the
+ * echo, has followed such messages from the old node. All of a lane's topics switch at once, which keeps the order
+ * across channels.
  */
+#include "base/alloc.h"
 #include "base/hash.h"
+#include "cluster/migration/slot_set.h"
 #include "lua/rewrite/events.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
@@ -16,9 +23,99 @@
 
 enum { OLD, NEW };
 enum {
-    SKEW_US = 250 * 1000, /* a message that has crossed the marker shows up within this time */
+    SKEW_US = 250 * 1000, /* a third node's message that has crossed the marker shows up within this time */
     RETRY_US = 500 * 1000,
+    RESEND_US = 100 * 1000, /* of a barrier's marker, which reveals a node that has stopped */
+    MERGE_US = 250 * 1000,  /* slots that move within this time share a barrier */
 };
+
+/* Returns an odd ID, or 0 on failure. */
+static uint64_t new_marker(void) {
+    uint64_t id;
+    return uv_random(NULL, NULL, &id, sizeof(id), 0, NULL) ? 0 : id | 1;
+}
+
+/* Returns false if the node is unreachable. */
+static bool publish_marker(struct kw_node *node, uint64_t id) {
+    struct kw_link *link = kw_link_pick(node, KW_LINK_SHARED, 0);
+    return link && kw_link_send_command(link, &kw_ignore_reply, "PUBLISH %s %s%llu", KW_EVENTS_CHANNEL, KW_MOVE_MARKER,
+                                        (unsigned long long)id) == 0;
+}
+
+static bool is_gone(const struct kw_node *node) {
+    return !node->in_topology || node->failed;
+}
+
+/* ---- Publishers */
+
+/* It sends nothing until a message needs one of its slots. */
+struct kw_bus_barrier {
+    LIST_ENTRY(kw_bus_barrier) entry;
+    struct kw_node *from, *to; /* borrowed; the barrier is dropped when either leaves the topology */
+    struct kw_feed *feed;      /* borrowed; receives the marker from `to`, or NULL */
+    uint64_t marker;           /* its ID, or 0 */
+    uint64_t since_us, sent_us;
+    struct kw_slot_set slots;
+};
+
+static void barrier_free(struct kw_bus_barrier *barrier) {
+    if (barrier->feed) kw_feed_use(barrier->feed, -1);
+    LIST_REMOVE(barrier, entry);
+    kw_free(barrier);
+}
+
+void kw_pubsub_on_new_owner(struct kw_node *from, struct kw_node *to, unsigned slot) {
+    KW_ASSERT(from != to && slot < KW_SLOT_COUNT);
+    if (is_gone(from) || is_gone(to)) return;
+    struct kw_pubsub *pubsub = to->worker->pubsub;
+    uint64_t now_us = kw_worker_now_us(to->worker);
+    struct kw_bus_barrier *barrier = LIST_FIRST(&pubsub->barriers);
+    while (barrier && (barrier->from != from || barrier->to != to)) barrier = LIST_NEXT(barrier, entry);
+    if (!barrier || barrier->marker || now_us - barrier->since_us >= MERGE_US) {
+        barrier = kw_malloc(sizeof(*barrier));
+        *barrier = (struct kw_bus_barrier){.from = from, .to = to, .since_us = now_us};
+        LIST_INSERT_HEAD(&pubsub->barriers, barrier, entry);
+    }
+    kw_slot_set_add(&barrier->slots, slot);
+}
+
+static void request_marker(struct kw_pubsub *pubsub, struct kw_bus_barrier *barrier) {
+    uint64_t now_us = kw_worker_now_us(pubsub->worker);
+    if (!barrier->feed && (barrier->feed = kw_feed_get(pubsub, barrier->to))) kw_feed_use(barrier->feed, 1);
+    if (!barrier->feed || !kw_feed_watch_markers(barrier->feed) || now_us - barrier->sent_us < RESEND_US) return;
+    if (!barrier->marker) barrier->marker = new_marker();
+    if (publish_marker(barrier->from, barrier->marker)) barrier->sent_us = now_us;
+}
+
+bool kw_pubsub_may_publish(struct kw_worker *worker, const struct kw_request *req) {
+    bool may = true;
+    struct kw_bus_barrier *barrier = req->slot < 0 || req->parent ? NULL : LIST_FIRST(&worker->pubsub->barriers);
+    for (; barrier; barrier = LIST_NEXT(barrier, entry)) {
+        if (!kw_slot_set_has(&barrier->slots, (unsigned)req->slot) || barrier->from->failures > 0) continue;
+        request_marker(worker->pubsub, barrier);
+        may = false;
+    }
+    return may;
+}
+
+/* A barrier expires early enough to leave its requests time to run. */
+static void drop_expired_barriers(struct kw_pubsub *pubsub) {
+    for (struct kw_bus_barrier *barrier = LIST_FIRST(&pubsub->barriers), *next; barrier; barrier = next) {
+        next = LIST_NEXT(barrier, entry);
+        if (is_gone(barrier->from) || is_gone(barrier->to) ||
+            kw_worker_now_us(pubsub->worker) - barrier->since_us >= kw_request_timeout_us(pubsub->worker) / 2)
+            barrier_free(barrier);
+    }
+}
+
+void kw_home_deinit(struct kw_pubsub *pubsub) {
+    for (struct kw_bus_barrier *barrier = LIST_FIRST(&pubsub->barriers), *next; barrier; barrier = next) {
+        next = LIST_NEXT(barrier, entry);
+        barrier_free(barrier);
+    }
+}
+
+/* ---- Subscribers */
 
 /* Returns the lane's next topic after `previous`, or its first one after NULL. */
 static struct kw_topic *next_topic(const struct kw_pubsub *pubsub, unsigned index, struct kw_topic *previous) {
@@ -39,9 +136,9 @@ static void switch_home(struct kw_pubsub *pubsub, unsigned index) {
     for (struct kw_topic *topic = NULL; (topic = next_topic(pubsub, index, topic));) kw_topic_place(topic);
 }
 
-static bool are_aligned(const struct kw_home_move *move, uint64_t now_us) {
-    return move->has_marker[OLD] && move->has_marker[NEW] && move->sums[OLD] == move->sums[NEW] &&
-           now_us - move->marker_us >= SKEW_US;
+static bool are_aligned(const struct kw_home_move *move) {
+    return move->has_marker[OLD] && move->has_marker[NEW] && move->has_echo[OLD] && move->has_echo[NEW] &&
+           move->sums[OLD] == move->sums[NEW];
 }
 
 static bool has_all_topics(const struct kw_pubsub *pubsub, unsigned index, const struct kw_feed *feed) {
@@ -55,12 +152,9 @@ static void send_marker(struct kw_lane *lane, uint64_t now_us) {
     struct kw_home_move *move = &lane->move;
     bool is_watching = kw_feed_watch_markers(lane->home);
     if (!kw_feed_watch_markers(move->to) || !is_watching) return;
-    struct kw_link *link = kw_link_pick(kw_feed_node(move->to), KW_LINK_SHARED, 0);
-    uint64_t id;
-    if (!link || uv_random(NULL, NULL, &id, sizeof(id), 0, NULL)) return;
-    *move = (struct kw_home_move){.to = move->to, .marker = id | 1, .marker_us = now_us, .alive_us = move->alive_us};
-    kw_link_send_command(link, NULL, "PUBLISH %s %s%llu", KW_EVENTS_CHANNEL, KW_MOVE_MARKER,
-                         (unsigned long long)move->marker);
+    uint64_t id = new_marker();
+    if (!id || !publish_marker(kw_feed_node(move->to), id)) return;
+    *move = (struct kw_home_move){.to = move->to, .marker = id, .marker_us = now_us, .alive_us = move->alive_us};
 }
 
 static void advance(struct kw_pubsub *pubsub, unsigned index) {
@@ -71,13 +165,17 @@ static void advance(struct kw_pubsub *pubsub, unsigned index) {
     uint64_t now_us = kw_worker_now_us(pubsub->worker);
     if (move->to != to) *move = (struct kw_home_move){.to = to, .alive_us = now_us};
     if (!to) return;
-    if (!old->in_topology || old->failed || are_aligned(move, now_us) ||
-        now_us - move->alive_us >= kw_request_timeout_us(pubsub->worker)) {
+    if (is_gone(old) || now_us - move->alive_us >= kw_request_timeout_us(pubsub->worker)) {
         switch_home(pubsub, index);
         return;
     }
-    bool awaits_old_node = move->has_marker[NEW] && !move->has_marker[OLD];
-    if (move->marker && (awaits_old_node || now_us - move->marker_us < RETRY_US)) return;
+    if (move->has_marker[OLD] && move->has_marker[NEW] && !move->has_sent_echo) {
+        move->has_sent_echo = now_us - move->marker_us >= SKEW_US && publish_marker(old, move->marker - 1);
+        return;
+    }
+    bool awaits_old_node = move->has_marker[NEW] && !(move->has_echo[OLD] && move->has_echo[NEW]);
+    uint64_t retry_us = move->has_sent_echo ? RETRY_US - SKEW_US : RETRY_US;
+    if (move->marker && (awaits_old_node || now_us - move->marker_us < retry_us)) return;
     if (has_all_topics(pubsub, index, to)) {
         send_marker(lane, now_us);
     } else {
@@ -86,20 +184,37 @@ static void advance(struct kw_pubsub *pubsub, unsigned index) {
 }
 
 void kw_home_advance(struct kw_pubsub *pubsub) {
+    drop_expired_barriers(pubsub);
     for (unsigned index = 0; index < KW_LANES; index++) {
         if (pubsub->lanes[index].home) advance(pubsub, index);
+    }
+}
+
+void kw_home_on_feed_lost(struct kw_pubsub *pubsub, const struct kw_feed *feed) {
+    for (struct kw_bus_barrier *barrier = LIST_FIRST(&pubsub->barriers); barrier; barrier = LIST_NEXT(barrier, entry)) {
+        if (barrier->feed == feed) barrier->feed = NULL;
+    }
+    for (struct kw_lane *lane = pubsub->lanes; lane < pubsub->lanes + KW_LANES; lane++) {
+        if (feed == lane->home || feed == lane->move.to) lane->move = (struct kw_home_move){0};
+        if (feed == lane->home) lane->home = NULL;
     }
 }
 
 void kw_home_on_marker(struct kw_pubsub *pubsub, const struct kw_feed *feed, struct kw_arg id) {
     uint64_t number;
     if (!kw_arg_uint(id, UINT64_MAX, &number) || number == 0) return;
-    for (struct kw_lane *lane = pubsub->lanes; lane < pubsub->lanes + KW_LANES; lane++) {
+    for (struct kw_bus_barrier *barrier = LIST_FIRST(&pubsub->barriers), *next; barrier; barrier = next) {
+        next = LIST_NEXT(barrier, entry);
+        if (barrier->marker == number && barrier->feed == feed) barrier_free(barrier);
+    }
+    for (unsigned index = 0; index < KW_LANES; index++) {
+        struct kw_lane *lane = &pubsub->lanes[index];
         struct kw_home_move *move = &lane->move;
-        if (number != move->marker || (feed != lane->home && feed != move->to)) continue;
-        move->has_marker[feed == move->to] = true;
+        if ((number | 1) != move->marker || (feed != lane->home && feed != move->to)) continue;
+        (number == move->marker ? move->has_marker : move->has_echo)[feed == move->to] = true;
         move->marker_us = kw_worker_now_us(pubsub->worker);
         if (feed == lane->home) move->alive_us = move->marker_us;
+        if (are_aligned(move)) switch_home(pubsub, index);
     }
 }
 
@@ -113,5 +228,5 @@ void kw_home_on_message(struct kw_pubsub *pubsub, unsigned index, const struct k
     }
     /* Sums of plain FNV hashes are often equal for messages that differ only in a counter. */
     move->sums[feed == move->to] += kw_hash(&hash, sizeof(hash));
-    if (are_aligned(move, kw_worker_now_us(pubsub->worker))) switch_home(pubsub, index);
+    if (are_aligned(move)) switch_home(pubsub, index);
 }

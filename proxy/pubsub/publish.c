@@ -166,6 +166,10 @@ static void correct_reply(struct kw_worker *worker, struct kw_request *req, cons
 }
 
 void kw_publish_correct_count(struct kw_link *link, struct kw_request *req) {
+    /* The slot may have moved while the message was in flight, so an earlier barrier may not have covered it. */
+    struct kw_node *owner = req->slot < 0 || req->parent ? NULL : kw_worker_owner(link->worker, (unsigned)req->slot);
+    if (owner && owner != link->node && req->reply_type != '-')
+        kw_pubsub_on_new_owner(link->node, owner, (unsigned)req->slot);
     if (link->counts && !kw_request_uses_lane(req, kw_frame_head(&req->frame)))
         correct_reply(link->worker, req, link->counts);
 }

@@ -20,7 +20,7 @@ struct kw_worker;
  * KW_ENOMEM. */
 int kw_publish_query_counts(struct kw_link *link, const struct kw_request *req, const char *bytes, size_t len);
 
-/* Corrects the reply, which must be complete in req->reply. */
+/* Corrects the reply, which must be complete in req->reply. Also notes a message that a slot's previous owner ran. */
 void kw_publish_correct_count(struct kw_link *link, struct kw_request *req);
 
 /* Returns the slot that serves the first message among an EXEC's commands, or -1. */

@@ -37,6 +37,7 @@ void kw_pubsub_free(struct kw_pubsub *pubsub) {
         kw_table_deinit(&pubsub->topics[kind]);
     }
     KW_ASSERT(LIST_EMPTY(&pubsub->feeds));
+    kw_home_deinit(pubsub);
     kw_free(pubsub);
 }
 

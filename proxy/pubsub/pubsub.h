@@ -21,6 +21,7 @@
 #include "proxy/core/mailbox.h"
 #include "proxy/pubsub/receivers.h"
 
+struct kw_node;
 struct kw_pubsub;
 struct kw_request;
 struct kw_session;
@@ -81,6 +82,11 @@ int kw_pubsub_slot(const struct kw_worker *worker, enum kw_topic_kind kind, stru
  */
 bool kw_pubsub_route(const struct kw_worker *worker, struct kw_request *req, const struct kw_arg *argv,
                      struct kw_str *frame);
+
+/* Records that the slot's messages have gone to `from` so far, and that the next ones go to `to`. */
+void kw_pubsub_on_new_owner(struct kw_node *from, struct kw_node *to, unsigned slot);
+/* Returns false while a request with KW_REQF_PUBLISH could overtake messages on the cluster bus. Call it repeatedly. */
+bool kw_pubsub_may_publish(struct kw_worker *worker, const struct kw_request *req);
 
 /* Resubscribes after slots have changed owners. */
 void kw_pubsub_on_topology(struct kw_pubsub *pubsub);

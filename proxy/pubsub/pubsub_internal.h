@@ -9,6 +9,7 @@
 #include "base/table.h"
 #include "proxy/pubsub/pubsub.h"
 
+struct kw_bus_barrier;
 struct kw_feed;
 struct kw_link;
 struct kw_node;
@@ -113,10 +114,10 @@ struct kw_stream_position {
 /* The switch of a lane to a new home; see home.c. Each array has the old feed first. */
 struct kw_home_move {
     struct kw_feed *to; /* borrowed; NULL if there is no move */
-    uint64_t marker;    /* the ID of the last one, or 0 */
-    uint64_t marker_us; /* when it was last sent or received */
+    uint64_t marker;    /* the ID of the last one, or 0; the ID of its echo is one less */
+    uint64_t marker_us; /* when either was last sent or received */
     uint64_t alive_us;  /* when the old node last delivered a marker, or could not be expected to */
-    bool has_marker[2];
+    bool has_marker[2], has_echo[2], has_sent_echo;
     uint64_t sums[2]; /* of the hashes of the messages since the marker */
 };
 
@@ -131,6 +132,7 @@ struct kw_pubsub {
     struct kw_table topics[KW_TOPIC_KINDS]; /* owned */
     LIST_HEAD(, kw_feed) feeds;             /* owned */
     struct kw_lane lanes[KW_LANES];
+    LIST_HEAD(, kw_bus_barrier) barriers; /* owned */
     LIST_HEAD(, kw_subscribe_wait) waits;
     LIST_HEAD(, kw_cut) cuts;             /* borrowed */
     uint64_t markers;                     /* number of cut markers received */
@@ -203,8 +205,11 @@ bool kw_lane_deliver(struct kw_topic *carrier, struct kw_arg head, size_t payloa
 /* ---- home.c */
 /* A move's marker is this prefix and its ID, on KW_EVENTS_CHANNEL. */
 #define KW_MOVE_MARKER "move "
-/* Starts or continues the moves to new homes that are due. Call it periodically. */
+/* Starts or continues the moves that are due, and drops expired barriers. Call it on each tick and topology. */
 void kw_home_advance(struct kw_pubsub *pubsub);
+/* Frees the barriers. Call it after all feeds have closed. */
+void kw_home_deinit(struct kw_pubsub *pubsub);
+void kw_home_on_feed_lost(struct kw_pubsub *pubsub, const struct kw_feed *feed);
 void kw_home_on_marker(struct kw_pubsub *pubsub, const struct kw_feed *feed, struct kw_arg id);
 /* Call it during a move with each ordinary message of the lane, after its delivery. */
 void kw_home_on_message(struct kw_pubsub *pubsub, unsigned index, const struct kw_feed *feed,

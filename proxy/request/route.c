@@ -54,6 +54,7 @@ static KW_NOINLINE struct kw_link *special_link(struct kw_node *node, const stru
                                                 struct kw_link *prefer) {
     if (req->flags & KW_REQF_DURABLE && !kw_durable_may_send(req, node)) return NULL;
     if (req->flags & KW_REQF_FCALL && !kw_functions_ready(node)) return NULL;
+    if (req->flags & KW_REQF_PUBLISH && !kw_pipeline_client.may_publish(node->worker, req)) return NULL;
     if (req->flags & KW_REQF_ADMIN) {
         return kw_link_for(node, req, KW_LINK_ADMIN, KW_LINK_ADMIN3);
     }
@@ -70,7 +71,7 @@ KW_INLINE struct kw_link *kw_route_link(struct kw_worker *worker, const struct k
     struct kw_node *node = node_of(worker, req);
     if (KW_UNLIKELY(!node)) return NULL;
     if (must_wait(node, req) && !kw_replica_may_read(worker, req)) return NULL;
-    const uint32_t special = KW_REQF_ADMIN | KW_REQF_DURABLE | KW_REQF_FCALL;
+    const uint32_t special = KW_REQF_ADMIN | KW_REQF_DURABLE | KW_REQF_FCALL | KW_REQF_PUBLISH;
     if (KW_UNLIKELY(req->flags & special || req->pipeline->tracking || prefer)) {
         return special_link(node, req, prefer);
     }

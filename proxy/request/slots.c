@@ -102,6 +102,8 @@ static void mark_histories(struct kw_worker *worker, const struct kw_topology *o
         bool was_leaving = old->owner[slot] >= 0 && old->nodes[old->owner[slot]].leaving;
         bool planned = previous && !previous->failed && (previous->leaving || was_leaving);
         kw_node_history_on_new_owner(by_index[topology->owner[slot]], previous, planned);
+        if (previous && !(old->owner[slot] >= 0 && old->nodes[old->owner[slot]].fenced))
+            kw_topology_listener.handed_over(previous, by_index[topology->owner[slot]], slot);
     }
     for (unsigned i = 0; i < topology->node_count; i++)
         kw_node_history_on_role(by_index[i], topology->nodes[i].primary || by_index[i]->serves_slots);
@@ -151,6 +153,7 @@ void kw_slots_moved(struct kw_worker *worker, unsigned slot, struct kw_node *nod
     struct kw_node *previous = kw_worker_owner(worker, slot);
     if (previous == node) return;
     kw_node_history_on_new_owner(node, previous, previous && previous->leaving && !previous->failed);
+    if (previous) kw_topology_listener.handed_over(previous, node, slot);
     worker->routes.owner[slot] = node->index;
     kw_topology_listener.slots_moved(worker);
     worker->routes.seq++;

@@ -6,6 +6,8 @@
 
 /* Callbacks for routing changes. The table is in proxy/callbacks.c. */
 struct kw_topology_listener {
+    /* The slot has a new owner, and the previous one was not fenced. */
+    void (*handed_over)(struct kw_node *from, struct kw_node *to, unsigned slot);
     void (*slots_moved)(struct kw_worker *worker); /* at least one slot has a new owner */
     void (*changed)(struct kw_worker *worker);     /* the worker has a new topology */
 };

@@ -19,14 +19,18 @@
 #include "proxy/pubsub/pubsub.h"
 #include "proxy/request/route.h"
 #include "proxy/request/slots.h"
+#include "proxy/settings.h"
 #include "proxy/tracking/internal.h"
 #include "proxy/upstream/upstream.h"
 
+static struct kw_limits limits;
+static struct kw_server server = {.limits = &limits};
 static struct kw_worker *worker;
 static struct kw_tracking_state tracking;
 
 static int set_up(void **state KW_UNUSED) {
     worker = kw_calloc(1, sizeof(*worker));
+    worker->server = &server;
     worker->pubsub = kw_pubsub_new(worker);
     worker->tracking = &tracking;
     worker->routes.node_table_size = 16;
