@@ -5,6 +5,7 @@
  *
  * Every step is idempotent, so an interrupted command can be repeated.
  */
+#include <stdlib.h>
 #include <string.h>
 #include <uv.h>
 
@@ -16,7 +17,12 @@
 #include "cli/lib/report.h"
 #include "cli/manage/node.h"
 
-enum { FORGET_RETRY_MS = 3000, SUBSCRIBERS_MS = 3000, SUBSCRIBERS_POLL_MS = 100 };
+enum {
+    FORGET_RETRY_MS = 3000,
+    PUBSUB_MS = 10000,
+    PUBSUB_POLL_MS = 100,
+    PUBSUB_QUIET_MS = 2000, /* twice the default of 'topology-refresh' */
+};
 
 /* ---- Checks */
 
@@ -96,13 +102,29 @@ static bool has_subscribers(redisContext *link) {
     return any || kw_cli_link_number(link, "PUBSUB NUMPAT", 0) > 0;
 }
 
-/* A node that has just lost its slots may still carry the proxies' channels, and gets no messages once it is forgotten.
+static long long count_published(redisContext *link) {
+    static const char field[] = "cmdstat_publish:calls=";
+    redisReply *stats = kw_cli_link_command(link, "INFO commandstats");
+    const char *at = stats != NULL && stats->str != NULL ? strstr(stats->str, field) : NULL;
+    long long count = at != NULL ? strtoll(at + strlen(field), NULL, 10) : 0;
+    freeReplyObject(stats);
+    return count;
+}
+
+/*
+ * A node that has just lost its slots may still carry the proxies' channels, because it does not redirect PUBLISH or
+ * SUBSCRIBE. Once it is forgotten, no message reaches it or leaves it.
  */
-static void wait_for_subscribers_to_leave(const char *address, const struct kw_cli_login *login) {
+static void wait_for_pubsub_to_leave(const char *address, const struct kw_cli_login *login) {
     struct kw_cli_redis_node node;
     if (kw_cli_redis_node_open_at(&node, address, login, KW_CLI_NODE_ANSWER_MS) != 0) return;
-    uint64_t deadline_ms = kw_clock_ms() + SUBSCRIBERS_MS;
-    while (has_subscribers(node.link) && kw_clock_ms() < deadline_ms) uv_sleep(SUBSCRIBERS_POLL_MS);
+    uint64_t deadline_ms = kw_clock_ms() + PUBSUB_MS, quiet_ms = 0;
+    for (long long before = 0; kw_clock_ms() < deadline_ms; uv_sleep(PUBSUB_POLL_MS)) {
+        long long published = count_published(node.link);
+        if (published != before) quiet_ms = kw_clock_ms() + PUBSUB_QUIET_MS;
+        before = published;
+        if (kw_clock_ms() >= quiet_ms && !has_subscribers(node.link)) break;
+    }
     kw_cli_redis_node_close(&node);
 }
 
@@ -236,7 +258,7 @@ static int remove_node(struct kw_cli_meta_link *link, const struct kw_cli_node_o
                        const struct kw_cli_cluster *cluster, const redisReply *node) {
     const char *address = kw_cli_map_text(node, "address");
     const char *id = kw_cli_map_text(node, "id");
-    if (kw_cli_map_int(node, "reachable", -1) != 0) wait_for_subscribers_to_leave(address, &options->login);
+    if (kw_cli_map_int(node, "reachable", -1) != 0) wait_for_pubsub_to_leave(address, &options->login);
     unsigned missed = forget_everywhere(cluster, &options->login, id);
     enum reset_result emptied = reset(address, id, &options->login);
     if (!wait_until_unlisted(link, options, id, &emptied)) return KW_EXIT_FAILED;
