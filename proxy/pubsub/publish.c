@@ -5,6 +5,7 @@
  */
 #include "proxy/pubsub/publish.h"
 
+#include <limits.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -22,11 +23,14 @@
 #include "proxy/upstream/link.h"
 #include "proxy/upstream/upstream.h"
 
-enum { TOTALS_WAIT_US = 1000 * 1000 };
+enum {
+    TOTALS_WAIT_US = 1000 * 1000,
+    SHORT_NAME_MAX = 256, /* bytes of a channel whose query is built on the stack */
+};
+
+#define QUERY_NAME "$9\r\nKW.PUBSUB\r\n$5\r\nCOUNT\r\n"
 
 struct kw_reply_counts {
-    struct kw_internal_call call;
-    struct kw_link *link; /* borrowed */
     size_t len;
     struct reply_count {
         struct kw_count count;
@@ -35,6 +39,7 @@ struct kw_reply_counts {
 };
 
 struct query {
+    struct kw_link *link;           /* borrowed */
     struct kw_reply_counts *counts; /* owned */
     struct kw_str arguments;        /* of KW.PUBSUB COUNT */
 };
@@ -42,7 +47,7 @@ struct query {
 static void add_count(struct query *query, enum kw_count_kind kind, struct kw_arg name, size_t position) {
     size_t at = query->counts->len++;
     query->counts = kw_realloc(query->counts, sizeof(*query->counts) + (at + 1) * sizeof(struct reply_count));
-    struct kw_receivers *receivers = query->counts->link->worker->server->receivers;
+    struct kw_receivers *receivers = query->link->worker->server->receivers;
     query->counts->items[at] = (struct reply_count){kw_receivers_of(receivers, kind, name), position};
     kw_str_resp_text(&query->arguments, kw_count_names[kind]);
     kw_str_resp_bulk(&query->arguments, name.data, name.len);
@@ -58,7 +63,7 @@ static struct kw_node *node_of(struct kw_worker *worker, enum kw_count_kind kind
 }
 
 static void add_pubsub_counts(struct query *query, const struct kw_arg *argv, size_t argc) {
-    const struct kw_link *link = query->counts->link;
+    const struct kw_link *link = query->link;
     enum kw_count_kind kind = kw_arg_is(&argv[1], "shardnumsub") ? KW_COUNT_SHARD : KW_COUNT_CHANNEL;
     if (kw_arg_is(&argv[1], "numpat")) add_count(query, KW_COUNT_PATTERNS, kw_arg_of(""), 0);
     for (size_t i = 2; i < argc; i++) {
@@ -82,54 +87,93 @@ static bool next_message(struct messages *at) {
     return false;
 }
 
-/* `frame` may lack a large message. The counts of a transaction that is not in one piece stay as they are. */
-static void add_counts(struct query *query, const struct kw_request *req, struct kw_arg frame) {
-    struct kw_arg channel, *argv = NULL;
-    size_t argc;
-    if (req->skip_total) {
-        struct messages at = {.frames = frame, .position = req->skip_total};
-        while (next_message(&at)) add_count(query, at.kind, at.argv[1], at.position);
-        argv = at.argv;
-    } else if (req->parent) {
-        if ((argc = kw_request_next_argv(&frame, &argv))) add_pubsub_counts(query, argv, argc);
-    } else if (kw_request_peek_arg(frame.data, frame.len, 1, &channel)) {
-        add_count(query, req->cmd->first_key > 0 ? KW_COUNT_SHARD : KW_COUNT_MESSAGE, channel, 0);
+/* Parses "*N\r\n" and N integers. After an error, the counts stay as they are. */
+static void on_corrections(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {
+    struct kw_reply_counts *counts = req->context;
+    char *copy = req->reply.bytes > len ? kw_request_copy_reply(req) : NULL;
+    const char *at = copy ? copy : text, *end = at + (copy ? req->reply.bytes : len);
+    for (size_t i = 0; text[0] == '*' && i < counts->len && (at = memchr(at, ':', (size_t)(end - at))); i++) {
+        bool is_negative = ++at < end && *at == '-';
+        size_t value = kw_digits(at + is_negative, end);
+        if (value <= INT_MAX) counts->items[i].count.correction = is_negative ? -(long long)value : (long long)value;
     }
-    kw_free(argv);
+    kw_free(link->counts);
+    link->counts = counts;
+    kw_free(copy);
 }
 
-static void on_corrections(struct kw_internal_call *call, char *text, size_t len KW_UNUSED) {
-    struct kw_reply_counts *counts = KW_CONTAINER_OF(call, struct kw_reply_counts, call);
-    if (!text) {
+static void on_query_lost(struct kw_link *link KW_UNUSED, struct kw_request *req, bool sent KW_UNUSED) {
+    kw_free(req->context);
+}
+
+/* Takes ownership of `counts`. */
+static int send_query(struct kw_link *link, struct kw_reply_counts *counts, const char *text, size_t len) {
+    static const char ping[] = "*1\r\n$4\r\nPING\r\n"; /* only carries the counts */
+    static const struct kw_reply_handler one = {.reply = on_corrections, .lost = on_query_lost};
+    static const struct kw_reply_handler many = {.reply = on_corrections, .lost = on_query_lost, .keeps_reply = true};
+    int err = counts->len > 0 && kw_key_locks_expected(link) != KW_MODULE_ABSENT
+                  ? kw_link_send_internal(link, counts->len == 1 ? &one : &many, text, len)
+                  : kw_link_send_internal(link, &one, ping, sizeof(ping) - 1);
+    if (err) {
         kw_free(counts);
-        return;
+    } else {
+        link->tail->context = counts;
     }
-    char *at = text[0] == '*' ? text : NULL;
-    for (size_t i = 0; i < counts->len && at && (at = strchr(at, ':')); i++)
-        counts->items[i].count.correction = strtoll(at + 1, &at, 10);
-    kw_free(counts->link->counts);
-    counts->link->counts = counts;
-    kw_free(text);
+    return err;
 }
 
+/* The fast path for PUBLISH and SPUBLISH, which formats nothing and allocates once. */
+static int query_message(struct kw_link *link, enum kw_count_kind kind, struct kw_arg channel) {
+    static const char message[] = "*4\r\n" QUERY_NAME "$7\r\nmessage\r\n";
+    static const char shard[] = "*4\r\n" QUERY_NAME "$5\r\nshard\r\n";
+    KW_ASSERT(channel.len <= SHORT_NAME_MAX);
+    char text[sizeof(message) + KW_RESP_HEADER_MAX + SHORT_NAME_MAX + 2];
+    size_t len = (kind == KW_COUNT_SHARD ? sizeof(shard) : sizeof(message)) - 1;
+    memcpy(text, kind == KW_COUNT_SHARD ? shard : message, len);
+    len += kw_resp_header(text + len, '$', channel.len);
+    memcpy(text + len, channel.data, channel.len);
+    len += channel.len;
+    text[len++] = '\r';
+    text[len++] = '\n';
+    struct kw_reply_counts *counts = kw_malloc(sizeof(*counts) + sizeof(struct reply_count));
+    counts->len = 1;
+    counts->items[0] = (struct reply_count){kw_receivers_of(link->worker->server->receivers, kind, channel), 0};
+    return send_query(link, counts, text, len);
+}
+
+/* The frame may lack a large message. The counts of a transaction that is not in one piece stay as they are. */
 int kw_publish_query_counts(struct kw_link *link, const struct kw_request *req, const char *bytes, size_t len) {
-    struct kw_arg frame = bytes ? (struct kw_arg){bytes, len} : kw_frame_head(&req->frame);
+    struct kw_arg frame = bytes ? (struct kw_arg){bytes, len} : kw_frame_head(&req->frame), channel, *argv = NULL;
     if (kw_request_uses_lane(req, frame)) return 0; /* the module's reply is exact */
-    struct query query = {.counts = kw_malloc(sizeof(*query.counts))};
-    *query.counts = (struct kw_reply_counts){.call = {on_corrections}, .link = link};
-    if (frame.data) add_counts(&query, req, frame);
-    struct kw_str text = {0};
-    if (query.counts->len > 0 && kw_key_locks_expected(link) != KW_MODULE_ABSENT) {
-        kw_resp_command_start(&text, 2 * query.counts->len, "KW.PUBSUB COUNT");
-        kw_str_append(&text, query.arguments.data, query.arguments.len);
-    } else {
-        kw_resp_command(&text, "PING"); /* only carries the counts */
+    bool is_message =
+        frame.data && !req->skip_total && !req->parent && kw_request_peek_arg(frame.data, frame.len, 1, &channel);
+    enum kw_count_kind kind = is_message && req->cmd->first_key > 0 ? KW_COUNT_SHARD : KW_COUNT_MESSAGE;
+    if (is_message && channel.len <= SHORT_NAME_MAX) return query_message(link, kind, channel);
+
+    struct query query = {.link = link, .counts = kw_calloc(1, sizeof(*query.counts))};
+    size_t argc;
+    if (is_message) {
+        add_count(&query, kind, channel, 0);
+    } else if (req->skip_total) {
+        struct messages at = {.frames = frame, .position = req->skip_total};
+        while (frame.data && next_message(&at)) add_count(&query, at.kind, at.argv[1], at.position);
+        argv = at.argv;
+    } else if (req->parent && frame.data && (argc = kw_request_next_argv(&frame, &argv))) {
+        add_pubsub_counts(&query, argv, argc);
     }
-    int err = kw_link_send_call(link, text.data, text.len, &query.counts->call);
-    if (err) kw_free(query.counts);
+    struct kw_str text = {0};
+    kw_str_resp_array(&text, 2 + 2 * query.counts->len);
+    kw_str_append_text(&text, QUERY_NAME);
+    if (query.counts->len > 0) kw_str_append(&text, query.arguments.data, query.arguments.len);
+    int err = send_query(link, query.counts, text.data, text.len);
+    kw_free(argv);
     kw_str_deinit(&query.arguments);
     kw_str_deinit(&text);
     return err;
+}
+
+static long long corrected(const struct kw_count *count, long long on_node) {
+    return on_node + count->correction > count->minimum ? on_node + count->correction : count->minimum;
 }
 
 /* Appends the corrected reply, which is one count or an array. Returns false if it is malformed. */
@@ -147,8 +191,7 @@ static bool correct(const struct kw_reply_counts *counts, const char *reply, siz
         bool is_count = next < counts->len && item->position == (size_t)left;
         next += is_count;
         if (is_count && at[0] == ':') {
-            long long sum = strtoll(at + 1, NULL, 10) + item->count.correction;
-            kw_str_resp_int(out, sum > item->count.minimum ? sum : item->count.minimum);
+            kw_str_resp_int(out, corrected(&item->count, strtoll(at + 1, NULL, 10)));
         } else {
             kw_str_append(out, at, used);
         }
@@ -156,8 +199,21 @@ static bool correct(const struct kw_reply_counts *counts, const char *reply, siz
     return at == end;
 }
 
+/* The fast path for a reply that is one count. */
+static void correct_integer(struct kw_worker *worker, struct kw_request *req, const struct kw_count *count) {
+    char text[KW_RESP_HEADER_MAX];
+    size_t on_node = kw_digits(text + 1, text + kw_outq_peek(&req->reply, text, sizeof(text)));
+    if (on_node > INT_MAX) return;
+    size_t sum = (size_t)corrected(count, (long long)on_node);
+    if (sum != on_node) kw_request_reply_text(worker, req, text, kw_resp_header(text, ':', sum));
+}
+
 static void correct_reply(struct kw_worker *worker, struct kw_request *req, const struct kw_reply_counts *counts) {
     if (req->reply_type == '-' || req->reply.bytes == 0) return;
+    if (req->reply_type == ':' && counts->len == 1) {
+        correct_integer(worker, req, &counts->items[0].count);
+        return;
+    }
     char *reply = kw_request_copy_reply(req);
     struct kw_str out = {0};
     if (correct(counts, reply, req->reply.bytes, &out)) kw_request_reply_text(worker, req, out.data, out.len);

@@ -6,6 +6,7 @@
 #include <stdarg.h>
 #include <stddef.h>
 #include <stdint.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -28,17 +29,21 @@ static struct kw_node node;
 static struct kw_link *upstream;
 static struct kw_request *req;
 static const char *corrections; /* the node's reply to the query */
+static struct kw_request query;
 
-int __wrap_kw_link_send_call(struct kw_link *link, const char *bytes, size_t len, struct kw_internal_call *call);
+int __wrap_kw_link_send_internal(struct kw_link *link, const struct kw_reply_handler *handler, const char *bytes,
+                                 size_t len);
 
-int __wrap_kw_link_send_call(struct kw_link *link KW_UNUSED, const char *bytes KW_UNUSED, size_t len KW_UNUSED,
-                             struct kw_internal_call *call) {
-    call->on_reply(call, kw_strdup(corrections), strlen(corrections));
+int __wrap_kw_link_send_internal(struct kw_link *link, const struct kw_reply_handler *handler,
+                                 const char *bytes KW_UNUSED, size_t len KW_UNUSED) {
+    query.handler = handler;
+    link->tail = &query;
     return 0;
 }
 
 static void send_request(void) {
     assert_int_equal(kw_publish_query_counts(upstream, req, NULL, 0), 0);
+    query.handler->reply(upstream, &query, corrections, strlen(corrections));
 }
 
 /* "news" has 3 clients that share one subscription on the node. The shard channel of that name has 5. */
@@ -106,6 +111,12 @@ static void test_corrects_receiver_count(void **state KW_UNUSED) {
 }
 
 static void test_prefers_the_corrections_of_the_module(void **state KW_UNUSED) {
+    char long_name[400];
+    snprintf(long_name, sizeof(long_name), "*3\r\n$7\r\nPUBLISH\r\n$300\r\n%0300d\r\n$2\r\nhi\r\n", 0);
+    set_command("publish");
+    corrections = "*1\r\n:99\r\n";
+    assert_counted(PUBLISH("news"), ":1\r\n", ":100\r\n");
+    assert_counted(long_name, ":1\r\n", ":100\r\n");
     set_command("exec");
     req->skip_total = 4;
     corrections = "*2\r\n:10\r\n:-1\r\n";
