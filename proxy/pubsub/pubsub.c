@@ -176,16 +176,19 @@ static void member_activate(struct kw_membership *member) {
     }
 }
 
-static void member_free(struct kw_membership *member) {
-    struct kw_topic *topic = member->topic;
-    struct kw_subscriber *sub = member->session->cold->sub;
-    sub->active[topic->kind] -= !member->pending;
-    kw_table_remove(&sub->tables[topic->kind], &member->node);
+/* Frees a membership that has left its subscriber's table. */
+static void member_release(struct kw_membership *member) {
+    member->session->cold->sub->active[member->topic->kind] -= !member->pending;
     for (struct kw_membership *companion = member->companion, *next; companion; companion = next) {
         next = companion->companion;
         leave_topic(companion);
     }
     leave_topic(member);
+}
+
+static void member_free(struct kw_membership *member) {
+    kw_table_remove(&member->session->cold->sub->tables[member->topic->kind], &member->node);
+    member_release(member);
 }
 
 bool kw_pubsub_is_allowed(const struct kw_session *session, const struct kw_user *user) {
@@ -219,7 +222,6 @@ void kw_pubsub_restore(struct kw_session *session, enum kw_topic_kind kind, cons
 struct renamed {
     const struct kw_session *session;
     struct kw_args names[KW_TOPIC_KINDS];
-    bool is_in_use; /* a SUBSCRIBE or a hot restart is waiting for one of them */
 };
 
 static bool is_renamed(unsigned databases, const struct kw_membership *member) {
@@ -239,20 +241,28 @@ static void add_if_renamed(void *ctx, enum kw_topic_kind kind, struct kw_arg nam
     const struct kw_session *session = renamed->session;
     const struct kw_membership *member = member_find(session->cold->sub, kind, name.data, name.len);
     if (!is_renamed(kw_server_limits(session->worker->server)->databases, member)) return;
-    renamed->is_in_use |= member->pending || member->cut;
     kw_args_add(&renamed->names[kind], &name, 1);
+}
+
+/* Replaces a membership, also in a SUBSCRIBE or a cut that waits for it. Topics that both use stay subscribed. */
+static void rejoin(struct kw_session *session, enum kw_topic_kind kind, const struct kw_arg *name) {
+    struct kw_subscriber *sub = session->cold->sub;
+    struct kw_membership *old = member_find(sub, kind, name->data, name->len);
+    kw_table_remove(&sub->tables[kind], &old->node);
+    struct kw_membership *member = member_get(session, kind, name);
+    for (struct kw_membership *part = member; part; part = part->companion) part->cut = old->cut;
+    for (size_t i = 0; sub->wait && i < sub->wait->count; i++) {
+        if (sub->wait->members[i] == old) sub->wait->members[i] = member;
+    }
+    if (!old->pending) member_activate(member);
+    member_release(old);
 }
 
 void kw_pubsub_rename(struct kw_session *session) {
     struct renamed renamed = {.session = session};
     kw_pubsub_each(session, add_if_renamed, &renamed);
-    if (renamed.is_in_use) kw_session_close(session);
     for (enum kw_topic_kind kind = 0; kind < KW_TOPIC_KINDS; kind++) {
-        for (size_t i = 0; i < renamed.names[kind].argc && !renamed.is_in_use; i++) {
-            const struct kw_arg *name = &renamed.names[kind].argv[i];
-            member_free(member_find(session->cold->sub, kind, name->data, name->len));
-            member_activate(member_get(session, kind, name));
-        }
+        for (size_t i = 0; i < renamed.names[kind].argc; i++) rejoin(session, kind, &renamed.names[kind].argv[i]);
         kw_args_deinit(&renamed.names[kind]);
     }
 }

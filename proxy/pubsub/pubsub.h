@@ -65,7 +65,7 @@ void kw_pubsub_leave(struct kw_session *session);
  */
 void kw_pubsub_close(struct kw_session *session, kw_thread_fn *done, void *ctx);
 
-/* Moves the client's subscriptions to keyspace notifications after the key families have changed. May close it. */
+/* Moves the client's subscriptions to keyspace notifications after the key families have changed. */
 void kw_pubsub_rename(struct kw_session *session);
 
 /* Returns true if the user's ACL allows all of the session's subscriptions. */

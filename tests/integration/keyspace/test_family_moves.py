@@ -332,6 +332,24 @@ class Moves(MovesTest):
             c.ok("SET", "app:42:x", 1)
             wait_until(lambda: broadcast.read() == [b"invalidate", [b"app:42:x"]], 10, "an invalidation by prefix")
 
+    def test_move_ends_during_subscribe(self):
+        """One primary rejects the subscription until the move is over, which keeps the command waiting."""
+        channel, primary = b"__keyspace@0__:app:1:a", self.cluster.primary_of(1)
+        for node in self.cluster.nodes:
+            node("CONFIG", "SET", "notify-keyspace-events", "K$")
+            self.addCleanup(node, "CONFIG", "SET", "notify-keyspace-events", "")
+        self.addCleanup(primary, "ACL", "SETUSER", "keyway-client", "+subscribe")
+        for count, change in enumerate((SET, DEL), 1):
+            primary("ACL", "SETUSER", "keyway-client", "-subscribe")
+            rejections, listener = primary.error_count("NOPERM"), self.connect(0)
+            listener.cmd("SUBSCRIBE", channel, channel)
+            wait_until(lambda: primary.error_count("NOPERM") > rejections, 30, "the rejection")
+            self.c.ok(*change)
+            primary("ACL", "SETUSER", "keyway-client", "+subscribe")
+            self.assertEqual(listener.read_n(2), [[b"subscribe", channel, 1]] * 2)
+            self.assertEqual((self.c("INCR", "app:1:a"), listener.read()), (count, [b"message", channel, b"incrby"]))
+            self.assertEqual(listener("UNSUBSCRIBE"), [b"unsubscribe", channel, 0])
+
     def test_consumers_lose_no_element(self):
         def produce(c):
             count = 0
@@ -588,11 +606,11 @@ class Moves(MovesTest):
         self.assertEqual(queued("EXEC"), [1])
         self.assertEqual(listener.read()[1:], [b"__keyspace@0__:app:2:a", b"incrby"])
         self.assertEqual(old.wait(60 * harness.TIME_SCALE), 0)
-        listener.close()
         restart = harness.Worker(upgrade, proxy)
         self.c.ok(*DEL)
         self.assertEqual(counter("INCR", "app:1:a"), 4)
         self.assertEqual(restart.finish().wait(60 * harness.TIME_SCALE), 0)
+        self.assertEqual((counter("INCR", "app:2:a"), listener.read()[1:]), (2, [b"__keyspace@0__:app:2:a", b"incrby"]))
         self.c.ok("RPUSH", "app:1:queue", "job")
         self.assertEqual((blocked.read(), self.stored()), ([b"app:1:queue", b"job"], ["app:1:a", "app:2:a", "app:3:a"]))
 
