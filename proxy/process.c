@@ -43,6 +43,7 @@
 #include "proxy/listener.h"
 #include "proxy/loop.h"
 #include "proxy/meta/sync.h"
+#include "proxy/pubsub/pubsub.h"
 #include "proxy/pubsub/receivers.h"
 #include "proxy/restart/restart.h"
 #include "proxy/restart/takeover.h"
@@ -123,6 +124,21 @@ int kw_apply_requirepass(void *process, char *why KW_UNUSED, size_t why_size KW_
     settings_changed(self);
     kw_user_store_apply_requirepass(self->server.user_store);
     return 0;
+}
+
+/* The workers switch in share_channel_mode(). */
+int kw_apply_channels_spread(void *process, char *why, size_t why_size) {
+    const struct kw_meta_sync *sync = ((struct kw_process *)process)->server.meta_sync;
+    if (sync && kw_meta_sync_is_applying(sync)) return 0;
+    return kw_error_explain(
+        KW_EINVALID, why, why_size,
+        "all proxies must use the same value. Run KEYWAY CONFIG SET, or see docs/develop/pubsub.md");
+}
+
+static void share_channel_mode(void *ctx) {
+    struct kw_process *process = ctx;
+    kw_pubsub_set_mode(&process->server,
+                       process->settings->channels_spread ? KW_CHANNELS_SPREAD : KW_CHANNELS_BROADCAST);
 }
 
 int kw_apply_maxclients(void *process, char *why, size_t why_size) {
@@ -535,6 +551,8 @@ static int start_meta_sync(struct kw_process *process) {
         .families = {kw_family_switch_apply, on_families_known, &process->server, process},
         .on_report = kw_status_report,
         .report_ctx = process->status,
+        .on_settings = share_channel_mode,
+        .settings_ctx = process,
         .on_users = kw_user_store_refresh,
         .on_question = kw_clients_answer,
     };
@@ -626,6 +644,11 @@ int kw_process_run(struct kw_config *cfg, struct kw_settings *settings, struct k
     uv_timer_start(&process->tick, on_tick, TICK_MS, TICK_MS);
     /* Start the workers last, because they read server.meta_sync from their first tick. */
     if (start_discovery(process) || start_meta_sync(process) || start_workers(process)) return 1;
+    if (process->server.meta_sync) {
+        kw_pubsub_set_mode(&process->server, KW_CHANNELS_UNKNOWN);
+    } else {
+        share_channel_mode(process);
+    }
     process->proxies = kw_proxy_watch_new(&process->loop, on_proxies, process);
     watch_proxies(process);
     process->sentinel = kw_sentinel_new(&process->loop, &process->server, settings, process->status);

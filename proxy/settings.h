@@ -133,8 +133,7 @@ struct kw_limits {
     int read_from;
     unsigned durable; /* replicas that must acknowledge a write; 0: none */
     unsigned databases;
-    bool channels_spread; /* never changes */
-    bool cross_slot;      /* cross-slot commands run atomically */
+    bool cross_slot; /* cross-slot commands run atomically */
     bool mset_atomic;
     bool coalesce_reads;
     bool certificate_names_user;
@@ -170,6 +169,7 @@ extern const struct kw_config_topic kw_settings_topics[];
 int kw_apply_limits(void *process, char *why, size_t why_size);
 int kw_apply_cluster_username(void *process, char *why, size_t why_size);
 int kw_apply_requirepass(void *process, char *why, size_t why_size);
+int kw_apply_channels_spread(void *process, char *why, size_t why_size);
 int kw_apply_maxclients(void *process, char *why, size_t why_size);
 int kw_apply_log(void *process, char *why, size_t why_size);
 

@@ -47,7 +47,7 @@ static bool send_attach(const struct kw_cli_local_state *state, struct kw_cli_me
         redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_WRITE, "ATTACH", text->str, NULL);
         good = reply != NULL;
         if (!good) (void)snprintf(why, KW_CLI_LOCAL_WHY_SIZE, "%.159s", link->error);
-        if (good) kw_cli_enable_learning(link);
+        if (good) kw_cli_set_new_cluster_defaults(link, state->module[0] != '\0');
         freeReplyObject(reply);
     }
     freeReplyObject(text);

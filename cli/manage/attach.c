@@ -99,14 +99,19 @@ static bool check_access(struct kw_cli_meta_link *link, const struct kw_str *tex
     return passed;
 }
 
-void kw_cli_enable_learning(struct kw_cli_meta_link *link) {
-    redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_WRITE, "PUT", "config", KW_LEARNING_SETTING, "auto",
-                                         "EXPECT", "ABSENT", NULL);
+static void set_if_absent(struct kw_cli_meta_link *link, const char *name, const char *value) {
+    redisReply *reply =
+        kw_cli_meta_call(link, KW_CLI_META_WRITE, "PUT", "config", name, value, "EXPECT", "ABSENT", NULL);
     if (reply == NULL && link->code != KW_ECONFLICT) {
-        kw_report_error("Cannot enable the learning of key families: %s. Run `KEYWAY CONFIG SET %s auto` on a proxy.",
-                        link->error, KW_LEARNING_SETTING);
+        kw_report_error("Cannot set '%s' for the new cluster: %s. Run `KEYWAY CONFIG SET %s %s` on a proxy.", name,
+                        link->error, name, value);
     }
     freeReplyObject(reply);
+}
+
+void kw_cli_set_new_cluster_defaults(struct kw_cli_meta_link *link, bool has_module) {
+    if (has_module) set_if_absent(link, "channels-spread", "yes");
+    set_if_absent(link, KW_LEARNING_SETTING, "auto");
 }
 
 int kw_cli_attach_run(const struct kw_cli_context *cli, bool access_checked) {

@@ -17,8 +17,11 @@ int kw_cli_attach_addresses(const struct kw_cli_context *cli, struct kw_seed **n
  */
 int kw_cli_attach_run(const struct kw_cli_context *cli, bool access_checked);
 
-/* Sets 'family-learning auto' for a cluster that Keyway has created, unless it is set. Reports a failure. */
-void kw_cli_enable_learning(struct kw_cli_meta_link *link);
+/*
+ * Enables the settings that are safe only without direct clients, for a cluster that Keyway has created. Keeps existing
+ * values, and reports a failure. `has_module` is true if every node has the module.
+ */
+void kw_cli_set_new_cluster_defaults(struct kw_cli_meta_link *link, bool has_module);
 
 /*
  * Checks that one node reports a healthy cluster, and appends its CLUSTER NODES output, with its own address filled in,

@@ -11,6 +11,9 @@
 #include "base/table.h"
 #include "cluster/slot.h"
 
+/* How PUBLISH reaches the subscribers: see pubsub/lanes.c. */
+enum kw_channel_mode { KW_CHANNELS_BROADCAST, KW_CHANNELS_SPREAD, KW_CHANNELS_UNKNOWN };
+
 /* The routing table: the latest topology, corrected by redirects. request/slots.c maintains it. */
 struct kw_routes {
     uint64_t topology_us;        /* when the topology arrived */
@@ -20,7 +23,9 @@ struct kw_routes {
     uint64_t open_slots[KW_SLOT_COUNT / 64]; /* a bit for each slot that is known to be migrating */
     uint64_t open_until_us;                  /* when to clear the bits that redirects have set */
     bool any_open;
-    int home_slot;    /* lowest slot with an owner, whose node carries the channels; -1: none */
+    int home_slot; /* lowest slot with an owner, whose node carries the channels; -1: none */
+    enum kw_channel_mode channel_mode;
+    bool has_lanes;   /* channels are divided into lanes; it outlasts the mode until all subscribers have left */
     uint32_t seq;     /* incremented whenever a request might take a different link than the previous one */
     unsigned durable; /* the highest replica count that any write needs; see request/durable.h */
     struct kw_table nodes_by_addr;

@@ -336,7 +336,7 @@ static bool flatten_large_args(struct kw_session *session, const struct kw_comma
     const struct kw_limits *limits = kw_server_limits(session->worker->server);
     bool is_split = cmd->serving->how == KW_SERVE_SPLIT_SET && !limits->mset_atomic;
     all |= limits->cross_slot && !(cmd->keys_simple && cmd->last_key == 1) && !is_split;
-    all |= limits->channels_spread && cmd->serving->how == KW_SERVE_PUBLISH;
+    all |= session->worker->routes.channel_mode == KW_CHANNELS_SPREAD && cmd->serving->how == KW_SERVE_PUBLISH;
     for (uint32_t i = 0; i < parse->argc_seen; i++) {
         if (!parse->args[i].big || (!all && !needs_contiguous(cmd, i, parse->argc_seen))) continue;
         if (!flatten(session->worker, frame, i, keep)) return false;

@@ -1,6 +1,6 @@
 /*
  * Applies cluster-wide settings, and restores a directive's local value when its setting is removed. The database
- * settings, 'channels-spread' and 'lock-prefix' are only compared, and a mismatch exits the process.
+ * settings and 'lock-prefix' are only compared, and a mismatch exits the process.
  */
 #include "proxy/meta/overrides.h"
 
@@ -22,9 +22,10 @@
 static const struct compared_setting {
     const char *name, *fallback; /* the default applies if the service has no value */
     const char *topic, *page;
-} compared[] = {{"databases", "16", "database", "databases"},
-                {"databases-spread", "", "database", "databases"},
-                {"channels-spread", "no", "pub/sub", "pubsub"}};
+    bool is_applied; /* the service's value replaces the local one, which is then not compared */
+} compared[] = {{"databases", "16", "database", "databases", false},
+                {"databases-spread", "", "database", "databases", false},
+                {"channels-spread", "no", "pub/sub", "pubsub", true}};
 
 enum { ERROR_SHOWN_BYTES = 160, REPORT_BYTES_MAX = 3000 };
 
@@ -99,7 +100,9 @@ static void check_setting(struct kw_overrides *overrides, const redisReply *item
                           const struct compared_setting *setting) {
     const char *name = setting->name, *value = setting->fallback;
     for (size_t i = 0; i < items->elements; i += 3) {
-        if (strcmp(items->element[i]->str, name) == 0) value = items->element[i + 1]->str;
+        if (strcmp(items->element[i]->str, name) != 0) continue;
+        if (setting->is_applied) return;
+        value = items->element[i + 1]->str;
     }
     char *local = current_value(overrides, name);
     if (local && !is_same(local, value)) {
@@ -123,9 +126,10 @@ static void check_databases(struct kw_overrides *overrides, const redisReply *it
     overrides->databases_checked = true;
 }
 
-static bool is_compared(const char *name) {
+static bool is_only_compared(const char *name) {
     bool found = strcmp(name, KW_EMULATION_PREFIX_SETTING) == 0;
-    for (size_t i = 0; i < KW_ARRAY_LEN(compared); i++) found |= strcmp(name, compared[i].name) == 0;
+    for (size_t i = 0; i < KW_ARRAY_LEN(compared); i++)
+        found |= !compared[i].is_applied && strcmp(name, compared[i].name) == 0;
     return found;
 }
 
@@ -215,7 +219,7 @@ static void apply_all(struct kw_overrides *overrides, const redisReply *items, s
         unsigned long long version = (unsigned long long)items->element[i + 2]->integer;
         struct kw_config_error err = {""};
         if (strcmp(name, KW_EMULATION_PREFIX_SETTING) == 0) check_lock_prefix(overrides, value);
-        int rc = is_compared(name) ? 0 : apply_setting(overrides, name, value, version, &err);
+        int rc = is_only_compared(name) ? 0 : apply_setting(overrides, name, value, version, &err);
         append_result(report, name, version, rc ? err.text : NULL);
     }
     restore_removed(overrides);

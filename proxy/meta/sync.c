@@ -55,6 +55,7 @@ struct kw_meta_sync {
     struct kw_flush *flush;          /* owned */
     bool reading_settings;           /* a read of the cluster-wide settings is in flight */
     bool reread_settings;            /* they changed during that read */
+    bool applying_settings;          /* kw_overrides_apply() is running */
     bool settings_loaded;            /* they were applied at least once */
     bool was_connected;              /* this is not the first connection */
     unsigned durable_sent;           /* the level of "durable" being registered, or 0 */
@@ -71,6 +72,8 @@ struct kw_meta_sync {
     bool shard_registry_stale;           /* it must be read again */
     void (*on_report)(void *ctx);
     void *report_ctx;
+    void (*on_settings)(void *ctx);
+    void *settings_ctx;
     void (*closed)(void *ctx);
     void *closed_ctx;
 };
@@ -99,6 +102,10 @@ bool kw_meta_sync_is_loaded(const struct kw_meta_sync *sync) {
 
 void kw_meta_sync_stop_waiting(struct kw_meta_sync *sync) {
     kw_families_unreachable(sync->families);
+}
+
+bool kw_meta_sync_is_applying(const struct kw_meta_sync *sync) {
+    return sync->applying_settings;
 }
 
 bool kw_meta_sync_overrides(const struct kw_meta_sync *sync, const char *name) {
@@ -334,7 +341,9 @@ static void on_settings(void *ctx, int err, const char *reply, size_t len) {
     struct kw_str report = {0};
     sync->reading_settings = false;
     if (sync->closed) return;
+    sync->applying_settings = true;
     if (!err) err = kw_overrides_apply(sync->overrides, reply, len, &report);
+    sync->applying_settings = false;
     if (err) {
         /* They are requested again after the next connect or the next change. */
         kw_log(KW_LOG_WARNING,
@@ -343,6 +352,7 @@ static void on_settings(void *ctx, int err, const char *reply, size_t len) {
                kw_error_text(err));
     } else {
         sync->settings_loaded = true;
+        sync->on_settings(sync->settings_ctx);
         kw_meta_client_report(sync->client, report.data);
         register_prefix(sync);
     }
@@ -401,6 +411,7 @@ static void on_link(void *ctx, bool up, const struct kw_meta_client_status *stat
         kw_log(sync->down || !sync->was_connected ? KW_LOG_NOTICE : KW_LOG_VERBOSE, "%s to metadata node %s.",
                sync->down ? "Reconnected" : "Connected", status->node);
         sync->was_connected = true;
+        if (!sync->settings_loaded) read_settings(sync); /* before the families, whose reply admits clients */
         sync->on_users(sync->server->user_store);
         kw_families_refresh(sync->families);
         sync->down = false;
@@ -485,6 +496,8 @@ int kw_meta_sync_start(struct kw_meta_sync **out, uv_loop_t *loop, const struct 
     sync->server = opts->server;
     sync->on_report = opts->on_report;
     sync->report_ctx = opts->report_ctx;
+    sync->on_settings = opts->on_settings;
+    sync->settings_ctx = opts->settings_ctx;
     sync->on_users = opts->on_users;
     sync->on_question = opts->on_question;
     sync->id = kw_strdup(opts->id);

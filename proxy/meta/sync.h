@@ -33,6 +33,8 @@ struct kw_meta_sync_options {
     struct kw_family_hooks families; /* callbacks that apply a key family change */
     void (*on_report)(void *ctx);    /* the service wants a report for its status page */
     void *report_ctx;
+    void (*on_settings)(void *ctx); /* called each time the cluster-wide settings have been applied */
+    void *settings_ctx;
     void (*on_users)(struct kw_user_store *store); /* called when the users may have changed */
     /* Called with a question from another proxy, borrowed for the call. See kw_peers_answer(). */
     void (*on_question)(struct kw_server *server, uint64_t id, struct kw_arg question);
@@ -73,6 +75,9 @@ void kw_meta_sync_stop_waiting(struct kw_meta_sync *sync);
  * `sync` is NULL when no service is configured. Any thread.
  */
 unsigned *kw_meta_sync_shard_ids(struct kw_meta_sync *sync, const struct kw_topology *topology);
+
+/* Returns true while cluster-wide settings are being applied, for a directive's apply hook. Main thread. */
+bool kw_meta_sync_is_applying(const struct kw_meta_sync *sync);
 
 /* Returns true if a cluster-wide setting overrides this directive. Main thread. */
 bool kw_meta_sync_overrides(const struct kw_meta_sync *sync, const char *name);

@@ -1,5 +1,5 @@
 /*
- * Divides the channels into lanes, each of which is served by the owner of one slot. By default, there is one lane.
+ * Divides the channels into lanes, each of which is served by the owner of one slot. A broadcast needs one lane.
  * With 'channels-spread', there are KW_LANES, and PUBLISH avoids the cluster bus. The module then sends the message to
  * carriers, which are shard channels in the lane's slot: one for the channel, and one for each pattern that matches.
  *
@@ -8,6 +8,9 @@
  *
  * Carriers change nodes like any shard channel. Scripts, transactions and direct clients still use the bus, so a worker
  * also has an ordinary subscription on the same connection, which keeps both kinds of messages in order.
+ *
+ * Until a proxy has read the cluster's mode, it publishes on the bus and subscribes to carriers as well, which loses no
+ * message in either mode. Its lanes all use the home slot, like those that remain after a change to broadcasts.
  */
 #include <string.h>
 
@@ -20,7 +23,8 @@
 #include "proxy/core/worker.h"
 #include "proxy/pubsub/notify.h"
 #include "proxy/pubsub/pubsub_internal.h"
-#include "proxy/settings.h"
+#include "proxy/session/session.h"
+#include "proxy/upstream/upstream.h"
 
 #define CARRIER_START "keyway:{"
 
@@ -31,13 +35,17 @@ enum {
 };
 
 /* Notifications and markers, whose names start with two underscores, are ordinary messages. */
+static bool can_be_carried(struct kw_arg name) {
+    return !kw_starts_with(name.data, name.len, "__");
+}
+
 bool kw_lane_uses_carriers(const struct kw_worker *worker, struct kw_arg name) {
-    return kw_server_limits(worker->server)->channels_spread && !kw_starts_with(name.data, name.len, "__");
+    return worker->routes.channel_mode != KW_CHANNELS_BROADCAST && can_be_carried(name);
 }
 
 /* Socket.IO promises the order of events across rooms, and each room has its own channel. */
 static bool stays_in_first_lane(const struct kw_worker *worker, struct kw_arg name) {
-    return !kw_lane_uses_carriers(worker, name) || kw_starts_with(name.data, name.len, "socket.io");
+    return !worker->routes.has_lanes || !can_be_carried(name) || kw_starts_with(name.data, name.len, "socket.io");
 }
 
 unsigned kw_lane_of(const struct kw_worker *worker, struct kw_arg channel) {
@@ -52,7 +60,7 @@ struct kw_lane_range kw_lanes_of(const struct kw_worker *worker, enum kw_topic_k
 }
 
 static int slot_of_lane(const struct kw_worker *worker, unsigned lane) {
-    return kw_server_limits(worker->server)->channels_spread ? (int)(lane * LANE_SLOTS) : worker->routes.home_slot;
+    return worker->routes.channel_mode == KW_CHANNELS_SPREAD ? (int)(lane * LANE_SLOTS) : worker->routes.home_slot;
 }
 
 struct kw_node *kw_lane_owner(struct kw_worker *worker, unsigned lane) {
@@ -69,12 +77,48 @@ int kw_pubsub_slot(const struct kw_worker *worker, enum kw_topic_kind kind, stru
 bool kw_pubsub_route(const struct kw_worker *worker, struct kw_request *req, const struct kw_arg *argv,
                      struct kw_str *frame) {
     req->slot = (int16_t)kw_pubsub_slot(worker, KW_TOPIC_CHANNEL, argv[1]);
-    if (!kw_lane_uses_carriers(worker, argv[1])) return false;
+    if (worker->routes.channel_mode != KW_CHANNELS_SPREAD || !can_be_carried(argv[1])) return false;
+    const struct kw_node *owner = kw_worker_owner(worker, (unsigned)req->slot);
+    if (owner && owner->module == KW_MODULE_ABSENT) return false; /* the bus reaches all subscribers too */
     kw_str_clear(frame);
     kw_str_append_text(frame, KW_LANE_CALL);
     kw_str_resp_count(frame, (uint16_t)req->slot);
     kw_resp_args(frame, argv, 3);
     return true;
+}
+
+/* ---- Changing the mode */
+
+void kw_lanes_merge(struct kw_pubsub *pubsub) {
+    if (pubsub->topics[KW_TOPIC_CHANNEL].count + pubsub->topics[KW_TOPIC_PATTERN].count == 0)
+        pubsub->worker->routes.has_lanes = pubsub->worker->routes.channel_mode != KW_CHANNELS_BROADCAST;
+}
+
+static void note_need(void *needs_carriers, enum kw_topic_kind kind, struct kw_arg name) {
+    *(bool *)needs_carriers |= kind != KW_TOPIC_SHARD && can_be_carried(name);
+}
+
+static void switch_worker(struct kw_worker *worker, void *ctx) {
+    enum kw_channel_mode mode = *(enum kw_channel_mode *)ctx;
+    if (mode == worker->routes.channel_mode) return;
+    /* Other proxies may have switched already, so these subscribers cannot continue without a gap. */
+    struct kw_session *session = worker->routes.channel_mode == KW_CHANNELS_BROADCAST ? worker->sessions : NULL;
+    for (struct kw_session *next; session; session = next) {
+        bool needs_carriers = false;
+        next = session->next;
+        kw_pubsub_each(session, note_need, &needs_carriers);
+        if (needs_carriers) kw_session_close(session);
+    }
+    worker->routes.channel_mode = mode;
+    worker->routes.has_lanes = true;
+    worker->pubsub->needs_placement = true;
+    kw_lanes_merge(worker->pubsub);
+}
+
+void kw_pubsub_set_mode(struct kw_server *server, enum kw_channel_mode mode) {
+    static enum kw_channel_mode modes[] = {KW_CHANNELS_BROADCAST, KW_CHANNELS_SPREAD, KW_CHANNELS_UNKNOWN};
+    KW_ASSERT(modes[mode] == mode);
+    kw_server_broadcast(server, switch_worker, &modes[mode]);
 }
 
 /* ---- Carriers */

@@ -585,7 +585,8 @@ void kw_pubsub_on_topology(struct kw_pubsub *pubsub) {
 }
 
 void kw_pubsub_tick(struct kw_pubsub *pubsub) {
-    /* This comes first, because kw_feed_tick() closes feeds without sources. */
+    kw_lanes_merge(pubsub);
+    /* This precedes kw_feed_tick(), which closes feeds without sources. */
     if (pubsub->needs_placement) kw_topic_place_all(pubsub);
     kw_home_advance(pubsub);
     kw_feed_tick(pubsub);

@@ -4,7 +4,7 @@
  *
  *   client -- membership -- topic -- source -- feed -- node
  *
- * Channels and patterns use a home node, which by default is the owner of the lowest slot (see lanes.c). Messages are
+ * Channels and patterns use a home node, which depends on 'channels-spread' (see lanes.c). Messages are
  * published there too, so ordering and receiver counts match a single Redis server. A name that may match keyspace
  * notifications is subscribed on every primary, because nodes do not forward those. A shard channel uses the owner of
  * its slot. After a failover, a slot migration or a lost connection, the worker resubscribes before it drops the old
@@ -19,11 +19,13 @@
 #include "base/arg.h"
 #include "base/str.h"
 #include "proxy/core/mailbox.h"
+#include "proxy/core/routing.h"
 #include "proxy/pubsub/receivers.h"
 
 struct kw_node;
 struct kw_pubsub;
 struct kw_request;
+struct kw_server;
 struct kw_session;
 struct kw_user;
 struct kw_worker;
@@ -74,10 +76,16 @@ bool kw_pubsub_is_allowed(const struct kw_session *session, const struct kw_user
 /* Returns the number of the session's subscriptions of that kind. */
 size_t kw_pubsub_count(const struct kw_session *session, enum kw_topic_kind kind);
 
+/*
+ * Switches all workers to the mode, before any client that is posted to them later. Leaving KW_CHANNELS_BROADCAST
+ * closes the subscribers that would miss messages. Main thread.
+ */
+void kw_pubsub_set_mode(struct kw_server *server, enum kw_channel_mode mode);
+
 /* Returns the slot whose owner serves a channel or shard channel, or -1 if there is none yet. */
 int kw_pubsub_slot(const struct kw_worker *worker, enum kw_topic_kind kind, struct kw_arg channel);
 /*
- * Sets the slot of a PUBLISH. Returns true if `frame` now has a command to send instead. With 'channels-spread', all
+ * Sets the slot of a PUBLISH. Returns true if `frame` now has a command to send instead. In KW_CHANNELS_SPREAD, all
  * three arguments must be contiguous.
  */
 bool kw_pubsub_route(const struct kw_worker *worker, struct kw_request *req, const struct kw_arg *argv,

@@ -187,6 +187,8 @@ bool kw_feed_holds_before(const struct kw_feed *feed, uint64_t markers);
 void kw_feed_tick(struct kw_pubsub *pubsub);
 
 /* ---- lanes.c */
+/* Returns to a single lane if the mode allows it, and no topic uses the others. */
+void kw_lanes_merge(struct kw_pubsub *pubsub);
 unsigned kw_lane_of(const struct kw_worker *worker, struct kw_arg channel);
 /* Returns the lanes in which a topic can have messages. */
 struct kw_lane_range kw_lanes_of(const struct kw_worker *worker, enum kw_topic_kind kind, struct kw_arg name);

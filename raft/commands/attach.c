@@ -63,12 +63,15 @@ static void clear_node_config(struct kw_api *api) {
     }
 }
 
-/* The next cluster may have other clients, which would see the names of learned families' keys change. */
-static void stop_learning(struct kw_api *api) {
-    struct kw_ptable_item item;
-    kw_api_lookup(api, KW_META_CONFIG, KW_LEARNING_SETTING, &item);
-    if (kw_arg_is(&(struct kw_arg){item.value, item.value_len}, "auto"))
-        kw_api_discard(api, KW_META_CONFIG, kw_arg_of(KW_LEARNING_SETTING), item.version);
+/* The next cluster may have direct clients, which would see key names change, or miss messages. */
+static void clear_new_cluster_defaults(struct kw_api *api) {
+    static const char *const defaults[][2] = {{KW_LEARNING_SETTING, "auto"}, {"channels-spread", "yes"}};
+    for (size_t i = 0; i < KW_ARRAY_LEN(defaults); i++) {
+        struct kw_ptable_item item;
+        kw_api_lookup(api, KW_META_CONFIG, defaults[i][0], &item);
+        if (kw_arg_is(&(struct kw_arg){item.value, item.value_len}, defaults[i][1]))
+            kw_api_discard(api, KW_META_CONFIG, kw_arg_of(defaults[i][0]), item.version);
+    }
 }
 
 static void detach_free(void *data) {
@@ -100,7 +103,7 @@ static void on_released(void *ctx, const struct kw_str *failures) {
         kw_str_append(&detach->failures, failures->data, failures->len);
         detach->record.expect = KW_EXPECT_ANY; /* a change of an in-sync set may be in flight */
         clear_node_config(api);
-        stop_learning(api);
+        clear_new_cluster_defaults(api);
         kw_cross_slot_reset(api->raft_node);
         kw_api_submit_for(pending, &detach->record, kw_api_on_submitted);
         return;

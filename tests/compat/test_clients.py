@@ -59,6 +59,8 @@ PROGRAMS = [
 ]
 # These repeat the cases of another program with a different version of the client, or a different protocol.
 SLOW = {"node_redis_5.js", "node_redis_6_resp2.js"}
+# Channels are spread, as in a cluster that Keyway has created. These programs also run with broadcasts.
+BROADCAST = ["socket_io.js", "redis_py_pubsub.py"]
 # These programs also run on the Node.js 18 of Debian 12. The others use packages that require MIN_NODE.
 ANY_NODE = {"ioredis.js", "ioredis_edges.js", "node_redis_4.js", "node_redis_5.js"}
 MIN_NODE = (20, 14)
@@ -99,7 +101,7 @@ def command_for(program):
 
 
 @pytest.fixture
-def environment(cluster_pool):
+def environment(cluster_pool, spread):
     """
     The variables that point a program to an empty cluster. KEYWAY_PORT spreads the connections over two proxies, and so
     does the slot map of KEYWAY_CLUSTER_PORT. KEYWAY_PROXY_PORT is the first of them, for features that cover only one
@@ -109,6 +111,7 @@ def environment(cluster_pool):
     harness.add_cleanup(lambda: cluster_pool.release(cluster))
     # The cluster is not attached, so that the next test can reuse it.
     meta = meta_harness.MetaCluster(1, meta_harness.LONG_TIMEOUTS)
+    meta.leader().keyway("PUT", "config", "channels-spread", spread)
     cluster_ports = [harness.free_port() for _ in range(2)]
     directives = {"workers": 2, "meta-nodes": meta.addresses(), "meta-secret": meta_harness.SECRET}
     directives["cluster-announce-proxies"] = ["%s:%d" % (harness.HOST, port) for port in cluster_ports]
@@ -130,7 +133,11 @@ def environment(cluster_pool):
     meta.close()
 
 
-@pytest.mark.parametrize("program", [pytest.param(name, marks=[pytest.mark.slow] * (name in SLOW)) for name in PROGRAMS])
+@pytest.mark.parametrize(
+    "program, spread",
+    [pytest.param(name, "yes", id=name, marks=[pytest.mark.slow] * (name in SLOW)) for name in PROGRAMS]
+    + [pytest.param(name, "no", id=name + "-broadcast") for name in BROADCAST],
+)
 def test_client(program, environment, tmp_path, record_property):
     log_path = tmp_path / "output"
     with open(log_path, "wb") as log:

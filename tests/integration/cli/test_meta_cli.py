@@ -235,6 +235,7 @@ class Create(CliTest):
             self.assertIn(b"cluster_state:ok", node("CLUSTER", "INFO"))
         self.assertSuccess(self.cli("create", *addresses), "Attached the cluster: 3 shards, 3 nodes")  # idempotent
         self.assertEqual(self.meta.leader().keyway("GET", "config", "family-learning"), b"auto")
+        self.assertEqual(self.meta.leader().keyway("GET", "config", "channels-spread"), b"yes")
         self.assertExit(self.cli("create", *addresses[:2]), FAILED, "belongs to a cluster with other nodes")
         with harness.Server() as single:
             self.assertExit(self.cli("create", single.addr), FAILED, single.addr)
@@ -243,6 +244,16 @@ class Create(CliTest):
         self.assertSuccess(self.cli("detach", "--yes"))
         self.assertSuccess(self.cli("attach", addresses[0]))
         self.assertIsNone(self.meta.leader().keyway("GET", "config", "family-learning"))
+        self.assertIsNone(self.meta.leader().keyway("GET", "config", "channels-spread"))
+
+
+class CreateWithoutModule(CliTest):
+    meta_nodes = 1
+
+    def test_keeps_broadcasts(self):
+        with harness.Server(cluster=True, module=False) as node:
+            self.assertSuccess(self.cli("create", node.addr))
+            self.assertIsNone(self.meta.leader().keyway("GET", "config", "channels-spread"))
 
 
 class Tools(AttachedTest):
