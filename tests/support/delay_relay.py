@@ -8,10 +8,12 @@ import harness
 
 
 class DelayRelay:
-    """Listens on a free port, and forwards to `port` after `seconds` in each direction."""
+    """Listens on a free port, and forwards to `port` after `seconds` in each direction. Bytes wait while `is_open` is clear."""
 
     def __init__(self, port, seconds):
         self.port, self.seconds = port, seconds
+        self.is_open = threading.Event()
+        self.is_open.set()
         self.listener = socket.create_server((harness.HOST, 0))
         threading.Thread(target=self.accept, daemon=True).start()
 
@@ -30,6 +32,7 @@ class DelayRelay:
         try:
             while data := source.recv(65536):
                 time.sleep(self.seconds)
+                self.is_open.wait()
                 target.sendall(data)
             target.shutdown(socket.SHUT_RDWR)
         except OSError:

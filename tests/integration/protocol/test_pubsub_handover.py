@@ -1,12 +1,16 @@
 """Planned failovers and slot migrations lose, duplicate and reorder no pub/sub message."""
 
+import contextlib
 import os
+import signal
 import subprocess
 import threading
+import time
 
 import pytest
 
 import harness
+from delay_relay import DelayRelay
 from harness import encode, wait_until
 from meta_harness import SECRET, MetaCluster
 
@@ -14,9 +18,11 @@ from meta_harness import SECRET, MetaCluster
 class HandoverBase(harness.ProxyTest):
     """Planned changes under load. One proxy follows the metadata service, and the other only polls the nodes."""
 
+    CLUSTER = harness.Cluster
+
     @classmethod
     def setUpClass(cls):
-        cls.cluster = harness.Cluster(2, 1, 60000)
+        cls.cluster = cls.CLUSTER(2, 1, 60000)
         cls.addClassCleanup(cls.cluster.stop)
         cls.meta = MetaCluster(1)
         cls.addClassCleanup(cls.meta.close)
@@ -95,10 +101,13 @@ class HandoverBase(harness.ProxyTest):
         wait_until(lambda: old("ROLE")[0] == b"slave" and self.cluster.current_owner(0) is replica, 30, "the failover")
         return old
 
+    def other_primary(self, primary):
+        return next(n for n in self.cluster.nodes if n is not primary and n("ROLE")[0] == b"master")
+
     def migrate(self, slot, manually=False):
         """Keyway migrates atomically if the servers can. The manual steps are those of redis-cli."""
         old = self.cluster.current_owner(slot)
-        new = next(n for n in self.cluster.nodes if n is not old and n("ROLE")[0] == b"master")
+        new = self.other_primary(old)
         if manually:
             for node, action, peer in ((new, "IMPORTING", old), (old, "MIGRATING", new), (new, "NODE", new), (old, "NODE", new)):
                 self.assertEqual(node("CLUSTER", "SETSLOT", slot, action, peer.id), b"OK")
@@ -128,7 +137,7 @@ class Handover(HandoverBase):
         """The old owner has said nothing yet. One pipeline arrives within the same read, however busy the host is."""
         slot = 9
         old = self.cluster.current_owner(slot)
-        new = next(n for n in self.cluster.nodes if n is not old and n("ROLE")[0] == b"master")
+        new = self.other_primary(old)
         name = next(t for t in map(str, range(10**6)) if harness.slot_of(t) == slot)
         with new.client() as c:
             steps = [("CLUSTER", "SETSLOT", slot, action, peer.id) for action, peer in (("IMPORTING", old), ("NODE", new))]
@@ -143,12 +152,175 @@ class Handover(HandoverBase):
         self.assert_lossless(0, lambda: self.migrate(0), shard=False)
 
 
+class RelayedCluster(harness.Cluster):
+    """The cluster bus reaches each node through a relay."""
+
+    def _form(self):
+        for node in self.nodes:
+            node.relay = DelayRelay(node.bus_port, 0)
+            node.bus_port = node.relay.listener.getsockname()[1]
+            node("CONFIG", "SET", "cluster-announce-bus-port", node.bus_port)
+        super()._form()
+
+
+class SlowBus(HandoverBase):
+    """The bus to the new owner stalls until the proxy has either done harm, or published a marker to wait for."""
+
+    CLUSTER = RelayedCluster
+
+    @contextlib.contextmanager
+    def stalled_bus(self, node):
+        node.relay.is_open.clear()
+        try:
+            yield
+        finally:
+            node.relay.is_open.set()
+
+    def late_clients(self, count):
+        """Their proxy learns of a new owner only from a redirect."""
+        proxy = self.start_proxy({"workers": 1, "request-timeout": 120000, "topology-refresh": 60000})
+        clients = [self.enterContext(proxy.client()) for _ in range(count)]
+        clients[0].ok("DBSIZE")
+        return clients
+
+    def test_message_does_not_overtake_one_from_the_old_owner(self):
+        key = next(t for t in map(str, range(10**6)) if harness.slot_of(t) == 0)
+        for change in (self.fail_over, lambda: self.migrate(0)):
+            publisher, reader = self.late_clients(2)
+            old = change()
+            new = self.cluster.current_owner(0)
+            with self.subscribe("late", command="SUBSCRIBE", proxy=self.proxy) as c:
+                wait_until(lambda: old("PUBSUB", "NUMSUB", "late")[1] == 0, 30, "the subscription to move")
+                with self.stalled_bus(new):
+                    for number in (1, 2):
+                        before = old.calls("publish") + new.calls("publish")
+                        publisher.cmd("PUBLISH", "late", number)
+                        wait_until(lambda: old.calls("publish") + new.calls("publish") > before, 30, "a message or a marker")
+                        reader.ok("GET", key)
+                self.assertNoErrors(publisher.read_n(2))
+                self.assertEqual([reply[2] for reply in c.read_n(2)], [b"1", b"2"])
+
+    def test_subscriber_does_not_get_a_message_again_from_the_new_owner(self):
+        c, old = self.subscribe("once", command="SUBSCRIBE", proxy=self.proxy), self.cluster.current_owner(0)
+        wait_until(lambda: sum(n("PUBSUB", "NUMSUB", "once")[1] for n in self.cluster.nodes if n is not old) == 0, 30, "one subscription")
+        with self.stalled_bus(self.other_primary(old)):
+            old("PUBLISH", "once", 1)
+            before = old.calls("publish")
+            self.migrate(0, manually=True)
+            wait_until(lambda: old.calls("publish") > before or old("PUBSUB", "NUMSUB", "once")[1] == 0, 30, "a marker or the switch")
+        wait_until(lambda: old("PUBSUB", "NUMSUB", "once")[1] == 0, 30, "the subscription to move")
+        old("PUBLISH", "once", 2)
+        self.assertEqual([reply[2] for reply in c.read_n(2)], [b"1", b"2"])
+
+    def test_shard_message_does_not_overtake_the_announcement(self):
+        name = next(t for t in map(str, range(10**6)) if harness.slot_of(t) == 9)
+        c, (publisher,) = self.subscribe(name, command="SSUBSCRIBE", proxy=self.polling), self.late_clients(1)
+        old = self.cluster.current_owner(9)
+        new = self.other_primary(old)
+        self.addCleanup(self.polling.proc.send_signal, signal.SIGCONT)
+        with self.stalled_bus(new):
+            self.polling.proc.send_signal(signal.SIGSTOP)
+            self.migrate(9, manually=True)
+            before = old.calls("publish") + new.calls("spublish")
+            publisher.cmd("SPUBLISH", name, "m")
+            wait_until(lambda: old.calls("publish") + new.calls("spublish") > before, 30, "the message or a marker")
+            self.polling.proc.send_signal(signal.SIGCONT)
+            wait_until(lambda: new("PUBSUB", "SHARDNUMSUB", name)[1] == 1, 30, "the subscription to move")
+        self.assertEqual(publisher.read(), 1)
+        self.assertEqual(c.read(20), [b"smessage", name.encode(), b"m"])
+
+
+class Modes(HandoverBase):
+    """The proxies take 'channels-spread' from the metadata service, as in a cluster that Keyway has created."""
+
+    def setUp(self):
+        super().setUp()
+        self.directives = {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "workers": 1}
+        self.name = self.cluster.key(1, self._testMethodName)  # not in the first lane
+
+    def set_mode(self, value):
+        c = self.client()
+        c.ok("KEYWAY", "CONFIG", "SET", "channels-spread", value)
+        wait_until(lambda: c("CONFIG", "GET", "channels-spread")[1] == value.encode(), 30, "the setting")
+
+    def test_change_at_run_time(self):
+        self.set_mode("no")
+        p, name = self.client(), self.name
+        self.assertError(p("CONFIG", "SET", "channels-spread", "yes"), "ERR CONFIG SET failed")
+        plain, special = (self.subscribe(channel, command="SUBSCRIBE", proxy=self.proxy) for channel in (name, "__special"))
+        self.set_mode("yes")
+        self.assertEqual(plain.read_until_close(), b"")
+        self.assertEqual((p("PUBLISH", "__special", "m"), special.read()[2]), (1, b"m"))
+        c, direct = self.subscribe(name, command="SUBSCRIBE", proxy=self.proxy), self.enterContext(self.cluster.primary_of(0).client())
+        direct("SUBSCRIBE", name)
+        self.assertEqual((p("PUBLISH", name, "spread"), c.read()[2]), (1, b"spread"))
+        self.set_mode("no")
+        p.ok("PUBLISH", name, "broadcast")
+        self.assertEqual([c.read()[2], direct.read()[2]], [b"broadcast"] * 2)
+        wait_until(lambda: p("PUBLISH", name, "m") == 2, 30, "the subscription to move")
+
+    def test_proxy_without_access_to_the_service_loses_nothing(self):
+        cut_off = self.start_proxy({**self.directives, "meta-nodes": "%s:%d" % (harness.HOST, harness.free_port())})
+        for mode in ("yes", "no"):
+            self.set_mode(mode)
+            with contextlib.ExitStack() as stack:
+                subscribers = [stack.enter_context(self.subscribe(topic, command=command, proxy=proxy)) for proxy in (self.proxy, cut_off)
+                               for command, topic in (("SUBSCRIBE", self.name + mode), ("PSUBSCRIBE", "{*" + mode))]
+                for proxy in (self.proxy, cut_off):
+                    stack.enter_context(proxy.client()).ok("PUBLISH", self.name + mode, proxy.port)
+                    self.assertEqual([int(c.read(20)[-1]) for c in subscribers], [proxy.port] * 4)
+
+    def test_proxy_does_not_spread_alone(self):
+        self.meta.leader().keyway("CONFIG", "DEL", "channels-spread")
+        proxy = harness.Proxy(None, {**self.directives, "channels-spread": "yes"}, wait=False)
+        self.addCleanup(proxy.kill)
+        self.assertEqual(proxy.proc.wait(20 * harness.TIME_SCALE), 1)
+        self.assertIn("channels-spread", proxy.log())
+
+    def test_two_spreading_proxies(self):
+        self.set_mode("yes")
+        name, other, key = self.name, self.start_proxy(self.directives), self.cluster.key(0)
+        subscribers = [self.subscribe(topic, command=command, proxy=proxy) for proxy in (self.proxy, other, other)
+                       for command, topic in (("SUBSCRIBE", name), ("PSUBSCRIBE", name + "*"))]
+        p = self.enterContext(other.client())
+        p.ok("CONFIG", "SET", "notify-keyspace-events", "K$")
+        self.addCleanup(self.client(), "CONFIG", "SET", "notify-keyspace-events", "")
+        events = self.subscribe("__keyspace@3__:*", command="PSUBSCRIBE", proxy=self.proxy)
+        p.ok("ACL", "SETUSER", "guest", "on", ">secret", "+@all", "~*", "&" + name)
+        p.ok("AUTH", "guest", "secret")
+        self.assertError(p("PUBLISH", "closed", "m"), "NOPERM")
+
+        def assert_delivered(reply, expected, message):
+            self.assertEqual((reply, [c.read(20)[-1] for c in subscribers]), (expected, [message] * 6))
+
+        for database in (0, 3):
+            p.ok("SELECT", database)
+            broadcasts = sum(node.calls("publish") for node in self.cluster.nodes)
+            assert_delivered(p("PUBLISH", name, "plain"), 6, b"plain")
+            self.assertEqual(sum(node.calls("publish") for node in self.cluster.nodes), broadcasts)
+            assert_delivered(p.pipeline([("MULTI",), ("SET", key, 1), ("PUBLISH", name, "multi"), ("EXEC",)])[3], [b"OK", 6], b"multi")
+            assert_delivered(p("EVAL", "redis.call('PUBLISH', ARGV[1], 'script') return 1", 1, key, name), 1, b"script")
+        self.assertEqual(p("PUBSUB", "NUMSUB", name)[1], 3)
+        self.assertEqual(events.read(20)[2:], [b"__keyspace@3__:" + key.encode(), b"set"])
+
+
 class Removal(HandoverBase):
     def test_old_node_is_removed_right_after_failover(self):
         def replace():
             old = self.fail_over()
             argv = [harness.bin_path("keyway-cli"), "node", "remove", old.addr, "--yes", "--meta", self.meta.leader().addr]
-            subprocess.run(argv, env={**os.environ, "KEYWAY_SECRET": SECRET}, check=True, timeout=60, capture_output=True)
+            env = {**os.environ, "KEYWAY_SECRET": SECRET}
+            removal = harness.Worker(lambda: subprocess.run(argv, env=env, check=True, timeout=60, capture_output=True))
+            # Like a proxy that has no subscribers and learns of the failover a second after the others.
+            with self.cluster.primary_of(1).client() as subscriber, old.client() as publisher:
+                subscriber.ok("SUBSCRIBE", "late")
+                end = time.monotonic() + 1
+                while time.monotonic() < end:
+                    if publisher("PUBSUB", "CHANNELS"):
+                        end = time.monotonic() + 1
+                    publisher.ok("PUBLISH", "late", "m")
+                    self.assertEqual(subscriber.read(20)[2], b"m")
+            removal.finish()
             return old
 
         self.assert_lossless(0, replace, shard=False)
@@ -160,11 +332,10 @@ class SpreadHandover(HandoverBase):
     SLOT = 256  # of the second lane
 
     def test_proxy_in_other_mode_exits(self):
-        for nodes, directives in ((self.cluster, {}), (None, {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET})):
-            proxy = harness.Proxy(nodes, directives, wait=False)
-            self.addCleanup(proxy.kill)
-            self.assertEqual(proxy.proc.wait(20 * harness.TIME_SCALE), 1)
-            self.assertIn("channels-spread", proxy.log())
+        proxy = harness.Proxy(self.cluster, wait=False)
+        self.addCleanup(proxy.kill)
+        self.assertEqual(proxy.proc.wait(20 * harness.TIME_SCALE), 1)
+        self.assertIn("channels-spread", proxy.log())
 
     def test_no_message_is_lost(self):
         """Both proxies publish plain messages and have subscribers to the channel and a pattern. A script uses the bus."""
