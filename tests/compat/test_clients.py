@@ -136,7 +136,7 @@ def environment(cluster_pool, spread):
 @pytest.mark.parametrize(
     "program, spread",
     [pytest.param(name, "yes", id=name, marks=[pytest.mark.slow] * (name in SLOW)) for name in PROGRAMS]
-    + [pytest.param(name, "no", id=name + "-broadcast") for name in BROADCAST],
+    + [pytest.param(name, "no", id=name + "-broadcast", marks=[pytest.mark.slow] * name.endswith(".js")) for name in BROADCAST],
 )
 def test_client(program, environment, tmp_path, record_property):
     log_path = tmp_path / "output"
