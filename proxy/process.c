@@ -137,8 +137,9 @@ int kw_apply_channels_spread(void *process, char *why, size_t why_size) {
 
 static void share_channel_mode(void *ctx) {
     struct kw_process *process = ctx;
-    kw_pubsub_set_mode(&process->server,
-                       process->settings->channels_spread ? KW_CHANNELS_SPREAD : KW_CHANNELS_BROADCAST);
+    int spread = process->settings->channels_spread;
+    kw_pubsub_set_mode(&process->server, spread ? KW_CHANNELS_SPREAD : KW_CHANNELS_BROADCAST,
+                       spread == KW_CHANNELS_SPREAD_ALL);
 }
 
 int kw_apply_maxclients(void *process, char *why, size_t why_size) {
@@ -645,7 +646,7 @@ int kw_process_run(struct kw_config *cfg, struct kw_settings *settings, struct k
     /* Start the workers last, because they read server.meta_sync from their first tick. */
     if (start_discovery(process) || start_meta_sync(process) || start_workers(process)) return 1;
     if (process->server.meta_sync) {
-        kw_pubsub_set_mode(&process->server, KW_CHANNELS_UNKNOWN);
+        kw_pubsub_set_mode(&process->server, KW_CHANNELS_UNKNOWN, settings->channels_spread == KW_CHANNELS_SPREAD_ALL);
     } else {
         share_channel_mode(process);
     }

@@ -19,6 +19,8 @@
 
 enum { KW_READ_PRIMARY, KW_READ_PREFER_REPLICA, KW_READ_REPLICA, KW_READ_NEAREST };
 
+enum kw_channels_spread { KW_CHANNELS_SPREAD_NO, KW_CHANNELS_SPREAD_YES, KW_CHANNELS_SPREAD_ALL };
+
 /* Bits that identify a client port. 0 is `port`. KW_PORT_CLUSTER and KW_PORT_SENTINEL are never combined. */
 enum { KW_PORT_CLUSTER = 1, KW_PORT_TLS = 2, KW_PORT_SENTINEL = 4, KW_PORT_KINDS = 8 };
 enum { KW_PORT_UNIX = 64 }; /* `unixsocket`; not combined with the other bits */
@@ -83,7 +85,7 @@ struct kw_settings {
     int mset_atomic;
     long long databases;
     char *databases_spread;
-    int channels_spread;
+    int channels_spread; /* enum kw_channels_spread */
     char *families;
     char *requirepass, *requirepass_also;
     char *users, *aclfile;

@@ -25,6 +25,7 @@ struct kw_routes {
     bool any_open;
     int home_slot; /* lowest slot with an owner, whose node carries the channels; -1: none */
     enum kw_channel_mode channel_mode;
+    bool spreads_all; /* channels with one prefix can use different lanes */
     bool has_lanes;   /* channels are divided into lanes; it outlasts the mode until all subscribers have left */
     uint32_t seq;     /* incremented whenever a request might take a different link than the previous one */
     unsigned durable; /* the highest replica count that any write needs; see request/durable.h */

@@ -42,7 +42,8 @@ struct kw_fingerprint {
 
 static void print_settings(struct kw_str *out, const struct kw_settings *settings) {
     if (settings->databases != KW_DATABASES_MAX) kw_str_printf(out, " databases %lld;", settings->databases);
-    if (settings->channels_spread) kw_str_append_text(out, " channels-spread yes;");
+    if (settings->channels_spread)
+        kw_str_printf(out, " channels-spread %s;", settings->channels_spread == KW_CHANNELS_SPREAD_ALL ? "all" : "yes");
     for (unsigned n = 1; n < KW_DATABASES_MAX; n++) {
         if (kw_namespace_get(n)->spread) kw_str_printf(out, " databases-spread %u;", n);
     }

@@ -6,6 +6,9 @@
  *   name      keyway:{TAG}c:CHANNEL or keyway:{TAG}p:PATTERN
  *   payload   LENGTH:CHANNEL, followed by the message
  *
+ * Only the messages of one lane are ordered. Applications rely on the order across related channels, so a lane is
+ * chosen by the channel's prefix, unless the channel has a hash tag or the setting is 'all'.
+ *
  * Carriers change nodes like any shard channel. Scripts, transactions and direct clients still use the bus, so a worker
  * also has an ordinary subscription on the same connection, which keeps both kinds of messages in order.
  *
@@ -48,8 +51,18 @@ static bool stays_in_first_lane(const struct kw_worker *worker, struct kw_arg na
     return !worker->routes.has_lanes || !can_be_carried(name) || kw_starts_with(name.data, name.len, "socket.io");
 }
 
+/* Returns the number of bytes before the first separator, or 0 if there is none. */
+static size_t prefix_len(struct kw_arg channel) {
+    for (size_t i = 0; i < channel.len; i++) {
+        if (channel.data[i] && strchr(":./#", channel.data[i])) return i;
+    }
+    return 0;
+}
+
 unsigned kw_lane_of(const struct kw_worker *worker, struct kw_arg channel) {
-    return stays_in_first_lane(worker, channel) ? 0 : kw_slot_of_key(channel.data, channel.len) / LANE_SLOTS;
+    if (stays_in_first_lane(worker, channel)) return 0;
+    bool is_whole = worker->routes.spreads_all || kw_slot_has_tag(channel.data, channel.len);
+    return kw_slot_of_key(channel.data, is_whole ? channel.len : prefix_len(channel)) / LANE_SLOTS;
 }
 
 struct kw_lane_range kw_lanes_of(const struct kw_worker *worker, enum kw_topic_kind kind, struct kw_arg name) {
@@ -98,11 +111,19 @@ static void note_need(void *needs_carriers, enum kw_topic_kind kind, struct kw_a
     *(bool *)needs_carriers |= kind != KW_TOPIC_SHARD && can_be_carried(name);
 }
 
+struct mode_change {
+    enum kw_channel_mode mode;
+    bool spreads_all;
+};
+
 static void switch_worker(struct kw_worker *worker, void *ctx) {
-    enum kw_channel_mode mode = *(enum kw_channel_mode *)ctx;
-    if (mode == worker->routes.channel_mode) return;
+    const struct mode_change *change = ctx;
+    enum kw_channel_mode mode = change->mode;
+    bool regroups = mode != KW_CHANNELS_BROADCAST && change->spreads_all != worker->routes.spreads_all;
+    if (mode == worker->routes.channel_mode && !regroups) return;
     /* Other proxies may have switched already, so these subscribers cannot continue without a gap. */
-    struct kw_session *session = worker->routes.channel_mode == KW_CHANNELS_BROADCAST ? worker->sessions : NULL;
+    bool has_gap = regroups || worker->routes.channel_mode == KW_CHANNELS_BROADCAST;
+    struct kw_session *session = has_gap ? worker->sessions : NULL;
     for (struct kw_session *next; session; session = next) {
         bool needs_carriers = false;
         next = session->next;
@@ -110,15 +131,19 @@ static void switch_worker(struct kw_worker *worker, void *ctx) {
         if (needs_carriers) kw_session_close(session);
     }
     worker->routes.channel_mode = mode;
+    if (regroups) worker->routes.spreads_all = change->spreads_all;
     worker->routes.has_lanes = true;
     worker->pubsub->needs_placement = true;
     kw_lanes_merge(worker->pubsub);
 }
 
-void kw_pubsub_set_mode(struct kw_server *server, enum kw_channel_mode mode) {
-    static enum kw_channel_mode modes[] = {KW_CHANNELS_BROADCAST, KW_CHANNELS_SPREAD, KW_CHANNELS_UNKNOWN};
-    KW_ASSERT(modes[mode] == mode);
-    kw_server_broadcast(server, switch_worker, &modes[mode]);
+void kw_pubsub_set_mode(struct kw_server *server, enum kw_channel_mode mode, bool spreads_all) {
+    static struct mode_change changes[][2] = {
+        [KW_CHANNELS_BROADCAST] = {{KW_CHANNELS_BROADCAST, false}, {KW_CHANNELS_BROADCAST, true}},
+        [KW_CHANNELS_SPREAD] = {{KW_CHANNELS_SPREAD, false}, {KW_CHANNELS_SPREAD, true}},
+        [KW_CHANNELS_UNKNOWN] = {{KW_CHANNELS_UNKNOWN, false}, {KW_CHANNELS_UNKNOWN, true}},
+    };
+    kw_server_broadcast(server, switch_worker, &changes[mode][spreads_all]);
 }
 
 /* ---- Carriers */

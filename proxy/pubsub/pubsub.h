@@ -77,10 +77,11 @@ bool kw_pubsub_is_allowed(const struct kw_session *session, const struct kw_user
 size_t kw_pubsub_count(const struct kw_session *session, enum kw_topic_kind kind);
 
 /*
- * Switches all workers to the mode, before any client that is posted to them later. Leaving KW_CHANNELS_BROADCAST
- * closes the subscribers that would miss messages. Main thread.
+ * Switches all workers to the mode, before any client that is posted to them later. `spreads_all` ignores the
+ * channels' prefixes. Changing it, or leaving KW_CHANNELS_BROADCAST, closes the subscribers that would miss messages.
+ * Main thread.
  */
-void kw_pubsub_set_mode(struct kw_server *server, enum kw_channel_mode mode);
+void kw_pubsub_set_mode(struct kw_server *server, enum kw_channel_mode mode, bool spreads_all);
 
 /* Returns the slot whose owner serves a channel or shard channel, or -1 if there is none yet. */
 int kw_pubsub_slot(const struct kw_worker *worker, enum kw_topic_kind kind, struct kw_arg channel);

@@ -62,15 +62,15 @@ for (const { name, Redis, options } of require('./ioredis_versions')) {
     subscriber.on('pmessage', pattern.push);
     subscriber.on('smessage', sharded.push);
     await publisher.get(named('first'));
-    await subscriber.subscribe(named('{t}a'));
+    await subscriber.subscribe(named('a'));
     await subscriber.psubscribe(named('*'));
     const channels = range(10).map((i) => named(`{c${i}}`));
     for (const channel of channels) await subscriber.ssubscribe(channel);
-    assert.equal(await publisher.publish(named('{t}a'), 'm'), 2);
-    assert.equal(await publisher.publish(named('{t}b'), 'n'), 1);
+    assert.equal(await publisher.publish(named('a'), 'm'), 2);
+    assert.equal(await publisher.publish(named('b'), 'n'), 1);
     for (const channel of channels) assert.equal(await publisher.spublish(channel, 's'), 1);
-    assert.deepEqual(await plain.wait(1), [[named('{t}a'), 'm']]);
-    assert.deepEqual(await pattern.wait(2), [[named('*'), named('{t}a'), 'm'], [named('*'), named('{t}b'), 'n']]);
+    assert.deepEqual(await plain.wait(1), [[named('a'), 'm']]);
+    assert.deepEqual(await pattern.wait(2), [[named('*'), named('a'), 'm'], [named('*'), named('b'), 'n']]);
     assert.deepEqual((await sharded.wait(10)).map(([channel]) => channel).sort(), [...channels].sort());
   });
 

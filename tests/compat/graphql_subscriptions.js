@@ -39,10 +39,10 @@ test('publish and subscribe: two servers, two listeners on one trigger, unsubscr
 test('patterns', async () => {
   const pubsub = connect();
   const box = inbox();
-  await pubsub.subscribe('{comments}.*', box.push, { pattern: true });
-  await pubsub.publish('{comments}.7.added', { id: 7 });
+  await pubsub.subscribe('comments.*', box.push, { pattern: true });
+  await pubsub.publish('comments.7.added', { id: 7 });
   await pubsub.publish('posts.7.added', { id: 0 });
-  await pubsub.publish('{comments}.8.added', { id: 8 });
+  await pubsub.publish('comments.8.added', { id: 8 });
   assert.deepEqual(await box.wait(2), [[{ id: 7 }], [{ id: 8 }]]);
 });
 
@@ -66,14 +66,14 @@ test('trigger transform, custom serializer and existing clients', async () => {
 test('asyncIterator on two triggers unsubscribes when closed', async () => {
   const pubsub = connect();
   const observer = new Redis({ host, port });
-  const iterator = pubsub.asyncIterator(['{post}ADDED', '{post}REMOVED']);
+  const iterator = pubsub.asyncIterator(['ADDED', 'REMOVED']);
   const pending = iterator.next();
-  const subscribers = async () => (await observer.pubsub('NUMSUB', '{post}ADDED', '{post}REMOVED')).filter((_, i) => i % 2).join();
-  await listening(pubsub, '{post}ADDED', '{post}REMOVED');
+  const subscribers = async () => (await observer.pubsub('NUMSUB', 'ADDED', 'REMOVED')).filter((_, i) => i % 2).join();
+  await listening(pubsub, 'ADDED', 'REMOVED');
   assert.equal(await subscribers(), '1,1');
-  await pubsub.publish('{post}ADDED', { n: 1 });
+  await pubsub.publish('ADDED', { n: 1 });
   assert.deepEqual(await pending, { value: { n: 1 }, done: false });
-  for (const n of range(50)) await pubsub.publish(n % 2 ? '{post}ADDED' : '{post}REMOVED', { n });
+  for (const n of range(50)) await pubsub.publish(n % 2 ? 'ADDED' : 'REMOVED', { n });
   for (const n of range(50)) assert.deepEqual((await iterator.next()).value, { n });
   assert.deepEqual(await iterator.return(), { value: undefined, done: true });
   await until(async () => (await subscribers()) === '0,0', 'both subscriptions to close');

@@ -76,14 +76,14 @@ class Delivery(Subscribers):
         seen = []
         ps = self.r.pubsub(ignore_subscribe_messages=True)
         self.addCleanup(ps.close)
-        ps.subscribe(**{"{ps}:h": lambda m: seen.append(("h", m["data"]))})
-        ps.psubscribe(**{"{ps}:h:*": lambda m: seen.append(("p", m["channel"]))})
-        ps.subscribe("{ps}:plain")
-        self.until_subscribed("{ps}:plain", 1)
-        for channel in ("{ps}:h", "{ps}:h:1", "{ps}:plain"):
+        ps.subscribe(**{"ps:h": lambda m: seen.append(("h", m["data"]))})
+        ps.psubscribe(**{"ps:h:*": lambda m: seen.append(("p", m["channel"]))})
+        ps.subscribe("ps:plain")
+        self.until_subscribed("ps:plain", 1)
+        for channel in ("ps:h", "ps:h:1", "ps:plain"):
             self.assertEqual(self.r.publish(channel, "x"), 1)
-        support.wait_until(lambda: (ps.get_message(timeout=1) or {}).get("channel") == "{ps}:plain", "the plain message")
-        self.assertEqual(seen, [("h", "x"), ("p", "{ps}:h:1")])
+        support.wait_until(lambda: (ps.get_message(timeout=1) or {}).get("channel") == "ps:plain", "the plain message")
+        self.assertEqual(seen, [("h", "x"), ("p", "ps:h:1")])
 
     def test_run_in_thread(self):
         seen = queue.Queue()

@@ -594,8 +594,8 @@ class SpreadFanout(Spread, Base):
     test_churn = Fanout.test_churn
 
     def test_channels_use_all_shards_and_not_the_bus(self):
-        names = [b"room:%d" % i for i in range(60)]
-        subscribers = [self.subscribe(*names), self.subscribe("room:*", command="PSUBSCRIBE", resp=3)]
+        names = [b"app%d:news" % i for i in range(60)]
+        subscribers = [self.subscribe(*names), self.subscribe("app*", command="PSUBSCRIBE", resp=3)]
         before = [(n.calls("publish"), n.calls("kw.lane")) for n in self.cluster.nodes]
         p = self.client()
         p.ok("SELECT", 3)
@@ -608,9 +608,9 @@ class SpreadFanout(Spread, Base):
         self.assertEqual(p("PUBSUB", "NUMSUB", *names)[1::2], [1] * len(names))
 
     def test_order(self):
-        """Plain messages and those of transactions stay in order across channels with one hash tag, and Socket.IO's."""
-        for prefix in ("{chat}", "socket.io#/#"):
-            names = [b"%s%d#" % (prefix.encode(), i) for i in range(20)]
+        """Plain messages and those of transactions stay in order across channels with one hash tag or prefix, or none."""
+        for prefix, rest in (("{chat}", ":"), ("room:", ""), ("shop.", "."), ("a/", ""), ("b#", ""), ("bare", ""), ("socket.io#/#{", "}#")):
+            names = [b"%s%d%s" % (prefix.encode(), i, rest.encode()) for i in range(20)]
             subscribers = [self.subscribe(*names), self.subscribe(prefix + "*", command="PSUBSCRIBE")]
             sent = [(names[i % len(names)], b"%d" % i) for i in range(300)]
             frames = [encode("PUBLISH", *message) for message in sent]

@@ -259,6 +259,19 @@ class Modes(HandoverBase):
         self.assertEqual([c.read()[2], direct.read()[2]], [b"broadcast"] * 2)
         wait_until(lambda: p("PUBLISH", name, "m") == 2, 30, "the subscription to move")
 
+    def test_all_spreads_the_channels_of_one_prefix(self):
+        names, p = ["room:%d" % i for i in range(20)], self.client()
+        for mode, shards in (("yes", 1), ("all", 2), ("yes", 1)):
+            self.set_mode(mode)
+            if mode == "all":
+                self.assertEqual([c.read_until_close() for c in subscribers], [b""] * 2)
+            subscribers = [self.subscribe(*names, command="SUBSCRIBE", proxy=self.proxy), self.subscribe("room:*", command="PSUBSCRIBE", proxy=self.proxy)]
+            before = [node.calls("kw.lane") for node in self.cluster.nodes]
+            self.assertEqual([p("PUBLISH", name, name) for name in names], [2] * len(names))
+            for c in subscribers:
+                self.assertEqual(sorted(c.read(20)[-1].decode() for _ in names), sorted(names))
+            self.assertEqual(sum(node.calls("kw.lane") > calls for node, calls in zip(self.cluster.nodes, before)), shards)
+
     def test_proxy_without_access_to_the_service_loses_nothing(self):
         cut_off = self.start_proxy({**self.directives, "meta-nodes": "%s:%d" % (harness.HOST, harness.free_port())})
         for mode in ("yes", "no"):
@@ -339,7 +352,7 @@ class SpreadHandover(HandoverBase):
 
     def test_no_message_is_lost(self):
         """Both proxies publish plain messages and have subscribers to the channel and a pattern. A script uses the bus."""
-        name = next(t for t in ("lane%d" % i for i in range(10**6)) if harness.slot_of(t) // 256 == self.SLOT // 256)
+        name = next(t for t in ("lane{%d}" % i for i in range(10**6)) if harness.slot_of(t) // 256 == self.SLOT // 256)
         script = ("EVAL", "redis.call('publish', ARGV[1], ARGV[2]) return 4", 1, self.cluster.key(1))
         proxies, stop = (self.proxy, self.polling), threading.Event()
         subscribers = [self.subscribe(topic, command=command, proxy=proxy)

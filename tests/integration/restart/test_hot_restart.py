@@ -150,7 +150,7 @@ class Handover(RestartTest):
     def test_subscribers_of_spread_channels_get_every_message_once(self):
         for node in self.cluster.nodes:
             self.addCleanup(node, "FUNCTION", "DELETE", "keyway_names")
-        self.assert_every_message_once({"channels-spread": "yes"}, ("KW.LANE", harness.slot_of("news") // 256 * 256, "PUBLISH"))
+        self.assert_every_message_once({"channels-spread": "all"}, ("KW.LANE", harness.slot_of("news") // 256 * 256, "PUBLISH"))
 
     def assert_every_message_once(self, directives, verb):
         self.cluster.nodes[0]("CONFIG", "SET", "notify-keyspace-events", "E$")
