@@ -6,6 +6,8 @@
  * - The node drops its slots. With the epoch that the leader knows, its claims lose to those of any successor, and make
  *   the server follow that successor with its data. The drop then waits a few seconds. With any other epoch, it happens
  *   before the node reads another message.
+ * - Valkey ignores the cluster bus while a message could make it take a migrating slot from its successor. Its members
+ *   then cannot renew the lease, so the leader decides: it removes them, or it ends the migrations of a replaced node.
  *
  * The file keyway-<node ID>.lease holds that epoch and the dropped slots. It tells a new process that it needs a lease,
  * and what its append-only file should contain (aof.c). It is stored next to the node table, so that a node that keeps
@@ -32,6 +34,7 @@ typedef struct {
     slot_set own, assigned, migrating;
     slot_set outbid; /* assigned to a node with an epoch below `bid`, instead of being in `assigned` */
     uint64_t bid;
+    bool is_importing;
 } node_table;
 
 bool kw_fenced;
@@ -46,6 +49,7 @@ static char file_name[KW_SETTING_SIZE + sizeof "keyway-.lease" + KW_RULE_ID_LEN]
 static bool enabled, has_file;
 static bool write_failed;   /* the file is out of date */
 static bool paused;         /* this module has paused the clients */
+static bool ignores_bus;    /* the server discards the messages that it receives on the cluster bus */
 static uint64_t drop_ms;    /* when the slots are dropped at the latest */
 static uint64_t dropped_ms; /* when that was last done; 0 if they may have returned since */
 
@@ -145,6 +149,7 @@ static void read_node(node_table *table, char *fields) {
         if (nth < 6) continue;
         if (field[0] == '[') {
             if (strstr(field, "->-")) add_slot(&table->migrating, strtol(field + 1, NULL, 10));
+            table->is_importing |= strstr(field, "-<-") != NULL;
             continue;
         }
         char *end;
@@ -184,18 +189,34 @@ static bool change_slots(const char *verb, const slot_set *slots, const slot_set
     return ok;
 }
 
-/* A migrating slot is kept. On Valkey, its target would otherwise take it without the rest of its keys. */
+static bool is_valkey(void) {
+    rm_info *info = rm.GetServerInfo(NULL, "server");
+    bool found = rm.ServerInfoGetFieldC(info, "valkey_version") != NULL;
+    rm.FreeServerInfo(NULL, info);
+    return found;
+}
+
+/* A successor may have taken the same epoch. The server would resolve that collision by taking the highest one. */
+static bool has_new_epoch(const node_table *table) {
+    return saved.epoch && table->epoch != saved.epoch;
+}
+
+/*
+ * A migrating slot is kept, because a Valkey target would otherwise take it without the rest of its keys. With a new
+ * epoch, Redis must drop it all the same. Valkey ignores the cluster bus instead.
+ */
 static void drop_slots(const node_table *table) {
+    const slot_set *kept = has_new_epoch(table) && !is_valkey() ? &(slot_set){0} : &table->migrating;
     bool any = false;
     for (long slot = 0; slot < KW_SLOTS; slot++) {
-        if (!has_slot(&table->own, slot) || has_slot(&table->migrating, slot)) continue;
+        if (!has_slot(&table->own, slot) || has_slot(kept, slot)) continue;
         add_slot(&saved.dropped, slot);
         any = true;
     }
     if (!any) return;
     rm.Log(kw_context, "warning", "Dropping this node's slots until it has a lease again. Its keys are kept.");
     (void)write_file(true); /* even if this fails, the node must not win its slots back */
-    (void)change_slots("DELSLOTSRANGE", &table->own, &table->migrating);
+    (void)change_slots("DELSLOTSRANGE", &table->own, kept);
 }
 
 /*
@@ -219,20 +240,59 @@ static void resume_clients(void) {
     paused = false;
 }
 
+/*
+ * Valkey takes an importing slot with the highest epoch when it hears that the source no longer claims it. The mark
+ * must stay nevertheless. The node may still be the primary, and a restart would delete the imported keys without it.
+ */
+static bool may_win_slot(const node_table *table) {
+    for (size_t i = 0; i < sizeof table->own.bits && has_new_epoch(table); i++)
+        if (table->own.bits[i] & table->migrating.bits[i]) return true;
+    return table->is_importing;
+}
+
+/* A node sends no ping while its last one is unanswered, except on a new connection. */
+static void reconnect_bus(void) {
+    size_t length = 0;
+    rm_reply *nodes = rm.Call(kw_context, "CLUSTER", "c", "NODES");
+    const char *text = nodes ? rm.CallReplyStringPtr(nodes, &length) : NULL;
+    for (size_t at = 0; at + KW_RULE_ID_LEN < length; at++) {
+        if ((at > 0 && text[at - 1] != '\n') || memcmp(text + at, kw_own_id.bytes, KW_RULE_ID_LEN) == 0) continue;
+        rm_reply *reply =
+            rm.Call(kw_context, "DEBUG", "cccb", "CLUSTERLINK", "KILL", "ALL", text + at, (size_t)KW_RULE_ID_LEN);
+        (void)kw_call_succeeded(reply, "reconnect to a node");
+    }
+    (void)kw_call_succeeded(nodes, "read the node table");
+}
+
+static void ignore_bus(bool ignore) {
+    enum { DROP_ALL = -2, DROP_NONE = -1 };
+    if (ignore == ignores_bus || !is_valkey()) return;
+    long long filter = ignore ? DROP_ALL : DROP_NONE;
+    if (!kw_call_succeeded(rm.Call(kw_context, "DEBUG", "cl", "DROP-CLUSTER-PACKET-FILTER", filter), "filter the bus"))
+        return;
+    ignores_bus = ignore;
+    if (ignore)
+        rm.Log(kw_context, "warning", "Ignoring the cluster bus while this node migrates slots without a lease.");
+    else
+        reconnect_bus();
+}
+
 /* The filter has already passed the paused commands, so the slots must be gone before a pause ends without a lease. */
 void kw_fence_apply(bool after_stall, uint64_t now_ms) {
     node_table table;
-    if (!kw_fenced && !paused) {
+    bool begins = !kw_fenced && !paused;
+    if (begins || kw_filter_has_postponed()) dropped_ms = 0; /* a paused command may be SETSLOT */
+    bool has_table = (!dropped_ms || now_ms - dropped_ms >= RECHECK_MS) && read_table(&table, 0);
+    if (has_table) ignore_bus(may_win_slot(&table));
+    if (begins) {
         /* The pause outlasts the wait, so that this module ends it. Valkey does not support one during an import. */
-        paused = after_stall && !rm.AvoidReplicaTraffic() && !kw_locks_any_importing() &&
+        paused = after_stall && !ignores_bus && !rm.AvoidReplicaTraffic() && !kw_locks_any_importing() &&
                  kw_call_succeeded(rm.Call(kw_context, "CLIENT", "clc", "PAUSE", 2LL * KW_RULE_WAKE_MS, "ALL"),
                                    "pause clients");
         drop_ms = now_ms + (paused ? KW_RULE_WAKE_MS : DROP_AFTER_MS);
-        dropped_ms = 0;
     }
     if (paused && !after_stall) drop_ms = now_ms;
-    if ((!dropped_ms || now_ms - dropped_ms >= RECHECK_MS) && read_table(&table, 0) &&
-        (now_ms >= drop_ms || table.epoch != saved.epoch || has_dropped_slots())) {
+    if (has_table && (now_ms >= drop_ms || table.epoch != saved.epoch || has_dropped_slots())) {
         drop_ms = dropped_ms = now_ms;
         drop_slots(&table);
     }
@@ -253,6 +313,7 @@ void kw_fence_lift(bool replica) {
     if (dropped) (void)update_file();
     if (kw_fenced && !replica) rm.Log(kw_context, "notice", "This primary serves its slots again.");
     kw_fenced = false;
+    ignore_bus(false);
     resume_clients();
 }
 

@@ -50,7 +50,10 @@ static void send_attempt(const struct kw_failover *failover, const char *id, int
     if (kw_prober_command(failover->prober, id, on_reply, attempt, argc, argv, NULL)) kw_free(attempt);
 }
 
-/* Flushes such a node, if it owns no slots, and makes it the replica that the map lists. Safe to repeat. */
+/*
+ * Ends such a node's migrations, flushes it if it owns no slots, and makes it the replica that the map lists. With
+ * 'keep-lost', it only ends the migrations, and the operator decides what to do with the data. Safe to repeat.
+ */
 static void rejoin(const struct kw_failover *failover, unsigned index) {
     const struct kw_map_node *node = &failover->map->nodes[index],
                              *primary = &failover->map->nodes[node->primary_index];
@@ -59,10 +62,12 @@ static void rejoin(const struct kw_failover *failover, unsigned index) {
     char expiry[24], offset[24];
     snprintf(offset, sizeof(offset), "%lld", successor->second_offset);
     snprintf(expiry, sizeof(expiry), "%lld", kw_expiry_us(probe, EXPIRE_MS));
-    const char *argv[] = {"EVAL", kw_lua_failover_rejoin, "0", expiry, primary->id, successor->replid2, offset};
+    const char *keys = *failover->options.keep_lost ? "keep" : "flush";
+    const char *argv[] = {"EVAL", kw_lua_failover_rejoin, "0", expiry, primary->id, successor->replid2, offset, keys};
     static struct kw_log_limit limit; /* the node may reject it for a while */
-    kw_log_limited(&limit, KW_LOG_NOTICE, "failover: Node %s:%u has rejoined. Making it a replica of %s:%u.",
-                   node->host, node->port, primary->host, primary->port);
+    if (!*failover->options.keep_lost)
+        kw_log_limited(&limit, KW_LOG_NOTICE, "failover: Node %s:%u has rejoined. Making it a replica of %s:%u.",
+                       node->host, node->port, primary->host, primary->port);
     send_attempt(failover, node->id, KW_ARRAY_LEN(argv), argv);
     kw_prober_query(failover->prober, node->id);
 }
@@ -123,7 +128,6 @@ static void follow_moved_primary(struct kw_failover *failover, unsigned index, u
     (void)kw_prober_command(failover->prober, node->id, NULL, NULL, KW_ARRAY_LEN(argv), argv, NULL);
 }
 
-/* With 'keep-lost', a stray primary is not flushed. The operator decides what to do with its data. */
 void kw_failover_rejoin_nodes(struct kw_failover *failover, uint64_t now) {
     bool can_act = failover->is_leader && failover->prober && kw_failover_enabled(failover) && !failover->op_version;
     for (unsigned i = 0; can_act && i < failover->map->node_count; i++) {
@@ -138,7 +142,7 @@ void kw_failover_rejoin_nodes(struct kw_failover *failover, uint64_t now) {
         } else if (now - node_state->detached_ms >= REJOIN_DELAY_MS && target >= 0) {
             node_state->detached_ms = now;
             redirect(failover, i, (unsigned)target);
-        } else if (now - node_state->detached_ms >= REJOIN_DELAY_MS && !*failover->options.keep_lost) {
+        } else if (now - node_state->detached_ms >= REJOIN_DELAY_MS) {
             node_state->detached_ms = now;
             rejoin(failover, i);
         }

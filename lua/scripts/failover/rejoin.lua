@@ -1,11 +1,26 @@
 -- Makes a former primary a replica of its successor.
--- ARGV: deadline, the successor's ID, its previous replication ID, and the offset at which that history ended.
+-- ARGV: deadline, the successor's ID, its previous replication ID, the offset at which that history ended, and "keep" if
+-- the node must keep its keys.
 --
 -- Only a primary without keys can become a replica. This node's keys belong to slots that it no longer owns.
 --#include ../deadline
 
 local own_line = redis.call('CLUSTER', 'NODES'):match('[^\n]*myself[^\n]*')
-if not own_line:find('master') or own_line:match('connected.*'):find(' %d') then
+local has_slots = own_line:match('connected.*'):find(' %d')
+
+-- Without a lease, Valkey may ignore the cluster bus until its migrations end (module/fence.c). Unlike SETSLOT, DELSLOTS can
+-- end them in a script. The node then needs a moment to hear of its successor, so the caller tries again.
+local open_slot = has_slots and '(%d+)%-[<>]%-' or '(%d+)%-<%-'
+local lease = redis.call('INFO', 'keyway'):match('keyway_lease:(%a+)')
+if (lease == 'expired' or lease == 'waiting') and own_line:find(open_slot) then
+  for slot in own_line:gmatch(open_slot) do
+    redis.pcall('CLUSTER', 'ADDSLOTS', slot) -- DELSLOTS rejects a slot without an owner
+    redis.call('CLUSTER', 'DELSLOTS', slot)
+  end
+  return
+elseif ARGV[5] == 'keep' then
+  return
+elseif has_slots or not own_line:find('master') then
   return redis.error_reply('ERR it is no primary without slots')
 end
 

@@ -181,6 +181,27 @@ class Lease(Base):
         self.assertIn("Dropping this node's slots", self.primary.log_tail(1000))
         self.assertWrites(2 * WRITES)
 
+    @pytest.mark.core
+    def test_a_replaced_source_of_a_migration_resumes_with_an_unheard_epoch(self):
+        """Its successor takes the same epoch. The node with the lower ID resolves that by taking the highest one."""
+        if self.primary.id > self.replica.id:
+            self.service.keyway("FAILOVER", self.primary.id)
+            self.primary, self.replica = self.replica, self.primary
+            self.meta.wait_in_sync(self.replica)
+        other = self.cluster.nodes[1]
+        wait_until(lambda: other("CLUSTER", "BUMPEPOCH").startswith(b"STILL") and self.cluster.epochs_settled(), 30, "the epochs")
+        self.primary("CLUSTER", "SETSLOT", harness.slot_of(self.key), "MIGRATING", other.id)
+        with self.primary.client() as direct:
+            bumps = self.primary.log_tail(1000).count("New configEpoch")
+            direct.send(harness.encode("CLUSTER", "BUMPEPOCH") + harness.encode("DEBUG", "SLEEP", 1))
+            wait_until(lambda: self.primary.log_tail(1000).count("New configEpoch") > bumps, 10, "a new epoch")
+            self.primary.freeze()
+            self.wait_primary(self.replica)
+            self.write()
+            self.primary.thaw()
+            self.meta.wait_in_sync(self.primary)
+        self.assertWrites(2 * WRITES)
+
     def test_a_demoted_primary_receives_its_own_earlier_message(self):
         """A node that restarts at another node's former address sends its messages for that node to itself."""
         with socket.create_server((harness.HOST, 0)) as listener:

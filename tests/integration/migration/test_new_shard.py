@@ -1,6 +1,7 @@
 """The primary of a new shard fails while it receives its first keys. It owns no slots yet, but has the only copies."""
 
 import os
+import socket
 import subprocess
 import unittest
 
@@ -14,12 +15,24 @@ from migration_harness import forbid_atomic_migration
 KEYS = ["{a}%d" % i for i in range(5000)]
 
 
-class NewShard(unittest.TestCase):
+def next_bus_message(node):
+    """Returns a message of the cluster bus in which the node lists the slots that it claims now."""
+    with socket.create_server((harness.HOST, 0)) as listener:
+        node("CLUSTER", "MEET", harness.HOST, 1, listener.getsockname()[1])
+        with listener.accept()[0] as bus:
+            header = bus.recv(8, socket.MSG_WAITALL)
+            return header + bus.recv(int.from_bytes(header[4:], "big") - len(header), socket.MSG_WAITALL)
+
+
+class Base(unittest.TestCase):
+    SERVER = None
+
     def setUp(self):
-        self.cluster = harness.Cluster(1, 0, 2000)
+        program = self.SERVER and harness.newer_server(self.SERVER)
+        self.cluster = harness.Cluster(1, 0, 2000, program=program)
         self.addCleanup(self.cluster.stop)
-        source = self.cluster.nodes[0]
-        self.primary, *self.replicas = nodes = [harness.Server(config=source.config, cluster=True).start() for _ in range(3)]
+        self.source = source = self.cluster.nodes[0]
+        self.primary, *self.replicas = nodes = [harness.Server(program, config=source.config, cluster=True).start() for _ in range(3)]
         self.cluster.nodes += nodes
         for node in nodes:
             node.id = node("CLUSTER", "MYID").decode()
@@ -41,8 +54,9 @@ class NewShard(unittest.TestCase):
         wait_until(lambda: not self.service.keyway("OPS"), 60, "the migration to finish")
         proxy = harness.Proxy(None, {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET})
         self.addCleanup(proxy.stop)
-        with proxy.client() as c:
-            self.assertEqual(c("EXISTS", *KEYS), len(KEYS))
+        self.c = proxy.client()
+        self.addCleanup(self.c.close)
+        self.assertEqual(self.c("EXISTS", *KEYS), len(KEYS))
 
     def wait_members(self, count):
         def members():
@@ -50,6 +64,19 @@ class NewShard(unittest.TestCase):
 
         wait_until(lambda: harness.replicas_online(self.cluster.live_nodes()) == members() == count, 30, "the replicas to follow")
 
+    def replace_primary(self):
+        """Lets a replica finish the migration, and overwrites the keys there."""
+        self.finish()
+        self.wait_members(1)
+        self.c.ok("MSET", *(arg for key in KEYS for arg in (key, "new")))
+
+    def assert_primary_follows(self):
+        self.wait_members(2)
+        self.assertEqual(self.primary("ROLE")[0], b"slave")
+        self.assertEqual(set(self.c("MGET", *KEYS)), {b"new"})
+
+
+class NewShard(Base):
     def test_it_restarts_empty(self):
         self.primary.restart()
         self.finish()
@@ -67,8 +94,37 @@ class NewShard(unittest.TestCase):
 
     @pytest.mark.core
     def test_it_freezes(self):
-        self.primary.freeze()
+        """When it resumes, it first reads that the source has given up the slot. Valkey would then take the slot."""
+        with socket.create_connection((harness.HOST, self.primary.bus_port)) as bus:
+            self.primary("PING")  # it has accepted the connection by now
+            self.primary.freeze()
+            bus.sendall(b"R")  # every message starts like this, and the node reads its connections in the order of arrival
+            self.replace_primary()
+            bus.sendall(next_bus_message(self.source)[1:])
+            self.primary.thaw()
+            self.assert_primary_follows()
+
+
+class NewShardOnValkey(Base):
+    SERVER = "valkey-9.1"
+
+    @pytest.mark.slow
+    def test_it_restarts_after_the_migration_and_hears_only_the_source(self):
+        self.primary.kill()
+        self.replace_primary()
+        self.service("CONFIG", "SET", "down-after", 60000)
+        for node in self.replicas:
+            node.freeze()
+        self.primary.start()
+        wait_until(lambda: b"_pong_received" in self.primary("CLUSTER", "INFO"), 30, "a message from the source")
+        for node in self.replicas:
+            node.thaw()
+        self.assert_primary_follows()
+
+    def test_it_loses_its_lease_but_is_not_replaced(self):
+        self.service("CONFIG", "SET", "down-after", 60000)
+        self.primary("DEBUG", "SLEEP", 2)
         self.finish()
-        self.wait_members(1)
-        self.primary.thaw()
         self.wait_members(2)
+        self.assertEqual(self.primary("ROLE")[0], b"master")
+        self.assertIn("Ignoring the cluster bus", self.primary.log_tail(1000))
