@@ -49,6 +49,19 @@ typedef struct {
     } * slots;
 } rm_redis_migration_info;
 
+/* The argument of SetCommandInfo(). Zero fields keep their defaults. */
+typedef struct {
+    int number;
+    size_t history_size, key_spec_size, argument_size;
+} rm_details_version;
+
+typedef struct {
+    const rm_details_version *version;
+    const void *summary, *complexity, *since, *history, *tips;
+    int arity;
+    const void *key_specs, *arguments;
+} rm_command_details;
+
 typedef int rm_command_fn(rm_context *context, rm_string **argv, int argc);
 typedef int rm_key_event_fn(rm_context *context, int type, const char *event, rm_string *key);
 typedef void rm_event_fn(rm_context *context, rm_event event, uint64_t phase, void *data);
@@ -161,6 +174,9 @@ enum { RM_OPTION_NO_IMPLICIT_SIGNAL = 1 << 1, RM_OPTION_ASYNC_LOAD = 1 << 2, RM_
     X(unsigned long long, CommandFilterGetClientId, rm_command *)  /* Redis 7.2 and later */                           \
     X(int, GetModuleOptionsAll, void)                              /* Redis 7.2 and later */                           \
     X(int, PublishMessage, rm_context *, rm_string *, rm_string *) /* used only for atomic slot migration */           \
+    /* Every supported server has the next two, which are used only together with CommandFilterGetClientId. */         \
+    X(void *, GetCommand, rm_context *, const char *)                                                                  \
+    X(int, SetCommandInfo, void *, const rm_command_details *)                                                         \
     /* Every supported server has the next group, which is used only in cluster mode. */                               \
     X(int, RegisterInfoFunc, rm_context *, rm_info_fn *)                                                               \
     X(int, InfoAddSection, rm_info_context *, const char *)                                                            \

@@ -212,6 +212,7 @@ bool kw_commands_register(rm_context *context) {
         {"kw.lane", lane_command, "fast deny-script allow-stale allow-loading"},
         /* "no-auth" exempts it from ACL rules, so that restricted users get LOCKED instead of NOPERM. */
         {"kw.locked", locked_command, "fast no-auth"},
+        {"kw.locked.multi", locked_command, "fast"},
         {"kw.collision", collision_command, "fast no-auth"},
         {"kw.unleased", kw_unleased_command, "fast no-auth allow-stale allow-loading"},
         {"kw.lease", lease_command, "admin deny-script allow-stale allow-loading allow-busy"},
@@ -230,5 +231,9 @@ bool kw_commands_register(rm_context *context) {
     for (size_t i = 0; i < sizeof commands / sizeof *commands; i++)
         if (rm.CreateCommand(context, commands[i].name, commands[i].run, commands[i].flags, 0, 0, 0) != RM_OK)
             return false;
-    return true;
+    /* The filter passes no argument to this command, so that the server refuses to queue it. */
+    static const rm_details_version version = {.number = 1};
+    static const rm_command_details details = {.version = &version, .arity = 2};
+    return !rm.CommandFilterGetClientId ||
+           rm.SetCommandInfo(rm.GetCommand(context, "kw.locked.multi"), &details) == RM_OK;
 }

@@ -297,10 +297,14 @@ static void reject(const request *r, bool from_script) {
         rm.CommandFilterArgInsert(r->command, 0, new_string("KW.LOCKED"));
         return;
     }
-    /* Inside MULTI, KW.LOCKED would be queued and the other commands would run. An unknown command aborts them all. */
+    /*
+     * Inside MULTI, KW.LOCKED would be queued and the other commands would run, so an error must abort them all. Redis
+     * 7.0 does not tell which client is inside one. On later servers, the new name must be that of a registered
+     * command.
+     */
     char name[32] = "KW.LOCKED";
-    if (!from_script && (r->multi || !rm.CommandFilterGetClientId))
-        snprintf(name, sizeof name, "KW.LOCKED:%" PRIu64, kw_rejections);
+    if (!from_script && r->multi) snprintf(name, sizeof name, "KW.LOCKED.MULTI");
+    if (!from_script && !rm.CommandFilterGetClientId) snprintf(name, sizeof name, "KW.LOCKED:%" PRIu64, kw_rejections);
     for (int i = r->argc - 1; i > 0; i--) rm.CommandFilterArgDelete(r->command, i);
     rm.CommandFilterArgReplace(r->command, 0, new_string(name));
 }

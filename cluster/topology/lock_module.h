@@ -41,7 +41,8 @@ static inline bool kw_module_is_record(const char *key, size_t len) {
 
 /* Returns true if `error`, the NUL-terminated text of an error reply, is the module's rejection of a locked key. */
 static inline bool kw_module_is_rejection(const char *error) {
-    return strncmp(error, "LOCKED ", strlen("LOCKED ")) == 0 || strstr(error, "unknown command 'KW.LOCKED") != NULL;
+    return strncmp(error, "LOCKED ", strlen("LOCKED ")) == 0 || strstr(error, "unknown command 'KW.LOCKED") != NULL ||
+           strstr(error, "arguments for 'kw.locked.multi'") != NULL;
 }
 
 #endif

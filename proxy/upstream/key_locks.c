@@ -18,6 +18,7 @@
 static const char locked[] = "-LOCKED ";
 static const char locked_reason[] = " a cross-slot transaction";
 static const char locked_command[] = "-ERR unknown command 'KW.LOCKED:";
+static const char locked_multi[] = "-ERR wrong number of arguments for 'kw.locked.multi'";
 static const char locked_exec[] = "-EXECABORT Transaction discarded because of: wrong number of arguments for 'exec'";
 
 /* Returns the first digit of a rejection's sequence number, or NULL. */
@@ -31,7 +32,8 @@ static const char *find_sequence(const char *text, size_t len) {
 }
 
 bool kw_reply_mentions_lock(const char *text, size_t len) {
-    return find_sequence(text, len) || kw_starts_with(text, len, locked_exec);
+    return find_sequence(text, len) || kw_starts_with(text, len, locked_multi) ||
+           kw_starts_with(text, len, locked_exec);
 }
 
 bool kw_reply_is_lock_rejection(const char *text, size_t len) {

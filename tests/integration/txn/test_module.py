@@ -27,6 +27,10 @@ def is_redis_7_0():
     return harness.server_release() == "redis-7.0"
 
 
+def queuing_error():
+    return r"^ERR unknown command 'KW\.LOCKED:\d+'" if is_redis_7_0() else "^ERR wrong number of arguments for 'kw.locked.multi'"
+
+
 def lock_hash(key):
     return "keyway:{%s}locks" % re.search(r"\{(.+?)\}", key)[1]
 
@@ -180,7 +184,7 @@ class Filter(ModuleTest):
     def test_a_rejected_command_aborts_its_transaction(self):
         lock(self.c, self.a)
         replies = self.c.pipeline([("MULTI",), ("SET", self.b, 1), ("SET", self.a, 1), ("EXEC",), ("GET", self.b)])
-        self.assertError(replies[2], r"^ERR unknown command 'KW\.LOCKED:\d+'")
+        self.assertError(replies[2], queuing_error())
         self.assertError(replies[3], "^EXECABORT")
         self.assertIsNone(replies[4])
         self.assertEqual(self.c.pipeline([("MULTI",), ("SET", self.b, 1), ("EXEC",)])[-1], [b"OK"])
@@ -259,7 +263,7 @@ class Filter(ModuleTest):
         self.admin.ok("SCRIPT", "KILL")
         self.assertError(busy.read(), "killed")
         lock(self.admin, self.a)
-        self.assertError(self.c("GET", self.a), "^ERR unknown command 'KW.LOCKED")
+        self.assertError(self.c("GET", self.a), queuing_error())
 
     def test_cannot_be_loaded_or_unloaded_at_run_time(self):
         config = {"enable-module-command": "yes"}
@@ -584,6 +588,7 @@ class Commands(ModuleTest):
         self.admin.ok("ACL", "SETUSER", "reports", *rules)
         names = {info[0] for info in self.admin("COMMAND") if info[0].startswith(b"kw.") and b"admin" not in info[2]}
         harmless = {b"kw.slots", b"kw.locked", b"kw.unleased", b"kw.collision", b"kw.call", b"kw.call_ro", b"kw.families"}
+        harmless.add(b"kw.locked.multi")
         self.assertEqual({name for name in names if b"-" + name not in rules}, harmless)
 
     def test_malformed_arguments(self):
