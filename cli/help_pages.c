@@ -90,7 +90,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
         .description = "Lists each shard's slots and its share of the keys and memory. Also lists the slots with "
                        "the most keys, with an example key for each, and the busiest slots according to the "
                        "proxies' samples. On Redis 8.2 or Valkey 9.0 and later, it also shows the slots that use the "
-                       "most CPU if the nodes keep slot statistics, which can crash Redis 8.8.\n\n"
+                       "most CPU if the nodes have 'cluster-slot-stats-enabled yes'.\n\n"
                        "A slot cannot be split across shards. An oversized slot usually means that many keys have "
                        "the same hash tag.\n\n" WITHOUT_META,
         .examples = "# Show the distribution and the 5 largest slots\n"

@@ -53,6 +53,13 @@ def redis_server():
 
 
 @functools.cache
+def has_slot_stats(program):
+    """Returns true if the installers set 'cluster-slot-stats-enabled yes' on this server."""
+    version = re.search(rb" v=(\d+)\.(\d+)", subprocess.run([program, "--version"], capture_output=True).stdout)
+    return bool(version) and (int(version[1]), int(version[2])) >= (8, 2)
+
+
+@functools.cache
 def newer_server(name):
     """The path of "redis-8.8" or "valkey-9.1", installed if necessary. Skips the test if the server is not available."""
     script = os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "tools", "servers.sh")
@@ -495,6 +502,8 @@ class Server:
             argv += ["--" + name, str(value)]
         if self.cluster:
             argv += ["--cluster-enabled", "yes", "--cluster-port", str(self.bus_port)]
+        if self.cluster and has_slot_stats(self.program):  # as the installers do
+            argv += ["--cluster-slot-stats-enabled", "yes"]
         if self.module:
             argv += ["--loadmodule", os.path.abspath(bin_path("keyway-asan.so" if self._instrumented() else "keyway.so"))]
         if self._instrumented():

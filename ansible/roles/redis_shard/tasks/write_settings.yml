@@ -1,3 +1,11 @@
+# Servers before 8.2 lack 'cluster-slot-stats-enabled', or can crash with it. Redis 8.8 accepts it only at startup.
+- name: Read the server's version
+  ansible.builtin.command: "{{ keyway_redis_server }}-server --version"
+  register: keyway_redis_banner
+  changed_when: false
+  failed_when: keyway_redis_banner.rc != 0 and not ansible_check_mode # The server is not installed before the first run.
+  check_mode: false
+
 # `validate` runs just before a file changes. With keyway_redis_marks_restart, it creates the node's restart marker.
 - name: Configure the nodes
   block:
