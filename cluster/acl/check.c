@@ -120,9 +120,11 @@ static void check_channels(struct check *check) {
     size_t end = check->cmd->serving->how == KW_SERVE_PUBLISH ? 2 : 0;
     if (patterns || handler == KW_HANDLER_subscribe || handler == KW_HANDLER_ssubscribe) end = check->argc;
     for (size_t at = 1; at < end; at++) {
-        if (!kw_selector_allows_channel(check->selector, &check->argv[at], patterns)) {
-            deny(check, KW_DENIED_CHANNEL, check->argv[at], at);
-        }
+        const struct kw_arg *name = &check->argv[at];
+        /* An internal shard channel can carry the messages of any channel (proxy/pubsub/lanes.c). */
+        bool needs_all = check->cmd->first_key > 0 && name->data && kw_namespace_is_internal(name->data, name->len);
+        if (needs_all ? !check->selector->all_channels : !kw_selector_allows_channel(check->selector, name, patterns))
+            deny(check, KW_DENIED_CHANNEL, *name, at);
     }
 }
 

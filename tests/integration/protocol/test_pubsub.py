@@ -646,3 +646,18 @@ class SpreadFanout(Spread, Base):
             p.ok("AUTH", "guest", "secret")
             self.assertEqual(p("PUBLISH", "open", "m"), 0)
             self.assertError(p("PUBLISH", "closed", "m"), "NOPERM")
+
+    def test_acl_covers_carriers(self):
+        """The user's pattern matches the name of the carrier, but not the channel that it carries."""
+        c = self.subscribe("secret")
+        (carrier,) = (name for n in self.cluster.nodes for name in n("PUBSUB", "SHARDCHANNELS", "*secret"))
+        key, forged = carrier[len("keyway:") :], ("SPUBLISH", carrier, "6:secretforged")
+        with self.start_proxy({"user": ["guest", "on", ">secret", "+@all", "~*", "&k*"]}).client() as p:
+            p.ok("AUTH", "guest", "secret")
+            for database in (0, 3):
+                p.ok("SELECT", database)
+                replies = [p(*forged), p.pipeline([("MULTI",), forged, ("EXEC",)])[2]]
+                replies += [p("EVAL", script, 1, key, *forged[1:]) for script in
+                            ("return redis.call('SPUBLISH', ARGV[1], ARGV[2])", "return redis.call('SPUBLISH', 'keyway:' .. KEYS[1], ARGV[2])")]
+                self.assertEqual([isinstance(reply, harness.ReplyError) for reply in replies], [True] * 4, replies)
+        self.assertEqual((self.client()("PUBLISH", "secret", "m"), c.read(10)[2]), (1, b"m"))
