@@ -15,6 +15,7 @@
  */
 #include "module/module.h"
 
+#include <stdio.h>
 #include <sys/queue.h>
 
 #include "base/glob.h"
@@ -69,6 +70,8 @@ static struct {
     uint64_t sent_ms;
     uint64_t unsettled_until_ms; /* it covers all slots until then, and otherwise the migrating ones; 0 afterward */
 } announcement;
+
+char kw_channels_spread[4];
 
 static size_t shard_channels;
 static uint64_t holds_until_ms; /* the end of the last hold, or 0 afterward */
@@ -355,9 +358,17 @@ static int reply_with_corrections(rm_context *context, rm_string **argv, int arg
     return RM_OK;
 }
 
-/* KW.PUBSUB SET kind name clients | DEL kind name | LEAVE SHARD name | COUNT kind name [kind name ...] | TOTAL kind
- * name */
+/*
+ * KW.PUBSUB SET kind name clients | DEL kind name | LEAVE SHARD name | COUNT kind name [kind name ...] |
+ *           TOTAL kind name | SPREAD value
+ */
 int kw_pubsub_command(rm_context *context, rm_string **argv, int argc) {
+    if (argc == 3 && kw_text_is(kw_text_of(argv[1]), "spread")) {
+        kw_text value = kw_text_of(argv[2]);
+        if (value.length >= sizeof kw_channels_spread) return rm.ReplyWithError(context, "ERR syntax error");
+        snprintf(kw_channels_spread, sizeof kw_channels_spread, "%.*s", (int)value.length, value.bytes);
+        return rm.ReplyWithSimpleString(context, "OK");
+    }
     if (argc < 4) return rm.WrongArity(context);
     kw_text action = kw_text_of(argv[1]), name = kw_text_of(argv[3]);
     if (kw_text_is(action, "count")) return reply_with_corrections(context, argv + 2, argc - 2);

@@ -5,7 +5,7 @@
 #include <string.h>
 
 /* Shown by MODULE LIST. Increase it when the commands or the rules of the filter change. */
-enum { MODULE_VERSION = 11, API_VERSION = 1 };
+enum { MODULE_VERSION = 12, API_VERSION = 1 };
 
 rm_api rm;
 rm_context *kw_context;

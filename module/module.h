@@ -181,6 +181,8 @@ bool kw_queues_admit_call(kw_list *argv);
 
 /* channels.c: the pub/sub subscribers behind the proxies */
 
+extern char kw_channels_spread[4]; /* the cluster-wide 'channels-spread' according to the metadata leader, or "" */
+
 void kw_channels_init(rm_context *context);
 rm_command_fn kw_pubsub_command;
 /* Removes the weights of the client's subscriptions. */

@@ -176,6 +176,19 @@ static void on_families_known(void *ctx) {
     accept_if_ready(process);
 }
 
+/* This proxy would not learn of a later change, so it uses the mode that works with the most values. */
+static void on_fingerprint_agreed(void *ctx, int spread) {
+    struct kw_process *process = ctx;
+    if (spread != process->settings->channels_spread) {
+        kw_log(KW_LOG_WARNING,
+               "This proxy's 'channels-spread' differs from the cluster-wide value. It publishes on the cluster bus "
+               "and subscribes both ways, so PUBLISH and PUBSUB may count too few subscribers. Set 'meta-nodes', or "
+               "see docs/develop/pubsub.md.");
+        kw_pubsub_set_mode(&process->server, KW_CHANNELS_UNKNOWN, spread == KW_CHANNELS_SPREAD_ALL);
+    }
+    on_families_known(process);
+}
+
 /* Sends the topology to the workers, but not before the ACL users are known. */
 static void share_topology(void *ctx) {
     struct kw_process *process = ctx;
@@ -200,7 +213,7 @@ static void on_topology(void *ctx, struct kw_topology *topology) {
     kw_client_limit_set_nodes(&process->server.client_limit, process->settings, topology->node_count);
     if (!process->settings->meta_nodes[0] && !process->fingerprint && topology->primary_count > 0) {
         process->fingerprint =
-            kw_fingerprint_check(&process->loop, topology, process->settings, on_families_known, process);
+            kw_fingerprint_check(&process->loop, topology, process->settings, on_fingerprint_agreed, process);
     }
     if (process->server.meta_sync) kw_meta_sync_on_topology(topology);
     kw_user_store_set_topology(process->server.user_store, topology);

@@ -19,7 +19,8 @@
 #include "lua/scripts/embedded.h"
 #include "proxy/settings.h"
 
-#define LIBRARY KW_NAMES_LIBRARY
+#define LIBRARY      KW_NAMES_LIBRARY
+#define SPREAD_FIELD "keyway_channels_spread:"
 
 struct shard {
     struct kw_fingerprint *check;
@@ -32,7 +33,8 @@ struct kw_fingerprint {
     size_t settings_at;        /* their offset in `code` */
     bool writes;               /* the settings are nondefault and not written yet */
     unsigned waiting;          /* pending replies */
-    void (*agreed)(void *ctx); /* NULL once the check has finished */
+    int spread;                /* enum kw_channels_spread; this proxy's, until a shard reports the cluster's */
+    kw_fingerprint_fn *agreed; /* NULL once the check has finished */
     void *ctx;
     char *user, *password; /* owned */
     struct kw_control_link_auth auth;
@@ -74,7 +76,7 @@ static void query_shard(struct shard *shard) {
 }
 
 static void count_reply(struct kw_fingerprint *check) {
-    void (*agreed)(void *ctx) = check->agreed;
+    kw_fingerprint_fn *agreed = check->agreed;
     if (!agreed || --check->waiting > 0) return;
     for (unsigned i = 0; check->writes && i < check->count; i++) {
         const char *argv[] = {"FUNCTION", "LOAD", check->code.data};
@@ -84,7 +86,7 @@ static void count_reply(struct kw_fingerprint *check) {
     check->writes = false;
     if (check->waiting > 0) return;
     close_links(check);
-    agreed(check->ctx);
+    agreed(check->ctx, check->spread);
 }
 
 static void on_loaded(void *ctx, const redisReply *reply) {
@@ -121,10 +123,21 @@ static void on_listed(void *ctx, const redisReply *reply) {
     count_reply(check);
 }
 
+static void on_info(void *ctx, const redisReply *reply) {
+    struct kw_fingerprint *check = ((struct shard *)ctx)->check;
+    const char *text = reply && reply->str ? reply->str : "";
+    if (strcasestr(text, SPREAD_FIELD "no")) check->spread = KW_CHANNELS_SPREAD_NO;
+    if (strcasestr(text, SPREAD_FIELD "yes")) check->spread = KW_CHANNELS_SPREAD_YES;
+    if (strcasestr(text, SPREAD_FIELD "all")) check->spread = KW_CHANNELS_SPREAD_ALL;
+    count_reply(check);
+}
+
 static void on_up(void *ctx) {
     struct shard *shard = ctx;
+    const char *info[] = {"INFO", "keyway"};
     if (shard->queried) return;
     shard->queried = true;
+    send_command(shard, on_info, info, KW_ARRAY_LEN(info));
     query_shard(shard);
     count_reply(shard->check);
 }
@@ -134,9 +147,10 @@ static void on_down(void *ctx, int err KW_UNUSED, const char *reason KW_UNUSED, 
 }
 
 struct kw_fingerprint *kw_fingerprint_check(uv_loop_t *loop, const struct kw_topology *topology,
-                                            const struct kw_settings *settings, void (*agreed)(void *ctx), void *ctx) {
+                                            const struct kw_settings *settings, kw_fingerprint_fn *agreed, void *ctx) {
     struct kw_fingerprint *check = kw_calloc(1, sizeof(*check) + topology->node_count * sizeof(check->shards[0]));
     check->agreed = agreed;
+    check->spread = settings->channels_spread;
     check->ctx = ctx;
     check->auth.user = check->user = kw_strdup(settings->cluster_username);
     check->auth.password = check->password = kw_strdup(settings->cluster_password);

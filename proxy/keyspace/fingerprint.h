@@ -15,12 +15,15 @@ struct kw_fingerprint;
 struct kw_settings;
 struct kw_topology;
 
+/* `spread` is the 'channels-spread' that a metadata service has told the shards, or else this proxy's own value. */
+typedef void kw_fingerprint_fn(void *ctx, int spread);
+
 /*
  * Starts the check on all primaries, and skips those that do not reply. Calls `agreed` once, later, unless the process
  * exits. `settings` is borrowed for the call.
  */
 struct kw_fingerprint *kw_fingerprint_check(uv_loop_t *loop, const struct kw_topology *topology,
-                                            const struct kw_settings *settings, void (*agreed)(void *ctx), void *ctx);
+                                            const struct kw_settings *settings, kw_fingerprint_fn *agreed, void *ctx);
 
 /* Cancels the check if it is still running, and frees it. Accepts NULL. */
 void kw_fingerprint_free(struct kw_fingerprint *check);

@@ -12,8 +12,9 @@
  * Carriers change nodes like any shard channel. Scripts, transactions and direct clients still use the bus, so a worker
  * also has an ordinary subscription on the same connection, which keeps both kinds of messages in order.
  *
- * Until a proxy has read the cluster's mode, it publishes on the bus and subscribes to carriers as well, which loses no
- * message in either mode. Its lanes all use the home slot, like those that remain after a change to broadcasts.
+ * A proxy that has not read the cluster's mode, or cannot follow it, publishes on the bus and subscribes to carriers as
+ * well, which loses no message in either mode. Its lanes all use the home slot, like those that remain after a change
+ * to broadcasts.
  */
 #include <string.h>
 

@@ -139,6 +139,13 @@ void kw_failover_publish(struct kw_failover *failover, const struct kw_arg *chan
 int kw_failover_command(const struct kw_failover *failover, const char *id, kw_control_link_reply_fn *fn, void *ctx,
                         int argc, const char **argv);
 
+/*
+ * Tells the node's module the cluster-wide 'channels-spread', or none if `clears`, for the proxies that do not use the
+ * service. Does nothing if the setting still has `*version`, which starts at 0 for each process, and otherwise sets it.
+ */
+void kw_failover_share_spread(const struct kw_failover *failover, const struct kw_probe *probe, bool clears,
+                              uint64_t *version);
+
 /* Fails pending requests at once. Afterward only `closed` runs, from the loop, when all memory is freed. */
 void kw_failover_close(struct kw_failover *failover, void (*closed)(void *ctx), void *ctx);
 

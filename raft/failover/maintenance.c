@@ -69,6 +69,7 @@ struct process_state {
     struct due_setting *due; /* owned; in the order in which they are sent */
     size_t due_count;
     uint64_t mode_retry_ms, mode_check_ms, stored_retry_ms, probe_due_ms;
+    uint64_t spread_version;                  /* see kw_failover_share_spread() */
     unsigned script_failures, write_failures; /* consecutive probes */
 };
 
@@ -601,6 +602,7 @@ static void advance(struct node *node) {
     if (!probe || node->finish || node->reconnect || !node->link || !kw_control_link_is_up(node->link)) return;
     uint64_t now_ms = kw_clock_ms();
     bool releasing = !kw_maintenance_may_manage(maint, node->id);
+    kw_failover_share_spread(maint->failover, probe, releasing, &node->process.spread_version);
     enum kw_failover_mode wanted = releasing ? KW_FAILOVER_BY_REDIS : kw_failover_wanted_mode(maint->failover, probe);
     enum mode mode = wanted == KW_FAILOVER_BY_KEYWAY ? MODE_MANAGED : MODE_RESTORED;
     /* Anyone with CONFIG SET can undo a managed setting, even through a proxy. */

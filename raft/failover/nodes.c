@@ -80,6 +80,17 @@ const char *kw_failover_forecast(const struct kw_failover *failover, const char 
     return why;
 }
 
+void kw_failover_share_spread(const struct kw_failover *failover, const struct kw_probe *probe, bool clears,
+                              uint64_t *version) {
+    struct kw_ptable_item item = {.value = ""};
+    if (!clears) (void)kw_meta_state_get(kw_failover_state(failover), KW_META_CONFIG, "channels-spread", &item);
+    if (item.version == *version || !probe->info.has_module) return;
+    char *value = kw_strndup(item.value_len ? item.value : "", item.value_len);
+    const char *argv[] = {"KW.PUBSUB", "SPREAD", value};
+    if (kw_failover_command(failover, probe->id, NULL, NULL, KW_ARRAY_LEN(argv), argv) == 0) *version = item.version;
+    kw_free(value);
+}
+
 struct kw_maintenance *kw_failover_maintenance(const struct kw_failover *failover) {
     return failover ? failover->maintenance : NULL;
 }

@@ -241,7 +241,9 @@ class Create(CliTest):
             self.assertExit(self.cli("create", single.addr), FAILED, single.addr)
 
         # An attached cluster may have direct clients, so the proxies' default applies.
+        wait_until(lambda: all("keyway_channels_spread" in node.info("keyway") for node in nodes), what="the nodes to get the mode")
         self.assertSuccess(self.cli("detach", "--yes"))
+        wait_until(lambda: not any("keyway_channels_spread" in node.info("keyway") for node in nodes), what="the nodes to forget it")
         self.assertSuccess(self.cli("attach", addresses[0]))
         self.assertIsNone(self.meta.leader().keyway("GET", "config", "family-learning"))
         self.assertIsNone(self.meta.leader().keyway("GET", "config", "channels-spread"))

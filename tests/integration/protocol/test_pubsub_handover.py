@@ -272,16 +272,34 @@ class Modes(HandoverBase):
                 self.assertEqual(sorted(c.read(20)[-1].decode() for _ in names), sorted(names))
             self.assertEqual(sum(node.calls("kw.lane") > calls for node, calls in zip(self.cluster.nodes, before)), shards)
 
+    def assert_exchanges_messages(self, other, name):
+        with contextlib.ExitStack() as stack:
+            subscribers = [stack.enter_context(self.subscribe(topic, command=command, proxy=proxy)) for proxy in (self.proxy, other)
+                           for command, topic in (("SUBSCRIBE", name), ("PSUBSCRIBE", name[0] + "*" + name[-3:]))]
+            for proxy in (self.proxy, other):
+                stack.enter_context(proxy.client()).ok("PUBLISH", name, proxy.port)
+                self.assertEqual([int(c.read(20)[-1]) for c in subscribers], [proxy.port] * 4)
+
     def test_proxy_without_access_to_the_service_loses_nothing(self):
         cut_off = self.start_proxy({**self.directives, "meta-nodes": "%s:%d" % (harness.HOST, harness.free_port())})
         for mode in ("yes", "no"):
             self.set_mode(mode)
-            with contextlib.ExitStack() as stack:
-                subscribers = [stack.enter_context(self.subscribe(topic, command=command, proxy=proxy)) for proxy in (self.proxy, cut_off)
-                               for command, topic in (("SUBSCRIBE", self.name + mode), ("PSUBSCRIBE", "{*" + mode))]
-                for proxy in (self.proxy, cut_off):
-                    stack.enter_context(proxy.client()).ok("PUBLISH", self.name + mode, proxy.port)
-                    self.assertEqual([int(c.read(20)[-1]) for c in subscribers], [proxy.port] * 4)
+            self.assert_exchanges_messages(cut_off, self.name + mode)
+
+    def test_proxy_without_meta_nodes_loses_nothing(self):
+        def wait_until_reported(mode):
+            wait_until(lambda: all(n.info("keyway").get("keyway_channels_spread") == mode for n in self.cluster.nodes), 30, "the nodes")
+
+        for mode in ("all", "yes"):
+            self.set_mode(mode)
+            wait_until_reported(mode)
+            other = self.start_proxy({"workers": 1})
+            wait_until(lambda: "'channels-spread' differs" in other.log(), 30, "the warning")
+            self.assert_exchanges_messages(other, "room:" + mode)
+        self.set_mode("no")
+        self.assert_exchanges_messages(other, "room:no")
+        self.meta.leader().keyway("CONFIG", "DEL", "channels-spread")
+        wait_until_reported(None)
 
     def test_proxy_does_not_spread_alone(self):
         self.meta.leader().keyway("CONFIG", "DEL", "channels-spread")
