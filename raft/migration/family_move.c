@@ -403,7 +403,8 @@ static void describe(struct kw_family_mover *mover) {
                   : reason                                         ? "Learned"
                                                                    : "Set",
                   args->argv[0].data);
-    if (args->argc > 1) kw_str_printf(out, " (%s)", args->argv[1].data);
+    bool is_preset = args->argc > 2 && kw_arg_is(&args->argv[1], "preset");
+    if (args->argc > 1) kw_str_printf(out, " (%s%s)", is_preset ? "preset " : "", args->argv[1 + is_preset].data);
     kw_str_printf(out, "%s%s.", reason ? ": " : "", reason ? reason : "");
     for (char *at = out->data; (at = strchr(at, '\n'));) *at = ' ';
 }

@@ -292,6 +292,10 @@ class Moves(MovesTest):
         self.assertEqual(self.stored(), ["{jobs:mail}:active", "{jobs:mail}:wait"])
         self.assertSuccess(self.cli(*command, meta=False))
 
+    def test_event_names_the_preset(self):
+        self.c.ok("KEYWAY", "FAMILY", "SET", "jobs", "preset", "bullmq")
+        wait_until(lambda: "Set key family 'jobs' (preset bullmq)." in self.keyway("events").stdout, 30, "the event")
+
     def test_other_databases_keep_their_names(self):
         for number in (1, 2, 0):
             self.c.pipeline([("SELECT", number), ("SET", "a:b", number)])
