@@ -5,19 +5,24 @@
 #include "cli/manage/attach.h"
 
 #include <stdio.h>
+#include <string.h>
 
 #include "base/alloc.h"
 #include "base/error.h"
 #include "cli/inspect/status.h"
 #include "cli/lib/cluster.h"
 #include "cli/lib/command.h"
+#include "cli/lib/link.h"
 #include "cli/lib/redis_node.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
 #include "cli/manage/access_check.h"
+#include "cluster/topology/lock_module.h"
 #include "cluster/topology/topology.h"
 #include "cluster/txn/learner.h"
+
+enum { NODE_TIMEOUT_MS = 2000 };
 
 static bool replace;
 
@@ -80,33 +85,49 @@ static int send_attach(struct kw_cli_meta_link *link, const struct kw_str *text)
     return code;
 }
 
-/* Checks that the metadata nodes can use the Redis nodes that `text`, the output of CLUSTER NODES, lists. */
-static bool check_access(struct kw_cli_meta_link *link, const struct kw_str *text) {
+/* Returns the addresses that `text`, the output of CLUSTER NODES, lists. The caller frees them. */
+static struct kw_seed *list_nodes(const struct kw_str *text, unsigned *count) {
     struct kw_topo_view *view;
     struct kw_topology *topology = kw_cli_cluster_nodes_parse(text->data, text->len, "127.0.0.1", &view);
-    if (view == NULL) return true; /* ATTACH rejects it */
-    unsigned total = topology != NULL ? topology->node_count : 0, count = 0;
+    unsigned total = topology != NULL ? topology->node_count : 0;
     struct kw_seed *nodes = kw_calloc(total + 1, sizeof(*nodes));
+    *count = 0;
     for (unsigned i = 0; i < total; i++) {
         if (topology->nodes[i].port == 0 || topology->nodes[i].host[0] == '\0') continue;
-        (void)snprintf(nodes[count].host, sizeof(nodes[count].host), "%s", topology->nodes[i].host);
-        nodes[count++].port = topology->nodes[i].port;
+        (void)snprintf(nodes[*count].host, sizeof(nodes[*count].host), "%s", topology->nodes[i].host);
+        nodes[(*count)++].port = topology->nodes[i].port;
     }
-    bool passed = kw_cli_access_check(link, "attach", nodes, count);
-    kw_free(nodes);
     kw_topology_unref(topology);
     kw_topo_view_free(view);
-    return passed;
+    return nodes;
 }
 
-static void set_if_absent(struct kw_cli_meta_link *link, const char *name, const char *value) {
+/* Returns true if the node has the module, and has had no subscriber to a channel or pattern since it started. */
+static bool needs_no_broadcast(const struct kw_seed *node, const struct kw_cli_login *login) {
+    char error[256];
+    redisContext *link = kw_cli_link_open_at(login->peer, node->host, node->port, login->user, login->password,
+                                             NODE_TIMEOUT_MS, error, sizeof(error));
+    redisReply *reply = kw_cli_link_command(link, "INFO modules stats commandstats");
+    const char *info = reply != NULL && reply->type == REDIS_REPLY_STRING ? reply->str : "";
+    bool is_unused = strstr(info, "\n" KW_MODULE_INFO_LINE) && strstr(info, "\npubsub_channels:0\r") &&
+                     strstr(info, "\npubsub_patterns:0\r") && !strstr(info, "\ncmdstat_subscribe:") &&
+                     !strstr(info, "\ncmdstat_psubscribe:");
+    freeReplyObject(reply);
+    redisFree(link);
+    return is_unused;
+}
+
+/* Returns true if it has set the value. */
+static bool set_if_absent(struct kw_cli_meta_link *link, const char *name, const char *value) {
     redisReply *reply =
         kw_cli_meta_call(link, KW_CLI_META_WRITE, "PUT", "config", name, value, "EXPECT", "ABSENT", NULL);
     if (reply == NULL && link->code != KW_ECONFLICT) {
-        kw_report_error("Cannot set '%s' for the new cluster: %s. Run `KEYWAY CONFIG SET %s %s` on a proxy.", name,
+        kw_report_error("Cannot set '%s' for the cluster: %s. Run `KEYWAY CONFIG SET %s %s` on a proxy.", name,
                         link->error, name, value);
     }
+    bool is_set = reply != NULL;
     freeReplyObject(reply);
+    return is_set;
 }
 
 void kw_cli_set_new_cluster_defaults(struct kw_cli_meta_link *link, bool has_module) {
@@ -114,10 +135,28 @@ void kw_cli_set_new_cluster_defaults(struct kw_cli_meta_link *link, bool has_mod
     set_if_absent(link, KW_LEARNING_SETTING, "auto");
 }
 
-int kw_cli_attach_run(const struct kw_cli_context *cli, bool access_checked) {
+/* Direct subscribers would miss the messages of spread channels, so any sign of one keeps the broadcast. */
+static void spread_unused_channels(const struct kw_cli_context *cli, const struct kw_seed *nodes, unsigned count) {
+    bool is_unused = count > 0;
+    for (unsigned i = 0; i < count && is_unused; i++) is_unused = needs_no_broadcast(&nodes[i], &cli->login);
+    if (is_unused && set_if_absent(cli->meta, "channels-spread", "yes")) {
+        (void)printf("\nNo node has had a subscriber, so pub/sub channels are now spread across the shards.\n"
+                     "If clients will subscribe directly on the nodes, run `KEYWAY CONFIG SET channels-spread no` on a "
+                     "proxy.\n");
+    }
+}
+
+int kw_cli_attach_run(const struct kw_cli_context *cli, bool is_new) {
     struct kw_str text = {0};
-    bool ready = probe_cluster(cli, &text) == 0 && (access_checked || check_access(cli->meta, &text));
-    int code = ready ? send_attach(cli->meta, &text) : KW_EXIT_FAILED;
+    int code = KW_EXIT_FAILED;
+    if (probe_cluster(cli, &text) == 0) {
+        unsigned count;
+        struct kw_seed *nodes = list_nodes(&text, &count); /* ATTACH rejects a list without nodes */
+        if (is_new || count == 0 || kw_cli_access_check(cli->meta, "attach", nodes, count))
+            code = send_attach(cli->meta, &text);
+        if (code == KW_EXIT_OK && !is_new) spread_unused_channels(cli, nodes, count);
+        kw_free(nodes);
+    }
     kw_str_deinit(&text);
     return code;
 }

@@ -13,9 +13,9 @@ int kw_cli_attach_addresses(const struct kw_cli_context *cli, struct kw_seed **n
 
 /*
  * Attaches the cluster of the first responding node in the command's arguments, and prints its shards. Returns an enum
- * kw_exit. `access_checked` is true if the caller has already run kw_cli_access_check.
+ * kw_exit. `is_new` is true if the caller has created the cluster, has run kw_cli_access_check, and sets its defaults.
  */
-int kw_cli_attach_run(const struct kw_cli_context *cli, bool access_checked);
+int kw_cli_attach_run(const struct kw_cli_context *cli, bool is_new);
 
 /*
  * Enables the settings that are safe only without direct clients, for a cluster that Keyway has created. Keeps existing

@@ -244,8 +244,15 @@ class Create(CliTest):
         wait_until(lambda: all("keyway_channels_spread" in node.info("keyway") for node in nodes), what="the nodes to get the mode")
         self.assertSuccess(self.cli("detach", "--yes"))
         wait_until(lambda: not any("keyway_channels_spread" in node.info("keyway") for node in nodes), what="the nodes to forget it")
-        self.assertSuccess(self.cli("attach", addresses[0]))
+        self.assertSuccess(self.cli("attach", addresses[0]), "channels are now spread")
         self.assertIsNone(self.meta.leader().keyway("GET", "config", "family-learning"))
+        self.assertEqual(self.meta.leader().keyway("GET", "config", "channels-spread"), b"yes")
+
+        # Any past subscriber keeps the broadcast.
+        self.assertSuccess(self.cli("detach", "--yes"))
+        with nodes[2].client() as direct:
+            direct.ok("PSUBSCRIBE", "news:*"), direct.ok("PUNSUBSCRIBE")
+        self.assertSuccess(self.cli("attach", addresses[0]))
         self.assertIsNone(self.meta.leader().keyway("GET", "config", "channels-spread"))
 
 
