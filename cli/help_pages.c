@@ -6,13 +6,11 @@
 
 #define WITHOUT_META "To bypass the metadata service and the proxies, pass any Redis node as HOST:PORT."
 #define NODE_NAMES   "NODE is the address or ID of a Redis node, or a shard ID from `keyway-cli status`."
-#define MIGRATION                                                                                                      \
-    "The command prints its plan and, on a terminal, asks for confirmation. Ctrl-C stops the progress display, but "   \
-    "the migration continues. Use `keyway-cli ops` to watch, pause or cancel it."
+#define MIGRATION    "The command prints its plan and, on a terminal, asks for confirmation."
 #define MIGRATION_EXIT_CODES                                                                                           \
     "0    The command succeeded\n"                                                                                     \
     "1    The command failed, or some slots were not migrated\n"                                                       \
-    "130  You pressed Ctrl-C, and the migration is still running"
+    "130  You pressed Ctrl-C"
 #define FAMILY_MOVE                                                                                                    \
     "Requires the metadata service and the module. Existing keys move while clients keep running, and only commands "  \
     "on those keys pause. Without --force, the change is rejected if they would pause for more than two seconds. "     \
@@ -147,8 +145,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
         .summary = "Create a cluster from empty Redis nodes",
         .usage = "HOST:PORT [HOST:PORT ...] [options]",
         .description = "Makes each node the primary of a new shard, divides the slots evenly, and attaches the "
-                       "cluster to the metadata service. The nodes must be empty and have 'cluster-enabled yes'. "
-                       "If the command is interrupted, run it again to resume.\n\n"
+                       "cluster to the metadata service. The nodes must be empty and have 'cluster-enabled yes'.\n\n"
                        "Afterward, add replicas with `keyway-cli node add`. For an existing cluster, use "
                        "`keyway-cli attach` instead.",
         .examples = "# Create a cluster with three shards\n"
@@ -228,8 +225,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
         .summary = "Add an empty Redis node to a shard as a replica",
         .usage = "HOST:PORT --replica-of NODE [options]",
         .description = "Joins the node at HOST:PORT to the cluster and waits until it has copied the shard's "
-                       "data. The node must be empty and have 'cluster-enabled yes'. If the command is "
-                       "interrupted, run it again to resume.\n\n" NODE_NAMES,
+                       "data. The node must be empty and have 'cluster-enabled yes'.\n\n" NODE_NAMES,
         .examples = "# Add a replica to shard 2\n"
                     "keyway-cli node add 10.0.0.17:6379 --replica-of 2",
     },
@@ -239,7 +235,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
         .usage = "HOST:PORT [--yes] [options]",
         .description = "Removes the replica and resets it, after which you can stop its process. If the node is "
                        "unreachable, empty its data directory before you start it again. To remove a primary, "
-                       "first run `keyway-cli failover`. If the command is interrupted, run it again to resume.",
+                       "first run `keyway-cli failover`.",
         .examples = "# Remove a replica\n"
                     "keyway-cli node remove 10.0.0.14:6379",
     },
@@ -255,7 +251,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
                  "  [--large] [--yes] [options]",
         .description = "Joins the node at HOST:PORT to the cluster as a new primary, adds its replicas, and "
                        "rebalances the slots evenly across all shards. The nodes must be empty and have "
-                       "'cluster-enabled yes'. If the command is interrupted, run it again to resume.\n\n" MIGRATION,
+                       "'cluster-enabled yes'.\n\n" MIGRATION,
         .examples = "# Add a shard with one replica\n"
                     "keyway-cli shard add 10.0.0.21:6379 --replica 10.0.0.22:6379",
         .exit_codes = MIGRATION_EXIT_CODES,
@@ -265,8 +261,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
         .summary = "Migrate a shard's slots away and remove its nodes",
         .usage = "NODE [--dry-run] [--large] [--yes] [options]",
         .description = "Migrates the slots of NODE's shard to the other shards, then removes its primary and "
-                       "replicas from the cluster and resets them. If the command is interrupted, run it again to "
-                       "finish.\n\n" MIGRATION "\n\n" NODE_NAMES,
+                       "replicas from the cluster and resets them.\n\n" MIGRATION "\n\n" NODE_NAMES,
         .examples = "# Remove the shard that 10.0.0.21:6379 belongs to\n"
                     "keyway-cli shard remove 10.0.0.21:6379\n\n"
                     "# Preview where its slots would go\n"
@@ -693,7 +688,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
         .description = "Downloads a point-in-time snapshot of all shards over the network, and saves it with the "
                        "users, key families and settings. Writes pause while the primaries fork. The backup contains "
                        "every cross-slot transaction completely or not at all.\n\n"
-                       "DIRECTORY must be new or empty. If the command is interrupted, run it again.",
+                       "DIRECTORY must be new or empty.",
         .examples = "# Back up the cluster\n"
                     "keyway-cli backup /var/backups/keyway/monday --meta 10.0.0.1:7380",
     },
@@ -711,8 +706,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
         .usage = "DIRECTORY [--replace] [--dry-run] [options]",
         .description = "Verifies the backup, then restores its keys, functions, users, key families and settings. The "
                        "cluster can have any number of shards. Fencing tokens continue above all earlier ones.\n\n"
-                       "Stop your applications first, because they would see partial data. If the command is "
-                       "interrupted, run it again.",
+                       "Stop your applications first, because they would see partial data.",
         .examples = "# Restore into a new, empty cluster\n"
                     "keyway-cli restore /var/backups/keyway/monday --meta 10.0.0.1:7380\n\n"
                     "# Replace all data in a cluster\n"

@@ -166,7 +166,7 @@ static int help(const char *name) {
     }
     const struct kw_cli_command *command = command_find(name);
     if (command == NULL) return KW_EXIT_USAGE;
-    kw_cli_help_print(stdout, name, command->options, command->offline ? NULL : kw_cli_cluster_options, command->bit);
+    kw_cli_help_print(stdout, name, command, command->offline ? NULL : kw_cli_cluster_options);
     return KW_EXIT_OK;
 }
 

@@ -295,16 +295,26 @@ static bool reject_directory(const struct kw_archive *archive, const char *reaso
     return false;
 }
 
+static bool is_available(const struct kw_archive *archive) {
+    if (has_file(archive, MANIFEST)) return reject_directory(archive, "it already contains a complete backup");
+    return has_file(archive, MARKER) || scan_directory(archive, false) == 0 ||
+           reject_directory(archive, "it is not empty");
+}
+
+bool kw_archive_check_directory(const char *path) {
+    struct kw_archive archive = KW_ARCHIVE_INIT(path);
+    bool good = access(path, F_OK) != 0 || (open_directory(&archive) && is_available(&archive));
+    kw_archive_close(&archive);
+    return good;
+}
+
 static bool claim_directory(struct kw_archive *archive) {
-    static const char complete[] = "it already contains a complete backup";
-    if (has_file(archive, MANIFEST)) return reject_directory(archive, complete);
-    if (!has_file(archive, MARKER) && scan_directory(archive, false) > 0)
-        return reject_directory(archive, "it is not empty");
+    if (!is_available(archive)) return false;
     archive->marker_fd = openat(archive->dir_fd, MARKER, O_WRONLY | O_CREAT | O_CLOEXEC, 0600);
     if (archive->marker_fd < 0) return fail_to_write(archive);
     if (flock(archive->marker_fd, LOCK_EX | LOCK_NB) != 0 && errno == EWOULDBLOCK)
         return reject_directory(archive, "another backup is being written there");
-    if (has_file(archive, MANIFEST)) return reject_directory(archive, complete); /* that backup has just finished */
+    if (!is_available(archive)) return false; /* that backup may have just finished */
     (void)scan_directory(archive, true);
     return true;
 }

@@ -46,6 +46,8 @@ struct kw_archive_name {
 
 /* ---- Writing. These return false after reporting an error. */
 
+/* Checks that the directory is missing, is empty or has an incomplete backup. Changes nothing. */
+bool kw_archive_check_directory(const char *path);
 /* Creates the directory, or takes over one that is empty or has an incomplete backup. Starts a new manifest. */
 bool kw_archive_create(struct kw_archive *archive);
 /* Adds the next shard to the manifest. `memory_bytes` is the memory that its data uses on the node. */

@@ -118,6 +118,8 @@ static void print_result(const struct kw_cli_context *cli, const struct kw_archi
 }
 
 static int run_backup(struct kw_cli_context *cli) {
+    if (!kw_archive_check_directory(cli->args[0])) return KW_EXIT_FAILED;
+    if (!kw_cli_change("pause writes briefly, and save a backup in '%s'", cli->args[0])) return KW_EXIT_OK;
     struct kw_backup_shards shards = {.cli = cli, .timeout_s = timeout_s};
     struct backup backup = {.archive = KW_ARCHIVE_INIT(cli->args[0])};
     struct kw_archive *archive = &backup.archive;
@@ -161,5 +163,6 @@ const struct kw_cli_command kw_cli_command_backup = {
     .min_args = 1,
     .max_args = 1,
     .synopsis = "DIRECTORY",
+    .interrupted = "Writes have resumed, and the backup is incomplete. Run the same command again to start over.",
     .actions = actions,
 };

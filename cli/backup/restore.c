@@ -36,7 +36,7 @@ enum { REPLICA_WAIT_MS = 20000, MERGE_TIMEOUT_MS = 120000 };
 
 static struct {
     unsigned timeout_s;
-    bool replace, dry_run;
+    bool replace;
 } request = {.timeout_s = KW_BACKUP_TIMEOUT_S};
 
 struct destination {
@@ -331,11 +331,9 @@ static void print_result(const struct restore *restore) {
     size_t shards = restore->shards.count;
     if (restore->shards.cli->json) {
         kw_cli_json_print(json_pack("{so sb sI so so}", "backup", kw_archive_summary(&restore->archive), "dry_run",
-                                    request.dry_run, "shards", (json_int_t)shards, "keys", kw_json_uint(restore->keys),
-                                    "expired_keys", kw_json_uint(restore->expired_keys)));
-    } else if (request.dry_run) {
-        (void)printf("The backup can be restored into this cluster. No changes were made.\n");
-    } else {
+                                    restore->shards.cli->dry_run, "shards", (json_int_t)shards, "keys",
+                                    kw_json_uint(restore->keys), "expired_keys", kw_json_uint(restore->expired_keys)));
+    } else if (!restore->shards.cli->dry_run) {
         (void)printf("Restored the metadata and %llu key%s into %zu shard%s.", restore->keys,
                      KW_CLI_PLURAL(restore->keys), shards, KW_CLI_PLURAL(shards));
         if (restore->expired_keys > 0) (void)printf(" Another %llu had expired.", restore->expired_keys);
@@ -355,7 +353,8 @@ static int run(struct kw_cli_context *cli) {
     if (good) {
         kw_archive_describe(&restore.archive, &description);
         kw_report_progress("Verified the backup: %s.", description.data);
-        good = request.dry_run || replace_everything(&restore);
+        good = !kw_cli_change("replace the keys, functions, users and settings with those of the backup") ||
+               replace_everything(&restore);
     }
     if (good) print_result(&restore);
     for (size_t i = 0; restore.destinations != NULL && i < restore.shards.count; i++)
@@ -373,7 +372,6 @@ static int run(struct kw_cli_context *cli) {
 static const struct kw_cli_option options[] = {
     {"replace", NULL, "Delete all keys and functions in the cluster first (default: require an empty cluster)",
      .flag = &request.replace},
-    {"dry-run", NULL, "Verify the backup and check the cluster, but change nothing", .flag = &request.dry_run},
     {"force", NULL, "Continue even if the data seems too large for 'maxmemory'", .flag = &kw_cli.force},
     KW_BACKUP_TIMEOUT_OPTION(request.timeout_s),
     KW_CLI_JSON_OPTION(0),
@@ -389,4 +387,5 @@ const struct kw_cli_command kw_cli_command_restore = {
     .min_args = 1,
     .max_args = 1,
     .synopsis = "DIRECTORY",
+    .interrupted = "The cluster's data is incomplete, so do not start your applications. " KW_CLI_RUN_AGAIN,
 };

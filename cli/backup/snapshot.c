@@ -69,6 +69,7 @@ static void show(const json_t *files, uint64_t held_ms) {
 }
 
 static int run(struct kw_cli_context *cli) {
+    if (!kw_cli_change("pause writes briefly, and replace the RDB file on every primary")) return KW_EXIT_OK;
     json_t *files = json_array();
     struct kw_backup_shards shards = {.cli = cli, .timeout_s = timeout_s};
     struct kw_backup_pause pause = {.fork = start_saves, .ctx = files};
@@ -91,5 +92,6 @@ const struct kw_cli_command kw_cli_command_snapshot = {
     .name = "snapshot",
     .run = run,
     .options = options,
-    .needs = KW_CLI_LOGIN | KW_CLI_META,
+    .needs = KW_CLI_LOGIN | KW_CLI_CLUSTER,
+    .interrupted = "Writes have resumed. The primaries finish any saves that they have started. " KW_CLI_RUN_AGAIN,
 };

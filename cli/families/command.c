@@ -12,6 +12,11 @@
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/lib/table.h"
+#include "cluster/keyspace/family.h"
+
+#define MOVE_CONTINUES                                                                                                 \
+    "A change that has started keeps running. Run `keyway-cli families` to check it, or `keyway-cli families cancel` " \
+    "to stop it."
 
 enum { ARGS_MAX = 24, CHANGE_TIMEOUT_S = 3600, ON_CHANGE = 1 };
 
@@ -94,19 +99,37 @@ static int change(const struct kw_cli_context *cli, const char *subcommand, cons
     return code;
 }
 
+/* The metadata leader checks this too, and also for conflicts with other families and with existing keys. */
+static bool is_valid_definition(const struct kw_cli_context *cli) {
+    struct kw_str line = {0};
+    char why[200];
+    for (unsigned i = 0; i < cli->arg_count; i++) kw_str_printf(&line, "%s%s", i > 0 ? " " : "", cli->args[i]);
+    struct kw_families *families = kw_families_new(line.data, why, sizeof(why));
+    bool valid = families != NULL;
+    if (!valid) kw_report_error("Invalid family definition: %s", why);
+    kw_families_free(families);
+    kw_str_deinit(&line);
+    return valid;
+}
+
 static int set(struct kw_cli_context *cli) {
+    if (cli->dry_run && !is_valid_definition(cli)) return KW_EXIT_FAILED;
+    if (!kw_cli_change("set family '%s' and move its keys", cli->args[0])) return KW_EXIT_OK;
     return change(cli, "SET", "is now active on all proxies");
 }
 
 static int del(struct kw_cli_context *cli) {
+    if (!kw_cli_change("delete family '%s' and move its keys back", cli->args[0])) return KW_EXIT_OK;
     return change(cli, "DEL", "is now removed from all proxies");
 }
 
 static int release(struct kw_cli_context *cli) {
+    if (!kw_cli_change("release the stored names of family '%s'", cli->args[0])) return KW_EXIT_OK;
     return change(cli, "RELEASE", "no longer reserves any key names");
 }
 
 static int cancel(struct kw_cli_context *cli) {
+    if (!kw_cli_change("cancel any running change of the key families")) return KW_EXIT_OK;
     return change(cli, "CANCEL", "Canceled the change. Its keys are moving back");
 }
 
@@ -118,10 +141,13 @@ static bool check_name(struct kw_cli_context *cli) {
 static const struct kw_cli_command actions[] = {
     {"list", .run = list},
     {"set", set, ON_CHANGE, .timeout_s = CHANGE_TIMEOUT_S, .min_args = 2, .max_args = ARGS_MAX,
-     .missing_args = "`families set` requires a name and a pattern. See `keyway-cli families --help`."},
-    {"del", del, ON_CHANGE, .check = check_name, .timeout_s = CHANGE_TIMEOUT_S, .max_args = ARGS_MAX},
-    {"release", release, .check = check_name, .timeout_s = CHANGE_TIMEOUT_S, .max_args = ARGS_MAX},
-    {"cancel", .run = cancel},
+     .missing_args = "`families set` requires a name and a pattern. See `keyway-cli families --help`.",
+     .interrupted = MOVE_CONTINUES},
+    {"del", del, ON_CHANGE, .check = check_name, .timeout_s = CHANGE_TIMEOUT_S, .max_args = ARGS_MAX,
+     .interrupted = MOVE_CONTINUES},
+    {"release", release, .check = check_name, .timeout_s = CHANGE_TIMEOUT_S, .max_args = ARGS_MAX,
+     .interrupted = "The names may still be reserved. " KW_CLI_RUN_AGAIN},
+    {"cancel", cancel, .interrupted = KW_CLI_IN_DOUBT("families")},
     {"check", kw_cli_families_check, .options = kw_cli_families_check_options, .needs = KW_CLI_NODE_POOL,
      KW_CLI_NODE_POOL_ARGS},
     {0},

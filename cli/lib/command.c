@@ -34,6 +34,8 @@ const struct kw_cli_option kw_cli_cluster_options[] = {
     {0},
 };
 
+static const struct kw_cli_option change_options[] = {{"dry-run", .flag = &kw_cli.dry_run}, {0}};
+
 static struct kw_seed proxy_seed; /* holds kw_cli.host */
 
 struct parser {
@@ -51,8 +53,7 @@ static const struct kw_cli_option *shared_options(const struct parser *parser) {
 }
 
 static int print_help(const struct parser *parser, int code) {
-    kw_cli_help_print(code == KW_EXIT_OK ? stdout : stderr, kw_cli.command, parser->selected.options,
-                      shared_options(parser), parser->selected.bit);
+    kw_cli_help_print(code == KW_EXIT_OK ? stdout : stderr, kw_cli.command, &parser->selected, shared_options(parser));
     return code;
 }
 
@@ -81,6 +82,13 @@ static const struct kw_cli_command *find_action(const struct kw_cli_command *roo
         if (strcmp(action->name, word) == 0) return action;
     }
     return NULL;
+}
+
+bool kw_cli_command_makes_changes(const struct kw_cli_command *command) {
+    for (const struct kw_cli_command *action = command->actions; action != NULL && action->name != NULL; action++) {
+        if (action->interrupted != NULL) return true;
+    }
+    return command->interrupted != NULL;
 }
 
 static bool select_action(struct parser *parser, const char *word) {
@@ -185,6 +193,14 @@ bool kw_cli_command_take_cluster_options(int argc, char **argv, int *at) {
     return true;
 }
 
+/* --dry-run may precede the action, so only the caller can tell whether it applies. */
+static bool parse_option(const struct parser *parser, int argc, char **argv, int *at) {
+    const struct kw_cli_command *command = &parser->selected;
+    bool is_dry_run = kw_cli_command_makes_changes(parser->root) && kw_cli_args_find(change_options, argv[*at]) != NULL;
+    return kw_cli_args_option(is_dry_run ? change_options : command->options, shared_options(parser), command->bit,
+                              parser->error_name, argc, argv, at);
+}
+
 /* Parses the arguments from argv[at] on. Returns CONTINUE or an exit code. */
 static int parse_args(struct parser *parser, int argc, char **argv, int at) {
     const struct kw_cli_command *command = &parser->selected;
@@ -196,13 +212,16 @@ static int parse_args(struct parser *parser, int argc, char **argv, int at) {
             options_ended = true;
         } else if (is_help(argv[at])) {
             return print_help(parser, KW_EXIT_OK);
-        } else if (!kw_cli_args_option(command->options, shared_options(parser), command->bit, parser->error_name, argc,
-                                       argv, &at)) {
+        } else if (!parse_option(parser, argc, argv, &at)) {
             return KW_EXIT_USAGE;
         }
     }
     kw_cli.args[kw_cli.arg_count] = NULL;
     if (command->run == NULL) return print_help(parser, KW_EXIT_USAGE);
+    if (kw_cli.dry_run && command->interrupted == NULL) {
+        kw_report_error("The command `keyway-cli %s` has no option --dry-run.", kw_cli.command);
+        return KW_EXIT_USAGE;
+    }
     if (kw_cli.arg_count < command->min_args || kw_cli.arg_count > command->max_args) {
         report_arg_count(command);
         return KW_EXIT_USAGE;
@@ -282,7 +301,10 @@ int kw_cli_command_run(const struct kw_cli_command *command, int argc, char **ar
     kw_cli.timeout_s = command->timeout_s != 0 ? command->timeout_s : DEFAULT_TIMEOUT_S;
     int code = parse(&parser, argc, argv);
     if (code != CONTINUE) return code;
+    const char *interrupted = parser.selected.interrupted;
+    if (interrupted != NULL) kw_cli_changes_begin(interrupted, kw_cli.dry_run, kw_cli.json);
     code = open_connections(&kw_cli, parser.selected.needs) ? parser.selected.run(&kw_cli) : KW_EXIT_FAILED;
+    kw_cli_changes_end(code == KW_EXIT_OK);
     kw_cli_cluster_deinit(&kw_cli.cluster);
     kw_cli_meta_close(kw_cli.meta);
     kw_cli_node_pool_close(&kw_cli.pool);

@@ -12,6 +12,7 @@
 #include <limits.h>
 
 #include "cli/lib/args.h"
+#include "cli/lib/change.h"
 #include "cli/lib/cluster.h"
 #include "cli/lib/node_pool.h"
 
@@ -23,7 +24,7 @@ struct kw_cli_context {
     unsigned literal_arg_count; /* how many of them came after `--` */
 
     /* Options that several commands share. */
-    bool json, yes, force;
+    bool json, yes, force, dry_run;
     unsigned timeout_s; /* for each request on `meta` or `proxy` */
     struct kw_cli_target_options meta_options;
     struct kw_cli_login login; /* for the Redis nodes */
@@ -89,6 +90,12 @@ struct kw_cli_command {
     unsigned needs;                            /* enum kw_cli_need */
     unsigned timeout_s;                        /* default of kw_cli_context.timeout_s; 0 for 5 seconds */
 
+    /*
+     * Required if it changes the cluster: the state that Ctrl-C leaves once a change has started, and what to do next.
+     * It also gives the command the option --dry-run. See change.h. Actions do not inherit it.
+     */
+    const char *interrupted;
+
     bool offline; /* it has no cluster options, and does not read the credentials */
 
     unsigned min_args, max_args;
@@ -101,6 +108,14 @@ struct kw_cli_command {
     bool action_anywhere;  /* options may precede the action */
     bool count_args_early; /* report a `synopsis` at the first extra argument, instead of after all options */
 };
+
+/* The `interrupted` texts of a change that is a single request, and of one that takes idempotent steps. */
+#define KW_CLI_IN_DOUBT(command)                                                                                       \
+    "The change may or may not take effect. Run `keyway-cli " command "` to check before you repeat it."
+#define KW_CLI_RUN_AGAIN "Run the same command again to finish."
+
+/* Returns true if the command or one of its actions changes the cluster. */
+bool kw_cli_command_makes_changes(const struct kw_cli_command *command);
 
 /* The options that select a cluster. */
 extern const struct kw_cli_option kw_cli_cluster_options[];

@@ -8,6 +8,7 @@
 #include <string.h>
 
 #include "base/base.h"
+#include "cli/lib/command.h"
 #include "cli/lib/redis_node.h"
 
 enum { WIDTH = 80, ACTION_COLUMN = 12, OPTION_COLUMN = 27, TERM_BYTES = 64 };
@@ -94,6 +95,17 @@ void kw_cli_help_environment(FILE *out) {
     kw_cli_help_row(out, "KEYWAY_PROXY_PASSWORD", OPTION_COLUMN, "Password of KEYWAY_PROXY_USER");
 }
 
+static void options_print(FILE *out, const struct kw_cli_command *command) {
+    (void)fputs("\nOptions:\n", out);
+    for (const struct kw_cli_option *option = command->options; option->name != NULL; option++) {
+        if (kw_cli_option_applies(option, command->bit))
+            kw_cli_help_option(out, option->name, option->value, option->help);
+    }
+    if (kw_cli_command_makes_changes(command))
+        kw_cli_help_option(out, "dry-run", NULL, "Print the changes without making them");
+    kw_cli_help_row(out, "-h, --help", OPTION_COLUMN, "Show this help");
+}
+
 static void cluster_options_print(FILE *out, const struct kw_cli_option *options) {
     (void)fputs("\nCluster options (`keyway-cli help` lists the rest, and the credentials):\n", out);
     for (size_t i = 0; i < KW_CLI_MAIN_CLUSTER_OPTIONS; i++)
@@ -129,8 +141,8 @@ static void usage_print(FILE *out, const struct kw_cli_help_page *page) {
 }
 
 /* A command with actions shows the usage, the summary and the first example of each action. */
-void kw_cli_help_print(FILE *out, const char *name, const struct kw_cli_option *options,
-                       const struct kw_cli_option *cluster_options, unsigned action) {
+void kw_cli_help_print(FILE *out, const char *name, const struct kw_cli_command *command,
+                       const struct kw_cli_option *cluster_options) {
     const struct kw_cli_help_page *page = kw_cli_help_find(name);
     KW_ASSERT(page != NULL);
     size_t actions = actions_count(page);
@@ -152,13 +164,13 @@ void kw_cli_help_print(FILE *out, const char *name, const struct kw_cli_option *
         lines_print(out, page[i].examples, i > 0);
     }
 
-    (void)fputs("\nOptions:\n", out);
-    for (const struct kw_cli_option *option = options; option->name != NULL; option++) {
-        if (kw_cli_option_applies(option, action)) kw_cli_help_option(out, option->name, option->value, option->help);
-    }
-    kw_cli_help_row(out, "-h, --help", OPTION_COLUMN, "Show this help");
+    options_print(out, command);
     if (cluster_options != NULL) cluster_options_print(out, cluster_options);
-    if (has_option(options, action, "username")) redis_password_print(out, page->redis_role);
+    if (has_option(command->options, command->bit, "username")) redis_password_print(out, page->redis_role);
+    if (command->interrupted != NULL) {
+        (void)fputs("\nAfter Ctrl-C:\n  ", out);
+        words_print(out, command->interrupted, strlen(command->interrupted), 2);
+    }
     if (page->exit_codes != NULL) {
         (void)fputs("\nExit codes:\n", out);
         lines_print(out, page->exit_codes, false);

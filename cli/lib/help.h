@@ -28,12 +28,14 @@ const struct kw_cli_help_page *kw_cli_help_find(const char *name);
 
 enum { KW_CLI_MAIN_CLUSTER_OPTIONS = 3 };
 
+struct kw_cli_command;
+
 /*
- * Prints the page `name`, which must exist, with the options that the action with the bit `action` accepts, and the
- * first KW_CLI_MAIN_CLUSTER_OPTIONS of `cluster_options` unless that is NULL.
+ * Prints the page `name`, which must exist, with the options of `command`, and the first KW_CLI_MAIN_CLUSTER_OPTIONS of
+ * `cluster_options` unless that is NULL.
  */
-void kw_cli_help_print(FILE *out, const char *name, const struct kw_cli_option *options,
-                       const struct kw_cli_option *cluster_options, unsigned action);
+void kw_cli_help_print(FILE *out, const char *name, const struct kw_cli_command *command,
+                       const struct kw_cli_option *cluster_options);
 
 /* Prints a row of a two-column list, such as a command and its summary. Wraps `text`. */
 void kw_cli_help_row(FILE *out, const char *term, int column, const char *text);

@@ -64,8 +64,15 @@ void kw_cli_json_append(struct kw_str *out, json_t *value) {
     json_decref(value);
 }
 
+static bool printed;
+
+bool kw_cli_json_was_printed(void) {
+    return printed;
+}
+
 void kw_cli_json_print(json_t *value) {
     struct kw_str out = {0};
+    printed = true;
     kw_cli_json_append(&out, value);
     kw_str_append_text(&out, "\n");
     kw_cli_output(&out);

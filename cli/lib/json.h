@@ -22,4 +22,7 @@ json_t *kw_cli_json_add(json_t *object, const char *format, ...);
 void kw_cli_json_append(struct kw_str *out, json_t *value);
 void kw_cli_json_print(json_t *value);
 
+/* Returns true once kw_cli_json_print has been called. */
+bool kw_cli_json_was_printed(void);
+
 #endif

@@ -30,11 +30,6 @@ void kw_cli_screen_catch_signals(void) {
     (void)sigaction(SIGTERM, &action, NULL);
 }
 
-void kw_cli_screen_restore_signals(void) {
-    (void)signal(SIGINT, SIG_DFL);
-    (void)signal(SIGTERM, SIG_DFL);
-}
-
 /* A background process that reads or changes its terminal is stopped. The call fails if it is not our controlling one.
  */
 static bool owns_terminal(void) {

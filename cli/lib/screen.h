@@ -10,8 +10,6 @@
 /* Catches SIGINT and SIGTERM, which then make kw_cli_screen_interrupted return true instead of killing the process. */
 void kw_cli_screen_catch_signals(void);
 bool kw_cli_screen_interrupted(void);
-/* Restores the default signal handlers. */
-void kw_cli_screen_restore_signals(void);
 
 /* On a terminal, makes the q key interrupt too. The terminal's settings are restored at exit. */
 void kw_cli_screen_catch_quit_key(void);

@@ -9,6 +9,7 @@
 #include <unistd.h>
 
 #include "base/error.h"
+#include "cli/lib/change.h"
 #include "cli/lib/report.h"
 #include "cli/local/local.h"
 
@@ -57,6 +58,8 @@ int kw_cli_local_down(const struct kw_cli_local_options *options) {
         (void)printf("Nothing is running: there is no local cluster in %s.\n", state.dir);
         return KW_EXIT_OK;
     }
+    if (!kw_cli_change("stop the local cluster in %s%s", state.dir, options->wipe ? " and delete its data" : ""))
+        return KW_EXIT_OK;
     int lock = kw_cli_local_acquire(state.dir, "lock");
     if (lock < 0) return KW_EXIT_FAILED;
     rc = kw_cli_local_load(&state); /* reload under the lock */

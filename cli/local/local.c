@@ -72,7 +72,8 @@ static const struct kw_cli_option options[] = {
 };
 
 static int up(struct kw_cli_context *cli KW_UNUSED) {
-    if (request.shards * (1 + request.replicas) <= KW_CLI_LOCAL_NODES_MAX) return kw_cli_local_up(&request);
+    if (request.shards * (1 + request.replicas) <= KW_CLI_LOCAL_NODES_MAX)
+        return kw_cli_change("start the local cluster in %s", request.dir) ? kw_cli_local_up(&request) : KW_EXIT_OK;
     kw_report_error("Too many nodes: --shards %u with --replicas %u exceeds the limit of %d Redis nodes.",
                     request.shards, request.replicas, KW_CLI_LOCAL_NODES_MAX);
     return KW_EXIT_USAGE;
@@ -87,7 +88,13 @@ static int status(struct kw_cli_context *cli) {
 }
 
 static const struct kw_cli_command actions[] = {
-    {"up", up, .bit = ON_UP}, {"down", down, .bit = ON_DOWN}, {"status", status, .bit = ON_STATUS}, {0}};
+    {"up", up, ON_UP,
+     .interrupted = "The processes that have started keep running. Run the same command again to finish, or "
+                    "`keyway-cli local down` to stop them."},
+    {"down", down, ON_DOWN, .interrupted = "Some processes or files may remain. " KW_CLI_RUN_AGAIN},
+    {"status", status, .bit = ON_STATUS},
+    {0},
+};
 
 const struct kw_cli_command kw_cli_command_local = {
     .name = "local",

@@ -149,6 +149,7 @@ static int info(struct kw_cli_context *cli) {
 static bool release_owner(struct kw_cli_meta_link *link, const char *name, const char *owner, size_t owner_len) {
     const char *argv[] = {"LOCK", "RELEASE", name, "OWNER", owner, "ALL"};
     const size_t lens[] = {4, 7, strlen(name), 5, owner_len, 3};
+    if (!kw_cli_change("release lock '%s' for owner '%s'", name, owner)) return true;
     redisReply *reply = kw_cli_meta_call_argv(link, KW_CLI_META_PLAIN, argv, lens, KW_ARRAY_LEN(argv));
     if (reply == NULL) return false;
     (void)printf("Released lock '%s' for owner '", name);
@@ -245,7 +246,9 @@ static const struct kw_cli_command actions[] = {
      .max_args = KW_CLI_ANY_ARGS},
     {"list", list, ON_LIST, .synopsis = ""},
     {"info", info, ON_INFO, .min_args = 1, .max_args = 1, .synopsis = "NAME"},
-    {"release", release, ON_RELEASE, .min_args = 1, .max_args = 1, .synopsis = "NAME"},
+    {"release", release, ON_RELEASE, .min_args = 1, .max_args = 1, .synopsis = "NAME",
+     .interrupted = "The lock may have passed to its next waiter. Run `keyway-cli lock info` before you repeat the "
+                    "command, because it would take the lock from that owner too."},
     {"watch", watch, ON_WATCH, .min_args = 1, .max_args = 1, .synopsis = "NAME"},
     {0},
 };

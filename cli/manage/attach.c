@@ -77,6 +77,8 @@ static int shards_show(struct kw_cli_meta_link *link, long long version) {
 static int send_attach(struct kw_cli_meta_link *link, const struct kw_str *text) {
     const char *option = replace ? "REPLACE" : NULL;
     redisReply *reply;
+    if (!kw_cli_change("attach the cluster%s", replace ? ", replacing any other that is attached" : ""))
+        return KW_EXIT_OK;
     do { /* a conflict means that the leader has just changed the map of the same cluster */
         reply = kw_cli_meta_call(link, KW_CLI_META_WRITE, "ATTACH", text->data, option, NULL);
     } while (reply == NULL && link->code == KW_ECONFLICT);
@@ -179,4 +181,5 @@ const struct kw_cli_command kw_cli_command_attach = {
     .needs = KW_CLI_LOGIN | KW_CLI_META,
     .check = check,
     .max_args = KW_CLI_ANY_ARGS,
+    .interrupted = KW_CLI_IN_DOUBT("status"),
 };

@@ -151,6 +151,8 @@ static int create_cluster(const struct kw_cli_context *cli, struct creation *cre
     }
     if (!check(create)) return KW_EXIT_FAILED;
     if (!kw_cli_access_check(cli->meta, "create", create->seeds, create->count)) return KW_EXIT_FAILED;
+    if (!kw_cli_change("create a cluster with %u shard%s and attach it", create->count, KW_CLI_PLURAL(create->count)))
+        return KW_EXIT_OK;
     for (unsigned i = 0; i < create->count; i++) {
         if (!assign_slots(create, i)) return KW_EXIT_FAILED;
     }
@@ -192,4 +194,5 @@ const struct kw_cli_command kw_cli_command_create = {
     .check = parse_addresses,
     .needs = KW_CLI_LOGIN | KW_CLI_META,
     .max_args = KW_CLI_ANY_ARGS,
+    .interrupted = "The nodes may have their slots, but the cluster may not be attached yet. " KW_CLI_RUN_AGAIN,
 };

@@ -58,16 +58,23 @@ static int report_detached(const redisReply *failures) {
     return KW_EXIT_DEGRADED;
 }
 
-static int detach(struct kw_cli_meta_link *link, bool yes) {
+static int send_detach(struct kw_cli_meta_link *link) {
+    if (!kw_cli_change("detach the cluster and restore Redis Cluster's built-in failover")) return KW_EXIT_OK;
+    redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_WRITE, "DETACH", "REPORT", NULL);
+    int code = reply != NULL ? report_detached(reply) : kw_cli_meta_failed(link, "detach");
+    freeReplyObject(reply);
+    return code;
+}
+
+static int detach(const struct kw_cli_context *cli) {
+    struct kw_cli_meta_link *link = cli->meta;
     redisReply *status = kw_cli_meta_call(link, KW_CLI_META_LEADER, "STATUS", NULL);
     if (status == NULL) return kw_cli_meta_failed(link, "detach");
     int code = KW_EXIT_FAILED;
     if (kw_cli_map_int(status, "attached", 0) == 0) {
         kw_report_error("Cannot detach: no cluster is attached.");
-    } else if (yes || confirm(status)) {
-        redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_WRITE, "DETACH", "REPORT", NULL);
-        code = reply != NULL ? report_detached(reply) : kw_cli_meta_failed(link, "detach");
-        freeReplyObject(reply);
+    } else if (cli->yes || cli->dry_run || confirm(status)) {
+        code = send_detach(link);
     }
     freeReplyObject(status);
     return code;
@@ -109,6 +116,9 @@ static bool may_have_lost_data(const struct kw_cli_redis_node *node) {
 
 static int release(const struct kw_topology *topo, const struct kw_cli_login *login) {
     unsigned released = 0;
+    if (!kw_cli_change("restore Redis Cluster's built-in failover on %u node%s", topo->node_count,
+                       KW_CLI_PLURAL(topo->node_count)))
+        return KW_EXIT_OK;
     for (unsigned i = 0; i < topo->node_count; i++) {
         struct kw_cli_redis_node node;
         if (kw_cli_redis_node_open(&node, topo->nodes[i].host, topo->nodes[i].port, login, NODE_TIMEOUT_MS) != 0)
@@ -135,7 +145,7 @@ static int release_from(const struct kw_cli_context *cli) {
 }
 
 static int run(struct kw_cli_context *cli) {
-    return first_node != NULL ? release_from(cli) : detach(cli->meta, cli->yes);
+    return first_node != NULL ? release_from(cli) : detach(cli);
 }
 
 const struct kw_cli_command kw_cli_command_detach = {
@@ -144,4 +154,5 @@ const struct kw_cli_command kw_cli_command_detach = {
     .options = options,
     .needs = KW_CLI_LOGIN | KW_CLI_META,
     .timeout_s = TIMEOUT_S,
+    .interrupted = "Automatic failover may be disabled on some nodes. " KW_CLI_RUN_AGAIN,
 };

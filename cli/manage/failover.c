@@ -121,9 +121,21 @@ static redisReply *send_failover(struct kw_cli_meta_link *link, const redisReply
     return kw_cli_meta_call_argv(link, KW_CLI_META_ONCE, argv, NULL, count);
 }
 
+static bool announce(const struct kw_cli_context *cli, const redisReply *primary, const redisReply *to) {
+    const char *old = kw_cli_map_text(primary, "address");
+    if (to == primary) return kw_cli_change("keep %s as the primary and overwrite the data of its replicas", old);
+    return kw_cli_change("promote %s to replace %s%s", to != NULL ? kw_cli_map_text(to, "address") : "the best replica",
+                         old, cli->force ? ", losing any writes that the replica lacks" : "");
+}
+
 static int fail_over(const struct kw_cli_context *cli, const redisReply *primary, const redisReply *to) {
     const char *old = kw_cli_map_text(primary, "address");
     struct kw_cli_cluster now = {0};
+    if (cli->dry_run && to != primary && !has_reachable_replica(&cli->cluster, primary)) {
+        kw_report_error("Cannot replace %s: its shard has no reachable replica.", old);
+        return KW_EXIT_FAILED;
+    }
+    if (!announce(cli, primary, to)) return KW_EXIT_OK;
     uint64_t begun_ms = kw_clock_ms();
     redisReply *reply = send_failover(cli->meta, primary, to, cli->force);
     uint64_t took_ms = kw_clock_ms() - begun_ms;
@@ -165,6 +177,7 @@ static int pause_failover(struct kw_cli_context *cli) {
     char ms[24], end[32] = "";
     struct tm utc;
     time_t until = (time_t)(kw_clock_wall_us() / 1000000 + pause_s);
+    if (!kw_cli_change("pause automatic failover")) return KW_EXIT_OK;
     (void)snprintf(ms, sizeof(ms), "%llu", pause_s * 1000ULL);
     redisReply *reply = kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "FAILOVER", "PAUSE", pause_s ? ms : NULL, NULL);
     if (reply == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
@@ -179,6 +192,7 @@ static int pause_failover(struct kw_cli_context *cli) {
 }
 
 static int resume_failover(struct kw_cli_context *cli) {
+    if (!kw_cli_change("resume automatic failover")) return KW_EXIT_OK;
     redisReply *reply = kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "FAILOVER", "RESUME", NULL);
     if (reply == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
     bool was_paused = kw_cli_reply_int(reply, 0) != 0;
@@ -191,8 +205,8 @@ static int resume_failover(struct kw_cli_context *cli) {
 }
 
 static const struct kw_cli_command actions[] = {
-    {"pause", pause_failover, ON_PAUSE, .synopsis = "[--for SECONDS]"},
-    {"resume", resume_failover, .synopsis = ""},
+    {"pause", pause_failover, ON_PAUSE, .synopsis = "[--for SECONDS]", .interrupted = KW_CLI_IN_DOUBT("status")},
+    {"resume", resume_failover, .synopsis = "", .interrupted = KW_CLI_IN_DOUBT("status")},
     {0},
 };
 
@@ -205,6 +219,8 @@ const struct kw_cli_command kw_cli_command_failover = {
     .options = options,
     .needs = KW_CLI_CLUSTER,
     .timeout_s = TIMEOUT_S,
+    .interrupted = "The metadata leader finishes a failover that has started. Run `keyway-cli status` before you "
+                   "repeat the command, because it would fail over again.",
     .min_args = 1,
     .max_args = 1,
     .missing_args =

@@ -25,6 +25,7 @@ bool kw_cli_library_load(redisContext *proxy, char *error, size_t error_size) {
 
 static int load(struct kw_cli_context *cli) {
     char why[512];
+    if (!kw_cli_change("load or replace the function library on every shard")) return KW_EXIT_OK;
     if (!kw_cli_library_load(cli->proxy, why, sizeof(why))) {
         kw_report_error("Cannot load the function library: %s", why);
         return KW_EXIT_FAILED;
@@ -70,7 +71,12 @@ static int print(struct kw_cli_context *cli KW_UNUSED) {
 
 static const struct kw_cli_option options[] = {{0}};
 static const struct kw_cli_command actions[] = {
-    {"load", load, .needs = KW_CLI_PROXY}, {"list", list, .needs = KW_CLI_PROXY}, {"print", .run = print}, {0}};
+    {"load", load, .needs = KW_CLI_PROXY,
+     .interrupted = "Some shards may not have this version of the library. " KW_CLI_RUN_AGAIN},
+    {"list", list, .needs = KW_CLI_PROXY},
+    {"print", .run = print},
+    {0},
+};
 
 const struct kw_cli_command kw_cli_command_library = {
     .name = "library",

@@ -7,6 +7,7 @@
 #include "cli/manage/meta.h"
 
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "cli/inspect/status.h"
@@ -75,9 +76,24 @@ static int finish_change(struct kw_cli_context *cli, redisReply *reply) {
     return KW_EXIT_OK;
 }
 
+/* In a dry run, checks that there is a leader, and a member `id` unless that is NULL. Otherwise the leader checks. */
+static bool is_plausible(struct kw_cli_context *cli, const char *id) {
+    if (!cli->dry_run) return true;
+    redisReply *status = kw_cli_meta_query(cli->meta, "STATUS", cli->command);
+    if (status == NULL) return false;
+    bool found = id == NULL;
+    KW_CLI_FOREACH (member, kw_cli_map_get(status, "members"))
+        found = found || kw_cli_map_int(member, "id", 0) == strtoll(id, NULL, 10);
+    if (!found) kw_report_error("No metadata node has ID %s. Run `keyway-cli meta list` to list them.", id);
+    freeReplyObject(status);
+    return found;
+}
+
 static int add(struct kw_cli_context *cli) {
     char id[ID_SIZE];
     if (!id_parse(cli->args[0], id) || !address_check(cli->args[1])) return KW_EXIT_USAGE;
+    if (!is_plausible(cli, NULL)) return KW_EXIT_FAILED;
+    if (!kw_cli_change("add metadata node %s (%s)", id, cli->args[1])) return KW_EXIT_OK;
     redisReply *reply = kw_cli_meta_call(cli->meta, KW_CLI_META_ONCE, "META", "ADD", id, cli->args[1], NULL);
     if (reply == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
     (void)printf("Metadata node %s (%s) is now a voting member.\n\n", id, cli->args[1]);
@@ -87,6 +103,8 @@ static int add(struct kw_cli_context *cli) {
 static int remove_member(struct kw_cli_context *cli) {
     char id[ID_SIZE];
     if (!id_parse(cli->args[0], id)) return KW_EXIT_USAGE;
+    if (!is_plausible(cli, id)) return KW_EXIT_FAILED;
+    if (!kw_cli_change("remove metadata node %s permanently", id)) return KW_EXIT_OK;
     redisReply *reply = kw_cli_meta_call(cli->meta, KW_CLI_META_ONCE, "META", "REMOVE", id, NULL);
     if (reply == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
     (void)printf("Removed metadata node %s. You can stop its process. Its ID cannot be reused.\n\n", id);
@@ -97,6 +115,9 @@ static int transfer(struct kw_cli_context *cli) {
     char id[ID_SIZE];
     bool named = cli->arg_count > 0;
     if (named && !id_parse(cli->args[0], id)) return KW_EXIT_USAGE;
+    if (!is_plausible(cli, named ? id : NULL)) return KW_EXIT_FAILED;
+    if (!kw_cli_change("make %s%s the leader", named ? "metadata node " : "another metadata node", named ? id : ""))
+        return KW_EXIT_OK;
     redisReply *reply =
         kw_cli_meta_call(cli->meta, KW_CLI_META_ONCE, "META", "TRANSFER", named ? id : (const char *)NULL, NULL);
     if (reply == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
@@ -117,11 +138,14 @@ static const struct kw_cli_option options[] = {
 
 static const struct kw_cli_command actions[] = {
     {"list", list, ON_LIST, .synopsis = ""},
-    {"add", add, .min_args = 2, .max_args = 2, .synopsis = "ID HOST:PORT[:RAFTPORT]"},
-    {"remove", remove_member, .min_args = 1, .max_args = 1, .synopsis = "ID"},
-    {"transfer", transfer, .max_args = 1, .synopsis = "[ID]"},
+    {"add", add, .min_args = 2, .max_args = 2, .synopsis = "ID HOST:PORT[:RAFTPORT]",
+     .interrupted = KW_CLI_IN_DOUBT("meta list")},
+    {"remove", remove_member, .min_args = 1, .max_args = 1, .synopsis = "ID",
+     .interrupted = KW_CLI_IN_DOUBT("meta list")},
+    {"transfer", transfer, .max_args = 1, .synopsis = "[ID]", .interrupted = KW_CLI_IN_DOUBT("meta list")},
     {"backup", kw_cli_meta_backup, ON_BACKUP, .min_args = 1, .max_args = 1, .synopsis = "FILE"},
-    {"restore", kw_cli_meta_restore, .min_args = 1, .max_args = 1, .synopsis = "FILE"},
+    {"restore", kw_cli_meta_restore, .min_args = 1, .max_args = 1, .synopsis = "FILE",
+     .interrupted = KW_CLI_IN_DOUBT("status")},
     {0},
 };
 

@@ -118,6 +118,10 @@ int kw_cli_meta_restore(struct kw_cli_context *cli) {
     size_t len;
     char *bytes = file_read(cli->args[0], &len);
     if (bytes == NULL) return KW_EXIT_FAILED;
+    if (!kw_cli_change("restore the metadata from %s, if the metadata service is empty", cli->args[0])) {
+        kw_free(bytes);
+        return KW_EXIT_OK;
+    }
     const char *argv[] = {"RESTORE", bytes};
     const size_t lens[] = {7, len};
     redisReply *reply = kw_cli_meta_call_argv(cli->meta, KW_CLI_META_ONCE, argv, lens, KW_ARRAY_LEN(argv));

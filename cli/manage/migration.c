@@ -12,9 +12,9 @@
 #include "base/base.h"
 #include "base/clock.h"
 #include "cli/lib/json.h"
+#include "cli/lib/process.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
-#include "cli/lib/screen.h"
 #include "cli/lib/table.h"
 
 enum { POLL_MS = 50, LOG_PROGRESS_MS = 5000 };
@@ -193,34 +193,25 @@ static void report_stuck(const struct progress *progress, const char *text) {
                     waits != NULL ? waits + strlen(" waits=") : "see `keyway-cli status`");
 }
 
-/* Waits for the migration to finish. Returns KW_EXIT_INTERRUPTED on Ctrl-C, or KW_EXIT_FAILED if it is stuck. */
+/* Waits for the migration to finish. Returns KW_EXIT_FAILED if it is stuck. */
 static int follow_progress(struct kw_cli_meta_link *link, bool json) {
     struct progress progress = {.begun_ms = kw_clock_ms(), .reported_ms = kw_clock_ms(), .advanced_ms = kw_clock_ms()};
-    bool active = true;
-    kw_cli_screen_catch_signals();
-    while (active && !kw_cli_screen_interrupted()) {
+    for (bool active = true; active;) {
         redisReply *reply;
         const char *text = fetch_running(link, &reply);
-        if (text == NULL) {
-            kw_cli_screen_restore_signals();
-            return KW_EXIT_FAILED;
-        }
+        if (text == NULL) return KW_EXIT_FAILED;
         active = text[0] != '\0';
         if (active && is_stuck(&progress, text)) {
-            kw_cli_screen_restore_signals();
             report_stuck(&progress, text);
             freeReplyObject(reply);
             return KW_EXIT_FAILED;
         }
         if (active && !json) progress_show(&progress, text);
         freeReplyObject(reply);
-        if (active) kw_cli_screen_wait(POLL_MS);
+        if (active) kw_process_pause_ms(POLL_MS);
     }
-    kw_cli_screen_restore_signals();
-    if (progress.shown && isatty(STDOUT_FILENO) == 1) (void)fputs(active ? "\n" : "\r\033[K", stdout);
-    if (active && !json)
-        (void)printf("The slot migration is still running. Run `keyway-cli ops watch` to follow it.\n");
-    return active ? KW_EXIT_INTERRUPTED : KW_EXIT_OK;
+    if (progress.shown && isatty(STDOUT_FILENO) == 1) (void)fputs("\r\033[K", stdout);
+    return KW_EXIT_OK;
 }
 
 int kw_cli_migration_watch(struct kw_cli_meta_link *link, bool json) {
@@ -243,7 +234,7 @@ int kw_cli_migration_wait_idle(struct kw_cli_meta_link *link, bool json) {
 
 int kw_cli_migration_report_none(const struct kw_cli_context *cli) {
     if (cli->json)
-        kw_cli_json_print(kw_cli_migration.dry_run ? json_array() : outcome_json("", ""));
+        kw_cli_json_print(cli->dry_run ? json_array() : outcome_json("", ""));
     else
         (void)puts("No slots need to be migrated.");
     return KW_EXIT_OK;
@@ -253,14 +244,16 @@ int kw_cli_migration_run(struct kw_cli_meta_link *link, const struct kw_cli_cont
     redisReply *plan = submit(link, true);
     if (plan == NULL) return kw_cli_meta_failed(link, kw_cli_migration.argv[0]);
     size_t legs = kw_cli_list_len(plan);
-    if (legs > 0 && cli->json && kw_cli_migration.dry_run)
+    long long slots = 0;
+    KW_CLI_FOREACH (leg, plan) slots += kw_cli_map_int(leg, "slot_count", 0);
+    if (legs > 0 && cli->json && cli->dry_run)
         kw_cli_json_print(kw_cli_json_maps(plan));
     else if (legs > 0 && !cli->json)
         plan_print(plan);
     freeReplyObject(plan);
     if (legs == 0) return kw_cli_migration_report_none(cli);
-    if (kw_cli_migration.dry_run) return KW_EXIT_OK;
-    if (!plan_is_accepted(cli)) return KW_EXIT_FAILED;
+    if (!cli->dry_run && !plan_is_accepted(cli)) return KW_EXIT_FAILED;
+    if (!kw_cli_change("migrate %lld slot%s", slots, KW_CLI_PLURAL(slots))) return KW_EXIT_OK;
     redisReply *begun = submit(link, false);
     if (begun == NULL) return kw_cli_meta_failed(link, kw_cli_migration.argv[0]);
     freeReplyObject(begun);

@@ -18,7 +18,6 @@ struct kw_cli_migration_request {
     const char *argv[KW_CLI_MIGRATION_ARGS_MAX];
     size_t count;
     bool large;    /* include keys that block a node for a long time */
-    bool dry_run;  /* only print the plan */
     bool no_watch; /* do not wait for the migration to finish */
 };
 
@@ -31,11 +30,14 @@ extern struct kw_cli_migration_request kw_cli_migration;
                   "that would block a node for longer than 'move-max-block-ms'",                                       \
                   .flag = &kw_cli_migration.large, .actions = (mask))
 #define KW_CLI_MIGRATION_OPTIONS                                                                                       \
-    KW_CLI_OPTION("dry-run", NULL, "Print the plan without migrating any slots", .flag = &kw_cli_migration.dry_run),   \
-        KW_CLI_LARGE_OPTION(0), KW_CLI_YES_OPTION(0),                                                                  \
+    KW_CLI_LARGE_OPTION(0), KW_CLI_YES_OPTION(0),                                                                      \
         KW_CLI_OPTION("no-watch", NULL, "Exit as soon as the migration has started",                                   \
                       .flag = &kw_cli_migration.no_watch),                                                             \
         KW_CLI_OPTION("json", NULL, "Print output as JSON, and skip the confirmation prompt", .flag = &kw_cli.json)
+
+/* The state after Ctrl-C. */
+#define KW_CLI_MIGRATION_CONTINUES                                                                                     \
+    "A slot migration that has started keeps running. Use `keyway-cli ops` to watch, pause or cancel it."
 
 /* Appends a borrowed argument to the request. */
 void kw_cli_migration_add_arg(const char *arg);

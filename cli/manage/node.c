@@ -51,7 +51,12 @@ static int run(struct kw_cli_context *cli) {
 }
 
 static const struct kw_cli_command actions[] = {
-    {"add", run, ON_ADD, .max_args = KW_CLI_ANY_ARGS}, {"remove", run, ON_REMOVE, .max_args = KW_CLI_ANY_ARGS}, {0}};
+    {"add", run, ON_ADD, .max_args = KW_CLI_ANY_ARGS,
+     .interrupted = "The node may have joined the cluster, and may still be synchronizing. " KW_CLI_RUN_AGAIN},
+    {"remove", run, ON_REMOVE, .max_args = KW_CLI_ANY_ARGS,
+     .interrupted = "Some nodes may still know the node, which may still have its data. " KW_CLI_RUN_AGAIN},
+    {0},
+};
 
 const struct kw_cli_command kw_cli_command_node = {
     .name = "node",

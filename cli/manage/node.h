@@ -16,8 +16,12 @@ struct kw_cli_node_options {
     const char *address;    /* borrowed from argv, like `replica_of` */
     const char *replica_of; /* for add; NULL adds a primary without slots */
     unsigned timeout_s;
-    bool yes; /* for remove; allows removing a shard's last replica */
+    bool primary_is_planned; /* for add, in a dry run: `replica_of` has not joined the cluster */
+    bool yes;                /* for remove; allows removing a shard's last replica */
 };
+
+/* The format for kw_cli_change. */
+#define KW_CLI_NODE_REMOVAL "remove node %s from the cluster and delete its data"
 
 int kw_cli_node_add(struct kw_cli_meta_link *link, const struct kw_cli_node_options *options);
 int kw_cli_node_remove(struct kw_cli_meta_link *link, const struct kw_cli_node_options *options);

@@ -11,6 +11,7 @@
 #include "base/base.h"
 #include "base/clock.h"
 #include "base/net/address.h"
+#include "cli/lib/change.h"
 #include "cli/lib/cluster.h"
 #include "cli/lib/link.h"
 #include "cli/lib/redis_node.h"
@@ -307,7 +308,7 @@ static bool wait_until_listed(struct addition *add, struct kw_cli_meta_link *lin
 
 /* Adds a primary without slots. Slots cannot be migrated to it until the metadata service lists it. */
 static bool add_primary(struct addition *add, struct kw_cli_meta_link *link) {
-    if (!check_new_node(add, link) || !join(add)) return false;
+    if (!join(add)) return false;
     skip_rejoin_delay(add);
     if (!wait_until_listed(add, link)) return false;
     kw_report_progress("Node %s joined the cluster.", add->node.name);
@@ -315,7 +316,6 @@ static bool add_primary(struct addition *add, struct kw_cli_meta_link *link) {
 }
 
 static bool add_replica(struct addition *add, struct kw_cli_meta_link *link) {
-    if (!check_new_node(add, link)) return false;
     kw_report_progress("Adding node %s as a replica of %s...", add->node.name, primary_address(add));
     if (!join(add) || (!add->has_role && !start_replication(add)) || !wait_for_sync(add) ||
         !wait_until_listed(add, link))
@@ -326,16 +326,23 @@ static bool add_replica(struct addition *add, struct kw_cli_meta_link *link) {
     return true;
 }
 
+static bool announce(const struct addition *add) {
+    const char *primary = add->primary != NULL ? primary_address(add) : add->options->replica_of;
+    return primary != NULL ? kw_cli_change("add node %s as a replica of %s", add->node.name, primary)
+                           : kw_cli_change("add node %s as the primary of a new shard", add->node.name);
+}
+
 int kw_cli_node_add(struct kw_cli_meta_link *link, const struct kw_cli_node_options *options) {
     struct addition add = {.options = options, .deadline_ms = kw_clock_ms() + options->timeout_s * 1000ULL};
     bool good = false;
     if (!kw_cli_cluster_read(&add.cluster, link, options->command)) goto out;
-    if (options->replica_of != NULL) {
+    if (options->replica_of != NULL && !options->primary_is_planned) {
         add.primary = kw_cli_cluster_require_primary(&add.cluster, options->replica_of);
         if (add.primary == NULL) goto out;
     }
     if (kw_cli_redis_node_open_at(&add.node, options->address, &options->login, KW_CLI_NODE_ANSWER_MS) != 0) goto out;
-    good = add.primary != NULL ? add_replica(&add, link) : add_primary(&add, link);
+    good = check_new_node(&add, link);
+    if (good && announce(&add)) good = add.primary != NULL ? add_replica(&add, link) : add_primary(&add, link);
     kw_cli_redis_node_close(&add.node);
 out:
     kw_cli_cluster_deinit(&add.cluster);

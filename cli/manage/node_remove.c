@@ -10,6 +10,7 @@
 #include <uv.h>
 
 #include "base/clock.h"
+#include "cli/lib/change.h"
 #include "cli/lib/cluster.h"
 #include "cli/lib/link.h"
 #include "cli/lib/redis_node.h"
@@ -193,6 +194,7 @@ static int resume_removal(const struct kw_cli_node_options *options, const struc
     bool ours = view != NULL && kw_cli_cluster_overlaps(cluster, view, self);
     kw_topology_unref(view);
     kw_cli_redis_node_close(&node);
+    if (ours && !kw_cli_change(KW_CLI_NODE_REMOVAL, options->address)) return KW_EXIT_OK;
     enum reset_result result = ours ? reset(options->address, NULL, &options->login) : RESET_FAILED;
     if (result != RESET_FAILED) {
         kw_report_progress("Removed node %s from the cluster and deleted its data. You can stop its process.",
@@ -258,6 +260,7 @@ static int remove_node(struct kw_cli_meta_link *link, const struct kw_cli_node_o
                        const struct kw_cli_cluster *cluster, const redisReply *node) {
     const char *address = kw_cli_map_text(node, "address");
     const char *id = kw_cli_map_text(node, "id");
+    if (!kw_cli_change(KW_CLI_NODE_REMOVAL, address)) return KW_EXIT_OK;
     if (kw_cli_map_int(node, "reachable", -1) != 0) wait_for_pubsub_to_leave(address, &options->login);
     unsigned missed = forget_everywhere(cluster, &options->login, id);
     enum reset_result emptied = reset(address, id, &options->login);

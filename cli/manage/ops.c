@@ -51,21 +51,29 @@ static int list(struct kw_cli_context *cli) {
 }
 
 static int watch(struct kw_cli_context *cli) {
+    kw_cli_on_interrupt("Stopped watching. " KW_CLI_MIGRATION_CONTINUES);
     return kw_cli_migration_watch(cli->meta, cli->json);
+}
+
+static int report_none_running(void) {
+    kw_report_error("No slot migration is running.");
+    return KW_EXIT_FAILED;
 }
 
 /* Retries on a version conflict, because the leader updates the operation's record concurrently. */
 static int change(struct kw_cli_context *cli, const char *command, const char *state, const char *done) {
     enum { TRIES = 50 };
-    redisReply *reply = NULL;
+    redisReply *reply = NULL, *ops = kw_cli_meta_query(cli->meta, "OPS", "ops");
+    if (ops == NULL) return KW_EXIT_FAILED;
+    bool running = kw_cli_list_find(ops, "kind", "move") != NULL;
+    freeReplyObject(ops);
+    if (!running) return report_none_running();
+    if (!kw_cli_change("%s the slot migration", command)) return KW_EXIT_OK;
     for (int i = 0; i < TRIES && reply == NULL; i++) {
         reply = kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, command, "move", NULL);
         if (reply == NULL && strstr(cli->meta->error, "the current version is") == NULL) break;
     }
-    if (reply == NULL && strncmp(cli->meta->error, "NOTFOUND", 8) == 0) {
-        kw_report_error("No slot migration is running.");
-        return KW_EXIT_FAILED;
-    }
+    if (reply == NULL && strncmp(cli->meta->error, "NOTFOUND", 8) == 0) return report_none_running();
     if (reply == NULL) return kw_cli_meta_failed(cli->meta, "ops");
     freeReplyObject(reply);
     if (cli->json)
@@ -76,25 +84,27 @@ static int change(struct kw_cli_context *cli, const char *command, const char *s
 }
 
 static int cancel_migration(struct kw_cli_context *cli) {
-    return change(cli, "CANCEL", "canceled",
+    return change(cli, "cancel", "canceled",
                   "Canceled the slot migration. Partially migrated slots will finish first.");
 }
 
 static int pause_migration(struct kw_cli_context *cli) {
-    return change(cli, "PAUSE", "paused", "Paused the slot migration. Run `keyway-cli ops resume` to continue.");
+    return change(cli, "pause", "paused", "Paused the slot migration. Run `keyway-cli ops resume` to continue.");
 }
 
 static int resume_migration(struct kw_cli_context *cli) {
-    return change(cli, "RESUME", "running", "Resumed the slot migration.");
+    return change(cli, "resume", "running", "Resumed the slot migration.");
 }
 
 static const struct kw_cli_option options[] = {KW_CLI_JSON_OPTION(0), {0}};
-static const struct kw_cli_command actions[] = {{"list", .run = list},
-                                                {"watch", .run = watch},
-                                                {"pause", .run = pause_migration},
-                                                {"resume", .run = resume_migration},
-                                                {"cancel", .run = cancel_migration},
-                                                {0}};
+static const struct kw_cli_command actions[] = {
+    {"list", .run = list},
+    {"watch", .run = watch},
+    {"pause", pause_migration, .interrupted = KW_CLI_IN_DOUBT("ops")},
+    {"resume", resume_migration, .interrupted = KW_CLI_IN_DOUBT("ops")},
+    {"cancel", cancel_migration, .interrupted = KW_CLI_IN_DOUBT("ops")},
+    {0},
+};
 
 const struct kw_cli_command kw_cli_command_ops = {
     .name = "ops",

@@ -9,6 +9,7 @@
 #include "cli/lib/command.h"
 #include "cli/lib/json.h"
 #include "cli/lib/link.h"
+#include "cli/lib/process.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
@@ -61,6 +62,7 @@ static bool responds(const redisReply *proxy) {
 }
 
 static int remove_id(struct kw_cli_context *cli, const char *id) {
+    if (!kw_cli_change("remove the registration of proxy %s", id)) return KW_EXIT_OK;
     redisReply *reply = kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "PROXY", "REMOVE", id, NULL);
     if (reply == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
     freeReplyObject(reply);
@@ -114,6 +116,7 @@ static bool address_check(struct kw_cli_context *cli) {
 /* ---- upgrade */
 
 static int upgrade(struct kw_cli_context *cli) {
+    if (!kw_cli_change("run a hot restart of proxy %s", cli->args[0])) return KW_EXIT_OK;
     /* The proxy limits the wait itself, with 'hot-restart-timeout'. */
     (void)redisSetTimeout(cli->proxy, (struct timeval){.tv_sec = UPGRADE_TIMEOUT_S});
     redisReply *reply = kw_cli_link_command(cli->proxy, "KEYWAY UPGRADE");
@@ -197,20 +200,18 @@ static int drain_report(const char *address, const redisReply *status, char last
 
 static int drain_wait(struct kw_cli_context *cli) {
     char state[16] = "";
-    kw_cli_screen_catch_signals();
-    for (; !kw_cli_screen_interrupted(); kw_cli_screen_wait(POLL_MS)) {
+    for (;; kw_process_pause_ms(POLL_MS)) {
         redisReply *status = kw_cli_link_command(cli->proxy, "KEYWAY DRAIN STATUS");
-        int code = kw_cli_screen_interrupted() ? -1 : drain_report(cli->args[0], status, state);
+        int code = drain_report(cli->args[0], status, state);
         freeReplyObject(status);
         if (code >= 0) return code;
     }
-    (void)printf("The drain is still running. Repeat the command to wait for it, or pass --cancel.\n");
-    return KW_EXIT_INTERRUPTED;
 }
 
 static int drain(struct kw_cli_context *cli) {
     char error[ERROR_SIZE];
     bool cancel = drain_options.cancel;
+    if (!kw_cli_change("%s proxy %s", cancel ? "cancel the drain of" : "drain", cli->args[0])) return KW_EXIT_OK;
     if (!(cancel ? kw_cli_link_succeeds(cli->proxy, error, sizeof(error), "KEYWAY DRAIN CANCEL")
                  : drain_start(cli, error))) {
         kw_report_error("Cannot %s %s: %s", cancel ? "cancel the drain of" : "drain", cli->args[0], error);
@@ -242,10 +243,13 @@ static const struct kw_cli_option options[] = {
 static const struct kw_cli_command actions[] = {
     {"list", list, ON_LIST, .synopsis = ""},
     {"drain", drain, .options = drain_option_table, .check = drain_check, .needs = KW_CLI_PROXY, .min_args = 1,
-     .max_args = 1, .synopsis = "HOST:PORT"},
+     .max_args = 1, .synopsis = "HOST:PORT",
+     .interrupted = "A drain that has started keeps running. Repeat the command to wait for it, or to cancel it."},
     {"upgrade", upgrade, .options = upgrade_option_table, .check = address_check, .needs = KW_CLI_PROXY, .min_args = 1,
-     .max_args = 1, .synopsis = "HOST:PORT"},
-    {"remove", remove_proxy, ON_REMOVE, .check = remove_check, .min_args = 1, .max_args = 1, .synopsis = "PROXY"},
+     .max_args = 1, .synopsis = "HOST:PORT",
+     .interrupted = "The proxy finishes a hot restart that has started. Check its log for the result."},
+    {"remove", remove_proxy, ON_REMOVE, .check = remove_check, .min_args = 1, .max_args = 1, .synopsis = "PROXY",
+     .interrupted = KW_CLI_IN_DOUBT("proxy list")},
     {0},
 };
 

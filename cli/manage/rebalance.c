@@ -217,7 +217,7 @@ static int run_migrations(struct kw_cli_meta_link *link, const struct kw_cli_con
         if (!cli->json) shares_print(plan, &cli->cluster, costs_table[request.by].title);
         int code = due ? plan_run(link, cli, plan) : kw_cli_migration_report_none(cli);
         if (code != KW_EXIT_OK || !plan_next(plan)) return code;
-        if (cli->json || kw_cli_migration.dry_run || kw_cli_migration.no_watch) {
+        if (cli->json || cli->dry_run || kw_cli_migration.no_watch) {
             kw_report_progress("Another migration must follow this one, because a shard cannot send and receive "
                                "slots at once. Without --dry-run, --no-watch and --json, the command runs them all.");
             return code;
@@ -258,4 +258,5 @@ const struct kw_cli_command kw_cli_command_rebalance = {
     .run = run,
     .options = options,
     .needs = KW_CLI_CLUSTER,
+    .interrupted = KW_CLI_MIGRATION_CONTINUES,
 };

@@ -48,4 +48,5 @@ const struct kw_cli_command kw_cli_command_reshard = {
     .options = options,
     .check = check,
     .needs = KW_CLI_CLUSTER,
+    .interrupted = KW_CLI_MIGRATION_CONTINUES,
 };

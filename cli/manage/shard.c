@@ -39,8 +39,6 @@ static const struct kw_cli_option options_table[] = {
      .parse = add_replica, .actions = ON_ADD},
     {"empty", NULL, "Add the shard without migrating slots to it", .flag = &request.empty, .actions = ON_ADD},
     KW_CLI_LARGE_OPTION(ON_ADD | ON_REMOVE),
-    {"dry-run", NULL, "Print the plan without changing anything", .flag = &kw_cli_migration.dry_run,
-     .actions = ON_REMOVE},
     KW_CLI_YES_OPTION(ON_ADD | ON_REMOVE),
     KW_CLI_JSON_OPTION(0),
     KW_CLI_LOGIN_OPTION,
@@ -50,7 +48,7 @@ static const struct kw_cli_option options_table[] = {
 /* ---- Adding */
 
 static int rebalance(const struct kw_cli_context *cli, const char *without) {
-    int code = kw_cli_migration.dry_run ? KW_EXIT_OK : kw_cli_migration_wait_idle(cli->meta, cli->json);
+    int code = cli->dry_run ? KW_EXIT_OK : kw_cli_migration_wait_idle(cli->meta, cli->json);
     if (code != KW_EXIT_OK) return code;
     kw_cli_migration_add_arg("REBALANCE");
     if (without != NULL) kw_cli_migration_add_arg("WITHOUT");
@@ -107,11 +105,17 @@ static int add(struct kw_cli_context *cli) {
     if (!request.empty && !check_dump_formats(cli)) return KW_EXIT_FAILED;
     if (kw_cli_node_add(cli->meta, &options) != KW_EXIT_OK) return KW_EXIT_FAILED;
     options.replica_of = options.address;
+    options.primary_is_planned = cli->dry_run && kw_cli_cluster_find(&cli->cluster, options.address) == NULL;
     for (unsigned i = 0; i < request.replica_count; i++) {
         options.address = request.replicas[i];
         if (kw_cli_node_add(cli->meta, &options) != KW_EXIT_OK) return KW_EXIT_FAILED;
     }
-    return request.empty ? kw_cli_migration_report_none(cli) : rebalance(cli, NULL);
+    if (!options.primary_is_planned) return request.empty ? kw_cli_migration_report_none(cli) : rebalance(cli, NULL);
+    /* The metadata service can plan a migration only between nodes that it knows. */
+    if (!request.empty)
+        (void)kw_cli_change("migrate about %zu slots to the new shard",
+                            KW_SLOT_COUNT / (kw_cli_list_len(cli->cluster.shards) + 1));
+    return KW_EXIT_OK;
 }
 
 /* ---- Removing */
@@ -131,7 +135,8 @@ static int remove_nodes(struct kw_cli_context *cli, const redisReply *primary) {
             const redisReply *was = kw_cli_cluster_by_id(before, kw_cli_map_text(node, "id"));
             if (was == NULL || kw_cli_cluster_primary(before, was) != primary) continue;
             options.address = kw_cli_map_text(node, "address");
-            if ((kw_cli_cluster_replica_of(&now, node) != NULL) == last)
+            if ((kw_cli_cluster_replica_of(&now, node) != NULL) == last &&
+                kw_cli_change(KW_CLI_NODE_REMOVAL, options.address))
                 good = kw_cli_node_remove(cli->meta, &options) == KW_EXIT_OK;
         }
     }
@@ -150,7 +155,7 @@ static int remove_shard(struct kw_cli_context *cli) {
     }
     if (cli->json) kw_report_reserve_output();
     int code = has_slots ? rebalance(cli, kw_cli_map_text(primary, "id")) : kw_cli_migration_report_none(cli);
-    return code == KW_EXIT_OK && !kw_cli_migration.dry_run ? remove_nodes(cli, primary) : code;
+    return code == KW_EXIT_OK ? remove_nodes(cli, primary) : code;
 }
 
 static int list(struct kw_cli_context *cli) {
@@ -164,8 +169,11 @@ static int list(struct kw_cli_context *cli) {
 }
 
 static const struct kw_cli_command actions[] = {
-    {"add", add, ON_ADD, .min_args = 1, .max_args = 1, .synopsis = "HOST:PORT"},
-    {"remove", remove_shard, ON_REMOVE, .needs = KW_CLI_CLUSTER, .min_args = 1, .max_args = 1, .synopsis = "NODE"},
+    {"add", add, ON_ADD, .min_args = 1, .max_args = 1, .synopsis = "HOST:PORT",
+     .interrupted = "The new nodes stay in the cluster. " KW_CLI_MIGRATION_CONTINUES " " KW_CLI_RUN_AGAIN},
+    {"remove", remove_shard, ON_REMOVE, .needs = KW_CLI_CLUSTER, .min_args = 1, .max_args = 1, .synopsis = "NODE",
+     .interrupted = KW_CLI_MIGRATION_CONTINUES
+     " To remove the remaining nodes, run the command again with the address of the shard's primary."},
     {"list", list, .needs = KW_CLI_CLUSTER, .synopsis = ""},
     {0},
 };
