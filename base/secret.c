@@ -87,3 +87,25 @@ size_t kw_secret_error_len(const char *text, size_t len) {
     const char *found = memmem(text, len, echo, sizeof(echo) - 1);
     return found ? (size_t)(found - text) : len;
 }
+
+/* Returns the length of the login at the start of `rest`, which follows "://". */
+static size_t login_len(const char *rest) {
+    size_t len = strcspn(rest, " ");
+    const char *end = memrchr(rest, '@', len), *colon = memchr(rest, ':', len);
+    if (end) return (size_t)(end - rest);
+    /* The '@' may have been cut off. Anything but a port after the colon is then a password. */
+    if (!colon || rest[0] == '[') return 0;
+    size_t digits = strspn(colon + 1, "0123456789");
+    bool is_port = colon > rest && digits > 0 && digits <= 5 && strchr("/'\"`.,:) ", colon[1 + digits]);
+    return is_port ? 0 : len;
+}
+
+void kw_secret_mask_urls(char *text) {
+    enum { STARS = 3 };
+    while ((text = strstr(text, "://"))) {
+        text += strlen("://");
+        size_t len = login_len(text), stars = len < STARS ? len : STARS;
+        memset(text, '*', stars);
+        memmove(text + stars, text + len, strlen(text + len) + 1);
+    }
+}

@@ -138,6 +138,7 @@ static void overview_print(void) {
                 stdout);
     kw_cli_help_option(stdout, "version", NULL, "Print the version");
     kw_cli_help_option(stdout, "help", NULL, "Show this help");
+    (void)puts("\nAn address is HOST:PORT, redis://USER:PASSWORD@HOST:PORT, or rediss:// for TLS.");
     (void)puts("\nCluster options (for every command except 'local'; one address is enough):");
     for (const struct kw_cli_option *option = kw_cli_cluster_options; option->name != NULL; option++)
         kw_cli_help_option(stdout, option->name, option->value, option->help);
@@ -152,10 +153,11 @@ static const struct kw_cli_command *command_find(const char *name) {
         if (strcmp(name, commands[i].command->name) == 0) return commands[i].command;
         near = kw_cli_args_closer(name, near, commands[i].command->name);
     }
+    int len = (int)strcspn(name, "="); /* a misplaced option may have a password */
     if (near != NULL)
-        kw_report_error("Unknown command '%s'. Did you mean '%s'?", name, near);
+        kw_report_error("Unknown command '%.*s'. Did you mean '%s'?", len, name, near);
     else
-        kw_report_error("Unknown command '%s'. Run `keyway-cli help` to list the commands.", name);
+        kw_report_error("Unknown command '%.*s'. Run `keyway-cli help` to list the commands.", len, name);
     return NULL;
 }
 

@@ -10,6 +10,7 @@
 #include "base/error.h"
 #include "base/log.h"
 #include "base/net/bind.h"
+#include "base/secret.h"
 #include "base/tls/tls.h"
 #include "cluster/topology/discovery.h"
 
@@ -141,9 +142,11 @@ static int check_peers(const struct kw_meta_settings *settings, struct kw_meta_i
             settings->id, settings->port);
     }
     int count = kw_meta_peers_parse(out->peers, settings->peers, reason, sizeof(reason));
-    if (count < 0)
-        return kw_error_explain(KW_EINVALID, why, why_size, "Invalid 'peers' value '%.200s': %s.", settings->peers,
-                                reason);
+    if (count < 0) {
+        snprintf(why, why_size, "Invalid 'peers' value '%.200s': %s.", settings->peers, reason);
+        kw_secret_mask_urls(why);
+        return KW_EINVALID;
+    }
     out->peer_count = (unsigned)count;
     if (find_self(out, (uint64_t)settings->id) || settings->join) return 0;
     return kw_error_explain(

@@ -12,6 +12,7 @@
 #include "base/alloc.h"
 #include "base/config/internal.h"
 #include "base/error.h"
+#include "base/secret.h"
 
 #define NAME_MAX_LEN 63 /* longest name of a directive; also limits the table in edit_distance() */
 
@@ -24,6 +25,7 @@ int kw_config_fail(struct kw_config_error *err, int code, const char *fmt, ...) 
     int n = vsnprintf(err->text, sizeof(err->text), fmt, args);
     va_end(args);
     if (n < 0) err->text[0] = '\0';
+    kw_secret_mask_urls(err->text);
     for (char *c = err->text; *c; c++) {
         if ((unsigned char)*c < ' ' || *c == 0x7f) *c = '?';
     }

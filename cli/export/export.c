@@ -220,6 +220,7 @@ static const struct kw_cli_option options_table[] = {
 
 const struct kw_cli_command kw_cli_command_export = {
     .name = "export",
+    .server = KW_CLI_SERVER_TARGET,
     .run = run_export,
     .options = options_table,
     .check = check,

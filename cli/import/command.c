@@ -169,6 +169,7 @@ static const struct kw_cli_option options_table[] = {
 
 const struct kw_cli_command kw_cli_command_import = {
     .name = "import",
+    .server = KW_CLI_SERVER_SOURCE,
     .run = run_import,
     .options = options_table,
     .check = check,

@@ -58,10 +58,11 @@ static void report_unknown(const struct kw_cli_option *options, const struct kw_
         (void)snprintf(name, sizeof(name), "%s", word + 1);
     for (; options->name != NULL; options++) near = kw_cli_args_closer(name, near, options->name);
     for (; shared != NULL && shared->name != NULL; shared++) near = kw_cli_args_closer(name, near, shared->name);
+    int len = word[1] == '-' || near != NULL ? (int)strcspn(word, "=") : 2; /* a value may be a password */
     if (near != NULL)
-        kw_report_error("Unknown option '%s'. Did you mean '--%s'?", word, near);
+        kw_report_error("Unknown option '%.*s'. Did you mean '--%s'?", len, word, near);
     else
-        kw_report_error("Unknown option '%s'. Run `keyway-cli %s --help` to list the options.", word, command);
+        kw_report_error("Unknown option '%.*s'. Run `keyway-cli %s --help` to list the options.", len, word, command);
 }
 
 const struct kw_cli_option *kw_cli_args_find(const struct kw_cli_option *options, const char *word) {
@@ -145,6 +146,7 @@ bool kw_cli_args_option(const struct kw_cli_option *options, const struct kw_cli
         if (option->flag != NULL) *option->flag = true;
         if (option->value == NULL) return true;
         const char *value = take_value(argc, argv, at, option->name, option->value);
+        if (value != NULL) value = kw_cli_url_resolve(value, option->server);
         return value != NULL && store_value(option, value);
     }
     return false;

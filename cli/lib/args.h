@@ -9,6 +9,8 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "cli/lib/url.h"
+
 /*
  * One option, and the variables that receive it. A table of options ends with a row that has no name. A `number` whose
  * `value` is SECONDS or MILLISECONDS also accepts a duration such as 2m.
@@ -22,6 +24,7 @@ struct kw_cli_option {
     unsigned *number, min, max;       /* set to the value, which must be in this range */
     unsigned *duration_ms;            /* like `number`, for a value that is in seconds unless it has a unit */
     bool (*parse)(const char *value); /* handles any other type; returns false after reporting an error */
+    enum kw_cli_server server;        /* for an address, which may then be a URL */
     unsigned actions;                 /* mask of the actions that accept the option; 0 for all */
 };
 

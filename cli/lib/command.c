@@ -19,9 +19,9 @@ struct kw_cli_context kw_cli;
 /* Each help page lists the first KW_CLI_MAIN_CLUSTER_OPTIONS. */
 const struct kw_cli_option kw_cli_cluster_options[] = {
     {"proxy", "HOST:PORT,...", "Use the cluster of these proxies (KEYWAY_PROXY)",
-     .string = &kw_cli.meta_options.proxies},
+     .string = &kw_cli.meta_options.proxies, .server = KW_CLI_SERVER_PROXY},
     {"meta", "HOST:PORT,...", "Use the cluster of these metadata nodes (KEYWAY_META)",
-     .string = &kw_cli.meta_options.meta},
+     .string = &kw_cli.meta_options.meta, .server = KW_CLI_SERVER_META},
     {"dir", "DIR", "Use the local cluster in DIR", .string = &kw_cli.meta_options.dir},
     {"host", "HOST", "Use the proxy on this host (default: 127.0.0.1)", .string = &kw_cli.host},
     {"port", "PORT", "Use the proxy on this port (default: 7379)", .number = &kw_cli.port, .min = 1, .max = UINT16_MAX},
@@ -42,6 +42,7 @@ struct parser {
     const struct kw_cli_command *root;
     struct kw_cli_command selected; /* `root` or its action, with the inherited members */
     const char *error_name;         /* the command in errors about options */
+    bool has_database;              /* --db was passed */
 };
 
 static bool is_help(const char *word) {
@@ -104,6 +105,7 @@ static bool select_action(struct parser *parser, const char *word) {
     if (action->options != NULL) return true;
     parser->selected.options = root->options;
     parser->selected.needs |= root->needs;
+    if (action->server == KW_CLI_SERVER_NONE) parser->selected.server = root->server;
     if (action->check == NULL) parser->selected.check = root->check;
     return true;
 }
@@ -133,8 +135,9 @@ static bool add_arg(struct parser *parser, char *word) {
     const struct kw_cli_command *root = parser->root, *command = &parser->selected;
     if (is_action(parser, word)) return select_action(parser, word);
     if (kw_cli.arg_count < command->max_args || (command->synopsis != NULL && !root->count_args_early)) {
-        kw_cli.args[kw_cli.arg_count++] = word;
-        return true;
+        const char *resolved = kw_cli_url_resolve(word, command->server);
+        kw_cli.args[kw_cli.arg_count++] = (char *)resolved;
+        return resolved != NULL;
     }
     if (command->synopsis != NULL)
         report_arg_count(command);
@@ -173,9 +176,38 @@ static bool select_cluster(struct kw_cli_context *cli) {
     if (cli->only_proxy == NULL && (options->meta != NULL || options->dir != NULL || cli->arg_count > 0))
         cli->only_proxy = options->proxies;
     if (!kw_cli_target_select(options)) return false;
+    kw_cli_credentials_use_urls();
     if (cli->password != NULL) kw_cli_credentials_set_proxy_password(cli->password);
     set_proxy(cli, options->proxies);
     return kw_cli_tls_start();
+}
+
+/* --dry-run may precede the action, so only the caller can tell whether it applies. */
+static bool parse_option(struct parser *parser, int argc, char **argv, int *at) {
+    const struct kw_cli_command *command = &parser->selected;
+    bool is_dry_run = kw_cli_command_makes_changes(parser->root) && kw_cli_args_find(change_options, argv[*at]) != NULL;
+    parser->has_database =
+        parser->has_database || strcmp(argv[*at], "--db") == 0 || strncmp(argv[*at], "--db=", 5) == 0;
+    return kw_cli_args_option(is_dry_run ? change_options : command->options, shared_options(parser), command->bit,
+                              parser->error_name, argc, argv, at);
+}
+
+/* Sets an option as if it were on the command line. */
+static bool imply_option(struct parser *parser, char *name, char *value) {
+    int at = 0;
+    return parse_option(parser, value != NULL ? 2 : 1, (char *[]){name, value}, &at);
+}
+
+/* The source of an import and the target of an export have options for what their URLs can specify. */
+static bool apply_external_urls(struct parser *parser) {
+    const struct kw_cli_url *source = kw_cli_url(KW_CLI_SERVER_SOURCE);
+    if (source->database != NULL && parser->has_database) {
+        kw_report_error("Pass either --db or a database in the URL, not both.");
+        return false;
+    }
+    return (source->database == NULL || imply_option(parser, "--db", source->database)) &&
+           (!source->tls || imply_option(parser, "--source-tls", NULL)) &&
+           (!kw_cli_url(KW_CLI_SERVER_TARGET)->tls || imply_option(parser, "--target-tls", NULL));
 }
 
 static bool run_check(const struct kw_cli_command *command, struct kw_cli_context *cli) {
@@ -191,14 +223,6 @@ bool kw_cli_command_take_cluster_options(int argc, char **argv, int *at) {
         if (!kw_cli_args_option(kw_cli_cluster_options, NULL, 0, "help", argc, argv, at)) return false;
     }
     return true;
-}
-
-/* --dry-run may precede the action, so only the caller can tell whether it applies. */
-static bool parse_option(const struct parser *parser, int argc, char **argv, int *at) {
-    const struct kw_cli_command *command = &parser->selected;
-    bool is_dry_run = kw_cli_command_makes_changes(parser->root) && kw_cli_args_find(change_options, argv[*at]) != NULL;
-    return kw_cli_args_option(is_dry_run ? change_options : command->options, shared_options(parser), command->bit,
-                              parser->error_name, argc, argv, at);
 }
 
 /* Parses the arguments from argv[at] on. Returns CONTINUE or an exit code. */
@@ -226,7 +250,7 @@ static int parse_args(struct parser *parser, int argc, char **argv, int at) {
         report_arg_count(command);
         return KW_EXIT_USAGE;
     }
-    if (!parser->root->offline && !select_cluster(&kw_cli)) return KW_EXIT_USAGE;
+    if (!parser->root->offline && !(apply_external_urls(parser) && select_cluster(&kw_cli))) return KW_EXIT_USAGE;
     if (command->check != NULL && !run_check(command, &kw_cli)) return KW_EXIT_USAGE;
     return (command->needs & KW_CLI_LOGIN) == 0 || kw_cli_login_complete(&kw_cli.login) ? CONTINUE : KW_EXIT_USAGE;
 }

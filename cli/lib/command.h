@@ -55,11 +55,12 @@ extern struct kw_cli_context kw_cli;
 
 /* For commands that connect to every Redis node. Their optional argument is the address of one node. */
 #define KW_CLI_NODE_POOL_OPTIONS KW_CLI_JSON_OPTION(0), KW_CLI_LOGIN_OPTION
-#define KW_CLI_NODE_POOL_ARGS    .max_args = 1, .extra_arg_hint = "Pass the address of only one Redis node."
+#define KW_CLI_NODE_POOL_ARGS                                                                                          \
+    .max_args = 1, .extra_arg_hint = "Pass the address of only one Redis node.", .server = KW_CLI_SERVER_NODE
 #define KW_CLI_PROXY_OPTION(mask)                                                                                      \
     KW_CLI_OPTION("only-proxy", "HOST:PORT",                                                                           \
                   "Query only this proxy (default: all proxies known to the metadata service)",                        \
-                  .string = &kw_cli.only_proxy, .actions = (mask))
+                  .string = &kw_cli.only_proxy, .server = KW_CLI_SERVER_PROXY, .actions = (mask))
 
 /* The members of the context that are set up before a command runs. */
 enum kw_cli_need {
@@ -79,7 +80,7 @@ enum { KW_CLI_ANY_ARGS = INT_MAX };
 
 /*
  * A command, or one of its actions. Each needs a page in help_pages.c. An action without its own `options` inherits
- * `options`, `needs`, `timeout_s` and `check` from its command.
+ * `options`, `needs`, `timeout_s`, `check` and `server` from its command.
  */
 struct kw_cli_command {
     const char *name;
@@ -98,6 +99,7 @@ struct kw_cli_command {
 
     bool offline; /* it has no cluster options, and does not read the credentials */
 
+    enum kw_cli_server server; /* if the arguments are addresses, which may then be URLs */
     unsigned min_args, max_args;
     const char *missing_args;   /* the error for too few arguments */
     const char *extra_arg_hint; /* optional; follows the error for too many */

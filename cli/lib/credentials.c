@@ -108,7 +108,9 @@ static char *row_value(const struct kw_config_row *row) {
 
 static bool has_secrets(void) {
     for (size_t i = 0; i < KW_ARRAY_LEN(rows); i++) {
-        if (rows[i].type == KW_CONFIG_SECRET && row_value(&rows[i]) != NULL) return true;
+        const char *value = row_value(&rows[i]);
+        bool has_login = rows[i].type == KW_CONFIG_LIST && value != NULL && strchr(value, '@') != NULL; /* in a URL */
+        if (has_login || (rows[i].type == KW_CONFIG_SECRET && value != NULL)) return true;
     }
     return false;
 }
@@ -221,6 +223,22 @@ char *kw_cli_credentials_setting(const char *directive, const char *variable) {
     const struct kw_config_row *row = kw_config_find(config, directive, strlen(directive));
     KW_ASSERT(row != NULL);
     return file_wins(row_value(row), from_environment) ? row_value(row) : from_environment;
+}
+
+/* A password without a user is that of the default user. A user without a password keeps the stored password. */
+static void use_url(struct kw_cli_login *login, enum kw_cli_server server) {
+    const struct kw_cli_url *url = kw_cli_url(server);
+    if (url->user != NULL || url->password != NULL) login->user = url->user;
+    if (url->password != NULL) login->password = url->password;
+}
+
+void kw_cli_credentials_use_urls(void) {
+    const char *secret = kw_cli_url(KW_CLI_SERVER_META)->password;
+    if (secret != NULL) credentials.meta_secret = secret;
+    use_url(&credentials.cluster, KW_CLI_SERVER_NODE);
+    use_url(&credentials.proxy, KW_CLI_SERVER_PROXY);
+    use_url(&credentials.source, KW_CLI_SERVER_SOURCE);
+    use_url(&credentials.target, KW_CLI_SERVER_TARGET);
 }
 
 void kw_cli_credentials_set_proxy_password(const char *password) {

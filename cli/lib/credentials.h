@@ -39,6 +39,9 @@ bool kw_cli_credentials_load_default(void);
 /* Returns the value of `directive` or of the environment `variable` (may be NULL), or NULL. Valid until exit. */
 char *kw_cli_credentials_setting(const char *directive, const char *variable);
 
+/* Replaces the logins with those from URLs (url.h). Call it after the credentials have been loaded. */
+void kw_cli_credentials_use_urls(void);
+
 /* Replaces the password for the proxies. `password` is borrowed. */
 void kw_cli_credentials_set_proxy_password(const char *password);
 

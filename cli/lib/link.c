@@ -8,6 +8,7 @@
 #include <uv.h>
 
 #include "base/alloc.h"
+#include "base/secret.h"
 #include "cli/lib/credentials.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/tls.h"
@@ -147,7 +148,7 @@ bool kw_cli_link_succeeds(redisContext *link, char *error, size_t error_size, co
         return false;
     }
     bool good = reply->type != REDIS_REPLY_ERROR;
-    if (!good) (void)snprintf(error, error_size, "%s", reply->str);
+    if (!good) (void)snprintf(error, error_size, "%.*s", (int)kw_secret_error_len(reply->str, reply->len), reply->str);
     freeReplyObject(reply);
     return good;
 }

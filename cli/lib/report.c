@@ -6,16 +6,21 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/secret.h"
+
 enum { TAIL_LINES = 10, TAIL_BYTES = 4096 };
 
 void kw_report_error(const char *fmt, ...) {
     va_list args;
-    (void)fflush(stdout);
-    (void)fputs("keyway-cli: ", stderr);
+    struct kw_str text = {0};
+    kw_str_append_text(&text, "keyway-cli: ");
     va_start(args, fmt);
-    (void)vfprintf(stderr, fmt, args);
+    kw_str_vprintf(&text, fmt, args);
     va_end(args);
-    (void)fputc('\n', stderr);
+    kw_secret_mask_urls(text.data);
+    (void)fflush(stdout);
+    (void)fprintf(stderr, "%s\n", text.data);
+    kw_str_deinit(&text);
 }
 
 static bool output_reserved;

@@ -18,7 +18,7 @@ enum kw_exit {
 /* The suffix of a regular plural: "1 key", "2 keys". */
 #define KW_CLI_PLURAL(count) ((count) == 1 ? "" : "s")
 
-/* Prints "keyway-cli: text" and a newline to standard error. */
+/* Prints "keyway-cli: text" and a newline to standard error. Hides the login of any URL. */
 void kw_report_error(const char *fmt, ...) KW_PRINTF(1, 2);
 
 /* Prints a progress line to standard output, or to standard error once the former is reserved for JSON. */

@@ -1,8 +1,7 @@
 /*
  * The first source that has any address provides all of them, so that two clusters are never mixed: the options, a
  * named credentials file, the environment, a local cluster in the current directory, the default credentials file, and
- * the default ports. The secret comes from --secret-file, the local cluster or credentials.h, never from the command
- * line.
+ * the default ports. The secret comes from --secret-file, the local cluster or credentials.h.
  *
  * Fails on an invalid address, an unreadable secret file, or a --dir that has no cluster.
  */
@@ -19,6 +18,7 @@
 #include "cli/lib/credentials.h"
 #include "cli/lib/local_state.h"
 #include "cli/lib/report.h"
+#include "cli/lib/url.h"
 
 #define DEFAULT_META  "127.0.0.1:7380"
 #define DEFAULT_PROXY "127.0.0.1:7379"
@@ -80,9 +80,13 @@ static void offer_file(struct kw_cli_target_options *options) {
           "from the credentials file");
 }
 
-static bool addresses_check(const char *text, const char *kind, const char *origin) {
+/* Replaces the URLs in `*text`, and validates the result. */
+static bool addresses_check(const char **text, enum kw_cli_server server, const char *kind, const char *origin) {
     char why[256];
-    if (text == NULL || kw_seeds_parse(NULL, text, why, sizeof(why)) > 0) return true;
+    if (*text == NULL) return true;
+    *text = kw_cli_url_resolve(*text, server);
+    if (*text == NULL) return false;
+    if (kw_seeds_parse(NULL, *text, why, sizeof(why)) > 0) return true;
     kw_report_error("Invalid %s address (%s): %s", kind, origin, why);
     return false;
 }
@@ -102,8 +106,8 @@ bool kw_cli_target_select(struct kw_cli_target_options *options) {
     /* The passwords and TLS settings of the default file belong to another cluster than a local one. */
     if (options->dir == NULL && !kw_cli_credentials_load_default()) return false;
     offer_file(options);
-    return addresses_check(options->meta, "metadata node", options->origin) &&
-           addresses_check(options->proxies, "proxy", options->origin);
+    return addresses_check(&options->meta, KW_CLI_SERVER_META, "metadata node", options->origin) &&
+           addresses_check(&options->proxies, KW_CLI_SERVER_PROXY, "proxy", options->origin);
 }
 
 /* ---- Resolution */

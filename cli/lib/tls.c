@@ -42,7 +42,10 @@ static const struct kw_cli_global_option options[OPTIONS] = {
 static const struct {
     const char *name;
     enum kw_tls_peer peer;
-} peers[] = {{"proxy", KW_TLS_PROXIES}, {"meta", KW_TLS_META}, {"redis", KW_TLS_NODES}};
+    enum kw_cli_server server;
+} peers[] = {{"proxy", KW_TLS_PROXIES, KW_CLI_SERVER_PROXY},
+             {"meta", KW_TLS_META, KW_CLI_SERVER_META},
+             {"redis", KW_TLS_NODES, KW_CLI_SERVER_NODE}};
 
 static char *given[OPTIONS]; /* borrowed from main's arguments */
 
@@ -172,6 +175,9 @@ static bool profile_load(const struct profile *profile) {
 
 bool kw_cli_tls_start(void) {
     bool wanted = is_on(TLS) || value_of(TLS_FOR) != NULL;
+    for (size_t i = 0; i < KW_ARRAY_LEN(peers); i++) { /* rediss:// implies --tls, and adds to --tls-for */
+        if (kw_cli_url(peers[i].server)->tls) wanted = uses.dials[peers[i].peer] = true;
+    }
     if (!options_check(wanted)) return false;
     if (!wanted) return true;
     if (!peers_parse(value_of(TLS_FOR) != NULL ? value_of(TLS_FOR) : "proxy,meta,redis")) return false;

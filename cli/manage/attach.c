@@ -176,6 +176,7 @@ static int run(struct kw_cli_context *cli) {
 
 const struct kw_cli_command kw_cli_command_attach = {
     .name = "attach",
+    .server = KW_CLI_SERVER_NODE,
     .run = run,
     .options = options,
     .needs = KW_CLI_LOGIN | KW_CLI_META,

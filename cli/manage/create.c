@@ -189,6 +189,7 @@ static const struct kw_cli_option options[] = {KW_CLI_LOGIN_OPTION, {0}};
 
 const struct kw_cli_command kw_cli_command_create = {
     .name = "create",
+    .server = KW_CLI_SERVER_NODE,
     .run = run,
     .options = options,
     .check = parse_addresses,

@@ -23,7 +23,7 @@ static const struct kw_cli_option options[] = {
     {"nodes", "HOST:PORT",
      "Reconfigure the cluster directly, starting from this Redis node. Use this only if the metadata service is "
      "permanently lost.",
-     .string = &first_node},
+     .string = &first_node, .server = KW_CLI_SERVER_NODE},
     KW_CLI_LOGIN_OPTION,
     {0},
 };

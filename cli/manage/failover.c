@@ -27,7 +27,7 @@ static const struct kw_cli_option options[] = {
     {"to", "NODE",
      "Promote this replica (default: the most up-to-date one). To keep a restarted primary instead, pass its address "
      "and --force.",
-     .string = &replica_name, .actions = ON_PROMOTE},
+     .string = &replica_name, .server = KW_CLI_SERVER_NODE, .actions = ON_PROMOTE},
     {"force", NULL,
      "Promote immediately, even if the primary is unreachable. Writes that the replica has not received are lost.",
      .flag = &kw_cli.force, .actions = ON_PROMOTE},
@@ -212,6 +212,7 @@ static const struct kw_cli_command actions[] = {
 
 const struct kw_cli_command kw_cli_command_failover = {
     .name = "failover",
+    .server = KW_CLI_SERVER_NODE,
     .run = run,
     .bit = ON_PROMOTE,
     .actions = actions,

@@ -138,7 +138,7 @@ static const struct kw_cli_option options[] = {
 
 static const struct kw_cli_command actions[] = {
     {"list", list, ON_LIST, .synopsis = ""},
-    {"add", add, .min_args = 2, .max_args = 2, .synopsis = "ID HOST:PORT[:RAFTPORT]",
+    {"add", add, .server = KW_CLI_SERVER_META, .min_args = 2, .max_args = 2, .synopsis = "ID HOST:PORT[:RAFTPORT]",
      .interrupted = KW_CLI_IN_DOUBT("meta list")},
     {"remove", remove_member, .min_args = 1, .max_args = 1, .synopsis = "ID",
      .interrupted = KW_CLI_IN_DOUBT("meta list")},

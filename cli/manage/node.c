@@ -15,7 +15,7 @@ static struct kw_cli_node_options request = {.timeout_s = DEFAULT_TIMEOUT_S};
 
 static const struct kw_cli_option options[] = {
     {"replica-of", "NODE", "Replicate the shard that NODE belongs to (required)", .string = &request.replica_of,
-     .actions = ON_ADD},
+     .server = KW_CLI_SERVER_NODE, .actions = ON_ADD},
     {"yes", NULL, "Remove the node even if it is the shard's last replica", .flag = &request.yes, .actions = ON_REMOVE},
     {"timeout", "SECONDS", "Stop waiting after this long (default: 600)", .number = &request.timeout_s, .min = 1,
      .max = TIMEOUT_MAX_S},
@@ -60,6 +60,7 @@ static const struct kw_cli_command actions[] = {
 
 const struct kw_cli_command kw_cli_command_node = {
     .name = "node",
+    .server = KW_CLI_SERVER_NODE,
     .options = options,
     .check = check,
     .needs = KW_CLI_LOGIN | KW_CLI_META,

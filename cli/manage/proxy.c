@@ -229,7 +229,7 @@ static const struct kw_cli_option drain_option_table[] = {
     {"redirect", "HOST[:PORT]",
      "Send clients that support maintenance notifications to this address permanently (default: the proxy's "
      "'drain-redirect')",
-     .string = &drain_options.redirect},
+     .string = &drain_options.redirect, .server = KW_CLI_SERVER_PROXY},
     {"cancel", NULL, "Put the proxy back into service", .flag = &drain_options.cancel},
     {0},
 };
@@ -242,11 +242,11 @@ static const struct kw_cli_option options[] = {
 
 static const struct kw_cli_command actions[] = {
     {"list", list, ON_LIST, .synopsis = ""},
-    {"drain", drain, .options = drain_option_table, .check = drain_check, .needs = KW_CLI_PROXY, .min_args = 1,
-     .max_args = 1, .synopsis = "HOST:PORT",
+    {"drain", drain, .server = KW_CLI_SERVER_PROXY, .options = drain_option_table, .check = drain_check,
+     .needs = KW_CLI_PROXY, .min_args = 1, .max_args = 1, .synopsis = "HOST:PORT",
      .interrupted = "A drain that has started keeps running. Repeat the command to wait for it, or to cancel it."},
-    {"upgrade", upgrade, .options = upgrade_option_table, .check = address_check, .needs = KW_CLI_PROXY, .min_args = 1,
-     .max_args = 1, .synopsis = "HOST:PORT",
+    {"upgrade", upgrade, .server = KW_CLI_SERVER_PROXY, .options = upgrade_option_table, .check = address_check,
+     .needs = KW_CLI_PROXY, .min_args = 1, .max_args = 1, .synopsis = "HOST:PORT",
      .interrupted = "The proxy finishes a hot restart that has started. Check its log for the result."},
     {"remove", remove_proxy, ON_REMOVE, .check = remove_check, .min_args = 1, .max_args = 1, .synopsis = "PROXY",
      .interrupted = KW_CLI_IN_DOUBT("proxy list")},
@@ -255,6 +255,7 @@ static const struct kw_cli_command actions[] = {
 
 const struct kw_cli_command kw_cli_command_proxy = {
     .name = "proxy",
+    .server = KW_CLI_SERVER_PROXY,
     .options = options,
     .needs = KW_CLI_META,
     .actions = actions,

@@ -15,8 +15,10 @@ static struct reshard_args request;
 static const struct kw_cli_option options[] = {
     {"slots", "N", "Migrate N slots", .string = &request.slots},
     {"only", "RANGES", "Migrate exactly these slots, such as 0-99,200", .string = &request.only},
-    {"from", "NODE", "Take the slots from this node's shard (required)", .string = &request.from},
-    {"to", "NODE", "Give the slots to this node's shard (required)", .string = &request.to},
+    {"from", "NODE", "Take the slots from this node's shard (required)", .string = &request.from,
+     .server = KW_CLI_SERVER_NODE},
+    {"to", "NODE", "Give the slots to this node's shard (required)", .string = &request.to,
+     .server = KW_CLI_SERVER_NODE},
     KW_CLI_MIGRATION_OPTIONS,
     {0},
 };

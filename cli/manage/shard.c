@@ -36,7 +36,7 @@ static bool add_replica(const char *address) {
 
 static const struct kw_cli_option options_table[] = {
     {"replica", "HOST:PORT", "Add this empty node as a replica of the new shard. Can be repeated up to 8 times.",
-     .parse = add_replica, .actions = ON_ADD},
+     .parse = add_replica, .server = KW_CLI_SERVER_NODE, .actions = ON_ADD},
     {"empty", NULL, "Add the shard without migrating slots to it", .flag = &request.empty, .actions = ON_ADD},
     KW_CLI_LARGE_OPTION(ON_ADD | ON_REMOVE),
     KW_CLI_YES_OPTION(ON_ADD | ON_REMOVE),
@@ -180,6 +180,7 @@ static const struct kw_cli_command actions[] = {
 
 const struct kw_cli_command kw_cli_command_shard = {
     .name = "shard",
+    .server = KW_CLI_SERVER_NODE,
     .options = options_table,
     .needs = KW_CLI_LOGIN | KW_CLI_META,
     .actions = actions,

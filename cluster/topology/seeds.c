@@ -45,14 +45,20 @@ static bool listed(const struct kw_seed *list, int count, const struct kw_seed *
     return false;
 }
 
+/* Does not quote a URL, because it may contain a password. */
+static int reject(const char *entry, size_t len, char *why, size_t why_len) {
+    if (memchr(entry, '@', len) || memmem(entry, len, "://", 3))
+        return kw_error_explain(KW_EINVALID, why, why_len, "expected host:port instead of a URL");
+    return kw_error_explain(KW_EINVALID, why, why_len, "'%.*s' is not host:port (for IPv6, use [address]:port)",
+                            len > 80 ? 80 : (int)len, entry);
+}
+
 static int parse_list(struct kw_seed list[KW_SEEDS_MAX], const char *text, char *why, size_t why_len) {
     int count = 0;
     size_t len;
     for (const char *entry; (entry = kw_config_list_next(&text, &len));) {
         struct kw_seed seed;
-        if (!kw_seed_parse(entry, len, &seed))
-            return kw_error_explain(KW_EINVALID, why, why_len, "'%.*s' is not host:port (for IPv6, use [address]:port)",
-                                    len > 80 ? 80 : (int)len, entry);
+        if (!kw_seed_parse(entry, len, &seed)) return reject(entry, len, why, why_len);
         if (listed(list, count, &seed)) continue;
         if (count == KW_SEEDS_MAX)
             return kw_error_explain(KW_EINVALID, why, why_len, "more than %d addresses", (int)KW_SEEDS_MAX);
