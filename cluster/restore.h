@@ -1,8 +1,10 @@
-/* The mark of an unfinished `keyway-cli restore`, which the CLI writes and the metadata service reports. */
+/* What `keyway-cli backup` and `restore` record in the `families` table of the metadata service. */
 #ifndef KW_CLUSTER_RESTORE_H
 #define KW_CLUSTER_RESTORE_H
 
-/* A record in the `families` table. It holds the ID of the backup, and exists while the shards have partial data. */
+/* The ID of the backup that is being restored. It exists while the shards have partial data. */
 #define KW_RESTORE_KEY "restore"
+/* The ID of the backup that was restored last. */
+#define KW_RESTORED_KEY "restored"
 
 #endif

@@ -61,7 +61,8 @@ static bool open_target(struct kw_backup_shards *shards, void *ctx) {
     struct restore *restore = ctx;
     if (!kw_backup_read_record(shards->cli, "families", KW_RESTORE_KEY, &restore->unfinished)) return false;
     bool repeats = strcmp(restore->unfinished.data, kw_archive_text(restore->archive.manifest, "id")) == 0;
-    return kw_backup_shards_open(shards) && (request.replace || repeats || kw_target_check_empty(shards));
+    return kw_backup_shards_open(shards) &&
+           (request.replace || repeats || kw_target_check_empty(shards, &restore->archive));
 }
 
 /* The cluster is checked twice, because verifying a large backup takes minutes. */
@@ -105,10 +106,9 @@ static bool merge_metadata(struct kw_cli_context *cli, const struct kw_archive *
     return good;
 }
 
-static bool mark_unfinished(struct kw_cli_context *cli, const struct kw_archive *archive) {
+static bool record_id(struct kw_cli_context *cli, const char *key, const struct kw_archive *archive) {
     const char *id = kw_archive_text(archive->manifest, "id");
-    return check_written(cli,
-                         kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "PUT", "families", KW_RESTORE_KEY, id, NULL));
+    return check_written(cli, kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "PUT", "families", key, id, NULL));
 }
 
 static bool mark_finished(struct kw_cli_context *cli) {
@@ -312,7 +312,7 @@ static bool check_loaded(struct restore *restore) {
 static bool replace_everything(struct restore *restore) {
     struct kw_cli_context *cli = restore->shards.cli;
     const struct kw_archive *archive = &restore->archive;
-    if (!mark_unfinished(cli, archive)) return false;
+    if (!record_id(cli, KW_RESTORE_KEY, archive)) return false;
     if (!merge_metadata(cli, archive)) {
         bool unchanged = restore->unfinished.len == 0 && cli->meta->code != KW_EINDOUBT;
         if (unchanged) (void)mark_finished(cli);
@@ -320,7 +320,8 @@ static bool replace_everything(struct restore *restore) {
     }
     bool good = load_families(restore) && prepare_shards(restore) &&
                 kw_archive_read(archive, "Restoring", load_entry, restore) && finish_loading(restore) &&
-                check_loaded(restore) && apply_redis_settings(cli, archive) && mark_finished(cli);
+                check_loaded(restore) && apply_redis_settings(cli, archive) &&
+                record_id(cli, KW_RESTORED_KEY, archive) && mark_finished(cli);
     if (!good)
         kw_report_error("The restore did not finish, and the cluster's data is incomplete. Fix the cause, then run the "
                         "same command again.");

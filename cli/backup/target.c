@@ -10,6 +10,7 @@
 #include "cli/lib/report.h"
 #include "cli/lib/text.h"
 #include "cluster/keyspace/namespace.h"
+#include "cluster/restore.h"
 #include "lua/library/library.h"
 
 #define UNCHANGED "No changes were made."
@@ -49,7 +50,7 @@ static long long count_internal_keys(redisContext *link) {
     return internal;
 }
 
-bool kw_target_check_empty(struct kw_backup_shards *shards) {
+bool kw_target_check_empty(struct kw_backup_shards *shards, const struct kw_archive *archive) {
     size_t libraries = 0;
     long long keys = 0;
     if (!count_libraries(shards, &libraries) || !kw_backup_broadcast(shards, "DBSIZE")) return false;
@@ -58,9 +59,15 @@ bool kw_target_check_empty(struct kw_backup_shards *shards) {
         if (visible > 0) keys += visible;
     }
     if (keys == 0 && libraries == 0) return true;
-    kw_report_error("The cluster is not empty: it has %lld key%s and %zu function librar%s. " UNCHANGED
-                    " To delete them and restore the backup, pass --replace.",
-                    keys, KW_CLI_PLURAL(keys), libraries, libraries == 1 ? "y" : "ies");
+    struct kw_str restored = {0};
+    bool repeats = kw_backup_read_record(shards->cli, "families", KW_RESTORED_KEY, &restored) &&
+                   strcmp(restored.data, kw_archive_text(archive->manifest, "id")) == 0;
+    kw_report_error("The cluster is not empty: it has %lld key%s and %zu function librar%s. " UNCHANGED " %s", keys,
+                    KW_CLI_PLURAL(keys), libraries, libraries == 1 ? "y" : "ies",
+                    repeats ? "This backup has already been restored here. Restoring it again with --replace would "
+                              "delete every write since then."
+                            : "To delete them and restore the backup, pass --replace.");
+    kw_str_deinit(&restored);
     return false;
 }
 

@@ -8,7 +8,7 @@
 /* These take open shards, and return false after reporting an error. */
 
 /* Requires that the cluster has no keys or function libraries, other than Keyway's own. */
-bool kw_target_check_empty(struct kw_backup_shards *shards);
+bool kw_target_check_empty(struct kw_backup_shards *shards, const struct kw_archive *archive);
 
 /* Requires that the settings, server versions and limits of the cluster suit the backup. */
 bool kw_target_check_compatible(struct kw_backup_shards *shards, const struct kw_archive *archive);

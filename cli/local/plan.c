@@ -15,6 +15,9 @@
 #include "cli/lib/report.h"
 #include "cli/local/local.h"
 
+#define START_OVER                                                                                                     \
+    "For a new cluster, use another --dir, or delete this one and its data with `keyway-cli local down --wipe`."
+
 static bool program_usable(const char *path) {
     struct stat info;
     return stat(path, &info) == 0 && S_ISREG(info.st_mode) && access(path, X_OK) == 0;
@@ -157,8 +160,7 @@ static int proxy_port_change(struct kw_cli_local_state *state, uint16_t port) {
 static int metas_add(struct kw_cli_local_state *state, const struct kw_cli_local_options *options) {
     if (state->meta_count > 0) {
         if (!options->meta_given || options->meta == state->meta_count) return 0;
-        kw_report_error("%s already contains a cluster with %u metadata node%s. Use another --dir, or delete that "
-                        "cluster with `keyway-cli local down --wipe`.",
+        kw_report_error("The cluster in %s was created with %u metadata node%s. Omit --meta to start it. " START_OVER,
                         state->dir, state->meta_count, state->meta_count == 1 ? "" : "s");
         return KW_EINVALID;
     }
@@ -179,8 +181,8 @@ static int metas_add(struct kw_cli_local_state *state, const struct kw_cli_local
 static int state_match(struct kw_cli_local_state *state, const struct kw_cli_local_options *options) {
     if ((options->shards_given && options->shards != state->shards) ||
         (options->replicas_given && options->replicas != state->replicas)) {
-        kw_report_error("%s already contains a cluster with %u shard%s and %u replica%s per shard. Use another --dir, "
-                        "or delete that cluster with `keyway-cli local down --wipe`.",
+        kw_report_error("The cluster in %s was created with %u shard%s and %u replica%s per shard. Omit --shards and "
+                        "--replicas to start it. " START_OVER,
                         state->dir, state->shards, KW_CLI_PLURAL(state->shards), state->replicas,
                         KW_CLI_PLURAL(state->replicas));
         return KW_EINVALID;

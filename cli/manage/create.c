@@ -73,17 +73,23 @@ static bool refresh_member(const struct creation *create, struct member *member)
 static bool has_no_keys(const struct member *member) {
     int has_keys = kw_cli_redis_node_reports(&member->at, "INFO keyspace", "\ndb0:");
     if (has_keys > 0)
-        kw_report_error("Node %s contains keys, but new nodes must be empty. Create the cluster from empty nodes, then "
-                        "copy the data with `keyway-cli import`.",
-                        member->at.name);
+        kw_report_error(
+            "Node %s contains keys, but new nodes must be empty. Create the cluster from empty nodes, then "
+            "copy the data with `keyway-cli import`. To extend an existing cluster, run `keyway-cli shard add`.",
+            member->at.name);
     return has_keys == 0;
 }
 
 static bool check(struct creation *create) {
+    bool formed = true;
     for (unsigned i = 0; i < create->count; i++) {
         struct member *member = &create->members[i];
         if (kw_cli_redis_node_check(&member->at) != 0 || !refresh_member(create, member)) return false;
-        if (member->slots == 0 && !has_no_keys(member)) return false;
+        formed = formed && member->complete && member->known == create->count;
+    }
+    /* Until the cluster has formed, a node can lose slots to another, and would then delete their keys. */
+    for (unsigned i = 0; i < create->count; i++) {
+        if (!(formed && create->members[i].slots > 0) && !has_no_keys(&create->members[i])) return false;
     }
     return true;
 }

@@ -124,12 +124,14 @@ static bool role_check(struct addition *add, const struct kw_topology *view, uns
     const struct kw_topo_node *node = &view->nodes[self];
     const char *name = add->node.name;
     if (add->primary == NULL && !node->primary) {
-        kw_report_error("Node %s is already a replica. Run `keyway-cli node remove %s` first.", name, name);
+        kw_report_error("Node %s is already a replica. If you added its shard earlier, run `keyway-cli rebalance` to "
+                        "finish. Otherwise, pass the address of a new, empty node.",
+                        name);
     } else if (strcmp(node->id, kw_cli_map_text(add->primary, "id")) == 0) {
         kw_report_error("Node %s is the primary of that shard. Pass the address of a new, empty node.", name);
     } else if (view->node_count > 1 && !kw_cli_cluster_overlaps(&add->cluster, view, self)) {
-        kw_report_error("Node %s belongs to another cluster. To remove it from that cluster, run `CLUSTER RESET HARD` "
-                        "on it. On a replica, this also deletes all keys.",
+        kw_report_error("Node %s belongs to another cluster. Check its address, and which cluster this command "
+                        "connects to. To reuse the node, remove it from its cluster first.",
                         name);
     } else if (node->slot_count > 0 && add->primary != NULL) {
         kw_report_error("Node %s already owns %u slot%s. Pass the address of a new, empty node.", name,
@@ -184,10 +186,12 @@ static bool check_new_node(struct addition *add, struct kw_cli_meta_link *link) 
     if (!good || add->has_role) return good;
     redisReply *info = kw_cli_redis_node_text(&add->node, "INFO");
     if (info == NULL) return false;
-    if (strstr(info->str, "\ndb0:") != NULL) {
-        kw_report_error(
-            "Node %s contains keys, but new nodes must be empty. If you do not need its data, run `FLUSHALL` on it.",
-            add->node.name);
+    /* A new shard has keys before it has slots, while the first ones are migrating. */
+    bool is_member = kw_cli_cluster_by_id(&add->cluster, add->id) != NULL;
+    if (strstr(info->str, "\ndb0:") != NULL && !(is_member && add->primary == NULL)) {
+        kw_report_error("Node %s contains keys, but new nodes must be empty. %s", add->node.name,
+                        is_member ? "It is already in this cluster, and may be receiving slots. Pass another node."
+                                  : "If you do not need its data, run `FLUSHALL` on it.");
         good = false;
     }
     good =

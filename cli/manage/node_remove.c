@@ -192,8 +192,14 @@ static int resume_removal(const struct kw_cli_node_options *options, const struc
         return KW_EXIT_FAILED;
     struct kw_topology *view = kw_cli_redis_node_topology(&node, &self, NULL);
     bool ours = view != NULL && kw_cli_cluster_overlaps(cluster, view, self);
+    const redisReply *listed = view != NULL ? kw_cli_cluster_by_id(cluster, view->nodes[self].id) : NULL;
     kw_topology_unref(view);
     kw_cli_redis_node_close(&node);
+    if (listed != NULL) { /* a reset would skip the checks, and leave the node in the cluster */
+        kw_report_error("Cannot remove node %s: the cluster knows it as %s. Pass that address.", options->address,
+                        kw_cli_map_text(listed, "address"));
+        return KW_EXIT_FAILED;
+    }
     if (ours && !kw_cli_change(KW_CLI_NODE_REMOVAL, options->address)) return KW_EXIT_OK;
     enum reset_result result = ours ? reset(options->address, NULL, &options->login) : RESET_FAILED;
     if (result != RESET_FAILED) {
@@ -269,9 +275,10 @@ static int remove_node(struct kw_cli_meta_link *link, const struct kw_cli_node_o
     if (emptied != RESET_FAILED)
         kw_report_progress("Removed node %s from the cluster and deleted its data. You can stop its process.", address);
     else
-        kw_report_progress("Removed node %s from the cluster, but could not reset it. Empty its data directory before "
-                           "you start it again. Then run `keyway-cli detach --nodes %s` to restore its settings.",
-                           address, address);
+        kw_report_progress("Removed node %s from the cluster, but could not reset it. Before you reuse it, empty its "
+                           "data directory, but only if the cluster configuration file there still has the ID %s as "
+                           "'myself'. Then run `keyway-cli detach --nodes %s` to restore its settings.",
+                           address, id, address);
     if (missed > 0)
         kw_report_error("Warning: CLUSTER FORGET did not succeed on %u node%s, so the removed node may reappear. If it "
                         "does, remove it again.",
