@@ -688,7 +688,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
         .description = "Downloads a point-in-time snapshot of all shards over the network, and saves it with the "
                        "users, key families and settings. Writes pause while the primaries fork. The backup contains "
                        "every cross-slot transaction completely or not at all.\n\n"
-                       "DIRECTORY must be new or empty.",
+                       "DIRECTORY must be new or empty. If its name is only a word, write it as ./NAME.",
         .examples = "# Back up the cluster\n"
                     "keyway-cli backup /var/backups/keyway/monday --meta 10.0.0.1:7380",
     },

@@ -6,5 +6,7 @@
 #define KW_RESTORE_KEY "restore"
 /* The ID of the backup that was restored last. */
 #define KW_RESTORED_KEY "restored"
+/* When the last complete backup was taken, in Unix seconds. */
+#define KW_BACKUP_TIME_KEY "backup-time"
 
 #endif

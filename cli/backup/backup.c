@@ -7,6 +7,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/clock.h"
 #include "base/file.h"
 #include "cli/backup/archive.h"
 #include "cli/backup/download.h"
@@ -117,6 +118,29 @@ static void print_result(const struct kw_cli_context *cli, const struct kw_archi
     kw_cli_output(&text);
 }
 
+/* For the metric. The backup is good even if this fails. */
+static void record_time(struct kw_cli_context *cli, uint64_t taken_s) {
+    char text[24];
+    (void)snprintf(text, sizeof(text), "%llu", (unsigned long long)taken_s);
+    redisReply *reply =
+        kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "PUT", "families", KW_BACKUP_TIME_KEY, text, NULL);
+    if (reply == NULL)
+        kw_report_error("Warning: Cannot record the time of the backup, so monitoring will not see it: %s",
+                        cli->meta->error);
+    freeReplyObject(reply);
+}
+
+/* A mistyped or imagined action, as in `backup list`, must not take a backup. */
+static bool check_directory(struct kw_cli_context *cli) {
+    const char *word = cli->args[0];
+    if (word[0] == '\0' || word[strspn(word, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ-")] != '\0')
+        return true;
+    kw_report_error("Unknown action `backup %s`. The only action is 'verify'. To back up into a directory with that "
+                    "name, pass ./%s.",
+                    word, word);
+    return false;
+}
+
 static int run_backup(struct kw_cli_context *cli) {
     if (!kw_archive_check_directory(cli->args[0])) return KW_EXIT_FAILED;
     if (!kw_cli_change("pause writes briefly, and save a backup in '%s'", cli->args[0])) return KW_EXIT_OK;
@@ -127,6 +151,7 @@ static int run_backup(struct kw_cli_context *cli) {
     if (cli->json) kw_report_reserve_output();
     bool good = kw_archive_create(archive) && kw_backup_retry(&shards, attempt, &backup) &&
                 describe_settings(cli, archive->manifest) && describe_shards(&shards, archive);
+    uint64_t taken_s = kw_clock_wall_us() / 1000000;
     if (good)
         kw_report_progress("Saving a snapshot of %zu shard%s. Writes were paused for %llums.", shards.count,
                            KW_CLI_PLURAL(shards.count), (unsigned long long)backup.pause.held_ms);
@@ -134,6 +159,7 @@ static int run_backup(struct kw_cli_context *cli) {
     good = good && kw_download_finish(backup.download, archive->dir_fd);
     kw_download_free(backup.download);
     good = good && kw_archive_commit(archive);
+    if (good) record_time(cli, taken_s);
     if (good) print_result(cli, archive, "complete");
     kw_archive_close(archive);
     return good ? KW_EXIT_OK : KW_EXIT_FAILED;
@@ -159,6 +185,7 @@ const struct kw_cli_command kw_cli_command_backup = {
     .name = "backup",
     .run = run_backup,
     .options = options,
+    .check = check_directory,
     .needs = KW_CLI_LOGIN | KW_CLI_CLUSTER | KW_CLI_DIRECT,
     .min_args = 1,
     .max_args = 1,

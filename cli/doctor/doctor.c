@@ -16,6 +16,7 @@
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
+#include "cluster/restore.h"
 #include "cluster/topology/lock_module.h"
 
 const char *kw_cli_doctor_info(const struct kw_cli_doctor *doctor, unsigned node) {
@@ -56,6 +57,14 @@ static void check_in_sync_sets(struct kw_cli_doctor *doctor) {
     freeReplyObject(nodes);
 }
 
+static void check_restore(struct kw_cli_doctor *doctor) {
+    redisReply *id = kw_cli_meta_call(doctor->pool->meta, KW_CLI_META_ANY, "GET", "families", KW_RESTORE_KEY, NULL);
+    if (id == NULL)
+        kw_cli_doctor_add_skipped(doctor, "Unfinished restores, because the metadata service did not respond.");
+    if (kw_cli_reply_text(id)[0] != '\0') kw_cli_doctor_add(doctor, KW_FAULT_RESTORE, "A restore", NULL, NULL);
+    freeReplyObject(id);
+}
+
 /* Checks the metadata nodes and the proxies. */
 static void check_meta_service(struct kw_cli_doctor *doctor) {
     struct kw_cli_status status;
@@ -82,6 +91,7 @@ static void check_meta_service(struct kw_cli_doctor *doctor) {
     check_failover_pause(doctor, kw_cli_map_int(status.status, "failover_pause_ms", 0));
     check_proxies(doctor, status.proxies);
     check_in_sync_sets(doctor);
+    check_restore(doctor);
     kw_str_deinit(&line);
     kw_cli_status_deinit(&status);
 }

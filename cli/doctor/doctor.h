@@ -14,6 +14,7 @@
 /* In the order of the report: faults that lose data or block clients come first. */
 enum kw_cli_fault {
     KW_FAULT_DOWN,
+    KW_FAULT_RESTORE,
     KW_FAULT_NO_LEASE,
     KW_FAULT_WRITES,
     KW_FAULT_METADATA,

@@ -21,6 +21,9 @@ static const struct fault_texts {
     [KW_FAULT_DOWN] = {"down", "", "",
                        "Commands on keys in these slots fail. If a whole shard is down, restart its primary first, "
                        "because it has the most recent data."},
+    [KW_FAULT_RESTORE] = {"restore-unfinished", "has not finished", "has not finished",
+                          "The data is incomplete, and backups fail. If `keyway-cli restore` is no longer running, run "
+                          "it again with the same backup."},
     [KW_FAULT_NO_LEASE] = {"no-lease", "has no lease", "have no lease",
                            "A primary without a lease rejects commands with keys. Start a majority of the metadata "
                            "nodes, and any replica that is down."},

@@ -2,7 +2,9 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/clock.h"
 #include "cluster/migration/operation.h"
+#include "cluster/restore.h"
 #include "raft/admin/status.h"
 #include "raft/commands/health.h"
 #include "raft/commands/history.h"
@@ -95,6 +97,16 @@ static void write_exposure(const struct kw_api *api, struct kw_exposition *e) {
     kw_free(shard_ids);
 }
 
+static void write_backup_age(const struct kw_api *api, struct kw_exposition *e) {
+    struct kw_ptable_item item;
+    uint64_t taken_s, now_s = kw_clock_wall_us() / 1000000;
+    kw_expose_family(e, "keyway_meta_backup_age_seconds", KW_GAUGE,
+                     "Time since the last complete keyway-cli backup was taken. Absent until the first one.");
+    if (kw_api_lookup(api, KW_META_FAMILIES, KW_BACKUP_TIME_KEY, &item) &&
+        kw_arg_uint((struct kw_arg){item.value, item.value_len}, INT64_MAX, &taken_s))
+        kw_expose_value(e, now_s > taken_s ? now_s - taken_s : 0);
+}
+
 void kw_api_metrics(struct kw_api *api, struct kw_exposition *e) {
     const struct kw_meta_state *state = kw_api_state(api);
     const struct kw_map *map = kw_meta_state_map(state);
@@ -141,6 +153,7 @@ void kw_api_metrics(struct kw_api *api, struct kw_exposition *e) {
     kw_expose_table(e, rows, KW_ARRAY_LEN(rows));
     write_failovers(state, e);
     write_exposure(api, e);
+    write_backup_age(api, e);
     kw_quota_metrics(api, e);
     kw_expose_family(e, "keyway_meta_commit_duration_seconds", KW_HISTOGRAM,
                      "Time from submitting the first record of a log entry until a majority has it on disk.");

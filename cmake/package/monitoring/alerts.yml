@@ -307,3 +307,12 @@ groups:
           description: >-
             The cluster keeps serving data, but resharding cannot finish. Run `keyway-cli ops` to see whether the
             migration is paused or blocked, then resume or cancel it.
+
+      - alert: KeywayBackupTooOld
+        expr: min by (job) (keyway_meta_backup_age_seconds) > 26 * 3600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The last backup was taken {{ $value | humanizeDuration }} ago"
+          description: >-
+            A restore would lose every write since then. Check the job that runs `keyway-cli backup`, and its disk.

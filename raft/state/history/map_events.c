@@ -5,6 +5,7 @@
 #include <stdio.h>
 
 #include "base/alloc.h"
+#include "cluster/restore.h"
 #include "cluster/topology/shard_ids.h"
 #include "raft/state/history/internal.h"
 
@@ -135,13 +136,14 @@ static void compare_maps(struct kw_meta_state *state, const struct numbered_map 
     }
 }
 
-/* Failover counts and a pause must not carry over to another cluster. */
+/* Failover counts, a pause and the time of a backup must not carry over to another cluster. */
 static void on_detached(struct kw_meta_state *state, const struct numbered_map *old) {
     for (unsigned i = 0; i < old->map->node_count; i++) {
         kw_history_forget_shard(state, old->ids[i]);
         kw_history_set_failed(state, old->map->nodes[i].id, false);
     }
     kw_ptable_delete(state->tables[KW_META_CLUSTER], KW_FAILOVER_PAUSE_KEY, strlen(KW_FAILOVER_PAUSE_KEY));
+    kw_ptable_delete(state->tables[KW_META_FAMILIES], KW_BACKUP_TIME_KEY, strlen(KW_BACKUP_TIME_KEY));
     kw_history_append(state, &(struct kw_event){.type = KW_EVENT_CLUSTER_DETACHED});
 }
 

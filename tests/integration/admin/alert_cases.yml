@@ -28,6 +28,7 @@ tests:
       - {series: 'keyway_meta_has_leader', values: 1x60 0x90}
       - {series: 'keyway_meta_is_leader', values: 1x150}
       - {series: 'keyway_meta_failover_paused', values: 0x60 1x90}
+      - {series: 'keyway_meta_backup_age_seconds', values: 90000+60x150}
       - {series: 'keyway_meta_unavailable_slots', values: 0x60 8192x90}
       - {series: 'keyway_meta_failover_problems', values: 0x60 1x90}
       - {series: 'keyway_meta_members', values: 3x150}
@@ -50,7 +51,7 @@ tests:
       - {series: 'keyway_tls_certificate_expiry_timestamp_seconds', values: 1214000x150}
     promql_expr_test:
       - {eval_time: 1h, expr: 'count_over_time(ALERTS{alertstate="firing"}[1h])', exp_samples: []}
-      - {eval_time: 140m, expr: 'count(ALERTS{alertstate="firing"})', exp_samples: [{labels: '{}', value: 29}]}
+      - {eval_time: 140m, expr: 'count(ALERTS{alertstate="firing"})', exp_samples: [{labels: '{}', value: 30}]}
     alert_rule_test:
       - eval_time: 140m
         alertname: KeywayNoInSyncReplica

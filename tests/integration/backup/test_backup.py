@@ -14,7 +14,7 @@ import pytest
 
 import docs
 import harness
-from cli_harness import FAILED, USAGE, CliTest
+from cli_harness import DEGRADED, FAILED, USAGE, CliTest
 from harness import Cluster, Proxy, ReplyError, bin_path, lock_hash, slot_of, temp_dir, wait_until
 from meta_harness import LONG_TIMEOUTS, SECRET, MetaCluster, pairs
 from tls_harness import Authority, TlsOnly
@@ -389,13 +389,15 @@ class BackupAndRestore(BackupTest):
         finally:
             node("ACL", "SETUSER", "default", "+@all")
         self.assertIn("A restore has not finished", self.cli("status", meta=self.target.meta.addresses()).stdout)
+        self.assertExit(self.cli("doctor", meta=self.target.meta.addresses()), DEGRADED, "A restore has not finished")
         self.assertExit(self.cli("backup", temp_dir("partial"), meta=self.target.meta.addresses()), FAILED, "a restore has not finished")
         self.target("SET", "leftover", 1)
 
         self.assertSuccess(self.restore())
         self.assertSameContents(self.target.contents(), self.source.contents())
         self.assertNotIn("A restore has not finished", self.cli("status", meta=self.target.meta.addresses()).stdout)
-        self.assertExit(self.restore(), FAILED, "not empty")
+        self.assertNotIn("A restore has not finished", self.cli("doctor", meta=self.target.meta.addresses()).stdout)
+        self.assertExit(self.restore(), FAILED, "not empty", "has already been restored")
 
     def test_killed_backup_can_be_repeated(self):
         self.write_keys()
@@ -429,6 +431,10 @@ class BackupAndRestore(BackupTest):
     def test_rejects_bad_arguments(self):
         self.assertExit(self.cli("backup", meta=False), USAGE, "DIRECTORY")
         self.assertExit(self.cli("backup", "verify", meta=False), USAGE, "DIRECTORY")
+        for word in ("list", "verfy", "help"):
+            result = self.cli("backup", word, meta=self.source.meta.addresses(), cwd=self.directory.parent)
+            self.assertExit(result, USAGE, "Unknown action", "./" + word)
+        self.assertEqual(os.listdir(self.directory.parent), [])
         self.assertExit(self.restore(), FAILED, "No such file or directory")
         self.directory.mkdir()
         (self.directory / "metadata").write_text("someone else's")
