@@ -16,12 +16,21 @@
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/lib/table.h"
+#include "cli/lib/text.h"
+#include "cli/manage/migration_size.h"
+#include "cluster/migration/operation.h"
 
 enum { POLL_MS = 50, LOG_PROGRESS_MS = 5000 };
 /* How long to wait without progress: while a node rejects a step, and for any other reason. */
 enum { FAILING_LIMIT_MS = 15 * 1000, STALL_LIMIT_MS = 10 * 60 * 1000 };
 
+/* For the time remaining: an empty slot counts as this much data, and the share that must be done first. */
+enum { SLOT_BYTES = 1024, ESTIMATE_PERCENT = 10 };
+
 struct kw_cli_migration_request kw_cli_migration;
+
+/* Of the migration that is being planned or watched. */
+static struct kw_cli_migration_size size;
 
 void kw_cli_migration_add_arg(const char *arg) {
     KW_ASSERT(kw_cli_migration.count < KW_CLI_MIGRATION_ARGS_MAX);
@@ -60,6 +69,25 @@ static void plan_print(const redisReply *plan) {
     kw_cli_table_output(&table, 0);
 }
 
+/* Measures before the migration starts, because a node does not respond while it sends a large key. */
+static void plan_measure(const redisReply *plan, unsigned total_slots) {
+    char amount[KW_CLI_AMOUNT_SIZE];
+    memset(&size, 0, sizeof(size));
+    KW_CLI_FOREACH (leg, plan) {
+        struct kw_slot_set slots = {0};
+        const char *ranges = kw_cli_map_text(leg, "slots");
+        if (kw_slot_set_parse(&slots, ranges, ranges + strlen(ranges)) != NULL)
+            kw_cli_migration_measure(&size, kw_cli_map_text(leg, "from"), &slots, total_slots);
+    }
+    uint64_t bytes = kw_cli_migration_bytes(&size, NULL);
+    if (bytes == 0) return;
+    (void)printf("These slots hold about %s", kw_cli_amount_bytes(amount, bytes));
+    if (size.large_keys[0].bytes > 0)
+        (void)printf(", including the large key '%s' (%s)", size.large_keys[0].name,
+                     kw_cli_amount_bytes(amount, size.large_keys[0].bytes));
+    (void)puts(".");
+}
+
 /* Prompts for confirmation, but only on a terminal. */
 static bool plan_is_accepted(const struct kw_cli_context *cli) {
     char answer[16];
@@ -79,13 +107,18 @@ static const char *fetch_running(struct kw_cli_meta_link *link, redisReply **rep
     return *reply != NULL ? kw_cli_map_text(kw_cli_list_find(*reply, "kind", "move"), "detail") : NULL;
 }
 
-/* The time and counts at which watching began, for computing rates. */
+/* What has happened since watching began. */
 struct progress {
     uint64_t begun_ms, reported_ms;
-    unsigned long long slots, keys;
+    bool measured; /* `size` is that of this migration */
     bool shown;
-    unsigned long long last_count; /* migrated slots plus keys, at the last poll */
-    uint64_t advanced_ms;          /* when that number last changed */
+    unsigned slots; /* that were left at the start */
+    uint64_t bytes; /* the same, or 0 if unknown */
+    unsigned done_slots;
+    uint64_t done_bytes, done_ms;      /* `done_ms`: how long they took */
+    bool named[KW_CLI_LARGE_KEYS_MAX]; /* the large keys that were announced */
+    unsigned long long last_count;     /* migrated slots plus keys, at the last poll */
+    uint64_t advanced_ms;              /* when that number last changed */
 };
 
 static unsigned long long slots_of(const char *text) {
@@ -111,38 +144,102 @@ void kw_cli_migration_describe(struct kw_str *out, const char *text) {
         kw_str_append_text(out, "; paused (run `keyway-cli ops resume` to continue)");
     else if (strstr(text, " cancelled=yes") != NULL)
         kw_str_append_text(out, "; canceled, finishing partially migrated slots");
+    const char *reason = kw_migration_reason_text(field(text, "auto"));
+    if (reason != NULL) kw_str_printf(out, "; started automatically %s", reason);
     unsigned long long pace = field(text, "pace");
     if (pace > 0) kw_str_printf(out, "; throttled to %llu%% to protect client latency", pace);
     if (waits != NULL) kw_str_printf(out, "; waiting: %s", waits + strlen(" waits="));
 }
 
-static void progress_print(const struct progress *progress, const char *text) {
-    unsigned long long total = field(text, "total"), done = slots_of(text), keys = keys_of(text);
-    uint64_t took_ms = kw_clock_ms() - progress->begun_ms;
+/* Measures the rest of a migration that this command did not start. */
+static void running_measure(struct kw_cli_meta_link *link, const struct kw_migration_op *op) {
+    struct kw_cli_cluster cluster = {.nodes = kw_cli_meta_call(link, KW_CLI_META_LEADER, "NODES", NULL)};
+    memset(&size, 0, sizeof(size));
+    for (unsigned i = 0; i < op->transfer_count; i++) {
+        const redisReply *source =
+            kw_cli_cluster_primary(&cluster, kw_cli_cluster_by_id(&cluster, op->transfers[i].from));
+        kw_cli_migration_measure(&size, kw_cli_map_text(source, "address"), &op->transfers[i].slots,
+                                 op->total - op->moved - op->skipped);
+    }
+    kw_cli_cluster_deinit(&cluster);
+}
+
+static void progress_update(struct progress *progress, const struct kw_migration_op *op) {
+    unsigned slots = 0;
+    uint64_t bytes = 0;
+    for (unsigned i = 0; i < op->transfer_count; i++) {
+        slots += kw_slot_set_count(&op->transfers[i].slots);
+        bytes += kw_cli_migration_bytes(&size, &op->transfers[i].slots);
+    }
+    if (progress->slots == 0) {
+        progress->slots = slots;
+        progress->bytes = kw_cli_migration_bytes(&size, NULL);
+    }
+    if (slots + progress->done_slots >= progress->slots || bytes > progress->bytes) return;
+    progress->done_slots = progress->slots - slots;
+    progress->done_bytes = progress->bytes - bytes;
+    progress->done_ms = kw_clock_ms() - progress->begun_ms;
+}
+
+/* The nodes report nothing until a window is complete, so a large key looks like a stall. */
+static void large_keys_print(struct progress *progress, const struct kw_migration_op *op, bool terminal) {
+    char amount[KW_CLI_AMOUNT_SIZE];
+    for (size_t i = 0; i < KW_CLI_LARGE_KEYS_MAX && size.large_keys[i].bytes > 0; i++) {
+        const struct kw_cli_large_key *key = &size.large_keys[i];
+        bool moving = kw_slot_set_has(&op->window, key->slot);
+        for (unsigned t = 0; t < op->transfer_count; t++)
+            moving = moving || kw_slot_set_has(&op->transfers[t].window, key->slot);
+        if (!moving || progress->named[i]) continue;
+        progress->named[i] = true;
+        (void)printf("%sMigrating the large key '%s' (%s).\n", terminal ? "\r\033[K" : "", key->name,
+                     kw_cli_amount_bytes(amount, key->bytes));
+    }
+}
+
+static void progress_print(const struct progress *progress, const char *text, bool terminal) {
+    char one[KW_CLI_AMOUNT_SIZE], other[KW_CLI_AMOUNT_SIZE];
+    uint64_t total = progress->bytes + (uint64_t)progress->slots * SLOT_BYTES;
+    uint64_t done = progress->done_bytes + (uint64_t)progress->done_slots * SLOT_BYTES;
     struct kw_str out = {0};
+    if (terminal) bar_print(done, total);
+    if (progress->bytes > 0)
+        kw_str_printf(&out, "%s of %s, ", kw_cli_amount_bytes(one, progress->done_bytes),
+                      kw_cli_amount_bytes(other, progress->bytes));
     kw_cli_migration_describe(&out, text);
-    (void)fputs(out.data, stdout);
+    /* The first windows are no basis for an estimate, and one that is already overdue is not shown. */
+    if (done > 0 && done * 100 >= total * ESTIMATE_PERCENT) {
+        uint64_t end_ms = progress->begun_ms + (uint64_t)((double)progress->done_ms * (double)total / (double)done);
+        uint64_t now_ms = kw_clock_ms();
+        if (end_ms > now_ms)
+            kw_str_printf(&out, "; about %llus left", (unsigned long long)(end_ms - now_ms) / 1000 + 1);
+    }
+    (void)printf(terminal ? "%s" : "%s\n", out.data);
     kw_str_deinit(&out);
-    if (keys > progress->keys && took_ms > 0)
-        (void)printf("; %llu keys per second", (keys - progress->keys) * 1000 / took_ms);
-    if (done > progress->slots && total > done)
-        (void)printf(", about %llus left", took_ms * (total - done) / (done - progress->slots) / 1000 + 1);
 }
 
 /* Rewrites one line on a terminal. Otherwise, prints a line every few seconds. */
-static void progress_show(struct progress *progress, const char *text) {
+static void progress_show(struct kw_cli_meta_link *link, struct progress *progress, const char *text) {
     bool terminal = isatty(STDOUT_FILENO) == 1;
-    if (!progress->shown) {
-        progress->slots = slots_of(text);
-        progress->keys = keys_of(text);
-        progress->shown = true;
+    const char *waits = strstr(text, " waits=");
+    struct kw_str record = {0};
+    struct kw_migration_op op;
+    /* The text lacks the step, and windows are parsed only for a step that has them. */
+    kw_str_printf(&record, "move %s %.*s", strstr(text, " window=") != NULL ? "open" : "ready",
+                  (int)(waits != NULL ? (size_t)(waits - text) : strlen(text)), text);
+    if (kw_migration_op_parse(&op, record.data, record.len)) {
+        if (!progress->measured) running_measure(link, &op);
+        progress->measured = true;
+        progress_update(progress, &op);
+        large_keys_print(progress, &op, terminal);
     }
-    if (!terminal && kw_clock_ms() - progress->reported_ms < LOG_PROGRESS_MS) return;
-    progress->reported_ms = kw_clock_ms();
-    if (terminal) (void)fputs("\r\033[K", stdout);
-    if (terminal) bar_print(slots_of(text), field(text, "total"));
-    progress_print(progress, text);
-    if (!terminal) (void)fputs("\n", stdout);
+    kw_migration_op_deinit(&op);
+    kw_str_deinit(&record);
+    progress->shown = true;
+    if (terminal || kw_clock_ms() - progress->reported_ms >= LOG_PROGRESS_MS) {
+        progress->reported_ms = kw_clock_ms();
+        if (terminal) (void)fputs("\r\033[K", stdout);
+        progress_print(progress, text, terminal);
+    }
     (void)fflush(stdout);
 }
 
@@ -194,8 +291,9 @@ static void report_stuck(const struct progress *progress, const char *text) {
 }
 
 /* Waits for the migration to finish. Returns KW_EXIT_FAILED if it is stuck. */
-static int follow_progress(struct kw_cli_meta_link *link, bool json) {
-    struct progress progress = {.begun_ms = kw_clock_ms(), .reported_ms = kw_clock_ms(), .advanced_ms = kw_clock_ms()};
+static int follow_progress(struct kw_cli_meta_link *link, bool json, bool measured) {
+    struct progress progress = {
+        .begun_ms = kw_clock_ms(), .reported_ms = kw_clock_ms(), .advanced_ms = kw_clock_ms(), .measured = measured};
     for (bool active = true; active;) {
         redisReply *reply;
         const char *text = fetch_running(link, &reply);
@@ -206,7 +304,7 @@ static int follow_progress(struct kw_cli_meta_link *link, bool json) {
             freeReplyObject(reply);
             return KW_EXIT_FAILED;
         }
-        if (active && !json) progress_show(&progress, text);
+        if (active && !json) progress_show(link, &progress, text);
         freeReplyObject(reply);
         if (active) kw_process_pause_ms(POLL_MS);
     }
@@ -214,9 +312,13 @@ static int follow_progress(struct kw_cli_meta_link *link, bool json) {
     return KW_EXIT_OK;
 }
 
-int kw_cli_migration_watch(struct kw_cli_meta_link *link, bool json) {
-    int code = follow_progress(link, json);
+static int watch(struct kw_cli_meta_link *link, bool json, bool measured) {
+    int code = follow_progress(link, json, measured);
     return code == KW_EXIT_OK ? report_outcome(link, json) : code;
+}
+
+int kw_cli_migration_watch(struct kw_cli_meta_link *link, bool json) {
+    return watch(link, json, false);
 }
 
 int kw_cli_migration_wait_idle(struct kw_cli_meta_link *link, bool json) {
@@ -227,7 +329,7 @@ int kw_cli_migration_wait_idle(struct kw_cli_meta_link *link, bool json) {
     freeReplyObject(reply);
     if (!active) return KW_EXIT_OK;
     kw_report_progress("A slot migration is already running. Waiting for it to finish.");
-    return follow_progress(link, json);
+    return follow_progress(link, json, false);
 }
 
 /* ---- Running a migration */
@@ -250,6 +352,7 @@ int kw_cli_migration_run(struct kw_cli_meta_link *link, const struct kw_cli_cont
         kw_cli_json_print(kw_cli_json_maps(plan));
     else if (legs > 0 && !cli->json)
         plan_print(plan);
+    if (!cli->json) plan_measure(plan, (unsigned)slots);
     freeReplyObject(plan);
     if (legs == 0) return kw_cli_migration_report_none(cli);
     if (!cli->dry_run && !plan_is_accepted(cli)) return KW_EXIT_FAILED;
@@ -261,5 +364,5 @@ int kw_cli_migration_run(struct kw_cli_meta_link *link, const struct kw_cli_cont
         (void)printf("Started the slot migration. It keeps running if you press Ctrl-C.\n"
                      "Run `keyway-cli ops watch` to follow it, or `keyway-cli ops cancel` to cancel it.\n");
     (void)fflush(stdout);
-    return kw_cli_migration.no_watch ? KW_EXIT_OK : kw_cli_migration_watch(link, cli->json);
+    return kw_cli_migration.no_watch ? KW_EXIT_OK : watch(link, cli->json, true);
 }

@@ -1,7 +1,7 @@
 /*
  * Formats, parses and updates migration records: "move STEP total=N moved=N left=N keys=N [cancelled=yes] [paused=yes]
- * [large=yes] [id=N] [window=SLOTS] [blocking=BYTES] [FROM>TO:SLOTS [also=STEP:BYTES:SLOTS] ...] [why=...]". `also` is
- * the window of a transfer other than the first. `why` is last. Unknown fields are ignored.
+ * [large=yes] [auto=REASON] [id=N] [window=SLOTS] [blocking=BYTES] [FROM>TO:SLOTS [also=STEP:BYTES:SLOTS] ...]
+ * [why=...]". `also` is the window of a transfer other than the first. `why` is last. Unknown fields are ignored.
  */
 #include "cluster/migration/operation.h"
 
@@ -114,12 +114,22 @@ void kw_migration_spare_key(char out[KW_MIGRATION_SPARE_SIZE], unsigned first_sl
 
 /* ---- text form */
 
+const char *kw_migration_reason_text(uint64_t reason) {
+    static const char *const texts[KW_MIGRATION_REASONS] = {
+        [KW_MIGRATION_FOR_FAMILY] = "to place a learned key family on the least loaded shard ('family-learning')",
+        [KW_MIGRATION_TO_COLOCATE] = "to co-locate slots that are often used together ('move-together-for')",
+        [KW_MIGRATION_TO_SEPARATE] = "to return slots that are no longer used together ('move-together-for')",
+    };
+    return reason < KW_MIGRATION_REASONS ? texts[reason] : NULL;
+}
+
 void kw_migration_op_print(struct kw_str *out, const struct kw_migration_op *op) {
     kw_str_printf(out, "move %s total=%u moved=%u left=%u keys=%llu", steps[op->step], op->total, op->moved,
                   op->skipped, op->keys);
     if (op->cancelled) kw_str_append_text(out, " cancelled=yes");
     if (op->paused) kw_str_append_text(out, " paused=yes");
     if (op->large) kw_str_append_text(out, " large=yes");
+    if (op->reason) kw_str_printf(out, " auto=%u", (unsigned)op->reason);
     if (op->id && op->transfer_count) kw_str_printf(out, " id=%u", (unsigned)op->id);
     if (op->window_id && op->step == KW_MIGRATION_ATOMIC) kw_str_printf(out, " window_id=%u", (unsigned)op->window_id);
     if (kw_migration_op_has_window(op)) {
@@ -183,7 +193,9 @@ static bool parse_field(struct kw_migration_op *op, const char *at, const char *
     op->paused = op->paused || value_of(at, end, "paused");
     op->large = op->large || value_of(at, end, "large");
     const char *id = value_of(at, end, "id"), *blocking = value_of(at, end, "blocking");
-    const char *window_id = value_of(at, end, "window_id");
+    const char *window_id = value_of(at, end, "window_id"), *reason = value_of(at, end, "auto");
+    if (reason && kw_migration_reason_text(kw_digits(reason, end)))
+        op->reason = (enum kw_migration_reason)kw_digits(reason, end);
     if (window_id) op->window_id = (uint32_t)kw_digits(window_id, end);
     if (id) op->id = (uint32_t)kw_digits(id, end);
     if (blocking) op->large_bytes = kw_digits(blocking, end);

@@ -34,6 +34,18 @@ enum {
     KW_MIGRATION_SOURCES_MAX = 8, /* transfers that may have a window at once */
 };
 
+/* Why a migration started. The values are stored. */
+enum kw_migration_reason {
+    KW_MIGRATION_REQUESTED,
+    KW_MIGRATION_FOR_FAMILY,
+    KW_MIGRATION_TO_COLOCATE,
+    KW_MIGRATION_TO_SEPARATE,
+    KW_MIGRATION_REASONS,
+};
+
+/* Returns a phrase such as "to co-locate ..." if `reason` is an automatic one, and NULL for any other number. */
+const char *kw_migration_reason_text(uint64_t reason);
+
 struct kw_migration_transfer {
     char from[KW_TOPO_ID_LEN + 1], to[KW_TOPO_ID_LEN + 1]; /* one node of each shard, usually the primary */
     struct kw_slot_set slots;                              /* still to be migrated */
@@ -44,6 +56,7 @@ struct kw_migration_transfer {
 
 struct kw_migration_op {
     enum kw_migration_step step;
+    enum kw_migration_reason reason;
     bool cancelled;                 /* stop after the current window */
     bool paused;                    /* start no new window until resumed */
     bool large;                     /* move keys of any size, even if that blocks a node */

@@ -3,6 +3,7 @@
 
 #include "base/base.h"
 #include "base/secret.h"
+#include "cluster/migration/operation.h"
 
 /*
  * In a message, %n is the shard, %s, %b and %a are the texts `subject`, `before` and `after`, and %0 to %2 are the
@@ -135,6 +136,8 @@ static void describe_migration_start(struct kw_str *out, const struct kw_event *
     append_shards(out, event->before);
     kw_str_append_text(out, " to ");
     append_shards(out, event->after);
+    const char *reason = kw_migration_reason_text(event->numbers[1]);
+    if (reason) kw_str_printf(out, " automatically, %s", reason);
     kw_str_append_text(out, ".");
 }
 

@@ -11,6 +11,7 @@
 #include <stdio.h>
 #include <string.h>
 #include <sys/queue.h>
+#include <time.h>
 
 #include "base/alloc.h"
 #include "base/base.h"
@@ -37,6 +38,7 @@ struct loss_case {
     struct kw_lost_writes *lost;
     char id[KW_TOPO_ID_LEN + 1]; /* of the old primary */
     char from[KW_TOPO_HOST_MAX + 16], to[KW_TOPO_HOST_MAX + 16];
+    char replaced_at[32];     /* the time of the failover, in UTC */
     struct kw_node_info last; /* last INFO of the old primary before its demotion */
     struct peer old, successor;
     uv_timer_t poll_timer;
@@ -93,9 +95,9 @@ static void report_loss(struct loss_case *item, const struct kw_loss *loss) {
     item->loss = *loss;
     item->reported_ms = kw_clock_ms();
     snprintf(item->text, sizeof(item->text),
-             "Writes were lost: %s had %s%lld bytes in its replication stream that %s never received. To prevent this, "
-             "set 'durable' on the proxies.",
-             item->from, qualifiers[loss->accuracy], loss->bytes, item->to);
+             "Writes were lost: %s had %s%lld bytes in its replication stream that %s never received. They were made "
+             "around the failover at %s. To prevent this, set 'durable' on the proxies.",
+             item->from, qualifiers[loss->accuracy], loss->bytes, item->to, item->replaced_at);
     kw_log(KW_LOG_WARNING, "failover: %s", item->text);
 }
 
@@ -192,6 +194,9 @@ void kw_lost_writes_track(struct kw_lost_writes *lost, const struct kw_map_node 
     }
     item->lost = lost;
     item->last = *last;
+    time_t now = (time_t)(kw_clock_wall_us() / 1000000);
+    struct tm utc;
+    if (gmtime_r(&now, &utc)) strftime(item->replaced_at, sizeof(item->replaced_at), "%Y-%m-%dT%H:%M:%SZ", &utc);
     LIST_INSERT_HEAD(&lost->cases, item, entry);
     memcpy(item->id, from->id, sizeof(item->id));
     snprintf(item->from, sizeof(item->from), "%s:%u", from->host, from->port);

@@ -86,6 +86,8 @@ bool kw_affinity_plan(struct kw_affinity_table *affinity, const struct kw_map *m
             /* A shard without slots is about to be removed. */
             bool allowed = expired ? kw_map_owns_slots(map, to) : may_move(affinity, map, from, to, op->total + 1);
             if (allowed && !add_to_migration(op, map->nodes[from].id, map->nodes[to].id, entry->slot)) continue;
+            if (allowed && op->reason != KW_MIGRATION_TO_COLOCATE)
+                op->reason = expired ? KW_MIGRATION_TO_SEPARATE : KW_MIGRATION_TO_COLOCATE;
             entry->cooldown_until_ms = now_ms + COOLDOWN_MS;
         }
         if (expired) *entry = affinity->entries[--affinity->count];

@@ -278,7 +278,7 @@ bool kw_migration_reserve_slot(struct kw_migrator *migrator, unsigned slot) {
 
 void kw_migration_place_slot(struct kw_migrator *migrator, unsigned slot, unsigned target) {
     const struct kw_map *map = kw_migration_map(migrator->sources);
-    struct kw_migration_op op = {.total = 1};
+    struct kw_migration_op op = {.reason = KW_MIGRATION_FOR_FAMILY, .total = 1};
     kw_slot_set_add(&kw_migration_op_add(&op, map->nodes[map->owner[slot]].id, map->nodes[target].id)->slots, slot);
     kw_log(KW_LOG_NOTICE, "migration: Migrating slot %u to the least loaded shard, for a learned key family.", slot);
     start_automatic(migrator->sources, &op);

@@ -40,7 +40,7 @@ enum kw_event_type {
     KW_EVENT_FAILOVER_ABORTED,   /* shard; subject: the primary */
     KW_EVENT_FAILOVER_PAUSED,    /* numbers: the duration in milliseconds, or 0 */
     KW_EVENT_FAILOVER_RESUMED,   /* numbers: 1 if the pause expired */
-    KW_EVENT_MIGRATION_STARTED,  /* numbers: slots; before, after: the source and target shards */
+    KW_EVENT_MIGRATION_STARTED,  /* numbers: slots, enum kw_migration_reason; before, after: the shards */
     KW_EVENT_MIGRATION_PAUSED,   /* numbers: slots, slots migrated, keys migrated; as for the next three */
     KW_EVENT_MIGRATION_RESUMED,
     KW_EVENT_MIGRATION_CANCELED,

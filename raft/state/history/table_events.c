@@ -60,7 +60,7 @@ static void on_migration_started(struct kw_meta_state *state, const struct kw_mi
     list_shards(&sources, state, op, false);
     list_shards(&targets, state, op, true);
     kw_history_append(state, &(struct kw_event){.type = KW_EVENT_MIGRATION_STARTED,
-                                                .numbers = {op->total},
+                                                .numbers = {op->total, op->reason},
                                                 .before = {sources.data, sources.len},
                                                 .after = {targets.data, targets.len}});
     kw_str_deinit(&sources);

@@ -202,6 +202,7 @@ class PrimaryFailure(Base):
             self.assertEqual(len(copy("GET", self.cluster.key(0, "w"))), 5000)
         warnings = pairs(leader.keyway("STATUS"))["warnings"]
         self.assertTrue([text for text in warnings if text.startswith(b"Writes were lost: %s had 50" % old.addr.encode())], warnings)
+        self.assertRegex(b" ".join(warnings), rb"around the failover at 20\d\d-\d\d-\d\dT\d\d:\d\d:\d\dZ")
 
     @pytest.mark.timing
     def test_busy_primary_is_not_replaced(self):
