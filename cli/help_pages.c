@@ -736,7 +736,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
         .summary = "Start a local cluster, or restart an existing one",
         .usage = "[--shards N] [--replicas N] [--meta N] [--port PORT]\n"
                  "  [--bind ADDRESSES] [--server PROGRAM] [--no-module]\n"
-                 "  [--timeout SECONDS] [options]",
+                 "  [--spares N] [--timeout SECONDS] [options]",
         .description = "Starts the Redis nodes, metadata nodes and proxy in the background. If the directory "
                        "already contains a cluster, restarts it with its data.\n\n"
                        "With the default proxy port, the metadata nodes listen on port 7380 and up. The port for "

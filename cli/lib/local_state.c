@@ -128,7 +128,7 @@ static bool line_parse(struct kw_cli_local_state *state, char *line, char boot[B
 static bool state_is_valid(const struct kw_cli_local_state *state) {
     return state->server[0] == '/' && state->proxy_port != 0 && state->shards >= 1 &&
            state->shards <= KW_CLI_LOCAL_SHARDS_MAX && state->replicas <= KW_CLI_LOCAL_REPLICAS_MAX &&
-           state->node_count == state->shards * (1 + state->replicas);
+           state->node_count >= state->shards * (1 + state->replicas);
 }
 
 void kw_cli_local_state_clear_pids(struct kw_cli_local_state *state) {

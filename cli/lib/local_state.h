@@ -28,8 +28,8 @@ struct kw_cli_local_state {
     char dir[PATH_MAX];    /* absolute; not saved, so that the directory can be moved */
     char server[PATH_MAX]; /* absolute path of the Redis server */
     char module[PATH_MAX]; /* absolute path of keyway.so, or "" for none; not saved */
-    unsigned shards;
-    unsigned replicas; /* per shard */
+    unsigned shards;       /* at creation */
+    unsigned replicas;     /* per shard, at creation */
     uint16_t proxy_port;
     uint16_t cluster_port;   /* the proxy's port for cluster clients; 0 until chosen */
     bool formed;             /* the cluster was bootstrapped, and must not be again */
@@ -37,7 +37,7 @@ struct kw_cli_local_state {
     bool meta_formed;        /* a leader was elected, so an empty node must not start */
     unsigned meta_count;     /* may be 0 */
     struct kw_cli_local_node metas[KW_CLI_LOCAL_META_MAX];
-    unsigned node_count;                                    /* shards * (1 + replicas) */
+    unsigned node_count;                                    /* shards * (1 + replicas), and the added spares */
     struct kw_cli_local_node nodes[KW_CLI_LOCAL_NODES_MAX]; /* the first `shards` nodes started as primaries */
 };
 

@@ -408,6 +408,10 @@ void kw_cli_meta_view_read(struct kw_cli_meta_view *view, const char *address, c
     view->leader = kw_cli_map_int(reply, "leader", 0);
     view->term = kw_cli_map_int(reply, "term", 0);
     view->applied_index = kw_cli_map_int(reply, "applied_index", 0);
+    KW_CLI_FOREACH (member, kw_cli_map_get(reply, "members")) {
+        long long id = kw_cli_map_int(member, "id", -1);
+        if (id >= 0 && id < 64) view->members |= UINT64_C(1) << id;
+    }
     view->attached = kw_cli_map_int(reply, "attached", 0) != 0;
     view->impaired = kw_cli_list_len(kw_cli_map_get(reply, "problems")) > 0;
     freeReplyObject(reply);

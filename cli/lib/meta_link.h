@@ -75,6 +75,7 @@ struct kw_cli_meta_view {
     char role[16];    /* leader, follower or candidate */
     long long leader; /* ID, or 0 if there is none */
     long long term, applied_index;
+    uint64_t members; /* bit N is set if ID N is a member, for IDs below 64 */
     char error[128];
 };
 

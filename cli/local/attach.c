@@ -2,7 +2,7 @@
  * Attaches the local cluster to its metadata service, and waits for the proxy to register and the replicas to be in
  * sync.
  *
- * If no cluster is attached, sends the first node's CLUSTER NODES output to the leader and waits until the slot map is
+ * If no cluster is attached, sends a primary's CLUSTER NODES output to the leader and waits until the slot map is
  * complete. An attached cluster is left alone, because the service tracks its changes.
  *
  * Each step is retried until the deadline, and then the last error is reported.
@@ -13,7 +13,6 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "cli/lib/cluster.h"
-#include "cli/lib/link.h"
 #include "cli/lib/meta_link.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
@@ -21,38 +20,29 @@
 #include "cli/local/view.h"
 #include "cli/manage/attach.h"
 
-enum { NODE_MS = 2000, CALL_MS = 4000, POLL_MS = 50 };
+enum { CALL_MS = 4000, POLL_MS = 50 };
 
-/* Returns true if `text` lists every replica. Gossip takes a moment to spread a new role. */
-static bool lists_all_replicas(const struct kw_cli_local_state *state, const char *text) {
+/* Returns true if the survey's primary knows every replica. Gossip takes a moment to spread a new role. */
+static bool lists_all_replicas(const struct kw_cli_local_survey *survey) {
     unsigned replicas = 0;
-    for (const char *at = text; (at = strstr(at, "slave ")) != NULL; at++) replicas++;
-    return replicas == state->node_count - state->shards;
+    if (survey->nodes.len == 0) return false;
+    for (const char *at = survey->nodes.data; (at = strstr(at, "slave")) != NULL; at++) replicas++;
+    return replicas >= survey->replicas;
 }
 
-/* Sends node 0's view of the cluster to the leader. Returns false and sets `why` on failure. */
-static bool send_attach(const struct kw_cli_local_state *state, struct kw_cli_meta_link *link,
+/* Sends a primary's view of the cluster to the leader. Sets `why` on failure. */
+static void send_attach(const struct kw_cli_local_state *state, struct kw_cli_meta_link *link,
                         char why[KW_CLI_LOCAL_WHY_SIZE]) {
-    (void)snprintf(why, KW_CLI_LOCAL_WHY_SIZE, "the Redis node on port %u is unreachable",
-                   (unsigned)state->nodes[0].port);
-    redisContext *node = kw_cli_link_open(state->nodes[0].port, NODE_MS);
-    if (node == NULL) return false;
-    bool good = false;
-    redisReply *text = kw_cli_link_command(node, "CLUSTER NODES");
-    bool has_text = text != NULL && (text->type == REDIS_REPLY_STRING || text->type == REDIS_REPLY_STATUS);
-    if (has_text && !lists_all_replicas(state, text->str)) {
-        (void)snprintf(why, KW_CLI_LOCAL_WHY_SIZE, "the Redis node on port %u has not discovered all replicas yet",
-                       (unsigned)state->nodes[0].port);
-    } else if (has_text) {
-        redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_WRITE, "ATTACH", text->str, NULL);
-        good = reply != NULL;
-        if (!good) (void)snprintf(why, KW_CLI_LOCAL_WHY_SIZE, "%.159s", link->error);
-        if (good) kw_cli_set_new_cluster_defaults(link, state->module[0] != '\0');
+    struct kw_cli_local_survey survey = {0};
+    kw_cli_local_survey_read(&survey, state);
+    (void)snprintf(why, KW_CLI_LOCAL_WHY_SIZE, "the Redis nodes have not discovered all replicas yet");
+    if (lists_all_replicas(&survey)) {
+        redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_WRITE, "ATTACH", survey.nodes.data, NULL);
+        if (reply == NULL) (void)snprintf(why, KW_CLI_LOCAL_WHY_SIZE, "%.159s", link->error);
+        if (reply != NULL) kw_cli_set_new_cluster_defaults(link, state->module[0] != '\0');
         freeReplyObject(reply);
     }
-    freeReplyObject(text);
-    redisFree(node);
-    return good;
+    kw_cli_local_survey_deinit(&survey);
 }
 
 /* Attaches the cluster if necessary. Returns true once the slot map is complete. */
@@ -67,7 +57,7 @@ static bool attach_step(const struct kw_cli_local_state *state, struct kw_cli_me
     bool complete = attached && kw_cli_map_int(status, "slots", 0) == KW_CLI_LOCAL_SLOTS;
     freeReplyObject(status);
     if (attached) (void)snprintf(why, KW_CLI_LOCAL_WHY_SIZE, "the slot map is incomplete");
-    if (!attached) (void)send_attach(state, link, why);
+    if (!attached) send_attach(state, link, why);
     return complete;
 }
 

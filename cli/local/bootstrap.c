@@ -80,14 +80,12 @@ static bool has_joined(const struct kw_cli_local_view *view, unsigned node_count
            view->slots_ok == KW_CLI_LOCAL_SLOTS;
 }
 
-typedef bool (*view_good_fn)(const struct kw_cli_local_view *view, unsigned node_count);
-
-/* Returns the index of the first node whose view fails `good`, or node_count if all pass. */
-static unsigned find_unready(const struct kw_cli_local_state *state, view_good_fn good) {
+/* Returns the index of the first node that has not joined, or node_count. */
+static unsigned find_unjoined(const struct kw_cli_local_state *state) {
     for (unsigned i = 0; i < state->node_count; i++) {
         struct kw_cli_local_view view;
         kw_cli_local_view_read(&view, state->nodes[i].port);
-        bool yes = good(&view, state->node_count);
+        bool yes = has_joined(&view, state->node_count);
         kw_cli_local_view_deinit(&view);
         if (!yes) return i;
     }
@@ -118,7 +116,7 @@ static int wait_step(const struct kw_cli_local_state *state, unsigned index, uin
 static int meet_all(const struct kw_cli_local_state *state, uint64_t deadline_ms) {
     uint64_t meet_at = 0;
     unsigned index;
-    while ((index = find_unready(state, has_joined)) < state->node_count) {
+    while ((index = find_unjoined(state)) < state->node_count) {
         if (kw_clock_ms() >= meet_at) {
             meet_at = kw_clock_ms() + MEET_RETRY_MS;
             for (unsigned i = 0; i + 1 < state->node_count; i++) {
@@ -166,11 +164,14 @@ int kw_cli_local_form(struct kw_cli_local_state *state, uint64_t deadline_ms) {
     return kw_cli_local_record(state);
 }
 
-int kw_cli_local_converge(const struct kw_cli_local_state *state, uint64_t deadline_ms) {
-    unsigned index;
-    while ((index = find_unready(state, kw_cli_local_view_settled)) < state->node_count) {
+int kw_cli_local_converge(const struct kw_cli_local_state *state, struct kw_cli_local_survey *survey,
+                          uint64_t deadline_ms) {
+    for (;;) {
+        unsigned index = 0;
+        kw_cli_local_survey_read(survey, state);
+        while (index < survey->count && kw_cli_local_view_settled(&survey->views[index])) index++;
+        if (index == survey->count) return 0;
         int rc = wait_step(state, index, deadline_ms, "report a healthy cluster");
         if (rc != 0) return rc;
     }
-    return 0;
 }

@@ -54,6 +54,8 @@ static const struct kw_cli_option options[] = {
      .max = KW_CLI_LOCAL_SHARDS_MAX, .actions = ON_UP},
     {"replicas", "N", "Create N replicas per shard (default: 1)", .flag = &request.replicas_given,
      .number = &request.replicas, .max = KW_CLI_LOCAL_REPLICAS_MAX, .actions = ON_UP},
+    {"spares", "N", "Keep at least N empty Redis nodes running, for trying `shard add` and `node add` (default: 0)",
+     .number = &request.spares, .max = KW_CLI_LOCAL_NODES_MAX, .actions = ON_UP},
     {"meta", "N", "Run N metadata nodes: 0, 1, 3 or 5 (default: 3)", .flag = &request.meta_given,
      .number = &request.meta, .max = KW_CLI_LOCAL_META_MAX, .parse = check_meta_count, .actions = ON_UP},
     {"port", "PORT", "Run the proxy on this port, or on any free port if 0 (default: 7379)",

@@ -11,6 +11,7 @@
 #include <stdint.h>
 
 #include "cli/lib/local_state.h"
+#include "cli/local/view.h"
 
 /* The default ports, used if they are free. */
 enum { KW_CLI_LOCAL_PROXY_PORT = 7379, KW_CLI_LOCAL_META_PORT = 7380 };
@@ -22,8 +23,9 @@ struct kw_cli_local_options {
     const char *bind;   /* borrowed from argv; the proxy's addresses, or NULL for loopback only */
     unsigned shards;
     unsigned replicas;
-    unsigned meta; /* number of metadata nodes */
-    unsigned port; /* 0 for any free port */
+    unsigned spares; /* the least number of nodes to run outside the cluster */
+    unsigned meta;   /* number of metadata nodes */
+    unsigned port;   /* 0 for any free port */
     unsigned timeout_s;
     bool shards_given;
     bool replicas_given;
@@ -42,6 +44,9 @@ int kw_cli_local_status(const char *dir, bool json);
 
 /* Loads the directory's state and validates the options against it, or creates a new state. */
 int kw_cli_local_plan(struct kw_cli_local_state *state, const struct kw_cli_local_options *options);
+
+/* Chooses ports for `count` more Redis nodes, and saves the state. */
+int kw_cli_local_plan_spares(struct kw_cli_local_state *state, unsigned count);
 
 /* ---- nodes.c */
 
@@ -62,8 +67,9 @@ unsigned kw_cli_local_nodes_alive(const struct kw_cli_local_state *state);
 /* Forms a cluster from the nodes, then sets and saves state->formed. Safe to repeat after an interruption. */
 int kw_cli_local_form(struct kw_cli_local_state *state, uint64_t deadline_ms);
 
-/* Waits until every node reports a healthy cluster and replication is up. Returns 0, KW_ETIMEOUT or KW_ECLOSED. */
-int kw_cli_local_converge(const struct kw_cli_local_state *state, uint64_t deadline_ms);
+/* Waits until every node is settled, and stores the last survey. Returns 0, KW_ETIMEOUT or KW_ECLOSED. */
+int kw_cli_local_converge(const struct kw_cli_local_state *state, struct kw_cli_local_survey *survey,
+                          uint64_t deadline_ms);
 
 /* ---- meta.c and attach.c. These do nothing if there are no metadata nodes. */
 
@@ -89,7 +95,8 @@ int kw_cli_local_wait_registered(const struct kw_cli_local_state *state, uint64_
 /* ---- proxy.c */
 
 /* Records the proxy in the state file and starts it. `bind` is as in struct kw_cli_local_options. */
-int kw_cli_local_proxy_start(struct kw_cli_local_state *state, const char *bind);
+int kw_cli_local_proxy_start(struct kw_cli_local_state *state, const struct kw_cli_local_survey *survey,
+                             const char *bind);
 
 /* Like kw_cli_link_open, but logs in with KEYWAY_REQUIREPASS, which the proxy inherits. Reports no errors. */
 redisContext *kw_cli_local_proxy_open(uint16_t port, unsigned timeout_ms);

@@ -28,7 +28,7 @@
 #define PROGRAM "keyway-meta"
 #define LOG     "meta.log"
 
-enum { SECRET_BYTES = 32, POLL_MS = 50 };
+enum { SECRET_BYTES = 32, POLL_MS = 50, REMOVED_EXIT_MS = 5000 };
 
 /* Generates the secret unless it exists. */
 static int ensure_secret(const struct kw_cli_local_state *state) {
@@ -163,15 +163,39 @@ void kw_cli_local_meta_view_read(struct kw_cli_meta_view *view, uint16_t port, c
     kw_cli_meta_view_read(view, address, secret);
 }
 
-/* Returns true if the node knows a leader, and otherwise sets `why`. Sets `leads` if it is the leader itself. */
-static bool knows_leader(const struct kw_cli_local_state *state, unsigned index, const char *secret, bool *leads,
-                         char why[KW_CLI_LOCAL_WHY_SIZE]) {
-    struct kw_cli_meta_view view;
-    kw_cli_local_meta_view_read(&view, state->metas[index].port, secret);
-    if (strcmp(view.role, "leader") == 0) *leads = true;
-    if (view.reachable && view.leader != 0) return true;
-    (void)snprintf(why, KW_CLI_LOCAL_WHY_SIZE, "%s", view.reachable ? "no leader has been elected" : view.error);
-    return false;
+/* What the metadata nodes have reported. Bit N of a mask stands for ID N. */
+struct poll {
+    unsigned exited, ready; /* masks; a ready node knows a leader */
+    uint64_t members;       /* mask; `keyway-cli meta remove` takes nodes out of it */
+    bool leads, responded;  /* any node */
+    unsigned waiting;       /* index of a running member that is not ready, or 0 */
+    char why[KW_CLI_LOCAL_WHY_SIZE];
+};
+
+static unsigned bit_of(unsigned index) {
+    return 1U << (index + 1);
+}
+
+static void poll_nodes(const struct kw_cli_local_state *state, const char *secret, struct poll *poll) {
+    *poll = (struct poll){.members = bit_of(state->meta_count) - bit_of(0),
+                          .why = "none of the metadata nodes reports that it is the leader"};
+    for (unsigned i = 0; i < state->meta_count; i++) {
+        struct kw_cli_meta_view view;
+        if (!kw_process_alive(&state->metas[i].process)) {
+            poll->exited |= bit_of(i);
+            continue;
+        }
+        kw_cli_local_meta_view_read(&view, state->metas[i].port, secret);
+        poll->leads = poll->leads || strcmp(view.role, "leader") == 0;
+        poll->responded = poll->responded || view.reachable;
+        if (view.members != 0) poll->members &= view.members;
+        if (view.leader != 0) {
+            poll->ready |= bit_of(i);
+            continue;
+        }
+        poll->waiting = i;
+        (void)snprintf(poll->why, sizeof(poll->why), "%s", view.reachable ? "no leader has been elected" : view.error);
+    }
 }
 
 static int report_failure(const struct kw_cli_local_state *state, unsigned index, const char *why, int code) {
@@ -180,58 +204,45 @@ static int report_failure(const struct kw_cli_local_state *state, unsigned index
     return code;
 }
 
-/*
- * Reports that a node exited, for example because it was removed from the service or its data is corrupt. Returns 0 if
- * a majority is still running. `down` marks the nodes that are not.
+/* Reports the nodes that have exited, for example because they were removed from the service or their data is corrupt.
  */
-static int report_exit(const struct kw_cli_local_state *state, unsigned index, const bool *down) {
-    unsigned left = 0;
-    for (unsigned i = 0; i < state->meta_count; i++) left += !down[i];
-    if (has_lost_data(state, index)) return 0; /* already reported before the start */
-    if (!state->meta_formed || left <= state->meta_count / 2)
-        return report_failure(state, index, "exited.", KW_ECLOSED);
-    return report_failure(state, index, "exited. The remaining metadata nodes still have a majority.", 0);
+static int report_exits(const struct kw_cli_local_state *state, unsigned exited, int code) {
+    for (unsigned i = 0; i < state->meta_count; i++) {
+        if ((exited & bit_of(i)) == 0 || has_lost_data(state, i)) continue; /* that was reported before the start */
+        (void)report_failure(
+            state, i, code != 0 ? "exited." : "exited. The remaining metadata nodes still have a majority.", code);
+    }
+    return code;
 }
 
-/* Checks every node, because the one being polled may lack a leader only because others have exited. */
-static int check_exits(const struct kw_cli_local_state *state, bool *down) {
-    bool just_exited[KW_CLI_LOCAL_META_MAX] = {false};
-    int rc = 0;
-    for (unsigned i = 0; i < state->meta_count; i++) {
-        just_exited[i] = !down[i] && !kw_process_alive(&state->metas[i].process);
-        down[i] = down[i] || just_exited[i];
-    }
-    for (unsigned i = 0; i < state->meta_count; i++) {
-        int code = just_exited[i] ? report_exit(state, i, down) : 0;
-        if (code != 0) rc = code;
-    }
-    return rc;
+/* Returns true if waiting cannot help. Only a running node can tell whether those that exited are still members. */
+static bool is_hopeless(const struct kw_cli_local_state *state, const struct poll *poll) {
+    int running = __builtin_popcountll(poll->members & ~(uint64_t)poll->exited);
+    if (!state->meta_formed) return poll->exited != 0;
+    return running == 0 || (poll->responded && running <= __builtin_popcountll(poll->members) / 2);
 }
 
 int kw_cli_local_metas_wait(struct kw_cli_local_state *state, uint64_t deadline_ms) {
     char secret[KW_CLI_SECRET_MAX];
-    char why[KW_CLI_LOCAL_WHY_SIZE];
-    bool leads = false;
-    bool down[KW_CLI_LOCAL_META_MAX] = {false};
+    struct poll poll;
     if (state->meta_count == 0) return 0;
     int rc = kw_cli_secret_read(kw_cli_local_path(state, KW_CLI_LOCAL_SECRET), secret);
     if (rc != 0) return rc;
-    for (unsigned i = 0; i < state->meta_count || !leads;) {
-        if (i == state->meta_count) i = 0; /* no node has reported that it is the leader, so poll again */
-        rc = check_exits(state, down);
-        if (rc != 0) return rc;
-        if (down[i] || knows_leader(state, i, secret, &leads, why)) {
-            i++;
-            if (i < state->meta_count || leads) continue;
-            (void)snprintf(why, sizeof(why), "none of the metadata nodes reports that it is the leader");
-        }
-        if (kw_clock_ms() >= deadline_ms) {
-            char text[KW_CLI_LOCAL_WHY_SIZE + 48];
-            (void)snprintf(text, sizeof(text), "did not become ready in time: %s", why);
-            return report_failure(state, i < state->meta_count ? i : 0, text, KW_ETIMEOUT);
-        }
-        kw_process_pause_ms(POLL_MS);
+    for (;; kw_process_pause_ms(POLL_MS)) {
+        poll_nodes(state, secret, &poll);
+        if (is_hopeless(state, &poll)) return report_exits(state, poll.exited, KW_ECLOSED);
+        if (poll.leads && (poll.members & ~(uint64_t)(poll.ready | poll.exited)) == 0) break;
+        if (kw_clock_ms() < deadline_ms) continue;
+        char text[KW_CLI_LOCAL_WHY_SIZE + 48];
+        (void)snprintf(text, sizeof(text), "did not become ready in time: %s", poll.why);
+        return report_failure(state, poll.waiting, text, KW_ETIMEOUT);
     }
+    /* A removed node exits as soon as it finds that out. */
+    for (unsigned i = 0; i < state->meta_count; i++) {
+        if ((poll.members & bit_of(i)) == 0 && kw_process_wait_gone(&state->metas[i].process, 1, REMOVED_EXIT_MS) == 0)
+            poll.exited |= bit_of(i);
+    }
+    (void)report_exits(state, poll.exited, 0);
     if (state->meta_formed) return 0;
     state->meta_formed = true;
     return kw_cli_local_record(state);

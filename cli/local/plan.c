@@ -74,38 +74,44 @@ static bool meta_ports_default(struct kw_cli_local_state *state) {
     return true;
 }
 
-static bool is_node_port(const struct kw_cli_local_state *state, uint16_t port) {
+static bool is_reserved(const struct kw_cli_local_state *state, uint16_t port) {
     for (unsigned i = 0; i < state->node_count; i++) {
-        if (state->nodes[i].port == port) return true;
+        if (port == state->nodes[i].port || port == state->nodes[i].port + KW_PORT_BUS_OFFSET) return true;
+    }
+    for (unsigned i = 0; i < state->meta_count; i++) {
+        if (port == state->metas[i].port || port == state->metas[i].port + KW_PORT_RAFT_OFFSET) return true;
     }
     return false;
 }
 
-/* Raft ports have the same offset as bus ports, so the same search works. The Redis ports must be chosen first. */
-static int meta_ports_choose(struct kw_cli_local_state *state) {
+/* Gives ports to `count` nodes of the state. Raft ports have the same offset as bus ports, so one search suits both. */
+static int ports_assign(const struct kw_cli_local_state *state, struct kw_cli_local_node *nodes, unsigned count,
+                        const char *what) {
     uint16_t ports[KW_CLI_LOCAL_NODES_MAX + KW_CLI_LOCAL_META_MAX];
-    unsigned count = state->node_count + state->meta_count;
-    if (state->meta_count == 0 || meta_ports_default(state)) return 0;
-    if (kw_port_find_nodes(ports, count, dir_hash(state->dir), state->proxy_port) != 0) {
-        kw_report_error("Cannot find enough free ports for the metadata nodes (%u needed).", state->meta_count);
-        return KW_ELIMIT;
+    unsigned wanted = state->node_count + state->meta_count, taken = 0; /* the ports of stopped nodes are free too */
+    memset(nodes, 0, count * sizeof(*nodes));
+    bool found = kw_port_find_nodes(ports, wanted, dir_hash(state->dir), state->proxy_port) == 0;
+    for (unsigned i = 0; found && i < wanted && taken < count; i++) {
+        if (!is_reserved(state, ports[i])) nodes[taken++].port = ports[i];
     }
-    unsigned taken = 0;
-    for (unsigned i = 0; i < count && taken < state->meta_count; i++) {
-        if (!is_node_port(state, ports[i])) state->metas[taken++].port = ports[i];
-    }
-    KW_ASSERT(taken == state->meta_count);
-    return 0;
+    if (taken == count) return 0;
+    kw_report_error("Cannot find enough free ports for the %s (%u needed).", what, count);
+    return KW_ELIMIT;
 }
 
-static int ports_choose(struct kw_cli_local_state *state) {
-    uint16_t ports[KW_CLI_LOCAL_NODES_MAX];
-    if (kw_port_find_nodes(ports, state->node_count, dir_hash(state->dir), state->proxy_port) != 0) {
-        kw_report_error("Cannot find enough free ports for the Redis nodes (%u needed).", state->node_count);
+static int meta_ports_choose(struct kw_cli_local_state *state) {
+    if (state->meta_count == 0 || meta_ports_default(state)) return 0;
+    return ports_assign(state, state->metas, state->meta_count, "metadata nodes");
+}
+
+int kw_cli_local_plan_spares(struct kw_cli_local_state *state, unsigned count) {
+    if (state->node_count + count > KW_CLI_LOCAL_NODES_MAX) {
+        kw_report_error("Too many nodes: --spares exceeds the limit of %d Redis nodes.", KW_CLI_LOCAL_NODES_MAX);
         return KW_ELIMIT;
     }
-    for (unsigned i = 0; i < state->node_count; i++) state->nodes[i].port = ports[i];
-    return meta_ports_choose(state);
+    state->node_count += count;
+    int rc = ports_assign(state, state->nodes + state->node_count - count, count, "spare nodes");
+    return rc == 0 ? kw_cli_local_record(state) : rc;
 }
 
 static int proxy_port_choose(struct kw_cli_local_state *state, uint16_t wanted) {
@@ -125,7 +131,8 @@ static int create_state(struct kw_cli_local_state *state, const struct kw_cli_lo
     memset(state->metas, 0, sizeof(state->metas));
     int rc = server_find(options->server != NULL ? options->server : "redis-server", state->server);
     if (rc == 0) rc = proxy_port_choose(state, (uint16_t)options->port);
-    if (rc == 0) rc = ports_choose(state);
+    if (rc == 0) rc = ports_assign(state, state->nodes, state->node_count, "Redis nodes");
+    if (rc == 0) rc = meta_ports_choose(state);
     return rc == 0 ? kw_cli_local_record(state) : rc;
 }
 
@@ -137,14 +144,7 @@ static int proxy_port_change(struct kw_cli_local_state *state, uint16_t port) {
             state->dir, (unsigned)state->proxy_port);
         return KW_EINVALID;
     }
-    bool taken = false;
-    for (unsigned i = 0; i < state->node_count; i++) {
-        taken = taken || port == state->nodes[i].port || port == state->nodes[i].port + KW_PORT_BUS_OFFSET;
-    }
-    for (unsigned i = 0; i < state->meta_count; i++) {
-        taken = taken || port == state->metas[i].port || port == state->metas[i].port + KW_PORT_RAFT_OFFSET;
-    }
-    if (taken) {
+    if (is_reserved(state, port)) {
         kw_report_error("Port %u is reserved for a node of this cluster. Choose another port with --port.",
                         (unsigned)port);
         return KW_EINVALID;

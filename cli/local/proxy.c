@@ -31,13 +31,13 @@ enum { PROXY_TIMEOUT_MS = 3000, NODE_TIMEOUT_MS = 1000, POLL_MS = 50, PROBES_MAX
 enum { CLUSTER_PORT_OFFSET = 100 }; /* preferred distance to the port for cluster clients */
 enum { METRICS_PORT = 9379 };       /* the proxy's default */
 
-static void addresses_print(struct kw_str *out, const char *directive, const struct kw_cli_local_state *state,
-                            bool metas) {
-    unsigned count = metas ? state->meta_count : state->node_count;
+/* Skips the spares if there is a `survey`. */
+static void addresses_print(struct kw_str *out, const char *directive, const struct kw_cli_local_node *nodes,
+                            unsigned count, const struct kw_cli_local_survey *survey) {
     kw_str_append_text(out, directive);
-    for (unsigned i = 0; i < count; i++) {
-        kw_str_printf(out, "%c127.0.0.1:%u", i > 0 ? ',' : ' ',
-                      (unsigned)(metas ? state->metas[i].port : state->nodes[i].port));
+    for (unsigned i = 0, listed = 0; i < count; i++) {
+        if (survey == NULL || !survey->views[i].spare)
+            kw_str_printf(out, "%c127.0.0.1:%u", listed++ > 0 ? ',' : ' ', (unsigned)nodes[i].port);
     }
     kw_str_append_text(out, "\n");
 }
@@ -51,11 +51,12 @@ static unsigned metrics_port_find(const struct kw_cli_local_state *state) {
 }
 
 /* Always lists the Redis nodes, as a fallback for when the metadata service is unreachable. */
-static int conf_write(const struct kw_cli_local_state *state, const char *bind) {
+static int conf_write(const struct kw_cli_local_state *state, const struct kw_cli_local_survey *survey,
+                      const char *bind) {
     struct kw_str text = {0};
     kw_str_printf(&text, "# Written by keyway-cli at each start.\nport %u\ncluster-port %u\nbind %s\n",
                   (unsigned)state->proxy_port, (unsigned)state->cluster_port, bind != NULL ? bind : "127.0.0.1");
-    addresses_print(&text, "cluster-nodes", state, false);
+    addresses_print(&text, "cluster-nodes", state->nodes, survey->count, survey);
     kw_str_append_text(&text, "logfile " LOG_NAME "\npidfile proxy.pid\n");
     if (state->proxy_port != KW_CLI_LOCAL_PROXY_PORT || !kw_port_is_free(METRICS_PORT))
         kw_str_printf(&text, "metrics-port %u\n", metrics_port_find(state));
@@ -65,7 +66,7 @@ static int conf_write(const struct kw_cli_local_state *state, const char *bind) 
     if (state->meta_count > 0) {
         char secret[KW_CLI_SECRET_MAX];
         rc = kw_cli_secret_read(kw_cli_local_path(state, KW_CLI_LOCAL_SECRET), secret);
-        addresses_print(&text, "meta-nodes", state, true);
+        addresses_print(&text, "meta-nodes", state->metas, state->meta_count, NULL);
         kw_str_printf(&text, "meta-secret %s\n", rc == 0 ? secret : "");
         explicit_bzero(secret, sizeof(secret));
     } else {
@@ -85,7 +86,8 @@ static void cluster_port_choose(struct kw_cli_local_state *state) {
     state->cluster_port = free ? (uint16_t)wanted : kw_port_find_any();
 }
 
-int kw_cli_local_proxy_start(struct kw_cli_local_state *state, const char *bind) {
+int kw_cli_local_proxy_start(struct kw_cli_local_state *state, const struct kw_cli_local_survey *survey,
+                             const char *bind) {
     char path[PATH_MAX];
     char log[PATH_MAX + 256];
     char conf[] = CONF_NAME;
@@ -98,7 +100,7 @@ int kw_cli_local_proxy_start(struct kw_cli_local_state *state, const char *bind)
         return KW_ELIMIT;
     }
     cluster_port_choose(state);
-    rc = conf_write(state, bind);
+    rc = conf_write(state, survey, bind);
     (void)snprintf(log, sizeof(log), "%s", kw_cli_local_path(state, LOG_NAME));
     return rc == 0 ? kw_cli_local_run(state, &state->proxy, argv, state->dir, log) : rc;
 }

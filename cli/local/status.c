@@ -20,8 +20,8 @@ enum { PING_TIMEOUT_MS = 1000 };
 
 struct status {
     struct kw_cli_local_state state;
-    struct kw_cli_local_view *views; /* owned; one per node */
-    bool *alive;                     /* owned; one per node */
+    struct kw_cli_local_survey survey; /* owned */
+    bool *alive;                       /* owned; one per node */
     struct kw_cli_meta_view metas[KW_CLI_LOCAL_META_MAX];
     bool meta_alive[KW_CLI_LOCAL_META_MAX];
     bool proxy_alive;
@@ -70,7 +70,7 @@ static void metas_read(struct status *status) {
 static unsigned count_unavailable_slots(const struct status *status) {
     unsigned served = 0;
     for (unsigned i = 0; i < status->state.node_count; i++) {
-        const struct kw_cli_local_view *view = &status->views[i];
+        const struct kw_cli_local_view *view = &status->survey.views[i];
         if (view->loading) continue;
         if (view->error[0] != '\0') return 0;
         if (view->reachable && view->primary) served += view->slot_count;
@@ -80,7 +80,7 @@ static unsigned count_unavailable_slots(const struct status *status) {
 
 static void status_read(struct status *status) {
     const struct kw_cli_local_state *state = &status->state;
-    status->views = kw_calloc(state->node_count, sizeof(*status->views));
+    kw_cli_local_survey_read(&status->survey, state);
     status->alive = kw_calloc(state->node_count, sizeof(*status->alive));
     status->proxy_alive = kw_process_alive(&state->proxy);
     status->proxy_answers =
@@ -89,32 +89,30 @@ static void status_read(struct status *status) {
     status->healthy = status->proxy_answers && status->proxy_error[0] == '\0' && state->formed;
     for (unsigned i = 0; i < state->node_count; i++) {
         status->alive[i] = kw_process_alive(&state->nodes[i].process);
-        if (status->alive[i]) kw_cli_local_view_read(&status->views[i], state->nodes[i].port);
         status->running = status->running || status->alive[i];
-        status->healthy = status->healthy && kw_cli_local_view_settled(&status->views[i], state->node_count);
+        status->healthy = status->healthy && kw_cli_local_view_settled(&status->survey.views[i]);
     }
     metas_read(status);
     status->unavailable_slots = count_unavailable_slots(status);
 }
 
 static void status_deinit(struct status *status) {
-    for (unsigned i = 0; i < status->state.node_count; i++) kw_cli_local_view_deinit(&status->views[i]);
-    kw_free(status->views);
+    kw_cli_local_survey_deinit(&status->survey);
     kw_free(status->alive);
 }
 
 static const char *node_state_name(const struct status *status, unsigned index) {
-    const struct kw_cli_local_view *view = &status->views[index];
+    const struct kw_cli_local_view *view = &status->survey.views[index];
     if (!status->alive[index]) return "down";
     if (view->loading) return "loading";
     if (view->error[0] != '\0') return error_code(view->error);
     if (!view->reachable) return "silent";
-    return kw_cli_local_view_settled(view, status->state.node_count) ? "ok" : "unsettled";
+    return kw_cli_local_view_settled(view) ? "ok" : "unsettled";
 }
 
 static const char *role_name(const struct kw_cli_local_view *view) {
     if (!view->reachable || view->loading) return "-";
-    return view->primary ? "primary" : "replica";
+    return view->spare ? "spare" : view->primary ? "primary" : "replica";
 }
 
 static const char *proxy_state_name(const struct status *status) {
@@ -154,10 +152,10 @@ static void print_process(const char *role, uint16_t port, bool alive, pid_t pid
 }
 
 static void node_row_print(const struct status *status, unsigned index) {
-    const struct kw_cli_local_view *view = &status->views[index];
+    const struct kw_cli_local_view *view = &status->survey.views[index];
     const struct kw_cli_local_node *node = &status->state.nodes[index];
     char detail[64] = "-";
-    bool known = view->reachable && !view->loading;
+    bool known = view->reachable && !view->loading && !view->spare;
     if (known && !view->primary)
         (void)snprintf(detail, sizeof(detail), "of %u, link %s", (unsigned)view->primary_port,
                        view->link_up ? "up" : "down");
@@ -200,7 +198,7 @@ static json_t *add_process(json_t *object, bool alive, pid_t pid, const char *st
 }
 
 static json_t *node_json(const struct status *status, unsigned index) {
-    const struct kw_cli_local_view *view = &status->views[index];
+    const struct kw_cli_local_view *view = &status->survey.views[index];
     const struct kw_cli_local_node *node = &status->state.nodes[index];
     json_t *object = json_pack("{ss si}", "host", "127.0.0.1", "port", node->port);
     add_process(object, status->alive[index], node->process.pid, node_state_name(status, index));

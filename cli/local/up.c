@@ -26,18 +26,35 @@
 
 enum { PROXY_TIMEOUT_MS = 5000 };
 
-/* The processes that this run started. */
+/* The processes that this run started, and the cluster that it found. */
 struct started {
+    struct kw_cli_local_survey survey; /* owned */
     unsigned nodes;
     unsigned metas;
     bool proxy;
 };
 
-static void ports_print(const char *title, const struct kw_cli_local_node *nodes, unsigned count) {
-    (void)printf("  %-9s", title);
-    for (unsigned i = 0; i < count; i++)
-        (void)printf("%s%u", i > 0 && i % 12 == 0 ? "\n            " : " ", (unsigned)nodes[i].port);
-    (void)fputc('\n', stdout);
+/* With `views`, prints either the spares or the other nodes. Prints nothing if there are none. */
+static void ports_print(const char *title, const struct kw_cli_local_node *nodes, unsigned count,
+                        const struct kw_cli_local_view *views, bool spares) {
+    unsigned listed = 0;
+    for (unsigned i = 0; i < count; i++) {
+        if (views != NULL && views[i].spare != spares) continue;
+        if (listed == 0) (void)printf("  %-9s", title);
+        (void)printf("%s%u", listed > 0 && listed % 12 == 0 ? "\n            " : " ", (unsigned)nodes[i].port);
+        listed++;
+    }
+    if (listed > 0) (void)fputc('\n', stdout);
+}
+
+static void layout_print(const struct kw_cli_local_survey *survey) {
+    unsigned each = survey->shards > 0 ? survey->replicas / survey->shards : 0;
+    bool even = each * survey->shards == survey->replicas;
+    for (const struct kw_cli_local_view *view = survey->views; view < survey->views + survey->count; view++)
+        even = even && (view->spare || !view->primary || view->replica_count <= each);
+    unsigned replicas = even ? each : survey->replicas;
+    (void)printf("\n  shards    %u, with %u replica%s %s\n", survey->shards, replicas, KW_CLI_PLURAL(replicas),
+                 even ? "each" : "in total");
 }
 
 static void status_url_print(const struct kw_cli_local_state *state) {
@@ -61,12 +78,23 @@ static void result_print(const struct kw_cli_local_state *state, const struct st
     }
     (void)printf("\n  proxy     127.0.0.1:%u", (unsigned)state->proxy_port);
     if (state->cluster_port != 0) (void)printf("; for cluster clients 127.0.0.1:%u", (unsigned)state->cluster_port);
-    (void)printf("\n  shards    %u, with %u %s each\n", state->shards, state->replicas,
-                 state->replicas == 1 ? "replica" : "replicas");
-    ports_print("nodes", state->nodes, state->node_count);
-    if (state->meta_count > 0) ports_print("metadata", state->metas, state->meta_count);
+    layout_print(&started->survey);
+    ports_print("nodes", state->nodes, state->node_count, started->survey.views, false);
+    ports_print("spares", state->nodes, state->node_count, started->survey.views, true);
+    ports_print("metadata", state->metas, state->meta_count, NULL, false);
     status_url_print(state);
     (void)printf("\nConnect:  redis-cli -p %u\n", (unsigned)state->proxy_port);
+}
+
+/* Nodes that were removed from the cluster count as spares. */
+static int start_spares(struct kw_cli_local_state *state, unsigned wanted, struct started *started,
+                        uint64_t deadline_ms) {
+    unsigned count = 0;
+    if (started->survey.spares >= wanted) return 0;
+    int rc = kw_cli_local_plan_spares(state, wanted - started->survey.spares);
+    if (rc == 0) rc = kw_cli_local_nodes_start(state, &count);
+    started->nodes += count;
+    return rc == 0 ? kw_cli_local_converge(state, &started->survey, deadline_ms) : rc;
 }
 
 /* Starts the Redis and metadata nodes that are not running, and forms and attaches the cluster. */
@@ -75,7 +103,7 @@ static int start_backends(struct kw_cli_local_state *state, struct started *star
     if (rc == 0) rc = kw_cli_local_nodes_wait(state, deadline_ms);
     if (rc == 0) rc = kw_cli_local_metas_start(state, &started->metas);
     if (rc == 0 && !state->formed) rc = kw_cli_local_form(state, deadline_ms);
-    if (rc == 0) rc = kw_cli_local_converge(state, deadline_ms);
+    if (rc == 0) rc = kw_cli_local_converge(state, &started->survey, deadline_ms);
     if (rc == 0) rc = kw_cli_local_metas_wait(state, deadline_ms);
     if (rc == 0) rc = kw_cli_local_attach(state, deadline_ms);
     return rc;
@@ -102,15 +130,17 @@ static int cluster_up(struct kw_cli_local_state *state, const struct kw_cli_loca
     }
     int rc = kw_cli_local_metas_check(state); /* before starting anything */
     if (rc == 0) rc = start_backends(state, &started, deadline_ms);
+    if (rc == 0) rc = start_spares(state, options->spares, &started, deadline_ms);
     if (rc == 0 && started.proxy) {
         since_ms = kw_clock_ms();
-        rc = kw_cli_local_proxy_start(state, options->bind);
+        rc = kw_cli_local_proxy_start(state, &started.survey, options->bind);
     }
     if (rc == 0) rc = kw_cli_local_proxy_wait(state, deadline_ms);
     if (rc == 0) rc = kw_cli_local_wait_registered(state, since_ms, deadline_ms);
     if (rc == 0) rc = kw_cli_local_proxy_wait_cross_slot(state, deadline_ms);
     if (rc == 0 && started.proxy) library_load(state);
     if (rc == 0) result_print(state, &started);
+    kw_cli_local_survey_deinit(&started.survey);
     return rc;
 }
 

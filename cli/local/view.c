@@ -10,6 +10,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/alloc.h"
 #include "base/base.h"
 #include "cli/lib/link.h"
 #include "cli/lib/reply.h"
@@ -108,9 +109,43 @@ void kw_cli_local_view_deinit(struct kw_cli_local_view *view) {
     kw_str_deinit(&view->slots);
 }
 
-bool kw_cli_local_view_settled(const struct kw_cli_local_view *view, unsigned node_count) {
-    return view->reachable && view->error[0] == '\0' && view->state_ok && view->link_up && view->peers_settled &&
-           view->known_nodes >= node_count && view->slots_ok == KW_CLI_LOCAL_SLOTS;
+bool kw_cli_local_view_settled(const struct kw_cli_local_view *view) {
+    if (!view->reachable || view->error[0] != '\0') return false;
+    return view->spare ||
+           (view->state_ok && view->link_up && view->peers_settled && view->slots_ok == KW_CLI_LOCAL_SLOTS);
+}
+
+static void read_members(struct kw_str *nodes, uint16_t port) {
+    redisContext *link = kw_cli_link_open(port, TIMEOUT_MS);
+    redisReply *reply = kw_cli_link_command(link, "CLUSTER NODES");
+    kw_str_append_text(nodes, kw_cli_reply_text(reply));
+    freeReplyObject(reply);
+    redisFree(link);
+}
+
+void kw_cli_local_survey_read(struct kw_cli_local_survey *survey, const struct kw_cli_local_state *state) {
+    kw_cli_local_survey_deinit(survey);
+    survey->count = state->node_count;
+    survey->views = kw_calloc(survey->count, sizeof(*survey->views));
+    for (unsigned i = 0; i < survey->count; i++) {
+        struct kw_cli_local_view *view = &survey->views[i];
+        if (kw_process_alive(&state->nodes[i].process)) kw_cli_local_view_read(view, state->nodes[i].port);
+        if (survey->nodes.len == 0 && view->slot_count > 0) read_members(&survey->nodes, state->nodes[i].port);
+    }
+    for (struct kw_cli_local_view *view = survey->views; view < survey->views + survey->count; view++) {
+        if (!view->reachable || view->loading) continue;
+        view->spare = state->formed && survey->nodes.len > 0 && strstr(survey->nodes.data, view->id) == NULL;
+        survey->spares += view->spare;
+        survey->shards += !view->spare && view->primary;
+        survey->replicas += !view->spare && !view->primary;
+    }
+}
+
+void kw_cli_local_survey_deinit(struct kw_cli_local_survey *survey) {
+    for (unsigned i = 0; i < survey->count; i++) kw_cli_local_view_deinit(&survey->views[i]);
+    kw_free(survey->views);
+    kw_str_deinit(&survey->nodes);
+    *survey = (struct kw_cli_local_survey){0};
 }
 
 void kw_cli_local_view_each_range(const struct kw_cli_local_view *view,

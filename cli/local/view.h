@@ -6,6 +6,7 @@
 #include <stdint.h>
 
 #include "base/str.h"
+#include "cli/lib/local_state.h"
 #include "cli/lib/meta_link.h"
 
 enum { KW_CLI_LOCAL_SLOTS = 16384, KW_CLI_LOCAL_ID_LEN = 40 };
@@ -15,6 +16,7 @@ struct kw_cli_local_view {
     bool loading;           /* it is loading its data, so the fields after `error` are invalid */
     char error[256];        /* its first error reply, such as "NOAUTH ...", or "" */
     bool primary;           /* false for a replica */
+    bool spare;             /* it is not in the cluster; set only by kw_cli_local_survey_read */
     bool state_ok;          /* cluster_state is ok */
     bool link_up;           /* the replication link is up; always true for a primary */
     bool peers_settled;     /* no known node is failing or in handshake */
@@ -37,8 +39,20 @@ void kw_cli_local_meta_view_read(struct kw_cli_meta_view *view, uint16_t port, c
 void kw_cli_local_view_read(struct kw_cli_local_view *view, uint16_t port);
 void kw_cli_local_view_deinit(struct kw_cli_local_view *view);
 
-/* Returns true if the node is healthy and sees at least `node_count` nodes that serve every slot. */
-bool kw_cli_local_view_settled(const struct kw_cli_local_view *view, unsigned node_count);
+/* Returns true if the node is healthy, and is either a spare or sees a healthy cluster. */
+bool kw_cli_local_view_settled(const struct kw_cli_local_view *view);
+
+/* The views of all nodes. Commands add and remove nodes, so only the cluster itself knows which ones belong to it. */
+struct kw_cli_local_survey {
+    struct kw_cli_local_view *views; /* owned; one per node */
+    unsigned count;
+    struct kw_str nodes; /* owned; CLUSTER NODES of the first primary with slots; empty if there is none */
+    unsigned shards, replicas, spares;
+};
+
+/* Queries the running nodes. Replaces `survey`, which must be zeroed or have an earlier result. */
+void kw_cli_local_survey_read(struct kw_cli_local_survey *survey, const struct kw_cli_local_state *state);
+void kw_cli_local_survey_deinit(struct kw_cli_local_survey *survey);
 
 /* Calls `each` for every slot range that the node owns. Both bounds are inclusive. */
 void kw_cli_local_view_each_range(const struct kw_cli_local_view *view,

@@ -5,6 +5,7 @@ their start times.
 """
 
 import os
+import random
 import re
 import resource
 import shutil
@@ -169,6 +170,89 @@ class Repair(LocalTest):
                 self.assertIn("Another keyway-cli", text)
         self.assertEqual(len(local.running()), 10)
         self.assertEqual(local.run("status").returncode, 0)
+
+
+class Management(LocalTest):
+    """The cluster comes back with its data after any sequence of management commands."""
+
+    TEST_TIMEOUT = 900
+    DATA = {b"key:%d" % i: b"value:%d" % i for i in range(300)}
+
+    def start(self, *args):
+        self.local, self.history = self.new_cluster(), []
+        self.assertSuccess(self.local.up(*args, "--spares", 2), "spares")
+        with self.local.client() as c:
+            c.ok("MSET", *(text for pair in self.DATA.items() for text in pair))
+
+    def cli(self, *args):
+        self.history.append(args)
+        result = run_captured([bin_path("keyway-cli"), *map(str, args), "--dir", self.local.dir])
+        self.assertEqual(result.returncode, 0, (self.history, result.stdout))
+
+    def nodes(self, role):
+        return ["127.0.0.1:%d" % node["port"] for node in self.local.status()["nodes"] if node.get("role") == role]
+
+    def restart(self):
+        spares = self.nodes("spare")
+        self.assertSuccess(self.local.run("down"))
+        result = self.local.up()
+        self.assertEqual(result.returncode, 0, (self.history, result.stdout))
+        self.assertEqual(self.nodes("spare"), spares, self.history)
+        with self.local.client() as c:
+            self.assertEqual(c.ok("MGET", *self.DATA), list(self.DATA.values()), self.history)
+            self.assertEqual(c.ok("DBSIZE"), len(self.DATA), self.history)
+        return result
+
+    def choose(self, rng):
+        """Returns a command that is valid now."""
+        nodes = self.local.status()["nodes"]
+        spares, replicas = self.nodes("spare"), self.nodes("replica")
+        owners = [node for node in nodes if node.get("role") == "primary" and node["slot_count"] > 0]
+        serving = [node for node in nodes if node.get("primary_port") in [owner["port"] for owner in owners] and node["role"] == "replica"]
+        addresses = ["127.0.0.1:%d" % node["port"] for node in rng.sample(owners, len(owners))]
+        choices = [("failover", "pause"), ("failover", "resume"), ("families", "set", "keys", "key:{*}"), ("library", "load")]
+        if spares:
+            choices += 2 * [("shard", "add", spares[0], *rng.choice([[], ["--empty"]])), ("node", "add", spares[0], "--replica-of", addresses[0])]
+        if replicas:
+            choices.append(("node", "remove", rng.choice(replicas), "--yes"))
+        if serving:
+            choices += 2 * [("failover", "127.0.0.1:%d" % rng.choice(serving)["port"])]
+        if len(addresses) > 1:
+            choices += 2 * [("shard", "remove", addresses[0]), ("reshard", "--slots", 100, "--from", addresses[0], "--to", addresses[1])]
+        return rng.choice(choices)
+
+    def run_randomly(self, rounds, commands):
+        rng = random.Random(harness.SEED)
+        for _ in range(rounds):
+            for _ in range(commands):
+                self.cli(*self.choose(rng))
+            self.restart()
+
+    def test_removed_shard_and_random_commands(self):
+        self.start("--shards", 2, "--replicas", 0, "--meta", 1)
+        pids = self.local.running()
+        self.assertSuccess(self.local.run("down", "--wipe", "--dry-run"), "Would stop", "delete its data")
+        self.assertEqual(self.local.running(), pids)
+        self.cli("node", "add", self.nodes("spare")[0], "--replica-of", 2)
+        self.cli("shard", "remove", 1)
+        self.cli("detach", "--yes")  # the first node, which is now a spare, cannot describe the cluster
+        self.assertSuccess(self.restart(), "shards    1, with 1 replica each")
+        self.assertEqual(self.local.run("status").returncode, 0)
+        self.assertSuccess(self.local.up("--spares", 2), "Already running")
+        self.run_randomly(1, 3)
+
+    @pytest.mark.slow
+    def test_many_random_commands(self):
+        self.start("--shards", 2)
+        self.run_randomly(6, 4)
+
+    def test_most_metadata_nodes_are_removed(self):
+        self.start("--shards", 1, "--replicas", 0)
+        for node in self.local.status()["meta"][1:]:
+            self.cli("meta", "remove", node["id"])
+            wait_until(lambda: start_time(node["pid"]) is None, what="the removed node to exit")
+            self.assertEqual(os.waitstatus_to_exitcode(os.waitpid(node["pid"], 0)[1]), REMOVED)
+        self.assertSuccess(self.restart(), "Metadata node 2", "Metadata node 3")
 
 
 class Metadata(LocalTest):
