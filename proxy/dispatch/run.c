@@ -158,6 +158,27 @@ static KW_INLINE enum admission admit(const struct kw_session *session, size_t a
     return subscriber_may_run(session, cmd) ? ADMITTED : SUBSCRIBED;
 }
 
+/*
+ * Unlike NOAUTH, LOADING and LIMIT pass by themselves, and the next command may then run. Some clients ignore an error
+ * from the SELECT that they send when they connect, and would use database 0. Closing makes them start over.
+ */
+static void reject_unauthenticated(struct kw_session *session, const struct kw_command *cmd,
+                                   const struct kw_str *error) {
+    struct kw_worker *worker = session->worker;
+    if (cmd->serving->handler != KW_HANDLER_select || kw_resp_is_error(error->data, error->len, "NOAUTH")) {
+        kw_command_reject(session, cmd, error);
+        return;
+    }
+    kw_stats_error(&worker->stats, error->data, error->len);
+    kw_stats_rejected(&worker->stats, cmd);
+    struct kw_request *req = kw_request_new(worker);
+    req->flags |= KW_REQF_LOCAL | KW_REQF_CLOSE;
+    kw_request_enqueue(&session->pipeline, req);
+    session->pipeline.hold = true; /* do not run the requests that follow it */
+    kw_request_reply_text(worker, req, error->data, error->len);
+    kw_request_complete(worker, req);
+}
+
 /* Sends the error and returns true, unless the command may continue after all. */
 static KW_NOINLINE bool rejects_unadmitted(struct kw_session *session, const struct kw_command *cmd,
                                            enum admission admission, size_t argc) {
@@ -171,7 +192,7 @@ static KW_NOINLINE bool rejects_unadmitted(struct kw_session *session, const str
         kw_planner_arity_error(text, cmd);
         reject_invalid(session, cmd);
     } else if (admission == UNAUTHENTICATED && !kw_access_login_default(session, text)) {
-        kw_command_reject(session, cmd, text);
+        reject_unauthenticated(session, cmd, text);
     } else if (!subscriber_may_run(session, cmd) && !session->checked) { /* run_checked() reports NOPERM first */
         reject_subscriber(session, cmd);
     } else {

@@ -63,6 +63,11 @@ class UsersTest(harness.ProxyTest):
     def assertClosed(self, c):
         self.assertEqual(c.read_until_close(), b"")
 
+    def assertSelectCloses(self, c, code):
+        """A client that ignores the error must not continue in database 0."""
+        self.assertError(c("SELECT", 3), code)
+        self.assertClosed(c)
+
     def try_escapes(self, c, key, *declared):
         for text in ESCAPES:
             self.assertIsInstance(c("EVAL", re.sub(r"\bKEY\b", repr(key), text), len(declared), *declared), ReplyError, text)
@@ -283,6 +288,11 @@ class Limits(UsersTest):
         wait_until(lambda: second("AUTH", "ann", "pw") == b"OK")
         self.assertEqual(self.admin("ACL", "GETUSER", "ann")[-2:], [b"limits", b"max-connections=1"])
 
+    def test_select_at_the_connection_limit(self):
+        self.admin.ok("ACL", "SETUSER", "default", "max-connections=1")
+        self.addCleanup(self.admin, "ACL", "SETUSER", "default", "max-connections=0")
+        self.assertSelectCloses(self.connect(), "LIMIT")
+
     def test_requests(self):
         start = time.monotonic()
         clients = [self.user("+@all ~* max-requests=20"), self.connect(name="ann")]
@@ -441,7 +451,9 @@ class SharedUsers(UsersTest):
         c = self.connect(late)
         self.assertError(c("GET", "k"), "LOADING")
         self.assertError(c("AUTH", "ann", "pw"), "LOADING")
+        self.assertSelectCloses(self.connect(late), "LOADING")
         isolated = self.connect(self.new_proxy({"cluster-nodes": ""}))  # cannot query the shards either
+        isolated.ok("SELECT", 0)
         for text in ("CONFIG SET requirepass-also mine", "ACL SETUSER eve on", "LOCK FORCE a", "DEL lock:a"):
             self.assertError(isolated(*text.split()), "NOQUORUM Keyway has not loaded the users")
         node.start()
