@@ -616,7 +616,7 @@ class Invocation(CliTest):
 
         self.assertEqual(complete("st"), ["status"])
         self.assertEqual(complete("status", "--w"), ["--watch"])
-        self.assertEqual(complete("local", "down", "--"), ["--dir", "--wipe", "--help"])
+        self.assertEqual(complete("local", "down", "--"), ["--dir", "--wipe", "--dry-run", "--help"])
         commands = complete("")
         self.assertEqual(commands, re.findall(r"^  ([a-z]+) ", self.cli("help", meta=False).stdout, re.M))
         for command in commands:

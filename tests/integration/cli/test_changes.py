@@ -1,0 +1,273 @@
+"""What every keyway-cli command that changes the cluster has in common: --dry-run, Ctrl-C, and being safe to run twice."""
+
+import functools
+import json
+import os
+import pty
+import select
+import signal
+import socket
+import subprocess
+import time
+
+import cli_reference
+import harness
+from cli_harness import FAILED, AttachedTest
+from harness import Server, bin_path, slot_of, temp_dir, wait_until
+from meta_harness import LONG_TIMEOUTS, SECRET, pairs
+from web import Scrape
+
+INTERRUPTED = 130
+READ_ONLY = """status, doctor, events, top, slots, bigkeys, hotkeys, databases, advice, shard list, ops list, ops watch, proxy list,
+    meta list, meta backup, families list, families check, lock list, lock info, lock watch, library list, library print,
+    backup verify, local status, completion"""
+# These run for a long time, and have their own options and signal handling.
+JOBS = ("import", "export", "lock run")
+
+
+@functools.cache
+def changing_commands():
+    """Returns the help of each command or action that is not known to be read-only. The help comes from the command table."""
+    read_only = {name.strip() for name in READ_ONLY.split(",")}
+    pages = cli_reference.help_pages(bin_path("keyway-cli"))
+    assert read_only <= set(pages)
+
+    def has_own_usage(name):
+        actions = [other for other in pages if other.startswith(name + " ")]
+        usage = [line for line in cli_reference.section(pages[name], "Usage").splitlines() if line.startswith("  keyway-cli")]
+        return any(not line.startswith(tuple("  keyway-cli %s " % action for action in actions)) for line in usage)
+
+    return {name: text for name, text in pages.items() if name and has_own_usage(name) and name not in read_only and not name.startswith(JOBS)}
+
+
+def test_every_change_has_a_dry_run_and_advice_for_ctrl_c():
+    assert {"failover", "backup", "shard add", "local down"} <= set(changing_commands())
+    for name, text in changing_commands().items():
+        assert "--dry-run" in cli_reference.section(text, "Options") and cli_reference.section(text, "After Ctrl-C").strip(), (
+            "Give `%s` an `interrupted` text in the command table (cli/lib/change.h), or add it to READ_ONLY." % name
+        )
+
+
+class Changes(AttachedTest):
+    shards = {"primaries": 2, "replicas": 1, "node_timeout": 60000}
+
+    @classmethod
+    def setUpClass(cls):
+        cls.meta_directives = {**LONG_TIMEOUTS, "down-after": 60000, "move-together-for": 3600, "metrics-port": harness.free_port()}
+        super().setUpClass()
+        cls.meta.wait_in_sync()
+        cls.proxy = harness.Proxy(None, {"meta-nodes": cls.meta.addresses(), "meta-secret": SECRET})
+        cls.addClassCleanup(cls.proxy.stop)
+        cls.address = "127.0.0.1:%d" % cls.proxy.port
+        cls.first, cls.second = cls.cluster.nodes[:2]
+        wait_until(lambda: cls.meta.leader().keyway("PROXIES"), what="the proxy to register")
+
+    def keyway(self, *args):
+        return self.meta.leader().keyway(*args)
+
+    def spare(self):
+        server = Server(cluster=True, config={"cluster-require-full-coverage": "no"})
+        server.__enter__()
+        self.addCleanup(server.__exit__)
+        return server
+
+    def start(self, *args, output=subprocess.PIPE):
+        argv = [bin_path("keyway-cli"), *map(str, args)]
+        process = subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=output, stderr=output, text=True, env={**os.environ, "KEYWAY_SECRET": SECRET})
+        self.addCleanup(process.communicate)
+        self.addCleanup(process.kill)
+        return process
+
+    def wait_idle(self):
+        wait_until(lambda: not self.keyway("OPS"), 60, "the migration to finish")
+
+    def examples(self, node, spare, proxy, directory):
+        """Returns arguments for each command, with which it would change something."""
+        examples = {
+            "create": [spare],
+            "attach": [node],
+            "detach": ["--yes"],
+            "failover": [1],
+            "failover pause": [],
+            "failover resume": [],
+            "node add": [spare, "--replica-of", 1],
+            "node remove": [self.cluster.nodes[2].addr, "--yes"],
+            "shard add": [spare],
+            "shard remove": [2],
+            "reshard": ["--slots", 5, "--from", 1, "--to", 2],
+            "rebalance": ["--weights", "1=2"],
+            "ops pause": [],
+            "ops resume": [],
+            "ops cancel": [],
+            "proxy drain": [proxy],
+            "proxy upgrade": [proxy],
+            "proxy remove": [proxy, "--force"],
+            "meta add": [2, "127.0.0.1:1"],
+            "meta remove": [1],
+            "meta transfer": [],
+            "meta restore": [os.path.join(directory, "old", "metadata")],
+            "families set": ["jobs", "job:{*}:*"],
+            "families del": ["kept"],
+            "families release": ["kept"],
+            "families cancel": [],
+            "lock release": ["held"],
+            "library load": [],
+            "backup": [os.path.join(directory, "new")],
+            "restore": [os.path.join(directory, "old"), "--replace"],
+            "snapshot": [],
+            "local up": ["--dir", os.path.join(directory, "local")],
+            "local down": None,  # needs a local cluster, so test_local.py covers it
+        }
+        self.assertEqual(set(examples), set(changing_commands()), "Each command that changes the cluster needs an example.")
+        return {name: [*name.split(), *args] for name, args in examples.items() if args is not None}
+
+    def state(self, spare, directory):
+        status = pairs(self.keyway("STATUS"))
+        with self.proxy.client() as client:
+            return {
+                "service": [status[name] for name in ("attached", "failover_pause_ms", "recovery_epoch", "proxies")],
+                "shards": [(node["id"], node["role"], node["slots"]) for node in map(pairs, self.keyway("NODES"))],
+                "migration": self.keyway("GET", "operations", "move"),
+                "nodes": [[node.calls(name) for name in ("client|pause", "bgsave", "flushall", "cluster|forget")] for node in self.cluster.nodes],
+                "spare": spare("CLUSTER", "NODES"),
+                "proxy": [self.proxy.info("server")["process_id"], pairs(client.ok("KEYWAY", "DRAIN", "STATUS"))["state"]],
+                "data": [client.ok("KEYWAY", "FAMILY", "LIST"), client.ok("FUNCTION", "LIST"), client.ok("GET", "later")],
+                "locks": self.meta.leader()("LOCK", "LIST", 0),
+                "files": os.listdir(directory),
+            }
+
+    def test_dry_runs_change_nothing(self):
+        spare, directory = self.spare(), temp_dir("dry")
+        self.assertSuccess(self.cli("backup", os.path.join(directory, "old")))
+        self.assertSuccess(self.cli("families", "set", "kept", "kept:{*}:*"))
+        self.meta.leader()("LOCK", "ACQUIRE", "held", "OWNER", "ann", "PX", 600000)
+        with self.proxy.client() as client:
+            client.ok("SET", "later", 1)
+
+        def check(commands):
+            before = self.state(spare, directory)
+            for args in commands:
+                with self.subTest(args):
+                    result = self.cli(*args, "--dry-run", meta=False if args[0] == "local" else None)
+                    self.assertSuccess(result, "Would ", "This was a dry run. No changes were made.")
+                    self.assertEqual(self.state(spare, directory), before)
+
+        examples = self.examples(self.first.addr, spare.addr, self.address, directory)
+        check(args for name, args in examples.items() if not name.startswith(("ops", "failover resume")))
+        check([["detach", "--nodes", spare.addr], ["shard", "add", spare.addr, "--replica", self.spare().addr], ["proxy", "drain", self.address, "--cancel"]])
+        self.keyway("FAILOVER", "PAUSE")
+        self.keyway("PUT", "operations", "move", "move ready total=1 moved=0 left=0 keys=0 paused=yes auto=3 %s>%s:7" % (self.first.id, self.second.id))
+        self.assertSuccess(self.cli("ops"), "started automatically to return slots")
+        check(args for name, args in examples.items() if name.startswith(("ops", "failover resume")))
+        self.keyway("FAILOVER", "RESUME")
+        self.assertSuccess(self.cli("ops", "cancel"))
+        self.wait_idle()
+
+    def test_dry_runs_check_their_arguments_and_print_json(self):
+        for args in (["failover", 9], ["node", "remove", self.first.addr], ["node", "add", self.first.addr, "--replica-of", 2], ["meta", "remove", 9],
+                     ["ops", "cancel"], ["families", "set", "jobs", "job:{*}:*", "nonsense"], ["backup", os.path.dirname(__file__)]):  # fmt: skip
+            result = self.cli(*args, "--dry-run")
+            self.assertExit(result, FAILED)
+            self.assertNotIn("Would", result.stdout)
+        plan = json.loads(self.cli("failover", "--dry-run", "pause", "--json").stdout)
+        self.assertEqual(plan, {"dry_run": True, "changes": ["pause automatic failover"]})
+
+    def test_ctrl_c_before_and_after_a_change_starts(self):
+        """Each command waits for a server that never responds."""
+        with socket.create_server(("127.0.0.1", 0)) as silent:
+            silent.settimeout(30)
+            address = "127.0.0.1:%d" % silent.getsockname()[1]
+            for name, args in self.examples(address, address, address, temp_dir("interrupted")).items():
+                if name in ("local up", "meta restore", "restore"):
+                    continue  # these start with local files
+                with self.subTest(name):
+                    process = self.start(*args, "--meta", address, "--proxy", address)
+                    with silent.accept()[0] as connection:
+                        connection.recv(1)
+                        process.send_signal(signal.SIGINT)
+                        _, error = process.communicate(timeout=30)
+                    self.assertEqual(process.returncode, INTERRUPTED, error)
+                    advice = " ".join(cli_reference.section(changing_commands()[name], "After Ctrl-C").split())
+                    self.assertTrue(error.endswith(("Interrupted. No changes were made.\n", advice + "\n")), error)
+
+        process = self.start("proxy", "drain", self.address, "--delay", 600)
+        self.addCleanup(self.cli, "proxy", "drain", self.address, "--cancel")
+        self.assertIn("reports not ready", process.stdout.readline())
+        process.send_signal(signal.SIGTERM)
+        self.assertIn("Interrupted after starting to drain proxy %s. A drain that has started keeps running." % self.address, process.stderr.read())
+
+    def test_progress_is_in_bytes_and_names_the_large_key(self):
+        key = self.cluster.key(0, "board")
+        self.first("SET", key, os.urandom(9 << 20))
+        self.addCleanup(self.second, "DEL", key)
+        self.addCleanup(self.meta.wait_in_sync)
+        self.addCleanup(self.wait_idle)
+        (replica,) = self.cluster.replicas_of(self.second)
+        replica.freeze()  # holds the migration in its first window
+        self.addCleanup(replica.thaw)
+
+        for args in (["reshard", "--only", slot_of(key), "--from", 1, "--to", 2, "--large"], ["ops", "watch"]):
+            master, slave = pty.openpty()
+            self.addCleanup(os.close, master)
+            self.addCleanup(os.close, slave)
+            shown = bytearray()
+
+            def shows(pattern):
+                while select.select([master], [], [], 0)[0]:
+                    shown.extend(os.read(master, 65536))
+                return pattern in shown.decode()
+
+            process = self.start(*args, "--meta", self.meta.addresses()[0], output=slave)
+            wait_until(lambda: shows("Migrating the large key '%s' (" % (key.decode() if isinstance(key, bytes) else key)), 60, "the key's name")
+            wait_until(lambda: shows(" MB, 0 of 1 slots"), 60, "the progress")
+            process.send_signal(signal.SIGINT)
+            wait_until(lambda: shows("A slot migration that has started keeps running."), 30, "the report")
+            self.assertEqual(process.wait(30), INTERRUPTED)
+            self.assertRegex(shown.decode(), r"\] 0 B of (9|10)\.\d MB")
+            self.assertNotIn("s left", shown.decode())
+
+    def test_backup_resets_its_age(self):
+        def age():
+            return Scrape(self.meta_directives["metrics-port"], "default:" + SECRET)("keyway_meta_backup_age_seconds")
+
+        self.keyway("PUT", "families", "backup-time", int(time.time()) - 100000)
+        self.assertExit(self.cli("backup", os.path.dirname(__file__)), FAILED)
+        self.assertGreaterEqual(age(), 100000)
+        self.assertSuccess(self.cli("backup", temp_dir("backup")))
+        self.assertLess(age(), 1000)
+
+    def test_automatic_migration_has_a_reason(self):
+        self.keyway("TOGETHER", 100, 16000)
+        reason = "from shard 1 to shard 2 automatically, to co-locate slots that are often used together"
+        wait_until(lambda: reason in self.cli("events").stdout, 30, "the event")
+        self.wait_idle()
+
+    def test_repeated_shard_add_keeps_the_keys_that_are_arriving(self):
+        spare, key = self.spare(), self.cluster.key(0, "arriving", 1)
+        self.assertSuccess(self.cli("shard", "add", spare.addr, "--empty"))
+        with spare.client() as client:
+            wait_until(lambda: client("CLUSTER", "SETSLOT", slot_of(key), "IMPORTING", self.first.id) == b"OK")
+            wait_until(lambda: client.pipeline([("ASKING",), ("SET", key, 1)])[1] == b"OK")
+            self.assertSuccess(self.cli("shard", "add", spare.addr, "--empty"))
+            result = self.cli("node", "add", spare.addr, "--replica-of", 1)
+            self.assertExit(result, FAILED, "may be receiving slots")
+            self.assertNotIn("FLUSHALL", result.stdout)
+            self.assertEqual(client.pipeline([("ASKING",), ("DEL", key)])[1], 1)
+            client.ok("CLUSTER", "SETSLOT", slot_of(key), "STABLE")
+        self.assertSuccess(self.cli("shard", "remove", spare.addr))
+
+    def test_create_takes_no_slots_from_a_node_with_keys(self):
+        live, empty = self.spare(), self.spare()
+        live("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
+        with live.client() as client:
+            wait_until(lambda: client("SET", "a", 1) == b"OK")  # in the second half of the slots
+        self.assertExit(self.cli("create", live.addr, empty.addr), FAILED, "contains keys", "shard add")
+        self.assertIn(b"cluster_slots_assigned:0", empty("CLUSTER", "INFO"))
+
+    def test_node_remove_does_not_reset_a_member_at_another_address(self):
+        replica = self.cluster.nodes[2]
+        bound = replica("CONFIG", "GET", "bind")[1]
+        replica("CONFIG", "SET", "bind", "127.0.0.1 127.0.0.2")
+        self.addCleanup(replica, "CONFIG", "SET", "bind", bound)
+        self.assertExit(self.cli("node", "remove", "127.0.0.2:%d" % replica.port), FAILED, "knows it as " + replica.addr)
+        self.assertEqual(replica.calls("cluster|reset"), 0)
