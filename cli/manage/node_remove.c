@@ -166,7 +166,20 @@ static bool may_be_reset(struct kw_cli_redis_node *node, const char *id) {
     return may;
 }
 
-enum reset_result { RESET_FAILED, RESET_DONE, RESET_SETTINGS_REMAIN };
+/* A reset empties only the memory. The keys would return from the AOF or RDB file, even after the node has been reused.
+ */
+static bool finish_reset(const struct kw_cli_redis_node *node) {
+    char error[256];
+    bool released = kw_cli_redis_node_release(node);
+    if (kw_cli_link_succeeds(node->link, error, sizeof(error), "FLUSHALL")) return released;
+    kw_report_error(
+        "FLUSHALL failed on node %s (%s), so a restart may bring back its old keys. Empty its data directory "
+        "before you reuse it.",
+        node->name, error);
+    return false;
+}
+
+enum reset_result { RESET_FAILED, RESET_DONE, RESET_INCOMPLETE };
 
 /* Empties the node and gives it a new ID, so that it can be reused. A NULL `id` skips the identity check. */
 static enum reset_result reset(const char *address, const char *id, const struct kw_cli_login *login) {
@@ -176,7 +189,7 @@ static enum reset_result reset(const char *address, const char *id, const struct
     if (kw_cli_redis_node_open_at(&node, address, login, KW_CLI_NODE_ANSWER_MS) != 0) return result;
     if (id == NULL || may_be_reset(&node, id)) {
         if (kw_cli_link_succeeds(node.link, error, sizeof(error), "CLUSTER RESET HARD"))
-            result = kw_cli_redis_node_release(&node) ? RESET_DONE : RESET_SETTINGS_REMAIN;
+            result = finish_reset(&node) ? RESET_DONE : RESET_INCOMPLETE;
         else
             kw_report_error("CLUSTER RESET failed on node %s: %s", node.name, error);
     }
@@ -283,7 +296,7 @@ static int remove_node(struct kw_cli_meta_link *link, const struct kw_cli_node_o
         kw_report_error("Warning: CLUSTER FORGET did not succeed on %u node%s, so the removed node may reappear. If it "
                         "does, remove it again.",
                         missed, KW_CLI_PLURAL(missed));
-    return emptied == RESET_SETTINGS_REMAIN ? KW_EXIT_FAILED : KW_EXIT_OK;
+    return emptied == RESET_INCOMPLETE ? KW_EXIT_FAILED : KW_EXIT_OK;
 }
 
 int kw_cli_node_remove(struct kw_cli_meta_link *link, const struct kw_cli_node_options *options) {

@@ -198,6 +198,9 @@ class Management(LocalTest):
         result = self.local.up()
         self.assertEqual(result.returncode, 0, (self.history, result.stdout))
         self.assertEqual(self.nodes("spare"), spares, self.history)
+        for address in spares:
+            with Client(int(address.split(":")[1])) as c:
+                self.assertEqual(c("DBSIZE"), 0, self.history)
         with self.local.client() as c:
             self.assertEqual(c.ok("MGET", *self.DATA), list(self.DATA.values()), self.history)
             self.assertEqual(c.ok("DBSIZE"), len(self.DATA), self.history)
@@ -234,6 +237,11 @@ class Management(LocalTest):
         self.assertSuccess(self.local.run("down", "--wipe", "--dry-run"), "Would stop", "delete its data")
         self.assertEqual(self.local.running(), pids)
         self.cli("node", "add", self.nodes("spare")[0], "--replica-of", 2)
+        replica = self.nodes("spare")[0]
+        self.cli("node", "add", replica, "--replica-of", 1)
+        with Client(int(replica.split(":")[1])) as c:
+            wait_until(lambda: b"aof_rewrite_in_progress:0" in c("INFO", "persistence"), what="the replica to save its keys")
+        self.cli("node", "remove", replica, "--yes")
         self.cli("shard", "remove", 1)
         self.cli("detach", "--yes")  # the first node, which is now a spare, cannot describe the cluster
         self.assertSuccess(self.restart(), "shards    1, with 1 replica each")
