@@ -10,6 +10,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "cli/lib/command.h"
 #include "cli/lib/json.h"
 #include "cli/lib/report.h"
 
@@ -54,6 +55,17 @@ void kw_cli_on_interrupt(const char *fmt, ...) {
 }
 
 /* ---- Changes */
+
+bool kw_cli_command_makes_changes(const struct kw_cli_command *command) {
+    for (const struct kw_cli_command *action = command->actions; action != NULL && action->name != NULL; action++) {
+        if (action->interrupted != NULL) return true;
+    }
+    return command->interrupted != NULL;
+}
+
+bool kw_cli_is_dry_run(void) {
+    return changes.dry_run;
+}
 
 void kw_cli_changes_begin(const char *interrupted, bool dry_run, bool json) {
     KW_ASSERT(interrupted != NULL);

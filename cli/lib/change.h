@@ -9,6 +9,14 @@
 
 #include "base/base.h"
 
+struct kw_cli_command;
+
+/* Returns true if the command or one of its actions changes the cluster. */
+bool kw_cli_command_makes_changes(const struct kw_cli_command *command);
+
+/* Returns true during a dry run. Lower layers assert with it that a command has not skipped kw_cli_change. */
+bool kw_cli_is_dry_run(void);
+
 /*
  * Announces the next change. The text completes "Would ...", as in "remove node 10.0.0.1:6379". Returns true if the
  * caller must make the change. In a dry run, prints it instead and returns false, which is not an error.

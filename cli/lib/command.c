@@ -85,13 +85,6 @@ static const struct kw_cli_command *find_action(const struct kw_cli_command *roo
     return NULL;
 }
 
-bool kw_cli_command_makes_changes(const struct kw_cli_command *command) {
-    for (const struct kw_cli_command *action = command->actions; action != NULL && action->name != NULL; action++) {
-        if (action->interrupted != NULL) return true;
-    }
-    return command->interrupted != NULL;
-}
-
 static bool select_action(struct parser *parser, const char *word) {
     const struct kw_cli_command *root = parser->root, *action = find_action(root, word);
     if (action == NULL) {

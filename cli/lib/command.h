@@ -116,9 +116,6 @@ struct kw_cli_command {
     "The change may or may not take effect. Run `keyway-cli " command "` to check before you repeat it."
 #define KW_CLI_RUN_AGAIN "Run the same command again to finish."
 
-/* Returns true if the command or one of its actions changes the cluster. */
-bool kw_cli_command_makes_changes(const struct kw_cli_command *command);
-
 /* The options that select a cluster. */
 extern const struct kw_cli_option kw_cli_cluster_options[];
 

@@ -20,6 +20,7 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/random.h"
+#include "cli/lib/change.h"
 #include "cli/lib/link.h"
 #include "cli/lib/process.h"
 #include "cli/lib/reply.h"
@@ -328,6 +329,7 @@ static enum outcome attempt(struct kw_cli_meta_link *link, const struct request 
 
 redisReply *kw_cli_meta_call_argv(struct kw_cli_meta_link *link, enum kw_cli_meta_mode mode, const char **argv,
                                   const size_t *lens, size_t count) {
+    KW_ASSERT(mode != KW_CLI_META_WRITE || !kw_cli_is_dry_run());
     struct request request = {mode, argv, lens, count, ""};
     uint64_t deadline_ms = kw_clock_ms() + link->limit_ms;
     bool in_doubt = false; /* a reply was lost, and later failures reveal nothing about that attempt */

@@ -141,7 +141,8 @@ void kw_cli_set_new_cluster_defaults(struct kw_cli_meta_link *link, bool has_mod
 static void spread_unused_channels(const struct kw_cli_context *cli, const struct kw_seed *nodes, unsigned count) {
     bool is_unused = count > 0;
     for (unsigned i = 0; i < count && is_unused; i++) is_unused = needs_no_broadcast(&nodes[i], &cli->login);
-    if (is_unused && set_if_absent(cli->meta, "channels-spread", "yes")) {
+    if (is_unused && kw_cli_change("spread the pub/sub channels across the shards, unless 'channels-spread' is set") &&
+        set_if_absent(cli->meta, "channels-spread", "yes")) {
         (void)printf("\nNo node has had a subscriber, so pub/sub channels are now spread across the shards.\n"
                      "If clients will subscribe directly on the nodes, run `KEYWAY CONFIG SET channels-spread no` on a "
                      "proxy.\n");

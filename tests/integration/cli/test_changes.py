@@ -127,6 +127,7 @@ class Changes(AttachedTest):
             return {
                 "service": [status[name] for name in ("attached", "failover_pause_ms", "recovery_epoch", "proxies")],
                 "shards": [(node["id"], node["role"], node["slots"]) for node in map(pairs, self.keyway("NODES"))],
+                "settings": self.keyway("SCAN", "config", 0, "COUNT", 1000),
                 "migration": self.keyway("GET", "operations", "move"),
                 "nodes": [[node.calls(name) for name in ("client|pause", "bgsave", "flushall", "cluster|forget")] for node in self.cluster.nodes],
                 "spare": spare("CLUSTER", "NODES"),
