@@ -41,6 +41,8 @@ struct info {
     struct kw_info_merge text;
     unsigned replied;             /* shards that have replied */
     bool redis, keyway, metadata; /* requested sections: the Redis ones, and Keyway's two */
+    bool per_shard;               /* INFO shards, which is collected in `shard_text` */
+    struct kw_str shard_text;
     struct kw_stats stats;
     struct timeval workers_sys, workers_user; /* CPU time of the worker threads */
     struct kw_server *server;
@@ -59,6 +61,7 @@ struct info {
 static void info_free(void *context) {
     struct info *info = context;
     kw_info_merge_deinit(&info->text);
+    kw_str_deinit(&info->shard_text);
     kw_stats_deinit(&info->stats);
     kw_topology_unref(info->topology);
     kw_args_deinit(&info->sections);
@@ -273,6 +276,18 @@ static void print_keyway(struct info *info, struct kw_str *out) {
     if (topology) print_shards(info, out);
 }
 
+static void print_per_shard(const struct info *info, struct kw_str *out) {
+    const struct kw_topology *topology = info->topology;
+    if (!topology || info->shard_text.len == 0) return;
+    kw_str_append(out, info->shard_text.data, info->shard_text.len);
+    kw_str_append_text(out, "# Slots\r\n");
+    for (unsigned first = 0, end; first < KW_SLOT_COUNT; first = end) {
+        int owner = topology->owner[first];
+        for (end = first + 1; end < KW_SLOT_COUNT && topology->owner[end] == owner;) end++;
+        if (owner >= 0) kw_str_printf(out, "slots_%u_%u:%s\r\n", first, end - 1, topology->nodes[owner].addr);
+    }
+}
+
 /* Discovery uses proxy_id to detect a proxy configured as a Redis node. See cluster/topology/discovery_peer.c. */
 static void print_metadata(struct info *info, struct kw_str *out) {
     kw_str_printf(out, "%s# Metadata\r\nproxy_id:%s\r\n", out->len ? "\r\n" : "", info->server->info.run_id);
@@ -294,6 +309,7 @@ static void finish(struct kw_worker *worker, void *context, int resp, struct kw_
     kw_info_merge_print(&info->text, &text);
     if (info->keyway) print_keyway(info, &text);
     if (info->metadata) print_metadata(info, &text);
+    if (info->per_shard) print_per_shard(info, &text);
     kw_str_resp_verbatim(out, resp, text.data ? text.data : "", text.len);
     kw_str_deinit(&text);
 }
@@ -360,6 +376,7 @@ static void merge_shard_reply(struct kw_worker *worker, struct info *info, struc
     size_t header = end ? (size_t)(end - text) + 1 : len;
     struct kw_node_info node;
     if (info->redis && len - header > 2) kw_info_merge_add(&info->text, text + header, len - header - 2);
+    if (info->per_shard && len > header) kw_str_append(&info->shard_text, text + header, len - header);
     if (info->keyway && kw_node_info_parse(&node, text, len) && kw_node_info_is_fenced(&node)) {
         struct kw_arg address = kw_arg_of(kw_group_part_name(worker, part));
         kw_args_add(&info->fenced, &address, 1);
@@ -374,6 +391,8 @@ static bool on_shard_replies(struct kw_worker *worker, struct kw_request *parent
     group->context = NULL;
     group->free_context = NULL;
     for (uint32_t i = 0; i < group->part_count; i++) {
+        if (info->per_shard)
+            kw_str_printf(&info->shard_text, "# Shard %s\r\n", kw_group_part_name(worker, group->parts[i]));
         if (group->parts[i]->reply_type == '-') continue;
         info->replied++;
         merge_shard_reply(worker, info, group->parts[i]);
@@ -390,7 +409,8 @@ static void parse_sections(struct info *info, const struct kw_arg *argv, size_t 
     bool everything = kw_info_has_section(argv, argc, "everything");
     info->keyway = everything || kw_info_has_section(argv, argc, "keyway");
     info->metadata = everything || kw_info_has_section(argv, argc, "metadata");
-    for (size_t i = 0; i < argc; i++) {
+    info->per_shard = argc == 1 && kw_info_has_section(argv, argc, "shards");
+    for (size_t i = 0; i < argc && !info->per_shard; i++) {
         if (kw_info_has_section(&argv[i], 1, "keyway") || kw_info_has_section(&argv[i], 1, "metadata")) continue;
         kw_args_add(&info->sections, &argv[i], 1);
     }
@@ -409,7 +429,7 @@ static bool needs_sizes(const struct info *info) {
 
 /* Returns true if the shards must be queried. The proxy keeps its own command and error statistics. */
 static bool needs_shards(const struct info *info) {
-    if (info->keyway || (info->redis && info->sections.argc == 0)) return true;
+    if (info->keyway || info->per_shard || (info->redis && info->sections.argc == 0)) return true;
     for (size_t i = 0; i < info->sections.argc; i++) {
         const struct kw_arg *section = &info->sections.argv[i];
         if (!kw_info_has_section(section, 1, "commandstats") && !kw_info_has_section(section, 1, "errorstats"))
@@ -421,6 +441,10 @@ static bool needs_shards(const struct info *info) {
 static void build_query(const struct info *info, struct kw_str *query) {
     if (info->with_sizes) {
         kw_db_script_put_shard_call(query, kw_lua_shard_info, NULL, info->sections.argv, info->sections.argc);
+        return;
+    }
+    if (info->per_shard) {
+        kw_resp_command(query, "INFO memory stats replication");
         return;
     }
     /* If no Redis section is requested, the query only checks which shards serve. */
