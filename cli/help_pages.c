@@ -653,33 +653,62 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
         .name = "import",
         .summary = "Migrate data from a running Redis server or cluster",
         .usage = "SOURCE [options]",
-        .description = "Copies every key in every database of SOURCE (HOST:PORT) into Keyway, compares both sides, "
-                       "and then keeps replicating changes until you press Ctrl-C. The source stays online. If "
-                       "the import is interrupted, run the same command in the same directory to resume.",
+        .description =
+            "Copies every key in every database of SOURCE (HOST:PORT) and its functions into Keyway, and then "
+            "keeps replicating changes until you press Ctrl-C. The source stays online. If "
+            "the import is interrupted, run the same command in the same directory to resume.",
         .examples = "# Copy all databases and keep them in sync\n"
                     "keyway-cli import 10.0.0.5:6379 --proxy 10.0.0.1:7379\n\n"
                     "# Cut over: copy the last changes and make the source read-only\n"
                     "keyway-cli import 10.0.0.5:6379 --proxy 10.0.0.1:7379 --switch\n\n"
                     "# Copy an entire Redis Cluster\n"
                     "keyway-cli import 10.0.0.5:6379 --cluster --proxy 10.0.0.1:7379",
-        .exit_codes = "0  All keys were copied and, with --switch, the source is read-only\n"
-                      "1  The import failed or is incomplete",
+        .exit_codes = "0  All keys are copied and replicated. With --switch, SOURCE is read-only.\n"
+                      "1  The import failed or is incomplete, or the cutover was already done\n"
+                      "3  --dry-run found something that cannot be copied",
         .redis_role = "the source, if it has none of its own",
+    },
+    {
+        .name = "import verify",
+        .summary = "Compare the source of an import with Keyway",
+        .usage = "SOURCE [options]",
+        .description = "Compares every key's value and TTL, the groups and pending entries of streams, and the "
+                       "functions. It changes nothing. A key that is being written can differ, so run it while "
+                       "neither side receives writes.",
+        .examples = "# Check the copy after the cutover\n"
+                    "keyway-cli import verify 10.0.0.5:6379 --proxy 10.0.0.1:7379",
+        .redis_role = "the source, if it has none of its own",
+        .exit_codes = "0  Both sides are equal\n"
+                      "1  The comparison failed\n"
+                      "3  Keys or functions differ",
     },
     {
         .name = "export",
         .summary = "Copy all data to a standalone Redis server",
         .usage = "TARGET [options]",
         .description = "Copies every database and function library to TARGET (HOST:PORT), with the key names that "
-                       "applications use. It compares both sides, and then keeps replicating changes until you press "
+                       "applications use. It then keeps replicating changes until you press "
                        "Ctrl-C. The cluster stays online. If the export is interrupted, run the same command in the "
                        "same directory to resume.",
         .examples = "# Copy the data and keep it in sync\n"
                     "keyway-cli export 10.0.0.5:6379 --proxy 10.0.0.1:7379\n\n"
                     "# Cut over: copy the last changes and make the cluster read-only\n"
-                    "keyway-cli export 10.0.0.5:6379 --proxy 10.0.0.1:7379 --switch",
-        .exit_codes = "0  All keys were copied and, with --switch, the cluster is read-only\n"
-                      "1  The export failed or is incomplete",
+                    "keyway-cli export 10.0.0.5:6379 --proxy 10.0.0.1:7379 --switch\n\n"
+                    "# After an import, keep the old server up to date\n"
+                    "keyway-cli export 10.0.0.5:6379 --proxy 10.0.0.1:7379 --reverse",
+        .exit_codes = "0  All keys are copied and replicated. With --switch, Keyway is read-only.\n"
+                      "1  The export failed or is incomplete, or the cutover was already done",
+    },
+    {
+        .name = "export verify",
+        .summary = "Compare the target of an export with Keyway",
+        .usage = "TARGET [options]",
+        .description = "Compares the same things as `keyway-cli import verify`. It changes nothing.",
+        .examples = "# Check the copy after the cutover\n"
+                    "keyway-cli export verify 10.0.0.5:6379 --proxy 10.0.0.1:7379",
+        .exit_codes = "0  Both sides are equal\n"
+                      "1  The comparison failed\n"
+                      "3  Keys or functions differ",
     },
     {
         .name = "backup",

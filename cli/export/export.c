@@ -1,7 +1,7 @@
 /*
  * `keyway-cli export`: copies the cluster to a standalone server, as a job (cli/import/import.h) whose sources are the
  * primaries. Each stored key becomes the application's key in the application's database. Keyway's own keys, and keys
- * that no client can reach, are skipped. Function libraries are copied before the keys, and again at the end.
+ * that no client can reach, are skipped.
  */
 #include <stdio.h>
 #include <string.h>
@@ -17,11 +17,11 @@
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cluster/keyspace/family_change.h"
-#include "lua/library/library.h"
 
 enum { TIMEOUT_MS = 30000, NAME_SIZE = 512, LOCKS_POLL_MS = 2, RESERVE_MS = 1000 };
+enum { COPY = 1, VERIFY = 2 }; /* actions */
 
-static bool switches;
+static bool switches, reverse;
 static struct kw_external_options target;
 static struct kw_import_options options = {.noun = "export", .share = KW_IMPORT_DEFAULT_SHARE};
 
@@ -68,46 +68,13 @@ static void check_families(struct kw_import_job *job) {
         kw_import_fail(job, "The keys of a family are moving. Run the same command again when that has finished.");
     else if (now == NULL || !kw_families_same_mapping(now, export->naming.families))
         kw_import_fail(job, "The key families have changed during the export, so the copy may have wrong key names. "
-                            "Empty the target, and run the command again.");
+                            "Your clients still use Keyway. Export to an empty server with a new --state file.");
     kw_families_free(now);
     freeReplyObject(lines);
     freeReplyObject(change);
 }
 
-/* ---- Functions */
-
-static void copy_library(struct kw_import_job *job, const redisReply *library) {
-    const struct export *export = job->options->ctx;
-    const char *name = kw_cli_map_text(library, "library_name");
-    const redisReply *code = kw_cli_map_get(library, "library_code");
-    char error[256];
-    if (code == NULL || kw_library_is_internal(name)) return;
-    if (!kw_cli_link_succeeds(export->target.link, error, sizeof(error), "FUNCTION LOAD REPLACE %b", code->str,
-                              (size_t)code->len))
-        kw_import_fail(job,
-                       "Cannot load the function library '%s' on %s (%s). Use a server that supports it, or delete "
-                       "the library with FUNCTION DELETE.",
-                       name, options.target, error);
-}
-
-/* Reads every shard, because one that has just been added may not have all libraries yet. */
-static void copy_functions(struct kw_import_job *job) {
-    for (unsigned i = 0; i < job->count && !kw_import_failed(job); i++) {
-        redisReply *libraries = kw_cli_link_command(job->sources[i].source, "FUNCTION LIST WITHCODE");
-        if (libraries == NULL || libraries->type != REDIS_REPLY_ARRAY)
-            kw_import_fail(job, "Cannot list the functions on %s: %s", job->sources[i].address,
-                           kw_cli_reply_error(libraries, "no response"));
-        KW_CLI_FOREACH (library, libraries) copy_library(job, library);
-        freeReplyObject(libraries);
-    }
-}
-
 /* ---- The cutover */
-
-static void finish_copy(struct kw_import_job *job) {
-    check_families(job);
-    copy_functions(job);
-}
 
 /* Keeps new cross-slot transactions from starting for `ms`, as a backup does (cli/backup/pause.c). */
 static void reserve_nodes(const struct kw_import_job *job, unsigned ms) {
@@ -120,7 +87,7 @@ static bool cut_over(struct kw_import_job *job) {
     uint64_t begun_ms = kw_clock_ms();
     reserve_nodes(job, RESERVE_MS);
     while (kw_import_has_locks(job) && kw_clock_ms() - begun_ms < RESERVE_MS / 2) kw_process_pause_ms(LOCKS_POLL_MS);
-    bool switched = kw_import_switch(job, finish_copy);
+    bool switched = kw_import_switch(job, check_families);
     reserve_nodes(job, 0);
     job->paused_ms = kw_clock_ms() - begun_ms;
     return switched;
@@ -150,18 +117,38 @@ static void claim_databases(struct kw_import_job *job, redisContext *proxy) {
     freeReplyObject(databases);
 }
 
+/* A database that has keys only on the old server may never have been imported. */
+static void claim_old_databases(struct kw_import_job *job) {
+    redisReply *info = kw_import_ask_target(job, kw_import_control_link(job), "INFO keyspace");
+    unsigned others = kw_import_parse_databases(kw_cli_reply_text(info)) & ~job->claimed;
+    freeReplyObject(info);
+    for (unsigned database = 0; database < KW_DATABASES_MAX; database++) {
+        if ((others >> database & 1) == 0) continue;
+        if (!kw_cli.force)
+            kw_import_fail(job,
+                           "Cannot keep %s up to date: its database %u has keys, but is empty in Keyway. If that "
+                           "database was imported and your applications have emptied it since, add --force, which "
+                           "deletes those keys.",
+                           options.target, database);
+        (void)kw_import_target_link(job, database);
+    }
+}
+
 static int run_job(struct kw_import_job *job, const struct export *export) {
     char done[NAME_SIZE];
     unsigned long long keys = 0;
     check_families(job);
     claim_databases(job, export->cli->proxy);
-    copy_functions(job);
+    if (options.inspect != NULL) return kw_import_verify(job);
+    if (options.overwrites) claim_old_databases(job);
     kw_import_job_run(job);
-    if (job->in_sync && !job->switched && !kw_import_failed(job) && kw_import_check_slots(job)) finish_copy(job);
+    if (job->complete && !job->switched) check_families(job);
     for (unsigned i = 0; i < KW_DATABASES_MAX; i++)
         keys += (unsigned long long)kw_cli_link_number(job->targets[i], "DBSIZE", 0);
     (void)snprintf(done, sizeof(done), "Point your clients at %s.", options.target);
-    return kw_import_job_report(job, keys, done);
+    int code = kw_import_job_report(job, keys, done);
+    kw_import_switch_report(job);
+    return code;
 }
 
 static int run_export(struct kw_cli_context *cli) {
@@ -178,7 +165,11 @@ static int run_export(struct kw_cli_context *cli) {
         if (options.state == NULL) options.state = state;
         options.scope = scope;
         options.source_login = cli->login;
-        options.not_empty_hint = "Empty it, or use another server.";
+        options.not_empty_hint = reverse
+                                     ? "--reverse overwrites only a server that `import --switch` has made read-only."
+                                     : "Otherwise, use an empty server.";
+        options.overwrites = reverse && kw_import_read_only_value(export.target.link) != 0;
+        options.prepare = reverse ? kw_import_make_target_writable : NULL;
         options.to_target = to_target;
         options.to_source = to_source;
         options.cut_over = switches ? cut_over : NULL;
@@ -194,6 +185,11 @@ static int run_export(struct kw_cli_context *cli) {
     return code;
 }
 
+static int run_verify(struct kw_cli_context *cli) {
+    options.inspect = kw_import_verify_page;
+    return run_export(cli);
+}
+
 /* ---- Command line */
 
 static bool check(struct kw_cli_context *cli) {
@@ -206,22 +202,31 @@ static bool check(struct kw_cli_context *cli) {
 
 static const struct kw_cli_option options_table[] = {
     {"switch", NULL, "Once in sync, pause writes, copy the last changes and make the cluster read-only",
-     .flag = &switches},
-    {"no-follow", NULL, "Exit as soon as the data is in sync", .flag = &options.no_follow},
+     .flag = &switches, .actions = COPY},
+    {"reverse", NULL, "Overwrite the server that you have imported from and cut over, and keep it up to date",
+     .flag = &reverse, .actions = COPY},
+    {"force", NULL, "Allow --reverse to empty the databases that are empty in Keyway", .flag = &kw_cli.force,
+     .actions = COPY},
+    {"no-follow", NULL, "Exit as soon as the data is in sync", .flag = &options.no_follow, .actions = COPY},
     {"share", "PERCENT", "Use at most this percentage of each primary's time (default: 30)", .number = &options.share,
      .min = 1, .max = 100},
     {"state", "FILE", "Save progress to FILE (default: keyway-export-TARGET in the current directory)",
-     .string = &options.state},
+     .string = &options.state, .actions = COPY},
     KW_CLI_JSON_OPTION(0),
     KW_CLI_LOGIN_OPTION,
     KW_EXTERNAL_OPTIONS("target", "KEYWAY_TARGET_PASSWORD", target),
     {0},
 };
 
+static const struct kw_cli_command actions[] = {
+    {"verify", run_verify, VERIFY, .min_args = 1, .max_args = 1, .synopsis = "TARGET"}, {0}};
+
 const struct kw_cli_command kw_cli_command_export = {
     .name = "export",
     .server = KW_CLI_SERVER_TARGET,
     .run = run_export,
+    .bit = COPY,
+    .actions = actions,
     .options = options_table,
     .check = check,
     .needs = KW_CLI_LOGIN | KW_CLI_PROXY,

@@ -12,9 +12,10 @@
 #include "cluster/topology/lock_module.h"
 
 enum { TIMEOUT_MS = 30000, NAME_SIZE = 512 };
+enum { COPY = 1, VERIFY = 2 }; /* actions */
 
 static unsigned only_database = UINT_MAX, into = UINT_MAX;
-static bool is_cluster, switches;
+static bool is_cluster, switches, dry_run;
 static struct kw_external_options source;
 static struct kw_import_options options = {.noun = "import", .share = KW_IMPORT_DEFAULT_SHARE};
 
@@ -35,10 +36,11 @@ static bool to_source(struct kw_import_job *job KW_UNUSED, unsigned *database, s
 
 /* ---- The cutover */
 
-/* Making the source read-only affects all of its databases. */
+/* Making the source read-only affects all of its databases. This also counts the keys for the report. */
 static void check_other_databases(struct kw_import_job *job) {
-    for (unsigned i = 0; i < job->count && !options.all_databases && !kw_cli.force; i++) {
+    for (unsigned i = 0; i < job->count; i++) {
         unsigned highest, others = kw_import_read_databases(&job->sources[i], &highest);
+        if (options.all_databases || kw_cli.force) continue;
         if (options.database < KW_DATABASES_MAX) others &= ~(1U << options.database);
         if (others == 0 && (highest < KW_DATABASES_MAX || highest == options.database)) continue;
         kw_import_fail(job,
@@ -81,15 +83,18 @@ static bool inspect_source(const char *address, struct kw_topology **topology) {
 static int run_job(struct kw_import_job *job) {
     char done[NAME_SIZE];
     unsigned long long keys = 0;
-    if (switches) check_other_databases(job);
+    if (switches && !dry_run) check_other_databases(job);
     if (!options.all_databases) (void)kw_import_target_link(job, into);
+    if (options.inspect != NULL) return dry_run ? kw_import_preview(job) : kw_import_verify(job);
     kw_import_job_run(job);
     for (unsigned i = 0, highest; i < job->count; i++) {
-        if (!kw_import_failed(job)) (void)kw_import_read_databases(&job->sources[i], &highest);
+        if (!kw_import_failed(job) && !job->switched) (void)kw_import_read_databases(&job->sources[i], &highest);
         keys += job->sources[i].keys;
     }
     (void)snprintf(done, sizeof(done), "Point your clients at a proxy, such as %s.", options.target);
-    return kw_import_job_report(job, keys, done);
+    int code = kw_import_job_report(job, keys, done);
+    kw_import_switch_report(job);
+    return code;
 }
 
 static void select_databases(const char *address) {
@@ -119,7 +124,9 @@ static int run_import(struct kw_cli_context *cli) {
     options.target = kw_cli_address_format(proxy, cli->host, cli->port);
     options.target_login = kw_cli_credentials()->proxy;
     options.target_login.peer = KW_TLS_PROXIES;
-    options.not_empty_hint = "Empty it, or choose another database with --db and --into.";
+    options.target_is_proxy = true;
+    options.not_empty_hint = "Otherwise, choose an empty database with --db and --into.";
+    if (dry_run) options.inspect = kw_import_preview_page;
     options.to_target = to_target;
     options.to_source = to_source;
     options.cut_over = switches ? cut_over : NULL;
@@ -132,12 +139,21 @@ static int run_import(struct kw_cli_context *cli) {
     return code;
 }
 
+static int run_verify(struct kw_cli_context *cli) {
+    options.inspect = kw_import_verify_page;
+    return run_import(cli);
+}
+
 /* ---- Command line */
 
 static bool check(struct kw_cli_context *cli) {
     select_databases(cli->args[0]);
     if (into >= KW_DATABASES_MAX) {
         kw_report_error("Keyway has only databases 0 to 15. Choose one for database %u with --into.", into);
+        return false;
+    }
+    if (dry_run && cli->json) {
+        kw_report_error("Pass either --dry-run or --json, not both.");
         return false;
     }
     options.source_login = kw_cli_credentials()->source;
@@ -152,25 +168,32 @@ static const struct kw_cli_option options_table[] = {
      .max = KW_DATABASES_MAX - 1},
     {"cluster", NULL, "Import the entire Redis Cluster that SOURCE belongs to", .flag = &is_cluster},
     {"switch", NULL, "Once in sync, pause writes, copy the last changes and make the source read-only",
-     .flag = &switches},
+     .flag = &switches, .actions = COPY},
+    {"dry-run", NULL, "Show what would be copied and how much memory it needs, without changing anything",
+     .flag = &dry_run, .actions = COPY},
     {"force", NULL,
      "Allow --switch with --db or --into, although other databases become read-only without being copied",
-     .flag = &kw_cli.force},
-    {"no-follow", NULL, "Exit as soon as the data is in sync", .flag = &options.no_follow},
+     .flag = &kw_cli.force, .actions = COPY},
+    {"no-follow", NULL, "Exit as soon as the data is in sync", .flag = &options.no_follow, .actions = COPY},
     {"share", "PERCENT", "Use at most this percentage of the source's time (default: 30)", .number = &options.share,
      .min = 1, .max = 100},
     {"state", "FILE", "Save progress to FILE (default: keyway-import-SOURCE[-DB] in the current directory)",
-     .string = &options.state},
+     .string = &options.state, .actions = COPY},
     KW_CLI_JSON_OPTION(0),
     KW_EXTERNAL_OPTIONS("source", "KEYWAY_SOURCE_PASSWORD", source),
     {"username", "USER", "Same as --source-username", .string = &source.user},
     {0},
 };
 
+static const struct kw_cli_command actions[] = {
+    {"verify", run_verify, VERIFY, .min_args = 1, .max_args = 1, .synopsis = "SOURCE"}, {0}};
+
 const struct kw_cli_command kw_cli_command_import = {
     .name = "import",
     .server = KW_CLI_SERVER_SOURCE,
     .run = run_import,
+    .bit = COPY,
+    .actions = actions,
     .options = options_table,
     .check = check,
     .min_args = 1,

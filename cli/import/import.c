@@ -1,28 +1,22 @@
-/*
- * Runs the phases for one source: copy every key, remove deleted keys, then compare both sides. Changed keys are copied
- * again throughout. job.c drives all sources.
- */
+/* Runs the phases for one source: copy every key, then remove the copies of deleted keys. job.c drives all sources. */
 #include "cli/import/import.h"
 
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
-#include "base/alloc.h"
-#include "cli/lib/link.h"
 #include "cli/lib/reply.h"
 #include "cluster/catalog/command.h"
-
-enum { TIMEOUT_MS = 30000 };
 
 /* ---- Connections */
 
 /* If the source denies COMMAND, the keys of unknown commands are looked up one command at a time. */
 static void learn_commands(struct kw_import *import) {
-    redisReply *reply = kw_cli_link_command(import->source, "COMMAND");
+    redisReply *reply = kw_import_ask_source(import, import->source, "COMMAND");
     if (reply != NULL) (void)kw_command_learn_reply(reply);
     freeReplyObject(reply);
     /* A server that has the command rejects this call for its arguments. */
-    reply = kw_cli_link_command(import->source, "HPEXPIRETIME");
+    reply = kw_import_ask_source(import, import->source, "HPEXPIRETIME");
     import->has_field_ttls =
         reply != NULL && reply->type == REDIS_REPLY_ERROR && strstr(reply->str, "unknown command") == NULL;
     freeReplyObject(reply);
@@ -33,7 +27,7 @@ bool kw_import_open(struct kw_import *import) {
     char run_id[KW_IMPORT_REPLID + 1] = "";
     import->source = kw_import_source_link(import, options->database);
     if (import->source == NULL) return false;
-    redisReply *info = kw_cli_link_command(import->source, "INFO server");
+    redisReply *info = kw_import_ask_source(import, import->source, "INFO server");
     kw_cli_info_text(kw_cli_reply_text(info), "run_id", run_id, sizeof(run_id));
     import->expires_at = kw_cli_info_number(kw_cli_reply_text(info), "redis_version") >= 7;
     freeReplyObject(info);
@@ -47,22 +41,7 @@ void kw_import_close(struct kw_import *import) {
     for (unsigned i = 0; i < KW_DATABASES_MAX; i++) redisFree(import->links[i]);
     redisFree(import->feed);
     kw_import_set_clear(&import->changed);
-    kw_import_set_clear(&import->round);
-    kw_import_set_clear(&import->suspects);
     kw_import_set_clear(&import->rejected);
-}
-
-bool kw_import_read_offset(struct kw_import *import, bool *primary) {
-    redisReply *reply = kw_cli_link_command(import->source, "INFO replication");
-    const char *info = kw_cli_reply_text(reply);
-    import->has_target_offset = info[0] != '\0';
-    import->target_offset = (unsigned long long)kw_cli_info_number(info, "master_repl_offset");
-    *primary = kw_cli_info_is(info, "role", "master");
-    if (!import->has_target_offset)
-        kw_import_fail(import->job, "Lost the connection to %s (%s). Run the same command again to resume.",
-                       import->address, kw_cli_reply_error(reply, import->source->errstr));
-    freeReplyObject(reply);
-    return import->has_target_offset;
 }
 
 /* ---- Phases */
@@ -71,7 +50,6 @@ static void phase_begin(struct kw_import *import, enum kw_import_phase phase) {
     import->phase = phase;
     import->seen = 0;
     import->has_target_offset = false;
-    import->rechecks = import->failed_rechecks = 0;
     import->scanned = 0;
     (void)snprintf(import->cursor, sizeof(import->cursor), "0");
     kw_import_refresh_databases(import);
@@ -79,6 +57,8 @@ static void phase_begin(struct kw_import *import, enum kw_import_phase phase) {
 
 void kw_import_restart(struct kw_import *import) {
     phase_begin(import, KW_IMPORT_COPY);
+    import->functions = 0;
+    kw_import_set_clear(&import->changed);
     kw_import_set_clear(&import->rejected);
 }
 
@@ -94,44 +74,58 @@ static unsigned scanned_database(const struct kw_import *import) {
     return import->phase == KW_IMPORT_SWEEP || options->all_databases ? import->scanned : options->database;
 }
 
-static void compare_page(struct kw_import *import, struct kw_import_key *const *keys, unsigned count) {
-    bool same[KW_IMPORT_PAGE];
-    kw_import_compare(import, keys, count, same);
+/* Queues the keys that their sources may no longer have. Copying such a key deletes its copy. */
+static void sweep(const struct kw_import_job *job, struct kw_import_key *const *keys, unsigned count) {
+    struct kw_import_key *missing[KW_IMPORT_PAGE];
+    unsigned found = 0;
+    for (unsigned i = 0; i < count; i++)
+        (void)redisAppendCommand(keys[i]->from, "EXISTS %b", keys[i]->name, keys[i]->len);
     for (unsigned i = 0; i < count; i++) {
-        if (same[i]) continue;
-        kw_import_requeue(import, keys[i]);
-        kw_import_set_add(&import->suspects, keys[i]);
+        redisReply *reply = kw_import_source_reply(keys[i]);
+        if (kw_cli_reply_int(reply, 0) == 0) missing[found++] = keys[i];
+        freeReplyObject(reply);
     }
+    if (job->options->inspect != NULL) job->options->inspect(missing, found);
+    for (unsigned i = 0; job->options->inspect == NULL && i < found; i++) kw_import_invalidate(missing[i], false);
 }
 
-/* Processes up to KW_IMPORT_PAGE names from a reply to SCAN. */
+/* Processes up to KW_IMPORT_PAGE names from a reply to SCAN, which can repeat a name. */
 static void process_page(struct kw_import *import, redisReply *const *names, size_t name_count) {
+    struct kw_import_job *job = import->job;
+    struct kw_import_set page = {0};
     struct kw_import_key *keys[KW_IMPORT_PAGE];
-    struct kw_import *owners[KW_IMPORT_PAGE];
-    unsigned count = 0, database = scanned_database(import);
-    for (size_t i = 0; i < name_count && i < KW_IMPORT_PAGE; i++) {
+    unsigned database = scanned_database(import);
+    for (size_t i = 0; i < name_count && i < KW_IMPORT_PAGE; i++, import->seen++) {
         struct kw_arg name = {names[i]->str, names[i]->len};
+        struct kw_import_key *key = NULL;
         if (names[i]->type != REDIS_REPLY_STRING) continue;
-        keys[count] = import->phase == KW_IMPORT_SWEEP
-                          ? kw_import_key_of_copy(import->job, database, name, &owners[count])
-                          : kw_import_key_new(import, database, name);
-        count += keys[count] != NULL;
-        import->seen++;
+        if (import->phase == KW_IMPORT_SWEEP)
+            key = kw_import_key_of_copy(job, database, name);
+        else if (kw_import_find_tracked(import, database, name) == NULL)
+            key = kw_import_key_new(import, database, name);
+        if (key != NULL) (void)kw_import_set_add(&page, key);
+        kw_import_key_free(key);
     }
-    if (count == 0) return;
-    if (import->phase == KW_IMPORT_COPY) kw_import_copy(import, keys, count);
-    if (import->phase == KW_IMPORT_SWEEP) kw_import_sweep(owners, keys, count);
-    if (import->phase == KW_IMPORT_COMPARE) compare_page(import, keys, count);
-    for (unsigned i = 0; i < count; i++) kw_free(keys[i]);
+    unsigned count = kw_import_set_take(&page, keys);
+    if (import->phase == KW_IMPORT_SWEEP)
+        sweep(job, keys, count);
+    else if (job->options->inspect != NULL)
+        job->options->inspect(keys, count);
+    else
+        kw_import_copy(import, keys, count);
+    for (unsigned i = 0; i < count; i++) kw_import_key_free(keys[i]);
+    kw_import_set_clear(&page);
 }
 
 /* Scans one page. The cursor advances only if the entire page succeeds. */
 static void scan_page(struct kw_import *import) {
+    static const char scan[] = "SCAN %s COUNT %d";
     struct kw_import_job *job = import->job;
     bool sweeps = import->phase == KW_IMPORT_SWEEP;
     redisContext *link =
         sweeps ? kw_import_target_link(job, import->scanned) : kw_import_source_link(import, scanned_database(import));
-    redisReply *reply = kw_cli_link_command(link, "SCAN %s COUNT %d", import->cursor, KW_IMPORT_PAGE);
+    redisReply *reply = sweeps ? kw_import_ask_target(job, link, scan, import->cursor, KW_IMPORT_PAGE)
+                               : kw_import_ask_source(import, link, scan, import->cursor, KW_IMPORT_PAGE);
     const redisReply *names = kw_cli_list_at(reply, 1);
     if (names == NULL)
         kw_import_fail(job, "Cannot scan the keys on %s (%s). Run the same command again to resume.",
@@ -145,7 +139,8 @@ static void scan_page(struct kw_import *import) {
     freeReplyObject(reply);
 }
 
-static void advance_phase(struct kw_import *import) {
+void kw_import_scan(struct kw_import *import) {
+    KW_ASSERT(import->phase != KW_IMPORT_FOLLOW);
     unsigned left = databases_to_scan(import) >> import->scanned;
     for (; left != 0 && (left & 1) == 0; left >>= 1) import->scanned++;
     if (left != 0)
@@ -156,59 +151,26 @@ static void advance_phase(struct kw_import *import) {
 
 /* ---- Changes */
 
-void kw_import_changes_copy(struct kw_import *import) {
+static int compare_databases(const void *left, const void *right) {
+    const struct kw_import_key *const *a = left, *const *b = right;
+    return (int)(*a)->database - (int)(*b)->database;
+}
+
+void kw_import_copy_changes(struct kw_import *import) {
     struct kw_import_key *page[KW_IMPORT_PAGE];
-    if (import->round.first == NULL) {
-        struct kw_import_set empty = import->round;
-        import->round_has_requeued = import->has_requeued;
-        import->has_requeued = false;
-        if (!import->round_has_requeued) import->safe_offset = import->round_offset;
-        import->rounds_due -= import->rounds_due > 0;
-        import->round_offset = import->offset;
-        import->round = import->changed;
-        import->changed = empty;
+    unsigned count = kw_import_set_take(&import->changed, page);
+    qsort((void *)page, count, sizeof(struct kw_import_key *), compare_databases); /* a batch has one database */
+    kw_import_copy(import, page, count);
+    for (unsigned i = 0; i < count; i++) kw_import_key_free(page[i]);
+}
+
+bool kw_import_is_in_sync(struct kw_import *import) {
+    if (import->phase != KW_IMPORT_FOLLOW || import->feed == NULL) return false;
+    if (!import->has_target_offset) {
+        import->has_target_offset = kw_import_read_offset(import);
+        import->target_offset = import->end_offset;
     }
-    unsigned count = kw_import_set_take(&import->round, page);
-    if (count > 0) kw_import_copy(import, page, count);
-    for (unsigned i = 0; i < count; i++) kw_free(page[i]);
-}
-
-bool kw_import_is_in_sync(const struct kw_import *import) {
-    return import->feed != NULL && import->phase == KW_IMPORT_FOLLOW && import->round.first == NULL &&
-           import->changed.first == NULL;
-}
-
-unsigned kw_import_recheck_suspects(struct kw_import *import) {
-    struct kw_import_key *page[KW_IMPORT_PAGE];
-    bool same[KW_IMPORT_PAGE];
-    unsigned different = 0, count = kw_import_set_take(&import->suspects, page);
-    if (count > 0) kw_import_compare(import, page, count, same);
-    if (count > 0) kw_import_feed_read(import, 0);
-    for (unsigned i = 0; i < count; i++) {
-        if (!same[i] && !kw_import_set_has(&import->rejected, page[i])) {
-            different += !kw_import_set_has(&import->changed, page[i]);
-            kw_import_requeue(import, page[i]);
-            kw_import_set_add(&import->suspects, page[i]);
-        }
-        kw_free(page[i]);
-    }
-    import->rechecks++;
-    import->failed_rechecks = different > 0 ? import->failed_rechecks + 1 : 0;
-    return different;
-}
-
-bool kw_import_is_complete(struct kw_import *import) {
-    bool primary;
-    if (import->phase != KW_IMPORT_FOLLOW || import->feed == NULL || import->rounds_due > 0) return false;
-    if (!import->has_target_offset && !kw_import_read_offset(import, &primary)) return false;
-    bool verified = import->suspects.first == NULL || (import->rechecks > 0 && import->failed_rechecks == 0);
-    return import->safe_offset >= import->target_offset && verified;
-}
-
-void kw_import_step(struct kw_import *import) {
-    kw_import_changes_copy(import);
-    if (import->phase != KW_IMPORT_FOLLOW && !kw_import_failed(import->job)) advance_phase(import);
-    if (import->phase == KW_IMPORT_FOLLOW && !import->has_requeued && !import->round_has_requeued &&
-        import->suspects.first != NULL)
-        (void)kw_import_recheck_suspects(import);
+    const struct kw_import_key *key = import->changed.first;
+    while (key != NULL && key->is_late) key = key->next;
+    return key == NULL && import->feed != NULL && import->offset >= import->target_offset;
 }

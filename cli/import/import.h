@@ -1,11 +1,11 @@
 /*
- * Copies the keys of running Redis servers by value, and follows their replication streams to learn which ones change.
- * `keyway-cli import` and `export` each run one job. They differ in where a key's copy goes, and in how they cut over.
+ * Copies the keys of running Redis servers, and follows their replication streams. `keyway-cli import` and `export`
+ * each run one job. They differ in where a key's copy goes, and in how they cut over.
  *
- * After an interruption, a stream resumes at the same offset. Its commands are not replayed. Instead, each changed key
- * is copied again with DUMP and RESTORE, including its TTL, so copying is idempotent and safe after any crash. Both
- * sides are equal once no changed keys remain. If the target cannot read the source's DUMP format, or a key is very
- * large, it is rebuilt with ordinary commands (rebuild.h). Main thread.
+ * A key is *tracked* while its copy is known to equal the original at the offset up to which the stream has been read.
+ * The stream's commands are replayed only on tracked keys. Any other key that it names is queued and copied again,
+ * which is idempotent. So is a tracked key as soon as anything about it is in doubt. See
+ * docs/decisions/0028-import-replay.md. Main thread.
  */
 #ifndef KW_CLI_IMPORT_IMPORT_H
 #define KW_CLI_IMPORT_IMPORT_H
@@ -14,6 +14,7 @@
 #include <limits.h>
 #include <stdbool.h>
 #include <stdint.h>
+#include <stdio.h>
 
 #include "base/arg.h"
 #include "base/str.h"
@@ -24,17 +25,36 @@
 
 enum { KW_IMPORT_PAGE = 500, KW_IMPORT_REPLID = 40, KW_IMPORT_UNKNOWN = -1, KW_IMPORT_SHOWN = 200 };
 enum { KW_IMPORT_BATCH_BYTES = 4 * 1024 * 1024 };       /* maximum size of one batch of keys */
-enum { KW_IMPORT_REASON = 200 };                        /* size of a buffer for the reason why a key was rejected */
+enum { KW_IMPORT_LARGE_BYTES = 32 * 1024 * 1024 };      /* a key of this size is copied in parts */
+enum { KW_IMPORT_PIPELINE = 1024 };                     /* maximum number of writes in flight */
+enum { KW_IMPORT_READ_ONLY = 1000000 };                 /* a cutover adds this to 'min-replicas-to-write' */
 enum { KW_IMPORT_NO_TTL = -1, KW_IMPORT_MISSING = -2 }; /* replies to PEXPIRETIME and HPEXPIRETIME */
 enum { KW_IMPORT_DEFAULT_SHARE = 30 };                  /* percent */
 
-/* A key to copy or compare. */
+/* How much of a tracked key has been written to the target. */
+enum kw_import_copy_state {
+    KW_IMPORT_UNWRITTEN, /* no command can be replayed */
+    KW_IMPORT_PARTIAL,   /* commands that change only the elements that they name can be replayed */
+    KW_IMPORT_EXACT,
+};
+
+/* A key to copy, track or compare. */
 struct kw_import_key {
     struct kw_table_node node; /* in kw_import_set.table */
-    struct kw_import_key *next;
-    char *reason;            /* owned; why the target rejected the key. NULL outside the set `rejected`. */
-    redisContext *from, *to; /* borrowed; connected to the databases of the key and of its copy */
-    unsigned database;       /* on the source */
+    struct kw_import_key *previous, *next;
+    struct kw_import *source; /* borrowed */
+    char *reason;             /* owned; why the key could not be written, or NULL */
+    redisContext *from, *to;  /* borrowed; connected to the databases of the key and of its copy */
+    unsigned database, into;  /* on the source and on the target */
+    unsigned writes;          /* in flight; each keeps the key allocated */
+    bool is_late;             /* it was queued only for changes after the source's `target_offset` */
+
+    /* For a tracked key. */
+    bool is_volatile; /* it may have a TTL */
+    bool was_changed; /* set by every replayed command */
+    enum kw_import_copy_state state;
+    size_t size; /* bytes: its memory usage when it was copied, plus the commands since */
+
     const char *name, *copy; /* the names on the source and on the target; both point into `bytes` */
     size_t len, copy_len;
     char bytes[]; /* the low byte of `database` and `name`, which identify the key; then `copy` */
@@ -46,12 +66,11 @@ struct kw_import_set {
     struct kw_import_key *first, *last; /* owned */
 };
 
-/* The phases of a source, in order. The first three scan keys page by page. */
+/* The phases of a source, in order. The first two scan keys page by page. */
 enum kw_import_phase {
-    KW_IMPORT_COPY,    /* copies every key of the source */
-    KW_IMPORT_SWEEP,   /* deletes copies of keys that no longer exist */
-    KW_IMPORT_COMPARE, /* compares every key of the source with its copy */
-    KW_IMPORT_FOLLOW,  /* copies only changes */
+    KW_IMPORT_COPY,   /* copies every key of the source */
+    KW_IMPORT_SWEEP,  /* deletes copies of keys that no longer exist */
+    KW_IMPORT_FOLLOW, /* copies only changes */
 };
 
 struct kw_import_job;
@@ -66,14 +85,20 @@ typedef bool kw_import_map_fn(struct kw_import_job *job, unsigned *database, str
 struct kw_import_options {
     const char *noun; /* for messages, such as "import" */
     struct kw_cli_login source_login, target_login;
-    const char *target;         /* "host:port" */
-    const char *not_empty_hint; /* how to proceed if a database of the target has keys */
+    const char *target; /* "host:port" */
+    bool target_is_proxy;
+    const char *not_empty_hint; /* how to proceed if a database of the target has keys; must not destroy them */
+    bool overwrites;            /* the target may have keys and functions, which are replaced */
 
     /* With `all_databases`, the mapping must keep the database. Otherwise, only `database` of the source is read. */
     bool all_databases;
     unsigned database;
     kw_import_map_fn *to_target, *to_source;
 
+    /* Optional. Receives each page of keys instead of copying it. The job then writes nothing, and has no state. */
+    void (*inspect)(struct kw_import_key *const *keys, unsigned count);
+    /* Optional. Runs before the first write, once the state is saved. */
+    void (*prepare)(struct kw_import_job *job);
     /* Optional. Runs once the job is in sync, and again every `retry_ms` until it returns true or fails the job. */
     bool (*cut_over)(struct kw_import_job *job);
     unsigned retry_ms;
@@ -97,31 +122,56 @@ struct kw_import {
     bool has_field_ttls;                   /* the source supports HPEXPIRETIME */
     bool formats_differ;                   /* the target has rejected the source's DUMP format */
 
+    bool is_primary;
+
     char run_id[KW_IMPORT_REPLID + 1]; /* of the source; a restart invalidates the SCAN cursor */
     char replid[KW_IMPORT_REPLID + 1]; /* replication ID that the offsets refer to, or "" */
     unsigned long long offset;         /* how far the stream has been read */
-    unsigned long long round_offset;   /* `offset` at the start of `round` */
-    unsigned long long safe_offset;    /* checkpoint: all earlier changes have been copied */
-    int selected;                      /* the stream's current database, or KW_IMPORT_UNKNOWN */
-    uint64_t acked_ms;                 /* time of the last REPLCONF ACK */
-
-    struct kw_import_set changed;  /* to copy in the next round */
-    struct kw_import_set round;    /* to copy in this round */
-    struct kw_import_set suspects; /* may differ from their copies */
-    struct kw_import_set rejected; /* their latest copy failed permanently, so they are missing from the target */
-    /* True if `changed` or `round` has keys that the stream will not report again. Both hold back the checkpoint. */
-    bool has_requeued, round_has_requeued;
-    unsigned rounds_due;              /* rounds that must begin before all keys from other sources have been copied */
-    unsigned long long target_offset; /* the source's offset when the last phase finished, or the cutover began */
+    unsigned long long end_offset;     /* the source's own offset when it was last queried */
+    unsigned long long target_offset;  /* the source's offset when the last phase finished */
     bool has_target_offset;
-    long long min_replicas;             /* the source's 'min-replicas-to-write' when the cutover began */
-    bool lag_was_zero;                  /* likewise, its 'min-replicas-max-lag' was 0 */
-    unsigned rechecks, failed_rechecks; /* rechecks of `suspects`: total, and consecutive failures */
+    int selected;       /* the stream's current database, or KW_IMPORT_UNKNOWN */
+    uint64_t acked_ms;  /* time of the last REPLCONF ACK */
+    uint64_t resume_us; /* when --share allows the next read */
+
+    struct kw_import_set changed;  /* queued for copying. For a tracked key, only its groups' counters are copied. */
+    struct kw_import_set rejected; /* their latest copy failed permanently, so they are missing from the target */
+    uint64_t functions;            /* hash of the libraries that were last copied, or 0 */
+    long long min_replicas;        /* the source's 'min-replicas-to-write' when the cutover began */
+    bool lag_was_zero;             /* likewise, its 'min-replicas-max-lag' was 0 */
     enum kw_import_phase phase;
     unsigned scanned; /* the phase's position: an index into `links` or the job's `targets`, and a cursor */
     char cursor[24];
 
     unsigned long long keys, seen, copied; /* `keys` includes those that the job skips; `seen` counts this phase only */
+};
+
+enum kw_import_write_kind {
+    KW_IMPORT_WRITE_COPY,   /* an error becomes the key's `reason` */
+    KW_IMPORT_WRITE_REPLAY, /* an error queues the key */
+    KW_IMPORT_WRITE_PROBE,  /* PTTL. The replayed command that must follow fails if the key may have expired. */
+};
+
+/* The commands whose replies the target still owes. */
+struct kw_import_pipeline {
+    struct {
+        struct kw_import_key *key;
+        enum kw_import_write_kind kind;
+        bool is_late;
+    } writes[KW_IMPORT_PIPELINE];
+    unsigned count;
+    size_t bytes;
+    uint64_t begun_ms;
+    redisReply *last_reply; /* owned; may be NULL */
+};
+
+struct kw_import_progress {
+    enum kw_import_phase phase;
+    uint64_t phase_ms, reported_ms; /* when the phase began, and when progress was last shown */
+    unsigned long long phase_seen;
+    char status[400]; /* a sentence about what is taking long */
+    uint64_t status_ms;
+    bool showed_status;
 };
 
 struct kw_import_job {
@@ -130,15 +180,25 @@ struct kw_import_job {
     unsigned count;
     uint16_t *owners; /* owned; by slot, the index of its source when the job began. NULL for a standalone server. */
     redisContext *targets[KW_DATABASES_MAX]; /* owned; by database, opened on first use */
+    redisContext *control;                   /* owned; likewise, for commands on the entire target */
     unsigned claimed;                        /* bit mask of the target's databases that belong to the job */
-    struct kw_str checkpoint;                /* the sources' lines in the state file */
+    unsigned long long history, evicted;     /* sums of the replication IDs and evictions of the target's primaries */
+    struct kw_import_set tracked;
+    size_t tracked_kept; /* how many of them were too large to drop when the set was last full */
+    struct kw_import_pipeline pipeline;
+    struct kw_import_progress progress;
+    struct kw_str checkpoint; /* the lines of the state file after its header */
     struct kw_str scratch;
+    FILE *lock;        /* owned; keeps another process from using the state file */
+    bool resumed;      /* a state file was loaded */
     bool started;      /* copying has begun, so a state file is needed */
-    bool needs_rescan; /* a source was flushed or changes were missed, so all phases must run again */
-    bool in_sync, switched;
-    bool found_locks;   /* the last cutover was postponed because of a cross-slot transaction */
-    uint64_t paused_ms; /* how long the last cutover paused clients */
-    char error[768];    /* fatal error, or "" */
+    bool needs_rescan; /* changes were missed or writes may be lost, so all phases must run again */
+    bool complete;     /* the target and its replicas have every write that preceded the end of the last phase */
+    bool switched;
+    bool found_locks;     /* the last cutover was postponed because of a cross-slot transaction */
+    uint64_t deadline_ms; /* while clients are paused: when to stop copying. Otherwise 0. */
+    uint64_t paused_ms;   /* how long the last cutover paused clients */
+    char error[768];      /* fatal error, or "" */
 };
 
 /* ---- Jobs (job.c) */
@@ -151,13 +211,28 @@ bool kw_import_job_open(struct kw_import_job *job, const struct kw_import_option
                         const struct kw_topology *topology, const char *address);
 void kw_import_job_close(struct kw_import_job *job);
 
-/* Copies and shows progress until the job cuts over, fails, is interrupted, or is in sync with `no_follow`. */
+/* Copies and shows progress until the job cuts over, fails, is interrupted, or is complete with `no_follow`. */
 void kw_import_job_run(struct kw_import_job *job);
+/* Instead of that, passes the keys of each phase up to `last` to `inspect`. Returns false after failing the job. */
+bool kw_import_job_scan(struct kw_import_job *job, enum kw_import_phase last);
 
-/* Reports the job's error and its rejected keys. Returns true if there are any. */
-bool kw_import_job_report_errors(const struct kw_import_job *job);
+/* ---- Output (progress.c) */
+
+/* Prints a line of progress, unless it has just done so. */
+void kw_import_show_progress(struct kw_import_job *job);
+/* Does the same, and adds a sentence about what is taking long to the lines of the next few seconds. */
+void kw_import_show_status(struct kw_import_job *job, const char *fmt, ...) KW_PRINTF(2, 3);
+void kw_import_clear_progress(const struct kw_import_job *job);
 /* Reports the outcome of an import or export of `keys` keys. `done` follows a cutover. Returns an enum kw_exit. */
 int kw_import_job_report(const struct kw_import_job *job, unsigned long long keys, const char *done);
+
+/* ---- Jobs that write nothing (verify.c, preview.c). The second of each pair returns an enum kw_exit. */
+
+/* Set `inspect` to the first, then open the job and call the second. */
+void kw_import_verify_page(struct kw_import_key *const *keys, unsigned count);
+int kw_import_verify(struct kw_import_job *job);
+void kw_import_preview_page(struct kw_import_key *const *keys, unsigned count);
+int kw_import_preview(struct kw_import_job *job);
 
 /* ---- Connections and keys (keys.c) */
 
@@ -172,35 +247,57 @@ static inline bool kw_import_failed(const struct kw_import_job *job) {
 redisContext *kw_import_source_link(struct kw_import *import, unsigned database);
 /* Claims the database on first use, which requires it to be empty. */
 redisContext *kw_import_target_link(struct kw_import_job *job, unsigned database);
+redisContext *kw_import_control_link(struct kw_import_job *job);
 
-/* Returns the source that owned the key's slot when the job began. */
-struct kw_import *kw_import_owner(const struct kw_import_job *job, struct kw_arg name);
+/* Waits until `link` is readable, and shows that if it takes long. Returns false after failing the job. */
+bool kw_import_wait(struct kw_import_job *job, redisContext *link, const char *address);
 
-/* Returns the bit mask of a source's databases below 16 that have keys. `*highest` may be a higher one, or is 0. */
+/* These return a reply that the caller frees, or NULL after failing the job. Formats are those of hiredis. */
+redisReply *kw_import_source_reply(const struct kw_import_key *key);
+redisReply *kw_import_target_reply(const struct kw_import_key *key);
+/* Run a command. `link` may be NULL, and must have no replies pending. */
+redisReply *kw_import_ask_source(struct kw_import *import, redisContext *link, const char *format, ...);
+redisReply *kw_import_ask_target(struct kw_import_job *job, redisContext *link, const char *format, ...);
+
+/* Returns the server's 'min-replicas-to-write' if a cutover has made it read-only, or else 0. */
+long long kw_import_read_only_value(redisContext *link);
+
+/* Returns the bit mask of the databases below 16 that have keys, from the reply to INFO keyspace. */
+unsigned kw_import_parse_databases(const char *info);
+/* Does that for a source, and refreshes its `keys`. `*highest` may be a higher database, or is 0. */
 unsigned kw_import_read_databases(struct kw_import *import, unsigned *highest);
 /* Refreshes the source's `keys`. With `all_databases`, also claims each database that has keys. */
 void kw_import_refresh_databases(struct kw_import *import);
 
-/* Returns a key that the caller frees with kw_free, or NULL if it is not part of the job or the job has failed. */
+/* Returns a key that the caller frees, or NULL if it is not part of the job or the job has failed. */
 struct kw_import_key *kw_import_key_new(struct kw_import *import, unsigned database, struct kw_arg name);
-/* Like kw_import_key_new, for the original of a key on the target. Sets `*owner` to its source. */
-struct kw_import_key *kw_import_key_of_copy(struct kw_import_job *job, unsigned database, struct kw_arg copy,
-                                            struct kw_import **owner);
+/* Like kw_import_key_new, for the original of a key on the target. */
+struct kw_import_key *kw_import_key_of_copy(struct kw_import_job *job, unsigned database, struct kw_arg copy);
+void kw_import_key_free(struct kw_import_key *key); /* NULL is allowed */
 /* Formats the key's name for a message. Returns `out`. */
 const char *kw_import_key_format(const struct kw_import_key *key, char out[KW_IMPORT_SHOWN]);
 
-/* Adds a duplicate of `key`, unless the set has it. */
-void kw_import_set_add(struct kw_import_set *set, const struct kw_import_key *key);
-bool kw_import_set_has(const struct kw_import_set *set, const struct kw_import_key *key);
+/* Adds a duplicate of `key`, unless the set has it. Returns the set's own key. */
+struct kw_import_key *kw_import_set_add(struct kw_import_set *set, const struct kw_import_key *key);
+struct kw_import_key *kw_import_set_find(const struct kw_import_set *set, const struct kw_import_key *key);
 void kw_import_set_remove(struct kw_import_set *set, const struct kw_import_key *key);
 void kw_import_set_clear(struct kw_import_set *set);
 /* Removes up to KW_IMPORT_PAGE keys, which the caller frees. Returns their number. */
 unsigned kw_import_set_take(struct kw_import_set *set, struct kw_import_key *page[KW_IMPORT_PAGE]);
 
-/* Queues a key that the stream will not report again, and holds back the checkpoint until it is copied. */
-void kw_import_requeue(struct kw_import *import, const struct kw_import_key *key);
-/* Like kw_import_requeue, for a key that another source has found. */
-void kw_import_hand_over(struct kw_import *import, const struct kw_import_key *key);
+/* Returns true if the command that was last read from the stream follows the source's `target_offset`. */
+static inline bool kw_import_is_late(const struct kw_import *import) {
+    return import->has_target_offset && import->offset > import->target_offset;
+}
+
+/* Adds the key to its source's `changed`. */
+void kw_import_queue(const struct kw_import_key *key, bool is_late);
+/* Does the same, and stops tracking the key, so that all of it is copied. That frees `key` if it is the tracked one. */
+void kw_import_invalidate(const struct kw_import_key *key, bool is_late);
+/* Starts to track a key as KW_IMPORT_UNWRITTEN, and returns the tracked one. May stop tracking small keys. */
+struct kw_import_key *kw_import_track(const struct kw_import_key *key);
+/* Returns the key if it is tracked for this source. It is valid until the next write, flush or read of a stream. */
+struct kw_import_key *kw_import_find_tracked(struct kw_import *import, unsigned database, struct kw_arg name);
 
 /* ---- The phases of one source (import.c) */
 
@@ -209,58 +306,67 @@ bool kw_import_open(struct kw_import *import);
 void kw_import_close(struct kw_import *import);
 /* Starts all phases again. */
 void kw_import_restart(struct kw_import *import);
-/* Processes one page of changes and one page of the current phase. */
-void kw_import_step(struct kw_import *import);
-/* Copies a page of changed keys. Starts a new round if the previous one has finished. */
-void kw_import_changes_copy(struct kw_import *import);
-/* Compares a page of `suspects` again and requeues those that differ. Returns their number, less any just changed. */
-unsigned kw_import_recheck_suspects(struct kw_import *import);
-/* Returns true if all phases have finished and no known change is pending. */
-bool kw_import_is_in_sync(const struct kw_import *import);
-/* Returns true if the target has every write that was made before the last phase finished. */
-bool kw_import_is_complete(struct kw_import *import);
-/* Sets `target_offset` to the source's offset. Fails the job if the source does not respond. */
-bool kw_import_read_offset(struct kw_import *import, bool *primary);
+/* Processes one page of the current phase, which must not be KW_IMPORT_FOLLOW. */
+void kw_import_scan(struct kw_import *import);
+/* Copies a page of `changed`. */
+void kw_import_copy_changes(struct kw_import *import);
+/* Returns true if every write that was made before the last phase finished has been sent to the target. */
+bool kw_import_is_in_sync(struct kw_import *import);
 
-/* ---- Replication stream (feed.c) */
+/* ---- Replication stream (feed.c). No connection to a source may have replies pending. */
 
 /* Resumes the stream. If the offset is gone, starts from the current one and sets `needs_rescan`. False on failure. */
 bool kw_import_feed_open(struct kw_import *import);
-/* Consumes the available commands, waiting up to `wait_ms` for the first. No connection may have replies pending. */
-void kw_import_feed_read(struct kw_import *import, unsigned wait_ms);
-/*
- * Reads every stream to its current end, because a server drops a replica that falls behind. Call it after copying
- * megabytes.
- */
-void kw_import_feed_keep_up(struct kw_import_job *job);
+/* Applies the commands of all streams for `ms` milliseconds, or only those that have arrived if that is 0. */
+void kw_import_follow(struct kw_import_job *job, unsigned ms);
+/* Applies the stream up to exactly `offset`. Returns false if the job has failed, or needs a rescan. */
+bool kw_import_feed_advance(struct kw_import *import, unsigned long long offset);
+/* Sends a heartbeat if one is due, so that the source keeps the connection open. */
+void kw_import_feed_acknowledge(struct kw_import *import);
+/* Sets `end_offset` and `is_primary` from a reply to INFO replication, and frees it. False after failing the job. */
+bool kw_import_take_offset(struct kw_import *import, redisReply *info);
+bool kw_import_read_offset(struct kw_import *import); /* sends that command first */
 
-/* ---- Copying and comparing (copy.c). Keys are borrowed, and there are at most KW_IMPORT_PAGE. */
+/* Replays a command of the stream, or queues the keys that it changes (replay.c). Each argument ends with a NUL. */
+void kw_import_apply(struct kw_import *import, const struct kw_arg *argv, size_t argc);
 
-/* Copies the keys, and requeues those that fail temporarily. */
+/* ---- Copying (copy.c) */
+
+/* Copies up to KW_IMPORT_PAGE borrowed keys and tracks them. Queues those that fail temporarily. */
 void kw_import_copy(struct kw_import *import, struct kw_import_key *const *keys, unsigned count);
 
-/* These return the next reply from the key's source or target, which the caller frees, or NULL after failing the job.
- */
-redisReply *kw_import_source_reply(struct kw_import *import, const struct kw_import_key *key);
-redisReply *kw_import_target_reply(struct kw_import *import, const struct kw_import_key *key);
+/* ---- The target (target.c) */
 
-/* Handles an error reply from the source: requeues the key if the error is temporary, or fails the job. */
-void kw_import_record_read_error(struct kw_import *import, const struct kw_import_key *key, const redisReply *error);
+/* Queues one command in RESP for the key's copy. It may flush, unless `kind` is KW_IMPORT_WRITE_PROBE. */
+void kw_import_write(struct kw_import_key *key, enum kw_import_write_kind kind, const char *command, size_t len);
+/* Waits for the replies to all writes. Call it before sending anything else on one of the job's `targets`. */
+void kw_import_flush(struct kw_import_job *job);
 
-/* Records the outcome of writing a key to the target. `error` is an error reply or another reason; NULL is success. */
-void kw_import_record_result(struct kw_import *import, const struct kw_import_key *key, const char *error);
+/* Sets `needs_rescan` if the target may have lost writes. Returns false if that, or its state, is unknown. */
+bool kw_import_check_history(struct kw_import_job *job);
+/* Copies the functions, then waits up to `ms` until the target's online replicas have every write. True if they do. */
+bool kw_import_confirm(struct kw_import_job *job, unsigned ms);
 
-/* Sets `same` for each key that has the same type, length and TTL on both sides, and the same stream state. */
-void kw_import_compare(struct kw_import *import, struct kw_import_key *const *keys, unsigned count, bool *same);
+/* Loads the sources' function libraries on the target, if they have changed. */
+void kw_import_copy_functions(struct kw_import_job *job);
+/* Appends the name of a library that has other code on the target or, with `or_missing`, is missing. True if found. */
+bool kw_import_find_different_library(struct kw_import_job *job, bool or_missing, struct kw_str *name);
 
-/* Queues the keys that their sources, `owners`, may no longer have. Copying such a key deletes its copy. */
-void kw_import_sweep(struct kw_import *const *owners, struct kw_import_key *const *keys, unsigned count);
+/* ---- State file (state.c) */
 
-/* ---- State file (state.c), saved about once per second */
-
-/* Does nothing if there is no valid state file with the job's scope. */
-void kw_import_state_load(struct kw_import_job *job);
-/* Keeps the previous checkpoint while a key from kw_import_requeue is pending. */
+/* Locks the file, and loads it if it has the job's scope. May fail the job. */
+void kw_import_state_open(struct kw_import_job *job);
+void kw_import_state_close(struct kw_import_job *job);
+/* Saves the claimed databases with the previous checkpoint. */
 void kw_import_state_save(struct kw_import_job *job);
+
+enum kw_import_checkpoint {
+    KW_IMPORT_CHECKPOINT_FIRST,    /* must precede the writes of a run, or of a rescan */
+    KW_IMPORT_CHECKPOINT_PERIODIC, /* is skipped while very many keys are queued */
+    KW_IMPORT_CHECKPOINT_LAST,     /* includes the tracked keys, so no write may follow */
+};
+
+/* Saves the job's position. No key may be in the middle of its copy. Does nothing if the job has failed. */
+void kw_import_state_checkpoint(struct kw_import_job *job, enum kw_import_checkpoint kind);
 
 #endif

@@ -1,5 +1,5 @@
 /*
- * Runs a job and reports on it. The sources advance through their phases (import.c) round-robin, one page at a time,
+ * Runs a job. The sources advance through their phases (import.c) round-robin, one page at a time,
  * until the job can cut over. A job that stops earlier can be resumed (state.c).
  */
 #include <stdio.h>
@@ -9,209 +9,118 @@
 #include "base/clock.h"
 #include "cli/import/import.h"
 #include "cli/import/switch.h"
-#include "cli/lib/json.h"
-#include "cli/lib/link.h"
 #include "cli/lib/process.h"
+#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
 
-enum {
-    IDLE_MS = 50,
-    SAVE_MS = 1000,
-    TERMINAL_PROGRESS_MS = 200,
-    LOG_PROGRESS_MS = 5000,
-    MISMATCH_ROUNDS_MAX = 50,
-    REJECTED_SHOWN = 20,
-};
-
-/* The sums over all sources. */
-struct totals {
-    enum kw_import_phase phase; /* of the slowest source */
-    unsigned long long keys, seen, copied, queued, rejected;
-};
-
-/* When the current phase began, and when progress was last shown. */
-struct progress {
-    enum kw_import_phase phase;
-    uint64_t phase_ms, reported_ms;
-    unsigned long long phase_seen;
-};
-
-/* ---- Reporting */
-
-static size_t queued(const struct kw_import *import) {
-    return import->changed.table.count + import->round.table.count;
-}
-
-static struct totals sum(const struct kw_import_job *job) {
-    struct totals all = {.phase = KW_IMPORT_FOLLOW};
-    for (unsigned i = 0; i < job->count; i++) {
-        if (job->sources[i].phase < all.phase) all.phase = job->sources[i].phase;
-    }
-    for (const struct kw_import *one = job->sources; one < job->sources + job->count; one++) {
-        all.keys += one->keys;
-        all.seen += one->phase > all.phase || one->seen > one->keys ? one->keys : one->seen;
-        all.copied += one->copied;
-        all.queued += queued(one);
-        all.rejected += one->rejected.table.count;
-    }
-    return all;
-}
-
-static void progress_print(struct progress *progress, struct totals all, bool terminal) {
-    static const char *const labels[] = {[KW_IMPORT_COPY] = "Copying",
-                                         [KW_IMPORT_SWEEP] = "Checking for deleted keys",
-                                         [KW_IMPORT_COMPARE] = "Comparing"};
-    if (all.phase != progress->phase || progress->phase_ms == 0 || all.seen < progress->phase_seen) {
-        progress->phase = all.phase;
-        progress->phase_ms = kw_clock_ms();
-        progress->phase_seen = all.seen;
-    }
-    unsigned long long took_ms = kw_clock_ms() - progress->phase_ms, seen = all.seen - progress->phase_seen;
-    if (all.phase == KW_IMPORT_FOLLOW)
-        (void)printf("Replicating changes: %llu key%s", all.keys, KW_CLI_PLURAL(all.keys));
-    else
-        (void)printf("%s: %llu of %llu key%s", labels[all.phase], all.seen, all.keys, KW_CLI_PLURAL(all.keys));
-    (void)printf(", %llu changed and queued", all.queued);
-    if (all.phase != KW_IMPORT_FOLLOW && took_ms >= SAVE_MS && seen > 0 && all.keys > all.seen)
-        (void)printf(" (%llu per second, about %llus left)", seen * 1000 / took_ms,
-                     took_ms * (all.keys - all.seen) / seen / 1000 + 1);
-    (void)fputs(terminal ? "\033[K\r" : "\n", stdout);
-    (void)fflush(stdout);
-}
-
-static void progress_show(struct progress *progress, const struct kw_import_job *job) {
-    bool terminal = isatty(STDOUT_FILENO) == 1;
-    uint64_t now_ms = kw_clock_ms();
-    if (job->options->json || now_ms - progress->reported_ms < (terminal ? TERMINAL_PROGRESS_MS : LOG_PROGRESS_MS))
-        return;
-    progress->reported_ms = now_ms;
-    progress_print(progress, sum(job), terminal);
-}
-
-static void progress_clear(const struct kw_import_job *job) {
-    if (!job->options->json && isatty(STDOUT_FILENO) == 1) (void)fputs("\033[K", stdout);
-    (void)fflush(stdout);
-}
-
-static void report_keys(const struct kw_import *import) {
-    const char *noun = import->job->options->noun;
-    char shown[KW_IMPORT_SHOWN];
-    size_t rejected = import->rejected.table.count, suspects = import->suspects.table.count;
-    const struct kw_import_key *key = import->rejected.first;
-    for (unsigned i = 0; key != NULL && i < REJECTED_SHOWN; i++, key = key->next)
-        kw_report_error("Cannot copy key %s: %s", kw_import_key_format(key, shown), key->reason);
-    if (rejected > 0)
-        kw_report_error("The %s lacks %zu key%s of %s. Change or delete each of them on the source, or use a server "
-                        "version that supports it. Then run the same command again.",
-                        noun, rejected, KW_CLI_PLURAL(rejected), import->address);
-    if (!import->job->switched && import->failed_rechecks > 0 && import->suspects.first != NULL)
-        kw_report_error("The source and the copy still differ in %zu key%s, including %s.", suspects,
-                        KW_CLI_PLURAL(suspects), kw_import_key_format(import->suspects.first, shown));
-}
-
-bool kw_import_job_report_errors(const struct kw_import_job *job) {
-    if (kw_import_failed(job)) kw_report_error("%s", job->error);
-    for (unsigned i = 0; i < job->count; i++) report_keys(&job->sources[i]);
-    return kw_import_failed(job) || sum(job).rejected > 0;
-}
-
-static json_t *databases_json(const struct kw_import_job *job) {
-    json_t *databases = json_array();
-    for (int database = 0; database < KW_DATABASES_MAX; database++) {
-        if (job->claimed >> database & 1) json_array_append_new(databases, json_integer(database));
-    }
-    return databases;
-}
-
-static void print_databases(const struct kw_import_job *job) {
-    const char *separator = job->claimed & (job->claimed - 1) ? " in databases " : " in database ";
-    for (unsigned database = 0; database < KW_DATABASES_MAX; database++) {
-        if ((job->claimed >> database & 1) == 0) continue;
-        (void)printf("%s%u", separator, database);
-        separator = ", ";
-    }
-}
-
-int kw_import_job_report(const struct kw_import_job *job, unsigned long long keys, const char *done) {
-    const struct kw_import_options *options = job->options;
-    struct totals all = sum(job);
-    bool failed = kw_import_job_report_errors(job), complete = job->in_sync && !failed;
-    if (options->json) {
-        kw_cli_json_print(json_pack("{sI so sI sI sb sb}", "keys", keys, "databases", databases_json(job), "copied",
-                                    all.copied, "refused", all.rejected, "complete", complete, "switched",
-                                    job->switched));
-    } else if (job->switched || complete) {
-        (void)printf("All keys have been copied: %llu", keys);
-        print_databases(job);
-        (void)printf(". %s\n", job->switched ? done
-                                             : "Run the same command again to copy later changes, or add --switch to "
-                                               "cut over.");
-        if (job->switched) kw_import_switch_report(job);
-    } else if (!failed) {
-        (void)printf("The %s is incomplete. Run the same command again to resume.\n", options->noun);
-    }
-    return complete && (job->switched || options->cut_over == NULL) ? KW_EXIT_OK : KW_EXIT_FAILED;
-}
+enum { IDLE_MS = 20, TICK_MS = 1000, CONFIRM_MS = 1000, START_MS = 30000, CUTOVER_LAG_MS = 250 };
 
 /* ---- Main loop */
 
+static bool is_running(const struct kw_import_job *job) {
+    return !kw_cli_screen_interrupted() && !kw_import_failed(job);
+}
+
+/* A proxy reports lost writes until a connection writes again, so a rescan starts with new connections. */
+static void close_target(struct kw_import_job *job) {
+    for (unsigned i = 0; i < KW_DATABASES_MAX; i++) {
+        redisFree(job->targets[i]);
+        job->targets[i] = NULL;
+    }
+    redisFree(job->control);
+    job->control = NULL;
+}
+
 /* A key can move between sources while changes are being missed, so all of them start again. */
 static void restart_if_needed(struct kw_import_job *job) {
-    for (unsigned i = 0; i < job->count && job->needs_rescan; i++) kw_import_restart(&job->sources[i]);
+    if (!job->needs_rescan || kw_import_failed(job)) return;
     job->needs_rescan = false;
+    kw_import_set_clear(&job->tracked);
+    close_target(job);
+    for (unsigned i = 0; i < job->count; i++) kw_import_restart(&job->sources[i]);
+    kw_import_state_checkpoint(job, KW_IMPORT_CHECKPOINT_FIRST);
 }
 
-static bool is_complete(struct kw_import_job *job) {
-    bool complete = !job->needs_rescan;
-    for (unsigned i = 0; i < job->count; i++) complete = kw_import_is_complete(&job->sources[i]) && complete;
-    return complete && !kw_import_failed(job);
-}
-
-/*
- * Copies one page from each source. Returns how many milliseconds to sleep to stay within --share. That is 0 while
- * changes are piling up, because the job would never finish.
- */
-static unsigned run_round(struct kw_import_job *job) {
-    uint64_t begun_us = kw_clock_us(), longest_us = 0;
-    bool idle = true, lagging = false;
-    for (unsigned i = 0; i < job->count; i++) idle = idle && kw_import_is_in_sync(&job->sources[i]);
-    for (unsigned i = 0; i < job->count && !kw_import_failed(job); i++) {
-        struct kw_import *import = &job->sources[i];
-        uint64_t at_us = kw_clock_us();
-        kw_import_feed_read(import, idle ? IDLE_MS / job->count + 1 : 0);
-        if (kw_import_failed(job)) return 0;
-        restart_if_needed(job);
-        kw_import_step(import);
-        lagging = lagging || queued(import) >= KW_IMPORT_PAGE;
-        if (kw_clock_us() - at_us > longest_us) longest_us = kw_clock_us() - at_us;
-    }
-    uint64_t took_us = kw_clock_us() - begun_us, due_us = longest_us * 100 / job->options->share;
-    return !idle && !lagging && due_us > took_us ? (unsigned)((due_us - took_us) / 1000) : 0;
+static bool is_in_sync(struct kw_import_job *job) {
+    bool in_sync = !job->needs_rescan;
+    for (unsigned i = 0; i < job->count; i++) in_sync = kw_import_is_in_sync(&job->sources[i]) && in_sync;
+    return in_sync && !kw_import_failed(job);
 }
 
 static bool has_little_left(const struct kw_import_job *job) {
     for (const struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
-        if (queued(import) + import->suspects.table.count > 2 * (size_t)KW_IMPORT_PAGE) return false;
+        if (import->phase != KW_IMPORT_FOLLOW || import->changed.table.count > KW_IMPORT_PAGE) return false;
     }
     return true;
 }
 
-static bool keeps_mismatching(const struct kw_import_job *job) {
-    bool many = false;
-    for (unsigned i = 0; i < job->count; i++) many = many || job->sources[i].failed_rechecks >= MISMATCH_ROUNDS_MAX;
-    return many;
+static bool has_rejected_keys(const struct kw_import_job *job) {
+    bool found = false;
+    for (unsigned i = 0; i < job->count; i++) found = found || job->sources[i].rejected.first != NULL;
+    return found;
 }
 
-/* The checkpoint is wrong if the target was emptied or replaced since it was saved. */
+/* Applies the streams, and copies one page of changes and one of the current phase from each source. */
+static void run_round(struct kw_import_job *job) {
+    kw_import_follow(job, has_little_left(job) ? IDLE_MS : 0);
+    restart_if_needed(job);
+    for (struct kw_import *import = job->sources; import < job->sources + job->count && is_running(job); import++) {
+        kw_import_copy_changes(import);
+        if (import->phase != KW_IMPORT_FOLLOW && is_running(job)) kw_import_scan(import);
+    }
+}
+
+static void tick(struct kw_import_job *job) {
+    for (unsigned i = 0; i < job->count && !kw_import_failed(job); i++) {
+        if (kw_import_read_offset(&job->sources[i])) kw_import_refresh_databases(&job->sources[i]);
+    }
+    (void)kw_import_check_history(job);
+    kw_import_state_checkpoint(job, KW_IMPORT_CHECKPOINT_PERIODIC);
+}
+
+/* Clients are paused only while the replicas respond and the streams can be applied in a moment. */
+static bool is_ready_for_cutover(struct kw_import_job *job) {
+    if (!kw_import_confirm(job, CONFIRM_MS)) return false;
+    uint64_t begun_ms = kw_clock_ms();
+    for (struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
+        if (!kw_import_read_offset(import) || !kw_import_feed_advance(import, import->end_offset)) return false;
+    }
+    if (kw_clock_ms() - begun_ms <= CUTOVER_LAG_MS && has_little_left(job)) return true;
+    kw_import_show_status(job, "Waiting for the lag to shrink before the cutover.");
+    return false;
+}
+
+/* The checkpoint is wrong if the target was emptied or has lost writes since it was saved. */
 static void check_target(struct kw_import_job *job) {
-    unsigned highest, expected = job->options->all_databases ? 0 : job->claimed;
-    for (unsigned i = 0; i < job->count && job->options->all_databases; i++)
+    const struct kw_import_options *options = job->options;
+    unsigned highest, expected = options->all_databases ? 0 : job->claimed;
+    uint64_t deadline_ms = kw_clock_ms() + START_MS;
+    while (!kw_import_check_history(job) && !kw_import_failed(job)) {
+        if (kw_clock_ms() >= deadline_ms || kw_cli_screen_interrupted())
+            kw_import_fail(job, "Cannot start the %s: not every primary of %s responds to INFO.", options->noun,
+                           options->target);
+        kw_process_pause_ms(IDLE_MS);
+    }
+    for (unsigned i = 0; i < job->count && options->all_databases; i++)
         expected |= kw_import_read_databases(&job->sources[i], &highest) & job->claimed;
     for (unsigned database = 0; database < KW_DATABASES_MAX && !job->needs_rescan; database++) {
-        if (expected >> database & 1)
-            job->needs_rescan = kw_cli_link_number(kw_import_target_link(job, database), "DBSIZE", 0) == 0;
+        if ((expected >> database & 1) == 0) continue;
+        redisReply *keys = kw_import_ask_target(job, kw_import_target_link(job, database), "DBSIZE");
+        job->needs_rescan = kw_cli_reply_int(keys, 0) == 0;
+        freeReplyObject(keys);
     }
+}
+
+/* A new job must not replace the library of another application. */
+static void check_functions(struct kw_import_job *job) {
+    struct kw_str name = {0};
+    if (!job->resumed && !job->options->overwrites && kw_import_find_different_library(job, false, &name))
+        kw_import_fail(job,
+                       "Cannot copy the function library '%s', because %s has one with that name and other code. Load "
+                       "the same code on both, or rename one.",
+                       name.data, job->options->target);
+    kw_str_deinit(&name);
 }
 
 /* Saves the state before copying any key, so that a later run accepts the non-empty databases. */
@@ -222,40 +131,63 @@ static void begin(struct kw_import_job *job) {
                            job->sources[i].address);
     }
     if (!kw_import_failed(job)) check_target(job);
-    if (!kw_import_failed(job)) restart_if_needed(job);
+    if (!kw_import_failed(job)) check_functions(job);
+    restart_if_needed(job);
     job->started = !kw_import_failed(job);
-    kw_import_state_save(job);
+    kw_import_state_checkpoint(job, KW_IMPORT_CHECKPOINT_FIRST);
+    if (!kw_import_failed(job) && job->options->prepare != NULL) job->options->prepare(job);
+    kw_import_copy_functions(job);
+}
+
+static bool finish(struct kw_import_job *job) {
+    return kw_import_check_slots(job) && kw_import_confirm(job, CONFIRM_MS);
 }
 
 void kw_import_job_run(struct kw_import_job *job) {
     const struct kw_import_options *options = job->options;
-    struct progress progress = {0};
-    uint64_t saved_ms = 0, retry_at_ms = 0;
+    uint64_t tick_ms = 0, retry_at_ms = 0;
     kw_cli_screen_catch_signals();
     begin(job);
-    while (!kw_cli_screen_interrupted() && !kw_import_failed(job) && !job->switched) {
-        unsigned sleep_ms = run_round(job);
-        job->in_sync = is_complete(job);
-        progress_show(&progress, job);
-        if (kw_clock_ms() - saved_ms >= SAVE_MS) {
-            kw_import_state_save(job);
-            saved_ms = kw_clock_ms();
+    while (is_running(job) && !job->complete) {
+        run_round(job);
+        if (kw_clock_ms() - tick_ms >= TICK_MS && is_running(job)) {
+            tick(job);
+            tick_ms = kw_clock_ms();
         }
-        if (job->in_sync && sum(job).rejected > 0) break;
-        if (options->cut_over == NULL && options->no_follow && (job->in_sync || keeps_mismatching(job))) break;
-        if (options->cut_over != NULL && job->in_sync && has_little_left(job) && kw_clock_ms() >= retry_at_ms) {
-            progress_clear(job);
-            job->switched = options->cut_over(job);
+        kw_import_show_progress(job);
+        if (!is_running(job) || !is_in_sync(job)) continue;
+        if (has_rejected_keys(job)) break;
+        if (options->cut_over == NULL) {
+            job->complete = options->no_follow && finish(job);
+        } else if (kw_clock_ms() >= retry_at_ms && is_ready_for_cutover(job)) {
+            kw_import_clear_progress(job);
+            job->complete = job->switched = options->cut_over(job);
             retry_at_ms = kw_clock_ms() + options->retry_ms;
-        } else if (sleep_ms > 0) { /* never just before a cutover, which would have more to copy */
-            kw_process_pause_ms(sleep_ms);
         }
     }
-    progress_clear(job);
-    if (!job->switched)
-        kw_import_state_save(job);
-    else if (options->state != NULL)
+    bool was_following = options->cut_over == NULL && !options->no_follow && !kw_import_failed(job);
+    if (was_following) job->complete = is_in_sync(job) && finish(job);
+    kw_import_clear_progress(job);
+    restart_if_needed(job);
+    if (job->switched)
         (void)unlink(options->state);
+    else
+        kw_import_state_checkpoint(job, KW_IMPORT_CHECKPOINT_LAST);
+}
+
+bool kw_import_job_scan(struct kw_import_job *job, enum kw_import_phase last) {
+    unsigned share = job->options->share;
+    for (struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
+        while (import->phase <= last && !kw_import_failed(job)) {
+            uint64_t begun_us = kw_clock_us();
+            kw_import_scan(import);
+            kw_import_show_progress(job);
+            uint64_t pause_ms = (kw_clock_us() - begun_us) * (100 - share) / share / 1000;
+            if (pause_ms > 0) kw_process_pause_ms(pause_ms < TICK_MS ? (unsigned)pause_ms : TICK_MS);
+        }
+    }
+    kw_import_clear_progress(job);
+    return !kw_import_failed(job);
 }
 
 /* ---- Opening and closing */
@@ -263,6 +195,7 @@ void kw_import_job_run(struct kw_import_job *job) {
 static struct kw_import *add_source(struct kw_import_job *job, const char *address) {
     struct kw_import *import = &job->sources[job->count++];
     import->job = job;
+    import->selected = KW_IMPORT_UNKNOWN;
     (void)snprintf(import->address, sizeof(import->address), "%s", address);
     (void)snprintf(import->cursor, sizeof(import->cursor), "0");
     return import;
@@ -293,7 +226,7 @@ bool kw_import_job_open(struct kw_import_job *job, const struct kw_import_option
         add_source(job, topology->nodes[0].addr);
     else
         add_primaries(job, topology);
-    kw_import_state_load(job);
+    if (options->inspect == NULL) kw_import_state_open(job);
     for (unsigned i = 0; i < job->count && kw_import_open(&job->sources[i]); i++)
         kw_import_refresh_databases(&job->sources[i]);
     if (kw_import_failed(job)) kw_report_error("%s", job->error);
@@ -302,7 +235,10 @@ bool kw_import_job_open(struct kw_import_job *job, const struct kw_import_option
 
 void kw_import_job_close(struct kw_import_job *job) {
     for (unsigned i = 0; i < job->count; i++) kw_import_close(&job->sources[i]);
-    for (unsigned i = 0; i < KW_DATABASES_MAX; i++) redisFree(job->targets[i]);
+    close_target(job);
+    kw_import_state_close(job);
+    kw_import_set_clear(&job->tracked);
+    freeReplyObject(job->pipeline.last_reply);
     kw_free(job->sources);
     kw_free(job->owners);
     kw_str_deinit(&job->checkpoint);

@@ -2,17 +2,23 @@
  * Resolves each key to its copy and to the connections that reach both, and keeps sets of keys. Every database has its
  * own connection, so a pipeline can mix databases without SELECT. A lost connection fails the job and is not reopened.
  */
+#include <poll.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/clock.h"
 #include "cli/import/import.h"
 #include "cli/lib/keys.h"
 #include "cli/lib/link.h"
 #include "cli/lib/reply.h"
+#include "cli/lib/screen.h"
 
-enum { TIMEOUT_MS = 30000 };
+enum { TIMEOUT_MS = 30000, STALL_MS = 1000 };
+
+/* Bounds the memory for tracking. A small key costs little to copy again when it next changes. */
+enum { SMALL_TRACKED_MAX = 250000, SMALL_BYTES = 4096 };
 
 bool kw_import_fail(struct kw_import_job *job, const char *fmt, ...) {
     va_list args;
@@ -50,19 +56,37 @@ redisContext *kw_import_source_link(struct kw_import *import, unsigned database)
     return import->links[index];
 }
 
-static bool claim(struct kw_import_job *job, unsigned database) {
+long long kw_import_read_only_value(redisContext *link) {
+    redisReply *reply = kw_cli_link_command(link, "CONFIG GET min-replicas-to-write");
+    long long value = strtoll(kw_cli_reply_text(kw_cli_list_at(reply, 1)), NULL, 10);
+    freeReplyObject(reply);
+    return value >= KW_IMPORT_READ_ONLY ? value : 0;
+}
+
+/* The keys may be live data, so no message suggests deleting them. */
+static bool check_empty(struct kw_import_job *job, unsigned database) {
     const struct kw_import_options *options = job->options;
-    redisReply *reply = kw_cli_link_command(job->targets[database], "DBSIZE");
+    redisReply *reply = kw_import_ask_target(job, job->targets[database], "DBSIZE");
     long long keys = kw_cli_reply_int(reply, -1);
     if (keys < 0)
         kw_import_fail(job, "Cannot check that database %u on %s is empty: %s", database, options->target,
                        kw_cli_reply_error(reply, "no response"));
     freeReplyObject(reply);
-    if (keys != 0)
+    if (keys <= 0) return keys == 0;
+    if (kw_import_read_only_value(job->sources[0].source) != 0)
         return kw_import_fail(job,
-                              "Cannot %s into database %u on %s because it is not empty (DBSIZE is %lld). %s To resume "
-                              "an earlier %s, run the command in the same directory or pass --state.",
-                              options->noun, database, options->target, keys, options->not_empty_hint, options->noun);
+                              "The cutover is already done: %s is read-only. Nothing was copied into database %u on %s "
+                              "because it is not empty, and may have newer data.",
+                              job->sources[0].address, database, options->target);
+    return kw_import_fail(job,
+                          "Cannot %s into database %u on %s because it is not empty (DBSIZE is %lld). If you have "
+                          "already cut over, those keys are your live data. %s To resume an earlier %s, run the "
+                          "command in the same directory or pass --state.",
+                          options->noun, database, options->target, keys, options->not_empty_hint, options->noun);
+}
+
+static bool claim(struct kw_import_job *job, unsigned database) {
+    if (job->options->inspect == NULL && !job->options->overwrites && !check_empty(job, database)) return false;
     job->claimed |= 1U << database;
     kw_import_state_save(job); /* before the first copy, so that a later run accepts the keys */
     return !kw_import_failed(job);
@@ -75,18 +99,84 @@ redisContext *kw_import_target_link(struct kw_import_job *job, unsigned database
     return *link != NULL && (job->claimed >> database & 1 || claim(job, database)) ? *link : NULL;
 }
 
-struct kw_import *kw_import_owner(const struct kw_import_job *job, struct kw_arg name) {
-    return &job->sources[job->owners != NULL ? job->owners[kw_slot_of_key(name.data, name.len)] : 0];
+redisContext *kw_import_control_link(struct kw_import_job *job) {
+    if (job->control == NULL) job->control = open_database(job, job->options->target, &job->options->target_login, 0);
+    return job->control;
+}
+
+/* ---- Replies */
+
+bool kw_import_wait(struct kw_import_job *job, redisContext *link, const char *address) {
+    struct pollfd poller = {.fd = link->fd, .events = POLLIN};
+    uint64_t begun_ms = kw_clock_ms();
+    while (poll(&poller, 1, STALL_MS) <= 0) {
+        unsigned long long waited_ms = kw_clock_ms() - begun_ms;
+        if (waited_ms < STALL_MS) continue;
+        kw_import_show_status(job, "Waiting for %s, which has not responded for %llus.", address, waited_ms / 1000);
+        if (waited_ms < TIMEOUT_MS && !kw_cli_screen_interrupted()) continue;
+        link->err = REDIS_ERR_OTHER; /* a late reply must not be taken for that of another command */
+        return kw_import_fail(job, "%s has not responded for %llus. Run the same command again to resume.", address,
+                              waited_ms / 1000);
+    }
+    return true;
+}
+
+static redisReply *next_reply(struct kw_import_job *job, redisContext *link, const char *address) {
+    void *reply = NULL;
+    for (int done = 0; done == 0 && redisBufferWrite(link, &done) == REDIS_OK;) continue;
+    while (link->err == 0 && redisGetReplyFromReader(link, &reply) == REDIS_OK && reply == NULL &&
+           kw_import_wait(job, link, address))
+        (void)redisBufferRead(link);
+    if (reply == NULL)
+        kw_import_fail(job, "Lost the connection to %s (%s). Run the same command again to resume.", address,
+                       link->errstr);
+    return reply;
+}
+
+redisReply *kw_import_source_reply(const struct kw_import_key *key) {
+    return next_reply(key->source->job, key->from, key->source->address);
+}
+
+redisReply *kw_import_target_reply(const struct kw_import_key *key) {
+    return next_reply(key->source->job, key->to, key->source->job->options->target);
+}
+
+redisReply *kw_import_ask_source(struct kw_import *import, redisContext *link, const char *format, ...) {
+    va_list args;
+    if (link == NULL) return NULL;
+    va_start(args, format);
+    (void)redisvAppendCommand(link, format, args);
+    va_end(args);
+    return next_reply(import->job, link, import->address);
+}
+
+redisReply *kw_import_ask_target(struct kw_import_job *job, redisContext *link, const char *format, ...) {
+    va_list args;
+    if (link == NULL) return NULL;
+    va_start(args, format);
+    (void)redisvAppendCommand(link, format, args);
+    va_end(args);
+    return next_reply(job, link, job->options->target);
 }
 
 /* ---- Databases */
 
+unsigned kw_import_parse_databases(const char *info) {
+    unsigned databases = 0;
+    for (unsigned database = 0; database < KW_DATABASES_MAX; database++) {
+        char line[24];
+        (void)snprintf(line, sizeof(line), "\ndb%u:keys=", database);
+        if (strstr(info, line) != NULL) databases |= 1U << database;
+    }
+    return databases;
+}
+
 /* The reply has a line such as "db3:keys=12,expires=0" for each database that has keys. */
 unsigned kw_import_read_databases(struct kw_import *import, unsigned *highest) {
     const struct kw_import_options *options = import->job->options;
-    redisReply *reply = kw_cli_link_command(import->source, "INFO keyspace");
+    redisReply *reply = kw_import_ask_source(import, import->source, "INFO keyspace");
     const char *line = kw_cli_reply_text(reply);
-    unsigned databases = 0;
+    unsigned databases = kw_import_parse_databases(line);
     if (line[0] == '\0')
         kw_import_fail(import->job, "Cannot list the databases of %s: %s", import->address,
                        kw_cli_reply_error(reply, "no response"));
@@ -100,7 +190,6 @@ unsigned kw_import_read_databases(struct kw_import *import, unsigned *highest) {
         unsigned long long keys = strtoull(line + strlen(":keys="), NULL, 10);
         if (keys == 0) continue;
         if (options->all_databases || database == options->database) import->keys += keys;
-        if (database < KW_DATABASES_MAX) databases |= 1U << database;
         if (database > *highest) *highest = database;
     }
     freeReplyObject(reply);
@@ -119,9 +208,12 @@ void kw_import_refresh_databases(struct kw_import *import) {
 
 static struct kw_import_key *key_alloc(const struct kw_import_key *from) {
     struct kw_import_key *key = kw_calloc(1, sizeof(*key) + 1 + from->len + from->copy_len);
+    key->source = from->source;
     key->from = from->from;
     key->to = from->to;
     key->database = from->database;
+    key->into = from->into;
+    key->is_late = from->is_late;
     key->len = from->len;
     key->copy_len = from->copy_len;
     key->bytes[0] = (char)from->database;
@@ -140,24 +232,36 @@ struct kw_import_key *kw_import_key_new(struct kw_import *import, unsigned datab
     kw_str_clear(&job->scratch);
     if (!job->options->to_target(job, &into, name, &job->scratch)) return NULL;
     struct kw_arg copy = text_of(&job->scratch);
-    struct kw_import_key key = {
-        .database = database, .name = name.data, .len = name.len, .copy = copy.data, .copy_len = copy.len};
+    struct kw_import_key key = {.source = import,
+                                .database = database,
+                                .into = into,
+                                .name = name.data,
+                                .len = name.len,
+                                .copy = copy.data,
+                                .copy_len = copy.len};
     key.from = kw_import_source_link(import, database);
     if (key.from == NULL) return NULL;
     key.to = kw_import_target_link(job, into);
     return key.to != NULL ? key_alloc(&key) : NULL;
 }
 
-struct kw_import_key *kw_import_key_of_copy(struct kw_import_job *job, unsigned database, struct kw_arg copy,
-                                            struct kw_import **owner) {
-    struct kw_str name = {0};
+/* The key's source is the one that owned its slot when the job began. */
+struct kw_import_key *kw_import_key_of_copy(struct kw_import_job *job, unsigned database, struct kw_arg copy) {
+    struct kw_str text = {0};
     struct kw_import_key *key = NULL;
-    if (job->options->to_source(job, &database, copy, &name)) {
-        *owner = kw_import_owner(job, text_of(&name));
-        key = kw_import_key_new(*owner, database, text_of(&name));
+    if (job->options->to_source(job, &database, copy, &text)) {
+        struct kw_arg name = text_of(&text);
+        unsigned owner = job->owners != NULL ? job->owners[kw_slot_of_key(name.data, name.len)] : 0;
+        key = kw_import_key_new(&job->sources[owner], database, name);
     }
-    kw_str_deinit(&name);
+    kw_str_deinit(&text);
     return key;
+}
+
+void kw_import_key_free(struct kw_import_key *key) {
+    if (key == NULL || key->writes-- > 0) return;
+    kw_free(key->reason);
+    kw_free(key);
 }
 
 const char *kw_import_key_format(const struct kw_import_key *key, char out[KW_IMPORT_SHOWN]) {
@@ -172,67 +276,85 @@ const char *kw_import_key_format(const struct kw_import_key *key, char out[KW_IM
 
 /* ---- Sets */
 
-static struct kw_table_node *set_find(const struct kw_import_set *set, const struct kw_import_key *key) {
-    return kw_table_find(&set->table, key->bytes, 1 + key->len);
+static struct kw_import_key *find(const struct kw_import_set *set, const char *id, size_t len) {
+    struct kw_table_node *node = kw_table_find(&set->table, id, len);
+    return node != NULL ? KW_CONTAINER_OF(node, struct kw_import_key, node) : NULL;
 }
 
-bool kw_import_set_has(const struct kw_import_set *set, const struct kw_import_key *key) {
-    return set_find(set, key) != NULL;
+struct kw_import_key *kw_import_set_find(const struct kw_import_set *set, const struct kw_import_key *key) {
+    return find(set, key->bytes, 1 + key->len);
 }
 
-void kw_import_set_add(struct kw_import_set *set, const struct kw_import_key *key) {
-    if (kw_import_set_has(set, key)) return;
-    struct kw_import_key *added = key_alloc(key);
-    kw_table_add(&set->table, &added->node, added->bytes, 1 + added->len);
-    if (set->last != NULL)
-        set->last->next = added;
-    else
-        set->first = added;
-    set->last = added;
+struct kw_import_key *kw_import_set_add(struct kw_import_set *set, const struct kw_import_key *key) {
+    struct kw_import_key *own = kw_import_set_find(set, key);
+    if (own != NULL) return own;
+    own = key_alloc(key);
+    kw_table_add(&set->table, &own->node, own->bytes, 1 + own->len);
+    own->previous = set->last;
+    *(set->last != NULL ? &set->last->next : &set->first) = own;
+    set->last = own;
+    return own;
+}
+
+static struct kw_import_key *detach(struct kw_import_set *set, struct kw_import_key *own) {
+    *(own->previous != NULL ? &own->previous->next : &set->first) = own->next;
+    *(own->next != NULL ? &own->next->previous : &set->last) = own->previous;
+    kw_table_remove(&set->table, &own->node);
+    return own;
 }
 
 unsigned kw_import_set_take(struct kw_import_set *set, struct kw_import_key *page[KW_IMPORT_PAGE]) {
     unsigned count = 0;
-    for (; set->first != NULL && count < KW_IMPORT_PAGE; count++) {
-        page[count] = set->first;
-        set->first = page[count]->next;
-        kw_table_remove(&set->table, &page[count]->node);
-    }
-    if (set->first == NULL) set->last = NULL;
+    while (set->first != NULL && count < KW_IMPORT_PAGE) page[count++] = detach(set, set->first);
     return count;
 }
 
 void kw_import_set_remove(struct kw_import_set *set, const struct kw_import_key *key) {
-    const struct kw_table_node *node = set_find(set, key);
-    struct kw_import_key *previous = NULL, **link = &set->first;
-    if (node == NULL) return;
-    for (; &(*link)->node != node; link = &previous->next) previous = *link;
-    struct kw_import_key *found = *link;
-    *link = found->next;
-    if (set->last == found) set->last = previous;
-    kw_table_remove(&set->table, &found->node);
-    kw_free(found->reason);
-    kw_free(found);
+    struct kw_import_key *own = kw_import_set_find(set, key);
+    if (own != NULL) kw_import_key_free(detach(set, own));
 }
 
 void kw_import_set_clear(struct kw_import_set *set) {
     for (struct kw_import_key *key = set->first, *next; key != NULL; key = next) {
         next = key->next;
-        kw_free(key->reason);
-        kw_free(key);
+        kw_import_key_free(key);
     }
     kw_table_deinit(&set->table);
     *set = (struct kw_import_set){0};
 }
 
-void kw_import_requeue(struct kw_import *import, const struct kw_import_key *key) {
-    kw_import_set_add(&import->changed, key);
-    import->has_requeued = true;
+/* ---- Queued and tracked keys */
+
+void kw_import_queue(const struct kw_import_key *key, bool is_late) {
+    struct kw_import_set *changed = &key->source->changed;
+    const struct kw_import_key *queued = kw_import_set_find(changed, key);
+    is_late = is_late && (queued == NULL || queued->is_late);
+    kw_import_set_add(changed, key)->is_late = is_late;
 }
 
-void kw_import_hand_over(struct kw_import *import, const struct kw_import_key *key) {
-    struct kw_import_key *own = kw_import_key_new(import, key->database, (struct kw_arg){key->name, key->len});
-    if (own != NULL) kw_import_requeue(import, own);
-    import->rounds_due = 2; /* the round that copies the key, and the one after it */
-    kw_free(own);
+void kw_import_invalidate(const struct kw_import_key *key, bool is_late) {
+    kw_import_queue(key, is_late);
+    kw_import_set_remove(&key->source->job->tracked, key);
+}
+
+struct kw_import_key *kw_import_track(const struct kw_import_key *key) {
+    struct kw_import_job *job = key->source->job;
+    if (job->tracked.table.count >= job->tracked_kept + SMALL_TRACKED_MAX) {
+        for (struct kw_import_key *each = job->tracked.first, *next; each != NULL; each = next) {
+            next = each->next;
+            if (each->state == KW_IMPORT_EXACT && each->size < SMALL_BYTES) kw_import_set_remove(&job->tracked, each);
+        }
+        job->tracked_kept = job->tracked.table.count;
+    }
+    kw_import_set_remove(&job->tracked, key);
+    return kw_import_set_add(&job->tracked, key);
+}
+
+struct kw_import_key *kw_import_find_tracked(struct kw_import *import, unsigned database, struct kw_arg name) {
+    struct kw_str *id = &import->job->scratch;
+    kw_str_clear(id);
+    kw_str_append(id, &(char){(char)database}, 1);
+    kw_str_append(id, name.data, name.len);
+    struct kw_import_key *key = find(&import->job->tracked, id->data, id->len);
+    return key != NULL && key->source == import && key->database == database ? key : NULL;
 }

@@ -1,4 +1,4 @@
-/* Runs the jobs of rebuild.h, and has the handlers for every type except streams. */
+/* The handlers of rebuild.h for DUMP payloads, and for every type except streams. */
 #include "cli/import/rebuild.h"
 
 #include <stdarg.h>
@@ -9,318 +9,256 @@
 #include "base/base.h"
 #include "cli/lib/reply.h"
 
-enum { READ_BYTES = 1024 * 1024 }; /* the target size of one reply */
+enum {
+    PART_BYTES = 1024 * 1024, /* the target size of one reply or command */
+    PART_ELEMENTS = 2048,
+    PART_FIELDS = 256,              /* keeps HPEXPIRETIME short enough for the source to read it at once */
+    DUMP_BYTES = 400 * 1024 * 1024, /* a larger payload may exceed the default 'proto-max-bulk-len' */
+};
 
-/* ---- Queues */
+/* DUMP types from 22 on are hashes with field TTLs or unknown, except for newer streams and arrays. */
+enum { DUMP_FIRST_FIELD_TTLS = 22, DUMP_STREAM = 26, DUMP_ARRAY = 28 };
 
-static void queue_formatted(struct kw_rebuild_queue *queue, const char *format, va_list args) {
+struct kw_rebuild_type {
+    const char *name;
+    kw_rebuild_handler *handler;
+    const char *read_all, *length; /* formats that take the key */
+    const char *scan;              /* NULL if parts are ranges */
+    const char *add;
+    size_t step; /* reply elements for each element of the value */
+};
+
+/* ---- Commands */
+
+static void read_next(struct kw_rebuild *job, kw_rebuild_handler *handler, const char *format, ...) {
     char *command = NULL;
-    int len = redisvFormatCommand(&command, format, args);
-    KW_ASSERT(len > 0);
-    kw_str_append(&queue->bytes, command, (size_t)len);
-    queue->count++;
-    redisFreeCommand(command);
-}
-
-void kw_rebuild_read(struct kw_rebuild *job, kw_rebuild_handler *handler, const char *format, ...) {
     va_list args;
     va_start(args, format);
-    queue_formatted(&job->reads, format, args);
+    int len = redisvFormatCommand(&command, format, args);
     va_end(args);
+    KW_ASSERT(len > 0 && job->read.len == 0);
+    kw_str_append(&job->read, command, (size_t)len);
+    redisFreeCommand(command);
     job->handler = handler;
 }
 
 void kw_rebuild_write(struct kw_rebuild *job, const char *format, ...) {
+    char *command = NULL;
     va_list args;
     va_start(args, format);
-    queue_formatted(&job->writes, format, args);
+    int len = redisvFormatCommand(&command, format, args);
     va_end(args);
+    KW_ASSERT(len > 0);
+    kw_import_write(job->key, KW_IMPORT_WRITE_COPY, command, (size_t)len);
+    redisFreeCommand(command);
 }
 
-void kw_rebuild_begin_command(const struct kw_rebuild *job, struct kw_rebuild_queue *queue, const char *name,
-                              size_t arguments) {
-    kw_str_resp_array(&queue->bytes, 2 + arguments);
-    kw_str_resp_text(&queue->bytes, name);
-    if (queue == &job->reads)
-        kw_str_resp_bulk(&queue->bytes, job->key->name, job->key->len);
+void kw_rebuild_format_lookup(struct kw_str *out, const char *command, struct kw_arg key, const redisReply *elements,
+                              size_t step) {
+    size_t count = kw_cli_list_len(elements) / step;
+    bool counts_fields = strcmp(command, "HPEXPIRETIME") == 0;
+    kw_str_resp_array(out, count + (counts_fields ? 4 : 2));
+    kw_str_resp_text(out, command);
+    kw_str_resp_bulk(out, key.data, key.len);
+    if (counts_fields) kw_str_resp_text(out, "FIELDS");
+    if (counts_fields) kw_str_resp_count(out, count);
+    for (size_t i = 0; i < count; i++)
+        kw_str_resp_bulk(out, elements->element[i * step]->str, elements->element[i * step]->len);
+}
+
+void kw_rebuild_replace(struct kw_rebuild *job) {
+    if (!job->has_written) kw_rebuild_write(job, "UNLINK %b", job->key->copy, job->key->copy_len);
+    job->has_written = true;
+}
+
+void kw_rebuild_finish(struct kw_rebuild *job) {
+    const struct kw_import_key *key = job->key;
+    if (job->ttl->integer == KW_IMPORT_MISSING)
+        kw_rebuild_write(job, "UNLINK %b", key->copy, key->copy_len);
+    else if (job->ttl->integer != KW_IMPORT_NO_TTL)
+        kw_rebuild_write(job, "%s %b %lld", key->source->expires_at ? "PEXPIREAT" : "PEXPIRE", key->copy, key->copy_len,
+                         job->ttl->integer);
+}
+
+/* ---- DUMP */
+
+/* The expiry time is absolute, unless the source is older than Redis 7. */
+static void on_dump(struct kw_rebuild *job, const redisReply *payload) {
+    const struct kw_import_key *key = job->key;
+    long long ttl_ms = job->ttl->integer;
+    if (payload->type != REDIS_REPLY_STRING || ttl_ms == KW_IMPORT_MISSING) {
+        kw_rebuild_replace(job);
+        return;
+    }
+    unsigned type = (unsigned char)payload->str[0];
+    struct kw_str out = {0};
+    bool is_absolute = key->source->expires_at && ttl_ms > 0;
+    job->has_field_ttls = type >= DUMP_FIRST_FIELD_TTLS && (type < DUMP_STREAM || type > DUMP_ARRAY);
+    job->has_written = true;
+    kw_str_resp_array(&out, is_absolute ? 6 : 5);
+    kw_str_resp_text(&out, "RESTORE");
+    kw_str_resp_bulk(&out, key->copy, key->copy_len);
+    kw_str_resp_count(&out, ttl_ms == KW_IMPORT_NO_TTL ? 0 : ttl_ms > 0 ? (unsigned long long)ttl_ms : 1);
+    kw_str_resp_bulk(&out, payload->str, payload->len);
+    kw_str_resp_text(&out, "REPLACE");
+    if (is_absolute) kw_str_resp_text(&out, "ABSTTL");
+    kw_import_write(job->key, KW_IMPORT_WRITE_COPY, out.data, out.len);
+    kw_str_deinit(&out);
+}
+
+/* ---- Values */
+
+static kw_rebuild_handler on_string, on_elements;
+
+/* Reads the entire value, or the part at `cursor` or `position`. */
+static void read_value(struct kw_rebuild *job, const char *cursor) {
+    const struct kw_rebuild_type *type = job->type;
+    const struct kw_import_key *key = job->key;
+    unsigned long long first = job->position;
+    if (!job->in_parts)
+        read_next(job, type->handler, type->read_all, key->name, key->len);
+    else if (type->scan != NULL)
+        read_next(job, on_elements, "%s %b %s COUNT %d", type->scan, key->name, key->len, cursor, (int)job->batch);
+    else if (type->handler == on_string)
+        read_next(job, on_string, "GETRANGE %b %llu %llu", key->name, key->len, first, first + PART_BYTES - 1);
     else
-        kw_str_resp_bulk(&queue->bytes, job->key->copy, job->key->copy_len);
-    queue->count++;
+        read_next(job, on_elements, "LRANGE %b %llu %llu", key->name, key->len, first, first + job->batch - 1);
 }
 
-static void append_bulk(struct kw_rebuild_queue *queue, const redisReply *value) {
-    kw_str_resp_bulk(&queue->bytes, value->str, value->len);
+static void on_string(struct kw_rebuild *job, const redisReply *reply) {
+    const struct kw_import_key *key = job->key;
+    if (!job->has_written) kw_rebuild_write(job, "SET %b %s", key->copy, key->copy_len, "");
+    job->has_written = true;
+    for (size_t at = 0, len; at < reply->len; at += len, job->position += len) {
+        len = reply->len - at < PART_BYTES ? reply->len - at : PART_BYTES;
+        kw_rebuild_write(job, "SETRANGE %b %llu %b", key->copy, key->copy_len, (unsigned long long)job->position,
+                         reply->str + at, len);
+    }
+    if (job->in_parts && reply->len == PART_BYTES)
+        read_value(job, NULL);
+    else
+        kw_rebuild_finish(job);
 }
 
-void kw_rebuild_append_all(struct kw_rebuild_queue *queue, const redisReply *list) {
-    for (size_t i = 0; i < kw_cli_list_len(list); i++) append_bulk(queue, list->element[i]);
+/* Adds the elements with short commands. Scores are passed on as text, which is exact. Returns the bytes written. */
+static size_t write_elements(struct kw_rebuild *job, const redisReply *list) {
+    size_t step = job->type->step, count = kw_cli_list_len(list) / step * step, total = 0;
+    size_t swap = strcmp(job->type->add, "ZADD") == 0; /* it takes the score first */
+    struct kw_str out = {0};
+    for (size_t from = 0, to = 0; from < count; from = to, total += out.len) {
+        for (size_t bytes = 0; to < count && (to % step != 0 || (to - from < PART_ELEMENTS && bytes < PART_BYTES));)
+            bytes += list->element[to++]->len;
+        kw_str_clear(&out);
+        kw_str_resp_array(&out, 2 + to - from);
+        kw_str_resp_text(&out, job->type->add);
+        kw_str_resp_bulk(&out, job->key->copy, job->key->copy_len);
+        for (size_t i = from; i < to; i++)
+            kw_str_resp_bulk(&out, list->element[i ^ swap]->str, list->element[i ^ swap]->len);
+        kw_import_write(job->key, KW_IMPORT_WRITE_COPY, out.data, out.len);
+    }
+    kw_str_deinit(&out);
+    job->position += count / step;
+    return total;
 }
 
-/* Writes `name key element...`, unless there are no elements. */
-static void write_all(struct kw_rebuild *job, const char *name, const redisReply *elements) {
-    if (kw_cli_list_len(elements) == 0) return;
-    kw_rebuild_begin_command(job, &job->writes, name, elements->elements);
-    kw_rebuild_append_all(&job->writes, elements);
+static const redisReply *elements_of(const struct kw_rebuild *job, const redisReply *reply) {
+    return job->in_parts && job->type->scan != NULL ? kw_cli_list_at(reply, 1) : reply;
 }
 
-void kw_rebuild_save_reply(struct kw_rebuild *job) {
+/* Reads the part that follows `reply`, or finishes. */
+static void continue_after(struct kw_rebuild *job, const redisReply *reply) {
+    const char *cursor = kw_cli_reply_text(kw_cli_list_at(reply, 0));
+    if (job->in_parts && (job->type->scan != NULL ? strcmp(cursor, "0") != 0 : kw_cli_list_len(reply) > 0))
+        read_value(job, cursor);
+    else
+        kw_rebuild_finish(job);
+}
+
+/* `job->saved` has the fields. */
+static void on_field_expiries(struct kw_rebuild *job, const redisReply *reply) {
+    const redisReply *pairs = elements_of(job, job->saved);
+    for (size_t i = 0; i < kw_cli_list_len(reply) && i < kw_cli_list_len(pairs) / 2; i++) {
+        const redisReply *field = pairs->element[2 * i];
+        long long expires_ms = kw_cli_reply_int(reply->element[i], KW_IMPORT_NO_TTL);
+        if (expires_ms == KW_IMPORT_MISSING)
+            kw_rebuild_write(job, "HDEL %b %b", job->key->copy, job->key->copy_len, field->str, (size_t)field->len);
+        if (expires_ms < 0) continue;
+        job->has_field_ttls = true;
+        kw_rebuild_write(job, "HPEXPIREAT %b %lld FIELDS 1 %b", job->key->copy, job->key->copy_len, expires_ms,
+                         field->str, (size_t)field->len);
+    }
+    continue_after(job, job->saved);
+}
+
+static void on_elements(struct kw_rebuild *job, const redisReply *reply) {
+    const struct kw_import_key *key = job->key;
+    const redisReply *elements = elements_of(job, reply);
+    bool reads_ttls = key->source->has_field_ttls && strcmp(job->type->name, "hash") == 0;
+    kw_rebuild_replace(job);
+    size_t bytes = write_elements(job, elements);
+    if (bytes > PART_BYTES)
+        job->batch = job->batch * PART_BYTES / bytes + 1;
+    else if (bytes < PART_BYTES / 2 && 2 * job->batch <= (reads_ttls ? PART_FIELDS : PART_ELEMENTS))
+        job->batch *= 2;
+    if (!reads_ttls || bytes == 0) {
+        continue_after(job, reply);
+        return;
+    }
+    kw_rebuild_format_lookup(&job->read, "HPEXPIRETIME", (struct kw_arg){key->name, key->len}, elements, 2);
+    job->handler = on_field_expiries;
     freeReplyObject(job->saved);
     job->saved = job->reply;
     job->reply = NULL;
 }
 
-/* ---- Handlers */
-
-static void on_expiry(struct kw_rebuild *job, const redisReply *reply) {
-    long long expires_ms = kw_cli_reply_int(reply, KW_IMPORT_NO_TTL);
-    if (expires_ms == KW_IMPORT_MISSING)
-        kw_rebuild_write(job, "UNLINK %b", job->key->copy, job->key->copy_len);
-    else if (expires_ms != KW_IMPORT_NO_TTL)
-        kw_rebuild_write(job, "PEXPIREAT %b %lld", job->key->copy, job->key->copy_len, expires_ms);
-}
-
-void kw_rebuild_finish(struct kw_rebuild *job) {
-    kw_rebuild_read(job, on_expiry, "PEXPIRETIME %b", job->key->name, job->key->len);
-}
-
-static kw_rebuild_handler on_string, on_list, on_sorted_set, on_set, on_hash;
-
-static void read_string(struct kw_rebuild *job) {
-    kw_rebuild_read(job, on_string, "GETRANGE %b %llu %llu", job->key->name, job->key->len,
-                    (unsigned long long)job->position, (unsigned long long)job->position + READ_BYTES - 1);
-}
-
-static void on_string(struct kw_rebuild *job, const redisReply *reply) {
-    kw_rebuild_begin_command(job, &job->writes, job->position == 0 ? "SET" : "APPEND", 1);
-    append_bulk(&job->writes, reply);
-    job->position += reply->len;
-    if (reply->len == READ_BYTES)
-        read_string(job);
-    else
-        kw_rebuild_finish(job);
-}
-
-static void read_range(struct kw_rebuild *job, kw_rebuild_handler *handler, const char *format) {
-    kw_rebuild_read(job, handler, format, job->key->name, job->key->len, (unsigned long long)job->position,
-                    (unsigned long long)job->position + job->batch - 1);
-}
-
-static void read_list(struct kw_rebuild *job) {
-    read_range(job, on_list, "LRANGE %b %llu %llu");
-}
-
-static void on_list(struct kw_rebuild *job, const redisReply *reply) {
-    write_all(job, "RPUSH", reply);
-    job->position += kw_cli_list_len(reply);
-    if (kw_cli_list_len(reply) > 0)
-        read_list(job);
-    else
-        kw_rebuild_finish(job);
-}
-
-static void read_sorted_set(struct kw_rebuild *job) {
-    read_range(job, on_sorted_set, "ZRANGE %b %llu %llu WITHSCORES");
-}
-
-/* Scores are passed on as text, which has enough digits to identify the double. */
-static void on_sorted_set(struct kw_rebuild *job, const redisReply *reply) {
-    size_t members = kw_cli_list_len(reply) / 2;
-    if (members == 0) {
-        kw_rebuild_finish(job);
-        return;
-    }
-    kw_rebuild_begin_command(job, &job->writes, "ZADD", 2 * members);
-    for (size_t i = 0; i < members; i++) {
-        append_bulk(&job->writes, reply->element[2 * i + 1]);
-        append_bulk(&job->writes, reply->element[2 * i]);
-    }
-    job->position += members;
-    read_sorted_set(job);
-}
-
-/* Continues a scan after `page`, which is the previous reply, or NULL to start. */
-static void scan(struct kw_rebuild *job, kw_rebuild_handler *handler, const char *command, const redisReply *page) {
-    const char *cursor = page != NULL ? kw_cli_reply_text(kw_cli_list_at(page, 0)) : "0";
-    if (page != NULL && strcmp(cursor, "0") == 0)
-        kw_rebuild_finish(job);
-    else
-        kw_rebuild_read(job, handler, "%s %b %s COUNT %d", command, job->key->name, job->key->len, cursor,
-                        (int)job->batch);
-}
-
-static void read_set(struct kw_rebuild *job) {
-    scan(job, on_set, "SSCAN", NULL);
-}
-
-static void on_set(struct kw_rebuild *job, const redisReply *reply) {
-    write_all(job, "SADD", kw_cli_list_at(reply, 1));
-    scan(job, on_set, "SSCAN", reply);
-}
-
-static void read_hash(struct kw_rebuild *job) {
-    scan(job, on_hash, "HSCAN", NULL);
-}
-
-/* `job->saved` is the page of HSCAN that has the fields. */
-static void on_field_expiries(struct kw_rebuild *job, const redisReply *reply) {
-    const struct kw_import_key *key = job->key;
-    const redisReply *pairs = kw_cli_list_at(job->saved, 1);
-    for (size_t i = 0; i < kw_cli_list_len(reply) && i < kw_cli_list_len(pairs) / 2; i++) {
-        const redisReply *field = pairs->element[2 * i];
-        long long expires_ms = kw_cli_reply_int(reply->element[i], KW_IMPORT_NO_TTL);
-        if (expires_ms == KW_IMPORT_MISSING)
-            kw_rebuild_write(job, "HDEL %b %b", key->copy, key->copy_len, field->str, (size_t)field->len);
-        else if (expires_ms != KW_IMPORT_NO_TTL)
-            kw_rebuild_write(job, "HPEXPIREAT %b %lld FIELDS 1 %b", key->copy, key->copy_len, expires_ms, field->str,
-                             (size_t)field->len);
-    }
-    scan(job, on_hash, "HSCAN", job->saved);
-}
-
-static void on_hash(struct kw_rebuild *job, const redisReply *reply) {
-    const redisReply *pairs = kw_cli_list_at(reply, 1);
-    size_t fields = kw_cli_list_len(pairs) / 2;
-    write_all(job, "HSET", pairs);
-    if (fields == 0 || !job->has_field_ttls) {
-        scan(job, on_hash, "HSCAN", reply);
-        return;
-    }
-    kw_rebuild_begin_command(job, &job->reads, "HPEXPIRETIME", 2 + fields);
-    kw_str_resp_text(&job->reads.bytes, "FIELDS");
-    kw_str_resp_count(&job->reads.bytes, fields);
-    for (size_t i = 0; i < fields; i++) append_bulk(&job->reads, pairs->element[2 * i]);
-    job->handler = on_field_expiries;
-    kw_rebuild_save_reply(job);
-}
+/* Sorted sets are scanned, because a change shifts the ranks of other members. */
+static const struct kw_rebuild_type types[] = {
+    {"string", on_string, "GETRANGE %b 0 -1", "STRLEN %b", NULL, NULL, 1},
+    {"list", on_elements, "LRANGE %b 0 -1", "LLEN %b", NULL, "RPUSH", 1},
+    {"set", on_elements, "SMEMBERS %b", "SCARD %b", "SSCAN", "SADD", 1},
+    {"hash", on_elements, "HGETALL %b", "HLEN %b", "HSCAN", "HSET", 2},
+    {"zset", on_elements, "ZRANGE %b 0 -1 WITHSCORES", "ZCARD %b", "ZSCAN", "ZADD", 2},
+};
 
 static void on_type(struct kw_rebuild *job, const redisReply *reply) {
-    static const struct {
-        const char *name;
-        void (*start)(struct kw_rebuild *job);
-    } types[] = {
-        {"string", read_string}, {"list", read_list}, {"zset", read_sorted_set},
-        {"set", read_set},       {"hash", read_hash}, {"stream", kw_rebuild_stream_start},
-    };
-    const char *type = kw_cli_reply_text(reply);
-    kw_rebuild_write(job, "UNLINK %b", job->key->copy, job->key->copy_len);
-    if (strcmp(type, "none") == 0) return;
+    struct kw_import_key *key = job->key;
+    const char *name = kw_cli_reply_text(reply);
     for (size_t i = 0; i < KW_ARRAY_LEN(types); i++) {
-        if (strcmp(type, types[i].name) != 0) continue;
-        types[i].start(job);
-        return;
+        if (strcmp(name, types[i].name) == 0) job->type = &types[i];
     }
-    (void)snprintf(
-        job->error, sizeof(job->error),
-        "its type '%.40s' can only be copied to a server that has the type and reads the source's DUMP format", type);
-}
-
-/* ---- Rounds */
-
-static bool is_active(const struct kw_rebuild *job) {
-    return job->reads.count > 0 && !job->abandoned && job->error[0] == '\0';
-}
-
-/* Returns the number of replies to expect. */
-static unsigned send_queue(struct kw_rebuild_queue *queue, redisContext *link) {
-    unsigned count = queue->count;
-    if (count > 0) (void)redisAppendFormattedCommand(link, queue->bytes.data, queue->bytes.len);
-    kw_str_deinit(&queue->bytes);
-    queue->count = 0;
-    return count;
-}
-
-/* Returns the error in a reply, or in the reply to EXEC, or NULL. */
-static const redisReply *find_error(const redisReply *reply) {
-    for (size_t i = 0; i < kw_cli_list_len(reply); i++) {
-        if (reply->element[i]->type == REDIS_REPLY_ERROR) return reply->element[i];
+    job->in_parts = job->in_parts && job->type != NULL;
+    if (job->in_parts) {
+        redisReply *length = kw_import_ask_source(key->source, key->from, job->type->length, key->name, key->len);
+        job->length = (size_t)kw_cli_reply_int(length, 0);
+        freeReplyObject(length);
     }
-    return reply->type == REDIS_REPLY_ERROR ? reply : NULL;
-}
-
-static void receive_reads(struct kw_import *import, struct kw_rebuild *job, unsigned count) {
-    for (unsigned i = 0; i < count; i++) {
-        job->reply = kw_import_source_reply(import, job->key);
-        const redisReply *error = job->reply != NULL ? find_error(job->reply) : NULL;
-        if (error != NULL && !job->abandoned) kw_import_record_read_error(import, job->key, error);
-        job->abandoned = job->abandoned || job->reply == NULL || error != NULL;
-        if (!job->abandoned && i == count - 1) job->handler(job, job->reply);
-        freeReplyObject(job->reply);
-        job->reply = NULL;
+    if (job->type != NULL) {
+        read_value(job, "0");
+    } else if (strcmp(name, "none") == 0) {
+        kw_rebuild_replace(job);
+    } else if (strcmp(name, "stream") == 0 && (key->source->formats_differ || job->size >= DUMP_BYTES)) {
+        read_next(job, kw_rebuild_stream, "XINFO STREAM %b FULL COUNT 0", key->name, key->len);
+    } else if (!key->source->formats_differ) {
+        read_next(job, on_dump, "DUMP %b", key->name, key->len);
+    } else {
+        struct kw_str reason = {0};
+        kw_str_printf(
+            &reason,
+            "its type '%.40s' can only be copied to a server that has the type and reads the source's DUMP format",
+            name);
+        key->reason = kw_strdup(reason.data);
+        kw_str_deinit(&reason);
     }
 }
 
-static const char *explain_write_error(const char *error) {
-    static const struct {
-        const char *command, *reason;
-    } features[] = {
-        {"HPEXPIREAT", "it has hash field TTLs, which the destination's server version does not support"},
-        {"XNACK", "it has entries released with XNACK, which the destination's server version does not support"},
-    };
-    for (size_t i = 0; strstr(error, "unknown command") != NULL && i < KW_ARRAY_LEN(features); i++) {
-        if (strcasestr(error, features[i].command) != NULL) return features[i].reason;
-    }
-    return error;
-}
-
-static void receive_writes(struct kw_import *import, struct kw_rebuild *job, unsigned count) {
-    for (unsigned i = 0; i < count; i++) {
-        redisReply *reply = kw_import_target_reply(import, job->key);
-        if (reply != NULL && reply->type == REDIS_REPLY_ERROR && job->error[0] == '\0')
-            (void)snprintf(job->error, sizeof(job->error), "%s", explain_write_error(reply->str));
-        freeReplyObject(reply);
-    }
-}
-
-/* Adjusts the number of elements per read to their size, which shows in the writes that the last read produced. */
-static void adjust_batch(struct kw_rebuild *job) {
-    size_t bytes = job->writes.bytes.len;
-    if (bytes > READ_BYTES)
-        job->batch = job->batch * READ_BYTES / bytes + 1;
-    else if (bytes > 0 && bytes < READ_BYTES / 2)
-        job->batch = job->batch < KW_REBUILD_BATCH / 2 ? 2 * job->batch : KW_REBUILD_BATCH;
-}
-
-/* Returns false if no job had anything left to do. */
-static bool run_round(struct kw_import *import, struct kw_rebuild *jobs, unsigned count) {
-    unsigned expected[KW_IMPORT_PAGE];
-    bool active = false;
-    for (unsigned i = 0; i < count; i++) {
-        expected[i] = is_active(&jobs[i]) ? send_queue(&jobs[i].reads, jobs[i].key->from) : 0;
-        active = active || expected[i] > 0;
-    }
-    for (unsigned i = 0; i < count; i++) {
-        receive_reads(import, &jobs[i], expected[i]);
-        adjust_batch(&jobs[i]);
-        expected[i] = send_queue(&jobs[i].writes, jobs[i].key->to);
-    }
-    for (unsigned i = 0; i < count; i++) receive_writes(import, &jobs[i], expected[i]);
-    return active;
-}
-
-void kw_import_rebuild(struct kw_import *import, struct kw_import_key *const *keys, unsigned count, long long bytes) {
-    struct kw_rebuild *jobs = kw_calloc(count + 1, sizeof(*jobs));
-    for (unsigned i = 0; i < count; i++) {
-        jobs[i].key = keys[i];
-        jobs[i].has_field_ttls = import->has_field_ttls;
-        jobs[i].batch = bytes > KW_IMPORT_BATCH_BYTES ? 1 : KW_REBUILD_BATCH;
-        kw_rebuild_read(&jobs[i], on_type, "TYPE %b", keys[i]->name, keys[i]->len);
-    }
-    /* A large key takes many rounds, and the source disconnects a replica that stops reading. */
-    for (unsigned round = 1; !kw_import_failed(import->job) && run_round(import, jobs, count); round++) {
-        if (bytes > KW_IMPORT_BATCH_BYTES && round % (KW_IMPORT_BATCH_BYTES / READ_BYTES) == 0)
-            kw_import_feed_keep_up(import->job);
-        else if (import->feed != NULL)
-            kw_import_feed_read(import, 0);
-    }
-    for (unsigned i = 0; i < count; i++) {
-        struct kw_rebuild *job = &jobs[i];
-        if (kw_import_failed(import->job))
-            kw_import_requeue(import, job->key);
-        else if (!job->abandoned)
-            kw_import_record_result(import, job->key, job->error[0] != '\0' ? job->error : NULL);
-        kw_str_deinit(&job->reads.bytes);
-        freeReplyObject(job->saved);
-        kw_rebuild_stream_free(job->stream);
-    }
-    kw_free(jobs);
+/* RESTORE blocks the target for the entire value, which can cause a failover if that is large. */
+void kw_rebuild_start(struct kw_rebuild *job) {
+    const struct kw_import_key *key = job->key;
+    job->batch = 1;
+    if (job->only_groups)
+        read_next(job, kw_rebuild_group_counters, "XINFO GROUPS %b", key->name, key->len);
+    else if (key->source->formats_differ || job->size >= KW_IMPORT_LARGE_BYTES)
+        read_next(job, on_type, "TYPE %b", key->name, key->len);
+    else
+        read_next(job, on_dump, "DUMP %b", key->name, key->len);
 }

@@ -1,11 +1,9 @@
 /*
- * Copies values with ordinary commands, for a destination that cannot read the source's DUMP format.
+ * Turns a key of the source into commands for the target: one RESTORE, or ordinary commands if the key is large or the
+ * target cannot read the source's DUMP format.
  *
- * Each key is a job that advances in rounds. In a round, a job reads one batch from the source, and its handler queues
- * the writes for that batch and the next read. The jobs of a page share their round trips.
- *
- * A key that changes between two batches can be copied incorrectly. The replication stream reports that change, so the
- * key is copied again. Main thread.
+ * Each key is a job that advances in rounds (copy.c). In a round, a job reads once from the source, and its handler
+ * writes the reply to the target and prepares the next read. Main thread.
  */
 #ifndef KW_CLI_IMPORT_REBUILD_H
 #define KW_CLI_IMPORT_REBUILD_H
@@ -13,63 +11,47 @@
 #include "base/str.h"
 #include "cli/import/import.h"
 
-enum { KW_REBUILD_BATCH = 1000 }; /* the maximum number of elements in one read */
-
-/* Commands that have not been sent yet, in RESP. */
-struct kw_rebuild_queue {
-    struct kw_str bytes;
-    unsigned count;
-};
-
 struct kw_rebuild;
-struct kw_rebuild_stream;
 
-/* Handles the reply to a job's last read, which is never an error. The job ends unless the handler reads again. */
+/* Handles the reply to a job's read, which is never an error. The job ends unless the handler reads again. */
 typedef void kw_rebuild_handler(struct kw_rebuild *job, const redisReply *reply);
 
 struct kw_rebuild {
-    const struct kw_import_key *key; /* borrowed */
-    struct kw_rebuild_queue reads, writes;
+    struct kw_import_key *key; /* borrowed; its `reason` is set if it cannot be written */
+    struct kw_str read;        /* the next command for the source, in RESP; empty once the key is written */
     kw_rebuild_handler *handler;
-    size_t batch;                     /* elements to request in the next read */
-    size_t position;                  /* elements copied so far; bytes for a string */
-    redisReply *reply;                /* owned; the reply that is being handled */
-    redisReply *saved;                /* owned; see kw_rebuild_save_reply() */
-    struct kw_rebuild_stream *stream; /* owned; NULL for other types */
-    bool has_field_ttls;              /* the source supports HPEXPIRETIME */
-    bool abandoned;                   /* a read failed, and the failure has been handled */
-    char error[KW_IMPORT_REASON];     /* why the key cannot be written; "" if it can */
+    redisReply *reply, *ttl; /* owned; the replies of the current round. `ttl` is an integer while a handler runs. */
+    redisReply *saved;       /* owned; the reply of an earlier round that a handler has kept */
+    const struct kw_rebuild_type *type;
+    size_t size;             /* the key's memory usage in bytes */
+    size_t position, length; /* elements copied so far, and in total if `in_parts`; bytes for a string */
+    size_t batch;            /* elements to request in the next part */
+    unsigned repeats;        /* of the current read */
+    uint64_t begun_ms;
+    bool in_parts;       /* the value is read with many short commands */
+    bool only_groups;    /* the key is tracked, and only the counters of its groups are copied */
+    bool has_written;    /* the old copy has been replaced */
+    bool has_field_ttls; /* the target may expire fields, so no command can be replayed */
+    bool done, spoiled;  /* `spoiled`: it ended because a command could not be replayed on the parts */
 };
 
-/*
- * Replaces each key on the destination with the source's value, and reports it to kw_import_record_result().
- * `bytes` is the approximate size of all keys together. The keys are borrowed.
- */
-void kw_import_rebuild(struct kw_import *import, struct kw_import_key *const *keys, unsigned count, long long bytes);
+/* Prepares the first read. Set `key`, `size`, `in_parts` and `only_groups`, and leave the rest zero. */
+void kw_rebuild_start(struct kw_rebuild *job);
 
-/* ---- For handlers. Formats are those of hiredis. */
+/* Appends a command that looks up every `step`th of `elements` in a key, such as HMGET. */
+void kw_rebuild_format_lookup(struct kw_str *out, const char *command, struct kw_arg key, const redisReply *elements,
+                              size_t step);
 
-/* Queues a command for the source. If a round has several, the last one's handler receives the last reply. */
-void kw_rebuild_read(struct kw_rebuild *job, kw_rebuild_handler *handler, const char *format, ...);
+/* ---- For handlers */
 
-/* Queues a command for the destination. */
+/* Writes a command in the format of hiredis to the target. */
 void kw_rebuild_write(struct kw_rebuild *job, const char *format, ...);
-
-/* Starts a command in `queue` with its name and the key. The caller appends `arguments` more bulk strings. */
-void kw_rebuild_begin_command(const struct kw_rebuild *job, struct kw_rebuild_queue *queue, const char *name,
-                              size_t arguments);
-
-/* Appends every element of `list` to `queue` as a bulk string. */
-void kw_rebuild_append_all(struct kw_rebuild_queue *queue, const redisReply *list);
-
-/* Keeps the current reply in `job->saved`, and frees the one that was saved before. */
-void kw_rebuild_save_reply(struct kw_rebuild *job);
-
-/* Queues the last step of every value, which copies the key's TTL. */
+/* Deletes the old copy, unless that has been done. */
+void kw_rebuild_replace(struct kw_rebuild *job);
+/* Copies the key's TTL, which is the last step for every value. */
 void kw_rebuild_finish(struct kw_rebuild *job);
 
-/* Queues the first step for a stream. */
-void kw_rebuild_stream_start(struct kw_rebuild *job);
-void kw_rebuild_stream_free(struct kw_rebuild_stream *stream); /* NULL is allowed */
+/* Handle the replies to XINFO STREAM FULL and XINFO GROUPS. */
+kw_rebuild_handler kw_rebuild_stream, kw_rebuild_group_counters;
 
 #endif

@@ -1,83 +1,185 @@
 /*
- * Saves and loads the checkpoint of a job. The file is replaced atomically. It never records an offset past the changes
- * that have been copied, so losing an update only costs time. After the header, it has these lines:
+ * Saves and loads the checkpoint of a job. The file is replaced atomically, and losing an update only costs time. After
+ * the header, it has these lines:
  *
  *   scope WORD
  *   databases MASK
- *   source ADDRESS RUN-ID REPLICATION-ID OFFSET PHASE DATABASE CURSOR      (one for each source)
+ *   target HISTORY EVICTIONS
+ *   source ADDRESS RUN-ID REPLICATION-ID OFFSET SELECTED PHASE DATABASE CURSOR      (one for each source)
+ *   key KIND DATABASE SIZE HEXADECIMAL-NAME                                         (for the preceding source)
+ *   end
+ *
+ * After a crash, some commands that follow the offset have been replayed, and some have not. No key is tracked then, so
+ * each key that they name is copied again. Tracked keys are saved only after the last write of a run.
  */
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/file.h>
+#include <unistd.h>
 
 #include "base/file.h"
 #include "cli/import/import.h"
 
-#define HEAD "keyway-cli transfer 2\nscope %s\ndatabases "
+#define HEAD "keyway-cli transfer 3\nscope %s\ndatabases "
 
-enum { LINE_SIZE = 512, NUMBER_SIZE = 24 };
+enum { HEAD_SIZE = 512, NUMBER_SIZE = 24, PERIODIC_KEYS_MAX = 100000 };
+enum key_kind { QUEUED, TRACKED, TRACKED_VOLATILE };
 
-static void load_source(struct kw_import_job *job, const char *line) {
-    char address[KW_TOPO_ADDR_SIZE], offset[NUMBER_SIZE], phase[NUMBER_SIZE], scanned[NUMBER_SIZE];
-    struct kw_import saved;
-    if (sscanf(line, "source %263s %40s %40s %23s %23s %23s %23s", address, saved.run_id, saved.replid, offset, phase,
-               scanned, saved.cursor) != 7)
-        return;
-    if (strtoul(phase, NULL, 10) > KW_IMPORT_FOLLOW || strtoul(scanned, NULL, 10) > KW_DATABASES_MAX) return;
-    for (struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
-        if (strcmp(import->address, address) != 0) continue;
-        (void)snprintf(import->run_id, sizeof(import->run_id), "%s", saved.run_id);
-        (void)snprintf(import->replid, sizeof(import->replid), "%s", saved.replid);
-        (void)snprintf(import->cursor, sizeof(import->cursor), "%s", saved.cursor);
-        import->safe_offset = import->round_offset = import->offset = strtoull(offset, NULL, 10);
-        import->phase = (enum kw_import_phase)strtoul(phase, NULL, 10);
-        import->scanned = (unsigned)strtoul(scanned, NULL, 10);
-        kw_str_append_text(&job->checkpoint, line);
-    }
+/* ---- Loading */
+
+/* Returns the source that the line describes, or NULL if the job has no such source. */
+static struct kw_import *load_source(struct kw_import_job *job, char *line) {
+    char address[KW_TOPO_ADDR_SIZE];
+    int len = 0;
+    struct kw_import saved, *import = job->sources;
+    if (sscanf(line, "source %263s %40s %40s%n", address, saved.run_id, saved.replid, &len) != 3) return NULL;
+    while (import < job->sources + job->count && strcmp(import->address, address) != 0) import++;
+    saved.offset = strtoull(line + len, &line, 10);
+    long selected = strtol(line, &line, 10);
+    unsigned long phase = strtoul(line, &line, 10), scanned = strtoul(line, &line, 10);
+    if (import == job->sources + job->count || phase > KW_IMPORT_FOLLOW || scanned > KW_DATABASES_MAX ||
+        sscanf(line, "%23s", import->cursor) != 1)
+        return NULL;
+    (void)snprintf(import->run_id, sizeof(import->run_id), "%s", saved.run_id);
+    (void)snprintf(import->replid, sizeof(import->replid), "%s", saved.replid);
+    import->offset = saved.offset;
+    import->selected = (int)selected;
+    import->phase = (enum kw_import_phase)phase;
+    import->scanned = (unsigned)scanned;
+    return import;
 }
 
-void kw_import_state_load(struct kw_import_job *job) {
-    char head[LINE_SIZE], line[LINE_SIZE];
-    FILE *file = job->options->state != NULL ? fopen(job->options->state, "re") : NULL;
+/* Decodes the name in place. */
+static void load_key(struct kw_import *import, char *line) {
+    unsigned long kind = strtoul(line, &line, 10), database = strtoul(line, &line, 10), size = strtoul(line, &line, 10);
+    size_t len = 0;
+    for (const char *at = line + (*line == ' '); kw_hex_digit(at[0]) >= 0 && kw_hex_digit(at[1]) >= 0; at += 2)
+        line[len++] = (char)(kw_hex_digit(at[0]) * 16 + kw_hex_digit(at[1]));
+    struct kw_import_key *key = kw_import_key_new(import, (unsigned)database, (struct kw_arg){line, len});
+    if (key != NULL && kind == QUEUED) {
+        kw_import_queue(key, false);
+    } else if (key != NULL) {
+        struct kw_import_key *tracked = kw_import_track(key);
+        tracked->state = KW_IMPORT_EXACT;
+        tracked->is_volatile = kind == TRACKED_VOLATILE;
+        tracked->size = size;
+    }
+    kw_import_key_free(key);
+}
+
+static void load_checkpoint(struct kw_import_job *job, FILE *file) {
+    struct kw_import *import = NULL;
+    char *line = NULL, *rest;
+    size_t size = 0;
+    bool whole = false;
+    for (ssize_t len; !whole && (len = getline(&line, &size, file)) > 0;) {
+        if (kw_starts_with(line, (size_t)len, "target ")) {
+            job->history = strtoull(line + strlen("target "), &rest, 10);
+            job->evicted = strtoull(rest, NULL, 10);
+        } else if (kw_starts_with(line, (size_t)len, "source ")) {
+            import = load_source(job, line);
+            if (import == NULL) job->needs_rescan = true;
+        } else if (kw_starts_with(line, (size_t)len, "key ") && import != NULL) {
+            load_key(import, line + strlen("key "));
+        }
+        whole = strcmp(line, "end\n") == 0;
+    }
+    if (!whole) job->needs_rescan = true;
+    free(line);
+}
+
+/* Two processes that follow the same stream would replay each command twice. */
+static bool lock(struct kw_import_job *job) {
+    const char *state = job->options->state;
+    struct stat info;
+    kw_str_clear(&job->scratch);
+    kw_str_printf(&job->scratch, "%s.lock", state);
+    FILE *file = fopen(job->scratch.data, "ae");
+    if (file == NULL)
+        return kw_import_fail(job, "Cannot save progress to %s: %s. Pass --state with a writable path.", state,
+                              strerror(errno));
+    if (flock(fileno(file), LOCK_EX | LOCK_NB) == 0 && fstat(fileno(file), &info) == 0 && info.st_nlink > 0) {
+        job->lock = file;
+        return true;
+    }
+    (void)fclose(file);
+    return kw_import_fail(job, "Another %s is using %s. Stop it with Ctrl-C, then run this command again.",
+                          job->options->noun, state);
+}
+
+void kw_import_state_open(struct kw_import_job *job) {
+    char head[HEAD_SIZE], line[HEAD_SIZE];
+    FILE *file = lock(job) ? fopen(job->options->state, "re") : NULL;
     if (file == NULL) return;
     (void)snprintf(head, sizeof(head), HEAD, job->options->scope);
     size_t len = strlen(head);
     if (fread(line, 1, len, file) == len && memcmp(line, head, len) == 0 && fgets(line, sizeof(line), file) != NULL) {
         job->claimed = (unsigned)strtoul(line, NULL, 10) & ((1U << KW_DATABASES_MAX) - 1);
-        while (fgets(line, sizeof(line), file) != NULL) load_source(job, line);
+        job->resumed = true;
+        load_checkpoint(job, file);
     }
     (void)fclose(file);
 }
 
-/* The sources hand keys to each other, so their checkpoints advance together. */
-static void update_checkpoint(struct kw_import_job *job) {
-    const struct kw_import *end = job->sources + job->count;
-    if (job->needs_rescan || kw_import_failed(job)) return;
-    for (const struct kw_import *import = job->sources; import < end; import++) {
-        if (import->has_requeued || import->round_has_requeued || import->replid[0] == '\0') return;
-    }
-    kw_str_clear(&job->checkpoint);
-    for (const struct kw_import *import = job->sources; import < end; import++) {
-        /* Keys that differed or were rejected are not saved. A new comparison finds them again. */
-        bool recompare =
-            import->phase >= KW_IMPORT_COMPARE && (import->suspects.first != NULL || import->rejected.first != NULL);
-        kw_str_printf(&job->checkpoint, "source %s %s %s %llu %d %u %s\n", import->address, import->run_id,
-                      import->replid, import->safe_offset, recompare ? KW_IMPORT_COMPARE : import->phase,
-                      recompare ? 0 : import->scanned, recompare ? "0" : import->cursor);
-    }
+void kw_import_state_close(struct kw_import_job *job) {
+    if (job->lock == NULL) return;
+    kw_str_clear(&job->scratch);
+    kw_str_printf(&job->scratch, "%s.lock", job->options->state);
+    (void)unlink(job->scratch.data);
+    (void)fclose(job->lock);
 }
 
-void kw_import_state_save(struct kw_import_job *job) {
-    static const struct kw_file_options options = {.suffix = ".new", .mode = 0666, .sync = KW_FILE_SYNC_NONE};
+/* ---- Saving */
+
+static void save(struct kw_import_job *job, enum kw_file_sync sync) {
+    const struct kw_file_options options = {.suffix = ".new", .mode = 0600, .sync = sync};
     const char *path = job->options->state;
     struct kw_str text = {0};
-    if (path == NULL || !job->started) return;
-    update_checkpoint(job);
-    kw_str_printf(&text, HEAD "%u\n%s", job->options->scope, job->claimed,
-                  job->checkpoint.len > 0 ? job->checkpoint.data : "");
+    kw_str_printf(&text, HEAD "%u\n", job->options->scope, job->claimed);
+    kw_str_append(&text, job->checkpoint.data, job->checkpoint.len);
     if (kw_file_replace(AT_FDCWD, path, text.data, text.len, &options) != 0)
         kw_import_fail(job, "Cannot save progress to %s: %s. Pass --state with a writable path.", path,
                        strerror(errno));
     kw_str_deinit(&text);
+}
+
+void kw_import_state_save(struct kw_import_job *job) {
+    if (job->started) save(job, KW_FILE_SYNC_NONE);
+}
+
+static void append_keys(struct kw_str *out, const struct kw_import *import, const struct kw_import_set *set) {
+    static const char digits[] = "0123456789abcdef";
+    for (const struct kw_import_key *key = set->first; key != NULL; key = key->next) {
+        if (key->source != import) continue;
+        enum key_kind kind = key->state != KW_IMPORT_EXACT ? QUEUED : key->is_volatile ? TRACKED_VOLATILE : TRACKED;
+        kw_str_printf(out, "key %d %u %zu ", kind, key->database, key->size);
+        for (size_t i = 0; i < key->len; i++)
+            kw_str_append(out, (char[]){digits[(unsigned char)key->name[i] >> 4], digits[key->name[i] & 15]}, 2);
+        kw_str_append_text(out, "\n");
+    }
+}
+
+void kw_import_state_checkpoint(struct kw_import_job *job, enum kw_import_checkpoint kind) {
+    const struct kw_import *end = job->sources + job->count;
+    struct kw_str *out = &job->checkpoint;
+    size_t queued = 0;
+    if (!job->started || job->needs_rescan || kw_import_failed(job)) return;
+    KW_ASSERT(job->pipeline.count == 0);
+    for (const struct kw_import *import = job->sources; import < end; import++) queued += import->changed.table.count;
+    if (kind == KW_IMPORT_CHECKPOINT_PERIODIC && queued > PERIODIC_KEYS_MAX) return;
+    kw_str_clear(out);
+    kw_str_printf(out, "target %llu %llu\n", job->history, job->evicted);
+    for (const struct kw_import *import = job->sources; import < end; import++) {
+        kw_str_printf(out, "source %s %s %s %llu %d %d %u %s\n", import->address, import->run_id,
+                      import->replid[0] != '\0' ? import->replid : "?", import->offset, import->selected, import->phase,
+                      import->scanned, import->cursor);
+        append_keys(out, import, &import->changed);
+        append_keys(out, import, &import->rejected);
+        if (kind == KW_IMPORT_CHECKPOINT_LAST) append_keys(out, import, &job->tracked);
+    }
+    kw_str_append_text(out, "end\n");
+    /* A power failure must not bring back a file with tracked keys. */
+    save(job, kind == KW_IMPORT_CHECKPOINT_FIRST && job->resumed ? KW_FILE_SYNC_ALL : KW_FILE_SYNC_NONE);
 }

@@ -1,6 +1,6 @@
 /*
- * Cuts over in four steps: pause writes with CLIENT PAUSE WRITE, copy and verify everything up to the sources' offsets,
- * set an unreachable 'min-replicas-to-write' so that all writes fail, and unpause.
+ * Cuts over in four steps: pause writes with CLIENT PAUSE WRITE, copy everything up to the sources' offsets, set an
+ * unreachable 'min-replicas-to-write' so that all writes fail, and unpause once the target's replicas have every write.
  *
  * If copying takes too long, the pause ends and the job continues. The next attempt has less to copy.
  *
@@ -17,11 +17,12 @@
 #include "cli/lib/link.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
+#include "cli/lib/screen.h"
 
-enum { PAUSE_MS = 2 * KW_IMPORT_SWITCH_MS, STEP_MS = 5, TRIES = 3 };
+enum { PAUSE_MS = 2 * KW_IMPORT_SWITCH_MS, CONFIRM_MS = 2000 };
 
-/* Added to 'min-replicas-to-write'. It is added twice if 'min-replicas-max-lag' was 0, which disables that setting. */
-enum { READ_ONLY = 1000000, DEFAULT_LAG_S = 10 };
+/* READ_ONLY is added twice if 'min-replicas-max-lag' was 0, which disables that setting. */
+enum { READ_ONLY = KW_IMPORT_READ_ONLY, DEFAULT_LAG_S = 10 };
 
 #define MANUAL_CUTOVER                                                                                                 \
     "To cut over manually, stop the clients that write to it, then use --no-follow instead of --switch."
@@ -71,38 +72,24 @@ bool kw_import_check_slots(struct kw_import_job *job) {
 
 /* ---- Catching up */
 
-/* Does one step of the work that the source has left. Returns true if there is none. */
-static bool catch_up_step(struct kw_import *import, unsigned *mismatches) {
-    char shown[KW_IMPORT_SHOWN];
-    bool behind = import->offset < import->target_offset;
-    if (behind || !kw_import_is_in_sync(import)) {
-        if (behind || import->feed == NULL) kw_import_feed_read(import, STEP_MS);
-        if (!import->job->needs_rescan) kw_import_changes_copy(import);
-        return false;
-    }
-    if (import->suspects.first == NULL) return true;
-    if (kw_import_recheck_suspects(import) > 0 && ++*mismatches > TRIES * import->job->count)
-        kw_import_fail(import->job,
-                       "Cannot cut over: key %s still differs from its copy after being copied again. Clients still "
-                       "use the original.",
-                       kw_import_key_format(import->suspects.first, shown));
-    return false;
-}
-
-/* Copies every change up to the sources' current offsets, and rechecks the suspect keys. Writes must have stopped. */
+/* Copies every change up to the sources' current offsets. Writes must have stopped. */
 static bool catch_up(struct kw_import_job *job, uint64_t deadline_ms) {
-    unsigned mismatches = 0;
-    bool done = false, primary;
+    bool done = false;
     if (!kw_import_check_slots(job)) return false;
     for (struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
-        if (kw_import_read_offset(import, &primary) && !primary)
-            kw_import_fail(job, "Cannot cut over: %s is a replica. Run the command for its primary instead.",
-                           import->address);
+        if (!kw_import_read_offset(import) || !kw_import_feed_advance(import, import->end_offset)) return false;
+        if (!import->is_primary)
+            return kw_import_fail(job, "Cannot cut over: %s is a replica. Run the command for its primary instead.",
+                                  import->address);
     }
-    while (!done && !kw_import_failed(job) && !job->needs_rescan && kw_clock_ms() < deadline_ms) {
+    job->deadline_ms = deadline_ms;
+    for (bool first = true; !done && (first || kw_clock_ms() < deadline_ms); first = false) {
+        for (unsigned i = 0; i < job->count; i++) kw_import_copy_changes(&job->sources[i]);
         done = true;
-        for (unsigned i = 0; i < job->count; i++) done = catch_up_step(&job->sources[i], &mismatches) && done;
+        for (unsigned i = 0; i < job->count; i++) done = done && job->sources[i].changed.first == NULL;
+        if (kw_import_failed(job) || job->needs_rescan || kw_cli_screen_interrupted()) break;
     }
+    job->deadline_ms = 0;
     for (unsigned i = 0; i < job->count; i++) done = done && job->sources[i].rejected.first == NULL;
     return done && !kw_import_failed(job) && !job->needs_rescan;
 }
@@ -191,9 +178,24 @@ static bool make_read_only(struct kw_import_job *job, void (*check)(struct kw_im
     if (!settle(job, deadline_ms)) return false;
     check(job);
     while (changed < job->count && !kw_import_failed(job)) (void)reject_writes(&job->sources[changed++]);
-    if (!kw_import_failed(job) && settle(job, kw_clock_ms() + KW_IMPORT_SWITCH_MS)) return true;
+    if (!kw_import_failed(job) && settle(job, kw_clock_ms() + KW_IMPORT_SWITCH_MS) &&
+        kw_import_confirm(job, CONFIRM_MS))
+        return true;
     while (changed > 0) restore_settings(&job->sources[--changed]);
     return false;
+}
+
+static void report_postponed(const struct kw_import_job *job) {
+    char shown[KW_IMPORT_SHOWN] = "";
+    const char *reason =
+        job->found_locks ? "a cross-slot transaction is in progress" : "the destination has not confirmed every write";
+    for (unsigned i = 0; i < job->count && !job->found_locks; i++) {
+        if (job->sources[i].changed.first == NULL) continue;
+        reason = "too much was left to copy, including key ";
+        (void)kw_import_key_format(job->sources[i].changed.first, shown);
+    }
+    kw_report_progress("The cutover was postponed after pausing writes for %llums, because %s%s.",
+                       (unsigned long long)job->paused_ms, reason, shown);
 }
 
 bool kw_import_switch(struct kw_import_job *job, void (*check)(struct kw_import_job *job)) {
@@ -208,14 +210,24 @@ bool kw_import_switch(struct kw_import_job *job, void (*check)(struct kw_import_
     while (paused > 0)
         (void)kw_cli_link_succeeds(job->sources[--paused].source, error, sizeof(error), "CLIENT UNPAUSE");
     job->paused_ms = kw_clock_ms() - begun_ms;
-    if (!good && !kw_import_failed(job))
-        kw_report_progress("The cutover was postponed after pausing writes for %llums, because %s.",
-                           (unsigned long long)job->paused_ms,
-                           job->found_locks ? "a cross-slot transaction is in progress" : "too much was left to copy");
+    if (!good && !kw_import_failed(job)) report_postponed(job);
     return good;
 }
 
+void kw_import_make_target_writable(struct kw_import_job *job) {
+    char error[128];
+    redisContext *link = kw_import_control_link(job);
+    long long value = kw_import_read_only_value(link);
+    if (value == 0) return;
+    if (!kw_cli_link_succeeds(link, error, sizeof(error),
+                              value >= 2LL * READ_ONLY ? "CONFIG SET min-replicas-to-write %lld min-replicas-max-lag 0"
+                                                       : "CONFIG SET min-replicas-to-write %lld",
+                              value % READ_ONLY))
+        kw_import_fail(job, "Cannot make %s writable: %s", job->options->target, error);
+}
+
 void kw_import_switch_report(const struct kw_import_job *job) {
+    if (!job->switched || job->options->json) return;
     (void)printf("Writes were paused for %llums.\n", (unsigned long long)job->paused_ms);
     for (const struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
         (void)printf("%s is now read-only: writes to all of its databases fail with NOREPLICAS.\n", import->address);

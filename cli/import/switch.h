@@ -15,8 +15,11 @@ enum {
  * has then failed if a retry cannot help.
  */
 bool kw_import_switch(struct kw_import_job *job, void (*check)(struct kw_import_job *job));
-/* Prints that the sources are read-only, and how to undo that. */
+/* After a cutover, prints that the sources are read-only, and how to undo that. */
 void kw_import_switch_report(const struct kw_import_job *job);
+
+/* Undoes an earlier cutover from the job's target, if there was one. May fail the job. */
+void kw_import_make_target_writable(struct kw_import_job *job);
 
 /* Returns true if a cross-slot transaction has locks on a source. */
 bool kw_import_has_locks(struct kw_import_job *job);

@@ -28,8 +28,9 @@ lua/rewrite
 cli/lib
 cli/inspect
 cli/manage
-cli/local cli/lock cli/import cli/doctor
+cli/local cli/lock cli/doctor
 cli/families
+cli/import
 cli/export cli/backup
 cli
 

@@ -1,0 +1,144 @@
+/* Prints the progress and the outcome of a job. A terminal shows one line that refreshes. */
+#include <stdio.h>
+#include <unistd.h>
+
+#include "base/clock.h"
+#include "cli/import/import.h"
+#include "cli/lib/json.h"
+#include "cli/lib/report.h"
+#include "cli/lib/text.h"
+
+enum { TERMINAL_MS = 200, LOG_MS = 5000, STATUS_MS = 2000, ESTIMATE_MS = 1000, REJECTED_SHOWN = 20 };
+
+/* The sums over all sources. */
+struct totals {
+    enum kw_import_phase phase; /* of the slowest source */
+    unsigned long long keys, seen, copied, queued, rejected, lag_bytes;
+};
+
+static struct totals sum(const struct kw_import_job *job) {
+    struct totals all = {.phase = KW_IMPORT_FOLLOW};
+    for (unsigned i = 0; i < job->count; i++) {
+        if (job->sources[i].phase < all.phase) all.phase = job->sources[i].phase;
+    }
+    for (const struct kw_import *one = job->sources; one < job->sources + job->count; one++) {
+        all.keys += one->keys;
+        all.seen += one->phase > all.phase || one->seen > one->keys ? one->keys : one->seen;
+        all.copied += one->copied;
+        all.queued += one->changed.table.count;
+        all.lag_bytes += one->end_offset > one->offset ? one->end_offset - one->offset : 0;
+        all.rejected += one->rejected.table.count;
+    }
+    return all;
+}
+
+/* ---- Progress */
+
+static void print_counts(struct kw_import_job *job) {
+    struct kw_import_progress *progress = &job->progress;
+    struct totals all = sum(job);
+    char lag[KW_CLI_AMOUNT_SIZE];
+    bool copies = job->options->inspect == NULL;
+    const char *label = all.phase == KW_IMPORT_SWEEP ? "Checking for deleted keys" : copies ? "Copying" : "Reading";
+    if (all.phase != progress->phase || progress->phase_ms == 0 || all.seen < progress->phase_seen) {
+        progress->phase = all.phase;
+        progress->phase_ms = kw_clock_ms();
+        progress->phase_seen = all.seen;
+    }
+    unsigned long long took_ms = kw_clock_ms() - progress->phase_ms, seen = all.seen - progress->phase_seen;
+    if (all.phase == KW_IMPORT_FOLLOW)
+        (void)printf("Replicating changes: %llu key%s", all.keys, KW_CLI_PLURAL(all.keys));
+    else
+        (void)printf("%s: %llu of %llu key%s", label, all.seen, all.keys, KW_CLI_PLURAL(all.keys));
+    if (copies) (void)printf(", %llu queued, lag %s", all.queued, kw_cli_amount_bytes(lag, all.lag_bytes));
+    if (all.phase != KW_IMPORT_FOLLOW && took_ms >= ESTIMATE_MS && seen > 0 && all.keys > all.seen)
+        (void)printf(" (%llu per second, about %llus left)", seen * 1000 / took_ms,
+                     took_ms * (all.keys - all.seen) / seen / 1000 + 1);
+}
+
+void kw_import_show_progress(struct kw_import_job *job) {
+    struct kw_import_progress *progress = &job->progress;
+    uint64_t now_ms = kw_clock_ms();
+    bool terminal = isatty(STDOUT_FILENO) == 1;
+    bool has_status = progress->status[0] != '\0' && now_ms - progress->status_ms < STATUS_MS;
+    bool is_due = now_ms - progress->reported_ms >= (terminal ? TERMINAL_MS : LOG_MS);
+    if (job->options->json || (!is_due && (!has_status || progress->showed_status))) return;
+    progress->reported_ms = now_ms;
+    progress->showed_status = has_status;
+    if (!terminal || !has_status) print_counts(job); /* together, they would not fit on a terminal's line */
+    if (has_status) (void)printf("%s%s", terminal ? "" : ". ", progress->status);
+    (void)fputs(terminal ? "\033[K\r" : "\n", stdout);
+    (void)fflush(stdout);
+}
+
+void kw_import_show_status(struct kw_import_job *job, const char *fmt, ...) {
+    va_list args;
+    va_start(args, fmt);
+    (void)vsnprintf(job->progress.status, sizeof(job->progress.status), fmt, args);
+    va_end(args);
+    job->progress.status_ms = kw_clock_ms();
+    kw_import_show_progress(job);
+}
+
+void kw_import_clear_progress(const struct kw_import_job *job) {
+    if (!job->options->json && isatty(STDOUT_FILENO) == 1) (void)fputs("\033[K", stdout);
+    (void)fflush(stdout);
+}
+
+/* ---- Outcome */
+
+static void report_keys(const struct kw_import *import) {
+    const char *noun = import->job->options->noun;
+    char shown[KW_IMPORT_SHOWN];
+    size_t rejected = import->rejected.table.count;
+    const struct kw_import_key *key = import->rejected.first;
+    for (unsigned i = 0; key != NULL && i < REJECTED_SHOWN; i++, key = key->next)
+        kw_report_error("Cannot copy key %s: %s", kw_import_key_format(key, shown), key->reason);
+    if (rejected > 0)
+        kw_report_error("The %s lacks %zu key%s of %s. Change or delete each of them on the source, or use a server "
+                        "version that supports it. Then run the same command again.",
+                        noun, rejected, KW_CLI_PLURAL(rejected), import->address);
+}
+
+static bool report_errors(const struct kw_import_job *job) {
+    if (kw_import_failed(job)) kw_report_error("%s", job->error);
+    for (unsigned i = 0; i < job->count; i++) report_keys(&job->sources[i]);
+    return kw_import_failed(job) || sum(job).rejected > 0;
+}
+
+static json_t *databases_json(const struct kw_import_job *job) {
+    json_t *databases = json_array();
+    for (int database = 0; database < KW_DATABASES_MAX; database++) {
+        if (job->claimed >> database & 1) json_array_append_new(databases, json_integer(database));
+    }
+    return databases;
+}
+
+static void print_databases(const struct kw_import_job *job) {
+    const char *separator = job->claimed & (job->claimed - 1) ? " in databases " : " in database ";
+    for (unsigned database = 0; database < KW_DATABASES_MAX; database++) {
+        if ((job->claimed >> database & 1) == 0) continue;
+        (void)printf("%s%u", separator, database);
+        separator = ", ";
+    }
+}
+
+int kw_import_job_report(const struct kw_import_job *job, unsigned long long keys, const char *done) {
+    const struct kw_import_options *options = job->options;
+    struct totals all = sum(job);
+    bool failed = report_errors(job), complete = job->complete && !failed;
+    if (options->json) {
+        kw_cli_json_print(json_pack("{sI so sI sI sb sb}", "keys", keys, "databases", databases_json(job), "copied",
+                                    all.copied, "refused", all.rejected, "complete", complete, "switched",
+                                    job->switched));
+    } else if (job->switched || complete) {
+        (void)printf("All keys have been copied: %llu", keys);
+        print_databases(job);
+        (void)printf(". %s\n", job->switched ? done
+                                             : "Until your clients move, run the same command again to copy later "
+                                               "changes, or add --switch to cut over.");
+    } else if (!failed) {
+        (void)printf("The %s is incomplete. Run the same command again to resume.\n", options->noun);
+    }
+    return complete && (job->switched || options->cut_over == NULL) ? KW_EXIT_OK : KW_EXIT_FAILED;
+}

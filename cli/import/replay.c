@@ -1,0 +1,235 @@
+/*
+ * Decides what to do with each command of a replication stream. A command is replayed if its key is tracked, and its
+ * result depends only on that key's value. Everything else queues the keys that it writes: an extra copy only costs
+ * time. Clients do not use the target yet, so transactions are applied one command at a time.
+ */
+#include <string.h>
+
+#include "cli/import/import.h"
+#include "cli/lib/reply.h"
+#include "cluster/catalog/command.h"
+#include "cluster/redis_reply.h"
+#include "lua/library/library.h"
+
+/* `names` is a list of lowercase words, separated by spaces. */
+static bool is_one_of(const struct kw_arg *word, const char *names) {
+    for (struct kw_arg rest = kw_arg_of(names); rest.len > 0;) {
+        struct kw_arg name = kw_arg_cut(&rest, ' ');
+        if (name.len == word->len && strncasecmp(name.data, word->data, name.len) == 0) return true;
+    }
+    return false;
+}
+
+/* ---- Queueing */
+
+static void queue_key(struct kw_import *import, unsigned database, struct kw_arg name) {
+    struct kw_import_key *key = kw_import_key_new(import, database, name);
+    if (key != NULL) kw_import_invalidate(key, kw_import_is_late(import));
+    kw_import_key_free(key);
+}
+
+/* Queues a changed key in `database`, or in every database of the job if that is KW_IMPORT_UNKNOWN. */
+static void queue_change(struct kw_import *import, int database, struct kw_arg name) {
+    const struct kw_import_options *options = import->job->options;
+    if (database != KW_IMPORT_UNKNOWN || !options->all_databases) {
+        queue_key(import, options->all_databases ? (unsigned)database : options->database, name);
+        return;
+    }
+    for (unsigned each = 0; each < KW_DATABASES_MAX; each++) {
+        if (import->job->claimed >> each & 1) queue_key(import, each, name);
+    }
+}
+
+/* Asks the source for the keys of a command that the command table cannot parse. */
+static void queue_unknown(struct kw_import *import, int database, const struct kw_arg *argv, size_t argc) {
+    struct kw_str query = {0};
+    kw_str_resp_array(&query, argc + 2);
+    kw_str_resp_text(&query, "COMMAND");
+    kw_str_resp_text(&query, "GETKEYS");
+    for (size_t i = 0; i < argc; i++) kw_str_resp_bulk(&query, argv[i].data, argv[i].len);
+    (void)redisAppendFormattedCommand(import->source, query.data, query.len);
+    redisReply *reply = kw_import_source_reply(&(struct kw_import_key){.source = import, .from = import->source});
+    const char *error = kw_cli_reply_error(reply, "ERR"); /* a command without keys gets ERR */
+    if (strncmp(error, "ERR", 3) != 0)
+        kw_import_fail(import->job, "Cannot look up the keys of a command on %s: %s", import->address, error);
+    KW_CLI_FOREACH (key, reply) {
+        if (key->type == REDIS_REPLY_STRING) queue_change(import, database, (struct kw_arg){key->str, key->len});
+    }
+    freeReplyObject(reply);
+    kw_str_deinit(&query);
+}
+
+/* Skips the inputs of a command such as ZUNIONSTORE, which may be large. */
+static void queue_written(struct kw_import *import, int database, const struct kw_command *command,
+                          const struct kw_key_positions *keys, const struct kw_arg *argv, size_t argc) {
+    struct kw_key_positions listed, flags;
+    kw_key_positions_init(&listed);
+    kw_key_positions_init(&flags);
+    bool has_flags = command->origin == KW_COMMAND_REDIS &&
+                     kw_command_keys_as_server(command, argv, argc, &listed, &flags) == (int)keys->count;
+    for (unsigned i = 0; i < keys->count; i++) {
+        if (!has_flags || (flags.pos[i] & KW_KEY_RO) == 0)
+            queue_change(import, database, argv[has_flags ? listed.pos[i] : keys->pos[i]]);
+    }
+    kw_key_positions_deinit(&listed);
+    kw_key_positions_deinit(&flags);
+}
+
+/* ---- Replaying */
+
+static bool has_option(const struct kw_arg *argv, size_t argc, size_t first, const char *names) {
+    for (size_t i = first; i < argc; i++) {
+        if (is_one_of(&argv[i], names)) return true;
+    }
+    return false;
+}
+
+/*
+ * Servers replicate random and blocking commands as deterministic ones. Before Redis 7, they do not make relative TTLs
+ * absolute. Newer commands outside streams may set TTLs in unknown ways. DEL may mean that the key has migrated.
+ */
+static bool is_replayable(const struct kw_command *command, const struct kw_arg *argv, size_t argc) {
+    const uint64_t types = KW_ACL_STRING | KW_ACL_BITMAP | KW_ACL_LIST | KW_ACL_SET | KW_ACL_SORTEDSET | KW_ACL_HASH;
+    if (kw_arg_is(&argv[0], "set")) return !has_option(argv, argc, 3, "ex px");
+    if (is_one_of(&argv[0], "pexpireat persist")) return true;
+    if ((command->flags & (KW_CMD_WRITE | KW_CMD_MODULE | KW_CMD_BLOCKING)) != KW_CMD_WRITE) return false;
+    if (is_one_of(&argv[0], "setex psetex getex spop xautoclaim")) return false;
+    return (command->acl_categories & (KW_ACL_STREAM | (command->origin == KW_COMMAND_REDIS ? types : 0))) != 0;
+}
+
+/* Returns true for an XADD without a limit, to which a key family's 'stream-maxlen' would add one. */
+static bool is_unlimited_xadd(const struct kw_arg *argv, size_t argc) {
+    size_t id = 2;
+    if (!kw_arg_is(&argv[0], "xadd")) return false;
+    while (id < argc && kw_digits(argv[id].data, argv[id].data + argv[id].len) == SIZE_MAX) id++;
+    return !has_option(argv, id, 2, "maxlen minid");
+}
+
+/* Sends the command with the copy's name at the positions in the bit mask `keys`. That may free `key`. */
+static void send_command(struct kw_import_key *key, enum kw_import_write_kind kind, const struct kw_arg *argv,
+                         size_t argc, unsigned keys) {
+    struct kw_str out = {0};
+    bool adds_limit = is_unlimited_xadd(argv, argc);
+    kw_str_resp_array(&out, argc + (adds_limit ? 2 : 0));
+    for (size_t i = 0; i < argc; i++) {
+        struct kw_arg arg = i < 3 && keys >> i & 1 ? (struct kw_arg){key->copy, key->copy_len} : argv[i];
+        kw_str_resp_bulk(&out, arg.data, arg.len);
+        if (adds_limit && i == 1) kw_str_append_text(&out, "$5\r\nMINID\r\n$1\r\n0\r\n");
+    }
+    key->size += out.len;
+    kw_import_write(key, kind, out.data, out.len);
+    kw_str_deinit(&out);
+}
+
+/* Replays a command whose only key is at the positions in `keys`, which are 1 or 2. Otherwise, queues the key. */
+static void replay(struct kw_import *import, int database, const struct kw_arg *argv, size_t argc, unsigned keys) {
+    static const char elementwise[] = "zadd zincrby zrem hset hmset hsetnx hincrby hdel sadd srem setbit setrange";
+    struct kw_arg name = argv[__builtin_ctz(keys)];
+    struct kw_import_key *key = kw_import_find_tracked(import, (unsigned)database, name);
+    bool is_ttl = is_one_of(&argv[0], "pexpireat persist"), is_set = kw_arg_is(&argv[0], "set");
+    if (key == NULL || key->state == KW_IMPORT_UNWRITTEN ||
+        (key->state == KW_IMPORT_PARTIAL && !is_ttl && !is_one_of(&argv[0], elementwise))) {
+        queue_change(import, database, name);
+        return;
+    }
+    key->was_changed = true;
+    if (key->state == KW_IMPORT_PARTIAL && is_ttl) return; /* the TTL is copied with the last part */
+    bool overwrites = is_set && (argc == 3 || (argc == 5 && kw_arg_is(&argv[3], "pxat")));
+    if (key->is_volatile && !overwrites)
+        send_command(key, KW_IMPORT_WRITE_PROBE, (struct kw_arg[]){kw_arg_of("PTTL"), name}, 2, 1U << 1);
+    if (overwrites || kw_arg_is(&argv[0], "persist")) key->is_volatile = false;
+    if (kw_arg_is(&argv[0], "pexpireat") || (is_set && has_option(argv, argc, 3, "pxat exat"))) key->is_volatile = true;
+    /* Older servers do not replicate a group's 'entries-read', so it is read from the source. */
+    if (is_one_of(&argv[0], "xclaim xgroup")) kw_import_queue(key, kw_import_is_late(import));
+    send_command(key, KW_IMPORT_WRITE_REPLAY, argv, argc, keys);
+}
+
+/* Splits LMOVE or RPOPLPUSH, because the lists may be in different slots. The target's reply supplies the element. */
+static void replay_list_move(struct kw_import *import, int database, const struct kw_arg *argv, size_t argc) {
+    struct kw_import_job *job = import->job;
+    bool from_left = argc == 5 && kw_arg_is(&argv[3], "left"), to_left = argc != 5 || kw_arg_is(&argv[4], "left");
+    if (kw_arg_same(argv[1], argv[2])) {
+        replay(import, database, argv, argc, 1U << 1 | 1U << 2);
+        return;
+    }
+    replay(import, database, (struct kw_arg[]){kw_arg_of(from_left ? "LPOP" : "RPOP"), argv[1]}, 2, 1U << 1);
+    bool needs_element = kw_import_find_tracked(import, (unsigned)database, argv[2]) != NULL;
+    if (needs_element) kw_import_flush(job);
+    const redisReply *element = job->pipeline.last_reply;
+    if (!needs_element || kw_import_find_tracked(import, (unsigned)database, argv[1]) == NULL ||
+        !kw_redis_is(element, REDIS_REPLY_STRING)) {
+        queue_change(import, database, argv[2]);
+        return;
+    }
+    struct kw_arg push[] = {kw_arg_of(to_left ? "LPUSH" : "RPUSH"), argv[2], {element->str, element->len}};
+    replay(import, database, push, KW_ARRAY_LEN(push), 1U << 1);
+}
+
+/* Returns false, and does nothing, if the command cannot be replayed on any key. */
+static bool try_replay(struct kw_import *import, int database, const struct kw_command *command,
+                       const struct kw_key_positions *keys, const struct kw_arg *argv, size_t argc) {
+    if (database == KW_IMPORT_UNKNOWN) return false;
+    if (keys->count == 2 && is_one_of(&argv[0], "lmove rpoplpush")) {
+        replay_list_move(import, database, argv, argc);
+    } else if (argc == 4 && kw_arg_is(&argv[0], "smove") && !kw_arg_same(argv[1], argv[2])) {
+        replay(import, database, (struct kw_arg[]){kw_arg_of("SREM"), argv[1], argv[3]}, 3, 1U << 1);
+        replay(import, database, (struct kw_arg[]){kw_arg_of("SADD"), argv[2], argv[3]}, 3, 1U << 1);
+    } else if (argc == 7 && kw_arg_is(&argv[0], "hsetex") && kw_arg_is(&argv[2], "keepttl") &&
+               kw_arg_is(&argv[3], "fields")) {
+        /* This is how newer servers replicate HINCRBYFLOAT. A tracked hash has no field TTLs to keep. */
+        replay(import, database, (struct kw_arg[]){kw_arg_of("HSET"), argv[1], argv[5], argv[6]}, 4, 1U << 1);
+    } else if (keys->count == 1 && keys->pos[0] <= 2 && is_replayable(command, argv, argc)) {
+        replay(import, database, argv, argc, 1U << keys->pos[0]);
+    } else {
+        return false;
+    }
+    return true;
+}
+
+/* ---- Commands */
+
+static void apply_to_keys(struct kw_import *import, int database, const struct kw_arg *argv, size_t argc) {
+    struct kw_key_positions keys;
+    const struct kw_command *command = kw_command_resolve(argv, argc);
+    kw_key_positions_init(&keys);
+    if (command == NULL || kw_command_keys(command, argv, argc, &keys) < 0)
+        queue_unknown(import, database, argv, argc);
+    else if (keys.count > 0 && !try_replay(import, database, command, &keys, argv, argc))
+        queue_written(import, database, command, &keys, argv, argc);
+    kw_key_positions_deinit(&keys);
+    /* A command such as SFLUSH deletes keys without naming them. */
+    if (command != NULL && !kw_command_has_keys(command) && command->flags & KW_CMD_WRITE &&
+        command->acl_categories & KW_ACL_KEYSPACE)
+        import->job->needs_rescan = true;
+}
+
+/* Libraries that the sources still have are loaded again before the job finishes. `name` ends with a NUL. */
+static void delete_library(struct kw_import_job *job, const char *name) {
+    if (kw_library_is_internal(name)) return;
+    redisReply *reply = kw_import_ask_target(job, kw_import_control_link(job), "FUNCTION DELETE %s", name);
+    const char *error = kw_cli_reply_error(reply, NULL);
+    if (error != NULL && strstr(error, "not found") == NULL)
+        kw_import_fail(job, "Cannot delete the function library '%s' on %s (%s). Run the same command again to resume.",
+                       name, job->options->target, error);
+    freeReplyObject(reply);
+    for (unsigned i = 0; i < job->count; i++) job->sources[i].functions = 0;
+}
+
+void kw_import_apply(struct kw_import *import, const struct kw_arg *argv, size_t argc) {
+    const struct kw_import_options *options = import->job->options;
+    long long number;
+    bool ours =
+        options->all_databases || import->selected == KW_IMPORT_UNKNOWN || import->selected == (int)options->database;
+    if (kw_arg_is(&argv[0], "select")) {
+        import->selected = argc > 1 && kw_arg_int(&argv[1], &number) ? (int)number : KW_IMPORT_UNKNOWN;
+    } else if (is_one_of(&argv[0], "flushall swapdb") || (ours && kw_arg_is(&argv[0], "flushdb"))) {
+        import->job->needs_rescan = true;
+    } else if (argc == 3 && kw_arg_is(&argv[0], "function") && kw_arg_is(&argv[1], "delete")) {
+        delete_library(import->job, argv[2].data);
+    } else if (kw_arg_is(&argv[0], "move") || (kw_arg_is(&argv[0], "copy") && has_option(argv, argc, 3, "db"))) {
+        if (options->all_databases) kw_import_refresh_databases(import);
+        apply_to_keys(import, KW_IMPORT_UNKNOWN, argv, argc);
+    } else if (ours) {
+        apply_to_keys(import, import->selected, argv, argc);
+    }
+}

@@ -1,0 +1,241 @@
+/*
+ * Writes to the target, and finds out whether it still has those writes.
+ *
+ * A primary that fails over or restarts gets a new replication ID, and may lack any recent write. The job then starts
+ * again. As long as the IDs stay the same, the primaries have every write that they have acknowledged.
+ */
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/clock.h"
+#include "base/hash.h"
+#include "cli/import/import.h"
+#include "cli/lib/process.h"
+#include "cli/lib/reply.h"
+#include "cli/lib/report.h"
+#include "cluster/redis_reply.h"
+#include "cluster/topology/node_info.h"
+#include "lua/library/library.h"
+
+enum { PIPELINE_BYTES = 1024 * 1024, EXPIRY_MARGIN_MS = 100, WAIT_MS = 10, HISTORY_DIGITS = 15 };
+
+/* ---- Writes */
+
+void kw_import_write(struct kw_import_key *key, enum kw_import_write_kind kind, const char *command, size_t len) {
+    struct kw_import_pipeline *pipeline = &key->source->job->pipeline;
+    KW_ASSERT(pipeline->count < KW_IMPORT_PIPELINE);
+    if (pipeline->count == 0) pipeline->begun_ms = kw_clock_ms();
+    (void)redisAppendFormattedCommand(key->to, command, len);
+    key->writes++;
+    pipeline->writes[pipeline->count].key = key;
+    pipeline->writes[pipeline->count].kind = kind;
+    pipeline->writes[pipeline->count++].is_late = kw_import_is_late(key->source);
+    pipeline->bytes += len;
+    if (kind != KW_IMPORT_WRITE_PROBE &&
+        (pipeline->count + 2 > KW_IMPORT_PIPELINE || pipeline->bytes >= PIPELINE_BYTES))
+        kw_import_flush(key->source->job);
+}
+
+/*
+ * A probe ran after the pipeline began, and the next command ran before its reply arrived. If the TTL is longer than
+ * that interval, the command saw the key, whatever the target's clock shows.
+ */
+void kw_import_flush(struct kw_import_job *job) {
+    struct kw_import_pipeline *pipeline = &job->pipeline;
+    long long ttl_ms = KW_IMPORT_NO_TTL;
+    if (pipeline->count == 0) return;
+    for (unsigned i = 0; i < pipeline->count; i++) {
+        struct kw_import_key *key = pipeline->writes[i].key;
+        enum kw_import_write_kind kind = pipeline->writes[i].kind;
+        freeReplyObject(pipeline->last_reply);
+        const redisReply *reply = pipeline->last_reply = kw_import_target_reply(key);
+        const char *error = kw_cli_reply_error(reply, reply == NULL ? "no response" : NULL);
+        bool expired =
+            ttl_ms != KW_IMPORT_NO_TTL && ttl_ms < (long long)(kw_clock_ms() - pipeline->begun_ms) + EXPIRY_MARGIN_MS;
+        ttl_ms = kind == KW_IMPORT_WRITE_PROBE ? kw_cli_reply_int(reply, KW_IMPORT_MISSING) : KW_IMPORT_NO_TTL;
+        if (kind == KW_IMPORT_WRITE_COPY && error != NULL && key->reason == NULL) key->reason = kw_strdup(error);
+        if (kind == KW_IMPORT_WRITE_REPLAY && (error != NULL || expired))
+            kw_import_invalidate(key, pipeline->writes[i].is_late);
+        kw_import_key_free(key);
+    }
+    pipeline->count = 0;
+    pipeline->bytes = 0;
+    for (unsigned i = 0; i < job->count; i++) kw_import_feed_acknowledge(&job->sources[i]);
+}
+
+/* ---- Replication */
+
+/* What the target's primaries have reported. */
+struct survey {
+    struct kw_replication_position *first; /* owned; the position of each primary when it first responded */
+    unsigned count;
+    unsigned long long history, evicted;
+    unsigned fewest, most; /* online replicas of one primary */
+    unsigned behind;       /* online replicas that have not acknowledged their primary's `first` position */
+};
+
+static bool survey_primary(struct survey *survey, struct kw_arg text) {
+    struct kw_node_info node;
+    char digits[HISTORY_DIGITS + 1] = "";
+    unsigned at = 0;
+    if (!kw_node_info_parse(&node, text.data, text.len) || kw_node_info_is_replica(&node)) return false;
+    while (at < survey->count && strcmp(survey->first[at].replid, node.replid) != 0) at++;
+    if (at == survey->count) {
+        survey->first = kw_realloc(survey->first, ++survey->count * sizeof(*survey->first));
+        memcpy(survey->first[at].replid, node.replid, sizeof(node.replid));
+        survey->first[at].offset = node.offset;
+    }
+    unsigned replicas = kw_node_info_replicas_at(text, 0);
+    survey->behind += replicas - kw_node_info_replicas_at(text, (uint64_t)survey->first[at].offset);
+    if (replicas < survey->fewest) survey->fewest = replicas;
+    if (replicas > survey->most) survey->most = replicas;
+    survey->history += strtoull(memcpy(digits, node.replid, HISTORY_DIGITS), NULL, 16);
+    survey->evicted += (unsigned long long)node.evicted_keys;
+    return true;
+}
+
+static void start_again(struct kw_import_job *job) {
+    kw_import_clear_progress(job);
+    if (!job->needs_rescan)
+        kw_report_progress(
+            "Copying all keys again, because %s may have lost writes in a failover, restart or eviction.",
+            job->options->target);
+    job->needs_rescan = true;
+}
+
+/* Returns false if a primary does not respond. */
+static bool survey_target(struct kw_import_job *job, struct survey *survey) {
+    const struct kw_import_options *options = job->options;
+    redisReply *reply =
+        kw_import_ask_target(job, kw_import_control_link(job), options->target_is_proxy ? "INFO shards" : "INFO");
+    bool known = true;
+    *survey = (struct survey){.first = survey->first, .count = survey->count, .fewest = UINT_MAX};
+    for (const char *at = kw_cli_reply_text(reply), *next; at != NULL && known; at = next != NULL ? next + 1 : NULL) {
+        next = strstr(at, "\n# Shard ");
+        known = survey_primary(survey, (struct kw_arg){at, next != NULL ? (size_t)(next - at) : strlen(at)});
+    }
+    if (kw_redis_is_error(reply, "NOPERM"))
+        kw_import_fail(job, "Cannot run INFO on %s: %s", options->target, reply->str);
+    freeReplyObject(reply);
+    if (!known) {
+        if (!kw_import_failed(job))
+            kw_import_show_status(job, "Waiting for every primary of %s to respond.", options->target);
+        return false;
+    }
+    if (job->started && survey->history == job->history && survey->evicted > job->evicted)
+        return kw_import_fail(
+            job, "The %s stopped because %s is evicting keys. Raise its 'maxmemory', then run the same command again.",
+            options->noun, options->target);
+    if (survey->history != job->history || survey->evicted != job->evicted) start_again(job);
+    job->history = survey->history;
+    job->evicted = survey->evicted;
+    return true;
+}
+
+bool kw_import_check_history(struct kw_import_job *job) {
+    struct survey survey = {0};
+    bool known = survey_target(job, &survey);
+    kw_free(survey.first);
+    return known;
+}
+
+/* WAIT makes the replicas report their offsets at once. A proxy also checks where the connection's writes went. */
+static bool wait_for_replicas(struct kw_import_job *job, redisContext *link, unsigned replicas) {
+    if (link == NULL) return true;
+    redisReply *reply = kw_import_ask_target(job, link, "WAIT %u %d", replicas, WAIT_MS);
+    bool good = kw_redis_is(reply, REDIS_REPLY_INTEGER);
+    if (kw_redis_is_error(reply, "INDOUBT"))
+        start_again(job);
+    else if (!good)
+        kw_import_fail(job, "Cannot wait for the replicas of %s (%s). Run the same command again to resume.",
+                       job->options->target, kw_cli_reply_error(reply, "no response"));
+    freeReplyObject(reply);
+    return good;
+}
+
+bool kw_import_confirm(struct kw_import_job *job, unsigned ms) {
+    struct survey survey = {0};
+    KW_ASSERT(job->pipeline.count == 0);
+    kw_import_copy_functions(job);
+    uint64_t deadline_ms = kw_clock_ms() + ms;
+    bool good = survey_target(job, &survey);
+    for (unsigned i = 0; i < KW_DATABASES_MAX && good; i++)
+        good = wait_for_replicas(job, job->targets[i], survey.fewest);
+    while ((good = good && survey_target(job, &survey) && !job->needs_rescan) && survey.behind > 0) {
+        if (kw_clock_ms() >= deadline_ms) {
+            kw_import_show_status(job, "Waiting for %u replica%s of %s to catch up.", survey.behind,
+                                  KW_CLI_PLURAL(survey.behind), job->options->target);
+            break;
+        }
+        good = wait_for_replicas(job, job->control, survey.most);
+        kw_process_pause_ms(1);
+    }
+    kw_free(survey.first);
+    return good && survey.behind == 0 && !kw_import_failed(job);
+}
+
+/* ---- Functions */
+
+/* Returns the reply to FUNCTION LIST, which is an error before Redis 7. */
+static redisReply *list_libraries(struct kw_import *import) {
+    redisReply *libraries = kw_import_ask_source(import, import->source, "FUNCTION LIST WITHCODE");
+    const char *error = kw_cli_reply_error(libraries, NULL);
+    if (error != NULL && strstr(error, "unknown command") == NULL)
+        kw_import_fail(import->job, "Cannot list the functions on %s: %s", import->address, error);
+    return libraries;
+}
+
+/* Returns the code of an application's library, or NULL for one of Keyway's. */
+static const redisReply *code_of(const redisReply *library) {
+    bool is_internal = kw_library_is_internal(kw_cli_map_text(library, "library_name"));
+    return is_internal ? NULL : kw_cli_map_get(library, "library_code");
+}
+
+static void load_library(struct kw_import_job *job, const redisReply *library) {
+    const redisReply *code = code_of(library);
+    if (code == NULL || kw_import_failed(job)) return;
+    redisReply *reply = kw_import_ask_target(job, kw_import_control_link(job), "FUNCTION LOAD REPLACE %b", code->str,
+                                             (size_t)code->len);
+    if (kw_redis_is(reply, REDIS_REPLY_ERROR))
+        kw_import_fail(job,
+                       "Cannot load the function library '%s' on %s (%s). Fix that, then run the same command again.",
+                       kw_cli_map_text(library, "library_name"), job->options->target, reply->str);
+    freeReplyObject(reply);
+}
+
+/* Reads every source, because a shard that has just been added may not have all libraries yet. */
+void kw_import_copy_functions(struct kw_import_job *job) {
+    for (struct kw_import *import = job->sources; import < job->sources + job->count && !kw_import_failed(job);
+         import++) {
+        redisReply *libraries = list_libraries(import);
+        uint64_t hash = 0;
+        KW_CLI_FOREACH (library, libraries) {
+            const redisReply *code = code_of(library);
+            if (code != NULL) hash += kw_hash(code->str, code->len);
+        }
+        for (size_t i = 0; hash != import->functions && i < kw_cli_list_len(libraries); i++)
+            load_library(job, libraries->element[i]);
+        import->functions = hash;
+        freeReplyObject(libraries);
+    }
+}
+
+bool kw_import_find_different_library(struct kw_import_job *job, bool or_missing, struct kw_str *name) {
+    redisReply *copies = NULL;
+    for (unsigned i = 0; i < job->count && name->len == 0; i++) {
+        redisReply *libraries = list_libraries(&job->sources[i]);
+        KW_CLI_FOREACH (library, libraries) {
+            const char *own = kw_cli_map_text(library, "library_name");
+            if (code_of(library) == NULL || name->len > 0) continue;
+            if (copies == NULL)
+                copies = kw_import_ask_target(job, kw_import_control_link(job), "FUNCTION LIST WITHCODE");
+            const redisReply *copy = kw_cli_list_find(copies, "library_name", own);
+            if (copy == NULL ? or_missing : strcmp(kw_cli_map_text(copy, "library_code"), code_of(library)->str) != 0)
+                kw_str_append_text(name, own);
+        }
+        freeReplyObject(libraries);
+    }
+    freeReplyObject(copies);
+    return name->len > 0;
+}

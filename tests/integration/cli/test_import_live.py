@@ -1,0 +1,421 @@
+"""keyway-cli import and export while clients write and servers fail. See docs/decisions/0028-import-replay.md.
+
+-s prints the figures of the leaderboard test. KEYWAY_TEST_MEMBERS sets the size of its slow version.
+"""
+
+import contextlib
+import itertools
+import os
+import random
+import re
+import signal
+import subprocess
+import threading
+import time
+import unittest
+
+import pytest
+
+import harness
+import random_commands
+from harness import Cluster, Proxy, ReplyError, Server, bin_path, temp_dir, wait_until
+
+FUTURE_MS = 4_000_000_000_000
+MEMBERS = int(os.environ.get("KEYWAY_TEST_MEMBERS", "5000000"))
+LIBRARY = "#!lua name=%s\nredis.register_function('%s', function() return %d end)"
+
+
+def as_dict(pairs):
+    return dict(zip(pairs[::2], pairs[1::2]))
+
+
+def stream_of(info):
+    info = as_dict(info)
+    groups = [[as_dict(group)[name] for name in (b"name", b"last-delivered-id", b"entries-read", b"pending")] for group in info[b"groups"]]
+    return groups, [info[name] for name in (b"entries", b"last-generated-id", b"entries-added")]
+
+
+READERS = {
+    b"string": (("GET", None), lambda value: value[:8] + value[16:] if value.startswith(b"HYLL") else value),  # PFCOUNT changes these
+    b"list": (("LRANGE", None, 0, -1), list),
+    b"set": (("SMEMBERS", None), sorted),
+    b"hash": (("HGETALL", None), as_dict),
+    b"zset": (("ZRANGE", None, 0, -1, "WITHSCORES"), lambda reply: {member: float(score) for member, score in as_dict(reply).items()}),
+    b"stream": (("XINFO", "STREAM", None, "FULL", "COUNT", 0), stream_of),
+}
+
+
+def contents(server):
+    """Returns every key of the databases that the tests use. Waits until the keys with short TTLs have expired."""
+    found = {}
+    with server.client() as c:
+        for number in (0, 1):
+            c.ok("SELECT", number)
+            wait_until(lambda: not any(0 <= ttl < 10000 for ttl in c.pipeline([("PTTL", key) for key in c.ok("KEYS", "*")])))
+            keys = c.ok("KEYS", "*")
+            readers = [READERS[bytes(kind)] for kind in c.pipeline([("TYPE", key) for key in keys])]
+            values = c.pipeline([[key if word is None else word for word in command] for key, (command, _) in zip(keys, readers)])
+            for key, (_, parse), value, ttl in zip(keys, readers, values, c.pipeline([("PEXPIRETIME", key) for key in keys])):
+                found[number, key] = parse(value), ttl
+    return found
+
+
+class Generator(random_commands.Generator):
+    """Adds keys in different slots that keep their types, consumer groups, short TTLs, databases and transactions."""
+
+    def typed(self):
+        r, member = self.r, self.small()
+        count, one, two, events = "count%d" % r.randrange(4), r.randrange(3), r.randrange(3), "events%d" % r.randrange(2)
+        side = r.choice(("LEFT", "RIGHT"))
+        return self.pick(
+            ["INCR", count], ["INCR", count], ["PEXPIRE", count, r.randrange(1, 300)], ["PERSIST", count],
+            ["RPUSH", "list%d" % one, r.random()], ["LMOVE", "list%d" % one, "list%d" % two, side, "LEFT"],
+            ["RPOPLPUSH", "list%d" % one, "list%d" % two], ["PEXPIREAT", "list%d" % one, FUTURE_MS + two],
+            ["SADD", "set%d" % one, member], ["SMOVE", "set%d" % one, "set%d" % two, member], ["SPOP", "set%d" % one],
+            ["ZINCRBY", "ranks", r.random(), member], ["ZUNIONSTORE", "union", 1, "ranks"], ["HINCRBYFLOAT", "hash", member, 0.1],
+            ["XGROUP", "CREATE", events, "g%d" % one, 0, "MKSTREAM"], ["XADD", events, "MAXLEN", "~", 50, "*", "f", member],
+            ["XREADGROUP", "GROUP", "g%d" % one, member, "COUNT", 3, "STREAMS", events, ">"],
+            ["XAUTOCLAIM", events, "g%d" % one, member, 0, 0, "COUNT", 2], ["MOVE", self.key(), r.randrange(2)],
+            ["COPY", count, self.key(), "DB", r.randrange(2)], ["SELECT", r.randrange(2)],
+        )  # fmt: skip
+
+    def batch(self):
+        commands = [self.typed() if self.r.random() < 0.6 else self.command() for _ in range(30)]
+        return commands[:20] + [["MULTI"], *(self.typed() for _ in range(4)), ["EXEC"]] + commands[20:]
+
+
+class Transfer:
+    """Runs keyway-cli between self.source and self.proxy."""
+
+    def prepare(self):
+        self.source = Server(config={"repl-backlog-size": "64mb"}).start()
+        self.addCleanup(self.source.kill)
+        self.directory = temp_dir("import")
+
+    def start(self, *args, command="import"):
+        """Starts the command. Its output so far is process.output()."""
+        argv = [bin_path("keyway-cli"), *command.split(), self.source.addr, "--proxy", "127.0.0.1:%d" % self.proxy.port, "--share", "100", *args]
+        path = os.path.join(temp_dir("output"), "output")
+        with open(path, "w") as file:
+            process = subprocess.Popen(argv, stdout=file, stderr=file, cwd=self.directory)
+        self.addCleanup(process.wait)
+        self.addCleanup(process.kill)
+        process.output = lambda: harness.processes.read_logs([path])
+        return process
+
+    def finish(self, process, status, timeout=90):
+        self.assertEqual(process.wait(timeout * harness.TIME_SCALE), status, process.output())
+        return process.output()
+
+    def run_cli(self, status, *args, **kw):
+        return self.finish(self.start(*args, **kw), status)
+
+    def wait_copied(self, name):
+        """Waits until a running import has applied everything that the source has received."""
+        self.source("SET", name, 1)
+        with self.proxy.client() as c:
+            wait_until(lambda: c("GET", name) == b"1", 60, "the import to copy %r" % name)
+
+    def assert_equal(self):
+        old, new = contents(self.source), contents(self.proxy)
+        for key in sorted({*old, *new}):
+            self.assertTrue(old.get(key) == new.get(key), "%r differs:\n%.900r\n%.900r" % (key, old.get(key), new.get(key)))
+
+    @contextlib.contextmanager
+    def writing(self, server, batch, interval=0.004, backoff=8):
+        """Sends batch() every `interval` seconds, also while writes are rejected. Yields a list of round-trip times.
+
+        It also pauses for `backoff` round trips, so that an import can keep up on a slow host.
+        """
+        stopping, times = threading.Event(), []
+
+        def write():
+            with server.client() as c:
+                due = time.monotonic()
+                while not stopping.wait(due - time.monotonic()):
+                    commands, begun = batch(), time.monotonic()
+                    c.pipeline(commands)
+                    times.append(time.monotonic() - begun)
+                    due = max(due + interval, time.monotonic() + (backoff * times[-1] if backoff else -10 * interval))
+
+        writer = harness.Worker(write)
+        try:
+            yield times
+        finally:
+            stopping.set()
+            writer.finish()
+
+    def fill(self, command, count, padding):
+        """Runs `command`, which is a list of Lua arguments that may use `i` and `member`, for each element."""
+        script = "for i = tonumber(ARGV[1]), tonumber(ARGV[2]) do local member = ARGV[3] .. i; redis.call(%s) end" % command
+        for first in range(1, count + 1, 100000):
+            self.source("EVAL", script, 0, first, min(first + 99999, count), padding)
+
+    def leaderboard(self, members, padding, rate):
+        """Returns the longest pause of the cutover in milliseconds."""
+        self.fill("'ZADD', 'leaderboard', i, member", members, padding)
+        self.source("XGROUP", "CREATE", "events", "workers", 0, "MKSTREAM")
+        ids, r = itertools.count(1), random.Random(harness.SEED)
+
+        def batch():
+            n = next(ids)
+            return [("ZINCRBY", "leaderboard", 1.5, "%s%d" % (padding, r.randrange(members * 11 // 10))) for _ in range(rate // 100)] + [
+                ("ZREM", "leaderboard", "%s%d" % (padding, r.randrange(members))), ("PEXPIREAT", "leaderboard", FUTURE_MS + n),
+                ("XADD", "events", "%d-1" % n, "n", n), ("XREADGROUP", "GROUP", "workers", "ann", "STREAMS", "events", ">"),
+                ("XACK", "events", "workers", "%d-1" % max(n - 5, 0)), ("LPUSH", "waiting", n, -n),
+                ("RPOP", "waiting") if n % 20 else ("RPOPLPUSH", "waiting", "active"),
+            ]  # fmt: skip
+
+        def sent():
+            return int(self.source.info("stats")["total_net_output_bytes"])
+
+        # The size of one reply with all members and scores.
+        data = sum(count * (len(padding) + 2 * digits + 13) for digits in range(1, 9) if (count := min(members + 1, 10**digits) - 10 ** (digits - 1)) > 0)
+        with self.writing(self.source, batch, 0.01, backoff=0) as times:
+            before, begun = sent(), time.monotonic()
+            first = self.finish(self.start("--no-follow"), 0, 800)
+            output = self.finish(self.start("--switch"), 0, 800)
+            took, batches, traffic = time.monotonic() - begun, len(times), sent() - before
+        changes = int(self.source.info("replication")["master_repl_offset"])
+        paused = max(map(int, re.findall(r"(?:paused for|pausing writes for) (\d+)ms", output)))
+        print("\n%d members, %.0f s, %.0f writes per second: paused %d ms, longest wait %.0f ms; sent %.1f MB for %.1f MB of data (%.1f MB in memory) and %.1f MB of changes"
+              % (members, took, batches * (rate // 100 + 7) / took, paused, max(times) * 1000, traffic / 1e6, data / 1e6, self.source("MEMORY", "USAGE", "leaderboard") / 1e6, changes / 1e6))  # fmt: skip
+        self.assertIn("Copying the large key leaderboard", first)
+        self.assertLess(traffic, 1.5 * data + changes)
+        self.assertEqual(self.source.calls("zrange"), 0, "the key was read with one command")
+        return paused
+
+
+class Live(Transfer, harness.ProxyTest):
+    PRIMARIES = 2
+
+    def setUp(self):
+        self.cluster.flush()
+        self.prepare()
+
+    def test_leaderboard(self):
+        self.leaderboard(9000, "p" * 4000, 300)
+        self.assert_equal()
+
+    def test_large_keys_that_change_while_they_are_copied(self):
+        """The changes of the hash can be replayed on its parts. Those of the list cannot."""
+        self.fill("'HSET', 'hash', i, member", 9000, "v" * 4000)
+        self.fill("'RPUSH', 'queue', member", 9000, "v" * 4000)
+        r = random.Random(harness.SEED)
+
+        def batch():
+            counter = "counter%d" % r.randrange(500)
+            return [("HINCRBY", "hash", counter, 1), ("HDEL", "hash", r.randrange(9000)), ("LPUSH", "queue", counter), ("RPOP", "queue")]
+
+        with self.writing(self.source, batch):
+            self.run_cli(0, "--switch")
+        self.assert_equal()
+        self.assertEqual(self.source.calls("hlen"), 1, "the hash was copied again")
+
+    def test_key_expires_in_keyway_before_its_changes_arrive(self):
+        follower = self.start()
+        self.source("SET", "counter", 1)
+        self.wait_copied("first")
+        follower.send_signal(signal.SIGSTOP)
+        at_ms = int(time.time() * 1000) + 100
+        with self.source.client() as c:
+            transaction = [("MULTI",), ("SET", "counter", 5, "PXAT", at_ms), ("INCR", "counter"), ("PERSIST", "counter"), ("EXEC",)]
+            c.pipeline(transaction)
+        wait_until(lambda: time.time() * 1000 > at_ms + 1)
+        follower.send_signal(signal.SIGINT)
+        follower.send_signal(signal.SIGCONT)
+        follower.wait()
+        self.run_cli(0, "--switch")
+        self.assert_equal()
+
+    def test_stalled_source_and_second_import(self):
+        follower = self.start()
+        self.wait_copied("first")
+        self.assertIn("Another import is using", self.run_cli(1, "--switch"))
+        self.source.freeze()
+        wait_until(lambda: "Waiting for %s, which has not responded" % self.source.addr in follower.output(), 30)
+        self.source.thaw()
+        self.wait_copied("second")
+        self.assertRegex(follower.output(), r"\d+ queued, lag \d")
+
+    def test_eviction_in_keyway(self):
+        follower, node = self.start(), self.cluster.owner(harness.slot_of("evicted"))
+        self.wait_copied("evicted")
+        self.addCleanup(node, "CONFIG", "SET", "maxmemory", 0, "maxmemory-policy", "noeviction")
+        node("CONFIG", "SET", "maxmemory", 1, "maxmemory-policy", "allkeys-random")
+        self.assertIn("is evicting keys", self.finish(follower, 1))
+        node("CONFIG", "SET", "maxmemory", 0)
+        self.run_cli(0, "--switch")
+        self.assert_equal()
+
+    def test_verify(self):
+        with self.source.client() as c:
+            self.assertNoErrors(c.pipeline([
+                ("MSET", "string", "a", "ttl", "a", "missing", "a", "same", "a"), ("RPUSH", "list", *range(500)), ("SADD", "set", *map("m{}".format, range(600))),
+                ("HSET", "hash", *range(1200)), ("PFADD", "visitors", 1, 2), ("ZADD", "zset", *range(1000)),
+                *(command for key in ("entries", "groups", "pending") for command in (
+                    ("XADD", key, "1-1", "a", 1), ("XADD", key, "2-1", "a", 1), ("XGROUP", "CREATE", key, "g", 0), ("XREADGROUP", "GROUP", "g", "ann", "STREAMS", key, ">"))),
+            ]))  # fmt: skip
+        self.run_cli(0, "--no-follow")
+        self.source("PFCOUNT", "visitors")
+        self.assertIn("All keys and functions are equal", self.run_cli(0, command="import verify"))
+        changes = {
+            "string: its value": [("SET", "string", "b")],
+            "ttl: its TTL": [("PEXPIREAT", "ttl", FUTURE_MS)],
+            "missing: it is missing": [("DEL", "missing")],
+            "extra: it exists only": [("SET", "extra", 1)],
+            "list: its value": [("LSET", "list", 499, "x")],
+            "set: its value": [("SREM", "set", "m7"), ("SADD", "set", "x")],
+            "hash: its value": [("HSET", "hash", 8, "x")],
+            "zset: its value": [("ZINCRBY", "zset", 0.001, 999)],
+            "entries: its entries": [("XDEL", "entries", "1-1")],
+            "groups: its consumer groups": [("XGROUP", "SETID", "groups", "g", 0)],
+            "pending: its pending entries": [("XCLAIM", "pending", "g", "bob", 0, "2-1", "JUSTID")],
+        }
+        self.assertNoErrors(self.client().pipeline([command for commands in changes.values() for command in commands]))
+        before = contents(self.proxy)
+        output = self.run_cli(3, command="import verify")
+        for text in (*changes, "differs in %d keys" % len(changes)):
+            self.assertIn(text, output)
+        self.assertEqual(contents(self.proxy), before)
+
+    def test_dry_run(self):
+        self.source("SETRANGE", "large", 40 << 20, "x")
+        self.source("ACL", "SETUSER", "ann")
+        self.source("FUNCTION", "LOAD", LIBRARY % ("mine", "answer", 1))
+        output = self.run_cli(0, "--dry-run", "--switch")
+        owner = self.cluster.owner(harness.slot_of("large")).addr
+        for pattern in ("would copy 1 key,", "large: string, 4", owner + r": needs about 4\d.* MB", "  ann\n", "  mine\n", "maxmemory-policy: ", "backlog holds 64"):
+            self.assertRegex(output, pattern)
+        self.assertEqual((contents(self.proxy), os.listdir(self.directory)), ({}, []))
+        self.source("SET", "{db3q}reserved", 1)
+        self.assertIn("Key reserved (database 3): Keyway reserves", self.run_cli(3, "--dry-run"))
+
+    def test_functions_second_cutover_and_undo(self):
+        new = self.client()
+        self.addCleanup(new, "FUNCTION", "FLUSH")
+        for node in self.cluster.nodes:
+            self.addCleanup(node, "CONFIG", "SET", "min-replicas-to-write", 0)
+        self.source("MSET", "kept", 1, "deleted", 1)
+        for name in ("changed", "dropped"):
+            self.source("FUNCTION", "LOAD", LIBRARY % (name, name, 1))
+        new.ok("FUNCTION", "LOAD", LIBRARY % ("changed", "changed", 0))
+        self.assertIn("library 'changed', because", self.run_cli(1, "--no-follow"))
+        self.assertIn("' is missing from the copy, or differs", self.run_cli(3, command="import verify"))
+        new.ok("FUNCTION", "DELETE", "changed")
+        self.run_cli(0, "--no-follow")
+        self.assertIn("--reverse overwrites only", self.run_cli(1, "--reverse", command="export"))
+        self.source("FUNCTION", "DELETE", "dropped")
+        self.source("FUNCTION", "LOAD", "REPLACE", LIBRARY % ("changed", "changed", 2))
+        self.run_cli(0, "--switch")
+        self.assertEqual(new("FCALL", "changed", 0), 2)
+        self.assertError(new("FCALL", "dropped", 0), "ERR")
+
+        new.ok("DEL", "deleted")
+        self.assertIn("The cutover is already done", self.run_cli(1, "--switch"))
+        self.assertEqual(new("KEYS", "*"), [b"kept"])
+
+        generator = random_commands.Generator(harness.SEED, 0)
+        with self.writing(self.proxy, lambda: [("INCR", "kept"), *(generator.command() for _ in range(20))], 0.01):
+            self.run_cli(0, "--reverse", "--no-follow", command="export")
+            self.run_cli(0, "--reverse", "--switch", command="export")
+        self.assert_equal()
+        self.run_cli(0, command="export verify")
+        self.source("SET", "newer", 1)
+        self.assertIn("The cutover is already done", self.run_cli(1, "--reverse", "--switch", command="export"))
+        self.assertEqual(self.source("GET", "newer"), b"1")
+
+
+@pytest.mark.slow
+@pytest.mark.release_only
+class FullSize(Transfer, harness.ProxyTest):
+    PRIMARIES = 2
+    NODE_TIMEOUT = 300000  # DEBUG DIGEST-VALUE blocks a node
+    TEST_TIMEOUT = 900
+
+    def test_leaderboard(self):
+        self.prepare()
+        self.assertLess(self.leaderboard(MEMBERS, "player:", 5000), 1000)
+        for key in ("leaderboard", "events", "waiting", "active"):
+            with self.source.client(timeout=300) as old, self.cluster.owner(harness.slot_of(key)).client(timeout=300) as new:
+                for c in (old, new):
+                    c.cmd("DEBUG", "DIGEST-VALUE", key)
+                self.assertEqual(old.read(), new.read(), key)
+
+
+class Faults(Transfer, unittest.TestCase):
+    def setUp(self):
+        self.cluster = Cluster(1, 1, node_timeout=60000)
+        self.addCleanup(self.cluster.stop)
+        self.primary, self.replica = self.cluster.nodes
+        self.proxy = Proxy(self.cluster)
+        self.addCleanup(self.proxy.stop)
+        self.prepare()
+
+    def disconnect_replica(self):
+        self.replica.freeze()
+        self.primary("CLIENT", "KILL", "TYPE", "replica")
+
+    def fail_over(self):
+        self.primary.kill()
+        self.replica.thaw()
+        self.replica("CLUSTER", "FAILOVER", "TAKEOVER")
+        self.primary = self.replica
+        with self.proxy.client() as c:
+            wait_until(lambda: "primary=%s," % self.replica.addr in c.ok("INFO", "keyway").decode(), 60, "the proxy to notice")
+
+    def test_failover_between_two_runs(self):
+        self.source("SET", "counter", 1)
+        self.run_cli(0, "--no-follow")
+        self.replica.freeze()
+        self.source("INCR", "counter")
+        waiting = self.start("--switch")
+        wait_until(lambda: "Waiting for 1 replica" in waiting.output(), 60, "the import to wait for the replica")
+        self.source("MSET", "counter", 10, "lost", 1)
+        waiting.send_signal(signal.SIGINT)
+        self.finish(waiting, 1)
+        self.disconnect_replica()
+        self.source("INCR", "counter")
+        self.run_cli(0, "--no-follow")
+        self.fail_over()
+        self.assertIn("Copying all keys again", self.run_cli(0, "--switch"))
+        self.assert_equal()
+
+    def test_random_commands_and_faults(self):
+        """The comparison also follows the faults before the failover, whose rescan would hide their effects."""
+        generator, r, names = Generator(harness.SEED, 0), random.Random(harness.SEED), map("marker%d".__mod__, itertools.count())
+
+        def restart_proxy(_):
+            self.proxy.kill()
+            self.proxy.start()
+
+        def lose_replies(_):
+            self.primary("CLIENT", "KILL", "TYPE", "normal")
+
+        def lose_writes(_):
+            self.disconnect_replica()
+            self.wait_copied(next(names))
+            self.fail_over()
+
+        def lose_stream(_):
+            self.source("CLIENT", "KILL", "TYPE", "replica")
+
+        faults = [subprocess.Popen.kill, subprocess.Popen.terminate, restart_proxy, lose_replies, lose_stream] * harness.SIZE
+        r.shuffle(faults)
+        for phase, last in ((faults, "--no-follow"), ([lose_writes], "--switch")):
+            with self.writing(self.source, generator.batch) as batches:
+                for fault in phase:
+                    follower = self.start()
+                    self.wait_copied(next(names))
+                    for step in (fault, subprocess.Popen.terminate):
+                        goal = len(batches) + r.randrange(5, 25)
+                        wait_until(lambda goal=goal: len(batches) > goal, 60, "more writes")
+                        step(follower)
+                    self.assertIn(follower.wait(60 * harness.TIME_SCALE), (0, 1, -signal.SIGKILL), follower.output())
+                if last == "--switch":
+                    self.run_cli(0, last)
+            if last == "--no-follow":
+                self.run_cli(0, last)
+            self.assert_equal()
+        self.run_cli(0, command="import verify")
+        self.assertGreater(self.replica.calls("zincrby"), 0, "no command was replayed")
