@@ -118,6 +118,11 @@ def test_setup_guide_creates_a_working_cluster(setup_output):
         assert shell(number, "stat -c %a " + path).strip() in (b"600", b"640"), path
 
 
+def test_node_starts_after_config_rewrite(setup_output):
+    shell(6, "redis-cli -e --user keyway --pass %s CONFIG REWRITE; systemctl restart redis-server" % PASSWORDS["<redis-password>"])
+    wait_healthy()
+
+
 @pytest.mark.slow
 def test_cluster_survives_a_host_crash_and_reboot(setup_output):
     for number, service in ((2, "redis-server"), (2, "keyway-meta"), (4, "keyway-proxy")):
