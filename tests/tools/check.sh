@@ -5,6 +5,8 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 # shellcheck source=tests/tools/build.sh
 . tests/tools/build.sh
+# shellcheck source=tests/tools/servers.sh
+. tests/tools/servers.sh
 
 require() {
     command -v "$1" >/dev/null && return
@@ -34,8 +36,9 @@ case $1 in
         shellcheck -x dev .ci/run tests/run tests/servers/run tests/{models,tools}/*.sh deploy/*.sh deploy/helm/keyway/scripts/*.sh
         ;;
     ansible)
-        require ansible-lint
-        ansible-lint --offline --nocolor ansible
+        linter=$(server_path ansible-lint-26.3) || exit $(($? == 1 ? 77 : 1))
+        # It must run the ansible-core that was installed with it.
+        PATH=${linter%/*}:$PATH ansible-lint --offline --nocolor ansible
         ;;
     *)
         echo "check.sh: unknown check '$1'" >&2

@@ -26,8 +26,8 @@ packages_ci=("${packages_test[@]}" "${packages_format[@]}" "${packages_lint[@]}"
     # Consumers of the metrics and the status page
     chromium prometheus prometheus-redis-exporter
     # Playbooks and their test hosts
-    ansible-core ansible-lint ansible-mitogen iproute2 mmdebstrap openssh-client)
-packages_containers=("${packages_ci[@]}" podman runc)
+    ansible-core ansible-mitogen iproute2 mmdebstrap openssh-client)
+packages_containers=("${packages_ci[@]}" gpg gpg-agent podman runc)
 packages_bench=("${packages_ci[@]}" etcd-server nutcracker)
 
 # On Debian 12, these packages come from bookworm-backports.

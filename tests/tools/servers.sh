@@ -1,13 +1,14 @@
 # shellcheck shell=bash
 #
-# Locates the Redis and Valkey releases that are newer than Debian's. Sourced by ./dev and the test runner.
+# Locates the releases of Redis, Valkey and ansible-lint that are newer than Debian's. Sourced by ./dev and the tests.
 
 servers_dir=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)/build-servers
 
 # server_has_version BINARY NAME: succeeds if BINARY is the product and release that NAME (such as redis-8.8) specifies.
 server_has_version() {
     local banner
-    [ -f "$1" ] && banner=$("$1" --version 2>/dev/null) && [[ ${banner,,} == "${2%-*} server v=${2#*-}."* ]]
+    [ -f "$1" ] && banner=$(NO_COLOR=1 PATH=${1%/*}:$PATH "$1" --version 2>/dev/null) &&
+        [[ ${banner,,} == "${2%-*} server v=${2##*-}."* || $banner == "${2%-*} ${2##*-}."* ]]
 }
 
 # server_install NAME PROGRAM VERSION: installs the conda-forge package into build-servers/NAME.
@@ -29,13 +30,14 @@ server_is_installed() {
     [ -x "$servers_dir/$1/bin/$2" ] && [ ! -e "$servers_dir/$1.incomplete" ]
 }
 
-# server_path NAME: prints the absolute path of the redis-8.8 or valkey-9.1 binary, installing it if necessary.
-# Returns 1 if the server is unavailable, and 2 if it is misconfigured or the installation fails.
+# server_path NAME: prints the absolute path of redis-8.8, valkey-9.1 or ansible-lint-26.3, installing it if necessary.
+# Returns 1 if the program is unavailable, and 2 if it is misconfigured or the installation fails.
 server_path() {
     local name=$1 variable program version
     case $name in
         redis-8.8) variable=KEYWAY_REDIS_8_8 program=redis-server version=8.8.0 ;;
         valkey-9.1) variable=KEYWAY_VALKEY_9_1 program=valkey-server version=9.1.0 ;;
+        ansible-lint-26.3) variable=KEYWAY_ANSIBLE_LINT program=ansible-lint version=26.3.0 ;;
         *)
             echo "Unknown server '$name'. Use redis-8.8 or valkey-9.1." >&2
             return 2
@@ -46,7 +48,7 @@ server_path() {
     if [ -n "$path" ]; then
         [[ $path == /* ]] || path=$PWD/$path
         if ! server_has_version "$path" "$name"; then
-            echo "$variable is set to '${!variable}', which is not a $program ${name#*-} executable." >&2
+            echo "$variable is set to '${!variable}', which is not a $program ${name##*-} executable." >&2
             return 2
         fi
         echo "$path"
