@@ -1,12 +1,17 @@
 # Backs up the data and metadata to a directory on the control node:
 #   ansible-playbook backup.yml [-e backup=DIRECTORY]
-# The default directory is backups/TIMESTAMP. `keyway-cli backup` runs on the first metadata host, which needs room for
-# the backup in /var/tmp. If manifest.json is missing, the backup is incomplete: run the playbook again.
+# The default directory is backups/TIMESTAMP. `keyway-cli backup` runs on the first reachable metadata host, which needs
+# room for the backup in /var/tmp. If manifest.json is missing, the backup is incomplete: run the playbook again.
 # See docs/operate/backup.md.
 - name: Back up the cluster
-  hosts: keyway_meta[0]
+  hosts: keyway_meta
   become: true
   gather_facts: false
+  pre_tasks:
+    - name: Choose a metadata host
+      ansible.builtin.import_role:
+        name: keyway_common
+        tasks_from: choose_host
   roles:
     - role: keyway_common
   tasks:

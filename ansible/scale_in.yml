@@ -2,11 +2,17 @@
 #   ansible-playbook scale_in.yml -e leave=seven,eight
 # Afterward, delete the hosts from the inventory. If the playbook is interrupted, run the same command again to resume.
 - name: Remove Redis nodes from the cluster
-  hosts: keyway_meta[0]
+  hosts: keyway_meta
   become: true
   gather_facts: false
+  any_errors_fatal: true
   vars:
     keyway_leave: "{{ (leave | default('')).split(',') | select | list }}"
+  pre_tasks:
+    - name: Choose a metadata host
+      ansible.builtin.import_role:
+        name: keyway_common
+        tasks_from: choose_host
   roles:
     - role: keyway_common
   tasks:
@@ -25,6 +31,21 @@
       ansible.builtin.include_role:
         name: keyway_cluster
         tasks_from: check
+      vars:
+        # What remains of a host that is down, once its primaries have been replaced.
+        keyway_tolerated: Metadata node .* is unreachable|Redis replica |Shard .* has no in-sync replica|Proxy .* has not contacted
+
+    - name: Check that the metadata service keeps its quorum
+      ansible.builtin.assert:
+        that: keyway_staying | selectattr('answers') | list | length * 2 > keyway_staying | length
+        fail_msg: >-
+          Too few of the remaining metadata nodes are running, so the service would lose its quorum. No changes were made.
+          Start the metadata nodes that are down, then run the playbook again.
+        quiet: true
+      vars:
+        keyway_staying: >-
+          {{ (keyway_status.stdout | from_json).members | rejectattr('id', 'in', groups['keyway_meta'] | intersect(keyway_leave)
+             | map('extract', hostvars, 'keyway_meta_id') | map('int') | list) | list }}
 
     - name: Remove the Redis nodes from the cluster
       ansible.builtin.include_role:

@@ -3,6 +3,7 @@
   hosts: keyway_shards
   become: true
   gather_facts: false
+  any_errors_fatal: true
   roles:
     - role: redis_shard
       tags: [keyway_redis]
@@ -17,9 +18,16 @@
       tags: [keyway_meta]
 
 - name: Create or extend the cluster
-  hosts: keyway_meta[0]
+  hosts: keyway_meta
   become: true
   gather_facts: false
+  any_errors_fatal: true
+  pre_tasks:
+    - name: Choose a metadata host
+      ansible.builtin.import_role:
+        name: keyway_common
+        tasks_from: choose_host
+      tags: [always]
   roles:
     - role: keyway_cluster
       tags: [keyway_cluster]
@@ -28,6 +36,7 @@
   hosts: keyway_proxies
   become: true
   gather_facts: false
+  any_errors_fatal: true
   roles:
     - role: keyway_proxy
       tags: [keyway_proxy]

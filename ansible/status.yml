@@ -1,8 +1,13 @@
 # Prints the output of `keyway-cli status` and `keyway-cli doctor`.
 - name: Show the cluster status
-  hosts: keyway_meta[0]
+  hosts: keyway_meta
   become: true
   gather_facts: false
+  pre_tasks:
+    - name: Choose a metadata host
+      ansible.builtin.import_role:
+        name: keyway_common
+        tasks_from: choose_host
   roles:
     - role: keyway_common
   tasks:

@@ -48,6 +48,14 @@ def test_every_playbook_and_variable_is_published():
             assert [name for name in yaml.safe_load(path.read_text()) if not name.startswith("keyway_")] == [], path
 
 
+def test_boolean_variables_accept_strings():
+    """With `-e NAME=no`, the value is a string, which is true without the filter."""
+    specs = [yaml.safe_load(path.read_text())["argument_specs"]["main"]["options"] for path in ANSIBLE.glob("roles/*/meta/argument_specs.yml")]
+    names = "|".join(name for options in specs for name, option in options.items() if option["type"] == "bool")
+    for path in (*ANSIBLE.glob("*.yml"), *ANSIBLE.glob("roles/*/t*/*"), *ANSIBLE.glob("roles/*/vars/*")):
+        assert re.findall(r"(?m)^[^#\n]*(?<!')\b(%s)\b(?! \| bool|=)" % names, path.read_text()) == [], path
+
+
 def test_installed_collection(tmp_path):
     def run(*argv):
         environment = {**os.environ, "ANSIBLE_HOME": str(tmp_path), "ANSIBLE_COLLECTIONS_PATH": str(tmp_path), "LC_ALL": "C.UTF-8"}

@@ -108,14 +108,18 @@ def offer_packages(files):
     index(PACKAGES)
 
 
-def repackage(files, name, version):
-    """Copies packages to a new directory and returns it. The copies get `version`, in which {} is the old version."""
+def repackage(files, name, version, edit=lambda root: None):
+    """Copies packages to a new directory and returns it. The copies get `version`, in which {} is the old version.
+
+    `edit` may change the files of each unpacked package.
+    """
     directory = STATE / name
     shutil.rmtree(directory, ignore_errors=True)
     directory.mkdir()
     for package in files:
         opened = directory / "opened"
         run("dpkg-deb", "-R", package, opened)
+        edit(opened)
         control = (opened / "DEBIAN/control").read_text()
         old = re.search(r"(?m)^Version: (.*)$", control)[1]
         (opened / "DEBIAN/control").write_text(re.sub(r"(?<=Version: ){0}|(?<=\(= ){0}".format(re.escape(old)), version.format(old), control))

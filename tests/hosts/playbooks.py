@@ -78,6 +78,11 @@ def assert_no_secrets(text, where):
     assert not leaks, "secrets in %s:\n%s" % (where, "\n".join(leaks[:5]))
 
 
+def extra(**values):
+    """Returns the arguments that pass variables that are not secret."""
+    return "-e", json.dumps(values)
+
+
 def variables_file(**variables):
     """Returns the value for -e that passes variables without putting them on the command line."""
     path = hosts.STATE / "variables.json"
@@ -85,11 +90,8 @@ def variables_file(**variables):
     return "@%s" % path
 
 
-def play(name, *args, error=None):
-    """Runs a file in ansible/, or a playbook of an installed collection, and returns (number of changes, output).
-
-    If `error` is set, the playbook must fail with that message.
-    """
+def launch(name, *args):
+    """Starts a file in ansible/, or a playbook of an installed collection, in its own process group."""
     environment = {**os.environ, "ANSIBLE_CONFIG": str(ROOT / "ansible/ansible.cfg"), "ANSIBLE_FORKS": "8", "LANG": "C.UTF-8"}
     environment.update(ANSIBLE_TIMEOUT="120")  # an SSH login can exceed the default of 10 seconds on a busy machine
     if not name.endswith(".yml"):
@@ -98,13 +100,41 @@ def play(name, *args, error=None):
     environment["ANSIBLE_STRATEGY"] = "mitogen_linear" if name in BY_MITOGEN else "linear"
     verbosity = "-vv" if name in BY_MITOGEN else "-vvv"  # At -vvv, Mitogen logs all module arguments despite no_log.
     argv = ["ansible-playbook", verbosity, "--diff", "-i", str(INVENTORY), str(ROOT / "ansible" / name) if name.endswith(".yml") else name, *args]
-    done = subprocess.run(argv, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, env=environment, check=False)
-    assert_no_secrets(done.stdout, "the output of " + name)
+    streams = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+    return subprocess.Popen(argv, text=True, env={**environment, "PYTHONUNBUFFERED": "1"}, start_new_session=True, **streams)
+
+
+@contextlib.contextmanager
+def playing(name, *args):
+    """Runs a playbook, and kills it on leaving the block."""
+    with launch(name, *args) as process:
+        try:
+            yield process
+        finally:
+            if process.poll() is None:
+                os.killpg(process.pid, signal.SIGKILL)
+
+
+def read_until(process, task):
+    """Returns as soon as the task whose name starts with `task` has begun."""
+    lines = []
+    for line in process.stdout:
+        if re.match(r"TASK \[(\S+ : )?" + re.escape(task), line):
+            return
+        lines.append(line)
+    raise AssertionError("the playbook ended before the task '%s':\n%s" % (task, "".join(lines)[-6000:]))
+
+
+def play(name, *args, error=None):
+    """Runs a playbook and returns (number of changes, output). If `error` is set, it must fail with that message."""
+    with playing(name, *args) as process:
+        output = process.communicate()[0]
+    assert_no_secrets(output, "the output of " + name)
     # Verbose output repeats the arguments of successful tasks, so look for the message only after the last failure starts.
-    failure = done.stdout[max(done.stdout.rfind("\nfatal: "), done.stdout.rfind("\nfailed: "), 0) :]
-    if (done.returncode != 0) != bool(error) or (error or "") not in failure:
-        raise AssertionError("%s failed:\n%s\n...\n%s" % (name, failure[:6000], done.stdout[-2000:]))
-    return sum(int(n) for n in re.findall(r"changed=(\d+)", done.stdout)), done.stdout
+    failure = output[max(output.rfind("\nfatal: "), output.rfind("\nfailed: "), 0) :]
+    if (process.returncode != 0) != bool(error) or (error or "") not in failure:
+        raise AssertionError("%s failed:\n%s\n...\n%s" % (name, failure[:6000], output[-2000:]))
+    return sum(int(n) for n in re.findall(r"changed=(\d+)", output)), output
 
 
 class Load:
@@ -124,7 +154,7 @@ class Load:
 
 
 def cli(*args):
-    first = hosts.Host("h1")
+    first = next(host for host in hosts.all_hosts() if host.pid())
     if "keyway_tls" in SETTINGS:
         args += tuple("--tls --cacert {0}/ca.crt --cert {0}/host.crt --key {0}/host.key".format("/etc/keyway-tls").split())
     return hosts.text_of(*first.inside("env", "KEYWAY_SECRET=" + SECRETS["keyway_secret"], "keyway-cli", *args, "--meta", first.address + ":7380"))
@@ -143,6 +173,19 @@ def wait_for(condition, what):
 
 def wait_healthy():
     wait_for(lambda: status().get("state") == "healthy", "the cluster to be healthy")
+
+
+def snapshot():
+    """Returns the configuration files' checksums and the services' process IDs, by host."""
+    script = """md5sum /etc/redis/* /etc/keyway/* /etc/keepalived/* /var/lib/dpkg/status
+                systemctl show --property=MainPID redis-server keyway-meta keyway-proxy keepalived"""
+    return {host.name: hosts.text_of(*host.inside("sh", "-c", script)) for host in hosts.all_hosts() if host.pid()}
+
+
+def assert_only_one_host_restarted(before):
+    """Also checks that every file has its old contents."""
+    changes = [set(before[name].splitlines()) ^ set(text.splitlines()) for name, text in snapshot().items() if text != before[name]]
+    assert len(changes) == 1 and all(re.fullmatch("MainPID=[1-9][0-9]*", line) for line in changes[0]), changes
 
 
 def assert_no_crashes():

@@ -14,8 +14,8 @@ import pytest
 
 import hosts
 import tls_harness
-from playbooks import (ADDRESS, CLIENT_PASSWORD, MARKER, SECRETS, SETTINGS, cli, new_hosts, play, redis, run_step, save_inventory, status,
-                       under_load, variables_file, wait_for, wait_healthy)  # fmt: skip
+from playbooks import (ADDRESS, CLIENT_PASSWORD, MARKER, SECRETS, SETTINGS, assert_only_one_host_restarted, cli, extra, new_hosts, play, redis,
+                       run_step, save_inventory, snapshot, status, under_load, variables_file, wait_for, wait_healthy)  # fmt: skip
 
 pytestmark = [pytest.mark.packages, pytest.mark.timing, pytest.mark.release_only, pytest.mark.timeout(900)]
 
@@ -79,6 +79,16 @@ def scan_ports():
             response = hosts.run(*hosts.on_switch("nc", "-W", 1, "-w", 10, host.address, port), input=request.encode(), capture_output=True).stdout
             assert response.startswith(error.encode()) and bool(response) == bool(error), (port, response)
     assert seen == {22, 16379, *expected}, seen
+
+
+def bad_settings():
+    """The server rejects the first setting. The second one is valid, but the port belongs to SSH."""
+    before, args = snapshot(), ("site.yml", "--tags", "keyway_configure")
+    play(*args, *extra(keyway_redis_settings={"maxmemory-polcy": "allkeys-lru"}), error="'maxmemory-polcy': Bad directive")
+    assert snapshot() == before
+    play(*args, *extra(keyway_redis_settings={"cluster-port": 22}), error="was restored. The service is running with it")
+    assert_only_one_host_restarted(before)
+    wait_healthy()
 
 
 def interrupted():
@@ -288,6 +298,7 @@ STEPS = [
     step("install", install),
     step("second_run_changes_nothing", install_again, slow=True),
     step("every_port_requires_a_password", scan_ports),
+    step("bad_settings_change_nothing", under_load(bad_settings, stay_connected=True)),
     step("interrupted_run_resumes", interrupted, slow=True),
     step("remove_and_add_module", under_load(remove_and_add_module), slow=True),
     step("add_shard_and_proxy", under_load(add_shard)),

@@ -28,7 +28,10 @@
     dest: /etc/keepalived/keepalived.conf
     mode: "0644"
     backup: true
-  notify: Reload keepalived
+    # The check of keepalived 2.2.7 exits with SIGTERM unless the scripts run as root.
+    validate: >-
+      sh -c 'sed /script_user/s/nobody/root/ %s >{{ keyway_credentials_dir }}/keepalived.conf &&
+      keepalived --config-test --use-file {{ keyway_credentials_dir }}/keepalived.conf'
   tags: [keyway_configure]
 
 - name: Start keepalived
@@ -37,4 +40,16 @@
     enabled: true
     state: started
   ignore_errors: "{{ ansible_check_mode }}"
+  tags: [keyway_configure]
+
+# Unlike a handler, this also applies a change that an interrupted run left behind.
+- name: Reload keepalived if its configuration is newer
+  ansible.builtin.shell: |
+    set -e
+    [ /etc/keepalived/keepalived.conf -nt /run/keepalived.pid ] || exit 0
+    systemctl reload keepalived
+    touch /run/keepalived.pid
+    echo reloaded
+  register: keyway_address_reload
+  changed_when: keyway_address_reload.stdout == 'reloaded'
   tags: [keyway_configure]

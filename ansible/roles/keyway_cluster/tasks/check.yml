@@ -1,5 +1,5 @@
 # Stops the playbook if the cluster is unhealthy, or if a failover or slot migration is in progress. A full
-# primary does not count, because adding shards or memory is the fix for that.
+# primary does not count, because adding shards or memory is the fix for that. Nor do reasons that match keyway_tolerated.
 - name: Wait for the cluster to be healthy and idle
   ansible.builtin.command: keyway-cli status --json --meta {{ keyway_meta_nodes }}
   environment: "{{ keyway_cli_environment }}"
@@ -11,7 +11,8 @@
   delay: 1
   until: &ready >-
     keyway_status.rc in [0, 3] and (keyway_status.stdout | from_json).operations | length == 0 and
-    (keyway_status.stdout | from_json).reasons | reject('search', 'rejects writes [(]OOM') | list | length == 0
+    (keyway_status.stdout | from_json).reasons | reject('search', 'rejects writes [(]OOM')
+    | reject('match', keyway_tolerated | default('$')) | list | length == 0
 
 - name: Check that the cluster is healthy and idle
   ansible.builtin.assert:

@@ -25,7 +25,7 @@
 - name: Add new shards
   ansible.builtin.command: >-
     keyway-cli shard add {{ item | first }}
-    {% for replica in item[1:] %}--replica {{ replica }} {% endfor %}{{ '' if keyway_rebalance else '--empty' }}
+    {% for replica in item[1:] %}--replica {{ replica }} {% endfor %}{{ '' if keyway_rebalance | bool else '--empty' }}
     --username {{ keyway_redis_user }} --meta {{ keyway_meta_nodes }}
   environment: "{{ keyway_cli_environment }}"
   loop: "{{ keyway_wanted.values() | list }}"
@@ -55,7 +55,7 @@
   environment: "{{ keyway_cli_environment }}"
   changed_when: true
   when:
-    - keyway_rebalance and keyway_known | length > 0
+    - keyway_rebalance | bool and keyway_known | length > 0
     - (keyway_status.stdout | from_json).nodes | selectattr('role', 'eq', 'primary') | selectattr('slots', 'eq', 0) | list | length > 0
 
 - name: Place the primaries

@@ -14,16 +14,17 @@
     tasks_from: password
   when: inventory_hostname in groups['keyway_shards']
 
-- name: Update the credentials on the metadata nodes and proxies
+- name: Update the credentials on the metadata nodes
   ansible.builtin.include_role:
-    name: "{{ item.0 }}"
-    tasks_from: "{{ item.2 }}"
-  loop:
-    - [keyway_meta, keyway_meta, configure]
-    - [keyway_meta, keyway_meta, restart]
-    - [keyway_proxy, keyway_proxies, configure]
-    - [keyway_proxy, keyway_proxies, restart]
-  when: inventory_hostname in groups[item.1]
+    name: keyway_meta
+    tasks_from: configure
+  when: inventory_hostname in groups['keyway_meta']
+
+- name: Update the credentials on the proxies
+  ansible.builtin.include_role:
+    name: keyway_proxy
+    tasks_from: configure
+  when: inventory_hostname in groups['keyway_proxies']
 
 - name: Record that this phase is complete
   block:

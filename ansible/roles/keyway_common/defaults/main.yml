@@ -36,6 +36,9 @@ keyway_redis_port: 6379
 keyway_meta_port: 7380
 keyway_proxy_port: 7379
 
+# Seconds that a restarted service may take to be ready. The time that Redis spends loading or receiving data does not count.
+keyway_restart_timeout: 300
+
 # Addresses of the metadata nodes, for the proxies and keyway-cli.
 keyway_meta_nodes: >-
   {% for host in groups['keyway_meta'] -%}

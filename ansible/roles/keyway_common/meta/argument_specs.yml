@@ -61,3 +61,6 @@ argument_specs:
       keyway_credentials_dir:
         type: str
         description: Directory on each host for the passwords that the playbooks use.
+      keyway_restart_timeout:
+        type: int
+        description: Seconds that a restarted service may take to be ready, not counting the loading of data.

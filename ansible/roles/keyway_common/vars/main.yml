@@ -17,8 +17,7 @@ keyway_redis_nodes: >-
         'conf': '/etc/' ~ server ~ '/' ~ server ~ suffix ~ '.conf',
         'keyway_conf': '/etc/' ~ server ~ '/keyway' ~ suffix ~ '.conf',
         'dir': '/var/lib/' ~ server ~ (name and '/' ~ name),
-        'log': '/var/log/' ~ server ~ '/' ~ server ~ '-server' ~ suffix ~ '.log',
-        'restart_marker': '/run/keyway-restart-redis' ~ suffix}) -%}
+        'log': '/var/log/' ~ server ~ '/' ~ server ~ '-server' ~ suffix ~ '.log'}) -%}
   {%- endfor -%}
   {%- endfor -%}
   {{ nodes }}
@@ -34,11 +33,10 @@ keyway_redis_layout: >-
   {%- endfor -%}
   {{ shards }}
 
-# Shell condition: keyway-SERVICE is running, and its binary or SERVICE.conf has changed since the process started. Unlike
-# a notification, this also catches a change that an interrupted run left unapplied.
-# Use it as keyway_is_outdated | replace('SERVICE', 'meta').
-keyway_is_outdated: >-
-  systemctl --quiet is-active keyway-SERVICE &&
-  began=$(systemctl show --value --timestamp=us+utc --property=ExecMainStartTimestamp keyway-SERVICE) &&
-  { [ -n "$(find /etc/keyway/SERVICE.conf -newermt "$began")" ] ||
-  [ ! "/proc/$(systemctl show --value --property=MainPID keyway-SERVICE)/exe" -ef /usr/bin/keyway-SERVICE ]; }
+# What files/apply.py needs to know for every component.
+keyway_plan_context:
+  directory: "{{ keyway_credentials_dir }}"
+  meta: "{{ keyway_meta_nodes }}"
+  timeout: "{{ keyway_restart_timeout }}"
+  rotating: "{{ keyway_round is defined }}"
+  check_mode: "{{ ansible_check_mode }}"

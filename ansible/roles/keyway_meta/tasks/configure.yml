@@ -1,16 +1,26 @@
-- name: Configure the metadata service
+# Only apply.py installs this temporary file, so writing it is not a change, and check mode needs it too.
+- name: Prepare the configuration
   block:
-    - name: Write meta.conf
+    - name: Generate meta.conf
       ansible.builtin.template:
         src: meta.conf.j2
-        dest: /etc/keyway/meta.conf
-        owner: keyway
-        group: keyway
-        mode: "0640"
-        validate: keyway-meta %s --check-config
+        dest: "{{ keyway_credentials_dir }}/keyway-meta.conf"
+        mode: "0600"
+      changed_when: false
+      check_mode: false
       diff: false
       no_log: true
   rescue:
     - name: Report the error that no_log hid
       ansible.builtin.fail:
-        msg: "Cannot write /etc/keyway/meta.conf: {{ keyway_hidden_error }}"
+        msg: "Cannot generate meta.conf: {{ keyway_hidden_error }}"
+
+- name: Apply the configuration
+  ansible.builtin.include_role:
+    name: keyway_common
+    tasks_from: apply
+    apply: { tags: [always] }
+  vars:
+    keyway_plan:
+      kind: meta
+      units: [{ service: keyway-meta, keyway_conf: /etc/keyway/meta.conf, id: "{{ keyway_meta_id }}" }]

@@ -25,10 +25,12 @@
   tags: [keyway_configure, keyway_tls]
 
 # After the first start, the data directory stores the membership, so this file is written only once.
-- name: Check whether the node is already initialized
-  ansible.builtin.stat:
-    path: /etc/keyway/meta-first.conf
+- name: Read the initial membership configuration
+  ansible.builtin.command: cat /etc/keyway/meta-first.conf
   register: keyway_first
+  changed_when: false
+  failed_when: false
+  check_mode: false
   tags: [keyway_configure]
 
 - name: Check whether the metadata service already exists
@@ -38,7 +40,7 @@
   changed_when: false
   failed_when: false
   check_mode: false
-  when: not keyway_first.stat.exists
+  when: "'peers' not in keyway_first.stdout"
   tags: [keyway_configure]
 
 - name: Write the initial membership configuration
@@ -48,26 +50,11 @@
     owner: keyway
     group: keyway
     mode: "0640"
-  when: not keyway_first.stat.exists
+  when: keyway_first.rc != 0
   tags: [keyway_configure]
 
-- name: Write the configuration
+- name: Configure and start the metadata node
   ansible.builtin.import_tasks: configure.yml
-  tags: [keyway_configure]
-
-- name: Check whether the metadata node needs a restart
-  ansible.builtin.shell: if {{ keyway_is_outdated | replace('SERVICE', 'meta') }}; then echo outdated; fi
-  register: keyway_state
-  changed_when: keyway_state.stdout == 'outdated'
-  notify: Restart the metadata node
-  tags: [keyway_configure]
-
-- name: Start the metadata service
-  ansible.builtin.systemd:
-    name: keyway-meta
-    enabled: true
-    state: started
-  ignore_errors: "{{ ansible_check_mode }}"
   tags: [keyway_configure]
 
 - name: Add the node to the metadata service
@@ -76,7 +63,9 @@
   environment: "{{ keyway_cli_environment }}"
   changed_when: true
   throttle: 1
-  when: not keyway_first.stat.exists and keyway_members.rc == 0
+  when:
+    - keyway_meta_joins | bool
+    - keyway_members.rc != 0 or keyway_meta_id | int not in keyway_members.stdout | from_json | selectattr('voter') | map(attribute='id')
   tags: [keyway_configure]
 
 # Always reload, in case an earlier run was interrupted before this task. A reload keeps connections open.

@@ -1,6 +1,6 @@
 - name: Check that clients must authenticate
   ansible.builtin.assert:
-    that: keyway_requirepass | length > 0 or keyway_proxy_open | bool or (keyway_tls | length > 0 and keyway_proxy_client_certificates)
+    that: keyway_requirepass | length > 0 or keyway_proxy_open | bool or (keyway_tls | length > 0 and keyway_proxy_client_certificates | bool)
     fail_msg: >-
       No client password is set, so any client that can reach a proxy would have full access.
       Set 'keyway_requirepass', or set 'keyway_proxy_open' to true to allow unauthenticated clients.
@@ -37,27 +37,8 @@
   when: keyway_tls | length > 0
   tags: [keyway_configure, keyway_tls]
 
-- name: Write the configuration
+- name: Configure and start the proxy
   ansible.builtin.import_tasks: configure.yml
-  tags: [keyway_configure]
-
-- name: Check whether the proxy needs a restart
-  ansible.builtin.shell: if {{ keyway_is_outdated | replace('SERVICE', 'proxy') }}; then echo outdated; fi
-  register: keyway_state
-  changed_when: keyway_state.stdout == 'outdated'
-  notify: Restart the proxy
-  tags: [keyway_configure]
-
-- name: Apply the configuration before the next tasks log in
-  ansible.builtin.meta: flush_handlers
-  tags: [keyway_configure]
-
-- name: Start the proxy
-  ansible.builtin.systemd:
-    name: keyway-proxy
-    enabled: true
-    state: started
-  ignore_errors: "{{ ansible_check_mode }}"
   tags: [keyway_configure]
 
 - name: Wait for the proxy to accept connections
@@ -75,7 +56,7 @@
   changed_when: false
   failed_when: false
   run_once: true
-  when: keyway_library and not ansible_check_mode
+  when: keyway_library | bool and not ansible_check_mode
   tags: [keyway_configure]
 
 - name: Load the built-in functions
@@ -84,7 +65,7 @@
   changed_when: true
   run_once: true
   when:
-    - keyway_library and not ansible_check_mode
+    - keyway_library | bool and not ansible_check_mode
     - keyway_functions.rc != 0 or 'different version' in keyway_functions.stdout
   tags: [keyway_configure]
 

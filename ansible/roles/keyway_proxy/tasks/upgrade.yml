@@ -9,11 +9,14 @@
 
 # A proxy reads the server's command definitions when it starts, so it also restarts after an upgrade of the server.
 - name: Restart the proxy if it has changed
-  ansible.builtin.import_tasks: restart.yml
+  ansible.builtin.include_role:
+    name: keyway_common
+    tasks_from: apply
   vars:
-    keyway_proxy_restarts: >-
+    keyway_plan: "{{ keyway_proxy_plan | combine({'staged': false, 'force': keyway_proxy_new_servers | length > 0}) }}"
+    keyway_proxy_new_servers: >-
       {{ groups.get('keyway_shards', []) | map('extract', hostvars) | map(attribute='keyway_redis_apt', default={})
-         | select('changed') | list | length > 0 }}
+         | select('changed') | list }}
 
 - name: Wait for the proxy to accept connections
   ansible.builtin.wait_for:

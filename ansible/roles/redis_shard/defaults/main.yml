@@ -12,6 +12,13 @@ keyway_redis_shards: []
 # rolling_upgrade.yml applies a change. If empty, new hosts get apt's default, and no playbook ever upgrades the server.
 keyway_redis_version: ""
 
+# Where to get a server that Debian lacks, such as Redis 8.8 or Valkey 9. Both sources need keyway_redis_version.
+# An apt repository, as "URL SUITE COMPONENT", and a file on the control node with its ASCII-armored signing key.
+keyway_redis_repository: ""
+keyway_redis_repository_key: ""
+# A directory on the control node that contains the .deb files.
+keyway_redis_packages: ""
+
 # Memory limit of each node. With "auto", the nodes share 60% of RAM, which leaves room for forks and buffers.
 # "0" removes the limit, so the kernel may OOM-kill Redis.
 keyway_redis_maxmemory: "{{ redis_maxmemory | default('auto') }}"
@@ -31,5 +38,5 @@ keyway_redis_settings: "{{ redis_settings | default({}) }}"
 # Set vm.overcommit_memory to 1, so that the kernel does not reject the forks for snapshots and replication.
 keyway_redis_overcommit: true
 
-# Let an upgrade restart a primary that has no replica.
+# Let a playbook restart a primary that has no replica.
 keyway_redis_downtime: "{{ downtime | default(false) }}"

@@ -12,6 +12,15 @@ argument_specs:
       keyway_redis_version:
         type: str
         description: Package version to pin. If empty, the playbooks never upgrade the server.
+      keyway_redis_repository:
+        type: str
+        description: The server's apt repository, as URL, suite and components.
+      keyway_redis_repository_key:
+        type: str
+        description: File on the control node with the repository's ASCII-armored signing key.
+      keyway_redis_packages:
+        type: str
+        description: Directory on the control node with the server's .deb files.
       keyway_redis_maxmemory:
         type: str
         description: Value of maxmemory for each node. With auto, the nodes share 60% of RAM.
@@ -35,4 +44,4 @@ argument_specs:
         description: Set vm.overcommit_memory to 1.
       keyway_redis_downtime:
         type: bool
-        description: Let an upgrade restart a primary that has no replica.
+        description: Let a playbook restart a primary that has no replica.

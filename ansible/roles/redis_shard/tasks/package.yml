@@ -52,6 +52,12 @@
     - name: Install or upgrade the server
       when: not keyway_redis_installed or keyway_redis_differs | bool
       block:
+        - name: Add the source of the server's packages
+          ansible.builtin.include_tasks:
+            file: source.yml
+            apply: { tags: [always] }
+          when: (keyway_redis_repository ~ keyway_redis_packages) | length > 0
+
         - name: Update the package lists
           ansible.builtin.apt:
             update_cache: true
@@ -61,15 +67,10 @@
             case $(LC_ALL=C apt-cache policy {{ keyway_redis_server }}-server | awk '$1 == "Candidate:" { print $2 }') in
             '' | '(none)' | '{{ keyway_redis_installed }}')
               echo "apt offers no {{ keyway_redis_server }}-server that matches 'keyway_redis_version' without a downgrade." \
-                "Add a repository that has it, such as bookworm-backports for Valkey on Debian 12." >&2
+                "Set 'keyway_redis_repository' or 'keyway_redis_packages' to a source that has it." >&2
               exit 1
             esac
           changed_when: false
-
-        - name: Mark the nodes for a restart
-          ansible.builtin.command: touch {{ keyway_redis_own_nodes | map(attribute='restart_marker') | join(' ') }}
-          changed_when: true
-          when: keyway_redis_installed | length > 0
 
         # The package must not restart a primary before it has failed over.
         - name: Install the server's packages

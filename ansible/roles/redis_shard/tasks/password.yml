@@ -2,17 +2,22 @@
 - name: Check the inventory and the host
   ansible.builtin.import_tasks: check_host.yml
 
-- name: Write the passwords to the configuration
+- name: Prepare the Keyway settings
   ansible.builtin.import_tasks: write_settings.yml
+
+- name: Write the passwords to the configuration
+  ansible.builtin.include_role:
+    name: keyway_common
+    tasks_from: apply
   vars:
-    keyway_redis_marks_restart: false
+    keyway_plan: "{{ keyway_redis_plan | combine({'action': 'rotate'}) }}"
 
 # The password hashes also stay off the command line: the shell reads them from the file and pipes them to redis-cli.
 - name: Apply the passwords to the running nodes
   ansible.builtin.shell:
     cmd: |
       set -eo pipefail
-      hashes=$(grep -m 1 '^user {{ keyway_redis_user }} on ' {{ keyway_node.keyway_conf }} | grep -oE '#[0-9a-f]{64}' | tr '\n' ' ')
+      hashes=$(grep -m 1 '^user {{ keyway_redis_user }} on ' {{ keyway_node.conf }} | grep -oE '#[0-9a-f]{64}' | tr '\n' ' ')
       for user in {{ keyway_redis_user }} keyway-client; do
         reply=$(echo "ACL SETUSER $user resetpass $hashes" | {{ keyway_redis_cli }})
         [ "$reply" = OK ] || { echo "Cannot change the password of the Redis user $user: $reply" >&2; exit 1; }

@@ -6,22 +6,21 @@
   failed_when: keyway_redis_banner.rc != 0 and not ansible_check_mode # The server is not installed before the first run.
   check_mode: false
 
-# `validate` runs just before a file changes. With keyway_redis_marks_restart, it creates the node's restart marker.
-- name: Configure the nodes
+# Only apply.py installs this temporary file, so writing it is not a change, and check mode needs it too.
+- name: Prepare the configuration of the nodes
   block:
-    - name: Write keyway.conf
+    - name: Generate keyway.conf
       ansible.builtin.template:
         src: keyway.conf.j2
-        dest: "{{ keyway_node.keyway_conf }}"
-        owner: "{{ keyway_redis_server }}"
-        group: "{{ keyway_redis_server }}"
-        mode: "0640"
-        validate: touch {{ keyway_node.restart_marker if keyway_redis_marks_restart else '' }} %s
+        dest: "{{ keyway_credentials_dir }}/{{ keyway_node.service }}.conf"
+        mode: "0600"
       loop: "{{ keyway_redis_own_nodes }}"
       loop_control: { loop_var: keyway_node }
+      changed_when: false
+      check_mode: false
       diff: false
       no_log: true
   rescue:
     - name: Report the error that no_log hid
       ansible.builtin.fail:
-        msg: "Cannot write the Keyway settings in /etc/{{ keyway_redis_server }}: {{ keyway_hidden_error }}"
+        msg: "Cannot generate keyway.conf: {{ keyway_hidden_error }}"

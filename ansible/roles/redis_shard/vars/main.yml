@@ -2,7 +2,14 @@
 keyway_redis_password_rules: >-
   #{{ [keyway_redis_password, keyway_redis_password_also | default(keyway_redis_password)] | unique | map('hash', 'sha256') | join(' #') }}
 
-keyway_redis_module_path: /usr/lib/keyway/keyway.so
+# For tasks/apply.yml of keyway_common.
+keyway_redis_plan:
+  kind: redis
+  units: "{{ keyway_redis_own_nodes }}"
+  server: "{{ keyway_redis_server }}"
+  user: "{{ keyway_redis_user }}"
+  module: "{{ '/usr/lib/keyway/keyway.so' if keyway_redis_module | bool else '' }}"
+  downtime: "{{ keyway_redis_downtime | bool }}"
 
 # Matches the package versions that start with keyway_redis_version, with or without an epoch.
 keyway_redis_version_pattern: "^([0-9]+:)?{{ keyway_redis_version | string | regex_replace('([.+])', '[\\1]') }}([^0-9]|$)"

@@ -1,5 +1,0 @@
-- name: Reload keepalived
-  ansible.builtin.systemd:
-    name: keepalived
-    state: reloaded
-  ignore_errors: "{{ ansible_check_mode }}"

@@ -1,2 +1,0 @@
-- name: Restart the metadata node
-  ansible.builtin.import_tasks: ../tasks/restart.yml

@@ -1,6 +1,0 @@
-# Restarts one host at a time, if its configuration changed. This is also the handler.
-- name: Restart the metadata node
-  ansible.builtin.shell: if {{ keyway_is_outdated | replace('SERVICE', 'meta') }}; then systemctl restart keyway-meta && echo restarted; fi
-  register: keyway_restart
-  changed_when: keyway_restart.stdout == 'restarted'
-  throttle: 1

@@ -1,2 +1,0 @@
-- name: Restart the proxy
-  ansible.builtin.import_tasks: ../tasks/restart.yml

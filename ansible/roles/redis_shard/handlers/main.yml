@@ -1,2 +1,0 @@
-- name: Restart Redis
-  ansible.builtin.import_tasks: ../tasks/restart.yml
