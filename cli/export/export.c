@@ -137,6 +137,9 @@ static void claim_old_databases(struct kw_import_job *job) {
 static int run_job(struct kw_import_job *job, const struct export *export) {
     char done[NAME_SIZE];
     unsigned long long keys = 0;
+    /* A read-only cluster has been replaced, so the target may have newer data. */
+    options.overwrites = reverse && kw_import_read_only_value(export->target.link) != 0 &&
+                         kw_import_read_only_value(job->sources[0].source) == 0;
     check_families(job);
     claim_databases(job, export->cli->proxy);
     if (options.inspect != NULL) return kw_import_verify(job);
@@ -168,7 +171,6 @@ static int run_export(struct kw_cli_context *cli) {
         options.not_empty_hint = reverse
                                      ? "--reverse overwrites only a server that `import --switch` has made read-only."
                                      : "Otherwise, use an empty server.";
-        options.overwrites = reverse && kw_import_read_only_value(export.target.link) != 0;
         options.prepare = reverse ? kw_import_make_target_writable : NULL;
         options.to_target = to_target;
         options.to_source = to_source;

@@ -200,6 +200,7 @@ static void handle_reply(struct kw_rebuild *job) {
     job->repeats = 0;
     kw_str_clear(&job->read);
     job->handler(job, job->reply);
+    if (job->has_written) key->is_late = false; /* until it is complete, the copy lacks earlier writes too */
     own = tracked(key);
     if (own != NULL && job->has_written) own->state = job->has_field_ttls ? KW_IMPORT_UNWRITTEN : KW_IMPORT_PARTIAL;
 }

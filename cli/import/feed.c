@@ -126,7 +126,9 @@ bool kw_import_feed_open(struct kw_import *import) {
     }
     import->job->needs_rescan = true;
     import->selected = KW_IMPORT_UNKNOWN;
-    bool good = link != NULL && (read_position(import) || create_backlog(import)) && start_psync(import, link);
+    bool has_backlog = link != NULL && (read_position(import) || create_backlog(import));
+    if (!has_backlog) redisFree(link);
+    bool good = has_backlog && start_psync(import, link);
     if (!good) import->replid[0] = '\0';
     return good;
 }

@@ -228,6 +228,18 @@ class Live(Transfer, harness.ProxyTest):
         self.run_cli(0, "--switch")
         self.assert_equal()
 
+    def test_interrupted_copy_of_a_recent_change_is_not_a_success(self):
+        self.source("SET", "large", 1)
+        self.run_cli(0, "--no-follow")
+        follower, new, size = self.start("--share", "1"), self.client(), 40 << 20
+        for name in ("first", "second"):
+            self.wait_copied(name)
+        self.source("EVAL", "redis.call('DEL', 'large'); redis.call('SETRANGE', 'large', ARGV[1], 'x')", 0, size - 1)
+        wait_until(lambda: new("STRLEN", "large") > 1, 60, "the first part")
+        follower.send_signal(signal.SIGINT)
+        status = follower.wait(60 * harness.TIME_SCALE)
+        self.assertTrue(status == 1 or (status, new("STRLEN", "large")) == (0, size), follower.output())
+
     def test_stalled_source_and_second_import(self):
         follower = self.start()
         self.wait_copied("first")
@@ -323,6 +335,8 @@ class Live(Transfer, harness.ProxyTest):
         self.run_cli(0, command="export verify")
         self.source("SET", "newer", 1)
         self.assertIn("The cutover is already done", self.run_cli(1, "--reverse", "--switch", command="export"))
+        self.source("CONFIG", "SET", "min-replicas-to-write", 1000000)  # as a cutover to another cluster does
+        self.assertIn("The cutover is already done", self.run_cli(1, "--reverse", "--no-follow", command="export"))
         self.assertEqual(self.source("GET", "newer"), b"1")
 
 
