@@ -52,6 +52,7 @@ struct kw_import_key {
     /* For a tracked key. */
     bool is_volatile; /* it may have a TTL */
     bool was_changed; /* set by every replayed command */
+    bool is_blocked;  /* one of its writes is held, so later ones must be too */
     enum kw_import_copy_state state;
     size_t size; /* bytes: its memory usage when it was copied, plus the commands since */
 
@@ -150,19 +151,24 @@ enum kw_import_write_kind {
     KW_IMPORT_WRITE_COPY,   /* an error becomes the key's `reason` */
     KW_IMPORT_WRITE_REPLAY, /* an error queues the key */
     KW_IMPORT_WRITE_PROBE,  /* PTTL. The replayed command that must follow fails if the key may have expired. */
+    KW_IMPORT_WRITE_POP,    /* a replayed pop, which a push must follow */
+    KW_IMPORT_WRITE_PUSH,   /* a replayed push without its last argument, which is the reply to the pop */
+};
+
+struct kw_import_write {
+    struct kw_import_key *key; /* NULL once the write has finished */
+    enum kw_import_write_kind kind;
+    struct kw_str held; /* the command until it is sent; empty afterwards */
+    long long ttl_ms;   /* the reply to its probe, or KW_IMPORT_NO_TTL */
+    bool lacks_element, is_late;
 };
 
 /* The commands whose replies the target still owes. */
 struct kw_import_pipeline {
-    struct {
-        struct kw_import_key *key;
-        enum kw_import_write_kind kind;
-        bool is_late;
-    } writes[KW_IMPORT_PIPELINE];
+    struct kw_import_write writes[KW_IMPORT_PIPELINE];
     unsigned count;
     size_t bytes;
     uint64_t begun_ms;
-    redisReply *last_reply; /* owned; may be NULL */
 };
 
 struct kw_import_progress {
@@ -337,7 +343,7 @@ void kw_import_copy(struct kw_import *import, struct kw_import_key *const *keys,
 
 /* ---- The target (target.c) */
 
-/* Queues one command in RESP for the key's copy. It may flush, unless `kind` is KW_IMPORT_WRITE_PROBE. */
+/* Queues one command in RESP for the key's copy. It may flush, unless another write must follow this `kind`. */
 void kw_import_write(struct kw_import_key *key, enum kw_import_write_kind kind, const char *command, size_t len);
 /* Waits for the replies to all writes. Call it before sending anything else on one of the job's `targets`. */
 void kw_import_flush(struct kw_import_job *job);

@@ -238,7 +238,6 @@ void kw_import_job_close(struct kw_import_job *job) {
     close_target(job);
     kw_import_state_close(job);
     kw_import_set_clear(&job->tracked);
-    freeReplyObject(job->pipeline.last_reply);
     kw_free(job->sources);
     kw_free(job->owners);
     kw_str_deinit(&job->checkpoint);

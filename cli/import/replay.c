@@ -8,7 +8,6 @@
 #include "cli/import/import.h"
 #include "cli/lib/reply.h"
 #include "cluster/catalog/command.h"
-#include "cluster/redis_reply.h"
 #include "lua/library/library.h"
 
 /* `names` is a list of lowercase words, separated by spaces. */
@@ -110,7 +109,7 @@ static void send_command(struct kw_import_key *key, enum kw_import_write_kind ki
                          size_t argc, unsigned keys) {
     struct kw_str out = {0};
     bool adds_limit = is_unlimited_xadd(argv, argc);
-    kw_str_resp_array(&out, argc + (adds_limit ? 2 : 0));
+    kw_str_resp_array(&out, argc + (adds_limit ? 2 : 0) + (kind == KW_IMPORT_WRITE_PUSH));
     for (size_t i = 0; i < argc; i++) {
         struct kw_arg arg = i < 3 && keys >> i & 1 ? (struct kw_arg){key->copy, key->copy_len} : argv[i];
         kw_str_resp_bulk(&out, arg.data, arg.len);
@@ -122,7 +121,7 @@ static void send_command(struct kw_import_key *key, enum kw_import_write_kind ki
 }
 
 /* Replays a command whose only key is at the positions in `keys`, which are 1 or 2. Otherwise, queues the key. */
-static void replay(struct kw_import *import, int database, const struct kw_arg *argv, size_t argc, unsigned keys) {
+static void replay_as(enum kw_import_write_kind kind, struct kw_import *import, int database, const struct kw_arg *argv, size_t argc, unsigned keys) {
     static const char elementwise[] = "zadd zincrby zrem hset hmset hsetnx hincrby hdel sadd srem setbit setrange";
     struct kw_arg name = argv[__builtin_ctz(keys)];
     struct kw_import_key *key = kw_import_find_tracked(import, (unsigned)database, name);
@@ -141,28 +140,32 @@ static void replay(struct kw_import *import, int database, const struct kw_arg *
     if (kw_arg_is(&argv[0], "pexpireat") || (is_set && has_option(argv, argc, 3, "pxat exat"))) key->is_volatile = true;
     /* Older servers do not replicate a group's 'entries-read', so it is read from the source. */
     if (is_one_of(&argv[0], "xclaim xgroup")) kw_import_queue(key, kw_import_is_late(import));
-    send_command(key, KW_IMPORT_WRITE_REPLAY, argv, argc, keys);
+    send_command(key, kind, argv, argc, keys);
+}
+
+static void replay(struct kw_import *import, int database, const struct kw_arg *argv, size_t argc, unsigned keys) {
+    replay_as(KW_IMPORT_WRITE_REPLAY, import, database, argv, argc, keys);
+}
+
+static bool is_exact(struct kw_import *import, int database, struct kw_arg name) {
+    const struct kw_import_key *key = kw_import_find_tracked(import, (unsigned)database, name);
+    return key != NULL && key->state == KW_IMPORT_EXACT;
 }
 
 /* Splits LMOVE or RPOPLPUSH, because the lists may be in different slots. The target's reply supplies the element. */
 static void replay_list_move(struct kw_import *import, int database, const struct kw_arg *argv, size_t argc) {
-    struct kw_import_job *job = import->job;
     bool from_left = argc == 5 && kw_arg_is(&argv[3], "left"), to_left = argc != 5 || kw_arg_is(&argv[4], "left");
+    const struct kw_arg pop[] = {kw_arg_of(from_left ? "LPOP" : "RPOP"), argv[1]};
+    const struct kw_arg push[] = {kw_arg_of(to_left ? "LPUSH" : "RPUSH"), argv[2]};
     if (kw_arg_same(argv[1], argv[2])) {
         replay(import, database, argv, argc, 1U << 1 | 1U << 2);
-        return;
-    }
-    replay(import, database, (struct kw_arg[]){kw_arg_of(from_left ? "LPOP" : "RPOP"), argv[1]}, 2, 1U << 1);
-    bool needs_element = kw_import_find_tracked(import, (unsigned)database, argv[2]) != NULL;
-    if (needs_element) kw_import_flush(job);
-    const redisReply *element = job->pipeline.last_reply;
-    if (!needs_element || kw_import_find_tracked(import, (unsigned)database, argv[1]) == NULL ||
-        !kw_redis_is(element, REDIS_REPLY_STRING)) {
+    } else if (is_exact(import, database, argv[1]) && is_exact(import, database, argv[2])) {
+        replay_as(KW_IMPORT_WRITE_POP, import, database, pop, KW_ARRAY_LEN(pop), 1U << 1);
+        replay_as(KW_IMPORT_WRITE_PUSH, import, database, push, KW_ARRAY_LEN(push), 1U << 1);
+    } else {
+        replay(import, database, pop, KW_ARRAY_LEN(pop), 1U << 1);
         queue_change(import, database, argv[2]);
-        return;
     }
-    struct kw_arg push[] = {kw_arg_of(to_left ? "LPUSH" : "RPUSH"), argv[2], {element->str, element->len}};
-    replay(import, database, push, KW_ARRAY_LEN(push), 1U << 1);
 }
 
 /* Returns false, and does nothing, if the command cannot be replayed on any key. */

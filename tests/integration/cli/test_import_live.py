@@ -18,6 +18,7 @@ import pytest
 
 import harness
 import random_commands
+from delay_relay import DelayRelay
 from harness import Cluster, Proxy, ReplyError, Server, bin_path, temp_dir, wait_until
 
 FUTURE_MS = 4_000_000_000_000
@@ -163,7 +164,7 @@ class Transfer:
                 ("ZREM", "leaderboard", "%s%d" % (padding, r.randrange(members))), ("PEXPIREAT", "leaderboard", FUTURE_MS + n),
                 ("XADD", "events", "%d-1" % n, "n", n), ("XREADGROUP", "GROUP", "workers", "ann", "STREAMS", "events", ">"),
                 ("XACK", "events", "workers", "%d-1" % max(n - 5, 0)), ("LPUSH", "waiting", n, -n),
-                ("RPOP", "waiting") if n % 20 else ("RPOPLPUSH", "waiting", "active"),
+                ("RPOPLPUSH", "waiting", "active"),
             ]  # fmt: skip
 
         def sent():
@@ -211,6 +212,37 @@ class Live(Transfer, harness.ProxyTest):
             self.run_cli(0, "--switch")
         self.assert_equal()
         self.assertEqual(self.source.calls("hlen"), 1, "the hash was copied again")
+
+    def test_list_moves_are_pipelined(self):
+        """At one round trip each, these moves would take three minutes."""
+        self.source("RPUSH", "waiting", *range(5000))
+        for name in ("active", "done"):
+            self.source("RPUSH", name, "first")
+        self.source("PEXPIREAT", "active", FUTURE_MS)
+        self.run_cli(0, "--no-follow")
+        with self.source.client() as c:
+            self.assertNoErrors(c.pipeline([command for n in range(1500) for command in (
+                ("LPUSH", "waiting", -n), ("RPOPLPUSH", "waiting", "active"), ("LMOVE", "waiting", "active", "LEFT", "RIGHT"),
+                ("LREM", "active", -1, 4999 - 2 * n), ("LMOVE", "active", "waiting" if n % 500 == 7 else "done", "LEFT", "LEFT"),
+            )]))  # fmt: skip
+        dumps, relay = self.source.calls("dump"), DelayRelay(self.proxy.port, 0.02)
+        self.addCleanup(relay.listener.close)
+        self.run_cli(0, "--no-follow", "--proxy", "127.0.0.1:%d" % relay.listener.getsockname()[1])
+        self.assertEqual(self.source.calls("dump"), dumps, "a list was copied again")
+        self.assert_equal()
+
+    def test_list_moves_from_a_list_that_has_failed(self):
+        self.source("RPUSH", "waiting", "a")
+        self.source("RPUSH", "active", "b")
+        self.source("RPUSH", "done", "c")
+        self.run_cli(0, "--no-follow")
+        with self.source.client() as c:
+            at_ms = int(time.time() * 1000) + 100  # Keyway deletes the list, so it then pops the wrong element.
+            script = "redis.call('PEXPIREAT', 'waiting', ARGV[1]); redis.call('PERSIST', 'waiting')"
+            c.pipeline([("EVAL", script, 0, at_ms), ("LPUSH", "waiting", "d"), ("RPOPLPUSH", "waiting", "active"), ("LMOVE", "active", "done", "LEFT", "LEFT")])
+        wait_until(lambda: time.time() * 1000 > at_ms + 1)
+        self.run_cli(0, "--no-follow")
+        self.assert_equal()
 
     def test_key_expires_in_keyway_before_its_changes_arrive(self):
         follower = self.start()
