@@ -158,6 +158,10 @@ static bool read_round(struct kw_import *import, struct kw_rebuild *jobs, unsign
     offsets[0] = import->end_offset;
     for (struct kw_rebuild *job = jobs; job < jobs + count; job++) {
         if (job->done) continue;
+        if (job->reads_twice) {
+            freeReplyObject(job->saved);
+            job->saved = kw_import_source_reply(first);
+        }
         job->reply = kw_import_source_reply(first);
         job->ttl = kw_import_source_reply(first);
     }
@@ -255,7 +259,7 @@ static void announce_large_key(const struct kw_rebuild *job) {
     kw_import_clear_progress(job->key->source->job);
     kw_report_progress("Copying the large key %s (%s)%s.", kw_import_key_format(job->key, name),
                        kw_cli_amount_bytes(size, job->size),
-                       job->in_parts ? "" : " with one command, because it keeps changing");
+                       job->in_parts ? "" : " with one command, because copying it in parts has failed");
 }
 
 static void show_parts(const struct kw_rebuild *job) {
@@ -285,6 +289,7 @@ static bool copy_batch(struct kw_import *import, struct kw_import_key *const *ke
         if (!job->done && !job->only_groups) requeue(job->key);
         kw_str_deinit(&job->read);
         freeReplyObject(job->saved);
+        kw_rebuild_stream_free(job->stream);
     }
     bool spoiled = jobs[0].spoiled;
     kw_free(jobs);

@@ -30,13 +30,14 @@ struct kw_rebuild_type {
 
 /* ---- Commands */
 
-static void read_next(struct kw_rebuild *job, kw_rebuild_handler *handler, const char *format, ...) {
+void kw_rebuild_read(struct kw_rebuild *job, kw_rebuild_handler *handler, const char *format, ...) {
     char *command = NULL;
     va_list args;
     va_start(args, format);
     int len = redisvFormatCommand(&command, format, args);
     va_end(args);
-    KW_ASSERT(len > 0 && job->read.len == 0);
+    KW_ASSERT(len > 0);
+    job->reads_twice = job->read.len > 0;
     kw_str_append(&job->read, command, (size_t)len);
     redisFreeCommand(command);
     job->handler = handler;
@@ -64,6 +65,13 @@ void kw_rebuild_format_lookup(struct kw_str *out, const char *command, struct kw
     if (counts_fields) kw_str_resp_count(out, count);
     for (size_t i = 0; i < count; i++)
         kw_str_resp_bulk(out, elements->element[i * step]->str, elements->element[i * step]->len);
+}
+
+void kw_rebuild_adjust_batch(struct kw_rebuild *job, size_t bytes) {
+    if (bytes > PART_BYTES)
+        job->batch = job->batch * PART_BYTES / bytes + 1;
+    else if (bytes < PART_BYTES / 2 && 2 * job->batch <= PART_ELEMENTS)
+        job->batch *= 2;
 }
 
 void kw_rebuild_replace(struct kw_rebuild *job) {
@@ -116,13 +124,14 @@ static void read_value(struct kw_rebuild *job, const char *cursor) {
     const struct kw_import_key *key = job->key;
     unsigned long long first = job->position;
     if (!job->in_parts)
-        read_next(job, type->handler, type->read_all, key->name, key->len);
+        kw_rebuild_read(job, type->handler, type->read_all, key->name, key->len);
     else if (type->scan != NULL)
-        read_next(job, on_elements, "%s %b %s COUNT %d", type->scan, key->name, key->len, cursor, (int)job->batch);
+        kw_rebuild_read(job, on_elements, "%s %b %s COUNT %d", type->scan, key->name, key->len, cursor,
+                        (int)job->batch);
     else if (type->handler == on_string)
-        read_next(job, on_string, "GETRANGE %b %llu %llu", key->name, key->len, first, first + PART_BYTES - 1);
+        kw_rebuild_read(job, on_string, "GETRANGE %b %llu %llu", key->name, key->len, first, first + PART_BYTES - 1);
     else
-        read_next(job, on_elements, "LRANGE %b %llu %llu", key->name, key->len, first, first + job->batch - 1);
+        kw_rebuild_read(job, on_elements, "LRANGE %b %llu %llu", key->name, key->len, first, first + job->batch - 1);
 }
 
 static void on_string(struct kw_rebuild *job, const redisReply *reply) {
@@ -196,10 +205,8 @@ static void on_elements(struct kw_rebuild *job, const redisReply *reply) {
     bool reads_ttls = key->source->has_field_ttls && strcmp(job->type->name, "hash") == 0;
     kw_rebuild_replace(job);
     size_t bytes = write_elements(job, elements);
-    if (bytes > PART_BYTES)
-        job->batch = job->batch * PART_BYTES / bytes + 1;
-    else if (bytes < PART_BYTES / 2 && 2 * job->batch <= (reads_ttls ? PART_FIELDS : PART_ELEMENTS))
-        job->batch *= 2;
+    kw_rebuild_adjust_batch(job, bytes);
+    if (reads_ttls && job->batch > PART_FIELDS) job->batch = PART_FIELDS;
     if (!reads_ttls || bytes == 0) {
         continue_after(job, reply);
         return;
@@ -226,8 +233,9 @@ static void on_type(struct kw_rebuild *job, const redisReply *reply) {
     for (size_t i = 0; i < KW_ARRAY_LEN(types); i++) {
         if (strcmp(name, types[i].name) == 0) job->type = &types[i];
     }
-    job->in_parts = job->in_parts && job->type != NULL;
-    if (job->in_parts) {
+    bool is_stream = strcmp(name, "stream") == 0; /* before Redis 7, only DUMP has all of its state */
+    job->in_parts = job->in_parts && (job->type != NULL || (is_stream && key->source->expires_at));
+    if (job->in_parts && job->type != NULL) {
         redisReply *length = kw_import_ask_source(key->source, key->from, job->type->length, key->name, key->len);
         job->length = (size_t)kw_cli_reply_int(length, 0);
         freeReplyObject(length);
@@ -236,10 +244,10 @@ static void on_type(struct kw_rebuild *job, const redisReply *reply) {
         read_value(job, "0");
     } else if (strcmp(name, "none") == 0) {
         kw_rebuild_replace(job);
-    } else if (strcmp(name, "stream") == 0 && (key->source->formats_differ || job->size >= DUMP_BYTES)) {
-        read_next(job, kw_rebuild_stream, "XINFO STREAM %b FULL COUNT 0", key->name, key->len);
+    } else if (is_stream && (job->in_parts || key->source->formats_differ || job->size >= DUMP_BYTES)) {
+        kw_rebuild_stream_start(job);
     } else if (!key->source->formats_differ) {
-        read_next(job, on_dump, "DUMP %b", key->name, key->len);
+        kw_rebuild_read(job, on_dump, "DUMP %b", key->name, key->len);
     } else {
         struct kw_str reason = {0};
         kw_str_printf(
@@ -256,9 +264,9 @@ void kw_rebuild_start(struct kw_rebuild *job) {
     const struct kw_import_key *key = job->key;
     job->batch = 1;
     if (job->only_groups)
-        read_next(job, kw_rebuild_group_counters, "XINFO GROUPS %b", key->name, key->len);
+        kw_rebuild_read(job, kw_rebuild_group_counters, "XINFO GROUPS %b", key->name, key->len);
     else if (key->source->formats_differ || job->size >= KW_IMPORT_LARGE_BYTES)
-        read_next(job, on_type, "TYPE %b", key->name, key->len);
+        kw_rebuild_read(job, on_type, "TYPE %b", key->name, key->len);
     else
-        read_next(job, on_dump, "DUMP %b", key->name, key->len);
+        kw_rebuild_read(job, on_dump, "DUMP %b", key->name, key->len);
 }

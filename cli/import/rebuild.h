@@ -23,11 +23,13 @@ struct kw_rebuild {
     redisReply *reply, *ttl; /* owned; the replies of the current round. `ttl` is an integer while a handler runs. */
     redisReply *saved;       /* owned; the reply of an earlier round that a handler has kept */
     const struct kw_rebuild_type *type;
-    size_t size;             /* the key's memory usage in bytes */
-    size_t position, length; /* elements copied so far, and in total if `in_parts`; bytes for a string */
-    size_t batch;            /* elements to request in the next part */
-    unsigned repeats;        /* of the current read */
+    struct kw_rebuild_stream *stream; /* owned; may be NULL */
+    size_t size;                      /* the key's memory usage in bytes */
+    size_t position, length;          /* elements copied so far, and in total if `in_parts`; bytes for a string */
+    size_t batch;                     /* elements to request in the next part */
+    unsigned repeats;                 /* of the current read */
     uint64_t begun_ms;
+    bool reads_twice;    /* `read` has two commands. The first reply goes to `saved`, and may be an error. */
     bool in_parts;       /* the value is read with many short commands */
     bool only_groups;    /* the key is tracked, and only the counters of its groups are copied */
     bool has_written;    /* the old copy has been replaced */
@@ -44,6 +46,10 @@ void kw_rebuild_format_lookup(struct kw_str *out, const char *command, struct kw
 
 /* ---- For handlers */
 
+/* Adds a command in the format of hiredis to the next read. */
+void kw_rebuild_read(struct kw_rebuild *job, kw_rebuild_handler *handler, const char *format, ...);
+/* Adjusts `batch` after a part of this many bytes. */
+void kw_rebuild_adjust_batch(struct kw_rebuild *job, size_t bytes);
 /* Writes a command in the format of hiredis to the target. */
 void kw_rebuild_write(struct kw_rebuild *job, const char *format, ...);
 /* Deletes the old copy, unless that has been done. */
@@ -51,7 +57,11 @@ void kw_rebuild_replace(struct kw_rebuild *job);
 /* Copies the key's TTL, which is the last step for every value. */
 void kw_rebuild_finish(struct kw_rebuild *job);
 
-/* Handle the replies to XINFO STREAM FULL and XINFO GROUPS. */
-kw_rebuild_handler kw_rebuild_stream, kw_rebuild_group_counters;
+/* Prepares the first read of a stream that is not copied with DUMP. */
+void kw_rebuild_stream_start(struct kw_rebuild *job);
+void kw_rebuild_stream_free(struct kw_rebuild_stream *stream); /* NULL is allowed */
+
+/* Handles the reply to XINFO GROUPS. */
+kw_rebuild_handler kw_rebuild_group_counters;
 
 #endif

@@ -104,6 +104,12 @@ static bool is_unlimited_xadd(const struct kw_arg *argv, size_t argc) {
     return !has_option(argv, id, 2, "maxlen minid");
 }
 
+/* The last part has the TTL, and a stream's groups, new entries and length. ACKED does not trim only the oldest. */
+static bool is_copied_with_last_part(const struct kw_arg *argv, size_t argc) {
+    if (is_one_of(&argv[0], "xadd xtrim")) return !has_option(argv, argc, 2, "acked");
+    return is_one_of(&argv[0], "pexpireat persist xgroup xclaim xack");
+}
+
 /* Sends the command with the copy's name at the positions in the bit mask `keys`. That may free `key`. */
 static void send_command(struct kw_import_key *key, enum kw_import_write_kind kind, const struct kw_arg *argv,
                          size_t argc, unsigned keys) {
@@ -121,18 +127,20 @@ static void send_command(struct kw_import_key *key, enum kw_import_write_kind ki
 }
 
 /* Replays a command whose only key is at the positions in `keys`, which are 1 or 2. Otherwise, queues the key. */
-static void replay_as(enum kw_import_write_kind kind, struct kw_import *import, int database, const struct kw_arg *argv, size_t argc, unsigned keys) {
+static void replay_as(enum kw_import_write_kind kind, struct kw_import *import, int database, const struct kw_arg *argv,
+                      size_t argc, unsigned keys) {
     static const char elementwise[] = "zadd zincrby zrem hset hmset hsetnx hincrby hdel sadd srem setbit setrange";
     struct kw_arg name = argv[__builtin_ctz(keys)];
     struct kw_import_key *key = kw_import_find_tracked(import, (unsigned)database, name);
-    bool is_ttl = is_one_of(&argv[0], "pexpireat persist"), is_set = kw_arg_is(&argv[0], "set");
+    bool is_set = kw_arg_is(&argv[0], "set");
+    bool is_skipped = key != NULL && key->state == KW_IMPORT_PARTIAL && is_copied_with_last_part(argv, argc);
     if (key == NULL || key->state == KW_IMPORT_UNWRITTEN ||
-        (key->state == KW_IMPORT_PARTIAL && !is_ttl && !is_one_of(&argv[0], elementwise))) {
+        (key->state == KW_IMPORT_PARTIAL && !is_skipped && !is_one_of(&argv[0], elementwise))) {
         queue_change(import, database, name);
         return;
     }
     key->was_changed = true;
-    if (key->state == KW_IMPORT_PARTIAL && is_ttl) return; /* the TTL is copied with the last part */
+    if (is_skipped) return;
     bool overwrites = is_set && (argc == 3 || (argc == 5 && kw_arg_is(&argv[3], "pxat")));
     if (key->is_volatile && !overwrites)
         send_command(key, KW_IMPORT_WRITE_PROBE, (struct kw_arg[]){kw_arg_of("PTTL"), name}, 2, 1U << 1);

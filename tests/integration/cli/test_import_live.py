@@ -213,6 +213,38 @@ class Live(Transfer, harness.ProxyTest):
         self.assert_equal()
         self.assertEqual(self.source.calls("hlen"), 1, "the hash was copied again")
 
+    def test_large_stream_is_copied_in_parts_while_clients_use_it(self):
+        self.fill("'XADD', 'events', i .. '-1', 'f', member", 9000, "v" * 4000)
+        ids = itertools.count(9001)
+        with self.source.client() as c:
+            self.assertNoErrors(c.pipeline([
+                ("XGROUP", "CREATE", "events", "stalled", 0), ("XREADGROUP", "GROUP", "stalled", "bob", "COUNT", 300, "STREAMS", "events", ">"),
+                ("XDEL", "events", "290-1", "5000-1"), ("XTRIM", "events", "MINID", 3), ("XGROUP", "CREATE", "events", "workers", "$"),
+            ]))  # fmt: skip
+
+        def batch():
+            n = next(ids)
+            return [
+                ("XADD", "events", "MINID", min(n - 9000, 200 + n // 100), "%d-1" % n, "n", n), ("PEXPIREAT", "events", FUTURE_MS + n),
+                ("XREADGROUP", "GROUP", "workers", "ann", "STREAMS", "events", ">"), ("XACK", "events", "workers", "%d-1" % (n // 2 + 4500)),
+            ]  # fmt: skip
+
+        with self.writing(self.source, batch):
+            output = self.run_cli(0, "--switch")
+        self.assertEqual((output.count("Copying the large key"), self.source.calls("dump")), (1, 0), output)
+        self.assert_equal()
+        self.run_cli(0, command="import verify")
+
+    def test_entry_is_delivered_and_trimmed_before_its_part_is_read(self):
+        self.fill("'XADD', 'events', i .. '-1', 'f', member", 9000, "v" * 4000)
+        self.source("XGROUP", "CREATE", "events", "workers", "8990-1")
+        importer, new = self.start("--no-follow", "--share", "1"), self.client()
+        wait_until(lambda: new("XLEN", "events") > 0, 60, "the first part")
+        self.source("EVAL", "redis.call('XREADGROUP', 'GROUP', 'workers', 'ann', 'STREAMS', 'events', '>'); redis.call('XTRIM', 'events', 'MAXLEN', 3)", 0)
+        self.finish(importer, 0)
+        self.run_cli(0, "--no-follow")
+        self.assert_equal()
+
     def test_list_moves_are_pipelined(self):
         """At one round trip each, these moves would take three minutes."""
         self.source("RPUSH", "waiting", *range(5000))
