@@ -18,6 +18,7 @@
 #include "cli/lib/screen.h"
 
 enum { TIMEOUT_MS = 5000, BACKLOG_WAIT_MS = 5000, POLL_MS = 20, ACK_MS = 1000, ARGS_INLINE = 64, READ_MS = 100 };
+enum { BEHIND_MS = 100 };
 
 /* ---- Stream position */
 
@@ -171,6 +172,7 @@ void kw_import_feed_acknowledge(struct kw_import *import) {
 static void drain(struct kw_import *import, unsigned long long limit) {
     void *reply = NULL;
     bool refresh = import->job->options->all_databases && import->selected == KW_IMPORT_UNKNOWN;
+    import->is_behind = kw_clock_ms() - import->caught_up_ms > BEHIND_MS;
     while (import->offset < limit && redisGetReplyFromReader(import->feed, &reply) == REDIS_OK && reply != NULL) {
         if (refresh) kw_import_refresh_databases(import);
         refresh = false;
@@ -206,6 +208,7 @@ static void read_available(struct kw_import *import, unsigned wait_ms) {
     uint64_t deadline_ms = kw_clock_ms() + wait_ms + READ_MS;
     for (; import->feed != NULL && kw_clock_ms() < deadline_ms && poll(&poller, 1, (int)wait_ms) > 0; wait_ms = 0)
         receive(import, ULLONG_MAX);
+    if (kw_clock_ms() < deadline_ms) import->caught_up_ms = kw_clock_ms();
 }
 
 void kw_import_follow(struct kw_import_job *job, unsigned ms) {
@@ -229,5 +232,6 @@ bool kw_import_feed_advance(struct kw_import *import, unsigned long long offset)
         }
     }
     kw_import_flush(job);
+    import->caught_up_ms = kw_clock_ms();
     return !kw_import_failed(job) && !job->needs_rescan;
 }

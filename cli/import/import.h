@@ -50,6 +50,7 @@ struct kw_import_key {
     bool is_late;             /* it was queued only for changes after the source's `target_offset` */
 
     /* For a tracked key. */
+    unsigned lagging; /* the commands that named it while the stream was behind */
     bool is_volatile; /* it may have a TTL */
     bool was_changed; /* set by every replayed command */
     bool is_blocked;  /* one of its writes is held, so later ones must be too */
@@ -131,9 +132,11 @@ struct kw_import {
     unsigned long long end_offset;     /* the source's own offset when it was last queried */
     unsigned long long target_offset;  /* the source's offset when the last phase finished */
     bool has_target_offset;
-    int selected;       /* the stream's current database, or KW_IMPORT_UNKNOWN */
-    uint64_t acked_ms;  /* time of the last REPLCONF ACK */
-    uint64_t resume_us; /* when --share allows the next read */
+    int selected;          /* the stream's current database, or KW_IMPORT_UNKNOWN */
+    uint64_t caught_up_ms; /* when the stream was last read to its end */
+    bool is_behind;        /* that was a while ago */
+    uint64_t acked_ms;     /* time of the last REPLCONF ACK */
+    uint64_t resume_us;    /* when --share allows the next read */
 
     struct kw_import_set changed;  /* queued for copying. For a tracked key, only its groups' counters are copied. */
     struct kw_import_set rejected; /* their latest copy failed permanently, so they are missing from the target */

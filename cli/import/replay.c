@@ -10,6 +10,9 @@
 #include "cluster/catalog/command.h"
 #include "lua/library/library.h"
 
+/* Replaying a command costs about as much as copying this many bytes. A copy also has a fixed cost, in commands. */
+enum { COMMAND_COST_BYTES = 1024, COPY_COST_COMMANDS = 64 };
+
 /* `names` is a list of lowercase words, separated by spaces. */
 static bool is_one_of(const struct kw_arg *word, const char *names) {
     for (struct kw_arg rest = kw_arg_of(names); rest.len > 0;) {
@@ -176,11 +179,23 @@ static void replay_list_move(struct kw_import *import, int database, const struc
     }
 }
 
-/* Returns false, and does nothing, if the command cannot be replayed on any key. */
+/* Clients can write faster than the target. A copy replaces any number of commands, so it catches up with a hot key. */
+static void queue_if_hot(struct kw_import *import, int database, struct kw_arg name) {
+    struct kw_import_key *key = kw_import_find_tracked(import, (unsigned)database, name);
+    if (key != NULL && key->state == KW_IMPORT_EXACT && key->size < KW_IMPORT_LARGE_BYTES &&
+        ++key->lagging > COPY_COST_COMMANDS + key->size / COMMAND_COST_BYTES)
+        kw_import_invalidate(key, kw_import_is_late(import));
+}
+
+/* Returns false if the command cannot be replayed on any key. */
 static bool try_replay(struct kw_import *import, int database, const struct kw_command *command,
                        const struct kw_key_positions *keys, const struct kw_arg *argv, size_t argc) {
     if (database == KW_IMPORT_UNKNOWN) return false;
-    if (keys->count == 2 && is_one_of(&argv[0], "lmove rpoplpush")) {
+    for (unsigned i = 0; import->is_behind && i < keys->count; i++) queue_if_hot(import, database, argv[keys->pos[i]]);
+    if (keys->count == 1 && command->flags & KW_CMD_WRITE &&
+        kw_import_find_tracked(import, (unsigned)database, argv[keys->pos[0]]) == NULL) {
+        queue_change(import, database, argv[keys->pos[0]]);
+    } else if (keys->count == 2 && is_one_of(&argv[0], "lmove rpoplpush")) {
         replay_list_move(import, database, argv, argc);
     } else if (argc == 4 && kw_arg_is(&argv[0], "smove") && !kw_arg_same(argv[1], argv[2])) {
         replay(import, database, (struct kw_arg[]){kw_arg_of("SREM"), argv[1], argv[3]}, 3, 1U << 1);

@@ -247,20 +247,30 @@ class Live(Transfer, harness.ProxyTest):
 
     def test_list_moves_are_pipelined(self):
         """At one round trip each, these moves would take three minutes."""
-        self.source("RPUSH", "waiting", *range(5000))
-        for name in ("active", "done"):
-            self.source("RPUSH", name, "first")
+        for name in ("waiting", "active", "done"):
+            self.source("RPUSH", name, *["too large to copy again" * 45000] * 8)
+        self.source("RPUSH", "waiting", *range(2000))
         self.source("PEXPIREAT", "active", FUTURE_MS)
         self.run_cli(0, "--no-follow")
         with self.source.client() as c:
             self.assertNoErrors(c.pipeline([command for n in range(1500) for command in (
                 ("LPUSH", "waiting", -n), ("RPOPLPUSH", "waiting", "active"), ("LMOVE", "waiting", "active", "LEFT", "RIGHT"),
-                ("LREM", "active", -1, 4999 - 2 * n), ("LMOVE", "active", "waiting" if n % 500 == 7 else "done", "LEFT", "LEFT"),
+                ("LREM", "active", -1, -n), ("LMOVE", "active", "waiting" if n % 500 == 7 else "done", "LEFT", "LEFT"),
             )]))  # fmt: skip
         dumps, relay = self.source.calls("dump"), DelayRelay(self.proxy.port, 0.02)
         self.addCleanup(relay.listener.close)
         self.run_cli(0, "--no-follow", "--proxy", "127.0.0.1:%d" % relay.listener.getsockname()[1])
         self.assertEqual(self.source.calls("dump"), dumps, "a list was copied again")
+        self.assert_equal()
+
+    def test_hot_key_is_copied_instead_of_replayed_while_the_import_is_behind(self):
+        node = self.cluster.owner(harness.slot_of("hot"))
+        self.source("SET", "hot", 0)
+        self.run_cli(0, "--no-follow")
+        before = node.calls("incr")
+        self.source("EVAL", "for i = 1, 30000 do redis.call('INCR', 'hot') end", 0)
+        self.run_cli(0, "--no-follow")
+        self.assertLess(node.calls("incr") - before, 15000)
         self.assert_equal()
 
     def test_list_moves_from_a_list_that_has_failed(self):
