@@ -48,6 +48,8 @@ class Cost(harness.ProxyTest):
             cls.notes.append("%s may be %.2f times the baseline here: %s" % (cls.METER.FIGURE, cls.allowed, differs))
         cls.cluster = cls.pooled_cluster()
         cls.proxy = cls.METER(cls.cluster)
+        with cls.proxy.client(timeout=60) as c:  # a proxy under valgrind starts slowly
+            harness.wait_until(lambda: c("DBSIZE") == 0, 120, "the proxy to reach every shard")
         cost_workloads.fill(cls.proxy)
 
     @classmethod

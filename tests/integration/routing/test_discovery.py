@@ -524,6 +524,7 @@ class Sampled(DiscoveryTest):
         return (after["merge_cpu_us"] - before["merge_cpu_us"]) / (after["merges"] - before["merges"])
 
     @pytest.mark.release_only
+    @pytest.mark.timing
     def test_cost_at_500_shards(self):
         self.start(50)
         small_us = self.merge_us()
