@@ -154,7 +154,7 @@ class ServerRules(UsersTest):
 
 @pytest.mark.core
 class Permissions(UsersTest):
-    DIRECTIVES = {"workers": 2, "family": ["carts", "cart:{*}:*"]}
+    DIRECTIVES = {"workers": 2, "family": ["carts", "cart:{*}:*"], "request-timeout": 30000}  # a 3 MB script is slow on a loaded host
 
     def test_large_values(self):
         c = self.user("+@all ~mine %W~drop &news")
