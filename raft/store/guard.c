@@ -1,6 +1,6 @@
 /*
  * Creates the guard, wraps the backend's functions, and counts how often each rule triggers. The rules are in
- * guard_receive.c, guard_send.c and guard_disk.c.
+ * guard_receive.c, guard_send.c, guard_disk.c and guard_election.c.
  */
 #include "raft/store/guard.h"
 
@@ -43,11 +43,6 @@ void kw_guard_wrap(struct kw_guard *guard) {
     io->send = kw_guard_send;
     io->snapshot_put = kw_guard_snapshot_put;
     io->snapshot_get = kw_guard_snapshot_get;
-}
-
-void kw_guard_inject(struct kw_guard *guard, struct raft_message *message) {
-    if (!guard->receive || guard->closing) return;
-    kw_guard_receive(&guard->io, message);
 }
 
 bool kw_guard_enabled(const struct kw_guard *guard, enum kw_guard_rule rule) {

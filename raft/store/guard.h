@@ -31,9 +31,11 @@ enum kw_guard_rule {
     KW_GUARD_LOST_SNAPSHOT = 1 << 8,   /* 9: do not send a snapshot that failed to load or loaded too late */
     KW_GUARD_KEEP_VOTE = 1 << 9,       /* 10: do not rewrite the current term, which would clear the vote */
     KW_GUARD_CHANGE_FIRST = 1 << 10,   /* 11: a membership change must be first in its message */
-    KW_GUARD_ALL = 0x7ff,
+    KW_GUARD_PRE_VOTE_TERM = 1 << 11,  /* 12: reject a pre-vote with the current term, and drop late results */
+    KW_GUARD_PRE_VOTE_AGAIN = 1 << 12, /* 13: return to pre-vote after a failed election */
+    KW_GUARD_ALL = 0x1fff,
 };
-enum { KW_GUARD_RULE_COUNT = 11 };
+enum { KW_GUARD_RULE_COUNT = 13 };
 
 struct kw_guard;
 
@@ -44,6 +46,8 @@ struct kw_guard_options {
     void (*on_disk_error)(void *ctx, const char *operation, int code);
     /* Returns true to drop an outgoing AppendEntries, for a leader with a stalled disk. May be NULL. */
     bool (*suppress_appends)(void *ctx);
+    /* Returns true if this follower has seen its leader exit, and may therefore vote at once. May be NULL. */
+    bool (*is_leader_down)(void *ctx);
     /* Reports the start and end of each append to the watchdog. May be NULL. */
     void (*on_append)(void *ctx, bool started);
     /* The same for a snapshot of this many bytes. Most failures of such a write never end it. May be NULL. */
@@ -61,11 +65,11 @@ struct raft_io *kw_guard_io(struct kw_guard *guard);
 /* Wraps the functions that the backend installed. Call it once, before raft_init. */
 void kw_guard_wrap(struct kw_guard *guard);
 
-/*
- * Delivers a message to libraft as if it came from the network, and passes ownership of its contents. Drops it before
- * raft_start and after raft_close. Used by the crash hint.
- */
-void kw_guard_inject(struct kw_guard *guard, struct raft_message *message);
+/* Expires the election timeout, which starts a pre-vote. Does nothing before raft_start and after raft_close. */
+void kw_guard_campaign(struct kw_guard *guard);
+
+/* Returns true for a candidate that is still asking whether it may raise its term. */
+bool kw_guard_in_pre_vote(const struct raft *raft);
 
 /* Returns how many times the rule with this bit number was triggered. */
 unsigned long long kw_guard_count(const struct kw_guard *guard, unsigned rule_bit);

@@ -1,6 +1,6 @@
 /*
- * The private definition of the guard, shared by guard_receive.c (rules 1, 2, 6, 7, 11), guard_send.c (3, 4, 5, 9) and
- * guard_disk.c (8, 10, and snapshot tracking).
+ * The private definition of the guard, shared by guard_receive.c (rules 1, 2, 6, 7, 11), guard_send.c (3, 4, 5, 9),
+ * guard_disk.c (8, 10, and snapshot tracking) and guard_election.c (12, 13).
  */
 #ifndef KW_RAFT_STORE_GUARD_INTERNAL_H
 #define KW_RAFT_STORE_GUARD_INTERNAL_H
@@ -11,7 +11,8 @@ struct kw_guard {
     struct raft_io io;    /* must be first: callbacks get only this address */
     struct raft_io inner; /* the backend's original functions */
     struct kw_guard_options options;
-    raft_io_recv_cb receive; /* libraft's callback */
+    raft_io_recv_cb receive; /* libraft's callbacks */
+    raft_io_tick_cb tick;
     bool closing;
     unsigned snapshot_puts; /* in flight */
     raft_term stored_term;  /* on disk */
@@ -41,7 +42,14 @@ static inline struct kw_guard *kw_guard_of(struct raft_io *io) {
 bool kw_guard_enabled(const struct kw_guard *guard, enum kw_guard_rule rule);
 void kw_guard_triggered(struct kw_guard *guard, enum kw_guard_rule rule);
 
+/* Handle the messages of an election. A false result drops the message. */
+void kw_guard_receive_vote(struct kw_guard *guard, struct raft_request_vote *request);
+bool kw_guard_receive_vote_result(struct kw_guard *guard, const struct raft_request_vote_result *result);
+int kw_guard_send_vote_result(struct kw_guard *guard, struct raft_io_send *req, const struct raft_message *message,
+                              raft_io_send_cb cb);
+
 /* Wrappers for the backend's functions. */
+void kw_guard_tick(struct raft_io *io);
 int kw_guard_start(struct raft_io *io, unsigned msecs, raft_io_tick_cb tick, raft_io_recv_cb receive);
 void kw_guard_receive(struct raft_io *io, struct raft_message *message);
 int kw_guard_send(struct raft_io *io, struct raft_io_send *req, const struct raft_message *message, raft_io_send_cb cb);

@@ -7,7 +7,8 @@
 int kw_guard_start(struct raft_io *io, unsigned msecs, raft_io_tick_cb tick, raft_io_recv_cb receive) {
     struct kw_guard *guard = kw_guard_of(io);
     guard->receive = receive;
-    return guard->inner.start(io, msecs, tick, kw_guard_receive);
+    guard->tick = tick;
+    return guard->inner.start(io, msecs, kw_guard_tick, kw_guard_receive);
 }
 
 /* All entries of a message share one allocation. */
@@ -95,6 +96,8 @@ static bool filter_message(struct kw_guard *guard, struct raft_message *message)
     case RAFT_APPEND_ENTRIES: receive_append(guard, &message->append_entries); return true;
     case RAFT_INSTALL_SNAPSHOT: return receive_install(guard, &message->install_snapshot);
     case RAFT_APPEND_ENTRIES_RESULT: return receive_result(guard, message->server_id, &message->append_entries_result);
+    case RAFT_REQUEST_VOTE: kw_guard_receive_vote(guard, &message->request_vote); return true;
+    case RAFT_REQUEST_VOTE_RESULT: return kw_guard_receive_vote_result(guard, &message->request_vote_result);
     default: return true;
     }
 }

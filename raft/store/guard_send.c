@@ -110,6 +110,7 @@ int kw_guard_send(struct raft_io *io, struct raft_io_send *req, const struct raf
     case RAFT_APPEND_ENTRIES: return send_append(guard, req, message, cb);
     case RAFT_APPEND_ENTRIES_RESULT: return send_result(guard, req, message, cb);
     case RAFT_INSTALL_SNAPSHOT: return send_install(guard, req, message, cb);
+    case RAFT_REQUEST_VOTE_RESULT: return kw_guard_send_vote_result(guard, req, message, cb);
     default: return guard->inner.send(io, req, message, cb);
     }
 }

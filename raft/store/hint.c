@@ -10,6 +10,7 @@
  * connecting (`dial`), up (`tcp`), or waiting 150 ms to reconnect (`retry`). After removal from the list, it is freed
  * when all of these have finished. Runs on the loop thread.
  */
+#include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"
@@ -37,7 +38,8 @@ struct kw_inbound_hint {
     struct kw_inbound_hint *next;
     struct kw_meta_transport *transport; /* borrowed */
     uint64_t id;
-    uv_tcp_t *tcp; /* owned */
+    uv_tcp_t *tcp;                 /* owned */
+    char source[INET6_ADDRSTRLEN]; /* empty if unusable */
     unsigned char in[QUERY_BYTES * FRAMES_MAX];
     size_t in_len;
 };
@@ -265,9 +267,25 @@ static void on_inbound_read(uv_stream_t *stream, ssize_t count, const uv_buf_t *
     inbound_close(at);
 }
 
-void kw_hints_accept(struct kw_meta_transport *transport, uint64_t id, uv_tcp_t *tcp) {
+/* Returns the list position of a peer's inbound connection, which holds NULL if there is none. */
+static struct kw_inbound_hint **inbound_find(struct kw_meta_transport *transport, uint64_t id) {
     struct kw_inbound_hint **at = &transport->hints.inbound;
     while (*at && (*at)->id != id) at = &(*at)->next;
+    return at;
+}
+
+const char *kw_hints_source(struct kw_meta_transport *transport, uint64_t id) {
+    const struct kw_inbound_hint *inbound = *inbound_find(transport, id);
+    return inbound && inbound->source[0] ? inbound->source : NULL;
+}
+
+void kw_hints_forget_source(struct kw_meta_transport *transport, uint64_t id, const char *ip) {
+    struct kw_inbound_hint *inbound = *inbound_find(transport, id);
+    if (inbound && strcmp(inbound->source, ip) == 0) inbound->source[0] = '\0';
+}
+
+void kw_hints_accept(struct kw_meta_transport *transport, uint64_t id, const char *ip, uv_tcp_t *tcp) {
+    struct kw_inbound_hint **at = inbound_find(transport, id);
     if (*at) inbound_close(at);
     struct kw_inbound_hint *inbound = kw_calloc(1, sizeof(*inbound));
     tcp->data = inbound;
@@ -277,6 +295,7 @@ void kw_hints_accept(struct kw_meta_transport *transport, uint64_t id, uv_tcp_t 
         return;
     }
     *inbound = (struct kw_inbound_hint){.next = transport->hints.inbound, .transport = transport, .id = id, .tcp = tcp};
+    snprintf(inbound->source, sizeof(inbound->source), "%s", ip);
     transport->hints.inbound = inbound;
 }
 

@@ -206,6 +206,7 @@ static int io_open(struct kw_raft_node *node, char *why, size_t why_size) {
         .rules = KW_GUARD_ALL,
         .on_disk_error = on_disk_error,
         .suppress_appends = is_disk_stalled,
+        .is_leader_down = kw_raft_node_hint_is_leader_down,
         .on_append = on_append,
         .on_snapshot_write = on_snapshot_write,
         .ctx = node,
@@ -238,7 +239,7 @@ static void raft_settings(struct kw_raft_node *node) {
     unsigned stagger = (unsigned)(node->options.id % 3) * (node->options.snapshot_entries / 3);
     raft_set_snapshot_threshold(raft, node->options.snapshot_entries + stagger);
     raft_set_snapshot_trailing(raft, trailing ? trailing : 1); /* 0 would drop entries that followers need */
-    raft_set_pre_vote(raft, false);                            /* it can prevent elections forever */
+    raft_set_pre_vote(raft, true);                             /* needs the guard's rules 12 and 13 */
 }
 
 static int raft_open(struct kw_raft_node *node, char *why, size_t why_size) {

@@ -1,8 +1,8 @@
 /*
  * Starts an election when the crash hint (hint.c) reports that the leader exited, without waiting for the election
- * timeout. The node injects a TimeoutNow message into its own libraft, as in a leadership transfer, so peers vote even
- * if they recently heard from a leader. To avoid split votes, nodes campaign in ID order, and only while there is no
- * new leader. A broken connection to a healthy leader costs an election, so hints are rate-limited per leader.
+ * timeout. The election begins with a pre-vote, which a peer grants only if it has lost the leader too. A broken
+ * connection therefore cannot depose a healthy leader. To avoid split votes, nodes campaign in ID order, and only while
+ * there is no new leader. Hints are rate-limited per leader, because a node that campaigns reports no leader.
  */
 #include "base/clock.h"
 #include "base/log.h"
@@ -11,38 +11,20 @@
 enum {
     STAGGER_MS = 40, /* between the elections of consecutive nodes */
     YIELD_MS = 80,   /* extra time for a candidate that this node voted for */
-    RETRY_MS = 10,   /* while the log is being written */
+    RETRY_MS = 10,   /* while the log is being written, or the peers have not noticed the exit */
     TRIES_MAX = 20,
     SAME_LEADER_MS = 2000,
     SLOW_DISK_MAX_MS = 150,
 };
 
-static raft_term last_term(const struct raft *raft) {
-    const struct raft_trail *trail = &raft->trail;
-    if (trail->front == trail->back) return trail->snapshot.term;
-    unsigned last = (trail->back + trail->size - 1) % trail->size;
-    return trail->records[last].term;
-}
-
 static uint64_t known_leader(const struct raft *raft) {
     return raft->state == RAFT_FOLLOWER ? raft->follower_state.current_leader.id : 0;
 }
 
-static void start_election(struct kw_raft_node *node) {
-    struct raft *raft = &node->raft;
-    struct raft_message message = {
-        .type = RAFT_TIMEOUT_NOW,
-        .server_id = node->hint.leader,
-        .server_address = raft->follower_state.current_leader.address,
-    };
-    message.timeout_now.term = raft->current_term;
-    message.timeout_now.last_log_index = raft_last_index(raft);
-    message.timeout_now.last_log_term = last_term(raft);
-    kw_log(KW_LOG_NOTICE, "raft: Leader %llu is down. Node %llu is starting an election.",
-           (unsigned long long)node->hint.leader, (unsigned long long)node->options.id);
-    node->hint.leader = 0;
-    node->hint.elections++;
-    kw_guard_inject(node->guard, &message);
+bool kw_raft_node_hint_is_leader_down(void *ctx) {
+    const struct kw_raft_node *node = ctx;
+    uint64_t leader = known_leader(&node->raft);
+    return leader != 0 && leader == node->hint.last && kw_meta_transport_level(node->transport, leader) == 0;
 }
 
 /* Defers the action until after the next poll, so that pending messages from peers are processed first. */
@@ -64,17 +46,20 @@ static uint64_t slow_disk_ms(const struct kw_raft_node *node) {
 static void maybe_start_election(struct kw_raft_node *node) {
     struct kw_raft_node_hint *hint = &node->hint;
     struct raft *raft = &node->raft;
-    if (node->closing || node->failed || hint->leader == 0 || known_leader(raft) != hint->leader) return;
+    if (node->closing || node->failed || hint->leader == 0) return;
+    if (known_leader(raft) != hint->leader && !kw_guard_in_pre_vote(raft)) return;
     if (raft->current_term > hint->term && raft->voted_for != 0 && !hint->yielded) {
         hint->yielded = true;
         schedule(node, YIELD_MS + slow_disk_ms(node));
         return;
     }
-    if (raft->last_stored < raft_last_index(raft) || raft->snapshot.installing) {
-        if (++hint->tries < TRIES_MAX) schedule(node, RETRY_MS);
-        return;
+    if (hint->tries == 0) {
+        kw_log(KW_LOG_NOTICE, "raft: Leader %llu is down. Node %llu is starting an election.",
+               (unsigned long long)hint->leader, (unsigned long long)node->options.id);
+        hint->elections++;
     }
-    start_election(node);
+    if (++hint->tries < TRIES_MAX) schedule(node, RETRY_MS);
+    kw_guard_campaign(node->guard);
 }
 
 void kw_raft_node_hint_poll(struct kw_raft_node *node) {

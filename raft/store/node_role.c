@@ -77,7 +77,7 @@ static void state_poll(struct kw_raft_node *node) {
     raft_id leader = 0;
     uint64_t term = node->raft.current_term;
     raft_leader(&node->raft, &leader, &address);
-    if (state != RAFT_FOLLOWER && term != node->seen.candidate_term) {
+    if (state != RAFT_FOLLOWER && !kw_guard_in_pre_vote(&node->raft) && term != node->seen.candidate_term) {
         node->seen.candidate_term = term;
         node->stats.elections++;
     }

@@ -40,6 +40,7 @@ struct kw_meta_link {
     enum kw_link_outcome outcome;
     bool accepted;
     char host[KW_LINK_HOST_SIZE]; /* the peer's address, for logs */
+    char ip[INET6_ADDRSTRLEN];    /* the same without the port; empty if unknown */
     struct kw_handshake shake;
     /*
      * Runs once, from the loop, after the link's handles have closed. The owner takes `tcp`, which is NULL on failure,
@@ -70,10 +71,13 @@ struct kw_meta_dial {
     uint64_t id;
     enum kw_handshake_purpose purpose;
     struct kw_meta_address address;
-    struct kw_dial *connecting; /* NULL once connected */
-    struct kw_dial_history memory;
-    unsigned failed_handshakes; /* failed handshakes */
-    uv_timer_t cancel;          /* never started; closing it defers the callback */
+    struct kw_dial *by_name, *by_source; /* the attempts to connect; both NULL during a handshake */
+    struct kw_dial_history memory;       /* of `by_name` */
+    unsigned failed_handshakes;          /* after `by_name` connected */
+    int err;                             /* why `by_name` could not connect, or 0 */
+    char source[INET6_ADDRSTRLEN];       /* the last source address tried */
+    bool linked, linked_by_source;       /* a handshake is in progress, and which attempt led to it */
+    uv_timer_t timer;                    /* starts `by_source`, or defers the callback after a cancellation */
     bool canceled;
     void (*done)(void *ctx, uv_tcp_t *tcp, bool canceled);
     void *ctx;
@@ -99,7 +103,11 @@ struct kw_hints {
 };
 
 /* Takes ownership of a peer's inbound connection, and closes its previous one. */
-void kw_hints_accept(struct kw_meta_transport *transport, uint64_t id, uv_tcp_t *tcp);
+void kw_hints_accept(struct kw_meta_transport *transport, uint64_t id, const char *ip, uv_tcp_t *tcp);
+/* Returns the source IP address of a peer's open inbound connection, or NULL. Borrowed until the loop runs again. */
+const char *kw_hints_source(struct kw_meta_transport *transport, uint64_t id);
+/* Stops reporting the source address `ip`, because the peer could not be authenticated there. */
+void kw_hints_forget_source(struct kw_meta_transport *transport, uint64_t id, const char *ip);
 /* Closes all connections. kw_meta_transport_query_terms() and kw_meta_transport_level() return 0 from then on. */
 void kw_hints_close(struct kw_meta_transport *transport);
 

@@ -196,12 +196,13 @@ int kw_link_open(struct kw_meta_link *link, struct kw_meta_transport *transport,
     return 0;
 }
 
-/* Formats the peer's address for the log. */
+/* Records the peer's address, before a TLS relay hides it. */
 static void format_host(struct kw_meta_link *link) {
     struct sockaddr_storage peer = {0};
     int len = sizeof(peer);
     (void)uv_tcp_getpeername(link->tcp, (struct sockaddr *)&peer, &len); /* on failure the host is "?" */
     kw_address_print((const struct sockaddr *)&peer, link->host, sizeof(link->host));
+    (void)uv_ip_name((const struct sockaddr *)&peer, link->ip, sizeof(link->ip));
 }
 
 static void on_tls_failed(const char *host, const char *why) {

@@ -18,7 +18,7 @@ static void on_link_done(struct kw_meta_link *link, uv_tcp_t *tcp) {
     struct kw_handshake *shake = &link->shake;
     TAILQ_REMOVE(&transport->incoming, conn, entry);
     if (tcp && shake->purpose == KW_PURPOSE_HINT) {
-        kw_hints_accept(transport, shake->peer_id, tcp);
+        kw_hints_accept(transport, shake->peer_id, link->ip, tcp);
     } else if (tcp) {
         transport->on_accept(&transport->raft, shake->peer_id, shake->peer_address, (uv_stream_t *)tcp);
         kw_filter_watch(KW_CONTAINER_OF(tcp, struct kw_filtered, tcp), shake->peer_id, &transport->stats.unchecked);

@@ -204,6 +204,7 @@ void sim_server_start(struct sim_server *server) {
     raft_set_install_snapshot_timeout(server->raft, plan->install_timeout_ms);
     raft_set_snapshot_threshold(server->raft, plan->snapshot_entries);
     raft_set_snapshot_trailing(server->raft, plan->trailing);
+    raft_set_pre_vote(server->raft, true);
     rv = raft_start(server->raft);
     if (rv != 0) sim_fail(server->sim, "node %s: does not start: %s", server->address, raft_strerror(rv));
     sim_check_leader(server);

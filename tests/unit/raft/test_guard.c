@@ -22,6 +22,7 @@ static struct {
     struct raft_io *io;
     /* Backend side. */
     raft_io_recv_cb receive;
+    raft_io_tick_cb tick;
     struct raft_message sent;
     struct raft_io_send *send_req;
     raft_io_send_cb send_cb;
@@ -36,7 +37,7 @@ static struct {
     unsigned terms_stored;
     /* libraft side. */
     struct raft_message received;
-    unsigned receives, sent_back;
+    unsigned receives, sent_back, ticks;
     struct raft_message reply; /* sent from within a receive */
     bool replies;
     unsigned appends_open, disk_errors;
@@ -44,7 +45,8 @@ static struct {
 } fixture;
 
 static int fake_start(struct raft_io *io, unsigned msecs, raft_io_tick_cb tick, raft_io_recv_cb receive) {
-    (void)io, (void)msecs, (void)tick;
+    (void)io, (void)msecs;
+    fixture.tick = tick;
     fixture.receive = receive;
     return 0;
 }
@@ -128,6 +130,16 @@ static void libraft_receive(struct raft_io *io, struct raft_message *message) {
     if (fixture.replies) assert_int_equal(io->send(io, &req, &fixture.reply, sent_back), 0);
 }
 
+static void libraft_tick(struct raft_io *io) {
+    (void)io;
+    fixture.ticks++;
+}
+
+static raft_time fake_time(struct raft_io *io) {
+    (void)io;
+    return 1000;
+}
+
 static void on_disk_error(void *ctx, const char *operation, int code) {
     assert_ptr_equal(ctx, &fixture);
     assert_int_not_equal(code, 0);
@@ -159,10 +171,11 @@ static void start_guard_with_mute(unsigned rules, bool (*muted)(void *ctx)) {
     fixture.io->truncate = fake_truncate;
     fixture.io->append = fake_append;
     fixture.io->send = fake_send;
+    fixture.io->time = fake_time;
     fixture.io->snapshot_put = fake_put;
     fixture.io->snapshot_get = fake_get;
     kw_guard_wrap(fixture.guard);
-    assert_int_equal(fixture.io->start(fixture.io, 50, NULL, libraft_receive), 0);
+    assert_int_equal(fixture.io->start(fixture.io, 50, libraft_tick, libraft_receive), 0);
 }
 
 static void start_guard(unsigned rules) {
@@ -652,16 +665,80 @@ static void test_muted_leader_sends_no_appends(void **state) {
     stop_guard();
 }
 
-static void test_injected_message_is_received(void **state) {
+static struct raft_message pre_vote_result(raft_term term, bool granted) {
+    struct raft_message message = {.type = RAFT_REQUEST_VOTE_RESULT, .server_id = 2};
+    message.request_vote_result =
+        (struct raft_request_vote_result){.version = 2, .term = term, .vote_granted = granted, .pre_vote = true};
+    return message;
+}
+
+static void test_pre_vote_is_rejected_with_current_term(void **state) {
+    (void)state;
+    struct raft_io_send req;
+    struct raft_message message = pre_vote_result(3, false);
+    for (int enabled = 0; enabled <= 1; enabled++) {
+        start_guard(enabled ? KW_GUARD_ALL : without(KW_GUARD_PRE_VOTE_TERM));
+        fixture.raft.current_term = 7;
+        assert_int_equal(fixture.io->send(fixture.io, &req, &message, sent_back), 0);
+        assert_int_equal(fixture.sent.request_vote_result.term, enabled ? 7 : 3);
+        stop_guard();
+    }
+}
+
+static void test_late_pre_vote_result_is_dropped(void **state) {
+    (void)state;
+    static const struct {
+        unsigned short role;
+        bool in_pre_vote;
+        raft_term term;
+        unsigned receives;
+    } rows[] = {{RAFT_CANDIDATE, true, 6, 1},
+                {RAFT_CANDIDATE, true, 5, 0},
+                {RAFT_CANDIDATE, false, 6, 0},
+                {RAFT_FOLLOWER, true, 6, 0},
+                {RAFT_LEADER, true, 6, 0}};
+    for (size_t i = 0; i < KW_ARRAY_LEN(rows); i++) {
+        struct raft_message message = pre_vote_result(rows[i].term, true);
+        start_guard(KW_GUARD_ALL);
+        fixture.raft.current_term = 5;
+        fixture.raft.state = rows[i].role;
+        fixture.raft.candidate_state.in_pre_vote = rows[i].in_pre_vote;
+        fixture.receive(fixture.io, &message);
+        assert_int_equal(fixture.receives, rows[i].receives);
+        stop_guard();
+    }
+}
+
+static void test_failed_election_returns_to_pre_vote(void **state) {
+    (void)state;
+    for (int enabled = 0; enabled <= 1; enabled++) {
+        start_guard(enabled ? KW_GUARD_ALL : without(KW_GUARD_PRE_VOTE_AGAIN));
+        fixture.raft.state = RAFT_CANDIDATE;
+        fixture.raft.candidate_state.disrupt_leader = true;
+        fixture.raft.candidate_state.randomized_election_timeout = 300;
+        fixture.raft.election_timer_start = 701;
+        fixture.tick(fixture.io);
+        assert_false(kw_guard_in_pre_vote(&fixture.raft));
+        fixture.raft.election_timer_start = 700;
+        fixture.tick(fixture.io);
+        assert_int_equal(kw_guard_in_pre_vote(&fixture.raft), enabled);
+        assert_int_equal(fixture.raft.candidate_state.disrupt_leader, !enabled);
+        assert_int_equal(fixture.ticks, 2);
+        stop_guard();
+    }
+}
+
+static void test_campaign_expires_the_timeout(void **state) {
     (void)state;
     start_guard(KW_GUARD_ALL);
-    struct raft_message message = {.type = RAFT_TIMEOUT_NOW, .server_id = 2};
-    kw_guard_inject(fixture.guard, &message);
-    assert_int_equal(fixture.receives, 1);
-    assert_int_equal(fixture.received.type, RAFT_TIMEOUT_NOW);
+    fixture.raft.state = RAFT_FOLLOWER;
+    fixture.raft.follower_state.randomized_election_timeout = 300;
+    kw_guard_campaign(fixture.guard);
+    assert_int_equal(fixture.raft.follower_state.randomized_election_timeout, 0);
+    assert_int_equal(fixture.ticks, 1);
     fixture.io->close(fixture.io, NULL);
-    kw_guard_inject(fixture.guard, &message);
-    assert_int_equal(fixture.receives, 1);
+    kw_guard_campaign(fixture.guard);
+    assert_int_equal(fixture.ticks, 1);
     stop_guard();
 }
 
@@ -679,7 +756,10 @@ int main(void) {
         cmocka_unit_test(test_term_is_stored_once),
         cmocka_unit_test(test_lost_snapshot_is_not_sent),
         cmocka_unit_test(test_muted_leader_sends_no_appends),
-        cmocka_unit_test(test_injected_message_is_received),
+        cmocka_unit_test(test_pre_vote_is_rejected_with_current_term),
+        cmocka_unit_test(test_late_pre_vote_result_is_dropped),
+        cmocka_unit_test(test_failed_election_returns_to_pre_vote),
+        cmocka_unit_test(test_campaign_expires_the_timeout),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
