@@ -12,6 +12,7 @@ import pytest
 import harness
 from harness import wait_until
 from meta_harness import MetaCluster
+from tls_harness import Authority, TlsOnly
 
 import relay as relays
 
@@ -39,16 +40,19 @@ class ReturnTest(unittest.TestCase):
 
 
 @unittest.skipUnless(os.path.exists(SHIM), "this build cannot preload the resolver shim")
-class StaleName(ReturnTest):
+class NamedMembersTest(ReturnTest):
+    def machine_for(self, node):
+        return harness.Machine()
+
     def setUp(self):
         self.names = os.path.join(harness.temp_dir("names"), "hosts")
         self.meta = MetaCluster(3, env=dict(os.environ, LD_PRELOAD=SHIM, NAMES_SHIM_FILE=self.names), start=False)
         self.addCleanup(self.meta.close)
         peers = " ".join("%d=meta-%d:%d:%d" % (node.id, node.id, node.port, node.raft_port) for node in self.meta.nodes)
         for node in self.meta.nodes:
-            node.machine = harness.Machine()
+            node.machine = self.machine_for(node)
             node.machine.host = "127.0.0.%d" % (node.id + 1)
-            node.directives.update({"peers": peers, "announce": "meta-%d" % node.id})
+            node.directives.update({"peers": peers, "announce": "meta-%d" % node.id, "tls-verify-host": "yes"})
         self.publish(self.meta.nodes)
         self.meta.start()
         self.choose_follower()
@@ -64,6 +68,8 @@ class StaleName(ReturnTest):
         self.follower.directives["election-timeout"] = 100
         self.follower.start()
 
+
+class StaleName(NamedMembersTest):
     def listen_at_old_address(self):
         listener = socket.create_server((self.follower.machine.host, self.follower.raft_port), backlog=0)
         self.addCleanup(listener.close)
@@ -106,6 +112,17 @@ class StaleName(ReturnTest):
 
     def test_name_does_not_resolve(self):
         self.publish(node for node in self.meta.nodes if node is not self.follower)
+        self.start_follower_at(SOURCE)
+        self.assert_rejoins_without_election()
+
+
+class StaleNameWithTls(NamedMembersTest):
+    authority = Authority()
+
+    def machine_for(self, node):
+        return TlsOnly(self.authority.issue("meta-%d" % node.id, "DNS:meta-%d" % node.id))
+
+    def test_certificate_needs_only_the_name(self):
         self.start_follower_at(SOURCE)
         self.assert_rejoins_without_election()
 
