@@ -180,7 +180,6 @@ void kw_cmd_hello(struct kw_command_call *call) {
 
 void kw_cmd_reset(struct kw_command_call *call) {
     struct kw_session *session = call->session;
-    kw_session_login_default(session);
     kw_transaction_discard(session);
     kw_watch_release(&session->pipeline);
     kw_tracking_stop(session);
@@ -193,6 +192,7 @@ void kw_cmd_reset(struct kw_command_call *call) {
     session->pipeline.resp3 = session->pipeline.no_touch = false;
     if (kw_dialect_has(KW_DIALECT_RESET_NO_EVICT)) session->no_evict = false;
     kw_session_select(session, 0);
+    kw_session_login_default(session);
     kw_str_resp_simple(call->out, "RESET");
     kw_pubsub_reset(session, call->out);
 }

@@ -160,26 +160,26 @@ static KW_INLINE enum admission admit(const struct kw_session *session, size_t a
 
 /*
  * Unlike NOAUTH, LOADING and LIMIT pass by themselves, and the next command may then run. Some clients ignore an error
- * from the SELECT that they send when they connect, and would use database 0. Closing makes them start over.
+ * from the SELECT that they send when they connect, and would use database 0. SELECT therefore runs now, and the login
+ * checks the user's permission for it (proxy/session/identity.c).
  */
-static void reject_unauthenticated(struct kw_session *session, const struct kw_command *cmd,
-                                   const struct kw_str *error) {
-    struct kw_worker *worker = session->worker;
-    if (cmd->serving->handler != KW_HANDLER_select || kw_resp_is_error(error->data, error->len, "NOAUTH")) {
+static bool may_precede_login(const struct kw_session *session, const struct kw_command *cmd,
+                              const struct kw_str *error) {
+    return cmd->serving->handler == KW_HANDLER_select && session->worker->argv[1].data &&
+           !kw_resp_is_error(error->data, error->len, "NOAUTH");
+}
+
+static void run_unauthenticated(struct kw_session *session, const struct kw_command *cmd, size_t argc,
+                                struct kw_str *error) {
+    if (!may_precede_login(session, cmd, error)) {
         kw_command_reject(session, cmd, error);
         return;
     }
-    kw_stats_error(&worker->stats, error->data, error->len);
-    kw_stats_rejected(&worker->stats, cmd);
-    struct kw_request *req = kw_request_new(worker);
-    req->flags |= KW_REQF_LOCAL | KW_REQF_CLOSE;
-    kw_request_enqueue(&session->pipeline, req);
-    session->pipeline.hold = true; /* do not run the requests that follow it */
-    kw_request_reply_text(worker, req, error->data, error->len);
-    kw_request_complete(worker, req);
+    kw_str_clear(error);
+    kw_command_run(session, cmd, session->worker->argv, argc);
 }
 
-/* Sends the error and returns true, unless the command may continue after all. */
+/* Sends the reply and returns true, unless the command may continue after all. */
 static KW_NOINLINE bool rejects_unadmitted(struct kw_session *session, const struct kw_command *cmd,
                                            enum admission admission, size_t argc) {
     struct kw_str *text = &session->worker->scratch;
@@ -192,7 +192,7 @@ static KW_NOINLINE bool rejects_unadmitted(struct kw_session *session, const str
         kw_planner_arity_error(text, cmd);
         reject_invalid(session, cmd);
     } else if (admission == UNAUTHENTICATED && !kw_access_login_default(session, text)) {
-        reject_unauthenticated(session, cmd, text);
+        run_unauthenticated(session, cmd, argc, text);
     } else if (!subscriber_may_run(session, cmd) && !session->checked) { /* run_checked() reports NOPERM first */
         reject_subscriber(session, cmd);
     } else {
@@ -644,11 +644,13 @@ static KW_NOINLINE bool run_restricted(struct kw_session *session, const struct 
 
 /*
  * Returns true if an overdue script on any shard stands in the command's way. A command that goes to the shard of its
- * keys gets BUSY from there instead. Keyway's own commands keep working, so that locks do not expire.
+ * keys gets BUSY from there instead. Keyway's own commands keep working, so that locks do not expire. So does SELECT,
+ * because some clients continue in database 0 if it fails.
  */
 static KW_NOINLINE bool is_blocked_by_script(struct kw_session *session, const struct kw_command *cmd, size_t argc) {
     struct kw_worker *worker = session->worker;
     if (cmd->flags & KW_CMD_ALLOW_BUSY || cmd->origin == KW_COMMAND_OWN) return false;
+    if (cmd->serving->handler == KW_HANDLER_select && !session->transaction) return false;
     struct kw_key_positions keys;
     kw_key_positions_init(&keys);
     bool has_shard = !session->transaction && kw_command_keys(cmd, worker->argv, argc, &keys) > 0;

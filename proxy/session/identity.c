@@ -1,6 +1,9 @@
 /* Authenticates sessions by password or certificate, and accounts for their connections and traffic. */
 #include "proxy/session/identity.h"
 
+#include <stdio.h>
+
+#include "cluster/acl/check.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/session/session.h"
@@ -18,9 +21,21 @@ void kw_session_logout(struct kw_session *session) {
     kw_session_set_user(session, session->worker->users->default_user);
 }
 
+static bool may_select(const struct kw_user *user, unsigned database) {
+    char number[sizeof("255")];
+    const struct kw_arg argv[] = {kw_arg_of("select"),
+                                  {number, (size_t)snprintf(number, sizeof(number), "%u", database)}};
+    return !kw_user_check(user, 0, kw_command_resolve(argv, KW_ARRAY_LEN(argv)), argv, KW_ARRAY_LEN(argv)).denial;
+}
+
 static enum kw_login_result switch_user(struct kw_session *session, const struct kw_user *user) {
     if (!user || !user->enabled || session->pipeline.closing) return KW_LOGIN_WRONG;
     if (session->authenticated && session->user == user) return KW_LOGIN_DONE;
+    /* A SELECT that ran before the login has not been checked, and the client believes that it has succeeded. */
+    if (!session->authenticated && session->pipeline.database != 0 && !may_select(user, session->pipeline.database)) {
+        kw_session_close_after_reply(session);
+        return KW_LOGIN_WRONG;
+    }
     if (!kw_quota_add_connection(user->quota, user->limits[KW_QUOTA_CONNECTIONS])) return KW_LOGIN_FULL;
     kw_session_logout(session);
     session->authenticated = session->ever_authenticated = true;

@@ -63,11 +63,6 @@ class UsersTest(harness.ProxyTest):
     def assertClosed(self, c):
         self.assertEqual(c.read_until_close(), b"")
 
-    def assertSelectCloses(self, c, code):
-        """A client that ignores the error must not continue in database 0."""
-        self.assertError(c("SELECT", 3), code)
-        self.assertClosed(c)
-
     def try_escapes(self, c, key, *declared):
         for text in ESCAPES:
             self.assertIsInstance(c("EVAL", re.sub(r"\bKEY\b", repr(key), text), len(declared), *declared), ReplyError, text)
@@ -289,9 +284,25 @@ class Limits(UsersTest):
         self.assertEqual(self.admin("ACL", "GETUSER", "ann")[-2:], [b"limits", b"max-connections=1"])
 
     def test_select_at_the_connection_limit(self):
+        """A client that ignored an error would continue in database 0."""
+        self.user("+@all ~* -select")
         self.admin.ok("ACL", "SETUSER", "default", "max-connections=1")
         self.addCleanup(self.admin, "ACL", "SETUSER", "default", "max-connections=0")
-        self.assertSelectCloses(self.connect(), "LIMIT")
+        allowed, denied = self.connect(), self.connect()
+        for c in (allowed, denied):
+            self.assertEqual(c("SELECT", 3), b"OK")
+            self.assertError(c("GET", "k"), "LIMIT")
+        self.assertError(denied("AUTH", "ann", "pw"), "WRONGPASS")
+        self.assertClosed(denied)
+        self.admin.ok("ACL", "SETUSER", "default", "max-connections=0")
+        self.assertIn(b" db=3 ", allowed.ok("CLIENT", "INFO"))
+
+    def test_reset_leaves_a_database_that_the_default_user_may_not_select(self):
+        c = self.user("+@all ~*")
+        c.ok("SELECT", 3)
+        self.admin.ok("ACL", "SETUSER", "default", "-select")
+        self.addCleanup(self.admin, "ACL", "SETUSER", "default", "+@all")
+        self.assertEqual(c.pipeline([("RESET",), ("ACL", "WHOAMI")]), [b"RESET", b"default"])
 
     def test_requests(self):
         start = time.monotonic()
@@ -451,7 +462,7 @@ class SharedUsers(UsersTest):
         c = self.connect(late)
         self.assertError(c("GET", "k"), "LOADING")
         self.assertError(c("AUTH", "ann", "pw"), "LOADING")
-        self.assertSelectCloses(self.connect(late), "LOADING")
+        self.assertEqual(c("SELECT", 3), b"OK")
         isolated = self.connect(self.new_proxy({"cluster-nodes": ""}))  # cannot query the shards either
         isolated.ok("SELECT", 0)
         for text in ("CONFIG SET requirepass-also mine", "ACL SETUSER eve on", "LOCK FORCE a", "DEL lock:a"):
@@ -460,6 +471,7 @@ class SharedUsers(UsersTest):
         self.assertClosed(isolated)
         wait_until(lambda: c("PING") == b"PONG")
         self.assertError(c("GET", "k"), NO_COMMAND)
+        self.assertIn(b" db=3 ", c.ok("CLIENT", "INFO"))
         c.ok("ACL", "SETUSER", "default", "+@all")
         wait_until(lambda: not any(shard("FUNCTION", "LIST") for shard in self.cluster.nodes), 30)
 

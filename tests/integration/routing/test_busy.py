@@ -227,6 +227,7 @@ class Threshold(harness.ReferenceTest):
         self.wait_busy(c)
         self.assertIsNone(c("GET", self.cluster.key(2)))
         c.ok("KEYWAY", "SCRIPTS")
+        c.ok("SELECT", 3)
 
     def test_the_default_value_keeps_ping_working(self):
         c, runner = self.client(), self.client()
