@@ -528,6 +528,7 @@ static int start_discovery(struct kw_process *process) {
         .connect_timeout_ms = (unsigned)settings->connect_timeout_ms,
         .command_timeout_ms = 1000,
         .follows_hints = true,
+        .client_name = settings->meta_nodes[0] ? NULL : KW_DISCOVERY_UNMANAGED_PROXY,
         .own_id = process->server.info.run_id,
         .on_no_valid_seed = on_stranded,
         .on_topology = on_topology,

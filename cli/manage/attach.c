@@ -18,6 +18,7 @@
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
 #include "cli/manage/access_check.h"
+#include "cluster/topology/discovery.h"
 #include "cluster/topology/lock_module.h"
 #include "cluster/topology/topology.h"
 #include "cluster/txn/learner.h"
@@ -104,19 +105,34 @@ static struct kw_seed *list_nodes(const struct kw_str *text, unsigned *count) {
     return nodes;
 }
 
-/* Returns true if the node has the module, and has had no subscriber to a channel or pattern since it started. */
-static bool needs_no_broadcast(const struct kw_seed *node, const struct kw_cli_login *login) {
+/* Such a proxy reads 'channels-spread' only at startup. A node that does not list its clients may have one. */
+static bool may_have_unmanaged_proxy(redisContext *link) {
+    redisReply *clients = kw_cli_link_command(link, "CLIENT LIST TYPE normal");
+    const char *text = kw_cli_reply_text(clients);
+    bool found = text[0] == '\0' || strstr(text, " name=" KW_DISCOVERY_UNMANAGED_PROXY " ") != NULL;
+    freeReplyObject(clients);
+    return found;
+}
+
+/* Returns true if the node has the module, and no client that would miss the messages of spread channels. */
+static bool needs_no_broadcast(const struct kw_seed *node, const struct kw_cli_login *login, bool is_new) {
     char error[256];
     redisContext *link = kw_cli_link_open_at(login->peer, node->host, node->port, login->user, login->password,
                                              NODE_TIMEOUT_MS, error, sizeof(error));
     redisReply *reply = kw_cli_link_command(link, "INFO modules stats commandstats");
     const char *info = reply != NULL && reply->type == REDIS_REPLY_STRING ? reply->str : "";
-    bool is_unused = strstr(info, "\n" KW_MODULE_INFO_LINE) && strstr(info, "\npubsub_channels:0\r") &&
-                     strstr(info, "\npubsub_patterns:0\r") && !strstr(info, "\ncmdstat_subscribe:") &&
-                     !strstr(info, "\ncmdstat_psubscribe:");
+    bool is_unused = strstr(info, "\npubsub_channels:0\r") && strstr(info, "\npubsub_patterns:0\r") &&
+                     !strstr(info, "\ncmdstat_subscribe:") && !strstr(info, "\ncmdstat_psubscribe:");
+    bool may_spread = strstr(info, "\n" KW_MODULE_INFO_LINE) && (is_new || is_unused);
+    if (may_spread && may_have_unmanaged_proxy(link)) {
+        (void)printf("\nThis command does not spread the pub/sub channels, because a proxy without 'meta-nodes' may be "
+                     "running.\nOnce all proxies have that setting, run `KEYWAY CONFIG SET channels-spread yes` on "
+                     "one.\n");
+        may_spread = false;
+    }
     freeReplyObject(reply);
     redisFree(link);
-    return is_unused;
+    return may_spread;
 }
 
 /* Returns true if it has set the value. */
@@ -132,17 +148,20 @@ static bool set_if_absent(struct kw_cli_meta_link *link, const char *name, const
     return is_set;
 }
 
-void kw_cli_set_new_cluster_defaults(struct kw_cli_meta_link *link, bool has_module) {
-    if (has_module) set_if_absent(link, "channels-spread", "yes");
+void kw_cli_set_new_cluster_defaults(struct kw_cli_meta_link *link, bool spreads_channels) {
+    if (spreads_channels) set_if_absent(link, "channels-spread", "yes");
     set_if_absent(link, KW_LEARNING_SETTING, "auto");
 }
 
 /* Direct subscribers would miss the messages of spread channels, so any sign of one keeps the broadcast. */
-static void spread_unused_channels(const struct kw_cli_context *cli, const struct kw_seed *nodes, unsigned count) {
-    bool is_unused = count > 0;
-    for (unsigned i = 0; i < count && is_unused; i++) is_unused = needs_no_broadcast(&nodes[i], &cli->login);
-    if (is_unused && kw_cli_change("spread the pub/sub channels across the shards, unless 'channels-spread' is set") &&
-        set_if_absent(cli->meta, "channels-spread", "yes")) {
+static void set_defaults(const struct kw_cli_context *cli, const struct kw_seed *nodes, unsigned count, bool is_new) {
+    bool spreads = count > 0;
+    for (unsigned i = 0; i < count && spreads; i++) spreads = needs_no_broadcast(&nodes[i], &cli->login, is_new);
+    if (is_new) {
+        kw_cli_set_new_cluster_defaults(cli->meta, spreads);
+    } else if (spreads &&
+               kw_cli_change("spread the pub/sub channels across the shards, unless 'channels-spread' is set") &&
+               set_if_absent(cli->meta, "channels-spread", "yes")) {
         (void)printf("\nNo node has had a subscriber, so pub/sub channels are now spread across the shards.\n"
                      "If clients will subscribe directly on the nodes, run `KEYWAY CONFIG SET channels-spread no` on a "
                      "proxy.\n");
@@ -157,7 +176,7 @@ int kw_cli_attach_run(const struct kw_cli_context *cli, bool is_new) {
         struct kw_seed *nodes = list_nodes(&text, &count); /* ATTACH rejects a list without nodes */
         if (is_new || count == 0 || kw_cli_access_check(cli->meta, "attach", nodes, count))
             code = send_attach(cli->meta, &text);
-        if (code == KW_EXIT_OK && !is_new) spread_unused_channels(cli, nodes, count);
+        if (code == KW_EXIT_OK) set_defaults(cli, nodes, count, is_new);
         kw_free(nodes);
     }
     kw_str_deinit(&text);

@@ -13,15 +13,15 @@ int kw_cli_attach_addresses(const struct kw_cli_context *cli, struct kw_seed **n
 
 /*
  * Attaches the cluster of the first responding node in the command's arguments, and prints its shards. Returns an enum
- * kw_exit. `is_new` is true if the caller has created the cluster, has run kw_cli_access_check, and sets its defaults.
+ * kw_exit. `is_new` is true if the caller has created the cluster, and has run kw_cli_access_check.
  */
 int kw_cli_attach_run(const struct kw_cli_context *cli, bool is_new);
 
 /*
  * Enables the settings that are safe only without direct clients, for a cluster that Keyway has created. Keeps existing
- * values, and reports a failure. `has_module` is true if every node has the module.
+ * values, and reports a failure. `spreads_channels` requires the module on every node.
  */
-void kw_cli_set_new_cluster_defaults(struct kw_cli_meta_link *link, bool has_module);
+void kw_cli_set_new_cluster_defaults(struct kw_cli_meta_link *link, bool spreads_channels);
 
 /*
  * Checks that one node reports a healthy cluster, and appends its CLUSTER NODES output, with its own address filled in,

@@ -17,7 +17,6 @@
 #include "cli/manage/attach.h"
 #include "cli/manage/node.h"
 #include "cluster/slot.h"
-#include "cluster/topology/lock_module.h"
 
 enum { TIMEOUT_S = 60, MEET_RETRY_MS = 2000 };
 
@@ -94,13 +93,6 @@ static bool check(struct creation *create) {
     return true;
 }
 
-static bool all_have_module(const struct creation *create) {
-    bool all = true;
-    for (unsigned i = 0; i < create->count && all; i++)
-        all = kw_cli_redis_node_reports(&create->members[i].at, "INFO modules", "\n" KW_MODULE_INFO_LINE) > 0;
-    return all;
-}
-
 /* ---- Forming the cluster */
 
 /* Assigns slots and a unique epoch, which avoids epoch collisions. A node that already has an epoch keeps it. */
@@ -162,9 +154,7 @@ static int create_cluster(const struct kw_cli_context *cli, struct creation *cre
     for (unsigned i = 0; i < create->count; i++) {
         if (!assign_slots(create, i)) return KW_EXIT_FAILED;
     }
-    int code = wait_for_convergence(create) ? kw_cli_attach_run(cli, true) : KW_EXIT_FAILED;
-    if (code == KW_EXIT_OK) kw_cli_set_new_cluster_defaults(cli->meta, all_have_module(create));
-    return code;
+    return wait_for_convergence(create) ? kw_cli_attach_run(cli, true) : KW_EXIT_FAILED;
 }
 
 /* ---- Command line */

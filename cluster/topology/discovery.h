@@ -24,6 +24,9 @@
 #include "cluster/topology/control_link.h"
 #include "cluster/topology/topology.h"
 
+/* The `client_name` of a proxy without 'meta-nodes', by which `keyway-cli attach` finds one. */
+#define KW_DISCOVERY_UNMANAGED_PROXY "keyway-proxy-without-meta-nodes"
+
 struct kw_discovery;
 struct redisReply;
 
@@ -46,6 +49,8 @@ struct kw_discovery_options {
     bool follows_hints;
     /* A sentence for the log that states the impact of failing to authenticate to a node. Static, or NULL. */
     const char *auth_impact;
+    /* The name of the control links in the nodes' CLIENT LIST. Static, or NULL. */
+    const char *client_name;
     /* This process's `run_id`, to detect a seed that points back to it. NULL if this is not a proxy. */
     const char *own_id;
     /* Called if no seed is a Redis node, so there will be no topology. Never runs inline. May be NULL. */

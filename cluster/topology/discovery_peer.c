@@ -328,6 +328,8 @@ static void on_up(void *ctx) {
     peer->ignored = false;
     /* This fails only when the link is about to be lost. */
     (void)kw_control_link_command(peer->link, on_metadata, peer, 2, metadata, NULL);
+    const char *name[] = {"CLIENT", "SETNAME", peer->d->opts.client_name};
+    if (name[2]) (void)kw_control_link_command(peer->link, NULL, NULL, KW_ARRAY_LEN(name), name, NULL);
 }
 
 static void on_down(void *ctx, int err KW_UNUSED, const char *why, bool was_up) {

@@ -248,6 +248,14 @@ class Create(CliTest):
         self.assertIsNone(self.meta.leader().keyway("GET", "config", "family-learning"))
         self.assertEqual(self.meta.leader().keyway("GET", "config", "channels-spread"), b"yes")
 
+        # An idle proxy without meta-nodes would not notice the change.
+        self.assertSuccess(self.cli("detach", "--yes"))
+        unmanaged = harness.Proxy(None, {"cluster-nodes": addresses[1]})
+        self.addCleanup(unmanaged.stop)
+        self.assertSuccess(self.cli("attach", addresses[0]), "a proxy without 'meta-nodes' may be running")
+        self.assertIsNone(self.meta.leader().keyway("GET", "config", "channels-spread"))
+        unmanaged.stop()
+
         # Any past subscriber keeps the broadcast.
         self.assertSuccess(self.cli("detach", "--yes"))
         with nodes[2].client() as direct:
