@@ -678,7 +678,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
         .examples = "# Check the copy after the cutover\n"
                     "keyway-cli import verify 10.0.0.5:6379 --proxy 10.0.0.1:7379",
         .redis_role = "the source, if it has none of its own",
-        .exit_codes = "0  Both sides are equal\n"
+        .exit_codes = "0  Both sides are equal, and Keyway's replicas have the data\n"
                       "1  The comparison failed\n"
                       "3  Keys or functions differ",
     },

@@ -21,7 +21,7 @@
 enum { TIMEOUT_MS = 30000, NAME_SIZE = 512, LOCKS_POLL_MS = 2, RESERVE_MS = 1000 };
 enum { COPY = 1, VERIFY = 2 }; /* actions */
 
-static bool switches, reverse;
+static bool switches, reverse, dry_run;
 static struct kw_external_options target;
 static struct kw_import_options options = {.noun = "export", .share = KW_IMPORT_DEFAULT_SHARE};
 
@@ -134,6 +134,24 @@ static void claim_old_databases(struct kw_import_job *job) {
     }
 }
 
+/* Claiming the databases has run the checks. Nothing is written or saved until the job runs. */
+static int print_plan(const struct kw_import_job *job) {
+    if (kw_import_failed(job)) {
+        kw_report_error("%s", job->error);
+        return KW_EXIT_FAILED;
+    }
+    if (options.overwrites) (void)printf("Would make %s writable.\n", options.target);
+    for (unsigned database = 0; database < KW_DATABASES_MAX; database++) {
+        if ((job->claimed >> database & 1) == 0) continue;
+        (void)printf("Would copy database %u to %s%s.\n", database, options.target,
+                     options.overwrites || job->resumed ? ", replacing its keys there" : "");
+    }
+    (void)printf("Would copy the function libraries to %s.\n", options.target);
+    if (switches) (void)puts("Would pause writes briefly, and make the cluster read-only.");
+    (void)puts("This was a dry run. No changes were made.");
+    return KW_EXIT_OK;
+}
+
 static int run_job(struct kw_import_job *job, const struct export *export) {
     char done[NAME_SIZE];
     unsigned long long keys = 0;
@@ -144,6 +162,7 @@ static int run_job(struct kw_import_job *job, const struct export *export) {
     claim_databases(job, export->cli->proxy);
     if (options.inspect != NULL) return kw_import_verify(job);
     if (options.overwrites) claim_old_databases(job);
+    if (dry_run) return print_plan(job);
     kw_import_job_run(job);
     if (job->complete && !job->switched) check_families(job);
     for (unsigned i = 0; i < KW_DATABASES_MAX; i++)
@@ -195,6 +214,10 @@ static int run_verify(struct kw_cli_context *cli) {
 /* ---- Command line */
 
 static bool check(struct kw_cli_context *cli) {
+    if (dry_run && cli->json) {
+        kw_report_error("Pass either --dry-run or --json, not both.");
+        return false;
+    }
     options.target = cli->args[0];
     options.target_login = kw_cli_credentials()->target;
     options.target_login.role = "target";
@@ -207,6 +230,7 @@ static const struct kw_cli_option options_table[] = {
      .flag = &switches, .actions = COPY},
     {"reverse", NULL, "Overwrite the server that you have imported from and cut over, and keep it up to date",
      .flag = &reverse, .actions = COPY},
+    {"dry-run", NULL, "Print the changes without making them", .flag = &dry_run, .actions = COPY},
     {"force", NULL, "Allow --reverse to empty the databases that are empty in Keyway", .flag = &kw_cli.force,
      .actions = COPY},
     {"no-follow", NULL, "Exit as soon as the data is in sync", .flag = &options.no_follow, .actions = COPY},

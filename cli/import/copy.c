@@ -128,7 +128,7 @@ static void on_write_error(struct kw_rebuild *job) {
 /* ---- Rounds */
 
 static bool may_continue(const struct kw_import_job *job) {
-    return !kw_import_failed(job) && !job->needs_rescan && !kw_cli_screen_interrupted() &&
+    return !kw_import_failed(job) && !job->needs_rescan && !job->in_doubt && !kw_cli_screen_interrupted() &&
            (job->deadline_ms == 0 || kw_clock_ms() < job->deadline_ms);
 }
 

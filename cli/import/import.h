@@ -90,6 +90,7 @@ struct kw_import_options {
     const char *target; /* "host:port" */
     bool target_is_proxy;
     const char *not_empty_hint; /* how to proceed if a database of the target has keys; must not destroy them */
+    bool skips_offline;         /* do not wait for an offline replica, or for the proxy of the previous run */
     bool overwrites;            /* the target may have keys and functions, which are replaced */
 
     /* With `all_databases`, the mapping must keep the database. Otherwise, only `database` of the source is read. */
@@ -183,6 +184,12 @@ struct kw_import_progress {
     bool showed_status;
 };
 
+/* The connections through which a run writes to a proxy. */
+struct kw_import_writers {
+    char proxy[KW_TOPO_ADDR_SIZE];   /* "" if there are none */
+    long long ids[KW_DATABASES_MAX]; /* client IDs by database, or 0 */
+};
+
 struct kw_import_job {
     const struct kw_import_options *options; /* borrowed */
     struct kw_import *sources;               /* owned */
@@ -192,6 +199,9 @@ struct kw_import_job {
     redisContext *control;                   /* owned; likewise, for commands on the entire target */
     unsigned claimed;                        /* bit mask of the target's databases that belong to the job */
     unsigned long long history, evicted;     /* sums of the replication IDs and evictions of the target's primaries */
+    struct kw_import_writers writers;        /* this run's */
+    struct kw_import_writers old_writers;    /* the previous run's, while their writes may still run */
+    char offline[KW_TOPO_ADDR_SIZE];         /* the offline replica that was last reported, or "" */
     struct kw_import_set tracked;
     size_t tracked_kept; /* how many of them were too large to drop when the set was last full */
     struct kw_import_pipeline pipeline;
@@ -203,6 +213,7 @@ struct kw_import_job {
     bool started;      /* copying has begun, so a state file is needed */
     bool needs_rescan; /* changes were missed or writes may be lost, so all phases must run again */
     bool complete;     /* the target and its replicas have every write that preceded the end of the last phase */
+    bool in_doubt;     /* a write that got no reply from its node may still run, so no key may be copied */
     bool switched;
     bool found_locks;     /* the last cutover was postponed because of a cross-slot transaction */
     uint64_t deadline_ms; /* while clients are paused: when to stop copying. Otherwise 0. */
@@ -222,7 +233,10 @@ void kw_import_job_close(struct kw_import_job *job);
 
 /* Copies and shows progress until the job cuts over, fails, is interrupted, or is complete with `no_follow`. */
 void kw_import_job_run(struct kw_import_job *job);
-/* Instead of that, passes the keys of each phase up to `last` to `inspect`. Returns false after failing the job. */
+/* Waits until every primary of the target responds. Returns false after failing the job. */
+bool kw_import_job_await_target(struct kw_import_job *job);
+/* Instead of running the job, passes the keys of each phase up to `last` to `inspect`. Returns false after failing the
+ * job. */
 bool kw_import_job_scan(struct kw_import_job *job, enum kw_import_phase last);
 
 /* ---- Output (progress.c) */
@@ -353,8 +367,14 @@ void kw_import_flush(struct kw_import_job *job);
 
 /* Sets `needs_rescan` if the target may have lost writes. Returns false if that, or its state, is unknown. */
 bool kw_import_check_history(struct kw_import_job *job);
-/* Copies the functions, then waits up to `ms` until the target's online replicas have every write. True if they do. */
+/* Waits up to `ms` until the target's replicas have every write, but not for an offline one. True if they all do. */
+bool kw_import_is_replicated(struct kw_import_job *job, unsigned ms);
+/* Does the same after copying the functions. */
 bool kw_import_confirm(struct kw_import_job *job, unsigned ms);
+
+/* These check once whether writes without a reply can still run, and show what to wait for. True if none can. */
+bool kw_import_resolve_doubt(struct kw_import_job *job);
+bool kw_import_close_old_writers(struct kw_import_job *job);
 
 /* Loads the sources' function libraries on the target, if they have changed. */
 void kw_import_copy_functions(struct kw_import_job *job);

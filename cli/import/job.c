@@ -14,7 +14,7 @@
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
 
-enum { IDLE_MS = 20, TICK_MS = 1000, CONFIRM_MS = 1000, START_MS = 30000, CUTOVER_LAG_MS = 250 };
+enum { IDLE_MS = 20, POLL_MS = 200, TICK_MS = 1000, CONFIRM_MS = 1000, START_MS = 30000, CUTOVER_LAG_MS = 250 };
 
 /* ---- Main loop */
 
@@ -43,7 +43,7 @@ static void restart_if_needed(struct kw_import_job *job) {
 }
 
 static bool is_in_sync(struct kw_import_job *job) {
-    bool in_sync = !job->needs_rescan;
+    bool in_sync = !job->needs_rescan && !job->in_doubt;
     for (unsigned i = 0; i < job->count; i++) in_sync = kw_import_is_in_sync(&job->sources[i]) && in_sync;
     return in_sync && !kw_import_failed(job);
 }
@@ -63,7 +63,8 @@ static bool has_rejected_keys(const struct kw_import_job *job) {
 
 /* Applies the streams, and copies one page of changes and one of the current phase from each source. */
 static void run_round(struct kw_import_job *job) {
-    kw_import_follow(job, has_little_left(job) ? IDLE_MS : 0);
+    kw_import_follow(job, job->in_doubt ? POLL_MS : has_little_left(job) ? IDLE_MS : 0);
+    if (!kw_import_resolve_doubt(job)) return;
     restart_if_needed(job);
     for (struct kw_import *import = job->sources; import < job->sources + job->count && is_running(job); import++) {
         kw_import_copy_changes(import);
@@ -91,17 +92,30 @@ static bool is_ready_for_cutover(struct kw_import_job *job) {
     return false;
 }
 
+bool kw_import_job_await_target(struct kw_import_job *job) {
+    uint64_t deadline_ms = kw_clock_ms() + START_MS;
+    while (!kw_import_check_history(job) && !kw_import_failed(job)) {
+        if (kw_clock_ms() >= deadline_ms || kw_cli_screen_interrupted())
+            kw_import_fail(job, "Cannot start: not every primary of %s responds to INFO.", job->options->target);
+        kw_process_pause_ms(IDLE_MS);
+    }
+    return !kw_import_failed(job);
+}
+
+static void await_old_writers(struct kw_import_job *job) {
+    while (!kw_import_failed(job) && !kw_import_close_old_writers(job)) {
+        if (kw_cli_screen_interrupted())
+            kw_import_fail(job, "Interrupted while waiting for proxy %s. Nothing was copied.", job->old_writers.proxy);
+        for (unsigned i = 0; i < job->count; i++) kw_import_feed_acknowledge(&job->sources[i]);
+        kw_process_pause_ms(POLL_MS);
+    }
+}
+
 /* The checkpoint is wrong if the target was emptied or has lost writes since it was saved. */
 static void check_target(struct kw_import_job *job) {
     const struct kw_import_options *options = job->options;
     unsigned highest, expected = options->all_databases ? 0 : job->claimed;
-    uint64_t deadline_ms = kw_clock_ms() + START_MS;
-    while (!kw_import_check_history(job) && !kw_import_failed(job)) {
-        if (kw_clock_ms() >= deadline_ms || kw_cli_screen_interrupted())
-            kw_import_fail(job, "Cannot start the %s: not every primary of %s responds to INFO.", options->noun,
-                           options->target);
-        kw_process_pause_ms(IDLE_MS);
-    }
+    if (!kw_import_job_await_target(job)) return;
     for (unsigned i = 0; i < job->count && options->all_databases; i++)
         expected |= kw_import_read_databases(&job->sources[i], &highest) & job->claimed;
     for (unsigned database = 0; database < KW_DATABASES_MAX && !job->needs_rescan; database++) {
@@ -130,6 +144,7 @@ static void begin(struct kw_import_job *job) {
             kw_import_fail(job, "Cannot replicate from %s. Check that it is reachable and allows PSYNC and REPLCONF.",
                            job->sources[i].address);
     }
+    await_old_writers(job);
     if (!kw_import_failed(job)) check_target(job);
     if (!kw_import_failed(job)) check_functions(job);
     restart_if_needed(job);
@@ -157,9 +172,11 @@ void kw_import_job_run(struct kw_import_job *job) {
         kw_import_show_progress(job);
         if (!is_running(job) || !is_in_sync(job)) continue;
         if (has_rejected_keys(job)) break;
+        if (kw_clock_ms() < retry_at_ms) continue;
+        retry_at_ms = kw_clock_ms() + POLL_MS;
         if (options->cut_over == NULL) {
             job->complete = options->no_follow && finish(job);
-        } else if (kw_clock_ms() >= retry_at_ms && is_ready_for_cutover(job)) {
+        } else if (is_ready_for_cutover(job)) {
             kw_import_clear_progress(job);
             job->complete = job->switched = options->cut_over(job);
             retry_at_ms = kw_clock_ms() + options->retry_ms;
@@ -169,8 +186,11 @@ void kw_import_job_run(struct kw_import_job *job) {
     if (was_following) job->complete = is_in_sync(job) && finish(job);
     kw_import_clear_progress(job);
     restart_if_needed(job);
+    if (!job->in_doubt && job->pipeline.count == 0) job->writers.proxy[0] = '\0';
     if (job->switched)
         (void)unlink(options->state);
+    else if (kw_import_failed(job))
+        kw_import_state_save(job);
     else
         kw_import_state_checkpoint(job, KW_IMPORT_CHECKPOINT_LAST);
 }

@@ -92,10 +92,21 @@ static bool claim(struct kw_import_job *job, unsigned database) {
     return !kw_import_failed(job);
 }
 
+/* Saves the connection's ID before its first write, so that a later run can close it. */
+static redisContext *open_writer(struct kw_import_job *job, unsigned database) {
+    const struct kw_import_options *options = job->options;
+    redisContext *link = open_database(job, options->target, &options->target_login, database);
+    if (link == NULL || !options->target_is_proxy) return link;
+    (void)snprintf(job->writers.proxy, sizeof(job->writers.proxy), "%s", options->target);
+    job->writers.ids[database] = kw_cli_link_number(link, "CLIENT ID", KW_IMPORT_UNKNOWN);
+    kw_import_state_save(job);
+    return link;
+}
+
 redisContext *kw_import_target_link(struct kw_import_job *job, unsigned database) {
     KW_ASSERT(database < KW_DATABASES_MAX);
     redisContext **link = &job->targets[database];
-    if (*link == NULL) *link = open_database(job, job->options->target, &job->options->target_login, database);
+    if (*link == NULL) *link = open_writer(job, database);
     return *link != NULL && (job->claimed >> database & 1 || claim(job, database)) ? *link : NULL;
 }
 

@@ -4,6 +4,7 @@
  *
  *   scope WORD
  *   databases MASK
+ *   writers PROXY CLIENT-ID...                                   (unless every write of the run has finished)
  *   target HISTORY EVICTIONS
  *   source ADDRESS RUN-ID REPLICATION-ID OFFSET SELECTED PHASE DATABASE CURSOR      (one for each source)
  *   key KIND DATABASE SIZE HEXADECIMAL-NAME                                         (for the preceding source)
@@ -69,6 +70,13 @@ static void load_key(struct kw_import *import, char *line) {
     kw_import_key_free(key);
 }
 
+static void load_writers(struct kw_import_writers *writers, char *line) {
+    int len = 0;
+    if (sscanf(line, "writers %263s%n", writers->proxy, &len) != 1) return;
+    line += len;
+    for (unsigned i = 0; i < KW_DATABASES_MAX; i++) writers->ids[i] = strtoll(line, &line, 10);
+}
+
 static void load_checkpoint(struct kw_import_job *job, FILE *file) {
     struct kw_import *import = NULL;
     char *line = NULL, *rest;
@@ -78,6 +86,8 @@ static void load_checkpoint(struct kw_import_job *job, FILE *file) {
         if (kw_starts_with(line, (size_t)len, "target ")) {
             job->history = strtoull(line + strlen("target "), &rest, 10);
             job->evicted = strtoull(rest, NULL, 10);
+        } else if (kw_starts_with(line, (size_t)len, "writers ")) {
+            load_writers(&job->old_writers, line);
         } else if (kw_starts_with(line, (size_t)len, "source ")) {
             import = load_source(job, line);
             if (import == NULL) job->needs_rescan = true;
@@ -138,6 +148,11 @@ static void save(struct kw_import_job *job, enum kw_file_sync sync) {
     const char *path = job->options->state;
     struct kw_str text = {0};
     kw_str_printf(&text, HEAD "%u\n", job->options->scope, job->claimed);
+    if (job->writers.proxy[0] != '\0') {
+        kw_str_printf(&text, "writers %s", job->writers.proxy);
+        for (unsigned i = 0; i < KW_DATABASES_MAX; i++) kw_str_printf(&text, " %lld", job->writers.ids[i]);
+        kw_str_append_text(&text, "\n");
+    }
     kw_str_append(&text, job->checkpoint.data, job->checkpoint.len);
     if (kw_file_replace(AT_FDCWD, path, text.data, text.len, &options) != 0)
         kw_import_fail(job, "Cannot save progress to %s: %s. Pass --state with a writable path.", path,

@@ -87,7 +87,7 @@ static bool catch_up(struct kw_import_job *job, uint64_t deadline_ms) {
         for (unsigned i = 0; i < job->count; i++) kw_import_copy_changes(&job->sources[i]);
         done = true;
         for (unsigned i = 0; i < job->count; i++) done = done && job->sources[i].changed.first == NULL;
-        if (kw_import_failed(job) || job->needs_rescan || kw_cli_screen_interrupted()) break;
+        if (kw_import_failed(job) || job->needs_rescan || job->in_doubt || kw_cli_screen_interrupted()) break;
     }
     job->deadline_ms = 0;
     for (unsigned i = 0; i < job->count; i++) done = done && job->sources[i].rejected.first == NULL;

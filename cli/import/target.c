@@ -6,7 +6,12 @@
  *
  * A primary that fails over or restarts gets a new replication ID, and may lack any recent write. The job then starts
  * again. As long as the IDs stay the same, the primaries have every write that they have acknowledged.
+ *
+ * A write that has timed out, or whose run was killed, may still be on its way to a node. No key is copied until the
+ * proxy has no such write left, because it could otherwise run on top of the newer copy.
  */
+#include <errno.h>
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -14,6 +19,7 @@
 #include "base/clock.h"
 #include "base/hash.h"
 #include "cli/import/import.h"
+#include "cli/lib/link.h"
 #include "cli/lib/process.h"
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
@@ -22,6 +28,7 @@
 #include "lua/library/library.h"
 
 enum { PIPELINE_BYTES = 1024 * 1024, EXPIRY_MARGIN_MS = 100, WAIT_MS = 10, HISTORY_DIGITS = 15 };
+enum { OLD_PROXY_TIMEOUT_MS = 5000 };
 enum { WRITES_PER_MOVE = 4 }; /* a pop and a push, each with a probe */
 
 /* ---- Writes */
@@ -80,6 +87,7 @@ static void receive_reply(const struct kw_import_pipeline *pipeline, struct kw_i
     bool expired = write->ttl_ms != KW_IMPORT_NO_TTL &&
                    write->ttl_ms < (long long)(kw_clock_ms() - pipeline->begun_ms) + EXPIRY_MARGIN_MS;
     bool is_replayed = write->kind != KW_IMPORT_WRITE_COPY && write->kind != KW_IMPORT_WRITE_PROBE;
+    if (reply == NULL || kw_redis_is_error(reply, "INDOUBT")) key->source->job->in_doubt = true;
     if (write->kind == KW_IMPORT_WRITE_COPY && error != NULL && key->reason == NULL) key->reason = kw_strdup(error);
     if (write->kind == KW_IMPORT_WRITE_PROBE) write[1].ttl_ms = kw_cli_reply_int(reply, KW_IMPORT_MISSING);
     if (write->kind == KW_IMPORT_WRITE_POP)
@@ -118,6 +126,44 @@ void kw_import_flush(struct kw_import_job *job) {
     for (unsigned i = 0; i < job->count; i++) kw_import_feed_acknowledge(&job->sources[i]);
 }
 
+/* ---- Writes without a reply */
+
+/* Frees the reply to INFO keyway. */
+static bool has_no_orphans(redisReply *info) {
+    bool has_none = kw_cli_info_is(kw_cli_reply_text(info), "requests_orphaned", "0");
+    freeReplyObject(info);
+    return has_none;
+}
+
+bool kw_import_resolve_doubt(struct kw_import_job *job) {
+    if (!job->in_doubt) return true;
+    job->in_doubt = !has_no_orphans(kw_import_ask_target(job, kw_import_control_link(job), "INFO keyway"));
+    if (job->in_doubt && !kw_import_failed(job))
+        kw_import_show_status(job, "Waiting for the nodes to finish the writes that have timed out.");
+    return !job->in_doubt;
+}
+
+/* The proxy may not have read all of their commands yet. Closing a connection discards those. */
+bool kw_import_close_old_writers(struct kw_import_job *job) {
+    const struct kw_import_writers *old = &job->old_writers;
+    char error[256] = "its nodes have not responded yet";
+    if (old->proxy[0] == '\0') return true;
+    redisContext *link = kw_cli_link_open_address(KW_TLS_PROXIES, old->proxy, &job->options->target_login,
+                                                  OLD_PROXY_TIMEOUT_MS, error, sizeof(error));
+    bool responds = link != NULL, has_exited = !responds && strcmp(error, strerror(ECONNREFUSED)) == 0;
+    for (unsigned i = 0; i < KW_DATABASES_MAX && responds; i++) {
+        if (old->ids[i] != 0)
+            responds = kw_cli_link_succeeds(link, error, sizeof(error), "CLIENT KILL ID %lld", old->ids[i]);
+    }
+    bool done =
+        responds ? has_no_orphans(kw_cli_link_command(link, "INFO keyway")) : has_exited || job->options->skips_offline;
+    redisFree(link);
+    if (!done)
+        kw_import_show_status(job, "Waiting for proxy %s to drop the writes of the previous run (%s).%s", old->proxy,
+                              error, responds ? "" : " If that proxy has stopped, add --skip-offline.");
+    return done;
+}
+
 /* ---- Replication */
 
 /* What the target's primaries have reported. */
@@ -125,9 +171,39 @@ struct survey {
     struct kw_replication_position *first; /* owned; the position of each primary when it first responded */
     unsigned count;
     unsigned long long history, evicted;
-    unsigned fewest, most; /* online replicas of one primary */
-    unsigned behind;       /* online replicas that have not acknowledged their primary's `first` position */
+    unsigned fewest, most;           /* online replicas of one primary */
+    unsigned behind;                 /* online replicas that have not acknowledged their primary's `first` position */
+    char laggard[KW_TOPO_ADDR_SIZE]; /* one of those */
+    char offline[KW_TOPO_ADDR_SIZE]; /* a replica that is disconnected or in a full sync, or "" */
 };
+
+static void format_replica(char out[KW_TOPO_ADDR_SIZE], const struct kw_online_replica *replica) {
+    (void)snprintf(out, KW_TOPO_ADDR_SIZE, "%.*s:%u", (int)replica->host.len, replica->host.data, replica->port);
+}
+
+static bool lists_as_online(struct kw_arg text, struct kw_arg address) {
+    char own[KW_TOPO_ADDR_SIZE];
+    for (struct kw_online_replica replica; kw_node_info_next_replica(&text, &replica);) {
+        format_replica(own, &replica);
+        if (kw_arg_equals(address, own)) return true;
+    }
+    return false;
+}
+
+/* Decides by the number of replicas, because a primary can see them at other addresses than the cluster does. */
+static void find_offline_replica(struct survey *survey, struct kw_arg text, unsigned online) {
+    struct kw_arg suspect = {0};
+    unsigned known = 0;
+    for (struct kw_arg rest = text; rest.len > 0;) {
+        struct kw_arg value = kw_arg_cut(&rest, '\n'), name = kw_arg_cut(&value, ':');
+        if (!kw_arg_equals(name, "cluster_replica")) continue;
+        struct kw_arg address = kw_arg_cut(&value, '\r');
+        known++;
+        if (!lists_as_online(text, address)) suspect = address;
+    }
+    if (known > online)
+        (void)snprintf(survey->offline, sizeof(survey->offline), "%.*s", (int)suspect.len, suspect.data);
+}
 
 static bool survey_primary(struct survey *survey, struct kw_arg text) {
     struct kw_node_info node;
@@ -140,8 +216,14 @@ static bool survey_primary(struct survey *survey, struct kw_arg text) {
         memcpy(survey->first[at].replid, node.replid, sizeof(node.replid));
         survey->first[at].offset = node.offset;
     }
-    unsigned replicas = kw_node_info_replicas_at(text, 0);
-    survey->behind += replicas - kw_node_info_replicas_at(text, (uint64_t)survey->first[at].offset);
+    unsigned replicas = 0;
+    struct kw_arg rest = text;
+    for (struct kw_online_replica replica; kw_node_info_next_replica(&rest, &replica); replicas++) {
+        if (replica.offset >= (uint64_t)survey->first[at].offset) continue;
+        survey->behind++;
+        format_replica(survey->laggard, &replica);
+    }
+    find_offline_replica(survey, text, replicas);
     if (replicas < survey->fewest) survey->fewest = replicas;
     if (replicas > survey->most) survey->most = replicas;
     survey->history += strtoull(memcpy(digits, node.replid, HISTORY_DIGITS), NULL, 16);
@@ -151,7 +233,10 @@ static bool survey_primary(struct survey *survey, struct kw_arg text) {
 
 static void start_again(struct kw_import_job *job) {
     kw_import_clear_progress(job);
-    if (!job->needs_rescan)
+    if (!job->needs_rescan && job->options->inspect != NULL)
+        kw_import_fail(job, "%s may have lost writes during the comparison. Run the same command again.",
+                       job->options->target);
+    else if (!job->needs_rescan)
         kw_report_progress(
             "Copying all keys again, because %s may have lost writes in a failover, restart or eviction.",
             job->options->target);
@@ -208,18 +293,37 @@ static bool wait_for_replicas(struct kw_import_job *job, redisContext *link, uns
     return good;
 }
 
-bool kw_import_confirm(struct kw_import_job *job, unsigned ms) {
+static void report_offline(struct kw_import_job *job, const char *replica) {
+    if (strcmp(job->offline, replica) != 0) {
+        kw_import_clear_progress(job);
+        kw_report_progress(job->options->skips_offline
+                               ? "Warning: replica %s is offline, so it may lack the imported data."
+                               : "Replica %s is offline, so it may lack the imported data. Start it, or remove it with "
+                                 "`keyway-cli node remove`. To finish without it, press Ctrl-C and add --skip-offline.",
+                           replica);
+    }
+    (void)snprintf(job->offline, sizeof(job->offline), "%s", replica);
+    if (!job->options->skips_offline) kw_import_show_status(job, "Waiting for replica %s, which is offline.", replica);
+}
+
+/* Returns true if waiting for the online replicas can lead to success. */
+static bool may_confirm(struct kw_import_job *job, struct survey *survey) {
+    if (!survey_target(job, survey) || job->needs_rescan) return false;
+    if (survey->offline[0] == '\0') return true;
+    report_offline(job, survey->offline);
+    return job->options->skips_offline;
+}
+
+bool kw_import_is_replicated(struct kw_import_job *job, unsigned ms) {
     struct survey survey = {0};
     KW_ASSERT(job->pipeline.count == 0);
-    kw_import_copy_functions(job);
     uint64_t deadline_ms = kw_clock_ms() + ms;
-    bool good = survey_target(job, &survey);
+    bool good = may_confirm(job, &survey);
     for (unsigned i = 0; i < KW_DATABASES_MAX && good; i++)
         good = wait_for_replicas(job, job->targets[i], survey.fewest);
-    while ((good = good && survey_target(job, &survey) && !job->needs_rescan) && survey.behind > 0) {
+    while ((good = good && may_confirm(job, &survey)) && survey.behind > 0) {
         if (kw_clock_ms() >= deadline_ms) {
-            kw_import_show_status(job, "Waiting for %u replica%s of %s to catch up.", survey.behind,
-                                  KW_CLI_PLURAL(survey.behind), job->options->target);
+            kw_import_show_status(job, "Waiting for replica %s to catch up.", survey.laggard);
             break;
         }
         good = wait_for_replicas(job, job->control, survey.most);
@@ -227,6 +331,11 @@ bool kw_import_confirm(struct kw_import_job *job, unsigned ms) {
     }
     kw_free(survey.first);
     return good && survey.behind == 0 && !kw_import_failed(job);
+}
+
+bool kw_import_confirm(struct kw_import_job *job, unsigned ms) {
+    kw_import_copy_functions(job);
+    return kw_import_is_replicated(job, ms);
 }
 
 /* ---- Functions */

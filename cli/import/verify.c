@@ -17,7 +17,15 @@
 #include "cluster/redis_reply.h"
 
 enum { DUMP_BYTES = 64 * 1024, DUMP_FOOTER = 10, PART_BYTES = 1024 * 1024, PART = 200, TTL_SLACK_MS = 1000 };
-enum { RECHECKS = 2, RECHECK_MS = 200, DIFFERENCES_MAX = 10000, SHOWN = 20, PENDING_IDLE = 2, ID_SIZE = 48 };
+enum {
+    RECHECKS = 2,
+    RECHECK_MS = 200,
+    CONFIRM_MS = 1000,
+    DIFFERENCES_MAX = 10000,
+    SHOWN = 20,
+    PENDING_IDLE = 2,
+    ID_SIZE = 48
+};
 
 /* The replies of both sides to the same command. */
 struct pair {
@@ -276,10 +284,18 @@ static void recheck(struct kw_import *import) {
     kw_import_set_clear(&suspects);
 }
 
+/* The comparison has read only the primaries. */
+static void wait_for_replicas(struct kw_import_job *job) {
+    if (!job->options->json) (void)puts("All keys and functions are equal.");
+    while (!kw_import_is_replicated(job, CONFIRM_MS) && !kw_import_failed(job)) kw_process_pause_ms(RECHECK_MS);
+    kw_import_clear_progress(job);
+}
+
 int kw_import_verify(struct kw_import_job *job) {
     struct kw_str library = {0};
     char name[KW_IMPORT_SHOWN];
     unsigned long long different = 0;
+    if (kw_import_job_await_target(job)) job->needs_rescan = false; /* from now on, it means a loss of writes */
     if (kw_import_job_scan(job, KW_IMPORT_SWEEP) && kw_import_find_different_library(job, true, &library))
         kw_report_error("The function library '%s' is missing from the copy, or differs.", library.data);
     for (struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
@@ -288,13 +304,12 @@ int kw_import_verify(struct kw_import_job *job) {
             if (different++ < SHOWN) kw_report_error("Key %s: %s.", kw_import_key_format(key, name), key->reason);
         }
     }
+    if (different == 0 && library.len == 0 && !kw_import_failed(job)) wait_for_replicas(job);
     bool same = different == 0 && library.len == 0 && !kw_import_failed(job);
     kw_str_deinit(&library);
     if (kw_import_failed(job)) kw_report_error("%s", job->error);
     if (job->options->json)
         kw_cli_json_print(json_pack("{sI sb}", "different", different, "equal", same));
-    else if (same)
-        (void)puts("All keys and functions are equal.");
     else if (different > 0 && !kw_import_failed(job))
         (void)printf(
             "The copy differs in %llu key%s. That is expected for keys that clients are writing on either side.\n",

@@ -34,6 +34,7 @@
 #include "proxy/request/group.h"
 #include "proxy/request/visit.h"
 #include "proxy/settings.h"
+#include "proxy/upstream/upstream.h"
 
 enum { SHARD_WAIT_US = 1000 * 1000 };
 
@@ -44,6 +45,7 @@ struct info {
     bool per_shard;               /* INFO shards, which is collected in `shard_text` */
     struct kw_str shard_text;
     struct kw_stats stats;
+    unsigned long long orphans;               /* see count_orphans() */
     struct timeval workers_sys, workers_user; /* CPU time of the worker threads */
     struct kw_server *server;
     struct kw_topology *topology; /* owned reference */
@@ -69,8 +71,21 @@ static void info_free(void *context) {
     kw_free(info);
 }
 
+/* Counts the requests that may still write, although they have timed out or their clients have disconnected. */
+static unsigned long long count_orphans(const struct kw_worker *worker) {
+    unsigned long long count = 0;
+    for (const struct kw_node *node = worker->nodes; node; node = node->next) {
+        for (const struct kw_link *link = node->all; link; link = link->next) {
+            for (const struct kw_request *req = link->head; req; req = req->link_next)
+                count += !req->pipeline && !req->handler && !(req->flags & (KW_REQF_INTERNAL | KW_REQF_READONLY));
+        }
+    }
+    return count;
+}
+
 static void collect_worker(struct kw_worker *worker, void *context) {
     struct info *info = context;
+    if (info->keyway) info->orphans += count_orphans(worker);
     kw_census_add(&info->stats, worker);
     struct rusage thread;
     getrusage(RUSAGE_THREAD, &thread);
@@ -267,6 +282,7 @@ static void print_keyway(struct info *info, struct kw_str *out) {
                   (unsigned long long)info->stats.txns, (unsigned long long)info->stats.txn_errors,
                   (unsigned long long)info->stats.txn_retries, (unsigned long long)info->stats.txn_recoveries);
     kw_str_printf(out, "coalesced_reads:%llu\r\n", (unsigned long long)info->stats.coalesced);
+    kw_str_printf(out, "requests_orphaned:%llu\r\n", info->orphans);
     kw_discovery_print_stats(out);
     kw_tls_info(out);
     kw_str_printf(out, "metrics_port:%u\r\n", info->server->info.metrics_port);
@@ -384,6 +400,18 @@ static void merge_shard_reply(struct kw_worker *worker, struct info *info, struc
     kw_free(text);
 }
 
+/* Lists the replicas that the cluster knows, because a primary's own INFO omits those that are disconnected. */
+static void print_shard_heading(struct info *info, const char *address) {
+    const struct kw_topology *topology = info->topology;
+    kw_str_printf(&info->shard_text, "# Shard %s\r\n", address);
+    for (unsigned i = 0; i < topology->node_count; i++) {
+        const struct kw_topo_node *node = &topology->nodes[i];
+        if (node->primary || node->primary_index < 0) continue;
+        if (strcmp(topology->nodes[node->primary_index].addr, address) == 0)
+            kw_str_printf(&info->shard_text, "cluster_replica:%s\r\n", node->addr);
+    }
+}
+
 /* Runs once every shard has replied or timed out. Merges the replies, then visits the workers. */
 static bool on_shard_replies(struct kw_worker *worker, struct kw_request *parent) {
     struct kw_group *group = parent->group;
@@ -391,8 +419,7 @@ static bool on_shard_replies(struct kw_worker *worker, struct kw_request *parent
     group->context = NULL;
     group->free_context = NULL;
     for (uint32_t i = 0; i < group->part_count; i++) {
-        if (info->per_shard)
-            kw_str_printf(&info->shard_text, "# Shard %s\r\n", kw_group_part_name(worker, group->parts[i]));
+        if (info->per_shard) print_shard_heading(info, kw_group_part_name(worker, group->parts[i]));
         if (group->parts[i]->reply_type == '-') continue;
         info->replied++;
         merge_shard_reply(worker, info, group->parts[i]);

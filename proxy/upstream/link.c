@@ -8,6 +8,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/socket.h>
 
 #include "base/alloc.h"
 #include "base/base.h"
@@ -78,9 +79,16 @@ static void start_next_handshake(struct kw_link *link) {
     start_connect(next);
 }
 
+/* After an ordinary close, the kernel keeps sending. A request could then run long after it has been reported lost. */
+static void discard_unsent_on_close(const struct kw_link *link) {
+    const struct linger reset = {.l_onoff = 1, .l_linger = 0};
+    (void)setsockopt(kw_stream_fd(&link->stream), SOL_SOCKET, SO_LINGER, &reset, sizeof(reset));
+}
+
 void kw_link_close(struct kw_link *link, const char *why) {
     if (link->closing) return;
     link->closing = true;
+    if (link->connected && link->head) discard_unsent_on_close(link);
     struct kw_node *node = link->node;
     node->functions.complete = false; /* the node may restart before the next connection */
     if (link->dial) kw_dial_cancel(link->dial);

@@ -14,8 +14,13 @@ class DelayRelay:
         self.port, self.seconds = port, seconds
         self.is_open = threading.Event()
         self.is_open.set()
+        self.trigger = None
         self.listener = socket.create_server((harness.HOST, 0))
         threading.Thread(target=self.accept, daemon=True).start()
+
+    def hold_from(self, text):
+        """Clears `is_open` when `text` next arrives."""
+        self.trigger = text
 
     def accept(self):
         while True:
@@ -31,6 +36,9 @@ class DelayRelay:
     def forward(self, source, target):
         try:
             while data := source.recv(65536):
+                if (trigger := self.trigger) and trigger in data:
+                    self.trigger = None
+                    self.is_open.clear()
                 time.sleep(self.seconds)
                 self.is_open.wait()
                 target.sendall(data)

@@ -401,6 +401,13 @@ class Live(Transfer, harness.ProxyTest):
         self.assertIn("The cutover is already done", self.run_cli(1, "--switch"))
         self.assertEqual(new("KEYS", "*"), [b"kept"])
 
+        self.assertIn("is not empty", self.run_cli(1, "--dry-run", command="export"))
+        before = contents(self.source)
+        output = self.run_cli(0, "--reverse", "--switch", "--dry-run", command="export")
+        self.assertRegex(output, r"(?s)writable.*database 0 to \S+, replacing its keys.*make the cluster read-only")
+        self.assertEqual((contents(self.source), os.listdir(self.directory), new("SET", "kept", 1)), (before, [], b"OK"))
+        self.assertError(self.source.client()("SET", "kept", 2), "NOREPLICAS")
+
         generator = random_commands.Generator(harness.SEED, 0)
         with self.writing(self.proxy, lambda: [("INCR", "kept"), *(generator.command() for _ in range(20))], 0.01):
             self.run_cli(0, "--reverse", "--no-follow", command="export")
@@ -458,15 +465,76 @@ class Faults(Transfer, unittest.TestCase):
         self.replica.freeze()
         self.source("INCR", "counter")
         waiting = self.start("--switch")
-        wait_until(lambda: "Waiting for 1 replica" in waiting.output(), 60, "the import to wait for the replica")
+        wait_until(lambda: "Waiting for replica %s to catch up" % self.replica.addr in waiting.output(), 60, "the import to wait for the replica")
         self.source("MSET", "counter", 10, "lost", 1)
         waiting.send_signal(signal.SIGINT)
         self.finish(waiting, 1)
         self.disconnect_replica()
         self.source("INCR", "counter")
-        self.run_cli(0, "--no-follow")
+        self.assertIn("Warning: replica %s is offline" % self.replica.addr, self.run_cli(0, "--no-follow", "--skip-offline"))
         self.fail_over()
         self.assertIn("Copying all keys again", self.run_cli(0, "--switch"))
+        self.assert_equal()
+
+    def test_success_waits_for_an_offline_replica(self):
+        def start_waiting(*args, **kw):
+            process = self.start(*args, **kw)
+            wait_until(lambda: "Waiting for replica %s, which is offline" % self.replica.addr in process.output(), 30, "the wait")
+            self.assertIn("--skip-offline", process.output())
+            return process
+
+        self.source("SET", "counter", 1)
+        self.disconnect_replica()
+        copy = start_waiting("--no-follow")
+        copy.send_signal(signal.SIGINT)
+        self.finish(copy, 1)
+        self.run_cli(0, "--skip-offline", command="import verify")
+        verify, switch = start_waiting(command="import verify"), start_waiting("--switch")
+        self.wait_copied("later")
+        self.assertEqual((verify.poll(), switch.poll(), self.source.calls("client|pause")), (None, None, 0))
+        self.replica.thaw()
+        self.finish(verify, 0)
+        self.finish(switch, 0)
+        self.assertEqual(self.replica("DBSIZE"), 2)
+
+    def test_write_in_a_stalled_proxy_does_not_run_after_a_newer_copy(self):
+        other = Proxy(self.cluster)
+        self.addCleanup(other.stop)
+        relay = DelayRelay(self.proxy.port, 0)
+        self.addCleanup(relay.listener.close)
+        self.source("SET", "counter", 1)
+        follower = self.start("--proxy", "127.0.0.1:%d" % relay.listener.getsockname()[1])
+        self.wait_copied("first")
+        relay.hold_from(b"INCR")
+        self.source("INCR", "counter")
+        wait_until(lambda: not relay.is_open.is_set(), 30, "the replayed command")
+        follower.kill()
+        follower.wait()
+        resumed = self.start("--proxy", "127.0.0.1:%d" % other.port, "--no-follow")
+        wait_until(lambda: "Waiting for proxy" in resumed.output() or resumed.poll() is not None, 30, "the second run")
+        relay.is_open.set()
+        self.finish(resumed, 0)
+        wait_until(lambda: self.proxy.info("clients")["connected_clients"] == "1", 30, "the old connections to close")
+        self.assert_equal()
+
+    def test_no_key_is_copied_while_a_write_that_timed_out_can_run(self):
+        follower = self.start()
+        self.source("SET", "counter", 1)
+        self.wait_copied("first")
+        with self.proxy.client() as c:
+            c.ok("CONFIG", "SET", "request-timeout", 1000)
+            self.primary("CLIENT", "PAUSE", 600000, "WRITE")
+            dumps = self.source.calls("dump")
+            self.source("INCR", "counter")
+            wait_until(lambda: self.proxy.info("errorstats").get("errorstat_INDOUBT"), 30, "the timeout")
+            c.ok("CONFIG", "SET", "request-timeout", 600000)  # keeps the backend connection open
+        wait_until(lambda: "the writes that have timed out" in follower.output(), 30, "the import to wait")
+        self.assertEqual(self.source.calls("dump"), dumps)
+        self.primary("CLIENT", "UNPAUSE")
+        self.wait_copied("second")
+        follower.send_signal(signal.SIGINT)
+        follower.wait()
+        self.run_cli(0, "--switch")
         self.assert_equal()
 
     def test_random_commands_and_faults(self):

@@ -3,6 +3,7 @@
 Commands that failed with INDOUBT are cleaned up when the node recovers.
 """
 
+import re
 import time
 
 import pytest
@@ -66,6 +67,17 @@ class UnresponsiveShard(Base):
     def wake(self):
         self.node.thaw()
         wait_until(lambda: self.client().ok("EXISTS", self.key("k")) in (0, 1), 20, "the shard to recover")
+
+    def test_unsent_write_does_not_run_after_its_connection_is_closed(self):
+        """The value does not fit in the node's receive buffer, so the rest waits in the proxy's send buffer."""
+        c, key = self.client(), self.key("late")
+        c.ok("GET", key)
+        self.node.freeze()
+        self.assertError(c("MSET", *(word for _ in range(100) for word in (key, "v" * 8000))), "INDOUBT")
+        wait_until(lambda: self.proxy.info("keyway")["requests_orphaned"] == "0", 30, "the connection to close")
+        self.node.thaw()
+        wait_until(lambda: not re.search(r"multi=-1 qbuf=[1-9]\d{3}|argv-mem=[1-9]\d{3}", self.node("CLIENT", "LIST").decode()))
+        self.assertEqual(self.node("EXISTS", key), 0)
 
     @pytest.mark.timing
     def test_blocking_commands_time_out(self):
