@@ -130,9 +130,18 @@ static void record_time(struct kw_cli_context *cli, uint64_t taken_s) {
     freeReplyObject(reply);
 }
 
-/* A mistyped or imagined action, as in `backup list`, must not take a backup. */
+static bool looks_like_address(const char *word) {
+    bool is_numeric = word[strspn(word, "0123456789.:")] == '\0';
+    return strstr(word, "://") != NULL || (is_numeric && strchr(word, '.') != NULL && strchr(word, ':') != NULL);
+}
+
+/* An address, or a mistyped or imagined action as in `backup list`, must not take a backup. */
 static bool check_directory(struct kw_cli_context *cli) {
     const char *word = cli->args[0];
+    if (looks_like_address(word)) {
+        kw_report_error("`backup` takes a directory, not an address. Pass the address with --proxy or --meta.");
+        return false;
+    }
     if (word[0] == '\0' || word[strspn(word, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ-")] != '\0')
         return true;
     kw_report_error("Unknown action `backup %s`. The only action is 'verify'. To back up into a directory with that "

@@ -150,6 +150,10 @@ static bool merge_proxy_options(struct kw_cli_context *cli) {
         return false;
     }
     if (cli->host == NULL) cli->host = "127.0.0.1";
+    if (strstr(cli->host, "://") != NULL) {
+        kw_report_error("Option --host takes only a host name or IP address. Pass a URL with --proxy.");
+        return false;
+    }
     if (cli->port == 0) cli->port = DEFAULT_PROXY_PORT;
     if (named) cli->meta_options.proxies = kw_cli_address_format(address, cli->host, cli->port);
     return true;

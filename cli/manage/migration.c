@@ -26,6 +26,7 @@ enum { FAILING_LIMIT_MS = 15 * 1000, STALL_LIMIT_MS = 10 * 60 * 1000 };
 
 /* For the time remaining: an empty slot counts as this much data, and the share that must be done first. */
 enum { SLOT_BYTES = 1024, ESTIMATE_PERCENT = 10 };
+enum { LIGHT_BYTES = 8 * 1024 * 1024 }; /* with less data, the time of a window depends on its number of slots */
 
 struct kw_cli_migration_request kw_cli_migration;
 
@@ -116,6 +117,8 @@ struct progress {
     uint64_t bytes; /* the same, or 0 if unknown */
     unsigned done_slots;
     uint64_t done_bytes, done_ms;      /* `done_ms`: how long they took */
+    uint64_t light_slots, light_ms;    /* the part of those that had little data */
+    bool has_large_key;                /* one has been migrating since `done_ms` */
     bool named[KW_CLI_LARGE_KEYS_MAX]; /* the large keys that were announced */
     unsigned long long last_count;     /* migrated slots plus keys, at the last poll */
     uint64_t advanced_ms;              /* when that number last changed */
@@ -176,9 +179,15 @@ static void progress_update(struct progress *progress, const struct kw_migration
         progress->bytes = kw_cli_migration_bytes(&size, NULL);
     }
     if (slots + progress->done_slots >= progress->slots || bytes > progress->bytes) return;
+    uint64_t elapsed_ms = kw_clock_ms() - progress->begun_ms;
+    if (!progress->has_large_key && progress->bytes - bytes - progress->done_bytes < LIGHT_BYTES) {
+        progress->light_slots += progress->slots - slots - progress->done_slots;
+        progress->light_ms += elapsed_ms - progress->done_ms;
+    }
+    progress->has_large_key = false;
     progress->done_slots = progress->slots - slots;
     progress->done_bytes = progress->bytes - bytes;
-    progress->done_ms = kw_clock_ms() - progress->begun_ms;
+    progress->done_ms = elapsed_ms;
 }
 
 /* The nodes report nothing until a window is complete, so a large key looks like a stall. */
@@ -189,11 +198,21 @@ static void large_keys_print(struct progress *progress, const struct kw_migratio
         bool moving = kw_slot_set_has(&op->window, key->slot);
         for (unsigned t = 0; t < op->transfer_count; t++)
             moving = moving || kw_slot_set_has(&op->transfers[t].window, key->slot);
+        progress->has_large_key |= moving;
         if (!moving || progress->named[i]) continue;
         progress->named[i] = true;
         (void)printf("%sMigrating the large key '%s' (%s).\n", terminal ? "\r\033[K" : "", key->name,
                      kw_cli_amount_bytes(amount, key->bytes));
     }
+}
+
+/* Returns the total duration. After a large key, few bytes may be left, but each slot still takes time. */
+static uint64_t estimate_ms(const struct progress *progress, uint64_t done, uint64_t total) {
+    uint64_t by_bytes = (uint64_t)((double)progress->done_ms * (double)total / (double)done);
+    if (progress->light_slots == 0) return by_bytes;
+    uint64_t by_slots =
+        progress->done_ms + progress->light_ms * (progress->slots - progress->done_slots) / progress->light_slots;
+    return by_slots > by_bytes ? by_slots : by_bytes;
 }
 
 static void progress_print(const struct progress *progress, const char *text, bool terminal) {
@@ -208,7 +227,7 @@ static void progress_print(const struct progress *progress, const char *text, bo
     kw_cli_migration_describe(&out, text);
     /* The first windows are no basis for an estimate, and one that is already overdue is not shown. */
     if (done > 0 && done * 100 >= total * ESTIMATE_PERCENT) {
-        uint64_t end_ms = progress->begun_ms + (uint64_t)((double)progress->done_ms * (double)total / (double)done);
+        uint64_t end_ms = progress->begun_ms + estimate_ms(progress, done, total);
         uint64_t now_ms = kw_clock_ms();
         if (end_ms > now_ms)
             kw_str_printf(&out, "; about %llus left", (unsigned long long)(end_ms - now_ms) / 1000 + 1);

@@ -13,6 +13,7 @@
 #include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/lib/table.h"
+#include "cli/lib/url.h"
 #include "cli/manage/migration.h"
 #include "cli/manage/slot_costs.h"
 #include "cluster/migration/rebalance.h"
@@ -32,6 +33,7 @@ static const struct {
 
 struct weight {
     char *name;       /* owned; identifies the shard */
+    const char *node; /* `name`, or its address if it is a URL */
     const char *text; /* the weight as text; borrowed from argv */
     unsigned weight;
 };
@@ -67,6 +69,8 @@ static bool parse_weights(const char *value) {
             return false;
         }
         weight->name = kw_strndup(value, (size_t)(sign - value));
+        weight->node = kw_cli_url_resolve(weight->name, KW_CLI_SERVER_NODE);
+        if (weight->node == NULL) return false;
         weight->text = sign + 1;
         request.weight_count++;
         value += len + (value[len] == ',');
@@ -89,7 +93,7 @@ static int by_slots(struct kw_cli_meta_link *link, const struct kw_cli_context *
     char texts[WEIGHTS_MAX][16];
     kw_cli_migration_add_arg("REBALANCE");
     for (unsigned i = 0; i < request.weight_count; i++) {
-        const redisReply *primary = kw_cli_cluster_require_primary(&cli->cluster, request.weights[i].name);
+        const redisReply *primary = kw_cli_cluster_require_primary(&cli->cluster, request.weights[i].node);
         if (primary == NULL) return KW_EXIT_FAILED;
         (void)snprintf(texts[i], sizeof(texts[i]), "%.*s", (int)strcspn(request.weights[i].text, ","),
                        request.weights[i].text);
@@ -148,7 +152,7 @@ static void collect_shards(struct plan *plan, const struct kw_cli_cluster *clust
 
 static bool apply_weights(struct plan *plan, const struct kw_cli_context *cli) {
     for (unsigned i = 0; i < request.weight_count; i++) {
-        const redisReply *primary = kw_cli_cluster_require_primary(&cli->cluster, request.weights[i].name);
+        const redisReply *primary = kw_cli_cluster_require_primary(&cli->cluster, request.weights[i].node);
         if (primary == NULL) return false;
         for (unsigned s = 0; s < plan->count; s++) {
             if (strcmp(plan->shards[s].id, kw_cli_map_text(primary, "id")) != 0) continue;

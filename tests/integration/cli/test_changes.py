@@ -156,6 +156,7 @@ class Changes(AttachedTest):
         examples = self.examples(self.first.addr, spare.addr, self.address, directory)
         check(args for name, args in examples.items() if not name.startswith(("ops", "failover resume")))
         check([["detach", "--nodes", spare.addr], ["shard", "add", spare.addr, "--replica", self.spare().addr], ["proxy", "drain", self.address, "--cancel"]])
+        check([["rebalance", "--weights", "redis://%s=2" % self.first.addr]])
         self.keyway("FAILOVER", "PAUSE")
         self.keyway("PUT", "operations", "move", "move ready total=1 moved=0 left=0 keys=0 paused=yes auto=3 %s>%s:7" % (self.first.id, self.second.id))
         self.assertSuccess(self.cli("ops"), "started automatically to return slots")

@@ -83,6 +83,11 @@ def test_every_command(mistake, tmp_path):
     assert_rejected([([*page, *args], message) for page in pages() for args, message in mistake(page)], tmp_path)
 
 
+def test_misplaced_address(tmp_path):
+    assert_rejected([(["status", "--host", "redis://127.0.0.1:1"], "Pass a URL with --proxy")], tmp_path)
+    assert_rejected([(["backup", word], "not an address") for word in ("redis://:secret@127.0.0.1:1", "127.0.0.1:7379")], tmp_path)
+
+
 def test_global_options(tmp_path):
     cases = [(["status", *args], message) for args, message in missing_value(()) + empty_value(())]
     # An empty value must not turn TLS off.
