@@ -22,13 +22,14 @@
 #include "proxy/session/session.h"
 #include "proxy/txn/engine.h"
 
-enum { LINGER_US = 300 * 1000 };
+enum { LINGER_US = 300 * 1000, BORROWED_US = 500 * 1000 };
 
 struct kw_worker_drain {
     struct kw_drain_plan plan;
     uint64_t grace_until_us;
-    uint64_t deadline_us;     /* for requests in flight; postponed while any client uses the grace period */
-    uint64_t linger_until_us; /* busy clients can read their last replies until then; see session/linger.h */
+    uint64_t borrowed_until_us; /* a shorter grace period; see kw_flow_is_just_borrowed() */
+    uint64_t deadline_us;       /* for requests in flight; postponed while any client uses the grace period */
+    uint64_t linger_until_us;   /* busy clients can read their last replies until then; see session/linger.h */
 };
 
 static void on_plan(struct kw_worker *worker, void *ctx) {
@@ -37,6 +38,7 @@ static void on_plan(struct kw_worker *worker, void *ctx) {
     worker->drain = drain;
     worker->draining = drain->plan.exits;
     drain->grace_until_us = kw_worker_now_us(worker) + (uint64_t)drain->plan.grace_s * 1000000;
+    drain->borrowed_until_us = kw_worker_now_us(worker) + (drain->plan.grace_s ? BORROWED_US : 0);
     drain->deadline_us = kw_worker_now_us(worker) + (uint64_t)drain->plan.timeout_s * 1000000;
     for (struct kw_session *session = worker->sessions; session; session = session->next) {
         if (session->drain_selected || (session->controls_drain && !drain->plan.exits)) continue;
@@ -79,7 +81,7 @@ static void log_lost_work(struct kw_worker *worker) {
     kw_requeue_abort_all(worker);
 }
 
-/* Returns true if the client is following MOVING, is in a transaction or holds a lock. */
+/* Returns true if the client is following MOVING, or may still finish something; see kw_flow_is_leaving(). */
 static bool needs_grace(const struct kw_session *session) {
     return session->drain_selected && !session->pipeline.input_closed && !kw_flow_is_leaving(session);
 }
@@ -90,6 +92,8 @@ static void check_grace(struct kw_worker *worker) {
     uint64_t now_us = kw_worker_now_us(worker);
     unsigned transactions = 0, holders = 0;
     for (struct kw_session *session = worker->sessions; session; session = session->next) {
+        if (session->pipeline.leaving && now_us >= drain->borrowed_until_us && kw_flow_is_just_borrowed(session))
+            session->grace_expired = true;
         if (!needs_grace(session)) continue;
         drain->deadline_us = now_us + (uint64_t)drain->plan.timeout_s * 1000000;
         if (now_us < drain->grace_until_us) continue;

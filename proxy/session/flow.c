@@ -3,6 +3,8 @@
  */
 #include "proxy/session/flow.h"
 
+#include <string.h>
+
 #include "base/base.h"
 #include "base/log.h"
 #include "proxy/core/request.h"
@@ -69,10 +71,19 @@ bool kw_flow_is_in_transaction(const struct kw_session *session) {
     return session->transaction || kw_watch_is_open(&session->pipeline);
 }
 
+static bool has_open_work(const struct kw_session *session) {
+    return kw_flow_is_in_transaction(session) || (session->cold && session->cold->keepalive_locks);
+}
+
+bool kw_flow_is_just_borrowed(const struct kw_session *session) {
+    if (has_open_work(session)) return false;
+    return session->last_command && strcmp(kw_command_by_id(session->last_command - 1U)->name, "ping") == 0;
+}
+
 bool kw_flow_is_leaving(const struct kw_session *session) {
     if (!session->pipeline.leaving || session->pipeline.input_closed) return false;
     if (session->grace_expired) return true;
-    return !kw_flow_is_in_transaction(session) && !(session->cold && session->cold->keepalive_locks);
+    return !has_open_work(session) && !kw_flow_is_just_borrowed(session);
 }
 
 bool kw_flow_is_mid_operation(const struct kw_session *session) {

@@ -42,9 +42,15 @@ bool kw_flow_over_limit(struct kw_session *session);
 bool kw_flow_is_in_transaction(const struct kw_session *session);
 
 /*
+ * Returns true if the last command was PING, outside a transaction and without locks. Pools such as Jedis's test a
+ * connection that way before they lend it. They replace a closed one silently then, but not at the next command.
+ */
+bool kw_flow_is_just_borrowed(const struct kw_session *session);
+
+/*
  * Returns true if a drain lets the client start no further command. A client may first finish its WATCH or MULTI,
  * because some libraries would reconnect and commit the transaction without the WATCH. It may also release the locks
- * that depend on its connection.
+ * that depend on its connection, or use a connection that it has just borrowed.
  */
 bool kw_flow_is_leaving(const struct kw_session *session);
 

@@ -283,3 +283,20 @@ class Commands(AttachedTest):
         for _ in range(2):
             self.assertSuccess(self.cli("proxy", "remove", proxy.addr))
             self.assertIsNone(self.entry(proxy))
+
+
+@pytest.mark.timing
+class Pools(harness.ProxyTest):
+    def test_connection_that_was_just_tested_may_run_one_command(self):
+        """With testOnBorrow, Jedis sends PING before each command. Only a close in between is an error."""
+        proxy = self.start_proxy({"workers": 1, "drain-timeout": LONG})
+        borrowed, unused, returned, admin = (self.enterContext(proxy.client()) for _ in range(4))
+        for c in (borrowed, unused, returned):
+            c.ok("PING")
+        returned.ok("GET", "k")
+        admin.ok("KEYWAY", "DRAIN", "START", "DELAY", 0)
+        self.assertEqual(returned.read_until_close(20), b"")
+        self.assertEqual(borrowed("SET", "k", 1), b"OK")
+        self.assertEqual(borrowed.read_until_close(20), b"")
+        self.assertEqual(unused.read_until_close(20), b"")
+        self.assertNotIn("Closing 1 client", proxy.log())
