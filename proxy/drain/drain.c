@@ -24,6 +24,7 @@ struct kw_drain {
     const struct kw_settings *settings; /* borrowed */
     uv_timer_t delay;                   /* ends the waiting phase */
     uint64_t began_ms;                  /* when /readyz started to fail */
+    uint64_t closing_ms;                /* when the waiting phase ends */
     struct kw_drain_plan plan;          /* for the closing phase */
     enum kw_drain_exit how;             /* of the final drain */
     void (*on_exit)(void *ctx, enum kw_drain_exit how);
@@ -60,6 +61,7 @@ static uint64_t remaining_ms(struct kw_drain *drain, long long delay_s) {
 
 static void begin(struct kw_drain *drain, uint64_t delay_ms) {
     drain->plan.timeout_s = (unsigned)drain->settings->shutdown_timeout_s;
+    drain->closing_ms = kw_clock_ms() + delay_ms;
     if (!delay_ms) {
         begin_closing(&drain->delay);
         return;
@@ -93,6 +95,10 @@ void kw_drain_and_exit(struct kw_drain *drain, enum kw_drain_exit how, const cha
         kw_log(KW_LOG_NOTICE, "%s. Waiting up to %llds for in-flight requests.", reason, settings->shutdown_timeout_s);
     }
     begin(drain, delay_ms);
+}
+
+uint64_t kw_drain_closing_ms(const struct kw_drain *drain) {
+    return atomic_load(&drain->server->drain_phase) == KW_DRAIN_OFF ? 0 : drain->closing_ms;
 }
 
 bool kw_drain_is_final(const struct kw_drain *drain) {

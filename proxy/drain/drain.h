@@ -33,6 +33,9 @@ struct kw_drain *kw_drain_new(uv_loop_t *loop, struct kw_server *server, const s
 /* Starts the final drain, which cannot be canceled. Call it at most once. `reason` starts a sentence in the log. */
 void kw_drain_and_exit(struct kw_drain *drain, enum kw_drain_exit how, const char *reason);
 
+/* Returns when the closing phase begins or began, in monotonic milliseconds, or 0 if the proxy is not draining. */
+uint64_t kw_drain_closing_ms(const struct kw_drain *drain);
+
 /* Returns true after kw_drain_and_exit(). */
 bool kw_drain_is_final(const struct kw_drain *drain);
 

@@ -413,8 +413,9 @@ static const struct command *find_command(struct call *call) {
 }
 
 /* The clients of a killed proxy query at once. A short wait is better than its address and the backoff that follows. */
-static bool can_answer(const struct kw_sentinel *sentinel) {
-    return sentinel->settled && !kw_sentinel_peers_are_in_doubt(sentinel->peers);
+static bool can_answer(const struct kw_sentinel_client *client) {
+    const struct kw_sentinel *sentinel = client->sentinel;
+    return sentinel->settled && !kw_sentinel_peers_are_in_doubt(sentinel->peers) && !kw_sentinel_awaits_drain(client);
 }
 
 bool kw_sentinel_run(struct kw_sentinel_client *client, const struct kw_arg *argv, size_t argc) {
@@ -431,7 +432,7 @@ bool kw_sentinel_run(struct kw_sentinel_client *client, const struct kw_arg *arg
             cmd->name);
     } else if (cmd->flags & NAMED && !is_master_name(&call, argv[2])) {
         kw_str_resp_error(call.out, "ERR No such master with that name");
-    } else if (cmd->flags & NEEDS_PEERS && !can_answer(client->sentinel)) {
+    } else if (cmd->flags & NEEDS_PEERS && !can_answer(client)) {
         return false;
     } else {
         cmd->run(&call);

@@ -48,6 +48,7 @@ static void save(struct kw_sentinel_client *client, struct kw_args *record) {
     kw_record_put_bytes(record, "input", &client->in);
     kw_record_put_number(record, "turn", client->turn);
     kw_record_put_flag(record, "pooled", client->placement->pooled);
+    kw_record_put_flag(record, "moves-late", client->placement->moves_late);
     save_proxy(record, &own_fields, client->own);
     save_proxy(record, &shared_fields, &client->placement->proxy);
 }
@@ -81,6 +82,7 @@ static const struct kw_sentinel_proxy *read_proxy(struct kw_record record, const
 
 static void restore_placement(struct kw_sentinel_client *client, struct kw_record record) {
     struct kw_sentinel_proxy own = {0}, shared = {0};
+    if (kw_record_find(record, "moves-late")) kw_sentinel_note_library(client, kw_arg_of("go-redis"));
     client->turn = (unsigned)kw_record_number(record, "turn");
     client->placement->pooled |= kw_record_find(record, "pooled") != NULL;
     kw_sentinel_placement_restore(client, read_proxy(record, &own_fields, &own),

@@ -51,6 +51,7 @@ struct kw_sentinel_placement {
     unsigned pool_port;             /* with `pool_host`, the last answer to SENTINEL MASTERS; 0: none */
     uint32_t pool_host;             /* a hash */
     bool pooled;                    /* a connection pool at this address has been alternating between answers */
+    bool moves_late;                /* for the go-redis clients at this address, which have their own placement */
 };
 
 struct kw_sentinel {
@@ -95,7 +96,7 @@ void kw_sentinel_client_run(struct kw_sentinel_client *client);
 /* ---- placement.c */
 
 /* Attaches a new connection to the placement of its IP address, or detaches a closed one. */
-void kw_sentinel_placement_join(struct kw_sentinel_client *client, const char *ip);
+void kw_sentinel_placement_join(struct kw_sentinel_client *client, const char *ip, bool moves_late);
 void kw_sentinel_placement_leave(struct kw_sentinel_client *client);
 
 /*
@@ -119,6 +120,9 @@ const struct kw_sentinel_proxy *kw_sentinel_peek_master(struct kw_sentinel_clien
 
 /* Like kw_sentinel_master(), for SENTINEL MASTERS, which redis-py sends through a pool of connections. */
 const struct kw_sentinel_proxy *kw_sentinel_pooled_master(struct kw_sentinel_client *client);
+
+/* Returns true if the client must not be told a proxy until a draining one has closed its connections. */
+bool kw_sentinel_awaits_drain(const struct kw_sentinel_client *client);
 
 /* These record that the client has listed the other Sentinels or named its library, which show how it behaves. */
 void kw_sentinel_note_peer_list(struct kw_sentinel_client *client);

@@ -20,9 +20,13 @@
 #include "cluster/redis_reply.h"
 #include "cluster/topology/control_link.h"
 #include "proxy/core/server.h"
+#include "proxy/drain/drain.h"
 #include "proxy/meta/sync.h"
 
 enum { REGISTRY_MS = 1000, FAILURES_MAX = 2, REPLY_MAX = 16 * 1024 };
+
+/* A draining proxy counts as closing from this long before its closing phase begins until this long after. */
+enum { CLOSING_LEAD_MS = 100, CLOSING_MS = 250 };
 
 /* The fields of SENTINEL PROXY for `ports` and `sentinel_ports`. */
 static const char *const port_fields[2] = {"port", "tls-port"};
@@ -84,6 +88,8 @@ static bool parse_proxy(const struct peer *peer, const redisReply *reply, struct
     if (!id || !id[0] || !host) return false;
     *out = (struct kw_sentinel_proxy){.self = strcmp(id, peer->peers->self.id) == 0, .reachable = true};
     out->ready = kw_redis_text_is(kw_redis_map_get(reply, "ready"), "yes");
+    const redisReply *closes_in = kw_redis_map_get(reply, "closes-in-ms");
+    if (kw_redis_is(closes_in, REDIS_REPLY_INTEGER)) out->closing_ms = kw_clock_ms() + (uint64_t)closes_in->integer;
     snprintf(out->id, sizeof(out->id), "%s", id);
     snprintf(out->host, sizeof(out->host), "%s", host[0] ? host : peer->address.host);
     for (int tls = 0; tls < 2; tls++) {
@@ -305,6 +311,17 @@ bool kw_sentinel_peers_are_in_doubt(const struct kw_sentinel_peers *peers) {
     return false;
 }
 
+static uint64_t closing_ms(const struct kw_sentinel_peers *peers) {
+    return peers->server->drain ? kw_drain_closing_ms(peers->server->drain) : 0;
+}
+
+/* A proxy that shuts down closes its Sentinel port first, so it may be unreachable while it is closing. */
+static void set_drain_state(struct kw_sentinel_proxy *proxy, uint64_t now_ms) {
+    bool pending = proxy->closing_ms && now_ms < proxy->closing_ms + CLOSING_MS;
+    proxy->closing = pending && now_ms + CLOSING_LEAD_MS >= proxy->closing_ms;
+    proxy->finishing = proxy->closing || (pending && proxy->reachable);
+}
+
 struct kw_sentinel_proxy *kw_sentinel_peers_list(const struct kw_sentinel_peers *peers, bool ready, size_t *count) {
     const struct peer *peer;
     size_t capacity = 1;
@@ -312,15 +329,17 @@ struct kw_sentinel_proxy *kw_sentinel_peers_list(const struct kw_sentinel_peers 
     struct kw_sentinel_proxy *list = kw_calloc(capacity, sizeof(*list));
     list[0] = peers->self;
     list[0].ready = ready;
+    list[0].closing_ms = closing_ms(peers);
     *count = 1;
     TAILQ_FOREACH(peer, &peers->list, entry) {
         if (peer->proxy.id[0] && !peer->proxy.self) list[(*count)++] = peer->proxy;
     }
+    for (size_t i = 0; i < *count; i++) set_drain_state(&list[i], kw_clock_ms());
     return list;
 }
 
 void kw_sentinel_peers_describe_self(const struct kw_sentinel_peers *peers, bool ready, int resp, struct kw_str *out) {
-    kw_str_resp_map(out, resp, 7);
+    kw_str_resp_map(out, resp, closing_ms(peers) ? 8 : 7);
     kw_str_resp_named_text(out, "id", peers->self.id);
     kw_str_resp_named_text(out, "ready", ready ? "yes" : "no");
     kw_str_resp_named_text(out, "announce-host", peers->settings->sentinel.announce_host);
@@ -328,6 +347,8 @@ void kw_sentinel_peers_describe_self(const struct kw_sentinel_peers *peers, bool
         kw_str_resp_named_int(out, port_fields[tls], peers->self.ports[tls]);
         kw_str_resp_named_int(out, sentinel_port_fields[tls], peers->self.sentinel_ports[tls]);
     }
+    if (closing_ms(peers))
+        kw_str_resp_named_int(out, "closes-in-ms", (long long)closing_ms(peers) - (long long)kw_clock_ms());
 }
 
 void kw_sentinel_peers_close(struct kw_sentinel_peers *peers) {

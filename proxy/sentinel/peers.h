@@ -22,9 +22,12 @@ struct kw_sentinel_proxy {
     char host[KW_SEED_HOST_MAX + 1]; /* for this proxy, "" stands for the address that the client connected to */
     unsigned ports[2];               /* for commands: plaintext, then TLS; 0: none */
     unsigned sentinel_ports[2];      /* likewise */
+    uint64_t closing_ms;             /* kw_drain_closing_ms(), on this process's clock */
     bool self;
     bool reachable;
-    bool ready; /* reachable, and passes /readyz */
+    bool ready;     /* reachable, and passes /readyz */
+    bool finishing; /* it is draining, and may still be running its clients' commands */
+    bool closing;   /* it is finishing, and is closing their connections or is about to */
 };
 
 /* `server` and `settings` are borrowed. `on_change` runs from the loop when kw_sentinel_peers_list() may differ. */

@@ -7,6 +7,9 @@
  * Some clients compare the answers from several connections, and take a difference for a failover. They instead share
  * the address's placement: the first proxy in the ranking, kept for as long as one of them is connected and the
  * proxy stays ready. A proxy that joins or returns thus never disturbs a client that polls.
+ *
+ * When go-redis learns of another proxy, it closes the connections that are in use and repeats their commands, which
+ * may have run. So it moves late: it stays on a draining proxy until that has closed its connections between commands.
  */
 #include <stdio.h>
 #include <stdlib.h>
@@ -127,11 +130,13 @@ static const struct kw_sentinel_proxy *choose(const struct kw_sentinel *sentinel
 }
 
 /* Keeps `proxy` if it is ready, and otherwise replaces it. Returns true if its clients need an event. */
-static bool update(const struct kw_sentinel *sentinel, struct kw_sentinel_proxy *proxy, const char *ip, unsigned turn) {
+static bool update(const struct kw_sentinel *sentinel, struct kw_sentinel_proxy *proxy,
+                   const struct kw_sentinel_placement *placement, unsigned turn) {
     bool assigned = proxy->id[0] != '\0', was_ready = proxy->ready;
     const struct kw_sentinel_proxy *next = find(sentinel->proxies, sentinel->proxy_count, proxy);
+    if (next && next->finishing && placement->moves_late && was_ready) return false;
     bool stays = next && next->ready;
-    if (!stays) next = choose(sentinel, ip, turn);
+    if (!stays) next = choose(sentinel, placement->ip, turn);
     if (next)
         *proxy = *next;
     else if (assigned)
@@ -149,13 +154,13 @@ static bool is_lost(const struct kw_sentinel *sentinel, const struct kw_sentinel
 
 static void update_own(struct kw_sentinel_client *client) {
     struct kw_sentinel_proxy before = *client->own;
-    if (update(client->sentinel, client->own, client->placement->ip, client->turn))
+    if (update(client->sentinel, client->own, client->placement, client->turn))
         publish_move(client, &before, client->own);
 }
 
 /*
  * Most clients query on one connection and listen on another. Which proxy such a listener uses is unknown, so it is
- * told of the loss of any proxy.
+ * told of the loss of any proxy, unless it moves late.
  *
  * Jedis queries and listens on one connection to each Sentinel, and uses whichever answer came last. If the proxy that
  * gave that answer named itself and then dies, only the other connections can move the client. They repeat their own
@@ -164,14 +169,15 @@ static void update_own(struct kw_sentinel_client *client) {
 static void apply_changes(const struct kw_sentinel *sentinel, struct kw_sentinel_placement *placement,
                           const struct kw_sentinel_proxy *old, size_t old_count) {
     struct kw_sentinel_proxy before = placement->proxy;
-    bool moved = update(sentinel, &placement->proxy, placement->ip, 0);
+    bool moved = update(sentinel, &placement->proxy, placement, 0);
     struct kw_sentinel_client *client;
     LIST_FOREACH(client, &placement->clients, placement_entry) {
         struct kw_sentinel_proxy told = client->own ? *client->own : before;
         if (client->own) update_own(client);
         if (kw_sentinel_subscription_count(client) == 0) continue;
         if (moved && !client->own) publish_move(client, &before, &placement->proxy);
-        for (size_t i = 0; i < old_count && !(client->queried && client->shares); i++) {
+        bool told_of_any = !(client->queried && client->shares) && !placement->moves_late;
+        for (size_t i = 0; i < old_count && told_of_any; i++) {
             if (!(told.ready && is_same(&old[i], &told)) && is_lost(sentinel, &old[i]))
                 publish_switch(client, &old[i], client->own ? client->own : &placement->proxy, !client->queried);
         }
@@ -185,7 +191,8 @@ static bool has_changed(const struct kw_sentinel *sentinel, const struct kw_sent
     bool changed = old_count != sentinel->proxy_count;
     for (size_t i = 0; i < old_count && !changed; i++) {
         const struct kw_sentinel_proxy *now = &sentinel->proxies[i];
-        changed = !is_same(&old[i], now) || old[i].ready != now->ready || strcmp(old[i].id, now->id) != 0;
+        changed = !is_same(&old[i], now) || old[i].ready != now->ready || old[i].finishing != now->finishing ||
+                  strcmp(old[i].id, now->id) != 0;
     }
     return changed;
 }
@@ -216,7 +223,7 @@ const struct kw_sentinel_proxy *kw_sentinel_peek_master(struct kw_sentinel_clien
     KW_ASSERT(client->sentinel->settled);
     struct kw_sentinel_proxy *proxy = client->own ? client->own : &client->placement->proxy;
     if (!client->own && !is_held(client->placement)) *proxy = (struct kw_sentinel_proxy){0};
-    if (!proxy->id[0]) update(client->sentinel, proxy, client->placement->ip, client->own ? client->turn : 0);
+    if (!proxy->id[0]) update(client->sentinel, proxy, client->placement, client->own ? client->turn : 0);
     return proxy;
 }
 
@@ -269,23 +276,38 @@ void kw_sentinel_note_peer_list(struct kw_sentinel_client *client) {
     client->listed_peers = true;
 }
 
-/* go-redis has a pool like redis-py, but a changed answer also closes the connections that are in use. */
+/* go-redis has a pool like redis-py. It names itself before it queries. */
 void kw_sentinel_note_library(struct kw_sentinel_client *client, struct kw_arg name) {
-    client->shares |= kw_starts_with(name.data, name.len, "go-redis");
+    if (!kw_starts_with(name.data, name.len, "go-redis") || client->own || client->placement->moves_late) return;
+    char ip[INET6_ADDRSTRLEN];
+    memcpy(ip, client->placement->ip, sizeof(ip));
+    kw_sentinel_placement_leave(client);
+    kw_sentinel_placement_join(client, ip, true);
+    client->shares = true;
+}
+
+/* Any proxy counts, because a client whose Sentinel has just shut down may use a proxy that this one never told it. */
+bool kw_sentinel_awaits_drain(const struct kw_sentinel_client *client) {
+    for (size_t i = 0; i < client->sentinel->proxy_count && client->placement->moves_late; i++) {
+        if (client->sentinel->proxies[i].closing) return true;
+    }
+    return false;
 }
 
 /* ---- Connections */
 
-void kw_sentinel_placement_join(struct kw_sentinel_client *client, const char *ip) {
+void kw_sentinel_placement_join(struct kw_sentinel_client *client, const char *ip, bool moves_late) {
     struct kw_table *table = &client->sentinel->placements;
-    struct kw_table_node *node = kw_table_find(table, ip, strlen(ip));
+    size_t key_len = strlen(ip) + moves_late; /* the terminator distinguishes the two placements of an address */
+    struct kw_table_node *node = kw_table_find(table, ip, key_len);
     struct kw_sentinel_placement *placement;
     if (node) {
         placement = KW_CONTAINER_OF(node, struct kw_sentinel_placement, node);
     } else {
         placement = kw_calloc(1, sizeof(*placement));
         snprintf(placement->ip, sizeof(placement->ip), "%s", ip);
-        kw_table_add(table, &placement->node, placement->ip, strlen(placement->ip));
+        placement->moves_late = moves_late;
+        kw_table_add(table, &placement->node, placement->ip, key_len);
     }
     client->placement = placement;
     LIST_INSERT_HEAD(&placement->clients, client, placement_entry);
@@ -300,7 +322,7 @@ void kw_sentinel_placement_restore(struct kw_sentinel_client *client, const stru
     }
     if (!shared) return;
     placement->proxy = *shared;
-    if (update(client->sentinel, &placement->proxy, placement->ip, 0) && !own)
+    if (update(client->sentinel, &placement->proxy, placement, 0) && !own)
         publish_move(client, shared, &placement->proxy);
 }
 

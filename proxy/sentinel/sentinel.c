@@ -92,7 +92,9 @@ static void on_read(struct kw_stream *stream, size_t len) {
     struct kw_sentinel_client *client = client_of(stream);
     struct kw_sentinel *sentinel = client->sentinel;
     kw_str_append(&client->in, sentinel->read_buffer, len);
-    if (kw_status_is_ready(sentinel->status) != sentinel->proxies[0].ready) kw_sentinel_refresh(sentinel);
+    /* The answer for a client that moves late also depends on the time. */
+    if (client->placement->moves_late || kw_status_is_ready(sentinel->status) != sentinel->proxies[0].ready)
+        kw_sentinel_refresh(sentinel);
     kw_sentinel_client_run(client);
 }
 
@@ -144,7 +146,7 @@ struct kw_sentinel_client *kw_sentinel_client_open(struct kw_sentinel *sentinel,
         kw_stream_open(&client->stream, fd) || (tls && kw_stream_secure(&client->stream, KW_TLS_SERVER, NULL));
     print_ip(kw_stream_local(&client->stream), client->local_host);
     print_ip(kw_stream_peer(&client->stream), ip);
-    kw_sentinel_placement_join(client, ip);
+    kw_sentinel_placement_join(client, ip, false);
     if (failed) {
         close_client(client);
         return NULL;

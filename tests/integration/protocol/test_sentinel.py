@@ -308,6 +308,43 @@ class Failover(SentinelTest):
         admin.ok("KEYWAY", "DRAIN", "CANCEL")
         self.assertEqual(master_port(c), b.port)
 
+    def test_go_redis_moves_after_its_connections_are_closed(self):
+        """If it learns of another proxy earlier, it abandons the commands in flight and repeats them."""
+        a, b = self.start_group(2)
+        source = self.source_on(b, a)
+
+        def go_redis(proxy):
+            c = self.connect(proxy, source=source)
+            c.ok("CLIENT", "SETINFO", "LIB-NAME", "go-redis(,go1.26)")
+            return c
+
+        queries, listeners = [go_redis(a), go_redis(b)], [go_redis(a), go_redis(b)]
+        self.assertEqual([master_port(c) for c in queries], [b.port] * 2)
+        for c in listeners:
+            c.ok("SUBSCRIBE", "+switch-master")
+        other = self.subscriber(a, source)
+        data, admin = self.enterContext(b.client()), self.enterContext(b.client())
+        data.ok("PING")
+        admin.ok("KEYWAY", "DRAIN", "START", "DELAY", 600)
+        self.assertMoved(other, b, a.port)
+        self.assertEqual([master_port(c) for c in queries], [b.port] * 2)
+        self.assertEqual([c("PING") for c in listeners], [[b"pong", b""]] * 2)
+        admin.ok("KEYWAY", "DRAIN", "START", "DELAY", 2)
+        self.assertEqual(data.read_until_close(20), b"")
+        self.assertEqual([master_port(c) for c in queries], [a.port] * 2)
+        for c in listeners:
+            self.assertEqual(c.read()[2], b"mymaster 127.0.0.1 %d 127.0.0.1 %d" % (b.port, a.port))
+
+    def test_go_redis_leaves_a_proxy_that_is_killed_during_a_drain(self):
+        a, b = self.start_group(2)
+        c = self.connect(a, source=self.source_on(b, a))
+        c.ok("CLIENT", "SETINFO", "LIB-NAME", "go-redis(,go1.26)")
+        self.assertEqual(master_port(c), b.port)
+        self.enterContext(b.client()).ok("KEYWAY", "DRAIN", "START", "DELAY", 600)
+        self.wait_ready([a], 1)
+        b.kill()
+        wait_until(lambda: master_port(c) == a.port, 20, "the other proxy")
+
     def test_password(self):
         a, b = self.start_group(2, {"sentinel-username": "watcher", "sentinel-password": "old"})
         c = self.connect(a)
