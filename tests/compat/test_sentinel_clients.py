@@ -4,11 +4,20 @@ Real Sentinel-aware clients are spread over the proxies, and leave one that is k
 
 Each program in sentinel/ repeats a command or a job, and prints the time at which each successful one was started. They
 use their library's default settings, apart from the addresses and passwords.
+
+These variables select another copy of a library:
+
+    KEYWAY_TEST_GO_REDIS   a GOPATH with go-redis and its dependencies
+    KEYWAY_TEST_JEDIS      a class path with Jedis 8 and its dependencies. Required, because Debian has no Jedis.
+    KEYWAY_TEST_REDIS_RB   a RUBYLIB with redis-rb and its dependencies
+    KEYWAY_TEST_PHP        a php program that loads phpredis
 """
 
 import collections
 import concurrent.futures
+import glob
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -28,7 +37,53 @@ PROGRAMS = {
     "redis-py": [sys.executable, "-B", "clients.py", "redis-py"],
     "Celery": [sys.executable, "-B", "clients.py", "celery"],
     "Sidekiq": ["ruby", "sidekiq_jobs.rb"],
+    "redis-rb": ["ruby", "redis_rb.rb"],
+    "phpredis": ["php", "phpredis.php"],
 }
+
+
+def debian(release, name, *apt_arguments, wrap=()):
+    """Returns a directory with packages of another Debian release, and a script for each program in `wrap`."""
+    root = os.path.join(harness.REPO, "build-servers", name)
+    for command in (["debian_unpack", release, root, *apt_arguments], ["debian_wrap", root, *wrap]):
+        subprocess.run(["bash", "-c", '. tests/tools/debian.sh && "$@"', "bash", *command], cwd=harness.REPO, check=True)
+    return root
+
+
+def go_redis(directory):
+    packages = ["golang-github-%s-dev" % name for name in ("redis-go-redis", "cespare-xxhash-v2", "dgryski-go-rendezvous")]
+    library = os.environ.get("KEYWAY_TEST_GO_REDIS") or debian("sid", "go-redis", "download", *packages) + "/usr/share/gocode"
+    source = directory / "src" / "client"
+    source.mkdir(parents=True)
+    shutil.copy(os.path.join(HERE, "go_redis.go"), source)
+    (source / "go.mod").write_text("module client\n")  # lets a GOPATH build resolve the "/v9" in import paths
+    cache = os.path.join(harness.REPO, "build-servers", "go-cache")
+    env = dict(os.environ, GO111MODULE="off", CGO_ENABLED="0", GOPATH="%s:%s" % (directory, library), GOCACHE=cache)
+    unoptimized = "-gcflags=github.com/redis/...=-N -l"  # compiles faster
+    subprocess.run([harness.newer_server("go-1.26"), "build", unoptimized], cwd=source, env=env, check=True)
+    return [str(source / "client")]
+
+
+def jedis(directory):
+    library = os.environ.get("KEYWAY_TEST_JEDIS") or pytest.skip("set KEYWAY_TEST_JEDIS to a class path with Jedis 8")
+    subprocess.run(["javac", "-cp", library, "-d", directory, "JedisClient.java"], cwd=HERE, check=True)
+    return ["java", "-XX:TieredStopAtLevel=1", "-cp", "%s:%s" % (directory, library), "JedisClient"]
+
+
+def newer_redis_rb(_):
+    library = os.environ.get("KEYWAY_TEST_REDIS_RB")
+    if not library:
+        root = debian("sid", "redis-rb", "download", "ruby-redis", "ruby-redis-client")
+        library = ":".join(glob.glob(root + "/usr/share/rubygems-integration/all/gems/*/lib"))
+    return ["ruby", "-I", library, "redis_rb.rb"]
+
+
+def newer_phpredis(_):
+    if "KEYWAY_TEST_PHP" in os.environ:
+        return [os.environ["KEYWAY_TEST_PHP"], "phpredis.php"]
+    root = debian("trixie", "phpredis", "install", "--download-only", "php8.4-cli", "php8.4-redis", wrap=["php8.4"])
+    extensions = ["-dextension=" + glob.glob("%s/usr/lib/php/*/%s.so" % (root, name))[0] for name in ("igbinary", "redis")]
+    return [root + "/php8.4", "-n", *extensions, "phpredis.php"]
 
 
 def first_success(path, since):
@@ -50,8 +105,8 @@ class Deployment:
         common["sentinel-peers"] = ["127.0.0.1:%d" % port for port in self.ports]
         self.proxies = {port: harness.Proxy(cluster, {**common, **directives, "sentinel-port": port}) for port in self.ports}
         self.wait_for_proxies()
-        master = int(self.query(self.ports[0], "GET-MASTER-ADDR-BY-NAME")[1])
-        self.ports.sort(key=lambda port: self.proxies[port].port != master)
+        ranking = [int(self.query(self.ports[0], "GET-MASTER-ADDR-BY-NAME")[1]) for _ in self.ports]
+        self.ports.sort(key=lambda port: (ranking + [self.proxies[port].port]).index(self.proxies[port].port))
         self.victim = self.proxies[self.ports[0]]
         self.logs = {}
 
@@ -66,17 +121,27 @@ class Deployment:
         if int(subprocess.check_output(["node", "--version"], text=True).lstrip("v").split(".")[0]) < 20:
             pytest.skip("needs Node.js 20 or newer")
         harness.ensure_node_packages()
+        self.start(PROGRAMS, directory, **env)
+        assert [self.was_used(self.proxies[port]) for port in self.ports] == [True, False, False]
+        for port in self.ports:
+            with self.proxies[port].client() as c:
+                c.ok("CONFIG", "SET", "sentinel-spread", "connection")
+
+    def start(self, programs, directory, **env):
         env = dict(os.environ, SENTINEL_PORTS=" ".join(map(str, self.ports)), **env)
-        for name, argv in PROGRAMS.items():
+        for name, argv in programs.items():
             self.logs[name] = directory / name
             with open(self.logs[name], "wb") as log:
                 process = harness.spawn(argv, log, log, cwd=HERE, env=env)
             harness.add_cleanup(lambda process=process: harness.stop_process(process))  # before the cluster is reused
         self.wait_for_success(time.time())
-        assert [self.was_used(self.proxies[port]) for port in self.ports] == [True, False, False]
+
+    def restart_proxies(self):
         for port in self.ports:
-            with self.proxies[port].client() as c:
-                c.ok("CONFIG", "SET", "sentinel-spread", "connection")
+            self.proxies[port].stop()
+            self.proxies[port].start()
+            self.wait_for_proxies()
+            self.wait_for_success(time.time())
 
     def wait_for_success(self, since):
         logs = self.logs
@@ -86,8 +151,8 @@ class Deployment:
             pytest.fail("\n".join("%s: %s" % (name, log.read_text()[-2000:]) for name, log in logs.items() if not first_success(log, since)))
         return {name: round(first_success(log, since), 2) for name, log in logs.items()}
 
-    def errors(self):
-        found = {name: [line for line in log.read_text().splitlines() if line.startswith("error ")] for name, log in self.logs.items()}
+    def errors(self, kinds=("error ", "repeated ")):
+        found = {name: [line for line in log.read_text().splitlines() if line.startswith(kinds)] for name, log in self.logs.items()}
         return {name: lines for name, lines in found.items() if lines}
 
     @staticmethod
@@ -139,6 +204,43 @@ def test_clients_with_timeouts_leave_a_frozen_proxy(cluster_pool, tmp_path):
         print(deployment.wait_for_success(time.time() + 0.1))
     finally:
         deployment.victim.proc.send_signal(signal.SIGCONT)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)  # the first run downloads and compiles
+@pytest.mark.parametrize(
+    "build, variants",
+    [
+        (go_redis, [[]]),
+        (jedis, [["RedisSentinelClient"], ["JedisSentinelPool-testOnBorrow"]]),
+        (newer_redis_rb, [[]]),
+        (newer_phpredis, [[]]),
+    ],
+    ids=["go-redis", "jedis", "redis-rb", "phpredis"],
+)
+def test_rolling_restart_and_kill(cluster_pool, tmp_path, build, variants):
+    argv = build(tmp_path)
+    deployment = Deployment(cluster_pool, {"drain-delay": 2})
+    deployment.start({" ".join([build.__name__, *variant]): argv + variant for variant in variants}, tmp_path)
+    deployment.restart_proxies()
+    assert deployment.errors() == {}
+    for proxy in deployment.proxies.values():
+        proxy.kill()
+        print(deployment.wait_for_success(time.time()))
+        proxy.start()
+        deployment.wait_for_proxies()
+    print(deployment.errors(("version ", "error ", "repeated ")))
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+def test_go_redis_without_retries_repeats_no_write(cluster_pool, tmp_path):
+    argv = go_redis(tmp_path)
+    deployment = Deployment(cluster_pool, {})
+    deployment.start({"go-redis": argv + ["no-retries"]}, tmp_path)
+    deployment.victim.kill()
+    deployment.wait_for_success(time.time())
+    assert deployment.errors("repeated ") == {}
 
 
 def test_redis_py_clients_on_one_host(cluster_pool):

@@ -1,17 +1,21 @@
 # shellcheck shell=bash
 #
-# Locates the releases of Redis, Valkey and ansible-lint that are newer than Debian's. Sourced by ./dev and the tests.
+# Locates the releases of Redis, Valkey, ansible-lint and Go that are newer than Debian's. Sourced by ./dev and the tests.
 
 servers_dir=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)/build-servers
 
 # server_has_version BINARY NAME: succeeds if BINARY is the product and release that NAME (such as redis-8.8) specifies.
 server_has_version() {
     local banner
+    if [[ $2 == go-* ]]; then
+        [[ $("$1" version 2>/dev/null) == "go version go${2#*-}."* ]]
+        return
+    fi
     [ -f "$1" ] && banner=$(NO_COLOR=1 PATH=${1%/*}:$PATH "$1" --version 2>/dev/null) &&
         [[ ${banner,,} == "${2%-*} server v=${2##*-}."* || $banner == "${2%-*} ${2##*-}."* ]]
 }
 
-# server_install NAME PROGRAM VERSION: installs the conda-forge package into build-servers/NAME.
+# server_install NAME PROGRAM VERSION PACKAGE: installs the conda-forge package into build-servers/NAME.
 # A conda environment cannot be renamed into place, so a marker file exists until the installation is complete.
 server_install() (
     local dir=$servers_dir/$1 output
@@ -19,7 +23,7 @@ server_install() (
     server_is_installed "$1" "$2" && return 0 # Another process installed it while this one waited for the lock.
     echo "Installing $2 $3 from conda-forge into build-servers/$1..." >&2
     touch "$dir.incomplete" && rm -rf "$dir" || return 1
-    if ! output=$(micromamba create -y -q -p "$dir" --override-channels -c conda-forge "$2=$3" 2>&1); then
+    if ! output=$(micromamba create -y -q -p "$dir" --override-channels -c conda-forge "$4=$3" 2>&1); then
         printf '%s\n' "$output" >&2
         return 1
     fi
@@ -30,14 +34,15 @@ server_is_installed() {
     [ -x "$servers_dir/$1/bin/$2" ] && [ ! -e "$servers_dir/$1.incomplete" ]
 }
 
-# server_path NAME: prints the absolute path of redis-8.8, valkey-9.1 or ansible-lint-26.3, installing it if necessary.
+# server_path NAME: prints the absolute path of redis-8.8, valkey-9.1, ansible-lint-26.3 or go-1.26, and installs it if needed.
 # Returns 1 if the program is unavailable, and 2 if it is misconfigured or the installation fails.
 server_path() {
-    local name=$1 variable program version
+    local name=$1 variable program version package=
     case $name in
         redis-8.8) variable=KEYWAY_REDIS_8_8 program=redis-server version=8.8.0 ;;
         valkey-9.1) variable=KEYWAY_VALKEY_9_1 program=valkey-server version=9.1.0 ;;
         ansible-lint-26.3) variable=KEYWAY_ANSIBLE_LINT program=ansible-lint version=26.3.0 ;;
+        go-1.26) variable=KEYWAY_TEST_GO program=go version=1.26.3 package=go-nocgo ;;
         *)
             echo "Unknown server '$name'. Use redis-8.8 or valkey-9.1." >&2
             return 2
@@ -60,7 +65,7 @@ server_path() {
             echo "$name is not available. Set $variable to its $program binary, or add micromamba to the PATH." >&2
             return 1
         fi
-        if ! server_install "$name" "$program" "$version"; then
+        if ! server_install "$name" "$program" "$version" "${package:-$program}"; then
             echo "Failed to install $program $version. Try again, or set $variable to an existing binary." >&2
             return 2
         fi

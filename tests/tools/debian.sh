@@ -1,0 +1,59 @@
+# shellcheck shell=bash
+#
+# Unpacks packages of other Debian releases, without installing them. Source it from the top of the repository.
+
+# shellcheck source=tests/tools/packages.sh
+. tests/tools/packages.sh
+
+# Prints the URI and the keyring of the Debian mirror that the host's apt uses.
+debian_mirror() {
+    local entry source uri
+    # shellcheck disable=SC2016  # apt's own placeholders
+    entry=$(apt-get indextargets --format '$(ORIGIN)|$(COMPONENT)|$(REPO_URI)|$(SOURCESENTRY)' 'Created-By: Packages' |
+        grep '^Debian|main|' | grep -v -e '-security' -e '|cdrom:' | head -n 1) || true
+    [ -n "$entry" ] || packages_die "apt has no Debian mirror to download from"
+    IFS='|' read -r _ _ uri source <<<"$entry"
+    printf '%s %s\n' "$uri" "$(packages_keyring "$source")"
+}
+
+# debian_unpack RELEASE DIRECTORY APT-ARGUMENT...: unpacks what apt-get downloads, unless the directory exists.
+# Pass "install --download-only PACKAGE..." to include all dependencies, or "download PACKAGE..." for none.
+debian_unpack() (
+    set -euo pipefail
+    local release=$1 root=$2 uri keyring package
+    mkdir -p "${root%/*}"
+    exec 9>"$root.lock"
+    flock 9
+    [ ! -d "$root" ] || return 0
+    echo "Fetching packages of Debian $release into $root..." >&2
+    read -r uri keyring < <(debian_mirror)
+    rm -rf "$root.part"
+    mkdir -p "$root.part"/apt/{lists/partial,cache/archives/partial,parts}
+    printf 'deb [signed-by=%s] %s %s main\n' "$keyring" "$uri" "$release" >"$root.part/apt/sources.list"
+    : >"$root.part/apt/status" # an empty status file makes apt download every dependency
+    local apt=(apt-get -qq -o "Dir::State=$root.part/apt" -o "Dir::State::status=$root.part/apt/status"
+        -o "Dir::Cache=$root.part/apt/cache" -o "Dir::Etc::sourcelist=$root.part/apt/sources.list"
+        -o "Dir::Etc::sourceparts=$root.part/apt/parts" -o "Dir::Etc::preferencesparts=$root.part/apt/parts"
+        -o APT::Install-Recommends=false -o APT::Sandbox::User=)
+    cd "$root.part/apt/cache/archives"
+    "${apt[@]}" update
+    "${apt[@]}" "${@:3}"
+    for package in *.deb; do dpkg-deb --fsys-tarfile "$package" | tar -x -C "$root.part" --no-same-owner; done
+    rm -rf "$root.part/apt"
+    mv "$root.part" "$root"
+)
+
+# debian_wrap DIRECTORY PROGRAM...: creates DIRECTORY/PROGRAM, which runs with that release's loader and libraries.
+debian_wrap() {
+    local root=$1 program
+    for program in "${@:2}"; do
+        [ ! -x "$root/$program" ] || continue
+        cat >"$root/$program" <<TEXT
+#!/bin/sh
+root=\$(dirname "\$(readlink -f "\$0")")
+exec "\$(ls "\$root"/usr/lib*/ld-linux*.so.* "\$root"/usr/lib/*/ld-linux*.so.* 2>/dev/null | head -n 1)" \\
+    --library-path "\$(echo "\$root"/usr/lib/*-linux-gnu*)" "\$root/usr/bin/$program" "\$@"
+TEXT
+        chmod 755 "$root/$program"
+    done
+}
