@@ -15,7 +15,7 @@
     - name: Promote a replica in each shard
       ansible.builtin.command: keyway-cli failover {{ item.address }} --meta {{ keyway_meta_nodes }}
       environment: "{{ keyway_cli_environment }}"
-      loop: "{{ (keyway_status.stdout | from_json).shards }}"
+      loop: "{{ (keyway_cluster_status.stdout | from_json).shards }}"
       loop_control:
         label: "{{ item.address }}"
       changed_when: true

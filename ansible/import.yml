@@ -36,7 +36,7 @@
             name: keyway_common
             tasks_from: credentials
           vars:
-            keyway_imports: true
+            keyway_common_imports: true
 
         - name: Copy and verify the keys
           ansible.builtin.command:

@@ -50,7 +50,7 @@
   gather_facts: false
   any_errors_fatal: true
   roles:
-    - redis_shard
+    - keyway_redis
 
 - name: Start an empty metadata service
   hosts: keyway_meta

@@ -7,6 +7,8 @@
   gather_facts: false
   serial: 1
   any_errors_fatal: true
+  vars:
+    keyway_upgrades: true
   roles:
     - role: keyway_common
   tasks:
@@ -21,8 +23,7 @@
         name: keyway_common
         tasks_from: install
       vars:
-        keyway_install: [keyway-cli, keyway-meta]
-        keyway_upgrades: true
+        keyway_common_install: [keyway-cli, keyway-meta]
 
 - name: Upgrade the Redis nodes
   hosts: keyway_shards
@@ -30,6 +31,8 @@
   gather_facts: false
   serial: 1
   any_errors_fatal: true
+  vars:
+    keyway_upgrades: true
   roles:
     - role: keyway_common
   tasks:
@@ -40,10 +43,8 @@
 
     - name: Upgrade the Keyway module and the server
       ansible.builtin.include_role:
-        name: redis_shard
+        name: keyway_redis
         tasks_from: upgrade
-      vars:
-        keyway_upgrades: true
 
 - name: Upgrade the proxies
   hosts: keyway_proxies
@@ -51,6 +52,8 @@
   gather_facts: false
   serial: 1
   any_errors_fatal: true
+  vars:
+    keyway_upgrades: true
   roles:
     - role: keyway_common
   tasks:
@@ -59,8 +62,6 @@
       ansible.builtin.include_role:
         name: keyway_proxy
         tasks_from: upgrade
-      vars:
-        keyway_upgrades: true
 
 - name: Verify that the cluster is healthy
   hosts: keyway_meta[0]

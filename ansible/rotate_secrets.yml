@@ -26,7 +26,7 @@
       no_log: true # The file contains a hash of the passwords.
 
     # Phase 1 accepts both the old and new credentials, phase 2 switches to the new ones, and phase 3 revokes the old ones.
-    - name: Rotate the credentials in three phases
+    - name: Rotate the credentials in three phases # noqa: var-naming[no-role-prefix]
       ansible.builtin.include_role:
         name: keyway_cluster
         tasks_from: rotate

@@ -33,7 +33,7 @@
         tasks_from: check
       vars:
         # What remains of a host that is down, once its primaries have been replaced.
-        keyway_tolerated: Metadata node .* is unreachable|Redis replica |Shard .* has no in-sync replica|Proxy .* has not contacted
+        keyway_cluster_tolerated: Metadata node .* is unreachable|Redis replica |Shard .* has no in-sync replica|Proxy .* has not contacted
 
     - name: Check that the metadata service keeps its quorum
       ansible.builtin.assert:
@@ -44,7 +44,7 @@
         quiet: true
       vars:
         keyway_staying: >-
-          {{ (keyway_status.stdout | from_json).members | rejectattr('id', 'in', groups['keyway_meta'] | intersect(keyway_leave)
+          {{ (keyway_cluster_status.stdout | from_json).members | rejectattr('id', 'in', groups['keyway_meta'] | intersect(keyway_leave)
              | map('extract', hostvars, 'keyway_meta_id') | map('int') | list) | list }}
 
     - name: Remove the Redis nodes from the cluster

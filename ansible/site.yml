@@ -5,7 +5,7 @@
   gather_facts: false
   any_errors_fatal: true
   roles:
-    - role: redis_shard
+    - role: keyway_redis
       tags: [keyway_redis]
 
 - name: Set up the metadata service

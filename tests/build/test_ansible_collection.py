@@ -23,7 +23,7 @@ PROBE = """
   gather_facts: false
   connection: local
   tasks:
-    - import_role: { name: keyway.keyway.redis_shard }
+    - import_role: { name: keyway.keyway.keyway_redis }
       tags: [never]
     - debug: { msg: "{{ keyway_redis_maxmemory }}" }
     - copy:

@@ -137,7 +137,7 @@ def test_cluster_survives_a_host_crash_and_reboot(setup_output):
 
 def test_setup_guide_has_the_redis_settings_of_the_ansible_role():
     (block,) = docs.blocks(SETUP, "ini")
-    template = (hosts.ROOT / "ansible/roles/redis_shard/templates/keyway.conf.j2").read_text()
+    template = (hosts.ROOT / "ansible/roles/keyway_redis/templates/keyway.conf.j2").read_text()
     settings = re.findall(r"(?m)^[a-z].*", template)
     assert settings
     for setting in settings:

@@ -8,14 +8,14 @@
 
 - name: Find the network interface for the virtual IP
   ansible.builtin.command: ip -json route show match {{ keyway_address }} scope link
-  register: keyway_route
+  register: keyway_address_route
   changed_when: false
   check_mode: false
   tags: [keyway_configure]
 
 - name: Check that the virtual IP is on a local subnet
   ansible.builtin.assert:
-    that: keyway_route.stdout | from_json | length > 0
+    that: keyway_address_route.stdout | from_json | length > 0
     fail_msg: >-
       The virtual IP {{ keyway_address }} is not on any subnet of this host.
       Set 'keyway_address' to an unused address on the subnet of the proxies.

@@ -12,7 +12,7 @@
     path: /var/tmp
     state: directory
   become: false
-  register: keyway_stage
+  register: keyway_cluster_stage
 
 - name: Take the backup and download it
   block:
@@ -21,23 +21,23 @@
         cmd: |
           set -e
           keyway-cli backup . --username {{ keyway_redis_user }} --meta {{ keyway_meta_nodes }} >&2
-          chown {{ keyway_stage.uid }} ./*
+          chown {{ keyway_cluster_stage.uid }} ./*
           ls shard-*.rdb metadata
-        chdir: "{{ keyway_stage.path }}"
+        chdir: "{{ keyway_cluster_stage.path }}"
       environment: "{{ keyway_cli_environment }}"
-      register: keyway_saved
+      register: keyway_cluster_saved
       changed_when: true
 
     # The manifest comes last, because it marks the backup as complete.
     - name: Download the backup files
       ansible.builtin.fetch:
-        src: "{{ keyway_stage.path }}/{{ item }}"
+        src: "{{ keyway_cluster_stage.path }}/{{ item }}"
         dest: "{{ keyway_set }}/"
         flat: true
-      loop: "{{ keyway_saved.stdout_lines + ['manifest.json'] }}"
+      loop: "{{ keyway_cluster_saved.stdout_lines + ['manifest.json'] }}"
       become: false
   always:
     - name: Remove the staging directory
       ansible.builtin.file:
-        path: "{{ keyway_stage.path }}"
+        path: "{{ keyway_cluster_stage.path }}"
         state: absent

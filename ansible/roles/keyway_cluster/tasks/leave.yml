@@ -1,38 +1,38 @@
 # Removes the Redis nodes of the hosts in keyway_leave, either as entire shards or as individual replicas.
 - name: Collect the addresses of the nodes to remove
   ansible.builtin.set_fact:
-    keyway_leaving: "{{ keyway_redis_nodes | selectattr('host', 'in', keyway_leave) | map(attribute='address') | list }}"
-    keyway_shards_now: "{{ (keyway_status.stdout | from_json).shards }}"
+    keyway_cluster_leaving: "{{ keyway_redis_nodes | selectattr('host', 'in', keyway_leave) | map(attribute='address') | list }}"
+    keyway_cluster_shards_now: "{{ (keyway_cluster_status.stdout | from_json).shards }}"
 
 - name: Remove shards that have no remaining nodes
   ansible.builtin.command: >-
     keyway-cli shard remove {{ item.address }} --large --username {{ keyway_redis_user }} --meta {{ keyway_meta_nodes }}
   environment: "{{ keyway_cli_environment }}"
-  loop: "{{ keyway_shards_now }}"
+  loop: "{{ keyway_cluster_shards_now }}"
   loop_control:
     label: "{{ item.address }}"
   changed_when: true
-  when: ([item.address] + item.replicas) | difference(keyway_leaving) | length == 0
+  when: ([item.address] + item.replicas) | difference(keyway_cluster_leaving) | length == 0
 
 # Promote a replica that stays in the cluster.
 - name: Fail over primaries that are being removed
   ansible.builtin.command: >-
-    keyway-cli failover {{ item.address }} --to {{ item.replicas | difference(keyway_leaving) | first }} --meta {{ keyway_meta_nodes }}
+    keyway-cli failover {{ item.address }} --to {{ item.replicas | difference(keyway_cluster_leaving) | first }} --meta {{ keyway_meta_nodes }}
   environment: "{{ keyway_cli_environment }}"
-  loop: "{{ keyway_shards_now }}"
+  loop: "{{ keyway_cluster_shards_now }}"
   loop_control:
     label: "{{ item.address }}"
   changed_when: true
-  when: item.address in keyway_leaving and item.replicas | difference(keyway_leaving) | length > 0
+  when: item.address in keyway_cluster_leaving and item.replicas | difference(keyway_cluster_leaving) | length > 0
 
 - name: Remove replicas
   ansible.builtin.command: >-
     keyway-cli node remove {{ item.1 }} --yes --username {{ keyway_redis_user }} --meta {{ keyway_meta_nodes }}
   environment: "{{ keyway_cli_environment }}"
-  loop: "{{ keyway_shards_now | product(keyway_leaving) }}"
+  loop: "{{ keyway_cluster_shards_now | product(keyway_cluster_leaving) }}"
   loop_control:
     label: "{{ item.1 }}"
   changed_when: true
   when:
     - item.1 in [item.0.address] + item.0.replicas
-    - ([item.0.address] + item.0.replicas) | difference(keyway_leaving) | length > 0
+    - ([item.0.address] + item.0.replicas) | difference(keyway_cluster_leaving) | length > 0

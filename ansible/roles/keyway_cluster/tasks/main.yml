@@ -1,26 +1,27 @@
 - name: Read the cluster status
   ansible.builtin.command: keyway-cli status --json --meta {{ keyway_meta_nodes }}
   environment: "{{ keyway_cli_environment }}"
-  register: keyway_status
+  register: keyway_cluster_status
   changed_when: false
   check_mode: false
-  failed_when: keyway_status.rc not in [0, 3, 4] and not ansible_check_mode
+  failed_when: keyway_cluster_status.rc not in [0, 3, 4] and not ansible_check_mode
   retries: 20
   delay: 1
-  until: keyway_status.rc in [0, 3, 4] or ansible_check_mode # The service does not exist before the first run.
+  until: keyway_cluster_status.rc in [0, 3, 4] or ansible_check_mode # The service does not exist before the first run.
 
 - name: Compare the cluster with the inventory
   ansible.builtin.set_fact:
-    keyway_known: "{{ (keyway_status.stdout | from_json).nodes | map(attribute='address') | list if keyway_status.rc in [0, 3, 4] else [] }}"
-    keyway_wanted: "{{ keyway_redis_layout }}"
+    keyway_cluster_known: >-
+      {{ (keyway_cluster_status.stdout | from_json).nodes | map(attribute='address') | list if keyway_cluster_status.rc in [0, 3, 4] else [] }}
+    keyway_cluster_wanted: "{{ keyway_redis_layout }}"
 
 - name: Create the cluster
   ansible.builtin.command: >-
-    keyway-cli create {{ keyway_wanted.values() | map('first') | join(' ') }}
+    keyway-cli create {{ keyway_cluster_wanted.values() | map('first') | join(' ') }}
     --username {{ keyway_redis_user }} --meta {{ keyway_meta_nodes }}
   environment: "{{ keyway_cli_environment }}"
   changed_when: true
-  when: keyway_known | length == 0
+  when: keyway_cluster_known | length == 0
 
 - name: Add new shards
   ansible.builtin.command: >-
@@ -28,13 +29,13 @@
     {% for replica in item[1:] %}--replica {{ replica }} {% endfor %}{{ '' if keyway_rebalance | bool else '--empty' }}
     --username {{ keyway_redis_user }} --meta {{ keyway_meta_nodes }}
   environment: "{{ keyway_cli_environment }}"
-  loop: "{{ keyway_wanted.values() | list }}"
+  loop: "{{ keyway_cluster_wanted.values() | list }}"
   changed_when: true
-  when: keyway_known | length > 0 and item | intersect(keyway_known) | length == 0
+  when: keyway_cluster_known | length > 0 and item | intersect(keyway_cluster_known) | length == 0
 
 - name: Add new replicas
   ansible.builtin.command: >-
-    keyway-cli node add {{ item.1 }} --replica-of {{ (item.0.all | intersect(keyway_known) + [item.0.all | first]) | first }}
+    keyway-cli node add {{ item.1 }} --replica-of {{ (item.0.all | intersect(keyway_cluster_known) + [item.0.all | first]) | first }}
     --username {{ keyway_redis_user }} --meta {{ keyway_meta_nodes }}
   environment: "{{ keyway_cli_environment }}"
   loop: "{{ keyway_members_of_shards | subelements('all') }}"
@@ -42,12 +43,12 @@
   vars:
     keyway_members_of_shards: >-
       {%- set list = [] -%}
-      {%- for shard in keyway_wanted.values() -%}{%- set _ = list.append({'all': shard}) -%}{%- endfor -%}
+      {%- for shard in keyway_cluster_wanted.values() -%}{%- set _ = list.append({'all': shard}) -%}{%- endfor -%}
       {{ list }}
   when:
-    - item.1 not in keyway_known
-    - keyway_known | length == 0 or item.0.all | intersect(keyway_known) | length > 0
-    - item.1 != item.0.all | first or keyway_known | length > 0
+    - item.1 not in keyway_cluster_known
+    - keyway_cluster_known | length == 0 or item.0.all | intersect(keyway_cluster_known) | length > 0
+    - item.1 != item.0.all | first or keyway_cluster_known | length > 0
 
 # A shard has no slots if an earlier run was interrupted just after adding it.
 - name: Migrate slots to shards that have none
@@ -55,8 +56,8 @@
   environment: "{{ keyway_cli_environment }}"
   changed_when: true
   when:
-    - keyway_rebalance | bool and keyway_known | length > 0
-    - (keyway_status.stdout | from_json).nodes | selectattr('role', 'eq', 'primary') | selectattr('slots', 'eq', 0) | list | length > 0
+    - keyway_rebalance | bool and keyway_cluster_known | length > 0
+    - (keyway_cluster_status.stdout | from_json).nodes | selectattr('role', 'eq', 'primary') | selectattr('slots', 'eq', 0) | list | length > 0
 
 - name: Place the primaries
   ansible.builtin.import_tasks: place_primaries.yml

@@ -6,15 +6,15 @@
     - name: Read the roles of the nodes
       ansible.builtin.command: keyway-cli status --json --meta {{ keyway_meta_nodes }}
       environment: "{{ keyway_cli_environment }}"
-      register: keyway_roles
+      register: keyway_cluster_roles
       changed_when: false
-      failed_when: keyway_roles.rc not in [0, 3, 4]
+      failed_when: keyway_cluster_roles.rc not in [0, 3, 4]
 
     - name: Promote the intended primaries
       ansible.builtin.command: keyway-cli failover {{ item }} --meta {{ keyway_meta_nodes }}
       environment: "{{ keyway_cli_environment }}"
       loop: >-
-        {{ (keyway_roles.stdout | default('{"nodes": []}') | from_json).nodes | selectattr('role', 'eq', 'replica')
+        {{ (keyway_cluster_roles.stdout | default('{"nodes": []}') | from_json).nodes | selectattr('role', 'eq', 'replica')
            | selectattr('reachable', 'eq', 1) | map(attribute='address') | list
            | intersect(keyway_redis_layout.values() | map('first') | list)
            | intersect(keyway_redis_nodes | selectattr('name') | map(attribute='address') | list) }}

@@ -10,7 +10,7 @@
 
 - name: Update the passwords on the Redis nodes
   ansible.builtin.include_role:
-    name: redis_shard
+    name: keyway_redis
     tasks_from: password
   when: inventory_hostname in groups['keyway_shards']
 

@@ -29,7 +29,7 @@ keyway_tls_folder: /etc/keyway-tls
 # Virtual IP for the proxies: an unused address on their subnet. If empty, keepalived is not installed.
 keyway_address: ""
 
-# ACL user that Keyway uses on the Redis nodes. The redis_shard role creates it and disables the default user.
+# ACL user that Keyway uses on the Redis nodes. The keyway_redis role creates it and disables the default user.
 keyway_redis_user: keyway
 
 keyway_redis_port: 6379

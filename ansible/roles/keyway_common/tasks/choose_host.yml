@@ -3,7 +3,7 @@
 - name: Find the hosts that are reachable
   ansible.builtin.raw: "true"
   become: false
-  register: keyway_contact
+  register: keyway_common_contact
   changed_when: false
   check_mode: false
   ignore_unreachable: true
@@ -11,16 +11,16 @@
 
 - name: Choose the first reachable host
   ansible.builtin.set_fact:
-    keyway_chosen: >-
-      {{ ansible_play_hosts | map('extract', hostvars) | rejectattr('keyway_contact.unreachable', 'defined')
+    keyway_common_chosen: >-
+      {{ ansible_play_hosts | map('extract', hostvars) | rejectattr('keyway_common_contact.unreachable', 'defined')
          | map(attribute='inventory_hostname') | first | default('') }}
 
 - name: Check that a host is reachable
   ansible.builtin.assert:
-    that: keyway_chosen | length > 0
-    fail_msg: "No metadata host is reachable. {{ keyway_contact.msg | default('') }}"
+    that: keyway_common_chosen | length > 0
+    fail_msg: "No metadata host is reachable. {{ keyway_common_contact.msg | default('') }}"
     quiet: true
 
 - name: Skip the other hosts
   ansible.builtin.meta: end_host
-  when: inventory_hostname != keyway_chosen
+  when: inventory_hostname != keyway_common_chosen

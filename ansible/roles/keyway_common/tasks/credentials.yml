@@ -18,7 +18,7 @@
         stdin: |
           {{ keyway_redis_password }}
           {{ lookup('ansible.builtin.template', 'credentials.conf.j2') }}
-      register: keyway_credentials_written
+      register: keyway_common_credentials_written
       changed_when: false
       check_mode: false
       no_log: true

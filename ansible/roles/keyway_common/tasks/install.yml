@@ -1,13 +1,13 @@
-# Installs the packages in keyway_install, from the control node or from apt. Changing a version restarts the service,
-# so that requires keyway_upgrades, which rolling_upgrade.yml sets for one host at a time. If keyway_install_restarts is
+# Installs the packages in keyway_common_install, from the control node or from apt. Changing a version restarts the service,
+# so that requires keyway_upgrades, which rolling_upgrade.yml sets for one host at a time. If keyway_common_install_restarts is
 # false, the package leaves the restart to the caller.
 - name: Install the packages from an apt repository
   ansible.builtin.apt:
-    name: "{{ keyway_install }}"
+    name: "{{ keyway_common_install }}"
     state: "{{ 'latest' if keyway_upgrades | default(false) else 'present' }}"
     update_cache: true
     cache_valid_time: "{{ 0 if keyway_upgrades | default(false) else 3600 }}"
-    policy_rc_d: "{{ omit if keyway_install_restarts | default(true) else 101 }}"
+    policy_rc_d: "{{ omit if keyway_common_install_restarts | default(true) else 101 }}"
   when: keyway_packages | length == 0
 
 - name: Install the packages from local files
@@ -15,16 +15,16 @@
   vars:
     keyway_files: >-
       {{ query('ansible.builtin.fileglob', keyway_packages ~ '/*.deb') | map('basename')
-         | select('match', '(' ~ keyway_install | join('|') ~ ')_') | list }}
-    keyway_there: "{{ keyway_versions.stdout_lines | map('split') | selectattr(0, 'eq', 'installed') | map('last') | list }}"
+         | select('match', '(' ~ keyway_common_install | join('|') ~ ')_') | list }}
+    keyway_there: "{{ keyway_common_versions.stdout_lines | map('split') | selectattr(0, 'eq', 'installed') | map('last') | list }}"
     keyway_missing: "{{ keyway_files | difference(keyway_there) }}"
   block:
     - name: Read the installed package versions
       ansible.builtin.command:
-        argv: "{{ ['dpkg-query', '-W', '-f', keyway_format] + keyway_install }}"
+        argv: "{{ ['dpkg-query', '-W', '-f', keyway_format] + keyway_common_install }}"
       vars:
         keyway_format: "${db:Status-Status} ${Package}_${Version}_${Architecture}.deb\n"
-      register: keyway_versions
+      register: keyway_common_versions
       changed_when: false
       failed_when: false
       check_mode: false
@@ -32,7 +32,7 @@
     - name: Check the package versions
       ansible.builtin.assert:
         that:
-          - keyway_files | length == keyway_install | length
+          - keyway_files | length == keyway_common_install | length
           - keyway_upgrades | default(false) or keyway_there | difference(keyway_files) | length == 0
         fail_msg: >-
           The package files are missing or differ from the installed version. Found in {{ keyway_packages }}:
@@ -50,6 +50,6 @@
     - name: Install the packages
       ansible.builtin.apt:
         deb: /var/cache/keyway/{{ item }}
-        policy_rc_d: "{{ omit if keyway_install_restarts | default(true) else 101 }}"
+        policy_rc_d: "{{ omit if keyway_common_install_restarts | default(true) else 101 }}"
       loop: "{{ keyway_missing }}"
       when: not ansible_check_mode

@@ -18,15 +18,15 @@
         die "Cannot turn TLS on or off in a running cluster. Run backup.yml with the previous 'keyway_tls', then restore.yml with the new one."
     done
     {% endif %}
-  register: keyway_system
+  register: keyway_common_system
   changed_when: false
   check_mode: false
-  when: keyway_system is not defined
+  when: keyway_common_system is not defined
   tags: [always]
 
 - name: Write the credentials once per run
   ansible.builtin.include_tasks:
     file: credentials.yml
     apply: { tags: [always] }
-  when: keyway_credentials_written is not defined
+  when: keyway_common_credentials_written is not defined
   tags: [always]

@@ -1,4 +1,4 @@
-# Installs the certificates for the service that runs as keyway_tls_user.
+# Installs the certificates for the service that runs as keyway_common_tls_user.
 - name: Create the group that can read the private key
   ansible.builtin.group:
     name: keyway-tls
@@ -6,7 +6,7 @@
 
 - name: Add the service user to that group
   ansible.builtin.user:
-    name: "{{ keyway_tls_user }}"
+    name: "{{ keyway_common_tls_user }}"
     groups: keyway-tls
     append: true
   ignore_errors: "{{ ansible_check_mode }}"

@@ -34,7 +34,7 @@ keyway_redis_layout: >-
   {{ shards }}
 
 # What files/apply.py needs to know for every component.
-keyway_plan_context:
+keyway_common_plan_context:
   directory: "{{ keyway_credentials_dir }}"
   meta: "{{ keyway_meta_nodes }}"
   timeout: "{{ keyway_restart_timeout }}"

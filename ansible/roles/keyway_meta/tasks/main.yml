@@ -11,7 +11,7 @@
     tasks_from: install
     apply: { tags: [always] }
   vars:
-    keyway_install: [keyway-cli, keyway-meta]
+    keyway_common_install: [keyway-cli, keyway-meta]
   tags: [keyway_install]
 
 - name: Install the TLS certificates
@@ -20,14 +20,14 @@
     tasks_from: tls
     apply: { tags: [always] }
   vars:
-    keyway_tls_user: keyway
+    keyway_common_tls_user: keyway
   when: keyway_tls | length > 0
   tags: [keyway_configure, keyway_tls]
 
 # After the first start, the data directory stores the membership, so this file is written only once.
 - name: Read the initial membership configuration
   ansible.builtin.command: cat /etc/keyway/meta-first.conf
-  register: keyway_first
+  register: keyway_meta_first
   changed_when: false
   failed_when: false
   check_mode: false
@@ -36,11 +36,11 @@
 - name: Check whether the metadata service already exists
   ansible.builtin.command: keyway-cli meta list --json --timeout 3 --meta {{ keyway_meta_nodes }}
   environment: "{{ keyway_cli_environment }}"
-  register: keyway_members
+  register: keyway_meta_members
   changed_when: false
   failed_when: false
   check_mode: false
-  when: "'peers' not in keyway_first.stdout"
+  when: "'peers' not in keyway_meta_first.stdout"
   tags: [keyway_configure]
 
 - name: Write the initial membership configuration
@@ -50,7 +50,7 @@
     owner: keyway
     group: keyway
     mode: "0640"
-  when: keyway_first.rc != 0
+  when: keyway_meta_first.rc != 0
   tags: [keyway_configure]
 
 - name: Configure and start the metadata node
@@ -65,7 +65,7 @@
   throttle: 1
   when:
     - keyway_meta_joins | bool
-    - keyway_members.rc != 0 or keyway_meta_id | int not in keyway_members.stdout | from_json | selectattr('voter') | map(attribute='id')
+    - keyway_meta_members.rc != 0 or keyway_meta_id | int not in keyway_meta_members.stdout | from_json | selectattr('voter') | map(attribute='id')
   tags: [keyway_configure]
 
 # Always reload, in case an earlier run was interrupted before this task. A reload keeps connections open.

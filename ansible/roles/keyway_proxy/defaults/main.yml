@@ -13,13 +13,13 @@ keyway_proxy_hot_restart: true
 keyway_proxy_drain_delay: 5
 
 # Port for Sentinel-aware clients, usually 26379. 0 disables it. See docs/migrate/from-sentinel.md.
-keyway_sentinel_port: 0
-keyway_sentinel_master_names: [mymaster]
+keyway_sentinel_port: 0 # noqa: var-naming[no-role-prefix]
+keyway_sentinel_master_names: [mymaster] # noqa: var-naming[no-role-prefix]
 # If empty, the Sentinel port requires no password. It reveals the addresses of the proxies, but no data.
-keyway_sentinel_password: ""
+keyway_sentinel_password: "" # noqa: var-naming[no-role-prefix]
 
 # Load the built-in functions (leaderboards, rate limiters and queues) on every shard. See docs/develop/functions.md.
-keyway_library: true
+keyway_library: true # noqa: var-naming[no-role-prefix]
 
 # Allow an empty keyway_requirepass. Any client that can reach a proxy then has full access.
 keyway_proxy_open: false

@@ -21,4 +21,4 @@
     tasks_from: apply
     apply: { tags: [always] }
   vars:
-    keyway_plan: "{{ keyway_proxy_plan }}"
+    keyway_common_plan: "{{ keyway_proxy_plan }}"

@@ -24,7 +24,7 @@
     tasks_from: install
     apply: { tags: [always] }
   vars:
-    keyway_install: [keyway-cli, keyway-proxy]
+    keyway_common_install: [keyway-cli, keyway-proxy]
   tags: [keyway_install]
 
 - name: Install the TLS certificates
@@ -33,7 +33,7 @@
     tasks_from: tls
     apply: { tags: [always] }
   vars:
-    keyway_tls_user: keyway
+    keyway_common_tls_user: keyway
   when: keyway_tls | length > 0
   tags: [keyway_configure, keyway_tls]
 
@@ -52,7 +52,7 @@
 - name: Check whether the built-in functions are loaded
   ansible.builtin.command: keyway-cli library list --host {{ keyway_ip }} --port {{ keyway_proxy_port }}
   environment: "{{ keyway_cli_environment }}"
-  register: keyway_functions
+  register: keyway_proxy_functions
   changed_when: false
   failed_when: false
   run_once: true
@@ -66,7 +66,7 @@
   run_once: true
   when:
     - keyway_library | bool and not ansible_check_mode
-    - keyway_functions.rc != 0 or 'different version' in keyway_functions.stdout
+    - keyway_proxy_functions.rc != 0 or 'different version' in keyway_proxy_functions.stdout
   tags: [keyway_configure]
 
 # Always reload, in case an earlier run was interrupted before this task. SIGHUP keeps TLS connections open,

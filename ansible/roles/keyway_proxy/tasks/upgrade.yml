@@ -4,8 +4,8 @@
     name: keyway_common
     tasks_from: install
   vars:
-    keyway_install: [keyway-cli, keyway-proxy]
-    keyway_install_restarts: false
+    keyway_common_install: [keyway-cli, keyway-proxy]
+    keyway_common_install_restarts: false
 
 # A proxy reads the server's command definitions when it starts, so it also restarts after an upgrade of the server.
 - name: Restart the proxy if it has changed
@@ -13,8 +13,8 @@
     name: keyway_common
     tasks_from: apply
   vars:
-    keyway_plan: "{{ keyway_proxy_plan | combine({'staged': false, 'force': keyway_proxy_new_servers | length > 0}) }}"
-    keyway_proxy_new_servers: >-
+    keyway_common_plan: "{{ keyway_proxy_plan | combine({'staged': false, 'force': keyway_common_new_servers | length > 0}) }}"
+    keyway_common_new_servers: >-
       {{ groups.get('keyway_shards', []) | map('extract', hostvars) | map(attribute='keyway_redis_apt', default={})
          | select('changed') | list }}
 

@@ -31,7 +31,7 @@
     - name: Pin the version in apt
       ansible.builtin.copy:
         content: |
-          # Written by Ansible, role redis_shard.
+          # Written by Ansible, role keyway_redis.
           Package: {{ keyway_redis_server }}-server {{ keyway_redis_server }}-tools
           Pin: version /{{ keyway_redis_version_pattern }}/
           Pin-Priority: 995

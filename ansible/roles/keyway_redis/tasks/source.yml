@@ -37,7 +37,7 @@
 - name: Add the sources to apt
   ansible.builtin.copy:
     content: |
-      # Written by Ansible, role redis_shard.
+      # Written by Ansible, role keyway_redis.
       {% if keyway_redis_repository %}
       deb {{ '[signed-by=/etc/apt/keyrings/keyway-redis.asc] ' if keyway_redis_repository_key else '' }}{{ keyway_redis_repository }}
       {% endif %}

@@ -10,7 +10,7 @@
     name: keyway_common
     tasks_from: apply
   vars:
-    keyway_plan: "{{ keyway_redis_plan | combine({'action': 'rotate'}) }}"
+    keyway_common_plan: "{{ keyway_redis_plan | combine({'action': 'rotate'}) }}"
 
 # The password hashes also stay off the command line: the shell reads them from the file and pipes them to redis-cli.
 - name: Apply the passwords to the running nodes

@@ -4,7 +4,7 @@
     name: keyway_common
     tasks_from: install
   vars:
-    keyway_install: "{{ ['keyway-cli'] + (['keyway-module'] if keyway_redis_module | bool else []) }}"
+    keyway_common_install: "{{ ['keyway-cli'] + (['keyway-module'] if keyway_redis_module | bool else []) }}"
 
 - name: Upgrade the server
   ansible.builtin.import_tasks: package.yml
@@ -14,4 +14,4 @@
     name: keyway_common
     tasks_from: apply
   vars:
-    keyway_plan: "{{ keyway_redis_plan | combine({'staged': false}) }}"
+    keyway_common_plan: "{{ keyway_redis_plan | combine({'staged': false}) }}"

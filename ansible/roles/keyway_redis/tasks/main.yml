@@ -11,7 +11,7 @@
         tasks_from: install
         apply: { tags: [always] }
       vars:
-        keyway_install: "{{ ['keyway-cli'] + (['keyway-module'] if keyway_redis_module | bool else []) }}"
+        keyway_common_install: "{{ ['keyway-cli'] + (['keyway-module'] if keyway_redis_module | bool else []) }}"
 
     - name: Install the server
       ansible.builtin.import_tasks: package.yml
@@ -27,7 +27,7 @@
     tasks_from: tls
     apply: { tags: [always] }
   vars:
-    keyway_tls_user: "{{ keyway_redis_server }}"
+    keyway_common_tls_user: "{{ keyway_redis_server }}"
   when: keyway_tls | length > 0
   tags: [keyway_configure, keyway_tls]
 

@@ -1,7 +1,7 @@
 - name: Enable memory overcommit after a reboot
   ansible.builtin.copy:
     content: |
-      # Written by Ansible, role redis_shard.
+      # Written by Ansible, role keyway_redis.
       vm.overcommit_memory = 1
     dest: /etc/sysctl.d/60-keyway-redis.conf
     mode: "0644"

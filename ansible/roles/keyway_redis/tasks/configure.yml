@@ -35,4 +35,4 @@
     tasks_from: apply
     apply: { tags: [always] }
   vars:
-    keyway_plan: "{{ keyway_redis_plan }}"
+    keyway_common_plan: "{{ keyway_redis_plan }}"

@@ -2,7 +2,7 @@
 # eviction and persistence. Some defaults fall back to a variable's earlier name, which has no keyway_ prefix.
 
 # For one node on this host: its shard number. A primary and its replicas have the same number.
-keyway_shard: ""
+keyway_shard: "" # noqa: var-naming[no-role-prefix]
 
 # For several nodes on this host: their shard numbers, starting with the shard whose primary it should run.
 # The node of shard N listens on keyway_redis_port + N.
