@@ -10,8 +10,17 @@
   gather_facts: false
   any_errors_fatal: true
   vars:
-    keyway_replaces_all: true
     keyway_set: "{{ backup | default('') | expanduser | realpath }}"
+  pre_tasks:
+    - name: Check that no host is left out
+      ansible.builtin.assert:
+        that: ansible_limit is not defined
+        fail_msg: This playbook would break the cluster if it skipped a host. No changes were made. Run it without --limit.
+        quiet: true
+
+    - name: Allow different TLS settings
+      ansible.builtin.set_fact:
+        keyway_replaces_all: true
   roles:
     - role: keyway_common
   tasks:

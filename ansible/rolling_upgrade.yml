@@ -17,13 +17,11 @@
         name: keyway_cluster
         tasks_from: check
 
-    # The package restarts the service. A leader transfers leadership before it exits.
+    # A leader transfers leadership before it exits.
     - name: Upgrade the metadata node
       ansible.builtin.include_role:
-        name: keyway_common
-        tasks_from: install
-      vars:
-        keyway_common_install: [keyway-cli, keyway-meta]
+        name: keyway_meta
+        tasks_from: upgrade
 
 - name: Upgrade the Redis nodes
   hosts: keyway_shards

@@ -11,6 +11,12 @@
   roles:
     - role: keyway_common
   tasks:
+    - name: Check that no host is left out
+      ansible.builtin.assert:
+        that: ansible_limit is not defined
+        fail_msg: This playbook would break the cluster if it skipped a host. No changes were made. Run it without --limit.
+        quiet: true
+
     - name: Collect the old and new credentials
       ansible.builtin.set_fact:
         keyway_old: ["{{ old_secret | default(keyway_secret) }}", "{{ old_redis_password | default(keyway_redis_password) }}"]
@@ -25,6 +31,7 @@
       check_mode: false
       no_log: true # The file contains a hash of the passwords.
 
+    # A host records a phase only after all hosts have completed it, so they all resume after the latest one.
     # Phase 1 accepts both the old and new credentials, phase 2 switches to the new ones, and phase 3 revokes the old ones.
     - name: Rotate the credentials in three phases # noqa: var-naming[no-role-prefix]
       ansible.builtin.include_role:
@@ -39,4 +46,6 @@
         keyway_secret_also: "{{ (keyway_old if keyway_round == 2 else keyway_new)[0] }}"
         keyway_redis_password_also: "{{ (keyway_old if keyway_round == 2 else keyway_new)[1] }}"
         keyway_rotation: "{{ (keyway_old + keyway_new + [keyway_requirepass, keyway_requirepass_also]) | to_json | hash('sha256') }}"
-      when: keyway_rotation not in keyway_rotated.stdout or keyway_rotated.stdout.split()[-1] | int < keyway_round
+      when: >-
+        ansible_play_hosts | map('extract', hostvars, ['keyway_rotated', 'stdout']) | select('match', keyway_rotation)
+        | map('split') | map('last') | map('int') | select('ge', keyway_round) | list | length == 0

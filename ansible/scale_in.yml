@@ -22,9 +22,10 @@
           - keyway_leave | length > 0
           - keyway_leave | difference(groups['all']) | length == 0
           - groups['keyway_meta'] | difference(keyway_leave) | length > 0
+          - groups['keyway_proxies'] | difference(keyway_leave) | length > 0
         fail_msg: >-
-          The variable 'leave' is empty, lists an unknown host, or lists every metadata node. No changes were made.
-          Pass inventory host names, as in `-e leave=seven,eight`, and keep at least one metadata node.
+          The variable 'leave' is empty, lists an unknown host, or lists every metadata node or proxy. No changes were made.
+          Pass inventory host names, as in `-e leave=seven,eight`, and keep at least one of each.
         quiet: true
 
     - name: Check cluster health

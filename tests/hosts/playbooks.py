@@ -157,7 +157,8 @@ def cli(*args):
     first = next(host for host in hosts.all_hosts() if host.pid())
     if "keyway_tls" in SETTINGS:
         args += tuple("--tls --cacert {0}/ca.crt --cert {0}/host.crt --key {0}/host.key".format("/etc/keyway-tls").split())
-    return hosts.text_of(*first.inside("env", "KEYWAY_SECRET=" + SECRETS["keyway_secret"], "keyway-cli", *args, "--meta", first.address + ":7380"))
+    login = ("KEYWAY_SECRET=" + SECRETS["keyway_secret"], "KEYWAY_CLUSTER_PASSWORD=" + SECRETS["keyway_redis_password"])
+    return hosts.text_of(*first.inside("env", *login, "keyway-cli", *args, "--meta", first.address + ":7380"))
 
 
 def status():
@@ -177,7 +178,7 @@ def wait_healthy():
 
 def snapshot():
     """Returns the configuration files' checksums and the services' process IDs, by host."""
-    script = """md5sum /etc/redis/* /etc/keyway/* /etc/keepalived/* /var/lib/dpkg/status
+    script = """md5sum /etc/redis/* /etc/keyway/* /etc/keyway-tls/* /etc/keepalived/* /var/lib/dpkg/status
                 systemctl show --property=MainPID redis-server keyway-meta keyway-proxy keepalived"""
     return {host.name: hosts.text_of(*host.inside("sh", "-c", script)) for host in hosts.all_hosts() if host.pid()}
 

@@ -124,6 +124,30 @@ def valkey_from_package_files():
 def changed_credentials():
     is_rejected(*REDIS, "-e", variables_file(keyway_redis_password="changed " + MARKER), error="run rotate_secrets.yml")
     is_rejected(*META, "-e", variables_file(keyway_secret="changed " + MARKER), error="run rotate_secrets.yml")
+    for component in (META, PROXY):
+        is_rejected(*component, "-e", variables_file(keyway_redis_password="changed " + MARKER), error="run rotate_secrets.yml")
+    is_rejected("rotate_secrets.yml", "-e", variables_file(old_redis_password="wrong " + MARKER), error="Check 'old_redis_password'")
+
+
+def harmful_arguments():
+    is_rejected(*REDIS, "-e", "keyway_redis_maxmemory=200kb", error="would reject writes or evict keys")
+    is_rejected("scale_in.yml", "-e", "leave=h2,h3", error="every metadata node or proxy")
+    for name in ("rotate_secrets.yml", "restore.yml"):
+        is_rejected(name, "--limit", "h1", error="Run it without --limit")
+
+
+def no_replica():
+    primary, replica = primary_and_replica()
+    cli("node", "remove", replica.address + ":6379", "--yes", "--username", "keyway")
+    assert proxy("SET", "kept", 1) == node(primary, "CONFIG", "SET", "appendonly", "no") == "OK"
+    change = (*REDIS, "--limit", primary.name, "-e", "keyway_redis_maxmemory=150mb")
+    is_rejected(*change, error="has no replica")
+    is_rejected(*change, "-e", "keyway_redis_downtime=yes", error="would start empty")
+    assert node(primary, "CONFIG", "SET", "appendonly", "yes") == "OK"
+    play(*change, "-e", "keyway_redis_downtime=yes")
+    assert proxy("GET", "kept") == "1"
+    play("site.yml", "--tags", "keyway_cluster")
+    wait_healthy()
 
 
 def no_other_copy():
@@ -158,6 +182,15 @@ def metadata_node_and_proxy_roll_back():
     assert_only_one_host_restarted(before)
     before = snapshot()
     play(*PROXY, *extra(keyway_proxy_settings={"metrics-port": 22}, keyway_proxy_hot_restart=False, keyway_proxy_drain_delay=0), error=error)
+    assert_only_one_host_restarted(before)
+    wait_healthy()
+
+
+def proxy_without_cluster_rolls_back():
+    """The process starts, but cannot reach the metadata service."""
+    before = snapshot()
+    change = extra(keyway_proxy_settings={"meta-nodes": "127.0.0.1:1"}, keyway_proxy_hot_restart=False, keyway_restart_timeout=15)
+    play(*PROXY, *change, error="has not joined the cluster. The previous configuration was restored. The service is running with it")
     assert_only_one_host_restarted(before)
     wait_healthy()
 
@@ -258,6 +291,9 @@ def scale_out_and_in():
     args = ("scale_out.yml", "-e", "keyway_rebalance=no")
     converges(*args, kill_at=["Install the server's packages", "Validate the configuration", "Add new shards"])
     assert (len(status()["nodes"]), len(status()["shards"])) == (4, 1)
+    play("scale_in.yml", "-e", "leave=h5,h6")  # A shard also has no slots if its removal was interrupted.
+    assert len(status()["nodes"]) == 2
+    play(*args)
     play("scale_out.yml")
     assert len(status()["shards"]) == 2
     converges("scale_in.yml", "-e", "leave=h5,h6", kill_at=["Remove shards that", "Stop Redis"])
@@ -304,12 +340,14 @@ def rotate():
     SECRETS.update(keyway_secret="another " + MARKER, keyway_redis_password="it's new " + MARKER)
     write_inventory()
     converges("rotate_secrets.yml", "-e", old, kill_at=["Apply the passwords", "Restart the outdated services on", "Write the progress file"])
+    hosts.run(*H2.inside("rm", "/var/cache/keyway/rotation"))  # as if a run was killed before this host recorded its progress
+    assert play("rotate_secrets.yml", "-e", old)[0] == 0
     assert node(H1, "PING") == "PONG" and play(*REDIS)[0] == 0
 
 
 def upgrade():
     write_inventory(keyway_packages=str(hosts.repackage(hosts.KEYWAY_PACKAGES.glob("*.deb"), "newer", "{}+newer")))
-    converges("rolling_upgrade.yml", kill_at=["Upload the packages", "Restart the outdated services on", "Restart the proxy if"])
+    converges("rolling_upgrade.yml", kill_at=["Upload the packages", "Restart the outdated services on", "Restart the nodes that", "Restart the proxy if"])
     for host in (H1, H2, H3):
         assert "(deleted)" not in hosts.text_of(*host.inside("sh", "-c", "grep -h keyway /proc/[0-9]*/maps")), host.name
 
@@ -317,9 +355,12 @@ def upgrade():
 STEPS = {
     "install": install,
     "changed_credentials": changed_credentials,
+    "harmful_arguments": harmful_arguments,
+    "no_replica": no_replica,
     "no_other_copy": no_other_copy,
     "no_spare_metadata_node": no_spare_metadata_node,
     "metadata_node_and_proxy_roll_back": under_load(metadata_node_and_proxy_roll_back),
+    "proxy_without_cluster_rolls_back": proxy_without_cluster_rolls_back,
     "slow_load": slow_load,
     "config_rewrite": config_rewrite,
     "valkey_from_package_files": valkey_from_package_files,

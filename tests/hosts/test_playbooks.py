@@ -254,7 +254,14 @@ def switch_to_tls():
     wait_healthy()
     wait_for(lambda: redis("--tls", "--cacert", authority.cert, "GET", "a") == "1", "the address to be served by TLS")
     assert redis("GET", "a") != "1"
+    before = snapshot()
+    issue_certificates(tls_harness.Authority("other"), "untrusted")
+    play("site.yml", "--tags", "keyway_tls", error="do not trust each other")
+    shutil.copy(authority.cert, CERTIFICATES / "ca.crt")
+    play("site.yml", "--tags", "keyway_tls", error="The new TLS files are invalid")
     issue_certificates(authority, "second")
+    play("site.yml", "--tags", "keyway_tls", "--check")
+    assert snapshot() == before
     assert redis("--tls", "--cacert", authority.cert, "ACL", "SETUSER", "default", "off") == "OK"
     play("site.yml", "-e", variables_file(keyway_proxy_user="ops", keyway_proxy_password=OPS_PASSWORD))
     for name, port in (("h1", 6379), ("h1", 7380), ("h4", 7379)):

@@ -2,7 +2,14 @@
 - name: Collect the addresses of the nodes to remove
   ansible.builtin.set_fact:
     keyway_cluster_leaving: "{{ keyway_redis_nodes | selectattr('host', 'in', keyway_leave) | map(attribute='address') | list }}"
-    keyway_cluster_shards_now: "{{ (keyway_cluster_status.stdout | from_json).shards }}"
+    # The status lists only the shards that have slots.
+    keyway_cluster_shards_now: >-
+      {%- set nodes, shards = (keyway_cluster_status.stdout | from_json).nodes, [] -%}
+      {%- for primary in nodes | selectattr('role', 'eq', 'primary') -%}
+      {%- set replicas = nodes | selectattr('primary', 'eq', primary.id) | map(attribute='address') | list -%}
+      {%- set _ = shards.append({'address': primary.address, 'replicas': replicas}) -%}
+      {%- endfor -%}
+      {{ shards }}
 
 - name: Remove shards that have no remaining nodes
   ansible.builtin.command: >-

@@ -21,6 +21,7 @@ import shlex
 import shutil
 import signal
 import socket
+import ssl
 import subprocess
 import sys
 import tempfile
@@ -42,6 +43,10 @@ class NotYet(Failure):
 
 class Transferring(NotYet):
     """A node is loading, receiving or saving its data, which takes as long as the data is large."""
+
+
+class Denied(NotYet):
+    """A Redis node rejects the credentials."""
 
 
 def run(*argv, error=Failure, **options):
@@ -98,6 +103,12 @@ def directive(text, name):
         return values[-1]
 
 
+def memory_limit(settings):
+    """Returns maxmemory in bytes. The server has validated it."""
+    number, prefix, binary = re.match(r"(\d*)([kmg]?)(b?)", directive(settings, "maxmemory").lower()).groups()
+    return int(number or 0) * (1024 if binary else 1000) ** " kmg".index(prefix)
+
+
 class Service:
     """A systemd service and its files. Subclasses define when it may stop, and when it is ready."""
 
@@ -106,6 +117,7 @@ class Service:
         self.name, self.conf = unit["service"], unit["keyway_conf"]
         self.program = "/usr/bin/" + self.name.partition("@")[0]
         self.timeout_s = int(plan["timeout"])
+        self.phase = int(plan["phase"])
         self.source = f"{plan['directory']}/{self.name}.conf" if plan.get("staged", True) else self.conf
 
     def owner(self):
@@ -120,6 +132,30 @@ class Service:
         if "error" in reply:
             raise NotYet("the metadata service is unreachable: " + reply["error"])
         return reply
+
+    def node_info(self, address, user):
+        """Logs in to a Redis node with the inventory's password, and returns the fields of INFO."""
+        host, _, port = address.rpartition(":")
+        login = [word.encode() for word in ("AUTH", user, read(self.plan["directory"] + "/redis-password"))]
+        try:
+            connection = socket.create_connection((host, port), QUERY_S)
+            if os.environ["KEYWAY_TLS"] == "yes":
+                context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+                context.check_hostname = False
+                context.load_verify_locations(os.environ["KEYWAY_TLS_CACERT"])
+                context.load_cert_chain(os.environ["KEYWAY_TLS_CERT"], os.environ["KEYWAY_TLS_KEY"])
+                connection = context.wrap_socket(connection)
+            with connection, connection.makefile("rb") as replies:
+                connection.sendall(b"*3\r\n" + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in login) + b"INFO\r\n")
+                for expected in "+$":
+                    line = replies.readline().decode(errors="replace").strip()
+                    if line.startswith("-WRONGPASS"):
+                        raise Denied(f"{address} rejects the password of the user {user}")
+                    if not line.startswith(expected):
+                        raise NotYet(f"{address} replied with '{line}'")
+                return dict(re.findall(r"(?m)^(\w+):(.*)\r", replies.read(int(line[1:])).decode(errors="replace")))
+        except OSError as error:
+            raise NotYet(f"{address} is unreachable: {error}") from None
 
     # ---- Files
 
@@ -156,12 +192,24 @@ class Service:
         run(self.program, self.source, "--check-config")
 
     def changes_credentials(self):
-        return self.pid() and directive(read(self.conf), "(?:meta-)?secret") != directive(read(self.source), "(?:meta-)?secret")
+        old, new = read(self.conf), read(self.source)
+        secret, user, password = (directive(old, name) != directive(new, name) for name in ("(?:meta-)?secret", "cluster-username", "cluster-password"))
+        return self.pid() and (secret or ((user or password) and self.is_denied(directive(new, "cluster-username"))))
+
+    def is_denied(self, user):
+        """The password of an attached cluster changes outside the playbooks, so only a login shows whether it is right."""
+        try:
+            for node in self.query("status")["nodes"]:
+                if node["reachable"] == 1:
+                    self.node_info(node["address"], user)
+        except Denied:
+            return True
+        return False
 
     def check(self):
         if self.source == self.conf and not self.is_managed():
             raise Failure(f"{self.name} has not been set up on this host. Run site.yml first.")
-        if self.is_managed() and not self.plan["rotating"] and self.changes_credentials():
+        if self.is_managed() and not self.phase and self.changes_credentials():
             raise Failure(f"The credentials of {self.name} differ from the inventory, and a restart would lock it out of the "
                           "cluster. No changes were made. To change 'keyway_secret' or 'keyway_redis_password', run "
                           "rotate_secrets.yml. 'keyway_redis_user' cannot change.")  # fmt: skip
@@ -185,12 +233,9 @@ class Service:
     def assert_ready(self, rejoins):
         """With `rejoins`, the service must also be a working member of the cluster again."""
 
-    def replace_process(self):
+    def launch(self, rejoins):
         run("systemctl", "reset-failed", self.name, error=None)
         run("systemctl", "restart", self.name)
-
-    def launch(self, rejoins):
-        self.replace_process()
         pid = self.pid()
 
         def is_ready():
@@ -240,18 +285,30 @@ class Service:
 
 
 class Proxy(Service):
-    def replace_process(self):
+    earlier = None  # the IDs of all proxies before this one stopped
+
+    def registered(self):
+        return {proxy["id"] for proxy in self.query("status")["proxies"]}
+
+    def prepare_to_stop(self):
+        self.earlier = self.registered()
+
+    def launch(self, rejoins):
         if pid := self.plan["hot_restart"] and self.pid():
             done = subprocess.run([self.program, "--upgrade", str(pid)], capture_output=True, text=True, check=False)
-            if done.returncode == 0:
+            if done.returncode == 0:  # The new process serves.
                 return
             if done.returncode != 3:  # 3: the running version has no hot restart
                 raise Failure(f"The hot restart failed. {done.stderr.strip()} To drain and restart the proxy instead, pass "
                               "-e keyway_proxy_hot_restart=no")  # fmt: skip
-        super().replace_process()
+        super().launch(rejoins)
 
-    def launch(self, rejoins):
-        self.replace_process()  # It returns once the new process serves.
+    def assert_ready(self, rejoins):
+        """systemd considers a proxy started before it has found the cluster."""
+        if not rejoins:
+            return
+        if "Serving clients" not in run("systemctl", "show", "--property=StatusText", self.name) or self.registered() <= self.earlier:
+            raise NotYet("It has not joined the cluster")
 
 
 class Meta(Service):
@@ -318,6 +375,11 @@ class Redis(Service):
             new = new.replace(before + "\n", after + "\n")
         if os.path.exists(self.conf + ".previous"):
             raise Failure(f"A restart of {self.name} was interrupted. Run site.yml with the old credentials, then rotate them.")
+        if not dry or self.phase == 1:  # Each later phase depends on the changes of the one before.
+            try:
+                self.node_info(self.unit["address"], self.plan["user"])
+            except NotYet as error:
+                raise Failure(f"Did not change the passwords of {self.name}, because {error}. Check 'old_redis_password'.") from None
         for path, text in () if dry else self.files(new).items():
             write(path, text, self.owner())
         return new != old
@@ -352,6 +414,20 @@ class Redis(Service):
                     output += [re.sub(r"^>>> '(\S+).*", r"'\1':", line).strip()]  # The value may be a secret.
         raise Failure("The server reports: " + " ".join(output[-4:]).strip())
 
+    def check(self):
+        super().check()
+        limit = memory_limit(read(self.source))
+        if not limit or limit == memory_limit(read(self.conf)) or not self.is_member():
+            return
+        try:
+            info = self.info()
+        except NotYet:
+            return  # A restart may be what it needs.
+        used = int(info["used_memory"]) - int(info["mem_not_counted_for_evict"])
+        if used > limit and int(info["maxmemory"]) != limit:
+            raise Failure(f"{self.name} uses {used} bytes, so with 'maxmemory' {limit} it would reject writes or evict keys. The "
+                          "configuration was not installed. Fix the inventory, or first apply that limit with CONFIG SET.")  # fmt: skip
+
     def enable(self, dry):
         path = pathlib.Path(f"/etc/systemd/system/{self.name}.service.d/keyway.conf")
         missing = read(path) != self.NO_START_TIMEOUT
@@ -369,15 +445,7 @@ class Redis(Service):
 
     def info(self):
         """Raises Transferring while the node loads or receives data."""
-        host, _, port = self.unit["address"].rpartition(":")
-        argv = [self.plan["server"] + "-cli", "-e", "-h", host, "-p", port, "--user", self.plan["user"]]
-        if os.environ["KEYWAY_TLS"] == "yes":
-            argv += ["--tls", "--cacert", os.environ["KEYWAY_TLS_CACERT"], "--cert", os.environ["KEYWAY_TLS_CERT"], "--key", os.environ["KEYWAY_TLS_KEY"]]
-        login = {**os.environ, "REDISCLI_AUTH": read(self.plan["directory"] + "/redis-password")}
-        text = run(*argv, "INFO", "persistence", "replication", error=NotYet, env=login, timeout=QUERY_S)
-        info = dict(re.findall(r"(?m)^(\w+):(.*)", text))
-        if "role" not in info:
-            raise NotYet(text.strip())
+        info = self.node_info(self.unit["address"], self.plan["user"])
         if "1" in (info["loading"], info.get("master_sync_in_progress")):
             raise Transferring("It is loading or synchronizing its data")
         return info
@@ -412,10 +480,12 @@ class Redis(Service):
 
     def fail_over(self, shard):
         if not shard["replicas"]:
-            if self.plan["downtime"]:
-                return
-            raise Failure(f"shard {shard['shard']} has no replica, and would be unavailable. Add a replica, or pass "
-                          "-e keyway_redis_downtime=yes to accept the outage")  # fmt: skip
+            if not self.plan["downtime"]:
+                raise Failure(f"shard {shard['shard']} has no replica, and would be unavailable. Add a replica, or pass "
+                              "-e keyway_redis_downtime=yes to accept the outage")  # fmt: skip
+            if directive(read(self.source), "appendonly") == "yes" and self.info()["aof_enabled"] == "0":
+                raise Failure("it has neither a replica nor an append-only file, and would start empty. Run CONFIG SET appendonly yes on it")
+            return
         if not shard["in_sync"]:
             raise NotYet(f"shard {shard['shard']} has no other in-sync copy")
         self.failovers += 1

@@ -1,13 +1,12 @@
-# Installs the packages in keyway_common_install, from the control node or from apt. Changing a version restarts the service,
-# so that requires keyway_upgrades, which rolling_upgrade.yml sets for one host at a time. If keyway_common_install_restarts is
-# false, the package leaves the restart to the caller.
+# Installs the packages in keyway_common_install, from the control node or from apt. Changing a version requires
+# keyway_upgrades, which rolling_upgrade.yml sets for one host at a time. The packages then leave the restart to apply.yml.
 - name: Install the packages from an apt repository
   ansible.builtin.apt:
     name: "{{ keyway_common_install }}"
     state: "{{ 'latest' if keyway_upgrades | default(false) else 'present' }}"
     update_cache: true
     cache_valid_time: "{{ 0 if keyway_upgrades | default(false) else 3600 }}"
-    policy_rc_d: "{{ omit if keyway_common_install_restarts | default(true) else 101 }}"
+    policy_rc_d: "{{ 101 if keyway_upgrades | default(false) else omit }}"
   when: keyway_packages | length == 0
 
 - name: Install the packages from local files
@@ -50,6 +49,6 @@
     - name: Install the packages
       ansible.builtin.apt:
         deb: /var/cache/keyway/{{ item }}
-        policy_rc_d: "{{ omit if keyway_common_install_restarts | default(true) else 101 }}"
+        policy_rc_d: "{{ 101 if keyway_upgrades | default(false) else omit }}"
       loop: "{{ keyway_missing }}"
       when: not ansible_check_mode

@@ -18,11 +18,23 @@
     group: keyway-tls
     mode: "0750"
 
+# Only install_tls.py installs these temporary files, so writing them is not a change, and check mode needs them too.
 - name: Upload the certificates and the private key
   ansible.builtin.copy:
     src: "{{ keyway_tls }}/{{ item | replace('host', inventory_hostname) }}"
-    dest: "{{ keyway_tls_folder }}/{{ item }}"
-    group: keyway-tls
+    dest: "{{ keyway_credentials_dir }}/{{ item }}"
     mode: "0640"
   loop: [ca.crt, host.crt, host.key]
+  changed_when: false
+  check_mode: false
   diff: false
+
+- name: Validate and install the certificates
+  ansible.builtin.script:
+    cmd: >-
+      install_tls.py {{ keyway_credentials_dir }} {{ keyway_tls_folder }}
+      {{ '--check' if ansible_check_mode else '' }} {{ '--replace' if keyway_replaces_all | default(false) else '' }}
+  register: keyway_common_certificates
+  changed_when: keyway_common_certificates.stdout | default('') | trim | length > 0
+  check_mode: false
+  any_errors_fatal: true

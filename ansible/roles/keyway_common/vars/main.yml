@@ -38,5 +38,5 @@ keyway_common_plan_context:
   directory: "{{ keyway_credentials_dir }}"
   meta: "{{ keyway_meta_nodes }}"
   timeout: "{{ keyway_restart_timeout }}"
-  rotating: "{{ keyway_round is defined }}"
+  phase: "{{ keyway_round | default(0) }}" # of a rotation
   check_mode: "{{ ansible_check_mode }}"

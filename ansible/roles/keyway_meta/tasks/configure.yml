@@ -21,6 +21,4 @@
     tasks_from: apply
     apply: { tags: [always] }
   vars:
-    keyway_common_plan:
-      kind: meta
-      units: [{ service: keyway-meta, keyway_conf: /etc/keyway/meta.conf, id: "{{ keyway_meta_id }}" }]
+    keyway_common_plan: "{{ keyway_meta_plan }}"

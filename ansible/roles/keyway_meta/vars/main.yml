@@ -4,3 +4,8 @@ keyway_meta_joins: >-
   {{ 'join yes' in keyway_meta_first.stdout if keyway_meta_first.rc == 0 else keyway_meta_members.rc == 0 or
      groups['keyway_meta'] | map('extract', hostvars) | map(attribute='keyway_meta_first.stdout', default='') | select
      | reject('search', ' ' ~ keyway_meta_id ~ '=') | list | length > 0 }}
+
+# For tasks/apply.yml of keyway_common.
+keyway_meta_plan:
+  kind: meta
+  units: [{ service: keyway-meta, keyway_conf: /etc/keyway/meta.conf, id: "{{ keyway_meta_id }}" }]

@@ -5,7 +5,6 @@
     tasks_from: install
   vars:
     keyway_common_install: [keyway-cli, keyway-proxy]
-    keyway_common_install_restarts: false
 
 # A proxy reads the server's command definitions when it starts, so it also restarts after an upgrade of the server.
 - name: Restart the proxy if it has changed
