@@ -27,14 +27,15 @@ packages_ci=("${packages_test[@]}" "${packages_format[@]}" "${packages_lint[@]}"
     chromium prometheus prometheus-redis-exporter
     # Playbooks and their test hosts
     ansible-core ansible-mitogen iproute2 mmdebstrap openssh-client)
-packages_containers=("${packages_ci[@]}" gpg gpg-agent podman runc)
+packages_containers=("${packages_ci[@]}" gpg gpg-agent podman runc
+    conntrack containerd containernetworking-plugins iptables)
 packages_bench=("${packages_ci[@]}" etcd-server nutcracker)
 
 # On Debian 12, these packages come from bookworm-backports.
 packages_backported=(libraft-dev valkey-server valkey-tools)
 packages_raft_minimum=0.22
 # These packages start a service when they are installed.
-packages_services=(redis-server valkey-server prometheus prometheus-redis-exporter etcd-server haproxy nutcracker)
+packages_services=(redis-server valkey-server prometheus prometheus-redis-exporter etcd-server haproxy nutcracker containerd)
 
 packages_os_release=/etc/os-release
 packages_backports_file=/etc/apt/sources.list.d/keyway-backports.sources
@@ -235,7 +236,7 @@ packages_policy_set() {
 #!/bin/sh
 # Temporary policy, in place only while Keyway's ./dev installs packages.
 for word in "\$@"; do
-    case \$word in redis* | valkey* | haproxy* | nutcracker* | etcd* | prometheus*) exit 101 ;; esac
+    case \$word in redis* | valkey* | haproxy* | nutcracker* | etcd* | prometheus* | containerd*) exit 101 ;; esac
 done
 [ -x $saved ] && exec $saved "\$@"
 exit 0

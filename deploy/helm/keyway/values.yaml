@@ -12,11 +12,12 @@ imagePullSecrets: []
 fullnameOverride: ""
 clusterDomain: cluster.local
 
-# Lets an upgrade delete pods that have a volume. Remove their nodes with keyway-cli first.
-allowScaleDown: false
+# How long a terminating primary or metadata node keeps serving while no other pod can take its place.
+handoverSeconds: 300
 
 auth:
-  # A Secret with the keys client-password, cluster-password and meta-secret. If this is empty, the chart creates one.
+  # A Secret with the keys client-password, cluster-password and meta-secret, and metrics-password for a PodMonitor.
+  # If this is empty, the chart creates one.
   # Set it if you use `helm template` or a GitOps tool, which would generate new passwords on every run.
   existingSecret: ""
   # With false, every pod that can reach the proxies has full access to the data.
@@ -25,6 +26,32 @@ auth:
   clientPassword: ""
   clusterPassword: ""
   metaSecret: ""
+  metricsPassword: ""
+  # To change passwords, upgrade three times: with "accept", with "switch", and with "".
+  rotation: ""
+
+tls:
+  # Encrypts all connections between the pods, which also authenticate each other. It cannot change after the installation.
+  enabled: false
+  # A Secret with ca.crt, tls.crt and tls.key, valid for servers and clients. If this is empty, the chart creates one.
+  secretName: ""
+
+# Only Keyway's own pods can reach the Redis and metadata nodes. Each list holds the `from` entries of a NetworkPolicy.
+networkPolicy:
+  enabled: true
+  # Who can connect to the proxies. Empty allows everyone.
+  clients: []
+  # Who can reach the metrics and the status page. Empty allows everyone.
+  monitors: []
+  # Who else can reach every port, such as a host that runs keyway-cli.
+  administrators: []
+
+# Needs the Prometheus Operator.
+podMonitor:
+  enabled: false
+  interval: 15s
+  # The labels by which your Prometheus selects PodMonitors.
+  labels: {}
 
 # These apply to all pods, and meet the "restricted" Pod Security Standard.
 podSecurityContext:
@@ -39,7 +66,7 @@ securityContext:
   readOnlyRootFilesystem: true
   capabilities: {drop: [ALL]}
 
-# proxy, meta, shards and setup also accept these Kubernetes fields: nodeSelector, tolerations, affinity,
+# proxy, meta, shards, backup and setup also accept these Kubernetes fields: nodeSelector, tolerations, affinity,
 # topologySpreadConstraints, priorityClassName, podAnnotations, podLabels, extraEnv, extraVolumes and extraVolumeMounts.
 # `config` holds directives for the configuration file. A list repeats the directive.
 
@@ -69,8 +96,6 @@ proxy:
 meta:
   # 1, 3 or 5.
   replicas: 3
-  # Pods that joined after the installation, as "ORDINAL": ID. Any other pod has the ID ORDINAL + 1.
-  joined: {}
   config: {}
   # "preferred" or "required": whether the nodes must run on different hosts.
   antiAffinity: preferred
@@ -107,7 +132,24 @@ externalCluster:
   # HOST:PORT of the nodes of an existing Redis Cluster. If they are pods, give their headless Service.
   nodes: []
 
+backup:
+  enabled: false
+  # In the format of a CronJob.
+  schedule: "0 3 * * *"
+  # How many backups to keep. The volume needs room for one more.
+  keep: 7
+  timeoutSeconds: 21600
+  # A PersistentVolumeClaim for the backups. If this is empty, the chart creates one, and never deletes it.
+  existingClaim: ""
+  storage:
+    size: 32Gi
+    className: ""
+  resources:
+    requests: {cpu: 250m, memory: 128Mi}
+    limits: {memory: 1Gi}
+
 # The Job that creates or attaches the cluster, and adds new shards and replicas. It runs after each install and upgrade.
+# The hooks that check upgrades and rollbacks use the same pod settings.
 setup:
   enabled: true
   timeoutSeconds: 3600

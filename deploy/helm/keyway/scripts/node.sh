@@ -1,31 +1,74 @@
 #!/bin/sh
 #
-# The readiness probe and the preStop hook of a Redis pod: node.sh ready|hand-over
-set -eu
+# The command, the readiness probe and the preStop hook of a Redis pod: node.sh run|ready|hand-over
+# shellcheck source=deploy/helm/keyway/scripts/common.sh disable=SC2154
+. /etc/keyway/common.sh
+host=$POD_NAME.$redis_service
 
-# reports PATTERN COMMAND...: succeeds if a line of the local node's reply matches the pattern.
-reports() {
-    pattern=$1
-    shift
-    timeout 2 redis-cli "$@" | tr -d '\r' | grep -Eqx "$pattern"
+# A pod that has lost its volume has a new node ID, while the cluster still lists its predecessor. This adds the node to
+# the predecessor's shard, and only then removes the predecessor, so that it can resume at any point.
+try_to_rejoin() {
+    self=$(own_line "$host") && members=$(redis_members) || return
+    predecessor=$(echo "$members" | of_pod "$host" | grep -v "^${self%% *}") || return 0
+    if ! primary=$(echo "$members" | grep ",${POD_NAME%-*}-[0-9]*\." | owners) || echo "$primary" | of_pod "$host" >/dev/null; then
+        echo "This pod has lost its volume. It will rejoin once another pod of its shard is the primary." >&2
+        return 1
+    fi
+    keyway-cli node add "$host:6379" --replica-of "${primary%% *}" && keyway-cli node remove "${predecessor%% *}" --yes
+    return 1 # There may be another predecessor.
 }
 
-# A rolling update continues when this succeeds, so a replica must be in sync. A new node waits for the setup Job.
+rejoin() { until try_to_rejoin; do sleep 2; done; }
+
+reload_certificate() { redis localhost CONFIG SET tls-cert-file /run/keyway-tls/pods/tls.crt | grep -qx OK; }
+
+run() {
+    in_background rejoin
+    in_background on_new_certificate reload_certificate
+    exec keyway-entrypoint redis-node /etc/keyway/redis.conf --cluster-announce-ip "$POD_IP" --cluster-announce-hostname "$host"
+}
+
+# is_in_sync ID: asks the metadata service whether the replica can be promoted. With `failover no`, it does not know.
+is_in_sync() {
+    for other in $meta_hosts; do
+        entry=$(meta "$other" --csv KEYWAY NODES | sed 's/"id",/\n/g' | grep "^\"$1\"") || continue
+        echo "$entry" | grep -Eq '"sync","(in-sync|unknown)"'
+        return
+    done
+    return 1
+}
+
+# Updates and evictions count a ready pod as a copy of its shard.
 ready() {
-    reports 'cluster_state:ok|cluster_known_nodes:1' CLUSTER INFO && reports 'role:master|master_link_status:up' INFO replication
+    self=$(own_line "$host") || return
+    info=$(redis localhost INFO replication keyway)
+    case $self:$info in
+        *master_link_status:up*) is_in_sync "${self%% *}" ;;
+        *connected\ [0-9]*role:master*lease:held* | *connected\ [0-9]*role:master*lease:off*) true ;;
+        *) false ;;
+    esac
 }
 
-# Promotes a replica with a planned failover, which loses no writes. Only one failover runs at a time, so this retries.
+# Prints the version of the slot map, and then the version that each proxy uses.
+map_versions() { keyway-cli status --json | grep -o '"map_version": [0-9]*' | sed 's/.* //'; }
+
+# Promotes a replica with a planned failover, which loses no writes. If none is in sync yet, the primary keeps serving.
 hand_over() {
-    deadline=$(($(date +%s) + 30))
-    while reports 'connected_slaves:[1-9][0-9]*' INFO replication && reports role:master INFO replication; do
-        keyway-cli failover "$(redis-cli CLUSTER MYID)" --meta "$(cat "${0%/*}/meta-nodes")" && return
-        [ "$(date +%s)" -lt "$deadline" ] || return
+    is_listed "${POD_NAME%-*}-1.$redis_service" "$redis_hosts" || return 0
+    # A node that does not reply may still be the primary.
+    while may_delay_stop "$redis_service"; do
+        self=$(redis localhost CLUSTER NODES | grep myself) || { sleep 1 && continue; }
+        echo "$self" | owners >/dev/null || break
+        keyway-cli failover "${self%% *}" && break
         sleep 1
     done
+    # A write that a proxy still sent here would have an unknown outcome.
+    current=$(map_versions | head -n 1)
+    while may_delay_stop "$redis_service" && [ "$(map_versions | sort -n | head -n 1)" -lt "$current" ] 2>/dev/null; do sleep 1; done
 }
 
 case $1 in
+    run) run ;;
     ready) ready ;;
     hand-over) hand_over ;;
 esac

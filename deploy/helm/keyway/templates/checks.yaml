@@ -1,28 +1,59 @@
-{{- /* Rejects values that values.schema.json cannot check, and upgrades that would delete members of the cluster. */}}
+{{- /* Rejects what values.schema.json cannot check. scripts/guard.sh has the checks that need the Keyway cluster. */}}
 {{- if eq .Values.shards.enabled (not (empty .Values.externalCluster.nodes)) }}
 {{- fail "Set either shards.enabled=true, or shards.enabled=false and externalCluster.nodes." }}
 {{- end }}
-
-{{- $name := include "keyway.name" . }}
-{{- $wanted := dict (printf "%s-meta" $name) (int .Values.meta.replicas) }}
-{{- range $shard := until (ternary (int .Values.shards.count) 0 .Values.shards.enabled) }}
-{{- $_ := set $wanted (printf "%s-shard-%d" $name (add1 $shard)) (int (add1 $.Values.shards.replicas)) }}
+{{- if and .Values.auth.rotation .Values.auth.existingSecret }}
+{{- fail "auth.rotation has no effect on auth.existingSecret. Rotate with the -also keys of that Secret instead." }}
 {{- end }}
+{{- include "keyway.resolvePasswords" . }}
 
-{{- range $set := (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items }}
-{{- $labels := default dict $set.metadata.labels }}
+{{- range $kind := list "StatefulSet" "Deployment" }}
+{{- range $workload := (lookup "apps/v1" $kind $.Release.Namespace "").items }}
+{{- $labels := default dict $workload.metadata.labels }}
 {{- if and (eq (get $labels "app.kubernetes.io/name") "keyway") (eq (get $labels "app.kubernetes.io/instance") $.Release.Name) }}
-{{- $before := int $set.spec.replicas }}
-{{- $after := int (default 0 (get $wanted $set.metadata.name)) }}
-{{- if and (lt $after $before) (not $.Values.allowScaleDown) }}
-{{- fail (printf "This upgrade would delete pods of %s, which can make data unavailable. Remove their nodes with keyway-cli first, then set allowScaleDown=true." $set.metadata.name) }}
+
+{{- $status := $workload.status }}
+{{- $isCurrent := and (eq (int $status.observedGeneration) (int $workload.metadata.generation)) (eq (int $status.updatedReplicas) (int $status.replicas)) }}
+{{- if and $.Values.auth.continuesRotation (not $isCurrent) }}
+{{- fail (printf "The previous step of the password rotation has not reached all pods of %s. Wait for its rollout, and try again." $workload.metadata.name) }}
 {{- end }}
-{{- if and $before (eq (get $labels "app.kubernetes.io/component") "meta") }}
-{{- range $ordinal := untilStep $before $after 1 }}
-{{- if not (hasKey $.Values.meta.joined (toString $ordinal)) }}
-{{- fail (printf "The new metadata pod %d must join the existing service. Give it an unused ID in meta.joined." $ordinal) }}
+
+{{- $installed := default dict $workload.metadata.annotations }}
+{{- with get $installed "keyway/prefix" }}
+{{- if ne . (include "keyway.name" $) }}
+{{- fail (printf "This upgrade would replace all pods with empty ones under other names. Set fullnameOverride to %s." .) }}
 {{- end }}
 {{- end }}
+
+{{- with get $installed "keyway/secret" }}
+{{- $data := default dict (lookup "v1" "Secret" $.Release.Namespace .).data }}
+{{- range $key, $value := ternary dict (pick $data "cluster-password" "meta-secret") (eq . (include "keyway.secretName" $)) }}
+{{- if ne (b64dec $value) (get $.Values.auth.resolved $key) }}
+{{- fail (printf "The running pods would reject restarted pods, because the new Secret has another %s. Copy it from the Secret %s." $key (get $installed "keyway/secret")) }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- with get $installed "keyway/tls-secret" }}
+{{- $before := dig "data" "ca.crt" "" (lookup "v1" "Secret" $.Release.Namespace .) }}
+{{- $after := dig "data" "ca.crt" "" (lookup "v1" "Secret" $.Release.Namespace (include "keyway.tlsSecretName" $)) }}
+{{- if and $.Values.tls.enabled $before (ne $before $after) }}
+{{- fail (printf "The running pods would reject restarted pods, because the new TLS Secret has another ca.crt. First replace the CA in the Secret %s." .) }}
+{{- end }}
+{{- end }}
+
+{{- $size := get $installed "keyway/storage" }}
+{{- $component := get $labels "app.kubernetes.io/component" }}
+{{- $wanted := dig $component "storage" "size" "" $.Values.AsMap }}
+{{- if and $size (ne $size $wanted) }}
+{{- $kubectl := printf "kubectl --namespace %s" $.Release.Namespace }}
+{{- $selector := printf "--selector app.kubernetes.io/instance=%s,app.kubernetes.io/component=%s" $.Release.Name $component }}
+{{- $patch := dict "spec" (dict "resources" (dict "requests" (dict "storage" $wanted))) | toJson }}
+{{- $expand := printf "%s patch $(%s get pvc %s --output name) --patch '%s'" $kubectl $kubectl $selector $patch }}
+{{- $release := printf "%s delete statefulset %s --cascade=orphan" $kubectl $selector }}
+{{- fail (printf "Kubernetes cannot change the volume size of a StatefulSet. To grow the volumes to %s, run this command, which keeps the pods running. Then repeat the upgrade.\n\n  %s && %s" $wanted $expand $release) }}
+{{- end }}
+
 {{- end }}
 {{- end }}
 {{- end }}

@@ -1,18 +1,28 @@
 {{- if not .Values.auth.existingSecret }}
-{{- $stored := default dict (lookup "v1" "Secret" .Release.Namespace (include "keyway.name" .)).data }}
-{{- $given := dict "client-password" .Values.auth.clientPassword "cluster-password" .Values.auth.clusterPassword "meta-secret" .Values.auth.metaSecret }}
+{{- include "keyway.resolvePasswords" . }}
 apiVersion: v1
 kind: Secret
-metadata:
-  name: {{ include "keyway.name" . }}
-  namespace: {{ .Release.Namespace }}
-  labels: {{- include "keyway.labels" (list . "auth") | nindent 4 }}
+metadata: {{- include "keyway.metadata" (list . "auth" "") }}
   annotations:
     # The volumes outlive the release, and so do the users that are stored on them.
     helm.sh/resource-policy: keep
 data:
-  {{- range $key, $value := $given }}
-  {{- $generated := ternary (randAlphaNum 32) "" (or $.Values.shards.enabled (ne $key "cluster-password")) }}
-  {{ $key }}: {{ coalesce (b64enc $value) (get $stored $key) (b64enc $generated) | default "" | quote }}
+  {{- range $key, $password := .Values.auth.resolved }}
+  {{ $key }}: {{ b64enc $password | quote }}
   {{- end }}
+{{- end }}
+
+{{- if and .Values.tls.enabled (not .Values.tls.secretName) }}
+{{- $data := (lookup "v1" "Secret" .Release.Namespace (include "keyway.tlsSecretName" .)).data }}
+{{- if not $data }}
+{{- $ca := genCAWithKey (printf "%s-ca" (include "keyway.name" .)) 3650 (genPrivateKey "ecdsa") }}
+{{- $certificate := genSignedCertWithKey (include "keyway.name" .) nil nil 3650 $ca (genPrivateKey "ecdsa") }}
+{{- $data = dict "ca.crt" (b64enc $ca.Cert) "tls.crt" (b64enc $certificate.Cert) "tls.key" (b64enc $certificate.Key) }}
+{{- end }}
+---
+apiVersion: v1
+kind: Secret
+metadata: {{- include "keyway.metadata" (list . "auth" "tls") }}
+type: kubernetes.io/tls
+data: {{ toJson $data }}
 {{- end }}

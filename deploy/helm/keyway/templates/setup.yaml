@@ -2,65 +2,49 @@
 This is not a hook, because `helm install --wait` runs hooks only after the proxies are ready, which needs the cluster.
 A Job cannot be changed, so each revision gets a new one. The hash covers tools for which the revision is always 1.
 */}}
+{{- $hash := print .Release.Revision .Chart.Version (toJson (omit .Values "auth")) .Values.auth.existingSecret .Values.auth.requireClientPassword | sha256sum | trunc 8 }}
 {{- if .Values.setup.enabled }}
-{{- $prefix := include "keyway.name" . }}
-{{- $component := list . "setup" }}
-{{- $values := .Values.setup }}
-{{- $hash := print .Release.Revision .Chart.Version (toJson (omit .Values "auth")) .Values.auth.existingSecret | sha256sum | trunc 8 }}
-apiVersion: v1
-kind: ConfigMap
-metadata:
-  name: {{ $prefix }}-setup
-  namespace: {{ .Release.Namespace }}
-  labels: {{- include "keyway.labels" $component | nindent 4 }}
-data:
-  setup.sh: {{ .Files.Get "scripts/setup.sh" | quote }}
+{{- $volumes := dict }}
+{{- /* Most storage classes create a volume only for a pod, and `helm --wait` waits for the volume. */}}
+{{- if and .Values.backup.enabled (not .Values.backup.existingClaim) }}
+{{- $claim := lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "%s-backups" (include "keyway.name" .)) }}
+{{- if not (dig "spec" "volumeName" "" $claim) }}{{ $volumes = fromYaml (include "keyway.backupVolume" .) }}{{ end }}
+{{- end }}
+{{- with .Values.proxy.tls.secretName }}
+{{- $secret := dict "secretName" . "optional" true "items" (list (dict "key" "ca.crt" "path" "ca.crt")) }}
+{{- $_ := set $volumes "/run/keyway-tls/clients" (dict "name" "client-tls" "secret" $secret) }}
+{{- end }}
+apiVersion: batch/v1
+kind: Job
+metadata: {{- include "keyway.metadata" (list . "setup" (print "setup-" $hash)) }}
+spec:
+  activeDeadlineSeconds: {{ int .Values.setup.timeoutSeconds }}
+  backoffLimit: 2
+  template: {{- include "keyway.podTemplate" (dict
+    "root" . "component" "setup" "volumes" $volumes "args" (list "sh" "/etc/keyway/setup.sh") "pod" "restartPolicy: Never") | nindent 4 }}
+{{- end }}
+
+{{- /* A rollback renders no templates, so only a hook can check it. A GitOps tool also runs these at the installation. */}}
+{{- $next := dict
+  "NEXT_HOSTS" (print (include "keyway.metaHosts" .) " " (include "keyway.shards" . | replace "," " "))
+  "NEXT_TLS" (toString .Values.tls.enabled)
+  "NEXT_STORAGE" (include "keyway.storage" .)
+  "NEXT_PASSWORDS_USED" (include "keyway.fingerprints" (list . false))
+  "NEXT_PASSWORDS_ACCEPTED" (include "keyway.fingerprints" (list . true)) }}
+{{- range $event := list "upgrade" "rollback" }}
 ---
 apiVersion: batch/v1
 kind: Job
-metadata:
-  name: {{ $prefix }}-setup-{{ $hash }}
-  namespace: {{ .Release.Namespace }}
-  labels: {{- include "keyway.labels" $component | nindent 4 }}
+metadata: {{- include "keyway.metadata" (list $ "setup" (print "check-" $event)) }}
+  annotations:
+    helm.sh/hook: pre-{{ $event }}
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+    helm.sh/hook-output-log-policy: hook-failed
 spec:
-  activeDeadlineSeconds: {{ int $values.timeoutSeconds }}
-  backoffLimit: 3
-  template:
-    metadata:
-      labels: {{ merge (fromYaml (include "keyway.selector" $component)) (default dict $values.podLabels) | toJson }}
-      annotations: {{ toJson (default dict $values.podAnnotations) }}
-    spec:
-      {{- include "keyway.pod" $component | nindent 6 }}
-      {{- with $values.affinity }}
-      affinity: {{ toJson . }}
-      {{- end }}
-      restartPolicy: Never
-      containers:
-        - name: setup
-          args:
-            - sh
-            - /etc/keyway/setup.sh
-            - {{ include "keyway.metaNodes" . }}
-            {{- if .Values.shards.enabled }}
-            - create
-            {{- range $shard := until (int .Values.shards.count) }}
-            - "{{ range $ordinal := until (int (add1 $.Values.shards.replicas)) }}{{ if $ordinal }} {{ end }}{{ $prefix }}-shard-{{ add1 $shard }}-{{ $ordinal }}.{{ include "keyway.clusterNodes" $ }}{{ end }}"
-            {{- end }}
-            {{- else }}
-            - attach
-            {{- range .Values.externalCluster.nodes }}
-            - {{ quote . }}
-            {{- end }}
-            {{- end }}
-          {{- include "keyway.container" $component | nindent 10 }}
-          volumeMounts:
-            - {name: config, mountPath: /etc/keyway, readOnly: true}
-            {{- range $values.extraVolumeMounts }}
-            - {{ toJson . }}
-            {{- end }}
-      volumes:
-        - {name: config, configMap: {name: {{ $prefix }}-setup}}
-        {{- range $values.extraVolumes }}
-        - {{ toJson . }}
-        {{- end }}
+  activeDeadlineSeconds: 300
+  backoffLimit: 0
+  ttlSecondsAfterFinished: 3600
+  template: {{- include "keyway.podTemplate" (dict
+    "root" $ "component" "setup" "optional" true "env" (merge (dict "EVENT" $event) $next) "pod" "restartPolicy: Never"
+    "args" (list "sh" "-c" "[ ! -e /etc/keyway/guard.sh ] || . /etc/keyway/guard.sh")) | nindent 4 }}
 {{- end }}
