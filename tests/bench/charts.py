@@ -109,7 +109,7 @@ CHARTS = [
 
 # A line chart. Each row of its table is one second, and each other column is a line.
 TIMELINE = "BullMQ jobs per second from the first job on, 0.5 ms round trip"
-TIMELINE_SERIES = {"Keyway": "Keyway", "Without learning (215912fe)": "215912fe", "One plain Redis server": "Plain server"}
+TIMELINE_SERIES = {"Keyway": "Keyway", "Without learning": "215912fe", "One plain Redis server": "Plain server"}
 # The curves of `./dev bench scale`, by file name. Each is a measurement in the table under CURVES_SECTION.
 CURVES_SECTION = "Real shards"
 CURVES = {
