@@ -122,7 +122,7 @@ static void print_directive(const struct kw_config_row *row, FILE *to) {
     fprintf(to, "\n### `%s`\n\n", row->name);
     KW_ASSERT(description.data); /* every directive has a description */
     print_paragraph(description.data, 0, PAGE_COLUMNS, to);
-    fprintf(to, "\n- Value: %s%s\n- Default: ", row->type == KW_CONFIG_ENUM ? "one of " : "", value.data);
+    fprintf(to, "\nValue: %s%s. Default: ", row->type == KW_CONFIG_ENUM ? "one of " : "", value.data);
     if (row->value[0]) {
         fputc('`', to);
         print_default(row, "`, `", to);
@@ -130,7 +130,7 @@ static void print_directive(const struct kw_config_row *row, FILE *to) {
     } else {
         fputs("unset", to);
     }
-    fprintf(to, "\n- Can change at run time: %s\n", row->flags & KW_CONFIG_MUTABLE ? "yes" : "no");
+    fputs(row->flags & KW_CONFIG_MUTABLE ? ".\n" : ". Restart required.\n", to);
     kw_str_deinit(&description);
     kw_str_deinit(&value);
 }

@@ -3,14 +3,22 @@
 Usage: cli_reference.py KEYWAY_CLI PAGE
 
 Regenerates the command reference in PAGE from the --help output of KEYWAY_CLI. Keeps the text above MARKER.
+Each help page stands alone, so the pages repeat each other. The reference states each repeated part once.
 """
 
 import re
 import subprocess
 import sys
+import textwrap
+from collections import Counter, defaultdict
 from pathlib import Path
 
 MARKER = "<!-- Everything below is generated from --help by `./dev docs`. Do not edit it. -->\n"
+SHARED_FROM = 3  # an option or a paragraph is shared if this many commands have it
+
+# Blocks of a command's help that only point to other help, and blocks of the top-level help that the text above MARKER covers.
+POINTER = re.compile(r"Cluster options \(`|Actions:|Run `keyway-cli \w+ ACTION --help`")
+COVERED = ("Credentials file", "The options --proxy", "An address is", "You can also set", "Environment:", "Examples:")
 
 
 def help_pages(program):
@@ -33,15 +41,91 @@ def section(text, heading):
     return found[1] if found else ""
 
 
+def blocks(text):
+    """Splits a help page into paragraphs and sections."""
+    return re.split(r"\n\n(?=\S)", text.strip())
+
+
+def rows(text, heading):
+    """Returns the entries of a section. Examples are separated by blank lines, and other entries continue on deeper lines."""
+    body = section(text, heading).rstrip()
+    return re.split(r"\n\n" if heading == "Examples" else r"\n(?=  \S)", body) if body else []
+
+
+def own_rows(pages, name, heading):
+    """Returns the entries of a section that neither the command's actions nor the top-level help have."""
+    actions = [text for other, text in pages.items() if other.startswith(name + " ")]
+    if actions and heading == "Options":  # they apply to the command itself only if it runs without an action
+        actions = [] if own_rows(pages, name, "Usage") else actions
+    elsewhere = {row for text in (pages[""], *actions) for row in rows(text, heading)}
+    return [row for row in rows(pages[name], heading) if row not in elsewhere and not row.startswith("  -h, --help")]
+
+
+def own_blocks(pages, name):
+    """Returns the blocks of a command's help, except for its options and for what other parts of the reference say."""
+    bare = rf"  keyway-cli {name}(?: \[options\]| --(?:meta|proxy) \S+)?"  # a usage line or an example without arguments
+    found = []
+    for block in blocks(pages[name]):
+        heading = block.partition(":\n")[0]
+        if heading in ("Usage", "Examples", "Environment"):
+            kept = own_rows(pages, name, heading)
+            if not all(re.fullmatch(bare, row.split("\n")[-1]) for row in kept):
+                body = ("\n\n" if heading == "Examples" else "\n").join(kept)
+                found.append(heading + ":\n" + re.sub(r"\s+\[options\]", "", body))
+        elif heading != "Options" and not POINTER.match(block):
+            found.append(block)
+    return found
+
+
+def shared_options(options):
+    """Returns the entries of the options that many commands share. If the descriptions differ, the most common one is shared."""
+    by_name = {}
+    for row, count in Counter(row for entries in options.values() for row in entries).most_common():
+        if count >= SHARED_FROM:
+            by_name.setdefault(row.split()[0], row)
+    return sorted(by_name.values())
+
+
+def option_block(entries, shared, inherited):
+    """Describes a command's own options, and only names those that are shared or that its parent command describes."""
+    lines = [row for row in entries if row not in shared and row not in inherited]
+    lines = ["Options:", *lines] if lines else []
+    for label, described in (("Shared options:", shared), ("As above:", set(inherited) - set(shared))):
+        if names := [row.split()[0] for row in entries if row in described]:
+            lines.append(textwrap.fill(" ".join([label, *names]), 80, subsequent_indent="  ", break_on_hyphens=False))
+    return "\n".join(lines)
+
+
+def fenced(parts):
+    return "```text\n" + "\n\n".join(filter(None, parts)) + "\n```\n"
+
+
+def links(names):
+    return ",\n".join(f"[{name}](#keyway-cli-{name.replace(' ', '-')})" for name in names)
+
+
 def render(program, current):
     """Returns the page whose text is `current`, with everything after MARKER regenerated."""
     pages = help_pages(program)
-    commands = ", ".join(f"[{name}](#keyway-cli-{name})" for name in sorted(pages) if name and " " not in name)
-    parts = [current[: current.index(MARKER)] + MARKER, "## Commands\n", commands.replace(", ", ",\n") + "\n"]
-    for name, text in pages.items():
-        if name:
-            parts.append(f"{'####' if ' ' in name else '###'} keyway-cli {name}\n")
-        parts.append(f"```text\n{text}```\n")
+    content = {name: own_blocks(pages, name) for name in pages if name}
+    options = {name: own_rows(pages, name, "Options") for name in content}
+    shared = shared_options(options)
+    users = defaultdict(list)
+    for name in content:
+        for block in content[name]:
+            users[block].append(name)
+
+    parts = [current[: current.index(MARKER)] + MARKER, "## Commands\n", links(sorted(n for n in content if " " not in n)) + "\n"]
+    parts.append(fenced(block for block in blocks(pages[""]) if not block.startswith(COVERED)))
+    for name in content:
+        own = [block for block in content[name] if len(users[block]) < SHARED_FROM]
+        inherited = options[name.split()[0]] if " " in name else []
+        parts.append(f"{'####' if ' ' in name else '###'} keyway-cli {name}\n")
+        parts.append(fenced([*own, option_block(options[name], shared, inherited)]))
+    parts += ["## Shared options\n", fenced(["\n".join(shared)]), "## Shared notes\n"]
+    for block, names in users.items():
+        if len(names) >= SHARED_FROM:
+            parts += [f"For {links(names)}:\n", fenced([block])]
     return "\n".join(parts)
 
 

@@ -905,17 +905,17 @@ static void test_generates_help_and_reference(void **state) {
         strstr(text, "  --client-output-buffer-limit <<normal|pubsub> <size> <size> <integer>; may be rep"));
     free(text);
     to = open_memstream(&text, &len);
-    static const struct kw_config_topic topics[] = {{"Storage", "save maxmemory"}, {"Other", "logfile"}, {NULL, NULL}};
+    static const struct kw_config_topic topics[] = {
+        {"Storage", "save port maxmemory"}, {"Other", "logfile"}, {NULL, NULL}};
     kw_config_reference(f->cfg, topics, to);
     fclose(to);
     assert_non_null(strstr(text, "\n## Storage\n\n### `save`\n"));
-    assert_non_null(
-        strstr(text, "- Value: \\<integer> \\<integer>; may be repeated\n- Default: `3600 1`, `300 100`\n"));
-    assert_string_equal(strstr(text, "### `maxmemory`"),
-                        "### `maxmemory`\n\nLimit.\n\n"
-                        "- Value: size, 1kb to 1024gb\n- Default: `1gb`\n- Can change at run time: yes\n\n"
-                        "## Other\n\n### `logfile`\n\nLog | file.\n\n"
-                        "- Value: text\n- Default: unset\n- Can change at run time: yes\n");
+    assert_non_null(strstr(text, "Value: \\<integer> \\<integer>; may be repeated. Default: `3600 1`, `300 100`."));
+    assert_non_null(strstr(text, "Default: `7379`. Restart required.\n"));
+    assert_string_equal(strstr(text, "### `maxmemory`"), "### `maxmemory`\n\nLimit.\n\n"
+                                                         "Value: size, 1kb to 1024gb. Default: `1gb`.\n\n"
+                                                         "## Other\n\n### `logfile`\n\nLog | file.\n\n"
+                                                         "Value: text. Default: unset.\n");
     free(text);
 }
 
