@@ -279,9 +279,9 @@ void kw_raft_node_level_peer(struct kw_raft_node *node, uint64_t id);
 
 /* node_hint.c */
 void kw_raft_node_hint_peer(struct kw_raft_node *node, uint64_t id);
-/* Acts on a due hint. Runs in the check phase. */
 /* Returns true if the node `ctx` follows a leader whose connection broke and is still down. */
 bool kw_raft_node_hint_is_leader_down(void *ctx);
+/* Acts on a due hint. Runs in the check phase. */
 void kw_raft_node_hint_poll(struct kw_raft_node *node);
 
 /* node_members.c */

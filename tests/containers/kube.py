@@ -93,6 +93,7 @@ def enter_network():
         with file:
             assert ctypes.CDLL(None).setns(file.fileno(), CLONE_NEWNET) == 0
 
+    assert _init_pid(), "the node is not running"
     previous = open("/proc/thread-self/ns/net")
     enter(open("/proc/%d/ns/net" % _init_pid()))
     return lambda: enter(previous)
