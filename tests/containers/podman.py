@@ -1,8 +1,12 @@
+#!/usr/bin/python3
 """Builds and runs the Keyway image with Podman, in a store of its own under build-container/.
 
 The options suit a sandboxed host without overlay mounts or a container network. The base image is built once with
-mmdebstrap from this host's Debian mirror, so no registry is needed.
+mmdebstrap from this host's Debian mirror, so no registry is needed. Run as a program, this file is `podman` with those options:
 
+    ./dev release --podman tests/containers/podman.py --base localhost/base:trixie
+
+Environment:
     KEYWAY_IMAGE_RELEASE   Debian release of the base image (default: trixie)
     KEYWAY_IMAGE_REUSE=1   Keep the image of the previous run instead of building it again
 """
@@ -12,7 +16,11 @@ import os
 import resource
 import shutil
 import subprocess
+import sys
 import unittest
+
+if __name__ == "__main__":
+    sys.path += [os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", name) for name in ("support", "hosts")]
 
 import harness
 import hosts
@@ -33,6 +41,7 @@ def _ulimit(name, which):
 
 # Podman's defaults exceed what a sandbox may grant.
 ULIMITS = _ulimit("nofile", resource.RLIMIT_NOFILE) + _ulimit("nproc", resource.RLIMIT_NPROC)
+BUILD_OPTIONS = ["--layers=false", "--network", "host", *ULIMITS]
 
 
 def call(*args):
@@ -47,7 +56,7 @@ def run(*args):
 
 
 @functools.cache
-def _prepare():
+def prepare():
     """Builds the base image if necessary. Returns why containers cannot run here, or None."""
     if os.geteuid() != 0:
         return "the container tests need root"
@@ -71,12 +80,12 @@ def _prepare():
 @functools.cache
 def image(packages="prebuilt", server="redis"):
     """Builds the Containerfile with these arguments, and returns the image's name. Skips the test if it cannot."""
-    if _prepare():
-        raise unittest.SkipTest(_prepare())
+    if prepare():
+        raise unittest.SkipTest(prepare())
     name = "localhost/keyway:%s-%s-%s" % (RELEASE, packages, server)
     if not (os.environ.get("KEYWAY_IMAGE_REUSE") and call("image", "exists", name).returncode == 0):
         arguments = ["--build-arg=" + text for text in ("BASE=" + BASE, "PACKAGES=" + packages, "SERVER=" + server)]
-        run("build", "--layers=false", "--network", "host", *ULIMITS, *arguments, "-t", name, harness.REPO)
+        run("build", *BUILD_OPTIONS, *arguments, "-t", name, harness.REPO)
         run("image", "prune", "--force")
     return name
 
@@ -102,3 +111,10 @@ class Container:
 
     def remove(self):
         call("rm", "--force", "--time", "0", "--volumes", self.id)
+
+
+if __name__ == "__main__":
+    if prepare():
+        sys.exit(prepare())
+    extra = BUILD_OPTIONS if sys.argv[1:2] == ["build"] else []
+    os.execvp(PODMAN[0], [*PODMAN, *sys.argv[1:2], *extra, *sys.argv[2:]])

@@ -1,7 +1,7 @@
 #!/usr/bin/python3
 """
 Checks the documentation without running Keyway: links, the index, names of files and functions, banned phrases,
-and the number of limitations.
+and the numbers of limitations and words.
 
 Prints one line for each problem and exits with status 1 if there are any. It does not need git, so it also works in an
 exported tree. The tests in tests/integration/docs/ run the examples and check option names.
@@ -14,6 +14,8 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "support"))
 import docs  # noqa: E402
+
+MAX_WORDS = 100_000  # in docs/**/*.md
 
 # Phrases that are always wrong in text that users read, each with its replacement.
 BANNED = {
@@ -65,16 +67,21 @@ def line_at(text, offset):
     return text.count("\n", 0, offset) + 1
 
 
+def add_anchor(taken, heading):
+    """Returns the anchor that GitHub generates for the next heading of a page, and adds it to the set `taken`."""
+    anchor = first = re.sub(r"[^\w\- ]", "", heading.strip().lower()).replace(" ", "-")
+    repeats = 0
+    while anchor in taken:
+        repeats += 1
+        anchor = f"{first}-{repeats}"
+    taken.add(anchor)
+    return anchor
+
+
 def anchors(page):
-    """Returns the anchors that GitHub generates for the headings of a page."""
     found = set()
     for heading in re.findall(r"^#+ +(.*)", docs.prose(page), re.M):
-        anchor = first = re.sub(r"[^\w\- ]", "", heading.strip().lower()).replace(" ", "-")
-        repeats = 0
-        while anchor in found:
-            repeats += 1
-            anchor = f"{first}-{repeats}"
-        found.add(anchor)
+        add_anchor(found, heading)
     return found
 
 
@@ -151,6 +158,13 @@ def excess_limitations(text):
         yield 1, f"{entries} entries, but the limit is {MAX_LIMITATIONS}: fix one, or move it to its command's reference"
 
 
+def excess_words(directory, limit):
+    """Yields a problem if the pages under a directory have too many words. It counts like `wc -w`, including code."""
+    words = sum(len(docs.read(page).split()) for page in directory.rglob("*.md"))
+    if words > limit:
+        yield 1, f"the pages have {words:,} words in total, and the limit is {limit:,}; shorten them"
+
+
 def problems():
     """Yields (path, line, message)."""
     files = tree_files()
@@ -162,6 +176,8 @@ def problems():
         yield "docs/reference/limitations.md", *problem
     for page in unlisted_pages():
         yield page.relative_to(docs.REPO), 1, "docs/README.md does not link to this page"
+    for problem in excess_words(docs.DOCS, MAX_WORDS):
+        yield "docs/README.md", *problem
     for path in files:
         if path.endswith(".md") or path.startswith(("tests/fuzz/", "tests/unit/raft/records/", "docs/", "tests/integration/docs/")):
             continue

@@ -15,8 +15,10 @@ packages_lint=("${packages_run[@]}" libcmocka-dev clang clang-tidy libclang-rt-d
 # CPack uses dpkg-shlibdeps and file to compute the packages' dependencies.
 packages_package=("${packages_run[@]}" dpkg-dev file)
 packages_charts=(python3-pygal)
+packages_docs=(mkdocs mkdocs-material)
+packages_release=("${packages_package[@]}" ansible-core git podman runc)
 packages_ci=("${packages_test[@]}" "${packages_format[@]}" "${packages_lint[@]}" "${packages_package[@]}"
-    "${packages_charts[@]}" valkey-server valkey-tools haproxy
+    "${packages_charts[@]}" "${packages_docs[@]}" git valkey-server valkey-tools haproxy
     # Checkers and debugging tools
     gdb libnghttp2-dev lintian lua-check netcat-openbsd shellcheck spin strace valgrind
     # Client libraries and frameworks
@@ -75,6 +77,8 @@ packages_need_python() {
 packages_probe() {
     case $1 in
         gcc | make | cmake | pkg-config | openssl | clang | clang-format | clang-tidy | file) packages_need_program "$1" ;;
+        git | mkdocs | podman) packages_need_program "$1" ;;
+        ansible-core) packages_need_program ansible-galaxy ;;
         ninja-build) packages_need_program ninja ;;
         dpkg-dev) packages_need_program dpkg-shlibdeps ;;
         redis-server) packages_need_program redis-server valkey-server ;;
@@ -306,6 +310,8 @@ packages_list() {
             ci) packages+=("${packages_ci[@]}") ;;
             containers) packages+=("${packages_containers[@]}") ;;
             charts) packages+=("${packages_charts[@]}") ;;
+            docs) packages+=("${packages_docs[@]}") ;;
+            release) packages+=("${packages_release[@]}") ;;
             bench) packages+=("${packages_bench[@]}") ;;
             *) packages_die "unknown package group '$group'" ;;
         esac

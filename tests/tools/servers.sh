@@ -72,3 +72,18 @@ server_path() {
     fi
     echo "$servers_dir/$name/bin/$program"
 }
+
+# Prints the path of helm. If it is not on the PATH, installs it from conda-forge into build-servers/helm.
+helm_path() {
+    local dir=$servers_dir/helm
+    command -v helm && return
+    if [ ! -x "$dir/bin/helm" ]; then
+        if ! command -v micromamba >/dev/null; then
+            echo "Helm is not available. Add helm or micromamba to the PATH." >&2
+            return 1
+        fi
+        echo "Installing Helm from conda-forge into build-servers/helm..." >&2
+        micromamba create -y -q -p "$dir" --override-channels -c conda-forge kubernetes-helm >&2 || return 2
+    fi
+    echo "$dir/bin/helm"
+}

@@ -1,0 +1,23 @@
+# The documentation site, which `./dev docs` builds. The hook derives the navigation from docs/README.md.
+site_name: Keyway
+site_dir: build-docs
+strict: true
+use_directory_urls: false
+hooks:
+  - tests/tools/site_hooks.py
+theme:
+  name: material
+  font: false # Web fonts need the network.
+  features: [navigation.top, search.highlight]
+extra:
+  generator: false
+extra_css:
+  - site.css
+markdown_extensions:
+  - admonition
+  - sane_lists
+  - pymdownx.highlight
+  - pymdownx.superfences
+  - toc:
+      permalink: true
+      toc_depth: 3
