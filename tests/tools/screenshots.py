@@ -10,6 +10,7 @@ import math
 import os
 import random
 import sys
+import threading
 import time
 
 sys.path.insert(0, os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "support"))
@@ -25,14 +26,13 @@ def command():
                           ("SET", "session:%d" % random.randrange(50000), "x" * 100), ("ZINCRBY", "board:%d" % rank, 1, "ann")])
 
 
-def traffic(proxy, seconds):
-    clients, end = [proxy.client() for _ in range(24)], time.monotonic() + seconds
-    while (now := time.monotonic()) < end:
+def traffic(proxy, seconds, stop):
+    clients, end = [proxy.client() for _ in range(16)], time.monotonic() + seconds
+    while (now := time.monotonic()) < end and not stop.is_set():
         random.choice(clients).pipeline([command() for _ in range(int(30 + 10 * math.sin(now / 35) + 4 * math.sin(now / 9)))])
         if now % 40 < 6:
             clients[0]("INCR", "cart:4201")  # a burst of WRONGTYPE errors
         time.sleep(0.01)
-    return clients
 
 
 def main(directory, seconds="300"):
@@ -43,9 +43,14 @@ def main(directory, seconds="300"):
     meta.attach(cluster)
     port, settings = harness.free_port(), {"meta-nodes": meta.addresses(), "meta-secret": meta_harness.SECRET}
     proxy, other = (harness.Proxy(cluster, {**settings, "metrics-port": p}) for p in (port, 0))
-    traffic(other, 1)
+    stop = threading.Event()
+    traffic(other, 1, stop)
     browser = web.Browser()
-    clients = traffic(proxy, float(seconds))
+    # The traffic continues during the screenshots, because the page shows the current rates.
+    load = threading.Thread(target=traffic, args=(proxy, math.inf, stop), daemon=True)
+    load.start()
+    time.sleep(float(seconds))
+    clients = [proxy.client() for _ in range(8)]
     for i, c in enumerate(clients[:7]):
         c.cmd("LOCK", "ACQUIRE", ("invoice:2041", "cron:reports", "deploy")[i * i % 7 % 3], "OWNER", "worker-%d" % i, "PX", 600000, "WAIT", 600000)
     c = clients[-1]
@@ -62,10 +67,12 @@ def main(directory, seconds="300"):
         browser.screenshot(os.path.join(directory, name + ".png"), height)
         assert not browser.page_errors(), browser.page_errors()
 
-    shoot("readme", width=1200, height=910)
+    shoot("readme", width=1200, height=972)
     for scheme in ("light", "dark"):
         shoot("desktop-" + scheme, scheme=scheme)
         shoot("phone-" + scheme, scheme=scheme, width=390)
+    stop.set()
+    load.join()
     primary = cluster.primary_of(2)
     for node in cluster.replicas_of(primary) + [primary]:
         node.kill()
