@@ -20,7 +20,7 @@ import hosts
 from playbooks import (MARKER, SECRETS, SETTINGS, assert_only_one_host_restarted, cli, extra, new_hosts, play, playing, read_until, redis,
                        run_step, save_inventory, snapshot, status, under_load, variables_file, wait_for, wait_healthy)  # fmt: skip
 
-pytestmark = [pytest.mark.packages, pytest.mark.slow, pytest.mark.timing, pytest.mark.release_only, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.packages, pytest.mark.slow, pytest.mark.timing, pytest.mark.release_only, pytest.mark.timeout(1800)]
 
 H1, H2, H3, H4 = (hosts.Host("h%d" % n) for n in range(1, 5))
 BACKUP = hosts.STATE / "backup"

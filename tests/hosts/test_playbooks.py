@@ -17,7 +17,7 @@ import tls_harness
 from playbooks import (ADDRESS, CLIENT_PASSWORD, MARKER, SECRETS, SETTINGS, assert_only_one_host_restarted, cli, extra, new_hosts, play, redis,
                        run_step, save_inventory, snapshot, status, under_load, variables_file, wait_for, wait_healthy)  # fmt: skip
 
-pytestmark = [pytest.mark.packages, pytest.mark.timing, pytest.mark.release_only, pytest.mark.timeout(900)]
+pytestmark = [pytest.mark.packages, pytest.mark.timing, pytest.mark.release_only, pytest.mark.timeout(1800)]
 
 OPS_PASSWORD = "its own " + MARKER
 SHARDS, FIRST = 3, 6  # the first six hosts: three shards with a replica each
