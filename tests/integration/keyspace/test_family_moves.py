@@ -436,8 +436,10 @@ class Moves(MovesTest):
         with self.locked("other"):
             waiting = [harness.Worker(c, *command) for c, command in zip(clients, commands)]
             wait_until(lambda: self.c(*next(changes)) and not any(worker.is_alive() for worker in waiting), 15, "the commands to time out")
-        for worker in waiting:
-            self.assertIn(worker.finish().code, ("TRYAGAIN", "TIMEOUT"))
+        for command, worker in zip(commands, waiting):
+            # The timeout can expire while an attempt is in flight, which leaves the outcome of a write unknown.
+            in_flight = "INDOUBT" if command[0] == "MSETNX" else "TIMEOUT"
+            self.assertIn(worker.finish().code, ("TRYAGAIN", "TIMEOUT", in_flight), (command, worker.result))
 
     def test_family_that_shadows_another(self):
         c, queued = self.c, self.connect(0)
