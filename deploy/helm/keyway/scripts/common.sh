@@ -36,10 +36,10 @@ redis_members() {
     return 1
 }
 
-# Prints the ID and the host of each member of the metadata service. Fails if it has no leader.
+# Prints the ID and the host of each member of the metadata service. Fails if it has no leader or does not reply.
 meta_members() {
     list=$(keyway-cli meta list 2>/dev/null) && [ "${list%no leader*}" = "$list" ] &&
-        keyway-cli meta list --json | grep -o '"id": [0-9]*, "address": "[^:]*' | sed 's/"id": //; s/, "address": "/ /'
+        keyway-cli meta list --json | grep -o '"id": [0-9]*, "address": "[^:]*' | sed 's/"id": //; s/, "address": "/ /' | grep .
 }
 
 # is_listed WORD LIST

@@ -2,7 +2,7 @@
 #
 # The command and the preStop hook of a metadata pod: meta.sh run|hand-over
 #
-# A pod with an empty volume joins the service under a new ID, in place of its predecessor. Only the first pod creates a
+# A pod with an empty volume joins the service under a new ID, and removes its predecessor. Only the first pod creates a
 # service, and only once all others have confirmed that they do not belong to one.
 # shellcheck source=deploy/helm/keyway/scripts/common.sh disable=SC2154
 . /etc/keyway/common.sh
