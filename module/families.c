@@ -51,7 +51,7 @@ static struct {
     kw_arena arena;
     rm_cursor *cursor; /* NULL until it starts */
     kw_buffer names;   /* a list, which may repeat a name or have one that no longer exists */
-    kw_buffer fences;  /* a list of the records of fencing tokens (proxy/request/fence.h) */
+    kw_buffer fences;  /* a list of the records of fencing tokens (proxy/locks/fence.h) */
     size_t measured, finished;
     long long keys, bytes, largest;
     kw_text conflict;            /* a key that cannot be moved, or whose name is needed */

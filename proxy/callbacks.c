@@ -2,13 +2,14 @@
  * Callback tables between the layers of proxy/. Includes only point downward (tests/tools/check_includes.sh), but
  * replies travel upward. So a lower layer declares a table of the functions that it needs, and this file fills it in.
  */
-#include "proxy/acl/scripts.h"
+#include "proxy/blocking/delivery.h"
+#include "proxy/blocking/wait_queue.h"
 #include "proxy/commands/monitor.h"
 #include "proxy/commands/wait.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
-#include "proxy/dispatch/replay.h"
 #include "proxy/dispatch/run.h"
+#include "proxy/families/replay.h"
 #include "proxy/locks/lock.h"
 #include "proxy/pubsub/publish.h"
 #include "proxy/pubsub/pubsub.h"
@@ -16,9 +17,8 @@
 #include "proxy/request/durable.h"
 #include "proxy/request/reply.h"
 #include "proxy/request/slots.h"
-#include "proxy/request/wait_queue.h"
 #include "proxy/scripting/registry.h"
-#include "proxy/session/delivery.h"
+#include "proxy/scripting/restricted.h"
 #include "proxy/session/flow.h"
 #include "proxy/session/session.h"
 #include "proxy/tracking/tracking.h"

@@ -38,7 +38,7 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/drain/drain.h"
-#include "proxy/keyspace/family_switch.h"
+#include "proxy/families/switch.h"
 #include "proxy/keyspace/fingerprint.h"
 #include "proxy/listener.h"
 #include "proxy/loop.h"

@@ -56,7 +56,7 @@
  *   DATABASE       may write to another database
  *   CLIENT_USER    allowed for the restricted user, although it is @admin or @dangerous
  *   SCRIPT_WRAP    a node runs it even for another node's slot, unless it is wrapped in a script; see
- *                  proxy/request/script_wrap.h
+ *                  proxy/scripting/wrap.h
  *   NEWER          missing from command_table.inc; learned from servers that have it
  *   VALKEY_ONLY    treated as an unknown command if the shards run Redis
  *   STATE          adds state to the connection, so it is rejected after MOVING; see proxy/drain/moving.h

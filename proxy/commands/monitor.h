@@ -22,7 +22,7 @@ struct kw_monitor_state {
     struct kw_session *sessions;          /* the monitors, linked through monitor_next */
     _Atomic unsigned count;               /* length of that list; every worker reads it */
     struct kw_str lines;                  /* owned; not sent to the monitors yet */
-    struct kw_script_feeds *script_feeds; /* owned; NULL if none are open; see monitor_scripts.h */
+    struct kw_script_feeds *script_feeds; /* owned; NULL if none are open; see scripting/monitor.h */
 };
 
 /* Puts a session that is not a monitor into MONITOR mode. */

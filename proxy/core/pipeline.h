@@ -50,14 +50,14 @@ struct kw_written {
 /* Rarely used fields. The session allocates them on first use. */
 struct kw_pipeline_cold {
     struct kw_outq pushes;          /* push frames deferred until the current reply ends */
-    struct kw_link *watch_link;     /* borrowed while the client watches keys; see request/watch.h */
+    struct kw_link *watch_link;     /* borrowed while the client watches keys; see txn/watch.h */
     int watch_slot;                 /* slot of the watched keys; -1: none */
     bool watch_lost;                /* EXEC must return nil, for example because the link was lost */
     struct kw_watch_set *watch_set; /* owned; replaces watch_link when the keys span slots */
     struct kw_str watched;          /* owned; the watched keys in RESP */
     struct kw_outq *capture;        /* borrowed; captures the replies; see txn/non_atomic.h */
     struct kw_table totals;         /* subscriber counts for its EXECs, by request; see pubsub/publish.h */
-    bool restricted_scripts;        /* it has run scripts as a restricted user; see acl/scripts.h */
+    bool restricted_scripts;        /* it has run scripts as a restricted user; see scripting/restricted.h */
 };
 
 struct kw_pipeline {
@@ -65,7 +65,7 @@ struct kw_pipeline {
     struct kw_pipeline *dirty_next; /* in worker->clients.dirty */
     struct kw_pipeline_cold *cold;  /* owned by the session; usually NULL */
     struct kw_upload *upload;       /* owned by the session; usually NULL */
-    struct kw_waiter *waiter;       /* owned; set during a blocking command; see request/wait_queue.h */
+    struct kw_waiter *waiter;       /* owned; set during a blocking command; see blocking/wait_queue.h */
     struct kw_outq out;             /* replies that are ready to write */
     struct kw_request *queue_head, *queue_tail;
     struct kw_request *active_head, *active_tail;
@@ -90,7 +90,7 @@ struct kw_pipeline {
     bool dirty : 1;           /* it is in worker->clients.dirty */
     bool needs_pass : 1;      /* retry parked requests at the end of this loop iteration */
     bool hold : 1;            /* a request runs alone on a private link: later ones wait */
-    bool blocked : 1;         /* it waits for keys of several slots: see txn/blocking_wait.h */
+    bool blocked : 1;         /* it waits for keys of several slots: see blocking/blocking_wait.h */
     bool wait_idle : 1;       /* the next command waits for all earlier replies */
     bool resp3 : 1;           /* the client speaks RESP3 */
     bool reply_off : 1;       /* CLIENT REPLY OFF */
@@ -102,7 +102,7 @@ struct kw_pipeline {
     bool leaving : 1;         /* a drain closes it between requests; see kw_flow_is_leaving() */
     bool writes_lost : 1;     /* one of its writes may be lost, and WAIT has not reported that yet */
     bool loss_reported : 1;   /* the last WAIT has reported it */
-    bool has_outdated : 1;    /* the queue may have an outdated request; see dispatch/replay.h */
+    bool has_outdated : 1;    /* the queue may have an outdated request; see families/replay.h */
     bool close_after_reply : 1;
     bool input_closed : 1; /* no more input will be read */
     bool closing : 1;      /* no more output will be sent */

@@ -12,7 +12,7 @@
 #include "base/resp/request.h"
 #include "base/str.h"
 #include "lua/script/script.h"
-#include "proxy/core/blocked_order.h"
+#include "proxy/blocking/blocked_order.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"

@@ -5,7 +5,7 @@
  *                       |          ^
  *                       +-> REPLICATING    (durable writes: see request/durable.h)
  *
- * A request that is withdrawn goes back from PARKED to NEW (dispatch/replay.h).
+ * A request that is withdrawn goes back from PARKED to NEW (families/replay.h).
  *
  * A hot read goes from NEW to COALESCED, and from there like a new request (request/coalesce.h).
  *
@@ -90,7 +90,7 @@ enum kw_guard {
     KW_GUARD_SKIP_ONCE, /* send it once without the guard */
 };
 
-/* The payload of a fenced request, which determines the form of its reply: see request/fence.h. */
+/* The payload of a fenced request, which determines the form of its reply: see locks/fence.h. */
 enum kw_fenced { KW_FENCED_NO, KW_FENCED_COMMAND, KW_FENCED_TRANSACTION, KW_FENCED_GATE_ONLY };
 
 /* The bytes of a command: one contiguous piece, or a queue when it has large arguments. */
@@ -167,7 +167,7 @@ struct kw_request {
     bool unblock_requested : 1; /* this proxy has sent CLIENT UNBLOCK for it */
     bool interrupted : 1;       /* a hot restart has sent CLIENT UNBLOCK for it; see abandoned.h */
     bool wrapped_script : 1;    /* it calls a script inside the hop script: see txn/cross_slot.h */
-    bool sets_seed : 1;         /* it runs a script that may call math.randomseed: see upstream/script_seed.h */
+    bool sets_seed : 1;         /* it runs a script that may call math.randomseed: see scripting/seed.h */
     bool has_call : 1;          /* `frame` only holds the client's arguments for SLOWLOG */
     char reply_type;            /* first byte of the reply */
     uint8_t ns;                 /* namespace of the frame's keys; see cluster/keyspace/namespace.h */

@@ -45,7 +45,7 @@ struct kw_server {
     struct kw_history *history;     /* owned */
     struct kw_receivers *receivers; /* owned */
     struct kw_alert alert;
-    _Atomic(struct kw_family_version *) families; /* owned; see keyspace/family_switch.h */
+    _Atomic(struct kw_family_version *) families; /* owned; see families/switch.h */
     _Atomic uint64_t families_version;            /* of their record, or 0 if they come from the configuration */
     _Atomic uint64_t families_confirmed_until_ms; /* see kw_families_are_confirmed() */
     bool has_configured_families;
@@ -70,16 +70,16 @@ struct kw_server {
     _Atomic uint64_t next_client_id;       /* relative to `client_id_base` */
     _Atomic uint64_t rejected_connections; /* because of maxclients */
     _Atomic uint64_t functions_changed_us; /* last function load or delete through this proxy */
-    _Atomic uint64_t seeded_node;      /* the node whose math.random a script seeded last; see upstream/script_seed.h */
-    _Atomic unsigned durable_recorded; /* the level of "durable" that the metadata service has stored; 0: none */
-    _Atomic bool may_lock;             /* the metadata service has enabled cross-slot writes */
-    _Atomic bool may_lock_known;       /* false while `may_lock` is off only because the service has not decided yet */
-    _Atomic bool detached;             /* the cluster was detached from the metadata service */
-    _Atomic bool refresh_requested;    /* the main thread should poll the nodes soon */
-    _Atomic unsigned redirected_slot;  /* 1 + a slot whose owner it should poll; 0: none */
-    _Atomic uint32_t migration_id;     /* ID of the running slot migration; 0: none */
-    _Atomic bool stranded;             /* see kw_server_is_stranded */
-    struct kw_mailbox mailbox;         /* of the main thread; never closed */
+    _Atomic uint64_t seeded_node;          /* the node whose math.random a script seeded last; see scripting/seed.h */
+    _Atomic unsigned durable_recorded;     /* the level of "durable" that the metadata service has stored; 0: none */
+    _Atomic bool may_lock;                 /* the metadata service has enabled cross-slot writes */
+    _Atomic bool may_lock_known;      /* false while `may_lock` is off only because the service has not decided yet */
+    _Atomic bool detached;            /* the cluster was detached from the metadata service */
+    _Atomic bool refresh_requested;   /* the main thread should poll the nodes soon */
+    _Atomic unsigned redirected_slot; /* 1 + a slot whose owner it should poll; 0: none */
+    _Atomic uint32_t migration_id;    /* ID of the running slot migration; 0: none */
+    _Atomic bool stranded;            /* see kw_server_is_stranded */
+    struct kw_mailbox mailbox;        /* of the main thread; never closed */
 };
 
 /* Returns the current limits. The pointer stays valid for the life of the process. */

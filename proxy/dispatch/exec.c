@@ -31,12 +31,12 @@
 #include "proxy/request/complete.h"
 #include "proxy/request/durable.h"
 #include "proxy/request/names.h"
-#include "proxy/request/script_wrap.h"
-#include "proxy/request/watch.h"
+#include "proxy/scripting/wrap.h"
 #include "proxy/session/intake.h"
 #include "proxy/txn/cross_slot.h"
 #include "proxy/txn/multi.h"
 #include "proxy/txn/non_atomic.h"
+#include "proxy/txn/watch.h"
 
 static bool is_current_database(const struct kw_session *session, const struct kw_arg *number) {
     long long database;

@@ -13,11 +13,11 @@
 
 #include "base/alloc.h"
 #include "base/log.h"
+#include "proxy/blocking/abandoned.h"
+#include "proxy/blocking/requeue.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
 #include "proxy/drain/moving.h"
-#include "proxy/request/abandoned.h"
-#include "proxy/request/requeue.h"
 #include "proxy/session/flow.h"
 #include "proxy/session/session.h"
 #include "proxy/txn/engine.h"

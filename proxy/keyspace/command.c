@@ -10,7 +10,7 @@
 #include "cluster/keyspace/namespace.h"
 #include "cluster/keyspace/rules.h"
 #include "proxy/core/worker.h"
-#include "proxy/keyspace/family.h"
+#include "proxy/families/family.h"
 #include "proxy/keyspace/mapping.h"
 #include "proxy/session/session.h"
 

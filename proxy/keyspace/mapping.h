@@ -54,7 +54,7 @@ bool kw_map_sort(struct kw_mapping *mapping);
 bool kw_map_queued_flush(struct kw_mapping *mapping);
 bool kw_map_database_command(struct kw_mapping *mapping);
 
-/* script.c */
+/* scripting/mapping.c */
 bool kw_map_script(struct kw_mapping *mapping);
 bool kw_map_function(struct kw_mapping *mapping);
 

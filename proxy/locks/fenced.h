@@ -3,7 +3,7 @@
  *
  * The wrapped command takes the same path as any command in a transaction, so key names, permissions and scripts need
  * no special handling. Outside MULTI, it gets an implicit transaction. At EXEC, the queued commands are rewritten as
- * proxy/request/fence.h describes. Call on the worker's thread.
+ * proxy/locks/fence.h describes. Call on the worker's thread.
  */
 #ifndef KW_PROXY_LOCKS_FENCED_H
 #define KW_PROXY_LOCKS_FENCED_H

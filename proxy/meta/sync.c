@@ -24,10 +24,10 @@
 #include "cluster/topology/shard_ids.h"
 #include "cluster/topology/topology.h"
 #include "proxy/core/server.h"
-#include "proxy/meta/families.h"
-#include "proxy/meta/flush.h"
+#include "proxy/families/sync.h"
 #include "proxy/meta/overrides.h"
 #include "proxy/request/durable.h"
+#include "proxy/scripting/flush.h"
 #include "raft/client/meta_link.h"
 #include "raft/state/emulation/emulation.h"
 

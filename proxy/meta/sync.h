@@ -9,7 +9,7 @@
 #include <uv.h>
 
 #include "base/str.h"
-#include "proxy/meta/families.h"
+#include "proxy/families/sync.h"
 #include "raft/client/meta_client.h"
 
 struct kw_meta_sync;

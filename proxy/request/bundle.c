@@ -16,8 +16,8 @@
 #include "proxy/request/active.h"
 #include "proxy/request/locked.h"
 #include "proxy/request/slots.h"
+#include "proxy/scripting/load.h"
 #include "proxy/upstream/link.h"
-#include "proxy/upstream/script_load.h"
 
 enum {
     MAX_MEMBERS = 64,

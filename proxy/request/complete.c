@@ -11,8 +11,8 @@
 #include "proxy/core/worker.h"
 #include "proxy/request/active.h"
 #include "proxy/request/group.h"
-#include "proxy/request/script_count.h"
-#include "proxy/request/watch.h"
+#include "proxy/scripting/count.h"
+#include "proxy/txn/watch.h"
 
 enum { STREAM_OUT_FROM = 64 * 1024, COPY_OUT_MAX = 1024 };
 

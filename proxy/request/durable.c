@@ -9,10 +9,10 @@
 #include "base/base.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
+#include "proxy/blocking/abandoned.h"
+#include "proxy/blocking/blocking.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
-#include "proxy/request/abandoned.h"
-#include "proxy/request/blocking.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/exclusive.h"
 #include "proxy/upstream/upstream.h"
@@ -173,7 +173,7 @@ static void requeue_popped(struct kw_worker *worker, const struct kw_request *re
     if (kw_request_is_blocking(req) && kw_abandoned_can_requeue(req)) kw_abandoned_requeue(worker, req, req->ns);
 }
 
-/* The client may have disconnected since its element was popped; see session/delivery.h. */
+/* The client may have disconnected since its element was popped; see blocking/delivery.h. */
 static void track_delivery(struct kw_request *req) {
     if (!kw_request_is_blocking(req) || req->reply_type == '-') return;
     for (const struct kw_seg *seg = req->reply.head; seg; seg = seg->next) {

@@ -1,15 +1,15 @@
 /* Detaches requests from their pipeline. Each is freed now, or left to the link or the task that still refers to it. */
 #include "proxy/request/release.h"
 
+#include "proxy/blocking/abandoned.h"
+#include "proxy/blocking/wait_queue.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/abandoned.h"
 #include "proxy/request/active.h"
 #include "proxy/request/coalesce.h"
 #include "proxy/request/durable.h"
-#include "proxy/request/wait_queue.h"
-#include "proxy/request/watch.h"
+#include "proxy/txn/watch.h"
 #include "proxy/upstream/link.h"
 
 /* Returns true if the request is waiting for its node or for replicas. */

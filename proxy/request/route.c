@@ -6,8 +6,8 @@
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/durable.h"
-#include "proxy/request/functions.h"
 #include "proxy/request/replica_reads.h"
+#include "proxy/scripting/functions.h"
 #include "proxy/upstream/upstream.h"
 
 static KW_NOINLINE struct kw_node *any_primary(struct kw_worker *worker) {

@@ -12,7 +12,7 @@
 #include "proxy/request/active.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/names.h"
-#include "proxy/request/script_count.h"
+#include "proxy/scripting/count.h"
 
 struct walk {
     struct kw_visit round;

@@ -12,9 +12,9 @@
 #include "proxy/core/worker.h"
 #include "proxy/request/group.h"
 #include "proxy/scripting/handlers.h"
+#include "proxy/scripting/long_scripts.h"
 #include "proxy/session/gather.h"
 #include "proxy/txn/engine.h"
-#include "proxy/upstream/long_scripts.h"
 
 /* ---- SCRIPT EXISTS: 1 if every shard has the script, or if the proxy has it and can load it on demand. */
 

@@ -3,7 +3,7 @@
  * can wait for one query. Every query completes, because the client times out (raft/client/leader_client.h).
  *
  * A flush can overtake a store that is in flight. That script is deleted as soon as its write completes, and until then
- * this proxy does not acknowledge the flush (proxy/meta/flush.h).
+ * this proxy does not acknowledge the flush (proxy/scripting/flush.h).
  */
 #include "proxy/scripting/registry.h"
 

@@ -1,7 +1,7 @@
 /* Counts a worker's clients, requests and links for INFO and the metrics. */
 #include "proxy/core/worker.h"
-#include "proxy/request/watch.h"
 #include "proxy/session/session.h"
+#include "proxy/txn/watch.h"
 #include "proxy/upstream/upstream.h"
 
 void kw_census_add(struct kw_stats *sum, const struct kw_worker *worker) {

@@ -11,9 +11,9 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/exclusive.h"
-#include "proxy/request/watch.h"
 #include "proxy/session/intake.h"
 #include "proxy/session/session.h"
+#include "proxy/txn/watch.h"
 
 enum {
     WINDOW_BYTES = 4 * 1024 * 1024,    /* max expected reply bytes per client */

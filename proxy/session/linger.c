@@ -5,8 +5,8 @@
 #include <sys/ioctl.h>
 #include <sys/socket.h>
 
+#include "proxy/blocking/delivery.h"
 #include "proxy/core/worker.h"
-#include "proxy/session/delivery.h"
 #include "proxy/session/session.h"
 
 enum { LINGER_S = 2, LINGER_MAX_S = 30, LINGERERS_MAX = 1000 };

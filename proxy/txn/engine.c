@@ -14,6 +14,7 @@
 #include "cluster/keyspace/namespace.h"
 #include "lua/registry/scripts.h"
 #include "lua/script/script.h"
+#include "proxy/blocking/blocking_wait.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/server.h"
 #include "proxy/core/slowlog.h"
@@ -21,9 +22,8 @@
 #include "proxy/request/active.h"
 #include "proxy/request/durable.h"
 #include "proxy/request/visit.h"
-#include "proxy/request/watch_set.h"
-#include "proxy/txn/blocking_wait.h"
 #include "proxy/txn/engine_internal.h"
+#include "proxy/txn/watch_set.h"
 #include "proxy/upstream/key_locks.h"
 #include "proxy/upstream/upstream.h"
 

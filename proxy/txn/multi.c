@@ -5,9 +5,9 @@
 #include "base/dialect.h"
 #include "base/resp/command.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/watch.h"
 #include "proxy/txn/handlers.h"
 #include "proxy/txn/non_atomic.h"
+#include "proxy/txn/watch.h"
 
 bool kw_transaction_begin(struct kw_session *session) {
     if (session->transaction) return false;

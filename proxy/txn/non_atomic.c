@@ -9,9 +9,9 @@
 #include "cluster/keyspace/rules.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/elements.h"
-#include "proxy/request/watch.h"
 #include "proxy/session/call.h"
 #include "proxy/session/intake.h"
+#include "proxy/txn/watch.h"
 
 struct kw_non_atomic {
     struct kw_session *session;               /* borrowed */

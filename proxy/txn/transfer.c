@@ -16,11 +16,11 @@
 #include "proxy/core/worker.h"
 #include "proxy/request/active.h"
 #include "proxy/request/durable.h"
-#include "proxy/request/watch_set.h"
+#include "proxy/scripting/marker.h"
+#include "proxy/scripting/seed.h"
 #include "proxy/tracking/tracking.h"
 #include "proxy/txn/engine_internal.h"
-#include "proxy/upstream/script_marker.h"
-#include "proxy/upstream/script_seed.h"
+#include "proxy/txn/watch_set.h"
 #include "proxy/upstream/upstream.h"
 
 void kw_txn_transfer_complete(struct kw_txn_transfer *transfer) {

@@ -18,8 +18,8 @@
 #include "proxy/core/pipeline.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/upstream/script_load.h"
-#include "proxy/upstream/script_seed.h"
+#include "proxy/scripting/load.h"
+#include "proxy/scripting/seed.h"
 
 enum {
     OUT_CHUNK = 64 * 1024,

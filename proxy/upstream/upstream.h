@@ -55,7 +55,7 @@ enum kw_link_kind {
 
 enum { KW_LINKS_MAX = 16 }; /* shared links to a node, of each kind */
 
-/* The check that a node has the other shards' functions; see request/functions.h. */
+/* The check that a node has the other shards' functions; see scripting/functions.h. */
 struct kw_node_functions {
     uint64_t started_us, checked_us; /* start and end of the last check; 0: never */
     unsigned pending;                /* outstanding replies */
@@ -175,7 +175,7 @@ struct kw_link {
     bool set_up_late; /* setup was rejected at first, so some requests ran without it */
     bool retiring;    /* close it once nothing is in flight */
     bool unwanted;    /* closed for a disconnect or a connection limit, not a node failure */
-    bool seeded;      /* it has seeded the node's math.random: see script_seed.h */
+    bool seeded;      /* it has seeded the node's math.random: see scripting/seed.h */
     bool raw;         /* see struct kw_link_owner */
     bool dirty;
     bool paused; /* backpressure: the client whose reply is next is slow */

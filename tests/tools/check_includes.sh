@@ -3,7 +3,8 @@
 # Checks that includes point only from higher to lower layers. Exits with status 1 if one does not.
 #
 # Each line of the table is a layer, from the bottom up, and lists directories or single modules. An entry may include
-# itself and the entries of lower layers, but not the other entries of its own layer.
+# itself and the entries of lower layers, but not the other entries of its own layer. A plus sign joins
+# parts of proxy/ that call each other into one entry.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
@@ -45,27 +46,27 @@ raft/admin
 raft
 
 proxy/settings
-proxy/core
-proxy/upstream
-proxy/request
-proxy/session
-proxy/meta
+proxy/core+blocking/blocked_order
+proxy/upstream+scripting/load+scripting/marker+scripting/seed+scripting/long_scripts
+proxy/request+scripting/count+scripting/noperm+scripting/wrap+scripting/functions+blocking+txn/watch+txn/watch_set+locks/fence
+proxy/session+blocking/delivery
+proxy/meta+scripting/flush+families/sync
 proxy/pubsub proxy/tracking
-proxy/txn
+proxy/txn+blocking/blocking_wait+blocking/cross_slot
 proxy/clients/pause
-proxy/keyspace
+proxy/keyspace+families+scripting/mapping
 proxy/scripting
 proxy/locks
-proxy/clients proxy/drain
-proxy/acl
-proxy/commands
-proxy/dispatch proxy/admin proxy/restart
+proxy/clients+blocking/unblock proxy/drain
+proxy/acl+scripting/restricted
+proxy/commands+scripting/monitor
+proxy/dispatch+families/replay proxy/admin proxy/restart
 proxy/sentinel
 proxy
 '
 
-for entry in $layers; do
-    [ -d "$entry" ] || [ -f "$entry.h" ] || {
+for entry in ${layers//+/ proxy/}; do
+    [ -d "$entry" ] || [ -f "$entry.h" ] || [ -f "$entry.c" ] || {
         echo "tests/tools/check_includes.sh lists $entry, which does not exist."
         exit 1
     }
@@ -76,14 +77,18 @@ grep -rnE --include='*.[ch]' --include='*.inc' '^[[:space:]]*#[[:space:]]*includ
 # Returns the most specific entry that contains the path.
 function entry_of(path) {
     sub(/\.[a-z]+$/, "", path)
-    while (path != "" && !(path in layer)) if (!sub(/\/[^\/]*$/, "", path)) path = ""
-    return path
+    while (path != "" && !(path in entry)) if (!sub(/\/[^\/]*$/, "", path)) path = ""
+    return path == "" ? "" : entry[path]
 }
 BEGIN {
     count = split(layers, lines, "\n")
     for (i = 1; i <= count; i++) {
         n = split(lines[i], names, " ")
-        for (j = 1; j <= n; j++) layer[names[j]] = i
+        for (j = 1; j <= n; j++) {
+            parts = split(names[j], part, "+")
+            layer[part[1]] = i
+            for (k = 1; k <= parts; k++) entry[(k > 1 ? "proxy/" : "") part[k]] = part[1]
+        }
     }
 }
 {

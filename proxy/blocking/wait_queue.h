@@ -1,0 +1,45 @@
+/*
+ * Limits the backend connections of clients that block on the same keys of one slot. Only the oldest few of a worker
+ * are admitted to the node. The others sleep in the proxy, and each takes the place of one that has finished. The node
+ * would serve the admitted ones first anyway, so a sleeping client misses nothing. The module keeps the order across
+ * workers and proxies. See docs/decisions/0026-wait-queues.md.
+ *
+ * A sleeping request is parked. Call these functions on the worker's thread.
+ */
+#ifndef KW_PROXY_BLOCKING_WAIT_QUEUE_H
+#define KW_PROXY_BLOCKING_WAIT_QUEUE_H
+
+#include <stdbool.h>
+#include <stddef.h>
+
+struct kw_link;
+struct kw_pipeline;
+struct kw_request;
+struct kw_worker;
+
+/* Returns true if a parked blocking command may be sent now. Otherwise, a later pass gets it again. */
+bool kw_wait_queue_admit(struct kw_request *req);
+/* Returns true if the request has a position in the module's queue. */
+bool kw_wait_queue_has_ticket(const struct kw_request *req);
+
+/* Queues what an admitted command needs to wait for its turn. Call it first. Returns 0 or KW_ENOMEM. */
+int kw_wait_queue_prepare(struct kw_link *link, struct kw_request *req);
+/* Like kw_link_send() with the request's frame. Call it after kw_wait_queue_prepare(). */
+int kw_wait_queue_send(struct kw_link *link, struct kw_request *req);
+
+/* Returns true if this error means that older clients wait in a proxy. The request has not run, and must be resent. */
+bool kw_wait_queue_is_behind(struct kw_request *req, const char *text, size_t len);
+/* Returns true if the link's blocking command is waiting for its turn on the node. */
+bool kw_wait_queue_awaits_turn(const struct kw_link *link);
+/* Returns true if the client sleeps, and is known to have had no result. It can then be canceled in the proxy. */
+bool kw_wait_queue_is_blocked(const struct kw_pipeline *pipeline);
+
+/* Frees pipeline->waiter if it belongs to this request, and admits the next client. Call it before the request is
+ * freed. */
+void kw_wait_queue_leave(struct kw_pipeline *pipeline, const struct kw_request *req);
+
+/* Handles timeouts and changes of the topology. Call it about ten times per second, right before kw_dispatch_expire().
+ */
+void kw_wait_queue_tick(struct kw_worker *worker);
+
+#endif

@@ -1,0 +1,134 @@
+/*
+ * Runs FUNCTION DUMP on all shards, restores the largest dump on the affected node, and retries the calls.
+ *
+ * A function can return the same error text itself, so a call is retried only if the node had fewer libraries than
+ * another. If a link is lost during the check, the calls are retried after WAIT_US and the check restarts.
+ */
+#include "proxy/scripting/functions.h"
+
+#include <string.h>
+
+#include "base/base.h"
+#include "base/log.h"
+#include "base/resp/command.h"
+#include "base/resp/reader.h"
+#include "base/str.h"
+#include "proxy/core/pipeline.h"
+#include "proxy/core/request.h"
+#include "proxy/core/worker.h"
+#include "proxy/request/active.h"
+#include "proxy/upstream/link.h"
+
+enum {
+    WAIT_US = 1000 * 1000,
+    CHECK_TTL_US = 1000 * 1000, /* how long the result of a check is trusted */
+};
+
+static const char missing[] = "-ERR Function not found";
+
+/* Returns the node being checked. If its table row was reused, the new node harmlessly gets the libraries. */
+static struct kw_node *checked_node(const struct kw_worker *worker, const struct kw_request *req) {
+    return req->logical_time < worker->routes.node_table_size ? worker->routes.node_table[req->logical_time] : NULL;
+}
+
+static void on_reply(struct kw_link *link, struct kw_request *req, const char *text, size_t len);
+
+/* Sends FUNCTION DUMP, or FUNCTION RESTORE if `dump`, a RESP bulk string, is not NULL. */
+static void send_command(struct kw_node *to, struct kw_node *subject, const struct kw_str *dump) {
+    static const struct kw_reply_handler handler = {.reply = on_reply, .keeps_reply = true};
+    struct kw_link *link = kw_link_pick(to, KW_LINK_ADMIN, 0);
+    struct kw_resp_reader reader = kw_resp_reader_over(dump ? dump->data : "", dump ? dump->len : 0);
+    struct kw_arg payload = kw_resp_take_string(&reader);
+    if (!link) return;
+    int err = dump ? kw_link_send_command(link, &handler, "FUNCTION RESTORE %.*s REPLACE", KW_ARG(payload))
+                   : kw_link_send_command(link, &handler, "FUNCTION DUMP");
+    if (err) return;
+    link->tail->logical_time = subject->index;
+    subject->functions.pending++;
+}
+
+static void start_check(struct kw_node *node) {
+    kw_str_deinit(&node->functions.largest_dump);
+    node->functions = (struct kw_node_functions){.started_us = kw_worker_now_us(node->worker)};
+    for (struct kw_node *at = node->worker->nodes; at; at = at->next) {
+        if (at == node || at->serves_slots) send_command(at, node, NULL);
+    }
+}
+
+static bool is_checking(const struct kw_node *node) {
+    return node->functions.pending && kw_worker_now_us(node->worker) - node->functions.started_us < WAIT_US;
+}
+
+static bool was_just_checked(const struct kw_node *node) {
+    return node->functions.checked_us && kw_worker_now_us(node->worker) - node->functions.checked_us < CHECK_TTL_US;
+}
+
+/* ---- Parked calls */
+
+static bool waits_for(const struct kw_request *req, const struct kw_node *node) {
+    char text[sizeof(missing) - 1];
+    return req->state == KW_REQ_PARKED && req->flags & KW_REQF_SCRIPT && req->slot >= 0 &&
+           kw_worker_owner(node->worker, (unsigned)req->slot) == node &&
+           kw_outq_peek(&req->reply, text, sizeof(text)) == sizeof(text) && memcmp(text, missing, sizeof(text)) == 0;
+}
+
+/* Retries the parked calls, or lets them fail if nothing was restored. */
+static void finish_check(struct kw_node *node) {
+    struct kw_worker *worker = node->worker;
+    bool restored = node->functions.restored;
+    node->functions.checked_us = kw_worker_now_us(worker);
+    node->functions.complete = node->functions.dump_bytes > 0;
+    if (restored) {
+        kw_log(KW_LOG_NOTICE, "Copied missing function libraries to node %s from another shard.", node->addr);
+    }
+    for (uint32_t at = 0; at < worker->dispatch.waiting_count; at++) {
+        struct kw_pipeline *pipeline = worker->dispatch.waiting[at];
+        for (struct kw_request *req = pipeline->active_head; req; req = req->active_next) {
+            if (waits_for(req, node)) req->overtaken = !restored;
+        }
+        kw_dispatch_retry_now(pipeline);
+    }
+}
+
+bool kw_functions_missing(struct kw_link *link, struct kw_request *req) {
+    struct kw_node *node = link->node;
+    bool calls_function = req->flags & KW_REQF_SCRIPT && !req->skip_total && req->slot >= 0 &&
+                          !(req->cmd->traits & (KW_TRAIT_SCRIPT_TEXT | KW_TRAIT_SCRIPT_DIGEST));
+    if (!calls_function || !node || !node->serves_slots) return false;
+    if (!is_checking(node)) {
+        if (was_just_checked(node)) return false;
+        start_check(node);
+        if (!node->functions.pending) return false;
+    }
+    kw_dispatch_park(req, WAIT_US);
+    return true;
+}
+
+bool kw_functions_ready(struct kw_node *node) {
+    if (node->functions.complete || was_just_checked(node)) return true;
+    if (!is_checking(node)) start_check(node);
+    return !node->functions.pending;
+}
+
+/* ---- Replies */
+
+static void on_reply(struct kw_link *link, struct kw_request *req, const char *text, size_t len KW_UNUSED) {
+    struct kw_node *node = checked_node(link->worker, req);
+    if (!node || node->functions.pending == 0) return;
+    struct kw_node_functions *functions = &node->functions;
+    size_t bytes = req->reply.bytes;
+    functions->pending--;
+    if (text[0] == '+') {
+        functions->restored = true;
+    } else if (text[0] == '$' && link->node == node) {
+        functions->dump_bytes = bytes;
+    } else if (text[0] == '$' && bytes > functions->largest_dump.len) {
+        kw_str_deinit(&functions->largest_dump);
+        functions->largest_dump = (struct kw_str){kw_request_copy_reply(req), bytes, bytes + 1};
+    }
+    if (functions->pending > 0) return;
+    if (functions->dump_bytes && functions->largest_dump.len > functions->dump_bytes)
+        send_command(node, node, &functions->largest_dump);
+    kw_str_deinit(&functions->largest_dump);
+    if (functions->pending == 0) finish_check(node);
+}

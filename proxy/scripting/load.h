@@ -1,0 +1,28 @@
+/*
+ * Makes EVALSHA work on a node that does not have the script. A link sends SCRIPT LOAD before it first uses a digest,
+ * so that pipelined commands stay in order. If the node has lost the script, it returns NOSCRIPT and redirect.c reloads
+ * it. That retry is out of order, so a link also reloads a script that has been idle long enough to be evicted.
+ */
+#ifndef KW_PROXY_SCRIPTING_LOAD_H
+#define KW_PROXY_SCRIPTING_LOAD_H
+
+#include <stdbool.h>
+#include <stddef.h>
+#include <stdint.h>
+
+struct kw_link;
+struct kw_request;
+
+/* Loads the known scripts that `req` calls, before it is queued. `bytes` is its frame, or NULL for req->frame. */
+void kw_script_ensure(struct kw_link *link, const struct kw_request *req, const char *bytes, size_t len);
+
+/* Queues everything that must precede a request with KW_REQF_RUNS_SCRIPTS, including the above. */
+void kw_script_prepare(struct kw_link *link, const struct kw_request *req, const char *bytes, size_t len);
+
+/* Sends SCRIPT LOAD for a digest. Returns false if it was unknown at `logical_time` (scripts.h) or memory ran out. */
+bool kw_script_send(struct kw_link *link, const char *sha1, size_t len, uint32_t logical_time);
+
+/* Borrows the digest from the request's frame. Returns false if the frame has none. */
+bool kw_script_digest(const struct kw_request *req, const char **sha1, size_t *len);
+
+#endif
