@@ -7,6 +7,8 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/sm.h"
+
 static const char *const steps[KW_FAILOVER_STEPS] = {
     [KW_FAILOVER_FENCE] = "fence",
     [KW_FAILOVER_PROMOTE] = "promote",
@@ -19,16 +21,15 @@ static const char *const reasons[KW_FAILOVER_REASONS] = {
     [KW_FAILOVER_FORCED] = "forced",
 };
 
-enum { IDLE = KW_FAILOVER_STEPS, ANY_REASON = (1 << KW_FAILOVER_REASONS) - 1 };
+enum { IDLE = KW_FAILOVER_STEPS };
 
 /*
- * transitions[from][to] has a bit for each reason that the new record may have. A failover may end at any step. It
- * cannot return to FENCE once a replica is chosen, because that would forget a promotion that may still take effect.
+ * A failover may end at any step. It cannot return to FENCE once a replica is chosen, because that would forget a
+ * promotion that may still take effect.
  */
-static const unsigned transitions[KW_FAILOVER_STEPS + 1][KW_FAILOVER_STEPS] = {
-    [IDLE] = {[KW_FAILOVER_FENCE] = ANY_REASON, [KW_FAILOVER_PROMOTE] = 1 << KW_FAILOVER_DEAD},
-    [KW_FAILOVER_FENCE] = {[KW_FAILOVER_FENCE] = 1 << KW_FAILOVER_FORCED, [KW_FAILOVER_PROMOTE] = ANY_REASON},
-    [KW_FAILOVER_PROMOTE] = {[KW_FAILOVER_PROMOTE] = ANY_REASON},
+static const struct kw_sm failover_sm = {
+    .next = {[IDLE] = KW_SM_BIT(KW_FAILOVER_FENCE), [KW_FAILOVER_FENCE] = KW_SM_BIT(KW_FAILOVER_FENCE)},
+    .from_any = KW_SM_BIT(KW_FAILOVER_PROMOTE),
 };
 
 /* The invariant of a single record. The parser enforces it too, because clients can write the record. */
@@ -39,8 +40,10 @@ static bool is_valid(const struct kw_failover_op *op) {
 
 bool kw_failover_op_may_follow(const struct kw_failover_op *before, const struct kw_failover_op *after) {
     if (!after) return before != NULL;
-    if (!is_valid(after) || !(transitions[before ? before->step : IDLE][after->step] & 1U << after->reason))
-        return false;
+    if (!is_valid(after) || !kw_sm_allows(&failover_sm, before ? before->step : IDLE, after->step)) return false;
+    /* Only a dead primary needs no fence, and only a forced failover replaces one that is fencing. */
+    if (!before && after->step == KW_FAILOVER_PROMOTE && after->reason != KW_FAILOVER_DEAD) return false;
+    if (before && after->step == KW_FAILOVER_FENCE && after->reason != KW_FAILOVER_FORCED) return false;
     if (before && strcmp(before->from, after->from) != 0) return false;
     if (!before || after->step == KW_FAILOVER_FENCE) return after->prior_candidates == 0;
     /* The new primary's epoch must exceed that of every earlier candidate, so each one must be counted. */

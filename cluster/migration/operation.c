@@ -10,25 +10,13 @@
 
 #include "base/alloc.h"
 #include "base/arg.h"
-#include "base/base.h"
 #include "base/hash.h"
+#include "base/sm.h"
 #include "cluster/slot.h"
 
 static const char *const steps[KW_MIGRATION_STEPS] = {
     [KW_MIGRATION_READY] = "ready",   [KW_MIGRATION_OPEN] = "open",   [KW_MIGRATION_CLAIM] = "claim",
     [KW_MIGRATION_ATOMIC] = "atomic", [KW_MIGRATION_ENDED] = "ended",
-};
-
-/*
- * For each step, the steps that may follow it. An open window cannot be abandoned, because its keys are on two shards.
- * ATOMIC also returns to READY if the nodes could not move the window. After ENDED, a new operation begins.
- */
-static const unsigned transitions[KW_MIGRATION_STEPS] = {
-    [KW_MIGRATION_READY] =
-        1 << KW_MIGRATION_READY | 1 << KW_MIGRATION_OPEN | 1 << KW_MIGRATION_ATOMIC | 1 << KW_MIGRATION_ENDED,
-    [KW_MIGRATION_OPEN] = 1 << KW_MIGRATION_OPEN | 1 << KW_MIGRATION_CLAIM,
-    [KW_MIGRATION_CLAIM] = 1 << KW_MIGRATION_READY,
-    [KW_MIGRATION_ATOMIC] = 1 << KW_MIGRATION_READY,
 };
 
 /*
@@ -39,15 +27,31 @@ static bool is_valid(const struct kw_migration_op *op) {
            (op->transfer_count > 0 && kw_slot_set_next(&op->window, 0) < KW_SLOT_COUNT);
 }
 
-void kw_migration_op_transition(struct kw_migration_op *op, enum kw_migration_step step) {
-    KW_ASSERT(transitions[op->step] & 1U << step);
-    KW_ASSERT(step != KW_MIGRATION_ENDED || op->transfer_count == 0);
-    op->step = step;
-    if (!kw_migration_op_has_window(op)) {
-        op->window = (struct kw_slot_set){0};
-        op->large_bytes = 0;
-    }
+static void check_invariants(const void *object) {
+    const struct kw_migration_op *op = object;
     KW_ASSERT(is_valid(op));
+    KW_ASSERT(op->step != KW_MIGRATION_ENDED || op->transfer_count == 0);
+}
+
+#define STEP(name) KW_SM_BIT(KW_MIGRATION_##name)
+
+/*
+ * An open window cannot be abandoned, because its keys are on two shards. ATOMIC also returns to READY if the nodes
+ * could not move the window. After ENDED, a new operation begins.
+ */
+static const struct kw_sm migration_sm = {
+    .next[KW_MIGRATION_READY] = STEP(READY) | STEP(OPEN) | STEP(ATOMIC) | STEP(ENDED),
+    .next[KW_MIGRATION_OPEN] = STEP(OPEN) | STEP(CLAIM),
+    .next[KW_MIGRATION_CLAIM] = STEP(READY),
+    .next[KW_MIGRATION_ATOMIC] = STEP(READY),
+    .invariant = check_invariants,
+};
+
+void kw_migration_op_transition(struct kw_migration_op *op, enum kw_migration_step step) {
+    KW_SM_MOVE(&migration_sm, op, step, step);
+    if (kw_migration_op_has_window(op)) return;
+    op->window = (struct kw_slot_set){0};
+    op->large_bytes = 0;
 }
 
 /* Derived from the slot count and the last transfer (FNV-1a). */

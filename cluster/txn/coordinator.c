@@ -1,5 +1,5 @@
 /*
- * The coordinator's state machine, whose phases follow `transitions`. steps.c creates a phase's steps from the state,
+ * The coordinator's state machine, whose phases follow `txn_sm`. steps.c creates a phase's steps from the state,
  * step_replies.c updates the state with each reply, and the phase's end_*() function picks the next phase when all
  * replies are in. To repeat a phase, it is planned again with the current slot map.
  */
@@ -10,7 +10,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
+#include "base/sm.h"
 #include "cluster/slot.h"
 #include "cluster/txn/coordinator_internal.h"
 
@@ -43,34 +43,15 @@ static uint64_t next_random(struct kw_txn *txn) {
 
 /* ---- Phases */
 
-#define PHASE(name) (1U << KW_PHASE_##name)
+#define PHASE(name) KW_SM_BIT(KW_PHASE_##name)
 #define RELEASE     (PHASE(RELEASING_HOME) | PHASE(RELEASING))
 
-/* The phases that can follow each phase. In addition, any phase can be abandoned, which leads to FINISHED. */
-static const unsigned transitions[KW_PHASE_FINISHED + 1] = {
-    /* A resumed transaction starts with APPLYING or HOPPING, and a recovery with RESOLVING. */
-    [KW_PHASE_STARTING] = PHASE(STARTING) | PHASE(READING) | PHASE(LOCKING) | PHASE(BEGINNING) | PHASE(APPLYING) |
-                          PHASE(HOPPING) | PHASE(RESOLVING),
-    [KW_PHASE_READING] = PHASE(READING) | PHASE(CHECKING_READS) | RELEASE,
-    [KW_PHASE_CHECKING_READS] = PHASE(CHECKING_CLIENT) | RELEASE,
-    [KW_PHASE_LOCKING] = PHASE(CHECKING_CLIENT) | PHASE(BEGINNING) | RELEASE,
-    [KW_PHASE_CHECKING_CLIENT] = PHASE(BEGINNING) | RELEASE,
-    [KW_PHASE_BEGINNING] = PHASE(RESOLVING) | PHASE(APPLYING) | PHASE(HOPPING) | PHASE(ACQUIRING) | RELEASE,
-    [KW_PHASE_RESOLVING] = PHASE(RESOLVING) | PHASE(APPLYING) | PHASE(HOPPING) | PHASE(PURGING) | RELEASE,
-    [KW_PHASE_APPLYING] = PHASE(APPLYING) | RELEASE,
-    [KW_PHASE_HOPPING] = PHASE(HOPPING) | PHASE(ACQUIRING) | RELEASE,
-    [KW_PHASE_ACQUIRING] = PHASE(ACQUIRING) | PHASE(CONFIRMING) | PHASE(HOPPING) | RELEASE,
-    [KW_PHASE_CONFIRMING] = PHASE(CONFIRMING) | PHASE(INSPECTING) | PHASE(HOPPING) | RELEASE,
-    [KW_PHASE_INSPECTING] = PHASE(INSPECTING) | PHASE(ACQUIRING) | PHASE(HOPPING) | RELEASE,
-    [KW_PHASE_RELEASING_HOME] = RELEASE,
-    [KW_PHASE_RELEASING] = PHASE(RELEASING) | PHASE(STARTING),
-};
-
 /* Checks the state on entry to a phase. These conditions must hold whatever the nodes have replied. */
-static void check_invariants(const struct kw_txn *txn) {
+static void check_invariants(const void *object) {
+    const struct kw_txn *txn = object;
     const struct kw_txn_attempt *attempt = &txn->attempt;
     const struct kw_txn_hops *hops = &txn->hops;
-    unsigned phase = 1U << txn->phase;
+    uint32_t phase = KW_SM_BIT(txn->phase);
     KW_ASSERT(txn->outstanding == 0 && (!txn->unsent || txn->abandoned));
     KW_ASSERT(hops->cursor <= txn->program.command_count && !hops->segment_count == !hops->segments.len);
     KW_ASSERT(!attempt->distributed || attempt->can_lock);
@@ -87,18 +68,37 @@ static void check_invariants(const struct kw_txn *txn) {
     if (phase & PHASE(PURGING)) KW_ASSERT(txn->recovering && !attempt->committed);
 }
 
+static const struct kw_sm txn_sm = {
+    /* A resumed transaction starts with APPLYING or HOPPING, and a recovery with RESOLVING. */
+    .next[KW_PHASE_STARTING] = PHASE(STARTING) | PHASE(READING) | PHASE(LOCKING) | PHASE(BEGINNING) | PHASE(APPLYING) |
+                               PHASE(HOPPING) | PHASE(RESOLVING),
+    .next[KW_PHASE_READING] = PHASE(READING) | PHASE(CHECKING_READS) | RELEASE,
+    .next[KW_PHASE_CHECKING_READS] = PHASE(CHECKING_CLIENT) | RELEASE,
+    .next[KW_PHASE_LOCKING] = PHASE(CHECKING_CLIENT) | PHASE(BEGINNING) | RELEASE,
+    .next[KW_PHASE_CHECKING_CLIENT] = PHASE(BEGINNING) | RELEASE,
+    .next[KW_PHASE_BEGINNING] = PHASE(RESOLVING) | PHASE(APPLYING) | PHASE(HOPPING) | PHASE(ACQUIRING) | RELEASE,
+    .next[KW_PHASE_RESOLVING] = PHASE(RESOLVING) | PHASE(APPLYING) | PHASE(HOPPING) | PHASE(PURGING) | RELEASE,
+    .next[KW_PHASE_APPLYING] = PHASE(APPLYING) | RELEASE,
+    .next[KW_PHASE_HOPPING] = PHASE(HOPPING) | PHASE(ACQUIRING) | RELEASE,
+    .next[KW_PHASE_ACQUIRING] = PHASE(ACQUIRING) | PHASE(CONFIRMING) | PHASE(HOPPING) | RELEASE,
+    .next[KW_PHASE_CONFIRMING] = PHASE(CONFIRMING) | PHASE(INSPECTING) | PHASE(HOPPING) | RELEASE,
+    .next[KW_PHASE_INSPECTING] = PHASE(INSPECTING) | PHASE(ACQUIRING) | PHASE(HOPPING) | RELEASE,
+    .next[KW_PHASE_RELEASING_HOME] = RELEASE,
+    .next[KW_PHASE_RELEASING] = PHASE(RELEASING) | PHASE(STARTING),
+    .from_any = PHASE(FINISHED), /* any phase can be abandoned */
+    .invariant = check_invariants,
+};
+
 /* Performs every phase transition. The phase's steps are created no earlier than `plan_us`. */
 static void enter(struct kw_txn *txn, enum kw_txn_phase phase, uint64_t plan_us) {
-    KW_ASSERT(phase == KW_PHASE_FINISHED || transitions[txn->phase] & (1U << phase));
     /* Each renewal publishes `wait.holder`. A stale value could close a cycle that is not a deadlock. */
     bool may_wait = phase == KW_PHASE_ACQUIRING || phase == KW_PHASE_CONFIRMING || phase == KW_PHASE_INSPECTING;
     if (!may_wait) txn->wait.holder[0] = '\0';
     txn->retries = phase == txn->phase ? txn->retries : 0;
-    txn->phase = phase;
     txn->planned = false;
     txn->plan_us = plan_us;
     (void)next_random(txn);
-    check_invariants(txn);
+    KW_SM_MOVE(&txn_sm, txn, phase, phase);
 }
 
 static void advance(struct kw_txn *txn, enum kw_txn_phase phase) {

@@ -10,6 +10,7 @@
 #include "base/error.h"
 #include "base/resp/reader.h"
 #include "base/resp/request.h"
+#include "base/sm.h"
 #include "base/str.h"
 #include "lua/script/script.h"
 #include "proxy/blocking/blocked_order.h"
@@ -97,15 +98,13 @@ KW_INLINE void kw_request_free(struct kw_worker *worker, struct kw_request *req)
     worker->requests.free_count++;
 }
 
-KW_INLINE void kw_request_set_state(struct kw_request *req, enum kw_request_state state) {
-#define BIT(name) (1U << KW_REQ_##name)
-    static const unsigned allowed_next[] = {
-#define X(name, next) next,
-        KW_REQUEST_STATES(X)
+#define BIT(name)        KW_SM_BIT(KW_REQ_##name)
+#define X(name, allowed) allowed,
+static const struct kw_sm request_sm = {.next = {KW_REQUEST_STATES(X)}};
 #undef X
-    };
-    KW_ASSERT(allowed_next[req->state] & (1U << state));
-    req->state = (uint8_t)state;
+
+KW_INLINE void kw_request_set_state(struct kw_request *req, enum kw_request_state state) {
+    KW_SM_MOVE(&request_sm, req, state, (uint8_t)state);
 }
 
 static KW_NOINLINE struct kw_chunk *replace_park(struct kw_worker *worker, size_t len) {
