@@ -65,7 +65,8 @@ class TlsEverywhere(harness.ProxyTest):
     def test_blocked_clients_do_not_flood_node_with_handshakes(self):
         cluster = harness.Cluster(1, machines=[TLS_HOST])
         self.addCleanup(cluster.stop)
-        proxy = self.start_proxy({"workers": 1, "tls-cluster": "yes", "connect-timeout": 60000, **ADMIN.directives()}, cluster)
+        patient = {"connect-timeout": 60000, "request-timeout": 60000}  # both run while the node is frozen
+        proxy = self.start_proxy({"workers": 1, "tls-cluster": "yes", **patient, **ADMIN.directives()}, cluster)
         node, (c, *clients) = cluster.nodes[0], [proxy.client() for _ in range(61)]
         wait_until(lambda: c.ok("SET", "warm", "up") and all(client("PING") for client in clients))
         before = len(os.listdir("/proc/%d/fd" % proxy.pid))

@@ -125,21 +125,23 @@ class Disconnects(Base):
 
     def test_disconnect_after_long_wait_loses_no_element(self):
         """The client blocks for longer than request-timeout, and the node is busy when it disconnects."""
-        proxy = self.start_proxy({"request-timeout": 3000})  # must outlast the DEBUG SLEEP below on a busy host
+        proxy = self.start_proxy({"request-timeout": 3000})
         node = self.cluster.primary_of(0)
         key = self.cluster.key(0, "long")
-        leaver, pusher = proxy.client(), proxy.client()
+        leaver, pusher = proxy.client(), node.client()
         self.addCleanup(pusher.close)
-        pusher.ok("EXISTS", key)  # connect first, so that the node sees the push before the disconnect
+        pusher.ok("PING")  # connect first, so that the node sees the push before the disconnect
         start = time.monotonic()
         leaver.cmd("BLPOP", key, 0)
         wait_until(lambda: node.info("clients")["blocked_clients"] == "1", 10, "the client to block")
         wait_until(lambda: time.monotonic() > start + 6.5, 10 + 6.5, "more than twice request-timeout to pass")
-        with node.client() as sleeper:
-            sleeper.cmd("DEBUG", "SLEEP", "0.6")
-            pusher.cmd("RPUSH", key, "kept")
-            leaver.close()
-            self.assertEqual(sleeper.read(), b"OK")
+        node.freeze()  # An element that the node pops before the client has closed counts as delivered.
+        self.addCleanup(node.thaw)
+        pusher.cmd("RPUSH", key, "kept")
+        leaver.close()
+        closed = time.monotonic()
+        wait_until(lambda: time.monotonic() > closed + 0.6, what="the proxy to check its timeouts")
+        node.thaw()
         self.assertEqual(pusher.read(), 1)
         wait_until(lambda: node("LRANGE", key, 0, -1) == [b"kept"], 10, "the element to be requeued")
 
