@@ -1,4 +1,7 @@
-/* Inspects hiredis replies whose shape is not trusted. Every function accepts a NULL reply. Thread-safe. */
+/*
+ * Inspects hiredis replies whose shape is not trusted, and the text of INFO. Every function accepts a NULL reply. A
+ * missing or mistyped value reads as the fallback, and results are borrowed from the reply. Thread-safe.
+ */
 #ifndef KW_CLUSTER_REDIS_REPLY_H
 #define KW_CLUSTER_REDIS_REPLY_H
 
@@ -31,5 +34,35 @@ static inline const redisReply *kw_redis_map_get(const redisReply *map, const ch
     }
     return NULL;
 }
+
+/* These return the value of an integer, a string or status, or an error. The fallback for a string is "". */
+long long kw_redis_int(const redisReply *reply, long long fallback);
+const char *kw_redis_string(const redisReply *reply);
+const char *kw_redis_error(const redisReply *reply, const char *fallback);
+
+/* These do the same for the field `name` of a map. */
+long long kw_redis_map_int(const redisReply *map, const char *name, long long fallback);
+const char *kw_redis_map_string(const redisReply *map, const char *name);
+
+size_t kw_redis_len(const redisReply *list);                       /* 0 if it is not an array */
+const redisReply *kw_redis_at(const redisReply *list, size_t nth); /* NULL if there is no such element */
+
+/* Returns the first map in `list` whose field `name` is `value`, or NULL. */
+const redisReply *kw_redis_find_map(const redisReply *list, const char *name, const char *value);
+
+/* Declares `item` and runs the next statement for each element of `list`, which is evaluated repeatedly. */
+#define KW_REDIS_FOREACH(item, list)                                                                                   \
+    for (const redisReply *const *item##_at = NULL, *item;                                                             \
+         (item##_at = kw_redis_next(list, item##_at)) != NULL && (item = *item##_at) != NULL;)
+const redisReply *const *kw_redis_next(const redisReply *list, const redisReply *const *at);
+
+/* Returns the text after "name:" at the start of a line of INFO or CLUSTER INFO, or NULL. */
+const char *kw_redis_info_find(const char *info, const char *name);
+
+/* These read such a field. A missing one reads as 0 or "". */
+bool kw_redis_info_is(const char *info, const char *name, const char *value);
+long long kw_redis_info_number(const char *info, const char *name);
+const char *kw_redis_info_text(const char *info, const char *name, char *out, size_t size); /* returns `out` */
+unsigned long long kw_redis_info_keys(const char *info); /* in database 0, the only one in a cluster */
 
 #endif

@@ -13,9 +13,9 @@
 #include "cli/backup/download.h"
 #include "cli/backup/pause.h"
 #include "cli/lib/json.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cluster/keyspace/family.h"
+#include "cluster/redis_reply.h"
 #include "cluster/restore.h"
 
 static unsigned timeout_s = KW_BACKUP_TIMEOUT_S;
@@ -100,7 +100,7 @@ static bool describe_settings(struct kw_cli_context *cli, json_t *manifest) {
 static bool describe_shards(struct kw_backup_shards *shards, struct kw_archive *archive) {
     if (!kw_backup_broadcast(shards, "INFO memory")) return false;
     for (const struct kw_backup_shard *shard = shards->at; shard < shards->at + shards->count; shard++) {
-        long long memory_bytes = kw_cli_info_number(kw_cli_reply_text(shard->reply), "used_memory_dataset");
+        long long memory_bytes = kw_redis_info_number(kw_redis_string(shard->reply), "used_memory_dataset");
         kw_archive_add_shard(archive, shard->node.name, &shard->slots, memory_bytes > 0 ? (uint64_t)memory_bytes : 0);
     }
     return true;

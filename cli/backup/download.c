@@ -18,8 +18,8 @@
 #include "cli/backup/archive.h"
 #include "cli/backup/progress.h"
 #include "cli/lib/link.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
+#include "cluster/redis_reply.h"
 
 enum { READ_BYTES = 256 * 1024, SILENCE_MS = 120 * 1000, POLL_MS = 1000 };
 
@@ -43,7 +43,7 @@ static bool handshake(const struct kw_cli_redis_node *node) {
     char version[32], error[200];
     redisReply *info = kw_cli_redis_node_text(node, "INFO server");
     if (info == NULL) return false;
-    kw_cli_info_text(info->str, "valkey_version", version, sizeof(version));
+    kw_redis_info_text(info->str, "valkey_version", version, sizeof(version));
     freeReplyObject(info);
     if (version[0] != '\0') freeReplyObject(kw_cli_link_command(node->link, "REPLCONF version %s", version));
     if (kw_cli_link_succeeds(node->link, error, sizeof(error), "REPLCONF rdb-only 1")) return true;

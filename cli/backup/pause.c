@@ -13,7 +13,7 @@
 
 #include "base/clock.h"
 #include "cli/lib/process.h"
-#include "cli/lib/reply.h"
+#include "cluster/redis_reply.h"
 
 #define PAUSE   "CLIENT PAUSE 3000 WRITE"
 #define RESERVE "KW.RESERVE NODE 2 " /* the priority: after committed transactions and flushes, before all others */
@@ -21,15 +21,15 @@
 enum { PAUSE_MS = 3000, DRAIN_MS = 500, DRAIN_POLL_MS = 1, META_REPLY_MS = 1000 };
 
 bool kw_backup_node_is_idle(const char *info) {
-    return kw_cli_info_number(info, "rdb_bgsave_in_progress") == 0 &&
-           kw_cli_info_number(info, "aof_rewrite_in_progress") == 0 &&
-           kw_cli_info_number(info, "module_fork_in_progress") == 0;
+    return kw_redis_info_number(info, "rdb_bgsave_in_progress") == 0 &&
+           kw_redis_info_number(info, "aof_rewrite_in_progress") == 0 &&
+           kw_redis_info_number(info, "module_fork_in_progress") == 0;
 }
 
 static bool are_idle(struct kw_backup_shards *shards) {
     if (!kw_backup_broadcast(shards, "INFO persistence modules")) return false;
     for (size_t i = 0; i < shards->count; i++) {
-        if (!kw_backup_node_is_idle(kw_cli_reply_text(shards->at[i].reply)))
+        if (!kw_backup_node_is_idle(kw_redis_string(shards->at[i].reply)))
             return kw_backup_postpone(shards, "a primary is running a background save or an AOF rewrite");
     }
     return true;
@@ -41,7 +41,7 @@ static bool have_no_locks(struct kw_backup_shards *shards) {
     if (!kw_backup_ask(shards, "KW.SLOTS 0")) return false;
     for (size_t i = 0; i < shards->count; i++) {
         const redisReply *reply = shards->at[i].reply;
-        if (kw_cli_list_len(reply) > 0)
+        if (kw_redis_len(reply) > 0)
             return kw_backup_postpone(shards, "a cross-slot transaction has not finished (that takes a running proxy)");
         if (reply->type == REDIS_REPLY_ERROR && strstr(reply->str, "unknown command") == NULL)
             return kw_backup_postpone(shards, "a primary rejects KW.SLOTS (it is busy, or the user lacks permission)");
@@ -54,7 +54,7 @@ static bool have_settled_families(struct kw_backup_shards *shards) {
     if (!kw_backup_ask(shards, "KW.FAMILIES 0")) return false;
     for (size_t i = 0; i < shards->count; i++) {
         const redisReply *reply = shards->at[i].reply;
-        if (kw_cli_list_len(reply) > 1 && !kw_cli_reply_int(kw_cli_list_at(reply, 1), 0))
+        if (kw_redis_len(reply) > 1 && !kw_redis_int(kw_redis_at(reply, 1), 0))
             return kw_backup_postpone(shards, "the keys of a family are moving");
         if (reply->type == REDIS_REPLY_ERROR && strstr(reply->str, "unknown command") == NULL)
             return kw_backup_postpone(shards,
@@ -79,7 +79,7 @@ static bool may_unpause(struct kw_cli_meta_link *meta) {
     meta->limit_ms = META_REPLY_MS;
     redisReply *ops = kw_cli_meta_call(meta, KW_CLI_META_LEADER, "OPS", NULL);
     meta->limit_ms = limit_ms;
-    bool none = ops != NULL && kw_cli_list_len(ops) == 0;
+    bool none = ops != NULL && kw_redis_len(ops) == 0;
     freeReplyObject(ops);
     return none;
 }

@@ -24,10 +24,10 @@
 #include "cli/backup/target.h"
 #include "cli/lib/json.h"
 #include "cli/lib/link.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
+#include "cluster/redis_reply.h"
 #include "cluster/restore.h"
 #include "cluster/topology/lock_module.h"
 #include "lua/library/library.h"
@@ -120,16 +120,16 @@ static bool mark_finished(struct kw_cli_context *cli) {
 static bool have_families(struct kw_backup_shards *shards, void *ctx KW_UNUSED) {
     struct kw_str change = {0};
     redisReply *reply = kw_cli_meta_call(shards->cli->meta, KW_CLI_META_LEADER, "FAMILY", "STATE", "keyway-cli", NULL);
-    long long version = kw_cli_reply_int(kw_cli_list_at(reply, 0), 0);
-    bool has_any = kw_cli_reply_text(kw_cli_list_at(reply, 1))[0] != '\0';
+    long long version = kw_redis_int(kw_redis_at(reply, 0), 0);
+    bool has_any = kw_redis_string(kw_redis_at(reply, 1))[0] != '\0';
     bool good = check_written(shards->cli, reply) &&
                 kw_backup_read_record(shards->cli, "families", KW_FAMILIES_CHANGE, &change) &&
                 kw_backup_broadcast(shards, "INFO keyway");
     if (change.len > 0) kw_report_error("The key families are being changed.");
     good = good && change.len == 0;
     for (size_t i = 0; good && i < shards->count; i++) {
-        const char *info = kw_cli_reply_text(shards->at[i].reply);
-        long long serial = kw_cli_info_number(info, "keyway_families_serial");
+        const char *info = kw_redis_string(shards->at[i].reply);
+        long long serial = kw_redis_info_number(info, "keyway_families_serial");
         if (strstr(info, "keyway_lease") != NULL && (has_any || serial != 0) && serial != version)
             good = kw_backup_postpone(shards, "the primaries are receiving the key families");
     }
@@ -151,9 +151,9 @@ static bool load_families(struct restore *restore) {
 /* Sets a Redis setting on every reachable node. Returns false after printing why a node rejected it. */
 static bool set_on_nodes(struct kw_cli_context *cli, const char *name, const char *value) {
     char error[200];
-    KW_CLI_FOREACH (node, cli->cluster.nodes) {
-        const char *address = kw_cli_map_text(node, "address");
-        if (kw_cli_map_int(node, "reachable", 1) == 0) continue;
+    KW_REDIS_FOREACH (node, cli->cluster.nodes) {
+        const char *address = kw_redis_map_string(node, "address");
+        if (kw_redis_map_int(node, "reachable", 1) == 0) continue;
         redisContext *link =
             kw_cli_link_open_address(KW_TLS_NODES, address, &cli->login, KW_BACKUP_REPLY_MS, error, sizeof(error));
         bool good = link == NULL || kw_cli_link_succeeds(link, error, sizeof(error), "CONFIG SET %s %s", name, value);
@@ -199,8 +199,8 @@ static bool delete_libraries(struct kw_backup_shards *shards) {
     char error[200];
     if (!kw_backup_broadcast(shards, "FUNCTION LIST")) return false;
     for (const struct kw_backup_shard *shard = shards->at; shard < shards->at + shards->count; shard++) {
-        KW_CLI_FOREACH (library, shard->reply) {
-            const char *name = kw_cli_map_text(library, "library_name");
+        KW_REDIS_FOREACH (library, shard->reply) {
+            const char *name = kw_redis_map_string(library, "library_name");
             if (strcmp(name, KW_FAMILIES_LIBRARY) == 0 || strcmp(name, KW_USERS_LIBRARY) == 0 ||
                 kw_cli_link_succeeds(shard->node.link, error, sizeof(error), "FUNCTION DELETE %s", name))
                 continue;
@@ -215,7 +215,7 @@ static bool delete_libraries(struct kw_backup_shards *shards) {
 static bool wait_freed(struct kw_backup_shards *shards, void *ctx KW_UNUSED) {
     if (!kw_backup_broadcast(shards, "INFO memory stats")) return false;
     for (size_t i = 0; i < shards->count; i++) {
-        if (kw_cli_info_number(kw_cli_reply_text(shards->at[i].reply), "lazyfree_pending_objects") > 0)
+        if (kw_redis_info_number(kw_redis_string(shards->at[i].reply), "lazyfree_pending_objects") > 0)
             return kw_backup_postpone(shards, "the primaries are freeing the previous data");
     }
     return true;
@@ -230,7 +230,7 @@ static bool prepare_shards(struct restore *restore) {
     for (size_t i = 0; i < shards->count; i++) {
         const struct kw_backup_shard *shard = &shards->at[i];
         restore->destinations[i].sender.node = &shard->node;
-        restore->destinations[i].evicted_keys = kw_cli_info_number(kw_cli_reply_text(shard->reply), "evicted_keys");
+        restore->destinations[i].evicted_keys = kw_redis_info_number(kw_redis_string(shard->reply), "evicted_keys");
         for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
             if (kw_slot_set_has(&shard->slots, slot)) restore->owners[slot] = (uint16_t)i;
         }
@@ -291,14 +291,14 @@ static bool check_loaded(struct restore *restore) {
     if (!kw_backup_broadcast(shards, "INFO stats keyspace")) return false;
     for (size_t i = 0; i < shards->count; i++) {
         const struct destination *to = &restore->destinations[i];
-        const char *info = kw_cli_reply_text(shards->at[i].reply), *name = shards->at[i].node.name;
-        long long evicted = kw_cli_info_number(info, "evicted_keys") - to->evicted_keys;
+        const char *info = kw_redis_string(shards->at[i].reply), *name = shards->at[i].node.name;
+        long long evicted = kw_redis_info_number(info, "evicted_keys") - to->evicted_keys;
         if (evicted > 0) {
             kw_report_error("Node %s evicted %lld key%s during the restore. Raise 'maxmemory' or add shards.", name,
                             evicted, KW_CLI_PLURAL(evicted));
             return false;
         }
-        if (kw_cli_info_keys(info) < to->permanent_keys) {
+        if (kw_redis_info_keys(info) < to->permanent_keys) {
             kw_report_error("Node %s has fewer keys than it received. Stop the applications that use the cluster.",
                             name);
             return false;

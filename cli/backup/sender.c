@@ -7,8 +7,8 @@
 
 #include "cli/lib/keys.h"
 #include "cli/lib/link.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
+#include "cluster/redis_reply.h"
 
 enum {
     BATCH_BYTES = 256 * 1024,
@@ -86,9 +86,9 @@ bool kw_sender_finish(struct kw_sender *sender, unsigned replica_ms) {
     if (sender->failed) return false;
     redisContext *link = sender->node->link;
     redisReply *info = kw_cli_link_command(link, "INFO replication");
-    long long replicas = kw_cli_info_number(kw_cli_reply_text(info), "connected_slaves");
+    long long replicas = kw_redis_info_number(kw_redis_string(info), "connected_slaves");
     redisReply *confirmed = kw_cli_link_command(link, "WAIT %lld %u", replicas, replica_ms);
-    bool complete = kw_cli_reply_int(confirmed, -1) >= replicas;
+    bool complete = kw_redis_int(confirmed, -1) >= replicas;
     if (confirmed == NULL) fail_connection(sender, link->errstr);
     freeReplyObject(info);
     freeReplyObject(confirmed);

@@ -10,9 +10,9 @@
 #include "base/arg.h"
 #include "base/clock.h"
 #include "cli/lib/process.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cluster/keyspace/family.h"
+#include "cluster/redis_reply.h"
 
 enum { FIRST_DELAY_MS = 100, LONGEST_DELAY_MS = 5000, FIELDS_BEFORE_SLOTS = 8 };
 
@@ -74,7 +74,7 @@ bool kw_backup_broadcast(struct kw_backup_shards *shards, const char *command) {
 bool kw_backup_read_record(struct kw_cli_context *cli, const char *table, const char *key, struct kw_str *value) {
     redisReply *reply = kw_cli_meta_call(cli->meta, KW_CLI_META_LEADER, "GET", table, key, NULL);
     kw_str_clear(value);
-    kw_str_append_text(value, kw_cli_reply_text(reply));
+    kw_str_append_text(value, kw_redis_string(reply));
     if (reply == NULL) {
         (void)kw_cli_meta_failed(cli->meta, cli->command);
         return false;
@@ -88,8 +88,8 @@ bool kw_backup_read_record(struct kw_cli_context *cli, const char *table, const 
 /* Reads a node's own slots from its reply to CLUSTER NODES. Returns false if it is migrating a slot. */
 static bool parse_slots(const redisReply *reply, struct kw_slot_set *slots) {
     *slots = (struct kw_slot_set){0};
-    if (strstr(kw_cli_reply_error(reply, ""), "cluster support disabled") != NULL) memset(slots, 0xff, sizeof(*slots));
-    for (struct kw_arg text = kw_arg_of(kw_cli_reply_text(reply)); text.len > 0;) {
+    if (strstr(kw_redis_error(reply, ""), "cluster support disabled") != NULL) memset(slots, 0xff, sizeof(*slots));
+    for (struct kw_arg text = kw_arg_of(kw_redis_string(reply)); text.len > 0;) {
         struct kw_arg line = kw_arg_cut(&text, '\n');
         if (memmem(line.data, line.len, " myself,master", strlen(" myself,master")) == NULL) continue;
         for (unsigned i = 0; line.len > 0; i++) {
@@ -132,7 +132,7 @@ bool kw_backup_shards_are_unchanged(struct kw_backup_shards *shards) {
 static bool has_no_operations(struct kw_backup_shards *shards) {
     struct kw_str change = {0};
     redisReply *ops = kw_cli_meta_query(shards->cli->meta, "OPS", shards->cli->command);
-    bool good = ops != NULL && (kw_cli_list_len(ops) == 0 || kw_backup_postpone(shards, moving)) &&
+    bool good = ops != NULL && (kw_redis_len(ops) == 0 || kw_backup_postpone(shards, moving)) &&
                 kw_backup_read_record(shards->cli, "families", KW_FAMILIES_CHANGE, &change) &&
                 (change.len == 0 || kw_backup_postpone(shards, "the key families are being changed"));
     freeReplyObject(ops);
@@ -144,11 +144,11 @@ bool kw_backup_shards_open(struct kw_backup_shards *shards) {
     struct kw_cli_context *cli = shards->cli;
     kw_backup_shards_close(shards);
     if (!has_no_operations(shards) || !kw_cli_cluster_read(&cli->cluster, cli->meta, cli->command)) return false;
-    shards->at = kw_calloc(kw_cli_list_len(cli->cluster.shards) + 1, sizeof(*shards->at));
-    KW_CLI_FOREACH (description, cli->cluster.shards) {
+    shards->at = kw_calloc(kw_redis_len(cli->cluster.shards) + 1, sizeof(*shards->at));
+    KW_REDIS_FOREACH (description, cli->cluster.shards) {
         struct kw_backup_shard *shard = &shards->at[shards->count];
         if (kw_cli_shard_first_slot(description) == KW_SLOT_COUNT) continue;
-        const char *address = kw_cli_map_text(description, "address");
+        const char *address = kw_redis_map_string(description, "address");
         if (kw_cli_redis_node_open_at(&shard->node, address, &cli->login, KW_BACKUP_REPLY_MS) != 0) return false;
         shard->description = description;
         shards->count++;

@@ -4,10 +4,10 @@
 #include "base/clock.h"
 #include "cli/backup/pause.h"
 #include "cli/lib/json.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/lib/table.h"
 #include "cli/manage/node.h"
+#include "cluster/redis_reply.h"
 
 enum { SAVE_TIMEOUT_MS = 3600 * 1000 };
 
@@ -19,16 +19,16 @@ static bool describe_files(struct kw_backup_shards *shards, json_t *files) {
     if (!kw_backup_broadcast(shards, "CONFIG GET dir dbfilename")) return false;
     for (const struct kw_backup_shard *shard = shards->at; shard < shards->at + shards->count; shard++) {
         struct kw_str path = {0};
-        kw_str_printf(&path, "%s/%s", kw_cli_map_text(shard->reply, "dir"),
-                      kw_cli_map_text(shard->reply, "dbfilename"));
+        kw_str_printf(&path, "%s/%s", kw_redis_map_string(shard->reply, "dir"),
+                      kw_redis_map_string(shard->reply, "dbfilename"));
         json_array_append_new(files, json_pack("{so so so}", "address", kw_json_text(shard->node.name), "file",
                                                kw_json_text(path.data), "slots",
-                                               kw_cli_json_value(kw_cli_map_get(shard->description, "slots"))));
+                                               kw_cli_json_value(kw_redis_map_get(shard->description, "slots"))));
         kw_str_deinit(&path);
     }
     if (!kw_backup_broadcast(shards, "INFO persistence")) return false;
     for (size_t i = 0; i < shards->count; i++) {
-        long long saves = kw_cli_info_number(kw_cli_reply_text(shards->at[i].reply), "rdb_saves");
+        long long saves = kw_redis_info_number(kw_redis_string(shards->at[i].reply), "rdb_saves");
         kw_cli_json_add(json_array_get(files, i), "{sI}", "saves", saves + 1);
     }
     return true;
@@ -47,7 +47,8 @@ static bool wait_saved(const struct kw_cli_redis_node *node, uint64_t deadline_m
     for (;;) {
         redisReply *info = kw_cli_redis_node_text(node, "INFO persistence");
         if (info == NULL) return false;
-        bool idle = kw_backup_node_is_idle(info->str), good = kw_cli_info_is(info->str, "rdb_last_bgsave_status", "ok");
+        bool idle = kw_backup_node_is_idle(info->str),
+             good = kw_redis_info_is(info->str, "rdb_last_bgsave_status", "ok");
         freeReplyObject(info);
         if (idle && !good)
             kw_report_error("The last background save failed on node %s. Check its log for the cause.", node->name);

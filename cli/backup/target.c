@@ -6,10 +6,10 @@
 #include <string.h>
 
 #include "cli/lib/link.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/lib/text.h"
 #include "cluster/keyspace/namespace.h"
+#include "cluster/redis_reply.h"
 #include "cluster/restore.h"
 #include "lua/library/library.h"
 
@@ -26,8 +26,8 @@ static bool count_libraries(struct kw_backup_shards *shards, size_t *most) {
     if (!kw_backup_broadcast(shards, "FUNCTION LIST")) return false;
     for (size_t i = 0; i < shards->count; i++) {
         size_t count = 0;
-        KW_CLI_FOREACH (library, shards->at[i].reply)
-            count += !is_keyway_library(kw_cli_map_text(library, "library_name"));
+        KW_REDIS_FOREACH (library, shards->at[i].reply)
+            count += !is_keyway_library(kw_redis_map_string(library, "library_name"));
         if (count > *most) *most = count;
     }
     return true;
@@ -39,8 +39,8 @@ static long long count_internal_keys(redisContext *link) {
     long long internal = 0;
     for (long long seen = 0; seen == internal;) {
         redisReply *page = kw_cli_link_command(link, "SCAN %s COUNT 1000", cursor);
-        (void)snprintf(cursor, sizeof(cursor), "%s", kw_cli_reply_text(kw_cli_list_at(page, 0)));
-        KW_CLI_FOREACH (key, kw_cli_list_at(page, 1)) {
+        (void)snprintf(cursor, sizeof(cursor), "%s", kw_redis_string(kw_redis_at(page, 0)));
+        KW_REDIS_FOREACH (key, kw_redis_at(page, 1)) {
             internal += kw_namespace_is_internal(key->str, (size_t)key->len);
             seen++;
         }
@@ -55,7 +55,7 @@ bool kw_target_check_empty(struct kw_backup_shards *shards, const struct kw_arch
     long long keys = 0;
     if (!count_libraries(shards, &libraries) || !kw_backup_broadcast(shards, "DBSIZE")) return false;
     for (const struct kw_backup_shard *shard = shards->at; shard < shards->at + shards->count; shard++) {
-        long long visible = kw_cli_reply_int(shard->reply, 0) - count_internal_keys(shard->node.link);
+        long long visible = kw_redis_int(shard->reply, 0) - count_internal_keys(shard->node.link);
         if (visible > 0) keys += visible;
     }
     if (keys == 0 && libraries == 0) return true;
@@ -83,7 +83,7 @@ static bool is_same_setting(const char *a, const char *b) {
 static bool check_fixed_settings(struct kw_cli_context *cli, const struct kw_archive *archive) {
     struct kw_str value = {0};
     redisReply *status = kw_cli_meta_query(cli->meta, "STATUS", cli->command);
-    bool good = status != NULL, has_proxies = kw_cli_map_int(status, "proxies", 0) > 0;
+    bool good = status != NULL, has_proxies = kw_redis_map_int(status, "proxies", 0) > 0;
     freeReplyObject(status);
     for (size_t i = 0; good && has_proxies && i < KW_ARCHIVE_FIXED_SETTINGS; i++) {
         const struct kw_archive_setting *setting = &kw_archive_fixed_settings[i];
@@ -126,7 +126,7 @@ static bool check_limits(struct kw_backup_shards *shards, uint64_t largest_bytes
     if (!kw_backup_ask(shards, "CONFIG GET proto-max-bulk-len client-query-buffer-limit")) return false;
     for (const struct kw_backup_shard *shard = shards->at; shard < shards->at + shards->count; shard++) {
         for (size_t i = 0; i < KW_ARRAY_LEN(names); i++) {
-            unsigned long long limit = strtoull(kw_cli_map_text(shard->reply, names[i]), NULL, 10);
+            unsigned long long limit = strtoull(kw_redis_map_string(shard->reply, names[i]), NULL, 10);
             if (limit == 0 || limit >= largest_bytes) continue;
             kw_report_error("The backup has a value of %llu bytes, but '%s' is %llu on node %s. " UNCHANGED
                             " Raise that setting on all Redis nodes.",
@@ -147,7 +147,7 @@ bool kw_target_check_capacity(struct kw_backup_shards *shards, const struct kw_a
     uint64_t total_bytes = 0;
     if (!kw_backup_broadcast(shards, "INFO memory")) return false;
     for (size_t i = 0; i < shards->count; i++) {
-        long long limit = kw_cli_info_number(kw_cli_reply_text(shards->at[i].reply), "maxmemory");
+        long long limit = kw_redis_info_number(kw_redis_string(shards->at[i].reply), "maxmemory");
         if (limit == 0) return true;
         total_bytes += (uint64_t)limit;
     }

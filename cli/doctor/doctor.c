@@ -13,23 +13,23 @@
 #include "cli/lib/cluster.h"
 #include "cli/lib/command.h"
 #include "cli/lib/json.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
+#include "cluster/redis_reply.h"
 #include "cluster/restore.h"
 #include "cluster/topology/lock_module.h"
 
 const char *kw_cli_doctor_info(const struct kw_cli_doctor *doctor, unsigned node) {
-    return kw_cli_reply_text(doctor->infos[node]);
+    return kw_redis_string(doctor->infos[node]);
 }
 
 static void check_proxies(struct kw_cli_doctor *doctor, const redisReply *proxies) {
-    doctor->proxies = (unsigned)kw_cli_list_len(proxies);
-    KW_CLI_FOREACH (proxy, proxies) {
-        const char *version = kw_cli_map_text(proxy, "version"), *user = kw_cli_map_text(proxy, "user");
+    doctor->proxies = (unsigned)kw_redis_len(proxies);
+    KW_REDIS_FOREACH (proxy, proxies) {
+        const char *version = kw_redis_map_string(proxy, "version"), *user = kw_redis_map_string(proxy, "user");
         kw_str_append(&doctor->users, user, strlen(user) + 1);
         if (strcmp(version, KW_VERSION) != 0)
-            kw_cli_doctor_add(doctor, KW_FAULT_PROXY_VERSION, kw_cli_map_text(proxy, "address"), version, NULL);
+            kw_cli_doctor_add(doctor, KW_FAULT_PROXY_VERSION, kw_redis_map_string(proxy, "address"), version, NULL);
     }
 }
 
@@ -45,14 +45,14 @@ static void check_in_sync_sets(struct kw_cli_doctor *doctor) {
     doctor->shards = kw_cli_meta_call(doctor->pool->meta, KW_CLI_META_ANY, "SHARDS", NULL);
     if (nodes == NULL || doctor->shards == NULL)
         kw_cli_doctor_add_skipped(doctor, "In-sync sets, because the metadata service did not return them.");
-    KW_CLI_FOREACH (shard, doctor->shards) {
-        const redisReply *replica = kw_cli_list_find(nodes, "primary", kw_cli_map_text(shard, "primary"));
-        if (kw_cli_list_len(kw_cli_map_get(shard, "in_sync")) == 0 && kw_cli_node_is_out_of_sync(replica))
-            kw_cli_doctor_add(doctor, KW_FAULT_NO_IN_SYNC, kw_cli_map_text(shard, "address"), NULL,
+    KW_REDIS_FOREACH (shard, doctor->shards) {
+        const redisReply *replica = kw_redis_find_map(nodes, "primary", kw_redis_map_string(shard, "primary"));
+        if (kw_redis_len(kw_redis_map_get(shard, "in_sync")) == 0 && kw_cli_node_is_out_of_sync(replica))
+            kw_cli_doctor_add(doctor, KW_FAULT_NO_IN_SYNC, kw_redis_map_string(shard, "address"), NULL,
                               "keyway-cli status");
-        const char *blocked = kw_cli_map_text(shard, "blocked");
+        const char *blocked = kw_redis_map_string(shard, "blocked");
         if (blocked[0] != '\0')
-            kw_cli_doctor_add(doctor, KW_FAULT_NO_CANDIDATE, kw_cli_map_text(shard, "address"), blocked, NULL);
+            kw_cli_doctor_add(doctor, KW_FAULT_NO_CANDIDATE, kw_redis_map_string(shard, "address"), blocked, NULL);
     }
     freeReplyObject(nodes);
 }
@@ -61,7 +61,7 @@ static void check_restore(struct kw_cli_doctor *doctor) {
     redisReply *id = kw_cli_meta_call(doctor->pool->meta, KW_CLI_META_ANY, "GET", "families", KW_RESTORE_KEY, NULL);
     if (id == NULL)
         kw_cli_doctor_add_skipped(doctor, "Unfinished restores, because the metadata service did not respond.");
-    if (kw_cli_reply_text(id)[0] != '\0') kw_cli_doctor_add(doctor, KW_FAULT_RESTORE, "A restore", NULL, NULL);
+    if (kw_redis_string(id)[0] != '\0') kw_cli_doctor_add(doctor, KW_FAULT_RESTORE, "A restore", NULL, NULL);
     freeReplyObject(id);
 }
 
@@ -87,8 +87,8 @@ static void check_meta_service(struct kw_cli_doctor *doctor) {
         at += line.len;
     }
     doctor->unavailable_slots = (unsigned)kw_cli_status_unavailable_slots(&status);
-    doctor->cross_slot_writes = kw_cli_map_int(status.status, "cross_slot_writes", 0) != 0;
-    check_failover_pause(doctor, kw_cli_map_int(status.status, "failover_pause_ms", 0));
+    doctor->cross_slot_writes = kw_redis_map_int(status.status, "cross_slot_writes", 0) != 0;
+    check_failover_pause(doctor, kw_redis_map_int(status.status, "failover_pause_ms", 0));
     check_proxies(doctor, status.proxies);
     check_in_sync_sets(doctor);
     check_restore(doctor);
@@ -99,7 +99,7 @@ static void check_meta_service(struct kw_cli_doctor *doctor) {
 static void check_reachability(struct kw_cli_doctor *doctor) {
     for (unsigned i = 0; i < doctor->pool->count; i++) {
         const struct kw_cli_pool_node *node = &doctor->pool->nodes[i];
-        const char *why = kw_cli_reply_error(doctor->infos[i], node->error);
+        const char *why = kw_redis_error(doctor->infos[i], node->error);
         if (kw_cli_doctor_info(doctor, i)[0] != '\0') continue;
         kw_cli_doctor_add(doctor, KW_FAULT_UNREACHABLE, node->topo->addr, why, NULL);
     }
@@ -108,8 +108,8 @@ static void check_reachability(struct kw_cli_doctor *doctor) {
 /* Reports the primary if it has no lease, and returns true then. */
 static bool check_lease(struct kw_cli_doctor *doctor, unsigned node) {
     const char *info = kw_cli_doctor_info(doctor, node);
-    bool restarted = kw_cli_info_is(info, "keyway_lease", "waiting");
-    if (!restarted && !kw_cli_info_is(info, "keyway_lease", "expired")) return false;
+    bool restarted = kw_redis_info_is(info, "keyway_lease", "waiting");
+    if (!restarted && !kw_redis_info_is(info, "keyway_lease", "expired")) return false;
     kw_cli_doctor_add(doctor, KW_FAULT_NO_LEASE, doctor->pool->nodes[node].topo->addr,
                       restarted ? "it has restarted" : "an in-sync replica does not renew it", NULL);
     return true;
@@ -121,7 +121,7 @@ static unsigned count_unavailable_slots(struct kw_cli_doctor *doctor) {
     for (unsigned i = 0; i < doctor->pool->count; i++) {
         const struct kw_cli_pool_node *node = &doctor->pool->nodes[i];
         bool responds = doctor->infos[i] != NULL || strstr(node->error, "WRONGPASS") || strstr(node->error, "NOAUTH");
-        if (!responds || kw_cli_info_is(kw_cli_doctor_info(doctor, i), "loading", "1") || check_lease(doctor, i))
+        if (!responds || kw_redis_info_is(kw_cli_doctor_info(doctor, i), "loading", "1") || check_lease(doctor, i))
             count += node->topo->slot_count;
     }
     return count;
@@ -150,13 +150,13 @@ static void check_module(struct kw_cli_doctor *doctor) {
 static void check_cross_slot(struct kw_cli_doctor *doctor) {
     enum { FREQUENT_PER_SECOND = 100 };
     redisReply *rows = kw_cli_advice_fetch(doctor->pool);
-    KW_CLI_FOREACH (row, rows) {
-        const char *state = kw_cli_map_text(row, "state");
-        bool is_frequent = kw_cli_map_int(row, "per_second", 0) >= FREQUENT_PER_SECOND;
+    KW_REDIS_FOREACH (row, rows) {
+        const char *state = kw_redis_map_string(row, "state");
+        bool is_frequent = kw_redis_map_int(row, "per_second", 0) >= FREQUENT_PER_SECOND;
         if (strcmp(state, "advised") != 0 && (!is_frequent || strcmp(state, "colocated") == 0)) continue;
         struct kw_str text = {0};
         kw_cli_advice_summarize(row, &text);
-        kw_cli_doctor_add(doctor, KW_FAULT_CROSS_SLOT, text.data, NULL, "%s", kw_cli_map_text(row, "fix"));
+        kw_cli_doctor_add(doctor, KW_FAULT_CROSS_SLOT, text.data, NULL, "%s", kw_redis_map_string(row, "fix"));
         kw_str_deinit(&text);
     }
     freeReplyObject(rows);

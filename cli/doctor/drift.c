@@ -5,7 +5,7 @@
 
 #include "base/alloc.h"
 #include "cli/doctor/doctor.h"
-#include "cli/lib/reply.h"
+#include "cluster/redis_reply.h"
 #include "cluster/topology/node_config.h"
 #include "lua/rewrite/probe.h"
 
@@ -16,8 +16,8 @@ static void check_setting(struct kw_cli_doctor *doctor, const char *name, const 
     for (unsigned i = 0; i < pool->count; i++) {
         const redisReply *reply = replies[i];
         if (reply == NULL) continue;
-        const char *actual = kw_cli_reply_text(kw_cli_list_at(reply, 1));
-        if (kw_cli_list_len(reply) != 2) {
+        const char *actual = kw_redis_string(kw_redis_at(reply, 1));
+        if (kw_redis_len(reply) != 2) {
             kw_cli_doctor_add_skipped(doctor, "'%s' on %s, because the node does not report it.", name,
                                       pool->nodes[i].topo->addr);
         } else if (!kw_node_config_matches(name, stored, actual)) {
@@ -37,8 +37,8 @@ void kw_cli_doctor_check_settings(struct kw_cli_doctor *doctor) {
         kw_cli_doctor_add_skipped(doctor, "Stored Redis settings, because the metadata service did not return them.");
         return;
     }
-    for (size_t i = 0; i + 1 < kw_cli_list_len(stored); i += 2) {
-        check_setting(doctor, kw_cli_reply_text(stored->element[i]), kw_cli_reply_text(stored->element[i + 1]));
+    for (size_t i = 0; i + 1 < kw_redis_len(stored); i += 2) {
+        check_setting(doctor, kw_redis_string(stored->element[i]), kw_redis_string(stored->element[i + 1]));
     }
     freeReplyObject(stored);
 }
@@ -57,8 +57,7 @@ static void check_users(const struct kw_cli_doctor *doctor, struct kw_cli_pool_n
         struct kw_script_probe probe;
         kw_script_probe_init(&probe, slot, user);
         redisReply *reply = send_probe(node, KW_USER_PROBE_ARGS, probe.user_argv);
-        if (reply != NULL && reply->type == REDIS_REPLY_STRING)
-            kw_str_printf(error, KW_USER_PROBE_DENIED "%s", user, reply->str);
+        if (kw_redis_is(reply, REDIS_REPLY_STRING)) kw_str_printf(error, KW_USER_PROBE_DENIED "%s", user, reply->str);
         freeReplyObject(reply);
     }
 }
@@ -68,7 +67,7 @@ static void check_writes(struct kw_cli_doctor *doctor, struct kw_cli_pool_node *
     struct kw_str error = {0}, text = {0};
     kw_script_probe_init(&probe, slot, NULL);
     redisReply *reply = send_probe(node, KW_WRITE_PROBE_ARGS, probe.write_argv);
-    const char *failure = reply == NULL ? KW_WRITE_PROBE_TIMEOUT : kw_cli_reply_error(reply, "");
+    const char *failure = reply == NULL ? KW_WRITE_PROBE_TIMEOUT : kw_redis_error(reply, "");
     if (kw_write_probe_explain(failure) != NULL)
         kw_str_append_text(&error, failure);
     else if (strncmp(failure, "NOPERM", 6) == 0)

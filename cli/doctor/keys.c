@@ -8,8 +8,8 @@
 #include "base/base.h"
 #include "cli/doctor/doctor.h"
 #include "cli/lib/keys.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/text.h"
+#include "cluster/redis_reply.h"
 
 enum { SAMPLE_KEYS = 1000, SAMPLE_SHARE = 50, SAMPLE_MS = 3000, LARGE_BYTES = 8 * 1024 * 1024, SHOWN_BYTES = 60 };
 enum { TYPE, TTL, SIZE };
@@ -46,9 +46,9 @@ static void add_missing_ttl(struct kw_cli_doctor *doctor, enum kw_cli_fault faul
 static void on_key(void *ctx, const struct kw_cli_key *key) {
     struct kw_cli_doctor *doctor = ctx;
     struct kw_cli_doctor_sample *sample = &doctor->samples[key->node];
-    const char *type = kw_cli_reply_text(key->replies[TYPE]);
-    long long bytes = kw_cli_reply_int(key->replies[SIZE], 0);
-    bool string = strcmp(type, "string") == 0, persistent = kw_cli_reply_int(key->replies[TTL], 0) == -1;
+    const char *type = kw_redis_string(key->replies[TYPE]);
+    long long bytes = kw_redis_int(key->replies[SIZE], 0);
+    bool string = strcmp(type, "string") == 0, persistent = kw_redis_int(key->replies[TTL], 0) == -1;
     bool limiter = has_word(key->name, limiter_words, KW_ARRAY_LEN(limiter_words));
     bool lock = string && has_word(key->name, lock_words, KW_ARRAY_LEN(lock_words));
     sample->queues += strcmp(type, "list") == 0 || strcmp(type, "stream") == 0;
@@ -77,6 +77,6 @@ void kw_cli_doctor_check_keys(struct kw_cli_doctor *doctor) {
     };
     const struct kw_cli_node_pool *pool = doctor->pool;
     for (unsigned i = 0; i < pool->shard_count; i++)
-        doctor->keys += kw_cli_info_keys(kw_cli_doctor_info(doctor, pool->primaries[i]));
+        doctor->keys += kw_redis_info_keys(kw_cli_doctor_info(doctor, pool->primaries[i]));
     doctor->sampled = kw_cli_keys_scan(doctor->pool, pool->primaries, pool->shard_count, &scan);
 }

@@ -9,8 +9,8 @@
 #include "base/alloc.h"
 #include "base/clock.h"
 #include "cli/doctor/doctor.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/text.h"
+#include "cluster/redis_reply.h"
 #include "cluster/topology/node_info.h"
 
 enum {
@@ -25,25 +25,25 @@ enum {
 };
 
 static long long info_number(const struct kw_cli_doctor *doctor, unsigned node, const char *name) {
-    return kw_cli_info_number(kw_cli_doctor_info(doctor, node), name);
+    return kw_redis_info_number(kw_cli_doctor_info(doctor, node), name);
 }
 
 static bool info_is(const struct kw_cli_doctor *doctor, unsigned node, const char *name, const char *value) {
-    return kw_cli_info_is(kw_cli_doctor_info(doctor, node), name, value);
+    return kw_redis_info_is(kw_cli_doctor_info(doctor, node), name, value);
 }
 
 /* ---- Persistence */
 
 static void check_persistence(struct kw_cli_doctor *doctor, unsigned node, const redisReply *save) {
     const struct kw_cli_pool_node *at = &doctor->pool->nodes[node];
-    const char *points = kw_cli_reply_text(kw_cli_list_at(save, 1));
+    const char *points = kw_redis_string(kw_redis_at(save, 1));
     if (info_is(doctor, node, "rdb_last_bgsave_status", "err"))
         kw_cli_doctor_add_node(doctor, KW_FAULT_SAVE_FAILED, node, "snapshot", "BGSAVE");
     if (info_is(doctor, node, "aof_last_write_status", "err") ||
         info_is(doctor, node, "aof_last_bgrewrite_status", "err"))
         kw_cli_doctor_add_node(doctor, KW_FAULT_SAVE_FAILED, node, "append-only file", "BGREWRITEAOF");
     if (!at->topo->primary || at->shard == 0 || info_number(doctor, node, "aof_enabled") != 0) return;
-    if (kw_cli_list_len(save) < 2)
+    if (kw_redis_len(save) < 2)
         kw_cli_doctor_add_skipped(doctor, "Persistence on %s, because CONFIG GET is denied on that node.",
                                   at->topo->addr);
     else if (points[0] == '\0')
@@ -85,7 +85,7 @@ static void check_host_memory(struct kw_cli_doctor *doctor, unsigned node) {
 static void check_eviction(struct kw_cli_doctor *doctor, unsigned node) {
     char detail[TEXT_SIZE], policy[32];
     const struct kw_cli_doctor_sample *sample = &doctor->samples[node];
-    kw_cli_info_text(kw_cli_doctor_info(doctor, node), "maxmemory_policy", policy, sizeof(policy));
+    kw_redis_info_text(kw_cli_doctor_info(doctor, node), "maxmemory_policy", policy, sizeof(policy));
     if (policy[0] == '\0' || strcmp(policy, "noeviction") == 0) return;
     (void)snprintf(detail, sizeof(detail), "%s, %lld evicted so far", policy,
                    info_number(doctor, node, "evicted_keys"));
@@ -129,7 +129,7 @@ static void check_process(struct kw_cli_doctor *doctor, unsigned node, const red
         kw_cli_doctor_add_node(doctor, KW_FAULT_FORK, node, detail, NULL);
     }
     /* With 'disable-thp yes', Redis disables huge pages itself. */
-    if (strcmp(kw_cli_reply_text(kw_cli_list_at(huge_pages, 1)), "no") == 0)
+    if (strcmp(kw_redis_string(kw_redis_at(huge_pages, 1)), "no") == 0)
         kw_cli_doctor_add(
             doctor, KW_FAULT_HUGE_PAGES, doctor->pool->nodes[node].topo->addr, NULL,
             "echo never > /sys/kernel/mm/transparent_hugepage/enabled   # on that host; then restart Redis");
@@ -152,10 +152,10 @@ static bool clock_read(struct kw_cli_pool_node *node, struct clock *clock) {
     long long begun_us = (long long)kw_clock_wall_us();
     redisReply *time = kw_cli_pool_node_command(node, "TIME");
     long long ended_us = (long long)kw_clock_wall_us();
-    bool good = kw_cli_list_len(time) == 2;
+    bool good = kw_redis_len(time) == 2;
     if (good) {
-        long long remote_us = strtoll(kw_cli_reply_text(time->element[0]), NULL, 10) * 1000000 +
-                              strtoll(kw_cli_reply_text(time->element[1]), NULL, 10);
+        long long remote_us = strtoll(kw_redis_string(time->element[0]), NULL, 10) * 1000000 +
+                              strtoll(kw_redis_string(time->element[1]), NULL, 10);
         clock->uncertainty_us = (ended_us - begun_us) / 2;
         clock->offset_us = remote_us - begun_us - clock->uncertainty_us;
     }
@@ -187,9 +187,9 @@ static void check_clocks(struct kw_cli_doctor *doctor) {
 /* Formats the version as "redis 7.0.15" or "valkey 8.0.1", for comparison with strverscmp. */
 static void version_read(const char *info, char out[TEXT_SIZE]) {
     char version[TEXT_SIZE - sizeof("valkey")];
-    bool valkey = kw_cli_info_text(info, "valkey_version", version, sizeof(version))[0] != '\0';
+    bool valkey = kw_redis_info_text(info, "valkey_version", version, sizeof(version))[0] != '\0';
     out[0] = '\0';
-    if (valkey || kw_cli_info_text(info, "redis_version", version, sizeof(version))[0] != '\0')
+    if (valkey || kw_redis_info_text(info, "redis_version", version, sizeof(version))[0] != '\0')
         (void)snprintf(out, TEXT_SIZE, "%s %s", valkey ? "valkey" : "redis", version);
 }
 

@@ -8,9 +8,9 @@
 #include "cli/doctor/doctor.h"
 #include "cli/inspect/status.h"
 #include "cli/lib/json.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/lib/text.h"
+#include "cluster/redis_reply.h"
 #include "cluster/topology/lock_module.h"
 
 enum { NAMED_MAX = 4 }; /* subjects listed in a sentence; the rest are only counted */
@@ -292,7 +292,7 @@ void kw_cli_doctor_print(const struct kw_cli_doctor *doctor, unsigned width, str
         kw_str_printf(out, ", %u %s", doctor->proxies, doctor->proxies == 1 ? "proxy" : "proxies");
     kw_str_printf(out, " and %llu of %llu key%s.\n", doctor->sampled, doctor->keys, KW_CLI_PLURAL(doctor->keys));
     for (struct group group = {0}; next_group(doctor, &group);) fault_print(&group, width, out);
-    if (kw_cli_list_len(doctor->shards) > 0) {
+    if (kw_redis_len(doctor->shards) > 0) {
         kw_str_append_text(out, "\n");
         kw_cli_status_exposure_print(doctor->shards, width, out);
     }

@@ -4,8 +4,8 @@
 
 #include "base/net/address.h"
 #include "cli/doctor/doctor.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/text.h"
+#include "cluster/redis_reply.h"
 
 enum {
     MAX_LAG_BYTES = 8 * 1024 * 1024,
@@ -21,7 +21,7 @@ enum {
 static bool is_migrating(const struct kw_cli_doctor *doctor) {
     redisReply *ops =
         doctor->pool->meta != NULL ? kw_cli_meta_call(doctor->pool->meta, KW_CLI_META_ANY, "OPS", NULL) : NULL;
-    bool found = kw_cli_list_find(ops, "kind", "move") != NULL;
+    bool found = kw_redis_find_map(ops, "kind", "move") != NULL;
     freeReplyObject(ops);
     return found;
 }
@@ -52,11 +52,11 @@ static void check_replica(struct kw_cli_doctor *doctor, unsigned node, const cha
     char detail[TEXT_SIZE], size[KW_CLI_AMOUNT_SIZE];
     const char *info = kw_cli_doctor_info(doctor, node);
     long long lag_bytes =
-        kw_cli_info_number(primary, "master_repl_offset") - kw_cli_info_number(info, "slave_repl_offset");
+        kw_redis_info_number(primary, "master_repl_offset") - kw_redis_info_number(info, "slave_repl_offset");
     if (info[0] == '\0' || primary[0] == '\0') return;
-    if (kw_cli_info_number(info, "master_sync_in_progress") != 0 || kw_cli_info_number(info, "loading") != 0) {
+    if (kw_redis_info_number(info, "master_sync_in_progress") != 0 || kw_redis_info_number(info, "loading") != 0) {
         kw_cli_doctor_add_node(doctor, KW_FAULT_FULL_SYNC, node, NULL, "INFO replication");
-    } else if (kw_cli_info_is(info, "master_link_status", "down")) {
+    } else if (kw_redis_info_is(info, "master_link_status", "down")) {
         kw_cli_doctor_add_node(doctor, KW_FAULT_NO_LINK, node, NULL, "INFO replication");
     } else if (lag_bytes > MAX_LAG_BYTES) {
         (void)snprintf(detail, sizeof(detail), "%s", kw_cli_amount_bytes(size, (unsigned long long)lag_bytes));
@@ -98,8 +98,8 @@ static unsigned long long load_of(const struct kw_cli_doctor *doctor, enum load 
     const char *info = kw_cli_doctor_info(doctor, node);
     switch (load) {
     case SLOTS: return doctor->pool->topology->nodes[node].slot_count;
-    case KEYS: return kw_cli_info_keys(info);
-    default: return (unsigned long long)kw_cli_info_number(info, "used_memory");
+    case KEYS: return kw_redis_info_keys(info);
+    default: return (unsigned long long)kw_redis_info_number(info, "used_memory");
     }
 }
 

@@ -14,9 +14,9 @@
 #include "cli/lib/link.h"
 #include "cli/lib/process.h"
 #include "cli/lib/redis_node.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cluster/keyspace/family_change.h"
+#include "cluster/redis_reply.h"
 
 enum { TIMEOUT_MS = 30000, NAME_SIZE = 512, LOCKS_POLL_MS = 2, RESERVE_MS = 1000 };
 enum { COPY = 1, VERIFY = 2 }; /* actions */
@@ -61,10 +61,10 @@ static void check_families(struct kw_import_job *job) {
     if (meta == NULL) return;
     redisReply *lines = kw_cli_meta_call(meta, KW_CLI_META_LEADER, "GET", "families", KW_FAMILIES_ROW, NULL);
     redisReply *change = kw_cli_meta_call(meta, KW_CLI_META_LEADER, "GET", "families", KW_FAMILIES_CHANGE, NULL);
-    struct kw_families *now = kw_families_new(kw_cli_reply_text(lines), why, sizeof(why));
+    struct kw_families *now = kw_families_new(kw_redis_string(lines), why, sizeof(why));
     if (lines == NULL || change == NULL)
         kw_import_fail(job, "Cannot check the key families (%s). Run the same command again to resume.", meta->error);
-    else if (kw_cli_reply_text(change)[0] != '\0')
+    else if (kw_redis_string(change)[0] != '\0')
         kw_import_fail(job, "The keys of a family are moving. Run the same command again when that has finished.");
     else if (now == NULL || !kw_families_same_mapping(now, export->naming.families))
         kw_import_fail(job, "The key families have changed during the export, so the copy may have wrong key names. "
@@ -109,10 +109,10 @@ static bool open_target(struct export *export) {
 /* Claims the databases that have keys, so that one that is missing or not empty on the target is found at once. */
 static void claim_databases(struct kw_import_job *job, redisContext *proxy) {
     redisReply *databases = kw_cli_link_command(proxy, "KEYWAY DATABASES");
-    if (databases == NULL || databases->type != REDIS_REPLY_ARRAY)
-        kw_import_fail(job, "Cannot list the databases: %s", kw_cli_reply_error(databases, "no response"));
-    for (unsigned i = 0; i < kw_cli_list_len(databases) && i < KW_DATABASES_MAX; i++) {
-        if (kw_cli_map_int(kw_cli_list_at(databases, i), "keys", 0) > 0) (void)kw_import_target_link(job, i);
+    if (!kw_redis_is(databases, REDIS_REPLY_ARRAY))
+        kw_import_fail(job, "Cannot list the databases: %s", kw_redis_error(databases, "no response"));
+    for (unsigned i = 0; i < kw_redis_len(databases) && i < KW_DATABASES_MAX; i++) {
+        if (kw_redis_map_int(kw_redis_at(databases, i), "keys", 0) > 0) (void)kw_import_target_link(job, i);
     }
     freeReplyObject(databases);
 }
@@ -120,7 +120,7 @@ static void claim_databases(struct kw_import_job *job, redisContext *proxy) {
 /* A database that has keys only on the old server may never have been imported. */
 static void claim_old_databases(struct kw_import_job *job) {
     redisReply *info = kw_import_ask_target(job, kw_import_control_link(job), "INFO keyspace");
-    unsigned others = kw_import_parse_databases(kw_cli_reply_text(info)) & ~job->claimed;
+    unsigned others = kw_import_parse_databases(kw_redis_string(info)) & ~job->claimed;
     freeReplyObject(info);
     for (unsigned database = 0; database < KW_DATABASES_MAX; database++) {
         if ((others >> database & 1) == 0) continue;

@@ -9,13 +9,13 @@
 #include "cli/families/families.h"
 #include "cli/lib/json.h"
 #include "cli/lib/keys.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
 #include "cli/lib/table.h"
 #include "cli/lib/text.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
+#include "cluster/redis_reply.h"
 #include "cluster/slot.h"
 
 enum { DEFAULT_SHARE = 10, SHOWN_BYTES = 80, SKEW_KEYS = 1000, SKEW_PERCENT = 20 };
@@ -206,7 +206,7 @@ static bool families_read(struct check *check) {
     struct kw_str lines = {0};
     char why[200];
     redisReply *stored = kw_cli_node_pool_families(check->pool);
-    kw_str_append_text(&lines, kw_cli_reply_text(stored));
+    kw_str_append_text(&lines, kw_redis_string(stored));
     freeReplyObject(stored);
     if (extra_families.len > 0) kw_str_printf(&lines, "%s%s", lines.len > 0 ? "\n" : "", extra_families.data);
     check->families = kw_families_new(lines.len ? lines.data : "", why, sizeof(why));

@@ -9,10 +9,10 @@
 #include "cli/lib/args.h"
 #include "cli/lib/command.h"
 #include "cli/lib/link.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/lib/table.h"
 #include "cluster/keyspace/family.h"
+#include "cluster/redis_reply.h"
 
 #define MOVE_CONTINUES                                                                                                 \
     "A change that has started keeps running. Run `keyway-cli families` to check it, or `keyway-cli families cancel` " \
@@ -38,37 +38,37 @@ static void append_violations(const redisReply *stats, struct kw_str *out) {
         {"slow_scripts", "Scripts slower than 'script-budget'"},
     };
     for (size_t i = 0; i < KW_ARRAY_LEN(kinds); i++) {
-        long long count = kw_cli_map_int(stats, kinds[i].field, 0);
+        long long count = kw_redis_map_int(stats, kinds[i].field, 0);
         char example[40];
         (void)snprintf(example, sizeof(example), "%s_example", kinds[i].field);
         if (count > 0)
             kw_str_printf(out, "%s in family '%s': %lld (most recent: %s)\n", kinds[i].what,
-                          kw_cli_map_text(stats, "name"), count, kw_cli_map_text(stats, example));
+                          kw_redis_map_string(stats, "name"), count, kw_redis_map_string(stats, example));
     }
 }
 
 static void print(const redisReply *families, const redisReply *stats) {
     struct kw_cli_table table = {.titles = {"NAME", "PATTERN", ">CALLS", "RULES"}};
     struct kw_str out = {0};
-    for (size_t i = 0; i < kw_cli_list_len(families); i++) {
-        const redisReply *family = kw_cli_list_at(families, i);
-        kw_cli_table_text(&table, kw_cli_map_text(family, "name"));
-        kw_cli_table_text(&table, kw_cli_map_text(family, "pattern"));
-        kw_cli_table_number(&table, kw_cli_map_int(kw_cli_list_at(stats, i), "calls", 0));
-        kw_cli_table_text(&table, kw_cli_map_text(family, "options"));
+    for (size_t i = 0; i < kw_redis_len(families); i++) {
+        const redisReply *family = kw_redis_at(families, i);
+        kw_cli_table_text(&table, kw_redis_map_string(family, "name"));
+        kw_cli_table_text(&table, kw_redis_map_string(family, "pattern"));
+        kw_cli_table_number(&table, kw_redis_map_int(kw_redis_at(stats, i), "calls", 0));
+        kw_cli_table_text(&table, kw_redis_map_string(family, "options"));
     }
     if (table.cells > 0)
         kw_cli_table_print(&table, 0, &out);
     else
         kw_str_append_text(&out, "No key families are defined.\n");
-    for (size_t i = 0; i < kw_cli_list_len(stats); i++) append_violations(kw_cli_list_at(stats, i), &out);
+    for (size_t i = 0; i < kw_redis_len(stats); i++) append_violations(kw_redis_at(stats, i), &out);
     kw_cli_output(&out);
 }
 
 /* ---- Actions */
 
 static int fail(const struct kw_cli_context *cli, const redisReply *reply) {
-    const char *why = kw_cli_reply_error(reply, "no response");
+    const char *why = kw_redis_error(reply, "no response");
     if (strncmp(why, "ERR ", 4) == 0) why += 4;
     kw_report_error("Request to proxy %s:%u failed: %s", cli->host, cli->port, why);
     return KW_EXIT_FAILED;
@@ -91,7 +91,7 @@ static int change(const struct kw_cli_context *cli, const char *subcommand, cons
     for (unsigned i = 0; i < cli->arg_count; i++) argv[count++] = cli->args[i];
     if (cli->force) argv[count++] = "FORCE";
     redisReply *reply = redisCommandArgv(cli->proxy, count, argv, NULL);
-    bool ok = reply && reply->type == REDIS_REPLY_STATUS;
+    bool ok = kw_redis_is(reply, REDIS_REPLY_STATUS);
     int code = ok ? KW_EXIT_OK : fail(cli, reply);
     if (ok && cli->arg_count) (void)printf("Family '%s' ", cli->args[0]);
     if (ok) (void)printf("%s.\n", outcome);

@@ -6,17 +6,17 @@
 
 #include "base/alloc.h"
 #include "cli/lib/link.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cluster/keyspace/family_change.h"
 #include "cluster/keyspace/namespace.h"
+#include "cluster/redis_reply.h"
 
 enum { WORDS_MAX = 24, WHY_SIZE = 200 };
 
 /* Returns `families` with a row of KEYWAY FAMILY LIST appended, or NULL. Frees `families`. */
 static struct kw_families *append_row(struct kw_families *families, const redisReply *row, char why[WHY_SIZE]) {
-    const char *name = kw_cli_map_text(row, "name"), *pattern = kw_cli_map_text(row, "pattern");
-    const char *rules = kw_cli_map_text(row, "options");
+    const char *name = kw_redis_map_string(row, "name"), *pattern = kw_redis_map_string(row, "pattern");
+    const char *rules = kw_redis_map_string(row, "options");
     struct kw_arg words[WORDS_MAX] = {{name, strlen(name)}, {pattern, strlen(pattern)}}, rest = {rules, strlen(rules)};
     size_t count = 2;
     while (rest.len > 0 && count < WORDS_MAX) words[count++] = kw_arg_cut(&rest, ' ');
@@ -29,18 +29,19 @@ bool kw_cli_naming_read(struct kw_cli_naming *naming, redisContext *proxy) {
     char why[WHY_SIZE] = "no response";
     redisReply *config = kw_cli_link_command(proxy, "CONFIG GET databases databases-spread");
     redisReply *list = kw_cli_link_command(proxy, "KEYWAY FAMILY LIST");
-    *naming = (struct kw_cli_naming){.databases = (unsigned)strtoul(kw_cli_map_text(config, "databases"), NULL, 10)};
+    *naming =
+        (struct kw_cli_naming){.databases = (unsigned)strtoul(kw_redis_map_string(config, "databases"), NULL, 10)};
     if (naming->databases > 0 &&
-        kw_namespace_parse_spread(kw_cli_map_text(config, "databases-spread"), &naming->spread) && list != NULL &&
+        kw_namespace_parse_spread(kw_redis_map_string(config, "databases-spread"), &naming->spread) && list != NULL &&
         list->type == REDIS_REPLY_ARRAY)
         naming->families = kw_families_new("", why, sizeof(why));
-    for (size_t i = 0; i < kw_cli_list_len(list) && naming->families != NULL; i++)
-        naming->families = append_row(naming->families, kw_cli_list_at(list, i), why);
+    for (size_t i = 0; i < kw_redis_len(list) && naming->families != NULL; i++)
+        naming->families = append_row(naming->families, kw_redis_at(list, i), why);
     if (naming->families != NULL)
         kw_namespace_set_spread(naming->spread);
     else
         kw_report_error("Cannot read the databases and key families from the proxy: %s",
-                        kw_cli_reply_error(config, kw_cli_reply_error(list, why)));
+                        kw_redis_error(config, kw_redis_error(list, why)));
     freeReplyObject(config);
     freeReplyObject(list);
     return naming->families != NULL;

@@ -13,7 +13,6 @@
 #include "base/clock.h"
 #include "cli/import/import.h"
 #include "cli/import/rebuild.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
 #include "cli/lib/text.h"
@@ -189,7 +188,7 @@ static void handle_reply(struct kw_rebuild *job) {
     struct kw_import_key *key = job->key, *own = tracked(key);
     bool is_exact = own != NULL && !own->was_changed;
     if (job->reply->type == REDIS_REPLY_ERROR || job->ttl->type != REDIS_REPLY_INTEGER) {
-        on_read_error(job, kw_cli_reply_error(job->reply, kw_cli_reply_error(job->ttl, "unexpected reply")));
+        on_read_error(job, kw_redis_error(job->reply, kw_redis_error(job->ttl, "unexpected reply")));
         return;
     }
     if (job->only_groups) {
@@ -303,7 +302,7 @@ void kw_import_copy(struct kw_import *import, struct kw_import_key *const *keys,
         (void)redisAppendCommand(keys[i]->from, "MEMORY USAGE %b", keys[i]->name, keys[i]->len);
     for (unsigned i = 0; i < count; i++) {
         redisReply *reply = kw_import_source_reply(keys[i]);
-        sizes[i] = (size_t)kw_cli_reply_int(reply, kw_redis_is(reply, REDIS_REPLY_NIL) ? 0 : UNKNOWN_BYTES);
+        sizes[i] = (size_t)kw_redis_int(reply, kw_redis_is(reply, REDIS_REPLY_NIL) ? 0 : UNKNOWN_BYTES);
         freeReplyObject(reply);
     }
     for (unsigned from = 0, to; from < count; from = to) {

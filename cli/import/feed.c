@@ -14,8 +14,8 @@
 #include "cli/import/import.h"
 #include "cli/lib/link.h"
 #include "cli/lib/process.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/screen.h"
+#include "cluster/redis_reply.h"
 
 enum { TIMEOUT_MS = 5000, BACKLOG_WAIT_MS = 5000, POLL_MS = 20, ACK_MS = 1000, ARGS_INLINE = 64, READ_MS = 100 };
 enum { BEHIND_MS = 100 };
@@ -28,16 +28,16 @@ static void feed_close(struct kw_import *import) {
 }
 
 bool kw_import_take_offset(struct kw_import *import, redisReply *info) {
-    const char *text = kw_cli_reply_text(info);
+    const char *text = kw_redis_string(info);
     bool good = text[0] != '\0';
-    import->end_offset = (unsigned long long)kw_cli_info_number(text, "master_repl_offset");
-    import->is_primary = kw_cli_info_is(text, "role", "master");
+    import->end_offset = (unsigned long long)kw_redis_info_number(text, "master_repl_offset");
+    import->is_primary = kw_redis_info_is(text, "role", "master");
     /* The offset belongs to another history. PSYNC finds out whether that continues the stream. */
-    if (!kw_cli_info_is(text, "master_replid", import->replid)) feed_close(import);
+    if (!kw_redis_info_is(text, "master_replid", import->replid)) feed_close(import);
     if (!good)
         kw_import_fail(import->job,
                        "Cannot read the replication offset of %s (%s). Run the same command again to resume.",
-                       import->address, kw_cli_reply_error(info, "no response"));
+                       import->address, kw_redis_error(info, "no response"));
     freeReplyObject(info);
     return good;
 }
@@ -49,10 +49,10 @@ bool kw_import_read_offset(struct kw_import *import) {
 /* Reads the source's replication ID and offset. Returns false if it has no backlog. */
 static bool read_position(struct kw_import *import) {
     redisReply *reply = kw_import_ask_source(import, import->source, "INFO replication");
-    const char *info = kw_cli_reply_text(reply);
-    bool active = kw_cli_info_is(info, "repl_backlog_active", "1");
-    kw_cli_info_text(info, "master_replid", import->replid, sizeof(import->replid));
-    import->offset = (unsigned long long)kw_cli_info_number(info, "master_repl_offset");
+    const char *info = kw_redis_string(reply);
+    bool active = kw_redis_info_is(info, "repl_backlog_active", "1");
+    kw_redis_info_text(info, "master_replid", import->replid, sizeof(import->replid));
+    import->offset = (unsigned long long)kw_redis_info_number(info, "master_repl_offset");
     freeReplyObject(reply);
     return active && import->replid[0] != '\0';
 }
@@ -80,7 +80,7 @@ static bool create_backlog(struct kw_import *import) {
 
 /* Returns true for "CONTINUE". Stores the new replication ID that follows it after a failover. */
 static bool parse_psync_reply(struct kw_import *import, const redisReply *reply) {
-    const char *text = kw_cli_reply_text(reply);
+    const char *text = kw_redis_string(reply);
     if (strncmp(text, "CONTINUE", 8) != 0) return false;
     if (strlen(text) == 9 + KW_IMPORT_REPLID) memcpy(import->replid, text + 9, sizeof(import->replid));
     return true;
@@ -104,7 +104,7 @@ static bool start_psync(struct kw_import *import, redisContext *link) {
     redisReply *known = kw_cli_link_command(link, "REPLCONF capa psync2");
     redisReply *reply = kw_cli_link_command(link, "PSYNC %s %llu", import->replid, import->offset + 1);
     bool good = parse_psync_reply(import, reply);
-    if (!good && reply != NULL && reply->type == REDIS_REPLY_ERROR)
+    if (!good && kw_redis_is(reply, REDIS_REPLY_ERROR))
         kw_import_fail(import->job,
                        "Cannot replicate from %s (%s). The %s requires permission to run PSYNC and REPLCONF there.",
                        import->address, reply->str, import->job->options->noun);
@@ -145,7 +145,7 @@ static unsigned long long digits(size_t number) {
 /* Advances the offset by the command's size in RESP, and applies it. */
 static void consume_command(struct kw_import *import, const redisReply *command) {
     struct kw_arg inline_argv[ARGS_INLINE];
-    size_t argc = kw_cli_list_len(command);
+    size_t argc = kw_redis_len(command);
     struct kw_arg *argv = argc <= ARGS_INLINE ? inline_argv : kw_calloc(argc, sizeof(*argv));
     import->offset += 3 + digits(argc);
     for (size_t i = 0; i < argc; i++) {

@@ -5,8 +5,8 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "cli/lib/reply.h"
 #include "cluster/catalog/command.h"
+#include "cluster/redis_reply.h"
 
 /* ---- Connections */
 
@@ -17,8 +17,7 @@ static void learn_commands(struct kw_import *import) {
     freeReplyObject(reply);
     /* A server that has the command rejects this call for its arguments. */
     reply = kw_import_ask_source(import, import->source, "HPEXPIRETIME");
-    import->has_field_ttls =
-        reply != NULL && reply->type == REDIS_REPLY_ERROR && strstr(reply->str, "unknown command") == NULL;
+    import->has_field_ttls = kw_redis_is(reply, REDIS_REPLY_ERROR) && strstr(reply->str, "unknown command") == NULL;
     freeReplyObject(reply);
 }
 
@@ -28,8 +27,8 @@ bool kw_import_open(struct kw_import *import) {
     import->source = kw_import_source_link(import, options->database);
     if (import->source == NULL) return false;
     redisReply *info = kw_import_ask_source(import, import->source, "INFO server");
-    kw_cli_info_text(kw_cli_reply_text(info), "run_id", run_id, sizeof(run_id));
-    import->expires_at = kw_cli_info_number(kw_cli_reply_text(info), "redis_version") >= 7;
+    kw_redis_info_text(kw_redis_string(info), "run_id", run_id, sizeof(run_id));
+    import->expires_at = kw_redis_info_number(kw_redis_string(info), "redis_version") >= 7;
     freeReplyObject(info);
     if (strcmp(run_id, import->run_id) != 0) import->job->needs_rescan = true;
     memcpy(import->run_id, run_id, sizeof(run_id));
@@ -82,7 +81,7 @@ static void sweep(const struct kw_import_job *job, struct kw_import_key *const *
         (void)redisAppendCommand(keys[i]->from, "EXISTS %b", keys[i]->name, keys[i]->len);
     for (unsigned i = 0; i < count; i++) {
         redisReply *reply = kw_import_source_reply(keys[i]);
-        if (kw_cli_reply_int(reply, 0) == 0) missing[found++] = keys[i];
+        if (kw_redis_int(reply, 0) == 0) missing[found++] = keys[i];
         freeReplyObject(reply);
     }
     if (job->options->inspect != NULL) job->options->inspect(missing, found);
@@ -126,14 +125,14 @@ static void scan_page(struct kw_import *import) {
         sweeps ? kw_import_target_link(job, import->scanned) : kw_import_source_link(import, scanned_database(import));
     redisReply *reply = sweeps ? kw_import_ask_target(job, link, scan, import->cursor, KW_IMPORT_PAGE)
                                : kw_import_ask_source(import, link, scan, import->cursor, KW_IMPORT_PAGE);
-    const redisReply *names = kw_cli_list_at(reply, 1);
+    const redisReply *names = kw_redis_at(reply, 1);
     if (names == NULL)
         kw_import_fail(job, "Cannot scan the keys on %s (%s). Run the same command again to resume.",
-                       sweeps ? job->options->target : import->address, kw_cli_reply_error(reply, "no response"));
+                       sweeps ? job->options->target : import->address, kw_redis_error(reply, "no response"));
     for (size_t at = 0; names != NULL && at < names->elements && !kw_import_failed(job); at += KW_IMPORT_PAGE)
         process_page(import, names->element + at, names->elements - at);
     if (!kw_import_failed(job)) {
-        (void)snprintf(import->cursor, sizeof(import->cursor), "%s", kw_cli_reply_text(kw_cli_list_at(reply, 0)));
+        (void)snprintf(import->cursor, sizeof(import->cursor), "%s", kw_redis_string(kw_redis_at(reply, 0)));
         import->scanned += strcmp(import->cursor, "0") == 0;
     }
     freeReplyObject(reply);

@@ -10,9 +10,9 @@
 #include "cli/import/import.h"
 #include "cli/import/switch.h"
 #include "cli/lib/process.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
+#include "cluster/redis_reply.h"
 
 enum { IDLE_MS = 20, POLL_MS = 200, TICK_MS = 1000, CONFIRM_MS = 1000, START_MS = 30000, CUTOVER_LAG_MS = 250 };
 
@@ -121,7 +121,7 @@ static void check_target(struct kw_import_job *job) {
     for (unsigned database = 0; database < KW_DATABASES_MAX && !job->needs_rescan; database++) {
         if ((expected >> database & 1) == 0) continue;
         redisReply *keys = kw_import_ask_target(job, kw_import_target_link(job, database), "DBSIZE");
-        job->needs_rescan = kw_cli_reply_int(keys, 0) == 0;
+        job->needs_rescan = kw_redis_int(keys, 0) == 0;
         freeReplyObject(keys);
     }
 }

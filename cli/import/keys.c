@@ -12,8 +12,8 @@
 #include "cli/import/import.h"
 #include "cli/lib/keys.h"
 #include "cli/lib/link.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/screen.h"
+#include "cluster/redis_reply.h"
 
 enum { TIMEOUT_MS = 30000, STALL_MS = 1000 };
 
@@ -58,7 +58,7 @@ redisContext *kw_import_source_link(struct kw_import *import, unsigned database)
 
 long long kw_import_read_only_value(redisContext *link) {
     redisReply *reply = kw_cli_link_command(link, "CONFIG GET min-replicas-to-write");
-    long long value = strtoll(kw_cli_reply_text(kw_cli_list_at(reply, 1)), NULL, 10);
+    long long value = strtoll(kw_redis_string(kw_redis_at(reply, 1)), NULL, 10);
     freeReplyObject(reply);
     return value >= KW_IMPORT_READ_ONLY ? value : 0;
 }
@@ -67,10 +67,10 @@ long long kw_import_read_only_value(redisContext *link) {
 static bool check_empty(struct kw_import_job *job, unsigned database) {
     const struct kw_import_options *options = job->options;
     redisReply *reply = kw_import_ask_target(job, job->targets[database], "DBSIZE");
-    long long keys = kw_cli_reply_int(reply, -1);
+    long long keys = kw_redis_int(reply, -1);
     if (keys < 0)
         kw_import_fail(job, "Cannot check that database %u on %s is empty: %s", database, options->target,
-                       kw_cli_reply_error(reply, "no response"));
+                       kw_redis_error(reply, "no response"));
     freeReplyObject(reply);
     if (keys <= 0) return keys == 0;
     if (kw_import_read_only_value(job->sources[0].source) != 0)
@@ -186,11 +186,11 @@ unsigned kw_import_parse_databases(const char *info) {
 unsigned kw_import_read_databases(struct kw_import *import, unsigned *highest) {
     const struct kw_import_options *options = import->job->options;
     redisReply *reply = kw_import_ask_source(import, import->source, "INFO keyspace");
-    const char *line = kw_cli_reply_text(reply);
+    const char *line = kw_redis_string(reply);
     unsigned databases = kw_import_parse_databases(line);
     if (line[0] == '\0')
         kw_import_fail(import->job, "Cannot list the databases of %s: %s", import->address,
-                       kw_cli_reply_error(reply, "no response"));
+                       kw_redis_error(reply, "no response"));
     *highest = 0;
     import->keys = 0;
     while ((line = strstr(line, "\ndb")) != NULL) {

@@ -6,9 +6,9 @@
 #include "base/alloc.h"
 #include "cli/families/naming.h"
 #include "cli/import/import.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/lib/text.h"
+#include "cluster/redis_reply.h"
 #include "cluster/topology/node_info.h"
 #include "lua/library/library.h"
 
@@ -81,7 +81,7 @@ void kw_import_preview_page(struct kw_import_key *const *keys, unsigned count) {
     }
     for (unsigned i = 0; i < count; i++) {
         redisReply *type = kw_import_source_reply(keys[i]), *bytes = kw_import_source_reply(keys[i]);
-        add_key(keys[i], kw_cli_reply_text(type), (unsigned long long)kw_cli_reply_int(bytes, 0));
+        add_key(keys[i], kw_redis_string(type), (unsigned long long)kw_redis_int(bytes, 0));
         freeReplyObject(type);
         freeReplyObject(bytes);
     }
@@ -90,7 +90,7 @@ void kw_import_preview_page(struct kw_import_key *const *keys, unsigned count) {
 /* ---- Servers */
 
 static void parse_info(struct kw_node_info *node, redisReply *reply) {
-    (void)kw_node_info_parse(node, kw_cli_reply_text(reply), strlen(kw_cli_reply_text(reply)));
+    (void)kw_node_info_parse(node, kw_redis_string(reply), strlen(kw_redis_string(reply)));
     freeReplyObject(reply);
 }
 
@@ -104,7 +104,7 @@ static void check_target(struct kw_import_job *job) {
     }
     for (unsigned database = 0; database < KW_DATABASES_MAX; database++) {
         redisReply *keys = kw_import_ask_target(job, job->targets[database], "DBSIZE");
-        if (kw_cli_reply_int(keys, 0) > 0)
+        if (kw_redis_int(keys, 0) > 0)
             list_add(&found.problems, "Database %u: it is not empty in Keyway, so an import can only be resumed",
                      database);
         freeReplyObject(keys);
@@ -129,14 +129,14 @@ static unsigned long long shard_bytes(const char *info, const char *address, siz
 static void print_shards(struct kw_import_job *job) {
     char needed[KW_CLI_AMOUNT_SIZE], used[KW_CLI_AMOUNT_SIZE], limit[KW_CLI_AMOUNT_SIZE];
     redisReply *reply = kw_import_ask_target(job, job->control, "INFO shards");
-    const char *info = kw_cli_reply_text(reply);
+    const char *info = kw_redis_string(reply);
     (void)puts("\nMemory on each shard:");
     for (const char *at = strstr(info, "# Shard "); at != NULL; at = strstr(at, "# Shard ")) {
         at += strlen("# Shard ");
         int len = (int)strcspn(at, "\r");
         unsigned long long bytes = shard_bytes(info, at, (size_t)len);
-        unsigned long long used_bytes = (unsigned long long)kw_cli_info_number(at, "used_memory");
-        unsigned long long max_bytes = (unsigned long long)kw_cli_info_number(at, "maxmemory");
+        unsigned long long used_bytes = (unsigned long long)kw_redis_info_number(at, "used_memory");
+        unsigned long long max_bytes = (unsigned long long)kw_redis_info_number(at, "maxmemory");
         (void)printf("  %.*s: needs about %s more, uses %s, limit %s\n", len, at, kw_cli_amount_bytes(needed, bytes),
                      kw_cli_amount_bytes(used, used_bytes),
                      max_bytes > 0 ? kw_cli_amount_bytes(limit, max_bytes) : "none");
@@ -148,8 +148,7 @@ static void print_shards(struct kw_import_job *job) {
 
 /* Frees the reply to CONFIG GET. Returns `out`. */
 static const char *setting_of(redisReply *reply, char out[VALUE_SIZE]) {
-    (void)snprintf(out, VALUE_SIZE, "%s",
-                   kw_cli_list_len(reply) == 2 ? kw_cli_reply_text(reply->element[1]) : "unknown");
+    (void)snprintf(out, VALUE_SIZE, "%s", kw_redis_len(reply) == 2 ? kw_redis_string(reply->element[1]) : "unknown");
     freeReplyObject(reply);
     return out;
 }
@@ -161,14 +160,14 @@ static void print_source(struct kw_import *import) {
     struct list libraries = {0}, users = {0}, settings = {0};
     char old[VALUE_SIZE], new[VALUE_SIZE];
     redisReply *reply = kw_import_ask_source(import, import->source, "FUNCTION LIST");
-    KW_CLI_FOREACH (library, reply) {
-        const char *name = kw_cli_map_text(library, "library_name");
+    KW_REDIS_FOREACH (library, reply) {
+        const char *name = kw_redis_map_string(library, "library_name");
         if (!kw_library_is_internal(name)) list_add(&libraries, "%s", name);
     }
     freeReplyObject(reply);
     reply = kw_import_ask_source(import, import->source, "ACL USERS");
-    if (kw_cli_list_len(reply) == 0) list_add(&users, "Unknown: %s", kw_cli_reply_error(reply, "no response"));
-    KW_CLI_FOREACH (user, reply) list_add(&users, "%s", kw_cli_reply_text(user));
+    if (kw_redis_len(reply) == 0) list_add(&users, "Unknown: %s", kw_redis_error(reply, "no response"));
+    KW_REDIS_FOREACH (user, reply) list_add(&users, "%s", kw_redis_string(user));
     freeReplyObject(reply);
     for (size_t i = 0; i < KW_ARRAY_LEN(names); i++) {
         (void)setting_of(kw_import_ask_source(import, import->source, "CONFIG GET %s", names[i]), old);
@@ -182,7 +181,7 @@ static void print_source(struct kw_import *import) {
     (void)printf("\nThe replication backlog holds %s. If more is written while the import is stopped, it copies all "
                  "keys again.\n",
                  kw_cli_amount_bytes(
-                     old, (unsigned long long)kw_cli_info_number(kw_cli_reply_text(reply), "repl_backlog_size")));
+                     old, (unsigned long long)kw_redis_info_number(kw_redis_string(reply), "repl_backlog_size")));
     freeReplyObject(reply);
     if (import->formats_differ)
         (void)puts("The shards cannot read the source's DUMP format. Hash field TTLs and newer stream features are "

@@ -7,7 +7,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "cli/lib/reply.h"
+#include "cluster/redis_reply.h"
 
 enum {
     PART_BYTES = 1024 * 1024, /* the target size of one reply or command */
@@ -56,7 +56,7 @@ void kw_rebuild_write(struct kw_rebuild *job, const char *format, ...) {
 
 void kw_rebuild_format_lookup(struct kw_str *out, const char *command, struct kw_arg key, const redisReply *elements,
                               size_t step) {
-    size_t count = kw_cli_list_len(elements) / step;
+    size_t count = kw_redis_len(elements) / step;
     bool counts_fields = strcmp(command, "HPEXPIRETIME") == 0;
     kw_str_resp_array(out, count + (counts_fields ? 4 : 2));
     kw_str_resp_text(out, command);
@@ -151,7 +151,7 @@ static void on_string(struct kw_rebuild *job, const redisReply *reply) {
 
 /* Adds the elements with short commands. Scores are passed on as text, which is exact. Returns the bytes written. */
 static size_t write_elements(struct kw_rebuild *job, const redisReply *list) {
-    size_t step = job->type->step, count = kw_cli_list_len(list) / step * step, total = 0;
+    size_t step = job->type->step, count = kw_redis_len(list) / step * step, total = 0;
     size_t swap = strcmp(job->type->add, "ZADD") == 0; /* it takes the score first */
     struct kw_str out = {0};
     for (size_t from = 0, to = 0; from < count; from = to, total += out.len) {
@@ -171,13 +171,13 @@ static size_t write_elements(struct kw_rebuild *job, const redisReply *list) {
 }
 
 static const redisReply *elements_of(const struct kw_rebuild *job, const redisReply *reply) {
-    return job->in_parts && job->type->scan != NULL ? kw_cli_list_at(reply, 1) : reply;
+    return job->in_parts && job->type->scan != NULL ? kw_redis_at(reply, 1) : reply;
 }
 
 /* Reads the part that follows `reply`, or finishes. */
 static void continue_after(struct kw_rebuild *job, const redisReply *reply) {
-    const char *cursor = kw_cli_reply_text(kw_cli_list_at(reply, 0));
-    if (job->in_parts && (job->type->scan != NULL ? strcmp(cursor, "0") != 0 : kw_cli_list_len(reply) > 0))
+    const char *cursor = kw_redis_string(kw_redis_at(reply, 0));
+    if (job->in_parts && (job->type->scan != NULL ? strcmp(cursor, "0") != 0 : kw_redis_len(reply) > 0))
         read_value(job, cursor);
     else
         kw_rebuild_finish(job);
@@ -186,9 +186,9 @@ static void continue_after(struct kw_rebuild *job, const redisReply *reply) {
 /* `job->saved` has the fields. */
 static void on_field_expiries(struct kw_rebuild *job, const redisReply *reply) {
     const redisReply *pairs = elements_of(job, job->saved);
-    for (size_t i = 0; i < kw_cli_list_len(reply) && i < kw_cli_list_len(pairs) / 2; i++) {
+    for (size_t i = 0; i < kw_redis_len(reply) && i < kw_redis_len(pairs) / 2; i++) {
         const redisReply *field = pairs->element[2 * i];
-        long long expires_ms = kw_cli_reply_int(reply->element[i], KW_IMPORT_NO_TTL);
+        long long expires_ms = kw_redis_int(reply->element[i], KW_IMPORT_NO_TTL);
         if (expires_ms == KW_IMPORT_MISSING)
             kw_rebuild_write(job, "HDEL %b %b", job->key->copy, job->key->copy_len, field->str, (size_t)field->len);
         if (expires_ms < 0) continue;
@@ -229,7 +229,7 @@ static const struct kw_rebuild_type types[] = {
 
 static void on_type(struct kw_rebuild *job, const redisReply *reply) {
     struct kw_import_key *key = job->key;
-    const char *name = kw_cli_reply_text(reply);
+    const char *name = kw_redis_string(reply);
     for (size_t i = 0; i < KW_ARRAY_LEN(types); i++) {
         if (strcmp(name, types[i].name) == 0) job->type = &types[i];
     }
@@ -237,7 +237,7 @@ static void on_type(struct kw_rebuild *job, const redisReply *reply) {
     job->in_parts = job->in_parts && (job->type != NULL || (is_stream && key->source->expires_at));
     if (job->in_parts && job->type != NULL) {
         redisReply *length = kw_import_ask_source(key->source, key->from, job->type->length, key->name, key->len);
-        job->length = (size_t)kw_cli_reply_int(length, 0);
+        job->length = (size_t)kw_redis_int(length, 0);
         freeReplyObject(length);
     }
     if (job->type != NULL) {

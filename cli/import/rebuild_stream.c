@@ -13,7 +13,6 @@
 
 #include "base/alloc.h"
 #include "cli/import/rebuild.h"
-#include "cli/lib/reply.h"
 #include "cluster/redis_reply.h"
 
 enum { PENDING_ID, PENDING_CONSUMER, PENDING_TIME, PENDING_COUNT, PENDING_FIELDS }; /* a group's pending entry */
@@ -32,7 +31,7 @@ struct kw_rebuild_stream {
 
 static struct entry_id parse_id(const redisReply *reply) {
     char *end;
-    struct entry_id id = {.ms = strtoull(kw_cli_reply_text(reply), &end, 10)};
+    struct entry_id id = {.ms = strtoull(kw_redis_string(reply), &end, 10)};
     if (*end == '-') id.sequence = strtoull(end + 1, NULL, 10);
     return id;
 }
@@ -45,11 +44,11 @@ static int compare_ids(const void *left, const void *right) {
 
 static void collect_pending_ids(struct kw_rebuild_stream *stream, const redisReply *groups) {
     size_t total = 0;
-    KW_CLI_FOREACH (group, groups) total += kw_cli_list_len(kw_cli_map_get(group, "pending"));
+    KW_REDIS_FOREACH (group, groups) total += kw_redis_len(kw_redis_map_get(group, "pending"));
     stream->ids = kw_calloc(total + 1, sizeof(*stream->ids));
-    KW_CLI_FOREACH (group, groups) {
-        const redisReply *rows = kw_cli_map_get(group, "pending");
-        KW_CLI_FOREACH (row, rows) stream->ids[stream->count++] = parse_id(kw_cli_list_at(row, PENDING_ID));
+    KW_REDIS_FOREACH (group, groups) {
+        const redisReply *rows = kw_redis_map_get(group, "pending");
+        KW_REDIS_FOREACH (row, rows) stream->ids[stream->count++] = parse_id(kw_redis_at(row, PENDING_ID));
     }
     qsort(stream->ids, stream->count, sizeof(*stream->ids), compare_ids);
 }
@@ -59,13 +58,13 @@ static void collect_pending_ids(struct kw_rebuild_stream *stream, const redisRep
 /* The MINID option trims nothing. It keeps a key family's 'stream-maxlen' from trimming the copy. */
 static size_t add_entry(struct kw_rebuild *job, const redisReply *id, const redisReply *fields) {
     struct kw_str out = {0};
-    kw_str_resp_array(&out, 5 + kw_cli_list_len(fields));
+    kw_str_resp_array(&out, 5 + kw_redis_len(fields));
     kw_str_resp_text(&out, "XADD");
     kw_str_resp_bulk(&out, job->key->copy, job->key->copy_len);
     kw_str_resp_text(&out, "MINID");
     kw_str_resp_text(&out, "0");
-    kw_str_resp_text(&out, kw_cli_reply_text(id));
-    KW_CLI_FOREACH (field, fields) kw_str_resp_bulk(&out, field->str, field->len);
+    kw_str_resp_text(&out, kw_redis_string(id));
+    KW_REDIS_FOREACH (field, fields) kw_str_resp_bulk(&out, field->str, field->len);
     kw_import_write(job->key, KW_IMPORT_WRITE_COPY, out.data, out.len);
     size_t bytes = out.len;
     kw_str_deinit(&out);
@@ -90,11 +89,11 @@ static void add_placeholders(struct kw_rebuild *job, const struct entry_id *next
 /* Skips entries that the target has. Returns the bytes written. */
 static size_t add_entries(struct kw_rebuild *job, const redisReply *entries) {
     size_t bytes = 0;
-    KW_CLI_FOREACH (entry, entries) {
-        struct entry_id id = parse_id(kw_cli_list_at(entry, 0));
+    KW_REDIS_FOREACH (entry, entries) {
+        struct entry_id id = parse_id(kw_redis_at(entry, 0));
         if (compare_ids(&id, &job->stream->last) <= 0) continue;
         add_placeholders(job, &id);
-        bytes += add_entry(job, kw_cli_list_at(entry, 0), kw_cli_list_at(entry, 1));
+        bytes += add_entry(job, kw_redis_at(entry, 0), kw_redis_at(entry, 1));
         job->stream->last = id;
     }
     return bytes;
@@ -105,8 +104,8 @@ static size_t add_entries(struct kw_rebuild *job, const redisReply *entries) {
 static void add_delivery(struct kw_rebuild *job, const redisReply *group, redisReply *const *row) {
     const struct kw_import_key *key = job->key;
     const redisReply *consumer = row[PENDING_CONSUMER];
-    const char *id = kw_cli_reply_text(row[PENDING_ID]);
-    long long time_ms = kw_cli_reply_int(row[PENDING_TIME], 0), count = kw_cli_reply_int(row[PENDING_COUNT], 0);
+    const char *id = kw_redis_string(row[PENDING_ID]);
+    long long time_ms = kw_redis_int(row[PENDING_TIME], 0), count = kw_redis_int(row[PENDING_COUNT], 0);
     if (time_ms == 0 && consumer->len == 0) /* released with XNACK, so it has no consumer */
         kw_rebuild_write(job, "XNACK %b %b FAIL IDS 1 %s RETRYCOUNT %lld FORCE", key->copy, key->copy_len, group->str,
                          (size_t)group->len, id, count);
@@ -117,28 +116,28 @@ static void add_delivery(struct kw_rebuild *job, const redisReply *group, redisR
 
 static void add_group(struct kw_rebuild *job, const redisReply *info) {
     const struct kw_import_key *key = job->key;
-    const redisReply *group = kw_cli_map_get(info, "name"), *consumers = kw_cli_map_get(info, "consumers");
-    const redisReply *rows = kw_cli_map_get(info, "pending");
+    const redisReply *group = kw_redis_map_get(info, "name"), *consumers = kw_redis_map_get(info, "consumers");
+    const redisReply *rows = kw_redis_map_get(info, "pending");
     if (group == NULL) return;
     kw_rebuild_write(job, "XGROUP CREATE %b %b 0", key->copy, key->copy_len, group->str, (size_t)group->len);
-    KW_CLI_FOREACH (consumer, consumers) {
-        const redisReply *name = kw_cli_map_get(consumer, "name");
+    KW_REDIS_FOREACH (consumer, consumers) {
+        const redisReply *name = kw_redis_map_get(consumer, "name");
         if (name == NULL) continue;
         kw_rebuild_write(job, "XGROUP CREATECONSUMER %b %b %b", key->copy, key->copy_len, group->str,
                          (size_t)group->len, name->str, (size_t)name->len);
     }
-    KW_CLI_FOREACH (row, rows) {
-        if (kw_cli_list_len(row) >= PENDING_FIELDS) add_delivery(job, group, row->element);
+    KW_REDIS_FOREACH (row, rows) {
+        if (kw_redis_len(row) >= PENDING_FIELDS) add_delivery(job, group, row->element);
     }
 }
 
 void kw_rebuild_group_counters(struct kw_rebuild *job, const redisReply *reply) {
-    KW_CLI_FOREACH (group, reply) {
-        const redisReply *name = kw_cli_map_get(group, "name");
+    KW_REDIS_FOREACH (group, reply) {
+        const redisReply *name = kw_redis_map_get(group, "name");
         if (name == NULL) continue;
         kw_rebuild_write(job, "XGROUP SETID %b %b %s ENTRIESREAD %lld", job->key->copy, job->key->copy_len, name->str,
-                         (size_t)name->len, kw_cli_map_text(group, "last-delivered-id"),
-                         kw_cli_map_int(group, "entries-read", -1));
+                         (size_t)name->len, kw_redis_map_string(group, "last-delivered-id"),
+                         kw_redis_map_int(group, "entries-read", -1));
     }
 }
 
@@ -146,8 +145,8 @@ void kw_rebuild_group_counters(struct kw_rebuild *job, const redisReply *reply) 
 
 /* Returns true if the entry precedes all that `info` has, so that trimming the copy removes it. */
 static bool is_trimmed(const struct entry_id *id, const redisReply *info) {
-    const redisReply *entry = kw_cli_list_at(kw_cli_map_get(info, "entries"), 0);
-    struct entry_id first = parse_id(kw_cli_list_at(entry, 0));
+    const redisReply *entry = kw_redis_at(kw_redis_map_get(info, "entries"), 0);
+    struct entry_id first = parse_id(kw_redis_at(entry, 0));
     return entry == NULL || compare_ids(id, &first) < 0;
 }
 
@@ -155,18 +154,18 @@ static bool is_trimmed(const struct entry_id *id, const redisReply *info) {
 static void finish(struct kw_rebuild *job, const redisReply *info) {
     const struct kw_import_key *key = job->key;
     const struct kw_rebuild_stream *stream = job->stream;
-    const redisReply *groups = kw_cli_map_get(info, "groups");
+    const redisReply *groups = kw_redis_map_get(info, "groups");
     add_placeholders(job, NULL);
-    KW_CLI_FOREACH (group, groups) add_group(job, group);
+    KW_REDIS_FOREACH (group, groups) add_group(job, group);
     for (const struct entry_id *id = stream->ids; id < stream->ids + stream->count; id++) {
         if (id->has_placeholder && !is_trimmed(id, info))
             kw_rebuild_write(job, "XDEL %b %llu-%llu", key->copy, key->copy_len, id->ms, id->sequence);
     }
     /* Unlike XDEL, trimming does not raise the highest deleted ID, which XSETID cannot reset to 0-0. */
-    kw_rebuild_write(job, "XTRIM %b MAXLEN %lld", key->copy, key->copy_len, kw_cli_map_int(info, "length", 0));
+    kw_rebuild_write(job, "XTRIM %b MAXLEN %lld", key->copy, key->copy_len, kw_redis_map_int(info, "length", 0));
     kw_rebuild_write(job, "XSETID %b %s ENTRIESADDED %lld MAXDELETEDID %s", key->copy, key->copy_len,
-                     kw_cli_map_text(info, "last-generated-id"), kw_cli_map_int(info, "entries-added", 0),
-                     kw_cli_map_text(info, "max-deleted-entry-id"));
+                     kw_redis_map_string(info, "last-generated-id"), kw_redis_map_int(info, "entries-added", 0),
+                     kw_redis_map_string(info, "max-deleted-entry-id"));
     /* This follows XSETID because some servers limit ENTRIESREAD to the number of entries added. */
     kw_rebuild_group_counters(job, groups);
     kw_rebuild_finish(job);
@@ -178,10 +177,10 @@ static void read_info(struct kw_rebuild *job, kw_rebuild_handler *handler) {
 
 /* Returns true, and raises the limit, if `info` lacks some pending entries. */
 static bool is_truncated(struct kw_rebuild_stream *stream, const redisReply *info) {
-    const redisReply *groups = kw_cli_map_get(info, "groups");
+    const redisReply *groups = kw_redis_map_get(info, "groups");
     long long most = 0;
-    KW_CLI_FOREACH (group, groups) {
-        long long count = kw_cli_map_int(group, "pel-count", 0);
+    KW_REDIS_FOREACH (group, groups) {
+        long long count = kw_redis_map_int(group, "pel-count", 0);
         if (count > most) most = count;
     }
     if (stream->limit == 0 || most <= stream->limit) return false;
@@ -191,11 +190,11 @@ static bool is_truncated(struct kw_rebuild_stream *stream, const redisReply *inf
 
 /* Returns true if an entry was delivered and trimmed during the copy, so that the target may never have had it. */
 static bool lacks_placeholder(const struct kw_rebuild_stream *stream, const redisReply *info) {
-    const redisReply *groups = kw_cli_map_get(info, "groups");
-    KW_CLI_FOREACH (group, groups) {
-        const redisReply *rows = kw_cli_map_get(group, "pending");
-        KW_CLI_FOREACH (row, rows) {
-            struct entry_id id = parse_id(kw_cli_list_at(row, PENDING_ID));
+    const redisReply *groups = kw_redis_map_get(info, "groups");
+    KW_REDIS_FOREACH (group, groups) {
+        const redisReply *rows = kw_redis_map_get(group, "pending");
+        KW_REDIS_FOREACH (row, rows) {
+            struct entry_id id = parse_id(kw_redis_at(row, PENDING_ID));
             if (!is_trimmed(&id, info)) break;
             if (bsearch(&id, stream->ids, stream->count, sizeof(id), compare_ids) == NULL) return true;
         }
@@ -204,7 +203,7 @@ static bool lacks_placeholder(const struct kw_rebuild_stream *stream, const redi
 }
 
 static bool tracks_producers(const redisReply *info) {
-    return kw_cli_map_int(info, "iids-tracked", 0) > 0;
+    return kw_redis_map_int(info, "iids-tracked", 0) > 0;
 }
 
 /* Ends this attempt. The last one reads the stream with one command. */
@@ -225,7 +224,7 @@ static void read_part(struct kw_rebuild *job, bool is_last) {
 }
 
 static void on_part(struct kw_rebuild *job, const redisReply *entries) {
-    bool is_short = kw_cli_list_len(entries) <= job->batch;
+    bool is_short = kw_redis_len(entries) <= job->batch;
     kw_rebuild_adjust_batch(job, add_entries(job, entries));
     read_part(job, is_short);
 }
@@ -249,9 +248,9 @@ static void begin(struct kw_rebuild *job, const redisReply *info) {
     /* This is the only way to create a stream that has never had an entry. */
     kw_rebuild_write(job, "XGROUP CREATE %b import 0 MKSTREAM", key->copy, key->copy_len);
     kw_rebuild_write(job, "XGROUP DESTROY %b import", key->copy, key->copy_len);
-    collect_pending_ids(job->stream, kw_cli_map_get(info, "groups"));
-    job->length = (size_t)kw_cli_map_int(info, "length", 0);
-    (void)add_entries(job, kw_cli_map_get(info, "entries"));
+    collect_pending_ids(job->stream, kw_redis_map_get(info, "groups"));
+    job->length = (size_t)kw_redis_map_int(info, "length", 0);
+    (void)add_entries(job, kw_redis_map_get(info, "entries"));
     if (job->in_parts)
         read_part(job, false);
     else

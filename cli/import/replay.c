@@ -6,8 +6,8 @@
 #include <string.h>
 
 #include "cli/import/import.h"
-#include "cli/lib/reply.h"
 #include "cluster/catalog/command.h"
+#include "cluster/redis_reply.h"
 #include "lua/library/library.h"
 
 /* Replaying a command costs about as much as copying this many bytes. A copy also has a fixed cost, in commands. */
@@ -51,10 +51,10 @@ static void queue_unknown(struct kw_import *import, int database, const struct k
     for (size_t i = 0; i < argc; i++) kw_str_resp_bulk(&query, argv[i].data, argv[i].len);
     (void)redisAppendFormattedCommand(import->source, query.data, query.len);
     redisReply *reply = kw_import_source_reply(&(struct kw_import_key){.source = import, .from = import->source});
-    const char *error = kw_cli_reply_error(reply, "ERR"); /* a command without keys gets ERR */
+    const char *error = kw_redis_error(reply, "ERR"); /* a command without keys gets ERR */
     if (strncmp(error, "ERR", 3) != 0)
         kw_import_fail(import->job, "Cannot look up the keys of a command on %s: %s", import->address, error);
-    KW_CLI_FOREACH (key, reply) {
+    KW_REDIS_FOREACH (key, reply) {
         if (key->type == REDIS_REPLY_STRING) queue_change(import, database, (struct kw_arg){key->str, key->len});
     }
     freeReplyObject(reply);
@@ -233,7 +233,7 @@ static void apply_to_keys(struct kw_import *import, int database, const struct k
 static void delete_library(struct kw_import_job *job, const char *name) {
     if (kw_library_is_internal(name)) return;
     redisReply *reply = kw_import_ask_target(job, kw_import_control_link(job), "FUNCTION DELETE %s", name);
-    const char *error = kw_cli_reply_error(reply, NULL);
+    const char *error = kw_redis_error(reply, NULL);
     if (error != NULL && strstr(error, "not found") == NULL)
         kw_import_fail(job, "Cannot delete the function library '%s' on %s (%s). Run the same command again to resume.",
                        name, job->options->target, error);

@@ -15,9 +15,9 @@
 
 #include "base/clock.h"
 #include "cli/lib/link.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
+#include "cluster/redis_reply.h"
 
 enum { PAUSE_MS = 2 * KW_IMPORT_SWITCH_MS, CONFIRM_MS = 2000 };
 
@@ -33,11 +33,11 @@ bool kw_import_has_locks(struct kw_import_job *job) {
     bool found = false;
     for (unsigned i = 0; i < job->count && job->owners != NULL && !found; i++) {
         redisReply *slots = kw_cli_link_command(job->sources[i].source, "KW.SLOTS 0");
-        const char *error = kw_cli_reply_error(slots, slots == NULL ? "no response" : NULL);
+        const char *error = kw_redis_error(slots, slots == NULL ? "no response" : NULL);
         if (error != NULL && strstr(error, "unknown command") == NULL && !kw_import_failed(job) &&
             job->options->source_login.role == NULL)
             kw_import_fail(job, "Cannot check %s for cross-slot transactions: %s", job->sources[i].address, error);
-        found = kw_cli_list_len(slots) > 0;
+        found = kw_redis_len(slots) > 0;
         freeReplyObject(slots);
     }
     return found;
@@ -47,7 +47,7 @@ bool kw_import_has_locks(struct kw_import_job *job) {
 static bool mark_slots(const struct kw_import_job *job, unsigned index, bool served[KW_SLOT_COUNT]) {
     struct kw_topo_view *view = NULL;
     redisReply *reply = kw_cli_link_command(job->sources[index].source, "CLUSTER NODES");
-    const char *text = kw_cli_reply_text(reply);
+    const char *text = kw_redis_string(reply);
     bool good = kw_topo_view_parse(&view, text, strlen(text), "127.0.0.1") == 0;
     for (unsigned slot = 0; good && slot < KW_SLOT_COUNT; slot++) {
         served[slot] |= kw_topo_view_self_serves(view, slot);
@@ -98,12 +98,12 @@ static bool catch_up(struct kw_import_job *job, uint64_t deadline_ms) {
 
 static bool config_get(struct kw_import *import, const char *name, long long *value) {
     redisReply *reply = kw_cli_link_command(import->source, "CONFIG GET %s", name);
-    const char *text = kw_cli_reply_text(kw_cli_list_at(reply, 1));
+    const char *text = kw_redis_string(kw_redis_at(reply, 1));
     bool good = text[0] != '\0';
     *value = strtoll(text, NULL, 10);
     if (!good)
         kw_import_fail(import->job, "Cannot read '%s' on %s (%s). " MANUAL_CUTOVER, name, import->address,
-                       kw_cli_reply_error(reply, "no value"));
+                       kw_redis_error(reply, "no value"));
     freeReplyObject(reply);
     return good;
 }

@@ -21,7 +21,6 @@
 #include "cli/import/import.h"
 #include "cli/lib/link.h"
 #include "cli/lib/process.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cluster/redis_reply.h"
 #include "cluster/topology/node_info.h"
@@ -83,13 +82,13 @@ static void pass_element(struct kw_import_write *pop, const redisReply *element)
 static void receive_reply(const struct kw_import_pipeline *pipeline, struct kw_import_write *write) {
     struct kw_import_key *key = write->key;
     redisReply *reply = kw_import_target_reply(key);
-    const char *error = kw_cli_reply_error(reply, reply == NULL ? "no response" : NULL);
+    const char *error = kw_redis_error(reply, reply == NULL ? "no response" : NULL);
     bool expired = write->ttl_ms != KW_IMPORT_NO_TTL &&
                    write->ttl_ms < (long long)(kw_clock_ms() - pipeline->begun_ms) + EXPIRY_MARGIN_MS;
     bool is_replayed = write->kind != KW_IMPORT_WRITE_COPY && write->kind != KW_IMPORT_WRITE_PROBE;
     if (reply == NULL || kw_redis_is_error(reply, "INDOUBT")) key->source->job->in_doubt = true;
     if (write->kind == KW_IMPORT_WRITE_COPY && error != NULL && key->reason == NULL) key->reason = kw_strdup(error);
-    if (write->kind == KW_IMPORT_WRITE_PROBE) write[1].ttl_ms = kw_cli_reply_int(reply, KW_IMPORT_MISSING);
+    if (write->kind == KW_IMPORT_WRITE_PROBE) write[1].ttl_ms = kw_redis_int(reply, KW_IMPORT_MISSING);
     if (write->kind == KW_IMPORT_WRITE_POP)
         pass_element(write, key->state == KW_IMPORT_EXACT && !expired ? reply : NULL);
     finish_write(write, is_replayed && (error != NULL || expired));
@@ -130,7 +129,7 @@ void kw_import_flush(struct kw_import_job *job) {
 
 /* Frees the reply to INFO keyway. */
 static bool has_no_orphans(redisReply *info) {
-    bool has_none = kw_cli_info_is(kw_cli_reply_text(info), "requests_orphaned", "0");
+    bool has_none = kw_redis_info_is(kw_redis_string(info), "requests_orphaned", "0");
     freeReplyObject(info);
     return has_none;
 }
@@ -250,7 +249,7 @@ static bool survey_target(struct kw_import_job *job, struct survey *survey) {
         kw_import_ask_target(job, kw_import_control_link(job), options->target_is_proxy ? "INFO shards" : "INFO");
     bool known = true;
     *survey = (struct survey){.first = survey->first, .count = survey->count, .fewest = UINT_MAX};
-    for (const char *at = kw_cli_reply_text(reply), *next; at != NULL && known; at = next != NULL ? next + 1 : NULL) {
+    for (const char *at = kw_redis_string(reply), *next; at != NULL && known; at = next != NULL ? next + 1 : NULL) {
         next = strstr(at, "\n# Shard ");
         known = survey_primary(survey, (struct kw_arg){at, next != NULL ? (size_t)(next - at) : strlen(at)});
     }
@@ -288,7 +287,7 @@ static bool wait_for_replicas(struct kw_import_job *job, redisContext *link, uns
         start_again(job);
     else if (!good)
         kw_import_fail(job, "Cannot wait for the replicas of %s (%s). Run the same command again to resume.",
-                       job->options->target, kw_cli_reply_error(reply, "no response"));
+                       job->options->target, kw_redis_error(reply, "no response"));
     freeReplyObject(reply);
     return good;
 }
@@ -343,7 +342,7 @@ bool kw_import_confirm(struct kw_import_job *job, unsigned ms) {
 /* Returns the reply to FUNCTION LIST, which is an error before Redis 7. */
 static redisReply *list_libraries(struct kw_import *import) {
     redisReply *libraries = kw_import_ask_source(import, import->source, "FUNCTION LIST WITHCODE");
-    const char *error = kw_cli_reply_error(libraries, NULL);
+    const char *error = kw_redis_error(libraries, NULL);
     if (error != NULL && strstr(error, "unknown command") == NULL)
         kw_import_fail(import->job, "Cannot list the functions on %s: %s", import->address, error);
     return libraries;
@@ -351,8 +350,8 @@ static redisReply *list_libraries(struct kw_import *import) {
 
 /* Returns the code of an application's library, or NULL for one of Keyway's. */
 static const redisReply *code_of(const redisReply *library) {
-    bool is_internal = kw_library_is_internal(kw_cli_map_text(library, "library_name"));
-    return is_internal ? NULL : kw_cli_map_get(library, "library_code");
+    bool is_internal = kw_library_is_internal(kw_redis_map_string(library, "library_name"));
+    return is_internal ? NULL : kw_redis_map_get(library, "library_code");
 }
 
 static void load_library(struct kw_import_job *job, const redisReply *library) {
@@ -363,7 +362,7 @@ static void load_library(struct kw_import_job *job, const redisReply *library) {
     if (kw_redis_is(reply, REDIS_REPLY_ERROR))
         kw_import_fail(job,
                        "Cannot load the function library '%s' on %s (%s). Fix that, then run the same command again.",
-                       kw_cli_map_text(library, "library_name"), job->options->target, reply->str);
+                       kw_redis_map_string(library, "library_name"), job->options->target, reply->str);
     freeReplyObject(reply);
 }
 
@@ -373,11 +372,11 @@ void kw_import_copy_functions(struct kw_import_job *job) {
          import++) {
         redisReply *libraries = list_libraries(import);
         uint64_t hash = 0;
-        KW_CLI_FOREACH (library, libraries) {
+        KW_REDIS_FOREACH (library, libraries) {
             const redisReply *code = code_of(library);
             if (code != NULL) hash += kw_hash(code->str, code->len);
         }
-        for (size_t i = 0; hash != import->functions && i < kw_cli_list_len(libraries); i++)
+        for (size_t i = 0; hash != import->functions && i < kw_redis_len(libraries); i++)
             load_library(job, libraries->element[i]);
         import->functions = hash;
         freeReplyObject(libraries);
@@ -388,13 +387,14 @@ bool kw_import_find_different_library(struct kw_import_job *job, bool or_missing
     redisReply *copies = NULL;
     for (unsigned i = 0; i < job->count && name->len == 0; i++) {
         redisReply *libraries = list_libraries(&job->sources[i]);
-        KW_CLI_FOREACH (library, libraries) {
-            const char *own = kw_cli_map_text(library, "library_name");
+        KW_REDIS_FOREACH (library, libraries) {
+            const char *own = kw_redis_map_string(library, "library_name");
             if (code_of(library) == NULL || name->len > 0) continue;
             if (copies == NULL)
                 copies = kw_import_ask_target(job, kw_import_control_link(job), "FUNCTION LIST WITHCODE");
-            const redisReply *copy = kw_cli_list_find(copies, "library_name", own);
-            if (copy == NULL ? or_missing : strcmp(kw_cli_map_text(copy, "library_code"), code_of(library)->str) != 0)
+            const redisReply *copy = kw_redis_find_map(copies, "library_name", own);
+            if (copy == NULL ? or_missing
+                             : strcmp(kw_redis_map_string(copy, "library_code"), code_of(library)->str) != 0)
                 kw_str_append_text(name, own);
         }
         freeReplyObject(libraries);

@@ -12,7 +12,6 @@
 #include "cli/import/rebuild.h"
 #include "cli/lib/json.h"
 #include "cli/lib/process.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cluster/redis_reply.h"
 
@@ -93,12 +92,11 @@ static bool ranges_equal(const struct kw_import_key *key, struct pair *pair, con
 static bool sorted_sets_equal(const struct kw_import_key *key, struct pair *pair) {
     for (long long at = 0;; at += PART) {
         if (!ASK(pair, key, "ZRANGE %b %lld %lld WITHSCORES", at, at + PART - 1)) return false;
-        size_t count = kw_cli_list_len(pair->source);
-        bool same = count == kw_cli_list_len(pair->copy);
+        size_t count = kw_redis_len(pair->source);
+        bool same = count == kw_redis_len(pair->copy);
         for (size_t i = 0; same && i < count; i++) {
             const redisReply *a = pair->source->element[i], *b = pair->copy->element[i];
-            same =
-                equal(a, b) || (i % 2 == 1 && strtod(kw_cli_reply_text(a), NULL) == strtod(kw_cli_reply_text(b), NULL));
+            same = equal(a, b) || (i % 2 == 1 && strtod(kw_redis_string(a), NULL) == strtod(kw_redis_string(b), NULL));
         }
         if (!same || count == 0) return same;
     }
@@ -120,8 +118,8 @@ static bool look_up(const struct kw_import_key *key, struct pair *pair, const ch
 static bool field_ttls_equal(const struct kw_import_key *key, struct pair *pair, const redisReply *elements) {
     (void)look_up(key, pair, "HPEXPIRETIME", elements, 2);
     for (size_t i = 0; i < elements->elements / 2; i++) {
-        if (kw_cli_reply_int(kw_cli_list_at(pair->source, i), KW_IMPORT_NO_TTL) !=
-            kw_cli_reply_int(kw_cli_list_at(pair->copy, i), KW_IMPORT_NO_TTL))
+        if (kw_redis_int(kw_redis_at(pair->source, i), KW_IMPORT_NO_TTL) !=
+            kw_redis_int(kw_redis_at(pair->copy, i), KW_IMPORT_NO_TTL))
             return false;
     }
     return true;
@@ -134,12 +132,12 @@ static bool members_equal(const struct kw_import_key *key, struct pair *pair, bo
     while (same) {
         redisReply *page = kw_import_ask_source(key->source, key->from, "%s %b %s COUNT %d",
                                                 is_hash ? "HSCAN" : "SSCAN", key->name, key->len, cursor, PART);
-        const redisReply *elements = kw_cli_list_at(page, 1);
+        const redisReply *elements = kw_redis_at(page, 1);
         same = elements != NULL;
-        if (kw_cli_list_len(elements) > 0)
+        if (kw_redis_len(elements) > 0)
             same = look_up(key, pair, is_hash ? "HMGET" : "SMISMEMBER", elements, is_hash ? 2 : 1) &&
                    equal(pair->source, pair->copy) && (!is_hash || field_ttls_equal(key, pair, elements));
-        (void)snprintf(cursor, sizeof(cursor), "%s", kw_cli_reply_text(kw_cli_list_at(page, 0)));
+        (void)snprintf(cursor, sizeof(cursor), "%s", kw_redis_string(kw_redis_at(page, 0)));
         freeReplyObject(page);
         if (strcmp(cursor, "0") == 0) break;
     }
@@ -153,8 +151,8 @@ static bool properties_equal(const redisReply *source, const redisReply *copy) {
     static const char *const fields[] = {"length", "last-generated-id", "max-deleted-entry-id", "entries-added",
                                          "name",   "last-delivered-id", "entries-read"};
     for (size_t i = 0; i < KW_ARRAY_LEN(fields); i++) {
-        const redisReply *value = kw_cli_map_get(source, fields[i]);
-        if (value != NULL && !equal(value, kw_cli_map_get(copy, fields[i]))) return false;
+        const redisReply *value = kw_redis_map_get(source, fields[i]);
+        if (value != NULL && !equal(value, kw_redis_map_get(copy, fields[i]))) return false;
     }
     return true;
 }
@@ -165,16 +163,15 @@ static bool rows_equal(const struct kw_import_key *key, struct pair *pair, const
         bool same = group == NULL
                         ? ASK(pair, key, "XRANGE %b %s + COUNT %d", start, PART)
                         : ASK(pair, key, "XPENDING %b %b %s + %d", group->str, (size_t)group->len, start, PART);
-        size_t count = kw_cli_list_len(pair->source);
-        same = same && count == kw_cli_list_len(pair->copy);
+        size_t count = kw_redis_len(pair->source);
+        same = same && count == kw_redis_len(pair->copy);
         for (size_t i = 0; same && i < count; i++) {
             const redisReply *a = pair->source->element[i], *b = pair->copy->element[i];
-            for (size_t j = 0; same && j < kw_cli_list_len(a); j++)
-                same = j == PENDING_IDLE || equal(a->element[j], kw_cli_list_at(b, j));
+            for (size_t j = 0; same && j < kw_redis_len(a); j++)
+                same = j == PENDING_IDLE || equal(a->element[j], kw_redis_at(b, j));
         }
         if (!same || count < PART) return same;
-        (void)snprintf(start, sizeof(start), "%s",
-                       kw_cli_reply_text(kw_cli_list_at(pair->source->element[count - 1], 0)));
+        (void)snprintf(start, sizeof(start), "%s", kw_redis_string(kw_redis_at(pair->source->element[count - 1], 0)));
     }
 }
 
@@ -183,13 +180,12 @@ static const char *stream_difference(const struct kw_import_key *key, struct pai
     if (!ASK(pair, key, "XINFO STREAM %b", 0) || !properties_equal(pair->source, pair->copy) ||
         !rows_equal(key, pair, NULL))
         return "its entries differ";
-    bool same =
-        ASK(&groups, key, "XINFO GROUPS %b", 0) && kw_cli_list_len(groups.source) == kw_cli_list_len(groups.copy);
+    bool same = ASK(&groups, key, "XINFO GROUPS %b", 0) && kw_redis_len(groups.source) == kw_redis_len(groups.copy);
     const char *difference = same ? NULL : "its consumer groups differ";
-    for (size_t i = 0; difference == NULL && i < kw_cli_list_len(groups.source); i++) {
+    for (size_t i = 0; difference == NULL && i < kw_redis_len(groups.source); i++) {
         if (!properties_equal(groups.source->element[i], groups.copy->element[i]))
             difference = "its consumer groups differ";
-        else if (!rows_equal(key, pair, kw_cli_map_get(groups.source->element[i], "name")))
+        else if (!rows_equal(key, pair, kw_redis_map_get(groups.source->element[i], "name")))
             difference = "its pending entries differ";
     }
     pair_free(&groups);
@@ -224,7 +220,7 @@ struct finding {
 /* Before Redis 7, TTLs are relative, and are read at different times. */
 static void receive_summary(const struct kw_import_key *key, struct pair *pair, struct finding *finding) {
     bool readable = receive(pair, key);
-    (void)snprintf(finding->type, sizeof(finding->type), "%s", kw_cli_reply_text(pair->source));
+    (void)snprintf(finding->type, sizeof(finding->type), "%s", kw_redis_string(pair->source));
     bool is_missing = strcmp(finding->type, "none") == 0;
     if (!readable)
         finding->difference = "it cannot be read on both sides";
@@ -234,11 +230,11 @@ static void receive_summary(const struct kw_import_key *key, struct pair *pair, 
                                                                      : "its type differs";
     finding->is_equal = is_missing;
     (void)receive(pair, key);
-    long long a = kw_cli_reply_int(pair->source, 0), b = kw_cli_reply_int(pair->copy, 1);
+    long long a = kw_redis_int(pair->source, 0), b = kw_redis_int(pair->copy, 1);
     bool is_close = !key->source->expires_at && a > 0 && b > 0 && llabs(a - b) < TTL_SLACK_MS;
     if (a != b && !is_close && finding->difference == NULL) finding->difference = "its TTL differs";
     finding->is_small = receive(pair, key) && finding->difference == NULL && !is_missing &&
-                        kw_cli_reply_int(pair->source, 0) + kw_cli_reply_int(pair->copy, 0) < 2LL * DUMP_BYTES;
+                        kw_redis_int(pair->source, 0) + kw_redis_int(pair->copy, 0) < 2LL * DUMP_BYTES;
 }
 
 void kw_import_verify_page(struct kw_import_key *const *keys, unsigned count) {

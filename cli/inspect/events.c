@@ -9,9 +9,9 @@
 #include "base/error.h"
 #include "cli/lib/command.h"
 #include "cli/lib/json.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
+#include "cluster/redis_reply.h"
 
 enum { POLL_MS = 500, HISTORY_MAX = 5000, TYPE_WIDTH = 20 };
 
@@ -47,12 +47,12 @@ static const struct kw_cli_option options[] = {
 /* ---- Output */
 
 static bool matches(const redisReply *event) {
-    if (request.shard != 0 && kw_cli_map_int(event, "shard", 0) != request.shard) return false;
-    return request.type == NULL || strncmp(kw_cli_map_text(event, "type"), request.type, strlen(request.type)) == 0;
+    if (request.shard != 0 && kw_redis_map_int(event, "shard", 0) != request.shard) return false;
+    return request.type == NULL || strncmp(kw_redis_map_string(event, "type"), request.type, strlen(request.type)) == 0;
 }
 
 static void print_event(const redisReply *event, bool json) {
-    long long time_ms = kw_cli_map_int(event, "time_ms", 0);
+    long long time_ms = kw_redis_map_int(event, "time_ms", 0);
     time_t seconds = (time_t)(time_ms / 1000);
     struct tm utc = {0};
     char date[32], timestamp[48];
@@ -63,18 +63,18 @@ static void print_event(const redisReply *event, bool json) {
         kw_cli_json_print(kw_cli_json_add(kw_cli_json_map(event), "{ss}", "time", timestamp));
         return;
     }
-    bool warning = strcmp(kw_cli_map_text(event, "severity"), "warning") == 0;
-    (void)printf("%s %c %-*s  %s\n", timestamp, warning ? '!' : ' ', TYPE_WIDTH, kw_cli_map_text(event, "type"),
-                 kw_cli_map_text(event, "message"));
+    bool warning = strcmp(kw_redis_map_string(event, "severity"), "warning") == 0;
+    (void)printf("%s %c %-*s  %s\n", timestamp, warning ? '!' : ' ', TYPE_WIDTH, kw_redis_map_string(event, "type"),
+                 kw_redis_map_string(event, "message"));
     (void)fflush(stdout);
 }
 
 /* Prints the last `limit` events that match. Returns the number printed. */
 static size_t print_events(const redisReply *events, size_t limit, bool json) {
     size_t left = 0;
-    KW_CLI_FOREACH (event, events) left += matches(event);
+    KW_REDIS_FOREACH (event, events) left += matches(event);
     size_t printed = left < limit ? left : limit;
-    KW_CLI_FOREACH (event, events) {
+    KW_REDIS_FOREACH (event, events) {
         if (matches(event) && left-- <= limit) print_event(event, json);
     }
     return printed;
@@ -88,11 +88,11 @@ struct position {
 };
 
 static struct position position_of(const redisReply *event) {
-    return (struct position){kw_cli_map_int(event, "id", 0), kw_cli_map_int(event, "time_ms", 0)};
+    return (struct position){kw_redis_map_int(event, "id", 0), kw_redis_map_int(event, "time_ms", 0)};
 }
 
 static struct position last_position(const redisReply *events) {
-    return position_of(kw_cli_list_at(events, kw_cli_list_len(events) - 1));
+    return position_of(kw_redis_at(events, kw_redis_len(events) - 1));
 }
 
 /* Queries the leader, because a follower may be behind the events that were already printed. */
@@ -106,7 +106,7 @@ static redisReply *fetch_after(struct kw_cli_meta_link *link, long long id) {
 /* Prints the events after `*last`, and advances it. Returns false if the service did not reply. */
 static bool poll_events(const struct kw_cli_context *cli, struct position *last) {
     redisReply *events = fetch_after(cli->meta, last->id > 0 ? last->id - 1 : 0);
-    struct position first = position_of(kw_cli_list_at(events, 0));
+    struct position first = position_of(kw_redis_at(events, 0));
     bool rewound = events != NULL && first.id <= last->id && first.time_ms != last->time_ms;
     if (rewound) {
         freeReplyObject(events);
@@ -114,11 +114,11 @@ static bool poll_events(const struct kw_cli_context *cli, struct position *last)
     } else if (first.id > last->id + 1) {
         kw_report_error("Missed %lld events, which the history no longer holds.", first.id - last->id - 1);
     }
-    KW_CLI_FOREACH (event, events) {
+    KW_REDIS_FOREACH (event, events) {
         struct position at = position_of(event);
         if ((rewound ? at.time_ms > last->time_ms : at.id > last->id) && matches(event)) print_event(event, cli->json);
     }
-    if (kw_cli_list_len(events) > 0) *last = last_position(events);
+    if (kw_redis_len(events) > 0) *last = last_position(events);
     bool replied = events != NULL;
     freeReplyObject(events);
     return replied;

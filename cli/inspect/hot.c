@@ -6,17 +6,17 @@
 
 #include "base/alloc.h"
 #include "cli/lib/link.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
+#include "cluster/redis_reply.h"
 
 enum { SPARE_ROWS = 100 }; /* the hottest key overall may not be the hottest on any one proxy */
 
 static void row_add(void *ctx, const redisReply *map) {
     struct kw_cli_hot *hot = ctx;
-    const redisReply *stored = kw_cli_map_get(map, "stored");
-    const char *name = kw_cli_reply_text(stored);
-    size_t len = stored != NULL && stored->type == REDIS_REPLY_STRING ? stored->len : 0;
-    long long slot = kw_cli_map_int(map, "slot", -1), per_second = kw_cli_map_int(map, "per_second", 0);
+    const redisReply *stored = kw_redis_map_get(map, "stored");
+    const char *name = kw_redis_string(stored);
+    size_t len = kw_redis_is(stored, REDIS_REPLY_STRING) ? stored->len : 0;
+    long long slot = kw_redis_map_int(map, "slot", -1), per_second = kw_redis_map_int(map, "per_second", 0);
     if (slot < 0 || slot >= KW_SLOT_COUNT) return;
     for (size_t i = 0; i < hot->count; i++) {
         struct kw_cli_hot_row *row = &hot->rows[i];
@@ -34,9 +34,9 @@ static redisReply *query_proxy(const char *address, const char *subcommand, unsi
     redisContext *link = kw_cli_link_open_proxy(address, error, sizeof(error));
     redisReply *reply = kw_cli_link_command(link, "KEYWAY %s %u", subcommand, limit);
     redisFree(link);
-    if (reply != NULL && reply->type == REDIS_REPLY_ARRAY) return reply;
+    if (kw_redis_is(reply, REDIS_REPLY_ARRAY)) return reply;
     kw_report_error("The results do not include samples from proxy %s: %s", address,
-                    reply != NULL ? kw_cli_reply_text(reply) : error);
+                    reply != NULL ? kw_redis_string(reply) : error);
     freeReplyObject(reply);
     return NULL;
 }
@@ -48,12 +48,12 @@ unsigned kw_cli_hot_query(struct kw_cli_node_pool *pool, const char *proxy, cons
     *missing = 0;
     if (proxy == NULL && pool->proxy[0] != '\0') proxy = pool->proxy;
     if (proxy == NULL && pool->meta != NULL) list = kw_cli_meta_call(pool->meta, KW_CLI_META_ANY, "PROXIES", NULL);
-    for (size_t i = 0; i < (proxy != NULL ? 1 : kw_cli_list_len(list)); i++) {
-        const char *address = proxy != NULL ? proxy : kw_cli_map_text(kw_cli_list_at(list, i), "address");
+    for (size_t i = 0; i < (proxy != NULL ? 1 : kw_redis_len(list)); i++) {
+        const char *address = proxy != NULL ? proxy : kw_redis_map_string(kw_redis_at(list, i), "address");
         /* A restarted proxy is listed twice for a while. */
-        if (kw_cli_list_find(list, "address", address) != kw_cli_list_at(list, i)) continue;
+        if (kw_redis_find_map(list, "address", address) != kw_redis_at(list, i)) continue;
         redisReply *rows = query_proxy(address, subcommand, limit);
-        KW_CLI_FOREACH (row, rows) add(ctx, row);
+        KW_REDIS_FOREACH (row, rows) add(ctx, row);
         responded += rows != NULL;
         *missing += rows == NULL;
         freeReplyObject(rows);

@@ -15,11 +15,11 @@
 #include "cli/lib/command.h"
 #include "cli/lib/json.h"
 #include "cli/lib/keys.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
 #include "cli/lib/table.h"
 #include "cli/lib/text.h"
+#include "cluster/redis_reply.h"
 
 enum { BIG = 1, HOT = 2, DEFAULT_TOP = 20, TOP_MAX = 1000, DEFAULT_SHARE = 10, PROGRESS_MS = 200 };
 
@@ -81,7 +81,7 @@ static void rank(struct ranks *ranks, const char *name, size_t len, unsigned nod
 }
 
 static void on_key(void *ctx, const struct kw_cli_key *key) {
-    rank(ctx, key->name->str, key->name->len, key->node, kw_cli_reply_int(key->replies[0], -1));
+    rank(ctx, key->name->str, key->name->len, key->node, kw_redis_int(key->replies[0], -1));
 }
 
 static void progress(void *ctx, unsigned long long seen) {
@@ -123,14 +123,14 @@ static const struct type_row {
 
 static long long query_number(struct ranks *ranks, const struct ranked *key, const char *command) {
     redisReply *reply = kw_cli_pool_node_command(&ranks->pool->nodes[key->node], "%s %b", command, key->name, key->len);
-    long long number = kw_cli_reply_int(reply, -1);
+    long long number = kw_redis_int(reply, -1);
     freeReplyObject(reply);
     return number;
 }
 
 static void fetch_details(struct ranks *ranks, struct ranked *key) {
     redisReply *type = kw_cli_pool_node_command(&ranks->pool->nodes[key->node], "TYPE %b", key->name, key->len);
-    (void)snprintf(key->type, sizeof(key->type), "%s", kw_cli_reply_text(type));
+    (void)snprintf(key->type, sizeof(key->type), "%s", kw_redis_string(type));
     freeReplyObject(type);
     key->ttl_ms = query_number(ranks, key, "PTTL");
     for (size_t i = 0; i < KW_ARRAY_LEN(types); i++) {
@@ -211,13 +211,13 @@ static unsigned lfu_choose(struct ranks *ranks, unsigned *nodes) {
     bool evicts = false;
     redisReply **replies = kw_cli_node_pool_broadcast(ranks->pool, "INFO memory");
     for (unsigned i = 0; i < ranks->pool->shard_count; i++) {
-        const char *info = kw_cli_reply_text(replies[nodes[i]]);
-        bool has_lfu = kw_cli_info_is(info, "maxmemory_policy", "allkeys-lfu") ||
-                       kw_cli_info_is(info, "maxmemory_policy", "volatile-lfu");
+        const char *info = kw_redis_string(replies[nodes[i]]);
+        bool has_lfu = kw_redis_info_is(info, "maxmemory_policy", "allkeys-lfu") ||
+                       kw_redis_info_is(info, "maxmemory_policy", "volatile-lfu");
         if (has_lfu) nodes[count++] = nodes[i];
         if (has_lfu || info[0] == '\0') continue;
         if (others++ == 0) other = ranks->pool->primaries[i];
-        evicts = evicts || kw_cli_info_number(info, "maxmemory") > 0;
+        evicts = evicts || kw_redis_info_number(info, "maxmemory") > 0;
     }
     if (others > 0 && (count > 0 || ranks->proxies == 0)) lfu_explain(ranks, other, others, evicts);
     kw_cli_node_pool_free_replies(ranks->pool, replies);
@@ -242,7 +242,7 @@ static void rank_samples(struct ranks *ranks, const char *proxy) {
 
 static void keys_count(struct ranks *ranks, const unsigned *nodes, unsigned count) {
     redisReply **replies = kw_cli_node_pool_broadcast(ranks->pool, "DBSIZE");
-    for (unsigned i = 0; i < count; i++) ranks->keys += (unsigned long long)kw_cli_reply_int(replies[nodes[i]], 0);
+    for (unsigned i = 0; i < count; i++) ranks->keys += (unsigned long long)kw_redis_int(replies[nodes[i]], 0);
     kw_cli_node_pool_free_replies(ranks->pool, replies);
 }
 

@@ -9,11 +9,11 @@
 #include "cli/lib/command.h"
 #include "cli/lib/json.h"
 #include "cli/lib/link.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
 #include "cli/lib/table.h"
 #include "cli/lib/text.h"
+#include "cluster/redis_reply.h"
 
 enum { LARGE_KEYS = 100000, LARGE_SHARE = 50 };
 
@@ -21,16 +21,16 @@ enum { LARGE_KEYS = 100000, LARGE_SHARE = 50 };
 static void print_databases(const redisReply *databases) {
     struct kw_cli_table table = {.titles = {"database", ">keys", "shard", ">share", ">commands"}};
     struct kw_str out = {0};
-    for (size_t i = 0; i < kw_cli_list_len(databases); i++) {
-        const redisReply *row = kw_cli_list_at(databases, i);
-        long long keys = kw_cli_map_int(row, "keys", 0), share = kw_cli_map_int(row, "share-percent", 0);
+    for (size_t i = 0; i < kw_redis_len(databases); i++) {
+        const redisReply *row = kw_redis_at(databases, i);
+        long long keys = kw_redis_map_int(row, "keys", 0), share = kw_redis_map_int(row, "share-percent", 0);
         if (i > 0 && keys == 0) continue;
         kw_cli_table_number(&table, (long long)i);
         kw_cli_table_number(&table, keys);
-        kw_cli_table_text(&table, kw_cli_map_text(row, "shard"));
+        kw_cli_table_text(&table, kw_redis_map_string(row, "shard"));
         kw_cli_table_format(&table, "%lld%%", share);
-        kw_cli_table_number(&table, kw_cli_map_int(row, "commands", 0));
-        bool spread = strcmp(kw_cli_map_text(row, "shard"), "all") == 0;
+        kw_cli_table_number(&table, kw_redis_map_int(row, "commands", 0));
+        bool spread = strcmp(kw_redis_map_string(row, "shard"), "all") == 0;
         if (!spread && keys >= LARGE_KEYS && share >= LARGE_SHARE) {
             kw_str_printf(&out,
                           "Database %zu holds most of the keys on its shard. If it is a cache, use database 0 or list "
@@ -60,24 +60,24 @@ redisReply *kw_cli_advice_fetch(struct kw_cli_node_pool *pool) {
 }
 
 void kw_cli_advice_summarize(const redisReply *row, struct kw_str *out) {
-    long long all = kw_cli_map_int(row, "commands", 0), rejected = kw_cli_map_int(row, "refused", 0);
-    long long total_us = kw_cli_map_int(row, "total_us", 0);
+    long long all = kw_redis_map_int(row, "commands", 0), rejected = kw_redis_map_int(row, "refused", 0);
+    long long total_us = kw_redis_map_int(row, "total_us", 0);
     char time[KW_CLI_AMOUNT_SIZE];
     kw_str_printf(out, "%s (%s): %lld cross-slot operation%s in the last minute, now %lld per second",
-                  kw_cli_map_text(row, "keys"), kw_cli_map_text(row, "state"), all, KW_CLI_PLURAL(all),
-                  kw_cli_map_int(row, "per_second", 0));
+                  kw_redis_map_string(row, "keys"), kw_redis_map_string(row, "state"), all, KW_CLI_PLURAL(all),
+                  kw_redis_map_int(row, "per_second", 0));
     if (total_us > 0) kw_str_printf(out, ", %s each", kw_cli_amount_time(time, (double)total_us / (double)all));
     if (rejected > 0) kw_str_printf(out, ", %lld rejected", rejected);
-    kw_str_printf(out, ". %s", kw_cli_map_text(row, "reason"));
+    kw_str_printf(out, ". %s", kw_redis_map_string(row, "reason"));
 }
 
 void kw_cli_advice_print(const redisReply *rows, size_t limit, const char *proxy, unsigned width, struct kw_str *out) {
-    for (size_t i = 0; i < kw_cli_list_len(rows) && i < limit; i++) {
-        const redisReply *row = kw_cli_list_at(rows, i), *example = kw_cli_map_get(row, "example");
-        const char *fix = kw_cli_map_text(row, "fix");
+    for (size_t i = 0; i < kw_redis_len(rows) && i < limit; i++) {
+        const redisReply *row = kw_redis_at(rows, i), *example = kw_redis_map_get(row, "example");
+        const char *fix = kw_redis_map_string(row, "fix");
         struct kw_str text = {0};
         kw_cli_advice_summarize(row, &text);
-        if (kw_cli_list_len(example) > 0) {
+        if (kw_redis_len(example) > 0) {
             kw_str_append_text(&text, " Example: ");
             kw_cli_json_append(&text, kw_cli_json_value(example)); /* names may have any bytes */
         }
@@ -90,7 +90,7 @@ void kw_cli_advice_print(const redisReply *rows, size_t limit, const char *proxy
 static void print_advice(const redisReply *rows) {
     struct kw_str out = {0};
     char proxy[KW_CLI_ADDRESS_SIZE];
-    if (kw_cli_list_len(rows) == 0) puts("No cross-slot operations were sampled in the last minute.");
+    if (kw_redis_len(rows) == 0) puts("No cross-slot operations were sampled in the last minute.");
     kw_cli_advice_print(rows, SIZE_MAX, kw_cli_address_format(proxy, kw_cli.host, kw_cli.port), kw_cli_screen_width(),
                         &out);
     kw_cli_output(&out);
@@ -99,10 +99,10 @@ static void print_advice(const redisReply *rows) {
 /* Sends the KEYWAY subcommand that has the name of this command. */
 static int print_list(struct kw_cli_context *cli, void (*print)(const redisReply *list)) {
     redisReply *reply = kw_cli_link_command(cli->proxy, "KEYWAY %s", cli->command);
-    bool ok = reply != NULL && reply->type == REDIS_REPLY_ARRAY;
+    bool ok = kw_redis_is(reply, REDIS_REPLY_ARRAY);
     if (!ok)
         kw_report_error("The proxy at %s:%u did not return its %s: %s", cli->host, cli->port, cli->command,
-                        kw_cli_reply_error(reply, "no response"));
+                        kw_redis_error(reply, "no response"));
     else if (cli->json)
         kw_cli_json_print(kw_cli_json_maps(reply));
     else

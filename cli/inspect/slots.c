@@ -13,11 +13,11 @@
 #include "cli/lib/json.h"
 #include "cli/lib/keys.h"
 #include "cli/lib/node_pool.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
 #include "cli/lib/table.h"
 #include "cli/lib/text.h"
+#include "cluster/redis_reply.h"
 
 enum { DEFAULT_TOP = 10, BATCH = 1024, SHOWN_BYTES = 60 };
 enum {
@@ -80,7 +80,7 @@ static void batch_read(struct map *map, unsigned shard, unsigned from, unsigned 
     for (unsigned slot = from; slot < to; slot++) {
         if (map->slots[slot].shard != map->shards[shard].id) continue;
         redisReply *reply = kw_cli_pool_node_reply(&map->pool->nodes[map->pool->primaries[shard]]);
-        map->slots[slot].keys = (unsigned long long)kw_cli_reply_int(reply, 0);
+        map->slots[slot].keys = (unsigned long long)kw_redis_int(reply, 0);
         map->shards[shard].keys += map->slots[slot].keys;
         map->keys += map->slots[slot].keys;
         freeReplyObject(reply);
@@ -104,12 +104,12 @@ static void keys_count(struct map *map) {
 
 /* Parses CLUSTER SLOT-STATS: [slot, [name, value, ...]], ... "cpu-usec" appears only if the server tracks it. */
 static void parse_slot_stats(struct map *map, const redisReply *stats) {
-    for (size_t i = 0; i < kw_cli_list_len(stats); i++) {
-        const redisReply *row = kw_cli_list_at(stats, i), *us = kw_cli_map_get(kw_cli_list_at(row, 1), "cpu-usec");
-        long long slot = kw_cli_reply_int(kw_cli_list_at(row, 0), -1);
+    for (size_t i = 0; i < kw_redis_len(stats); i++) {
+        const redisReply *row = kw_redis_at(stats, i), *us = kw_redis_map_get(kw_redis_at(row, 1), "cpu-usec");
+        long long slot = kw_redis_int(kw_redis_at(row, 0), -1);
         if (us == NULL || slot < 0 || slot >= KW_SLOT_COUNT || map->slots[slot].shard == 0) continue;
         struct shard *shard = find_shard(map, map->slots[slot].shard);
-        map->slots[slot].us = (unsigned long long)kw_cli_reply_int(us, 0);
+        map->slots[slot].us = (unsigned long long)kw_redis_int(us, 0);
         shard->us += map->slots[slot].us;
         map->has_cpu_stats = shard->has_cpu_stats = true;
     }
@@ -118,8 +118,8 @@ static void parse_slot_stats(struct map *map, const redisReply *stats) {
 static void fetch_node_stats(struct map *map) {
     redisReply **replies = kw_cli_node_pool_broadcast(map->pool, "INFO memory");
     for (unsigned i = 0; i < map->pool->shard_count; i++) {
-        const char *info = kw_cli_reply_text(replies[map->pool->primaries[i]]);
-        map->shards[i].bytes = (unsigned long long)kw_cli_info_number(info, "used_memory");
+        const char *info = kw_redis_string(replies[map->pool->primaries[i]]);
+        map->shards[i].bytes = (unsigned long long)kw_redis_info_number(info, "used_memory");
     }
     kw_cli_node_pool_free_replies(map->pool, replies);
     replies = kw_cli_node_pool_broadcast(map->pool, "CLUSTER SLOT-STATS SLOTSRANGE 0 16383");
@@ -147,10 +147,9 @@ static void fetch_example_keys(struct map *map) {
         struct kw_cli_pool_node *node =
             &map->pool->nodes[map->pool->primaries[kw_cli_node_pool_shard_index(map->pool, slot->shard)]];
         redisReply *reply = kw_cli_pool_node_command(node, "CLUSTER GETKEYSINSLOT %u 1", slot->slot);
-        const redisReply *name = kw_cli_list_at(reply, 0);
+        const redisReply *name = kw_redis_at(reply, 0);
         struct kw_str shown = {0};
-        if (name != NULL && name->type == REDIS_REPLY_STRING)
-            kw_cli_keys_format(&shown, name->str, name->len, SHOWN_BYTES);
+        if (kw_redis_is(name, REDIS_REPLY_STRING)) kw_cli_keys_format(&shown, name->str, name->len, SHOWN_BYTES);
         slot->name = shown.data;
         freeReplyObject(reply);
     }

@@ -7,12 +7,13 @@
 
 #include "base/base.h"
 #include "cli/inspect/status.h"
+#include "cli/lib/cluster.h"
 #include "cli/lib/json.h"
 #include "cli/lib/link.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/lib/table.h"
 #include "cli/lib/text.h"
+#include "cluster/redis_reply.h"
 #include "cluster/slot.h"
 
 enum { TIMEOUT_MS = 10000 }; /* INFO waits for unresponsive shards */
@@ -40,14 +41,14 @@ void kw_cli_status_read_proxy(struct kw_cli_status *status, const struct kw_cli_
                                                      status->proxy_address, error, sizeof(error));
     redisReply *info = kw_cli_link_command(proxy, "INFO keyway metadata");
     redisFree(proxy);
-    if (strstr(kw_cli_reply_text(info), "\nproxy_id:") == NULL || info->type == REDIS_REPLY_ERROR) {
+    if (strstr(kw_redis_string(info), "\nproxy_id:") == NULL || info->type == REDIS_REPLY_ERROR) {
         freeReplyObject(info);
         return;
     }
     status->proxy_info = info;
     status->reached = true;
     check_shards(status);
-    if (kw_cli_info_is(info->str, "meta_configured", "1"))
+    if (kw_redis_info_is(info->str, "meta_configured", "1"))
         kw_str_printf(&status->reasons,
                       "Cannot get the status from the metadata service. If it is down, automatic failover and locks "
                       "are unavailable. Last error: %s\n",
@@ -60,13 +61,13 @@ void kw_cli_status_proxy_print(const struct kw_cli_status *status, unsigned widt
     struct kw_cli_info_shard shard;
     struct kw_cli_table table = {.titles = {"#", "PRIMARY", "STATE", ">REPLICAS", ">SLOTS"}};
     kw_str_printf(out, "\nproxy     %s, version %s\n", status->proxy_address,
-                  kw_cli_info_text(info, "keyway_version", version, sizeof(version)));
-    if (kw_cli_info_is(info, "meta_configured", "1"))
+                  kw_redis_info_text(info, "keyway_version", version, sizeof(version)));
+    if (kw_redis_info_is(info, "meta_configured", "1"))
         kw_str_printf(out, "metadata  the proxy's connection is %s\n",
-                      kw_cli_info_text(info, "meta_link", link, sizeof(link)));
+                      kw_redis_info_text(info, "meta_link", link, sizeof(link)));
     else
         kw_str_append_text(out, "metadata  not configured\n");
-    long long shards = kw_cli_info_number(info, "shards");
+    long long shards = kw_redis_info_number(info, "shards");
     kw_str_printf(out, "cluster   %lld shard%s, %lld of %d slots available\n\nSHARDS\n", shards, KW_CLI_PLURAL(shards),
                   KW_SLOT_COUNT - status->proxy_unavailable_slots, KW_SLOT_COUNT);
     while (kw_cli_info_next_shard(&info, &shard)) {

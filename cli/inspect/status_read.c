@@ -13,8 +13,8 @@
 #include "cli/inspect/status.h"
 #include "cli/lib/cluster.h"
 #include "cli/lib/link.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
+#include "cluster/redis_reply.h"
 #include "cluster/slot.h"
 
 enum { PROXY_UNRESPONSIVE_MS = 12000, REASON_MAX = 1024 };
@@ -47,14 +47,14 @@ static redisReply *fetch_list(struct kw_cli_status *status, struct kw_cli_meta_l
 
 /* Queries each member, and returns true if any responds. Behind a proxy, one that asks for the secret is running. */
 static bool read_members(struct kw_cli_status *status, const struct kw_cli_meta_link *link, bool relayed) {
-    const redisReply *members = kw_cli_map_get(status->status, "members");
+    const redisReply *members = kw_redis_map_get(status->status, "members");
     bool any = false;
-    for (size_t i = 0; i < kw_cli_list_len(members) && i < KW_CLI_STATUS_MEMBERS_MAX; i++) {
+    for (size_t i = 0; i < kw_redis_len(members) && i < KW_CLI_STATUS_MEMBERS_MAX; i++) {
         struct kw_cli_meta_view *member = &status->members[i];
-        const redisReply *map = kw_cli_list_at(members, i);
-        kw_cli_meta_view_read(member, kw_cli_map_text(map, "address"), relayed ? "" : link->target.secret);
+        const redisReply *map = kw_redis_at(members, i);
+        kw_cli_meta_view_read(member, kw_redis_map_string(map, "address"), relayed ? "" : link->target.secret);
         if (relayed && member->denied) {
-            bool leads = kw_cli_map_int(map, "id", 0) == kw_cli_map_int(status->status, "leader", 0);
+            bool leads = kw_redis_map_int(map, "id", 0) == kw_redis_map_int(status->status, "leader", 0);
             *member = (struct kw_cli_meta_view){.reachable = true, .term = -1, .applied_index = -1};
             (void)snprintf(member->role, sizeof(member->role), "%s", leads ? "leader" : "follower");
         }
@@ -65,7 +65,7 @@ static bool read_members(struct kw_cli_status *status, const struct kw_cli_meta_
 
 static bool is_proxy(const struct kw_cli_meta_link *link) {
     redisReply *info = kw_cli_link_command(link->context, "INFO metadata");
-    bool found = strstr(kw_cli_reply_text(info), "\nmeta_configured:") != NULL;
+    bool found = strstr(kw_redis_string(info), "\nmeta_configured:") != NULL;
     freeReplyObject(info);
     return found;
 }
@@ -78,49 +78,50 @@ static bool reach_members(struct kw_cli_status *status, const struct kw_cli_meta
 }
 
 static void check_members(struct kw_cli_status *status, const struct kw_cli_meta_link *link) {
-    const redisReply *members = kw_cli_map_get(status->status, "members");
+    const redisReply *members = kw_redis_map_get(status->status, "members");
     bool checked = reach_members(status, link);
-    for (size_t i = 0; i < kw_cli_list_len(members) && i < KW_CLI_STATUS_MEMBERS_MAX; i++) {
-        const redisReply *map = kw_cli_list_at(members, i);
-        const char *address = kw_cli_map_text(map, "address");
+    for (size_t i = 0; i < kw_redis_len(members) && i < KW_CLI_STATUS_MEMBERS_MAX; i++) {
+        const redisReply *map = kw_redis_at(members, i);
+        const char *address = kw_redis_map_string(map, "address");
         struct kw_cli_meta_view *member = &status->members[i];
-        long long id = kw_cli_map_int(map, "id", 0);
+        long long id = kw_redis_map_int(map, "id", 0);
         if (!checked) (void)snprintf(member->error, sizeof(member->error), "not checked: no route from this host");
         if (checked && !member->reachable)
             reason_add(status, "Metadata node %lld (%s) is unreachable: %s", id, address, member->error);
-        else if (kw_cli_map_int(map, "voter", 1) == 0)
+        else if (kw_redis_map_int(map, "voter", 1) == 0)
             reason_add(status, "Metadata node %lld (%s) is not a voting member yet.", id, address);
     }
-    if (kw_cli_map_int(status->status, "leader", 0) == 0) {
+    if (kw_redis_map_int(status->status, "leader", 0) == 0) {
         reason_add(status, "The metadata service has no leader. Automatic failover and locks are unavailable, and this "
                            "output may be stale. Check that a majority of the metadata nodes are running.");
-    } else if (strcmp(kw_cli_map_text(status->status, "consistency"), "linearizable") != 0) {
+    } else if (strcmp(kw_redis_map_string(status->status, "consistency"), "linearizable") != 0) {
         reason_add(status, "The metadata leader (%s) is unreachable, so this output may be stale.",
-                   kw_cli_map_text(status->status, "leader_address"));
+                   kw_redis_map_string(status->status, "leader_address"));
     }
 }
 
 static void add_problems(struct kw_cli_status *status, const char *field) {
-    KW_CLI_FOREACH (problem, kw_cli_map_get(status->status, field))
-        reason_add(status, "%s", kw_cli_reply_text(problem));
+    KW_REDIS_FOREACH (problem, kw_redis_map_get(status->status, field))
+        reason_add(status, "%s", kw_redis_string(problem));
 }
 
 static void describe_outage(const struct kw_cli_status *status, const redisReply *shard, struct kw_str *out) {
-    const char *id = kw_cli_map_text(shard, "primary");
-    const redisReply *primary = kw_cli_list_find(status->nodes, "id", id);
-    bool up = kw_cli_map_int(primary, "reachable", -1) == 1, replica_up = false, stale = false;
-    KW_CLI_FOREACH (node, status->nodes) {
-        if (kw_cli_map_int(node, "reachable", -1) != 1 || strcmp(kw_cli_map_text(node, "primary"), id) != 0) continue;
+    const char *id = kw_redis_map_string(shard, "primary");
+    const redisReply *primary = kw_redis_find_map(status->nodes, "id", id);
+    bool up = kw_redis_map_int(primary, "reachable", -1) == 1, replica_up = false, stale = false;
+    KW_REDIS_FOREACH (node, status->nodes) {
+        if (kw_redis_map_int(node, "reachable", -1) != 1 || strcmp(kw_redis_map_string(node, "primary"), id) != 0)
+            continue;
         replica_up = true;
-        stale = kw_cli_node_is_out_of_sync(node) && kw_cli_list_len(kw_cli_map_get(shard, "in_sync")) == 0;
+        stale = kw_cli_node_is_out_of_sync(node) && kw_redis_len(kw_redis_map_get(shard, "in_sync")) == 0;
     }
-    if (strcmp(kw_cli_map_text(primary, "lease"), "waiting") == 0) {
+    if (strcmp(kw_redis_map_string(primary, "lease"), "waiting") == 0) {
         kw_str_append_text(
             out,
             "has restarted. It has no lease until it has loaded its data, and the metadata leader has "
             "compared it with its replicas. If this persists, restart those that are down. If none is, compare `INFO "
             "keyspace` on the nodes, and choose the copy to keep with `keyway-cli failover SHARD --force --to NODE`.");
-    } else if (strcmp(kw_cli_map_text(primary, "lease"), "expired") == 0) {
+    } else if (strcmp(kw_redis_map_string(primary, "lease"), "expired") == 0) {
         kw_str_append_text(out,
                            "has lost its lease, because an in-sync replica has stopped renewing it. If this persists, "
                            "check that the metadata service has a leader, and that the replicas can reach the "
@@ -141,43 +142,43 @@ static void describe_outage(const struct kw_cli_status *status, const redisReply
 }
 
 static void add_down_shards(struct kw_cli_status *status) {
-    KW_CLI_FOREACH (shard, status->shards) {
-        long long slots = kw_cli_map_int(shard, "slot_count", 0);
+    KW_REDIS_FOREACH (shard, status->shards) {
+        long long slots = kw_redis_map_int(shard, "slot_count", 0);
         struct kw_str outage = {0};
-        if (kw_cli_map_int(shard, "down", 0) == 0) continue;
+        if (kw_redis_map_int(shard, "down", 0) == 0) continue;
         describe_outage(status, shard, &outage);
         reason_add(status, "Shard %zu is DOWN: %lld of %d slots (%lld%%) are unavailable. Primary %s %s",
                    kw_cli_shard_number(shard), slots, KW_SLOT_COUNT, (slots * 100 + KW_SLOT_COUNT / 2) / KW_SLOT_COUNT,
-                   kw_cli_map_text(shard, "address"), outage.data);
+                   kw_redis_map_string(shard, "address"), outage.data);
         kw_str_deinit(&outage);
     }
 }
 
 static void check_cluster(struct kw_cli_status *status) {
-    if (kw_cli_map_int(status->status, "attached", 0) == 0) {
+    if (kw_redis_map_int(status->status, "attached", 0) == 0) {
         reason_add(status, "No cluster is attached. Run `keyway-cli attach HOST:PORT` to attach one.");
         return;
     }
-    long long slots = kw_cli_map_int(status->status, "slots", 0);
+    long long slots = kw_redis_map_int(status->status, "slots", 0);
     if (slots < KW_SLOT_COUNT)
         reason_add(status, "%lld of %d slots are unassigned, so their keys are unavailable.", KW_SLOT_COUNT - slots,
                    KW_SLOT_COUNT);
-    KW_CLI_FOREACH (node, status->nodes) {
-        const char *role = kw_cli_map_text(node, "role");
-        const char *address = kw_cli_map_text(node, "address");
-        if (kw_cli_map_int(node, "failed", 0) != 0)
+    KW_REDIS_FOREACH (node, status->nodes) {
+        const char *role = kw_redis_map_string(node, "role");
+        const char *address = kw_redis_map_string(node, "address");
+        if (kw_redis_map_int(node, "failed", 0) != 0)
             reason_add(status, "Redis %s %s has failed.", role, address);
-        else if (kw_cli_map_int(node, "reachable", -1) == 0)
+        else if (kw_redis_map_int(node, "reachable", -1) == 0)
             reason_add(status, "Redis %s %s is unreachable from the metadata leader.", role, address);
     }
 }
 
 static void check_proxies(struct kw_cli_status *status) {
-    KW_CLI_FOREACH (proxy, status->proxies) {
-        long long idle_ms = kw_cli_map_int(proxy, "idle_ms", -1);
+    KW_REDIS_FOREACH (proxy, status->proxies) {
+        long long idle_ms = kw_redis_map_int(proxy, "idle_ms", -1);
         if (idle_ms >= PROXY_UNRESPONSIVE_MS)
             reason_add(status, "Proxy %s has not contacted the metadata service for %llds.",
-                       kw_cli_map_text(proxy, "address"), idle_ms / 1000);
+                       kw_redis_map_string(proxy, "address"), idle_ms / 1000);
     }
 }
 
@@ -223,7 +224,7 @@ void kw_cli_status_deinit(struct kw_cli_status *status) {
 }
 
 long long kw_cli_status_unavailable_slots(const struct kw_cli_status *status) {
-    return kw_cli_map_int(status->status, "unavailable_slots", status->proxy_unavailable_slots);
+    return kw_redis_map_int(status->status, "unavailable_slots", status->proxy_unavailable_slots);
 }
 
 int kw_cli_status_code(const struct kw_cli_status *status) {

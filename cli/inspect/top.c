@@ -14,11 +14,11 @@
 #include "cli/inspect/hot.h"
 #include "cli/lib/command.h"
 #include "cli/lib/json.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
 #include "cli/lib/table.h"
 #include "cli/lib/text.h"
+#include "cluster/redis_reply.h"
 
 enum { COMMANDS_SHOWN = 15, PREFIXES_SHOWN = 3 };
 
@@ -179,7 +179,7 @@ static void print(const struct kw_top *top, const struct sums *sums, unsigned wi
     proxies_print(top, width, out);
     nodes_print(top, width, out);
     commands_print(top, sums, width, out);
-    if (kw_cli_map_int(kw_cli_list_at(sums->advice, 0), "commands", 0) == 0) return;
+    if (kw_redis_map_int(kw_redis_at(sums->advice, 0), "commands", 0) == 0) return;
     kw_str_append_text(out, "\nCross-slot operations by key prefix:\n");
     kw_cli_advice_print(sums->advice, PREFIXES_SHOWN, NULL, width, out);
 }

@@ -12,8 +12,8 @@
 #include "base/clock.h"
 #include "cli/inspect/top.h"
 #include "cli/lib/link.h"
-#include "cli/lib/reply.h"
 #include "cluster/catalog/command.h"
+#include "cluster/redis_reply.h"
 
 enum { REOPEN_MS = 10000 };
 
@@ -111,17 +111,16 @@ static unsigned bucket_of(long long bound_us) {
 
 /* Parses LATENCY HISTOGRAM: name, ["calls", n, "histogram_usec", [bound, cumulative calls, ...]], ... */
 static void histograms_read(const struct kw_top_source *source, const redisReply *reply, struct kw_top_table *table) {
-    for (size_t i = 0; i + 1 < kw_cli_list_len(reply); i += 2) {
-        const char *name = kw_cli_reply_text(kw_cli_list_at(reply, i));
-        const redisReply *bounds = kw_cli_map_get(kw_cli_list_at(reply, i + 1), "histogram_usec");
+    for (size_t i = 0; i + 1 < kw_redis_len(reply); i += 2) {
+        const char *name = kw_redis_string(kw_redis_at(reply, i));
+        const redisReply *bounds = kw_redis_map_get(kw_redis_at(reply, i + 1), "histogram_usec");
         long long before = 0;
         if (!is_counted(source, name)) continue;
         struct kw_top_row *row = kw_top_row_of(table, name);
-        for (size_t b = 0; b + 1 < kw_cli_list_len(bounds); b += 2) {
-            long long calls = kw_cli_reply_int(kw_cli_list_at(bounds, b + 1), before);
+        for (size_t b = 0; b + 1 < kw_redis_len(bounds); b += 2) {
+            long long calls = kw_redis_int(kw_redis_at(bounds, b + 1), before);
             if (calls > before)
-                row->times[bucket_of(kw_cli_reply_int(kw_cli_list_at(bounds, b), 0))] +=
-                    (unsigned long long)(calls - before);
+                row->times[bucket_of(kw_redis_int(kw_redis_at(bounds, b), 0))] += (unsigned long long)(calls - before);
             before = calls;
         }
     }
@@ -145,13 +144,18 @@ static void proxy_histogram_read(struct kw_top_source *source, const char *info)
     source->times_before = now;
 }
 
+static double info_seconds(const char *info, const char *name) {
+    const char *at = kw_redis_info_find(info, name);
+    return at != NULL ? strtod(at, NULL) : 0;
+}
+
 static void gauges_read(struct kw_top_source *source, const char *info) {
-    source->clients = kw_cli_info_number(info, "connected_clients");
-    source->memory = kw_cli_info_number(info, source->shard > 0 ? "used_memory" : "proxy_used_memory");
-    source->keys = (long long)kw_cli_info_keys(info);
-    source->in_flight = kw_cli_info_number(info, "requests_in_flight");
-    source->waiting = kw_cli_info_number(info, "requests_waiting");
-    double cpu_s = kw_cli_info_cpu_s(info);
+    source->clients = kw_redis_info_number(info, "connected_clients");
+    source->memory = kw_redis_info_number(info, source->shard > 0 ? "used_memory" : "proxy_used_memory");
+    source->keys = (long long)kw_redis_info_keys(info);
+    source->in_flight = kw_redis_info_number(info, "requests_in_flight");
+    source->waiting = kw_redis_info_number(info, "requests_waiting");
+    double cpu_s = info_seconds(info, "used_cpu_user_main_thread") + info_seconds(info, "used_cpu_sys_main_thread");
     source->cpu_s = cpu_s > source->cpu_before_s ? cpu_s - source->cpu_before_s : 0;
     source->cpu_before_s = cpu_s;
 }
@@ -162,7 +166,7 @@ static void receive_sample(struct kw_top_source *source) {
     redisReply *times = info != NULL && source->shard > 0 ? kw_cli_pool_node_reply(source->at) : NULL;
     kw_free(source->delta.rows);
     source->delta = (struct kw_top_table){0};
-    const char *text = kw_cli_reply_text(info);
+    const char *text = kw_redis_string(info);
     source->reachable = text[0] != '\0';
     if (source->reachable) {
         gauges_read(source, text);
@@ -219,8 +223,8 @@ static void proxy_connect(struct kw_top *top, const char *address) {
 static void proxies_find(struct kw_top *top) {
     redisReply *list =
         top->cli->pool.meta != NULL ? kw_cli_meta_call(top->cli->pool.meta, KW_CLI_META_ANY, "PROXIES", NULL) : NULL;
-    for (size_t i = 0; i < kw_cli_list_len(list) && top->cli->only_proxy == NULL; i++)
-        proxy_connect(top, kw_cli_map_text(kw_cli_list_at(list, i), "address"));
+    for (size_t i = 0; i < kw_redis_len(list) && top->cli->only_proxy == NULL; i++)
+        proxy_connect(top, kw_redis_map_string(kw_redis_at(list, i), "address"));
     const char *only = top->cli->only_proxy != NULL ? top->cli->only_proxy : top->cli->pool.proxy;
     if (only[0] != '\0') proxy_connect(top, only);
     freeReplyObject(list);

@@ -10,8 +10,8 @@
 #include "base/alloc.h"
 #include "base/clock.h"
 #include "cli/lib/process.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
+#include "cluster/redis_reply.h"
 
 enum { ID_PREFIX_MIN = 6, NUMBER_DIGITS_MAX = 5, RECONNECT_MS = 2000, IN_SYNC_WAIT_MS = 10000, IN_SYNC_POLL_MS = 25 };
 
@@ -20,7 +20,7 @@ bool kw_cli_cluster_read(struct kw_cli_cluster *cluster, struct kw_cli_meta_link
     cluster->nodes = kw_cli_meta_query(link, "NODES", command);
     if (cluster->nodes != NULL) cluster->shards = kw_cli_meta_query(link, "SHARDS", command);
     if (cluster->shards == NULL) return false;
-    if (kw_cli_list_len(cluster->nodes) > 0) return true;
+    if (kw_redis_len(cluster->nodes) > 0) return true;
     kw_report_error("Command '%s' failed: no cluster is attached. Run `keyway-cli attach HOST:PORT` first.", command);
     return false;
 }
@@ -32,20 +32,20 @@ void kw_cli_cluster_deinit(struct kw_cli_cluster *cluster) {
 }
 
 long long kw_cli_shard_first_slot(const redisReply *shard) {
-    return kw_cli_reply_int(kw_cli_list_at(kw_cli_list_at(kw_cli_map_get(shard, "slots"), 0), 0), KW_SLOT_COUNT);
+    return kw_redis_int(kw_redis_at(kw_redis_at(kw_redis_map_get(shard, "slots"), 0), 0), KW_SLOT_COUNT);
 }
 
 size_t kw_cli_shard_number(const redisReply *shard_or_node) {
-    return (size_t)kw_cli_map_int(shard_or_node, "shard", 0);
+    return (size_t)kw_redis_map_int(shard_or_node, "shard", 0);
 }
 
 /* Accepts an ID or an unambiguous prefix of one. */
 const redisReply *kw_cli_cluster_by_id(const struct kw_cli_cluster *cluster, const char *id) {
     const redisReply *found = NULL;
     size_t len = strlen(id);
-    for (size_t i = 0; i < kw_cli_list_len(cluster->nodes) && len >= ID_PREFIX_MIN; i++) {
-        const redisReply *node = kw_cli_list_at(cluster->nodes, i);
-        if (strncmp(kw_cli_map_text(node, "id"), id, len) != 0) continue;
+    for (size_t i = 0; i < kw_redis_len(cluster->nodes) && len >= ID_PREFIX_MIN; i++) {
+        const redisReply *node = kw_redis_at(cluster->nodes, i);
+        if (strncmp(kw_redis_map_string(node, "id"), id, len) != 0) continue;
         if (found != NULL) return NULL;
         found = node;
     }
@@ -56,7 +56,7 @@ static const redisReply *by_number(const struct kw_cli_cluster *cluster, const c
     size_t len = strlen(text);
     if (len > NUMBER_DIGITS_MAX || strspn(text, "0123456789") != len) return NULL;
     unsigned long number = strtoul(text, NULL, 10);
-    KW_CLI_FOREACH (node, cluster->nodes) {
+    KW_REDIS_FOREACH (node, cluster->nodes) {
         if (number > 0 && kw_cli_cluster_is_primary(node) && kw_cli_shard_number(node) == number) return node;
     }
     return NULL;
@@ -76,7 +76,7 @@ static const redisReply *by_name(const struct kw_cli_cluster *cluster, const cha
         char address[NI_MAXHOST + 16];
         if (getnameinfo(at->ai_addr, at->ai_addrlen, host, sizeof(host), NULL, 0, NI_NUMERICHOST) != 0) continue;
         (void)snprintf(address, sizeof(address), strchr(host, ':') != NULL ? "[%s]:%u" : "%s:%u", host, seed->port);
-        node = kw_cli_list_find(cluster->nodes, "address", address);
+        node = kw_redis_find_map(cluster->nodes, "address", address);
     }
     if (list != NULL) freeaddrinfo(list);
     kw_free(seed);
@@ -84,7 +84,7 @@ static const redisReply *by_name(const struct kw_cli_cluster *cluster, const cha
 }
 
 const redisReply *kw_cli_cluster_find(const struct kw_cli_cluster *cluster, const char *name) {
-    const redisReply *node = kw_cli_list_find(cluster->nodes, "address", name);
+    const redisReply *node = kw_redis_find_map(cluster->nodes, "address", name);
     if (node == NULL) node = by_number(cluster, name);
     if (node == NULL) node = kw_cli_cluster_by_id(cluster, name);
     return node != NULL ? node : by_name(cluster, name);
@@ -115,48 +115,48 @@ bool kw_cli_cluster_overlaps(const struct kw_cli_cluster *cluster, const struct 
 }
 
 bool kw_cli_cluster_is_primary(const redisReply *node) {
-    return strcmp(kw_cli_map_text(node, "role"), "primary") == 0;
+    return strcmp(kw_redis_map_string(node, "role"), "primary") == 0;
 }
 
 const redisReply *kw_cli_cluster_primary(const struct kw_cli_cluster *cluster, const redisReply *node) {
-    return kw_cli_cluster_is_primary(node) ? node : kw_cli_cluster_by_id(cluster, kw_cli_map_text(node, "primary"));
+    return kw_cli_cluster_is_primary(node) ? node : kw_cli_cluster_by_id(cluster, kw_redis_map_string(node, "primary"));
 }
 
 long long kw_cli_cluster_first_slot(const struct kw_cli_cluster *cluster, const redisReply *primary) {
-    return kw_cli_shard_first_slot(kw_cli_list_find(cluster->shards, "primary", kw_cli_map_text(primary, "id")));
+    return kw_cli_shard_first_slot(kw_redis_find_map(cluster->shards, "primary", kw_redis_map_string(primary, "id")));
 }
 
 const char *kw_cli_cluster_owner(const struct kw_cli_cluster *cluster, long long first_slot) {
-    KW_CLI_FOREACH (shard, cluster->shards) {
-        if (kw_cli_shard_first_slot(shard) == first_slot) return kw_cli_map_text(shard, "address");
+    KW_REDIS_FOREACH (shard, cluster->shards) {
+        if (kw_cli_shard_first_slot(shard) == first_slot) return kw_redis_map_string(shard, "address");
     }
     return "";
 }
 
 const redisReply *kw_cli_cluster_replica_of(const struct kw_cli_cluster *cluster, const redisReply *node) {
-    KW_CLI_FOREACH (other, cluster->nodes) {
+    KW_REDIS_FOREACH (other, cluster->nodes) {
         if (other != node && kw_cli_cluster_primary(cluster, other) == node) return other;
     }
     return NULL;
 }
 
 bool kw_cli_node_is_out_of_sync(const redisReply *node) {
-    const char *sync = kw_cli_map_text(node, "sync");
+    const char *sync = kw_redis_map_string(node, "sync");
     return strcmp(sync, kw_sync_name(KW_SYNC_OUT)) == 0 || strcmp(sync, kw_sync_name(KW_SYNC_JOINING)) == 0;
 }
 
 struct kw_cli_age kw_cli_data_age(const redisReply *entry) {
     struct kw_cli_age age = {"unknown"};
-    long long ms = kw_cli_map_int(entry, "stale_ms", -1);
+    long long ms = kw_redis_map_int(entry, "stale_ms", -1);
     if (ms >= 0) (void)snprintf(age.text, sizeof(age.text), "%llds", (ms + 999) / 1000);
     return age;
 }
 
 static const redisReply *find_out_of_sync(const redisReply *nodes, const char *id, bool even_unreachable) {
-    KW_CLI_FOREACH (node, nodes) {
-        bool selected = id == NULL || strcmp(kw_cli_map_text(node, "id"), id) == 0 ||
-                        strcmp(kw_cli_map_text(node, "primary"), id) == 0;
-        bool counts = even_unreachable || kw_cli_map_int(node, "reachable", -1) != 0;
+    KW_REDIS_FOREACH (node, nodes) {
+        bool selected = id == NULL || strcmp(kw_redis_map_string(node, "id"), id) == 0 ||
+                        strcmp(kw_redis_map_string(node, "primary"), id) == 0;
+        bool counts = even_unreachable || kw_redis_map_int(node, "reachable", -1) != 0;
         if (selected && counts && kw_cli_node_is_out_of_sync(node)) return node;
     }
     return NULL;
@@ -173,8 +173,18 @@ bool kw_cli_cluster_wait_in_sync(struct kw_cli_meta_link *link, const char *id) 
             kw_report_error("Warning: %s %s is not in sync yet, so it cannot replace its primary automatically. Run "
                             "`keyway-cli status` to follow its progress.",
                             behind != NULL ? "Replica" : "A",
-                            behind != NULL ? kw_cli_map_text(behind, "address") : "replica");
+                            behind != NULL ? kw_redis_map_string(behind, "address") : "replica");
         freeReplyObject(nodes);
         if (done || expired) return done;
     }
+}
+
+bool kw_cli_info_next_shard(const char **info, struct kw_cli_info_shard *shard) {
+    for (const char *line; (line = strstr(*info, "\nshard")) != NULL;) {
+        *info = line + 1;
+        if (sscanf(*info, "shard%u:primary=%287[^,],slots=%u,replicas=%u,state=%15[a-z]", &shard->id, shard->primary,
+                   &shard->slots, &shard->replicas, shard->state) == 5)
+            return true;
+    }
+    return false;
 }

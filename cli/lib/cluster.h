@@ -60,4 +60,13 @@ long long kw_cli_shard_first_slot(const redisReply *shard);
 /* Returns the shard ID of an element of KEYWAY SHARDS or KEYWAY NODES, or 0 for a node that is not in a shard. */
 size_t kw_cli_shard_number(const redisReply *shard_or_node);
 
+/* A shard as a proxy lists it in INFO keyway. */
+struct kw_cli_info_shard {
+    char primary[288], state[16];
+    unsigned id, slots, replicas;
+};
+
+/* Reads the next shard, and advances *info past it. Returns false if there is none. */
+bool kw_cli_info_next_shard(const char **info, struct kw_cli_info_shard *shard);
+
 #endif

@@ -8,9 +8,9 @@
 #include "cli/lib/help.h"
 #include "cli/lib/link.h"
 #include "cli/lib/redis_node.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/lib/tls.h"
+#include "cluster/redis_reply.h"
 
 enum { DEFAULT_TIMEOUT_S = 5, DEFAULT_PROXY_PORT = 7379, CONTINUE = -1 /* instead of an exit code */ };
 
@@ -272,9 +272,9 @@ static bool find_proxies(struct kw_cli_meta_link *link, const char *command) {
     struct kw_cli_target *target = &link->target;
     redisReply *list = kw_cli_meta_query(link, "PROXIES", command);
     if (list == NULL) return false;
-    target->proxies = kw_calloc(kw_cli_list_len(list) + 1, sizeof(*target->proxies));
-    KW_CLI_FOREACH (proxy, list) {
-        const char *address = kw_cli_map_text(proxy, "address");
+    target->proxies = kw_calloc(kw_redis_len(list) + 1, sizeof(*target->proxies));
+    KW_REDIS_FOREACH (proxy, list) {
+        const char *address = kw_redis_map_string(proxy, "address");
         target->proxy_count += kw_seed_parse(address, strlen(address), &target->proxies[target->proxy_count]);
     }
     freeReplyObject(list);

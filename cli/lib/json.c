@@ -3,8 +3,8 @@
 
 #include <string.h>
 
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
+#include "cluster/redis_reply.h"
 
 json_t *kw_cli_json_lines(const struct kw_str *text) {
     json_t *lines = json_array();
@@ -17,7 +17,7 @@ json_t *kw_cli_json_lines(const struct kw_str *text) {
 
 static json_t *convert_list(const redisReply *list, json_t *(*convert)(const redisReply *)) {
     json_t *array = json_array();
-    KW_CLI_FOREACH (item, list) json_array_append_new(array, convert(item));
+    KW_REDIS_FOREACH (item, list) json_array_append_new(array, convert(item));
     return array;
 }
 
@@ -34,7 +34,7 @@ json_t *kw_cli_json_value(const redisReply *reply) {
 
 json_t *kw_cli_json_map(const redisReply *map) {
     json_t *object = json_object();
-    for (size_t i = 0; i + 1 < kw_cli_list_len(map); i += 2)
+    for (size_t i = 0; i + 1 < kw_redis_len(map); i += 2)
         kw_json_set_bytes(object, map->element[i]->str, map->element[i]->len, kw_cli_json_value(map->element[i + 1]));
     return object;
 }

@@ -10,8 +10,8 @@
 #include "base/alloc.h"
 #include "base/clock.h"
 #include "cli/lib/process.h"
-#include "cli/lib/reply.h"
 #include "cluster/keyspace/namespace.h"
+#include "cluster/redis_reply.h"
 #include "cluster/topology/lock_module.h"
 
 enum { PAGE_KEYS = 200, PAUSE_MAX_MS = 2000, ARGS_MAX = 4 };
@@ -45,9 +45,9 @@ static bool has_more(const struct scanner *scanner) {
 }
 
 static void send_page(struct scanner *scanner, const struct kw_cli_key_scan *scan) {
-    const redisReply *keys = kw_cli_list_at(scanner->page, 1);
+    const redisReply *keys = kw_redis_at(scanner->page, 1);
     if (scanner->node->link == NULL) return;
-    for (size_t i = 0; i < kw_cli_list_len(keys); i++) {
+    for (size_t i = 0; i < kw_redis_len(keys); i++) {
         for (unsigned q = 0; q < scan->query_count; q++)
             append_query(scanner->node->link, scan->queries[q], keys->element[i]);
     }
@@ -76,15 +76,14 @@ static bool receive_key(struct scanner *scanner, const struct kw_cli_key_scan *s
 }
 
 static void receive_page(struct scanner *scanner, const struct kw_cli_key_scan *scan) {
-    const redisReply *keys = kw_cli_list_at(scanner->page, 1);
+    const redisReply *keys = kw_redis_at(scanner->page, 1);
     bool more = has_more(scanner), complete = true;
-    for (size_t i = 0; i < kw_cli_list_len(keys) && complete; i++)
-        complete = receive_key(scanner, scan, keys->element[i]);
+    for (size_t i = 0; i < kw_redis_len(keys) && complete; i++) complete = receive_key(scanner, scan, keys->element[i]);
     freeReplyObject(scanner->page);
     scanner->page = complete && more ? kw_cli_pool_node_reply(scanner->node) : NULL;
-    scanner->done = kw_cli_list_len(scanner->page) != 2 || (scan->max_keys > 0 && scanner->seen >= scan->max_keys);
+    scanner->done = kw_redis_len(scanner->page) != 2 || (scan->max_keys > 0 && scanner->seen >= scan->max_keys);
     if (scanner->done) return;
-    (void)snprintf(scanner->cursor, sizeof(scanner->cursor), "%s", kw_cli_reply_text(kw_cli_list_at(scanner->page, 0)));
+    (void)snprintf(scanner->cursor, sizeof(scanner->cursor), "%s", kw_redis_string(kw_redis_at(scanner->page, 0)));
 }
 
 /* ---- Scan loop */

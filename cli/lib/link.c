@@ -10,8 +10,8 @@
 #include "base/alloc.h"
 #include "base/secret.h"
 #include "cli/lib/credentials.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/tls.h"
+#include "cluster/redis_reply.h"
 #include "cluster/topology/seeds.h"
 
 /*
@@ -155,7 +155,7 @@ bool kw_cli_link_succeeds(redisContext *link, char *error, size_t error_size, co
 
 long long kw_cli_link_number(redisContext *link, const char *command, long long fallback) {
     redisReply *reply = kw_cli_link_command(link, command);
-    long long number = kw_cli_reply_int(reply, fallback);
+    long long number = kw_redis_int(reply, fallback);
     freeReplyObject(reply);
     return number;
 }

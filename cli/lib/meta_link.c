@@ -23,8 +23,8 @@
 #include "cli/lib/change.h"
 #include "cli/lib/link.h"
 #include "cli/lib/process.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
+#include "cluster/redis_reply.h"
 
 #define SECRET_SOURCES      "KEYWAY_SECRET, --secret-file or the credentials file"
 #define PROXY_LOGIN_SOURCES "KEYWAY_REQUIREPASS, KEYWAY_PROXY_USER and KEYWAY_PROXY_PASSWORD, or the credentials file"
@@ -106,8 +106,8 @@ static redisContext *open_revealed(struct kw_cli_meta_link *link, const struct k
         kw_cli_link_open_at(KW_TLS_META, node->host, node->port, NULL, secret, connect_ms(link), error, sizeof(error));
     if (context != NULL && secret[0] != '\0') return context;
     redisReply *proxies = kw_cli_link_command(context, "KEYWAY PROXIES");
-    if (kw_cli_list_find(proxies, "id", proxy_id) == NULL) {
-        const char *why = proxies != NULL ? kw_cli_reply_error(proxies, "it does not know this proxy") : error;
+    if (kw_redis_find_map(proxies, "id", proxy_id) == NULL) {
+        const char *why = proxies != NULL ? kw_redis_error(proxies, "it does not know this proxy") : error;
         if (strncmp(why, "NOAUTH", 6) == 0) why = "it requires a secret. Set " SECRET_SOURCES ".";
         if (strncmp(why, "WRONGPASS", 9) == 0) why = "it rejected the secret. Check " SECRET_SOURCES ".";
         (void)snprintf(link->direct_error, sizeof(link->direct_error), "Cannot use metadata node %.90s: %.255s",
@@ -127,13 +127,13 @@ static bool search_direct(struct kw_cli_meta_link *link) {
     if (link->searched) return false;
     redisReply *info = kw_cli_link_command(link->context, "INFO metadata");
     redisReply *config = kw_cli_link_command(link->context, "CONFIG GET meta-nodes");
-    link->searched = config != NULL && strncmp(kw_cli_reply_error(config, ""), "NOAUTH", 6) != 0;
-    kw_cli_info_text(kw_cli_reply_text(info), "proxy_id", proxy_id, sizeof(proxy_id));
-    kw_str_printf(&addresses, "%s %s", kw_cli_info_text(kw_cli_reply_text(info), "meta_leader", leader, sizeof(leader)),
-                  kw_cli_map_text(config, "meta-nodes"));
+    link->searched = config != NULL && strncmp(kw_redis_error(config, ""), "NOAUTH", 6) != 0;
+    kw_redis_info_text(kw_redis_string(info), "proxy_id", proxy_id, sizeof(proxy_id));
+    kw_str_printf(&addresses, "%s %s", kw_redis_info_text(kw_redis_string(info), "meta_leader", leader, sizeof(leader)),
+                  kw_redis_map_string(config, "meta-nodes"));
     (void)snprintf(link->direct_error, sizeof(link->direct_error),
                    "The proxy did not name any metadata node (%.200s). Pass --meta.",
-                   kw_cli_reply_error(info, "see INFO metadata"));
+                   kw_redis_error(info, "see INFO metadata"));
     int count = kw_seeds_parse(&nodes, addresses.data, why, sizeof(why));
     redisContext *direct = NULL;
     for (int i = 0; i < count && direct == NULL; i++) {
@@ -403,19 +403,18 @@ void kw_cli_meta_view_read(struct kw_cli_meta_view *view, const char *address, c
     if (link == NULL) return;
     redisReply *reply = kw_cli_link_command(link, "KEYWAY STATUS");
     view->reachable = reply != NULL && reply->type == REDIS_REPLY_ARRAY;
-    if (!view->reachable)
-        (void)snprintf(view->error, sizeof(view->error), "%s", kw_cli_reply_error(reply, "no response"));
+    if (!view->reachable) (void)snprintf(view->error, sizeof(view->error), "%s", kw_redis_error(reply, "no response"));
     view->denied = strncmp(view->error, "NOAUTH", 6) == 0;
-    (void)snprintf(view->role, sizeof(view->role), "%s", kw_cli_map_text(reply, "role"));
-    view->leader = kw_cli_map_int(reply, "leader", 0);
-    view->term = kw_cli_map_int(reply, "term", 0);
-    view->applied_index = kw_cli_map_int(reply, "applied_index", 0);
-    KW_CLI_FOREACH (member, kw_cli_map_get(reply, "members")) {
-        long long id = kw_cli_map_int(member, "id", -1);
+    (void)snprintf(view->role, sizeof(view->role), "%s", kw_redis_map_string(reply, "role"));
+    view->leader = kw_redis_map_int(reply, "leader", 0);
+    view->term = kw_redis_map_int(reply, "term", 0);
+    view->applied_index = kw_redis_map_int(reply, "applied_index", 0);
+    KW_REDIS_FOREACH (member, kw_redis_map_get(reply, "members")) {
+        long long id = kw_redis_map_int(member, "id", -1);
         if (id >= 0 && id < 64) view->members |= UINT64_C(1) << id;
     }
-    view->attached = kw_cli_map_int(reply, "attached", 0) != 0;
-    view->impaired = kw_cli_list_len(kw_cli_map_get(reply, "problems")) > 0;
+    view->attached = kw_redis_map_int(reply, "attached", 0) != 0;
+    view->impaired = kw_redis_len(kw_redis_map_get(reply, "problems")) > 0;
     freeReplyObject(reply);
     redisFree(link);
 }

@@ -12,12 +12,13 @@
 #include "base/alloc.h"
 #include "base/clock.h"
 #include "base/error.h"
+#include "cli/lib/cluster.h"
 #include "cli/lib/link.h"
 #include "cli/lib/redis_node.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
+#include "cluster/redis_reply.h"
 #include "cluster/topology/shard_ids.h"
 
 enum {
@@ -112,8 +113,8 @@ void kw_cli_node_pool_choose(struct kw_cli_node_pool *pool, bool replicas, unsig
     kw_cli_node_pool_free_replies(pool, kw_cli_node_pool_broadcast(pool, "READONLY"));
     redisReply **replies = kw_cli_node_pool_broadcast(pool, "INFO replication");
     for (unsigned i = 0; i < pool->count; i++) {
-        const char *info = kw_cli_reply_text(replies[i]);
-        if (pool->nodes[i].shard > 0 && kw_cli_info_is(info, "master_link_status", "up"))
+        const char *info = kw_redis_string(replies[i]);
+        if (pool->nodes[i].shard > 0 && kw_redis_info_is(info, "master_link_status", "up"))
             nodes[kw_cli_node_pool_shard_index(pool, pool->nodes[i].shard)] = i;
     }
     kw_cli_node_pool_free_replies(pool, replies);
@@ -178,7 +179,7 @@ static void views_merge(struct kw_cli_node_pool *pool) {
     bool *disputed = kw_calloc(pool->count + 1, sizeof(*disputed));
     size_t count = 0;
     for (unsigned i = 0; i < pool->count; i++) {
-        const char *text = kw_cli_reply_text(texts[i]);
+        const char *text = kw_redis_string(texts[i]);
         if (kw_topo_view_parse(&views[count], text, strlen(text), pool->nodes[i].topo->host) != 0) continue;
         bool agrees = kw_topo_view_compare(views[count], pool->topology, disputed);
         if (count < CONFIRMING_VIEWS || !agrees || disputed[i])
@@ -232,11 +233,11 @@ static struct kw_topology *fetch_topology(const struct kw_cli_login *login, cons
     redisContext *link = kw_cli_link_open_at(KW_TLS_NODES, at->host, at->port, login->user, login->password,
                                              SEED_TIMEOUT_MS, error, sizeof(error));
     redisReply *reply = kw_cli_link_command(link, "CLUSTER NODES");
-    const char *text = kw_cli_reply_text(reply);
+    const char *text = kw_redis_string(reply);
     if (kw_topo_view_parse(&view, text, strlen(text), at->host) == 0 &&
         !(complete && kw_topo_view_unusable_address(view, 0)))
         topology = kw_topology_merge((const struct kw_topo_view *const *)&view, 1, NULL);
-    else if (strstr(kw_cli_reply_error(reply, ""), "cluster support disabled") != NULL)
+    else if (strstr(kw_redis_error(reply, ""), "cluster support disabled") != NULL)
         topology = kw_topology_standalone(at->host, at->port);
     kw_topo_view_free(view);
     freeReplyObject(reply);
@@ -263,9 +264,9 @@ static bool report_no_topology(void) {
 static bool discover_from_seeds(struct kw_cli_node_pool *pool, const redisReply *nodes) {
     enum { COMPLETE, REACHABLE, UNREACHABLE };
     for (int pass = COMPLETE; pass <= UNREACHABLE; pass++) {
-        KW_CLI_FOREACH (node, nodes) {
-            if ((kw_cli_map_int(node, "reachable", 0) == 1) != (pass != UNREACHABLE)) continue;
-            if (discover_from_seed(pool, kw_cli_map_text(node, "address"), pass == COMPLETE)) return true;
+        KW_REDIS_FOREACH (node, nodes) {
+            if ((kw_redis_map_int(node, "reachable", 0) == 1) != (pass != UNREACHABLE)) continue;
+            if (discover_from_seed(pool, kw_redis_map_string(node, "address"), pass == COMPLETE)) return true;
         }
     }
     return report_no_topology();
@@ -298,11 +299,11 @@ static bool discover_from_proxy(struct kw_cli_node_pool *pool) {
                                                      PROXY_TIMEOUT_MS, pool->proxy, error, sizeof(error));
     redisReply *info = kw_cli_link_command(proxy, "INFO keyway");
     for (int complete = 1; complete >= 0; complete--) {
-        for (const char *at = kw_cli_reply_text(info); !found && kw_cli_info_next_shard(&at, &shard);)
+        for (const char *at = kw_redis_string(info); !found && kw_cli_info_next_shard(&at, &shard);)
             found = discover_from_seed(pool, shard.primary, complete);
     }
     if (found) {
-        adopt_shard_ids(pool, kw_cli_reply_text(info));
+        adopt_shard_ids(pool, kw_redis_string(info));
         pool->meta_unreachable = !pool->meta->absent;
         kw_cli_meta_close(pool->meta);
         pool->meta = NULL;
@@ -322,7 +323,7 @@ static void load_families(struct kw_cli_node_pool *pool) {
     char why[160];
     redisReply *reply = kw_cli_node_pool_families(pool);
     static struct kw_families *families;
-    if (families == NULL) families = kw_families_new(kw_cli_reply_text(reply), why, sizeof(why));
+    if (families == NULL) families = kw_families_new(kw_redis_string(reply), why, sizeof(why));
     if (families != NULL) kw_namespace_set_families(families);
     freeReplyObject(reply);
 }
@@ -330,7 +331,7 @@ static void load_families(struct kw_cli_node_pool *pool) {
 /* Without a registry, the shards are numbered in slot order. */
 static void load_shard_registry(struct kw_cli_node_pool *pool) {
     redisReply *reply = kw_cli_meta_call(pool->meta, KW_CLI_META_ANY, "GET", "cluster", KW_SHARD_REGISTRY_KEY, NULL);
-    kw_str_append_text(&pool->shard_registry, kw_cli_reply_text(reply));
+    kw_str_append_text(&pool->shard_registry, kw_redis_string(reply));
     freeReplyObject(reply);
 }
 
@@ -350,7 +351,7 @@ static bool discover_from_meta(struct kw_cli_node_pool *pool, const struct kw_cl
         kw_report_error(
             "To run without the metadata service, pass the address of any Redis node: `keyway-cli %s HOST:PORT`.",
             command);
-    } else if (kw_cli_list_len(nodes) == 0) {
+    } else if (kw_redis_len(nodes) == 0) {
         kw_report_error("Command '%s' failed: no cluster is attached. Run `keyway-cli attach HOST:PORT` first.",
                         command);
     } else {

@@ -9,8 +9,8 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "cli/lib/link.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
+#include "cluster/redis_reply.h"
 #include "cluster/topology/lock_module.h"
 #include "cluster/topology/node_config.h"
 
@@ -84,8 +84,8 @@ void kw_cli_redis_node_close(struct kw_cli_redis_node *node) {
 
 redisReply *kw_cli_redis_node_text(const struct kw_cli_redis_node *node, const char *command) {
     redisReply *reply = kw_cli_link_command(node->link, command);
-    if (reply != NULL && (reply->type == REDIS_REPLY_STRING || reply->type == REDIS_REPLY_STATUS)) return reply;
-    const char *error = kw_cli_reply_error(reply, reply == NULL ? "no response" : "unexpected reply type");
+    if (kw_redis_text(reply) != NULL) return reply;
+    const char *error = kw_redis_error(reply, reply == NULL ? "no response" : "unexpected reply type");
     char hint[HINT_SIZE];
     if (strncmp(error, "NOAUTH", 6) == 0)
         kw_report_error("%s failed on node %s: the node requires a password. Set %s", command, node->name,
@@ -119,7 +119,7 @@ int kw_cli_redis_node_failure(const struct kw_cli_redis_node *node) {
 int kw_cli_redis_node_kind(const struct kw_cli_redis_node *node, enum kw_cli_redis_kind *kind) {
     redisReply *info = kw_cli_redis_node_text(node, "INFO");
     if (info == NULL) return kw_cli_redis_node_failure(node);
-    bool cluster = kw_cli_info_is(info->str, "cluster_enabled", "1");
+    bool cluster = kw_redis_info_is(info->str, "cluster_enabled", "1");
     bool keyway = strstr(info->str, "\nkeyway_role:") != NULL;
     freeReplyObject(info);
     info = kw_cli_redis_node_text(node, "INFO metadata"); /* only proxies have this section */
@@ -180,7 +180,7 @@ static bool copy_addresses(const struct kw_topo_node *peer, const struct kw_cli_
                                              PEER_TIMEOUT_MS, error, sizeof(error));
     if (link == NULL) return false;
     redisReply *reply = kw_cli_link_command(link, "CLUSTER NODES");
-    const char *lines = kw_cli_reply_text(reply), *id;
+    const char *lines = kw_redis_string(reply), *id;
     struct kw_topology *known = kw_cli_cluster_nodes_parse(lines, strlen(lines), peer->host, &peer_view);
     bool complete = known != NULL;
     for (unsigned i = 0; known != NULL && (id = kw_topo_view_unusable_address(view, i)) != NULL; i++) {
@@ -265,13 +265,13 @@ bool kw_cli_redis_node_release(const struct kw_cli_redis_node *node) {
     const char *query[KW_NODE_CONFIG_QUERY_ARGS];
     kw_node_config_query(query);
     redisReply *info = restore_step(node, KW_ARRAY_LEN(info_argv), info_argv);
-    bool unleased = info != NULL && (!kw_module_is_listed(kw_cli_reply_text(info)) ||
+    bool unleased = info != NULL && (!kw_module_is_listed(kw_redis_string(info)) ||
                                      restore_step_succeeds(node, KW_ARRAY_LEN(lease_off), lease_off));
     redisReply *config = unleased ? restore_step(node, KW_ARRAY_LEN(query), query) : NULL;
     bool restored = config != NULL;
     if (restored) {
         struct kw_node_config_plan plan;
-        kw_node_config_plan_restore(&plan, kw_cli_reply_text(info), config);
+        kw_node_config_plan_restore(&plan, kw_redis_string(info), config);
         restored = (plan.argc == 0 || restore_step_succeeds(node, plan.argc, plan.argv)) &&
                    (!plan.file_affected || restore_step_succeeds(node, KW_ARRAY_LEN(rewrite), rewrite));
         kw_node_config_plan_deinit(&plan);

@@ -14,11 +14,11 @@
 #include "base/error.h"
 #include "cli/lib/cluster.h"
 #include "cli/lib/meta_link.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/local/local.h"
 #include "cli/local/view.h"
 #include "cli/manage/attach.h"
+#include "cluster/redis_reply.h"
 
 enum { CALL_MS = 4000, POLL_MS = 50 };
 
@@ -53,8 +53,8 @@ static bool attach_step(const struct kw_cli_local_state *state, struct kw_cli_me
         (void)snprintf(why, KW_CLI_LOCAL_WHY_SIZE, "%.159s", link->error);
         return false;
     }
-    bool attached = kw_cli_map_int(status, "attached", 0) != 0;
-    bool complete = attached && kw_cli_map_int(status, "slots", 0) == KW_CLI_LOCAL_SLOTS;
+    bool attached = kw_redis_map_int(status, "attached", 0) != 0;
+    bool complete = attached && kw_redis_map_int(status, "slots", 0) == KW_CLI_LOCAL_SLOTS;
     freeReplyObject(status);
     if (attached) (void)snprintf(why, KW_CLI_LOCAL_WHY_SIZE, "the slot map is incomplete");
     if (!attached) send_attach(state, link, why);
@@ -71,10 +71,10 @@ static bool registered_step(const struct kw_cli_local_state *state, struct kw_cl
     uint64_t age_ms = kw_clock_ms() - since_ms;
     (void)snprintf(why, KW_CLI_LOCAL_WHY_SIZE, "%.159s",
                    proxies == NULL ? link->error : "the proxy has not registered");
-    for (size_t i = 0; i < kw_cli_list_len(proxies) && !found; i++) {
-        const redisReply *proxy = kw_cli_list_at(proxies, i);
-        const char *colon = strrchr(kw_cli_map_text(proxy, "address"), ':');
-        long long idle_ms = kw_cli_map_int(proxy, "idle_ms", -1);
+    for (size_t i = 0; i < kw_redis_len(proxies) && !found; i++) {
+        const redisReply *proxy = kw_redis_at(proxies, i);
+        const char *colon = strrchr(kw_redis_map_string(proxy, "address"), ':');
+        long long idle_ms = kw_redis_map_int(proxy, "idle_ms", -1);
         found = colon != NULL && strcmp(colon, port) == 0 && idle_ms >= 0 && (uint64_t)idle_ms <= age_ms;
     }
     freeReplyObject(proxies);

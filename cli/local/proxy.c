@@ -16,11 +16,11 @@
 #include "base/str.h"
 #include "cli/lib/link.h"
 #include "cli/lib/port.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/lib/target.h"
 #include "cli/local/local.h"
 #include "cli/local/view.h"
+#include "cluster/redis_reply.h"
 #include "cluster/topology/lock_module.h"
 
 #define PROXY_NAME "keyway-proxy"
@@ -144,7 +144,7 @@ static void probe_fill(struct probe *probe, const struct kw_cli_local_state *sta
 /* Returns a key's slot according to `node`, or KW_CLI_LOCAL_SLOTS on failure. */
 static unsigned query_slot(redisContext *node, const char *key) {
     redisReply *reply = kw_cli_link_command(node, "CLUSTER KEYSLOT %s", key);
-    long long slot = kw_cli_reply_int(reply, -1);
+    long long slot = kw_redis_int(reply, -1);
     freeReplyObject(reply);
     return slot >= 0 && slot < KW_CLI_LOCAL_SLOTS ? (unsigned)slot : KW_CLI_LOCAL_SLOTS;
 }
@@ -211,8 +211,8 @@ int kw_cli_local_proxy_wait(const struct kw_cli_local_state *state, uint64_t dea
 static bool reply_contains(redisContext *link, const char *command, const char *text) {
     if (link == NULL) return false;
     redisReply *reply = kw_cli_link_command(link, command);
-    size_t count = kw_cli_list_len(reply);
-    bool found = strstr(kw_cli_reply_text(count > 0 ? reply->element[count - 1] : reply), text) != NULL;
+    size_t count = kw_redis_len(reply);
+    bool found = strstr(kw_redis_string(count > 0 ? reply->element[count - 1] : reply), text) != NULL;
     freeReplyObject(reply);
     redisFree(link);
     return found;

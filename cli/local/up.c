@@ -19,10 +19,10 @@
 #include "base/file.h"
 #include "cli/lib/link.h"
 #include "cli/lib/port.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/local/local.h"
 #include "cli/manage/library.h"
+#include "cluster/redis_reply.h"
 
 enum { PROXY_TIMEOUT_MS = 5000 };
 
@@ -60,7 +60,7 @@ static void layout_print(const struct kw_cli_local_survey *survey) {
 static void status_url_print(const struct kw_cli_local_state *state) {
     redisContext *proxy = kw_cli_local_proxy_open(state->proxy_port, PROXY_TIMEOUT_MS);
     redisReply *info = kw_cli_link_command(proxy, "INFO keyway");
-    long long port = kw_cli_info_number(kw_cli_reply_text(info), "metrics_port");
+    long long port = kw_redis_info_number(kw_redis_string(info), "metrics_port");
     if (port > 0) (void)printf("  status    http://127.0.0.1:%lld/\n", port);
     freeReplyObject(info);
     redisFree(proxy);

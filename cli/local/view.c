@@ -13,22 +13,22 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "cli/lib/link.h"
-#include "cli/lib/reply.h"
+#include "cluster/redis_reply.h"
 
 enum { TIMEOUT_MS = 1000 };
 
 static void parse_cluster_info(struct kw_cli_local_view *view, char *info) {
-    view->state_ok = kw_cli_info_is(info, "cluster_state", "ok");
-    view->slots_ok = (unsigned)kw_cli_info_number(info, "cluster_slots_ok");
-    view->known_nodes = (unsigned)kw_cli_info_number(info, "cluster_known_nodes");
+    view->state_ok = kw_redis_info_is(info, "cluster_state", "ok");
+    view->slots_ok = (unsigned)kw_redis_info_number(info, "cluster_slots_ok");
+    view->known_nodes = (unsigned)kw_redis_info_number(info, "cluster_known_nodes");
 }
 
 static void parse_replication(struct kw_cli_local_view *view, char *info) {
-    view->primary = kw_cli_info_is(info, "role", "master");
-    view->link_up = view->primary || kw_cli_info_is(info, "master_link_status", "up");
-    view->primary_port = (uint16_t)kw_cli_info_number(info, "master_port");
-    view->replica_count = (unsigned)kw_cli_info_number(info, "connected_slaves");
-    view->offset = kw_cli_info_number(info, view->primary ? "master_repl_offset" : "slave_repl_offset");
+    view->primary = kw_redis_info_is(info, "role", "master");
+    view->link_up = view->primary || kw_redis_info_is(info, "master_link_status", "up");
+    view->primary_port = (uint16_t)kw_redis_info_number(info, "master_port");
+    view->replica_count = (unsigned)kw_redis_info_number(info, "connected_slaves");
+    view->offset = kw_redis_info_number(info, view->primary ? "master_repl_offset" : "slave_repl_offset");
 }
 
 static void slot_count_add(void *arg, unsigned first, unsigned last) {
@@ -83,9 +83,9 @@ static void parse_cluster_nodes(struct kw_cli_local_view *view, char *text) {
 static bool query(redisContext *link, struct kw_cli_local_view *view, const char *command,
                   void (*parse)(struct kw_cli_local_view *view, char *text)) {
     redisReply *reply = kw_cli_link_command(link, command);
-    bool good = reply != NULL && (reply->type == REDIS_REPLY_STRING || reply->type == REDIS_REPLY_STATUS);
+    bool good = kw_redis_text(reply) != NULL;
     if (good && parse != NULL) parse(view, reply->str);
-    if (reply != NULL && reply->type == REDIS_REPLY_ERROR) {
+    if (kw_redis_is(reply, REDIS_REPLY_ERROR)) {
         if (strncmp(reply->str, "LOADING", 7) == 0) view->loading = true;
         if (view->error[0] == '\0') (void)snprintf(view->error, sizeof(view->error), "%s", reply->str);
     }
@@ -118,7 +118,7 @@ bool kw_cli_local_view_settled(const struct kw_cli_local_view *view) {
 static void read_members(struct kw_str *nodes, uint16_t port) {
     redisContext *link = kw_cli_link_open(port, TIMEOUT_MS);
     redisReply *reply = kw_cli_link_command(link, "CLUSTER NODES");
-    kw_str_append_text(nodes, kw_cli_reply_text(reply));
+    kw_str_append_text(nodes, kw_redis_string(reply));
     freeReplyObject(reply);
     redisFree(link);
 }

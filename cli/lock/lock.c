@@ -12,11 +12,11 @@
 #include "cli/lib/command.h"
 #include "cli/lib/json.h"
 #include "cli/lib/process.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
 #include "cli/lib/table.h"
 #include "cli/lock/run.h"
+#include "cluster/redis_reply.h"
 
 enum { WATCH_MS = 200 };
 enum { ON_LIST = 1, ON_INFO = 2, ON_RELEASE = 4, ON_WATCH = 8 };
@@ -39,17 +39,17 @@ static redisReply *fetch_info(const struct kw_cli_context *cli) {
 static const char *const list_fields[] = {"name", "kind", "holders", "waiters", "owner"}; /* in LOCK LIST order */
 
 static void list_row(struct kw_cli_table *table, const redisReply *row) {
-    kw_cli_table_text(table, kw_cli_reply_text(kw_cli_list_at(row, 0)));
-    kw_cli_table_text(table, kw_cli_reply_text(kw_cli_list_at(row, 1)));
-    kw_cli_table_text(table, kw_cli_reply_text(kw_cli_list_at(row, 4)));
-    kw_cli_table_number(table, kw_cli_reply_int(kw_cli_list_at(row, 2), 0));
-    kw_cli_table_number(table, kw_cli_reply_int(kw_cli_list_at(row, 3), 0));
+    kw_cli_table_text(table, kw_redis_string(kw_redis_at(row, 0)));
+    kw_cli_table_text(table, kw_redis_string(kw_redis_at(row, 1)));
+    kw_cli_table_text(table, kw_redis_string(kw_redis_at(row, 4)));
+    kw_cli_table_number(table, kw_redis_int(kw_redis_at(row, 2), 0));
+    kw_cli_table_number(table, kw_redis_int(kw_redis_at(row, 3), 0));
 }
 
 /* Each lock has its own line. */
 static void list_row_json(struct kw_str *out, const redisReply *row) {
     json_t *object = json_object();
-    for (size_t i = 0; i < KW_ARRAY_LEN(list_fields) && i < kw_cli_list_len(row); i++)
+    for (size_t i = 0; i < KW_ARRAY_LEN(list_fields) && i < kw_redis_len(row); i++)
         json_object_set_new(object, list_fields[i], kw_cli_json_value(row->element[i]));
     kw_str_append_text(out, out->len > 0 ? ",\n " : "[");
     kw_cli_json_append(out, object);
@@ -61,15 +61,15 @@ static bool list_read(struct kw_cli_context *cli, struct kw_cli_table *table, st
     do {
         redisReply *reply =
             kw_cli_meta_call(cli->meta, KW_CLI_META_PLAIN, "LOCK", "LIST", cursor, "COUNT", "1000", NULL);
-        const redisReply *rows = kw_cli_list_at(reply, 1);
+        const redisReply *rows = kw_redis_at(reply, 1);
         if (reply == NULL) return false;
-        for (size_t i = 0; i < kw_cli_list_len(rows); i++) {
+        for (size_t i = 0; i < kw_redis_len(rows); i++) {
             if (cli->json)
                 list_row_json(out, rows->element[i]);
             else
                 list_row(table, rows->element[i]);
         }
-        (void)snprintf(cursor, sizeof(cursor), "%s", kw_cli_reply_text(kw_cli_list_at(reply, 0)));
+        (void)snprintf(cursor, sizeof(cursor), "%s", kw_redis_string(kw_redis_at(reply, 0)));
         freeReplyObject(reply);
     } while (cursor[0] != '\0' && strcmp(cursor, "0") != 0);
     return true;
@@ -103,31 +103,31 @@ static void cell_ms(struct kw_cli_table *table, long long ms) {
 }
 
 static void info_rows(struct kw_cli_table *table, const redisReply *claims) {
-    KW_CLI_FOREACH (claim, claims) {
-        long long token = kw_cli_map_int(claim, "token", 0), session = kw_cli_map_int(claim, "session", 0);
-        kw_cli_table_text(table, kw_cli_map_text(claim, "owner"));
+    KW_REDIS_FOREACH (claim, claims) {
+        long long token = kw_redis_map_int(claim, "token", 0), session = kw_redis_map_int(claim, "session", 0);
+        kw_cli_table_text(table, kw_redis_map_string(claim, "owner"));
         kw_cli_table_format(table, token > 0 ? "%lld" : "waits", token);
-        cell_ms(table, kw_cli_map_int(claim, "ttl_ms", 0));
-        kw_cli_table_number(table, kw_cli_map_int(claim, "times", 0));
+        cell_ms(table, kw_redis_map_int(claim, "ttl_ms", 0));
+        kw_cli_table_number(table, kw_redis_map_int(claim, "times", 0));
         kw_cli_table_format(table, session > 0 ? "%lld" : "-", session);
     }
 }
 
 static void info_print(const redisReply *lock) {
     struct kw_cli_table table = {.titles = {"OWNER", ">TOKEN", ">LEASE", ">COUNT", ">SESSION"}};
-    info_rows(&table, kw_cli_map_get(lock, "held_by"));
-    info_rows(&table, kw_cli_map_get(lock, "queue"));
-    long long holders = kw_cli_map_int(lock, "holders", 0);
-    (void)printf("%s: %lld holder%s, %lld waiting\n\n", kw_cli_map_text(lock, "kind"), holders, KW_CLI_PLURAL(holders),
-                 kw_cli_map_int(lock, "waiters", 0));
+    info_rows(&table, kw_redis_map_get(lock, "held_by"));
+    info_rows(&table, kw_redis_map_get(lock, "queue"));
+    long long holders = kw_redis_map_int(lock, "holders", 0);
+    (void)printf("%s: %lld holder%s, %lld waiting\n\n", kw_redis_map_string(lock, "kind"), holders,
+                 KW_CLI_PLURAL(holders), kw_redis_map_int(lock, "waiters", 0));
     kw_cli_table_output(&table, kw_cli_screen_width());
 }
 
 static json_t *info_json(const redisReply *lock) {
-    return json_pack("{so sI sI so so}", "kind", kw_json_text(kw_cli_map_text(lock, "kind")), "holders",
-                     kw_cli_map_int(lock, "holders", 0), "waiters", kw_cli_map_int(lock, "waiters", 0), "held_by",
-                     kw_cli_json_maps(kw_cli_map_get(lock, "held_by")), "queue",
-                     kw_cli_json_maps(kw_cli_map_get(lock, "queue")));
+    return json_pack("{so sI sI so so}", "kind", kw_json_text(kw_redis_map_string(lock, "kind")), "holders",
+                     kw_redis_map_int(lock, "holders", 0), "waiters", kw_redis_map_int(lock, "waiters", 0), "held_by",
+                     kw_cli_json_maps(kw_redis_map_get(lock, "held_by")), "queue",
+                     kw_cli_json_maps(kw_redis_map_get(lock, "queue")));
 }
 
 static int info(struct kw_cli_context *cli) {
@@ -160,14 +160,14 @@ static bool release_owner(struct kw_cli_meta_link *link, const char *name, const
 }
 
 static bool is_owner(const redisReply *claim, const char *owner) {
-    return owner == NULL || strcmp(kw_cli_map_text(claim, "owner"), owner) == 0;
+    return owner == NULL || strcmp(kw_redis_map_string(claim, "owner"), owner) == 0;
 }
 
 /* Returns the number of claims released, or -1 if a request fails. */
 static int release_listed(struct kw_cli_context *cli, const redisReply *claims) {
     int count = 0;
-    for (size_t i = 0; i < kw_cli_list_len(claims); i++) {
-        const redisReply *owner = kw_cli_map_get(claims->element[i], "owner");
+    for (size_t i = 0; i < kw_redis_len(claims); i++) {
+        const redisReply *owner = kw_redis_map_get(claims->element[i], "owner");
         if (owner == NULL || !is_owner(claims->element[i], only_owner)) continue;
         if (!release_owner(cli->meta, cli->args[0], owner->str, owner->len)) return -1;
         count++;
@@ -178,10 +178,10 @@ static int release_listed(struct kw_cli_context *cli, const redisReply *claims) 
 static int release(struct kw_cli_context *cli) {
     redisReply *lock = fetch_info(cli);
     if (lock == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
-    int count = release_listed(cli, kw_cli_map_get(lock, "held_by"));
+    int count = release_listed(cli, kw_redis_map_get(lock, "held_by"));
     /* Remove a waiter only if --owner names it. Otherwise the next waiter should get the lock. */
     if (count == 0 && only_owner != NULL) {
-        count = release_listed(cli, kw_cli_map_get(lock, "queue"));
+        count = release_listed(cli, kw_redis_map_get(lock, "queue"));
     }
     freeReplyObject(lock);
     if (count < 0) return kw_cli_meta_failed(cli->meta, cli->command);
@@ -195,13 +195,13 @@ static int release(struct kw_cli_context *cli) {
 /* ---- watch */
 
 static void state_line(const redisReply *lock, struct kw_str *out) {
-    const redisReply *held = kw_cli_map_get(lock, "held_by"), *first = kw_cli_list_at(held, 0);
-    long long holders = kw_cli_map_int(lock, "holders", 0), waiters = kw_cli_map_int(lock, "waiters", 0);
+    const redisReply *held = kw_redis_map_get(lock, "held_by"), *first = kw_redis_at(held, 0);
+    long long holders = kw_redis_map_int(lock, "holders", 0), waiters = kw_redis_map_int(lock, "waiters", 0);
     if (first == NULL)
         kw_str_append_text(out, "free");
     else
-        kw_str_printf(out, "held by %s, token %lld", kw_cli_map_text(first, "owner"),
-                      kw_cli_map_int(first, "token", 0));
+        kw_str_printf(out, "held by %s, token %lld", kw_redis_map_string(first, "owner"),
+                      kw_redis_map_int(first, "token", 0));
     if (holders > 1) kw_str_printf(out, ", and %lld more", holders - 1);
     if (waiters > 0) kw_str_printf(out, "; %lld waiting", waiters);
 }

@@ -14,9 +14,9 @@
 
 #include "base/error.h"
 #include "base/random.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/lock/job.h"
+#include "cluster/redis_reply.h"
 
 enum { EXIT_NOT_ACQUIRED = 75, EXIT_LOST = 124, EXIT_FAILED = 125 };
 enum { DAY_MS = 86400000, DEFAULT_LEASE_MS = 30000, RENEWALS = 6 /* per lease */, RETRY_MS = 100, NUMBER_SIZE = 24 };
@@ -65,7 +65,7 @@ bool kw_cli_lock_run_check(struct kw_cli_context *cli) {
 
 /* Returns the integer in the reply and frees it. Returns 0 for nil, and -1 if the call failed. */
 static long long take_number(redisReply *reply) {
-    long long number = reply != NULL ? kw_cli_reply_int(reply, 0) : -1;
+    long long number = reply != NULL ? kw_redis_int(reply, 0) : -1;
     freeReplyObject(reply);
     return number;
 }

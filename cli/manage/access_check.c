@@ -6,8 +6,8 @@
 
 #include "base/alloc.h"
 #include "cli/lib/link.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
+#include "cluster/redis_reply.h"
 
 enum { TIMEOUT_MS = 10000, TEXT_SIZE = 512 };
 
@@ -48,8 +48,8 @@ static bool check_nodes(const struct check *check, long long member, redisContex
         redisReply *reply = kw_cli_link_command(link, "KEYWAY CHECK %s %u", node->host, node->port);
         if (reply == NULL) return skip(member, "no response");
         bool error = reply->type == REDIS_REPLY_ERROR;
-        (void)snprintf(result, sizeof(result), "%s", kw_cli_map_text(reply, "result"));
-        (void)snprintf(detail, sizeof(detail), "%s", error ? reply->str : kw_cli_map_text(reply, "detail"));
+        (void)snprintf(result, sizeof(result), "%s", kw_redis_map_string(reply, "result"));
+        (void)snprintf(detail, sizeof(detail), "%s", error ? reply->str : kw_redis_map_string(reply, "detail"));
         freeReplyObject(reply);
         if (error) return skip(member, detail);
         unreachable += strcmp(result, "unreachable") == 0;
@@ -61,10 +61,10 @@ static bool check_nodes(const struct check *check, long long member, redisContex
 
 static bool check_member(const struct check *check, const redisReply *member, const char *secret) {
     char error[TEXT_SIZE];
-    long long id = kw_cli_map_int(member, "id", 0);
+    long long id = kw_redis_map_int(member, "id", 0);
     struct kw_cli_login login = {.password = secret};
-    redisContext *link = kw_cli_link_open_address(KW_TLS_META, kw_cli_map_text(member, "address"), &login, TIMEOUT_MS,
-                                                  error, sizeof(error));
+    redisContext *link = kw_cli_link_open_address(KW_TLS_META, kw_redis_map_string(member, "address"), &login,
+                                                  TIMEOUT_MS, error, sizeof(error));
     if (link == NULL) return skip(id, error);
     bool passed = check_nodes(check, id, link);
     redisFree(link);
@@ -77,7 +77,7 @@ bool kw_cli_access_check(struct kw_cli_meta_link *link, const char *command, con
     struct check check = {command, nodes, count, kw_calloc(count + 1, sizeof(bool))};
     redisReply *status = kw_cli_meta_query(link, "STATUS", command);
     bool passed = status != NULL;
-    KW_CLI_FOREACH (member, kw_cli_map_get(status, "members"))
+    KW_REDIS_FOREACH (member, kw_redis_map_get(status, "members"))
         passed = passed && check_member(&check, member, link->target.secret);
     freeReplyObject(status);
     kw_free(check.warned);

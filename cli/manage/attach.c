@@ -14,10 +14,10 @@
 #include "cli/lib/command.h"
 #include "cli/lib/link.h"
 #include "cli/lib/redis_node.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
 #include "cli/manage/access_check.h"
+#include "cluster/redis_reply.h"
 #include "cluster/topology/discovery.h"
 #include "cluster/topology/lock_module.h"
 #include "cluster/topology/topology.h"
@@ -64,9 +64,8 @@ static int shards_show(struct kw_cli_meta_link *link, long long version) {
     (void)kw_cli_cluster_wait_in_sync(link, NULL);
     redisReply *shards = kw_cli_meta_call(link, KW_CLI_META_LEADER, "SHARDS", NULL);
     redisReply *nodes = kw_cli_meta_call(link, KW_CLI_META_LEADER, "NODES", NULL);
-    (void)printf("Attached the cluster: %zu shard%s, %zu node%s, slot map version %lld.\n\n", kw_cli_list_len(shards),
-                 KW_CLI_PLURAL(kw_cli_list_len(shards)), kw_cli_list_len(nodes), KW_CLI_PLURAL(kw_cli_list_len(nodes)),
-                 version);
+    (void)printf("Attached the cluster: %zu shard%s, %zu node%s, slot map version %lld.\n\n", kw_redis_len(shards),
+                 KW_CLI_PLURAL(kw_redis_len(shards)), kw_redis_len(nodes), KW_CLI_PLURAL(kw_redis_len(nodes)), version);
     unsigned columns = kw_cli_screen_width();
     kw_cli_status_shards_print(shards, nodes, columns, &out);
     kw_cli_output(&out);
@@ -83,7 +82,7 @@ static int send_attach(struct kw_cli_meta_link *link, const struct kw_str *text)
     do { /* a conflict means that the leader has just changed the map of the same cluster */
         reply = kw_cli_meta_call(link, KW_CLI_META_WRITE, "ATTACH", text->data, option, NULL);
     } while (reply == NULL && link->code == KW_ECONFLICT);
-    int code = reply != NULL ? shards_show(link, kw_cli_reply_int(reply, 0)) : kw_cli_meta_failed(link, "attach");
+    int code = reply != NULL ? shards_show(link, kw_redis_int(reply, 0)) : kw_cli_meta_failed(link, "attach");
     freeReplyObject(reply);
     return code;
 }
@@ -108,7 +107,7 @@ static struct kw_seed *list_nodes(const struct kw_str *text, unsigned *count) {
 /* Such a proxy reads 'channels-spread' only at startup. A node that does not list its clients may have one. */
 static bool may_have_unmanaged_proxy(redisContext *link) {
     redisReply *clients = kw_cli_link_command(link, "CLIENT LIST TYPE normal");
-    const char *text = kw_cli_reply_text(clients);
+    const char *text = kw_redis_string(clients);
     bool found = text[0] == '\0' || strstr(text, " name=" KW_DISCOVERY_UNMANAGED_PROXY " ") != NULL;
     freeReplyObject(clients);
     return found;
@@ -120,7 +119,7 @@ static bool needs_no_broadcast(const struct kw_seed *node, const struct kw_cli_l
     redisContext *link = kw_cli_link_open_at(login->peer, node->host, node->port, login->user, login->password,
                                              NODE_TIMEOUT_MS, error, sizeof(error));
     redisReply *reply = kw_cli_link_command(link, "INFO modules stats commandstats");
-    const char *info = reply != NULL && reply->type == REDIS_REPLY_STRING ? reply->str : "";
+    const char *info = kw_redis_string(reply);
     bool is_unused = strstr(info, "\npubsub_channels:0\r") && strstr(info, "\npubsub_patterns:0\r") &&
                      !strstr(info, "\ncmdstat_subscribe:") && !strstr(info, "\ncmdstat_psubscribe:");
     bool may_spread = strstr(info, "\n" KW_MODULE_INFO_LINE) && (is_new || is_unused);

@@ -7,9 +7,9 @@
 #include "base/error.h"
 #include "cli/lib/link.h"
 #include "cli/lib/redis_node.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/manage/attach.h"
+#include "cluster/redis_reply.h"
 #include "cluster/topology/topology.h"
 
 enum { TIMEOUT_MS = 3000, REACH_MS = 1000 };
@@ -17,8 +17,8 @@ enum { TIMEOUT_MS = 3000, REACH_MS = 1000 };
 static int check_cluster_state(const struct kw_cli_redis_node *node) {
     redisReply *info = kw_cli_redis_node_text(node, "CLUSTER INFO");
     if (info == NULL) return kw_cli_redis_node_failure(node);
-    bool ok = kw_cli_info_is(info->str, "cluster_state", "ok");
-    long long assigned = kw_cli_info_number(info->str, "cluster_slots_assigned");
+    bool ok = kw_redis_info_is(info->str, "cluster_state", "ok");
+    long long assigned = kw_redis_info_number(info->str, "cluster_slots_assigned");
     freeReplyObject(info);
     if (assigned != KW_SLOT_COUNT) {
         kw_report_error("Cannot attach the cluster: node %s reports that only %lld of %d slots are assigned. Assign "

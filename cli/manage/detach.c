@@ -11,8 +11,8 @@
 #include "cli/lib/cluster.h"
 #include "cli/lib/command.h"
 #include "cli/lib/redis_node.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
+#include "cluster/redis_reply.h"
 
 enum { NODE_TIMEOUT_MS = 2000, META_TIMEOUT_MS = 1000, TIMEOUT_S = 10 };
 
@@ -31,10 +31,10 @@ static const struct kw_cli_option options[] = {
 /* Prompts for confirmation. Returns true for "y" or "yes". */
 static bool confirm(const redisReply *status) {
     char answer[16] = "";
-    long long shards = kw_cli_map_int(status, "shards", 0), nodes = kw_cli_map_int(status, "nodes", 0);
+    long long shards = kw_redis_map_int(status, "shards", 0), nodes = kw_redis_map_int(status, "nodes", 0);
     (void)printf("Detach cluster %s (%lld shard%s, %lld node%s)? The metadata service will stop managing its failover "
                  "and sending its slot map to the proxies. [y/N] ",
-                 kw_cli_map_text(status, "cluster"), shards, KW_CLI_PLURAL(shards), nodes, KW_CLI_PLURAL(nodes));
+                 kw_redis_map_string(status, "cluster"), shards, KW_CLI_PLURAL(shards), nodes, KW_CLI_PLURAL(nodes));
     (void)fflush(stdout);
     bool answered = fgets(answer, sizeof(answer), stdin) != NULL;
     answer[strcspn(answer, "\r\n")] = '\0';
@@ -46,13 +46,13 @@ static bool confirm(const redisReply *status) {
 
 /* `failures` lists the nodes whose settings the leader could not restore. */
 static int report_detached(const redisReply *failures) {
-    if (kw_cli_list_len(failures) == 0) {
+    if (kw_redis_len(failures) == 0) {
         (void)printf("Detached the cluster. It is still running and now uses Redis Cluster's built-in failover.\n"
                      "To attach it again, run `keyway-cli attach HOST:PORT`.\n");
         return KW_EXIT_OK;
     }
-    for (size_t i = 0; i < kw_cli_list_len(failures); i++)
-        kw_report_error("Cannot restore the settings of node %s.", kw_cli_reply_text(kw_cli_list_at(failures, i)));
+    for (size_t i = 0; i < kw_redis_len(failures); i++)
+        kw_report_error("Cannot restore the settings of node %s.", kw_redis_string(kw_redis_at(failures, i)));
     kw_report_error("The cluster is detached, but automatic failover may stay disabled on these nodes. Fix the errors, "
                     "then run `keyway-cli detach --nodes HOST:PORT`.");
     return KW_EXIT_DEGRADED;
@@ -71,7 +71,7 @@ static int detach(const struct kw_cli_context *cli) {
     redisReply *status = kw_cli_meta_call(link, KW_CLI_META_LEADER, "STATUS", NULL);
     if (status == NULL) return kw_cli_meta_failed(link, "detach");
     int code = KW_EXIT_FAILED;
-    if (kw_cli_map_int(status, "attached", 0) == 0) {
+    if (kw_redis_map_int(status, "attached", 0) == 0) {
         kw_report_error("Cannot detach: no cluster is attached.");
     } else if (cli->yes || cli->dry_run || confirm(status)) {
         code = send_detach(link);
@@ -104,7 +104,7 @@ static bool is_managed(struct kw_cli_meta_link *link, const struct kw_topology *
 /* Returns true, after an error message, if the node has restarted as a primary. Its replicas must not copy it yet. */
 static bool may_have_lost_data(const struct kw_cli_redis_node *node) {
     redisReply *info = redisCommand(node->link, "INFO keyway");
-    bool restarted = kw_cli_info_is(kw_cli_reply_text(info), "keyway_lease", "waiting");
+    bool restarted = kw_redis_info_is(kw_redis_string(info), "keyway_lease", "waiting");
     freeReplyObject(info);
     if (restarted)
         kw_report_error("Primary %s has restarted and may have lost data, which its replicas would lose too. Compare "

@@ -12,8 +12,8 @@
 #include "cli/lib/cluster.h"
 #include "cli/lib/command.h"
 #include "cli/lib/json.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
+#include "cluster/redis_reply.h"
 
 /* Longer than the leader's own failover timeout, so it expires only if the leader is gone. */
 enum { TIMEOUT_S = 20 };
@@ -62,9 +62,9 @@ static const struct {
 };
 
 static bool has_reachable_replica(const struct kw_cli_cluster *cluster, const redisReply *primary) {
-    KW_CLI_FOREACH (node, cluster->nodes) {
+    KW_REDIS_FOREACH (node, cluster->nodes) {
         bool is_replica = node != primary && kw_cli_cluster_primary(cluster, node) == primary;
-        if (is_replica && kw_cli_map_int(node, "reachable", -1) != 0) return true;
+        if (is_replica && kw_redis_map_int(node, "reachable", -1) != 0) return true;
     }
     return false;
 }
@@ -88,12 +88,12 @@ static int report_rejection(struct kw_cli_meta_link *link, const char *primary, 
 /* `took_ms` covers the entire request, so it is an upper bound on the write pause. */
 static void report_success(const struct kw_cli_context *cli, const char *old, const char *promoted,
                            unsigned long long took_ms) {
-    const redisReply *before = kw_cli_list_find(cli->cluster.nodes, "address", promoted);
+    const redisReply *before = kw_redis_find_map(cli->cluster.nodes, "address", promoted);
     bool stale = cli->force && kw_cli_node_is_out_of_sync(before);
     if (cli->json) {
         kw_cli_json_print(json_pack("{so so sI sb sI}", "primary", kw_json_text(promoted), "old_primary",
                                     kw_json_text(old), "took_ms", took_ms, "stale", stale, "stale_ms",
-                                    stale ? kw_cli_map_int(before, "stale_ms", -1) : -1));
+                                    stale ? kw_redis_map_int(before, "stale_ms", -1) : -1));
         return;
     }
     if (strcmp(old, promoted) == 0) {
@@ -111,25 +111,26 @@ static void report_success(const struct kw_cli_context *cli, const char *old, co
 
 static redisReply *send_failover(struct kw_cli_meta_link *link, const redisReply *primary, const redisReply *to,
                                  bool force) {
-    const char *argv[5] = {"FAILOVER", kw_cli_map_text(primary, "id")};
+    const char *argv[5] = {"FAILOVER", kw_redis_map_string(primary, "id")};
     size_t count = 2;
     if (to != NULL) {
         argv[count++] = "TO";
-        argv[count++] = kw_cli_map_text(to, "id");
+        argv[count++] = kw_redis_map_string(to, "id");
     }
     if (force) argv[count++] = "FORCE";
     return kw_cli_meta_call_argv(link, KW_CLI_META_ONCE, argv, NULL, count);
 }
 
 static bool announce(const struct kw_cli_context *cli, const redisReply *primary, const redisReply *to) {
-    const char *old = kw_cli_map_text(primary, "address");
+    const char *old = kw_redis_map_string(primary, "address");
     if (to == primary) return kw_cli_change("keep %s as the primary and overwrite the data of its replicas", old);
-    return kw_cli_change("promote %s to replace %s%s", to != NULL ? kw_cli_map_text(to, "address") : "the best replica",
-                         old, cli->force ? ", losing any writes that the replica lacks" : "");
+    return kw_cli_change("promote %s to replace %s%s",
+                         to != NULL ? kw_redis_map_string(to, "address") : "the best replica", old,
+                         cli->force ? ", losing any writes that the replica lacks" : "");
 }
 
 static int fail_over(const struct kw_cli_context *cli, const redisReply *primary, const redisReply *to) {
-    const char *old = kw_cli_map_text(primary, "address");
+    const char *old = kw_redis_map_string(primary, "address");
     struct kw_cli_cluster now = {0};
     if (cli->dry_run && to != primary && !has_reachable_replica(&cli->cluster, primary)) {
         kw_report_error("Cannot replace %s: its shard has no reachable replica.", old);
@@ -144,7 +145,7 @@ static int fail_over(const struct kw_cli_context *cli, const redisReply *primary
     int code = KW_EXIT_FAILED;
     if (kw_cli_cluster_read(&now, cli->meta, "failover")) {
         const char *promoted = kw_cli_cluster_owner(&now, kw_cli_cluster_first_slot(&cli->cluster, primary));
-        const char *id = kw_cli_map_text(kw_cli_list_find(now.nodes, "address", promoted), "id");
+        const char *id = kw_redis_map_string(kw_redis_find_map(now.nodes, "address", promoted), "id");
         if (!cli->force) (void)kw_cli_cluster_wait_in_sync(cli->meta, id);
         report_success(cli, old, promoted, took_ms);
         code = KW_EXIT_OK;
@@ -167,7 +168,7 @@ static int run(struct kw_cli_context *cli) {
     kw_report_error(to == primary
                         ? "Node %s is already the primary."
                         : "Node %s is not a replica of that shard. Run `keyway-cli status` to list the replicas.",
-                    kw_cli_map_text(to, "address"));
+                    kw_redis_map_string(to, "address"));
     return KW_EXIT_FAILED;
 }
 
@@ -195,7 +196,7 @@ static int resume_failover(struct kw_cli_context *cli) {
     if (!kw_cli_change("resume automatic failover")) return KW_EXIT_OK;
     redisReply *reply = kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "FAILOVER", "RESUME", NULL);
     if (reply == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
-    bool was_paused = kw_cli_reply_int(reply, 0) != 0;
+    bool was_paused = kw_redis_int(reply, 0) != 0;
     freeReplyObject(reply);
     if (cli->json)
         kw_cli_json_print(json_pack("{sb sb}", "paused", false, "was_paused", was_paused));

@@ -10,8 +10,8 @@
 #include "cli/lib/args.h"
 #include "cli/lib/command.h"
 #include "cli/lib/link.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
+#include "cluster/redis_reply.h"
 #include "lua/library/library.h"
 #include "lua/scripts/embedded.h"
 
@@ -37,10 +37,10 @@ static int load(struct kw_cli_context *cli) {
 /* Prints the loaded library's own description of each function. */
 static bool functions_print(redisContext *proxy) {
     redisReply *usages = kw_cli_link_command(proxy, "FCALL_RO kw_help 0");
-    size_t count = kw_cli_list_len(usages);
-    for (size_t i = 0; i < count; i++) (void)puts(kw_cli_reply_text(usages->element[i]));
+    size_t count = kw_redis_len(usages);
+    for (size_t i = 0; i < count; i++) (void)puts(kw_redis_string(usages->element[i]));
     if (count == 0)
-        kw_report_error("Cannot list the functions: %s", kw_cli_reply_error(usages, "kw_help returned no list"));
+        kw_report_error("Cannot list the functions: %s", kw_redis_error(usages, "kw_help returned no list"));
     freeReplyObject(usages);
     return count > 0;
 }
@@ -48,8 +48,8 @@ static bool functions_print(redisContext *proxy) {
 static int list(struct kw_cli_context *cli) {
     redisContext *proxy = cli->proxy;
     redisReply *found = kw_cli_link_command(proxy, "FUNCTION LIST LIBRARYNAME " KW_LIBRARY_NAME " WITHCODE");
-    const redisReply *library = kw_cli_list_at(found, 0);
-    bool same = strcmp(kw_cli_map_text(library, "library_code"), kw_lua_library) == 0;
+    const redisReply *library = kw_redis_at(found, 0);
+    bool same = strcmp(kw_redis_map_string(library, "library_code"), kw_lua_library) == 0;
     int code = KW_EXIT_FAILED;
     if (found == NULL || found->type == REDIS_REPLY_ERROR)
         kw_report_error("Cannot list the functions: %s", found != NULL ? found->str : proxy->errstr);

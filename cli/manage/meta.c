@@ -12,9 +12,9 @@
 
 #include "cli/inspect/status.h"
 #include "cli/lib/json.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
+#include "cluster/redis_reply.h"
 
 enum { ID_SIZE = 24, ADDRESS_SIZE = 288, LIST_TIMEOUT_MS = 2000 };
 /* The default exceeds the 30 seconds that raft/store gives a new member, so that the leader's own error is shown. */
@@ -60,7 +60,7 @@ static int list(struct kw_cli_context *cli) {
         kw_cli_json_print(kw_cli_status_members_json(&status));
     } else {
         kw_cli_status_members_print(&status, kw_cli_screen_width(), &out);
-        if (kw_cli_map_int(status.status, "leader", 0) == 0)
+        if (kw_redis_map_int(status.status, "leader", 0) == 0)
             kw_str_append_text(&out, "\nThe metadata service has no leader.\n");
     }
     kw_cli_output(&out);
@@ -82,8 +82,8 @@ static bool is_plausible(struct kw_cli_context *cli, const char *id) {
     redisReply *status = kw_cli_meta_query(cli->meta, "STATUS", cli->command);
     if (status == NULL) return false;
     bool found = id == NULL;
-    KW_CLI_FOREACH (member, kw_cli_map_get(status, "members"))
-        found = found || kw_cli_map_int(member, "id", 0) == strtoll(id, NULL, 10);
+    KW_REDIS_FOREACH (member, kw_redis_map_get(status, "members"))
+        found = found || kw_redis_map_int(member, "id", 0) == strtoll(id, NULL, 10);
     if (!found) kw_report_error("No metadata node has ID %s. Run `keyway-cli meta list` to list them.", id);
     freeReplyObject(status);
     return found;

@@ -16,9 +16,9 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/file.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/manage/meta.h"
+#include "cluster/redis_reply.h"
 
 enum { FILE_MAX_BYTES = 512 * 1024 * 1024 };
 
@@ -32,7 +32,7 @@ int kw_cli_meta_backup(struct kw_cli_context *cli) {
     if (!cli->force && access(path, F_OK) == 0) return report_file_exists(path);
     redisReply *status = kw_cli_meta_call(cli->meta, KW_CLI_META_LEADER, "STATUS", NULL);
     if (status == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
-    long long index = kw_cli_map_int(status, "applied_index", 0);
+    long long index = kw_redis_map_int(status, "applied_index", 0);
     freeReplyObject(status);
     redisReply *image = kw_cli_meta_call(cli->meta, KW_CLI_META_ANY, "BACKUP", NULL);
     if (image == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
@@ -87,8 +87,8 @@ static void tables_print(struct kw_cli_meta_link *link) {
     for (size_t i = 0; i < KW_ARRAY_LEN(tables); i++) {
         redisReply *count = kw_cli_meta_call(link, KW_CLI_META_ANY, "COUNT", tables[i], NULL);
         if (count == NULL) continue;
-        if (kw_cli_reply_int(count, 0) > 0) {
-            (void)printf("%s%lld %s", separator, kw_cli_reply_int(count, 0), tables[i]);
+        if (kw_redis_int(count, 0) > 0) {
+            (void)printf("%s%lld %s", separator, kw_redis_int(count, 0), tables[i]);
             separator = ", ";
         }
         freeReplyObject(count);
@@ -103,12 +103,12 @@ static int result_print(struct kw_cli_context *cli, size_t len) {
         kw_report_error("The restore succeeded, but the summary is unavailable: %s", cli->meta->error);
         return KW_EXIT_OK;
     }
-    (void)printf("  cluster %s, recovery epoch %lld, index %lld\n", kw_cli_map_text(status, "cluster"),
-                 kw_cli_map_int(status, "recovery_epoch", 0), kw_cli_map_int(status, "applied_index", 0));
-    long long shards = kw_cli_map_int(status, "shards", 0), nodes = kw_cli_map_int(status, "nodes", 0);
+    (void)printf("  cluster %s, recovery epoch %lld, index %lld\n", kw_redis_map_string(status, "cluster"),
+                 kw_redis_map_int(status, "recovery_epoch", 0), kw_redis_map_int(status, "applied_index", 0));
+    long long shards = kw_redis_map_int(status, "shards", 0), nodes = kw_redis_map_int(status, "nodes", 0);
     (void)printf("  %lld shard%s, %lld node%s, %lld slots, slot map version %lld\n", shards, KW_CLI_PLURAL(shards),
-                 nodes, KW_CLI_PLURAL(nodes), kw_cli_map_int(status, "slots", 0),
-                 kw_cli_map_int(status, "map_version", 0));
+                 nodes, KW_CLI_PLURAL(nodes), kw_redis_map_int(status, "slots", 0),
+                 kw_redis_map_int(status, "map_version", 0));
     freeReplyObject(status);
     tables_print(cli->meta);
     return KW_EXIT_OK;

@@ -13,12 +13,12 @@
 #include "base/clock.h"
 #include "cli/lib/json.h"
 #include "cli/lib/process.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/lib/table.h"
 #include "cli/lib/text.h"
 #include "cli/manage/migration_size.h"
 #include "cluster/migration/operation.h"
+#include "cluster/redis_reply.h"
 
 enum { POLL_MS = 50, LOG_PROGRESS_MS = 5000 };
 /* How long to wait without progress: while a node rejects a step, and for any other reason. */
@@ -61,11 +61,11 @@ static redisReply *submit(struct kw_cli_meta_link *link, bool dry_run) {
 
 static void plan_print(const redisReply *plan) {
     struct kw_cli_table table = {.titles = {"FROM", "TO", ">SLOTS", "WHICH"}};
-    KW_CLI_FOREACH (leg, plan) {
-        kw_cli_table_text(&table, kw_cli_map_text(leg, "from"));
-        kw_cli_table_text(&table, kw_cli_map_text(leg, "to"));
-        kw_cli_table_number(&table, kw_cli_map_int(leg, "slot_count", 0));
-        kw_cli_table_text(&table, kw_cli_map_text(leg, "slots"));
+    KW_REDIS_FOREACH (leg, plan) {
+        kw_cli_table_text(&table, kw_redis_map_string(leg, "from"));
+        kw_cli_table_text(&table, kw_redis_map_string(leg, "to"));
+        kw_cli_table_number(&table, kw_redis_map_int(leg, "slot_count", 0));
+        kw_cli_table_text(&table, kw_redis_map_string(leg, "slots"));
     }
     kw_cli_table_output(&table, 0);
 }
@@ -74,11 +74,11 @@ static void plan_print(const redisReply *plan) {
 static void plan_measure(const redisReply *plan, unsigned total_slots) {
     char amount[KW_CLI_AMOUNT_SIZE];
     memset(&size, 0, sizeof(size));
-    KW_CLI_FOREACH (leg, plan) {
+    KW_REDIS_FOREACH (leg, plan) {
         struct kw_slot_set slots = {0};
-        const char *ranges = kw_cli_map_text(leg, "slots");
+        const char *ranges = kw_redis_map_string(leg, "slots");
         if (kw_slot_set_parse(&slots, ranges, ranges + strlen(ranges)) != NULL)
-            kw_cli_migration_measure(&size, kw_cli_map_text(leg, "from"), &slots, total_slots);
+            kw_cli_migration_measure(&size, kw_redis_map_string(leg, "from"), &slots, total_slots);
     }
     uint64_t bytes = kw_cli_migration_bytes(&size, NULL);
     if (bytes == 0) return;
@@ -105,7 +105,7 @@ static bool plan_is_accepted(const struct kw_cli_context *cli) {
 /* Returns the text of the running migration, "" if there is none, or NULL after reporting an error. Free `*reply`. */
 static const char *fetch_running(struct kw_cli_meta_link *link, redisReply **reply) {
     *reply = kw_cli_meta_query(link, "OPS", "ops");
-    return *reply != NULL ? kw_cli_map_text(kw_cli_list_find(*reply, "kind", "move"), "detail") : NULL;
+    return *reply != NULL ? kw_redis_map_string(kw_redis_find_map(*reply, "kind", "move"), "detail") : NULL;
 }
 
 /* What has happened since watching began. */
@@ -161,7 +161,7 @@ static void running_measure(struct kw_cli_meta_link *link, const struct kw_migra
     for (unsigned i = 0; i < op->transfer_count; i++) {
         const redisReply *source =
             kw_cli_cluster_primary(&cluster, kw_cli_cluster_by_id(&cluster, op->transfers[i].from));
-        kw_cli_migration_measure(&size, kw_cli_map_text(source, "address"), &op->transfers[i].slots,
+        kw_cli_migration_measure(&size, kw_redis_map_string(source, "address"), &op->transfers[i].slots,
                                  op->total - op->moved - op->skipped);
     }
     kw_cli_cluster_deinit(&cluster);
@@ -271,7 +271,7 @@ static json_t *outcome_json(const char *text, const char *why) {
 static int report_outcome(struct kw_cli_meta_link *link, bool json) {
     redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_LEADER, "GET", "operations", "move", NULL);
     if (reply == NULL) return kw_cli_meta_failed(link, "ops");
-    const char *text = kw_cli_reply_text(reply);
+    const char *text = kw_redis_string(reply);
     const char *why = strstr(text, " why=");
     unsigned long long left = field(text, "left");
     why = why != NULL ? why + strlen(" why=") : "";
@@ -364,9 +364,9 @@ int kw_cli_migration_report_none(const struct kw_cli_context *cli) {
 int kw_cli_migration_run(struct kw_cli_meta_link *link, const struct kw_cli_context *cli) {
     redisReply *plan = submit(link, true);
     if (plan == NULL) return kw_cli_meta_failed(link, kw_cli_migration.argv[0]);
-    size_t legs = kw_cli_list_len(plan);
+    size_t legs = kw_redis_len(plan);
     long long slots = 0;
-    KW_CLI_FOREACH (leg, plan) slots += kw_cli_map_int(leg, "slot_count", 0);
+    KW_REDIS_FOREACH (leg, plan) slots += kw_redis_map_int(leg, "slot_count", 0);
     if (legs > 0 && cli->json && cli->dry_run)
         kw_cli_json_print(kw_cli_json_maps(plan));
     else if (legs > 0 && !cli->json)

@@ -11,8 +11,8 @@
 #include "cli/lib/command.h"
 #include "cli/lib/keys.h"
 #include "cli/lib/link.h"
-#include "cli/lib/reply.h"
 #include "cluster/keyspace/namespace.h"
+#include "cluster/redis_reply.h"
 
 enum {
     SAMPLED_KEYS = 200000,
@@ -49,9 +49,9 @@ static void add_large_key(struct kw_cli_migration_size *size, const redisReply *
 /* Reads the sizes of a slot's sample. Its large keys say nothing about the keys that were not sampled. */
 static void read_sizes(struct kw_cli_migration_size *size, redisContext *link, const struct sample *sample) {
     uint64_t large_bytes = 0, small_bytes = 0, large = 0, small = 0;
-    KW_CLI_FOREACH (key, sample->keys) {
+    KW_REDIS_FOREACH (key, sample->keys) {
         redisReply *reply = next_reply(link);
-        uint64_t bytes = (uint64_t)kw_cli_reply_int(reply, 0);
+        uint64_t bytes = (uint64_t)kw_redis_int(reply, 0);
         freeReplyObject(reply);
         if (bytes >= LARGE_BYTES) {
             add_large_key(size, key, sample->slot, bytes);
@@ -62,7 +62,7 @@ static void read_sizes(struct kw_cli_migration_size *size, redisContext *link, c
             small++;
         }
     }
-    uint64_t count = (uint64_t)kw_cli_reply_int(sample->count, 0);
+    uint64_t count = (uint64_t)kw_redis_int(sample->count, 0);
     size->slot_bytes[sample->slot] =
         large_bytes + (small > 0 && count > large ? small_bytes / small * (count - large) : 0);
 }
@@ -78,7 +78,7 @@ static void measure_batch(struct kw_cli_migration_size *size, redisContext *link
         batch[i].keys = next_reply(link);
     }
     for (unsigned i = 0; i < count; i++) {
-        KW_CLI_FOREACH (key, batch[i].keys)
+        KW_REDIS_FOREACH (key, batch[i].keys)
             (void)redisAppendCommand(link, "MEMORY USAGE %b", key->str, (size_t)key->len);
     }
     for (unsigned i = 0; i < count; i++) {

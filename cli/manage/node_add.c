@@ -15,10 +15,10 @@
 #include "cli/lib/cluster.h"
 #include "cli/lib/link.h"
 #include "cli/lib/redis_node.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/manage/access_check.h"
 #include "cli/manage/node.h"
+#include "cluster/redis_reply.h"
 #include "cluster/topology/lock_module.h"
 
 enum { LOG_PROGRESS_MS = 5000, MEGABYTE = 1024 * 1024 };
@@ -35,7 +35,7 @@ struct addition {
 };
 
 static const char *primary_address(const struct addition *add) {
-    return kw_cli_map_text(add->primary, "address");
+    return kw_redis_map_string(add->primary, "address");
 }
 
 /* ---- Checks */
@@ -43,7 +43,7 @@ static const char *primary_address(const struct addition *add) {
 /* Returns the major and minor version as one number, such as 7000 for "7.0.15", or 0 if the field is missing. */
 static long long version_of(const char *info, const char *field) {
     char text[32], *end;
-    long major = strtol(kw_cli_info_text(info, field, text, sizeof(text)), &end, 10);
+    long major = strtol(kw_redis_info_text(info, field, text, sizeof(text)), &end, 10);
     return major * 1000LL + (*end == '.' ? strtol(end + 1, NULL, 10) : 0);
 }
 
@@ -63,9 +63,9 @@ static bool version_check(const struct addition *add, const char *info, const ch
 /* Returns the reply to CONFIG GET, which the caller frees, or NULL after reporting an error. */
 static redisReply *setting_get(const struct addition *add, const char *name) {
     redisReply *reply = kw_cli_link_command(add->node.link, "CONFIG GET %s", name);
-    if (kw_cli_list_len(reply) == 2) return reply;
+    if (kw_redis_len(reply) == 2) return reply;
     kw_report_error("Node %s did not return its '%s' setting: %s", add->node.name, name,
-                    kw_cli_reply_error(reply, "no response"));
+                    kw_redis_error(reply, "no response"));
     freeReplyObject(reply);
     return NULL;
 }
@@ -78,8 +78,8 @@ static bool password_check(const struct addition *add, const struct kw_cli_redis
     bool good = false;
     if (password == NULL) goto out;
     redisContext *link =
-        kw_cli_link_open_at(KW_TLS_NODES, primary->host, primary->port, kw_cli_reply_text(user->element[1]),
-                            kw_cli_reply_text(password->element[1]), KW_CLI_NODE_ANSWER_MS, error, sizeof(error));
+        kw_cli_link_open_at(KW_TLS_NODES, primary->host, primary->port, kw_redis_string(user->element[1]),
+                            kw_redis_string(password->element[1]), KW_CLI_NODE_ANSWER_MS, error, sizeof(error));
     good = link != NULL && kw_cli_link_succeeds(link, error, sizeof(error), "PING");
     redisFree(link);
     if (!good)
@@ -127,7 +127,7 @@ static bool role_check(struct addition *add, const struct kw_topology *view, uns
         kw_report_error("Node %s is already a replica. If you added its shard earlier, run `keyway-cli rebalance` to "
                         "finish. Otherwise, pass the address of a new, empty node.",
                         name);
-    } else if (strcmp(node->id, kw_cli_map_text(add->primary, "id")) == 0) {
+    } else if (strcmp(node->id, kw_redis_map_string(add->primary, "id")) == 0) {
         kw_report_error("Node %s is the primary of that shard. Pass the address of a new, empty node.", name);
     } else if (view->node_count > 1 && !kw_cli_cluster_overlaps(&add->cluster, view, self)) {
         kw_report_error("Node %s belongs to another cluster. Check its address, and which cluster this command "
@@ -137,7 +137,7 @@ static bool role_check(struct addition *add, const struct kw_topology *view, uns
         kw_report_error("Node %s already owns %u slot%s. Pass the address of a new, empty node.", name,
                         node->slot_count, KW_CLI_PLURAL(node->slot_count));
     } else if (!node->primary && node->primary_index >= 0 &&
-               strcmp(view->nodes[node->primary_index].id, kw_cli_map_text(add->primary, "id")) != 0) {
+               strcmp(view->nodes[node->primary_index].id, kw_redis_map_string(add->primary, "id")) != 0) {
         kw_report_error("Node %s is already a replica of %s. Run `keyway-cli node remove %s` first.", name,
                         view->nodes[node->primary_index].addr, name);
     } else {
@@ -164,7 +164,7 @@ static bool check_module(const struct addition *add, struct kw_cli_meta_link *li
     if (kw_module_is_listed(info)) return true;
     redisReply *status = kw_cli_meta_query(link, "STATUS", add->options->command);
     if (status == NULL) return false;
-    bool required = kw_cli_map_int(status, "cross_slot_writes", 0) != 0;
+    bool required = kw_redis_map_int(status, "cross_slot_writes", 0) != 0;
     freeReplyObject(status);
     if (required)
         kw_report_error("Node %s has not loaded the Keyway module, which this cluster needs for cross-slot writes. %s",
@@ -215,11 +215,11 @@ static bool introduce(const struct addition *add, const struct kw_cli_redis_node
 
 /* Skips unreachable nodes other than the primary. They learn of the new node through gossip. */
 static bool introduce_to_all(const struct addition *add, bool waits) {
-    KW_CLI_FOREACH (at, add->cluster.nodes) {
+    KW_REDIS_FOREACH (at, add->cluster.nodes) {
         struct kw_cli_redis_node node;
-        if (!waits && kw_cli_map_int(at, "reachable", -1) == 0) continue;
-        if (strcmp(kw_cli_map_text(at, "id"), add->id) == 0) continue;
-        if (kw_cli_redis_node_open_at(&node, kw_cli_map_text(at, "address"), &add->options->login,
+        if (!waits && kw_redis_map_int(at, "reachable", -1) == 0) continue;
+        if (strcmp(kw_redis_map_string(at, "id"), add->id) == 0) continue;
+        if (kw_cli_redis_node_open_at(&node, kw_redis_map_string(at, "address"), &add->options->login,
                                       KW_CLI_NODE_ANSWER_MS) != 0) {
             if (at == add->primary) return false;
             continue;
@@ -240,7 +240,7 @@ static bool join(const struct addition *add) {
 static bool start_replication(const struct addition *add) {
     char error[256];
     while (!kw_cli_link_succeeds(add->node.link, error, sizeof(error), "CLUSTER REPLICATE %s",
-                                 kw_cli_map_text(add->primary, "id"))) {
+                                 kw_redis_map_string(add->primary, "id"))) {
         if (strstr(error, "Unknown node") == NULL) {
             kw_report_error("CLUSTER REPLICATE failed on node %s: %s", add->node.name, error);
             return false;
@@ -257,10 +257,10 @@ static bool wait_for_sync(const struct addition *add) {
     for (;;) {
         redisReply *info = kw_cli_redis_node_text(&add->node, "INFO");
         if (info == NULL) return false;
-        bool done = kw_cli_info_is(info->str, "master_link_status", "up") &&
-                    kw_cli_info_is(info->str, "master_sync_in_progress", "0") &&
-                    !kw_cli_info_is(info->str, "loading", "1");
-        long long bytes = kw_cli_info_number(info->str, "master_sync_read_bytes");
+        bool done = kw_redis_info_is(info->str, "master_link_status", "up") &&
+                    kw_redis_info_is(info->str, "master_sync_in_progress", "0") &&
+                    !kw_redis_info_is(info->str, "loading", "1");
+        long long bytes = kw_redis_info_number(info->str, "master_sync_read_bytes");
         freeReplyObject(info);
         if (done) return true;
         if (kw_clock_ms() - reported_ms >= LOG_PROGRESS_MS) {

@@ -14,9 +14,9 @@
 #include "cli/lib/cluster.h"
 #include "cli/lib/link.h"
 #include "cli/lib/redis_node.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/manage/node.h"
+#include "cluster/redis_reply.h"
 
 enum {
     FORGET_RETRY_MS = 3000,
@@ -30,31 +30,31 @@ enum {
 /* Returns the number of other reachable replicas in the node's shard. */
 static unsigned count_other_replicas(const struct kw_cli_cluster *cluster, const redisReply *node) {
     unsigned count = 0;
-    KW_CLI_FOREACH (other, cluster->nodes) {
-        bool sibling = strcmp(kw_cli_map_text(other, "primary"), kw_cli_map_text(node, "primary")) == 0;
+    KW_REDIS_FOREACH (other, cluster->nodes) {
+        bool sibling = strcmp(kw_redis_map_string(other, "primary"), kw_redis_map_string(node, "primary")) == 0;
         count += other != node && sibling && !kw_cli_cluster_is_primary(other) &&
-                 kw_cli_map_int(other, "failed", 0) == 0 && kw_cli_map_int(other, "reachable", -1) != 0;
+                 kw_redis_map_int(other, "failed", 0) == 0 && kw_redis_map_int(other, "reachable", -1) != 0;
     }
     return count;
 }
 
 /* A node can take over the address of one that is down. Returns true if `name` can mean only `node`. */
 static bool is_unambiguous(const struct kw_cli_cluster *cluster, const redisReply *node, const char *name) {
-    const char *address = kw_cli_map_text(node, "address");
+    const char *address = kw_redis_map_string(node, "address");
     if (kw_cli_cluster_by_id(cluster, name) == node) return true;
-    KW_CLI_FOREACH (other, cluster->nodes) {
-        if (other == node || strcmp(kw_cli_map_text(other, "address"), address) != 0) continue;
+    KW_REDIS_FOREACH (other, cluster->nodes) {
+        if (other == node || strcmp(kw_redis_map_string(other, "address"), address) != 0) continue;
         kw_report_error("Cannot remove node %s: nodes %.8s and %.8s are both listed at that address. Pass the ID "
                         "instead. Run `keyway-cli status` to see which one is unreachable.",
-                        address, kw_cli_map_text(node, "id"), kw_cli_map_text(other, "id"));
+                        address, kw_redis_map_string(node, "id"), kw_redis_map_string(other, "id"));
         return false;
     }
     return true;
 }
 
 static bool can_remove(const struct kw_cli_cluster *cluster, const redisReply *node, bool yes) {
-    const char *address = kw_cli_map_text(node, "address");
-    long long slots = kw_cli_map_int(node, "slots", 0);
+    const char *address = kw_redis_map_string(node, "address");
+    long long slots = kw_redis_map_int(node, "slots", 0);
     const redisReply *primary = kw_cli_cluster_primary(cluster, node);
     if (slots > 0) {
         kw_report_error("Cannot remove node %s: it is a primary with %lld slot%s. Promote one of its replicas with "
@@ -66,23 +66,23 @@ static bool can_remove(const struct kw_cli_cluster *cluster, const redisReply *n
     if (replica != NULL) {
         kw_report_error("Node %s is still a replica of %s. Remove the replica first, or remove both with `keyway-cli "
                         "shard remove`.",
-                        kw_cli_map_text(replica, "address"), address);
+                        kw_redis_map_string(replica, "address"), address);
         return false;
     }
     if (yes || primary == node || primary == NULL || count_other_replicas(cluster, node) > 0) return true;
     kw_report_error(
         "Node %s is the last replica of %s. Without it, the shard cannot fail over. Pass --yes to remove it anyway.",
-        address, kw_cli_map_text(primary, "address"));
+        address, kw_redis_map_string(primary, "address"));
     return false;
 }
 
 /* Returns true if any node accepts the credentials. Otherwise, retrying would not help. */
 static bool can_log_in(const struct kw_cli_cluster *cluster, const struct kw_cli_login *login) {
-    KW_CLI_FOREACH (at, cluster->nodes) {
+    KW_REDIS_FOREACH (at, cluster->nodes) {
         struct kw_cli_redis_node node;
         unsigned self;
-        if (kw_cli_map_int(at, "reachable", -1) == 0) continue;
-        if (kw_cli_redis_node_open_at(&node, kw_cli_map_text(at, "address"), login, KW_CLI_NODE_ANSWER_MS) != 0)
+        if (kw_redis_map_int(at, "reachable", -1) == 0) continue;
+        if (kw_cli_redis_node_open_at(&node, kw_redis_map_string(at, "address"), login, KW_CLI_NODE_ANSWER_MS) != 0)
             continue;
         struct kw_topology *view = kw_cli_redis_node_topology(&node, &self, NULL);
         bool responded = view != NULL;
@@ -98,16 +98,15 @@ static bool can_log_in(const struct kw_cli_cluster *cluster, const struct kw_cli
 
 static bool has_subscribers(redisContext *link) {
     redisReply *channels = kw_cli_link_command(link, "PUBSUB CHANNELS");
-    bool any = channels != NULL && channels->elements > 0;
+    bool any = kw_redis_len(channels) > 0;
     freeReplyObject(channels);
     return any || kw_cli_link_number(link, "PUBSUB NUMPAT", 0) > 0;
 }
 
 static long long count_published(redisContext *link) {
-    static const char field[] = "cmdstat_publish:calls=";
     redisReply *stats = kw_cli_link_command(link, "INFO commandstats");
-    const char *at = stats != NULL && stats->str != NULL ? strstr(stats->str, field) : NULL;
-    long long count = at != NULL ? strtoll(at + strlen(field), NULL, 10) : 0;
+    const char *at = kw_redis_info_find(kw_redis_string(stats), "cmdstat_publish");
+    long long count = at != NULL ? strtoll(at + strlen("calls="), NULL, 10) : 0;
     freeReplyObject(stats);
     return count;
 }
@@ -133,7 +132,7 @@ static void wait_for_pubsub_to_leave(const char *address, const struct kw_cli_lo
 static bool forget_at(const redisReply *at, const struct kw_cli_login *login, const char *id) {
     char error[256];
     struct kw_cli_redis_node node;
-    if (kw_cli_redis_node_open_at(&node, kw_cli_map_text(at, "address"), login, KW_CLI_NODE_ANSWER_MS) != 0)
+    if (kw_cli_redis_node_open_at(&node, kw_redis_map_string(at, "address"), login, KW_CLI_NODE_ANSWER_MS) != 0)
         return false;
     bool good = kw_cli_link_succeeds(node.link, error, sizeof(error), "CLUSTER FORGET %s", id) ||
                 strstr(error, "Unknown node") != NULL;
@@ -145,8 +144,8 @@ static bool forget_at(const redisReply *at, const struct kw_cli_login *login, co
 static unsigned forget_everywhere(const struct kw_cli_cluster *cluster, const struct kw_cli_login *login,
                                   const char *id) {
     unsigned missed = 0;
-    KW_CLI_FOREACH (at, cluster->nodes) {
-        if (strcmp(kw_cli_map_text(at, "id"), id) != 0) missed += !forget_at(at, login, id);
+    KW_REDIS_FOREACH (at, cluster->nodes) {
+        if (strcmp(kw_redis_map_string(at, "id"), id) != 0) missed += !forget_at(at, login, id);
     }
     return missed;
 }
@@ -210,7 +209,7 @@ static int resume_removal(const struct kw_cli_node_options *options, const struc
     kw_cli_redis_node_close(&node);
     if (listed != NULL) { /* a reset would skip the checks, and leave the node in the cluster */
         kw_report_error("Cannot remove node %s: the cluster knows it as %s. Pass that address.", options->address,
-                        kw_cli_map_text(listed, "address"));
+                        kw_redis_map_string(listed, "address"));
         return KW_EXIT_FAILED;
     }
     if (ours && !kw_cli_change(KW_CLI_NODE_REMOVAL, options->address)) return KW_EXIT_OK;
@@ -226,8 +225,8 @@ static int resume_removal(const struct kw_cli_node_options *options, const struc
 
 /* Repeats CLUSTER FORGET, for nodes that were unreachable or have rediscovered the node. */
 static void forget_again(const struct kw_cli_cluster *now, const struct kw_cli_login *login, const char *id) {
-    KW_CLI_FOREACH (at, now->nodes) {
-        if (kw_cli_map_int(at, "reachable", 0) == 1 && strcmp(kw_cli_map_text(at, "id"), id) != 0)
+    KW_REDIS_FOREACH (at, now->nodes) {
+        if (kw_redis_map_int(at, "reachable", 0) == 1 && strcmp(kw_redis_map_string(at, "id"), id) != 0)
             (void)forget_at(at, login, id);
     }
 }
@@ -245,9 +244,9 @@ static bool wait_until_unlisted(struct kw_cli_meta_link *link, const struct kw_c
         if (!kw_cli_cluster_read(&now, link, "node remove")) break;
         const redisReply *node = kw_cli_cluster_by_id(&now, id);
         gone = node == NULL;
-        if (!gone && *emptied == RESET_FAILED && kw_cli_map_int(node, "reachable", 0) == 1 &&
+        if (!gone && *emptied == RESET_FAILED && kw_redis_map_int(node, "reachable", 0) == 1 &&
             kw_clock_ms() >= reset_ms) {
-            *emptied = reset(kw_cli_map_text(node, "address"), id, &options->login);
+            *emptied = reset(kw_redis_map_string(node, "address"), id, &options->login);
             reset_ms = kw_clock_ms() + FORGET_RETRY_MS;
         }
         if (!gone && kw_clock_ms() >= retry_ms) {
@@ -266,10 +265,10 @@ static bool remove_if_rejoined(struct kw_cli_meta_link *link, const struct kw_cl
     struct kw_cli_cluster now = {0};
     bool good = kw_cli_cluster_read(&now, link, "node remove");
     const redisReply *back = good ? kw_cli_cluster_find(&now, address) : NULL;
-    if (back != NULL && kw_cli_cluster_by_id(before, kw_cli_map_text(back, "id")) == NULL) {
-        (void)forget_everywhere(&now, &options->login, kw_cli_map_text(back, "id"));
-        enum reset_result emptied = reset(address, kw_cli_map_text(back, "id"), &options->login);
-        good = wait_until_unlisted(link, options, kw_cli_map_text(back, "id"), &emptied);
+    if (back != NULL && kw_cli_cluster_by_id(before, kw_redis_map_string(back, "id")) == NULL) {
+        (void)forget_everywhere(&now, &options->login, kw_redis_map_string(back, "id"));
+        enum reset_result emptied = reset(address, kw_redis_map_string(back, "id"), &options->login);
+        good = wait_until_unlisted(link, options, kw_redis_map_string(back, "id"), &emptied);
     }
     kw_cli_cluster_deinit(&now);
     return good;
@@ -277,10 +276,10 @@ static bool remove_if_rejoined(struct kw_cli_meta_link *link, const struct kw_cl
 
 static int remove_node(struct kw_cli_meta_link *link, const struct kw_cli_node_options *options,
                        const struct kw_cli_cluster *cluster, const redisReply *node) {
-    const char *address = kw_cli_map_text(node, "address");
-    const char *id = kw_cli_map_text(node, "id");
+    const char *address = kw_redis_map_string(node, "address");
+    const char *id = kw_redis_map_string(node, "id");
     if (!kw_cli_change(KW_CLI_NODE_REMOVAL, address)) return KW_EXIT_OK;
-    if (kw_cli_map_int(node, "reachable", -1) != 0) wait_for_pubsub_to_leave(address, &options->login);
+    if (kw_redis_map_int(node, "reachable", -1) != 0) wait_for_pubsub_to_leave(address, &options->login);
     unsigned missed = forget_everywhere(cluster, &options->login, id);
     enum reset_result emptied = reset(address, id, &options->login);
     if (!wait_until_unlisted(link, options, id, &emptied)) return KW_EXIT_FAILED;

@@ -4,30 +4,29 @@
 
 #include "cli/lib/command.h"
 #include "cli/lib/json.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
 #include "cli/lib/table.h"
 #include "cli/manage/migration.h"
+#include "cluster/redis_reply.h"
 
 /* Prints the maintenance steps that the leader keeps retrying. They have no operation record. */
 static void print_problems(struct kw_cli_meta_link *link) {
     redisReply *problems = kw_cli_meta_call(link, KW_CLI_META_LEADER, "PROBLEMS", NULL);
-    KW_CLI_FOREACH (problem, problems) (void)printf("Warning: %s\n", kw_cli_reply_text(problem));
+    KW_REDIS_FOREACH (problem, problems) (void)printf("Warning: %s\n", kw_redis_string(problem));
     freeReplyObject(problems);
 }
 
 static void print_operations(const redisReply *ops) {
     struct kw_cli_table table = {.titles = {"OPERATION", "STEP", "DETAIL"}};
-    for (size_t i = 0; i < kw_cli_list_len(ops); i++) {
-        const redisReply *op = kw_cli_list_at(ops, i);
+    KW_REDIS_FOREACH (op, ops) {
         struct kw_str detail = {0};
-        if (strcmp(kw_cli_map_text(op, "kind"), "move") == 0)
-            kw_cli_migration_describe(&detail, kw_cli_map_text(op, "detail"));
+        if (strcmp(kw_redis_map_string(op, "kind"), "move") == 0)
+            kw_cli_migration_describe(&detail, kw_redis_map_string(op, "detail"));
         else
-            kw_str_append_text(&detail, kw_cli_map_text(op, "detail"));
-        kw_cli_table_text(&table, kw_cli_map_text(op, "kind"));
-        kw_cli_table_text(&table, kw_cli_map_text(op, "step"));
+            kw_str_append_text(&detail, kw_redis_map_string(op, "detail"));
+        kw_cli_table_text(&table, kw_redis_map_string(op, "kind"));
+        kw_cli_table_text(&table, kw_redis_map_string(op, "step"));
         kw_cli_table_text(&table, detail.data);
         kw_str_deinit(&detail);
     }
@@ -65,7 +64,7 @@ static int change(struct kw_cli_context *cli, const char *command, const char *s
     enum { TRIES = 50 };
     redisReply *reply = NULL, *ops = kw_cli_meta_query(cli->meta, "OPS", "ops");
     if (ops == NULL) return KW_EXIT_FAILED;
-    bool running = kw_cli_list_find(ops, "kind", "move") != NULL;
+    bool running = kw_redis_find_map(ops, "kind", "move") != NULL;
     freeReplyObject(ops);
     if (!running) return report_none_running();
     if (!kw_cli_change("%s the slot migration", command)) return KW_EXIT_OK;

@@ -10,9 +10,9 @@
 #include "cli/lib/json.h"
 #include "cli/lib/link.h"
 #include "cli/lib/process.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
+#include "cluster/redis_reply.h"
 
 enum { ON_LIST = 1, ON_REMOVE = 2 };
 enum { POLL_MS = 100, DELAY_MAX_S = 3600, UPGRADE_TIMEOUT_S = 2 * 3600, ID_LEN = 40, ERROR_SIZE = 256 };
@@ -23,7 +23,7 @@ static int list(struct kw_cli_context *cli) {
     if (proxies == NULL) return KW_EXIT_FAILED;
     if (cli->json)
         kw_cli_json_print(kw_cli_json_maps(proxies));
-    else if (kw_cli_list_len(proxies) == 0)
+    else if (kw_redis_len(proxies) == 0)
         kw_str_append_text(&out, "No proxies are registered.\n");
     else
         kw_cli_status_proxies_print(proxies, kw_cli_screen_width(), &out);
@@ -49,13 +49,13 @@ static bool remove_check(struct kw_cli_context *cli) {
 static bool responds(const redisReply *proxy) {
     char error[ERROR_SIZE], id[ID_LEN + 1];
     const struct kw_cli_login anonymous = {0};
-    const char *address = kw_cli_map_text(proxy, "address");
+    const char *address = kw_redis_map_string(proxy, "address");
     redisContext *link = kw_cli_link_open_proxy(address, error, sizeof(error));
     /* A rejected login is a response too. */
     if (link == NULL) link = kw_cli_link_open_address(KW_TLS_PROXIES, address, &anonymous, 2000, error, sizeof(error));
     redisReply *info = kw_cli_link_command(link, "INFO metadata");
-    kw_cli_info_text(kw_cli_reply_text(info), "proxy_id", id, sizeof(id));
-    bool same = info != NULL && (id[0] == '\0' || strcmp(id, kw_cli_map_text(proxy, "id")) == 0);
+    kw_redis_info_text(kw_redis_string(info), "proxy_id", id, sizeof(id));
+    bool same = info != NULL && (id[0] == '\0' || strcmp(id, kw_redis_map_string(proxy, "id")) == 0);
     freeReplyObject(info);
     redisFree(link);
     return same;
@@ -71,25 +71,26 @@ static int remove_id(struct kw_cli_context *cli, const char *id) {
 }
 
 static bool matches(const redisReply *proxy, const char *name) {
-    return strcmp(kw_cli_map_text(proxy, is_id(name) ? "id" : "address"), name) == 0;
+    return strcmp(kw_redis_map_string(proxy, is_id(name) ? "id" : "address"), name) == 0;
 }
 
 /* An address can have several registrations, because a proxy gets a new ID whenever it starts. */
 static int remove_matching(struct kw_cli_context *cli, const redisReply *proxies) {
     const char *name = cli->args[0];
     bool found = false;
-    KW_CLI_FOREACH (proxy, proxies) {
+    KW_REDIS_FOREACH (proxy, proxies) {
         if (!matches(proxy, name)) continue;
         found = true;
         if (cli->force || !responds(proxy)) continue;
         kw_report_error("The proxy at %s is still running and would register again. Stop it instead, or pass --force.",
-                        kw_cli_map_text(proxy, "address"));
+                        kw_redis_map_string(proxy, "address"));
         return KW_EXIT_FAILED;
     }
     if (is_id(name)) return remove_id(cli, name);
     if (!found) (void)printf("No proxy is registered at %s.\n", name);
-    KW_CLI_FOREACH (proxy, proxies) {
-        if (matches(proxy, name) && remove_id(cli, kw_cli_map_text(proxy, "id")) != KW_EXIT_OK) return KW_EXIT_FAILED;
+    KW_REDIS_FOREACH (proxy, proxies) {
+        if (matches(proxy, name) && remove_id(cli, kw_redis_map_string(proxy, "id")) != KW_EXIT_OK)
+            return KW_EXIT_FAILED;
     }
     return KW_EXIT_OK;
 }
@@ -120,14 +121,14 @@ static int upgrade(struct kw_cli_context *cli) {
     /* The proxy limits the wait itself, with 'hot-restart-timeout'. */
     (void)redisSetTimeout(cli->proxy, (struct timeval){.tv_sec = UPGRADE_TIMEOUT_S});
     redisReply *reply = kw_cli_link_command(cli->proxy, "KEYWAY UPGRADE");
-    long long pid = kw_cli_map_int(reply, "pid", 0);
+    long long pid = kw_redis_map_int(reply, "pid", 0);
     if (pid > 0) {
         (void)printf("Process %lld (version %s) has taken over. Clients handed over: %lld. Remaining: %lld.\n", pid,
-                     kw_cli_map_text(reply, "version"), kw_cli_map_int(reply, "moved", 0),
-                     kw_cli_map_int(reply, "remaining", 0));
+                     kw_redis_map_string(reply, "version"), kw_redis_map_int(reply, "moved", 0),
+                     kw_redis_map_int(reply, "remaining", 0));
     } else {
         kw_report_error("Cannot upgrade %s: %s", cli->args[0],
-                        kw_cli_reply_error(reply, "The proxy stopped responding. Check its log."));
+                        kw_redis_error(reply, "The proxy stopped responding. Check its log."));
     }
     freeReplyObject(reply);
     return pid > 0 ? KW_EXIT_OK : KW_EXIT_FAILED;
@@ -175,8 +176,8 @@ static void print_drained(const char *address, long long clients) {
 
 /* Prints each new state. Returns an exit code, or -1 while the drain is running. */
 static int drain_report(const char *address, const redisReply *status, char last_state[16]) {
-    const char *state = kw_cli_map_text(status, "state");
-    long long clients = kw_cli_map_int(status, "clients", 0), closing = kw_cli_map_int(status, "closing", 0);
+    const char *state = kw_redis_map_string(status, "state");
+    long long clients = kw_redis_map_int(status, "clients", 0), closing = kw_redis_map_int(status, "closing", 0);
     bool changed = strcmp(state, last_state) != 0;
     (void)snprintf(last_state, 16, "%s", state);
     if (strcmp(state, "waiting") == 0) {
@@ -192,7 +193,7 @@ static int drain_report(const char *address, const redisReply *status, char last
     } else {
         kw_report_error("The drain of %s did not finish: %s.", address,
                         state[0] != '\0' ? "another command canceled it"
-                                         : kw_cli_reply_error(status, "the proxy stopped responding"));
+                                         : kw_redis_error(status, "the proxy stopped responding"));
         return KW_EXIT_FAILED;
     }
     return -1;

@@ -10,13 +10,13 @@
 #include "cli/lib/cluster.h"
 #include "cli/lib/command.h"
 #include "cli/lib/node_pool.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/lib/table.h"
 #include "cli/lib/url.h"
 #include "cli/manage/migration.h"
 #include "cli/manage/slot_costs.h"
 #include "cluster/migration/rebalance.h"
+#include "cluster/redis_reply.h"
 
 enum { WEIGHTS_MAX = KW_TOPO_NODES_MAX };
 
@@ -98,7 +98,7 @@ static int by_slots(struct kw_cli_meta_link *link, const struct kw_cli_context *
         (void)snprintf(texts[i], sizeof(texts[i]), "%.*s", (int)strcspn(request.weights[i].text, ","),
                        request.weights[i].text);
         kw_cli_migration_add_arg("WEIGHT");
-        kw_cli_migration_add_arg(kw_cli_map_text(primary, "id"));
+        kw_cli_migration_add_arg(kw_redis_map_string(primary, "id"));
         kw_cli_migration_add_arg(texts[i]);
     }
     return kw_cli_migration_run(link, cli);
@@ -132,14 +132,14 @@ static void shards_sort(struct plan *plan) {
 
 static void collect_shards(struct plan *plan, const struct kw_cli_cluster *cluster,
                            const struct kw_topology *topology) {
-    size_t capacity = kw_cli_list_len(cluster->nodes) + 1;
+    size_t capacity = kw_redis_len(cluster->nodes) + 1;
     plan->shards = kw_calloc(capacity, sizeof(*plan->shards));
     plan->addresses = (const char **)kw_calloc(capacity, sizeof(*plan->addresses));
-    KW_CLI_FOREACH (node, cluster->nodes) {
-        if (!kw_cli_cluster_is_primary(node) || kw_cli_map_int(node, "failed", 0) != 0) continue;
+    KW_REDIS_FOREACH (node, cluster->nodes) {
+        if (!kw_cli_cluster_is_primary(node) || kw_redis_map_int(node, "failed", 0) != 0) continue;
         struct kw_rebalance_shard *shard = &plan->shards[plan->count];
-        plan->addresses[plan->count++] = kw_cli_map_text(node, "address");
-        shard->id = kw_cli_map_text(node, "id");
+        plan->addresses[plan->count++] = kw_redis_map_string(node, "address");
+        shard->id = kw_redis_map_string(node, "id");
         int index = kw_topology_find_id(topology, shard->id);
         for (unsigned slot = 0; slot < KW_SLOT_COUNT && index >= 0; slot++) {
             if (topology->owner[slot] != index) continue;
@@ -155,7 +155,7 @@ static bool apply_weights(struct plan *plan, const struct kw_cli_context *cli) {
         const redisReply *primary = kw_cli_cluster_require_primary(&cli->cluster, request.weights[i].node);
         if (primary == NULL) return false;
         for (unsigned s = 0; s < plan->count; s++) {
-            if (strcmp(plan->shards[s].id, kw_cli_map_text(primary, "id")) != 0) continue;
+            if (strcmp(plan->shards[s].id, kw_redis_map_string(primary, "id")) != 0) continue;
             plan->shards[s].weight = request.weights[i].weight;
             plan->shards[s].draining = request.weights[i].weight == 0;
         }

@@ -2,9 +2,9 @@
 #include "base/base.h"
 #include "cli/lib/cluster.h"
 #include "cli/lib/command.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/manage/migration.h"
+#include "cluster/redis_reply.h"
 
 struct reshard_args {
     const char *slots, *only, *from, *to;
@@ -38,8 +38,8 @@ static int run(struct kw_cli_context *cli) {
     if (to == NULL) return KW_EXIT_FAILED;
     kw_cli_migration_add_arg("RESHARD");
     if (request.only != NULL) kw_cli_migration_add_arg("SLOTS");
-    const char *args[] = {request.only != NULL ? request.only : request.slots, "FROM", kw_cli_map_text(from, "id"),
-                          "TO", kw_cli_map_text(to, "id")};
+    const char *args[] = {request.only != NULL ? request.only : request.slots, "FROM", kw_redis_map_string(from, "id"),
+                          "TO", kw_redis_map_string(to, "id")};
     for (size_t i = 0; i < KW_ARRAY_LEN(args); i++) kw_cli_migration_add_arg(args[i]);
     return kw_cli_migration_run(cli->meta, cli);
 }

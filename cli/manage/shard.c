@@ -7,11 +7,11 @@
 #include "cli/lib/command.h"
 #include "cli/lib/json.h"
 #include "cli/lib/redis_node.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
 #include "cli/manage/migration.h"
 #include "cli/manage/node.h"
+#include "cluster/redis_reply.h"
 #include "cluster/topology/node_info.h"
 
 enum { TIMEOUT_S = 3600, REPLICAS_MAX = 8 };
@@ -71,9 +71,9 @@ static bool read_info(const char *address, const struct kw_cli_login *login, str
 static bool check_dump_formats(struct kw_cli_context *cli) {
     struct kw_node_info added, existing;
     if (!read_info(cli->args[0], &cli->login, &added)) return false;
-    KW_CLI_FOREACH (node, cli->cluster.nodes) {
-        const char *address = kw_cli_map_text(node, "address");
-        if (kw_cli_map_int(node, "slots", 0) == 0 || kw_cli_map_int(node, "reachable", -1) == 0) continue;
+    KW_REDIS_FOREACH (node, cli->cluster.nodes) {
+        const char *address = kw_redis_map_string(node, "address");
+        if (kw_redis_map_int(node, "slots", 0) == 0 || kw_redis_map_int(node, "reachable", -1) == 0) continue;
         /* The metadata service checks again before it migrates a slot. */
         if (!read_info(address, &cli->login, &existing) || kw_node_info_reads_dumps(&added, &existing)) continue;
         kw_report_error("Cannot add %s: it cannot read the DUMP format of %s, so slots cannot be migrated to it. "
@@ -114,7 +114,7 @@ static int add(struct kw_cli_context *cli) {
     /* The metadata service can plan a migration only between nodes that it knows. */
     if (!request.empty)
         (void)kw_cli_change("migrate about %zu slots to the new shard",
-                            KW_SLOT_COUNT / (kw_cli_list_len(cli->cluster.shards) + 1));
+                            KW_SLOT_COUNT / (kw_redis_len(cli->cluster.shards) + 1));
     return KW_EXIT_OK;
 }
 
@@ -130,11 +130,11 @@ static int remove_nodes(struct kw_cli_context *cli, const redisReply *primary) {
     struct kw_cli_cluster now = {0};
     bool good = kw_cli_cluster_read(&now, cli->meta, "shard remove");
     for (int last = 0; last <= 1; last++) {
-        for (size_t i = 0; good && i < kw_cli_list_len(now.nodes); i++) {
-            const redisReply *node = kw_cli_list_at(now.nodes, i);
-            const redisReply *was = kw_cli_cluster_by_id(before, kw_cli_map_text(node, "id"));
+        for (size_t i = 0; good && i < kw_redis_len(now.nodes); i++) {
+            const redisReply *node = kw_redis_at(now.nodes, i);
+            const redisReply *was = kw_cli_cluster_by_id(before, kw_redis_map_string(node, "id"));
             if (was == NULL || kw_cli_cluster_primary(before, was) != primary) continue;
-            options.address = kw_cli_map_text(node, "address");
+            options.address = kw_redis_map_string(node, "address");
             if ((kw_cli_cluster_replica_of(&now, node) != NULL) == last &&
                 kw_cli_change(KW_CLI_NODE_REMOVAL, options.address))
                 good = kw_cli_node_remove(cli->meta, &options) == KW_EXIT_OK;
@@ -147,14 +147,14 @@ static int remove_nodes(struct kw_cli_context *cli, const redisReply *primary) {
 static int remove_shard(struct kw_cli_context *cli) {
     const redisReply *primary = kw_cli_cluster_require_primary(&cli->cluster, cli->args[0]);
     if (primary == NULL) return KW_EXIT_FAILED;
-    bool has_slots = kw_cli_map_int(primary, "slots", 0) > 0;
-    if (has_slots && kw_cli_list_len(cli->cluster.shards) < 2) {
+    bool has_slots = kw_redis_map_int(primary, "slots", 0) > 0;
+    if (has_slots && kw_redis_len(cli->cluster.shards) < 2) {
         kw_report_error("Cannot remove the shard of %s: it is the only shard, so its slots cannot be migrated.",
-                        kw_cli_map_text(primary, "address"));
+                        kw_redis_map_string(primary, "address"));
         return KW_EXIT_FAILED;
     }
     if (cli->json) kw_report_reserve_output();
-    int code = has_slots ? rebalance(cli, kw_cli_map_text(primary, "id")) : kw_cli_migration_report_none(cli);
+    int code = has_slots ? rebalance(cli, kw_redis_map_string(primary, "id")) : kw_cli_migration_report_none(cli);
     return code == KW_EXIT_OK ? remove_nodes(cli, primary) : code;
 }
 

@@ -12,8 +12,8 @@
 
 #include "base/alloc.h"
 #include "cli/inspect/hot.h"
-#include "cli/lib/reply.h"
 #include "cli/lib/report.h"
+#include "cluster/redis_reply.h"
 #include "lua/scripts/embedded.h"
 
 enum { BATCH = 64, SAMPLES_MIN = 100 };
@@ -44,12 +44,12 @@ static bool batch_send(struct kw_cli_node_pool *pool, unsigned shard, struct bat
 static bool batch_read(struct kw_cli_node_pool *pool, unsigned shard, const struct batch *batch, uint64_t *costs) {
     struct kw_cli_pool_node *node = &pool->nodes[pool->primaries[shard]];
     redisReply *reply = kw_cli_pool_node_reply(node);
-    bool good = kw_cli_list_len(reply) == batch->count;
+    bool good = kw_redis_len(reply) == batch->count;
     for (unsigned i = 0; good && i < batch->count; i++)
-        costs[batch->slots[i]] = (uint64_t)kw_cli_reply_int(kw_cli_list_at(reply, i), 0);
+        costs[batch->slots[i]] = (uint64_t)kw_redis_int(kw_redis_at(reply, i), 0);
     if (!good && reply != NULL)
         kw_report_error("Cannot count the keys on node %s: %s", node->topo->addr,
-                        reply->type == REDIS_REPLY_ERROR ? reply->str : "unexpected reply");
+                        kw_redis_error(reply, "unexpected reply"));
     freeReplyObject(reply);
     return good;
 }
@@ -82,8 +82,8 @@ struct load {
 /* The proxies report on periods of different lengths, so a sample of one that has just started weighs more. */
 static void add_load(void *ctx, const redisReply *row) {
     struct load *load = ctx;
-    long long slot = kw_cli_map_int(row, "slot", -1), uses = kw_cli_map_int(row, "uses", 0);
-    long long samples = kw_cli_map_int(row, "samples", 0), period_ms = kw_cli_map_int(row, "period_ms", 0);
+    long long slot = kw_redis_map_int(row, "slot", -1), uses = kw_redis_map_int(row, "uses", 0);
+    long long samples = kw_redis_map_int(row, "samples", 0), period_ms = kw_redis_map_int(row, "period_ms", 0);
     if (slot < 0 || slot >= KW_SLOT_COUNT || uses <= 0 || samples <= 0 || period_ms <= 0) return;
     double rate = (double)uses * 1e6 / (double)period_ms;
     load->costs->slots[slot] += (uint64_t)rate;
