@@ -2,6 +2,7 @@
  * Callback tables between the layers of proxy/. Includes only point downward (tests/tools/check_includes.sh), but
  * replies travel upward. So a lower layer declares a table of the functions that it needs, and this file fills it in.
  */
+#include "proxy/blocking/blocking_wait.h"
 #include "proxy/blocking/delivery.h"
 #include "proxy/blocking/wait_queue.h"
 #include "proxy/commands/monitor.h"
@@ -9,20 +10,25 @@
 #include "proxy/core/pipeline.h"
 #include "proxy/core/worker.h"
 #include "proxy/dispatch/run.h"
+#include "proxy/families/family.h"
 #include "proxy/families/replay.h"
+#include "proxy/keyspace/mapping.h"
 #include "proxy/locks/lock.h"
 #include "proxy/pubsub/publish.h"
 #include "proxy/pubsub/pubsub.h"
 #include "proxy/request/coalesce.h"
 #include "proxy/request/durable.h"
 #include "proxy/request/reply.h"
-#include "proxy/request/slots.h"
+#include "proxy/request/route.h"
+#include "proxy/scripting/prepare.h"
 #include "proxy/scripting/registry.h"
-#include "proxy/scripting/restricted.h"
+#include "proxy/scripting/rewrite.h"
+#include "proxy/scripting/timing.h"
 #include "proxy/session/flow.h"
 #include "proxy/session/session.h"
 #include "proxy/tracking/tracking.h"
 #include "proxy/txn/cross_slot.h"
+#include "proxy/txn/engine.h"
 #include "proxy/txn/multi.h"
 #include "proxy/upstream/upstream.h"
 
@@ -33,6 +39,9 @@ const struct kw_link_user kw_link_user = {
     .confirmed = kw_durable_confirmed,
     .writes_lost = kw_wait_on_writes_lost,
     .tick = kw_reply_tick,
+    .prepare_script = kw_script_prepare,
+    .time_script = kw_long_scripts_check_link,
+    .disconnected = kw_script_seed_forget,
 };
 
 static void close_client(struct kw_pipeline *pipeline) {
@@ -78,6 +87,7 @@ const struct kw_pipeline_client kw_pipeline_client = {
     .script_reply = kw_restricted_script_reply,
     .resume_script = kw_cross_slot_resume_script,
     .stop_waiting = kw_wait_queue_leave,
+    .free_place = kw_blocked_order_free,
     .send_alone = kw_coalesce_send_alone,
     .name = client_name,
     .address = client_address,
@@ -97,7 +107,20 @@ const struct kw_session_reader kw_session_reader = {
     .stream = kw_command_stream,
     .replay = kw_replay,
     .closing = on_session_closing,
+    .knows_delivery = kw_delivery_is_known,
+    .settle_delivery = kw_delivery_settle,
     .freed = kw_transaction_discard,
+};
+
+const struct kw_txn_waiters kw_txn_waiters = {
+    .drive = kw_txn_waits_drive,
+    .tick = kw_txn_waits_tick,
+    .deinit = kw_txn_waits_deinit,
+};
+
+const struct kw_mapping_features kw_mapping_features = {
+    .map_family = kw_family_map,
+    .map_script = kw_script_map,
 };
 
 static void topology_changed(struct kw_worker *worker) {

@@ -56,11 +56,11 @@
  *   DATABASE       may write to another database
  *   CLIENT_USER    allowed for the restricted user, although it is @admin or @dangerous
  *   SCRIPT_WRAP    a node runs it even for another node's slot, unless it is wrapped in a script; see
- *                  proxy/scripting/wrap.h
+ *                  proxy/scripting/rewrite.h
  *   NEWER          missing from command_table.inc; learned from servers that have it
  *   VALKEY_ONLY    treated as an unknown command if the shards run Redis
  *   STATE          adds state to the connection, so it is rejected after MOVING; see proxy/drain/moving.h
- *   CURSOR         iterates over one collection with a cursor; see proxy/request/element_cursor.h
+ *   CURSOR         iterates over one collection with a cursor; see proxy/request/reply.c
  */
 #ifndef LOCAL
 #define LOCAL(...)

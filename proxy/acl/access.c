@@ -13,7 +13,6 @@
 #include "proxy/core/worker.h"
 #include "proxy/locks/emulation.h"
 #include "proxy/request/names.h"
-#include "proxy/session/identity.h"
 #include "proxy/session/session.h"
 #include "proxy/txn/multi.h"
 

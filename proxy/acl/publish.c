@@ -7,7 +7,6 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/pubsub/pubsub.h"
-#include "proxy/session/identity.h"
 #include "proxy/session/session.h"
 
 /* Disconnects the client. A client that deleted its own user gets the reply first. */

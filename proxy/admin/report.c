@@ -2,7 +2,7 @@
 #include "proxy/admin/report.h"
 
 #include "base/clock.h"
-#include "proxy/core/history.h"
+#include "proxy/core/stats.h"
 #include "proxy/txn/advice.h"
 
 enum { RESP = 3 };

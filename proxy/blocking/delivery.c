@@ -41,10 +41,6 @@ void kw_delivery_piece(struct kw_request *req, struct kw_chunk *chunk, size_t of
     if (kw_outq_add_try(&copy->reply, session->worker->pool, chunk, off, len)) session->tracks_delivery = false;
 }
 
-bool kw_delivery_pending(const struct kw_session *session) {
-    return session->cold && session->cold->unconfirmed;
-}
-
 /* Returns true if the peer has acknowledged all data. A reset acknowledges nothing. */
 static bool all_acked(int fd) {
     int bytes = 0;

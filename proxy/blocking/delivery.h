@@ -16,8 +16,6 @@ struct kw_session;
 /* Copies a piece of a blocking command's reply if delivery is uncertain. `first` marks the start of the reply. */
 void kw_delivery_piece(struct kw_request *req, struct kw_chunk *chunk, size_t off, size_t len, bool first);
 
-/* Returns true if the client has unconfirmed replies. */
-bool kw_delivery_pending(const struct kw_session *session);
 /* Returns true if the replies have been acknowledged or the connection has failed. */
 bool kw_delivery_is_known(const struct kw_session *session);
 /* Requeues the undelivered elements. Call it before closing the connection. */

@@ -4,10 +4,11 @@
  * connection's client ID. A command that waits in the proxy, for its node or for a lock, is completed locally. If a new
  * connection has no client ID yet, the search retries on that worker.
  */
+#include "proxy/blocking/unblock.h"
+
 #include "base/alloc.h"
 #include "base/base.h"
 #include "proxy/blocking/blocking_wait.h"
-#include "proxy/clients/handlers.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"

@@ -6,8 +6,8 @@
 #include <string.h>
 
 #include "proxy/commands/handlers.h"
+#include "proxy/core/request.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/elements.h"
 #include "proxy/request/group.h"
 
 /* Returns true if an argument is a Keyway command, which the nodes do not know. */

@@ -11,7 +11,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/pubsub/pubsub.h"
 #include "proxy/request/complete.h"
-#include "proxy/session/identity.h"
+#include "proxy/session/session.h"
 #include "proxy/tracking/tracking.h"
 #include "proxy/txn/multi.h"
 #include "proxy/txn/watch.h"

@@ -2,7 +2,6 @@
  * KEYWAY. The proxy handles some subcommands itself, such as SLOWLOG and CLIENTS. It forwards the others, which query
  * or change cluster-wide state, to the metadata service.
  */
-
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/secret.h"
@@ -11,6 +10,7 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/drain/handlers.h"
+#include "proxy/families/command.h"
 #include "proxy/keyspace/handlers.h"
 #include "proxy/meta/call.h"
 #include "proxy/request/visit.h"

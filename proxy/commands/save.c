@@ -12,7 +12,7 @@
 #include "base/resp/command.h"
 #include "proxy/commands/handlers.h"
 #include "proxy/request/group.h"
-#include "proxy/request/steps.h"
+#include "proxy/request/visit.h"
 #include "proxy/session/gather.h"
 
 void kw_cmd_bgsave(struct kw_command_call *call) {

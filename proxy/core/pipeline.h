@@ -57,7 +57,7 @@ struct kw_pipeline_cold {
     struct kw_str watched;          /* owned; the watched keys in RESP */
     struct kw_outq *capture;        /* borrowed; captures the replies; see txn/non_atomic.h */
     struct kw_table totals;         /* subscriber counts for its EXECs, by request; see pubsub/publish.h */
-    bool restricted_scripts;        /* it has run scripts as a restricted user; see scripting/restricted.h */
+    bool restricted_scripts;        /* it has run scripts as a restricted user; see scripting/rewrite.h */
 };
 
 struct kw_pipeline {
@@ -140,6 +140,8 @@ struct kw_pipeline_client {
     bool (*resume_script)(struct kw_request *req, const char *error, size_t len);
     /* Called when a request has completed, if the client has a `waiter`. */
     void (*stop_waiting)(struct kw_pipeline *pipeline, const struct kw_request *req);
+    /* Frees req->place. The client may be gone. */
+    void (*free_place)(struct kw_request *req);
     /* Dispatches a COALESCED request, because its client has sent another command. */
     void (*send_alone)(struct kw_request *req);
     /* Return the client's name (borrowed, "" if unset) and its address. */

@@ -2,18 +2,20 @@
 #include "proxy/core/request.h"
 
 #include <stdarg.h>
+#include <stdint.h>
 #include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/arg.h"
 #include "base/base.h"
 #include "base/error.h"
 #include "base/resp/reader.h"
+#include "base/resp/reply.h"
 #include "base/resp/request.h"
 #include "base/sm.h"
 #include "base/str.h"
 #include "lua/script/script.h"
-#include "proxy/blocking/blocked_order.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
@@ -79,7 +81,7 @@ void kw_frame_clear(struct kw_worker *worker, struct kw_frame *frame) {
 static KW_NOINLINE void free_extras(struct kw_worker *worker, struct kw_request *req) {
     if (req->fence && req->fence_query && worker->leader) kw_leader_cancel(worker->leader, req->fence_query);
     kw_script_release(req->script);
-    if (req->place) kw_blocked_order_free(req);
+    if (req->place) kw_pipeline_client.free_place(req);
     kw_outq_clear(&req->frame.rest, worker->pool);
     if (req->group) kw_group_free(worker, req->group);
 }
@@ -231,4 +233,39 @@ void kw_group_free(struct kw_worker *worker, struct kw_group *group) {
     }
     if (group->free_context) group->free_context(group->context);
     kw_free(group);
+}
+
+/* ---- Elements of a reply */
+
+long long kw_take_header(struct kw_worker *worker, struct kw_outq *q, char type) {
+    if (!q->head) return -2;
+    char copied[32];
+    const char *line = q->head->chunk->data + q->head->off;
+    size_t len = q->head->len;
+    const char *end = memchr(line, '\n', len < sizeof(copied) ? len : sizeof(copied));
+    if (KW_UNLIKELY(!end)) {
+        /* The line spans two segments. */
+        len = kw_outq_peek(q, copied, sizeof(copied));
+        line = copied;
+        end = memchr(line, '\n', len);
+    }
+    if (!end || line[0] != type) return -2;
+    bool negative = line[1] == '-';
+    size_t value = kw_digits(line + 1 + negative, end);
+    kw_outq_consume(q, worker->pool, (size_t)(end - line) + 1);
+    if (value > INT64_MAX) return -2;
+    return negative ? -(long long)value : (long long)value;
+}
+
+size_t kw_element_bytes(const struct kw_outq *q) {
+    struct kw_reply_scan scan = {0};
+    size_t total = 0;
+    for (const struct kw_seg *seg = q->head; seg; seg = seg->next) {
+        size_t used;
+        enum kw_reply_result result = kw_reply_scan(&scan, seg->chunk->data + seg->off, seg->len, &used);
+        total += used;
+        if (result == KW_REPLY_DONE) return total;
+        if (result == KW_REPLY_ERROR) return 0;
+    }
+    return 0;
 }

@@ -16,6 +16,7 @@
 #define KW_PROXY_CORE_REQUEST_H
 
 #include <stdbool.h>
+#include <stddef.h>
 #include <stdint.h>
 
 #include "base/arg.h"
@@ -23,14 +24,14 @@
 #include "base/buffer.h"
 #include "cluster/catalog/command.h"
 
-struct kw_worker;
-struct kw_pipeline;
-struct kw_link;
-struct kw_node;
+struct kw_blocked_place;
 struct kw_group;
 struct kw_leader_call;
-struct kw_blocked_place;
+struct kw_link;
+struct kw_node;
+struct kw_pipeline;
 struct kw_reply_handler;
+struct kw_worker;
 
 /* X(state, allowed next states) */
 #define KW_REQUEST_STATES(X)                                                                                           \
@@ -83,7 +84,7 @@ enum kw_request_flag {
     KW_REQF_TRACKING = KW_REQF_CACHED | KW_REQF_UNCACHED,    /* a mask */
 };
 
-/* Whether a script needs a node that holds its entire slot; see request/bundle.h. */
+/* Whether a script needs a node that holds its entire slot; see request/send.c. */
 enum kw_guard {
     KW_GUARD_NONE,
     KW_GUARD_WANTED,
@@ -133,7 +134,7 @@ struct kw_request {
     struct kw_link *link;         /* borrowed; where it is in flight, or REPLICATING */
     struct kw_node *target;       /* borrowed; the node chosen by a redirect or broadcast, or NULL */
     const struct kw_command *cmd;
-    struct kw_blocked_place *place; /* owned; set after a lock conflict while blocking; see blocked_order.h */
+    struct kw_blocked_place *place; /* owned; set after a lock conflict while blocking; see wait_queue.h */
     struct kw_script *script;       /* a reference, or NULL; the client's script or function, for its statistics */
     struct kw_frame frame;
     struct kw_outq reply;
@@ -150,7 +151,7 @@ struct kw_request {
     uint32_t skip_total; /* replies to discard before the real one (MULTI and queued commands) */
     uint32_t skip;       /* how many of these are still to come */
     uint32_t flags;
-    uint32_t logical_time; /* of an EVALSHA (scripts.h); functions.c: a node index */
+    uint32_t logical_time; /* of an EVALSHA (scripts.h); errors.c: a node index */
     uint32_t arrival;      /* worker->dispatch.arrivals when it became active */
     struct kw_request_tracking tracking;
     int16_t slot; /* -1: any primary will do */
@@ -167,7 +168,7 @@ struct kw_request {
     bool unblock_requested : 1; /* this proxy has sent CLIENT UNBLOCK for it */
     bool interrupted : 1;       /* a hot restart has sent CLIENT UNBLOCK for it; see abandoned.h */
     bool wrapped_script : 1;    /* it calls a script inside the hop script: see txn/cross_slot.h */
-    bool sets_seed : 1;         /* it runs a script that may call math.randomseed: see scripting/seed.h */
+    bool sets_seed : 1;         /* it runs a script that may call math.randomseed: see scripting/prepare.h */
     bool has_call : 1;          /* `frame` only holds the client's arguments for SLOWLOG */
     char reply_type;            /* first byte of the reply */
     uint8_t ns;                 /* namespace of the frame's keys; see cluster/keyspace/namespace.h */
@@ -294,5 +295,15 @@ void kw_request_clear_reply(struct kw_worker *worker, struct kw_request *req);
 /* Replaces the reply with this text. */
 void kw_request_reply_text(struct kw_worker *worker, struct kw_request *req, const char *bytes, size_t len);
 void kw_request_reply_error(struct kw_worker *worker, struct kw_request *req, const char *fmt, ...) KW_PRINTF(3, 4);
+
+/* ---- Elements of a reply */
+
+/* Splits a queued RESP reply into its elements without decoding their values. */
+
+/* Consumes a header line ("*3\r\n", ":5\r\n") and returns its number, or -2 if there is none of this type. */
+long long kw_take_header(struct kw_worker *worker, struct kw_outq *q, char type);
+
+/* Returns the size of the first element, or 0 if it is incomplete. */
+size_t kw_element_bytes(const struct kw_outq *q);
 
 #endif

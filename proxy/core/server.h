@@ -7,19 +7,73 @@
 
 #include <stdatomic.h>
 #include <stdbool.h>
+#include <stddef.h>
 #include <stdint.h>
 #include <uv.h>
 
 #include "proxy/core/alert.h"
-#include "proxy/core/client_limit.h"
-#include "proxy/core/mailbox.h"
 #include "proxy/settings.h"
 
 struct kw_config;
-struct kw_meta_sync;
 struct kw_family_version;
-struct kw_scripts;
+struct kw_meta_sync;
 struct kw_receivers;
+struct kw_scripts;
+struct kw_settings;
+struct kw_worker;
+
+/* ---- Mailboxes */
+
+/*
+ * The message queue of a thread. Any thread can post a message. The owner's event loop wakes up and runs the messages
+ * in the order in which they were posted.
+ */
+
+/* A function that runs on another thread. `worker` is NULL on the main thread. */
+typedef void kw_thread_fn(struct kw_worker *worker, void *ctx);
+
+struct kw_mailbox {
+    uv_async_t wakeup; /* the owner initializes and closes it, and calls kw_mailbox_run() from its callback */
+    uv_mutex_t lock;
+    struct kw_message *newest; /* owned list */
+    bool closed;
+};
+
+/* Queues a call of `fn`. Returns false, and never calls it, if the mailbox is closed. Thread-safe. */
+bool kw_mailbox_call(struct kw_mailbox *mailbox, kw_thread_fn *fn, void *ctx);
+
+/* Runs the queued messages, passing `worker` to each. Owner's thread. */
+void kw_mailbox_run(struct kw_mailbox *mailbox, struct kw_worker *worker);
+
+/* Closes the mailbox if it is empty, and returns whether it did. Owner's thread. */
+bool kw_mailbox_close_if_empty(struct kw_mailbox *mailbox);
+
+/* ---- The client limit */
+
+/*
+ * The effective client limit: `maxclients`, lowered if there are too few file descriptors. Backend connections need
+ * descriptors too, so the limit is recomputed when the cluster grows. For the buffer limits, see session/flow.h.
+ */
+
+struct kw_client_limit {
+    long long configured; /* maxclients as configured */
+    unsigned workers, nodes;
+    _Atomic long long clients;   /* the effective limit, which the setting also shows */
+    _Atomic int client_fd_limit; /* see base/net/descriptors.h */
+    _Atomic int link_fd_limit;
+};
+
+/* Lowers settings->maxclients to what the descriptor limit allows. Main thread, like the next two functions. */
+void kw_client_limit_init(struct kw_client_limit *limit, struct kw_settings *settings, unsigned workers);
+/* Recomputes the limit for a cluster of `nodes` nodes. */
+void kw_client_limit_set_nodes(struct kw_client_limit *limit, struct kw_settings *settings, unsigned nodes);
+/* Applies CONFIG SET maxclients. Returns 0, or KW_ELIMIT with the reason in `why` and the limit unchanged. */
+int kw_client_limit_set(struct kw_client_limit *limit, const struct kw_settings *settings, char *why, size_t why_size);
+
+/* Returns true if a new client on descriptor `fd` fits in addition to `clients` others. Thread-safe. */
+bool kw_client_limit_allows(const struct kw_client_limit *limit, size_t clients, int fd);
+
+/* ---- The server */
 
 /* Process details reported by INFO. */
 struct kw_server_info {
@@ -70,16 +124,16 @@ struct kw_server {
     _Atomic uint64_t next_client_id;       /* relative to `client_id_base` */
     _Atomic uint64_t rejected_connections; /* because of maxclients */
     _Atomic uint64_t functions_changed_us; /* last function load or delete through this proxy */
-    _Atomic uint64_t seeded_node;          /* the node whose math.random a script seeded last; see scripting/seed.h */
-    _Atomic unsigned durable_recorded;     /* the level of "durable" that the metadata service has stored; 0: none */
-    _Atomic bool may_lock;                 /* the metadata service has enabled cross-slot writes */
-    _Atomic bool may_lock_known;      /* false while `may_lock` is off only because the service has not decided yet */
-    _Atomic bool detached;            /* the cluster was detached from the metadata service */
-    _Atomic bool refresh_requested;   /* the main thread should poll the nodes soon */
-    _Atomic unsigned redirected_slot; /* 1 + a slot whose owner it should poll; 0: none */
-    _Atomic uint32_t migration_id;    /* ID of the running slot migration; 0: none */
-    _Atomic bool stranded;            /* see kw_server_is_stranded */
-    struct kw_mailbox mailbox;        /* of the main thread; never closed */
+    _Atomic uint64_t seeded_node;      /* the node whose math.random a script seeded last; see scripting/prepare.h */
+    _Atomic unsigned durable_recorded; /* the level of "durable" that the metadata service has stored; 0: none */
+    _Atomic bool may_lock;             /* the metadata service has enabled cross-slot writes */
+    _Atomic bool may_lock_known;       /* false while `may_lock` is off only because the service has not decided yet */
+    _Atomic bool detached;             /* the cluster was detached from the metadata service */
+    _Atomic bool refresh_requested;    /* the main thread should poll the nodes soon */
+    _Atomic unsigned redirected_slot;  /* 1 + a slot whose owner it should poll; 0: none */
+    _Atomic uint32_t migration_id;     /* ID of the running slot migration; 0: none */
+    _Atomic bool stranded;             /* see kw_server_is_stranded */
+    struct kw_mailbox mailbox;         /* of the main thread; never closed */
 };
 
 /* Returns the current limits. The pointer stays valid for the life of the process. */

@@ -13,6 +13,8 @@
 #include "cluster/catalog/command.h"
 #include "cluster/keyspace/namespace.h"
 
+struct kw_history;
+
 enum { KW_STATS_ERRORS_MAX = 128, KW_STATS_ERROR_NAME = 24 };
 
 /* Latency is tracked per command family, which is the lowest of these ACL category bits that the command has. */
@@ -24,7 +26,7 @@ enum {
     KW_STATS_FAMILIES,
 };
 
-/* The totals that history.h keeps over time. */
+/* The totals that the history keeps over time. */
 struct kw_traffic {
     uint64_t commands, errors;
     struct kw_histogram times;
@@ -93,5 +95,22 @@ void kw_stats_print_commands(const struct kw_stats *stats, struct kw_str *out);
 /* Writes cumulative counts by microseconds, like LATENCY HISTOGRAM: "2=7,64=12,...". */
 void kw_stats_print_times(const struct kw_stats *stats, struct kw_str *out);
 void kw_stats_print_errors(const struct kw_stats *stats, struct kw_str *out);
+
+/* ---- History */
+
+/*
+ * The last hour of traffic and latency, for the status page's charts. Each worker submits its counters on its own tick,
+ * so none is woken for it. Thread-safe: each call takes a lock.
+ */
+
+/* All times are monotonic. */
+struct kw_history *kw_history_new(uint64_t now_us);
+void kw_history_free(struct kw_history *history);
+
+/* Records the change in `stats` since the last call. Call it on the thread that owns `stats`. */
+void kw_history_record(struct kw_history *history, struct kw_stats *stats, uint64_t now_us);
+
+/* Writes a RESP3 map: `step` in seconds, and `points`, oldest first, each [commands, errors, p50, p99] of a step. */
+void kw_history_print(struct kw_history *history, uint64_t now_us, struct kw_str *out);
 
 #endif

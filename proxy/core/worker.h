@@ -22,11 +22,11 @@
 #include "cluster/topology/topology.h"
 #include "lua/rewrite/plan.h"
 #include "proxy/core/hot_keys.h"
-#include "proxy/core/mailbox.h"
 #include "proxy/core/routing.h"
+#include "proxy/core/server.h"
 #include "proxy/core/stats.h"
 
-/* Memory used by a worker's clients; see session/evict.h. */
+/* Memory used by a worker's clients; see session/flow.h. */
 struct kw_evict {
     size_t sum;                 /* bytes of all clients, accumulated during a tick */
     size_t largest_bytes;       /* of the largest client */
@@ -40,7 +40,7 @@ struct kw_worker_clients {
     size_t count;
     _Atomic size_t load;          /* `count` plus the clients still in the mailbox; the main thread reads it */
     struct kw_pipeline *dirty;    /* list of those with replies to write or requests to dispatch */
-    struct kw_session *lingerers; /* list; see session/linger.h */
+    struct kw_session *lingerers; /* list; see session/session.c */
     size_t lingerer_count;
     struct kw_evict evict;
 };
@@ -51,7 +51,7 @@ struct kw_worker_links {
     size_t awaited;           /* requests in flight, of all clients */
     bool recheck_paused;      /* a slow client has read, so paused links may be able to resume */
     uint64_t no_fds_until_us; /* out of descriptors: open no private link before this time */
-    uint64_t eval_calls;      /* at least the number of script bodies sent to nodes; see scripting/load.c */
+    uint64_t eval_calls;      /* at least the number of script bodies sent to nodes; see scripting/prepare.c */
     uint8_t module;           /* the enum kw_module_state that a node has reported most recently */
     bool has_missed_module;   /* some node has reported that it lacks the module */
 };
@@ -77,7 +77,7 @@ struct kw_worker_scripts {
     struct kw_script_cache *cache;       /* always set */
     struct kw_current_script current;
     unsigned writes;                /* script bodies being written to the metadata service */
-    _Atomic unsigned long_scripts;  /* flags of those in flight; see scripting/long_scripts.h */
+    _Atomic unsigned long_scripts;  /* flags of those in flight; see scripting/timing.h */
     _Atomic unsigned long_running;  /* a bit for each enum kw_txn_script_state of its long-running scripts */
     _Atomic bool kill_long_running; /* any worker may set it */
 };
@@ -85,7 +85,7 @@ struct kw_worker_scripts {
 /* Key renaming state that keyspace/ shares with the reply path. Pointers are owned, and NULL until needed. */
 struct kw_worker_keyspace {
     struct kw_family_stats *family_uses;          /* reset when the families change */
-    uint64_t family_reported, family_reported_us; /* their last reported total, and when; see families/stats.c */
+    uint64_t family_reported, family_reported_us; /* their last reported total, and when; see families/command.c */
     uint64_t families_polled_us;                  /* see families/switch.c */
     uint64_t families_serial;                     /* the nodes' serial of the current families; 0: they store none */
     uint8_t names_durable;                        /* replicas that the families of the current command's keys require */
@@ -118,7 +118,7 @@ struct kw_worker {
     bool draining, stopping;       /* it exits after this drain; it is closing its handles */
     unsigned async_count;          /* requests that it must complete before it exits; see request/visit.h */
     uint32_t abandoned;            /* blocked requests of disconnected clients; see blocking/abandoned.h */
-    struct kw_requeue *requeues;   /* owned list; see blocking/requeue.h */
+    struct kw_requeue *requeues;   /* owned list; see blocking/abandoned.h */
 
     /* Reading and planning commands. */
     struct kw_pool *pool;

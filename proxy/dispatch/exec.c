@@ -31,7 +31,7 @@
 #include "proxy/request/complete.h"
 #include "proxy/request/durable.h"
 #include "proxy/request/names.h"
-#include "proxy/scripting/wrap.h"
+#include "proxy/scripting/rewrite.h"
 #include "proxy/session/intake.h"
 #include "proxy/txn/cross_slot.h"
 #include "proxy/txn/multi.h"

@@ -38,14 +38,13 @@
 #include "proxy/request/group.h"
 #include "proxy/request/names.h"
 #include "proxy/request/send.h"
-#include "proxy/scripting/long_scripts.h"
 #include "proxy/scripting/monitor.h"
 #include "proxy/scripting/registry.h"
-#include "proxy/scripting/restricted.h"
-#include "proxy/scripting/wrap.h"
+#include "proxy/scripting/rewrite.h"
+#include "proxy/scripting/timing.h"
 #include "proxy/session/call.h"
-#include "proxy/session/identity.h"
 #include "proxy/session/intake.h"
+#include "proxy/session/session.h"
 #include "proxy/tracking/tracking.h"
 #include "proxy/txn/advice.h"
 #include "proxy/txn/cross_slot.h"
@@ -161,7 +160,7 @@ static KW_INLINE enum admission admit(const struct kw_session *session, size_t a
 /*
  * Unlike NOAUTH, LOADING and LIMIT pass by themselves, and the next command may then run. Some clients ignore an error
  * from the SELECT that they send when they connect, and would use database 0. SELECT therefore runs now, and the login
- * checks the user's permission for it (proxy/session/identity.c).
+ * checks the user's permission for it (proxy/session/session.c).
  */
 static bool may_precede_login(const struct kw_session *session, const struct kw_command *cmd,
                               const struct kw_str *error) {
@@ -257,7 +256,7 @@ void kw_command_send(struct kw_session *session, struct kw_request *req, const s
 static void prepare_script_call(struct kw_worker *worker, struct kw_request *req) {
     req->script = kw_script_retain(worker->scripts.current.script);
     bool migrating =
-        worker->routes.any_open || worker->server->migration_id; /* slots may be migrating: see request/bundle.h */
+        worker->routes.any_open || worker->server->migration_id; /* slots may be migrating: see request/send.c */
     unsigned effects = req->script ? worker->scripts.current.plan.flags : KW_SCRIPT_ANY_KEY;
     req->sets_seed = effects & KW_SCRIPT_RANDOMSEED;
     if (migrating && req->slot >= 0 && effects & KW_SCRIPT_USE_AFTER_DELETE) {

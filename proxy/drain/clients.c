@@ -14,7 +14,6 @@
 #include "base/alloc.h"
 #include "base/log.h"
 #include "proxy/blocking/abandoned.h"
-#include "proxy/blocking/requeue.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
 #include "proxy/drain/moving.h"
@@ -29,7 +28,7 @@ struct kw_worker_drain {
     uint64_t grace_until_us;
     uint64_t borrowed_until_us; /* a shorter grace period; see kw_flow_is_just_borrowed() */
     uint64_t deadline_us;       /* for requests in flight; postponed while any client uses the grace period */
-    uint64_t linger_until_us;   /* busy clients can read their last replies until then; see session/linger.h */
+    uint64_t linger_until_us;   /* busy clients can read their last replies until then; see session/session.c */
 };
 
 static void on_plan(struct kw_worker *worker, void *ctx) {

@@ -1,13 +1,20 @@
-/* KEYWAY FAMILY LIST, and the subcommands that the metadata leader carries out (raft/commands/families.c). */
+/* KEYWAY FAMILY: LIST, STATS, and the subcommands that the metadata leader carries out (raft/commands/families.c). */
+#include "proxy/families/command.h"
+
+#include <stdio.h>
+#include <string.h>
+
 #include "base/alloc.h"
+#include "base/base.h"
 #include "base/config/config.h"
+#include "base/resp/reader.h"
 #include "cluster/keyspace/family.h"
+#include "cluster/keyspace/family_stats.h"
 #include "cluster/keyspace/namespace.h"
 #include "proxy/core/leader.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/families/sync.h"
-#include "proxy/keyspace/handlers.h"
 #include "proxy/request/visit.h"
 
 enum { CHANGE_TIMEOUT_MS = 3600 * 1000 }; /* the nodes search their keys slowly, so that clients do not notice */
@@ -83,4 +90,192 @@ void kw_cmd_keyway_family_change(struct kw_command_call *call) {
                                                                          .timeout_ms = CHANGE_TIMEOUT_MS,
                                                                          .fn = on_changed,
                                                                          .ctx = change});
+}
+
+/* ---- Counters */
+
+/*
+ * KEYWAY FAMILY STATS. Each worker reports its counters to the metadata leader (raft/commands/family_stats.c). The
+ * command sums this proxy's workers, then adds the other proxies' counters from the leader. Without a leader, it
+ * returns only the local ones.
+ */
+
+enum {
+    FAMILY_FIELDS = 1 + 2 * KW_FAMILY_EVENTS, /* per family: the name, then a count and an example per event */
+    REPORT_US = 2 * 1000 * 1000,
+    REFRESH_US = 10 * 1000 * 1000, /* resend unchanged counters before they expire */
+    QUERY_TIMEOUT_MS = 500,
+};
+
+static const char *const events[KW_FAMILY_EVENTS] = {
+    [KW_FAMILY_CALLS] = "calls",
+    [KW_FAMILY_UNTAGGED] = "untagged",
+    [KW_FAMILY_TRIMS] = "trimmed",
+    [KW_FAMILY_LONG_MEMBERS] = "long_members",
+    [KW_FAMILY_SLOW_SCRIPTS] = "slow_scripts",
+};
+
+/* ---- reporting */
+
+static bool on_reported(void *ctx, const char *reply, size_t len) {
+    (void)ctx, (void)reply, (void)len;
+    return true;
+}
+
+static void send_report(struct kw_worker *worker, struct kw_leader_client *leader) {
+    const struct kw_family_stats *uses = worker->keyspace.family_uses;
+    const struct kw_families *families = kw_namespace_families();
+    size_t rows = uses && uses->count == kw_families_count(families) ? uses->count : 0, argc = 0;
+    struct kw_arg *argv = kw_calloc(5 + rows * FAMILY_FIELDS, sizeof(*argv));
+    char(*numbers)[24] = kw_calloc(1 + rows * KW_FAMILY_EVENTS, sizeof(*numbers)), (*number)[24] = numbers;
+    snprintf(*number, sizeof(*number), "%u", worker->index);
+    argv[argc++] = kw_arg_of("KEYWAY");
+    argv[argc++] = kw_arg_of("FAMILY");
+    argv[argc++] = kw_arg_of("COUNTS");
+    argv[argc++] = kw_arg_of(worker->server->info.run_id);
+    argv[argc++] = kw_arg_of(*number++);
+    for (size_t i = 0; i < rows; i++) {
+        argv[argc++] = kw_arg_of(kw_families_name(families, i));
+        for (int event = 0; event < KW_FAMILY_EVENTS; event++) {
+            snprintf(*number, sizeof(*number), "%llu", (unsigned long long)uses->rows[i].counts[event]);
+            argv[argc++] = kw_arg_of(*number++);
+            argv[argc++] = kw_arg_of(uses->rows[i].examples[event]);
+        }
+    }
+    struct kw_leader_request request = {
+        .argv = argv, .argc = argc, .resp = 2, .timeout_ms = QUERY_TIMEOUT_MS, .fn = on_reported};
+    kw_leader_send(leader, &request);
+    kw_free(argv);
+    kw_free(numbers);
+}
+
+void kw_family_stats_tick(struct kw_worker *worker) {
+    const struct kw_family_stats *uses = worker->keyspace.family_uses;
+    uint64_t total = 0, since_us = kw_worker_now_us(worker) - worker->keyspace.family_reported_us;
+    if ((!uses && !worker->keyspace.family_reported) || since_us < REPORT_US) return;
+    for (size_t i = 0; uses && i < uses->count; i++) {
+        for (int event = 0; event < KW_FAMILY_EVENTS; event++) total += uses->rows[i].counts[event];
+    }
+    if (total == worker->keyspace.family_reported && since_us < REFRESH_US) return;
+    struct kw_leader_client *leader = kw_worker_leader(worker);
+    worker->keyspace.family_reported = total;
+    worker->keyspace.family_reported_us = kw_worker_now_us(worker);
+    if (leader) send_report(worker, leader);
+}
+
+/* ---- STATS */
+
+struct stats {
+    struct kw_worker *worker;
+    struct kw_request *req;
+    const struct kw_families *families; /* borrowed */
+    struct kw_family_stats *sum;        /* owned */
+    int only;                           /* index of the requested family, or -1 for all */
+};
+
+static void stats_free(struct stats *stats) {
+    kw_free(stats->sum);
+    kw_free(stats);
+}
+
+static void print_use(struct kw_str *out, int resp, const char *name, const struct kw_family_counters *use) {
+    size_t examples = 0;
+    for (int event = 0; event < KW_FAMILY_EVENTS; event++) examples += use->examples[event][0] != '\0';
+    kw_str_resp_map(out, resp, 1 + KW_FAMILY_EVENTS + examples);
+    kw_str_resp_named_text(out, "name", name);
+    for (int event = 0; event < KW_FAMILY_EVENTS; event++) {
+        kw_str_resp_named_int(out, events[event], (long long)use->counts[event]);
+        if (!use->examples[event][0]) continue;
+        struct kw_str field = {0};
+        kw_str_printf(&field, "%s_example", events[event]);
+        kw_str_resp_named_text(out, field.data, use->examples[event]);
+        kw_str_deinit(&field);
+    }
+}
+
+static void print(const struct stats *stats, int resp, struct kw_str *out) {
+    kw_str_resp_array(out, stats->only < 0 ? stats->sum->count : 1);
+    for (size_t i = 0; i < stats->sum->count; i++) {
+        if (stats->only < 0 || stats->only == (int)i)
+            print_use(out, resp, kw_families_name(stats->families, i), &stats->sum->rows[i]);
+    }
+}
+
+static int find_family(const struct kw_families *families, const char *name, size_t len) {
+    for (size_t i = 0; i < kw_families_count(families); i++) {
+        if (kw_arg_equals((struct kw_arg){name, len}, kw_families_name(families, i))) return (int)i;
+    }
+    return -1;
+}
+
+/* Adds the FAMILY_FIELDS fields of one family from another proxy. */
+static void add_family(struct stats *stats, struct kw_resp_reader *reader) {
+    struct kw_family_counters use = {0};
+    struct kw_arg name = kw_resp_take_string(reader);
+    int family = find_family(stats->families, name.data, name.len);
+    for (int event = 0; event < KW_FAMILY_EVENTS; event++) {
+        struct kw_arg count = kw_resp_take_string(reader);
+        struct kw_arg example = kw_resp_take_string(reader);
+        use.counts[event] = (uint64_t)kw_signed_digits(count.data, count.data + count.len);
+        snprintf(use.examples[event], sizeof(use.examples[event]), "%.*s", (int)example.len, example.data);
+    }
+    if (family >= 0 && !reader->failed) kw_family_counters_add(&stats->sum->rows[family], &use);
+}
+
+static bool on_remote_stats(void *ctx, const char *reply, size_t len) {
+    struct stats *stats = ctx;
+    struct kw_str out = {0};
+    struct kw_resp_reader reader = kw_resp_reader_over(reply, len);
+    size_t count = kw_resp_take_array(&reader);
+    for (size_t i = 0; count % FAMILY_FIELDS == 0 && i < count; i += FAMILY_FIELDS) add_family(stats, &reader);
+    print(stats, kw_request_resp(stats->req), &out);
+    kw_request_finish_async(stats->worker, stats->req, &out);
+    kw_worker_wake(stats->worker); /* this may run from a timer, so do not wait for another event */
+    kw_str_deinit(&out);
+    stats_free(stats);
+    return true;
+}
+
+static void collect_stats(struct kw_worker *worker, void *context) {
+    struct stats *stats = context;
+    const struct kw_family_stats *uses = worker->keyspace.family_uses;
+    if (!uses || uses->count != stats->sum->count) return; /* the families have just changed */
+    for (size_t i = 0; i < uses->count; i++) kw_family_counters_add(&stats->sum->rows[i], &uses->rows[i]);
+}
+
+static void finish(struct kw_worker *worker, void *context, int resp, struct kw_str *out) {
+    struct stats *stats = context;
+    struct kw_leader_client *leader = kw_worker_leader(worker);
+    if (!leader) {
+        print(stats, resp, out);
+        stats_free(stats);
+        return;
+    }
+    const struct kw_arg argv[] = {{"KEYWAY", 6}, {"FAMILY", 6}, {"COUNTS", 6}, kw_arg_of(worker->server->info.run_id)};
+    struct kw_leader_request request = {.argv = argv,
+                                        .argc = KW_ARRAY_LEN(argv),
+                                        .resp = 2,
+                                        .timeout_ms = QUERY_TIMEOUT_MS,
+                                        .fn = on_remote_stats,
+                                        .ctx = stats};
+    kw_leader_send(leader, &request);
+}
+
+static void skip_free(void *context) {
+    (void)context; /* finish() has freed it, or on_remote_stats() will */
+}
+
+void kw_cmd_keyway_family_stats(struct kw_command_call *call) {
+    const struct kw_families *families = kw_namespace_families();
+    int only = call->argc > 3 ? find_family(families, call->argv[3].data, call->argv[3].len) : -1;
+    if (call->argc > 3 && only < 0) {
+        kw_str_resp_error(call->out, "ERR No such family");
+        return;
+    }
+    struct kw_worker *home = call->session->worker;
+    struct stats *stats = kw_calloc(1, sizeof(*stats));
+    struct kw_request *req = kw_request_new_async(&call->session->pipeline, call->cmd);
+    *stats = (struct stats){home, req, families, kw_family_stats_new(kw_families_count(families)), only};
+    struct kw_visit round = {collect_stats, finish, skip_free, stats};
+    kw_visit_start(home, req, &round);
 }

@@ -10,7 +10,6 @@
 #include "cluster/keyspace/namespace.h"
 #include "cluster/keyspace/rules.h"
 #include "proxy/core/worker.h"
-#include "proxy/families/family.h"
 #include "proxy/keyspace/mapping.h"
 #include "proxy/session/session.h"
 
@@ -26,6 +25,10 @@ static bool reject(struct kw_mapping *mapping) {
     return false;
 }
 
+static bool map_script(struct kw_mapping *mapping) {
+    return kw_mapping_features.map_script(mapping);
+}
+
 static bool (*const mappers[])(struct kw_mapping *mapping) = {
     [KW_NAMES_UNKNOWN] = reject,
     [KW_NAMES_NONE] = pass,
@@ -33,8 +36,8 @@ static bool (*const mappers[])(struct kw_mapping *mapping) = {
     [KW_NAMES_FIRST] = kw_map_keys,
     [KW_NAMES_STREAMS] = kw_map_keys,
     [KW_NAMES_TRANSACTION] = pass,
-    [KW_NAMES_SCRIPT] = kw_map_script,
-    [KW_NAMES_FUNCTION] = kw_map_function,
+    [KW_NAMES_SCRIPT] = map_script,
+    [KW_NAMES_FUNCTION] = map_script,
     [KW_NAMES_PREFIXES] = kw_map_prefixes,
     [KW_NAMES_SORT] = kw_map_sort,
     [KW_NAMES_COPY] = kw_map_copy,
@@ -43,23 +46,7 @@ static bool (*const mappers[])(struct kw_mapping *mapping) = {
     [KW_NAMES_FENCED] = pass,
 };
 
-/* Returns true if a command may use a family's key or rules even though its declared keys keep their names. */
-static bool needs_mapping(const struct kw_mapping *mapping) {
-    if (kw_name_rule(mapping->cmd) != KW_NAMES_SORT) return mapping->worker->scripts.current.plan.names;
-    return kw_command_has_sort_patterns(mapping->cmd, mapping->argv, mapping->argc);
-}
-
-static bool map(struct kw_mapping *mapping) {
-    const struct kw_families *families = mapping->ns->families;
-    /* The command that FENCED wraps is mapped after it has been unwrapped. */
-    if (families && kw_name_rule(mapping->cmd) != KW_NAMES_FENCED) {
-        struct kw_family_match_result found;
-        enum kw_family_action action =
-            kw_family_classify(families, mapping->cmd, mapping->argv, mapping->argc, &found, mapping->error);
-        if (found.family >= 0 && action != KW_FAMILY_REJECT) action = kw_family_rules_apply(mapping, &found, action);
-        if (action == KW_FAMILY_PASS && needs_mapping(mapping)) action = KW_FAMILY_MAP;
-        if (action != KW_FAMILY_MAP) return action != KW_FAMILY_REJECT;
-    }
+bool kw_map_by_rule(struct kw_mapping *mapping) {
     if (mapping->session->transaction && strcmp(mapping->cmd->name, "flushdb") == 0)
         return kw_map_queued_flush(mapping);
     return mappers[kw_name_rule(mapping->cmd)](mapping);
@@ -80,7 +67,9 @@ bool kw_mapped_command_init(struct kw_session *session, const struct kw_command 
         .error = error,
     };
     *out = (struct kw_mapped_command){.cmd = cmd, .argc = argc, .frame = *frame};
-    if (map(&mapping)) return true;
+    /* The command that FENCED wraps is mapped after it has been unwrapped. */
+    bool has_families = mapping.ns->families && kw_name_rule(cmd) != KW_NAMES_FENCED;
+    if (has_families ? kw_mapping_features.map_family(&mapping) : kw_map_by_rule(&mapping)) return true;
     kw_mapped_command_deinit(out);
     return false;
 }

@@ -22,7 +22,7 @@
 #include "proxy/keyspace/handlers.h"
 #include "proxy/keyspace/reserved.h"
 #include "proxy/request/group.h"
-#include "proxy/request/steps.h"
+#include "proxy/request/visit.h"
 #include "proxy/session/gather.h"
 #include "proxy/txn/cross_slot.h"
 #include "proxy/txn/engine.h"

@@ -45,6 +45,17 @@ void kw_mapping_put_args(const struct kw_mapping *mapping, size_t from, struct k
 /* Replaces the command with the RESP in `text`, and frees `text`. */
 bool kw_mapping_replace(struct kw_mapping *mapping, const struct kw_command *cmd, struct kw_str *text);
 
+/* Calls the mapper for the command's rule. */
+bool kw_map_by_rule(struct kw_mapping *mapping);
+
+/* Callbacks from keyspace/ into families/ and scripting/. The table is in proxy/callbacks.c. */
+struct kw_mapping_features {
+    bool (*map_family)(struct kw_mapping *mapping); /* any command, while there are key families */
+    bool (*map_script)(struct kw_mapping *mapping); /* a call of a script or function */
+};
+
+extern const struct kw_mapping_features kw_mapping_features;
+
 /* ---- One mapper for each rule in cluster/keyspace/rules.h */
 
 bool kw_map_keys(struct kw_mapping *mapping);
@@ -53,10 +64,6 @@ bool kw_map_keys(struct kw_mapping *mapping);
 bool kw_map_sort(struct kw_mapping *mapping);
 bool kw_map_queued_flush(struct kw_mapping *mapping);
 bool kw_map_database_command(struct kw_mapping *mapping);
-
-/* scripting/mapping.c */
-bool kw_map_script(struct kw_mapping *mapping);
-bool kw_map_function(struct kw_mapping *mapping);
 
 /* database_args.c */
 bool kw_map_copy(struct kw_mapping *mapping);

@@ -27,7 +27,7 @@
 #include "proxy/request/complete.h"
 #include "proxy/request/group.h"
 #include "proxy/request/names.h"
-#include "proxy/request/steps.h"
+#include "proxy/request/visit.h"
 #include "proxy/settings.h"
 #include "proxy/upstream/link.h"
 #include "proxy/upstream/upstream.h"

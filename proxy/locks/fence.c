@@ -17,7 +17,6 @@
 #include "proxy/core/worker.h"
 #include "proxy/request/active.h"
 #include "proxy/request/complete.h"
-#include "proxy/request/elements.h"
 #include "proxy/request/exclusive.h"
 #include "proxy/txn/watch.h"
 #include "proxy/upstream/link.h"

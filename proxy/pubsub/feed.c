@@ -22,7 +22,7 @@
 #include "proxy/pubsub/event_filter.h"
 #include "proxy/pubsub/notify.h"
 #include "proxy/pubsub/pubsub_internal.h"
-#include "proxy/request/slots.h"
+#include "proxy/request/route.h"
 #include "proxy/settings.h"
 #include "proxy/upstream/upstream.h"
 

@@ -18,8 +18,8 @@
 
 #include "base/arg.h"
 #include "base/str.h"
-#include "proxy/core/mailbox.h"
 #include "proxy/core/routing.h"
+#include "proxy/core/server.h"
 #include "proxy/pubsub/receivers.h"
 
 struct kw_node;

@@ -17,7 +17,6 @@
 #include "proxy/request/complete.h"
 #include "proxy/request/route.h"
 #include "proxy/request/send.h"
-#include "proxy/request/slots.h"
 #include "proxy/txn/watch.h"
 #include "proxy/upstream/upstream.h"
 

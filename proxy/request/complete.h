@@ -21,6 +21,9 @@ void kw_request_complete_inline(struct kw_worker *worker, struct kw_request *req
 /* Like kw_request_complete(), for a request that is still in pipeline->active. */
 void kw_request_complete_active(struct kw_worker *worker, struct kw_request *req);
 
+/* Cancels the parts of a blocking broadcast, by making them time out on the next tick. */
+void kw_group_cancel(struct kw_group *group);
+
 /* Emits the replies of the completed requests at the head of the queue. */
 void kw_request_emit_ready(struct kw_pipeline *pipeline);
 

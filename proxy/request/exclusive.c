@@ -88,6 +88,7 @@ bool kw_exclusive_fail_if_refused(struct kw_worker *worker, struct kw_request *r
 bool kw_exclusive_start(struct kw_worker *worker, struct kw_request *req) {
     if (kw_watch_is_exec(req) && !kw_watch_link(req->pipeline)) {
         kw_watch_exec_failed(worker, req);
+        kw_request_complete_active(worker, req);
         return true;
     }
     if (kw_request_is_blocking(req) && !kw_wait_queue_admit(req)) return false;

@@ -10,12 +10,6 @@
 #include "cluster/catalog/planner.h"
 #include "proxy/core/request.h"
 
-/* Completes a part. The last one merges the replies and completes the parent. */
-void kw_group_part_done(struct kw_worker *worker, struct kw_request *part);
-
-/* Cancels the parts of a blocking broadcast, by making them time out on the next tick. */
-void kw_group_cancel(struct kw_group *group);
-
 /* Splits a command as planned and sends the parts. `bigs` holds its large values, by argument index. */
 void kw_split_request(struct kw_pipeline *pipeline, const struct kw_command *cmd, const struct kw_plan *plan,
                       const struct kw_arg *argv, struct kw_outq *bigs);

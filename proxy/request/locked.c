@@ -7,7 +7,6 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "cluster/keyspace/namespace.h"
-#include "proxy/blocking/blocked_order.h"
 #include "proxy/blocking/blocking.h"
 #include "proxy/blocking/wait_queue.h"
 #include "proxy/core/pipeline.h"
@@ -15,18 +14,11 @@
 #include "proxy/core/worker.h"
 #include "proxy/request/active.h"
 #include "proxy/request/exclusive.h"
-#include "proxy/request/slots.h"
+#include "proxy/request/route.h"
 #include "proxy/txn/watch.h"
 #include "proxy/upstream/link.h"
 
-enum {
-    BACKOFF_STEP_US = 500,
-    BACKOFF_MAX_US = 10 * 1000,
-    REJECTIONS_PER_STEP = 3,
-    STARVING_US = 5 * 1000,
-    RESERVATION_MARGIN_US = 3 * 1000, /* includes the granularity of the retry timer */
-    RECENT_US = 500 * 1000,
-};
+enum { RECENT_US = 500 * 1000 };
 
 static const char evicted[] = "-UNBLOCKED client unblocked via CLIENT UNBLOCK";
 
@@ -43,19 +35,8 @@ bool kw_locked_may_follow(const struct kw_link *link, const struct kw_request *r
     return kw_key_locks_enforced(&link->locks) && !req->skip_total && req->guard != KW_GUARD_WANTED;
 }
 
-uint64_t kw_locked_backoff_us(unsigned rejections) {
-    uint64_t delay_us = (uint64_t)(1 + rejections / REJECTIONS_PER_STEP) * BACKOFF_STEP_US;
-    return delay_us < BACKOFF_MAX_US ? delay_us : BACKOFF_MAX_US;
-}
-
-int kw_locked_reserve_since(struct kw_link *link, int slot, uint64_t since_us, unsigned rejections) {
-    if (rejections < 2 || kw_worker_now_us(link->worker) - since_us < STARVING_US) return 0;
-    uint64_t ttl_us = kw_locked_backoff_us(rejections + 1) + link->node->rejection_rtt_us + RESERVATION_MARGIN_US;
-    return kw_key_locks_reserve(link, slot, since_us, ttl_us);
-}
-
 int kw_locked_reserve(struct kw_link *link, const struct kw_request *req) {
-    return kw_locked_reserve_since(link, req->slot, req->start_us, req->lock_waits);
+    return kw_key_locks_reserve(link, req->slot, req->start_us, req->lock_waits);
 }
 
 static int prepare_blocking(struct kw_link *link, struct kw_request *req) {
@@ -132,14 +113,14 @@ static uint64_t note_rejection(struct kw_link *link, struct kw_request *req, uin
     /* A follower waits for the request before it anyway, and its own keys may not be locked at all. */
     if (req->follows && !(req->flags & KW_REQF_EXCLUSIVE)) return 0;
     if (req->lock_waits < UINT8_MAX) req->lock_waits++;
-    return req->lock_waits == 1 ? 0 : kw_locked_backoff_us(req->lock_waits);
+    return req->lock_waits == 1 ? 0 : kw_key_locks_backoff_us(req->lock_waits);
 }
 
 /* Returns the delay before the retry, which gives older clients on other workers the time to queue up. */
 static uint64_t note_eviction(struct kw_request *req, uint64_t now_us) {
     req->start_us = now_us;
     req->lock_waits = 0;
-    return BACKOFF_STEP_US;
+    return kw_key_locks_backoff_us(0);
 }
 
 bool kw_locked_retry(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {

@@ -47,9 +47,4 @@ bool kw_locked_recently(const struct kw_node *node);
 /* Sets the reply of a request that has waited for a lock until `request-timeout`. */
 void kw_locked_reply_timeout(struct kw_worker *worker, struct kw_request *req);
 
-/* Returns the delay before the next attempt of a command that has been rejected this many times. */
-uint64_t kw_locked_backoff_us(unsigned rejections);
-/* Like kw_locked_reserve(), for a command of the proxy itself that started at `since_us` (monotonic). */
-int kw_locked_reserve_since(struct kw_link *link, int slot, uint64_t since_us, unsigned rejections);
-
 #endif

@@ -16,7 +16,6 @@
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/elements.h"
 
 enum { OUT_CHUNK = 4096, HEADER_MAX = 32 };
 

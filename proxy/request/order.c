@@ -6,7 +6,7 @@
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/slots.h"
+#include "proxy/request/route.h"
 
 static bool stamped(const struct kw_worker *worker, int slot) {
     return worker->pass.stamp[slot] == worker->pass.generation;

@@ -22,9 +22,9 @@
 #include "proxy/request/durable.h"
 #include "proxy/request/exclusive.h"
 #include "proxy/request/locked.h"
-#include "proxy/request/slots.h"
-#include "proxy/scripting/functions.h"
-#include "proxy/scripting/load.h"
+#include "proxy/request/route.h"
+#include "proxy/scripting/errors.h"
+#include "proxy/scripting/prepare.h"
 #include "proxy/txn/watch.h"
 #include "proxy/upstream/link.h"
 
@@ -60,7 +60,7 @@ static const struct error_rule error_rules[] = {
     {"-LOADING Redis is loading the dataset in memory", ACT_WAIT, 20},
     {"-LOADING Valkey is loading the dataset in memory", ACT_WAIT, 20},
     {"-LOADING this primary has no lease", ACT_WAIT, 20},
-    {"-BUSY ", ACT_WAIT_BUSY, 5}, /* node_busy.h limits the retries */
+    {"-BUSY ", ACT_WAIT_BUSY, 5}, /* node_errors.h limits the retries */
     {"-MASTERDOWN Link with MASTER is down", ACT_WAIT, 20},
     {"-READONLY You can't write against a read only replica", ACT_WAIT, 10},
     {"-ERR WAIT cannot be used with replica instances", ACT_WAIT, 10},

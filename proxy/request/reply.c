@@ -7,22 +7,24 @@
  */
 #include "proxy/request/reply.h"
 
+#include <stdbool.h>
+#include <stdio.h>
 #include <string.h>
 
 #include "base/base.h"
 #include "base/resp/reader.h"
+#include "base/resp/request.h"
 #include "proxy/blocking/abandoned.h"
-#include "proxy/blocking/blocked_order.h"
 #include "proxy/blocking/blocking.h"
 #include "proxy/blocking/wait_queue.h"
 #include "proxy/core/pipeline.h"
+#include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/locks/fence.h"
 #include "proxy/request/active.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/durable.h"
-#include "proxy/request/element_cursor.h"
 #include "proxy/request/exclusive.h"
 #include "proxy/request/locked.h"
 #include "proxy/request/names.h"
@@ -30,6 +32,7 @@
 #include "proxy/request/redirect.h"
 #include "proxy/txn/watch.h"
 #include "proxy/upstream/link.h"
+#include "proxy/upstream/upstream.h"
 
 enum {
     STREAM_FROM = 64 * 1024,
@@ -39,6 +42,63 @@ enum {
     RETRY_GRACE_US = 100 * 1000,
     WAIT_GRACE_US = 500 * 1000
 };
+
+/* ---- Cursors */
+
+/*
+ * Cursors of HSCAN, SSCAN and ZSCAN. A cursor is a position in a hash table whose order differs between processes, so
+ * reusing it on a new primary or another replica would miss elements.
+ *
+ * The proxy therefore tags the cursor's high bits with the node's process. Nodes use only the low bits, so a tagged
+ * cursor is forwarded unchanged and also works in scripts and transactions. Those return untagged cursors, which are
+ * accepted too. Worker thread only.
+ */
+
+/* 53 bits in total, because JavaScript clients store cursors as doubles. */
+enum { NODE_BITS = 40, TAG_BITS = 13 };
+
+/* Never returns 0, which means untagged. */
+static uint64_t tag_of(const struct kw_link *link) {
+    return 1 + link->run % ((1U << TAG_BITS) - 1);
+}
+
+static void replace_head(struct kw_worker *worker, struct kw_request *req, size_t old_len, uint64_t cursor) {
+    char text[24], head[64];
+    struct kw_outq elements = {0};
+    int digits = snprintf(text, sizeof(text), "%llu", (unsigned long long)cursor);
+    int len = snprintf(head, sizeof(head), "*2\r\n$%d\r\n%s\r\n", digits, text);
+    req->pipeline->held_bytes += (size_t)len - old_len;
+    kw_outq_consume(&req->reply, worker->pool, old_len);
+    kw_outq_splice(&elements, &req->reply);
+    kw_outq_copy_try(&req->reply, worker->pool, head, (size_t)len, sizeof(head));
+    kw_outq_splice(&req->reply, &elements);
+}
+
+/*
+ * Tags the cursor in the complete reply in req->reply. Returns false if the client's cursor came from another process.
+ * The reply is then dropped, and the caller must resend `req`, which restarts the scan.
+ */
+static bool tag_cursor(struct kw_link *link, struct kw_request *req) {
+    struct kw_worker *worker = link->worker;
+    char head[64];
+    unsigned long long next;
+    int used = 0;
+    head[kw_outq_peek(&req->reply, head, sizeof(head) - 1)] = '\0';
+    if (sscanf(head, "*2\r\n$%*u\r\n%llu\r\n%n", &next, &used) != 1 || used == 0) return true;
+    struct kw_arg cursor, frame = kw_frame_head(&req->frame);
+    bool found = kw_request_peek_arg(frame.data, frame.len, 2, &cursor);
+    uint64_t number = found ? kw_digits(cursor.data, cursor.data + cursor.len) : 0;
+    uint64_t given = number == SIZE_MAX ? 0 : number >> NODE_BITS;
+    if (given && given != tag_of(link)) {
+        memset((char *)cursor.data, '0', cursor.len); /* the frame is writable, because it has been sent */
+        kw_request_clear_reply(worker, req);
+        return false;
+    }
+    if (next && next >> NODE_BITS == 0) replace_head(worker, req, (size_t)used, tag_of(link) << NODE_BITS | next);
+    return true;
+}
+
+/* ---- Receiving */
 
 /* Clears a node's busy state once it has run a request. */
 static KW_NOINLINE void clear_busy(struct kw_link *link, const struct kw_request *req) {
@@ -152,8 +212,7 @@ static KW_NOINLINE bool rewrite_reply(struct kw_link *link, struct kw_request *r
     }
     if (req->flags & KW_REQF_PUBLISH) {
         kw_pipeline_client.published(link, req);
-    } else if (req->flags & KW_REQF_RUN && !req->parent && req->reply_type != '-' &&
-               !kw_element_cursor_tag(link, req)) {
+    } else if (req->flags & KW_REQF_RUN && !req->parent && req->reply_type != '-' && !tag_cursor(link, req)) {
         kw_link_pop(link);
         kw_dispatch_park(req, 0);
         return false;
@@ -289,6 +348,8 @@ bool kw_reply_received(struct kw_link *link, struct kw_chunk *chunk, size_t len)
     return true;
 }
 
+/* ---- Lost links and timeouts */
+
 /*
  * Retries or fails a request whose link was lost. A blocking command has most likely popped nothing, so it resumes on
  * the new primary and its client does not notice the failover.
@@ -323,6 +384,7 @@ static void settle_request(struct kw_link *link, struct kw_request *req, uint64_
         kw_request_complete_active(worker, req);
     } else if (kw_watch_is_exec(req)) {
         kw_watch_exec_failed(worker, req);
+        kw_request_complete_active(worker, req);
     } else {
         req->asking = false;
         if (ran) req->flags |= KW_REQF_IN_DOUBT;

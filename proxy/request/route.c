@@ -1,14 +1,144 @@
-/* Picks the node first, then the kind of link that the request needs. slots.c maintains the routing table. */
+/* Chooses the node and the link for each request, and maintains the worker's slot map. */
 #include "proxy/request/route.h"
 
+#include <string.h>
+
+#include "base/alloc.h"
 #include "base/base.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
+#include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/durable.h"
-#include "proxy/request/replica_reads.h"
-#include "proxy/scripting/functions.h"
+#include "proxy/request/send.h"
+#include "proxy/scripting/errors.h"
+#include "proxy/settings.h"
+#include "proxy/upstream/link.h"
 #include "proxy/upstream/upstream.h"
+
+/* ---- Round-trip times */
+
+/*
+ * For `read-from nearest`, a node's round-trip time is the minimum of its last few PINGs. Each worker pings once per
+ * second, so a node that was slow or down is picked up again. A lost PING needs no timeout, because the samples simply
+ * go stale. Client commands are not measured, because their duration does not reflect distance.
+ */
+
+enum { PING_INTERVAL_US = 1000 * 1000, STALE_US = 3 * PING_INTERVAL_US };
+
+static void on_pong(struct kw_link *link, struct kw_request *req, const char *text KW_UNUSED, size_t len KW_UNUSED) {
+    struct kw_rtt *rtt = &link->node->rtt;
+    rtt->last_reply_us = kw_worker_now_us(link->worker);
+    uint64_t spent_us = rtt->last_reply_us - req->sent_us;
+    rtt->us[rtt->next] = spent_us == 0 ? 1 : spent_us > UINT32_MAX ? UINT32_MAX : (uint32_t)spent_us;
+    rtt->next = (rtt->next + 1) % KW_RTT_KEPT;
+}
+
+static void send_ping(struct kw_node *node, uint64_t now_us) {
+    static const struct kw_reply_handler handler = {.reply = on_pong};
+    node->rtt.next_ping_us = now_us + PING_INTERVAL_US;
+    struct kw_link *link = kw_link_pick(node, node->serves_slots ? KW_LINK_SHARED : KW_LINK_REPLICA, 0);
+    /* A failure only skips one sample. */
+    if (link) (void)kw_link_send_command(link, &handler, "PING");
+}
+
+void kw_rtt_tick(struct kw_worker *worker) {
+    if (kw_server_limits(worker->server)->read_from != KW_READ_NEAREST || worker->draining) return;
+    uint64_t now_us = kw_worker_now_us(worker);
+    for (struct kw_node *node = worker->nodes; node; node = node->next) {
+        bool candidate = node->in_topology && !node->failed && (!node->serves_slots || node->replica_count > 0);
+        if (candidate && now_us >= node->rtt.next_ping_us) send_ping(node, now_us);
+    }
+}
+
+/* Sets *us to the node's round-trip time. Returns false if it has not replied recently. */
+static bool get_rtt(const struct kw_node *node, uint64_t *us) {
+    const struct kw_rtt *rtt = &node->rtt;
+    if (!rtt->last_reply_us || kw_worker_now_us(node->worker) - rtt->last_reply_us > STALE_US) return false;
+    *us = UINT64_MAX;
+    for (unsigned i = 0; i < KW_RTT_KEPT; i++) {
+        if (rtt->us[i] && rtt->us[i] < *us) *us = rtt->us[i];
+    }
+    return true;
+}
+
+/* ---- Reads from replicas */
+
+/* Picks a replica round-robin or by round-trip time, and falls back to the primary where `read-from` allows it. */
+
+/* A node that refused a connection is usable again once its backoff expires. */
+static bool usable(const struct kw_node *node) {
+    return !node->failed && (node->failures == 0 || kw_worker_now_us(node->worker) >= node->connect_not_before_us);
+}
+
+/* Returns the nearest replica, or NULL if none is known to be nearer than the primary. */
+static struct kw_node *pick_nearest(struct kw_node *primary) {
+    struct kw_node *best = NULL;
+    uint64_t best_us = UINT64_MAX, us;
+    if (usable(primary) && get_rtt(primary, &us)) best_us = us;
+    for (unsigned i = 0; i < primary->replica_count; i++) {
+        struct kw_node *node = primary->replicas[i];
+        if (!usable(node) || !get_rtt(node, &us) || us >= best_us) continue;
+        best = node;
+        best_us = us;
+    }
+    return best;
+}
+
+/*
+ * Returns a usable replica, or NULL. Selection is round-robin, except that HSCAN and similar commands choose by slot,
+ * on every proxy, because their cursor is valid in only one process.
+ */
+static struct kw_node *pick_replica(struct kw_node *primary, int read_from, const struct kw_request *req) {
+    bool sticky = req->flags & KW_REQF_RUN;
+    if (read_from == KW_READ_NEAREST && !sticky) return pick_nearest(primary);
+    for (unsigned i = 0; i < primary->replica_count; i++) {
+        unsigned at = ((sticky ? (unsigned)req->slot : primary->next_replica) + i) % primary->replica_count;
+        struct kw_node *node = primary->replicas[at];
+        if (!usable(node)) continue;
+        if (!sticky) primary->next_replica = at + 1;
+        return node;
+    }
+    return NULL;
+}
+
+static void on_families(struct kw_link *link, struct kw_request *req KW_UNUSED, const char *text, size_t len) {
+    bool has_them = text[0] == '*' && text[1] == '3';
+    /* Without the module, no key has moved. */
+    if (has_them || kw_starts_with(text, len, "-ERR unknown command")) link->families_serial = link->families_asked;
+    link->families_asked = 0;
+}
+
+/*
+ * Returns true if the replica is known to have the worker's key families, and otherwise asks it. They follow the moved
+ * keys in the replication stream. A replica that lacks them would report those keys as missing.
+ */
+static bool has_families(struct kw_link *link) {
+    static const struct kw_reply_handler handler = {.reply = on_families};
+    uint64_t serial = link->worker->keyspace.families_serial;
+    if (link->families_serial >= serial) return true;
+    if (!link->families_asked &&
+        kw_link_send_command(link, &handler, "KW.FAMILIES %llu", (unsigned long long)serial - 1) == 0)
+        link->families_asked = serial;
+    return false;
+}
+
+/* Returns true if a replica may serve the request. A read that a replica has rejected goes to the primary. */
+static inline bool replica_may_read(const struct kw_worker *worker, const struct kw_request *req) {
+    return KW_UNLIKELY(kw_server_limits(worker->server)->read_from != KW_READ_PRIMARY) && !req->target &&
+           (req->flags & KW_REQF_READONLY) && req->slot >= 0 && req->attempts == 0;
+}
+
+/* Returns a link to one of the primary's replicas, or to the primary itself. Returns NULL if the read must wait. */
+static struct kw_link *replica_read_link(struct kw_node *primary, const struct kw_request *req) {
+    int read_from = kw_server_limits(primary->worker->server)->read_from;
+    struct kw_node *replica = pick_replica(primary, read_from, req);
+    struct kw_link *link = replica ? kw_link_for(replica, req, KW_LINK_REPLICA, KW_LINK_REPLICA3) : NULL;
+    if (link ? has_families(link) : read_from == KW_READ_REPLICA && primary->replica_count > 0) return link;
+    return kw_link_for(primary, req, KW_LINK_SHARED, KW_LINK_SHARED3);
+}
+
+/* ---- Choosing a link: first the node, then the kind of link that the request needs */
 
 static KW_NOINLINE struct kw_node *any_primary(struct kw_worker *worker) {
     struct kw_node *found = NULL;
@@ -70,11 +200,178 @@ KW_INLINE struct kw_link *kw_route_link(struct kw_worker *worker, const struct k
                                         struct kw_link *prefer) {
     struct kw_node *node = node_of(worker, req);
     if (KW_UNLIKELY(!node)) return NULL;
-    if (must_wait(node, req) && !kw_replica_may_read(worker, req)) return NULL;
+    if (must_wait(node, req) && !replica_may_read(worker, req)) return NULL;
     const uint32_t special = KW_REQF_ADMIN | KW_REQF_DURABLE | KW_REQF_FCALL | KW_REQF_PUBLISH;
     if (KW_UNLIKELY(req->flags & special || req->pipeline->tracking || prefer)) {
         return special_link(node, req, prefer);
     }
-    return kw_replica_may_read(worker, req) ? kw_replica_read_link(node, req)
-                                            : kw_link_for(node, req, KW_LINK_SHARED, KW_LINK_SHARED3);
+    return replica_may_read(worker, req) ? replica_read_link(node, req)
+                                         : kw_link_for(node, req, KW_LINK_SHARED, KW_LINK_SHARED3);
+}
+
+/* ---- The slot map */
+
+/* Updates a worker's routing table and nodes from a topology or redirect, then retries the parked requests. */
+
+enum { OPEN_MARK_US = 3 * 1000 * 1000 };
+
+static void mark_node(struct kw_node *node, const struct kw_topo_node *from) {
+    kw_node_set_name(node, from->name);
+    if (node->serves_slots) {
+        node->successor = NULL;
+        node->redirected_us = 0;
+    } else if (from->has_open_slots) {
+        node->redirected_us = kw_worker_now_us(node->worker); /* it may have keys that were written elsewhere */
+    }
+    /* Reset the backoff, so that a promoted or recovered node is contacted immediately. */
+    if (node->serves_slots || from->reachable) node->connect_not_before_us = 0;
+    if (from->reachable) node->failures = 0;
+    /* A failed node that the proxy can reach has just recovered or is partitioned from its peers. Let it reply. */
+    bool failed = from->fenced || (from->failed && !from->reachable);
+    /* Do not leave requests in flight on a failed node. */
+    if (failed && !node->failed) kw_node_close_links(node, "the node has failed and is being replaced");
+    node->failed = failed;
+    node->leaving = from->leaving;
+}
+
+static void mark_replicas(const struct kw_topology *topology, unsigned index, struct kw_node **by_index) {
+    struct kw_node *node = by_index[index];
+    unsigned count = topology->nodes[index].replica_count;
+    if (count) node->replicas = kw_realloc(node->replicas, count * sizeof(*node->replicas));
+    for (unsigned nth = 0; nth < count; nth++) {
+        int at = kw_topology_replica(topology, index, nth);
+        if (at < 0) continue;
+        node->replicas[node->replica_count++] = by_index[at];
+        /* Redis Cluster's own failover ignores the in-sync set. */
+        by_index[at]->sync = topology->failover_disabled ? topology->nodes[at].sync : KW_SYNC_UNKNOWN;
+    }
+}
+
+/* Ranks the nodes that share an address. A fence must hold, whichever of them is really there. */
+static int rank_of(const struct kw_topo_node *node) {
+    return 4 * node->fenced + 2 * node->reachable + (node->slot_count > 0);
+}
+
+/*
+ * A worker has one kw_node per address. The topology lists several nodes there if one has taken over the address of
+ * another that is down or has moved, so only one of them describes the kw_node.
+ */
+static void mark_nodes(struct kw_worker *worker, const struct kw_topology *topology, struct kw_node **by_index) {
+    for (struct kw_node *node = worker->nodes; node; node = node->next) {
+        node->in_topology = node->serves_slots = false;
+        node->replica_count = 0;
+    }
+    for (unsigned i = 0; i < topology->node_count; i++)
+        by_index[i] = kw_node_get(worker, topology->nodes[i].host, topology->nodes[i].port);
+    unsigned *chosen = kw_calloc(worker->routes.node_table_size, sizeof(*chosen)); /* by kw_node.index */
+    for (unsigned i = 0; i < topology->node_count; i++) {
+        const struct kw_topo_node *from = &topology->nodes[i];
+        struct kw_node *node = by_index[i];
+        if (!node->in_topology || rank_of(from) > rank_of(&topology->nodes[chosen[node->index]]))
+            chosen[node->index] = i;
+        node->in_topology = true;
+        node->serves_slots |= from->primary && from->slot_count > 0;
+    }
+    for (unsigned i = 0; i < topology->node_count; i++) {
+        if (chosen[by_index[i]->index] != i) continue;
+        mark_node(by_index[i], &topology->nodes[i]);
+        mark_replicas(topology, i, by_index);
+    }
+    kw_free(chosen);
+}
+
+/* Detects failovers: a primary has lost all its slots to a node that had none. See node_of(). */
+static void mark_successors(struct kw_worker *worker, const struct kw_topology *old, const struct kw_topology *topology,
+                            struct kw_node **by_index) {
+    int before = -1, now = -1;
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
+        if (old->owner[slot] == before && topology->owner[slot] == now) continue;
+        before = old->owner[slot];
+        now = topology->owner[slot];
+        if (before < 0 || now < 0 || strcmp(old->nodes[before].addr, topology->nodes[now].addr) == 0) continue;
+        struct kw_node *node = kw_node_find(worker, old->nodes[before].addr, strlen(old->nodes[before].addr));
+        int was = kw_topology_find_addr(old, topology->nodes[now].host, topology->nodes[now].port);
+        bool served = was >= 0 && old->nodes[was].slot_count > 0;
+        if (node && !node->serves_slots && !node->successor && !served) node->successor = by_index[now];
+    }
+}
+
+/* Updates the nodes' histories. Call it while worker->routes still has the previous owners. */
+static void mark_histories(struct kw_worker *worker, const struct kw_topology *old, const struct kw_topology *topology,
+                           struct kw_node **by_index) {
+    for (unsigned slot = 0; old && slot < KW_SLOT_COUNT; slot++) {
+        struct kw_node *previous = kw_worker_owner(worker, slot);
+        if (topology->owner[slot] < 0 || by_index[topology->owner[slot]] == previous) continue;
+        /* One topology can show both the new primary and the end of the failover. */
+        bool was_leaving = old->owner[slot] >= 0 && old->nodes[old->owner[slot]].leaving;
+        bool planned = previous && !previous->failed && (previous->leaving || was_leaving);
+        kw_node_history_on_new_owner(by_index[topology->owner[slot]], previous, planned);
+        if (previous && !(old->owner[slot] >= 0 && old->nodes[old->owner[slot]].fenced))
+            kw_topology_listener.handed_over(previous, by_index[topology->owner[slot]], slot);
+    }
+    for (unsigned i = 0; i < topology->node_count; i++)
+        kw_node_history_on_role(by_index[i], topology->nodes[i].primary || by_index[i]->serves_slots);
+}
+
+/* Resets the migrating slots to those in the topology. */
+static void reset_open_slots(struct kw_worker *worker) {
+    if (worker->topology)
+        memcpy(worker->routes.open_slots, worker->topology->open_slots, sizeof(worker->routes.open_slots));
+    worker->routes.any_open = false;
+    for (size_t i = 0; i < KW_ARRAY_LEN(worker->routes.open_slots); i++)
+        worker->routes.any_open |= worker->routes.open_slots[i] != 0;
+}
+
+void kw_slots_set_topology(struct kw_worker *worker, struct kw_topology *topology) {
+    struct kw_topology *old = worker->topology;
+    worker->topology = kw_topology_ref(topology);
+    worker->routes.topology_us = kw_worker_now_us(worker);
+    struct kw_node **by_index = kw_calloc(topology->node_count ? topology->node_count : 1, sizeof(*by_index));
+    mark_nodes(worker, topology, by_index);
+    if (old) mark_successors(worker, old, topology, by_index);
+    mark_histories(worker, old, topology, by_index);
+    kw_topology_unref(old);
+    bool moved = false;
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
+        int at = topology->owner[slot];
+        uint16_t owner = at >= 0 ? by_index[at]->index : 0;
+        moved |= worker->routes.owner[slot] && worker->routes.owner[slot] != owner;
+        worker->routes.owner[slot] = owner;
+    }
+    if (moved) kw_topology_listener.slots_moved(worker);
+    worker->routes.home_slot = -1;
+    for (int slot = 0; slot < KW_SLOT_COUNT && worker->routes.home_slot < 0; slot++) {
+        if (worker->routes.owner[slot]) worker->routes.home_slot = slot;
+    }
+    reset_open_slots(worker);
+    worker->routes.seq++;
+    kw_free(by_index);
+    kw_topology_listener.changed(worker);
+    kw_node_sweep(worker);
+    /* Parked requests may have a new node now, so skip their backoff. */
+    kw_dispatch_retry_all(worker);
+    kw_dispatch_run_passes(worker, KW_RUN_ALL);
+}
+
+void kw_slots_moved(struct kw_worker *worker, unsigned slot, struct kw_node *node) {
+    struct kw_node *previous = kw_worker_owner(worker, slot);
+    if (previous == node) return;
+    kw_node_history_on_new_owner(node, previous, previous && previous->leaving && !previous->failed);
+    if (previous) kw_topology_listener.handed_over(previous, node, slot);
+    worker->routes.owner[slot] = node->index;
+    kw_topology_listener.slots_moved(worker);
+    worker->routes.seq++;
+}
+
+void kw_slots_open(struct kw_worker *worker, unsigned slot) {
+    worker->routes.open_until_us = kw_worker_now_us(worker) + OPEN_MARK_US;
+    if (kw_slots_is_open(worker, slot)) return;
+    worker->routes.open_slots[slot / 64] |= 1ULL << (slot % 64);
+    worker->routes.any_open = true;
+}
+
+void kw_slots_expire_open(struct kw_worker *worker) {
+    if (!worker->routes.open_until_us || kw_worker_now_us(worker) < worker->routes.open_until_us) return;
+    worker->routes.open_until_us = 0;
+    reset_open_slots(worker);
 }

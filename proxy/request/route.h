@@ -2,15 +2,46 @@
 #ifndef KW_PROXY_REQUEST_ROUTE_H
 #define KW_PROXY_REQUEST_ROUTE_H
 
-struct kw_worker;
-struct kw_request;
+#include "proxy/core/worker.h"
+
 struct kw_link;
 struct kw_node;
+struct kw_request;
+struct kw_worker;
 
 /* Returns the link for a request, or NULL if no node is available. Uses `prefer` if it leads to the right node. */
 struct kw_link *kw_route_link(struct kw_worker *worker, const struct kw_request *req, struct kw_link *prefer);
 
 /* Returns the node for a request that needs a private link, or NULL if none is available. */
 struct kw_node *kw_route_node(struct kw_worker *worker, const struct kw_request *req);
+
+/* Pings the nodes that are due, if `read-from` is nearest. Call it about ten times per second. */
+void kw_rtt_tick(struct kw_worker *worker);
+
+/* ---- The slot map */
+
+/* A worker's slot map: the topology's owners and migrating slots, corrected by redirects. Worker thread only. */
+
+/* Callbacks for routing changes. The table is in proxy/callbacks.c. */
+struct kw_topology_listener {
+    /* The slot has a new owner, and the previous one was not fenced. */
+    void (*handed_over)(struct kw_node *from, struct kw_node *to, unsigned slot);
+    void (*slots_moved)(struct kw_worker *worker); /* at least one slot has a new owner */
+    void (*changed)(struct kw_worker *worker);     /* the worker has a new topology */
+};
+extern const struct kw_topology_listener kw_topology_listener;
+
+/* Applies a new topology: updates owners and migrating slots, and closes links to failed nodes. */
+void kw_slots_set_topology(struct kw_worker *worker, struct kw_topology *topology);
+
+/* Record a redirect: the slot has a new owner, or is migrating (open). */
+void kw_slots_moved(struct kw_worker *worker, unsigned slot, struct kw_node *node);
+void kw_slots_open(struct kw_worker *worker, unsigned slot);
+/* Clears the migration marks that no topology has confirmed in time. */
+void kw_slots_expire_open(struct kw_worker *worker);
+
+static inline bool kw_slots_is_open(const struct kw_worker *worker, unsigned slot) {
+    return (worker->routes.open_slots[slot / 64] >> (slot % 64)) & 1U;
+}
 
 #endif

@@ -1,4 +1,4 @@
-/* Runs visits and jobs over mailboxes. worker->async_count keeps the home worker running until they return. */
+/* Runs visits, jobs and steps over mailboxes. worker->async_count keeps the home worker running until they return. */
 #include "proxy/request/visit.h"
 
 #include <string.h>
@@ -6,13 +6,14 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "proxy/core/pipeline.h"
+#include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/slowlog.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/active.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/names.h"
-#include "proxy/scripting/count.h"
+#include "proxy/scripting/timing.h"
 
 struct walk {
     struct kw_visit round;
@@ -147,4 +148,28 @@ void kw_job_start(struct kw_worker *home, struct kw_request *req, const struct k
     struct simple_job *simple = kw_calloc(1, sizeof(*simple));
     simple->run = run;
     kw_job_submit(&simple->job, home, req, argv, argc, run_simple_job);
+}
+
+/* ---- Steps */
+
+/* Keeps the parent alive as an asynchronous request, and starts the next step through the worker's own mailbox. */
+
+static void run_next_step(struct kw_worker *worker, void *ctx) {
+    struct kw_steps *steps = ctx;
+    struct kw_request *parent = steps->parent;
+    kw_request_end_async(worker, parent);
+    if (parent->pipeline) {
+        steps->next(worker, parent);
+    } else {
+        kw_request_free(worker, parent);
+    }
+}
+
+bool kw_steps_continue(struct kw_worker *worker, struct kw_request *parent) {
+    struct kw_steps *steps = parent->group->context;
+    steps->parent = parent;
+    kw_request_begin_async(worker, parent);
+    bool posted = kw_mailbox_call(&worker->mailbox, run_next_step, steps);
+    KW_ASSERT(posted); /* a worker never exits with asynchronous requests pending */
+    return false;
 }

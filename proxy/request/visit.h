@@ -6,11 +6,15 @@
 #ifndef KW_PROXY_REQUEST_VISIT_H
 #define KW_PROXY_REQUEST_VISIT_H
 
+#include <stdbool.h>
+
 #include "base/arg.h"
 #include "base/str.h"
-#include "proxy/core/mailbox.h"
 #include "proxy/core/request.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 
+struct kw_request;
 struct kw_server;
 
 struct kw_visit {
@@ -66,5 +70,22 @@ void kw_job_publish(struct kw_job *job);
 typedef void kw_job_fn(struct kw_server *server, const struct kw_arg *argv, size_t argc, int resp, struct kw_str *out);
 void kw_job_start(struct kw_worker *home, struct kw_request *req, const struct kw_arg *argv, size_t argc,
                   kw_job_fn *run);
+
+/* ---- Steps */
+
+/*
+ * Multi-step commands. Each step is a broadcast to one node, whose merge function reads the reply in group->parts[0]
+ * and then completes the command or calls kw_steps_continue(). Worker thread only.
+ */
+
+/* Must be the first field of the broadcast's context. */
+struct kw_steps {
+    struct kw_request *parent; /* borrowed */
+    /* Starts the next step with kw_broadcast_more(), or completes the parent. The client is still connected. */
+    void (*next)(struct kw_worker *worker, struct kw_request *parent);
+};
+
+/* Schedules steps->next, because the caller may be iterating over requests. Returns false, for the merge to return. */
+bool kw_steps_continue(struct kw_worker *worker, struct kw_request *parent);
 
 #endif

@@ -25,7 +25,6 @@
 #include "proxy/request/active.h"
 #include "proxy/request/release.h"
 #include "proxy/session/flow.h"
-#include "proxy/session/identity.h"
 #include "proxy/session/session.h"
 #include "proxy/tracking/tracking.h"
 #include "proxy/txn/watch.h"

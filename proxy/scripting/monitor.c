@@ -29,7 +29,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/visit.h"
-#include "proxy/scripting/marker.h"
+#include "proxy/scripting/prepare.h"
 #include "proxy/session/session.h"
 #include "proxy/txn/multi.h"
 #include "proxy/upstream/upstream.h"

@@ -10,6 +10,7 @@
 #include <stddef.h>
 
 struct kw_session;
+struct kw_worker;
 
 /* Returns true if no more of the client's requests should run now. */
 bool kw_flow_full(const struct kw_session *session);
@@ -53,5 +54,18 @@ bool kw_flow_is_just_borrowed(const struct kw_session *session);
  * that depend on its connection, or use a connection that it has just borrowed.
  */
 bool kw_flow_is_leaving(const struct kw_session *session);
+
+/* ---- Eviction */
+
+/*
+ * Enforces maxmemory-clients, the limit on all clients' unread replies and buffered requests. As in Redis, the largest
+ * client is closed unless it has set CLIENT NO-EVICT. Each worker counts its own clients and publishes the total and
+ * the maximum. Worker thread only.
+ */
+
+/* On each tick, call begin, then add for each client that holds memory, then end. */
+void kw_evict_begin(struct kw_worker *worker);
+void kw_evict_add(struct kw_session *session);
+void kw_evict_end(struct kw_worker *worker);
 
 #endif

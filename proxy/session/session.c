@@ -5,29 +5,31 @@
  */
 #include "proxy/session/session.h"
 
+#include <linux/sockios.h>
 #include <netinet/in.h>
+#include <stdbool.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/ioctl.h>
 #include <sys/socket.h>
 
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/log.h"
 #include "base/net/address.h"
+#include "cluster/acl/check.h"
 #include "cluster/keyspace/namespace.h"
 #include "proxy/blocking/abandoned.h"
-#include "proxy/blocking/delivery.h"
 #include "proxy/blocking/wait_queue.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/release.h"
-#include "proxy/session/evict.h"
 #include "proxy/session/flow.h"
-#include "proxy/session/identity.h"
 #include "proxy/session/intake.h"
-#include "proxy/session/linger.h"
+#include "proxy/txn/watch.h"
+#include "proxy/upstream/upstream.h"
 
 enum {
     /*
@@ -49,7 +51,8 @@ static void free_cold(struct kw_session *session) {
     kw_free(cold);
 }
 
-void kw_session_closed(struct kw_stream *stream) {
+/* The stream's close callback. Frees the session. */
+static void on_closed(struct kw_stream *stream) {
     struct kw_session *session = KW_CONTAINER_OF(stream, struct kw_session, stream);
     struct kw_worker *worker = session->worker;
     kw_outq_clear(&session->pipeline.out, worker->pool);
@@ -59,14 +62,15 @@ void kw_session_closed(struct kw_stream *stream) {
     kw_free(session);
 }
 
-void kw_session_list_add(struct kw_session **list, struct kw_session *session) {
+/* For the worker's lists of open and of lingering sessions. A session is in at most one. */
+static void list_add(struct kw_session **list, struct kw_session *session) {
     session->prev = NULL;
     session->next = *list;
     if (*list) (*list)->prev = session;
     *list = session;
 }
 
-void kw_session_list_remove(struct kw_session **list, struct kw_session *session) {
+static void list_remove(struct kw_session **list, struct kw_session *session) {
     *(session->prev ? &session->prev->next : list) = session->next;
     if (session->next) session->next->prev = session->prev;
 }
@@ -75,7 +79,7 @@ void kw_session_close(struct kw_session *session) {
     if (session->pipeline.closing) return;
     session->pipeline.closing = true;
     struct kw_worker *worker = session->worker;
-    kw_session_list_remove(&worker->sessions, session);
+    list_remove(&worker->sessions, session);
     worker->clients.count--;
     atomic_fetch_sub_explicit(&worker->clients.load, 1, memory_order_relaxed);
     kw_release_all(&session->pipeline);
@@ -96,7 +100,8 @@ KW_INLINE size_t kw_session_output_bytes(const struct kw_session *session) {
     return session->pipeline.out.bytes + kw_stream_unsent(&session->stream);
 }
 
-char *kw_session_read_buffer(struct kw_stream *stream, size_t *size) {
+/* Returns the worker's shared buffer for the next read from a client. */
+static char *read_buffer(struct kw_stream *stream, size_t *size) {
     struct kw_chunk *chunk = kw_worker_read_chunk(KW_CONTAINER_OF(stream, struct kw_session, stream)->worker);
     if (!chunk) return NULL;
     *size = chunk->cap;
@@ -230,8 +235,7 @@ static void on_secured(struct kw_stream *stream) {
     kw_session_login_default(KW_CONTAINER_OF(stream, struct kw_session, stream));
 }
 
-static const struct kw_stream_ops stream_user = {kw_session_read_buffer, on_read,   on_end, on_flushed,
-                                                 kw_session_closed,      on_secured};
+static const struct kw_stream_ops stream_user = {read_buffer, on_read, on_end, on_flushed, on_closed, on_secured};
 
 struct kw_session *kw_session_new(struct kw_worker *worker, uint64_t id) {
     struct kw_session *session = kw_calloc(1, sizeof(*session));
@@ -242,7 +246,7 @@ struct kw_session *kw_session_new(struct kw_worker *worker, uint64_t id) {
     session->pipeline.reply_avg = INITIAL_REPLY_AVG;
     session->created_s = session->last_s = kw_worker_now_s(worker);
     kw_session_login_default(session);
-    kw_session_list_add(&worker->sessions, session);
+    list_add(&worker->sessions, session);
     worker->clients.count++;
     return session;
 }
@@ -324,15 +328,93 @@ void kw_session_flush_large(struct kw_worker *worker) {
     }
 }
 
-static void close_connection(struct kw_session *session) {
-    if (kw_stream_is_closing(&session->stream) || session->lingering) return;
-    /* If the client is still sending, a plain close could discard its replies; see linger.h. */
-    bool unconfirmed = kw_delivery_pending(session);
-    bool drained = session->all_replied || (unconfirmed && kw_session_output_bytes(session) == 0);
-    if (drained && (unconfirmed || !session->pipeline.input_closed) && kw_linger_begin(session)) return;
-    if (unconfirmed) kw_delivery_settle(session);
+/* ---- Closing */
+
+/*
+ * Lingering close. If a client is still sending, close(2) triggers a TCP reset that can discard replies it has not
+ * read. So the proxy shuts down only its sending side, then discards input until the client closes or a timeout
+ * expires. A lingering session is no longer listed as a client. Worker thread only.
+ */
+
+enum { LINGER_S = 2, LINGER_MAX_S = 30, LINGERERS_MAX = 1000 };
+
+/* Returns the size of a socket queue: SIOCOUTQ for unacknowledged bytes, or SIOCINQ for unread ones. */
+static int queued(const struct kw_session *session, unsigned long which) {
+    int bytes = 0;
+    return ioctl(kw_stream_fd(&session->stream), which, &bytes) ? 0 : bytes;
+}
+
+static void close_lingerer(struct kw_session *session) {
+    struct kw_worker *worker = session->worker;
+    list_remove(&worker->clients.lingerers, session);
+    worker->clients.lingerer_count--;
+    if (kw_delivery_pending(session)) kw_session_reader.settle_delivery(session);
     kw_stream_close(&session->stream);
 }
+
+static void on_lingerer_read(struct kw_stream *stream, size_t len KW_UNUSED) {
+    KW_CONTAINER_OF(stream, struct kw_session, stream)->quiet = false;
+}
+
+static void on_lingerer_end(struct kw_stream *stream, int err) {
+    struct kw_session *session = KW_CONTAINER_OF(stream, struct kw_session, stream);
+    session->quiet = false;
+    /* EOF alone does not show whether the client has received the reply. */
+    if (err != UV_EOF || !kw_delivery_pending(session)) close_lingerer(session);
+}
+
+static const struct kw_stream_ops lingerer = {
+    .alloc = read_buffer, .on_read = on_lingerer_read, .on_end = on_lingerer_end, .on_closed = on_closed};
+
+/* Takes over a closed session. Returns false if there is nothing to wait for; the caller then closes the socket. */
+static bool begin_linger(struct kw_session *session) {
+    struct kw_worker *worker = session->worker;
+    if (worker->stopping || worker->clients.lingerer_count >= LINGERERS_MAX) return false;
+    bool sending = session->pipeline.leaving && session->intake; /* a drain interrupted its pipeline */
+    if (!sending && queued(session, SIOCOUTQ) == 0 && queued(session, SIOCINQ) == 0) return false;
+    /* A client that read its reply and closed would reset on close_notify, which looks like a failed delivery. */
+    if (!kw_delivery_pending(session)) kw_stream_notify_close(&session->stream);
+    if (shutdown(kw_stream_fd(&session->stream), SHUT_WR)) return false;
+    session->lingering = true;
+    session->quiet = false;
+    session->last_s = kw_worker_now_s(worker);
+    list_add(&worker->clients.lingerers, session);
+    worker->clients.lingerer_count++;
+    session->stream.ops = &lingerer;
+    kw_stream_read(&session->stream, true);
+    return true;
+}
+
+void kw_linger_tick(struct kw_worker *worker) {
+    struct kw_session *next;
+    for (struct kw_session *session = worker->clients.lingerers; session; session = next) {
+        next = session->next;
+        uint32_t age_s = kw_worker_now_s(worker) - session->last_s;
+        if (kw_delivery_pending(session) && kw_session_reader.knows_delivery(session)) {
+            close_lingerer(session);
+            continue;
+        }
+        bool arrived = session->quiet && queued(session, SIOCOUTQ) == 0;
+        if ((arrived && (age_s >= LINGER_S || worker->draining)) || age_s >= LINGER_MAX_S) close_lingerer(session);
+        session->quiet = true;
+    }
+}
+
+void kw_linger_stop(struct kw_worker *worker) {
+    while (worker->clients.lingerers) close_lingerer(worker->clients.lingerers);
+}
+
+static void close_connection(struct kw_session *session) {
+    if (kw_stream_is_closing(&session->stream) || session->lingering) return;
+    /* If the client is still sending, a plain close could discard its replies. */
+    bool unconfirmed = kw_delivery_pending(session);
+    bool drained = session->all_replied || (unconfirmed && kw_session_output_bytes(session) == 0);
+    if (drained && (unconfirmed || !session->pipeline.input_closed) && begin_linger(session)) return;
+    if (unconfirmed) kw_session_reader.settle_delivery(session);
+    kw_stream_close(&session->stream);
+}
+
+/* ---- The event loop */
 
 void kw_session_flush_all(struct kw_worker *worker) {
     struct kw_pipeline *pipeline;
@@ -384,6 +466,8 @@ void kw_session_tick(struct kw_session *session) {
         kw_session_close(session);
     }
 }
+
+/* ---- State for other modules */
 
 bool kw_session_is_disconnected(const struct kw_session *session) {
     return session->pipeline.closing || kw_stream_at_eof(&session->stream);
@@ -456,4 +540,113 @@ struct kw_session *kw_session_find(const struct kw_worker *worker, uint64_t id) 
     struct kw_session *session = worker->sessions;
     while (session && session->pipeline.id != id) session = session->next;
     return session;
+}
+
+void kw_census_add(struct kw_stats *sum, const struct kw_worker *worker) {
+    kw_stats_add(sum, &worker->stats);
+    sum->clients += worker->clients.count;
+    sum->pool_bytes += kw_pool_bytes(worker->pool);
+    for (struct kw_session *s = worker->sessions; s; s = s->next) {
+        sum->inflight += s->pipeline.inflight;
+        sum->parked += s->pipeline.parked;
+        sum->blocked += s->pipeline.hold || s->pipeline.blocked || s->wait_unpause;
+        sum->tracking += s->pipeline.tracking;
+        sum->subscribed += s->subscribed;
+        sum->watching += kw_watch_is_active(&s->pipeline);
+    }
+    for (const struct kw_node *node = worker->nodes; node; node = node->next) {
+        for (const struct kw_link *link = node->all; link; link = link->next) sum->links++;
+    }
+}
+
+/* ---- Users */
+
+/* Authenticates sessions by password or certificate, and accounts for their connections and traffic. */
+
+void kw_session_set_user(struct kw_session *session, const struct kw_user *user) {
+    session->user = user;
+    session->checked = user->restricted || user->limits[KW_QUOTA_REQUESTS] || user->limits[KW_QUOTA_BYTES] ||
+                       session->worker->users->state == KW_USERS_UNCONFIRMED;
+}
+
+void kw_session_logout(struct kw_session *session) {
+    if (session->authenticated) kw_quota_remove_connection(session->user->quota);
+    session->authenticated = false;
+    session->moving_endpoint = KW_MOVING_OFF; /* after MOVING, the client would be its configured user again */
+    kw_session_set_user(session, session->worker->users->default_user);
+}
+
+static bool may_select(const struct kw_user *user, unsigned database) {
+    char number[sizeof("255")];
+    const struct kw_arg argv[] = {kw_arg_of("select"),
+                                  {number, (size_t)snprintf(number, sizeof(number), "%u", database)}};
+    return !kw_user_check(user, 0, kw_command_resolve(argv, KW_ARRAY_LEN(argv)), argv, KW_ARRAY_LEN(argv)).denial;
+}
+
+static enum kw_login_result switch_user(struct kw_session *session, const struct kw_user *user) {
+    if (!user || !user->enabled || session->pipeline.closing) return KW_LOGIN_WRONG;
+    if (session->authenticated && session->user == user) return KW_LOGIN_DONE;
+    /* A SELECT that ran before the login has not been checked, and the client believes that it has succeeded. */
+    if (!session->authenticated && session->pipeline.database != 0 && !may_select(user, session->pipeline.database)) {
+        kw_session_close_after_reply(session);
+        return KW_LOGIN_WRONG;
+    }
+    if (!kw_quota_add_connection(user->quota, user->limits[KW_QUOTA_CONNECTIONS])) return KW_LOGIN_FULL;
+    kw_session_logout(session);
+    session->authenticated = session->ever_authenticated = true;
+    kw_session_set_user(session, user);
+    return KW_LOGIN_DONE;
+}
+
+/* Checks the newest user set, because CONFIG SET requirepass returns before the workers have received it. */
+enum kw_login_result kw_session_login(struct kw_session *session, const struct kw_arg *name,
+                                      const struct kw_arg *password) {
+    struct kw_server *server = session->worker->server;
+    const struct kw_user *user = kw_users_find(session->worker->users, name);
+    struct kw_users *newest = kw_server_users(server);
+    bool accepted = kw_user_check_password(user ? kw_users_find_same(newest, user) : NULL, password,
+                                           kw_server_limits(server)->password_also);
+    kw_users_unref(newest);
+    return accepted ? switch_user(session, user) : KW_LOGIN_WRONG;
+}
+
+/* As in Redis, disabling a user or lowering its connection limit does not affect existing connections. */
+bool kw_session_restore_user(struct kw_session *session, const struct kw_arg *name) {
+    const struct kw_user *user = kw_users_find(session->worker->users, name);
+    kw_session_logout(session);
+    if (!user || !kw_quota_add_connection(user->quota, 0)) return false;
+    session->authenticated = true;
+    kw_session_set_user(session, user);
+    return true;
+}
+
+const struct kw_user *kw_session_certified_user(const struct kw_session *session) {
+    struct kw_str name = {0};
+    if (!kw_server_limits(session->worker->server)->certificate_names_user) return NULL;
+    if (!kw_stream_peer_name(&session->stream, &name)) return NULL;
+    const struct kw_user *user = kw_users_find(session->worker->users, &(struct kw_arg){name.data, name.len});
+    kw_str_deinit(&name);
+    return user && user->enabled ? user : NULL;
+}
+
+enum kw_login_result kw_session_login_default(struct kw_session *session) {
+    const struct kw_user *certified = kw_session_certified_user(session);
+    kw_session_logout(session);
+    if (certified) return switch_user(session, certified);
+    return session->user->nopass ? switch_user(session, session->user) : KW_LOGIN_WRONG;
+}
+
+void kw_session_charge(struct kw_session *session, enum kw_quota_kind kind, size_t amount) {
+    const struct kw_user *user = session->user;
+    if (!session->authenticated) return; /* anonymous clients must not drain the default user's quota */
+    kw_quota_spend(user->quota, kind, user->limits[kind], amount, kw_worker_now_us(session->worker));
+}
+
+void kw_session_charge_output(struct kw_session *session, size_t bytes) {
+    if (session->cold) {
+        size_t free_bytes = session->cold->free_bytes < bytes ? session->cold->free_bytes : bytes;
+        session->cold->free_bytes -= free_bytes;
+        bytes -= free_bytes;
+    }
+    kw_session_charge(session, KW_QUOTA_BYTES, bytes);
 }

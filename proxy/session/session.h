@@ -6,19 +6,23 @@
 #define KW_PROXY_SESSION_SESSION_H
 
 #include <stdbool.h>
+#include <stddef.h>
 #include <stdint.h>
 
+#include "base/arg.h"
 #include "base/base.h"
 #include "base/buffer.h"
 #include "base/net/proxy_header.h"
 #include "base/net/stream.h"
+#include "cluster/acl/users.h"
 #include "proxy/core/pipeline.h"
 
-struct kw_worker;
-struct kw_request;
 struct kw_frame_source;
 struct kw_intake;
+struct kw_request;
+struct kw_session;
 struct kw_stats;
+struct kw_worker;
 
 /* Rarely used state, such as a name, watches or subscriptions. Allocated on first use. */
 struct kw_session_cold {
@@ -60,7 +64,7 @@ struct kw_session {
     struct kw_intake *intake;           /* owned; NULL between frames */
     struct kw_session_cold *cold;       /* owned; usually NULL */
     struct kw_transaction *transaction; /* owned; NULL outside MULTI */
-    const struct kw_user *user;         /* borrowed until the session closes; see identity.h */
+    const struct kw_user *user;         /* borrowed until the session closes */
     uint32_t created_s, last_s;         /* monotonic seconds */
     uint32_t wrote_s;                   /* when the client last accepted output */
     uint32_t queued_seen;               /* unsent bytes at the last tick */
@@ -84,8 +88,8 @@ struct kw_session {
     bool by_cluster_port : 1; /* a cluster client: see commands/cluster.c */
     bool by_unix_socket : 1;
     bool all_replied : 1;     /* all replies have been written */
-    bool lingering : 1;       /* see linger.h */
-    bool quiet : 1;           /* no input since the last tick; see linger.h */
+    bool lingering : 1;       /* it is closed, but its socket is not yet; see session.c */
+    bool quiet : 1;           /* no input since the last tick, while it lingers */
     bool tracks_delivery : 1; /* the current reply is being copied; see delivery.h */
     bool no_evict : 1;
     bool capa_redirect : 1;   /* CLIENT CAPA redirect */
@@ -105,7 +109,12 @@ static inline struct kw_session *kw_session_of(struct kw_pipeline *pipeline) {
     return pipeline ? KW_CONTAINER_OF(pipeline, struct kw_session, pipeline) : NULL;
 }
 
-/* Callbacks from session/ into command dispatch. The table is in proxy/callbacks.c. */
+/* Returns true if the client may not have received some popped elements: see blocking/delivery.h. */
+static inline bool kw_delivery_pending(const struct kw_session *session) {
+    return session->cold && session->cold->unconfirmed;
+}
+
+/* Callbacks from session/ into dispatch and the features. The table is in proxy/callbacks.c. */
 struct kw_session_reader {
     /* Runs a complete command. Returns false if it must wait; the session records why and retries later. */
     bool (*frame)(struct kw_session *session, const struct kw_frame_source *frame);
@@ -115,6 +124,9 @@ struct kw_session_reader {
     void (*replay)(struct kw_session *session);
     /* Cancels a closing client's subscriptions, tracking and monitoring. */
     void (*closing)(struct kw_session *session);
+    /* With kw_delivery_pending(): tell whether the outcome is known, and act on it before the socket closes. */
+    bool (*knows_delivery)(const struct kw_session *session);
+    void (*settle_delivery)(struct kw_session *session);
     /* Called just before the session is freed. */
     void (*freed)(struct kw_session *session);
 };
@@ -140,15 +152,6 @@ void kw_session_close(struct kw_session *session);
 /* Closes the session once all queued replies have been written. */
 void kw_session_close_after_reply(struct kw_session *session);
 
-/* For the worker's lists of open and of lingering sessions. A session is in at most one. */
-void kw_session_list_add(struct kw_session **list, struct kw_session *session);
-void kw_session_list_remove(struct kw_session **list, struct kw_session *session);
-
-/* The stream's close callback. Frees the session. */
-void kw_session_closed(struct kw_stream *stream);
-/* Returns the worker's shared buffer for the next read from a client. */
-char *kw_session_read_buffer(struct kw_stream *stream, size_t *size);
-
 /* Schedules the session's output to be written at the end of this loop iteration. */
 static inline void kw_session_mark_dirty(struct kw_session *session) {
     kw_pipeline_wake(&session->pipeline);
@@ -165,6 +168,11 @@ void kw_session_resume(struct kw_session *session);
 
 /* Checks limits and timeouts. Call it about ten times per second. */
 void kw_session_tick(struct kw_session *session);
+
+/* Closes the lingering connections that have expired. Call it about ten times per second. */
+void kw_linger_tick(struct kw_worker *worker);
+/* Closes all lingering connections when the worker stops. */
+void kw_linger_stop(struct kw_worker *worker);
 
 /* Return the client's address, and the address that it connected to, which may be a load balancer's. */
 union kw_address kw_session_peer_address(const struct kw_session *session);
@@ -192,7 +200,7 @@ static inline int kw_session_resp(const struct kw_session *session) {
     return session->pipeline.resp3 ? 3 : 2;
 }
 
-/* Adds the worker's counters, and its current clients, requests and links, to `sum` (census.c). */
+/* Adds the worker's counters, and its current clients, requests and links, to `sum`. */
 void kw_census_add(struct kw_stats *sum, const struct kw_worker *worker);
 
 /* Input parsing (intake.c). */
@@ -210,5 +218,43 @@ size_t kw_intake_bytes_held(const struct kw_session *session);
 
 /* Returns the worker's session with this client ID, or NULL. Takes linear time. */
 struct kw_session *kw_session_find(const struct kw_worker *worker, uint64_t id);
+
+/* ---- Users */
+
+/*
+ * A session's ACL user, borrowed from its worker's user set. It is the default user until the client logs in. An
+ * authenticated session counts toward the user's connection limit. Worker thread only.
+ */
+
+enum kw_login_result {
+    KW_LOGIN_DONE,
+    KW_LOGIN_WRONG, /* unknown or disabled user, or wrong password */
+    KW_LOGIN_FULL,  /* the user's connection limit is reached */
+};
+
+/* Logs the session in. On failure the session is unchanged, and nothing is sent or logged. */
+enum kw_login_result kw_session_login(struct kw_session *session, const struct kw_arg *name,
+                                      const struct kw_arg *password);
+
+/* Returns the enabled user that the client's certificate names (tls-auth-clients-user), or NULL. */
+const struct kw_user *kw_session_certified_user(const struct kw_session *session);
+
+/* Logs in as a new connection would: as the certificate's user, or as the default user if it has no password. */
+enum kw_login_result kw_session_login_default(struct kw_session *session);
+
+/* Logs in a session that another process has authenticated. Returns false if the user does not exist. */
+bool kw_session_restore_user(struct kw_session *session, const struct kw_arg *name);
+
+/* Reverts to the default user, unauthenticated. */
+void kw_session_logout(struct kw_session *session);
+
+/* Points the session at a new version of its user. */
+void kw_session_set_user(struct kw_session *session, const struct kw_user *user);
+
+/* Charges requests or bytes to the user's quota. */
+void kw_session_charge(struct kw_session *session, enum kw_quota_kind kind, size_t amount);
+
+/* Charges output bytes. Rejections are free, or a client that keeps retrying would never recover. */
+void kw_session_charge_output(struct kw_session *session, size_t bytes);
 
 #endif

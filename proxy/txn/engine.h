@@ -64,4 +64,15 @@ void kw_txn_engine_deinit(struct kw_worker *worker);
 /* Returns true while a transaction runs, even one that has replied. The worker must not exit until then. */
 bool kw_txn_engine_is_busy(const struct kw_worker *worker);
 
+struct kw_txn_engine;
+
+/* Callbacks from the engine into blocking/blocking_wait.h. The table is in proxy/callbacks.c. */
+struct kw_txn_waiters {
+    uint64_t (*drive)(struct kw_txn_engine *engine);
+    void (*tick)(struct kw_txn_engine *engine);
+    void (*deinit)(struct kw_txn_engine *engine);
+};
+
+extern const struct kw_txn_waiters kw_txn_waiters;
+
 #endif

@@ -110,7 +110,7 @@ static void record_failure(struct kw_tracked_key *key) {
     uint64_t now_us = kw_worker_now_us(key->keys->engine->worker);
     if (!key->failed_us) key->failed_us = now_us;
     key->answered = 0;
-    key->due_us = now_us + kw_locked_backoff_us(key->failures++);
+    key->due_us = now_us + kw_key_locks_backoff_us(key->failures++);
     key->keys->engine->waits_due = true;
 }
 
@@ -148,7 +148,7 @@ static bool send_query(struct kw_tracked_key *key, uint64_t now_us) {
     key->sent = ++key->keys->last_query;
     key->due_us = now_us + RECHECK_US;
     key->tracker_id = tracker ? tracker->id : 0;
-    if (!tracker || kw_locked_reserve_since(tracker->link, (int)key->slot, key->failed_us, key->failures)) return false;
+    if (!tracker || kw_key_locks_reserve(tracker->link, (int)key->slot, key->failed_us, key->failures)) return false;
     struct query *query = kw_malloc(sizeof(*query));
     *query = (struct query){{on_reply}, key, key->sent, now_us};
     int err = kw_link_call_command(tracker->link, &query->call, "TYPE %.*s", KW_ARG(key->name));

@@ -7,7 +7,6 @@
 #include "cluster/keyspace/namespace.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
-#include "proxy/request/complete.h"
 #include "proxy/txn/watch_set.h"
 #include "proxy/upstream/upstream.h"
 
@@ -136,5 +135,4 @@ void kw_watch_reply_nil(struct kw_worker *worker, struct kw_request *req) {
 void kw_watch_exec_failed(struct kw_worker *worker, struct kw_request *req) {
     if (req->pipeline) detach(req->pipeline);
     kw_watch_reply_nil(worker, req);
-    kw_request_complete_active(worker, req);
 }

@@ -41,7 +41,7 @@ void kw_watch_release(struct kw_pipeline *pipeline);
 /* Keeps or releases `link` after the reply to WATCH or to its EXEC. */
 void kw_watch_on_reply(struct kw_request *req, struct kw_link *link);
 
-/* Completes an EXEC with nil because the watching link is gone. Frees the request. */
+/* Ends the watches and sets the reply of an EXEC to nil, because the watching link is gone. */
 void kw_watch_exec_failed(struct kw_worker *worker, struct kw_request *req);
 /* Sets the request's reply to nil. */
 void kw_watch_reply_nil(struct kw_worker *worker, struct kw_request *req);

@@ -15,6 +15,14 @@
 #include "proxy/core/worker.h"
 #include "proxy/upstream/link.h"
 
+enum {
+    BACKOFF_STEP_US = 500,
+    BACKOFF_MAX_US = 10 * 1000,
+    REJECTIONS_PER_STEP = 3,
+    STARVING_US = 5 * 1000,
+    RESERVATION_MARGIN_US = 3 * 1000, /* includes the granularity of the retry timer */
+};
+
 static const char locked[] = "-LOCKED ";
 static const char locked_reason[] = " a cross-slot transaction";
 static const char locked_command[] = "-ERR unknown command 'KW.LOCKED:";
@@ -103,9 +111,17 @@ int kw_key_locks_send_follower(struct kw_link *link, struct kw_request *req, con
     return kw_link_send_prefixed(link, req, bytes, len, &(struct kw_arg){locks->tag, locks->tag_len});
 }
 
-int kw_key_locks_reserve(struct kw_link *link, int slot, uint64_t since_us, uint64_t ttl_us) {
-    if (slot < 0 || !kw_key_locks_enforced(&link->locks)) return 0;
-    uint64_t since_ms = (kw_clock_wall_us() - (kw_worker_now_us(link->worker) - since_us)) / 1000;
+uint64_t kw_key_locks_backoff_us(unsigned rejections) {
+    uint64_t delay_us = (uint64_t)(1 + rejections / REJECTIONS_PER_STEP) * BACKOFF_STEP_US;
+    return delay_us < BACKOFF_MAX_US ? delay_us : BACKOFF_MAX_US;
+}
+
+int kw_key_locks_reserve(struct kw_link *link, int slot, uint64_t since_us, unsigned rejections) {
+    if (rejections < 2 || slot < 0 || !kw_key_locks_enforced(&link->locks)) return 0;
+    uint64_t waited_us = kw_worker_now_us(link->worker) - since_us;
+    if (waited_us < STARVING_US) return 0;
+    uint64_t ttl_us = kw_key_locks_backoff_us(rejections + 1) + link->node->rejection_rtt_us + RESERVATION_MARGIN_US;
+    uint64_t since_ms = (kw_clock_wall_us() - waited_us) / 1000;
     return kw_link_send_command(link, &kw_ignore_reply, "KW.RESERVE %d %" PRIu64 " %" PRIu64, slot, since_ms,
                                 (ttl_us + 999) / 1000);
 }

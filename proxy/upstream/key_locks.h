@@ -53,12 +53,15 @@ enum kw_module_state kw_key_locks_expected(const struct kw_link *link);
 /* Records the sequence number of a rejection, if it has one. */
 void kw_key_locks_note_rejection(struct kw_link *link, const char *text, size_t len);
 
+/* Returns the delay before the next attempt of a command that has been rejected this many times. */
+uint64_t kw_key_locks_backoff_us(unsigned rejections);
+
 /* The functions below queue commands and return 0 or KW_ENOMEM. */
 
 /* Like kw_link_send(), but the node rejects the request if it has rejected one in that slot that is still unread. */
 int kw_key_locks_send_follower(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len);
-/* Keeps transactions that started after `since_us` (monotonic) from locking the slot for `ttl_us`. */
-int kw_key_locks_reserve(struct kw_link *link, int slot, uint64_t since_us, uint64_t ttl_us);
+/* If a command that started at `since_us` is starving, keeps newer transactions off its slot until its next retry. */
+int kw_key_locks_reserve(struct kw_link *link, int slot, uint64_t since_us, unsigned rejections);
 /* Call before MULTI. If the node needs it, watches the slot's locks so that a change makes EXEC return nil. */
 int kw_key_locks_watch(struct kw_link *link, int slot, bool *watching);
 /* Call before a blocking command. If the node needs it, declares the command so that the module can evict it. */

@@ -15,11 +15,11 @@
 #include "base/error.h"
 #include "base/log.h"
 #include "base/resp/reader.h"
+#include "base/tls/tls.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/scripting/load.h"
-#include "proxy/scripting/seed.h"
+#include "proxy/upstream/upstream.h"
 
 enum {
     OUT_CHUNK = 64 * 1024,
@@ -31,12 +31,66 @@ enum {
     ANY_IDENTITY = 1, /* of a node that denies CLUSTER MYID */
 };
 
+/* ---- Handshakes */
+
+/*
+ * Private links connect and log in a few at a time, in FIFO order. Otherwise, a burst could fill the node's reserve
+ * before any of them has checked it (login.h). A TLS handshake also takes about 1 ms of the node's only thread, so
+ * thousands at once could make it look dead. Shared links never wait. A finished handshake hands its permit to the
+ * oldest waiter.
+ */
+
+enum { RUNNING_MAX = 8, RUNNING_MAX_TLS = 4 };
+
+/* Returns true if a new link may connect now. Otherwise it is queued until release_permit() returns it. */
+static bool acquire_permit(struct kw_link *link) {
+    struct kw_handshakes *all = &link->node->handshakes;
+    bool uses_tls = kw_tls_enabled_for(KW_TLS_NODES);
+    if (link->kind < KW_LINK_SHARED_KINDS || (link->kind == KW_LINK_PUSH && !uses_tls)) return true;
+    if (all->running < (uses_tls ? RUNNING_MAX_TLS : RUNNING_MAX)) {
+        all->running++;
+        link->handshake.state = KW_HANDSHAKE_RUNNING;
+        return true;
+    }
+    if (TAILQ_EMPTY(&all->waiting)) TAILQ_INIT(&all->waiting);
+    TAILQ_INSERT_TAIL(&all->waiting, link, handshake.entry);
+    link->handshake.state = KW_HANDSHAKE_WAITING;
+    return false;
+}
+
+/* Call when the link has logged in, completed TLS or is closing. Returns the next link to connect, or NULL. */
+static struct kw_link *release_permit(struct kw_link *link) {
+    struct kw_handshakes *all = &link->node->handshakes;
+    struct kw_worker *worker = link->worker;
+    bool ran = link->handshake.state == KW_HANDSHAKE_RUNNING;
+    if (link->handshake.state == KW_HANDSHAKE_WAITING) TAILQ_REMOVE(&all->waiting, link, handshake.entry);
+    link->handshake.state = KW_HANDSHAKE_NONE;
+    if (!ran) return NULL;
+    if (link->connected)
+        all->grace_until_us = kw_worker_now_us(worker) + kw_server_limits(worker->server)->connect_timeout_us;
+    struct kw_link *next = TAILQ_FIRST(&all->waiting);
+    if (next) {
+        TAILQ_REMOVE(&all->waiting, next, handshake.entry);
+        next->handshake.state = KW_HANDSHAKE_RUNNING;
+    } else {
+        all->running--;
+    }
+    return next;
+}
+
+bool kw_handshakes_is_progressing(const struct kw_link *link, uint64_t now_us) {
+    if (link->handshake.state != KW_HANDSHAKE_WAITING) return false;
+    return !kw_tls_enabled_for(KW_TLS_NODES) || now_us < link->node->handshakes.grace_until_us;
+}
+
+/* ---- Connecting and closing */
+
 static void note_failure(struct kw_node *node, const char *why) {
     uint64_t backoff_us = (uint64_t)BACKOFF_MIN_US << (node->failures < 6 ? node->failures : 6);
     if (backoff_us > BACKOFF_MAX_US) backoff_us = BACKOFF_MAX_US;
     node->failures++;
     node->busy.since_us = 0;
-    kw_rtt_reset(node);
+    node->rtt = (struct kw_rtt){0};
     /* Add jitter, so that the workers of all proxies do not reconnect at once. */
     backoff_us -= (uint64_t)random() % (backoff_us / 2);
     node->connect_not_before_us = kw_worker_now_us(node->worker) + backoff_us;
@@ -67,10 +121,10 @@ static void set_connect_deadline(struct kw_link *link) {
 
 /* A queued link has no descriptor yet, and others may have taken the spare ones since it was created. */
 static void start_next_handshake(struct kw_link *link) {
-    struct kw_link *next = kw_handshakes_release(link);
+    struct kw_link *next = release_permit(link);
     while (next && kw_link_is_dedicated(next) && !kw_upstream_has_spare_fd(next->node)) {
         struct kw_link *dropped = next;
-        next = kw_handshakes_release(dropped);
+        next = release_permit(dropped);
         dropped->unwanted = true;
         kw_link_close(dropped, dropped->node->last_error);
     }
@@ -103,7 +157,7 @@ void kw_link_close(struct kw_link *link, const char *why) {
     if (!node->all) { /* a restart would go unnoticed */
         node->module = KW_MODULE_UNKNOWN;
         node->history.disconnected = true;
-        kw_script_seed_forget(node);
+        kw_link_user.disconnected(node);
     }
     kw_link_user.lost(link, why);
     if (link->owner && link->owner->lost) link->owner->lost(link);
@@ -245,13 +299,15 @@ struct kw_link *kw_link_new(struct kw_node *node, enum kw_link_kind kind) {
     link->resp = 2;
     set_connect_deadline(link);
     kw_stream_init(&link->stream, &worker->loop, &stream_user);
-    if (kw_handshakes_acquire(link)) start_connect(link);
+    if (acquire_permit(link)) start_connect(link);
     link->next = node->all;
     if (node->all) node->all->prev = link;
     node->all = link;
     queue_handshake(link);
     return link;
 }
+
+/* ---- Sending */
 
 KW_INLINE void kw_link_mark_dirty(struct kw_link *link) {
     if (link->dirty) return;
@@ -449,7 +505,7 @@ bool kw_link_reaches(struct kw_link *link, const char *node_id) {
 /* Handles uncommon prerequisites: scripts, subscriber counts, CLIENT TRACKING and WAIT. Returns 0 or KW_ENOMEM. */
 static KW_NOINLINE int prepare(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len) {
     if (req->flags & KW_REQF_DURABLE && kw_node_history_begin_write(link)) return KW_ENOMEM;
-    if (req->flags & KW_REQF_RUNS_SCRIPTS) kw_script_prepare(link, req, bytes, len);
+    if (req->flags & KW_REQF_RUNS_SCRIPTS) kw_link_user.prepare_script(link, req, bytes, len);
     if (req->flags & KW_REQF_PUBLISH && kw_pipeline_client.publishing(link, req, bytes, len)) return KW_ENOMEM;
     bool probes = req->flags & KW_REQF_PROBE || (req->flags & KW_REQF_RUN && !link->run);
     if (probes && kw_node_history_probe(link)) return KW_ENOMEM;

@@ -11,7 +11,6 @@
 #include "base/base.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/scripting/long_scripts.h"
 #include "proxy/upstream/link.h"
 
 enum { NO_FDS_BACKOFF_US = 50 * 1000, TOPOLOGY_LAG_US = 10 * 1000 * 1000 };
@@ -329,7 +328,7 @@ static void tick_link(struct kw_link *link, uint64_t now_us, uint64_t timeout_us
             return;
         }
     }
-    kw_long_scripts_check_link(link, now_us);
+    kw_link_user.time_script(link, now_us);
     kw_internal_resend_setup(link);
     if (!link->closing) kw_node_history_tick(link);
     if (link->head) kw_link_user.tick(link, now_us, timeout_us);
@@ -347,8 +346,6 @@ void kw_upstream_tick(struct kw_worker *worker) {
         for (int kind = 0; kind < KW_LINK_SHARED_KINDS; kind++) drop_surplus(node, (enum kw_link_kind)kind);
         kw_node_errors_tick(node);
     }
-    kw_long_scripts_publish(worker);
-    kw_rtt_tick(worker);
 }
 
 void kw_upstream_recheck_paused(struct kw_worker *worker) {

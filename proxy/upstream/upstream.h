@@ -24,14 +24,11 @@
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/upstream/confirm.h"
-#include "proxy/upstream/handshakes.h"
 #include "proxy/upstream/internal.h"
 #include "proxy/upstream/key_locks.h"
 #include "proxy/upstream/login.h"
-#include "proxy/upstream/node_busy.h"
 #include "proxy/upstream/node_errors.h"
 #include "proxy/upstream/node_history.h"
-#include "proxy/upstream/rtt.h"
 
 struct kw_reply_counts;
 struct kw_worker;
@@ -55,7 +52,7 @@ enum kw_link_kind {
 
 enum { KW_LINKS_MAX = 16 }; /* shared links to a node, of each kind */
 
-/* The check that a node has the other shards' functions; see scripting/functions.h. */
+/* The check that a node has the other shards' functions; see scripting/errors.h. */
 struct kw_node_functions {
     uint64_t started_us, checked_us; /* start and end of the last check; 0: never */
     unsigned pending;                /* outstanding replies */
@@ -63,6 +60,28 @@ struct kw_node_functions {
     struct kw_str largest_dump;      /* owned; the largest dump of another shard */
     bool restored;
     bool complete; /* verified, and no link to the node has been lost since */
+};
+
+/* The node's links that are connecting, or waiting for their turn to: see link.c. */
+struct kw_handshakes {
+    TAILQ_HEAD(, kw_link) waiting; /* borrowed */
+    unsigned running;
+    uint64_t grace_until_us; /* queued links do not time out before this */
+};
+
+struct kw_handshake_ticket {
+    TAILQ_ENTRY(kw_link) entry;
+    enum { KW_HANDSHAKE_NONE, KW_HANDSHAKE_WAITING, KW_HANDSHAKE_RUNNING } state;
+};
+
+enum { KW_RTT_KEPT = 4 };
+
+/* Round-trip times, for `read-from nearest`: see request/route.c. */
+struct kw_rtt {
+    uint32_t us[KW_RTT_KEPT]; /* recent samples; 0: none */
+    unsigned next;
+    uint64_t last_reply_us; /* 0: no reply since the last connection failure */
+    uint64_t next_ping_us;
 };
 
 struct kw_node {
@@ -152,13 +171,13 @@ struct kw_link {
     struct kw_reply_scan scan;
     const struct kw_link_owner *owner; /* NULL: none */
     void *owner_ref;                   /* borrowed; the owner's context */
-    uint64_t killed_us;                /* sent_us of the last script killed; see script_kill.c */
+    uint64_t killed_us;                /* sent_us of the last script killed; see scripting/timing.c */
     struct kw_script_set scripts;      /* scripts loaded through this link */
     struct kw_outq push;               /* the pushed frame being received */
     uint64_t node_client_id;           /* CLIENT ID on the node; 0: unknown */
     uint32_t run;                      /* identifies the node's process; 0: unknown. See node_history.h */
     uint32_t identity;                 /* the start of the ID of the node that has the address; 0: unknown */
-    uint64_t families_serial;          /* a replica has at least these key families; see request/replica_reads.c */
+    uint64_t families_serial;          /* a replica has at least these key families; see request/route.c */
     uint64_t families_asked;           /* the serial that is being checked, or 0 */
     uint64_t connect_deadline_us;
     struct kw_handshake_ticket handshake;
@@ -175,7 +194,7 @@ struct kw_link {
     bool set_up_late; /* setup was rejected at first, so some requests ran without it */
     bool retiring;    /* close it once nothing is in flight */
     bool unwanted;    /* closed for a disconnect or a connection limit, not a node failure */
-    bool seeded;      /* it has seeded the node's math.random: see scripting/seed.h */
+    bool seeded;      /* it has seeded the node's math.random: see scripting/prepare.h */
     bool raw;         /* see struct kw_link_owner */
     bool dirty;
     bool paused; /* backpressure: the client whose reply is next is slow */
@@ -194,7 +213,7 @@ static inline bool kw_link_is_durable(const struct kw_link *link) {
     return link->kind == KW_LINK_DURABLE || link->kind == KW_LINK_DURABLE3;
 }
 
-/* Callbacks from links into request/. The table is in proxy/callbacks.c. */
+/* Callbacks from links into request/ and scripting/. The table is in proxy/callbacks.c. */
 struct kw_link_user {
     /* Processes bytes from the node. Returns false on a protocol error. */
     bool (*received)(struct kw_link *link, struct kw_chunk *chunk, size_t len);
@@ -208,6 +227,12 @@ struct kw_link_user {
     void (*writes_lost)(struct kw_worker *worker, uint64_t ranges);
     /* Checks the deadlines of requests in flight, about ten times per second. */
     void (*tick)(struct kw_link *link, uint64_t now_us, uint64_t timeout_us);
+    /* Queues what precedes a request with KW_REQF_RUNS_SCRIPTS: see scripting/prepare.h. */
+    void (*prepare_script)(struct kw_link *link, const struct kw_request *req, const char *bytes, size_t len);
+    /* Updates link->held on each tick: see scripting/timing.h. */
+    void (*time_script)(struct kw_link *link, uint64_t now_us);
+    /* The worker has lost its last link to the node, which may mean a restart. */
+    void (*disconnected)(const struct kw_node *node);
 };
 extern const struct kw_link_user kw_link_user;
 

@@ -3,8 +3,7 @@
 # Checks that includes point only from higher to lower layers. Exits with status 1 if one does not.
 #
 # Each line of the table is a layer, from the bottom up, and lists directories or single modules. An entry may include
-# itself and the entries of lower layers, but not the other entries of its own layer. A plus sign joins
-# parts of proxy/ that call each other into one entry.
+# itself and the entries of lower layers, but not the other entries of its own layer.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
@@ -46,27 +45,40 @@ raft/admin
 raft
 
 proxy/settings
-proxy/core+blocking/blocked_order
-proxy/upstream+scripting/load+scripting/marker+scripting/seed+scripting/long_scripts
-proxy/request+scripting/count+scripting/noperm+scripting/wrap+scripting/functions+blocking+txn/watch+txn/watch_set+locks/fence
-proxy/session+blocking/delivery
-proxy/meta+scripting/flush+families/sync
+proxy/core
+proxy/upstream
+proxy/scripting/prepare proxy/scripting/timing proxy/txn/watch_set
+proxy/txn/watch
+proxy/request/active proxy/request/names
+proxy/request/complete
+proxy/blocking/blocking proxy/scripting/errors
+proxy/blocking/abandoned
+proxy/blocking/wait_queue
+proxy/request
+proxy/locks/fence
+proxy/request/reply
+proxy/session
+proxy/families/sync proxy/scripting/flush
+proxy/meta
 proxy/pubsub proxy/tracking
-proxy/txn+blocking/blocking_wait+blocking/cross_slot
+proxy/txn
 proxy/clients/pause
-proxy/keyspace+families+scripting/mapping
-proxy/scripting
+proxy/keyspace
 proxy/locks
-proxy/clients+blocking/unblock proxy/drain
-proxy/acl+scripting/restricted
-proxy/commands+scripting/monitor
-proxy/dispatch+families/replay proxy/admin proxy/restart
+proxy/blocking
+proxy/clients proxy/drain
+proxy/acl
+proxy/scripting proxy/families
+proxy/commands
+proxy/scripting/monitor
+proxy/dispatch proxy/admin proxy/restart
+proxy/families/replay
 proxy/sentinel
 proxy
 '
 
-for entry in ${layers//+/ proxy/}; do
-    [ -d "$entry" ] || [ -f "$entry.h" ] || [ -f "$entry.c" ] || {
+for entry in $layers; do
+    [ -d "$entry" ] || [ -f "$entry.h" ] || {
         echo "tests/tools/check_includes.sh lists $entry, which does not exist."
         exit 1
     }
@@ -77,18 +89,14 @@ grep -rnE --include='*.[ch]' --include='*.inc' '^[[:space:]]*#[[:space:]]*includ
 # Returns the most specific entry that contains the path.
 function entry_of(path) {
     sub(/\.[a-z]+$/, "", path)
-    while (path != "" && !(path in entry)) if (!sub(/\/[^\/]*$/, "", path)) path = ""
-    return path == "" ? "" : entry[path]
+    while (path != "" && !(path in layer)) if (!sub(/\/[^\/]*$/, "", path)) path = ""
+    return path
 }
 BEGIN {
     count = split(layers, lines, "\n")
     for (i = 1; i <= count; i++) {
         n = split(lines[i], names, " ")
-        for (j = 1; j <= n; j++) {
-            parts = split(names[j], part, "+")
-            layer[part[1]] = i
-            for (k = 1; k <= parts; k++) entry[(k > 1 ? "proxy/" : "") part[k]] = part[1]
-        }
+        for (j = 1; j <= n; j++) layer[names[j]] = i
     }
 }
 {
@@ -98,10 +106,12 @@ BEGIN {
     header = substr($0, RSTART + 1, RLENGTH - 2)
     to = entry_of(header)
     if (header !~ /\//) problem = "the path must be relative to the top of the tree"
+    else if (header ~ /^proxy/ && (getline text < header) < 0) problem = "there is no such file"
     else if (from == to) problem = ""
     else if (to == "module") problem = "only the server loads the module"
     else if (to ~ /^cli/ && from !~ /^cli/) problem = "only keyway-cli may use cli/"
     else problem = (to in layer) && layer[to] < layer[from] ? "" : from " may not use " to
+    close(header)
     if (problem != "") { print location[1] ":" location[2] ": \"" header "\": " problem; found++ }
 }
 END {

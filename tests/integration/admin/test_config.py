@@ -252,7 +252,7 @@ class Settings(harness.ProxyTest):
                            for option in ("--help", "--reference"))
             directives = re.findall(r"^  --(\S+) <", usage, re.M)
             self.assertIn("bind", directives)
-            self.assertCountEqual(re.findall(r"^### `(.+)`$", page, re.M), directives, "update the settings_topics.c of " + program)
+            self.assertCountEqual(re.findall(r"^### `(.+)`$", page, re.M), directives, "update the topics of the settings of " + program)
 
 
 class NodeSettings(harness.ReferenceTest):

@@ -11,8 +11,8 @@
 #include "base/metrics/sketch.h"
 #include "base/resp/json.h"
 #include "cluster/slot.h"
-#include "proxy/core/history.h"
 #include "proxy/core/hot_keys.h"
+#include "proxy/core/stats.h"
 
 static const uint64_t second = 1000000;
 

@@ -18,7 +18,6 @@
 #include "proxy/core/worker.h"
 #include "proxy/pubsub/pubsub.h"
 #include "proxy/request/route.h"
-#include "proxy/request/slots.h"
 #include "proxy/settings.h"
 #include "proxy/tracking/internal.h"
 #include "proxy/upstream/upstream.h"

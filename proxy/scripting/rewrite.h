@@ -3,13 +3,18 @@
  * restricted user's ACL, that has the node guard, or that protects the globals. The call then runs like any other. A
  * call whose source is unknown never reaches a node. Call on the worker's thread.
  */
-#ifndef KW_PROXY_SCRIPTING_RESTRICTED_H
-#define KW_PROXY_SCRIPTING_RESTRICTED_H
+#ifndef KW_PROXY_SCRIPTING_REWRITE_H
+#define KW_PROXY_SCRIPTING_REWRITE_H
 
 #include <stdbool.h>
+#include <stddef.h>
 
+#include "base/arg.h"
+#include "base/str.h"
+#include "cluster/catalog/command.h"
 #include "proxy/keyspace/command.h"
 
+struct kw_mapping;
 struct kw_pipeline;
 struct kw_request;
 
@@ -20,5 +25,21 @@ bool kw_restricted_script_begin(struct kw_session *session, const struct kw_comm
 
 /* Converts the preamble's errors in an outgoing reply to those of Redis, and records the denials in ACL LOG. */
 void kw_restricted_script_reply(struct kw_pipeline *pipeline, struct kw_request *req);
+
+/* Maps the key names of a script or function call: see keyspace/mapping.h. */
+bool kw_script_map(struct kw_mapping *mapping);
+
+/* ---- Wrapped commands */
+
+/*
+ * Some commands run on any node, even one that does not own their slot (MSETEX in Valkey 9.1). During a migration their
+ * writes could be lost. They are therefore wrapped in a script that declares their keys, so that the node redirects
+ * them as usual.
+ */
+
+bool kw_script_wrap_wanted(const struct kw_command *cmd);
+
+/* Appends the script call in RESP. Every argument must be contiguous. Thread-safe. */
+void kw_script_wrap_encode(struct kw_str *out, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc);
 
 #endif

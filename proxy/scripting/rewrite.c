@@ -1,0 +1,285 @@
+/* Rewrites a call before it is planned: to a guarded variant of its script, to stored key names, or to a wrapper. */
+#include "proxy/scripting/rewrite.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "cluster/catalog/command.h"
+#include "cluster/keyspace/family.h"
+#include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/rules.h"
+#include "lua/library/library.h"
+#include "lua/registry/calls.h"
+#include "lua/rewrite/acl_preamble.h"
+#include "lua/rewrite/keyspace_preamble.h"
+#include "lua/script/script.h"
+#include "lua/script/shebang.h"
+#include "lua/scripts/embedded.h"
+#include "proxy/acl/access.h"
+#include "proxy/core/request.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
+#include "proxy/keyspace/mapping.h"
+#include "proxy/pubsub/receivers.h"
+#include "proxy/session/session.h"
+
+enum { ERROR_MAX = 4096 };
+
+/* The inputs of emit_guarded(). It is compared as bytes, so it must have no padding. */
+struct recipe {
+    char permissions[KW_SHA1_HEX];
+    uint32_t database, command_count, guards_node, protects_globals;
+};
+
+/* Without database rules, one variant serves all databases. */
+static unsigned acl_database(const struct kw_session *session) {
+    return session->user->limits_databases ? session->pipeline.database : 0;
+}
+
+/* The node guard comes first, so that the user's permissions are checked before it. */
+static void emit_guarded(struct kw_script *script, const void *context, struct kw_str *out) {
+    const struct kw_session *session = context;
+    const struct kw_current_script *current = &session->worker->scripts.current;
+    const struct kw_script_facts *facts = kw_script_facts_of(current->script);
+    size_t from = kw_script_skip_shebang(script->text.data, script->text.len);
+    struct kw_arg body = {script->text.data + from, script->text.len - from};
+    kw_str_append(out, script->text.data, from);
+    if (body.len == 0) return;
+    if (current->plan.guards_node) kw_str_printf(out, "%s;", kw_lua_node_guard);
+    if (current->plan.checks_permissions)
+        kw_acl_preamble_append(session->user, acl_database(session), facts, body, out);
+    if (current->plan.protects_globals)
+        kw_script_append_protected(facts, script->text, from, out);
+    else
+        kw_str_append(out, body.data, body.len);
+}
+
+/* Returns the script that the current call must run, or NULL if there is none. */
+static struct kw_script *guarded_variant(const struct kw_session *session) {
+    struct kw_script_cache *cache = session->worker->scripts.cache;
+    const struct kw_current_script *current = &session->worker->scripts.current;
+    const struct kw_script_plan *plan = &current->plan;
+    struct kw_script *script = current->variant;
+    if (script && script->is_function) script = kw_script_runnable(cache, script);
+    if (script) (void)kw_script_load(cache, script); /* EXEC finds only the variant */
+    if (!script || !(plan->checks_permissions || plan->guards_node || plan->protects_globals)) return script;
+    struct recipe recipe = {"", acl_database(session), kw_command_count(), plan->guards_node, plan->protects_globals};
+    if (plan->checks_permissions) memcpy(recipe.permissions, session->user->permissions_sha1, KW_SHA1_HEX);
+    return kw_script_variant(cache, script, (struct kw_arg){(const char *)&recipe, sizeof(recipe)}, emit_guarded,
+                             session);
+}
+
+bool kw_restricted_script_begin(struct kw_session *session, const struct kw_command *cmd,
+                                const struct kw_frame_source *frame, size_t argc, struct kw_mapped_command *out,
+                                struct kw_str *error) {
+    static const char *const calls[2][2] = {{"evalsha", "evalsha_ro"}, {"eval", "eval_ro"}};
+    struct kw_worker *worker = session->worker;
+    struct kw_mapping mapping = {
+        .worker = worker, .cmd = cmd, .argv = worker->argv, .argc = argc, .frame = frame, .out = out, .error = error};
+    struct kw_script *script = worker->scripts.current.variant = guarded_variant(session);
+    bool has_text = !script || cmd->traits & KW_TRAIT_SCRIPT_TEXT;
+    const char *call = calls[has_text][!!(cmd->flags & KW_CMD_READONLY)];
+    /* A script raises the error, so that it keeps its position in a transaction and argument errors come first. */
+    const char *failure =
+        cmd->traits & KW_TRAIT_SCRIPT_DIGEST ? kw_lua_wrappers_no_script : kw_lua_wrappers_no_function;
+    struct kw_arg first = !script ? kw_arg_of(failure) : has_text ? script->text : kw_arg_of(script->name);
+    struct kw_str text = {0};
+    if (!script) worker->scripts.current.plan = (struct kw_script_plan){.names = KW_SCRIPT_NAMES_KEYS};
+    *out = (struct kw_mapped_command){0};
+    kw_session_cold(session)->pipeline.restricted_scripts = true;
+    kw_str_resp_array(&text, argc);
+    kw_str_resp_text(&text, call);
+    kw_str_resp_bulk(&text, first.data, first.len);
+    kw_mapping_put_args(&mapping, 2, &text);
+    bool ok = kw_mapping_replace(&mapping, kw_command_lookup(call, strlen(call)), &text);
+    out->frame.original_cmd = NULL; /* a retry must use the rewritten command */
+    if (!ok) kw_mapped_command_deinit(out);
+    return ok;
+}
+
+/* ---- replies */
+
+/* Moves one reply and translates it if it is an error. Returns false if out of memory. */
+static bool move_reply(struct kw_session *session, struct kw_outq *to, struct kw_outq *from) {
+    struct kw_pool *pool = session->worker->pool;
+    char error[ERROR_MAX];
+    size_t len = kw_element_bytes(from);
+    kw_outq_peek(from, error, 1);
+    if (len == 0 || len > sizeof(error) || error[0] != '-') return len && kw_outq_move_try(to, from, pool, len) == 0;
+    kw_outq_peek(from, error, len);
+    kw_outq_consume(from, pool, len);
+    struct kw_str object = {0};
+    enum kw_denial denial = kw_acl_preamble_take_denial(error, &len, &object);
+    if (denial) kw_acl_log(session, &(struct kw_verdict){denial, {object.data, object.len}, 0}, true);
+    kw_str_deinit(&object);
+    kw_script_restore_digest(session->worker->scripts.cache, error, len);
+    return kw_outq_copy_try(to, pool, error, len, ERROR_MAX) != NULL;
+}
+
+void kw_restricted_script_reply(struct kw_pipeline *pipeline, struct kw_request *req) {
+    struct kw_pool *pool = pipeline->worker->pool;
+    struct kw_outq translated = {0};
+    char head[KW_RESP_HEADER_MAX];
+    size_t len = kw_outq_peek(&req->reply, head, sizeof(head));
+    if (len == 0 || req->flags & KW_REQF_REPLYING) return;
+    const char *header_end = req->skip_total && head[0] == '*' ? memchr(head, '\n', len) : NULL;
+    if (!header_end && head[0] != '-') return;
+    bool ok = !header_end || kw_outq_move_try(&translated, &req->reply, pool, (size_t)(header_end - head) + 1) == 0;
+    while (ok && req->reply.bytes) ok = move_reply(kw_session_of(pipeline), &translated, &req->reply);
+    kw_outq_clear(&req->reply, pool);
+    kw_outq_splice(&req->reply, &translated);
+    if (!ok) req->flags |= KW_REQF_CLOSE;
+}
+
+/* ---- Key names */
+
+/* Maps EVAL, EVALSHA and FCALL: renames the declared keys and adds the preamble (lua/rewrite/keyspace_preamble.h). */
+
+/* Rejects the command. In a transaction, queues a script that returns the error at the command's position. */
+static bool fail_when_run(struct kw_mapping *mapping, const char *error) {
+    if (!mapping->session->transaction) return kw_mapping_fail(mapping, error);
+    struct kw_str text = {0};
+    bool single_slot = kw_namespace_is_single_slot(mapping->ns),
+         keyless = !single_slot && kw_arg_is(&mapping->argv[2], "0");
+    kw_str_resp_array(&text, keyless ? 4 : 5);
+    kw_str_resp_text(&text, "EVAL");
+    kw_str_resp_text(&text, kw_lua_wrappers_error);
+    kw_str_resp_text(&text, keyless ? "0" : "1");
+    if (single_slot)
+        kw_str_resp_bulk(&text, mapping->ns->tag, mapping->ns->tag_len);
+    else if (!keyless)
+        kw_namespace_append_bulk(mapping->ns, &mapping->argv[3], &text);
+    kw_str_resp_text(&text, error);
+    return kw_mapping_replace(mapping, kw_command_lookup("eval", 4), &text);
+}
+
+static void emit_mapped(struct kw_script *script, const void *context, struct kw_str *out) {
+    const struct kw_mapping *mapping = context;
+    const struct kw_current_script *current = &mapping->worker->scripts.current;
+    const struct kw_script_facts *facts = kw_script_facts_of(current->script);
+    if (current->plan.names == KW_SCRIPT_NAMES_MODULE)
+        kw_keyspace_append_for_module(mapping->ns, facts, script->text, out);
+    else
+        kw_keyspace_append_for_lua(mapping->ns, facts, script->text, script != current->script, out);
+}
+
+/* Returns the variant with the preamble. */
+static struct kw_script *mapped_variant(const struct kw_mapping *mapping, struct kw_script *script) {
+    struct kw_script_cache *cache = mapping->worker->scripts.cache;
+    const struct kw_families *families = mapping->ns->families;
+    const uint64_t recipe[] = {mapping->worker->scripts.current.plan.names,
+                               families ? kw_families_hash(families) + 1 : 0, mapping->ns->spread, kw_command_count()};
+    (void)kw_script_load(cache, script); /* EXEC finds only the variant */
+    script =
+        kw_script_variant(cache, script, (struct kw_arg){(const char *)recipe, sizeof(recipe)}, emit_mapped, mapping);
+    script->takes_names = families != NULL;
+    return script;
+}
+
+static void put_subscribers(void *out, enum kw_topic_kind kind, const struct kw_arg *name, long clients) {
+    kw_str_printf(out, "%c %ld %zu ", kind == KW_TOPIC_PATTERN ? 'p' : 'c', clients, name->len);
+    kw_str_append(out, name->data, name->len);
+}
+
+/* Writes the argument with this proxy's subscriber counts, or nothing if the script has no use for it. */
+static void describe_subscribers(const struct kw_mapping *mapping, unsigned flags, struct kw_str *out) {
+    if (!(flags & KW_SCRIPT_COUNTS_SUBSCRIBERS)) return;
+    bool publishes = flags & KW_SCRIPT_NAMES_PUBLISH;
+    for (size_t i = 3; !publishes && i < mapping->argc; i++) publishes = kw_arg_is(&mapping->argv[i], "publish");
+    if (!publishes) return;
+    kw_str_append(out, KW_SCRIPT_SUBSCRIBERS, sizeof(KW_SCRIPT_SUBSCRIBERS) - 1);
+    kw_receivers_sample(mapping->worker->server->receivers, mapping->argv + 3, mapping->argc - 3, put_subscribers, out);
+}
+
+static bool map_script(struct kw_mapping *mapping) {
+    /* A node rejects an invalid key count before it reads the script. */
+    if (!kw_script_numkeys_is_valid(&mapping->argv[2], mapping->argc)) return true;
+    struct kw_current_script *current = &mapping->worker->scripts.current;
+    bool has_text = mapping->cmd->traits & KW_TRAIT_SCRIPT_TEXT;
+    if (!current->variant && !has_text) return fail_when_run(mapping, "NOSCRIPT No matching script. Please use EVAL.");
+    if (current->plan.names < KW_SCRIPT_NAMES_MODULE) return kw_map_keys(mapping);
+    current->variant = mapped_variant(mapping, current->variant);
+    struct kw_arg script = has_text ? current->variant->text : kw_arg_of(current->variant->name);
+    long long key_count = 0;
+    (void)kw_arg_int(&mapping->argv[2], &key_count);
+    /* See lua/rewrite/keyspace_preamble.h for the additional arguments. */
+    bool needs_tag_key = kw_namespace_is_single_slot(mapping->ns);
+    bool needs_prefix = mapping->ns->spread && key_count == 0;
+    size_t names = mapping->ns->families ? (size_t)key_count : 0;
+    size_t keys_end = 3 + (size_t)key_count;
+    struct kw_str text = {0}, subscribers = {0};
+    describe_subscribers(mapping, current->plan.flags, &subscribers);
+    kw_str_resp_array(&text, mapping->argc + needs_tag_key + needs_prefix + names + (subscribers.len > 0));
+    kw_mapping_put_arg(mapping, 0, &text);
+    kw_str_resp_bulk(&text, script.data, script.len);
+    kw_str_resp_count(&text, (unsigned long long)key_count + needs_tag_key);
+    for (size_t i = 3; i < keys_end; i++) kw_namespace_append_bulk(mapping->ns, &mapping->argv[i], &text);
+    if (needs_tag_key) kw_str_resp_bulk(&text, mapping->ns->tag, mapping->ns->tag_len);
+    kw_mapping_put_args(mapping, keys_end, &text);
+    if (needs_prefix) kw_str_resp_bulk(&text, mapping->ns->tag, mapping->ns->tag_len);
+    for (size_t i = 0; i < names; i++) kw_mapping_put_arg(mapping, 3 + i, &text);
+    if (subscribers.len) kw_str_resp_bulk(&text, subscribers.data, subscribers.len);
+    kw_str_deinit(&subscribers);
+    return kw_mapping_replace(mapping, mapping->cmd, &text);
+}
+
+/* ---- Functions */
+
+/*
+ * FCALL kw_fenced 2 key fence token command ... runs any command with `key` as its first argument. The other arguments
+ * and the reply must not contain key names, because they would not be mapped.
+ */
+static bool fences_one_key(const struct kw_mapping *mapping) {
+    enum { COMMAND = 6 };
+    if (mapping->argc <= COMMAND || !mapping->argv[COMMAND].data) return true; /* the function rejects it */
+    const struct kw_command *cmd = kw_command_lookup(mapping->argv[COMMAND].data, mapping->argv[COMMAND].len);
+    return cmd && kw_name_rule(cmd) == KW_NAMES_KEYS && cmd->keys_simple && cmd->first_key == 1 && cmd->last_key == 1;
+}
+
+/* Runs a function as a script, because only the keyspace preamble can map the key names that it computes. */
+static bool map_as_script(struct kw_mapping *mapping) {
+    struct kw_worker *worker = mapping->worker;
+    if (!kw_script_numkeys_is_valid(&mapping->argv[2], mapping->argc)) return true; /* the node reports the error */
+    struct kw_script *script = kw_script_runnable(worker->scripts.cache, worker->scripts.current.script);
+    const char *call = mapping->cmd->flags & KW_CMD_READONLY ? "evalsha_ro" : "evalsha";
+    if (!script) return fail_when_run(mapping, "ERR Function not found");
+    worker->argv[0] = (struct kw_arg){call, strlen(call)};
+    worker->argv[1] = kw_arg_of(script->name);
+    worker->scripts.current.variant = script;
+    mapping->cmd = kw_command_lookup(call, strlen(call));
+    return map_script(mapping);
+}
+
+bool kw_script_map(struct kw_mapping *mapping) {
+    const struct kw_arg *name = &mapping->argv[1];
+    if (kw_name_rule(mapping->cmd) != KW_NAMES_FUNCTION) return map_script(mapping);
+    if (!kw_library_has(name)) return map_as_script(mapping);
+    /* Built-in functions use only their declared keys, so they need no preamble. */
+    if (kw_arg_is(name, "kw_fenced") && !fences_one_key(mapping)) {
+        return kw_mapping_fail(mapping, "ERR In databases 1 to 15, kw_fenced supports only single-key commands");
+    }
+    return kw_map_keys(mapping);
+}
+
+/* ---- Wrapped commands */
+
+/* Encodes a command as an EVAL of the wrapper script, with its keys in KEYS and the entire command in ARGV. */
+
+bool kw_script_wrap_wanted(const struct kw_command *cmd) {
+    return cmd->traits & KW_TRAIT_SCRIPT_WRAP;
+}
+
+void kw_script_wrap_encode(struct kw_str *out, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
+    struct kw_key_positions keys;
+    kw_key_positions_init(&keys);
+    (void)kw_command_keys(cmd, argv, argc, &keys); /* planning has already found the keys */
+    char count[16];
+    snprintf(count, sizeof(count), "%u", keys.count);
+    kw_str_resp_array(out, 3 + keys.count + argc);
+    kw_str_resp_text(out, "EVAL");
+    kw_str_resp_text(out, kw_lua_wrappers_command);
+    kw_str_resp_text(out, count);
+    for (unsigned i = 0; i < keys.count; i++) kw_str_resp_bulk(out, argv[keys.pos[i]].data, argv[keys.pos[i]].len);
+    for (size_t i = 0; i < argc; i++) kw_str_resp_bulk(out, argv[i].data, argv[i].len);
+    kw_key_positions_deinit(&keys);
+}
