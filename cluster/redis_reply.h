@@ -47,6 +47,16 @@ const char *kw_redis_map_string(const redisReply *map, const char *name);
 size_t kw_redis_len(const redisReply *list);                       /* 0 if it is not an array */
 const redisReply *kw_redis_at(const redisReply *list, size_t nth); /* NULL if there is no such element */
 
+/* Returns the element only if it has this type (REDIS_REPLY_*). */
+static inline const redisReply *kw_redis_at_of(const redisReply *list, size_t nth, int type) {
+    return kw_redis_is(kw_redis_at(list, nth), type) ? list->element[nth] : NULL;
+}
+
+/* Returns true if two strings, which must not be NULL, have the same bytes. */
+static inline bool kw_redis_same(const redisReply *a, const redisReply *b) {
+    return kw_arg_same((struct kw_arg){a->str, a->len}, (struct kw_arg){b->str, b->len});
+}
+
 /* Returns the first map in `list` whose field `name` is `value`, or NULL. */
 const redisReply *kw_redis_find_map(const redisReply *list, const char *name, const char *value);
 

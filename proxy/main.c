@@ -7,8 +7,8 @@
 #include "base/config/config.h"
 #include "cluster/catalog/command_reference.h"
 #include "proxy/process.h"
-#include "proxy/restart/launch.h"
 #include "proxy/restart/request.h"
+#include "proxy/restart/restart.h"
 #include "proxy/restart/takeover.h"
 #include "proxy/settings.h"
 

@@ -59,7 +59,7 @@
  *                  proxy/scripting/rewrite.h
  *   NEWER          missing from command_table.inc; learned from servers that have it
  *   VALKEY_ONLY    treated as an unknown command if the shards run Redis
- *   STATE          adds state to the connection, so it is rejected after MOVING; see proxy/drain/moving.h
+ *   STATE          adds state to the connection, so it is rejected after MOVING; see proxy/drain/clients.c
  *   CURSOR         iterates over one collection with a cursor; see proxy/request/reply.c
  */
 #ifndef LOCAL

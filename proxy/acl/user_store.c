@@ -1,24 +1,38 @@
 /*
- * Keeps the ACL users in sync with the metadata service. Each change is a read, an edit and a compare-and-swap, retried
- * on conflict. Only one request is in flight at a time, so sets are published in version order.
+ * Loads the ACL users, publishes them to the workers, and keeps them in sync with the metadata service. There, they are
+ * all in one record of the `users` table, so ACL LOAD and a multi-user ACL DELUSER are atomic. Each change is a read,
+ * an edit and a compare-and-swap, retried on conflict. Only one request is in flight at a time, so sets are published
+ * in version order.
  */
 #include "proxy/acl/user_store.h"
 
+#include <errno.h>
+#include <fcntl.h>
 #include <stdio.h>
 #include <string.h>
 #include <unistd.h>
 
 #include "base/alloc.h"
+#include "base/config/config.h"
 #include "base/error.h"
 #include "base/log.h"
+#include "base/random.h"
+#include "base/resp/reader.h"
 #include "base/warning.h"
-#include "proxy/acl/file.h"
 #include "proxy/acl/mark.h"
+#include "proxy/core/request.h"
 #include "proxy/core/server.h"
+#include "proxy/core/worker.h"
 #include "proxy/meta/sync.h"
-#include "proxy/meta/users.h"
+#include "proxy/pubsub/pubsub.h"
+#include "proxy/session/session.h"
+#include "proxy/settings.h"
 
 enum { RETRY_MS = 200, LOAD_POLL_MS = 20, MARK_POLL_MS = 1000 };
+
+static const char record_key[] = "of-all-proxies";
+static const char no_leader[] =
+    "NOQUORUM Cannot change users because no metadata leader is reachable. No changes were made. Try again.";
 
 struct kw_user_store {
     struct kw_server *server;           /* borrowed; server->users is the current set */
@@ -27,8 +41,8 @@ struct kw_user_store {
     struct kw_users *written;           /* owned reference; the write in flight */
     struct kw_users_change *changes;    /* queue; the head is in progress */
     struct kw_str at_startup;           /* owned; the configured users, as text */
-    struct kw_users_record record;
-    struct kw_users_mark *mark; /* owned */
+    uint64_t version;                   /* of the record, as last read or written; 0 if there is none */
+    struct kw_users_mark *mark;         /* owned */
     uv_timer_t retry_timer;
     bool busy;      /* a request is in flight */
     bool stale;     /* the service may have changed since the last read */
@@ -39,6 +53,152 @@ struct kw_user_store {
     void (*on_ready)(void *ctx); /* NULL once the store is ready */
     void *ctx;
 };
+
+/* ---- the aclfile and the `user` directives */
+
+/*
+ * Unlike in Redis, `nopass` does not override requirepass, because ACL SAVE may have written it before a password was
+ * set.
+ */
+static struct kw_users *with_requirepass(struct kw_users *users, const struct kw_acl_context *context) {
+    if (users && users->default_user->nopass) kw_users_change_default(users, "requirepass", context);
+    return users;
+}
+
+struct kw_users *kw_users_load(const char *aclfile, const struct kw_acl_context *context, struct kw_str *errors) {
+    struct kw_config_error err;
+    char *text;
+    size_t len;
+    int fd = open(aclfile, O_RDONLY | O_CLOEXEC | O_NONBLOCK);
+    if (fd < 0) {
+        kw_str_printf(errors, "Error loading ACLs, opening file '%s': %s", aclfile, strerror(errno));
+        return NULL;
+    }
+    int rc = kw_config_read_fd(fd, aclfile, &text, &len, &err);
+    close(fd);
+    if (rc) {
+        kw_str_printf(errors, "Error loading ACLs: %s", err.text);
+        return NULL;
+    }
+    struct kw_users *users = kw_users_parse(&(struct kw_arg){text, len}, aclfile, context, errors);
+    if (!users) {
+        kw_str_append_text(errors,
+                           "WARNING: ACL errors detected, no change to the previously active ACL rules was performed");
+    }
+    explicit_bzero(text, len);
+    kw_free(text);
+    return with_requirepass(users, context);
+}
+
+bool kw_users_save(const char *aclfile, const struct kw_users *users) {
+    struct kw_config_error err;
+    struct kw_str text = {0};
+    kw_users_describe(users, KW_FORM_FILE, &text);
+    int rc = kw_config_save_secret(aclfile, text.data, text.len, &err);
+    if (rc) kw_log(KW_LOG_WARNING, "ACL SAVE failed: %s", err.text);
+    kw_str_deinit(&text);
+    return rc == 0;
+}
+
+struct parse_state {
+    struct kw_users *users;
+    const struct kw_acl_context *context;
+    struct kw_str *errors;
+};
+
+static int parse_user_line(void *ctx, const struct kw_arg *argv, size_t argc) {
+    struct parse_state *parse_state = ctx;
+    struct kw_acl_error fault;
+    if (kw_acl_has_whitespace(argv[0].data, argv[0].len)) {
+        kw_str_append_text(parse_state->errors, "Spaces not allowed in ACL usernames");
+        return KW_EINVALID;
+    }
+    struct kw_user *user = kw_users_add(parse_state->users, &argv[0], parse_state->context);
+    if (kw_user_is_default(user)) kw_users_change_default(parse_state->users, "reset", parse_state->context);
+    if (kw_user_apply(user, argv + 1, argc - 1, parse_state->context, &fault)) return 0;
+    bool safe_to_show = fault.rule.data[0] == '+' || fault.rule.data[0] == '-'; /* anything else may be a password */
+    kw_str_printf(parse_state->errors, "Error in user declaration '%s%s%s': %s", user->name, safe_to_show ? " " : "",
+                  safe_to_show ? fault.rule.data : "",
+                  fault.message ? fault.message : "Unmatched parenthesis in selector definition");
+    kw_str_deinit(&fault.rule);
+    return KW_EINVALID;
+}
+
+/* Reads the aclfile or the `user` directives, like kw_users_load(). One invalid rule fails the entire load. */
+static struct kw_users *parse_configured(const struct kw_settings *settings, const struct kw_acl_context *context,
+                                         struct kw_str *errors) {
+    if (settings->aclfile[0] && settings->users[0]) {
+        kw_str_append_text(errors, "define users either with 'user' lines or in 'aclfile', not both");
+        return NULL;
+    }
+    if (settings->aclfile[0]) return kw_users_load(settings->aclfile, context, errors);
+    struct parse_state parse_state = {kw_users_parse(&(struct kw_arg){"", 0}, "", context, errors), context, errors};
+    int err = kw_config_table_each(settings->users, parse_user_line, &parse_state);
+    if (!err) return with_requirepass(parse_state.users, context);
+    if (!errors->len) kw_str_append_text(errors, kw_error_text(err));
+    kw_users_unref(parse_state.users);
+    return NULL;
+}
+
+/* ---- publishing */
+
+/* Disconnects the client. A client that deleted its own user gets the reply first. */
+static void disconnect(struct kw_session *session) {
+    const struct kw_request *req = session->pipeline.queue_head;
+    enum kw_handler waits_for = req && req->cmd ? req->cmd->serving->handler : KW_HANDLER_NONE;
+    kw_session_logout(session);
+    if (waits_for == KW_HANDLER_acl_deluser || waits_for == KW_HANDLER_acl_load) {
+        kw_session_close_after_reply(session);
+    } else {
+        kw_session_close(session);
+    }
+}
+
+static void update_session(struct kw_session *session, const struct kw_users *users) {
+    const struct kw_user *user = kw_users_find_same(users, session->user);
+    bool permissions_changed = user && strcmp(user->permissions_sha1, session->user->permissions_sha1) != 0;
+    if (!user || (permissions_changed && !kw_pubsub_is_allowed(session, user))) {
+        disconnect(session);
+        return;
+    }
+    session->permissions_changed |= permissions_changed;
+    kw_session_set_user(session, user);
+}
+
+static void apply_users(struct kw_worker *worker, void *ctx) {
+    struct kw_users *users = ctx, *previous = worker->users;
+    /* Clients that connected before the users were final were admitted as if the default user had no rules. */
+    bool has_rules =
+        users->state == KW_USERS_FINAL ? !kw_users_default_is_initial(users) : !users->default_user->enabled;
+    bool wrongly_admitted = previous->state != KW_USERS_FINAL && has_rules;
+    worker->users = users;
+    for (struct kw_session *session = worker->sessions, *next; session; session = next) {
+        next = session->next;
+        if (wrongly_admitted && session->authenticated) {
+            disconnect(session);
+        } else {
+            update_session(session, worker->users);
+        }
+    }
+    kw_users_unref(previous);
+}
+
+/*
+ * Sends the users to all workers and takes over the reference. Each worker applies them to all sessions at once, so
+ * commands never check for changes. As in Redis, a client is disconnected if its user was deleted or has lost access to
+ * a subscribed channel.
+ */
+static void publish(struct kw_server *server, struct kw_users *users) {
+    struct kw_users *previous = server->users;
+    kw_users_inherit_quotas(users, previous);
+    uv_mutex_lock(&server->users_lock);
+    server->users = users;
+    uv_mutex_unlock(&server->users_lock);
+    kw_users_unref(previous);
+    for (unsigned i = 0; i < server->worker_count; i++) {
+        if (!kw_mailbox_call(&server->workers[i].mailbox, apply_users, kw_users_ref(users))) kw_users_unref(users);
+    }
+}
 
 static bool is_shared(const struct kw_user_store *store) {
     return store->settings->meta_nodes[0] != '\0';
@@ -108,11 +268,14 @@ static bool deny_all(struct kw_user_store *store) {
     struct kw_users *users = copy_of(store, store->server->users);
     users->state = KW_USERS_PROVISIONAL;
     kw_users_change_default(users, "off", &context);
-    kw_users_publish(store->server, users);
+    publish(store->server, users);
     mark_ready(store);
     return true;
 }
 
+static void on_read(void *ctx, int err, const char *reply, size_t len);
+
+/* The read is linearizable, so a lagging node cannot restore a revoked permission. */
 static void start_next_read(struct kw_user_store *store) {
     if (store->busy || store->closed || !(store->stale || store->changes)) return;
     /* Adopting the users admits the clients, so it comes last. Without the families, keys would get the wrong names. */
@@ -123,7 +286,9 @@ static void start_next_read(struct kw_user_store *store) {
     }
     store->busy = true;
     store->stale = false;
-    kw_users_record_read(&store->record, store->server->meta_sync);
+    int err = kw_meta_client_command(kw_meta_sync_client(store->server->meta_sync), on_read, store,
+                                     "KEYWAY LINEAR SCAN users 0");
+    if (err) on_read(store, err, NULL, 0);
 }
 
 void kw_user_store_refresh(struct kw_user_store *store) {
@@ -143,7 +308,7 @@ void kw_user_store_change(struct kw_user_store *store, struct kw_users_change *c
         return;
     }
     struct kw_users *users = apply_edit(store, change);
-    if (users) kw_users_publish(store->server, users);
+    if (users) publish(store->server, users);
     change->done(change);
 }
 
@@ -162,22 +327,13 @@ static void fail(struct kw_user_store *store, const char *error) {
 static void adopt(struct kw_user_store *store, struct kw_users *users) {
     kw_users_unref(store->configured);
     store->configured = NULL;
-    kw_users_publish(store->server, users);
-    if (store->record.version) kw_users_mark_set(store->mark, !kw_users_default_is_initial(users));
+    publish(store->server, users);
+    if (store->version) kw_users_mark_set(store->mark, !kw_users_default_is_initial(users));
     mark_ready(store);
 }
 
-/* Starts a write to the metadata service. Takes over the reference. */
-static void write_users(struct kw_user_store *store, struct kw_users *users) {
-    struct kw_str text = {0};
-    store->written = users;
-    kw_users_describe(users, KW_FORM_SHARED, &text);
-    kw_users_record_write(&store->record, store->server->meta_sync, &text);
-    kw_str_deinit(&text);
-}
-
-static void on_written(struct kw_users_record *record, int err, const char *error) {
-    struct kw_user_store *store = KW_CONTAINER_OF(record, struct kw_user_store, record);
+/* `error` is the text for a client, or NULL on success. `err` is KW_ECONFLICT if another proxy has written first. */
+static void end_write(struct kw_user_store *store, int err, const char *error) {
     struct kw_users *users = store->written;
     bool seeded = store->seeding;
     store->written = NULL;
@@ -191,6 +347,38 @@ static void on_written(struct kw_users_record *record, int err, const char *erro
     store->busy = false;
     store->stale |= err != 0;
     start_next_read(store);
+}
+
+static void on_written(void *ctx, int err, const char *reply, size_t len) {
+    struct kw_user_store *store = ctx;
+    char error[256];
+    if (err == KW_EUNREACHABLE) {
+        end_write(store, err, no_leader);
+    } else if (err == KW_ELIMIT) {
+        end_write(store, err, "ERR The ACL rules of all users would exceed the 1 MB limit. No changes were made.");
+    } else if (err) {
+        end_write(store, err, "INDOUBT The metadata service timed out. The change may or may not have been applied.");
+    } else if (reply[0] == ':') {
+        store->version = kw_digits(reply + 1, reply + len);
+        end_write(store, 0, NULL);
+    } else {
+        snprintf(error, sizeof(error), "%.*s", (int)len - 3, reply + 1);
+        end_write(store, kw_resp_is_error(reply, len, "CONFLICT") ? KW_ECONFLICT : KW_EINVALID, error);
+    }
+}
+
+/* Starts a compare-and-swap in the metadata service. Takes over the reference. */
+static void write_users(struct kw_user_store *store, struct kw_users *users) {
+    char id[KW_REQUEST_ID_TEXT], expect[24] = "ABSENT";
+    struct kw_str text = {0};
+    store->written = users;
+    kw_users_describe(users, KW_FORM_SHARED, &text);
+    kw_random_hex(id, sizeof(id));
+    if (store->version) snprintf(expect, sizeof(expect), "%llu", (unsigned long long)store->version);
+    int err = kw_meta_client_command(kw_meta_sync_client(store->server->meta_sync), on_written, store,
+                                     "KEYWAY ID %s PUT users %s %s EXPECT %s", id, record_key, text.data, expect);
+    kw_str_deinit(&text);
+    if (err) on_written(store, err, NULL, 0);
 }
 
 static bool is_customized(const struct kw_users *users) {
@@ -212,7 +400,7 @@ static bool adopt_text(struct kw_user_store *store, const struct kw_arg *text) {
             "users", 1,
             "Cannot parse the ACL users from the metadata service. This proxy keeps its current users. Details: %.200s",
             errors.data);
-        store->record.version = 0;
+        store->version = 0;
     }
     kw_str_deinit(&errors);
     return users != NULL;
@@ -230,19 +418,39 @@ static struct kw_users *seed_users(struct kw_user_store *store) {
     return store->names_validated ? kw_users_ref(store->configured) : NULL; /* never share unvalidated rules */
 }
 
+/* Finds the record in a reply to KEYWAY SCAN. Leaves `*version` at 0 if there is none. Returns false after an error. */
+static bool find_record(const char *reply, size_t len, struct kw_arg *text, uint64_t *version) {
+    struct kw_resp_reader reader = kw_resp_reader_over(reply, len);
+    if (kw_resp_take_array(&reader) != 2) return false;
+    (void)kw_resp_take_raw(&reader); /* the cursor */
+    for (size_t left = kw_resp_take_array(&reader) / 3; left > 0 && !*version; left--) {
+        bool found = kw_arg_equals(kw_resp_take_string(&reader), record_key);
+        *text = kw_resp_take_string(&reader);
+        long long number = kw_resp_take_integer(&reader);
+        if (found) *version = (uint64_t)number;
+    }
+    return !reader.failed;
+}
+
 /*
  * A service without users may have lost them. A running proxy then writes its own back. A starting proxy uses its
  * configuration only after the shards have confirmed that the default user had no rules.
  */
-static void on_read(struct kw_users_record *record, const struct kw_arg *text, const char *error) {
-    struct kw_user_store *store = KW_CONTAINER_OF(record, struct kw_user_store, record);
+static void on_read(void *ctx, int err, const char *reply, size_t len) {
+    struct kw_user_store *store = ctx;
     struct kw_users *users = NULL;
-    if (error || (text && !adopt_text(store, text))) {
-        fail(store,
-             error ? error : "ERR This proxy cannot parse the ACL users from the metadata service. Check its log.");
+    struct kw_arg text = {0};
+    uint64_t version = 0, before = store->version;
+    if (err || !find_record(reply, len, &text, &version)) {
+        fail(store, no_leader);
         return;
     }
-    store->no_record = record->version == 0;
+    store->version = version;
+    if (version && version != before && !adopt_text(store, &text)) {
+        fail(store, "ERR This proxy cannot parse the ACL users from the metadata service. Check its log.");
+        return;
+    }
+    store->no_record = version == 0;
     if (store->configured && !store->unmarked) {
         kw_users_mark_read(store->mark, on_mark, store);
     } else if (store->no_record) {
@@ -282,7 +490,7 @@ static void on_mark(void *ctx, bool marked) {
     } else if (!marked) {
         struct kw_users *users = copy_of(store, store->server->users);
         users->state = KW_USERS_PROVISIONAL;
-        kw_users_publish(store->server, users);
+        publish(store->server, users);
         mark_ready(store);
     } else if (deny_all(store)) {
         kw_log(KW_LOG_WARNING, "Waiting for the ACL users from the metadata service. No clients are served until they "
@@ -311,10 +519,9 @@ static struct kw_users *default_user_only(const struct kw_user_store *store) {
 /* ---- configuration */
 
 /* Stores the digest as the user's own password, because other proxies may have no requirepass to fall back on. */
-static void set_password(struct kw_users_change *change, struct kw_users **users,
+static void set_password(struct kw_users_change *change KW_UNUSED, struct kw_users **users,
                          const struct kw_acl_context *context) {
     bool by_requirepass = (*users)->default_user->by_requirepass;
-    (void)change;
     kw_users_change_default(*users, "requirepass", context);
     (*users)->default_user->by_requirepass = by_requirepass;
 }
@@ -336,7 +543,7 @@ void kw_user_store_apply_requirepass(struct kw_user_store *store) {
     bool shares = is_shared(store) && !store->configured && !users->default_user->by_requirepass;
     kw_users_change_default(users, "requirepass", &context);
     users->default_user->by_requirepass = !shares;
-    kw_users_publish(store->server, users);
+    publish(store->server, users);
     if (!shares) return;
     struct kw_users_change *change = kw_malloc(sizeof(*change));
     *change = (struct kw_users_change){.edit = set_password, .done = on_password_shared};
@@ -359,7 +566,7 @@ bool kw_user_store_inherit(struct kw_user_store *store, const struct kw_arg *con
         return true;
     }
     struct kw_users *users = kw_users_parse(current, "users", &context, &errors);
-    if (users) kw_users_publish(store->server, users);
+    if (users) publish(store->server, users);
     if (!users) fprintf(stderr, "keyway-proxy: Cannot parse the ACL users of the running proxy: %s\n", errors.data);
     kw_str_deinit(&errors);
     return users != NULL;
@@ -378,7 +585,7 @@ static struct kw_users *read_configured(const struct kw_user_store *store, bool 
     struct kw_acl_context context = context_of(store);
     struct kw_str errors = {0};
     context.any_name = any_name;
-    struct kw_users *users = kw_users_configured(store->settings, &context, &errors);
+    struct kw_users *users = parse_configured(store->settings, &context, &errors);
     if (!users) fprintf(stderr, "keyway-proxy: %s\n", errors.data);
     kw_str_deinit(&errors);
     return users;
@@ -411,11 +618,10 @@ bool kw_user_store_check(const struct kw_settings *settings) {
 struct kw_user_store *kw_user_store_new(uv_loop_t *loop, struct kw_server *server, const struct kw_settings *settings,
                                         void (*on_ready)(void *ctx), void *ctx) {
     struct kw_user_store *store = kw_malloc(sizeof(*store));
-    *store = (struct kw_user_store){
-        .server = server, .settings = settings, .record = {.read = on_read, .written = on_written}, .ctx = ctx};
+    *store = (struct kw_user_store){.server = server, .settings = settings, .ctx = ctx};
     struct kw_acl_context context = context_of(store);
     struct kw_str errors = {0};
-    struct kw_users *users = kw_users_configured(settings, &context, &errors);
+    struct kw_users *users = parse_configured(settings, &context, &errors);
     kw_str_deinit(&errors);
     store->names_validated = users != NULL;
     if (!users) users = read_configured(store, true);

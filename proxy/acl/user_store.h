@@ -1,6 +1,6 @@
 /*
  * The user store. It loads ACL users from the configuration, the aclfile or the metadata service, applies changes one
- * at a time, and publishes each new set to the workers (publish.c).
+ * at a time, and publishes each new set to the workers.
  *
  * With a metadata service, configured users only seed an empty service. Until the leader replies, named users cannot
  * log in, and neither can the default user if the shards show that it has stored rules (mark.h). If the service has
@@ -74,11 +74,10 @@ bool kw_user_store_inherit(struct kw_user_store *store, const struct kw_arg *con
 /* Updates the `user` directive to match the current users, before CONFIG REWRITE. */
 void kw_user_store_update_config(struct kw_user_store *store);
 
-/*
- * publish.c: sends the users to all workers and takes over the reference. As in Redis, a client is disconnected if its
- * user was deleted or has lost access to a subscribed channel.
- */
-void kw_users_publish(struct kw_server *server, struct kw_users *users);
+/* Reads an aclfile. Returns a new reference, or NULL with the reason in `errors`, which never contains a password. */
+struct kw_users *kw_users_load(const char *aclfile, const struct kw_acl_context *context, struct kw_str *errors);
+/* Replaces the file atomically. Returns false and logs the reason on failure. Both functions block on disk I/O. */
+bool kw_users_save(const char *aclfile, const struct kw_users *users);
 
 /* Validates the configured users. Returns false after printing an error. Warns about names that only nodes can confirm.
  */

@@ -5,11 +5,11 @@
  */
 #include "proxy/admin/snapshot.h"
 
-#include <hiredis/hiredis.h>
 #include <string.h>
 
 #include "base/alloc.h"
 #include "base/clock.h"
+#include "cluster/redis_reply.h"
 #include "proxy/core/worker.h"
 #include "proxy/meta/sync.h"
 #include "proxy/session/session.h"
@@ -88,8 +88,7 @@ static void collect_worker(struct kw_worker *worker, void *ctx) {
 static void on_info(void *ctx, const struct redisReply *reply) {
     struct kw_snapshot_node *node = ctx;
     struct collection *collection = KW_CONTAINER_OF(node->snapshot, struct collection, snapshot);
-    node->replied =
-        reply && reply->type == REDIS_REPLY_STRING && kw_node_info_parse(&node->info, reply->str, reply->len);
+    node->replied = kw_redis_text(reply) && kw_node_info_parse(&node->info, reply->str, reply->len);
     collection->pending--;
     maybe_finish(collection);
 }

@@ -8,6 +8,7 @@
 #include <stdbool.h>
 #include <uv.h>
 
+#include "base/metrics/exposition.h"
 #include "base/metrics/histogram.h"
 #include "base/str.h"
 #include "cluster/topology/discovery.h"
@@ -68,5 +69,8 @@ void kw_snapshot_take(uv_loop_t *loop, const struct kw_snapshot_options *options
 long long kw_snapshot_lag(const struct kw_snapshot *snapshot, unsigned node);
 /* Returns 1 if the replica's replication link is up, 0 if it is down, or -1 as above. */
 long long kw_snapshot_link_up(const struct kw_snapshot *snapshot, unsigned node);
+
+/* metrics.c: writes the metrics that docs/reference/metrics.md lists. */
+void kw_metrics_write(struct kw_exposition *e, const struct kw_snapshot *snapshot);
 
 #endif

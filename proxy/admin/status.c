@@ -12,11 +12,12 @@
 #include "base/resp/json.h"
 #include "base/status/site.h"
 #include "cluster/acl/users.h"
-#include "proxy/admin/report.h"
 #include "proxy/admin/snapshot.h"
+#include "proxy/core/stats.h"
 #include "proxy/meta/sync.h"
+#include "proxy/txn/advice.h"
 
-enum { COOLDOWN_MS = 50 };
+enum { COOLDOWN_MS = 50, RESP = 3 };
 
 struct waiter {
     struct waiter *next;
@@ -71,6 +72,82 @@ static void await_snapshot(struct kw_status *status, unsigned parts, kw_site_gat
     status->waiting = waiter;
     status->next.parts |= parts;
     start_next_snapshot(&status->cooldown);
+}
+
+/* ---- Snapshots as RESP3 maps, which base/status/page/model.js reads ---- */
+
+/* Appends the proxy's traffic, slow commands and hot keys. The metadata service's page shows them for all proxies. */
+static void put_traffic(struct kw_str *out, const struct kw_snapshot *snapshot) {
+    const struct kw_server *server = snapshot->server;
+    kw_str_resp_map(out, RESP, 10);
+    kw_str_resp_named_text(out, "id", server->info.run_id);
+    kw_str_resp_named_text(out, "address", server->address);
+    kw_str_resp_named_text(out, "version", KW_VERSION);
+    kw_str_resp_named_int(out, "workers", server->worker_count);
+    kw_str_resp_named_int(out, "clients", (long long)snapshot->stats.clients);
+    kw_str_resp_text(out, "history");
+    kw_history_print(server->history, kw_clock_us(), out);
+    kw_str_resp_text(out, "hot_keys");
+    kw_hot_ranking_print(&snapshot->hot, KW_HOT_KEYS, KW_SNAPSHOT_ROWS, RESP, out);
+    kw_str_resp_text(out, "hot_slots");
+    kw_hot_ranking_print(&snapshot->hot, KW_HOT_SLOTS, KW_SNAPSHOT_ROWS, RESP, out);
+    kw_str_resp_text(out, "advice");
+    kw_advice_print_latest(server->advice, out);
+    kw_str_resp_text(out, "slow");
+    kw_str_resp_array(out, snapshot->slow.count);
+    for (size_t i = 0; i < snapshot->slow.count; i++) kw_slow_entry_print_named(out, RESP, &snapshot->slow.entries[i]);
+}
+
+static void put_shard(struct kw_str *out, const struct kw_snapshot *snapshot, int primary) {
+    const struct kw_topology *topology = snapshot->topology;
+    struct kw_str ranges = {0};
+    size_t count = 0;
+    for (int slot = 0; slot < KW_SLOT_COUNT; slot++) {
+        if (topology->owner[slot] != primary) continue;
+        kw_str_resp_array(&ranges, 2);
+        kw_str_resp_int(&ranges, slot);
+        while (slot + 1 < KW_SLOT_COUNT && topology->owner[slot + 1] == primary) slot++;
+        kw_str_resp_int(&ranges, slot);
+        count++;
+    }
+    kw_str_resp_map(out, RESP, 3);
+    kw_str_resp_named_int(out, "shard", snapshot->shards[primary]);
+    kw_str_resp_named_text(out, "primary", topology->nodes[primary].id);
+    kw_str_resp_text(out, "slots");
+    kw_str_resp_array(out, count);
+    kw_str_append(out, ranges.data, ranges.len);
+    kw_str_deinit(&ranges);
+}
+
+static void put_node(struct kw_str *out, const struct kw_snapshot *snapshot, unsigned index) {
+    const struct kw_topo_node *nodes = snapshot->topology->nodes, *node = &nodes[index];
+    const struct kw_snapshot_node *sampled = &snapshot->nodes[index];
+    kw_str_resp_map(out, RESP, 10);
+    kw_str_resp_named_text(out, "id", node->id);
+    kw_str_resp_named_text(out, "address", node->addr);
+    kw_str_resp_named_text(out, "role", node->primary ? "primary" : "replica");
+    kw_str_resp_named_text(out, "primary",
+                           !node->primary && node->primary_index >= 0 ? nodes[node->primary_index].id : "");
+    kw_str_resp_named_int(out, "slots", node->slot_count);
+    kw_str_resp_named_int(out, "failed", node->failed);
+    kw_str_resp_named_int(out, "reachable", node->reachable);
+    kw_str_resp_named_int(out, "linked", kw_snapshot_link_up(snapshot, index));
+    kw_str_resp_named_int(out, "lag", kw_snapshot_lag(snapshot, index));
+    kw_str_resp_named_int(out, "memory", sampled->replied ? sampled->info.used_memory : -1);
+}
+
+/* Appends the proxy's view of the shards and nodes, with the field names of KEYWAY SHARDS and KEYWAY NODES. */
+static void put_cluster(struct kw_str *out, const struct kw_snapshot *snapshot) {
+    const struct kw_topology *topology = snapshot->topology;
+    kw_str_resp_map(out, RESP, 2);
+    kw_str_resp_text(out, "shards");
+    kw_str_resp_array(out, topology ? topology->primary_count : 0);
+    for (unsigned i = 0; topology && i < topology->node_count; i++) {
+        if (topology->nodes[i].slot_count > 0) put_shard(out, snapshot, (int)i);
+    }
+    kw_str_resp_text(out, "nodes");
+    kw_str_resp_array(out, snapshot->node_count);
+    for (unsigned i = 0; topology && i < topology->node_count; i++) put_node(out, snapshot, i);
 }
 
 /* ---- Status site ---- */
@@ -133,8 +210,8 @@ static void write_metrics(void *ctx, struct kw_exposition *e) {
 static void write_status(void *ctx, struct kw_str *json) {
     const struct kw_snapshot *snapshot = ((struct kw_status *)ctx)->snapshot;
     struct kw_str cluster = {0}, traffic = {0};
-    kw_status_put_cluster(&cluster, snapshot);
-    kw_status_put_traffic(&traffic, snapshot);
+    put_cluster(&cluster, snapshot);
+    put_traffic(&traffic, snapshot);
     kw_str_append_text(json, "\"cluster\":");
     kw_json_append_resp(json, cluster.data, cluster.len);
     if (snapshot->server->meta_sync) {
@@ -160,7 +237,7 @@ static void send_report(void *arg, bool ok) {
     struct kw_server *server = status->next.server;
     struct kw_str report = {0};
     if (!ok) return;
-    kw_status_put_traffic(&report, status->snapshot);
+    put_traffic(&report, status->snapshot);
     struct kw_meta_client_request request = {.resp = 2, .fn = on_reported, .ctx = status};
     kw_resp_command(&request.command, "KEYWAY PROXY REPORT %s %.*s", server->info.run_id, KW_ARG(report));
     status->reporting = kw_meta_client_send(kw_meta_sync_client(server->meta_sync), &request) == 0;

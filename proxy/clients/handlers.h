@@ -9,8 +9,6 @@ kw_command_handler kw_cmd_client_id, kw_cmd_client_getname, kw_cmd_client_no_evi
     kw_cmd_client_capa, kw_cmd_client_reply, kw_cmd_client_info, kw_cmd_client_list, kw_cmd_keyway_clients,
     kw_cmd_client_kill;
 
-extern const struct kw_peer_command kw_client_list_command, kw_client_kill_command;
-
 /* Runs a CLIENT command, in RESP, that another proxy has received. Ignores an unknown one. Main thread. */
 void kw_clients_answer(struct kw_server *server, uint64_t question_id, struct kw_arg question);
 

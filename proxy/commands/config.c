@@ -7,8 +7,6 @@
 #include <stdio.h>
 #include <string.h>
 
-#include <hiredis/hiredis.h>
-
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/config/config.h"
@@ -134,8 +132,8 @@ static bool on_get_reply(struct kw_worker *worker, struct kw_request *parent) {
     struct kw_args *args = parent->group->context;
     redisReply *reply = kw_reply_parse(&parent->group->parts[0]->reply);
     kw_args_add_text(args, "");
-    for (size_t i = 0; reply && i < kw_reply_len(reply); i++) {
-        const redisReply *text = kw_reply_at(reply, i, REDIS_REPLY_STRING);
+    for (size_t i = 0; reply && i < kw_redis_len(reply); i++) {
+        const redisReply *text = kw_redis_at_of(reply, i, REDIS_REPLY_STRING);
         kw_args_add(args, &(struct kw_arg){text ? text->str : "", text ? text->len : 0}, 1);
     }
     if (reply) freeReplyObject(reply);

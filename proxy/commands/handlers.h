@@ -9,10 +9,10 @@ kw_command_handler kw_cmd_readonly, kw_cmd_cluster_view, kw_cmd_cluster_links, k
     kw_cmd_commandlog_reset, kw_cmd_config_get, kw_cmd_config_set, kw_cmd_config_rewrite, kw_cmd_config_resetstat,
     kw_cmd_ping, kw_cmd_echo, kw_cmd_time, kw_cmd_select, kw_cmd_auth, kw_cmd_client_setname, kw_cmd_client_setinfo,
     kw_cmd_hello, kw_cmd_reset, kw_cmd_quit, kw_cmd_keyway_hotkeys, kw_cmd_keyway_hotslots, kw_cmd_info, kw_cmd_keyway,
-    kw_cmd_latency_latest, kw_cmd_latency_history, kw_cmd_latency_graph, kw_cmd_latency_doctor,
-    kw_cmd_latency_histogram, kw_cmd_memory_stats, kw_cmd_memory_doctor, kw_cmd_monitor, kw_cmd_role, kw_cmd_replicaof,
-    kw_cmd_bgsave, kw_cmd_save, kw_cmd_hotkeys_start, kw_cmd_hotkeys_stop, kw_cmd_hotkeys_get, kw_cmd_slowlog_get,
-    kw_cmd_keyway_slowlog_get, kw_cmd_slowlog_len, kw_cmd_slowlog_reset, kw_cmd_wait;
+    kw_cmd_latency_latest, kw_cmd_latency_history, kw_cmd_latency_graph, kw_cmd_latency_histogram, kw_cmd_memory_stats,
+    kw_cmd_memory_doctor, kw_cmd_monitor, kw_cmd_role, kw_cmd_replicaof, kw_cmd_bgsave, kw_cmd_save,
+    kw_cmd_hotkeys_start, kw_cmd_hotkeys_stop, kw_cmd_hotkeys_get, kw_cmd_slowlog_get, kw_cmd_keyway_slowlog_get,
+    kw_cmd_slowlog_len, kw_cmd_slowlog_reset, kw_cmd_wait;
 
 /* Commands that share a handler. */
 #define kw_cmd_readwrite                     kw_cmd_readonly
@@ -29,6 +29,7 @@ kw_command_handler kw_cmd_readonly, kw_cmd_cluster_view, kw_cmd_cluster_links, k
 #define kw_cmd_slaveof                       kw_cmd_replicaof
 #define kw_cmd_waitaof                       kw_cmd_wait
 #define kw_cmd_memory_malloc_stats           kw_cmd_memory_doctor
+#define kw_cmd_latency_doctor                kw_cmd_memory_doctor
 
 struct kw_local_address {
     char host[64];

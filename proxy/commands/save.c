@@ -6,8 +6,6 @@
  */
 #include <string.h>
 
-#include <hiredis/hiredis.h>
-
 #include "base/alloc.h"
 #include "base/resp/command.h"
 #include "proxy/commands/handlers.h"
@@ -36,19 +34,18 @@ static void save_free(void *context) {
 
 /* Reads one shard's status. Returns true while it is saving. Writes to `error` if the save has failed. */
 static bool parse_status(struct save *save, bool first, const redisReply *reply, struct kw_str *error) {
-    const char *line = reply && reply->type == REDIS_REPLY_STRING ? strstr(reply->str, "\nrun_id:") : NULL;
-    if (!line) {
-        bool rejected = reply && reply->type == REDIS_REPLY_ERROR;
-        kw_str_resp_error(error, "%s", rejected ? reply->str : "ERR Unexpected reply from a node to 'save'");
+    const char *info = kw_redis_string(reply), *run_id = kw_redis_info_find(info, "run_id");
+    if (!run_id) {
+        kw_str_resp_error(error, "%s", kw_redis_error(reply, "ERR Unexpected reply from a node to 'save'"));
         return false;
     }
-    size_t len = strcspn(line, "\r");
-    if (first) kw_str_append(&save->run_ids, line, len);
-    if (!memmem(save->run_ids.data, save->run_ids.len, line, len)) {
+    size_t len = strcspn(run_id, "\r");
+    if (first) kw_str_append(&save->run_ids, run_id, len);
+    if (!memmem(save->run_ids.data, save->run_ids.len, run_id, len)) {
         kw_str_resp_error(error, "ERR A primary changed during SAVE, so its shard may not be saved. Try again.");
-    } else if (strstr(reply->str, "\nrdb_bgsave_in_progress:1")) {
+    } else if (kw_redis_info_is(info, "rdb_bgsave_in_progress", "1")) {
         return true;
-    } else if (!strstr(reply->str, "\nrdb_last_bgsave_status:ok")) {
+    } else if (!kw_redis_info_is(info, "rdb_last_bgsave_status", "ok")) {
         kw_str_resp_error(error, "ERR SAVE failed on a shard. Check the logs of the Redis nodes.");
     }
     return false;

@@ -16,7 +16,6 @@
  */
 #include "proxy/commands/wait.h"
 
-#include <hiredis/hiredis.h>
 #include <string.h>
 
 #include "base/alloc.h"
@@ -120,7 +119,7 @@ static uint32_t add_slot_checks(const struct kw_node *node, const void *context,
 static bool has_failed_check(struct kw_worker *worker, const struct kw_request *part) {
     if (!(part->flags & KW_REQF_QUEUE_ERROR)) return false;
     redisReply *reply = kw_reply_parse(&part->reply);
-    const char *addr = reply && reply->type == REDIS_REPLY_ERROR ? strrchr(reply->str, ' ') : NULL;
+    const char *addr = strrchr(kw_redis_error(reply, ""), ' ');
     struct kw_node *target = addr ? kw_node_find(worker, addr + 1, strlen(addr + 1)) : NULL;
     if (target) target->redirected_us = kw_worker_now_us(worker);
     if (reply) freeReplyObject(reply);
@@ -132,8 +131,8 @@ static bool has_failed_check(struct kw_worker *worker, const struct kw_request *
 /* Lowers `lowest` to the `count` numbers in a shard's reply. Returns false if the reply has another shape. */
 static bool merge_counts(const redisReply *reply, long long *lowest, size_t count) {
     for (size_t i = 0; i < count; i++) {
-        const redisReply *number = count == 1 ? reply : kw_reply_at(reply, i, REDIS_REPLY_INTEGER);
-        if (!number || number->type != REDIS_REPLY_INTEGER) return false;
+        const redisReply *number = count == 1 ? reply : kw_redis_at_of(reply, i, REDIS_REPLY_INTEGER);
+        if (!kw_redis_is(number, REDIS_REPLY_INTEGER)) return false;
         if (number->integer < lowest[i]) lowest[i] = number->integer;
     }
     return true;
@@ -142,7 +141,7 @@ static bool merge_counts(const redisReply *reply, long long *lowest, size_t coun
 /* Reads `count` numbers, or writes an error. If a node rejected the barrier, its counts do not cover the writes. */
 static void read_part(const struct kw_request *part, long long *lowest, size_t count, struct kw_str *error) {
     redisReply *reply = kw_reply_parse(&part->reply);
-    if (reply && reply->type == REDIS_REPLY_ERROR) {
+    if (kw_redis_is(reply, REDIS_REPLY_ERROR)) {
         kw_str_resp_error(error, "%s", reply->str);
     } else if (!reply || !merge_counts(reply, lowest, count)) {
         kw_str_resp_error(error, "ERR Unexpected reply from a node to '%s'", part->cmd->name);

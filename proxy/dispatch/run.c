@@ -27,7 +27,7 @@
 #include "proxy/core/slowlog.h"
 #include "proxy/core/worker.h"
 #include "proxy/dispatch/exec.h"
-#include "proxy/drain/moving.h"
+#include "proxy/drain/clients.h"
 #include "proxy/keyspace/command.h"
 #include "proxy/keyspace/database.h"
 #include "proxy/keyspace/reserved.h"
@@ -595,7 +595,7 @@ static KW_NOINLINE bool run_renamed(struct kw_session *session, const struct kw_
     struct kw_mapped_command named;
     unsigned database = session->pipeline.database;
     struct kw_str error = {0};
-    /* These two keys belong to different databases. FENCED does not support that, which kw_map_copy() reports. */
+    /* These two keys belong to different databases. FENCED does not support that, which map_copy() reports. */
     if (kw_name_rule(cmd) == KW_NAMES_COPY && !kw_transaction_is_fenced(session) &&
         kw_copy_leaves_database(session, cmd, session->worker->argv, argc)) {
         return session->transaction ? run_named(session, cmd, frame, argc, queued)

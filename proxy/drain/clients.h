@@ -6,6 +6,8 @@
 
 #include "cluster/topology/seeds.h"
 
+struct kw_session;
+struct kw_str;
 struct kw_worker;
 
 struct kw_drain_plan {
@@ -21,5 +23,8 @@ void kw_drain_post(struct kw_worker *worker, const struct kw_drain_plan *plan);
 
 /* Advances the plan. Call it on every tick while worker->drain is set. Returns true when the worker may exit. */
 bool kw_drain_step(struct kw_worker *worker);
+
+/* Call it before a command that adds connection state. After MOVING, it returns true and writes `error`. */
+bool kw_moving_rejects_state(const struct kw_session *session, struct kw_str *error);
 
 #endif

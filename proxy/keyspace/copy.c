@@ -10,8 +10,6 @@
  */
 #include <string.h>
 
-#include <hiredis/hiredis.h>
-
 #include "base/alloc.h"
 #include "base/resp/command.h"
 #include "cluster/keyspace/family.h"
@@ -89,10 +87,9 @@ static struct kw_broadcast_options options_of(const struct copy *copy) {
     };
 }
 
-static void send_step(struct kw_worker *worker, struct kw_request *parent) {
+static void send_step(struct kw_worker *worker KW_UNUSED, struct kw_request *parent) {
     struct copy *copy = parent->group->context;
     struct kw_broadcast_options options = options_of(copy);
-    (void)worker;
     kw_broadcast_more(parent, copy->frame.data, copy->frame.len, &options);
 }
 
@@ -104,9 +101,9 @@ static bool reply_result(struct kw_worker *worker, struct kw_request *parent, in
 /* Handles the reply to READ: the value, its expiration time and its SHA-1, or null if the key does not exist. */
 static bool on_read(struct kw_worker *worker, struct kw_request *parent, const redisReply *reply) {
     struct copy *copy = parent->group->context;
-    const redisReply *value = kw_reply_at(reply, 0, REDIS_REPLY_STRING);
-    const redisReply *expires = kw_reply_at(reply, 1, REDIS_REPLY_INTEGER);
-    const redisReply *sha1 = kw_reply_at(reply, 2, REDIS_REPLY_STRING);
+    const redisReply *value = kw_redis_at_of(reply, 0, REDIS_REPLY_STRING);
+    const redisReply *expires = kw_redis_at_of(reply, 1, REDIS_REPLY_INTEGER);
+    const redisReply *sha1 = kw_redis_at_of(reply, 2, REDIS_REPLY_STRING);
     if (!value || !expires || !sha1) return reply_result(worker, parent, copy->tries > 0);
     snprintf(copy->sha1, sizeof(copy->sha1), "%s", sha1->str);
     build_write(copy, value, expires->integer);
@@ -115,7 +112,7 @@ static bool on_read(struct kw_worker *worker, struct kw_request *parent, const r
 
 static bool on_deleted(struct kw_worker *worker, struct kw_request *parent, const redisReply *reply) {
     struct copy *copy = parent->group->context;
-    if (reply->type == REDIS_REPLY_INTEGER && reply->integer == 1) return reply_result(worker, parent, 1);
+    if (kw_redis_int(reply, 0) == 1) return reply_result(worker, parent, 1);
     if (++copy->tries == TRIES_MAX) {
         kw_request_reply_error(
             worker, parent,
@@ -134,9 +131,9 @@ static bool on_step_reply(struct kw_worker *worker, struct kw_request *parent) {
     bool complete = true;
     if (!reply) {
         kw_request_reply_error(worker, parent, "ERR Unexpected reply from a node");
-    } else if (reply->type == REDIS_REPLY_ERROR && strncmp(reply->str, "BUSYKEY", 7) == 0) {
+    } else if (kw_redis_is_error(reply, "BUSYKEY")) {
         complete = reply_result(worker, parent, 0);
-    } else if (reply->type == REDIS_REPLY_ERROR && strstr(reply->str, "payload version")) {
+    } else if (strstr(kw_redis_error(reply, ""), "payload version")) {
         kw_request_reply_error(worker, parent,
                                "ERR Cannot copy a value between shards whose DUMP formats differ. The command changed "
                                "nothing. Upgrade all shards to the same server version.");

@@ -15,7 +15,6 @@
 
 struct kw_command;
 struct kw_frame_source;
-struct kw_key_positions;
 struct kw_mapped_command;
 struct kw_session;
 struct kw_namespace;
@@ -36,9 +35,6 @@ struct kw_mapping {
 /* Sets the error to `text` and returns false. */
 bool kw_mapping_fail(struct kw_mapping *mapping, const char *text);
 
-/* Replaces these keys with their stored names and leaves the other arguments unchanged. */
-bool kw_mapping_rename(struct kw_mapping *mapping, const struct kw_key_positions *keys);
-
 /* Appends one argument, or all arguments starting at `from`, unchanged. */
 void kw_mapping_put_arg(const struct kw_mapping *mapping, size_t at, struct kw_str *text);
 void kw_mapping_put_args(const struct kw_mapping *mapping, size_t from, struct kw_str *text);
@@ -56,17 +52,7 @@ struct kw_mapping_features {
 
 extern const struct kw_mapping_features kw_mapping_features;
 
-/* ---- One mapper for each rule in cluster/keyspace/rules.h */
-
+/* The mapper for most commands: renames the declared keys. */
 bool kw_map_keys(struct kw_mapping *mapping);
-
-/* database_scripts.c */
-bool kw_map_sort(struct kw_mapping *mapping);
-bool kw_map_queued_flush(struct kw_mapping *mapping);
-bool kw_map_database_command(struct kw_mapping *mapping);
-
-/* database_args.c */
-bool kw_map_copy(struct kw_mapping *mapping);
-bool kw_map_prefixes(struct kw_mapping *mapping);
 
 #endif

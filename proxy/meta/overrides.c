@@ -8,14 +8,13 @@
 #include <sys/queue.h>
 #include <unistd.h>
 
-#include <hiredis/hiredis.h>
-
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/config/config.h"
 #include "base/error.h"
 #include "base/log.h"
 #include "cluster/keyspace/namespace.h"
+#include "cluster/redis_reply.h"
 #include "raft/state/emulation/emulation.h"
 
 /* Settings that must match the cluster's, because they determine the names of keys or channels on the nodes. */
@@ -200,9 +199,8 @@ static void append_result(struct kw_str *report, const char *name, unsigned long
 }
 
 static bool is_scan(const redisReply *reply) {
-    if (!reply || reply->type != REDIS_REPLY_ARRAY || reply->elements != 2) return false;
-    const redisReply *items = reply->element[1];
-    if (items->type != REDIS_REPLY_ARRAY || items->elements % 3) return false;
+    const redisReply *items = kw_redis_at_of(reply, 1, REDIS_REPLY_ARRAY);
+    if (!items || reply->elements != 2 || items->elements % 3) return false;
     for (size_t i = 0; i < items->elements; i++) {
         if (items->element[i]->type != (i % 3 == 2 ? REDIS_REPLY_INTEGER : REDIS_REPLY_STRING)) return false;
     }
@@ -225,7 +223,8 @@ static void apply_all(struct kw_overrides *overrides, const redisReply *items, s
     restore_removed(overrides);
 }
 
-redisReply *kw_overrides_parse_scan(const char *reply, size_t len) {
+/* Parses a RESP2 reply to KEYWAY SCAN (cursor; key, value, version ...). The caller frees it. NULL if malformed. */
+static redisReply *parse_scan(const char *reply, size_t len) {
     redisReader *reader = redisReaderCreate();
     void *parsed = NULL;
     if (!reader) return NULL;
@@ -237,7 +236,7 @@ redisReply *kw_overrides_parse_scan(const char *reply, size_t len) {
 }
 
 int kw_overrides_apply(struct kw_overrides *overrides, const char *reply, size_t len, struct kw_str *report) {
-    redisReply *page = kw_overrides_parse_scan(reply, len);
+    redisReply *page = parse_scan(reply, len);
     if (!page) return KW_EPROTOCOL;
     apply_all(overrides, page->element[1], report);
     freeReplyObject(page);

@@ -29,7 +29,4 @@ bool kw_overrides_include(const struct kw_overrides *overrides, const char *name
 /* Returns a copy of the local value, which the caller frees. Returns NULL if it is empty or the service has a value. */
 char *kw_overrides_local_value(struct kw_overrides *overrides, const char *name);
 
-/* Parses a RESP2 reply to KEYWAY SCAN (cursor; key, value, version ...). The caller frees it. NULL if malformed. */
-struct redisReply *kw_overrides_parse_scan(const char *reply, size_t len);
-
 #endif

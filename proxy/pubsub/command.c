@@ -1,6 +1,4 @@
 /* SUBSCRIBE and related commands. PUBSUB lists the channels of every shard, and counts only on a channel's own. */
-#include <hiredis/hiredis.h>
-
 #include "base/alloc.h"
 #include "base/table.h"
 #include "lua/rewrite/events.h"
@@ -47,7 +45,7 @@ static void finish_channels(struct kw_gathered *all) {
     struct kw_table_node *nodes = kw_calloc(kw_gather_elements(all) + 1, sizeof(*nodes));
     for (uint32_t i = 0; i < all->count; i++) {
         const redisReply *name;
-        for (size_t n = 0; (name = kw_reply_at(all->replies[i], n, REDIS_REPLY_STRING)); n++) {
+        for (size_t n = 0; (name = kw_redis_at_of(all->replies[i], n, REDIS_REPLY_STRING)); n++) {
             struct kw_arg text = {name->str, name->len};
             bool internal = kw_arg_equals(text, KW_EVENTS_CHANNEL) || kw_lane_is_carrier(text);
             if (!internal && !kw_table_find(&names, name->str, name->len))
@@ -63,13 +61,13 @@ static void finish_channels(struct kw_gathered *all) {
 
 /* Each reply is "name count name count ...". Only a channel's own shard has all of its subscribers. */
 static void finish_numsub(struct kw_gathered *all) {
-    size_t len = kw_reply_len(all->replies[0]) / 2 * 2;
+    size_t len = kw_redis_len(all->replies[0]) / 2 * 2;
     kw_str_resp_array(all->out, len);
     for (size_t n = 0; n < len; n += 2) {
         const redisReply *name = all->replies[0]->element[n];
         long long most = 0;
         for (uint32_t i = 0; i < all->count; i++) {
-            const redisReply *count = kw_reply_at(all->replies[i], n + 1, REDIS_REPLY_INTEGER);
+            const redisReply *count = kw_redis_at_of(all->replies[i], n + 1, REDIS_REPLY_INTEGER);
             if (count && count->integer > most) most = count->integer;
         }
         kw_str_resp_bulk(all->out, name->str, name->len);

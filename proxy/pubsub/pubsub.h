@@ -102,7 +102,7 @@ void kw_pubsub_on_topology(struct kw_pubsub *pubsub);
 /* Restores lost subscriptions and times out pending ones. Call about 10 times per second. */
 void kw_pubsub_tick(struct kw_pubsub *pubsub);
 
-/* lock_events.c: requests lock events from the leader if any name starts with __lock__:. Call on (P)SUBSCRIBE. */
+/* Requests lock events from the leader if any name starts with __lock__:. Call on (P)SUBSCRIBE. */
 void kw_lock_subscribed(struct kw_worker *worker, const struct kw_arg *names, size_t count);
 
 #endif

@@ -7,10 +7,12 @@
 #include <errno.h>
 #include <limits.h>
 #include <stdio.h>
+#include <sys/auxv.h>
 #include <sys/mman.h>
 #include <unistd.h>
 
 #include "base/alloc.h"
+#include "base/arg.h"
 #include "base/clock.h"
 #include "base/log.h"
 #include "base/net/channel.h"
@@ -25,7 +27,6 @@
 #include "proxy/request/visit.h"
 #include "proxy/restart/format.h"
 #include "proxy/restart/lanes.h"
-#include "proxy/restart/launch.h"
 #include "proxy/restart/request.h"
 
 enum { POLL_MS = 5, STALL_US = 5 * 1000 * 1000, WORKERS_MAX = 1024, ERRORS_BYTES = 4096 };
@@ -352,6 +353,60 @@ static void on_poll(uv_timer_t *timer) {
 
 /* ---- starting */
 
+static struct kw_args arguments, environment; /* as this process was started */
+
+void kw_launch_remember(int argc, char **argv) {
+    for (int i = 0; i < argc; i++) kw_args_add_text(&arguments, argv[i]);
+    for (char **entry = environ; *entry; entry++) {
+        if (!kw_starts_with(*entry, strlen(*entry), KW_RESTART_VARIABLE "=")) kw_args_add_text(&environment, *entry);
+    }
+    kw_args_add_text(&environment, KW_RESTART_VARIABLE "=1");
+}
+
+void kw_launch_forget(void) {
+    kw_args_deinit(&arguments);
+    kw_args_deinit(&environment);
+}
+
+/* Returns the path that started this process. Symbolic links are not resolved, because an upgrade may change them. */
+static const char *program_path(void) {
+    return (const char *)getauxval(AT_EXECFN); /* NOLINT(performance-no-int-to-ptr) */
+}
+
+/* Returns a NULL-terminated array that borrows the strings. The caller frees it. */
+static char **as_vector(const struct kw_args *list) {
+    char **vector = (char **)kw_calloc(list->argc + 1, sizeof(*vector));
+    for (size_t i = 0; i < list->argc; i++) vector[i] = (char *)list->argv[i].data;
+    return vector;
+}
+
+/*
+ * Starts the program with the descriptors of restart/format.h, which stay open in the caller. Returns 0 or a libuv
+ * error. In either case, the caller must close `child`. `on_exit` is for the launched process, which exits after a
+ * fork.
+ */
+static int spawn(uv_loop_t *loop, uv_process_t *child, uv_exit_cb on_exit, int control_fd, int errors_fd) {
+    uv_stdio_container_t fds[] = {
+        [STDIN_FILENO] = {.flags = UV_IGNORE},
+        [STDOUT_FILENO] = {.flags = UV_INHERIT_FD, .data.fd = STDOUT_FILENO},
+        [STDERR_FILENO] = {.flags = UV_INHERIT_FD, .data.fd = errors_fd},
+        [KW_RESTART_CONTROL_FD] = {.flags = UV_INHERIT_FD, .data.fd = control_fd},
+        [KW_RESTART_STDERR_FD] = {.flags = UV_INHERIT_FD, .data.fd = STDERR_FILENO},
+    };
+    uv_process_options_t options = {
+        .exit_cb = on_exit,
+        .file = program_path(),
+        .args = as_vector(&arguments),
+        .env = as_vector(&environment),
+        .stdio_count = KW_ARRAY_LEN(fds),
+        .stdio = fds,
+    };
+    int err = uv_spawn(loop, child, &options);
+    kw_free((void *)options.args);
+    kw_free((void *)options.env);
+    return err;
+}
+
 /* Returns 0 or a libuv error. */
 static int launch(struct kw_restart *restart) {
     static const struct kw_channel_ops ops = {on_message, on_end};
@@ -363,7 +418,7 @@ static int launch(struct kw_restart *restart) {
     successor->control = kw_channel_new(pair[0]);
     kw_channel_start(successor->control, restart->poll.loop, &ops, restart);
     successor->launched = kw_calloc(1, sizeof(*successor->launched));
-    int err = kw_launch(restart->poll.loop, successor->launched, on_launched_exit, pair[1], successor->errors_fd);
+    int err = spawn(restart->poll.loop, successor->launched, on_launched_exit, pair[1], successor->errors_fd);
     successor->launched->data = successor;
     if (err) close_launched(successor);
     close(pair[1]);
@@ -387,7 +442,7 @@ static void begin(struct kw_restart *restart, struct requester requester) {
         reply_failure(&requester, obstacle);
         return;
     }
-    kw_log(KW_LOG_NOTICE, "Hot restart: Starting %s.", kw_launch_path());
+    kw_log(KW_LOG_NOTICE, "Hot restart: Starting %s.", program_path());
     restart->state = STARTING;
     restart->requester = requester;
     restart->handover = (struct kw_handover){0};
@@ -395,7 +450,7 @@ static void begin(struct kw_restart *restart, struct requester requester) {
     uv_timer_start(&restart->poll, on_poll, POLL_MS, POLL_MS);
     int err = launch(restart);
     if (err) {
-        abort_restart(restart, 0, "Cannot run %s: %s. The old process keeps serving.", kw_launch_path(),
+        abort_restart(restart, 0, "Cannot run %s: %s. The old process keeps serving.", program_path(),
                       uv_strerror(err));
     } else {
         send_startup_state(restart);

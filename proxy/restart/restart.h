@@ -36,6 +36,11 @@ struct kw_restart_hooks {
     void *ctx;
 };
 
+/* Copies the arguments and the environment. Call it before the configuration is loaded, which erases their secrets. */
+void kw_launch_remember(int argc, char **argv);
+/* Frees the copies. */
+void kw_launch_forget(void);
+
 /* Handles SIGUSR2 and sets server->upgrade. `server` and `settings` are borrowed. */
 struct kw_restart *kw_restart_new(uv_loop_t *loop, struct kw_server *server, const struct kw_settings *settings,
                                   const struct kw_restart_hooks *hooks);

@@ -32,13 +32,13 @@ struct known {
 static void finish_exists(struct kw_gathered *all) {
     const struct known *known = all->context;
     for (uint32_t i = 0; i < all->count; i++) {
-        if (kw_reply_len(all->replies[i]) != known->count) return;
+        if (kw_redis_len(all->replies[i]) != known->count) return;
     }
     kw_str_resp_array(all->out, known->count);
     for (size_t n = 0; n < known->count; n++) {
         bool everywhere = true;
         for (uint32_t i = 0; i < all->count; i++) {
-            const redisReply *exists = kw_reply_at(all->replies[i], n, REDIS_REPLY_INTEGER);
+            const redisReply *exists = kw_redis_at_of(all->replies[i], n, REDIS_REPLY_INTEGER);
             everywhere = everywhere && exists && exists->integer;
         }
         kw_str_resp_int(all->out, everywhere || known->cached[n]);

@@ -86,13 +86,6 @@ static inline bool kw_sentinel_next_name(const char **cursor, struct kw_arg *nam
     return name->data != NULL;
 }
 
-/* ---- sentinel.c */
-
-/* Takes ownership of the socket, and starts reading. Returns the connection, borrowed, or NULL if it has failed. */
-struct kw_sentinel_client *kw_sentinel_client_open(struct kw_sentinel *sentinel, int fd, bool tls);
-/* Runs the buffered requests and sends the output. May close the connection. */
-void kw_sentinel_client_run(struct kw_sentinel_client *client);
-
 /* ---- placement.c */
 
 /* Attaches a new connection to the placement of its IP address, or detaches a closed one. */
@@ -134,20 +127,13 @@ struct kw_sentinel_address kw_sentinel_data_address(const struct kw_sentinel_cli
 struct kw_sentinel_address kw_sentinel_peer_address(const struct kw_sentinel_client *client,
                                                     const struct kw_sentinel_proxy *proxy);
 
-/* ---- pubsub.c */
+/* ---- commands.c */
 
-/* These implement (P)SUBSCRIBE and (P)UNSUBSCRIBE. `topics` are the arguments. */
-void kw_sentinel_subscribe(struct kw_sentinel_client *client, enum kw_sentinel_topic kind, const struct kw_arg *topics,
-                           size_t count);
-void kw_sentinel_unsubscribe(struct kw_sentinel_client *client, enum kw_sentinel_topic kind,
-                             const struct kw_arg *topics, size_t count);
 size_t kw_sentinel_subscription_count(const struct kw_sentinel_client *client);
 
 /* Appends an event to the client's output, once for each subscription that matches `channel`. */
 void kw_sentinel_publish(struct kw_sentinel_client *client, const char *channel, const char *format, ...)
     KW_PRINTF(3, 4);
-
-/* ---- commands.c */
 
 /* Runs a command and appends its reply to the client's output. Returns false if it must wait for the peers. */
 bool kw_sentinel_run(struct kw_sentinel_client *client, const struct kw_arg *argv, size_t argc);

@@ -76,9 +76,8 @@ static void mark_down(struct peer *peer, const char *why) {
 }
 
 static unsigned port_in(const redisReply *map, const char *field) {
-    const redisReply *port = kw_redis_map_get(map, field);
-    bool valid = kw_redis_is(port, REDIS_REPLY_INTEGER) && port->integer > 0 && port->integer <= UINT16_MAX;
-    return valid ? (unsigned)port->integer : 0;
+    long long port = kw_redis_map_int(map, field, 0);
+    return port > 0 && port <= UINT16_MAX ? (unsigned)port : 0;
 }
 
 /* Parses a reply to SENTINEL PROXY. Returns false if it is anything else. */
@@ -112,8 +111,7 @@ static void on_polled(void *ctx, const redisReply *reply) {
         kw_warning("sentinel", 1,
                    "Cannot get the state of proxy %s:%u (%.60s). Make sure that this is a Sentinel port of Keyway, and "
                    "that every proxy has the same 'sentinel-username' and 'sentinel-password'.",
-                   peer->address.host, peer->address.port,
-                   reply->type == REDIS_REPLY_ERROR ? reply->str : "unexpected reply");
+                   peer->address.host, peer->address.port, kw_redis_error(reply, "unexpected reply"));
     } else {
         if (peer->tried && !peer->proxy.reachable && !proxy.self) {
             kw_log(KW_LOG_NOTICE, "The Sentinel port of proxy %s:%u is reachable.", peer->address.host,

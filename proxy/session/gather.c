@@ -90,7 +90,7 @@ void kw_gather_texts(struct kw_gathered *all) {
     bool same = true;
     for (uint32_t i = 0; i < all->count; i++) {
         if (all->replies[i]->type != REDIS_REPLY_STRING) return;
-        same = same && kw_reply_equals(all->replies[0], all->replies[i]);
+        same = same && kw_redis_same(all->replies[0], all->replies[i]);
     }
     struct kw_str text = {0};
     if (same) {
@@ -122,21 +122,8 @@ void kw_gather_first_status(struct kw_gathered *all) {
     }
 }
 
-size_t kw_reply_len(const struct redisReply *reply) {
-    return reply->type == REDIS_REPLY_ARRAY ? reply->elements : 0;
-}
-
-const struct redisReply *kw_reply_at(const struct redisReply *reply, size_t n, int type) {
-    if (n >= kw_reply_len(reply) || reply->element[n]->type != type) return NULL;
-    return reply->element[n];
-}
-
-bool kw_reply_equals(const struct redisReply *a, const struct redisReply *b) {
-    return a->len == b->len && memcmp(a->str, b->str, a->len) == 0;
-}
-
 size_t kw_gather_elements(const struct kw_gathered *all) {
     size_t count = 0;
-    for (uint32_t i = 0; i < all->count; i++) count += kw_reply_len(all->replies[i]);
+    for (uint32_t i = 0; i < all->count; i++) count += kw_redis_len(all->replies[i]);
     return count;
 }

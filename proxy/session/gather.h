@@ -7,11 +7,11 @@
 #include <stdint.h>
 
 #include "base/str.h"
+#include "cluster/redis_reply.h"
 #include "proxy/request/group.h"
 
 struct kw_command_call;
 struct kw_outq;
-struct redisReply;
 
 struct kw_gathered {
     struct redisReply **replies; /* one for each shard; none is NULL */
@@ -44,13 +44,7 @@ void kw_gather_first_status(struct kw_gathered *all);
 
 /* Parses one RESP2 value, or returns NULL. The caller frees it with freeReplyObject(). */
 struct redisReply *kw_reply_parse(const struct kw_outq *bytes);
-/* Returns element `n` if it exists and has this type (REDIS_REPLY_*), or NULL. */
-const struct redisReply *kw_reply_at(const struct redisReply *reply, size_t n, int type);
-/* Returns the length of an array, or 0 for any other type. */
-size_t kw_reply_len(const struct redisReply *reply);
 
-/* Returns true if two strings have the same bytes. */
-bool kw_reply_equals(const struct redisReply *a, const struct redisReply *b);
 /* Returns the total number of elements in all replies. */
 size_t kw_gather_elements(const struct kw_gathered *all);
 

@@ -48,7 +48,7 @@ struct kw_session_cold {
     const char *script_error;             /* static; the error to return, or NULL to run the command */
 };
 
-/* Where MOVING may send a client; see drain/moving.h. */
+/* Where MOVING may send a client; see drain/clients.c. */
 enum kw_moving_endpoint {
     KW_MOVING_OFF,
     KW_MOVING_TO_ANY,  /* an IP address or a host name */

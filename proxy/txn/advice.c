@@ -1,7 +1,12 @@
-/* Collects this proxy's samples under a mutex. Single-key commands cost nothing extra: see sample_accesses(). */
+/*
+ * Records which keys are used together: by name for advice.h, and by slot so that the metadata leader can move slots to
+ * one shard (raft/migration/affinity.h). This proxy's samples are collected under a mutex. Single-key commands cost
+ * nothing extra: see sample_accesses().
+ */
 #include "proxy/txn/advice.h"
 
 #include <pthread.h>
+#include <string.h>
 
 #include "base/alloc.h"
 #include "base/clock.h"
@@ -11,6 +16,7 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/visit.h"
+#include "proxy/txn/engine_internal.h"
 
 enum {
     REPORT_MS = 1000,
@@ -187,4 +193,95 @@ void kw_cmd_keyway_advice(struct kw_command_call *call) {
         evaluate_locally(worker->server, call->resp, call->out);
     }
     pthread_mutex_unlock(&advice->lock);
+}
+
+/* ---- Slot affinity */
+
+/*
+ * A transaction's anchor is the lowest of its most frequently used slots, so that scripts whose keys overlap agree on
+ * it. Each other slot remembers one anchor and the time that transactions with it have taken. Transactions with other
+ * anchors reduce that time faster (a weighted Boyer-Moore majority vote), so a slot whose partners keep changing never
+ * qualifies. Counting time instead of transactions makes a pair that is slow because of network latency qualify as soon
+ * as one that is merely frequent.
+ */
+
+enum {
+    ROUND_US = 10 * 1000 * 1000, /* interval at which all costs are reset */
+    THRESHOLD_US = 200 * 1000,   /* about what it costs to migrate a slot with 10,000 small keys */
+    MIN_COST_US = 1000,
+    MAX_COST_US = THRESHOLD_US / 10, /* so that one stall does not move a slot */
+    OTHER_ANCHOR_WEIGHT = 4,
+};
+
+static void vote(struct kw_txn_engine *engine, uint16_t slot, uint16_t anchor, uint32_t cost_us) {
+    struct kw_txn_partner *partner = &engine->partners[slot];
+    if (partner->cost_us >= THRESHOLD_US) return;
+    if (partner->anchor == anchor) {
+        partner->cost_us += cost_us;
+        if (partner->cost_us >= THRESHOLD_US)
+            kw_worker_leader_notify(engine->worker, "TOGETHER", (const unsigned[]){slot, anchor}, 2);
+    } else if (partner->cost_us > OTHER_ANCHOR_WEIGHT * cost_us) {
+        partner->cost_us -= OTHER_ANCHOR_WEIGHT * cost_us;
+    } else {
+        partner->anchor = anchor;
+        partner->cost_us = cost_us;
+    }
+}
+
+/* Returns a transaction's cost. Co-located slots are charged the distributed average, so that they stay together. */
+static uint32_t cost_of(struct kw_txn_engine *engine, bool distributed, uint64_t elapsed_us) {
+    uint64_t cost_us = distributed ? elapsed_us : engine->distributed_us;
+    cost_us = cost_us < MIN_COST_US ? MIN_COST_US : cost_us > MAX_COST_US ? MAX_COST_US : cost_us;
+    if (distributed) engine->distributed_us = (3 * engine->distributed_us + cost_us) / 4;
+    return (uint32_t)cost_us;
+}
+
+/* Counts a use of each declared key's slot. Returns the anchor, or KW_SLOT_COUNT if there is only one slot. */
+static uint16_t choose_anchor(struct kw_txn_engine *engine, const struct kw_txn_program *program) {
+    uint32_t max_uses = 0;
+    uint16_t anchor = KW_SLOT_COUNT;
+    unsigned slot_count = 0;
+    engine->recorded++;
+    for (size_t i = 0; i < program->key_count; i++) {
+        struct kw_txn_partner *partner = &engine->partners[program->keys[i]->slot];
+        if (!program->keys[i]->declared || partner->last_use == engine->recorded) continue;
+        partner->last_use = engine->recorded;
+        slot_count++;
+        if (++partner->uses > max_uses) max_uses = partner->uses;
+    }
+    for (size_t i = 0; i < program->key_count && slot_count > 1; i++) {
+        const struct kw_txn_key *key = program->keys[i];
+        bool is_frequent = engine->partners[key->slot].uses >= max_uses - max_uses / 8;
+        if (key->declared && is_frequent && key->slot < anchor) anchor = key->slot;
+    }
+    return anchor;
+}
+
+/* Unlike affinity, a key family also helps with the keys that a script has not declared. */
+static void sample_keys(struct kw_worker *worker, const struct kw_txn_program *program, unsigned attempts,
+                        uint64_t elapsed_us) {
+    struct kw_sample sample = {.weight = 1, .us = (uint32_t)elapsed_us, .attempts = (uint16_t)attempts};
+    bool spans_slots = false;
+    for (size_t i = 0; i < program->key_count; i++) {
+        kw_advice_add_key(&sample, (struct kw_arg){program->keys[i]->name, program->keys[i]->len});
+        spans_slots |= program->keys[i]->slot != program->keys[0]->slot;
+    }
+    if (spans_slots) kw_advice_record(worker, &sample);
+}
+
+void kw_txn_affinity_record(struct kw_txn_engine *engine, const struct kw_txn_program *program,
+                            const struct kw_txn_summary *summary, uint64_t elapsed_us) {
+    uint64_t now_us = kw_worker_now_us(engine->worker);
+    if (now_us - engine->round_us > ROUND_US) {
+        memset(engine->partners, 0, sizeof(engine->partners));
+        engine->round_us = now_us;
+    }
+    sample_keys(engine->worker, program, summary->ran ? summary->attempts : 0, elapsed_us);
+    uint16_t anchor = choose_anchor(engine, program);
+    if (anchor == KW_SLOT_COUNT) return;
+    uint32_t cost_us = cost_of(engine, summary->distributed, elapsed_us);
+    for (size_t i = 0; i < program->key_count && summary->ran; i++) {
+        const struct kw_txn_key *key = program->keys[i];
+        if (key->declared && key->slot != anchor) vote(engine, key->slot, anchor, cost_us);
+    }
 }

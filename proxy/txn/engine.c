@@ -1,4 +1,7 @@
-/* Transaction scheduler: admits runs in key order, and drives each when a reply arrives or its timer expires. */
+/*
+ * Transaction scheduler: admits runs in key order, drives each when a reply arrives or its timer expires, and recovers
+ * the transactions of dead proxies.
+ */
 #include "proxy/txn/engine.h"
 
 #include <stdio.h>
@@ -9,6 +12,7 @@
 #include "base/clock.h"
 #include "base/hash.h"
 #include "base/log.h"
+#include "base/resp/reader.h"
 #include "cluster/catalog/command.h"
 #include "cluster/failover/witness.h"
 #include "cluster/keyspace/namespace.h"
@@ -362,7 +366,25 @@ void kw_txn_engine_start(struct kw_worker *worker, struct kw_txn_job *job) {
     if (run->predecessors == 0) kw_txn_run_wake(run);
 }
 
-void kw_txn_engine_recover(struct kw_txn_engine *engine, const struct kw_arg *id, unsigned slot) {
+/* ---- Recovery */
+
+/*
+ * Recovery after a proxy dies in a transaction. One worker on each proxy queries the module on every primary for slots
+ * with long-held locks, samples those locks, and starts a recovery (kw_txn_recover) for each overdue holder. A node
+ * that cannot be queried is skipped until the next sweep.
+ */
+
+enum { SWEEP_US = 200 * 1000, IDLE_SWEEP_US = 5 * 1000 * 1000, MAX_SAMPLED_SLOTS = 64 };
+
+struct sweep {
+    struct kw_internal_call call;
+    struct kw_txn_engine *engine;
+    uint16_t slots[MAX_SAMPLED_SLOTS];
+    size_t slot_count;
+};
+
+/* Starts a recovery of the transaction `id`, which holds a lock in `slot`, if it is overdue. */
+static void recover(struct kw_txn_engine *engine, const struct kw_arg *id, unsigned slot) {
     for (const struct kw_txn_run *run = engine->runs; run; run = run->next) {
         if (kw_arg_is(id, kw_txn_id(run->txn))) return;
     }
@@ -373,6 +395,76 @@ void kw_txn_engine_recover(struct kw_txn_engine *engine, const struct kw_arg *id
     struct kw_txn_time time = kw_txn_now(engine->worker);
     struct kw_txn *txn = kw_txn_recover(id, slot, &options, &time);
     if (txn) kw_txn_run_wake(add_run(engine, txn, replicas));
+}
+
+static void on_holders(struct kw_internal_call *own, char *text, size_t len) {
+    struct sweep *sweep = KW_CONTAINER_OF(own, struct sweep, call);
+    struct kw_resp_reader reply = kw_resp_reader_over(text ? text : "", len);
+    struct kw_arg fields = kw_resp_take_string(&reply);
+    struct kw_resp_reader reader = kw_resp_reader_over(fields.data, fields.len);
+    (void)kw_resp_take_string(&reader);
+    while (kw_resp_peek(&reader) && !sweep->engine->worker->draining) {
+        struct kw_arg id = kw_resp_take_string(&reader);
+        unsigned slot = (unsigned)kw_resp_take_integer(&reader) % KW_SLOT_COUNT;
+        if (!reader.failed) recover(sweep->engine, &id, slot);
+    }
+    kw_free(text);
+    kw_free(sweep);
+}
+
+static void sample_locks(struct kw_worker *worker, void *ctx) {
+    struct sweep *sweep = ctx;
+    struct kw_node *node = kw_worker_owner(worker, sweep->slots[0]);
+    struct kw_link *link = node && !node->failed && !worker->draining ? kw_link_pick(node, KW_LINK_SHARED, 0) : NULL;
+    struct kw_txn_call call = {0};
+    sweep->call.on_reply = on_holders;
+    kw_txn_sample_call(&call, sweep->slots, sweep->slot_count);
+    if (!link || !kw_txn_send_step(link, &call, &sweep->call)) kw_free(sweep);
+    kw_str_deinit(&call.request);
+}
+
+/* If there are many slots, the sample starts at a different one each time. */
+static void on_slots(struct kw_internal_call *own, char *text, size_t len) {
+    struct sweep *sweep = KW_CONTAINER_OF(own, struct sweep, call);
+    struct kw_resp_reader reader = kw_resp_reader_over(text ? text : "", len);
+    size_t count = kw_resp_take_array(&reader);
+    size_t first = count > MAX_SAMPLED_SLOTS ? sweep->engine->sweep_us % (count - MAX_SAMPLED_SLOTS + 1) : 0;
+    for (size_t i = 0; i < count && sweep->slot_count < MAX_SAMPLED_SLOTS; i++) {
+        uint16_t slot = (uint16_t)((unsigned)kw_resp_take_integer(&reader) % KW_SLOT_COUNT);
+        if (i >= first) sweep->slots[sweep->slot_count++] = slot;
+    }
+    kw_free(text);
+    if (sweep->slot_count == 0 || !kw_mailbox_call(&sweep->engine->worker->mailbox, sample_locks, sweep))
+        kw_free(sweep);
+}
+
+/* Such a node would reply -BUSY, which 'script-kill-after' would mistake for progress. */
+static bool runs_long_script(const struct kw_node *node) {
+    for (const struct kw_link *link = node->all; link; link = link->next) {
+        if (link->held) return true;
+    }
+    return false;
+}
+
+static void sweep_node(struct kw_txn_engine *engine, struct kw_node *node) {
+    struct kw_link *link = kw_link_pick(node, KW_LINK_SHARED, 0);
+    bool is_stalled = link && link->head && kw_link_stalled_us(link, kw_worker_now_us(engine->worker)) > SWEEP_US;
+    if (!link || is_stalled || !kw_key_locks_enforced(&link->locks)) return;
+    struct sweep *sweep = kw_malloc(sizeof(*sweep));
+    *sweep = (struct sweep){.call = {on_slots}, .engine = engine};
+    if (kw_link_call_command(link, &sweep->call, "KW.SLOTS 300")) kw_free(sweep);
+}
+
+/* Call it on every tick. Locks can outlive the setting that allowed them, so this continues at a low rate when locking
+ * is off. */
+static void sweep_nodes(struct kw_txn_engine *engine) {
+    struct kw_worker *worker = engine->worker;
+    uint64_t now_us = kw_worker_now_us(worker);
+    if (now_us - engine->sweep_us < (worker->server->may_lock ? SWEEP_US : IDLE_SWEEP_US)) return;
+    engine->sweep_us = now_us;
+    for (struct kw_node *node = worker->nodes; node; node = node->next) {
+        if (node->serves_slots && !node->failed && !runs_long_script(node)) sweep_node(engine, node);
+    }
 }
 
 /* ---- Event loop */
@@ -461,7 +553,7 @@ void kw_txn_engine_abandon(struct kw_worker *worker) {
 
 void kw_txn_engine_tick(struct kw_worker *worker) {
     bool sweeps = worker->index == 0 && worker->server->meta_sync && !worker->draining && !worker->stopping;
-    if (sweeps) kw_txn_recovery_sweep(kw_txn_engine_of(worker));
+    if (sweeps) sweep_nodes(kw_txn_engine_of(worker));
     if (!worker->txn) return;
     for (struct kw_txn_run *run = worker->txn->runs; run; run = run->next) {
         if (run->start_us && kw_worker_now_us(worker) - run->start_us > QUEUE_STALL_US) leave_queue(run);

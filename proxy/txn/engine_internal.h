@@ -73,11 +73,9 @@ struct kw_txn_engine {
     uint64_t name_seq;
     struct kw_txn_run *last_in_bucket[KW_TXN_QUEUE_BUCKETS];
     struct kw_txn_waits *waits; /* owned; NULL until a client blocks */
+    uint64_t sweep_us;          /* when recovery last queried the nodes */
 
-    /* recovery.c */
-    uint64_t sweep_us;
-
-    /* affinity.c */
+    /* advice.c */
     struct kw_txn_partner {
         uint16_t anchor;
         uint32_t cost_us;
@@ -89,9 +87,6 @@ struct kw_txn_engine {
 
 /* Returns the worker's engine, and creates it on first use. */
 struct kw_txn_engine *kw_txn_engine_of(struct kw_worker *worker);
-
-/* Starts a recovery of the transaction `id`, which holds a lock in `slot`, if it is overdue. */
-void kw_txn_engine_recover(struct kw_txn_engine *engine, const struct kw_arg *id, unsigned slot);
 
 /* transfer.c: sends a call. kw_txn_transfers_collect() reports the outcome. A failure to send is reported at once. */
 void kw_txn_transfer_start(struct kw_txn_run *run, struct kw_txn_call *call);
@@ -115,11 +110,8 @@ void kw_txn_replication_flush(struct kw_txn_engine *engine);
 void kw_txn_run_wake(struct kw_txn_run *run);
 struct kw_txn_time kw_txn_now(struct kw_worker *worker);
 
-/* affinity.c: records which keys and slots a finished transaction has used together. */
+/* advice.c: records which keys and slots a finished transaction has used together. */
 void kw_txn_affinity_record(struct kw_txn_engine *engine, const struct kw_txn_program *program,
                             const struct kw_txn_summary *summary, uint64_t elapsed_us);
-
-/* recovery.c: scans all primaries for overdue locks. Rate-limited, so it can be called on every tick. */
-void kw_txn_recovery_sweep(struct kw_txn_engine *engine);
 
 #endif

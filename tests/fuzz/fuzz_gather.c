@@ -37,15 +37,15 @@ static struct redisReply *parse(struct kw_pool *pool, const char *bytes, size_t 
 /* Serializes the tree, reading every byte that it references. */
 static void print(const struct redisReply *reply, struct kw_str *out) {
     kw_str_printf(out, "%d %lld %zu ", reply->type, reply->type == REDIS_REPLY_INTEGER ? reply->integer : 0,
-                  kw_reply_len(reply));
+                  kw_redis_len(reply));
     if (reply->type == REDIS_REPLY_STRING || reply->type == REDIS_REPLY_STATUS || reply->type == REDIS_REPLY_ERROR) {
         kw_str_append(out, reply->str, reply->len);
     }
-    for (size_t i = 0; i < kw_reply_len(reply); i++) {
-        KW_ASSERT(kw_reply_at(reply, i, reply->element[i]->type) == reply->element[i]);
+    for (size_t i = 0; i < kw_redis_len(reply); i++) {
+        KW_ASSERT(kw_redis_at_of(reply, i, reply->element[i]->type) == reply->element[i]);
         print(reply->element[i], out);
     }
-    KW_ASSERT(!kw_reply_at(reply, kw_reply_len(reply), REDIS_REPLY_STRING));
+    KW_ASSERT(!kw_redis_at_of(reply, kw_redis_len(reply), REDIS_REPLY_STRING));
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {

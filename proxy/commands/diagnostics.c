@@ -1,16 +1,130 @@
 /*
- * LATENCY across all shards. LATEST reports each event's newest sample and overall maximum. HISTORY merges samples by
- * time, and HISTOGRAM sums the buckets. GRAPH and DOCTOR print each shard's output under its name.
+ * MEMORY and LATENCY, which merge the diagnostics of all shards.
+ *
+ * MEMORY STATS sums bytes, keys and clients, and recomputes percentages and ratios from the sums. LATENCY LATEST
+ * reports each event's newest sample and overall maximum, HISTORY merges samples by time, and HISTOGRAM sums the
+ * buckets. The subcommands that reply with text print each shard's output under its name.
  */
 #include <stdlib.h>
 #include <string.h>
 
-#include <hiredis/hiredis.h>
-
 #include "base/alloc.h"
+#include "base/base.h"
+#include "cluster/redis_reply.h"
+#include "proxy/commands/handlers.h"
 #include "proxy/session/gather.h"
 
-/* ---- LATEST */
+/* ---- MEMORY */
+
+static double sum_of(const struct kw_gathered *all, const char *name) {
+    double sum = 0;
+    for (uint32_t i = 0; name && i < all->count; i++) sum += (double)kw_redis_map_int(all->replies[i], name, 0);
+    return sum;
+}
+
+/* The sum of the `plus` fields less the `minus` field, across all shards. Unused names are NULL. */
+struct term {
+    const char *plus[2], *minus;
+};
+
+static double term_value(const struct kw_gathered *all, const struct term *term) {
+    return sum_of(all, term->plus[0]) + sum_of(all, term->plus[1]) - sum_of(all, term->minus);
+}
+
+/* No field reports the resident set size, so it is derived from two others. */
+#define RSS "allocator.resident", "rss-overhead.bytes"
+
+/* Fields that are a quotient of two terms, multiplied by `scale`. */
+static const struct quotient {
+    const char *name;
+    struct term numerator, denominator;
+    double scale;
+    bool is_integer; /* the result is an integer */
+} quotients[] = {
+    {"keys.bytes-per-key", {{"total.allocated"}, "startup.allocated"}, {{"keys.count"}, NULL}, 1, true},
+    {"dataset.percentage", {{"dataset.bytes"}, NULL}, {{"total.allocated"}, "startup.allocated"}, 100, false},
+    {"peak.percentage", {{"total.allocated"}, NULL}, {{"peak.allocated"}, NULL}, 100, false},
+    {"allocator-fragmentation.ratio", {{"allocator.active"}, NULL}, {{"allocator.allocated"}, NULL}, 1, false},
+    {"allocator-rss.ratio", {{"allocator.resident"}, NULL}, {{"allocator.active"}, NULL}, 1, false},
+    {"rss-overhead.ratio", {{RSS}, NULL}, {{"allocator.resident"}, NULL}, 1, false},
+    {"fragmentation", {{RSS}, NULL}, {{RSS}, "fragmentation.bytes"}, 1, false},
+};
+
+static const struct quotient *find_quotient(const redisReply *name) {
+    for (size_t i = 0; i < KW_ARRAY_LEN(quotients); i++) {
+        if (kw_redis_text_is(name, quotients[i].name)) return &quotients[i];
+    }
+    return NULL;
+}
+
+static void print_quotient(const struct kw_gathered *all, const struct quotient *field) {
+    double divisor = term_value(all, &field->denominator);
+    double value = divisor > 0 ? term_value(all, &field->numerator) * field->scale / divisor : 0;
+    if (field->is_integer) {
+        kw_str_resp_int(all->out, (long long)value);
+    } else {
+        kw_str_resp_double(all->out, all->resp, (double)(float)value); /* the servers use a float */
+    }
+}
+
+/* Writes a nested map such as db.0, summing its values. */
+static void print_nested(const struct kw_gathered *all, const redisReply *name, const redisReply *first) {
+    kw_str_resp_map(all->out, all->resp, kw_redis_len(first) / 2);
+    for (size_t i = 0; i + 1 < kw_redis_len(first); i += 2) {
+        const redisReply *inner = first->element[i];
+        long long sum = 0;
+        for (uint32_t n = 0; inner->type == REDIS_REPLY_STRING && n < all->count; n++) {
+            sum += kw_redis_map_int(kw_redis_map_get(all->replies[n], name->str), inner->str, 0);
+        }
+        kw_str_resp_bulk(all->out, inner->str ? inner->str : "", inner->len);
+        kw_str_resp_int(all->out, sum);
+    }
+}
+
+static void print_field(const struct kw_gathered *all, const redisReply *name, const redisReply *value) {
+    kw_str_resp_bulk(all->out, name->str, name->len);
+    const struct quotient *quotient = find_quotient(name);
+    if (quotient) {
+        print_quotient(all, quotient);
+    } else if (value->type == REDIS_REPLY_ARRAY) {
+        print_nested(all, name, value);
+    } else if (value->type == REDIS_REPLY_INTEGER) {
+        kw_str_resp_int(all->out, (long long)sum_of(all, name->str));
+    } else {
+        /* For an unknown ratio, use a single shard's value. */
+        kw_str_resp_double(all->out, all->resp, value->str ? strtod(value->str, NULL) : 0);
+    }
+}
+
+/* Returns the reply with the most fields. An empty shard has no db.0, for example. */
+static const redisReply *longest_reply(const struct kw_gathered *all) {
+    const redisReply *found = all->replies[0];
+    for (uint32_t i = 1; i < all->count; i++) {
+        if (kw_redis_len(all->replies[i]) > kw_redis_len(found)) found = all->replies[i];
+    }
+    return found;
+}
+
+static void finish_stats(struct kw_gathered *all) {
+    const redisReply *fields = longest_reply(all);
+    for (size_t i = 0; i + 1 < kw_redis_len(fields); i += 2) {
+        if (fields->element[i]->type != REDIS_REPLY_STRING) return;
+    }
+    kw_str_resp_map(all->out, all->resp, kw_redis_len(fields) / 2);
+    for (size_t i = 0; i + 1 < kw_redis_len(fields); i += 2) {
+        print_field(all, fields->element[i], fields->element[i + 1]);
+    }
+}
+
+void kw_cmd_memory_stats(struct kw_command_call *call) {
+    kw_gather(call, finish_stats, NULL);
+}
+
+void kw_cmd_memory_doctor(struct kw_command_call *call) {
+    kw_gather(call, kw_gather_texts, NULL);
+}
+
+/* ---- LATENCY LATEST */
 
 enum { EXTRA_MAX = 4 };
 
@@ -23,17 +137,17 @@ struct event {
 
 /* Parses [name, time of the newest sample, its latency in ms, maximum]. */
 static bool read_event(const redisReply *source, struct event *event) {
-    const redisReply *at = kw_reply_at(source, 1, REDIS_REPLY_INTEGER);
-    const redisReply *latest = kw_reply_at(source, 2, REDIS_REPLY_INTEGER);
-    const redisReply *max = kw_reply_at(source, 3, REDIS_REPLY_INTEGER);
-    event->name = kw_reply_at(source, 0, REDIS_REPLY_STRING);
+    const redisReply *at = kw_redis_at_of(source, 1, REDIS_REPLY_INTEGER);
+    const redisReply *latest = kw_redis_at_of(source, 2, REDIS_REPLY_INTEGER);
+    const redisReply *max = kw_redis_at_of(source, 3, REDIS_REPLY_INTEGER);
+    event->name = kw_redis_at_of(source, 0, REDIS_REPLY_STRING);
     if (!event->name || !at || !latest || !max) return false;
     event->time_s = at->integer;
     event->latest = latest->integer;
     event->max = max->integer;
     event->extra = 0;
     for (const redisReply *sum; event->extra < EXTRA_MAX; event->extra++) {
-        sum = kw_reply_at(source, 4 + event->extra, REDIS_REPLY_INTEGER);
+        sum = kw_redis_at_of(source, 4 + event->extra, REDIS_REPLY_INTEGER);
         if (!sum) break;
         event->sums[event->extra] = sum->integer;
     }
@@ -42,7 +156,7 @@ static bool read_event(const redisReply *source, struct event *event) {
 
 static size_t add_event(struct event *events, size_t count, const struct event *added) {
     struct event *known = events;
-    while (known < events + count && !kw_reply_equals(known->name, added->name)) known++;
+    while (known < events + count && !kw_redis_same(known->name, added->name)) known++;
     if (known == events + count) {
         events[count] = *added;
         return count + 1;
@@ -61,7 +175,7 @@ static void finish_latest(struct kw_gathered *all) {
     struct event *events = kw_calloc(kw_gather_elements(all) + 1, sizeof(*events));
     size_t count = 0;
     for (uint32_t i = 0; i < all->count; i++) {
-        for (size_t n = 0; n < kw_reply_len(all->replies[i]); n++) {
+        for (size_t n = 0; n < kw_redis_len(all->replies[i]); n++) {
             struct event event;
             if (read_event(all->replies[i]->element[n], &event)) count = add_event(events, count, &event);
         }
@@ -82,7 +196,7 @@ void kw_cmd_latency_latest(struct kw_command_call *call) {
     kw_gather(call, finish_latest, NULL);
 }
 
-/* ---- HISTORY */
+/* ---- LATENCY HISTORY */
 
 struct sample {
     long long time_s, latency_ms;
@@ -99,9 +213,9 @@ static void finish_history(struct kw_gathered *all) {
     struct sample *samples = kw_calloc(kw_gather_elements(all) + 1, sizeof(*samples));
     size_t count = 0;
     for (uint32_t i = 0; i < all->count; i++) {
-        for (size_t n = 0; n < kw_reply_len(all->replies[i]); n++) {
-            const redisReply *at = kw_reply_at(all->replies[i]->element[n], 0, REDIS_REPLY_INTEGER);
-            const redisReply *took = kw_reply_at(all->replies[i]->element[n], 1, REDIS_REPLY_INTEGER);
+        for (size_t n = 0; n < kw_redis_len(all->replies[i]); n++) {
+            const redisReply *at = kw_redis_at_of(all->replies[i]->element[n], 0, REDIS_REPLY_INTEGER);
+            const redisReply *took = kw_redis_at_of(all->replies[i]->element[n], 1, REDIS_REPLY_INTEGER);
             if (!at || !took) continue;
             samples[count] = (struct sample){at->integer, took->integer, count};
             count++;
@@ -121,18 +235,17 @@ void kw_cmd_latency_history(struct kw_command_call *call) {
     kw_gather(call, finish_history, NULL);
 }
 
-/* ---- GRAPH, DOCTOR */
+/* ---- LATENCY GRAPH */
 
 /* Skips shards that have no samples for the event, and fails only if none has any. */
 static void finish_graph(struct kw_gathered *all) {
-    static const char no_samples[] = "ERR No samples available for event";
     uint32_t kept = 0;
     const redisReply *error = NULL, *real_error = NULL;
     for (uint32_t i = 0; i < all->count; i++) {
         redisReply *reply = all->replies[i];
         if (reply->type == REDIS_REPLY_ERROR) {
             error = reply;
-            if (strncmp(reply->str, no_samples, sizeof(no_samples) - 1) != 0) real_error = reply;
+            if (!kw_redis_is_error(reply, "ERR No samples available for event")) real_error = reply;
             continue;
         }
         const char *name = all->names[i];
@@ -156,11 +269,7 @@ void kw_cmd_latency_graph(struct kw_command_call *call) {
     kw_gather(call, finish_graph, &options);
 }
 
-void kw_cmd_latency_doctor(struct kw_command_call *call) {
-    kw_gather(call, kw_gather_texts, NULL);
-}
-
-/* ---- HISTOGRAM */
+/* ---- LATENCY HISTOGRAM */
 
 /* One command's cumulative histogram, over the union of all shards' bucket bounds. */
 struct histogram {
@@ -173,7 +282,7 @@ struct histogram {
 static struct histogram *find_or_add_histogram(struct histogram *all, size_t *count, const redisReply *name,
                                                uint32_t shards) {
     for (size_t i = 0; i < *count; i++) {
-        if (kw_reply_equals(all[i].name, name)) return &all[i];
+        if (kw_redis_same(all[i].name, name)) return &all[i];
     }
     struct histogram *added = &all[(*count)++];
     added->name = name;
@@ -183,11 +292,11 @@ static struct histogram *find_or_add_histogram(struct histogram *all, size_t *co
 
 /* Parses name, ["calls", n, "histogram_usec", [bound, cumulative calls, ...]], ... */
 static size_t read_histograms(const redisReply *source, struct histogram *all, size_t count, uint32_t shards) {
-    for (size_t i = 0; i + 1 < kw_reply_len(source); i += 2) {
-        const redisReply *name = kw_reply_at(source, i, REDIS_REPLY_STRING);
-        const redisReply *body = kw_reply_at(source, i + 1, REDIS_REPLY_ARRAY);
-        const redisReply *calls = body ? kw_reply_at(body, 1, REDIS_REPLY_INTEGER) : NULL;
-        const redisReply *buckets = body ? kw_reply_at(body, 3, REDIS_REPLY_ARRAY) : NULL;
+    for (size_t i = 0; i + 1 < kw_redis_len(source); i += 2) {
+        const redisReply *name = kw_redis_at_of(source, i, REDIS_REPLY_STRING);
+        const redisReply *body = kw_redis_at_of(source, i + 1, REDIS_REPLY_ARRAY);
+        const redisReply *calls = kw_redis_at_of(body, 1, REDIS_REPLY_INTEGER);
+        const redisReply *buckets = kw_redis_at_of(body, 3, REDIS_REPLY_ARRAY);
         if (!name || !calls || !buckets) continue;
         struct histogram *hist = find_or_add_histogram(all, &count, name, shards);
         if (hist->shard_count == shards) continue;
@@ -198,14 +307,13 @@ static size_t read_histograms(const redisReply *source, struct histogram *all, s
 }
 
 static long long bucket_number(const redisReply *buckets, size_t n) {
-    const redisReply *number = kw_reply_at(buckets, n, REDIS_REPLY_INTEGER);
-    return number ? number->integer : 0;
+    return kw_redis_int(kw_redis_at(buckets, n), 0);
 }
 
 /* Returns the cumulative count at `bound`, or at the next lower bound that the shard has. */
 static long long calls_up_to(const redisReply *buckets, long long bound) {
     long long calls = 0;
-    for (size_t n = 0; n + 1 < kw_reply_len(buckets) && bucket_number(buckets, n) <= bound; n += 2) {
+    for (size_t n = 0; n + 1 < kw_redis_len(buckets) && bucket_number(buckets, n) <= bound; n += 2) {
         calls = bucket_number(buckets, n + 1);
     }
     return calls;
@@ -215,7 +323,7 @@ static long long calls_up_to(const redisReply *buckets, long long bound) {
 static bool next_bound(const struct histogram *hist, long long *bound) {
     long long previous = *bound;
     for (uint32_t i = 0; i < hist->shard_count; i++) {
-        for (size_t n = 0; n + 1 < kw_reply_len(hist->shard_buckets[i]); n += 2) {
+        for (size_t n = 0; n + 1 < kw_redis_len(hist->shard_buckets[i]); n += 2) {
             long long candidate = bucket_number(hist->shard_buckets[i], n);
             if (candidate > previous && (*bound == previous || candidate < *bound)) *bound = candidate;
         }
