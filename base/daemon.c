@@ -1,18 +1,22 @@
-/* Handles informational options, log setup, signals and the PID file for both daemons. */
+/* What both daemons do as a service: informational options, log setup, signals, the PID file, and notifying systemd. */
 #include "base/daemon.h"
 
 #include <errno.h>
 #include <libgen.h>
 #include <limits.h>
+#include <stddef.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/socket.h>
 #include <sys/stat.h>
+#include <sys/un.h>
 #include <unistd.h>
 
 #include "base/base.h"
 #include "base/file.h"
 #include "base/log.h"
+#include "base/systemd.h"
 #include "base/tls/tls.h"
 
 bool kw_daemon_print_page(const char *option, const char *program, const char *usage, const struct kw_config *cfg,
@@ -114,4 +118,28 @@ void kw_pidfile_write(const char *path) {
 void kw_pidfile_remove(const char *path) {
     char text[32];
     if (kw_file_read_text(AT_FDCWD, path, text, sizeof(text)) > 0 && strtol(text, NULL, 10) == getpid()) unlink(path);
+}
+
+/* ---- systemd ---- */
+
+/* A minimal sd_notify(3) that does not need libsystemd. Errors are ignored. */
+
+static _Atomic bool is_muted;
+
+void kw_systemd_mute(bool muted) {
+    is_muted = muted;
+}
+
+void kw_systemd_notify(const char *state) {
+    const char *path = is_muted ? NULL : getenv("NOTIFY_SOCKET");
+    struct sockaddr_un to = {.sun_family = AF_UNIX};
+    size_t len = path ? strlen(path) : 0;
+    if (len < 2 || len >= sizeof(to.sun_path) || (path[0] != '/' && path[0] != '@')) return;
+    memcpy(to.sun_path, path, len);
+    if (path[0] == '@') to.sun_path[0] = '\0'; /* an abstract address */
+    int fd = socket(AF_UNIX, SOCK_DGRAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
+    if (fd < 0) return;
+    socklen_t size = (socklen_t)(offsetof(struct sockaddr_un, sun_path) + len);
+    sendto(fd, state, strlen(state), MSG_NOSIGNAL, (struct sockaddr *)&to, size);
+    close(fd);
 }

@@ -1,4 +1,7 @@
-/* Formats each line on the stack and writes it with one system call. */
+/*
+ * Formats each line on the stack, as text, JSON or a journal entry, and writes it with one system call. Journal entries
+ * follow https://systemd.io/JOURNAL_NATIVE_PROTOCOL/.
+ */
 #include "base/log.h"
 
 #include <errno.h>
@@ -15,14 +18,90 @@
 #include <sys/socket.h>
 #include <sys/stat.h>
 #include <sys/un.h>
+#include <syslog.h>
+#include <time.h>
 #include <unistd.h>
 
 #include "base/clock.h"
 #include "base/error.h"
-#include "base/log_format.h"
+#include "base/json.h"
 #include "base/warning.h"
 
-enum { SUBJECT_SIZE = 128 };
+enum { TIME_SIZE = 48, SUBJECT_SIZE = 128 };
+enum { TEXT_SIZE = 980, LINE_SIZE = 4096 }; /* 4096 is PIPE_BUF, so pipe writes are atomic */
+
+struct line {
+    enum kw_log_level level;
+    const char *subject; /* optional; like `text`, it has no control characters */
+    const char *text;
+};
+
+/* ---- formats ---- */
+
+static const struct level_row {
+    const char *name;
+    int priority;
+    char mark; /* as in Redis */
+} levels[] = {
+    [KW_LOG_DEBUG] = {"debug", LOG_DEBUG, '.'},
+    [KW_LOG_VERBOSE] = {"verbose", LOG_INFO, '-'},
+    [KW_LOG_NOTICE] = {"notice", LOG_NOTICE, '*'},
+    [KW_LOG_WARNING] = {"warning", LOG_WARNING, '#'},
+};
+
+/* RFC 3339, in UTC. */
+static const char *time_now(char out[TIME_SIZE]) {
+    struct timespec now;
+    struct tm parts;
+    clock_gettime(CLOCK_REALTIME, &now);
+    gmtime_r(&now.tv_sec, &parts);
+    size_t len = strftime(out, TIME_SIZE, "%Y-%m-%dT%H:%M:%S", &parts);
+    snprintf(out + len, TIME_SIZE - len, ".%03ldZ", now.tv_nsec / 1000000L);
+    return out;
+}
+
+static int as_text(char *out, const struct line *line) {
+    char now[TIME_SIZE];
+    return snprintf(out, LINE_SIZE, "%s %d %c %s\n", time_now(now), (int)getpid(), levels[line->level].mark,
+                    line->text);
+}
+
+static int as_json(char *out, const struct line *line) {
+    char now[TIME_SIZE];
+    struct kw_str json = {0};
+    json_t *program = kw_json_bytes(program_invocation_short_name, strnlen(program_invocation_short_name, 64));
+    json_t *object = json_pack("{s:s, s:s, s:i, s:o}", "time", time_now(now), "level", levels[line->level].name, "pid",
+                               (int)getpid(), "program", program);
+    if (line->subject) json_object_set_new(object, "subject", kw_json_text(line->subject));
+    /* Escaping can make the message up to six times as long. Truncate it until the line fits. */
+    for (size_t len = strlen(line->text);; len /= 2) {
+        json_object_set_new(object, "message", kw_json_bytes(line->text, len));
+        kw_str_clear(&json);
+        kw_json_append(&json, json_incref(object));
+        if (json.len + sizeof("\n") <= LINE_SIZE) break;
+    }
+    int len = snprintf(out, LINE_SIZE, "%s\n", json.data);
+    json_decref(object);
+    kw_str_deinit(&json);
+    return len;
+}
+
+static int as_journal(char *out, const struct line *line) {
+    return snprintf(out, LINE_SIZE, "MESSAGE=%s\nPRIORITY=%d\nSYSLOG_IDENTIFIER=%.64s\nKEYWAY_VERSION=%s%s%s\n",
+                    line->text, levels[line->level].priority, program_invocation_short_name, KW_VERSION,
+                    line->subject ? "\nKEYWAY_SUBJECT=" : "", line->subject ? line->subject : "");
+}
+
+/* Formats a line with its newline and returns its length. Text does not allocate, so it can report out of memory. */
+static size_t format_line(char out[LINE_SIZE], enum kw_log_format format, const struct line *line) {
+    switch (format) {
+    case KW_LOG_JSON: return (size_t)as_json(out, line);
+    case KW_LOG_JOURNALD: return (size_t)as_journal(out, line);
+    default: return (size_t)as_text(out, line);
+    }
+}
+
+/* ---- output ---- */
 
 const char *const kw_log_format_names[] = {"auto", "text", "json", "journald", NULL};
 
@@ -150,37 +229,37 @@ static bool write_nonblocking(const char *line, size_t len) {
 }
 
 /* Formats and writes a line. `after_loss` prepends a newline, because the previous line may be incomplete. */
-static bool emit(const struct kw_log_line *line, bool after_loss) {
-    char bytes[1 + KW_LOG_LINE_SIZE];
+static bool emit(const struct line *line, bool after_loss) {
+    char bytes[1 + LINE_SIZE];
     enum kw_log_format format = (enum kw_log_format)atomic_load(&log_format);
     if (format == KW_LOG_JOURNALD) {
-        size_t len = kw_log_format(bytes, format, line);
+        size_t len = format_line(bytes, format, line);
         if (sendto(atomic_load(&journal_fd), bytes, len, 0, (struct sockaddr *)&journal, sizeof(journal)) >= 0)
             return true;
         format = KW_LOG_TEXT;
     }
     bytes[0] = '\n';
-    return write_nonblocking(bytes, after_loss + kw_log_format(bytes + after_loss, format, line));
+    return write_nonblocking(bytes, after_loss + format_line(bytes + after_loss, format, line));
 }
 
 /* Reports lost lines before the next line is written. */
 static void report_lost(void) {
     uint64_t lost = atomic_exchange(&log_lost, 0);
-    char text[KW_LOG_TEXT_SIZE];
+    char text[TEXT_SIZE];
     if (!lost) return;
     snprintf(text, sizeof(text),
              "Lost %llu log line%s: %s. Free up disk space, or check the process that reads the log.",
              (unsigned long long)lost, lost == 1 ? "" : "s", strerror(atomic_load(&log_lost_errno)));
-    if (!emit(&(struct kw_log_line){.level = KW_LOG_WARNING, .text = text}, true)) atomic_fetch_add(&log_lost, lost);
+    if (!emit(&(struct line){.level = KW_LOG_WARNING, .text = text}, true)) atomic_fetch_add(&log_lost, lost);
 }
 
 void kw_log_tick(void) {
     uint64_t suppressed = atomic_exchange(&over_rate, 0);
-    char text[KW_LOG_TEXT_SIZE];
+    char text[TEXT_SIZE];
     if (!suppressed) return;
     snprintf(text, sizeof(text), KW_WARNING_TEXT("Suppressed %llu log line%s because of 'log-rate-limit'."),
              (unsigned long long)suppressed, suppressed == 1 ? "" : "s");
-    emit(&(struct kw_log_line){.level = KW_LOG_WARNING, .text = text}, false);
+    emit(&(struct line){.level = KW_LOG_WARNING, .text = text}, false);
 }
 
 /* Applies the rate limit. Debug and verbose lines are exempt, because they are enabled on purpose. */
@@ -201,7 +280,7 @@ static const char *sanitize(char *text) {
 }
 
 KW_PRINTF(3, 0) static void write_line(const char *subject, enum kw_log_level level, const char *fmt, va_list args) {
-    char text[KW_LOG_TEXT_SIZE], about[SUBJECT_SIZE];
+    char text[TEXT_SIZE], about[SUBJECT_SIZE];
     atomic_fetch_add(&warnings, level == KW_LOG_WARNING);
     if (!within_rate(level)) {
         atomic_fetch_add(&over_rate, 1);
@@ -212,7 +291,7 @@ KW_PRINTF(3, 0) static void write_line(const char *subject, enum kw_log_level le
     size_t len = subject ? (size_t)snprintf(text, sizeof(text), "%s: ", about) : 0;
     vsnprintf(text + len, sizeof(text) - len, fmt, args);
     report_lost();
-    if (emit(&(struct kw_log_line){level, subject ? sanitize(about) : NULL, sanitize(text)}, false)) return;
+    if (emit(&(struct line){level, subject ? sanitize(about) : NULL, sanitize(text)}, false)) return;
     atomic_store(&log_lost_errno, errno);
     atomic_fetch_add(&log_lost, 1);
     atomic_fetch_add(&dropped, 1);

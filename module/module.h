@@ -40,7 +40,7 @@ static inline bool kw_string_to_number(const rm_string *string, uint64_t max, ui
     return kw_text_to_number(kw_text_of(string), max, number);
 }
 
-/* catalog.c: the server's commands */
+/* server.c: the server's commands */
 
 enum { KW_MAX_COMMAND_NAME = 127 };
 
@@ -213,7 +213,7 @@ void kw_lease_enforce(void);
 /* Returns true if a replica may synchronize with this node. */
 bool kw_lease_allows_copy(void);
 
-/* aof.c: whether the append-only file has every write that this node has confirmed */
+/* fence.c: whether the append-only file has every write that this node has confirmed */
 
 typedef struct {
     int64_t is_outdated; /* the file has not been rewritten since a full sync, or is not in use */
@@ -266,7 +266,7 @@ void kw_fence_on_role_change(void);
 /* Makes the next kw_fence_apply() look for new claims. */
 void kw_fence_recheck(void);
 
-/* identity.c: which primary a replica expects */
+/* lease.c: which primary a replica expects */
 
 /* Requests kw_identity_announce() to run again, because the role or the configuration has changed. */
 void kw_identity_invalidate(void);
@@ -275,7 +275,7 @@ void kw_identity_announce(void);
 /* Inspects a REPLCONF, and rewrites it. */
 void kw_identity_check(rm_command *replconf);
 
-/* imports.c: the tickets of MIGRATE on the target of a slot migration */
+/* migration.c: the tickets of MIGRATE on the target of a slot migration */
 
 rm_command_fn kw_import_command; /* KW.IMPORT ticket|KEEP */
 void kw_imports_revoke(void);
@@ -299,7 +299,7 @@ bool kw_filter_has_postponed(void);
 /* Counts a rejection in the slot, which may be KW_NO_SLOT. */
 void kw_filter_count_rejection(int slot);
 
-/* handover.c: the handover of an atomic slot migration */
+/* migration.c: the handover of an atomic slot migration */
 
 typedef enum { KW_JOB_EXPORTING, KW_JOB_IMPORTING, KW_JOB_COMPLETED, KW_JOB_FAILED } kw_job_event;
 

@@ -1,6 +1,6 @@
 /*
- * The core of the configuration engine: validates the table, sets defaults, looks up directives, and suggests
- * corrections for misspelled names. The only possible failure is running out of memory.
+ * The core of the configuration engine: validates the table, sets defaults, creates scratch engines, looks up
+ * directives, and suggests corrections for misspelled names. The only possible failure is running out of memory.
  */
 #include "base/config/config.h"
 
@@ -69,7 +69,8 @@ static int set_default(struct kw_config *cfg, const struct kw_config_row *row) {
     return 0;
 }
 
-struct kw_config *kw_config_new_try(const struct kw_config_row *rows, size_t row_count, void *settings, bool checking) {
+/* Like kw_config_new, but returns NULL if out of memory. `checking` skips the `validate` hooks. */
+static struct kw_config *new_try(const struct kw_config_row *rows, size_t row_count, void *settings, bool checking) {
     struct kw_config *cfg = kw_calloc_try(1, sizeof(*cfg));
     if (!cfg) return NULL;
     cfg->given = kw_calloc_try(row_count, sizeof(*cfg->given));
@@ -90,7 +91,7 @@ struct kw_config *kw_config_new_try(const struct kw_config_row *rows, size_t row
 }
 
 struct kw_config *kw_config_new(const struct kw_config_row *rows, size_t row_count, void *settings) {
-    struct kw_config *cfg = kw_config_new_try(rows, row_count, settings, false);
+    struct kw_config *cfg = new_try(rows, row_count, settings, false);
     KW_ASSERT(cfg); /* we control these sizes, so out of memory is fatal */
     return cfg;
 }
@@ -168,4 +169,27 @@ const char *kw_config_suggest(const struct kw_config *cfg, const char *name, siz
         nearest = known;
     }
     return nearest;
+}
+
+/* ---- scratch engines, which evaluate a file or string without changing the live settings ---- */
+
+int kw_config_scratch_init(struct kw_config_scratch *scratch, const struct kw_config *like) {
+    size_t size = 0;
+    for (size_t i = 0; i < like->row_count; i++) {
+        size_t end = like->rows[i].offset + kw_config_field_size(&like->rows[i]);
+        if (end > size) size = end;
+    }
+    *scratch = (struct kw_config_scratch){.settings = kw_calloc_try(1, size)};
+    if (!scratch->settings) return KW_ENOMEM;
+    scratch->cfg = new_try(like->rows, like->row_count, scratch->settings, true);
+    if (scratch->cfg) return 0;
+    kw_free(scratch->settings);
+    scratch->settings = NULL;
+    return KW_ENOMEM;
+}
+
+void kw_config_scratch_deinit(struct kw_config_scratch *scratch) {
+    kw_config_free(scratch->cfg);
+    kw_free(scratch->settings);
+    *scratch = (struct kw_config_scratch){0};
 }

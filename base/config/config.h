@@ -131,7 +131,7 @@ void kw_config_hide_args(const struct kw_config *cfg, int argc, char **argv);
 /* Returns the absolute path of the main configuration file, or NULL. Valid until the next load or free. */
 const char *kw_config_path(const struct kw_config *cfg);
 
-/* ---- at run time: set.c, get.c ---- */
+/* ---- at run time: runtime.c ---- */
 
 /*
  * Implements CONFIG SET atomically; `args` holds name and value pairs. All values are validated first. If an `apply`
@@ -167,7 +167,7 @@ bool kw_config_is_given(const struct kw_config *cfg, const char *name);
  */
 void kw_config_reload(struct kw_config *cfg);
 
-/* ---- passing the settings to another process: reload.c ---- */
+/* ---- passing the settings to another process: runtime.c ---- */
 
 /* Returns false if any directives came from standard input or a pipe, which another process cannot read again. */
 bool kw_config_is_repeatable(const struct kw_config *cfg);
@@ -204,7 +204,7 @@ const char *kw_config_list_next(const char **cursor, size_t *len);
 int kw_config_table_each(const char *value, int (*entry)(void *ctx, const struct kw_arg *fields, size_t count),
                          void *ctx);
 
-/* ---- CONFIG REWRITE: rewrite.c, config/save.c ---- */
+/* ---- CONFIG REWRITE: rewrite.c ---- */
 
 /*
  * Writes the current values to `path`, or to the main file if it is NULL. Comments, order, includes and up-to-date

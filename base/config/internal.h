@@ -38,21 +38,17 @@ struct kw_config_value {
 
 /* ---- config.c ---- */
 
-/* Like kw_config_new, but returns NULL if out of memory. `checking` skips the `validate` hooks. */
-struct kw_config *kw_config_new_try(const struct kw_config_row *rows, size_t row_count, void *settings, bool checking);
 /* Sets the error text, in which control characters become '?', and returns `code`. */
 KW_PRINTF(3, 4) int kw_config_fail(struct kw_config_error *err, int code, const char *fmt, ...);
 int kw_config_fail_nomem(struct kw_config_error *err); /* returns KW_ENOMEM */
 /* Returns the directive closest to a misspelled name, or NULL if none is close. */
 const char *kw_config_suggest(const struct kw_config *cfg, const char *name, size_t len);
 
-/* ---- scratch.c ---- */
-
 /* Returns 0, or KW_ENOMEM with nothing to free. The scratch engine skips `validate` hooks. */
 int kw_config_scratch_init(struct kw_config_scratch *scratch, const struct kw_config *like);
 void kw_config_scratch_deinit(struct kw_config_scratch *scratch);
 
-/* ---- reload.c ---- */
+/* ---- runtime.c ---- */
 
 /* Records the main file's values as the baseline for kw_config_reload. Returns 0 or an error from loading it. */
 int kw_config_snapshot_file(struct kw_config *cfg, struct kw_config_error *err);
@@ -122,12 +118,6 @@ int kw_config_table_parse(const struct kw_config_row *row, const struct kw_arg *
                           bool hooks, char **out, char *why, size_t why_size);
 /* Returns the entry of `table` (which may be NULL) with the same key as `entry`. Its data is NULL if there is none. */
 struct kw_arg kw_config_table_find(const char *table, struct kw_arg entry);
-
-/* ---- config/environment.c ---- */
-
-/* Loads the directives that no other source has set from their environment variables. Fails like kw_config_load_args.
- */
-int kw_config_load_environment(struct kw_config *cfg, struct kw_config_error *err);
 
 /* ---- config/file.c ---- */
 

@@ -1,4 +1,4 @@
-/* Parses and evaluates selector rules. The syntax and error messages match ACL SETUSER in Redis 7.0. */
+/* Parses and evaluates selector rules and categories. The syntax and error messages match ACL SETUSER in Redis 7.0. */
 #include "cluster/acl/selector.h"
 
 #include <ctype.h>
@@ -10,6 +10,40 @@
 #include "base/base.h"
 #include "base/glob.h"
 #include "cluster/acl/category.h"
+
+/* ---- Keyway's own categories; all others come from the command table ---- */
+
+enum { MEMBERS_MAX = 16 };
+
+static const struct {
+    const char *name, *members[MEMBERS_MAX];
+} keyway_categories[] = {
+    /* Deployment-wide administration. These commands are also @admin and @dangerous. */
+    {"keyway",
+     {"keyway", "config|set", "config|rewrite", "config|resetstat", "client|kill", "client|pause", "client|unpause",
+      "client|unblock", "lock|force", "acl|setuser", "acl|deluser", "acl|load", "acl|save"}},
+    /* Commands that an application needs to use locks. */
+    {"lock",
+     {"fenced", "lock|acquire", "lock|cancel", "lock|check", "lock|help", "lock|info", "lock|release", "lock|renew",
+      "session|close", "session|help", "session|keep", "session|open"}},
+};
+
+int kw_category_find(const char *name, size_t len) {
+    for (size_t i = 0; i < KW_ARRAY_LEN(keyway_categories); i++) {
+        if (kw_arg_is(&(struct kw_arg){name, len}, keyway_categories[i].name)) return KW_ACL_CATEGORIES_MAX + (int)i;
+    }
+    return kw_command_acl_category_find(name, len);
+}
+
+bool kw_category_has(int category, const struct kw_command *cmd) {
+    if (category < KW_ACL_CATEGORIES_MAX) return kw_command_categories(cmd) >> category & 1;
+    for (const char *const *member = keyway_categories[category - KW_ACL_CATEGORIES_MAX].members; *member; member++) {
+        if (strcmp(*member, cmd->name) == 0) return true;
+    }
+    return false;
+}
+
+/* ---- selectors ---- */
 
 const char kw_acl_syntax_error[] = "Syntax error";
 static const char unknown_name[] = "Unknown command or category name in ACL";

@@ -1,4 +1,4 @@
-/* Internals shared by command*.c: packed names, learned commands and reply helpers. */
+/* Internals shared by command*.c: packed names and learned commands. */
 #ifndef KW_CLUSTER_CATALOG_COMMAND_INTERNAL_H
 #define KW_CLUSTER_CATALOG_COMMAND_INTERNAL_H
 
@@ -72,31 +72,9 @@ const struct kw_command *kw_command_learned_find(const char *name, size_t len, u
 /* Returns the name of the n-th learned ACL category (never freed), or NULL past the end. Thread-safe. */
 const char *kw_command_learned_category(unsigned n);
 
-/* Decides how to serve a learned command, whose other fields must be set. Thread-safe. */
-struct kw_serving kw_declared_serving(const struct kw_command *cmd);
-
 /* Records that a node has this built-in command, with these ACL categories. The caller holds the learning lock. */
 void kw_command_mark_reported(const struct kw_command *cmd, uint64_t categories);
 /* Returns true if a node has reported this built-in command. Thread-safe. */
 bool kw_command_is_reported(const struct kw_command *cmd);
-
-/* ---- Helpers for COMMAND replies (command_reply.c, command_docs.c). */
-
-/* Appends a set with one status reply for each named bit that is set. `sigil` ("@" or "") prefixes each name. */
-void kw_command_append_flags(struct kw_str *out, int resp, uint64_t bits, const char *const *names, unsigned count,
-                             const char *sigil);
-
-/* Appends a map entry, unless `text` is NULL. */
-void kw_command_append_field(struct kw_str *out, const char *key, const char *text);
-
-/*
- * Iterates over the commands that COMMAND lists: the subcommands of `parent`, or the top-level commands if it is NULL.
- * Starts at ID *at. Returns NULL at the end.
- */
-const struct kw_command *kw_command_next_shown(const struct kw_command *parent, unsigned *at);
-size_t kw_command_count_shown(const struct kw_command *parent);
-
-/* Returns the command with this full name, or NULL if it is unknown or hidden. */
-const struct kw_command *kw_command_find_shown(const struct kw_arg *name);
 
 #endif

@@ -1,12 +1,14 @@
-/* Applies the families' rules to key names. base/key_patterns.h has the mapping itself. */
+/* Applies the families' rules to key names, and counts their events. base/key_patterns.h has the mapping itself. */
 #include "cluster/keyspace/family.h"
 
+#include <ctype.h>
 #include <stdbool.h>
 #include <string.h>
 
 #include "base/alloc.h"
 #include "base/base.h"
 #include "cluster/keyspace/family_internal.h"
+#include "cluster/keyspace/family_stats.h"
 
 /* Returns the first family that matches the name, or NULL. */
 static const struct kw_family *family_of(const struct kw_families *families, const char *name, size_t len,
@@ -163,4 +165,32 @@ void kw_families_restore_text(const struct kw_families *families, const char *te
         at = end + 1;
     }
     kw_free(buf);
+}
+
+/* ---- Counters, whose examples are reduced to printable ASCII ---- */
+
+struct kw_family_stats *kw_family_stats_new(size_t count) {
+    struct kw_family_stats *stats = kw_calloc(1, sizeof(*stats) + count * sizeof(stats->rows[0]));
+    stats->count = count;
+    return stats;
+}
+
+void kw_family_counters_record(struct kw_family_counters *counters, enum kw_family_event event,
+                               const struct kw_arg *example) {
+    counters->counts[event]++;
+    if (!example || !example->data) return;
+    char *to = counters->examples[event];
+    size_t len = example->len < KW_FAMILY_EXAMPLE_SIZE ? example->len : KW_FAMILY_EXAMPLE_SIZE - 1;
+    for (size_t i = 0; i < len; i++) {
+        unsigned char byte = (unsigned char)example->data[i];
+        to[i] = (char)(isprint(byte) ? byte : '?');
+    }
+    to[len] = '\0';
+}
+
+void kw_family_counters_add(struct kw_family_counters *sum, const struct kw_family_counters *from) {
+    for (int event = 0; event < KW_FAMILY_EVENTS; event++) {
+        sum->counts[event] += from->counts[event];
+        if (from->examples[event][0]) memcpy(sum->examples[event], from->examples[event], KW_FAMILY_EXAMPLE_SIZE);
+    }
 }

@@ -35,7 +35,4 @@ void kw_family_append_line(struct kw_str *out, const struct kw_family *family);
 /* Returns true if both describe the same names. */
 bool kw_family_has_same_pattern(const struct kw_family *a, const struct kw_family *b);
 
-/* family_lua.c: fills in `encoded`, `lua` and `rule`. */
-void kw_families_encode(struct kw_families *families);
-
 #endif

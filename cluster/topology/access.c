@@ -14,7 +14,6 @@
 #include "base/base.h"
 #include "base/secret.h"
 #include "cluster/redis_reply.h"
-#include "lua/scripts/embedded.h"
 
 /* The rows that the code below refers to. */
 enum { ROW_INFO, ROW_NODES, ROW_SCRIPT, ROW_CONFIG_SET, ROW_CONFIG_GET };
@@ -148,7 +147,7 @@ static void send_script(struct check *check) {
     for (size_t i = 0; i < KW_ARRAY_LEN(commands); i++) {
         kw_str_printf(&lines, "%s %s\n", commands[i].name, commands[i].arguments);
     }
-    const char *argv[] = {"EVAL_RO", kw_lua_checks_denied_commands, "0", lines.data};
+    const char *argv[] = {"EVAL_RO", kw_access_script, "0", lines.data};
     send_next(check, on_script, KW_ARRAY_LEN(argv), argv);
     kw_str_deinit(&lines);
 }

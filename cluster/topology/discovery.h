@@ -1,6 +1,6 @@
 /*
  * Discovers the cluster's nodes and keeps the topology up to date. It has a control link to every known node. Each
- * round sends CLUSTER NODES to a few of them (discovery_sample.c), merges their views (topology_merge.c), and publishes
+ * round sends CLUSTER NODES to a few of them, merges their views (topology_merge.c), and publishes
  * any change. CLUSTER MYID shows whether the other nodes respond.
  *
  * Discovery starts from the seeds, which may all be down, and runs until it is closed. Rounds are more frequent after a

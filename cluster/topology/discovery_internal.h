@@ -1,6 +1,6 @@
 /*
- * Internals shared by discovery.c (rounds, topology), discovery_peer.c (one node), discovery_sample.c,
- * discovery_hint.c and discovery_locate.c.
+ * Internals shared by discovery.c (rounds, sampling, topology), discovery_peer.c (one node), discovery_hint.c and
+ * discovery_locate.c.
  */
 #ifndef KW_CLUSTER_TOPOLOGY_DISCOVERY_INTERNAL_H
 #define KW_CLUSTER_TOPOLOGY_DISCOVERY_INTERNAL_H
@@ -28,7 +28,7 @@ struct kw_disc_peer {
     bool warned;                 /* the current failure was logged */
     bool mixed;                  /* its last view had unusable addresses, which was logged */
     bool wanted;                 /* its view is needed; cleared when it arrives */
-    bool disputed;               /* see discovery_sample.c */
+    bool disputed;               /* see "sampling" in discovery.c */
     bool listed;                 /* the topology has a node at its address */
     bool described;              /* COMMAND was sent on this connection, and has not failed */
     bool closing;
@@ -118,14 +118,8 @@ bool kw_disc_peer_is(const struct kw_disc_peer *peer, const char *id);
 
 /* Returns true if too many peers are connected to poll all of them. */
 bool kw_disc_is_sampled(const struct kw_discovery *d);
-/* Polls the peers of the round that has just begun. Unless the round is `full`, a sample is a single peer. */
-void kw_disc_poll_round(struct kw_discovery *d, bool full);
 /* Polls the nodes that the peer's new view disputes. */
 void kw_disc_follow_up(struct kw_disc_peer *from);
-/* Frees the views that are no longer in the sample. Call this before a merge. */
-void kw_disc_prune_views(struct kw_discovery *d);
-/* Recomputes the disputes. Call this after a merge, with a current topology. */
-void kw_disc_review(struct kw_discovery *d);
 
 /* Returns a locator for a list in the syntax of seeds.h, or NULL if the list is invalid. */
 struct kw_disc_locator *kw_disc_locator_new(struct kw_discovery *d, const char *names);

@@ -114,14 +114,12 @@ unsigned kw_node_info_replicas_at(struct kw_arg text, uint64_t offset) {
 }
 
 bool kw_node_info_parse(struct kw_node_info *out, const char *text, size_t len) {
-    static const char keys[] = "db0:keys=", module[] = KW_MODULE_INFO_LINE "ver=";
+    static const char keys[] = "db0:keys=";
     *out = (struct kw_node_info){.link_down_s = -1};
     for (struct kw_arg rest = {text, len}; rest.len > 0;) {
         struct kw_arg line = kw_arg_cut(&rest, '\n');
         if (line.len > 0 && line.data[line.len - 1] == '\r') line.len--;
         out->has_module |= kw_starts_with(line.data, line.len, KW_MODULE_INFO_LINE);
-        if (kw_starts_with(line.data, line.len, module))
-            out->module_version = kw_signed_digits(line.data + strlen(module), line.data + line.len);
         if (kw_starts_with(line.data, line.len, keys))
             out->keys = kw_signed_digits(line.data + strlen(keys), line.data + line.len);
         out->aof_rewriting |= kw_arg_equals(line, "aof_rewrite_scheduled:1");

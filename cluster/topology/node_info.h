@@ -55,7 +55,6 @@ struct kw_node_info {
     long long keys;                                /* in database 0, the only one in a cluster */
     long long evicted_keys, expired_keys;          /* since the node started, as are the next two */
     long long hits, misses;                        /* key lookups */
-    long long module_version;                      /* of keyway.so, or 0 */
     bool has_module;                               /* keyway.so is loaded */
     bool never_evicts;                             /* maxmemory-policy is noeviction */
     enum kw_lease_status lease;
@@ -63,7 +62,7 @@ struct kw_node_info {
     long long lease_serial, lease_tag;        /* identify the last grant; see module/lease.c */
     long long lease_confirmed, lease_overdue; /* masks with a bit for each member of that grant */
     long long families_serial;                /* identifies the key families that it stores; see module/families.c */
-    long long taken_window;                   /* the window_id of a completed handover, or 0; see module/handover.c */
+    long long taken_window;                   /* the window_id of a completed handover, or 0; see module/migration.c */
 };
 
 /* A position in a primary's replication stream. */

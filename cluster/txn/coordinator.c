@@ -1,6 +1,6 @@
 /*
  * The coordinator's state machine, whose phases follow `txn_sm`. steps.c creates a phase's steps from the state,
- * step_replies.c updates the state with each reply, and the phase's end_*() function picks the next phase when all
+ * replies.c updates the state with each reply, and the phase's end_*() function picks the next phase when all
  * replies are in. To repeat a phase, it is planned again with the current slot map.
  */
 #include "cluster/txn/coordinator.h"
@@ -21,7 +21,6 @@ enum {
     MAX_RELEASE_RETRIES = 8, /* the sweeper releases the rest */
     MAX_WAIT_CHAIN = 32,
     NEW_KEYS_PER_HOP = 10, /* for 'cross-slot-max-hops', which must not stop a long loop that makes progress */
-    MAX_PREFIX_BYTES = 128,
     WATCHED_DEADLINE_MS = 4000,
     MAX_DEADLINE_MS = 16000,
     MAX_BACKOFF_US = 4000,
@@ -118,40 +117,6 @@ static void repeat(struct kw_txn *txn, const struct kw_txn_time *time, uint64_t 
 static void release(struct kw_txn *txn, bool home_first) {
     bool holds_record = txn->attempt.committed && kw_slot_set_has(&txn->attempt.locked, txn->home_slot);
     advance(txn, home_first && holds_record ? KW_PHASE_RELEASING_HOME : KW_PHASE_RELEASING);
-}
-
-/* ---- Tokens */
-
-static void shorten(struct kw_arg *prefix) {
-    const char *colon = memrchr(prefix->data, ':', prefix->len);
-    prefix->len = colon ? (size_t)(colon - prefix->data) : 0;
-}
-
-static bool covers(struct kw_arg prefix, struct kw_arg key) {
-    if (prefix.len == 0) return true;
-    return key.len >= prefix.len && memcmp(key.data, prefix.data, prefix.len) == 0 &&
-           (key.len == prefix.len || key.data[prefix.len] == ':');
-}
-
-void kw_txn_cover_key(struct kw_txn *txn, struct kw_arg key) {
-    for (; !covers(txn->prefix, key); txn->summary.levels++) shorten(&txn->prefix);
-}
-
-static void find_common_prefix(struct kw_txn *txn) {
-    txn->prefix = (struct kw_arg){"", 0};
-    for (size_t i = 0; i < txn->program.key_count; i++) {
-        struct kw_arg key = {txn->program.keys[i]->name, txn->program.keys[i]->len};
-        if (i == 0) txn->prefix = (struct kw_arg){key.data, key.len < MAX_PREFIX_BYTES ? key.len : MAX_PREFIX_BYTES};
-        kw_txn_cover_key(txn, key);
-    }
-    txn->summary.levels = 0;
-}
-
-struct kw_arg kw_txn_token_prefix(const struct kw_txn *txn) {
-    struct kw_arg prefix = txn->prefix;
-    for (unsigned level = txn->summary.levels; level < txn->options.token_levels && prefix.len; level++)
-        shorten(&prefix);
-    return prefix;
 }
 
 /* ---- Attempts */
@@ -632,7 +597,7 @@ static struct kw_txn *create(struct kw_txn_program *program, const struct kw_txn
     txn->heartbeat = -1;
     txn->summary.better_home = SIZE_MAX;
     txn->replies = kw_calloc(txn->program.command_count + 1, sizeof(*txn->replies));
-    find_common_prefix(txn);
+    kw_txn_find_prefix(txn);
     txn->random = time->now_us | 1;
     for (const char *at = options->name; *at; at++) txn->random = (txn->random * 31 + (unsigned char)*at) | 1;
     return txn;

@@ -47,6 +47,7 @@ struct kw_txn_cluster {
 struct kw_txn_options {
     char name[KW_TXN_NAME_SIZE]; /* unique among all transactions of all proxies; no spaces */
     struct kw_txn_cluster cluster;
+    const struct kw_txn_script *hop_script, *read_script; /* borrowed; see lua/scripts/embedded.h */
     uint64_t timeout_us;
     long long max_bytes;   /* size limit for a value that a command copies to another slot */
     size_t max_hops;       /* hop limit per script; 0 means unlimited */

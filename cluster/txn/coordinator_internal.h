@@ -1,7 +1,4 @@
-/*
- * The coordinator's state, shared by coordinator.c (decisions), steps.c (requests), step_replies.c (node replies) and
- * reply.c (the client's reply).
- */
+/* The coordinator's state, shared by coordinator.c (decisions), steps.c (requests) and replies.c. */
 #ifndef KW_CLUSTER_TXN_COORDINATOR_INTERNAL_H
 #define KW_CLUSTER_TXN_COORDINATOR_INTERNAL_H
 
@@ -161,6 +158,9 @@ static inline bool kw_txn_has_left_prefix(const struct kw_txn *txn) {
 
 /* Returns true if this transaction, rather than wait.inspected, should be the victim of a deadlock between them. */
 bool kw_txn_yields(const struct kw_txn *txn, bool other_has_left_prefix);
+
+/* Sets txn->prefix to the common prefix of the program's keys. */
+void kw_txn_find_prefix(struct kw_txn *txn);
 
 /* Shortens txn->prefix until it covers the key, which may also be a prefix. */
 void kw_txn_cover_key(struct kw_txn *txn, struct kw_arg key);

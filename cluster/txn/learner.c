@@ -4,11 +4,14 @@
  */
 #include "cluster/txn/learner.h"
 
+#include <ctype.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/hash.h"
+#include "cluster/txn/samples.h"
 
 enum {
     RING_SIZE = 4096,
@@ -528,4 +531,113 @@ static void print_row(const struct kw_prefix_row *row, int resp, struct kw_str *
 void kw_learner_print(const struct kw_learner *learner, int resp, struct kw_str *out) {
     kw_str_resp_array(out, learner->row_count);
     for (size_t i = 0; i < learner->row_count; i++) print_row(&learner->rows[i], resp, out);
+}
+
+/* ---- Samples ---- */
+
+/* Summarizes the keys of an operation, and keeps a fair selection of such samples (Chao's weighted reservoir). */
+
+static uint32_t hash_bytes(uint32_t hash, struct kw_arg text) {
+    for (size_t i = 0; i < text.len; i++) hash = kw_fnv1a_step(hash, (unsigned char)text.data[i]);
+    return hash;
+}
+
+bool kw_segment_is_id(struct kw_arg segment) {
+    for (size_t i = 0; i < segment.len; i++) {
+        if (isdigit((unsigned char)segment.data[i])) return true;
+    }
+    return false;
+}
+
+static struct kw_sample_key summarize(struct kw_arg name) {
+    struct kw_sample_key key = {.hash = hash_bytes(KW_FNV1A_INIT, name)};
+    uint32_t shape = KW_FNV1A_INIT, id_hash = KW_FNV1A_INIT;
+    for (struct kw_arg rest = name; rest.len > 0;) {
+        struct kw_arg segment = kw_arg_cut(&rest, ':');
+        bool is_id = kw_segment_is_id(segment);
+        shape = kw_fnv1a_step(is_id || rest.len == 0 ? shape : hash_bytes(shape, segment), is_id);
+        if (!is_id) continue;
+        size_t offset = (size_t)(segment.data - name.data);
+        key.id_offset = offset < UINT8_MAX ? (uint8_t)offset : UINT8_MAX;
+        id_hash = hash_bytes(id_hash, segment);
+    }
+    key.shape = (uint16_t)(shape ^ shape >> 16);
+    key.id_hash = (uint8_t)(id_hash ^ id_hash >> 16);
+    return key;
+}
+
+void kw_sample_add_key(struct kw_sample *sample, struct kw_arg name) {
+    if (!name.data || name.len == 0) return; /* libraries pass "" for unused keys */
+    uint8_t len = name.len < KW_SAMPLE_NAME_MAX ? (uint8_t)name.len : KW_SAMPLE_NAME_MAX, same = 0;
+    unsigned index = sample->key_count;
+    if (index < UINT16_MAX) sample->key_count++;
+    if (index < KW_SAMPLE_KEYS) sample->keys[index] = summarize(name);
+    while (same < sample->common && same < len && name.data[same] == sample->names[0][same]) same++;
+    if (index < 2 || same < sample->common) {
+        memcpy(sample->names[index > 0], name.data, len);
+        sample->name_lens[index > 0] = len;
+    }
+    sample->common = index == 0 ? len : same;
+    if (index == 0 || len < sample->shortest) sample->shortest = len;
+}
+
+struct kw_arg kw_sample_prefix(const struct kw_sample *sample) {
+    const char *name = sample->names[0];
+    size_t len = 0, at = 0;
+    for (; at < sample->common && at < KW_SAMPLE_PREFIX_MAX; at++) {
+        bool is_plain = isalnum((unsigned char)name[at]) || (at > 0 && name[at] && strchr("-_.:/@", name[at]));
+        if (!is_plain) break;
+        if (name[at] == ':') len = at;
+    }
+    /* One key may be the prefix itself, like Laravel's queues:default next to queues:default:delayed. */
+    const char *longer = sample->names[sample->name_lens[0] <= at];
+    bool is_key = at == sample->shortest && longer[at] == ':';
+    return (struct kw_arg){name, is_key ? at : len};
+}
+
+/* ---- Reservoirs */
+
+/* Returns a number below `bound`, from Knuth's MMIX linear congruential generator. */
+static uint64_t random_below(struct kw_sampler *sampler, uint64_t bound) {
+    sampler->random = sampler->random * 6364136223846793005ULL + 1442695040888963407ULL;
+    return (sampler->random >> 24) % bound;
+}
+
+void kw_sampler_add(struct kw_sampler *sampler, const struct kw_sample *sample) {
+    struct kw_arg prefix = kw_sample_prefix(sample);
+    uint32_t hash = hash_bytes(kw_fnv1a_step(KW_FNV1A_INIT, sampler->round), kw_arg_cut(&prefix, ':'));
+    struct kw_reservoir *reservoir =
+        &sampler->reservoirs[sample->key_count == 1 ? 0 : 1 + hash % (KW_SAMPLER_RESERVOIRS - 1)];
+    reservoir->weight += sample->weight;
+    uint64_t index = reservoir->seen++;
+    if (index >= KW_SAMPLER_RESERVOIR_SIZE) {
+        if (random_below(sampler, reservoir->weight) / sample->weight >= KW_SAMPLER_RESERVOIR_SIZE) return;
+        index = random_below(sampler, KW_SAMPLER_RESERVOIR_SIZE);
+    }
+    reservoir->samples[index] = *sample;
+}
+
+bool kw_sampler_merge(struct kw_sampler *sampler, struct kw_arg bytes) {
+    struct kw_sample sample;
+    for (; bytes.len >= sizeof(sample); bytes.data += sizeof(sample), bytes.len -= sizeof(sample)) {
+        memcpy(&sample, bytes.data, sizeof(sample));
+        if (sample.weight == 0 || sample.name_lens[0] > KW_SAMPLE_NAME_MAX || sample.name_lens[1] > KW_SAMPLE_NAME_MAX)
+            return false;
+        kw_sampler_add(sampler, &sample);
+    }
+    return bytes.len == 0;
+}
+
+void kw_sampler_drain(struct kw_sampler *sampler, struct kw_str *out) {
+    enum { SIZE = KW_SAMPLER_RESERVOIR_SIZE };
+    for (unsigned i = 0; i < KW_SAMPLER_RESERVOIRS; i++) {
+        struct kw_reservoir *reservoir = &sampler->reservoirs[i];
+        for (unsigned n = 0; n < reservoir->seen && n < SIZE; n++) {
+            /* The survivors share the total weight equally. Adding `n` distributes the remainder. */
+            if (reservoir->seen > SIZE) reservoir->samples[n].weight = (uint32_t)((reservoir->weight + n) / SIZE);
+            kw_str_append(out, &reservoir->samples[n], sizeof(struct kw_sample));
+        }
+        reservoir->seen = reservoir->weight = 0;
+    }
+    sampler->round++;
 }

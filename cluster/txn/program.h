@@ -10,10 +10,10 @@
 #include <stdint.h>
 
 #include "base/arg.h"
+#include "base/digest.h"
 #include "base/resp/reader.h"
 #include "base/str.h"
 #include "base/table.h"
-#include "cluster/txn/scripts.h"
 
 struct kw_command;
 
@@ -44,6 +44,20 @@ struct kw_txn_source {
     char sha1[KW_SHA1_HEX + 1];
     struct kw_str text; /* owned */
 };
+
+/* A Lua script that runs a step. */
+struct kw_txn_script {
+    struct kw_str text;
+    char sha1[KW_SHA1_HEX + 1];
+    unsigned references; /* only for a script from kw_txn_script_new() */
+};
+
+/* Returns an empty script with one reference. Such a script belongs to one thread. */
+struct kw_txn_script *kw_txn_script_new(void);
+/* Adds a reference and returns the script, which may be NULL. */
+struct kw_txn_script *kw_txn_script_retain(struct kw_txn_script *script);
+/* Drops a reference, and frees the script with the last one. Accepts NULL. */
+void kw_txn_script_release(struct kw_txn_script *script);
 
 /* An empty program is all zeros. */
 struct kw_txn_program {

@@ -1,4 +1,5 @@
 /* Writes the requests for the steps of each phase. module/steps.c and module/hops.c read them. */
+#include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -6,12 +7,14 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "cluster/catalog/command.h"
+#include "cluster/keyspace/namespace.h"
 #include "cluster/slot.h"
 #include "cluster/txn/coordinator_internal.h"
 
 enum {
     WINDOW_BYTES = 32 * 1024, /* of the commands that a hop gets after the current one */
     ACQUIRE_RESERVE_MS = 20,
+    MAX_PREFIX_BYTES = 128,
     /* Before this, no other coordinator can have run a step, whose writes a plain WAIT would not cover. */
     UNCONTESTED_US = KW_TXN_DEADLINE_MS * 1000 / 2,
 };
@@ -25,6 +28,40 @@ struct header {
     long long since_ms;
     unsigned reserve_ms;
 };
+
+/* ---- Tokens */
+
+static void shorten(struct kw_arg *prefix) {
+    const char *colon = memrchr(prefix->data, ':', prefix->len);
+    prefix->len = colon ? (size_t)(colon - prefix->data) : 0;
+}
+
+static bool covers(struct kw_arg prefix, struct kw_arg key) {
+    if (prefix.len == 0) return true;
+    return key.len >= prefix.len && memcmp(key.data, prefix.data, prefix.len) == 0 &&
+           (key.len == prefix.len || key.data[prefix.len] == ':');
+}
+
+void kw_txn_cover_key(struct kw_txn *txn, struct kw_arg key) {
+    for (; !covers(txn->prefix, key); txn->summary.levels++) shorten(&txn->prefix);
+}
+
+void kw_txn_find_prefix(struct kw_txn *txn) {
+    txn->prefix = (struct kw_arg){"", 0};
+    for (size_t i = 0; i < txn->program.key_count; i++) {
+        struct kw_arg key = {txn->program.keys[i]->name, txn->program.keys[i]->len};
+        if (i == 0) txn->prefix = (struct kw_arg){key.data, key.len < MAX_PREFIX_BYTES ? key.len : MAX_PREFIX_BYTES};
+        kw_txn_cover_key(txn, key);
+    }
+    txn->summary.levels = 0;
+}
+
+struct kw_arg kw_txn_token_prefix(const struct kw_txn *txn) {
+    struct kw_arg prefix = txn->prefix;
+    for (unsigned level = txn->summary.levels; level < txn->options.token_levels && prefix.len; level++)
+        shorten(&prefix);
+    return prefix;
+}
 
 /* ---- Building blocks */
 
@@ -171,6 +208,20 @@ static void add_slot_to_first_step(struct kw_txn *txn, unsigned slot) {
 
 /* ---- Programs */
 
+static struct kw_str prefixes;
+
+static void list_prefixes(void) {
+    for (unsigned database = 1; database < KW_DATABASES_MAX; database++)
+        kw_str_append_text(&prefixes, kw_namespace_get(database)->tag);
+}
+
+/* Returns the prefixes of the stored names in databases 1 to 15, concatenated. They are constant after startup. */
+static const char *database_prefixes(void) {
+    static pthread_once_t once = PTHREAD_ONCE_INIT;
+    pthread_once(&once, list_prefixes);
+    return prefixes.data;
+}
+
 static void put_frame(struct kw_txn_step *step, const struct kw_txn_program *program, size_t index) {
     put_bytes(step, program->frames.data + program->commands[index].offset, program->commands[index].len);
 }
@@ -229,10 +280,10 @@ static void put_hop(const struct kw_txn *txn, struct kw_txn_step *step) {
     const struct kw_txn_program *program = &txn->program;
     struct kw_str kinds = {0};
     if (program->source_count || program->needs_script)
-        step->call.script = program->runtime ? program->runtime : kw_txn_hop_script();
+        step->call.script = program->runtime ? program->runtime : txn->options.hop_script;
     if (!program->writes && !txn->hops.has_written) step->call.command = "KW.HOP";
     put_number(step, (unsigned long long)txn->options.max_bytes);
-    put_text(step, kw_txn_database_prefixes());
+    put_text(step, database_prefixes());
     for (size_t i = txn->hops.cursor; i < txn->hops.window_end; i++) {
         kw_str_append(&kinds, &(char){(char)program->commands[i].kind}, 1);
     }
@@ -301,7 +352,7 @@ static void put_read_without_module(const struct kw_txn *txn, struct kw_txn_step
         put_bytes(step, kw_slot_tag(slot), kw_txn_shard(txn, slot) == step->shard ? KW_SLOT_TAG_LEN : 0);
     }
     put_list(step, &txn->hops.segments, txn->hops.segment_count);
-    step->call.script = kw_txn_read_script();
+    step->call.script = txn->options.read_script;
     step->call.runs_commands = true;
     kw_key_positions_deinit(&keys);
     kw_free(argv);
@@ -539,7 +590,7 @@ void kw_txn_append_forwarded(struct kw_str *out, const struct kw_txn_forwarded *
     set_flag(&header, "runs_directly", !script->is_monitored);
     put_header(&step, &header, script->resp);
     put_number(&step, (unsigned long long)script->max_bytes);
-    put_text(&step, kw_txn_database_prefixes());
+    put_text(&step, database_prefixes());
     /* The node's script supplies the frame and the text if a record needs them. The rest is as in put_hop(). */
     const char *const program[] = {"s", "1", "", "2", script->sha1, "", "0", "", "", "0"};
     for (size_t i = 0; i < KW_ARRAY_LEN(program); i++) put_text(&step, program[i]);

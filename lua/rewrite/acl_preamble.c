@@ -10,7 +10,6 @@
 #include "base/base.h"
 #include "base/glob.h"
 #include "cluster/keyspace/namespace.h"
-#include "lua/rewrite/template.h"
 #include "lua/script/parse.h"
 #include "lua/scripts/embedded.h"
 

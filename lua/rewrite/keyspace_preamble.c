@@ -9,7 +9,6 @@
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
 #include "cluster/keyspace/rules.h"
-#include "lua/rewrite/template.h"
 #include "lua/script/parse.h"
 #include "lua/script/shebang.h"
 #include "lua/scripts/embedded.h"

@@ -9,7 +9,6 @@
  */
 #include "lua/script/parse.h"
 
-#include <ctype.h>
 #include <string.h>
 
 #include "base/alloc.h"
@@ -113,29 +112,11 @@ static void fail(struct parser *p) {
     p->token = (struct kw_lua_token){KW_LUA_END, p->scan.end, 0};
 }
 
-static const char *skip_number(const char *at, const char *end) {
-    while (at < end && (isdigit((unsigned char)*at) || *at == '.')) at++;
-    if (end - at > 1 && (*at == 'e' || *at == 'E') && (at[1] == '+' || at[1] == '-')) at += 2;
-    while (at < end && (isalnum((unsigned char)*at) || *at == '_')) at++;
-    return at;
-}
-
-/* Also joins the parts of numbers and operators, which the tokenizer splits. */
 static void advance(struct parser *p) {
     struct kw_lua_token *token = &p->token;
     const char *previous = token->data;
-    *token = kw_lua_next(&p->scan);
+    *token = kw_lua_next_whole(&p->scan);
     for (; previous < token->data; previous++) p->line += *previous == '\n';
-    const char *at = p->scan.at, *end = p->scan.end;
-    if (token->kind == KW_LUA_NUMBER || (kw_lua_is(token, ".") && at < end && isdigit((unsigned char)*at))) {
-        token->kind = KW_LUA_NUMBER;
-        p->scan.at = skip_number(token->data, end);
-    } else if (token->kind == KW_LUA_SYMBOL) {
-        bool is_dot = *token->data == '.';
-        size_t max_len = is_dot ? 3 : strchr("=~<>", *token->data) ? 2 : 1;
-        for (; token->len < max_len && p->scan.at < end && *p->scan.at == (is_dot ? '.' : '='); token->len++)
-            p->scan.at++;
-    }
     p->steps += STEPS_PER_TOKEN;
     if (kw_lua_is_ambiguous(token) || p->steps > STEPS_MAX) fail(p);
 }

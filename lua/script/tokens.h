@@ -24,6 +24,8 @@ struct kw_lua_scan {
 };
 
 struct kw_lua_token kw_lua_next(struct kw_lua_scan *scan);
+/* Likewise, but joins the parts of a number or an operator, which kw_lua_next() splits. */
+struct kw_lua_token kw_lua_next_whole(struct kw_lua_scan *scan);
 
 /* Returns true if the token is this name or symbol. */
 bool kw_lua_is(const struct kw_lua_token *token, const char *word);

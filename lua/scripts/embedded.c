@@ -1,9 +1,12 @@
-/* Fills in the placeholders of embedded scripts. The build generates the scripts' constants. */
+/* Fills in the placeholders and sections of embedded scripts, and computes digests. The build generates their
+ * constants. */
 #include "lua/scripts/embedded.h"
 
+#include <pthread.h>
 #include <string.h>
 
 #include "base/base.h"
+#include "cluster/txn/program.h"
 
 const char *kw_lua_append_until(struct kw_str *out, const char *script, const char *placeholder) {
     const char *found = strstr(script, placeholder);
@@ -12,22 +15,74 @@ const char *kw_lua_append_until(struct kw_str *out, const char *script, const ch
     return found + strlen(placeholder);
 }
 
-void kw_lua_append_string(struct kw_str *out, const char *text, size_t len) {
-    kw_str_append(out, "'", 1);
-    for (size_t i = 0; i < len; i++) {
-        unsigned char c = (unsigned char)text[i];
-        if (c >= ' ' && c <= '~' && c != '\'' && c != '\\') {
-            kw_str_append(out, &c, 1);
-        } else {
-            kw_str_printf(out, "\\%03u", c);
-        }
-    }
-    kw_str_append(out, "'", 1);
-}
-
 void kw_lua_append_state_library(struct kw_str *out, const char *library, const char *function) {
     const char *rest = kw_lua_append_until(out, kw_lua_state_library, "PROXY_LIBRARY");
     kw_str_append_text(out, library);
     rest = kw_lua_append_until(out, rest, "PROXY_FUNCTION");
     kw_str_printf(out, "%s%.*s", function, (int)strcspn(rest, "\n"), rest);
+}
+
+/* ---- the scripts of a transaction's steps ---- */
+
+static struct kw_txn_script hop_script, read_script;
+static pthread_once_t once = PTHREAD_ONCE_INIT;
+
+static void set_text(struct kw_txn_script *script, const char *text) {
+    kw_str_append_text(&script->text, text);
+    kw_sha1_hex(text, script->text.len, script->sha1);
+}
+
+static void initialize(void) {
+    set_text(&hop_script, kw_lua_txn_hop);
+    set_text(&read_script, kw_lua_txn_read);
+}
+
+const struct kw_txn_script *kw_lua_hop_script(void) {
+    pthread_once(&once, initialize);
+    return &hop_script;
+}
+
+const struct kw_txn_script *kw_lua_read_script(void) {
+    pthread_once(&once, initialize);
+    return &read_script;
+}
+
+/* ---- sections ---- */
+
+/* In the output of minify() in cmake/lua.cmake, each directive and value is a line that starts with "#". */
+
+static bool take_prefix(struct kw_arg *line, const char *prefix) {
+    size_t len = strlen(prefix);
+    if (!kw_starts_with(line->data, line->len, prefix)) return false;
+    *line = (struct kw_arg){line->data + len, line->len - len};
+    return true;
+}
+
+/* Expands the lines from `at` to the end of their section, or skips them if `out` is NULL. Returns the text after it.
+ */
+static const char *expand(const struct kw_lua_template *template, void *ctx, const char *at, struct kw_str *out) {
+    while (*(at += strspn(at, "\n"))) {
+        struct kw_arg line = {at, strcspn(at, "\n")};
+        at += line.len;
+        if (kw_arg_equals(line, "#end")) break;
+        if (take_prefix(&line, "#if ")) {
+            bool negated = take_prefix(&line, "not ");
+            at = expand(template, ctx, at, out && template->enter(ctx, line, 0) != negated ? out : NULL);
+        } else if (take_prefix(&line, "#each ")) {
+            for (size_t round = 0; out && template->enter(ctx, line, round); round++) expand(template, ctx, at, out);
+            at = expand(template, ctx, at, NULL);
+        } else if (out) {
+            kw_str_append_text(out, " ");
+            if (take_prefix(&line, "#")) {
+                template->put_value(ctx, line, out);
+            } else {
+                kw_str_append(out, line.data, line.len);
+            }
+        }
+    }
+    return at;
+}
+
+void kw_lua_template_expand(const struct kw_lua_template *template, void *ctx, struct kw_str *out) {
+    expand(template, ctx, template->text, out);
 }

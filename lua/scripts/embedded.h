@@ -5,14 +5,18 @@
 #ifndef KW_LUA_SCRIPTS_EMBEDDED_H
 #define KW_LUA_SCRIPTS_EMBEDDED_H
 
+#include "base/arg.h"
+#include "base/lua_string.h"
 #include "base/str.h"
+
+struct kw_txn_script;
 
 /* The first line of every script that implements a client's command. */
 #define KW_DB_SCRIPT_MARK "--keyway\n"
 
 extern const char kw_lua_library[], kw_lua_acl_preamble[], kw_lua_acl_shadows[], kw_lua_node_guard[], kw_lua_seed[],
     kw_lua_state_library[], kw_lua_keyspace_module[], kw_lua_keyspace_preamble[], kw_lua_keyspace_sort_command[];
-extern const char kw_lua_checks_denied_commands[], kw_lua_checks_probe[], kw_lua_checks_slot_costs[];
+extern const char kw_lua_checks_probe[], kw_lua_checks_slot_costs[];
 extern const char kw_lua_database_copy[], kw_lua_database_copy_read[], kw_lua_database_copy_step[],
     kw_lua_database_dbsize[], kw_lua_database_flushdb[], kw_lua_database_keys[], kw_lua_database_randomkey[],
     kw_lua_database_scan[];
@@ -37,10 +41,26 @@ extern const char kw_lua_wrappers_command[], kw_lua_wrappers_error[], kw_lua_wra
  */
 const char *kw_lua_append_until(struct kw_str *out, const char *script, const char *placeholder);
 
-/* Appends any bytes as a Lua string literal on one line. */
-void kw_lua_append_string(struct kw_str *out, const char *text, size_t len);
-
 /* Appends a function library whose only content is an empty function with this name (see state_library.lua). */
 void kw_lua_append_state_library(struct kw_str *out, const char *library, const char *function);
+
+/* Returns the script that runs the client's scripts in any hop. It compiles them on every call. */
+const struct kw_txn_script *kw_lua_hop_script(void);
+/* Returns the script that runs a read-only command across slots on nodes without the module. */
+const struct kw_txn_script *kw_lua_read_script(void);
+
+/* A script in the SECTIONS format (see lua/README.md), which expands to one line. */
+struct kw_lua_template {
+    const char *text; /* borrowed */
+    /* Returns true to append the section `name`. "--#if" asks once, and "--#each" counts `round` up from 0 until false.
+     */
+    bool (*enter)(void *ctx, struct kw_arg name, size_t round);
+    /* Appends the value of PROXY_`name`. */
+    void (*put_value)(void *ctx, struct kw_arg name, struct kw_str *out);
+};
+
+/* Appends the script. The callbacks receive `ctx`, and are not called for the contents of a section that is left out.
+ */
+void kw_lua_template_expand(const struct kw_lua_template *template, void *ctx, struct kw_str *out);
 
 #endif

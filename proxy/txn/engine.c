@@ -18,6 +18,7 @@
 #include "cluster/keyspace/namespace.h"
 #include "lua/registry/scripts.h"
 #include "lua/script/script.h"
+#include "lua/scripts/embedded.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/server.h"
 #include "proxy/core/slowlog.h"
@@ -115,6 +116,8 @@ static unsigned replicas_of_id(const struct kw_arg *id) {
 static struct kw_txn_options default_options(struct kw_worker *worker, unsigned replicas) {
     const struct kw_limits *limits = kw_server_limits(worker->server);
     struct kw_txn_options options = {.cluster = {shard_of, check_locking, worker},
+                                     .hop_script = kw_lua_hop_script(),
+                                     .read_script = kw_lua_read_script(),
                                      .timeout_us = limits->request_timeout_us,
                                      .max_bytes = limits->cross_slot_max_bytes,
                                      .max_hops = limits->cross_slot_max_hops,

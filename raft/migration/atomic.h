@@ -62,7 +62,7 @@ struct kw_atomic_state {
 void kw_atomic_check(struct kw_migration *mig);
 /*
  * ACCEPT and CONFIRM: keeps an earlier job from deleting the imported keys when a replica of the target is promoted
- * (module/imports.c). A replica that has needed a full synchronization misses the first call.
+ * (module/migration.c). A replica that has needed a full synchronization misses the first call.
  */
 void kw_atomic_keep_imports(struct kw_migration *mig);
 /* POLL: starts, watches or cancels the window's job. */

@@ -102,7 +102,8 @@ static void on_clients(void *ctx, const redisReply *reply) {
     kw_migration_reply_done(mig, ok);
 }
 
-/* Keeps out an earlier batch that has yet to connect (module/imports.c). Then closes the connections of the others. */
+/* Keeps out an earlier batch that has yet to connect (module/migration.c). Then closes the connections of the others.
+ */
 void kw_migration_accept_window(struct kw_migration *mig) {
     const struct kw_probe *target = kw_migration_probe(mig, &mig->to);
     mig->sending.ticket = 0;

@@ -14,13 +14,14 @@ base/config
 base/tls
 base/net base/metrics base/daemon
 base/http
-base/status lua/scripts
+base/status
 cluster
 cluster/catalog cluster/topology
 cluster/keyspace
 cluster/acl
 cluster/failover cluster/migration
 cluster/txn
+lua/scripts
 lua/registry lua/library
 lua/script
 lua/rewrite

@@ -27,10 +27,10 @@ VALKEY = os.environ.get("KEYWAY_VALKEY_SERVER", "valkey-server")
 SEED = int(os.environ.get("KEYWAY_TEST_SEED", "0")) or random.SystemRandom().randrange(1, 1 << 31)
 SAMPLES = 60  # generated requests per command
 
-SOURCES = ["tests/tools/command_probe.c", "cluster/catalog/command.c", "cluster/catalog/command_docs.c", "cluster/catalog/command_keys.c",
-           "cluster/catalog/command_learn.c", "cluster/catalog/command_reply.c", "cluster/catalog/declared.c",
-           "cluster/catalog/serving.c", "base/alloc.c", "base/arg.c", "base/clock.c", "base/dialect.c", "base/error.c",
-           "base/glob.c", "base/json.c", "base/log.c", "base/log_format.c", "base/resp/cursor.c", "base/str.c"]
+SOURCES = ["tests/tools/command_probe.c", "cluster/catalog/command.c", "cluster/catalog/command_keys.c",
+           "cluster/catalog/command_learn.c", "cluster/catalog/command_reply.c", "cluster/catalog/serving.c",
+           "base/alloc.c", "base/arg.c", "base/clock.c", "base/dialect.c", "base/error.c", "base/glob.c", "base/json.c",
+           "base/log.c", "base/resp/command.c", "base/resp/reader.c", "base/str.c"]
 
 
 class ErrorReply(str):

@@ -26,6 +26,7 @@
 #include "cluster/txn/coordinator.h"
 #include "lua/registry/scripts.h"
 #include "lua/script/script.h"
+#include "lua/scripts/embedded.h"
 #include "module/api.h"
 #include "module/steps.h"
 
@@ -294,7 +295,7 @@ static void open_model(const char *mutation) {
     lua_register(lua, "run_in_module", lua_run_in_module);
     if (luaL_dofile(lua, "tests/unit/cluster/txn_sim/model.lua")) fail_msg("%s", lua_tostring(lua, -1));
     call_model("intercept", "s", mutation);
-    call_model("load", "ss", kw_txn_hop_script()->sha1, kw_txn_hop_script()->text.data);
+    call_model("load", "ss", kw_lua_hop_script()->sha1, kw_lua_hop_script()->text.data);
     static const char *const sources[] = {WRITE_SCRIPT, READ_SCRIPT, HOME_READ_SCRIPT};
     for (size_t i = 0; i < KW_ARRAY_LEN(sources); i++) {
         call_model("load", "ss", runtime_of(sources[i])->sha1, runtime_of(sources[i])->text.data);
@@ -324,8 +325,11 @@ static enum kw_txn_locking locking(void *ctx, const char **reason) {
 }
 
 static struct kw_txn_options new_options(void) {
-    struct kw_txn_options options = {
-        .cluster = {known_shard_of, locking, NULL}, .timeout_us = 2000ULL * MS, .durable = world.durable};
+    struct kw_txn_options options = {.cluster = {known_shard_of, locking, NULL},
+                                     .hop_script = kw_lua_hop_script(),
+                                     .read_script = kw_lua_read_script(),
+                                     .timeout_us = 2000ULL * MS,
+                                     .durable = world.durable};
     snprintf(options.name, sizeof(options.name), "run%u", ++world.run_count);
     return options;
 }
