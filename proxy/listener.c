@@ -40,6 +40,7 @@ struct kw_listener {
 };
 
 static long long port_of(const struct kw_settings *settings, unsigned kind) {
+    KW_ASSERT(kind < KW_PORT_KINDS);
     const long long ports[KW_PORT_KINDS] = {settings->port,
                                             settings->cluster_port,
                                             settings->tls.port,
@@ -183,6 +184,7 @@ static void on_pause_expired(uv_timer_t *timer) {
 
 static void on_ready(uv_poll_t *poll, int status KW_UNUSED, int events KW_UNUSED) {
     struct kw_listener *listener = poll->data;
+    KW_ASSERT(!listener->closed);
     int listening = listener->fds[poll - listener->polls];
     unsigned kind = listener->kinds[poll - listener->polls];
     for (int i = 0; i < ACCEPT_BATCH; i++) {

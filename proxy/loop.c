@@ -218,6 +218,7 @@ static void on_tick(uv_timer_t *handle) {
 }
 
 static void free_worker_state(struct kw_worker *worker) {
+    KW_ASSERT(worker->stopping);
     kw_txn_engine_deinit(worker);
     if (worker->rbuf) kw_chunk_unref(worker->rbuf);
     kw_node_sweep(worker);
@@ -256,6 +257,7 @@ static void run(void *arg) {
 }
 
 int kw_worker_start(struct kw_worker *worker, struct kw_server *server, unsigned index) {
+    KW_ASSERT(index < server->worker_count && !worker->thread);
     worker->index = index;
     worker->server = server;
     worker->thread = kw_calloc(1, sizeof(*worker->thread));
@@ -318,6 +320,7 @@ static void on_client_message(struct kw_worker *worker, void *ctx) {
 }
 
 void kw_worker_post_client(struct kw_worker *worker, int fd, unsigned port_kind, const struct kw_origin *origin) {
+    KW_ASSERT(fd >= 0);
     struct client_message *client = kw_malloc(sizeof(*client));
     /* The ID is assigned here, not on the worker, so that IDs increase in the order in which clients were accepted. */
     uint64_t offset = atomic_fetch_add(&worker->server->next_client_id, 1) % KW_CLIENT_ID_SPAN;

@@ -280,6 +280,7 @@ static void on_startup_timeout(uv_timer_t *timer) {
 
 static void join_workers(void *arg) {
     struct kw_process *process = arg;
+    KW_ASSERT(process->stopping);
     for (unsigned i = 0; i < process->server.worker_count; i++) kw_worker_join(&process->server.workers[i]);
     atomic_store(&process->workers_done, true);
     uv_async_send(&process->server.mailbox.wakeup);

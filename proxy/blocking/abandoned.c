@@ -218,7 +218,8 @@ bool kw_abandoned_can_requeue(const struct kw_request *req) {
 }
 
 bool kw_abandoned_adopt(struct kw_link *link, struct kw_request *req) {
-    if (!pops_elements(req) || !link->connected || link->login || link->closing || req->parent) return false;
+    KW_ASSERT(req->state == KW_REQ_INFLIGHT && req->link == link);
+    if (!pops_elements(req) || link->state != KW_LINK_READY || req->parent) return false;
     kw_outq_clear(&req->reply, link->worker->pool);
     req->pipeline = NULL;
     req->flags |= KW_REQF_ABANDONED;
@@ -230,6 +231,7 @@ bool kw_abandoned_adopt(struct kw_link *link, struct kw_request *req) {
 }
 
 bool kw_abandoned_replace(struct kw_link *link, struct kw_request *placeholder, const struct kw_request *req) {
+    KW_ASSERT(!placeholder->pipeline && !placeholder->frame.chunk);
     if (!pops_elements(req) || req->parent || !req->frame.chunk || req->frame.rest.bytes) return false;
     placeholder->cmd = req->cmd;
     placeholder->slot = req->slot;
@@ -292,6 +294,7 @@ static void requeue_elements(struct kw_worker *worker, const struct kw_request *
 
 void kw_abandoned_lost(struct kw_link *link, const struct kw_request *req, const char *why) {
     static struct kw_log_limit limit;
+    KW_ASSERT(req->flags & KW_REQF_ABANDONED && link->worker->abandoned > 0);
     link->worker->abandoned--;
     kw_log_limited(&limit, KW_LOG_NOTICE,
                    "Lost the connection to node %s (%s) while canceling %s for a disconnected client. An element may "
@@ -300,11 +303,13 @@ void kw_abandoned_lost(struct kw_link *link, const struct kw_request *req, const
 }
 
 void kw_abandoned_on_reply(struct kw_link *link, struct kw_request *req) {
+    KW_ASSERT(req->flags & KW_REQF_ABANDONED && link->worker->abandoned > 0);
     link->worker->abandoned--;
     kw_abandoned_requeue(link->worker, req, 0);
 }
 
 void kw_abandoned_requeue(struct kw_worker *worker, const struct kw_request *req, unsigned ns) {
+    KW_ASSERT(pops_elements(req));
     struct kw_str key = {0};
     size_t count = 0;
     char *text = kw_request_copy_reply(req);

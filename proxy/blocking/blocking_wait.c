@@ -107,6 +107,7 @@ static void require_new_answers(struct wait *wait) {
 /* Sends a command to the node that tracks the key. `on_reply` gets a lost reply if that is not possible. */
 static void send_query(struct wait *wait, size_t source, struct kw_str *frame,
                        void (*on_reply)(struct kw_internal_call *own, char *text, size_t len)) {
+    KW_ASSERT(source < wait->spec.source_count);
     struct kw_link *link = kw_tracked_keys_link(&wait->engine->waits->keys, wait->sources[source].key->tracker_id);
     struct query *query = kw_malloc(sizeof(*query));
     *query = (struct query){{on_reply}, wait, source};
@@ -116,6 +117,7 @@ static void send_query(struct wait *wait, size_t source, struct kw_str *frame,
 }
 
 static void finish_query(struct query *query, char *text) {
+    KW_ASSERT(query->wait->pending > 0);
     query->wait->engine->waits_due |= --query->wait->pending == 0;
     kw_free(text);
     kw_free(query);
@@ -226,6 +228,7 @@ static void finish_wait(struct wait *wait, struct kw_str *reply) {
     struct kw_txn_engine *engine = wait->engine;
     TAILQ_REMOVE(&engine->waits->queue, wait, entry);
     if (wait->is_awake) TAILQ_REMOVE(&engine->waits->awake, wait, awake_entry);
+    KW_ASSERT(engine->waits->count > 0);
     engine->waits->count--;
     record_group_reads(wait);
     if (wait->client->pipeline) wait->client->pipeline->blocked = false;
@@ -667,6 +670,7 @@ void kw_txn_waits_tick(struct kw_txn_engine *engine) {
 /* ---- Setup */
 
 void kw_txn_wait(struct kw_worker *worker, struct kw_request *client, const struct kw_txn_wait_spec *spec) {
+    KW_ASSERT(client->flags & KW_REQF_ASYNC);
     struct kw_txn_engine *engine = kw_txn_engine_of(worker);
     struct wait *wait = kw_calloc(1, sizeof(*wait) + spec->source_count * sizeof(*wait->sources));
     if (!engine->waits) {

@@ -16,6 +16,7 @@
 #include "base/arg.h"
 #include "base/str.h"
 
+struct kw_call;
 struct kw_txn_engine;
 struct kw_request;
 struct kw_worker;
@@ -38,6 +39,9 @@ struct kw_txn_wait_spec {
     enum kw_txn_reply_shape shape;
     struct kw_streams *streams; /* for XREAD and XREADGROUP, otherwise NULL; the wait takes ownership */
 };
+
+/* Starts a cross-slot command if it blocks (cross_slot.c). Otherwise, returns false. */
+bool kw_cross_slot_try_block(const struct kw_call *call);
 
 /* Completes `client`, which has KW_REQF_ASYNC and a frame, when there is data or on timeout. Copies `spec`. */
 void kw_txn_wait(struct kw_worker *worker, struct kw_request *client, const struct kw_txn_wait_spec *spec);

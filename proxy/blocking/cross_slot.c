@@ -11,7 +11,7 @@
 #include "proxy/request/names.h"
 #include "proxy/request/visit.h"
 #include "proxy/session/call.h"
-#include "proxy/txn/cross_slot.h"
+#include "proxy/upstream/key_locks.h"
 
 static const struct form {
     const char *name, *nonblocking;
@@ -89,8 +89,15 @@ static bool parse_stream_args(const struct kw_command *cmd, const struct kw_arg 
     return spec->streams != NULL;
 }
 
-void kw_cross_slot_block(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                         size_t argc) {
+bool kw_cross_slot_try_block(const struct kw_call *call) {
+    struct kw_session *session = call->session;
+    const struct kw_command *cmd = call->cmd;
+    const struct kw_arg *argv = call->argv;
+    size_t argc = call->argc;
+    /* A write that cannot run is rejected at once, instead of when an element arrives. */
+    if (!kw_txn_command_blocks(cmd, argv, argc) ||
+        (cmd->flags & KW_CMD_WRITE && kw_worker_lacks_module(session->worker)))
+        return false;
     struct kw_pipeline *pipeline = &session->pipeline;
     const struct form *form = find_form(cmd);
     const struct kw_arg *timeout = cmd->serving->timeout == KW_TIMEOUT_FIRST ? &argv[1] : &argv[argc - 1];
@@ -103,14 +110,14 @@ void kw_cross_slot_block(struct kw_session *session, const struct kw_command *cm
                           cmd->name);
         kw_command_send_reply(session, &frame);
         kw_str_deinit(&frame);
-        return;
+        return true;
     }
     if (form && form->where) where = (struct kw_arg){form->where, strlen(form->where)};
     if (form) parse_pop_args(form, argv, argc, &where, &spec);
     if (form ? parse_timeout(timeout, now_us, &spec.deadline_us, &frame)
              : parse_stream_args(cmd, argv, argc, now_us, &spec, &frame)) {
         struct kw_request *req = kw_request_new_async(pipeline, cmd);
-        req->replicas = session->worker->keyspace.names_durable;
+        req->replicas = call->replicas;
         if (pipeline->ns) kw_names_mark(req, pipeline->ns);
         kw_resp_command_argv(&frame, argv, argc);
         (void)kw_request_copy_frame(session->worker, req, frame.data, frame.len); /* needed to push elements back */
@@ -120,4 +127,5 @@ void kw_cross_slot_block(struct kw_session *session, const struct kw_command *cm
         kw_command_send_reply(session, &frame);
     }
     kw_str_deinit(&frame);
+    return true;
 }

@@ -6,6 +6,7 @@
 #include <sys/ioctl.h>
 #include <sys/socket.h>
 
+#include "base/base.h"
 #include "proxy/blocking/abandoned.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
@@ -71,6 +72,7 @@ void kw_delivery_settle(struct kw_session *session) {
     while ((copy = session->cold->unconfirmed)) {
         session->cold->unconfirmed = copy->queue_next;
         copy->queue_next = NULL;
+        KW_ASSERT(worker->abandoned > 0);
         worker->abandoned--;
         if (!delivered && !worker->stopping) kw_abandoned_requeue(worker, copy, copy->ns);
         kw_request_free(worker, copy);

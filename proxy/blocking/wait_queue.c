@@ -148,6 +148,7 @@ bool kw_wait_queue_has_ticket(const struct kw_request *req) {
 /* ---- Entering and leaving */
 
 static void add_admitted(struct queue *queue, struct kw_waiter *waiter) {
+    KW_ASSERT(queue->admitted_count < ADMITTED_MAX);
     TAILQ_INSERT_TAIL(&queue->admitted, waiter, entry);
     queue->admitted_count++;
     waiter->state = ADMITTED;
@@ -173,6 +174,7 @@ static struct queue *queue_of(struct kw_worker *worker, const struct kw_request 
 /* After a failed lookup, the command goes to the node by itself, where it gets the same error or redirect. */
 static void on_lookup(struct kw_link *link KW_UNUSED, struct kw_request *lookup, const char *text, size_t len) {
     struct kw_waiter *waiter = lookup->context;
+    KW_ASSERT(waiter->lookups > 0);
     if (waiter->req && !kw_blocking_apply_lookup(waiter->req, lookup, text, len)) waiter->state = PASSED;
     if (--waiter->lookups > 0) return;
     if (waiter->req)
@@ -214,6 +216,7 @@ static void enter(struct kw_worker *worker, struct kw_waiter *waiter) {
 }
 
 bool kw_wait_queue_admit(struct kw_request *req) {
+    KW_ASSERT(req->state == KW_REQ_PARKED && kw_request_is_blocking(req));
     struct kw_pipeline *pipeline = req->pipeline;
     struct kw_worker *worker = pipeline->worker;
     if (!pipeline->waiter) {
@@ -248,6 +251,7 @@ static uint64_t stranded_since_us(const struct kw_waiter *waiter) {
 static void admit_next(struct queue *queue) {
     struct kw_waiter *next = TAILQ_FIRST(&queue->asleep);
     if (next) {
+        KW_ASSERT(next->state == ASLEEP);
         TAILQ_REMOVE(&queue->asleep, next, entry);
         add_admitted(queue, next);
         (void)has_moved_key(next->req);
@@ -277,6 +281,7 @@ void kw_wait_queue_leave(struct kw_pipeline *pipeline, const struct kw_request *
                 queue->blocked_us = now_us(queue);
         }
         TAILQ_REMOVE(&queue->admitted, waiter, entry);
+        KW_ASSERT(queue->admitted_count > 0);
         queue->admitted_count--;
         admit_next(queue);
     }
@@ -405,7 +410,7 @@ static void check_node(struct queue *queue) {
 static void tick_admitted(struct queue *queue, struct kw_waiter *waiter) {
     struct kw_request *req = waiter->req;
     uint64_t now = now_us(queue);
-    if (req->state != KW_REQ_INFLIGHT || !req->link->connected || req->link->login) return;
+    if (req->state != KW_REQ_INFLIGHT || req->link->state != KW_LINK_READY) return;
     queue->alive_us = now;
     if (!waiter->overdue_us && now - waiter->sent_us >= BLOCKED_US) waiter->overdue_us = now;
     if (waiter->overdue_us && waiter->overdue_us <= queue->checked_us && queue->blocked_us < queue->checked_us)
@@ -501,6 +506,7 @@ static bool share_key(const struct kw_blocked_place *a, const struct kw_blocked_
 }
 
 void kw_blocked_order_join(struct kw_request *req, uint64_t keys) {
+    KW_ASSERT(kw_request_is_blocking(req));
     if (!req->place) {
         req->place = kw_malloc(sizeof(*req->place));
         *req->place = (struct kw_blocked_place){.worker = req->pipeline->worker,
@@ -554,6 +560,7 @@ void kw_blocked_order_leave(struct kw_request *req) {
     pthread_mutex_lock(&mutex);
     if (place->older) place->older->younger = place->younger;
     *(place->younger ? &place->younger->older : &youngest) = place->older;
+    KW_ASSERT(length > 0);
     length--;
     for (const struct kw_blocked_place *next = place->younger; next && place->keys; next = next->younger) {
         if (next->slot != place->slot || !(next->keys & place->keys)) continue;

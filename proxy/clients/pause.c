@@ -100,19 +100,21 @@ static bool script_is_read_only(const struct kw_script *script) {
            kw_script_declares_no_writes(script->text.data, script->text.len);
 }
 
-bool kw_pause_may_write(const struct kw_session *session, const struct kw_command *cmd) {
-    if (cmd->traits & KW_TRAIT_EXEC) return kw_transaction_length(session) > 0 && session->queued_write;
-    if (!(cmd->flags & (KW_CMD_WRITE | KW_CMD_MAY_REPLICATE))) return false;
-    return !script_is_read_only(session->worker->scripts.current.script);
+bool kw_pause_may_write(const struct kw_call *call) {
+    if (call->cmd->traits & KW_TRAIT_EXEC)
+        return kw_transaction_length(call->session) > 0 && call->session->queued_write;
+    if (!(call->cmd->flags & (KW_CMD_WRITE | KW_CMD_MAY_REPLICATE))) return false;
+    return !script_is_read_only(call->script);
 }
 
-bool kw_pause_defer(struct kw_session *session, const struct kw_command *cmd) {
+bool kw_pause_defer(const struct kw_call *call) {
+    struct kw_session *session = call->session;
     struct kw_worker *worker = session->worker;
     struct kw_alert *alert = worker->alert;
     uint32_t kind = kw_alert_flags(alert) & KW_ALERT_PAUSE;
     /* A monitor is not paused, as in Redis. */
     if (!kind || session->monitor) return false;
-    if (!(kind & KW_ALERT_PAUSE_ALL) && !kw_pause_may_write(session, cmd)) return false;
+    if (!(kind & KW_ALERT_PAUSE_ALL) && !kw_pause_may_write(call)) return false;
     uint64_t us = remaining_us(alert);
     if (us == 0) {
         uv_mutex_lock(&alert->lock);

@@ -15,9 +15,9 @@ extern const struct kw_peer_command kw_client_pause_command, kw_client_unpause_c
 void kw_pause_recheck(struct kw_server *server);
 
 /* Returns true if CLIENT PAUSE WRITE delays the command. Scripts that are declared read-only are not delayed. */
-bool kw_pause_may_write(const struct kw_session *session, const struct kw_command *cmd);
+bool kw_pause_may_write(const struct kw_call *call);
 /* Returns true if the command must wait, and marks the session to resume when the pause ends. Worker thread only. */
-bool kw_pause_defer(struct kw_session *session, const struct kw_command *cmd);
+bool kw_pause_defer(const struct kw_call *call);
 
 /* Initialize and close the worker's pause expiry timer. */
 void kw_pause_worker_init(struct kw_worker *worker);

@@ -9,6 +9,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "base/metrics/sketch.h"
 #include "cluster/keyspace/namespace.h"
 #include "cluster/slot.h"
@@ -80,6 +81,7 @@ static uint8_t hash_of(const struct item *item, size_t len) {
 
 /* `slot` is -1 for a cross-slot command. */
 static void record_sample(struct kw_hot_keys *hot, const struct kw_arg *key, int slot) {
+    KW_ASSERT(slot < KW_SLOT_COUNT);
     size_t len = key->len < NAME_MAX_BYTES ? key->len : NAME_MAX_BYTES;
     if (!key->data) return;
     if (!hot->periods[0]) hot->periods[0] = kw_calloc(1, sizeof(struct kw_hot_period));
@@ -104,6 +106,7 @@ uint32_t kw_hot_keys_take_latest(struct kw_hot_keys *hot, struct kw_arg *key) {
 }
 
 KW_NOINLINE void kw_hot_keys_sample(struct kw_hot_keys *hot, const struct kw_plan *plan, const struct kw_arg *argv) {
+    KW_ASSERT(hot->countdown < 0);
     bool one_slot = plan->kind == KW_PLAN_FORWARD || plan->kind == KW_PLAN_EXCLUSIVE;
     for (; hot->countdown < 0; hot->countdown += next_gap(hot)) {
         if (plan->key_count > 0) {
@@ -115,6 +118,7 @@ KW_NOINLINE void kw_hot_keys_sample(struct kw_hot_keys *hot, const struct kw_pla
 }
 
 KW_NOINLINE void kw_hot_keys_sample_one(struct kw_hot_keys *hot, int slot, const struct kw_arg *argv) {
+    KW_ASSERT(hot->countdown < 0);
     for (; hot->countdown < 0; hot->countdown += next_gap(hot)) record_sample(hot, &argv[1], slot);
 }
 

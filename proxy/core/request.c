@@ -54,6 +54,7 @@ KW_INLINE struct kw_request *kw_request_new(struct kw_worker *worker) {
 }
 
 void kw_request_trim(struct kw_worker *worker) {
+    KW_ASSERT(worker->requests.free_low <= worker->requests.free_count);
     size_t unneeded =
         worker->requests.free_low > FREE_REQUESTS_KEPT ? worker->requests.free_low - FREE_REQUESTS_KEPT : 0;
     for (; unneeded > 0; unneeded--) {
@@ -188,6 +189,7 @@ char *kw_request_copy_reply(const struct kw_request *req) {
 
 bool kw_request_has_error(const struct kw_request *req, const char *code) {
     char head[32];
+    KW_ASSERT(strlen(code) < sizeof(head) - 2);
     return kw_resp_is_error(head, kw_outq_peek(&req->reply, head, sizeof(head)), code);
 }
 
@@ -217,6 +219,7 @@ void kw_request_reply_error(struct kw_worker *worker, struct kw_request *req, co
 }
 
 struct kw_group *kw_group_new(uint32_t part_count, uint32_t key_count) {
+    KW_ASSERT(part_count > 0);
     size_t parts_bytes = part_count * sizeof(struct kw_request *);
     struct kw_group *group = kw_calloc(1, sizeof(*group) + parts_bytes + key_count * sizeof(uint32_t));
     group->parts = (struct kw_request **)(group + 1);

@@ -34,6 +34,7 @@ struct kw_message {
 };
 
 bool kw_mailbox_call(struct kw_mailbox *mailbox, kw_thread_fn *fn, void *ctx) {
+    KW_ASSERT(fn);
     struct kw_message *message = kw_malloc(sizeof(*message));
     uv_mutex_lock(&mailbox->lock);
     bool open = !mailbox->closed;
@@ -48,6 +49,7 @@ bool kw_mailbox_call(struct kw_mailbox *mailbox, kw_thread_fn *fn, void *ctx) {
 }
 
 void kw_mailbox_run(struct kw_mailbox *mailbox, struct kw_worker *worker) {
+    KW_ASSERT(!worker || mailbox == &worker->mailbox);
     uv_mutex_lock(&mailbox->lock);
     struct kw_message *newest = mailbox->newest, *oldest = NULL, *next;
     mailbox->newest = NULL;
@@ -66,6 +68,7 @@ void kw_mailbox_run(struct kw_mailbox *mailbox, struct kw_worker *worker) {
 
 bool kw_mailbox_close_if_empty(struct kw_mailbox *mailbox) {
     uv_mutex_lock(&mailbox->lock);
+    KW_ASSERT(!mailbox->closed);
     bool empty = mailbox->closed = mailbox->newest == NULL;
     uv_mutex_unlock(&mailbox->lock);
     return empty;
@@ -97,6 +100,7 @@ static void walk_step(struct kw_worker *worker, void *ctx) {
 
 void kw_server_walk(struct kw_server *server, struct kw_mailbox *home, kw_thread_fn *visit, kw_thread_fn *done,
                     void *ctx) {
+    KW_ASSERT(visit && done);
     struct walk *walk = kw_malloc(sizeof(*walk));
     *walk = (struct walk){server, 0, home, visit, done, ctx};
     walk_step(NULL, walk);
@@ -113,6 +117,7 @@ struct barrier {
 
 static void finish_barrier(struct kw_worker *worker KW_UNUSED, void *ctx) {
     struct barrier *barrier = ctx;
+    KW_ASSERT(atomic_load(&barrier->remaining) == 0);
     barrier->done(barrier->ctx, !atomic_load(&barrier->failed));
     kw_free(barrier);
 }
@@ -126,6 +131,7 @@ static void reach_barrier(struct kw_worker *worker, void *ctx) {
 
 void kw_server_barrier(struct kw_server *server, bool (*test)(const struct kw_worker *worker),
                        void (*done)(void *ctx, bool passed), void *ctx) {
+    KW_ASSERT(done);
     struct barrier *barrier = kw_malloc(sizeof(*barrier));
     *barrier = (struct barrier){server, server->worker_count, false, test, done, ctx};
     for (unsigned i = 0; i < server->worker_count; i++) {
@@ -159,6 +165,7 @@ static void store_budget(struct kw_client_limit *limit, struct kw_descriptors bu
 }
 
 void kw_client_limit_init(struct kw_client_limit *limit, struct kw_settings *settings, unsigned workers) {
+    KW_ASSERT(limit->workers == 0 && workers > 0);
     limit->configured = settings->maxclients;
     limit->workers = workers;
     limit->nodes = INITIAL_NODES;
@@ -167,6 +174,7 @@ void kw_client_limit_init(struct kw_client_limit *limit, struct kw_settings *set
 }
 
 void kw_client_limit_set_nodes(struct kw_client_limit *limit, struct kw_settings *settings, unsigned nodes) {
+    KW_ASSERT(limit->workers > 0);
     if (nodes > limit->nodes) limit->nodes = nodes;
     struct kw_descriptors budget = kw_descriptors_request(limit->configured, reserved_fds(limit, settings));
     if (budget.clients < settings->maxclients)

@@ -53,6 +53,7 @@ struct kw_slowlog *kw_slowlog_new(void) {
 }
 
 static struct kw_slow_entry *nth(const struct kw_slowlog *log, size_t n) {
+    KW_ASSERT(n < log->cap);
     return &log->entries[(log->first + n) & (log->cap - 1)];
 }
 
@@ -89,6 +90,7 @@ static void grow(struct kw_slowlog *log) {
 
 /* Returns an empty entry. Evicts the oldest ones beyond `max` and reuses a buffer. */
 static struct kw_slow_entry *push_entry(struct kw_slowlog *log, size_t max) {
+    KW_ASSERT(max > 0);
     struct kw_str packed = {0};
     while (log->count >= max) {
         kw_str_deinit(&packed);
@@ -187,16 +189,12 @@ static size_t pack_original_args(const struct kw_worker *worker, struct kw_str *
     return argc;
 }
 
-static struct kw_arg frames_of(const struct kw_request *req) {
-    return (struct kw_arg){req->frame.chunk->data + req->frame.off, req->frame.len};
-}
-
 static void describe_args(const struct kw_worker *worker, struct kw_slow_entry *entry, const struct kw_request *req) {
     size_t before = entry->packed.len;
     /* Show a split command as its first part, and a streamed or very large one by name only. */
     if (!req->has_call && req->group && req->group->part_count > 0 && req->group->parts[0]) req = req->group->parts[0];
     if (req->frame.chunk && !req->frame.rest.bytes && !(req->flags & KW_REQF_STREAMED)) {
-        struct kw_arg frames = frames_of(req);
+        struct kw_arg frames = kw_frame_chunk(&req->frame);
         entry->argc = req->ns && !req->has_call ? pack_original_args(worker, &entry->packed, req, &frames)
                                                 : pack_args(worker, &entry->packed, req);
     }
@@ -283,7 +281,7 @@ static bool add_queued_commands(struct kw_worker *worker, const struct kw_reques
     if (req->skip_total < 2 || req->fence || !req->frame.chunk) return false;
     uint32_t count = req->skip_total - 1;
     if (!is_slow(worker, total_us / count)) return false;
-    struct kw_arg frames = frames_of(req);
+    struct kw_arg frames = kw_frame_chunk(&req->frame);
     struct kw_str multi = {0};
     (void)pack_original_args(worker, &multi, req, &frames);
     kw_str_deinit(&multi);

@@ -13,6 +13,7 @@ void kw_stats_deinit(struct kw_stats *stats) {
 }
 
 static KW_NOINLINE void add_rows(struct kw_stats *stats, unsigned id) {
+    KW_ASSERT(id >= stats->command_count);
     size_t count = kw_command_count();
     if (count <= id) count = (size_t)id + 1;
     stats->commands = kw_realloc(stats->commands, count * sizeof(*stats->commands));
@@ -52,6 +53,7 @@ void kw_stats_rejected(struct kw_stats *stats, const struct kw_command *cmd) {
 }
 
 static void count_error(struct kw_stats *stats, const char *name, size_t len, uint64_t count) {
+    KW_ASSERT(len < KW_STATS_ERROR_NAME);
     for (unsigned i = 0; i < stats->error_count; i++) {
         if (strncmp(stats->errors[i].name, name, len) == 0 && stats->errors[i].name[len] == '\0') {
             stats->errors[i].count += count;

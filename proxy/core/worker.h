@@ -20,7 +20,6 @@
 #include "base/str.h"
 #include "cluster/catalog/planner.h"
 #include "cluster/topology/topology.h"
-#include "lua/rewrite/plan.h"
 #include "proxy/core/hot_keys.h"
 #include "proxy/core/routing.h"
 #include "proxy/core/server.h"
@@ -64,22 +63,14 @@ struct kw_request_pool {
     struct kw_chunk *park; /* one reference, or NULL; takes small frames and replies that have to wait */
 };
 
-/* The script or function that the current command calls. All zeros for other commands, and for Keyway's own scripts. */
-struct kw_current_script {
-    struct kw_script *script;  /* borrowed; the client's */
-    struct kw_script *variant; /* borrowed; what the command calls by now; NULL if the proxy does not have the script */
-    struct kw_script_plan plan;
-};
-
 /* The state of scripting that the reply path and other features share. Pointers are owned. */
 struct kw_worker_scripts {
     struct kw_script_registry *registry; /* always set; see scripting/registry.h */
     struct kw_script_cache *cache;       /* always set */
-    struct kw_current_script current;
-    unsigned writes;                /* script bodies being written to the metadata service */
-    _Atomic unsigned long_scripts;  /* flags of those in flight; see scripting/timing.h */
-    _Atomic unsigned long_running;  /* a bit for each enum kw_txn_script_state of its long-running scripts */
-    _Atomic bool kill_long_running; /* any worker may set it */
+    unsigned writes;                     /* script bodies being written to the metadata service */
+    _Atomic unsigned long_scripts;       /* flags of those in flight; see scripting/timing.h */
+    _Atomic unsigned long_running;       /* a bit for each enum kw_txn_script_state of its long-running scripts */
+    _Atomic bool kill_long_running;      /* any worker may set it */
 };
 
 /* Key renaming state that keyspace/ shares with the reply path. Pointers are owned, and NULL until needed. */
@@ -88,7 +79,6 @@ struct kw_worker_keyspace {
     uint64_t family_reported, family_reported_us; /* their last reported total, and when; see families/command.c */
     uint64_t families_polled_us;                  /* see families/switch.c */
     uint64_t families_serial;                     /* the nodes' serial of the current families; 0: they store none */
-    uint8_t names_durable;                        /* replicas that the families of the current command's keys require */
     char renamed[1024];                           /* the current command; see kw_map_single_key() */
 };
 

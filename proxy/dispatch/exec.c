@@ -21,6 +21,7 @@
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/dispatch/admit.h"
 #include "proxy/dispatch/run.h"
 #include "proxy/keyspace/command.h"
 #include "proxy/keyspace/database.h"
@@ -67,8 +68,9 @@ static bool try_cross_slot(struct kw_session *session, const struct kw_command *
  * Finds the command's slot, or -1 for any. Returns false after writing an error. Only commands with keys or
  * KW_TRAIT_MULTI_NODE are sent to a node, because other clients share the link.
  */
-static bool slot_of(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc,
-                    int *slot, struct kw_str *error) {
+static bool slot_of(const struct kw_call *call, int *slot, struct kw_str *error) {
+    struct kw_session *session = call->session;
+    const struct kw_command *cmd = call->cmd;
     struct kw_plan plan;
     *slot = -1;
     if (cmd->traits & KW_TRAIT_MULTI_NODE) return true;
@@ -76,21 +78,21 @@ static bool slot_of(struct kw_session *session, const struct kw_command *cmd, co
         kw_transaction_not_allowed(session, cmd, error);
         return false;
     }
-    kw_planner_plan(session->worker->planner, cmd, argv, argc, &plan);
-    kw_hot_keys_observe(&session->worker->hot_keys, &plan, argv);
-    if (kw_names_reserved(session, cmd, argv, argc, &plan, error)) return false;
+    kw_planner_plan(session->worker->planner, cmd, call->argv, call->argc, &plan);
+    kw_hot_keys_observe(&session->worker->hot_keys, &plan, call->argv);
+    if (kw_names_reserved(session, cmd, call->argv, call->argc, &plan, error)) return false;
     switch (plan.kind) {
     case KW_PLAN_FORWARD:
     case KW_PLAN_EXCLUSIVE:
         *slot = plan.slot;
-        if (cmd->flags & KW_CMD_MOVABLEKEYS && kw_cross_slot_may_leave_slot(session, cmd, argv, argc)) {
+        if (cmd->flags & KW_CMD_MOVABLEKEYS && kw_cross_slot_may_leave_slot(call)) {
             session->transaction->may_leave_slot = true;
-            session->transaction->needs_guard |= session->worker->scripts.current.plan.flags & KW_SCRIPT_NODE_WIDE;
+            session->transaction->needs_guard |= call->plan.flags & KW_SCRIPT_NODE_WIDE;
         }
         if (kw_client_user_allows(cmd)) return true;
         break;
     case KW_PLAN_ERROR:
-        if (plan.cross_slot && kw_names_reserved_unplanned(session, cmd, argv, argc, error)) return false;
+        if (plan.cross_slot && kw_names_reserved_unplanned(session, cmd, call->argv, call->argc, error)) return false;
         /* An MSET that lacks its last value is reported at EXEC. */
         if ((plan.cross_slot || plan.serve == KW_SERVE_SPLIT_SET) && try_cross_slot(session, cmd, error)) return true;
         if (!error->len) kw_names_clean(session->pipeline.ns, plan.error, error);
@@ -125,23 +127,21 @@ static bool slot_of_copy(struct kw_session *session, const struct kw_arg *argv, 
     return false;
 }
 
-static void append_frame(struct kw_str *to, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc,
-                         const struct kw_frame_source *frame) {
-    if (KW_UNLIKELY(kw_script_wrap_wanted(cmd))) {
-        kw_script_wrap_encode(to, cmd, argv, argc);
+static void append_frame(struct kw_str *to, const struct kw_call *call) {
+    const struct kw_frame_source *frame = call->frame;
+    if (KW_UNLIKELY(kw_script_wrap_wanted(call->cmd))) {
+        kw_script_wrap_encode(to, call->cmd, call->argv, call->argc);
         return;
     }
     if (frame->parse->is_inline) {
-        kw_resp_command_argv(to, argv, argc);
+        kw_resp_command_argv(to, call->argv, call->argc);
         return;
     }
     size_t done = 0;
     for (unsigned i = 0; i < frame->big_count; i++) {
         kw_str_append(to, frame->base + done, frame->bigs[i].at - done);
         done = frame->bigs[i].at;
-        for (const struct kw_seg *seg = frame->bigs[i].data.head; seg; seg = seg->next) {
-            kw_str_append(to, seg->chunk->data + seg->off, seg->len);
-        }
+        kw_outq_append_to(&frame->bigs[i].data, 0, to);
     }
     kw_str_append(to, frame->base + done, frame->len - done);
 }
@@ -168,6 +168,12 @@ static void record_command(struct kw_transaction *txn, const struct kw_command *
     txn->commands[txn->count++] = (uint16_t)cmd->id;
 }
 
+static void record_call(struct kw_transaction *txn, const struct kw_call *call, int slot) {
+    record_command(txn, call->cmd, slot);
+    txn->sets_seed |= call->plan.flags & KW_SCRIPT_RANDOMSEED;
+    if (txn->replicas < call->replicas) txn->replicas = call->replicas;
+}
+
 /* A fenced transaction cannot have non-atomic commands, so a no-op SELECT runs on the node. */
 static void queue_noop_select(struct kw_transaction *txn) {
     record_command(txn, kw_command_lookup("select", 6), -1);
@@ -191,27 +197,26 @@ static void count_commands(struct kw_session *session) {
     }
 }
 
-static void queue_implicit(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                           size_t argc, const struct kw_frame_source *frame) {
-    struct kw_transaction *txn = session->transaction;
+static void queue_implicit(const struct kw_call *call) {
+    struct kw_transaction *txn = call->session->transaction;
+    KW_ASSERT(txn->count == 0);
     struct kw_str error = {0};
-    int slot = kw_fenced_slot(session, cmd, argv, argc, &error);
+    int slot = kw_fenced_slot(call, &error);
     if (slot < 0) {
-        kw_command_reject(session, cmd, &error);
+        kw_command_reject(call->session, call->cmd, &error);
     } else {
-        record_command(txn, cmd, slot);
-        txn->sets_seed |= session->worker->scripts.current.plan.flags & KW_SCRIPT_RANDOMSEED;
-        txn->replicas = session->worker->keyspace.names_durable;
-        append_frame(&txn->frames, cmd, argv, argc, frame);
+        record_call(txn, call, slot);
+        append_frame(&txn->frames, call);
     }
     kw_str_deinit(&error);
 }
 
-bool kw_transaction_queue(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                          size_t argc, const struct kw_frame_source *frame) {
+bool kw_transaction_queue(const struct kw_call *call) {
+    struct kw_session *session = call->session;
+    const struct kw_command *cmd = call->cmd;
     struct kw_transaction *txn = session->transaction;
     if (txn->implicit) {
-        queue_implicit(session, cmd, argv, argc, frame);
+        queue_implicit(call);
         return true;
     }
     /* Where a nested MULTI is fatal, it is rejected like WATCH, before monitors see it. */
@@ -225,14 +230,13 @@ bool kw_transaction_queue(struct kw_session *session, const struct kw_command *c
         return true;
     }
     int slot = -1;
-    struct kw_str exec_error = {0}, call = {0};
+    struct kw_str exec_error = {0}, copy = {0};
     bool selects = cmd->serving->handler == KW_HANDLER_select;
     bool non_atomic = selects || (kw_cross_slot_is_on(session) && kw_non_atomic_supports(cmd));
-    bool copies = kw_copy_leaves_database(session, cmd, argv, argc);
+    bool copies = kw_copy_leaves_database(session, cmd, call->argv, call->argc);
     const struct kw_command *sent = copies ? kw_command_lookup("eval", 4) : cmd;
-    bool ok = copies ? slot_of_copy(session, argv, argc, &slot, &call, &exec_error, &reply)
-                     : non_atomic || kw_cluster_rejects(session, cmd, &exec_error) ||
-                           slot_of(session, cmd, argv, argc, &slot, &reply);
+    bool ok = copies ? slot_of_copy(session, call->argv, call->argc, &slot, &copy, &exec_error, &reply)
+                     : non_atomic || kw_cluster_rejects(session, cmd, &exec_error) || slot_of(call, &slot, &reply);
     if (ok && !non_atomic && txn->non_atomic) ok = kw_non_atomic_check_order(txn->non_atomic, cmd, &reply);
     bool crosses = slot >= 0 && txn->slot >= 0 && slot != txn->slot;
     if (ok && !non_atomic && (crosses || txn->cross_slot || kw_watch_spans_slots(&session->pipeline)) &&
@@ -245,26 +249,23 @@ bool kw_transaction_queue(struct kw_session *session, const struct kw_command *c
                           cmd->name, slot, txn->slot);
         ok = false;
     }
-    bool noop_select = selects && is_current_database(session, &argv[1]);
+    bool noop_select = selects && is_current_database(session, &call->argv[1]);
     if (noop_select && kw_transaction_is_fenced(session)) {
         queue_noop_select(txn);
         kw_str_resp_simple(&reply, "QUEUED");
     } else if (non_atomic) {
-        kw_non_atomic_add(&txn->non_atomic, session, txn->count, argv, argc);
+        kw_non_atomic_add(&txn->non_atomic, session, txn->count, call->argv, call->argc);
         txn->non_atomic_count++;
         txn->noop_selects += noop_select;
-        if (selects) queue_select(session, &argv[1]);
+        if (selects) queue_select(session, &call->argv[1]);
         kw_str_resp_simple(&reply, "QUEUED");
     } else if (ok) {
         if (!txn->cross_slot_error.len) (void)kw_cross_slot_accepts(session, sent, &txn->cross_slot_error);
         if (session->pipeline.database) txn->mapped_database = session->pipeline.database;
-        record_command(txn, cmd, slot);
-        txn->sets_seed |= session->worker->scripts.current.plan.flags & KW_SCRIPT_RANDOMSEED;
-        if (txn->replicas < session->worker->keyspace.names_durable)
-            txn->replicas = session->worker->keyspace.names_durable;
+        record_call(txn, call, slot);
         if (!txn->dirty && exec_error.len) append_error(&txn->frames, &exec_error);
-        if (!txn->dirty && call.len) kw_str_append(&txn->frames, call.data, call.len);
-        if (!txn->dirty && !exec_error.len && !call.len) append_frame(&txn->frames, cmd, argv, argc, frame);
+        if (!txn->dirty && copy.len) kw_str_append(&txn->frames, copy.data, copy.len);
+        if (!txn->dirty && !exec_error.len && !copy.len) append_frame(&txn->frames, call);
         kw_str_resp_simple(&reply, "QUEUED");
     } else {
         txn->dirty = true;
@@ -274,7 +275,7 @@ bool kw_transaction_queue(struct kw_session *session, const struct kw_command *c
     kw_command_send_reply(session, &reply);
     kw_str_deinit(&reply);
     kw_str_deinit(&exec_error);
-    kw_str_deinit(&call);
+    kw_str_deinit(&copy);
     /* Queued commands count towards the limit for incoming requests. */
     if (txn->frames.len + kw_non_atomic_bytes(txn->non_atomic) >
         kw_server_limits(session->worker->server)->query_buffer_max)
@@ -406,6 +407,7 @@ bool kw_transaction_has_non_atomic(const struct kw_session *session) {
 
 bool kw_transaction_exec_in_steps(struct kw_session *session, const struct kw_command *cmd) {
     struct kw_transaction *txn = session->transaction;
+    KW_ASSERT(txn->non_atomic);
     if (!txn->executing) kw_session_select(session, txn->exit_database); /* each SELECT now runs in order */
     txn->executing = true;
     enum kw_non_atomic_status step;
@@ -463,22 +465,23 @@ static void end_implicit(struct kw_session *session, const struct kw_command *cm
     kw_transaction_discard(session);
 }
 
-bool kw_transaction_run_fenced(struct kw_session *session, const struct kw_command *cmd,
-                               const struct kw_frame_source *frame, size_t argc) {
+bool kw_transaction_run_fenced(const struct kw_call *call) {
+    KW_ASSERT(call->cmd->serving->handler == KW_HANDLER_fenced);
+    struct kw_session *session = call->session;
     struct kw_worker *worker = session->worker;
     struct kw_mapped_command unwrapped;
     struct kw_str error = {0};
     long long token = 0;
     bool taken = true, implicit = !session->transaction;
-    const struct kw_command *inner = kw_fenced_parse(worker, argc, &token, &error);
+    const struct kw_command *inner = kw_fenced_parse(worker, call->argc, &token, &error);
     if (inner && set_fence(session, &worker->argv[1], token, &error) &&
-        kw_fenced_unwrap(worker, inner, frame, argc, &unwrapped, &error)) {
+        kw_fenced_unwrap(worker, inner, call->frame, call->argc, &unwrapped, &error)) {
         taken = kw_command_run_wrapped(session, inner, &unwrapped.frame, unwrapped.argc);
         kw_mapped_command_deinit(&unwrapped);
     } else {
-        kw_command_reject(session, cmd, &error);
+        kw_command_reject(session, call->cmd, &error);
     }
-    if (implicit) end_implicit(session, cmd);
+    if (implicit) end_implicit(session, call->cmd);
     kw_str_deinit(&error);
     return taken;
 }

@@ -8,13 +8,10 @@
 
 #include "proxy/session/call.h"
 
-struct kw_frame_source;
-
 kw_command_handler kw_cmd_exec;
 
 /* Queues or rejects a command and sends the reply. Returns false if the command must run immediately. */
-bool kw_transaction_queue(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                          size_t argc, const struct kw_frame_source *frame);
+bool kw_transaction_queue(const struct kw_call *call);
 
 /*
  * Returns true if non-atomic commands are queued (non_atomic.h). If so, call the next function until it returns true.
@@ -23,7 +20,6 @@ bool kw_transaction_has_non_atomic(const struct kw_session *session);
 bool kw_transaction_exec_in_steps(struct kw_session *session, const struct kw_command *cmd);
 
 /* Runs or queues the FENCED command in worker->argv, which it overwrites. Returns false if it must wait. */
-bool kw_transaction_run_fenced(struct kw_session *session, const struct kw_command *cmd,
-                               const struct kw_frame_source *frame, size_t argc);
+bool kw_transaction_run_fenced(const struct kw_call *call);
 
 #endif

@@ -23,23 +23,26 @@ static kw_command_handler *const handlers[] = {
 #include "cluster/catalog/serve_table.inc"
 };
 
-void kw_command_run(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
+void kw_command_run(const struct kw_call *call) {
+    struct kw_session *session = call->session;
+    const struct kw_command *cmd = call->cmd;
     struct kw_worker *worker = session->worker;
     struct kw_str out = worker->scratch;
     worker->scratch = (struct kw_str){0};
     kw_str_clear(&out);
     const struct kw_serving *serving = cmd->serving;
     KW_ASSERT(handlers[serving->handler]); /* a container command has no handler and never runs */
-    struct kw_command_call call = {session, cmd, argv, argc, kw_session_resp(session), &out};
+    int resp = kw_session_resp(session);
+    struct kw_command_call local = {session, cmd, call->argv, call->argc, resp, &out, call->replicas};
     const struct kw_request *previous = session->pipeline.queue_tail;
     /* These commands take microseconds, so reading the clock is worthwhile only for a low threshold. */
     bool timed = (uint64_t)kw_server_limits(worker->server)->slowlog_slower_us < 1000;
     uint64_t start_ns = timed ? uv_hrtime() : 0;
-    handlers[serving->handler](&call);
+    handlers[serving->handler](&local);
     if (!out.len) {
-        kw_slowlog_attach_call(&session->pipeline, previous, argv, argc);
+        kw_slowlog_attach_call(&session->pipeline, previous, call->argv, call->argc);
     } else if (timed) {
-        kw_slowlog_observe_call(&session->pipeline, cmd, argv, argc, (uv_hrtime() - start_ns) / 1000,
+        kw_slowlog_observe_call(&session->pipeline, cmd, call->argv, call->argc, (uv_hrtime() - start_ns) / 1000,
                                 out.data[0] == '-');
     }
     if (out.len) {

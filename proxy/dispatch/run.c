@@ -1,7 +1,4 @@
-/*
- * Looks up, plans and dispatches a command. Checks run in the same order as in Redis: unknown command, arity,
- * authentication, permissions, then the command's own. The run_*() functions return false if the command must wait.
- */
+/* Plans and dispatches a command that admit.c has let through. The run_*() functions return false if it must wait. */
 #include "proxy/dispatch/run.h"
 
 #include <string.h>
@@ -9,7 +6,6 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/dialect.h"
-#include "base/log.h"
 #include "base/resp/command.h"
 #include "base/resp/reader.h"
 #include "cluster/catalog/client_user.h"
@@ -18,7 +14,7 @@
 #include "lua/registry/calls.h"
 #include "lua/registry/scripts.h"
 #include "lua/script/script.h"
-#include "proxy/acl/access.h"
+#include "proxy/blocking/blocking_wait.h"
 #include "proxy/clients/pause.h"
 #include "proxy/commands/monitor.h"
 #include "proxy/core/alert.h"
@@ -26,6 +22,7 @@
 #include "proxy/core/server.h"
 #include "proxy/core/slowlog.h"
 #include "proxy/core/worker.h"
+#include "proxy/dispatch/admit.h"
 #include "proxy/dispatch/exec.h"
 #include "proxy/drain/clients.h"
 #include "proxy/keyspace/command.h"
@@ -51,32 +48,6 @@
 #include "proxy/txn/multi.h"
 #include "proxy/txn/watch.h"
 
-/* An invalid EXEC aborts its transaction with EXECABORT. */
-static void reject_exec(struct kw_session *session, const struct kw_str *reply) {
-    struct kw_str line = {0};
-    size_t from = strncmp(reply->data, "-ERR ", 5) == 0 ? 5 : 1;
-    kw_str_resp_error(&line, "EXECABORT Transaction discarded because of: %.*s", (int)(reply->len - from - 2),
-                      reply->data + from);
-    kw_transaction_discard(session);
-    kw_watch_release(&session->pipeline);
-    kw_command_send_reply(session, &line);
-    kw_str_deinit(&line);
-}
-
-void kw_command_reject(struct kw_session *session, const struct kw_command *cmd, const struct kw_str *reply) {
-    struct kw_worker *worker = session->worker;
-    kw_stats_error(&worker->stats, reply->data, reply->len);
-    if (cmd) kw_stats_rejected(&worker->stats, cmd);
-    if (cmd && cmd->traits & KW_TRAIT_EXEC &&
-        (kw_resp_is_error(reply->data, reply->len, "ERR") || kw_resp_is_error(reply->data, reply->len, "NOPERM") ||
-         kw_resp_is_error(reply->data, reply->len, "BUSY"))) {
-        reject_exec(session, reply);
-        return;
-    }
-    kw_transaction_mark_dirty(session);
-    kw_command_send_reply(session, reply);
-}
-
 /* Fills worker->argv from the parsed request. Returns false if out of memory. */
 static KW_INLINE bool fill_argv(struct kw_worker *worker, const struct kw_request_parse *parse, const char *base,
                                 unsigned big_count) {
@@ -91,119 +62,6 @@ static KW_INLINE bool fill_argv(struct kw_worker *worker, const struct kw_reques
         for (; count > 0; count--, args++) *argv++ = (struct kw_arg){args->big ? NULL : base + args->off, args->len};
     }
     return true;
-}
-
-/* Detects cross-protocol scripting. Like Redis, close the connection on these names, before the body can run. */
-static bool is_http(const struct kw_arg *name) {
-    return kw_arg_is(name, "post") || kw_arg_is(name, "host:");
-}
-
-/* RESP2 cannot distinguish replies from messages, so subscribers get few commands. */
-static KW_INLINE bool subscriber_may_run(const struct kw_session *session, const struct kw_command *cmd) {
-    return KW_LIKELY(!session->subscribed) || session->pipeline.resp3 || cmd->traits & KW_TRAIT_SUBSCRIBED;
-}
-
-static KW_NOINLINE void reject_subscriber(struct kw_session *session, const struct kw_command *cmd) {
-    struct kw_str *text = &session->worker->scratch;
-    kw_str_resp_error(text,
-                      "ERR Can't execute '%s': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are "
-                      "allowed in this context",
-                      cmd->name);
-    kw_command_reject(session, cmd, text);
-}
-
-/* Sends the unknown command or arity error in worker->scratch, or NOAUTH if that takes precedence. */
-static KW_NOINLINE void reject_invalid(struct kw_session *session, const struct kw_command *cmd) {
-    struct kw_str noauth = {0};
-    bool hidden = !session->authenticated && !(cmd && cmd->flags & KW_CMD_NO_AUTH) &&
-                  kw_dialect_has(KW_DIALECT_NOAUTH_FIRST) && !kw_access_login_default(session, &noauth);
-    kw_command_reject(session, cmd, hidden ? &noauth : &session->worker->scratch);
-    kw_str_deinit(&noauth);
-}
-
-static KW_NOINLINE void reject_unknown(struct kw_session *session, size_t argc_seen) {
-    struct kw_worker *worker = session->worker;
-    if (is_http(&worker->argv[0])) {
-        static struct kw_log_limit limit;
-        kw_log_limited(&limit, KW_LOG_WARNING,
-                       "Closed %s: it sent an HTTP request to the Redis port. Check the port that your health "
-                       "checks and browsers use. This could also be a cross-protocol attack.",
-                       kw_session_describe(session));
-        kw_session_close(session);
-        return;
-    }
-    kw_planner_unknown_error(&worker->scratch, worker->argv, argc_seen);
-    reject_invalid(session, NULL);
-}
-
-enum admission { ADMITTED, UNKNOWN_COMMAND, UNKNOWN_SUBCOMMAND, WRONG_ARITY, UNAUTHENTICATED, SUBSCRIBED };
-
-/*
- * The checks that every command passes, buffered or streamed, before those of the user's permissions. Sets `*found` to
- * the command or subcommand, and has no other effect. worker->argv holds `argc_seen` of the `argc` arguments.
- */
-static KW_INLINE enum admission admit(const struct kw_session *session, size_t argc, size_t argc_seen,
-                                      const struct kw_command **found) {
-    const struct kw_arg *argv = session->worker->argv;
-    const struct kw_command *cmd = *found = argv[0].data ? kw_command_lookup(argv[0].data, argv[0].len) : NULL;
-    if (KW_UNLIKELY(!cmd || !kw_command_is_accepted(cmd))) return UNKNOWN_COMMAND;
-    if (KW_UNLIKELY(cmd->container && argc_seen > 1)) {
-        cmd = argv[1].data ? kw_command_lookup_sub(cmd, argv[1].data, argv[1].len) : NULL;
-        if (!cmd || !kw_command_is_accepted(cmd)) return UNKNOWN_SUBCOMMAND;
-        *found = cmd;
-    }
-    if (KW_UNLIKELY(!kw_command_arity_ok(cmd, argc))) return WRONG_ARITY;
-    if (KW_UNLIKELY(!session->authenticated && !(cmd->flags & KW_CMD_NO_AUTH))) return UNAUTHENTICATED;
-    return subscriber_may_run(session, cmd) ? ADMITTED : SUBSCRIBED;
-}
-
-/*
- * Unlike NOAUTH, LOADING and LIMIT pass by themselves, and the next command may then run. Some clients ignore an error
- * from the SELECT that they send when they connect, and would use database 0. SELECT therefore runs now, and the login
- * checks the user's permission for it (proxy/session/session.c).
- */
-static bool may_precede_login(const struct kw_session *session, const struct kw_command *cmd,
-                              const struct kw_str *error) {
-    return cmd->serving->handler == KW_HANDLER_select && session->worker->argv[1].data &&
-           !kw_resp_is_error(error->data, error->len, "NOAUTH");
-}
-
-static void run_unauthenticated(struct kw_session *session, const struct kw_command *cmd, size_t argc,
-                                struct kw_str *error) {
-    if (!may_precede_login(session, cmd, error)) {
-        kw_command_reject(session, cmd, error);
-        return;
-    }
-    kw_str_clear(error);
-    kw_command_run(session, cmd, session->worker->argv, argc);
-}
-
-/* Sends the reply and returns true, unless the command may continue after all. */
-static KW_NOINLINE bool rejects_unadmitted(struct kw_session *session, const struct kw_command *cmd,
-                                           enum admission admission, size_t argc) {
-    struct kw_str *text = &session->worker->scratch;
-    if (admission == UNKNOWN_COMMAND) {
-        reject_unknown(session, argc);
-    } else if (admission == UNKNOWN_SUBCOMMAND) {
-        kw_planner_unknown_sub_error(text, cmd, session->worker->argv);
-        reject_invalid(session, cmd);
-    } else if (admission == WRONG_ARITY) {
-        kw_planner_arity_error(text, cmd);
-        reject_invalid(session, cmd);
-    } else if (admission == UNAUTHENTICATED && !kw_access_login_default(session, text)) {
-        run_unauthenticated(session, cmd, argc, text);
-    } else if (!subscriber_may_run(session, cmd) && !session->checked) { /* run_checked() reports NOPERM first */
-        reject_subscriber(session, cmd);
-    } else {
-        return false;
-    }
-    return true;
-}
-
-/* Records the start of an admitted command, which uses up the options that apply only to the next one. */
-static KW_INLINE void begin_command(struct kw_session *session, const struct kw_command *cmd) {
-    session->last_command = (uint16_t)(cmd->id + 1);
-    if (KW_UNLIKELY(session->pipeline.tracking)) kw_tracking_next_command(session, cmd);
 }
 
 /* Creates and enqueues a request. */
@@ -253,11 +111,12 @@ void kw_command_send(struct kw_session *session, struct kw_request *req, const s
 }
 
 /* Prepares a script call. An EVALSHA records which scripts are known now; see lua/registry/scripts.h. */
-static void prepare_script_call(struct kw_worker *worker, struct kw_request *req) {
-    req->script = kw_script_retain(worker->scripts.current.script);
+static void prepare_script_call(const struct kw_call *call, struct kw_request *req) {
+    const struct kw_worker *worker = call->session->worker;
+    req->script = kw_script_retain(call->script);
     bool migrating =
         worker->routes.any_open || worker->server->migration_id; /* slots may be migrating: see request/send.c */
-    unsigned effects = req->script ? worker->scripts.current.plan.flags : KW_SCRIPT_ANY_KEY;
+    unsigned effects = req->script ? call->plan.flags : KW_SCRIPT_ANY_KEY;
     req->sets_seed = effects & KW_SCRIPT_RANDOMSEED;
     if (migrating && req->slot >= 0 && effects & KW_SCRIPT_USE_AFTER_DELETE) {
         req->guard = KW_GUARD_WANTED;
@@ -268,15 +127,18 @@ static void prepare_script_call(struct kw_worker *worker, struct kw_request *req
     req->logical_time = kw_scripts_sequence(worker->server->scripts);
 }
 
-static void forward(struct kw_session *session, const struct kw_command *cmd, const struct kw_frame_source *frame,
-                    const struct kw_plan *plan, size_t argc) {
+static void forward(const struct kw_call *call, const struct kw_plan *plan) {
+    struct kw_session *session = call->session;
+    const struct kw_command *cmd = call->cmd;
+    const struct kw_frame_source *frame = call->frame;
     struct kw_worker *worker = session->worker;
     struct kw_request *req = request_for(session, cmd, plan->slot);
     const char *bytes = frame->base;
     size_t len = frame->len;
+    req->replicas = call->replicas;
     if (plan->key_count > 1) req->flags |= KW_REQF_MULTIKEY;
     if (plan->slot < 0 && !kw_client_user_allows(cmd)) req->flags |= KW_REQF_ADMIN;
-    if (KW_UNLIKELY(req->flags & KW_REQF_SCRIPT)) prepare_script_call(worker, req);
+    if (KW_UNLIKELY(req->flags & KW_REQF_SCRIPT)) prepare_script_call(call, req);
     if (KW_UNLIKELY(session->pipeline.ns)) {
         kw_names_mark(req, session->pipeline.ns);
         if (frame->original_cmd) req->cmd = frame->original_cmd;
@@ -284,7 +146,7 @@ static void forward(struct kw_session *session, const struct kw_command *cmd, co
     if (KW_UNLIKELY(cmd->traits & KW_TRAIT_CURSOR)) req->flags |= KW_REQF_RUN;
     if (KW_UNLIKELY(plan->serve == KW_SERVE_PUBLISH)) {
         req->flags |= KW_REQF_PUBLISH;
-        if (plan->slot < 0 && kw_pubsub_route(worker, req, worker->argv, &worker->scratch)) {
+        if (plan->slot < 0 && kw_pubsub_route(worker, req, call->argv, &worker->scratch)) {
             kw_command_send(session, req, &worker->scratch);
             return;
         }
@@ -300,9 +162,9 @@ static void forward(struct kw_session *session, const struct kw_command *cmd, co
     if (KW_UNLIKELY(frame->parse->is_inline || guarded)) {
         kw_str_clear(&worker->scratch);
         if (guarded) {
-            kw_script_wrap_encode(&worker->scratch, cmd, worker->argv, argc);
+            kw_script_wrap_encode(&worker->scratch, cmd, call->argv, call->argc);
         } else {
-            kw_resp_command_argv(&worker->scratch, worker->argv, argc); /* nodes do not get inline commands */
+            kw_resp_command_argv(&worker->scratch, call->argv, call->argc); /* nodes do not get inline commands */
         }
         bytes = worker->scratch.data;
         len = worker->scratch.len;
@@ -327,6 +189,7 @@ static void forward(struct kw_session *session, const struct kw_command *cmd, co
 static bool flatten(struct kw_worker *worker, const struct kw_frame_source *frame, uint32_t arg, struct kw_outq *keep) {
     unsigned nth = 0;
     for (uint32_t i = 0; i < arg; i++) nth += frame->parse->args[i].big;
+    KW_ASSERT(nth < frame->big_count);
     struct kw_outq *data = &frame->bigs[nth].data;
     struct kw_chunk *chunk = kw_chunk_new_try(worker->pool, data->bytes);
     if (!chunk) return false;
@@ -351,7 +214,8 @@ static bool needs_contiguous(const struct kw_command *cmd, uint32_t arg, size_t 
 static bool flatten_large_args(struct kw_session *session, const struct kw_command *cmd,
                                const struct kw_frame_source *frame, struct kw_outq *keep) {
     const struct kw_request_parse *parse = frame->parse;
-    bool all = session->user->restricted; /* any argument may be a channel or a privileged option */
+    /* For a restricted user, any argument may be a channel or a privileged option. */
+    bool all = session->user->restricted || !session->authenticated;
     /* It may become a cross-slot transaction. */
     const struct kw_limits *limits = kw_server_limits(session->worker->server);
     bool is_split = cmd->serving->how == KW_SERVE_SPLIT_SET && !limits->mset_atomic;
@@ -365,20 +229,15 @@ static bool flatten_large_args(struct kw_session *session, const struct kw_comma
 }
 
 /* Splits the command. Large values are passed by the index of their argument. */
-static void split(struct kw_session *session, const struct kw_command *cmd, const struct kw_frame_source *frame,
-                  const struct kw_plan *plan, size_t argc) {
-    struct kw_worker *worker = session->worker;
-    if (frame->big_count == 0) {
-        kw_split_request(&session->pipeline, cmd, plan, worker->argv, NULL);
-        return;
-    }
-    struct kw_outq *by_arg = kw_calloc(argc, sizeof(*by_arg));
-    unsigned nth = 0;
-    for (size_t i = 0; i < argc; i++) {
+static void split(const struct kw_call *call, const struct kw_plan *plan) {
+    const struct kw_frame_source *frame = call->frame;
+    struct kw_outq *by_arg = frame->big_count ? kw_calloc(call->argc, sizeof(*by_arg)) : NULL;
+    for (size_t i = 0, nth = 0; by_arg && i < call->argc; i++) {
         if (frame->parse->args[i].big) kw_outq_splice(&by_arg[i], &frame->bigs[nth++].data);
     }
-    kw_split_request(&session->pipeline, cmd, plan, worker->argv, by_arg);
-    for (size_t i = 0; i < argc; i++) kw_outq_clear(&by_arg[i], worker->pool);
+    kw_split_request(&call->session->pipeline, call->cmd, plan, call->argv, by_arg, call->replicas);
+    if (!by_arg) return;
+    for (size_t i = 0; i < call->argc; i++) kw_outq_clear(&by_arg[i], call->session->worker->pool);
     kw_free(by_arg);
 }
 
@@ -421,10 +280,11 @@ static bool must_wait(struct kw_session *session, const struct kw_command *cmd, 
 }
 
 /* Records whether the transaction writes, for CLIENT PAUSE. */
-static void track_queued_write(struct kw_session *session, const struct kw_command *cmd) {
+static void track_queued_write(const struct kw_call *call) {
+    struct kw_session *session = call->session;
     bool first = kw_transaction_length(session) <= 1;
     bool before = !first && session->queued_write;
-    session->queued_write = before || kw_pause_may_write(session, cmd);
+    session->queued_write = before || kw_pause_may_write(call);
 }
 
 /* Performs the checks that the planner omits. Returns true if it rejected the command. */
@@ -470,76 +330,81 @@ static KW_NOINLINE bool rejects_state(struct kw_session *session, const struct k
     return true;
 }
 
-typedef void begin_fn(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc);
+static void begin_cross_slot(const struct kw_call *call) {
+    if (!kw_cross_slot_try_block(call)) kw_cross_slot_run(call);
+}
 
 /* Starts a cross-slot operation once all earlier commands have completed. */
-static KW_NOINLINE bool run_cross_slot(struct kw_session *session, const struct kw_command *cmd, size_t argc,
-                                       begin_fn *begin) {
+static KW_NOINLINE bool run_cross_slot(const struct kw_call *call, void (*begin)(const struct kw_call *call)) {
+    struct kw_session *session = call->session;
     struct kw_worker *worker = session->worker;
     kw_str_clear(&worker->scratch);
-    if (kw_names_reserved_unplanned(session, cmd, worker->argv, argc, &worker->scratch)) {
-        kw_command_reject(session, cmd, &worker->scratch);
+    if (kw_names_reserved_unplanned(session, call->cmd, call->argv, call->argc, &worker->scratch)) {
+        kw_command_reject(session, call->cmd, &worker->scratch);
         return true;
     }
     if (kw_command_awaits_earlier(session)) return false;
-    begin(session, cmd, worker->argv, argc);
+    begin(call);
     return true;
 }
 
 /* Runs a command that may use keys outside its slot. */
-static KW_NOINLINE bool run_with_undeclared_keys(struct kw_session *session, const struct kw_command *cmd, int slot,
-                                                 size_t argc) {
+static KW_NOINLINE bool run_with_undeclared_keys(const struct kw_call *call, int slot) {
+    struct kw_session *session = call->session;
     struct kw_worker *worker = session->worker;
     struct kw_str *frame = &worker->scratch;
     kw_str_clear(frame);
-    if (slot < 0 || !kw_cross_slot_wrap_script(session, cmd, worker->argv, argc, (unsigned)slot, frame))
-        return run_cross_slot(session, cmd, argc, kw_cross_slot_run);
-    struct kw_request *req = request_for(session, cmd, slot);
+    if (slot < 0 || !kw_cross_slot_wrap_script(call, (unsigned)slot, frame))
+        return run_cross_slot(call, begin_cross_slot);
+    struct kw_request *req = request_for(session, call->cmd, slot);
     req->wrapped_script = true;
-    req->sets_seed = worker->scripts.current.plan.flags & KW_SCRIPT_RANDOMSEED;
+    req->sets_seed = call->plan.flags & KW_SCRIPT_RANDOMSEED;
     req->flags |= KW_REQF_EVALSHA;
-    req->script = kw_script_retain(worker->scripts.current.script);
+    req->script = kw_script_retain(call->script);
     req->logical_time = kw_scripts_sequence(worker->server->scripts);
-    req->replicas = worker->keyspace.names_durable;
+    req->replicas = call->replicas;
     if (session->pipeline.ns) kw_names_mark(req, session->pipeline.ns);
     kw_command_send(session, req, frame);
     return true;
 }
 
 /* Handles a command that the planner rejected or that must not be split: runs it cross-slot, or sends the error. */
-static KW_NOINLINE bool run_unplannable(struct kw_session *session, const struct kw_command *cmd,
-                                        const struct kw_plan *plan, size_t argc) {
+static KW_NOINLINE bool run_unplannable(const struct kw_call *call, const struct kw_plan *plan) {
+    struct kw_session *session = call->session;
+    const struct kw_command *cmd = call->cmd;
     struct kw_worker *worker = session->worker;
-    if (kw_copy_leaves_database(session, cmd, worker->argv, argc)) return kw_copy_run(session, cmd, worker->argv, argc);
+    if (kw_copy_leaves_database(session, cmd, call->argv, call->argc))
+        return kw_copy_run(session, cmd, call->argv, call->argc);
     kw_str_clear(&worker->scratch);
     if (kw_cluster_rejects(session, cmd, &worker->scratch)) {
         /* The error is already in worker->scratch. */
     } else if (plan->kind == KW_PLAN_SPLIT || (plan->cross_slot && kw_cross_slot_is_on(session))) {
-        if (kw_cross_slot_accepts(session, cmd, &worker->scratch))
-            return run_cross_slot(session, cmd, argc, kw_cross_slot_run);
+        if (kw_cross_slot_accepts(session, cmd, &worker->scratch)) return run_cross_slot(call, begin_cross_slot);
     } else {
         kw_names_clean(session->pipeline.ns, plan->error, &worker->scratch);
     }
-    if (plan->cross_slot) kw_advice_record_rejected(worker, worker->argv, plan);
+    if (plan->cross_slot) kw_advice_record_rejected(worker, call->argv, plan);
     kw_command_reject(session, cmd, &worker->scratch);
     return true;
 }
 
-/* Runs a command whose key names are final, or queues it. Sets `queued` if a transaction queued or rejected it. */
-static KW_NOINLINE bool run_named(struct kw_session *session, const struct kw_command *cmd,
-                                  const struct kw_frame_source *frame, size_t argc, bool *queued) {
+/* Runs a command whose key names are final, or queues it. */
+static KW_NOINLINE bool run_named(struct kw_call *call) {
+    struct kw_session *session = call->session;
+    const struct kw_command *cmd = call->cmd;
+    size_t argc = call->argc;
     struct kw_worker *worker = session->worker;
     struct kw_plan plan;
     if (KW_UNLIKELY(cmd->flags & KW_CMD_NOSCRIPT)) {
         if (cmd->serving->handler == KW_HANDLER_fenced) {
-            *queued = session->transaction != NULL;
-            return kw_transaction_run_fenced(session, cmd, frame, argc);
+            call->is_queued = session->transaction != NULL;
+            return kw_transaction_run_fenced(call);
         }
         update_script_cache(session, cmd, argc);
     }
-    if (KW_UNLIKELY(session->transaction != NULL) && kw_transaction_queue(session, cmd, worker->argv, argc, frame)) {
-        track_queued_write(session, cmd);
-        *queued = true;
+    if (KW_UNLIKELY(session->transaction != NULL) && kw_transaction_queue(call)) {
+        track_queued_write(call);
+        call->is_queued = true;
         return true;
     }
     kw_planner_plan(worker->planner, cmd, worker->argv, argc, &plan);
@@ -548,7 +413,7 @@ static KW_NOINLINE bool run_named(struct kw_session *session, const struct kw_co
         if (rejects_state(session, cmd)) return true;
         session->has_watched = true;
         if (kw_cross_slot_record_watch(session, worker->argv, argc, &plan))
-            return run_cross_slot(session, cmd, argc, kw_cross_slot_watch);
+            return run_cross_slot(call, kw_cross_slot_watch);
     }
     switch (plan.kind) {
     case KW_PLAN_FORWARD:
@@ -557,25 +422,24 @@ static KW_NOINLINE bool run_named(struct kw_session *session, const struct kw_co
             rejects_reserved_keys(session, cmd, &plan, argc)) {
             break;
         }
-        if (KW_UNLIKELY(cmd->flags & KW_CMD_MOVABLEKEYS) &&
-            kw_cross_slot_may_leave_slot(session, cmd, worker->argv, argc))
-            return run_with_undeclared_keys(session, cmd, plan.slot, argc);
+        if (KW_UNLIKELY(cmd->flags & KW_CMD_MOVABLEKEYS) && kw_cross_slot_may_leave_slot(call))
+            return run_with_undeclared_keys(call, plan.slot);
         /* KW_SERVE_SLOT or KW_SERVE_WATCH, in one comparison. */
         if (KW_UNLIKELY(plan.serve >= KW_SERVE_SLOT) && rejects_forward(session, cmd, &plan)) break;
-        forward(session, cmd, frame, &plan, argc);
+        forward(call, &plan);
         break;
     case KW_PLAN_SPLIT:
         if (plan.serve != KW_SERVE_SPLIT_SUM && kw_server_limits(worker->server)->mset_atomic) {
-            return run_unplannable(session, cmd, &plan, argc);
+            return run_unplannable(call, &plan);
         }
-        if (!rejects_reserved_keys(session, cmd, &plan, argc)) split(session, cmd, frame, &plan, argc);
+        if (!rejects_reserved_keys(session, cmd, &plan, argc)) split(call, &plan);
         break;
     case KW_PLAN_LOCAL:
         if (must_wait(session, cmd, plan.kind)) return false;
         if (cmd->traits & KW_TRAIT_STATE && rejects_state(session, cmd)) break;
         if (cmd->traits & KW_TRAIT_EXEC && kw_transaction_has_non_atomic(session))
             return kw_transaction_exec_in_steps(session, cmd);
-        kw_command_run(session, cmd, worker->argv, argc);
+        kw_command_run(call);
         break;
     case KW_PLAN_SHARDS:
         if (must_wait(session, cmd, plan.kind)) return false;
@@ -584,61 +448,62 @@ static KW_NOINLINE bool run_named(struct kw_session *session, const struct kw_co
         kw_slowlog_attach_call(&session->pipeline, previous, worker->argv, argc);
         (void)must_wait(session, cmd, plan.kind); /* the next command must not overtake it either */
         break;
-    case KW_PLAN_ERROR: return run_unplannable(session, cmd, &plan, argc);
+    case KW_PLAN_ERROR: return run_unplannable(call, &plan);
     }
     return true;
 }
 
-/* Maps key names for a numbered database or key families, then runs the command. Kept out of the fast path. */
-static KW_NOINLINE bool run_renamed(struct kw_session *session, const struct kw_command *cmd,
-                                    const struct kw_frame_source *frame, size_t argc, bool *queued) {
-    struct kw_mapped_command named;
-    unsigned database = session->pipeline.database;
+/* Continues with the command that `rewrite` makes of the call, or sends its error. */
+static KW_INLINE bool run_rewritten(struct kw_call *call,
+                                    bool (*rewrite)(struct kw_call *, struct kw_mapped_command *, struct kw_str *),
+                                    bool (*next)(struct kw_call *)) {
+    struct kw_mapped_command mapped;
     struct kw_str error = {0};
-    /* These two keys belong to different databases. FENCED does not support that, which map_copy() reports. */
-    if (kw_name_rule(cmd) == KW_NAMES_COPY && !kw_transaction_is_fenced(session) &&
-        kw_copy_leaves_database(session, cmd, session->worker->argv, argc)) {
-        return session->transaction ? run_named(session, cmd, frame, argc, queued)
-                                    : kw_copy_run(session, cmd, session->worker->argv, argc);
-    }
-    if (!kw_mapped_command_init(session, cmd, frame, argc, &named, &error)) {
-        kw_command_reject(session, cmd, &error);
+    if (!rewrite(call, &mapped, &error)) {
+        kw_command_reject(call->session, call->cmd, &error);
         kw_str_deinit(&error);
         return true;
     }
-    bool taken = run_named(session, named.cmd, &named.frame, named.argc, queued);
-    kw_mapped_command_deinit(&named);
-    session->worker->keyspace.names_durable = 0;
-    session->worker->stats.in_database[database] += taken;
+    struct kw_call rewritten = *call;
+    rewritten.cmd = mapped.cmd;
+    rewritten.frame = &mapped.frame;
+    rewritten.argv = call->session->worker->argv;
+    rewritten.argc = mapped.argc;
+    bool taken = next(&rewritten);
+    call->is_queued = rewritten.is_queued;
+    kw_mapped_command_deinit(&mapped);
     return taken;
+}
+
+static bool run_mapped(struct kw_call *call) {
+    uint64_t *count = &call->session->worker->stats.in_database[call->session->pipeline.database];
+    bool taken = run_named(call);
+    *count += taken;
+    return taken;
+}
+
+/* Maps key names for a numbered database or key families, then runs the command. Kept out of the fast path. */
+static KW_NOINLINE bool run_renamed(struct kw_call *call) {
+    struct kw_session *session = call->session;
+    /* These two keys belong to different databases. FENCED does not support that, which map_copy() reports. */
+    if (kw_name_rule(call->cmd) == KW_NAMES_COPY && !kw_transaction_is_fenced(session) &&
+        kw_copy_leaves_database(session, call->cmd, call->argv, call->argc))
+        return session->transaction ? run_named(call) : kw_copy_run(session, call->cmd, call->argv, call->argc);
+    return run_rewritten(call, kw_mapped_command_init, run_mapped);
 }
 
 /* Selects lock emulation, name mapping or direct execution. */
-static inline bool run_plan(struct kw_session *session, const struct kw_command *cmd,
-                            const struct kw_frame_source *frame, size_t argc, bool *queued) {
-    const struct kw_arg *argv = session->worker->argv;
-    if (KW_LIKELY(!(session->pipeline.ns | session->worker->serves_locks)))
-        return run_named(session, cmd, frame, argc, queued);
-    if (session->worker->serves_locks && kw_emulation_applies(session, cmd, argv, argc))
-        return kw_emulation_dispatch(session, cmd, argv, argc);
-    if (!session->pipeline.ns) return run_named(session, cmd, frame, argc, queued);
-    return run_renamed(session, cmd, frame, argc, queued);
+static inline bool run_plan(struct kw_call *call) {
+    struct kw_session *session = call->session;
+    if (KW_LIKELY(!(session->pipeline.ns | session->worker->serves_locks))) return run_named(call);
+    if (session->worker->serves_locks && kw_emulation_applies(session, call->cmd, call->argv, call->argc))
+        return kw_emulation_dispatch(session, call->cmd, call->argv, call->argc);
+    return session->pipeline.ns ? run_renamed(call) : run_named(call);
 }
 
 /* Like run_plan(), but first replaces a script that must be guarded. */
-static KW_NOINLINE bool run_restricted(struct kw_session *session, const struct kw_command *cmd,
-                                       const struct kw_frame_source *frame, size_t argc, bool *queued) {
-    struct kw_mapped_command call;
-    struct kw_str error = {0};
-    if (!session->worker->scripts.current.plan.is_replaced) return run_plan(session, cmd, frame, argc, queued);
-    if (!kw_restricted_script_begin(session, cmd, frame, argc, &call, &error)) {
-        kw_command_reject(session, cmd, &error);
-        kw_str_deinit(&error);
-        return true;
-    }
-    bool taken = run_plan(session, call.cmd, &call.frame, call.argc, queued);
-    kw_mapped_command_deinit(&call);
-    return taken;
+static KW_NOINLINE bool run_restricted(struct kw_call *call) {
+    return call->plan.is_replaced ? run_rewritten(call, kw_restricted_script_begin, run_plan) : run_plan(call);
 }
 
 /*
@@ -674,8 +539,9 @@ static KW_NOINLINE bool reject_busy(struct kw_session *session, const struct kw_
 }
 
 /* The slow path while any flag of core/alert.h is set. */
-static KW_NOINLINE bool run_alert(struct kw_session *session, const struct kw_command *cmd,
-                                  const struct kw_frame_source *frame, size_t argc) {
+static KW_NOINLINE bool run_alert(struct kw_call *call) {
+    struct kw_session *session = call->session;
+    const struct kw_command *cmd = call->cmd;
     struct kw_worker *worker = session->worker;
     if (kw_monitor_rejects(session, cmd)) {
         kw_str_clear(&worker->scratch);
@@ -683,15 +549,14 @@ static KW_NOINLINE bool run_alert(struct kw_session *session, const struct kw_co
         kw_command_reject(session, cmd, &worker->scratch);
         return true;
     }
-    if (kw_alert_flags(worker->alert) & KW_ALERT_BUSY && is_blocked_by_script(session, cmd, argc))
+    if (kw_alert_flags(worker->alert) & KW_ALERT_BUSY && is_blocked_by_script(session, cmd, call->argc))
         return reject_busy(session, cmd);
-    if (kw_pause_defer(session, cmd)) return false;
+    if (kw_pause_defer(call)) return false;
     if (kw_monitor_scripts_defer(session, cmd)) return false;
     struct kw_str line = {0};
-    bool queued = false;
-    kw_monitor_format_line(session, cmd, worker->argv, frame->parse, frame->bigs, &line);
-    bool taken = run_restricted(session, cmd, frame, argc, &queued);
-    if (taken && !queued) kw_monitor_show(session, &line);
+    kw_monitor_format_line(session, cmd, worker->argv, call->frame->parse, call->frame->bigs, &line);
+    bool taken = run_restricted(call);
+    if (taken && !call->is_queued) kw_monitor_show(session, &line);
     kw_str_deinit(&line);
     return taken;
 }
@@ -743,21 +608,19 @@ static KW_INLINE bool try_single_key(struct kw_session *session, const struct kw
 
 static KW_NOINLINE bool run_any(struct kw_session *session, const struct kw_command *cmd,
                                 const struct kw_frame_source *frame, size_t argc) {
-    bool queued = false;
-    return run_plan(session, cmd, frame, argc, &queued);
+    struct kw_call call = {.session = session, .cmd = cmd, .frame = frame, .argv = session->worker->argv, .argc = argc};
+    return KW_UNLIKELY(kw_alert_flags(session->worker->alert)) ? run_alert(&call) : run_plan(&call);
 }
 
 static KW_INLINE bool run(struct kw_session *session, const struct kw_command *cmd, const struct kw_frame_source *frame,
                           size_t argc) {
-    if (KW_UNLIKELY(kw_alert_flags(session->worker->alert))) return run_alert(session, cmd, frame, argc);
-    return KW_LIKELY(cmd->single_key && try_single_key(session, cmd, frame, argc)) ||
-           run_any(session, cmd, frame, argc);
+    bool is_plain = cmd->single_key && !kw_alert_flags(session->worker->alert);
+    return KW_LIKELY(is_plain && try_single_key(session, cmd, frame, argc)) || run_any(session, cmd, frame, argc);
 }
 
-static bool may_use_undeclared_keys(const struct kw_worker *worker, const struct kw_command *cmd) {
-    const struct kw_current_script *current = &worker->scripts.current;
-    return kw_name_rule_runs_script(kw_name_rule(cmd)) &&
-           (!current->script || current->plan.flags & KW_SCRIPT_UNDECLARED_KEYS || current->plan.may_leave_slot);
+static bool may_use_undeclared_keys(const struct kw_call *call) {
+    return kw_name_rule_runs_script(kw_name_rule(call->cmd)) &&
+           (!call->script || call->plan.flags & KW_SCRIPT_UNDECLARED_KEYS || call->plan.may_leave_slot);
 }
 
 /* Runs a scripting command, unless it must wait for a script body. */
@@ -767,14 +630,11 @@ static KW_NOINLINE bool run_script(struct kw_session *session, const struct kw_c
     /* Preparing SCRIPT LOAD or SCRIPT FLUSH already has effects. */
     if (KW_UNLIKELY(kw_alert_flags(worker->alert) & KW_ALERT_BUSY) && is_blocked_by_script(session, cmd, argc))
         return reject_busy(session, cmd);
-    enum kw_script_readiness status = kw_script_registry_prepare(session, cmd, worker->argv, argc);
+    struct kw_call call = {.session = session, .cmd = cmd, .frame = frame, .argv = worker->argv, .argc = argc};
+    enum kw_script_readiness status = kw_script_registry_prepare(&call);
     if (status != KW_SCRIPT_READY) return status == KW_SCRIPT_REJECTED;
-    if (KW_UNLIKELY(session->pipeline.tracking) && may_use_undeclared_keys(worker, cmd))
-        kw_tracking_expect_any_key(session);
-    bool queued = false;
-    bool taken = KW_UNLIKELY(kw_alert_flags(worker->alert)) ? run_alert(session, cmd, frame, argc)
-                                                            : run_restricted(session, cmd, frame, argc, &queued);
-    worker->scripts.current = (struct kw_current_script){0};
+    if (KW_UNLIKELY(session->pipeline.tracking) && may_use_undeclared_keys(&call)) kw_tracking_expect_any_key(session);
+    bool taken = KW_UNLIKELY(kw_alert_flags(worker->alert)) ? run_alert(&call) : run_restricted(&call);
     if (taken) kw_script_registry_reset(session);
     return taken;
 }
@@ -784,38 +644,27 @@ KW_NOINLINE bool kw_command_run_wrapped(struct kw_session *session, const struct
     return cmd->flags & KW_CMD_NOSCRIPT ? run_script(session, cmd, frame, argc) : run(session, cmd, frame, argc);
 }
 
-/* Runs a command for a user with restricted permissions or quotas. */
-static KW_NOINLINE bool run_checked(struct kw_session *session, const struct kw_command *cmd,
+/* Runs a command, and charges it to the user's quotas. */
+static KW_NOINLINE bool run_charged(struct kw_session *session, const struct kw_command *cmd,
                                     const struct kw_frame_source *frame, size_t argc) {
-    struct kw_worker *worker = session->worker;
     size_t bytes = frame->len;
     for (unsigned i = 0; i < frame->big_count; i++) bytes += frame->bigs[i].data.bytes;
-    kw_str_clear(&worker->scratch);
-    if (!kw_access_allows(session, cmd, worker->argv, argc, &worker->scratch)) {
-        kw_script_registry_reset(session);
-        kw_command_reject(session, cmd, &worker->scratch);
-        return true;
-    }
-    if (!subscriber_may_run(session, cmd)) {
-        reject_subscriber(session, cmd);
-        return true;
-    }
     if (!kw_command_run_wrapped(session, cmd, frame, argc)) return false;
     kw_session_charge(session, KW_QUOTA_REQUESTS, 1);
     kw_session_charge(session, KW_QUOTA_BYTES, bytes);
     return true;
 }
 
-/* Runs a command that has large arguments. */
-static KW_NOINLINE bool run_large(struct kw_session *session, const struct kw_command *cmd,
-                                  const struct kw_frame_source *frame, size_t argc) {
+/* Admits and runs a command that has large arguments. The user's permissions may depend on them. */
+static KW_NOINLINE bool run_large(struct kw_session *session, const struct kw_frame_source *frame, size_t argc) {
     struct kw_pool *pool = session->worker->pool;
     struct kw_outq flattened = {0};
+    const struct kw_command *cmd = kw_command_resolve(session->worker->argv, argc);
     bool taken = true;
-    if (!flatten_large_args(session, cmd, frame, &flattened)) {
+    if (cmd && !flatten_large_args(session, cmd, frame, &flattened)) {
         kw_session_close(session);
-    } else {
-        taken = (session->checked ? run_checked : kw_command_run_wrapped)(session, cmd, frame, argc);
+    } else if ((cmd = kw_command_admit(session, frame->parse, false))) {
+        taken = (session->checked ? run_charged : kw_command_run_wrapped)(session, cmd, frame, argc);
     }
     kw_outq_clear(&flattened, pool);
     return taken;
@@ -831,15 +680,17 @@ bool kw_command_request(struct kw_session *session, const struct kw_frame_source
         kw_session_close(session);
         return true;
     }
-    const struct kw_command *cmd;
+    bool taken;
     kw_str_clear(&session->worker->scratch);
-    enum admission admission = admit(session, argc, argc, &cmd);
-    if (KW_UNLIKELY(admission != ADMITTED) && rejects_unadmitted(session, cmd, admission, argc)) return true;
-    begin_command(session, cmd);
-    bool taken = KW_UNLIKELY(frame->big_count > 0)           ? run_large(session, cmd, frame, argc)
-                 : KW_UNLIKELY(session->checked)             ? run_checked(session, cmd, frame, argc)
-                 : KW_UNLIKELY(cmd->flags & KW_CMD_NOSCRIPT) ? run_script(session, cmd, frame, argc)
-                                                             : run(session, cmd, frame, argc);
+    if (KW_UNLIKELY(frame->big_count > 0)) {
+        taken = run_large(session, frame, argc);
+    } else {
+        const struct kw_command *cmd = kw_command_admit(session, frame->parse, false);
+        if (KW_UNLIKELY(!cmd)) return true;
+        taken = KW_UNLIKELY(session->checked)               ? run_charged(session, cmd, frame, argc)
+                : KW_UNLIKELY(cmd->flags & KW_CMD_NOSCRIPT) ? run_script(session, cmd, frame, argc)
+                                                            : run(session, cmd, frame, argc);
+    }
     if (KW_UNLIKELY(!taken)) {
         /* CLIENT REPLY SKIP and CLIENT CACHING must still apply when the command is retried. */
         session->reply_skip_next = session->pipeline.reply_skip;
@@ -849,17 +700,17 @@ bool kw_command_request(struct kw_session *session, const struct kw_frame_source
 }
 
 bool kw_command_stream(struct kw_session *session, struct kw_intake *intake) {
+    KW_ASSERT(!intake->streaming && !intake->upload.request);
     struct kw_worker *worker = session->worker;
     const struct kw_request_parse *parse = &intake->parse;
     uint32_t argc_seen = parse->argc_seen;
     if (intake->big_count > 1 || !fill_argv(worker, parse, intake->partial->data, intake->big_count)) return false;
-    const struct kw_command *cmd;
+    const struct kw_command *cmd = kw_command_admit(session, parse, true);
     int slot;
     /* Unusual commands are handled by kw_command_request, which reports errors. */
-    if (admit(session, parse->argc, argc_seen, &cmd) != ADMITTED || session->transaction || cmd->container ||
-        cmd->parent || cmd->flags & KW_CMD_NOSCRIPT || kw_script_wrap_wanted(cmd) || session->monitor)
+    if (!cmd || session->transaction || cmd->container || cmd->parent || cmd->flags & KW_CMD_NOSCRIPT ||
+        kw_script_wrap_wanted(cmd) || session->monitor)
         return false;
-    if (session->checked && !kw_access_allows_stream(session, cmd, worker->argv, parse->argc, argc_seen)) return false;
     if (session->pipeline.ns) {
         if (!kw_map_streamed_command(session, cmd, intake)) return false;
         (void)fill_argv(worker, parse, intake->partial->data, intake->big_count); /* argv is already large enough */
@@ -881,7 +732,7 @@ bool kw_command_stream(struct kw_session *session, struct kw_intake *intake) {
     if (key && key->len < KW_REF_MIN) {
         session->pipeline.reply_skip = session->reply_skip_next;
         session->reply_skip_next = false;
-        begin_command(session, cmd);
+        kw_command_begin(session, cmd);
         req = request_for(session, cmd, slot);
         if (session->pipeline.ns) kw_names_mark(req, session->pipeline.ns);
         req->flags |= KW_REQF_EXCLUSIVE | KW_REQF_STREAMED;
@@ -899,7 +750,7 @@ bool kw_command_stream(struct kw_session *session, struct kw_intake *intake) {
     intake->upload.request = req;
     if (KW_UNLIKELY(kw_alert_flags(worker->alert))) {
         monitor_stream(session, cmd, parse);
-        if (kw_pause_defer(session, cmd)) return true;
+        if (kw_pause_defer(&(struct kw_call){.session = session, .cmd = cmd})) return true;
     }
     kw_dispatch_new(&session->pipeline, req, NULL, 0);
     return true;

@@ -4,6 +4,7 @@
 
 #include "proxy/session/call.h"
 
+struct kw_call;
 struct kw_frame_source;
 struct kw_intake;
 
@@ -14,7 +15,7 @@ bool kw_command_request(struct kw_session *session, const struct kw_frame_source
 bool kw_command_stream(struct kw_session *session, struct kw_intake *intake);
 
 /* Runs a command that the proxy handles itself (handlers.c). The reply keeps its place in the pipeline. */
-void kw_command_run(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc);
+void kw_command_run(const struct kw_call *call);
 
 /*
  * Runs the command in worker->argv on behalf of a command that wraps it. Its arity and the user's permissions must have
@@ -22,9 +23,6 @@ void kw_command_run(struct kw_session *session, const struct kw_command *cmd, co
  */
 bool kw_command_run_wrapped(struct kw_session *session, const struct kw_command *cmd,
                             const struct kw_frame_source *frame, size_t argc);
-
-/* Sends the error `reply` for a command that did not run. A transaction that is open will fail at EXEC. */
-void kw_command_reject(struct kw_session *session, const struct kw_command *cmd, const struct kw_str *reply);
 
 /* Sends `req`, which is in the session's queue, with a copy of `frame`. Fails it if memory is exhausted. */
 void kw_command_send(struct kw_session *session, struct kw_request *req, const struct kw_str *frame);

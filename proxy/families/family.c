@@ -15,6 +15,7 @@
 #include "cluster/keyspace/rules.h"
 #include "proxy/core/worker.h"
 #include "proxy/keyspace/mapping.h"
+#include "proxy/session/call.h"
 
 enum action {
     PASS,   /* forward the command unchanged */
@@ -84,6 +85,7 @@ static enum action classify(const struct kw_families *families, const struct kw_
 
 static struct kw_family_counters *use_of(struct kw_worker *worker, const struct kw_families *families, int family) {
     size_t count = kw_families_count(families);
+    KW_ASSERT(family >= 0 && (size_t)family < count);
     if (worker->keyspace.family_uses && worker->keyspace.family_uses->count != count) {
         kw_free(worker->keyspace.family_uses);
         worker->keyspace.family_uses = NULL;
@@ -151,9 +153,10 @@ static bool add_limit(struct kw_mapping *mapping, long long length) {
     return kw_mapping_replace(mapping, mapping->cmd, &text);
 }
 
-/* Requires replica acknowledgments for the current command. proxy/request/durable.c reads both fields. */
-static void require_replicas(struct kw_worker *worker, long long replicas) {
-    worker->keyspace.names_durable = (uint8_t)replicas;
+/* Requires replica acknowledgments for the command, and makes proxy/request/durable.c look at it. */
+static void require_replicas(struct kw_mapping *mapping, long long replicas) {
+    struct kw_worker *worker = mapping->worker;
+    mapping->call->replicas = (uint8_t)replicas;
     if (worker->routes.durable) return;
     worker->routes.durable = (unsigned)replicas;
     worker->routes.seq++;
@@ -167,7 +170,7 @@ static enum action apply_rules(struct kw_mapping *mapping, const struct match *f
     use->counts[KW_FAMILY_CALLS]++;
     if (found->untagged) kw_family_counters_record(use, KW_FAMILY_UNTAGGED, found->untagged);
     if (rules->member_max) check_members(use, mapping, rules->member_max);
-    if (rules->durable) require_replicas(mapping->worker, rules->durable);
+    if (rules->durable) require_replicas(mapping, rules->durable);
     if (!rules->stream_maxlen || strcmp(mapping->cmd->name, "xadd") != 0) return action;
     if (has_trim_option(mapping->argv, mapping->argc)) return action;
     use->counts[KW_FAMILY_TRIMS]++;
@@ -178,7 +181,7 @@ static enum action apply_rules(struct kw_mapping *mapping, const struct match *f
 
 /* Returns true if a command may use a family's key or rules even though its declared keys keep their names. */
 static bool needs_mapping(const struct kw_mapping *mapping) {
-    if (kw_name_rule(mapping->cmd) != KW_NAMES_SORT) return mapping->worker->scripts.current.plan.names;
+    if (kw_name_rule(mapping->cmd) != KW_NAMES_SORT) return mapping->call->plan.names;
     return kw_command_has_sort_patterns(mapping->cmd, mapping->argv, mapping->argc);
 }
 

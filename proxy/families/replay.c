@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "base/resp/command.h"
 #include "cluster/keyspace/namespace.h"
 #include "lua/rewrite/original_args.h"
@@ -23,8 +24,7 @@
 static void copy_frame(const struct kw_request *req, struct kw_str *out) {
     struct kw_arg first = kw_frame_chunk(&req->frame);
     kw_str_append(out, first.data, first.len);
-    for (const struct kw_seg *seg = req->frame.rest.head; seg; seg = seg->next)
-        kw_str_append(out, seg->chunk->data + seg->off, seg->len);
+    kw_outq_append_to(&req->frame.rest, 0, out);
 }
 
 /* What the keys of some commands are like. */
@@ -61,6 +61,7 @@ static struct key_survey survey_frames(const struct kw_str *text) {
 
 /* A part has only keys and values, and may now need several slots. */
 static void resend_part(struct kw_worker *worker, struct kw_request *part) {
+    KW_ASSERT(part->flags & KW_REQF_WITHDRAWN);
     struct kw_str frame = {0}, renamed = {0};
     struct kw_arg *argv = NULL;
     struct kw_plan plan;
@@ -195,6 +196,7 @@ static void inherit_start(struct kw_request *req, uint64_t start_us) {
 static void replace_head(struct kw_session *session, const struct sent *sent) {
     struct kw_pipeline *pipeline = &session->pipeline;
     struct kw_request *head = pipeline->queue_head, *rest = head, *tail = pipeline->queue_tail;
+    KW_ASSERT(head == sent->req);
     pipeline->queue_head = pipeline->queue_tail = NULL;
     if (run_as_before(session, sent) && !pipeline->closing) {
         bool blocks = head->flags & KW_REQF_UNBOUNDED || has_own_deadline(head);
@@ -252,6 +254,7 @@ static void replay_head(struct kw_session *session, struct kw_request *head) {
 }
 
 void kw_replay(struct kw_session *session) {
+    KW_ASSERT(session->pipeline.has_outdated && !session->pipeline.closing);
     struct kw_request *head = session->pipeline.queue_head;
     struct kw_str parts = {0};
     session->pipeline.has_outdated = head != NULL;

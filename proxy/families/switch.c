@@ -57,10 +57,12 @@ static void switch_worker(struct kw_worker *worker, void *ctx) {
         kw_pubsub_rename(session);
     }
     if (renames) kw_tracking_rename_all(worker);
+    KW_ASSERT(version->workers > 0);
     version->workers--;
 }
 
 void kw_family_switch_start(struct kw_worker *worker) {
+    KW_ASSERT(!worker->sessions);
     activate(worker, atomic_load(&worker->server->families));
 }
 
@@ -114,6 +116,7 @@ void kw_family_switch_apply(void *server, const struct kw_stored_families *store
 }
 
 void kw_family_switch_init(struct kw_server *server, const char *lines) {
+    KW_ASSERT(!server->families);
     char error[160];
     struct kw_families *families = kw_families_new(lines, error, sizeof(error));
     KW_ASSERT(families); /* the setting was already validated */

@@ -118,6 +118,7 @@ static bool matches_config(struct kw_family_sync *sync, struct kw_arg lines) {
 /* ---- Following the service */
 
 static void release(struct kw_family_sync *sync) {
+    KW_ASSERT(sync->references > 0);
     if (--sync->references == 0) kw_free(sync);
 }
 

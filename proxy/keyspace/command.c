@@ -20,7 +20,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/keyspace/mapping.h"
 #include "proxy/keyspace/reserved.h"
-#include "proxy/session/session.h"
+#include "proxy/session/call.h"
 
 /* ---- Renaming keys in a frame, without copying large arguments */
 
@@ -383,23 +383,22 @@ bool kw_map_by_rule(struct kw_mapping *mapping) {
     return mappers[kw_name_rule(mapping->cmd)](mapping);
 }
 
-bool kw_mapped_command_init(struct kw_session *session, const struct kw_command *cmd,
-                            const struct kw_frame_source *frame, size_t argc, struct kw_mapped_command *out,
-                            struct kw_str *error) {
+bool kw_mapped_command_init(struct kw_call *call, struct kw_mapped_command *out, struct kw_str *error) {
     struct kw_mapping mapping = {
-        .session = session,
-        .worker = session->worker,
-        .ns = kw_namespace_get(session->pipeline.ns),
-        .cmd = cmd,
-        .argv = session->worker->argv,
-        .argc = argc,
-        .frame = frame,
+        .call = call,
+        .session = call->session,
+        .worker = call->session->worker,
+        .ns = kw_namespace_get(call->session->pipeline.ns),
+        .cmd = call->cmd,
+        .argv = call->session->worker->argv,
+        .argc = call->argc,
+        .frame = call->frame,
         .out = out,
         .error = error,
     };
-    *out = (struct kw_mapped_command){.cmd = cmd, .argc = argc, .frame = *frame};
+    *out = (struct kw_mapped_command){.cmd = call->cmd, .argc = call->argc, .frame = *call->frame};
     /* The command that FENCED wraps is mapped after it has been unwrapped. */
-    bool has_families = mapping.ns->families && kw_name_rule(cmd) != KW_NAMES_FENCED;
+    bool has_families = mapping.ns->families && kw_name_rule(call->cmd) != KW_NAMES_FENCED;
     if (has_families ? kw_mapping_features.map_family(&mapping) : kw_map_by_rule(&mapping)) return true;
     kw_mapped_command_deinit(out);
     return false;

@@ -12,6 +12,7 @@
 #include "base/str.h"
 #include "proxy/session/intake.h"
 
+struct kw_call;
 struct kw_chunk;
 struct kw_command;
 struct kw_intake;
@@ -27,12 +28,10 @@ struct kw_mapped_command {
 };
 
 /*
- * Maps the command in worker->argv and `frame`, and updates worker->argv to match. On failure, writes `error` and
+ * Maps the command, and updates worker->argv, call->variant and call->replicas. On failure, writes `error` and
  * returns false, and `out` needs no cleanup.
  */
-bool kw_mapped_command_init(struct kw_session *session, const struct kw_command *cmd,
-                            const struct kw_frame_source *frame, size_t argc, struct kw_mapped_command *out,
-                            struct kw_str *error);
+bool kw_mapped_command_init(struct kw_call *call, struct kw_mapped_command *out, struct kw_str *error);
 /*
  * Maps the start of a command in intake->partial before its large value is streamed. Returns false and changes nothing
  * if mapping requires the complete command.

@@ -165,13 +165,14 @@ static bool is_invalid_name(const struct kw_session *session, unsigned database,
     return true;
 }
 
-static void start(struct kw_session *session, const struct kw_command *cmd, struct copy *copy) {
+static void start(struct kw_session *session, const struct kw_command *cmd, struct copy *copy, uint8_t replicas) {
     copy->steps.next = send_step;
     build_read(copy);
     struct kw_broadcast_options options = options_of(copy);
     options.merge = on_step_reply;
     options.context = copy;
     options.free_context = copy_free;
+    options.replicas = replicas;
     kw_broadcast(&session->pipeline, cmd, copy->frame.data, copy->frame.len, &options);
     session->pipeline.wait_idle = session->pipeline.queue_head != NULL; /* later commands must see the copy */
 }
@@ -237,31 +238,31 @@ bool kw_copy_as_script(const struct kw_session *session, const struct kw_arg *ar
 
 /* Starts the command, or writes `error`. The client must have no other request in flight. */
 static void run_copy(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc,
-                     struct kw_str *error) {
+                     uint8_t replicas, struct kw_str *error) {
     if (kw_cross_slot_is_on(session) && kw_txn_engine_can_lock(session->worker)) {
         struct kw_str call = {0};
         unsigned slots[2];
         if (kw_copy_as_script(session, argv, argc, &call, slots, error))
-            kw_cross_slot_run_copy(session, cmd, argv, argc, &call);
+            kw_cross_slot_run_copy(session, cmd, argv, argc, &call, replicas);
         kw_str_deinit(&call);
         return;
     }
     struct copy *copy = kw_calloc(1, sizeof(*copy));
     if (parse_command(session, argv, argc, copy, error)) {
-        start(session, cmd, copy);
+        start(session, cmd, copy, replicas);
     } else {
         copy_free(copy);
     }
 }
 
 void kw_cmd_move(struct kw_command_call *call) {
-    run_copy(call->session, call->cmd, call->argv, call->argc, call->out);
+    run_copy(call->session, call->cmd, call->argv, call->argc, call->replicas, call->out);
 }
 
 bool kw_copy_run(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
     if (kw_command_awaits_earlier(session)) return false;
     struct kw_str error = {0};
-    run_copy(session, cmd, argv, argc, &error);
+    run_copy(session, cmd, argv, argc, 0, &error);
     kw_command_send_reply(session, &error);
     kw_str_deinit(&error);
     return true;

@@ -13,6 +13,7 @@
 #include "base/arg.h"
 #include "base/str.h"
 
+struct kw_call;
 struct kw_command;
 struct kw_frame_source;
 struct kw_mapped_command;
@@ -21,6 +22,7 @@ struct kw_namespace;
 struct kw_worker;
 
 struct kw_mapping {
+    struct kw_call *call; /* NULL if the command is only being replaced */
     struct kw_session *session;
     struct kw_worker *worker;
     const struct kw_namespace *ns;

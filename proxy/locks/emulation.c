@@ -118,7 +118,7 @@ bool kw_emulation_dispatch(struct kw_session *session, const struct kw_command *
                            size_t argc) {
     if (kw_command_awaits_earlier(session)) return false;
     struct kw_str out = {0};
-    struct kw_command_call call = {session, cmd, argv, argc, kw_session_resp(session), &out};
+    struct kw_command_call call = {session, cmd, argv, argc, kw_session_resp(session), &out, 0};
     const char *reason = rejection_reason(session, cmd, argv, argc);
     if (reason)
         reject(&call, reason);

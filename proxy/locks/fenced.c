@@ -172,30 +172,29 @@ void kw_fenced_restore(const struct kw_request *req, struct kw_args *prefix, str
 /* ---- The command */
 
 /* Returns why the planned command cannot run in one slot, or NULL if it can. */
-static const char *slot_error(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                              size_t argc, const struct kw_plan *plan) {
+static const char *slot_error(const struct kw_call *call, const struct kw_plan *plan) {
     if (plan->kind == KW_PLAN_SPLIT || plan->kind == KW_PLAN_ERROR)
         return "its keys are in different slots. Give them a common hash tag.";
     if (plan->kind == KW_PLAN_EXCLUSIVE) return "blocking commands and WATCH are not supported";
     if (plan->kind != KW_PLAN_FORWARD || plan->slot < 0) return "it has no key";
     /* With a hash tag, a script's other keys are assumed to have the same tag. */
-    bool is_tagged_script = kw_name_rule_runs_script(kw_name_rule(cmd)) && kw_slot_has_tag(argv[3].data, argv[3].len);
-    if (!is_tagged_script && kw_cross_slot_may_leave_slot(session, cmd, argv, argc))
+    bool is_tagged_script =
+        kw_name_rule_runs_script(kw_name_rule(call->cmd)) && kw_slot_has_tag(call->argv[3].data, call->argv[3].len);
+    if (!is_tagged_script && kw_cross_slot_may_leave_slot(call))
         return "it may use keys in other slots. Declare all its keys, and give them a common hash tag.";
-    return kw_client_user_allows(cmd) ? NULL : "it is not allowed in scripts";
+    return kw_client_user_allows(call->cmd) ? NULL : "it is not allowed in scripts";
 }
 
-int kw_fenced_slot(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc,
-                   struct kw_str *error) {
+int kw_fenced_slot(const struct kw_call *call, struct kw_str *error) {
     struct kw_plan plan;
-    kw_planner_plan(session->worker->planner, cmd, argv, argc, &plan);
+    kw_planner_plan(call->session->worker->planner, call->cmd, call->argv, call->argc, &plan);
     if (plan.kind == KW_PLAN_ERROR && !plan.cross_slot) {
-        kw_names_clean(session->pipeline.ns, plan.error, error);
+        kw_names_clean(call->session->pipeline.ns, plan.error, error);
         return -1;
     }
-    if (kw_names_reserved(session, cmd, argv, argc, &plan, error)) return -1;
-    const char *problem = slot_error(session, cmd, argv, argc, &plan);
-    if (problem) kw_str_resp_error(error, "ERR '%s' cannot be fenced: %s", cmd->name, problem);
+    if (kw_names_reserved(call->session, call->cmd, call->argv, call->argc, &plan, error)) return -1;
+    const char *problem = slot_error(call, &plan);
+    if (problem) kw_str_resp_error(error, "ERR '%s' cannot be fenced: %s", call->cmd->name, problem);
     return problem ? -1 : plan.slot;
 }
 

@@ -14,6 +14,7 @@
 #include "base/arg.h"
 #include "base/str.h"
 
+struct kw_call;
 struct kw_command;
 struct kw_fence;
 struct kw_frame_source;
@@ -33,8 +34,7 @@ bool kw_fenced_unwrap(struct kw_worker *worker, const struct kw_command *inner, 
  * Returns the slot of a command that is fenced outside MULTI. Its key names must already be the stored ones. If it
  * cannot be fenced, writes the reply to `error` and returns -1.
  */
-int kw_fenced_slot(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc,
-                   struct kw_str *error);
+int kw_fenced_slot(const struct kw_call *call, struct kw_str *error);
 
 /*
  * Rewrites `frames`, which are MULTI and the queued commands, so that they have no effect unless the token is accepted.

@@ -46,6 +46,7 @@ static KW_NOINLINE void set_waiting(struct kw_pipeline *pipeline, bool on) {
         kw_worker_arm_retry(worker);
         return;
     }
+    KW_ASSERT(worker->dispatch.waiting[pipeline->waiting_index - 1] == pipeline);
     /* Swap-remove, so callers must iterate over the array backward. */
     struct kw_pipeline *last = worker->dispatch.waiting[--worker->dispatch.waiting_count];
     worker->dispatch.waiting[pipeline->waiting_index - 1] = last;
@@ -107,11 +108,13 @@ KW_INLINE void kw_dispatch_remove(struct kw_request *req) {
 
 void kw_dispatch_unpark(struct kw_request *req) {
     struct kw_pipeline *pipeline = req->pipeline;
+    KW_ASSERT(req->state == KW_REQ_PARKED && pipeline->parked > 0);
     if (--pipeline->parked == 0) set_waiting(pipeline, false);
     kw_request_set_state(req, KW_REQ_INFLIGHT);
 }
 
 void kw_dispatch_park(struct kw_request *req, uint64_t delay_us) {
+    KW_ASSERT(!(req->flags & KW_REQF_INTERNAL));
     struct kw_pipeline *pipeline = req->pipeline;
     kw_request_set_state(req, KW_REQ_PARKED);
     req->link = NULL;
@@ -122,6 +125,7 @@ void kw_dispatch_park(struct kw_request *req, uint64_t delay_us) {
 }
 
 void kw_dispatch_set_asleep(struct kw_pipeline *pipeline, bool asleep) {
+    KW_ASSERT(!asleep || pipeline->parked > 0);
     set_waiting(pipeline, pipeline->parked > (asleep ? 1 : 0));
     if (!asleep) kw_dispatch_retry_now(pipeline);
 }
@@ -144,6 +148,7 @@ void kw_dispatch_withdraw(struct kw_request *req) {
 }
 
 void kw_dispatch_resume(struct kw_request *req) {
+    KW_ASSERT(req->flags & KW_REQF_WITHDRAWN);
     req->flags &= ~(uint32_t)KW_REQF_WITHDRAWN;
     if (!(req->flags & KW_REQF_STREAMED)) req->flags &= ~(uint32_t)KW_REQF_OUTDATED; /* an upload is mapped later */
     kw_dispatch_append(req->pipeline, req);

@@ -13,6 +13,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "proxy/core/server.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/route.h"
@@ -44,6 +45,7 @@ static size_t read_count(const struct kw_coalescer *coalescer) {
 
 static struct kw_hot_read *add_read(struct kw_worker *worker, const struct kw_request *req, const char *bytes,
                                     size_t len) {
+    KW_ASSERT(read_count(worker->coalescer) < READS_MAX);
     struct kw_hot_read *read = kw_calloc(1, sizeof(*read) + len);
     memcpy(read->frame, bytes, len);
     read->slot = req->slot;
@@ -56,6 +58,7 @@ static struct kw_hot_read *add_read(struct kw_worker *worker, const struct kw_re
 
 /* The read must have no members and no request in flight, and must not be in the ready list. */
 static void remove_read(struct kw_worker *worker, struct kw_hot_read *read) {
+    KW_ASSERT(!read->shared);
     kw_table_remove(&worker->coalescer->reads[read->resp3], &read->node);
     (*kw_coalesce_filter(worker->coalescer, read->slot, read->frame, read->node.len))--;
     if (read_count(worker->coalescer) == 0) worker->hot_keys.signals &= (uint8_t)~KW_HOT_COALESCING;
@@ -158,6 +161,7 @@ static void add_member(struct kw_hot_read *read, struct kw_request *req) {
 }
 
 KW_NOINLINE bool kw_coalesce_join(struct kw_request *req, const char *bytes, size_t len) {
+    KW_ASSERT(req->pipeline->queue_head == req);
     struct kw_worker *worker = req->pipeline->worker;
     bool sampled = worker->hot_keys.signals & KW_HOT_SAMPLED;
     worker->hot_keys.signals &= (uint8_t)~KW_HOT_SAMPLED;
@@ -178,7 +182,9 @@ KW_NOINLINE bool kw_coalesce_join(struct kw_request *req, const char *bytes, siz
 }
 
 void kw_coalesce_leave(struct kw_request *req) {
+    KW_ASSERT(req->state == KW_REQ_COALESCED);
     struct kw_hot_read *read = req->context;
+    KW_ASSERT(read->members[req->part_index] == req);
     read->members[req->part_index] = NULL;
     while (read->count > read->sent && !read->members[read->count - 1]) read->count--;
     req->context = NULL;
@@ -231,6 +237,7 @@ static void on_reply(struct kw_link *link, struct kw_request *shared, const char
     struct kw_hot_read *read = shared->context;
     kw_key_locks_note_rejection(link, text, len);
     if (!read) return;
+    KW_ASSERT(read->shared == shared);
     read->oversized = shared->reply.bytes > REPLY_BYTES_MAX;
     if (read->oversized || shared->reply_type == '-') {
         cancel(worker, read);
@@ -258,6 +265,7 @@ static void on_lost(struct kw_link *link, struct kw_request *shared, bool sent K
 static bool send_shared(struct kw_worker *worker, struct kw_hot_read *read) {
     static const struct kw_reply_handler handler = {
         .reply = on_reply, .lost = on_lost, .keeps_reply = true, .kept_bytes_max = REPLY_BYTES_MAX};
+    KW_ASSERT(!read->shared && read->count > 0);
     const struct kw_node *owner = kw_worker_owner(worker, (unsigned)read->slot);
     if (!owner || owner->busy.since_us) return false;
     drop_members(read, 0);

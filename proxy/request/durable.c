@@ -39,7 +39,7 @@ struct kw_link *kw_durable_begin(struct kw_pipeline *pipeline, struct kw_request
         worker->routes.durable = wanted;
         worker->routes.seq++;
     }
-    if (wanted && writes(req)) kw_durable_mark(worker, req, worker->keyspace.names_durable);
+    if (wanted && writes(req)) kw_durable_mark(worker, req, req->replicas);
     struct kw_link *before = req->active_prev ? req->active_prev->link : NULL;
     if (!before || kw_link_is_durable(before)) return before;
     /* Private and admin links always wait for earlier requests. */
@@ -138,6 +138,7 @@ bool kw_durable_may_ask(struct kw_link *link, const struct kw_request *req) {
 bool kw_durable_needs_replicas(const struct kw_link *link, const struct kw_request *req) {
     static const char *const rejections[] = {"OOM",  "NOPERM",  "NOAUTH",   "NOREPLICAS", "MISCONF",
                                              "BUSY", "LOADING", "NOSCRIPT", "EXECABORT",  "UNBLOCKED"};
+    KW_ASSERT(req->flags & KW_REQF_DURABLE);
     if (req->reply_type != '-') return true;
     if (link->streaming == req) return false; /* the node has not even received the full command */
     for (size_t i = 0; i < KW_ARRAY_LEN(rejections); i++) {
@@ -147,6 +148,7 @@ bool kw_durable_needs_replicas(const struct kw_link *link, const struct kw_reque
 }
 
 void kw_durable_await_replicas(struct kw_link *link, struct kw_request *req) {
+    KW_ASSERT(req->flags & KW_REQF_DURABLE && req->link == link);
     struct kw_confirm *confirm = &link->confirm;
     kw_request_set_state(req, KW_REQ_REPLICATING);
     req->active_prev = NULL;
@@ -158,6 +160,8 @@ void kw_durable_await_replicas(struct kw_link *link, struct kw_request *req) {
 }
 
 static void unlink_unconfirmed(struct kw_request *req) {
+    KW_ASSERT(req->state == KW_REQ_REPLICATING);
+    KW_ASSERT(req->active_prev || req->link->confirm.unconfirmed == req);
     if (req->active_prev) {
         req->active_prev->active_next = req->active_next;
     } else {
@@ -199,7 +203,7 @@ void kw_durable_confirmed(struct kw_link *link, size_t count, const char *doubt)
         } else {
             track_delivery(req);
         }
-        if (req->flags & KW_REQF_EXCLUSIVE && !link->closing) kw_exclusive_finished(link, req);
+        if (req->flags & KW_REQF_EXCLUSIVE && !kw_link_is_closing(link)) kw_exclusive_finished(link, req);
         kw_request_complete(worker, req);
     }
 }

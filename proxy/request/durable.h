@@ -23,9 +23,9 @@ static inline bool kw_durable_is_active(const struct kw_worker *worker) {
 }
 
 /*
- * Marks a new write as durable if required. Durable writes and reads use separate links and could overtake each other.
- * So a request after a durable write reuses its link, which this returns (otherwise NULL), and a durable write after
- * reads waits for a pass.
+ * Marks a new write as durable if req->replicas or the setting requires it. Durable writes and reads use separate links
+ * and could overtake each other. So a request after a durable write reuses its link, which this returns (otherwise
+ * NULL), and a durable write after reads waits for a pass.
  */
 struct kw_link *kw_durable_begin(struct kw_pipeline *pipeline, struct kw_request *req);
 

@@ -60,6 +60,7 @@ static void on_probe_reply(struct kw_link *link, struct kw_request *probe KW_UNU
 
 static int send_probe(struct kw_link *link, struct kw_request *req) {
     static const struct kw_reply_handler handler = {.reply = on_probe_reply};
+    KW_ASSERT(link->streaming == req);
     const struct kw_arg key = kw_frame_chunk(&req->frame);
     if (kw_link_set_no_touch(link, req->pipeline->no_touch) || kw_locked_reserve(link, req) ||
         kw_link_send_asking(link, req))
@@ -86,6 +87,7 @@ bool kw_exclusive_fail_if_refused(struct kw_worker *worker, struct kw_request *r
 }
 
 bool kw_exclusive_start(struct kw_worker *worker, struct kw_request *req) {
+    KW_ASSERT(req->flags & KW_REQF_EXCLUSIVE && req->state == KW_REQ_PARKED);
     if (kw_watch_is_exec(req) && !kw_watch_link(req->pipeline)) {
         kw_watch_exec_failed(worker, req);
         kw_request_complete_active(worker, req);

@@ -38,6 +38,7 @@ static struct kw_request *part_new(struct kw_pipeline *pipeline, struct kw_reque
     part->part_index = index;
     part->start_us = parent->start_us;
     part->slot = (int16_t)slot;
+    part->replicas = parent->replicas;
     part->flags |= parent->flags & (KW_REQF_RESP3 | KW_REQF_TRACKING);
     part->tracking.at = parent->tracking.at;
     if (parent->cmd->flags & KW_CMD_READONLY) part->flags |= KW_REQF_READONLY;
@@ -126,12 +127,16 @@ static void send_parts(struct kw_request *parent, unsigned ns, const struct kw_p
 }
 
 void kw_split_request(struct kw_pipeline *pipeline, const struct kw_command *cmd, const struct kw_plan *plan,
-                      const struct kw_arg *argv, struct kw_outq *bigs) {
-    send_parts(parent_new(pipeline, cmd, plan->part_count, keys_in_order(plan)), pipeline->ns, plan, argv, bigs);
+                      const struct kw_arg *argv, struct kw_outq *bigs, uint8_t replicas) {
+    KW_ASSERT(plan->kind == KW_PLAN_SPLIT);
+    struct kw_request *parent = parent_new(pipeline, cmd, plan->part_count, keys_in_order(plan));
+    parent->replicas = replicas;
+    send_parts(parent, pipeline->ns, plan, argv, bigs);
 }
 
 void kw_split_again(struct kw_request *part, const struct kw_plan *plan, const struct kw_arg *argv,
                     struct kw_arg frame) {
+    KW_ASSERT(part->parent && part->flags & KW_REQF_WITHDRAWN);
     struct kw_pipeline *pipeline = part->pipeline;
     kw_request_clear_reply(pipeline->worker, part);
     kw_frame_clear(pipeline->worker, &part->frame);
@@ -168,6 +173,8 @@ static uint32_t count_targets(const struct kw_worker *worker, const struct kw_br
 
 static void broadcast_part(struct kw_pipeline *pipeline, struct kw_request *parent, uint32_t index,
                            struct kw_node *node, const struct kw_broadcast_options *options) {
+    KW_ASSERT(!options->blocks || options->private_links);
+    KW_ASSERT(index < parent->group->part_count && !parent->group->parts[index]);
     uint64_t timeout_us = kw_request_timeout_us(pipeline->worker);
     struct kw_request *part = part_new(pipeline, parent, index, options->by_slot ? options->slot : -1);
     /* KW_TO_ANY_SHARD picks its node at send time, to skip nodes that are down. */
@@ -220,6 +227,7 @@ static void send_round(struct kw_request *parent, uint32_t count, const char *fr
     for (struct kw_node *node = worker->nodes; node && index < count; node = node->next) {
         if (is_target(node, options)) broadcast_part(pipeline, parent, index++, node, options);
     }
+    KW_ASSERT(index == count);
     /* The caller's frame may be in worker->scratch or in the context, which a part that fails at once can change. */
     struct kw_str common = {0}, text = {0};
     kw_str_append(&common, frame, len);
@@ -241,6 +249,7 @@ void kw_broadcast(struct kw_pipeline *pipeline, const struct kw_command *cmd, co
                   const struct kw_broadcast_options *options) {
     uint32_t count = count_targets(pipeline->worker, options);
     struct kw_request *parent = parent_new(pipeline, cmd, count ? count : 1, 0);
+    parent->replicas = options->replicas;
     parent->group->merge = options->merge;
     parent->group->context = options->context;
     parent->group->free_context = options->free_context;

@@ -12,7 +12,7 @@
 
 /* Splits a command as planned and sends the parts. `bigs` holds its large values, by argument index. */
 void kw_split_request(struct kw_pipeline *pipeline, const struct kw_command *cmd, const struct kw_plan *plan,
-                      const struct kw_arg *argv, struct kw_outq *bigs);
+                      const struct kw_arg *argv, struct kw_outq *bigs, uint8_t replicas);
 
 /* Replaces the command of a withdrawn part with `frame`, whose arguments are `argv`, and sends or splits it as planned.
  */
@@ -42,6 +42,7 @@ struct kw_broadcast_options {
     uint64_t block_us;  /* its own timeout; 0: none */
     bool needs_run_id;  /* merge needs the replying process: part->link->run */
     bool probes;        /* update each node's history first: see upstream/node_history.h */
+    uint8_t replicas;   /* acknowledgments that its writes need, besides the `durable` setting */
     uint32_t skip;      /* replies to discard before the real one (MULTI) */
     bool private_links; /* so that a script does not hold up a shared link */
     bool admin;         /* send as the admin user; implied if the restricted user is denied */

@@ -124,6 +124,7 @@ static uint64_t note_eviction(struct kw_request *req, uint64_t now_us) {
 }
 
 bool kw_locked_retry(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {
+    KW_ASSERT(req->state == KW_REQ_INFLIGHT);
     struct kw_worker *worker = link->worker;
     uint64_t now_us = kw_worker_now_us(worker);
     kw_key_locks_note_rejection(link, text, len);

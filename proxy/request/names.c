@@ -293,6 +293,7 @@ bool kw_names_map_reply(struct kw_worker *worker, struct kw_request *req) {
 }
 
 void kw_names_map_error(struct kw_worker *worker, struct kw_request *req) {
+    KW_ASSERT(req->ns);
     size_t before = req->reply.bytes;
     struct pass pass = {.worker = worker, .ns = kw_namespace_get(req->ns), .from = &req->reply};
     if (kw_element_bytes(&req->reply) != before) return;

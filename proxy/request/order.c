@@ -3,6 +3,7 @@
 
 #include <string.h>
 
+#include "base/base.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
@@ -51,6 +52,7 @@ static void note_seen(struct kw_worker *worker, const struct kw_request *req) {
 }
 
 void kw_order_note_inflight(struct kw_worker *worker, const struct kw_request *req) {
+    KW_ASSERT(req->state == KW_REQ_INFLIGHT);
     note_seen(worker, req);
     if (req->slot < 0) return;
     int slot = req->slot;
@@ -77,6 +79,7 @@ void kw_order_note_waiting(struct kw_worker *worker, const struct kw_request *re
 }
 
 bool kw_order_may_send(struct kw_worker *worker, const struct kw_request *req, struct kw_link **prefer) {
+    KW_ASSERT(req->state == KW_REQ_PARKED);
     *prefer = NULL;
     if (req->flags & KW_REQF_ANY_SLOT) {
         note_group(worker, req);

@@ -196,6 +196,7 @@ static bool park_interrupted(struct kw_link *link, struct kw_request *req, const
 }
 
 bool kw_redirect_handle(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {
+    KW_ASSERT(req->state == KW_REQ_INFLIGHT);
     if (kw_wait_queue_is_behind(req, text, len)) {
         kw_request_clear_reply(link->worker, req);
         kw_exclusive_finished(link, req);

@@ -1,6 +1,7 @@
 /* Detaches requests from their pipeline. Each is freed now, or left to the link or the task that still refers to it. */
 #include "proxy/request/release.h"
 
+#include "base/base.h"
 #include "proxy/blocking/abandoned.h"
 #include "proxy/blocking/wait_queue.h"
 #include "proxy/core/pipeline.h"
@@ -71,6 +72,7 @@ static void release_request(struct kw_worker *worker, struct kw_request *req) {
 }
 
 void kw_release_all(struct kw_pipeline *pipeline) {
+    KW_ASSERT(pipeline->closing);
     kw_dispatch_drop(pipeline);
     struct kw_request *req = pipeline->queue_head;
     pipeline->queue_head = pipeline->queue_tail = NULL;
@@ -94,6 +96,7 @@ static void deactivate(struct kw_pipeline *pipeline, struct kw_request *req) {
 }
 
 void kw_release_unlinked(struct kw_pipeline *pipeline, struct kw_request *req) {
+    KW_ASSERT(req->pipeline == pipeline && pipeline->inflight > 0);
     deactivate(pipeline, req);
     pipeline->inflight--;
     kw_wait_queue_leave(pipeline, req);

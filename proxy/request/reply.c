@@ -245,7 +245,7 @@ static KW_INLINE void data_piece(struct kw_link *link, struct kw_request *req, s
         buffer_piece(link, req, chunk, off, len);
         if (at_head && !done && req->reply.bytes >= STREAM_FROM && !pipeline->closing) kw_request_emit_ready(pipeline);
     }
-    if (KW_UNLIKELY(!done || link->closing)) return;
+    if (KW_UNLIKELY(!done || kw_link_is_closing(link))) return;
     if (KW_UNLIKELY(link->head != req)) return; /* it has already completed or timed out */
     if (KW_LIKELY(req->reply_type != '-')) {
         kw_link_pop(link);
@@ -330,7 +330,7 @@ static KW_INLINE void reply_piece(struct kw_link *link, struct kw_request *req, 
 
 bool kw_reply_received(struct kw_link *link, struct kw_chunk *chunk, size_t len) {
     size_t pos = 0;
-    while (pos < len && !link->closing) {
+    while (pos < len && !kw_link_is_closing(link)) {
         size_t used;
         enum kw_reply_result result = kw_reply_scan(&link->scan, chunk->data + pos, len - pos, &used);
         if (result == KW_REPLY_ERROR) return false;
@@ -356,7 +356,7 @@ bool kw_reply_received(struct kw_link *link, struct kw_chunk *chunk, size_t len)
  */
 static void settle_request(struct kw_link *link, struct kw_request *req, uint64_t sent, const char *why) {
     struct kw_worker *worker = link->worker;
-    bool ran = link->connected && req->link_end <= sent;
+    bool ran = kw_link_has_connected(link) && req->link_end <= sent;
     if (!req->pipeline) {
         if (req->flags & KW_REQF_ABANDONED) kw_abandoned_lost(link, req, why);
         if (req->flags & KW_REQF_INTERNAL && req->handler->lost) req->handler->lost(link, req, ran);
@@ -395,12 +395,13 @@ static void settle_request(struct kw_link *link, struct kw_request *req, uint64_
 }
 
 void kw_reply_link_lost(struct kw_link *link, const char *why) {
+    KW_ASSERT(kw_link_is_closing(link));
     uint64_t sent = kw_link_sent_offset(link);
     struct kw_request *probing = link->streaming;
     if (probing && kw_link_awaits(link, probing)) probing = NULL;
     struct kw_request *req = link->head;
     struct kw_request *blocked = kw_wait_queue_awaits_turn(link) ? link->tail : req;
-    if (blocked && blocked->flags & KW_REQF_UNBOUNDED && link->connected) {
+    if (blocked && blocked->flags & KW_REQF_UNBOUNDED && kw_link_has_connected(link)) {
         kw_blocking_prepare_retry(blocked, kw_worker_now_us(link->worker), kw_request_timeout_us(link->worker));
     }
     link->head = link->tail = NULL;
@@ -410,6 +411,7 @@ void kw_reply_link_lost(struct kw_link *link, const char *why) {
     while (req) {
         struct kw_request *next = req->link_next;
         req->link_next = NULL;
+        KW_ASSERT(link->worker->links.awaited > 0);
         link->worker->links.awaited--;
         settle_request(link, req, sent, why);
         req = next;
@@ -421,6 +423,7 @@ void kw_reply_link_lost(struct kw_link *link, const char *why) {
  * elements. Returns true if the link must stay open for that.
  */
 static bool expire_inflight(struct kw_link *link, struct kw_request *req) {
+    KW_ASSERT(req->state == KW_REQ_INFLIGHT && req->link == link);
     struct kw_worker *worker = link->worker;
     struct kw_request *placeholder = kw_request_new(worker);
     kw_request_set_state(placeholder, KW_REQ_INFLIGHT);
@@ -496,7 +499,7 @@ static bool can_stop_scan(const struct kw_link *link, const struct kw_request *r
 static void expire_exclusive(struct kw_link *link, struct kw_request *req) {
     kw_upload_cancel(req);
     bool keep_link = expire_inflight(link, req);
-    if (!keep_link && !link->closing) kw_link_abandon(link);
+    if (!keep_link && !kw_link_is_closing(link)) kw_link_abandon(link);
 }
 
 static void expire(struct kw_link *link, uint64_t now_us, uint64_t timeout_us) {
@@ -518,7 +521,7 @@ static void expire(struct kw_link *link, uint64_t now_us, uint64_t timeout_us) {
             return;
         }
         expire_inflight(link, req);
-        if (link->closing) return;
+        if (kw_link_is_closing(link)) return;
     }
     /* No client is waiting and the link is unresponsive, so reconnect. */
     if (only_placeholders && link->head && kw_link_stalled_us(link, now_us) >= 2 * timeout_us) {
@@ -531,7 +534,7 @@ void kw_reply_tick(struct kw_link *link, uint64_t now_us, uint64_t timeout_us) {
     if (link->head && (link->head->flags | link->tail->flags) & KW_REQF_ABANDONED) kw_unblock(link, false);
     if (link->head && !link->paused) expire(link, now_us, timeout_us);
     /* WAIT returns within request-timeout, so the node itself is unresponsive while writes await confirmation. */
-    if (KW_UNLIKELY(link->confirm.unconfirmed != NULL) && link->head && !link->closing &&
+    if (KW_UNLIKELY(link->confirm.unconfirmed != NULL) && link->head && !kw_link_is_closing(link) &&
         kw_link_stalled_us(link, now_us) >= timeout_us + WAIT_GRACE_US) {
         kw_link_close(link, "no reply within 'request-timeout'");
         kw_server_refresh_topology(link->worker->server);

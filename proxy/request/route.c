@@ -90,6 +90,7 @@ static struct kw_node *pick_nearest(struct kw_node *primary) {
  * on every proxy, because their cursor is valid in only one process.
  */
 static struct kw_node *pick_replica(struct kw_node *primary, int read_from, const struct kw_request *req) {
+    KW_ASSERT(req->flags & KW_REQF_READONLY && req->slot >= 0);
     bool sticky = req->flags & KW_REQF_RUN;
     if (read_from == KW_READ_NEAREST && !sticky) return pick_nearest(primary);
     for (unsigned i = 0; i < primary->replica_count; i++) {
@@ -173,7 +174,7 @@ struct kw_node *kw_route_node(struct kw_worker *worker, const struct kw_request 
 /* A read uses a durable link only after a durable write of the same client. */
 static struct kw_link *durable_link(struct kw_node *node, const struct kw_request *req, struct kw_link *prefer) {
     struct kw_link *link = prefer;
-    if (!prefer || prefer->node != node || prefer->closing || !kw_link_is_durable(prefer)) {
+    if (!prefer || prefer->node != node || kw_link_is_closing(prefer) || !kw_link_is_durable(prefer)) {
         link = kw_link_for(node, req, KW_LINK_DURABLE, KW_LINK_DURABLE3);
     }
     return link && req->flags & KW_REQF_DURABLE && kw_confirm_is_stuck(link, req->replicas) ? NULL : link;
@@ -191,7 +192,7 @@ static KW_NOINLINE struct kw_link *special_link(struct kw_node *node, const stru
     struct kw_link *link;
     if (req->pipeline->tracking && kw_pipeline_client.tracking_route(req, node, &link)) return link;
     if (req->flags & KW_REQF_DURABLE || (prefer && kw_link_is_durable(prefer))) return durable_link(node, req, prefer);
-    return prefer && prefer->node == node && !prefer->closing && !prefer->owner
+    return prefer && prefer->node == node && !kw_link_is_closing(prefer) && !prefer->owner
                ? prefer
                : kw_link_for(node, req, KW_LINK_SHARED, KW_LINK_SHARED3);
 }
@@ -354,6 +355,7 @@ void kw_slots_set_topology(struct kw_worker *worker, struct kw_topology *topolog
 }
 
 void kw_slots_moved(struct kw_worker *worker, unsigned slot, struct kw_node *node) {
+    KW_ASSERT(slot < KW_SLOT_COUNT);
     struct kw_node *previous = kw_worker_owner(worker, slot);
     if (previous == node) return;
     kw_node_history_on_new_owner(node, previous, previous && previous->leaving && !previous->failed);
@@ -364,6 +366,7 @@ void kw_slots_moved(struct kw_worker *worker, unsigned slot, struct kw_node *nod
 }
 
 void kw_slots_open(struct kw_worker *worker, unsigned slot) {
+    KW_ASSERT(slot < KW_SLOT_COUNT);
     worker->routes.open_until_us = kw_worker_now_us(worker) + OPEN_MARK_US;
     if (kw_slots_is_open(worker, slot)) return;
     worker->routes.open_slots[slot / 64] |= 1ULL << (slot % 64);

@@ -102,6 +102,7 @@ static void reply_unavailable(struct kw_worker *worker, struct kw_request *req) 
 }
 
 static KW_NOINLINE void expire_request(struct kw_worker *worker, struct kw_request *req) {
+    KW_ASSERT(req->state != KW_REQ_INFLIGHT);
     if (req->flags & KW_REQF_IN_DOUBT && !(req->flags & KW_REQF_READONLY)) {
         kw_request_reply_error(worker, req,
                                "INDOUBT The node was lost while the command was blocked, and no replacement became "
@@ -267,13 +268,14 @@ static int send_member(struct kw_link *link, struct kw_request *req) {
     kw_dispatch_unpark(req);
     req->flags &= ~calls;
     req->follows = false;
-    int err = link->closing ? KW_ENOMEM : kw_link_send(link, req, NULL, 0);
+    int err = kw_link_is_closing(link) ? KW_ENOMEM : kw_link_send(link, req, NULL, 0);
     req->flags |= calls;
     return err;
 }
 
 /* The replies arrive together. Splits the time evenly, so that fast scripts do not look slow. */
 static void share_time(struct kw_link *link, const struct kw_request *opener) {
+    KW_ASSERT(opener->part_index > 0);
     uint64_t now_us = kw_worker_now_us(link->worker), share_us = (now_us - opener->sent_us) / opener->part_index;
     struct kw_request *req = link->head;
     for (uint32_t i = 0; i < opener->part_index; i++, req = req->link_next) req->sent_us = now_us - share_us;
@@ -323,6 +325,7 @@ static void on_exec_reply(struct kw_link *link, struct kw_request *opener, const
 /* Sends MULTI. The returned request represents the bundle in checks for long-running scripts. */
 static struct kw_request *open_bundle(struct kw_link *link, struct kw_request *const *members, unsigned count) {
     static const struct kw_reply_handler handler = {.reply = on_exec_reply, .opens_bundle = true};
+    KW_ASSERT(count > 0 && count <= MAX_MEMBERS);
     uint32_t script = 0;
     bool guarded = false, watching = false;
     for (unsigned i = 0; i < count; i++) {
@@ -389,6 +392,7 @@ static bool must_withdraw(const struct kw_pipeline *pipeline, const struct kw_re
 
 /* Sends a parked request, on `prefer` only if that is set (see order.h). Returns true if it is no longer parked. */
 static bool try_send(struct kw_worker *worker, struct kw_request *req, struct kw_link *prefer) {
+    KW_ASSERT(req->state == KW_REQ_PARKED);
     if (is_delegated(req)) return false;
     if (req->flags & KW_REQF_EXCLUSIVE) return kw_exclusive_start(worker, req);
     struct kw_link *link = kw_route_link(worker, req, prefer);

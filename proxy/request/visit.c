@@ -87,6 +87,7 @@ static void walk_step(struct kw_worker *worker, void *ctx) {
 }
 
 void kw_visit_start(struct kw_worker *home, struct kw_request *req, const struct kw_visit *round) {
+    KW_ASSERT(round->visit && round->finish && round->free_context);
     struct walk *walk = kw_malloc(sizeof(*walk));
     *walk = (struct walk){*round, req};
     req->flags |= KW_REQF_LOCAL;
@@ -96,6 +97,7 @@ void kw_visit_start(struct kw_worker *home, struct kw_request *req, const struct
 
 void kw_job_submit(struct kw_job *job, struct kw_worker *home, struct kw_request *req, const struct kw_arg *argv,
                    size_t argc, kw_thread_fn *run) {
+    KW_ASSERT(!job->home);
     job->home = home;
     job->req = req;
     job->resp = kw_request_resp(req);
@@ -110,6 +112,7 @@ void kw_job_submit(struct kw_job *job, struct kw_worker *home, struct kw_request
 
 static void finish_job(struct kw_worker *worker, void *ctx) {
     struct kw_job *job = ctx;
+    KW_ASSERT(worker == job->home);
     if (job->finish) {
         job->finish(job);
     } else {

@@ -56,16 +56,17 @@ static void send_command(struct kw_node *to, struct kw_node *subject, const stru
     subject->functions.pending++;
 }
 
+static bool is_checking(const struct kw_node *node) {
+    return node->functions.pending && kw_worker_now_us(node->worker) - node->functions.started_us < WAIT_US;
+}
+
 static void start_check(struct kw_node *node) {
+    KW_ASSERT(!is_checking(node));
     kw_str_deinit(&node->functions.largest_dump);
     node->functions = (struct kw_node_functions){.started_us = kw_worker_now_us(node->worker)};
     for (struct kw_node *at = node->worker->nodes; at; at = at->next) {
         if (at == node || at->serves_slots) send_command(at, node, NULL);
     }
-}
-
-static bool is_checking(const struct kw_node *node) {
-    return node->functions.pending && kw_worker_now_us(node->worker) - node->functions.started_us < WAIT_US;
 }
 
 static bool was_just_checked(const struct kw_node *node) {
@@ -83,6 +84,7 @@ static bool waits_for(const struct kw_request *req, const struct kw_node *node) 
 
 /* Retries the parked calls, or lets them fail if nothing was restored. */
 static void finish_check(struct kw_node *node) {
+    KW_ASSERT(node->functions.pending == 0);
     struct kw_worker *worker = node->worker;
     bool restored = node->functions.restored;
     node->functions.checked_us = kw_worker_now_us(worker);

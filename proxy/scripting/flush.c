@@ -5,6 +5,7 @@
 #include "proxy/scripting/flush.h"
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "lua/registry/scripts.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
@@ -31,6 +32,7 @@ static void on_poll_timer(uv_timer_t *timer) {
 
 static void on_poll_done(void *ctx, bool drained) {
     struct kw_flush *flush = ctx;
+    KW_ASSERT(flush->polling);
     flush->polling = false;
     if (uv_is_closing((uv_handle_t *)&flush->poll_timer)) return;
     if (flush->polled_version != flush->version) {

@@ -230,6 +230,7 @@ static void advance_round(struct kw_worker *worker) {
 
 /* Adds a barrier request to the pipeline. It has no reply, and completes at once if there is no feed to wait for. */
 static void synchronize(struct kw_session *session, const struct kw_command *cmd) {
+    KW_ASSERT(!session->pipeline.queue_head);
     struct kw_worker *worker = session->worker;
     struct kw_request *req = kw_request_new_async(&session->pipeline, cmd);
     req->flags |= KW_REQF_SILENT;
@@ -337,6 +338,7 @@ void kw_monitor_scripts_stop(struct kw_worker *worker) {
         kw_link_close(state->feeds->link, "no longer needed");
     }
     advance_round(worker);
+    KW_ASSERT(!state->waiting.len && !state->next_round.len);
     kw_str_deinit(&state->marker_prefix);
     kw_free(state);
     worker->monitor->script_feeds = NULL;

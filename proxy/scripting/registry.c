@@ -111,6 +111,7 @@ static struct kw_script_query *find_query(const struct kw_worker *worker, enum q
 
 static enum kw_script_readiness wait_for(struct kw_session *session, struct kw_script_query *query) {
     struct kw_session_cold *cold = kw_session_cold(session);
+    KW_ASSERT(!cold->script_query);
     cold->script_query = query;
     cold->script_next = query->waiting;
     query->waiting = session;
@@ -400,11 +401,13 @@ static struct kw_script *take_text(const struct kw_session *session, const struc
     return script;
 }
 
-static enum kw_script_readiness prepare_call(struct kw_session *session, const struct kw_command *cmd,
-                                             const struct kw_arg *argv, size_t argc) {
+static enum kw_script_readiness prepare_call(struct kw_call *call) {
+    struct kw_session *session = call->session;
+    const struct kw_arg *argv = call->argv;
+    size_t argc = call->argc;
     struct kw_worker *worker = session->worker;
     struct kw_script_cache *cache = worker->scripts.cache;
-    bool has_text = cmd->traits & KW_TRAIT_SCRIPT_TEXT, has_digest = cmd->traits & KW_TRAIT_SCRIPT_DIGEST;
+    bool has_text = call->cmd->traits & KW_TRAIT_SCRIPT_TEXT, has_digest = call->cmd->traits & KW_TRAIT_SCRIPT_DIGEST;
     KW_ASSERT(argv[1].data || !has_text);
     struct kw_script *script = has_text       ? take_text(session, argv, argc)
                                : has_digest   ? take_digest(session, argv[1])
@@ -414,18 +417,21 @@ static enum kw_script_readiness prepare_call(struct kw_session *session, const s
     const struct kw_script_facts *facts = is_known ? kw_script_facts_of(script) : NULL;
     bool is_plain = facts && !script->is_function && !session->pipeline.ns && !session->user->restricts_scripts;
     if (KW_LIKELY(is_plain && kw_script_needs_no_plan(facts))) {
-        worker->scripts.current = (struct kw_current_script){script, script, {.flags = facts->flags}};
+        call->script = call->variant = script;
+        call->plan.flags = facts->flags;
         return KW_SCRIPT_READY;
     }
     if (has_digest && !is_known && needs_fetch(worker, script) && !was_queried(session))
         return wait_for(session, fetch(worker, script->name));
     struct kw_script_plan plan = plan_call(session, script, facts, argv, argc);
     if (script && script->is_function && !was_queried(session) &&
-        awaits_functions(session, &argv[1], is_known, functions_max_age_us(session, cmd, &plan, argv, argc)))
+        awaits_functions(session, &argv[1], is_known, functions_max_age_us(session, call->cmd, &plan, argv, argc)))
         return KW_SCRIPT_WAITING;
     if (is_known && plan.flags & KW_SCRIPT_UNDECLARED_KEYS && kw_cross_slot_awaits_probe(session))
         return KW_SCRIPT_WAITING;
-    worker->scripts.current = (struct kw_current_script){script, is_known ? script : NULL, plan};
+    call->script = script;
+    call->variant = is_known ? script : NULL;
+    call->plan = plan;
     return KW_SCRIPT_READY;
 }
 
@@ -441,13 +447,13 @@ static enum kw_script_readiness prepare_subcommand(struct kw_session *session, c
     return KW_SCRIPT_READY;
 }
 
-enum kw_script_readiness kw_script_registry_prepare(struct kw_session *session, const struct kw_command *cmd,
-                                                    const struct kw_arg *argv, size_t argc) {
+enum kw_script_readiness kw_script_registry_prepare(struct kw_call *call) {
+    struct kw_session *session = call->session;
     kw_script_cache_trim(session->worker->scripts.cache);
-    if (kw_name_rule_runs_script(kw_name_rule(cmd))) return prepare_call(session, cmd, argv, argc);
-    if (!session->transaction) return prepare_subcommand(session, cmd, argv, argc);
-    if (cmd->traits & KW_TRAIT_SCRIPT_LOAD && argc == 3)
-        note_queued(session->transaction, kw_script_of_text(session->worker->scripts.cache, argv[2]));
+    if (kw_name_rule_runs_script(kw_name_rule(call->cmd))) return prepare_call(call);
+    if (!session->transaction) return prepare_subcommand(session, call->cmd, call->argv, call->argc);
+    if (call->cmd->traits & KW_TRAIT_SCRIPT_LOAD && call->argc == 3)
+        note_queued(session->transaction, kw_script_of_text(session->worker->scripts.cache, call->argv[2]));
     return KW_SCRIPT_READY;
 }
 
@@ -507,6 +513,7 @@ void kw_script_registry_tick(struct kw_worker *worker) {
 }
 
 void kw_script_registry_init(struct kw_worker *worker) {
+    KW_ASSERT(!worker->scripts.registry);
     worker->scripts.registry = kw_calloc(1, sizeof(*worker->scripts.registry));
     worker->scripts.cache = kw_script_cache_new(scripts_of(worker));
 }

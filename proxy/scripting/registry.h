@@ -19,6 +19,7 @@
 #include "base/arg.h"
 #include "cluster/catalog/command.h"
 
+struct kw_call;
 struct kw_session;
 struct kw_worker;
 
@@ -30,10 +31,9 @@ enum kw_script_readiness {
 
 /*
  * Call before running a KW_CMD_NOSCRIPT command, with the client's original arguments. If the command calls a script or
- * function, plans the call and sets worker->scripts.current, which the caller must clear afterward.
+ * function, sets call->script, call->variant and call->plan.
  */
-enum kw_script_readiness kw_script_registry_prepare(struct kw_session *session, const struct kw_command *cmd,
-                                                    const struct kw_arg *argv, size_t argc);
+enum kw_script_readiness kw_script_registry_prepare(struct kw_call *call);
 /* Resets the session's wait state after the command has run or been rejected. */
 void kw_script_registry_reset(struct kw_session *session);
 

@@ -4,6 +4,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/base.h"
 #include "cluster/catalog/command.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
@@ -21,7 +22,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/keyspace/mapping.h"
 #include "proxy/pubsub/receivers.h"
-#include "proxy/session/session.h"
+#include "proxy/session/call.h"
 
 enum { ERROR_MAX = 4096 };
 
@@ -38,60 +39,63 @@ static unsigned acl_database(const struct kw_session *session) {
 
 /* The node guard comes first, so that the user's permissions are checked before it. */
 static void emit_guarded(struct kw_script *script, const void *context, struct kw_str *out) {
-    const struct kw_session *session = context;
-    const struct kw_current_script *current = &session->worker->scripts.current;
-    const struct kw_script_facts *facts = kw_script_facts_of(current->script);
+    const struct kw_call *call = context;
+    const struct kw_script_facts *facts = kw_script_facts_of(call->script);
     size_t from = kw_script_skip_shebang(script->text.data, script->text.len);
     struct kw_arg body = {script->text.data + from, script->text.len - from};
     kw_str_append(out, script->text.data, from);
     if (body.len == 0) return;
-    if (current->plan.guards_node) kw_str_printf(out, "%s;", kw_lua_node_guard);
-    if (current->plan.checks_permissions)
-        kw_acl_preamble_append(session->user, acl_database(session), facts, body, out);
-    if (current->plan.protects_globals)
+    if (call->plan.guards_node) kw_str_printf(out, "%s;", kw_lua_node_guard);
+    if (call->plan.checks_permissions)
+        kw_acl_preamble_append(call->session->user, acl_database(call->session), facts, body, out);
+    if (call->plan.protects_globals)
         kw_script_append_protected(facts, script->text, from, out);
     else
         kw_str_append(out, body.data, body.len);
 }
 
-/* Returns the script that the current call must run, or NULL if there is none. */
-static struct kw_script *guarded_variant(const struct kw_session *session) {
-    struct kw_script_cache *cache = session->worker->scripts.cache;
-    const struct kw_current_script *current = &session->worker->scripts.current;
-    const struct kw_script_plan *plan = &current->plan;
-    struct kw_script *script = current->variant;
+/* Returns the script that the call must run, or NULL if there is none. */
+static struct kw_script *guarded_variant(const struct kw_call *call) {
+    struct kw_script_cache *cache = call->session->worker->scripts.cache;
+    const struct kw_script_plan *plan = &call->plan;
+    struct kw_script *script = call->variant;
     if (script && script->is_function) script = kw_script_runnable(cache, script);
     if (script) (void)kw_script_load(cache, script); /* EXEC finds only the variant */
     if (!script || !(plan->checks_permissions || plan->guards_node || plan->protects_globals)) return script;
-    struct recipe recipe = {"", acl_database(session), kw_command_count(), plan->guards_node, plan->protects_globals};
-    if (plan->checks_permissions) memcpy(recipe.permissions, session->user->permissions_sha1, KW_SHA1_HEX);
-    return kw_script_variant(cache, script, (struct kw_arg){(const char *)&recipe, sizeof(recipe)}, emit_guarded,
-                             session);
+    struct recipe recipe = {"", acl_database(call->session), kw_command_count(), plan->guards_node,
+                            plan->protects_globals};
+    if (plan->checks_permissions) memcpy(recipe.permissions, call->session->user->permissions_sha1, KW_SHA1_HEX);
+    return kw_script_variant(cache, script, (struct kw_arg){(const char *)&recipe, sizeof(recipe)}, emit_guarded, call);
 }
 
-bool kw_restricted_script_begin(struct kw_session *session, const struct kw_command *cmd,
-                                const struct kw_frame_source *frame, size_t argc, struct kw_mapped_command *out,
-                                struct kw_str *error) {
+bool kw_restricted_script_begin(struct kw_call *call, struct kw_mapped_command *out, struct kw_str *error) {
+    const struct kw_command *cmd = call->cmd;
     static const char *const calls[2][2] = {{"evalsha", "evalsha_ro"}, {"eval", "eval_ro"}};
-    struct kw_worker *worker = session->worker;
-    struct kw_mapping mapping = {
-        .worker = worker, .cmd = cmd, .argv = worker->argv, .argc = argc, .frame = frame, .out = out, .error = error};
-    struct kw_script *script = worker->scripts.current.variant = guarded_variant(session);
+    KW_ASSERT(call->plan.is_replaced && call->argc >= 3);
+    struct kw_worker *worker = call->session->worker;
+    struct kw_mapping mapping = {.worker = worker,
+                                 .cmd = cmd,
+                                 .argv = worker->argv,
+                                 .argc = call->argc,
+                                 .frame = call->frame,
+                                 .out = out,
+                                 .error = error};
+    struct kw_script *script = call->variant = guarded_variant(call);
     bool has_text = !script || cmd->traits & KW_TRAIT_SCRIPT_TEXT;
-    const char *call = calls[has_text][!!(cmd->flags & KW_CMD_READONLY)];
+    const char *name = calls[has_text][!!(cmd->flags & KW_CMD_READONLY)];
     /* A script raises the error, so that it keeps its position in a transaction and argument errors come first. */
     const char *failure =
         cmd->traits & KW_TRAIT_SCRIPT_DIGEST ? kw_lua_wrappers_no_script : kw_lua_wrappers_no_function;
     struct kw_arg first = !script ? kw_arg_of(failure) : has_text ? script->text : kw_arg_of(script->name);
     struct kw_str text = {0};
-    if (!script) worker->scripts.current.plan = (struct kw_script_plan){.names = KW_SCRIPT_NAMES_KEYS};
+    if (!script) call->plan = (struct kw_script_plan){.names = KW_SCRIPT_NAMES_KEYS};
     *out = (struct kw_mapped_command){0};
-    kw_session_cold(session)->pipeline.restricted_scripts = true;
-    kw_str_resp_array(&text, argc);
-    kw_str_resp_text(&text, call);
+    kw_session_cold(call->session)->pipeline.restricted_scripts = true;
+    kw_str_resp_array(&text, call->argc);
+    kw_str_resp_text(&text, name);
     kw_str_resp_bulk(&text, first.data, first.len);
     kw_mapping_put_args(&mapping, 2, &text);
-    bool ok = kw_mapping_replace(&mapping, kw_command_lookup(call, strlen(call)), &text);
+    bool ok = kw_mapping_replace(&mapping, kw_command_lookup(name, strlen(name)), &text);
     out->frame.original_cmd = NULL; /* a retry must use the rewritten command */
     if (!ok) kw_mapped_command_deinit(out);
     return ok;
@@ -155,20 +159,20 @@ static bool fail_when_run(struct kw_mapping *mapping, const char *error) {
 
 static void emit_mapped(struct kw_script *script, const void *context, struct kw_str *out) {
     const struct kw_mapping *mapping = context;
-    const struct kw_current_script *current = &mapping->worker->scripts.current;
-    const struct kw_script_facts *facts = kw_script_facts_of(current->script);
-    if (current->plan.names == KW_SCRIPT_NAMES_MODULE)
+    const struct kw_call *call = mapping->call;
+    const struct kw_script_facts *facts = kw_script_facts_of(call->script);
+    if (call->plan.names == KW_SCRIPT_NAMES_MODULE)
         kw_keyspace_append_for_module(mapping->ns, facts, script->text, out);
     else
-        kw_keyspace_append_for_lua(mapping->ns, facts, script->text, script != current->script, out);
+        kw_keyspace_append_for_lua(mapping->ns, facts, script->text, script != call->script, out);
 }
 
 /* Returns the variant with the preamble. */
 static struct kw_script *mapped_variant(const struct kw_mapping *mapping, struct kw_script *script) {
     struct kw_script_cache *cache = mapping->worker->scripts.cache;
     const struct kw_families *families = mapping->ns->families;
-    const uint64_t recipe[] = {mapping->worker->scripts.current.plan.names,
-                               families ? kw_families_hash(families) + 1 : 0, mapping->ns->spread, kw_command_count()};
+    const uint64_t recipe[] = {mapping->call->plan.names, families ? kw_families_hash(families) + 1 : 0,
+                               mapping->ns->spread, kw_command_count()};
     (void)kw_script_load(cache, script); /* EXEC finds only the variant */
     script =
         kw_script_variant(cache, script, (struct kw_arg){(const char *)recipe, sizeof(recipe)}, emit_mapped, mapping);
@@ -194,12 +198,12 @@ static void describe_subscribers(const struct kw_mapping *mapping, unsigned flag
 static bool map_script(struct kw_mapping *mapping) {
     /* A node rejects an invalid key count before it reads the script. */
     if (!kw_script_numkeys_is_valid(&mapping->argv[2], mapping->argc)) return true;
-    struct kw_current_script *current = &mapping->worker->scripts.current;
+    struct kw_call *call = mapping->call;
     bool has_text = mapping->cmd->traits & KW_TRAIT_SCRIPT_TEXT;
-    if (!current->variant && !has_text) return fail_when_run(mapping, "NOSCRIPT No matching script. Please use EVAL.");
-    if (current->plan.names < KW_SCRIPT_NAMES_MODULE) return kw_map_keys(mapping);
-    current->variant = mapped_variant(mapping, current->variant);
-    struct kw_arg script = has_text ? current->variant->text : kw_arg_of(current->variant->name);
+    if (!call->variant && !has_text) return fail_when_run(mapping, "NOSCRIPT No matching script. Please use EVAL.");
+    if (call->plan.names < KW_SCRIPT_NAMES_MODULE) return kw_map_keys(mapping);
+    call->variant = mapped_variant(mapping, call->variant);
+    struct kw_arg script = has_text ? call->variant->text : kw_arg_of(call->variant->name);
     long long key_count = 0;
     (void)kw_arg_int(&mapping->argv[2], &key_count);
     /* See lua/rewrite/keyspace_preamble.h for the additional arguments. */
@@ -208,7 +212,7 @@ static bool map_script(struct kw_mapping *mapping) {
     size_t names = mapping->ns->families ? (size_t)key_count : 0;
     size_t keys_end = 3 + (size_t)key_count;
     struct kw_str text = {0}, subscribers = {0};
-    describe_subscribers(mapping, current->plan.flags, &subscribers);
+    describe_subscribers(mapping, call->plan.flags, &subscribers);
     kw_str_resp_array(&text, mapping->argc + needs_tag_key + needs_prefix + names + (subscribers.len > 0));
     kw_mapping_put_arg(mapping, 0, &text);
     kw_str_resp_bulk(&text, script.data, script.len);
@@ -240,12 +244,12 @@ static bool fences_one_key(const struct kw_mapping *mapping) {
 static bool map_as_script(struct kw_mapping *mapping) {
     struct kw_worker *worker = mapping->worker;
     if (!kw_script_numkeys_is_valid(&mapping->argv[2], mapping->argc)) return true; /* the node reports the error */
-    struct kw_script *script = kw_script_runnable(worker->scripts.cache, worker->scripts.current.script);
+    struct kw_script *script = kw_script_runnable(worker->scripts.cache, mapping->call->script);
     const char *call = mapping->cmd->flags & KW_CMD_READONLY ? "evalsha_ro" : "evalsha";
     if (!script) return fail_when_run(mapping, "ERR Function not found");
     worker->argv[0] = (struct kw_arg){call, strlen(call)};
     worker->argv[1] = kw_arg_of(script->name);
-    worker->scripts.current.variant = script;
+    mapping->call->variant = script;
     mapping->cmd = kw_command_lookup(call, strlen(call));
     return map_script(mapping);
 }

@@ -14,9 +14,25 @@
 #include "base/arg.h"
 #include "base/str.h"
 #include "cluster/catalog/command.h"
+#include "lua/rewrite/plan.h"
 #include "proxy/session/session.h"
 
 struct kw_broadcast_options;
+
+/* An admitted command on its way through dispatch/run.c. The pointers are borrowed until that returns. */
+struct kw_call {
+    struct kw_session *session;
+    const struct kw_command *cmd;
+    const struct kw_frame_source *frame;
+    const struct kw_arg *argv; /* worker->argv */
+    size_t argc;
+    /* These three are zero unless it calls one of the client's scripts or functions: see scripting/registry.h. */
+    struct kw_script *script;
+    struct kw_script *variant; /* what the command calls by now; NULL if the proxy does not have the script */
+    struct kw_script_plan plan;
+    uint8_t replicas; /* acknowledgments that the family of its keys requires */
+    bool is_queued;   /* a transaction has queued or rejected it */
+};
 
 struct kw_command_call {
     struct kw_session *session;
@@ -25,6 +41,7 @@ struct kw_command_call {
     size_t argc;
     int resp;           /* the client's RESP version, 2 or 3 */
     struct kw_str *out; /* the reply; left empty if it is deferred */
+    uint8_t replicas;   /* as in struct kw_call */
 };
 
 typedef void kw_command_handler(struct kw_command_call *call);

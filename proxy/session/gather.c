@@ -4,11 +4,11 @@
  */
 #include "proxy/session/gather.h"
 
+#include <hiredis/hiredis.h>
 #include <string.h>
 
-#include <hiredis/hiredis.h>
-
 #include "base/alloc.h"
+#include "base/base.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/group.h"
 #include "proxy/session/call.h"
@@ -72,6 +72,7 @@ static bool merge(struct kw_worker *worker, struct kw_request *parent) {
 }
 
 struct kw_broadcast_options kw_gather_options(kw_gather_finish *finish, struct kw_broadcast_options options) {
+    KW_ASSERT(finish);
     struct gather *gather = kw_malloc(sizeof(*gather));
     *gather = (struct gather){finish, options.context, options.free_context};
     options.merge = merge;

@@ -122,6 +122,7 @@ static bool partial_reserve(struct kw_session *session, size_t more) {
 }
 
 static bool partial_append(struct kw_session *session, struct input *in, size_t len) {
+    KW_ASSERT(len <= in->len);
     if (!partial_reserve(session, len)) return false;
     struct kw_chunk *partial = session->intake->partial;
     memcpy(partial->data + partial->len, in->chunk->data + in->off, len);
@@ -143,6 +144,7 @@ static KW_NOINLINE void out_of_memory(struct kw_session *session) {
 static KW_NOINLINE bool save_partial(struct kw_session *session, struct input *in, size_t len) {
     struct kw_worker *worker = session->worker;
     struct kw_intake *intake = intake_get(session);
+    KW_ASSERT(!intake->partial);
     struct kw_request_parse spare = intake->parse;
     intake->parse = worker->parse;
     worker->parse = spare;
@@ -176,6 +178,7 @@ static bool try_streaming(struct kw_session *session) {
 
 static KW_NOINLINE bool big_begin(struct kw_session *session) {
     struct kw_intake *intake = session->intake;
+    KW_ASSERT(intake->big_left == 0);
     struct kw_big *grown = kw_realloc_try(intake->bigs, (intake->big_count + 1) * sizeof(*grown));
     if (!grown) {
         out_of_memory(session);
@@ -207,6 +210,7 @@ static void stream_partial(struct kw_session *session) {
 
 static void big_bytes(struct kw_session *session, struct input *in) {
     struct kw_intake *intake = session->intake;
+    KW_ASSERT(intake->big_count > 0);
     size_t take = in->len < intake->big_left ? in->len : intake->big_left;
     if (intake->streaming) {
         stream_partial(session);
@@ -235,6 +239,7 @@ static size_t bytes_to_copy(const struct kw_intake *intake, const struct input *
 /* Runs the complete frame in the partial-frame buffer, or keeps it there if it must wait. */
 static KW_NOINLINE void run_carried(struct kw_session *session) {
     struct kw_intake *intake = session->intake;
+    KW_ASSERT(!intake->streaming);
     struct kw_frame_source frame = {
         .parse = &intake->parse,
         .base = intake->partial->data,
@@ -249,6 +254,7 @@ static KW_NOINLINE void run_carried(struct kw_session *session) {
 
 /* After an unusual line ending, the last copy may extend past what the parser consumed. Returns that to the input. */
 static void return_surplus(struct kw_intake *intake, struct input *in, size_t consumed) {
+    KW_ASSERT(consumed <= intake->partial->len);
     size_t surplus = intake->partial->len - consumed;
     KW_ASSERT(surplus <= in->off);
     in->off -= surplus;

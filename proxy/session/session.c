@@ -55,6 +55,7 @@ static void free_cold(struct kw_session *session) {
 static void on_closed(struct kw_stream *stream) {
     struct kw_session *session = KW_CONTAINER_OF(stream, struct kw_session, stream);
     struct kw_worker *worker = session->worker;
+    KW_ASSERT(session->pipeline.closing && !kw_delivery_pending(session));
     kw_outq_clear(&session->pipeline.out, worker->pool);
     kw_intake_free(session);
     kw_session_reader.freed(session);
@@ -71,6 +72,7 @@ static void list_add(struct kw_session **list, struct kw_session *session) {
 }
 
 static void list_remove(struct kw_session **list, struct kw_session *session) {
+    KW_ASSERT(session->prev || *list == session);
     *(session->prev ? &session->prev->next : list) = session->next;
     if (session->next) session->next->prev = session->prev;
 }
@@ -80,6 +82,7 @@ void kw_session_close(struct kw_session *session) {
     session->pipeline.closing = true;
     struct kw_worker *worker = session->worker;
     list_remove(&worker->sessions, session);
+    KW_ASSERT(worker->clients.count > 0);
     worker->clients.count--;
     atomic_fetch_sub_explicit(&worker->clients.load, 1, memory_order_relaxed);
     kw_release_all(&session->pipeline);
@@ -346,6 +349,7 @@ static int queued(const struct kw_session *session, unsigned long which) {
 
 static void close_lingerer(struct kw_session *session) {
     struct kw_worker *worker = session->worker;
+    KW_ASSERT(session->lingering && worker->clients.lingerer_count > 0);
     list_remove(&worker->clients.lingerers, session);
     worker->clients.lingerer_count--;
     if (kw_delivery_pending(session)) kw_session_reader.settle_delivery(session);
@@ -368,6 +372,7 @@ static const struct kw_stream_ops lingerer = {
 
 /* Takes over a closed session. Returns false if there is nothing to wait for; the caller then closes the socket. */
 static bool begin_linger(struct kw_session *session) {
+    KW_ASSERT(session->pipeline.closing && !session->lingering);
     struct kw_worker *worker = session->worker;
     if (worker->stopping || worker->clients.lingerer_count >= LINGERERS_MAX) return false;
     bool sending = session->pipeline.leaving && session->intake; /* a drain interrupted its pipeline */

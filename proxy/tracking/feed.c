@@ -53,7 +53,7 @@ static void close_source(struct kw_tracking_source *source) {
 static void on_lost(struct kw_link *link) {
     struct kw_tracking_source *source = link->owner_ref;
     struct kw_tracking_feed *feed = source->feed;
-    bool was_tracking = source->data && source->data->connected;
+    bool was_tracking = source->data && kw_link_has_connected(source->data);
     close_source(source);
     if (was_tracking) kw_tracking_feed_flush(feed);
 }

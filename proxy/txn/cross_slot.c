@@ -24,7 +24,7 @@
 #include "proxy/request/names.h"
 #include "proxy/request/send.h"
 #include "proxy/request/visit.h"
-#include "proxy/session/session.h"
+#include "proxy/session/call.h"
 #include "proxy/settings.h"
 #include "proxy/txn/engine.h"
 #include "proxy/txn/multi.h"
@@ -88,18 +88,18 @@ bool kw_cross_slot_awaits_probe(struct kw_session *session) {
     return session->pipeline.wait_idle = session->pipeline.queue_head != NULL;
 }
 
-bool kw_cross_slot_may_leave_slot(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                                  size_t argc) {
+bool kw_cross_slot_may_leave_slot(const struct kw_call *call) {
+    const struct kw_session *session = call->session;
     const struct kw_worker *worker = session->worker;
     const struct kw_namespace *ns = kw_namespace_get(session->pipeline.ns);
-    if (worker->scripts.current.script)
-        return worker->scripts.current.plan.may_leave_slot && kw_script_numkeys_is_valid(&argv[2], argc);
+    if (call->script) return call->plan.may_leave_slot && kw_script_numkeys_is_valid(&call->argv[2], call->argc);
     if (!kw_cross_slot_is_on(session) || (worker->topology ? worker->topology->standalone : !worker->server->meta_sync))
         return false;
-    if (!ns) return kw_command_has_sort_patterns(cmd, argv, argc);
+    if (!ns) return kw_command_has_sort_patterns(call->cmd, call->argv, call->argc);
     /* Where names are mapped, a SORT with patterns has been rewritten as a script. */
-    size_t at = is_script(cmd) && !kw_namespace_is_single_slot(ns) ? kw_db_script_args_start(argv, argc) : 0;
-    return at && (kw_arg_is(&argv[at], "sort") || kw_arg_is(&argv[at], "sort_ro"));
+    size_t at =
+        is_script(call->cmd) && !kw_namespace_is_single_slot(ns) ? kw_db_script_args_start(call->argv, call->argc) : 0;
+    return at && (kw_arg_is(&call->argv[at], "sort") || kw_arg_is(&call->argv[at], "sort_ro"));
 }
 
 /* Returns what the call runs, which is loaded, or NULL if there is no such script or function. */
@@ -160,23 +160,24 @@ static void add_script(struct kw_worker *worker, struct kw_txn_job *job, struct 
         job->token_levels = kw_script_reach_token_levels(reach);
 }
 
-bool kw_cross_slot_wrap_script(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                               size_t argc, unsigned slot, struct kw_str *frame) {
+bool kw_cross_slot_wrap_script(const struct kw_call *call, unsigned slot, struct kw_str *frame) {
+    struct kw_session *session = call->session;
     struct kw_worker *worker = session->worker;
-    struct kw_script *script = is_script(cmd) ? script_of_call(worker->scripts.cache, cmd, argv[1]) : NULL;
+    struct kw_script *script =
+        is_script(call->cmd) ? script_of_call(worker->scripts.cache, call->cmd, call->argv[1]) : NULL;
     char name[KW_TXN_NAME_SIZE];
     if (!script ||
-        kw_script_reach_needs_token(kw_script_profile_reach(&script->profile, argv[3]), kw_worker_now_us(worker)))
+        kw_script_reach_needs_token(kw_script_profile_reach(&script->profile, call->argv[3]), kw_worker_now_us(worker)))
         return false;
     if (kw_worker_lacks_module(worker)) return false;
     if (!worker->server->may_lock_known) return false; /* a coordinator waits for that before the first write */
     if (session->pipeline.tracking && !kw_command_accepts_newer()) return false; /* it would track only the first key */
-    check_call(cmd, argv, argc, script, frame);
+    check_call(call->cmd, call->argv, call->argc, script, frame);
     if (frame->len) return false;
     const struct kw_txn_script *runtime = kw_script_runtime(worker->scripts.cache, script);
-    bool read_only = is_read_only_call(cmd, script);
+    bool read_only = is_read_only_call(call->cmd, script);
     const char *verb = read_only ? "EVALSHA_RO" : "EVALSHA";
-    kw_txn_engine_new_name(worker, worker->keyspace.names_durable, name);
+    kw_txn_engine_new_name(worker, call->replicas, name);
     const struct kw_txn_forwarded request = {.name = name,
                                              .sha1 = script->name,
                                              .slot = slot,
@@ -186,15 +187,15 @@ bool kw_cross_slot_wrap_script(struct kw_session *session, const struct kw_comma
                                              .can_lock = !read_only && kw_txn_engine_can_lock(worker),
                                              .needs_memory = needs_memory(script, read_only),
                                              .is_monitored = kw_alert_flags(worker->alert) >= KW_ALERT_MONITOR};
-    kw_str_resp_array(frame, KW_WRAPPED_CALL_ARG + argc);
+    kw_str_resp_array(frame, KW_WRAPPED_CALL_ARG + call->argc);
     kw_str_resp_text(frame, verb);
     kw_str_resp_bulk(frame, runtime->sha1, KW_SHA1_HEX);
     kw_str_resp_count(frame, 1);
-    kw_str_resp_bulk(frame, argv[3].data, argv[3].len);
+    kw_str_resp_bulk(frame, call->argv[3].data, call->argv[3].len);
     kw_txn_append_forwarded(frame, &request);
     kw_str_resp_text(frame, verb);
     kw_str_resp_bulk(frame, script->name, KW_SHA1_HEX);
-    for (size_t i = 2; i < argc; i++) kw_str_resp_bulk(frame, argv[i].data, argv[i].len);
+    for (size_t i = 2; i < call->argc; i++) kw_str_resp_bulk(frame, call->argv[i].data, call->argv[i].len);
     return true;
 }
 
@@ -270,9 +271,9 @@ static void add_command(struct kw_worker *worker, struct kw_txn_job *job, const 
     kw_str_deinit(&reply);
 }
 
-static struct kw_request *new_request(struct kw_session *session, const struct kw_command *cmd) {
+static struct kw_request *new_request(struct kw_session *session, const struct kw_command *cmd, uint8_t replicas) {
     struct kw_request *req = kw_request_new_async(&session->pipeline, cmd);
-    req->replicas = session->worker->keyspace.names_durable;
+    req->replicas = replicas;
     if (session->pipeline.ns) kw_names_mark(req, session->pipeline.ns);
     session->pipeline.wait_idle = true;
     return req;
@@ -286,20 +287,15 @@ static void save_command(struct kw_worker *worker, struct kw_request *req, const
     kw_str_deinit(&frame);
 }
 
-void kw_cross_slot_run(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                       size_t argc) {
-    /* A write that cannot run is rejected at once, instead of when an element arrives. */
-    if (kw_txn_command_blocks(cmd, argv, argc) &&
-        !(cmd->flags & KW_CMD_WRITE && kw_worker_lacks_module(session->worker))) {
-        kw_cross_slot_block(session, cmd, argv, argc);
-        return;
-    }
-    struct kw_txn_job job = {.program.resp = kw_session_resp(session), .client = new_request(session, cmd)};
-    save_command(session->worker, job.client, argv, argc);
-    add_command(session->worker, &job, cmd, argv, argc);
-    if (is_script(cmd)) { /* for KEYWAY SCRIPTS */
+void kw_cross_slot_run(const struct kw_call *call) {
+    struct kw_session *session = call->session;
+    struct kw_txn_job job = {.program.resp = kw_session_resp(session),
+                             .client = new_request(session, call->cmd, call->replicas)};
+    save_command(session->worker, job.client, call->argv, call->argc);
+    add_command(session->worker, &job, call->cmd, call->argv, call->argc);
+    if (is_script(call->cmd)) { /* for KEYWAY SCRIPTS */
         job.client->flags |= KW_REQF_SCRIPT;
-        job.client->script = kw_script_retain(session->worker->scripts.current.script);
+        job.client->script = kw_script_retain(call->script);
         job.client->sent_us = job.client->start_us;
         job.client->slot = (int16_t)job.program.commands[0].slot;
     }
@@ -307,9 +303,10 @@ void kw_cross_slot_run(struct kw_session *session, const struct kw_command *cmd,
 }
 
 void kw_cross_slot_run_copy(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                            size_t argc, const struct kw_str *call) {
-    struct kw_txn_job job = {
-        .program.resp = kw_session_resp(session), .client = new_request(session, cmd), .copies_any_size = true};
+                            size_t argc, const struct kw_str *call, uint8_t replicas) {
+    struct kw_txn_job job = {.program.resp = kw_session_resp(session),
+                             .client = new_request(session, cmd, replicas),
+                             .copies_any_size = true};
     struct kw_arg rest = {call->data, call->len}, *call_argv = NULL;
     size_t count = kw_request_next_argv(&rest, &call_argv);
     save_command(session->worker, job.client, argv, argc);
@@ -321,10 +318,9 @@ void kw_cross_slot_run_copy(struct kw_session *session, const struct kw_command 
 void kw_cross_slot_exec(struct kw_session *session, const struct kw_command *cmd, const struct kw_str *frames,
                         unsigned count, uint8_t replicas) {
     struct kw_txn_job job = {.program = {.resp = kw_session_resp(session), .is_multi = true},
-                             .client = new_request(session, cmd)};
+                             .client = new_request(session, cmd, replicas)};
     struct kw_arg rest = {frames->data, frames->len}, *argv = NULL;
     job.client->skip_total = count + 1;
-    job.client->replicas = replicas;
     /* Keep the commands, for a replay and to restore the key names in their replies. */
     if (kw_request_copy_frame(session->worker, job.client, frames->data, frames->len))
         job.client->flags |= KW_REQF_CLOSE;
@@ -415,12 +411,12 @@ static void on_watching(void *ctx, bool unchanged) {
     kw_free(pending);
 }
 
-void kw_cross_slot_watch(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                         size_t argc) {
+void kw_cross_slot_watch(const struct kw_call *call) {
+    struct kw_session *session = call->session;
     struct pending_watch *pending = kw_malloc(sizeof(*pending));
-    remember_watched(session, argv, argc);
+    remember_watched(session, call->argv, call->argc);
     struct kw_watch_set *set = kw_watch_widen(&session->pipeline);
-    for (size_t i = 1; i < argc; i++) kw_watch_set_add(set, &argv[i], NULL);
-    *pending = (struct pending_watch){session->worker, new_request(session, cmd)};
+    for (size_t i = 1; i < call->argc; i++) kw_watch_set_add(set, &call->argv[i], NULL);
+    *pending = (struct pending_watch){session->worker, new_request(session, call->cmd, 0)};
     kw_watch_set_wait(set, on_watching, pending);
 }

@@ -13,6 +13,7 @@
 #include "base/str.h"
 #include "cluster/catalog/command.h"
 
+struct kw_call;
 struct kw_plan;
 struct kw_request;
 struct kw_session;
@@ -30,15 +31,13 @@ bool kw_cross_slot_awaits_probe(struct kw_session *session);
  * Returns true if the setting is on and the current command's declared keys are in at most one slot, but it may use
  * others: SORT with patterns, or a script whose plan says so.
  */
-bool kw_cross_slot_may_leave_slot(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                                  size_t argc);
+bool kw_cross_slot_may_leave_slot(const struct kw_call *call);
 
 /*
  * Wraps a script that may leave its slot but is not expected to. Writes the hop's call to `frame`, to be forwarded
  * like any other command with req->wrapped_script set. Returns false if the script needs a coordinator.
  */
-bool kw_cross_slot_wrap_script(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                               size_t argc, unsigned slot, struct kw_str *frame);
+bool kw_cross_slot_wrap_script(const struct kw_call *call, unsigned slot, struct kw_str *frame);
 
 /*
  * Handles a node's error reply to a wrapped script. If the script needs another shard, starts a transaction that
@@ -49,17 +48,12 @@ bool kw_cross_slot_resume_script(struct kw_request *req, const char *error, size
 /* Returns true if the command can be part of a transaction. Otherwise, writes the error, unless the setting is off. */
 bool kw_cross_slot_accepts(const struct kw_session *session, const struct kw_command *cmd, struct kw_str *error);
 
-/* Starts a command that kw_cross_slot_accepts() allowed. Its arguments must be contiguous. */
-void kw_cross_slot_run(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                       size_t argc);
+/* Starts a command that kw_cross_slot_accepts() allowed, without blocking. Its arguments must be contiguous. */
+void kw_cross_slot_run(const struct kw_call *call);
 
 /* Starts MOVE or COPY as the script call from kw_copy_as_script(). `cross-slot-max-bytes` does not apply. */
 void kw_cross_slot_run_copy(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                            size_t argc, const struct kw_str *call);
-
-/* Starts a blocking command. kw_cross_slot_run() calls this when necessary. */
-void kw_cross_slot_block(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                         size_t argc);
+                            size_t argc, const struct kw_str *call, uint8_t replicas);
 
 /*
  * Remembers the keys of a WATCH, which a cross-slot EXEC has to lock. Returns true if the client now watches several
@@ -67,8 +61,7 @@ void kw_cross_slot_block(struct kw_session *session, const struct kw_command *cm
  */
 bool kw_cross_slot_record_watch(struct kw_session *session, const struct kw_arg *argv, size_t argc,
                                 const struct kw_plan *plan);
-void kw_cross_slot_watch(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                         size_t argc);
+void kw_cross_slot_watch(const struct kw_call *call);
 
 /*
  * Call this before forwarding a single-slot EXEC that follows WATCH. It makes EXEC wait while a watched key is locked.

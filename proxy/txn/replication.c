@@ -216,7 +216,7 @@ void kw_txn_replication_flush(struct kw_txn_engine *engine) {
         engine->replications = replication->next;
         replication->next = engine->confirming;
         engine->confirming = replication;
-        if (replication->link->closing || send_round(replication)) {
+        if (kw_link_is_closing(replication->link) || send_round(replication)) {
             kw_link_close(replication->link, "out of memory");
             abandon(replication);
         }

@@ -44,7 +44,8 @@ static void on_reply(struct kw_internal_call *own, char *text, size_t len) {
     struct kw_txn_transfer *transfer = KW_CONTAINER_OF(own, struct kw_txn_transfer, node_call);
     transfer->reply = text;
     transfer->reply_len = len;
-    transfer->was_refused = !text && transfer->link && transfer->link->unwanted && !transfer->link->connected;
+    transfer->was_refused =
+        !text && transfer->link && transfer->link->unwanted && transfer->link->state == KW_LINK_FAILED;
     if (text && transfer->sent_us)
         kw_txn_run_time_step(transfer->run, transfer->sent_us, transfer->call->runs_commands);
     if (transfer->state != KW_TRANSFER_REPLICATING) kw_txn_transfer_complete(transfer);

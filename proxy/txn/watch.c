@@ -90,7 +90,7 @@ struct kw_watch_set *kw_watch_take_set(struct kw_pipeline *pipeline) {
 
 void kw_watch_release(struct kw_pipeline *pipeline) {
     struct kw_link *link = detach(pipeline);
-    if (link && !link->closing) kw_watch_return_link(link, true);
+    if (link && !kw_link_is_closing(link)) kw_watch_return_link(link, true);
 }
 
 /* Assigns the link to the client. Later WATCH commands reuse it. */

@@ -86,7 +86,7 @@ void kw_watch_set_free(struct kw_watch_set *set) {
     while (set->members) {
         struct member *member = set->members;
         set->members = member->next;
-        if (member->link && member->link->closing) {
+        if (member->link && kw_link_is_closing(member->link)) {
             member->link->owner = NULL;
         } else if (member->link) {
             kw_watch_return_link(member->link, !set->validated || set->changed);

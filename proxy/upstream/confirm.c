@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "base/resp/command.h"
 #include "base/resp/reader.h"
 #include "base/str.h"
@@ -73,7 +74,7 @@ static void finish_check(struct kw_link *link, size_t count, const char *doubt) 
         confirm->lacking = 0;
     }
     kw_link_user.confirmed(link, count, doubt);
-    if (link->closing) return;
+    if (kw_link_is_closing(link)) return;
     if (doubt[0]) {
         /* The node may have become a replica. Close the link, so that unsent requests are rerouted. */
         kw_link_close(link, "the node did not report the replication status of recent writes");
@@ -146,6 +147,7 @@ static int send_check(struct kw_link *link, uint64_t now_us) {
 
 static int start_check(struct kw_link *link, uint64_t now_us) {
     struct kw_confirm *confirm = &link->confirm;
+    KW_ASSERT(!confirm->sent_us);
     int err = kw_key_locks_clear_blocking(link);
     if (!err) err = send_check(link, now_us);
     if (err) return err;
@@ -158,7 +160,9 @@ static int start_check(struct kw_link *link, uint64_t now_us) {
 }
 
 bool kw_confirm_flush(struct kw_link *link) {
+    KW_ASSERT(link->state == KW_LINK_READY);
     struct kw_confirm *confirm = &link->confirm;
+    KW_ASSERT(confirm->due_us || confirm->sent_us);
     if (confirm->sent_us) return kw_link_sent_offset(link) < confirm->sent_end;
     if (start_check(link, kw_worker_now_us(link->worker)) == 0) return true;
     kw_link_close(link, "out of memory");

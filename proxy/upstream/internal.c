@@ -1,6 +1,7 @@
 /* Collects the replies to internal requests and calls their handlers. kw_link_send_internal() is in link.c. */
 #include "proxy/upstream/internal.h"
 
+#include "base/base.h"
 #include "base/resp/command.h"
 #include "base/resp/reader.h"
 #include "proxy/core/worker.h"
@@ -72,6 +73,7 @@ static void complete(struct kw_link *link, const char *text, size_t len) {
 }
 
 void kw_internal_receive(struct kw_link *link, const char *bytes, size_t len, bool done) {
+    KW_ASSERT(link->head->flags & KW_REQF_INTERNAL);
     struct kw_outq *kept = &link->head->reply;
     const struct kw_reply_handler *handler = link->head->handler;
     bool keeps_all = handler->keeps_reply && (!handler->kept_bytes_max || kept->bytes <= handler->kept_bytes_max);
@@ -89,8 +91,9 @@ void kw_internal_receive(struct kw_link *link, const char *bytes, size_t len, bo
 }
 
 void kw_internal_resend_setup(struct kw_link *link) {
-    while (link->rejected_setup && !link->closing) {
+    while (link->rejected_setup && !kw_link_is_closing(link)) {
         struct kw_request *req = link->rejected_setup;
+        KW_ASSERT(req->handler->is_setup);
         struct kw_arg frame = kw_frame_chunk(&req->frame);
         link->rejected_setup = req->queue_next;
         link->set_up_late = true;

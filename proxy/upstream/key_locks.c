@@ -144,6 +144,7 @@ int kw_key_locks_watch(struct kw_link *link, int slot, bool *watching) {
 
 int kw_key_locks_declare_blocking(struct kw_link *link, const struct kw_request *req) {
     static const char name[] = "$11\r\nKW.BLOCKING\r\n";
+    KW_ASSERT(req->flags & KW_REQF_UNBOUNDED);
     if (!needs_7_0_workaround(link)) return 0;
     link->locks.blocking_declared = true;
     if (kw_link_queue_prefixed(link, &req->frame, &(struct kw_arg){name, sizeof(name) - 1})) return KW_ENOMEM;

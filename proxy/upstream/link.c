@@ -15,6 +15,7 @@
 #include "base/error.h"
 #include "base/log.h"
 #include "base/resp/reader.h"
+#include "base/sm.h"
 #include "base/tls/tls.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/server.h"
@@ -30,6 +31,26 @@ enum {
     KEEPALIVE_S = 15,
     ANY_IDENTITY = 1, /* of a node that denies CLUSTER MYID */
 };
+
+static void check_link(const void *object) {
+    const struct kw_link *link = object;
+    KW_ASSERT(link->state != KW_LINK_LOGGING_IN || link->login);
+    KW_ASSERT(link->state != KW_LINK_READY || !link->login);
+    KW_ASSERT(link->state == KW_LINK_CONNECTING || !link->dial);
+}
+
+#define BIT(state) KW_SM_BIT(KW_LINK_##state)
+static const struct kw_sm link_sm = {
+    .next = {[KW_LINK_QUEUED] = BIT(CONNECTING) | BIT(FAILED),
+             [KW_LINK_CONNECTING] = BIT(LOGGING_IN) | BIT(READY) | BIT(FAILED),
+             [KW_LINK_LOGGING_IN] = BIT(READY) | BIT(CLOSED) | BIT(FAILED),
+             [KW_LINK_READY] = BIT(CLOSED) | BIT(FAILED)},
+    .invariant = check_link,
+};
+
+static void set_state(struct kw_link *link, enum kw_link_state state) {
+    KW_SM_MOVE(&link_sm, link, state, state);
+}
 
 /* ---- Handshakes */
 
@@ -49,12 +70,11 @@ static bool acquire_permit(struct kw_link *link) {
     if (link->kind < KW_LINK_SHARED_KINDS || (link->kind == KW_LINK_PUSH && !uses_tls)) return true;
     if (all->running < (uses_tls ? RUNNING_MAX_TLS : RUNNING_MAX)) {
         all->running++;
-        link->handshake.state = KW_HANDSHAKE_RUNNING;
+        link->has_permit = true;
         return true;
     }
     if (TAILQ_EMPTY(&all->waiting)) TAILQ_INIT(&all->waiting);
-    TAILQ_INSERT_TAIL(&all->waiting, link, handshake.entry);
-    link->handshake.state = KW_HANDSHAKE_WAITING;
+    TAILQ_INSERT_TAIL(&all->waiting, link, queued_entry);
     return false;
 }
 
@@ -62,16 +82,16 @@ static bool acquire_permit(struct kw_link *link) {
 static struct kw_link *release_permit(struct kw_link *link) {
     struct kw_handshakes *all = &link->node->handshakes;
     struct kw_worker *worker = link->worker;
-    bool ran = link->handshake.state == KW_HANDSHAKE_RUNNING;
-    if (link->handshake.state == KW_HANDSHAKE_WAITING) TAILQ_REMOVE(&all->waiting, link, handshake.entry);
-    link->handshake.state = KW_HANDSHAKE_NONE;
-    if (!ran) return NULL;
-    if (link->connected)
+    if (!link->has_permit) return NULL;
+    KW_ASSERT(all->running > 0);
+    link->has_permit = false;
+    if (kw_link_has_connected(link))
         all->grace_until_us = kw_worker_now_us(worker) + kw_server_limits(worker->server)->connect_timeout_us;
     struct kw_link *next = TAILQ_FIRST(&all->waiting);
     if (next) {
-        TAILQ_REMOVE(&all->waiting, next, handshake.entry);
-        next->handshake.state = KW_HANDSHAKE_RUNNING;
+        TAILQ_REMOVE(&all->waiting, next, queued_entry);
+        next->has_permit = true;
+        set_state(next, KW_LINK_CONNECTING);
     } else {
         all->running--;
     }
@@ -79,7 +99,7 @@ static struct kw_link *release_permit(struct kw_link *link) {
 }
 
 bool kw_handshakes_is_progressing(const struct kw_link *link, uint64_t now_us) {
-    if (link->handshake.state != KW_HANDSHAKE_WAITING) return false;
+    if (link->state != KW_LINK_QUEUED) return false;
     return !kw_tls_enabled_for(KW_TLS_NODES) || now_us < link->node->handshakes.grace_until_us;
 }
 
@@ -99,6 +119,7 @@ static void note_failure(struct kw_node *node, const char *why) {
 
 static void on_closed(struct kw_stream *stream) {
     struct kw_link *link = KW_CONTAINER_OF(stream, struct kw_link, stream);
+    KW_ASSERT(kw_link_is_closing(link));
     while (link->rejected_setup) {
         struct kw_request *req = link->rejected_setup;
         link->rejected_setup = req->queue_next;
@@ -128,7 +149,7 @@ static void start_next_handshake(struct kw_link *link) {
         dropped->unwanted = true;
         kw_link_close(dropped, dropped->node->last_error);
     }
-    if (!next || next->closing) return;
+    if (!next || kw_link_is_closing(next)) return;
     set_connect_deadline(next);
     start_connect(next);
 }
@@ -139,15 +160,15 @@ static void discard_unsent_on_close(const struct kw_link *link) {
     (void)setsockopt(kw_stream_fd(&link->stream), SOL_SOCKET, SO_LINGER, &reset, sizeof(reset));
 }
 
-void kw_link_close(struct kw_link *link, const char *why) {
-    if (link->closing) return;
-    link->closing = true;
-    if (link->connected && link->head) discard_unsent_on_close(link);
+static void close_link(struct kw_link *link, enum kw_link_state state, const char *why) {
     struct kw_node *node = link->node;
-    node->functions.complete = false; /* the node may restart before the next connection */
+    if (link->state == KW_LINK_QUEUED) TAILQ_REMOVE(&node->handshakes.waiting, link, queued_entry);
     if (link->dial) kw_dial_cancel(link->dial);
     link->dial = NULL;
-    if (!link->connected && !link->unwanted) {
+    set_state(link, state);
+    if (state == KW_LINK_CLOSED && link->head) discard_unsent_on_close(link);
+    node->functions.complete = false; /* the node may restart before the next connection */
+    if (state == KW_LINK_FAILED && !link->unwanted) {
         note_failure(node, why);
         static struct kw_log_limit limit;
         kw_log_limited(&limit, KW_LOG_NOTICE, "Backend connection to node %s failed: %s.", node->addr, why);
@@ -165,6 +186,22 @@ void kw_link_close(struct kw_link *link, const char *why) {
     kw_link_mark_dirty(link);
 }
 
+void kw_link_close(struct kw_link *link, const char *why) {
+    if (!kw_link_is_closing(link)) close_link(link, kw_link_has_connected(link) ? KW_LINK_CLOSED : KW_LINK_FAILED, why);
+}
+
+void kw_link_refuse(struct kw_link *link, const char *why) {
+    link->unwanted = true;
+    close_link(link, KW_LINK_FAILED, why);
+}
+
+void kw_link_logged_in(struct kw_link *link) {
+    kw_free(link->login);
+    link->login = NULL;
+    set_state(link, KW_LINK_READY);
+    if (link->out.bytes) kw_link_mark_dirty(link);
+}
+
 static char *read_buffer(struct kw_stream *stream, size_t *size) {
     struct kw_chunk *chunk = kw_worker_read_chunk(KW_CONTAINER_OF(stream, struct kw_link, stream)->worker);
     if (!chunk) return NULL;
@@ -174,7 +211,7 @@ static char *read_buffer(struct kw_stream *stream, size_t *size) {
 
 static void on_end(struct kw_stream *stream, int err) {
     struct kw_link *link = KW_CONTAINER_OF(stream, struct kw_link, stream);
-    if (link->closing) return;
+    if (kw_link_is_closing(link)) return;
     link->node->module = KW_MODULE_UNKNOWN;
     link->node->history.disconnected = true;
     kw_link_close(link, err == UV_EOF ? "the node closed the connection" : kw_stream_strerror(stream, err));
@@ -183,7 +220,7 @@ static void on_end(struct kw_stream *stream, int err) {
 
 static void on_read(struct kw_stream *stream, size_t len) {
     struct kw_link *link = KW_CONTAINER_OF(stream, struct kw_link, stream);
-    if (link->closing) return;
+    if (kw_link_is_closing(link)) return;
     if (KW_UNLIKELY(!link->last_read_us) && kw_login_is_refused(link, link->worker->rbuf->data, len)) return;
     link->last_read_us = kw_worker_now_us(link->worker);
     if (KW_UNLIKELY(link->login != NULL)) {
@@ -199,14 +236,14 @@ static void on_read(struct kw_stream *stream, size_t len) {
         kw_link_close(link, "the node sent invalid RESP");
         return;
     }
-    if (link->head && !link->closing) kw_link_check_pause(link);
+    if (link->head && !kw_link_is_closing(link)) kw_link_check_pause(link);
     if (link->worker->rbuf->refs > 1) kw_link_user.release_read_buffer(link->worker);
 }
 
 static void on_flushed(struct kw_stream *stream, int status) {
     struct kw_link *link = KW_CONTAINER_OF(stream, struct kw_link, stream);
     link->blocked_since_us = 0;
-    if (link->closing) return;
+    if (kw_link_is_closing(link)) return;
     if (status < 0) {
         kw_link_close(link, uv_strerror(status));
         return;
@@ -218,8 +255,8 @@ static void on_flushed(struct kw_stream *stream, int status) {
 /* With TLS, this runs after the handshake, so a failed or stalled handshake counts as a failed connect. */
 static void on_connected(struct kw_stream *stream) {
     struct kw_link *link = KW_CONTAINER_OF(stream, struct kw_link, stream);
-    if (link->closing) return;
-    link->connected = true;
+    if (link->state != KW_LINK_CONNECTING) return;
+    set_state(link, link->login ? KW_LINK_LOGGING_IN : KW_LINK_READY);
     link->node->failures = 0;
     link->node->last_error[0] = '\0';
     link->node->memory.last_good = kw_stream_peer(&link->stream); /* fallback if name resolution fails later */
@@ -247,6 +284,7 @@ static void on_dialed(void *ctx, int fd, int err) {
 }
 
 static void start_connect(struct kw_link *link) {
+    KW_ASSERT(link->state == KW_LINK_CONNECTING && !link->dial);
     struct kw_node *node = link->node;
     struct kw_dial_options options = {.host = node->host,
                                       .port = node->port,
@@ -291,6 +329,7 @@ static void queue_handshake(struct kw_link *link) {
 }
 
 struct kw_link *kw_link_new(struct kw_node *node, enum kw_link_kind kind) {
+    KW_ASSERT(kind <= KW_LINK_PUSH);
     struct kw_worker *worker = node->worker;
     struct kw_link *link = kw_calloc(1, sizeof(*link));
     link->worker = worker;
@@ -299,7 +338,10 @@ struct kw_link *kw_link_new(struct kw_node *node, enum kw_link_kind kind) {
     link->resp = 2;
     set_connect_deadline(link);
     kw_stream_init(&link->stream, &worker->loop, &stream_user);
-    if (acquire_permit(link)) start_connect(link);
+    if (acquire_permit(link)) {
+        set_state(link, KW_LINK_CONNECTING);
+        start_connect(link);
+    }
     link->next = node->all;
     if (node->all) node->all->prev = link;
     node->all = link;
@@ -321,11 +363,11 @@ void kw_link_flush_all(struct kw_worker *worker) {
     while ((link = worker->links.dirty)) {
         worker->links.dirty = link->dirty_next;
         link->dirty = false;
-        if (link->closing) {
+        if (kw_link_is_closing(link)) {
             if (!kw_stream_is_closing(&link->stream)) kw_stream_close(&link->stream);
             continue;
         }
-        if (!link->connected || link->login) continue;
+        if (link->state != KW_LINK_READY) continue;
         if (KW_UNLIKELY(link->confirm.due_us | link->confirm.sent_us) && !kw_confirm_flush(link)) continue;
         int err = kw_stream_flush(&link->stream, &link->out, worker->pool);
         if (link->stream.writing && !link->blocked_since_us) link->blocked_since_us = kw_worker_now_us(worker);
@@ -339,7 +381,7 @@ void kw_link_flush_all(struct kw_worker *worker) {
 
 uint64_t kw_link_sent_offset(const struct kw_link *link) {
     /* Bytes that libuv still holds may be partly written, so they count as sent. */
-    return link->connected && !link->login ? link->enqueued - link->out.bytes : 0;
+    return kw_link_has_connected(link) && !link->login ? link->enqueued - link->out.bytes : 0;
 }
 
 static KW_INLINE void fifo_push(struct kw_link *link, struct kw_request *req) {
@@ -377,6 +419,7 @@ static KW_INLINE void expect_reply(struct kw_link *link, struct kw_request *req)
 }
 
 void kw_link_await(struct kw_link *link, struct kw_request *req) {
+    KW_ASSERT(link->streaming == req);
     expect_reply(link, req);
     req->link_end = UINT64_MAX; /* incomplete until kw_upload_sent() */
     fifo_push(link, req);
@@ -554,6 +597,7 @@ KW_INLINE int kw_link_send(struct kw_link *link, struct kw_request *req, const c
 }
 
 int kw_link_send_bytes(struct kw_link *link, struct kw_chunk *chunk, size_t off, size_t len) {
+    KW_ASSERT(link->kind == KW_LINK_PRIVATE);
     int err = kw_outq_add_try(&link->out, link->worker->pool, chunk, off, len);
     if (err) return err;
     link->enqueued += len;
@@ -581,7 +625,7 @@ static bool client_is_backlogged(const struct kw_link *link) {
 }
 
 void kw_link_check_pause(struct kw_link *link) {
-    bool pause = link->head && !link->closing && client_is_backlogged(link) && only_one_client(link) &&
+    bool pause = link->head && !kw_link_is_closing(link) && client_is_backlogged(link) && only_one_client(link) &&
                  !(link->owner && link->owner->pushed);
     if (pause) link->head->pipeline->stalls_link = true;
     if (pause == link->paused) return;
@@ -589,7 +633,7 @@ void kw_link_check_pause(struct kw_link *link) {
     link->worker->routes.seq++;
     if (pause) {
         kw_stream_read(&link->stream, false);
-    } else if (!link->closing) {
+    } else if (!kw_link_is_closing(link)) {
         link->resumed_us = kw_worker_now_us(link->worker);
         kw_stream_read(&link->stream, true);
     }

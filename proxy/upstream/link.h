@@ -7,6 +7,10 @@
 /* Creates a link, starts connecting and queues its handshake. Never returns NULL. */
 struct kw_link *kw_link_new(struct kw_node *node, enum kw_link_kind kind);
 
+/* End the login: the first starts writing requests, and the second closes a link for which the node has no room. */
+void kw_link_logged_in(struct kw_link *link);
+void kw_link_refuse(struct kw_link *link, const char *why);
+
 /* Sends HELLO to switch later replies to RESP version `resp`. Returns 0 or KW_ENOMEM. */
 int kw_link_set_protocol(struct kw_link *link, int resp);
 

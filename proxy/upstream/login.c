@@ -21,6 +21,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "base/log.h"
 #include "base/resp/command.h"
 #include "base/secret.h"
@@ -57,6 +58,7 @@ static bool wants_client_user(const struct kw_link *link) {
 }
 
 void kw_login_new(struct kw_link *link) {
+    KW_ASSERT(!link->login);
     const struct kw_limits *limits = limits_of(link);
     struct kw_node *node = link->node;
     if (node->credentials_version != limits->credentials_version) {
@@ -74,16 +76,10 @@ static void add_auth(struct kw_str *text, const char *user, const char *password
     kw_str_resp_text(text, password);
 }
 
-static void release_requests(struct kw_link *link) {
-    kw_free(link->login);
-    link->login = NULL;
-    if (link->out.bytes) kw_link_mark_dirty(link);
-}
-
 static void finish(struct kw_link *link) {
     static const char info[] = "*2\r\n$4\r\nINFO\r\n$7\r\nclients\r\n";
     if (!kw_link_is_dedicated(link)) {
-        release_requests(link);
+        kw_link_logged_in(link);
         return;
     }
     link->login->awaited = CHECK_ROOM;
@@ -106,12 +102,11 @@ static void refuse(struct kw_link *link, bool is_total) {
     node->refusal.is_total = is_total;
     if (is_total) node->connect_not_before_us = node->refusal.until_us;
     snprintf(node->last_error, sizeof(node->last_error), "its 'maxclients' allows no more connections");
-    link->connected = false;
-    link->unwanted = true;
-    kw_link_close(link, node->last_error);
+    kw_link_refuse(link, node->last_error);
 }
 
 bool kw_login_is_refused(struct kw_link *link, const char *bytes, size_t len) {
+    KW_ASSERT(!link->last_read_us);
     struct kw_node *node = link->node;
     if (!kw_starts_with(bytes, len, "-ERR max number of clients")) return false;
     (void)kw_node_errors_record(node, bytes, len);
@@ -123,12 +118,13 @@ bool kw_login_is_refused(struct kw_link *link, const char *bytes, size_t len) {
 }
 
 static void check_room(struct kw_link *link) {
+    KW_ASSERT(link->login->awaited == CHECK_ROOM);
     struct kw_node *node = link->node;
     size_t maxclients = link->login->maxclients, reserve = maxclients / RESERVE_DIVISOR;
     char subject[320];
     if (reserve < RESERVE_MIN) reserve = maxclients / 2 < RESERVE_MIN ? maxclients / 2 : RESERVE_MIN;
     if (!maxclients || link->login->connections + reserve <= maxclients) {
-        release_requests(link);
+        kw_link_logged_in(link);
         return;
     }
     snprintf(node->refusal.error, sizeof(node->refusal.error),
@@ -173,6 +169,7 @@ static int send_client_auth(struct kw_link *link) {
 }
 
 int kw_login_start(struct kw_link *link) {
+    KW_ASSERT(link->state == KW_LINK_LOGGING_IN);
     const struct kw_limits *limits = limits_of(link);
     struct kw_login *login = link->login;
     struct kw_str text = {0};
@@ -234,7 +231,7 @@ static void defer_login(struct kw_link *link) {
     if (chunk) {
         snprintf(chunk->data, len + 1, "-%s\r\n", login->cause);
         chunk->len = len;
-        while (link->head && !link->closing) kw_link_user.received(link, chunk, len);
+        while (link->head && !kw_link_is_closing(link)) kw_link_user.received(link, chunk, len);
         kw_chunk_unref(chunk);
     }
     kw_link_close(link, "the node is busy");
@@ -288,7 +285,7 @@ static void on_reply(struct kw_link *link, char *line) {
 }
 
 void kw_login_bytes(struct kw_link *link, const char *bytes, size_t len) {
-    for (size_t i = 0; i < len && link->login && !link->closing; i++) {
+    for (size_t i = 0; i < len && link->login && !kw_link_is_closing(link); i++) {
         struct kw_login *login = link->login;
         if (bytes[i] != '\n') {
             if (login->len + 1 < sizeof(login->line)) login->line[login->len++] = bytes[i];
@@ -310,5 +307,6 @@ void kw_login_bytes(struct kw_link *link, const char *bytes, size_t len) {
 }
 
 void kw_login_tick(struct kw_link *link) {
+    KW_ASSERT(link->state == KW_LINK_LOGGING_IN);
     if (link->login->retry_us && kw_worker_now_us(link->worker) >= link->login->retry_us) restart_login(link);
 }

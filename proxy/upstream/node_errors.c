@@ -100,6 +100,7 @@ static bool lasts_too_long(const struct kw_node *node, uint64_t now_us) {
 }
 
 bool kw_node_busy_record(struct kw_node *node, const struct kw_request *req, const char *text, size_t len) {
+    KW_ASSERT(kw_reply_is_node_busy(text, len));
     struct kw_node_busy *busy = &node->busy;
     uint64_t now_us = kw_worker_now_us(node->worker);
     if (!busy->since_us || now_us - busy->seen_us >= STALE_US) busy->since_us = now_us;
@@ -112,6 +113,7 @@ bool kw_node_busy_record(struct kw_node *node, const struct kw_request *req, con
 }
 
 bool kw_node_busy_may_send(struct kw_node *node, const struct kw_request *req) {
+    KW_ASSERT(node->busy.since_us);
     uint64_t now_us = kw_worker_now_us(node->worker);
     /* Commands such as SCRIPT KILL are allowed during a script. */
     if ((req->cmd && req->cmd->flags & KW_CMD_ALLOW_BUSY) || lasts_too_long(node, now_us)) return true;

@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "base/resp/reader.h"
 #include "proxy/core/worker.h"
 #include "proxy/upstream/link.h"
@@ -42,6 +43,7 @@ static void mark_demoted(struct kw_node *node) {
 /* ---- Topology changes */
 
 void kw_node_history_on_new_owner(struct kw_node *node, struct kw_node *previous, bool planned) {
+    KW_ASSERT(node != previous);
     if (node->history.role == KW_HISTORY_PRIMARY) return; /* a slot migration */
     node->history.role = KW_HISTORY_PRIMARY;
     if (!planned) report_loss(node->worker, previous, false);

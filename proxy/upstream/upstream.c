@@ -111,6 +111,8 @@ void kw_node_sweep(struct kw_worker *worker) {
             at = &node->next;
             continue;
         }
+        KW_ASSERT(worker->routes.node_table[node->index] == node);
+        KW_ASSERT(node->idle_private_count == 0 && node->handshakes.running == 0);
         *at = node->next;
         clear_successor(worker, node);
         worker->routes.node_table[node->index] = NULL;
@@ -138,6 +140,7 @@ static unsigned links_wanted(const struct kw_node *node) {
 }
 
 static struct kw_link *add_link(struct kw_node *node, enum kw_link_kind kind) {
+    KW_ASSERT(kind < KW_LINK_SHARED_KINDS);
     unsigned count = node->link_count[kind];
     if (count >= KW_LINKS_MAX || !may_connect(node)) return NULL;
     struct kw_link *link = kw_link_new(node, kind);
@@ -184,7 +187,7 @@ static void drop_surplus(struct kw_node *node, enum kw_link_kind kind) {
         if (node->links[kind][i]->paused || node->links[kind][i]->held) return; /* still needed */
     }
     struct kw_link *last = node->links[kind][count - 1];
-    if (!last->head && last->connected) kw_link_close(last, "no longer needed");
+    if (!last->head && kw_link_has_connected(last)) kw_link_close(last, "no longer needed");
 }
 
 bool kw_upstream_has_spare_fd(struct kw_node *node) {
@@ -198,6 +201,7 @@ bool kw_upstream_has_spare_fd(struct kw_node *node) {
 }
 
 static void remove_from_idle(struct kw_link *link) {
+    KW_ASSERT(link->node->idle_private_count > 0);
     LIST_REMOVE(link, idle_entry);
     link->node->idle_private_count--;
     link->idle_since_us = 0;
@@ -209,7 +213,7 @@ struct kw_link *kw_link_get_private(struct kw_node *node, int resp) {
     if (link) {
         remove_from_idle(link);
         kw_internal_resend_setup(link); /* it would otherwise wait behind a blocking command */
-        if (link->closing) return NULL;
+        if (kw_link_is_closing(link)) return NULL;
     } else if (may_connect(node) && !kw_login_refusal(node, true) && kw_upstream_has_spare_fd(node)) {
         link = kw_link_new(node, KW_LINK_PRIVATE);
     }
@@ -251,13 +255,15 @@ static bool is_used(const struct kw_link *link) {
 
 void kw_link_put_private(struct kw_link *link) {
     struct kw_node *node = link->node;
-    if (link->closing || !node) return;
+    if (kw_link_is_closing(link) || !node) return;
+    KW_ASSERT(link->kind == KW_LINK_PRIVATE);
     link->owner = NULL;
     link->owner_ref = NULL;
     if (is_used(link)) {
         kw_link_close(link, "no longer needed");
         return;
     }
+    KW_ASSERT(!link->idle_since_us);
     link->idle_since_us = kw_worker_now_us(link->worker);
     LIST_INSERT_HEAD(&node->idle_private, link, idle_entry);
     node->idle_private_count++;
@@ -281,7 +287,9 @@ static void remove_from_shared(struct kw_link *link) {
 }
 
 void kw_upstream_remove_link(struct kw_link *link) {
+    KW_ASSERT(kw_link_is_closing(link));
     struct kw_node *node = link->node;
+    KW_ASSERT(link->prev || node->all == link);
     remove_from_shared(link);
     if (link->idle_since_us) remove_from_idle(link);
     if (link->prev) {
@@ -298,13 +306,13 @@ static bool is_expired(const struct kw_link *link, uint64_t now_us) {
 }
 
 static void tick_link(struct kw_link *link, uint64_t now_us, uint64_t timeout_us) {
-    if (!link->connected) {
+    if (!kw_link_has_connected(link)) {
         bool late = now_us >= link->connect_deadline_us && !kw_handshakes_is_progressing(link, now_us);
         if (late) kw_link_close(link, "connect timed out");
         return;
     }
-    if (link->login) kw_login_tick(link);
-    if (link->closing) return;
+    if (link->state == KW_LINK_LOGGING_IN) kw_login_tick(link);
+    if (kw_link_is_closing(link)) return;
     if (link->kind < KW_LINK_SHARED_KINDS && !link->retiring && is_outdated(link)) {
         remove_from_shared(link);
         link->retiring = true;
@@ -330,7 +338,7 @@ static void tick_link(struct kw_link *link, uint64_t now_us, uint64_t timeout_us
     }
     kw_link_user.time_script(link, now_us);
     kw_internal_resend_setup(link);
-    if (!link->closing) kw_node_history_tick(link);
+    if (!kw_link_is_closing(link)) kw_node_history_tick(link);
     if (link->head) kw_link_user.tick(link, now_us, timeout_us);
 }
 

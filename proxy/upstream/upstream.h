@@ -69,11 +69,6 @@ struct kw_handshakes {
     uint64_t grace_until_us; /* queued links do not time out before this */
 };
 
-struct kw_handshake_ticket {
-    TAILQ_ENTRY(kw_link) entry;
-    enum { KW_HANDSHAKE_NONE, KW_HANDSHAKE_WAITING, KW_HANDSHAKE_RUNNING } state;
-};
-
 enum { KW_RTT_KEPT = 4 };
 
 /* Round-trip times, for `read-from nearest`: see request/route.c. */
@@ -148,6 +143,16 @@ struct kw_link_owner {
     bool is_shared;
 };
 
+/* link.c has the transitions. The last two states are final, and the link is freed after this loop iteration. */
+enum kw_link_state {
+    KW_LINK_QUEUED,     /* it waits for other handshakes with its node to finish */
+    KW_LINK_CONNECTING, /* including the TLS handshake */
+    KW_LINK_LOGGING_IN, /* see login.h */
+    KW_LINK_READY,      /* requests are written */
+    KW_LINK_CLOSED,     /* the node may have run some requests */
+    KW_LINK_FAILED,     /* it never connected, or the node had no room for it */
+};
+
 enum kw_touch_mode { KW_TOUCH_DEFAULT, KW_TOUCH_DISABLED, KW_TOUCH_UNKNOWN };
 
 struct kw_link {
@@ -158,6 +163,7 @@ struct kw_link {
     LIST_ENTRY(kw_link) idle_entry; /* in node->idle_private while idle_since_us is set */
     struct kw_link *dirty_next;
     enum kw_link_kind kind;
+    enum kw_link_state state;
     struct kw_login *login; /* owned; NULL once the login is complete */
     struct kw_outq out;
     struct kw_dial *dial;              /* while it connects */
@@ -180,7 +186,7 @@ struct kw_link {
     uint64_t families_serial;          /* a replica has at least these key families; see request/route.c */
     uint64_t families_asked;           /* the serial that is being checked, or 0 */
     uint64_t connect_deadline_us;
-    struct kw_handshake_ticket handshake;
+    TAILQ_ENTRY(kw_link) queued_entry; /* in node->handshakes.waiting while it is QUEUED */
     uint64_t last_read_us;
     uint64_t resumed_us; /* when reading last resumed; 0: never paused */
     uint64_t idle_since_us;
@@ -189,17 +195,25 @@ struct kw_link {
     uint32_t repeated;            /* requests in flight that may time out before earlier ones */
     uint8_t resp;                 /* RESP version for the next request */
     uint8_t touch;                /* enum kw_touch_mode, for the next command */
-    bool connected;
-    bool closing;
-    bool set_up_late; /* setup was rejected at first, so some requests ran without it */
-    bool retiring;    /* close it once nothing is in flight */
-    bool unwanted;    /* closed for a disconnect or a connection limit, not a node failure */
-    bool seeded;      /* it has seeded the node's math.random: see scripting/prepare.h */
-    bool raw;         /* see struct kw_link_owner */
+    bool has_permit;              /* it counts in node->handshakes.running */
+    bool set_up_late;             /* setup was rejected at first, so some requests ran without it */
+    bool retiring;                /* close it once nothing is in flight */
+    bool unwanted;                /* closed for a disconnect or a connection limit, not a node failure */
+    bool seeded;                  /* it has seeded the node's math.random: see scripting/prepare.h */
+    bool raw;                     /* see struct kw_link_owner */
     bool dirty;
     bool paused; /* backpressure: the client whose reply is next is slow */
     bool held;   /* blocked by a long-running script at its head */
 };
+
+static inline bool kw_link_is_closing(const struct kw_link *link) {
+    return link->state >= KW_LINK_CLOSED;
+}
+
+/* Stays true after the link has closed. */
+static inline bool kw_link_has_connected(const struct kw_link *link) {
+    return link->state >= KW_LINK_LOGGING_IN && link->state <= KW_LINK_CLOSED;
+}
 
 static inline bool kw_link_is_admin(const struct kw_link *link) {
     return link->kind == KW_LINK_ADMIN || link->kind == KW_LINK_ADMIN3;

@@ -43,7 +43,7 @@ void __wrap_kw_server_refresh_topology(struct kw_server *target KW_UNUSED) {
 /* Supports one connection. It is lost only at the end, when no topic can open another. */
 struct kw_link *__wrap_kw_link_new_push(struct kw_node *at, const struct kw_link_owner *owner, void *owner_ref) {
     KW_ASSERT(!feed_link.owner);
-    feed_link = (struct kw_link){.worker = at->worker, .node = at, .kind = KW_LINK_PUSH, .connected = true};
+    feed_link = (struct kw_link){.worker = at->worker, .node = at, .kind = KW_LINK_PUSH, .state = KW_LINK_READY};
     feed_link.owner = owner;
     feed_link.owner_ref = owner_ref;
     return &feed_link;
