@@ -21,7 +21,6 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
     {
         .name = "status",
         .summary = "Show the health of shards, proxies and metadata nodes",
-        .usage = "[options]",
         .description =
             "Queries the metadata service and lists the Redis nodes with their roles, replication "
             "offsets and slots, the metadata nodes and their leader, the proxies, and any running "
@@ -57,7 +56,6 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
     {
         .name = "events",
         .summary = "Show recent failovers, migrations and other changes",
-        .usage = "[options]",
         .description = "Prints the event history of the metadata service, oldest first. It holds the last 5,000 "
                        "events: failovers, slot migrations, nodes and proxies that joined or left, and changes to "
                        "settings. Times are in UTC, and '!' marks a warning.",
@@ -121,7 +119,6 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
     {
         .name = "databases",
         .summary = "Show the size and location of each database",
-        .usage = "[options]",
         .description = "Lists database 0 and every other database that has keys. Shows its key count, its shard, "
                        "its share of that shard's keys, and the number of commands that this proxy has served for "
                        "it.",
@@ -131,7 +128,6 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
     {
         .name = "advice",
         .summary = "Find frequent cross-slot operations and how to avoid them",
-        .usage = "[options]",
         .description = "Lists the last minute's cross-slot operations by key prefix, with their rate and latency. For "
                        "each prefix, it shows whether Keyway has learned a key family or why it has not, and the "
                        "command that creates one. With the metadata service, it covers all proxies.",
@@ -209,7 +205,6 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
     {
         .name = "failover resume",
         .summary = "Resume automatic failover",
-        .usage = "[options]",
         .description = "Ends the pause. A primary that is still down is then replaced.",
         .examples = "# End the maintenance\n"
                     "keyway-cli failover resume",
@@ -271,7 +266,6 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
     {
         .name = "shard list",
         .summary = "List the shards with their nodes and slots",
-        .usage = "[options]",
         .description = "Prints the shard table from `keyway-cli status`.",
         .examples = "# List the shards\n"
                     "keyway-cli shard list --meta 10.0.0.1:7380",
@@ -314,7 +308,6 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
     {
         .name = "ops list",
         .summary = "List running failovers and slot migrations",
-        .usage = "[options]",
         .description = "Shows the current step and progress of each operation.",
         .examples = "# List running operations\n"
                     "keyway-cli ops list",
@@ -322,7 +315,6 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
     {
         .name = "ops watch",
         .summary = "Follow a slot migration until it finishes",
-        .usage = "[options]",
         .description = "Shows the progress of the running slot migration. Ctrl-C stops watching, but the "
                        "migration continues.",
         .examples = "# Wait for the slot migration to finish\n"
@@ -332,7 +324,6 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
     {
         .name = "ops pause",
         .summary = "Pause the slot migration",
-        .usage = "[options]",
         .description = "No further slots migrate until you run `keyway-cli ops resume`.",
         .examples = "# Pause during peak hours\n"
                     "keyway-cli ops pause",
@@ -340,7 +331,6 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
     {
         .name = "ops resume",
         .summary = "Resume a paused slot migration",
-        .usage = "[options]",
         .description = "Continues the migration from where `keyway-cli ops pause` stopped it.",
         .examples = "# Resume the migration\n"
                     "keyway-cli ops resume",
@@ -348,7 +338,6 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
     {
         .name = "ops cancel",
         .summary = "Cancel the slot migration",
-        .usage = "[options]",
         .description = "Finishes the slots that are partly migrated and skips the rest. Slots that have already "
                        "migrated stay on their new shard.",
         .examples = "# Cancel the migration\n"
@@ -482,7 +471,6 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
     {
         .name = "families list",
         .summary = "List the key families",
-        .usage = "[options]",
         .description = "Shows the pattern and rules of each family.",
         .examples = "# List the families\n"
                     "keyway-cli families list",
@@ -530,7 +518,6 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
     {
         .name = "families cancel",
         .summary = "Stop a running change of the key families",
-        .usage = "[options]",
         .description = "Keeps the previous families, and moves back the keys that have already moved.",
         .examples = "# Stop a move that takes too long\n"
                     "keyway-cli families cancel",
@@ -624,7 +611,6 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
     {
         .name = "library load",
         .summary = "Load the library on every shard",
-        .usage = "[options]",
         .description = "Loads the version that is bundled with this keyway-cli, replacing any version that is "
                        "already loaded.",
         .examples = "# Load or upgrade the library through the proxy on 10.0.0.1\n"
@@ -633,7 +619,6 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
     {
         .name = "library list",
         .summary = "List the loaded functions with their keys and arguments",
-        .usage = "[options]",
         .description = "Also reports if the loaded library differs from the version that is bundled with this "
                        "keyway-cli.",
         .examples = "# List the functions\n"
@@ -642,7 +627,6 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
     {
         .name = "library print",
         .summary = "Print the library's Lua source",
-        .usage = "[options]",
         .description = "Prints the source in the form that FUNCTION LOAD accepts. Does not connect to a proxy.",
         .examples = "# Save the source to a file\n"
                     "keyway-cli library print > keyway.lua",
@@ -744,7 +728,6 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
     {
         .name = "snapshot",
         .summary = "Save a consistent snapshot on the disks of the primaries",
-        .usage = "[options]",
         .description = "Pauses writes on all primaries, starts a background save on each, and resumes writes as "
                        "soon as they have forked. Each primary writes an RDB file to its own disk. The command "
                        "lists these files, and you must copy them to your backup storage.\n\n"

@@ -63,13 +63,11 @@ static void names_print(void) {
 }
 
 static void print_action_cases(void) {
-    static const struct kw_cli_command *const parents[] = {
-        &kw_cli_command_local, &kw_cli_command_node,     &kw_cli_command_shard,   &kw_cli_command_ops,
-        &kw_cli_command_lock,  &kw_cli_command_families, &kw_cli_command_library, &kw_cli_command_meta,
-        &kw_cli_command_proxy, &kw_cli_command_failover, &kw_cli_command_backup};
-    for (size_t i = 0; i < KW_ARRAY_LEN(parents); i++) {
-        (void)printf("            %s) words='", parents[i]->name);
-        for (const struct kw_cli_command *action = parents[i]->actions; action->name != NULL; action++)
+    for (size_t i = 0; i < KW_ARRAY_LEN(commands); i++) {
+        const struct kw_cli_command *command = commands[i].command;
+        if (command->actions == NULL) continue;
+        (void)printf("            %s) words='", command->name);
+        for (const struct kw_cli_command *action = command->actions; action->name != NULL; action++)
             (void)printf("%s%s", action->name, action[1].name != NULL ? " " : "' ;;\n");
     }
 }

@@ -14,15 +14,14 @@
 #include <unistd.h>
 
 #include "base/alloc.h"
+#include "base/clock.h"
 #include "base/digest.h"
 #include "base/file.h"
 #include "base/random.h"
-#include "cli/backup/crc64.h"
 #include "cli/backup/load.h"
-#include "cli/backup/progress.h"
-#include "cli/lib/json.h"
+#include "cli/backup/rdb.h"
+#include "cli/lib/format.h"
 #include "cli/lib/report.h"
-#include "cli/lib/text.h"
 #include "cluster/keyspace/namespace.h"
 
 #define MANIFEST "manifest.json"
@@ -175,6 +174,7 @@ static bool belongs_in_restore(const struct kw_rdb_entry *entry, const struct kw
 
 bool kw_archive_read(const struct kw_archive *archive, const char *step, bool (*visit)(void *ctx, struct kw_rdb *rdb),
                      void *ctx) {
+    KW_ASSERT(archive->dir_fd >= 0);
     struct kw_progress progress = {.step = step};
     uint64_t done_bytes = 0, total_bytes = total_of(archive, "bytes");
     bool good = true;
@@ -236,6 +236,7 @@ static bool open_directory(struct kw_archive *archive) {
 }
 
 bool kw_archive_open(struct kw_archive *archive) {
+    KW_ASSERT(archive->manifest == NULL && archive->dir_fd < 0);
     char sha256[KW_SHA256_HEX + 1];
     if (!open_directory(archive)) return false;
     int fd = openat(archive->dir_fd, MANIFEST, O_RDONLY | O_CLOEXEC);
@@ -261,6 +262,7 @@ bool kw_archive_open(struct kw_archive *archive) {
 }
 
 bool kw_archive_verify(struct kw_archive *archive) {
+    KW_ASSERT(archive->manifest != NULL);
     return check_files(archive, false) && read_contents(archive);
 }
 
@@ -320,6 +322,7 @@ static bool claim_directory(struct kw_archive *archive) {
 }
 
 bool kw_archive_create(struct kw_archive *archive) {
+    KW_ASSERT(archive->manifest == NULL && archive->dir_fd < 0);
     char id[ID_SIZE];
     if (kw_file_create_directories(archive->path, 0700) != 0) {
         kw_report_error("Cannot create the directory '%s': %s.", archive->path, strerror(errno));
@@ -333,6 +336,7 @@ bool kw_archive_create(struct kw_archive *archive) {
 
 void kw_archive_add_shard(struct kw_archive *archive, const char *address, const struct kw_slot_set *slots,
                           uint64_t memory_bytes) {
+    KW_ASSERT(archive->marker_fd >= 0);
     char now[32];
     struct tm parts;
     struct kw_str text = {0};
@@ -346,6 +350,7 @@ void kw_archive_add_shard(struct kw_archive *archive, const char *address, const
 }
 
 bool kw_archive_commit(struct kw_archive *archive) {
+    KW_ASSERT(archive->marker_fd >= 0);
     char sha256[KW_SHA256_HEX + 1];
     struct kw_str text = {0};
     if (!check_files(archive, true)) return false;
@@ -361,4 +366,20 @@ bool kw_archive_commit(struct kw_archive *archive) {
     (void)kw_file_sync_parent(archive->path);
     /* Last, so that a type which only a later version can restore does not cost the user the backup. */
     return read_contents(archive);
+}
+
+/* ---- Progress */
+
+enum { PROGRESS_MS = 1000 };
+
+/* Progress is printed as whole lines, so that it also reads well in the log of a scheduled job. */
+void kw_progress_update(struct kw_progress *progress, uint64_t done_bytes, uint64_t total_bytes) {
+    char done[KW_CLI_AMOUNT_SIZE], total[KW_CLI_AMOUNT_SIZE];
+    unsigned percent = (unsigned)kw_cli_amount_percent(done_bytes, total_bytes);
+    if (progress->printed_ms == 0) progress->printed_ms = kw_clock_ms();
+    if (percent == progress->printed_percent || kw_clock_ms() - progress->printed_ms < PROGRESS_MS) return;
+    progress->printed_ms = kw_clock_ms();
+    progress->printed_percent = percent;
+    kw_report_progress("%s: %u%% (%s of %s)", progress->step, percent, kw_cli_amount_bytes(done, done_bytes),
+                       kw_cli_amount_bytes(total, total_bytes));
 }

@@ -5,6 +5,8 @@
 #ifndef KW_CLI_BACKUP_ARCHIVE_H
 #define KW_CLI_BACKUP_ARCHIVE_H
 
+#include <stdint.h>
+
 #include "base/json.h"
 #include "cli/backup/rdb.h"
 #include "cluster/migration/slot_set.h"
@@ -80,5 +82,17 @@ bool kw_archive_read(const struct kw_archive *archive, const char *step, bool (*
 json_t *kw_archive_summary(const struct kw_archive *archive);
 /* Appends a description such as "12 keys from 3 shards, 1.5 MB, taken at 2026-01-31T03:00:00Z". */
 void kw_archive_describe(const struct kw_archive *archive, struct kw_str *out);
+
+/* ---- Progress */
+
+/* The progress of a long step. Set `step` and leave the rest zero. */
+struct kw_progress {
+    const char *step; /* such as "Downloading" */
+    uint64_t printed_ms;
+    unsigned printed_percent;
+};
+
+/* Prints at most one line per second and per percent, and none in the first second, so short steps stay silent. */
+void kw_progress_update(struct kw_progress *progress, uint64_t done_bytes, uint64_t total_bytes);
 
 #endif

@@ -16,7 +16,6 @@
 #include "base/arg.h"
 #include "base/clock.h"
 #include "cli/backup/archive.h"
-#include "cli/backup/progress.h"
 #include "cli/lib/link.h"
 #include "cli/lib/report.h"
 #include "cluster/redis_reply.h"
@@ -107,7 +106,7 @@ bool kw_download_start(struct kw_download *download) {
     for (size_t i = 0; i < download->count; i++) {
         redisContext *link = download->transfers[i].node.link;
         (void)redisAppendCommand(link, "PSYNC ? -1");
-        for (int done = 0; !done && redisBufferWrite(link, &done) == REDIS_OK;) continue;
+        (void)kw_cli_link_flush(link);
     }
     /* A primary whose fork is delayed keeps sending newlines. */
     uint64_t deadline_ms = kw_clock_ms() + KW_BACKUP_REPLY_MS;
@@ -134,6 +133,7 @@ static bool is_complete(const struct transfer *transfer) {
 }
 
 static bool on_readable(struct transfer *transfer, char buffer[READ_BYTES]) {
+    KW_ASSERT(!is_complete(transfer));
     if (transfer->size == 0) {
         const char *line;
         if (!receive_line(transfer, &line)) return false;
@@ -185,6 +185,7 @@ static bool receive_all(struct kw_download *download) {
 bool kw_download_finish(struct kw_download *download, int dir_fd) {
     for (size_t i = 0; i < download->count; i++) {
         struct transfer *transfer = &download->transfers[i];
+        KW_ASSERT(transfer->file == NULL);
         int fd = openat(dir_fd, kw_archive_shard_file(i).text, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
         transfer->file = fd >= 0 ? fdopen(fd, "w") : NULL;
         transfer->heard_ms = kw_clock_ms();

@@ -9,7 +9,7 @@
 #include <string.h>
 
 #include "base/resp/command.h"
-#include "cli/backup/crc64.h"
+#include "cli/backup/rdb.h"
 
 enum {
     LARGE_BYTES = 4 * 1024 * 1024,
@@ -188,6 +188,7 @@ static uint64_t little_endian(const unsigned char *at, size_t bytes) {
 }
 
 static long long sign_extend(uint64_t value, size_t bits) {
+    KW_ASSERT(bits >= 1 && bits <= 64);
     uint64_t sign = UINT64_C(1) << (bits - 1);
     return (long long)((value ^ sign) - sign);
 }
@@ -281,6 +282,7 @@ static void build_value(struct load *load) {
 }
 
 void kw_load_key(struct kw_rdb *rdb, struct kw_sender *sender) {
+    KW_ASSERT(rdb->entry.type != NULL); /* not a library */
     const struct kw_rdb_entry *entry = &rdb->entry;
     struct load load = {.rdb = rdb, .sender = sender, .out = &sender->out, .key = {entry->name.data, entry->name.len}};
     rdb->offset = entry->value_at;

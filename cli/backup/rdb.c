@@ -10,6 +10,7 @@
  */
 #include "cli/backup/rdb.h"
 
+#include <endian.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <stdio.h>
@@ -101,6 +102,7 @@ static void skip_bytes(struct kw_rdb *rdb, uint64_t len) {
 }
 
 void kw_rdb_copy(struct kw_rdb *rdb, uint64_t len, kw_rdb_sink *sink, void *ctx) {
+    KW_ASSERT(sink != NULL);
     for (size_t piece; len > 0 && (piece = fill(rdb)) > 0; len -= piece) {
         if (piece > len) piece = (size_t)len;
         sink(ctx, rdb->buffer + (rdb->offset - rdb->buffer_at), piece);
@@ -109,6 +111,7 @@ void kw_rdb_copy(struct kw_rdb *rdb, uint64_t len, kw_rdb_sink *sink, void *ctx)
 }
 
 uint64_t kw_rdb_fixed(struct kw_rdb *rdb, unsigned bytes) {
+    KW_ASSERT(bytes >= 1 && bytes <= 8);
     uint64_t value = 0;
     for (unsigned i = 0; i < bytes; i++) value |= (uint64_t)next_byte(rdb) << (8 * i);
     return value;
@@ -343,4 +346,36 @@ void kw_rdb_close(struct kw_rdb *rdb) {
     if (rdb->fd >= 0) (void)close(rdb->fd);
     kw_str_deinit(&rdb->entry.name);
     kw_free(rdb->buffer);
+}
+
+/* ---- Checksum */
+
+#define POLYNOMIAL UINT64_C(0x95ac9329ac4bc9b5)
+
+/* Slicing-by-8 (Kounavis and Berry, 2005): table k holds the checksum of a byte that is followed by k zero bytes. */
+static uint64_t tables[8][256];
+
+static void fill_tables(void) {
+    for (unsigned byte = 0; byte < 256; byte++) {
+        uint64_t crc = byte;
+        for (unsigned k = 0; k < 8; k++) {
+            for (unsigned bit = 0; bit < 8; bit++) crc = (crc >> 1) ^ (crc & 1 ? POLYNOMIAL : 0);
+            tables[k][byte] = crc;
+        }
+    }
+}
+
+uint64_t kw_crc64(uint64_t crc, const void *data, size_t len) {
+    const unsigned char *at = data;
+    if (tables[0][1] == 0) fill_tables();
+    for (; len >= 8; at += 8, len -= 8) {
+        uint64_t word;
+        memcpy(&word, at, sizeof(word));
+        word = le64toh(word) ^ crc;
+        crc = tables[7][word & 255] ^ tables[6][word >> 8 & 255] ^ tables[5][word >> 16 & 255] ^
+              tables[4][word >> 24 & 255] ^ tables[3][word >> 32 & 255] ^ tables[2][word >> 40 & 255] ^
+              tables[1][word >> 48 & 255] ^ tables[0][word >> 56];
+    }
+    for (; len > 0; at++, len--) crc = (crc >> 8) ^ tables[0][(crc ^ *at) & 255];
+    return crc;
 }

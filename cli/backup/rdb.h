@@ -9,6 +9,7 @@
 #define KW_CLI_BACKUP_RDB_H
 
 #include <stdbool.h>
+#include <stddef.h>
 #include <stdint.h>
 
 #include "base/str.h"
@@ -91,5 +92,11 @@ void kw_rdb_read_string(struct kw_rdb *rdb, struct kw_str *out);
 
 /* Sets `error` unless it is already set. */
 void kw_rdb_fail(struct kw_rdb *rdb, const char *format, ...) KW_PRINTF(2, 3);
+
+/*
+ * Updates `crc` (initially 0) with `len` bytes. This is the checksum of RDB files and DUMP payloads: CRC-64 with the
+ * Jones polynomial, reflected and not inverted.
+ */
+uint64_t kw_crc64(uint64_t crc, const void *data, size_t len);
 
 #endif

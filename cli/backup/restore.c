@@ -1,7 +1,7 @@
 /*
  * `keyway-cli restore`: loads a backup into a running cluster of any size.
  *
- *   1. Verify the files and check the cluster (target.h).
+ *   1. Verify the files and check the cluster .
  *   2. Record that a restore is in progress, and merge the metadata, which also raises the fencing tokens.
  *   3. Wait until the nodes have the backup's key families.
  *   4. Empty the shards, and send each key to the primary of its slot.
@@ -20,9 +20,10 @@
 #include "base/error.h"
 #include "base/file.h"
 #include "base/resp/command.h"
+#include "cli/backup/archive.h"
 #include "cli/backup/load.h"
-#include "cli/backup/target.h"
-#include "cli/lib/json.h"
+#include "cli/backup/shards.h"
+#include "cli/lib/format.h"
 #include "cli/lib/link.h"
 #include "cli/lib/report.h"
 #include "cluster/keyspace/family.h"
@@ -31,6 +32,159 @@
 #include "cluster/restore.h"
 #include "cluster/topology/lock_module.h"
 #include "lua/library/library.h"
+
+/* ---- Checking the cluster */
+
+/* These checks take open shards and write nothing. Each ends its error message with what to change. */
+
+#define UNCHANGED "No changes were made."
+
+enum { DUMP_TRAILER_BYTES = 10 /* the RDB version and a checksum */ };
+
+/* `keyway-cli local up` and the playbooks install the bundled library in every new cluster. */
+static bool is_keyway_library(const char *name) {
+    return kw_library_is_internal(name) || strcmp(name, KW_LIBRARY_NAME) == 0;
+}
+
+static bool count_libraries(struct kw_backup_shards *shards, size_t *most) {
+    if (!kw_backup_broadcast(shards, "FUNCTION LIST")) return false;
+    for (size_t i = 0; i < shards->count; i++) {
+        size_t count = 0;
+        KW_REDIS_FOREACH (library, shards->at[i].reply)
+            count += !is_keyway_library(kw_redis_map_string(library, "library_name"));
+        if (count > *most) *most = count;
+    }
+    return true;
+}
+
+/* Scans until it finds a key that clients can see. Returns the number of internal keys that it saw until then. */
+static long long count_internal_keys(redisContext *link) {
+    char cursor[24] = "0";
+    long long internal = 0;
+    for (long long seen = 0; seen == internal;) {
+        redisReply *page = kw_cli_link_command(link, "SCAN %s COUNT 1000", cursor);
+        (void)snprintf(cursor, sizeof(cursor), "%s", kw_redis_string(kw_redis_at(page, 0)));
+        KW_REDIS_FOREACH (key, kw_redis_at(page, 1)) {
+            internal += kw_namespace_is_internal(key->str, (size_t)key->len);
+            seen++;
+        }
+        freeReplyObject(page);
+        if (cursor[0] == '\0' || strcmp(cursor, "0") == 0) break;
+    }
+    return internal;
+}
+
+/* Requires that the cluster has no keys or function libraries, other than Keyway's own. */
+static bool check_empty(struct kw_backup_shards *shards, const struct kw_archive *archive) {
+    size_t libraries = 0;
+    long long keys = 0;
+    if (!count_libraries(shards, &libraries) || !kw_backup_broadcast(shards, "DBSIZE")) return false;
+    for (const struct kw_backup_shard *shard = shards->at; shard < shards->at + shards->count; shard++) {
+        long long visible = kw_redis_int(shard->reply, 0) - count_internal_keys(shard->node.link);
+        if (visible > 0) keys += visible;
+    }
+    if (keys == 0 && libraries == 0) return true;
+    struct kw_str restored = {0};
+    bool repeats = kw_backup_read_record(shards->cli, "families", KW_RESTORED_KEY, &restored) &&
+                   strcmp(restored.data, kw_archive_text(archive->manifest, "id")) == 0;
+    kw_report_error("The cluster is not empty: it has %lld key%s and %zu function librar%s. " UNCHANGED " %s", keys,
+                    KW_CLI_PLURAL(keys), libraries, libraries == 1 ? "y" : "ies",
+                    repeats ? "This backup has already been restored here. Restoring it again with --replace would "
+                              "delete every write since then."
+                            : "To delete them and restore the backup, pass --replace.");
+    kw_str_deinit(&restored);
+    return false;
+}
+
+static bool is_same_setting(const char *a, const char *b) {
+    unsigned a_mask, b_mask;
+    return strcmp(a, b) == 0 ||
+           (kw_namespace_parse_spread(a, &a_mask) && kw_namespace_parse_spread(b, &b_mask) && a_mask == b_mask);
+}
+
+/* A proxy that starts later compares these settings itself. A running one would exit or use the wrong key names. */
+static bool check_fixed_settings(struct kw_cli_context *cli, const struct kw_archive *archive) {
+    struct kw_str value = {0};
+    redisReply *status = kw_cli_meta_query(cli->meta, "STATUS", cli->command);
+    bool good = status != NULL, has_proxies = kw_redis_map_int(status, "proxies", 0) > 0;
+    freeReplyObject(status);
+    for (size_t i = 0; good && has_proxies && i < KW_ARCHIVE_FIXED_SETTINGS; i++) {
+        const struct kw_archive_setting *setting = &kw_archive_fixed_settings[i];
+        const char *saved = kw_archive_text(json_object_get(archive->manifest, "fixed_settings"), setting->name);
+        good = kw_backup_read_record(cli, "config", setting->name, &value);
+        const char *current = value.len > 0 ? value.data : setting->fallback;
+        if (!good || is_same_setting(saved, current)) continue;
+        kw_report_error("The setting '%s' is '%s' in the backup but '%s' in the cluster, and running proxies cannot "
+                        "change it. " UNCHANGED " Stop the proxies, restore the backup, and start them with its value.",
+                        setting->name, saved, current);
+        good = false;
+    }
+    kw_str_deinit(&value);
+    return good;
+}
+
+/* FUNCTION DUMP is the only command that reveals a server's RDB version without needing a key. */
+static bool check_types(struct kw_backup_shards *shards, const struct kw_archive_contents *contents) {
+    if (!kw_backup_broadcast(shards, "FUNCTION DUMP")) return false;
+    for (const struct kw_backup_shard *shard = shards->at; shard < shards->at + shards->count; shard++) {
+        const redisReply *dump = shard->reply;
+        unsigned version =
+            dump->len >= DUMP_TRAILER_BYTES ? (unsigned char)dump->str[dump->len - DUMP_TRAILER_BYTES] : 0;
+        for (size_t code = 0; code < KW_ARRAY_LEN(contents->types); code++) {
+            const struct kw_rdb_type *type = contents->types[code];
+            if (type == NULL || kw_rdb_type_is_readable(type, version)) continue;
+            kw_report_error("Node %s cannot load the %s in this backup: they need RDB version %u, and the node has "
+                            "version %u. " UNCHANGED " Restore into the server version that the backup was taken from, "
+                            "then copy the data with `keyway-cli import`.",
+                            shard->node.name, type->name, type->version, version);
+            return false;
+        }
+    }
+    return true;
+}
+
+/* The limits are not checked on a node that denies CONFIG GET. */
+static bool check_limits(struct kw_backup_shards *shards, uint64_t largest_bytes) {
+    static const char *const names[] = {"proto-max-bulk-len", "client-query-buffer-limit"};
+    if (!kw_backup_ask(shards, "CONFIG GET proto-max-bulk-len client-query-buffer-limit")) return false;
+    for (const struct kw_backup_shard *shard = shards->at; shard < shards->at + shards->count; shard++) {
+        for (size_t i = 0; i < KW_ARRAY_LEN(names); i++) {
+            unsigned long long limit = strtoull(kw_redis_map_string(shard->reply, names[i]), NULL, 10);
+            if (limit == 0 || limit >= largest_bytes) continue;
+            kw_report_error("The backup has a value of %llu bytes, but '%s' is %llu on node %s. " UNCHANGED
+                            " Raise that setting on all Redis nodes.",
+                            (unsigned long long)largest_bytes, names[i], limit, shard->node.name);
+            return false;
+        }
+    }
+    return true;
+}
+
+/* Requires that the settings, server versions and limits of the cluster suit the backup. */
+static bool check_compatible(struct kw_backup_shards *shards, const struct kw_archive *archive) {
+    return check_fixed_settings(shards->cli, archive) && check_types(shards, &archive->contents) &&
+           check_limits(shards, archive->contents.largest_bytes);
+}
+
+/* Requires that the 'maxmemory' limits of the primaries add up to at least the memory that the data used. */
+static bool check_capacity(struct kw_backup_shards *shards, const struct kw_archive *archive) {
+    char needed[KW_CLI_AMOUNT_SIZE], available[KW_CLI_AMOUNT_SIZE];
+    uint64_t total_bytes = 0;
+    if (!kw_backup_broadcast(shards, "INFO memory")) return false;
+    for (size_t i = 0; i < shards->count; i++) {
+        long long limit = kw_redis_info_number(kw_redis_string(shards->at[i].reply), "maxmemory");
+        if (limit == 0) return true;
+        total_bytes += (uint64_t)limit;
+    }
+    if (total_bytes >= kw_archive_memory_bytes(archive)) return true;
+    kw_report_error("The data used %s of memory, but 'maxmemory' allows only %s on all primaries together. " UNCHANGED
+                    " Raise 'maxmemory' or add shards. To try anyway, pass --force.",
+                    kw_cli_amount_bytes(needed, kw_archive_memory_bytes(archive)),
+                    kw_cli_amount_bytes(available, total_bytes));
+    return false;
+}
+
+/* ---- The state of a restore */
 
 enum { REPLICA_WAIT_MS = 20000, MERGE_TIMEOUT_MS = 120000 };
 
@@ -55,14 +209,11 @@ struct restore {
     struct kw_str unfinished;     /* owned; the backup ID of an interrupted restore, or "" */
 };
 
-/* ---- Checks */
-
 static bool open_target(struct kw_backup_shards *shards, void *ctx) {
     struct restore *restore = ctx;
     if (!kw_backup_read_record(shards->cli, "families", KW_RESTORE_KEY, &restore->unfinished)) return false;
     bool repeats = strcmp(restore->unfinished.data, kw_archive_text(restore->archive.manifest, "id")) == 0;
-    return kw_backup_shards_open(shards) &&
-           (request.replace || repeats || kw_target_check_empty(shards, &restore->archive));
+    return kw_backup_shards_open(shards) && (request.replace || repeats || check_empty(shards, &restore->archive));
 }
 
 /* The cluster is checked twice, because verifying a large backup takes minutes. */
@@ -70,21 +221,11 @@ static bool check(struct restore *restore) {
     struct kw_backup_shards *shards = &restore->shards;
     struct kw_archive *archive = &restore->archive;
     return kw_archive_open(archive) && kw_backup_retry(shards, open_target, restore) && kw_archive_verify(archive) &&
-           kw_backup_retry(shards, open_target, restore) && kw_target_check_compatible(shards, archive) &&
-           (shards->cli->force || kw_target_check_capacity(shards, archive));
+           kw_backup_retry(shards, open_target, restore) && check_compatible(shards, archive) &&
+           (shards->cli->force || check_capacity(shards, archive));
 }
 
 /* ---- Metadata */
-
-/* Frees the reply to a write. Returns false after reporting its failure. */
-static bool check_written(struct kw_cli_context *cli, redisReply *reply) {
-    if (reply == NULL) {
-        (void)kw_cli_meta_failed(cli->meta, cli->command);
-        return false;
-    }
-    freeReplyObject(reply);
-    return true;
-}
 
 static bool merge_metadata(struct kw_cli_context *cli, const struct kw_archive *archive) {
     size_t size = (size_t)json_integer_value(json_object_get(json_object_get(archive->manifest, "metadata"), "bytes"));
@@ -96,7 +237,8 @@ static bool merge_metadata(struct kw_cli_context *cli, const struct kw_archive *
         const size_t lens[] = {strlen(argv[0]), size, strlen(argv[2])};
         unsigned limit_ms = cli->meta->limit_ms;
         cli->meta->limit_ms = MERGE_TIMEOUT_MS;
-        good = check_written(cli, kw_cli_meta_call_argv(cli->meta, KW_CLI_META_WRITE, argv, lens, KW_ARRAY_LEN(argv)));
+        good = kw_cli_meta_succeeded(
+            cli, kw_cli_meta_call_argv(cli->meta, KW_CLI_META_WRITE, argv, lens, KW_ARRAY_LEN(argv)));
         cli->meta->limit_ms = limit_ms;
     } else {
         kw_report_error("Cannot read '%s/" KW_ARCHIVE_METADATA "': %s.", archive->path, strerror(errno));
@@ -108,12 +250,12 @@ static bool merge_metadata(struct kw_cli_context *cli, const struct kw_archive *
 
 static bool record_id(struct kw_cli_context *cli, const char *key, const struct kw_archive *archive) {
     const char *id = kw_archive_text(archive->manifest, "id");
-    return check_written(cli, kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "PUT", "families", key, id, NULL));
+    return kw_cli_meta_succeeded(cli, kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "PUT", "families", key, id, NULL));
 }
 
 static bool mark_finished(struct kw_cli_context *cli) {
-    return check_written(cli,
-                         kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "DELETE", "families", KW_RESTORE_KEY, NULL));
+    return kw_cli_meta_succeeded(
+        cli, kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "DELETE", "families", KW_RESTORE_KEY, NULL));
 }
 
 /* The nodes reject the names that other families produce, also those of a proxy that has not switched yet. */
@@ -122,7 +264,7 @@ static bool have_families(struct kw_backup_shards *shards, void *ctx KW_UNUSED) 
     redisReply *reply = kw_cli_meta_call(shards->cli->meta, KW_CLI_META_LEADER, "FAMILY", "STATE", "keyway-cli", NULL);
     long long version = kw_redis_int(kw_redis_at(reply, 0), 0);
     bool has_any = kw_redis_string(kw_redis_at(reply, 1))[0] != '\0';
-    bool good = check_written(shards->cli, reply) &&
+    bool good = kw_cli_meta_succeeded(shards->cli, reply) &&
                 kw_backup_read_record(shards->cli, "families", KW_FAMILIES_CHANGE, &change) &&
                 kw_backup_broadcast(shards, "INFO keyway");
     if (change.len > 0) kw_report_error("The key families are being changed.");
@@ -171,7 +313,8 @@ static bool apply_redis_settings(struct kw_cli_context *cli, const struct kw_arc
     for (void *at = json_object_iter(settings); at != NULL; at = json_object_iter_next(settings, at)) {
         const char *name = json_object_iter_key(at), *value = kw_archive_text(settings, name);
         if (strcmp(name, "maxmemory") == 0 || !set_on_nodes(cli, name, value)) continue;
-        if (!check_written(cli, kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "NODECONFIG", "SET", name, value, NULL)))
+        if (!kw_cli_meta_succeeded(
+                cli, kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "NODECONFIG", "SET", name, value, NULL)))
             return false;
     }
     return true;
@@ -222,6 +365,8 @@ static bool wait_freed(struct kw_backup_shards *shards, void *ctx KW_UNUSED) {
 }
 
 static bool prepare_shards(struct restore *restore) {
+    KW_ASSERT(restore->destinations == NULL);
+    KW_ASSERT(!kw_cli_is_dry_run());
     struct kw_backup_shards *shards = &restore->shards;
     if (!kw_backup_retry(shards, flush_shards, NULL) || !delete_libraries(shards) ||
         !kw_backup_retry(shards, wait_freed, NULL))

@@ -56,4 +56,19 @@ bool kw_backup_ask(struct kw_backup_shards *shards, const char *command);
 /* Stores the value of a metadata record in `value` ("" if it is missing). */
 bool kw_backup_read_record(struct kw_cli_context *cli, const char *table, const char *key, struct kw_str *value);
 
+/* ---- Forking all primaries at one point in time, while their writes are paused */
+
+struct kw_backup_pause {
+    bool between_transactions; /* choose a point at which no cross-slot transaction is in progress */
+    bool (*fork)(struct kw_backup_shards *shards, void *ctx); /* returns once every primary has forked */
+    void *ctx;
+    uint64_t held_ms; /* result: how long writes were paused */
+};
+
+/* Returns true if `info`, the persistence section of INFO, shows no child process. Redis runs one at a time. */
+bool kw_backup_node_is_idle(const char *info);
+
+/* Makes one attempt on open shards. Returns false after reporting an error or calling kw_backup_postpone. */
+bool kw_backup_pause_and_fork(struct kw_backup_shards *shards, struct kw_backup_pause *pause);
+
 #endif

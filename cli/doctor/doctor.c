@@ -8,11 +8,11 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "cli/inspect/hot.h"
+#include "cli/inspect/proxy_reports.h"
 #include "cli/inspect/status.h"
 #include "cli/lib/cluster.h"
 #include "cli/lib/command.h"
-#include "cli/lib/json.h"
+#include "cli/lib/format.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
 #include "cluster/redis_reply.h"
@@ -20,6 +20,7 @@
 #include "cluster/topology/lock_module.h"
 
 const char *kw_cli_doctor_info(const struct kw_cli_doctor *doctor, unsigned node) {
+    KW_ASSERT(node < doctor->pool->count);
     return kw_redis_string(doctor->infos[node]);
 }
 
@@ -169,11 +170,8 @@ static void run_checks(struct kw_cli_doctor *doctor) {
     check_reachability(doctor);
     check_meta_service(doctor);
     check_availability(doctor);
-    kw_cli_doctor_check_keys(doctor);
-    kw_cli_doctor_check_nodes(doctor);
     kw_cli_doctor_check_shards(doctor);
-    kw_cli_doctor_check_settings(doctor);
-    kw_cli_doctor_probe_primaries(doctor);
+    kw_cli_doctor_check_nodes(doctor);
     check_module(doctor);
     check_cross_slot(doctor);
     kw_cli_doctor_sort(doctor);

@@ -97,11 +97,9 @@ void kw_cli_doctor_add_node(struct kw_cli_doctor *doctor, enum kw_cli_fault faul
                             const char *command, ...) KW_PRINTF(5, 6);
 void kw_cli_doctor_add_skipped(struct kw_cli_doctor *doctor, const char *fmt, ...) KW_PRINTF(2, 3);
 
-void kw_cli_doctor_check_nodes(struct kw_cli_doctor *doctor);
+/* The first fills in `samples`, which the second uses. */
 void kw_cli_doctor_check_shards(struct kw_cli_doctor *doctor);
-void kw_cli_doctor_check_keys(struct kw_cli_doctor *doctor);
-void kw_cli_doctor_check_settings(struct kw_cli_doctor *doctor);
-void kw_cli_doctor_probe_primaries(struct kw_cli_doctor *doctor);
+void kw_cli_doctor_check_nodes(struct kw_cli_doctor *doctor);
 
 /* Sorts the findings by subject, so that the output is stable. */
 void kw_cli_doctor_sort(struct kw_cli_doctor *doctor);

@@ -1,15 +1,13 @@
 /* Stores, groups and prints the findings of `keyway-cli doctor`. All findings of one fault share a sentence. */
 #include <stdarg.h>
-#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/alloc.h"
 #include "cli/doctor/doctor.h"
 #include "cli/inspect/status.h"
-#include "cli/lib/json.h"
+#include "cli/lib/format.h"
 #include "cli/lib/report.h"
-#include "cli/lib/text.h"
 #include "cluster/redis_reply.h"
 #include "cluster/topology/lock_module.h"
 
@@ -158,6 +156,7 @@ static const struct fault_texts {
 
 static void add(struct kw_cli_doctor *doctor, enum kw_cli_fault fault, const char *subject, const char *detail,
                 struct kw_str *command) {
+    KW_ASSERT(fault < KW_FAULTS && fault_texts[fault].code != NULL);
     if (doctor->count == doctor->capacity) {
         doctor->capacity = doctor->capacity * 2 + 16;
         doctor->findings = kw_realloc(doctor->findings, doctor->capacity * sizeof(*doctor->findings));
@@ -171,30 +170,25 @@ static void add(struct kw_cli_doctor *doctor, enum kw_cli_fault fault, const cha
     kw_str_deinit(command);
 }
 
-static void append_args(struct kw_str *out, const char *fmt, va_list args) {
-    char text[512];
-    (void)vsnprintf(text, sizeof(text), fmt, args);
-    kw_str_append_text(out, text);
-}
-
 void kw_cli_doctor_add(struct kw_cli_doctor *doctor, enum kw_cli_fault fault, const char *subject, const char *detail,
                        const char *command, ...) {
     struct kw_str text = {0};
     va_list args;
     va_start(args, command);
-    if (command != NULL) append_args(&text, command, args);
+    if (command != NULL) kw_str_vprintf(&text, command, args);
     va_end(args);
     add(doctor, fault, subject, detail, &text);
 }
 
 void kw_cli_doctor_add_node(struct kw_cli_doctor *doctor, enum kw_cli_fault fault, unsigned node, const char *detail,
                             const char *command, ...) {
+    KW_ASSERT(node < doctor->pool->count);
     const struct kw_topo_node *at = doctor->pool->nodes[node].topo;
     struct kw_str text = {0};
     va_list args;
     va_start(args, command);
     if (command != NULL) kw_str_printf(&text, "redis-cli -h %s -p %u ", at->host, at->port);
-    if (command != NULL) append_args(&text, command, args);
+    if (command != NULL) kw_str_vprintf(&text, command, args);
     va_end(args);
     add(doctor, fault, at->addr, detail, &text);
 }
@@ -202,7 +196,7 @@ void kw_cli_doctor_add_node(struct kw_cli_doctor *doctor, enum kw_cli_fault faul
 void kw_cli_doctor_add_skipped(struct kw_cli_doctor *doctor, const char *fmt, ...) {
     va_list args;
     va_start(args, fmt);
-    append_args(&doctor->skipped, fmt, args);
+    kw_str_vprintf(&doctor->skipped, fmt, args);
     va_end(args);
     kw_str_append_text(&doctor->skipped, "\n");
 }
@@ -270,6 +264,7 @@ unsigned kw_cli_doctor_count_problems(const struct kw_cli_doctor *doctor) {
 /* ---- Text output */
 
 static void fault_print(const struct group *group, unsigned width, struct kw_str *out) {
+    KW_ASSERT(group->count > 0);
     const char *why = fault_texts[group->fault].why, *command = group->first->command;
     kw_str_append_text(out, "\n");
     kw_cli_paragraph_print(out, is_problem(group->fault) ? "  ! " : "  - ", group->text.data, group->text.len, width);

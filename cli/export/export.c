@@ -4,13 +4,12 @@
  * that no client can reach, are skipped.
  */
 #include <stdio.h>
-#include <string.h>
 
 #include "base/clock.h"
-#include "cli/families/naming.h"
-#include "cli/import/external.h"
 #include "cli/import/import.h"
 #include "cli/import/switch.h"
+#include "cli/lib/command.h"
+#include "cli/lib/keys.h"
 #include "cli/lib/link.h"
 #include "cli/lib/process.h"
 #include "cli/lib/redis_node.h"
@@ -22,7 +21,6 @@ enum { TIMEOUT_MS = 30000, NAME_SIZE = 512, LOCKS_POLL_MS = 2, RESERVE_MS = 1000
 enum { COPY = 1, VERIFY = 2 }; /* actions */
 
 static bool switches, reverse, dry_run;
-static struct kw_external_options target;
 static struct kw_import_options options = {.noun = "export", .share = KW_IMPORT_DEFAULT_SHARE};
 
 struct export {
@@ -76,7 +74,7 @@ static void check_families(struct kw_import_job *job) {
 
 /* ---- The cutover */
 
-/* Keeps new cross-slot transactions from starting for `ms`, as a backup does (cli/backup/pause.c). */
+/* Keeps new cross-slot transactions from starting for `ms`, as a backup does (cli/backup/shards.c). */
 static void reserve_nodes(const struct kw_import_job *job, unsigned ms) {
     for (unsigned i = 0; i < job->count; i++)
         freeReplyObject(kw_cli_link_command(job->sources[i].source, "KW.RESERVE NODE 2 %u", ms));
@@ -222,7 +220,7 @@ static bool check(struct kw_cli_context *cli) {
     options.target_login = kw_cli_credentials()->target;
     options.target_login.role = "target";
     options.target_login.peer = KW_TLS_EXTERNAL; /* never the cluster's TLS settings */
-    return kw_external_apply(&target, &options.target_login);
+    return kw_cli_external_apply(cli, &options.target_login);
 }
 
 static const struct kw_cli_option options_table[] = {
@@ -240,7 +238,7 @@ static const struct kw_cli_option options_table[] = {
      .string = &options.state, .actions = COPY},
     KW_CLI_JSON_OPTION(0),
     KW_CLI_LOGIN_OPTION,
-    KW_EXTERNAL_OPTIONS("target", "KEYWAY_TARGET_PASSWORD", target),
+    KW_CLI_EXTERNAL_OPTIONS("target", "KEYWAY_TARGET_PASSWORD"),
     {0},
 };
 

@@ -4,9 +4,9 @@
  */
 #include <stdio.h>
 
-#include "cli/import/external.h"
 #include "cli/import/import.h"
 #include "cli/import/switch.h"
+#include "cli/lib/command.h"
 #include "cli/lib/redis_node.h"
 #include "cli/lib/report.h"
 #include "cluster/topology/lock_module.h"
@@ -16,7 +16,6 @@ enum { COPY = 1, VERIFY = 2 }; /* actions */
 
 static unsigned only_database = UINT_MAX, into = UINT_MAX;
 static bool is_cluster, switches, dry_run;
-static struct kw_external_options source;
 static struct kw_import_options options = {.noun = "import", .share = KW_IMPORT_DEFAULT_SHARE};
 
 /* ---- Names */
@@ -158,7 +157,7 @@ static bool check(struct kw_cli_context *cli) {
     }
     options.source_login = kw_cli_credentials()->source;
     options.source_login.role = "source";
-    return kw_external_apply(&source, &options.source_login);
+    return kw_cli_external_apply(cli, &options.source_login);
 }
 
 static const struct kw_cli_option options_table[] = {
@@ -183,8 +182,8 @@ static const struct kw_cli_option options_table[] = {
     {"state", "FILE", "Save progress to FILE (default: keyway-import-SOURCE[-DB] in the current directory)",
      .string = &options.state, .actions = COPY},
     KW_CLI_JSON_OPTION(0),
-    KW_EXTERNAL_OPTIONS("source", "KEYWAY_SOURCE_PASSWORD", source),
-    {"username", "USER", "Same as --source-username", .string = &source.user},
+    KW_CLI_EXTERNAL_OPTIONS("source", "KEYWAY_SOURCE_PASSWORD"),
+    {"username", "USER", "Same as --source-username", .string = &kw_cli.external.user},
     {0},
 };
 

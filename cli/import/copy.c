@@ -13,9 +13,9 @@
 #include "base/clock.h"
 #include "cli/import/import.h"
 #include "cli/import/rebuild.h"
+#include "cli/lib/format.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
-#include "cli/lib/text.h"
 #include "cluster/redis_reply.h"
 #include "cluster/topology/lock_module.h"
 
@@ -105,6 +105,7 @@ static void reject(struct kw_rebuild *job, const char *error) {
 }
 
 static void on_write_error(struct kw_rebuild *job) {
+    KW_ASSERT(job->done && job->key->reason != NULL);
     struct kw_import_key *key = job->key;
     struct kw_import_job *all = key->source->job;
     char *error = key->reason;
@@ -185,6 +186,7 @@ static void watch(struct kw_rebuild *job) {
 
 /* Runs at the second offset. A key that is no longer tracked has been queued again. */
 static void handle_reply(struct kw_rebuild *job) {
+    KW_ASSERT(!job->done);
     struct kw_import_key *key = job->key, *own = tracked(key);
     bool is_exact = own != NULL && !own->was_changed;
     if (job->reply->type == REDIS_REPLY_ERROR || job->ttl->type != REDIS_REPLY_INTEGER) {
@@ -273,6 +275,7 @@ static void show_parts(const struct kw_rebuild *job) {
 /* Returns true if the batch is a large key whose parts were spoiled. */
 static bool copy_batch(struct kw_import *import, struct kw_import_key *const *keys, const size_t *sizes, unsigned count,
                        bool allows_parts) {
+    KW_ASSERT(count > 0);
     struct kw_rebuild *jobs = kw_calloc(count, sizeof(*jobs));
     for (unsigned i = 0; i < count; i++) {
         jobs[i] = (struct kw_rebuild){.key = keys[i], .size = sizes[i], .begun_ms = kw_clock_ms()};

@@ -6,7 +6,6 @@
  * If the backlog overflows or the source restarts, changes are missed, and `needs_rescan` restarts the job.
  */
 #include <poll.h>
-#include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"
@@ -66,10 +65,9 @@ static redisContext *link_open(const struct kw_import *import) {
 static bool create_backlog(struct kw_import *import) {
     uint64_t deadline_ms = kw_clock_ms() + BACKLOG_WAIT_MS;
     redisContext *link = link_open(import);
-    int done = 0;
     if (link == NULL) return false;
     (void)redisAppendCommand(link, "PSYNC ? -1");
-    while (done == 0 && redisBufferWrite(link, &done) == REDIS_OK) continue;
+    (void)kw_cli_link_flush(link);
     bool active = read_position(import);
     for (; !active && kw_clock_ms() < deadline_ms; active = read_position(import)) kw_process_pause_ms(POLL_MS);
     redisFree(link);
@@ -118,6 +116,7 @@ static bool start_psync(struct kw_import *import, redisContext *link) {
 }
 
 bool kw_import_feed_open(struct kw_import *import) {
+    KW_ASSERT(import->feed == NULL);
     redisContext *link = link_open(import);
     if (link == NULL) return false;
     if (import->replid[0] != '\0') {
@@ -158,11 +157,10 @@ static void consume_command(struct kw_import *import, const redisReply *command)
 
 /* Offset 0 never counts toward a client's WAIT. */
 void kw_import_feed_acknowledge(struct kw_import *import) {
-    int done = 0;
     if (import->feed == NULL || kw_clock_ms() - import->acked_ms < ACK_MS) return;
     import->acked_ms = kw_clock_ms();
     (void)redisAppendCommand(import->feed, "REPLCONF ACK 0");
-    while (done == 0 && redisBufferWrite(import->feed, &done) == REDIS_OK) continue;
+    (void)kw_cli_link_flush(import->feed);
 }
 
 /*

@@ -75,6 +75,7 @@ static unsigned scanned_database(const struct kw_import *import) {
 
 /* Queues the keys that their sources may no longer have. Copying such a key deletes its copy. */
 static void sweep(const struct kw_import_job *job, struct kw_import_key *const *keys, unsigned count) {
+    KW_ASSERT(count <= KW_IMPORT_PAGE);
     struct kw_import_key *missing[KW_IMPORT_PAGE];
     unsigned found = 0;
     for (unsigned i = 0; i < count; i++)

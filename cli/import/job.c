@@ -159,6 +159,7 @@ static bool finish(struct kw_import_job *job) {
 }
 
 void kw_import_job_run(struct kw_import_job *job) {
+    KW_ASSERT(job->options->inspect == NULL && !job->started);
     const struct kw_import_options *options = job->options;
     uint64_t tick_ms = 0, retry_at_ms = 0;
     kw_cli_screen_catch_signals();
@@ -196,6 +197,7 @@ void kw_import_job_run(struct kw_import_job *job) {
 }
 
 bool kw_import_job_scan(struct kw_import_job *job, enum kw_import_phase last) {
+    KW_ASSERT(job->options->inspect != NULL && last < KW_IMPORT_FOLLOW);
     unsigned share = job->options->share;
     for (struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
         while (import->phase <= last && !kw_import_failed(job)) {
@@ -238,6 +240,8 @@ static void add_primaries(struct kw_import_job *job, const struct kw_topology *t
 
 bool kw_import_job_open(struct kw_import_job *job, const struct kw_import_options *options,
                         const struct kw_topology *topology, const char *address) {
+    KW_ASSERT(options->to_target != NULL && options->to_source != NULL);
+    KW_ASSERT(options->share >= 1 && options->share <= 100);
     *job = (struct kw_import_job){.options = options};
     job->sources = kw_calloc(topology != NULL ? topology->node_count + 1 : 1, sizeof(*job->sources));
     if (topology == NULL)

@@ -86,6 +86,7 @@ static bool check_empty(struct kw_import_job *job, unsigned database) {
 }
 
 static bool claim(struct kw_import_job *job, unsigned database) {
+    KW_ASSERT((job->claimed >> database & 1) == 0);
     if (job->options->inspect == NULL && !job->options->overwrites && !check_empty(job, database)) return false;
     job->claimed |= 1U << database;
     kw_import_state_save(job); /* before the first copy, so that a later run accepts the keys */
@@ -134,7 +135,7 @@ bool kw_import_wait(struct kw_import_job *job, redisContext *link, const char *a
 
 static redisReply *next_reply(struct kw_import_job *job, redisContext *link, const char *address) {
     void *reply = NULL;
-    for (int done = 0; done == 0 && redisBufferWrite(link, &done) == REDIS_OK;) continue;
+    (void)kw_cli_link_flush(link);
     while (link->err == 0 && redisGetReplyFromReader(link, &reply) == REDIS_OK && reply == NULL &&
            kw_import_wait(job, link, address))
         (void)redisBufferRead(link);
@@ -308,6 +309,7 @@ struct kw_import_key *kw_import_set_add(struct kw_import_set *set, const struct 
 }
 
 static struct kw_import_key *detach(struct kw_import_set *set, struct kw_import_key *own) {
+    KW_ASSERT(set->table.count > 0);
     *(own->previous != NULL ? &own->previous->next : &set->first) = own->next;
     *(own->next != NULL ? &own->next->previous : &set->last) = own->previous;
     kw_table_remove(&set->table, &own->node);

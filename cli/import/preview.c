@@ -4,10 +4,10 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "cli/families/naming.h"
 #include "cli/import/import.h"
+#include "cli/lib/format.h"
+#include "cli/lib/keys.h"
 #include "cli/lib/report.h"
-#include "cli/lib/text.h"
 #include "cluster/redis_reply.h"
 #include "cluster/topology/node_info.h"
 #include "lua/library/library.h"
@@ -189,6 +189,7 @@ static void print_source(struct kw_import *import) {
 }
 
 int kw_import_preview(struct kw_import_job *job) {
+    KW_ASSERT(job->options->inspect == kw_import_preview_page);
     char size[KW_CLI_AMOUNT_SIZE];
     found.slot_bytes = kw_calloc(KW_SLOT_COUNT, sizeof(*found.slot_bytes));
     bool good = kw_import_control_link(job) != NULL && kw_cli_naming_read(&found.naming, job->control);

@@ -4,9 +4,8 @@
 
 #include "base/clock.h"
 #include "cli/import/import.h"
-#include "cli/lib/json.h"
+#include "cli/lib/format.h"
 #include "cli/lib/report.h"
-#include "cli/lib/text.h"
 
 enum { TERMINAL_MS = 200, LOG_MS = 5000, STATUS_MS = 2000, ESTIMATE_MS = 1000, REJECTED_SHOWN = 20 };
 

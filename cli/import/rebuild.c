@@ -2,7 +2,6 @@
 #include "cli/import/rebuild.h"
 
 #include <stdarg.h>
-#include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"
@@ -56,6 +55,7 @@ void kw_rebuild_write(struct kw_rebuild *job, const char *format, ...) {
 
 void kw_rebuild_format_lookup(struct kw_str *out, const char *command, struct kw_arg key, const redisReply *elements,
                               size_t step) {
+    KW_ASSERT(step == 1 || step == 2);
     size_t count = kw_redis_len(elements) / step;
     bool counts_fields = strcmp(command, "HPEXPIRETIME") == 0;
     kw_str_resp_array(out, count + (counts_fields ? 4 : 2));
@@ -261,6 +261,7 @@ static void on_type(struct kw_rebuild *job, const redisReply *reply) {
 
 /* RESTORE blocks the target for the entire value, which can cause a failover if that is large. */
 void kw_rebuild_start(struct kw_rebuild *job) {
+    KW_ASSERT(!job->has_written && job->read.len == 0);
     const struct kw_import_key *key = job->key;
     job->batch = 1;
     if (job->only_groups)

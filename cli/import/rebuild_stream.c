@@ -8,7 +8,6 @@
  * One reply has all of a small stream. The entries of a large one are read with XRANGE, while clients append, trim and
  * consume. The last of them are read in the same round as the reply for steps 2 and 3.
  */
-#include <stdio.h>
 #include <stdlib.h>
 
 #include "base/alloc.h"

@@ -132,6 +132,7 @@ static void send_command(struct kw_import_key *key, enum kw_import_write_kind ki
 /* Replays a command whose only key is at the positions in `keys`, which are 1 or 2. Otherwise, queues the key. */
 static void replay_as(enum kw_import_write_kind kind, struct kw_import *import, int database, const struct kw_arg *argv,
                       size_t argc, unsigned keys) {
+    KW_ASSERT(keys != 0 && database != KW_IMPORT_UNKNOWN);
     static const char elementwise[] = "zadd zincrby zrem hset hmset hsetnx hincrby hdel sadd srem setbit setrange";
     struct kw_arg name = argv[__builtin_ctz(keys)];
     struct kw_import_key *key = kw_import_find_tracked(import, (unsigned)database, name);
@@ -242,6 +243,7 @@ static void delete_library(struct kw_import_job *job, const char *name) {
 }
 
 void kw_import_apply(struct kw_import *import, const struct kw_arg *argv, size_t argc) {
+    KW_ASSERT(argc > 0);
     const struct kw_import_options *options = import->job->options;
     long long number;
     bool ours =

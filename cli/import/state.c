@@ -25,7 +25,7 @@
 
 #define HEAD "keyway-cli transfer 3\nscope %s\ndatabases "
 
-enum { HEAD_SIZE = 512, NUMBER_SIZE = 24, PERIODIC_KEYS_MAX = 100000 };
+enum { HEAD_SIZE = 512, PERIODIC_KEYS_MAX = 100000 };
 enum key_kind { QUEUED, TRACKED, TRACKED_VOLATILE };
 
 /* ---- Loading */
@@ -120,6 +120,7 @@ static bool lock(struct kw_import_job *job) {
 }
 
 void kw_import_state_open(struct kw_import_job *job) {
+    KW_ASSERT(job->lock == NULL && job->options->state != NULL && job->options->scope != NULL);
     char head[HEAD_SIZE], line[HEAD_SIZE];
     FILE *file = lock(job) ? fopen(job->options->state, "re") : NULL;
     if (file == NULL) return;

@@ -199,6 +199,7 @@ static void report_postponed(const struct kw_import_job *job) {
 }
 
 bool kw_import_switch(struct kw_import_job *job, void (*check)(struct kw_import_job *job)) {
+    KW_ASSERT(job->started && !job->switched);
     char error[128];
     unsigned paused = 0;
     for (unsigned i = 0; i < job->count; i++) {

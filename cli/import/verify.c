@@ -10,7 +10,7 @@
 #include "base/alloc.h"
 #include "cli/import/import.h"
 #include "cli/import/rebuild.h"
-#include "cli/lib/json.h"
+#include "cli/lib/format.h"
 #include "cli/lib/process.h"
 #include "cli/lib/report.h"
 #include "cluster/redis_reply.h"
@@ -288,6 +288,7 @@ static void wait_for_replicas(struct kw_import_job *job) {
 }
 
 int kw_import_verify(struct kw_import_job *job) {
+    KW_ASSERT(job->options->inspect == kw_import_verify_page);
     struct kw_str library = {0};
     char name[KW_IMPORT_SHOWN];
     unsigned long long different = 0;

@@ -8,7 +8,7 @@
 
 #include "base/error.h"
 #include "cli/lib/command.h"
-#include "cli/lib/json.h"
+#include "cli/lib/format.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
 #include "cluster/redis_reply.h"

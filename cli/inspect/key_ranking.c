@@ -2,7 +2,8 @@
  * `keyway-cli bigkeys` and `keyway-cli hotkeys`: rank keys by size or by access frequency.
  *
  * Both scan all shards in parallel (keys.h), keep the top N keys, and then fetch details for those. Ctrl-C prints the
- * results so far. `hotkeys` prefers the proxies' samples (hot.h), and scans the nodes' LFU counters if there are none.
+ * results so far. `hotkeys` prefers the proxies' samples (proxy_reports.h), and scans the nodes' LFU counters if there
+ * are none.
  */
 #include <stdio.h>
 #include <string.h>
@@ -11,14 +12,12 @@
 #include "base/base.h"
 #include "base/clock.h"
 #include "base/json.h"
-#include "cli/inspect/hot.h"
+#include "cli/inspect/proxy_reports.h"
 #include "cli/lib/command.h"
-#include "cli/lib/json.h"
+#include "cli/lib/format.h"
 #include "cli/lib/keys.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
-#include "cli/lib/table.h"
-#include "cli/lib/text.h"
 #include "cluster/redis_reply.h"
 
 enum { BIG = 1, HOT = 2, DEFAULT_TOP = 20, TOP_MAX = 1000, DEFAULT_SHARE = 10, PROGRESS_MS = 200 };
@@ -66,6 +65,7 @@ struct ranks {
 /* ---- Scanning */
 
 static void rank(struct ranks *ranks, const char *name, size_t len, unsigned node, long long number) {
+    KW_ASSERT(ranks->count <= request.top);
     if (number < 0 || (ranks->count == request.top && number <= ranks->top[request.top - 1].score)) return;
     uint64_t at = ranks->count < request.top ? ranks->count++ : request.top - 1;
     kw_free(ranks->top[at].name);
@@ -193,6 +193,7 @@ static int report(struct ranks *ranks, bool json) {
 
 /* Explains how to enable LFU. `node` is one of the `count` nodes that lack it. */
 static void lfu_explain(const struct ranks *ranks, unsigned node, unsigned count, bool evicts) {
+    KW_ASSERT(count > 0 && node < ranks->pool->count);
     const struct kw_topo_node *at = ranks->pool->nodes[node].topo;
     kw_report_error("Key access frequency is unavailable on %u of %u shards, because Redis tracks it only with an LFU "
                     "eviction policy. %s To enable it, run:",

@@ -8,15 +8,13 @@
 #include <stdlib.h>
 
 #include "base/alloc.h"
-#include "cli/inspect/hot.h"
+#include "cli/inspect/proxy_reports.h"
 #include "cli/lib/command.h"
-#include "cli/lib/json.h"
+#include "cli/lib/format.h"
 #include "cli/lib/keys.h"
 #include "cli/lib/node_pool.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
-#include "cli/lib/table.h"
-#include "cli/lib/text.h"
 #include "cluster/redis_reply.h"
 
 enum { DEFAULT_TOP = 10, BATCH = 1024, SHOWN_BYTES = 60 };
@@ -77,6 +75,7 @@ static unsigned batch_send(const struct map *map, unsigned shard, unsigned *at) 
 }
 
 static void batch_read(struct map *map, unsigned shard, unsigned from, unsigned to) {
+    KW_ASSERT(from <= to && to <= KW_SLOT_COUNT);
     for (unsigned slot = from; slot < to; slot++) {
         if (map->slots[slot].shard != map->shards[shard].id) continue;
         redisReply *reply = kw_cli_pool_node_reply(&map->pool->nodes[map->pool->primaries[shard]]);

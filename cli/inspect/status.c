@@ -1,15 +1,613 @@
 /*
- * `keyway-cli status`: prints the cluster's status as tables or JSON, once or every second.
+ * `keyway-cli status`: fetches and evaluates the cluster's status, and prints it as tables or JSON.
+ *
+ * The status comes from the metadata leader, and each metadata node is queried for its role. Without a leader, any
+ * node's local state is used, with a warning that it may be stale. If neither a node nor a proxy responds, `reached` is
+ * false and `error` is set. Every other problem adds a line to `reasons`, which marks the cluster as degraded.
  *
  * On a terminal, --watch redraws the screen. Otherwise it appends each refresh. Ctrl-C exits between refreshes. An
  * unreachable metadata service is reported, and --watch keeps retrying it.
  */
 #include "cli/inspect/status.h"
 
+#include <stdarg.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "base/base.h"
+#include "base/error.h"
+#include "cli/lib/cluster.h"
 #include "cli/lib/command.h"
-#include "cli/lib/json.h"
+#include "cli/lib/format.h"
+#include "cli/lib/link.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
+#include "cluster/redis_reply.h"
+#include "cluster/slot.h"
+
+/* ---- A proxy's view */
+
+/*
+ * The status of a cluster according to one proxy, for deployments without a metadata service and for its outages. It
+ * comes from INFO, so it lists each shard's primary but only the number of its replicas.
+ */
+
+enum { TIMEOUT_MS = 10000 }; /* INFO waits for unresponsive shards */
+
+static void check_shards(struct kw_cli_status *status) {
+    struct kw_cli_info_shard shard;
+    long long served = 0, assigned = 0;
+    for (const char *at = status->proxy_info->str; kw_cli_info_next_shard(&at, &shard);) {
+        assigned += shard.slots;
+        if (strcmp(shard.state, "ok") == 0)
+            served += shard.slots;
+        else
+            kw_str_printf(&status->reasons, "The shard of primary %s is DOWN (%s): %u of %d slots are unavailable.\n",
+                          shard.primary, shard.state, shard.slots, KW_SLOT_COUNT);
+    }
+    if (assigned < KW_SLOT_COUNT)
+        kw_str_printf(&status->reasons, "%lld of %d slots are unassigned, so their keys are unavailable.\n",
+                      KW_SLOT_COUNT - assigned, KW_SLOT_COUNT);
+    status->proxy_unavailable_slots = KW_SLOT_COUNT - served;
+}
+
+/* Sets `proxy_info` and `reached` if one of the target's proxies responds. For a status that was not `reached`. */
+static void read_proxy(struct kw_cli_status *status, const struct kw_cli_target *target) {
+    KW_ASSERT(!status->reached);
+    char error[256];
+    redisContext *proxy = kw_cli_link_open_any_proxy(target->proxies, target->proxy_count, TIMEOUT_MS,
+                                                     status->proxy_address, error, sizeof(error));
+    redisReply *info = kw_cli_link_command(proxy, "INFO keyway metadata");
+    redisFree(proxy);
+    if (strstr(kw_redis_string(info), "\nproxy_id:") == NULL || info->type == REDIS_REPLY_ERROR) {
+        freeReplyObject(info);
+        return;
+    }
+    status->proxy_info = info;
+    status->reached = true;
+    check_shards(status);
+    if (kw_redis_info_is(info->str, "meta_configured", "1"))
+        kw_str_printf(&status->reasons,
+                      "Cannot get the status from the metadata service. If it is down, automatic failover and locks "
+                      "are unavailable. Last error: %s\n",
+                      status->error);
+}
+
+static void proxy_view_print(const struct kw_cli_status *status, unsigned width, struct kw_str *out) {
+    const char *info = status->proxy_info->str;
+    char version[32], link[16];
+    struct kw_cli_info_shard shard;
+    struct kw_cli_table table = {.titles = {"#", "PRIMARY", "STATE", ">REPLICAS", ">SLOTS"}};
+    kw_str_printf(out, "\nproxy     %s, version %s\n", status->proxy_address,
+                  kw_redis_info_text(info, "keyway_version", version, sizeof(version)));
+    if (kw_redis_info_is(info, "meta_configured", "1"))
+        kw_str_printf(out, "metadata  the proxy's connection is %s\n",
+                      kw_redis_info_text(info, "meta_link", link, sizeof(link)));
+    else
+        kw_str_append_text(out, "metadata  not configured\n");
+    long long shards = kw_redis_info_number(info, "shards");
+    kw_str_printf(out, "cluster   %lld shard%s, %lld of %d slots available\n\nSHARDS\n", shards, KW_CLI_PLURAL(shards),
+                  KW_SLOT_COUNT - status->proxy_unavailable_slots, KW_SLOT_COUNT);
+    while (kw_cli_info_next_shard(&info, &shard)) {
+        kw_cli_table_number(&table, shard.id);
+        kw_cli_table_text(&table, shard.primary);
+        kw_cli_table_text(&table, shard.state);
+        kw_cli_table_number(&table, shard.replicas);
+        kw_cli_table_number(&table, shard.slots);
+    }
+    kw_cli_table_print(&table, width, out);
+}
+
+/* Adds the details in `proxy_info` to `object`, and returns it. */
+static json_t *proxy_view_json(const struct kw_cli_status *status, json_t *object) {
+    struct kw_cli_info_shard shard;
+    json_t *shards = json_array();
+    for (const char *at = status->proxy_info->str; kw_cli_info_next_shard(&at, &shard);) {
+        json_array_append_new(shards, json_pack("{si so si si si}", "shard", shard.id, "address",
+                                                kw_json_text(shard.primary), "slot_count", shard.slots, "replica_count",
+                                                shard.replicas, "down", strcmp(shard.state, "ok") != 0));
+    }
+    return kw_cli_json_add(object, "{sI s[] sn so so}", "unavailable_slots", status->proxy_unavailable_slots,
+                           "warnings", "metadata", "proxy", kw_json_text(status->proxy_address), "shards", shards);
+}
+
+/* ---- The view of the metadata service */
+
+enum { PROXY_UNRESPONSIVE_MS = 12000 };
+
+static void reason_add(struct kw_cli_status *status, const char *fmt, ...) KW_PRINTF(2, 3);
+
+static void reason_add(struct kw_cli_status *status, const char *fmt, ...) {
+    va_list args;
+    va_start(args, fmt);
+    kw_str_vprintf(&status->reasons, fmt, args);
+    va_end(args);
+    kw_str_append_text(&status->reasons, "\n");
+}
+
+static redisReply *fetch_status(struct kw_cli_status *status, struct kw_cli_meta_link *link) {
+    redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_LEADER, "STATUS", NULL);
+    if (reply == NULL) reply = kw_cli_meta_call(link, KW_CLI_META_ANY, "STATUS", NULL);
+    if (reply == NULL) (void)snprintf(status->error, sizeof(status->error), "%s", link->error);
+    return reply;
+}
+
+/* Fetches a list from any metadata node. A failure adds a reason. */
+static redisReply *fetch_list(struct kw_cli_status *status, struct kw_cli_meta_link *link, const char *subcommand) {
+    redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_ANY, subcommand, NULL);
+    if (reply == NULL)
+        reason_add(status, "The output is incomplete, because KEYWAY %s failed: %s", subcommand, link->error);
+    return reply;
+}
+
+/* Queries each member, and returns true if any responds. Behind a proxy, one that asks for the secret is running. */
+static bool read_members(struct kw_cli_status *status, const struct kw_cli_meta_link *link, bool relayed) {
+    const redisReply *members = kw_redis_map_get(status->status, "members");
+    bool any = false;
+    for (size_t i = 0; i < kw_redis_len(members) && i < KW_CLI_STATUS_MEMBERS_MAX; i++) {
+        struct kw_cli_meta_view *member = &status->members[i];
+        const redisReply *map = kw_redis_at(members, i);
+        kw_cli_meta_view_read(member, kw_redis_map_string(map, "address"), relayed ? "" : link->target.secret);
+        if (relayed && member->denied) {
+            bool leads = kw_redis_map_int(map, "id", 0) == kw_redis_map_int(status->status, "leader", 0);
+            *member = (struct kw_cli_meta_view){.reachable = true, .term = -1, .applied_index = -1};
+            (void)snprintf(member->role, sizeof(member->role), "%s", leads ? "leader" : "follower");
+        }
+        any = any || member->reachable;
+    }
+    return any;
+}
+
+static bool is_proxy(const struct kw_cli_meta_link *link) {
+    redisReply *info = kw_cli_link_command(link->context, "INFO metadata");
+    bool found = strstr(kw_redis_string(info), "\nmeta_configured:") != NULL;
+    freeReplyObject(info);
+    return found;
+}
+
+/* Returns false if this host reaches only a proxy. Having no route to the members says nothing about their health. */
+static bool reach_members(struct kw_cli_status *status, const struct kw_cli_meta_link *link) {
+    /* The address in --meta may be that of a proxy. */
+    if (!link->relayed && (read_members(status, link, false) || !is_proxy(link))) return true;
+    return read_members(status, link, true);
+}
+
+static void check_members(struct kw_cli_status *status, const struct kw_cli_meta_link *link) {
+    KW_ASSERT(status->status != NULL);
+    const redisReply *members = kw_redis_map_get(status->status, "members");
+    bool checked = reach_members(status, link);
+    for (size_t i = 0; i < kw_redis_len(members) && i < KW_CLI_STATUS_MEMBERS_MAX; i++) {
+        const redisReply *map = kw_redis_at(members, i);
+        const char *address = kw_redis_map_string(map, "address");
+        struct kw_cli_meta_view *member = &status->members[i];
+        long long id = kw_redis_map_int(map, "id", 0);
+        if (!checked) (void)snprintf(member->error, sizeof(member->error), "not checked: no route from this host");
+        if (checked && !member->reachable)
+            reason_add(status, "Metadata node %lld (%s) is unreachable: %s", id, address, member->error);
+        else if (kw_redis_map_int(map, "voter", 1) == 0)
+            reason_add(status, "Metadata node %lld (%s) is not a voting member yet.", id, address);
+    }
+    if (kw_redis_map_int(status->status, "leader", 0) == 0) {
+        reason_add(status, "The metadata service has no leader. Automatic failover and locks are unavailable, and this "
+                           "output may be stale. Check that a majority of the metadata nodes are running.");
+    } else if (strcmp(kw_redis_map_string(status->status, "consistency"), "linearizable") != 0) {
+        reason_add(status, "The metadata leader (%s) is unreachable, so this output may be stale.",
+                   kw_redis_map_string(status->status, "leader_address"));
+    }
+}
+
+static void add_problems(struct kw_cli_status *status, const char *field) {
+    KW_REDIS_FOREACH (problem, kw_redis_map_get(status->status, field))
+        reason_add(status, "%s", kw_redis_string(problem));
+}
+
+static void describe_outage(const struct kw_cli_status *status, const redisReply *shard, struct kw_str *out) {
+    const char *id = kw_redis_map_string(shard, "primary");
+    const redisReply *primary = kw_redis_find_map(status->nodes, "id", id);
+    bool up = kw_redis_map_int(primary, "reachable", -1) == 1, replica_up = false, stale = false;
+    KW_REDIS_FOREACH (node, status->nodes) {
+        if (kw_redis_map_int(node, "reachable", -1) != 1 || strcmp(kw_redis_map_string(node, "primary"), id) != 0)
+            continue;
+        replica_up = true;
+        stale = kw_cli_node_is_out_of_sync(node) && kw_redis_len(kw_redis_map_get(shard, "in_sync")) == 0;
+    }
+    if (strcmp(kw_redis_map_string(primary, "lease"), "waiting") == 0) {
+        kw_str_append_text(
+            out,
+            "has restarted. It has no lease until it has loaded its data, and the metadata leader has "
+            "compared it with its replicas. If this persists, restart those that are down. If none is, compare `INFO "
+            "keyspace` on the nodes, and choose the copy to keep with `keyway-cli failover SHARD --force --to NODE`.");
+    } else if (strcmp(kw_redis_map_string(primary, "lease"), "expired") == 0) {
+        kw_str_append_text(out,
+                           "has lost its lease, because an in-sync replica has stopped renewing it. If this persists, "
+                           "check that the metadata service has a leader, and that the replicas can reach the "
+                           "primary's cluster bus port.");
+    } else if (up) {
+        kw_str_append_text(out, "is loading its data. Wait for it to finish.");
+    } else if (stale) {
+        kw_str_printf(out,
+                      "is unreachable, and no replica is in sync. Restart it. If it is lost, `keyway-cli failover %zu "
+                      "--force` promotes a replica, and loses the writes that it lacks. The age of its data is %s.",
+                      kw_cli_shard_number(shard), kw_cli_data_age(shard).text);
+    } else {
+        kw_str_append_text(
+            out, replica_up ? "is unreachable, and no replica has replaced it yet. If this persists, restart it."
+                            : "is unreachable, and it has no reachable replica. Restart the primary "
+                              "first, because it has the most recent data.");
+    }
+}
+
+static void add_down_shards(struct kw_cli_status *status) {
+    KW_REDIS_FOREACH (shard, status->shards) {
+        long long slots = kw_redis_map_int(shard, "slot_count", 0);
+        struct kw_str outage = {0};
+        if (kw_redis_map_int(shard, "down", 0) == 0) continue;
+        describe_outage(status, shard, &outage);
+        reason_add(status, "Shard %zu is DOWN: %lld of %d slots (%lld%%) are unavailable. Primary %s %s",
+                   kw_cli_shard_number(shard), slots, KW_SLOT_COUNT, (slots * 100 + KW_SLOT_COUNT / 2) / KW_SLOT_COUNT,
+                   kw_redis_map_string(shard, "address"), outage.data);
+        kw_str_deinit(&outage);
+    }
+}
+
+static void check_cluster(struct kw_cli_status *status) {
+    if (kw_redis_map_int(status->status, "attached", 0) == 0) {
+        reason_add(status, "No cluster is attached. Run `keyway-cli attach HOST:PORT` to attach one.");
+        return;
+    }
+    long long slots = kw_redis_map_int(status->status, "slots", 0);
+    if (slots < KW_SLOT_COUNT)
+        reason_add(status, "%lld of %d slots are unassigned, so their keys are unavailable.", KW_SLOT_COUNT - slots,
+                   KW_SLOT_COUNT);
+    KW_REDIS_FOREACH (node, status->nodes) {
+        const char *role = kw_redis_map_string(node, "role");
+        const char *address = kw_redis_map_string(node, "address");
+        if (kw_redis_map_int(node, "failed", 0) != 0)
+            reason_add(status, "Redis %s %s has failed.", role, address);
+        else if (kw_redis_map_int(node, "reachable", -1) == 0)
+            reason_add(status, "Redis %s %s is unreachable from the metadata leader.", role, address);
+    }
+}
+
+static void check_proxies(struct kw_cli_status *status) {
+    KW_REDIS_FOREACH (proxy, status->proxies) {
+        long long idle_ms = kw_redis_map_int(proxy, "idle_ms", -1);
+        if (idle_ms >= PROXY_UNRESPONSIVE_MS)
+            reason_add(status, "Proxy %s has not contacted the metadata service for %llds.",
+                       kw_redis_map_string(proxy, "address"), idle_ms / 1000);
+    }
+}
+
+void kw_cli_status_read_members(struct kw_cli_status *status, struct kw_cli_meta_link *link) {
+    memset(status, 0, sizeof(*status));
+    status->status = fetch_status(status, link);
+    status->reached = status->status != NULL;
+    if (status->reached) check_members(status, link);
+}
+
+void kw_cli_status_read_service(struct kw_cli_status *status, struct kw_cli_meta_link *link) {
+    kw_cli_status_read_members(status, link);
+    if (!status->reached) return;
+    status->proxies = fetch_list(status, link, "PROXIES");
+    add_problems(status, "problems");
+    check_proxies(status);
+}
+
+/* Fetches and evaluates the status. Overwrites `status`. Free its contents with kw_cli_status_deinit. */
+static void read_status(struct kw_cli_status *status, struct kw_cli_meta_link *link) {
+    kw_cli_status_read_members(status, link);
+    if (!status->reached) {
+        /* A rejected login is the user's problem, and must not make the cluster look degraded. */
+        if (link->absent || link->code != KW_EINVALID) read_proxy(status, &link->target);
+        return;
+    }
+    status->shards = fetch_list(status, link, "SHARDS");
+    status->nodes = fetch_list(status, link, "NODES");
+    status->proxies = fetch_list(status, link, "PROXIES");
+    status->operations = fetch_list(status, link, "OPS");
+    add_down_shards(status);
+    add_problems(status, "shard_problems");
+    add_problems(status, "problems");
+    check_cluster(status);
+    check_proxies(status);
+}
+
+void kw_cli_status_deinit(struct kw_cli_status *status) {
+    redisReply *replies[] = {status->status,  status->shards,     status->nodes,
+                             status->proxies, status->operations, status->proxy_info};
+    for (size_t i = 0; i < KW_ARRAY_LEN(replies); i++) freeReplyObject(replies[i]);
+    kw_str_deinit(&status->reasons);
+    memset(status, 0, sizeof(*status));
+}
+
+long long kw_cli_status_unavailable_slots(const struct kw_cli_status *status) {
+    return kw_redis_map_int(status->status, "unavailable_slots", status->proxy_unavailable_slots);
+}
+
+/* Returns an enum kw_exit. */
+static int exit_code(const struct kw_cli_status *status) {
+    if (!status->reached) return KW_EXIT_FAILED;
+    if (kw_cli_status_unavailable_slots(status) > 0) return KW_EXIT_DOWN;
+    return status->reasons.len == 0 ? KW_EXIT_OK : KW_EXIT_DEGRADED;
+}
+
+/* ---- Output */
+
+#define REASON_MARK "  ! "
+
+static const char *cluster_state_name(const struct kw_cli_status *status) {
+    switch (exit_code(status)) {
+    case KW_EXIT_OK: return "healthy";
+    case KW_EXIT_DEGRADED: return "degraded";
+    case KW_EXIT_DOWN: return "down";
+    default: return "unreachable";
+    }
+}
+
+/* Adds a cell with `number`, or "-" if it is negative, which means unknown. */
+static void number_cell(struct kw_cli_table *table, long long number) {
+    kw_cli_table_format(table, number < 0 ? "-" : "%lld", number);
+}
+
+/* Formats slot ranges as "0-100 200 300-400". */
+static void ranges_print(const redisReply *ranges, struct kw_str *out) {
+    for (size_t i = 0; i < kw_redis_len(ranges); i++) {
+        const redisReply *range = kw_redis_at(ranges, i);
+        long long first = kw_redis_int(kw_redis_at(range, 0), 0);
+        long long last = kw_redis_int(kw_redis_at(range, 1), first);
+        kw_str_printf(out, "%s%lld", i > 0 ? " " : "", first);
+        if (last != first) kw_str_printf(out, "-%lld", last);
+    }
+}
+
+static const char *node_state_name(const redisReply *node) {
+    if (kw_redis_map_int(node, "failed", 0) != 0) return "failed";
+    long long reachable = kw_redis_map_int(node, "reachable", -1);
+    const char *sync = kw_redis_map_string(node, "sync");
+    if (reachable != 1) return reachable == 0 ? "unreachable" : "?";
+    const char *lease = kw_redis_map_string(node, "lease");
+    if (strcmp(lease, "expired") == 0 || strcmp(lease, "waiting") == 0) return "no lease";
+    return kw_cli_node_is_out_of_sync(node) ? sync : "ok";
+}
+
+/* Adds a node's row. `shard` is NULL for a node that owns no slots. */
+static void node_row(struct kw_cli_table *table, size_t number, const char *role, const char *address,
+                     const redisReply *node, const redisReply *shard) {
+    struct kw_str ranges = {0};
+    kw_cli_table_format(table, number > 0 ? "%zu" : "-", number);
+    kw_cli_table_text(table, role);
+    kw_cli_table_text(table, address);
+    kw_cli_table_format(table, "%.8s", kw_redis_map_string(node, "id"));
+    kw_cli_table_text(table, node != NULL ? node_state_name(node) : "?");
+    number_cell(table, kw_redis_map_int(node, "offset", -1));
+    number_cell(table, strcmp(role, "primary") == 0 ? -1 : kw_redis_map_int(node, "lag", -1));
+    number_cell(table, shard != NULL ? kw_redis_map_int(shard, "slot_count", 0) : -1);
+    ranges_print(kw_redis_map_get(shard, "slots"), &ranges);
+    kw_cli_table_text(table, ranges.len > 0 ? ranges.data : "");
+    kw_str_deinit(&ranges);
+}
+
+static void shard_rows(struct kw_cli_table *table, size_t number, const redisReply *shard, const redisReply *nodes) {
+    const char *id = kw_redis_map_string(shard, "primary");
+    node_row(table, number, "primary", kw_redis_map_string(shard, "address"), kw_redis_find_map(nodes, "id", id),
+             shard);
+    const redisReply *replicas = kw_redis_map_get(shard, "replicas");
+    for (size_t i = 0; i < kw_redis_len(replicas); i++) {
+        const char *address = kw_redis_string(kw_redis_at(replicas, i));
+        node_row(table, number, "replica", address, kw_redis_find_map(nodes, "address", address), NULL);
+    }
+}
+
+static void shards_rows(struct kw_cli_table *table, const redisReply *shards, const redisReply *nodes) {
+    for (size_t last = 0, number = SIZE_MAX;; last = number, number = SIZE_MAX) {
+        const redisReply *next = NULL;
+        KW_REDIS_FOREACH (shard, shards) {
+            size_t candidate = kw_cli_shard_number(shard);
+            if (candidate <= last || candidate >= number) continue;
+            number = candidate;
+            next = shard;
+        }
+        if (next == NULL) return;
+        shard_rows(table, number, next, nodes);
+    }
+}
+
+void kw_cli_status_shards_print(const redisReply *shards, const redisReply *nodes, unsigned width, struct kw_str *out) {
+    struct kw_cli_table table = {
+        .titles = {"#", "ROLE", "ADDRESS", "ID", "STATE", ">OFFSET", ">LAG", ">SLOTS", "RANGES"}};
+    shards_rows(&table, shards, nodes);
+    KW_REDIS_FOREACH (node, nodes) {
+        bool shown = kw_redis_find_map(shards, "primary", kw_redis_map_string(node, "id")) != NULL ||
+                     kw_redis_find_map(shards, "primary", kw_redis_map_string(node, "primary")) != NULL;
+        if (!shown)
+            node_row(&table, kw_cli_shard_number(node), kw_redis_map_string(node, "role"),
+                     kw_redis_map_string(node, "address"), node, NULL);
+    }
+    kw_cli_table_print(&table, width, out);
+}
+
+void kw_cli_status_exposure_print(const redisReply *shards, unsigned width, struct kw_str *out) {
+    struct kw_cli_table table = {.titles = {"#", "IN-SYNC REPLICAS", "IF THE PRIMARY CRASHES"}};
+    KW_REDIS_FOREACH (shard, shards) {
+        struct kw_str members = {0};
+        KW_REDIS_FOREACH (member, kw_redis_map_get(shard, "in_sync"))
+            kw_str_printf(&members, "%s%s", members.len > 0 ? " " : "", kw_redis_string(member));
+        kw_cli_table_format(&table, "%zu", kw_cli_shard_number(shard));
+        kw_cli_table_text(&table, members.len > 0 ? members.data : "none");
+        kw_cli_table_text(&table, kw_redis_map_string(shard, "on_crash"));
+        kw_str_deinit(&members);
+    }
+    kw_cli_table_print(&table, width, out);
+}
+
+void kw_cli_status_members_print(const struct kw_cli_status *status, unsigned width, struct kw_str *out) {
+    const redisReply *members = kw_redis_map_get(status->status, "members");
+    struct kw_cli_table table = {
+        .titles = {">ID", "ADDRESS", ">RAFT", "ROLE", ">TERM", ">APPLIED", ">MATCH", ">FORMAT", "STATE"}};
+    for (size_t i = 0; i < kw_redis_len(members) && i < KW_CLI_STATUS_MEMBERS_MAX; i++) {
+        const redisReply *map = kw_redis_at(members, i);
+        const struct kw_cli_meta_view *member = &status->members[i];
+        long long match = kw_redis_map_int(map, "match_index", 0), level = kw_redis_map_int(map, "format_level", 0);
+        kw_cli_table_number(&table, kw_redis_map_int(map, "id", 0));
+        kw_cli_table_text(&table, kw_redis_map_string(map, "address"));
+        kw_cli_table_number(&table, kw_redis_map_int(map, "raft_port", 0));
+        kw_cli_table_text(&table, member->role);
+        number_cell(&table, member->reachable ? member->term : -1);
+        number_cell(&table, member->reachable ? member->applied_index : -1);
+        number_cell(&table, match > 0 ? match : -1);
+        number_cell(&table, level > 0 ? level : -1);
+        kw_cli_table_text(&table, !member->reachable                       ? member->error
+                                  : kw_redis_map_int(map, "voter", 1) == 0 ? "ok, not voting yet"
+                                                                           : "ok");
+    }
+    kw_cli_table_print(&table, width, out);
+}
+
+void kw_cli_status_proxies_print(const redisReply *proxies, unsigned width, struct kw_str *out) {
+    struct kw_cli_table table = {.titles = {"ADDRESS", "STATE", "VERSION", ">WORKERS", ">MAP", ">LAST SEEN", "ID"}};
+    KW_REDIS_FOREACH (proxy, proxies) {
+        long long idle_ms = kw_redis_map_int(proxy, "idle_ms", -1);
+        kw_cli_table_text(&table, kw_redis_map_string(proxy, "address"));
+        kw_cli_table_text(&table, kw_redis_map_int(proxy, "draining", 0) ? "draining" : "serving");
+        kw_cli_table_text(&table, kw_redis_map_string(proxy, "version"));
+        kw_cli_table_number(&table, kw_redis_map_int(proxy, "workers", 0));
+        kw_cli_table_number(&table, kw_redis_map_int(proxy, "map_version", 0));
+        if (idle_ms < 0)
+            kw_cli_table_text(&table, "?");
+        else
+            kw_cli_table_format(&table, "%lld.%llds ago", idle_ms / 1000, idle_ms % 1000 / 100);
+        kw_cli_table_text(&table, kw_redis_map_string(proxy, "id"));
+    }
+    kw_cli_table_print(&table, width, out);
+}
+
+static void operations_print(const redisReply *operations, unsigned width, struct kw_str *out) {
+    static const char *const names[] = {"id", "kind", "step", "detail"};
+    struct kw_cli_table table = {.titles = {"ID", "KIND", "STEP", "DETAIL"}};
+    for (size_t i = 0; i < kw_redis_len(operations); i++) {
+        for (size_t j = 0; j < KW_ARRAY_LEN(names); j++) {
+            const redisReply *value = kw_redis_map_get(kw_redis_at(operations, i), names[j]);
+            if (kw_redis_is(value, REDIS_REPLY_INTEGER))
+                kw_cli_table_number(&table, value->integer);
+            else
+                kw_cli_table_text(&table, kw_redis_string(value));
+        }
+    }
+    kw_cli_table_print(&table, width, out);
+}
+
+static void cross_slot_print(const redisReply *map, unsigned width, struct kw_str *out) {
+    long long enabled = kw_redis_map_int(map, "cross_slot_writes", 0);
+    struct kw_str text = {0};
+    if (kw_redis_map_int(map, "attached", 0) == 0) return;
+    kw_str_printf(&text, "cross-slot writes are %s%s", enabled ? "available" : "unavailable. ",
+                  kw_redis_map_string(map, "cross_slot_reason"));
+    kw_cli_paragraph_print(out, "writes    ", text.data, text.len, width);
+    kw_str_deinit(&text);
+}
+
+static void summary_print(const struct kw_cli_status *status, unsigned width, struct kw_str *out) {
+    const redisReply *map = status->status;
+    const redisReply *warnings = kw_redis_map_get(status->status, "warnings");
+    kw_str_printf(out, "Cluster %s: %s\n", kw_redis_map_string(map, "cluster"), cluster_state_name(status));
+    kw_cli_paragraphs_print(out, REASON_MARK, &status->reasons, width);
+    if (kw_redis_len(warnings) > 0) kw_str_append_text(out, "\nWARNINGS\n");
+    for (size_t i = 0; i < kw_redis_len(warnings); i++) {
+        const char *text = kw_redis_string(kw_redis_at(warnings, i));
+        kw_cli_paragraph_print(out, REASON_MARK, text, strlen(text), width);
+    }
+    long long leader = kw_redis_map_int(map, "leader", 0);
+    if (leader != 0)
+        kw_str_printf(out, "\nmetadata  leader %lld (%s)", leader, kw_redis_map_string(map, "leader_address"));
+    else
+        kw_str_append_text(out, "\nmetadata  no leader");
+    kw_str_printf(out, ", term %lld, applied %lld", kw_redis_map_int(map, "term", 0),
+                  kw_redis_map_int(map, "applied_index", 0));
+    long long epoch = kw_redis_map_int(map, "recovery_epoch", 0);
+    if (epoch > 0) kw_str_printf(out, ", recovery epoch %lld", epoch);
+    long long level = kw_redis_map_int(map, "format_level", 0);
+    if (level > 0) kw_str_printf(out, ", format level %lld", level);
+    long long unavailable = kw_cli_status_unavailable_slots(status);
+    long long shards = kw_redis_map_int(map, "shards", 0), nodes = kw_redis_map_int(map, "nodes", 0);
+    kw_str_printf(out, "\ncluster   %lld shard%s, %lld node%s, %lld of %d slots %s, slot map version %lld\n", shards,
+                  KW_CLI_PLURAL(shards), nodes, KW_CLI_PLURAL(nodes),
+                  unavailable > 0 ? unavailable : kw_redis_map_int(map, "slots", 0), KW_SLOT_COUNT,
+                  unavailable > 0 ? "unavailable" : "assigned", kw_redis_map_int(map, "map_version", 0));
+    cross_slot_print(map, width, out);
+}
+
+/* Formats the status as tables. */
+static void status_print(const struct kw_cli_status *status, unsigned width, struct kw_str *out) {
+    if (!status->reached) {
+        kw_str_printf(out, "Cannot get the status from any metadata node. Last error: %s\n", status->error);
+        return;
+    }
+    if (status->proxy_info != NULL) {
+        kw_str_printf(out, "Cluster: %s\n", cluster_state_name(status));
+        kw_cli_paragraphs_print(out, REASON_MARK, &status->reasons, width);
+        proxy_view_print(status, width, out);
+        return;
+    }
+    summary_print(status, width, out);
+    kw_str_append_text(out, "\nMETADATA NODES\n");
+    kw_cli_status_members_print(status, width, out);
+    if (kw_redis_len(status->shards) + kw_redis_len(status->nodes) > 0) {
+        kw_str_append_text(out, "\nSHARDS\n");
+        kw_cli_status_shards_print(status->shards, status->nodes, width, out);
+        kw_str_append_text(out, "\nFAILOVER\n");
+        kw_cli_status_exposure_print(status->shards, width, out);
+    }
+    if (kw_redis_len(status->proxies) > 0) {
+        kw_str_append_text(out, "\nPROXIES\n");
+        kw_cli_status_proxies_print(status->proxies, width, out);
+    } else {
+        kw_str_append_text(out, "\nNo proxies are registered.\n");
+    }
+    if (kw_redis_len(status->operations) > 0) {
+        kw_str_append_text(out, "\nOPERATIONS\n");
+        operations_print(status->operations, width, out);
+    } else {
+        kw_str_append_text(out, "\nNo operations are running.\n");
+    }
+}
+
+json_t *kw_cli_status_members_json(const struct kw_cli_status *status) {
+    const redisReply *members = kw_redis_map_get(status->status, "members");
+    json_t *array = json_array();
+    for (size_t i = 0; i < kw_redis_len(members) && i < KW_CLI_STATUS_MEMBERS_MAX; i++) {
+        const redisReply *map = kw_redis_at(members, i);
+        const struct kw_cli_meta_view *member = &status->members[i];
+        json_t *object = json_pack(
+            "{sI so sI sb sI sI sb}", "id", kw_redis_map_int(map, "id", 0), "address",
+            kw_json_text(kw_redis_map_string(map, "address")), "raft_port", kw_redis_map_int(map, "raft_port", 0),
+            "voter", kw_redis_map_int(map, "voter", 1) != 0, "match_index", kw_redis_map_int(map, "match_index", 0),
+            "format_level", kw_redis_map_int(map, "format_level", 0), "answers", member->reachable);
+        if (member->reachable)
+            kw_cli_json_add(object, "{so sI sI}", "role", kw_json_text(member->role), "term", member->term,
+                            "applied_index", member->applied_index);
+        json_array_append_new(array, object);
+    }
+    return array;
+}
+
+static json_t *status_json(const struct kw_cli_status *status) {
+    json_t *object =
+        json_pack("{ss so}", "state", cluster_state_name(status), "reasons", kw_cli_json_lines(&status->reasons));
+    if (!status->reached) return kw_cli_json_add(object, "{so}", "error", kw_json_text(status->error));
+    if (status->proxy_info != NULL) return proxy_view_json(status, object);
+    const redisReply *warnings = kw_redis_map_get(status->status, "warnings");
+    json_t *metadata = kw_cli_json_map(status->status);
+    json_object_del(metadata, "members");
+    kw_cli_json_add(object, "{sI sb so so so}", "unavailable_slots", kw_cli_status_unavailable_slots(status),
+                    "cross_slot_writes", kw_redis_map_int(status->status, "cross_slot_writes", 0) != 0, "warnings",
+                    warnings != NULL ? kw_cli_json_value(warnings) : json_array(), "metadata", metadata, "members",
+                    kw_cli_status_members_json(status));
+    return kw_cli_json_add(object, "{so so so so}", "shards", kw_cli_json_maps(status->shards), "nodes",
+                           kw_cli_json_maps(status->nodes), "proxies", kw_cli_json_maps(status->proxies), "operations",
+                           kw_cli_json_maps(status->operations));
+}
+
+/* ---- Command */
 
 enum { WATCH_MS = 1000, TIMEOUT_S = 2 };
 
@@ -24,11 +622,11 @@ static const struct kw_cli_option options[] = {
 static int show_status(const struct kw_cli_context *cli) {
     struct kw_cli_status status;
     struct kw_str out = {0};
-    kw_cli_status_read(&status, cli->meta);
+    read_status(&status, cli->meta);
     if (cli->json) {
-        kw_cli_json_print(kw_cli_status_json(&status));
+        kw_cli_json_print(status_json(&status));
     } else if (watch || status.reached) {
-        kw_cli_status_print(&status, kw_cli_screen_width(), &out);
+        status_print(&status, kw_cli_screen_width(), &out);
         if (watch)
             kw_cli_screen_draw(out.data);
         else
@@ -37,7 +635,7 @@ static int show_status(const struct kw_cli_context *cli) {
         kw_report_error("Cannot get the status from any %s (%s). Last error: %s",
                         cli->meta->relayed ? "proxy" : "metadata node", cli->meta->target.origin, status.error);
     }
-    int code = kw_cli_status_code(&status);
+    int code = exit_code(&status);
     kw_cli_status_deinit(&status);
     kw_str_deinit(&out);
     return code;

@@ -3,65 +3,361 @@
  *
  * Latency on a node is execution time. Latency on a proxy is what clients see, apart from their own network. The
  * difference is queueing plus the round trip to the nodes.
+ *
+ * It samples command statistics from every proxy and node, and latency histograms from the nodes. All requests are sent
+ * before any reply is read, and the previous sample is subtracted. The counters of a restarted process count from 0.
+ * Monitoring commands from proxies and tools are excluded.
  */
-#include "cli/inspect/top.h"
-
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/alloc.h"
-#include "cli/inspect/hot.h"
+#include "base/base.h"
+#include "base/clock.h"
+#include "cli/inspect/proxy_reports.h"
 #include "cli/lib/command.h"
-#include "cli/lib/json.h"
+#include "cli/lib/format.h"
+#include "cli/lib/link.h"
+#include "cli/lib/node_pool.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
-#include "cli/lib/table.h"
-#include "cli/lib/text.h"
+#include "cluster/catalog/command.h"
 #include "cluster/redis_reply.h"
 
-enum { COMMANDS_SHOWN = 15, PREFIXES_SHOWN = 3 };
+enum { BUCKETS = 32, NAME_SIZE = 48 };
 
-static bool once;
-static unsigned interval_ms = 1000;
-
-static const struct kw_cli_option options[] = {
-    {"once", NULL, "Print one measurement and exit", .flag = &once},
-    {"interval", "DURATION", "Measure and refresh at this interval (default: 1s)", .duration_ms = &interval_ms,
-     .min = 100, .max = 3600000},
-    KW_CLI_PROXY_OPTION(0),
-    KW_CLI_NODE_POOL_OPTIONS,
-    {0},
+/* The counters of one command, or the sum of several. */
+struct top_row {
+    char name[NAME_SIZE];
+    unsigned long long calls, errors;
+    unsigned long long us;             /* on a proxy: total time from parsing to reply */
+    unsigned long long times[BUCKETS]; /* latency histogram: calls that took about 2^i microseconds */
 };
+
+struct top_table {
+    struct top_row *rows; /* owned */
+    size_t count;
+};
+
+/* A proxy or a Redis node. */
+struct top_source {
+    char address[KW_TOPO_ADDR_SIZE];
+    unsigned shard; /* 0 for a proxy */
+    bool primary;
+    struct kw_cli_pool_node proxy; /* owned; the connection, if this is a proxy */
+    struct kw_cli_pool_node *at;   /* borrowed; `proxy` or a pool node, or NULL if the node is gone */
+    struct top_table before;       /* owned; counters at the last sample */
+    struct top_table delta;        /* owned; their increase since the sample before */
+    struct top_row times_before;   /* a proxy's histogram, which covers all commands */
+    struct top_row times;          /* its increase */
+    bool seen;                     /* `before` is set */
+    bool reachable;
+    long long clients, memory, keys, in_flight, waiting;
+    double cpu_before_s, cpu_s; /* CPU time of the server's main thread */
+};
+
+struct top {
+    struct kw_cli_context *cli; /* borrowed */
+    struct top_source *sources; /* owned; proxies first, then nodes by shard */
+    size_t count;
+    uint64_t sampled_ms, opened_ms;
+    double seconds; /* between the last two samples */
+};
+
+enum { REOPEN_MS = 10000 };
+
+/* ---- Counters */
+
+static struct top_row *row_of(struct top_table *table, const char *name) {
+    for (size_t i = 0; i < table->count; i++) {
+        if (strcmp(table->rows[i].name, name) == 0) return &table->rows[i];
+    }
+    table->rows = kw_realloc(table->rows, (table->count + 1) * sizeof(*table->rows));
+    struct top_row *row = &table->rows[table->count++];
+    *row = (struct top_row){0};
+    (void)snprintf(row->name, sizeof(row->name), "%s", name);
+    return row;
+}
+
+static void row_add(struct top_row *sum, const struct top_row *row) {
+    sum->calls += row->calls;
+    sum->errors += row->errors;
+    sum->us += row->us;
+    for (unsigned i = 0; i < BUCKETS; i++) sum->times[i] += row->times[i];
+}
+
+/* Returns the sum of a source's commands since the previous sample. */
+static struct top_row top_source_sum(const struct top_source *source) {
+    struct top_row sum = {0};
+    for (size_t i = 0; i < source->delta.count; i++) row_add(&sum, &source->delta.rows[i]);
+    row_add(&sum, &source->times);
+    return sum;
+}
+
+/* Returns a latency percentile in microseconds, or 0 if there is no data. */
+static unsigned long long row_percentile(const struct top_row *row, unsigned percent) {
+    KW_ASSERT(percent <= 100);
+    unsigned long long all = 0, sum = 0;
+    for (unsigned i = 0; i < BUCKETS; i++) all += row->times[i];
+    for (unsigned i = 0; i < BUCKETS && all > 0; i++) {
+        sum += row->times[i];
+        if (sum * 100 >= all * percent) return 1ULL << i;
+    }
+    return 0;
+}
+
+/* Subtracts `old`, unless the counters were reset by a restart. */
+static void row_subtract(struct top_row *row, const struct top_row *old) {
+    if (row->calls < old->calls) return;
+    row->calls -= old->calls;
+    row->errors -= old->errors < row->errors ? old->errors : row->errors;
+    row->us -= old->us < row->us ? old->us : row->us;
+    for (unsigned i = 0; i < BUCKETS; i++)
+        row->times[i] -= old->times[i] < row->times[i] ? old->times[i] : row->times[i];
+}
+
+/* ---- Replies */
+
+/* Returns true for commands that proxies and tools use to monitor or manage the cluster. */
+static bool is_internal(const char *name) {
+    static const char *const list[] = {"info",   "ping",  "cluster", "latency", "replconf", "psync",    "config",
+                                       "client", "hello", "auth",    "command", "keyway",   "readonly", "role",
+                                       "dbsize", "acl",   "asking",  "wait",    "kw.slots"};
+    size_t len = strcspn(name, "|");
+    for (size_t i = 0; i < KW_ARRAY_LEN(list); i++) {
+        if (strlen(list[i]) == len && strncmp(name, list[i], len) == 0) return true;
+    }
+    return false;
+}
+
+/* Returns true if a command should be counted. Writes on a replica only repeat those of its primary. */
+static bool is_counted(const struct top_source *source, const char *name) {
+    if (name[0] == '\0' || is_internal(name)) return false;
+    if (source->shard == 0 || source->primary) return true;
+    const struct kw_command *command = kw_command_by_full_name(name, strlen(name));
+    return command != NULL && (command->flags & KW_CMD_READONLY) != 0;
+}
+
+/* Parses lines such as cmdstat_get:calls=3,usec=600,usec_per_call=200.00,rejected_calls=0,failed_calls=0 */
+static void statistics_read(const struct top_source *source, const char *info, struct top_table *table) {
+    for (const char *at = strstr(info, "cmdstat_"); at != NULL; at = strstr(at, "\ncmdstat_")) {
+        char name[NAME_SIZE];
+        unsigned long long calls, us, rejected = 0, failed = 0;
+        at += *at == '\n';
+        int got =
+            sscanf(at, "cmdstat_%47[^:]:calls=%llu,usec=%llu,usec_per_call=%*f,rejected_calls=%llu,failed_calls=%llu",
+                   name, &calls, &us, &rejected, &failed);
+        if (got < 3 || !is_counted(source, name)) continue;
+        struct top_row *row = row_of(table, name);
+        row->calls = calls + rejected;
+        row->us = us;
+        row->errors = rejected + failed;
+    }
+}
+
+static unsigned bucket_of(long long bound_us) {
+    unsigned bucket = 0;
+    while (bucket + 1 < BUCKETS && (2LL << bucket) <= bound_us) bucket++;
+    return bucket;
+}
+
+/* Parses LATENCY HISTOGRAM: name, ["calls", n, "histogram_usec", [bound, cumulative calls, ...]], ... */
+static void histograms_read(const struct top_source *source, const redisReply *reply, struct top_table *table) {
+    for (size_t i = 0; i + 1 < kw_redis_len(reply); i += 2) {
+        const char *name = kw_redis_string(kw_redis_at(reply, i));
+        const redisReply *bounds = kw_redis_map_get(kw_redis_at(reply, i + 1), "histogram_usec");
+        long long before = 0;
+        if (!is_counted(source, name)) continue;
+        struct top_row *row = row_of(table, name);
+        for (size_t b = 0; b + 1 < kw_redis_len(bounds); b += 2) {
+            long long calls = kw_redis_int(kw_redis_at(bounds, b + 1), before);
+            if (calls > before)
+                row->times[bucket_of(kw_redis_int(kw_redis_at(bounds, b), 0))] += (unsigned long long)(calls - before);
+            before = calls;
+        }
+    }
+}
+
+/* Parses a proxy's cumulative histogram: latency_histogram_usec:2=7,64=12,... */
+static void proxy_histogram_read(struct top_source *source, const char *info) {
+    const char *at = strstr(info, "latency_histogram_usec:");
+    struct top_row now = {0};
+    long long bound, calls = 0, before = 0;
+    for (at = at != NULL ? strchr(at, ':') : NULL; at != NULL && sscanf(at + 1, "%lld=%lld", &bound, &calls) == 2;) {
+        if (calls > before) now.times[bucket_of(bound)] += (unsigned long long)(calls - before);
+        before = calls;
+        at += 1 + strcspn(at + 1, ",\r");
+        if (*at != ',') break;
+    }
+    now.calls = (unsigned long long)calls;
+    source->times = now;
+    row_subtract(&source->times, source->seen ? &source->times_before : &now);
+    source->times.calls = 0; /* already counted in the rows of the commands */
+    source->times_before = now;
+}
+
+static double info_seconds(const char *info, const char *name) {
+    const char *at = kw_redis_info_find(info, name);
+    return at != NULL ? strtod(at, NULL) : 0;
+}
+
+static void gauges_read(struct top_source *source, const char *info) {
+    source->clients = kw_redis_info_number(info, "connected_clients");
+    source->memory = kw_redis_info_number(info, source->shard > 0 ? "used_memory" : "proxy_used_memory");
+    source->keys = (long long)kw_redis_info_keys(info);
+    source->in_flight = kw_redis_info_number(info, "requests_in_flight");
+    source->waiting = kw_redis_info_number(info, "requests_waiting");
+    double cpu_s = info_seconds(info, "used_cpu_user_main_thread") + info_seconds(info, "used_cpu_sys_main_thread");
+    source->cpu_s = cpu_s > source->cpu_before_s ? cpu_s - source->cpu_before_s : 0;
+    source->cpu_before_s = cpu_s;
+}
+
+static void receive_sample(struct top_source *source) {
+    struct top_table now = {0};
+    redisReply *info = source->at != NULL ? kw_cli_pool_node_reply(source->at) : NULL;
+    redisReply *times = info != NULL && source->shard > 0 ? kw_cli_pool_node_reply(source->at) : NULL;
+    kw_free(source->delta.rows);
+    source->delta = (struct top_table){0};
+    const char *text = kw_redis_string(info);
+    source->reachable = text[0] != '\0';
+    if (source->reachable) {
+        gauges_read(source, text);
+        if (source->shard == 0) proxy_histogram_read(source, text);
+        statistics_read(source, text, &now);
+        histograms_read(source, times, &now);
+        source->delta.rows = kw_calloc(now.count + 1, sizeof(*now.rows));
+        source->delta.count = now.count;
+        if (now.count > 0) memcpy(source->delta.rows, now.rows, now.count * sizeof(*now.rows));
+        for (size_t i = 0; i < now.count; i++)
+            row_subtract(&source->delta.rows[i],
+                         source->seen ? row_of(&source->before, now.rows[i].name) : &now.rows[i]);
+        kw_free(source->before.rows);
+        source->before = now;
+        source->seen = true;
+    }
+    freeReplyObject(info);
+    freeReplyObject(times);
+}
+
+/* Samples the counters of every source. */
+static void top_sample(struct top *top) {
+    uint64_t now_ms = kw_clock_ms();
+    top->seconds = top->sampled_ms > 0 ? (double)(now_ms - top->sampled_ms) / 1000 : 0;
+    top->sampled_ms = now_ms;
+    for (size_t i = 0; i < top->count; i++) {
+        struct top_source *source = &top->sources[i];
+        if (source->at == NULL || source->at->link == NULL) continue;
+        (void)redisAppendCommand(source->at->link, source->shard > 0 ? "INFO clients memory cpu commandstats keyspace"
+                                                                     : "INFO clients commandstats keyway");
+        if (source->shard > 0) (void)redisAppendCommand(source->at->link, "LATENCY HISTOGRAM");
+        kw_cli_pool_node_flush(source->at);
+    }
+    for (size_t i = 0; i < top->count; i++) receive_sample(&top->sources[i]);
+}
+
+/* ---- Discovery */
+
+static struct top_source *source_of(struct top *top, const char *address) {
+    for (size_t i = 0; i < top->count; i++) {
+        if (strcmp(top->sources[i].address, address) == 0) return &top->sources[i];
+    }
+    top->sources = kw_realloc(top->sources, (top->count + 1) * sizeof(*top->sources));
+    struct top_source *source = &top->sources[top->count++];
+    *source = (struct top_source){0};
+    (void)snprintf(source->address, sizeof(source->address), "%s", address);
+    return source;
+}
+
+static void proxy_connect(struct top *top, const char *address) {
+    struct kw_cli_pool_node *proxy = &source_of(top, address)->proxy;
+    if (proxy->link == NULL) proxy->link = kw_cli_link_open_proxy(address, proxy->error, sizeof(proxy->error));
+}
+
+static void proxies_find(struct top *top) {
+    redisReply *list =
+        top->cli->pool.meta != NULL ? kw_cli_meta_call(top->cli->pool.meta, KW_CLI_META_ANY, "PROXIES", NULL) : NULL;
+    for (size_t i = 0; i < kw_redis_len(list) && top->cli->only_proxy == NULL; i++)
+        proxy_connect(top, kw_redis_map_string(kw_redis_at(list, i), "address"));
+    const char *only = top->cli->only_proxy != NULL ? top->cli->only_proxy : top->cli->pool.proxy;
+    if (only[0] != '\0') proxy_connect(top, only);
+    freeReplyObject(list);
+}
+
+static int compare_sources(const void *a, const void *b) {
+    const struct top_source *one = a, *other = b;
+    if (one->shard != other->shard) return one->shard < other->shard ? -1 : 1;
+    if (one->primary != other->primary) return one->primary ? -1 : 1;
+    return strverscmp(one->address, other->address);
+}
+
+/* Sets `at` after sorting, because it can point into the array of sources. */
+static void nodes_find(struct top *top) {
+    for (unsigned i = 0; i < top->cli->pool.count; i++) {
+        const struct kw_cli_pool_node *node = &top->cli->pool.nodes[i];
+        if (node->shard == 0) continue;
+        struct top_source *source = source_of(top, node->topo->addr);
+        source->shard = node->shard;
+        source->primary = node->topo->primary;
+    }
+    qsort(top->sources, top->count, sizeof(*top->sources), compare_sources);
+    for (size_t i = 0; i < top->count; i++) {
+        struct top_source *source = &top->sources[i];
+        source->at = source->shard == 0 ? &source->proxy : NULL;
+        for (unsigned n = 0; n < top->cli->pool.count && source->shard > 0; n++) {
+            if (strcmp(top->cli->pool.nodes[n].topo->addr, source->address) == 0) source->at = &top->cli->pool.nodes[n];
+        }
+    }
+}
+
+/* Discovers the nodes and proxies, at most every 10 seconds. Returns false after reporting an error. */
+static bool top_open(struct top *top) {
+    if (top->opened_ms > 0 && kw_clock_ms() - top->opened_ms < REOPEN_MS) return true;
+    top->opened_ms = kw_clock_ms();
+    bool good = kw_cli_open_node_pool(top->cli, true);
+    if (good) proxies_find(top);
+    nodes_find(top);
+    return good;
+}
+
+static void top_close(struct top *top) {
+    for (size_t i = 0; i < top->count; i++) {
+        redisFree(top->sources[i].proxy.link);
+        kw_free(top->sources[i].before.rows);
+        kw_free(top->sources[i].delta.rows);
+    }
+    kw_free(top->sources);
+}
 
 /* ---- Totals */
 
+enum { COMMANDS_SHOWN = 15, PREFIXES_SHOWN = 3 };
+
 struct sums {
-    struct kw_top_table commands; /* owned; call counts come from the proxies, if there are any */
-    struct kw_top_row proxies, nodes;
+    struct top_table commands; /* owned; call counts come from the proxies, if there are any */
+    struct top_row proxies, nodes;
     unsigned proxy_count;
     redisReply *advice; /* owned; may be NULL */
 };
 
 static int by_calls(const void *a, const void *b) {
-    const struct kw_top_row *one = a, *other = b;
+    const struct top_row *one = a, *other = b;
     if (one->calls != other->calls) return one->calls > other->calls ? -1 : 1;
     return strcmp(one->name, other->name);
 }
 
-static void source_sum(struct sums *sums, const struct kw_top_source *source) {
+static void source_sum(struct sums *sums, const struct top_source *source) {
     bool node = source->shard > 0;
-    if (!node) kw_top_row_add(&sums->proxies, &source->times);
+    if (!node) row_add(&sums->proxies, &source->times);
     for (size_t i = 0; i < source->delta.count; i++) {
-        struct kw_top_row row = source->delta.rows[i];
-        kw_top_row_add(node ? &sums->nodes : &sums->proxies, &row);
+        struct top_row row = source->delta.rows[i];
+        row_add(node ? &sums->nodes : &sums->proxies, &row);
         if (node && sums->proxy_count > 0) row.calls = row.errors = row.us = 0;
-        if (row.calls > 0 || kw_top_row_percentile(&row, 100) > 0)
-            kw_top_row_add(kw_top_row_of(&sums->commands, row.name), &row);
+        if (row.calls > 0 || row_percentile(&row, 100) > 0) row_add(row_of(&sums->commands, row.name), &row);
     }
 }
 
-static struct sums compute_sums(const struct kw_top *top) {
+static struct sums compute_sums(const struct top *top) {
     struct sums sums = {.advice = kw_cli_advice_fetch(&top->cli->pool)};
     for (size_t i = 0; i < top->count; i++) sums.proxy_count += top->sources[i].shard == 0 && top->sources[i].reachable;
     for (size_t i = 0; i < top->count; i++) {
@@ -73,7 +369,7 @@ static struct sums compute_sums(const struct kw_top *top) {
 
 /* ---- Text output */
 
-static void rate_cell(struct kw_cli_table *table, const struct kw_top *top, unsigned long long count) {
+static void rate_cell(struct kw_cli_table *table, const struct top *top, unsigned long long count) {
     double rate = top->seconds > 0 ? (double)count / top->seconds : 0;
     kw_cli_table_format(table, rate > 0 && rate < 10 ? "%.1f" : "%.0f", rate);
 }
@@ -83,7 +379,7 @@ static void time_cell(struct kw_cli_table *table, double us) {
     kw_cli_table_text(table, us > 0 ? kw_cli_amount_time(text, us) : "");
 }
 
-static double average_us(const struct kw_top_row *row) {
+static double average_us(const struct top_row *row) {
     return row->calls > row->errors || row->us > 0 ? (double)row->us / (double)(row->calls > 0 ? row->calls : 1) : 0;
 }
 
@@ -92,12 +388,12 @@ static void bytes_cell(struct kw_cli_table *table, long long bytes) {
     kw_cli_table_text(table, kw_cli_amount_bytes(text, (unsigned long long)bytes));
 }
 
-static void proxies_print(const struct kw_top *top, unsigned width, struct kw_str *out) {
+static void proxies_print(const struct top *top, unsigned width, struct kw_str *out) {
     struct kw_cli_table table = {.titles = {"PROXY", ">OPS/S", ">AVERAGE", ">P50", ">P99", ">ERRORS/S", ">CLIENTS",
                                             ">IN FLIGHT", ">WAITING", ">MEMORY"}};
     for (size_t i = 0; i < top->count && top->sources[i].shard == 0; i++) {
-        const struct kw_top_source *source = &top->sources[i];
-        struct kw_top_row sum = kw_top_source_sum(source);
+        const struct top_source *source = &top->sources[i];
+        struct top_row sum = top_source_sum(source);
         kw_cli_table_text(&table, source->address);
         if (!source->reachable) {
             kw_cli_table_text(&table, "unreachable");
@@ -106,8 +402,8 @@ static void proxies_print(const struct kw_top *top, unsigned width, struct kw_st
         }
         rate_cell(&table, top, sum.calls);
         time_cell(&table, average_us(&sum));
-        time_cell(&table, (double)kw_top_row_percentile(&sum, 50));
-        time_cell(&table, (double)kw_top_row_percentile(&sum, 99));
+        time_cell(&table, (double)row_percentile(&sum, 50));
+        time_cell(&table, (double)row_percentile(&sum, 99));
         rate_cell(&table, top, sum.errors);
         kw_cli_table_number(&table, source->clients);
         kw_cli_table_number(&table, source->in_flight);
@@ -120,14 +416,13 @@ static void proxies_print(const struct kw_top *top, unsigned width, struct kw_st
 }
 
 /* Lists a replica only while it serves reads. */
-static void nodes_print(const struct kw_top *top, unsigned width, struct kw_str *out) {
+static void nodes_print(const struct top *top, unsigned width, struct kw_str *out) {
     struct kw_cli_table table = {
         .titles = {"SHARD", "NODE", ">OPS/S", ">P50", ">P99", ">CPU", ">CLIENTS", ">KEYS", ">MEMORY"}};
     for (size_t i = 0; i < top->count; i++) {
-        const struct kw_top_source *source = &top->sources[i];
-        struct kw_top_row sum = kw_top_source_sum(source);
-        if (source->shard == 0 || source->at == NULL || (!source->primary && kw_top_row_percentile(&sum, 100) == 0))
-            continue;
+        const struct top_source *source = &top->sources[i];
+        struct top_row sum = top_source_sum(source);
+        if (source->shard == 0 || source->at == NULL || (!source->primary && row_percentile(&sum, 100) == 0)) continue;
         kw_cli_table_number(&table, source->shard);
         kw_cli_table_text(&table, source->address);
         if (!source->reachable) {
@@ -136,8 +431,8 @@ static void nodes_print(const struct kw_top *top, unsigned width, struct kw_str 
             continue;
         }
         rate_cell(&table, top, sum.calls);
-        time_cell(&table, (double)kw_top_row_percentile(&sum, 50));
-        time_cell(&table, (double)kw_top_row_percentile(&sum, 99));
+        time_cell(&table, (double)row_percentile(&sum, 50));
+        time_cell(&table, (double)row_percentile(&sum, 99));
         kw_cli_table_format(&table, "%.0f%%", top->seconds > 0 ? 100 * source->cpu_s / top->seconds : 0);
         kw_cli_table_number(&table, source->clients);
         kw_cli_table_number(&table, source->keys);
@@ -147,15 +442,15 @@ static void nodes_print(const struct kw_top *top, unsigned width, struct kw_str 
     kw_cli_table_print(&table, width, out);
 }
 
-static void commands_print(const struct kw_top *top, const struct sums *sums, unsigned width, struct kw_str *out) {
+static void commands_print(const struct top *top, const struct sums *sums, unsigned width, struct kw_str *out) {
     struct kw_cli_table table = {.titles = {"COMMAND", ">OPS/S", ">AVERAGE", ">P50", ">P99", ">ERRORS/S"}};
     for (size_t i = 0; i < sums->commands.count && i < COMMANDS_SHOWN; i++) {
-        const struct kw_top_row *row = &sums->commands.rows[i];
+        const struct top_row *row = &sums->commands.rows[i];
         kw_cli_table_text(&table, row->name);
         rate_cell(&table, top, row->calls);
         time_cell(&table, average_us(row));
-        time_cell(&table, (double)kw_top_row_percentile(row, 50));
-        time_cell(&table, (double)kw_top_row_percentile(row, 99));
+        time_cell(&table, (double)row_percentile(row, 50));
+        time_cell(&table, (double)row_percentile(row, 99));
         rate_cell(&table, top, row->errors);
     }
     if (table.cells == 0) return;
@@ -163,15 +458,15 @@ static void commands_print(const struct kw_top *top, const struct sums *sums, un
     kw_cli_table_print(&table, width, out);
 }
 
-static void times_print(const char *where, const struct kw_top_row *row, struct kw_str *out) {
+static void times_print(const char *where, const struct top_row *row, struct kw_str *out) {
     char p50[KW_CLI_AMOUNT_SIZE], p99[KW_CLI_AMOUNT_SIZE];
-    if (kw_top_row_percentile(row, 100) == 0) return;
-    kw_str_printf(out, "; %s P50 %s, P99 %s", where, kw_cli_amount_time(p50, (double)kw_top_row_percentile(row, 50)),
-                  kw_cli_amount_time(p99, (double)kw_top_row_percentile(row, 99)));
+    if (row_percentile(row, 100) == 0) return;
+    kw_str_printf(out, "; %s P50 %s, P99 %s", where, kw_cli_amount_time(p50, (double)row_percentile(row, 50)),
+                  kw_cli_amount_time(p99, (double)row_percentile(row, 99)));
 }
 
-static void print(const struct kw_top *top, const struct sums *sums, unsigned width, struct kw_str *out) {
-    const struct kw_top_row *all = sums->proxy_count > 0 ? &sums->proxies : &sums->nodes;
+static void print(const struct top *top, const struct sums *sums, unsigned width, struct kw_str *out) {
+    const struct top_row *all = sums->proxy_count > 0 ? &sums->proxies : &sums->nodes;
     kw_str_printf(out, "%.0f commands per second", top->seconds > 0 ? (double)all->calls / top->seconds : 0);
     times_print("through the proxies", &sums->proxies, out);
     times_print("on the nodes", &sums->nodes, out);
@@ -193,17 +488,16 @@ static json_t *rounded(double value, int decimals) {
 }
 
 /* Adds the rates and latencies of `row`. Returns `object`. */
-static json_t *add_row(json_t *object, const struct kw_top *top, const struct kw_top_row *row, bool with_average) {
+static json_t *add_row(json_t *object, const struct top *top, const struct top_row *row, bool with_average) {
     double span = top->seconds > 0 ? top->seconds : 1;
     kw_cli_json_add(object, "{so so}", "ops", rounded((double)row->calls / span, 1), "errors",
                     rounded((double)row->errors / span, 1));
     if (with_average) kw_cli_json_add(object, "{so}", "average_us", rounded(average_us(row), 0));
-    return kw_cli_json_add(object, "{sI sI}", "p50_us", kw_top_row_percentile(row, 50), "p99_us",
-                           kw_top_row_percentile(row, 99));
+    return kw_cli_json_add(object, "{sI sI}", "p50_us", row_percentile(row, 50), "p99_us", row_percentile(row, 99));
 }
 
-static json_t *source_json(const struct kw_top *top, const struct kw_top_source *source) {
-    struct kw_top_row sum = kw_top_source_sum(source);
+static json_t *source_json(const struct top *top, const struct top_source *source) {
+    struct top_row sum = top_source_sum(source);
     json_t *object = json_pack("{so sb}", "address", kw_json_text(source->address), "answers", source->reachable);
     add_row(object, top, &sum, source->shard == 0);
     kw_cli_json_add(object, "{sI sI}", "clients", source->clients, "memory", source->memory);
@@ -213,10 +507,10 @@ static json_t *source_json(const struct kw_top *top, const struct kw_top_source 
                            source->keys, "cpu_s", rounded(source->cpu_s, 3));
 }
 
-static json_t *to_json(const struct kw_top *top, const struct sums *sums) {
+static json_t *to_json(const struct top *top, const struct sums *sums) {
     json_t *proxies = json_array(), *nodes = json_array(), *commands = json_array();
     for (size_t i = 0; i < top->count; i++) {
-        const struct kw_top_source *source = &top->sources[i];
+        const struct top_source *source = &top->sources[i];
         if (source->at != NULL) json_array_append_new(source->shard > 0 ? nodes : proxies, source_json(top, source));
     }
     for (size_t i = 0; i < sums->commands.count; i++) {
@@ -231,7 +525,19 @@ static json_t *to_json(const struct kw_top *top, const struct sums *sums) {
 
 /* ---- Command */
 
-static void report(const struct kw_top *top) {
+static bool once;
+static unsigned interval_ms = 1000;
+
+static const struct kw_cli_option options[] = {
+    {"once", NULL, "Print one measurement and exit", .flag = &once},
+    {"interval", "DURATION", "Measure and refresh at this interval (default: 1s)", .duration_ms = &interval_ms,
+     .min = 100, .max = 3600000},
+    KW_CLI_PROXY_OPTION(0),
+    KW_CLI_NODE_POOL_OPTIONS,
+    {0},
+};
+
+static void report(const struct top *top) {
     struct sums sums = compute_sums(top);
     struct kw_str out = {0};
     if (top->cli->json)
@@ -248,20 +554,20 @@ static void report(const struct kw_top *top) {
 }
 
 static int run(struct kw_cli_context *cli) {
-    struct kw_top top = {.cli = cli};
-    int code = kw_top_open(&top) ? KW_EXIT_OK : KW_EXIT_FAILED;
+    struct top top = {.cli = cli};
+    int code = top_open(&top) ? KW_EXIT_OK : KW_EXIT_FAILED;
     kw_cli_screen_catch_signals();
     if (!once) kw_cli_screen_catch_quit_key();
-    if (code == KW_EXIT_OK) kw_top_sample(&top);
+    if (code == KW_EXIT_OK) top_sample(&top);
     while (code == KW_EXIT_OK && !kw_cli_screen_interrupted()) {
         kw_cli_screen_wait(interval_ms);
         if (kw_cli_screen_interrupted()) break;
-        (void)kw_top_open(&top); /* a failure is retried later */
-        kw_top_sample(&top);
+        (void)top_open(&top); /* a failure is retried later */
+        top_sample(&top);
         report(&top);
         if (once) break;
     }
-    kw_top_close(&top);
+    top_close(&top);
     return code;
 }
 

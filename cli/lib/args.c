@@ -94,6 +94,7 @@ static char *take_value(int argc, char **argv, int *at, const char *name, const 
 /* Parses a duration into a multiple of `unit_us`. A bare number is a multiple of `bare_us`. */
 static bool store_duration(const struct kw_cli_option *option, const char *text, long long bare_us, long long unit_us,
                            unsigned *out) {
+    KW_ASSERT(unit_us == KW_SECOND || unit_us == KW_MILLISECOND);
     char bare[32];
     long long value = 0;
     const char *full = text, *unit = unit_us == KW_SECOND ? "s" : "ms";
@@ -134,6 +135,7 @@ static bool store_value(const struct kw_cli_option *option, const char *value) {
 
 bool kw_cli_args_option(const struct kw_cli_option *options, const struct kw_cli_option *shared, unsigned action,
                         const char *command, int argc, char **argv, int *at) {
+    KW_ASSERT(*at < argc && argv[*at][0] == '-');
     const struct kw_cli_option *option = kw_cli_args_find(options, argv[*at]);
     if (option == NULL && shared != NULL) option = kw_cli_args_find(shared, argv[*at]);
     if (option == NULL) {
@@ -182,6 +184,7 @@ int kw_cli_args_extract(int argc, char **argv, const struct kw_cli_global_option
 }
 
 bool kw_cli_args_number(const char *name, const char *text, uint64_t low, uint64_t high, uint64_t *value) {
+    KW_ASSERT(low <= high);
     char *end;
     errno = 0;
     unsigned long long number = strtoull(text, &end, 10);

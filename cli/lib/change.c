@@ -11,7 +11,7 @@
 #include <unistd.h>
 
 #include "cli/lib/command.h"
-#include "cli/lib/json.h"
+#include "cli/lib/format.h"
 #include "cli/lib/report.h"
 
 #define UNCHANGED "No changes were made."
@@ -68,6 +68,7 @@ bool kw_cli_is_dry_run(void) {
 }
 
 void kw_cli_changes_begin(const char *interrupted, bool dry_run, bool json) {
+    KW_ASSERT(changes.interrupted == NULL);
     KW_ASSERT(interrupted != NULL);
     changes.interrupted = interrupted;
     changes.dry_run = dry_run;

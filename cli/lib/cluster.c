@@ -7,7 +7,7 @@
 #include <string.h>
 #include <sys/socket.h>
 
-#include "base/alloc.h"
+#include "base/base.h"
 #include "base/clock.h"
 #include "cli/lib/process.h"
 #include "cli/lib/report.h"
@@ -64,22 +64,18 @@ static const redisReply *by_number(const struct kw_cli_cluster *cluster, const c
 
 /* Resolves a name such as "localhost:6379". */
 static const redisReply *by_name(const struct kw_cli_cluster *cluster, const char *name) {
-    char why[128];
-    struct kw_seed *seed = NULL;
+    struct kw_seed seed;
     struct addrinfo hints = {.ai_socktype = SOCK_STREAM};
     struct addrinfo *list = NULL;
     const redisReply *node = NULL;
-    if (strchr(name, ':') == NULL || kw_seeds_parse(&seed, name, why, sizeof(why)) < 0) return NULL;
-    if (getaddrinfo(seed->host, NULL, &hints, &list) != 0) list = NULL;
+    if (!kw_seed_parse(name, strlen(name), &seed)) return NULL;
+    if (getaddrinfo(seed.host, NULL, &hints, &list) != 0) list = NULL;
     for (const struct addrinfo *at = list; at != NULL && node == NULL; at = at->ai_next) {
-        char host[NI_MAXHOST];
-        char address[NI_MAXHOST + 16];
+        char host[KW_SEED_HOST_MAX + 1], address[KW_CLI_ADDRESS_SIZE];
         if (getnameinfo(at->ai_addr, at->ai_addrlen, host, sizeof(host), NULL, 0, NI_NUMERICHOST) != 0) continue;
-        (void)snprintf(address, sizeof(address), strchr(host, ':') != NULL ? "[%s]:%u" : "%s:%u", host, seed->port);
-        node = kw_redis_find_map(cluster->nodes, "address", address);
+        node = kw_redis_find_map(cluster->nodes, "address", kw_cli_address_format(address, host, seed.port));
     }
     if (list != NULL) freeaddrinfo(list);
-    kw_free(seed);
     return node;
 }
 
@@ -108,6 +104,7 @@ const redisReply *kw_cli_cluster_require_primary(const struct kw_cli_cluster *cl
 }
 
 bool kw_cli_cluster_overlaps(const struct kw_cli_cluster *cluster, const struct kw_topology *view, unsigned self) {
+    KW_ASSERT(self < view->node_count);
     for (unsigned i = 0; i < view->node_count; i++) {
         if (i != self && kw_cli_cluster_by_id(cluster, view->nodes[i].id) != NULL) return true;
     }
@@ -123,6 +120,7 @@ const redisReply *kw_cli_cluster_primary(const struct kw_cli_cluster *cluster, c
 }
 
 long long kw_cli_cluster_first_slot(const struct kw_cli_cluster *cluster, const redisReply *primary) {
+    KW_ASSERT(primary != NULL);
     return kw_cli_shard_first_slot(kw_redis_find_map(cluster->shards, "primary", kw_redis_map_string(primary, "id")));
 }
 
@@ -134,6 +132,7 @@ const char *kw_cli_cluster_owner(const struct kw_cli_cluster *cluster, long long
 }
 
 const redisReply *kw_cli_cluster_replica_of(const struct kw_cli_cluster *cluster, const redisReply *node) {
+    KW_ASSERT(node != NULL); /* it would match a replica whose primary is unknown */
     KW_REDIS_FOREACH (other, cluster->nodes) {
         if (other != node && kw_cli_cluster_primary(cluster, other) == node) return other;
     }

@@ -65,16 +65,10 @@ static void report_unknown_action(const struct kw_cli_command *root, const char 
         kw_str_printf(&list, "%s%s", list.len == 0 ? "" : action[1].name != NULL ? ", " : " or ", action->name);
         near = kw_cli_args_closer(word, near, action->name);
     }
-    if (root->action_error == KW_CLI_SUGGEST && near != NULL)
-        kw_report_error("Unknown action `%s %s`. Did you mean `%s %s`?", name, word, name, near);
-    else if (root->action_error == KW_CLI_SUGGEST)
-        kw_report_error("Unknown action `%s %s`. Run `keyway-cli %s --help` to list the actions.", name, word, name);
-    else if (root->action_error == KW_CLI_LIST_AND_REFER_TO_HELP)
-        kw_report_error("Missing or unknown subcommand. Use %s. See `keyway-cli %s --help`.", list.data, name);
-    else if (root->action_error == KW_CLI_LIST_AND_SUGGEST && near != NULL)
-        kw_report_error("Unknown subcommand '%s %s'. Use %s. Did you mean '%s'?", name, word, list.data, near);
+    if (near != NULL)
+        kw_report_error("Unknown action `%s %s`. Use %s. Did you mean `%s %s`?", name, word, list.data, name, near);
     else
-        kw_report_error("Unknown subcommand '%s %s'. Use %s.", name, word, list.data);
+        kw_report_error("Unknown action `%s %s`. Use %s.", name, word, list.data);
     kw_str_deinit(&list);
 }
 
@@ -92,6 +86,7 @@ static bool select_action(struct parser *parser, const char *word) {
         return false;
     }
     (void)snprintf(kw_cli.command, sizeof(kw_cli.command), "%s %s", root->name, action->name);
+    KW_ASSERT(action->run != NULL);
     parser->selected = *action;
     if (action->timeout_s != 0) kw_cli.timeout_s = action->timeout_s;
     if (action->options != NULL || (root->run == NULL && !root->action_anywhere)) parser->error_name = kw_cli.command;
@@ -104,6 +99,7 @@ static bool select_action(struct parser *parser, const char *word) {
 }
 
 static void report_arg_count(const struct kw_cli_command *command) {
+    KW_ASSERT(command->synopsis != NULL || command->missing_args != NULL);
     if (command->synopsis != NULL)
         kw_report_error("Wrong number of arguments. Usage: `keyway-cli %s%s%s`.", kw_cli.command,
                         command->synopsis[0] != '\0' ? " " : "", command->synopsis);
@@ -127,14 +123,12 @@ static bool is_action(const struct parser *parser, const char *word) {
 static bool add_arg(struct parser *parser, char *word) {
     const struct kw_cli_command *root = parser->root, *command = &parser->selected;
     if (is_action(parser, word)) return select_action(parser, word);
-    if (kw_cli.arg_count < command->max_args || (command->synopsis != NULL && !root->count_args_early)) {
+    if (kw_cli.arg_count < command->max_args || command->synopsis != NULL) {
         const char *resolved = kw_cli_url_resolve(word, command->server);
         kw_cli.args[kw_cli.arg_count++] = (char *)resolved;
         return resolved != NULL;
     }
-    if (command->synopsis != NULL)
-        report_arg_count(command);
-    else if (command->extra_arg_hint != NULL)
+    if (command->extra_arg_hint != NULL)
         kw_report_error("Unexpected argument '%s'. %s", word, command->extra_arg_hint);
     else
         kw_report_error("Unexpected argument '%s'. See `keyway-cli %s --help`.", word, root->name);
@@ -207,6 +201,31 @@ static bool apply_external_urls(struct parser *parser) {
            (!kw_cli_url(KW_CLI_SERVER_TARGET)->tls || imply_option(parser, "--target-tls", NULL));
 }
 
+bool kw_cli_external_apply(const struct kw_cli_context *cli, struct kw_cli_login *login) {
+    KW_ASSERT(login->role != NULL && cli->proxy == NULL);
+    static char password[KW_CLI_SECRET_MAX];
+    const struct kw_cli_tls_external *tls = &cli->external.tls;
+    const char *role = login->role;
+    if (cli->external.user != NULL) login->user = cli->external.user;
+    if (cli->external.password_file != NULL) {
+        if (kw_cli_secret_read(cli->external.password_file, password) != 0) return false;
+        login->password = password;
+    }
+    if (login->user != NULL && login->password == NULL) {
+        kw_report_error("The %s's user requires a password. Set '%s-password' in the credentials file, or pass "
+                        "--%s-password-file.",
+                        role, role, role);
+        return false;
+    }
+    if (tls->enabled) {
+        login->peer = KW_TLS_EXTERNAL;
+        return kw_cli_tls_start_external(tls);
+    }
+    bool unused = tls->cacert || tls->cert || tls->key || tls->sni || tls->verify_host || tls->insecure;
+    if (unused) kw_report_error("The %s's TLS options require --%s-tls.", role, role);
+    return !unused;
+}
+
 static bool run_check(const struct kw_cli_command *command, struct kw_cli_context *cli) {
     static char address[KW_CLI_ADDRESS_SIZE];
     const char *host = cli->host;
@@ -262,7 +281,7 @@ static int parse(struct parser *parser, int argc, char **argv) {
     bool is_argument = root->min_args > 0 && find_action(root, first) == NULL;
     bool uses_default = root->run != NULL && (at == argc || first[0] == '-' || is_argument);
     if (root->actions == NULL || root->action_anywhere || uses_default) return parse_args(parser, argc, argv, at);
-    if (at == argc && root->action_error != KW_CLI_LIST_AND_REFER_TO_HELP) return print_help(parser, KW_EXIT_USAGE);
+    if (at == argc) return print_help(parser, KW_EXIT_USAGE);
     if (root->run == NULL && (is_help(first) || strcmp(first, "help") == 0)) return print_help(parser, KW_EXIT_OK);
     return select_action(parser, first) ? parse_args(parser, argc, argv, at + 1) : KW_EXIT_USAGE;
 }
@@ -305,7 +324,16 @@ bool kw_cli_open_node_pool(struct kw_cli_context *cli, bool service_optional) {
                                                                        cli->args[0], service_optional, cli->command);
 }
 
+bool kw_cli_meta_succeeded(const struct kw_cli_context *cli, redisReply *reply) {
+    bool succeeded = reply != NULL;
+    if (!succeeded) (void)kw_cli_meta_failed(cli->meta, cli->command);
+    freeReplyObject(reply);
+    return succeeded;
+}
+
 static bool open_connections(struct kw_cli_context *cli, unsigned needs) {
+    KW_ASSERT((needs & KW_CLI_DIRECT) == 0 || (needs & (KW_CLI_META | KW_CLI_CLUSTER)) != 0);
+    KW_ASSERT((needs & KW_CLI_SERVICE_OPTIONAL) == 0 || (needs & KW_CLI_NODE_POOL) != 0);
     if (needs & KW_CLI_NODE_POOL) return kw_cli_open_node_pool(cli, (needs & KW_CLI_SERVICE_OPTIONAL) != 0);
     if ((needs & KW_CLI_PROXY) != 0 && !kw_cli_open_proxy(cli)) return false;
     if ((needs & (KW_CLI_META | KW_CLI_CLUSTER)) == 0) return true;
@@ -316,6 +344,8 @@ static bool open_connections(struct kw_cli_context *cli, unsigned needs) {
 }
 
 int kw_cli_command_run(const struct kw_cli_command *command, int argc, char **argv) {
+    KW_ASSERT(kw_cli.command[0] == '\0'); /* a process runs one command */
+    KW_ASSERT(command->run != NULL || command->actions != NULL);
     struct parser parser = {.root = command, .selected = *command, .error_name = command->name};
     (void)snprintf(kw_cli.command, sizeof(kw_cli.command), "%s", command->name);
     kw_cli.args = argv + 1;

@@ -15,6 +15,13 @@
 #include "cli/lib/change.h"
 #include "cli/lib/cluster.h"
 #include "cli/lib/node_pool.h"
+#include "cli/lib/tls.h"
+
+/* The login and TLS options of a server outside the cluster: the source of an import, or the target of an export. */
+struct kw_cli_external_options {
+    const char *user, *password_file;
+    struct kw_cli_tls_external tls;
+};
 
 /* The input of a command. Strings are borrowed from argv, and are NULL if not given. */
 struct kw_cli_context {
@@ -28,6 +35,7 @@ struct kw_cli_context {
     unsigned timeout_s; /* for each request on `meta` or `proxy` */
     struct kw_cli_target_options meta_options;
     struct kw_cli_login login; /* for the Redis nodes */
+    struct kw_cli_external_options external;
     const char *password, *only_proxy;
     const char *host; /* with `port`: the proxy in `proxy`, or else the first one that the user has named */
     unsigned port;
@@ -62,6 +70,27 @@ extern struct kw_cli_context kw_cli;
                   "Query only this proxy (default: all proxies known to the metadata service)",                        \
                   .string = &kw_cli.only_proxy, .server = KW_CLI_SERVER_PROXY, .actions = (mask))
 
+/* `role` is "source" or "target", and `variable` is the environment variable with its password. */
+#define KW_CLI_EXTERNAL_OPTIONS(role, variable)                                                                        \
+    KW_CLI_OPTION(role "-username", "USER", "Log in to the " role " as this ACL user (default: the default user)",     \
+                  .string = &kw_cli.external.user),                                                                    \
+        KW_CLI_OPTION(role "-password-file", "FILE", "Read the " role "'s password from FILE instead of " variable,    \
+                      .string = &kw_cli.external.password_file),                                                       \
+        KW_CLI_OPTION(role "-tls", NULL, "Connect to the " role " with TLS, using only the --" role "- options",       \
+                      .flag = &kw_cli.external.tls.enabled),                                                           \
+        KW_CLI_OPTION(role "-cacert", "FILE", "Trust the CA certificates in FILE instead of the system's",             \
+                      .string = &kw_cli.external.tls.cacert),                                                          \
+        KW_CLI_OPTION(role "-cert", "FILE", "Present this client certificate to the " role,                            \
+                      .string = &kw_cli.external.tls.cert),                                                            \
+        KW_CLI_OPTION(role "-key", "FILE", "Use this private key for that certificate",                                \
+                      .string = &kw_cli.external.tls.key),                                                             \
+        KW_CLI_OPTION(role "-sni", "NAME", "Send this server name instead of the host name",                           \
+                      .string = &kw_cli.external.tls.sni),                                                             \
+        KW_CLI_OPTION(role "-verify-host", NULL, "Require the " role "'s certificate to match the server name",        \
+                      .flag = &kw_cli.external.tls.verify_host),                                                       \
+        KW_CLI_OPTION(role "-insecure", NULL, "Skip verification of the " role "'s certificate",                       \
+                      .flag = &kw_cli.external.tls.insecure)
+
 /* The members of the context that are set up before a command runs. */
 enum kw_cli_need {
     KW_CLI_LOGIN = 1,
@@ -72,9 +101,6 @@ enum kw_cli_need {
     KW_CLI_DIRECT = 32,           /* with META or CLUSTER: a proxy cannot relay all of the command's requests */
     KW_CLI_SERVICE_OPTIONAL = 64, /* with NODE_POOL: the command also runs while the metadata service is down */
 };
-
-/* The wording of the error for an unknown action. */
-enum kw_cli_action_error { KW_CLI_SUGGEST, KW_CLI_LIST, KW_CLI_LIST_AND_SUGGEST, KW_CLI_LIST_AND_REFER_TO_HELP };
 
 enum { KW_CLI_ANY_ARGS = INT_MAX };
 
@@ -106,9 +132,7 @@ struct kw_cli_command {
     const char *synopsis;       /* instead of those two: any wrong count is reported with this usage */
 
     const struct kw_cli_command *actions; /* optional; ends with a row that has no name */
-    enum kw_cli_action_error action_error;
-    bool action_anywhere;  /* options may precede the action */
-    bool count_args_early; /* report a `synopsis` at the first extra argument, instead of after all options */
+    bool action_anywhere;                 /* options may precede the action */
 };
 
 /* The `interrupted` texts of a change that is a single request, and of one that takes idempotent steps. */
@@ -136,6 +160,15 @@ bool kw_cli_open_proxy(struct kw_cli_context *cli);
 
 /* Opens or reopens cli->pool. Returns false after reporting an error. */
 bool kw_cli_open_node_pool(struct kw_cli_context *cli, bool service_optional);
+
+/*
+ * Overrides `login`, which comes from credentials.h, with cli->external, and loads its certificates. Call it once,
+ * before any connection is opened. Returns false after reporting an error.
+ */
+bool kw_cli_external_apply(const struct kw_cli_context *cli, struct kw_cli_login *login);
+
+/* Frees the result of a call on cli->meta. Returns false after reporting that the call has failed. */
+bool kw_cli_meta_succeeded(const struct kw_cli_context *cli, redisReply *reply);
 
 extern const struct kw_cli_command kw_cli_command_advice, kw_cli_command_attach, kw_cli_command_backup,
     kw_cli_command_bigkeys, kw_cli_command_create, kw_cli_command_databases, kw_cli_command_detach,

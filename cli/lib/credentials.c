@@ -131,6 +131,7 @@ static bool permissions_check(int fd, const char *path) {
 }
 
 static bool file_parse(int fd, const char *path) {
+    KW_ASSERT(config == NULL); /* at most one file is read */
     struct kw_config_error error;
     char *text = NULL;
     size_t len = 0;

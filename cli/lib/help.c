@@ -58,6 +58,7 @@ static void lines_print(FILE *out, const char *text, bool first_only) {
 }
 
 void kw_cli_help_row(FILE *out, const char *term, int column, const char *text) {
+    KW_ASSERT(column < WIDTH);
     int at = fprintf(out, "  %s", term);
     if (at + 2 > column) {
         (void)fputc('\n', out);
@@ -131,7 +132,8 @@ static size_t actions_count(const struct kw_cli_help_page *page) {
 
 /* An indented line of `usage` continues the previous form. */
 static void usage_print(FILE *out, const struct kw_cli_help_page *page) {
-    for (const char *line = page->usage; line != NULL && *line != '\0'; line = line_next(line)) {
+    if (page->examples == NULL) return; /* an action is required */
+    for (const char *line = page->usage != NULL ? page->usage : "[options]"; *line != '\0'; line = line_next(line)) {
         int len = (int)strcspn(line, "\n");
         if (line[0] == ' ')
             (void)fprintf(out, "    %.*s\n", len, line);

@@ -13,7 +13,7 @@
 struct kw_cli_help_page {
     const char *name;        /* a command ("meta"), or a command and one of its actions ("meta add") */
     const char *summary;     /* one line that starts with a verb, without a final period */
-    const char *usage;       /* the arguments after the name, one form per line; NULL if an action is required */
+    const char *usage;       /* the arguments after the name, one form per line; NULL for "[options]" */
     const char *description; /* paragraphs, wrapped when printed; an indented line is printed unchanged */
     const char *examples;    /* shell lines, printed unchanged; NULL if an action is required */
     const char *exit_codes;  /* optional: one code per line */

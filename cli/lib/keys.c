@@ -1,15 +1,19 @@
 /*
- * In each round, every node gets one pipeline: the queries for the keys of its last page, and the SCAN for the next.
- * Replies are read node by node while the other nodes work. Losing a node stops only that node's scan.
+ * In each round of a scan, every node gets one pipeline: the queries for the keys of its last page, and the SCAN for
+ * the next. Replies are read node by node while the other nodes work. Losing a node stops only that node's scan.
  */
 #include "cli/lib/keys.h"
 
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "base/alloc.h"
 #include "base/clock.h"
+#include "cli/lib/link.h"
 #include "cli/lib/process.h"
+#include "cli/lib/report.h"
+#include "cluster/keyspace/family_change.h"
 #include "cluster/keyspace/namespace.h"
 #include "cluster/redis_reply.h"
 #include "cluster/topology/lock_module.h"
@@ -32,6 +36,7 @@ static void append_query(redisContext *link, const char *query, const redisReply
     size_t lens[ARGS_MAX];
     int count = 0;
     for (const char *at = query; *at != '\0'; at += lens[count++], at += *at == ' ') {
+        KW_ASSERT(count + 1 < ARGS_MAX);
         argv[count] = at;
         lens[count] = strcspn(at, " ");
     }
@@ -108,10 +113,13 @@ static bool run_round(struct scanner *scanners, unsigned count, const struct kw_
 
 unsigned long long kw_cli_keys_scan(struct kw_cli_node_pool *pool, const unsigned *nodes, unsigned count,
                                     const struct kw_cli_key_scan *scan) {
+    KW_ASSERT(scan->share >= 1 && scan->share <= 100);
+    KW_ASSERT(scan->query_count <= KW_CLI_KEYS_QUERIES_MAX && scan->on_key != NULL);
     struct scanner *scanners = kw_calloc(count + 1, sizeof(*scanners));
     uint64_t deadline_ms = scan->limit_ms > 0 ? kw_clock_ms() + scan->limit_ms : UINT64_MAX;
     unsigned long long seen = 0;
     for (unsigned i = 0; i < count; i++) {
+        KW_ASSERT(nodes[i] < pool->count);
         scanners[i] = (struct scanner){.node = &pool->nodes[nodes[i]], .index = nodes[i], .cursor = "0"};
     }
     for (bool more = true;
@@ -148,4 +156,66 @@ void kw_cli_keys_format(struct kw_str *out, const char *name, size_t len, size_t
         name_show(out, client_name.data, client_name.len, max_len);
     if (client_name.data != NULL && space->database > 0) kw_str_printf(out, " (database %u)", space->database);
     kw_free(buffer);
+}
+
+enum { WORDS_MAX = 24, WHY_SIZE = 200 };
+
+/* Returns `families` with a row of KEYWAY FAMILY LIST appended, or NULL. Frees `families`. */
+static struct kw_families *append_row(struct kw_families *families, const redisReply *row, char why[WHY_SIZE]) {
+    const char *name = kw_redis_map_string(row, "name"), *pattern = kw_redis_map_string(row, "pattern");
+    const char *rules = kw_redis_map_string(row, "options");
+    struct kw_arg words[WORDS_MAX] = {{name, strlen(name)}, {pattern, strlen(pattern)}}, rest = {rules, strlen(rules)};
+    size_t count = 2;
+    while (rest.len > 0 && count < WORDS_MAX) words[count++] = kw_arg_cut(&rest, ' ');
+    struct kw_families *longer = kw_families_edit(families, words, count, why, WHY_SIZE);
+    kw_families_free(families);
+    return longer;
+}
+
+/* Queries a proxy, because only proxies know these settings in a deployment without the metadata service. */
+bool kw_cli_naming_read(struct kw_cli_naming *naming, redisContext *proxy) {
+    char why[WHY_SIZE] = "no response";
+    redisReply *config = kw_cli_link_command(proxy, "CONFIG GET databases databases-spread");
+    redisReply *list = kw_cli_link_command(proxy, "KEYWAY FAMILY LIST");
+    *naming =
+        (struct kw_cli_naming){.databases = (unsigned)strtoul(kw_redis_map_string(config, "databases"), NULL, 10)};
+    if (naming->databases > 0 &&
+        kw_namespace_parse_spread(kw_redis_map_string(config, "databases-spread"), &naming->spread) && list != NULL &&
+        list->type == REDIS_REPLY_ARRAY)
+        naming->families = kw_families_new("", why, sizeof(why));
+    for (size_t i = 0; i < kw_redis_len(list) && naming->families != NULL; i++)
+        naming->families = append_row(naming->families, kw_redis_at(list, i), why);
+    if (naming->families != NULL)
+        kw_namespace_set_spread(naming->spread);
+    else
+        kw_report_error("Cannot read the databases and key families from the proxy: %s",
+                        kw_redis_error(config, kw_redis_error(list, why)));
+    freeReplyObject(config);
+    freeReplyObject(list);
+    return naming->families != NULL;
+}
+
+void kw_cli_naming_deinit(struct kw_cli_naming *naming) {
+    kw_families_free(naming->families);
+    naming->families = NULL;
+}
+
+int kw_cli_naming_database(const struct kw_cli_naming *naming, struct kw_arg stored) {
+    KW_ASSERT(naming->families != NULL); /* kw_cli_naming_read has succeeded */
+    if (kw_namespace_is_internal(stored.data, stored.len)) return -1;
+    return naming->databases > 1 ? (int)kw_namespace_database_of(stored.data, stored.len) : 0;
+}
+
+bool kw_cli_naming_restore(const struct kw_families *families, struct kw_arg stored, struct kw_str *out) {
+    char *buffer = kw_malloc(stored.len + 1);
+    struct kw_arg name = kw_families_restore(families, stored.data, stored.len, buffer);
+    if (name.data != NULL) kw_str_append(out, name.data, name.len);
+    kw_free(buffer);
+    return name.data != NULL;
+}
+
+bool kw_cli_naming_store(const struct kw_families *families, struct kw_arg name, struct kw_str *out) {
+    if (kw_families_classify(families, name.data, name.len) > KW_FAMILY_TAGGED) return false;
+    kw_namespace_append_stored(&(struct kw_namespace){.families = families}, &name, out);
+    return true;
 }

@@ -8,6 +8,7 @@
 #include <uv.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "base/secret.h"
 #include "cli/lib/credentials.h"
 #include "cli/lib/tls.h"
@@ -30,6 +31,7 @@ static void record_address(int fd) {
 }
 
 struct sockaddr_storage kw_cli_link_address(const redisContext *link) {
+    KW_ASSERT((size_t)link->fd < address_count);
     return addresses[link->fd];
 }
 
@@ -56,15 +58,14 @@ static bool start_tls(redisContext *link, enum kw_tls_peer peer, const char *hos
     return false;
 }
 
-/* `tls` is NULL for a plaintext connection. */
-static redisContext *connect_to(const char *host, unsigned port, const enum kw_tls_peer *tls, unsigned timeout_ms,
+static redisContext *connect_to(enum kw_tls_peer peer, const char *host, unsigned port, unsigned timeout_ms,
                                 char *error, size_t error_size) {
     struct timeval timeout = {.tv_sec = timeout_ms / 1000, .tv_usec = (long)(timeout_ms % 1000) * 1000L};
     redisContext *link = redisConnectWithTimeout(host, (int)port, timeout);
     if (link != NULL && link->err == 0 && redisSetTimeout(link, timeout) == REDIS_OK) {
         record_address(link->fd);
         (void)fcntl(link->fd, F_SETFD, FD_CLOEXEC); /* a child must not inherit an authenticated connection */
-        if (tls == NULL || start_tls(link, *tls, host, timeout, error, error_size)) return link;
+        if (!kw_tls_enabled_for(peer) || start_tls(link, peer, host, timeout, error, error_size)) return link;
     } else {
         (void)snprintf(error, error_size, "%s",
                        link != NULL && link->errstr[0] != '\0' ? link->errstr : "cannot connect");
@@ -75,12 +76,12 @@ static redisContext *connect_to(const char *host, unsigned port, const enum kw_t
 
 redisContext *kw_cli_link_open(uint16_t port, unsigned timeout_ms) {
     char error[128];
-    return connect_to("127.0.0.1", port, NULL, timeout_ms, error, sizeof(error));
+    return connect_to(KW_TLS_NODES, "127.0.0.1", port, timeout_ms, error, sizeof(error));
 }
 
 redisContext *kw_cli_link_open_at(enum kw_tls_peer peer, const char *host, unsigned port, const char *user,
                                   const char *password, unsigned timeout_ms, char *error, size_t error_size) {
-    redisContext *link = connect_to(host, port, kw_tls_enabled_for(peer) ? &peer : NULL, timeout_ms, error, error_size);
+    redisContext *link = connect_to(peer, host, port, timeout_ms, error, error_size);
     if (link == NULL || password == NULL || password[0] == '\0') return link;
     bool good = user != NULL && user[0] != '\0'
                     ? kw_cli_link_succeeds(link, error, error_size, "AUTH %s %s", user, password)
@@ -90,22 +91,16 @@ redisContext *kw_cli_link_open_at(enum kw_tls_peer peer, const char *host, unsig
     return NULL;
 }
 
-redisContext *kw_cli_link_open_proxy_at(const char *host, unsigned port, const char *password, unsigned timeout_ms,
-                                        char *error, size_t error_size) {
-    const struct kw_cli_login *login = &kw_cli_credentials()->proxy;
-    if (password == NULL) password = login->password;
-    return kw_cli_link_open_at(KW_TLS_PROXIES, host, port, login->user, password, timeout_ms, error, error_size);
-}
-
 redisContext *kw_cli_link_open_any_proxy(const struct kw_seed *proxies, unsigned count, unsigned timeout_ms,
                                          char address[KW_CLI_ADDRESS_SIZE], char *error, size_t error_size) {
     enum { CONNECT_MS = 5000 };
+    const struct kw_cli_login *login = &kw_cli_credentials()->proxy;
     (void)snprintf(error, error_size, "no proxy is known");
     for (unsigned i = 0; i < count; i++) {
         kw_cli_address_format(address, proxies[i].host, proxies[i].port);
         redisContext *link =
-            kw_cli_link_open_proxy_at(proxies[i].host, proxies[i].port, NULL,
-                                      timeout_ms < CONNECT_MS ? timeout_ms : CONNECT_MS, error, error_size);
+            kw_cli_link_open_at(KW_TLS_PROXIES, proxies[i].host, proxies[i].port, login->user, login->password,
+                                timeout_ms < CONNECT_MS ? timeout_ms : CONNECT_MS, error, error_size);
         if (link == NULL) continue;
         kw_cli_link_set_timeout(link, timeout_ms);
         return link;
@@ -137,7 +132,14 @@ redisReply *kw_cli_link_command(redisContext *link, const char *fmt, ...) {
     return reply;
 }
 
+bool kw_cli_link_flush(redisContext *link) {
+    int done = 0;
+    while (done == 0 && redisBufferWrite(link, &done) == REDIS_OK) continue;
+    return done != 0;
+}
+
 bool kw_cli_link_succeeds(redisContext *link, char *error, size_t error_size, const char *fmt, ...) {
+    KW_ASSERT(error_size > 1);
     va_list args;
     va_start(args, fmt);
     redisReply *reply = link->err == 0 ? redisvCommand(link, fmt, args) : NULL;

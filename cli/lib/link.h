@@ -32,14 +32,8 @@ void kw_cli_link_set_timeout(redisContext *link, uint64_t timeout_ms);
 struct sockaddr_storage kw_cli_link_address(const redisContext *link);
 
 /*
- * Like kw_cli_link_open_at, but logs in to a proxy with the login from credentials.h. A `password` that is not NULL
- * replaces the password of that login.
- */
-redisContext *kw_cli_link_open_proxy_at(const char *host, unsigned port, const char *password, unsigned timeout_ms,
-                                        char *error, size_t error_size);
-/*
- * Connects to the first of `count` proxies that accepts the connection, and stores its address, or that of the last one
- * tried. Returns NULL and sets `error` on failure.
+ * Connects to the first of `count` proxies that accepts the login from credentials.h, and stores its address, or that
+ * of the last one tried. Returns NULL and sets `error` on failure.
  */
 redisContext *kw_cli_link_open_any_proxy(const struct kw_seed *proxies, unsigned count, unsigned timeout_ms,
                                          char address[KW_CLI_ADDRESS_SIZE], char *error, size_t error_size);
@@ -51,6 +45,9 @@ redisContext *kw_cli_link_open_proxy(const char *address, char *error, size_t er
  * `link` is NULL, closed or times out. The connection is then unusable.
  */
 redisReply *kw_cli_link_command(redisContext *link, const char *fmt, ...);
+
+/* Sends the commands that redisAppendCommand has queued, without waiting for replies. Returns false on failure. */
+bool kw_cli_link_flush(redisContext *link);
 
 /* Sends a command and discards the reply. On failure, returns false and writes a non-empty message to `error`. */
 bool kw_cli_link_succeeds(redisContext *link, char *error, size_t error_size, const char *fmt, ...);

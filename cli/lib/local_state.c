@@ -35,12 +35,14 @@
 enum { BOOT_ID_LEN = 36 };
 
 const char *kw_cli_local_path(const struct kw_cli_local_state *state, const char *name) {
+    KW_ASSERT(state->dir[0] == '/');
     static char path[PATH_MAX + 256];
     (void)snprintf(path, sizeof(path), "%s/%s", state->dir, name);
     return path;
 }
 
 const char *kw_cli_local_node_path(const struct kw_cli_local_state *state, unsigned index, const char *name) {
+    KW_ASSERT(index < state->node_count);
     static char path[PATH_MAX + 256];
     (void)snprintf(path, sizeof(path), "%s/node-%u%s%s", state->dir, (unsigned)state->nodes[index].port,
                    name[0] != '\0' ? "/" : "", name);
@@ -48,6 +50,7 @@ const char *kw_cli_local_node_path(const struct kw_cli_local_state *state, unsig
 }
 
 const char *kw_cli_local_meta_path(const struct kw_cli_local_state *state, unsigned index, const char *name) {
+    KW_ASSERT(index < state->meta_count);
     static char path[PATH_MAX + 256];
     (void)snprintf(path, sizeof(path), "%s/meta-%u%s%s", state->dir, index + 1, name[0] != '\0' ? "/" : "", name);
     return path;
@@ -189,6 +192,7 @@ static void state_print(const struct kw_cli_local_state *state, struct kw_str *o
 }
 
 int kw_cli_local_state_save(const struct kw_cli_local_state *state) {
+    KW_ASSERT(state_is_valid(state)); /* otherwise `local down` could not stop the processes */
     static const struct kw_file_options options = {.suffix = ".new", .mode = 0644, .sync = KW_FILE_SYNC_DATA};
     struct kw_str text = {0};
     state_print(state, &text);

@@ -20,7 +20,7 @@ enum {
 
 /* A Redis node or a metadata node. The ID of a metadata node is its index + 1. */
 struct kw_cli_local_node {
-    uint16_t port;             /* for clients; port.h has the offsets of the bus and Raft ports */
+    uint16_t port;             /* for clients; cli/local/local.h has the offsets of the bus and Raft ports */
     struct kw_process process; /* the most recently started process */
 };
 

@@ -39,10 +39,7 @@ static void disconnect(struct kw_cli_pool_node *node, const char *why) {
 }
 
 void kw_cli_pool_node_flush(struct kw_cli_pool_node *node) {
-    int done = 0;
-    while (node->link != NULL && done == 0) {
-        if (redisBufferWrite(node->link, &done) != REDIS_OK) disconnect(node, node->link->errstr);
-    }
+    if (node->link != NULL && !kw_cli_link_flush(node->link)) disconnect(node, node->link->errstr);
 }
 
 redisReply *kw_cli_pool_node_reply(struct kw_cli_pool_node *node) {
@@ -108,6 +105,7 @@ unsigned kw_cli_node_pool_shard_index(const struct kw_cli_node_pool *pool, unsig
 
 /* Sends READONLY, because a replica otherwise redirects its clients to the primary. */
 void kw_cli_node_pool_choose(struct kw_cli_node_pool *pool, bool replicas, unsigned *nodes) {
+    KW_ASSERT(pool->topology != NULL);
     for (unsigned i = 0; i < pool->shard_count; i++) nodes[i] = pool->primaries[i];
     if (!replicas) return;
     kw_cli_node_pool_free_replies(pool, kw_cli_node_pool_broadcast(pool, "READONLY"));
@@ -174,6 +172,7 @@ static void adopt_topology(struct kw_cli_node_pool *pool, struct kw_topology *to
  * views of a large cluster only confirm the topology, and are not kept.
  */
 static void views_merge(struct kw_cli_node_pool *pool) {
+    KW_ASSERT(!pool->topology->standalone);
     redisReply **texts = kw_cli_node_pool_broadcast(pool, "CLUSTER NODES");
     struct kw_topo_view **views = (struct kw_topo_view **)kw_calloc(pool->count + 1, sizeof(*views));
     bool *disputed = kw_calloc(pool->count + 1, sizeof(*disputed));
@@ -197,7 +196,7 @@ static void views_merge(struct kw_cli_node_pool *pool) {
 
 /* ---- Discovery */
 
-static int discover_from_node(struct kw_cli_node_pool *pool, const struct kw_cli_redis_node *node) {
+static int discover_from_node(struct kw_cli_node_pool *pool, struct kw_cli_redis_node *node) {
     unsigned self;
     enum kw_cli_redis_kind kind;
     int rc = kw_cli_redis_node_kind(node, &kind);
@@ -226,23 +225,22 @@ static int discover_from_address(struct kw_cli_node_pool *pool, const char *addr
  */
 static struct kw_topology *fetch_topology(const struct kw_cli_login *login, const char *address, bool complete) {
     char error[128];
-    struct kw_seed *at = NULL;
+    struct kw_seed at;
     struct kw_topo_view *view = NULL;
     struct kw_topology *topology = NULL;
-    if (kw_seeds_parse(&at, address, error, sizeof(error)) != 1) return NULL;
-    redisContext *link = kw_cli_link_open_at(KW_TLS_NODES, at->host, at->port, login->user, login->password,
+    if (!kw_seed_parse(address, strlen(address), &at)) return NULL;
+    redisContext *link = kw_cli_link_open_at(KW_TLS_NODES, at.host, at.port, login->user, login->password,
                                              SEED_TIMEOUT_MS, error, sizeof(error));
     redisReply *reply = kw_cli_link_command(link, "CLUSTER NODES");
     const char *text = kw_redis_string(reply);
-    if (kw_topo_view_parse(&view, text, strlen(text), at->host) == 0 &&
+    if (kw_topo_view_parse(&view, text, strlen(text), at.host) == 0 &&
         !(complete && kw_topo_view_unusable_address(view, 0)))
         topology = kw_topology_merge((const struct kw_topo_view *const *)&view, 1, NULL);
     else if (strstr(kw_redis_error(reply, ""), "cluster support disabled") != NULL)
-        topology = kw_topology_standalone(at->host, at->port);
+        topology = kw_topology_standalone(at.host, at.port);
     kw_topo_view_free(view);
     freeReplyObject(reply);
     redisFree(link);
-    kw_free(at);
     return topology;
 }
 
@@ -274,6 +272,7 @@ static bool discover_from_seeds(struct kw_cli_node_pool *pool, const redisReply 
 
 /* Numbers the shards as the proxy does, which remembers their IDs while the metadata service is down. */
 static void adopt_shard_ids(struct kw_cli_node_pool *pool, const char *info) {
+    KW_ASSERT(pool->shard_registry.len == 0);
     struct kw_cli_info_shard shard;
     unsigned highest = 0;
     for (const char *at = info; kw_cli_info_next_shard(&at, &shard);) highest = shard.id > highest ? shard.id : highest;
@@ -366,6 +365,7 @@ static bool discover_from_meta(struct kw_cli_node_pool *pool, const struct kw_cl
 bool kw_cli_node_pool_open(struct kw_cli_node_pool *pool, const struct kw_cli_target_options *target,
                            const struct kw_cli_login *login, const char *address, bool service_optional,
                            const char *command) {
+    KW_ASSERT(pool->nodes == NULL && pool->meta == NULL);
     *pool = (struct kw_cli_node_pool){.login = login};
     return address != NULL ? discover_from_address(pool, address) == 0
                            : discover_from_meta(pool, target, service_optional, command);

@@ -148,6 +148,7 @@ KW_NORETURN static void child_run(char *const argv[], const char *cwd, const cha
 }
 
 int kw_process_prepare(struct kw_process_pending *pending, char *const argv[], const char *cwd, const char *log_path) {
+    KW_ASSERT(argv[0][0] == '/'); /* the child changes its directory first */
     int go[2];
     int report[2];
     if (pipe2(go, O_CLOEXEC) != 0) return KW_EIO;
@@ -184,6 +185,7 @@ err_after_go:
 }
 
 int kw_process_release(struct kw_process_pending *pending) {
+    KW_ASSERT(pending->process.pid > 0);
     int failure = 0;
     if (write(pending->go_fd, "g", 1) != 1) failure = errno;
     close(pending->go_fd);
@@ -199,6 +201,7 @@ int kw_process_release(struct kw_process_pending *pending) {
 }
 
 void kw_process_abandon(struct kw_process_pending *pending) {
+    KW_ASSERT(pending->process.pid > 0);
     close(pending->go_fd);
     close(pending->error_fd);
     (void)waitpid(pending->process.pid, NULL, 0);

@@ -2,19 +2,21 @@
 #include "cli/lib/redis_node.h"
 
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/socket.h>
 
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
+#include "cli/lib/change.h"
 #include "cli/lib/link.h"
 #include "cli/lib/report.h"
 #include "cluster/redis_reply.h"
 #include "cluster/topology/lock_module.h"
 #include "cluster/topology/node_config.h"
 
-enum { HINT_SIZE = 192 };
+enum { HINT_SIZE = 192, FIELDS_BEFORE_SLOTS = 8 };
 
 bool kw_cli_login_complete(struct kw_cli_login *login) {
     const struct kw_cli_login *stored = &kw_cli_credentials()->cluster;
@@ -49,7 +51,7 @@ static bool peer_read(struct kw_cli_redis_node *node) {
 int kw_cli_redis_node_open(struct kw_cli_redis_node *node, const char *host, unsigned port,
                            const struct kw_cli_login *login, unsigned timeout_ms) {
     char error[256] = "the connection was closed", hint[HINT_SIZE];
-    (void)snprintf(node->name, sizeof(node->name), strchr(host, ':') != NULL ? "[%s]:%u" : "%s:%u", host, port);
+    kw_cli_address_format(node->name, host, port);
     node->port = port;
     node->login = *login;
     node->link =
@@ -83,6 +85,7 @@ void kw_cli_redis_node_close(struct kw_cli_redis_node *node) {
 }
 
 redisReply *kw_cli_redis_node_text(const struct kw_cli_redis_node *node, const char *command) {
+    KW_ASSERT(node->link != NULL);
     redisReply *reply = kw_cli_link_command(node->link, command);
     if (kw_redis_text(reply) != NULL) return reply;
     const char *error = kw_redis_error(reply, reply == NULL ? "no response" : "unexpected reply type");
@@ -103,11 +106,12 @@ int kw_cli_redis_node_reports(const struct kw_cli_redis_node *node, const char *
     return found;
 }
 
-bool kw_cli_redis_node_meet(const struct kw_cli_redis_node *node, const struct kw_cli_redis_node *other,
-                            unsigned bus_port) {
+bool kw_cli_redis_node_meet(const struct kw_cli_redis_node *node, const struct kw_cli_redis_node *other) {
+    KW_ASSERT(node != other && other->link != NULL);
+    KW_ASSERT(!kw_cli_is_dry_run());
     char error[256];
     bool sent = kw_cli_link_succeeds(node->link, error, sizeof(error), "CLUSTER MEET %s %u %u", other->host,
-                                     other->port, bus_port);
+                                     other->port, other->bus_port);
     if (!sent) kw_report_error("CLUSTER MEET failed on node %s: %s", node->name, error);
     return sent;
 }
@@ -142,6 +146,28 @@ int kw_cli_redis_node_check(const struct kw_cli_redis_node *node) {
     if (kind == KW_CLI_REDIS_KEYWAY) return kw_cli_redis_node_reject_keyway(node);
     kw_report_error("Node %s is not in cluster mode. Restart it with 'cluster-enabled yes'.", node->name);
     return KW_EINVALID;
+}
+
+/* Returns the line of CLUSTER NODES that describes the node itself, or an empty one. */
+static struct kw_arg own_line(const char *text) {
+    for (struct kw_arg rest = kw_arg_of(text); rest.len > 0;) {
+        struct kw_arg line = kw_arg_cut(&rest, '\n');
+        if (memmem(line.data, line.len, " myself,", strlen(" myself,")) != NULL) return line;
+    }
+    return kw_arg_of("");
+}
+
+bool kw_cli_cluster_nodes_own_slots(const char *text, struct kw_slot_set *slots) {
+    struct kw_arg line = own_line(text);
+    *slots = (struct kw_slot_set){0};
+    for (unsigned i = 0; line.len > 0; i++) {
+        struct kw_slot_set range;
+        struct kw_arg field = kw_arg_cut(&line, ' ');
+        if (i < FIELDS_BEFORE_SLOTS) continue;
+        if (kw_slot_set_parse(&range, field.data, field.data + field.len) == NULL) return false;
+        for (size_t word = 0; word < KW_ARRAY_LEN(range.bits); word++) slots->bits[word] |= range.bits[word];
+    }
+    return true;
 }
 
 /* Each line begins with "id host:port@". */
@@ -211,8 +237,7 @@ static bool repair_addresses(const struct kw_cli_redis_node *node, struct kw_str
     return complete;
 }
 
-struct kw_topology *kw_cli_redis_node_topology(const struct kw_cli_redis_node *node, unsigned *self,
-                                               struct kw_str *text) {
+struct kw_topology *kw_cli_redis_node_topology(struct kw_cli_redis_node *node, unsigned *self, struct kw_str *text) {
     redisReply *reply = kw_cli_redis_node_text(node, "CLUSTER NODES");
     if (reply == NULL) return NULL;
     struct kw_str lines = {0};
@@ -224,7 +249,7 @@ struct kw_topology *kw_cli_redis_node_topology(const struct kw_cli_redis_node *n
     }
     struct kw_topo_view *view = NULL;
     struct kw_topology *topo = NULL;
-    int rc = kw_topo_view_parse(&view, lines.len > 0 ? lines.data : "", lines.len, node->host);
+    int rc = kw_topo_view_parse(&view, lines.data, lines.len, node->host);
     if (rc == 0) topo = kw_topology_merge((const struct kw_topo_view *const *)&view, 1, NULL);
     int index = topo != NULL ? kw_topology_find_id(topo, kw_topo_view_self_id(view)) : -1;
     if (index < 0) {
@@ -233,6 +258,8 @@ struct kw_topology *kw_cli_redis_node_topology(const struct kw_cli_redis_node *n
         kw_topology_unref(topo);
         topo = NULL;
     } else {
+        const char *bus = strchr(own_line(lines.data).data, '@');
+        node->bus_port = bus != NULL ? (unsigned)strtoul(bus + 1, NULL, 10) : 0;
         *self = (unsigned)index;
         if (text != NULL) kw_str_append(text, lines.data, lines.len);
     }
@@ -260,6 +287,7 @@ static bool restore_step_succeeds(const struct kw_cli_redis_node *node, int argc
 }
 
 bool kw_cli_redis_node_release(const struct kw_cli_redis_node *node) {
+    KW_ASSERT(!kw_cli_is_dry_run());
     const char *info_argv[] = {"INFO", "server", "commandstats", "modules"}, *rewrite[] = {"CONFIG", "REWRITE"};
     const char *lease_off[] = {KW_LEASE_COMMAND, "OFF"};
     const char *query[KW_NODE_CONFIG_QUERY_ARGS];

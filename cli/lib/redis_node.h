@@ -11,6 +11,7 @@
 
 #include "base/str.h"
 #include "cli/lib/credentials.h"
+#include "cluster/migration/slot_set.h"
 #include "cluster/topology/seeds.h"
 #include "cluster/topology/topology.h"
 
@@ -23,6 +24,7 @@ struct kw_cli_redis_node {
     char name[KW_SEED_HOST_MAX + 16]; /* "host:port", as the user passed it */
     char host[INET6_ADDRSTRLEN];      /* numeric address of the peer */
     unsigned port;
+    unsigned bus_port;         /* set by kw_cli_redis_node_topology */
     struct kw_cli_login login; /* its strings are borrowed from the caller that opened the node */
 };
 
@@ -44,9 +46,8 @@ void kw_cli_redis_node_close(struct kw_cli_redis_node *node);
 redisReply *kw_cli_redis_node_text(const struct kw_cli_redis_node *node, const char *command);
 /* Returns 1 if the reply to `command` contains `text`, 0 if it does not, or -1 after reporting an error. */
 int kw_cli_redis_node_reports(const struct kw_cli_redis_node *node, const char *command, const char *text);
-/* Sends CLUSTER MEET. Returns false after reporting an error. */
-bool kw_cli_redis_node_meet(const struct kw_cli_redis_node *node, const struct kw_cli_redis_node *other,
-                            unsigned bus_port);
+/* Sends CLUSTER MEET for `other`, whose topology must have been read. Returns false after reporting an error. */
+bool kw_cli_redis_node_meet(const struct kw_cli_redis_node *node, const struct kw_cli_redis_node *other);
 /* Returns the error code after kw_cli_redis_node_text fails. A timeout counts as KW_EUNREACHABLE. */
 int kw_cli_redis_node_failure(const struct kw_cli_redis_node *node);
 
@@ -64,8 +65,10 @@ int kw_cli_redis_node_reject_keyway(const struct kw_cli_redis_node *node);
  * and appends the CLUSTER NODES output to `text` unless that is NULL. In both, unusable addresses are replaced with
  * those that other nodes report.
  */
-struct kw_topology *kw_cli_redis_node_topology(const struct kw_cli_redis_node *node, unsigned *self,
-                                               struct kw_str *text);
+struct kw_topology *kw_cli_redis_node_topology(struct kw_cli_redis_node *node, unsigned *self, struct kw_str *text);
+
+/* Reads a node's own slots from its output of CLUSTER NODES. Returns false if it is also migrating a slot. */
+bool kw_cli_cluster_nodes_own_slots(const char *text, struct kw_slot_set *slots);
 
 /* Replaces the host of the node `id` in the output of CLUSTER NODES. */
 void kw_cli_cluster_nodes_set_host(struct kw_str *text, const char *id, const char *host);

@@ -42,6 +42,7 @@ static void restore_terminal(void) {
 }
 
 void kw_cli_screen_catch_quit_key(void) {
+    KW_ASSERT(!reads_keys);
     if (!isatty(STDOUT_FILENO) || !owns_terminal() || tcgetattr(STDIN_FILENO, &original_mode) != 0) return;
     reads_keys = atexit(restore_terminal) == 0;
     (void)sigaction(SIGQUIT, &(struct sigaction){.sa_handler = on_signal}, NULL);

@@ -15,6 +15,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
+#include "base/file.h"
 #include "cli/lib/credentials.h"
 #include "cli/lib/local_state.h"
 #include "cli/lib/report.h"
@@ -26,17 +27,12 @@
 static const char *const local_dirs[] = {".keyway/local", ".keyway"};
 
 int kw_cli_secret_read(const char *path, char secret[KW_CLI_SECRET_MAX]) {
-    FILE *file = fopen(path, "re");
-    if (file == NULL) {
+    if (kw_file_read_text(AT_FDCWD, path, secret, KW_CLI_SECRET_MAX) < 0) {
         kw_report_error("Cannot read the secret file '%s': %s.", path, strerror(errno));
         return KW_EIO;
     }
-    size_t len = fread(secret, 1, KW_CLI_SECRET_MAX - 1, file);
-    bool failed = ferror(file) != 0;
-    (void)fclose(file);
-    secret[len] = '\0';
     secret[strcspn(secret, "\r\n")] = '\0';
-    if (!failed && secret[0] != '\0') return 0;
+    if (secret[0] != '\0') return 0;
     kw_report_error("The secret file '%s' has no secret on its first line.", path);
     return KW_EINVALID;
 }
@@ -92,6 +88,7 @@ static bool addresses_check(const char **text, enum kw_cli_server server, const 
 }
 
 bool kw_cli_target_select(struct kw_cli_target_options *options) {
+    KW_ASSERT(options->origin == NULL);
     if (options->meta != NULL && options->dir != NULL) {
         kw_report_error("Pass either --meta or --dir, not both.");
         return false;
@@ -144,6 +141,7 @@ static int use_local_cluster(struct kw_cli_target *target, struct kw_cli_local_s
 }
 
 int kw_cli_target_resolve(struct kw_cli_target *target, const struct kw_cli_target_options *options) {
+    KW_ASSERT(target->nodes == NULL && target->proxies == NULL);
     const char *secret = kw_cli_credentials()->meta_secret;
     if (options->secret_file != NULL) {
         int rc = kw_cli_secret_read(options->secret_file, target->secret);

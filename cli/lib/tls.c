@@ -9,7 +9,6 @@
 #include <poll.h>
 #include <signal.h>
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 #include <unistd.h>
 
@@ -174,6 +173,7 @@ static bool profile_load(const struct profile *profile) {
 }
 
 bool kw_cli_tls_start(void) {
+    KW_ASSERT(loaded == NULL);
     bool wanted = is_on(TLS) || value_of(TLS_FOR) != NULL;
     for (size_t i = 0; i < KW_ARRAY_LEN(peers); i++) { /* rediss:// implies --tls, and adds to --tls-for */
         if (kw_cli_url(peers[i].server)->tls) wanted = uses.dials[peers[i].peer] = true;
@@ -196,6 +196,7 @@ bool kw_cli_tls_start(void) {
 }
 
 bool kw_cli_tls_start_external(const struct kw_cli_tls_external *external) {
+    KW_ASSERT(external->enabled && !uses.dials[KW_TLS_EXTERNAL]);
     external_profile = (struct profile){
         .settings = {.client = {(char *)external->cert, (char *)external->key,
                                 kw_cli_credentials()->tls_key_passphrase},

@@ -11,10 +11,15 @@
 #include <stdint.h>
 
 #include "cli/lib/local_state.h"
-#include "cli/local/view.h"
+#include "cli/lib/meta_link.h"
+#include "cluster/migration/slot_set.h"
+#include "cluster/topology/topology.h"
 
 /* The default ports, used if they are free. */
 enum { KW_CLI_LOCAL_PROXY_PORT = 7379, KW_CLI_LOCAL_META_PORT = 7380 };
+
+/* The distance from a node's client port to its cluster bus port, which is the Redis default, or to its Raft port. */
+enum { KW_PORT_BUS_OFFSET = 10000, KW_PORT_RAFT_OFFSET = 10000 };
 
 /* The command line. The `_given` flags distinguish explicit values from defaults. */
 struct kw_cli_local_options {
@@ -35,9 +40,7 @@ struct kw_cli_local_options {
     bool wipe;
 };
 
-/* These return an enum kw_exit. */
-int kw_cli_local_up(const struct kw_cli_local_options *options);
-int kw_cli_local_down(const struct kw_cli_local_options *options);
+/* Prints the status. Returns an enum kw_exit. */
 int kw_cli_local_status(const char *dir, bool json);
 
 /* ---- plan.c */
@@ -48,7 +51,47 @@ int kw_cli_local_plan(struct kw_cli_local_state *state, const struct kw_cli_loca
 /* Chooses ports for `count` more Redis nodes, and saves the state. */
 int kw_cli_local_plan_spares(struct kw_cli_local_state *state, unsigned count);
 
+/* Returns true if 127.0.0.1:port can be bound. Another process may still take it before the caller does. */
+bool kw_port_is_free(uint16_t port);
+
+/* Returns a free port below the ephemeral range, or 0 if there is none. */
+uint16_t kw_port_find_any(void);
+
 /* ---- nodes.c */
+
+/* The view that one Redis node has of itself and of the others. */
+struct kw_cli_local_view {
+    bool reachable;         /* if false, only `error` is valid */
+    bool loading;           /* it is loading its data, so the fields after `error` are invalid */
+    char error[256];        /* its first error reply, such as "NOAUTH ...", or "" */
+    bool primary;           /* false for a replica */
+    bool spare;             /* it is not in the cluster */
+    bool state_ok;          /* cluster_state is ok */
+    bool link_up;           /* the replication link is up; always true for a primary */
+    bool peers_settled;     /* no known node is failing or in handshake */
+    unsigned slots_ok;      /* slots that it considers served */
+    unsigned slot_count;    /* slots that it owns */
+    unsigned replica_count; /* connected replicas of a primary */
+    uint16_t primary_port;  /* of a replica's primary; 0 if unknown */
+    long long offset;       /* replication offset */
+    char id[KW_TOPO_ID_LEN + 1];
+    struct kw_slot_set slots;
+};
+
+/* Returns true if the node is healthy, and is either a spare or sees a healthy cluster. */
+bool kw_cli_local_view_settled(const struct kw_cli_local_view *view);
+
+/* The views of all nodes. Commands add and remove nodes, so only the cluster itself knows which ones belong to it. */
+struct kw_cli_local_survey {
+    struct kw_cli_local_view *views; /* one per node; the caller frees them */
+    unsigned count;
+    unsigned source;     /* index of the first primary with slots, whose view determines the members */
+    bool knows_replicas; /* it lists every replica in that role; gossip takes a moment to spread a new one */
+    unsigned shards, replicas, spares;
+};
+
+/* Queries the running nodes. Replaces `survey`, which must be zeroed or have an earlier result. */
+void kw_cli_local_survey_read(struct kw_cli_local_survey *survey, const struct kw_cli_local_state *state);
 
 /* Starts every node that is not running, and records each in the state file first. Sets *started to their number. */
 int kw_cli_local_nodes_start(struct kw_cli_local_state *state, unsigned *started);
@@ -56,13 +99,8 @@ int kw_cli_local_nodes_start(struct kw_cli_local_state *state, unsigned *started
 /* Waits until every node has loaded its data. Returns 0, KW_ETIMEOUT, or KW_ECLOSED if a node exited. */
 int kw_cli_local_nodes_wait(const struct kw_cli_local_state *state, uint64_t deadline_ms);
 
-/* Deletes the nodes' directories. Returns 0, or KW_EIO with errno set, which is not reported. */
-int kw_cli_local_nodes_remove(const struct kw_cli_local_state *state);
-
 /* Returns the number of running nodes. */
 unsigned kw_cli_local_nodes_alive(const struct kw_cli_local_state *state);
-
-/* ---- bootstrap.c */
 
 /* Forms a cluster from the nodes, then sets and saves state->formed. Safe to repeat after an interruption. */
 int kw_cli_local_form(struct kw_cli_local_state *state, uint64_t deadline_ms);
@@ -71,7 +109,7 @@ int kw_cli_local_form(struct kw_cli_local_state *state, uint64_t deadline_ms);
 int kw_cli_local_converge(const struct kw_cli_local_state *state, struct kw_cli_local_survey *survey,
                           uint64_t deadline_ms);
 
-/* ---- meta.c and attach.c. These do nothing if there are no metadata nodes. */
+/* ---- meta.c. These do nothing if there are no metadata nodes. */
 
 /* Checks that keyway-meta exists, its ports are free, and a majority of the nodes still have their data. */
 int kw_cli_local_metas_check(const struct kw_cli_local_state *state);
@@ -82,11 +120,14 @@ int kw_cli_local_metas_start(struct kw_cli_local_state *state, unsigned *started
 /* Waits until all metadata nodes follow a leader, then sets and saves state->meta_formed. */
 int kw_cli_local_metas_wait(struct kw_cli_local_state *state, uint64_t deadline_ms);
 
-int kw_cli_local_metas_remove(const struct kw_cli_local_state *state);
 unsigned kw_cli_local_metas_alive(const struct kw_cli_local_state *state);
 
-/* Attaches the cluster unless one is attached, and waits until the slot map is complete. */
-int kw_cli_local_attach(const struct kw_cli_local_state *state, uint64_t deadline_ms);
+/* Calls kw_cli_meta_view_read for a port on this host. */
+void kw_cli_local_meta_view_read(struct kw_cli_meta_view *view, uint16_t port, const char *secret);
+
+/* Attaches the converged cluster, unless one is attached. The service then tracks its changes. */
+int kw_cli_local_attach(const struct kw_cli_local_state *state, const struct kw_cli_local_survey *survey,
+                        uint64_t deadline_ms);
 
 /* Waits until the proxy has contacted the metadata service at or after `since_ms` (kw_clock_ms), and then for the
  * in-sync sets. */
@@ -102,7 +143,8 @@ int kw_cli_local_proxy_start(struct kw_cli_local_state *state, const struct kw_c
 redisContext *kw_cli_local_proxy_open(uint16_t port, unsigned timeout_ms);
 
 /* Waits until a read and a write through the proxy reach every primary. Creates no keys. */
-int kw_cli_local_proxy_wait(const struct kw_cli_local_state *state, uint64_t deadline_ms);
+int kw_cli_local_proxy_wait(const struct kw_cli_local_state *state, const struct kw_cli_local_survey *survey,
+                            uint64_t deadline_ms);
 
 /* Waits until the proxy accepts cross-slot writes. Returns 0 at once if this cluster is not set up for them. */
 int kw_cli_local_proxy_wait_cross_slot(const struct kw_cli_local_state *state, uint64_t deadline_ms);
@@ -134,8 +176,8 @@ int kw_cli_local_private_write(const char *path, const char *text, size_t len);
 /* Checks that both ports of `what`, such as "Redis node", are free. Returns 0 or KW_ELIMIT. */
 int kw_cli_local_ports_check(uint16_t port, uint16_t other, const char *what);
 
-/* Recursively deletes a directory if it exists. Returns 0, or KW_EIO with errno set, which is not reported. */
-int kw_cli_local_tree_remove(const char *path);
+/* Deletes the directories of the Redis and metadata nodes. Returns 0, or KW_EIO with errno set, unreported. */
+int kw_cli_local_nodes_remove(const struct kw_cli_local_state *state);
 
 /*
  * Stops all processes with SIGTERM, then SIGKILL, and counts them in *stopped and *killed. Returns 0, or KW_ETIMEOUT,

@@ -1,5 +1,5 @@
 /*
- * Runs the metadata nodes of a local cluster, using the keyway-meta next to this program.
+ * Runs the metadata nodes of a local cluster, using the keyway-meta next to this program, and attaches the cluster.
  *
  * Each node has a directory meta-N with data/, meta.log and meta.conf, which is rewritten on every start. The secret is
  * generated once. Files that contain it have mode 0600.
@@ -19,16 +19,16 @@
 #include "base/error.h"
 #include "base/random.h"
 #include "base/str.h"
-#include "cli/lib/port.h"
 #include "cli/lib/report.h"
 #include "cli/lib/target.h"
 #include "cli/local/local.h"
-#include "cli/local/view.h"
+#include "cli/manage/attach.h"
+#include "cluster/redis_reply.h"
 
 #define PROGRAM "keyway-meta"
 #define LOG     "meta.log"
 
-enum { SECRET_BYTES = 32, POLL_MS = 50, REMOVED_EXIT_MS = 5000 };
+enum { SECRET_BYTES = 32, POLL_MS = 50, REMOVED_EXIT_MS = 5000, CALL_MS = 4000, WHY_SIZE = 160 };
 
 /* Generates the secret unless it exists. */
 static int ensure_secret(const struct kw_cli_local_state *state) {
@@ -150,13 +150,6 @@ unsigned kw_cli_local_metas_alive(const struct kw_cli_local_state *state) {
     return alive;
 }
 
-int kw_cli_local_metas_remove(const struct kw_cli_local_state *state) {
-    for (unsigned i = 0; i < state->meta_count; i++) {
-        if (kw_cli_local_tree_remove(kw_cli_local_meta_path(state, i, "")) != 0) return KW_EIO;
-    }
-    return 0;
-}
-
 void kw_cli_local_meta_view_read(struct kw_cli_meta_view *view, uint16_t port, const char *secret) {
     char address[32];
     (void)snprintf(address, sizeof(address), "127.0.0.1:%u", (unsigned)port);
@@ -169,10 +162,11 @@ struct poll {
     uint64_t members;       /* mask; `keyway-cli meta remove` takes nodes out of it */
     bool leads, responded;  /* any node */
     unsigned waiting;       /* index of a running member that is not ready, or 0 */
-    char why[KW_CLI_LOCAL_WHY_SIZE];
+    char why[WHY_SIZE];
 };
 
 static unsigned bit_of(unsigned index) {
+    KW_ASSERT(index <= KW_CLI_LOCAL_META_MAX);
     return 1U << (index + 1);
 }
 
@@ -233,7 +227,7 @@ int kw_cli_local_metas_wait(struct kw_cli_local_state *state, uint64_t deadline_
         if (is_hopeless(state, &poll)) return report_exits(state, poll.exited, KW_ECLOSED);
         if (poll.leads && (poll.members & ~(uint64_t)(poll.ready | poll.exited)) == 0) break;
         if (kw_clock_ms() < deadline_ms) continue;
-        char text[KW_CLI_LOCAL_WHY_SIZE + 48];
+        char text[WHY_SIZE + 48];
         (void)snprintf(text, sizeof(text), "did not become ready in time: %s", poll.why);
         return report_failure(state, poll.waiting, text, KW_ETIMEOUT);
     }
@@ -246,4 +240,57 @@ int kw_cli_local_metas_wait(struct kw_cli_local_state *state, uint64_t deadline_
     if (state->meta_formed) return 0;
     state->meta_formed = true;
     return kw_cli_local_record(state);
+}
+
+/* ---- The attached cluster */
+
+int kw_cli_local_attach(const struct kw_cli_local_state *state, const struct kw_cli_local_survey *survey,
+                        uint64_t deadline_ms) {
+    KW_ASSERT(state->formed && survey->source < state->node_count);
+    if (state->meta_count == 0) return 0;
+    uint64_t now_ms = kw_clock_ms();
+    unsigned limit_ms = deadline_ms > now_ms + CALL_MS ? (unsigned)(deadline_ms - now_ms) : CALL_MS;
+    struct kw_cli_meta_link *link = kw_cli_meta_open(&(struct kw_cli_target_options){.dir = state->dir}, limit_ms);
+    if (link == NULL) return KW_EINVALID;
+    struct kw_seed source = {"127.0.0.1", state->nodes[survey->source].port};
+    struct kw_cli_node_list nodes = {&source, 1, &(struct kw_cli_login){0}};
+    redisReply *status = kw_cli_meta_query(link, "STATUS", "local up");
+    bool good = status != NULL && (kw_redis_map_int(status, "attached", 0) != 0 ||
+                                   kw_cli_attach(link, &nodes, KW_CLI_ATTACH_NEW | KW_CLI_ATTACH_QUIET) == KW_EXIT_OK);
+    freeReplyObject(status);
+    kw_cli_meta_close(link);
+    return good ? 0 : KW_EPROTOCOL;
+}
+
+/* Returns NULL if a proxy on our port has contacted the service since `since_ms`, or else what is missing. */
+static const char *check_registration(const struct kw_cli_local_state *state, struct kw_cli_meta_link *link,
+                                      uint64_t since_ms) {
+    char port[8];
+    (void)snprintf(port, sizeof(port), ":%u", (unsigned)state->proxy_port);
+    redisReply *proxies = kw_cli_meta_call(link, KW_CLI_META_LEADER, "PROXIES", NULL);
+    uint64_t age_ms = kw_clock_ms() - since_ms;
+    const char *why = proxies == NULL ? link->error : "the proxy has not registered";
+    KW_REDIS_FOREACH (proxy, proxies) {
+        const char *colon = strrchr(kw_redis_map_string(proxy, "address"), ':');
+        long long idle_ms = kw_redis_map_int(proxy, "idle_ms", -1);
+        if (colon != NULL && strcmp(colon, port) == 0 && idle_ms >= 0 && (uint64_t)idle_ms <= age_ms) why = NULL;
+    }
+    freeReplyObject(proxies);
+    return why;
+}
+
+int kw_cli_local_wait_registered(const struct kw_cli_local_state *state, uint64_t since_ms, uint64_t deadline_ms) {
+    const char *why;
+    if (state->meta_count == 0) return 0;
+    struct kw_cli_meta_link *link = kw_cli_meta_open(&(struct kw_cli_target_options){.dir = state->dir}, CALL_MS);
+    if (link == NULL) return KW_EINVALID;
+    while ((why = check_registration(state, link, since_ms)) != NULL && kw_clock_ms() < deadline_ms)
+        kw_process_pause_ms(POLL_MS);
+    int rc = why == NULL ? 0 : KW_ETIMEOUT;
+    if (why == NULL)
+        (void)kw_cli_cluster_wait_in_sync(link, NULL);
+    else
+        kw_report_error("Timed out waiting for the proxy to register with the metadata service: %s", why);
+    kw_cli_meta_close(link);
+    return rc;
 }

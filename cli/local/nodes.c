@@ -1,5 +1,5 @@
 /*
- * Runs the Redis nodes of a local cluster.
+ * Runs the Redis nodes of a local cluster, reads their views, and forms the cluster as `keyway-cli create` does.
  *
  * Each node runs in its own directory, node-PORT, so its configuration needs no absolute data paths. The directory
  * holds node.log, nodes.conf, the append-only file and node.conf, which is rewritten on every start.
@@ -15,15 +15,26 @@
 #include <sys/stat.h>
 #include <unistd.h>
 
+#include "base/alloc.h"
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/file.h"
-#include "cli/lib/port.h"
+#include "cli/lib/link.h"
+#include "cli/lib/redis_node.h"
 #include "cli/lib/report.h"
 #include "cli/local/local.h"
-#include "cli/local/view.h"
+#include "cli/manage/attach.h"
+#include "cluster/redis_reply.h"
 
-enum { NODE_TIMEOUT_MS = 2000, POLL_MS = 50, VERSION_TIMEOUT_MS = 10000 };
+enum {
+    NODE_TIMEOUT_MS = 2000,
+    POLL_MS = 50,
+    VERSION_TIMEOUT_MS = 10000,
+    VIEW_TIMEOUT_MS = 1000,
+    FORM_TIMEOUT_MS = 10000
+};
+
+/* ---- Starting */
 
 static void write_loadmodule(FILE *file, const char *module) {
     (void)fputs("loadmodule \"", file);
@@ -114,45 +125,153 @@ int kw_cli_local_nodes_start(struct kw_cli_local_state *state, unsigned *started
     return 0;
 }
 
-int kw_cli_local_nodes_wait(const struct kw_cli_local_state *state, uint64_t deadline_ms) {
-    for (unsigned i = 0; i < state->node_count;) {
-        struct kw_cli_local_view view;
-        kw_cli_local_view_read(&view, state->nodes[i].port);
-        bool ready = view.reachable && !view.loading;
-        char error[sizeof(view.error)];
-        memcpy(error, view.error, sizeof(error));
-        bool loading = view.loading;
-        kw_cli_local_view_deinit(&view);
-        bool alive = kw_process_alive(&state->nodes[i].process);
-        if (ready && alive) {
-            i++;
-            continue;
-        }
-        if (alive && kw_clock_ms() < deadline_ms) {
-            kw_process_pause_ms(POLL_MS);
-            continue;
-        }
-        kw_report_error("The Redis node on port %u %s%s", (unsigned)state->nodes[i].port,
-                        !alive             ? "exited."
-                        : loading          ? "is still loading its data. Pass a larger --timeout to wait longer."
-                        : error[0] != '\0' ? "returned an error: "
-                                           : "is unreachable.",
-                        alive && !loading ? error : "");
-        kw_report_log_tail(kw_cli_local_node_path(state, i, "node.log"));
-        return alive ? KW_ETIMEOUT : KW_ECLOSED;
-    }
-    return 0;
-}
-
-int kw_cli_local_nodes_remove(const struct kw_cli_local_state *state) {
-    for (unsigned i = 0; i < state->node_count; i++) {
-        if (kw_cli_local_tree_remove(kw_cli_local_node_path(state, i, "")) != 0) return KW_EIO;
-    }
-    return 0;
-}
-
 unsigned kw_cli_local_nodes_alive(const struct kw_cli_local_state *state) {
     unsigned alive = 0;
     for (unsigned i = 0; i < state->node_count; i++) alive += kw_process_alive(&state->nodes[i].process);
     return alive;
+}
+
+/* ---- Views */
+
+/* Returns the reply, which the caller frees. Records an error reply in the view. */
+static redisReply *query(redisContext *link, struct kw_cli_local_view *view, const char *command) {
+    redisReply *reply = kw_cli_link_command(link, command);
+    view->loading = view->loading || kw_redis_is_error(reply, "LOADING");
+    if (view->error[0] == '\0') (void)snprintf(view->error, sizeof(view->error), "%s", kw_redis_error(reply, ""));
+    return reply;
+}
+
+/* The flags are "fail", "fail?" and "handshake". Nodes that Keyway manages have "nofailover", which must not match. */
+static bool has_unsettled_peer(const char *nodes) {
+    return strstr(nodes, ",fail") != NULL || strstr(nodes, " fail") != NULL || strstr(nodes, "handshake") != NULL;
+}
+
+static void view_parse(struct kw_cli_local_view *view, const char *cluster, const char *nodes,
+                       const char *replication) {
+    view->state_ok = kw_redis_info_is(cluster, "cluster_state", "ok");
+    view->slots_ok = (unsigned)kw_redis_info_number(cluster, "cluster_slots_ok");
+    view->peers_settled = !has_unsettled_peer(nodes);
+    (void)kw_cli_cluster_nodes_own_slots(nodes, &view->slots);
+    view->slot_count = kw_slot_set_count(&view->slots);
+    view->primary = kw_redis_info_is(replication, "role", "master");
+    view->link_up = view->primary || kw_redis_info_is(replication, "master_link_status", "up");
+    view->primary_port = (uint16_t)kw_redis_info_number(replication, "master_port");
+    view->replica_count = (unsigned)kw_redis_info_number(replication, "connected_slaves");
+    view->offset = kw_redis_info_number(replication, view->primary ? "master_repl_offset" : "slave_repl_offset");
+}
+
+/*
+ * Queries a node on a new connection. One that rejects only PING, as with MISCONF, is reachable and has `error` set. If
+ * it has slots, its CLUSTER NODES is appended to `members`, unless that is NULL.
+ */
+static void view_read(struct kw_cli_local_view *view, uint16_t port, struct kw_str *members) {
+    enum { ID, CLUSTER, NODES, REPLICATION, QUERIES };
+    static const char *const commands[QUERIES] = {"CLUSTER MYID", "CLUSTER INFO", "CLUSTER NODES", "INFO REPLICATION"};
+    redisReply *replies[QUERIES];
+    bool complete = true;
+    *view = (struct kw_cli_local_view){0};
+    redisContext *link = kw_cli_link_open(port, VIEW_TIMEOUT_MS);
+    freeReplyObject(query(link, view, "PING"));
+    for (size_t i = 0; i < QUERIES; i++) {
+        replies[i] = query(link, view, commands[i]);
+        complete = complete && kw_redis_text(replies[i]) != NULL;
+    }
+    view->reachable = complete || view->loading;
+    if (complete) {
+        (void)snprintf(view->id, sizeof(view->id), "%s", replies[ID]->str);
+        view_parse(view, replies[CLUSTER]->str, replies[NODES]->str, replies[REPLICATION]->str);
+        if (members != NULL && view->slot_count > 0) kw_str_append_text(members, replies[NODES]->str);
+    }
+    for (size_t i = 0; i < QUERIES; i++) freeReplyObject(replies[i]);
+    redisFree(link);
+}
+
+bool kw_cli_local_view_settled(const struct kw_cli_local_view *view) {
+    if (!view->reachable || view->error[0] != '\0') return false;
+    return view->spare || (view->state_ok && view->link_up && view->peers_settled && view->slots_ok == KW_SLOT_COUNT);
+}
+
+void kw_cli_local_survey_read(struct kw_cli_local_survey *survey, const struct kw_cli_local_state *state) {
+    struct kw_str members = {0};
+    unsigned listed = 0;
+    kw_free(survey->views);
+    *survey = (struct kw_cli_local_survey){.count = state->node_count};
+    survey->views = kw_calloc(survey->count, sizeof(*survey->views));
+    for (unsigned i = 0; i < survey->count; i++) {
+        if (!kw_process_alive(&state->nodes[i].process)) continue;
+        if (members.len == 0) survey->source = i;
+        view_read(&survey->views[i], state->nodes[i].port, members.len == 0 ? &members : NULL);
+    }
+    for (struct kw_cli_local_view *view = survey->views; view < survey->views + survey->count; view++) {
+        if (!view->reachable || view->loading) continue;
+        view->spare = state->formed && members.len > 0 && strstr(members.data, view->id) == NULL;
+        survey->spares += view->spare;
+        survey->shards += !view->spare && view->primary;
+        survey->replicas += !view->spare && !view->primary;
+    }
+    for (const char *at = members.data; at != NULL && (at = strstr(at, "slave")) != NULL; at++) listed++;
+    survey->knows_replicas = members.len == 0 || listed >= survey->replicas;
+    kw_str_deinit(&members);
+}
+
+/* ---- Waiting and forming */
+
+/* `problem` completes a sentence about the node, and is followed by `error` unless that is "". Returns `code`. */
+static int report_node(const struct kw_cli_local_state *state, unsigned index, const char *problem, const char *error,
+                       int code) {
+    kw_report_error("The Redis node on port %u %s%s%s", (unsigned)state->nodes[index].port, problem,
+                    error[0] != '\0' ? ": " : ".", error);
+    kw_report_log_tail(kw_cli_local_node_path(state, index, "node.log"));
+    return code;
+}
+
+static int check_alive(const struct kw_cli_local_state *state, unsigned index) {
+    return kw_process_alive(&state->nodes[index].process) ? 0 : report_node(state, index, "exited", "", KW_ECLOSED);
+}
+
+int kw_cli_local_nodes_wait(const struct kw_cli_local_state *state, uint64_t deadline_ms) {
+    for (unsigned i = 0; i < state->node_count;) {
+        struct kw_cli_local_view view;
+        view_read(&view, state->nodes[i].port, NULL);
+        if (check_alive(state, i) != 0) return KW_ECLOSED;
+        if (view.reachable && !view.loading)
+            i++;
+        else if (kw_clock_ms() < deadline_ms)
+            kw_process_pause_ms(POLL_MS);
+        else if (view.loading)
+            return report_node(state, i, "is still loading its data. Pass a larger --timeout to wait longer", "",
+                               KW_ETIMEOUT);
+        else
+            return report_node(state, i, view.error[0] != '\0' ? "returned an error" : "is unreachable", view.error,
+                               KW_ETIMEOUT);
+    }
+    return 0;
+}
+
+int kw_cli_local_form(struct kw_cli_local_state *state, uint64_t deadline_ms) {
+    KW_ASSERT(!state->formed);
+    struct kw_seed *seeds = kw_calloc(state->node_count, sizeof(*seeds));
+    struct kw_cli_node_list nodes = {seeds, state->node_count, &(struct kw_cli_login){0}};
+    for (unsigned i = 0; i < state->node_count; i++) seeds[i] = (struct kw_seed){"127.0.0.1", state->nodes[i].port};
+    state->formed = kw_cli_form_cluster(&nodes, state->shards, FORM_TIMEOUT_MS, deadline_ms);
+    kw_free(seeds);
+    if (state->formed) return kw_cli_local_record(state);
+    for (unsigned i = 0; i < state->node_count; i++) (void)check_alive(state, i);
+    return KW_EPROTOCOL;
+}
+
+int kw_cli_local_converge(const struct kw_cli_local_state *state, struct kw_cli_local_survey *survey,
+                          uint64_t deadline_ms) {
+    KW_ASSERT(state->formed);
+    for (;; kw_process_pause_ms(POLL_MS)) {
+        unsigned index = 0;
+        kw_cli_local_survey_read(survey, state);
+        while (index < survey->count && kw_cli_local_view_settled(&survey->views[index])) index++;
+        if (index == survey->count && survey->knows_replicas) return 0;
+        if (index == survey->count) index = survey->source;
+        if (check_alive(state, index) != 0) return KW_ECLOSED;
+        if (kw_clock_ms() >= deadline_ms)
+            return report_node(state, index, "did not report a healthy cluster in time", survey->views[index].error,
+                               KW_ETIMEOUT);
+    }
 }

@@ -2,6 +2,7 @@
  * Decides what `local up` runs. Validates the options against the saved state, or creates a state and chooses the ports
  * and the server. Fails if there is no server, no free port, a conflicting option or an unreadable state file.
  */
+#include <arpa/inet.h>
 #include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -11,12 +12,19 @@
 
 #include "base/error.h"
 #include "base/hash.h"
-#include "cli/lib/port.h"
+#include "base/random.h"
 #include "cli/lib/report.h"
 #include "cli/local/local.h"
 
 #define START_OVER                                                                                                     \
     "For a new cluster, use another --dir, or delete this one and its data with `keyway-cli local down --wipe`."
+
+/* Client ports. The highest bus port is 31999, so no outgoing connection takes one while the cluster is down. */
+enum { NODE_PORT_FIRST = 18000, NODE_PORT_COUNT = 4000 };
+/* Ports between those and the default ephemeral range at 32768, leaving space for the cluster client port 100 above. */
+enum { ANY_PORT_FIRST = 32000, ANY_PORT_COUNT = 668 };
+
+/* ---- The server */
 
 static bool program_usable(const char *path) {
     struct stat info;
@@ -58,9 +66,27 @@ static int server_find(const char *name, char out[PATH_MAX]) {
     return KW_EUNKNOWN;
 }
 
-/* Seeds the port search, so that each directory consistently starts at its own port. */
-static uint64_t dir_hash(const char *dir) {
-    return kw_fnv1a_text(KW_FNV1A_INIT, dir);
+/* ---- Ports */
+
+bool kw_port_is_free(uint16_t port) {
+    int fd = socket(AF_INET, SOCK_STREAM | SOCK_CLOEXEC, 0), on = 1;
+    if (fd < 0) return false;
+    struct sockaddr_in addr = {.sin_family = AF_INET, .sin_port = htons(port)};
+    addr.sin_addr.s_addr = htonl(INADDR_LOOPBACK);
+    (void)setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof(on)); /* as a server would */
+    bool is_free = bind(fd, (struct sockaddr *)&addr, sizeof(addr)) == 0 && listen(fd, 1) == 0;
+    close(fd);
+    return is_free;
+}
+
+uint16_t kw_port_find_any(void) {
+    /* A random start makes it unlikely that concurrent commands choose the same port. */
+    unsigned first = (unsigned)(kw_random_u64() % ANY_PORT_COUNT);
+    for (unsigned i = 0; i < ANY_PORT_COUNT; i++) {
+        uint16_t port = (uint16_t)(ANY_PORT_FIRST + (first + i) % ANY_PORT_COUNT);
+        if (kw_port_is_free(port)) return port;
+    }
+    return 0;
 }
 
 /* Uses the default metadata ports if they are free and the proxy has its default port. */
@@ -87,12 +113,14 @@ static bool is_reserved(const struct kw_cli_local_state *state, uint16_t port) {
 /* Gives ports to `count` nodes of the state. Raft ports have the same offset as bus ports, so one search suits both. */
 static int ports_assign(const struct kw_cli_local_state *state, struct kw_cli_local_node *nodes, unsigned count,
                         const char *what) {
-    uint16_t ports[KW_CLI_LOCAL_NODES_MAX + KW_CLI_LOCAL_META_MAX];
-    unsigned wanted = state->node_count + state->meta_count, taken = 0; /* the ports of stopped nodes are free too */
+    /* Each directory consistently starts the search at its own port. */
+    unsigned first = (unsigned)(kw_fnv1a_text(KW_FNV1A_INIT, state->dir) % NODE_PORT_COUNT), taken = 0;
     memset(nodes, 0, count * sizeof(*nodes));
-    bool found = kw_port_find_nodes(ports, wanted, dir_hash(state->dir), state->proxy_port) == 0;
-    for (unsigned i = 0; found && i < wanted && taken < count; i++) {
-        if (!is_reserved(state, ports[i])) nodes[taken++].port = ports[i];
+    for (unsigned i = 0; i < NODE_PORT_COUNT && taken < count; i++) {
+        uint16_t port = (uint16_t)(NODE_PORT_FIRST + (first + i) % NODE_PORT_COUNT);
+        uint16_t bus = (uint16_t)(port + KW_PORT_BUS_OFFSET);
+        if (port == state->proxy_port || bus == state->proxy_port || is_reserved(state, port)) continue;
+        if (kw_port_is_free(port) && kw_port_is_free(bus)) nodes[taken++].port = port;
     }
     if (taken == count) return 0;
     kw_report_error("Cannot find enough free ports for the %s (%u needed).", what, count);
@@ -105,6 +133,7 @@ static int meta_ports_choose(struct kw_cli_local_state *state) {
 }
 
 int kw_cli_local_plan_spares(struct kw_cli_local_state *state, unsigned count) {
+    KW_ASSERT(state->formed); /* until then, they would become replicas */
     if (state->node_count + count > KW_CLI_LOCAL_NODES_MAX) {
         kw_report_error("Too many nodes: --spares exceeds the limit of %d Redis nodes.", KW_CLI_LOCAL_NODES_MAX);
         return KW_ELIMIT;
@@ -121,8 +150,11 @@ static int proxy_port_choose(struct kw_cli_local_state *state, uint16_t wanted) 
     return KW_ELIMIT;
 }
 
+/* ---- The state */
+
 /* Creates and saves the state of a new cluster. */
 static int create_state(struct kw_cli_local_state *state, const struct kw_cli_local_options *options) {
+    KW_ASSERT(options->shards * (1 + options->replicas) <= KW_CLI_LOCAL_NODES_MAX && !state->formed);
     state->shards = options->shards;
     state->replicas = options->replicas;
     state->node_count = state->shards * (1 + state->replicas);
@@ -211,7 +243,7 @@ int kw_cli_local_plan(struct kw_cli_local_state *state, const struct kw_cli_loca
     if (rc != 0) return rc;
     if (!state->formed && kw_cli_local_nodes_alive(state) + kw_cli_local_metas_alive(state) == 0) {
         /* An earlier `up` was interrupted before the cluster was formed, so starting over loses nothing. */
-        if (kw_cli_local_nodes_remove(state) != 0 || kw_cli_local_metas_remove(state) != 0) {
+        if (kw_cli_local_nodes_remove(state) != 0) {
             kw_report_error("Cannot clean up %s: %s.", state->dir, strerror(errno));
             return KW_EIO;
         }

@@ -15,11 +15,9 @@
 #include "base/error.h"
 #include "base/str.h"
 #include "cli/lib/link.h"
-#include "cli/lib/port.h"
 #include "cli/lib/report.h"
 #include "cli/lib/target.h"
 #include "cli/local/local.h"
-#include "cli/local/view.h"
 #include "cluster/redis_reply.h"
 #include "cluster/topology/lock_module.h"
 
@@ -27,7 +25,7 @@
 #define LOG_NAME   "proxy.log"
 #define CONF_NAME  "proxy.conf"
 
-enum { PROXY_TIMEOUT_MS = 3000, NODE_TIMEOUT_MS = 1000, POLL_MS = 50, PROBES_MAX = 100000 };
+enum { PROXY_TIMEOUT_MS = 3000, POLL_MS = 50 };
 enum { CLUSTER_PORT_OFFSET = 100 }; /* preferred distance to the port for cluster clients */
 enum { METRICS_PORT = 9379 };       /* the proxy's default */
 
@@ -88,6 +86,7 @@ static void cluster_port_choose(struct kw_cli_local_state *state) {
 
 int kw_cli_local_proxy_start(struct kw_cli_local_state *state, const struct kw_cli_local_survey *survey,
                              const char *bind) {
+    KW_ASSERT(survey->count == state->node_count);
     char path[PATH_MAX];
     char log[PATH_MAX + 256];
     char conf[] = CONF_NAME;
@@ -114,84 +113,34 @@ redisContext *kw_cli_local_proxy_open(uint16_t port, unsigned timeout_ms) {
     return link;
 }
 
-/* Tracks which primaries have been reached through the proxy. */
-struct probe {
-    uint16_t owner[KW_CLI_LOCAL_SLOTS]; /* node index + 1, or 0 if unassigned */
-    bool reached[KW_CLI_LOCAL_NODES_MAX];
-    unsigned missing; /* primaries not reached yet */
-    uint16_t current; /* the value that owner_set stores */
-};
-
-static void owner_set(void *arg, unsigned first, unsigned last) {
-    struct probe *probe = arg;
-    for (unsigned slot = first; slot <= last; slot++) probe->owner[slot] = probe->current;
-}
-
-static void probe_fill(struct probe *probe, const struct kw_cli_local_state *state) {
-    memset(probe, 0, sizeof(*probe));
-    for (unsigned i = 0; i < state->node_count; i++) {
-        struct kw_cli_local_view view;
-        kw_cli_local_view_read(&view, state->nodes[i].port);
-        probe->current = (uint16_t)(i + 1);
-        if (view.reachable && view.primary && view.slot_count > 0) {
-            kw_cli_local_view_each_range(&view, owner_set, probe);
-            probe->missing++;
-        }
-        kw_cli_local_view_deinit(&view);
+/* Sends a read and a write for one of these slots. Returns false and sets `error` on failure. */
+static bool reaches_slots(redisContext *proxy, const struct kw_slot_set *slots, char *error, size_t error_size) {
+    KW_ASSERT(kw_slot_set_count(slots) > 0);
+    char key[48];
+    for (unsigned i = 0;; i++) {
+        int len = snprintf(key, sizeof(key), "keyway-cli:probe:%u", i);
+        if (kw_slot_set_has(slots, kw_slot_of_key(key, (size_t)len))) break;
     }
+    return kw_cli_link_succeeds(proxy, error, error_size, "EXISTS %s", key) &&
+           kw_cli_link_succeeds(proxy, error, error_size, "DEL %s", key);
 }
 
-/* Returns a key's slot according to `node`, or KW_CLI_LOCAL_SLOTS on failure. */
-static unsigned query_slot(redisContext *node, const char *key) {
-    redisReply *reply = kw_cli_link_command(node, "CLUSTER KEYSLOT %s", key);
-    long long slot = kw_redis_int(reply, -1);
-    freeReplyObject(reply);
-    return slot >= 0 && slot < KW_CLI_LOCAL_SLOTS ? (unsigned)slot : KW_CLI_LOCAL_SLOTS;
-}
-
-/* Sends a read and a write to each primary through the proxy. Returns false and sets `error` on failure. */
-static bool probe_run(struct probe *probe, redisContext *proxy, redisContext *node, char *error, size_t error_size) {
-    if (!kw_cli_link_succeeds(proxy, error, error_size, "PING")) return false;
-    (void)snprintf(error, error_size, "no node has slots");
-    if (probe->missing == 0) return false;
-    for (unsigned i = 0; i < PROBES_MAX && probe->missing > 0; i++) {
-        char key[48];
-        (void)snprintf(key, sizeof(key), "keyway-cli:probe:%u", i);
-        unsigned slot = query_slot(node, key);
-        if (slot == KW_CLI_LOCAL_SLOTS) break;
-        unsigned owner = probe->owner[slot];
-        if (owner == 0 || probe->reached[owner - 1]) continue;
-        if (!kw_cli_link_succeeds(proxy, error, error_size, "EXISTS %s", key) ||
-            !kw_cli_link_succeeds(proxy, error, error_size, "DEL %s", key)) {
-            return false;
-        }
-        probe->reached[owner - 1] = true;
-        probe->missing--;
-    }
-    return probe->missing == 0;
-}
-
-static bool proxy_serves(const struct kw_cli_local_state *state, char *error, size_t error_size) {
-    struct probe probe;
-    bool good = false;
+static bool proxy_serves(uint16_t port, const struct kw_cli_local_survey *survey, char *error, size_t error_size) {
     (void)snprintf(error, error_size, "it is not accepting connections");
-    redisContext *proxy = kw_cli_local_proxy_open(state->proxy_port, PROXY_TIMEOUT_MS);
-    if (proxy == NULL) return false;
-    redisContext *node = kw_cli_link_open(state->nodes[0].port, NODE_TIMEOUT_MS);
-    if (node != NULL) {
-        probe_fill(&probe, state);
-        good = probe_run(&probe, proxy, node, error, error_size);
-        redisFree(node);
-    }
+    redisContext *proxy = kw_cli_local_proxy_open(port, PROXY_TIMEOUT_MS);
+    bool good = proxy != NULL && kw_cli_link_succeeds(proxy, error, error_size, "PING");
+    for (const struct kw_cli_local_view *view = survey->views; good && view < survey->views + survey->count; view++)
+        good = view->spare || view->slot_count == 0 || reaches_slots(proxy, &view->slots, error, error_size);
     redisFree(proxy);
     return good;
 }
 
-int kw_cli_local_proxy_wait(const struct kw_cli_local_state *state, uint64_t deadline_ms) {
+int kw_cli_local_proxy_wait(const struct kw_cli_local_state *state, const struct kw_cli_local_survey *survey,
+                            uint64_t deadline_ms) {
     char error[256];
     for (;;) {
         bool alive = kw_process_alive(&state->proxy);
-        if (alive && proxy_serves(state, error, sizeof(error))) return 0;
+        if (alive && proxy_serves(state->proxy_port, survey, error, sizeof(error))) return 0;
         if (!alive || kw_clock_ms() >= deadline_ms) {
             if (!alive)
                 kw_report_error("The proxy exited.");

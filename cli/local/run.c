@@ -15,7 +15,7 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "base/file.h"
-#include "cli/lib/port.h"
+#include "cli/lib/change.h"
 #include "cli/lib/report.h"
 #include "cli/local/local.h"
 
@@ -83,6 +83,7 @@ int kw_cli_local_program(const char *name, char path[PATH_MAX]) {
 
 int kw_cli_local_run(struct kw_cli_local_state *state, struct kw_process *process, char *const argv[], const char *cwd,
                      const char *log_path) {
+    KW_ASSERT(!kw_cli_is_dry_run());
     struct kw_process_pending pending;
     if (kw_process_prepare(&pending, argv, cwd, log_path) != 0) {
         kw_report_error("Cannot start a process: %s.", strerror(errno));
@@ -115,15 +116,19 @@ int kw_cli_local_ports_check(uint16_t port, uint16_t other, const char *what) {
     return KW_ELIMIT;
 }
 
-static int entry_remove(const char *path, const struct stat *info, int type, struct FTW *walk) {
-    (void)info;
-    (void)type;
-    (void)walk;
+static int entry_remove(const char *path, const struct stat *info KW_UNUSED, int type KW_UNUSED,
+                        struct FTW *walk KW_UNUSED) {
     return remove(path);
 }
 
-int kw_cli_local_tree_remove(const char *path) {
-    return nftw(path, entry_remove, 16, FTW_DEPTH | FTW_PHYS) == 0 || errno == ENOENT ? 0 : KW_EIO;
+int kw_cli_local_nodes_remove(const struct kw_cli_local_state *state) {
+    KW_ASSERT(!kw_cli_is_dry_run());
+    for (unsigned i = 0; i < state->node_count + state->meta_count; i++) {
+        const char *path = i < state->node_count ? kw_cli_local_node_path(state, i, "")
+                                                 : kw_cli_local_meta_path(state, i - state->node_count, "");
+        if (nftw(path, entry_remove, 16, FTW_DEPTH | FTW_PHYS) != 0 && errno != ENOENT) return KW_EIO;
+    }
+    return 0;
 }
 
 /* Also sends SIGCONT, because a suspended process does not handle SIGTERM. */

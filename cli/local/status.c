@@ -8,20 +8,19 @@
 
 #include "base/alloc.h"
 #include "base/error.h"
-#include "cli/lib/json.h"
+#include "cli/lib/format.h"
 #include "cli/lib/link.h"
-#include "cli/lib/port.h"
 #include "cli/lib/report.h"
 #include "cli/lib/target.h"
 #include "cli/local/local.h"
-#include "cli/local/view.h"
+#include "cluster/redis_reply.h"
 
 enum { PING_TIMEOUT_MS = 1000 };
 
 struct status {
     struct kw_cli_local_state state;
     struct kw_cli_local_survey survey; /* owned */
-    bool *alive;                       /* owned; one per node */
+    bool alive[KW_CLI_LOCAL_NODES_MAX];
     struct kw_cli_meta_view metas[KW_CLI_LOCAL_META_MAX];
     bool meta_alive[KW_CLI_LOCAL_META_MAX];
     bool proxy_alive;
@@ -34,11 +33,10 @@ struct status {
 
 static bool proxy_answers(uint16_t port, char *error, size_t error_size) {
     redisContext *link = kw_cli_local_proxy_open(port, PING_TIMEOUT_MS);
-    if (link == NULL) return false;
     redisReply *reply = kw_cli_link_command(link, "PING");
     bool responded = reply != NULL;
-    if (responded && reply->type == REDIS_REPLY_ERROR) (void)snprintf(error, error_size, "%s", reply->str);
-    if (responded) freeReplyObject(reply);
+    (void)snprintf(error, error_size, "%s", kw_redis_error(reply, ""));
+    freeReplyObject(reply);
     redisFree(link);
     return responded;
 }
@@ -75,13 +73,12 @@ static unsigned count_unavailable_slots(const struct status *status) {
         if (view->error[0] != '\0') return 0;
         if (view->reachable && view->primary) served += view->slot_count;
     }
-    return served < KW_CLI_LOCAL_SLOTS ? KW_CLI_LOCAL_SLOTS - served : 0;
+    return served < KW_SLOT_COUNT ? KW_SLOT_COUNT - served : 0;
 }
 
 static void status_read(struct status *status) {
     const struct kw_cli_local_state *state = &status->state;
     kw_cli_local_survey_read(&status->survey, state);
-    status->alive = kw_calloc(state->node_count, sizeof(*status->alive));
     status->proxy_alive = kw_process_alive(&state->proxy);
     status->proxy_answers =
         status->proxy_alive && proxy_answers(state->proxy_port, status->proxy_error, sizeof(status->proxy_error));
@@ -94,11 +91,6 @@ static void status_read(struct status *status) {
     }
     metas_read(status);
     status->unavailable_slots = count_unavailable_slots(status);
-}
-
-static void status_deinit(struct status *status) {
-    kw_cli_local_survey_deinit(&status->survey);
-    kw_free(status->alive);
 }
 
 static const char *node_state_name(const struct status *status, unsigned index) {
@@ -146,6 +138,16 @@ static const char *state_label(const char *state) {
     return strcmp(state, "silent") == 0 ? "unreachable" : state;
 }
 
+/* Returns ranges such as "0-5460 7000", or `none`. The text is valid until the next call. */
+static const char *slots_text(const struct kw_cli_local_view *view, const char *none) {
+    static struct kw_str text;
+    if (view->slot_count == 0) return none;
+    kw_str_clear(&text);
+    kw_slot_set_print(&text, &view->slots);
+    for (char *at = text.data; (at = strchr(at, ',')) != NULL;) *at = ' ';
+    return text.data;
+}
+
 /* Prints the first three columns of a row. */
 static void print_process(const char *role, uint16_t port, bool alive, pid_t pid) {
     (void)printf(alive ? "%-9s 127.0.0.1:%-6u %-8d " : "%-9s 127.0.0.1:%-6u -        ", role, (unsigned)port, (int)pid);
@@ -163,7 +165,7 @@ static void node_row_print(const struct status *status, unsigned index) {
         (void)snprintf(detail, sizeof(detail), "%u replica%s", view->replica_count, KW_CLI_PLURAL(view->replica_count));
     print_process(role_name(view), node->port, status->alive[index], node->process.pid);
     (void)printf("%-12s %-22s %-12lld %s\n", state_label(node_state_name(status, index)), detail, view->offset,
-                 view->slots.len > 0 ? view->slots.data : "-");
+                 slots_text(view, "-"));
     if (view->error[0] != '\0') (void)printf("%-9s %s\n", "", view->error);
 }
 
@@ -181,7 +183,7 @@ static void table_print(const struct status *status) {
     const struct kw_cli_local_state *state = &status->state;
     (void)printf("%s: %s", state->dir, cluster_state_name(status));
     if (exit_code(status) == KW_EXIT_DOWN)
-        (void)printf(" (%u of %d slots are unavailable)", status->unavailable_slots, KW_CLI_LOCAL_SLOTS);
+        (void)printf(" (%u of %d slots are unavailable)", status->unavailable_slots, KW_SLOT_COUNT);
     (void)printf("\n\n%-9s %-16s %-8s %-12s %-22s %-12s %s\n", "ROLE", "ADDRESS", "PID", "STATE", "REPLICATION",
                  "OFFSET", "SLOTS");
     for (unsigned i = 0; i < state->node_count; i++) node_row_print(status, i);
@@ -205,8 +207,7 @@ static json_t *node_json(const struct status *status, unsigned index) {
     if (view->error[0] != '\0') kw_cli_json_add(object, "{so}", "error", kw_json_text(view->error));
     if (!view->reachable || view->loading) return object;
     kw_cli_json_add(object, "{ss so sI so si}", "role", role_name(view), "id", kw_json_text(view->id), "offset",
-                    view->offset, "slots", kw_json_text(view->slots.len > 0 ? view->slots.data : ""), "slot_count",
-                    view->slot_count);
+                    view->offset, "slots", kw_json_text(slots_text(view, "")), "slot_count", view->slot_count);
     if (view->primary) return object;
     return kw_cli_json_add(object, "{si ss}", "primary_port", view->primary_port, "link",
                            view->link_up ? "up" : "down");
@@ -251,6 +252,6 @@ int kw_cli_local_status(const char *dir, bool json) {
     else
         table_print(&status);
     int code = exit_code(&status);
-    status_deinit(&status);
+    kw_free(status.survey.views);
     return code;
 }

@@ -50,6 +50,7 @@ uint64_t kw_cli_job_now_ms(void) {
 
 /* A stopped process handles no signal until it continues. */
 static void terminate_group(void) {
+    KW_ASSERT(job.group > 0); /* 0 would signal our own group */
     (void)kill(-job.group, SIGTERM);
     (void)kill(-job.group, SIGCONT);
 }
@@ -141,6 +142,7 @@ static void on_command_stopped(int number) {
 /* ---- Supervision */
 
 bool kw_cli_job_start(char *const argv[], uint64_t deadline_ms, unsigned grace_ms) {
+    KW_ASSERT(job.shared == NULL); /* a process runs one job */
     int go[2];
     sigset_t all, mask;
     job.shared = mmap(NULL, sizeof(*job.shared), PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
@@ -173,6 +175,7 @@ void kw_cli_job_stop(void) {
 }
 
 bool kw_cli_job_was_stopped(void) {
+    KW_ASSERT(job.exited);
     return job.stopped;
 }
 
@@ -203,6 +206,7 @@ static void finish(void) {
 }
 
 bool kw_cli_job_wait(uint64_t until_ms, int *status) {
+    KW_ASSERT(job.group > 0);
     for (;; kw_process_pause_ms(STEP_MS)) {
         reap();
         if (job.exited && kill(-job.group, 0) != 0 && errno == ESRCH) break;

@@ -16,12 +16,159 @@
 #include "cli/lib/redis_node.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
-#include "cli/manage/access_check.h"
 #include "cluster/redis_reply.h"
 #include "cluster/topology/discovery.h"
 #include "cluster/topology/lock_module.h"
 #include "cluster/topology/topology.h"
 #include "cluster/txn/learner.h"
+
+/* ---- Checking the cluster */
+
+enum { PROBE_TIMEOUT_MS = 3000, REACH_MS = 1000 };
+
+static int check_cluster_state(const struct kw_cli_redis_node *node) {
+    redisReply *info = kw_cli_redis_node_text(node, "CLUSTER INFO");
+    if (info == NULL) return kw_cli_redis_node_failure(node);
+    bool ok = kw_redis_info_is(info->str, "cluster_state", "ok");
+    long long assigned = kw_redis_info_number(info->str, "cluster_slots_assigned");
+    freeReplyObject(info);
+    if (assigned != KW_SLOT_COUNT) {
+        kw_report_error("Cannot attach the cluster: node %s reports that only %lld of %d slots are assigned. Assign "
+                        "the remaining slots first.",
+                        node->name, assigned, KW_SLOT_COUNT);
+        return KW_EINVALID;
+    }
+    if (ok) return 0;
+    kw_report_error("Cannot attach the cluster: node %s reports that it is down (cluster_state is not ok). Run "
+                    "`CLUSTER NODES` on that node to find the failed nodes, and restart them first.",
+                    node->name);
+    return KW_EINVALID;
+}
+
+/* Warns of each node that this host cannot reach. */
+static void warn_unreachable(const struct kw_topology *topo, const struct kw_cli_login *login) {
+    for (unsigned i = 0; i < topo->node_count; i++) {
+        const struct kw_topo_node *node = &topo->nodes[i];
+        char error[256];
+        redisContext *link = kw_cli_link_open_at(KW_TLS_NODES, node->host, node->port, login->user, login->password,
+                                                 REACH_MS, error, sizeof(error));
+        bool good = link != NULL && kw_cli_link_succeeds(link, error, sizeof(error), "PING");
+        redisFree(link);
+        if (good) continue;
+        kw_report_error("Warning: Redis node %s (%s) is unreachable from this host: %s", node->addr,
+                        node->failed    ? "failed"
+                        : node->primary ? "primary"
+                                        : "replica",
+                        error);
+    }
+}
+
+static int read_nodes(struct kw_cli_redis_node *node, struct kw_str *text) {
+    unsigned self;
+    struct kw_topology *topo = kw_cli_redis_node_topology(node, &self, text);
+    if (topo == NULL) return kw_cli_redis_node_failure(node);
+    kw_cli_cluster_nodes_set_host(text, topo->nodes[self].id, topo->nodes[self].host);
+    warn_unreachable(topo, &node->login);
+    kw_topology_unref(topo);
+    return 0;
+}
+
+/*
+ * Checks that one node reports a healthy cluster, and appends its CLUSTER NODES output, with its own address filled in,
+ * to `text`. Returns 0 or an error that was reported. After KW_EUNREACHABLE, the caller can try another node.
+ */
+static int probe_node(const struct kw_seed *at, const struct kw_cli_login *login, struct kw_str *text) {
+    struct kw_cli_redis_node node;
+    int rc = kw_cli_redis_node_open(&node, at->host, at->port, login, PROBE_TIMEOUT_MS);
+    if (rc != 0) return rc;
+    rc = kw_cli_redis_node_check(&node);
+    if (rc == 0) rc = check_cluster_state(&node);
+    if (rc == 0) rc = read_nodes(&node, text);
+    kw_cli_redis_node_close(&node);
+    return rc;
+}
+
+/* ---- Checking the access of the metadata nodes */
+
+enum { CHECK_TIMEOUT_MS = 10000, TEXT_SIZE = 512 };
+
+struct check {
+    const char *command;
+    const struct kw_seed *nodes;
+    unsigned count;
+    bool *warned; /* owned; one per Redis node, so that the metadata nodes do not repeat a warning */
+};
+
+static bool fail(const struct check *check, long long member, const struct kw_seed *node, const char *why) {
+    kw_report_error("Command '%s' failed: metadata node %lld cannot log in to Redis node %s:%u (%s). It could not "
+                    "perform a failover, so no changes were made. Check 'cluster-username', 'cluster-password' and "
+                    "'tls-cluster' on every metadata node, and the network.",
+                    check->command, member, node->host, node->port, why);
+    return false;
+}
+
+static void warn(const struct check *check, long long member, unsigned index, const char *detail) {
+    KW_ASSERT(index < check->count);
+    if (check->warned[index]) return;
+    check->warned[index] = true;
+    kw_report_error("Warning: Metadata node %lld has limited or no access to Redis node %s:%u: %s", member,
+                    check->nodes[index].host, check->nodes[index].port, detail);
+}
+
+static bool skip(long long member, const char *why) {
+    kw_report_error("Warning: Cannot check whether metadata node %lld can log in to Redis: %s. Run `keyway-cli status` "
+                    "when it is running and up to date.",
+                    member, why);
+    return true;
+}
+
+static bool check_nodes(const struct check *check, long long member, redisContext *link) {
+    char result[16], detail[TEXT_SIZE];
+    unsigned unreachable = 0;
+    for (unsigned i = 0; i < check->count; i++) {
+        const struct kw_seed *node = &check->nodes[i];
+        redisReply *reply = kw_cli_link_command(link, "KEYWAY CHECK %s %u", node->host, node->port);
+        if (reply == NULL) return skip(member, "no response");
+        bool error = reply->type == REDIS_REPLY_ERROR;
+        (void)snprintf(result, sizeof(result), "%s", kw_redis_map_string(reply, "result"));
+        (void)snprintf(detail, sizeof(detail), "%s", error ? reply->str : kw_redis_map_string(reply, "detail"));
+        freeReplyObject(reply);
+        if (error) return skip(member, detail);
+        unreachable += strcmp(result, "unreachable") == 0;
+        if (strcmp(result, "rejected") == 0 || unreachable == check->count) return fail(check, member, node, detail);
+        if (strcmp(result, "ok") != 0) warn(check, member, i, detail);
+    }
+    return true;
+}
+
+static bool check_member(const struct check *check, const redisReply *member, const char *secret) {
+    char error[TEXT_SIZE];
+    long long id = kw_redis_map_int(member, "id", 0);
+    struct kw_cli_login login = {.password = secret};
+    redisContext *link = kw_cli_link_open_address(KW_TLS_META, kw_redis_map_string(member, "address"), &login,
+                                                  CHECK_TIMEOUT_MS, error, sizeof(error));
+    if (link == NULL) return skip(id, error);
+    bool passed = check_nodes(check, id, link);
+    redisFree(link);
+    return passed;
+}
+
+/* Sends KEYWAY CHECK to every metadata node, because each has its own credentials and TLS settings. */
+bool kw_cli_access_check(struct kw_cli_meta_link *link, const char *command, const struct kw_seed *nodes,
+                         unsigned count) {
+    KW_ASSERT(count > 0);
+    if (!kw_cli_meta_require_direct(link, command)) return false;
+    struct check check = {command, nodes, count, kw_calloc(count + 1, sizeof(bool))};
+    redisReply *status = kw_cli_meta_query(link, "STATUS", command);
+    bool passed = status != NULL;
+    KW_REDIS_FOREACH (member, kw_redis_map_get(status, "members"))
+        passed = passed && check_member(&check, member, link->target.secret);
+    freeReplyObject(status);
+    kw_free(check.warned);
+    return passed;
+}
+
+/* ---- Attaching */
 
 enum { NODE_TIMEOUT_MS = 2000 };
 
@@ -50,16 +197,7 @@ int kw_cli_attach_addresses(const struct kw_cli_context *cli, struct kw_seed **n
     return count < 0 ? -1 : count;
 }
 
-/* Probes each address until one responds. Returns 0 or an error that was reported. */
-static int probe_cluster(const struct kw_cli_context *cli, struct kw_str *text) {
-    struct kw_seed *nodes = NULL;
-    int count = kw_cli_attach_addresses(cli, &nodes), rc = KW_EUNREACHABLE;
-    for (int i = 0; i < count && rc == KW_EUNREACHABLE; i++) rc = kw_cli_attach_probe(&nodes[i], &cli->login, text);
-    kw_free(nodes);
-    return rc;
-}
-
-static int shards_show(struct kw_cli_meta_link *link, long long version) {
+static void shards_show(struct kw_cli_meta_link *link, long long version) {
     struct kw_str out = {0};
     (void)kw_cli_cluster_wait_in_sync(link, NULL);
     redisReply *shards = kw_cli_meta_call(link, KW_CLI_META_LEADER, "SHARDS", NULL);
@@ -71,10 +209,9 @@ static int shards_show(struct kw_cli_meta_link *link, long long version) {
     kw_cli_output(&out);
     freeReplyObject(shards);
     freeReplyObject(nodes);
-    return KW_EXIT_OK;
 }
 
-static int send_attach(struct kw_cli_meta_link *link, const struct kw_str *text) {
+static int send_attach(struct kw_cli_meta_link *link, const struct kw_str *text, bool is_quiet) {
     const char *option = replace ? "REPLACE" : NULL;
     redisReply *reply;
     if (!kw_cli_change("attach the cluster%s", replace ? ", replacing any other that is attached" : ""))
@@ -82,9 +219,10 @@ static int send_attach(struct kw_cli_meta_link *link, const struct kw_str *text)
     do { /* a conflict means that the leader has just changed the map of the same cluster */
         reply = kw_cli_meta_call(link, KW_CLI_META_WRITE, "ATTACH", text->data, option, NULL);
     } while (reply == NULL && link->code == KW_ECONFLICT);
-    int code = reply != NULL ? shards_show(link, kw_redis_int(reply, 0)) : kw_cli_meta_failed(link, "attach");
+    if (reply == NULL) return kw_cli_meta_failed(link, "attach");
+    if (!is_quiet) shards_show(link, kw_redis_int(reply, 0));
     freeReplyObject(reply);
-    return code;
+    return KW_EXIT_OK;
 }
 
 /* Returns the addresses that `text`, the output of CLUSTER NODES, lists. The caller frees them. */
@@ -147,36 +285,37 @@ static bool set_if_absent(struct kw_cli_meta_link *link, const char *name, const
     return is_set;
 }
 
-void kw_cli_set_new_cluster_defaults(struct kw_cli_meta_link *link, bool spreads_channels) {
-    if (spreads_channels) set_if_absent(link, "channels-spread", "yes");
-    set_if_absent(link, KW_LEARNING_SETTING, "auto");
-}
-
 /* Direct subscribers would miss the messages of spread channels, so any sign of one keeps the broadcast. */
-static void set_defaults(const struct kw_cli_context *cli, const struct kw_seed *nodes, unsigned count, bool is_new) {
-    bool spreads = count > 0;
-    for (unsigned i = 0; i < count && spreads; i++) spreads = needs_no_broadcast(&nodes[i], &cli->login, is_new);
+static void set_defaults(struct kw_cli_meta_link *link, const struct kw_cli_node_list *all, bool is_new) {
+    bool spreads = all->count > 0;
+    for (unsigned i = 0; i < all->count && spreads; i++)
+        spreads = needs_no_broadcast(&all->seeds[i], all->login, is_new);
     if (is_new) {
-        kw_cli_set_new_cluster_defaults(cli->meta, spreads);
+        if (spreads) set_if_absent(link, "channels-spread", "yes");
+        set_if_absent(link, KW_LEARNING_SETTING, "auto");
     } else if (spreads &&
                kw_cli_change("spread the pub/sub channels across the shards, unless 'channels-spread' is set") &&
-               set_if_absent(cli->meta, "channels-spread", "yes")) {
+               set_if_absent(link, "channels-spread", "yes")) {
         (void)printf("\nNo node has had a subscriber, so pub/sub channels are now spread across the shards.\n"
                      "If clients will subscribe directly on the nodes, run `KEYWAY CONFIG SET channels-spread no` on a "
                      "proxy.\n");
     }
 }
 
-int kw_cli_attach_run(const struct kw_cli_context *cli, bool is_new) {
+int kw_cli_attach(struct kw_cli_meta_link *link, const struct kw_cli_node_list *nodes, unsigned flags) {
+    KW_ASSERT(nodes->count > 0);
     struct kw_str text = {0};
-    int code = KW_EXIT_FAILED;
-    if (probe_cluster(cli, &text) == 0) {
+    bool is_new = (flags & KW_CLI_ATTACH_NEW) != 0;
+    int code = KW_EXIT_FAILED, rc = KW_EUNREACHABLE;
+    for (unsigned i = 0; i < nodes->count && rc == KW_EUNREACHABLE; i++)
+        rc = probe_node(&nodes->seeds[i], nodes->login, &text);
+    if (rc == 0) {
         unsigned count;
-        struct kw_seed *nodes = list_nodes(&text, &count); /* ATTACH rejects a list without nodes */
-        if (is_new || count == 0 || kw_cli_access_check(cli->meta, "attach", nodes, count))
-            code = send_attach(cli->meta, &text);
-        if (code == KW_EXIT_OK) set_defaults(cli, nodes, count, is_new);
-        kw_free(nodes);
+        struct kw_seed *all = list_nodes(&text, &count); /* ATTACH rejects a list without nodes */
+        if (is_new || count == 0 || kw_cli_access_check(link, "attach", all, count))
+            code = send_attach(link, &text, (flags & KW_CLI_ATTACH_QUIET) != 0);
+        if (code == KW_EXIT_OK) set_defaults(link, &(struct kw_cli_node_list){all, count, nodes->login}, is_new);
+        kw_free(all);
     }
     kw_str_deinit(&text);
     return code;
@@ -190,7 +329,12 @@ static bool check(struct kw_cli_context *cli) {
 }
 
 static int run(struct kw_cli_context *cli) {
-    return kw_cli_attach_run(cli, false);
+    struct kw_seed *seeds = NULL;
+    int count = kw_cli_attach_addresses(cli, &seeds);
+    if (count < 0) return KW_EXIT_FAILED;
+    int code = kw_cli_attach(cli->meta, &(struct kw_cli_node_list){seeds, (unsigned)count, &cli->login}, 0);
+    kw_free(seeds);
+    return code;
 }
 
 const struct kw_cli_command kw_cli_command_attach = {

@@ -1,9 +1,35 @@
-/* Validates a Redis Cluster and attaches it to the metadata service. Main thread. */
+/* Forms a Redis Cluster from empty nodes (create.c), and attaches a cluster to the metadata service. Main thread. */
 #ifndef KW_CLI_MANAGE_ATTACH_H
 #define KW_CLI_MANAGE_ATTACH_H
 
-#include "base/str.h"
+#include <stdbool.h>
+
 #include "cli/lib/command.h"
+#include "cli/lib/meta_link.h"
+#include "cluster/topology/seeds.h"
+
+/* Redis nodes that a command has been given. Pointers are borrowed. */
+struct kw_cli_node_list {
+    const struct kw_seed *seeds;
+    unsigned count;
+    const struct kw_cli_login *login;
+};
+
+/*
+ * Gives the slots to the first `shards` nodes, and makes the others their replicas in turn. Waits up to `reply_ms` for
+ * each reply, and until `deadline_ms` for the nodes to meet, but not for 'cluster_state:ok'. Safe to repeat after an
+ * interruption. Returns false after reporting an error.
+ */
+bool kw_cli_form_cluster(const struct kw_cli_node_list *nodes, unsigned shards, unsigned reply_ms,
+                         uint64_t deadline_ms);
+
+enum kw_cli_attach_flag {
+    KW_CLI_ATTACH_NEW = 1, /* Keyway has created the cluster: skip kw_cli_access_check, and assume no direct clients */
+    KW_CLI_ATTACH_QUIET = 2, /* neither wait for the replicas nor print the shards */
+};
+
+/* Attaches the cluster of the first node that responds. Returns an enum kw_exit. */
+int kw_cli_attach(struct kw_cli_meta_link *link, const struct kw_cli_node_list *nodes, unsigned flags);
 
 /* Returns true if the command has an argument that is not empty. An empty one is usually an unset shell variable. */
 bool kw_cli_attach_has_address(const struct kw_cli_context *cli);
@@ -12,22 +38,11 @@ bool kw_cli_attach_has_address(const struct kw_cli_context *cli);
 int kw_cli_attach_addresses(const struct kw_cli_context *cli, struct kw_seed **nodes);
 
 /*
- * Attaches the cluster of the first responding node in the command's arguments, and prints its shards. Returns an enum
- * kw_exit. `is_new` is true if the caller has created the cluster, and has run kw_cli_access_check.
+ * Has every metadata node log in to each of the `count` Redis nodes. Returns false, after reporting why, if a metadata
+ * node is rejected or reaches none of them, or if the service has no leader. Prints a warning for commands that a node
+ * denies, and for anything that could not be checked. `command` names the keyway-cli command in messages.
  */
-int kw_cli_attach_run(const struct kw_cli_context *cli, bool is_new);
-
-/*
- * Enables the settings that are safe only without direct clients, for a cluster that Keyway has created. Keeps existing
- * values, and reports a failure. `spreads_channels` requires the module on every node.
- */
-void kw_cli_set_new_cluster_defaults(struct kw_cli_meta_link *link, bool spreads_channels);
-
-/*
- * Checks that one node reports a healthy cluster, and appends its CLUSTER NODES output, with its own address filled in,
- * to `text`. Warns of nodes that this host cannot reach. Returns 0 or an error that was reported. After
- * KW_EUNREACHABLE, the caller can try another node.
- */
-int kw_cli_attach_probe(const struct kw_seed *at, const struct kw_cli_login *login, struct kw_str *text);
+bool kw_cli_access_check(struct kw_cli_meta_link *link, const char *command, const struct kw_seed *nodes,
+                         unsigned count);
 
 #endif

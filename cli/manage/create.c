@@ -1,6 +1,7 @@
 /*
  * `keyway-cli create`: forms a cluster from empty Redis nodes and attaches it. Each node gets its share of the slots
- * and a unique epoch, and is introduced to every other. The cluster is attached once all nodes agree on it.
+ * and a unique epoch, and is introduced to every other, because gossip would take seconds. The cluster is attached once
+ * all nodes agree on it. `keyway-cli local up` forms its cluster here too, with replicas.
  *
  * Every step is idempotent, so an interrupted command can be repeated. Nodes that have keys or belong to another
  * cluster are rejected before anything changes.
@@ -13,7 +14,6 @@
 #include "cli/lib/link.h"
 #include "cli/lib/redis_node.h"
 #include "cli/lib/report.h"
-#include "cli/manage/access_check.h"
 #include "cli/manage/attach.h"
 #include "cli/manage/node.h"
 #include "cluster/slot.h"
@@ -23,14 +23,15 @@ enum { TIMEOUT_S = 60, MEET_RETRY_MS = 2000 };
 /* A node, and its view at the last poll. */
 struct member {
     struct kw_cli_redis_node at; /* owned */
-    unsigned bus_port, slots, known;
+    char id[KW_TOPO_ID_LEN + 1];
+    unsigned slots, known;
+    bool is_primary;
     bool complete; /* it sees an owner for every slot */
 };
 
 struct creation {
-    struct kw_seed *seeds;  /* owned */
-    struct member *members; /* owned; one per seed */
-    unsigned count;
+    struct member *members; /* owned; the primaries come first */
+    unsigned count, shards;
     uint64_t deadline_ms;
 };
 
@@ -50,9 +51,8 @@ static bool knows_only_members(const struct creation *create, const struct kw_to
 }
 
 static bool refresh_member(const struct creation *create, struct member *member) {
-    struct kw_str text = {0};
     unsigned self;
-    struct kw_topology *view = kw_cli_redis_node_topology(&member->at, &self, &text);
+    struct kw_topology *view = kw_cli_redis_node_topology(&member->at, &self, NULL);
     if (view == NULL) return false;
     bool good = view->node_count == 1 || knows_only_members(create, view);
     if (!good) {
@@ -60,12 +60,12 @@ static bool refresh_member(const struct creation *create, struct member *member)
                         "`keyway-cli attach %s`.",
                         member->at.name, member->at.name);
     }
-    member->bus_port = kw_cli_node_bus_port(text.data, view->nodes[self].id);
+    memcpy(member->id, view->nodes[self].id, sizeof(member->id));
+    member->is_primary = view->nodes[self].primary;
     member->slots = view->nodes[self].slot_count;
     member->known = view->node_count;
     member->complete = view->owned_slots == KW_SLOT_COUNT;
     kw_topology_unref(view);
-    kw_str_deinit(&text);
     return good;
 }
 
@@ -79,12 +79,25 @@ static bool has_no_keys(const struct member *member) {
     return has_keys == 0;
 }
 
-static bool check(struct creation *create) {
+static bool has_joined(const struct creation *create, const struct member *member) {
+    return member->complete && member->known == create->count;
+}
+
+/* Connects to the nodes and checks them. Call close_members either way. */
+static bool open_members(struct creation *create, const struct kw_cli_node_list *nodes, unsigned reply_ms) {
+    KW_ASSERT(create->members == NULL);
     bool formed = true;
+    create->members = kw_calloc(nodes->count, sizeof(*create->members));
+    create->count = nodes->count;
+    for (unsigned i = 0; i < create->count; i++) {
+        const struct kw_seed *seed = &nodes->seeds[i];
+        if (kw_cli_redis_node_open(&create->members[i].at, seed->host, seed->port, nodes->login, reply_ms) != 0)
+            return false;
+    }
     for (unsigned i = 0; i < create->count; i++) {
         struct member *member = &create->members[i];
         if (kw_cli_redis_node_check(&member->at) != 0 || !refresh_member(create, member)) return false;
-        formed = formed && member->complete && member->known == create->count;
+        formed = formed && has_joined(create, member);
     }
     /* Until the cluster has formed, a node can lose slots to another, and would then delete their keys. */
     for (unsigned i = 0; i < create->count; i++) {
@@ -93,13 +106,19 @@ static bool check(struct creation *create) {
     return true;
 }
 
+static void close_members(struct creation *create) {
+    for (unsigned i = 0; i < create->count; i++) kw_cli_redis_node_close(&create->members[i].at);
+    kw_free(create->members);
+}
+
 /* ---- Forming the cluster */
 
 /* Assigns slots and a unique epoch, which avoids epoch collisions. A node that already has an epoch keeps it. */
 static bool assign_slots(const struct creation *create, unsigned index) {
+    KW_ASSERT(index < create->shards);
     const struct member *member = &create->members[index];
     char error[256];
-    unsigned first = KW_SLOT_COUNT * index / create->count, last = KW_SLOT_COUNT * (index + 1) / create->count - 1;
+    unsigned first = KW_SLOT_COUNT * index / create->shards, last = KW_SLOT_COUNT * (index + 1) / create->shards - 1;
     if (member->slots > 0) return true;
     bool good = kw_cli_link_succeeds(member->at.link, error, sizeof(error), "CLUSTER ADDSLOTSRANGE %u %u", first, last);
     if (!good) kw_report_error("CLUSTER ADDSLOTSRANGE failed on node %s: %s", member->at.name, error);
@@ -110,24 +129,19 @@ static bool assign_slots(const struct creation *create, unsigned index) {
 static bool meet(const struct creation *create) {
     for (unsigned i = 0; i < create->count; i++) {
         for (const struct member *to = &create->members[i + 1]; to < create->members + create->count; to++) {
-            if (!kw_cli_redis_node_meet(&create->members[i].at, &to->at, to->bus_port)) return false;
+            if (!kw_cli_redis_node_meet(&create->members[i].at, &to->at)) return false;
         }
     }
     return true;
 }
 
-static bool has_converged(const struct creation *create, const struct member *member) {
-    return kw_cli_redis_node_reports(&member->at, "CLUSTER INFO", "cluster_state:ok") > 0 && member->complete &&
-           member->known == create->count;
-}
-
 /* Repeats CLUSTER MEET periodically, because a pending handshake expires after the node timeout. */
-static bool wait_for_convergence(struct creation *create) {
+static bool wait_until_joined(struct creation *create) {
     uint64_t meet_at = 0;
     for (unsigned i = 0; i < create->count;) {
         struct member *member = &create->members[i];
         if (!refresh_member(create, member)) return false;
-        if (has_converged(create, member)) {
+        if (has_joined(create, member)) {
             i++;
             continue;
         }
@@ -140,26 +154,58 @@ static bool wait_for_convergence(struct creation *create) {
     return true;
 }
 
-static int create_cluster(const struct kw_cli_context *cli, struct creation *create) {
-    create->members = kw_calloc(create->count, sizeof(*create->members));
-    for (unsigned i = 0; i < create->count; i++) {
-        if (kw_cli_redis_node_open(&create->members[i].at, create->seeds[i].host, create->seeds[i].port, &cli->login,
-                                   KW_CLI_NODE_ANSWER_MS) != 0)
-            return KW_EXIT_FAILED;
-    }
-    if (!check(create)) return KW_EXIT_FAILED;
-    if (!kw_cli_access_check(cli->meta, "create", create->seeds, create->count)) return KW_EXIT_FAILED;
-    if (!kw_cli_change("create a cluster with %u shard%s and attach it", create->count, KW_CLI_PLURAL(create->count)))
-        return KW_EXIT_OK;
-    for (unsigned i = 0; i < create->count; i++) {
-        if (!assign_slots(create, i)) return KW_EXIT_FAILED;
-    }
-    return wait_for_convergence(create) ? kw_cli_attach_run(cli, true) : KW_EXIT_FAILED;
+static bool replicate(const struct member *member, const struct member *primary) {
+    char error[256];
+    if (!member->is_primary) return true;
+    if (kw_cli_link_succeeds(member->at.link, error, sizeof(error), "CLUSTER REPLICATE %s", primary->id)) return true;
+    kw_report_error("CLUSTER REPLICATE failed on node %s: %s", member->at.name, error);
+    return false;
 }
 
-/* ---- Command line */
+static bool form(struct creation *create) {
+    KW_ASSERT(create->shards > 0 && create->shards <= create->count);
+    KW_ASSERT(!kw_cli_is_dry_run());
+    bool good = true;
+    for (unsigned i = 0; good && i < create->shards; i++) good = assign_slots(create, i);
+    good = good && wait_until_joined(create);
+    for (unsigned i = create->shards; good && i < create->count; i++)
+        good = replicate(&create->members[i], &create->members[i % create->shards]);
+    return good;
+}
 
-static struct creation creation;
+bool kw_cli_form_cluster(const struct kw_cli_node_list *nodes, unsigned shards, unsigned reply_ms,
+                         uint64_t deadline_ms) {
+    struct creation create = {.shards = shards, .deadline_ms = deadline_ms};
+    bool good = open_members(&create, nodes, reply_ms) && form(&create);
+    close_members(&create);
+    return good;
+}
+
+/* ---- Command */
+
+static struct kw_seed *seeds; /* owned; from the command line */
+static int seed_count;
+
+static bool wait_until_serving(const struct creation *create) {
+    for (const struct member *member = create->members; member < create->members + create->count;) {
+        int serves = kw_cli_redis_node_reports(&member->at, "CLUSTER INFO", "cluster_state:ok");
+        if (serves > 0)
+            member++;
+        else if (serves < 0 || !kw_cli_node_wait(create->deadline_ms, member->at.name, "to join the cluster"))
+            return false;
+    }
+    return true;
+}
+
+static int create_cluster(const struct kw_cli_context *cli, const struct kw_cli_node_list *nodes,
+                          struct creation *create) {
+    if (!open_members(create, nodes, KW_CLI_NODE_ANSWER_MS)) return KW_EXIT_FAILED;
+    if (!kw_cli_access_check(cli->meta, "create", nodes->seeds, nodes->count)) return KW_EXIT_FAILED;
+    if (!kw_cli_change("create a cluster with %u shard%s and attach it", create->count, KW_CLI_PLURAL(create->count)))
+        return KW_EXIT_OK;
+    if (!form(create) || !wait_until_serving(create)) return KW_EXIT_FAILED;
+    return kw_cli_attach(cli->meta, nodes, KW_CLI_ATTACH_NEW);
+}
 
 static bool parse_addresses(struct kw_cli_context *cli) {
     if (!kw_cli_attach_has_address(cli)) {
@@ -167,17 +213,16 @@ static bool parse_addresses(struct kw_cli_context *cli) {
             "Missing node addresses. Run `keyway-cli create HOST:PORT ...` with one Redis node for each shard.");
         return false;
     }
-    int count = kw_cli_attach_addresses(cli, &creation.seeds);
-    creation.count = count > 0 ? (unsigned)count : 0;
-    return count >= 0;
+    seed_count = kw_cli_attach_addresses(cli, &seeds);
+    return seed_count > 0;
 }
 
 static int run(struct kw_cli_context *cli) {
-    creation.deadline_ms = kw_clock_ms() + TIMEOUT_S * 1000ULL;
-    int code = create_cluster(cli, &creation);
-    for (unsigned i = 0; i < creation.count; i++) kw_cli_redis_node_close(&creation.members[i].at);
-    kw_free(creation.members);
-    kw_free(creation.seeds);
+    struct kw_cli_node_list nodes = {seeds, (unsigned)seed_count, &cli->login};
+    struct creation create = {.shards = nodes.count, .deadline_ms = kw_clock_ms() + TIMEOUT_S * 1000ULL};
+    int code = create_cluster(cli, &nodes, &create);
+    close_members(&create);
+    kw_free(seeds);
     return code;
 }
 

@@ -11,7 +11,7 @@
 #include "base/error.h"
 #include "cli/lib/cluster.h"
 #include "cli/lib/command.h"
-#include "cli/lib/json.h"
+#include "cli/lib/format.h"
 #include "cli/lib/report.h"
 #include "cluster/redis_reply.h"
 
@@ -111,6 +111,7 @@ static void report_success(const struct kw_cli_context *cli, const char *old, co
 
 static redisReply *send_failover(struct kw_cli_meta_link *link, const redisReply *primary, const redisReply *to,
                                  bool force) {
+    KW_ASSERT(!kw_cli_is_dry_run());
     const char *argv[5] = {"FAILOVER", kw_redis_map_string(primary, "id")};
     size_t count = 2;
     if (to != NULL) {
@@ -181,8 +182,7 @@ static int pause_failover(struct kw_cli_context *cli) {
     if (!kw_cli_change("pause automatic failover")) return KW_EXIT_OK;
     (void)snprintf(ms, sizeof(ms), "%llu", pause_s * 1000ULL);
     redisReply *reply = kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "FAILOVER", "PAUSE", pause_s ? ms : NULL, NULL);
-    if (reply == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
-    freeReplyObject(reply);
+    if (!kw_cli_meta_succeeded(cli, reply)) return KW_EXIT_FAILED;
     if (gmtime_r(&until, &utc) != NULL) (void)strftime(end, sizeof(end), "%Y-%m-%dT%H:%M:%SZ", &utc);
     if (cli->json)
         kw_cli_json_print(json_pack("{sb ss?}", "paused", true, "until", pause_s ? end : NULL));

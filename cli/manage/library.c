@@ -18,6 +18,7 @@
 enum { TIMEOUT_S = 10 };
 
 bool kw_cli_library_load(redisContext *proxy, char *error, size_t error_size) {
+    KW_ASSERT(!kw_cli_is_dry_run());
     return kw_cli_link_succeeds(proxy, error, error_size, "FUNCTION LOAD REPLACE %s", kw_lua_library);
 }
 
@@ -83,6 +84,5 @@ const struct kw_cli_command kw_cli_command_library = {
     .options = options,
     .timeout_s = TIMEOUT_S,
     .actions = actions,
-    .action_error = KW_CLI_LIST,
     .action_anywhere = true,
 };

@@ -1,20 +1,143 @@
 /*
- * `keyway-cli meta`, and its actions list, add, remove and transfer.
+ * `keyway-cli meta`: lists and changes the members of the metadata service, and backs up and restores its data.
  *
- * A change sends one command to the leader and then prints the members. Membership changes have no request ID, so if
- * the reply is lost, the outcome is reported as unknown and the command is not retried.
+ * A backup fetches an image from the leader and writes FILE atomically, with mode 0600 because it contains
+ * configuration. It fails if FILE exists or the disk is full, and then leaves no partial file. A restore sends the
+ * entire file, and fails if the service is not empty, or if the image is invalid, corrupt or from a newer version.
+ *
+ * A membership change has no request ID, so if the reply is lost, the outcome is reported as unknown and the command is
+ * not retried.
  */
-#include "cli/manage/meta.h"
-
+#include <errno.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/stat.h>
+#include <unistd.h>
 
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/file.h"
 #include "cli/inspect/status.h"
-#include "cli/lib/json.h"
+#include "cli/lib/command.h"
+#include "cli/lib/format.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
 #include "cluster/redis_reply.h"
+
+/* ---- Backup and restore */
+
+enum { FILE_MAX_BYTES = 512 * 1024 * 1024 };
+
+static int report_file_exists(const char *path) {
+    kw_report_error("File '%s' already exists. Choose another name, or pass --force to overwrite it.", path);
+    return KW_EXIT_FAILED;
+}
+
+static int backup(struct kw_cli_context *cli) {
+    const char *path = cli->args[0];
+    if (!cli->force && access(path, F_OK) == 0) return report_file_exists(path);
+    redisReply *status = kw_cli_meta_call(cli->meta, KW_CLI_META_LEADER, "STATUS", NULL);
+    if (status == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
+    long long index = kw_redis_map_int(status, "applied_index", 0);
+    freeReplyObject(status);
+    redisReply *image = kw_cli_meta_call(cli->meta, KW_CLI_META_ANY, "BACKUP", NULL);
+    if (image == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
+    int code = KW_EXIT_FAILED;
+    if (image->type != REDIS_REPLY_STRING || image->len == 0) {
+        kw_report_error("Cannot create the backup: metadata node %s returned an invalid response.", cli->meta->node);
+    } else if (kw_file_replace(AT_FDCWD, path, image->str, image->len,
+                               &(struct kw_file_options){.exclusive = !cli->force}) == 0) {
+        (void)printf("Saved %s: %zu bytes, up to Raft log index %lld, from metadata node %s.\n", path,
+                     (size_t)image->len, index, cli->meta->node);
+        code = KW_EXIT_OK;
+    } else if (errno == EEXIST) {
+        code = report_file_exists(path);
+    } else {
+        kw_report_error("Cannot write '%s': %s.", path, strerror(errno));
+    }
+    freeReplyObject(image);
+    return code;
+}
+
+/* Returns the file's contents, which the caller frees with kw_free, or NULL after reporting an error. */
+static char *file_read(const char *path, size_t *len) {
+    struct stat info;
+    FILE *file = fopen(path, "re");
+    if (file == NULL || fstat(fileno(file), &info) != 0) {
+        kw_report_error("Cannot read '%s': %s.", path, strerror(errno));
+        if (file != NULL) (void)fclose(file);
+        return NULL;
+    }
+    char *bytes = NULL;
+    if (!S_ISREG(info.st_mode) || info.st_size == 0 || info.st_size > FILE_MAX_BYTES) {
+        kw_report_error("'%s' is not a valid backup: %s.", path,
+                        !S_ISREG(info.st_mode) ? "it is not a regular file"
+                        : info.st_size == 0    ? "it is empty"
+                                               : "it is too large");
+    } else {
+        *len = (size_t)info.st_size;
+        bytes = kw_malloc_try(*len);
+        if (bytes == NULL || fread(bytes, 1, *len, file) != *len) {
+            kw_report_error("Cannot read '%s': %s.", path, bytes == NULL ? "out of memory" : "unexpected end of file");
+            kw_free(bytes);
+            bytes = NULL;
+        }
+    }
+    (void)fclose(file);
+    return bytes;
+}
+
+static void tables_print(struct kw_cli_meta_link *link) {
+    static const char *const tables[] = {"config", "scripts", "families", "proxies", "operations", "sessions", "locks"};
+    const char *separator = "  ";
+    for (size_t i = 0; i < KW_ARRAY_LEN(tables); i++) {
+        redisReply *count = kw_cli_meta_call(link, KW_CLI_META_ANY, "COUNT", tables[i], NULL);
+        if (count == NULL) continue;
+        if (kw_redis_int(count, 0) > 0) {
+            (void)printf("%s%lld %s", separator, kw_redis_int(count, 0), tables[i]);
+            separator = ", ";
+        }
+        freeReplyObject(count);
+    }
+    if (separator[0] == ',') (void)fputc('\n', stdout);
+}
+
+static int result_print(struct kw_cli_context *cli, size_t len) {
+    (void)printf("Restored %zu bytes from %s.\n", len, cli->args[0]);
+    redisReply *status = kw_cli_meta_call(cli->meta, KW_CLI_META_LEADER, "STATUS", NULL);
+    if (status == NULL) {
+        kw_report_error("The restore succeeded, but the summary is unavailable: %s", cli->meta->error);
+        return KW_EXIT_OK;
+    }
+    (void)printf("  cluster %s, recovery epoch %lld, index %lld\n", kw_redis_map_string(status, "cluster"),
+                 kw_redis_map_int(status, "recovery_epoch", 0), kw_redis_map_int(status, "applied_index", 0));
+    long long shards = kw_redis_map_int(status, "shards", 0), nodes = kw_redis_map_int(status, "nodes", 0);
+    (void)printf("  %lld shard%s, %lld node%s, %lld slots, slot map version %lld\n", shards, KW_CLI_PLURAL(shards),
+                 nodes, KW_CLI_PLURAL(nodes), kw_redis_map_int(status, "slots", 0),
+                 kw_redis_map_int(status, "map_version", 0));
+    freeReplyObject(status);
+    tables_print(cli->meta);
+    return KW_EXIT_OK;
+}
+
+static int restore(struct kw_cli_context *cli) {
+    size_t len;
+    char *bytes = file_read(cli->args[0], &len);
+    if (bytes == NULL) return KW_EXIT_FAILED;
+    if (!kw_cli_change("restore the metadata from %s, if the metadata service is empty", cli->args[0])) {
+        kw_free(bytes);
+        return KW_EXIT_OK;
+    }
+    const char *argv[] = {"RESTORE", bytes};
+    const size_t lens[] = {7, len};
+    redisReply *reply = kw_cli_meta_call_argv(cli->meta, KW_CLI_META_ONCE, argv, lens, KW_ARRAY_LEN(argv));
+    kw_free(bytes);
+    if (!kw_cli_meta_succeeded(cli, reply)) return KW_EXIT_FAILED;
+    return result_print(cli, len);
+}
+
+/* ---- Members */
 
 enum { ID_SIZE = 24, ADDRESS_SIZE = 288, LIST_TIMEOUT_MS = 2000 };
 /* The default exceeds the 30 seconds that raft/store gives a new member, so that the leader's own error is shown. */
@@ -69,8 +192,7 @@ static int list(struct kw_cli_context *cli) {
 }
 
 /* Prints the members after a successful change. Failing to list them does not affect the exit code. */
-static int finish_change(struct kw_cli_context *cli, redisReply *reply) {
-    freeReplyObject(reply);
+static int finish_change(struct kw_cli_context *cli) {
     (void)fflush(stdout);
     (void)list(cli);
     return KW_EXIT_OK;
@@ -95,9 +217,9 @@ static int add(struct kw_cli_context *cli) {
     if (!is_plausible(cli, NULL)) return KW_EXIT_FAILED;
     if (!kw_cli_change("add metadata node %s (%s)", id, cli->args[1])) return KW_EXIT_OK;
     redisReply *reply = kw_cli_meta_call(cli->meta, KW_CLI_META_ONCE, "META", "ADD", id, cli->args[1], NULL);
-    if (reply == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
+    if (!kw_cli_meta_succeeded(cli, reply)) return KW_EXIT_FAILED;
     (void)printf("Metadata node %s (%s) is now a voting member.\n\n", id, cli->args[1]);
-    return finish_change(cli, reply);
+    return finish_change(cli);
 }
 
 static int remove_member(struct kw_cli_context *cli) {
@@ -106,9 +228,9 @@ static int remove_member(struct kw_cli_context *cli) {
     if (!is_plausible(cli, id)) return KW_EXIT_FAILED;
     if (!kw_cli_change("remove metadata node %s permanently", id)) return KW_EXIT_OK;
     redisReply *reply = kw_cli_meta_call(cli->meta, KW_CLI_META_ONCE, "META", "REMOVE", id, NULL);
-    if (reply == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
+    if (!kw_cli_meta_succeeded(cli, reply)) return KW_EXIT_FAILED;
     (void)printf("Removed metadata node %s. You can stop its process. Its ID cannot be reused.\n\n", id);
-    return finish_change(cli, reply);
+    return finish_change(cli);
 }
 
 static int transfer(struct kw_cli_context *cli) {
@@ -120,12 +242,12 @@ static int transfer(struct kw_cli_context *cli) {
         return KW_EXIT_OK;
     redisReply *reply =
         kw_cli_meta_call(cli->meta, KW_CLI_META_ONCE, "META", "TRANSFER", named ? id : (const char *)NULL, NULL);
-    if (reply == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
+    if (!kw_cli_meta_succeeded(cli, reply)) return KW_EXIT_FAILED;
     if (named)
         (void)printf("Metadata node %s is now the leader.\n\n", id);
     else
         (void)printf("Transferred leadership to another metadata node.\n\n");
-    return finish_change(cli, reply);
+    return finish_change(cli);
 }
 
 static const struct kw_cli_option options[] = {
@@ -143,9 +265,8 @@ static const struct kw_cli_command actions[] = {
     {"remove", remove_member, .min_args = 1, .max_args = 1, .synopsis = "ID",
      .interrupted = KW_CLI_IN_DOUBT("meta list")},
     {"transfer", transfer, .max_args = 1, .synopsis = "[ID]", .interrupted = KW_CLI_IN_DOUBT("meta list")},
-    {"backup", kw_cli_meta_backup, ON_BACKUP, .min_args = 1, .max_args = 1, .synopsis = "FILE"},
-    {"restore", kw_cli_meta_restore, .min_args = 1, .max_args = 1, .synopsis = "FILE",
-     .interrupted = KW_CLI_IN_DOUBT("status")},
+    {"backup", backup, ON_BACKUP, .min_args = 1, .max_args = 1, .synopsis = "FILE"},
+    {"restore", restore, .min_args = 1, .max_args = 1, .synopsis = "FILE", .interrupted = KW_CLI_IN_DOUBT("status")},
     {0},
 };
 
@@ -155,5 +276,4 @@ const struct kw_cli_command kw_cli_command_meta = {
     .needs = KW_CLI_META,
     .timeout_s = DEFAULT_TIMEOUT_S,
     .actions = actions,
-    .count_args_early = true,
 };

@@ -1,6 +1,6 @@
 /*
- * Submits a migration to the metadata leader and polls its progress. The leader does the work, so the command can exit
- * at any time without affecting it.
+ * Submits a migration to the metadata leader and polls its progress, for `keyway-cli reshard` and the other commands
+ * that move slots. The leader does the work, so a command can exit at any time without affecting it.
  */
 #include "cli/manage/migration.h"
 
@@ -11,14 +11,149 @@
 
 #include "base/base.h"
 #include "base/clock.h"
-#include "cli/lib/json.h"
+#include "base/str.h"
+#include "cli/lib/cluster.h"
+#include "cli/lib/command.h"
+#include "cli/lib/format.h"
+#include "cli/lib/keys.h"
+#include "cli/lib/link.h"
 #include "cli/lib/process.h"
 #include "cli/lib/report.h"
-#include "cli/lib/table.h"
-#include "cli/lib/text.h"
-#include "cli/manage/migration_size.h"
+#include "cluster/keyspace/namespace.h"
 #include "cluster/migration/operation.h"
+#include "cluster/migration/slot_set.h"
 #include "cluster/redis_reply.h"
+
+/* ---- Size */
+
+/*
+ * Samples the keys of each slot with short, pipelined commands, so the node is never blocked. A migration with more
+ * keys than the budget is extrapolated, and a large key outside the sample is missed. The result only affects the
+ * display.
+ */
+
+enum { LARGE_KEYS_MAX = 16 };
+
+struct large_key {
+    char name[256]; /* the stored name, shortened and escaped for display */
+    unsigned slot;
+    uint64_t bytes; /* 0 in an unused entry */
+};
+
+/* Start with zeros. Sizes are those of MEMORY USAGE. */
+struct migration_size {
+    uint64_t slot_bytes[KW_SLOT_COUNT];
+    struct large_key large_keys[LARGE_KEYS_MAX]; /* largest first */
+};
+
+enum {
+    SAMPLED_KEYS = 200000,
+    BATCH_KEYS = 1000, /* sampled per round trip */
+    BATCH_SLOTS_MAX = 128,
+    LARGE_BYTES = 8 * 1024 * 1024,
+    NAME_BYTES = 60,
+    TIMEOUT_MS = 1000,
+};
+
+struct sample {
+    unsigned slot;
+    redisReply *count, *keys; /* owned; NULL after a connection error */
+};
+
+static redisReply *next_reply(redisContext *link) {
+    void *reply = NULL;
+    return link->err == 0 && redisGetReply(link, &reply) == REDIS_OK ? reply : NULL;
+}
+
+static void add_large_key(struct migration_size *size, const redisReply *key, unsigned slot, uint64_t bytes) {
+    struct large_key *list = size->large_keys;
+    struct kw_str name = {0};
+    size_t at = 0;
+    while (at < LARGE_KEYS_MAX && list[at].bytes >= bytes) at++;
+    if (at == LARGE_KEYS_MAX || kw_namespace_is_internal(key->str, key->len)) return;
+    memmove(list + at + 1, list + at, (LARGE_KEYS_MAX - at - 1) * sizeof(*list));
+    list[at] = (struct large_key){.slot = slot, .bytes = bytes};
+    kw_cli_keys_format(&name, key->str, key->len, NAME_BYTES);
+    (void)snprintf(list[at].name, sizeof(list[at].name), "%s", name.len > 0 ? name.data : "");
+    kw_str_deinit(&name);
+}
+
+/* Reads the sizes of a slot's sample. Its large keys say nothing about the keys that were not sampled. */
+static void read_sizes(struct migration_size *size, redisContext *link, const struct sample *sample) {
+    KW_ASSERT(sample->slot < KW_SLOT_COUNT);
+    uint64_t large_bytes = 0, small_bytes = 0, large = 0, small = 0;
+    KW_REDIS_FOREACH (key, sample->keys) {
+        redisReply *reply = next_reply(link);
+        uint64_t bytes = (uint64_t)kw_redis_int(reply, 0);
+        freeReplyObject(reply);
+        if (bytes >= LARGE_BYTES) {
+            add_large_key(size, key, sample->slot, bytes);
+            large_bytes += bytes;
+            large++;
+        } else {
+            small_bytes += bytes;
+            small++;
+        }
+    }
+    uint64_t count = (uint64_t)kw_redis_int(sample->count, 0);
+    size->slot_bytes[sample->slot] =
+        large_bytes + (small > 0 && count > large ? small_bytes / small * (count - large) : 0);
+}
+
+static void measure_batch(struct migration_size *size, redisContext *link, struct sample *batch, unsigned count,
+                          unsigned keys_per_slot) {
+    KW_ASSERT(count <= BATCH_SLOTS_MAX);
+    for (unsigned i = 0; i < count; i++) {
+        (void)redisAppendCommand(link, "CLUSTER COUNTKEYSINSLOT %u", batch[i].slot);
+        (void)redisAppendCommand(link, "CLUSTER GETKEYSINSLOT %u %u", batch[i].slot, keys_per_slot);
+    }
+    for (unsigned i = 0; i < count; i++) {
+        batch[i].count = next_reply(link);
+        batch[i].keys = next_reply(link);
+    }
+    for (unsigned i = 0; i < count; i++) {
+        KW_REDIS_FOREACH (key, batch[i].keys)
+            (void)redisAppendCommand(link, "MEMORY USAGE %b", key->str, (size_t)key->len);
+    }
+    for (unsigned i = 0; i < count; i++) {
+        read_sizes(size, link, &batch[i]);
+        freeReplyObject(batch[i].count);
+        freeReplyObject(batch[i].keys);
+    }
+}
+
+/*
+ * Measures `slots` on the primary at `address`. `total_slots` is the size of the entire migration, which shares a
+ * budget of sampled keys. Reports no errors: the slots of a node that is unreachable or denies access stay at 0 bytes.
+ */
+static void measure_slots(struct migration_size *size, const char *address, const struct kw_slot_set *slots,
+                          unsigned total_slots) {
+    char error[128];
+    struct sample batch[BATCH_SLOTS_MAX];
+    struct kw_cli_login login = kw_cli_credentials()->cluster;
+    if (kw_cli.login.user != NULL) login.user = kw_cli.login.user;
+    unsigned keys_per_slot = total_slots > SAMPLED_KEYS / BATCH_KEYS ? SAMPLED_KEYS / total_slots : BATCH_KEYS;
+    redisContext *link = kw_cli_link_open_address(KW_TLS_NODES, address, &login, TIMEOUT_MS, error, sizeof(error));
+    unsigned slot = kw_cli_link_number(link, "DBSIZE", 0) > 0 ? kw_slot_set_next(slots, 0) : KW_SLOT_COUNT;
+    while (slot < KW_SLOT_COUNT && link->err == 0) {
+        unsigned count = 0;
+        for (; slot < KW_SLOT_COUNT && count < BATCH_SLOTS_MAX && count * keys_per_slot < BATCH_KEYS;
+             slot = kw_slot_set_next(slots, slot + 1))
+            batch[count++].slot = slot;
+        measure_batch(size, link, batch, count, keys_per_slot);
+    }
+    redisFree(link);
+}
+
+/* Returns the total of these slots, or of all slots if `slots` is NULL. */
+static uint64_t bytes_of(const struct migration_size *size, const struct kw_slot_set *slots) {
+    uint64_t bytes = 0;
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++)
+        bytes += slots == NULL || kw_slot_set_has(slots, slot) ? size->slot_bytes[slot] : 0;
+    return bytes;
+}
+
+/* ---- Plan */
 
 enum { POLL_MS = 50, LOG_PROGRESS_MS = 5000 };
 /* How long to wait without progress: while a node rejects a step, and for any other reason. */
@@ -31,7 +166,7 @@ enum { LIGHT_BYTES = 8 * 1024 * 1024 }; /* with less data, the time of a window 
 struct kw_cli_migration_request kw_cli_migration;
 
 /* Of the migration that is being planned or watched. */
-static struct kw_cli_migration_size size;
+static struct migration_size size;
 
 void kw_cli_migration_add_arg(const char *arg) {
     KW_ASSERT(kw_cli_migration.count < KW_CLI_MIGRATION_ARGS_MAX);
@@ -46,8 +181,6 @@ static unsigned long long field(const char *text, const char *name) {
     while (at != NULL && at > text && at[-1] != ' ') at = strstr(at + 1, prefix);
     return at != NULL ? strtoull(at + len, NULL, 10) : 0;
 }
-
-/* ---- Plan */
 
 static redisReply *submit(struct kw_cli_meta_link *link, bool dry_run) {
     size_t count = kw_cli_migration.count;
@@ -78,9 +211,9 @@ static void plan_measure(const redisReply *plan, unsigned total_slots) {
         struct kw_slot_set slots = {0};
         const char *ranges = kw_redis_map_string(leg, "slots");
         if (kw_slot_set_parse(&slots, ranges, ranges + strlen(ranges)) != NULL)
-            kw_cli_migration_measure(&size, kw_redis_map_string(leg, "from"), &slots, total_slots);
+            measure_slots(&size, kw_redis_map_string(leg, "from"), &slots, total_slots);
     }
-    uint64_t bytes = kw_cli_migration_bytes(&size, NULL);
+    uint64_t bytes = bytes_of(&size, NULL);
     if (bytes == 0) return;
     (void)printf("These slots hold about %s", kw_cli_amount_bytes(amount, bytes));
     if (size.large_keys[0].bytes > 0)
@@ -116,12 +249,12 @@ struct progress {
     unsigned slots; /* that were left at the start */
     uint64_t bytes; /* the same, or 0 if unknown */
     unsigned done_slots;
-    uint64_t done_bytes, done_ms;      /* `done_ms`: how long they took */
-    uint64_t light_slots, light_ms;    /* the part of those that had little data */
-    bool has_large_key;                /* one has been migrating since `done_ms` */
-    bool named[KW_CLI_LARGE_KEYS_MAX]; /* the large keys that were announced */
-    unsigned long long last_count;     /* migrated slots plus keys, at the last poll */
-    uint64_t advanced_ms;              /* when that number last changed */
+    uint64_t done_bytes, done_ms;   /* `done_ms`: how long they took */
+    uint64_t light_slots, light_ms; /* the part of those that had little data */
+    bool has_large_key;             /* one has been migrating since `done_ms` */
+    bool named[LARGE_KEYS_MAX];     /* the large keys that were announced */
+    unsigned long long last_count;  /* migrated slots plus keys, at the last poll */
+    uint64_t advanced_ms;           /* when that number last changed */
 };
 
 static unsigned long long slots_of(const char *text) {
@@ -161,8 +294,8 @@ static void running_measure(struct kw_cli_meta_link *link, const struct kw_migra
     for (unsigned i = 0; i < op->transfer_count; i++) {
         const redisReply *source =
             kw_cli_cluster_primary(&cluster, kw_cli_cluster_by_id(&cluster, op->transfers[i].from));
-        kw_cli_migration_measure(&size, kw_redis_map_string(source, "address"), &op->transfers[i].slots,
-                                 op->total - op->moved - op->skipped);
+        measure_slots(&size, kw_redis_map_string(source, "address"), &op->transfers[i].slots,
+                      op->total - op->moved - op->skipped);
     }
     kw_cli_cluster_deinit(&cluster);
 }
@@ -172,11 +305,11 @@ static void progress_update(struct progress *progress, const struct kw_migration
     uint64_t bytes = 0;
     for (unsigned i = 0; i < op->transfer_count; i++) {
         slots += kw_slot_set_count(&op->transfers[i].slots);
-        bytes += kw_cli_migration_bytes(&size, &op->transfers[i].slots);
+        bytes += bytes_of(&size, &op->transfers[i].slots);
     }
     if (progress->slots == 0) {
         progress->slots = slots;
-        progress->bytes = kw_cli_migration_bytes(&size, NULL);
+        progress->bytes = bytes_of(&size, NULL);
     }
     if (slots + progress->done_slots >= progress->slots || bytes > progress->bytes) return;
     uint64_t elapsed_ms = kw_clock_ms() - progress->begun_ms;
@@ -193,8 +326,8 @@ static void progress_update(struct progress *progress, const struct kw_migration
 /* The nodes report nothing until a window is complete, so a large key looks like a stall. */
 static void large_keys_print(struct progress *progress, const struct kw_migration_op *op, bool terminal) {
     char amount[KW_CLI_AMOUNT_SIZE];
-    for (size_t i = 0; i < KW_CLI_LARGE_KEYS_MAX && size.large_keys[i].bytes > 0; i++) {
-        const struct kw_cli_large_key *key = &size.large_keys[i];
+    for (size_t i = 0; i < LARGE_KEYS_MAX && size.large_keys[i].bytes > 0; i++) {
+        const struct large_key *key = &size.large_keys[i];
         bool moving = kw_slot_set_has(&op->window, key->slot);
         for (unsigned t = 0; t < op->transfer_count; t++)
             moving = moving || kw_slot_set_has(&op->transfers[t].window, key->slot);
@@ -208,6 +341,7 @@ static void large_keys_print(struct progress *progress, const struct kw_migratio
 
 /* Returns the total duration. After a large key, few bytes may be left, but each slot still takes time. */
 static uint64_t estimate_ms(const struct progress *progress, uint64_t done, uint64_t total) {
+    KW_ASSERT(done > 0);
     uint64_t by_bytes = (uint64_t)((double)progress->done_ms * (double)total / (double)done);
     if (progress->light_slots == 0) return by_bytes;
     uint64_t by_slots =
@@ -362,6 +496,7 @@ int kw_cli_migration_report_none(const struct kw_cli_context *cli) {
 }
 
 int kw_cli_migration_run(struct kw_cli_meta_link *link, const struct kw_cli_context *cli) {
+    KW_ASSERT(kw_cli_migration.count > 0);
     redisReply *plan = submit(link, true);
     if (plan == NULL) return kw_cli_meta_failed(link, kw_cli_migration.argv[0]);
     size_t legs = kw_redis_len(plan);
@@ -385,3 +520,48 @@ int kw_cli_migration_run(struct kw_cli_meta_link *link, const struct kw_cli_cont
     (void)fflush(stdout);
     return kw_cli_migration.no_watch ? KW_EXIT_OK : watch(link, cli->json, true);
 }
+
+/* ---- `keyway-cli reshard` */
+
+static struct { const char *slots, *only, *from, *to; } request;
+
+static const struct kw_cli_option options[] = {
+    {"slots", "N", "Migrate N slots", .string = &request.slots},
+    {"only", "RANGES", "Migrate exactly these slots, such as 0-99,200", .string = &request.only},
+    {"from", "NODE", "Take the slots from this node's shard (required)", .string = &request.from,
+     .server = KW_CLI_SERVER_NODE},
+    {"to", "NODE", "Give the slots to this node's shard (required)", .string = &request.to,
+     .server = KW_CLI_SERVER_NODE},
+    KW_CLI_MIGRATION_OPTIONS,
+    {0},
+};
+
+static bool check(struct kw_cli_context *cli KW_UNUSED) {
+    uint64_t slots;
+    if ((request.slots == NULL) == (request.only == NULL) || request.from == NULL || request.to == NULL) {
+        kw_report_error("`keyway-cli reshard` requires --from NODE, --to NODE, and either --slots N or --only RANGES.");
+        return false;
+    }
+    return request.slots == NULL || kw_cli_args_number("--slots", request.slots, 1, KW_SLOT_COUNT, &slots);
+}
+
+static int run(struct kw_cli_context *cli) {
+    const redisReply *from = kw_cli_cluster_require(&cli->cluster, request.from);
+    const redisReply *to = from != NULL ? kw_cli_cluster_require(&cli->cluster, request.to) : NULL;
+    if (to == NULL) return KW_EXIT_FAILED;
+    kw_cli_migration_add_arg("RESHARD");
+    if (request.only != NULL) kw_cli_migration_add_arg("SLOTS");
+    const char *args[] = {request.only != NULL ? request.only : request.slots, "FROM", kw_redis_map_string(from, "id"),
+                          "TO", kw_redis_map_string(to, "id")};
+    for (size_t i = 0; i < KW_ARRAY_LEN(args); i++) kw_cli_migration_add_arg(args[i]);
+    return kw_cli_migration_run(cli->meta, cli);
+}
+
+const struct kw_cli_command kw_cli_command_reshard = {
+    .name = "reshard",
+    .run = run,
+    .options = options,
+    .check = check,
+    .needs = KW_CLI_CLUSTER,
+    .interrupted = KW_CLI_MIGRATION_CONTINUES,
+};

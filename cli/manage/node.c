@@ -1,12 +1,656 @@
-/* The options and actions of `keyway-cli node`. */
+/*
+ * `keyway-cli node`: adds and removes Redis nodes. Every step is idempotent, so an interrupted command can be repeated.
+ *
+ * Adding validates the new node, introduces it to every other node and makes it a replica. It then waits until the node
+ * has synchronized and the metadata service lists it. A new shard's primary is only introduced.
+ *
+ * Removing sends CLUSTER FORGET to every other node, resets the removed node, and waits until the metadata service no
+ * longer lists it. Redis bans a forgotten node for only 60 seconds. Any node that still knows it after that
+ * reintroduces it through gossip.
+ */
 #include "cli/manage/node.h"
 
+#include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
+#include "base/base.h"
 #include "base/clock.h"
+#include "base/net/address.h"
+#include "cli/lib/change.h"
+#include "cli/lib/cluster.h"
 #include "cli/lib/command.h"
+#include "cli/lib/link.h"
 #include "cli/lib/process.h"
+#include "cli/lib/redis_node.h"
 #include "cli/lib/report.h"
+#include "cli/manage/attach.h"
+#include "cluster/redis_reply.h"
+#include "cluster/topology/lock_module.h"
+
+enum { LOG_PROGRESS_MS = 5000, MEGABYTE = 1024 * 1024 };
+
+enum {
+    FORGET_RETRY_MS = 3000,
+    PUBSUB_MS = 10000,
+    PUBSUB_POLL_MS = 100,
+    PUBSUB_QUIET_MS = 2000, /* twice the default of 'topology-refresh' */
+};
+
+struct addition {
+    const struct kw_cli_node_options *options;
+    struct kw_cli_cluster cluster; /* owned */
+    const redisReply *primary;     /* borrowed from `cluster`; NULL when adding a primary */
+    struct kw_cli_redis_node node; /* owned */
+    char id[KW_TOPO_ID_LEN + 1];
+    bool has_role; /* it already replicates the right primary, or owns slots */
+    uint64_t deadline_ms;
+};
+
+static bool open_node(struct kw_cli_redis_node *node, const char *address, const struct kw_cli_login *login) {
+    return kw_cli_redis_node_open_at(node, address, login, KW_CLI_NODE_ANSWER_MS) == 0;
+}
+
+static const char *primary_address(const struct addition *add) {
+    return kw_redis_map_string(add->primary, "address");
+}
+
+/* ---- Checks before adding */
+
+/* Returns the major and minor version as one number, such as 7000 for "7.0.15", or 0 if the field is missing. */
+static long long version_of(const char *info, const char *field) {
+    char text[32], *end;
+    long major = strtol(kw_redis_info_text(info, field, text, sizeof(text)), &end, 10);
+    return major * 1000LL + (*end == '.' ? strtol(end + 1, NULL, 10) : 0);
+}
+
+/* A replica must not be older than its primary. Valkey reports both its own version and a compatible Redis version. */
+static bool version_check(const struct addition *add, const char *info, const char *primary_info) {
+    static const char *const fields[] = {"redis_version", "valkey_version"};
+    for (size_t i = 0; i < KW_ARRAY_LEN(fields); i++) {
+        if (version_of(info, fields[i]) >= version_of(primary_info, fields[i])) continue;
+        kw_report_error("Node %s runs an older server version than the primary (see %s in INFO), so it may be unable "
+                        "to replicate. Install the same version or a newer one.",
+                        add->node.name, fields[i]);
+        return false;
+    }
+    return true;
+}
+
+/* Returns the reply to CONFIG GET, which the caller frees, or NULL after reporting an error. */
+static redisReply *setting_get(const struct addition *add, const char *name) {
+    redisReply *reply = kw_cli_link_command(add->node.link, "CONFIG GET %s", name);
+    if (kw_redis_len(reply) == 2) return reply;
+    kw_report_error("Node %s did not return its '%s' setting: %s", add->node.name, name,
+                    kw_redis_error(reply, "no response"));
+    freeReplyObject(reply);
+    return NULL;
+}
+
+/* Logs in to the primary with the new node's replication credentials. */
+static bool password_check(const struct addition *add, const struct kw_cli_redis_node *primary) {
+    char error[256];
+    redisReply *user = setting_get(add, "masteruser");
+    redisReply *password = user != NULL ? setting_get(add, "masterauth") : NULL;
+    bool good = false;
+    if (password == NULL) goto out;
+    redisContext *link =
+        kw_cli_link_open_at(KW_TLS_NODES, primary->host, primary->port, kw_redis_string(user->element[1]),
+                            kw_redis_string(password->element[1]), KW_CLI_NODE_ANSWER_MS, error, sizeof(error));
+    good = link != NULL && kw_cli_link_succeeds(link, error, sizeof(error), "PING");
+    redisFree(link);
+    if (!good)
+        kw_report_error(
+            "Node %s would be unable to authenticate to its primary %s (%s). Set 'masterauth' on the new node.",
+            add->node.name, primary_address(add), error);
+out:
+    freeReplyObject(user);
+    freeReplyObject(password);
+    return good;
+}
+
+static bool check_host(const struct addition *add, const struct kw_cli_redis_node *primary) {
+    if (kw_host_is_loopback(add->node.host) && !kw_host_is_loopback(primary->host)) {
+        kw_report_error(
+            "The other nodes cannot reach the loopback address %s. Pass the node's address on the cluster's network.",
+            add->node.name);
+        return false;
+    }
+    if (!kw_host_is_loopback(primary->host) && strcmp(add->node.host, primary->host) == 0)
+        kw_report_error(
+            "Warning: Node %s is on the same host as its primary %s. If that host fails, the shard loses both nodes.",
+            add->node.name, primary_address(add));
+    return true;
+}
+
+/* Checks that the new node can replicate from its primary. */
+static bool check_against_primary(const struct addition *add, const char *info) {
+    KW_ASSERT(add->primary != NULL);
+    struct kw_cli_redis_node primary;
+    if (!open_node(&primary, primary_address(add), &add->options->login)) return false;
+    redisReply *primary_info = kw_cli_redis_node_text(&primary, "INFO");
+    bool good = primary_info != NULL && version_check(add, info, primary_info->str) && password_check(add, &primary) &&
+                check_host(add, &primary);
+    freeReplyObject(primary_info);
+    kw_cli_redis_node_close(&primary);
+    return good;
+}
+
+/* Checks the new node's current role and cluster membership. Sets `has_role`. */
+static bool role_check(struct addition *add, const struct kw_topology *view, unsigned self) {
+    const struct kw_topo_node *node = &view->nodes[self];
+    const char *name = add->node.name;
+    if (add->primary == NULL && !node->primary) {
+        kw_report_error("Node %s is already a replica. If you added its shard earlier, run `keyway-cli rebalance` to "
+                        "finish. Otherwise, pass the address of a new, empty node.",
+                        name);
+    } else if (strcmp(node->id, kw_redis_map_string(add->primary, "id")) == 0) {
+        kw_report_error("Node %s is the primary of that shard. Pass the address of a new, empty node.", name);
+    } else if (view->node_count > 1 && !kw_cli_cluster_overlaps(&add->cluster, view, self)) {
+        kw_report_error("Node %s belongs to another cluster. Check its address, and which cluster this command "
+                        "connects to. To reuse the node, remove it from its cluster first.",
+                        name);
+    } else if (node->slot_count > 0 && add->primary != NULL) {
+        kw_report_error("Node %s already owns %u slot%s. Pass the address of a new, empty node.", name,
+                        node->slot_count, KW_CLI_PLURAL(node->slot_count));
+    } else if (!node->primary && node->primary_index >= 0 &&
+               strcmp(view->nodes[node->primary_index].id, kw_redis_map_string(add->primary, "id")) != 0) {
+        kw_report_error("Node %s is already a replica of %s. Run `keyway-cli node remove %s` first.", name,
+                        view->nodes[node->primary_index].addr, name);
+    } else {
+        add->has_role = !node->primary || node->slot_count > 0;
+        return true;
+    }
+    return false;
+}
+
+static bool check_access(const struct addition *add, struct kw_cli_meta_link *link) {
+    struct kw_seed node = {.port = add->node.port};
+    (void)snprintf(node.host, sizeof(node.host), "%s", add->node.host);
+    return kw_cli_access_check(link, add->options->command, &node, 1);
+}
+
+/* While cross-slot writes are enabled, a node without the module could be neither promoted nor given slots. */
+static bool check_module(const struct addition *add, struct kw_cli_meta_link *link, const char *info) {
+    if (kw_module_is_listed(info)) return true;
+    redisReply *status = kw_cli_meta_query(link, "STATUS", add->options->command);
+    if (status == NULL) return false;
+    bool required = kw_redis_map_int(status, "cross_slot_writes", 0) != 0;
+    freeReplyObject(status);
+    if (required)
+        kw_report_error("Node %s has not loaded the Keyway module, which this cluster needs for cross-slot writes. %s",
+                        add->node.name, KW_MODULE_FIX);
+    return !required;
+}
+
+static bool check_new_node(struct addition *add, struct kw_cli_meta_link *link) {
+    unsigned self;
+    if (kw_cli_redis_node_check(&add->node) != 0) return false;
+    struct kw_topology *view = kw_cli_redis_node_topology(&add->node, &self, NULL);
+    if (view == NULL) return false;
+    bool good = role_check(add, view, self);
+    (void)snprintf(add->id, sizeof(add->id), "%s", view->nodes[self].id);
+    kw_topology_unref(view);
+    if (!good || add->has_role) return good;
+    redisReply *info = kw_cli_redis_node_text(&add->node, "INFO");
+    if (info == NULL) return false;
+    /* A new shard has keys before it has slots, while the first ones are migrating. */
+    bool is_member = kw_cli_cluster_by_id(&add->cluster, add->id) != NULL;
+    if (strstr(info->str, "\ndb0:") != NULL && !(is_member && add->primary == NULL)) {
+        kw_report_error("Node %s contains keys, but new nodes must be empty. %s", add->node.name,
+                        is_member ? "It is already in this cluster, and may be receiving slots. Pass another node."
+                                  : "If you do not need its data, run `FLUSHALL` on it.");
+        good = false;
+    }
+    good =
+        good && check_module(add, link, info->str) && (add->primary == NULL || check_against_primary(add, info->str));
+    freeReplyObject(info);
+    return good && check_access(add, link);
+}
+
+/* ---- Joining */
+
+/* Sends CLUSTER MEET to `node` until it knows the new node, or only once. Gossip would take seconds. */
+static bool introduce(const struct addition *add, const struct kw_cli_redis_node *node, bool waits) {
+    for (;;) {
+        int known = kw_cli_redis_node_reports(node, "CLUSTER NODES", add->id);
+        if (known != 0) return known > 0;
+        if (!kw_cli_redis_node_meet(node, &add->node)) return false;
+        if (!waits) return true;
+        if (!kw_cli_node_wait(add->deadline_ms, add->node.name, "to join the cluster")) return false;
+    }
+}
+
+/* Skips unreachable nodes other than the primary. They learn of the new node through gossip. */
+static bool introduce_to_all(const struct addition *add, bool waits) {
+    KW_REDIS_FOREACH (at, add->cluster.nodes) {
+        struct kw_cli_redis_node node;
+        if (!waits && kw_redis_map_int(at, "reachable", -1) == 0) continue;
+        if (strcmp(kw_redis_map_string(at, "id"), add->id) == 0) continue;
+        if (!open_node(&node, kw_redis_map_string(at, "address"), &add->options->login)) {
+            if (at == add->primary) return false;
+            continue;
+        }
+        bool good = introduce(add, &node, waits);
+        kw_cli_redis_node_close(&node);
+        if (!good) return false;
+    }
+    return true;
+}
+
+/* A handshake takes a few of the nodes' timer ticks, so all of them start before the first is awaited. */
+static bool join(const struct addition *add) {
+    return introduce_to_all(add, false) && introduce_to_all(add, true);
+}
+
+/* Retries CLUSTER REPLICATE, which fails until the new node knows its primary. */
+static bool start_replication(const struct addition *add) {
+    KW_ASSERT(add->primary != NULL && !add->has_role);
+    char error[256];
+    while (!kw_cli_link_succeeds(add->node.link, error, sizeof(error), "CLUSTER REPLICATE %s",
+                                 kw_redis_map_string(add->primary, "id"))) {
+        if (strstr(error, "Unknown node") == NULL) {
+            kw_report_error("CLUSTER REPLICATE failed on node %s: %s", add->node.name, error);
+            return false;
+        }
+        if (!kw_cli_node_wait(add->deadline_ms, add->node.name, "to discover its primary")) return false;
+    }
+    return true;
+}
+
+/* ---- Synchronizing */
+
+static bool wait_for_sync(const struct addition *add) {
+    uint64_t reported_ms = kw_clock_ms();
+    for (;;) {
+        redisReply *info = kw_cli_redis_node_text(&add->node, "INFO");
+        if (info == NULL) return false;
+        bool done = kw_redis_info_is(info->str, "master_link_status", "up") &&
+                    kw_redis_info_is(info->str, "master_sync_in_progress", "0") &&
+                    !kw_redis_info_is(info->str, "loading", "1");
+        long long bytes = kw_redis_info_number(info->str, "master_sync_read_bytes");
+        freeReplyObject(info);
+        if (done) return true;
+        if (kw_clock_ms() - reported_ms >= LOG_PROGRESS_MS) {
+            kw_report_progress("Node %s is synchronizing with %s: %lld MB received.", add->node.name,
+                               primary_address(add), bytes / MEGABYTE);
+            reported_ms = kw_clock_ms();
+        }
+        if (!kw_cli_node_wait(add->deadline_ms, add->node.name,
+                              "to synchronize with its primary (its log shows the progress)"))
+            return false;
+    }
+}
+
+/*
+ * A primary that has just joined rejects clients for 'cluster-node-timeout' (at most 5 s), in case it lost its slots
+ * while away. A new node has no slots, so this briefly lowers the setting. The command that restores it is already
+ * queued behind CLIENT PAUSE, so it runs even if this process dies.
+ */
+static void skip_rejoin_delay(const struct addition *add) {
+    enum { ROUNDS = 20, PAUSE_MS = 150 };
+    redisReply *timeout = setting_get(add, "cluster-node-timeout");
+    for (int round = 0; timeout != NULL && round < ROUNDS; round++) {
+        if (kw_cli_redis_node_reports(&add->node, "CLUSTER INFO", "cluster_state:ok") != 0) break;
+        redisContext *link = add->node.link;
+        redisAppendCommand(link, "CONFIG SET cluster-node-timeout 500");
+        redisAppendCommand(link, "CLIENT PAUSE %d ALL", PAUSE_MS);
+        redisAppendCommand(link, "CONFIG SET cluster-node-timeout %s", timeout->element[1]->str);
+        for (int i = 0; i < 3; i++) {
+            void *reply = NULL;
+            if (redisGetReply(link, &reply) == REDIS_OK) freeReplyObject(reply);
+        }
+    }
+    freeReplyObject(timeout);
+}
+
+/* Waits until the metadata leader, which polls the nodes, lists the new node in its role. */
+static bool wait_until_listed(struct addition *add, struct kw_cli_meta_link *link) {
+    struct kw_cli_cluster now = {0};
+    bool seen = false;
+    while (!seen) {
+        if (!kw_cli_cluster_read(&now, link, add->options->command)) break;
+        const redisReply *node = kw_cli_cluster_by_id(&now, add->id);
+        seen = node != NULL && kw_cli_cluster_is_primary(node) == (add->primary == NULL);
+        if (!seen && !kw_cli_node_wait(add->deadline_ms, add->node.name, "to appear in the metadata service")) break;
+    }
+    kw_cli_cluster_deinit(&now);
+    return seen;
+}
+
+/* Adds a primary without slots. Slots cannot be migrated to it until the metadata service lists it. */
+static bool add_primary(struct addition *add, struct kw_cli_meta_link *link) {
+    KW_ASSERT(add->primary == NULL);
+    if (!join(add)) return false;
+    skip_rejoin_delay(add);
+    if (!wait_until_listed(add, link)) return false;
+    kw_report_progress("Node %s joined the cluster.", add->node.name);
+    return true;
+}
+
+static bool add_replica(struct addition *add, struct kw_cli_meta_link *link) {
+    kw_report_progress("Adding node %s as a replica of %s...", add->node.name, primary_address(add));
+    if (!join(add) || (!add->has_role && !start_replication(add)) || !wait_for_sync(add) ||
+        !wait_until_listed(add, link))
+        return false;
+    bool in_sync = kw_cli_cluster_wait_in_sync(link, add->id);
+    kw_report_progress("Node %s is now a replica of %s%s.", add->node.name, primary_address(add),
+                       in_sync ? " and is in sync" : "");
+    return true;
+}
+
+static bool announce(const struct addition *add) {
+    const char *primary = add->primary != NULL ? primary_address(add) : add->options->replica_of;
+    return primary != NULL ? kw_cli_change("add node %s as a replica of %s", add->node.name, primary)
+                           : kw_cli_change("add node %s as the primary of a new shard", add->node.name);
+}
+
+int kw_cli_node_add(struct kw_cli_meta_link *link, const struct kw_cli_node_options *options) {
+    KW_ASSERT(!options->primary_is_planned || kw_cli_is_dry_run());
+    struct addition add = {.options = options, .deadline_ms = kw_clock_ms() + options->timeout_s * 1000ULL};
+    bool good = false;
+    if (!kw_cli_cluster_read(&add.cluster, link, options->command)) goto out;
+    if (options->replica_of != NULL && !options->primary_is_planned) {
+        add.primary = kw_cli_cluster_require_primary(&add.cluster, options->replica_of);
+        if (add.primary == NULL) goto out;
+    }
+    if (!open_node(&add.node, options->address, &options->login)) goto out;
+    good = check_new_node(&add, link);
+    if (good && announce(&add)) good = add.primary != NULL ? add_replica(&add, link) : add_primary(&add, link);
+    kw_cli_redis_node_close(&add.node);
+out:
+    kw_cli_cluster_deinit(&add.cluster);
+    return good ? KW_EXIT_OK : KW_EXIT_FAILED;
+}
+
+/* ---- Checks before removing */
+
+/* Returns the number of other reachable replicas in the node's shard. */
+static unsigned count_other_replicas(const struct kw_cli_cluster *cluster, const redisReply *node) {
+    unsigned count = 0;
+    KW_REDIS_FOREACH (other, cluster->nodes) {
+        bool sibling = strcmp(kw_redis_map_string(other, "primary"), kw_redis_map_string(node, "primary")) == 0;
+        count += other != node && sibling && !kw_cli_cluster_is_primary(other) &&
+                 kw_redis_map_int(other, "failed", 0) == 0 && kw_redis_map_int(other, "reachable", -1) != 0;
+    }
+    return count;
+}
+
+/* A node can take over the address of one that is down. Returns true if `name` can mean only `node`. */
+static bool is_unambiguous(const struct kw_cli_cluster *cluster, const redisReply *node, const char *name) {
+    const char *address = kw_redis_map_string(node, "address");
+    if (kw_cli_cluster_by_id(cluster, name) == node) return true;
+    KW_REDIS_FOREACH (other, cluster->nodes) {
+        if (other == node || strcmp(kw_redis_map_string(other, "address"), address) != 0) continue;
+        kw_report_error("Cannot remove node %s: nodes %.8s and %.8s are both listed at that address. Pass the ID "
+                        "instead. Run `keyway-cli status` to see which one is unreachable.",
+                        address, kw_redis_map_string(node, "id"), kw_redis_map_string(other, "id"));
+        return false;
+    }
+    return true;
+}
+
+static bool can_remove(const struct kw_cli_cluster *cluster, const redisReply *node, bool yes) {
+    const char *address = kw_redis_map_string(node, "address");
+    long long slots = kw_redis_map_int(node, "slots", 0);
+    const redisReply *primary = kw_cli_cluster_primary(cluster, node);
+    if (slots > 0) {
+        kw_report_error("Cannot remove node %s: it is a primary with %lld slot%s. Promote one of its replicas with "
+                        "`keyway-cli failover %s`, or migrate its slots first.",
+                        address, slots, KW_CLI_PLURAL(slots), address);
+        return false;
+    }
+    const redisReply *replica = kw_cli_cluster_replica_of(cluster, node);
+    if (replica != NULL) {
+        kw_report_error("Node %s is still a replica of %s. Remove the replica first, or remove both with `keyway-cli "
+                        "shard remove`.",
+                        kw_redis_map_string(replica, "address"), address);
+        return false;
+    }
+    if (yes || primary == node || primary == NULL || count_other_replicas(cluster, node) > 0) return true;
+    kw_report_error(
+        "Node %s is the last replica of %s. Without it, the shard cannot fail over. Pass --yes to remove it anyway.",
+        address, kw_redis_map_string(primary, "address"));
+    return false;
+}
+
+/* Returns true if any node accepts the credentials. Otherwise, retrying would not help. */
+static bool can_log_in(const struct kw_cli_cluster *cluster, const struct kw_cli_login *login) {
+    KW_REDIS_FOREACH (at, cluster->nodes) {
+        struct kw_cli_redis_node node;
+        unsigned self;
+        if (kw_redis_map_int(at, "reachable", -1) == 0) continue;
+        if (!open_node(&node, kw_redis_map_string(at, "address"), login)) continue;
+        struct kw_topology *view = kw_cli_redis_node_topology(&node, &self, NULL);
+        bool responded = view != NULL;
+        kw_topology_unref(view);
+        kw_cli_redis_node_close(&node);
+        if (responded) return true;
+    }
+    kw_report_error("Cannot remove the node: no Redis node in the cluster is accessible. Run `keyway-cli status`.");
+    return false;
+}
+
+/* ---- Removal */
+
+static bool has_subscribers(redisContext *link) {
+    redisReply *channels = kw_cli_link_command(link, "PUBSUB CHANNELS");
+    bool any = kw_redis_len(channels) > 0;
+    freeReplyObject(channels);
+    return any || kw_cli_link_number(link, "PUBSUB NUMPAT", 0) > 0;
+}
+
+static long long count_published(redisContext *link) {
+    redisReply *stats = kw_cli_link_command(link, "INFO commandstats");
+    const char *at = kw_redis_info_find(kw_redis_string(stats), "cmdstat_publish");
+    long long count = at != NULL ? strtoll(at + strlen("calls="), NULL, 10) : 0;
+    freeReplyObject(stats);
+    return count;
+}
+
+/*
+ * A node that has just lost its slots may still carry the proxies' channels, because it does not redirect PUBLISH or
+ * SUBSCRIBE. Once it is forgotten, no message reaches it or leaves it.
+ */
+static void wait_for_pubsub_to_leave(const char *address, const struct kw_cli_login *login) {
+    struct kw_cli_redis_node node;
+    if (!open_node(&node, address, login)) return;
+    uint64_t deadline_ms = kw_clock_ms() + PUBSUB_MS, quiet_ms = 0;
+    for (long long before = 0; kw_clock_ms() < deadline_ms; kw_process_pause_ms(PUBSUB_POLL_MS)) {
+        long long published = count_published(node.link);
+        if (published != before) quiet_ms = kw_clock_ms() + PUBSUB_QUIET_MS;
+        before = published;
+        if (kw_clock_ms() >= quiet_ms && !has_subscribers(node.link)) break;
+    }
+    kw_cli_redis_node_close(&node);
+}
+
+/* Sends CLUSTER FORGET to one node. Returns false if it is unreachable or rejects the command. */
+static bool forget_at(const redisReply *at, const struct kw_cli_login *login, const char *id) {
+    KW_ASSERT(!kw_cli_is_dry_run());
+    char error[256];
+    struct kw_cli_redis_node node;
+    if (!open_node(&node, kw_redis_map_string(at, "address"), login)) return false;
+    bool good = kw_cli_link_succeeds(node.link, error, sizeof(error), "CLUSTER FORGET %s", id) ||
+                strstr(error, "Unknown node") != NULL;
+    if (!good) kw_report_error("CLUSTER FORGET failed on node %s: %s", node.name, error);
+    kw_cli_redis_node_close(&node);
+    return good;
+}
+
+static unsigned forget_everywhere(const struct kw_cli_cluster *cluster, const struct kw_cli_login *login,
+                                  const char *id) {
+    unsigned missed = 0;
+    KW_REDIS_FOREACH (at, cluster->nodes) {
+        if (strcmp(kw_redis_map_string(at, "id"), id) != 0) missed += !forget_at(at, login, id);
+    }
+    return missed;
+}
+
+/*
+ * Another server may have taken over a dead node's address. Resetting that is safe only if it is alone with no slots.
+ */
+static bool may_be_reset(struct kw_cli_redis_node *node, const char *id) {
+    unsigned self;
+    struct kw_topology *view = kw_cli_redis_node_topology(node, &self, NULL);
+    if (view == NULL) return false;
+    bool may = strcmp(view->nodes[self].id, id) == 0 || (view->node_count == 1 && view->nodes[self].slot_count == 0);
+    if (!may)
+        kw_report_progress("A different node is now running at %s (ID %s). It was not reset.", node->name,
+                           view->nodes[self].id);
+    kw_topology_unref(view);
+    return may;
+}
+
+/* A reset empties only the memory. The keys would return from the AOF or RDB file, even after the node has been reused.
+ */
+static bool finish_reset(const struct kw_cli_redis_node *node) {
+    char error[256];
+    bool released = kw_cli_redis_node_release(node);
+    if (kw_cli_link_succeeds(node->link, error, sizeof(error), "FLUSHALL")) return released;
+    kw_report_error(
+        "FLUSHALL failed on node %s (%s), so a restart may bring back its old keys. Empty its data directory "
+        "before you reuse it.",
+        node->name, error);
+    return false;
+}
+
+enum reset_result { RESET_FAILED, RESET_DONE, RESET_INCOMPLETE };
+
+/* Empties the node and gives it a new ID, so that it can be reused. A NULL `id` skips the identity check. */
+static enum reset_result reset(const char *address, const char *id, const struct kw_cli_login *login) {
+    KW_ASSERT(!kw_cli_is_dry_run());
+    char error[256];
+    struct kw_cli_redis_node node;
+    enum reset_result result = RESET_FAILED;
+    if (!open_node(&node, address, login)) return result;
+    if (id == NULL || may_be_reset(&node, id)) {
+        if (kw_cli_link_succeeds(node.link, error, sizeof(error), "CLUSTER RESET HARD"))
+            result = finish_reset(&node) ? RESET_DONE : RESET_INCOMPLETE;
+        else
+            kw_report_error("CLUSTER RESET failed on node %s: %s", node.name, error);
+    }
+    kw_cli_redis_node_close(&node);
+    return result;
+}
+
+/* Resumes a removal that was interrupted after CLUSTER FORGET but before the reset. */
+static int resume_removal(const struct kw_cli_node_options *options, const struct kw_cli_cluster *cluster) {
+    struct kw_cli_redis_node node;
+    unsigned self;
+    if (!open_node(&node, options->address, &options->login)) return KW_EXIT_FAILED;
+    struct kw_topology *view = kw_cli_redis_node_topology(&node, &self, NULL);
+    bool ours = view != NULL && kw_cli_cluster_overlaps(cluster, view, self);
+    const redisReply *listed = view != NULL ? kw_cli_cluster_by_id(cluster, view->nodes[self].id) : NULL;
+    kw_topology_unref(view);
+    kw_cli_redis_node_close(&node);
+    if (listed != NULL) { /* a reset would skip the checks, and leave the node in the cluster */
+        kw_report_error("Cannot remove node %s: the cluster knows it as %s. Pass that address.", options->address,
+                        kw_redis_map_string(listed, "address"));
+        return KW_EXIT_FAILED;
+    }
+    if (ours && !kw_cli_change(KW_CLI_NODE_REMOVAL, options->address)) return KW_EXIT_OK;
+    enum reset_result result = ours ? reset(options->address, NULL, &options->login) : RESET_FAILED;
+    if (result != RESET_FAILED) {
+        kw_report_progress("Removed node %s from the cluster and deleted its data. You can stop its process.",
+                           options->address);
+        return result == RESET_DONE ? KW_EXIT_OK : KW_EXIT_FAILED;
+    }
+    if (!ours) kw_report_error("Cannot remove node %s: it is not part of the cluster.", options->address);
+    return KW_EXIT_FAILED;
+}
+
+/* Repeats CLUSTER FORGET, for nodes that were unreachable or have rediscovered the node. */
+static void forget_again(const struct kw_cli_cluster *now, const struct kw_cli_login *login, const char *id) {
+    KW_REDIS_FOREACH (at, now->nodes) {
+        if (kw_redis_map_int(at, "reachable", 0) == 1 && strcmp(kw_redis_map_string(at, "id"), id) != 0)
+            (void)forget_at(at, login, id);
+    }
+}
+
+/*
+ * Waits until the metadata service no longer lists the node. If the node was unreachable and comes back, resets it. It
+ * may have reintroduced itself by then, so CLUSTER FORGET is repeated periodically.
+ */
+static bool wait_until_unlisted(struct kw_cli_meta_link *link, const struct kw_cli_node_options *options,
+                                const char *id, enum reset_result *emptied) {
+    uint64_t deadline_ms = kw_clock_ms() + options->timeout_s * 1000ULL;
+    struct kw_cli_cluster now = {0};
+    bool gone = false;
+    for (uint64_t retry_ms = kw_clock_ms() + FORGET_RETRY_MS, reset_ms = 0; !gone;) {
+        if (!kw_cli_cluster_read(&now, link, "node remove")) break;
+        const redisReply *node = kw_cli_cluster_by_id(&now, id);
+        gone = node == NULL;
+        if (!gone && *emptied == RESET_FAILED && kw_redis_map_int(node, "reachable", 0) == 1 &&
+            kw_clock_ms() >= reset_ms) {
+            *emptied = reset(kw_redis_map_string(node, "address"), id, &options->login);
+            reset_ms = kw_clock_ms() + FORGET_RETRY_MS;
+        }
+        if (!gone && kw_clock_ms() >= retry_ms) {
+            forget_again(&now, &options->login, id);
+            retry_ms = kw_clock_ms() + FORGET_RETRY_MS;
+        }
+        if (!gone && !kw_cli_node_wait(deadline_ms, options->address, "to be removed from the metadata service")) break;
+    }
+    kw_cli_cluster_deinit(&now);
+    return gone;
+}
+
+/* Valkey reconnects to lost peers automatically, so the node may have rejoined under its new ID. Removes it again. */
+static bool remove_if_rejoined(struct kw_cli_meta_link *link, const struct kw_cli_node_options *options,
+                               const struct kw_cli_cluster *before, const char *address) {
+    struct kw_cli_cluster now = {0};
+    bool good = kw_cli_cluster_read(&now, link, "node remove");
+    const redisReply *back = good ? kw_cli_cluster_find(&now, address) : NULL;
+    if (back != NULL && kw_cli_cluster_by_id(before, kw_redis_map_string(back, "id")) == NULL) {
+        (void)forget_everywhere(&now, &options->login, kw_redis_map_string(back, "id"));
+        enum reset_result emptied = reset(address, kw_redis_map_string(back, "id"), &options->login);
+        good = wait_until_unlisted(link, options, kw_redis_map_string(back, "id"), &emptied);
+    }
+    kw_cli_cluster_deinit(&now);
+    return good;
+}
+
+static int remove_node(struct kw_cli_meta_link *link, const struct kw_cli_node_options *options,
+                       const struct kw_cli_cluster *cluster, const redisReply *node) {
+    const char *address = kw_redis_map_string(node, "address");
+    const char *id = kw_redis_map_string(node, "id");
+    if (!kw_cli_change(KW_CLI_NODE_REMOVAL, address)) return KW_EXIT_OK;
+    if (kw_redis_map_int(node, "reachable", -1) != 0) wait_for_pubsub_to_leave(address, &options->login);
+    unsigned missed = forget_everywhere(cluster, &options->login, id);
+    enum reset_result emptied = reset(address, id, &options->login);
+    if (!wait_until_unlisted(link, options, id, &emptied)) return KW_EXIT_FAILED;
+    if (emptied != RESET_FAILED && !remove_if_rejoined(link, options, cluster, address)) return KW_EXIT_FAILED;
+    if (emptied != RESET_FAILED)
+        kw_report_progress("Removed node %s from the cluster and deleted its data. You can stop its process.", address);
+    else
+        kw_report_progress("Removed node %s from the cluster, but could not reset it. Before you reuse it, empty its "
+                           "data directory, but only if the cluster configuration file there still has the ID %s as "
+                           "'myself'. Then run `keyway-cli detach --nodes %s` to restore its settings.",
+                           address, id, address);
+    if (missed > 0)
+        kw_report_error("Warning: CLUSTER FORGET did not succeed on %u node%s, so the removed node may reappear. If it "
+                        "does, remove it again.",
+                        missed, KW_CLI_PLURAL(missed));
+    return emptied == RESET_INCOMPLETE ? KW_EXIT_FAILED : KW_EXIT_OK;
+}
+
+int kw_cli_node_remove(struct kw_cli_meta_link *link, const struct kw_cli_node_options *options) {
+    struct kw_cli_cluster cluster = {0};
+    int code = KW_EXIT_FAILED;
+    if (kw_cli_cluster_read(&cluster, link, "node remove")) {
+        const redisReply *node = kw_cli_cluster_find(&cluster, options->address);
+        if (node == NULL)
+            code = resume_removal(options, &cluster);
+        else if (is_unambiguous(&cluster, node, options->address) && can_remove(&cluster, node, options->yes) &&
+                 can_log_in(&cluster, &options->login))
+            code = remove_node(link, options, &cluster, node);
+    }
+    kw_cli_cluster_deinit(&cluster);
+    return code;
+}
+
+/* ---- Command */
 
 enum { DEFAULT_TIMEOUT_S = 600, TIMEOUT_MAX_S = 86400 };
 enum { ON_ADD = 1, ON_REMOVE = 2 };
@@ -32,28 +676,23 @@ bool kw_cli_node_wait(uint64_t deadline_ms, const char *address, const char *wha
     return false;
 }
 
-static bool is_add(const struct kw_cli_context *cli) {
-    return strcmp(cli->command, "node add") == 0;
-}
-
-static bool check(struct kw_cli_context *cli) {
-    if (cli->arg_count == 1 && (!is_add(cli) || request.replica_of != NULL)) return true;
-    kw_report_error("Missing or unexpected arguments. Usage: `keyway-cli %s HOST:PORT%s`.", cli->command,
-                    is_add(cli) ? " --replica-of NODE" : "");
-    return false;
+static bool check_add(struct kw_cli_context *cli KW_UNUSED) {
+    if (request.replica_of == NULL)
+        kw_report_error("Missing primary. Usage: `keyway-cli node add HOST:PORT --replica-of NODE`.");
+    return request.replica_of != NULL;
 }
 
 static int run(struct kw_cli_context *cli) {
     request.command = cli->command;
     request.address = cli->args[0];
     request.login = cli->login;
-    return is_add(cli) ? kw_cli_node_add(cli->meta, &request) : kw_cli_node_remove(cli->meta, &request);
+    return request.replica_of != NULL ? kw_cli_node_add(cli->meta, &request) : kw_cli_node_remove(cli->meta, &request);
 }
 
 static const struct kw_cli_command actions[] = {
-    {"add", run, ON_ADD, .max_args = KW_CLI_ANY_ARGS,
+    {"add", run, ON_ADD, .check = check_add, .min_args = 1, .max_args = 1, .synopsis = "HOST:PORT --replica-of NODE",
      .interrupted = "The node may have joined the cluster, and may still be synchronizing. " KW_CLI_RUN_AGAIN},
-    {"remove", run, ON_REMOVE, .max_args = KW_CLI_ANY_ARGS,
+    {"remove", run, ON_REMOVE, .min_args = 1, .max_args = 1, .synopsis = "HOST:PORT",
      .interrupted = "Some nodes may still know the node, which may still have its data. " KW_CLI_RUN_AGAIN},
     {0},
 };
@@ -62,8 +701,6 @@ const struct kw_cli_command kw_cli_command_node = {
     .name = "node",
     .server = KW_CLI_SERVER_NODE,
     .options = options,
-    .check = check,
     .needs = KW_CLI_LOGIN | KW_CLI_META,
     .actions = actions,
-    .action_error = KW_CLI_LIST,
 };

@@ -26,9 +26,6 @@ struct kw_cli_node_options {
 int kw_cli_node_add(struct kw_cli_meta_link *link, const struct kw_cli_node_options *options);
 int kw_cli_node_remove(struct kw_cli_meta_link *link, const struct kw_cli_node_options *options);
 
-/* Returns the cluster bus port of node `id` from its own CLUSTER NODES output, or 0 if it is missing. */
-unsigned kw_cli_node_bus_port(const char *text, const char *id);
-
 /* Sleeps before the next poll. After the deadline, reports a timeout waiting for `what` and returns false. */
 bool kw_cli_node_wait(uint64_t deadline_ms, const char *address, const char *what);
 

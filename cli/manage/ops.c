@@ -3,10 +3,9 @@
 #include <string.h>
 
 #include "cli/lib/command.h"
-#include "cli/lib/json.h"
+#include "cli/lib/format.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
-#include "cli/lib/table.h"
 #include "cli/manage/migration.h"
 #include "cluster/redis_reply.h"
 
@@ -111,6 +110,5 @@ const struct kw_cli_command kw_cli_command_ops = {
     .options = options,
     .needs = KW_CLI_META,
     .actions = actions,
-    .action_error = KW_CLI_LIST,
     .action_anywhere = true,
 };

@@ -7,7 +7,7 @@
 
 #include "cli/inspect/status.h"
 #include "cli/lib/command.h"
-#include "cli/lib/json.h"
+#include "cli/lib/format.h"
 #include "cli/lib/link.h"
 #include "cli/lib/process.h"
 #include "cli/lib/report.h"
@@ -64,8 +64,7 @@ static bool responds(const redisReply *proxy) {
 static int remove_id(struct kw_cli_context *cli, const char *id) {
     if (!kw_cli_change("remove the registration of proxy %s", id)) return KW_EXIT_OK;
     redisReply *reply = kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, "PROXY", "REMOVE", id, NULL);
-    if (reply == NULL) return kw_cli_meta_failed(cli->meta, cli->command);
-    freeReplyObject(reply);
+    if (!kw_cli_meta_succeeded(cli, reply)) return KW_EXIT_FAILED;
     (void)printf("Proxy %s is no longer registered.\n", id);
     return KW_EXIT_OK;
 }
@@ -119,7 +118,7 @@ static bool address_check(struct kw_cli_context *cli) {
 static int upgrade(struct kw_cli_context *cli) {
     if (!kw_cli_change("run a hot restart of proxy %s", cli->args[0])) return KW_EXIT_OK;
     /* The proxy limits the wait itself, with 'hot-restart-timeout'. */
-    (void)redisSetTimeout(cli->proxy, (struct timeval){.tv_sec = UPGRADE_TIMEOUT_S});
+    kw_cli_link_set_timeout(cli->proxy, UPGRADE_TIMEOUT_S * 1000ULL);
     redisReply *reply = kw_cli_link_command(cli->proxy, "KEYWAY UPGRADE");
     long long pid = kw_redis_map_int(reply, "pid", 0);
     if (pid > 0) {
@@ -158,6 +157,7 @@ static bool drain_check(struct kw_cli_context *cli) {
 }
 
 static bool drain_start(struct kw_cli_context *cli, char error[ERROR_SIZE]) {
+    KW_ASSERT(!kw_cli_is_dry_run() && !drain_options.cancel);
     char delay[24] = "", format[64];
     if (drain_options.has_delay) (void)snprintf(delay, sizeof(delay), " DELAY %u", drain_options.delay_s);
     (void)snprintf(format, sizeof(format), "KEYWAY DRAIN START%s%s", delay,

@@ -3,20 +3,144 @@
  * this command measures each slot, builds the plan, and submits it with KEYWAY RESHARD SLOTS.
  */
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "cli/inspect/proxy_reports.h"
 #include "cli/lib/cluster.h"
 #include "cli/lib/command.h"
+#include "cli/lib/format.h"
 #include "cli/lib/node_pool.h"
 #include "cli/lib/report.h"
-#include "cli/lib/table.h"
 #include "cli/lib/url.h"
 #include "cli/manage/migration.h"
-#include "cli/manage/slot_costs.h"
 #include "cluster/migration/rebalance.h"
 #include "cluster/redis_reply.h"
+#include "lua/scripts/embedded.h"
+
+/* ---- Measuring the slots */
+
+/*
+ * Keys and bytes come from a script that runs on all primaries in parallel. Each call measures a small batch of slots,
+ * so no node blocks for long.
+ *
+ * Load comes from the proxies' samples of key accesses. CLUSTER SLOT-STATS is no substitute: older servers lack it, and
+ * it charges no CPU time for a script without a shebang (findings/slot-stats-miss-scripts.sh).
+ */
+
+enum cost { COST_SLOTS, COST_KEYS, COST_BYTES, COST_LOAD, COSTS };
+
+enum { BATCH = 64, SAMPLES_MIN = 100 };
+enum { SHARD_SAMPLES_PRECISE = 1600 }; /* with fewer per shard, the sampling error exceeds the tolerance of 10% */
+
+struct batch {
+    unsigned at, count;
+    unsigned slots[BATCH];
+};
+
+static bool batch_send(struct kw_cli_node_pool *pool, unsigned shard, struct batch *batch, const char *sample_size) {
+    KW_ASSERT(shard < pool->shard_count);
+    char numbers[BATCH][8];
+    const char *argv[BATCH + 4] = {"EVAL", kw_lua_checks_slot_costs, "0", sample_size};
+    struct kw_cli_pool_node *node = &pool->nodes[pool->primaries[shard]];
+    batch->count = 0;
+    for (; batch->at < KW_SLOT_COUNT && batch->count < BATCH; batch->at++) {
+        if (pool->topology->owner[batch->at] != (int)pool->primaries[shard]) continue;
+        (void)snprintf(numbers[batch->count], sizeof(numbers[0]), "%u", batch->at);
+        argv[4 + batch->count] = numbers[batch->count];
+        batch->slots[batch->count++] = batch->at;
+    }
+    if (batch->count == 0 || node->link == NULL) return false;
+    (void)redisAppendCommandArgv(node->link, (int)(4 + batch->count), argv, NULL);
+    kw_cli_pool_node_flush(node);
+    return true;
+}
+
+static bool batch_read(struct kw_cli_node_pool *pool, unsigned shard, const struct batch *batch, uint64_t *costs) {
+    struct kw_cli_pool_node *node = &pool->nodes[pool->primaries[shard]];
+    redisReply *reply = kw_cli_pool_node_reply(node);
+    bool good = kw_redis_len(reply) == batch->count;
+    for (unsigned i = 0; good && i < batch->count; i++)
+        costs[batch->slots[i]] = (uint64_t)kw_redis_int(kw_redis_at(reply, i), 0);
+    if (!good && reply != NULL)
+        kw_report_error("Cannot count the keys on node %s: %s", node->topo->addr,
+                        kw_redis_error(reply, "unexpected reply"));
+    freeReplyObject(reply);
+    return good;
+}
+
+static bool measure_keys(struct kw_cli_node_pool *pool, const char *sample_size, uint64_t *costs) {
+    struct batch *batches = kw_calloc(pool->shard_count + 1, sizeof(*batches));
+    bool *sent = kw_calloc(pool->shard_count + 1, sizeof(*sent));
+    bool good = true;
+    for (bool more = true; more && good;) {
+        more = false;
+        for (unsigned i = 0; i < pool->shard_count; i++) {
+            sent[i] = batch_send(pool, i, &batches[i], sample_size);
+            more = more || sent[i];
+        }
+        for (unsigned i = 0; i < pool->shard_count; i++)
+            good = (!sent[i] || batch_read(pool, i, &batches[i], costs)) && good;
+    }
+    kw_free(batches);
+    kw_free(sent);
+    return good;
+}
+
+/* ---- Load */
+
+struct load {
+    struct kw_slot_costs *costs; /* borrowed; in accesses per 1,000 seconds */
+    double samples, total, variance;
+};
+
+/* The proxies report on periods of different lengths, so a sample of one that has just started weighs more. */
+static void add_load(void *ctx, const redisReply *row) {
+    struct load *load = ctx;
+    long long slot = kw_redis_map_int(row, "slot", -1), uses = kw_redis_map_int(row, "uses", 0);
+    long long samples = kw_redis_map_int(row, "samples", 0), period_ms = kw_redis_map_int(row, "period_ms", 0);
+    if (slot < 0 || slot >= KW_SLOT_COUNT || uses <= 0 || samples <= 0 || period_ms <= 0) return;
+    double rate = (double)uses * 1e6 / (double)period_ms;
+    load->costs->slots[slot] += (uint64_t)rate;
+    load->samples += (double)samples;
+    load->total += rate;
+    load->variance += rate * rate / (double)samples;
+}
+
+static bool measure_load(struct kw_cli_node_pool *pool, struct kw_slot_costs *costs) {
+    struct load load = {.costs = costs};
+    unsigned missing, responded = kw_cli_hot_query(pool, NULL, "HOTSLOTS", KW_SLOT_COUNT, add_load, &load, &missing);
+    if (missing > 0 || responded == 0) {
+        kw_report_error("Cannot rebalance by load: it needs the samples of every proxy. No slots were migrated. Check "
+                        "the proxies with `keyway-cli status`. A dead proxy is listed for 30 seconds.");
+        return false;
+    }
+    if (load.samples < SAMPLES_MIN) {
+        kw_report_error("Cannot rebalance by load: the proxies are almost idle. Try again under typical load, or pass "
+                        "--by keys or --by bytes.");
+        return false;
+    }
+    if (load.samples < (double)pool->shard_count * SHARD_SAMPLES_PRECISE)
+        kw_report_progress("The proxies have only %.0f samples, so the plan corrects only large differences in load.",
+                           load.samples);
+    costs->sample = (uint64_t)(load.variance / load.total);
+    return true;
+}
+
+/*
+ * Fills in the zeroed `costs`. Load is the rate of key accesses in the last minute, and bytes are estimated from a few
+ * keys of each slot. Returns false after reporting an error, such as an unreachable primary or proxy.
+ */
+static bool measure_costs(struct kw_cli_node_pool *pool, enum cost metric, struct kw_slot_costs *costs) {
+    KW_ASSERT(metric != COST_SLOTS); /* the metadata leader plans that */
+    bool good = metric == COST_LOAD ? measure_load(pool, costs)
+                                    : measure_keys(pool, metric == COST_BYTES ? "10" : "0", costs->slots);
+    return !kw_cli_node_pool_report_unreachable(pool) && good;
+}
+
+/* ---- Command line */
 
 enum { WEIGHTS_MAX = KW_TOPO_NODES_MAX };
 
@@ -24,11 +148,11 @@ static const struct {
     const char *name;
     const char *title; /* column title */
     unsigned percent;  /* tolerated deviation from a shard's share, since measurements vary */
-} costs_table[KW_CLI_COSTS] = {
-    [KW_CLI_COST_SLOTS] = {"slots", ">SLOTS", 0},
-    [KW_CLI_COST_KEYS] = {"keys", ">KEYS", 2},
-    [KW_CLI_COST_BYTES] = {"bytes", ">BYTES", 2},
-    [KW_CLI_COST_LOAD] = {"load", ">LOAD", 10},
+} costs_table[COSTS] = {
+    [COST_SLOTS] = {"slots", ">SLOTS", 0},
+    [COST_KEYS] = {"keys", ">KEYS", 2},
+    [COST_BYTES] = {"bytes", ">BYTES", 2},
+    [COST_LOAD] = {"load", ">LOAD", 10},
 };
 
 struct weight {
@@ -39,17 +163,15 @@ struct weight {
 };
 
 static struct {
-    enum kw_cli_cost by;
+    enum cost by;
     struct weight weights[WEIGHTS_MAX];
     unsigned weight_count;
 } request;
 
-/* ---- Command line */
-
 static bool parse_metric(const char *value) {
-    for (unsigned i = 0; i < KW_CLI_COSTS; i++) {
+    for (unsigned i = 0; i < COSTS; i++) {
         if (strcmp(value, costs_table[i].name) != 0) continue;
-        request.by = (enum kw_cli_cost)i;
+        request.by = (enum cost)i;
         return true;
     }
     kw_report_error("Invalid --by value '%s'. Use slots, keys, bytes or load.", value);
@@ -108,37 +230,24 @@ static int by_slots(struct kw_cli_meta_link *link, const struct kw_cli_context *
 
 struct plan {
     struct kw_rebalance_shard *shards; /* owned; the IDs are borrowed from the cluster */
-    const char **addresses;            /* owned; the primaries' addresses, borrowed from the cluster */
     unsigned count;
     struct kw_slot_costs costs;
     struct kw_migration_op op; /* owned */
 };
 
 /* Sorts the shards by their lowest slots, with those that have no slots last. */
-static void shards_sort(struct plan *plan) {
-    for (unsigned i = 1; i < plan->count; i++) {
-        for (unsigned j = i;
-             j > 0 && kw_slot_set_next(&plan->shards[j].slots, 0) < kw_slot_set_next(&plan->shards[j - 1].slots, 0);
-             j--) {
-            struct kw_rebalance_shard shard = plan->shards[j];
-            const char *address = plan->addresses[j];
-            plan->shards[j] = plan->shards[j - 1];
-            plan->addresses[j] = plan->addresses[j - 1];
-            plan->shards[j - 1] = shard;
-            plan->addresses[j - 1] = address;
-        }
-    }
+static int by_first_slot(const void *a, const void *b) {
+    const struct kw_rebalance_shard *one = a, *other = b;
+    int difference = (int)kw_slot_set_next(&one->slots, 0) - (int)kw_slot_set_next(&other->slots, 0);
+    return difference != 0 ? difference : strcmp(one->id, other->id);
 }
 
 static void collect_shards(struct plan *plan, const struct kw_cli_cluster *cluster,
                            const struct kw_topology *topology) {
-    size_t capacity = kw_redis_len(cluster->nodes) + 1;
-    plan->shards = kw_calloc(capacity, sizeof(*plan->shards));
-    plan->addresses = (const char **)kw_calloc(capacity, sizeof(*plan->addresses));
+    plan->shards = kw_calloc(kw_redis_len(cluster->nodes) + 1, sizeof(*plan->shards));
     KW_REDIS_FOREACH (node, cluster->nodes) {
         if (!kw_cli_cluster_is_primary(node) || kw_redis_map_int(node, "failed", 0) != 0) continue;
-        struct kw_rebalance_shard *shard = &plan->shards[plan->count];
-        plan->addresses[plan->count++] = kw_redis_map_string(node, "address");
+        struct kw_rebalance_shard *shard = &plan->shards[plan->count++];
         shard->id = kw_redis_map_string(node, "id");
         int index = kw_topology_find_id(topology, shard->id);
         for (unsigned slot = 0; slot < KW_SLOT_COUNT && index >= 0; slot++) {
@@ -147,7 +256,7 @@ static void collect_shards(struct plan *plan, const struct kw_cli_cluster *clust
             shard->count++;
         }
     }
-    shards_sort(plan);
+    qsort(plan->shards, plan->count, sizeof(*plan->shards), by_first_slot);
 }
 
 static bool apply_weights(struct plan *plan, const struct kw_cli_context *cli) {
@@ -182,17 +291,19 @@ static void shares_print(const struct plan *plan, const struct kw_cli_cluster *c
             if (strcmp(leg->to, plan->shards[i].id) == 0) after += cost_of(plan, &leg->slots);
             if (strcmp(leg->from, plan->shards[i].id) == 0) after -= cost_of(plan, &leg->slots);
         }
-        size_t number = kw_cli_shard_number(kw_cli_cluster_by_id(cluster, plan->shards[i].id));
+        const redisReply *primary = kw_cli_cluster_by_id(cluster, plan->shards[i].id);
+        size_t number = kw_cli_shard_number(primary);
         kw_cli_table_format(&table, number > 0 ? "%zu" : "new", number);
-        kw_cli_table_text(&table, plan->addresses[i]);
-        kw_cli_table_format(&table, "%.1f%%", all > 0 ? 100.0 * (double)now / (double)all : 0.0);
-        kw_cli_table_format(&table, "%.1f%%", all > 0 ? 100.0 * (double)after / (double)all : 0.0);
+        kw_cli_table_text(&table, kw_redis_map_string(primary, "address"));
+        kw_cli_table_format(&table, "%.1f%%", kw_cli_amount_percent(now, all));
+        kw_cli_table_format(&table, "%.1f%%", kw_cli_amount_percent(after, all));
     }
     kw_cli_table_output(&table, 0);
     (void)puts("");
 }
 
 static int plan_run(struct kw_cli_meta_link *link, const struct kw_cli_context *cli, const struct plan *plan) {
+    KW_ASSERT(plan->op.transfer_count > 0);
     const struct kw_migration_op *op = &plan->op;
     struct kw_str *ranges = kw_calloc(op->transfer_count + 1, sizeof(*ranges));
     kw_cli_migration.count = 0;
@@ -235,11 +346,10 @@ static int by_costs(struct kw_cli_node_pool *pool, const struct kw_cli_context *
     KW_ASSERT(pool->topology != NULL);
     if (cli->json) kw_report_reserve_output();
     collect_shards(plan, &cli->cluster, pool->topology);
-    if (apply_weights(plan, cli) && kw_cli_slot_costs(pool, request.by, &plan->costs))
+    if (apply_weights(plan, cli) && measure_costs(pool, request.by, &plan->costs))
         code = run_migrations(pool->meta, cli, plan);
     kw_migration_op_deinit(&plan->op);
     kw_free(plan->shards);
-    kw_free((void *)plan->addresses);
     kw_free(plan);
     return code;
 }
@@ -247,7 +357,7 @@ static int by_costs(struct kw_cli_node_pool *pool, const struct kw_cli_context *
 /* ---- Command */
 
 static int run(struct kw_cli_context *cli) {
-    bool by_count = request.by == KW_CLI_COST_SLOTS;
+    bool by_count = request.by == COST_SLOTS;
     int code = KW_EXIT_FAILED;
     if (by_count)
         code = by_slots(cli->meta, cli);

@@ -5,7 +5,7 @@
  */
 #include "cli/inspect/status.h"
 #include "cli/lib/command.h"
-#include "cli/lib/json.h"
+#include "cli/lib/format.h"
 #include "cli/lib/redis_node.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
@@ -184,5 +184,4 @@ const struct kw_cli_command kw_cli_command_shard = {
     .options = options_table,
     .needs = KW_CLI_LOGIN | KW_CLI_META,
     .actions = actions,
-    .action_error = KW_CLI_LIST_AND_REFER_TO_HELP,
 };

@@ -30,7 +30,6 @@ cli/lib
 cli/inspect
 cli/manage
 cli/local cli/lock cli/doctor
-cli/families
 cli/import
 cli/export cli/backup
 cli

@@ -560,7 +560,7 @@ class Errors(LocalTest):
         self.assertFailure(local.run("down", "--wipe=1"), "takes no value", code=2)
         self.assertFailure(local.run("up", "--replica", "1"), "Did you mean '--replicas'?", code=2)
         self.assertFailure(local.run("sideways"), "sideways", code=2)
-        self.assertFailure(local.run("stauts"), "Did you mean 'status'?", code=2)
+        self.assertFailure(local.run("stauts"), "Use up, down or status. Did you mean `local status`?", code=2)
         self.assertSuccess(local.run("up", "--help"), "--meta N")
         self.assertSuccess(local.run("down", "--help"), "--wipe")
         self.assertFalse(os.path.exists(local.dir))

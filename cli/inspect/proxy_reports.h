@@ -1,6 +1,6 @@
 /* Fetches what the proxies have sampled: hot keys, hot slots and cross-slot operations. Main thread. */
-#ifndef KW_CLI_INSPECT_HOT_H
-#define KW_CLI_INSPECT_HOT_H
+#ifndef KW_CLI_INSPECT_PROXY_REPORTS_H
+#define KW_CLI_INSPECT_PROXY_REPORTS_H
 
 #include "cli/lib/node_pool.h"
 

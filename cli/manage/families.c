@@ -1,18 +1,22 @@
 /*
- * `keyway-cli families check`: scans every shard (keys.h) and checks the key names against the families. It reports
- * each kind of violation with an example, and slots that a family has overloaded. It changes nothing.
+ * `keyway-cli families`: lists the key families with a proxy's counters, and changes them through KEYWAY FAMILY.
+ *
+ * The action `check` scans every shard (keys.h) and checks the key names against the families. It reports each kind of
+ * violation with an example, and slots that a family has overloaded. It changes nothing.
  */
 #include <stdio.h>
+#include <string.h>
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "cli/families/families.h"
-#include "cli/lib/json.h"
+#include "base/str.h"
+#include "cli/lib/args.h"
+#include "cli/lib/command.h"
+#include "cli/lib/format.h"
 #include "cli/lib/keys.h"
+#include "cli/lib/link.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
-#include "cli/lib/table.h"
-#include "cli/lib/text.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
 #include "cluster/redis_reply.h"
@@ -28,7 +32,7 @@ static bool add_family(const char *definition) {
     return true;
 }
 
-const struct kw_cli_option kw_cli_families_check_options[] = {
+static const struct kw_cli_option check_options[] = {
     {"family", "DEFINITION", "Also check this family, written as in the 'family' directive. Can be repeated.",
      .parse = add_family},
     {"share", "PERCENT", "Use at most this percentage of each node's time (default: 10)", .number = &share, .min = 1,
@@ -98,17 +102,7 @@ static void scan_keys(struct check *check) {
     kw_free(nodes);
 }
 
-/* ---- Output */
-
-static void append_problem(struct kw_str *out, unsigned width, const char *fmt, ...) KW_PRINTF(3, 4);
-static void append_problem(struct kw_str *out, unsigned width, const char *fmt, ...) {
-    char text[1024];
-    va_list args;
-    va_start(args, fmt);
-    int len = vsnprintf(text, sizeof(text), fmt, args);
-    va_end(args);
-    kw_cli_paragraph_print(out, "  ! ", text, len < (int)sizeof(text) ? (size_t)len : sizeof(text) - 1, width);
-}
+/* ---- Results of the scan */
 
 /* Returns the percentage of its shard's keys that the family has in `slot`, or 0 if the slot is not overloaded. */
 static double overload_percent(const struct check *check, size_t family, unsigned slot) {
@@ -123,56 +117,54 @@ static double overload_percent(const struct check *check, size_t family, unsigne
     return percent < SKEW_PERCENT ? 0 : percent;
 }
 
-/* Reports the slots that the family has overloaded. Returns their number. */
-static unsigned report_skew(const struct check *check, size_t family, unsigned width, struct kw_str *out) {
-    unsigned found = 0;
+/* Appends a line for each slot that the family has overloaded. */
+static void report_skew(const struct check *check, size_t family, struct kw_str *out) {
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
         double percent = overload_percent(check, family, slot);
         if (percent < SKEW_PERCENT) continue;
-        append_problem(
-            out, width,
+        kw_str_printf(
+            out,
             "Slot %u holds %.0f%% of its shard's keys, including %u keys of family '%s'. Adding shards does not split "
-            "a slot. To distribute these keys, use a pattern whose {*} covers more of the key name.",
+            "a slot. To distribute these keys, use a pattern whose {*} covers more of the key name.\n",
             slot, percent, (unsigned)check->stats[family].slots[slot], kw_families_name(check->families, family));
-        found++;
     }
-    return found;
 }
 
-static unsigned report_family(const struct check *check, size_t family, unsigned width, struct kw_str *out) {
+static void report_family(const struct check *check, size_t family, struct kw_str *out) {
     const struct family_stats *stats = &check->stats[family];
     const char *name = kw_families_name(check->families, family);
     if (stats->untagged.count)
-        append_problem(
-            out, width,
-            "Keys in family '%s' without a hash tag: %llu, for example %s. Related keys may be on different shards.",
+        kw_str_printf(
+            out,
+            "Keys in family '%s' without a hash tag: %llu, for example %s. Related keys may be on different shards.\n",
             name, stats->untagged.count, stats->untagged.example);
     if (stats->inaccessible.count)
-        append_problem(
-            out, width,
+        kw_str_printf(
+            out,
             "Keys stored before family '%s' was defined: %llu, for example %s. Applications cannot access them "
-            "through a proxy. Rename or delete them directly on the Redis nodes.",
+            "through a proxy. Rename or delete them directly on the Redis nodes.\n",
             name, stats->inaccessible.count, stats->inaccessible.example);
-    unsigned found = stats->untagged.count > 0;
-    found += stats->inaccessible.count > 0;
-    return found + report_skew(check, family, width, out);
+    report_skew(check, family, out);
 }
 
-static int print(const struct check *check) {
+static int print_check(const struct check *check) {
     struct kw_cli_table table = {.titles = {"FAMILY", ">KEYS", ">WITHOUT TAG", ">INACCESSIBLE"}};
-    struct kw_str faults = {0};
-    unsigned columns = kw_cli_screen_width(), found = 0;
+    struct kw_str faults = {0}, out = {0};
+    unsigned columns = kw_cli_screen_width();
     for (size_t i = 0; i < kw_families_count(check->families); i++) {
         const struct family_stats *stats = &check->stats[i];
         kw_cli_table_text(&table, kw_families_name(check->families, i));
         kw_cli_table_format(&table, "%llu", stats->keys);
         kw_cli_table_format(&table, "%llu", stats->untagged.count);
         kw_cli_table_format(&table, "%llu", stats->inaccessible.count);
-        found += report_family(check, i, columns, &faults);
+        report_family(check, i, &faults);
     }
-    kw_cli_table_output(&table, columns);
-    kw_cli_output(&faults);
-    return found ? KW_EXIT_DEGRADED : KW_EXIT_OK;
+    int code = faults.len > 0 ? KW_EXIT_DEGRADED : KW_EXIT_OK;
+    kw_cli_table_print(&table, columns, &out);
+    kw_cli_paragraphs_print(&out, "  ! ", &faults, columns);
+    kw_cli_output(&out);
+    kw_str_deinit(&faults);
+    return code;
 }
 
 static json_t *violations_json(const struct violations *found) {
@@ -199,8 +191,6 @@ static int print_json(const struct check *check) {
     return problems > 0 ? KW_EXIT_DEGRADED : KW_EXIT_OK;
 }
 
-/* ---- Command */
-
 /* Loads the active families, followed by those from --family. */
 static bool families_read(struct check *check) {
     struct kw_str lines = {0};
@@ -221,14 +211,14 @@ static bool families_read(struct check *check) {
     return false;
 }
 
-static int run(struct check *check, bool json) {
+static int run_check(struct check *check, bool json) {
     if (!families_read(check)) return KW_EXIT_FAILED;
     size_t count = kw_families_count(check->families);
     check->node_keys = kw_calloc(check->pool->count + 1, sizeof(*check->node_keys));
     check->stats = kw_calloc(count, sizeof(*check->stats));
     for (size_t i = 0; i < count; i++) check->stats[i].slots = kw_calloc(KW_SLOT_COUNT, sizeof(uint32_t));
     scan_keys(check);
-    int code = json ? print_json(check) : print(check);
+    int code = json ? print_json(check) : print_check(check);
     return kw_cli_node_pool_report_unreachable(check->pool) ? KW_EXIT_FAILED : code;
 }
 
@@ -243,9 +233,153 @@ static void check_deinit(struct check *check) {
     kw_families_free(check->families);
 }
 
-int kw_cli_families_check(struct kw_cli_context *cli) {
+/* Scans cli->pool for keys that break the rules of their families. Returns an enum kw_exit. */
+static int check_keys(struct kw_cli_context *cli) {
     struct check check = {.pool = &cli->pool};
-    int code = run(&check, cli->json);
+    int code = run_check(&check, cli->json);
     check_deinit(&check);
     return code;
 }
+
+/* ---- Listing */
+
+#define MOVE_CONTINUES                                                                                                 \
+    "A change that has started keeps running. Run `keyway-cli families` to check it, or `keyway-cli families cancel` " \
+    "to stop it."
+
+enum { ARGS_MAX = 24, CHANGE_TIMEOUT_S = 3600, ON_CHANGE = 1 };
+
+static const struct kw_cli_option options[] = {
+    {"force", NULL, "Accept a long pause, and the loss of keys whose names conflict with the family",
+     .flag = &kw_cli.force, .actions = ON_CHANGE},
+    {0},
+};
+
+/* Appends a line for each kind of rule violation that the proxy has counted. */
+static void append_violations(const redisReply *stats, struct kw_str *out) {
+    static const struct {
+        const char *field, *what;
+    } kinds[] = {
+        {"untagged", "Commands on keys without a hash tag"},
+        {"long_members", "Members longer than 'member-max'"},
+        {"slow_scripts", "Scripts slower than 'script-budget'"},
+    };
+    for (size_t i = 0; i < KW_ARRAY_LEN(kinds); i++) {
+        long long count = kw_redis_map_int(stats, kinds[i].field, 0);
+        char example[40];
+        (void)snprintf(example, sizeof(example), "%s_example", kinds[i].field);
+        if (count > 0)
+            kw_str_printf(out, "%s in family '%s': %lld (most recent: %s)\n", kinds[i].what,
+                          kw_redis_map_string(stats, "name"), count, kw_redis_map_string(stats, example));
+    }
+}
+
+static void print(const redisReply *families, const redisReply *stats) {
+    struct kw_cli_table table = {.titles = {"NAME", "PATTERN", ">CALLS", "RULES"}};
+    struct kw_str out = {0};
+    for (size_t i = 0; i < kw_redis_len(families); i++) {
+        const redisReply *family = kw_redis_at(families, i);
+        kw_cli_table_text(&table, kw_redis_map_string(family, "name"));
+        kw_cli_table_text(&table, kw_redis_map_string(family, "pattern"));
+        kw_cli_table_number(&table, kw_redis_map_int(kw_redis_at(stats, i), "calls", 0));
+        kw_cli_table_text(&table, kw_redis_map_string(family, "options"));
+    }
+    if (table.cells > 0)
+        kw_cli_table_print(&table, 0, &out);
+    else
+        kw_str_append_text(&out, "No key families are defined.\n");
+    for (size_t i = 0; i < kw_redis_len(stats); i++) append_violations(kw_redis_at(stats, i), &out);
+    kw_cli_output(&out);
+}
+
+/* ---- Actions */
+
+static int fail(const struct kw_cli_context *cli, const redisReply *reply) {
+    const char *why = kw_redis_error(reply, "no response");
+    if (strncmp(why, "ERR ", 4) == 0) why += 4;
+    kw_report_error("Request to proxy %s:%u failed: %s", cli->host, cli->port, why);
+    return KW_EXIT_FAILED;
+}
+
+static int list(struct kw_cli_context *cli) {
+    redisReply *families = kw_cli_link_command(cli->proxy, "KEYWAY FAMILY LIST");
+    redisReply *stats = families ? kw_cli_link_command(cli->proxy, "KEYWAY FAMILY STATS") : NULL;
+    bool ok = stats && families->type == REDIS_REPLY_ARRAY && stats->type == REDIS_REPLY_ARRAY;
+    if (ok) print(families, stats);
+    int code = ok ? KW_EXIT_OK : fail(cli, families);
+    freeReplyObject(families);
+    freeReplyObject(stats);
+    return code;
+}
+
+static int change(const struct kw_cli_context *cli, const char *subcommand, const char *outcome) {
+    KW_ASSERT(cli->arg_count <= ARGS_MAX);
+    KW_ASSERT(!kw_cli_is_dry_run());
+    const char *argv[ARGS_MAX + 4] = {"KEYWAY", "FAMILY", subcommand};
+    int count = 3;
+    for (unsigned i = 0; i < cli->arg_count; i++) argv[count++] = cli->args[i];
+    if (cli->force) argv[count++] = "FORCE";
+    redisReply *reply = redisCommandArgv(cli->proxy, count, argv, NULL);
+    bool ok = kw_redis_is(reply, REDIS_REPLY_STATUS);
+    int code = ok ? KW_EXIT_OK : fail(cli, reply);
+    if (ok && cli->arg_count) (void)printf("Family '%s' ", cli->args[0]);
+    if (ok) (void)printf("%s.\n", outcome);
+    freeReplyObject(reply);
+    return code;
+}
+
+/* The metadata leader checks this too, and also for conflicts with other families and with existing keys. */
+static bool is_valid_definition(const struct kw_cli_context *cli) {
+    struct kw_str line = {0};
+    char why[200];
+    for (unsigned i = 0; i < cli->arg_count; i++) kw_str_printf(&line, "%s%s", i > 0 ? " " : "", cli->args[i]);
+    struct kw_families *families = kw_families_new(line.data, why, sizeof(why));
+    bool valid = families != NULL;
+    if (!valid) kw_report_error("Invalid family definition: %s", why);
+    kw_families_free(families);
+    kw_str_deinit(&line);
+    return valid;
+}
+
+static int set(struct kw_cli_context *cli) {
+    if (cli->dry_run && !is_valid_definition(cli)) return KW_EXIT_FAILED;
+    if (!kw_cli_change("set family '%s' and move its keys", cli->args[0])) return KW_EXIT_OK;
+    return change(cli, "SET", "is now active on all proxies");
+}
+
+static int del(struct kw_cli_context *cli) {
+    if (!kw_cli_change("delete family '%s' and move its keys back", cli->args[0])) return KW_EXIT_OK;
+    return change(cli, "DEL", "is now removed from all proxies");
+}
+
+static int release(struct kw_cli_context *cli) {
+    if (!kw_cli_change("release the stored names of family '%s'", cli->args[0])) return KW_EXIT_OK;
+    return change(cli, "RELEASE", "no longer reserves any key names");
+}
+
+static int cancel(struct kw_cli_context *cli) {
+    if (!kw_cli_change("cancel any running change of the key families")) return KW_EXIT_OK;
+    return change(cli, "CANCEL", "Canceled the change. Its keys are moving back");
+}
+
+static const struct kw_cli_command actions[] = {
+    {"list", .run = list},
+    {"set", set, ON_CHANGE, .timeout_s = CHANGE_TIMEOUT_S, .min_args = 2, .max_args = ARGS_MAX,
+     .missing_args = "`families set` requires a name and a pattern. See `keyway-cli families --help`.",
+     .interrupted = MOVE_CONTINUES},
+    {"del", del, ON_CHANGE, .timeout_s = CHANGE_TIMEOUT_S, .min_args = 1, .max_args = 1, .synopsis = "NAME",
+     .interrupted = MOVE_CONTINUES},
+    {"release", release, .timeout_s = CHANGE_TIMEOUT_S, .min_args = 1, .max_args = 1, .synopsis = "NAME",
+     .interrupted = "The names may still be reserved. " KW_CLI_RUN_AGAIN},
+    {"cancel", cancel, .interrupted = KW_CLI_IN_DOUBT("families")},
+    {"check", check_keys, .options = check_options, .needs = KW_CLI_NODE_POOL, KW_CLI_NODE_POOL_ARGS},
+    {0},
+};
+
+const struct kw_cli_command kw_cli_command_families = {
+    .name = "families",
+    .run = list,
+    .options = options,
+    .needs = KW_CLI_PROXY,
+    .actions = actions,
+};
