@@ -100,12 +100,28 @@ static size_t login_len(const char *rest) {
     return is_port ? 0 : len;
 }
 
-void kw_secret_mask_urls(char *text) {
+/* Replaces `len` bytes with at most three asterisks. */
+static void mask(char *login, size_t len) {
     enum { STARS = 3 };
-    while ((text = strstr(text, "://"))) {
-        text += strlen("://");
-        size_t len = login_len(text), stars = len < STARS ? len : STARS;
-        memset(text, '*', stars);
-        memmove(text + stars, text + len, strlen(text + len) + 1);
+    size_t stars = len < STARS ? len : STARS;
+    memset(login, '*', stars);
+    memmove(login + stars, login + len, strlen(login + len) + 1);
+}
+
+/* Returns the length of "user:password" if the word is a login and a host without a scheme, or else 0. */
+static size_t bare_login_len(const char *word) {
+    const char *end = memrchr(word, '@', strcspn(word, " "));
+    size_t len = end ? (size_t)(end - word) : 0;
+    return memchr(word, ':', len) && !memmem(word, len, "://", strlen("://")) ? len : 0;
+}
+
+void kw_secret_mask_urls(char *text) {
+    for (char *rest = text; (rest = strstr(rest, "://"));) {
+        rest += strlen("://");
+        mask(rest, login_len(rest));
+    }
+    for (char *word = text; *word; word += strcspn(word, " ")) {
+        word += strspn(word, " '\"`(");
+        mask(word, bare_login_len(word));
     }
 }

@@ -30,8 +30,8 @@ size_t kw_secret_args(const char *command, const struct kw_arg *before, size_t a
 size_t kw_secret_error_len(const char *text, size_t len);
 
 /*
- * Replaces the login of each URL in `text` with asterisks, even if the URL was truncated. The text does not grow. Use
- * it on messages that quote what a user has typed.
+ * Replaces the login of each URL in `text` with asterisks, even if the URL was truncated, and that of each word such as
+ * user:password@host. The text does not grow. Use it on messages that quote what a user has typed.
  */
 void kw_secret_mask_urls(char *text);
 

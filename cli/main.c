@@ -151,7 +151,8 @@ static const struct kw_cli_command *command_find(const char *name) {
         if (strcmp(name, commands[i].command->name) == 0) return commands[i].command;
         near = kw_cli_args_closer(name, near, commands[i].command->name);
     }
-    int len = (int)strcspn(name, "="); /* a misplaced option may have a password */
+    /* A misplaced option may have a password. Any other word stays whole, so that its login is recognized. */
+    int len = (int)strcspn(name, name[0] == '-' ? "=" : "");
     if (near != NULL)
         kw_report_error("Unknown command '%.*s'. Did you mean '%s'?", len, name, near);
     else

@@ -130,7 +130,10 @@ static void record_time(struct kw_cli_context *cli, uint64_t taken_s) {
 
 static bool looks_like_address(const char *word) {
     bool is_numeric = word[strspn(word, "0123456789.:")] == '\0';
-    return strstr(word, "://") != NULL || (is_numeric && strchr(word, '.') != NULL && strchr(word, ':') != NULL);
+    bool has_login =
+        strchr(word, '@') != NULL && strcspn(word, ":") < strcspn(word, "/") && strcspn(word, ":") < strcspn(word, "@");
+    return strstr(word, "://") != NULL || has_login ||
+           (is_numeric && strchr(word, '.') != NULL && strchr(word, ':') != NULL);
 }
 
 /* An address, or a mistyped or imagined action as in `backup list`, must not take a backup. */

@@ -92,7 +92,7 @@ static void report_keys(const struct kw_import *import) {
     size_t rejected = import->rejected.table.count;
     const struct kw_import_key *key = import->rejected.first;
     for (unsigned i = 0; key != NULL && i < REJECTED_SHOWN; i++, key = key->next)
-        kw_report_error("Cannot copy key %s: %s", kw_import_key_format(key, shown), key->reason);
+        kw_report_key_error("Cannot copy key %s: %s", kw_import_key_format(key, shown), key->reason);
     if (rejected > 0)
         kw_report_error("The %s lacks %zu key%s of %s. Change or delete each of them on the source, or use a server "
                         "version that supports it. Then run the same command again.",

@@ -298,7 +298,7 @@ int kw_import_verify(struct kw_import_job *job) {
     for (struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
         for (unsigned i = 0; i < RECHECKS; i++) recheck(import);
         for (const struct kw_import_key *key = import->rejected.first; key != NULL; key = key->next) {
-            if (different++ < SHOWN) kw_report_error("Key %s: %s.", kw_import_key_format(key, name), key->reason);
+            if (different++ < SHOWN) kw_report_key_error("Key %s: %s.", kw_import_key_format(key, name), key->reason);
         }
     }
     if (different == 0 && library.len == 0 && !kw_import_failed(job)) wait_for_replicas(job);

@@ -10,17 +10,30 @@
 
 enum { TAIL_LINES = 10, TAIL_BYTES = 4096 };
 
-void kw_report_error(const char *fmt, ...) {
-    va_list args;
+static void print_error(bool masks, const char *fmt, va_list args) KW_PRINTF(2, 0);
+
+static void print_error(bool masks, const char *fmt, va_list args) {
     struct kw_str text = {0};
     kw_str_append_text(&text, "keyway-cli: ");
-    va_start(args, fmt);
     kw_str_vprintf(&text, fmt, args);
-    va_end(args);
-    kw_secret_mask_urls(text.data);
+    if (masks) kw_secret_mask_urls(text.data);
     (void)fflush(stdout);
     (void)fprintf(stderr, "%s\n", text.data);
     kw_str_deinit(&text);
+}
+
+void kw_report_error(const char *fmt, ...) {
+    va_list args;
+    va_start(args, fmt);
+    print_error(true, fmt, args);
+    va_end(args);
+}
+
+void kw_report_key_error(const char *fmt, ...) {
+    va_list args;
+    va_start(args, fmt);
+    print_error(false, fmt, args);
+    va_end(args);
 }
 
 static bool output_reserved;

@@ -350,6 +350,7 @@ class Live(Transfer, harness.ProxyTest):
             "ttl: its TTL": [("PEXPIREAT", "ttl", FUTURE_MS)],
             "missing: it is missing": [("DEL", "missing")],
             "extra: it exists only": [("SET", "extra", 1)],
+            "user:ann@example.com: it exists only": [("SET", "user:ann@example.com", 1)],  # not masked as a login
             "list: its value": [("LSET", "list", 499, "x")],
             "set: its value": [("SREM", "set", "m7"), ("SADD", "set", "x")],
             "hash: its value": [("HSET", "hash", 8, "x")],

@@ -88,6 +88,13 @@ def test_misplaced_address(tmp_path):
     assert_rejected([(["backup", word], "not an address") for word in ("redis://:secret@127.0.0.1:1", "127.0.0.1:7379")], tmp_path)
 
 
+def test_misplaced_login_is_not_printed(tmp_path):
+    login = "ann:hunter2==@127.0.0.1:1"
+    for args in ([], ["help"], ["status"], ["meta"], ["meta", "remove"], ["local", "up"], ["backup"], ["top", "--interval"], ["status", "--credentials"]):
+        result = run(*args, login, cwd=tmp_path)
+        assert result.returncode == USAGE and "hunter2" not in result.stdout + result.stderr, (args, result.stderr)
+
+
 def test_global_options(tmp_path):
     cases = [(["status", *args], message) for args, message in missing_value(()) + empty_value(())]
     # An empty value must not turn TLS off.

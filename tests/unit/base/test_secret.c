@@ -84,6 +84,23 @@ static void test_truncates_errors_that_echo_arguments(void **state KW_UNUSED) {
     assert_int_equal(kw_secret_error_len(plain, strlen(plain)), strlen(plain));
 }
 
+static void test_masks_logins(void **state KW_UNUSED) {
+    static const char *const cases[][2] = {
+        {"Invalid 'redis://ann:secret@host:1'.", "Invalid 'redis://***@host:1'."},
+        {"Invalid 'redis://ann:sec", "Invalid 'redis://***"},
+        {"Invalid 'ann:secret@host:1'.", "Invalid '***@host:1'."},
+        {":s@cr'et@host and `bob:secret@[::1]`", "***@host and `***@[::1]`"},
+        {"ann:secret@a:1,redis://b:1", "***@a:1,redis://b:1"},
+        {"Node 10.0.0.1:6379: +@all is denied for ann@host:1 ", "Node 10.0.0.1:6379: +@all is denied for ann@host:1 "},
+    };
+    for (size_t i = 0; i < KW_ARRAY_LEN(cases); i++) {
+        char text[80];
+        memcpy(text, cases[i][0], strlen(cases[i][0]) + 1);
+        kw_secret_mask_urls(text);
+        assert_string_equal(text, cases[i][1]);
+    }
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_name_rule_matches_directive_types),
@@ -91,6 +108,7 @@ int main(void) {
         cmocka_unit_test(test_locates_secret_arguments),
         cmocka_unit_test(test_truncates_errors_that_echo_arguments),
         cmocka_unit_test(test_commands_with_secrets_are_flagged),
+        cmocka_unit_test(test_masks_logins),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
