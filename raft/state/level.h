@@ -1,6 +1,6 @@
 /*
  * Format levels define which records and snapshots a metadata node can read. Level 1 is the original format. A new
- * format gets a higher level and is written only after every member reports support for it (raft/store/node_level.c).
+ * format gets a higher level and is written only after every member reports support for it (raft/store/node_members.c).
  * Older formats always remain readable. See docs/decisions/0009-format-levels.md.
  */
 #ifndef KW_RAFT_STATE_LEVEL_H

@@ -1,6 +1,7 @@
 /*
- * Opens the data directory: creates and locks it, then verifies its identity and log. Owns the descriptors of the
- * directory and the lock file. The kernel releases the lock when the process exits for any reason.
+ * The data directory and the files that Keyway adds to libraft's. Opening creates and locks the directory, then
+ * verifies its identity and log (disk_scan.c). This file owns the descriptors of the directory and the lock file. The
+ * kernel releases the lock when the process exits for any reason.
  *
  * Opening fails if another process holds the lock, the directory belongs to another node or has unrelated files, the
  * log is corrupt, or I/O fails. Each error names the file and the fix.
@@ -9,18 +10,23 @@
 
 #include <errno.h>
 #include <fcntl.h>
+#include <inttypes.h>
 #include <stdarg.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/file.h>
 #include <sys/stat.h>
+#include <sys/statvfs.h>
 #include <unistd.h>
 
 #include "base/alloc.h"
+#include "base/crc32.h"
 #include "base/error.h"
 #include "base/file.h"
 #include "base/log.h"
 #include "base/random.h"
+#include "base/str.h"
 #include "raft/store/disk_internal.h"
 
 /* libraft copies the path into a fixed-size buffer. */
@@ -51,6 +57,233 @@ int kw_disk_error_corrupt(const struct kw_disk_why *why, const char *file, uint6
                          "`keyway-cli meta remove %llu` and `keyway-cli meta add NEW HOST:PORT`. Data directory: %s",
                          file, (unsigned long long)at, what, (unsigned long long)why->id, why->dir);
 }
+
+/*
+ * ---- the identity file
+ * The identity file records which node owns the data directory. Its last line is a checksum of the others. It is
+ * replaced atomically: write, fsync, rename, then fsync the directory.
+ *
+ *   keyway-meta 1
+ *   id 3
+ *   cluster main
+ *   begun yes
+ *   retired no
+ *   incarnation 0123456789abcdef
+ *   check 8c0ffee1
+ */
+
+enum { FORMAT_VERSION = 1, TEXT_MAX = 512 };
+
+static const char *yes_no(bool value) {
+    return value ? "yes" : "no";
+}
+
+static size_t identity_print(char out[TEXT_MAX], const struct kw_disk_identity *identity) {
+    snprintf(out, TEXT_MAX,
+             "keyway-meta %d\nid %" PRIu64 "\ncluster %s\nbegun %s\nretired %s\nincarnation %016" PRIx64 "\n",
+             FORMAT_VERSION, identity->id, identity->cluster, yes_no(identity->begun), yes_no(identity->retired),
+             identity->incarnation);
+    size_t len = strlen(out);
+    snprintf(out + len, TEXT_MAX - len, "check %08" PRIx32 "\n", kw_crc32(0, out, len));
+    return strlen(out);
+}
+
+/* Consumes the line "NAME VALUE" at `*at` and returns VALUE, terminated in place. Returns NULL for another line. */
+static char *read_field(char **at, const char *name) {
+    size_t len = strlen(name);
+    char *end = strchr(*at, '\n');
+    if (!end || strncmp(*at, name, len) != 0 || (*at)[len] != ' ') return NULL;
+    char *value = *at + len + 1;
+    *end = '\0';
+    *at = end + 1;
+    return value;
+}
+
+static bool read_flag(char **at, const char *name, bool *out) {
+    const char *value = read_field(at, name);
+    *out = value && strcmp(value, "yes") == 0;
+    return value && (*out || strcmp(value, "no") == 0);
+}
+
+/* Accepts only the canonical form: the parsed values are formatted again and compared with the input. */
+static bool identity_parse(const char *text, size_t len, struct kw_disk_identity *out) {
+    char copy[TEXT_MAX + 1], canonical[TEXT_MAX];
+    memcpy(copy, text, len);
+    copy[len] = '\0';
+    char *at = copy;
+    if (!read_field(&at, "keyway-meta")) return false;
+    const char *id = read_field(&at, "id");
+    const char *cluster = read_field(&at, "cluster");
+    if (!id || !cluster || strlen(cluster) > KW_DISK_CLUSTER_MAX) return false;
+    if (!read_flag(&at, "begun", &out->begun) || !read_flag(&at, "retired", &out->retired)) return false;
+    const char *incarnation = read_field(&at, "incarnation");
+    if (!incarnation) return false;
+    out->id = strtoull(id, NULL, 10);
+    out->incarnation = strtoull(incarnation, NULL, 16);
+    snprintf(out->cluster, sizeof(out->cluster), "%s", cluster);
+    return identity_print(canonical, out) == len && memcmp(canonical, text, len) == 0;
+}
+
+static bool other_version(const char *text, size_t len, unsigned *version) {
+    char head[32];
+    snprintf(head, sizeof(head), "%.*s", (int)(len < sizeof(head) ? len : sizeof(head) - 1), text);
+    return sscanf(head, "keyway-meta %u", version) == 1 && *version != FORMAT_VERSION;
+}
+
+/* Returns 0, KW_EUNKNOWN (no file), KW_EINVALID (other format version), KW_EPROTOCOL (corrupt) or KW_EIO. */
+static int identity_read(int dir_fd, struct kw_disk_identity *out, const struct kw_disk_why *why) {
+    char text[TEXT_MAX + 1];
+    unsigned version;
+    ssize_t got = kw_file_read_text(dir_fd, KW_DISK_FILE_IDENTITY, text, sizeof(text));
+    if (got < 0 && errno == ENOENT) return KW_EUNKNOWN;
+    if (got < 0) return kw_disk_error_io(why, "read", KW_DISK_FILE_IDENTITY);
+    if (identity_parse(text, (size_t)got, out)) return 0;
+    if (other_version(text, (size_t)got, &version)) {
+        return kw_disk_error(
+            why, KW_EINVALID,
+            "File %s/%s has format %u, but this version supports format %d. Run the version that wrote it.", why->dir,
+            KW_DISK_FILE_IDENTITY, version, FORMAT_VERSION);
+    }
+    return kw_disk_error_corrupt(why, KW_DISK_FILE_IDENTITY, 0, "invalid contents or checksum");
+}
+
+/* Replaces a file atomically and durably: writes NAME.new, syncs it, and renames it to `name`. */
+static int file_replace(int dir_fd, const char *name, const char *text, size_t len) {
+    return kw_file_replace(dir_fd, name, text, len, &(struct kw_file_options){.suffix = ".new", .mode = 0600});
+}
+
+int kw_disk_identity_write(int dir_fd, const struct kw_disk_identity *identity) {
+    char text[TEXT_MAX];
+    size_t len = identity_print(text, identity);
+    return file_replace(dir_fd, KW_DISK_FILE_IDENTITY, text, len);
+}
+
+/*
+ * ---- the peers file
+ * The peers file records the incarnation of every node that this node has ever connected with. Its last line is a
+ * checksum of the others. It is replaced atomically, like the identity file.
+ *
+ *   keyway-meta-peers 1
+ *   2 0123456789abcdef
+ *   check 8c0ffee1
+ *
+ * Entries never change. If the file is lost, this node trusts each peer on first use again, but the other nodes keep
+ * their records.
+ */
+
+enum { LINE_MAX_BYTES = 40, FILE_MAX_BYTES = (KW_DISK_KNOWN_PEERS_MAX + 2) * LINE_MAX_BYTES };
+
+static const char peers_head[] = "keyway-meta-peers 1\n";
+
+static void peers_print(struct kw_str *out, const struct kw_disk_peers *peers) {
+    kw_str_append_text(out, peers_head);
+    for (size_t i = 0; i < peers->count; i++) {
+        kw_str_printf(out, "%" PRIu64 " %016" PRIx64 "\n", peers->peer[i].id, peers->peer[i].incarnation);
+    }
+    kw_str_printf(out, "check %08" PRIx32 "\n", kw_crc32(0, out->data, out->len));
+}
+
+static void peers_add(struct kw_disk_peers *peers, uint64_t id, uint64_t incarnation) {
+    if (!peers->peer) peers->peer = kw_malloc(KW_DISK_KNOWN_PEERS_MAX * sizeof(*peers->peer));
+    peers->peer[peers->count++] = (struct kw_disk_peer){id, incarnation};
+}
+
+/* Accepts only the canonical form that this node writes. */
+static bool peers_parse(struct kw_disk_peers *out, const struct kw_disk_bytes *bytes) {
+    struct kw_str text = {0}, canonical = {0};
+    uint64_t id, incarnation;
+    kw_str_append(&text, bytes->data, bytes->len);
+    const char *at = strchr(text.data, '\n');
+    while (at && out->count < KW_DISK_KNOWN_PEERS_MAX &&
+           sscanf(at + 1, "%" SCNu64 " %" SCNx64, &id, &incarnation) == 2) {
+        peers_add(out, id, incarnation);
+        at = strchr(at + 1, '\n');
+    }
+    peers_print(&canonical, out);
+    bool same = canonical.len == bytes->len && memcmp(canonical.data, bytes->data, canonical.len) == 0;
+    kw_str_deinit(&text);
+    kw_str_deinit(&canonical);
+    return same;
+}
+
+/* Returns 0 (also if there is no file), KW_EPROTOCOL (corrupt) or KW_EIO. */
+static int peers_read(int dir_fd, struct kw_disk_peers *out, const struct kw_disk_why *why) {
+    struct kw_disk_bytes bytes = {0};
+    int code = kw_disk_file_read(dir_fd, KW_DISK_FILE_PEERS, FILE_MAX_BYTES, &bytes, why);
+    if (code == 0 && !peers_parse(out, &bytes)) {
+        code = kw_disk_error_corrupt(why, KW_DISK_FILE_PEERS, 0, "invalid contents or checksum");
+    }
+    kw_free(bytes.data);
+    return code == KW_EUNKNOWN ? 0 : code;
+}
+
+uint64_t kw_disk_incarnation(const struct kw_disk *disk) {
+    return disk->identity.incarnation;
+}
+
+int kw_disk_peer_check(const struct kw_disk *disk, uint64_t id, uint64_t incarnation) {
+    const struct kw_disk_peers *peers = &disk->peers;
+    for (size_t i = 0; i < peers->count; i++) {
+        if (peers->peer[i].id == id) return peers->peer[i].incarnation == incarnation ? 0 : KW_EINVALID;
+    }
+    return KW_EUNKNOWN;
+}
+
+int kw_disk_peer_record(struct kw_disk *disk, uint64_t id, uint64_t incarnation) {
+    struct kw_disk_peers *peers = &disk->peers;
+    struct kw_str text = {0};
+    int code = kw_disk_peer_check(disk, id, incarnation);
+    if (code != KW_EUNKNOWN) return code;
+    if (peers->count == KW_DISK_KNOWN_PEERS_MAX) {
+        kw_log_limited(&peers->failures, KW_LOG_WARNING,
+                       "The '%s' file in the data directory is full (%d nodes). Cannot record node %" PRIu64
+                       ". Replace this node with one that has a new ID.",
+                       KW_DISK_FILE_PEERS, KW_DISK_KNOWN_PEERS_MAX, id);
+        return KW_ELIMIT;
+    }
+    peers_add(peers, id, incarnation);
+    peers_print(&text, peers);
+    code = file_replace(disk->dir_fd, KW_DISK_FILE_PEERS, text.data, text.len);
+    kw_str_deinit(&text);
+    if (code == 0) return 0;
+    peers->count--;
+    kw_log_limited(&peers->failures, KW_LOG_WARNING,
+                   "Cannot record node %" PRIu64
+                   " in the '%s' file in the data directory: %s. Check the disk and the directory's permissions.",
+                   id, KW_DISK_FILE_PEERS, strerror(errno));
+    return code;
+}
+
+/*
+ * ---- the reserve
+ * The reserve is a file that only occupies space. It is deleted when the disk fills up, so that the last writes
+ * succeed. A failed attempt to create it leaves no partial file.
+ */
+
+int kw_disk_reserve_create(struct kw_disk *disk) {
+    int fd = openat(disk->dir_fd, KW_DISK_FILE_RESERVE, O_RDWR | O_CREAT | O_CLOEXEC, 0600);
+    if (fd < 0) return KW_EIO;
+    /* Allocate even if the file exists, because a crash may have left it incomplete. */
+    int failed = posix_fallocate(fd, 0, KW_DISK_RESERVE_BYTES);
+    if (failed == 0 && fsync(fd) != 0) failed = errno;
+    close(fd);
+    if (failed == 0) return 0;
+    unlinkat(disk->dir_fd, KW_DISK_FILE_RESERVE, 0);
+    errno = failed;
+    return KW_EIO;
+}
+
+bool kw_disk_reserve_drop(struct kw_disk *disk) {
+    return unlinkat(disk->dir_fd, KW_DISK_FILE_RESERVE, 0) == 0;
+}
+
+uint64_t kw_disk_free_bytes(const struct kw_disk *disk) {
+    struct statvfs st;
+    if (fstatvfs(disk->dir_fd, &st) != 0) return 0;
+    return (uint64_t)st.f_bavail * st.f_frsize;
+}
+
+/* ---- opening and closing */
 
 /* The name is stored as one line of text and appears in messages. */
 static bool cluster_name_valid(const char *cluster) {
@@ -181,7 +414,7 @@ static int open_existing(struct kw_disk *disk, const char *cluster, enum kw_disk
                          const struct kw_disk_why *why) {
     struct kw_disk_log log;
     int code = identity_compare(disk, cluster, why);
-    if (code == 0) code = kw_disk_peers_read(disk->dir_fd, &disk->peers, why);
+    if (code == 0) code = peers_read(disk->dir_fd, &disk->peers, why);
     if (code == 0) code = kw_disk_scan(disk->dir_fd, &log, why);
     return code ? code : log_compare(disk, &log, found, why);
 }
@@ -191,7 +424,7 @@ static int open_all(struct kw_disk *disk, const char *cluster, enum kw_disk_foun
     int code = dir_open(disk, why);
     if (code == 0) code = dir_lock(disk, why);
     if (code) return code;
-    code = kw_disk_identity_read(disk->dir_fd, &disk->identity, why);
+    code = identity_read(disk->dir_fd, &disk->identity, why);
     if (code == 0) return open_existing(disk, cluster, found, why);
     if (code != KW_EUNKNOWN) return code;
     if (why->read_only) {

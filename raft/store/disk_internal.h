@@ -33,8 +33,6 @@ struct kw_disk_why {
     bool read_only; /* do not modify the directory */
 };
 
-/* ---- identity: disk_identity.c ---- */
-
 struct kw_disk_identity {
     uint64_t id;
     uint64_t incarnation; /* random ID of the directory; never 0 */
@@ -43,14 +41,8 @@ struct kw_disk_identity {
     bool retired; /* must never run again */
 };
 
-/* Returns 0, KW_EUNKNOWN (no file), KW_EINVALID (other format version), KW_EPROTOCOL (corrupt) or KW_EIO. */
-int kw_disk_identity_read(int dir_fd, struct kw_disk_identity *out, const struct kw_disk_why *why);
 /* Replaces the file atomically and durably. Returns 0, or KW_EIO with errno set. */
 int kw_disk_identity_write(int dir_fd, const struct kw_disk_identity *identity);
-/* Replaces any file the same way: writes NAME.new, syncs it, and renames it to `name`. */
-int kw_disk_file_replace(int dir_fd, const char *name, const char *text, size_t len);
-
-/* ---- peer incarnations: disk_peers.c ---- */
 
 struct kw_disk_peers {
     struct kw_disk_peer {
@@ -59,9 +51,6 @@ struct kw_disk_peers {
     size_t count;
     struct kw_log_limit failures;
 };
-
-/* Returns 0 (also if there is no file), KW_EPROTOCOL (corrupt) or KW_EIO. */
-int kw_disk_peers_read(int dir_fd, struct kw_disk_peers *out, const struct kw_disk_why *why);
 
 /* ---- segment validation: disk_segment.c ---- */
 
@@ -89,33 +78,11 @@ void kw_segment_check(struct kw_segment *out, const uint8_t *bytes, size_t len, 
  */
 uint32_t kw_segment_digest(const uint8_t *bytes, size_t len, uint64_t entries, uint64_t *last_term);
 
-/* ---- directory listing: disk_list.c ---- */
-
-/* The kinds of files that libraft reads. The numbers in its name identify each file. */
-enum kw_disk_kind { KW_FILE_CLOSED, KW_FILE_OPEN, KW_FILE_SNAPSHOT, KW_FILE_SNAPSHOT_META, KW_FILE_KINDS };
-
-enum { KW_DISK_NAME_SIZE = 80 };
-
-struct kw_disk_file {
-    uint64_t number[3]; /* closed: first and last index; open: counter; snapshots: term, index, time */
-};
-
-struct kw_disk_files {
-    struct kw_disk_file *file; /* owned; sorted by `number` */
-    size_t count, cap;
-};
-
-struct kw_disk_list {
-    struct kw_disk_files by_kind[KW_FILE_KINDS];
-};
+/* ---- the log: disk_scan.c ---- */
 
 /* Calls `fn` for each name in the directory, until it returns an error. Returns 0, that error, or KW_EIO. */
 typedef int kw_disk_name_fn(void *ctx, const char *name, const struct kw_disk_why *why);
 int kw_disk_each_name(int dir_fd, kw_disk_name_fn *fn, void *ctx, const struct kw_disk_why *why);
-/* Returns 0, KW_EIO, or KW_EPROTOCOL for a name that libraft would read but never writes. */
-int kw_disk_list_read(int dir_fd, struct kw_disk_list *out, const struct kw_disk_why *why);
-void kw_disk_list_deinit(struct kw_disk_list *list);
-void kw_disk_file_name(char out[KW_DISK_NAME_SIZE], enum kw_disk_kind kind, const struct kw_disk_file *file);
 
 /* A reusable buffer for file contents. */
 struct kw_disk_bytes {
@@ -130,31 +97,6 @@ struct kw_disk_bytes {
 int kw_disk_file_read(int dir_fd, const char *name, size_t max, struct kw_disk_bytes *out,
                       const struct kw_disk_why *why);
 
-/* ---- crash repairs, applied after all checks pass: disk_repair.c ---- */
-
-enum kw_disk_repair_kind { KW_REPAIR_REMOVE, KW_REPAIR_TRUNCATE, KW_REPAIR_WRITE };
-
-struct kw_disk_repair {
-    char name[KW_DISK_NAME_SIZE];
-    enum kw_disk_repair_kind kind;
-    uint64_t offset; /* where to truncate or write */
-    uint64_t value;  /* to write, as 8 little-endian bytes */
-    const char *reason;
-};
-
-struct kw_disk_repairs {
-    struct kw_disk_repair *repair; /* owned */
-    size_t count, cap;
-};
-
-void kw_disk_repairs_remove(struct kw_disk_repairs *repairs, const char *name, const char *reason);
-/* Queues a repair. The `name` argument is copied into it. */
-void kw_disk_repairs_add(struct kw_disk_repairs *repairs, const char *name, struct kw_disk_repair repair);
-/* Applies, logs and syncs all repairs. Returns 0 or KW_EIO. */
-int kw_disk_repairs_apply(const struct kw_disk_repairs *repairs, int dir_fd, const struct kw_disk_why *why);
-
-/* ---- term, vote and snapshots: disk_meta.c ---- */
-
 struct kw_disk_log {
     bool has_log;                           /* an entry or a snapshot */
     bool has_metadata;                      /* a term was stored */
@@ -164,22 +106,6 @@ struct kw_disk_log {
     uint64_t last_term;                     /* of the newest entry, or of the snapshot */
     uint64_t snapshot_index, snapshot_term; /* 0: none */
 };
-
-struct kw_disk_scan {
-    int dir_fd;
-    const struct kw_disk_why *why;
-    struct kw_disk_list list;
-    struct kw_disk_bytes bytes;
-    struct kw_disk_repairs repairs;
-    struct kw_disk_log *log;
-    bool replaced; /* the closed segments end before the snapshot */
-};
-
-/* These fill in `scan->log`. They return 0, KW_EPROTOCOL or KW_EIO. */
-int kw_disk_scan_metadata(struct kw_disk_scan *scan);
-int kw_disk_scan_snapshots(struct kw_disk_scan *scan);
-
-/* ---- full scan: disk_scan.c ---- */
 
 /*
  * Validates everything that libraft will read. If all checks pass, makes and logs the lossless repairs that libraft

@@ -147,7 +147,7 @@ static void on_dialed(void *ctx, uv_tcp_t *tcp, bool canceled) {
     (void)canceled;
     struct kw_hint *hint = ctx;
     struct kw_meta_transport *transport = hint->transport;
-    if (tcp) hint->level = hint->dial->link.shake.peer_level;
+    if (tcp) hint->level = kw_meta_dial_level(hint->dial);
     hint->dial = NULL;
     if (tcp && !hint->closing) {
         tcp->data = hint;

@@ -1,13 +1,14 @@
 /*
- * Starts and stops a Raft node. Startup opens the data directory, the state, the transport, libraft's I/O backend, the
- * guard, libraft and the loop handles, in that order. Shutdown closes libraft, which closes the transport, and frees
- * the rest once all handles are closed.
+ * The life of a Raft node: startup, the work of each loop iteration, and shutdown. Startup opens the data directory,
+ * the state, the transport, libraft's I/O backend, the guard, libraft and the loop handles, in that order. Shutdown
+ * closes libraft, which closes the transport, and frees the rest once all handles are closed.
  *
  * Startup fails if the directory is rejected, libraft cannot open it, or the node cannot listen. Once libraft is
  * initialized, the cleanup must run the loop until libraft has closed.
  */
 #include <stdarg.h>
 #include <stdio.h>
+#include <string.h>
 #include <unistd.h>
 
 #include "base/alloc.h"
@@ -74,10 +75,11 @@ static void on_snapshot_write(void *ctx, bool started, size_t bytes) {
 }
 
 /*
- * libraft would retry the write, but cannot (DISK_RETRY_MS). The node would then never compact its log again, or never
- * finish installing the leader's snapshot, and neither vote nor acknowledge entries.
+ * Exits if a snapshot write is overdue. Call it once per second, so that a pause of the process does not count. libraft
+ * would retry the write, but cannot (DISK_RETRY_MS). The node would then never compact its log again, or never finish
+ * installing the leader's snapshot, and neither vote nor acknowledge entries.
  */
-void kw_raft_node_snapshot_check(struct kw_raft_node *node) {
+static void snapshot_check(struct kw_raft_node *node) {
     if (node->snapshot_left_s && --node->snapshot_left_s == 0) on_disk_error(node, "writing a snapshot", RAFT_IOERR);
 }
 
@@ -129,6 +131,154 @@ static void on_stale_incarnation(void *ctx, uint64_t by) {
         id, (unsigned long long)by, id, node->options.dir);
     node->fatal.code = KW_EINVALID;
 }
+
+/*
+ * ---- free disk space
+ * The node checks it once per second. When it is low, the node deletes the reserve so that pending writes fit, and
+ * transfers leadership. If that space runs out too, the node exits before a write fails. The reserve is recreated once
+ * there is enough space.
+ */
+
+#define MIB ((uint64_t)1024 * 1024)
+
+enum {
+    LOW_MIB = 32,        /* a few 8 MiB segments */
+    FATAL_MIB = 16,      /* applies after the reserve is released */
+    RECOVERED_MIB = 128, /* the reserve plus a margin */
+};
+
+void kw_raft_node_space_check(struct kw_raft_node *node) {
+    static struct kw_log_limit limit;
+    uint64_t free_bytes = kw_disk_free_bytes(node->disk);
+    node->stats.disk_free_bytes = free_bytes;
+    if (node->failed) return;
+    if (free_bytes >= RECOVERED_MIB * MIB && node->low_on_space) {
+        node->low_on_space = kw_disk_reserve_create(node->disk) != 0;
+    } else if (free_bytes < LOW_MIB * MIB && !node->low_on_space) {
+        node->low_on_space = true;
+        bool released = kw_disk_reserve_drop(node->disk);
+        kw_log_limited(&limit, KW_LOG_WARNING,
+                       "The disk is nearly full at %s (%llu MiB free).%s This node will exit if the disk fills up. "
+                       "Free some space.",
+                       node->options.dir, (unsigned long long)(free_bytes / MIB),
+                       released ? " Released the reserved space." : "");
+        if (kw_raft_node_is_leader(node)) kw_raft_node_transfer(node, 0, NULL, NULL);
+    } else if (free_bytes < FATAL_MIB * MIB && node->low_on_space) {
+        kw_raft_node_fail(node, 0, "The disk is full at %s (%llu MiB free). Free some space, then restart this node.",
+                          node->options.dir, (unsigned long long)(free_bytes / MIB));
+    }
+}
+
+/*
+ * ---- the work of each loop iteration
+ * Records from the poll phase are submitted in the check phase, and records from timers in the prepare phase, before
+ * the loop blocks. Batching therefore adds no delay. libraft's prepare and check handles were started later, so they
+ * run first and their results are available.
+ *
+ * An idle handle keeps the loop from blocking until a submission is sent. It also forces one more iteration after
+ * callbacks in the prepare phase, so that callers can flush their output.
+ *
+ * The duration of an iteration is the elapsed time minus libuv's idle time.
+ */
+
+enum { SECOND_MS = 1000 };
+
+static void on_idle(uv_idle_t *idle) {
+    uv_idle_stop(idle);
+}
+
+void kw_raft_node_wake(struct kw_raft_node *node) {
+    if (!node->closing) uv_idle_start(&node->idle, on_idle);
+}
+
+void kw_raft_node_call(struct kw_raft_node *node, kw_raft_node_done *done, void *ctx, int code,
+                       const struct kw_meta_result *result) {
+    node->callback_ran = true;
+    if (done) done(ctx, code, result);
+}
+
+static void notify_applied(struct kw_raft_node *node) {
+    if (!node->applied || node->failed || node->closing) return;
+    node->applied = false;
+    node->callback_ran = true;
+    if (node->options.on_applied) node->options.on_applied(node->options.ctx);
+}
+
+static void notify_fatal(struct kw_raft_node *node) {
+    if (!node->fatal.due || node->closing || kw_clock_ms() < node->fatal.at_ms) return;
+    node->fatal.due = false;
+    node->callback_ran = true;
+    if (node->options.on_fatal) node->options.on_fatal(node->options.ctx, node->fatal.code, node->fatal.text);
+}
+
+static void finish_iteration(struct kw_raft_node *node) {
+    if (node->closing) return;
+    uv_idle_stop(&node->idle);
+    kw_raft_node_role_poll(node);
+    notify_applied(node);
+    if (!node->closing && !kw_raft_node_is_leader(node)) {
+        kw_raft_node_submit_fail(node, KW_ENOTLEADER);
+        kw_raft_node_read_fail(node, KW_ENOTLEADER);
+    }
+    kw_raft_node_submit_flush(node);
+    kw_raft_node_read_flush(node);
+    notify_fatal(node);
+}
+
+static void measure_iteration(struct kw_raft_node *node) {
+    uint64_t now = kw_clock_us();
+    uint64_t cpu = kw_clock_thread_us();
+    uint64_t blocked = uv_metrics_idle_time(node->loop) / 1000;
+    if (node->iteration_start_us) {
+        uint64_t elapsed = now - node->iteration_start_us, idle = blocked - node->iteration_idle_us;
+        uint64_t busy = elapsed > idle ? elapsed - idle : 0;
+        if (busy > node->stats.longest_iteration_us) node->stats.longest_iteration_us = busy;
+        if (cpu - node->iteration_cpu_us > node->stats.longest_iteration_cpu_us) {
+            node->stats.longest_iteration_cpu_us = cpu - node->iteration_cpu_us;
+        }
+    }
+    node->iteration_cpu_us = cpu;
+    node->iteration_start_us = now;
+    node->iteration_idle_us = blocked;
+}
+
+static void on_check(uv_check_t *check) {
+    struct kw_raft_node *node = check->data;
+    kw_raft_node_hint_poll(node);
+    finish_iteration(node);
+    node->callback_ran = false; /* a prepare phase follows anyway */
+}
+
+static void on_prepare(uv_prepare_t *prepare) {
+    struct kw_raft_node *node = prepare->data;
+    finish_iteration(node);
+    if (node->callback_ran || node->hint.due) kw_raft_node_wake(node);
+    node->callback_ran = false;
+    measure_iteration(node);
+}
+
+static void on_second(uv_timer_t *timer) {
+    struct kw_raft_node *node = timer->data;
+    kw_raft_node_space_check(node);
+    snapshot_check(node);
+    kw_raft_node_change_check(node);
+    kw_raft_node_level_check(node);
+    kw_raft_node_round_check(node);
+    kw_raft_node_keepalive_all(node);
+}
+
+static void loop_start(struct kw_raft_node *node) {
+    uv_loop_configure(node->loop, UV_METRICS_IDLE_TIME);
+    uv_prepare_start(&node->prepare, on_prepare);
+    uv_check_start(&node->check, on_check);
+    uv_timer_start(&node->periodic_timer, on_second, SECOND_MS, SECOND_MS);
+}
+
+void kw_raft_node_loop_stats_reset(struct kw_raft_node *node) {
+    node->stats.longest_iteration_us = node->stats.longest_iteration_cpu_us = 0;
+}
+
+/* ---- startup and shutdown */
 
 static void options_copy(struct kw_raft_node_options *out, const struct kw_raft_node_options *in) {
     *out = *in;
@@ -356,7 +506,7 @@ static void abort_start(struct kw_raft_node *node) {
 static int start(struct kw_raft_node *node, char *why, size_t why_size) {
     handles_open(node);
     /* libuv runs the most recently started handle first, so starting these now makes libraft's run before them. */
-    kw_raft_node_loop_start(node);
+    loop_start(node);
     int code = raft_start(&node->raft);
     if (code) return raft_error(node, "Cannot start Raft", code, why, why_size);
     if (kw_disk_watch(node->disk, node->options.disk_timeout_ms)) {
@@ -405,4 +555,78 @@ int kw_raft_node_new(struct kw_raft_node **out, uv_loop_t *loop, const struct kw
     }
     *out = node;
     return 0;
+}
+
+/* ---- accessors, and the statistics for INFO and STATUS */
+
+_Static_assert((int)KW_RAFT_NODE_GUARD_RULES == (int)KW_GUARD_RULE_COUNT, "each rule is shown");
+
+bool kw_raft_node_applying_local(const struct kw_raft_node *node) {
+    return node->applying_local;
+}
+
+const struct kw_meta_state *kw_raft_node_state(const struct kw_raft_node *node) {
+    return node->state;
+}
+
+void kw_raft_node_listen(struct kw_raft_node *node, kw_lock_event_fn *fn, void *ctx) {
+    kw_lock_listen(node->state, fn, ctx);
+}
+
+struct kw_meta_image *kw_raft_node_backup(struct kw_raft_node *node) {
+    return kw_meta_state_freeze(node->state);
+}
+
+static uint64_t match_of(struct raft *raft, uint64_t id) {
+    raft_index match = 0;
+    if (raft->state != RAFT_LEADER || raft_match_index(raft, id, &match) != 0) return 0;
+    return match;
+}
+
+static void fill_members(struct kw_raft_node *node, struct kw_raft_node_stats *out) {
+    const struct raft_configuration *conf = &node->raft.configuration;
+    char why[128];
+    for (unsigned i = 0; i < conf->n && out->member_count < KW_META_PEERS_MAX; i++) {
+        const struct raft_server *server = &conf->servers[i];
+        struct kw_raft_node_member *member = &out->members[out->member_count];
+        if (kw_meta_address_parse(&member->peer.address, server->address, strlen(server->address), why, sizeof(why))) {
+            continue;
+        }
+        member->peer.id = server->id;
+        member->voter = server->role == RAFT_VOTER;
+        member->match_index = match_of(&node->raft, server->id);
+        member->level = kw_raft_node_level_of(node, server->id);
+        out->member_count++;
+    }
+}
+
+static void fill_raft(struct kw_raft_node *node, struct kw_raft_node_stats *out) {
+    struct raft *raft = &node->raft;
+    out->term = raft_current_term(raft);
+    out->commit_index = raft_commit_index(raft);
+    out->applied_index = raft_last_applied(raft);
+    out->last_index = raft_last_index(raft);
+    out->snapshot_index = raft->trail.snapshot.index;
+    for (unsigned rule = 0; rule < KW_ARRAY_LEN(out->guard); rule++) {
+        out->guard[rule] = kw_guard_count(node->guard, rule);
+    }
+}
+
+static uint64_t count_rejected_peers(const struct kw_raft_node *node) {
+    struct kw_meta_transport_stats stats = {0};
+    kw_meta_transport_stats(node->transport, &stats);
+    return stats.rejected_secret + stats.rejected_protocol + stats.rejected_busy + stats.rejected_cluster;
+}
+
+void kw_raft_node_stats(struct kw_raft_node *node, struct kw_raft_node_stats *out) {
+    *out = node->stats;
+    out->id = node->options.id;
+    out->role = kw_raft_node_role(node);
+    out->queue_records = node->records;
+    out->queue_bytes = node->bytes;
+    out->rejected_peers = count_rejected_peers(node);
+    if (node->closing) return; /* libraft is shutting down */
+    out->leader_id = kw_raft_node_leader(node, &out->leader);
+    fill_raft(node, out);
+    fill_members(node, out);
 }

@@ -1,18 +1,10 @@
 /*
  * The private state of a Raft node, shared by these files:
- *   node.c             startup and shutdown
- *   node_loop.c        per-iteration work and loop latency
- *   node_fsm.c         libraft's state machine callbacks
- *   node_submit.c      batching records into log entries
- *   node_read.c        linearizable reads through the log
- *   node_read_index.c  linearizable reads with ReadIndex
- *   node_role.c        tracking the role, term, leader and membership
- *   node_hint.c        immediate election when the leader exits
- *   node_keepalive.c   keepalives for libraft's connections
- *   node_level.c       the active format level
- *   node_members.c     membership changes and leadership transfer
- *   node_disk_space.c  free space monitoring
- *   node_stats.c       statistics for INFO
+ *   node.c           startup, shutdown, the work of each loop iteration, and statistics
+ *   node_fsm.c       libraft's state machine callbacks
+ *   node_requests.c  linearizable reads, and batching records into log entries
+ *   node_role.c      the role, term and leader, and fast elections
+ *   node_members.c   membership changes, leadership transfer and the format level
  */
 #ifndef KW_RAFT_STORE_NODE_INTERNAL_H
 #define KW_RAFT_STORE_NODE_INTERNAL_H
@@ -66,12 +58,6 @@ struct kw_batch {
 };
 
 TAILQ_HEAD(kw_batch_list, kw_batch);
-
-struct kw_barrier {
-    struct raft_barrier request;
-    struct kw_raft_node *node;
-    struct kw_reads reads;
-};
 
 /* A ReadIndex round: reads that wait for a quorum to confirm leadership. */
 struct kw_round {
@@ -216,19 +202,17 @@ void kw_raft_node_fail(struct kw_raft_node *node, unsigned delay_ms, const char 
 
 /* Frees the node once all its handles are closed. */
 void kw_raft_node_maybe_closed(struct kw_raft_node *node);
-
-/* node_loop.c */
-void kw_raft_node_loop_start(struct kw_raft_node *node);
 /* Keeps the loop from blocking until the end-of-iteration work has run. */
 void kw_raft_node_wake(struct kw_raft_node *node);
 /* Runs `done` unless it is NULL, and records that a callback ran. */
 void kw_raft_node_call(struct kw_raft_node *node, kw_raft_node_done *done, void *ctx, int code,
                        const struct kw_meta_result *result);
+void kw_raft_node_space_check(struct kw_raft_node *node);
 
 /* node_fsm.c */
 void kw_raft_node_fsm_init(struct kw_raft_node *node);
 
-/* node_submit.c */
+/* node_requests.c */
 /* Returns true if this node is the leader and is neither closing nor failed. */
 bool kw_raft_node_is_leader(const struct kw_raft_node *node);
 /* Returns true during a leadership transfer, when libraft accepts no entries. */
@@ -238,66 +222,37 @@ void kw_raft_node_submit_flush(struct kw_raft_node *node);
 void kw_raft_node_submit_fail(struct kw_raft_node *node, int code);
 /* Returns the in-flight batch with this log index, or NULL. */
 struct kw_batch *kw_raft_node_batch_at(const struct kw_raft_node *node, uint64_t index);
-/* Translates libraft's error for a rejected submission. Returns 0 to retry in the next iteration. */
-int kw_raft_node_submit_error(struct kw_raft_node *node, int code);
-
-/* node_read.c */
 void kw_raft_node_read_flush(struct kw_raft_node *node);
 void kw_raft_node_read_fail(struct kw_raft_node *node, int code);
-/* Moves all waiting reads to `to`, which must be empty. */
-void kw_raft_node_read_take(struct kw_raft_node *node, struct kw_reads *to);
-void kw_raft_node_read_complete(struct kw_raft_node *node, struct kw_reads *reads, int code);
-/* Moves reads back to the waiting list. */
-void kw_raft_node_read_requeue(struct kw_raft_node *node, struct kw_reads *reads);
-
-/* node_read_index.c */
-/* Returns true if ReadIndex is usable: the leader has committed an entry in its term and is not transferring. */
-bool kw_raft_node_round_possible(const struct kw_raft_node *node);
-/* Starts a round for the waiting reads. Returns false if they must go through the log instead. */
-bool kw_raft_node_round_begin(struct kw_raft_node *node);
-/* Completes the reads of confirmed rounds. */
-void kw_raft_node_round_complete(struct kw_raft_node *node);
 void kw_raft_node_round_on_reply(void *ctx, uint64_t id, uint64_t number, uint64_t term);
 /* Requeues the reads of all rounds, after a connection opened or closed. */
 void kw_raft_node_round_retry(struct kw_raft_node *node);
 /* Retries overdue rounds. Runs once per second. */
 void kw_raft_node_round_check(struct kw_raft_node *node);
-void kw_raft_node_round_fail(struct kw_raft_node *node, int code);
 
 /* node_role.c */
 void kw_raft_node_role_poll(struct kw_raft_node *node);
 const struct raft_server *kw_raft_node_server(const struct raft_configuration *conf, uint64_t id);
 unsigned kw_raft_node_voters(const struct kw_raft_node *node);
 
-/* node_level.c */
+/* node_members.c */
+/* Stops waiting for a member that is being removed, because its process exited. */
+void kw_raft_node_change_peer_gone(struct kw_raft_node *node, uint64_t id);
+/* Aborts a change that libraft dropped. Runs once per second. */
+void kw_raft_node_change_check(struct kw_raft_node *node);
 /* Returns the format level that a member supports, or 0 if it is not connected. */
 unsigned kw_raft_node_level_of(const struct kw_raft_node *node, uint64_t id);
 /* Raises the format level if all members support a higher one. Runs once per second and on becoming leader. */
 void kw_raft_node_level_check(struct kw_raft_node *node);
 /* Checks the format level of a peer that just connected. */
 void kw_raft_node_level_peer(struct kw_raft_node *node, uint64_t id);
-
-/* node_hint.c */
 void kw_raft_node_hint_peer(struct kw_raft_node *node, uint64_t id);
 /* Returns true if the node `ctx` follows a leader whose connection broke and is still down. */
 bool kw_raft_node_hint_is_leader_down(void *ctx);
 /* Acts on a due hint. Runs in the check phase. */
 void kw_raft_node_hint_poll(struct kw_raft_node *node);
-
-/* node_members.c */
-/* Stops waiting for a member that is being removed, because its process exited. */
-void kw_raft_node_change_peer_gone(struct kw_raft_node *node, uint64_t id);
-/* Aborts a change that libraft dropped. Runs once per second. */
-void kw_raft_node_change_check(struct kw_raft_node *node);
-
-/* node_keepalive.c */
 void kw_raft_node_keepalive_all(struct kw_raft_node *node);
 /* Probes libraft's connection to a peer whose process exited or started. */
 void kw_raft_node_keepalive_peer(struct kw_raft_node *node, uint64_t id);
-
-/* node_disk_space.c */
-void kw_raft_node_space_check(struct kw_raft_node *node);
-/* Exits if a snapshot write is overdue. Call it once per second, so that a pause of the process does not count. */
-void kw_raft_node_snapshot_check(struct kw_raft_node *node);
 
 #endif
