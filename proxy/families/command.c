@@ -95,7 +95,7 @@ void kw_cmd_keyway_family_change(struct kw_command_call *call) {
 /* ---- Counters */
 
 /*
- * KEYWAY FAMILY STATS. Each worker reports its counters to the metadata leader (raft/commands/family_stats.c). The
+ * KEYWAY FAMILY STATS. Each worker reports its counters to the metadata leader (raft/commands/families.c). The
  * command sums this proxy's workers, then adds the other proxies' counters from the leader. Without a leader, it
  * returns only the local ones.
  */

@@ -8,7 +8,7 @@
 #include "base/metrics/exposition.h"
 #include "raft/api/call.h"
 
-extern const struct kw_api_feature kw_site_feature, kw_overview_feature, kw_reports_feature;
+extern const struct kw_api_feature kw_site_feature, kw_reports_feature;
 
 /* ---- site.c */
 /* Opens `metrics-port`, which is closed with the API. Returns as kw_site_open does. */
@@ -16,9 +16,6 @@ int kw_api_open_site(struct kw_api *api, char *why, size_t why_size);
 
 /* ---- metrics.c */
 void kw_api_metrics(struct kw_api *api, struct kw_exposition *e);
-
-/* ---- overview.c */
-kw_api_handler kw_api_overview;
 
 /* ---- reports.c */
 /* Requests new reports from the proxies. They arrive asynchronously. */

@@ -10,12 +10,20 @@ void kw_api_unref(struct kw_api *api);
 /* ---- session.c */
 void kw_api_accept(struct kw_api *api, uv_stream_t *listener, bool tls);
 void kw_api_close_session(struct kw_api_session *session);
-/* Resumes reading requests, unless backpressure still applies. */
-void kw_api_resume(struct kw_api_session *session);
 /* Resumes sessions whose delay after a wrong secret has expired. Runs once per second. */
 void kw_api_unthrottle(struct kw_api *api);
 /* Describes a session for the log, in a static buffer: "client id=7 addr=10.0.0.9:40112". */
 const char *kw_api_session_describe(const struct kw_api_session *session);
+
+/* Returns the number of bytes that are ready to be written to the socket. */
+size_t kw_api_unsent_bytes(const struct kw_api_session *session);
+/* Queues output for the end of the loop iteration. Returns false if it closed the session (no memory, or limit). */
+bool kw_api_send(struct kw_api_session *session, const void *bytes, size_t len);
+bool kw_api_send_chunk(struct kw_api_session *session, struct kw_chunk *chunk);
+void kw_api_mark_dirty(struct kw_api_session *session);
+void kw_api_flush(struct kw_api *api);
+/* Queues as much of the first reply's image as the output limit allows. True when all of it has been queued. */
+bool kw_api_stream_image(struct kw_api_session *session);
 
 /* ---- dispatch.c */
 /* Runs a request. Returns false if it must wait for all earlier replies. */
@@ -31,24 +39,8 @@ void kw_api_reply(struct kw_api_session *session, const struct kw_str *reply);
 /* Detaches the pending replies of a disconnected client. They are dropped when they complete. */
 void kw_api_pending_detach_all(struct kw_api_session *session);
 
-/* ---- tagged.c */
 /* Reads the tag of a request. Returns false if there is no command to run. */
 bool kw_api_tag_parse(struct kw_api_session *session, const struct kw_arg *argv, size_t argc);
-/* Sends the tag header that precedes a reply. */
-void kw_api_tag_send(struct kw_api_session *session, uint64_t tag);
-/* Acknowledges that the tag's client has disconnected. This is the last reply for the tag. */
-void kw_api_tag_send_left(struct kw_api_session *session, uint64_t tag);
-
-/* ---- output.c */
-/* Returns the number of bytes that are ready to be written to the socket. */
-size_t kw_api_unsent_bytes(const struct kw_api_session *session);
-/* Queues output for the end of the loop iteration. Returns false if it closed the session (no memory, or limit). */
-bool kw_api_send(struct kw_api_session *session, const void *bytes, size_t len);
-bool kw_api_send_chunk(struct kw_api_session *session, struct kw_chunk *chunk);
-void kw_api_mark_dirty(struct kw_api_session *session);
-void kw_api_flush(struct kw_api *api);
-/* Queues as much of the first reply's image as the output limit allows. True when all of it has been queued. */
-bool kw_api_stream_image(struct kw_api_session *session);
 
 /* ---- call.c */
 /* Runs a read command. On the leader, a quorum confirms the read first. */

@@ -3,7 +3,7 @@
  *
  * session.c parses a request. dispatch.c finds its command and runs the handler, for a read after the quorum has
  * confirmed it (call.c). The handler writes its reply to call->out, or creates a pending reply and completes it later.
- * Replies are sent in request order (pending.c), with one write per loop iteration (output.c).
+ * Replies are sent in request order (pending.c), with one write per loop iteration.
  */
 #ifndef KW_RAFT_API_CALL_H
 #define KW_RAFT_API_CALL_H
@@ -132,7 +132,7 @@ struct kw_api_session {
     /* relay.c */
     char *proxy_id;          /* owned; the proxy that has registered on this connection, or NULL */
     uint64_t asked_until_ms; /* uv_now() time until which it may be working on a question */
-    /* tagged.c */
+    /* Tagged connections (pending.c) */
     bool tagged;
     uint64_t tag, tag_seed; /* current request's tag; hash of the connection's name */
     struct kw_table tags;   /* pending replies by tag; replaces the queue */
@@ -146,7 +146,7 @@ struct kw_api_pending {
     struct kw_api *api;
     struct kw_api_session *session; /* NULL after the client disconnects */
     bool done;
-    bool client_left; /* the peer reported that no client will see the reply; see tagged.c */
+    bool client_left; /* the peer reported that no client will see the reply; see pending.c */
     int resp;
     struct kw_str reply;
     struct kw_table_node tag_node; /* in a tagged session */
@@ -242,7 +242,7 @@ const struct kw_api_command *kw_api_find(const struct kw_api_commands *table, co
  */
 bool kw_api_resolve(const struct kw_api_commands *table, struct kw_api_call *call, bool *require_linear);
 
-/* ---- session.c, output.c, tagged.c */
+/* ---- session.c, pending.c */
 /* Logs that the session sent a wrong secret, and delays its next request. */
 void kw_api_auth_failed(struct kw_api_session *session);
 /* Returns the bytes of replies that the client has not read yet. */

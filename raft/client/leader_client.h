@@ -1,6 +1,6 @@
 /*
  * Multiplexes commands to the leader of the metadata service. Replies arrive in any order. A command that did not run,
- * or is in doubt, is resent to the next leader, and the service deduplicates it (raft/api/tagged.c).
+ * or is in doubt, is resent to the next leader, and the service deduplicates it (raft/api/pending.c).
  *
  * The client connects to all metadata nodes and each reports the leader, so it finds a new leader within milliseconds.
  * Locks use this client; maps and settings use meta_client.h. Loop thread only.

@@ -114,7 +114,7 @@ int kw_meta_client_poll(struct kw_meta_client *client, kw_meta_client_reply_fn *
     KW_PRINTF(4, 5);
 
 /*
- * Sets the report on cluster-wide settings (raft/commands/cluster_config.c), or NULL, and registers again if it
+ * Sets the report on cluster-wide settings (raft/commands/config.c), or NULL, and registers again if it
  * changed.
  */
 void kw_meta_client_report(struct kw_meta_client *client, const char *settings);

@@ -1,4 +1,4 @@
-/* Authentication and client names. Runs on the event loop's thread. */
+/* Authentication. Runs on the event loop's thread. */
 #ifndef KW_RAFT_COMMANDS_CONNECTION_H
 #define KW_RAFT_COMMANDS_CONNECTION_H
 
@@ -8,7 +8,5 @@
 bool kw_api_secret_equals(const char *secret, const struct kw_arg *given);
 /* Returns true if AUTH accepts these credentials. */
 bool kw_api_check_credentials(const struct kw_api *api, const struct kw_arg *user, const struct kw_arg *password);
-/* Sets the name of the calling client. Returns false after writing an error. */
-bool kw_api_set_client_name(struct kw_api_call *call, const struct kw_arg *name);
 
 #endif

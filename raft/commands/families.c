@@ -12,17 +12,29 @@
 enum { MAX_PAUSE_MS = 2000 }; /* without FORCE; well below the default request-timeout */
 enum { SET, DEL, RELEASE };
 
+/* The counters of one worker. */
+struct counts {
+    struct counts *next;
+    uint64_t at_ms;
+    uint64_t families; /* version of the families that they refer to */
+    size_t value_count;
+    struct kw_str text; /* owned; the counters in RESP */
+    char *id, *worker;  /* owned; `id` is the proxy's */
+};
+
 struct families {
     struct kw_family_mover *mover; /* owned; NULL unless this node leads */
     struct kw_families *parsed;    /* owned; the families with `version` */
     uint64_t version;
+    struct counts *counts; /* owned; a list */
 };
 
 static struct families *state_of(const struct kw_api *api) {
     return kw_api_feature_state(api, &kw_families_feature);
 }
 
-uint64_t kw_api_families_version(const struct kw_api *api) {
+/* Returns the version of the active families, or 0 if they were never set. */
+static uint64_t families_version(const struct kw_api *api) {
     struct kw_ptable_item item;
     return kw_api_lookup(api, KW_META_FAMILIES, KW_FAMILIES_ROW, &item) ? item.version : 0;
 }
@@ -113,6 +125,82 @@ static void handle_family_state(struct kw_api_call *call) {
                                    kw_ptable_get(proxies, call->args[0].data, call->args[0].len, &item));
 }
 
+/*
+ * ---- counters
+ * KEYWAY FAMILY COUNTS: collects the key family counters of all proxy workers, so that any proxy can report totals. The
+ * leader keeps them in memory only. Workers resend them every few seconds, which also informs a new leader.
+ */
+
+enum { COUNTS_TTL_MS = 30 * 1000, ROWS_MAX = 10000 };
+
+/* Returns the head of the list. */
+static struct counts **all_counts(const struct kw_api *api) {
+    return &state_of(api)->counts;
+}
+
+static void drop_counts(struct counts **at) {
+    struct counts *entry = *at;
+    *at = entry->next;
+    kw_str_deinit(&entry->text);
+    kw_free(entry->id);
+    kw_free(entry->worker);
+    kw_free(entry);
+}
+
+static void store_counts(struct kw_api *api, const struct kw_arg *args, size_t count) {
+    struct counts **at = all_counts(api);
+    size_t rows = 0;
+    for (; *at; at = &(*at)->next, rows++) {
+        if (!kw_arg_equals(args[0], (*at)->id) || !kw_arg_equals(args[1], (*at)->worker)) continue;
+        drop_counts(at);
+        break;
+    }
+    if (count == 2 || rows >= ROWS_MAX) return;
+    struct counts *entry = kw_calloc(1, sizeof(*entry));
+    entry->at_ms = uv_now(api->loop);
+    entry->families = families_version(api);
+    entry->id = kw_strndup(args[0].data, args[0].len);
+    entry->worker = kw_strndup(args[1].data, args[1].len);
+    for (size_t i = 2; i < count; i++) kw_str_resp_bulk(&entry->text, args[i].data, args[i].len);
+    entry->value_count = count - 2;
+    entry->next = *all_counts(api);
+    *all_counts(api) = entry;
+}
+
+/* Returns true for the counters of another proxy that refer to the current families. */
+static bool is_wanted(const struct kw_api *api, const struct counts *entry, const struct kw_arg *requester) {
+    return entry->families == families_version(api) && !kw_arg_equals(*requester, entry->id);
+}
+
+/* COUNTS id [worker [value ...]]: replaces a worker's counters or, without a worker, returns those of other proxies. */
+static void handle_family_counts(struct kw_api_call *call) {
+    const struct kw_api *api = call->api;
+    struct kw_api_list values = {0};
+    if (!kw_api_require_leader(call)) return;
+    if (call->arg_count > 1) {
+        store_counts(call->api, call->args, call->arg_count);
+        kw_str_resp_simple(call->out, "OK");
+        return;
+    }
+    for (const struct counts *entry = *all_counts(api); entry; entry = entry->next) {
+        if (!is_wanted(api, entry, &call->args[0])) continue;
+        kw_str_append(&values.items, entry->text.data, entry->text.len);
+        values.count += entry->value_count;
+    }
+    kw_api_list_write(&values, call->out);
+}
+
+static void expire_counts(struct kw_api *api) {
+    uint64_t now = uv_now(api->loop);
+    for (struct counts **at = all_counts(api); *at;) {
+        if (!api->leading || now - (*at)->at_ms > COUNTS_TTL_MS) {
+            drop_counts(at);
+        } else {
+            at = &(*at)->next;
+        }
+    }
+}
+
 /* ---- lifecycle */
 
 static bool is_loaded(void *api, uint64_t version) {
@@ -132,6 +220,7 @@ static void on_leadership(struct kw_api *api) {
 }
 
 static void on_free(struct kw_api *api) {
+    while (*all_counts(api)) drop_counts(all_counts(api));
     kw_families_free(state_of(api)->parsed);
 }
 
@@ -139,14 +228,17 @@ static void on_free(struct kw_api *api) {
 static const struct kw_api_command commands[] = {
     {"keyway|family", -3, KW_API_GROUP, 0, NULL, 0, NULL, NULL},
     {"keyway|family|cancel", 3, KW_API_WRITE, KW_API_NO_ID, handle_family_cancel, 0, "", "Stop the running change of the key families, and move its keys back."},
+    {"keyway|family|counts", -4, KW_API_WRITE, KW_API_NO_ID, handle_family_counts, 0, "<id> [<worker> [<word> ...]]", "Store a proxy worker's key family counters, or return the counters of the other proxies."},
     {"keyway|family|del", -4, KW_API_WRITE, KW_API_NO_ID, handle_family_change, DEL, "<name> [FORCE]", "Delete a key family, and move its keys back."},
     {"keyway|family|release", 4, KW_API_WRITE, KW_API_NO_ID, handle_family_change, RELEASE, "<name>", "Let clients use the stored names of a deleted key family."},
     {"keyway|family|set", -5, KW_API_WRITE, KW_API_NO_ID, handle_family_change, SET, "<name> <pattern> [<option> <value> ...] [FORCE]", "Add or replace a key family, and move its keys."},
     {"keyway|family|state", 4, KW_API_READ, KW_API_LEADER_ONLY, handle_family_state, 0, "<id>", "Return the active key families. Used by proxies."},
 };
 /* clang-format on */
-const struct kw_api_feature kw_families_feature = {
-    commands,
-    KW_ARRAY_LEN(commands),
-    sizeof(struct families),
-    {[KW_API_ON_LEADERSHIP] = on_leadership, [KW_API_ON_STOP] = on_stop, [KW_API_ON_FREE] = on_free}};
+const struct kw_api_feature kw_families_feature = {commands,
+                                                   KW_ARRAY_LEN(commands),
+                                                   sizeof(struct families),
+                                                   {[KW_API_ON_LEADERSHIP] = on_leadership,
+                                                    [KW_API_ON_TICK] = expire_counts,
+                                                    [KW_API_ON_STOP] = on_stop,
+                                                    [KW_API_ON_FREE] = on_free}};

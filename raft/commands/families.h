@@ -8,7 +8,6 @@
 
 /* Returns the active families, which are borrowed until the next entry is applied. */
 const struct kw_families *kw_api_families(const struct kw_api *api);
-uint64_t kw_api_families_version(const struct kw_api *api); /* 0 if they were never set */
 
 /*
  * Sets the family that `args` defines, or deletes the one that it names, and moves the keys. `max_pause_ms` limits how

@@ -1,6 +1,6 @@
 /*
  * KEYWAY PROXIES and PROXY: the proxy registry. A proxy registers every five seconds, but a record is written only on a
- * change: "address version workers map_version settings" (see cluster_config.c for settings, which may start with
+ * change: "address version workers map_version settings" (see config.c for settings, which may start with
  * "draining;", "sentinel PORT;", "replicas N;", "user NAME;" and "clients FIRST-ID;"). The leader tracks when it last
  * saw each proxy, in memory, and deletes the record after 30 seconds. A new leader counts from its election.
  *

@@ -1,6 +1,6 @@
 /*
  * Limits what clients can store in the metadata service, so that a backup always fits. The state machine enforces the
- * quotas of the lock prefix (raft/state/emulation/quota.c). The leader enforces the limits for LOCK, SESSION and shared
+ * quotas of the lock prefix (raft/state/emulation/store.c). The leader enforces the limits for LOCK, SESSION and shared
  * scripts before it submits a record. All functions run on the loop's thread and require a running Raft node.
  */
 #ifndef KW_RAFT_COMMANDS_QUOTA_H

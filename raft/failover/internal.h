@@ -91,13 +91,8 @@ static inline const struct kw_probe *kw_failover_probe_at(const struct kw_failov
 /* Reloads the committed operation if it has changed. */
 void kw_failover_load_op(struct kw_failover *failover);
 
-/* Schedules the next step after a probe has changed. `ctx` is the failover. */
-void kw_failover_on_probe(void *ctx, const struct kw_probe *probe);
-
 /* ---- Redis nodes */
 
-/* Starts monitoring the nodes of the committed map, if it has changed. */
-void kw_failover_load_map(struct kw_failover *failover);
 /* Turns replaced primaries that have returned into replicas (rejoin.c). */
 void kw_failover_rejoin_nodes(struct kw_failover *failover, uint64_t now);
 
@@ -145,13 +140,6 @@ bool kw_failover_record_op(struct kw_failover *failover, const struct kw_failove
 bool kw_failover_finish(struct kw_failover *failover, unsigned to);
 /* Sends the command of that action to node `id`. */
 bool kw_failover_send_step(struct kw_failover *failover, const char *id, enum kw_failover_action action);
-/*
- * Promotes `replica`. An integer reply is the number of slots that the replica had missed. The script does nothing if
- * it arrives after KW_FAILOVER_EXPIRE_MS, or if the node has restarted and may have lost its data. Returns as
- * kw_prober_command() does.
- */
-int kw_takeover_send(struct kw_prober *prober, const char *replica, const struct kw_meta_state *state,
-                     kw_control_link_reply_fn *fn, void *ctx);
 /* Sends TAKEOVER after a quorum has confirmed that this node is the leader. */
 bool kw_failover_take_over(struct kw_failover *failover);
 

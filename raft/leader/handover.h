@@ -1,5 +1,5 @@
 /*
- * Coordinates a failover with a slot migration in the same shard. The promotion script (raft/failover/takeover.c)
+ * Coordinates a failover with a slot migration in the same shard. The promotion script (raft/failover/steps.c)
  * passes the migrating slots to the new primary atomically.
  */
 #ifndef KW_RAFT_LEADER_HANDOVER_H

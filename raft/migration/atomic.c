@@ -164,6 +164,121 @@ static void on_report(void *ctx, const redisReply *reply) {
     kw_migration_reply_done(ctx, read_report(ctx, reply));
 }
 
+/*
+ * ---- function libraries
+ * The snapshot of a Redis source includes its libraries, which replace those with the same names on the target. A job
+ * therefore starts only if they are equal. A client can still replace or delete one between the fork and the arrival of
+ * the snapshot, so they are compared again afterward.
+ *
+ * A list of libraries is kept as NAME, CODE, NAME, CODE ..., each with a terminating NUL.
+ */
+
+static const char *next_text(const char *text) {
+    return text + strlen(text) + 1;
+}
+
+/* Returns the code of a library, or NULL. */
+static const char *find_code(const struct kw_str *list, const char *name) {
+    for (size_t at = 0; at < list->len;) {
+        const char *code = next_text(list->data + at);
+        if (strcmp(list->data + at, name) == 0) return code;
+        at = (size_t)(next_text(code) - list->data);
+    }
+    return NULL;
+}
+
+static const char *library_field(const redisReply *library, const char *field) {
+    const char *text = kw_redis_text(kw_redis_map_get(library, field));
+    return text ? text : "";
+}
+
+static void read_list(struct kw_str *list, const redisReply *reply) {
+    kw_str_clear(list);
+    for (size_t i = 0; reply && i < reply->elements; i++) {
+        const char *name = library_field(reply->element[i], "library_name");
+        const char *code = library_field(reply->element[i], "library_code");
+        kw_str_append(list, name, strlen(name) + 1);
+        kw_str_append(list, code, strlen(code) + 1);
+    }
+}
+
+static void query_libraries(struct kw_migration *mig, struct kw_migration_peer *peer, kw_control_link_reply_fn *fn) {
+    kw_migration_command(mig, peer, fn, "FUNCTION LIST WITHCODE");
+}
+
+/* ---- libraries before the job */
+
+static void on_target_before(void *ctx, const redisReply *reply) {
+    static struct kw_log_limit limit;
+    struct kw_migration *mig = ctx;
+    if (!kw_redis_is(reply, REDIS_REPLY_ARRAY)) mig->atomic = false;
+    for (size_t i = 0; reply && mig->atomic && i < reply->elements; i++) {
+        const char *name = library_field(reply->element[i], "library_name");
+        const char *code = find_code(&mig->atomic_state.libraries, name);
+        if (!code || strcmp(code, library_field(reply->element[i], "library_code")) == 0) continue;
+        mig->atomic = false;
+        kw_log_limited(&limit, KW_LOG_NOTICE,
+                       "migration: The shards have different versions of function library '%.60s', so keys are "
+                       "migrated individually. Load it again with FUNCTION LOAD REPLACE.",
+                       name);
+    }
+    kw_migration_reply_done(mig, reply != NULL);
+}
+
+static void on_source_before(void *ctx, const redisReply *reply) {
+    struct kw_migration *mig = ctx;
+    bool ok = reply && kw_migration_can_continue(mig, &mig->to);
+    if (!kw_redis_is(reply, REDIS_REPLY_ARRAY)) mig->atomic = false;
+    read_list(&mig->atomic_state.libraries, reply);
+    if (ok && mig->atomic_state.libraries.len) query_libraries(mig, &mig->to, on_target_before);
+    kw_migration_reply_done(mig, ok);
+}
+
+/* Clears mig->atomic if a job would overwrite a function library on the target with different code. */
+static void compare_libraries(struct kw_migration *mig) {
+    kw_str_clear(&mig->atomic_state.libraries);
+    if (!kw_migration_is_valkey(mig, &mig->from)) query_libraries(mig, &mig->from, on_source_before);
+}
+
+/* ---- libraries after the job */
+
+/* Loads the code on the target, or deletes the library if `code` is NULL. */
+static void repair_library(struct kw_migration *mig, const char *name, const char *code) {
+    struct kw_migration_call call = {0};
+    kw_migration_call_text(&call, "FUNCTION");
+    kw_migration_call_text(&call, code ? "LOAD" : "DELETE");
+    if (code) kw_migration_call_text(&call, "REPLACE");
+    kw_migration_call_text(&call, code ? code : name);
+    kw_migration_send_call(mig, &mig->to, &call, kw_migration_expect_success);
+}
+
+static void on_target_after(void *ctx, const redisReply *reply) {
+    struct kw_migration *mig = ctx;
+    bool ok = kw_migration_check_reply(mig, reply) && kw_migration_can_continue(mig, &mig->to);
+    for (size_t i = 0; ok && i < reply->elements; i++) {
+        const char *name = library_field(reply->element[i], "library_name");
+        const char *before = find_code(&mig->atomic_state.libraries, name);
+        const char *latest = find_code(&mig->atomic_state.latest, name);
+        bool changed = before && (!latest || strcmp(latest, before) != 0);
+        if (changed && strcmp(before, library_field(reply->element[i], "library_code")) == 0)
+            repair_library(mig, name, latest);
+    }
+    kw_migration_reply_done(mig, ok);
+}
+
+static void on_source_after(void *ctx, const redisReply *reply) {
+    struct kw_migration *mig = ctx;
+    bool ok = kw_migration_check_reply(mig, reply) && kw_migration_can_continue(mig, &mig->to);
+    read_list(&mig->atomic_state.latest, reply);
+    if (ok) query_libraries(mig, &mig->to, on_target_after);
+    kw_migration_reply_done(mig, ok);
+}
+
+/* Repeats changes to the libraries that the job's snapshot has undone on the target. */
+static void repair_libraries(struct kw_migration *mig) {
+    if (mig->atomic_state.libraries.len) query_libraries(mig, &mig->from, on_source_after);
+}
+
 /* ---- choosing atomic migration */
 
 static bool is_tested_release(const struct kw_node_info *info) {
@@ -227,7 +342,7 @@ void kw_atomic_check(struct kw_migration *mig) {
     send_action(mig, &mig->from, "status", on_ability);
     send_action(mig, &mig->to, "status", on_ability);
     check_subscribers(mig);
-    kw_atomic_compare_libraries(mig);
+    compare_libraries(mig);
 }
 
 /* ---- the target's replicas */
@@ -495,7 +610,7 @@ static void finish_job(struct kw_migration *mig) {
             purge_source(mig, kw_migration_expect_success); /* a successor may still have the keys */
         if (!is_deletion_replicated(mig)) return;
         end_guards(mig);
-        kw_atomic_repair_libraries(mig);
+        repair_libraries(mig);
         kw_pace_record_batch(&mig->pace, mig->options.limits, 0, kw_clock_us() - BLOCKED_US, kw_clock_us());
         mig->atomic_state.failures = 0;
         mig->progress.empty = true;

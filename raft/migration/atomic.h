@@ -56,8 +56,6 @@ struct kw_atomic_state {
     struct kw_str libraries, latest; /* owned; the source's function libraries before and after the job */
 };
 
-/* ---- atomic.c */
-
 /* MEASURE: sets mig->atomic if the next window can migrate atomically. Replies to this step may clear it again. */
 void kw_atomic_check(struct kw_migration *mig);
 /*
@@ -71,12 +69,5 @@ void kw_atomic_poll(struct kw_migration *mig);
 unsigned kw_atomic_poll_delay_ms(const struct kw_migration *mig);
 /* Call this when a failover begins, even in the middle of a step. */
 void kw_atomic_on_failover(struct kw_migration *mig);
-
-/* ---- libraries.c */
-
-/* Clears mig->atomic if a job would overwrite a function library on the target with different code. */
-void kw_atomic_compare_libraries(struct kw_migration *mig);
-/* Repeats changes to the libraries that the job's snapshot has undone on the target. */
-void kw_atomic_repair_libraries(struct kw_migration *mig);
 
 #endif

@@ -67,7 +67,8 @@ bool kw_family_round_connect(struct kw_family_round *round, bool wanted) {
     return true;
 }
 
-struct kw_family_shard *kw_family_round_owner(const struct kw_family_round *round, unsigned slot) {
+/* Returns the shard that owns the slot, or NULL. */
+static struct kw_family_shard *owner_of(const struct kw_family_round *round, unsigned slot) {
     const struct kw_map *map = map_of(round);
     for (unsigned i = 0; i < round->count && map->owner[slot] >= 0; i++) {
         if (strcmp(round->shards[i].primary.id, map->nodes[map->owner[slot]].id) == 0) return &round->shards[i];
@@ -101,7 +102,7 @@ static void add_element(struct kw_migration_call *call, const redisReply *elemen
 
 static void add_to_batch(struct kw_family_shard *source, redisReply *const *entry) {
     struct kw_family_shard *target =
-        kw_family_round_owner(source->round, kw_slot_of_key(entry[NEW_NAME]->str, entry[NEW_NAME]->len));
+        owner_of(source->round, kw_slot_of_key(entry[NEW_NAME]->str, entry[NEW_NAME]->len));
     if (!target) {
         fail(source, "no shard owns the new slot of a key");
         return;
@@ -116,7 +117,7 @@ static void add_incoming(struct kw_family_round *round, struct kw_arg sizes) {
     uint64_t slot, bytes;
     while (kw_arg_uint(kw_arg_cut(&sizes, ' '), KW_SLOT_COUNT - 1, &slot) &&
            kw_arg_uint(kw_arg_cut(&sizes, ' '), INT64_MAX, &bytes)) {
-        struct kw_family_shard *target = kw_family_round_owner(round, (unsigned)slot);
+        struct kw_family_shard *target = owner_of(round, (unsigned)slot);
         if (target) target->incoming_bytes += bytes;
     }
 }

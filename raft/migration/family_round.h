@@ -57,7 +57,4 @@ bool kw_family_round_is_confirmed(struct kw_family_round *round);
 /* Returns the progress of all shards together. */
 struct kw_family_progress kw_family_round_progress(const struct kw_family_round *round);
 
-/* Returns the shard that owns the slot, or NULL. */
-struct kw_family_shard *kw_family_round_owner(const struct kw_family_round *round, unsigned slot);
-
 #endif

@@ -1,11 +1,8 @@
 /*
  * Declarations shared by the lock files:
- *   lock_request.c   request encoding
- *   lock_store.c     storage of locks, claims and sessions
- *   lock_queue.c     holder lists and wait queues
- *   lock_grant.c     provisional grants
- *   lock.c           request handlers
- *   lock_check.c     snapshot validation
+ *   lock.c        encoding and applying requests
+ *   lock_queue.c  holder lists, wait queues and provisional grants
+ *   lock_store.c  storage of locks, claims and sessions, and snapshot validation
  */
 #ifndef KW_RAFT_STATE_LOCK_INTERNAL_H
 #define KW_RAFT_STATE_LOCK_INTERNAL_H
@@ -15,7 +12,6 @@
 
 /* ---- lock_store.c */
 struct kw_arg kw_claim_name(const struct kw_claim *claim);
-struct kw_arg kw_claim_owner(const struct kw_claim *claim);
 bool kw_claim_is(const struct kw_claim *claim, const struct kw_arg *name, const struct kw_arg *owner);
 /* Stores the claim without changing its version. */
 void kw_claim_write(struct kw_meta_state *state, const struct kw_claim *claim);
@@ -28,10 +24,6 @@ void kw_lock_write(struct kw_meta_state *state, const struct kw_arg *name, const
 void kw_lock_session_write(struct kw_meta_state *state, uint64_t id, const struct kw_lock_session *session);
 /* Deletes a claim or a session that must exist. */
 void kw_lock_delete_record(struct kw_meta_state *state, enum kw_meta_table table, uint64_t id);
-/* These decode a table record, and return false if it is malformed. */
-bool kw_claim_decode(struct kw_claim *claim, const struct kw_ptable_item *item);
-bool kw_lock_decode(struct kw_lock *lock, const struct kw_ptable_item *item);
-bool kw_lock_session_decode(struct kw_lock_session *session, uint64_t *id, const struct kw_ptable_item *item);
 
 /* ---- lock_queue.c */
 /* Returns true if a new claim can be granted immediately: the queue is empty and the holders are compatible. */
@@ -54,7 +46,6 @@ void kw_lock_settle(struct kw_meta_state *state);
 void kw_claim_notify(const struct kw_meta_state *state, enum kw_lock_event_kind kind, const struct kw_claim *claim,
                      uint64_t waiter);
 
-/* ---- lock_grant.c */
 /* If the claim is a provisional grant, makes it permanent together with its siblings, and updates `claim`. */
 void kw_grant_confirm(struct kw_meta_state *state, struct kw_claim *claim);
 /* Undoes one acquisition of the claim and its siblings. Returns false unless it is a provisional grant that still has

@@ -16,15 +16,7 @@ struct kw_map *kw_map_new_try(unsigned nodes);
 bool kw_map_valid(const struct kw_map *map);
 bool kw_map_node_equal(const struct kw_map_node *a, const struct kw_map_node *b);
 
-void kw_map_encode_node(struct kw_str *out, const struct kw_map_node *node);
-/* Returns false if the encoding is malformed. kw_map_valid checks the contents. */
-bool kw_map_decode_node(struct kw_map_node *node, struct kw_reader *reader);
-
 /* Appends the checksum of the bytes from offset `start`. */
 void kw_map_seal(struct kw_str *out, size_t start);
-/*
- * Verifies the checksum, magic and format, and positions `reader` after them. Returns 0, KW_EPROTOCOL or KW_EUNKNOWN.
- */
-int kw_map_open(struct kw_reader *reader, const void *bytes, size_t len, const char expected[4], unsigned format);
 
 #endif

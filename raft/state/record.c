@@ -1,5 +1,5 @@
 /*
- * Encodes, decodes and validates records:
+ * The format of the log: records, groups of records, and entries. A record is
  *
  *   u8 type, u8 version, u16 flags, u32 length of the rest
  *   [16-byte request ID, if flagged]
@@ -17,6 +17,7 @@
 #include "base/error.h"
 #include "raft/state/bytes.h"
 #include "raft/state/emulation/emulation.h"
+#include "raft/state/hash.h"
 #include "raft/state/lock.h"
 
 enum { FLAG_REQUEST_ID = 1, FLAGS_KNOWN = FLAG_REQUEST_ID, HEADER = 8 };
@@ -160,6 +161,8 @@ bool kw_record_level_read(const struct kw_record *record, unsigned *level, uint3
     return *level > 1;
 }
 
+static int group_next(const struct kw_record *group, size_t *at, struct kw_record *out);
+
 /* Returns true if the record announces or contains a format that this process does not support. */
 static bool needs_newer_format(const struct kw_record *record) {
     struct kw_record part;
@@ -168,7 +171,7 @@ static bool needs_newer_format(const struct kw_record *record) {
     int rc = 0;
     if (kw_record_level_read(record, &level, &since)) return level > kw_format_level();
     if (record->type != KW_RECORD_GROUP) return false;
-    for (size_t at = 0; (rc = kw_group_next(record, &at, &part)) > 0;) continue;
+    for (size_t at = 0; (rc = group_next(record, &at, &part)) > 0;) continue;
     return rc == KW_EUNKNOWN;
 }
 
@@ -187,4 +190,133 @@ int kw_record_decode(struct kw_record *out, const void *bytes, size_t len, size_
     struct kw_reader parts = {body, body + body_len, false};
     int rc = decode_body(out, layout, flags, &parts);
     return rc == 0 && needs_newer_format(out) ? KW_EUNKNOWN : rc;
+}
+
+/*
+ * ---- groups
+ * The value of a GROUP is a sequence of encoded records. All must be writes to distinct targets, so that every
+ * precondition can be checked before the first write.
+ */
+
+/* Decodes the next record of a GROUP. `*at` starts at 0. Returns 1, 0 at the end, or a decoding error. */
+static int group_next(const struct kw_record *group, size_t *at, struct kw_record *out) {
+    const unsigned char *bytes = group->value;
+    size_t used = 0;
+    if (*at == group->value_len) return 0;
+    if (bytes[*at] == KW_RECORD_GROUP) return KW_EPROTOCOL; /* groups do not nest */
+    int rc = kw_record_decode(out, bytes + *at, group->value_len - *at, &used);
+    *at += used;
+    return rc == 0 ? 1 : rc;
+}
+
+static bool is_map(const struct kw_record *record) {
+    return record->type == KW_RECORD_MAP || record->type == KW_RECORD_DETACH;
+}
+
+static bool can_be_part(const struct kw_record *record) {
+    bool write = record->type == KW_RECORD_PUT || record->type == KW_RECORD_DELETE || is_map(record);
+    return write && !kw_record_has_id(record) && kw_record_check(record) == 0;
+}
+
+static bool same_target(const struct kw_record *a, const struct kw_record *b) {
+    if (is_map(a) || is_map(b)) return is_map(a) && is_map(b);
+    return a->table == b->table && a->key_len == b->key_len && memcmp(a->key, b->key, a->key_len) == 0;
+}
+
+int kw_group_read(struct kw_record parts[KW_GROUP_MAX], unsigned *count, const struct kw_record *group) {
+    size_t at = 0;
+    int rc;
+    *count = 0;
+    for (struct kw_record part; (rc = group_next(group, &at, &part)) > 0; parts[(*count)++] = part) {
+        if (*count == KW_GROUP_MAX || !can_be_part(&part)) return KW_EINVALID;
+        for (unsigned i = 0; i < *count; i++) {
+            if (same_target(&parts[i], &part)) return KW_EINVALID;
+        }
+    }
+    return rc == 0 && *count > 0 ? 0 : KW_EINVALID;
+}
+
+/*
+ * ---- entries
+ *
+ *   "KE", u8 format, u8 0, u32 length of the records, u32 record count, u32 checksum of all other fields,
+ *   u64 time in ms, the records, zero padding to a multiple of 8 bytes
+ *
+ * The checksum is verified before any record is read.
+ */
+
+enum { ENTRY_HEADER = 24, CHECKSUM_AT = 12, ENTRY_FORMAT = 1, ALIGN = 8 };
+
+static const char entry_magic[2] = {'K', 'E'};
+
+static size_t padded(size_t len) {
+    return (len + ALIGN - 1) / ALIGN * ALIGN;
+}
+
+/* Covers the other header fields and the records. The padding is checked separately. */
+static uint32_t entry_checksum(const unsigned char *entry, size_t body) {
+    uint64_t head = kw_hash64(entry, CHECKSUM_AT, kw_get64(entry + CHECKSUM_AT + 4));
+    return (uint32_t)kw_hash64(entry + ENTRY_HEADER, body, head);
+}
+
+void kw_entry_begin(struct kw_str *entry, uint64_t time_ms) {
+    kw_str_clear(entry);
+    kw_str_append(entry, entry_magic, sizeof(entry_magic));
+    kw_str_append_number(entry, 2, ENTRY_FORMAT);
+    kw_str_append_number(entry, 8, 0); /* length and count, filled in later */
+    kw_str_append_number(entry, 4, 0); /* the checksum */
+    kw_str_append_number(entry, 8, time_ms);
+}
+
+void kw_entry_end(struct kw_str *entry, unsigned record_count) {
+    static const char zeros[ALIGN];
+    KW_ASSERT(entry->len >= ENTRY_HEADER && entry->len - ENTRY_HEADER <= UINT32_MAX &&
+              record_count <= KW_RECORD_BATCH_MAX);
+    size_t body = entry->len - ENTRY_HEADER;
+    kw_str_append(entry, zeros, padded(entry->len) - entry->len);
+    unsigned char *bytes = (unsigned char *)entry->data;
+    kw_put32(bytes + 4, (uint32_t)body);
+    kw_put32(bytes + 8, record_count);
+    kw_put32(bytes + CHECKSUM_AT, entry_checksum(bytes, body));
+}
+
+int kw_entry_open(struct kw_entry_reader *reader, const void *bytes, size_t len) {
+    const unsigned char *entry = bytes;
+    if (len < ENTRY_HEADER || memcmp(entry, entry_magic, sizeof(entry_magic)) != 0) return KW_EPROTOCOL;
+    if (entry[2] != ENTRY_FORMAT || entry[3] != 0) return KW_EUNKNOWN;
+    size_t body = kw_get32(entry + 4);
+    if (body > len - ENTRY_HEADER || padded(ENTRY_HEADER + body) != len) return KW_EPROTOCOL;
+    for (size_t i = ENTRY_HEADER + body; i < len; i++) {
+        if (entry[i] != 0) return KW_EPROTOCOL;
+    }
+    reader->left = kw_get32(entry + 8);
+    if (kw_get32(entry + CHECKSUM_AT) != entry_checksum(entry, body) || reader->left > KW_RECORD_BATCH_MAX)
+        return KW_EPROTOCOL;
+    reader->at = entry + ENTRY_HEADER;
+    reader->end = reader->at + body;
+    reader->time_ms = kw_get64(entry + CHECKSUM_AT + 4);
+    return 0;
+}
+
+/* Only a LEVEL record carries the version, and it precedes all records that need it. */
+uint32_t kw_entry_since(const void *bytes, size_t len) {
+    struct kw_entry_reader reader;
+    struct kw_record record;
+    unsigned level;
+    uint32_t since;
+    if (kw_entry_open(&reader, bytes, len) != 0) return 0;
+    do {
+        record = (struct kw_record){0};
+    } while (kw_entry_next(&reader, &record) > 0);
+    return kw_record_level_read(&record, &level, &since) ? since : 0;
+}
+
+int kw_entry_next(struct kw_entry_reader *reader, struct kw_record *out) {
+    size_t used = 0;
+    if (reader->left == 0) return reader->at == reader->end ? 0 : KW_EPROTOCOL;
+    int rc = kw_record_decode(out, reader->at, (size_t)(reader->end - reader->at), &used);
+    if (rc != 0) return rc;
+    reader->at += used;
+    reader->left--;
+    return 1;
 }

@@ -114,11 +114,9 @@ void kw_record_encode(struct kw_str *out, const struct kw_record *record);
 int kw_record_decode(struct kw_record *out, const void *bytes, size_t len, size_t *used);
 
 /*
- * Decode the records of a GROUP, which point into its value. kw_group_next starts with `*at` = 0, and returns 1, 0 at
- * the end, or a decoding error. kw_group_read decodes all and returns 0, or KW_EINVALID if there are none or too many,
+ * Decodes the records of a GROUP, which point into its value. Returns 0, or KW_EINVALID if there are none or too many,
  * if one is invalid, not a write or has a request ID, or if two have the same target.
  */
-int kw_group_next(const struct kw_record *group, size_t *at, struct kw_record *out);
 int kw_group_read(struct kw_record parts[KW_GROUP_MAX], unsigned *count, const struct kw_record *group);
 
 /* Build and parse a LEVEL record, which borrows `value`. Parsing returns false for any other record. */

@@ -15,6 +15,8 @@
 
 struct kw_ptable;
 
+enum { KW_PTABLE_KEY_MAX = 64 * 1024, KW_PTABLE_VALUE_MAX = 16 * 1024 * 1024 }; /* bytes */
+
 /* A record, borrowed until the table changes. */
 struct kw_ptable_item {
     const void *key;
@@ -34,9 +36,7 @@ size_t kw_ptable_bytes(const struct kw_ptable *table);
 uint64_t kw_ptable_newest(const struct kw_ptable *table);
 
 bool kw_ptable_get(const struct kw_ptable *table, const void *key, size_t key_len, struct kw_ptable_item *out);
-/*
- * Inserts or replaces a record, and returns true if the key existed. The key (up to 64 KiB) and value (up to 16 MiB)
- * must not point into this table.
+/* Inserts or replaces a record in the table, and returns true if the key existed. Key and value must not point into it.
  */
 bool kw_ptable_put(struct kw_ptable *table, const void *key, size_t key_len, const void *value, size_t value_len,
                    uint64_t version);

@@ -58,7 +58,7 @@ enum kw_segment_status {
     KW_SEGMENT_VALID,   /* only valid batches, followed by zeros if open */
     KW_SEGMENT_UNUSED,  /* open, and empty or all zeros */
     KW_SEGMENT_TORN,    /* open, and ends with a torn write */
-    KW_SEGMENT_CORRUPT, /* `what` at byte `at` */
+    KW_SEGMENT_CORRUPT, /* `error` at byte `at` */
 };
 
 struct kw_segment {

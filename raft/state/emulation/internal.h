@@ -1,18 +1,14 @@
 /*
  * Declarations shared by the lock emulation files:
- *   request.c    request encoding
+ *   apply.c      encoding and applying requests; the reply cache and rollback
  *   prefix.c     matching key names against the lock prefix
- *   store.c      key storage, expiry and the undo log
- *   element.c    elements of hashes and sorted sets
+ *   store.c      key storage, quotas, expiry and the undo log
  *   commands.c   the command table; string and generic key commands
- *   sets.c       hash and sorted set commands
- *   script.c     EVAL and EVALSHA, and the script cache
+ *   sets.c       hashes and sorted sets
+ *   script.c     EVAL and EVALSHA, the heap of a script, and the script cache
  *   sandbox.c    the Lua environment of scripts
  *   meter.c      the work limit of commands and scripts
- *   arena.c      the heap of a script
- *   quota.c      storage quotas
  *   convert.c    conversion between Lua values and replies
- *   apply.c      applying records; the reply cache and rollback
  */
 #ifndef KW_RAFT_STATE_EMULATION_INTERNAL_H
 #define KW_RAFT_STATE_EMULATION_INTERNAL_H
@@ -82,27 +78,12 @@ bool kw_emulation_is_provisional(const struct kw_emulation_run *run, const struc
 void kw_emulation_expire_keys(struct kw_emulation_run *run, unsigned count);
 /* Validates the keys of a loaded snapshot, and computes the totals that the header must match. */
 bool kw_emulation_keys_valid(const struct kw_meta_state *state, uint64_t *bytes, uint64_t *expiring);
-
-/*
- * ---- element.c: u64 number, u16 length, name. The number is the integer value of a hash field, or the bits of a
- * score. Sorted set elements are stored in order.
- */
-struct kw_emulation_element {
-    uint64_t number;
-    struct kw_arg name;
-    size_t at, size; /* position in the content */
-};
-/* Iterates over the elements. `*at` starts at 0. Returns false at the end. */
-bool kw_emulation_element_next(const struct kw_arg *content, size_t *at, struct kw_emulation_element *element);
-bool kw_emulation_element_find(const struct kw_arg *content, const struct kw_arg *name,
-                               struct kw_emulation_element *element);
-void kw_emulation_element_append(struct kw_str *out, uint64_t number, const struct kw_arg *name);
-size_t kw_emulation_element_count(const struct kw_arg *content);
-bool kw_emulation_elements_valid(unsigned type, const struct kw_arg *content);
-double kw_emulation_score(uint64_t number);
-uint64_t kw_emulation_score_bits(double score);
-/* Orders by score, then by name. */
-bool kw_emulation_element_less(const struct kw_emulation_element *one, const struct kw_emulation_element *other);
+uint64_t kw_emulation_total_bytes(const struct kw_meta_state *state, const struct kw_emulation_header *head);
+/* Returns the current usage, in total and of the command's user. */
+struct kw_emulation_usage kw_emulation_usage_of(const struct kw_emulation_run *run);
+/* Rejects a finished command if it raised the usage from `before` to above a quota. */
+void kw_emulation_quota_check(struct kw_emulation_run *run, const struct kw_emulation_usage *before,
+                              const struct kw_emulation_usage *quota);
 
 /* ---- commands.c */
 /* A command from a client or a script. The reply is appended to `out`. */
@@ -121,6 +102,7 @@ bool kw_emulation_get_typed(struct kw_emulation_run *run, const struct kw_arg *n
 extern const char kw_emulation_overflow[];
 
 /* ---- sets.c */
+bool kw_emulation_elements_valid(unsigned type, const struct kw_arg *content);
 kw_emulation_fn kw_emulation_hexists, kw_emulation_hincrby;
 kw_emulation_fn kw_emulation_zadd, kw_emulation_zrem, kw_emulation_zcard, kw_emulation_zscore;
 kw_emulation_fn kw_emulation_zrange_by_score, kw_emulation_zrevrange;
@@ -159,20 +141,6 @@ double kw_emulation_access_work(struct lua_State *lua);
 void kw_emulation_charge_source(struct lua_State *lua, const struct kw_arg *source);
 /* Installs the hook for a compiled script. `argument_bytes` is the heap that KEYS and ARGV use. */
 void kw_emulation_meter_start(struct lua_State *lua, size_t argument_bytes);
-
-/* ---- arena.c */
-/* Like realloc, for a nonzero size. `used` starts at 0 for each script, which frees all blocks. NULL: it is full. */
-void *kw_emulation_arena_resize(size_t *used, void *old, size_t old_size, size_t size);
-
-/* ---- quota.c */
-/* Adds a record of the key table to a user's usage, or subtracts it. Does nothing for an empty user. */
-void kw_emulation_usage_update(struct kw_meta_state *state, const struct kw_arg *user, size_t record_bytes, bool add);
-uint64_t kw_emulation_total_bytes(const struct kw_meta_state *state, const struct kw_emulation_header *head);
-/* Returns the current usage, in total and of the command's user. */
-struct kw_emulation_usage kw_emulation_usage_of(const struct kw_emulation_run *run);
-/* Rejects a finished command if it raised the usage from `before` to above a quota. */
-void kw_emulation_quota_check(struct kw_emulation_run *run, const struct kw_emulation_usage *before,
-                              const struct kw_emulation_usage *quota);
 
 /* ---- sandbox.c */
 /* Pushes a table of the globals that scripts can use. */

@@ -18,8 +18,8 @@
 #include "base/str.h"
 #include "raft/state/bytes.h"
 #include "raft/state/hash.h"
+#include "raft/state/pages.h"
 #include "raft/state/table.h"
-#include "raft/state/table_internal.h"
 
 enum { HEADER = 40 }; /* image header size */
 
@@ -212,21 +212,21 @@ static void test_keys_are_binary_safe(void **state) {
     (void)state;
     struct kw_ptable *table = kw_ptable_new();
     struct kw_ptable_item item;
-    char *long_key = kw_calloc(KW_KEY_MAX, 1);
+    char *long_key = kw_calloc(KW_PTABLE_KEY_MAX, 1);
     assert_false(kw_ptable_put(table, "", 0, "empty", 5, 1));
     assert_false(kw_ptable_put(table, "\0", 1, "zero", 4, 2));
     assert_false(kw_ptable_put(table, "\0\0", 2, NULL, 0, 3));
-    assert_false(kw_ptable_put(table, long_key, KW_KEY_MAX, "long", 4, 4));
-    assert_true(kw_ptable_put(table, long_key, KW_KEY_MAX, "longer", 6, 5));
+    assert_false(kw_ptable_put(table, long_key, KW_PTABLE_KEY_MAX, "long", 4, 4));
+    assert_true(kw_ptable_put(table, long_key, KW_PTABLE_KEY_MAX, "longer", 6, 5));
     assert_int_equal(kw_ptable_count(table), 4);
     assert_true(kw_ptable_get(table, "", 0, &item));
     assert_memory_equal(item.value, "empty", 5);
     assert_true(kw_ptable_get(table, "\0\0", 2, &item));
     assert_int_equal(item.value_len, 0);
-    assert_true(kw_ptable_get(table, long_key, KW_KEY_MAX, &item));
+    assert_true(kw_ptable_get(table, long_key, KW_PTABLE_KEY_MAX, &item));
     assert_memory_equal(item.value, "longer", 6);
     assert_int_equal(item.version, 5);
-    assert_false(kw_ptable_get(table, long_key, KW_KEY_MAX - 1, &item));
+    assert_false(kw_ptable_get(table, long_key, KW_PTABLE_KEY_MAX - 1, &item));
     struct kw_ptable *copy = reload(table);
     assert_same_bytes(table, copy);
     kw_ptable_free(copy);
