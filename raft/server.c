@@ -126,20 +126,16 @@ static void on_raft_node_closed(void *ctx) {
     kw_api_close(server->api, on_api_closed, server);
 }
 
-/* `ctx` is the address of the pointer to the component that has closed. */
-static void on_component_closed(void *ctx) {
-    *(void **)ctx = NULL;
-}
-
 static void close_all(struct kw_meta_server *server) {
     if (server->closing) return;
     server->closing = true;
     uv_timer_stop(&server->transfer_timer);
     kw_api_stop_serving(server->api);
-    kw_observer_close(server->observer, on_component_closed, &server->observer);
-    kw_migration_close(server->migration, on_component_closed, &server->migration);
-    kw_failover_close(server->failover, on_component_closed, &server->failover);
-    kw_leases_close(server->leases, on_component_closed, &server->leases);
+    kw_observer_close(server->observer);
+    server->observer = NULL; /* a reload can still call kw_meta_apply_auth() */
+    kw_migration_close(server->migration);
+    kw_failover_close(server->failover);
+    kw_leases_close(server->leases);
     kw_raft_node_close(server->raft_node, on_raft_node_closed, server);
 }
 
@@ -147,9 +143,8 @@ static void on_transfer_timer(uv_timer_t *timer) {
     close_all(timer->data);
 }
 
-static void on_transferred(void *ctx, int code, const struct kw_meta_result *result) {
+static void on_transferred(void *ctx, int code, const struct kw_meta_result *result KW_UNUSED) {
     struct kw_meta_server *server = ctx;
-    (void)result;
     if (server->closing) return;
     kw_log(KW_LOG_NOTICE, "Leadership was %stransferred%s%s.", code ? "not " : "", code ? ": " : "",
            code ? kw_error_text(code) : "");
@@ -281,7 +276,7 @@ static int open_all(struct kw_meta_server *server) {
 }
 
 static bool proxies_are_fenced(void *ctx, uint64_t version) {
-    return kw_api_proxies_are_fenced(((struct kw_meta_server *)ctx)->api, version);
+    return kw_api_proxies_acknowledged(((struct kw_meta_server *)ctx)->api, KW_PROXY_FENCED, version);
 }
 
 /* Creates the observer, failover, migration and lease components. */

@@ -12,15 +12,6 @@ bool kw_api_u64(const struct kw_arg *arg, uint64_t *out) {
     return !leading_zero && kw_arg_uint(*arg, UINT64_MAX, out);
 }
 
-bool kw_api_int(const struct kw_arg *arg, long long *out) {
-    bool negative = arg->len > 0 && arg->data[0] == '-';
-    struct kw_arg digits = {arg->data + negative, arg->len - negative};
-    uint64_t value;
-    if (!kw_api_u64(&digits, &value) || value > (uint64_t)INT64_MAX) return false;
-    *out = negative ? -(long long)value : (long long)value;
-    return true;
-}
-
 bool kw_api_hex_id(const struct kw_arg *arg, unsigned char out[KW_REQUEST_ID_SIZE]) {
     unsigned char any = 0;
     if (arg->len != (size_t)KW_REQUEST_ID_SIZE * 2) return false;
@@ -99,19 +90,6 @@ int kw_api_find_node(struct kw_api_call *call, const struct kw_map *map, const s
     return -1;
 }
 
-struct kw_record kw_api_record(enum kw_meta_table table, struct kw_arg key, const struct kw_arg *value,
-                               uint64_t expect) {
-    return (struct kw_record){
-        .type = value ? KW_RECORD_PUT : KW_RECORD_DELETE,
-        .table = table,
-        .expect = expect,
-        .key = key.data,
-        .key_len = key.len,
-        .value = value ? value->data : NULL,
-        .value_len = value ? value->len : 0,
-    };
-}
-
 int kw_api_echo_len(const struct kw_arg *arg) {
     return (int)(arg->len < ECHO_LEN_MAX ? arg->len : ECHO_LEN_MAX);
 }
@@ -119,10 +97,6 @@ int kw_api_echo_len(const struct kw_arg *arg) {
 void kw_api_pair_bulk(struct kw_str *out, const char *name, const void *bytes, size_t len) {
     kw_str_resp_text(out, name);
     kw_str_resp_bulk(out, bytes, len);
-}
-
-void kw_api_pair_text(struct kw_str *out, const char *name, const char *value) {
-    kw_api_pair_bulk(out, name, value, strlen(value));
 }
 
 struct kw_api_address kw_api_host_port(const char *host, unsigned port) {

@@ -105,8 +105,7 @@ static void run_read(struct kw_api_pending *pending, bool linear) {
 }
 
 /* Records the outcome only. The reply is built when it is next in order and the output has capacity. */
-static void on_read(void *ctx, int code, const struct kw_meta_result *result) {
-    (void)result;
+static void on_read(void *ctx, int code, const struct kw_meta_result *result KW_UNUSED) {
     struct kw_api_pending *pending = ctx;
     pending->code = code;
     pending->read_due = pending->session != NULL;
@@ -201,7 +200,7 @@ void kw_api_submit_for(struct kw_api_pending *pending, const struct kw_record *r
 }
 
 void kw_api_discard(struct kw_api *api, enum kw_meta_table table, struct kw_arg key, uint64_t expect) {
-    struct kw_record record = kw_api_record(table, key, NULL, expect);
+    struct kw_record record = kw_record_write(table, key, NULL, expect);
     (void)kw_raft_node_submit(api->raft_node, &record, NULL, NULL);
 }
 

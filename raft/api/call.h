@@ -309,7 +309,6 @@ void kw_api_request_id(unsigned char out[KW_REQUEST_ID_SIZE], const struct kw_ap
 kw_api_result_fn kw_api_reply_ok, kw_api_reply_version, kw_api_reply_deleted;
 
 /* ---- args.c: arguments. Functions that take `out` or `call` write an error when they fail. */
-bool kw_api_int(const struct kw_arg *arg, long long *out);
 bool kw_api_u64(const struct kw_arg *arg, uint64_t *out);
 bool kw_api_hex_id(const struct kw_arg *arg, unsigned char out[KW_REQUEST_ID_SIZE]);
 bool kw_api_parse_u64(struct kw_api_call *call, const struct kw_arg *arg, uint64_t *value);
@@ -328,9 +327,6 @@ bool kw_api_table_fits(struct kw_str *out, enum kw_meta_table table, const struc
 bool kw_api_setting_is_public(struct kw_str *out, const struct kw_arg *name);
 /* Returns the index of the node with that ID or address, or -1. */
 int kw_api_find_node(struct kw_api_call *call, const struct kw_map *map, const struct kw_arg *name);
-/* Returns a PUT record, or a DELETE record if `value` is NULL. It borrows the bytes. */
-struct kw_record kw_api_record(enum kw_meta_table table, struct kw_arg key, const struct kw_arg *value,
-                               uint64_t expect);
 /* Returns the next token of space-separated text and advances `at`. */
 struct kw_arg kw_api_next_token(const char **at, const char *end);
 /* Returns the address of a proxy, which is the first token of its record. */
@@ -342,7 +338,6 @@ struct kw_arg kw_api_proxy_address(const struct kw_ptable_item *proxy);
 /* Writes a syntax error and returns false. */
 bool kw_api_syntax_error(struct kw_api_call *call);
 int kw_api_echo_len(const struct kw_arg *arg); /* truncated length for "%.*s" in errors */
-void kw_api_pair_text(struct kw_str *out, const char *name, const char *value);
 void kw_api_pair_bulk(struct kw_str *out, const char *name, const void *bytes, size_t len);
 
 /* "host:port", with an IPv6 host in brackets. */

@@ -287,7 +287,7 @@ void kw_api_lock_event(void *ctx, const struct kw_lock_event *event) {
     kw_str_printf(&text, "%s %llu ", event_name, (unsigned long long)event->claim->token);
     kw_str_append(&text, event->claim->owner, event->claim->owner_len);
     kw_str_resp_push(&watchers->lock_events, 3, 4);
-    kw_api_pair_text(&watchers->lock_events, "keyway", "lock");
+    kw_str_resp_named_text(&watchers->lock_events, "keyway", "lock");
     kw_str_resp_bulk(&watchers->lock_events, event->claim->name, event->claim->name_len);
     kw_str_resp_bulk(&watchers->lock_events, text.data, text.len);
     kw_str_deinit(&text);

@@ -119,9 +119,7 @@ static void on_released(void *ctx, const struct kw_str *failures) {
 static void release_cluster(struct kw_api_call *call, const struct kw_map *fresh, bool report) {
     struct detach *detach = kw_calloc(1, sizeof(*detach));
     struct kw_api_pending *pending = kw_api_defer_with(call, detach, detach_free);
-    if (fresh) kw_map_encode(&detach->map, fresh);
-    detach->record = (struct kw_record){
-        .type = fresh ? KW_RECORD_MAP : KW_RECORD_DETACH, .value = detach->map.data, .value_len = detach->map.len};
+    detach->record = fresh ? kw_record_map(&detach->map, fresh, 0) : (struct kw_record){.type = KW_RECORD_DETACH};
     detach->report = report;
     pending->on_result = reply_detached;
     kw_api_request_id(detach->record.request_id, call, 0);
@@ -143,9 +141,7 @@ static void handle_attach(struct kw_api_call *call) {
     } else {
         struct kw_str bytes = {0};
         kw_map_keep_in_sync(fresh, current, "", "");
-        kw_map_encode(&bytes, fresh);
-        struct kw_record record = {
-            .type = KW_RECORD_MAP, .expect = current->version, .value = bytes.data, .value_len = bytes.len};
+        struct kw_record record = kw_record_map(&bytes, fresh, current->version);
         if (current->node_count == 0) clear_node_config(call->api);
         kw_api_submit(call, &record, kw_api_reply_version);
         kw_str_deinit(&bytes);

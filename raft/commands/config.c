@@ -184,7 +184,7 @@ static void handle_cluster_config_set(struct kw_api_call *call) {
     if (!checked) {
         reply_use_proxy(call);
     } else if (kw_api_setting_is_public(call->out, name) && kw_api_table_fits(call->out, KW_META_CONFIG, name, value)) {
-        struct kw_record record = kw_api_record(KW_META_CONFIG, *name, value, KW_EXPECT_ANY);
+        struct kw_record record = kw_record_write(KW_META_CONFIG, *name, value, KW_EXPECT_ANY);
         kw_api_submit(call, &record, kw_api_reply_ok);
     }
 }
@@ -204,7 +204,7 @@ static void handle_cluster_config_del(struct kw_api_call *call) {
     struct kw_api_pending *pending = kw_api_defer(call);
     pending->waiting = (unsigned)call->arg_count + 1; /* extra reference until all are submitted */
     for (size_t i = 0; i < call->arg_count; i++) {
-        struct kw_record record = kw_api_record(KW_META_CONFIG, call->args[i], NULL, KW_EXPECT_ANY);
+        struct kw_record record = kw_record_write(KW_META_CONFIG, call->args[i], NULL, KW_EXPECT_ANY);
         kw_api_request_id(record.request_id, call, (unsigned)i);
         kw_api_submit_for(pending, &record, on_key_deleted);
     }

@@ -166,7 +166,7 @@ static void handle_echo(struct kw_api_call *call) {
 
 static void handle_select(struct kw_api_call *call) {
     long long db;
-    if (!kw_api_int(&call->argv[1], &db)) {
+    if (!kw_arg_int(&call->argv[1], &db)) {
         kw_str_resp_error(call->out, "ERR value is not an integer or out of range");
     } else if (db != 0) {
         kw_str_resp_error(call->out, "ERR DB index is out of range");
@@ -218,12 +218,12 @@ static void handle_auth(struct kw_api_call *call) {
 static void hello_reply(struct kw_api_call *call) {
     int resp = call->session->resp;
     kw_str_resp_map(call->out, resp, 7);
-    kw_api_pair_text(call->out, "server", "redis");
-    kw_api_pair_text(call->out, "version", "7.0.15");
+    kw_str_resp_named_text(call->out, "server", "redis");
+    kw_str_resp_named_text(call->out, "version", "7.0.15");
     kw_str_resp_named_int(call->out, "proto", resp);
     kw_str_resp_named_int(call->out, "id", (long long)call->session->id);
-    kw_api_pair_text(call->out, "mode", "standalone");
-    kw_api_pair_text(call->out, "role", "master");
+    kw_str_resp_named_text(call->out, "mode", "standalone");
+    kw_str_resp_named_text(call->out, "role", "master");
     kw_str_resp_text(call->out, "modules");
     kw_str_resp_array(call->out, 0);
 }
@@ -246,7 +246,7 @@ static bool hello_option(struct kw_api_call *call, size_t *i) {
 /* HELLO [protover [AUTH user password] [SETNAME name]] */
 static void handle_hello(struct kw_api_call *call) {
     long long version = call->session->resp;
-    if (call->argc > 1 && !kw_api_int(&call->argv[1], &version)) {
+    if (call->argc > 1 && !kw_arg_int(&call->argv[1], &version)) {
         kw_str_resp_error(call->out, "ERR Protocol version is not an integer or out of range");
         return;
     }

@@ -204,7 +204,7 @@ static void expire_counts(struct kw_api *api) {
 /* ---- lifecycle */
 
 static bool is_loaded(void *api, uint64_t version) {
-    return kw_api_proxies_have_families(api, version);
+    return kw_api_proxies_acknowledged(api, KW_PROXY_LOADED, version);
 }
 
 static void on_stop(struct kw_api *api) {

@@ -187,8 +187,8 @@ static void finish(struct check *check, const char *result, const char *detail) 
     check->pending = NULL;
     kw_control_link_close(check->link, kw_free, check);
     kw_str_resp_map(&pending->reply, pending->resp, 2);
-    kw_api_pair_text(&pending->reply, "result", result);
-    kw_api_pair_text(&pending->reply, "detail", detail);
+    kw_str_resp_named_text(&pending->reply, "result", result);
+    kw_str_resp_named_text(&pending->reply, "detail", detail);
     kw_api_pending_done(pending);
 }
 

@@ -223,8 +223,8 @@ static void put_event(struct kw_str *out, int resp, const struct kw_event *event
     kw_str_resp_map(out, resp, 7);
     kw_str_resp_named_int(out, "id", (long long)event->id);
     kw_str_resp_named_int(out, "time_ms", (long long)event->time_ms);
-    kw_api_pair_text(out, "type", event_name(event->type));
-    kw_api_pair_text(out, "severity", event_is_warning(event) ? "warning" : "info");
+    kw_str_resp_named_text(out, "type", event_name(event->type));
+    kw_str_resp_named_text(out, "severity", event_is_warning(event) ? "warning" : "info");
     kw_str_resp_named_int(out, "shard", event->shard);
     kw_api_pair_bulk(out, "subject", event->subject.data, event->subject.len);
     put_line(out, "message", &message);

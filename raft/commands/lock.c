@@ -230,11 +230,10 @@ static bool is_noop(const struct kw_api *api, const struct lock_call *lock, cons
 }
 
 /* Runs after the read is confirmed. Submits the request if it is no longer a no-op. */
-static void on_confirmed(void *ctx, int code, const struct kw_meta_result *result) {
+static void on_confirmed(void *ctx, int code, const struct kw_meta_result *result KW_UNUSED) {
     struct kw_api_pending *pending = ctx;
     struct lock_call *lock = pending->data;
     struct kw_lock_request request;
-    (void)result;
     decode_request(lock, &request);
     if (code || !pending->api->raft_node) {
         kw_api_lock_error(pending->api, &pending->reply, code == KW_ECLOSED ? KW_ENOTLEADER : code);

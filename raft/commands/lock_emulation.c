@@ -177,10 +177,9 @@ static void run_confirmed(void *ctx) {
     kw_str_deinit(&reply);
 }
 
-static void on_confirmed(void *ctx, int code, const struct kw_meta_result *result) {
+static void on_confirmed(void *ctx, int code, const struct kw_meta_result *result KW_UNUSED) {
     struct kw_api_pending *pending = ctx;
     struct emulation_call *call = pending->data;
-    (void)result;
     if (code) {
         kw_api_lock_error(pending->api, &pending->reply, code == KW_ECLOSED ? KW_ENOTLEADER : code);
         finish(pending);

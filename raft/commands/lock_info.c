@@ -41,7 +41,7 @@ static void handle_lock_info(struct kw_api_call *call) {
         return;
     }
     kw_str_resp_map(call->out, call->resp, 5);
-    kw_api_pair_text(call->out, "kind", lock.holders ? kinds[lock.kind] : "free");
+    kw_str_resp_named_text(call->out, "kind", lock.holders ? kinds[lock.kind] : "free");
     kw_str_resp_named_int(call->out, "holders", (long long)lock.holders);
     kw_str_resp_named_int(call->out, "waiters", (long long)lock.waiters);
     print_claims(call, "held_by", lock.holders, lock.first_holder);
@@ -94,7 +94,7 @@ static bool parse_list_args(struct kw_api_call *call, uint64_t *cursor, long lon
     *count = COUNT;
     if (call->arg_count > 0 && !kw_api_u64(&call->args[0], cursor))
         return KW_API_REJECT(call->out, "ERR invalid cursor");
-    bool counted = call->arg_count == 3 && kw_arg_is(&call->args[1], "count") && kw_api_int(&call->args[2], count);
+    bool counted = call->arg_count == 3 && kw_arg_is(&call->args[1], "count") && kw_arg_int(&call->args[2], count);
     if ((call->arg_count > 1 && !counted) || *count < 1) return kw_api_syntax_error(call);
     if (*count > COUNT_MAX) *count = COUNT_MAX;
     return true;

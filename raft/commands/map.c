@@ -67,19 +67,19 @@ static void add_exposure(struct kw_api_call *call, const struct kw_map *map, uns
         if (is_replica_of(node, primary) && kw_api_sync(call->api, node) == KW_SYNC_IN)
             kw_str_resp_text(call->out, kw_api_node_address(node).text);
     }
-    kw_api_pair_text(call->out, "blocked", exposure.blocked ? exposure.blocked : "");
+    kw_str_resp_named_text(call->out, "blocked", exposure.blocked ? exposure.blocked : "");
     kw_str_resp_named_int(call->out, "loss_bytes", exposure.loss_bytes);
     kw_str_resp_named_int(call->out, "stale_ms", exposure.stale_ms);
     kw_api_describe_exposure(call->api, &exposure, &text);
-    kw_api_pair_text(call->out, "on_crash", text.data);
+    kw_str_resp_named_text(call->out, "on_crash", text.data);
     kw_str_deinit(&text);
 }
 
 static void add_shard(struct kw_api_call *call, const struct map_summary *summary, unsigned index) {
     const struct kw_map_node *node = &summary->map->nodes[index];
     kw_str_resp_map(call->out, call->resp, 14);
-    kw_api_pair_text(call->out, "primary", node->id);
-    kw_api_pair_text(call->out, "address", kw_api_node_address(node).text);
+    kw_str_resp_named_text(call->out, "primary", node->id);
+    kw_str_resp_named_text(call->out, "address", kw_api_node_address(node).text);
     kw_str_resp_named_int(call->out, "epoch", (long long)node->config_epoch);
     kw_str_resp_text(call->out, "slots");
     kw_str_resp_array(call->out, summary->totals[index].runs);
@@ -132,8 +132,8 @@ static void add_observed(struct kw_api_call *call, const struct kw_map_node *nod
                                          [KW_LEASE_WAITING] = "waiting"};
     const struct kw_probe *probe = kw_failover_probe(call->api->failover, node->id);
     bool known = probe && (probe->health == KW_HEALTH_UP || kw_failover_is_unavailable(call->api->failover, node->id));
-    kw_api_pair_text(call->out, "lease",
-                     probe && kw_api_offset(call->api, node) >= 0 ? leases[probe->info.lease] : "unknown");
+    kw_str_resp_named_text(call->out, "lease",
+                           probe && kw_api_offset(call->api, node) >= 0 ? leases[probe->info.lease] : "unknown");
     kw_str_resp_named_int(call->out, "reachable", known ? probe->health == KW_HEALTH_UP : -1);
     kw_str_resp_named_int(call->out, "offset", kw_api_offset(call->api, node));
     kw_str_resp_named_int(call->out, "lag", kw_api_lag(call->api, node));
@@ -148,14 +148,14 @@ void kw_api_nodes(struct kw_api_call *call) {
         const struct kw_map_node *node = &summary.map->nodes[i];
         bool has_primary = !node->primary && node->primary_index >= 0;
         kw_str_resp_map(call->out, call->resp, 14);
-        kw_api_pair_text(call->out, "id", node->id);
-        kw_api_pair_text(call->out, "address", kw_api_node_address(node).text);
-        kw_api_pair_text(call->out, "role", node->primary ? "primary" : "replica");
-        kw_api_pair_text(call->out, "primary", has_primary ? summary.map->nodes[node->primary_index].id : "");
+        kw_str_resp_named_text(call->out, "id", node->id);
+        kw_str_resp_named_text(call->out, "address", kw_api_node_address(node).text);
+        kw_str_resp_named_text(call->out, "role", node->primary ? "primary" : "replica");
+        kw_str_resp_named_text(call->out, "primary", has_primary ? summary.map->nodes[node->primary_index].id : "");
         kw_str_resp_named_int(call->out, "epoch", (long long)node->config_epoch);
         kw_str_resp_named_int(call->out, "slots", summary.totals[i].slots);
         kw_str_resp_named_int(call->out, "failed", node->failed);
-        kw_api_pair_text(call->out, "sync", node->primary ? "" : kw_sync_name(kw_api_sync(call->api, node)));
+        kw_str_resp_named_text(call->out, "sync", node->primary ? "" : kw_sync_name(kw_api_sync(call->api, node)));
         kw_str_resp_named_int(call->out, "stale_ms", kw_api_stale_ms(node));
         add_observed(call, node);
         kw_str_resp_named_int(call->out, "shard", summary.shard_ids[i]);

@@ -11,7 +11,8 @@ void kw_api_members(const struct kw_raft_node_stats *stats, struct kw_str *out, 
         const struct kw_raft_node_member *member = &stats->members[i];
         kw_str_resp_map(out, resp, 6);
         kw_str_resp_named_int(out, "id", (long long)member->peer.id);
-        kw_api_pair_text(out, "address", kw_api_host_port(member->peer.address.host, member->peer.address.port).text);
+        kw_str_resp_named_text(out, "address",
+                               kw_api_host_port(member->peer.address.host, member->peer.address.port).text);
         kw_str_resp_named_int(out, "raft_port", member->peer.address.raft_port);
         kw_str_resp_named_int(out, "voter", member->voter);
         kw_str_resp_named_int(out, "match_index", (long long)member->match_index);
@@ -41,8 +42,7 @@ static bool require_member(struct kw_api_call *call, const struct kw_raft_node_s
 enum { LEADERSHIP_TRANSFER = 0 };
 
 /* Writes the outcome of a membership change. pending->count holds the node ID. */
-static void on_changed(void *ctx, int code, const struct kw_meta_result *result) {
-    (void)result;
+static void on_changed(void *ctx, int code, const struct kw_meta_result *result KW_UNUSED) {
     struct kw_api_pending *pending = ctx;
     const char *invalid_text = pending->data;
     switch (code) {

@@ -107,12 +107,12 @@ static void reply_plan(struct kw_api_call *call, const struct plan *plan) {
         struct kw_str slots = {0};
         kw_slot_set_print(&slots, &transfer->slots);
         kw_str_resp_map(call->out, call->resp, 4);
-        kw_api_pair_text(call->out, "from",
-                         kw_api_node_address(&plan->map->nodes[kw_map_find(plan->map, transfer->from)]).text);
-        kw_api_pair_text(call->out, "to",
-                         kw_api_node_address(&plan->map->nodes[kw_map_find(plan->map, transfer->to)]).text);
+        kw_str_resp_named_text(call->out, "from",
+                               kw_api_node_address(&plan->map->nodes[kw_map_find(plan->map, transfer->from)]).text);
+        kw_str_resp_named_text(call->out, "to",
+                               kw_api_node_address(&plan->map->nodes[kw_map_find(plan->map, transfer->to)]).text);
         kw_str_resp_named_int(call->out, "slot_count", kw_slot_set_count(&transfer->slots));
-        kw_api_pair_text(call->out, "slots", slots.data);
+        kw_str_resp_named_text(call->out, "slots", slots.data);
         kw_str_deinit(&slots);
     }
 }
@@ -120,9 +120,7 @@ static void reply_plan(struct kw_api_call *call, const struct plan *plan) {
 static void submit(struct kw_api_call *call, const struct kw_migration_op *op, uint64_t expect) {
     struct kw_str text = {0};
     kw_migration_op_print(&text, op);
-    struct kw_record record =
-        kw_api_record(KW_META_OPERATIONS, (struct kw_arg){KW_MIGRATION_KEY, sizeof(KW_MIGRATION_KEY) - 1},
-                      &(struct kw_arg){text.data, text.len}, expect);
+    struct kw_record record = kw_record_set(KW_META_OPERATIONS, KW_MIGRATION_KEY, text.data, text.len, expect);
     if (kw_record_check(&record)) {
         kw_str_resp_error(call->out,
                           "ERR the migration plan is too large. Migrate the slots of a few shards at a time");

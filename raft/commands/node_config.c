@@ -39,8 +39,8 @@ static void write_settings(struct kw_api_call *call, enum kw_record_type type) {
     pending->waiting = 1; /* until all are submitted */
     for (size_t i = 0; i < call->arg_count; i += has_values ? 2 : 1) {
         kw_node_config_canonical_name(&name, &call->args[i]);
-        struct kw_record record = kw_api_record(KW_META_NODE_CONFIG, (struct kw_arg){name.data, name.len},
-                                                has_values ? &call->args[i + 1] : NULL, KW_EXPECT_ANY);
+        struct kw_record record = kw_record_write(KW_META_NODE_CONFIG, (struct kw_arg){name.data, name.len},
+                                                  has_values ? &call->args[i + 1] : NULL, KW_EXPECT_ANY);
         kw_api_request_id(record.request_id, call, (unsigned)i);
         if (kw_record_check(&record) == 0) {
             pending->waiting++;

@@ -123,8 +123,8 @@ static void on_free(struct kw_api *api) {
 
 /* ---- acknowledgments: id version */
 
-/* Returns true if every proxy that was seen in the last `recent_ms` has acknowledged that version. */
-static bool have_acknowledged(const struct kw_api *api, enum kw_proxy_ack ack, uint64_t version, uint64_t recent_ms) {
+bool kw_api_proxies_acknowledged(const struct kw_api *api, enum kw_proxy_ack ack, uint64_t version) {
+    const uint64_t recent_ms = ack == KW_PROXY_FLUSHED ? RECENT_MS : LATE_MS;
     const struct kw_ptable *table = kw_api_table(api, KW_META_PROXIES);
     struct kw_ptable_item item;
     uint64_t cursor = 0;
@@ -133,18 +133,6 @@ static bool have_acknowledged(const struct kw_api *api, enum kw_proxy_ack ack, u
         if (!state || (state->acks[ack] < version && uv_now(api->loop) - state->at_ms < recent_ms)) return false;
     }
     return true;
-}
-
-bool kw_api_proxies_are_fenced(const struct kw_api *api, uint64_t version) {
-    return have_acknowledged(api, KW_PROXY_FENCED, version, LATE_MS);
-}
-
-bool kw_api_proxies_have_flushed(const struct kw_api *api, uint64_t version) {
-    return have_acknowledged(api, KW_PROXY_FLUSHED, version, RECENT_MS);
-}
-
-bool kw_api_proxies_have_families(const struct kw_api *api, uint64_t version) {
-    return have_acknowledged(api, KW_PROXY_LOADED, version, LATE_MS);
 }
 
 bool kw_api_proxy_acknowledge(struct kw_api_call *call, enum kw_proxy_ack ack) {
@@ -169,7 +157,7 @@ static void handle_proxy_alive(struct kw_api_call *call) {
 
 static long long number_of(struct kw_arg token) {
     long long value;
-    return kw_api_int(&token, &value) ? value : 0;
+    return kw_arg_int(&token, &value) ? value : 0;
 }
 
 unsigned kw_api_proxies_durable(const struct kw_api *api) {
@@ -258,7 +246,7 @@ static void handle_proxy_register(struct kw_api_call *call) {
     if (known && item.version != state->expired_version && kw_bytes_equal(&encoded, item.value, item.value_len)) {
         kw_str_resp_simple(call->out, "OK");
     } else {
-        struct kw_record record = kw_api_record(KW_META_PROXIES, *id, &encoded, KW_EXPECT_ANY);
+        struct kw_record record = kw_record_write(KW_META_PROXIES, *id, &encoded, KW_EXPECT_ANY);
         kw_api_submit(call, &record, kw_api_reply_ok);
     }
     kw_str_deinit(&value);
@@ -268,7 +256,7 @@ static void handle_proxy_register(struct kw_api_call *call) {
 static void handle_proxy_remove(struct kw_api_call *call) {
     const struct kw_arg *id = &call->args[0];
     if (!check_id(call, id)) return;
-    struct kw_record record = kw_api_record(KW_META_PROXIES, *id, NULL, KW_EXPECT_ANY);
+    struct kw_record record = kw_record_write(KW_META_PROXIES, *id, NULL, KW_EXPECT_ANY);
     kw_api_submit(call, &record, kw_api_reply_deleted);
 }
 

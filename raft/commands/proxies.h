@@ -15,13 +15,9 @@ enum kw_proxy_ack {
 kw_api_handler kw_api_proxies;
 /* Handles the arguments "id version" and writes the reply. Returns true if the acknowledgment was recorded. */
 bool kw_api_proxy_acknowledge(struct kw_api_call *call, enum kw_proxy_ack ack);
-/* Returns true if every responsive proxy has acknowledged the fence with that version. */
-bool kw_api_proxies_are_fenced(const struct kw_api *api, uint64_t version);
-/* Returns true if every recently seen proxy has acknowledged that script flush. */
-bool kw_api_proxies_have_flushed(const struct kw_api *api, uint64_t version);
+/* Returns true if every responsive proxy has acknowledged that version. A script flush waits for slower ones too. */
+bool kw_api_proxies_acknowledged(const struct kw_api *api, enum kw_proxy_ack ack, uint64_t version);
 /* Returns the highest 'durable' level of any registered proxy or its key families. */
 unsigned kw_api_proxies_durable(const struct kw_api *api);
-/* Returns true if every responsive proxy uses the key families with that version. */
-bool kw_api_proxies_have_families(const struct kw_api *api, uint64_t version);
 
 #endif

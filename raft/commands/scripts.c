@@ -88,7 +88,8 @@ static void complete_flushes(struct kw_api *api, bool all) {
     struct flush **at = &state_of(api)->flushes;
     while (*at) {
         struct flush *one = *at;
-        if (!all && uv_now(api->loop) < one->due_ms && !kw_api_proxies_have_flushed(api, one->version)) {
+        if (!all && uv_now(api->loop) < one->due_ms &&
+            !kw_api_proxies_acknowledged(api, KW_PROXY_FLUSHED, one->version)) {
             at = &one->next;
             continue;
         }
@@ -113,8 +114,7 @@ static void on_flushed(void *ctx, int code, const struct kw_meta_result *result)
 }
 
 static void handle_scripts_flush(struct kw_api_call *call) {
-    struct kw_arg key = {KW_SCRIPTS_FLUSH_KEY, sizeof(KW_SCRIPTS_FLUSH_KEY) - 1}, value = {"", 0};
-    struct kw_record record = kw_api_record(KW_META_SCRIPTS, key, &value, KW_EXPECT_ANY);
+    struct kw_record record = kw_record_set(KW_META_SCRIPTS, KW_SCRIPTS_FLUSH_KEY, "", 0, KW_EXPECT_ANY);
     kw_api_submit_for(kw_api_defer(call), &record, on_flushed);
 }
 

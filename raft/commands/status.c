@@ -44,7 +44,7 @@ static void status_cross_slot(struct kw_api_call *call) {
     struct kw_str reason = {0};
     kw_cross_slot_explain(call->api->failover, &reason);
     kw_str_resp_named_int(call->out, "cross_slot_writes", kw_cross_slot_is_enabled(kw_api_state(call->api)));
-    kw_api_pair_text(call->out, "cross_slot_reason", reason.len ? reason.data : "");
+    kw_str_resp_named_text(call->out, "cross_slot_reason", reason.len ? reason.data : "");
     kw_str_deinit(&reason);
 }
 
@@ -53,13 +53,13 @@ void kw_api_status(struct kw_api_call *call) {
     kw_raft_node_stats(call->api->raft_node, &stats);
     kw_str_resp_map(call->out, call->resp, 25);
     kw_str_resp_named_int(call->out, "id", (long long)stats.id);
-    kw_api_pair_text(call->out, "role",
-                     kw_raft_node_role_name(stats.role == KW_ROLE_STOPPED ? KW_ROLE_FOLLOWER : stats.role));
+    kw_str_resp_named_text(call->out, "role",
+                           kw_raft_node_role_name(stats.role == KW_ROLE_STOPPED ? KW_ROLE_FOLLOWER : stats.role));
     kw_str_resp_named_int(call->out, "term", (long long)stats.term);
     kw_str_resp_named_int(call->out, "leader", (long long)stats.leader_id);
-    kw_api_pair_text(call->out, "leader_address", kw_api_leader_address(&stats).text);
-    kw_api_pair_text(call->out, "consistency", call->linear ? "linearizable" : "local");
-    kw_api_pair_text(call->out, "cluster", call->api->options.settings->cluster_name);
+    kw_str_resp_named_text(call->out, "leader_address", kw_api_leader_address(&stats).text);
+    kw_str_resp_named_text(call->out, "consistency", call->linear ? "linearizable" : "local");
+    kw_str_resp_named_text(call->out, "cluster", call->api->options.settings->cluster_name);
     kw_str_resp_named_int(call->out, "recovery_epoch",
                           (long long)kw_meta_state_recovery_epoch(kw_api_state(call->api)));
     kw_str_resp_named_int(call->out, "applied_index", (long long)kw_meta_state_index(kw_api_state(call->api)));

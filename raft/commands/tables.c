@@ -45,7 +45,7 @@ static bool scan_args(struct kw_api_call *call, enum kw_meta_table *table, uint6
     if (!kw_api_u64(&call->args[1], cursor)) return KW_API_REJECT(call->out, "ERR invalid cursor");
     if (call->arg_count == 2) return true;
     if (call->arg_count != 4 || !kw_arg_is(&call->args[2], "count")) return kw_api_syntax_error(call);
-    if (!kw_api_int(&call->args[3], count))
+    if (!kw_arg_int(&call->args[3], count))
         return KW_API_REJECT(call->out, "ERR value is not an integer or out of range");
     return *count >= 1 || kw_api_syntax_error(call);
 }
@@ -95,7 +95,7 @@ static bool parse_put(struct kw_api_call *call, const struct kw_arg *args, size_
         !kw_api_parse_expect(call->out, args + 3, count - 3, true, &expect) ||
         !kw_api_table_fits(call->out, table, key, value))
         return false;
-    *record = kw_api_record(table, *key, value, expect);
+    *record = kw_record_write(table, *key, value, expect);
     return kw_quota_admit_script(call->api, record, call->out);
 }
 
@@ -108,7 +108,7 @@ static bool parse_delete(struct kw_api_call *call, const struct kw_arg *args, si
         !kw_api_parse_expect(call->out, args + 2, count - 2, false, &expect) ||
         !kw_api_table_fits(call->out, table, key, NULL))
         return false;
-    *record = kw_api_record(table, *key, NULL, expect);
+    *record = kw_record_write(table, *key, NULL, expect);
     return true;
 }
 

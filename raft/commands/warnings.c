@@ -8,7 +8,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "cluster/failover/operation.h"
 #include "cluster/restore.h"
 #include "cluster/topology/lock_module.h"
 #include "raft/commands/families.h"
@@ -156,10 +155,8 @@ static void warn_fault(struct kw_api_list *list, const struct findings *all, enu
 
 static void warn_failover_running(struct kw_api_list *list, const struct kw_api *api) {
     const struct kw_map *map = kw_api_slot_map(api);
-    struct kw_ptable_item item;
     struct kw_failover_op op;
-    if (!kw_api_lookup(api, KW_META_OPERATIONS, KW_FAILOVER_KEY, &item)) return;
-    int from = kw_failover_op_parse(&op, item.value, item.value_len) ? kw_map_find(map, op.from) : -1;
+    int from = kw_meta_state_failover(kw_api_state(api), NULL, &op) ? kw_map_find(map, op.from) : -1;
     if (from < 0) return;
     int to = kw_map_find(map, op.to);
     struct kw_api_address successor = {"a replica"}, primary = kw_api_node_address(&map->nodes[from]);

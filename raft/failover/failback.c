@@ -35,19 +35,11 @@ static bool is_node_idle(const struct kw_failover *failover, unsigned index) {
            !kw_failover_is_unavailable(failover, node->id) && (node->primary || node->sync == KW_SYNC_IN);
 }
 
-/* The record of a migration remains after it has ended. */
-static bool is_migrating(const struct kw_meta_state *state) {
-    struct kw_migration_op op = {0};
-    bool running = kw_handover_read(&op, state) && op.step != KW_MIGRATION_ENDED;
-    kw_migration_op_deinit(&op);
-    return running;
-}
-
 /* Returns true if no shard is degraded, and no failover, migration, backup, restore or failover pause is active. */
 static bool is_idle(const struct kw_failover *failover) {
     const struct kw_meta_state *state = kw_failover_state(failover);
     struct kw_ptable_item item;
-    if (failover->op_version || is_migrating(state) || kw_failover_pause_left_ms(state) != 0 ||
+    if (failover->op_version || kw_handover_is_migrating(state) || kw_failover_pause_left_ms(state) != 0 ||
         kw_meta_state_get(state, KW_META_FAMILIES, KW_FAMILIES_CHANGE, &item) ||
         kw_meta_state_get(state, KW_META_FAMILIES, KW_RESTORE_KEY, &item))
         return false;

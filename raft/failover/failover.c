@@ -675,9 +675,9 @@ void kw_failover_publish(struct kw_failover *failover, const struct kw_arg *chan
     }
 }
 
-void kw_failover_close(struct kw_failover *failover, void (*closed)(void *ctx), void *ctx) {
+void kw_failover_close(struct kw_failover *failover) {
     failover->task.refs += failover->prober ? 2 : 1; /* for the prober and for `tick` */
-    kw_task_close(&failover->task, closed, ctx);
+    kw_task_close(&failover->task);
     kw_failover_complete_requests(failover, NULL, 0,
                                   "this metadata node is stopping. Check KEYWAY OPS on the new leader");
     if (failover->prober) kw_prober_close(failover->prober, kw_task_unref, &failover->task);

@@ -146,7 +146,7 @@ int kw_failover_command(const struct kw_failover *failover, const char *id, kw_c
 void kw_failover_share_spread(const struct kw_failover *failover, const struct kw_probe *probe, bool clears,
                               uint64_t *version);
 
-/* Fails pending requests at once. Afterward only `closed` runs, from the loop, when all memory is freed. */
-void kw_failover_close(struct kw_failover *failover, void (*closed)(void *ctx), void *ctx);
+/* Fails pending requests at once. The memory is freed from the loop. */
+void kw_failover_close(struct kw_failover *failover);
 
 #endif

@@ -270,9 +270,7 @@ static void review_sets(struct kw_failover *failover, const struct shards *shard
         if (shards->first[i] >= 0) review_shard(failover, shards, i, &fresh);
     }
     if (!fresh) return;
-    kw_map_encode(&bytes, fresh);
-    struct kw_record record = {
-        .type = KW_RECORD_MAP, .expect = failover->map->version, .value = bytes.data, .value_len = bytes.len};
+    struct kw_record record = kw_record_map(&bytes, fresh, failover->map->version);
     failover->saving_sets = kw_task_submit(&failover->task, &record, NULL, 0, on_saved, failover) == 0;
     kw_str_deinit(&bytes);
     kw_map_unref(fresh);

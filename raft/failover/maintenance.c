@@ -199,8 +199,10 @@ static const struct kw_ptable *stored_settings(const struct kw_maintenance *main
     return kw_meta_state_table(kw_raft_node_state(maint->options->raft_node), KW_META_NODE_CONFIG);
 }
 
-static size_t progress_key(char key[PROGRESS_KEY_SIZE], const char *id) {
-    return (size_t)snprintf(key, PROGRESS_KEY_SIZE, KW_NODE_PROGRESS_PREFIX "%s", id);
+/* Sets `key` to that of the node's record, and looks it up. */
+static bool find_progress(const struct kw_maintenance *maint, const char *id, char *key, struct kw_ptable_item *item) {
+    int len = snprintf(key, PROGRESS_KEY_SIZE, KW_NODE_PROGRESS_PREFIX "%s", id);
+    return kw_ptable_get(stored_settings(maint), key, (size_t)len, item);
 }
 
 /* Appends what follows the run ID in the node's record. Returns false if there is no record for its current process. */
@@ -208,8 +210,7 @@ static bool read_progress(const struct kw_maintenance *maint, const struct kw_pr
     char key[PROGRESS_KEY_SIZE];
     struct kw_ptable_item item;
     size_t run_id_len = strlen(probe->info.run_id);
-    if (run_id_len == 0 || !kw_ptable_get(stored_settings(maint), key, progress_key(key, probe->id), &item))
-        return false;
+    if (run_id_len == 0 || !find_progress(maint, probe->id, key, &item)) return false;
     if (item.value_len <= run_id_len || memcmp(item.value, probe->info.run_id, run_id_len) != 0) return false;
     kw_str_append(out, (const char *)item.value + run_id_len, item.value_len - run_id_len);
     return true;
@@ -243,11 +244,9 @@ static void save_progress(struct node *node) {
     for (size_t i = 0; i < process->due_count; i++) {
         kw_str_printf(&value, " %llu", (unsigned long long)process->due[i].version);
     }
-    progress_key(key, node->id);
-    struct kw_record record = kw_record_set(KW_META_NODE_CONFIG, key, value.data, value.len, KW_EXPECT_ANY);
-    bool saved = kw_ptable_get(stored_settings(node->maint), key, record.key_len, &item) &&
-                 item.value_len == value.len && memcmp(item.value, value.data, value.len) == 0;
-    if (!saved) {
+    if (!find_progress(node->maint, node->id, key, &item) ||
+        !kw_arg_same((struct kw_arg){item.value, item.value_len}, (struct kw_arg){value.data, value.len})) {
+        struct kw_record record = kw_record_set(KW_META_NODE_CONFIG, key, value.data, value.len, KW_EXPECT_ANY);
         node->save_retry_ms = kw_clock_ms() + SAVE_RETRY_MS;
         (void)kw_raft_node_submit(node->maint->options->raft_node, &record, NULL, NULL);
     }
@@ -261,13 +260,10 @@ static void sweep_progress(struct kw_maintenance *maint) {
     if (kw_clock_ms() < maint->sweep_ms) return;
     maint->sweep_ms = kw_clock_ms() + SAVE_RETRY_MS;
     for (uint64_t cursor = 0; kw_ptable_next(stored_settings(maint), &cursor, &item);) {
-        if (!kw_node_config_is_progress_key(item.key, item.key_len)) continue;
-        if (kw_table_find(&maint->nodes, (const char *)item.key + prefix_len, item.key_len - prefix_len)) continue;
-        struct kw_record record = {.type = KW_RECORD_DELETE,
-                                   .table = KW_META_NODE_CONFIG,
-                                   .expect = item.version,
-                                   .key = item.key,
-                                   .key_len = item.key_len};
+        struct kw_arg key = {item.key, item.key_len};
+        if (!kw_node_config_is_progress_key(key.data, key.len)) continue;
+        if (kw_table_find(&maint->nodes, key.data + prefix_len, key.len - prefix_len)) continue;
+        struct kw_record record = kw_record_write(KW_META_NODE_CONFIG, key, NULL, item.version);
         (void)kw_raft_node_submit(maint->options->raft_node, &record, NULL, NULL);
     }
 }

@@ -9,6 +9,13 @@ bool kw_handover_read(struct kw_migration_op *op, const struct kw_meta_state *st
            kw_migration_op_parse(op, item.value, item.value_len);
 }
 
+bool kw_handover_is_migrating(const struct kw_meta_state *state) {
+    struct kw_migration_op op = {0};
+    bool running = kw_handover_read(&op, state) && op.step != KW_MIGRATION_ENDED;
+    kw_migration_op_deinit(&op);
+    return running;
+}
+
 int kw_handover_primary(const struct kw_map *map, const char *id) {
     int index = kw_map_find(map, id);
     return index < 0 ? -1 : map->nodes[index].primary_index;

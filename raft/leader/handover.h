@@ -17,6 +17,9 @@
 /* Reads the recorded migration. Returns false if there is none or a newer version wrote it. The caller deinits `op`. */
 bool kw_handover_read(struct kw_migration_op *op, const struct kw_meta_state *state);
 
+/* Returns true if a migration is running. Its record remains after it has ended. */
+bool kw_handover_is_migrating(const struct kw_meta_state *state);
+
 /* Returns the index of the current primary of the node's shard, or -1 if it is unknown. */
 int kw_handover_primary(const struct kw_map *map, const char *id);
 

@@ -79,8 +79,6 @@ struct kw_leases {
     bool replaced; /* the state was replaced, so the heap must be rebuilt */
     kw_lock_event_fn *listener;
     void *listener_ctx;
-    void (*closed)(void *ctx);
-    void *closed_ctx;
 };
 
 /* ---- heap ---- */
@@ -414,18 +412,13 @@ struct kw_leases *kw_leases_new(uv_loop_t *loop, struct kw_raft_node *raft_node)
 
 static void on_closed(uv_handle_t *handle) {
     struct kw_leases *leases = handle->data;
-    void (*closed)(void *) = leases->closed;
-    void *ctx = leases->closed_ctx;
     kw_free(leases->heap);
     kw_free(leases->changes);
     kw_table_deinit(&leases->waits);
     kw_free(leases);
-    if (closed) closed(ctx);
 }
 
-void kw_leases_close(struct kw_leases *leases, void (*closed)(void *ctx), void *ctx) {
-    leases->closed = closed;
-    leases->closed_ctx = ctx;
+void kw_leases_close(struct kw_leases *leases) {
     kw_raft_node_listen(leases->raft_node, NULL, NULL);
     fail_waits(leases, KW_ECLOSED);
     uv_close((uv_handle_t *)&leases->timer, on_closed);

@@ -52,7 +52,7 @@ void kw_leases_listen(struct kw_leases *leases, kw_lock_event_fn *fn, void *ctx)
 /* Returns the number of deadlines, including stale ones. For tests. */
 size_t kw_leases_count(const struct kw_leases *leases);
 
-/* Fails all waits with KW_ECLOSED. `closed` runs from the loop, after `leases` is freed. */
-void kw_leases_close(struct kw_leases *leases, void (*closed)(void *ctx), void *ctx);
+/* Fails all waits with KW_ECLOSED. The memory is freed from the loop. */
+void kw_leases_close(struct kw_leases *leases);
 
 #endif

@@ -15,10 +15,10 @@
 #include "base/error.h"
 #include "base/log.h"
 #include "base/str.h"
-#include "cluster/failover/operation.h"
 #include "cluster/topology/discovery.h"
 #include "cluster/topology/seeds.h"
 #include "raft/leader/handover.h"
+#include "raft/state/history/history.h"
 #include "raft/store/node.h"
 
 struct kw_observer {
@@ -39,8 +39,6 @@ struct kw_observer {
     struct kw_topology *written; /* owned reference: the last topology committed */
     uint64_t written_version;    /* version of the resulting map */
     unsigned open;               /* closes in progress */
-    void (*closed)(void *ctx);
-    void *ctx;
 };
 
 static void reconcile(struct kw_observer *observer);
@@ -141,9 +139,7 @@ static void keep_new_shards(const struct kw_meta_state *state, const struct kw_m
 /* The nodes may report a promotion before the failover has recorded it. */
 static void keep_in_sync(const struct kw_meta_state *state, const struct kw_map *map, struct kw_map *fresh) {
     struct kw_failover_op op = {0};
-    struct kw_ptable_item item;
-    if (kw_meta_state_get(state, KW_META_OPERATIONS, KW_FAILOVER_KEY, &item))
-        (void)kw_failover_op_parse(&op, item.value, item.value_len);
+    (void)kw_meta_state_failover(state, NULL, &op);
     kw_map_keep_in_sync(fresh, map, op.from, op.to);
 }
 
@@ -160,15 +156,12 @@ static void set_compared(struct kw_observer *observer, struct kw_map *map, struc
 
 static void free_when_done(struct kw_observer *observer) {
     if (!observer->closing || observer->open > 0 || observer->submitting) return;
-    void (*closed)(void *) = observer->closed;
-    void *ctx = observer->ctx;
     set_compared(observer, NULL, NULL);
     kw_topology_unref(observer->seen);
     kw_topology_unref(observer->written);
     kw_free(observer->user);
     kw_free(observer->password);
     kw_free(observer);
-    if (closed) closed(ctx);
 }
 
 static void on_written(void *ctx, int code, const struct kw_meta_result *result) {
@@ -196,9 +189,7 @@ static void on_written(void *ctx, int code, const struct kw_meta_result *result)
 
 static void submit(struct kw_observer *observer, const struct kw_map *map, const struct kw_map *fresh) {
     struct kw_str bytes = {0};
-    kw_map_encode(&bytes, fresh);
-    struct kw_record record = {
-        .type = KW_RECORD_MAP, .expect = map->version, .value = bytes.data, .value_len = bytes.len};
+    struct kw_record record = kw_record_map(&bytes, fresh, map->version);
     observer->submitting = kw_raft_node_submit(observer->raft_node, &record, on_written, observer) == 0;
     if (observer->submitting) {
         kw_topology_unref(observer->written);
@@ -364,10 +355,8 @@ void kw_observer_refresh(struct kw_observer *observer) {
     if (observer && observer->discovery) kw_discovery_refresh_soon(observer->discovery);
 }
 
-void kw_observer_close(struct kw_observer *observer, void (*closed)(void *ctx), void *ctx) {
+void kw_observer_close(struct kw_observer *observer) {
     observer->closing = true;
-    observer->closed = closed;
-    observer->ctx = ctx;
     observer->open++; /* hold a reference while the closes are started */
     stop(observer);
     on_part_closed(observer);

@@ -33,8 +33,8 @@ void kw_observer_set_auth(struct kw_observer *observer, const char *user, const 
 /* Polls the nodes again soon, for a client that waits for a change. `observer` may be NULL. */
 void kw_observer_refresh(struct kw_observer *observer);
 
-/* Frees the observer. Only `closed` runs afterward. */
-void kw_observer_close(struct kw_observer *observer, void (*closed)(void *ctx), void *ctx);
+/* Stops observing. The memory is freed when the last callback has run. */
+void kw_observer_close(struct kw_observer *observer);
 
 /* Returns why a topology must not replace the map, or NULL if it may. No I/O. */
 const char *kw_observer_reject_reason(const struct kw_map *map, const struct kw_topology *seen,

@@ -20,9 +20,7 @@ void kw_task_schedule(struct kw_task *task, uint64_t ms) {
 static int submit_with_map(struct kw_raft_node *node, const struct kw_record *record, const struct kw_map *map,
                            uint64_t map_version, kw_raft_node_done *done, void *ctx) {
     struct kw_str bytes = {0}, both = {0};
-    kw_map_encode(&bytes, map);
-    struct kw_record change = {
-        .type = KW_RECORD_MAP, .expect = map_version, .value = bytes.data, .value_len = bytes.len};
+    struct kw_record change = kw_record_map(&bytes, map, map_version);
     kw_record_encode(&both, &change);
     kw_record_encode(&both, record);
     struct kw_record group = {.type = KW_RECORD_GROUP, .value = both.data, .value_len = both.len};
@@ -42,21 +40,16 @@ int kw_task_submit(struct kw_task *task, const struct kw_record *record, const s
 
 void kw_task_unref(void *ctx) {
     struct kw_task *task = ctx;
-    void (*closed)(void *) = task->closed;
-    void *closed_ctx = task->closed_ctx;
     if (--task->refs > 0) return;
     KW_ASSERT(task->closing);
     task->destroy(task->timer.data);
-    if (closed) closed(closed_ctx);
 }
 
 static void on_timer_closed(uv_handle_t *handle) {
     kw_task_unref(KW_CONTAINER_OF(handle, struct kw_task, timer));
 }
 
-void kw_task_close(struct kw_task *task, void (*closed)(void *ctx), void *ctx) {
+void kw_task_close(struct kw_task *task) {
     task->closing = true;
-    task->closed = closed;
-    task->closed_ctx = ctx;
     uv_close((uv_handle_t *)&task->timer, on_timer_closed);
 }

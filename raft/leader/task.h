@@ -18,8 +18,6 @@ struct kw_task {
     struct kw_raft_node *raft_node; /* borrowed */
     unsigned refs;                  /* one for the timer, and one for each outstanding callback */
     bool closing;
-    void (*closed)(void *ctx);
-    void *closed_ctx;
 };
 
 /* `destroy` frees the owner, which embeds the task, after kw_task_close() and the last kw_task_unref(). */
@@ -39,7 +37,7 @@ int kw_task_submit(struct kw_task *task, const struct kw_record *record, const s
 /* Releases a reference, which may destroy the owner. `ctx` is the task. */
 void kw_task_unref(void *ctx);
 
-/* `closed` (may be NULL) runs from the loop, after the owner is destroyed. */
-void kw_task_close(struct kw_task *task, void (*closed)(void *ctx), void *ctx);
+/* Stops the timer. The owner is destroyed later, from the loop. */
+void kw_task_close(struct kw_task *task);
 
 #endif

@@ -390,20 +390,8 @@ static bool replicas_keep_up(struct kw_migration *mig) {
 
 /* ---- ending a window without moving it */
 
-/* Returns false unless a failover is replacing this primary. */
-static bool read_failover(const struct kw_migration *mig, const struct kw_migration_peer *peer,
-                          struct kw_failover_op *op) {
-    struct kw_ptable_item item;
-    return kw_meta_state_get(kw_raft_node_state(mig->options.raft_node), KW_META_OPERATIONS, KW_FAILOVER_KEY, &item) &&
-           kw_failover_op_parse(op, item.value, item.value_len) && strcmp(op->from, peer->id) == 0;
-}
-
-static bool is_being_replaced(const struct kw_migration *mig, const struct kw_migration_peer *peer) {
-    return read_failover(mig, peer, &(struct kw_failover_op){0});
-}
-
 static bool is_interrupted(const struct kw_migration *mig) {
-    return mig->op.cancelled || is_being_replaced(mig, &mig->from) || is_being_replaced(mig, &mig->to);
+    return mig->op.cancelled || kw_migration_is_replaced(mig, &mig->from) || kw_migration_is_replaced(mig, &mig->to);
 }
 
 /* Returns true if the source says that a running node outside both shards owns the window. */
@@ -472,7 +460,7 @@ static void cancel_job(struct kw_migration *mig, const char *problem) {
 /* Redis would restart the job with the source's successor and pause it, while POLL may still wait for the source. */
 void kw_atomic_on_failover(struct kw_migration *mig) {
     struct kw_migration_call call = {0};
-    if (!mig->is_leader || mig->op.step != KW_MIGRATION_ATOMIC || !is_being_replaced(mig, &mig->from) ||
+    if (!mig->is_leader || mig->op.step != KW_MIGRATION_ATOMIC || !kw_migration_is_replaced(mig, &mig->from) ||
         !kw_migration_can_continue(mig, &mig->to))
         return;
     build_action(mig, &mig->to, &call, "cancel");
@@ -668,7 +656,7 @@ static void reclaim(struct kw_migration *mig) {
  */
 static bool successor_saw_takeover(const struct kw_migration *mig) {
     struct kw_failover_op op;
-    const char *id = read_failover(mig, &mig->from, &op) ? op.to : mig->from.id;
+    const char *id = kw_meta_state_failover(kw_migration_state(mig), mig->from.id, &op) ? op.to : mig->from.id;
     return !mig->atomic_state.window.source.owner[0] && knows_of_takeover(mig, id);
 }
 

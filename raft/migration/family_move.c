@@ -321,12 +321,9 @@ static bool check_nodes(struct kw_family_mover *mover, const struct kw_map *map)
 
 static bool check_cluster(struct kw_family_mover *mover) {
     const struct kw_meta_state *state = state_of(mover);
-    struct kw_migration_op op = {0};
-    bool is_migrating = kw_handover_read(&op, state) && op.step != KW_MIGRATION_ENDED;
-    kw_migration_op_deinit(&op);
     if (kw_meta_state_map(state)->node_count == 0)
         return reject(mover, KW_FAMILY_FAILED, "no cluster is attached, so the families are static");
-    if (is_migrating) return reject(mover, KW_FAMILY_BUSY, "a slot migration is in progress");
+    if (kw_handover_is_migrating(state)) return reject(mover, KW_FAMILY_BUSY, "a slot migration is in progress");
     if (version_of(state, KW_RESTORE_KEY)) return reject(mover, KW_FAMILY_BUSY, "a restore has not finished");
     return check_nodes(mover, kw_meta_state_map(state));
 }
@@ -725,7 +722,7 @@ struct kw_family_mover *kw_family_mover_new(uv_loop_t *loop, const struct kw_fam
 
 void kw_family_mover_close(struct kw_family_mover *mover) {
     const struct kw_family_outcome lost = {KW_FAMILY_BUSY, .in_doubt = true, .error = "the metadata leader changed"};
-    kw_task_close(&mover->task, NULL, NULL);
+    kw_task_close(&mover->task);
     kw_family_round_connect(&mover->round, false);
     mover->outcome = lost;
     end_change(mover);

@@ -9,6 +9,7 @@
 #include "raft/migration/atomic.h"
 #include "raft/migration/calls.h"
 #include "raft/migration/migration.h"
+#include "raft/state/history/history.h"
 #include "raft/store/node.h"
 
 /* The source or target primary. */
@@ -97,14 +98,21 @@ struct kw_migrator {
     uint64_t op_version;
     struct kw_affinity_table affinity;
     unsigned open_tasks;
-    void (*closed)(void *ctx);
-    void *closed_ctx;
 };
 
 enum { KW_MIGRATION_KEY_BYTES = 1024 }; /* the pacer counts this many bytes as one key */
 
+static inline const struct kw_meta_state *kw_migration_state(const struct kw_migration *mig) {
+    return kw_raft_node_state(mig->options.raft_node);
+}
+
 static inline struct kw_map *kw_migration_map(const struct kw_migration *mig) {
-    return kw_meta_state_map(kw_raft_node_state(mig->options.raft_node));
+    return kw_meta_state_map(kw_migration_state(mig));
+}
+
+/* Returns true if a failover is replacing this primary. */
+static inline bool kw_migration_is_replaced(const struct kw_migration *mig, const struct kw_migration_peer *peer) {
+    return kw_meta_state_failover(kw_migration_state(mig), peer->id, &(struct kw_failover_op){0});
 }
 
 /* Returns the bytes that a node may migrate at once. With compression and two writes, it copies about 25 KB per ms. */
@@ -135,8 +143,8 @@ void kw_migration_init(struct kw_migration *mig, uv_loop_t *loop, struct kw_migr
 void kw_migration_load(struct kw_migration *mig, int transfer);
 /* Notes the role and any failover, and schedules an evaluation. */
 void kw_migration_refresh(struct kw_migration *mig, bool is_leader);
-/* `closed` runs from the loop, after the last reply handler. */
-void kw_migration_stop(struct kw_migration *mig, void (*closed)(void *ctx), void *ctx);
+/* The last source to finish its reply handlers frees the migrator. */
+void kw_migration_stop(struct kw_migration *mig);
 
 /* ---- migrator.c */
 

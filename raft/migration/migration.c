@@ -10,6 +10,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/alloc.h"
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/log.h"
@@ -69,15 +70,6 @@ static void set_link_limits(const struct kw_migration *mig, const struct kw_migr
 static bool is_up(const struct kw_migration *mig, const struct kw_migration_peer *peer) {
     const struct kw_probe *probe = kw_migration_probe(mig, peer);
     return probe && probe->health == KW_HEALTH_UP && probe->info_ms && peer->link && kw_control_link_is_up(peer->link);
-}
-
-/* Returns true if a running failover is replacing this primary. */
-static bool is_failing_over(const struct kw_migration *mig, const struct kw_migration_peer *peer) {
-    struct kw_failover_op op;
-    struct kw_ptable_item item;
-    const struct kw_meta_state *state = kw_raft_node_state(mig->options.raft_node);
-    return mig->failover && kw_meta_state_get(state, KW_META_OPERATIONS, KW_FAILOVER_KEY, &item) &&
-           kw_failover_op_parse(&op, item.value, item.value_len) && strcmp(op.from, peer->id) == 0;
 }
 
 /* ---- step completion */
@@ -260,7 +252,7 @@ static bool formats_differ(const struct kw_migration *mig) {
 /* A restore sends each key to the primary that owned its slot at the start. */
 static bool is_restoring(const struct kw_migration *mig) {
     struct kw_ptable_item item;
-    return kw_meta_state_get(kw_raft_node_state(mig->options.raft_node), KW_META_FAMILIES, KW_RESTORE_KEY, &item);
+    return kw_meta_state_get(kw_migration_state(mig), KW_META_FAMILIES, KW_RESTORE_KEY, &item);
 }
 
 static void start_automatic(struct kw_migration *mig, const struct kw_migration_op *op) {
@@ -273,7 +265,7 @@ bool kw_migration_reserve_slot(struct kw_migrator *migrator, unsigned slot) {
     const struct kw_migration *mig = migrator->sources;
     kw_affinity_release(&migrator->affinity, slot, kw_clock_ms() + AFFINITY_HOLD_MS);
     return mig->is_leader && !mig->busy && !mig->failover && migrator->op.step == KW_MIGRATION_ENDED &&
-           !is_restoring(mig) && !kw_families_delay_slots(kw_raft_node_state(mig->options.raft_node), NULL);
+           !is_restoring(mig) && !kw_families_delay_slots(kw_migration_state(mig), NULL);
 }
 
 void kw_migration_place_slot(struct kw_migrator *migrator, unsigned slot, unsigned target) {
@@ -291,7 +283,7 @@ static void plan_affinity(struct kw_migration *mig) {
     uint64_t now_ms = kw_clock_ms(), ttl_ms = (uint64_t)*mig->options.affinity_ttl_s * 1000;
     kw_task_schedule(&mig->task, AFFINITY_CHECK_MS);
     if (mig->failover || now_ms - mig->phase_started_ms < AFFINITY_CHECK_MS || is_restoring(mig) ||
-        kw_families_delay_slots(kw_raft_node_state(mig->options.raft_node), NULL))
+        kw_families_delay_slots(kw_migration_state(mig), NULL))
         return;
     if (kw_affinity_plan(&mig->migrator->affinity, kw_migration_map(mig), ttl_ms, now_ms, &op)) {
         kw_log(KW_LOG_NOTICE, "migration: Colocating slots that are often used together, or separating those that no "
@@ -321,12 +313,11 @@ static void evaluate(struct kw_migration *mig) {
         .target_up = is_up(mig, &mig->to),
         .target_full = is_full(kw_migration_probe(mig, &mig->to)),
         .target_lacks_module = kw_cross_slot_excludes(mig->options.failover, mig->to.id),
-        .families_pending =
-            kw_families_delay_slots(kw_raft_node_state(mig->options.raft_node), kw_migration_probe(mig, &mig->to)),
+        .families_pending = kw_families_delay_slots(kw_migration_state(mig), kw_migration_probe(mig, &mig->to)),
         .formats_differ = runs && op->step == KW_MIGRATION_READY && formats_differ(mig),
         .owned = runs && target_owns(mig),
         .failover = mig->failover != 0,
-        .target_failover = is_failing_over(mig, &mig->to),
+        .target_failover = mig->failover && kw_migration_is_replaced(mig, &mig->to),
         .pause_ms = kw_pace_wait_ms(&mig->pace, kw_clock_us()),
         .progress = mig->progress,
     };
@@ -382,7 +373,7 @@ void kw_migration_load(struct kw_migration *mig, int transfer) {
 
 /* Resets the progress when a failover starts or ends, so that the nodes are queried again. */
 static void load_failover(struct kw_migration *mig) {
-    const struct kw_meta_state *state = kw_raft_node_state(mig->options.raft_node);
+    const struct kw_meta_state *state = kw_migration_state(mig);
     struct kw_ptable_item item;
     struct kw_failover_op op;
     bool exists = kw_meta_state_get(state, KW_META_OPERATIONS, KW_FAILOVER_KEY, &item);
@@ -416,6 +407,9 @@ static void destroy(void *owner) {
     kw_str_deinit(&mig->atomic_state.libraries);
     kw_str_deinit(&mig->atomic_state.latest);
     kw_migration_op_deinit(&mig->op);
+    if (--mig->migrator->open_tasks > 0) return;
+    kw_migration_op_deinit(&mig->migrator->op);
+    kw_free(mig->migrator);
 }
 
 void kw_migration_init(struct kw_migration *mig, uv_loop_t *loop, struct kw_migrator *migrator,
@@ -427,8 +421,8 @@ void kw_migration_init(struct kw_migration *mig, uv_loop_t *loop, struct kw_migr
     kw_task_init(&mig->task, loop, options->raft_node, on_task_timer, destroy, mig);
 }
 
-void kw_migration_stop(struct kw_migration *mig, void (*closed)(void *ctx), void *ctx) {
-    kw_task_close(&mig->task, closed, ctx);
+void kw_migration_stop(struct kw_migration *mig) {
+    kw_task_close(&mig->task);
     connect_peer(mig, &mig->from, NULL);
     connect_peer(mig, &mig->to, NULL);
 }

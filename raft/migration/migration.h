@@ -38,8 +38,8 @@ bool kw_migration_is_failing(const struct kw_migrator *migrator);
 /* Returns the keys migrated in the open windows. The record counts those of earlier windows. */
 unsigned long long kw_migration_keys(const struct kw_migrator *migrator);
 
-/* Closes the migration. Afterward only `closed` runs, from the loop, when all memory is freed. */
-void kw_migration_close(struct kw_migrator *migrator, void (*closed)(void *ctx), void *ctx);
+/* Closes the migration. The memory is freed from the loop. */
+void kw_migration_close(struct kw_migrator *migrator);
 
 /* Records that two slots were accessed together (affinity.h). `migrator` may be NULL, here and below. */
 void kw_migration_report_coaccess(struct kw_migrator *migrator, unsigned slot, unsigned anchor);

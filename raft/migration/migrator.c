@@ -271,18 +271,6 @@ struct kw_migrator *kw_migration_new(uv_loop_t *loop, const struct kw_migration_
     return migrator;
 }
 
-static void on_source_closed(void *ctx) {
-    struct kw_migrator *migrator = ctx;
-    void (*closed)(void *ctx) = migrator->closed;
-    void *closed_ctx = migrator->closed_ctx;
-    if (--migrator->open_tasks > 0) return;
-    kw_migration_op_deinit(&migrator->op);
-    kw_free(migrator);
-    if (closed) closed(closed_ctx);
-}
-
-void kw_migration_close(struct kw_migrator *migrator, void (*closed)(void *ctx), void *ctx) {
-    migrator->closed = closed;
-    migrator->closed_ctx = ctx;
-    for (unsigned i = 0; i < SOURCES; i++) kw_migration_stop(&migrator->sources[i], on_source_closed, migrator);
+void kw_migration_close(struct kw_migrator *migrator) {
+    for (unsigned i = 0; i < SOURCES; i++) kw_migration_stop(&migrator->sources[i]);
 }

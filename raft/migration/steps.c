@@ -352,7 +352,7 @@ static long long count_replicas(const struct kw_migration *mig, const struct kw_
  */
 static long long wanted_replicas(const struct kw_migration *mig, const struct kw_migration_peer *peer) {
     if (peer == &mig->from) return 0;
-    long long durable = kw_durability_weakest(kw_raft_node_state(mig->options.raft_node));
+    long long durable = kw_durability_weakest(kw_migration_state(mig));
     long long wanted = durable > 1 ? durable : 1;
     return wanted < peer->replicas ? wanted : peer->replicas;
 }

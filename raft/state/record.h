@@ -9,8 +9,8 @@
 #include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
-#include <string.h>
 
+#include "base/arg.h"
 #include "base/str.h"
 #include "raft/state/level.h"
 
@@ -76,16 +76,22 @@ struct kw_record {
     size_t value_len;
 };
 
-/* Returns a PUT of `value` under the C string `key`, or a DELETE if `value` is NULL. Both are borrowed. */
-static inline struct kw_record kw_record_set(enum kw_meta_table table, const char *key, const void *value, size_t len,
-                                             uint64_t expect) {
+/* Returns a PUT record, or a DELETE record if `value` is NULL. It borrows the bytes. */
+static inline struct kw_record kw_record_write(enum kw_meta_table table, struct kw_arg key, const struct kw_arg *value,
+                                               uint64_t expect) {
     return (struct kw_record){.type = value ? KW_RECORD_PUT : KW_RECORD_DELETE,
                               .table = table,
                               .expect = expect,
-                              .key = key,
-                              .key_len = strlen(key),
-                              .value = value,
-                              .value_len = len};
+                              .key = key.data,
+                              .key_len = key.len,
+                              .value = value ? value->data : NULL,
+                              .value_len = value ? value->len : 0};
+}
+
+/* The same for a key that is a C string. */
+static inline struct kw_record kw_record_set(enum kw_meta_table table, const char *key, const void *value, size_t len,
+                                             uint64_t expect) {
+    return kw_record_write(table, kw_arg_of(key), value ? &(struct kw_arg){value, len} : NULL, expect);
 }
 
 /*

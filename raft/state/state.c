@@ -171,9 +171,8 @@ static void write_put(struct kw_meta_state *state, const struct kw_record *recor
     note_write(state, !is_automatic(record));
 }
 
-static void check_delete(const struct kw_meta_state *state, const struct kw_record *record, unsigned group,
+static void check_delete(const struct kw_meta_state *state, const struct kw_record *record, unsigned group KW_UNUSED,
                          struct kw_meta_result *result) {
-    (void)group;
     if (expectation_holds(state, record, result) && result->version == 0) result->code = KW_EUNKNOWN;
 }
 
@@ -186,9 +185,8 @@ static void write_delete(struct kw_meta_state *state, const struct kw_record *re
 
 /* ---- slot map ---- */
 
-static void check_detach(const struct kw_meta_state *state, const struct kw_record *record, unsigned group,
+static void check_detach(const struct kw_meta_state *state, const struct kw_record *record, unsigned group KW_UNUSED,
                          struct kw_meta_result *result) {
-    (void)group;
     result->version = state->map->version;
     if (record->expect != KW_EXPECT_ANY && record->expect != state->map->version) result->code = KW_ECONFLICT;
 }
@@ -230,8 +228,8 @@ static void write_map(struct kw_meta_state *state, const struct kw_record *recor
     replace_map(state, map_of(record), result);
 }
 
-static void write_detach(struct kw_meta_state *state, const struct kw_record *record, struct kw_meta_result *result) {
-    (void)record;
+static void write_detach(struct kw_meta_state *state, const struct kw_record *record KW_UNUSED,
+                         struct kw_meta_result *result) {
     replace_map(state, kw_map_empty(), result);
 }
 

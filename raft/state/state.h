@@ -43,6 +43,12 @@ struct kw_meta_result {
 /* Called by kw_meta_state_apply for each record, in order. */
 typedef void kw_meta_result_fn(void *ctx, unsigned nth, const struct kw_meta_result *result);
 
+/* Returns a record that replaces the map of version `expect`. Its value is in `bytes`, which must start out empty. */
+static inline struct kw_record kw_record_map(struct kw_str *bytes, const struct kw_map *map, uint64_t expect) {
+    kw_map_encode(bytes, map);
+    return (struct kw_record){.type = KW_RECORD_MAP, .expect = expect, .value = bytes->data, .value_len = bytes->len};
+}
+
 struct kw_meta_state *kw_meta_state_new(void);
 void kw_meta_state_free(struct kw_meta_state *state);
 

@@ -248,8 +248,7 @@ struct copied_send {
     struct raft_entry entries[];
 };
 
-static void copied_send_done(struct raft_io_send *req, int status) {
-    (void)status;
+static void copied_send_done(struct raft_io_send *req, int status KW_UNUSED) {
     kw_free(KW_CONTAINER_OF(req, struct copied_send, req));
 }
 

@@ -52,15 +52,13 @@ static void consume(unsigned char *in, size_t *in_len, size_t done) {
     memmove(in, in + done, *in_len);
 }
 
-static void on_hint_alloc(uv_handle_t *handle, size_t suggested, uv_buf_t *buf) {
+static void on_hint_alloc(uv_handle_t *handle, size_t suggested KW_UNUSED, uv_buf_t *buf) {
     struct kw_hint *hint = handle->data;
-    (void)suggested;
     *buf = uv_buf_init((char *)hint->in + hint->in_len, (unsigned)(sizeof(hint->in) - hint->in_len));
 }
 
-static void on_inbound_alloc(uv_handle_t *handle, size_t suggested, uv_buf_t *buf) {
+static void on_inbound_alloc(uv_handle_t *handle, size_t suggested KW_UNUSED, uv_buf_t *buf) {
     struct kw_inbound_hint *inbound = handle->data;
-    (void)suggested;
     *buf = uv_buf_init((char *)inbound->in + inbound->in_len, (unsigned)(sizeof(inbound->in) - inbound->in_len));
 }
 
@@ -94,10 +92,9 @@ static void hint_lost(struct kw_hint *hint) {
 }
 
 /* Only the last reply matters, because it also covers all earlier queries. */
-static void on_hint_read(uv_stream_t *stream, ssize_t count, const uv_buf_t *buf) {
+static void on_hint_read(uv_stream_t *stream, ssize_t count, const uv_buf_t *buf KW_UNUSED) {
     struct kw_hint *hint = stream->data;
     struct kw_meta_transport *transport = hint->transport;
-    (void)buf;
     if (count == 0) return;
     if (count < 0) {
         hint_lost(hint);
@@ -143,8 +140,7 @@ static void hint_maybe_free(struct kw_hint *hint) {
     kw_transport_unref(transport);
 }
 
-static void on_dialed(void *ctx, uv_tcp_t *tcp, bool canceled) {
-    (void)canceled;
+static void on_dialed(void *ctx, uv_tcp_t *tcp, bool canceled KW_UNUSED) {
     struct kw_hint *hint = ctx;
     struct kw_meta_transport *transport = hint->transport;
     if (tcp) hint->level = kw_meta_dial_level(hint->dial);
@@ -257,8 +253,7 @@ static bool inbound_reply(struct kw_inbound_hint *inbound) {
     return uv_try_write((uv_stream_t *)inbound->tcp, &buf, 1) == (int)len;
 }
 
-static void on_inbound_read(uv_stream_t *stream, ssize_t count, const uv_buf_t *buf) {
-    (void)buf;
+static void on_inbound_read(uv_stream_t *stream, ssize_t count, const uv_buf_t *buf KW_UNUSED) {
     if (count == 0) return;
     struct kw_inbound_hint *inbound = stream->data, **at = &inbound->transport->hints.inbound;
     if (count > 0) inbound->in_len += (size_t)count;

@@ -88,10 +88,9 @@ static void release_run(uv_work_t *work) {
     kw_meta_image_free(KW_CONTAINER_OF(work, struct release, work)->image);
 }
 
-static void release_done(uv_work_t *work, int status) {
+static void release_done(uv_work_t *work, int status KW_UNUSED) {
     struct release *release = KW_CONTAINER_OF(work, struct release, work);
     struct kw_raft_node *node = release->node;
-    (void)status;
     kw_free(release);
     node->handles--;
     kw_raft_node_maybe_closed(node);

@@ -225,16 +225,14 @@ static bool link_flush(struct kw_meta_link *link) {
     return uv_try_write((uv_stream_t *)link->tcp, &buf, 1) == (int)len;
 }
 
-static void on_alloc(uv_handle_t *handle, size_t suggested, uv_buf_t *buf) {
-    (void)suggested;
+static void on_alloc(uv_handle_t *handle, size_t suggested KW_UNUSED, uv_buf_t *buf) {
     struct kw_meta_link *link = handle->data;
     unsigned char *at;
     size_t len = kw_handshake_input_buffer(&link->shake, &at);
     *buf = uv_buf_init((char *)at, (unsigned)len);
 }
 
-static void on_read(uv_stream_t *stream, ssize_t count_read, const uv_buf_t *buf) {
-    (void)buf;
+static void on_read(uv_stream_t *stream, ssize_t count_read, const uv_buf_t *buf KW_UNUSED) {
     struct kw_meta_link *link = stream->data;
     if (count_read == 0) return;
     if (count_read < 0) {

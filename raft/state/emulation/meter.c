@@ -73,8 +73,7 @@ static size_t frame_work(lua_State *lua) {
     return work;
 }
 
-static void on_instruction(lua_State *lua, lua_Debug *at) {
-    (void)at;
+static void on_instruction(lua_State *lua, lua_Debug *at KW_UNUSED) {
     size_t operands = frame_work(lua) + kw_emulation_script_of(lua)->constant_work;
     kw_emulation_script_charge(lua, kw_emulation_access_work(lua) + (double)operands);
 }

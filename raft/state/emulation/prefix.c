@@ -30,12 +30,9 @@ static bool prefix_matches(const struct kw_arg *prefix, const struct kw_arg *nam
 }
 
 bool kw_emulation_name_matches(const struct kw_arg *prefixes, const struct kw_arg *name) {
-    for (size_t at = 0; at < prefixes->len;) {
-        size_t end = at;
-        while (end < prefixes->len && prefixes->data[end] != ' ') end++;
-        struct kw_arg prefix = {prefixes->data + at, end - at};
+    for (struct kw_arg rest = *prefixes; rest.len > 0;) {
+        struct kw_arg prefix = kw_arg_cut(&rest, ' ');
         if (prefix.len > 0 && prefix_matches(&prefix, name)) return true;
-        at = end + 1;
     }
     return false;
 }

@@ -30,8 +30,7 @@ enum {
 typedef double cost_rule(lua_State *lua);
 
 /* For functions whose work is covered by the charge for any call. */
-static double cost_constant(lua_State *lua) {
-    (void)lua;
+static double cost_constant(lua_State *lua KW_UNUSED) {
     return 0;
 }
 

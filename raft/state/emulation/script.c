@@ -88,8 +88,7 @@ struct kw_emulation_script *kw_emulation_script_of(struct lua_State *lua) {
     return script;
 }
 
-static void on_instruction(lua_State *lua, lua_Debug *at) {
-    (void)at;
+static void on_instruction(lua_State *lua, lua_Debug *at KW_UNUSED) {
     kw_emulation_script_check(lua);
 }
 
@@ -148,9 +147,8 @@ static struct kw_arg without_shebang(const struct kw_arg *text) {
     return (struct kw_arg){text->data + skip, text->len - skip};
 }
 
-static const char *read_text(lua_State *lua, void *ctx, size_t *len) {
+static const char *read_text(lua_State *lua KW_UNUSED, void *ctx, size_t *len) {
     struct kw_arg *text = ctx;
-    (void)lua;
     *len = text->len;
     text->len = 0;
     return *len ? text->data : NULL;

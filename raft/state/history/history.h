@@ -77,6 +77,9 @@ bool kw_history_get(const struct kw_meta_state *state, uint64_t id, struct kw_ev
 enum { KW_FAILOVER_EXTERNAL = KW_FAILOVER_REASONS, KW_FAILOVER_ABORTED, KW_FAILOVER_OUTCOMES };
 uint64_t kw_history_failover_count(const struct kw_meta_state *state, unsigned shard, unsigned outcome);
 
+/* Reads the running failover. Returns false if there is none, or if `from` is set and it replaces another primary. */
+bool kw_meta_state_failover(const struct kw_meta_state *state, const char *from, struct kw_failover_op *op);
+
 /* Returns the shard ID of each node in the slot map, or 0, by node index. The caller frees the array. */
 unsigned *kw_meta_state_shard_ids(const struct kw_meta_state *state);
 

@@ -73,13 +73,16 @@ static void append_for_node(struct kw_meta_state *state, struct kw_event event, 
     kw_history_append(state, &event);
 }
 
+bool kw_meta_state_failover(const struct kw_meta_state *state, const char *from, struct kw_failover_op *op) {
+    struct kw_ptable_item item;
+    return kw_meta_state_get(state, KW_META_OPERATIONS, KW_FAILOVER_KEY, &item) &&
+           kw_failover_op_parse(op, item.value, item.value_len) && (!from || strcmp(op->from, from) == 0);
+}
+
 /* The record of a failover still exists when its slot map is written, even in the same GROUP. */
 static unsigned failover_outcome(const struct kw_meta_state *state, const struct kw_map_node *old_primary) {
-    struct kw_ptable_item item;
     struct kw_failover_op op;
-    bool running = kw_meta_state_get(state, KW_META_OPERATIONS, KW_FAILOVER_KEY, &item) &&
-                   kw_failover_op_parse(&op, item.value, item.value_len) && strcmp(op.from, old_primary->id) == 0;
-    return running ? op.reason : KW_FAILOVER_EXTERNAL;
+    return kw_meta_state_failover(state, old_primary->id, &op) ? op.reason : KW_FAILOVER_EXTERNAL;
 }
 
 static void compare_node(struct kw_meta_state *state, const struct numbered_map *old, const struct numbered_map *fresh,

@@ -144,7 +144,7 @@ static int set_up(void **state) {
 
 static int tear_down(void **state) {
     (void)state;
-    kw_leases_close(fixture.leases, NULL, NULL);
+    kw_leases_close(fixture.leases);
     uv_run(loop, UV_RUN_DEFAULT);
     kw_meta_state_free(fixture.state);
     kw_str_deinit(&fixture.log);

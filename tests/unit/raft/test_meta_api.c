@@ -175,12 +175,12 @@ static void test_parses_integers(void **state KW_UNUSED) {
     for (size_t n = 0; n < KW_ARRAY_LEN(bad); n++) {
         struct kw_arg token = arg(bad[n]);
         assert_false(kw_api_u64(&token, &u));
-        assert_false(kw_api_int(&token, &i));
+        assert_false(kw_arg_int(&token, &i));
     }
     struct kw_arg max = arg("18446744073709551615"), min = arg("-9223372036854775807"), zero = arg("0");
     assert_true(kw_api_u64(&max, &u) && u == UINT64_MAX);
-    assert_false(kw_api_int(&max, &i));
-    assert_true(kw_api_int(&min, &i) && i == -INT64_MAX);
+    assert_false(kw_arg_int(&max, &i));
+    assert_true(kw_arg_int(&min, &i) && i == -INT64_MAX);
     assert_true(kw_api_u64(&zero, &u) && u == 0);
 }
 

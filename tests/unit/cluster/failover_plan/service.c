@@ -889,7 +889,7 @@ static void meta_start(int nth) {
 static void meta_stop(int nth) {
     struct kw_raft_node *raft_node = &metas[nth];
     if (!raft_node->failover) return;
-    kw_failover_close(raft_node->failover, NULL, NULL);
+    kw_failover_close(raft_node->failover);
     for (unsigned i = 0; i < WAITERS_MAX; i++) {
         if (raft_node->reads[i].done) raft_node->reads[i].done(raft_node->reads[i].ctx, KW_ECLOSED, NULL);
     }
