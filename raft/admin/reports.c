@@ -6,6 +6,7 @@
 #include <hiredis/hiredis.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "base/resp/json.h"
 #include "raft/admin/status.h"
 #include "raft/failover/reporter.h"
@@ -45,6 +46,7 @@ static struct report *next_report(const struct reports *all, const struct report
 }
 
 static void remove_report(struct reports *all, struct report *report) {
+    KW_ASSERT(all->bytes >= sizeof(*report) + report->id.len + report->bytes.len);
     kw_table_remove(&all->by_proxy, &report->node);
     all->bytes -= sizeof(*report) + report->id.len + report->bytes.len;
     kw_str_deinit(&report->id);

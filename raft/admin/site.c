@@ -3,6 +3,7 @@
  * the service's part of the status page in one reply, for the pages of the proxies.
  */
 #include "base/status/site.h"
+#include "base/base.h"
 #include "base/resp/json.h"
 #include "raft/admin/status.h"
 #include "raft/commands/connection.h"
@@ -130,6 +131,7 @@ int kw_api_open_site(struct kw_api *api, char *why, size_t why_size) {
         .ctx = api,
     };
     struct kw_site **site = kw_api_feature_state(api, &kw_site_feature);
+    KW_ASSERT(!*site);
     int err = kw_site_open(site, api->loop, &options, why, why_size);
     if (*site) api->metrics_port = settings->metrics.port;
     return err;

@@ -26,6 +26,7 @@ bool kw_api_needs_secret(const struct kw_api *api) {
 }
 
 void *kw_api_feature_state(const struct kw_api *api, const struct kw_api_feature *feature) {
+    KW_ASSERT(feature->state_size > 0);
     size_t i = 0;
     for (; api->options.features[i] != feature; i++) KW_ASSERT(api->options.features[i]);
     return api->feature_states[i];
@@ -97,6 +98,7 @@ void kw_api_on_role_change(struct kw_api *api) {
 /* ---- opening */
 
 static int listen_on(struct kw_api *api, int fd) {
+    KW_ASSERT(api->listener_count < KW_ARRAY_LEN(api->listeners));
     uv_tcp_t *tcp = &api->listeners[api->listener_count++];
     uv_tcp_init(api->loop, tcp);
     tcp->data = api;
@@ -162,6 +164,7 @@ int kw_api_open(struct kw_api **out, uv_loop_t *loop, const struct kw_api_option
 
 void kw_api_start(struct kw_api *api, struct kw_raft_node *raft_node, struct kw_observer *observer,
                   struct kw_failover *failover, struct kw_leases *leases, struct kw_migrator *migration) {
+    KW_ASSERT(!api->raft_node && !api->stopped);
     api->raft_node = raft_node;
     api->observer = observer;
     api->failover = failover;
@@ -178,7 +181,9 @@ void kw_api_start(struct kw_api *api, struct kw_raft_node *raft_node, struct kw_
 /* ---- closing */
 
 void kw_api_unref(struct kw_api *api) {
+    KW_ASSERT(api->references > 0);
     if (--api->references > 0) return;
+    KW_ASSERT(api->session_count == 0);
     void (*closed)(void *) = api->closed;
     void *ctx = api->closed_ctx;
     run_hooks(api, KW_API_ON_FREE);
@@ -199,6 +204,7 @@ static void on_handle_closed(uv_handle_t *handle) {
 }
 
 void kw_api_close_handle(struct kw_api *api, uv_handle_t *handle) {
+    KW_ASSERT(api->references > 0);
     api->references++;
     handle->data = api;
     uv_close(handle, on_handle_closed);

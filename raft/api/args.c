@@ -2,6 +2,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/base.h"
 #include "base/secret.h"
 #include "raft/api/api_internal.h"
 
@@ -29,6 +30,7 @@ bool kw_api_parse_u64(struct kw_api_call *call, const struct kw_arg *arg, uint64
 }
 
 bool kw_api_parse_number(struct kw_api_call *call, size_t index, uint64_t max, uint64_t *value) {
+    KW_ASSERT(index < call->arg_count);
     return (kw_api_u64(&call->args[index], value) && *value <= max) || kw_api_syntax_error(call);
 }
 
@@ -62,6 +64,7 @@ bool kw_api_table_find(struct kw_str *out, const struct kw_arg *arg, enum kw_met
 
 bool kw_api_table_fits(struct kw_str *out, enum kw_meta_table table, const struct kw_arg *key,
                        const struct kw_arg *value) {
+    KW_ASSERT((unsigned)table < KW_META_TABLE_COUNT);
     const struct kw_meta_table_limits *limits = &kw_meta_tables[table];
     if (key->len == 0) return KW_API_REJECT(out, "ERR the key must not be empty");
     if (key->len > limits->key_max) {
@@ -152,6 +155,7 @@ void kw_api_list_write(struct kw_api_list *list, struct kw_str *out) {
 }
 
 void kw_api_list_write_map(struct kw_api_list *list, struct kw_str *out, int resp) {
+    KW_ASSERT(list->count % 2 == 0);
     kw_str_resp_map(out, resp, list->count / 2);
     kw_str_append(out, list->items.data, list->items.len);
     kw_str_deinit(&list->items);

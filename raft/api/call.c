@@ -8,6 +8,7 @@
  */
 #include <string.h>
 
+#include "base/base.h"
 #include "base/error.h"
 #include "raft/api/api_internal.h"
 #include "raft/state/hash.h"
@@ -75,6 +76,7 @@ void kw_api_lock_error(struct kw_api *api, struct kw_str *out, int code) {
 }
 
 void kw_api_result_error(struct kw_str *out, const struct kw_meta_result *result) {
+    KW_ASSERT(result->code != 0);
     switch (result->code) {
     case KW_ECONFLICT:
         kw_str_resp_error(out, "CONFLICT the current version is %llu", (unsigned long long)result->version);
@@ -113,6 +115,7 @@ static void on_read(void *ctx, int code, const struct kw_meta_result *result KW_
 }
 
 void kw_api_run_deferred_read(struct kw_api_pending *pending) {
+    KW_ASSERT(pending->read_due && pending->session);
     int code = pending->api->raft_node ? pending->code : KW_ECLOSED;
     bool local = !pending->require_linear && code != KW_ECLOSED && code != KW_ELIMIT;
     pending->read_due = false;
@@ -126,6 +129,7 @@ void kw_api_run_deferred_read(struct kw_api_pending *pending) {
 }
 
 void kw_api_call_read(struct kw_api_call *call, bool require_linear) {
+    KW_ASSERT(call->command->kind == KW_API_READ);
     struct kw_api *api = call->api;
     require_linear = require_linear || (call->command->flags & KW_API_LEADER_ONLY);
     if (!require_linear && kw_raft_node_role(api->raft_node) != KW_ROLE_LEADER) {
@@ -150,6 +154,7 @@ bool kw_api_require_leader(struct kw_api_call *call) {
 }
 
 struct kw_api_pending *kw_api_defer(struct kw_api_call *call) {
+    KW_ASSERT(!call->pending);
     call->pending = kw_api_pending_new(call->session, NULL, 0);
     return call->pending;
 }
@@ -187,6 +192,7 @@ void kw_api_request_id(unsigned char out[KW_REQUEST_ID_SIZE], const struct kw_ap
 }
 
 void kw_api_submit(struct kw_api_call *call, struct kw_record *record, kw_api_result_fn *on_result) {
+    KW_ASSERT(call->command->kind == KW_API_WRITE && on_result);
     struct kw_api_pending *pending = kw_api_defer(call);
     pending->on_result = on_result;
     kw_api_request_id(record->request_id, call, 0);
@@ -194,6 +200,7 @@ void kw_api_submit(struct kw_api_call *call, struct kw_record *record, kw_api_re
 }
 
 void kw_api_submit_for(struct kw_api_pending *pending, const struct kw_record *record, kw_raft_node_done *done) {
+    KW_ASSERT(!pending->done);
     struct kw_raft_node *raft_node = pending->api->raft_node;
     int err = raft_node ? kw_raft_node_submit(raft_node, record, done, pending) : KW_ENOTLEADER;
     if (err) done(pending, err, NULL);
@@ -205,6 +212,7 @@ void kw_api_discard(struct kw_api *api, enum kw_meta_table table, struct kw_arg 
 }
 
 void kw_api_batch_release(struct kw_api_pending *pending) {
+    KW_ASSERT(pending->waiting > 0);
     if (--pending->waiting > 0) return;
     if (pending->session && pending->code) {
         kw_api_raft_error(pending->api, &pending->reply, pending->code);

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "raft/api/api_internal.h"
 #include "raft/state/hash.h"
 
@@ -22,6 +23,11 @@ void kw_api_commands_init(struct kw_api_commands *table, const struct kw_api_fea
             table->entries[table->count++] = (*features)->commands[i];
     }
     if (table->count) qsort(table->entries, table->count, sizeof(*table->entries), by_name);
+    for (size_t i = 0; i < table->count; i++) {
+        const struct kw_api_command *row = &table->entries[i];
+        KW_ASSERT(i == 0 || by_name(row - 1, row) < 0);
+        KW_ASSERT((row->run || row->kind == KW_API_GROUP) && (row->args || !row->help));
+    }
 }
 
 /* ---- lookup */
@@ -77,6 +83,7 @@ static size_t name_argc(const struct kw_api_command *command) {
 
 void kw_api_call_bind(struct kw_api_call *call, const struct kw_api_command *command) {
     size_t name_args = name_argc(command);
+    KW_ASSERT(call->argc >= name_args);
     call->command = command;
     call->args = call->argv + name_args;
     call->arg_count = call->argc - name_args;
@@ -100,6 +107,7 @@ static void reply_unknown_subcommand(struct kw_api_call *call, const struct kw_a
     const struct kw_arg *subcommand = &call->argv[name_argc(group)];
     char name[NAME_MAX_LEN];
     size_t len = strcspn(group->name, "|");
+    KW_ASSERT(len < sizeof(name));
     for (size_t i = 0; i < len; i++) {
         char c = group->name[i];
         name[i] = (char)(c >= 'a' && c <= 'z' ? c - 'a' + 'A' : c);
@@ -200,6 +208,7 @@ static bool prepare_tagged(struct kw_api_call *call) {
 }
 
 bool kw_api_run(struct kw_api_session *session, const struct kw_arg *argv, size_t argc) {
+    KW_ASSERT(!session->closing);
     struct kw_api *api = session->api;
     if (session->tagged) {
         if (!kw_api_tag_parse(session, argv, argc)) return true;

@@ -39,6 +39,7 @@ static void send_tag(struct kw_api_session *session, uint64_t tag) {
 }
 
 void kw_api_tag_id(unsigned char out[KW_REQUEST_ID_SIZE], const struct kw_api_session *session) {
+    KW_ASSERT(session->tagged);
     kw_put64(out, kw_hash64(&session->tag, sizeof(session->tag), session->tag_seed) | 1); /* all zeros means no ID */
     kw_put64(out + 8, kw_hash64(&session->tag, sizeof(session->tag), ~session->tag_seed));
 }
@@ -86,6 +87,7 @@ bool kw_api_tag_parse(struct kw_api_session *session, const struct kw_arg *argv,
 /* KEYWAY TAGGED name */
 void kw_api_tagged(struct kw_api_call *call) {
     struct kw_api_session *session = call->session;
+    KW_ASSERT(!session->head && !session->tagged);
     kw_str_resp_int(call->out, call->api->options.settings->id);
     kw_api_reply(session, call->out);
     kw_str_clear(call->out); /* already sent, without a tag */
@@ -152,6 +154,7 @@ void kw_api_pending_advance(struct kw_api_session *session) {
         if (pending->image && !kw_api_stream_image(session)) return;
         session->head = pending->next;
         if (!session->head) session->tail = NULL;
+        KW_ASSERT(session->pending_count > 0 && session->held_bytes >= pending->reply.len);
         session->pending_count--;
         session->held_bytes -= pending->reply.len;
         if (pending->reply.len) kw_api_send(session, pending->reply.data, pending->reply.len);
@@ -164,6 +167,7 @@ void kw_api_pending_advance(struct kw_api_session *session) {
 /* Sends the reply at once, because a tagged session does not preserve order. */
 static void send_tagged(struct kw_api_pending *pending) {
     struct kw_api_session *session = pending->session;
+    KW_ASSERT(session->pending_count > 0);
     kw_table_remove(&session->tags, &pending->tag_node);
     session->pending_count--;
     if (pending->read_due) kw_api_run_deferred_read(pending);
@@ -181,6 +185,7 @@ static void send_tagged(struct kw_api_pending *pending) {
 }
 
 void kw_api_pending_done(struct kw_api_pending *pending) {
+    KW_ASSERT(!pending->done);
     struct kw_api_session *session = pending->session;
     if (!session) {
         pending_free(pending);

@@ -7,6 +7,7 @@
  * with its answer, or with null if that did not arrive within ANSWER_MS or was too large.
  */
 #include "base/alloc.h"
+#include "base/base.h"
 #include "raft/api/api_internal.h"
 #include "raft/state/proxy_record.h"
 
@@ -139,6 +140,7 @@ static void complete(struct kw_api *api, struct question *question) {
         kw_free(target->address);
         kw_free(target->id);
     }
+    KW_ASSERT(state_of(api)->bytes >= question->bytes);
     state_of(api)->bytes -= question->bytes;
     TAILQ_REMOVE(&state_of(api)->questions, question, entry);
     kw_free(question);

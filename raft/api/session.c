@@ -172,6 +172,7 @@ static void close_oversized(struct kw_api_session *session) {
 
 static void process_buffered(struct kw_api_session *session) {
     size_t used = process_input(session, session->query_buf, session->query_len);
+    KW_ASSERT(used <= session->query_len);
     session->query_len -= used;
     if (session->query_len == 0) {
         query_buf_free(session);
@@ -306,6 +307,7 @@ bool kw_api_send_chunk(struct kw_api_session *session, struct kw_chunk *chunk) {
 
 bool kw_api_stream_image(struct kw_api_session *session) {
     struct kw_api_pending *pending = session->head;
+    KW_ASSERT(pending->image && pending->done);
     size_t count;
     const struct kw_pattern_part *pieces = kw_meta_image_pieces(pending->image, &count);
     if (!pending->streaming) {
@@ -379,6 +381,7 @@ static void on_flushed(struct kw_stream *stream, int status) {
 
 static void on_closed(struct kw_stream *stream) {
     struct kw_api_session *session = session_of(stream);
+    KW_ASSERT(session->closing && !session->head);
     struct kw_api *api = session->api;
     struct kw_api_session **at = &api->dirty;
     while (session->dirty && *at && *at != session) at = &(*at)->dirty_next;
@@ -400,6 +403,7 @@ static const struct kw_stream_ops stream_user = {
 void kw_api_close_session(struct kw_api_session *session) {
     struct kw_api *api = session->api;
     if (session->closing) return;
+    KW_ASSERT(api->session_count > 0);
     session->closing = true;
     TAILQ_REMOVE(&api->sessions, session, link);
     api->session_count--;

@@ -10,7 +10,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
-
+#include "base/base.h"
 #include "base/hash.h"
 #include "cluster/failover/operation.h"
 #include "raft/api/api_internal.h"
@@ -362,6 +362,7 @@ void kw_api_watch_stop(struct kw_api_session *session) {
     session->watch.due = false;
     session->watch.topics_due = 0;
     if (!session->watch.active) return;
+    KW_ASSERT(api->watcher_count > 0 && api->watchers->lock_subscribers >= session->watch.lock_events);
     session->watch.active = false;
     api->watchers->lock_subscribers -= session->watch.lock_events;
     session->watch.lock_events = false;
@@ -374,6 +375,7 @@ struct kw_api_watchers *kw_api_watchers_new(void) {
 }
 
 void kw_api_watchers_free(struct kw_api_watchers *watchers) {
+    KW_ASSERT(LIST_EMPTY(&watchers->sessions));
     encoded_drop(watchers);
     kw_str_deinit(&watchers->lock_events);
     kw_map_unref(watchers->map);
@@ -397,6 +399,7 @@ void kw_api_watch_leader(struct kw_api_session *session) {
 /* WATCH [VERSION v] */
 void kw_api_watch(struct kw_api_call *call) {
     struct kw_api_session *session = call->session;
+    KW_ASSERT(!session->head && !session->tagged);
     uint64_t version = 0;
     if (call->arg_count != 0 && !(call->arg_count == 2 && kw_arg_is(&call->args[0], "version"))) {
         kw_api_syntax_error(call);

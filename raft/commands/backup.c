@@ -11,6 +11,7 @@
 #include "raft/commands/features.h"
 
 static void handle_backup(struct kw_api_call *call) {
+    KW_ASSERT(call->linear);
     /* A backup is always a confirmed read, so its reply is a pending one. */
     call->pending->image = kw_raft_node_backup(call->api->raft_node);
     if (kw_meta_image_bytes(call->pending->image) <= KW_API_BULK_MAX) return;

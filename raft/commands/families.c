@@ -113,6 +113,7 @@ static void handle_family_cancel(struct kw_api_call *call) {
 /* STATE id: returns the active families' version and lines, 1 if the nodes have them, and the number of other proxies.
  */
 static void handle_family_state(struct kw_api_call *call) {
+    KW_ASSERT(call->linear);
     const struct kw_ptable *proxies = kw_api_table(call->api, KW_META_PROXIES);
     struct kw_ptable_item active, item;
     kw_api_lookup(call->api, KW_META_FAMILIES, KW_FAMILIES_ROW, &active);

@@ -78,6 +78,7 @@ long long kw_api_stale_ms(const struct kw_map_node *node) {
 
 struct kw_api_exposure kw_api_exposure(const struct kw_api *api, unsigned primary) {
     const struct kw_map *map = kw_api_slot_map(api);
+    KW_ASSERT(primary < map->node_count);
     struct kw_api_exposure result = {.loss_bytes = -1, .stale_ms = -1};
     for (const struct kw_map_node *node = map->nodes; node < map->nodes + map->node_count; node++) {
         if (node->primary || node->primary_index != (int)primary) continue;

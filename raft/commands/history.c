@@ -64,6 +64,7 @@ const char *kw_failover_outcome_name(unsigned outcome) {
         [KW_FAILOVER_DEAD] = "down",     [KW_FAILOVER_UNRESPONSIVE] = "unresponsive", [KW_FAILOVER_PLANNED] = "planned",
         [KW_FAILOVER_FORCED] = "forced", [KW_FAILOVER_EXTERNAL] = "external",         [KW_FAILOVER_ABORTED] = "aborted",
     };
+    KW_ASSERT(outcome < KW_FAILOVER_OUTCOMES);
     return names[outcome];
 }
 

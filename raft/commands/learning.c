@@ -6,6 +6,7 @@
 #include <stdio.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "base/log.h"
 #include "cluster/slot.h"
 #include "cluster/txn/learner.h"
@@ -134,6 +135,7 @@ static void on_moved(void *ctx, const struct kw_family_outcome *outcome) {
 /* Starts the next step toward a family: the migration of its slot, or the move of its keys. */
 static void advance(struct kw_api *api, const struct kw_prefix_row *row) {
     struct learning *state = state_of(api);
+    KW_ASSERT(!state->moving[0]);
     unsigned slot = kw_slot_of_key(row->pattern, strlen(row->pattern));
     int owner = kw_api_slot_map(api)->owner[slot];
     if (owner < 0 || !kw_migration_reserve_slot(api->migration, slot)) return;

@@ -46,6 +46,7 @@ struct lock_call {
 
 static void lock_call_free(void *data) {
     struct lock_call *lock = data;
+    KW_ASSERT(!lock->waits);
     kw_str_deinit(&lock->value);
     kw_free(lock);
 }
@@ -179,12 +180,14 @@ static void reply_count(struct kw_api_pending *pending, uint64_t version) {
 
 static void on_submitted(void *ctx, int code, const struct kw_meta_result *result) {
     struct kw_api_pending *pending = ctx;
-    state_of(pending->api)->bytes_reserved -= ((struct lock_call *)pending->data)->reserved;
+    const struct lock_call *lock = pending->data;
+    KW_ASSERT(state_of(pending->api)->bytes_reserved >= lock->reserved);
+    state_of(pending->api)->bytes_reserved -= lock->reserved;
     if (code) {
         kw_api_lock_error(pending->api, &pending->reply, code);
     } else if (result->code) {
         reply_rejected(&pending->reply, result);
-    } else if (((struct lock_call *)pending->data)->op != KW_LOCK_ACQUIRE) {
+    } else if (lock->op != KW_LOCK_ACQUIRE) {
         reply_count(pending, result->version);
     } else if (!reply_acquire(pending, result)) {
         return;

@@ -154,6 +154,7 @@ static bool check_options(struct kw_str *out, enum kw_lock_op op, struct kw_lock
 
 bool kw_api_lock_parse(struct kw_str *out, enum kw_lock_op op, const struct kw_arg *args, size_t count,
                        struct kw_api_lock_args *parsed) {
+    KW_ASSERT((unsigned)op < KW_ARRAY_LEN(commands));
     const struct command *command = &commands[op];
     size_t used = 0;
     unsigned given = 0;

@@ -56,6 +56,7 @@ static void handle_lock_info(struct kw_api_call *call) {
  * holders to list, `highest` is 0 and only the given token is listed.
  */
 static void handle_lock_holders(struct kw_api_call *call) {
+    KW_ASSERT(call->linear);
     const struct kw_meta_state *state = kw_api_state(call->api);
     uint64_t tokens[LISTED_MAX], token, lowest = UINT64_MAX, highest = 0;
     size_t count = 0;

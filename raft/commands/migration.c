@@ -24,6 +24,7 @@ struct plan {
 /* ---- shards */
 
 static struct kw_rebalance_shard *shard_of(struct plan *plan, unsigned node) {
+    KW_ASSERT(node < plan->map->node_count);
     unsigned i = 0;
     while (i < plan->count && strcmp(plan->shards[i].id, plan->map->nodes[node].id) != 0) i++;
     if (i == plan->count) plan->shards[plan->count++].id = plan->map->nodes[node].id;

@@ -51,6 +51,7 @@ static void list_if_runnable(struct kw_job_queue *queue) {
 /* Takes a job from the first queue, which moves to the end. Returns NULL if that queue's window has closed since. */
 static struct kw_job *take_job(struct kw_scheduler *scheduler) {
     struct kw_job_queue *queue = STAILQ_FIRST(&scheduler->runnable);
+    KW_ASSERT(queue->listed);
     bool starts = STAILQ_EMPTY(&queue->resumed) && may_start(queue);
     struct job_list *list = starts ? &queue->added : &queue->resumed;
     struct kw_job *job = STAILQ_FIRST(list);
@@ -112,6 +113,7 @@ static struct kw_job_queue *queue_of(struct kw_scheduler *scheduler, const struc
 }
 
 bool kw_job_add(struct kw_scheduler *scheduler, struct kw_job *job, const struct kw_arg *user) {
+    KW_ASSERT(job->run && !job->queue);
     struct kw_job_queue *queue = queue_of(scheduler, user);
     if (queue->bytes >= QUEUE_BYTES_MAX) return false;
     queue->bytes += job->bytes + JOB_OVERHEAD;
@@ -124,6 +126,7 @@ bool kw_job_add(struct kw_scheduler *scheduler, struct kw_job *job, const struct
 
 void kw_job_resume(struct kw_job *job) {
     struct kw_job_queue *queue = job->queue;
+    KW_ASSERT(queue->in_progress > 0);
     STAILQ_INSERT_TAIL(&queue->resumed, job, link);
     list_if_runnable(queue);
     run_jobs(queue->scheduler);
@@ -131,6 +134,7 @@ void kw_job_resume(struct kw_job *job) {
 
 void kw_job_charge(struct kw_job *job, uint64_t work) {
     struct kw_job_queue *queue = job->queue;
+    KW_ASSERT(queue->in_progress > 0);
     queue->expected_work -= queue->expected_work / DECAY_DIVISOR;
     if (queue->expected_work < work) queue->expected_work = work;
     queue->scheduler->iteration_work += work;
@@ -140,6 +144,7 @@ void kw_job_charge(struct kw_job *job, uint64_t work) {
 void kw_job_finish(struct kw_job *job) {
     struct kw_job_queue *queue = job->queue;
     if (!queue) return;
+    KW_ASSERT(queue->in_progress > 0 && queue->bytes >= job->bytes + JOB_OVERHEAD);
     queue->in_progress--;
     queue->bytes -= job->bytes + JOB_OVERHEAD;
     list_if_runnable(queue);

@@ -125,6 +125,7 @@ static void handle_proxy_flushed(struct kw_api_call *call) {
 /* ---- USED */
 
 static void record_use(struct kw_api *api, const struct kw_arg *sha1) {
+    KW_ASSERT(sha1->len == SHA1_HEX);
     struct kw_table_node *node = kw_table_find(&state_of(api)->uses, sha1->data, sha1->len);
     struct use *use = node ? KW_CONTAINER_OF(node, struct use, node) : NULL;
     if (!use) {

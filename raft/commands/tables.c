@@ -87,6 +87,7 @@ static bool check_writable(struct kw_api_call *call, enum kw_meta_table table) {
 
 /* Parses: table key value [EXPECT (version|ABSENT)]. Returns false after writing an error. */
 static bool parse_put(struct kw_api_call *call, const struct kw_arg *args, size_t count, struct kw_record *record) {
+    KW_ASSERT(count >= 3);
     enum kw_meta_table table;
     uint64_t expect;
     const struct kw_arg *key = &args[1], *value = &args[2];
@@ -101,6 +102,7 @@ static bool parse_put(struct kw_api_call *call, const struct kw_arg *args, size_
 
 /* Parses: table key [EXPECT version]. Returns false after writing an error. */
 static bool parse_delete(struct kw_api_call *call, const struct kw_arg *args, size_t count, struct kw_record *record) {
+    KW_ASSERT(count >= 2);
     enum kw_meta_table table;
     uint64_t expect;
     const struct kw_arg *key = &args[1];

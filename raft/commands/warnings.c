@@ -8,6 +8,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "cluster/restore.h"
 #include "cluster/topology/lock_module.h"
 #include "raft/commands/families.h"
@@ -76,6 +77,7 @@ struct findings {
 /* ---- checks */
 
 static void add(struct findings *all, enum fault fault, unsigned node) {
+    KW_ASSERT(all->count < 4 * (size_t)all->map->node_count);
     all->list[all->count++] = (struct finding){fault, node};
 }
 
@@ -100,6 +102,7 @@ static void check_replica(struct findings *all, unsigned node, const struct kw_p
 }
 
 static void check_shard(struct findings *all, unsigned shard) {
+    KW_ASSERT(shard < all->map->node_count);
     const struct kw_map *map = all->map;
     const struct kw_probe *primary = kw_failover_probe(all->api->failover, map->nodes[shard].id);
     unsigned replicas = 0, down = 0;

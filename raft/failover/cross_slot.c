@@ -3,6 +3,7 @@
 
 #include <string.h>
 
+#include "base/base.h"
 #include "base/clock.h"
 #include "base/log.h"
 #include "cluster/topology/lock_module.h"
@@ -93,6 +94,7 @@ void kw_cross_slot_reset(struct kw_raft_node *raft_node) {
 
 static void on_saved(void *ctx, int code, const struct kw_meta_result *result) {
     struct kw_failover *failover = ctx;
+    KW_ASSERT(failover->saving_cross_slot);
     failover->saving_cross_slot = false;
     if (!code && !result->code && !failover->task.closing && failover->prober) {
         struct kw_str why = {0};
@@ -120,6 +122,7 @@ static const char *wanted_value(struct kw_failover *failover, bool recorded) {
 }
 
 void kw_cross_slot_review(struct kw_failover *failover) {
+    KW_ASSERT(failover->is_leader);
     struct kw_ptable_item item;
     bool recorded = kw_meta_state_get(kw_failover_state(failover), KW_META_FAMILIES, KW_CROSS_SLOT_KEY, &item);
     const char *value = wanted_value(failover, recorded);

@@ -30,6 +30,7 @@ enum {
 };
 
 void kw_failover_step_done(struct kw_failover *failover, bool ok) {
+    KW_ASSERT(failover->busy);
     failover->busy = false;
     kw_task_schedule(&failover->task, ok ? 0 : RETRY_MS);
 }
@@ -189,6 +190,7 @@ const char *kw_failover_keep_primary(struct kw_failover *failover, const char *i
 }
 
 static void execute_step(struct kw_failover *failover, const struct kw_failover_next *next) {
+    KW_ASSERT(failover->is_leader && !failover->busy);
     const struct kw_map_node *node = &failover->map->nodes[next->node];
     failover->step = *next;
     switch (next->action) {
@@ -643,6 +645,7 @@ static void destroy(void *owner) {
 }
 
 struct kw_failover *kw_failover_new(uv_loop_t *loop, const struct kw_failover_options *options) {
+    KW_ASSERT(options->fenced && options->enabled);
     struct kw_failover *failover = kw_calloc(1, sizeof(*failover));
     failover->loop = loop;
     failover->options = *options;

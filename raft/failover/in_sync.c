@@ -156,6 +156,7 @@ static void change_lease(struct kw_failover *failover, const struct shards *shar
 
 static void on_leadership_confirmed(void *ctx, int code, const struct kw_meta_result *result KW_UNUSED) {
     struct kw_failover *failover = ctx;
+    KW_ASSERT(failover->confirming_grants);
     failover->confirming_grants = false;
     if (!code && !failover->task.closing) kw_failover_update(failover);
     struct shards shards = list_shards(failover->map);
@@ -259,6 +260,7 @@ static void review_shard(struct kw_failover *failover, const struct shards *shar
 
 static void on_saved(void *ctx, int code KW_UNUSED, const struct kw_meta_result *result KW_UNUSED) {
     struct kw_failover *failover = ctx;
+    KW_ASSERT(failover->saving_sets);
     failover->saving_sets = false; /* after a failure, the next review finds the same changes */
     kw_task_unref(&failover->task);
 }
@@ -277,6 +279,7 @@ static void review_sets(struct kw_failover *failover, const struct shards *shard
 }
 
 void kw_failover_review_in_sync(struct kw_failover *failover) {
+    KW_ASSERT(failover->is_leader);
     if (!failover->prober) return;
     struct shards shards = list_shards(failover->map);
     review_sets(failover, &shards);

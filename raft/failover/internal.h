@@ -4,6 +4,7 @@
 
 #include <sys/queue.h>
 
+#include "base/base.h"
 #include "cluster/failover/in_sync.h"
 #include "cluster/failover/plan.h"
 #include "raft/failover/failback.h"
@@ -85,6 +86,7 @@ static inline const struct kw_meta_state *kw_failover_state(const struct kw_fail
 
 /* Returns the probe of the node at that index of the map, or NULL. Valid for this loop iteration. */
 static inline const struct kw_probe *kw_failover_probe_at(const struct kw_failover *failover, unsigned index) {
+    KW_ASSERT(index < failover->map->node_count);
     return kw_failover_probe(failover, failover->map->nodes[index].id);
 }
 

@@ -131,6 +131,7 @@ static bool keep(struct loss_case *item, const struct kw_loss *loss) {
 static void on_poll_timer(uv_timer_t *timer);
 
 static void evaluate(struct loss_case *item) {
+    KW_ASSERT(!item->finished && !item->preserving);
     struct kw_loss loss;
     if (!item->successor.info.role[0]) return;
     bool final = kw_loss_estimate(&loss, &item->last, &item->old.info, &item->successor.info);

@@ -304,6 +304,7 @@ bool kw_maintenance_has_configured(const struct kw_maintenance *maint, const str
 /* ---- steps */
 
 static void begin_step(struct node *node, void (*finish)(struct node *node)) {
+    KW_ASSERT(!node->finish);
     node->finish = finish;
     node->pending = 1; /* until the caller has sent its commands and calls complete_command() */
     node->interrupted = false;

@@ -3,6 +3,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "base/error.h"
 #include "raft/failover/internal.h"
 #include "raft/leader/handover.h"
@@ -35,6 +36,7 @@ void kw_failover_complete_requests(struct kw_failover *failover, const char *fro
 static void on_request_committed(void *ctx, int code, const struct kw_meta_result *result) {
     struct kw_failover_waiter *waiter = ctx;
     struct kw_failover *failover = waiter->failover;
+    KW_ASSERT(waiter->version == 0);
     if (!code) code = result->code;
     if (code) {
         complete_request(waiter, code == KW_ECONFLICT ? "another failover is in progress" : kw_error_text(code));

@@ -55,6 +55,7 @@ static void send_attempt(const struct kw_failover *failover, const char *id, int
  * 'keep-lost', it only ends the migrations, and the operator decides what to do with the data. Safe to repeat.
  */
 static void rejoin(const struct kw_failover *failover, unsigned index) {
+    KW_ASSERT(failover->map->nodes[index].primary_index >= 0);
     const struct kw_map_node *node = &failover->map->nodes[index],
                              *primary = &failover->map->nodes[node->primary_index];
     const struct kw_probe *probe = kw_failover_probe(failover, node->id);

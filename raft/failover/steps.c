@@ -44,6 +44,7 @@ bool kw_failover_record_op(struct kw_failover *failover, const struct kw_failove
 
 /* If the map has changed in the meantime, nothing is committed and the step is repeated. */
 bool kw_failover_finish(struct kw_failover *failover, unsigned to) {
+    KW_ASSERT(failover->op_version && to < failover->map->node_count);
     bool dead = failover->op.reason != KW_FAILOVER_PLANNED;
     int from = kw_map_find(failover->map, failover->op.from);
     struct kw_map *fresh = kw_map_promote(failover->map, from, to, failover->progress.epoch, dead);
@@ -192,6 +193,7 @@ bool kw_failover_send_step(struct kw_failover *failover, const char *id, enum kw
         kw_failover_prepare_lease(failover);
         return send_takeover(failover->prober, id, kw_failover_state(failover), on_reply, failover) == 0;
     }
+    KW_ASSERT(action == KW_DO_PAUSE || action == KW_DO_RESUME || action == KW_DO_VIEW);
     const char **argv = action == KW_DO_PAUSE ? pause : action == KW_DO_RESUME ? resume : view;
     return kw_failover_command(failover, id, on_reply, failover, argv == pause ? KW_ARRAY_LEN(pause) : 2, argv) == 0;
 }

@@ -84,6 +84,7 @@ struct kw_leases {
 /* ---- heap ---- */
 
 static void sift_down(struct kw_leases *leases, size_t at) {
+    KW_ASSERT(at < leases->count);
     struct deadline moved = leases->heap[at];
     for (size_t child; (child = at * HEAP_CHILDREN + 1) < leases->count; at = child) {
         if (child + 1 < leases->count && leases->heap[child + 1].due_ms < leases->heap[child].due_ms) child++;
@@ -106,6 +107,7 @@ static void push(struct kw_leases *leases, struct deadline entry) {
 }
 
 static struct deadline pop(struct kw_leases *leases) {
+    KW_ASSERT(leases->count > 0);
     struct deadline first = leases->heap[0];
     leases->heap[0] = leases->heap[--leases->count];
     if (leases->count) sift_down(leases, 0);
@@ -246,6 +248,7 @@ static void expire_deadline(struct kw_leases *leases, struct deadline entry, uin
     struct kw_lock_request *request =
         entry.kind == ABANDONED ? record_for_abandoned(leases, entry.id, due) : &due->ends;
     if (!request) return;
+    KW_ASSERT(request->end_count < KW_LOCK_ENDS_MAX);
     request->ends[request->end_count++] = (struct kw_lock_end){entry.id, entry.version, entry.kind == SESSION};
     due->cost += expiry_cost(leases, &entry);
     if (request->end_count == KW_LOCK_ENDS_MAX) submit_ends(leases, request);
@@ -269,6 +272,7 @@ static void arm_timer(struct kw_leases *leases) {
 
 static void on_timer(uv_timer_t *timer) {
     struct kw_leases *leases = timer->data;
+    KW_ASSERT(leases->is_leader);
     struct expiries due = {.ends = {.op = KW_LOCK_END}, .withdrawals = {.op = KW_LOCK_WITHDRAW}};
     uint64_t now = kw_clock_ms();
     leases->armed_ms = 0;
@@ -333,6 +337,7 @@ static void fail_waits(struct kw_leases *leases, int code) {
 }
 
 void kw_leases_await(struct kw_leases *leases, uint64_t id, kw_leases_done *done, void *ctx) {
+    KW_ASSERT(done);
     struct wait *before = wait_find(leases, id);
     struct kw_claim claim;
     if (before) {
@@ -421,5 +426,6 @@ static void on_closed(uv_handle_t *handle) {
 void kw_leases_close(struct kw_leases *leases) {
     kw_raft_node_listen(leases->raft_node, NULL, NULL);
     fail_waits(leases, KW_ECLOSED);
+    KW_ASSERT(leases->waits.count == 0 && !leases->completed);
     uv_close((uv_handle_t *)&leases->timer, on_closed);
 }

@@ -166,6 +166,7 @@ static void free_when_done(struct kw_observer *observer) {
 
 static void on_written(void *ctx, int code, const struct kw_meta_result *result) {
     struct kw_observer *observer = ctx;
+    KW_ASSERT(observer->submitting);
     observer->submitting = false;
     if (observer->closing) {
         free_when_done(observer);
@@ -188,6 +189,7 @@ static void on_written(void *ctx, int code, const struct kw_meta_result *result)
 }
 
 static void submit(struct kw_observer *observer, const struct kw_map *map, const struct kw_map *fresh) {
+    KW_ASSERT(!observer->submitting);
     struct kw_str bytes = {0};
     struct kw_record record = kw_record_map(&bytes, fresh, map->version);
     observer->submitting = kw_raft_node_submit(observer->raft_node, &record, on_written, observer) == 0;
@@ -252,6 +254,7 @@ static void seeds_of(const struct kw_map *map, struct kw_str *seeds) {
 }
 
 static void start(struct kw_observer *observer, struct kw_map *map) {
+    KW_ASSERT(!observer->discovery && !observer->seed_map);
     struct kw_str seeds = {0};
     seeds_of(map, &seeds);
     struct kw_discovery_options options = {
@@ -281,6 +284,7 @@ static void start(struct kw_observer *observer, struct kw_map *map) {
 
 static void on_part_closed(void *ctx) {
     struct kw_observer *observer = ctx;
+    KW_ASSERT(observer->open > 0);
     observer->open--;
     free_when_done(observer);
 }
@@ -322,6 +326,7 @@ static void hint_map_change(struct kw_observer *observer, struct kw_map *map) {
 }
 
 void kw_observer_update(struct kw_observer *observer, bool leader) {
+    KW_ASSERT(!observer->closing);
     struct kw_map *map = kw_meta_state_map(kw_raft_node_state(observer->raft_node));
     bool wanted = leader && map->node_count > 0;
     if (!wanted || observes_other_cluster(observer, map)) stop(observer);
@@ -356,6 +361,7 @@ void kw_observer_refresh(struct kw_observer *observer) {
 }
 
 void kw_observer_close(struct kw_observer *observer) {
+    KW_ASSERT(!observer->closing);
     observer->closing = true;
     observer->open++; /* hold a reference while the closes are started */
     stop(observer);

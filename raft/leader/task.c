@@ -5,6 +5,7 @@
 
 void kw_task_init(struct kw_task *task, uv_loop_t *loop, struct kw_raft_node *raft_node, uv_timer_cb run,
                   void (*destroy)(void *owner), void *owner) {
+    KW_ASSERT(run && destroy);
     *task = (struct kw_task){.run = run, .destroy = destroy, .raft_node = raft_node, .refs = 1};
     uv_timer_init(loop, &task->timer);
     task->timer.data = owner;
@@ -32,6 +33,7 @@ static int submit_with_map(struct kw_raft_node *node, const struct kw_record *re
 
 int kw_task_submit(struct kw_task *task, const struct kw_record *record, const struct kw_map *map, uint64_t map_version,
                    kw_raft_node_done *done, void *ctx) {
+    KW_ASSERT(done);
     int err = map ? submit_with_map(task->raft_node, record, map, map_version, done, ctx)
                   : kw_raft_node_submit(task->raft_node, record, done, ctx);
     if (!err) task->refs++;
@@ -40,6 +42,7 @@ int kw_task_submit(struct kw_task *task, const struct kw_record *record, const s
 
 void kw_task_unref(void *ctx) {
     struct kw_task *task = ctx;
+    KW_ASSERT(task->refs > 0);
     if (--task->refs > 0) return;
     KW_ASSERT(task->closing);
     task->destroy(task->timer.data);
@@ -50,6 +53,7 @@ static void on_timer_closed(uv_handle_t *handle) {
 }
 
 void kw_task_close(struct kw_task *task) {
+    KW_ASSERT(!task->closing);
     task->closing = true;
     uv_close((uv_handle_t *)&task->timer, on_timer_closed);
 }

@@ -3,6 +3,7 @@
 
 #include <string.h>
 
+#include "base/base.h"
 #include "raft/leader/handover.h"
 
 enum { COOLDOWN_MS = 60 * 1000 };
@@ -37,6 +38,7 @@ static bool join(struct kw_affinity_table *affinity, const struct kw_map *map, u
 
 void kw_affinity_record(struct kw_affinity_table *affinity, const struct kw_map *map, unsigned slot, unsigned anchor,
                         uint64_t now_ms) {
+    KW_ASSERT(slot < KW_SLOT_COUNT && anchor < KW_SLOT_COUNT);
     if (slot == anchor || map->node_count == 0 || map->owner[slot] < 0 || map->owner[anchor] < 0) return;
     if (join(affinity, map, slot, anchor_of(affinity, anchor), now_ms)) return;
     /* Once two slots are co-located, proxies cannot tell which has the large value, so accept either order. */
@@ -75,6 +77,7 @@ static bool add_to_migration(struct kw_migration_op *op, const char *from, const
 
 bool kw_affinity_plan(struct kw_affinity_table *affinity, const struct kw_map *map, uint64_t ttl_ms, uint64_t now_ms,
                       struct kw_migration_op *op) {
+    KW_ASSERT(op->transfer_count == 0);
     if (map->node_count == 0) affinity->count = 0;
     if (now_ms < affinity->held_until_ms) return false;
     for (unsigned i = affinity->count; i-- > 0;) {

@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "cluster/slot.h"
 #include "lua/scripts/embedded.h"
 #include "raft/leader/expiry.h"
@@ -59,6 +60,7 @@ void kw_migration_call_append(struct kw_migration_call *call, const struct kw_mi
 
 int kw_migration_call_send(struct kw_migration_call *call, struct kw_control_link *link, kw_control_link_reply_fn *fn,
                            void *ctx) {
+    KW_ASSERT(call->count > 0);
     const char **argv = (const char **)kw_calloc(call->count, sizeof(char *));
     const char *at = call->bytes.data;
     for (unsigned i = 0; i < call->count; i++) {
@@ -75,6 +77,7 @@ int kw_migration_call_send(struct kw_migration_call *call, struct kw_control_lin
 
 void kw_migration_call_script(struct kw_migration_call *call, enum kw_migration_script script,
                               const struct kw_probe *node, unsigned expire_ms) {
+    KW_ASSERT(call->count == 0 && script < KW_SCRIPTS);
     /* A node that has paused writes postpones EVAL. */
     kw_migration_call_text(call, script == KW_SCRIPT_ATOMIC ? "EVAL_RO" : "EVAL");
     struct kw_str text = {0};

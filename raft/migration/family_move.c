@@ -15,6 +15,7 @@
 #include <sys/queue.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/log.h"
@@ -153,6 +154,7 @@ static void end_change(struct kw_family_mover *mover) {
 /* After a failure, the committed records decide how to go on, as they do for a new leader. */
 static void on_recorded(void *ctx, int code, const struct kw_meta_result *result) {
     struct kw_family_mover *mover = ctx;
+    KW_ASSERT(mover->is_recording);
     mover->is_recording = false;
     if (!code && result) code = result->code;
     mover->has_caught_up = code == 0;
@@ -166,6 +168,7 @@ static void on_recorded(void *ctx, int code, const struct kw_meta_result *result
 }
 
 static void submit(struct kw_family_mover *mover, const struct kw_record *record) {
+    KW_ASSERT(!mover->is_recording);
     mover->is_recording = true;
     int err = kw_task_submit(&mover->task, record, NULL, 0, on_recorded, mover);
     if (!err) return;
@@ -193,6 +196,7 @@ static void record(struct kw_family_mover *mover, enum step step, struct kw_arg 
 }
 
 static void record_change(struct kw_family_mover *mover, enum step step) {
+    KW_ASSERT(step == PREPARING || step == DECIDING);
     static const struct kw_arg none;
     struct kw_str text = {0};
     kw_str_printf(&text, "%s %" PRIu64 " %s\n%s" SEPARATOR "%s", step == DECIDING ? "move" : "prepare", mover->largest,
@@ -407,6 +411,7 @@ static void describe(struct kw_family_mover *mover) {
 }
 
 static void begin(struct kw_family_mover *mover) {
+    KW_ASSERT(!mover->request && mover->step == IDLE);
     uint64_t version;
     char why[200] = "a newer version of Keyway has stored the families";
     struct request *request = mover->request = STAILQ_FIRST(&mover->queue);
@@ -691,6 +696,7 @@ const char *kw_family_mover_alarm(const struct kw_family_mover *mover) {
 }
 
 void kw_family_mover_request(struct kw_family_mover *mover, const struct kw_family_request *fields) {
+    KW_ASSERT(fields->done && fields->count > 0 && !mover->task.closing);
     struct request *request = kw_calloc(1, sizeof(*request));
     request->fields = *fields;
     kw_args_add(&request->args, fields->args, fields->count);
@@ -706,6 +712,7 @@ bool kw_family_mover_cancel(struct kw_family_mover *mover) {
 
 static void destroy(void *owner) {
     struct kw_family_mover *mover = owner;
+    KW_ASSERT(!mover->request && STAILQ_EMPTY(&mover->queue) && mover->round.count == 0);
     kw_str_deinit(&mover->description);
     kw_free(mover);
 }

@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "cluster/redis_reply.h"
 #include "cluster/slot.h"
 
@@ -69,6 +70,7 @@ bool kw_family_round_connect(struct kw_family_round *round, bool wanted) {
 
 /* Returns the shard that owns the slot, or NULL. */
 static struct kw_family_shard *owner_of(const struct kw_family_round *round, unsigned slot) {
+    KW_ASSERT(slot < KW_SLOT_COUNT);
     const struct kw_map *map = map_of(round);
     for (unsigned i = 0; i < round->count && map->owner[slot] >= 0; i++) {
         if (strcmp(round->shards[i].primary.id, map->nodes[map->owner[slot]].id) == 0) return &round->shards[i];
@@ -87,6 +89,7 @@ static void fail(const struct kw_family_shard *shard, const char *why) {
 
 bool kw_family_round_accept(struct kw_family_shard *shard, const redisReply *reply) {
     struct kw_family_round *round = shard->round;
+    KW_ASSERT(round->waiting > 0);
     if (--round->waiting == 0) {
         kw_task_schedule(round->task, round->gap_ms);
         round->gap_ms = 0;

@@ -11,6 +11,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/log.h"
@@ -81,6 +82,7 @@ void kw_migration_reset_progress(struct kw_migration *mig) {
 
 /* tests/chaos/steps.py has its breakpoint here. */
 __attribute__((noinline, used)) void kw_migration_step_done(struct kw_migration *mig, unsigned pause_ms) {
+    KW_ASSERT(mig->busy);
     mig->busy = false;
     kw_task_schedule(&mig->task, pause_ms);
 }
@@ -256,11 +258,13 @@ static bool is_restoring(const struct kw_migration *mig) {
 }
 
 static void start_automatic(struct kw_migration *mig, const struct kw_migration_op *op) {
+    KW_ASSERT(!mig->busy && op->transfer_count > 0);
     mig->busy = record(mig, op, NULL);
     mig->automatic = op->transfers[0].slots;
 }
 
 bool kw_migration_reserve_slot(struct kw_migrator *migrator, unsigned slot) {
+    KW_ASSERT(slot < KW_SLOT_COUNT);
     if (!migrator) return false;
     const struct kw_migration *mig = migrator->sources;
     kw_affinity_release(&migrator->affinity, slot, kw_clock_ms() + AFFINITY_HOLD_MS);
@@ -270,6 +274,7 @@ bool kw_migration_reserve_slot(struct kw_migrator *migrator, unsigned slot) {
 
 void kw_migration_place_slot(struct kw_migrator *migrator, unsigned slot, unsigned target) {
     const struct kw_map *map = kw_migration_map(migrator->sources);
+    KW_ASSERT(map->owner[slot] >= 0 && target < map->node_count);
     struct kw_migration_op op = {.reason = KW_MIGRATION_FOR_FAMILY, .total = 1};
     kw_slot_set_add(&kw_migration_op_add(&op, map->nodes[map->owner[slot]].id, map->nodes[target].id)->slots, slot);
     kw_log(KW_LOG_NOTICE, "migration: Migrating slot %u to the least loaded shard, for a learned key family.", slot);
@@ -407,6 +412,7 @@ static void destroy(void *owner) {
     kw_str_deinit(&mig->atomic_state.libraries);
     kw_str_deinit(&mig->atomic_state.latest);
     kw_migration_op_deinit(&mig->op);
+    KW_ASSERT(mig->migrator->open_tasks > 0);
     if (--mig->migrator->open_tasks > 0) return;
     kw_migration_op_deinit(&mig->migrator->op);
     kw_free(mig->migrator);

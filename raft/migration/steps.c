@@ -91,6 +91,7 @@ static void record_progress(struct kw_migration *mig) {
 }
 
 void kw_migration_reply_done(struct kw_migration *mig, bool ok) {
+    KW_ASSERT(mig->waiting > 0);
     mig->step_ok = mig->step_ok && ok;
     bool finished = --mig->waiting == 0 && !mig->task.closing;
     if (finished && mig->step_ok) {
@@ -138,6 +139,7 @@ void kw_migration_expect_success(void *ctx, const redisReply *reply) {
 
 /* Counts an outstanding reply, or fails the step if sending failed. */
 static void expect_reply(struct kw_migration *mig, int err) {
+    KW_ASSERT(mig->waiting > 0);
     if (err) {
         mig->step_ok = false;
     } else {
@@ -161,6 +163,7 @@ static void on_command_reply(void *ctx, const redisReply *reply) {
 
 void kw_migration_send_call(struct kw_migration *mig, struct kw_migration_peer *peer, struct kw_migration_call *call,
                             kw_control_link_reply_fn *fn) {
+    KW_ASSERT(peer->migration == mig && fn);
     struct sent_command *sent = kw_calloc(1, sizeof(*sent));
     *sent = (struct sent_command){peer, fn};
     int err = kw_migration_call_send(call, peer->link, on_command_reply, sent);
@@ -516,6 +519,7 @@ static void settle(struct kw_migration *mig) {
 /* ---- dispatch */
 
 void kw_migration_run_step(struct kw_migration *mig) {
+    KW_ASSERT(mig->busy && mig->waiting == 0);
     mig->step_ok = mig->confirmed = true;
     if (mig->step.action != KW_MIGRATION_CONFIRM) mig->from.offset = mig->to.offset = 0;
     mig->step_rejected = false;

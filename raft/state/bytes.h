@@ -11,6 +11,7 @@
 #include <string.h>
 
 #include "base/arg.h"
+#include "base/base.h"
 #include "base/str.h"
 
 static inline uint64_t kw_bytes_get(const void *bytes, unsigned size) {
@@ -66,6 +67,7 @@ static inline bool kw_bytes_equal(const struct kw_arg *a, const void *b, size_t 
 /* Appends an integer of `size` bytes (at most 8). */
 static inline void kw_str_append_number(struct kw_str *str, unsigned size, uint64_t value) {
     unsigned char bytes[8];
+    KW_ASSERT(size <= sizeof(bytes));
     kw_bytes_put(bytes, size, value);
     kw_str_append(str, bytes, size);
 }
@@ -96,6 +98,7 @@ static inline const unsigned char *kw_reader_take(struct kw_reader *reader, size
 
 /* Reads an integer of `size` bytes (at most 8). */
 static inline uint64_t kw_reader_number(struct kw_reader *reader, unsigned size) {
+    KW_ASSERT(size <= sizeof(uint64_t));
     const unsigned char *at = kw_reader_take(reader, size);
     return at ? kw_bytes_get(at, size) : 0;
 }

@@ -205,6 +205,7 @@ void kw_lock_reissue_tokens(struct kw_meta_state *state, uint64_t delta) {
 }
 
 void kw_claim_set(struct kw_meta_state *state, uint64_t id, size_t member, uint64_t value) {
+    KW_ASSERT(member + sizeof(value) <= offsetof(struct kw_claim, name_len));
     struct kw_claim claim;
     kw_claim_load(state, id, &claim);
     memcpy((char *)&claim + member, &value, sizeof(value));

@@ -168,6 +168,7 @@ struct kw_map *kw_map_clone(const struct kw_map *map) {
 }
 
 void kw_map_keep_in_sync(struct kw_map *fresh, const struct kw_map *map, const char *from, const char *to) {
+    KW_ASSERT(atomic_load(&fresh->refs) == 1);
     for (unsigned i = 0; i < fresh->node_count; i++) {
         struct kw_map_node *node = &fresh->nodes[i];
         int before = kw_map_find(map, node->id);

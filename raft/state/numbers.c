@@ -1,6 +1,8 @@
 /* Encodes a u16 mask, then each nonzero field as a LEB128 varint: seven bits per byte, least significant first. */
 #include "raft/state/numbers.h"
 
+#include "base/base.h"
+
 enum { GROUP_BITS = 7, GROUP_MASK = 127, MORE = 128, GROUPS_MAX = 10, MASK_SIZE = 2 };
 
 static size_t write_varint(unsigned char *at, uint64_t value) {
@@ -11,6 +13,7 @@ static size_t write_varint(unsigned char *at, uint64_t value) {
 }
 
 void kw_numbers_write(struct kw_str *out, const struct kw_numbers *layout, const void *from) {
+    KW_ASSERT(layout->count <= KW_NUMBERS_MAX);
     unsigned char bytes[MASK_SIZE + KW_NUMBERS_MAX * GROUPS_MAX];
     size_t len = MASK_SIZE;
     unsigned mask = 0;
@@ -41,6 +44,7 @@ static uint64_t read_varint(struct kw_reader *reader) {
 }
 
 void kw_numbers_read(struct kw_reader *reader, const struct kw_numbers *layout, void *to) {
+    KW_ASSERT(layout->count <= KW_NUMBERS_MAX);
     unsigned mask = (unsigned)kw_reader_number(reader, MASK_SIZE);
     if (mask >> layout->count) reader->bad = true;
     for (unsigned i = 0; i < layout->count; i++) {

@@ -32,6 +32,7 @@ void kw_meta_state_deinit(struct kw_meta_state *state) {
 }
 
 void kw_meta_state_replace(struct kw_meta_state *state, struct kw_meta_state *fresh) {
+    KW_ASSERT(fresh != state);
     fresh->entry_ms = state->entry_ms;
     fresh->listener = state->listener;
     fresh->listener_ctx = state->listener_ctx;

@@ -36,8 +36,7 @@ size_t kw_ptable_bytes(const struct kw_ptable *table);
 uint64_t kw_ptable_newest(const struct kw_ptable *table);
 
 bool kw_ptable_get(const struct kw_ptable *table, const void *key, size_t key_len, struct kw_ptable_item *out);
-/* Inserts or replaces a record in the table, and returns true if the key existed. Key and value must not point into it.
- */
+/* Inserts or replaces a record, and returns true if the key existed. Key and value must not point into the table. */
 bool kw_ptable_put(struct kw_ptable *table, const void *key, size_t key_len, const void *value, size_t value_len,
                    uint64_t version);
 /* Returns true if the key existed. */

@@ -21,6 +21,7 @@
 #include <unistd.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "base/crc32.h"
 #include "base/error.h"
 #include "base/file.h"
@@ -33,6 +34,7 @@
 enum { DIR_MAX = 850 };
 
 int kw_disk_error(const struct kw_disk_why *why, int code, const char *fmt, ...) {
+    KW_ASSERT(code < 0);
     va_list args;
     va_start(args, fmt);
     vsnprintf(why->text, why->size, fmt, args);
@@ -184,6 +186,7 @@ static void peers_print(struct kw_str *out, const struct kw_disk_peers *peers) {
 }
 
 static void peers_add(struct kw_disk_peers *peers, uint64_t id, uint64_t incarnation) {
+    KW_ASSERT(peers->count < KW_DISK_KNOWN_PEERS_MAX);
     if (!peers->peer) peers->peer = kw_malloc(KW_DISK_KNOWN_PEERS_MAX * sizeof(*peers->peer));
     peers->peer[peers->count++] = (struct kw_disk_peer){id, incarnation};
 }
@@ -350,6 +353,7 @@ static uint64_t random_incarnation(void) {
 }
 
 static int identity_create(struct kw_disk *disk, const char *cluster, const struct kw_disk_why *why) {
+    KW_ASSERT(!why->read_only);
     int code = kw_disk_each_name(disk->dir_fd, reject_unless_harmless, NULL, why);
     if (code) return code;
     disk->identity = (struct kw_disk_identity){.id = why->id, .incarnation = random_incarnation()};

@@ -20,6 +20,7 @@
 #include <unistd.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "base/crc32.h"
 #include "base/error.h"
 #include "base/file.h"
@@ -99,6 +100,7 @@ static bool name_parse(const char *name, enum kw_disk_kind kind, struct kw_disk_
 }
 
 static void file_name(char out[KW_DISK_NAME_SIZE], enum kw_disk_kind kind, const struct kw_disk_file *file) {
+    KW_ASSERT(kind < KW_FILE_KINDS);
     const uint64_t *number = file->number;
     switch (kind) {
     case KW_FILE_CLOSED: snprintf(out, KW_DISK_NAME_SIZE, "%016" PRIu64 "-%016" PRIu64, number[0], number[1]); return;
@@ -210,6 +212,7 @@ int kw_disk_file_read(int dir_fd, const char *name, size_t max, struct kw_disk_b
 
 /* Queues a repair. The `name` argument is copied into it. */
 static void repairs_add(struct kw_disk_repairs *repairs, const char *name, struct kw_disk_repair repair) {
+    KW_ASSERT(repair.reason);
     if (repairs->count == repairs->cap) {
         repairs->cap = repairs->cap ? repairs->cap * 2 : 4;
         repairs->repair = kw_realloc(repairs->repair, repairs->cap * sizeof(*repairs->repair));
@@ -478,6 +481,7 @@ static int closed_digest(struct kw_disk_scan *scan, const struct kw_disk_file *f
 /* Checks two segments with the same first index. The shorter one must be a prefix of the longer one. */
 static int duplicates_check(struct kw_disk_scan *scan, const struct kw_disk_file *shorter,
                             const struct kw_disk_file *longer) {
+    KW_ASSERT(shorter->number[0] == longer->number[0]);
     char name[KW_DISK_NAME_SIZE];
     uint64_t entries = shorter->number[1] - shorter->number[0] + 1;
     uint32_t of_shorter = 0, of_longer = 0;
@@ -517,6 +521,7 @@ static int closed_overlaps(struct kw_disk_scan *scan) {
 
 /* Returns the index of the first closed segment after the last gap. */
 static size_t chain_begin(const struct kw_disk_files *closed) {
+    KW_ASSERT(closed->count > 0);
     size_t i = closed->count - 1;
     while (i > 0 && closed->file[i - 1].number[1] + 1 == closed->file[i].number[0]) i--;
     return i;

@@ -15,6 +15,7 @@
  */
 #include <string.h>
 
+#include "base/base.h"
 #include "base/crc32.h"
 #include "raft/state/bytes.h"
 #include "raft/store/disk_internal.h"
@@ -66,6 +67,7 @@ static bool entry_is_valid(const uint8_t *entry) {
 
 /* Locates the header of the batch at `at`. */
 static enum batch_state batch_frame(const uint8_t *bytes, size_t len, size_t at, struct batch *out) {
+    KW_ASSERT(at <= len);
     out->at = at;
     out->header = at + CHECKSUM_BYTES;
     if (len - at < CHECKSUM_BYTES + COUNT_BYTES) return BATCH_SHORT;

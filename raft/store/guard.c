@@ -47,6 +47,7 @@ static bool is_enabled(const struct kw_guard *guard, enum kw_guard_rule rule) {
 }
 
 static void count_trigger(struct kw_guard *guard, enum kw_guard_rule rule) {
+    KW_ASSERT(is_enabled(guard, rule));
     guard->counts[__builtin_ctz((unsigned)rule)]++;
 }
 
@@ -502,6 +503,7 @@ struct guarded_put {
 static void put_done(struct raft_io_snapshot_put *req, int status) {
     struct guarded_put *put = KW_CONTAINER_OF(req, struct guarded_put, req);
     struct kw_guard *guard = put->guard;
+    KW_ASSERT(guard->snapshot_puts > 0);
     guard->snapshot_puts--;
     if (guard->options.on_snapshot_write) guard->options.on_snapshot_write(guard->options.ctx, false, 0);
     if (status != RAFT_CANCELED) disk_result(guard, "writing a snapshot", status);
@@ -534,6 +536,7 @@ static int guard_snapshot_put(struct raft_io *io, unsigned trailing, struct raft
 /* ---- lifecycle */
 
 struct kw_guard *kw_guard_new(const struct kw_guard_options *options) {
+    KW_ASSERT(options->raft && (options->rules & ~(unsigned)KW_GUARD_ALL) == 0);
     struct kw_guard *guard = kw_calloc(1, sizeof(*guard));
     guard->options = *options;
     return guard;

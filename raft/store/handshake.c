@@ -116,6 +116,7 @@ static enum kw_handshake_reason check_incarnation(const struct kw_handshake *sha
 }
 
 static void send(struct kw_handshake *shake, const void *bytes, size_t len) {
+    KW_ASSERT(len <= sizeof(shake->out));
     memcpy(shake->out, bytes, len);
     shake->out_len = len;
 }
@@ -278,6 +279,7 @@ size_t kw_handshake_input_buffer(struct kw_handshake *shake, unsigned char **at)
 }
 
 enum kw_handshake_step kw_handshake_feed(struct kw_handshake *shake, size_t len) {
+    KW_ASSERT(shake->stage != ENDED);
     enum stage stage = (enum stage)shake->stage;
     KW_ASSERT(len <= stages[stage].size - shake->got);
     shake->got += len;

@@ -48,6 +48,7 @@ static void hint_dial(struct kw_hint *hint);
 
 /* Drops `done` bytes, and moves any partial frame to the front. */
 static void consume(unsigned char *in, size_t *in_len, size_t done) {
+    KW_ASSERT(done <= *in_len);
     *in_len -= done;
     memmove(in, in + done, *in_len);
 }
@@ -84,6 +85,7 @@ static void hint_schedule_retry(struct kw_hint *hint) {
 }
 
 static void hint_lost(struct kw_hint *hint) {
+    KW_ASSERT(hint->tcp && !hint->closing);
     struct kw_meta_transport *transport = hint->transport;
     close_tcp(transport, hint->tcp);
     hint->tcp = NULL;
@@ -133,6 +135,7 @@ unsigned kw_meta_transport_level(const struct kw_meta_transport *transport, uint
 }
 
 static void hint_maybe_free(struct kw_hint *hint) {
+    KW_ASSERT(hint->closing);
     struct kw_meta_transport *transport = hint->transport;
     if (hint->dial || hint->retry.data) return;
     kw_free(hint->address);
@@ -163,6 +166,7 @@ static void on_dialed(void *ctx, uv_tcp_t *tcp, bool canceled KW_UNUSED) {
 }
 
 static void hint_dial(struct kw_hint *hint) {
+    KW_ASSERT(!hint->dial && !hint->tcp && !hint->closing);
     hint->dial = kw_meta_dial_start(hint->transport, hint->id, hint->address, KW_PURPOSE_HINT, on_dialed, hint);
     if (!hint->dial) hint_schedule_retry(hint);
 }
@@ -186,6 +190,7 @@ static void on_retry_closed(uv_handle_t *handle) {
 
 /* The hint must already be unlinked. */
 static void hint_close(struct kw_hint *hint) {
+    KW_ASSERT(!hint->closing);
     hint->closing = true;
     if (hint->dial) kw_meta_dial_cancel(hint->dial);
     if (hint->tcp) close_tcp(hint->transport, hint->tcp);

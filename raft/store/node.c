@@ -12,6 +12,7 @@
 #include <unistd.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/log.h"
@@ -59,6 +60,7 @@ static void on_disk_error(void *ctx, const char *operation, int code) {
 /* Tracks append latency as a moving average. Appends overlap, so each is measured from the most recent start. */
 static void on_append(void *ctx, bool started) {
     struct kw_raft_node *node = ctx;
+    KW_ASSERT(started || node->appends.open > 0);
     uint64_t now = kw_clock_us();
     kw_disk_append(node->disk, started);
     if (!started || node->appends.open == 0) node->appends.since_us = now;
@@ -304,6 +306,7 @@ static void options_deinit(struct kw_raft_node_options *options) {
 
 /* Frees everything that does not need the loop. Accepts a partially initialized node. */
 static void node_free(struct kw_raft_node *node) {
+    KW_ASSERT(!node->raft_up && !node->handles_up && node->handles == 0);
     if (node->uv_up) raft_uv_close(node->io);
     if (node->guard) kw_guard_free(node->guard);
     kw_meta_transport_free(node->transport);
@@ -454,6 +457,7 @@ void kw_raft_node_maybe_closed(struct kw_raft_node *node) {
 
 static void on_handle_closed(uv_handle_t *handle) {
     struct kw_raft_node *node = handle->data;
+    KW_ASSERT(node->handles > 0);
     node->handles--;
     kw_raft_node_maybe_closed(node);
 }
@@ -540,6 +544,7 @@ static int open_all(struct kw_raft_node *node, const struct kw_raft_node_options
 int kw_raft_node_new(struct kw_raft_node **out, uv_loop_t *loop, const struct kw_raft_node_options *options, char *why,
                      size_t why_size) {
     KW_ASSERT(options->id != 0 && why_size > 0);
+    KW_ASSERT(options->peer_count <= KW_META_PEERS_MAX && (options->peer_count == 0 || options->peers));
     struct kw_raft_node *node = kw_calloc(1, sizeof(*node));
     options_copy(&node->options, options);
     node->loop = loop;

@@ -8,6 +8,7 @@
 #include <stdio.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "base/clock.h"
 #include "base/error.h"
 #include "raft/store/node_internal.h"
@@ -92,6 +93,7 @@ static void release_done(uv_work_t *work, int status KW_UNUSED) {
     struct release *release = KW_CONTAINER_OF(work, struct release, work);
     struct kw_raft_node *node = release->node;
     kw_free(release);
+    KW_ASSERT(node->handles > 0);
     node->handles--;
     kw_raft_node_maybe_closed(node);
 }

@@ -13,6 +13,7 @@
  */
 #include <string.h>
 
+#include "base/base.h"
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/log.h"
@@ -229,6 +230,7 @@ static unsigned common_level(const struct kw_raft_node *node) {
 
 static void on_level_raised(void *ctx, int code, const struct kw_meta_result *result) {
     struct kw_raft_node *node = ctx;
+    KW_ASSERT(node->level_pending);
     node->level_pending = false;
     if (code == 0 && result->code == 0) {
         kw_log(KW_LOG_NOTICE, "raft: Format level %u is now active. Older versions can no longer join.",

@@ -8,6 +8,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/log.h"
@@ -25,6 +26,7 @@ bool kw_raft_node_is_transferring(const struct kw_raft_node *node) {
 
 /* Translates libraft's error for a rejected submission. Returns 0 to retry in the next iteration. */
 static int submit_error(struct kw_raft_node *node, int code) {
+    KW_ASSERT(code != 0);
     if (code == RAFT_NOTLEADER) return kw_raft_node_is_leader(node) ? 0 : KW_ENOTLEADER; /* 0 during a transfer */
     uint64_t now = kw_clock_ms();
     if (node->no_space_ms == 0) node->no_space_ms = now;
@@ -48,11 +50,13 @@ static void reads_add(struct kw_reads *reads, kw_raft_node_done *done, void *ctx
 
 /* Moves all waiting reads to `to`, which must be empty. */
 static void read_take(struct kw_raft_node *node, struct kw_reads *to) {
+    KW_ASSERT(!to->list);
     *to = node->reads.waiting;
     node->reads.waiting = (struct kw_reads){0};
 }
 
 static void read_complete(struct kw_raft_node *node, struct kw_reads *reads, int code) {
+    KW_ASSERT(node->reads.open >= reads->count);
     struct kw_reads completed = *reads;
     *reads = (struct kw_reads){0};
     node->reads.open -= completed.count;
@@ -102,6 +106,7 @@ static bool round_has_quorum(const struct kw_raft_node *node, const struct kw_ro
 }
 
 static struct kw_reads round_pop(struct kw_raft_node *node) {
+    KW_ASSERT(node->reads.round_count > 0);
     struct kw_reads reads = node->reads.rounds[0].reads;
     node->reads.round_count--;
     for (unsigned i = 0; i < node->reads.round_count; i++) node->reads.rounds[i] = node->reads.rounds[i + 1];
@@ -183,6 +188,7 @@ struct kw_barrier {
 };
 
 void kw_raft_node_read_fail(struct kw_raft_node *node, int code) {
+    KW_ASSERT(code != 0);
     round_fail(node, code);
     read_complete(node, &node->reads.waiting, code);
 }
@@ -190,6 +196,7 @@ void kw_raft_node_read_fail(struct kw_raft_node *node, int code) {
 static void on_barrier(struct raft_barrier *request, int status) {
     struct kw_barrier *barrier = KW_CONTAINER_OF(request, struct kw_barrier, request);
     struct kw_raft_node *node = barrier->node;
+    KW_ASSERT(node->reads.barriers_open > 0);
     node->reads.barriers_open--;
     int code = node->closing ? KW_ECLOSED : KW_ENOTLEADER;
     read_complete(node, &barrier->reads, status == 0 && !node->failed ? 0 : code);
@@ -267,6 +274,7 @@ static struct kw_batch *batch_for_record(struct kw_raft_node *node, size_t len) 
 }
 
 static void batch_add(struct kw_batch *batch, const struct kw_record *record, kw_raft_node_done *done, void *ctx) {
+    KW_ASSERT(batch->count < KW_RAFT_NODE_BATCH_MAX && batch->apply.index == 0);
     if (batch->count == batch->cap) {
         batch->cap = batch->cap ? batch->cap * 2 : 8;
         batch->waiters = kw_realloc(batch->waiters, batch->cap * sizeof(*batch->waiters));
@@ -281,6 +289,7 @@ static void batch_add(struct kw_batch *batch, const struct kw_record *record, kw
 /* Runs the callbacks of an unlinked batch, and frees it. */
 static void batch_complete(struct kw_batch *batch, int code) {
     struct kw_raft_node *node = batch->node;
+    KW_ASSERT(node->records >= batch->count && node->bytes >= batch->bytes);
     node->records -= batch->count;
     node->bytes -= batch->bytes;
     for (unsigned i = 0; i < batch->count; i++) {
@@ -297,6 +306,7 @@ static void batch_complete(struct kw_batch *batch, int code) {
 static void on_applied(struct raft_apply *apply, int status, void *result) {
     struct kw_batch *batch = KW_CONTAINER_OF(apply, struct kw_batch, apply);
     struct kw_raft_node *node = batch->node;
+    KW_ASSERT(node->sent_count > 0);
     TAILQ_REMOVE(&node->sent, batch, link);
     node->sent_count--;
     KW_ASSERT(status != 0 || node->failed || result == batch);
@@ -325,6 +335,7 @@ static int batch_propose(struct kw_batch *batch) {
 /* Sends the first batch. Returns false if no more can be sent now. */
 static bool batch_send(struct kw_raft_node *node) {
     struct kw_batch *batch = TAILQ_FIRST(&node->queue);
+    KW_ASSERT(batch->count > 0 && node->sent_count < KW_RAFT_NODE_ENTRIES_MAX);
     struct kw_str *entry = &batch->entry;
     size_t open_len = entry->len;
     kw_entry_end(entry, batch->count);
@@ -360,6 +371,7 @@ void kw_raft_node_submit_flush(struct kw_raft_node *node) {
 }
 
 void kw_raft_node_submit_fail(struct kw_raft_node *node, int code) {
+    KW_ASSERT(code != 0);
     struct kw_batch *next = TAILQ_FIRST(&node->queue);
     TAILQ_INIT(&node->queue); /* callbacks may submit again */
     for (struct kw_batch *batch = next; batch; batch = next) {

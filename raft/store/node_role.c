@@ -7,6 +7,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/log.h"
@@ -31,6 +32,7 @@ unsigned kw_raft_node_voters(const struct kw_raft_node *node) {
 
 const char *kw_raft_node_role_name(enum kw_raft_node_role role) {
     static const char *const names[] = {"follower", "candidate", "leader", "stopped"};
+    KW_ASSERT((unsigned)role < KW_ARRAY_LEN(names));
     return names[role];
 }
 

@@ -118,6 +118,7 @@ static void tune_socket(const uv_tcp_t *tcp) {
 
 static void on_link_closed(uv_handle_t *handle) {
     struct kw_meta_link *link = handle->data;
+    KW_ASSERT(link->open > 0);
     if (handle == (uv_handle_t *)link->tcp) {
         raft_free(link->tcp);
         link->tcp = NULL;
@@ -188,8 +189,10 @@ static bool is_stale_incarnation(const struct kw_meta_link *link) {
 
 /* Runs exactly once, on success or failure. */
 static void link_finish(struct kw_meta_link *link, enum kw_link_outcome outcome) {
+    KW_ASSERT(link->outcome == KW_LINK_OPEN && outcome != KW_LINK_OPEN);
     link->outcome = outcome;
     if (link->accepted) {
+        KW_ASSERT(link->transport->pending > 0);
         link->transport->pending--;
         update_stats(link);
     }
@@ -353,6 +356,7 @@ static void on_timer_closed(uv_handle_t *handle) {
 }
 
 static void dial_finish(struct kw_meta_dial *dial, uv_tcp_t *tcp) {
+    KW_ASSERT(!dial->by_name && !dial->by_source && !dial->linked);
     LIST_REMOVE(dial, entry);
     uv_close((uv_handle_t *)&dial->timer, on_timer_closed);
     dial->done(dial->ctx, tcp, dial->canceled);
@@ -410,6 +414,7 @@ static void on_dial_link_done(struct kw_meta_link *link, uv_tcp_t *tcp) {
 
 /* Starts the handshake on the first socket that connects. */
 static void open_link(struct kw_meta_dial *dial, int fd, bool by_source) {
+    KW_ASSERT(!dial->linked);
     if (dial->by_source) dial->source[0] = '\0'; /* interrupted, so it may be tried again */
     stop_connecting(dial);
     report_reachable(dial);
@@ -460,6 +465,7 @@ static struct kw_dial *connect_to(struct kw_meta_dial *dial, const char *host, s
 }
 
 static void connect_by_name(struct kw_meta_dial *dial) {
+    KW_ASSERT(!dial->by_name && !dial->linked);
     dial->by_name = connect_to(dial, dial->address.host, &dial->memory, on_name_connected);
 }
 
@@ -490,6 +496,7 @@ static void on_dial_timer(uv_timer_t *timer) {
 struct kw_meta_dial *kw_meta_dial_start(struct kw_meta_transport *transport, uint64_t id, const char *address,
                                         enum kw_handshake_purpose purpose,
                                         void (*done)(void *ctx, uv_tcp_t *tcp, bool canceled), void *ctx) {
+    KW_ASSERT(!transport->closing);
     struct kw_meta_dial *dial = kw_malloc(sizeof(*dial));
     char *why = transport->raft.errmsg;
     *dial = (struct kw_meta_dial){.transport = transport, .id = id, .purpose = purpose, .done = done, .ctx = ctx};
@@ -507,6 +514,7 @@ struct kw_meta_dial *kw_meta_dial_start(struct kw_meta_transport *transport, uin
 }
 
 unsigned kw_meta_dial_level(const struct kw_meta_dial *dial) {
+    KW_ASSERT(dial->link.outcome == KW_LINK_AUTHENTICATED);
     return dial->link.shake.peer_level;
 }
 
@@ -574,6 +582,7 @@ static void on_connection(uv_stream_t *listener, int status) {
 
 /* Returns 0 or a libuv error. */
 static int listen_on(struct kw_meta_transport *transport, int fd) {
+    KW_ASSERT(transport->listener_count < KW_BIND_MAX);
     uv_tcp_t *listener = &transport->listeners[transport->listener_count];
     int err = uv_tcp_init(transport->loop, listener);
     if (err) {
@@ -655,6 +664,7 @@ static int transport_connect(struct raft_uv_transport *raft, struct raft_uv_conn
 
 static void transport_close(struct raft_uv_transport *raft, raft_uv_transport_close_cb on_closed) {
     struct kw_meta_transport *transport = raft->impl;
+    KW_ASSERT(!transport->closing);
     transport->closing = true;
     transport->on_closed = on_closed;
     transport->objects++;

@@ -57,6 +57,7 @@ static void append_text(struct kw_str *out, struct kw_arg text) {
 }
 
 void kw_history_append(struct kw_meta_state *state, const struct kw_event *event) {
+    KW_ASSERT(event->type < KW_EVENT_TYPES);
     uint64_t id = kw_history_last_id(state) + 1;
     struct kw_str value = {0}, last = {0};
     kw_str_append_number(&value, 8, state->entry_ms);
