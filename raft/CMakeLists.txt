@@ -1,6 +1,8 @@
-# The proxy links the state machine and the client. Only keyway-meta itself needs libraft.
+# The proxy links the state machine, the client and the watch, and keyway-cli only the client.
+# Only keyway-meta itself needs libraft.
 kw_library(kw_meta_state SOURCES state/*.c state/emulation/*.c state/history/*.c DEPENDS kw_lua PkgConfig::LUA)
-kw_library(kw_meta_client SOURCES client/*.c DEPENDS kw_meta_state)
+kw_library(kw_meta_client SOURCES client/meta_client.c client/meta_frame.c client/meta_nodes.c DEPENDS kw_cluster)
+kw_library(kw_meta_watch SOURCES client/meta_watch.c DEPENDS kw_meta_client kw_meta_state)
 
 if(TARGET PkgConfig::RAFT)
   unset(lto_compile_flags) # the proxy uses none of this

@@ -158,21 +158,21 @@ static bool read_members(struct kw_cli_status *status, const struct kw_cli_meta_
     return any;
 }
 
-static bool is_proxy(const struct kw_cli_meta_link *link) {
-    redisReply *info = kw_cli_link_command(link->context, "INFO metadata");
+static bool is_proxy(struct kw_cli_meta_link *link) {
+    redisReply *info = kw_cli_meta_call(link, KW_CLI_META_PLAIN, "INFO", "metadata", NULL);
     bool found = strstr(kw_redis_string(info), "\nmeta_configured:") != NULL;
     freeReplyObject(info);
     return found;
 }
 
 /* Returns false if this host reaches only a proxy. Having no route to the members says nothing about their health. */
-static bool reach_members(struct kw_cli_status *status, const struct kw_cli_meta_link *link) {
+static bool reach_members(struct kw_cli_status *status, struct kw_cli_meta_link *link) {
     /* The address in --meta may be that of a proxy. */
     if (!link->relayed && (read_members(status, link, false) || !is_proxy(link))) return true;
     return read_members(status, link, true);
 }
 
-static void check_members(struct kw_cli_status *status, const struct kw_cli_meta_link *link) {
+static void check_members(struct kw_cli_status *status, struct kw_cli_meta_link *link) {
     KW_ASSERT(status->status != NULL);
     const redisReply *members = kw_redis_map_get(status->status, "members");
     bool checked = reach_members(status, link);

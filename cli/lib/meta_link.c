@@ -1,17 +1,15 @@
 /*
- * Sends commands to the metadata service over one connection, which is reused between calls.
- *
- * After NOTLEADER, it tries the node that the error names. After a connection failure or timeout, it tries the next
- * node in the list. After NOLEADER or BUSY, it pauses and retries.
+ * Runs a metadata client (raft/client/meta_client.h) until the reply to a command arrives, and words its failures.
  *
  * With only a proxy's address, a direct connection is preferred if there is a secret, and is needed for the commands
  * that a proxy does not forward. Otherwise the proxy relays the commands and checks its user's permissions.
  *
- * A call fails on any other error reply, or when its timeout expires. A write whose reply was lost is retried with the
- * same request ID. Without an ID, its outcome is reported as unknown.
+ * A write whose reply was lost is retried with the same request ID. Without an ID, its outcome is reported as unknown.
  */
 #include "cli/lib/meta_link.h"
 
+#include <ctype.h>
+#include <signal.h>
 #include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
@@ -21,27 +19,27 @@
 #include "base/error.h"
 #include "base/random.h"
 #include "cli/lib/change.h"
+#include "cli/lib/credentials.h"
 #include "cli/lib/link.h"
 #include "cli/lib/process.h"
 #include "cli/lib/report.h"
+#include "cli/lib/tls.h"
 #include "cluster/redis_reply.h"
+#include "raft/client/meta_client.h"
 
 #define SECRET_SOURCES      "KEYWAY_SECRET, --secret-file or the credentials file"
 #define PROXY_LOGIN_SOURCES "KEYWAY_REQUIREPASS, KEYWAY_PROXY_USER and KEYWAY_PROXY_PASSWORD, or the credentials file"
 
-enum {
-    CONNECT_MS = 1000,
-    PAUSE_MS = 50,
-    ARGS_MAX = 16,
-    ID_LEN = 32,
-};
+#define FAIL(link, err, ...) ((link)->code = kw_error_explain(err, (link)->error, sizeof((link)->error), __VA_ARGS__))
 
-/* The outcome of one attempt. */
-enum outcome { DONE, REJECTED, TRY_NEXT, WAIT, IN_DOUBT, NOT_RELAYED };
+enum { CONNECT_MS = 1000, PAUSE_MS = 50, ARGS_MAX = 16, ID_LEN = 32 };
 
-static void disconnect(struct kw_cli_meta_link *link) {
-    redisFree(link->context);
-    link->context = NULL;
+/* Chooses between the proxies and the metadata nodes for the next command. */
+static void set_route(struct kw_cli_meta_link *link, bool relayed) {
+    if (link->client != NULL) kw_meta_client_close(link->client, NULL, NULL, NULL);
+    link->client = NULL;
+    link->connected = link->all_failed = false;
+    link->relayed = relayed;
 }
 
 struct kw_cli_meta_link *kw_cli_meta_open(const struct kw_cli_target_options *options, unsigned limit_ms) {
@@ -56,44 +54,16 @@ struct kw_cli_meta_link *kw_cli_meta_open(const struct kw_cli_target_options *op
 
 void kw_cli_meta_close(struct kw_cli_meta_link *link) {
     if (link == NULL) return;
-    disconnect(link);
+    set_route(link, false);
     kw_cli_target_deinit(&link->target);
     kw_free(link);
-}
-
-static void fail(struct kw_cli_meta_link *link, int code, const char *text) {
-    link->code = code;
-    (void)snprintf(link->error, sizeof(link->error), "%.511s", text);
-}
-
-/* Returns the leader from the last redirect once, and otherwise the next node in round-robin order. */
-static const struct kw_seed *node_choose(struct kw_cli_meta_link *link, struct kw_seed *hint) {
-    if (link->hint.port != 0) {
-        *hint = link->hint;
-        link->hint.port = 0;
-        return hint;
-    }
-    return &link->target.nodes[link->next++ % link->target.node_count];
 }
 
 static unsigned connect_ms(const struct kw_cli_meta_link *link) {
     return link->limit_ms < CONNECT_MS ? link->limit_ms : CONNECT_MS;
 }
 
-/* ---- Proxies */
-
-static bool connect_proxy(struct kw_cli_meta_link *link) {
-    char error[256], text[sizeof(link->error)];
-    const struct kw_seed *proxy = &link->target.proxies[link->next++ % link->target.proxy_count];
-    link->context = kw_cli_link_open_any_proxy(proxy, 1, connect_ms(link), link->node, error, sizeof(error));
-    if (link->context != NULL) return true;
-    bool rejected = strncmp(error, "WRONGPASS", 9) == 0;
-    (void)snprintf(text, sizeof(text),
-                   rejected ? "proxy %.200s rejected the login. Check " PROXY_LOGIN_SOURCES "." : "proxy %.200s: %s",
-                   link->node, error);
-    fail(link, rejected ? KW_EINVALID : KW_EUNREACHABLE, text);
-    return false;
-}
+/* ---- Finding the metadata nodes through a proxy */
 
 /*
  * Connects to a metadata node that the proxy has named. Without a secret, the node must list that proxy, because an
@@ -119,14 +89,17 @@ static redisContext *open_revealed(struct kw_cli_meta_link *link, const struct k
     return context;
 }
 
-/* Asks the connected proxy for the metadata nodes, once, and switches to the first that works. */
+/* Asks a proxy for the metadata nodes, once, and switches to the first that works. */
 static bool search_direct(struct kw_cli_meta_link *link) {
-    char proxy_id[128], leader[KW_CLI_ADDRESS_SIZE], why[128];
+    char proxy_id[128], leader[KW_CLI_ADDRESS_SIZE], why[128] = "";
     struct kw_str addresses = {0};
     struct kw_seed *nodes = NULL;
     if (link->searched) return false;
-    redisReply *info = kw_cli_link_command(link->context, "INFO metadata");
-    redisReply *config = kw_cli_link_command(link->context, "CONFIG GET meta-nodes");
+    redisContext *proxy = kw_cli_link_open_any_proxy(link->target.proxies, link->target.proxy_count, connect_ms(link),
+                                                     link->node, why, sizeof(why));
+    redisReply *info = kw_cli_link_command(proxy, "INFO metadata");
+    redisReply *config = kw_cli_link_command(proxy, "CONFIG GET meta-nodes");
+    redisFree(proxy);
     link->searched = config != NULL && strncmp(kw_redis_error(config, ""), "NOAUTH", 6) != 0;
     kw_redis_info_text(kw_redis_string(info), "proxy_id", proxy_id, sizeof(proxy_id));
     kw_str_printf(&addresses, "%s %s", kw_redis_info_text(kw_redis_string(info), "meta_leader", leader, sizeof(leader)),
@@ -138,218 +111,229 @@ static bool search_direct(struct kw_cli_meta_link *link) {
     redisContext *direct = NULL;
     for (int i = 0; i < count && direct == NULL; i++) {
         direct = open_revealed(link, &nodes[i], proxy_id);
-        if (direct != NULL) kw_cli_address_format(link->node, nodes[i].host, nodes[i].port);
+        if (direct != NULL) link->first = (unsigned)i;
     }
     if (direct != NULL) {
-        disconnect(link);
+        set_route(link, false);
         kw_free(link->target.nodes);
         link->target.nodes = nodes;
         link->target.node_count = (unsigned)count;
-        link->context = direct;
-        link->relayed = false;
+        link->target.is_default = false;
     } else if (count > 0) {
         kw_free(nodes);
     }
     kw_str_deinit(&addresses);
     freeReplyObject(info);
     freeReplyObject(config);
-    return direct != NULL;
+    redisFree(direct);
+    return !link->relayed;
 }
 
-static void fail_not_relayed(struct kw_cli_meta_link *link) {
-    char text[sizeof(link->error)];
-    (void)snprintf(text, sizeof(text), "it needs a direct connection to the metadata service. %s", link->direct_error);
-    fail(link, KW_EINVALID, text);
-}
-
-/* Classifies the errors that come from a proxy itself. Returns DONE for any other. */
-static enum outcome classify_proxy_error(struct kw_cli_meta_link *link, const char *text) {
-    char advice[sizeof(link->error)];
-    if (strstr(text, "is not available through the proxy") != NULL) return NOT_RELAYED;
-    if (strncmp(text, "ERR No metadata node is reachable", 33) == 0 || strncmp(text, "TIMEOUT", 7) == 0) {
-        (void)snprintf(advice, sizeof(advice), "proxy %.200s gets no response from the metadata service", link->node);
-        fail(link, KW_EUNREACHABLE, advice);
-        return TRY_NEXT;
-    }
-    link->absent = strncmp(text, "ERR No metadata service is configured", 37) == 0;
-    if (link->absent)
-        (void)snprintf(advice, sizeof(advice), "it needs the metadata service, but proxy %.200s has no 'meta-nodes'.",
-                       link->node);
-    else if (strncmp(text, "NOAUTH", 6) == 0)
-        (void)snprintf(advice, sizeof(advice), "proxy %.200s requires a login. Set " PROXY_LOGIN_SOURCES ".",
-                       link->node);
-    else if (strncmp(text, "NOPERM", 6) == 0)
-        (void)snprintf(advice, sizeof(advice), "proxy %.200s denied it: %.200s", link->node, text);
-    else if (strncmp(text, "ERR unknown command", 19) == 0)
-        (void)snprintf(advice, sizeof(advice), "%.200s is not a Keyway proxy.", link->node);
-    else
-        return DONE;
-    fail(link, KW_EINVALID, advice);
-    return REJECTED;
-}
-
-/* ---- Calls */
-
-static bool connect_node(struct kw_cli_meta_link *link) {
-    char error[256];
-    struct kw_seed hint;
-    const struct kw_seed *node = node_choose(link, &hint);
-    kw_cli_address_format(link->node, node->host, node->port);
-    link->context = kw_cli_link_open_at(KW_TLS_META, node->host, node->port, NULL, link->target.secret,
-                                        connect_ms(link), error, sizeof(error));
-    if (link->context != NULL) return true;
-    bool rejected = strncmp(error, "WRONGPASS", 9) == 0;
-    char text[sizeof(link->node) + sizeof(error) + 96];
-    (void)snprintf(text, sizeof(text), rejected ? "%s rejected the secret. Check " SECRET_SOURCES "." : "%s: %s",
-                   link->node, error);
-    fail(link, rejected ? KW_EINVALID : KW_EUNREACHABLE, text);
+/* Like search_direct(), but sets the error. */
+static bool switch_to_direct(struct kw_cli_meta_link *link) {
+    if (search_direct(link)) return true;
+    FAIL(link, KW_EINVALID, "it needs a direct connection to the metadata service. %s", link->direct_error);
     return false;
-}
-
-static bool connect_next(struct kw_cli_meta_link *link) {
-    bool may_switch = link->target.is_default && !link->relayed; /* this host may run only a proxy */
-    if (link->relayed || !connect_node(link)) {
-        if (!link->relayed && (!may_switch || link->code == KW_EINVALID)) return false;
-        if (!connect_proxy(link)) return false;
-        link->relayed = true;
-        if (link->target.secret[0] != '\0') (void)search_direct(link);
-    }
-    link->target.is_default = false;
-    return true;
 }
 
 bool kw_cli_meta_require_direct(struct kw_cli_meta_link *link, const char *command) {
     redisReply *status = kw_cli_meta_call(link, KW_CLI_META_ANY, "STATUS", NULL);
-    bool direct = status != NULL && (!link->relayed || search_direct(link));
-    if (status != NULL && !direct) fail_not_relayed(link);
+    bool direct = status != NULL && (!link->relayed || switch_to_direct(link));
     if (!direct) (void)kw_cli_meta_failed(link, command);
     freeReplyObject(status);
     return direct;
 }
 
-/* Stores the address from "NOTLEADER host:port". */
-static void store_hint(struct kw_cli_meta_link *link, const char *address) {
-    char why[64];
-    struct kw_seed *seeds = NULL;
-    int count = kw_seeds_parse(&seeds, address, why, sizeof(why));
-    if (count > 0) link->hint = seeds[0];
-    if (count >= 0) kw_free(seeds);
+/* ---- Errors */
+
+static enum kw_tls_peer tls_peer(const struct kw_cli_meta_link *link) {
+    return link->relayed ? KW_TLS_PROXIES : KW_TLS_META;
 }
 
-static const struct error_row {
-    const char *word;
-    int code;
-    enum outcome outcome;
-} error_rows[] = {
-    {"NOTLEADER", KW_ENOTLEADER, TRY_NEXT}, {"NOLEADER", KW_ENOTLEADER, WAIT},   {"BUSY", KW_ELIMIT, WAIT},
-    {"NOQUORUM", KW_ENOTLEADER, WAIT},      {"INDOUBT", KW_EINDOUBT, IN_DOUBT},  {"NOAUTH", KW_EINVALID, REJECTED},
-    {"WRONGPASS", KW_EINVALID, REJECTED},   {"NOTFOUND", KW_EUNKNOWN, REJECTED}, {"CONFLICT", KW_ECONFLICT, REJECTED},
-    {"LOADING", KW_EUNREACHABLE, TRY_NEXT},
-};
-
-/* Classifies an error reply and stores its text. */
-static enum outcome classify_error(struct kw_cli_meta_link *link, const char *text) {
-    size_t len = strcspn(text, " ");
-    enum outcome from_proxy = link->relayed ? classify_proxy_error(link, text) : DONE;
-    if (from_proxy != DONE) return from_proxy;
-    for (size_t i = 0; i < KW_ARRAY_LEN(error_rows); i++) {
-        const struct error_row *row = &error_rows[i];
-        if (strlen(row->word) != len || strncmp(text, row->word, len) != 0) continue;
-        if (row->code == KW_EINVALID)
-            fail(link, row->code,
-                 link->target.secret[0] == '\0' ? "the metadata service requires a secret. Set KEYWAY_SECRET, or pass "
-                                                  "--credentials or --secret-file."
-                                                : "the metadata service rejected the secret. Check " SECRET_SOURCES
-                                                  ".");
-        else
-            fail(link, row->code, text);
-        if (row->outcome == TRY_NEXT && text[len] == ' ' && !link->relayed) store_hint(link, text + len + 1);
-        return row->outcome;
-    }
-    fail(link, KW_EPROTOCOL, strncmp(text, "ERR ", 4) == 0 ? text + 4 : text);
-    return REJECTED;
+/* Describes the last attempt of a call that got no reply. */
+static void fail_attempts(struct kw_cli_meta_link *link, const struct kw_meta_client_status *status) {
+    const char *kind = link->relayed ? "proxy " : "", *node = link->node, *why = status->why;
+    int err = status->err;
+    if (err == 0 || err == KW_ETIMEOUT)
+        FAIL(link, KW_EUNREACHABLE, "%s%s: %s", kind, node,
+             link->connected || !kw_tls_enabled_for(tls_peer(link))
+                 ? "timed out"
+                 : "no response over TLS (the server is unresponsive, or this port does not use TLS)");
+    else if (err == KW_EINVALID && link->relayed)
+        FAIL(link, err, "proxy %s rejected the login. Check " PROXY_LOGIN_SOURCES ".", node);
+    else if (err == KW_EINVALID)
+        FAIL(link, err, "%s rejected the secret. Check " SECRET_SOURCES ".", node);
+    else if (err == KW_ECLOSED && strncmp(why, "LOADING", 7) != 0)
+        FAIL(link, KW_EUNREACHABLE, "proxy %s gets no response from the metadata service", node);
+    else if (err == KW_ECLOSED || err == KW_ENOTLEADER || err == KW_ELIMIT || err == KW_EINDOUBT)
+        FAIL(link, err == KW_ECLOSED ? KW_EUNREACHABLE : err, "%s", why);
+    else
+        FAIL(link, KW_EUNREACHABLE, "%s%s: %c%s", kind, node, toupper((unsigned char)why[0]), why + 1);
 }
 
-/* A command without the KEYWAY prefix. */
-struct request {
+/* Describes an error reply. */
+static void fail_reply(struct kw_cli_meta_link *link, const char *text) {
+    bool needs_login = strncmp(text, "NOAUTH", 6) == 0;
+    link->absent = link->relayed && strncmp(text, "ERR No metadata service is configured", 37) == 0;
+    if (link->absent)
+        FAIL(link, KW_EINVALID, "it needs the metadata service, but proxy %s has no 'meta-nodes'.", link->node);
+    else if (link->relayed && needs_login)
+        FAIL(link, KW_EINVALID, "proxy %s requires a login. Set " PROXY_LOGIN_SOURCES ".", link->node);
+    else if (link->relayed && strncmp(text, "NOPERM", 6) == 0)
+        FAIL(link, KW_EINVALID, "proxy %s denied it: %.200s", link->node, text);
+    else if (link->relayed && strncmp(text, "ERR unknown command", 19) == 0)
+        FAIL(link, KW_EINVALID, "%s is not a Keyway proxy.", link->node);
+    else if (needs_login)
+        FAIL(link, KW_EINVALID,
+             "the metadata service requires a secret. Set KEYWAY_SECRET, or pass --credentials or --secret-file.");
+    else if (strncmp(text, "NOTFOUND ", 9) == 0)
+        FAIL(link, KW_EUNKNOWN, "%s", text);
+    else if (strncmp(text, "CONFLICT ", 9) == 0)
+        FAIL(link, KW_ECONFLICT, "%s", text);
+    else
+        FAIL(link, KW_EPROTOCOL, "%s", strncmp(text, "ERR ", 4) == 0 ? text + 4 : text);
+}
+
+/* ---- Calls */
+
+struct call {
     enum kw_cli_meta_mode mode;
-    const char **argv;
+    const char **argv;  /* without the KEYWAY prefix */
     const size_t *lens; /* NULL for C strings */
     size_t count;
     char id[ID_LEN + 1];
+    bool done;
+    int err;
+    redisReply *reply; /* owned */
 };
 
-/* A proxy adds its own ID to a write, so a write through a proxy cannot be retried from here. */
-static bool is_retriable(const struct kw_cli_meta_link *link, enum kw_cli_meta_mode mode) {
-    return mode != KW_CLI_META_ONCE && !(mode == KW_CLI_META_WRITE && link->relayed);
+static void on_reply(void *ctx, int err, const char *reply, size_t len) {
+    struct call *call = ctx;
+    void *parsed = NULL;
+    redisReader *reader = redisReaderCreate();
+    if (err == 0 && redisReaderFeed(reader, reply, len) == REDIS_OK) (void)redisReaderGetReply(reader, &parsed);
+    redisReaderFree(reader);
+    call->done = true;
+    call->err = err;
+    call->reply = parsed;
+    uv_stop(uv_default_loop());
 }
 
-static redisReply *send_request(const struct kw_cli_meta_link *link, const struct request *request) {
-    const char **all = (const char **)kw_calloc(request->count + 3, sizeof(*all));
-    size_t *sizes = kw_calloc(request->count + 3, sizeof(*sizes)), n = 0;
-    if (request->mode != KW_CLI_META_PLAIN) all[n++] = "KEYWAY";
-    if (request->mode == KW_CLI_META_LEADER) all[n++] = "LINEAR";
-    if (request->mode == KW_CLI_META_WRITE && !link->relayed) {
-        all[n++] = "ID";
-        all[n++] = request->id;
-    }
-    memcpy((void *)(all + n), (const void *)request->argv, request->count * sizeof(*all));
-    for (size_t i = 0; i < n + request->count; i++)
-        sizes[i] = i >= n && request->lens != NULL ? request->lens[i - n] : strlen(all[i]);
-    redisReply *reply = redisCommandArgv(link->context, (int)(n + request->count), all, sizes);
-    kw_free((void *)all);
-    kw_free(sizes);
-    return reply;
+static void on_link(void *ctx, bool up, const struct kw_meta_client_status *status KW_UNUSED) {
+    struct kw_cli_meta_link *link = ctx;
+    link->connected |= up;
+    link->all_failed = !up;
+    if (up) link->target.is_default = false;
+    uv_stop(uv_default_loop());
 }
 
-/* Sends the command once. On DONE, the caller owns the reply. */
-static enum outcome attempt(struct kw_cli_meta_link *link, const struct request *request, uint64_t deadline_ms,
-                            redisReply **reply) {
-    if (link->context == NULL && !connect_next(link)) return link->code == KW_EINVALID ? REJECTED : TRY_NEXT;
-    uint64_t now = kw_clock_ms();
-    uint64_t left_ms = deadline_ms > now ? deadline_ms - now : 1;
-    if (is_retriable(link, request->mode) && left_ms > link->limit_ms / 2)
-        left_ms = link->limit_ms / 2 + 1; /* leaves time for another node */
-    left_ms += link->block_ms;
-    kw_cli_link_set_timeout(link->context, left_ms);
-    *reply = send_request(link, request);
-    if (*reply == NULL) {
-        char text[sizeof(link->error)];
-        bool timed_out = kw_clock_ms() - now >= left_ms;
-        (void)snprintf(text, sizeof(text), "%s: %s", link->node, timed_out ? "timed out" : link->context->errstr);
-        fail(link, KW_EUNREACHABLE, text);
-        return IN_DOUBT;
+static void do_nothing(uv_work_t *work KW_UNUSED) {
+}
+
+/* Starts the threads that resolve host names, with all signals blocked: Ctrl-C must interrupt the main thread. */
+static void start_resolver(void) {
+    static uv_work_t work;
+    sigset_t all, previous;
+    if (work.loop != NULL) return;
+    (void)sigfillset(&all);
+    (void)pthread_sigmask(SIG_BLOCK, &all, &previous);
+    (void)uv_queue_work(uv_default_loop(), &work, do_nothing, NULL);
+    (void)pthread_sigmask(SIG_SETMASK, &previous, NULL);
+}
+
+static void open_client(struct kw_cli_meta_link *link, const char *tls_name) {
+    const struct kw_cli_login *login = &kw_cli_credentials()->proxy;
+    const struct kw_seed *seeds = link->relayed ? link->target.proxies : link->target.nodes;
+    unsigned count = link->relayed ? link->target.proxy_count : link->target.node_count;
+    char address[KW_CLI_ADDRESS_SIZE];
+    struct kw_str list = {0};
+    for (unsigned i = 0; i < count; i++) {
+        const struct kw_seed *seed = &seeds[(link->first + i) % count];
+        kw_str_printf(&list, "%s ", kw_cli_address_format(address, seed->host, seed->port));
     }
-    if ((*reply)->type != REDIS_REPLY_ERROR) return DONE;
-    enum outcome outcome = classify_error(link, (*reply)->str);
-    freeReplyObject(*reply);
-    *reply = NULL;
-    return outcome;
+    struct kw_meta_client_options options = {
+        .nodes = list.data,
+        .connection = {.mode = KW_META_SEQUENTIAL,
+                       .proxies = link->relayed,
+                       .user = link->relayed ? login->user : NULL,
+                       .secret = link->relayed ? login->password : link->target.secret,
+                       .tls_name = tls_name},
+        .on_link = on_link,
+        .ctx = link,
+    };
+    start_resolver();
+    int err = kw_meta_client_new(&link->client, uv_default_loop(), &options);
+    KW_ASSERT(err == 0); /* the addresses were parsed before */
+    kw_str_deinit(&list);
+}
+
+static void append_command(struct kw_str *out, const struct call *call, bool has_id) {
+    if (call->mode == KW_CLI_META_PLAIN)
+        kw_str_resp_array(out, call->count);
+    else if (has_id)
+        kw_resp_command_start(out, call->count, "KEYWAY ID %s", call->id);
+    else
+        kw_resp_command_start(out, call->count, call->mode == KW_CLI_META_LEADER ? "KEYWAY LINEAR" : "KEYWAY");
+    for (size_t i = 0; i < call->count; i++)
+        kw_str_resp_bulk(out, call->argv[i], call->lens != NULL ? call->lens[i] : strlen(call->argv[i]));
+}
+
+/* Runs the call on the current route. Returns the reply, which may be an error, or NULL after setting the error. */
+static redisReply *exchange(struct kw_cli_meta_link *link, struct call *call, unsigned timeout_ms) {
+    const char *tls_name = NULL;
+    if (kw_tls_enabled_for(tls_peer(link)) && !kw_cli_tls_select(tls_peer(link), &tls_name)) {
+        FAIL(link, KW_EINVALID, "cannot set up TLS");
+        return NULL;
+    }
+    if (link->client == NULL) open_client(link, tls_name);
+    (void)uv_run(uv_default_loop(), UV_RUN_NOWAIT); /* notices if the idle connection was closed */
+    /* A proxy adds its own ID to a write, so a write through a proxy cannot be retried from here. */
+    bool writes = call->mode == KW_CLI_META_WRITE || call->mode == KW_CLI_META_ONCE;
+    bool has_id = call->mode == KW_CLI_META_WRITE && !link->relayed;
+    struct kw_meta_client_request request = {.resp = 2,
+                                             .idempotent = !writes || has_id,
+                                             .timeout_ms = timeout_ms,
+                                             .block_ms = link->block_ms,
+                                             .fn = on_reply,
+                                             .ctx = call};
+    append_command(&request.command, call, has_id);
+    call->done = false;
+    int err = kw_meta_client_send(link->client, &request);
+    KW_ASSERT(err == 0);
+    while (!call->done && !(link->all_failed && link->target.is_default)) (void)uv_run(uv_default_loop(), UV_RUN_ONCE);
+    const struct kw_meta_client_status *status = kw_meta_client_status(link->client);
+    (void)snprintf(link->node, sizeof(link->node), "%.270s", status->node);
+    if (call->done && call->reply != NULL) return call->reply;
+    fail_attempts(link, status);
+    if (!call->done) set_route(link, link->relayed); /* fails the call, which was never sent */
+    if (writes && call->err != KW_EUNREACHABLE) link->code = KW_EINDOUBT;
+    return NULL;
 }
 
 redisReply *kw_cli_meta_call_argv(struct kw_cli_meta_link *link, enum kw_cli_meta_mode mode, const char **argv,
                                   const size_t *lens, size_t count) {
     KW_ASSERT(mode != KW_CLI_META_WRITE || !kw_cli_is_dry_run());
-    struct request request = {mode, argv, lens, count, ""};
+    struct call call = {.mode = mode, .argv = argv, .lens = lens, .count = count};
     uint64_t deadline_ms = kw_clock_ms() + link->limit_ms;
-    bool in_doubt = false; /* a reply was lost, and later failures reveal nothing about that attempt */
-    if (mode == KW_CLI_META_WRITE) kw_random_hex(request.id, sizeof(request.id));
-    for (unsigned tries = 1;; tries++) {
-        redisReply *reply = NULL;
-        enum outcome outcome = attempt(link, &request, deadline_ms, &reply);
-        if (outcome == NOT_RELAYED && search_direct(link)) continue;
-        if (outcome == NOT_RELAYED) fail_not_relayed(link);
-        if (outcome == DONE) return reply;
-        if (outcome == REJECTED || outcome == NOT_RELAYED) return NULL;
-        disconnect(link);
-        in_doubt |= outcome == IN_DOUBT;
-        bool timed_out = kw_clock_ms() >= deadline_ms, once = !is_retriable(link, mode);
-        if (in_doubt && (once || (timed_out && mode == KW_CLI_META_WRITE))) link->code = KW_EINDOUBT;
-        if (timed_out || (in_doubt && once)) return NULL;
-        /* Follow a redirect immediately, but pause after trying every node. */
-        unsigned peers = link->relayed ? link->target.proxy_count : link->target.node_count;
-        bool pause = outcome == WAIT || (link->hint.port == 0 && tries % peers == 0) || tries > ARGS_MAX;
-        if (pause) kw_process_pause_ms(PAUSE_MS);
+    if (mode == KW_CLI_META_WRITE) kw_random_hex(call.id, sizeof(call.id));
+    for (;;) {
+        if (link->relayed && !link->connected && link->target.secret[0] != '\0') (void)search_direct(link);
+        uint64_t now = kw_clock_ms();
+        redisReply *reply =
+            exchange(link, &call, deadline_ms > now + PAUSE_MS ? (unsigned)(deadline_ms - now) : PAUSE_MS);
+        if (reply != NULL && reply->type != REDIS_REPLY_ERROR) return reply;
+        if (reply != NULL) {
+            bool not_relayed = link->relayed && strstr(reply->str, "is not available through the proxy") != NULL;
+            if (!not_relayed) fail_reply(link, reply->str);
+            freeReplyObject(reply);
+            if (!not_relayed || !switch_to_direct(link)) return NULL;
+        } else if (!link->target.is_default || link->code != KW_EUNREACHABLE) {
+            return NULL;
+        } else {
+            set_route(link, !link->relayed); /* this host may run only a proxy */
+            if (!link->relayed && kw_clock_ms() >= deadline_ms) return NULL;
+            if (!link->relayed) kw_process_pause_ms(PAUSE_MS);
+        }
     }
 }
 

@@ -23,11 +23,11 @@ struct kw_cli_meta_link {
     bool absent;  /* the proxy has reported that it has no metadata service */
 
     /* Private. */
-    bool searched;          /* the search for a direct connection is over */
-    char direct_error[384]; /* why it failed */
-    redisContext *context;  /* owned; NULL if not connected */
-    struct kw_seed hint;    /* the leader from the last redirect; port 0 if none */
-    unsigned next;          /* index of the next node to try */
+    bool searched;                 /* the search for a direct connection is over */
+    char direct_error[384];        /* why it failed */
+    struct kw_meta_client *client; /* owned; NULL until it is needed */
+    unsigned first;                /* index of the node to try first */
+    bool connected, all_failed;    /* as the client has reported */
 };
 
 enum kw_cli_meta_mode {

@@ -224,12 +224,17 @@ void kw_cli_tls_help(void) {
 
 /* ---- Connections */
 
-int kw_cli_tls_secure(int fd, enum kw_tls_peer peer, const char *host) {
+bool kw_cli_tls_select(enum kw_tls_peer peer, const char **name) {
     const struct profile *profile = peer == KW_TLS_EXTERNAL ? &external_profile : &cluster_profile;
-    if (profile != loaded && !profile_load(profile)) return UV_EINVAL;
+    if (profile->sni != NULL) *name = profile->sni;
+    return profile == loaded || profile_load(profile);
+}
+
+int kw_cli_tls_secure(int fd, enum kw_tls_peer peer, const char *host) {
+    if (!kw_cli_tls_select(peer, &host)) return UV_EINVAL;
     uv_mutex_lock(&relays.lock);
     relays.fd = fd;
-    relays.host = profile->sni != NULL ? profile->sni : host;
+    relays.host = host;
     uv_mutex_unlock(&relays.lock);
     (void)uv_async_send(&relays.wakeup);
     uv_sem_wait(&relays.done);

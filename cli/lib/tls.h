@@ -28,6 +28,10 @@ bool kw_cli_tls_start_external(const struct kw_cli_tls_external *external);
 /* Prints the TLS section of the top-level help. */
 void kw_cli_tls_help(void);
 
+/* Loads the settings for new connections to `peer`, and sets `name` if they have a server name. False after an error.
+ */
+bool kw_cli_tls_select(enum kw_tls_peer peer, const char **name);
+
 /* Attaches a TLS relay (base/net/relay.h) to a socket that is connected to `host`. Returns 0 or a libuv error. */
 int kw_cli_tls_secure(int fd, enum kw_tls_peer peer, const char *host);
 

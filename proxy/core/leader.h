@@ -5,12 +5,12 @@
 #ifndef KW_PROXY_CORE_LEADER_H
 #define KW_PROXY_CORE_LEADER_H
 
-#include "raft/client/leader_client.h"
+#include "raft/client/meta_client.h"
 
 struct kw_worker;
 
 /* Returns the worker's leader client, creating it on first use, or NULL if no metadata service is configured. */
-struct kw_leader_client *kw_worker_leader(struct kw_worker *worker);
+struct kw_meta_client *kw_worker_leader(struct kw_worker *worker);
 
 /* Closes the connection when the worker stops. */
 void kw_worker_leader_close(struct kw_worker *worker);

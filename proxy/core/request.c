@@ -19,7 +19,7 @@
 #include "proxy/core/pipeline.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "raft/client/leader_client.h"
+#include "raft/client/meta_client.h"
 
 enum {
     FREE_REQUESTS_MAX = 16384,

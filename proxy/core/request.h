@@ -26,8 +26,8 @@
 
 struct kw_blocked_place;
 struct kw_group;
-struct kw_leader_call;
 struct kw_link;
+struct kw_meta_call;
 struct kw_node;
 struct kw_pipeline;
 struct kw_reply_handler;
@@ -143,8 +143,8 @@ struct kw_request {
     uint64_t retry_us; /* PARKED: it is not sent before this time */
     uint64_t link_end; /* offset of its end in the link's output stream */
     union {
-        uint64_t until_us;                  /* with KW_REQF_UNBOUNDED: its deadline; 0: unknown, UINT64_MAX: none */
-        struct kw_leader_call *fence_query; /* with `fence`: borrowed; set while the token is being verified */
+        uint64_t until_us;                /* with KW_REQF_UNBOUNDED: its deadline; 0: unknown, UINT64_MAX: none */
+        struct kw_meta_call *fence_query; /* with `fence`: borrowed; set while the token is being verified */
     };
     uint32_t reply_bytes;
     uint32_t part_index; /* for a part, or a COALESCED request */

@@ -133,8 +133,8 @@ struct kw_worker {
     /* Features. Each creates and frees its own state. */
     struct kw_worker_keyspace keyspace;
     struct kw_worker_scripts scripts;
-    struct kw_txn_engine *txn;       /* NULL until needed; see txn/engine.h */
-    struct kw_leader_client *leader; /* NULL until needed; see leader.h */
+    struct kw_txn_engine *txn;     /* NULL until needed; see txn/engine.h */
+    struct kw_meta_client *leader; /* NULL until needed; see leader.h */
     struct kw_pubsub *pubsub;
     struct kw_tracking_state *tracking;
     uint32_t tracking_clock; /* counts invalidations, and wraps; see tracking/reads.c */

@@ -33,7 +33,7 @@ struct kw_drain {
 
 static void announce(struct kw_drain *drain, bool draining) {
     struct kw_meta_sync *sync = drain->server->meta_sync;
-    if (sync) kw_meta_client_set_draining(kw_meta_sync_client(sync), draining);
+    if (sync) kw_meta_watch_set_draining(kw_meta_sync_watch(sync), draining);
 }
 
 static void begin_closing(uv_timer_t *timer) {

@@ -122,7 +122,7 @@ static bool on_reported(void *ctx, const char *reply, size_t len) {
     return true;
 }
 
-static void send_report(struct kw_worker *worker, struct kw_leader_client *leader) {
+static void send_report(struct kw_worker *worker, struct kw_meta_client *leader) {
     const struct kw_family_stats *uses = worker->keyspace.family_uses;
     const struct kw_families *families = kw_namespace_families();
     size_t rows = uses && uses->count == kw_families_count(families) ? uses->count : 0, argc = 0;
@@ -157,7 +157,7 @@ void kw_family_stats_tick(struct kw_worker *worker) {
         for (int event = 0; event < KW_FAMILY_EVENTS; event++) total += uses->rows[i].counts[event];
     }
     if (total == worker->keyspace.family_reported && since_us < REFRESH_US) return;
-    struct kw_leader_client *leader = kw_worker_leader(worker);
+    struct kw_meta_client *leader = kw_worker_leader(worker);
     worker->keyspace.family_reported = total;
     worker->keyspace.family_reported_us = kw_worker_now_us(worker);
     if (leader) send_report(worker, leader);
@@ -245,7 +245,7 @@ static void collect_stats(struct kw_worker *worker, void *context) {
 
 static void finish(struct kw_worker *worker, void *context, int resp, struct kw_str *out) {
     struct stats *stats = context;
-    struct kw_leader_client *leader = kw_worker_leader(worker);
+    struct kw_meta_client *leader = kw_worker_leader(worker);
     if (!leader) {
         print(stats, resp, out);
         stats_free(stats);

@@ -52,8 +52,8 @@ static void on_reported(void *ctx, int err, const char *reply, size_t len KW_UNU
 
 static void report(struct kw_family_sync *sync) {
     sync->reported_ms = kw_clock_ms();
-    sync->is_reporting = kw_meta_client_poll(sync->client, on_reported, sync, "KEYWAY PROXY ALIVE %s %llu", sync->id,
-                                             (unsigned long long)sync->version) == 0;
+    sync->is_reporting = kw_meta_client_command(sync->client, on_reported, sync, "KEYWAY PROXY ALIVE %s %llu", sync->id,
+                                                (unsigned long long)sync->version) == 0;
 }
 
 /* ---- Startup */

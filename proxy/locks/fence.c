@@ -128,7 +128,7 @@ static bool on_holders(void *ctx, const char *reply, size_t len) {
 }
 
 static void query_holders(struct kw_worker *worker, struct kw_request *req) {
-    struct kw_leader_client *leader = kw_worker_leader(worker);
+    struct kw_meta_client *leader = kw_worker_leader(worker);
     struct kw_arg argv[4] = {{"KEYWAY", 6}, {"HOLDERS", 7}};
     (void)kw_fence_read(req, &argv[2], &argv[3]);
     struct kw_leader_request query = {

@@ -30,10 +30,10 @@ enum { RENEWALS = 3 }; /* per lease period */
 
 /* A lock command in flight. The client's session points to it. */
 struct kw_lock_call {
-    struct kw_session *session;  /* borrowed */
-    struct kw_request *req;      /* borrowed; asynchronous until the reply arrives */
-    struct kw_leader_call *call; /* borrowed; valid until the reply arrives */
-    char *user;                  /* owned; the ACL user for the session check, or NULL to skip it */
+    struct kw_session *session; /* borrowed */
+    struct kw_request *req;     /* borrowed; asynchronous until the reply arrives */
+    struct kw_meta_call *call;  /* borrowed; valid until the reply arrives */
+    char *user;                 /* owned; the ACL user for the session check, or NULL to skip it */
     bool grants, releases;
     bool emulated;                  /* a lock library's command; see locks/emulation.h */
     struct kw_lock_args *keepalive; /* owned; the command to send in a lock session, or NULL */
@@ -41,8 +41,8 @@ struct kw_lock_call {
     struct {                        /* of LOCK ACQUIRE ... WAIT, for kw_lock_rewind() */
         struct kw_args command;     /* owned; empty for other commands */
         uint64_t until_ms;
-        struct kw_leader_call *cancel; /* borrowed; the LOCK CANCEL in flight, or NULL */
-        bool canceled;                 /* LOCK CANCEL has been sent, so a nil reply is not a timeout */
+        struct kw_meta_call *cancel; /* borrowed; the LOCK CANCEL in flight, or NULL */
+        bool canceled;               /* LOCK CANCEL has been sent, so a nil reply is not a timeout */
     } wait;
 };
 
@@ -57,9 +57,9 @@ struct kw_lock_args {
 /* A lock session that is renewed for as long as the client is connected. */
 struct kw_lock_lease {
     struct kw_lock_lease *next;
-    struct kw_session *session;  /* borrowed */
-    struct kw_leader_call *call; /* borrowed; the renewal in flight, or NULL */
-    char *user;                  /* owned; copied from the call that opened it */
+    struct kw_session *session; /* borrowed */
+    struct kw_meta_call *call;  /* borrowed; the renewal in flight, or NULL */
+    char *user;                 /* owned; copied from the call that opened it */
     unsigned long long id, ttl_ms;
     uint64_t due_ms;
 };
@@ -217,7 +217,7 @@ static void cancel_wait(struct kw_lock_call *lock) {
 
 bool kw_lock_rewind(struct kw_session *session, bool may_lose_place) {
     struct kw_lock_call *lock = session->cold ? session->cold->lock : NULL;
-    struct kw_leader_client *leader = session->worker->leader;
+    struct kw_meta_client *leader = session->worker->leader;
     /* A cancellation that is resent after an election would also end the wait's next attempt. */
     if (!lock) return !(session->cold && session->cold->lock_rewound && kw_leader_is_canceling(leader));
     bool waits = lock->req->flags & KW_REQF_UNBOUNDED && remaining_wait_ms(lock) > 0;

@@ -115,7 +115,7 @@ static bool on_answers(void *ctx, const char *reply, size_t len) {
 static bool ask_others(struct kw_peer_task *task) {
     const struct kw_server *server = task->home->server;
     if (task->command->is_local || has_found_client(task)) return false;
-    struct kw_leader_client *leader = kw_worker_leader(task->home);
+    struct kw_meta_client *leader = kw_worker_leader(task->home);
     if (!leader) return false;
     struct kw_str question = {0}, client = {0};
     uint64_t client_id = task->id_count == 1 ? task->ids[0] : 0;
@@ -180,9 +180,6 @@ void kw_peers_ask(struct kw_worker *home, uint64_t client_id, struct kw_args *ar
 
 /* ---- answering */
 
-static void on_part_sent(void *ctx KW_UNUSED, int err KW_UNUSED, const char *reply KW_UNUSED, size_t len KW_UNUSED) {
-}
-
 /* Runs on the main thread. If a part is lost, the leader reports that there is no answer. */
 static void send_answer(struct kw_worker *worker KW_UNUSED, void *ctx) {
     struct kw_peer_task *task = ctx;
@@ -194,7 +191,7 @@ static void send_answer(struct kw_worker *worker KW_UNUSED, void *ctx) {
     }
     size_t sent = 0;
     for (bool more = true; more; sent += PART_BYTES) {
-        struct kw_meta_client_request request = {.resp = 2, .fn = on_part_sent};
+        struct kw_meta_client_request request = {.resp = 2};
         more = answer.len - sent > PART_BYTES;
         kw_resp_command_start(&request.command, more, "KEYWAY PROXY ANSWER %llu %.*s",
                               (unsigned long long)task->question_id, more ? PART_BYTES : (int)(answer.len - sent),

@@ -28,7 +28,6 @@
 #include "proxy/meta/overrides.h"
 #include "proxy/request/durable.h"
 #include "proxy/scripting/flush.h"
-#include "raft/client/meta_link.h"
 #include "raft/state/emulation/emulation.h"
 
 enum {
@@ -40,7 +39,8 @@ enum {
 static const char service[] = "metadata service";
 
 struct kw_meta_sync {
-    struct kw_meta_client *client;   /* owned */
+    struct kw_meta_watch *watch;     /* owned */
+    struct kw_meta_client *client;   /* borrowed from it */
     struct kw_discovery *discovery;  /* borrowed */
     struct kw_server *server;        /* borrowed */
     char *id;                        /* owned; ID of this process */
@@ -304,7 +304,7 @@ static void on_durable_recorded(void *ctx, int err, const char *reply, size_t le
 void kw_meta_sync_record_durable(struct kw_meta_sync *sync) {
     unsigned level = weakest_durable(sync);
     if (sync->closed) return;
-    kw_meta_client_set_durable(sync->client, strongest_durable(sync));
+    kw_meta_watch_set_durable(sync->watch, strongest_durable(sync));
     if (!level || sync->durable_sent) return;
     if (level == sync->server->durable_recorded && !sync->durable_stale) return;
     char key[KW_DURABLE_KEY_SIZE];
@@ -353,7 +353,7 @@ static void on_settings(void *ctx, int err, const char *reply, size_t len) {
     } else {
         sync->settings_loaded = true;
         sync->on_settings(sync->settings_ctx);
-        kw_meta_client_report(sync->client, report.data);
+        kw_meta_watch_report(sync->watch, report.data);
         register_prefix(sync);
     }
     kw_str_deinit(&report);
@@ -422,7 +422,8 @@ static void on_link(void *ctx, bool up, const struct kw_meta_client_status *stat
         kw_log(KW_LOG_WARNING,
                "Cannot connect to any metadata node (%s: %s). Using the topology that the Redis nodes report. %s",
                status->node, status->why,
-               status->auth_failed ? "Correct 'meta-secret'." : "Start the metadata nodes, or correct 'meta-nodes'.");
+               status->err == KW_EINVALID ? "Correct 'meta-secret'."
+                                          : "Start the metadata nodes, or correct 'meta-nodes'.");
     }
     /* A timeout may only mean a busy host. Until this proxy has registered, the others cannot reach its clients. */
     if (!status->timed_out) kw_families_unreachable(sync->families);
@@ -457,6 +458,10 @@ struct kw_meta_client *kw_meta_sync_client(const struct kw_meta_sync *sync) {
     return sync->client;
 }
 
+struct kw_meta_watch *kw_meta_sync_watch(const struct kw_meta_sync *sync) {
+    return sync->watch;
+}
+
 void kw_meta_sync_print(struct kw_meta_sync *sync, struct kw_str *out) {
     kw_str_printf(out, "meta_configured:%d\r\n", sync != NULL);
     if (!sync) return;
@@ -482,7 +487,7 @@ void kw_meta_sync_print(struct kw_meta_sync *sync, struct kw_str *out) {
 int kw_meta_sync_start(struct kw_meta_sync **out, uv_loop_t *loop, const struct kw_meta_sync_options *opts) {
     const char *colon = strrchr(opts->address, ':');
     bool is_wildcard = colon && kw_bind_is_wildcard(opts->address, (size_t)(colon - opts->address));
-    struct kw_meta_client_identity identity = {
+    struct kw_meta_identity identity = {
         .id = opts->id,
         .address = is_wildcard ? colon : opts->address,
         .version = KW_VERSION,
@@ -502,24 +507,25 @@ int kw_meta_sync_start(struct kw_meta_sync **out, uv_loop_t *loop, const struct 
     sync->on_question = opts->on_question;
     sync->id = kw_strdup(opts->id);
     sync->overrides = kw_overrides_new(opts->cfg);
-    struct kw_meta_client_options options = {
-        .nodes = opts->nodes,
-        .secret = opts->secret,
+    struct kw_meta_watch_options options = {
+        .client = {.nodes = opts->nodes,
+                   .connection = {.mode = KW_META_ANY_NODE, .secret = opts->secret},
+                   .on_link = on_link,
+                   .on_status = on_status,
+                   .on_push = on_push,
+                   .ctx = sync},
         .identity = &identity,
         .on_map = on_map,
-        .on_link = on_link,
-        .on_status = on_status,
-        .on_push = on_push,
-        .ctx = sync,
     };
     kw_meta_guard_set(opts->has_seeds ? KW_META_GUARD_UNDECIDED : KW_META_GUARD_ON);
-    int err = kw_meta_client_new(&sync->client, loop, &options);
+    int err = kw_meta_watch_new(&sync->watch, loop, &options);
     if (err) {
         kw_overrides_free(sync->overrides);
         kw_free(sync->id);
         kw_free(sync);
         return err;
     }
+    sync->client = kw_meta_watch_client(sync->watch);
     sync->flush = kw_flush_new(loop, opts->server, sync->client, sync->id);
     sync->families = kw_family_sync_new(loop, sync->client, opts->server, sync->id, &opts->families);
     uv_timer_init(loop, &sync->fence_timer);
@@ -560,5 +566,5 @@ void kw_meta_sync_close(struct kw_meta_sync *sync, void (*closed)(void *ctx), vo
     sync->closed = closed;
     sync->closed_ctx = ctx;
     kw_family_sync_stop(sync->families);
-    kw_meta_client_close(sync->client, on_closed, sync);
+    kw_meta_watch_close(sync->watch, on_closed, sync);
 }

@@ -10,7 +10,7 @@
 
 #include "base/str.h"
 #include "proxy/families/sync.h"
-#include "raft/client/meta_client.h"
+#include "raft/client/meta_watch.h"
 
 struct kw_meta_sync;
 struct kw_discovery;
@@ -49,8 +49,9 @@ int kw_meta_sync_start(struct kw_meta_sync **out, uv_loop_t *loop, const struct 
  */
 void kw_meta_sync_record_durable(struct kw_meta_sync *sync);
 
-/* Returns the client, for sending commands. Borrowed. Main thread. */
+/* Return the client, for sending commands, and its watch. Borrowed. Main thread. */
 struct kw_meta_client *kw_meta_sync_client(const struct kw_meta_sync *sync);
+struct kw_meta_watch *kw_meta_sync_watch(const struct kw_meta_sync *sync);
 
 /* The size, with the NUL, of a random ID for KEYWAY ID, which makes a write safe to retry. */
 enum { KW_REQUEST_ID_TEXT = 33 };

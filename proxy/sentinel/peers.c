@@ -248,7 +248,8 @@ static void read_registry(struct kw_sentinel_peers *peers) {
     struct kw_meta_sync *sync = peers->server->meta_sync;
     if (!sync || peers->configured[0] || peers->reading_registry || kw_clock_ms() < peers->registry_due_ms) return;
     peers->registry_due_ms = kw_clock_ms() + REGISTRY_MS;
-    peers->reading_registry = kw_meta_client_poll(kw_meta_sync_client(sync), on_registry, peers, "KEYWAY PROXIES") == 0;
+    peers->reading_registry =
+        kw_meta_client_command(kw_meta_sync_client(sync), on_registry, peers, "KEYWAY PROXIES") == 0;
 }
 
 static void apply_password(struct kw_sentinel_peers *peers) {

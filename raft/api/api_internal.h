@@ -54,7 +54,7 @@ void kw_api_watchers_free(struct kw_api_watchers *watchers);
 void kw_api_watch_heartbeat(struct kw_api *api);          /* sends a heartbeat to all watchers */
 void kw_api_watch_role(struct kw_api *api);               /* sends one if the leader has changed */
 void kw_api_watch_resume(struct kw_api_session *session); /* after a long reply */
-void kw_api_watch_leader(struct kw_api_session *session); /* reports the leader now and on each change */
+void kw_api_watch_leader(struct kw_api_call *call);       /* replies with the node ID, and sends only heartbeats */
 kw_lock_event_fn kw_api_lock_event;
 
 #endif

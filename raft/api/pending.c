@@ -15,7 +15,7 @@
 
 /*
  * ---- tagged connections
- * Tagged connections multiplex the requests of many clients. Each proxy worker uses one (raft/client/leader_client.h).
+ * Tagged connections multiplex the requests of many clients. Each proxy worker uses one (raft/client/meta_client.h).
  *
  * After KEYWAY TAGGED, each request starts with a numeric tag chosen by the peer. Each reply is [tag, reply] and is
  * sent as soon as it is ready, so a client that waits for a lock does not block others. A tag without a command reports
@@ -88,13 +88,10 @@ bool kw_api_tag_parse(struct kw_api_session *session, const struct kw_arg *argv,
 void kw_api_tagged(struct kw_api_call *call) {
     struct kw_api_session *session = call->session;
     KW_ASSERT(!session->head && !session->tagged);
-    kw_str_resp_int(call->out, call->api->options.settings->id);
-    kw_api_reply(session, call->out);
-    kw_str_clear(call->out); /* already sent, without a tag */
+    kw_api_watch_leader(call); /* its reply has no tag */
     if (session->closing) return;
     session->tag_seed = kw_hash64(call->args[0].data, call->args[0].len, 0);
     session->tagged = true;
-    kw_api_watch_leader(session);
 }
 
 /* ---- pending replies */

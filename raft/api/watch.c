@@ -390,17 +390,26 @@ static void push_heartbeat(struct kw_api_session *session) {
     kw_chunk_unref(alive);
 }
 
-void kw_api_watch_leader(struct kw_api_session *session) {
+void kw_api_watch_leader(struct kw_api_call *call) {
+    struct kw_api_session *session = call->session;
+    kw_str_resp_int(call->out, call->api->options.settings->id);
+    kw_api_reply(session, call->out);
+    kw_str_clear(call->out); /* already queued, ahead of the pushes */
+    if (session->closing) return;
     session->watch.leader_only = true;
     watch_start(session);
     push_heartbeat(session);
 }
 
-/* WATCH [VERSION v] */
+/* WATCH [VERSION v | LEADER] */
 void kw_api_watch(struct kw_api_call *call) {
     struct kw_api_session *session = call->session;
     KW_ASSERT(!session->head && !session->tagged);
     uint64_t version = 0;
+    if (call->arg_count == 1 && kw_arg_is(&call->args[0], "leader")) {
+        kw_api_watch_leader(call);
+        return;
+    }
     if (call->arg_count != 0 && !(call->arg_count == 2 && kw_arg_is(&call->args[0], "version"))) {
         kw_api_syntax_error(call);
         return;
@@ -416,6 +425,7 @@ void kw_api_watch(struct kw_api_call *call) {
     kw_api_reply(session, call->out);
     kw_str_clear(call->out); /* already queued, ahead of the pushes */
     if (session->closing) return;
+    session->watch.leader_only = false;
     watch_start(session);
     push_map(session);
     push_heartbeat(session);

@@ -1,779 +1,630 @@
 /*
- * The connection state machine of a metadata client:
+ * Tracks the calls of a metadata client. A call gets a tag and is written to the current node at the end of the loop
+ * iteration. When the reply for that tag arrives, the callback runs and the call is freed.
  *
- *   WAITING --timer--> CONNECTING --open--> GREETING (HELLO 3, WATCH) --both OK--> FOLLOWING
+ * Every node that is up reports the leader in its heartbeats. The highest term wins, because a frozen or partitioned
+ * leader does not know its successor. When the current node changes, the calls that were sent are in doubt. They are
+ * resent in order if that is safe, and otherwise fail. With KW_META_LEADER, they first wait until the leader has passed
+ * a probe that needs a quorum.
  *
- * A connection error, a wrong secret, a heartbeat timeout or an invalid map leads back to WAITING for the next node,
- * with backoff from 50 ms to 1 s. One timer serves all deadlines.
- *
- * After a NOTLEADER reply, usually to a registration, the client switches to the leader once no replies are
- * outstanding. Switches are rate-limited and an unreachable address is avoided for a while, which prevents redirect
- * loops. The client also leaves a node that has no leader or whose heartbeats are overdue.
- *
- * The connection uses RESP3 to tell pushes from replies. Replies are converted for callers that want RESP2.
+ * Cancellation can race with a grant, so a canceled call is kept until the service acknowledges the cancellation. If
+ * the lock was granted first, the call is resent and canceled immediately, which releases the lock.
  */
 #include "raft/client/meta_client.h"
 
 #include <stdio.h>
 #include <string.h>
+#include <sys/queue.h>
 
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/clock.h"
 #include "base/error.h"
-#include "base/log.h"
-#include "base/net/backoff.h"
 #include "base/resp/reader.h"
-#include "cluster/topology/lease.h"
-#include "raft/client/meta_calls.h"
-#include "raft/client/meta_link.h"
+#include "base/table.h"
 
 enum {
-    BACKOFF_MIN_MS = 50,
-    BACKOFF_MAX_MS = 1000,
-    CONNECT_TIMEOUT_MS = 1000,
-    ALIVE_TIMEOUT_MS = 3000,
-    REGISTER_MS = 5000,
+    RETRY_MS = 10, /* timer interval while calls wait to be sent */
+    TICK_MS = 250, /* longest timer interval */
     REQUEST_TIMEOUT_MS = 5000,
-    RETRY_REGISTER_MS = 1000,     /* after a failed registration */
-    NEW_LEADER_REGISTER_MS = 100, /* delay before registering with a new leader */
-    RECHECK_MS = 10,              /* grace period to read buffered input, in case this process was paused */
-    STABLE_MS = 1000,             /* a shorter connection does not reset the backoff */
-    SWITCH_INTERVAL_MS = 1000,    /* more frequent switches back off */
-    SWITCH_DRAIN_MS = 1000,       /* wait for outstanding replies before a switch */
-    LEADERLESS_MIN_MS = 2000,     /* time before leaving a node that has no leader */
-    LEADERLESS_MAX_MS = 16000,    /* upper bound as that time doubles */
-    STALLED_MS = 10 * 1000,       /* time past a deadline before disconnecting */
-    LEAVE_MS = 300,
-    REDIRECTS_MAX = 3, /* per command */
-    ARG_OVERHEAD = 16, /* bytes that each argument counts toward the size limit */
+    CANCEL_TIMEOUT_MS = 30 * 1000, /* how long a canceled call is tracked */
+    FAREWELL_MS = 300,
+    REDIRECT_MS = 500,     /* how long a redirected call waits for the leader to become the current node */
+    REDIRECTS_MAX = 3,     /* per call */
+    ATTEMPT_MIN_MS = 100,  /* a shorter wait for a reply would only leave the call in doubt */
+    CONNECT_MAX_MS = 1000, /* KW_META_SEQUENTIAL */
 };
 
-enum state { WAITING, CONNECTING, GREETING, FOLLOWING, LEAVING, CLOSED };
+struct kw_meta_call {
+    struct kw_table_node node;
+    TAILQ_ENTRY(kw_meta_call) entry;
+    uint64_t tag;
+    uint64_t due_ms;   /* deadline; 0: it was aborted, and the timer fails it */
+    uint64_t until_ms; /* end of the command's wait; 0: it does not wait */
+    unsigned timeout_ms, block_ms;
+    unsigned redirects; /* NOTLEADER replies so far */
+    int resp;
+    bool grants, any_reply, at_most_once, internal;
+    bool sent;     /* to the current node */
+    bool in_doubt; /* an earlier attempt may have run */
+    bool canceled; /* waiting for the service to acknowledge the cancellation */
+    bool granted;  /* the lock was granted before that acknowledgment */
+    kw_meta_client_reply_fn *fn;
+    bool (*leader_fn)(void *ctx, const char *reply, size_t len); /* replaces `fn` with KW_META_LEADER */
+    void *ctx;
+    struct kw_str frame;     /* owned; RESP, without the wait argument */
+    size_t argc;             /* including the wait argument */
+    size_t args_at, wait_at; /* offsets of the first argument and of the wait argument */
+};
 
 struct kw_meta_client {
-    uv_loop_t *loop;
-    struct kw_meta_client_options opts;        /* its strings are not used */
-    char *secret;                              /* owned; may be NULL */
-    char *id, *address, *proxy_version, *user; /* owned; id is NULL if it does not register */
-    unsigned workers, sentinel_port, durable;
-    uint64_t client_id_base;
-    char *settings; /* owned; report on cluster-wide settings, or NULL */
-    struct kw_meta_nodes nodes;
-    struct kw_meta_calls calls;
+    struct kw_meta_client_options opts; /* its strings are not used */
+    enum kw_meta_mode mode;
     uv_timer_t timer;
-    struct kw_meta_link *link; /* owned; may be NULL */
-    enum state state;
-    uint64_t due_ms;      /* WAITING: next attempt; CONNECTING, GREETING, LEAVING: deadline */
-    uint64_t up_since_ms; /* FOLLOWING */
-    uint64_t pushed_ms;   /* FOLLOWING: time of the last push */
-    bool idle;            /* idle_deadline_ms() has passed once; the next check is final */
-    uint64_t register_due_ms;
-    bool register_sent, status_sent, registered;
-    bool draining, register_stale; /* a registration was due while one was in flight */
-    uint64_t leaderless_due_ms;    /* 0 while the node has a leader */
-    struct kw_backoff leaderless;
-    int switch_to; /* node index; -1 if no switch is planned */
-    uint64_t switch_due_ms, switched_ms;
-    struct kw_backoff switch_backoff;
-    bool switch_hinted, hinted; /* the planned switch, or the current attempt, follows a redirect */
-    unsigned attempts, failures;
-    struct kw_backoff rounds; /* advances once per round through all nodes */
-    bool reported_down, was_followed;
-    uint64_t rewatched_ms;
-    struct kw_map *map; /* reference; NULL: none yet */
+    uint64_t timer_due_ms; /* UINT64_MAX if it is not armed */
+    uv_prepare_t flush;
+    /* Nodes */
+    struct kw_meta_nodes nodes;
+    struct kw_meta_node *current; /* gets the calls; may be NULL */
+    uint64_t leader_id;           /* newest reported; 0: none yet */
+    unsigned next_node;           /* KW_META_SEQUENTIAL: the next one to try */
     struct kw_meta_client_status status;
+    bool down; /* all nodes have failed, and that was reported */
+    /* Calls */
+    struct kw_table calls;            /* by tag */
+    TAILQ_HEAD(, kw_meta_call) order; /* in submission order */
+    unsigned unsent, canceled;
+    size_t bytes;                 /* of their frames */
+    uint64_t tag;                 /* last tag assigned */
+    bool ready;                   /* there is a current node, and it needs no probe */
+    uint64_t probe;               /* tag of the quorum probe in flight; 0: none */
+    uint64_t retry_ms;            /* time of the next probe, or at which redirected calls are resent */
+    kw_leader_event_fn *on_event; /* NULL: not subscribed */
+    void *event_ctx;
+    bool closing;
     void (*closed)(void *ctx);
-    void *closed_ctx;
 };
 
-static void fail_connection(struct kw_meta_client *c, int err, const char *why);
-static void retry_later(struct kw_meta_client *c, int err, const char *why);
-static void begin_attempt(struct kw_meta_client *c);
-static void on_timer(uv_timer_t *timer);
-
-/* Adds jitter so that clients do not all connect at once. */
-static uint64_t jittered(unsigned ms) {
-    return kw_backoff_jitter(ms, kw_clock_us());
+static struct kw_meta_client *client_of(const struct kw_meta_node *node) {
+    return KW_CONTAINER_OF(node->nodes, struct kw_meta_client, nodes);
 }
-
-static void notify_status(struct kw_meta_client *c) {
-    if (c->opts.on_status && c->state != LEAVING) c->opts.on_status(c->opts.ctx, &c->status);
-}
-
-/* ---- timer ---- */
 
 static uint64_t earlier(uint64_t a, uint64_t b) {
     return a < b ? a : b;
 }
 
-/* Returns when the node becomes overdue or, if it already is, when it is considered dead. */
-static uint64_t idle_deadline_ms(const struct kw_meta_client *c) {
-    return c->pushed_ms + (c->status.overdue ? c->opts.alive_timeout_ms : c->opts.overdue_ms);
-}
+static void on_timer(uv_timer_t *timer);
 
-static uint64_t next_due(const struct kw_meta_client *c) {
-    uint64_t due = kw_meta_calls_due_ms(&c->calls);
-    if (c->state != FOLLOWING) return earlier(due, c->due_ms);
-    due = earlier(due, idle_deadline_ms(c) + (c->idle ? RECHECK_MS : 0));
-    due = earlier(due, c->register_due_ms);
-    const struct kw_meta_call *oldest = TAILQ_FIRST(&c->calls.sent);
-    if (oldest) due = earlier(due, oldest->deadline_ms + STALLED_MS);
-    if (c->leaderless_due_ms) due = earlier(due, c->leaderless_due_ms);
-    if (c->switch_to >= 0) {
-        uint64_t now = kw_clock_ms();
-        due = earlier(due, now < c->switch_due_ms ? c->switch_due_ms : c->switch_due_ms + SWITCH_DRAIN_MS);
-    }
-    return due;
-}
-
-static void arm_timer(struct kw_meta_client *c) {
-    if (c->state == CLOSED) return;
-    uint64_t now = kw_clock_ms(), due = next_due(c);
-    uv_update_time(c->loop);
-    uv_timer_start(&c->timer, on_timer, due > now ? due - now : 0, 0);
+/* Makes the timer fire by `due_ms`, or sooner if the nodes or the unsent calls need it. */
+static void arm_timer(struct kw_meta_client *client, uint64_t due_ms) {
+    uint64_t now = kw_clock_ms();
+    due_ms = earlier(due_ms, now + (client->unsent ? RETRY_MS : TICK_MS));
+    due_ms = earlier(due_ms, kw_meta_nodes_due_ms(&client->nodes));
+    if (client->timer_due_ms <= due_ms) return;
+    client->timer_due_ms = due_ms;
+    uv_update_time(client->timer.loop);
+    uv_timer_start(&client->timer, on_timer, due_ms > now ? due_ms - now : 0, 0);
 }
 
 /* ---- sending ---- */
 
-/* The caller appends the command to `frame`. */
-static struct kw_meta_call *new_call(const struct kw_meta_client *c, enum kw_meta_call_kind kind) {
-    struct kw_meta_call *call = kw_calloc(1, sizeof(*call));
-    call->kind = kind;
-    call->deadline_ms = kw_clock_ms() + c->opts.request_timeout_ms;
+/* Sends the call if it waits to be sent and the current node can take it. */
+static void send_call(struct kw_meta_client *client, struct kw_meta_call *call) {
+    if (call->sent || !call->due_ms || !client->ready) return;
+    uint64_t now = kw_clock_ms();
+    if (call->redirects && now < client->retry_ms) return;
+    struct kw_str *out = kw_meta_node_command(client->current, call->tag, call->argc);
+    size_t head = call->until_ms ? call->wait_at : call->frame.len;
+    kw_str_append(out, call->frame.data + call->args_at, head - call->args_at);
+    if (call->until_ms) {
+        /* Send at least 1, because 0 would make the command nonblocking. */
+        kw_str_resp_count(out, call->until_ms > now ? call->until_ms - now : 1);
+        kw_str_append(out, call->frame.data + head, call->frame.len - head);
+    }
+    KW_ASSERT(client->unsent > 0);
+    call->sent = true;
+    client->unsent--;
+    if (call->canceled) {
+        kw_meta_node_command(client->current, call->tag, 0);
+    } else if (client->mode == KW_META_LEADER) {
+        call->due_ms = (call->until_ms > now ? call->until_ms : now) + call->timeout_ms;
+    } else if (client->mode == KW_META_SEQUENTIAL) {
+        uint64_t left_ms = call->due_ms > now + ATTEMPT_MIN_MS ? call->due_ms - now : ATTEMPT_MIN_MS;
+        if (!call->at_most_once) left_ms = earlier(left_ms, call->timeout_ms / 2); /* leaves time for another node */
+        kw_meta_node_expect_reply(client->current, left_ms + call->block_ms);
+    }
+}
+
+static void send_all(struct kw_meta_client *client) {
+    for (struct kw_meta_call *call = TAILQ_FIRST(&client->order); call && client->unsent && client->ready;
+         call = TAILQ_NEXT(call, entry))
+        send_call(client, call);
+}
+
+/* Fills in the rest of a new call, and sends it if possible. */
+static struct kw_meta_call *add_call(struct kw_meta_client *client, const struct kw_meta_call *fields) {
+    struct kw_meta_call *call = kw_malloc(sizeof(*call));
+    *call = *fields;
+    call->tag = ++client->tag;
+    call->due_ms = kw_clock_ms() + call->timeout_ms;
+    kw_table_add(&client->calls, &call->node, &call->tag, sizeof(call->tag));
+    TAILQ_INSERT_TAIL(&client->order, call, entry);
+    client->unsent++;
+    client->bytes += call->frame.len;
+    send_call(client, call);
+    arm_timer(client, client->mode == KW_META_SEQUENTIAL ? 0 : UINT64_MAX); /* the timer picks a node to try */
     return call;
 }
 
-static int send_call(struct kw_meta_client *c, struct kw_meta_call *call) {
-    int err = kw_meta_link_send(c->link, call->frame.data, call->frame.len);
-    if (err == 0) TAILQ_INSERT_TAIL(&c->calls.sent, call, entry);
-    return err;
+static void remove_call(struct kw_meta_client *client, struct kw_meta_call *call) {
+    KW_ASSERT((call->sent || client->unsent > 0) && (!call->canceled || client->canceled > 0));
+    kw_table_remove(&client->calls, &call->node);
+    TAILQ_REMOVE(&client->order, call, entry);
+    if (!call->sent) client->unsent--;
+    if (call->canceled) client->canceled--;
+    client->bytes -= call->frame.len;
+    kw_str_deinit(&call->frame);
+    kw_free(call);
 }
 
-/* Sends an internal command. Errors are ignored, because the heartbeat timeout detects a stalled node. */
-KW_PRINTF(3, 4)
-static void send_internal(struct kw_meta_client *c, enum kw_meta_call_kind kind, const char *format, ...) {
-    struct kw_meta_call *call = new_call(c, kind);
-    va_list values;
-    va_start(values, format);
-    kw_resp_command_vstart(&call->frame, 0, format, values);
-    va_end(values);
-    if (send_call(c, call) != 0) kw_meta_call_finish(&c->calls, call, KW_ELIMIT, NULL, 0);
+/* Takes a call back from the current node. If it may have run and must not run twice, aborts it. */
+static void requeue(struct kw_meta_client *client, struct kw_meta_call *call, bool doubt) {
+    if (!call->sent) return;
+    call->sent = false;
+    client->unsent++;
+    call->in_doubt = call->in_doubt || doubt;
+    if (call->in_doubt && call->at_most_once) call->due_ms = 0;
+    if (!call->canceled) call->due_ms = earlier(call->due_ms, kw_clock_ms() + call->timeout_ms);
 }
 
-static void send_watch(struct kw_meta_client *c, bool full_map) {
-    /* After an outage, versions may not be comparable: the service may have been restored from a backup. */
-    unsigned long long held = !full_map && !c->reported_down && c->map ? c->map->version : 0;
-    send_internal(c, KW_META_CALL_WATCH, held ? "KEYWAY WATCH VERSION %llu" : "KEYWAY WATCH", held);
+/* Checks that the leader has a quorum. One probe serves all waiting calls. */
+static void send_probe(struct kw_meta_client *client) {
+    const struct kw_arg argv[] = {{"LOCK", 4}, {"CHECK", 5}, {"-", 1}, {"OWNER", 5}, {"-", 1}};
+    client->probe = ++client->tag;
+    kw_resp_args(kw_meta_node_command(client->current, client->probe, KW_ARRAY_LEN(argv)), argv, KW_ARRAY_LEN(argv));
 }
 
-static void send_register(struct kw_meta_client *c) {
-    char address[KW_META_CLIENT_ADDRESS_SIZE + 16], host[64] = "";
-    c->register_stale = c->register_sent;
-    if (!c->id || c->register_sent) return;
-    if (c->address[0] == ':') kw_meta_link_local_host(c->link, host, sizeof(host));
-    snprintf(address, sizeof(address), strchr(host, ':') ? "[%s]%s" : "%s%s", host, c->address);
-    c->register_sent = true;
-    struct kw_str report = {0};
-    if (c->draining) kw_str_append_text(&report, "draining;");
-    if (c->sentinel_port) kw_str_printf(&report, "sentinel %u;", c->sentinel_port);
-    if (c->durable) kw_str_printf(&report, "replicas %u;", c->durable);
-    if (c->user) kw_str_printf(&report, "user %s;", c->user);
-    if (c->client_id_base) kw_str_printf(&report, "clients %llu;", (unsigned long long)c->client_id_base);
-    if (c->settings) kw_str_append_text(&report, c->settings);
-    send_internal(c, KW_META_CALL_REGISTER,
-                  report.len ? "KEYWAY PROXY REGISTER %s %s %s %u %llu %s" : "KEYWAY PROXY REGISTER %s %s %s %u %llu",
-                  c->id, address, c->proxy_version, c->workers, (unsigned long long)c->status.map_version, report.data);
-    kw_str_deinit(&report);
+static void schedule_probe(struct kw_meta_client *client) {
+    client->ready = false;
+    client->retry_ms = kw_clock_ms() + RETRY_MS;
+    arm_timer(client, client->retry_ms);
 }
 
-static void send_heartbeat(struct kw_meta_client *c) {
-    c->register_due_ms = kw_clock_ms() + c->opts.register_ms;
-    send_register(c);
-    if (!c->status_sent) send_internal(c, KW_META_CALL_STATUS, "KEYWAY STATUS");
-    c->status_sent = true;
+static void send_subscribe(struct kw_meta_client *client) {
+    const struct kw_arg argv[] = {{"KEYWAY", 6}, {"EVENTS", 6}};
+    if (client->on_event) kw_resp_args(kw_meta_node_command(client->current, ++client->tag, 2), argv, 2);
 }
 
-/* Sends the queued calls, unless a switch is planned. */
-static void flush(struct kw_meta_client *c) {
-    struct kw_meta_call *call;
-    while (c->state == FOLLOWING && c->switch_to < 0 && (call = kw_meta_calls_pop(&c->calls.waiting))) {
-        int err = send_call(c, call);
-        if (err != 0) kw_meta_call_finish(&c->calls, call, err, NULL, 0);
+/* ---- outcomes ---- */
+
+/* Tells the caller that there will be no reply. `err` applies only if the command may have run. */
+static void report_failure(const struct kw_meta_call *call, int err) {
+    static const char doubt[] = "-INDOUBT the metadata service did not respond in time, so the command may or may not "
+                                "have been applied. It is safe to retry with the same REQ\r\n";
+    static const char none[] =
+        "-NOQUORUM the metadata service has no reachable leader. No changes were made. Try again later\r\n";
+    bool may_have_run = call->sent || call->in_doubt;
+    const char *reply = may_have_run ? doubt : none;
+    if (call->fn) call->fn(call->ctx, may_have_run ? err : KW_EUNREACHABLE, NULL, 0);
+    if (call->leader_fn) call->leader_fn(call->ctx, reply, strlen(reply));
+}
+
+/* Returns true if the reply may grant a lock: a token, or any success reply to a lock library. */
+static bool is_grant(const struct kw_meta_call *call, const char *reply) {
+    return call->grants && (call->any_reply ? reply[0] != '-' : reply[0] == ':' && reply[1] != '0');
+}
+
+/* Also drops the calls that have failed. One that may still be granted a lock is tracked until that is released. */
+void kw_leader_cancel(struct kw_meta_client *client, struct kw_meta_call *call) {
+    if (!call->grants || (!call->sent && !call->in_doubt)) {
+        remove_call(client, call);
+        return;
     }
-}
-
-/* ---- switching to the leader ---- */
-
-/* Plans a switch to the node at `index`. Returns true if a switch will happen. */
-static bool plan_switch(struct kw_meta_client *c, int index, bool hinted) {
-    uint64_t now = kw_clock_ms();
-    if (index < 0 || (unsigned)index == c->nodes.current || kw_meta_nodes_avoided(&c->nodes, (unsigned)index, now)) {
-        return false;
-    }
-    if (c->switch_to >= 0) return true; /* if that is the wrong node, it will redirect again */
-    c->switch_to = index;
-    c->switch_hinted = hinted;
-    c->switch_due_ms = now;
-    if (now - c->switched_ms < SWITCH_INTERVAL_MS) {
-        c->switch_due_ms = now + kw_backoff_next(&c->switch_backoff, kw_clock_us());
+    client->canceled += !call->canceled;
+    call->canceled = true;
+    call->due_ms = kw_clock_ms() + CANCEL_TIMEOUT_MS;
+    if (call->sent) {
+        kw_meta_node_command(client->current, call->tag, 0);
     } else {
-        kw_backoff_reset(&c->switch_backoff);
+        send_call(client, call);
     }
+}
+
+static void on_canceled_reply(struct kw_meta_client *client, struct kw_meta_call *call, const char *reply, size_t len) {
+    if (!kw_arg_equals((struct kw_arg){reply, len}, "+LEFT\r\n")) {
+        call->granted = is_grant(call, reply);
+    } else if (call->granted) {
+        call->granted = false;
+        requeue(client, call, true);
+        send_call(client, call);
+    } else {
+        remove_call(client, call);
+    }
+}
+
+static void complete_call(struct kw_meta_client *client, struct kw_meta_call *call, const char *reply, size_t len) {
+    struct kw_str text = {0};
+    bool convert = call->resp == 2 && client->mode != KW_META_SEQUENTIAL && kw_meta_to_resp2(&text, reply, len) == 0;
+    bool granted = is_grant(call, reply);
+    struct kw_arg value = convert ? (struct kw_arg){text.data, text.len} : (struct kw_arg){reply, len};
+    if (call->fn) call->fn(call->ctx, 0, value.data, value.len);
+    bool delivered = !call->leader_fn || call->leader_fn(call->ctx, value.data, value.len);
+    kw_str_deinit(&text);
+    if (delivered || !granted) {
+        remove_call(client, call);
+        return;
+    }
+    requeue(client, call, true);
+    kw_leader_cancel(client, call);
+}
+
+/* Returns true if the call will be retried after a reply for which kw_meta_rejection() has returned `code`. */
+static bool retry_call(struct kw_meta_client *client, struct kw_meta_call *call, int code, struct kw_arg reply) {
+    struct kw_arg address, text = kw_meta_error_text(reply.data, reply.len);
+    bool redirected = kw_meta_is_notleader(reply.data, reply.len, &address) && !client->nodes.opts.proxies;
+    struct kw_meta_node *leader = redirected ? kw_meta_nodes_learn(&client->nodes, address) : NULL;
+    char why[KW_META_WHY_SIZE];
+    switch (client->mode) {
+    case KW_META_ANY_NODE:
+        if (!leader || leader->failed || call->internal || call->redirects == REDIRECTS_MAX) return false;
+        requeue(client, call, false);
+        call->redirects++;
+        client->retry_ms = kw_clock_ms() + REDIRECT_MS;
+        break;
+    case KW_META_LEADER:
+        if (code == KW_ELIMIT) return false;
+        requeue(client, call, code == KW_EINDOUBT);
+        schedule_probe(client);
+        break;
+    case KW_META_SEQUENTIAL:
+        requeue(client, call, code == KW_EINDOUBT);
+        snprintf(why, sizeof(why), "%.*s", (int)text.len, text.data);
+        kw_meta_node_fail(client->current, code, why);
+        client->nodes.wanted = leader;
+        break;
+    }
+    arm_timer(client, UINT64_MAX);
     return true;
 }
 
-static bool plan_redirect(struct kw_meta_client *c, const struct kw_arg *address) {
-    return plan_switch(c, kw_meta_nodes_learn(&c->nodes, address->data, address->len), true);
-}
-
-static void drop_link(struct kw_meta_client *c) {
-    if (c->link) kw_meta_link_close(c->link);
-    c->link = NULL;
-    c->status.up = false;
-    c->register_sent = c->status_sent = c->registered = false;
-    c->switch_to = -1;
-    kw_meta_calls_lost(&c->calls);
-}
-
-static void switch_if_due(struct kw_meta_client *c) {
-    if (c->state != FOLLOWING || c->switch_to < 0) return;
-    uint64_t now = kw_clock_ms();
-    if (now < c->switch_due_ms) return;
-    if (kw_meta_calls_awaited(&c->calls) && now < c->switch_due_ms + SWITCH_DRAIN_MS) return;
-    unsigned to = (unsigned)c->switch_to;
-    c->switched_ms = now;
-    c->state = WAITING;
-    drop_link(c);
-    c->nodes.current = to;
-    c->hinted = c->switch_hinted;
-    c->failures = 0;
-    begin_attempt(c);
-}
-
-/* ---- input ---- */
-
-static void install_map(struct kw_meta_client *c, struct kw_map *map) {
-    kw_map_unref(c->map);
-    c->map = map;
-    c->status.map_version = map->version;
-    notify_status(c);
-    c->opts.on_map(c->opts.ctx, map);
-}
-
-/* Requests the full map after a diff failed to apply. Disconnects if that happens repeatedly. */
-static void request_full_map(struct kw_meta_client *c) {
-    uint64_t now = kw_clock_ms();
-    if (c->rewatched_ms != 0 && now - c->rewatched_ms < STABLE_MS) {
-        fail_connection(c, KW_EPROTOCOL, "received slot map updates that cannot be applied");
+/* Replies from a former node are ignored, because its calls are resent to the current one. */
+static void on_reply(struct kw_meta_node *node, uint64_t tag, const char *reply, size_t len) {
+    struct kw_meta_client *client = client_of(node);
+    if (node != client->current) return;
+    int code = reply ? kw_meta_rejection(reply, len) : 0;
+    struct kw_table_node *found = kw_table_find(&client->calls, &tag, sizeof(tag));
+    struct kw_meta_call *call = found ? KW_CONTAINER_OF(found, struct kw_meta_call, node) : NULL;
+    if (client->probe && tag == client->probe) {
+        client->probe = 0;
+        client->ready = code != KW_ENOTLEADER && code != KW_ECLOSED;
+        if (!client->ready) schedule_probe(client);
+        if (client->ready) send_subscribe(client);
+        send_all(client);
+    } else if (!call || !call->sent || (code && retry_call(client, call, code, (struct kw_arg){reply, len}))) {
         return;
-    }
-    c->rewatched_ms = now;
-    send_watch(c, true);
-}
-
-static void on_map_push(struct kw_meta_client *c, const struct kw_meta_push *push) {
-    struct kw_map *map = NULL;
-    int err;
-    if (push->kind == KW_META_PUSH_MAP) {
-        err = kw_map_decode(&map, push->bytes.data, push->bytes.len);
-    } else {
-        err = c->map ? kw_map_patch(&map, c->map, push->bytes.data, push->bytes.len) : KW_EINVALID;
-        if (err != 0) {
-            kw_log(KW_LOG_VERBOSE, "metadata node %s: Cannot apply the slot map update to version %llu: %s.",
-                   c->status.node, (unsigned long long)push->number, kw_error_text(err));
-            request_full_map(c);
-            return;
-        }
-    }
-    if (err != 0) {
-        fail_connection(c, err, "received an invalid slot map");
-        return;
-    }
-    install_map(c, map);
-}
-
-static void update_leader(struct kw_meta_client *c, const struct kw_meta_push *push) {
-    uint64_t now = kw_clock_ms();
-    struct kw_meta_client_status *status = &c->status;
-    if (status->overdue && !c->switch_hinted) c->switch_to = -1; /* the heartbeat was only late */
-    status->overdue = false;
-    status->applied_index = push->number;
-    if (push->leader_id != status->leader_id && push->leader_id != 0) {
-        /* Register with the new leader soon, with jitter. */
-        c->register_due_ms = earlier(c->register_due_ms, now + jittered(NEW_LEADER_REGISTER_MS));
-    }
-    status->leader_id = push->leader_id;
-    size_t len = push->leader.len < sizeof(status->leader) ? push->leader.len : 0;
-    memcpy(status->leader, push->leader.data, len);
-    status->leader[len] = '\0';
-    if (push->leader_id != 0) {
-        if (len > 0) kw_meta_nodes_learn(&c->nodes, status->leader, len);
-        c->leaderless_due_ms = 0;
-        kw_backoff_reset(&c->leaderless);
-    } else if (c->leaderless_due_ms == 0) {
-        c->leaderless_due_ms = now + jittered(kw_backoff_ms(&c->leaderless));
-    }
-}
-
-/* Acts on whatever the latest input has made possible. */
-static void after_input(struct kw_meta_client *c) {
-    switch_if_due(c);
-    flush(c);
-    arm_timer(c);
-}
-
-static void on_push(void *ctx, const struct kw_meta_push *push) {
-    struct kw_meta_client *c = ctx;
-    if (c->state == LEAVING) return;
-    c->idle = false;
-    c->pushed_ms = c->status.last_seen_ms = kw_clock_ms();
-    if (push->kind == KW_META_PUSH_MAP || push->kind == KW_META_PUSH_DIFF) {
-        on_map_push(c, push);
-    } else if (push->kind == KW_META_PUSH_ALIVE) {
-        update_leader(c, push);
-        notify_status(c);
-    } else if (c->opts.on_push) {
-        c->opts.on_push(c->opts.ctx, push);
-    }
-    after_input(c);
-}
-
-static void on_member(void *ctx, const char *address, size_t len) {
-    kw_meta_nodes_member(ctx, address, len);
-}
-
-static void on_status(struct kw_meta_client *c, const char *bytes, size_t len) {
-    c->status_sent = false;
-    /* Updating the list changes node indexes, so skip it while a switch is planned. */
-    if (c->switch_to >= 0 || bytes[0] != '%') return;
-    kw_meta_nodes_members_begin(&c->nodes);
-    kw_meta_members_each(bytes, len, on_member, &c->nodes);
-    kw_meta_nodes_members_end(&c->nodes);
-}
-
-/* Returns the text of an error reply, truncated for logging. */
-static struct kw_arg error_text(const char *bytes, size_t len) {
-    struct kw_arg text = {bytes + 1, 0};
-    while (text.len < 150 && text.len + 1 < len && text.data[text.len] >= ' ') text.len++;
-    return text;
-}
-
-static void on_registered(struct kw_meta_client *c, const char *bytes, size_t len) {
-    struct kw_arg leader;
-    c->register_sent = false;
-    c->registered = bytes[0] != '-';
-    if (c->registered && c->register_stale) send_register(c);
-    if (c->registered) return;
-    c->register_due_ms = earlier(c->register_due_ms, kw_clock_ms() + jittered(RETRY_REGISTER_MS));
-    if (kw_meta_is_notleader(bytes, len, &leader)) {
-        plan_redirect(c, &leader);
-    } else {
-        struct kw_arg text = error_text(bytes, len);
-        kw_log(KW_LOG_VERBOSE, "metadata node %s: Cannot register this proxy: %.*s", c->status.node, (int)text.len,
-               text.data);
-    }
-}
-
-/* Disconnects after an error reply to the greeting, and records the reason. */
-static void on_greeting_error(struct kw_meta_client *c, const char *bytes, size_t len) {
-    char why[KW_META_CLIENT_WHY_SIZE];
-    struct kw_arg text = error_text(bytes, len);
-    bool wrong = kw_resp_is_error(bytes, len, "WRONGPASS"), none = kw_resp_is_error(bytes, len, "NOAUTH");
-    snprintf(why, sizeof(why), "%s%.*s",
-             wrong  ? "the secret was rejected: "
-             : none ? "a secret is required: "
-                    : "",
-             (int)text.len, text.data);
-    c->status.auth_failed = wrong || none;
-    fail_connection(c, KW_EUNREACHABLE, why);
-}
-
-/* While the guard is undecided, the service may turn out to be acceptable, so its rejection is not an outage. */
-static void on_rejected(void *ctx, const char *bytes, size_t len, bool by_guard) {
-    struct kw_meta_client *c = ctx;
-    c->status.last_seen_ms = kw_clock_ms();
-    if (by_guard && kw_meta_guard_get() == KW_META_GUARD_UNDECIDED) {
-        retry_later(c, KW_EUNREACHABLE, "waiting for the Redis nodes to confirm that the cluster is not attached");
-    } else {
-        c->status.empty |= by_guard && kw_resp_is_error(bytes, len, "EMPTY");
-        on_greeting_error(c, bytes, len);
-    }
-    arm_timer(c);
-}
-
-static void on_following(struct kw_meta_client *c) {
-    uint64_t now = kw_clock_ms();
-    c->state = FOLLOWING;
-    c->up_since_ms = now;
-    c->idle = false;
-    c->pushed_ms = now;
-    c->leaderless_due_ms = 0;
-    c->hinted = false;
-    kw_meta_nodes_trust(&c->nodes, c->nodes.current);
-    c->status.up = true;
-    c->status.auth_failed = false;
-    c->status.empty = c->status.timed_out = false;
-    c->status.why[0] = '\0';
-    c->status.reconnects += c->was_followed;
-    c->was_followed = true;
-    c->reported_down = false;
-    send_heartbeat(c);
-    flush(c);
-    notify_status(c);
-    c->opts.on_link(c->opts.ctx, true, &c->status);
-}
-
-/* ---- replies ---- */
-
-/* Returns true if the node rejected the command without running it. */
-static bool is_rejection(const char *bytes, size_t len) {
-    return kw_meta_is_unavailable(bytes, len) || kw_resp_is_error(bytes, len, "BUSY");
-}
-
-static void deliver(struct kw_meta_client *c, struct kw_meta_call *call, const char *bytes, size_t len) {
-    struct kw_str text = {0};
-    struct kw_arg leader;
-    if (call->fn && call->redirects < REDIRECTS_MAX && kw_meta_is_notleader(bytes, len, &leader) &&
-        plan_redirect(c, &leader)) {
-        call->redirects++;
-        TAILQ_INSERT_TAIL(&c->calls.waiting, call, entry);
-        return;
-    }
-    if (call->may_have_run && is_rejection(bytes, len)) {
+    } else if (call->canceled) {
+        if (reply) on_canceled_reply(client, call, reply, len);
+    } else if (!reply || (code && code != KW_EINDOUBT && call->in_doubt)) {
         /* Only this attempt was rejected. An earlier one, whose reply was lost, may have run. */
-        kw_meta_call_finish(&c->calls, call, KW_ELINKLOST, NULL, 0);
-        return;
+        report_failure(call, reply ? KW_ELINKLOST : KW_ELIMIT);
+        requeue(client, call, true);
+        kw_leader_cancel(client, call);
+    } else {
+        complete_call(client, call, reply, len);
     }
-    int err = 0;
-    if (call->resp == 2 && call->fn) {
-        err = kw_meta_to_resp2(&text, bytes, len);
-        bytes = text.data;
-        len = text.len;
-    }
-    kw_meta_call_finish(&c->calls, call, err, bytes, len);
-    kw_str_deinit(&text);
+    if (client->closing) arm_timer(client, 0);
 }
 
-static void close_now(struct kw_meta_client *c);
+static void abort_all(struct kw_meta_client *client) {
+    for (struct kw_meta_call *call = TAILQ_FIRST(&client->order); call; call = TAILQ_NEXT(call, entry))
+        call->due_ms = 0;
+}
 
-static void handle_reply(struct kw_meta_client *c, const char *bytes, size_t len) {
-    struct kw_meta_call *call = kw_meta_calls_pop(&c->calls.sent);
-    if (!call) {
-        fail_connection(c, KW_EPROTOCOL, "received an unexpected reply");
-        return;
-    }
-    if (call->kind == KW_META_CALL_REQUEST) {
-        if (bytes) {
-            deliver(c, call, bytes, len);
-        } else {
-            kw_meta_call_finish(&c->calls, call, KW_ELIMIT, NULL, 0);
+/* Fails the calls that were aborted or have timed out. Returns the earliest deadline of the others. */
+static uint64_t expire_calls(struct kw_meta_client *client, uint64_t now_ms) {
+    uint64_t due_ms = UINT64_MAX;
+    for (struct kw_meta_call *call = TAILQ_FIRST(&client->order), *next; call; call = next) {
+        /* With KW_META_SEQUENTIAL, the connection has the deadline for the reply. */
+        bool exempt = call->sent && call->due_ms && client->mode == KW_META_SEQUENTIAL;
+        bool expired = !exempt && now_ms >= call->due_ms;
+        if (expired && !call->canceled) report_failure(call, call->due_ms ? KW_ETIMEOUT : KW_ELINKLOST);
+        next = TAILQ_NEXT(call, entry); /* only now, because the callback may cancel other calls */
+        if (expired) {
+            (call->canceled ? remove_call : kw_leader_cancel)(client, call);
+        } else if (!exempt) {
+            due_ms = earlier(due_ms, call->due_ms);
         }
-        return;
     }
-    enum kw_meta_call_kind kind = call->kind;
-    kw_meta_call_finish(&c->calls, call, 0, NULL, 0);
-    if (kind == KW_META_CALL_LEAVE) {
-        close_now(c);
-    } else if (c->state == LEAVING) {
-        return;
-    } else if (!bytes) {
-        fail_connection(c, KW_ELIMIT, "received an oversized reply");
-    } else if (kind == KW_META_CALL_WATCH && bytes[0] == '-') {
-        on_greeting_error(c, bytes, len);
-    } else if (kind == KW_META_CALL_WATCH && c->state == GREETING) {
-        on_following(c);
-    } else if (kind == KW_META_CALL_STATUS) {
-        on_status(c, bytes, len);
-    } else if (kind == KW_META_CALL_REGISTER) {
-        on_registered(c, bytes, len);
+    return due_ms;
+}
+
+/* ---- choosing a node ---- */
+
+/* Takes the leader from the heartbeat with the highest term, and connects to it if it is a member that is not known. */
+static void update_leader(struct kw_meta_client *client) {
+    struct kw_meta_nodes *nodes = &client->nodes;
+    const struct kw_meta_node *newest = NULL;
+    for (unsigned i = 0; i < nodes->count; i++) {
+        if (nodes->list[i]->leader_id && (!newest || nodes->list[i]->term > newest->term)) newest = nodes->list[i];
+    }
+    if (!newest) return;
+    if (client->leader_id != newest->leader_id) client->retry_ms = 0;
+    client->leader_id = newest->leader_id;
+    for (unsigned i = 0; i < nodes->count; i++) {
+        if (nodes->list[i]->id == client->leader_id) return;
+    }
+    kw_meta_nodes_learn(nodes, kw_arg_of(newest->leader));
+}
+
+/* Returns a higher number for a better node, or 0 if the node must not get calls. */
+static int rank(const struct kw_meta_client *client, const struct kw_meta_node *node) {
+    if (!node || !node->up) return 0;
+    bool leads = client->leader_id && node->id == client->leader_id;
+    if (client->mode == KW_META_LEADER) return leads ? 1 : 0;
+    if (node->overdue) return 1; /* its host may be down along with a primary, and another node reports the fence */
+    if (!node->leader_id || node->leader_id != client->leader_id) return 2; /* it receives no updates */
+    return leads ? 4 : 3;
+}
+
+static void set_current(struct kw_meta_client *client, struct kw_meta_node *node) {
+    client->current = node;
+    client->ready = node && client->mode != KW_META_LEADER;
+    client->probe = client->retry_ms = 0;
+    for (struct kw_meta_call *call = TAILQ_FIRST(&client->order); call; call = TAILQ_NEXT(call, entry))
+        requeue(client, call, true);
+    client->status.up = node != NULL;
+    if (!node) return;
+    client->down = false;
+    client->status = (struct kw_meta_client_status){.up = true};
+    if (!client->ready) send_probe(client);
+}
+
+static void on_change(struct kw_meta_node *changed) {
+    struct kw_meta_client *client = client_of(changed);
+    struct kw_meta_client_status *status = &client->status;
+    update_leader(client);
+    struct kw_meta_node *best = rank(client, client->current) ? client->current : NULL;
+    for (unsigned i = 0; i < client->nodes.count; i++) {
+        if (rank(client, client->nodes.list[i]) > rank(client, best)) best = client->nodes.list[i];
+    }
+    bool switched = best != client->current;
+    if (switched) set_current(client, best);
+    if (best && (switched || best == changed)) {
+        memcpy(status->node, best->address, sizeof(status->node));
+        snprintf(status->leader, sizeof(status->leader), "%s", best->leader_id ? best->leader : "");
+        status->overdue = best->overdue;
+        status->leader_id = best->leader_id;
+        status->applied_index = best->applied_index;
+        if (switched || !best->overdue) status->last_seen_ms = kw_clock_ms();
+    }
+    if (best && switched && client->opts.on_link) client->opts.on_link(client->opts.ctx, true, status);
+    send_all(client);
+    if ((!best || switched || best == changed) && client->opts.on_status)
+        client->opts.on_status(client->opts.ctx, status);
+    arm_timer(client, UINT64_MAX);
+}
+
+static void on_down(struct kw_meta_node *node, int err, const char *why) {
+    struct kw_meta_client *client = client_of(node);
+    struct kw_meta_client_status *status = &client->status;
+    if (!client->current || client->current == node) {
+        memcpy(status->node, node->address, sizeof(status->node));
+        snprintf(status->why, sizeof(status->why), "%s", why);
+        status->err = err;
+        status->timed_out |= err == KW_ETIMEOUT;
+        status->empty |= err == KW_EUNKNOWN;
+    }
+    client->nodes.wanted = NULL;
+    if (client->mode == KW_META_SEQUENTIAL && err == KW_EINVALID) abort_all(client);
+    on_change(node);
+    arm_timer(client, 0);
+}
+
+static void on_push(struct kw_meta_node *node, const struct kw_meta_push *push) {
+    struct kw_meta_client *client = client_of(node);
+    if (node != client->current) return;
+    if (push->kind == KW_META_PUSH_LOCK && client->on_event) {
+        client->on_event(client->event_ctx, &push->bytes, &push->text);
+    } else if (client->opts.on_push) {
+        client->opts.on_push(client->opts.ctx, push);
     }
 }
 
-static void on_reply(void *ctx, const char *bytes, size_t len) {
-    struct kw_meta_client *c = ctx;
-    c->status.last_seen_ms = kw_clock_ms();
-    handle_reply(c, bytes, len);
-    after_input(c);
+/* ---- the loop ---- */
+
+static void on_flush(uv_prepare_t *handle) {
+    struct kw_meta_client *client = handle->data;
+    kw_meta_nodes_flush(&client->nodes);
 }
 
-/* ---- connection ---- */
-
-static void on_open(void *ctx) {
-    struct kw_meta_client *c = ctx;
-    c->state = GREETING;
-    send_watch(c, false);
+static void on_timer_closed(uv_handle_t *handle) {
+    struct kw_meta_client *client = handle->data;
+    void (*closed)(void *ctx) = client->closed;
+    void *ctx = client->opts.ctx;
+    kw_table_deinit(&client->calls);
+    kw_free(client);
+    if (closed) closed(ctx);
 }
 
-static void on_end(void *ctx, int err, const char *why) {
-    struct kw_meta_client *c = ctx;
-    if (c->state == LEAVING) {
-        close_now(c);
-        return;
-    }
-    fail_connection(c, err, why);
-    arm_timer(c);
+static void on_flush_closed(uv_handle_t *handle) {
+    struct kw_meta_client *client = handle->data;
+    uv_close((uv_handle_t *)&client->timer, on_timer_closed);
 }
 
-static void begin_attempt(struct kw_meta_client *c) {
-    const struct kw_meta_node *node = kw_meta_nodes_current(&c->nodes);
-    static const struct kw_meta_link_hooks hooks = {on_open, on_rejected, on_reply, on_push, on_end};
-    kw_meta_node_print(node, c->status.node);
-    c->state = CONNECTING;
-    c->due_ms = kw_clock_ms() + c->opts.connect_timeout_ms;
-    c->link = kw_meta_link_open(c->loop, node, c->secret, c->attempts++, &hooks, c);
-}
-
-/* Returns the delay before the next attempt. It grows with each round through all nodes. */
-static uint64_t next_retry_delay_ms(struct kw_meta_client *c) {
-    if (c->failures <= 1) return jittered(BACKOFF_MIN_MS / 2);
-    if (c->failures % c->nodes.count != 0) return jittered(kw_backoff_ms(&c->rounds));
-    return kw_backoff_next(&c->rounds, kw_clock_us());
-}
-
-/* Closes the link and schedules an attempt on the next node. */
-static void retry_later(struct kw_meta_client *c, int err, const char *why) {
-    uint64_t now = kw_clock_ms();
-    if (c->state == FOLLOWING && now - c->up_since_ms >= STABLE_MS) {
-        c->failures = 0;
-        kw_backoff_reset(&c->rounds);
-    }
-    if (c->hinted) kw_meta_nodes_avoid(&c->nodes, c->nodes.current, now);
-    c->hinted = false;
-    c->state = WAITING;
-    c->failures++;
-    c->status.timed_out |= err == KW_ETIMEOUT;
-    c->due_ms = now + next_retry_delay_ms(c);
-    snprintf(c->status.why, sizeof(c->status.why), "%s", why);
-    kw_log(KW_LOG_VERBOSE, "metadata node %s: Connection failed: %s (%s).", c->status.node, why, kw_error_text(err));
-    drop_link(c);
-    kw_meta_nodes_advance(&c->nodes);
-    notify_status(c);
-}
-
-/* As retry_later(), but reports an outage once every node has failed. */
-static void fail_connection(struct kw_meta_client *c, int err, const char *why) {
-    retry_later(c, err, why);
-    if (c->failures < c->nodes.count) return;
-    kw_meta_calls_fail_waiting(&c->calls);
-    if (c->reported_down) return;
-    c->reported_down = true;
-    c->opts.on_link(c->opts.ctx, false, &c->status);
-}
-
-/* ---- deadlines ---- */
-
-static void plan_switch_to_next(struct kw_meta_client *c) {
-    plan_switch(c, (int)((c->nodes.current + 1) % c->nodes.count), false);
-}
-
-static void check_following(struct kw_meta_client *c, uint64_t now) {
-    const struct kw_meta_call *oldest = TAILQ_FIRST(&c->calls.sent);
-    if (!c->idle || now < idle_deadline_ms(c) + RECHECK_MS) {
-        c->idle = now >= idle_deadline_ms(c);
-    } else if (c->status.overdue) {
-        fail_connection(c, KW_ETIMEOUT, "the node stopped responding");
-        return;
-    } else { /* Its host may be down along with a primary. Switch nodes to learn of the fence. */
-        c->idle = false;
-        c->status.overdue = true;
-        plan_switch_to_next(c);
-        notify_status(c);
-    }
-    if (oldest && now >= oldest->deadline_ms + STALLED_MS) {
-        fail_connection(c, KW_ETIMEOUT, "the node is not replying to commands");
-        return;
-    }
-    if (now >= c->register_due_ms) send_heartbeat(c);
-    if (c->leaderless_due_ms && now >= c->leaderless_due_ms) {
-        c->leaderless_due_ms = now + kw_backoff_next(&c->leaderless, kw_clock_us());
-        plan_switch_to_next(c);
-    }
-    switch_if_due(c);
+static void close_now(struct kw_meta_client *client) {
+    KW_ASSERT(client->closing && TAILQ_EMPTY(&client->order));
+    client->current = NULL;
+    kw_meta_nodes_deinit(&client->nodes);
+    uv_timer_stop(&client->timer);
+    uv_close((uv_handle_t *)&client->flush, on_flush_closed);
 }
 
 static void on_timer(uv_timer_t *timer) {
-    struct kw_meta_client *c = timer->data;
+    struct kw_meta_client *client = timer->data;
+    struct kw_meta_nodes *nodes = &client->nodes;
     uint64_t now = kw_clock_ms();
-    kw_meta_calls_expire(&c->calls, now);
-    switch (c->state) {
-    case WAITING:
-        if (now >= c->due_ms) begin_attempt(c);
-        break;
-    case CONNECTING:
-    case GREETING:
-        if (now >= c->due_ms) fail_connection(c, KW_ETIMEOUT, "the node did not respond");
-        break;
-    case FOLLOWING: check_following(c, now); break;
-    case LEAVING:
-        if (now >= c->due_ms) close_now(c);
-        break;
-    case CLOSED: return;
+    client->timer_due_ms = UINT64_MAX;
+    kw_meta_nodes_check(nodes, now);
+    bool outage = !client->down;
+    for (unsigned i = 0; i < nodes->count; i++) outage = outage && nodes->list[i]->failed;
+    client->down |= outage;
+    if (outage && client->mode == KW_META_ANY_NODE) abort_all(client);
+    uint64_t due_ms = expire_calls(client, now);
+    if (client->closing && TAILQ_EMPTY(&client->order)) {
+        close_now(client);
+        return;
     }
-    arm_timer(c);
+    if (outage && client->opts.on_link) client->opts.on_link(client->opts.ctx, false, &client->status);
+    if (client->current && !client->ready && !client->probe && now >= client->retry_ms) send_probe(client);
+    if (client->mode == KW_META_SEQUENTIAL && client->unsent && !nodes->wanted)
+        nodes->wanted = nodes->list[client->next_node++ % nodes->count];
+    send_all(client);
+    arm_timer(client, due_ms > now + RETRY_MS ? due_ms : now + RETRY_MS);
 }
 
 /* ---- public ---- */
 
-static void or_default(unsigned *value, unsigned fallback) {
-    if (*value == 0) *value = fallback;
-}
-
 int kw_meta_client_new(struct kw_meta_client **out, uv_loop_t *loop, const struct kw_meta_client_options *opts) {
-    KW_ASSERT(opts->on_map && opts->on_link);
-    struct kw_meta_client *c = kw_calloc(1, sizeof(*c));
-    int err = kw_meta_nodes_init(&c->nodes, opts->nodes);
+    static const struct kw_meta_nodes_hooks hooks = {on_change, on_down, on_reply, on_push};
+    struct kw_meta_client *client = kw_calloc(1, sizeof(*client));
+    int err = kw_meta_nodes_init(&client->nodes, opts->nodes, &opts->connection);
     if (err != 0) {
-        kw_free(c);
+        kw_free(client);
         return err;
     }
-    c->loop = loop;
-    c->opts = *opts;
-    c->opts.nodes = c->opts.secret = NULL;
-    c->opts.identity = NULL;
-    if (opts->identity) {
-        c->id = kw_strdup(opts->identity->id);
-        c->address = kw_strdup(opts->identity->address);
-        c->proxy_version = kw_strdup(opts->identity->version);
-        if (opts->identity->user) c->user = kw_strdup(opts->identity->user);
-        c->workers = opts->identity->workers;
-        c->sentinel_port = opts->identity->sentinel_port;
-        c->client_id_base = opts->identity->client_id_base;
-    }
-    if (opts->secret && opts->secret[0]) c->secret = kw_strdup(opts->secret);
-    or_default(&c->opts.connect_timeout_ms, CONNECT_TIMEOUT_MS);
-    or_default(&c->opts.overdue_ms, KW_HEARTBEAT_OVERDUE_MS);
-    or_default(&c->opts.alive_timeout_ms, ALIVE_TIMEOUT_MS);
-    or_default(&c->opts.register_ms, REGISTER_MS);
-    or_default(&c->opts.request_timeout_ms, REQUEST_TIMEOUT_MS);
-    TAILQ_INIT(&c->calls.sent);
-    TAILQ_INIT(&c->calls.waiting);
-    c->nodes.current = (unsigned)(kw_clock_us() % c->nodes.count); /* spread clients across the nodes */
-    c->rounds = c->switch_backoff = (struct kw_backoff){.min_ms = BACKOFF_MIN_MS, .max_ms = BACKOFF_MAX_MS};
-    c->leaderless = (struct kw_backoff){.min_ms = LEADERLESS_MIN_MS, .max_ms = LEADERLESS_MAX_MS};
-    c->switch_to = -1;
-    int rc = uv_timer_init(loop, &c->timer);
-    KW_ASSERT(rc == 0);
-    c->timer.data = c;
-    c->state = WAITING;
-    c->due_ms = kw_clock_ms();
-    arm_timer(c);
-    *out = c;
+    client->nodes.loop = loop;
+    client->nodes.hooks = &hooks;
+    client->opts = *opts;
+    client->mode = opts->connection.mode;
+    if (!opts->request_timeout_ms) client->opts.request_timeout_ms = REQUEST_TIMEOUT_MS;
+    memcpy(client->status.node, client->nodes.list[0]->address, sizeof(client->status.node));
+    TAILQ_INIT(&client->order);
+    uv_timer_init(loop, &client->timer);
+    uv_prepare_init(loop, &client->flush);
+    client->timer.data = client->flush.data = client;
+    uv_prepare_start(&client->flush, on_flush);
+    client->timer_due_ms = UINT64_MAX;
+    arm_timer(client, 0);
+    *out = client;
     return 0;
 }
 
-static bool is_too_large(const struct kw_str *command) {
-    struct kw_resp_reader reader = kw_resp_reader_over(command->data, command->len);
-    size_t bytes = 0;
-    for (size_t argc = kw_resp_take_array(&reader); argc > 0; argc--)
-        bytes += ARG_OVERHEAD + kw_resp_take_string(&reader).len;
-    return bytes > KW_META_CLIENT_REQUEST_BYTES_MAX;
+const struct kw_meta_client_status *kw_meta_client_status(const struct kw_meta_client *client) {
+    return &client->status;
 }
 
-static int send_request(struct kw_meta_client *c, const struct kw_meta_client_request *request, bool periodic) {
-    KW_ASSERT(request->fn && request->command.len > 0 && (request->resp == 2 || request->resp == 3));
-    struct kw_meta_call *call = new_call(c, KW_META_CALL_REQUEST);
-    call->frame = request->command;
-    bool now = c->state == FOLLOWING && c->switch_to < 0 && TAILQ_EMPTY(&c->calls.waiting);
-    int err = c->calls.outstanding >= KW_META_CLIENT_REQUESTS_MAX || is_too_large(&call->frame) ? KW_ELIMIT : 0;
-    if (c->state == LEAVING || c->state == CLOSED || c->reported_down) err = KW_EUNREACHABLE;
-    if (!err && now) err = send_call(c, call);
+struct kw_meta_node *kw_meta_client_node(const struct kw_meta_client *client) {
+    return client->current;
+}
+
+static void add_request(struct kw_meta_client *client, const struct kw_meta_client_request *request) {
+    struct kw_resp_reader reader = kw_resp_reader_over(request->command.data, request->command.len);
+    size_t argc = kw_resp_take_array(&reader);
+    KW_ASSERT(argc > 0 && (request->resp == 2 || request->resp == 3));
+    unsigned timeout_ms = request->timeout_ms ? request->timeout_ms : client->opts.request_timeout_ms;
+    if (client->mode == KW_META_SEQUENTIAL) {
+        KW_ASSERT(TAILQ_EMPTY(&client->order));
+        client->nodes.opts.connect_timeout_ms = (unsigned)earlier(timeout_ms, CONNECT_MAX_MS);
+    }
+    add_call(client, &(struct kw_meta_call){.frame = request->command,
+                                            .argc = argc,
+                                            .args_at = (size_t)(reader.cursor.at - request->command.data),
+                                            .resp = request->resp,
+                                            .timeout_ms = timeout_ms,
+                                            .block_ms = request->block_ms,
+                                            .at_most_once = !request->idempotent,
+                                            .internal = request->internal,
+                                            .fn = request->fn,
+                                            .ctx = request->ctx});
+}
+
+int kw_meta_client_send(struct kw_meta_client *client, const struct kw_meta_client_request *request) {
+    KW_ASSERT(client->mode != KW_META_LEADER);
+    struct kw_str command = request->command;
+    bool any_node = client->mode == KW_META_ANY_NODE;
+    bool exceeds = client->calls.count >= KW_META_CLIENT_REQUESTS_MAX ||
+                   command.len > KW_META_CLIENT_REQUEST_BYTES_MAX || client->bytes + command.len > KW_META_UNSENT_MAX;
+    int err = any_node && exceeds && !request->internal ? KW_ELIMIT : 0;
+    if (client->closing || (any_node && client->down)) err = KW_EUNREACHABLE;
     if (err) {
-        kw_meta_call_finish(&c->calls, call, err, NULL, 0); /* it has no callback yet */
-        return err;
+        kw_str_deinit(&command);
+    } else {
+        add_request(client, request);
     }
-    call->fn = request->fn;
-    call->ctx = request->ctx;
-    call->resp = request->resp;
-    call->idempotent = request->idempotent;
-    call->periodic = periodic;
-    if (!now) TAILQ_INSERT_TAIL(&c->calls.waiting, call, entry);
-    c->calls.outstanding++;
-    arm_timer(c);
-    return 0;
+    return err;
 }
 
-int kw_meta_client_send(struct kw_meta_client *c, const struct kw_meta_client_request *request) {
-    return send_request(c, request, false);
-}
-
-static void ignore_reply(void *ctx KW_UNUSED, int err KW_UNUSED, const char *reply KW_UNUSED, size_t len KW_UNUSED) {
-}
-
-int kw_meta_client_command(struct kw_meta_client *c, kw_meta_client_reply_fn *fn, void *ctx, const char *format, ...) {
-    struct kw_meta_client_request request = {.resp = 2, .idempotent = true, .fn = fn ? fn : ignore_reply, .ctx = ctx};
-    va_list values;
-    va_start(values, format);
-    kw_resp_command_vstart(&request.command, 0, format, values);
-    va_end(values);
-    return kw_meta_client_send(c, &request);
-}
-
-int kw_meta_client_poll(struct kw_meta_client *c, kw_meta_client_reply_fn *fn, void *ctx, const char *format, ...) {
+int kw_meta_client_command(struct kw_meta_client *client, kw_meta_client_reply_fn *fn, void *ctx, const char *format,
+                           ...) {
     struct kw_meta_client_request request = {.resp = 2, .idempotent = true, .fn = fn, .ctx = ctx};
     va_list values;
     va_start(values, format);
     kw_resp_command_vstart(&request.command, 0, format, values);
     va_end(values);
-    return send_request(c, &request, true);
+    return kw_meta_client_send(client, &request);
 }
 
-void kw_meta_client_report(struct kw_meta_client *c, const char *settings) {
-    if (strcmp(c->settings ? c->settings : "", settings ? settings : "") == 0) return;
-    kw_free(c->settings);
-    c->settings = settings ? kw_strdup(settings) : NULL;
-    c->register_due_ms = kw_clock_ms();
-    arm_timer(c);
+/* Returns the command's wait in ms, or 0. Invalid values are left for the service to reject. */
+static uint64_t parse_wait_ms(const struct kw_leader_request *request) {
+    const struct kw_arg *arg = &request->argv[request->wait_at];
+    size_t ms = request->wait_at ? kw_digits(arg->data, arg->data + arg->len) : SIZE_MAX;
+    return ms < UINT32_MAX ? ms : 0;
 }
 
-void kw_meta_client_set_draining(struct kw_meta_client *c, bool draining) {
-    if (c->draining == draining) return;
-    c->draining = draining;
-    c->register_due_ms = kw_clock_ms();
-    arm_timer(c);
-}
-
-void kw_meta_client_set_durable(struct kw_meta_client *c, unsigned replicas) {
-    c->durable = replicas;
-}
-
-void kw_meta_client_status(const struct kw_meta_client *c, struct kw_meta_client_status *status) {
-    *status = c->status;
-}
-
-static void on_timer_closed(uv_handle_t *handle) {
-    struct kw_meta_client *c = handle->data;
-    void (*closed)(void *ctx) = c->closed;
-    void *ctx = c->closed_ctx;
-    kw_map_unref(c->map);
-    kw_free(c->secret);
-    kw_free(c->id);
-    kw_free(c->address);
-    kw_free(c->proxy_version);
-    kw_free(c->user);
-    kw_free(c->settings);
-    kw_free(c);
-    if (closed) closed(ctx);
-}
-
-static void close_now(struct kw_meta_client *c) {
-    c->state = CLOSED;
-    drop_link(c);
-    uv_close((uv_handle_t *)&c->timer, on_timer_closed);
-}
-
-void kw_meta_client_close(struct kw_meta_client *c, void (*closed)(void *ctx), void *ctx) {
-    KW_ASSERT(c->state != LEAVING && c->state != CLOSED);
-    bool leave = c->state == FOLLOWING && c->registered;
-    c->closed = closed;
-    c->closed_ctx = ctx;
-    c->state = LEAVING;
-    kw_meta_calls_abandon(&c->calls);
-    if (!leave) {
-        close_now(c);
-        return;
+struct kw_meta_call *kw_leader_send(struct kw_meta_client *client, const struct kw_leader_request *request) {
+    KW_ASSERT(client->mode == KW_META_LEADER && !client->closing);
+    KW_ASSERT(request->wait_at < request->argc);
+    uint64_t wait_ms = parse_wait_ms(request);
+    struct kw_meta_call call = {.argc = request->argc + (request->user ? 3 : 0),
+                                .resp = request->resp,
+                                .until_ms = wait_ms ? kw_clock_ms() + wait_ms : 0,
+                                .timeout_ms = request->timeout_ms,
+                                .grants = request->grants,
+                                .any_reply = request->any_reply,
+                                .at_most_once = request->at_most_once,
+                                .leader_fn = request->fn,
+                                .ctx = request->ctx};
+    if (request->user) {
+        kw_str_resp_text(&call.frame, "KEYWAY");
+        kw_str_resp_text(&call.frame, "AS");
+        kw_str_resp_text(&call.frame, request->user);
     }
-    c->due_ms = kw_clock_ms() + LEAVE_MS;
-    send_internal(c, KW_META_CALL_LEAVE, "KEYWAY PROXY REMOVE %s", c->id);
-    arm_timer(c);
+    for (size_t i = 0; i < request->argc; i++) {
+        if (wait_ms && i == request->wait_at) {
+            call.wait_at = call.frame.len;
+        } else {
+            kw_str_resp_bulk(&call.frame, request->argv[i].data, request->argv[i].len);
+        }
+    }
+    return add_call(client, &call);
+}
+
+bool kw_leader_is_canceling(const struct kw_meta_client *client) {
+    return client->canceled > 0;
+}
+
+void kw_leader_subscribe(struct kw_meta_client *client, kw_leader_event_fn *fn, void *ctx) {
+    KW_ASSERT(client->mode == KW_META_LEADER && fn);
+    bool subscribed = client->on_event != NULL;
+    client->on_event = fn;
+    client->event_ctx = ctx;
+    if (!subscribed && client->ready) send_subscribe(client);
+}
+
+void kw_meta_client_close(struct kw_meta_client *client, const struct kw_str *farewell, void (*closed)(void *ctx),
+                          void *ctx) {
+    KW_ASSERT(!client->closing);
+    client->closing = true;
+    client->closed = closed;
+    client->opts = (struct kw_meta_client_options){.ctx = ctx}; /* no more hooks */
+    kw_meta_nodes_flush(&client->nodes);                        /* send pending cancellations */
+    for (struct kw_meta_call *call; (call = TAILQ_FIRST(&client->order)); remove_call(client, call)) {
+        if (call->fn) report_failure(call, KW_ELINKLOST);
+    }
+    if (farewell) {
+        add_request(client, &(struct kw_meta_client_request){
+                                .command = *farewell, .resp = 3, .internal = true, .timeout_ms = FAREWELL_MS});
+    } else {
+        close_now(client);
+    }
 }

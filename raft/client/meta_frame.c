@@ -7,6 +7,8 @@
 #include "base/error.h"
 #include "base/resp/reader.h"
 
+enum { ERROR_TEXT_MAX = 160 };
+
 static bool next_text(struct kw_resp_cursor *c, struct kw_arg *out) {
     struct kw_resp_item item;
     if (!kw_resp_next(c, &item) || item.null || (item.type != '$' && item.type != '+')) return false;
@@ -116,9 +118,30 @@ bool kw_meta_is_notleader(const char *frame, size_t len, struct kw_arg *address)
     return true;
 }
 
-bool kw_meta_is_unavailable(const char *frame, size_t len) {
-    return kw_resp_is_error(frame, len, "NOTLEADER") || kw_resp_is_error(frame, len, "NOLEADER") ||
-           kw_resp_is_error(frame, len, "LOADING");
+int kw_meta_rejection(const char *frame, size_t len) {
+    static const struct {
+        const char *start;
+        int code;
+    } rejections[] = {
+        {"NOTLEADER", KW_ENOTLEADER},
+        {"NOLEADER", KW_ENOTLEADER},
+        {"NOQUORUM", KW_ENOTLEADER},
+        {"BUSY", KW_ELIMIT},
+        {"INDOUBT", KW_EINDOUBT},
+        {"LOADING", KW_ECLOSED},
+        {"TIMEOUT", KW_ECLOSED},
+        {"ERR No metadata node is reachable.", KW_ECLOSED}, /* these two come from a proxy */
+    };
+    for (size_t i = 0; i < KW_ARRAY_LEN(rejections) && frame[0] == '-'; i++) {
+        if (kw_resp_is_error(frame, len, rejections[i].start)) return rejections[i].code;
+    }
+    return 0;
+}
+
+struct kw_arg kw_meta_error_text(const char *frame, size_t len) {
+    struct kw_arg text = {frame + 1, 0};
+    while (text.len < ERROR_TEXT_MAX && text.len + 1 < len && text.data[text.len] >= ' ') text.len++;
+    return text;
 }
 
 /* ---- RESP2 ---- */

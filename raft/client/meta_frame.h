@@ -48,8 +48,13 @@ void kw_meta_members_each(const char *frame, size_t len, kw_meta_member_fn *fn, 
 
 /* Returns true for -NOTLEADER, and sets `address` to the borrowed "host:port". */
 bool kw_meta_is_notleader(const char *frame, size_t len, struct kw_arg *address);
-/* Returns true for the errors of a node that does not lead or is still loading. It has not run the command. */
-bool kw_meta_is_unavailable(const char *frame, size_t len);
+/*
+ * Classifies the errors after which a retry may succeed, and returns 0 for any other reply. KW_ENOTLEADER, KW_ELIMIT
+ * (busy) and KW_ECLOSED (not serving) mean that nothing was changed, and KW_EINDOUBT that this is unknown.
+ */
+int kw_meta_rejection(const char *frame, size_t len);
+/* Returns the text of an error reply, truncated for a message. */
+struct kw_arg kw_meta_error_text(const char *frame, size_t len);
 
 /* Appends the value in RESP2 form. Returns 0 or KW_EPROTOCOL. */
 int kw_meta_to_resp2(struct kw_str *out, const char *frame, size_t len);

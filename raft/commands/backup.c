@@ -113,7 +113,7 @@ static void handle_restore(struct kw_api_call *call) {
     if (!submit_part(pending)) on_part(pending, KW_EPROTOCOL, NULL);
 }
 
-/* KEYWAY INITIALIZED. Proxies send it when they connect: see raft/client/meta_link.h. */
+/* KEYWAY INITIALIZED. Proxies send it when they connect: see raft/client/meta_nodes.h. */
 static void handle_initialized(struct kw_api_call *call) {
     const struct kw_meta_state *state = kw_api_state(call->api);
     if (!kw_meta_state_is_new(state)) {

@@ -51,7 +51,7 @@ static void read_push(const struct value *value, struct kw_map **map, struct kw_
     assert_within(value, push.bytes.data, push.bytes.len);
     assert_within(value, push.leader.data, push.leader.len);
     if (push.kind == KW_META_PUSH_ALIVE) {
-        kw_meta_nodes_learn(nodes, push.leader.data, push.leader.len);
+        kw_meta_nodes_learn(nodes, push.leader);
     } else if (push.kind == KW_META_PUSH_MAP || push.kind == KW_META_PUSH_DIFF) {
         update_map(map, &push);
     }
@@ -59,36 +59,27 @@ static void read_push(const struct value *value, struct kw_map **map, struct kw_
 
 /* ---- replies */
 
-struct member_scan {
-    const struct value *value;
-    struct kw_meta_nodes *nodes;
-};
-
 static void on_member(void *ctx, const char *address, size_t len) {
-    struct member_scan *member_scan = ctx;
-    assert_within(member_scan->value, address, len);
-    kw_meta_nodes_member(member_scan->nodes, address, len);
+    assert_within(ctx, address, len);
 }
 
-static void read_members(const struct value *value, struct kw_meta_nodes *nodes) {
-    struct member_scan member_scan = {value, nodes};
-    char before[KW_META_CLIENT_ADDRESS_SIZE], after[KW_META_CLIENT_ADDRESS_SIZE];
-    kw_meta_node_print(kw_meta_nodes_current(nodes), before);
-    kw_meta_nodes_members_begin(nodes);
-    kw_meta_members_each(value->data, value->len, on_member, &member_scan);
-    kw_meta_nodes_members_end(nodes);
-    kw_meta_node_print(kw_meta_nodes_current(nodes), after);
-    KW_ASSERT(nodes->current < nodes->count && strcmp(before, after) == 0); /* current node is unchanged */
-    kw_meta_nodes_advance(nodes);
+static void read_members(struct value *value, struct kw_meta_nodes *nodes) {
+    struct kw_meta_node *from = nodes->list[nodes->count - 1];
+    kw_meta_members_each(value->data, value->len, on_member, value);
+    kw_meta_nodes_set_members(from, value->data, value->len);
+    KW_ASSERT(kw_meta_nodes_learn(nodes, kw_arg_of(from->address)) == from); /* it is never removed */
 }
 
 static void read_error(const struct value *value, struct kw_meta_nodes *nodes) {
     struct kw_arg address = {0};
     if (!kw_meta_is_notleader(value->data, value->len, &address)) return;
+    struct kw_arg text = kw_meta_error_text(value->data, value->len);
+    assert_within(value, text.data, text.len);
+    KW_ASSERT(kw_meta_rejection(value->data, value->len) == KW_ENOTLEADER);
     KW_ASSERT(kw_resp_is_error(value->data, value->len, "NOTLEADER"));
     KW_ASSERT(!kw_resp_is_error(value->data, value->len, "NOLEADER"));
     assert_within(value, address.data, address.len);
-    kw_meta_nodes_learn(nodes, address.data, address.len);
+    kw_meta_nodes_learn(nodes, address);
 }
 
 static void check_resp2_conversion(const struct value *value, bool complete) {
@@ -110,12 +101,10 @@ static void check_resp2_conversion(const struct value *value, bool complete) {
 /* ---- node list */
 
 static void assert_nodes_valid(struct kw_meta_nodes *nodes) {
-    KW_ASSERT(nodes->count >= CONFIGURED && nodes->count <= KW_META_CLIENT_NODES_MAX && nodes->current < nodes->count);
+    KW_ASSERT(nodes->count >= CONFIGURED && nodes->count <= KW_META_NODES_MAX);
     for (unsigned i = 0; i < nodes->count; i++) {
-        char text[KW_META_CLIENT_ADDRESS_SIZE];
-        KW_ASSERT(nodes->list[i].configured == (i < CONFIGURED));
-        kw_meta_node_print(&nodes->list[i], text);
-        KW_ASSERT(kw_meta_nodes_learn(nodes, text, strlen(text)) == (int)i);
+        KW_ASSERT(nodes->list[i]->configured == (i < CONFIGURED));
+        KW_ASSERT(kw_meta_nodes_learn(nodes, kw_arg_of(nodes->list[i]->address)) == nodes->list[i]);
     }
 }
 
@@ -132,12 +121,12 @@ static void read_value(const char *bytes, size_t len, bool complete, struct kw_m
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     const char *bytes = (const char *)data;
-    struct kw_meta_nodes nodes;
+    struct kw_meta_nodes nodes = {0};
     struct kw_map *map = NULL;
     static bool quiet;
     if (!quiet) quiet = kw_log_open("/dev/null", KW_LOG_WARNING) == 0;
     if (size > INPUT_MAX) return 0;
-    KW_ASSERT(kw_meta_nodes_init(&nodes, "10.0.0.1:7380, [::1]:7381") == 0);
+    KW_ASSERT(kw_meta_nodes_init(&nodes, "10.0.0.1:7380, [::1]:7381", &(struct kw_meta_nodes_options){0}) == 0);
     for (size_t at = 0, used = 0; at < size; at += used) {
         struct kw_reply_scan scan = {0};
         bool complete = kw_reply_scan(&scan, bytes + at, size - at, &used) == KW_REPLY_DONE;
@@ -147,5 +136,6 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
         assert_nodes_valid(&nodes);
     }
     kw_map_unref(map);
+    kw_meta_nodes_deinit(&nodes);
     return 0;
 }

@@ -25,6 +25,7 @@ lua/scripts
 lua/registry lua/library
 lua/script
 lua/rewrite
+raft/client
 
 cli/lib
 cli/inspect
@@ -36,7 +37,7 @@ cli
 
 raft/state
 raft/store
-raft/client raft/leader raft/settings
+raft/client/meta_watch raft/leader raft/settings
 raft/failover
 raft/migration
 raft/api

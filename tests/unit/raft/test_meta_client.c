@@ -3,6 +3,7 @@
  * timeouts, malformed input and requests. Also covers the parsing helpers and the use of a pushed map as a discovery
  * hint.
  */
+#include <ctype.h>
 #include <setjmp.h>
 #include <signal.h>
 #include <stdarg.h>
@@ -23,9 +24,7 @@
 #include "base/log.h"
 #include "base/resp/request.h"
 #include "cluster/topology/discovery_internal.h"
-#include "raft/client/meta_client.h"
-#include "raft/client/meta_frame.h"
-#include "raft/client/meta_nodes.h"
+#include "raft/client/meta_watch.h"
 
 #define ID_A "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa"
 #define ID_B "bbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbb"
@@ -36,7 +35,6 @@ enum {
     NODES = 3,
     WAIT_MS = 10 * 1000,
     ALIVE_MS = 20,
-    AVOID_MS = 2000, /* how long the client avoids an unreachable leader */
 };
 
 static uv_loop_t loop;
@@ -81,15 +79,16 @@ struct node {
     char address[64];
     struct conn *conns;
     /* Behavior. */
-    const char *secret;   /* NULL if none is required */
-    const char *leader;   /* redirect target; NULL if this node is the leader */
-    const char *members;  /* RESP reply to STATUS; NULL for an empty one */
-    const char *reply;    /* RESP reply to requests; NULL echoes argv[1], "" never replies */
-    const char *greeting; /* replaces the reply to WATCH */
-    uint64_t leader_id;   /* reported in heartbeats */
-    bool mute;            /* accepts connections but never responds */
-    bool no_heartbeat;    /* sends no heartbeats */
-    struct kw_map *map;   /* owned; pushed on WATCH */
+    const char *secret;       /* NULL if none is required */
+    const char *leader;       /* redirect target; NULL if this node is the leader */
+    const char *members;      /* RESP reply to STATUS; NULL for an empty one */
+    const char *reply;        /* RESP reply to requests; NULL echoes argv[1], "" never replies */
+    const char *tagged_reply; /* RESP reply to tagged requests other than the probe; "" never replies */
+    const char *greeting;     /* replaces the reply to WATCH */
+    uint64_t leader_id;       /* reported in heartbeats */
+    bool mute;                /* accepts connections but never responds */
+    bool no_heartbeat;        /* sends no heartbeats */
+    struct kw_map *map;       /* owned; pushed on WATCH */
     /* Observations. */
     unsigned connects, hellos, watches, registers, removes, requests, statuses;
     uint64_t watched_version;  /* from the last WATCH; 0 if absent */
@@ -217,7 +216,6 @@ static void on_watch(struct conn *conn) {
         return;
     }
     conn_send_text(conn, "+OK\r\n");
-    conn->watching = true;
     if (node->map && node->watched_version != node->map->version) push_map(conn, node->map);
     if (!node->no_heartbeat) push_alive(conn);
 }
@@ -241,16 +239,36 @@ static void on_command(struct conn *conn) {
     }
 }
 
+static void on_tagged(struct conn *conn) {
+    struct node *node = conn->node;
+    struct kw_str out = {0};
+    bool is_probe = arg_is(conn, 2, "check");
+    node->requests += !is_probe;
+    if (!is_probe && !node->tagged_reply[0]) return;
+    kw_str_printf(&out, "*2\r\n:%.*s\r\n%s", (int)conn->parse.args[0].len, conn->in.data + conn->parse.args[0].off,
+                  is_probe ? "_\r\n" : node->tagged_reply);
+    conn_send(conn, out.data, out.len);
+    kw_str_deinit(&out);
+}
+
 static void on_request(struct conn *conn) {
     struct node *node = conn->node;
     if (node->mute) return;
-    if (arg_is(conn, 0, "hello")) {
+    if (arg_is(conn, 0, "ping")) {
+        conn_send_text(conn, "+PONG\r\n");
+    } else if (node->tagged_reply && isdigit((unsigned char)conn->in.data[conn->parse.args[0].off])) {
+        on_tagged(conn);
+    } else if (arg_is(conn, 0, "hello")) {
         node->hellos++;
         bool right = !node->secret || arg_is(conn, 4, node->secret);
         conn_send_text(conn, right ? "%1\r\n+proto\r\n:3\r\n"
                              : node->secret && conn->parse.argc < 5
                                  ? "-NOAUTH Authentication required.\r\n"
                                  : "-WRONGPASS invalid username-password pair or user is disabled.\r\n");
+    } else if (arg_is(conn, 1, "tagged") || (arg_is(conn, 1, "watch") && arg_is(conn, 2, "leader"))) {
+        conn_send_text(conn, node->leader ? ":2\r\n" : ":1\r\n"); /* the leader's ID is 1 */
+        conn->watching = true;
+        if (!node->no_heartbeat) push_alive(conn);
     } else if (arg_is(conn, 1, "watch")) {
         on_watch(conn);
     } else if (arg_is(conn, 1, "status")) {
@@ -359,6 +377,7 @@ static void node_stop(struct node *node) {
 
 /* ---- client under test ---- */
 
+static struct kw_meta_watch *watch;
 static struct kw_meta_client *client;
 static bool request_test;   /* disables periodic requests, whose replies would queue after a withheld one */
 static bool short_timeouts; /* only for tests of timeouts, because a stalled host looks like an unresponsive node */
@@ -432,19 +451,32 @@ static void run_for(unsigned ms) {
     uv_run(&loop, UV_RUN_NOWAIT);
 }
 
-static void client_start(struct kw_meta_client_options *opts) {
-    if (!opts->overdue_ms) opts->overdue_ms = short_timeouts ? 300 : WAIT_MS * 10;
-    if (!opts->alive_timeout_ms) opts->alive_timeout_ms = short_timeouts ? 400 : WAIT_MS * 10;
-    if (!opts->register_ms) opts->register_ms = request_test ? WAIT_MS * 10 : 100;
-    if (!opts->connect_timeout_ms) opts->connect_timeout_ms = short_timeouts ? 300 : WAIT_MS * 10;
-    if (!opts->request_timeout_ms) opts->request_timeout_ms = WAIT_MS * 10;
-    opts->on_map = on_map;
-    opts->on_link = on_link;
-    opts->on_status = on_status;
-    assert_int_equal(kw_meta_client_new(&client, &loop, opts), 0);
+struct start_options {
+    const char *nodes, *secret;
+    const struct kw_meta_identity *identity;
+    unsigned overdue_ms, request_timeout_ms;
+};
+
+static void client_start(const struct start_options *opts) {
+    unsigned timeout_ms = short_timeouts ? 300 : WAIT_MS * 10;
+    struct kw_meta_watch_options options = {
+        .client = {.nodes = opts->nodes,
+                   .connection = {.secret = opts->secret,
+                                  .connect_timeout_ms = timeout_ms,
+                                  .overdue_ms = opts->overdue_ms ? opts->overdue_ms : timeout_ms,
+                                  .alive_timeout_ms = timeout_ms + 100},
+                   .request_timeout_ms = opts->request_timeout_ms ? opts->request_timeout_ms : WAIT_MS * 10,
+                   .on_link = on_link,
+                   .on_status = on_status},
+        .identity = opts->identity,
+        .register_ms = request_test ? WAIT_MS * 10 : 100,
+        .on_map = on_map,
+    };
+    assert_int_equal(kw_meta_watch_new(&watch, &loop, &options), 0);
+    client = kw_meta_watch_client(watch);
 }
 
-static const struct kw_meta_client_identity identity = {"proxy-1", ":7379", "0.1.0", 4, 0, NULL, 0};
+static const struct kw_meta_identity identity = {"proxy-1", ":7379", "0.1.0", 4, 0, NULL, 0};
 
 /* Starts the client with the addresses of the first `count` nodes. */
 static void client_start_with(unsigned count, const char *secret, bool registers) {
@@ -453,8 +485,7 @@ static void client_start_with(unsigned count, const char *secret, bool registers
         int len = snprintf(list + strlen(list), sizeof(list) - strlen(list), "%s ", nodes[i].address);
         assert_in_range(len, 1, sizeof(list) - 1);
     }
-    client_start(
-        &(struct kw_meta_client_options){.nodes = list, .secret = secret, .identity = registers ? &identity : NULL});
+    client_start(&(struct start_options){.nodes = list, .secret = secret, .identity = registers ? &identity : NULL});
 }
 
 static int set_up(void **state KW_UNUSED) {
@@ -473,7 +504,7 @@ static int set_up(void **state KW_UNUSED) {
 
 static int tear_down(void **state KW_UNUSED) {
     if (client) {
-        kw_meta_client_close(client, on_closed, NULL);
+        kw_meta_watch_close(watch, on_closed, NULL);
         client = NULL;
         RUN_UNTIL(seen.closed);
     }
@@ -498,9 +529,7 @@ static struct node *node_named(const char *address) {
 }
 
 static struct node *current_node(void) {
-    struct kw_meta_client_status status;
-    kw_meta_client_status(client, &status);
-    return status.up ? node_named(status.node) : NULL;
+    return seen.last.up ? node_named(seen.last.node) : NULL;
 }
 
 /* ---- watching ---- */
@@ -638,17 +667,17 @@ static void test_heartbeat_timeout_closes_connection(void **state KW_UNUSED) {
 static void test_leaves_overdue_node(void **state KW_UNUSED) {
     char both[160];
     snprintf(both, sizeof(both), "%s %s", nodes[0].address, nodes[1].address);
-    client_start(&(struct kw_meta_client_options){.nodes = both, .overdue_ms = 200});
+    client_start(&(struct start_options){.nodes = both, .overdue_ms = 200});
     RUN_UNTIL(current_node() && seen.last.leader_id == 1);
     struct node *first = current_node();
     first->no_heartbeat = true;
-    RUN_UNTIL(seen.last.overdue);
     RUN_UNTIL(seen.last.up && !seen.last.overdue && current_node() != first);
+    assert_int_equal(first->connects, 1);
     assert_int_equal(seen.downs, 0);
 }
 
 static void test_keeps_only_node_while_overdue(void **state KW_UNUSED) {
-    client_start(&(struct kw_meta_client_options){.nodes = nodes[0].address, .overdue_ms = 200});
+    client_start(&(struct start_options){.nodes = nodes[0].address, .overdue_ms = 200});
     RUN_UNTIL(seen.last.up && seen.last.leader_id == 1);
     nodes[0].no_heartbeat = true;
     RUN_UNTIL(seen.last.overdue);
@@ -673,14 +702,14 @@ static void test_authenticates_with_secret(void **state KW_UNUSED) {
     nodes[0].secret = "s3cret";
     client_start_with(1, "s3cret", false);
     RUN_UNTIL(seen.ups == 1);
-    assert_false(seen.last.auth_failed);
+    assert_int_equal(seen.last.err, 0);
 }
 
 static void test_reports_wrong_secret(void **state KW_UNUSED) {
     nodes[0].secret = "s3cret";
     client_start_with(1, "other", false);
     RUN_UNTIL(seen.downs == 1);
-    assert_true(seen.last.auth_failed);
+    assert_int_equal(seen.last.err, KW_EINVALID);
     assert_non_null(strstr(seen.last.why, "WRONGPASS"));
     assert_null(strstr(seen.last.why, "other"));
 }
@@ -689,7 +718,7 @@ static void test_reports_missing_secret(void **state KW_UNUSED) {
     nodes[0].secret = "s3cret";
     client_start_with(1, NULL, false);
     RUN_UNTIL(seen.downs == 1);
-    assert_true(seen.last.auth_failed);
+    assert_int_equal(seen.last.err, KW_EINVALID);
     assert_non_null(strstr(seen.last.why, "NOAUTH"));
 }
 
@@ -716,13 +745,10 @@ static void test_redirect_loop_is_rate_limited(void **state KW_UNUSED) {
 static void test_avoids_unreachable_leader(void **state KW_UNUSED) {
     nodes[0].leader = nodes[2].address;
     node_stop(&nodes[2]);
-    uint64_t start_ms = kw_clock_ms();
     client_start_with(1, NULL, true);
-    RUN_UNTIL(nodes[0].connects >= 2 && current_node() == &nodes[0]);
-    unsigned connects = nodes[0].connects;
-    run_for(800);
     RUN_UNTIL(nodes[0].registers > 3);
-    assert_true(nodes[0].connects - connects <= (kw_clock_ms() - start_ms) / AVOID_MS); /* usually 0 */
+    assert_ptr_equal(current_node(), &nodes[0]);
+    assert_int_equal(nodes[0].connects, 1);
 }
 
 /* Returns a STATUS reply that lists the first two nodes as members. */
@@ -772,7 +798,7 @@ static void test_malformed_input_closes_connection(void **state KW_UNUSED) {
         RUN_UNTIL(seen.downs == 1);
         assert_int_equal(seen.maps, 0);
         assert_null(strstr(seen.last.why, "stopped responding")); /* detected without a timeout */
-        kw_meta_client_close(client, on_closed, NULL);
+        kw_meta_watch_close(watch, on_closed, NULL);
         RUN_UNTIL(seen.closed == 1);
         memset(&seen, 0, sizeof(seen));
     }
@@ -847,7 +873,7 @@ static void test_fails_if_no_node_is_reachable(void **state KW_UNUSED) {
     for (unsigned i = 0; i < NODES; i++) node_stop(&nodes[i]);
     char list[160];
     snprintf(list, sizeof(list), "%s %s", nodes[0].address, nodes[1].address);
-    client_start(&(struct kw_meta_client_options){.nodes = list, .request_timeout_ms = WAIT_MS * 2});
+    client_start(&(struct start_options){.nodes = list, .request_timeout_ms = WAIT_MS * 2});
     assert_int_equal(send_request("X", 2, true), 0); /* may yet succeed */
     /* This fails before request_timeout_ms expires, so the client must report the error after trying every node. */
     RUN_UNTIL(replies.count == 1);
@@ -858,7 +884,7 @@ static void test_fails_if_no_node_is_reachable(void **state KW_UNUSED) {
 
 static void test_request_times_out(void **state KW_UNUSED) {
     nodes[0].reply = "";
-    client_start(&(struct kw_meta_client_options){.nodes = nodes[0].address, .request_timeout_ms = 2000});
+    client_start(&(struct start_options){.nodes = nodes[0].address, .request_timeout_ms = 2000});
     RUN_UNTIL(seen.ups == 1);
     assert_int_equal(send_request("X", 2, false), 0);
     RUN_UNTIL(nodes[0].requests == 1 && replies.count == 1);
@@ -917,18 +943,21 @@ static void send_with_retry(const char *reply) {
     nodes[0].reply = nodes[1].reply = "";
     nodes[0].requests = nodes[1].requests = 0;
     seen.closed = 0;
+    seen.last.up = false;
     kw_str_clear(&replies.text);
     replies.count = 0;
     client_start_with(2, NULL, false);
     RUN_UNTIL(current_node());
     struct node *first = current_node(), *second = first == &nodes[0] ? &nodes[1] : &nodes[0];
+    RUN_UNTIL(second->conns && second->conns->watching);
+    run_for(2 * ALIVE_MS); /* the client reads that greeting */
     second->reply = reply;
     assert_int_equal(send_request("X", 2, true), 0);
     RUN_UNTIL(first->requests == 1);
     node_drop_conns(first);
     RUN_UNTIL(replies.count == 1);
     assert_int_equal(second->requests, 1);
-    kw_meta_client_close(client, on_closed, NULL);
+    kw_meta_watch_close(watch, on_closed, NULL);
     client = NULL;
     RUN_UNTIL(seen.closed == 1);
 }
@@ -980,7 +1009,7 @@ static void test_enforces_request_limits(void **state KW_UNUSED) {
     for (unsigned i = 0; i < KW_META_CLIENT_REQUESTS_MAX; i++) assert_int_equal(send_request("X", 2, true), 0);
     assert_int_equal(send_request("X", 2, true), KW_ELIMIT);
     RUN_UNTIL(nodes[0].requests == KW_META_CLIENT_REQUESTS_MAX);
-    kw_meta_client_close(client, on_closed, NULL);
+    kw_meta_watch_close(watch, on_closed, NULL);
     client = NULL;
     assert_int_equal(replies.count, KW_META_CLIENT_REQUESTS_MAX);
     assert_int_equal(replies.err, KW_ELINKLOST);
@@ -988,7 +1017,7 @@ static void test_enforces_request_limits(void **state KW_UNUSED) {
 }
 
 static void test_rejects_oversized_reply(void **state KW_UNUSED) {
-    size_t len = KW_META_CLIENT_REPLY_MAX + 1;
+    size_t len = KW_META_REPLY_MAX + 1;
     client_start_with(1, NULL, false);
     RUN_UNTIL(seen.ups == 1);
     nodes[0].reply = "";
@@ -1027,12 +1056,81 @@ static void test_reassembles_fragmented_reply(void **state KW_UNUSED) {
     assert_string_equal(replies.text.data, expected);
 }
 
+/* ---- the other modes ---- */
+
+static struct kw_meta_client *start_in_mode(enum kw_meta_mode mode, unsigned count) {
+    char list[160];
+    struct kw_meta_client *started;
+    snprintf(list, sizeof(list), "%s %s", nodes[0].address, count > 1 ? nodes[1].address : "");
+    struct kw_meta_client_options options = {
+        .nodes = list, .connection = {.mode = mode, .alive_timeout_ms = WAIT_MS}, .request_timeout_ms = WAIT_MS * 10};
+    assert_int_equal(kw_meta_client_new(&started, &loop, &options), 0);
+    return started;
+}
+
+static void close_client(struct kw_meta_client *started) {
+    seen.closed = 0;
+    kw_meta_client_close(started, NULL, on_closed, NULL);
+    client = NULL;
+    RUN_UNTIL(seen.closed);
+}
+
+static bool on_leader_reply(void *ctx, const char *reply, size_t len) {
+    on_reply(ctx, 0, reply, len);
+    return true;
+}
+
+static void test_busy_leader_does_not_hide_an_earlier_attempt(void **state KW_UNUSED) {
+    const struct kw_arg argv[] = {{"LOCK", 4}, {"RELEASE", 7}};
+    struct kw_leader_request request = {
+        .argv = argv, .argc = 2, .resp = 2, .timeout_ms = WAIT_MS * 10, .fn = on_leader_reply};
+    struct kw_meta_client *leader = start_in_mode(KW_META_LEADER, 1);
+    nodes[0].tagged_reply = "";
+    kw_leader_send(leader, &request);
+    RUN_UNTIL(nodes[0].requests == 1);
+    nodes[0].tagged_reply = "-BUSY nothing was written\r\n";
+    node_drop_conns(&nodes[0]);
+    RUN_UNTIL(replies.count == 1);
+    assert_int_equal(strncmp(replies.text.data, "-INDOUBT ", 9), 0);
+    kw_str_clear(&replies.text);
+    kw_leader_send(leader, &request);
+    RUN_UNTIL(replies.count == 2);
+    assert_string_equal(replies.text.data, nodes[0].tagged_reply);
+    close_client(leader);
+}
+
+static void test_sequential_client_waits_for_a_leader(void **state KW_UNUSED) {
+    client = start_in_mode(KW_META_SEQUENTIAL, 2);
+    nodes[0].reply = nodes[1].reply = "-NOLEADER not yet\r\n";
+    assert_int_equal(send_request("X", 2, false), 0);
+    RUN_UNTIL(nodes[0].requests >= 2 && nodes[1].requests >= 2);
+    nodes[0].leader = nodes[2].address;
+    RUN_UNTIL(replies.count == 1);
+    assert_string_equal(replies.text.data, "$1\r\nX\r\n");
+    assert_int_equal(nodes[2].requests, 1);
+    close_client(client);
+}
+
+static void test_sequential_client_retries_only_repeatable_requests(void **state KW_UNUSED) {
+    for (unsigned repeatable = 0; repeatable < 2; repeatable++) {
+        client = start_in_mode(KW_META_SEQUENTIAL, 2);
+        nodes[0].reply = "";
+        assert_int_equal(send_request("X", 2, repeatable), 0);
+        RUN_UNTIL(nodes[0].requests == repeatable + 1);
+        node_drop_conns(&nodes[0]);
+        RUN_UNTIL(replies.count == repeatable + 1);
+        assert_int_equal(replies.err, repeatable ? 0 : KW_ELINKLOST);
+        assert_int_equal(nodes[1].requests, repeatable);
+        close_client(client);
+    }
+}
+
 /* ---- closing ---- */
 
 static void test_close_deregisters_proxy(void **state KW_UNUSED) {
     client_start_with(1, NULL, true);
     RUN_UNTIL(nodes[0].registers >= 2);
-    kw_meta_client_close(client, on_closed, NULL);
+    kw_meta_watch_close(watch, on_closed, NULL);
     client = NULL;
     RUN_UNTIL(seen.closed && nodes[0].removes > 0); /* the client may close before the node reads the request */
     assert_int_equal(nodes[0].removes, 1);
@@ -1041,7 +1139,7 @@ static void test_close_deregisters_proxy(void **state KW_UNUSED) {
 static void test_close_fails_pending_requests(void **state KW_UNUSED) {
     client_start_with(1, NULL, false);
     assert_int_equal(send_request("X", 2, true), 0);
-    kw_meta_client_close(client, on_closed, NULL);
+    kw_meta_watch_close(watch, on_closed, NULL);
     client = NULL;
     assert_int_equal(replies.count, 1);
     assert_int_equal(replies.err, KW_EUNREACHABLE);
@@ -1052,10 +1150,10 @@ static void test_closing_in_every_state(void **state KW_UNUSED) {
     for (unsigned iterations = 0; iterations < 40; iterations++) {
         seen.closed = 0;
         nodes[2].mute = iterations % 2;
-        client_start(&(struct kw_meta_client_options){.nodes = iterations % 3 ? nodes[2].address : "localhost:1",
-                                                      .identity = &identity});
+        client_start(
+            &(struct start_options){.nodes = iterations % 3 ? nodes[2].address : "localhost:1", .identity = &identity});
         for (unsigned i = 0; i < iterations / 2; i++) uv_run(&loop, UV_RUN_NOWAIT);
-        kw_meta_client_close(client, on_closed, NULL);
+        kw_meta_watch_close(watch, on_closed, NULL);
         assert_int_equal(seen.closed, 0);
         RUN_UNTIL(seen.closed == 1);
     }
@@ -1065,7 +1163,7 @@ static void test_closing_in_every_state(void **state KW_UNUSED) {
 static void test_rejects_invalid_addresses(void **state KW_UNUSED) {
     struct kw_meta_client *none;
     kw_log_set_level(KW_LOG_WARNING + 1);
-    struct kw_meta_client_options opts = {.nodes = "nocolon", .on_map = on_map, .on_link = on_link};
+    struct kw_meta_client_options opts = {.nodes = "nocolon"};
     assert_int_equal(kw_meta_client_new(&none, &loop, &opts), KW_EINVALID);
     opts.nodes = "";
     assert_int_equal(kw_meta_client_new(&none, &loop, &opts), KW_EINVALID);
@@ -1122,44 +1220,36 @@ static void test_parses_notleader_address(void **state KW_UNUSED) {
     assert_false(kw_meta_is_notleader(other, sizeof(other) - 1, &address));
 }
 
-static int learn(struct kw_meta_nodes *list, const char *address) {
-    return kw_meta_nodes_learn(list, address, strlen(address));
+static struct kw_meta_node *learn(struct kw_meta_nodes *list, const char *address) {
+    return kw_meta_nodes_learn(list, kw_arg_of(address));
 }
 
 static void test_addresses_are_kept_and_dropped(void **state KW_UNUSED) {
-    struct kw_meta_nodes list;
-    char text[KW_META_CLIENT_ADDRESS_SIZE];
-    assert_int_equal(kw_meta_nodes_init(&list, "10.0.0.1:1, [::1]:2"), 0);
+    static const char members[] = "%1\r\n+members\r\n*1\r\n%1\r\n+address\r\n+10.0.0.5:5\r\n";
+    struct kw_meta_nodes list = {0};
+    char text[KW_META_ADDRESS_SIZE];
+    assert_int_equal(kw_meta_nodes_init(&list, "10.0.0.1:1, [::1]:2", &(struct kw_meta_nodes_options){0}), 0);
     assert_int_equal(list.count, 2);
-    kw_meta_node_print(&list.list[1], text);
-    assert_string_equal(text, "[::1]:2");
-    assert_int_equal(learn(&list, "10.0.0.1:1"), 0);
-    assert_int_equal(learn(&list, "[::1]:2"), 1);
-    assert_int_equal(learn(&list, "10.0.0.3:3"), 2);
-    assert_int_equal(learn(&list, "10.0.0.4:4"), 3);
-    assert_int_equal(learn(&list, "nonsense"), -1);
-    assert_int_equal(learn(&list, "a:1 b:2"), -1);
-    assert_int_equal(learn(&list, ""), -1);
+    assert_string_equal(list.list[1]->address, "[::1]:2");
+    assert_ptr_equal(learn(&list, "10.0.0.1:1"), list.list[0]);
+    assert_ptr_equal(learn(&list, "[::1]:2"), list.list[1]);
+    assert_non_null(learn(&list, "10.0.0.3:3"));
+    struct kw_meta_node *current = learn(&list, "10.0.0.4:4");
+    assert_null(learn(&list, "nonsense"));
+    assert_null(learn(&list, "a:1 b:2"));
+    assert_null(learn(&list, ""));
     assert_int_equal(list.count, 4);
-    list.current = 3;
-    kw_meta_nodes_members_begin(&list);
-    kw_meta_nodes_member(&list, "10.0.0.5:5", 10);
-    kw_meta_nodes_members_end(&list);
+    kw_meta_nodes_set_members(current, members, sizeof(members) - 1);
     /* Keeps the configured nodes, the current node and the reported member. */
     assert_int_equal(list.count, 4);
-    assert_string_equal(kw_meta_nodes_current(&list)->host, "10.0.0.4");
-    assert_int_equal(learn(&list, "10.0.0.3:3"), 4);
-    for (unsigned i = 0; i < 2 * KW_META_CLIENT_NODES_MAX; i++) {
+    assert_ptr_equal(list.list[2], current);
+    assert_string_equal(list.list[3]->address, "10.0.0.5:5");
+    for (unsigned i = 0; i < 2 * KW_META_NODES_MAX; i++) {
         snprintf(text, sizeof(text), "10.1.0.%u:9", i);
-        int at = learn(&list, text);
-        assert_true(at == -1 || at < KW_META_CLIENT_NODES_MAX);
+        assert_int_equal(learn(&list, text) != NULL, i < KW_META_NODES_MAX - 4);
     }
-    assert_int_equal(list.count, KW_META_CLIENT_NODES_MAX);
-    assert_false(kw_meta_nodes_avoided(&list, 1, 1000));
-    kw_meta_nodes_avoid(&list, 1, 1000);
-    assert_true(kw_meta_nodes_avoided(&list, 1, 1001));
-    kw_meta_nodes_trust(&list, 1);
-    assert_false(kw_meta_nodes_avoided(&list, 1, 1001));
+    assert_int_equal(list.count, KW_META_NODES_MAX);
+    kw_meta_nodes_deinit(&list);
 }
 
 /* ---- discovery hints ---- */
@@ -1341,6 +1431,9 @@ int main(void) {
         REQUEST_CASE(test_enforces_request_limits),
         REQUEST_CASE(test_rejects_oversized_reply),
         REQUEST_CASE(test_reassembles_fragmented_reply),
+        REQUEST_CASE(test_busy_leader_does_not_hide_an_earlier_attempt),
+        REQUEST_CASE(test_sequential_client_waits_for_a_leader),
+        REQUEST_CASE(test_sequential_client_retries_only_repeatable_requests),
         CASE(test_close_deregisters_proxy),
         REQUEST_CASE(test_close_fails_pending_requests),
         CASE(test_closing_in_every_state),
