@@ -136,6 +136,29 @@ class ForwardedScripts(harness.ReferenceTest):
         c.ok("EVAL", script, 1, key)
         self.assertEqual([monitor.read(5).decode().split("] ")[1] for _ in range(2)][1].lower(), ('"incr" "%s:n"' % key).lower())
 
+    def test_maxmemory_applies_to_a_first_write_on_another_shard(self):
+        key, remote, c = self.cluster.key(0, "start"), self.cluster.key(1, "full"), self.client()
+        harness.wait_until(lambda: c("SMOVE", key, remote, "x") == 0, what="cross-slot writes to be enabled")
+        self.addCleanup(self.cluster.primary_of(1), "CONFIG", "SET", "maxmemory", 0)
+        self.cluster.primary_of(1)("CONFIG", "SET", "maxmemory", 1)
+        for start in ("", "redis.call('GET', KEYS[1]) ", "#!lua\n"):
+            for _ in range(3):  # later calls use what the proxy has learned about the script
+                self.assertError(c("EVAL", start + "return redis.call('SET', ARGV[1], 1)", 1, key, remote), "OOM")
+        self.assertIsNone(c("GET", remote))
+        # As in Redis, a script that has written must be able to finish.
+        self.assertEqual(c("EVAL", "redis.call('SET', KEYS[1], 1) return redis.call('INCR', ARGV[1])", 1, key, remote), 1)
+        self.assertEqual(c("EVAL", "#!lua flags=allow-oom\nreturn redis.call('INCR', ARGV[1])", 1, key, remote), 2)
+
+    def test_a_running_function_cannot_register_functions(self):
+        c = self.client()
+        c.ok("FUNCTION", "LOAD", "REPLACE", """#!lua name=late
+local api = redis
+api.register_function('late', function(keys)
+  redis.call('GET', keys[1] .. ':undeclared')
+  api.register_function('later', function() end)
+end)""")  # fmt: skip
+        self.assertRegex(str(c("FCALL", "late", 1, "untagged")), "can only be called on FUNCTION LOAD")
+
     def leave_the_fast_path(self, *keys):
         key, remote = keys[0], self.cluster.key(1, "remote%d" % len(keys))
         c = self.client()
