@@ -116,6 +116,10 @@ static bool subscriber_may_run(const struct kw_session *session, const struct kw
     return !session->subscribed || session->pipeline.resp3 || cmd->traits & KW_TRAIT_SUBSCRIBED;
 }
 
+bool kw_command_is_in_exec(const struct kw_session *session) {
+    return session->cold && session->pipeline.cold->capture;
+}
+
 /* Admits a valid command of a session that is unauthenticated, restricted or subscribed. */
 static KW_NOINLINE bool admit_session(struct kw_session *session, const struct kw_command *cmd,
                                       const struct kw_request_parse *parse, bool is_streamed) {
@@ -135,6 +139,7 @@ static KW_NOINLINE bool admit_session(struct kw_session *session, const struct k
     }
     /* ACL LOG shows the command that it denies as the client's last one. */
     if (session->checked || subscriber_may_run(session, cmd)) kw_command_begin(session, cmd);
+    if (cmd->traits & KW_TRAIT_EXEC && kw_command_is_in_exec(session)) return true;
     if (session->checked && !kw_access_allows(session, cmd, argv, argc, error)) {
         kw_script_registry_reset(session);
     } else if (subscriber_may_run(session, cmd)) {

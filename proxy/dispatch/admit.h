@@ -26,4 +26,7 @@ void kw_command_begin(struct kw_session *session, const struct kw_command *cmd);
 /* Sends the error `reply` for a command that did not run. A transaction that is open will fail at EXEC. */
 void kw_command_reject(struct kw_session *session, const struct kw_command *cmd, const struct kw_str *reply);
 
+/* Returns true during an EXEC that runs in steps. Each dispatches it again, which must not reject or pause it. */
+bool kw_command_is_in_exec(const struct kw_session *session);
+
 #endif

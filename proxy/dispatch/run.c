@@ -513,7 +513,7 @@ static KW_NOINLINE bool run_restricted(struct kw_call *call) {
  */
 static KW_NOINLINE bool is_blocked_by_script(struct kw_session *session, const struct kw_command *cmd, size_t argc) {
     struct kw_worker *worker = session->worker;
-    if (cmd->flags & KW_CMD_ALLOW_BUSY || cmd->origin == KW_COMMAND_OWN) return false;
+    if (cmd->flags & KW_CMD_ALLOW_BUSY || cmd->origin == KW_COMMAND_OWN || kw_command_is_in_exec(session)) return false;
     if (cmd->serving->handler == KW_HANDLER_select && !session->transaction) return false;
     struct kw_key_positions keys;
     kw_key_positions_init(&keys);
@@ -551,7 +551,7 @@ static KW_NOINLINE bool run_alert(struct kw_call *call) {
     }
     if (kw_alert_flags(worker->alert) & KW_ALERT_BUSY && is_blocked_by_script(session, cmd, call->argc))
         return reject_busy(session, cmd);
-    if (kw_pause_defer(call)) return false;
+    if (!kw_command_is_in_exec(session) && kw_pause_defer(call)) return false;
     if (kw_monitor_scripts_defer(session, cmd)) return false;
     struct kw_str line = {0};
     kw_monitor_format_line(session, cmd, worker->argv, call->frame->parse, call->frame->bigs, &line);

@@ -243,6 +243,11 @@ class Permissions(UsersTest):
         self.assertError(replies.pop(2), "NOPERM ACLs rules changed")
         self.assertEqual(replies, [b"OK", 0, b"OK", 0])
 
+    def test_a_transaction_finishes_after_it_revokes_exec(self):
+        c = self.user("+@all ~*")
+        replies = c.pipeline([["MULTI"], ["SET", "mine", 1], ["ACL", "SETUSER", "ann", "-exec"], ["EXEC"]])
+        self.assertEqual(replies[-1], [b"OK", b"OK"])
+
     def test_library_functions_are_checked(self):
         harness.load_library(self.proxy)
         c = self.user("+@all -del ~once")

@@ -1,5 +1,6 @@
 """CLIENT PAUSE and UNPAUSE: which commands wait, for how long, in what order, and at what CPU cost."""
 
+import itertools
 import select
 import time
 
@@ -135,6 +136,13 @@ class PauseWrite(PauseTest):
             admin.ok("CLIENT", "UNPAUSE")
             self.assertEqual(before.read(), [b"OK", b"1"])
             self.assertEqual(during.read_n(2), [b"QUEUED", [b"OK"]])
+
+    def test_a_transaction_does_not_pause_itself(self):
+        for server, position, mode in itertools.product((self.reference, self.proxy), range(3), ("WRITE", "ALL")):
+            c, queued = self.open(server), [["SET", "a", "1"], ["SET", "a", "2"]]
+            queued.insert(position, ["CLIENT", "PAUSE", LONG if mode == "WRITE" else 100, mode])
+            self.assertEqual(c.pipeline([["MULTI"], *queued, ["PUBSUB", "NUMPAT"], ["EXEC"]])[-1], [b"OK"] * 3 + [0])
+            c.ok("CLIENT", "UNPAUSE")
 
     def test_reply_skip_survives_pause(self):
         for server in (self.reference, self.proxy):

@@ -197,6 +197,19 @@ class Threshold(harness.ReferenceTest):
             with self.subTest(first=first, last=last):
                 self.assert_same(scenario)
 
+    def test_a_transaction_that_has_started_is_not_discarded(self):
+        """The transaction has a local command, so it runs in steps. The script starts during the first one."""
+        runner, a, b, node = self.client(), self.client(), self.client(), self.cluster.primary_of(0)
+        self.addCleanup(node, "CLIENT", "UNPAUSE")
+        node("CLIENT", "PAUSE", 600000, "WRITE")
+        b.pipeline([("MULTI",), ("SET", self.cluster.key(0, "started"), 1), ("CLIENT", "GETREDIR")])
+        b.cmd("EXEC")
+        harness.wait_until(lambda: int(node.info("clients")["blocked_clients"]) > 0, what="the write to reach the node")
+        runner.cmd("EVAL", ENDLESS, 1, self.key)
+        self.wait_busy(a)
+        node("CLIENT", "UNPAUSE")
+        self.assertEqual(b.read(), [b"OK", -1])
+
     def test_scripts_in_other_forms(self):
         """Keyway runs a function in database 3 as a script, and one with undeclared keys in the cross-slot runtime."""
         undeclared = "redis.call('GET', ARGV[1]) " + ENDLESS
