@@ -366,6 +366,7 @@ static void pop(struct wait *wait) {
             condition, (size_t)snprintf(condition, sizeof(condition), "KW.VERSION:%lld", wait->version)};
     kw_txn_program_add_command(&job.program, kw_command_resolve(argv, argc), argv, argc);
     kw_free(argv);
+    if (wait->client->pipeline) wait->client->pipeline->blocked = false;
     wait->state = POPPING;
     wait->stalled_us = 0;
     kw_txn_engine_start(wait->engine->worker, &job);

@@ -49,6 +49,8 @@ struct kw_tracker {
     uint64_t confirm_due_us;
     uint32_t flushed_at;     /* worker->tracking_clock at its last flush; earlier reads are void */
     struct kw_args repeated; /* with `reads_any_key`: keys that were invalidated while requests were pending */
+    struct kw_args held;     /* invalidated keys that wait for the reply to the client's own write across slots */
+    uint64_t held_until_us;  /* when to send them without that reply */
     bool reads_any_key;      /* it has run a script that may read undeclared keys */
     bool acknowledged;       /* it has received the reply to CLIENT TRACKING ON */
     bool broken;             /* its REDIRECT target has disconnected */
@@ -93,8 +95,10 @@ struct kw_tracking_state {
 struct kw_tracker *kw_tracker_of(const struct kw_session *session);
 /* Returns true if the name starts with one of the prefixes. */
 bool kw_prefixes_match(const struct kw_args *prefixes, struct kw_arg name);
-/* Sends one invalidation for those of the keys that can concern the client, if there are any. */
+/* Invalidates those of the keys that can concern the client, with one message unless some must wait for a reply. */
 void kw_tracker_invalidate(struct kw_tracker *tracker, const struct kw_arg *keys, size_t count);
+/* Sends the held invalidations. */
+void kw_tracker_release(struct kw_tracker *tracker);
 /* Tells the client, once, that its REDIRECT target has disconnected. */
 void kw_tracker_on_target_gone(struct kw_tracker *tracker);
 /* Invalidates the client's entire cache, and the replies to its pending reads. */
@@ -139,6 +143,8 @@ void kw_tracking_feed_tick(struct kw_tracking_feed *feed, bool is_used);
 
 /* Records that the key has changed, and invalidates it for the clients that have read it if `notifies`. */
 void kw_reads_on_change(struct kw_worker *worker, struct kw_arg key, bool notifies);
+/* Returns true if the client's oldest request is a write across slots that has this key. Ignores large requests. */
+bool kw_reads_is_writing(const struct kw_tracker *tracker, struct kw_arg key);
 /* Forgets all of the client's reads. */
 void kw_reads_forget(struct kw_tracker *tracker);
 /* Call when a feed's link has the reply to a request. `in_order`: that link has delivered all earlier invalidations. */

@@ -159,6 +159,27 @@ static bool next_command(struct commands *commands) {
     return true;
 }
 
+/* The limits bound the time that each invalidated key takes. */
+static bool has_key(const struct kw_request *req, struct kw_arg key) {
+    enum { PARTS_MAX = 32, FRAME_MAX = 4096 };
+    const struct kw_group *group = req->group;
+    bool found = false;
+    for (uint32_t i = 0; group && group->is_split && group->part_count <= PARTS_MAX && i < group->part_count; i++)
+        found = found || (group->parts[i] && has_key(group->parts[i], key));
+    if (group || req->has_call || req->frame.rest.bytes || req->frame.len > FRAME_MAX) return found;
+    for (struct commands at = {.rest = kw_frame_chunk(&req->frame)}; next_command(&at);) {
+        for (size_t i = 0; i < at.key_count; i++) found |= kw_arg_same(at.keys[i], key);
+    }
+    return found;
+}
+
+bool kw_reads_is_writing(const struct kw_tracker *tracker, struct kw_arg key) {
+    const struct kw_pipeline *pipeline = &tracker->session->pipeline;
+    const struct kw_request *req = pipeline->queue_head;
+    if (!req || !req->cmd || !(req->group || req->flags & KW_REQF_ASYNC)) return false;
+    return !(req->cmd->flags & KW_CMD_READONLY) && !pipeline->blocked && !tracker->after_reply && has_key(req, key);
+}
+
 static bool is_script(const struct kw_command *cmd) {
     return kw_name_rule_runs_script(kw_name_rule(cmd));
 }
@@ -340,6 +361,7 @@ static void finish_request(struct kw_tracker *tracker, const struct kw_request *
 void kw_tracking_on_reply(struct kw_pipeline *pipeline, const struct kw_request *req) {
     struct kw_tracker *tracker = kw_tracker_of(kw_session_of(pipeline));
     tracker->after_reply = true;
+    kw_tracker_release(tracker);
     finish_request(tracker, req);
     tracker->after_reply = false;
     if (!pipeline->queue_head) kw_args_deinit(&tracker->repeated);

@@ -15,6 +15,7 @@
 #include "proxy/tracking/internal.h"
 
 enum { REPEATED_MAX = 256, REPEATED_NAME_MAX = 1024, PRUNE_US = 3 * 1000 * 1000 };
+enum { HELD_MAX = 256, HOLD_US = 500 * 1000 };
 
 #define FOR_EACH_TRACKER(tracker, list, field)                                                                         \
     for (struct kw_tracker *tracker = LIST_FIRST(list); tracker; tracker = LIST_NEXT(tracker, field))
@@ -76,24 +77,59 @@ static bool concerns(const struct kw_tracker *tracker, struct kw_arg key) {
 }
 
 /* As in Redis, the message does not identify the database. */
-void kw_tracker_invalidate(struct kw_tracker *tracker, const struct kw_arg *keys, size_t count) {
-    size_t matches = 0;
-    for (size_t i = 0; i < count; i++) matches += concerns(tracker, keys[i]);
-    if (!matches) return;
+static void append_key(struct kw_str *names, struct kw_arg key) {
+    char *buf = kw_malloc(key.len + 1);
+    struct kw_arg name = kw_namespace_client_name(kw_namespace_of_stored(key.data, key.len), key, buf);
+    kw_str_resp_bulk(names, name.data, name.len);
+    kw_free(buf);
+}
+
+/* Sends `count` names from append_key() as one message, unless there are none. Frees `names`. */
+static void send_keys(struct kw_tracker *tracker, struct kw_str *names, size_t count) {
+    if (!count) return;
     struct kw_str frame = {0};
     kw_str_resp_push(&frame, 3, 2);
     kw_str_resp_text(&frame, "invalidate");
-    kw_str_resp_array(&frame, matches);
-    for (size_t i = 0; i < count; i++) {
-        if (!concerns(tracker, keys[i])) continue;
-        char *buf = kw_malloc(keys[i].len + 1);
-        struct kw_arg name = kw_namespace_client_name(kw_namespace_of_stored(keys[i].data, keys[i].len), keys[i], buf);
-        kw_str_resp_bulk(&frame, name.data, name.len);
-        kw_free(buf);
-    }
-    tracker->flushed = false;
+    kw_str_resp_array(&frame, count);
+    kw_str_append(&frame, names->data, names->len);
     send_invalidation(tracker, frame.data, frame.len);
     kw_str_deinit(&frame);
+    kw_str_deinit(names);
+}
+
+/* In Redis, the invalidations for a client's own write follow its reply. Each shard reports its part before that. */
+void kw_tracker_invalidate(struct kw_tracker *tracker, const struct kw_arg *keys, size_t count) {
+    struct kw_str names = {0};
+    size_t matches = 0;
+    for (size_t i = 0; i < count; i++) {
+        if (!concerns(tracker, keys[i])) continue;
+        tracker->flushed = false;
+        if (tracker->held.argc < HELD_MAX && kw_reads_is_writing(tracker, keys[i])) {
+            if (!tracker->held.argc) tracker->held_until_us = kw_worker_now_us(tracker->session->worker) + HOLD_US;
+            kw_args_add(&tracker->held, &keys[i], 1);
+        } else {
+            append_key(&names, keys[i]);
+            matches++;
+        }
+    }
+    send_keys(tracker, &names, matches);
+}
+
+/* As in Redis, there is one message for each prefix with BCAST, and otherwise one for each key. */
+void kw_tracker_release(struct kw_tracker *tracker) {
+    const struct kw_args *held = &tracker->held, *groups = tracker->options.bcast ? &tracker->prefixes : held;
+    for (size_t group = 0; group < groups->argc && held->argc; group++) {
+        struct kw_args prefix = {&groups->argv[group], 1, 1};
+        struct kw_str names = {0};
+        size_t matches = 0;
+        for (size_t i = 0; i < held->argc; i++) {
+            if (groups == held ? i != group : !kw_prefixes_match(&prefix, held->argv[i])) continue;
+            append_key(&names, held->argv[i]);
+            matches++;
+        }
+        send_keys(tracker, &names, matches);
+    }
+    kw_args_deinit(&tracker->held);
 }
 
 /* After FLUSHALL every shard invalidates all keys, but the client gets one message unless it has read in between. */
@@ -277,6 +313,7 @@ void kw_tracking_stop(struct kw_session *session) {
     kw_args_deinit(&tracker->options.prefixes);
     kw_args_deinit(&tracker->prefixes);
     kw_args_deinit(&tracker->repeated);
+    kw_args_deinit(&tracker->held);
     kw_free(tracker);
 }
 
@@ -314,6 +351,8 @@ void kw_tracking_tick(struct kw_worker *worker) {
     for (struct kw_tracker *tracker = LIST_FIRST(&state->trackers); tracker; tracker = next) {
         next = LIST_NEXT(tracker, entry);
         has_readers |= !tracker->options.bcast;
+        if (tracker->session->pipeline.blocked || kw_worker_now_us(worker) >= tracker->held_until_us)
+            kw_tracker_release(tracker);
         if (tracker->must_close) {
             kw_session_close(tracker->session);
         } else if (tracker->confirm && kw_worker_now_us(worker) >= tracker->confirm_due_us) {

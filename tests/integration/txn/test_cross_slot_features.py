@@ -2,6 +2,8 @@
 
 import hashlib
 
+import pytest
+
 import harness
 import meta_harness
 
@@ -51,6 +53,33 @@ class CrossSlotFeatures(harness.ReferenceTest):
         ):
             with self.subTest(code):
                 self.check("EVAL", WRITE_BOTH + code, 2, self.a, self.b)
+
+    def tracking_client(self, *options):
+        tracker = self.client()
+        self.assertNoErrors(tracker.pipeline([("HELLO", 3), ("CLIENT", "TRACKING", "ON", *options)]))
+        return tracker
+
+    @pytest.mark.timing  # an invalidation waits for half a second at most
+    def test_invalidations_follow_the_reply_to_the_clients_own_write(self):
+        a, b = self.a.encode(), self.b.encode()
+        tracker = self.tracking_client("BCAST")
+        for commands, reply in (([("MSET", a, 1, b, 1)], b"OK"), ([("MULTI",), ("INCR", a), ("INCR", b), ("EXEC",)], [2, 2]), ([("DEL", a, b)], 2)):
+            self.assertEqual(tracker.pipeline(commands)[-1], reply)
+            self.assertCountEqual(tracker.read()[1], [a, b])
+        tracker = self.tracking_client()
+        tracker.ok("LLEN", b)
+        tracker.cmd("BLMOVE", a, b, "LEFT", "LEFT", 0)
+        harness.wait_until(lambda: int(self.proxy.info()["blocked_clients"]) == 1, what="the client to block")
+        self.c.ok("RPUSH", a, "x")
+        self.assertEqual(tracker.read_n(2), [b"x", [b"invalidate", [b]]])
+
+    def test_invalidations_do_not_wait_for_a_stalled_write(self):
+        tracker, node = self.tracking_client("BCAST"), self.cluster.primary_of(1)
+        self.addCleanup(node, "CLIENT", "UNPAUSE")
+        node("CLIENT", "PAUSE", 600000, "WRITE")
+        self.assertEqual(tracker("MSET", self.a, 1, self.b, 1), [b"invalidate", [self.a.encode()]])
+        node("CLIENT", "UNPAUSE")
+        self.assertIn(b"OK", tracker.read_n(2))
 
     def each_way_to_run_a_script(self):
         """Yields a key for each combination of wrappers, with self.c and self.plain set up for it."""
