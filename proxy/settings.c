@@ -106,8 +106,11 @@ static long long parse_memory_limit(const char *value) {
 }
 static int valid_memory_limit(const char *value, char *why, size_t why_size) {
     if (parse_memory_limit(value) >= 0) return 0;
-    return kw_error_explain(KW_EINVALID, why, why_size,
-                            "argument must be a size, or a percentage of memory from 0%% to 100%%");
+    size_t digits = strspn(value, "0123456789");
+    bool is_percentage = digits && strcmp(value + digits, "%") == 0;
+    return kw_error_explain(KW_EINVALID, why, why_size, "%s",
+                            is_percentage ? "percentage argument must be less or equal to 100"
+                                          : "argument must be a memory or percent value");
 }
 
 #define S struct kw_settings

@@ -312,6 +312,8 @@ class NodeSettings(harness.ReferenceTest):
         self.assert_same_replies(
             ["CONFIG", "SET", "maxmemory", "x"],
             ["CONFIG", "SET", "maxmemory-policy", "nosuch"],
+            ["CONFIG", "SET", "maxmemory-clients", "101%"],
+            ["CONFIG", "SET", "maxmemory-clients", "x"],
             ["CONFIG", "SET", "cluster-enabled", "yes"],
             ["CONFIG", "SET", "nosuch", "1"],
             ["CONFIG", "SET", "maxmemory", "1", "maxmemory", "2"],
