@@ -20,7 +20,7 @@ packages_release=("${packages_package[@]}" ansible-core git podman runc)
 packages_ci=("${packages_test[@]}" "${packages_format[@]}" "${packages_lint[@]}" "${packages_package[@]}"
     "${packages_charts[@]}" "${packages_docs[@]}" git valkey-server valkey-tools haproxy
     # Checkers and debugging tools
-    gdb libnghttp2-dev lintian lua-check netcat-openbsd shellcheck spin strace valgrind
+    gdb libnghttp2-dev lintian lua-check netcat-openbsd shellcheck spin strace tcl valgrind
     # Client libraries and frameworks
     nodejs npm php-cli php-illuminate-cache php-illuminate-queue php-illuminate-redis php-redis php-symfony-lock
     php-symfony-redis-messenger python3 python3-celery python3-django python3-django-redis python3-flask
