@@ -33,6 +33,7 @@ struct kw_pool *kw_pool_new(void) {
 }
 
 static void chunk_release(struct kw_pool *pool, struct kw_chunk *chunk) {
+    KW_ASSERT(pool->bytes >= sizeof(*chunk) + chunk->cap);
     pool->bytes -= sizeof(*chunk) + chunk->cap;
     kw_free(chunk);
 }
@@ -49,6 +50,7 @@ static void trim_class(struct kw_pool *pool, int cls, size_t keep) {
 void kw_pool_trim(struct kw_pool *pool) {
     for (int cls = 0; cls < KW_CHUNK_CLASSES; cls++) {
         size_t unneeded = pool->low_water[cls];
+        KW_ASSERT(unneeded <= pool->free_count[cls]);
         size_t reserve = FREE_BYTES_KEPT / class_bytes[cls] / 4;
         size_t drop = unneeded > reserve ? unneeded - reserve : 0;
         trim_class(pool, cls, pool->free_count[cls] - drop);

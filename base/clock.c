@@ -86,6 +86,7 @@ static int take_term(const char **at, const char *end, long long *us) {
 }
 
 int kw_duration_parse(const char *text, size_t len, long long unit_us, long long *value) {
+    KW_ASSERT(unit_us > 0);
     const char *end = text + len;
     long long total_us = 0;
     do {

@@ -90,6 +90,7 @@ static void on_signal(uv_signal_t *handle, int signum) {
 }
 
 void kw_daemon_signals_start(struct kw_daemon_signals *signals, uv_loop_t *loop) {
+    KW_ASSERT(signals->cfg && signals->stop);
     static const int numbers[KW_ARRAY_LEN(signals->handles)] = {SIGTERM, SIGINT, SIGHUP};
     for (size_t i = 0; i < KW_ARRAY_LEN(numbers); i++) {
         uv_signal_init(loop, &signals->handles[i]);

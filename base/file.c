@@ -28,6 +28,7 @@ ssize_t kw_file_read_fd(int fd, void *out, size_t size) {
 }
 
 ssize_t kw_file_read_text(int dir_fd, const char *path, char *out, size_t size) {
+    KW_ASSERT(size > 0);
     int fd = openat(dir_fd, path, O_RDONLY | O_CLOEXEC);
     ssize_t len = fd < 0 ? KW_EIO : kw_file_read_fd(fd, out, size - 1);
     if (fd >= 0) close_keeping_errno(fd);

@@ -21,6 +21,7 @@ uint64_t kw_random_u64(void) {
 }
 
 void kw_random_hex(char *out, size_t size) {
+    KW_ASSERT(size > 0);
     kw_random_bytes(out, size - 1);
     for (size_t i = 0; i < size - 1; i++) out[i] = "0123456789abcdef"[out[i] & 15];
     out[size - 1] = '\0';

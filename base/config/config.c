@@ -141,6 +141,7 @@ static int min_int(int a, int b) {
 
 /* Returns the optimal string alignment distance: insertions, deletions, substitutions and adjacent transpositions. */
 static int edit_distance(const char *a, int a_len, const char *b, int b_len) {
+    KW_ASSERT(b_len <= NAME_MAX_LEN);
     int row[3][NAME_MAX_LEN + 1];
     for (int j = 0; j <= b_len; j++) row[0][j] = j;
     for (int i = 1; i <= a_len; i++) {

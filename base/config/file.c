@@ -65,6 +65,7 @@ static int reject_unknown(const struct kw_config *cfg, const char *where, const 
 
 int kw_config_load_directive(struct kw_config *cfg, const char *where, const char *option_prefix,
                              const struct kw_arg *tokens, size_t count, struct kw_config_error *err) {
+    KW_ASSERT(count > 0);
     const struct kw_config_row *row = kw_config_find(cfg, tokens[0].data, tokens[0].len);
     if (!row) return reject_unknown(cfg, where, option_prefix, &tokens[0], err);
 

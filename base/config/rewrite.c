@@ -71,6 +71,7 @@ static void emit_list(struct kw_config_text *out, const char *value) {
 
 /* Writes `name value` without the newline. Not for tables. */
 static void emit_setting(struct rewrite *rw, const struct kw_config_row *row) {
+    KW_ASSERT(row->type != KW_CONFIG_TABLE);
     struct kw_config_value value = kw_config_value_peek(rw->cfg, row);
     char number[32];
     kw_config_text_puts(&rw->out, row->name);
@@ -94,6 +95,7 @@ static void emit_setting(struct rewrite *rw, const struct kw_config_row *row) {
 
 /* Writes one entry of a table, with sizes such as "64mb". */
 static void emit_entry(struct rewrite *rw, const struct kw_config_row *row, struct kw_arg entry) {
+    KW_ASSERT(row->type == KW_CONFIG_TABLE);
     struct kw_config_tokens tokens;
     kw_config_text_puts(&rw->out, row->name);
     if (kw_config_tokens_split(&tokens, entry.data, entry.len)) {
@@ -167,6 +169,7 @@ static void rewrite_entries(struct rewrite *rw, const struct kw_config_row *row,
 
 static void rewrite_directive(struct rewrite *rw, const struct kw_config_row *row,
                               const struct kw_config_tokens *tokens, struct kw_arg line) {
+    KW_ASSERT(tokens->count > 0);
     struct row_state *state = &rw->rows[row - rw->cfg->rows];
     char why[KW_CONFIG_WHY_MAX];
     struct kw_config_value value;

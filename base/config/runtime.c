@@ -106,6 +106,7 @@ static bool hook_ran(const struct change *changes, size_t count, const struct kw
 
 /* Restores the old values and reruns the hooks of the first `tried` changes. Returns the number that failed. */
 static size_t roll_back(struct kw_config *cfg, struct change *changes, size_t count, size_t tried) {
+    KW_ASSERT(tried <= count);
     char why[KW_CONFIG_WHY_MAX];
     size_t failures = 0;
     swap_all(cfg, changes, count);
@@ -190,6 +191,7 @@ static int read_file(const struct kw_config *cfg, const char *path, struct kw_co
 }
 
 int kw_config_snapshot_file(struct kw_config *cfg, struct kw_config_error *err) {
+    KW_ASSERT(cfg->path);
     struct stat info;
     /* A pipe, such as a shell's <(...), cannot be read twice. */
     if (stat(cfg->path, &info) != 0 || !S_ISREG(info.st_mode)) return 0;

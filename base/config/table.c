@@ -38,6 +38,7 @@ static int append_token(const struct kw_config_row *row, struct kw_config_text *
 
 int kw_config_list_parse(const struct kw_config_row *row, const struct kw_arg *tokens, size_t count, bool hooks,
                          char **out, char *why, size_t why_size) {
+    KW_ASSERT(row->type == KW_CONFIG_LIST);
     struct kw_config_text list = {0};
     for (size_t i = 0; i < count; i++) {
         const char *cursor = tokens[i].data, *token;
@@ -173,6 +174,7 @@ static int build_entry(const struct kw_config_row *row, const struct kw_arg *tok
 
 int kw_config_table_parse(const struct kw_config_row *row, const struct kw_arg *tokens, size_t count, const char *base,
                           bool hooks, char **out, char *why, size_t why_size) {
+    KW_ASSERT(row->type == KW_CONFIG_TABLE && count > 0);
     bool clear = count == 1 && tokens[0].len == 0 && !kw_config_table_keyed(row);
     size_t width = row->shape ? strlen(row->shape) : count;
     if (!clear && count % width != 0)

@@ -160,12 +160,14 @@ static struct kw_http_exchange *exchange_of(struct kw_stream *stream) {
 }
 
 static void server_unref(struct kw_http_server *server) {
+    KW_ASSERT(server->refs > 0);
     if (--server->refs > 0) return;
     kw_pool_free(server->pool);
     kw_free(server);
 }
 
 static void exchange_free(struct kw_http_exchange *exchange) {
+    KW_ASSERT(exchange->state != WAITING); /* the handler would still respond to it */
     struct kw_http_server *server = exchange->server;
     struct kw_http_exchange **at = &server->exchanges;
     while (*at != exchange) at = &(*at)->next;

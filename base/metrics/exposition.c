@@ -56,6 +56,7 @@ void kw_expose_label_number(struct kw_exposition *e, const char *name, uint64_t 
 }
 
 static void put_name(struct kw_exposition *e, const char *suffix) {
+    KW_ASSERT(e->name); /* a sample belongs to a metric family */
     kw_str_printf(e->out, "%s%s", e->name, suffix);
     if (e->labels.len) kw_str_printf(e->out, "{%s}", e->labels.data);
 }

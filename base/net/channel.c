@@ -65,6 +65,8 @@ static void fail_sending(struct kw_channel *channel) {
 }
 
 static ssize_t send_some(int socket_fd, struct outgoing *out) {
+    KW_ASSERT(out->sent < out->len);
+    KW_ASSERT(out->fd < 0 || out->sent == 0); /* the descriptor is attached to the first byte */
     union control control = {.bytes = {0}};
     struct iovec iov = {out->bytes + out->sent, out->len - out->sent};
     struct msghdr header = {.msg_iov = &iov, .msg_iovlen = 1};
@@ -152,6 +154,7 @@ static void clear_message(struct kw_channel *channel) {
 
 /* Reads until the message has `total` bytes. The next of them belongs at `to`. */
 static enum progress receive_until(struct kw_channel *channel, char *to, size_t total) {
+    KW_ASSERT(channel->received <= total);
     while (channel->received < total) {
         union control control = {.bytes = {0}};
         struct iovec iov = {to, total - channel->received};
@@ -193,6 +196,7 @@ static enum progress receive(struct kw_channel *channel) {
 }
 
 struct kw_channel_message *kw_channel_wait(struct kw_channel *channel) {
+    KW_ASSERT(!channel->ops); /* once started, the event loop receives the messages */
     enum progress progress;
     while ((progress = receive(channel)) == PARTIAL) poll(&(struct pollfd){.fd = channel->fd, .events = POLLIN}, 1, -1);
     return progress == COMPLETE ? &channel->message : NULL;
@@ -220,6 +224,7 @@ struct kw_channel *kw_channel_new(int fd) {
 }
 
 void kw_channel_start(struct kw_channel *channel, uv_loop_t *loop, const struct kw_channel_ops *ops, void *ctx) {
+    KW_ASSERT(!channel->ops);
     int err = uv_poll_init(loop, &channel->poll, channel->fd);
     KW_ASSERT(err == 0);
     channel->poll.data = channel;
@@ -241,6 +246,7 @@ static void on_closed(uv_handle_t *handle) {
 
 void kw_channel_close(struct kw_channel *channel) {
     if (!channel) return;
+    KW_ASSERT(!channel->closed);
     channel->closed = true;
     if (channel->ops) {
         uv_close((uv_handle_t *)&channel->poll, on_closed);

@@ -39,6 +39,7 @@ struct kw_dial {
 };
 
 static void dial_unref(struct kw_dial *dial) {
+    KW_ASSERT(dial->refs > 0);
     if (--dial->refs == 0) kw_free(dial);
 }
 
@@ -48,6 +49,7 @@ static void on_timer_closed(uv_handle_t *handle) {
 
 /* Completes the dial and returns the callback to invoke. The caller may then free `options.history`. */
 static kw_dial_fn *finish(struct kw_dial *dial) {
+    KW_ASSERT(dial->fn && dial->fd < 0);
     kw_dial_fn *fn = dial->fn;
     dial->fn = NULL;
     dial->options.history = &dial->default_history;
@@ -67,6 +69,7 @@ static void on_poll_closed(uv_handle_t *handle) {
 
 /* Stops watching the socket, and returns it. */
 static int detach_socket(struct kw_dial *dial) {
+    KW_ASSERT(dial->fd >= 0);
     int fd = dial->fd;
     dial->fd = -1;
     uv_close((uv_handle_t *)&dial->poll, on_poll_closed);
@@ -125,6 +128,7 @@ static void set_options(int fd, const struct kw_dial_options *options) {
 
 /* Starts a non-blocking connect. Returns 0 or a libuv error. */
 static int connect_to(struct kw_dial *dial, const struct sockaddr *address) {
+    KW_ASSERT(dial->fd < 0 && !dial->resolving);
     socklen_t len = address->sa_family == AF_INET6 ? sizeof(struct sockaddr_in6) : sizeof(struct sockaddr_in);
     int fd = socket(address->sa_family, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
     if (fd < 0) return uv_translate_sys_error(errno);
@@ -163,6 +167,7 @@ static void connect_next(struct kw_dial *dial) {
 
 static void on_resolved(uv_getaddrinfo_t *resolve, int status, struct addrinfo *found) {
     struct kw_dial *dial = KW_CONTAINER_OF(resolve, struct kw_dial, resolve);
+    KW_ASSERT(dial->resolving);
     dial->resolving = false;
     for (const struct addrinfo *at = found; at && dial->count < ADDRESSES_MAX; at = at->ai_next) {
         memcpy(&dial->addrs[dial->count++], at->ai_addr, at->ai_addrlen);
@@ -207,7 +212,7 @@ static int start_resolve(struct kw_dial *dial, const char *host) {
 }
 
 struct kw_dial *kw_dial_start(uv_loop_t *loop, const struct kw_dial_options *options, kw_dial_fn *fn, void *ctx) {
-    KW_ASSERT(options->port <= UINT16_MAX);
+    KW_ASSERT(fn && options->port <= UINT16_MAX);
     struct kw_dial *dial = kw_calloc(1, sizeof(*dial));
     dial->loop = loop;
     dial->fn = fn;

@@ -189,6 +189,7 @@ static void free_data(uv_handle_t *handle) {
 /* The loop stops watching the socket immediately, so it can be closed or passed on. The memory is freed later. */
 static void remove_waiter(struct waiter *waiter) {
     struct kw_proxy_protocol *reader = waiter->reader;
+    KW_ASSERT(reader->waiter_count > 0);
     TAILQ_REMOVE(&reader->waiters, waiter, entry);
     if (--reader->waiter_count == 0) uv_timer_stop(&reader->timer);
     uv_close((uv_handle_t *)&waiter->poll, free_data);
@@ -220,6 +221,7 @@ static void on_timer(uv_timer_t *timer) {
 }
 
 static void add_waiter(struct kw_proxy_protocol *reader, const struct connection *connection) {
+    KW_ASSERT(reader->waiter_count <= WAITING_MAX);
     uv_loop_t *loop = reader->timer.loop;
     if (reader->waiter_count == WAITING_MAX) check(TAILQ_FIRST(&reader->waiters), true);
     struct waiter *waiter = kw_malloc(sizeof(*waiter));

@@ -108,6 +108,7 @@ static void on_rest_written(uv_write_t *req, int status) {
 }
 
 void kw_stream_pause_flush(struct kw_stream *stream) {
+    KW_ASSERT(!stream->writing);
     stream->writing = kw_calloc(1, sizeof(*stream->writing));
 }
 
@@ -119,6 +120,7 @@ int kw_stream_resume_flush(struct kw_stream *stream) {
 }
 
 static int write_later(struct kw_stream *stream, struct kw_outq *out, struct kw_pool *pool) {
+    KW_ASSERT(!stream->writing);
     struct iovec iov[IOV_MAX_COUNT];
     int count = kw_outq_iov(out, iov, IOV_MAX_COUNT);
     struct kw_stream_write *writing = kw_calloc(1, sizeof(*writing));

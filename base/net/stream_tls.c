@@ -135,6 +135,7 @@ static void check_ssl_error(struct kw_stream_tls *tls, int result) {
 
 /* Counts a failed handshake. Logs only accepted connections; the dialer reports outgoing ones with more context. */
 static void handshake_failed(struct kw_stream_tls *tls) {
+    KW_ASSERT(!tls->secured);
     static struct kw_log_limit limit;
     bool accepted = SSL_is_server(tls->ssl);
     bool health_check = accepted && tls->read_status != UV_EPROTO && BIO_number_read(SSL_get_rbio(tls->ssl)) == 0;
@@ -160,6 +161,7 @@ const char *kw_stream_strerror(const struct kw_stream *stream, int err) {
 /* ---- writing ---- */
 
 static int send_data(struct kw_stream_tls *tls, const void *bytes, size_t len, bool more_follows) {
+    KW_ASSERT(tls->secured);
     size_t wrote;
     if (tls->read_status == UV_EPROTO) return UV_EPROTO;
     tls->in_write = true;
@@ -208,6 +210,7 @@ int kw_stream_tls_flush(struct kw_stream_tls *tls, struct kw_outq *out, struct k
 static void on_timer(uv_timer_t *timer);
 
 static void continue_handshake(struct kw_stream_tls *tls) {
+    KW_ASSERT(!tls->secured);
     struct kw_stream *stream = tls->stream;
     int result = SSL_do_handshake(tls->ssl);
     if (result != 1) {
@@ -294,6 +297,7 @@ static void join_line(struct kw_stream_tls *tls) {
 }
 
 static void leave_line(struct kw_stream_tls *tls) {
+    KW_ASSERT(tls->in_line);
     TAILQ_REMOVE(&line, tls, place);
     tls->in_line = false;
 }
@@ -349,6 +353,7 @@ bool kw_stream_tls_at_eof(struct kw_stream_tls *tls) {
 int kw_stream_secure(struct kw_stream *stream, enum kw_tls_role role, const char *host) {
     static uv_once_t once = UV_ONCE_INIT;
     uint64_t timeout_ms;
+    KW_ASSERT(!stream->tls);
     uv_once(&once, bio_method_init);
     SSL *ssl = kw_tls_connection_new(role, host, &timeout_ms);
     BIO *bio = ssl ? BIO_new(bio_method) : NULL;

@@ -241,6 +241,8 @@ long long kw_site_required_port(const struct kw_site_settings *settings, const s
 
 int kw_site_open(struct kw_site **out, uv_loop_t *loop, const struct kw_site_options *options, char *why,
                  size_t why_size) {
+    const struct kw_site_source *source = options->source;
+    KW_ASSERT(source->authorize && source->unready && source->gather && source->metrics && source->status);
     char reason[256];
     const struct kw_site_settings *settings = options->settings;
     bool given = kw_config_is_given(options->cfg, "metrics-port");
@@ -248,7 +250,7 @@ int kw_site_open(struct kw_site **out, uv_loop_t *loop, const struct kw_site_opt
     if (settings->port == 0) return 0;
     struct kw_site *site = kw_malloc(sizeof(*site));
     *site = (struct kw_site){
-        .source = options->source,
+        .source = source,
         .ctx = options->ctx,
         .local_only = !given || (options->tls_only && !settings->tls),
         .started_s = kw_clock_wall_us() / 1000000,

@@ -101,6 +101,7 @@ static void append_keys(const struct kw_selector *selector, enum kw_acl_form for
     if (selector->all_keys) kw_str_append_text(out, " ~*");
     for (size_t i = 0; i < selector->keys.count; i++) {
         const struct kw_acl_item *pattern = &selector->keys.items[i];
+        KW_ASSERT(pattern->value >= KW_ACCESS_READ && pattern->value <= KW_ACCESS_BOTH);
         /* No other pattern could be parsed after a plain ~*. */
         bool plain = pattern->value == KW_ACCESS_BOTH && (form < KW_FORM_FILE || strcmp(pattern->text, "*") != 0);
         kw_str_printf(out, " %s~%s", plain ? "" : prefixes[pattern->value], pattern->text);

@@ -36,6 +36,7 @@ int kw_category_find(const char *name, size_t len) {
 }
 
 bool kw_category_has(int category, const struct kw_command *cmd) {
+    KW_ASSERT(category >= 0);
     if (category < KW_ACL_CATEGORIES_MAX) return kw_command_categories(cmd) >> category & 1;
     for (const char *const *member = keyway_categories[category - KW_ACL_CATEGORIES_MAX].members; *member; member++) {
         if (strcmp(*member, cmd->name) == 0) return true;
@@ -73,6 +74,7 @@ struct kw_acl_item *kw_acl_list_add(struct kw_acl_list *list, const char *text, 
 }
 
 void kw_acl_list_remove(struct kw_acl_list *list, struct kw_acl_item *item) {
+    KW_ASSERT(item >= list->items && item < list->items + list->count);
     kw_free(item->text);
     list->count--;
     memmove(item, item + 1, (size_t)(list->items + list->count - item) * sizeof(*item));
@@ -197,6 +199,7 @@ static const char *add_commands(struct kw_selector *selector, const struct kw_ar
 }
 
 const char *kw_selector_apply(struct kw_selector *selector, const struct kw_arg *rule, bool any_name) {
+    KW_ASSERT(rule->len > 0);
     const struct {
         const char *word, *same;
         struct kw_acl_list *list;

@@ -121,6 +121,7 @@ static bool closes_selector(const struct kw_arg *arg) {
 /* Rejects an inner rule that ends with a parenthesis, because it would close the selector when saved to a file. */
 static const char *apply_selector(struct kw_user *user, const struct kw_arg *rule,
                                   const struct kw_acl_context *context) {
+    KW_ASSERT(rule->len >= 2); /* the parentheses */
     struct kw_selector *selector = add_selector(user, context);
     const char *why = NULL;
     size_t count;
@@ -276,7 +277,9 @@ struct kw_quota *kw_quota_ref(struct kw_quota *quota) {
 }
 
 void kw_quota_unref(struct kw_quota *quota) {
-    if (atomic_fetch_sub(&quota->refs, 1) == 1) kw_free(quota);
+    unsigned refs = atomic_fetch_sub(&quota->refs, 1);
+    KW_ASSERT(refs > 0);
+    if (refs == 1) kw_free(quota);
 }
 
 bool kw_quota_add_connection(struct kw_quota *quota, uint64_t limit) {

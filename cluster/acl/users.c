@@ -17,7 +17,10 @@ struct kw_users *kw_users_ref(struct kw_users *users) {
 }
 
 void kw_users_unref(struct kw_users *users) {
-    if (!users || atomic_fetch_sub(&users->refs, 1) > 1) return;
+    if (!users) return;
+    unsigned refs = atomic_fetch_sub(&users->refs, 1);
+    KW_ASSERT(refs > 0);
+    if (refs > 1) return;
     for (size_t i = 0; i < users->count; i++) kw_user_free(users->list[i]);
     kw_free((void *)users->list);
     kw_free(users);

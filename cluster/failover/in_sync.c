@@ -122,6 +122,7 @@ static bool may_be_behind_primary(const struct kw_failover_node *candidate, cons
 
 bool kw_witness_has_quorum(const struct kw_failover_input *input, unsigned primary, unsigned candidate,
                            uint64_t since_ms) {
+    KW_ASSERT(primary < input->count && candidate < input->count);
     unsigned covered = 0;
     if (!is_witness(&input->nodes[candidate], &input->nodes[primary])) return false;
     for (unsigned i = 0; i < input->count; i++) {

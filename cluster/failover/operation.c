@@ -64,6 +64,7 @@ const char *kw_failover_reason_text(enum kw_failover_reason reason) {
 }
 
 void kw_failover_op_print(struct kw_str *out, const struct kw_failover_op *op) {
+    KW_ASSERT(is_valid(op)); /* otherwise the record could not be read back */
     kw_str_printf(out, "failover %s reason=%s from=%s", steps[op->step], reasons[op->reason], op->from);
     if (op->to[0]) kw_str_printf(out, " to=%s", op->to);
     if (op->to[0] && op->prior_candidates) kw_str_printf(out, " before=%u", op->prior_candidates);

@@ -49,6 +49,7 @@ static void set_action(struct kw_failover_next *next, enum kw_failover_action ac
 }
 
 static void raise_alarm(struct kw_failover_next *next, unsigned node, const char *why) {
+    KW_ASSERT(why);
     set_action(next, KW_DO_ALARM, (int)node, why);
     next->wait_ms = REPLY_WAIT_MS;
 }
@@ -100,6 +101,7 @@ static enum lead find_lead_over_short_file(const struct kw_failover_input *input
 
 /* Returns whether the replica has writes that its primary lost in a restart. An append-only file stores no offset. */
 static enum lead find_lead(const struct kw_failover_input *input, const struct kw_failover_node *replica) {
+    KW_ASSERT(replica->primary_index >= 0);
     const struct kw_node_info *info = replica->info, *primary = input->nodes[replica->primary_index].info;
     const struct kw_replication_position *recovered = &input->nodes[replica->primary_index].recovered;
     if (primary->loading) return LEAD_POSSIBLE;
@@ -186,6 +188,7 @@ static bool needs_quorum(const struct kw_failover_input *input) {
  */
 static int choose_replica(struct kw_failover_next *next, const struct kw_failover_input *input, unsigned primary,
                           uint64_t since_ms) {
+    KW_ASSERT(primary < input->count);
     const char *why = "it has no replica";
     bool member_failed = false;
     int best = -1;
@@ -228,6 +231,7 @@ const char *kw_failover_check_replicas(const struct kw_failover_input *input, un
 
 /* Requests INFO from the node, unless a request is pending. */
 static void query_node(struct kw_failover_next *next, const struct kw_failover_input *input, unsigned node) {
+    KW_ASSERT(node < input->count);
     if (input->nodes[node].queried_ms) {
         wait_for(next, REPLY_WAIT_MS);
     } else if (input->now_ms - input->nodes[node].info_ms < OFFSET_POLL_MS) {
@@ -351,6 +355,7 @@ static bool outranks(const struct kw_failover_input *input, const struct kw_fail
  * in-sync set. The primary's keys can still expire or leave with their slots, and no replica could then replace it.
  */
 bool kw_failover_may_keep(const struct kw_failover_input *input, unsigned primary) {
+    KW_ASSERT(primary < input->count);
     const struct kw_failover_node *node = &input->nodes[primary];
     if (node->kept) return true;
     for (unsigned i = 0; i < input->count && is_primary(input, primary); i++) {
@@ -444,6 +449,7 @@ static uint64_t stopped_ms(const struct kw_failover_input *input, unsigned from)
 }
 
 static void fence(struct kw_failover_next *next, const struct kw_failover_input *input, unsigned from) {
+    KW_ASSERT(input->op->step == KW_FAILOVER_FENCE && from < input->count);
     const struct kw_failover_node *old = &input->nodes[from];
     const struct kw_failover_progress *progress = &input->progress;
     if (input->op->reason == KW_FAILOVER_PLANNED || input->op->reason == KW_FAILOVER_FORCED) {
@@ -721,6 +727,7 @@ static void take_over(struct kw_failover_next *next, const struct kw_failover_in
 }
 
 static void promote(struct kw_failover_next *next, const struct kw_failover_input *input, unsigned from, unsigned to) {
+    KW_ASSERT(from < input->count && to < input->count);
     const struct kw_failover_progress *progress = &input->progress;
     enum kw_health health = input->nodes[to].health;
     /* Without a leader to extend its first lease, a promoted node drops its slots. */
@@ -758,4 +765,5 @@ void kw_failover_plan(struct kw_failover_next *next, const struct kw_failover_in
     } else {
         promote(next, input, (unsigned)from, (unsigned)to);
     }
+    KW_ASSERT(next->action != KW_DO_CANCEL || next->why);
 }

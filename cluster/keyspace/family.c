@@ -177,6 +177,7 @@ struct kw_family_stats *kw_family_stats_new(size_t count) {
 
 void kw_family_counters_record(struct kw_family_counters *counters, enum kw_family_event event,
                                const struct kw_arg *example) {
+    KW_ASSERT(event < KW_FAMILY_EVENTS);
     counters->counts[event]++;
     if (!example || !example->data) return;
     char *to = counters->examples[event];

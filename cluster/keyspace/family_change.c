@@ -31,6 +31,7 @@ static bool owns_stored_names(const struct kw_family *family) {
 
 /* Returns true if one of the first `count` families owns the same stored names. The search starts at `hint`. */
 static bool has_pattern(const struct kw_families *families, size_t count, const struct kw_family *family, size_t hint) {
+    KW_ASSERT(count <= families->count);
     for (size_t i = 0; i < count; i++) {
         const struct kw_family *other = &families->list[(hint + i) % count];
         if (owns_stored_names(other) && kw_family_has_same_pattern(other, family)) return true;

@@ -258,6 +258,7 @@ static bool has_unique_prefix(const struct kw_family *list, size_t family) {
 }
 
 static void append_encoded(struct kw_str *out, const struct kw_pattern *parts) {
+    KW_ASSERT(parts->before.len <= UINT8_MAX && parts->tag.len <= UINT8_MAX && parts->after.len <= UINT8_MAX);
     const unsigned char header[KW_PATTERN_HEADER] = {(unsigned char)parts->before.len, (unsigned char)parts->tag.len,
                                                      (unsigned char)parts->after.len, (unsigned char)parts->flags};
     kw_str_append(out, header, sizeof(header));
@@ -324,6 +325,7 @@ static void build_index(struct kw_families *families) {
     if (families->count == 0) return;
     families->patterns = kw_calloc(1, kw_patterns_size(kw_families_encoded(families)));
     kw_patterns_init(families->patterns, kw_families_encoded(families));
+    KW_ASSERT(families->patterns->count == families->count);
     memcpy(families->first_bytes, families->patterns->first_bytes, sizeof(families->first_bytes));
 }
 
@@ -381,14 +383,17 @@ bool kw_families_was_deleted(const struct kw_families *families, const char *pat
 }
 
 const char *kw_families_pattern(const struct kw_families *families, size_t family) {
+    KW_ASSERT(family < families->count);
     return families->list[family].pattern;
 }
 
 const char *kw_families_reason(const struct kw_families *families, size_t family) {
+    KW_ASSERT(family < families->count);
     return families->list[family].reason;
 }
 
 const char *kw_families_name(const struct kw_families *families, size_t family) {
+    KW_ASSERT(family < families->count);
     return families->list[family].name;
 }
 

@@ -70,6 +70,7 @@ bool kw_namespace_parse_spread(const char *list, unsigned *databases) {
 }
 
 void kw_namespace_set_spread(unsigned databases) {
+    KW_ASSERT(!(databases & 1)); /* database 0 has no prefix */
     spread = databases;
     if (spread) memset(kw_namespace_slots, 0xff, sizeof(kw_namespace_slots));
 }

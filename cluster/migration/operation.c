@@ -56,6 +56,7 @@ void kw_migration_op_transition(struct kw_migration_op *op, enum kw_migration_st
 
 /* Derived from the slot count and the last transfer (FNV-1a). */
 uint32_t kw_migration_op_id(const struct kw_migration_op *op) {
+    KW_ASSERT(op->transfer_count > 0);
     const struct kw_migration_transfer *last = &op->transfers[op->transfer_count - 1];
     uint32_t hash = kw_fnv1a_text(kw_fnv1a_text(KW_FNV1A_INIT ^ op->total, last->from), last->to);
     if (op->id) return op->id;
@@ -64,6 +65,7 @@ uint32_t kw_migration_op_id(const struct kw_migration_op *op) {
 
 /* Exchanges the operation's step and window with those that are stored in its first transfer. */
 static void swap_window(struct kw_migration_op *op) {
+    KW_ASSERT(op->transfer_count > 0);
     struct kw_migration_transfer *first = &op->transfers[0], stored = *first;
     first->step = op->step;
     first->window = op->window;
@@ -75,6 +77,7 @@ static void swap_window(struct kw_migration_op *op) {
 
 void kw_migration_op_focus(struct kw_migration_op *op, unsigned index) {
     if (index == 0) return;
+    KW_ASSERT(index < op->transfer_count);
     struct kw_migration_transfer chosen = op->transfers[index];
     op->id = kw_migration_op_id(op);
     swap_window(op);
@@ -248,6 +251,7 @@ bool kw_migration_op_parse(struct kw_migration_op *op, const char *text, size_t 
 
 /* Removes slots from the first transfer, and drops leading transfers that are empty. */
 static void remove_slots(struct kw_migration_op *op, const struct kw_slot_set *slots) {
+    KW_ASSERT(op->transfer_count > 0);
     kw_slot_set_subtract(&op->transfers[0].slots, slots);
     while (op->transfer_count > 0 && kw_slot_set_next(&op->transfers[0].slots, 0) == KW_SLOT_COUNT) {
         op->transfer_count--;
@@ -270,6 +274,7 @@ void kw_migration_op_skip(struct kw_migration_op *op, const struct kw_slot_set *
 }
 
 void kw_migration_op_finish_window(struct kw_migration_op *op, unsigned long long keys) {
+    KW_ASSERT(kw_migration_op_has_window(op));
     op->moved += kw_slot_set_count(&op->window);
     op->keys += keys;
     remove_slots(op, &op->window);

@@ -65,6 +65,7 @@ static void plan_ready(struct kw_migration_next *next, const struct kw_migration
 
 /* Plans the transfer of the window's keys. */
 static void plan_open(struct kw_migration_next *next, const struct kw_migration_input *input) {
+    KW_ASSERT(input->op->transfer_count > 0);
     const struct kw_migration_progress *progress = &input->progress;
     if (!input->nodes_known || !input->source_up || !input->target_up) {
         wait_for(next, RETRY_MS, "a primary is unreachable and some slots are partially migrated");
@@ -93,6 +94,7 @@ static void plan_open(struct kw_migration_next *next, const struct kw_migration_
 }
 
 static void plan_claim(struct kw_migration_next *next, const struct kw_migration_input *input) {
+    KW_ASSERT(input->op->step == KW_MIGRATION_CLAIM || input->op->step == KW_MIGRATION_ATOMIC);
     const struct kw_migration_progress *progress = &input->progress;
     if (!input->nodes_known || !input->target_up) {
         wait_for(next, RETRY_MS, "the primary that holds the keys of some slots is unreachable");
@@ -146,6 +148,7 @@ void kw_migration_plan(struct kw_migration_next *next, const struct kw_migration
 }
 
 void kw_migration_advance(struct kw_migration_progress *progress, enum kw_migration_action action) {
+    KW_ASSERT(action >= KW_MIGRATION_BEGIN && action <= KW_MIGRATION_CONFIRM);
     progress->unconfirmed = action != KW_MIGRATION_CONFIRM;
     switch (action) {
     case KW_MIGRATION_BEGIN: /* a step that was in flight during a reset may have set other fields */

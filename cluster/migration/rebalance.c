@@ -232,6 +232,7 @@ static bool narrows_gap(const struct balance *balance, int from, int to, uint64_
 static void transfer_slot(struct balance *balance, int slot, int to) {
     struct kw_migration_op *op = balance->op;
     int from = balance->owner[slot];
+    KW_ASSERT(from != NONE && to != NONE && from != to);
     const char *source = balance->shards[from].id, *target = balance->shards[to].id;
     unsigned i = op->transfer_count;
     while (i > 0 && (strcmp(op->transfers[i - 1].from, source) != 0 || strcmp(op->transfers[i - 1].to, target) != 0))

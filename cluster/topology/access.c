@@ -173,6 +173,7 @@ static void on_auth(void *ctx, const redisReply *reply) {
 
 int kw_access_check(struct kw_control_link *link, const struct kw_control_link_auth *auth, kw_access_fn *fn,
                     void *ctx) {
+    KW_ASSERT(fn);
     bool has_password = auth && auth->password && auth->password[0];
     bool has_user = has_password && auth->user && auth->user[0];
     const char *argv[] = {"AUTH", has_user ? auth->user : "default", has_password ? auth->password : ""};

@@ -27,6 +27,7 @@
 #include "base/net/dial.h"
 #include "base/net/stream.h"
 #include "base/secret.h"
+#include "base/sm.h"
 #include "base/str.h"
 #include "cluster/redis_reply.h"
 
@@ -85,6 +86,23 @@ struct kw_control_link {
     unsigned auth_generation; /* of the credentials that were sent last */
     void (*closed)(void *ctx);
     void *closed_ctx;
+};
+
+/* Checks the link on entry to a state. A link that is being closed still holds what it had. */
+static void check_invariants(const void *object) {
+    const struct kw_control_link *link = object;
+    if (link->state == CLOSED) return;
+    KW_ASSERT(!link->dial);
+    KW_ASSERT((link->conn != NULL) == (link->state == HANDSHAKE || link->state == UP));
+    KW_ASSERT(link->state != DIALING || link->pending_count == 0);
+}
+
+static const struct kw_sm link_sm = {
+    .next[WAITING] = KW_SM_BIT(DIALING) | KW_SM_BIT(CLOSED),
+    .next[DIALING] = KW_SM_BIT(HANDSHAKE) | KW_SM_BIT(WAITING) | KW_SM_BIT(CLOSED),
+    .next[HANDSHAKE] = KW_SM_BIT(UP) | KW_SM_BIT(WAITING) | KW_SM_BIT(CLOSED),
+    .next[UP] = KW_SM_BIT(WAITING) | KW_SM_BIT(CLOSED),
+    .invariant = check_invariants,
 };
 
 static void link_fail(struct kw_control_link *link, int err, const char *fmt, ...) KW_PRINTF(3, 4);
@@ -149,6 +167,7 @@ static void complete(struct pending *command, const redisReply *reply) {
 
 /* A node that works through a long pipeline is not stalled, so each reply restarts the next command's timeout. */
 static void deliver(struct kw_control_link *link, const redisReply *reply) {
+    KW_ASSERT(link->pending_count > 0);
     struct pending *oldest = STAILQ_FIRST(&link->pending);
     STAILQ_REMOVE_HEAD(&link->pending, entry);
     link->pending_count--;
@@ -188,6 +207,7 @@ static void arm_deadline(struct kw_control_link *link) {
 
 static void check_deadline(struct kw_control_link *link) {
     struct pending *oldest = STAILQ_FIRST(&link->pending);
+    KW_ASSERT(!oldest == (link->pending_count == 0));
     if (oldest && kw_clock_ms() >= oldest->deadline_ms) {
         if (oldest->overdue) {
             link_fail(link, KW_ETIMEOUT, "no reply within %ums", link->opts.command_timeout_ms);
@@ -200,6 +220,7 @@ static void check_deadline(struct kw_control_link *link) {
 
 static int send_command(struct kw_control_link *link, kw_control_link_reply_fn *fn, void *ctx, int argc,
                         const char **argv, const size_t *argv_len) {
+    KW_ASSERT(link->state == HANDSHAKE || link->state == UP);
     if (link->pending_count >= PENDING_MAX) return KW_ELIMIT;
     char *bytes;
     int len = (int)redisFormatCommandArgv(&bytes, argc, argv, argv_len);
@@ -308,7 +329,7 @@ static void on_ping(void *ctx, const redisReply *reply) {
                        link->host, link->opts.port, link->auth_error);
     }
     link->memory.last_good = kw_stream_peer(&link->conn->stream);
-    link->state = UP;
+    KW_SM_MOVE(&link_sm, link, state, UP);
     kw_backoff_reset(&link->backoff);
     uv_timer_stop(&link->timer);
     if (link->opts.on_up) link->opts.on_up(link->opts.ctx);
@@ -333,6 +354,7 @@ static int start_handshake(struct kw_control_link *link) {
 /* ---- connecting ---- */
 
 static int open_conn(struct kw_control_link *link, int fd) {
+    KW_ASSERT(!link->conn);
     struct conn *conn = link->conn = conn_new(link);
     if (!conn) {
         close(fd);
@@ -351,7 +373,7 @@ static void on_dialed(void *ctx, int fd, int err) {
                   uv_strerror(err));
         return;
     }
-    link->state = HANDSHAKE;
+    KW_SM_MOVE(&link_sm, link, state, HANDSHAKE);
     int rc = start_handshake(link);
     if (rc != 0) link_fail(link, rc, "%s", kw_error_text(rc));
 }
@@ -360,7 +382,7 @@ static void begin_attempt(struct kw_control_link *link) {
     struct kw_dial_options options = {
         .host = link->host, .port = link->opts.port, .keepalive_s = KEEPALIVE_S, .history = &link->memory};
     uv_timer_start(&link->timer, on_timer, link->opts.connect_timeout_ms, 0);
-    link->state = DIALING;
+    KW_SM_MOVE(&link_sm, link, state, DIALING);
     link->peer_replied = false;
     link->dial = kw_dial_start(link->loop, &options, on_dialed, link);
 }
@@ -378,8 +400,8 @@ static void link_fail(struct kw_control_link *link, int err, const char *fmt, ..
         link->memory.next_index++;
         link->failure = link->peer_replied && err != KW_ETIMEOUT ? KW_LINK_REJECTED : KW_LINK_NO_REPLY;
     }
-    link->state = WAITING;
     disconnect(link);
+    KW_SM_MOVE(&link_sm, link, state, WAITING);
     uv_timer_start(&link->timer, on_timer, kw_backoff_next(&link->backoff, kw_clock_us()), 0);
     pending_fail_all(link);
     if (link->state == WAITING && link->opts.on_down) link->opts.on_down(link->opts.ctx, err, why, was_up);
@@ -469,8 +491,7 @@ static void on_timer_closed(uv_handle_t *handle) {
 }
 
 void kw_control_link_close(struct kw_control_link *link, void (*closed)(void *ctx), void *ctx) {
-    KW_ASSERT(link->state != CLOSED);
-    link->state = CLOSED;
+    KW_SM_MOVE(&link_sm, link, state, CLOSED);
     link->closed = closed;
     link->closed_ctx = ctx;
     uv_timer_stop(&link->timer);

@@ -62,6 +62,7 @@ struct kw_disc_peer *kw_disc_find_peer(const struct kw_discovery *d, const char 
 }
 
 struct kw_disc_peer *kw_disc_add_peer(struct kw_discovery *d, const char *host, unsigned port, bool seed) {
+    KW_ASSERT(!d->closing);
     struct kw_disc_peer *peer = kw_disc_find_peer(d, host, port);
     if (peer || d->peer_count >= PEERS_MAX) return peer;
     if (d->peer_count == d->peer_cap) {
@@ -75,6 +76,7 @@ struct kw_disc_peer *kw_disc_add_peer(struct kw_discovery *d, const char *host, 
 }
 
 static void remove_peer(struct kw_discovery *d, unsigned index) {
+    KW_ASSERT(index < d->peer_count);
     struct kw_disc_peer *peer = d->peers[index];
     kw_log(KW_LOG_VERBOSE, "Closed the control connection to %s:%u.", peer->host, peer->port);
     d->peers[index] = d->peers[--d->peer_count];
@@ -274,6 +276,7 @@ static bool review_views(const struct kw_discovery *d, bool *disputed) {
         same_length &= !longest || view->node_count == longest->view->node_count;
         if (!longest || view->node_count > longest->view->node_count) longest = peer;
     }
+    KW_ASSERT(same_length || index_of(longest) >= 0);
     /* A node that few others know yet, or still, would come and go with the rotation. */
     if (!same_length) disputed[index_of(longest)] = true;
     return managed && longest;
@@ -532,6 +535,7 @@ void kw_disc_peer_ignored(struct kw_disc_peer *peer) {
 void kw_disc_release(struct kw_discovery *d) {
     KW_ASSERT(d->open_handles > 0);
     if (--d->open_handles > 0 || !d->closing) return;
+    KW_ASSERT(d->peer_count == 0);
     void (*closed)(void *ctx) = d->closed;
     void *ctx = d->closed_ctx;
     kw_topology_unref(d->current);

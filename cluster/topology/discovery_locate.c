@@ -43,6 +43,7 @@ static void on_resolved(uv_getaddrinfo_t *request, int status, struct addrinfo *
     struct kw_disc_locator *locator = lookup->locator;
     if (locator) {
         const struct kw_seed *name = &locator->names[lookup->index];
+        KW_ASSERT(locator->lookups[lookup->index] == lookup);
         locator->lookups[lookup->index] = NULL;
         if (status != 0) {
             static struct kw_log_limit limit;

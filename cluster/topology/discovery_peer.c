@@ -130,6 +130,8 @@ static bool handle_nodes_reply(struct kw_disc_peer *peer, const redisReply *repl
 
 static void on_nodes(void *ctx, const redisReply *reply) {
     struct kw_disc_peer *peer = ctx;
+    KW_ASSERT(peer->polling);
+    KW_ASSERT(peer->polled_round != peer->d->round || peer->d->waiting > 0);
     peer->polling = false;
     if (peer->polled_round == peer->d->round) peer->d->waiting--;
     if (!reply) return; /* the link is down: on_down reports it, or we are closing */
@@ -370,6 +372,7 @@ bool kw_disc_peer_is(const struct kw_disc_peer *peer, const char *id) {
 static void on_link_closed(void *ctx) {
     struct kw_disc_peer *peer = ctx;
     struct kw_discovery *d = peer->d;
+    KW_ASSERT(!peer->polling);
     kw_topo_view_free(peer->view);
     kw_free(peer);
     kw_disc_release(d);

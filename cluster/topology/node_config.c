@@ -101,6 +101,7 @@ static void plan_add(struct kw_node_config_plan *plan, const char *name, const c
         plan->argv[plan->argc++] = "CONFIG";
         plan->argv[plan->argc++] = "SET";
     }
+    KW_ASSERT((size_t)plan->argc + 2 <= KW_ARRAY_LEN(plan->argv));
     plan->argv[plan->argc++] = name;
     plan->argv[plan->argc++] = value;
 }

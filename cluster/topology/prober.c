@@ -88,7 +88,9 @@ static struct monitor *next_monitor(const struct kw_prober *prober, const struct
 }
 
 static void release_handle(struct kw_prober *prober) {
+    KW_ASSERT(prober->open > 0);
     if (--prober->open > 0) return;
+    KW_ASSERT(prober->monitors.count == 0 && prober->unconnected == 0);
     kw_table_deinit(&prober->monitors);
     void (*closed)(void *) = prober->closed;
     void *ctx = prober->closed_ctx;
@@ -126,6 +128,7 @@ static void record_reply(struct monitor *monitor) {
 
 static void on_dialed(void *ctx, int fd, int err) {
     struct monitor *monitor = ctx;
+    KW_ASSERT(monitor->dial);
     monitor->dial = NULL;
     if (fd >= 0) close(fd);
     monitor->refused = err == UV_ECONNREFUSED;
@@ -257,6 +260,7 @@ static void send_ping(struct monitor *monitor) {
 static void on_access_checked(void *ctx, const struct kw_access *access) {
     struct monitor *monitor = ctx;
     struct kw_probe *probe = &monitor->probe;
+    KW_ASSERT(monitor->checking_access);
     monitor->checking_access = false;
     if (!access) return;
     bool changed = probe->access_pending || access->denied != probe->access.denied ||
@@ -307,6 +311,7 @@ static void on_down(void *ctx, int err, const char *why, bool was_up KW_UNUSED) 
 /* ---- initial connection */
 
 static void connect_node(struct monitor *monitor) {
+    KW_ASSERT(!monitor->link);
     struct kw_prober *prober = monitor->owner;
     struct kw_control_link_options options = {
         .host = monitor->probe.host,
@@ -331,6 +336,7 @@ static void connect_batch(struct kw_prober *prober) {
         connect_node(monitor);
         left--;
     }
+    KW_ASSERT(left == 0);
 }
 
 /* ---- the timer */
@@ -403,6 +409,7 @@ static void remove_monitor(struct monitor *monitor) {
     if (monitor->link) {
         kw_control_link_close(monitor->link, on_link_closed, monitor);
     } else {
+        KW_ASSERT(monitor->owner->unconnected > 0);
         monitor->owner->unconnected--;
         kw_free(monitor);
     }
@@ -450,6 +457,7 @@ int kw_prober_command(struct kw_prober *prober, const char *id, kw_control_link_
 }
 
 struct kw_prober *kw_prober_new(uv_loop_t *loop, const struct kw_prober_options *options) {
+    KW_ASSERT(options->on_update && options->down_after_ms);
     struct kw_prober *prober = kw_calloc(1, sizeof(*prober));
     prober->loop = loop;
     prober->options = *options;

@@ -101,9 +101,11 @@ static uint32_t hash_order(const struct kw_topology *topo) {
 }
 
 void kw_topology_index(struct kw_topology *topo) {
+    KW_ASSERT(topo->owned_slots == 0 && topo->primary_count == 0); /* it is indexed only once */
     topo->layout_hash = hash_layout(topo);
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
         if (topo->owner[slot] < 0) continue;
+        KW_ASSERT((unsigned)topo->owner[slot] < topo->node_count);
         topo->nodes[topo->owner[slot]].slot_count++;
         topo->owned_slots++;
     }
@@ -260,6 +262,7 @@ static const char *plural(unsigned count) {
 }
 
 static void log_move(const struct kw_topology *old, const struct kw_topology *fresh, const struct move *move) {
+    KW_ASSERT(move->from >= 0 || move->to >= 0);
     if (move->from < 0) {
         kw_log(KW_LOG_NOTICE, "Node %s now serves %u previously unassigned slot%s.", fresh->nodes[move->to].addr,
                move->slots, plural(move->slots));

@@ -89,6 +89,7 @@ static void merge_init(struct merge *m, const struct kw_topo_view *const *views,
     m->entries = kw_calloc(n, sizeof(*m->entries));
     for (size_t i = 0; i < n; i++) {
         struct entry *e = &m->entries[i];
+        KW_ASSERT(views[i]->self < views[i]->node_count);
         e->view = views[i];
         e->global = kw_calloc(views[i]->node_count, sizeof(*e->global));
         e->epoch = kw_calloc(views[i]->node_count, sizeof(*e->epoch));

@@ -223,6 +223,7 @@ int kw_topo_view_parse(struct kw_topo_view **out, const char *text, size_t len, 
 
     rc = parse_text(view, (struct kw_arg){text, len});
     if (rc != 0) goto err_after_view;
+    KW_ASSERT(view->self < view->node_count);
     repair_self_host(view, from_host);
     snprintf(view->reached_at, sizeof(view->reached_at), "%s", from_host);
     *out = view;
@@ -261,6 +262,7 @@ const char *kw_topo_view_owner(const struct kw_topo_view *view, unsigned slot) {
 }
 
 bool kw_topo_view_self_serves(const struct kw_topo_view *view, unsigned slot) {
+    KW_ASSERT(slot < KW_SLOT_COUNT);
     return view->owner[slot] == (int)view->self || (view->open_slots[slot / 64] >> (slot % 64)) & 1U;
 }
 

@@ -185,6 +185,7 @@ static enum kw_txn_phase choose_without_locks(struct kw_txn *txn, const struct k
 }
 
 static enum kw_txn_phase choose_with_locks(struct kw_txn *txn) {
+    KW_ASSERT(txn->attempt.can_lock);
     if (txn->tries_home) return KW_PHASE_BEGINNING;
     if (prefers_reading(txn))
         return txn->summary.distributed || txn->options.client_watches ? KW_PHASE_READING : KW_PHASE_BEGINNING;
@@ -288,6 +289,7 @@ static bool stops_script(struct kw_txn *txn, const struct kw_txn_time *time) {
         kw_txn_reply_error(txn, time, "ERR ", "Script killed by user with SCRIPT KILL...");
         return true;
     }
+    KW_ASSERT(txn->hops.cursor < txn->program.command_count);
     bool is_script = txn->program.commands[txn->hops.cursor].kind == KW_TXN_SCRIPT;
     size_t cost = txn->hops.revisits + (txn->hops.segment_count - txn->hops.revisits) / NEW_KEYS_PER_HOP;
     if (!is_script || txn->options.max_hops == 0 || cost <= txn->options.max_hops) return false;
@@ -370,6 +372,7 @@ static bool may_lock_in_hop(const struct kw_txn *txn, const struct kw_txn_time *
 
 /* Chooses what follows a hop. All coordinators of a transaction must start the next hop at the same key. */
 static void continue_hops(struct kw_txn *txn, const struct kw_txn_time *time) {
+    KW_ASSERT(txn->program.needs_hops);
     txn->progress_us = time->now_us;
     if (txn->hops.cursor == txn->program.command_count) {
         kw_txn_reply_results(txn, time);
@@ -519,14 +522,6 @@ static void break_deadlock(struct kw_txn *txn) {
     advance(txn, KW_PHASE_HOPPING);
 }
 
-/* The victim is the youngest transaction without a token, or else the youngest one that has left its prefix. */
-bool kw_txn_yields(const struct kw_txn *txn, bool other_has_left_prefix) {
-    struct kw_txn_id_fields other;
-    int own_rank = txn->attempt.has_token ? 2 - kw_txn_has_left_prefix(txn) : 0;
-    int other_rank = kw_txn_parse_id(txn->wait.inspected, &other) && other.has_token ? 2 - other_has_left_prefix : 0;
-    return own_rank == other_rank ? strcmp(txn->wait.inspected, txn->id) < 0 : own_rank < other_rank;
-}
-
 /* Follows the chain of waiting transactions, to find out whether it is a cycle. */
 static void end_inspecting(struct kw_txn *txn, bool had_step) {
     if (!had_step || txn->status != KW_STATUS_OK || ++txn->wait.chain_length > MAX_WAIT_CHAIN ||
@@ -558,6 +553,7 @@ static void end_releasing(struct kw_txn *txn, const struct kw_txn_time *time) {
 }
 
 static void end_phase(struct kw_txn *txn, const struct kw_txn_time *time, bool had_step) {
+    KW_ASSERT(txn->outstanding == 0 && !txn->unsent);
     switch (txn->phase) {
     case KW_PHASE_STARTING: start_attempt(txn, time); break;
     case KW_PHASE_READING: end_reading(txn, time); break;
@@ -586,6 +582,8 @@ static void end_phase(struct kw_txn *txn, const struct kw_txn_time *time, bool h
 
 static struct kw_txn *create(struct kw_txn_program *program, const struct kw_txn_options *options,
                              const struct kw_txn_time *time) {
+    KW_ASSERT(options->cluster.shard_of && options->cluster.locking);
+    KW_ASSERT(options->hop_script && options->read_script);
     struct kw_txn *txn = kw_calloc(1, sizeof(*txn));
     txn->program = *program;
     *program = (struct kw_txn_program){0};
@@ -607,6 +605,7 @@ struct kw_txn *kw_txn_new(struct kw_txn_program *program, const struct kw_txn_op
                           const struct kw_txn_time *time) {
     struct kw_txn *txn = create(program, options, time);
     program = &txn->program;
+    KW_ASSERT(program->key_count == 0 || program->home_key < program->key_count);
     txn->home_slot = program->key_count ? program->keys[program->home_key]->slot : options->default_slot;
     txn->tries_reads = !program->writes && (!program->script_writes || options->expects_reads);
     txn->tries_home = options->expects_home && program->needs_hops && !options->client_watches;
@@ -721,6 +720,7 @@ struct kw_txn_call *kw_txn_next_call(struct kw_txn *txn, const struct kw_txn_tim
 
 static void finish_step(struct kw_txn *txn, struct kw_txn_step *step, enum kw_txn_status status,
                         const struct kw_txn_time *time) {
+    KW_ASSERT(txn->outstanding > 0);
     kw_txn_step_free(step);
     if (status > txn->status) txn->status = status;
     txn->summary.stale_topology = status == KW_STATUS_MOVED;
@@ -740,6 +740,7 @@ void kw_txn_on_outcome(struct kw_txn *txn, struct kw_txn_call *call, enum kw_txn
 
 void kw_txn_on_validation(struct kw_txn *txn, struct kw_txn_call *call, bool unchanged,
                           const struct kw_txn_time *time) {
+    KW_ASSERT(call->kind == KW_TXN_CALL_VALIDATE_READS || call->kind == KW_TXN_CALL_VALIDATE_CLIENT);
     finish_step(txn, KW_CONTAINER_OF(call, struct kw_txn_step, call), unchanged ? KW_STATUS_OK : KW_STATUS_CHANGED,
                 time);
 }

@@ -156,9 +156,6 @@ static inline bool kw_txn_has_left_prefix(const struct kw_txn *txn) {
     return txn->attempt.has_token && txn->prefix.len < txn->attempt.token_len;
 }
 
-/* Returns true if this transaction, rather than wait.inspected, should be the victim of a deadlock between them. */
-bool kw_txn_yields(const struct kw_txn *txn, bool other_has_left_prefix);
-
 /* Sets txn->prefix to the common prefix of the program's keys. */
 void kw_txn_find_prefix(struct kw_txn *txn);
 

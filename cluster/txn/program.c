@@ -25,6 +25,7 @@ struct kw_txn_script *kw_txn_script_retain(struct kw_txn_script *script) {
 }
 
 void kw_txn_script_release(struct kw_txn_script *script) {
+    KW_ASSERT(!script || script->references > 0);
     if (!script || --script->references > 0) return;
     kw_str_deinit(&script->text);
     kw_free(script);

@@ -72,6 +72,7 @@ static struct step_reply split_reply(const struct kw_arg *reply) {
 
 /* Stores one command's reply. That is a string of raw RESP, the number of a script's result, or 0 if it is lost. */
 static void take_command_reply(struct kw_txn *txn, size_t index, struct step_reply *parts) {
+    KW_ASSERT(index < txn->program.command_count);
     struct kw_arg bytes = {"", 0};
     size_t offset = txn->reply_bytes.len;
     long long number = kw_resp_peek(&parts->fields) == ':' ? kw_resp_take_integer(&parts->fields) : -1;
@@ -156,6 +157,17 @@ static void take_id(char id[KW_TXN_ID_SIZE], const struct kw_arg *text) {
     snprintf(id, KW_TXN_ID_SIZE, "%.*s", (int)text->len, text->data);
 }
 
+/*
+ * Returns true if this transaction, rather than wait.inspected, should be the victim of a deadlock between them. The
+ * victim is the youngest transaction without a token, or else the youngest one that has left its prefix.
+ */
+static bool yields(const struct kw_txn *txn, bool other_has_left_prefix) {
+    struct kw_txn_id_fields other;
+    int own_rank = txn->attempt.has_token ? 2 - kw_txn_has_left_prefix(txn) : 0;
+    int other_rank = kw_txn_parse_id(txn->wait.inspected, &other) && other.has_token ? 2 - other_has_left_prefix : 0;
+    return own_rank == other_rank ? strcmp(txn->wait.inspected, txn->id) < 0 : own_rank < other_rank;
+}
+
 static void take_success(struct kw_txn *txn, const struct kw_txn_step *step, struct step_reply *parts) {
     struct kw_resp_reader *reader = &parts->fields;
     struct kw_arg text;
@@ -183,7 +195,7 @@ static void take_success(struct kw_txn *txn, const struct kw_txn_step *step, str
     case KW_PHASE_INSPECTING:
         text = kw_resp_take_string(reader);
         bool has_left = kw_starts_with(text.data, text.len, "!"); /* see put_renewal() */
-        txn->wait.is_victim &= kw_txn_yields(txn, has_left);
+        txn->wait.is_victim &= yields(txn, has_left);
         take_id(txn->wait.inspected, &(struct kw_arg){text.data + has_left, text.len - has_left});
         break;
     default: mark_step_slots(txn, step, false);

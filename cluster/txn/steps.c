@@ -32,6 +32,7 @@ struct header {
 /* ---- Tokens */
 
 static void shorten(struct kw_arg *prefix) {
+    KW_ASSERT(prefix->len > 0);
     const char *colon = memrchr(prefix->data, ':', prefix->len);
     prefix->len = colon ? (size_t)(colon - prefix->data) : 0;
 }
@@ -111,6 +112,7 @@ static void make_read_only(struct kw_txn_step *step) {
 }
 
 static void add_slot(struct kw_txn_step *step, unsigned slot) {
+    KW_ASSERT(slot < KW_SLOT_COUNT);
     uint16_t value = (uint16_t)slot;
     kw_str_append(&step->slots, &value, sizeof(value));
 }
@@ -223,6 +225,7 @@ static const char *database_prefixes(void) {
 }
 
 static void put_frame(struct kw_txn_step *step, const struct kw_txn_program *program, size_t index) {
+    KW_ASSERT(index < program->command_count);
     put_bytes(step, program->frames.data + program->commands[index].offset, program->commands[index].len);
 }
 
@@ -278,6 +281,8 @@ static size_t window_end(const struct kw_txn *txn) {
 /* Writes the commands from txn->hops.cursor to txn->hops.window_end, their scripts, and the state of the first one. */
 static void put_hop(const struct kw_txn *txn, struct kw_txn_step *step) {
     const struct kw_txn_program *program = &txn->program;
+    KW_ASSERT(program->needs_hops);
+    KW_ASSERT(txn->hops.cursor <= txn->hops.window_end && txn->hops.window_end <= program->command_count);
     struct kw_str kinds = {0};
     if (program->source_count || program->needs_script)
         step->call.script = program->runtime ? program->runtime : txn->options.hop_script;
@@ -505,6 +510,7 @@ static void put_renewal(const struct kw_txn *txn, struct kw_txn_step *step) {
 }
 
 struct kw_txn_step *kw_txn_renewal_step(struct kw_txn *txn) {
+    KW_ASSERT(!txn->renewal && txn->attempt.committed);
     struct kw_txn_step *step = new_step(txn, txn->home_slot);
     put_renewal(txn, step);
     return step;
@@ -548,6 +554,7 @@ static void plan_release(struct kw_txn *txn) {
 }
 
 void kw_txn_plan_steps(struct kw_txn *txn, const struct kw_txn_time *time) {
+    KW_ASSERT(!txn->unsent && txn->outstanding == 0);
     switch (txn->phase) {
     case KW_PHASE_READING: plan_read(txn); break;
     case KW_PHASE_CHECKING_READS: step_for(txn, txn->home_slot)->call.kind = KW_TXN_CALL_VALIDATE_READS; break;
@@ -576,6 +583,7 @@ void kw_txn_plan_steps(struct kw_txn *txn, const struct kw_txn_time *time) {
 }
 
 void kw_txn_sample_call(struct kw_txn_call *call, const uint16_t *slots, size_t count) {
+    KW_ASSERT(count > 0);
     struct kw_txn_step step = {.call = {.slot = slots[0]}};
     struct header header = {.step = "sample", .id = "0-0"};
     kw_str_append(&step.slots, slots, count * sizeof(*slots));

@@ -77,6 +77,7 @@ void kw_script_each_digest(const char *bytes, size_t len, void (*each)(void *con
 
 /* Appends the current command as EVAL. Returns false if its script is unknown. */
 static bool append_as_eval(struct kw_scripts *scripts, const struct walk *walk, struct kw_str *out) {
+    KW_ASSERT(walk->arg1.len == KW_SHA1_HEX);
     struct kw_str text = {0};
     bool known = kw_scripts_find(scripts, walk->arg1.data, walk->arg1.len, kw_scripts_sequence(scripts), &text);
     if (known) {

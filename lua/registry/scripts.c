@@ -107,6 +107,7 @@ static void drop(struct kw_scripts *scripts, struct script *script) {
     TAILQ_REMOVE(&scripts->lru, script, link);
     uint64_t h = hash(script->text, script->len);
     if (scripts->recent[h / 2 % RECENT] == h) scripts->recent[h / 2 % RECENT] = 0;
+    KW_ASSERT(scripts->bytes >= sizeof(*script) + script->len);
     scripts->bytes -= sizeof(*script) + script->len;
     kw_free(script);
     atomic_fetch_add_explicit(&scripts->changes, 1, memory_order_relaxed);
@@ -245,6 +246,7 @@ struct kw_script_entry *kw_script_set_add(struct kw_script_set *set, const char 
         set->cap = cap;
     }
     struct kw_script_entry *entry = probe(set->entries, set->cap, key_of(sha1));
+    KW_ASSERT(!entry->key);
     entry->key = key_of(sha1);
     set->count++;
     return entry;

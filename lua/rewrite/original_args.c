@@ -55,6 +55,7 @@ static void restore_names(struct kw_original_args *args, const struct kw_script_
     const struct kw_namespace *ns = kw_namespace_get(ns_id);
     const struct kw_command *cmd = kw_command_resolve(argv, argc);
     size_t from = kw_db_script_args_start(argv, argc);
+    KW_ASSERT(from <= argc);
     *args = (struct kw_original_args){.argv = kw_calloc(argc + 1, sizeof(*args->argv)), .argc = argc - from};
     memcpy(args->argv, argv + from, args->argc * sizeof(*argv));
     if (from || !ns) return;

@@ -13,6 +13,7 @@
 enum { OPEN_CALLS = KW_SCRIPT_COMPUTED_CALLS | KW_SCRIPT_HIDDEN_CALLS };
 
 static const struct kw_command *first_command(const struct kw_script_facts *facts, uint64_t literals) {
+    KW_ASSERT(literals && (unsigned)__builtin_ctzll(literals) < facts->literal_count);
     return facts->literals[__builtin_ctzll(literals)].cmd;
 }
 

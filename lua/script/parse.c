@@ -156,6 +156,7 @@ static bool is_at_field_name(struct parser *p) {
 
 /* Returns the unknown value that replaces it. */
 static struct value escape(struct parser *p, struct value value) {
+    KW_ASSERT(value.kind != FUNCTION || value.function < p->variable_capacity);
     if (value.kind == KEY) p->flags |= KW_SCRIPT_READS_KEYS;
     if (value.kind == KEY_TABLE || value.kind == KEY_ITERATOR) p->flags |= KW_SCRIPT_ANY_KEY;
     if (value.kind >= REDIS && value.kind <= CODEC) p->flags |= KW_SCRIPT_ANY_CALL;
@@ -176,6 +177,7 @@ static struct value join(struct parser *p, struct value a, struct value b) {
 }
 
 static void store(struct parser *p, unsigned variable, struct value value) {
+    KW_ASSERT(variable < p->variable_capacity);
     value = join(p, p->variables[variable].value, value);
     p->changed |=
         value.kind != p->variables[variable].value.kind || value.literals != p->variables[variable].value.literals;
@@ -267,6 +269,7 @@ static void *grow(void *items, size_t count, size_t size) {
 }
 
 static void protect(struct parser *p, const char *at, const char *text) {
+    KW_ASSERT(at >= p->text);
     struct kw_script_facts *facts = p->facts;
     facts->protections = grow(facts->protections, facts->protection_count, sizeof(*facts->protections));
     facts->protections[facts->protection_count++] = (struct kw_script_insertion){(size_t)(at - p->text), text};
@@ -334,6 +337,7 @@ static void call_command(struct parser *p, struct kw_script_call *call, unsigned
     p->facts->called |= name.literals;
     if (call->is_computed) p->flags |= KW_SCRIPT_ANY_COMMAND;
     for (uint64_t rest = name.literals; rest; rest &= rest - 1, p->steps += p->value_count - first) {
+        KW_ASSERT((unsigned)__builtin_ctzll(rest) < p->facts->literal_count);
         const struct kw_script_literal *literal = &p->facts->literals[__builtin_ctzll(rest)];
         const struct kw_arg words[] = {literal->text, second.text};
         if (name.kind == STRING) call->cmd = kw_command_resolve(words, second.kind == STRING ? 2 : 1);
@@ -353,6 +357,7 @@ static void call_function(struct parser *p, unsigned function, unsigned first) {
 
 /* Takes the arguments off the stack, and returns the result. */
 static struct value call(struct parser *p, struct value callee, unsigned first) {
+    KW_ASSERT(first <= p->value_count);
     struct value argument = nth_value(p, first, callee.kind == REGISTER);
     struct value result = {.kind = UNKNOWN, .expands = callee.kind != PURE && callee.kind != CALL};
     bool reads_table = callee.kind == UNPACK || callee.kind == PAIRS;
@@ -757,6 +762,8 @@ void kw_script_facts_init(struct kw_script_facts *facts, struct kw_arg text, boo
         if (kw_starts_with(text.data, text.len, KW_DB_SCRIPT_MARK)) protect(p, text.data, " ");
         advance(p);
         parse_scope(p);
+        KW_ASSERT(p->failed || (p->depth == 0 && p->level == 0));
+        KW_ASSERT(p->failed || (p->value_count == 0 && p->name_count == 0));
         if (p->token.kind != KW_LUA_END || !is_lua((struct kw_arg){text.data, (size_t)(body.at - text.data)})) fail(p);
     } while (p->changed && !p->failed);
     facts->flags = p->flags | (p->failed ? KW_SCRIPT_ANY_CALL | KW_SCRIPT_GLOBALS : 0);
@@ -777,8 +784,10 @@ void kw_script_facts_deinit(struct kw_script_facts *facts) {
 void kw_script_append_protected(const struct kw_script_facts *facts, struct kw_arg text, size_t from,
                                 struct kw_str *out) {
     for (size_t i = 0; i < facts->protection_count; from = facts->protections[i++].offset) {
+        KW_ASSERT(from <= facts->protections[i].offset && facts->protections[i].offset <= text.len);
         kw_str_append(out, text.data + from, facts->protections[i].offset - from);
         kw_str_append_text(out, facts->protections[i].text);
     }
+    KW_ASSERT(from <= text.len);
     kw_str_append(out, text.data + from, text.len - from);
 }

@@ -57,6 +57,7 @@ static unsigned bucket_of(uint64_t us) {
 
 /* Returns the longest duration that falls into this bucket. */
 static uint64_t bucket_max_us(unsigned bucket) {
+    KW_ASSERT(bucket < KW_SCRIPT_BUCKETS);
     if (bucket == 0) return FIRST_US - 1;
     unsigned power = (bucket - 1) / STEPS + 3, step = (bucket - 1) % STEPS;
     return (UINT64_C(1) << power) + ((uint64_t)(step + 1) << (power - 2)) - 1;
@@ -80,6 +81,7 @@ void kw_script_stats_add(struct kw_script_stats *sum, const struct kw_script_sta
 }
 
 uint64_t kw_script_stats_quantile(const struct kw_script_stats *stats, double quantile) {
+    KW_ASSERT(quantile >= 0 && quantile <= 1);
     double cumulative = 0, wanted = quantile * (double)stats->calls;
     for (unsigned i = 0; i < KW_SCRIPT_BUCKETS - 1; i++) {
         cumulative += stats->buckets[i];

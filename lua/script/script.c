@@ -50,6 +50,7 @@ struct kw_script *kw_script_retain(struct kw_script *script) {
 }
 
 void kw_script_release(struct kw_script *script) {
+    KW_ASSERT(!script || script->references > 0);
     if (!script || --script->references > 0) return;
     forget_facts(script);
     kw_txn_script_release(script->runtime);
@@ -82,6 +83,7 @@ static void drop_oldest(struct kw_script_cache *cache) {
     TAILQ_REMOVE(&cache->all, script, link);
     kw_table_remove(script->is_function ? &cache->function_names : &cache->digests, &script->by_name);
     if (script->text.data && !script->is_function) kw_table_remove(&cache->texts, &script->by_text);
+    KW_ASSERT(cache->bytes >= script->bytes);
     cache->bytes -= script->bytes;
     kw_script_release(script);
 }
@@ -107,6 +109,7 @@ void kw_script_cache_set_functions(struct kw_script_cache *cache, struct kw_func
 }
 
 static void add_bytes(struct kw_script_cache *cache, struct kw_script *script, size_t added, size_t removed) {
+    KW_ASSERT(removed <= script->bytes);
     script->bytes += added - removed;
     cache->bytes += added - removed;
 }
@@ -182,6 +185,7 @@ struct kw_script *kw_script_of_text(struct kw_script_cache *cache, struct kw_arg
 /* ---- The registry */
 
 static KW_NOINLINE bool find_in_registry(struct kw_script_cache *cache, struct kw_script *script, uint64_t changes) {
+    KW_ASSERT(!script->is_function);
     struct kw_str text = {0};
     bool is_loaded = kw_scripts_touch(cache->registry, script->name);
     if (is_loaded && !script->text.data) {
@@ -240,6 +244,7 @@ struct kw_script *kw_script_variant(struct kw_script_cache *cache, struct kw_scr
 }
 
 static void emit_function(struct kw_script *function, const void *functions, struct kw_str *out) {
+    KW_ASSERT(function->is_function);
     struct kw_arg name = {function->name, function->by_name.len};
     kw_functions_append_script(functions, &name, kw_script_facts_of(function), out);
 }

@@ -103,6 +103,7 @@ static int level_at(const char *at, const char *end) {
 
 /* Consumes the long bracket of this level that opens at scan->at. Returns its contents. */
 static struct kw_lua_token take_long(struct kw_lua_scan *scan, int level) {
+    KW_ASSERT(level >= 0 && scan->end - scan->at >= level + 2);
     const char *from = scan->at + level + 2;
     for (const char *at = from; at < scan->end; at++) {
         if (*at != ']') continue;
@@ -139,10 +140,12 @@ static void skip_whitespace(struct kw_lua_scan *scan) {
 }
 
 static struct kw_lua_token take_string(struct kw_lua_scan *scan) {
+    KW_ASSERT(scan->at < scan->end);
     char quote = *scan->at;
     const char *from = ++scan->at;
     while (scan->at < scan->end && *scan->at != quote)
         scan->at += *scan->at == '\\' && scan->end - scan->at > 1 ? 2 : 1;
+    KW_ASSERT(scan->at <= scan->end);
     struct kw_lua_token token = {KW_LUA_STRING, from, (size_t)(scan->at - from)};
     if (scan->at < scan->end) scan->at++;
     return token;

@@ -84,5 +84,6 @@ static const char *expand(const struct kw_lua_template *template, void *ctx, con
 }
 
 void kw_lua_template_expand(const struct kw_lua_template *template, void *ctx, struct kw_str *out) {
-    expand(template, ctx, template->text, out);
+    const char *end = expand(template, ctx, template->text, out);
+    KW_ASSERT(*end == '\0'); /* otherwise the template has an #end without a block */
 }
