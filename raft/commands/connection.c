@@ -311,7 +311,7 @@ static const struct kw_api_command commands[] = {
     {"hello", -1, KW_API_LOCAL, KW_API_NO_AUTH | KW_API_BARRIER, handle_hello, 0, NULL, NULL},
     {"keyway|events", 2, KW_API_LOCAL, 0, kw_api_events, 0, "", "Subscribe to lock events. Requires a tagged RESP3 connection."},
     {"keyway|tagged", 3, KW_API_LOCAL, KW_API_BARRIER, kw_api_tagged, 0, "<name>", "Switch to tagged mode: each request starts with a number, and replies carry that number and can arrive out of order."},
-    {"keyway|watch", -2, KW_API_LOCAL, KW_API_BARRIER, kw_api_watch, 0, "[VERSION <version> | LEADER]", "Subscribe to the slot map. It is pushed now and after every change. With LEADER, return the ID of this node and push only heartbeats."},
+    {"keyway|watch", -2, KW_API_LOCAL, KW_API_BARRIER, kw_api_watch, 0, "[(VERSION <version> | LEADER)]", "Subscribe to the slot map. It is pushed now and after every change. With LEADER, return the ID of this node and push only heartbeats."},
     {"ping", -1, KW_API_LOCAL, 0, handle_ping, 0, NULL, NULL},
     {"quit", -1, KW_API_LOCAL, KW_API_NO_AUTH | KW_API_BARRIER, handle_quit, 0, NULL, NULL},
     {"reset", 1, KW_API_LOCAL, KW_API_NO_AUTH | KW_API_BARRIER, handle_reset, 0, NULL, NULL},
