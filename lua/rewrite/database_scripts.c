@@ -1,9 +1,10 @@
-/* Selects and builds calls to the database scripts in lua/scripts/database/ and lua/scripts/shard/. */
+/* Selects and builds calls to the database scripts in lua/scripts/database/. */
 #include "lua/rewrite/database_scripts.h"
 
 #include <string.h>
 
 #include "base/base.h"
+#include "base/resp/command.h"
 #include "cluster/keyspace/namespace.h"
 #include "lua/rewrite/keyspace_preamble.h"
 #include "lua/scripts/embedded.h"
@@ -35,19 +36,13 @@ size_t kw_db_script_args_start(const struct kw_arg *argv, size_t argc) {
     return at < argc ? at : 0;
 }
 
-void kw_db_script_put_shard_call(struct kw_str *frame, const char *script, const struct kw_namespace *current,
-                                 const struct kw_arg *extra, size_t count) {
-    bool is_spread = current && current->spread;
-    kw_str_resp_array(frame, 3 + KW_DATABASES_MAX + count);
-    kw_str_resp_text(frame, "EVAL");
-    kw_str_resp_text(frame, script);
-    kw_str_resp_text(frame, "0");
-    for (unsigned database = 1; database < KW_DATABASES_MAX; database++) {
-        const struct kw_namespace *ns = kw_namespace_get(database);
-        kw_str_resp_bulk(frame, ns->tag, ns->tag_len);
-    }
-    kw_str_resp_text(frame, is_spread ? current->tag : "");
-    for (size_t i = 0; i < count; i++) kw_str_resp_bulk(frame, extra[i].data, extra[i].len);
+void kw_db_script_start_node_call(struct kw_str *frame, const char *script, unsigned databases, unsigned selected,
+                                  size_t more) {
+    struct kw_str prefixes = {0};
+    for (unsigned database = 1; databases > 1 && database < KW_DATABASES_MAX; database++)
+        kw_str_printf(&prefixes, "%s%u", kw_namespace_get(database)->tag, kw_namespace_get(database)->slot);
+    kw_resp_command_start(frame, more, "EVAL %s 0 %s %u", script, prefixes.len ? prefixes.data : "", selected);
+    kw_str_deinit(&prefixes);
 }
 
 bool kw_db_script_flush_is_valid(const struct kw_arg *argv, size_t argc) {

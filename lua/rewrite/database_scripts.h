@@ -29,10 +29,10 @@ void kw_db_script_put_sort(const struct kw_namespace *ns, struct kw_str *out);
 bool kw_db_script_flush_is_valid(const struct kw_arg *argv, size_t argc);
 
 /*
- * Appends a call to a script that includes lua/scripts/shard/databases.lua, for database `current` (NULL for database
- * 0), followed by `count` extra arguments.
+ * Starts a call to a script that uses lua/scripts/database/node_keys.lua, for database `selected`. `databases` is the
+ * setting. The caller appends `more` arguments.
  */
-void kw_db_script_put_shard_call(struct kw_str *frame, const char *script, const struct kw_namespace *current,
-                                 const struct kw_arg *extra, size_t count);
+void kw_db_script_start_node_call(struct kw_str *frame, const char *script, unsigned databases, unsigned selected,
+                                  size_t more);
 
 #endif

@@ -312,8 +312,7 @@ static void print_metadata(struct info *info, struct kw_str *out) {
 
 /* ---- The reply. */
 
-static void finish(struct kw_worker *worker, void *context, int resp, struct kw_str *out) {
-    (void)worker;
+static void finish(struct kw_worker *worker KW_UNUSED, void *context, int resp, struct kw_str *out) {
     static void (*const setters[])(struct info *) = {
         set_server, set_counts, set_cpu, set_statistics, set_cluster,
     };
@@ -467,7 +466,8 @@ static bool needs_shards(const struct info *info) {
 
 static void build_query(const struct info *info, struct kw_str *query) {
     if (info->with_sizes) {
-        kw_db_script_put_shard_call(query, kw_lua_shard_info, NULL, info->sections.argv, info->sections.argc);
+        kw_db_script_start_node_call(query, kw_lua_database_info, KW_DATABASES_MAX, 0, info->sections.argc);
+        kw_resp_args(query, info->sections.argv, info->sections.argc);
         return;
     }
     if (info->per_shard) {

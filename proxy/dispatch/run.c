@@ -247,7 +247,8 @@ static void run_on_all_shards(struct kw_session *session, const struct kw_comman
         return;
     struct kw_str frame = {0};
     kw_resp_command_argv(&frame, worker->argv, argc);
-    struct kw_broadcast_options options = {.merge = kw_merge_for(cmd, KW_SERVE_SHARDS)};
+    struct kw_broadcast_options options = {.merge = kw_merge_for(cmd, KW_SERVE_SHARDS),
+                                           .needs_run_id = (cmd->acl_categories & KW_ACL_KEYSPACE) != 0};
     if (cmd->origin == KW_COMMAND_LEARNED && cmd->request_policy == KW_REQ_ALL_NODES) options.to = KW_TO_LIVE_NODES;
     kw_broadcast(&session->pipeline, cmd, frame.data, frame.len, &options);
     kw_str_deinit(&frame);

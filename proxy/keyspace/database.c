@@ -1,11 +1,12 @@
 /*
- * DBSIZE, FLUSHDB and KEYWAY DATABASES with numbered databases. A node keeps all keys in one database, so scripts
- * separate them (lua/rewrite/database_scripts.h). FLUSHDB deletes in batches so that it does not block the node. Keys
- * that are written between two batches may survive.
+ * DBSIZE, FLUSHDB, RANDOMKEY and KEYWAY DATABASES. A node keeps all keys in one database, so scripts separate them
+ * (lua/rewrite/database_scripts.h). FLUSHDB deletes in pages so that it does not block the node. Keys that are written
+ * between two pages may survive.
  */
 #include "proxy/keyspace/database.h"
 
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "base/alloc.h"
@@ -18,86 +19,166 @@
 #include "proxy/keyspace/handlers.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/group.h"
+#include "proxy/request/names.h"
 #include "proxy/request/visit.h"
 #include "proxy/settings.h"
 #include "proxy/upstream/upstream.h"
 
-/* ---- FLUSHDB */
+static void start_node_call(struct kw_str *frame, struct kw_worker *worker, const char *script, unsigned database,
+                            size_t more) {
+    kw_db_script_start_node_call(frame, script, kw_server_limits(worker->server)->databases, database, more);
+}
 
-struct flush {
+/* ---- Walks, which run a script on one page of a database at a time, shard by shard */
+
+struct walk {
     struct kw_steps steps;
-    const struct kw_namespace *ns; /* NULL for database 0 */
-    unsigned shard;
-    char cursor[24];
+    const char *script;
+    const char *interrupted; /* the end of the error if a shard leaves the cluster */
+    unsigned database, shard;
+    char cursor[24]; /* "" until the walk starts */
 };
 
-static bool is_single_slot(const struct flush *flush) {
-    return flush->ns && kw_namespace_is_single_slot(flush->ns);
+static bool is_single_slot(const struct walk *walk) {
+    return walk->database && kw_namespace_is_single_slot(kw_namespace_get(walk->database));
 }
 
-static void build_batch(struct flush *flush, struct kw_worker *worker, struct kw_str *frame,
-                        struct kw_broadcast_options *options) {
-    const struct kw_namespace *ns = flush->ns;
+static void build_step(struct walk *walk, struct kw_worker *worker, struct kw_str *frame,
+                       struct kw_broadcast_options *options) {
+    const struct kw_namespace *ns = kw_namespace_get(walk->database);
     bool more;
-    if (!is_single_slot(flush)) {
-        struct kw_arg cursor = {flush->cursor, strlen(flush->cursor)};
-        kw_db_script_put_shard_call(frame, kw_lua_shard_flushdb, ns, &cursor, 1);
-        options->only = kw_nth_shard(worker, flush->shard, &more);
+    KW_ASSERT(walk->cursor[0]);
+    if (is_single_slot(walk)) {
+        kw_resp_command(frame, "EVAL %s 1 %s", walk->script, ns->tag);
+        options->by_slot = true;
+        options->slot = (uint16_t)ns->slot;
         return;
     }
-    kw_resp_command(frame, "EVAL %s 1 %.*s", kw_lua_database_flushdb, (int)ns->tag_len, ns->tag);
-    options->by_slot = true;
-    options->slot = (uint16_t)ns->slot;
+    start_node_call(frame, worker, walk->script, walk->database, 1);
+    kw_str_resp_text(frame, walk->cursor);
+    options->only = kw_nth_shard(worker, walk->shard, &more);
+    options->needs_run_id = true;
 }
 
-static void send_next_batch(struct kw_worker *worker, struct kw_request *parent) {
+static void send_step(struct kw_worker *worker, struct kw_request *parent) {
+    struct walk *walk = parent->group->context;
     struct kw_broadcast_options options = {0};
     struct kw_str frame = {0};
-    build_batch(parent->group->context, worker, &frame, &options);
+    build_step(walk, worker, &frame, &options);
     if (options.only || options.by_slot) {
-        kw_broadcast_more(parent, frame.data, frame.len, &options);
+        (parent->group->part_count > 1 ? kw_broadcast_again : kw_broadcast_more)(parent, frame.data, frame.len,
+                                                                                 &options);
     } else {
-        kw_request_reply_error(worker, parent,
-                               "CLUSTERDOWN A shard left the cluster during FLUSHDB. Only part of the database was "
-                               "deleted. Run FLUSHDB again.");
+        kw_request_reply_error(worker, parent, "CLUSTERDOWN A shard left the cluster during %s", walk->interrupted);
         kw_request_complete(worker, parent);
     }
     kw_str_deinit(&frame);
 }
 
-/* Handles the reply to one batch, which is the next cursor. */
-static bool on_batch_reply(struct kw_worker *worker, struct kw_request *parent) {
-    struct flush *flush = parent->group->context;
+static struct walk *walk_new(const struct kw_session *session, const char *script, const char *interrupted) {
+    struct walk *walk = kw_malloc(sizeof(*walk));
+    *walk = (struct walk){
+        .steps.next = send_step, .script = script, .interrupted = interrupted, .database = session->pipeline.database};
+    return walk;
+}
+
+/* Handles the reply to a step, which is the next cursor. After the last step, the client gets `last_reply`. */
+static bool continue_walk(struct kw_worker *worker, struct kw_request *parent, const char *last_reply) {
+    KW_ASSERT(parent->group->part_count == 1);
+    struct walk *walk = parent->group->context;
     struct kw_outq *reply = &parent->group->parts[0]->reply;
     bool more = false;
     char text[40] = "";
     size_t len = kw_take_header(worker, reply, '$') > 0 ? kw_outq_peek(reply, text, sizeof(text) - 1) : 0;
     text[len] = '\0';
     text[strcspn(text, "\r")] = '\0';
-    if (len == 0 || strlen(text) >= sizeof(flush->cursor)) {
-        kw_request_reply_error(worker, parent, "ERR Unexpected reply from a node to FLUSHDB");
+    if (!text[0] || strlen(text) >= sizeof(walk->cursor)) {
+        kw_request_reply_error(worker, parent, "ERR Unexpected reply from a node to '%s'", parent->cmd->name);
         return true;
     }
-    memcpy(flush->cursor, text, strlen(text) + 1);
+    memcpy(walk->cursor, text, strlen(text) + 1);
     if (strcmp(text, "0") != 0) return kw_steps_continue(worker, parent);
-    if (!is_single_slot(flush) && kw_nth_shard(worker, flush->shard, &more) && more) {
-        flush->shard++;
+    if (!is_single_slot(walk) && kw_nth_shard(worker, walk->shard, &more) && more) {
+        walk->shard++;
         return kw_steps_continue(worker, parent);
     }
-    kw_request_reply_text(worker, parent, "+OK\r\n", 5);
+    kw_request_reply_text(worker, parent, last_reply, strlen(last_reply));
     return true;
 }
 
+/* ---- FLUSHDB */
+
+static bool merge_flush(struct kw_worker *worker, struct kw_request *parent) {
+    return continue_walk(worker, parent, "+OK\r\n");
+}
+
 static void flush_database(struct kw_session *session, const struct kw_command *cmd) {
-    struct flush *flush = kw_calloc(1, sizeof(*flush));
-    flush->steps.next = send_next_batch;
-    flush->ns = kw_namespace_get(session->pipeline.database);
-    flush->cursor[0] = '0';
-    struct kw_broadcast_options options = {.merge = on_batch_reply, .context = flush, .free_context = kw_free};
+    struct walk *walk = walk_new(session, kw_lua_database_flushdb,
+                                 "FLUSHDB. Only part of the database was deleted. Run FLUSHDB again.");
+    struct kw_broadcast_options options = {.merge = merge_flush, .context = walk, .free_context = kw_free};
     struct kw_str frame = {0};
-    build_batch(flush, session->worker, &frame, &options);
+    walk->cursor[0] = '0';
+    build_step(walk, session->worker, &frame, &options);
     kw_broadcast(&session->pipeline, cmd, frame.data, frame.len, &options);
     session->pipeline.wait_idle = session->pipeline.queue_head != NULL; /* later commands must see an empty database */
+    kw_str_deinit(&frame);
+}
+
+/* ---- RANDOMKEY */
+
+/*
+ * Each shard has replied "*2 :size $key". Chooses one key; a shard's chance is proportional to its size. If there is
+ * none, but a size was only estimated, a walk searches for one.
+ */
+static bool merge_random(struct kw_worker *worker, struct kw_request *parent) {
+    struct kw_group *group = parent->group;
+    struct walk *walk = group->context;
+    const char *null = kw_request_resp(parent) == 3 ? "_\r\n" : "$-1\r\n";
+    struct kw_outq *chosen = NULL;
+    long long total = 0;
+    bool may_have_keys = false;
+    if (walk->cursor[0] && group->parts[0]->reply_type == '$') return continue_walk(worker, parent, null);
+    for (uint32_t i = 0; i < group->part_count; i++) {
+        struct kw_outq *reply = &group->parts[i]->reply;
+        char head[48];
+        head[kw_outq_peek(reply, head, sizeof(head) - 1)] = '\0';
+        long long size;
+        int header = 0;
+        if (sscanf(head, "*2\r\n:%lld\r\n%n", &size, &header) != 1 || header == 0) {
+            kw_request_reply_error(worker, parent, "ERR Unexpected reply from a node to RANDOMKEY");
+            return true;
+        }
+        kw_outq_consume(reply, worker->pool, (size_t)header);
+        may_have_keys |= size < 0;
+        /* All keys on this shard may have expired. */
+        if (size <= 0 || head[header] != '$' || head[header + 1] == '-') continue;
+        total += size;
+        /* Reservoir sampling: this shard is chosen with probability size / total so far. */
+        if (((long long)random() << 31 | random()) % total < size) chosen = reply;
+    }
+    if (!chosen && may_have_keys && !walk->cursor[0]) {
+        walk->cursor[0] = '0';
+        return kw_steps_continue(worker, parent);
+    }
+    /* If the key is hidden from this client, a retry is not worth the round trip. */
+    if (!chosen || !kw_names_filter_list(worker, chosen, 1, &(struct kw_names_filter){.ns = walk->database})) {
+        kw_request_reply_text(worker, parent, null, strlen(null));
+        return true;
+    }
+    kw_outq_splice(&parent->reply, chosen);
+    parent->reply_type = '$';
+    return true;
+}
+
+void kw_cmd_randomkey(struct kw_command_call *call) {
+    struct kw_pipeline *pipeline = &call->session->pipeline;
+    struct walk *walk = walk_new(call->session, kw_lua_database_randomkey, "RANDOMKEY. Try again.");
+    struct kw_broadcast_options options = {
+        .merge = merge_random, .needs_run_id = true, .context = walk, .free_context = kw_free};
+    struct kw_str frame = {0};
+    start_node_call(&frame, pipeline->worker, walk->script, walk->database, 0);
+    kw_broadcast(pipeline, call->cmd, frame.data, frame.len, &options);
+    if (kw_namespace_any_spread() && pipeline->queue_head) pipeline->wait_idle = true; /* a walk may follow */
     kw_str_deinit(&frame);
 }
 
@@ -165,7 +246,7 @@ static bool merge_sizes(struct kw_worker *worker, struct kw_request *parent) {
 void kw_cmd_keyway_databases(struct kw_command_call *call) {
     struct kw_broadcast_options options = {.merge = merge_sizes, .plain = true};
     struct kw_str frame = {0};
-    kw_db_script_put_shard_call(&frame, kw_lua_shard_sizes, NULL, NULL, 0);
+    kw_db_script_start_node_call(&frame, kw_lua_database_sizes, KW_DATABASES_MAX, 0, 0);
     kw_broadcast(&call->session->pipeline, call->cmd, frame.data, frame.len, &options);
     kw_str_deinit(&frame);
 }
@@ -181,9 +262,9 @@ bool kw_database_try_run(struct kw_session *session, const struct kw_command *cm
         return true;
     }
     if (strcmp(cmd->name, "dbsize") != 0) return false;
-    struct kw_broadcast_options options = {.merge = kw_merge_for(cmd, KW_SERVE_SHARDS)};
+    struct kw_broadcast_options options = {.merge = kw_merge_for(cmd, KW_SERVE_SHARDS), .needs_run_id = true};
     struct kw_str frame = {0};
-    kw_db_script_put_shard_call(&frame, kw_lua_shard_dbsize, kw_namespace_get(session->pipeline.ns), NULL, 0);
+    start_node_call(&frame, session->worker, kw_lua_database_dbsize, session->pipeline.database, 0);
     kw_broadcast(&session->pipeline, cmd, frame.data, frame.len, &options);
     kw_str_deinit(&frame);
     return true;

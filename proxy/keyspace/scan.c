@@ -1,5 +1,5 @@
 /*
- * SCAN, KEYS and RANDOMKEY across all shards, for database 0 and distributed databases. SCAN in a numbered database
+ * SCAN and KEYS across all shards, for database 0 and distributed databases. SCAN in a numbered database
  * that is stored in one slot is rewritten by command.c instead.
  *
  * SCAN visits the shards in order of their lowest slot, which a failover does not change. It restarts a shard if its
@@ -12,13 +12,12 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "base/dialect.h"
 #include "base/hash.h"
 #include "base/resp/command.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
-#include "lua/rewrite/database_scripts.h"
-#include "lua/scripts/embedded.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/keyspace/database.h"
@@ -28,7 +27,6 @@
 #include "proxy/request/group.h"
 #include "proxy/request/names.h"
 #include "proxy/request/visit.h"
-#include "proxy/settings.h"
 #include "proxy/upstream/link.h"
 #include "proxy/upstream/upstream.h"
 
@@ -164,6 +162,7 @@ static bool end_round(struct kw_worker *worker, struct kw_request *parent) {
 }
 
 static bool merge_scan(struct kw_worker *worker, struct kw_request *parent) {
+    KW_ASSERT(parent->group->part_count == 1);
     struct scan *scan = parent->group->context;
     struct kw_request *part = parent->group->parts[0];
     unsigned long long cursor;
@@ -316,56 +315,8 @@ bool kw_keys_try_run(struct kw_session *session, const struct kw_command *cmd, c
     kw_resp_command_start(&frame, 1, "KEYS");
     put_pattern(&frame, ns, &wanted->pattern);
     struct kw_broadcast_options options = {
-        .merge = kw_merge_for(cmd, KW_SERVE_SHARDS), .context = wanted, .free_context = kw_free};
+        .merge = kw_merge_for(cmd, KW_SERVE_SHARDS), .needs_run_id = true, .context = wanted, .free_context = kw_free};
     kw_broadcast(&session->pipeline, cmd, frame.data, frame.len, &options);
     kw_str_deinit(&frame);
     return true;
-}
-
-/* Each shard has replied "*2 :size $key". Chooses one key; a shard's chance is proportional to its size. */
-static bool merge_random(struct kw_worker *worker, struct kw_request *parent) {
-    struct kw_group *group = parent->group;
-    unsigned long long total = 0;
-    uint32_t chosen = 0;
-    for (uint32_t i = 0; i < group->part_count; i++) {
-        struct kw_outq *reply = &group->parts[i]->reply;
-        char head[48];
-        size_t len = kw_outq_peek(reply, head, sizeof(head) - 1);
-        head[len] = '\0';
-        unsigned long long size;
-        int header = 0;
-        if (sscanf(head, "*2\r\n:%llu\r\n%n", &size, &header) != 1 || header == 0) {
-            kw_request_reply_error(worker, parent, "ERR Unexpected reply from a node to RANDOMKEY");
-            return true;
-        }
-        kw_outq_consume(reply, worker->pool, (size_t)header);
-        /* All keys on this shard may have expired. */
-        if (head[header] != '$' || head[header + 1] == '-') continue;
-        total += size;
-        /* Reservoir sampling: this shard is chosen with probability size / total so far. */
-        unsigned long long draw = ((unsigned long long)random() << 31 | (unsigned long long)random());
-        if (size > 0 && draw % total < size) chosen = i;
-    }
-    if (total > 0 && kw_names_filter_list(worker, &group->parts[chosen]->reply, 1, group->context) == 0) {
-        /* The key is hidden from this client. A retry is not worth the round trip. */
-        kw_request_reply_text(worker, parent, "$-1\r\n", 5);
-        return true;
-    }
-    kw_outq_splice(&parent->reply, &group->parts[chosen]->reply);
-    parent->reply_type = '$';
-    return true;
-}
-
-void kw_cmd_randomkey(struct kw_command_call *call) {
-    struct kw_names_filter *wanted = kw_calloc(1, sizeof(*wanted));
-    struct kw_str frame = {0};
-    wanted->ns = call->session->pipeline.ns;
-    if (kw_server_limits(call->session->worker->server)->databases > 1) {
-        kw_db_script_put_shard_call(&frame, kw_lua_shard_randomkey, kw_namespace_get(wanted->ns), NULL, 0);
-    } else {
-        kw_resp_command(&frame, "EVAL %s 0", kw_lua_shard_randomkey_single);
-    }
-    struct kw_broadcast_options options = {.merge = merge_random, .context = wanted, .free_context = kw_free};
-    kw_broadcast(&call->session->pipeline, call->cmd, frame.data, frame.len, &options);
-    kw_str_deinit(&frame);
 }

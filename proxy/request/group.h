@@ -40,7 +40,7 @@ struct kw_broadcast_options {
     bool plain;         /* the nodes reply in RESP2, whatever the client uses */
     bool blocks;        /* the command blocks, as do later ones; requires private_links */
     uint64_t block_us;  /* its own timeout; 0: none */
-    bool needs_run_id;  /* merge needs the replying process: part->link->run */
+    bool needs_run_id;  /* sets part->link->run; unless `tolerant`, a reply from another shard is an error */
     bool probes;        /* update each node's history first: see upstream/node_history.h */
     uint8_t replicas;   /* acknowledgments that its writes need, besides the `durable` setting */
     uint32_t skip;      /* replies to discard before the real one (MULTI) */

@@ -14,6 +14,7 @@
 #include "base/base.h"
 #include "base/resp/reader.h"
 #include "base/resp/request.h"
+#include "cluster/topology/topology.h"
 #include "proxy/blocking/abandoned.h"
 #include "proxy/blocking/blocking.h"
 #include "proxy/blocking/wait_queue.h"
@@ -203,8 +204,29 @@ static KW_INLINE void forward_piece(struct kw_link *link, struct kw_request *req
     kw_pipeline_wake(pipeline);
 }
 
-/* Rewrites a reply that was buffered completely. Returns false if the request must be resent. */
+/* Returns true if a part of a broadcast was meant for a primary whose address another node has taken over. */
+static bool missed_its_shard(struct kw_link *link, const struct kw_request *req) {
+    const struct kw_topology *topology = link->worker->topology;
+    if (!(req->flags & KW_REQF_RUN) || !(req->flags & KW_REQF_SHARD) || !req->parent || req->parent->group->tolerant)
+        return false;
+    for (unsigned i = 0; topology && req->reply_type != '-' && i < topology->node_count; i++) {
+        const struct kw_topo_node *node = &topology->nodes[i];
+        if (node->slot_count > 0 && strcmp(node->addr, link->node->addr) == 0 && !kw_link_reaches(link, node->id))
+            return true;
+    }
+    return false;
+}
+
+/* Rewrites a reply that was buffered completely. Returns false if the request has left the link. */
 static KW_NOINLINE bool rewrite_reply(struct kw_link *link, struct kw_request *req) {
+    if (missed_its_shard(link, req)) {
+        kw_request_reply_error(
+            link->worker, kw_link_pop(link),
+            "%s The command missed a shard, because another node now has its primary's address %s. Try again.",
+            req->cmd->flags & KW_CMD_WRITE ? "INDOUBT" : "CLUSTERDOWN", link->node->addr);
+        finish_failed(link, req);
+        return false;
+    }
     if (req->fence && req->reply_type != '-' && !kw_fence_check_reply(link, req)) return false;
     if (req->flags & KW_REQF_NAMES && req->reply_type != '-' && !kw_names_map_reply(link->worker, req)) {
         kw_pipeline_client.close(req->pipeline);

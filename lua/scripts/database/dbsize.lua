@@ -1,5 +1,5 @@
 --keyway
--- DBSIZE. The count for a large database is that of its slot, so that it takes constant time.
---#include slot
+-- DBSIZE: the number of keys that the selected database has on this node.
+--#include selected
 
-return slot and slot_size > 10000 and slot_size or #stored_names(ALL)
+return database_keys.count()

@@ -1,32 +1,43 @@
 --keyway
--- FLUSHDB. Inside MULTI, ARGV is the command, and the entire database is deleted. Without arguments, the script deletes
--- one batch, and returns '1' if keys may remain.
---#include slot
+-- FLUSHDB. Deletes one page and returns the next cursor. Outside a slot, ARGV[3] is the cursor. Inside MULTI, a database
+-- in one slot is deleted at once: ARGV is then the command, and the reply is OK.
+--#include selected
 --#include ../events
 
-local limit = ARGV[1] and ALL or 10000
-local names = stored_names(limit)
-if #names == 0 and slot_size > limit then
-  names = stored_names(ALL)
+local is_queued = slot_prefix and ARGV[1]
+local names, reply
+if is_queued then
+  names, reply = database_keys.list(ALL), redis.status_reply('OK')
+elseif not slot_prefix and database_keys.are_alone() then
+  redis.call('FLUSHDB', 'ASYNC')
+  return '0'
+else
+  names, reply = database_keys.page(ARGV[3])
 end
-local count = math.min(#names, limit)
-local function call_in_batches(command)
-  for first = 1, count, 1000 do
-    redis.call(command, unpack(names, first, math.min(first + 999, count)))
+
+-- Returns an error, or nil. The keys of one call must be in the same slot.
+--
+-- A step that encounters a lock fails, and the proxy repeats it. A step for many slots first reserves the slot for
+-- 20 ms, with the priority that the module gives to FLUSHALL, so that a slot that always has some lock cannot starve it.
+local function call_for_all(call, command)
+  local batch = slot_prefix and 1000 or 1
+  for first = 1, #names, batch do
+    local result = call(command, unpack(names, first, math.min(first + batch - 1, #names)))
+    if type(result) == 'table' then
+      if not slot_prefix and string.sub(result.err, 1, 7) == 'LOCKED ' then
+        redis.call('KW.ENTER', 1, 20, redis.call('CLUSTER', 'KEYSLOT', names[first]))
+      end
+      return result
+    end
   end
 end
+
 -- A cross-slot transaction can be suspended at its first write or its first use of a key. That must not happen while
 -- notifications are muted, so do both now. The PEXPIREAT changes nothing.
-if ARGV[1] and count > 0 then
-  call_in_batches('EXISTS')
+if is_queued and #names > 0 then
+  call_for_all(redis.call, 'EXISTS')
   redis.call('PEXPIREAT', names[1], 0, 'GT')
 end
-local failure = with_marker('mute', function()
-  call_in_batches('UNLINK')
-end)
-if failure then
-  return failure
-elseif ARGV[1] then
-  return redis.status_reply('OK')
-end
-return count > 0 and slot_size > limit and '1' or '0'
+return with_marker('mute', function()
+  return call_for_all(slot_prefix and redis.call or redis.pcall, 'UNLINK')
+end) or reply

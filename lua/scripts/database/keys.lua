@@ -1,11 +1,12 @@
 --keyway
--- KEYS. The proxy applies the pattern. EXISTS leaves out the keys that have expired.
---#include slot
+-- KEYS in a database in one slot. The proxy applies the pattern. EXISTS leaves out the keys that have expired.
+--#include enter_slot
+--#include slot_keys
 
-local names = {}
-for _, name in ipairs(stored_names(ALL)) do
+local found = {}
+for _, name in ipairs(slot_keys(slot_prefix).list(ALL)) do
   if redis.call('EXISTS', name) == 1 then
-    names[#names + 1] = string.sub(name, #prefix + 1)
+    found[#found + 1] = string.sub(name, #slot_prefix + 1)
   end
 end
-return names
+return found

@@ -1,15 +1,19 @@
 --keyway
--- RANDOMKEY. EXISTS skips the keys that have expired.
---#include slot
+-- RANDOMKEY. For a database in one slot, returns the client's reply.
+--
+-- Otherwise, returns the number of keys that the database has on this node, and one of them or a null. The number is -1
+-- if an estimate has found none. The proxy may then search with a cursor in ARGV[3], and gets a key or the next cursor.
+--#include selected
 
-local names = stored_names(10000)
-if #names == 0 then
-  names = stored_names(ALL)
+if slot_prefix then
+  local name = database_keys.random()
+  return name and string.sub(name, #slot_prefix + 1)
+elseif ARGV[3] then
+  local name, cursor = database_keys.find(ARGV[3])
+  return name and { 1, name } or cursor
 end
-while #names > 0 do
-  local name = table.remove(names, math.random(#names))
-  if redis.call('EXISTS', name) == 1 then
-    return string.sub(name, #prefix + 1)
-  end
+local size = database_keys.count()
+if size == 0 then
+  return { database_keys.is_estimated() and -1 or 0, false }
 end
-return false
+return { size, database_keys.random() }

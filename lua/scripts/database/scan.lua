@@ -1,7 +1,9 @@
 --keyway
--- SCAN. ARGV is the command. The proxy applies MATCH.
---#include slot
+-- SCAN in a database in one slot. ARGV is the command. The proxy applies MATCH.
+--#include enter_slot
+--#include slot_keys
 
+local database_keys = slot_keys(slot_prefix)
 local NODE_CURSORS = 2 ^ 52 -- cursors from this value on contain a cursor of the node's own SCAN
 local count, wanted_type = 10, nil
 if #ARGV[2] > 20 or not string.find(ARGV[2], '^%d*$') then
@@ -28,14 +30,14 @@ local page = {}
 local function add(name)
   local key_type = redis.call('TYPE', name).ok
   if key_type ~= 'none' and (not wanted_type or string.lower(key_type) == wanted_type) then
-    page[#page + 1] = string.sub(name, #prefix + 1)
+    page[#page + 1] = string.sub(name, #slot_prefix + 1)
   end
 end
 
 -- Lists keys in the order of a hash of their names, and returns the last hash as the cursor, which is valid on any node.
 -- Each call hashes all n names, so the page size grows with n to keep the cost of a full iteration low.
 local function scan_by_hash(cursor)
-  local names, hashes, remaining = stored_names(ALL), {}, {}
+  local names, hashes, remaining = database_keys.list(ALL), {}, {}
   for i, name in ipairs(names) do
     hashes[i] = tonumber(string.sub(redis.sha1hex(name), 1, 12), 16) + 1
     remaining[#remaining + 1] = hashes[i] > cursor and hashes[i] or nil
@@ -60,7 +62,7 @@ local function scan_node(cursor)
   local found, examined = 0, 0
   repeat
     local step = math.min(math.max(count - found, found == 0 and examined or 0), ALL)
-    local reply = redis.call('SCAN', string.format('%.0f', position), 'MATCH', prefix .. '*', 'COUNT', step)
+    local reply = redis.call('SCAN', string.format('%.0f', position), 'MATCH', slot_prefix .. '*', 'COUNT', step)
     position, found, examined = tonumber(reply[1]), found + #reply[2], examined + step
     for _, name in ipairs(reply[2]) do
       add(name)
@@ -70,5 +72,5 @@ local function scan_node(cursor)
 end
 
 local cursor = tonumber(ARGV[2]) or 0
-local scan = (cursor >= NODE_CURSORS or cursor == 0 and slot_size > 20000) and scan_node or scan_by_hash
+local scan = (cursor >= NODE_CURSORS or cursor == 0 and database_keys.slot_size > 20000) and scan_node or scan_by_hash
 return { string.format('%.0f', scan(cursor)), page }

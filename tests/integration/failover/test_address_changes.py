@@ -146,6 +146,16 @@ class TestSwappedPrimaries(unittest.TestCase):
         wait_until(lambda: scan() == b"0", 60, "the scan to finish")
         self.assertEqual(found, set(self.keys))
 
+    def test_database_wide_commands_do_not_skip_a_shard(self):
+        a, b = self.stop_and_swap()
+        b.start()
+        wait_until(lambda: self.c.ok("GET", self.keys[1]), 60, "the second shard to serve at the first one's address")
+        for command in (("DBSIZE",), ("KEYS", "*"), ("RANDOMKEY",)):
+            self.assertIsInstance(self.c(*command), harness.ReplyError, command)
+        a.start()
+        wait_until(lambda: self.c("DBSIZE") == 3, 60, "all shards to serve")
+        self.assertEqual(sorted(self.c.ok("KEYS", "*")), sorted(self.keys))
+
     def test_migration_follows_its_nodes(self):
         source, target = self.cluster.nodes[0], self.cluster.nodes[2]
         leader = self.meta.leader()

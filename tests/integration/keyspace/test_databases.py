@@ -421,6 +421,16 @@ class Spread(harness.ProxyTest):
         self.assertNotIn("db1h", error.text)
         self.assertError(single_slot.pipeline([("MULTI",), ("SUNION", "one", "two")])[-1], "CROSSSLOT")
 
+    def test_randomkey_in_a_sparse_database(self):
+        """The nodes have too many keys to count, and a sample misses the only key of database 1."""
+        tags = [self.cluster.key(shard) for shard in range(len(self.cluster.nodes))]
+        for tag in tags:
+            self.zero.ok("MSET", *[x for i in range(15000) for x in (tag + str(i), 1)])
+        self.assertIsNone(self.c("RANDOMKEY"))
+        for name in (tag + "only" for tag in tags):
+            replies = self.c.pipeline([("SET", name, 1), ("RANDOMKEY",), ("RANDOMKEY",), ("DEL", name)])
+            self.assertEqual(replies, [b"OK", name.encode(), name.encode(), 1])
+
     def test_databases_are_isolated(self):
         two = self.client()
         two.ok("SELECT", 2)

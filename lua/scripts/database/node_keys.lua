@@ -1,0 +1,124 @@
+-- This node's keys of database 0 or of a distributed database. See selected.lua for the interface.
+--
+-- ARGV[1] has the key prefix and the slot of each of databases 1 to 15, without separators, or is empty if database 0 is
+-- the only one. A prefix starts with "{" if the database is in one slot, and with "<" if it is distributed. ARGV[2] is
+-- the number of the selected database.
+--#include slot_keys
+
+local function node_keys()
+  local SAMPLE_SIZE = 1000
+  local prefixes, slots, selected = {}, {}, tonumber(ARGV[2])
+  for prefix, slot in string.gmatch(ARGV[1], '(.%w+.)(%d+)') do
+    prefixes[#prefixes + 1], slots[#slots + 1] = prefix, slot
+  end
+  local keys = { prefixes = prefixes }
+
+  function keys.database_of(name)
+    if string.sub(name, 2, 3) == 'db' then
+      for database, prefix in ipairs(prefixes) do
+        if string.sub(name, 1, #prefix) == prefix then
+          return database
+        end
+      end
+    end
+    return 0
+  end
+
+  function keys.is_distributed(database)
+    return string.sub(prefixes[database], 1, 1) == '<'
+  end
+
+  -- Returns true if the node has too many keys to count those of the distributed databases.
+  function keys.is_estimated()
+    return string.find(ARGV[1], '<') and redis.call('DBSIZE') > MAX_LISTED
+  end
+
+  -- Returns the number of keys by database. Only the entries of distributed databases are meaningful.
+  local function count_distributed()
+    local sizes, names, weight = {}, {}, 1
+    if keys.is_estimated() then
+      weight = redis.call('DBSIZE') / SAMPLE_SIZE
+      for i = 1, SAMPLE_SIZE do
+        names[i] = redis.call('RANDOMKEY') or ''
+      end
+    else
+      names = redis.call('KEYS', '<db*')
+    end
+    for _, name in ipairs(names) do
+      local database = keys.database_of(name)
+      sizes[database] = (sizes[database] or 0) + weight
+    end
+    return sizes
+  end
+
+  local distributed_sizes
+
+  -- Returns the number of keys that a numbered database has on this node.
+  function keys.size_of(database)
+    if not keys.is_distributed(database) then
+      -- Many clients send INFO on every new connection, so an empty slot costs only one call.
+      local slot_size = tonumber(redis.pcall('CLUSTER', 'COUNTKEYSINSLOT', slots[database])) or 0
+      return slot_size > 0 and slot_keys(prefixes[database]).count() or 0
+    end
+    distributed_sizes = distributed_sizes or count_distributed()
+    return math.floor((distributed_sizes[database] or 0) + 0.5)
+  end
+
+  local function size_of_numbered()
+    local size = 0
+    for database = 1, #prefixes do
+      size = size + keys.size_of(database)
+    end
+    return size
+  end
+
+  function keys.count()
+    return selected > 0 and keys.size_of(selected) or math.max(redis.call('DBSIZE') - size_of_numbered(), 0)
+  end
+
+  -- Returns true if database 0 is selected, and no other is known to have a key on this node.
+  function keys.are_alone()
+    return selected == 0 and tonumber(redis.pcall('CLUSTER', 'KEYSLOT', '')) and not keys.is_estimated() and size_of_numbered() == 0
+  end
+
+  function keys.page(cursor)
+    local reply, names = redis.call('SCAN', cursor, 'MATCH', (prefixes[selected] or '') .. '*', 'COUNT', 5000), {}
+    for _, name in ipairs(reply[2]) do
+      names[#names + 1] = keys.database_of(name) == selected and name or nil
+    end
+    return names, reply[1]
+  end
+
+  -- Keyway's own keys are not for clients. This must agree with cluster/keyspace/namespace.h.
+  local function is_internal(name)
+    return string.sub(name, 1, 8) == 'keyway:{' or string.sub(name, 1, 14) == 'keyway:fence:{'
+  end
+
+  -- Returns the first name in a page that clients may see, or false, and the next cursor.
+  function keys.find(cursor)
+    local names, next_cursor = keys.page(cursor)
+    for _, name in ipairs(names) do
+      if not is_internal(name) then
+        return name, next_cursor
+      end
+    end
+    return false, next_cursor
+  end
+
+  function keys.random()
+    for _ = 1, 100 do
+      local name = redis.call('RANDOMKEY')
+      if not name or keys.database_of(name) == selected and not is_internal(name) then
+        return name
+      end
+    end
+    -- Nearly all keys belong to other databases.
+    local name, cursor = keys.find('0')
+    while not name and cursor ~= '0' do
+      name, cursor = keys.find(cursor)
+    end
+    return name
+  end
+
+  return keys
+end
