@@ -1,16 +1,15 @@
-/* Reads and writes the ACL marker. Each round sends one command to every primary over temporary connections. */
+/* Reads and writes the ACL marker. Each round sends one command to every primary. */
 #include "proxy/acl/mark.h"
 
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
 
-#include <hiredis/hiredis.h>
-
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/random.h"
-#include "cluster/topology/control_link.h"
+#include "cluster/redis_reply.h"
+#include "cluster/topology/round.h"
 #include "cluster/topology/topology.h"
 #include "lua/library/library.h"
 #include "lua/scripts/embedded.h"
@@ -22,21 +21,7 @@ enum { RENAME_RETRY_MS = 200 };
 
 enum task { NOTHING, READ, WRITE, REMOVE };
 
-static const struct {
-    int argc;
-    const char *argv[4];
-    unsigned retry_ms;
-} tasks[] = {
-    [READ] = {4, {"FUNCTION", "LIST", "LIBRARYNAME", LIBRARY}, 200},
-    [WRITE] = {4, {"FUNCTION", "LOAD", "REPLACE"}, 10000}, /* followed by `code` */
-    [REMOVE] = {3, {"FUNCTION", "DELETE", LIBRARY}, 2000},
-};
-
-struct shard {
-    struct kw_users_mark *mark;
-    struct kw_control_link *link; /* owned */
-    bool sent;
-};
+static const unsigned retry_ms[] = {[READ] = 200, [WRITE] = 10000, [REMOVE] = 2000};
 
 struct kw_users_mark {
     uv_timer_t timer;                   /* starts a round */
@@ -46,21 +31,19 @@ struct kw_users_mark {
     struct kw_str code; /* owned; the library that WRITE loads */
     void (*fn)(void *ctx, bool marked);
     void *ctx;
-    /* State of the current round. */
-    struct shard *shards; /* owned */
-    unsigned count, waiting;
-    unsigned missed; /* shards without a conclusive reply */
-    bool found;
-    bool name_taken;       /* another library already uses our function name */
-    char *user, *password; /* owned */
-    struct kw_control_link_auth auth;
+    struct kw_round *round; /* owned; NULL between rounds */
+    struct outcome {
+        bool conclusive, missed; /* some shard has given a conclusive reply, and some shard has not */
+        bool found;
+        bool name_taken; /* another library already uses our function name */
+    } outcome;
 };
 
 static void on_timer(uv_timer_t *timer);
 
 static void end_round(struct kw_users_mark *mark) {
-    mark->waiting = 0;
-    while (mark->count) kw_control_link_close(mark->shards[--mark->count].link, NULL, NULL);
+    kw_round_free(mark->round);
+    mark->round = NULL;
 }
 
 /* A library needs a function, and function names are global. A random name cannot be claimed in advance. */
@@ -72,69 +55,42 @@ static void rename_function(struct kw_users_mark *mark) {
 }
 
 static void on_reply(void *ctx, const redisReply *reply) {
-    struct kw_users_mark *mark = ctx;
-    if (mark->waiting == 0) return;
-    mark->name_taken |= reply && reply->type == REDIS_REPLY_ERROR && strstr(reply->str, "already exists");
+    struct outcome *outcome = &((struct kw_users_mark *)ctx)->outcome;
+    outcome->name_taken |= strstr(kw_redis_error(reply, ""), "already exists") != NULL;
     /* A busy or loading node is inconclusive. If functions are forbidden, there is no marker. */
-    bool conclusive = reply && (reply->type != REDIS_REPLY_ERROR ||
-                                (reply->str && (!strncmp(reply->str, "NOPERM", 6) || !strncmp(reply->str, "ERR", 3))));
-    mark->missed += !conclusive;
-    mark->found |= reply && reply->elements > 0;
-    if (--mark->waiting > 0) return;
-    bool any_conclusive = mark->missed < mark->count;
+    bool conclusive = reply && (reply->type != REDIS_REPLY_ERROR || kw_redis_is_error(reply, "NOPERM") ||
+                                kw_redis_is_error(reply, "ERR"));
+    outcome->conclusive |= conclusive;
+    outcome->missed |= !conclusive;
+    outcome->found |= kw_redis_len(reply) > 0;
+}
+
+static void on_round_done(void *ctx) {
+    struct kw_users_mark *mark = ctx;
     end_round(mark);
-    if (mark->task == READ && any_conclusive) {
+    if (mark->task == READ && mark->outcome.conclusive) {
         mark->task = NOTHING;
-        mark->fn(mark->ctx, mark->found);
-    } else if (mark->task == WRITE && mark->name_taken) {
+        mark->fn(mark->ctx, mark->outcome.found);
+    } else if (mark->task == WRITE && mark->outcome.name_taken) {
         rename_function(mark);
         uv_timer_start(&mark->timer, on_timer, RENAME_RETRY_MS, 0);
-    } else if (mark->task == WRITE || mark->missed) {
-        uv_timer_start(&mark->timer, on_timer, tasks[mark->task].retry_ms, 0);
+    } else if (mark->task == WRITE || mark->outcome.missed) {
+        uv_timer_start(&mark->timer, on_timer, retry_ms[mark->task], 0);
     }
-}
-
-static void on_up(void *ctx) {
-    struct shard *shard = ctx;
-    struct kw_users_mark *mark = shard->mark;
-    if (shard->sent) return;
-    shard->sent = true;
-    const char *const *fixed = tasks[mark->task].argv;
-    const char *argv[] = {fixed[0], fixed[1], fixed[2], mark->task == WRITE ? mark->code.data : fixed[3]};
-    if (kw_control_link_command(shard->link, on_reply, mark, tasks[mark->task].argc, argv, NULL)) on_reply(mark, NULL);
-}
-
-static void on_down(void *ctx, int err KW_UNUSED, const char *reason KW_UNUSED, bool was_up KW_UNUSED) {
-    on_up(ctx); /* the command fails immediately */
-}
-
-static void free_round(struct kw_users_mark *mark) {
-    kw_free(mark->shards);
-    kw_free(mark->user);
-    kw_free(mark->password);
 }
 
 static void on_timer(uv_timer_t *timer) {
     struct kw_users_mark *mark = timer->data;
-    free_round(mark);
-    mark->shards = kw_calloc(mark->topology->node_count, sizeof(*mark->shards));
-    mark->auth.user = mark->user = kw_strdup(mark->settings->cluster_username);
-    mark->auth.password = mark->password = kw_strdup(mark->settings->cluster_password);
-    mark->missed = 0;
-    mark->found = mark->name_taken = false;
-    for (unsigned i = 0; i < mark->topology->node_count; i++) {
-        const struct kw_topo_node *node = &mark->topology->nodes[i];
-        if (node->slot_count == 0) continue;
-        struct shard *shard = &mark->shards[mark->count++];
-        struct kw_control_link_options options = {.host = node->host,
-                                                  .port = node->port,
-                                                  .auth = &mark->auth,
-                                                  .on_up = on_up,
-                                                  .on_down = on_down,
-                                                  .ctx = shard};
-        *shard = (struct shard){.mark = mark, .link = kw_control_link_new(timer->loop, &options)};
-    }
-    mark->waiting = mark->count;
+    const struct kw_control_link_auth auth = {mark->settings->cluster_username, mark->settings->cluster_password, 0};
+    const struct kw_round_command commands[] = {
+        [READ] = {on_reply, {"FUNCTION", "LIST", "LIBRARYNAME", LIBRARY}},
+        [WRITE] = {on_reply, {"FUNCTION", "LOAD", "REPLACE", mark->code.data}},
+        [REMOVE] = {on_reply, {"FUNCTION", "DELETE", LIBRARY}},
+    };
+    KW_ASSERT(mark->task != NOTHING && !mark->round);
+    mark->outcome = (struct outcome){0};
+    mark->round = kw_round_new(timer->loop, mark->topology, &auth, on_round_done, mark);
+    kw_round_send(mark->round, &commands[mark->task], 1);
 }
 
 static void start_task(struct kw_users_mark *mark, enum task task) {
@@ -157,6 +113,7 @@ void kw_users_mark_set(struct kw_users_mark *mark, bool marked) {
 }
 
 void kw_users_mark_read(struct kw_users_mark *mark, void (*fn)(void *ctx, bool marked), void *ctx) {
+    KW_ASSERT(fn);
     mark->fn = fn;
     mark->ctx = ctx;
     if (mark->task != READ) start_task(mark, READ);
@@ -173,7 +130,6 @@ struct kw_users_mark *kw_users_mark_new(uv_loop_t *loop, const struct kw_setting
 
 static void on_closed(uv_handle_t *timer) {
     struct kw_users_mark *mark = timer->data;
-    free_round(mark);
     kw_topology_unref(mark->topology);
     kw_str_deinit(&mark->code);
     kw_free(mark);
