@@ -1,146 +1,200 @@
-/*
- * Keeps a control link to each announced proxy. A timer sends CLUSTER INFO while the link is up, and measures the
- * downtime otherwise. Any reply counts, even an authentication error. A closed peer is freed with its link.
- */
+/* Keeps a control link to each checked proxy, and decides which of the announced proxies are absent. */
 #include "cluster/topology/proxy_watch.h"
 
-#include <hiredis/hiredis.h>
 #include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/clock.h"
+#include "base/error.h"
 #include "base/log.h"
-#include "cluster/topology/control_link.h"
+#include "cluster/redis_reply.h"
 
-enum { PING_MS = 1000, ABSENT_MS = 3000 };
+enum { FAILURES_MAX = 2, REPLY_MAX = 16 * 1024, POLL_MS = 1000, ABSENT_MS = 3000 };
 
-struct peer {
-    struct kw_control_link *link; /* owned */
-    struct kw_control_link_auth auth;
-    char *password; /* owned */
-    char host[KW_SEED_HOST_MAX + 1];
-    unsigned port;
-    uint64_t seen_ms;             /* time of the last reply, or when the watch started */
-    bool absent;                  /* it is unreachable */
-    bool draining;                /* according to its last reply */
-    struct kw_proxy_watch *watch; /* borrowed */
+/* ---- The check */
+
+static void on_polled(void *ctx, const redisReply *reply) {
+    struct kw_checked_proxy *proxy = ctx;
+    KW_ASSERT(proxy->polling);
+    proxy->polling = false;
+    if (reply && proxy->check->ops->on_reply(proxy, reply)) proxy->failures = 0;
+}
+
+static void poll_proxy(struct kw_checked_proxy *proxy) {
+    const char *argv[] = {proxy->check->ops->query[0], proxy->check->ops->query[1]};
+    if (proxy->polling) return;
+    proxy->polling = kw_control_link_command(proxy->link, on_polled, proxy, KW_ARRAY_LEN(argv), argv, NULL) == 0;
+}
+
+static void on_up(void *ctx) {
+    struct kw_checked_proxy *proxy = ctx;
+    const char *argv[] = {"CLIENT", "SETNAME", proxy->check->ops->client_name};
+    if (argv[2]) (void)kw_control_link_command(proxy->link, NULL, NULL, KW_ARRAY_LEN(argv), argv, NULL);
+    poll_proxy(proxy);
+}
+
+static void on_down(void *ctx, int err, const char *why, bool was_up) {
+    struct kw_checked_proxy *proxy = ctx;
+    proxy->check->ops->on_failure(proxy, why, was_up, ++proxy->failures >= FAILURES_MAX || err == KW_ETIMEOUT);
+}
+
+static struct kw_checked_proxy *find_proxy(const struct kw_proxy_check *check, const char *host, unsigned port) {
+    struct kw_checked_proxy *proxy = TAILQ_FIRST(&check->list);
+    while (proxy && (proxy->address.port != port || strcmp(proxy->address.host, host) != 0))
+        proxy = TAILQ_NEXT(proxy, entry);
+    return proxy;
+}
+
+void kw_proxy_check_begin_list(struct kw_proxy_check *check) {
+    struct kw_checked_proxy *proxy;
+    TAILQ_FOREACH(proxy, &check->list, entry) proxy->listed = false;
+}
+
+void kw_proxy_check_add(struct kw_proxy_check *check, const char *host, unsigned port, unsigned timeout_ms) {
+    struct kw_checked_proxy *proxy = find_proxy(check, host, port);
+    if (!proxy) {
+        proxy = kw_calloc(1, check->ops->size);
+        proxy->check = check;
+        proxy->address.port = port;
+        snprintf(proxy->address.host, sizeof(proxy->address.host), "%s", host);
+        struct kw_control_link_options options = {
+            .host = host,
+            .port = port,
+            .peer = check->ops->tls,
+            .auth = &check->auth,
+            .connect_timeout_ms = timeout_ms,
+            .command_timeout_ms = timeout_ms,
+            .any_reply = true,
+            .reply_max = REPLY_MAX,
+            .on_up = on_up,
+            .on_down = on_down,
+            .ctx = proxy,
+        };
+        proxy->link = kw_control_link_new(check->loop, &options);
+        TAILQ_INSERT_TAIL(&check->list, proxy, entry);
+    }
+    proxy->listed = true;
+}
+
+void kw_proxy_check_end_list(struct kw_proxy_check *check) {
+    for (struct kw_checked_proxy *proxy = TAILQ_FIRST(&check->list), *next; proxy; proxy = next) {
+        next = TAILQ_NEXT(proxy, entry);
+        if (proxy->listed) continue;
+        TAILQ_REMOVE(&check->list, proxy, entry);
+        kw_control_link_close(proxy->link, NULL, NULL);
+        kw_free(proxy);
+    }
+}
+
+static void clear_list(struct kw_proxy_check *check) {
+    kw_proxy_check_begin_list(check);
+    kw_proxy_check_end_list(check);
+}
+
+void kw_proxy_check_poll(struct kw_proxy_check *check) {
+    struct kw_checked_proxy *proxy;
+    TAILQ_FOREACH(proxy, &check->list, entry) poll_proxy(proxy);
+}
+
+static void free_password(struct kw_proxy_check *check) {
+    explicit_bzero(check->password, strlen(check->password));
+    kw_free(check->password);
+}
+
+bool kw_proxy_check_set_password(struct kw_proxy_check *check, const char *password) {
+    if (strcmp(check->password, password) == 0) return false;
+    free_password(check);
+    check->auth.password = check->password = kw_strdup(password);
+    check->auth.generation++;
+    return true;
+}
+
+void kw_proxy_check_init(struct kw_proxy_check *check, uv_loop_t *loop, const struct kw_proxy_check_ops *ops,
+                         const char *user) {
+    KW_ASSERT(ops->size >= sizeof(struct kw_checked_proxy) && ops->on_reply && ops->on_failure);
+    *check = (struct kw_proxy_check){.loop = loop, .ops = ops, .auth.user = user};
+    check->auth.password = check->password = kw_strdup("");
+    TAILQ_INIT(&check->list);
+}
+
+void kw_proxy_check_deinit(struct kw_proxy_check *check) {
+    clear_list(check);
+    free_password(check);
+}
+
+/* ---- The announced proxies */
+
+struct announced {
+    struct kw_checked_proxy checked;
+    uint64_t down_since_ms; /* the first failure since it was last connected; 0: none yet */
+    bool absent;            /* it is unreachable */
+    bool draining;          /* according to its last reply */
     char why[160];
 };
 
 struct kw_proxy_watch {
-    uv_loop_t *loop;
+    struct kw_proxy_check check;
     uv_timer_t timer;
-    struct peer **peers; /* owned */
-    unsigned count;
     bool all_down; /* no proxy responds, so their state is unknown */
     void (*on_change)(void *ctx);
     void *ctx;
 };
 
-/* ---- one proxy ---- */
-
-static void on_up(void *ctx) {
-    static const char *name[] = {"CLIENT", "SETNAME", KW_PROXY_WATCH_CLIENT};
-    struct peer *peer = ctx;
-    (void)kw_control_link_command(peer->link, NULL, NULL, KW_ARRAY_LEN(name), name, NULL);
+static bool on_info(struct kw_checked_proxy *checked, const redisReply *reply) {
+    struct announced *proxy = KW_CONTAINER_OF(checked, struct announced, checked);
+    struct kw_proxy_watch *watch = KW_CONTAINER_OF(checked->check, struct kw_proxy_watch, check);
+    bool was_draining = proxy->draining;
+    proxy->draining = strstr(kw_redis_string(reply), KW_PROXY_WATCH_DRAINING) != NULL;
+    if (proxy->draining != was_draining) watch->on_change(watch->ctx);
+    return true;
 }
 
-static void on_down(void *ctx, int err KW_UNUSED, const char *why, bool was_up) {
-    struct peer *peer = ctx;
-    if (was_up) peer->seen_ms = kw_clock_ms();
-    snprintf(peer->why, sizeof(peer->why), "%s", why);
+/* A proxy that is down becomes absent only after ABSENT_MS; see on_timer(). */
+static void on_failure(struct kw_checked_proxy *checked, const char *why, bool was_up, bool is_down KW_UNUSED) {
+    struct announced *proxy = KW_CONTAINER_OF(checked, struct announced, checked);
+    if (was_up || !proxy->down_since_ms) proxy->down_since_ms = kw_clock_ms();
+    snprintf(proxy->why, sizeof(proxy->why), "%s", why);
 }
 
-/* There is no reply once the link is closed, so the watch is never used after it is freed. */
-static void on_info(void *ctx, const struct redisReply *reply) {
-    struct peer *peer = ctx;
-    if (!reply) return;
-    bool draining = reply->str && strstr(reply->str, KW_PROXY_WATCH_DRAINING);
-    if (draining == peer->draining) return;
-    peer->draining = draining;
-    peer->watch->on_change(peer->watch->ctx);
-}
-
-static struct peer *peer_new(struct kw_proxy_watch *watch, const struct kw_proxy *proxy, const char *password) {
-    struct peer *peer = kw_calloc(1, sizeof(*peer));
-    peer->watch = watch;
-    peer->password = kw_strdup(password);
-    peer->auth.password = peer->password;
-    peer->port = proxy->port;
-    peer->seen_ms = kw_clock_ms();
-    snprintf(peer->host, sizeof(peer->host), "%s", proxy->host);
-    struct kw_control_link_options options = {
-        .host = peer->host,
-        .port = peer->port,
-        .peer = KW_TLS_PROXIES,
-        .auth = &peer->auth,
-        .any_reply = true,
-        .on_up = on_up,
-        .on_down = on_down,
-        .ctx = peer,
-    };
-    peer->link = kw_control_link_new(watch->loop, &options);
-    return peer;
-}
-
-static void on_link_closed(void *ctx) {
-    struct peer *peer = ctx;
-    explicit_bzero(peer->password, strlen(peer->password));
-    kw_free(peer->password);
-    kw_free(peer);
-}
-
-static void close_peers(struct kw_proxy_watch *watch) {
-    for (unsigned i = 0; i < watch->count; i++)
-        kw_control_link_close(watch->peers[i]->link, on_link_closed, watch->peers[i]);
-    kw_free((void *)watch->peers);
-    watch->peers = NULL;
-    watch->count = 0;
-}
-
-/* ---- all proxies ---- */
-
-static void log_state(const struct kw_proxy_watch *watch, const struct peer *peer) {
-    if (watch->all_down) return;
-    if (peer->absent) {
+static void log_state(const struct announced *proxy) {
+    const struct kw_seed *address = &proxy->checked.address;
+    if (proxy->absent) {
         kw_log(KW_LOG_WARNING,
                "Announced proxy %s:%u is unreachable (%s). Cluster clients are not directed to it. Start it, or remove "
                "it from 'cluster-announce-proxies'.",
-               peer->host, peer->port, peer->why);
+               address->host, address->port, proxy->why);
     } else {
-        kw_log(KW_LOG_NOTICE, "Announced proxy %s:%u is reachable again.", peer->host, peer->port);
+        kw_log(KW_LOG_NOTICE, "Announced proxy %s:%u is reachable again.", address->host, address->port);
     }
 }
 
 static void on_timer(uv_timer_t *timer) {
-    static const char *info[] = {"CLUSTER", "INFO"};
     struct kw_proxy_watch *watch = timer->data;
-    uint64_t now = kw_clock_ms();
+    struct kw_checked_proxy *checked;
     bool all_down = true;
-    for (unsigned i = 0; i < watch->count; i++) all_down = all_down && !kw_control_link_is_up(watch->peers[i]->link);
+    kw_proxy_check_poll(&watch->check);
+    TAILQ_FOREACH(checked, &watch->check.list, entry) all_down &= !kw_control_link_is_up(checked->link);
     bool changed = all_down != watch->all_down, recovered = watch->all_down && !all_down;
     watch->all_down = all_down;
-    for (unsigned i = 0; i < watch->count; i++) {
-        struct peer *peer = watch->peers[i];
-        bool up = kw_control_link_is_up(peer->link);
-        bool absent = !up && now - peer->seen_ms > ABSENT_MS;
-        if (up) {
-            peer->seen_ms = now;
-            (void)kw_control_link_command(peer->link, on_info, peer, KW_ARRAY_LEN(info), info, NULL);
-        }
-        if (absent == peer->absent && !(absent && recovered)) continue;
-        peer->absent = absent;
+    TAILQ_FOREACH(checked, &watch->check.list, entry) {
+        struct announced *proxy = KW_CONTAINER_OF(checked, struct announced, checked);
+        bool absent = !kw_control_link_is_up(checked->link) && proxy->down_since_ms &&
+                      kw_clock_ms() - proxy->down_since_ms > ABSENT_MS;
+        if (absent == proxy->absent && !(absent && recovered)) continue;
+        proxy->absent = absent;
         changed = true;
-        log_state(watch, peer);
+        if (!all_down) log_state(proxy);
     }
     if (changed) watch->on_change(watch->ctx);
 }
 
 struct kw_proxy_watch *kw_proxy_watch_new(uv_loop_t *loop, void (*on_change)(void *ctx), void *ctx) {
+    static const struct kw_proxy_check_ops ops = {sizeof(struct announced), KW_TLS_PROXIES, {"CLUSTER", "INFO"},
+                                                  KW_PROXY_WATCH_CLIENT,    on_info,        on_failure};
     struct kw_proxy_watch *watch = kw_calloc(1, sizeof(*watch));
-    watch->loop = loop;
+    kw_proxy_check_init(&watch->check, loop, &ops, NULL);
     watch->on_change = on_change;
     watch->ctx = ctx;
     int rc = uv_timer_init(loop, &watch->timer);
@@ -149,39 +203,27 @@ struct kw_proxy_watch *kw_proxy_watch_new(uv_loop_t *loop, void (*on_change)(voi
     return watch;
 }
 
-static bool is_watched(const struct kw_proxy_watch *watch, const struct kw_proxies *proxies, const char *password) {
-    if (watch->count != proxies->count) return false;
-    for (unsigned i = 0; i < watch->count; i++) {
-        const struct peer *peer = watch->peers[i];
-        if (peer->port != proxies->list[i].port || strcmp(peer->host, proxies->list[i].host) != 0 ||
-            strcmp(peer->password, password) != 0) {
-            return false;
-        }
-    }
-    return true;
-}
-
 void kw_proxy_watch_set(struct kw_proxy_watch *watch, const struct kw_proxies *proxies, const char *password) {
-    static const struct kw_proxies none;
-    if (proxies->count < 2) proxies = &none;
-    if (is_watched(watch, proxies, password)) return;
-    close_peers(watch);
-    uv_timer_stop(&watch->timer);
-    if (proxies->count == 0) return;
-    watch->peers = kw_calloc(proxies->count, sizeof(struct peer *));
-    for (; watch->count < proxies->count; watch->count++) {
-        watch->peers[watch->count] = peer_new(watch, &proxies->list[watch->count], password);
+    struct kw_proxy_check *check = &watch->check;
+    /* A connection whose password was rejected has no name, so start over. */
+    if (kw_proxy_check_set_password(check, password)) clear_list(check);
+    kw_proxy_check_begin_list(check);
+    for (unsigned i = 0; proxies->count > 1 && i < proxies->count; i++)
+        kw_proxy_check_add(check, proxies->list[i].host, proxies->list[i].port, 0);
+    kw_proxy_check_end_list(check);
+    if (TAILQ_EMPTY(&check->list)) {
+        uv_timer_stop(&watch->timer);
+    } else if (!uv_is_active((uv_handle_t *)&watch->timer)) {
+        watch->all_down = true;
+        uv_timer_start(&watch->timer, on_timer, POLL_MS, POLL_MS);
     }
-    watch->all_down = true;
-    uv_timer_start(&watch->timer, on_timer, PING_MS, PING_MS);
 }
 
 bool kw_proxy_watch_absent(const struct kw_proxy_watch *watch, const struct kw_proxy *proxy) {
-    for (unsigned i = 0; i < watch->count && !watch->all_down; i++) {
-        const struct peer *peer = watch->peers[i];
-        if (peer->port == proxy->port && strcmp(peer->host, proxy->host) == 0) return peer->absent || peer->draining;
-    }
-    return false;
+    struct kw_checked_proxy *checked = find_proxy(&watch->check, proxy->host, proxy->port);
+    if (!checked || watch->all_down) return false;
+    const struct announced *announced = KW_CONTAINER_OF(checked, struct announced, checked);
+    return announced->absent || announced->draining;
 }
 
 static void on_closed(uv_handle_t *handle) {
@@ -189,6 +231,6 @@ static void on_closed(uv_handle_t *handle) {
 }
 
 void kw_proxy_watch_close(struct kw_proxy_watch *watch) {
-    close_peers(watch);
+    kw_proxy_check_deinit(&watch->check);
     uv_close((uv_handle_t *)&watch->timer, on_closed);
 }

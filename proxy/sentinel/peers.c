@@ -1,29 +1,22 @@
-/*
- * Keeps a control link to the Sentinel port of each proxy, including this one, which it recognizes by its run ID.
- *
- * A peer is down after a timeout, or after two connection failures in a row. The first failure alone proves nothing,
- * because a hot restart closes the connection too. A killed process refuses the second attempt about 50 ms later.
- */
+/* Checks the Sentinel port of each proxy, including this one, which it recognizes by its run ID. */
 #include "proxy/sentinel/peers.h"
 
 #include <stdio.h>
 #include <string.h>
-#include <sys/queue.h>
 
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/clock.h"
-#include "base/error.h"
 #include "base/log.h"
 #include "base/resp/reader.h"
 #include "base/warning.h"
 #include "cluster/redis_reply.h"
-#include "cluster/topology/control_link.h"
+#include "cluster/topology/proxy_watch.h"
 #include "proxy/core/server.h"
 #include "proxy/drain/drain.h"
 #include "proxy/meta/sync.h"
 
-enum { REGISTRY_MS = 1000, FAILURES_MAX = 2, REPLY_MAX = 16 * 1024 };
+enum { REGISTRY_MS = 1000 };
 
 /* A draining proxy counts as closing from this long before its closing phase begins until this long after. */
 enum { CLOSING_LEAD_MS = 100, CLOSING_MS = 250 };
@@ -33,27 +26,18 @@ static const char *const port_fields[2] = {"port", "tls-port"};
 static const char *const sentinel_port_fields[2] = {"sentinel-port", "tls-sentinel-port"};
 
 struct peer {
-    TAILQ_ENTRY(peer) entry;
-    struct kw_sentinel_peers *peers;
-    struct kw_control_link *link;   /* owned */
-    struct kw_seed address;         /* of its Sentinel port */
-    struct kw_sentinel_proxy proxy; /* as it last described itself; `id` is "" until then */
-    unsigned failures;              /* since its last reply */
-    bool listed;                    /* the latest list has it */
-    bool polling;
-    bool reconnecting; /* it was reachable, and has failed once */
-    bool tried;        /* it has replied or failed at least once */
+    struct kw_checked_proxy checked; /* its Sentinel port */
+    struct kw_sentinel_proxy proxy;  /* as it last described itself; `id` is "" until then */
+    bool reconnecting;               /* it was reachable, and has failed once */
+    bool tried;                      /* it has replied or failed at least once */
 };
 
 struct kw_sentinel_peers {
-    uv_loop_t *loop;
+    struct kw_proxy_check check;
     struct kw_server *server;           /* borrowed */
     const struct kw_settings *settings; /* borrowed */
-    TAILQ_HEAD(, peer) list;            /* owned */
     struct kw_sentinel_proxy self;      /* `host` is how the list names this proxy, or "" */
-    struct kw_control_link_auth auth;
-    char *password;   /* owned; the copy in `auth` */
-    char *configured; /* owned; the value of sentinel-peers that was applied last */
+    char *configured;                   /* owned; the value of sentinel-peers that was applied last */
     uint64_t registry_due_ms;
     bool reading_registry, has_list, closed;
     void (*on_change)(void *ctx);
@@ -62,17 +46,27 @@ struct kw_sentinel_peers {
 
 /* ---- One peer */
 
-static void mark_down(struct peer *peer, const char *why) {
+static struct peer *peer_of(struct kw_checked_proxy *checked) {
+    return KW_CONTAINER_OF(checked, struct peer, checked);
+}
+
+static struct kw_sentinel_peers *owner_of(const struct peer *peer) {
+    return KW_CONTAINER_OF(peer->checked.check, struct kw_sentinel_peers, check);
+}
+
+static void on_failure(struct kw_checked_proxy *checked, const char *why, bool was_up KW_UNUSED, bool is_down) {
+    struct peer *peer = peer_of(checked);
+    peer->reconnecting = !is_down && peer->proxy.reachable && !peer->proxy.self;
+    if (!is_down) return;
     if ((peer->proxy.reachable || !peer->tried) && !peer->proxy.self) {
         kw_log(KW_LOG_WARNING,
                "The Sentinel port of proxy %s:%u is unreachable (%s). Sentinel clients are directed to other proxies. "
                "Start it if it should be running.",
-               peer->address.host, peer->address.port, why);
+               checked->address.host, checked->address.port, why);
     }
     peer->tried = true;
-    peer->reconnecting = false;
     peer->proxy.reachable = peer->proxy.ready = false;
-    peer->peers->on_change(peer->peers->ctx);
+    owner_of(peer)->on_change(owner_of(peer)->ctx);
 }
 
 static unsigned port_in(const redisReply *map, const char *field) {
@@ -85,12 +79,12 @@ static bool parse_proxy(const struct peer *peer, const redisReply *reply, struct
     const char *id = kw_redis_text(kw_redis_map_get(reply, "id"));
     const char *host = kw_redis_text(kw_redis_map_get(reply, "announce-host"));
     if (!id || !id[0] || !host) return false;
-    *out = (struct kw_sentinel_proxy){.self = strcmp(id, peer->peers->self.id) == 0, .reachable = true};
+    *out = (struct kw_sentinel_proxy){.self = strcmp(id, owner_of(peer)->self.id) == 0, .reachable = true};
     out->ready = kw_redis_text_is(kw_redis_map_get(reply, "ready"), "yes");
     const redisReply *closes_in = kw_redis_map_get(reply, "closes-in-ms");
     if (kw_redis_is(closes_in, REDIS_REPLY_INTEGER)) out->closing_ms = kw_clock_ms() + (uint64_t)closes_in->integer;
     snprintf(out->id, sizeof(out->id), "%s", id);
-    snprintf(out->host, sizeof(out->host), "%s", host[0] ? host : peer->address.host);
+    snprintf(out->host, sizeof(out->host), "%s", host[0] ? host : peer->checked.address.host);
     for (int tls = 0; tls < 2; tls++) {
         out->ports[tls] = port_in(reply, port_fields[tls]);
         out->sentinel_ports[tls] = port_in(reply, sentinel_port_fields[tls]);
@@ -99,92 +93,42 @@ static bool parse_proxy(const struct peer *peer, const redisReply *reply, struct
 }
 
 /* A peer that rejects the password is alive and keeps its last state, so that a rotation does not move clients. */
-static void on_polled(void *ctx, const redisReply *reply) {
-    struct peer *peer = ctx;
+static bool on_polled(struct kw_checked_proxy *checked, const redisReply *reply) {
+    struct peer *peer = peer_of(checked);
     struct kw_sentinel_proxy proxy;
-    peer->polling = false;
-    if (!reply) return;
     peer->reconnecting = false;
     bool valid = parse_proxy(peer, reply, &proxy);
-    if (valid || kw_redis_is_error(reply, "NOAUTH")) peer->failures = 0;
     if (!valid) {
         kw_warning("sentinel", 1,
                    "Cannot get the state of proxy %s:%u (%.60s). Make sure that this is a Sentinel port of Keyway, and "
                    "that every proxy has the same 'sentinel-username' and 'sentinel-password'.",
-                   peer->address.host, peer->address.port, kw_redis_error(reply, "unexpected reply"));
+                   checked->address.host, checked->address.port, kw_redis_error(reply, "unexpected reply"));
     } else {
         if (peer->tried && !peer->proxy.reachable && !proxy.self) {
-            kw_log(KW_LOG_NOTICE, "The Sentinel port of proxy %s:%u is reachable.", peer->address.host,
-                   peer->address.port);
+            kw_log(KW_LOG_NOTICE, "The Sentinel port of proxy %s:%u is reachable.", checked->address.host,
+                   checked->address.port);
         }
         peer->proxy = proxy;
-        if (proxy.self && !peer->peers->self.host[0]) memcpy(peer->peers->self.host, proxy.host, sizeof(proxy.host));
+        if (proxy.self && !owner_of(peer)->self.host[0])
+            memcpy(owner_of(peer)->self.host, proxy.host, sizeof(proxy.host));
     }
     peer->tried = true;
-    peer->peers->on_change(peer->peers->ctx);
-}
-
-static void poll_peer(void *ctx) {
-    static const char *argv[] = {"SENTINEL", "PROXY"};
-    struct peer *peer = ctx;
-    if (peer->polling) return;
-    peer->polling = kw_control_link_command(peer->link, on_polled, peer, KW_ARRAY_LEN(argv), argv, NULL) == 0;
-}
-
-static void on_down(void *ctx, int err, const char *why, bool was_up KW_UNUSED) {
-    struct peer *peer = ctx;
-    peer->reconnecting = peer->proxy.reachable && !peer->proxy.self;
-    if (++peer->failures >= FAILURES_MAX || err == KW_ETIMEOUT) mark_down(peer, why);
-}
-
-static void remove_peer(struct kw_sentinel_peers *peers, struct peer *peer) {
-    TAILQ_REMOVE(&peers->list, peer, entry);
-    kw_control_link_close(peer->link, NULL, NULL);
-    kw_free(peer);
+    owner_of(peer)->on_change(owner_of(peer)->ctx);
+    return valid || kw_redis_is_error(reply, "NOAUTH");
 }
 
 /* ---- The list */
 
-static void begin_list(struct kw_sentinel_peers *peers) {
-    struct peer *peer;
-    TAILQ_FOREACH(peer, &peers->list, entry) peer->listed = false;
-}
-
 static void add_to_list(struct kw_sentinel_peers *peers, const char *host, unsigned port) {
-    struct peer *peer;
-    TAILQ_FOREACH(peer, &peers->list, entry) {
-        if (peer->address.port != port || strcmp(peer->address.host, host) != 0) continue;
-        peer->listed = true;
-        return;
-    }
-    peer = kw_calloc(1, sizeof(*peer));
-    peer->peers = peers;
-    peer->listed = true;
-    peer->address.port = port;
-    snprintf(peer->address.host, sizeof(peer->address.host), "%s", host);
-    struct kw_control_link_options options = {
-        .host = host,
-        .port = port,
-        .peer = KW_TLS_SENTINELS,
-        .auth = &peers->auth,
-        .connect_timeout_ms = (unsigned)peers->settings->sentinel.down_after_ms,
-        .command_timeout_ms = (unsigned)peers->settings->sentinel.down_after_ms,
-        .any_reply = true,
-        .reply_max = REPLY_MAX,
-        .on_up = poll_peer,
-        .on_down = on_down,
-        .ctx = peer,
-    };
-    peer->link = kw_control_link_new(peers->loop, &options);
-    TAILQ_INSERT_TAIL(&peers->list, peer, entry);
+    kw_proxy_check_add(&peers->check, host, port, (unsigned)peers->settings->sentinel.down_after_ms);
 }
 
 /* Removes the peers that are no longer listed. With `keep_reachable`, those that still respond stay. */
 static void end_list(struct kw_sentinel_peers *peers, bool keep_reachable) {
-    for (struct peer *peer = TAILQ_FIRST(&peers->list), *next; peer; peer = next) {
-        next = TAILQ_NEXT(peer, entry);
-        if (!peer->listed && !(keep_reachable && peer->proxy.reachable)) remove_peer(peers, peer);
-    }
+    struct kw_checked_proxy *checked;
+    TAILQ_FOREACH(checked, &peers->check.list, entry)
+    checked->listed |= keep_reachable && peer_of(checked)->proxy.reachable;
+    kw_proxy_check_end_list(&peers->check);
     peers->has_list = true;
     peers->on_change(peers->ctx);
 }
@@ -198,7 +142,7 @@ static void apply_configured(struct kw_sentinel_peers *peers) {
     struct kw_proxies parsed;
     int err = kw_proxies_parse(&parsed, text);
     KW_ASSERT(err == 0); /* validated when it was set */
-    begin_list(peers);
+    kw_proxy_check_begin_list(&peers->check);
     for (unsigned i = 0; i < parsed.count; i++) add_to_list(peers, parsed.list[i].host, parsed.list[i].port);
     kw_proxies_deinit(&parsed);
     end_list(peers, false);
@@ -223,8 +167,6 @@ static void add_registered(struct kw_sentinel_peers *peers, struct kw_resp_reade
 }
 
 static void peers_free(struct kw_sentinel_peers *peers) {
-    explicit_bzero(peers->password, strlen(peers->password));
-    kw_free(peers->password);
     kw_free(peers->configured);
     kw_free(peers);
 }
@@ -239,7 +181,7 @@ static void on_registry(void *ctx, int err, const char *reply, size_t len) {
     }
     if (err || reply[0] != '*' || peers->configured[0]) return;
     struct kw_resp_reader reader = kw_resp_reader_over(reply, len);
-    begin_list(peers);
+    kw_proxy_check_begin_list(&peers->check);
     for (size_t left = kw_resp_take_array(&reader); left > 0; left--) add_registered(peers, &reader);
     end_list(peers, true);
 }
@@ -252,29 +194,19 @@ static void read_registry(struct kw_sentinel_peers *peers) {
         kw_meta_client_command(kw_meta_sync_client(sync), on_registry, peers, "KEYWAY PROXIES") == 0;
 }
 
-static void apply_password(struct kw_sentinel_peers *peers) {
-    const char *password = peers->settings->sentinel.password;
-    if (strcmp(peers->password, password) == 0) return;
-    explicit_bzero(peers->password, strlen(peers->password));
-    kw_free(peers->password);
-    peers->auth.password = peers->password = kw_strdup(password);
-    peers->auth.generation++;
-}
-
 /* ---- Public functions */
 
 struct kw_sentinel_peers *kw_sentinel_peers_new(uv_loop_t *loop, struct kw_server *server,
                                                 const struct kw_settings *settings, void (*on_change)(void *ctx),
                                                 void *ctx) {
+    static const struct kw_proxy_check_ops ops = {sizeof(struct peer), KW_TLS_SENTINELS, {"SENTINEL", "PROXY"}, NULL,
+                                                  on_polled,           on_failure};
     struct kw_sentinel_peers *peers = kw_calloc(1, sizeof(*peers));
-    peers->loop = loop;
+    kw_proxy_check_init(&peers->check, loop, &ops, settings->sentinel.username);
     peers->server = server;
     peers->settings = settings;
     peers->on_change = on_change;
     peers->ctx = ctx;
-    peers->auth.user = settings->sentinel.username;
-    peers->auth.password = peers->password = kw_strdup("");
-    TAILQ_INIT(&peers->list);
     peers->self = (struct kw_sentinel_proxy){
         .ports = {(unsigned)settings->port, (unsigned)settings->tls.port},
         .sentinel_ports = {(unsigned)settings->sentinel.port, (unsigned)settings->sentinel.tls_port},
@@ -287,25 +219,24 @@ struct kw_sentinel_peers *kw_sentinel_peers_new(uv_loop_t *loop, struct kw_serve
 }
 
 void kw_sentinel_peers_poll(struct kw_sentinel_peers *peers) {
-    struct peer *peer;
-    apply_password(peers);
+    kw_proxy_check_set_password(&peers->check, peers->settings->sentinel.password);
     apply_configured(peers);
     read_registry(peers);
-    TAILQ_FOREACH(peer, &peers->list, entry) poll_peer(peer);
+    kw_proxy_check_poll(&peers->check);
 }
 
 bool kw_sentinel_peers_are_known(const struct kw_sentinel_peers *peers) {
-    const struct peer *peer;
-    TAILQ_FOREACH(peer, &peers->list, entry) {
-        if (!peer->tried) return false;
+    struct kw_checked_proxy *checked;
+    TAILQ_FOREACH(checked, &peers->check.list, entry) {
+        if (!peer_of(checked)->tried) return false;
     }
     return peers->has_list;
 }
 
 bool kw_sentinel_peers_are_in_doubt(const struct kw_sentinel_peers *peers) {
-    const struct peer *peer;
-    TAILQ_FOREACH(peer, &peers->list, entry) {
-        if (peer->reconnecting) return true;
+    struct kw_checked_proxy *checked;
+    TAILQ_FOREACH(checked, &peers->check.list, entry) {
+        if (peer_of(checked)->reconnecting) return true;
     }
     return false;
 }
@@ -322,15 +253,16 @@ static void set_drain_state(struct kw_sentinel_proxy *proxy, uint64_t now_ms) {
 }
 
 struct kw_sentinel_proxy *kw_sentinel_peers_list(const struct kw_sentinel_peers *peers, bool ready, size_t *count) {
-    const struct peer *peer;
+    struct kw_checked_proxy *checked;
     size_t capacity = 1;
-    TAILQ_FOREACH(peer, &peers->list, entry) capacity++;
+    TAILQ_FOREACH(checked, &peers->check.list, entry) capacity++;
     struct kw_sentinel_proxy *list = kw_calloc(capacity, sizeof(*list));
     list[0] = peers->self;
     list[0].ready = ready;
     list[0].closing_ms = closing_ms(peers);
     *count = 1;
-    TAILQ_FOREACH(peer, &peers->list, entry) {
+    TAILQ_FOREACH(checked, &peers->check.list, entry) {
+        const struct peer *peer = peer_of(checked);
         if (peer->proxy.id[0] && !peer->proxy.self) list[(*count)++] = peer->proxy;
     }
     for (size_t i = 0; i < *count; i++) set_drain_state(&list[i], kw_clock_ms());
@@ -351,10 +283,8 @@ void kw_sentinel_peers_describe_self(const struct kw_sentinel_peers *peers, bool
 }
 
 void kw_sentinel_peers_close(struct kw_sentinel_peers *peers) {
-    for (struct peer *peer = TAILQ_FIRST(&peers->list), *next; peer; peer = next) {
-        next = TAILQ_NEXT(peer, entry);
-        remove_peer(peers, peer);
-    }
+    KW_ASSERT(!peers->closed);
+    kw_proxy_check_deinit(&peers->check);
     peers->closed = true;
     if (!peers->reading_registry) peers_free(peers);
 }
