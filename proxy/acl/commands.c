@@ -184,7 +184,8 @@ static void on_done(struct kw_users_change *change) {
     kw_job_publish(&job_of(change)->job);
 }
 
-static void on_main_thread(struct kw_worker *worker KW_UNUSED, void *ctx) {
+static void on_main_thread(struct kw_worker *worker, void *ctx) {
+    KW_ASSERT(!worker);
     struct acl_job *acl_job = ctx;
     kw_user_store_change(acl_job->job.home->server->user_store, &acl_job->change);
 }

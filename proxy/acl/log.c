@@ -11,6 +11,7 @@
 #include <sys/queue.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "base/clock.h"
 #include "base/warning.h"
 #include "proxy/acl/access.h"
@@ -43,6 +44,7 @@ static uint64_t next_id;
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 
 static void remove_entry(struct log_entry *entry) {
+    KW_ASSERT(entry_count > 0);
     TAILQ_REMOVE(&entries, entry, link);
     entry_count--;
     kw_str_deinit(&entry->user);
@@ -56,7 +58,7 @@ static void trim(size_t max_len) {
 }
 
 static bool is_same(const struct kw_str *a, const struct kw_str *b) {
-    return a->len == b->len && memcmp(a->data, b->data, a->len) == 0;
+    return kw_arg_same((struct kw_arg){a->data, a->len}, (struct kw_arg){b->data, b->len});
 }
 
 static struct log_entry *find_similar(const struct log_entry *entry) {
@@ -99,6 +101,7 @@ static void add_entry(struct kw_session *session, const struct kw_verdict *verdi
 }
 
 void kw_acl_log(struct kw_session *session, const struct kw_verdict *verdict, bool in_script) {
+    KW_ASSERT(verdict->denial);
     struct kw_stats *stats = &session->worker->stats;
     stats->commands_denied += verdict->denial == KW_DENIED_COMMAND;
     stats->keys_denied += verdict->denial == KW_DENIED_KEY;

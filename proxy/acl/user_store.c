@@ -13,6 +13,7 @@
 #include <unistd.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "base/config/config.h"
 #include "base/error.h"
 #include "base/log.h"
@@ -189,6 +190,7 @@ static void apply_users(struct kw_worker *worker, void *ctx) {
  * a subscribed channel.
  */
 static void publish(struct kw_server *server, struct kw_users *users) {
+    KW_ASSERT(users != server->users);
     struct kw_users *previous = server->users;
     kw_users_inherit_quotas(users, previous);
     uv_mutex_lock(&server->users_lock);
@@ -299,6 +301,7 @@ void kw_user_store_refresh(struct kw_user_store *store) {
 }
 
 void kw_user_store_change(struct kw_user_store *store, struct kw_users_change *change) {
+    KW_ASSERT(change->edit && change->done);
     if (is_shared(store)) {
         struct kw_users_change **last = &store->changes;
         while (*last) last = &(*last)->next;
@@ -334,6 +337,7 @@ static void adopt(struct kw_user_store *store, struct kw_users *users) {
 
 /* `error` is the text for a client, or NULL on success. `err` is KW_ECONFLICT if another proxy has written first. */
 static void end_write(struct kw_user_store *store, int err, const char *error) {
+    KW_ASSERT(store->busy && store->written);
     struct kw_users *users = store->written;
     bool seeded = store->seeding;
     store->written = NULL;
@@ -369,6 +373,7 @@ static void on_written(void *ctx, int err, const char *reply, size_t len) {
 
 /* Starts a compare-and-swap in the metadata service. Takes over the reference. */
 static void write_users(struct kw_user_store *store, struct kw_users *users) {
+    KW_ASSERT(store->busy && !store->written);
     char id[KW_REQUEST_ID_TEXT], expect[24] = "ABSENT";
     struct kw_str text = {0};
     store->written = users;
@@ -441,6 +446,7 @@ static void on_read(void *ctx, int err, const char *reply, size_t len) {
     struct kw_users *users = NULL;
     struct kw_arg text = {0};
     uint64_t version = 0, before = store->version;
+    KW_ASSERT(store->busy && !store->written);
     if (err || !find_record(reply, len, &text, &version)) {
         fail(store, no_leader);
         return;
@@ -645,12 +651,14 @@ struct kw_user_store *kw_user_store_new(uv_loop_t *loop, struct kw_server *serve
 }
 
 void kw_user_store_close(struct kw_user_store *store) {
+    KW_ASSERT(!store->closed);
     store->closed = true;
     kw_users_mark_free(store->mark);
     uv_close((uv_handle_t *)&store->retry_timer, NULL);
 }
 
 void kw_user_store_free(struct kw_user_store *store) {
+    KW_ASSERT(store->closed);
     kw_str_deinit(&store->at_startup);
     kw_users_unref(store->configured);
     kw_users_unref(store->server->users);

@@ -8,6 +8,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "base/clock.h"
 #include "cluster/redis_reply.h"
 #include "proxy/core/worker.h"
@@ -58,8 +59,9 @@ static void on_timeout(uv_timer_t *timer) {
 
 /* ---- workers ---- */
 
-static void on_workers_done(struct kw_worker *worker KW_UNUSED, void *ctx) {
+static void on_workers_done(struct kw_worker *worker, void *ctx) {
     struct collection *collection = ctx;
+    KW_ASSERT(!worker && !collection->workers_done);
     collection->workers_done = true;
     maybe_finish(collection);
 }
@@ -67,6 +69,7 @@ static void on_workers_done(struct kw_worker *worker KW_UNUSED, void *ctx) {
 static void collect_worker(struct kw_worker *worker, void *ctx) {
     struct collection *collection = ctx;
     struct kw_snapshot *snapshot = &collection->snapshot;
+    KW_ASSERT(collection->visited < snapshot->server->worker_count);
     kw_census_add(&snapshot->stats, worker);
     snapshot->workers[collection->visited++] = (struct kw_snapshot_worker){
         .clients = worker->clients.count,
@@ -88,6 +91,7 @@ static void collect_worker(struct kw_worker *worker, void *ctx) {
 static void on_info(void *ctx, const struct redisReply *reply) {
     struct kw_snapshot_node *node = ctx;
     struct collection *collection = KW_CONTAINER_OF(node->snapshot, struct collection, snapshot);
+    KW_ASSERT(collection->pending > 0);
     node->replied = kw_redis_text(reply) && kw_node_info_parse(&node->info, reply->str, reply->len);
     collection->pending--;
     maybe_finish(collection);
@@ -119,6 +123,7 @@ static void query_service(struct collection *collection) {
 }
 
 void kw_snapshot_take(uv_loop_t *loop, const struct kw_snapshot_options *options) {
+    KW_ASSERT(options->done);
     struct collection *collection = kw_calloc(1, sizeof(*collection));
     struct kw_snapshot *snapshot = &collection->snapshot;
     collection->options = *options;
@@ -139,6 +144,7 @@ void kw_snapshot_take(uv_loop_t *loop, const struct kw_snapshot_options *options
 }
 
 long long kw_snapshot_link_up(const struct kw_snapshot *snapshot, unsigned node) {
+    KW_ASSERT(node < snapshot->node_count);
     const struct kw_snapshot_node *sampled = &snapshot->nodes[node];
     return sampled->replied && kw_node_info_is_replica(&sampled->info) ? strcmp(sampled->info.link, "up") == 0 : -1;
 }

@@ -8,6 +8,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "base/clock.h"
 #include "base/resp/json.h"
 #include "base/status/site.h"
@@ -60,6 +61,7 @@ static void start_next_snapshot(uv_timer_t *pause) {
 static void on_snapshot(void *ctx, const struct kw_snapshot *snapshot) {
     struct kw_status *status = ctx;
     if (status->closed) return;
+    KW_ASSERT(status->current && !status->snapshot);
     status->snapshot = snapshot;
     notify_waiters(&status->current, snapshot != NULL);
     status->snapshot = NULL;
@@ -120,6 +122,7 @@ static void put_shard(struct kw_str *out, const struct kw_snapshot *snapshot, in
 }
 
 static void put_node(struct kw_str *out, const struct kw_snapshot *snapshot, unsigned index) {
+    KW_ASSERT(index < snapshot->node_count);
     const struct kw_topo_node *nodes = snapshot->topology->nodes, *node = &nodes[index];
     const struct kw_snapshot_node *sampled = &snapshot->nodes[index];
     kw_str_resp_map(out, RESP, 10);
@@ -303,6 +306,7 @@ void kw_status_set_topology(struct kw_status *status, struct kw_discovery *disco
 }
 
 void kw_status_close(struct kw_status *status) {
+    KW_ASSERT(!status->closed);
     status->closed = true;
     notify_waiters(&status->current, false);
     notify_waiters(&status->waiting, false);
@@ -311,6 +315,7 @@ void kw_status_close(struct kw_status *status) {
 }
 
 void kw_status_free(struct kw_status *status) {
+    KW_ASSERT(status->closed);
     kw_topology_unref(status->next.topology);
     kw_free(status);
 }

@@ -144,6 +144,7 @@ static void selection_free(struct selection *sel) {
 static void on_selected(struct kw_worker *home, void *context) {
     struct selection *sel = context;
     struct kw_peer_task *task = sel->task;
+    KW_ASSERT(home == task->home && sel->steps > 0);
     if (--sel->steps > 0) return;
     selection_free(sel);
     kw_peer_task_done(home, task);
@@ -209,6 +210,7 @@ static void reply_list(const struct kw_peer_task *task, int resp, struct kw_str 
 }
 
 static bool start_list(struct kw_peer_task *task, struct kw_str *error) {
+    KW_ASSERT(task->args.argc >= 2);
     struct selection *sel = selection_new(task);
     kw_client_fields_init(&sel->fields, profile_of(sel->topology));
     kw_client_filter_parse_list(&sel->filter, kw_topology_generation(sel->topology), task->args.argv + 2,
@@ -243,6 +245,7 @@ static bool is_legacy_kill(const struct kw_peer_task *task) {
 }
 
 static bool start_kill(struct kw_peer_task *task, struct kw_str *error) {
+    KW_ASSERT(task->args.argc >= 3);
     struct selection *sel = selection_new(task);
     if (is_legacy_kill(task)) {
         task->is_single = true;

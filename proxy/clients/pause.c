@@ -44,6 +44,7 @@ static void start_pause(struct kw_alert *alert, uint64_t timeout_ms, bool all) {
 
 /* Resumes the session. Dispatches an upload that has not started yet, and reprocesses any other command. */
 static void resume_session(struct kw_session *session) {
+    KW_ASSERT(session->wait_unpause);
     struct kw_request *stream = session->intake ? session->intake->upload.request : NULL;
     session->wait_unpause = false;
     if (stream && stream->state == KW_REQ_NEW) {
@@ -139,6 +140,7 @@ void kw_pause_worker_close(struct kw_worker *worker) {
 /* ---- Command handlers ---- */
 
 static bool start_pausing(struct kw_peer_task *task, struct kw_str *error) {
+    KW_ASSERT(task->args.argc >= 3);
     const struct kw_arg *argv = task->args.argv;
     bool all = task->args.argc < 4 || kw_arg_is(&argv[3], "all");
     long long timeout_ms;

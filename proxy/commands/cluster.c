@@ -222,6 +222,7 @@ void kw_cmd_cluster_view(struct kw_command_call *call) {
     if (!check_cluster_client(call)) return;
     unsigned handler = call->cmd->serving->handler;
     view_init(&view, call->session, handler == KW_HANDLER_cluster_slots || handler == KW_HANDLER_cluster_shards);
+    KW_ASSERT(view.self < view.proxies->count);
     switch (handler) {
     case KW_HANDLER_cluster_slots: print_slots(call, &view); break;
     case KW_HANDLER_cluster_shards: print_shards(call, &view); break;
@@ -292,6 +293,7 @@ static void append_replica(struct kw_gathered *all, size_t index) {
     const struct kw_local_address *address = all->context;
     long long offset = 0;
     for (uint32_t i = 0; i < all->count; i++) {
+        KW_ASSERT(index < kw_redis_len(replicas_of(all->replies[i])));
         const redisReply *replica = replicas_of(all->replies[i])->element[index];
         offset += strtoll(kw_redis_string(kw_redis_at(replica, 2)), NULL, 10);
     }

@@ -169,9 +169,9 @@ void kw_cmd_config_get(struct kw_command_call *call) {
 
 /* ---- SET */
 
-static void run_set(struct kw_server *server, const struct kw_arg *argv, size_t argc, int resp, struct kw_str *out) {
+static void run_set(struct kw_server *server, const struct kw_arg *argv, size_t argc, int resp KW_UNUSED,
+                    struct kw_str *out) {
     struct kw_config_error err;
-    (void)resp;
     if (kw_config_set_many(server->cfg, argv, argc, &err)) {
         kw_str_resp_error(out, "ERR %s", err.text);
     } else {
@@ -380,11 +380,8 @@ void kw_cmd_config_set(struct kw_command_call *call) {
 
 /* ---- REWRITE */
 
-static void run_rewrite(struct kw_server *server, const struct kw_arg *argv, size_t argc, int resp,
-                        struct kw_str *out) {
-    (void)argv;
-    (void)argc;
-    (void)resp;
+static void run_rewrite(struct kw_server *server, const struct kw_arg *argv KW_UNUSED, size_t argc KW_UNUSED,
+                        int resp KW_UNUSED, struct kw_str *out) {
     struct kw_config_error err;
     kw_user_store_update_config(server->user_store);
     if (!kw_config_path(server->cfg)) {
@@ -407,17 +404,14 @@ struct reset {
     char error[768]; /* the first node failure, or empty */
 };
 
-static void reset_visit(struct kw_worker *worker, void *context) {
-    (void)context;
+static void reset_visit(struct kw_worker *worker, void *context KW_UNUSED) {
     kw_stats_deinit(&worker->stats);
     kw_hot_keys_reset(&worker->hot_keys, kw_worker_now_us(worker));
     struct kw_script *script;
     TAILQ_FOREACH(script, &worker->scripts.cache->all, link) script->stats = (struct kw_script_stats){0};
 }
 
-static void reset_finish(struct kw_worker *worker, void *context, int resp, struct kw_str *out) {
-    (void)worker;
-    (void)resp;
+static void reset_finish(struct kw_worker *worker KW_UNUSED, void *context, int resp KW_UNUSED, struct kw_str *out) {
     const struct reset *reset = context;
     if (reset->error[0]) {
         kw_str_resp_error(out, "%s", reset->error);

@@ -98,6 +98,7 @@ static void print_field(const struct kw_gathered *all, const redisReply *name, c
 
 /* Returns the reply with the most fields. An empty shard has no db.0, for example. */
 static const redisReply *longest_reply(const struct kw_gathered *all) {
+    KW_ASSERT(all->count > 0);
     const redisReply *found = all->replies[0];
     for (uint32_t i = 1; i < all->count; i++) {
         if (kw_redis_len(all->replies[i]) > kw_redis_len(found)) found = all->replies[i];

@@ -10,6 +10,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "base/clock.h"
 #include "base/resp/request.h"
 #include "base/secret.h"
@@ -31,6 +32,7 @@ struct batch {
 };
 
 void kw_monitor_start(struct kw_session *session) {
+    KW_ASSERT(!session->monitor);
     struct kw_worker *worker = session->worker;
     kw_monitor_flush(worker); /* commands before this one are not shown to the new monitor */
     session->monitor = true;
@@ -43,6 +45,7 @@ void kw_monitor_start(struct kw_session *session) {
 void kw_monitor_stop(struct kw_session *session) {
     struct kw_worker *worker = session->worker;
     if (!session->monitor) return;
+    KW_ASSERT(atomic_load(&worker->monitor->count) > 0);
     session->monitor = false;
     struct kw_session **at = &worker->monitor->sessions;
     while (*at != session) at = &(*at)->cold->monitor_next;

@@ -138,6 +138,7 @@ struct kw_worker_drain {
 };
 
 static void on_plan(struct kw_worker *worker, void *ctx) {
+    KW_ASSERT(!worker->draining);
     struct kw_worker_drain *drain = ctx;
     kw_free(worker->drain);
     worker->drain = drain;

@@ -7,6 +7,7 @@
 #include "base/base.h"
 #include "base/clock.h"
 #include "base/log.h"
+#include "base/sm.h"
 #include "cluster/topology/proxy_watch.h"
 #include "proxy/core/worker.h"
 #include "proxy/drain/clients.h"
@@ -19,7 +20,11 @@ enum {
     COMMAND_DELAY_MIN_S = 5,
 };
 
+/* The last two are the waiting and closing phases of the final drain. */
+enum state { SERVING, WAITING, CLOSING, EXIT_PENDING, EXITING };
+
 struct kw_drain {
+    enum state state;
     struct kw_server *server;           /* borrowed */
     const struct kw_settings *settings; /* borrowed */
     uv_timer_t delay;                   /* ends the waiting phase */
@@ -30,6 +35,26 @@ struct kw_drain {
     void (*on_exit)(void *ctx, enum kw_drain_exit how);
     void *ctx;
 };
+
+static void check_state(const void *object) {
+    const struct kw_drain *drain = object;
+    KW_ASSERT(drain->plan.exits == (drain->state == EXIT_PENDING || drain->state == EXITING));
+    KW_ASSERT(!uv_is_active((const uv_handle_t *)&drain->delay) || drain->state == WAITING ||
+              drain->state == EXIT_PENDING);
+}
+
+/* Changes the state, and shows its phase to the other threads. */
+static void move(struct kw_drain *drain, enum state to) {
+    enum { ANY = KW_SM_BIT(EXITING + 1) - 1 };
+    static const struct kw_sm sm = {
+        .next = {[SERVING] = ANY, [WAITING] = ANY, [CLOSING] = ANY, [EXIT_PENDING] = KW_SM_BIT(EXITING)},
+        .invariant = check_state,
+    };
+    static const enum kw_drain_phase phases[] = {KW_DRAIN_OFF, KW_DRAIN_WAITING, KW_DRAIN_CLOSING, KW_DRAIN_WAITING,
+                                                 KW_DRAIN_CLOSING};
+    KW_SM_MOVE(&sm, drain, state, to);
+    atomic_store(&drain->server->drain_phase, phases[to]);
+}
 
 static void announce(struct kw_drain *drain, bool draining) {
     struct kw_meta_sync *sync = drain->server->meta_sync;
@@ -43,7 +68,7 @@ static void begin_closing(uv_timer_t *timer) {
     drain->plan.sequence++;
     for (unsigned i = 0; i < server->worker_count; i++) kw_drain_post(&server->workers[i], &drain->plan);
     /* Set afterward, so that DRAIN STATUS cannot visit a worker that lacks the plan and report it as drained. */
-    atomic_store(&server->drain_phase, KW_DRAIN_CLOSING);
+    move(drain, drain->plan.exits ? EXITING : CLOSING);
     if (drain->plan.exits) {
         drain->on_exit(drain->ctx, drain->how);
     } else {
@@ -54,7 +79,7 @@ static void begin_closing(uv_timer_t *timer) {
 /* Returns the part of `delay_s` that has not passed yet, in milliseconds. An earlier drain counts toward it. */
 static uint64_t remaining_ms(struct kw_drain *drain, long long delay_s) {
     uint64_t now_ms = kw_clock_ms();
-    if (atomic_load(&drain->server->drain_phase) == KW_DRAIN_OFF) drain->began_ms = now_ms;
+    if (drain->state == SERVING) drain->began_ms = now_ms;
     uint64_t due_ms = drain->began_ms + (uint64_t)delay_s * 1000;
     return due_ms > now_ms ? due_ms - now_ms : 0;
 }
@@ -66,7 +91,7 @@ static void begin(struct kw_drain *drain, uint64_t delay_ms) {
         begin_closing(&drain->delay);
         return;
     }
-    atomic_store(&drain->server->drain_phase, KW_DRAIN_WAITING);
+    move(drain, drain->plan.exits ? EXIT_PENDING : WAITING);
     uv_timer_start(&drain->delay, begin_closing, delay_ms, 0);
 }
 
@@ -81,7 +106,7 @@ void kw_drain_and_exit(struct kw_drain *drain, enum kw_drain_exit how, const cha
     /* A drain that is already running keeps its own target. */
     if (how != KW_DRAIN_GRACEFUL) {
         set_redirect(drain, kw_arg_of(""));
-    } else if (atomic_load(&drain->server->drain_phase) == KW_DRAIN_OFF) {
+    } else if (drain->state == SERVING) {
         set_redirect(drain, kw_arg_of(settings->drain_redirect));
     }
     drain->how = how;
@@ -98,7 +123,7 @@ void kw_drain_and_exit(struct kw_drain *drain, enum kw_drain_exit how, const cha
 }
 
 uint64_t kw_drain_closing_ms(const struct kw_drain *drain) {
-    return atomic_load(&drain->server->drain_phase) == KW_DRAIN_OFF ? 0 : drain->closing_ms;
+    return drain->state == SERVING ? 0 : drain->closing_ms;
 }
 
 bool kw_drain_is_final(const struct kw_drain *drain) {
@@ -107,6 +132,7 @@ bool kw_drain_is_final(const struct kw_drain *drain) {
 
 struct kw_drain *kw_drain_new(uv_loop_t *loop, struct kw_server *server, const struct kw_settings *settings,
                               void (*on_exit)(void *ctx, enum kw_drain_exit how), void *ctx) {
+    KW_ASSERT(on_exit);
     struct kw_drain *drain = kw_malloc(sizeof(*drain));
     *drain = (struct kw_drain){.server = server, .settings = settings, .on_exit = on_exit, .ctx = ctx};
     uv_timer_init(loop, &drain->delay);
@@ -177,8 +203,9 @@ static void run_cancel(struct kw_server *server, const struct kw_arg *argv KW_UN
     struct kw_drain *drain = server->drain;
     if (rejects_change(drain, out)) return;
     uv_timer_stop(&drain->delay);
-    if (atomic_exchange(&server->drain_phase, KW_DRAIN_OFF) != KW_DRAIN_OFF)
-        kw_log(KW_LOG_NOTICE, "The drain was canceled. This proxy reports ready again.");
+    bool was_draining = drain->state != SERVING;
+    move(drain, SERVING);
+    if (was_draining) kw_log(KW_LOG_NOTICE, "The drain was canceled. This proxy reports ready again.");
     announce(drain, false);
     kw_str_resp_simple(out, "OK");
 }

@@ -33,6 +33,7 @@ struct copy {
 
 /* Copies the old frame up to offset `upto`, and adjusts the offsets of the large arguments in that range. */
 static void copy_upto(struct copy *copy, size_t upto) {
+    KW_ASSERT(copy->done <= upto && upto <= copy->from->len);
     for (; copy->big < copy->from->big_count && copy->from->bigs[copy->big].at <= upto; copy->big++) {
         copy->from->bigs[copy->big].at += copy->to->len - copy->done;
     }
@@ -73,6 +74,7 @@ static bool rename_keys(struct kw_mapping *mapping, const struct kw_key_position
         copy_name(&copy, mapping->ns, &mapping->worker->argv[at], &frame->parse->args[at]);
     }
     copy_upto(&copy, frame->len);
+    KW_ASSERT(chunk->len <= capacity);
     out->chunk = chunk;
     out->frame.base = chunk->data;
     out->frame.chunk = chunk;
@@ -300,6 +302,7 @@ static bool map_prefixes(struct kw_mapping *mapping) {
 
 static bool rewrite_as_script(struct kw_mapping *mapping, const char *script, const struct kw_key_positions *keys,
                               bool reads) {
+    KW_ASSERT(script);
     struct kw_str text = {0};
     const char *name = reads ? "eval_ro" : "eval";
     bool single_slot = kw_namespace_is_single_slot(mapping->ns);

@@ -11,6 +11,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "base/resp/command.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
@@ -53,6 +54,7 @@ static void build_read(struct copy *copy) {
 }
 
 static void build_write(struct copy *copy, const redisReply *value, long long expires_ms) {
+    KW_ASSERT(copy->step == READ);
     copy->step = WRITE;
     kw_str_clear(&copy->frame);
     size_t extra_args = 3U + copy->replace;
@@ -71,6 +73,7 @@ static void build_write(struct copy *copy, const redisReply *value, long long ex
 }
 
 static void build_delete(struct copy *copy) {
+    KW_ASSERT(copy->step == WRITE && copy->moves);
     copy->step = DELETE;
     kw_str_clear(&copy->frame);
     kw_resp_command(&copy->frame, "EVAL %s 1 %.*s move_from %s", kw_lua_database_copy_step, KW_ARG(copy->from),
@@ -112,6 +115,7 @@ static bool on_read(struct kw_worker *worker, struct kw_request *parent, const r
 
 static bool on_deleted(struct kw_worker *worker, struct kw_request *parent, const redisReply *reply) {
     struct copy *copy = parent->group->context;
+    KW_ASSERT(copy->tries < TRIES_MAX);
     if (kw_redis_int(reply, 0) == 1) return reply_result(worker, parent, 1);
     if (++copy->tries == TRIES_MAX) {
         kw_request_reply_error(

@@ -221,6 +221,7 @@ const struct kw_command *kw_fenced_parse(struct kw_worker *worker, size_t argc, 
 
 bool kw_fenced_unwrap(struct kw_worker *worker, const struct kw_command *inner, const struct kw_frame_source *frame,
                       size_t argc, struct kw_mapped_command *out, struct kw_str *error) {
+    KW_ASSERT(argc > KW_FENCED_PREFIX_ARGC);
     struct kw_mapping mapping = {
         .worker = worker, .cmd = inner, .argv = worker->argv, .argc = argc, .frame = frame, .out = out, .error = error};
     struct kw_str text = {0};

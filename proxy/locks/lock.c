@@ -133,6 +133,7 @@ static void rewind_wait(struct kw_lock_call *lock) {
     const struct kw_args *args = &lock->wait.command;
     struct kw_str command = {0}, dropped = {0};
     size_t wait_at = find_option(args->argv, args->argc, "wait");
+    KW_ASSERT(wait_at > 0);
     kw_str_resp_array(&command, args->argc);
     kw_resp_args(&command, args->argv, wait_at);
     kw_str_resp_count(&command, remaining_wait_ms(lock));
@@ -194,6 +195,7 @@ static bool on_wait_canceled(void *ctx, const char *reply KW_UNUSED, size_t len 
 
 /* The service orders LOCK CANCEL with a concurrent grant, and replies to the wait with either nil or the token. */
 static void cancel_wait(struct kw_lock_call *lock) {
+    KW_ASSERT(!lock->wait.canceled && !lock->wait.cancel);
     struct kw_worker *worker = lock->session->worker;
     const struct kw_arg *argv = lock->wait.command.argv;
     struct kw_args cancel = {0};
@@ -254,9 +256,8 @@ static void drop_lease(struct kw_lock_lease **at) {
     kw_free(lease);
 }
 
-static bool on_renewed(void *ctx, const char *reply, size_t len) {
+static bool on_renewed(void *ctx, const char *reply, size_t len KW_UNUSED) {
     struct kw_lock_lease *lease = ctx;
-    (void)len;
     lease->call = NULL;
     /* After an error, retry on the next tick. */
     if (reply[0] == '-') lease->due_ms = 0;
@@ -265,6 +266,7 @@ static bool on_renewed(void *ctx, const char *reply, size_t len) {
 }
 
 static void renew(struct kw_lock_lease *lease, uint64_t now_ms) {
+    KW_ASSERT(!lease->call);
     char id[24];
     int len = snprintf(id, sizeof(id), "%llu", lease->id);
     const struct kw_arg argv[] = {{"SESSION", 7}, {"KEEP", 4}, {id, (size_t)len}};

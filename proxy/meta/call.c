@@ -58,7 +58,8 @@ static void on_meta_reply(void *ctx, int err, const char *reply, size_t len) {
 }
 
 /* Runs on the main thread. */
-static void send_call(struct kw_worker *worker KW_UNUSED, void *ctx) {
+static void send_call(struct kw_worker *worker, void *ctx) {
+    KW_ASSERT(!worker);
     struct meta_call *meta_call = ctx;
     const struct kw_job *job = &meta_call->job;
     struct kw_meta_client_request request = {
@@ -71,6 +72,7 @@ static void send_call(struct kw_worker *worker KW_UNUSED, void *ctx) {
 /* Sends the command, with a request ID after KEYWAY if it is a write. */
 static void submit(struct meta_call *meta_call, struct kw_worker *worker, struct kw_request *req,
                    const struct kw_arg *argv, size_t argc, bool checked) {
+    KW_ASSERT(worker->server->meta_sync);
     struct kw_arg *args = kw_calloc(argc + EXTRA_ARGS, sizeof(*args));
     char id[KW_REQUEST_ID_TEXT];
     size_t count = 0;
@@ -100,6 +102,7 @@ static void pass_reply(struct kw_job *job) {
 
 void kw_keyway_write(struct kw_worker *worker, struct kw_request *req, const struct kw_arg *argv, size_t argc,
                      kw_keyway_reply_fn *on_reply, void *ctx) {
+    KW_ASSERT(on_reply);
     struct meta_call *meta_call = kw_malloc(sizeof(*meta_call));
     *meta_call = (struct meta_call){{.finish = pass_reply}, true, on_reply, ctx};
     submit(meta_call, worker, req, argv, argc, false);

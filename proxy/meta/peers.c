@@ -147,6 +147,7 @@ static bool ask_others(struct kw_peer_task *task) {
 }
 
 void kw_peers_run(struct kw_command_call *call, const struct kw_peer_command *command) {
+    KW_ASSERT(command->start && command->reply);
     struct kw_pipeline *pipeline = &call->session->pipeline;
     struct kw_peer_task *task = kw_malloc(sizeof(*task));
     *task = (struct kw_peer_task){.command = command, .caller_id = pipeline->id};
@@ -181,8 +182,9 @@ void kw_peers_ask(struct kw_worker *home, uint64_t client_id, struct kw_args *ar
 /* ---- answering */
 
 /* Runs on the main thread. If a part is lost, the leader reports that there is no answer. */
-static void send_answer(struct kw_worker *worker KW_UNUSED, void *ctx) {
+static void send_answer(struct kw_worker *worker, void *ctx) {
     struct kw_peer_task *task = ctx;
+    KW_ASSERT(!worker && !task->caller_id);
     struct kw_meta_client *client = kw_meta_sync_client(task->home->server->meta_sync);
     struct kw_str answer = {0};
     if (!is_in_doubt(task) && task->text.len < KW_RELAY_ANSWERS_MAX) {
@@ -215,6 +217,7 @@ static void post_question(struct kw_server *server, struct kw_peer_task *task) {
 
 static void run_question(struct kw_worker *worker, void *ctx) {
     struct kw_peer_task *task = ctx;
+    KW_ASSERT(!task->caller_id && !task->req);
     struct kw_str error = {0};
     /* An earlier message of the same batch has closed the mailbox, so the task could not return here. */
     if (worker->stopping) {
@@ -232,6 +235,7 @@ static void run_question(struct kw_worker *worker, void *ctx) {
 
 void kw_peers_answer(struct kw_server *server, uint64_t question_id, struct kw_args *args,
                      const struct kw_peer_command *command) {
+    KW_ASSERT(command->start);
     struct kw_peer_task *task = kw_malloc(sizeof(*task));
     *task = (struct kw_peer_task){.command = command, .args = *args, .question_id = question_id};
     *args = (struct kw_args){0};

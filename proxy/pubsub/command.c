@@ -1,5 +1,6 @@
 /* SUBSCRIBE and related commands. PUBSUB lists the channels of every shard, and counts only on a channel's own. */
 #include "base/alloc.h"
+#include "base/base.h"
 #include "base/table.h"
 #include "lua/rewrite/events.h"
 #include "proxy/core/stats.h"
@@ -61,6 +62,7 @@ static void finish_channels(struct kw_gathered *all) {
 
 /* Each reply is "name count name count ...". Only a channel's own shard has all of its subscribers. */
 static void finish_numsub(struct kw_gathered *all) {
+    KW_ASSERT(all->count > 0);
     size_t len = kw_redis_len(all->replies[0]) / 2 * 2;
     kw_str_resp_array(all->out, len);
     for (size_t n = 0; n < len; n += 2) {
@@ -76,6 +78,7 @@ static void finish_numsub(struct kw_gathered *all) {
 }
 
 static void finish_numpat(struct kw_gathered *all) {
+    KW_ASSERT(all->count > 0);
     kw_str_resp_int(all->out, all->replies[0]->integer);
 }
 

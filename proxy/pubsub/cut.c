@@ -5,6 +5,7 @@
 #include "proxy/pubsub/cut.h"
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "base/resp/command.h"
 #include "lua/rewrite/events.h"
 #include "proxy/core/worker.h"
@@ -109,6 +110,7 @@ static bool avoids_node(struct kw_membership *member, void *node) {
 
 /* The cluster bus also carries the marker to the other nodes, but may drop it. The first copy on each node counts. */
 void kw_cut_publish(struct kw_cut *cut) {
+    KW_ASSERT(cut->side == KW_CUT_RECEIVER);
     for (struct kw_node *node = cut->pubsub->worker->nodes; node; node = node->next) {
         if (all_members_of_cut(cut, avoids_node, node)) continue;
         struct kw_link *link = kw_link_pick(node, KW_LINK_SHARED, 0);
@@ -153,6 +155,7 @@ bool kw_cut_is_complete(struct kw_cut *cut) {
 }
 
 struct kw_outq *kw_cut_route(const struct kw_cut *cut, struct kw_session *session) {
+    KW_ASSERT(session->cold->sub->cut_session == session);
     const struct kw_stream_position *at = &cut->pubsub->delivering, *mark = find_mark(cut, at->node);
     bool attached = kw_stream_fd(&session->stream) >= 0;
     /* A message that the proxy generated is in no node's stream. The process that has the socket delivers it. */

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "base/table.h"
 #include "cluster/slot.h"
 #include "cluster/topology/topology.h"
@@ -28,6 +29,7 @@ void kw_event_filter_deinit(struct kw_event_filter *filter) {
 }
 
 void kw_event_filter_add(struct kw_event_filter *filter, struct kw_notification *notification) {
+    KW_ASSERT(!notification->next);
     const struct kw_arg *event = &notification->event;
     if (filter->muted && !is_expiration_or_eviction(event)) {
         kw_free(notification);

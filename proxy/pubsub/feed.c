@@ -70,6 +70,7 @@ struct kw_node *kw_feed_node(const struct kw_feed *feed) {
 }
 
 void kw_feed_use(struct kw_feed *feed, int change) {
+    KW_ASSERT(change == 1 || (change == -1 && feed->users > 0));
     feed->users += (unsigned)change;
 }
 
@@ -127,6 +128,7 @@ static bool is_for_module(enum kw_feed_command command) {
 }
 
 uint64_t kw_feed_send(struct kw_feed *feed, const struct kw_topic *topic, enum kw_feed_command command) {
+    KW_ASSERT(topic->pubsub == feed->pubsub);
     if (feed->broken || (feed->lacks_module && is_for_module(command) && command != KW_FEED_LEAVE)) return 0;
     if (command == KW_FEED_SUBSCRIBE && topic->everywhere) {
         feed->filtering = true;
@@ -164,6 +166,7 @@ static void op_free(struct op *op) {
 /* Completes the oldest command, which is for a topic or the markers. */
 static void complete_op(struct kw_feed *feed) {
     struct op *op = pop(feed);
+    KW_ASSERT(!op->slots_query);
     struct kw_topic *topic = kw_topic_find(feed->pubsub, op->kind, op->name, op->len);
     if (op->serial == 0) feed->markers = MARKERS_ON;
     if (topic) kw_topic_confirmed(topic, feed, op->serial);
@@ -246,6 +249,7 @@ static void handle_marker(struct kw_feed *feed, const struct kw_outq *frame) {
 
 /* Completes the oldest command, which is CLUSTER NODES. `view` is NULL if it failed. */
 static void handle_slots(struct kw_feed *feed, const struct kw_topo_view *view) {
+    KW_ASSERT(feed->querying_slots);
     op_free(pop(feed));
     feed->querying_slots = false;
     kw_event_filter_set_slots(&feed->filter, view);

@@ -13,6 +13,7 @@
  * across channels.
  */
 #include "base/alloc.h"
+#include "base/base.h"
 #include "base/hash.h"
 #include "cluster/migration/slot_set.h"
 #include "lua/rewrite/events.h"
@@ -131,6 +132,7 @@ static struct kw_topic *next_topic(const struct kw_pubsub *pubsub, unsigned inde
 
 static void switch_home(struct kw_pubsub *pubsub, unsigned index) {
     struct kw_lane *lane = &pubsub->lanes[index];
+    KW_ASSERT(lane->move.to);
     lane->home = lane->move.to;
     lane->move = (struct kw_home_move){0};
     for (struct kw_topic *topic = NULL; (topic = next_topic(pubsub, index, topic));) kw_topic_place(topic);
@@ -149,6 +151,7 @@ static bool has_all_topics(const struct kw_pubsub *pubsub, unsigned index, const
 }
 
 static void send_marker(struct kw_lane *lane, uint64_t now_us) {
+    KW_ASSERT(lane->move.to && lane->move.to != lane->home);
     struct kw_home_move *move = &lane->move;
     bool is_watching = kw_feed_watch_markers(lane->home);
     if (!kw_feed_watch_markers(move->to) || !is_watching) return;
@@ -220,6 +223,7 @@ void kw_home_on_marker(struct kw_pubsub *pubsub, const struct kw_feed *feed, str
 
 void kw_home_on_message(struct kw_pubsub *pubsub, unsigned index, const struct kw_feed *feed,
                         const struct kw_outq *frame) {
+    KW_ASSERT(index < KW_LANES && pubsub->lanes[index].move.to);
     struct kw_home_move *move = &pubsub->lanes[index].move;
     if ((feed != pubsub->lanes[index].home && feed != move->to) || !move->has_marker[feed == move->to]) return;
     uint32_t hash = KW_FNV1A_INIT;

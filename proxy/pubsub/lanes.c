@@ -74,11 +74,11 @@ struct kw_lane_range kw_lanes_of(const struct kw_worker *worker, enum kw_topic_k
 }
 
 static int slot_of_lane(const struct kw_worker *worker, unsigned lane) {
+    KW_ASSERT(lane < KW_LANES);
     return worker->routes.channel_mode == KW_CHANNELS_SPREAD ? (int)(lane * LANE_SLOTS) : worker->routes.home_slot;
 }
 
 struct kw_node *kw_lane_owner(struct kw_worker *worker, unsigned lane) {
-    KW_ASSERT(lane < KW_LANES);
     int slot = slot_of_lane(worker, lane);
     return slot >= 0 ? kw_worker_owner(worker, (unsigned)slot) : NULL;
 }
@@ -144,6 +144,7 @@ void kw_pubsub_set_mode(struct kw_server *server, enum kw_channel_mode mode, boo
         [KW_CHANNELS_SPREAD] = {{KW_CHANNELS_SPREAD, false}, {KW_CHANNELS_SPREAD, true}},
         [KW_CHANNELS_UNKNOWN] = {{KW_CHANNELS_UNKNOWN, false}, {KW_CHANNELS_UNKNOWN, true}},
     };
+    KW_ASSERT((size_t)mode < KW_ARRAY_LEN(changes));
     kw_server_broadcast(server, switch_worker, &changes[mode][spreads_all]);
 }
 

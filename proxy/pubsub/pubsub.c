@@ -110,6 +110,7 @@ static struct kw_membership *join_topic(struct kw_session *session, enum kw_topi
 static void count_member(const struct kw_membership *member, int change) {
     struct kw_topic *topic = member->topic;
     if (topic->is_carrier) return;
+    KW_ASSERT(change > 0 || topic->active > 0);
     topic->active += (unsigned)change;
     bool is_only = topic->active == (change > 0 ? 1 : 0);
     kw_receivers_add(topic->pubsub->worker->server->receivers, topic->kind,
@@ -119,6 +120,8 @@ static void count_member(const struct kw_membership *member, int change) {
 
 static void leave_topic(struct kw_membership *member) {
     struct kw_topic *topic = member->topic;
+    KW_ASSERT(member->is_companion || topic->weight > 0);
+    KW_ASSERT(!member->pending || topic->pending > 0);
     if (!member->pending) count_member(member, -1);
     topic->pending -= member->pending;
     topic->weight -= !member->is_companion;
@@ -174,6 +177,7 @@ static void member_activate(struct kw_membership *member) {
     if (!member->pending) return;
     member->session->cold->sub->active[member->topic->kind]++;
     for (; member; member = member->companion) {
+        KW_ASSERT(member->pending && member->topic->pending > 0);
         member->pending = false;
         member->topic->pending--;
         count_member(member, 1);
@@ -182,6 +186,7 @@ static void member_activate(struct kw_membership *member) {
 
 /* Frees a membership that has left its subscriber's table. */
 static void member_release(struct kw_membership *member) {
+    KW_ASSERT(member->pending || member->session->cold->sub->active[member->topic->kind] > 0);
     member->session->cold->sub->active[member->topic->kind] -= !member->pending;
     for (struct kw_membership *companion = member->companion, *next; companion; companion = next) {
         next = companion->companion;
@@ -406,6 +411,7 @@ static void unsubscribing_done(struct kw_unsubscribing *unsubscribing) {
 }
 
 void kw_pubsub_unsubscribing_step(struct kw_unsubscribing *unsubscribing) {
+    KW_ASSERT(unsubscribing->pending > 0);
     if (--unsubscribing->pending == 0) unsubscribing_done(unsubscribing);
 }
 

@@ -48,6 +48,7 @@ void kw_receivers_free(struct kw_receivers *receivers) {
 
 void kw_receivers_add(struct kw_receivers *receivers, enum kw_topic_kind kind, struct kw_arg name, int clients,
                       int workers) {
+    KW_ASSERT(kind < KW_TOPIC_KINDS);
     uv_mutex_lock(&receivers->lock);
     struct entry *entry = entry_of(kw_table_find(&receivers->tables[kind], name.data, name.len));
     if (!entry) {
@@ -123,6 +124,7 @@ void kw_receivers_sample(struct kw_receivers *receivers, const struct kw_arg *ca
 }
 
 size_t kw_receivers_count(struct kw_receivers *receivers, enum kw_topic_kind kind) {
+    KW_ASSERT(kind < KW_TOPIC_KINDS);
     uv_mutex_lock(&receivers->lock);
     size_t count = receivers->used[kind];
     uv_mutex_unlock(&receivers->lock);

@@ -13,6 +13,7 @@
 #include "proxy/upstream/upstream.h"
 
 struct kw_topic *kw_topic_find(struct kw_pubsub *pubsub, enum kw_topic_kind kind, const void *name, size_t len) {
+    KW_ASSERT(kind < KW_TOPIC_KINDS);
     struct kw_table_node *node = kw_table_find(&pubsub->topics[kind], name, len);
     return node ? KW_CONTAINER_OF(node, struct kw_topic, node) : NULL;
 }
@@ -34,6 +35,7 @@ struct kw_topic *kw_topic_get(struct kw_pubsub *pubsub, enum kw_topic_kind kind,
 }
 
 static void drop_source(struct kw_topic *topic, unsigned at, bool unsubscribe) {
+    KW_ASSERT(at < topic->source_count);
     struct kw_feed *feed = topic->sources[at].feed;
     if (unsubscribe && topic->sources[at].serial) kw_feed_send(feed, topic, KW_FEED_UNSUBSCRIBE);
     if (topic->sources[at].is_weighed) kw_feed_send(feed, topic, KW_FEED_DELETE_WEIGHT);
@@ -43,10 +45,13 @@ static void drop_source(struct kw_topic *topic, unsigned at, bool unsubscribe) {
 }
 
 void kw_topic_free(struct kw_topic *topic) {
+    KW_ASSERT(LIST_EMPTY(&topic->members));
+    KW_ASSERT(topic->pending == 0 && topic->weight == 0 && topic->active == 0);
     while (topic->source_count > 0) drop_source(topic, 0, true);
     struct kw_pubsub *pubsub = topic->pubsub;
     kw_table_remove(&pubsub->topics[topic->kind], &topic->node);
     for (unsigned i = topic->lanes.first; i < topic->lanes.end; i++) {
+        KW_ASSERT(pubsub->lanes[i].topics > 0);
         if (--pubsub->lanes[i].topics == 0) pubsub->lanes[i] = (struct kw_lane){0};
     }
     kw_free(topic->sources);

@@ -7,6 +7,7 @@
 #include <unistd.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "base/net/channel.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
@@ -119,6 +120,7 @@ static struct kw_session *find_subscriber(const struct batch *batch, const struc
 }
 
 static void receive_client(struct kw_receiver *receiver, struct kw_channel_message *message, bool is_subscriber) {
+    KW_ASSERT(message->fd >= 0 && (receiver->open || !is_subscriber));
     const struct kw_arg *record = message->argv + 1;
     size_t count = message->argc - 1;
     kw_channel_command(receiver->channel, -1, "ACK");
@@ -165,6 +167,7 @@ static void start(struct kw_worker *worker, void *ctx) {
 }
 
 void kw_lanes_receive(struct kw_worker *worker, int fd) {
+    KW_ASSERT(fd >= 0);
     struct kw_receiver *receiver = kw_malloc(sizeof(*receiver));
     *receiver = (struct kw_receiver){.worker = worker, .fd = fd};
     if (kw_mailbox_call(&worker->mailbox, start, receiver)) return;

@@ -13,11 +13,13 @@
 
 #include "base/alloc.h"
 #include "base/arg.h"
+#include "base/base.h"
 #include "base/clock.h"
 #include "base/log.h"
 #include "base/net/channel.h"
 #include "base/net/listening.h"
 #include "base/resp/command.h"
+#include "base/sm.h"
 #include "base/systemd.h"
 #include "lua/registry/scripts.h"
 #include "proxy/acl/user_store.h"
@@ -64,6 +66,27 @@ struct kw_restart {
     struct kw_handover handover;
     struct kw_str failure; /* the result to report at the end of ABORTING */
 };
+
+static void check_state(const void *object) {
+    const struct kw_restart *restart = object;
+    enum state state = restart->state;
+    KW_ASSERT(state == STARTING || (restart->successor.control != NULL) == (state == MOVING || state == COMMITTING));
+    KW_ASSERT((restart->failure.len > 0) == (state == ABORTING));
+    KW_ASSERT(state != IDLE || !restart->requester.job);
+}
+
+static void move(struct kw_restart *restart, enum state to) {
+    static const struct kw_sm sm = {
+        .next[IDLE] = KW_SM_BIT(STARTING),
+        .next[STARTING] = KW_SM_BIT(MOVING) | KW_SM_BIT(ABORTING),
+        .next[MOVING] = KW_SM_BIT(COMMITTING) | KW_SM_BIT(ABORTING),
+        .next[COMMITTING] = KW_SM_BIT(COMMITTED) | KW_SM_BIT(ABORTING),
+        .next[COMMITTED] = KW_SM_BIT(RETIRED),
+        .next[ABORTING] = KW_SM_BIT(IDLE),
+        .invariant = check_state,
+    };
+    KW_SM_MOVE(&sm, restart, state, to);
+}
 
 /* ---- results */
 
@@ -156,7 +179,7 @@ KW_PRINTF(3, 4) static void abort_restart(struct kw_restart *restart, int signum
     if (restart->state == STARTING) restart->handover.finished = restart->server->worker_count;
     restart->server->next_client_id += SKIPPED_CLIENT_IDS;
     restart->handover.canceled = true;
-    restart->state = ABORTING;
+    move(restart, ABORTING);
     restart->hooks.set_accepting(restart->hooks.ctx, true);
 }
 
@@ -165,7 +188,7 @@ static void finish_abort(struct kw_restart *restart) {
     if (lost) kw_str_printf(&restart->failure, " Clients that it had already taken over: %zu.", lost);
     reply_failure(&restart->requester, restart->failure.data);
     kw_str_deinit(&restart->failure);
-    restart->state = IDLE;
+    move(restart, IDLE);
 }
 
 /* ---- state that the new process inherits */
@@ -255,6 +278,7 @@ static bool open_lanes(struct kw_restart *restart, int *fds, size_t count) {
 
 /* Every worker of both processes gets a lane, so that the clients spread evenly if the number of workers changes. */
 static void begin_moving(struct kw_restart *restart, size_t new_workers) {
+    KW_ASSERT(restart->state == STARTING && restart->successor.pid);
     struct kw_server *server = restart->server;
     struct kw_handover *handover = &restart->handover;
     size_t workers = server->worker_count, count = workers > new_workers ? workers : new_workers;
@@ -264,7 +288,7 @@ static void begin_moving(struct kw_restart *restart, size_t new_workers) {
     kw_channel_command(restart->successor.control, -1, "ACCEPT %llu", (unsigned long long)server->next_client_id);
     int *fds = kw_calloc(count, sizeof(*fds));
     if (open_lanes(restart, fds, count)) {
-        restart->state = MOVING;
+        move(restart, MOVING);
         handover->impatient_us = kw_clock_us() + timeout_us(restart) / 2;
         handover->deadline_us = kw_clock_us() + timeout_us(restart);
         handover->stall_us = timeout_us(restart) < STALL_US ? timeout_us(restart) : STALL_US;
@@ -291,8 +315,8 @@ static void on_ready(struct kw_restart *restart, size_t new_workers) {
 /* systemd must know the new main process before the reload command exits. */
 static void on_committed(struct kw_restart *restart) {
     char text[48];
-    restart->state = COMMITTED;
     close_control(&restart->successor);
+    move(restart, COMMITTED);
     snprintf(text, sizeof(text), "MAINPID=%d", (int)restart->successor.pid);
     kw_systemd_notify(text);
     kw_systemd_mute(true);
@@ -337,7 +361,7 @@ static void on_poll(uv_timer_t *timer) {
         abort_restart(restart, SIGKILL,
                       "The new process stopped responding during the handover. The old process keeps serving.");
     } else if (restart->state == MOVING && settled) {
-        restart->state = COMMITTING;
+        move(restart, COMMITTING);
         restart->deadline_us = kw_clock_us() + handover->stall_us;
         restart->hooks.send_connections(restart->hooks.ctx, restart->successor.control);
         kw_channel_command(restart->successor.control, -1, "COMMIT");
@@ -347,7 +371,7 @@ static void on_poll(uv_timer_t *timer) {
     } else if (restart->state == COMMITTED && handover->finished == workers &&
                restart->hooks.retire(restart->hooks.ctx)) {
         uv_timer_stop(timer);
-        restart->state = RETIRED;
+        move(restart, RETIRED);
     }
 }
 
@@ -356,6 +380,7 @@ static void on_poll(uv_timer_t *timer) {
 static struct kw_args arguments, environment; /* as this process was started */
 
 void kw_launch_remember(int argc, char **argv) {
+    KW_ASSERT(arguments.argc == 0);
     for (int i = 0; i < argc; i++) kw_args_add_text(&arguments, argv[i]);
     for (char **entry = environ; *entry; entry++) {
         if (!kw_starts_with(*entry, strlen(*entry), KW_RESTART_VARIABLE "=")) kw_args_add_text(&environment, *entry);
@@ -443,7 +468,7 @@ static void begin(struct kw_restart *restart, struct requester requester) {
         return;
     }
     kw_log(KW_LOG_NOTICE, "Hot restart: Starting %s.", program_path());
-    restart->state = STARTING;
+    move(restart, STARTING);
     restart->requester = requester;
     restart->handover = (struct kw_handover){0};
     restart->deadline_us = kw_clock_us() + timeout_us(restart);
@@ -461,7 +486,8 @@ static void on_signal(uv_signal_t *handle, int signum KW_UNUSED) {
     begin(handle->data, (struct requester){.fd = kw_restart_request_connect()});
 }
 
-static void on_command(struct kw_worker *worker KW_UNUSED, void *ctx) {
+static void on_command(struct kw_worker *worker, void *ctx) {
+    KW_ASSERT(!worker);
     struct kw_job *job = ctx;
     begin(job->home->server->restart, (struct requester){.job = job, .fd = -1});
 }
@@ -487,12 +513,13 @@ void kw_restart_cancel(struct kw_restart *restart) {
         abort_restart(restart, restart->state == STARTING ? SIGKILL : SIGTERM, "The proxy is shutting down.");
     if (restart->state == COMMITTED) {
         restart->handover.canceled = true;
-        restart->state = RETIRED;
+        move(restart, RETIRED);
         uv_timer_stop(&restart->poll);
     }
 }
 
 void kw_restart_close(struct kw_restart *restart) {
+    KW_ASSERT(!restart->successor.control);
     if (restart->state == ABORTING) finish_abort(restart);
     close_launched(&restart->successor);
     uv_close((uv_handle_t *)&restart->signal, NULL);

@@ -8,6 +8,7 @@
 #include <sys/queue.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "base/log.h"
 #include "base/net/channel.h"
 #include "base/net/descriptors.h"
@@ -68,6 +69,7 @@ static struct lane *pick_lane(struct kw_sender *sender) {
 
 /* Sends the client and closes its session here. Returns false, and keeps it, if no descriptor is free. */
 static bool send_client(struct lane *lane, struct kw_session *session) {
+    KW_ASSERT(!lane->sender->ended_us && session->pipeline.inflight == 0);
     int fd = kw_descriptors_copy(kw_stream_fd(&session->stream));
     if (fd < 0) return false;
     struct parcel *parcel = kw_malloc(sizeof(*parcel));
@@ -84,6 +86,7 @@ static bool send_client(struct lane *lane, struct kw_session *session) {
 
 /* Removes the lane's oldest record. A subscriber is never restored, because it has missed messages. */
 static void pop_parcel(struct lane *lane, bool restore) {
+    KW_ASSERT(lane->sender->unacked > 0);
     struct parcel *parcel = STAILQ_FIRST(&lane->unacked);
     const struct kw_args *record = &parcel->record;
     STAILQ_REMOVE_HEAD(&lane->unacked, entry);
@@ -111,6 +114,7 @@ static void batch_add(struct kw_sender *sender, struct kw_session *session) {
 }
 
 static void batch_announce(struct kw_sender *sender) {
+    KW_ASSERT(sender->batch.cut && !sender->batch.lane);
     struct lane *lane = sender->batch.lane = pick_lane(sender);
     kw_channel_command(lane->channel, -1, "CUT %llu", (unsigned long long)sender->batch.id);
     for (struct kw_session *session = NULL; (session = kw_cut_next(sender->batch.cut, session));) {
@@ -124,6 +128,7 @@ static void batch_announce(struct kw_sender *sender) {
 
 /* Ends the batch. With `disconnect`, closes the sessions that are left, so that they never miss messages silently. */
 static void batch_end(struct kw_sender *sender, bool disconnect) {
+    KW_ASSERT(sender->batch.cut);
     struct lane *lane = sender->batch.lane;
     unsigned closed = 0;
     for (struct kw_session *session; disconnect && (session = kw_cut_next(sender->batch.cut, NULL)); closed++)
@@ -246,6 +251,7 @@ static void on_step(uv_timer_t *timer) {
     struct kw_worker *worker = sender->worker;
     uint64_t now_us = kw_worker_now_us(worker), stall_us = sender->handover->stall_us;
     bool any_open = false;
+    KW_ASSERT(worker->restart.sender == sender);
     if (!sender->ended_us) step_sending(sender, now_us);
     /* Close the sockets of the sent clients now. Otherwise a pending write could continue in the next poll. */
     kw_session_flush_all(worker);
@@ -276,6 +282,7 @@ static void on_end(void *ctx) {
 
 static void start(struct kw_worker *worker, void *ctx) {
     static const struct kw_channel_ops ops = {on_message, on_end};
+    KW_ASSERT(!worker->restart.sender);
     struct kw_sender *sender = worker->restart.sender = ctx;
     for (size_t i = 0; i < sender->lane_count; i++) {
         struct lane *lane = &sender->lanes[i];
@@ -289,6 +296,7 @@ static void start(struct kw_worker *worker, void *ctx) {
 }
 
 void kw_lanes_send(struct kw_worker *worker, struct kw_handover *handover, const int *fds, size_t count) {
+    KW_ASSERT(count > 0);
     struct kw_sender *sender = kw_calloc(1, sizeof(*sender) + count * sizeof(sender->lanes[0]));
     sender->worker = worker;
     sender->handover = handover;

@@ -10,6 +10,7 @@
 #include <unistd.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "base/config/config.h"
 #include "base/error.h"
 #include "base/log.h"
@@ -81,6 +82,7 @@ static void reserve_descriptors(struct kw_arg clients) {
 }
 
 int kw_takeover_inherit(struct kw_takeover *takeover, struct kw_config *cfg) {
+    KW_ASSERT(!takeover->server);
     if (check_format(kw_channel_wait(takeover->control))) return KW_EPROTOCOL;
     for (struct kw_channel_message *message; (message = kw_channel_wait(takeover->control));) {
         const struct kw_arg *argv = message->argv;
@@ -172,6 +174,7 @@ static void on_end(void *ctx) {
 
 void kw_takeover_start(struct kw_takeover *takeover, uv_loop_t *loop, struct kw_server *server,
                        const struct kw_takeover_hooks *hooks) {
+    KW_ASSERT(!takeover->server);
     static const struct kw_channel_ops ops = {on_message, on_end};
     takeover->server = server;
     takeover->hooks = *hooks;

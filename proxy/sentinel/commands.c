@@ -509,6 +509,7 @@ static bool can_answer(const struct kw_sentinel_client *client) {
 }
 
 bool kw_sentinel_run(struct kw_sentinel_client *client, const struct kw_arg *argv, size_t argc) {
+    KW_ASSERT(argc > 0);
     struct call call = {client, client->sentinel, &client->sentinel->settings->sentinel, argv, argc, &client->out};
     const struct command *cmd = find_command(&call);
     if (!cmd) return true;

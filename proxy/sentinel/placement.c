@@ -198,6 +198,7 @@ static bool has_changed(const struct kw_sentinel *sentinel, const struct kw_sent
 }
 
 bool kw_sentinel_set_proxies(struct kw_sentinel *sentinel, struct kw_sentinel_proxy *proxies, size_t count) {
+    KW_ASSERT(count > 0 && proxies[0].self);
     struct kw_sentinel_proxy *old = sentinel->proxies;
     size_t old_count = sentinel->proxy_count;
     sentinel->proxies = proxies;

@@ -116,6 +116,7 @@ static void free_if_closed(struct kw_sentinel *sentinel) {
 static void on_closed(struct kw_stream *stream) {
     struct kw_sentinel_client *client = client_of(stream);
     struct kw_sentinel *sentinel = client->sentinel;
+    KW_ASSERT(sentinel->client_count > 0);
     kw_sentinel_placement_leave(client);
     LIST_REMOVE(client, entry);
     for (int kind = 0; kind < KW_SENTINEL_TOPIC_KINDS; kind++) kw_args_deinit(&client->topics[kind]);
@@ -137,6 +138,7 @@ static void print_ip(struct sockaddr_storage address, char out[INET6_ADDRSTRLEN]
 static struct kw_sentinel_client *open_client(struct kw_sentinel *sentinel, int fd, bool tls) {
     static const struct kw_stream_ops ops = {
         .alloc = get_read_buffer, .on_read = on_read, .on_end = on_end, .on_closed = on_closed};
+    KW_ASSERT(sentinel->peers && fd >= 0);
     struct kw_sentinel_client *client = kw_calloc(1, sizeof(*client));
     char ip[INET6_ADDRSTRLEN];
     client->sentinel = sentinel;

@@ -9,6 +9,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "base/base.h"
 #include "base/clock.h"
 #include "cluster/keyspace/namespace.h"
 #include "cluster/txn/learner.h"
@@ -59,6 +60,7 @@ void kw_advice_add_key(struct kw_sample *sample, struct kw_arg stored) {
 }
 
 static void add_sample(struct kw_server *server, const struct kw_sample *sample) {
+    KW_ASSERT(sample->key_count > 0);
     if (kw_server_limits(server)->family_learning == KW_LEARNING_OFF) return;
     pthread_mutex_lock(&server->advice->lock);
     kw_sampler_add(&server->advice->sampler, sample);
@@ -214,6 +216,7 @@ enum {
 };
 
 static void vote(struct kw_txn_engine *engine, uint16_t slot, uint16_t anchor, uint32_t cost_us) {
+    KW_ASSERT(slot != anchor && anchor < KW_SLOT_COUNT);
     struct kw_txn_partner *partner = &engine->partners[slot];
     if (partner->cost_us >= THRESHOLD_US) return;
     if (partner->anchor == anchor) {

@@ -137,6 +137,7 @@ static uint16_t any_available_slot(struct kw_worker *worker) {
 /* ---- The admission queue. Keys are hashed into buckets, and each run waits for the previous run in each bucket. */
 
 static void join_bucket(struct kw_txn_run *run, unsigned bucket) {
+    KW_ASSERT(bucket < KW_TXN_QUEUE_BUCKETS);
     struct kw_txn_run *last = run->engine->last_in_bucket[bucket];
     if (last == run) return;
     run->engine->last_in_bucket[bucket] = run;
@@ -161,6 +162,7 @@ static void leave_queue(struct kw_txn_run *run) {
     }
     for (size_t i = 0; i < run->successors.len / sizeof(struct kw_txn_run *); i++) {
         struct kw_txn_run *successor = ((struct kw_txn_run **)run->successors.data)[i];
+        KW_ASSERT(successor->predecessors > 0);
         if (--successor->predecessors == 0) kw_txn_run_wake(successor);
     }
     kw_str_deinit(&run->buckets);
@@ -323,6 +325,7 @@ static bool withdraws(struct kw_txn_run *run) {
 }
 
 static void drive(struct kw_txn_run *run) {
+    KW_ASSERT(run->due);
     if (withdraws(run)) return;
     struct kw_txn_time time = kw_txn_now(run->engine->worker);
     if (!run->start_us) run->start_us = time.now_us;
@@ -388,6 +391,7 @@ struct sweep {
 
 /* Starts a recovery of the transaction `id`, which holds a lock in `slot`, if it is overdue. */
 static void recover(struct kw_txn_engine *engine, const struct kw_arg *id, unsigned slot) {
+    KW_ASSERT(slot < KW_SLOT_COUNT);
     for (const struct kw_txn_run *run = engine->runs; run; run = run->next) {
         if (kw_arg_is(id, kw_txn_id(run->txn))) return;
     }
@@ -417,6 +421,7 @@ static void on_holders(struct kw_internal_call *own, char *text, size_t len) {
 
 static void sample_locks(struct kw_worker *worker, void *ctx) {
     struct sweep *sweep = ctx;
+    KW_ASSERT(sweep->slot_count > 0);
     struct kw_node *node = kw_worker_owner(worker, sweep->slots[0]);
     struct kw_link *link = node && !node->failed && !worker->draining ? kw_link_pick(node, KW_LINK_SHARED, 0) : NULL;
     struct kw_txn_call call = {0};
@@ -458,8 +463,7 @@ static void sweep_node(struct kw_txn_engine *engine, struct kw_node *node) {
     if (kw_link_call_command(link, &sweep->call, "KW.SLOTS 300")) kw_free(sweep);
 }
 
-/* Call it on every tick. Locks can outlive the setting that allowed them, so this continues at a low rate when locking
- * is off. */
+/* Locks can outlive the setting that allowed them, so this continues at a low rate when locking is off. */
 static void sweep_nodes(struct kw_txn_engine *engine) {
     struct kw_worker *worker = engine->worker;
     uint64_t now_us = kw_worker_now_us(worker);

@@ -59,6 +59,7 @@ void kw_non_atomic_add(struct kw_non_atomic **queue, struct kw_session *session,
     const struct kw_command *cmd = kw_command_resolve(argv, argc);
     if (!*queue) *queue = kw_calloc(1, sizeof(**queue));
     struct kw_non_atomic *self = *queue;
+    KW_ASSERT(!self->atomic_started);
     self->session = session;
     self->positions = kw_realloc(self->positions, (self->count + 1) * sizeof(*self->positions));
     self->positions[self->count++] = queued;
@@ -98,6 +99,7 @@ bool kw_non_atomic_check_order(const struct kw_non_atomic *queue, const struct k
 
 /* Runs the next command. Returns false if it must wait. */
 static bool run_next(struct kw_non_atomic *queue, kw_non_atomic_run_fn *run) {
+    KW_ASSERT(queue->done < queue->count);
     struct kw_session *session = queue->session;
     struct kw_transaction *transaction = session->transaction;
     struct kw_request_parse parse;

@@ -99,6 +99,7 @@ static bool members_have(const struct kw_node *node, struct kw_arg info, uint64_
 static void finish_steps(struct kw_txn_transfer **list, bool confirmed) {
     while (*list) {
         struct kw_txn_transfer *transfer = *list;
+        KW_ASSERT(transfer->state == KW_TRANSFER_REPLICATING);
         *list = transfer->next;
         if (!confirmed && transfer->reply && transfer->reply[0] != '-') {
             kw_free(transfer->reply);
@@ -170,6 +171,7 @@ static void on_status(struct kw_link *link, struct kw_request *req, const char *
 static int send_round(struct kw_txn_replication *replication) {
     static const struct kw_reply_handler count = {.reply = on_count};
     static const struct kw_reply_handler status = {.reply = on_status, .lost = on_lost, .keeps_reply = true};
+    KW_ASSERT(replication->covered || replication->later);
     struct kw_link *link = replication->link;
     unsigned wanted = kw_txn_awaited_replicas(link->node);
     bool needs_barrier = false;
@@ -198,6 +200,7 @@ static int send_round(struct kw_txn_replication *replication) {
 }
 
 void kw_txn_replication_add(struct kw_txn_transfer *transfer, struct kw_link *link) {
+    KW_ASSERT(transfer->state == KW_TRANSFER_SENT && transfer->link == link);
     struct kw_txn_engine *engine = transfer->run->engine;
     struct kw_txn_replication **at = find(&engine->confirming, link);
     if (!*at) at = find(&engine->replications, link);

@@ -125,6 +125,7 @@ static void on_reply(struct kw_internal_call *own, char *text, size_t len) {
     struct kw_tracked_key *key = query->key;
     struct kw_txn_engine *engine = key->keys->engine;
     struct kw_node *node = kw_worker_owner(engine->worker, key->slot);
+    KW_ASSERT(key->queries > 0);
     key->queries--;
     if (!text || text[0] != '+') {
         if (text && node && kw_reply_is_lock_rejection(text, len))

@@ -42,6 +42,7 @@ void kw_txn_run_time_step(struct kw_txn_run *run, uint64_t sent_us, bool runs_co
 
 static void on_reply(struct kw_internal_call *own, char *text, size_t len) {
     struct kw_txn_transfer *transfer = KW_CONTAINER_OF(own, struct kw_txn_transfer, node_call);
+    KW_ASSERT(!transfer->reply);
     transfer->reply = text;
     transfer->reply_len = len;
     transfer->was_refused =
@@ -53,6 +54,7 @@ static void on_reply(struct kw_internal_call *own, char *text, size_t len) {
 
 static void on_watch_set(void *ctx, bool unchanged) {
     struct kw_txn_transfer *transfer = ctx;
+    KW_ASSERT(transfer->state == KW_TRANSFER_VALIDATING);
     transfer->unchanged = unchanged;
     kw_txn_transfer_complete(transfer);
 }
