@@ -1,6 +1,7 @@
 /*
  * Runs the lease (lease_rule.h) on a cluster node: the messages on the cluster bus, KW.LEASE, and INFO. When a primary
- * has no lease, fence.c keeps it from serving and from claiming its slots.
+ * has no lease, fence.c keeps it from serving and from claiming its slots. This file also keeps a replica from copying
+ * a node that has taken over its primary's address.
  *
  *   KW.LEASE GRANT serial tag epoch [member ...]   from the leader; INFO returns the serial and the tag
  *   KW.LEASE PREPARE [member ...]                  before a promotion

@@ -1,6 +1,7 @@
 /*
- * The only state is a ring of recent samples and the refused moves. Each update sorts the samples by prefix, walks the
- * prefix tree from the top, and judges the shortest prefixes that operations span.
+ * Samples cross-slot operations, and learns key families from the samples. The learner's only state is a ring of recent
+ * samples and the refused moves. Each update sorts the samples by prefix, walks the prefix tree from the top, and
+ * judges the shortest prefixes that operations span.
  */
 #include "cluster/txn/learner.h"
 

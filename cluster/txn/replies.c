@@ -1,5 +1,4 @@
-/* The replies of a transaction: those of the nodes to its steps, and its own to the client. Neither changes the phase.
- */
+/* Reads the nodes' replies to a transaction's steps, and builds the client's reply. Neither changes the phase. */
 #include <stdio.h>
 #include <string.h>
 
