@@ -2,6 +2,7 @@
 #   ansible-playbook backup.yml [-e backup=DIRECTORY]
 # The default directory is backups/TIMESTAMP. `keyway-cli backup` runs on the first reachable metadata host, which needs
 # room for the backup in /var/tmp. If manifest.json is missing, the backup is incomplete: run the playbook again.
+# Each run deletes what earlier runs left in /var/tmp, so a backup that is still in progress fails.
 # See docs/operate/backup.md.
 - name: Back up the cluster
   hosts: keyway_meta
@@ -15,6 +16,11 @@
   roles:
     - role: keyway_common
   tasks:
+    - name: Remove the staging directories of interrupted backups
+      ansible.builtin.command: find /var/tmp -maxdepth 1 -name 'keyway-backup.*' -print -exec rm -rf {} +
+      register: keyway_leftovers
+      changed_when: keyway_leftovers.stdout | length > 0
+
     - name: Choose the backup directory
       ansible.builtin.set_fact:
         keyway_set: "{{ backup | default('backups/' ~ now(utc=true, fmt='%Y-%m-%dT%H%M%SZ')) | expanduser | realpath }}"

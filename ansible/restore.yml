@@ -4,7 +4,7 @@
 # needs room for the backup in /var/cache/keyway. The playbook builds a new, empty cluster, so it also works if the old
 # one is broken, and keeps the previous data in directories named *.before-TIMESTAMP. If it is interrupted, run it again.
 # See docs/operate/backup.md.
-- name: Verify the backup and stop the cluster
+- name: Verify the settings and the backup, and stop the cluster
   hosts: keyway_meta:keyway_shards:keyway_proxies
   become: true
   gather_facts: false
@@ -24,17 +24,30 @@
   roles:
     - role: keyway_common
   tasks:
+    - name: Check that the backup exists and the restore is confirmed
+      ansible.builtin.assert:
+        that: (keyway_set ~ '/manifest.json') is file and replace | default(false) | bool
+        fail_msg: >-
+          The backup directory has no manifest.json, or the restore is not confirmed. No changes were made.
+          To replace ALL data in the cluster, pass `-e backup=DIRECTORY -e replace=yes`.
+        quiet: true
+
+    - name: Validate the settings while the cluster still runs
+      ansible.builtin.include_role:
+        name: "{{ keyway_component.role }}"
+      loop:
+        - { role: keyway_redis, group: keyway_shards }
+        - { role: keyway_meta, group: keyway_meta }
+        - { role: keyway_proxy, group: keyway_proxies }
+      loop_control: { loop_var: keyway_component }
+      when: keyway_component.group in group_names
+      vars:
+        keyway_validates_only: true
+        keyway_tls_folder: "{{ keyway_credentials_dir }}-tls" # The running services keep their certificates.
+
     - name: Validate the backup
       when: inventory_hostname == groups['keyway_meta'][0]
       block:
-        - name: Check that the backup exists and the restore is confirmed
-          ansible.builtin.assert:
-            that: (keyway_set ~ '/manifest.json') is file and replace | default(false) | bool
-            fail_msg: >-
-              The backup directory has no manifest.json, or the restore is not confirmed. No changes were made.
-              To replace ALL data in the cluster, pass `-e backup=DIRECTORY -e replace=yes`.
-            quiet: true
-
         - name: Upload the backup
           ansible.builtin.copy:
             src: "{{ keyway_set }}/"

@@ -233,13 +233,17 @@ def config_rewrite():
 
 
 def converges(*args, kill_at, repeatable=True):
-    """Kills a playbook once at the start of each task in `kill_at`. Unless it is `repeatable`, every run makes changes."""
+    """Kills a playbook once at the start of each task in `kill_at`. Unless it is `repeatable`, every run makes changes.
+
+    "A > B" is the first task B after the task A.
+    """
     before = snapshot()
     play(*args, "--check")
     assert snapshot() == before
-    for task in kill_at:
+    for tasks in kill_at:
         with playing(*args) as process:
-            read_until(process, task)
+            for task in tasks.split(" > "):
+                read_until(process, task)
     play(*args)
     wait_healthy()
     if repeatable:
@@ -311,9 +315,13 @@ def back_up_and_restore():
     shutil.rmtree(BACKUP, ignore_errors=True)
     assert proxy("SET", "saved", 1) == "OK"
     converges("backup.yml", "-e", "backup=%s" % BACKUP, kill_at=["Back up the cluster", "Download the backup files"])
+    assert hosts.text_of(*H1.inside("find", "/var/tmp", "-name", "keyway-*", "-o", "-name", "*.rdb")) == ""
     assert proxy("SET", "saved", 2) == "OK"
-    kill_at = ["Validate the configuration", "Add new replicas", "Restore the data and metadata"]
-    converges("restore.yml", "-e", "backup=%s replace=yes" % BACKUP, kill_at=kill_at, repeatable=False)
+    restore = ("restore.yml", "-e", "backup=%s replace=yes" % BACKUP)
+    for component in ("redis", "meta", "proxy"):
+        is_rejected(*restore, *extra(**{"keyway_%s_settings" % component: {"typo": 1}}), error="is invalid, so it was not installed")
+    kill_at = ["Stop all services > Validate the configuration", "Add new replicas", "Restore the data and metadata"]
+    converges(*restore, kill_at=kill_at, repeatable=False)
     assert proxy("GET", "saved") == "1"
 
 
@@ -352,6 +360,15 @@ def upgrade():
         assert "(deleted)" not in hosts.text_of(*host.inside("sh", "-c", "grep -h keyway /proc/[0-9]*/maps")), host.name
 
 
+def upgrade_server():
+    """The run that installs the servers is killed before it reaches the proxies."""
+    packages = str(newer_packages("redis-8.8", "6:8.8.1-1"))
+    write_inventory(keyway_redis_version="8.8.1", keyway_redis_packages=packages, keyway_redis_repository="", keyway_redis_repository_key="")
+    before = {host: host.unit_property("keyway-proxy", "MainPID") for host in (H2, H3)}
+    converges("rolling_upgrade.yml", kill_at=["Upgrade the proxy"])
+    assert all(host.unit_property("keyway-proxy", "MainPID") != pid for host, pid in before.items())
+
+
 STEPS = {
     "install": install,
     "changed_credentials": changed_credentials,
@@ -373,6 +390,7 @@ STEPS = {
     "converges_attach": under_load(attach),
     "converges_scale_out_and_in": under_load(scale_out_and_in),
     "converges_upgrade": under_load(upgrade, stay_connected=True),
+    "converges_upgrade_of_server": under_load(upgrade_server, stay_connected=True),
 }
 
 
@@ -383,7 +401,8 @@ def completed_steps():
         keyway_meta={"h%d" % n: {"keyway_meta_id": n} for n in (1, 2, 3)},
         keyway_proxies={"h2": {}, "h3": {}},
     )
-    with new_hosts(3, by_mitogen=("site.yml", "scale_out.yml", "rolling_upgrade.yml", "rotate_secrets.yml", "restore.yml", "attach.yml")):
+    by_mitogen = ("site.yml", "scale_out.yml", "rolling_upgrade.yml", "rotate_secrets.yml", "backup.yml", "restore.yml", "attach.yml")
+    with new_hosts(3, by_mitogen):
         SETTINGS.update(keyway_redis_maxmemory="200mb")
         yield []
 

@@ -209,7 +209,7 @@ class Service:
     def check(self):
         if self.source == self.conf and not self.is_managed():
             raise Failure(f"{self.name} has not been set up on this host. Run site.yml first.")
-        if self.is_managed() and not self.phase and self.changes_credentials():
+        if self.is_managed() and not self.phase and not self.plan["replaces_all"] and self.changes_credentials():
             raise Failure(f"The credentials of {self.name} differ from the inventory, and a restart would lock it out of the "
                           "cluster. No changes were made. To change 'keyway_secret' or 'keyway_redis_password', run "
                           "rotate_secrets.yml. 'keyway_redis_user' cannot change.")  # fmt: skip
@@ -417,7 +417,7 @@ class Redis(Service):
     def check(self):
         super().check()
         limit = memory_limit(read(self.source))
-        if not limit or limit == memory_limit(read(self.conf)) or not self.is_member():
+        if not limit or limit == memory_limit(read(self.conf)) or self.plan["replaces_all"] or not self.is_member():
             return
         try:
             info = self.info()
@@ -505,7 +505,7 @@ class Redis(Service):
 
 def perform(action, services):
     """Yields one line for each change."""
-    dry = services[0].plan["check_mode"]
+    dry = services[0].plan["dry_run"]
     if action == "rotate":
         yield from (f"rotated {service.name}" for service in services if service.rotate(dry))
         return

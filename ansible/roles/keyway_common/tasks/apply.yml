@@ -18,4 +18,4 @@
     apply: { tags: [always] }
   loop: ["{{ inventory_hostname }}"]
   loop_control: { loop_var: keyway_restarting_host }
-  when: "'outdated ' in keyway_common_applied.stdout and not ansible_check_mode"
+  when: "'outdated ' in keyway_common_applied.stdout and not keyway_common_dry_run"

@@ -33,10 +33,17 @@ keyway_redis_layout: >-
   {%- endfor -%}
   {{ shards }}
 
+# Exists on a proxy's host from the upgrade of a server until rolling_upgrade.yml has restarted that proxy.
+keyway_common_restart_marker: /var/cache/keyway-proxy.restart
+
+# True if the roles must leave the services and their configuration alone. restore.yml sets keyway_validates_only.
+keyway_common_dry_run: "{{ ansible_check_mode or keyway_validates_only | default(false) }}"
+
 # What files/apply.py needs to know for every component.
 keyway_common_plan_context:
   directory: "{{ keyway_credentials_dir }}"
   meta: "{{ keyway_meta_nodes }}"
   timeout: "{{ keyway_restart_timeout }}"
   phase: "{{ keyway_round | default(0) }}" # of a rotation
-  check_mode: "{{ ansible_check_mode }}"
+  dry_run: "{{ keyway_common_dry_run }}"
+  replaces_all: "{{ keyway_replaces_all | default(false) }}"

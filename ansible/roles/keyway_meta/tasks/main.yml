@@ -64,7 +64,7 @@
   changed_when: true
   throttle: 1
   when:
-    - keyway_meta_joins | bool
+    - keyway_meta_joins | bool and not keyway_common_dry_run
     - keyway_meta_members.rc != 0 or keyway_meta_id | int not in keyway_meta_members.stdout | from_json | selectattr('voter') | map(attribute='id')
   tags: [keyway_configure]
 
@@ -74,5 +74,5 @@
     name: keyway-meta
     state: reloaded
   changed_when: false
-  when: keyway_tls | length > 0 and not ansible_check_mode
+  when: keyway_tls | length > 0 and not keyway_common_dry_run
   tags: [keyway_configure, keyway_tls]

@@ -46,7 +46,7 @@
     host: "{{ keyway_ip }}"
     port: "{{ keyway_proxy_port }}"
     timeout: 30
-  when: not ansible_check_mode
+  when: not keyway_common_dry_run
   tags: [keyway_configure]
 
 - name: Check whether the built-in functions are loaded
@@ -56,7 +56,7 @@
   changed_when: false
   failed_when: false
   run_once: true
-  when: keyway_library | bool and not ansible_check_mode
+  when: keyway_library | bool and not keyway_common_dry_run
   tags: [keyway_configure]
 
 - name: Load the built-in functions
@@ -65,7 +65,7 @@
   changed_when: true
   run_once: true
   when:
-    - keyway_library | bool and not ansible_check_mode
+    - keyway_library | bool and not keyway_common_dry_run
     - keyway_proxy_functions.rc != 0 or 'different version' in keyway_proxy_functions.stdout
   tags: [keyway_configure]
 
@@ -74,5 +74,5 @@
 - name: Reload the TLS certificates
   ansible.builtin.command: systemctl kill --kill-who=main --signal=HUP keyway-proxy # noqa: command-instead-of-module
   changed_when: false
-  when: keyway_tls | length > 0 and not ansible_check_mode
+  when: keyway_tls | length > 0 and not keyway_common_dry_run
   tags: [keyway_configure, keyway_tls]

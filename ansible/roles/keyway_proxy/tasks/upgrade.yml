@@ -6,16 +6,22 @@
   vars:
     keyway_common_install: [keyway-cli, keyway-proxy]
 
-# A proxy reads the server's command definitions when it starts, so it also restarts after an upgrade of the server.
-- name: Restart the proxy if it has changed
+- name: Check whether the servers were upgraded
+  ansible.builtin.stat:
+    path: "{{ keyway_common_restart_marker }}"
+  register: keyway_proxy_marker
+
+- name: Restart the proxy if it or the servers have changed
   ansible.builtin.include_role:
     name: keyway_common
     tasks_from: apply
   vars:
-    keyway_common_plan: "{{ keyway_proxy_plan | combine({'staged': false, 'force': keyway_common_new_servers | length > 0}) }}"
-    keyway_common_new_servers: >-
-      {{ groups.get('keyway_shards', []) | map('extract', hostvars) | map(attribute='keyway_redis_apt', default={})
-         | select('changed') | list }}
+    keyway_common_plan: "{{ keyway_proxy_plan | combine({'staged': false, 'force': keyway_proxy_marker.stat.exists}) }}"
+
+- name: Record that the proxy has restarted
+  ansible.builtin.file:
+    path: "{{ keyway_common_restart_marker }}"
+    state: absent
 
 - name: Wait for the proxy to accept connections
   ansible.builtin.wait_for:

@@ -41,5 +41,5 @@
   loop: "{{ keyway_redis_own_nodes }}"
   loop_control: { loop_var: keyway_node, label: "{{ keyway_node.address }}" }
   changed_when: false
-  when: keyway_tls | length > 0 and not ansible_check_mode
+  when: keyway_tls | length > 0 and not keyway_common_dry_run
   tags: [keyway_configure, keyway_tls]

@@ -72,13 +72,22 @@
             esac
           changed_when: false
 
+        # A proxy reads the server's command definitions when it starts. Unlike a variable, a file survives an interrupted run.
+        - name: Mark the proxies for a restart
+          ansible.builtin.copy:
+            content: ""
+            dest: "{{ keyway_common_restart_marker }}"
+            mode: "0644"
+          delegate_to: "{{ item }}"
+          loop: "{{ groups.get('keyway_proxies', []) }}"
+          when: keyway_redis_installed | length > 0
+
         # The package must not restart a primary before it has failed over.
         - name: Install the server's packages
           ansible.builtin.apt:
             name: ["{{ keyway_redis_server }}-server", "{{ keyway_redis_server }}-tools"]
             state: latest # noqa: package-latest
             policy_rc_d: 101
-          register: keyway_redis_apt
           ignore_errors: "{{ ansible_check_mode }}" # The package lists may be missing.
 
         - name: Disable the package's default service
