@@ -348,12 +348,14 @@ static void update_leader(struct kw_meta_client *client) {
         if (nodes->list[i]->leader_id && (!newest || nodes->list[i]->term > newest->term)) newest = nodes->list[i];
     }
     if (!newest) return;
-    if (client->leader_id != newest->leader_id) client->retry_ms = 0;
+    bool is_new = client->leader_id != newest->leader_id;
+    if (is_new) client->retry_ms = 0;
     client->leader_id = newest->leader_id;
     for (unsigned i = 0; i < nodes->count; i++) {
         if (nodes->list[i]->id == client->leader_id) return;
     }
-    kw_meta_nodes_learn(nodes, kw_arg_of(newest->leader));
+    struct kw_meta_node *leader = kw_meta_nodes_learn(nodes, kw_arg_of(newest->leader));
+    if (leader && is_new) kw_meta_node_retry(leader); /* it may have just restarted */
 }
 
 /* Returns a higher number for a better node, or 0 if the node must not get calls. */

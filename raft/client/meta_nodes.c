@@ -110,6 +110,12 @@ static void close_connection(struct kw_meta_node *node) {
     }
 }
 
+void kw_meta_node_retry(struct kw_meta_node *node) {
+    if (node->connection) return;
+    node->failed = false;
+    node->due_ms = 0;
+}
+
 void kw_meta_node_fail(struct kw_meta_node *node, int err, const char *why) {
     struct kw_meta_nodes *nodes = node->nodes;
     KW_ASSERT(node->connection && err != 0);
@@ -122,11 +128,7 @@ void kw_meta_node_fail(struct kw_meta_node *node, int err, const char *why) {
     node->id = node->leader_id = node->term = 0;
     close_connection(node);
     /* Losing a good connection is not an outage until every node has failed a new attempt. */
-    for (unsigned i = 0; i < nodes->count && !node->failed; i++) {
-        if (nodes->list[i]->connection) continue;
-        nodes->list[i]->failed = false;
-        nodes->list[i]->due_ms = now;
-    }
+    for (unsigned i = 0; i < nodes->count && !node->failed; i++) kw_meta_node_retry(nodes->list[i]);
     if (!node->failed) kw_backoff_reset(&node->backoff);
     node->due_ms = now + kw_backoff_next(&node->backoff, kw_clock_us());
     nodes->hooks->on_down(node, err, reason);
@@ -171,7 +173,7 @@ static void on_greeting_reply(struct kw_meta_node *node, const char *reply, size
     bool by_guard = --connection->greetings == 1 && connection->guarded;
     enum kw_meta_guard guard = kw_meta_guard_get();
     bool any_reply = by_guard ? guard == KW_META_GUARD_OFF : is_sequential(node) && !node->nodes->opts.secret;
-    bool rejected = reply[0] == '-' && !any_reply;
+    bool rejected = reply[0] == '-' && (!any_reply || kw_resp_is_error(reply, len, "ERR max number of clients"));
     if (rejected && by_guard && guard == KW_META_GUARD_UNDECIDED) {
         kw_meta_node_fail(node, KW_EUNREACHABLE,
                           "waiting for the Redis nodes to confirm that the cluster is not attached");

@@ -130,11 +130,15 @@ void kw_meta_watch_set_durable(struct kw_meta_watch *watch, unsigned replicas) {
 static void on_status(void *ctx, const struct kw_meta_client_status *status) {
     struct kw_meta_watch *watch = ctx;
     struct kw_meta_client_status before = watch->status;
-    if (status->up && !watch->watching) return;
-    if (status->leader_id && status->leader_id != before.leader_id) register_soon(watch, NEW_LEADER_REGISTER_MS);
-    watch->status = *status;
-    watch->status.map_version = before.map_version;
-    watch->status.reconnects = before.reconnects;
+    if (status->up && !watch->watching) {
+        if (!before.up) return;
+        watch->status.overdue = true; /* no updates arrive until the next node accepts the watch, if it ever does */
+    } else {
+        if (status->leader_id && status->leader_id != before.leader_id) register_soon(watch, NEW_LEADER_REGISTER_MS);
+        watch->status = *status;
+        watch->status.map_version = before.map_version;
+        watch->status.reconnects = before.reconnects;
+    }
     watch->opts.client.on_status(watch->opts.client.ctx, &watch->status);
 }
 

@@ -85,6 +85,7 @@ struct node {
     const char *reply;        /* RESP reply to requests; NULL echoes argv[1], "" never replies */
     const char *tagged_reply; /* RESP reply to tagged requests other than the probe; "" never replies */
     const char *greeting;     /* replaces the reply to WATCH */
+    const char *pong;         /* replaces the reply to PING */
     uint64_t leader_id;       /* reported in heartbeats */
     bool mute;                /* accepts connections but never responds */
     bool no_heartbeat;        /* sends no heartbeats */
@@ -255,7 +256,7 @@ static void on_request(struct conn *conn) {
     struct node *node = conn->node;
     if (node->mute) return;
     if (arg_is(conn, 0, "ping")) {
-        conn_send_text(conn, "+PONG\r\n");
+        conn_send_text(conn, node->pong ? node->pong : "+PONG\r\n");
     } else if (node->tagged_reply && isdigit((unsigned char)conn->in.data[conn->parse.args[0].off])) {
         on_tagged(conn);
     } else if (arg_is(conn, 0, "hello")) {
@@ -676,6 +677,21 @@ static void test_leaves_overdue_node(void **state KW_UNUSED) {
     assert_int_equal(seen.downs, 0);
 }
 
+/* In a partition, the client leaves the first node that is overdue for one that it cannot reach either. */
+static void test_is_overdue_until_next_node_is_watched(void **state KW_UNUSED) {
+    char list[160];
+    snprintf(list, sizeof(list), "%s %s", nodes[0].address, nodes[1].address);
+    nodes[1].leader = nodes[0].address;
+    client_start(&(struct start_options){.nodes = list, .overdue_ms = 300});
+    RUN_UNTIL(seen.last.up && !seen.last.overdue && strcmp(seen.last.node, nodes[0].address) == 0);
+    unsigned watches = nodes[1].watches;
+    nodes[1].greeting = "";
+    nodes[1].members = "";
+    nodes[0].mute = true;
+    RUN_UNTIL(nodes[1].watches > watches);
+    assert_true(seen.last.overdue);
+}
+
 static void test_keeps_only_node_while_overdue(void **state KW_UNUSED) {
     client_start(&(struct start_options){.nodes = nodes[0].address, .overdue_ms = 200});
     RUN_UNTIL(seen.last.up && seen.last.leader_id == 1);
@@ -987,6 +1003,23 @@ static void test_request_follows_redirect(void **state KW_UNUSED) {
     assert_int_equal(nodes[1].requests, 1);
 }
 
+static void test_request_reaches_leader_that_has_just_restarted(void **state KW_UNUSED) {
+    nodes[0].leader = nodes[1].address;
+    nodes[0].leader_id = 0;
+    node_stop(&nodes[1]);
+    client_start_with(2, NULL, false);
+    RUN_UNTIL(seen.ups == 1);
+    struct kw_meta_node *restarted = kw_meta_client_node(client)->nodes->list[1];
+    RUN_UNTIL(restarted->failed && !restarted->connection);
+    restarted->due_ms = UINT64_MAX; /* a long backoff */
+    node_start(&nodes[1]);
+    nodes[0].leader_id = 1;
+    RUN_UNTIL(seen.last.leader_id == 1);
+    assert_int_equal(send_request("X", 2, true), 0);
+    RUN_UNTIL(replies.count == 1);
+    assert_string_equal(replies.text.data, "$1\r\nX\r\n");
+}
+
 static void test_request_redirects_are_bounded(void **state KW_UNUSED) {
     nodes[0].leader = nodes[1].address;
     nodes[1].leader = nodes[0].address;
@@ -1097,6 +1130,16 @@ static void test_busy_leader_does_not_hide_an_earlier_attempt(void **state KW_UN
     RUN_UNTIL(replies.count == 2);
     assert_string_equal(replies.text.data, nodes[0].tagged_reply);
     close_client(leader);
+}
+
+static void test_sequential_client_skips_a_full_node(void **state KW_UNUSED) {
+    client = start_in_mode(KW_META_SEQUENTIAL, 2);
+    nodes[0].pong = "-ERR max number of clients reached\r\n";
+    assert_int_equal(send_request("X", 2, false), 0);
+    RUN_UNTIL(replies.count == 1);
+    close_client(client);
+    assert_int_equal(nodes[0].requests, 0);
+    assert_int_equal(nodes[1].requests, 1);
 }
 
 static void test_sequential_client_waits_for_a_leader(void **state KW_UNUSED) {
@@ -1407,6 +1450,7 @@ int main(void) {
         CASE(test_reconnects_with_backoff),
         CASE(test_heartbeat_timeout_closes_connection),
         CASE(test_leaves_overdue_node),
+        CASE(test_is_overdue_until_next_node_is_watched),
         CASE(test_keeps_only_node_while_overdue),
         CASE(test_skips_unresponsive_node),
         CASE(test_authenticates_with_secret),
@@ -1427,11 +1471,13 @@ int main(void) {
         REQUEST_CASE(test_first_rejection_is_passed_through),
         REQUEST_CASE(test_rejected_retry_is_in_doubt),
         REQUEST_CASE(test_request_follows_redirect),
+        REQUEST_CASE(test_request_reaches_leader_that_has_just_restarted),
         REQUEST_CASE(test_request_redirects_are_bounded),
         REQUEST_CASE(test_enforces_request_limits),
         REQUEST_CASE(test_rejects_oversized_reply),
         REQUEST_CASE(test_reassembles_fragmented_reply),
         REQUEST_CASE(test_busy_leader_does_not_hide_an_earlier_attempt),
+        REQUEST_CASE(test_sequential_client_skips_a_full_node),
         REQUEST_CASE(test_sequential_client_waits_for_a_leader),
         REQUEST_CASE(test_sequential_client_retries_only_repeatable_requests),
         CASE(test_close_deregisters_proxy),
