@@ -106,9 +106,10 @@ static void abandon(struct kw_api_pending *pending) {
 
 static void on_client_left(struct kw_api_pending *pending) {
     struct lock_call *lock = pending->data;
-    if (!lock->waits) return; /* the Raft node has not completed it yet */
+    if (!lock->waits) return;          /* the Raft node has not completed it yet */
+    if (!pending->api->leases) return; /* shutting down: kw_leases_close() completes the wait */
     lock->waits = false;
-    if (pending->api->leases && kw_leases_cancel_wait(pending->api->leases, lock->claim, pending)) abandon(pending);
+    if (kw_leases_cancel_wait(pending->api->leases, lock->claim, pending)) abandon(pending);
     kw_api_pending_done(pending);
 }
 
