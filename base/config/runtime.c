@@ -111,7 +111,9 @@ static size_t roll_back(struct kw_config *cfg, struct change *changes, size_t co
     size_t failures = 0;
     swap_all(cfg, changes, count);
     for (size_t i = tried; i-- > 0;) {
-        if (changes[i].applied && changes[i].row->apply(cfg->ctx, why, sizeof(why)) != 0) failures++;
+        if (!changes[i].applied) continue;
+        KW_ASSERT(changes[i].row->apply);
+        if (changes[i].row->apply(cfg->ctx, why, sizeof(why)) != 0) failures++;
     }
     return failures;
 }
