@@ -25,6 +25,7 @@
 #include "proxy/dispatch/admit.h"
 #include "proxy/dispatch/exec.h"
 #include "proxy/drain/clients.h"
+#include "proxy/families/family.h"
 #include "proxy/keyspace/command.h"
 #include "proxy/keyspace/database.h"
 #include "proxy/keyspace/reserved.h"
@@ -374,8 +375,7 @@ static KW_NOINLINE bool run_unplannable(const struct kw_call *call, const struct
     struct kw_session *session = call->session;
     const struct kw_command *cmd = call->cmd;
     struct kw_worker *worker = session->worker;
-    if (kw_copy_leaves_database(session, cmd, call->argv, call->argc))
-        return kw_copy_run(session, cmd, call->argv, call->argc);
+    if (kw_copy_leaves_database(session, cmd, call->argv, call->argc)) return kw_copy_run(call);
     kw_str_clear(&worker->scratch);
     if (kw_cluster_rejects(session, cmd, &worker->scratch)) {
         /* The error is already in worker->scratch. */
@@ -486,10 +486,12 @@ static bool run_mapped(struct kw_call *call) {
 /* Maps key names for a numbered database or key families, then runs the command. Kept out of the fast path. */
 static KW_NOINLINE bool run_renamed(struct kw_call *call) {
     struct kw_session *session = call->session;
+    const struct kw_arg *arriving = kw_copy_name_in_database_0(call->cmd, call->argv, call->argc);
+    if (arriving) kw_family_require_replicas(session->worker, call, arriving);
     /* These two keys belong to different databases. FENCED does not support that, which map_copy() reports. */
     if (kw_name_rule(call->cmd) == KW_NAMES_COPY && !kw_transaction_is_fenced(session) &&
         kw_copy_leaves_database(session, call->cmd, call->argv, call->argc))
-        return session->transaction ? run_named(call) : kw_copy_run(session, call->cmd, call->argv, call->argc);
+        return session->transaction ? run_named(call) : kw_copy_run(call);
     return run_rewritten(call, kw_mapped_command_init, run_mapped);
 }
 

@@ -154,12 +154,19 @@ static bool add_limit(struct kw_mapping *mapping, long long length) {
 }
 
 /* Requires replica acknowledgments for the command, and makes proxy/request/durable.c look at it. */
-static void require_replicas(struct kw_mapping *mapping, long long replicas) {
-    struct kw_worker *worker = mapping->worker;
-    mapping->call->replicas = (uint8_t)replicas;
+static void require_replicas(struct kw_worker *worker, struct kw_call *call, long long replicas) {
+    call->replicas = (uint8_t)replicas;
     if (worker->routes.durable) return;
     worker->routes.durable = (unsigned)replicas;
     worker->routes.seq++;
+}
+
+void kw_family_require_replicas(struct kw_worker *worker, struct kw_call *call, const struct kw_arg *name) {
+    const struct kw_families *families = kw_namespace_families();
+    int family;
+    if (kw_families_find(families, name->data, name->len, &family) > KW_FAMILY_TAGGED || family < 0) return;
+    long long replicas = kw_families_rules(families, (size_t)family)->durable;
+    if (replicas) require_replicas(worker, call, replicas);
 }
 
 /* Applies the rules of the matched family. `action` is the result of classify(). */
@@ -170,7 +177,7 @@ static enum action apply_rules(struct kw_mapping *mapping, const struct match *f
     use->counts[KW_FAMILY_CALLS]++;
     if (found->untagged) kw_family_counters_record(use, KW_FAMILY_UNTAGGED, found->untagged);
     if (rules->member_max) check_members(use, mapping, rules->member_max);
-    if (rules->durable) require_replicas(mapping, rules->durable);
+    if (rules->durable) require_replicas(mapping->worker, mapping->call, rules->durable);
     if (!rules->stream_maxlen || strcmp(mapping->cmd->name, "xadd") != 0) return action;
     if (has_trim_option(mapping->argv, mapping->argc)) return action;
     use->counts[KW_FAMILY_TRIMS]++;

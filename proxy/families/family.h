@@ -4,9 +4,15 @@
 
 #include <stdbool.h>
 
+struct kw_arg;
+struct kw_call;
 struct kw_mapping;
+struct kw_worker;
 
 /* Applies the options of the command's family, and maps its keys if they need that: see keyspace/mapping.h. */
 bool kw_family_map(struct kw_mapping *mapping);
+
+/* Makes the call as durable as the family of `name` requires, for a key that it writes from another database. */
+void kw_family_require_replicas(struct kw_worker *worker, struct kw_call *call, const struct kw_arg *name);
 
 #endif

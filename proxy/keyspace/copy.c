@@ -199,6 +199,14 @@ bool kw_copy_leaves_database(const struct kw_session *session, const struct kw_c
     return number && !(kw_arg_int(number, &database) && database == session->pipeline.database);
 }
 
+const struct kw_arg *kw_copy_name_in_database_0(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
+    if (!(cmd->traits & KW_TRAIT_DATABASE)) return NULL;
+    bool moves = cmd->serving->handler == KW_HANDLER_move;
+    const struct kw_arg *number = moves ? &argv[2] : database_option(argv, argc);
+    long long database;
+    return number && kw_arg_int(number, &database) && database == 0 ? &argv[moves ? 1 : 2] : NULL;
+}
+
 /* Sets the options and the stored names. Returns false, with nothing to free, if it has written `error`. */
 static bool parse_command(const struct kw_session *session, const struct kw_arg *argv, size_t argc, struct copy *copy,
                           struct kw_str *error) {
@@ -263,10 +271,11 @@ void kw_cmd_move(struct kw_command_call *call) {
     run_copy(call->session, call->cmd, call->argv, call->argc, call->replicas, call->out);
 }
 
-bool kw_copy_run(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
+bool kw_copy_run(const struct kw_call *call) {
+    struct kw_session *session = call->session;
     if (kw_command_awaits_earlier(session)) return false;
     struct kw_str error = {0};
-    run_copy(session, cmd, argv, argc, 0, &error);
+    run_copy(session, call->cmd, call->argv, call->argc, call->replicas, &error);
     kw_command_send_reply(session, &error);
     kw_str_deinit(&error);
     return true;

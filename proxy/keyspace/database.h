@@ -8,6 +8,7 @@
 #include "base/arg.h"
 #include "cluster/catalog/command.h"
 
+struct kw_call;
 struct kw_node;
 struct kw_session;
 struct kw_worker;
@@ -34,8 +35,11 @@ bool kw_keys_try_run(struct kw_session *session, const struct kw_command *cmd, c
 bool kw_copy_leaves_database(const struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
                              size_t argc);
 
+/* Returns the destination key of a MOVE or COPY that names database 0, or NULL for any other command. */
+const struct kw_arg *kw_copy_name_in_database_0(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc);
+
 /* Runs or rejects such a command outside MULTI. Returns false if it must wait for the client's earlier commands. */
-bool kw_copy_run(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc);
+bool kw_copy_run(const struct kw_call *call);
 
 /*
  * Appends an EVAL with the effect of such a command to `call`, in RESP, and sets the slots of its source and its
