@@ -78,7 +78,9 @@ local function node_keys()
 
   -- Returns true if database 0 is selected, and no other is known to have a key on this node.
   function keys.are_alone()
-    return selected == 0 and tonumber(redis.pcall('CLUSTER', 'KEYSLOT', '')) and not keys.is_estimated() and size_of_numbered() == 0
+    -- size_of() also returns 0 if the node refuses to count the keys in a slot.
+    local can_count = tonumber(redis.pcall('CLUSTER', 'COUNTKEYSINSLOT', 0))
+    return selected == 0 and can_count and not keys.is_estimated() and size_of_numbered() == 0
   end
 
   function keys.page(cursor)
