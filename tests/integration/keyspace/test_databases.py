@@ -95,6 +95,16 @@ class Databases(harness.ProxyTest):
         self.assertEqual(replies, [b"OK", b"OK", b"OK", [b"b"]])
         self.assertEqual(self.other("GET", "a"), b"0")
 
+    def test_flushdb_spares_other_databases_if_a_node_cannot_count_their_keys(self):
+        cluster = harness.Cluster(1)
+        self.addCleanup(cluster.stop)
+        node = cluster.nodes[0]
+        with self.start_proxy({"workers": 1}, cluster).client() as c:
+            self.assertNoErrors(c.pipeline([("SELECT", 3), ("SET", "a", 3), ("SELECT", 0), ("SET", "a", 0), ("DBSIZE",)]))
+            for user in node("ACL", "USERS"):
+                node("ACL", "SETUSER", user, "-cluster|countkeysinslot")
+            self.assertEqual(c.pipeline([("FLUSHDB",), ("GET", "a"), ("SELECT", 3), ("GET", "a")]), [b"OK", None, b"OK", b"3"])
+
     def test_connection_commands_inside_multi(self):
         c = self.c
         self.assertEqual(transaction(c, ("SET", "a", 1), ("WAIT", 9, 0), ("GET", "a")), [b"OK", 0, b"1"])
