@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""Checks the limits on directory size, call cycles between files, and struct size. Pass -v to list the largest of each.
+"""Checks the budgets for lines, files, call cycles, structs and assertions. Pass -v to list what is closest to each limit.
 
 The check reads the sources as text, so it relies on their being formatted with clang-format.
 """
@@ -9,8 +9,13 @@ import re
 import sys
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-PRODUCT = ("base", "cluster", "lua", "raft", "proxy", "cli", "module")
-MAX_FILES_PER_DIRECTORY = 40
+# Lines of C and Lua, including comments. A commit that raises a budget must say why.
+MAX_LINES = {"base": 12100, "cluster": 19000, "lua": 7800, "raft": 36500, "proxy": 47500, "cli": 24400, "module": 9000}
+MAX_LINES_PER_FILE = 800
+MAX_FILES = 500
+MAX_FILES_PER_DIRECTORY = 30
+MAX_FILES_IN = {"proxy/request": 20, "raft/store": 16}
+MIN_ASSERTIONS_PER_1000_LINES = 5
 MAX_FILES_PER_CYCLE = 12
 MAX_FIELDS_PER_STRUCT = 50
 # These have one field for each configuration directive.
@@ -23,10 +28,15 @@ STATIC_NAME = re.compile(r"^static\b[^;=(\[{]*?(\w+) ?[;=(\[]", re.M)
 STRUCT = re.compile(r"^struct (\w+) \{$(.*?)^\}", re.M | re.S)
 
 
-def read_sources():
-    """Returns the code of each product file by relative path, without comments, literals and attributes."""
-    paths = (path for top in PRODUCT for path in sorted((ROOT / top).rglob("*.[ch]")))
-    return {str(path.relative_to(ROOT)): ATTRIBUTE.sub("", COMMENT_OR_LITERAL.sub("", path.read_text())) for path in paths}
+def read_files():
+    """Returns the text of each product file by relative path."""
+    paths = (path for top in MAX_LINES for path in sorted((ROOT / top).rglob("*")) if path.suffix in (".c", ".h", ".lua"))
+    return {str(path.relative_to(ROOT)): path.read_text() for path in paths}
+
+
+def code_of(text):
+    """Removes comments, literals and attributes."""
+    return ATTRIBUTE.sub("", COMMENT_OR_LITERAL.sub("", text))
 
 
 def call_graph(sources):
@@ -61,25 +71,35 @@ def count_fields(body):
 
 
 def main():
-    sources = read_sources()
+    files = read_files()
+    lines = {path: text.count("\n") for path, text in files.items()}
+    sources = {path: code_of(text) for path, text in files.items() if not path.endswith(".lua")}
     directories = collections.Counter(path.rpartition("/")[0] for path in sources if path.endswith(".c"))
     structs = [(name, body) for code in sources.values() for name, body in STRUCT.findall(code)]
-    checks = (
-        (".c files in a directory", MAX_FILES_PER_DIRECTORY, [(count, name) for name, count in directories.items()]),
-        ("files in a call cycle", MAX_FILES_PER_CYCLE,
-         [(len(files), " ".join(sorted(files))) for files in cycles(call_graph(sources))]),
-        ("fields in a struct", MAX_FIELDS_PER_STRUCT,
-         [(count_fields(body), name) for name, body in structs if not SETTINGS.fullmatch(name)]),
-    )
-    failed = False
-    for unit, limit, sizes in checks:
-        for rank, (size, name) in enumerate(sorted(sizes, reverse=True)):
-            if size > limit or ("-v" in sys.argv and rank < 8):
+    # For each unit, a list of (size, limit, name).
+    checks = {
+        "lines in a directory": [
+            (sum(count for path, count in lines.items() if path.startswith(top + "/")), limit, top) for top, limit in MAX_LINES.items()
+        ],
+        "lines in a file": [(count, MAX_LINES_PER_FILE, path) for path, count in lines.items()],
+        ".c files": [(directories.total(), MAX_FILES, "all directories")],
+        ".c files in a directory": [(count, MAX_FILES_IN.get(name, MAX_FILES_PER_DIRECTORY), name) for name, count in directories.items()],
+        "files in a call cycle": [(len(cycle), MAX_FILES_PER_CYCLE, " ".join(sorted(cycle))) for cycle in cycles(call_graph(sources))],
+        "fields in a struct": [(count_fields(body), MAX_FIELDS_PER_STRUCT, name) for name, body in structs if not SETTINGS.fullmatch(name)],
+    }
+    verbose, failed = "-v" in sys.argv, False
+    for unit, sizes in checks.items():
+        for rank, (size, limit, name) in enumerate(sorted(sizes, key=lambda row: row[1] - row[0])):
+            if size > limit or (verbose and rank < 8):
                 print(f"{size} {unit} (limit: {limit}): {name}")
             failed |= size > limit
-    if not failed:
-        print("Directories, call cycles and structs are within their limits.")
-    return int(failed)
+    assertions, total = sum(code.count("KW_ASSERT(") for code in sources.values()), sum(lines.values())
+    too_few = assertions * 1000 < MIN_ASSERTIONS_PER_1000_LINES * total
+    if too_few or verbose:
+        print(f"{assertions} assertions in {total} lines (minimum: {MIN_ASSERTIONS_PER_1000_LINES} per 1,000 lines)")
+    if not (failed or too_few):
+        print("The code is within its budgets.")
+    return int(failed or too_few)
 
 
 if __name__ == "__main__":
