@@ -65,7 +65,19 @@ class CrossSlotFeatures(harness.ReferenceTest):
         tracker = self.tracking_client("BCAST")
         for commands, reply in (([("MSET", a, 1, b, 1)], b"OK"), ([("MULTI",), ("INCR", a), ("INCR", b), ("EXEC",)], [2, 2]), ([("DEL", a, b)], 2)):
             self.assertEqual(tracker.pipeline(commands)[-1], reply)
-            self.assertCountEqual(tracker.read()[1], [a, b])
+            keys = tracker.read()[1]
+            # A shard's report uses another connection, so it can reach the proxy after the shard's reply.
+            self.assertCountEqual(keys if len(keys) == 2 else keys + tracker.read()[1], [a, b])
+        slow = self.cluster.primary_of(2)
+        self.addCleanup(slow, "CLIENT", "UNPAUSE")
+        self.c.ok("MSET", a, 1, b, 1)
+        tracker = self.tracking_client("BCAST")
+        slow("CLIENT", "PAUSE", 600000, "WRITE")
+        tracker.cmd("UNLINK", a, b, self.cluster.key(2))
+        harness.wait_until(lambda: self.c("GET", a) is None and self.c("GET", b) is None)
+        slow("CLIENT", "UNPAUSE")
+        self.assertEqual(tracker.read(), 2)
+        self.assertCountEqual(tracker.read()[1], [a, b])
         tracker = self.tracking_client()
         tracker.ok("LLEN", b)
         tracker.cmd("BLMOVE", a, b, "LEFT", "LEFT", 0)
