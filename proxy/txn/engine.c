@@ -290,13 +290,16 @@ static void deliver_reply(struct kw_txn_run *run, struct kw_str *reply) {
     kw_request_finish_async(worker, client, reply);
 }
 
-/* A script or a SORT can compute such a name. A client with watches would have to start over for nothing. */
+/*
+ * A script or a SORT can compute such a name. A client with watches would have to start over for nothing. The pop of a
+ * blocked client computes none, and would be withdrawn forever, because its request is not mapped again.
+ */
 static bool may_use_outdated_name(const struct kw_txn_run *run) {
     const struct kw_txn_program *program = kw_txn_program_of(run->txn);
     for (size_t i = 0; i < program->key_count; i++) {
         if (kw_namespace_is_outdated((struct kw_arg){program->keys[i]->name, program->keys[i]->len})) return true;
     }
-    return program->needs_hops && !run->client_watches &&
+    return program->needs_hops && !run->client_watches && !run->on_reply &&
            (!run->client->ns || run->client->ns == KW_NAMESPACE_FAMILIES);
 }
 

@@ -217,6 +217,18 @@ class Moves(MovesTest):
             self.c.ok("RPUSH", key, *range(100))
             self.assertEqual(sorted((name.decode(), int(job)) for name, job in (c.read() for c in clients)), [(key, n) for n in range(100)])
 
+    def test_clients_that_block_across_slots_outlast_a_change_of_other_keys(self):
+        def keys(name):
+            return [self.cluster.key(shard, name).encode() for shard in (0, 1)]
+
+        mover, popper = self.connect(0), self.connect(0)
+        mover.cmd("BLMOVE", *keys("move"), "LEFT", "RIGHT", 0)
+        popper.cmd("BLPOP", *keys("pop"), 0)
+        wait_until(lambda: int(self.proxies[0].info()["blocked_clients"]) == 2, what="the clients to block")
+        self.c.ok(*SET)
+        self.c.pipeline([("RPUSH", keys("move")[0], "job"), ("RPUSH", keys("pop")[1], "job")])
+        self.assertEqual((mover.read(10), popper.read(10)), (b"job", [keys("pop")[1], b"job"]))
+
     def test_an_element_is_pushed_back_to_a_key_that_has_moved(self):
         key, leaver = "app:1:jobs", self.connect(0)
         node = self.cluster.owner(harness.slot_of(key))
