@@ -79,7 +79,8 @@ class MovesTest(AttachedTest):
         self.healthy()
         self.c.ok("FLUSHALL")
         for name in self.families():
-            self.c.ok("KEYWAY", "FAMILY", "DEL", name)
+            # A replica can still fall out of sync because of the previous test's large writes.
+            wait_until(lambda name=name: self.c.ok("KEYWAY", "FAMILY", "DEL", name), 30, "the family to be deleted")
         for line in (self.meta.leader().keyway("GET", "families", "of-all-proxies") or b"").splitlines():
             self.c.ok("KEYWAY", "FAMILY", "RELEASE", line.split()[0])
         self.stopping = threading.Event()

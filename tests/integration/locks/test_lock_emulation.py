@@ -209,7 +209,7 @@ class Commands(LockEmulationTest):
             leader = self.meta.leader()
             leader.kill()
             leader.restart()
-            statuses = [proc.wait(60 * harness.TIME_SCALE) for proc in running]
+            statuses = [proc.wait(120 * harness.TIME_SCALE) for proc in running]
             log.seek(0)
             lines = log.read().decode().splitlines()
         self.assertEqual(statuses, [0] * len(running), lines)

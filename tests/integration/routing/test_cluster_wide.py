@@ -422,7 +422,7 @@ class Keyspace(ClusterWideTest):
         self.assert_same_replies(["RANDOMKEY"], ["RANDOMKEY", "x"])
         for shard, count in ((0, 90), (1, 10)):
             self.c[2].ok("MSET", *[x for i in range(count) for x in (self.cluster.key(shard, "r%d" % i), "v")])
-        drawn = self.c[3].pipeline([["RANDOMKEY"]] * 500)
+        drawn = [key for _ in range(20) for key in self.c[3].pipeline([["RANDOMKEY"]] * 25)]  # a pipeline has one timeout
         small = sum(key.startswith(b"{%s}" % self.cluster.tag(1).encode()) for key in drawn)
         self.assertTrue(all(key.startswith(b"{") for key in drawn))
         self.assertGreater(small, 15)  # expect 50, within 5 standard deviations

@@ -664,4 +664,4 @@ class Chaos(unittest.TestCase):
         faults = "kill_primary_ahead,kill_proxy,freeze_proxy,move_slots"
         command = [sys.executable, program, "--no-cuts", "--once", "--seed", str(harness.SEED), "--only", faults]
         done = subprocess.run(command, capture_output=True, text=True, timeout=300)
-        self.assertEqual(done.returncode, 0, done.stdout[-4000:] + done.stderr[-2000:])
+        self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
