@@ -49,7 +49,8 @@ const redisReply *kw_redis_at(const redisReply *list, size_t nth); /* NULL if th
 
 /* Returns the element only if it has this type (REDIS_REPLY_*). */
 static inline const redisReply *kw_redis_at_of(const redisReply *list, size_t nth, int type) {
-    return kw_redis_is(kw_redis_at(list, nth), type) ? list->element[nth] : NULL;
+    const redisReply *element = kw_redis_at(list, nth);
+    return kw_redis_is(element, type) ? element : NULL;
 }
 
 /* Returns true if two strings, which must not be NULL, have the same bytes. */
