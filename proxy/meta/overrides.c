@@ -200,7 +200,7 @@ static void append_result(struct kw_str *report, const char *name, unsigned long
 
 static bool is_scan(const redisReply *reply) {
     const redisReply *items = kw_redis_at_of(reply, 1, REDIS_REPLY_ARRAY);
-    if (!items || reply->elements != 2 || items->elements % 3) return false;
+    if (!items || kw_redis_len(reply) != 2 || items->elements % 3) return false;
     for (size_t i = 0; i < items->elements; i++) {
         if (items->element[i]->type != (i % 3 == 2 ? REDIS_REPLY_INTEGER : REDIS_REPLY_STRING)) return false;
     }

@@ -478,8 +478,10 @@ static void on_timer(uv_timer_t *timer) {
     }
     if (outage && client->opts.on_link) client->opts.on_link(client->opts.ctx, false, &client->status);
     if (client->current && !client->ready && !client->probe && now >= client->retry_ms) send_probe(client);
-    if (client->mode == KW_META_SEQUENTIAL && client->unsent && !nodes->wanted)
+    if (client->mode == KW_META_SEQUENTIAL && client->unsent && !nodes->wanted) {
+        KW_ASSERT(nodes->count > 0);
         nodes->wanted = nodes->list[client->next_node++ % nodes->count];
+    }
     send_all(client);
     arm_timer(client, due_ms > now + RETRY_MS ? due_ms : now + RETRY_MS);
 }
