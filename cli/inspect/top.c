@@ -300,7 +300,7 @@ static void nodes_find(struct top *top) {
         source->shard = node->shard;
         source->primary = node->topo->primary;
     }
-    qsort(top->sources, top->count, sizeof(*top->sources), compare_sources);
+    if (top->count > 0) qsort(top->sources, top->count, sizeof(*top->sources), compare_sources);
     for (size_t i = 0; i < top->count; i++) {
         struct top_source *source = &top->sources[i];
         source->at = source->shard == 0 ? &source->proxy : NULL;

@@ -278,7 +278,7 @@ void kw_emulation_zrange_by_score(struct kw_emulation_run *run, const struct kw_
 /* Writes the elements `first` through `last`, counted from the end. */
 static void write_reversed(const struct kw_arg *content, size_t count, size_t first, size_t last, bool scores,
                            struct kw_str *out) {
-    struct element element;
+    struct element element = {0};
     size_t *starts = kw_malloc(count * sizeof(*starts)), at = 0;
     for (size_t i = 0; i < count; i++) {
         starts[count - 1 - i] = at;
