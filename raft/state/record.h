@@ -88,7 +88,7 @@ static inline struct kw_record kw_record_write(enum kw_meta_table table, struct 
                               .value_len = value ? value->len : 0};
 }
 
-/* The same for a key that is a C string. */
+/* Like kw_record_write(), but takes the key as a NUL-terminated string. */
 static inline struct kw_record kw_record_set(enum kw_meta_table table, const char *key, const void *value, size_t len,
                                              uint64_t expect) {
     return kw_record_write(table, kw_arg_of(key), value ? &(struct kw_arg){value, len} : NULL, expect);
