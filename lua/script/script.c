@@ -396,6 +396,15 @@ struct kw_arg kw_functions_code(const struct kw_functions *functions, const stru
     return row ? (struct kw_arg){row->code->str, row->code->len} : (struct kw_arg){0};
 }
 
+bool kw_script_cache_is_read_only_function(const struct kw_script_cache *cache, const struct kw_arg *name) {
+    const struct function *row = find(cache->functions, name);
+    for (size_t i = 0; row && i < row->flags->elements; i++) {
+        const char *flag = row->flags->element[i]->str;
+        if (flag && strcmp(flag, "no-writes") == 0) return true;
+    }
+    return false;
+}
+
 /* Fills in lua/scripts/wrappers/function.lua. */
 void kw_functions_append_script(const struct kw_functions *functions, const struct kw_arg *name,
                                 const struct kw_script_facts *facts, struct kw_str *out) {

@@ -69,6 +69,8 @@ void kw_script_cache_free(struct kw_script_cache *cache);
 void kw_script_cache_trim(struct kw_script_cache *cache);
 /* Takes a new list of the nodes' functions. */
 void kw_script_cache_set_functions(struct kw_script_cache *cache, struct kw_functions *functions);
+/* Returns true if that list has the function with the flag no-writes. */
+bool kw_script_cache_is_read_only_function(const struct kw_script_cache *cache, const struct kw_arg *name);
 
 /* These return the script, and add it if necessary. The first returns NULL if `sha1` has the wrong length. */
 struct kw_script *kw_script_of_digest(struct kw_script_cache *cache, struct kw_arg sha1);

@@ -95,7 +95,7 @@ void kw_pause_recheck(struct kw_server *server) {
     kw_server_broadcast(server, on_recheck, NULL);
 }
 
-/* Returns true if EVAL or EVALSHA runs a script declared read-only. Only the nodes know the flags of functions. */
+/* Returns true if EVAL or EVALSHA runs a script declared read-only. */
 static bool script_is_read_only(const struct kw_script *script) {
     return script && script->text.data && !script->is_function &&
            kw_script_declares_no_writes(script->text.data, script->text.len);
@@ -105,7 +105,7 @@ bool kw_pause_may_write(const struct kw_call *call) {
     if (call->cmd->traits & KW_TRAIT_EXEC)
         return kw_transaction_length(call->session) > 0 && call->session->queued_write;
     if (!(call->cmd->flags & (KW_CMD_WRITE | KW_CMD_MAY_REPLICATE))) return false;
-    return !script_is_read_only(call->script);
+    return !call->is_read_only_function && !script_is_read_only(call->script);
 }
 
 bool kw_pause_defer(const struct kw_call *call) {

@@ -64,7 +64,7 @@ struct kw_script_query {
     struct kw_internal_call call;
     struct kw_str name; /* owned */
     unsigned shard;
-    uint64_t sent_us;
+    uint64_t sent_us, pause; /* `pause` is from current_pause() */
 };
 
 struct kw_script_registry {
@@ -72,6 +72,7 @@ struct kw_script_registry {
     uint64_t store_bucket_us;        /* rate limit for storing the scripts of EVAL in the metadata service */
     uint64_t report_us;              /* when to report the scripts in use next */
     uint64_t functions_us;           /* when the list of functions was requested */
+    uint64_t functions_pause;        /* current_pause() at that time */
 };
 
 static struct kw_scripts *scripts_of(const struct kw_worker *worker) {
@@ -222,6 +223,12 @@ static struct kw_script_query *fetch(struct kw_worker *worker, const char *sha1)
 
 /* ---- listing function libraries */
 
+/* Identifies the CLIENT PAUSE that is in effect by its deadline. Returns 0 if there is none. */
+static uint64_t current_pause(struct kw_worker *worker) {
+    uint64_t end_us = atomic_load(&worker->alert->pause_end_us);
+    return end_us > kw_worker_now_us(worker) ? end_us : 0;
+}
+
 /* Returns false if no reachable shard is left. */
 static bool query_next_shard(struct kw_script_query *query) {
     struct kw_node *node;
@@ -243,6 +250,7 @@ static void on_listed(struct kw_internal_call *own, char *text, size_t len) {
     if (done && functions && query->sent_us >= worker->scripts.registry->functions_us) {
         kw_script_cache_set_functions(worker->scripts.cache, functions);
         worker->scripts.registry->functions_us = query->sent_us;
+        worker->scripts.registry->functions_pause = query->pause;
     } else {
         kw_functions_free(functions);
     }
@@ -254,6 +262,7 @@ static struct kw_script_query *list_functions(struct kw_worker *worker, const st
     struct kw_script_query *query = add_query(worker, QUERY_FUNCTIONS, "");
     query->call.on_reply = on_listed;
     query->sent_us = kw_worker_now_us(worker);
+    query->pause = current_pause(worker);
     kw_str_append(&query->name, name->data, name->len);
     if (query_next_shard(query)) return query;
     finish(query, NULL);
@@ -363,16 +372,29 @@ static uint64_t functions_max_age_us(struct kw_session *session, const struct kw
     return is_built_in ? 0 : NATIVE_US;
 }
 
-/* Returns true if the call must wait for a newer list of functions. */
-static bool awaits_functions(struct kw_session *session, const struct kw_arg *name, bool is_known,
-                             uint64_t max_age_us) {
+/*
+ * Returns true if the call must wait for a newer list of functions.
+ *
+ * A function's flags decide whether CLIENT PAUSE WRITE delays FCALL. FUNCTION LOAD is paused too, so only a list from
+ * the same pause can be trusted for that. A transaction can outlast the pause, so its calls always count as writes.
+ */
+static bool awaits_functions(struct kw_call *call, const struct kw_script_plan *plan, bool is_known) {
+    struct kw_session *session = call->session;
     struct kw_worker *worker = session->worker;
-    uint64_t listed_us = worker->scripts.registry->functions_us;
-    is_known = is_known && listed_us > worker->server->functions_changed_us + CHANGING_US;
-    if (!max_age_us || (is_known && kw_worker_now_us(worker) - listed_us < max_age_us)) return false;
+    const struct kw_script_registry *registry = worker->scripts.registry;
+    const struct kw_arg *name = &call->argv[1];
+    uint64_t pause = call->cmd->flags & KW_CMD_READONLY || session->transaction ? 0 : current_pause(worker);
+    bool is_from_pause = pause && pause == registry->functions_pause;
+    call->is_read_only_function = is_from_pause && kw_script_cache_is_read_only_function(worker->scripts.cache, name);
+    if (was_queried(session)) return false;
+
+    uint64_t max_age_us = pause ? FUNCTIONS_US : functions_max_age_us(session, call->cmd, plan, call->argv, call->argc);
+    bool is_fresh = kw_worker_now_us(worker) - registry->functions_us < max_age_us && (!pause || is_from_pause);
+    is_known = is_known && registry->functions_us > worker->server->functions_changed_us + CHANGING_US;
+    if (!max_age_us || (is_known && is_fresh)) return false;
     if (kw_command_awaits_earlier(session)) return true; /* FUNCTION LOAD may be in flight */
     struct kw_script_query *query = is_known ? find_query(worker, QUERY_FUNCTIONS, "") : NULL;
-    if (!query) query = list_functions(worker, name);
+    if (!query || (pause && query->pause != pause)) query = list_functions(worker, name);
     return query && wait_for(session, query) == KW_SCRIPT_WAITING;
 }
 
@@ -424,9 +446,7 @@ static enum kw_script_readiness prepare_call(struct kw_call *call) {
     if (has_digest && !is_known && needs_fetch(worker, script) && !was_queried(session))
         return wait_for(session, fetch(worker, script->name));
     struct kw_script_plan plan = plan_call(session, script, facts, argv, argc);
-    if (script && script->is_function && !was_queried(session) &&
-        awaits_functions(session, &argv[1], is_known, functions_max_age_us(session, call->cmd, &plan, argv, argc)))
-        return KW_SCRIPT_WAITING;
+    if (script && script->is_function && awaits_functions(call, &plan, is_known)) return KW_SCRIPT_WAITING;
     if (is_known && plan.flags & KW_SCRIPT_UNDECLARED_KEYS && kw_cross_slot_awaits_probe(session))
         return KW_SCRIPT_WAITING;
     call->script = script;

@@ -30,8 +30,9 @@ struct kw_call {
     struct kw_script *script;
     struct kw_script *variant; /* what the command calls by now; NULL if the proxy does not have the script */
     struct kw_script_plan plan;
-    uint8_t replicas; /* acknowledgments that the family of its keys requires */
-    bool is_queued;   /* a transaction has queued or rejected it */
+    uint8_t replicas;           /* acknowledgments that the family of its keys requires */
+    bool is_queued;             /* a transaction has queued or rejected it */
+    bool is_read_only_function; /* set only during CLIENT PAUSE */
 };
 
 struct kw_command_call {

@@ -105,6 +105,29 @@ class PauseWrite(PauseTest):
         sha = c.ok("SCRIPT", "LOAD", "return 8")
         self.assertEqual(self.run_paused(self.proxy, ["EVALSHA", sha, "0"], True), b":8\r\n")
 
+    def test_fcall_honors_function_flags(self):
+        library = "#!lua name=paused\nredis.register_function{function_name='f', callback=function() return 7 end, flags={%s}}"
+        admin, c = self.open(self.proxy), self.open(self.proxy)
+        self.addCleanup(self.every_primary, "FUNCTION", "DELETE", "paused")
+        for database, keys in ((0, []), (0, ["a", "b"]), (1, ["a"])):
+            c.ok("SELECT", database)
+            for flags, waits in (("'allow-stale', 'no-writes'", False), ("", True)):
+                # The proxy does not see this change, and still has the flags from the previous pause.
+                self.every_primary("FUNCTION", "LOAD", "REPLACE", library % flags)
+                admin.ok("CLIENT", "PAUSE", LONG, "WRITE")
+                c.cmd("FCALL", "f", len(keys), *keys)
+                if waits:
+                    wait_until(lambda: self.blocked(self.proxy), what="FCALL to wait")
+                    self.assert_no_reply(c)
+                    admin.ok("CLIENT", "UNPAUSE")
+                self.assertEqual(c.read(), 7)
+                admin.ok("CLIENT", "UNPAUSE")
+
+    def every_primary(self, *command):
+        for shard in range(self.PRIMARIES):
+            with self.cluster.primary_of(shard).client() as c:
+                c.ok(*command)
+
     def test_preserves_pipeline_order(self):
         for server in (self.reference, self.proxy):
             admin, c = self.open(server), self.open(server)
