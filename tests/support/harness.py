@@ -396,6 +396,17 @@ def worker_of(client):
     return int(re.search(rb" worker=(\d+) ", line)[1])
 
 
+def undelayed_scan(client, *args):
+    """Returns the reply to SCAN. Repeats a slow call, because the proxy ends a page early if a shard takes 100 ms."""
+
+    def attempt():
+        started = time.monotonic()
+        reply = client("SCAN", *args)
+        return time.monotonic() - started < 0.09 and [reply]
+
+    return wait_until(attempt, 30, "a SCAN that no shard delays")[0]
+
+
 def _acknowledging_replicas(primary):
     """Writes to the primary and returns the number of replicas that acknowledge the write."""
     myself = next(line for line in primary("CLUSTER", "NODES").decode().split("\n") if "myself" in line)

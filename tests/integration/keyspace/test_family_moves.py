@@ -150,8 +150,13 @@ class MovesTest(AttachedTest):
     def phase(self):
         return (self.meta.leader().keyway("GET", "families", "change") or b"").decode().split(" ")[0]
 
-    def allow_moves(self, *rules, nodes=None):
-        for node in nodes or self.cluster.nodes:
+    def wait_for_replicas(self):
+        """A replica that is still applying large writes can leave the in-sync set, which makes a change fail."""
+        wait_until(lambda: harness.replicas_online(self.cluster.nodes) == 2, 30, "the replicas to catch up")
+        self.meta.wait_in_sync()
+
+    def allow_moves(self, *rules):
+        for node in self.cluster.nodes:
             node("ACL", "SETUSER", "default", *(rules or ["+@all"]))
 
     def start_stalled_change(self, *command):
@@ -404,10 +409,8 @@ class Moves(MovesTest):
         setup = "MSET zero 0 app:4:a mine app:5:v x app:6:v y; RPUSH list 5 6; SELECT 1; SET app:2:a one; SELECT 2; SET two 2; SELECT 3; SET three 3"
         self.c.pipeline([command.split() for command in setup.split(";")] + [("SELECT", 0)])
         proxy = self.start_proxy({**self.directives, "workers": 1})
-        replica = self.cluster.replicas_of(self.cluster.primary_of(0))[0]
-        replica.freeze()  # keeps the keys frozen
+        change = self.start_stalled_change(*SET)
         try:
-            change = self.start_change(*SET, "FORCE")
             with self.cluster.owner(harness.slot_of("app:1:a")).client() as node:
                 wait_until(lambda: isinstance(node("DBSIZE"), ReplyError), 30, "the keys to be frozen")
             clients = [self.enterContext(proxy.client()) for _ in cases]
@@ -415,7 +418,7 @@ class Moves(MovesTest):
                 c.send(b"".join(harness.encode(*command.split()) for command in text.split(";")))
             self.enterContext(proxy.client()).ok("GET", "zero")
         finally:
-            replica.thaw()
+            self.allow_moves()
         self.assertEqual(change.finish(), b"OK")
         for c, (text, wanted) in zip(clients, cases):
             self.assertEqual(c.read_n(text.count(";") + 1)[-len(wanted) :], wanted, text)
@@ -558,15 +561,15 @@ class Moves(MovesTest):
         self.assertExit(self.keyway("families", "cancel"), FAILED, "no change")
         replica = self.cluster.replicas_of(self.cluster.primary_of(0))[0]
         change = self.start_stalled_change(*SET)
-        replica.freeze()  # no batch is confirmed from now on
+        replica.freeze()  # no batch is confirmed for a second, until it leaves the in-sync set
         try:
-            self.allow_moves(nodes=[node for node in self.cluster.nodes if node is not replica])
             self.assertEqual(self.c("SET", "other", 1), b"OK")
             self.assertSuccess(self.keyway("families", "cancel"))
             self.assertIn("canceled", change.finish().text)
             self.assertSuccess(self.keyway("families", "cancel"))  # must not reverse the reversal
         finally:
             replica.thaw()
+        self.allow_moves()
         self.assert_filled(self.c, 20000)
         self.assertEqual((self.families(), [key for key in self.stored() if "{" in key]), ([], []))
 
@@ -588,6 +591,7 @@ class Moves(MovesTest):
         for command in (SET, DEL):
             self.c.pipeline([("FLUSHALL",), ("MSET", "app:1:a", "a", "app:2:b", "b")])
             early, late, request = self.connect(0), self.connect(1), harness.encode("APPEND", "app:1:a", value)
+            self.wait_for_replicas()
             early.send(request[:-100])
             change = self.start_stalled_change(*command)
             probes = sum(node.error_count("ERR") + node.error_count("LOCKED") for node in self.cluster.nodes)
@@ -643,6 +647,7 @@ class Moves(MovesTest):
             limit = (int(target.info()["used_memory"]) + (megabytes << 20)) * 100 // percent
             target("CONFIG", "SET", "maxmemory", limit, "maxmemory-policy", "allkeys-random")
 
+        self.wait_for_replicas()
         leave_free(7, 90)  # enough only if the keys were spread over both shards
         self.assertIn("of its maxmemory free", self.c(*SET, "FORCE").text)
         target("CONFIG", "SET", "maxmemory", 0)

@@ -317,7 +317,7 @@ class Fenced(LockProxyTest):
         self.assertError(self.c("FENCED", "fenced", first, "SET", "k", "late"), "STALETOKEN Token %d does not hold" % first)
         self.assertEqual(self.c("FENCED", "fenced-other", other, "SET", "k", "x"), b"OK")
         self.assertEqual(self.c("RANDOMKEY"), b"k")
-        self.assertEqual(self.c("SCAN", 0, "COUNT", 1000), [b"0", [b"k"]])
+        self.assertEqual(harness.undelayed_scan(self.c, 0, "COUNT", 1000), [b"0", [b"k"]])
 
     def test_replies_match_unfenced_command(self):
         steps = [

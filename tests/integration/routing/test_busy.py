@@ -5,6 +5,8 @@ Clients still wait for a long script, as they would on a standalone Redis with i
 
 import time
 
+import pytest
+
 import harness
 
 LONG = harness.LUA_BUSY + "busy(tonumber(ARGV[1])) return 'done'"
@@ -101,6 +103,7 @@ class Busy(harness.ProxyTest):
         # and two cause up to 500. The node also counts a few from the class's own proxy.
         self.assertLess(self.check_busy_errors(600000, 4.5), 375, "more than one request waited")
 
+    @pytest.mark.timing  # at the timeout, the node has 100 ms to reject a retry that is in flight
     def test_returns_busy_after_request_timeout(self):
         self.check_busy_errors(700, 0.6)
 

@@ -10,7 +10,7 @@ import re
 import pytest
 
 import harness
-from harness import ReplyError, wait_until
+from harness import ReplyError, undelayed_scan, wait_until
 
 THRESHOLD_MS = 250  # latency threshold during deliberate stalls
 QUIET_MS = 1000 * 1000  # higher than any stall that the host itself can cause
@@ -40,7 +40,8 @@ class ClusterWideTest(harness.ReferenceTest):
         for command in commands:
             for resp in (2, 3):
                 with self.subTest(command=command, resp=resp):
-                    want, got = self.j[resp](*command), self.c[resp](*command)
+                    want = self.j[resp](*command)
+                    got = undelayed_scan(self.c[resp], *command[1:]) if command[0] == "SCAN" else self.c[resp](*command)
                     self.assertEqual((got, self.c[resp].raw), (want, self.j[resp].raw))
 
     def assert_same_members(self, *commands):
@@ -374,7 +375,7 @@ class Keyspace(ClusterWideTest):
             for key in present:
                 self.c[2].ok("SET", key, "v")
             for args in ([], ["COUNT", 10], ["MATCH", "*small"], ["TYPE", "string", "COUNT", 5, "MATCH", "*"]):
-                cursor, found = self.c[3].ok("SCAN", 0, *args)
+                cursor, found = undelayed_scan(self.c[3], 0, *args)
                 self.assertEqual((cursor, sorted(found)), (b"0", sorted(k.encode() for k in present)))
         self.fill(300)
         found, _ = self.scan_all(self.c[2], "COUNT", 10)
@@ -395,7 +396,7 @@ class Keyspace(ClusterWideTest):
             self.assertNotEqual(cursor, b"0")
         finally:
             node.thaw()
-        cursor, found = self.c[2].ok("SCAN", cursor)
+        cursor, found = undelayed_scan(self.c[2], cursor)
         self.assertEqual((cursor, found), (b"0", [key.encode() for key in keys[1:]]))
 
     def test_scan_survives_deletions(self):

@@ -140,7 +140,8 @@ class UnresponsiveShard(Base):
 
     def test_connections_opened_during_script(self):
         """Connection setup commands that fail with BUSY are retried, and the connections then work normally."""
-        proxy = self.start_proxy({"workers": 1})
+        # The default timeout would expire together with the busy threshold, and could turn a retry into a TIMEOUT.
+        proxy = self.start_proxy({"workers": 1, "request-timeout": 600000})
         with self.node.client() as runner, proxy.client() as blocked, proxy.client() as reader, proxy.client() as other:
             other.ok("SET", self.key("k"), "v")
             runner.cmd("EVAL", "while true do end", "0")

@@ -57,16 +57,21 @@ class Redirects(harness.ProxyTest):
             move.finish()
         self.assertEqual(self.c("GET", b"{half}new"), b"n")
 
+    def client_of_proxy_without_polls(self):
+        """Returns a client of a new proxy that keeps its first topology until a node rejects a request."""
+        c = self.start_proxy({**self.DIRECTIVES, "topology-refresh": 60000}).client()
+        self.addCleanup(c.close)
+        harness.wait_until(lambda: c("INFO", "everything").count(b"state=ok") == self.PRIMARIES, 10, "the first poll")
+        self.assertEqual(c("GET", self.keys[0]), self.keys[0])
+        return c
+
     @contextlib.contextmanager
     def client_with_stale_topology(self):
         """Moves the slot, yields a client of a proxy that has not noticed, and checks that the proxy got a MOVED.
 
         The proxy is new each time, because a redirect makes it poll the nodes, which could reveal the next move.
         """
-        proxy = self.start_proxy({**self.DIRECTIVES, "topology-refresh": 60000})
-        with proxy.client() as c:
-            harness.wait_until(lambda: c("INFO", "everything").count(b"state=ok") == self.PRIMARIES, 10, "the first poll")
-            self.assertEqual(c("GET", self.keys[0]), self.keys[0])
+        with self.client_of_proxy_without_polls() as c:
             self.begin().move_all().finish()
             before = self.cluster.errors("MOVED")
             yield c
@@ -107,11 +112,13 @@ class Redirects(harness.ProxyTest):
         return next(k for k in ("x%d" % i for i in range(100)) if harness.slot_of(k) != harness.slot_of(self.keys[0]))
 
     def test_tryagain_is_bounded(self):
-        proxy = self.start_proxy({"request-timeout": 800})
+        proxy = self.start_proxy(self.DIRECTIVES)
         move = self.begin()
         move.move(*self.keys[:5])
         try:
             with proxy.client() as c:
+                c.ok("GET", self.keys[9])  # the short timeout must not expire while the proxy connects
+                c.ok("CONFIG", "SET", "request-timeout", 800)
                 start = time.monotonic()
                 reply = c("MGET", self.keys[0], self.keys[9])
                 self.assertError(reply, ("TRYAGAIN", "TIMEOUT"))  # TIMEOUT if the last retry is still in flight
@@ -138,16 +145,18 @@ class Redirects(harness.ProxyTest):
 
     def test_clusterdown_of_one_slot(self):
         """Requests for an unassigned slot wait until it has an owner. Other slots are not delayed."""
-        owner = self.cluster.owner(self.slot)
+        # A proxy that has polled the owner holds the requests back, so the node would send no error.
+        c, owner = self.client_of_proxy_without_polls(), self.cluster.owner(self.slot)
+        bystander = self.enterContext(harness.Client(c.sock.getpeername()[1]))
         before = self.cluster.errors("CLUSTERDOWN")
         owner("CLUSTER", "DELSLOTS", self.slot)
         try:
-            self.c.send(harness.encode("SET", self.keys[0], "x") + harness.encode("GET", self.keys[0]))
+            c.send(harness.encode("SET", self.keys[0], "x") + harness.encode("GET", self.keys[0]))
             harness.wait_until(lambda: self.cluster.errors("CLUSTERDOWN") > before, 10, "a CLUSTERDOWN")
-            self.assertEqual(self.client()("SET", self.cluster.key(1, "else", 7), "fine"), b"OK")
+            self.assertEqual(bystander("SET", self.cluster.key(1, "else", 7), "fine"), b"OK")
         finally:
             owner("CLUSTER", "ADDSLOTS", self.slot)
-        self.assertEqual(self.c.read_n(2), [b"OK", b"x"])
+        self.assertEqual(c.read_n(2), [b"OK", b"x"])
 
 
 class Loading(harness.ProxyTest):

@@ -12,6 +12,8 @@ import harness
 @pytest.mark.tsan
 @pytest.mark.core
 class Split(harness.ProxyTest):
+    DIRECTIVES = {"request-timeout": 60000}  # under TSan on a busy host, 10,000 parts take seconds
+
     def setUp(self):
         self.cluster.flush()
         self.keys = [self.cluster.key(i % 3, "k%d" % i, n=i) for i in range(30)]

@@ -5,6 +5,8 @@ import re
 import signal
 import socket
 
+import pytest
+
 import harness
 import meta_harness
 from harness import wait_until
@@ -53,6 +55,7 @@ class BlockingOrder(harness.ProxyTest):
     def block_all(self, key, *command):
         return [self.block((self.second, self.proxy)[i % 2], key, *command) for i in range(CLIENTS)]
 
+    @pytest.mark.timing  # a client that makes no progress for 100 ms can be overtaken
     def test_one_push_at_a_time(self):
         a, b, _ = self.keys
         for number, client in enumerate(self.block_all(b, "BLPOP", a, b, 0)):
@@ -60,6 +63,7 @@ class BlockingOrder(harness.ProxyTest):
             self.assertEqual(client.read(), [b.encode(), b"%d" % number])
         wait_until(lambda: self.queue_length(a) == self.queue_length(b) == 0, what="the queues to be empty")
 
+    @pytest.mark.timing  # a client that makes no progress for 100 ms can be overtaken
     def test_a_chain_of_moves(self):
         a, b, c = self.keys
         first = self.block_all(a, "BLMOVE", a, b, "LEFT", "RIGHT", 0)
