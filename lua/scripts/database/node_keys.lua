@@ -11,7 +11,11 @@ local function node_keys()
   for prefix, slot in string.gmatch(ARGV[1], '(.%w+.)(%d+)') do
     prefixes[#prefixes + 1], slots[#slots + 1] = prefix, slot
   end
-  local keys = { prefixes = prefixes }
+  -- Counting a slot's keys fails without cluster mode, or if the node's ACL denies it. All databases are then counted
+  -- like distributed ones.
+  local probe = #prefixes > 0 and redis.pcall('CLUSTER', 'COUNTKEYSINSLOT', 0)
+  local slot_error = type(probe) == 'table' and probe.err
+  local keys = { prefixes = prefixes, is_denied = slot_error and not string.find(slot_error, 'cluster support disabled') }
 
   function keys.database_of(name)
     if string.sub(name, 2, 3) == 'db' then
@@ -25,12 +29,12 @@ local function node_keys()
   end
 
   function keys.is_distributed(database)
-    return string.sub(prefixes[database], 1, 1) == '<'
+    return slot_error or string.sub(prefixes[database], 1, 1) == '<'
   end
 
   -- Returns true if the node has too many keys to count those of the distributed databases.
   function keys.is_estimated()
-    return string.find(ARGV[1], '<') and redis.call('DBSIZE') > MAX_LISTED
+    return (slot_error or string.find(ARGV[1], '<')) and redis.call('DBSIZE') > MAX_LISTED
   end
 
   -- Returns the number of keys by database. Only the entries of distributed databases are meaningful.
@@ -42,7 +46,7 @@ local function node_keys()
         names[i] = redis.call('RANDOMKEY') or ''
       end
     else
-      names = redis.call('KEYS', '<db*')
+      names = redis.call('KEYS', slot_error and '?db*' or '<db*')
     end
     for _, name in ipairs(names) do
       local database = keys.database_of(name)
@@ -57,7 +61,7 @@ local function node_keys()
   function keys.size_of(database)
     if not keys.is_distributed(database) then
       -- Many clients send INFO on every new connection, so an empty slot costs only one call.
-      local slot_size = tonumber(redis.pcall('CLUSTER', 'COUNTKEYSINSLOT', slots[database])) or 0
+      local slot_size = redis.call('CLUSTER', 'COUNTKEYSINSLOT', slots[database])
       return slot_size > 0 and slot_keys(prefixes[database]).count() or 0
     end
     distributed_sizes = distributed_sizes or count_distributed()
@@ -78,9 +82,7 @@ local function node_keys()
 
   -- Returns true if database 0 is selected, and no other is known to have a key on this node.
   function keys.are_alone()
-    -- size_of() also returns 0 if the node refuses to count the keys in a slot.
-    local can_count = tonumber(redis.pcall('CLUSTER', 'COUNTKEYSINSLOT', 0))
-    return selected == 0 and can_count and not keys.is_estimated() and size_of_numbered() == 0
+    return selected == 0 and not keys.is_estimated() and size_of_numbered() == 0
   end
 
   function keys.page(cursor)

@@ -105,6 +105,29 @@ class Databases(harness.ProxyTest):
                 node("ACL", "SETUSER", user, "-cluster|countkeysinslot")
             self.assertEqual(c.pipeline([("FLUSHDB",), ("GET", "a"), ("SELECT", 3), ("GET", "a")]), [b"OK", None, b"OK", b"3"])
 
+    def check_counts_without_slots(self, c):
+        self.assertNoErrors(c.pipeline([("SELECT", 3), ("SET", "a", 3), ("SET", "b", 3), ("SELECT", 0), ("SET", "a", 0)]))
+        self.assertEqual(c.pipeline([("DBSIZE",), ("RANDOMKEY",)]), [1, b"a"])
+        self.assertRegex(c("INFO", "keyspace"), rb"db0:keys=1,.*\ndb3:keys=2,")
+        self.assertEqual(c.pipeline([("FLUSHDB",), ("DBSIZE",), ("SELECT", 3), ("GET", "a"), ("SELECT", 0)]), [b"OK", 0, b"OK", b"3", b"OK"])
+        self.assertNoErrors(c.pipeline([("SET", i, "") for i in range(10001)]))  # too many to list
+
+    def test_key_counts_if_a_node_denies_counting_a_slot(self):
+        cluster = harness.Cluster(1)
+        self.addCleanup(cluster.stop)
+        node = cluster.nodes[0]
+        # The proxy would reset the permissions of its restricted user.
+        node("ACL", "SETUSER", "default", "-cluster|countkeysinslot")
+        with self.start_proxy({"workers": 1, "cluster-client-username": ""}, cluster).client() as c:
+            self.check_counts_without_slots(c)
+            self.assertError(c("DBSIZE"), "ERR Cannot count the keys")
+            self.assertIn(b"db0:keys=", c("INFO"))
+
+    def test_key_counts_without_cluster_mode(self):
+        with harness.Server() as server, self.start_proxy({"workers": 1}, server.addr).client() as c:
+            self.check_counts_without_slots(c)
+            self.assertAlmostEqual(c.ok("DBSIZE"), 10001, delta=300)
+
     def test_connection_commands_inside_multi(self):
         c = self.c
         self.assertEqual(transaction(c, ("SET", "a", 1), ("WAIT", 9, 0), ("GET", "a")), [b"OK", 0, b"1"])
