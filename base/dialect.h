@@ -16,6 +16,7 @@ enum kw_dialect_feature {
     KW_DIALECT_NOPERM_NAMES_USER,  /* ACL errors are reworded, and name the user */
     KW_DIALECT_UNSIGNED_CURSOR,    /* a SCAN cursor cannot be empty or negative, but may start with spaces */
     KW_DIALECT_SHORT_UNKNOWN,      /* the error for an unknown command omits an empty argument list */
+    KW_DIALECT_SHORT_NOSCRIPT,     /* NOSCRIPT does not suggest EVAL */
     KW_DIALECT_NOAUTH_FIRST,       /* NOAUTH takes precedence over an unknown command or a wrong argument count */
     KW_DIALECT_NESTED_MULTI_FATAL, /* MULTI or WATCH inside MULTI aborts the transaction */
     KW_DIALECT_ADJACENT_QUOTES,    /* an argument of an inline command continues after a closing quote */
@@ -28,5 +29,11 @@ void kw_dialect_select(const char *name, const char *version);
 
 /* Returns true if the selected dialect has the feature. Thread-safe. */
 bool kw_dialect_has(enum kw_dialect_feature feature);
+
+/* The error for an unknown script digest, between two string literals. */
+#define KW_NOSCRIPT_BETWEEN(before, after)                                                                             \
+    (kw_dialect_has(KW_DIALECT_SHORT_NOSCRIPT) ? before "NOSCRIPT No matching script." after                           \
+                                               : before "NOSCRIPT No matching script. Please use EVAL." after)
+#define KW_NOSCRIPT_ERROR KW_NOSCRIPT_BETWEEN("", "")
 
 #endif

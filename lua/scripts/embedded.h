@@ -6,6 +6,7 @@
 #define KW_LUA_SCRIPTS_EMBEDDED_H
 
 #include "base/arg.h"
+#include "base/dialect.h"
 #include "base/lua_string.h"
 #include "base/str.h"
 
@@ -31,7 +32,10 @@ extern const char kw_lua_migration_atomic[], kw_lua_migration_count[], kw_lua_mi
 extern const char kw_lua_migration_lock[], kw_lua_migration_forget[], kw_lua_migration_unlock[];
 extern const char kw_lua_txn_hop[], kw_lua_txn_read[], kw_lua_txn_embedded[];
 extern const char kw_lua_wrappers_command[], kw_lua_wrappers_error[], kw_lua_wrappers_function[],
-    kw_lua_wrappers_no_function[], kw_lua_wrappers_no_script[];
+    kw_lua_wrappers_no_function[];
+
+/* Replaces a script that the proxy does not know. */
+#define KW_LUA_NO_SCRIPT KW_NOSCRIPT_BETWEEN("return { err = '", "' }")
 
 /*
  * Appends `script` up to `placeholder`, which must occur in it, and returns the text after the placeholder. The caller

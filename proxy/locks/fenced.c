@@ -73,7 +73,7 @@ static struct kw_arg find_script(struct kw_script_cache *cache, const struct kw_
     bool is_digest = cmd->traits & KW_TRAIT_SCRIPT_DIGEST;
     const struct kw_script *script =
         kw_script_runnable(cache, is_digest ? kw_script_of_digest(cache, name) : kw_script_of_function(cache, name));
-    return script ? script->text : kw_arg_of(is_digest ? kw_lua_wrappers_no_script : kw_lua_wrappers_no_function);
+    return script ? script->text : kw_arg_of(is_digest ? KW_LUA_NO_SCRIPT : kw_lua_wrappers_no_function);
 }
 
 /* The fencing check runs first, before the keyspace and ACL preambles. */

@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "base/base.h"
+#include "base/dialect.h"
 #include "cluster/catalog/command.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
@@ -84,8 +85,7 @@ bool kw_restricted_script_begin(struct kw_call *call, struct kw_mapped_command *
     bool has_text = !script || cmd->traits & KW_TRAIT_SCRIPT_TEXT;
     const char *name = calls[has_text][!!(cmd->flags & KW_CMD_READONLY)];
     /* A script raises the error, so that it keeps its position in a transaction and argument errors come first. */
-    const char *failure =
-        cmd->traits & KW_TRAIT_SCRIPT_DIGEST ? kw_lua_wrappers_no_script : kw_lua_wrappers_no_function;
+    const char *failure = cmd->traits & KW_TRAIT_SCRIPT_DIGEST ? KW_LUA_NO_SCRIPT : kw_lua_wrappers_no_function;
     struct kw_arg first = !script ? kw_arg_of(failure) : has_text ? script->text : kw_arg_of(script->name);
     struct kw_str text = {0};
     if (!script) call->plan = (struct kw_script_plan){.names = KW_SCRIPT_NAMES_KEYS};
@@ -200,7 +200,7 @@ static bool map_script(struct kw_mapping *mapping) {
     if (!kw_script_numkeys_is_valid(&mapping->argv[2], mapping->argc)) return true;
     struct kw_call *call = mapping->call;
     bool has_text = mapping->cmd->traits & KW_TRAIT_SCRIPT_TEXT;
-    if (!call->variant && !has_text) return fail_when_run(mapping, "NOSCRIPT No matching script. Please use EVAL.");
+    if (!call->variant && !has_text) return fail_when_run(mapping, KW_NOSCRIPT_ERROR);
     if (call->plan.names < KW_SCRIPT_NAMES_MODULE) return kw_map_keys(mapping);
     call->variant = mapped_variant(mapping, call->variant);
     struct kw_arg script = has_text ? call->variant->text : kw_arg_of(call->variant->name);

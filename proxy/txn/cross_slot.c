@@ -7,6 +7,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "base/dialect.h"
 #include "base/resp/command.h"
 #include "cluster/catalog/client_user.h"
 #include "cluster/catalog/planner.h"
@@ -127,8 +128,7 @@ static void check_call(const struct kw_command *cmd, const struct kw_arg *argv, 
                                                         : "Number of keys can't be greater than number of args");
     } else if (!script) {
         kw_str_resp_error(error, "%s",
-                          kw_name_rule(cmd) == KW_NAMES_FUNCTION ? "ERR Function not found"
-                                                                 : "NOSCRIPT No matching script. Please use EVAL.");
+                          kw_name_rule(cmd) == KW_NAMES_FUNCTION ? "ERR Function not found" : KW_NOSCRIPT_ERROR);
     } else if (kw_script_check_shebang(script->text.data, script->text.len, error) &&
                kw_script_skip_shebang(script->text.data, script->text.len) && cmd->flags & KW_CMD_READONLY &&
                !kw_script_declares_no_writes(script->text.data, script->text.len)) {
@@ -239,7 +239,7 @@ bool kw_cross_slot_resume_script(struct kw_request *req, const char *error, size
         add_script(worker, &job, script, kw_arg_is(&call[0], "EVALSHA_RO"), call + 2, argc - KW_WRAPPED_CALL_ARG - 2);
         submit_to_engine(req, &job);
     } else if (restarts) {
-        kw_request_reply_error(worker, req, "NOSCRIPT No matching script. Please use EVAL.");
+        kw_request_reply_error(worker, req, "%s", KW_NOSCRIPT_ERROR);
     } else if (suspended) {
         kw_request_reply_error(worker, req,
                                "INDOUBT The script was flushed while it was running. It will finish, but its reply is "

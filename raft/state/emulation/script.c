@@ -14,6 +14,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "base/dialect.h"
 #include "base/digest.h"
 #include "raft/state/emulation/internal.h"
 
@@ -288,7 +289,7 @@ void kw_emulation_evalsha(struct kw_emulation_run *run, const struct kw_emulatio
         script.sha1[i] = (char)(c >= 'A' && c <= 'F' ? c + ('a' - 'A') : c);
     }
     if (call->argv[1].len != KW_SHA1_HEX || !find_script(run->state, script.sha1, &item)) {
-        kw_str_resp_error(call->out, "NOSCRIPT No matching script. Please use EVAL.");
+        kw_str_resp_error(call->out, "%s", KW_NOSCRIPT_ERROR);
         return;
     }
     script.text = (struct kw_arg){item.value, item.value_len};

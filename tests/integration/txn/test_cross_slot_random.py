@@ -17,7 +17,7 @@ from harness import slot_of
 COMMANDS = 4000 * harness.SIZE
 
 # The proxy's own errors use the wording of Redis 7.0.
-VERSION_SPECIFIC = re.compile(rb", with args beginning with: (?=\r)| Please use EVAL\.")
+VERSION_SPECIFIC = re.compile(rb", with args beginning with: (?=\r)")
 
 # Runs the commands in ARGV, each preceded by its number of arguments. Their keys are undeclared, except for KEYS.
 RUN_ALL = """

@@ -1,2 +1,0 @@
--- Replaces a script that the proxy does not know.
-return { err = 'NOSCRIPT No matching script. Please use EVAL.' }
