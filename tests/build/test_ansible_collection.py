@@ -56,10 +56,14 @@ def test_boolean_variables_accept_strings():
         assert re.findall(r"(?m)^[^#\n]*(?<!')\b(%s)\b(?! \| bool|=)" % names, path.read_text()) == [], path
 
 
+def run_ansible(home, *argv):
+    environment = {**os.environ, "ANSIBLE_HOME": str(home), "ANSIBLE_COLLECTIONS_PATH": str(home), "LC_ALL": "C.UTF-8"}
+    return subprocess.run(argv, stdin=subprocess.DEVNULL, capture_output=True, text=True, cwd=home, env=environment)
+
+
 def test_installed_collection(tmp_path):
     def run(*argv):
-        environment = {**os.environ, "ANSIBLE_HOME": str(tmp_path), "ANSIBLE_COLLECTIONS_PATH": str(tmp_path), "LC_ALL": "C.UTF-8"}
-        done = subprocess.run(argv, stdin=subprocess.DEVNULL, capture_output=True, text=True, cwd=tmp_path, env=environment)
+        done = run_ansible(tmp_path, *argv)
         assert done.returncode == 0, done.stdout + done.stderr
 
     shutil.copytree(ANSIBLE, tmp_path / "source")
@@ -82,3 +86,23 @@ def test_installed_collection(tmp_path):
     assert [node["service"] for node in result["own"]] == ["valkey-server@shard1", "valkey-server@shard3"]
     assert (result["maxmemory"], result["policy"]) == ("300mb", "allkeys-lfu")
     assert [v for v in ("8.1.1+dfsg1-3", "6:8.1.2-1", "8.10.0-1", "8.0.1-1", "18.1") if re.match(result["pattern"], v)] == ["8.1.1+dfsg1-3", "6:8.1.2-1"]
+
+
+def test_incomplete_backup_has_no_manifest(tmp_path):
+    """Runs the role's tasks on this host. Only the download is under test, so a script creates the backup's files."""
+    # Ansible cannot fetch a directory.
+    (tmp_path / "keyway-cli").write_text("#!/bin/sh\nmkdir shard-2.rdb\ntouch shard-1.rdb metadata manifest.json\n")
+    (tmp_path / "keyway-cli").chmod(0o755)
+    backup = tmp_path / "backup"
+    variables = {
+        "ansible_python_interpreter": "/usr/bin/python3",
+        "keyway_cli_environment": {"PATH": f"{tmp_path}:/usr/bin:/bin"},
+        "keyway_meta_nodes": "unused",
+        "keyway_redis_user": "unused",
+        "keyway_set": str(backup),
+    }
+    tasks = [{"import_tasks": str(ANSIBLE / "roles/keyway_cluster/tasks/backup.yml")}]
+    (tmp_path / "play.yml").write_text(yaml.safe_dump([{"hosts": "localhost", "gather_facts": False, "vars": variables, "tasks": tasks}]))
+    done = run_ansible(tmp_path, "ansible-playbook", "play.yml")
+    assert done.returncode != 0 and (backup / "shard-1.rdb").is_file(), done.stdout + done.stderr
+    assert not (backup / "manifest.json").exists()

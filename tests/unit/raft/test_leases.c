@@ -15,6 +15,8 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "base/str.h"
+#include "raft/api/api_internal.h"
+#include "raft/commands/features.h"
 #include "raft/leader/leases.h"
 #include "raft/state/lock.h"
 #include "raft/store/node.h"
@@ -33,6 +35,7 @@ static struct fixture {
     bool leads, mute; /* mute drops submissions */
     bool inherits;    /* applied entries come from an earlier leader */
     unsigned submitted;
+    kw_raft_node_done *on_applied; /* of the last submission */
 } fixture;
 
 uint64_t __wrap_kw_clock_ms(void);
@@ -62,6 +65,12 @@ const struct kw_meta_state *__wrap_kw_raft_node_state(const struct kw_raft_node 
     return fixture.state;
 }
 
+enum kw_raft_node_role __wrap_kw_raft_node_role(const struct kw_raft_node *raft_node);
+enum kw_raft_node_role __wrap_kw_raft_node_role(const struct kw_raft_node *raft_node) {
+    (void)raft_node;
+    return fixture.leads ? KW_ROLE_LEADER : KW_ROLE_FOLLOWER;
+}
+
 bool __wrap_kw_raft_node_applying_local(const struct kw_raft_node *raft_node);
 bool __wrap_kw_raft_node_applying_local(const struct kw_raft_node *raft_node) {
     (void)raft_node;
@@ -78,7 +87,8 @@ int __wrap_kw_raft_node_submit(struct kw_raft_node *r, const struct kw_record *r
                                void *ctx);
 int __wrap_kw_raft_node_submit(struct kw_raft_node *r, const struct kw_record *record, kw_raft_node_done *done,
                                void *ctx) {
-    (void)r, (void)done, (void)ctx;
+    (void)r, (void)ctx;
+    fixture.on_applied = done;
     assert_true(fixture.leads);
     fixture.submitted++;
     if (fixture.mute) return 0;
@@ -445,6 +455,46 @@ static void test_previous_leader_grant_is_kept(void **state) {
     fixture.inherits = false;
 }
 
+static void (*free_lock_call)(void *data);
+static unsigned replies_freed;
+
+static void count_freed_reply(void *data) {
+    replies_freed++;
+    free_lock_call(data);
+}
+
+/* During shutdown, a connection can close after the API has released the leases, which still refer to its reply. */
+static void test_wait_outlives_its_connection_during_shutdown(void **state) {
+    (void)state;
+    const struct kw_api_feature *features[] = {&kw_lock_feature, NULL};
+    void *states[] = {test_calloc(1, kw_lock_feature.state_size)};
+    struct kw_meta_settings settings = {.lock_quota = 1 << 20};
+    struct kw_api api = {
+        .options = {.settings = &settings, .features = features}, .feature_states = states, .leases = fixture.leases};
+    struct kw_api_session session = {.api = &api, .resp = 2};
+    struct kw_arg args[] = {arg("l"), arg("OWNER"), arg("bob"), arg("PX"), arg("1000"), arg("WAIT"), arg("1000")};
+    struct kw_api_call call = {.api = &api,
+                               .session = &session,
+                               .command = kw_lock_feature.commands,
+                               .args = args,
+                               .arg_count = KW_ARRAY_LEN(args)};
+    while (strcmp(call.command->name, "lock|acquire") != 0) call.command++;
+    acquire_lock("ann", "l");
+    call.command->run(&call);
+    finish_iteration();
+    fixture.on_applied(call.pending, 0, &(struct kw_meta_result){.version = KW_LOCK_WAITS});
+    free_lock_call = call.pending->free_data;
+    call.pending->free_data = count_freed_reply;
+
+    kw_api_stop_serving(&api);
+    kw_api_pending_detach_all(&session);
+    assert_int_equal(replies_freed, 0);
+    kw_leases_close(fixture.leases);
+    assert_int_equal(replies_freed, 1);
+    fixture.leases = kw_leases_new(loop, NULL); /* for tear_down() */
+    test_free(states[0]);
+}
+
 int main(void) {
 #define TEST(name) cmocka_unit_test_setup_teardown(name, set_up, tear_down)
     const struct CMUnitTest tests[] = {
@@ -454,7 +504,7 @@ int main(void) {
         TEST(test_waiters_are_notified),           TEST(test_multi_lock_grant_is_kept),
         TEST(test_grant_before_await_notifies),    TEST(test_later_request_replaces_waiter),
         TEST(test_disconnected_waiter_is_removed), TEST(test_new_leader_gives_waiters_grace_period),
-        TEST(test_previous_leader_grant_is_kept),
+        TEST(test_previous_leader_grant_is_kept),  TEST(test_wait_outlives_its_connection_during_shutdown),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
 }
