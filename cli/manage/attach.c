@@ -213,12 +213,9 @@ static void shards_show(struct kw_cli_meta_link *link, long long version) {
 
 static int send_attach(struct kw_cli_meta_link *link, const struct kw_str *text, bool is_quiet) {
     const char *option = replace ? "REPLACE" : NULL;
-    redisReply *reply;
     if (!kw_cli_change("attach the cluster%s", replace ? ", replacing any other that is attached" : ""))
         return KW_EXIT_OK;
-    do { /* a conflict means that the leader has just changed the map of the same cluster */
-        reply = kw_cli_meta_call(link, KW_CLI_META_WRITE, "ATTACH", text->data, option, NULL);
-    } while (reply == NULL && link->code == KW_ECONFLICT);
+    redisReply *reply = kw_cli_meta_call(link, KW_CLI_META_WRITE, "ATTACH", text->data, option, NULL);
     if (reply == NULL) return kw_cli_meta_failed(link, "attach");
     if (!is_quiet) shards_show(link, kw_redis_int(reply, 0));
     freeReplyObject(reply);

@@ -58,19 +58,14 @@ static int report_none_running(void) {
     return KW_EXIT_FAILED;
 }
 
-/* Retries on a version conflict, because the leader updates the operation's record concurrently. */
 static int change(struct kw_cli_context *cli, const char *command, const char *state, const char *done) {
-    enum { TRIES = 50 };
-    redisReply *reply = NULL, *ops = kw_cli_meta_query(cli->meta, "OPS", "ops");
+    redisReply *ops = kw_cli_meta_query(cli->meta, "OPS", "ops");
     if (ops == NULL) return KW_EXIT_FAILED;
     bool running = kw_redis_find_map(ops, "kind", "move") != NULL;
     freeReplyObject(ops);
     if (!running) return report_none_running();
     if (!kw_cli_change("%s the slot migration", command)) return KW_EXIT_OK;
-    for (int i = 0; i < TRIES && reply == NULL; i++) {
-        reply = kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, command, "move", NULL);
-        if (reply == NULL && strstr(cli->meta->error, "the current version is") == NULL) break;
-    }
+    redisReply *reply = kw_cli_meta_call(cli->meta, KW_CLI_META_WRITE, command, "move", NULL);
     if (reply == NULL && strncmp(cli->meta->error, "NOTFOUND", 8) == 0) return report_none_running();
     if (reply == NULL) return kw_cli_meta_failed(cli->meta, "ops");
     freeReplyObject(reply);

@@ -47,6 +47,8 @@ bool kw_api_tag_parse(struct kw_api_session *session, const struct kw_arg *argv,
 void kw_api_call_read(struct kw_api_call *call, bool require_linear);
 /* Runs the deferred read of a pending reply that is next to be sent. */
 void kw_api_run_deferred_read(struct kw_api_pending *pending);
+/* Runs a KW_API_RERUN command until its record meets no version conflict. */
+void kw_api_call_rerunning(struct kw_api_call *call);
 
 /* ---- watch.c */
 struct kw_api_watchers *kw_api_watchers_new(void);

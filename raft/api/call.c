@@ -88,9 +88,19 @@ void kw_api_result_error(struct kw_str *out, const struct kw_meta_result *result
     }
 }
 
-/* ---- reads */
+/* ---- calls that run later */
 
-static void run_read(struct kw_api_pending *pending, bool linear) {
+static struct kw_api_pending *save_call(struct kw_api_call *call) {
+    struct kw_api_pending *pending = kw_api_pending_new(call->session, call->argv, call->argc);
+    pending->command = call->command;
+    pending->user = call->user;
+    pending->has_id = call->has_id;
+    memcpy(pending->request_id, call->request_id, KW_REQUEST_ID_SIZE);
+    call->pending = pending;
+    return pending;
+}
+
+static struct kw_api_call saved_call(struct kw_api_pending *pending) {
     struct kw_api_call call = {
         .api = pending->api,
         .session = pending->session,
@@ -98,11 +108,20 @@ static void run_read(struct kw_api_pending *pending, bool linear) {
         .argc = pending->argc,
         .resp = pending->resp,
         .user = pending->user,
-        .linear = linear,
+        .has_id = pending->has_id,
         .out = &pending->reply,
-        .pending = pending,
     };
+    memcpy(call.request_id, pending->request_id, KW_REQUEST_ID_SIZE);
     kw_api_call_bind(&call, pending->command);
+    return call;
+}
+
+/* ---- reads */
+
+static void run_read(struct kw_api_pending *pending, bool linear) {
+    struct kw_api_call call = saved_call(pending);
+    call.linear = linear;
+    call.pending = pending;
     pending->command->run(&call);
 }
 
@@ -136,11 +155,8 @@ void kw_api_call_read(struct kw_api_call *call, bool require_linear) {
         call->command->run(call);
         return;
     }
-    struct kw_api_pending *pending = kw_api_pending_new(call->session, call->argv, call->argc);
-    pending->command = call->command;
-    pending->user = call->user;
+    struct kw_api_pending *pending = save_call(call);
     pending->require_linear = require_linear;
-    call->pending = pending;
     int err = kw_raft_node_read(api->raft_node, on_read, pending);
     if (err) on_read(pending, err, NULL);
 }
@@ -155,7 +171,7 @@ bool kw_api_require_leader(struct kw_api_call *call) {
 
 struct kw_api_pending *kw_api_defer(struct kw_api_call *call) {
     KW_ASSERT(!call->pending);
-    call->pending = kw_api_pending_new(call->session, NULL, 0);
+    call->pending = call->reserved ? call->reserved : kw_api_pending_new(call->session, NULL, 0);
     return call->pending;
 }
 
@@ -191,12 +207,40 @@ void kw_api_request_id(unsigned char out[KW_REQUEST_ID_SIZE], const struct kw_ap
     for (unsigned i = 0; i < sizeof(mix); i++) out[i] ^= (unsigned char)(mix >> (8 * i));
 }
 
+static void run_write(struct kw_api_pending *pending) {
+    const struct kw_meta_state *state = kw_api_state(pending->api);
+    const struct kw_api_call first = saved_call(pending);
+    struct kw_api_call call = first;
+    call.reserved = pending;
+    /* A conflict is cached under its request ID, so each run takes the next ID. A resent request finds the same one. */
+    for (unsigned nth = 1; call.has_id && kw_meta_state_has_conflict(state, call.request_id); nth++) {
+        kw_api_request_id(call.request_id, &first, nth);
+    }
+    call.command->run(&call);
+    if (!call.pending) kw_api_pending_done(pending);
+}
+
+void kw_api_call_rerunning(struct kw_api_call *call) {
+    run_write(save_call(call));
+}
+
+static void rerun_on_conflict(void *ctx, int code, const struct kw_meta_result *result) {
+    struct kw_api_pending *pending = ctx;
+    if (code || result->code != KW_ECONFLICT || !pending->session) {
+        kw_api_on_submitted(pending, code, result);
+    } else if (!pending->api->raft_node) {
+        kw_api_on_submitted(pending, KW_ENOTLEADER, NULL);
+    } else {
+        run_write(pending);
+    }
+}
+
 void kw_api_submit(struct kw_api_call *call, struct kw_record *record, kw_api_result_fn *on_result) {
     KW_ASSERT(call->command->kind == KW_API_WRITE && on_result);
     struct kw_api_pending *pending = kw_api_defer(call);
     pending->on_result = on_result;
     kw_api_request_id(record->request_id, call, 0);
-    kw_api_submit_for(pending, record, kw_api_on_submitted);
+    kw_api_submit_for(pending, record, call->reserved ? rerun_on_conflict : kw_api_on_submitted);
 }
 
 void kw_api_submit_for(struct kw_api_pending *pending, const struct kw_record *record, kw_raft_node_done *done) {

@@ -50,6 +50,7 @@ enum {
     KW_API_NO_ID = 8,       /* a write that cannot carry a request ID */
     KW_API_LOCKS = 16,      /* a read that uses the error codes of LOCK */
     KW_API_PARENT = 32,     /* has subcommands, but also runs without one */
+    KW_API_RERUN = 64,      /* a write that runs again if kw_api_submit() meets a version conflict */
 };
 
 /* An entry in the command table. */
@@ -159,9 +160,11 @@ struct kw_api_pending {
     void *data;
     void (*free_data)(void *data);
     void (*on_client_left)(struct kw_api_pending *pending); /* optional; runs if the client disconnects first */
-    /* Reads: the call to run after confirmation. */
+    /* The call to run later: a read after its confirmation, or a write after a conflict. */
     const struct kw_api_command *command;
-    uint64_t user; /* as in struct kw_api_call */
+    uint64_t user; /* as in struct kw_api_call, like the request ID */
+    bool has_id;
+    unsigned char request_id[KW_REQUEST_ID_SIZE];
     bool require_linear;
     bool read_due; /* confirmation finished (see `code`), but the read has not run */
     /* Large replies: a snapshot image, streamed as the client reads. */
@@ -185,8 +188,9 @@ struct kw_api_call {
     bool linear;   /* confirmed by the quorum */
     bool has_id;
     unsigned char request_id[KW_REQUEST_ID_SIZE];
-    struct kw_str *out;             /* the reply */
-    struct kw_api_pending *pending; /* set for a deferred reply or a confirmed read */
+    struct kw_str *out;              /* the reply */
+    struct kw_api_pending *pending;  /* set for a deferred reply or a confirmed read */
+    struct kw_api_pending *reserved; /* KW_API_RERUN: the reply that all runs share; otherwise NULL */
 };
 
 struct kw_api {

@@ -190,6 +190,8 @@ bool kw_api_resolve(const struct kw_api_commands *table, struct kw_api_call *cal
 static void run_command(struct kw_api_call *call, bool require_linear) {
     if (call->command->kind == KW_API_READ) {
         kw_api_call_read(call, require_linear);
+    } else if (call->command->flags & KW_API_RERUN) {
+        kw_api_call_rerunning(call);
     } else {
         call->command->run(call);
     }

@@ -164,7 +164,7 @@ static void handle_detach(struct kw_api_call *call) {
 
 /* clang-format off */
 static const struct kw_api_command commands[] = {
-    {"keyway|attach", -3, KW_API_WRITE, 0, handle_attach, 0, "<text of CLUSTER NODES> [REPLACE]", "Attach an existing Redis Cluster. REPLACE replaces a different cluster that is already attached."},
+    {"keyway|attach", -3, KW_API_WRITE, KW_API_RERUN, handle_attach, 0, "<text of CLUSTER NODES> [REPLACE]", "Attach an existing Redis Cluster. REPLACE replaces a different cluster that is already attached."},
     {"keyway|detach", -2, KW_API_WRITE, 0, handle_detach, 0, "[REPORT]", "Detach the cluster from the metadata service. REPORT returns the nodes whose settings could not be restored."},
 };
 /* clang-format on */

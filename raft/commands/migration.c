@@ -342,12 +342,12 @@ static void handle_control(struct kw_api_call *call) {
 
 /* clang-format off */
 static const struct kw_api_command commands[] = {
-    {"keyway|cancel", 3, KW_API_WRITE, 0, handle_control, CANCEL, "move", "Cancel the slot migration. Partially migrated slots are completed first."},
+    {"keyway|cancel", 3, KW_API_WRITE, KW_API_RERUN, handle_control, CANCEL, "move", "Cancel the slot migration. Partially migrated slots are completed first."},
     {"keyway|pace", 5, KW_API_WRITE, KW_API_NO_ID, handle_pace, 0, "<p99-us> <quiet-us> <waiting-percent>", "Report a proxy's current and baseline p99 latency and its client wait time, so that the leader can throttle a slot migration."},
-    {"keyway|pause", 3, KW_API_WRITE, 0, handle_control, PAUSE, "move", "Pause the slot migration until KEYWAY RESUME."},
-    {"keyway|rebalance", -2, KW_API_WRITE, 0, handle_rebalance, 0, "[WITHOUT <node> ...] [WEIGHT <node> <weight> ...] [LARGE] [DRYRUN]", "Distribute the slots across the shards by weight (default: 1). WITHOUT drains a shard. LARGE includes slots whose migration can block a node. DRYRUN only returns the plan."},
-    {"keyway|reshard", -7, KW_API_WRITE, 0, handle_reshard, 0, "(<number> | SLOTS <ranges>) FROM <node> TO <node> [SLOTS <ranges> FROM <node> TO <node> ...] [LARGE] [DRYRUN]", "Migrate a number of slots, or ranges such as 0-99,200, from one shard to another. DRYRUN only returns the plan."},
-    {"keyway|resume", 3, KW_API_WRITE, 0, handle_control, RESUME, "move", "Resume a paused slot migration."},
+    {"keyway|pause", 3, KW_API_WRITE, KW_API_RERUN, handle_control, PAUSE, "move", "Pause the slot migration until KEYWAY RESUME."},
+    {"keyway|rebalance", -2, KW_API_WRITE, KW_API_RERUN, handle_rebalance, 0, "[WITHOUT <node> ...] [WEIGHT <node> <weight> ...] [LARGE] [DRYRUN]", "Distribute the slots across the shards by weight (default: 1). WITHOUT drains a shard. LARGE includes slots whose migration can block a node. DRYRUN only returns the plan."},
+    {"keyway|reshard", -7, KW_API_WRITE, KW_API_RERUN, handle_reshard, 0, "(<number> | SLOTS <ranges>) FROM <node> TO <node> [SLOTS <ranges> FROM <node> TO <node> ...] [LARGE] [DRYRUN]", "Migrate a number of slots, or ranges such as 0-99,200, from one shard to another. DRYRUN only returns the plan."},
+    {"keyway|resume", 3, KW_API_WRITE, KW_API_RERUN, handle_control, RESUME, "move", "Resume a paused slot migration."},
     {"keyway|together", 4, KW_API_WRITE, KW_API_NO_ID, handle_affinity, 0, "<slot> <anchor>", "Report that two slots are often used together, so that the leader can migrate the first to the anchor's shard."},
 };
 /* clang-format on */

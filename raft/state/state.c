@@ -58,6 +58,11 @@ bool kw_meta_state_has_request(const struct kw_meta_state *state, const unsigned
     return kw_requests_find(&state->requests, request_id, &result);
 }
 
+bool kw_meta_state_has_conflict(const struct kw_meta_state *state, const unsigned char *request_id) {
+    struct kw_meta_result result;
+    return kw_requests_find(&state->requests, request_id, &result) && result.code == KW_ECONFLICT;
+}
+
 uint64_t kw_meta_state_index(const struct kw_meta_state *state) {
     return state->index;
 }

@@ -75,6 +75,8 @@ bool kw_meta_state_is_new(const struct kw_meta_state *state);
 bool kw_meta_state_accepts_restore(const struct kw_meta_state *state);
 /* Returns true if the deduplication cache has a result for this request ID. */
 bool kw_meta_state_has_request(const struct kw_meta_state *state, const unsigned char *request_id);
+/* Returns true if the cached result of the request is KW_ECONFLICT. */
+bool kw_meta_state_has_conflict(const struct kw_meta_state *state, const unsigned char *request_id);
 
 /*
  * A snapshot image of the entire state, as pieces to write in order. The pieces are borrowed until the image is freed.

@@ -637,6 +637,35 @@ class Backups(MetaTest):
                 self.assertGreater(c.ok("KEYWAY", "ATTACH", cluster_text("b", 4), "REPLACE"), restored)
 
 
+@pytest.mark.asan
+class Conflicts(MetaTest):
+    """Commands that take no version never fail with CONFLICT. Those of a pipeline all read the same version."""
+
+    NODES = 1
+
+    def test_attach(self):
+        c, a, b = self.raw(), cluster_text("a", 2), cluster_text("b", 2)
+        first, other, same, replaced = c.pipeline([("KEYWAY", "ATTACH", *args) for args in ([a], [b], [a], [b, "REPLACE"])])
+        self.assertError(other, "ERR another cluster is attached")
+        self.assertNoErrors([first, same, replaced])
+        commands = [("KEYWAY", "ID", "%032x" % n, "ATTACH", b) for n in range(1, 5)]
+        versions = c.pipeline(commands)
+        self.assertNoErrors(versions)
+        self.assertEqual(len(set(versions)), len(commands))
+        self.assertEqual(c.pipeline(commands), versions)  # a resent request is not applied again
+        c.ok("KEYWAY", "DETACH")
+
+    def test_pause_and_resume(self):
+        c = self.raw()
+        c.ok("KEYWAY", "ATTACH", cluster_text("a", 2))
+        c.ok("KEYWAY", "PUT", "operations", "move", "move ready total=1 moved=0 left=0 keys=0 paused=yes %s>%s:7" % tuple(fetch_node_ids(self.meta)))
+        commands = [("KEYWAY", "ID", "%032x" % n, name, "move") for n, name in enumerate(("PAUSE", "RESUME", "PAUSE"), 10)]
+        self.assertEqual(c.pipeline(commands), [b"OK"] * 3)
+        self.assertIn(b" paused=yes", c.ok("KEYWAY", "GET", "operations", "move"))
+        c.ok("KEYWAY", "DELETE", "operations", "move")
+        c.ok("KEYWAY", "DETACH")
+
+
 class Process(MetaTest):
     """The executable: help output, startup errors and exit codes."""
 
