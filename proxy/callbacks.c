@@ -79,6 +79,7 @@ const struct kw_pipeline_client kw_pipeline_client = {
     .tracking_send = kw_tracking_on_send,
     .tracking_reply = kw_tracking_on_reply,
     .blocked_piece = kw_delivery_piece,
+    .reclaim_reply = kw_delivery_reclaim,
     .may_publish = kw_pubsub_may_publish,
     .publishing = kw_publish_query_counts,
     .published = kw_publish_correct_count,

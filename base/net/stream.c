@@ -4,6 +4,7 @@
  */
 #include "base/net/stream.h"
 
+#include <poll.h>
 #include <string.h>
 #include <unistd.h>
 
@@ -60,9 +61,8 @@ void kw_stream_read(struct kw_stream *stream, bool on) {
 }
 
 bool kw_stream_at_eof(const struct kw_stream *stream) {
-    char byte;
-    if (stream->tls) return kw_stream_tls_at_eof(stream->tls);
-    return recv(kw_stream_fd(stream), &byte, 1, MSG_PEEK | MSG_DONTWAIT) == 0;
+    if (poll(&(struct pollfd){.fd = kw_stream_fd(stream), .events = POLLRDHUP}, 1, 0) > 0) return true;
+    return stream->tls && kw_stream_tls_at_eof(stream->tls); /* close_notify can arrive before the FIN */
 }
 
 /* ---- writing ---- */

@@ -64,7 +64,7 @@ int kw_stream_open_to(struct kw_stream *stream, int fd, enum kw_tls_peer peer, c
 /* Describes a stream error, with the TLS reason if there is one. Valid for the current loop iteration. */
 const char *kw_stream_strerror(const struct kw_stream *stream, int err);
 
-/* Returns true if the peer has shut down its sending side and all input has been read. Makes a system call. */
+/* Returns true if the peer has closed its sending side or reset, even if input is unread. Makes a system call. */
 bool kw_stream_at_eof(const struct kw_stream *stream);
 
 /* Starts or stops reading. While stopped, the peer sees backpressure and EOF is not detected. */

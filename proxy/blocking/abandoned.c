@@ -17,6 +17,7 @@
 #include "base/str.h"
 #include "cluster/keyspace/namespace.h"
 #include "cluster/slot.h"
+#include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
@@ -217,10 +218,19 @@ bool kw_abandoned_can_requeue(const struct kw_request *req) {
     return pops_elements(req) && !req->parent;
 }
 
+/* The rest of such a reply cannot be parsed without its start. */
+static bool has_partial_reply(const struct kw_request *req) {
+    return req->reply_type && !req->skip;
+}
+
 bool kw_abandoned_adopt(struct kw_link *link, struct kw_request *req) {
     KW_ASSERT(req->state == KW_REQ_INFLIGHT && req->link == link);
     if (!pops_elements(req) || link->state != KW_LINK_READY || req->parent) return false;
-    kw_outq_clear(&req->reply, link->worker->pool);
+    if (!has_partial_reply(req)) {
+        kw_outq_clear(&req->reply, link->worker->pool);
+    } else if (!req->pipeline || !kw_pipeline_client.reclaim_reply(req)) {
+        return false;
+    }
     req->pipeline = NULL;
     req->flags |= KW_REQF_ABANDONED;
     link->worker->abandoned++;
@@ -233,6 +243,7 @@ bool kw_abandoned_adopt(struct kw_link *link, struct kw_request *req) {
 bool kw_abandoned_replace(struct kw_link *link, struct kw_request *placeholder, const struct kw_request *req) {
     KW_ASSERT(!placeholder->pipeline && !placeholder->frame.chunk);
     if (!pops_elements(req) || req->parent || !req->frame.chunk || req->frame.rest.bytes) return false;
+    if (has_partial_reply(req)) return false;
     placeholder->cmd = req->cmd;
     placeholder->slot = req->slot;
     placeholder->frame = req->frame;

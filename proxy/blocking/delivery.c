@@ -42,6 +42,16 @@ void kw_delivery_piece(struct kw_request *req, struct kw_chunk *chunk, size_t of
     if (kw_outq_add_try(&copy->reply, session->worker->pool, chunk, off, len)) session->tracks_delivery = false;
 }
 
+bool kw_delivery_reclaim(struct kw_request *req) {
+    struct kw_session *session = kw_session_of(req->pipeline);
+    /* A durable reply is copied only once it is complete. */
+    if (req->flags & KW_REQF_DURABLE || !session->tracks_delivery) return !(req->flags & KW_REQF_REPLYING);
+    session->tracks_delivery = false;
+    kw_outq_clear(&req->reply, session->worker->pool);
+    kw_outq_splice(&req->reply, &session->cold->unconfirmed->reply);
+    return true;
+}
+
 /* Returns true if the peer has acknowledged all data. A reset acknowledges nothing. */
 static bool all_acked(int fd) {
     int bytes = 0;

@@ -126,6 +126,8 @@ struct kw_pipeline_client {
     void (*tracking_reply)(struct kw_pipeline *pipeline, const struct kw_request *req);
     /* Called before each piece of a blocking command's reply is sent. `first` marks the start of the reply. */
     void (*blocked_piece)(struct kw_request *req, struct kw_chunk *chunk, size_t off, size_t len, bool first);
+    /* Moves the pieces so far to req->reply. Returns false if some are gone. */
+    bool (*reclaim_reply)(struct kw_request *req);
     /* Returns false if a request with KW_REQF_PUBLISH must wait. */
     bool (*may_publish)(struct kw_worker *worker, const struct kw_request *req);
     /* Called before a request with KW_REQF_PUBLISH is queued, and with its complete reply. See pubsub/publish.h. */

@@ -16,6 +16,7 @@ Environment variables:
 """
 
 import binascii
+import contextlib
 import fcntl
 import functools
 import os
@@ -24,6 +25,7 @@ import re
 import shutil
 import signal
 import socket
+import struct
 import subprocess
 import threading
 import time
@@ -257,6 +259,11 @@ class Client:
 
     def close(self):
         self.sock.close()
+
+    def reset(self):
+        """Closes the connection with a TCP reset."""
+        self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        self.close()
 
     def send(self, data):
         self.sock.sendall(data)
@@ -1092,6 +1099,16 @@ class Proxy:
 
     def alive(self):
         return self.proc.poll() is None
+
+    @contextlib.contextmanager
+    def frozen(self):
+        """Stops the proxy, so that it sees all events of the block in one loop iteration, in their order."""
+        self.proc.send_signal(signal.SIGSTOP)
+        try:
+            wait_until(lambda: processes.thread_states(self.pid) == {"T"}, what="every thread of the proxy to stop")
+            yield
+        finally:
+            self.proc.send_signal(signal.SIGCONT)
 
     def terminate(self):
         self.proc.send_signal(signal.SIGTERM)

@@ -243,10 +243,9 @@ class Moves(MovesTest):
         self.addCleanup(node, "CONFIG", "SET", "maxmemory", 0)
         node("CONFIG", "SET", "maxmemory", 1)
         rejections = node.error_count("OOM")
-        self.proxies[0].proc.send_signal(signal.SIGSTOP)
-        leaver.cmd("BLPOP", key, 0)
-        leaver.close()
-        self.proxies[0].proc.send_signal(signal.SIGCONT)
+        with self.proxies[0].frozen():
+            leaver.cmd("BLPOP", key, 0)
+            leaver.close()
         wait_until(lambda: node.error_count("OOM") > rejections, what="the push to be rejected")
         self.addCleanup(self.proxies[0].proc.send_signal, signal.SIGCONT)
         self.proxies[0].proc.send_signal(signal.SIGSTOP)

@@ -5,7 +5,6 @@ Blocked clients transparently follow a failover or slot migration.
 """
 
 import itertools
-import signal
 import socket
 import time
 
@@ -184,14 +183,11 @@ class Disconnects(Base):
             p.ok("RPUSH", "{gone}%d" % i, "a", "b")
         # Stop the proxy so that it sees the command and the close together. Otherwise it could deliver the element
         # first.
-        self.proxy.proc.send_signal(signal.SIGSTOP)
-        try:
+        with self.proxy.frozen():
             for i in range(60):
                 key = "{gone}%d" % i
                 with self.proxy.client() as c:
                     c.send(encode("BLMPOP", 0, 1, key, "RIGHT", "COUNT", 2) if i % 2 else encode("BLPOP", key, 0))
-        finally:
-            self.proxy.proc.send_signal(signal.SIGCONT)
         wait_until(lambda: parse_info(p("INFO", "clients"))["connected_clients"] == "1", 10, "the clients to disconnect")
         wait_until(lambda: all(p("LRANGE", "{gone}%d" % i, 0, -1) == [b"a", b"b"] for i in range(60)), what="all elements")
 

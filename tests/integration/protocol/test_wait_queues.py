@@ -1,9 +1,9 @@
 """Clients that block on the same keys share backend connections and keep their order. Nodes keep a reserve of connections."""
 
 import hashlib
+import itertools
+import re
 import signal
-import socket
-import struct
 import time
 
 import pytest
@@ -216,8 +216,7 @@ class WithModule(Sharing, Base):
         node.ok("CONFIG", "SET", "busy-reply-threshold", 500)
         script.cmd("EVAL", "while true do end", 0)
         for c in reversed(clients):
-            c.sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-            c.close()
+            c.reset()
         wait_until(lambda: isinstance(node("PING"), ReplyError), what="the node to reject commands")
         node.ok("SCRIPT", "KILL")
         script.read()
@@ -298,22 +297,54 @@ class TopologyChanges(Base):
         self.addCleanup(self.cluster.migrate_slot, harness.slot_of(self.key), source)
         self.assert_served(clients)
 
+    def count_blocked(self, command):
+        clients = b"".join(self.cluster.primary_of(shard)("CLIENT", "LIST") for shard in range(self.PRIMARIES))
+        return len(re.findall(rb"flags=b .* cmd=%s " % command, clients))
+
     def test_a_durable_pop_in_a_numbered_database_is_pushed_back(self):
-        c = self.connect(self.start_proxy({**self.DIRECTIVES, "durable": 1}))
-        for client in (c, self.c):
-            client.ok("SELECT", 3)
-        wait_until(lambda: c("SET", "ready", 1) == b"OK", what="durable writes to work")
-        c.ok("RPUSH", "jobs", "job")
-        for replica in self.cluster.replicas_of(self.cluster.primary_of(0)) + self.cluster.replicas_of(self.cluster.primary_of(1)):
-            self.addCleanup(replica.thaw)
-            replica.freeze()
-        c.cmd("BLPOP", "jobs", 0)
-        wait_until(lambda: self.c("LLEN", "jobs") == 0, what="the pop")
-        c.sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-        c.close()
-        for node in self.cluster.nodes:
-            node.thaw()
-        wait_until(lambda: self.c("LRANGE", "jobs", 0, -1) == [b"job"], what="the element to be pushed back")
+        proxy = self.start_proxy({**self.DIRECTIVES, "durable": 1})
+        replicas = [replica for shard in range(self.PRIMARIES) for replica in self.cluster.replicas_of(self.cluster.primary_of(shard))]
+        self.addCleanup(self.cluster.heal)
+        self.c.ok("SELECT", 3)
+        for confirms_first in (False, True):
+            with self.subTest(confirms_first=confirms_first):
+                c = self.connect(proxy)
+                c.ok("SELECT", 3)
+                wait_until(lambda: isinstance(c("DEL", "jobs"), int), what="durable writes to work")
+                c.ok("RPUSH", "jobs", "job")
+                for replica in replicas:
+                    replica.freeze()
+                c.cmd("BLPOP", "jobs", 0)
+                wait_until(lambda: self.c("LLEN", "jobs") == 0 and self.count_blocked(b"wait"), what="the pop to wait for replicas")
+                with proxy.frozen():
+                    if not confirms_first:
+                        c.reset()
+                    for replica in replicas:
+                        replica.thaw()
+                    wait_until(lambda: not self.count_blocked(b"wait"), what="the replicas to confirm the pop")
+                    if confirms_first:
+                        c.reset()
+                wait_until(lambda: self.c("LRANGE", "jobs", 0, -1) == [b"job"], what="the element to be pushed back")
+
+    def test_a_pop_that_arrives_just_before_the_disconnect_is_pushed_back(self):
+        """The proxy reads the reply first. A large one is still incomplete when the proxy closes the client."""
+        for durable, database in ((0, 0), (0, 3), (1, 0)):
+            proxy = self.start_proxy({**self.DIRECTIVES, "durable": durable})
+            self.c.ok("SELECT", database)
+            for how, size in itertools.product(("reset", "close", "send and close"), (1, 8 << 20)):
+                with self.subTest(durable=durable, database=database, how=how, size=size):
+                    c, elements = self.connect(proxy), [b"first", b"x" * size, b"last"]
+                    c.ok("SELECT", database)
+                    c.cmd("BLMPOP", 0, 1, "jobs", "LEFT", "COUNT", 3)
+                    wait_until(lambda: self.count_blocked(b"blmpop"), what="the client to block")
+                    with proxy.frozen():
+                        self.c.ok("RPUSH", "jobs", *elements)
+                        self.assertEqual(self.c("LLEN", "jobs"), 0)
+                        if how == "send and close":
+                            c.cmd("PING")
+                        c.reset() if how == "reset" else c.close()
+                    wait_until(lambda: self.c("LLEN", "jobs") >= 3, what="the elements to be pushed back")
+                    self.assertTrue(self.c("LPOP", "jobs", 10) == elements)
 
     def test_an_outage_fails_all_clients_in_time(self):
         proxy = self.start_proxy(self.DIRECTIVES)
