@@ -460,6 +460,14 @@ class Faults(Transfer, unittest.TestCase):
         with self.proxy.client() as c:
             wait_until(lambda: "primary=%s," % self.replica.addr in c.ok("INFO", "keyway").decode(), 60, "the proxy to notice")
 
+    def follow_counter(self, *args):
+        """Starts an import that replays the counter's next change. A write during the scan would cause another copy."""
+        self.source("SET", "counter", 1)
+        follower = self.start(*args)
+        wait_until(lambda: self.primary("EXISTS", "counter"), 60, "the scan to copy the counter")
+        self.wait_copied("first")
+        return follower
+
     def test_failover_between_two_runs(self):
         self.source("SET", "counter", 1)
         self.run_cli(0, "--no-follow")
@@ -503,9 +511,7 @@ class Faults(Transfer, unittest.TestCase):
         self.addCleanup(other.stop)
         relay = DelayRelay(self.proxy.port, 0)
         self.addCleanup(relay.listener.close)
-        self.source("SET", "counter", 1)
-        follower = self.start("--proxy", "127.0.0.1:%d" % relay.listener.getsockname()[1])
-        self.wait_copied("first")
+        follower = self.follow_counter("--proxy", "127.0.0.1:%d" % relay.listener.getsockname()[1])
         relay.hold_from(b"INCR")
         self.source("INCR", "counter")
         wait_until(lambda: not relay.is_open.is_set(), 30, "the replayed command")
@@ -519,11 +525,9 @@ class Faults(Transfer, unittest.TestCase):
         self.assert_equal()
 
     def test_no_key_is_copied_while_a_write_that_timed_out_can_run(self):
-        follower = self.start()
-        self.source("SET", "counter", 1)
-        self.wait_copied("first")
+        follower = self.follow_counter()
         with self.proxy.client() as c:
-            c.ok("CONFIG", "SET", "request-timeout", 1000)
+            c.ok("CONFIG", "SET", "request-timeout", 3000)
             self.primary("CLIENT", "PAUSE", 600000, "WRITE")
             dumps = self.source.calls("dump")
             self.source("INCR", "counter")

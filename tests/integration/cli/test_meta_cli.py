@@ -252,6 +252,7 @@ class Create(CliTest):
         self.assertSuccess(self.cli("detach", "--yes"))
         unmanaged = harness.Proxy(None, {"cluster-nodes": addresses[1]})
         self.addCleanup(unmanaged.stop)
+        wait_until(lambda: b"name=keyway-proxy-without-meta-nodes" in nodes[1]("CLIENT", "LIST"), what="the proxy to connect")
         self.assertSuccess(self.cli("attach", addresses[0]), "a proxy without 'meta-nodes' may be running")
         self.assertIsNone(self.meta.leader().keyway("GET", "config", "channels-spread"))
         unmanaged.stop()

@@ -19,7 +19,7 @@ class Base(harness.ProxyTest):
     REPLICAS = 1
     # Long enough that the cluster does not mark a frozen replica as failed.
     NODE_TIMEOUT = 30000
-    TIMEOUT_MS = int(1000 * min(3, harness.TIME_SCALE))
+    TIMEOUT_MS = 3000  # the primary must reply within this time, even on a busy host
     DIRECTIVES = {"workers": 1, "durable": 1, "request-timeout": NEVER_MS}
 
     def tearDown(self):

@@ -47,6 +47,7 @@ class Base(harness.ProxyTest):
         self.c = self.client()
         self.write()
         self.wait_copied(self.replica, WRITES)
+        self.meta.wait_in_sync()  # a replica that has stalled for a second since the attach has left the set
 
     def write(self):
         self.assertNoErrors(self.c.pipeline([("INCR", self.key)] * WRITES))
@@ -171,7 +172,7 @@ class Lease(Base):
 
     def test_a_replaced_primary_resumes_with_an_unheard_epoch(self):
         with self.primary.client() as direct:
-            direct.send(harness.encode("CLUSTER", "BUMPEPOCH") + harness.encode("DEBUG", "SLEEP", 1))
+            direct.send(harness.encode("CLUSTER", "BUMPEPOCH") + harness.encode("DEBUG", "SLEEP", 3))
             wait_until(lambda: "BUMP" in self.primary.log_tail() or "configEpoch set" in self.primary.log_tail(1), 10, "a new epoch")
             self.primary.freeze()
             self.wait_primary(self.replica)
@@ -193,7 +194,7 @@ class Lease(Base):
         self.primary("CLUSTER", "SETSLOT", harness.slot_of(self.key), "MIGRATING", other.id)
         with self.primary.client() as direct:
             bumps = self.primary.log_tail(1000).count("New configEpoch")
-            direct.send(harness.encode("CLUSTER", "BUMPEPOCH") + harness.encode("DEBUG", "SLEEP", 1))
+            direct.send(harness.encode("CLUSTER", "BUMPEPOCH") + harness.encode("DEBUG", "SLEEP", 3))
             wait_until(lambda: self.primary.log_tail(1000).count("New configEpoch") > bumps, 10, "a new epoch")
             self.primary.freeze()
             self.wait_primary(self.replica)
@@ -504,7 +505,7 @@ class FormerPrimary(Base):
 
 
 class InSyncSet(Base):
-    CONFIG = {"appendonly": "yes"}
+    CONFIG = TwoReplicas.CONFIG
 
     def crash_with_stale_replica(self):
         self.remove_from_set()

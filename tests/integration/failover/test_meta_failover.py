@@ -136,11 +136,11 @@ class PrimaryFailure(Base):
         old = self.primary(0)
         old.kill()
         writer.wait_more()
+        self.wait_idle()  # the proxy can find the new primary before the leader has committed the map
         self.assertNotEqual(self.primary(0).port, old.port)
         self.assertLessEqual(len(writer.errors), 1)
         for error in writer.errors:
             self.assertError(error, "INDOUBT")
-        self.wait_idle()
 
     @pytest.mark.timing
     def test_writes_resume_quickly_after_a_crash(self):
@@ -159,6 +159,7 @@ class PrimaryFailure(Base):
         old.start()
         wait_until(lambda: old.info("replication")["role"] == "slave", 20, "the old primary to follow the new one")
         writer.wait_more()
+        self.wait_idle()
         self.assertNotEqual(self.primary(1).port, old.port)
         values = [value for _, value in writer.good]
         self.assertEqual(values, sorted(set(values)), "an acknowledged write was rolled back")
@@ -189,8 +190,9 @@ class PrimaryFailure(Base):
             self.addCleanup(node, "CONFIG", "SET", *node("CONFIG", "GET", "repl-diskless-sync-delay"))
             node("CONFIG", "SET", "repl-diskless-sync-delay", 600)
         with old.client() as c:
-            c.send(harness.encode("SET", self.cluster.key(0, "w"), "x" * 5000) + harness.encode("DEBUG", "SLEEP", 2))
-            wait_until(lambda: leader.keyway("OPS"), 20, "the failover to start")
+            stall = harness.encode("DEBUG", "LOG", "stalling") + harness.encode("DEBUG", "SLEEP", 3)
+            c.send(harness.encode("SET", self.cluster.key(0, "w"), "x" * 5000) + stall)
+            wait_until(lambda: "stalling" in old.log_tail(), 20, "the write to run")
             old.freeze()
             wait_until(lambda: self.primary(0).port != old.port, 20, "the frozen primary to be replaced")
             old.thaw()

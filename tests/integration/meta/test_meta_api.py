@@ -956,6 +956,8 @@ class Attached(MetaTest):
             self.assertEqual(fetch_map(self.meta.leader()), before)
         finally:
             self.cluster.heal()
+        # A primary that times out before its replica is fenced until it responds. The next test must not see that.
+        wait_until(lambda: all(n["reachable"] == 1 for n in self.nodes().values()) and self.keyway("OPS") == [], 20, "no fence")
 
     def test_detach(self):
         c = self.watcher()

@@ -312,10 +312,16 @@ class Forwarding(FollowTest):
         node = self.followed()
         with node.raw() as direct:
             direct.ok("HELLO", c.resp)
-            c.cmd("KEYWAY", *args)
-            c.read()
-            direct.cmd("KEYWAY", *args)
-            direct.read()
+
+            def unchanged():
+                """The leader's own work changes the slot map, the warnings and the state of cross-slot writes."""
+                direct("KEYWAY", *args)
+                before = self.masked(direct.raw)
+                c("KEYWAY", *args)
+                direct("KEYWAY", *args)
+                return self.masked(direct.raw) == before
+
+            wait_until(unchanged, 15, "the service to give the same reply before and after the proxy")
         self.assertEqual(self.masked(c.raw), self.masked(direct.raw), args)
 
     @staticmethod
@@ -430,8 +436,7 @@ class Registration(FollowTest):
             self.assertEqual(found[address]["id"], proxy.info("server")["run_id"])
             self.assertEqual(found[address]["version"], proxy.info("keyway")["keyway_version"])
         # The next heartbeat reports the map version.
-        version = self.map_version()
-        wait_until(lambda: all(entry["map_version"] == version for entry in self.listed().values()), 10, "their versions")
+        wait_until(lambda: {entry["map_version"] for entry in self.listed().values()} == {self.map_version()}, 15, "their versions")
         with one.client() as c:
             self.assertEqual({pairs(entry)["address"] for entry in c.ok("KEYWAY", "PROXIES")}, set(addresses))
         two.terminate()

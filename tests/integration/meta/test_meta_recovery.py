@@ -132,7 +132,7 @@ class Proxies(RecoveryTest):
 
     def test_proxies_fail_closed_until_the_restore(self):
         self.attach()
-        running = self.new_proxy({"request-timeout": 1000})
+        running = self.new_proxy()
         self.require_login(running)
         self.wait_reply(b"OK", running, "ann", "KEYWAY", "CONFIG", "SET", "slowlog-max-len", "77")
         self.wait_reply(b"OK", running, "ann", "KEYWAY", "FAMILY", "SET", "orders", "order:{*}:*")
@@ -153,8 +153,10 @@ class Proxies(RecoveryTest):
         self.assertError(self.run_as(running, None, "GET", "order:1:state"), "NOAUTH")
         self.assertEqual(self.run_as(running, "ann", "GET", "order:1:state"), b"paid")
         self.assertEqual(self.run_as(running, "ann", "CONFIG", "GET", "slowlog-max-len")[1], b"77")
+        self.assertEqual(self.run_as(running, "ann", "CONFIG", "SET", "request-timeout", 1000), b"OK")
         self.assertError(self.run_as(running, "ann", "LOCK", "ACQUIRE", "account", "OWNER", "bob", "PX", LEASE_MS), "NOQUORUM")
         self.assertError(self.run_as(running, "ann", "SET", "lock:a", "bob", "NX", "PX", LEASE_MS), "NOQUORUM")
+        self.assertEqual(self.run_as(running, "ann", "CONFIG", "SET", "request-timeout", 5000), b"OK")
 
         self.restore()
         reissued = self.node("LOCK", "CHECK", "account", "OWNER", "ann")

@@ -18,6 +18,7 @@ import relay as relays
 
 SHIM = harness.bin_path("libnames_shim.so")
 SOURCE = "127.0.0.1"  # the source address of every loopback connection
+PATIENT = {"election-timeout": 3000}  # any election fails these tests, so a busy host must not cause one
 
 
 class ReturnTest(unittest.TestCase):
@@ -46,7 +47,7 @@ class NamedMembersTest(ReturnTest):
 
     def setUp(self):
         self.names = os.path.join(harness.temp_dir("names"), "hosts")
-        self.meta = MetaCluster(3, env=dict(os.environ, LD_PRELOAD=SHIM, NAMES_SHIM_FILE=self.names), start=False)
+        self.meta = MetaCluster(3, PATIENT, env=dict(os.environ, LD_PRELOAD=SHIM, NAMES_SHIM_FILE=self.names), start=False)
         self.addCleanup(self.meta.close)
         peers = " ".join("%d=meta-%d:%d:%d" % (node.id, node.id, node.port, node.raft_port) for node in self.meta.nodes)
         for node in self.meta.nodes:
@@ -129,7 +130,7 @@ class StaleNameWithTls(NamedMembersTest):
 
 class Partition(ReturnTest):
     def setUp(self):
-        self.meta = MetaCluster(3, start=False)
+        self.meta = MetaCluster(3, PATIENT, start=False)
         nodes = self.meta.nodes
         self.relay = relays.Relay({n.id: n.raft_port for n in nodes}, lambda: {n.id: n.pid for n in nodes if n.alive()})
         self.addCleanup(self.relay.close)

@@ -325,11 +325,13 @@ class Failover(SentinelTest):
         other = self.subscriber(a, source)
         data, admin = self.enterContext(b.client()), self.enterContext(b.client())
         data.ok("PING")
+        began = time.monotonic()
         admin.ok("KEYWAY", "DRAIN", "START", "DELAY", 600)
         self.assertMoved(other, b, a.port)
         self.assertEqual([master_port(c) for c in queries], [b.port] * 2)
         self.assertEqual([c("PING") for c in listeners], [[b"pong", b""]] * 2)
-        admin.ok("KEYWAY", "DRAIN", "START", "DELAY", 2)
+        # The delay counts from the first command. The other proxy must poll this one before it ends.
+        admin.ok("KEYWAY", "DRAIN", "START", "DELAY", int(time.monotonic() - began) + 4)
         self.assertEqual(data.read_until_close(20), b"")
         self.assertEqual([master_port(c) for c in queries], [a.port] * 2)
         for c in listeners:

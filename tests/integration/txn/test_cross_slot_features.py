@@ -63,14 +63,19 @@ class CrossSlotFeatures(harness.ReferenceTest):
     def test_invalidations_follow_the_reply_to_the_clients_own_write(self):
         a, b = self.a.encode(), self.b.encode()
         tracker = self.tracking_client("BCAST")
-        for commands, reply in (([("MSET", a, 1, b, 1)], b"OK"), ([("MULTI",), ("INCR", a), ("INCR", b), ("EXEC",)], [2, 2]), ([("DEL", a, b)], 2)):
-            self.assertEqual(tracker.pipeline(commands)[-1], reply)
+
+        def assert_both_invalidated():
             keys = tracker.read()[1]
             # A shard's report uses another connection, so it can reach the proxy after the shard's reply.
             self.assertCountEqual(keys if len(keys) == 2 else keys + tracker.read()[1], [a, b])
+
+        for commands, reply in (([("MSET", a, 1, b, 1)], b"OK"), ([("MULTI",), ("INCR", a), ("INCR", b), ("EXEC",)], [2, 2]), ([("DEL", a, b)], 2)):
+            self.assertEqual(tracker.pipeline(commands)[-1], reply)
+            assert_both_invalidated()
         slow = self.cluster.primary_of(2)
         self.addCleanup(slow, "CLIENT", "UNPAUSE")
         self.c.ok("MSET", a, 1, b, 1)
+        assert_both_invalidated()  # otherwise the next client could get these
         tracker = self.tracking_client("BCAST")
         slow("CLIENT", "PAUSE", 600000, "WRITE")
         tracker.cmd("UNLINK", a, b, self.cluster.key(2))
