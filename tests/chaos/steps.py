@@ -41,11 +41,11 @@ from harness import wait_until
 TAG = "stepped"
 NAMES = [b"{%s}%d" % (TAG.encode(), i) for i in range(20)]  # one batch
 STEPS = """look measure record begin mark confirm accept confirm lock confirm send confirm forget confirm unlock confirm
-           clear record take tell settle record""".split()  # cluster/migration/plan.c
+           clear record take tell settle record finish""".split()  # cluster/migration/plan.c
 FAULTS = ["%s_%s" % pair for pair in itertools.product(("kill", "freeze", "cut"), ("source", "target", "leader"))]
 FAULTS += ["replace_source", "replace_target"]
 ATOMIC_FAULTS = FAULTS + ["stall_source", "stall_target", "cut_link", "lose_target"]
-STEPS_MAX = 40  # while clients use the slot, the number of the leader's steps varies
+STEPS_MAX = 40  # the number of the leader's steps varies, because polls repeat and clients may use the slot
 
 # The phases of an atomic migration: the node that is halted, and the function of each server at which it halts.
 PHASES = {
@@ -337,9 +337,8 @@ def main():
     run_class = AtomicRun if atomic else BusyRun if options.busy else Run
     if options.durable is not None:
         run_class.DURABLE = options.durable
-    last_step = len(STEPS) if run_class is Run else STEPS_MAX
     options.only = options.only or (ATOMIC_FAULTS if atomic else FAULTS)
-    options.steps = options.steps or [*(PHASES if atomic else ()), *range(1, last_step + 1)]
+    options.steps = options.steps or [*(PHASES if atomic else ()), *range(1, STEPS_MAX + 1)]
     if not atomic and (set(options.steps) & set(PHASES) or not set(options.only) <= {*FAULTS, "nothing"}):
         parser.error("this step or fault needs a server with atomic migration")
     faults = [fault for fault in options.only if not (options.no_cuts and fault.startswith("cut"))]
@@ -354,7 +353,7 @@ def main():
         for step in options.steps:
             reached = 0
             for fault in faults:
-                name = "%d, %s" % (step, STEPS[step - 1]) if run_class is Run and step <= last_step else step
+                name = "%d, %s" % (step, STEPS[step - 1]) if run_class is Run and step <= len(STEPS) else step
                 print("%s %s after step %s" % (data.wall_time(), fault, name), flush=True)
                 reached += run.fault_after(step, fault)
                 assert not run.checker.failures, "stopping after %s" % fault
