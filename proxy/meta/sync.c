@@ -1,6 +1,9 @@
 /*
  * Handles the metadata service's pushes: slot maps, fences, migrations, settings, users and key families. The
  * connection status and the shard registry are copied under a lock, because workers read them for INFO.
+ *
+ * The settings and the cross-slot record are first read from any node, so that a proxy can start without a leader.
+ * Later reads are linearizable, so that a lagging node cannot undo a change, but a restore can.
  */
 #include "proxy/meta/sync.h"
 
@@ -36,7 +39,7 @@ enum {
     PUBLISHED_MS = 100,   /* upper bound for a new topology to reach the workers */
 };
 
-static const char service[] = "metadata service";
+static const char service[] = "metadata service", settings[] = "cluster-wide settings";
 
 struct kw_meta_sync {
     struct kw_meta_watch *watch;     /* owned */
@@ -54,7 +57,7 @@ struct kw_meta_sync {
     struct kw_overrides *overrides;  /* owned */
     struct kw_flush *flush;          /* owned */
     bool reading_settings;           /* a read of the cluster-wide settings is in flight */
-    bool reread_settings;            /* they changed during that read */
+    bool settings_stale;             /* they must be read again */
     bool applying_settings;          /* kw_overrides_apply() is running */
     bool settings_loaded;            /* they were applied at least once */
     bool was_connected;              /* this is not the first connection */
@@ -64,6 +67,7 @@ struct kw_meta_sync {
     enum { CROSS_SLOT_UNDECIDED, CROSS_SLOT_DISABLED, CROSS_SLOT_ENABLED } cross_slot; /* the record, as last read */
     bool reading_cross_slot;                                                           /* a read of it is in flight */
     bool cross_slot_stale;                                                             /* it must be read again */
+    bool cross_slot_loaded;                                                            /* it was read at least once */
     void (*on_users)(struct kw_user_store *store);
     void (*on_question)(struct kw_server *server, uint64_t id, struct kw_arg question);
     uv_mutex_t lock;
@@ -145,6 +149,7 @@ static void on_cross_slot(void *ctx, int err, const char *reply, size_t len) {
     sync->cross_slot = reply[1] == '-'                                ? CROSS_SLOT_UNDECIDED
                        : memmem(reply, len, enabled, strlen(enabled)) ? CROSS_SLOT_ENABLED
                                                                       : CROSS_SLOT_DISABLED;
+    sync->cross_slot_loaded = true;
     publish_cross_slot(sync);
     if (sync->cross_slot_stale) read_cross_slot(sync);
 }
@@ -152,7 +157,10 @@ static void on_cross_slot(void *ctx, int err, const char *reply, size_t len) {
 static void read_cross_slot(struct kw_meta_sync *sync) {
     sync->cross_slot_stale = true;
     if (sync->reading_cross_slot || sync->closed) return;
-    if (kw_meta_client_command(sync->client, on_cross_slot, sync, "KEYWAY GET families %s", KW_CROSS_SLOT_KEY)) return;
+    if (kw_meta_client_command(sync->client, on_cross_slot, sync,
+                               sync->cross_slot_loaded ? "KEYWAY LINEAR GET families %s" : "KEYWAY GET families %s",
+                               KW_CROSS_SLOT_KEY))
+        return;
     sync->reading_cross_slot = true;
     sync->cross_slot_stale = false;
 }
@@ -345,26 +353,32 @@ static void on_settings(void *ctx, int err, const char *reply, size_t len) {
     if (!err) err = kw_overrides_apply(sync->overrides, reply, len, &report);
     sync->applying_settings = false;
     if (err) {
-        /* They are requested again after the next connect or the next change. */
-        kw_log(KW_LOG_WARNING,
-               "Cannot read the cluster-wide settings from the metadata service: %s. This proxy keeps its current "
-               "settings.",
-               kw_error_text(err));
+        sync->settings_stale = true; /* retried with the next heartbeat */
+        if (kw_meta_sync_has_leader(sync)) {
+            kw_warning_ongoing(settings, LEADERLESS_MS,
+                               "Cannot read them from the metadata leader. This proxy keeps its current settings. Make "
+                               "sure that it can reach every metadata node.");
+        }
     } else {
+        (void)kw_warning_clear(settings);
         sync->settings_loaded = true;
         sync->on_settings(sync->settings_ctx);
         kw_meta_watch_report(sync->watch, report.data);
         register_prefix(sync);
+        if (sync->settings_stale) read_settings(sync);
     }
     kw_str_deinit(&report);
-    if (sync->reread_settings) read_settings(sync);
 }
 
 static void read_settings(struct kw_meta_sync *sync) {
-    sync->reread_settings = sync->reading_settings;
+    sync->settings_stale = true;
     if (sync->reading_settings) return;
-    sync->reading_settings =
-        kw_meta_client_command(sync->client, on_settings, sync, "KEYWAY SCAN config 0 COUNT 1000") == 0;
+    if (kw_meta_client_command(sync->client, on_settings, sync,
+                               sync->settings_loaded ? "KEYWAY LINEAR SCAN config 0 COUNT 1000"
+                                                     : "KEYWAY SCAN config 0 COUNT 1000"))
+        return;
+    sync->reading_settings = true;
+    sync->settings_stale = false;
 }
 
 /* ---- connection ---- */
@@ -398,6 +412,7 @@ static void on_status(void *ctx, const struct kw_meta_client_status *status) {
     uv_mutex_unlock(&sync->lock);
     if (found_empty) sync->on_users(sync->server->user_store); /* before kw_families_unreachable() admits clients */
     if (status->up) kw_meta_sync_record_durable(sync);
+    if (status->up && sync->settings_stale) read_settings(sync);
     if (status->up && sync->cross_slot_stale) read_cross_slot(sync);
     if (status->up && sync->shard_registry_stale) read_shard_registry(sync);
 }

@@ -59,9 +59,10 @@ static void poll_workers(struct kw_flush *flush) {
 
 void kw_flush_apply(struct kw_flush *flush, uint64_t version) {
     /* The first version is only a baseline: that flush happened before this process connected. */
-    if (flush->has_version && version != flush->version) kw_scripts_clear(flush->server->scripts);
+    if (flush->has_version && version > flush->version) kw_scripts_clear(flush->server->scripts);
     flush->has_version = true;
-    flush->version = version;
+    /* A lagging node pushes an older version. New ones always increase, even after a restore (raft/state/state.c). */
+    if (version > flush->version) flush->version = version;
     poll_workers(flush);
 }
 

@@ -143,6 +143,8 @@ class Proxies(RecoveryTest):
         self.wait_reply(token, running, "ann", "LOCK", "CHECK", "account", "OWNER", "ann")
         self.back_up()
         self.assertEqual(self.run_as(running, "ann", "ACL", "SETUSER", "late", "on", ">pw", "+ping"), b"OK")
+        self.wait_reply(b"OK", running, "ann", "KEYWAY", "CONFIG", "SET", "slowlog-max-len", "78")
+        self.wait_reply([b"slowlog-max-len", b"78"], running, "ann", "CONFIG", "GET", "slowlog-max-len")
 
         self.lose_metadata()
         started = [self.new_proxy(seeds=seeds, wait=False) for seeds in (True, False)]
@@ -152,7 +154,7 @@ class Proxies(RecoveryTest):
         wait_until(lambda: REJECTED in running.log(), 30, "the running proxy to reject the service")
         self.assertError(self.run_as(running, None, "GET", "order:1:state"), "NOAUTH")
         self.assertEqual(self.run_as(running, "ann", "GET", "order:1:state"), b"paid")
-        self.assertEqual(self.run_as(running, "ann", "CONFIG", "GET", "slowlog-max-len")[1], b"77")
+        self.assertEqual(self.run_as(running, "ann", "CONFIG", "GET", "slowlog-max-len")[1], b"78")
         self.assertEqual(self.run_as(running, "ann", "CONFIG", "SET", "request-timeout", 1000), b"OK")
         self.assertError(self.run_as(running, "ann", "LOCK", "ACQUIRE", "account", "OWNER", "bob", "PX", LEASE_MS), "NOQUORUM")
         self.assertError(self.run_as(running, "ann", "SET", "lock:a", "bob", "NX", "PX", LEASE_MS), "NOQUORUM")

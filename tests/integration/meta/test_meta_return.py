@@ -1,5 +1,5 @@
 """A follower that returns does not disturb the leader, and its peers reach it even if its DNS name is out of date.
-tests/tools/names_shim.c stands in for DNS.
+tests/tools/names_shim.c stands in for DNS. A follower that lags does not take a proxy back to older settings.
 """
 
 import os
@@ -147,6 +147,44 @@ class Partition(ReturnTest):
         self.let_follower_campaign()
         self.relay.cut()
         self.assert_rejoins_without_election()
+
+    def test_lagging_follower_undoes_nothing_on_a_proxy(self):
+        cluster = harness.Cluster(1)
+        self.addCleanup(cluster.stop)
+        self.meta.attach(cluster)
+        others = [node for node in self.meta.nodes if node is not self.follower]
+        proxy = harness.Proxy(cluster, {"meta-nodes": self.meta.addresses(), "meta-secret": self.meta.secret, "workers": 1})
+        self.addCleanup(proxy.stop)
+        c = proxy.client()
+        self.addCleanup(c.close)
+
+        def state():
+            return c.ok("CONFIG", "GET", "durable")[1], proxy.info()["meta_cross_slot_writes"]
+
+        def change(*command):
+            wait_until(lambda: not isinstance(c(*command), harness.ReplyError), 30, "%r to succeed" % (command,))
+
+        wait_until(lambda: state() == (b"0", "enabled"), 30, "cross-slot writes to be enabled")
+        self.meta.wait_caught_up()
+        self.relay.isolate(self.follower.id)
+        change("SCRIPT", "FLUSH")
+        change("KEYWAY", "CONFIG", "SET", "durable", 1)
+        change("KEYWAY", "CONFIG", "SET", "cross-slot", "no")
+        wait_until(lambda: state() == (b"1", "disabled"), 30, "the settings to be applied")
+        sha = c.ok("SCRIPT", "LOAD", "return 1")
+        cluster.nodes[0]("SCRIPT", "FLUSH")  # now only the proxy can provide it
+        for node in others:
+            node.kill()
+        wait_until(lambda: "meta_link:up\r\nmeta_node:" + self.follower.addr in c.ok("INFO", "everything").decode(), 30, "the follower")
+        for _ in range(2):  # the first reply follows the pushes, and the second one the reads that they cause
+            change("KEYWAY", "STATUS")
+        self.assertEqual((*state(), c("SCRIPT", "EXISTS", sha)), (b"1", "disabled", [1]))
+
+        self.relay.cut()
+        for node in others:
+            node.start()
+        change("KEYWAY", "CONFIG", "DEL", "durable", "cross-slot")
+        wait_until(lambda: state() == (b"0", "enabled"), 30, "the settings to be removed")
 
     def test_connections_to_a_healthy_leader_are_reset(self):
         """To the follower, this looks like a crash of the leader."""
