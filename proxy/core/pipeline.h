@@ -92,6 +92,8 @@ struct kw_pipeline {
     bool hold : 1;            /* a request runs alone on a private link: later ones wait */
     bool blocked : 1;         /* it waits for keys of several slots: see blocking/blocking_wait.h */
     bool wait_idle : 1;       /* the next command waits for all earlier replies */
+    bool lacks_shards : 1;    /* the current command has not run, because no shard is known: see kw_broadcast() */
+    bool awaited_shards : 1;  /* it has already waited for one */
     bool resp3 : 1;           /* the client speaks RESP3 */
     bool reply_off : 1;       /* CLIENT REPLY OFF */
     bool reply_skip : 1;      /* CLIENT REPLY SKIP applies to the current command */

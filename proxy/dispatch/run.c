@@ -441,14 +441,14 @@ static KW_NOINLINE bool run_named(struct kw_call *call) {
         if (cmd->traits & KW_TRAIT_EXEC && kw_transaction_has_non_atomic(session))
             return kw_transaction_exec_in_steps(session, cmd);
         kw_command_run(call);
-        break;
+        return !kw_command_awaits_shards(session);
     case KW_PLAN_SHARDS:
         if (must_wait(session, cmd, plan.kind)) return false;
         const struct kw_request *previous = session->pipeline.queue_tail;
         run_on_all_shards(session, cmd, argc);
         kw_slowlog_attach_call(&session->pipeline, previous, worker->argv, argc);
         (void)must_wait(session, cmd, plan.kind); /* the next command must not overtake it either */
-        break;
+        return !kw_command_awaits_shards(session);
     case KW_PLAN_ERROR: return run_unplannable(call, &plan);
     }
     return true;

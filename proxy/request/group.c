@@ -248,6 +248,11 @@ static void send_round(struct kw_request *parent, uint32_t count, const char *fr
 void kw_broadcast(struct kw_pipeline *pipeline, const struct kw_command *cmd, const char *frame, size_t len,
                   const struct kw_broadcast_options *options) {
     uint32_t count = count_targets(pipeline->worker, options);
+    if (count == 0 && pipeline->worker->routes.home_slot < 0 && !pipeline->awaited_shards && !options->wait_us) {
+        if (options->free_context) options->free_context(options->context);
+        pipeline->lacks_shards = true;
+        return;
+    }
     struct kw_request *parent = parent_new(pipeline, cmd, count ? count : 1, 0);
     parent->replicas = options->replicas;
     parent->group->merge = options->merge;

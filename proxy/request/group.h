@@ -55,7 +55,11 @@ struct kw_broadcast_options {
     uint32_t (*prepend)(const struct kw_node *node, const void *context, struct kw_str *out);
 };
 
-/* Sends `frame` (RESP) to the selected nodes. The client gets an error if there is no topology yet. */
+/*
+ * Sends `frame` (RESP) to the selected nodes. While no shard is known, it only frees the context and sets
+ * pipeline->lacks_shards, and the client's command runs again after a wait. It fails instead if the command has already
+ * waited, or if options->wait_us is set.
+ */
 void kw_broadcast(struct kw_pipeline *pipeline, const struct kw_command *cmd, const char *frame, size_t len,
                   const struct kw_broadcast_options *options);
 

@@ -393,6 +393,8 @@ static bool awaits_functions(struct kw_call *call, const struct kw_script_plan *
     is_known = is_known && registry->functions_us > worker->server->functions_changed_us + CHANGING_US;
     if (!max_age_us || (is_known && is_fresh)) return false;
     if (kw_command_awaits_earlier(session)) return true; /* FUNCTION LOAD may be in flight */
+    session->pipeline.lacks_shards = worker->routes.home_slot < 0 && !session->pipeline.awaited_shards;
+    if (kw_command_awaits_shards(session)) return true;
     struct kw_script_query *query = is_known ? find_query(worker, QUERY_FUNCTIONS, "") : NULL;
     if (!query || (pause && query->pause != pause)) query = list_functions(worker, name);
     return query && wait_for(session, query) == KW_SCRIPT_WAITING;

@@ -2,12 +2,14 @@
 #include "proxy/session/call.h"
 
 #include <ctype.h>
+#include <string.h>
 
 #include "base/resp/command.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/group.h"
+#include "proxy/request/send.h"
 
 void kw_command_send_reply(struct kw_session *session, const struct kw_str *reply) {
     struct kw_worker *worker = session->worker;
@@ -30,6 +32,31 @@ void kw_command_send_reply(struct kw_session *session, const struct kw_str *repl
 bool kw_command_awaits_earlier(struct kw_session *session) {
     if (session->pipeline.queue_head) session->pipeline.wait_idle = true;
     return session->pipeline.queue_head != NULL;
+}
+
+void kw_command_send_silent(struct kw_session *session, int slot, const char *name, const struct kw_str *args,
+                            size_t count) {
+    struct kw_str frame = {0};
+    kw_resp_command_start(&frame, count, "%s", name);
+    if (count) kw_str_append(&frame, args->data, args->len);
+    struct kw_request *req = kw_request_new(session->worker);
+    req->cmd = kw_command_lookup(name, strlen(name));
+    req->slot = (int16_t)slot;
+    req->start_us = kw_worker_now_us(session->worker);
+    req->flags |= KW_REQF_SILENT;
+    kw_request_enqueue(&session->pipeline, req);
+    kw_dispatch_new(&session->pipeline, req, frame.data, frame.len);
+    kw_str_deinit(&frame);
+}
+
+bool kw_command_awaits_shards(struct kw_session *session) {
+    struct kw_pipeline *pipeline = &session->pipeline;
+    pipeline->awaited_shards = pipeline->lacks_shards;
+    if (!pipeline->lacks_shards) return false;
+    pipeline->lacks_shards = false;
+    kw_command_send_silent(session, -1, "PING", NULL, 0);
+    (void)kw_command_awaits_earlier(session);
+    return true;
 }
 
 void kw_command_broadcast(struct kw_command_call *call, const struct kw_broadcast_options *options, const char *format,

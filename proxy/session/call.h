@@ -53,6 +53,16 @@ void kw_command_send_reply(struct kw_session *session, const struct kw_str *repl
 /* Returns true if earlier commands are outstanding. The current one is then retried after they complete. */
 bool kw_command_awaits_earlier(struct kw_session *session);
 
+/* Sends a command on behalf of the client, and discards the reply. `args` are in RESP. `slot` may be -1 for any. */
+void kw_command_send_silent(struct kw_session *session, int slot, const char *name, const struct kw_str *args,
+                            size_t count);
+
+/*
+ * Returns true if the current command has set pipeline->lacks_shards. It is then retried after a PING, which is parked
+ * until a shard is known or request-timeout expires. Admission cannot decide that, because it depends on the arguments.
+ */
+bool kw_command_awaits_shards(struct kw_session *session);
+
 /* Sends a command to the nodes that `options` selects, on behalf of `call`. See base/resp/command.h for the format. */
 void kw_command_broadcast(struct kw_command_call *call, const struct kw_broadcast_options *options, const char *format,
                           ...) KW_PRINTF(3, 4);

@@ -61,22 +61,6 @@ bool kw_cross_slot_accepts(const struct kw_session *session, const struct kw_com
     return false;
 }
 
-/* Sends a command on behalf of the client, and discards the reply. `args` are in RESP. */
-static void send_silent(struct kw_session *session, int slot, const char *name, const struct kw_str *args,
-                        size_t count) {
-    struct kw_str frame = {0};
-    kw_resp_command_start(&frame, count, "%s", name);
-    if (count) kw_str_append(&frame, args->data, args->len);
-    struct kw_request *req = kw_request_new(session->worker);
-    req->cmd = kw_command_lookup(name, strlen(name));
-    req->slot = (int16_t)slot;
-    req->start_us = kw_worker_now_us(session->worker);
-    req->flags |= KW_REQF_SILENT;
-    kw_request_enqueue(&session->pipeline, req);
-    kw_dispatch_new(&session->pipeline, req, frame.data, frame.len);
-    kw_str_deinit(&frame);
-}
-
 /* ---- Scripts */
 
 /* The first connection to a node looks for the module. */
@@ -85,7 +69,7 @@ bool kw_cross_slot_awaits_probe(struct kw_session *session) {
     bool is_known = worker->links.module != KW_MODULE_UNKNOWN || worker->server->may_lock;
     if (is_known || session->has_probed || !kw_cross_slot_is_on(session)) return false;
     session->has_probed = true;
-    send_silent(session, -1, "PING", NULL, 0);
+    kw_command_send_silent(session, -1, "PING", NULL, 0);
     return session->pipeline.wait_idle = session->pipeline.queue_head != NULL;
 }
 
@@ -388,7 +372,7 @@ void kw_cross_slot_await_watched(struct kw_session *session, const struct kw_str
         kw_str_resp_bulk(&unused, key.data, key.len);
         count++;
     }
-    if (count > 0) send_silent(session, kw_watch_slot(&session->pipeline), "EXISTS", &unused, count);
+    if (count > 0) kw_command_send_silent(session, kw_watch_slot(&session->pipeline), "EXISTS", &unused, count);
     kw_str_deinit(&unused);
     kw_txn_program_deinit(&used);
 }

@@ -309,6 +309,47 @@ class Shutdown(harness.ProxyTest):
             proxy.stop()
 
 
+class NoSlotMapYet(harness.ProxyTest):
+    PRIMARIES = 2
+    NODE_TIMEOUT = 600000  # a frozen node must not be marked as failed
+
+    def test_every_kind_of_command_waits_for_the_slot_map(self):
+        """The proxy accepts clients after 500 ms, although its only seed has not responded."""
+        seed, keys = self.cluster.nodes[0], [self.cluster.key(shard, "early") for shard in range(2)]
+        seed("FUNCTION", "LOAD", "REPLACE", "#!lua name=early\nredis.register_function('early', function() return 1 end)")
+        self.addCleanup(seed, "FUNCTION", "DELETE", "early")
+        lines = ["DBSIZE", "KEYS early", "SCAN 0", "RANDOMKEY", "SCRIPT LOAD return(1)", "SCRIPT EXISTS x", "PUBSUB NUMPAT",
+                 "PUBSUB NUMSUB a", "PUBSUB CHANNELS", "ROLE", "WAIT 0 0", "MEMORY STATS", "COMMAND COUNT", "KEYWAY DATABASES",
+                 "CONFIG SET maxmemory 0", "SELECT 1; FLUSHDB", "MULTI; DBSIZE; EXEC", "PUBLISH b m", "SUBSCRIBE c", "EVAL return(1) 0",
+                 "FCALL early 1 " + keys[0], "SUNION %s %s" % tuple(keys), "MOVE %s 1" % keys[0], "CLIENT REPLY SKIP; DBSIZE; ECHO x"]
+        seed.freeze()
+        try:
+            proxy = self.start_proxy({"request-timeout": 600000, "workers": 1, "cross-slot": "yes"}, nodes=[seed.addr])
+            clients = {line: proxy.client() for line in lines}
+            for line, c in clients.items():
+                self.addCleanup(c.close)
+                c.send(b"".join(harness.encode(*command.split()) for command in line.split(";") + ["PING end"]))
+            with proxy.client() as c:
+                harness.wait_until(lambda: c.ok("CLIENT", "LIST").count(b"cmd=NULL") == 0, what="the commands to arrive")
+                self.assertNoErrors(c.pipeline([("PING",), ("INFO",), ("CONFIG", "SET", "maxclients", 500)]))
+        finally:
+            seed.thaw()
+        replies = {line: list(iter(c.read, [b"pong", b"end"] if "SUBSCRIBE" in line else b"end")) for line, c in clients.items()}
+        self.assertFalse({line: got for line, got in replies.items() if not got or "ReplyError" in repr(got)})
+        self.assertEqual(replies["PUBSUB NUMSUB a"], [[b"a", 0]])
+        self.assertEqual(replies["CLIENT REPLY SKIP; DBSIZE; ECHO x"], [b"x"])
+
+    def test_each_broadcast_waits_until_request_timeout(self):
+        proxy = self.start_proxy({"request-timeout": 300}, nodes=["%s:%d" % (harness.HOST, harness.free_port())])
+        with proxy.client() as c:
+            for command in (("DBSIZE",), ("PUBSUB", "NUMPAT")):
+                start = time.monotonic()
+                self.assertError(c(*command), "CLUSTERDOWN")
+                self.assertGreater(time.monotonic() - start, 0.25)
+            for reply in c.pipeline([("DBSIZE",)] * 500):  # they do not wait in turn
+                self.assertError(reply, "CLUSTERDOWN")
+
+
 class EarlyStart(harness.ProxyTest):
     """The proxy starts while every node is down."""
 
