@@ -3,7 +3,7 @@
  * logins in a row, and then one per KW_THROTTLE_INTERVAL_MS. HTTP clients can open a new connection for each guess and
  * need not wait for the response, so delaying the response would not slow them down.
  *
- * No I/O. Times are monotonic milliseconds. A zeroed struct is an empty throttle.
+ * No I/O. Times are monotonic milliseconds. A zeroed struct is an empty throttle. Implemented in site.c.
  */
 #ifndef KW_BASE_STATUS_THROTTLE_H
 #define KW_BASE_STATUS_THROTTLE_H

@@ -1,4 +1,7 @@
-/* Enforces order per client and slot. A generation stamp per slot keeps a pass linear, with no allocation. */
+/*
+ * Enforces order per client and slot. A PUBLISH also waits for the client's earlier writes to any slot. A generation
+ * stamp per slot keeps a pass linear, with no allocation.
+ */
 #include "proxy/request/order.h"
 
 #include <string.h>

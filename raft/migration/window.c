@@ -1,6 +1,7 @@
 /*
- * MEASURE: selects the slots of the next window. Slots are measured in chunks, because measuring blocks the node. A
- * larger window needs fewer records, but clients are redirected for migrated keys until it completes.
+ * MEASURE: selects the slots of the next window, and skips those whose migration would block a node for too long. Slots
+ * are measured in chunks, because measuring blocks the node. A larger window needs fewer records, but clients are
+ * redirected for migrated keys until it completes.
  */
 #include <hiredis/hiredis.h>
 #include <stdio.h>
