@@ -33,7 +33,14 @@ def write_file(name, text, mode=0o600):
     return directory, path
 
 
-class ThroughProxy(AttachedTest):
+class StableCluster(AttachedTest):
+    """A busy host must not cause a failover."""
+
+    meta_directives = {"down-after": 60000}
+    shards = {**AttachedTest.shards, "node_timeout": 15000}
+
+
+class ThroughProxy(StableCluster):
     @classmethod
     def setUpClass(cls):
         super().setUpClass()
@@ -192,7 +199,7 @@ class WithoutService(CliTest):
         self.assertExit(result, DEGRADED, "Cannot get the status from the metadata service", self.cluster.nodes[0].addr)
 
 
-class DuringAnOutage(AttachedTest):
+class DuringAnOutage(StableCluster):
     def test_inspection_commands_use_the_proxy_and_keep_the_shard_ids(self):
         proxy = harness.Proxy(None, {"meta-nodes": self.meta.addresses(), "meta-secret": meta_harness.SECRET})
         self.addCleanup(proxy.stop)

@@ -379,7 +379,7 @@ class Tools(AttachedTest):
             self.assertIn(self.cluster.tag(0), fullest["key"])
             self.assertRegex(self.cli("slots").stdout, r"(?m)^1 +%s +8192 +50.0%% +100 +98.0%% .* 0-8191$" % re.escape(self.first.addr))
 
-            self.second.client().ok("WAIT", 1, 5000)
+            wait_until(lambda: harness.replicas_online(self.cluster.nodes) == 2, 30, "the replicas, which bigkeys scans")
             big = json.loads(self.cli("bigkeys", "--top", 1, "--share", 100, "--json").stdout)
             self.assertEqual((big["keys"], big["seen"], len(big["first"])), (102, 102, 1))
             first = big["first"][0]

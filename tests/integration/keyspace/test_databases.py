@@ -157,6 +157,7 @@ class Databases(harness.ProxyTest):
 
     def test_fewer_databases(self):
         c = self.start_proxy({"databases": 1}).client()
+        harness.wait_until(lambda: all(node("FUNCTION", "LIST") for node in self.cluster.nodes), 10, "all shards to store the settings")
         self.addCleanup(c.ok, "FUNCTION", "DELETE", "keyway_names")
         self.assertError(c("SELECT", 1), "ERR DB index is out of range")
         self.assertEqual(c("SET", "{db3q}a", 1), b"OK")

@@ -342,14 +342,16 @@ class Live(harness.ProxyTest):
     def test_stats(self):
         c = self.c
         c.ok("KEYWAY", "FAMILY", "SET", "b", "board:{*}:*", "tag", "warn", "member-max", 20, "script-budget", 20)
+        c.ok("KEYWAY", "FAMILY", "SET", "p", "patient:{*}:*", "tag", "warn", "script-budget", 20000)
         c.ok("ZADD", "board:{1}:top", "NX", "CH", 1, "x" * 20, 2, "y" * 21)
         c.ok("ZADD", "board:1:top", 1, "nx")
         c.ok("ZINCRBY", "board:1:top", 1, "z" * 99)
-        c.ok("EVAL", "return 1", 1, "board:{1}:top")
-        c.ok("EVAL", harness.LUA_BUSY + "busy(0.03) return 1", 1, "board:{1}:top")
+        for key in ("patient:{1}:top", "board:{1}:top"):  # on a busy host, any script can exceed the smaller budget
+            c.ok("EVAL", harness.LUA_BUSY + "busy(0.03) return 1", 1, key)
+        self.assertEqual([self.stats("p")[n] for n in ("calls", "slow_scripts")], [1, 0])
         self.assertEqual(c("ZCARD", "board:1:top"), 2)
         stats = self.stats("b")
-        self.assertEqual([stats[n] for n in ("calls", "untagged", "long_members", "slow_scripts")], [6, 3, 2, 1])
+        self.assertEqual([stats[n] for n in ("calls", "untagged", "long_members", "slow_scripts")], [5, 3, 2, 1])
         self.assertEqual((stats["untagged_example"], stats["long_members_example"]), ("board:1:top", "z" * 79))
         self.assertEqual(len(stats["slow_scripts_example"]), 40)
         self.assertError(c("KEYWAY", "FAMILY", "STATS", "x"), "ERR No such family")
@@ -362,8 +364,9 @@ class Live(harness.ProxyTest):
             other.ok("SET", "board:{2}:a", 1)
             other.ok("SET", "board:1:a", 1)
             c.ok("SET", "board:{1}:a", 1)
-            harness.wait_until(lambda: self.stats("b")["calls"] == 3, 10, "the other proxy's counts")
-            self.assertEqual((self.stats("b")["untagged"], self.stats("b")["untagged_example"]), (1, "board:1:a"))
+            # A reply has only the local counts if the leader is slow.
+            stats = harness.wait_until(lambda: (row := self.stats("b"))["calls"] == 3 and row, 10, "the other proxy's counts")
+            self.assertEqual((stats["untagged"], stats["untagged_example"]), (1, "board:1:a"))
             harness.wait_until(lambda: dict(zip(*[iter(other("KEYWAY", "FAMILY", "STATS", "b")[0])] * 2))[b"calls"] == 3, 10, "the total on the other proxy")
 
     def test_durable(self):

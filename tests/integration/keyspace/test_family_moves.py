@@ -776,6 +776,7 @@ class Crashes(MovesTest):
     def crash_during(self, phase, crash):
         """The change may fail before it is decided. Either way, every key keeps its value, under one name."""
         self.fill(self.KEYS)
+        self.wait_for_replicas()  # a crash would lose the keys that are not replicated yet
         if phase == "move":
             change = self.start_stalled_change(*SET)
             self.allow_moves()

@@ -250,7 +250,7 @@ class Library(harness.ProxyTest):
             while any(client.ok("XLEN", queue.split()[0]) for queue in queues):
                 queue = rng.choice(queues)
                 for job_id, this_try, job in self.call("kw_job_claim", queue, 5, 60, tries, client=client):
-                    fate = rng.random()
+                    fate = 1 if job == b"job-0" else rng.random()  # at least one job is dead-lettered
                     if fate < 0.7 and self.call("kw_job_ack", queue.rsplit(" ", 1)[0], job_id, this_try, client=client):
                         done.append(job)
                     elif fate < 0.85:

@@ -27,7 +27,7 @@ class TwoProxies(harness.ProxyTest):
     def setUpClass(cls):
         cls.cluster = harness.Cluster(cls.PRIMARIES, cls.REPLICAS, GOSSIP_MS)
         cls.addClassCleanup(cls.cluster.stop)
-        cls.meta = MetaCluster(1)
+        cls.meta = MetaCluster(1, {"down-after": 60000})  # a busy host must not cause a failover
         cls.addClassCleanup(cls.meta.close)
         cls.meta.attach(cls.cluster)
         cls.proxy = cls.new_proxy()
@@ -110,6 +110,7 @@ class Registry(TwoProxies):
         first = self.client()
         digest = first.ok("SCRIPT", "LOAD", "return 'survived'").decode()
         self.assertEqual(self.run_on_each_shard(self.connect(), digest), [b"survived"] * 2)
+        self.meta.wait_in_sync()
         old = self.cluster.primary_of(0)
         old.kill()
         # The proxy may not have noticed the failure yet, so a script that can write would be in doubt.
@@ -229,6 +230,7 @@ class ServiceOutage(TwoProxies):
         """The nodes have the script, but it would fail at its second key, after it has written the first."""
         first, second, keys = self.client(), self.connect(), (self.cluster.key(0, "unfetched"), self.cluster.key(1, "unfetched"))
         digest = first.ok("SCRIPT", "LOAD", "redis.call('INCR', KEYS[1]) return redis.call('INCR', ARGV[1])")
+        second.ok("MGET", *keys)  # a proxy that starts slowly replies to PING before it has the slot map
         self.meta.nodes[0].kill()
         self.assertError(second("EVALSHA", digest, 1, *keys), "NOSCRIPT")
         self.assertEqual(second("MGET", *keys), [None, None])
