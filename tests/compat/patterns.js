@@ -226,6 +226,8 @@ for (const { name, connect } of drivers) {
       const done = [];
       const workers = (await connections(connect, 4)).map(async (own, w) => {
         for (let handled = 0; ; handled++) {
+          // Leave enough jobs for the workers that die, which may be slow to start.
+          if (handled === 40) await Promise.all(workers.slice(0, 2));
           const job = await own(move, queue, processing, ...direction, 20);
           if (job.startsWith('stop')) return own('LREM', processing, 1, job);
           // Two of the four workers die while holding a job.

@@ -267,12 +267,16 @@ class SubscriberConnection(Subscribers):
 
     def test_subscriber_health_checks(self):
         ps = self.subscriber("ps:health", r=self.connect(health_check_interval=1))
+
+        def next_kind():
+            # After a second, redis-py sends its own health check, and get_message() returns None for that reply.
+            return support.wait_until(lambda: ps.get_message(timeout=1), "a message")["type"]
+
         ps.check_health()
         ps.ping()
+        self.assertEqual(next_kind(), "pong")  # a message from another connection could overtake it
         self.assertEqual(self.r.publish("ps:health", "m"), 1)
-        # After a second, redis-py sends its own health check, and get_message() returns None for that reply.
-        kinds = [support.wait_until(lambda: ps.get_message(timeout=1), "a message")["type"] for _ in range(2)]
-        self.assertEqual(kinds, ["pong", "message"])
+        self.assertEqual(next_kind(), "message")
 
     def test_sharded_channels(self):
         c = redis.Connection(support.HOST, support.PORT, socket_timeout=20, decode_responses=True)

@@ -147,8 +147,7 @@ test('500 messages in one room arrive once and in order at 12 clients of 3 serve
   const hubs = await Promise.all(range(3).map(async () => serve(await adapter())));
   const clients = await Promise.all(range(12).map((i) => join(hubs[i % 3], 'room')));
   await until(async () => {
-    hubs[0].to('room').emit('probe');
-    hubs[1].to('room').emit('probe');
+    hubs[0].to('room').emit('probe'); // a server's own probe would reach its clients without a subscription
     return clients.every(({ box }) => box.calls.some(([event]) => event === 'probe'));
   }, 'the room to be known');
   for (const n of range(500)) hubs[0].to('room').emit('n', n);

@@ -259,9 +259,10 @@ class Tls(harness.ProxyTest):
     def test_handshake_deadline(self):
         before = self.tls()
         self.configure("tls-handshake-timeout", 100)
-        with Client(self.port) as c:
+        with self.proxy.frozen():  # a client that has sent nothing by the deadline is not logged
+            c = self.enterContext(Client(self.port))
             c.send(b"\x16\x03\x01")
-            self.assertEqual(c.read_until_close(), b"")
+        self.assertEqual(c.read_until_close(), b"")
         self.wait_for_log("handshake timed out")
         self.assertEqual(before("PING"), b"PONG")
 
@@ -305,8 +306,7 @@ class Tls(harness.ProxyTest):
         storm = [Client(port) for _ in range(count + 2)]
         bystander, context = proxy.client(), ANN.context()
         wait_until(lambda: bystander.ok("CLIENT", "LIST").count(b"\n") == count + 3)
-        proxy.proc.send_signal(signal.SIGSTOP)
-        try:
+        with proxy.frozen():
             for c in storm[:-1]:
                 c.sock.setblocking(False)
                 c.sock = context.wrap_socket(c.sock, do_handshake_on_connect=False)
@@ -314,8 +314,6 @@ class Tls(harness.ProxyTest):
             storm[-2].close()
             storm[-1].cmd("PING")  # fails as soon as its turn comes
             bystander.cmd("CLIENT", "LIST")  # unlike INFO, it waits for no node
-        finally:
-            proxy.proc.send_signal(signal.SIGCONT)
         self.assertEqual(bystander.read().count(b"\n"), count + 3, "the last two clients have had their turn")
         for c in storm[:count]:
             c.sock.settimeout(c.timeout)

@@ -89,6 +89,10 @@ class ServerRules(UsersTest):
         return want
 
     def test_categories_come_from_the_nodes(self):
+        def listed(client):
+            return [{name.lower() for name in client.ok("ACL", "CAT", *args)} for args in ((), ("slow",))]
+
+        wait_until(lambda: listed(self.admin) == listed(self.reference), what="the proxy to learn the nodes' commands")
         self.addCleanup(self.admin, "ACL", "DELUSER", "ann")
         for category in self.assertSame("ACL", "CAT"):
             self.assertSame("ACL", "CAT", category)

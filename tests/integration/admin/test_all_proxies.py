@@ -113,7 +113,7 @@ class Commands(TwoProxies):
         self.admin.ok("ACL", "SETUSER", "ann", "on", ">secret", "+@connection", "-@dangerous")
         self.addCleanup(self.admin.ok, "ACL", "DELUSER", "ann")
         clients = [self.connect(proxy) for proxy in (self.proxy, self.second, self.second)]
-        wait_until(lambda: b"ann" in clients[1].ok("ACL", "USERS"), what="the user to reach the second proxy")
+        wait_until(lambda: all(b"ann" in c.ok("ACL", "USERS") for c in clients), what="the user to reach every worker")
         for c in clients:
             c.ok("AUTH", "ann", "secret")
         self.assertError(clients[1]("CLIENT", "KILL", "ID", self.admin.id), "NOPERM")

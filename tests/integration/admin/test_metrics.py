@@ -94,6 +94,7 @@ class Access(Base):
         for path in ("/", "/status.json", "/metrics"):
             self.assertEqual({login: get(port, path, login).status for login in logins}, logins)
         self.assertIn("Basic", get(port, "/").headers["WWW-Authenticate"])
+        wait_until(lambda: get(port, "/readyz").status != 503, what="the proxy to be ready")  # it may accept clients earlier
         self.assertEqual([get(port, path).status for path in ("/healthz", "/readyz")], [200, 200])
         self.assertIn("wrong username or password", proxy.log())
         self.assertNotRegex(proxy.log(), r"sesame|guess\b")
