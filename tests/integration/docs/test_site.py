@@ -60,7 +60,9 @@ def test_search_and_navigation(browser, url):
     browser.call("Emulation.setFocusEmulationEnabled", enabled=True)
     browser.call("Page.navigate", url=url)
     browser.wait_text(".md-nav--primary", "Getting started", "Operations", "Reference")
-    harness.wait_until(lambda: browser.run("document.readyState") == "complete", 60, "the page to load")
+    # The theme loses its index if a query arrives while the search worker is starting.
+    state = "document.querySelector('.md-search-result__meta').textContent.trim()"
+    harness.wait_until(lambda: browser.run(state) == "Type to start searching", 120, "the search to be ready")
 
     browser.run("document.querySelector('.md-search__input').focus()")
     browser.call("Input.insertText", text="indoubt")
