@@ -184,6 +184,21 @@ class Lease(Base):
 
     @pytest.mark.core
     def test_a_replaced_source_of_a_migration_resumes_with_an_unheard_epoch(self):
+        self.replace_source_with_unheard_epoch(lambda direct, commands: direct.send(commands))
+
+    @pytest.mark.slow
+    @pytest.mark.xfail(reason="the module checks the lease only between iterations of the event loop; see limitations.md")
+    def test_a_replaced_source_reads_the_bus_in_the_iteration_that_stalled(self):
+        def send_before_heartbeats(direct, commands):
+            direct.ok("PING")
+            self.primary.freeze()
+            direct.send(commands)
+            time.sleep(0.45)  # heartbeats queue up behind the commands, and the lease outlasts the pause
+            self.primary.thaw()
+
+        self.replace_source_with_unheard_epoch(send_before_heartbeats)
+
+    def replace_source_with_unheard_epoch(self, send):
         """Its successor takes the same epoch. The node with the lower ID resolves that by taking the highest one."""
         if self.primary.id > self.replica.id:
             self.service.keyway("FAILOVER", self.primary.id)
@@ -194,7 +209,7 @@ class Lease(Base):
         self.primary("CLUSTER", "SETSLOT", harness.slot_of(self.key), "MIGRATING", other.id)
         with self.primary.client() as direct:
             bumps = self.primary.log_tail(1000).count("New configEpoch")
-            direct.send(harness.encode("CLUSTER", "BUMPEPOCH") + harness.encode("DEBUG", "SLEEP", 3))
+            send(direct, harness.encode("CLUSTER", "BUMPEPOCH") + harness.encode("DEBUG", "SLEEP", 3))
             wait_until(lambda: self.primary.log_tail(1000).count("New configEpoch") > bumps, 10, "a new epoch")
             self.primary.freeze()
             self.wait_primary(self.replica)
