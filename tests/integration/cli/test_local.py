@@ -4,7 +4,6 @@ Each test has its own directory. Cleanup runs `down`. If that fails, it kills th
 their start times.
 """
 
-import json
 import os
 import random
 import re
@@ -44,13 +43,6 @@ class LocalTest(unittest.TestCase):
         for text in texts:
             self.assertIn(text, result.stdout)
 
-    def status_with_leader(self, local, *args):
-        """Runs `local status`, and again if it meets an election. A busy host can cause one at any time."""
-        return wait_until(lambda: "no leader" not in (result := local.run("status", *args)).stdout and result, what="a metadata leader")
-
-    def settled_status(self, local):
-        return json.loads(self.status_with_leader(local, "--json").stdout)
-
     def start_small_cluster(self):
         """Starts two shards and one metadata node, for tests that do not depend on the layout."""
         local = self.new_cluster()
@@ -65,7 +57,7 @@ class Lifecycle(LocalTest):
         self.assertSuccess(local.up(), "127.0.0.1:%d" % local.port)
         with local.client() as c:
             self.assertIn(b"meta_cross_slot_writes:enabled", c("INFO", "metadata"))
-        first = self.settled_status(local)
+        first = local.status()
         self.assertEqual(first["state"], "running")
         self.assertEqual(sorted(n["role"] for n in first["nodes"]), ["primary"] * 3 + ["replica"] * 3)
         self.assertEqual(sum(n["slot_count"] for n in first["nodes"]), 16384)
@@ -150,7 +142,7 @@ class Repair(LocalTest):
             after = local.running()
             self.assertEqual(len(after), 10)
             self.assertEqual(set(kept) - set(after), set(), "a running process was restarted")
-            self.assertSuccess(self.status_with_leader(local))
+            self.assertEqual(local.run("status").returncode, 0)
 
     def test_interrupted_up_can_be_resumed_or_stopped(self):
         for delay in (0.01, 0.05, 0.15, 0.4, 0.9, 1.6):
@@ -161,7 +153,7 @@ class Repair(LocalTest):
             up.wait(20 * harness.TIME_SCALE)
             if delay > 0.5:
                 self.assertSuccess(local.up())
-                self.assertSuccess(self.status_with_leader(local))
+                self.assertEqual(local.run("status").returncode, 0)
             self.assertSuccess(local.run("down"))
             self.assertEqual(local.running(), [])
 
@@ -177,7 +169,7 @@ class Repair(LocalTest):
             if code != 0:
                 self.assertIn("Another keyway-cli", text)
         self.assertEqual(len(local.running()), 10)
-        self.assertSuccess(self.status_with_leader(local))
+        self.assertEqual(local.run("status").returncode, 0)
 
 
 class Management(LocalTest):
@@ -281,7 +273,7 @@ class Metadata(LocalTest):
     def test_cluster_is_attached_and_proxy_is_registered(self):
         local = self.new_cluster()
         self.assertSuccess(local.up("--replicas", 0), "3 of 3 metadata nodes")
-        status = self.settled_status(local)
+        status = local.status()
         self.assertEqual([m["state"] for m in status["meta"]], ["ok"] * 3)
         roles = ["follower", "follower", "leader"]  # a busy host can cause an election at any time
         wait_until(lambda: sorted(m.get("role", "") for m in local.status()["meta"]) == roles, what="one leader and two followers")
@@ -355,7 +347,7 @@ class Metadata(LocalTest):
         shutil.rmtree(local.path("meta-2"))
         for _ in range(2):  # the result is the same after a restart
             self.assertSuccess(local.up(), "Metadata node 2 was not started", "2 of 3 metadata nodes")
-            status = self.settled_status(local)
+            status = local.status()
             self.assertEqual([m["state"] for m in status["meta"]], ["ok", "down", "ok"])
             self.assertEqual(status["state"], "degraded")
             self.assertEqual(self.keyway(local, "GET", "config", "colour"), b"blue")
@@ -383,7 +375,7 @@ class Metadata(LocalTest):
         self.assertEqual(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]), REMOVED)
         for _ in range(2):  # first with the others running, then from a cold start
             self.assertSuccess(local.up(), "Metadata node 3", "still have a majority", "was removed from cluster")
-            self.assertEqual([m["state"] for m in self.settled_status(local)["meta"]], ["ok", "ok", "down"])
+            self.assertEqual([m["state"] for m in local.status()["meta"]], ["ok", "ok", "down"])
             self.assert_serves(local)
             self.keyway(local, "PUT", "config", "colour", "blue")
             self.assertSuccess(local.run("down"))
@@ -396,7 +388,7 @@ class Metadata(LocalTest):
         self.assertSuccess(local.run("down"))
         self.damage(local, 2)
         self.assertSuccess(local.up(), "Metadata node 2", "still have a majority", "identity")
-        self.assertEqual([m["state"] for m in self.settled_status(local)["meta"]], ["ok", "down", "ok"])
+        self.assertEqual([m["state"] for m in local.status()["meta"]], ["ok", "down", "ok"])
         self.assertEqual(self.keyway(local, "GET", "config", "colour"), b"blue")
         self.assert_serves(local)
         self.assertSuccess(local.run("down"))

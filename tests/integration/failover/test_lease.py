@@ -184,21 +184,31 @@ class Lease(Base):
 
     @pytest.mark.core
     def test_a_replaced_source_of_a_migration_resumes_with_an_unheard_epoch(self):
-        self.replace_source_with_unheard_epoch(lambda direct, commands: direct.send(commands))
+        self.replace_source_with_unheard_epoch(lambda direct, commands: direct.send(commands), lambda: self.primary.thaw())
 
     @pytest.mark.slow
     @pytest.mark.xfail(reason="the module checks the lease only between iterations of the event loop; see limitations.md")
     def test_a_replaced_source_reads_the_bus_in_the_iteration_that_stalled(self):
-        def send_before_heartbeats(direct, commands):
-            direct.ok("PING")
-            self.primary.freeze()
-            direct.send(commands)
-            time.sleep(0.45)  # heartbeats queue up behind the commands, and the lease outlasts the pause
-            self.primary.thaw()
+        self.replace_source_with_unheard_epoch(self.send_before_heartbeats, lambda: self.primary.thaw())
 
-        self.replace_source_with_unheard_epoch(send_before_heartbeats)
+    @pytest.mark.slow
+    def test_a_replaced_source_that_stalled_can_be_restarted(self):
+        """The workaround in limitations.md."""
 
-    def replace_source_with_unheard_epoch(self, send):
+        def restart():
+            self.primary.kill()
+            self.primary.start()
+
+        self.replace_source_with_unheard_epoch(self.send_before_heartbeats, restart)
+
+    def send_before_heartbeats(self, direct, commands):
+        direct.ok("PING")
+        self.primary.freeze()
+        direct.send(commands)
+        time.sleep(0.45)  # heartbeats queue up behind the commands, and the lease outlasts the pause
+        self.primary.thaw()
+
+    def replace_source_with_unheard_epoch(self, send, resume):
         """Its successor takes the same epoch. The node with the lower ID resolves that by taking the highest one."""
         if self.primary.id > self.replica.id:
             self.service.keyway("FAILOVER", self.primary.id)
@@ -214,7 +224,7 @@ class Lease(Base):
             self.primary.freeze()
             self.wait_primary(self.replica)
             self.write()
-            self.primary.thaw()
+            resume()
             self.meta.wait_in_sync(self.primary)
         self.assertWrites(2 * WRITES)
 

@@ -155,8 +155,8 @@ class MovesTest(AttachedTest):
         wait_until(lambda: harness.replicas_online(self.cluster.nodes) == 2, 30, "the replicas to catch up")
         self.meta.wait_in_sync()
 
-    def allow_moves(self, *rules):
-        for node in self.cluster.nodes:
+    def allow_moves(self, *rules, nodes=None):
+        for node in nodes or self.cluster.nodes:
             node("ACL", "SETUSER", "default", *(rules or ["+@all"]))
 
     def start_stalled_change(self, *command):
@@ -408,8 +408,10 @@ class Moves(MovesTest):
         setup = "MSET zero 0 app:4:a mine app:5:v x app:6:v y; RPUSH list 5 6; SELECT 1; SET app:2:a one; SELECT 2; SET two 2; SELECT 3; SET three 3"
         self.c.pipeline([command.split() for command in setup.split(";")] + [("SELECT", 0)])
         proxy = self.start_proxy({**self.directives, "workers": 1})
-        change = self.start_stalled_change(*SET)
+        replica = self.cluster.replicas_of(self.cluster.primary_of(0))[0]
+        replica.freeze()  # keeps the keys frozen
         try:
+            change = self.start_change(*SET, "FORCE")
             with self.cluster.owner(harness.slot_of("app:1:a")).client() as node:
                 wait_until(lambda: isinstance(node("DBSIZE"), ReplyError), 30, "the keys to be frozen")
             clients = [self.enterContext(proxy.client()) for _ in cases]
@@ -417,7 +419,7 @@ class Moves(MovesTest):
                 c.send(b"".join(harness.encode(*command.split()) for command in text.split(";")))
             self.enterContext(proxy.client()).ok("GET", "zero")
         finally:
-            self.allow_moves()
+            replica.thaw()
         self.assertEqual(change.finish(), b"OK")
         for c, (text, wanted) in zip(clients, cases):
             self.assertEqual(c.read_n(text.count(";") + 1)[-len(wanted) :], wanted, text)
@@ -562,13 +564,13 @@ class Moves(MovesTest):
         change = self.start_stalled_change(*SET)
         replica.freeze()  # no batch is confirmed for a second, until it leaves the in-sync set
         try:
+            self.allow_moves(nodes=[node for node in self.cluster.nodes if node is not replica])
             self.assertEqual(self.c("SET", "other", 1), b"OK")
             self.assertSuccess(self.keyway("families", "cancel"))
             self.assertIn("canceled", change.finish().text)
             self.assertSuccess(self.keyway("families", "cancel"))  # must not reverse the reversal
         finally:
             replica.thaw()
-        self.allow_moves()
         self.assert_filled(self.c, 20000)
         self.assertEqual((self.families(), [key for key in self.stored() if "{" in key]), ([], []))
 
