@@ -5,7 +5,7 @@
  *   within milliseconds.
  * - The node drops its slots. With the epoch that the leader knows, its claims lose to those of any successor, and make
  *   the server follow that successor with its data. The drop then waits a few seconds. With any other epoch, it happens
- *   before the node reads another message.
+ *   at once, and the node closes its bus links, because the messages that it has queued there still claim the slots.
  * - Valkey ignores the cluster bus while a message could make it take a migrating slot from its successor. Its members
  *   then cannot renew the lease, so the leader decides: it removes them, or it ends the migrations of a replaced node.
  *
@@ -50,6 +50,8 @@ static bool enabled, has_file;
 static bool write_failed;   /* the file is out of date */
 static bool paused;         /* this module has paused the clients */
 static bool ignores_bus;    /* the server discards the messages that it receives on the cluster bus */
+static bool is_silent;      /* it must send none either, because it keeps a migrating slot with a new epoch */
+static bool closes_links;   /* the links of the cluster bus are due to be closed once */
 static uint64_t drop_ms;    /* when the slots are dropped at the latest */
 static uint64_t dropped_ms; /* when that was last done; 0 if they may have returned since */
 
@@ -217,6 +219,7 @@ static void drop_slots(const node_table *table) {
     rm.Log(kw_context, "warning", "Dropping this node's slots until it has a lease again. Its keys are kept.");
     (void)write_file(true); /* even if this fails, the node must not win its slots back */
     (void)change_slots("DELSLOTSRANGE", &table->own, kept);
+    closes_links |= table->epoch != saved.epoch;
 }
 
 /*
@@ -240,28 +243,26 @@ static void resume_clients(void) {
     paused = false;
 }
 
-/*
- * Valkey takes an importing slot with the highest epoch when it hears that the source no longer claims it. The mark
- * must stay nevertheless. The node may still be the primary, and a restart would delete the imported keys without it.
- */
-static bool may_win_slot(const node_table *table) {
+static bool migrates_with_new_epoch(const node_table *table) {
     for (size_t i = 0; i < sizeof table->own.bits && has_new_epoch(table); i++)
         if (table->own.bits[i] & table->migrating.bits[i]) return true;
-    return table->is_importing;
+    return false;
 }
 
-/* A node sends no ping while its last one is unanswered, except on a new connection. */
-static void reconnect_bus(void) {
-    size_t length = 0;
-    rm_reply *nodes = rm.Call(kw_context, "CLUSTER", "c", "NODES");
-    const char *text = nodes ? rm.CallReplyStringPtr(nodes, &length) : NULL;
-    for (size_t at = 0; at + KW_RULE_ID_LEN < length; at++) {
-        if ((at > 0 && text[at - 1] != '\n') || memcmp(text + at, kw_own_id.bytes, KW_RULE_ID_LEN) == 0) continue;
-        rm_reply *reply =
-            rm.Call(kw_context, "DEBUG", "cccb", "CLUSTERLINK", "KILL", "ALL", text + at, (size_t)KW_RULE_ID_LEN);
-        (void)kw_call_succeeded(reply, "reconnect to a node");
+/* The server's timer opens new links, but they carry nothing before the next iteration of the event loop. */
+void kw_fence_close_links(void) {
+    if (!closes_links && !is_silent) return;
+    closes_links = false;
+    rm_reply *links = rm.Call(kw_context, "CLUSTER", "c", "LINKS"), *link;
+    for (size_t i = 0; links && (link = rm.CallReplyArrayElement(links, i)); i++) {
+        kw_text direction, node; /* the first two fields */
+        direction.bytes = rm.CallReplyStringPtr(rm.CallReplyArrayElement(link, 1), &direction.length);
+        node.bytes = rm.CallReplyStringPtr(rm.CallReplyArrayElement(link, 3), &node.length);
+        rm_reply *reply = rm.Call(kw_context, "DEBUG", "ccbb", "CLUSTERLINK", "KILL", direction.bytes, direction.length,
+                                  node.bytes, node.length);
+        (void)kw_call_succeeded(reply, "close a link of the cluster bus");
     }
-    (void)kw_call_succeeded(nodes, "read the node table");
+    (void)kw_call_succeeded(links, "list the links of the cluster bus");
 }
 
 static void ignore_bus(bool ignore) {
@@ -274,7 +275,17 @@ static void ignore_bus(bool ignore) {
     if (ignore)
         rm.Log(kw_context, "warning", "Ignoring the cluster bus while this node migrates slots without a lease.");
     else
-        reconnect_bus();
+        closes_links = true; /* a node sends no ping while its last one is unanswered, except on a new link */
+}
+
+/*
+ * Valkey takes an importing slot with the highest epoch when it hears that the source no longer claims it. The mark
+ * must stay nevertheless. The node may still be the primary, and a restart would delete the imported keys without it.
+ */
+static void guard_migrations(const node_table *table) {
+    bool may_outbid = migrates_with_new_epoch(table);
+    ignore_bus(may_outbid || table->is_importing);
+    is_silent = may_outbid && ignores_bus;
 }
 
 /* The filter has already passed the paused commands, so the slots must be gone before a pause ends without a lease. */
@@ -283,7 +294,7 @@ void kw_fence_apply(bool after_stall, uint64_t now_ms) {
     bool begins = !kw_fenced && !paused;
     if (begins || kw_filter_has_postponed()) dropped_ms = 0; /* a paused command may be SETSLOT */
     bool has_table = (!dropped_ms || now_ms - dropped_ms >= RECHECK_MS) && read_table(&table, 0);
-    if (has_table) ignore_bus(may_win_slot(&table));
+    if (has_table) guard_migrations(&table);
     if (begins) {
         /* The pause outlasts the wait, so that this module ends it. Valkey does not support one during an import. */
         paused = after_stall && !ignores_bus && !rm.AvoidReplicaTraffic() && !kw_locks_any_importing() &&
@@ -312,7 +323,7 @@ void kw_fence_lift(bool replica) {
     saved.dropped = (slot_set){0};
     if (dropped) (void)update_file();
     if (kw_fenced && !replica) rm.Log(kw_context, "notice", "This primary serves its slots again.");
-    kw_fenced = false;
+    kw_fenced = is_silent = false;
     ignore_bus(false);
     resume_clients();
 }

@@ -82,6 +82,14 @@ static void read_replication(report *out) {
     rm.FreeServerInfo(NULL, info);
 }
 
+/* Returns true if the node is a primary without a lease. */
+static bool fence_if_unleased(uint64_t now) {
+    kw_rule_status status = kw_rule_status_at(&rule, now);
+    if (status != KW_RULE_EXPIRED && status != KW_RULE_WAITING) return false;
+    kw_fence_apply(status == KW_RULE_EXPIRED && kw_rule_is_waking(&rule, now), now);
+    return true;
+}
+
 /* ---- the cluster bus */
 
 static void send_report(uint64_t now) {
@@ -91,7 +99,12 @@ static void send_report(uint64_t now) {
     rm.SendClusterMessage(kw_context, kw_primary_id.bytes, MESSAGE_REPORT, (const char *)&message, sizeof message);
 }
 
-/* The replicas start each exchange, because a primary that runs a long script reads the bus but runs no timers. */
+/*
+ * The replicas start each exchange, because a primary that runs a long script reads the bus but runs no timers.
+ *
+ * After a stall, the server reads its ready sockets before the event loop checks the lease again. A successor has sent
+ * reports ahead of its claim, so this is the last chance to fence the node. A fence would tear a running script.
+ */
 static void on_report(const kw_node_id *sender, const unsigned char *payload, uint64_t now) {
     report theirs, own = {0};
     uint64_t stamp = htole64(now);
@@ -100,6 +113,7 @@ static void on_report(const kw_node_id *sender, const unsigned char *payload, ui
     bool same_history = memcmp(theirs.history, own.history, sizeof own.history) == 0;
     kw_rule_sample(&rule, (long long)own.offset, now);
     kw_rule_on_report(&rule, sender, le64toh(theirs.echo), same_history ? (long long)le64toh(theirs.offset) : -1, now);
+    if (!(rm.GetContextFlags(kw_context) & (RM_IN_SCRIPT | RM_IS_LOADING))) (void)fence_if_unleased(now);
     rm.SendClusterMessage(kw_context, sender->bytes, MESSAGE_STAMP, (const char *)&stamp, sizeof stamp);
 }
 
@@ -190,13 +204,7 @@ void kw_lease_enforce(void) {
         kw_fence_lift(rule.replica); /* without reading the clock */
         return;
     }
-    uint64_t now = refresh();
-    kw_rule_status status = kw_rule_status_at(&rule, now);
-    if (status == KW_RULE_EXPIRED || status == KW_RULE_WAITING) {
-        kw_fence_apply(status == KW_RULE_EXPIRED && kw_rule_is_waking(&rule, now), now);
-    } else {
-        kw_fence_lift(rule.replica);
-    }
+    if (!fence_if_unleased(refresh())) kw_fence_lift(rule.replica);
 }
 
 bool kw_lease_allows_copy(void) {

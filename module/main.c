@@ -85,6 +85,7 @@ static void update_lease(uint64_t event, uint64_t phase) {
     if (event == RM_EVENT_ROLE) kw_lease_on_role_change();
     if (event == RM_EVENT_ROLE || event == RM_EVENT_CONFIG) kw_identity_invalidate();
     if (event == RM_EVENT_LOOP || event == RM_EVENT_LOADING) kw_lease_enforce();
+    if (event == RM_EVENT_LOOP) kw_fence_close_links();
     if (event == RM_EVENT_LOADING) kw_fence_recheck();
     if (event == RM_EVENT_LOOP) kw_identity_announce();
     if (event == RM_EVENT_LOADING) kw_aof_on_loading(phase == RM_LOADING_ENDED);

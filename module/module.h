@@ -262,6 +262,8 @@ void kw_fence_forget(void);
 void kw_fence_apply(bool after_stall, uint64_t now_ms);
 /* Lifts the fence, if any. A primary takes back the dropped slots that no other node has claimed. */
 void kw_fence_lift(bool replica);
+/* Closes the cluster bus links if the fence has asked for it. Never call it while the server handles a bus message. */
+void kw_fence_close_links(void);
 void kw_fence_on_role_change(void);
 /* Makes the next kw_fence_apply() look for new claims. */
 void kw_fence_recheck(void);

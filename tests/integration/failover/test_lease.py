@@ -184,47 +184,57 @@ class Lease(Base):
 
     @pytest.mark.core
     def test_a_replaced_source_of_a_migration_resumes_with_an_unheard_epoch(self):
-        self.replace_source_with_unheard_epoch(lambda direct, commands: direct.send(commands), lambda: self.primary.thaw())
+        self.replace_source_with_unheard_epoch(lambda direct, commands: direct.send(commands))
 
-    @pytest.mark.slow
-    @pytest.mark.xfail(reason="the module checks the lease only between iterations of the event loop; see limitations.md")
+    @pytest.mark.core
     def test_a_replaced_source_reads_the_bus_in_the_iteration_that_stalled(self):
-        self.replace_source_with_unheard_epoch(self.send_before_heartbeats, lambda: self.primary.thaw())
+        def send_before_heartbeats(direct, commands):
+            direct.ok("PING")
+            self.primary.freeze()
+            direct.send(commands)
+            time.sleep(0.45)  # heartbeats queue up behind the commands, and the lease outlasts the pause
+            self.primary.thaw()
 
-    @pytest.mark.slow
-    def test_a_replaced_source_that_stalled_can_be_restarted(self):
-        """The workaround in limitations.md."""
+        self.replace_source_with_unheard_epoch(send_before_heartbeats)
 
-        def restart():
-            self.primary.kill()
-            self.primary.start()
+    @pytest.mark.core
+    def test_a_replaced_primary_discards_the_claims_that_it_queued_before_it_stalled(self):
+        """It has taken a slot of the other shard, which has not heard of that."""
+        other, key = self.cluster.nodes[1], self.cluster.key(1)
+        slot = harness.slot_of(key)
+        self.c.ok("SET", key, "kept")
+        self.make_other_epoch_highest()
+        if "valkey_version" in self.primary.info("server"):  # its SETSLOT would tell the replica first
+            claim = [("CLUSTER", "DELSLOTS", slot), ("CLUSTER", "ADDSLOTS", slot), ("CLUSTER", "BUMPEPOCH")]
+        else:
+            claim = [("CLUSTER", "SETSLOT", slot, "IMPORTING", other.id), ("CLUSTER", "SETSLOT", slot, "NODE", self.primary.id)]
+        self.replace_during(claim, lambda direct, commands: direct.send(commands))
+        self.assertEqual(self.c("GET", key), b"kept")
 
-        self.replace_source_with_unheard_epoch(self.send_before_heartbeats, restart)
+    def make_other_epoch_highest(self):
+        other = self.cluster.nodes[1]
+        wait_until(lambda: other("CLUSTER", "BUMPEPOCH").startswith(b"STILL") and self.cluster.epochs_settled(), 30, "the epochs")
 
-    def send_before_heartbeats(self, direct, commands):
-        direct.ok("PING")
-        self.primary.freeze()
-        direct.send(commands)
-        time.sleep(0.45)  # heartbeats queue up behind the commands, and the lease outlasts the pause
-        self.primary.thaw()
-
-    def replace_source_with_unheard_epoch(self, send, resume):
+    def replace_source_with_unheard_epoch(self, send):
         """Its successor takes the same epoch. The node with the lower ID resolves that by taking the highest one."""
         if self.primary.id > self.replica.id:
             self.service.keyway("FAILOVER", self.primary.id)
             self.primary, self.replica = self.replica, self.primary
             self.meta.wait_in_sync(self.replica)
-        other = self.cluster.nodes[1]
-        wait_until(lambda: other("CLUSTER", "BUMPEPOCH").startswith(b"STILL") and self.cluster.epochs_settled(), 30, "the epochs")
-        self.primary("CLUSTER", "SETSLOT", harness.slot_of(self.key), "MIGRATING", other.id)
+        self.make_other_epoch_highest()
+        self.primary("CLUSTER", "SETSLOT", harness.slot_of(self.key), "MIGRATING", self.cluster.nodes[1].id)
+        self.replace_during([("CLUSTER", "BUMPEPOCH")], send)
+
+    def replace_during(self, commands, send):
+        """The commands raise the primary's epoch. It then stalls until its successor has acknowledged writes."""
         with self.primary.client() as direct:
             bumps = self.primary.log_tail(1000).count("New configEpoch")
-            send(direct, harness.encode("CLUSTER", "BUMPEPOCH") + harness.encode("DEBUG", "SLEEP", 3))
+            send(direct, b"".join(harness.encode(*command) for command in [*commands, ("DEBUG", "SLEEP", 3)]))
             wait_until(lambda: self.primary.log_tail(1000).count("New configEpoch") > bumps, 10, "a new epoch")
             self.primary.freeze()
             self.wait_primary(self.replica)
             self.write()
-            resume()
+            self.primary.thaw()
             self.meta.wait_in_sync(self.primary)
         self.assertWrites(2 * WRITES)
 
