@@ -1,7 +1,7 @@
 'use strict';
 /* Tests pub/sub, keyspace notifications and MONITOR with ioredis. */
 
-const { assert, test, proxyPort, bytes, range, until, once, inbox, ioredisFactory } = require('./support');
+const { assert, test, auth, bytes, range, until, once, inbox, ioredisFactory } = require('./support');
 
 for (const { name, Redis, options } of require('./ioredis_versions')) {
   const factory = ioredisFactory(Redis);
@@ -131,8 +131,9 @@ for (const { name, Redis, options } of require('./ioredis_versions')) {
   });
 
   test(`${name}: monitor() reports other clients' commands once and in order`, async () => {
-    const [redis, source, watcher] = range(3).map(() => connect({ port: proxyPort }));
-    // ioredis treats a MONITOR line that arrives with the OK as an unexpected reply, so finish all handshakes first.
+    // ioredis treats a MONITOR line that arrives with the OK as an unexpected reply. Use the proxy that gets no health
+    // checks from the others, and finish all handshakes first.
+    const [redis, source, watcher] = range(3).map(() => connect(auth));
     await Promise.all([redis, source, watcher].map((client) => client.ping()));
     const monitor = await watcher.monitor();
     const box = inbox();

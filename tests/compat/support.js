@@ -13,7 +13,6 @@ const nodeTest = require('node:test');
 
 const host = '127.0.0.1';
 const port = Number(process.env.KEYWAY_PORT);
-const proxyPort = Number(process.env.KEYWAY_PROXY_PORT); // bypasses the load balancer, for MONITOR
 const clusterPort = Number(process.env.KEYWAY_CLUSTER_PORT);
 const auth = { port: Number(process.env.KEYWAY_AUTH_PORT), password: process.env.KEYWAY_AUTH_PASSWORD };
 
@@ -113,7 +112,6 @@ module.exports = {
   test,
   host,
   port,
-  proxyPort,
   clusterPort,
   auth,
   script,
