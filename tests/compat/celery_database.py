@@ -36,6 +36,15 @@ def third_time(self):
     return self.request.retries
 
 
+def value_of(result):
+    """Celery reads a result once without waiting for its SUBSCRIBE, and misses one that is published in between."""
+    backend = result.backend
+    backend.add_pending_result(result)
+    channel = backend.get_key_for_task(result.id)
+    support.wait_until(lambda: backend.client.pubsub_numsub(channel)[0][1] or result.ready(), "the subscription")
+    return result.get(WAIT)
+
+
 class Jobs(unittest.TestCase):
     @classmethod
     def setUpClass(cls):
@@ -45,15 +54,15 @@ class Jobs(unittest.TestCase):
 
     def test_two_queues(self):
         results = [task.delay(n, 1) for n in range(10) for task in (add, add_low)]
-        self.assertEqual([result.get(WAIT) for result in results], [n + 1 for n in range(10) for _ in range(2)])
+        self.assertEqual([value_of(result) for result in results], [n + 1 for n in range(10) for _ in range(2)])
 
     def test_chords(self):
-        self.assertEqual(chord((add.s(n, n) for n in range(20)), total.s()).delay().get(WAIT), 380)
+        self.assertEqual(value_of(chord((add.s(n, n) for n in range(20)), total.s()).delay()), 380)
         nested = chain(add.s(1, 1), group(add.s(n) for n in range(5)), total.s())
-        self.assertEqual(nested.delay().get(WAIT), 20)
+        self.assertEqual(value_of(nested.delay()), 20)
 
     def test_task_retry(self):
-        self.assertEqual(third_time.delay().get(WAIT), 2)
+        self.assertEqual(value_of(third_time.delay()), 2)
 
     def test_worker_replies_to_broadcast(self):
         replies = app.control.broadcast("ping", reply=True, limit=1, timeout=WAIT)

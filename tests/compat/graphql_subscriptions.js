@@ -23,9 +23,9 @@ const listening = (pubsub, ...triggers) => until(() => triggers.every((name) => 
 test('publish and subscribe: two servers, two listeners on one trigger, unsubscribe', async () => {
   const [one, two] = [connect(), connect()];
   const [first, second, other] = [inbox(), inbox(), inbox()];
-  const id = await one.subscribe('POSTED', first.push);
+  // Subscribe before the connections open. During its handshake, ioredis 5 sends SUBSCRIBE ahead of its own INFO.
+  const [id] = await Promise.all([one.subscribe('POSTED', first.push), two.subscribe('POSTED', other.push)]);
   await one.subscribe('POSTED', second.push);
-  await two.subscribe('POSTED', other.push);
   await two.publish('POSTED', { text: 'Größe 漢字', n: 1 });
   await Promise.all([first, second, other].map((box) => box.wait(1)));
   one.unsubscribe(id);

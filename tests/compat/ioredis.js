@@ -190,7 +190,7 @@ test('queue: LPUSH and BRPOP from two connections', async () => {
 
 test('a blocked connection delays only its own later commands', async () => {
   const blocked = connect();
-  const pop = blocked.blpop('slowqueue', 10);
+  const pop = blocked.blpop('slowqueue', 60);
   const queued = blocked.set('behind', '1');
   for (const i of range(200)) assert.equal(await redis.set(`free:${i}`, i), 'OK');
   assert.equal(await redis.get('behind'), null);

@@ -3,6 +3,9 @@
 
 const { assert, test, auth, bytes, range, until, once, inbox, ioredisFactory } = require('./support');
 
+/* During its handshake, ioredis 5 sends SUBSCRIBE ahead of its own INFO, which then fails. PING waits for the end. */
+const handshakes = (...clients) => Promise.all(clients.map((client) => client.ping()));
+
 for (const { name, Redis, options } of require('./ioredis_versions')) {
   const factory = ioredisFactory(Redis);
   const connect = (more = {}) => factory({ ...options, ...more });
@@ -42,6 +45,7 @@ for (const { name, Redis, options } of require('./ioredis_versions')) {
   test(`${name}: PUBSUB counts the subscriptions of several clients`, async () => {
     const [redis, ...others] = range(6).map(() => connect());
     const channels = range(20).map((i) => named(`ps:${i}`));
+    await handshakes(...others);
     for (const other of others) await other.subscribe(...channels);
     await others[0].psubscribe(named('ps:*'), named('x*'));
     await others[1].psubscribe(named('ps:*'));
@@ -102,6 +106,7 @@ for (const { name, Redis, options } of require('./ioredis_versions')) {
 
   test(`${name}: keyspace notifications: set, del and expired events from all slots arrive once`, async () => {
     const [redis, subscriber] = [connect(), connect()];
+    await handshakes(subscriber);
     const before = (await redis.config('GET', 'notify-keyspace-events'))[1];
     assert.equal(await redis.config('SET', 'notify-keyspace-events', 'KEA'), 'OK');
     const box = inbox();
@@ -134,7 +139,7 @@ for (const { name, Redis, options } of require('./ioredis_versions')) {
     // ioredis treats a MONITOR line that arrives with the OK as an unexpected reply. Use the proxy that gets no health
     // checks from the others, and finish all handshakes first.
     const [redis, source, watcher] = range(3).map(() => connect(auth));
-    await Promise.all([redis, source, watcher].map((client) => client.ping()));
+    await handshakes(redis, source, watcher);
     const monitor = await watcher.monitor();
     const box = inbox();
     monitor.on('monitor', (time, args, from, database) => {

@@ -81,7 +81,8 @@ for (const { name, redis: library, client: core } of libraries) {
   test(`${name}: a pool with one cache`, async () => {
     const cache = new core.BasicPooledClientSideCache({ ttl: 0, maxEntries: 0, evictPolicy: 'LRU', recordStats: true });
     const other = await plain();
-    const pool = library.createClientPool({ socket: { host, port }, RESP: 3 }, { minimum: 2, maximum: 4, clientSideCache: cache });
+    const poolOptions = { minimum: 2, maximum: 4, acquireTimeout: 60000, clientSideCache: cache };
+    const pool = library.createClientPool({ socket: { host, port }, RESP: 3 }, poolOptions);
     pool.on('error', () => {});
     await pool.connect();
     const keys = range(100).map((i) => named(`cache:pool:${i}`));

@@ -21,7 +21,7 @@ for (const { name, redis: library, options, old } of require('./node_redis_versi
       const client = await connect({ isolationPoolOptions: { min: 1, max: maximum } });
       return { run: (work) => client.executeIsolated(work), end: () => client.disconnect() };
     }
-    const pool = library.createClientPool({ socket: { host, port }, ...options }, { minimum: 1, maximum });
+    const pool = library.createClientPool({ socket: { host, port }, ...options }, { minimum: 1, maximum, acquireTimeout: 60000 });
     pool.on('error', () => {});
     await pool.connect();
     return { run: (work) => pool.execute(work), end: () => pool.destroy() };

@@ -47,6 +47,7 @@ for (const { name, redis: library, options } of require('./node_redis_versions')
     assert.equal(await publisher.publish(named('shop.asia'), '3'), 1);
     assert.equal(await publisher.publish(named('else'), '4'), 0);
     assert.equal(await publisher.pubSubNumPat(), others + 2);
+    await narrow.wait(2); // unsubscribing drops the messages in flight
     await subscriber.pUnsubscribe(named('shop.[eu]?'));
     assert.equal(await publisher.publish(named('shop.us'), '5'), 1);
     const shops = [['1', named('shop.eu')], ['2', named('shop.us')], ['3', named('shop.asia')], ['5', named('shop.us')]];

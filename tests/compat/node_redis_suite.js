@@ -97,11 +97,12 @@ module.exports = function suite({ createClient, commandOptions, defineScript, RE
   test('token bucket with defineScript, which retries after NOSCRIPT', async () => {
     await redis.scriptFlush();
     const now = 1700000000000;
+    // A bucket expires after capacity / rate seconds of real time.
     const replies = [];
-    for (let i = 0; i < 7; i++) replies.push(await redis.limitBucket('limit:b', now, 5, 1, 1));
+    for (let i = 0; i < 7; i++) replies.push(await redis.limitBucket('limit:b', now, 5, 0.1, 1));
     assert.deepEqual(replies.map(([allowed]) => allowed), [1, 1, 1, 1, 1, 0, 0]);
-    for (const i of range(30)) assert.deepEqual(await redis.limitBucket(`limit:b:${i}`, now, 5, 1, 1), [1, 4]);
-    const all = await Promise.all(range(30).map((i) => redis.limitBucket(`limit:b:${i}`, now, 5, 1, 1)));
+    for (const i of range(30)) assert.deepEqual(await redis.limitBucket(`limit:b:${i}`, now, 5, 0.1, 1), [1, 4]);
+    const all = await Promise.all(range(30).map((i) => redis.limitBucket(`limit:b:${i}`, now, 5, 0.1, 1)));
     assert.deepEqual(all, range(30).map(() => [1, 3]));
   });
 

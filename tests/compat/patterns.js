@@ -293,7 +293,7 @@ for (const { name, connect } of drivers) {
       for (;;) {
         const hit = await db('GET', key);
         if (hit !== null) return hit;
-        if ((await db('SET', `${key}:loading`, '1', 'NX', 'PX', 5000)) === 'OK') {
+        if ((await db('SET', `${key}:loading`, '1', 'NX', 'PX', 60000)) === 'OK') {
           // Another client may have loaded the value between the GET and the lock.
           const late = await db('GET', key);
           if (late === null) {

@@ -78,7 +78,7 @@ class RedisPy(unittest.TestCase):
         allowed = [window(["limit:w"], [NOW + i, 60000, 4, "id%d" % i])[0] for i in range(8)]
         self.assertEqual(allowed, [1, 1, 1, 1, 0, 0, 0, 0])
         self.assertEqual(window(["limit:w"], [NOW + 120000, 60000, 4, "later"]), [1, 1])
-        left = [bucket(["limit:b"], [NOW, 3, 1, 1]) for _ in range(4)]
+        left = [bucket(["limit:b"], [NOW, 3, 0.1, 1]) for _ in range(4)]  # expires after 3 / 0.1 seconds
         self.assertEqual(left, [[1, 2], [1, 1], [1, 0], [0, 0]])
         for i in range(30):  # the script must reach every shard, not only the one that returned NOSCRIPT
             self.assertEqual(bucket(["limit:b:%d" % i], [NOW, 3, 1, 1]), [1, 2])
@@ -226,7 +226,8 @@ class RedisPy(unittest.TestCase):
         self.assertEqual(set(self.r.scan_iter("scan:[sh]:39?", _type="hash")), {"scan:h:%d" % i for i in range(390, 400)})
         self.assertEqual(list(self.r.scan_iter("scan:none:*")), [])
         self.assertEqual(set(self.r.keys("scan:z:*")), kinds["zset"])
-        self.assertIn(self.r.randomkey(), set(self.r.scan_iter()))
+        existing = set(self.r.scan_iter())  # scan first, because the keys of earlier tests are expiring
+        self.assertIn(self.r.randomkey(), existing)
 
     def test_scans_within_a_key(self):
         members = ["m%d" % i for i in range(2000)]

@@ -136,7 +136,8 @@ class Clients(Admin):
                 seen.append(command)
                 if command["command"] == "ECHO end of monitor":
                     break
-        commands = [c["command"] for c in seen]
+        # A proxy's health check also sends PING when it reconnects.
+        commands = [c["command"] for c in seen if c["client_port"] == seen[-1]["client_port"]]
         wanted = ['SET ad:mon a "quoted"\\nvalue', "MGET ad:mon1 ad:mon2 ad:mon3", "PING", "ECHO end of monitor"]
         self.assertEqual([w for w in commands if w in wanted], wanted)
         for c in seen:
@@ -281,7 +282,9 @@ class Server(Admin):
             self.assertIsInstance(info[field], (int, float), field)
         self.assertEqual((info["role"], info["redis_mode"]), ("master", "standalone"))
         self.r.mset({"ad:info:%d" % i: i for i in range(50)})
-        self.assertEqual(self.r.info("keyspace")["db0"]["keys"], self.r.dbsize())
+        # INFO omits a shard that takes over a second to respond.
+        complete = support.wait_until(lambda: (i := self.r.info("keyspace", "keyway"))["shards_answering"] == 3 and i, "all shards")
+        self.assertEqual(complete["db0"]["keys"], self.r.dbsize())
         self.assertGreaterEqual(self.r.dbsize(), 50)
         self.assertEqual(set(self.r.info("clients")) & {"connected_clients", "redis_version"}, {"connected_clients"})
         self.assertIn("cmdstat_mset", self.r.info("commandstats"))

@@ -164,7 +164,8 @@ class RedisAsyncio(unittest.IsolatedAsyncioTestCase):
         received = []
         ps = self.r.pubsub(ignore_subscribe_messages=True)
         await ps.subscribe(**{"a:handler": lambda m: received.append(m["data"])})
-        task = asyncio.create_task(ps.run(poll_timeout=0.05))
+        # redis-py ignores a cancellation that coincides with the poll timeout.
+        task = asyncio.create_task(ps.run(poll_timeout=600))
         while (await self.r.pubsub_numsub("a:handler"))[0][1] != 1:
             await asyncio.sleep(0.005)
         for i in range(100):

@@ -148,6 +148,7 @@ class RedisCluster(unittest.TestCase):
 
 class AsyncioRedisCluster(unittest.IsolatedAsyncioTestCase):
     async def asyncSetUp(self):
+        asyncio.get_running_loop().set_debug(False)
         self.r = redis.asyncio.cluster.RedisCluster(
             host=support.HOST, port=support.CLUSTER_PORT, decode_responses=True, socket_timeout=30
         )

@@ -287,6 +287,7 @@ class BlockingPops(ContentionTest):
             with support.Threads() as threads:
                 threads.start(wait)
                 self.until_blocked("bp-unblock")
+                support.wait_until(lambda: support.blocked_at_nodes() == 1, "BLPOP to reach the node")
                 ids = [c["id"] for c in self.r.client_list() if c["name"] == "bp-unblock" and "b" in c["flags"]]
                 self.assertEqual(len(ids), 1)
                 self.assertEqual(self.r.client_unblock(int(ids[0]), error=error), 1)

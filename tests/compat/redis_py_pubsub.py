@@ -313,11 +313,12 @@ class SubscriberConnection(Subscribers):
             r = self.connect()
             for i in range(30):
                 channel = "ps:own:%d:%d" % (threading.get_ident(), i)
-                ps = r.pubsub(ignore_subscribe_messages=True)
+                ps = r.pubsub()
                 ps.subscribe("ps:busy", channel)
                 self.until_subscribed(channel, 1)
                 self.assertEqual(r.publish(channel, "mine"), 1)
-                support.wait_until(lambda: (ps.get_message(timeout=5) or {}).get("data") == "mine", "its own message")
+                while self.next_message(ps)["data"] != "mine":  # do not pause, because the backlog can be long
+                    pass
                 ps.close()
 
         with support.Threads() as publishers:

@@ -93,8 +93,9 @@ for (const { name, make, pair } of adapters) {
     // Rooms subscribe to their channels in the background, so probe until each subscription is active.
     const reaches = (hub, room, client) =>
       until(async () => {
-        hub.to(room).emit('probe');
-        return client.box.calls.some(([event]) => event === 'probe');
+        const path = `${hub.url} ${room}`; // the client also gets the probes of other servers and rooms
+        hub.to(room).emit('probe', path);
+        return client.box.calls.some(([event, text]) => event === 'probe' && text === path);
       }, `${room} to be known`);
     await reaches(hubs[0], 'red', b);
     await reaches(hubs[1], 'red', a);

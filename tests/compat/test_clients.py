@@ -100,6 +100,12 @@ def command_for(program):
     return ["node", "--test-reporter=tap", path]
 
 
+def sees_both_proxies(proxy):
+    """Each proxy checks both, and omits one from its slot map if that one is slow to start."""
+    with proxy.cluster_client() as c:
+        return c.ok("CLIENT", "LIST").count(b"name=keyway-proxy-watch ") >= 4 and len(c.ok("CLUSTER", "SLOTS")) == 2
+
+
 @pytest.fixture
 def environment(cluster_pool, spread):
     """
@@ -115,8 +121,10 @@ def environment(cluster_pool, spread):
     cluster_ports = [harness.free_port() for _ in range(2)]
     directives = {"workers": 2, "meta-nodes": meta.addresses(), "meta-secret": meta_harness.SECRET}
     directives["cluster-announce-proxies"] = ["%s:%d" % (harness.HOST, port) for port in cluster_ports]
+    directives["connect-timeout"] = 10000  # a lost backend connection would flush the client-side caches
     proxies = [harness.Proxy(cluster, {**directives, "cluster-port": port}) for port in cluster_ports]
     protected = harness.Proxy(cluster, {"workers": 1, "requirepass": PASSWORD, "cluster-port": harness.free_port()})
+    harness.wait_until(lambda: all(map(sees_both_proxies, proxies)), 30, "the proxies to see each other")
     yield dict(
         os.environ,
         KEYWAY_PORT=str(harness.load_balancer(*proxies)),
