@@ -316,6 +316,12 @@ void kw_fence_apply(bool after_stall, uint64_t now_ms) {
     resume_clients();
 }
 
+/* This never starts a pause. The caller may have interrupted another module's command, which can still write. */
+void kw_fence_apply_if_epoch_is_new(uint64_t now_ms) {
+    node_table table;
+    if (!kw_fenced && read_table(&table, 0) && table.epoch != saved.epoch) kw_fence_apply(false, now_ms);
+}
+
 void kw_fence_lift(bool replica) {
     if (!kw_fenced && !paused) return;
     bool dropped = has_dropped_slots();

@@ -82,12 +82,8 @@ static void read_replication(report *out) {
     rm.FreeServerInfo(NULL, info);
 }
 
-/* Returns true if the node is a primary without a lease. */
-static bool fence_if_unleased(uint64_t now) {
-    kw_rule_status status = kw_rule_status_at(&rule, now);
-    if (status != KW_RULE_EXPIRED && status != KW_RULE_WAITING) return false;
-    kw_fence_apply(status == KW_RULE_EXPIRED && kw_rule_is_waking(&rule, now), now);
-    return true;
+static bool lacks_lease(kw_rule_status status) {
+    return status == KW_RULE_EXPIRED || status == KW_RULE_WAITING;
 }
 
 /* ---- the cluster bus */
@@ -113,7 +109,9 @@ static void on_report(const kw_node_id *sender, const unsigned char *payload, ui
     bool same_history = memcmp(theirs.history, own.history, sizeof own.history) == 0;
     kw_rule_sample(&rule, (long long)own.offset, now);
     kw_rule_on_report(&rule, sender, le64toh(theirs.echo), same_history ? (long long)le64toh(theirs.offset) : -1, now);
-    if (!(rm.GetContextFlags(kw_context) & (RM_IN_SCRIPT | RM_IS_LOADING))) (void)fence_if_unleased(now);
+    if (lacks_lease(kw_rule_status_at(&rule, now)) &&
+        !(rm.GetContextFlags(kw_context) & (RM_IN_SCRIPT | RM_IS_LOADING)))
+        kw_fence_apply_if_epoch_is_new(now);
     rm.SendClusterMessage(kw_context, sender->bytes, MESSAGE_STAMP, (const char *)&stamp, sizeof stamp);
 }
 
@@ -204,7 +202,13 @@ void kw_lease_enforce(void) {
         kw_fence_lift(rule.replica); /* without reading the clock */
         return;
     }
-    if (!fence_if_unleased(refresh())) kw_fence_lift(rule.replica);
+    uint64_t now = refresh();
+    kw_rule_status status = kw_rule_status_at(&rule, now);
+    if (lacks_lease(status)) {
+        kw_fence_apply(status == KW_RULE_EXPIRED && kw_rule_is_waking(&rule, now), now);
+    } else {
+        kw_fence_lift(rule.replica);
+    }
 }
 
 bool kw_lease_allows_copy(void) {

@@ -260,6 +260,8 @@ kw_aof_record kw_fence_aof(void);
 void kw_fence_forget(void);
 /* Fences the node, or keeps it fenced. `after_stall` pauses the clients instead of rejecting their commands. */
 void kw_fence_apply(bool after_stall, uint64_t now_ms);
+/* Fences the node at once if the leader does not know its epoch. A handler of bus messages may call it. */
+void kw_fence_apply_if_epoch_is_new(uint64_t now_ms);
 /* Lifts the fence, if any. A primary takes back the dropped slots that no other node has claimed. */
 void kw_fence_lift(bool replica);
 /* Closes the cluster bus links if the fence has asked for it. Never call it while the server handles a bus message. */

@@ -208,14 +208,20 @@ class Lease(Base):
             claim = [("CLUSTER", "DELSLOTS", slot), ("CLUSTER", "ADDSLOTS", slot), ("CLUSTER", "BUMPEPOCH")]
         else:
             claim = [("CLUSTER", "SETSLOT", slot, "IMPORTING", other.id), ("CLUSTER", "SETSLOT", slot, "NODE", self.primary.id)]
-        self.replace_during(claim, lambda direct, commands: direct.send(commands))
+        # After WAIT, the commands run at the end of an iteration, when no link is about to be written.
+        self.replace_during([("WAIT", 9, 10), *claim], lambda direct, commands: direct.send(commands))
         self.assertEqual(self.c("GET", key), b"kept")
+
+    @pytest.mark.slow
+    def test_a_replaced_source_that_stalled_can_be_restarted(self):
+        """The workaround in limitations.md."""
+        self.replace_source_with_unheard_epoch(lambda direct, commands: direct.send(commands), restart=True)
 
     def make_other_epoch_highest(self):
         other = self.cluster.nodes[1]
         wait_until(lambda: other("CLUSTER", "BUMPEPOCH").startswith(b"STILL") and self.cluster.epochs_settled(), 30, "the epochs")
 
-    def replace_source_with_unheard_epoch(self, send):
+    def replace_source_with_unheard_epoch(self, send, restart=False):
         """Its successor takes the same epoch. The node with the lower ID resolves that by taking the highest one."""
         if self.primary.id > self.replica.id:
             self.service.keyway("FAILOVER", self.primary.id)
@@ -223,9 +229,9 @@ class Lease(Base):
             self.meta.wait_in_sync(self.replica)
         self.make_other_epoch_highest()
         self.primary("CLUSTER", "SETSLOT", harness.slot_of(self.key), "MIGRATING", self.cluster.nodes[1].id)
-        self.replace_during([("CLUSTER", "BUMPEPOCH")], send)
+        self.replace_during([("CLUSTER", "BUMPEPOCH")], send, restart)
 
-    def replace_during(self, commands, send):
+    def replace_during(self, commands, send, restart=False):
         """The commands raise the primary's epoch. It then stalls until its successor has acknowledged writes."""
         with self.primary.client() as direct:
             bumps = self.primary.log_tail(1000).count("New configEpoch")
@@ -234,7 +240,10 @@ class Lease(Base):
             self.primary.freeze()
             self.wait_primary(self.replica)
             self.write()
-            self.primary.thaw()
+            if restart:
+                self.primary.restart()
+            else:
+                self.primary.thaw()
             self.meta.wait_in_sync(self.primary)
         self.assertWrites(2 * WRITES)
 
