@@ -164,6 +164,7 @@ enum { RM_OPTION_NO_IMPLICIT_SIGNAL = 1 << 1, RM_OPTION_ASYNC_LOAD = 1 << 2, RM_
     X(int, DictSetC, rm_dict *, void *, size_t, void *)                                                                \
     X(void *, DictGetC, rm_dict *, void *, size_t, int *)                                                              \
     X(int, DictDelC, rm_dict *, void *, size_t, void *)                                                                \
+    X(int, GetServerVersion, void)                                                                                     \
     X(void, GetRandomBytes, unsigned char *, size_t)                                                                   \
     X(void *, Alloc, size_t)                                                                                           \
     X(void *, Calloc, size_t, size_t)                                                                                  \

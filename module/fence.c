@@ -31,14 +31,14 @@ typedef struct {
 /* What CLUSTER NODES says about the slots. */
 typedef struct {
     uint64_t epoch;
-    slot_set own, assigned, migrating;
+    slot_set own, assigned, migrating, importing;
     slot_set outbid; /* assigned to a node with an epoch below `bid`, instead of being in `assigned` */
     uint64_t bid;
-    bool is_importing;
+    slot_set of_peer; /* of the node whose ID was passed to read_table() */
 } node_table;
 
 bool kw_fenced;
-long long kw_fence_count;
+long long kw_fence_count, kw_fence_restores;
 
 static struct {
     uint64_t epoch;
@@ -63,8 +63,8 @@ static void add_slot(slot_set *set, long slot) {
     if (slot >= 0 && slot < KW_SLOTS) set->bits[slot / 8] |= (uint8_t)(1 << slot % 8);
 }
 
-static bool has_dropped_slots(void) {
-    return memcmp(&saved.dropped, &(slot_set){0}, sizeof(slot_set)) != 0;
+static bool has_slots(const slot_set *set) {
+    return memcmp(set, &(slot_set){0}, sizeof *set) != 0;
 }
 
 /* ---- the file */
@@ -81,7 +81,7 @@ static bool write_file(bool durably) {
 
 /* The file of a disabled lease stays until the dropped slots are back. */
 static bool update_file(void) {
-    if (enabled || has_dropped_slots()) return write_file(!has_file);
+    if (enabled || has_slots(&saved.dropped)) return write_file(!has_file);
     has_file = unlink(file_name) != 0 && errno != ENOENT;
     return !has_file;
 }
@@ -140,7 +140,7 @@ void kw_fence_forget(void) {
 /* ---- slots */
 
 /* `fields` starts at a node's flags: flags, primary, ping, pong, epoch, link state, slots. */
-static void read_node(node_table *table, char *fields) {
+static void read_node(node_table *table, char *fields, bool is_peer) {
     char *rest;
     bool self = strncmp(fields, "myself", strlen("myself")) == 0;
     int nth = 0;
@@ -151,7 +151,7 @@ static void read_node(node_table *table, char *fields) {
         if (nth < 6) continue;
         if (field[0] == '[') {
             if (strstr(field, "->-")) add_slot(&table->migrating, strtol(field + 1, NULL, 10));
-            table->is_importing |= strstr(field, "-<-") != NULL;
+            if (strstr(field, "-<-")) add_slot(&table->importing, strtol(field + 1, NULL, 10));
             continue;
         }
         char *end;
@@ -159,11 +159,12 @@ static void read_node(node_table *table, char *fields) {
         for (long slot = first; slot <= last && slot < KW_SLOTS; slot++) {
             add_slot(epoch < table->bid ? &table->outbid : &table->assigned, slot);
             if (self) add_slot(&table->own, slot);
+            if (is_peer) add_slot(&table->of_peer, slot);
         }
     }
 }
 
-static bool read_table(node_table *table, uint64_t bid) {
+static bool read_table(node_table *table, uint64_t bid, const kw_node_id *peer) {
     size_t length = 0;
     rm_reply *reply = rm.Call(kw_context, "CLUSTER", "c", "NODES");
     const char *bytes = reply ? rm.CallReplyStringPtr(reply, &length) : NULL;
@@ -174,7 +175,7 @@ static bool read_table(node_table *table, uint64_t bid) {
     for (char *line = strtok_r(text, "\n", &rest); ok && line; line = strtok_r(NULL, "\n", &rest)) {
         /* Valkey can list a Redis node under a host that contains spaces. */
         char *bus_port = strrchr(line, '@'), *flags = bus_port ? strchr(bus_port, ' ') : NULL;
-        if (flags) read_node(table, flags + 1);
+        if (flags) read_node(table, flags + 1, peer && strncmp(line, peer->bytes, KW_RULE_ID_LEN) == 0);
     }
     rm.Free(text);
     return ok;
@@ -228,7 +229,7 @@ static void drop_slots(const node_table *table) {
  */
 static bool restore_slots(void) {
     node_table table;
-    if (!read_table(&table, 0) || (enabled && !read_table(&table, table.epoch))) return false;
+    if (!read_table(&table, 0, NULL) || (enabled && !read_table(&table, table.epoch, NULL))) return false;
     for (size_t i = 0; i < sizeof table.outbid.bits; i++) table.outbid.bits[i] &= saved.dropped.bits[i];
     return change_slots("DELSLOTSRANGE", &table.outbid, &table.assigned) &&
            change_slots("ADDSLOTSRANGE", &saved.dropped, &table.assigned) &&
@@ -249,20 +250,26 @@ static bool migrates_with_new_epoch(const node_table *table) {
     return false;
 }
 
-/* The server's timer opens new links, but they carry nothing before the next iteration of the event loop. */
-void kw_fence_close_links(void) {
-    if (!closes_links && !is_silent) return;
-    closes_links = false;
+/* Closes this node's link to `peer`, or all links in both directions if that is NULL. */
+static void close_links(const kw_node_id *peer) {
     rm_reply *links = rm.Call(kw_context, "CLUSTER", "c", "LINKS"), *link;
     for (size_t i = 0; links && (link = rm.CallReplyArrayElement(links, i)); i++) {
         kw_text direction, node; /* the first two fields */
         direction.bytes = rm.CallReplyStringPtr(rm.CallReplyArrayElement(link, 1), &direction.length);
         node.bytes = rm.CallReplyStringPtr(rm.CallReplyArrayElement(link, 3), &node.length);
+        if (peer && !(kw_text_is(direction, "to") && kw_text_equals(node, (kw_text){peer->bytes, KW_RULE_ID_LEN})))
+            continue;
         rm_reply *reply = rm.Call(kw_context, "DEBUG", "ccbb", "CLUSTERLINK", "KILL", direction.bytes, direction.length,
                                   node.bytes, node.length);
         (void)kw_call_succeeded(reply, "close a link of the cluster bus");
     }
     (void)kw_call_succeeded(links, "list the links of the cluster bus");
+}
+
+/* The server's timer opens new links, but they carry nothing before the next iteration of the event loop. */
+void kw_fence_close_links(void) {
+    if (closes_links || is_silent) close_links(NULL);
+    closes_links = false;
 }
 
 static void ignore_bus(bool ignore) {
@@ -284,7 +291,7 @@ static void ignore_bus(bool ignore) {
  */
 static void guard_migrations(const node_table *table) {
     bool may_outbid = migrates_with_new_epoch(table);
-    ignore_bus(may_outbid || table->is_importing);
+    ignore_bus(may_outbid || has_slots(&table->importing));
     is_silent = may_outbid && ignores_bus;
 }
 
@@ -293,7 +300,7 @@ void kw_fence_apply(bool after_stall, uint64_t now_ms) {
     node_table table;
     bool begins = !kw_fenced && !paused;
     if (begins || kw_filter_has_postponed()) dropped_ms = 0; /* a paused command may be SETSLOT */
-    bool has_table = (!dropped_ms || now_ms - dropped_ms >= RECHECK_MS) && read_table(&table, 0);
+    bool has_table = (!dropped_ms || now_ms - dropped_ms >= RECHECK_MS) && read_table(&table, 0, NULL);
     if (has_table) guard_migrations(&table);
     if (begins) {
         /* The pause outlasts the wait, so that this module ends it. Valkey does not support one during an import. */
@@ -303,7 +310,7 @@ void kw_fence_apply(bool after_stall, uint64_t now_ms) {
         drop_ms = now_ms + (paused ? KW_RULE_WAKE_MS : DROP_AFTER_MS);
     }
     if (paused && !after_stall) drop_ms = now_ms;
-    if (has_table && (now_ms >= drop_ms || table.epoch != saved.epoch || has_dropped_slots())) {
+    if (has_table && (now_ms >= drop_ms || table.epoch != saved.epoch || has_slots(&saved.dropped))) {
         drop_ms = dropped_ms = now_ms;
         drop_slots(&table);
     }
@@ -319,19 +326,42 @@ void kw_fence_apply(bool after_stall, uint64_t now_ms) {
 /* This never starts a pause. The caller may have interrupted another module's command, which can still write. */
 void kw_fence_apply_if_epoch_is_new(uint64_t now_ms) {
     node_table table;
-    if (!kw_fenced && read_table(&table, 0) && table.epoch != saved.epoch) kw_fence_apply(false, now_ms);
+    if (!kw_fenced && read_table(&table, 0, NULL) && table.epoch != saved.epoch) kw_fence_apply(false, now_ms);
 }
 
 void kw_fence_lift(bool replica) {
     if (!kw_fenced && !paused) return;
-    bool dropped = has_dropped_slots();
+    bool dropped = has_slots(&saved.dropped);
     if (dropped && !replica && !restore_slots()) return; /* repeated in the next iteration of the event loop */
     saved.dropped = (slot_set){0};
     if (dropped) (void)update_file();
+    kw_fence_restores += dropped && !replica;
     if (kw_fenced && !replica) rm.Log(kw_context, "notice", "This primary serves its slots again.");
     kw_fenced = is_silent = false;
     ignore_bus(false);
     resume_clients();
+}
+
+/*
+ * A server marks the slots that their owner has stopped claiming, and gives them to the next claim of any epoch. The
+ * marks stay if the owner claims exactly the same slots again. Before Redis 7.2.4, they even outlast a promotion or an
+ * import, so a stale claim would take the slots from this node. Only a heartbeat that differs from the node table
+ * clears them. This therefore unassigns one slot, a different one on each node, and reconnects to get a heartbeat.
+ */
+void kw_fence_on_peer_restore(const kw_node_id *peer) {
+    enum { FIXED_VERSION = 0x070204, STRIDE = 6007 }; /* an odd stride visits every slot */
+    node_table table;
+    if (rm.GetServerVersion() >= FIXED_VERSION || !read_table(&table, 0, peer)) return;
+    long long chosen = -1, start = kw_text_slot((kw_text){kw_own_id.bytes, KW_RULE_ID_LEN});
+    for (long long i = 0; i < KW_SLOTS && chosen < 0; i++) {
+        long long slot = (start + i * STRIDE) % KW_SLOTS;
+        if (has_slot(&table.of_peer, slot) && !has_slot(&table.importing, slot) && !has_slot(&saved.dropped, slot))
+            chosen = slot;
+    }
+    if (chosen < 0) return;
+    rm.Log(kw_context, "notice", "Node %s has taken its slots back. Requesting its heartbeat.", peer->bytes);
+    (void)kw_call_succeeded(rm.Call(kw_context, "CLUSTER", "cl", "DELSLOTS", chosen), "unassign a slot");
+    close_links(peer);
 }
 
 /* The leader does not know the epoch of a promoted node yet. */

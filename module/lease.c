@@ -17,7 +17,7 @@
 #include "module/module.h"
 
 /* Modules whose names do not have nine characters share their message types, so these are unusual ones. */
-enum { MESSAGE_REPORT = 183, MESSAGE_STAMP = 184 };
+enum { MESSAGE_REPORT = 183, MESSAGE_STAMP = 184, MESSAGE_RESTORE = 185 };
 
 /* Numbers on the bus are little-endian. */
 typedef struct {
@@ -88,6 +88,11 @@ static bool lacks_lease(kw_rule_status status) {
 
 /* ---- the cluster bus */
 
+/* Returns true if the server reads the bus in the middle of a script or a load. */
+static bool is_busy(void) {
+    return rm.GetContextFlags(kw_context) & (RM_IN_SCRIPT | RM_IS_LOADING);
+}
+
 static void send_report(uint64_t now) {
     report message = {.echo = htole64(kw_rule_promise(&rule, now))};
     read_replication(&message);
@@ -109,9 +114,7 @@ static void on_report(const kw_node_id *sender, const unsigned char *payload, ui
     bool same_history = memcmp(theirs.history, own.history, sizeof own.history) == 0;
     kw_rule_sample(&rule, (long long)own.offset, now);
     kw_rule_on_report(&rule, sender, le64toh(theirs.echo), same_history ? (long long)le64toh(theirs.offset) : -1, now);
-    if (lacks_lease(kw_rule_status_at(&rule, now)) &&
-        !(rm.GetContextFlags(kw_context) & (RM_IN_SCRIPT | RM_IS_LOADING)))
-        kw_fence_apply_if_epoch_is_new(now);
+    if (lacks_lease(kw_rule_status_at(&rule, now)) && !is_busy()) kw_fence_apply_if_epoch_is_new(now);
     rm.SendClusterMessage(kw_context, sender->bytes, MESSAGE_STAMP, (const char *)&stamp, sizeof stamp);
 }
 
@@ -124,6 +127,29 @@ static void on_stamp(const unsigned char *payload, uint64_t now) {
     if (after_silence && rule.stamp) send_report(now);
 }
 
+/* Tells all nodes that the dropped slots are back. The message is repeated, because some links may be down. */
+static void announce_restore(void) {
+    enum { REPEATS = 60, INTERVAL_TICKS = 1000 / KW_RULE_TICK_MS };
+    static long long announced;
+    static unsigned ticks_left;
+    static uint32_t token;
+    if (announced != kw_fence_restores) {
+        announced = kw_fence_restores;
+        ticks_left = REPEATS * INTERVAL_TICKS;
+        rm.GetRandomBytes((unsigned char *)&token, sizeof token);
+    }
+    if (ticks_left > 0 && ticks_left-- % INTERVAL_TICKS == 0 && !rule.replica && !kw_fenced)
+        rm.SendClusterMessage(kw_context, NULL, MESSAGE_RESTORE, (const char *)&token, sizeof token);
+}
+
+static void on_restore(const kw_node_id *sender, const unsigned char *payload) {
+    static uint32_t tokens[KW_SLOTS]; /* the last one of each sender, by a hash of its ID */
+    uint32_t *last = &tokens[kw_text_slot((kw_text){sender->bytes, KW_RULE_ID_LEN})];
+    if (memcmp(last, payload, sizeof *last) == 0 || is_busy() || strcmp(sender->bytes, kw_own_id.bytes) == 0) return;
+    memcpy(last, payload, sizeof *last);
+    kw_fence_on_peer_restore(sender);
+}
+
 static void on_message(rm_context *context, const char *sender_id, uint8_t type, const unsigned char *payload,
                        uint32_t length) {
     (void)context;
@@ -133,6 +159,7 @@ static void on_message(rm_context *context, const char *sender_id, uint8_t type,
     bool from_primary = strcmp(sender.bytes, kw_primary_id.bytes) == 0;
     if (type == MESSAGE_REPORT && length == sizeof(report) && !rule.replica) on_report(&sender, payload, now);
     if (type == MESSAGE_STAMP && length == sizeof(uint64_t) && from_primary) on_stamp(payload, now);
+    if (type == MESSAGE_RESTORE && length == sizeof(uint32_t)) on_restore(&sender, payload);
 }
 
 /*
@@ -172,6 +199,7 @@ static void on_tick(rm_context *context, void *data) {
     rm.CreateTimer(kw_context, KW_RULE_TICK_MS, on_tick, NULL);
     if (has_restarted && rule.enabled) prevent_elections();
     has_restarted = false;
+    announce_restore();
     if (strncmp(kw_own_id.bytes, rm.GetMyClusterID(), KW_RULE_ID_LEN) != 0) { /* CLUSTER RESET HARD */
         kw_fence_forget();
         loaded = false;
@@ -303,6 +331,7 @@ void kw_lease_init(rm_context *context) {
     if (!is_cluster) return;
     rm.RegisterClusterMessageReceiver(context, MESSAGE_REPORT, on_message);
     rm.RegisterClusterMessageReceiver(context, MESSAGE_STAMP, on_message);
+    rm.RegisterClusterMessageReceiver(context, MESSAGE_RESTORE, on_message);
     rm.RegisterInfoFunc(context, print_info);
     rm.CreateTimer(kw_context, KW_RULE_TICK_MS, on_tick, NULL);
 }

@@ -242,8 +242,9 @@ void kw_aof_update(void);
 
 /* fence.c: a primary without a lease. The functions that return bool return false if the file cannot be updated. */
 
-extern bool kw_fenced;           /* the filter must reject commands that use keys */
-extern long long kw_fence_count; /* how often this process has rejected clients for lack of a lease */
+extern bool kw_fenced;              /* the filter must reject commands that use keys */
+extern long long kw_fence_count;    /* how often this process has rejected clients for lack of a lease */
+extern long long kw_fence_restores; /* how often it has taken dropped slots back */
 
 /* Reads the node's lease file. Returns true if there is one, which means that the lease is enabled. */
 bool kw_fence_load(void);
@@ -266,6 +267,8 @@ void kw_fence_apply_if_epoch_is_new(uint64_t now_ms);
 void kw_fence_lift(bool replica);
 /* Closes the cluster bus links if the fence has asked for it. Never call it while the server handles a bus message. */
 void kw_fence_close_links(void);
+/* Handles the news that another node has taken its dropped slots back. It must have arrived on an inbound link. */
+void kw_fence_on_peer_restore(const kw_node_id *peer);
 void kw_fence_on_role_change(void);
 /* Makes the next kw_fence_apply() look for new claims. */
 void kw_fence_recheck(void);

@@ -147,6 +147,64 @@ class Lease(Base):
         wait_until(lambda: self.owns_slots(self.primary), 30, "the primary to restore its slots")
         self.assertEqual(own_slots(self.primary, self.primary), slots)
 
+    def drop_and_restore_slots(self):
+        """Every node hears that the primary claims no slots. Before 7.2.4, Redis keeps a mark on them."""
+        others = [node for node in self.cluster.nodes if node is not self.primary]
+
+        def revoked():
+            self.replica("KW.LEASE", "REVOKE", self.primary.id)
+            return not self.owns_slots(self.primary)
+
+        def last_pong(node):
+            return int(next(line for line in harness.cluster_nodes_lines(node) if line.startswith(self.primary.id)).split()[5])
+
+        self.service.kill()
+        wait_until(revoked, 30, "the primary to drop its slots")
+        dropped_ms = time.time() * 1000
+        wait_until(lambda: revoked() and all(last_pong(node) > dropped_ms for node in others), 60, "a heartbeat without slots")
+        wait_until(lambda: self.owns_slots(self.primary), 30, "the primary to restore its slots")
+        self.service.start()
+        self.meta.wait_in_sync()
+        for node in others if self.primary.info("server")["redis_version"].startswith("7.0.") else []:
+            self.wait_log(node, "has taken its slots back")
+            wait_until(lambda: b"cluster_slots_assigned:16384" in node("CLUSTER", "INFO"), 30, "a heartbeat with slots")
+
+    def test_a_primary_that_once_dropped_its_slots_is_replaced_and_restarts(self):
+        self.drop_and_restore_slots()
+        self.primary.kill()
+        self.write()
+        self.replica.freeze()  # so that it gets the old claim before it can correct the sender
+        self.primary.start()
+        wait_until(lambda: self.primary("ROLE")[0] == b"slave" or not self.owns_slots(self.primary), 30, "the first heartbeats")
+        self.replica.thaw()
+        self.meta.wait_in_sync(self.primary)
+        self.assertEqual(self.replica("ROLE")[0], b"master")
+        self.assertWrites(2 * WRITES)
+
+    def test_a_target_keeps_a_slot_of_a_source_that_once_dropped_it(self):
+        """A heartbeat of the source still claims the slot."""
+        other, slot = self.cluster.nodes[1], harness.slot_of(self.key)
+        self.drop_and_restore_slots()
+        self.service.kill()
+        heartbeat = self.capture_heartbeat()
+        other("CLUSTER", "SETSLOT", slot, "IMPORTING", self.primary.id)
+        with other.client() as direct:
+            direct.ok("ASKING")
+            direct.ok("SET", self.key, "moved")
+        self.primary.freeze()
+        other("CLUSTER", "SETSLOT", slot, "NODE", other.id)
+        with socket.create_connection((harness.HOST, other.bus_port)) as bus:
+            bus.sendall(heartbeat)
+            bus.recv(1)
+        self.assertEqual(other("GET", self.key), b"moved")
+
+    def capture_heartbeat(self):
+        with socket.create_server((harness.HOST, 0)) as listener:
+            self.primary("CLUSTER", "MEET", harness.HOST, 1, listener.getsockname()[1])
+            with listener.accept()[0] as bus:
+                header = bus.recv(8, socket.MSG_WAITALL)
+                return header + bus.recv(int.from_bytes(header[4:], "big") - len(header), socket.MSG_WAITALL)
+
     @pytest.mark.core
     def test_a_primary_that_restarts_empty_is_not_copied(self):
         self.service.kill()
@@ -249,11 +307,7 @@ class Lease(Base):
 
     def test_a_demoted_primary_receives_its_own_earlier_message(self):
         """A node that restarts at another node's former address sends its messages for that node to itself."""
-        with socket.create_server((harness.HOST, 0)) as listener:
-            self.primary("CLUSTER", "MEET", harness.HOST, 1, listener.getsockname()[1])
-            with listener.accept()[0] as bus:
-                header = bus.recv(8, socket.MSG_WAITALL)
-                message = header + bus.recv(int.from_bytes(header[4:], "big") - len(header), socket.MSG_WAITALL)
+        message = self.capture_heartbeat()
         self.service.keyway("FAILOVER", self.primary.id)
         with socket.create_connection((harness.HOST, self.primary.bus_port)) as bus:
             bus.sendall(message)
