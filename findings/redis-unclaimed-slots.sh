@@ -40,6 +40,7 @@ fail_over() { # OLD NEW [gives-up]: sets `role` to that of the successor after t
     cli "$1" cluster meet 127.0.0.1 "${ports[$2]}" $((ports[$2] + 1))
     await "$2" OK cluster replicate "$(cli "$1" cluster myid)"
     await "$2" master_link_status:up info replication
+    await "$2" cluster_slots_assigned:16384 cluster info
     if [ $# -gt 2 ]; then
         cli "$1" cluster delslotsrange 0 16383
         sleep 3 # for a heartbeat
