@@ -346,21 +346,22 @@ void kw_fence_lift(bool replica) {
  * A server marks the slots that their owner has stopped claiming, and gives them to the next claim of any epoch. The
  * marks stay if the owner claims exactly the same slots again. Before Redis 7.2.4, they even outlast a promotion or an
  * import, so a stale claim would take the slots from this node. Only a heartbeat that differs from the node table
- * clears them. This therefore unassigns one slot, a different one on each node, and reconnects to get a heartbeat.
+ * clears them. This therefore unassigns some slots, and reconnects to get a heartbeat. Each node picks other slots. Two
+ * are enough, although a migration may assign one again.
  */
 void kw_fence_on_peer_restore(const kw_node_id *peer) {
     enum { FIXED_VERSION = 0x070204, STRIDE = 6007 }; /* an odd stride visits every slot */
     node_table table;
     if (rm.GetServerVersion() >= FIXED_VERSION || !read_table(&table, 0, peer)) return;
-    long long chosen = -1, start = kw_text_slot((kw_text){kw_own_id.bytes, KW_RULE_ID_LEN});
-    for (long long i = 0; i < KW_SLOTS && chosen < 0; i++) {
-        long long slot = (start + i * STRIDE) % KW_SLOTS;
-        if (has_slot(&table.of_peer, slot) && !has_slot(&table.importing, slot) && !has_slot(&saved.dropped, slot))
-            chosen = slot;
-    }
-    if (chosen < 0) return;
     rm.Log(kw_context, "notice", "Node %s has taken its slots back. Requesting its heartbeat.", peer->bytes);
-    (void)kw_call_succeeded(rm.Call(kw_context, "CLUSTER", "cl", "DELSLOTS", chosen), "unassign a slot");
+    long long start = kw_text_slot((kw_text){kw_own_id.bytes, KW_RULE_ID_LEN});
+    for (long long i = 0, wanted = 2; i < KW_SLOTS && wanted > 0; i++) {
+        long long slot = (start + i * STRIDE) % KW_SLOTS;
+        if (!has_slot(&table.of_peer, slot) || has_slot(&table.importing, slot) || has_slot(&saved.dropped, slot))
+            continue;
+        (void)kw_call_succeeded(rm.Call(kw_context, "CLUSTER", "cl", "DELSLOTS", slot), "unassign a slot");
+        wanted--;
+    }
     close_links(peer);
 }
 

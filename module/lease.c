@@ -127,25 +127,32 @@ static void on_stamp(const unsigned char *payload, uint64_t now) {
     if (after_silence && rule.stamp) send_report(now);
 }
 
-/* Tells all nodes that the dropped slots are back. The message is repeated, because some links may be down. */
+/* Tells all nodes that the dropped slots are back. The message is repeated, because some nodes may have missed it. */
 static void announce_restore(void) {
-    enum { REPEATS = 60, INTERVAL_TICKS = 1000 / KW_RULE_TICK_MS };
+    enum { SECOND = 1000 / KW_RULE_TICK_MS, MINUTE = 60 * SECOND };
     static long long announced;
-    static unsigned ticks_left;
+    static uint64_t ticks;
     static uint32_t token;
     if (announced != kw_fence_restores) {
         announced = kw_fence_restores;
-        ticks_left = REPEATS * INTERVAL_TICKS;
+        ticks = 0;
         rm.GetRandomBytes((unsigned char *)&token, sizeof token);
     }
-    if (ticks_left > 0 && ticks_left-- % INTERVAL_TICKS == 0 && !rule.replica && !kw_fenced)
+    if (announced && ticks % (ticks < MINUTE ? SECOND : MINUTE) == 0 && !rule.replica && !kw_fenced)
         rm.SendClusterMessage(kw_context, NULL, MESSAGE_RESTORE, (const char *)&token, sizeof token);
+    ticks++;
 }
 
-static void on_restore(const kw_node_id *sender, const unsigned char *payload) {
-    static uint32_t tokens[KW_SLOTS]; /* the last one of each sender, by a hash of its ID */
-    uint32_t *last = &tokens[kw_text_slot((kw_text){sender->bytes, KW_RULE_ID_LEN})];
-    if (memcmp(last, payload, sizeof *last) == 0 || is_busy() || strcmp(sender->bytes, kw_own_id.bytes) == 0) return;
+static void on_restore(kw_node_id *sender, const unsigned char *payload) {
+    static rm_dict *tokens; /* the last one of each sender */
+    if (is_busy() || strcmp(sender->bytes, kw_own_id.bytes) == 0) return;
+    if (!tokens) tokens = rm.CreateDict(NULL);
+    uint32_t *last = rm.DictGetC(tokens, sender->bytes, KW_RULE_ID_LEN, NULL);
+    if (last && memcmp(last, payload, sizeof *last) == 0) return;
+    if (!last) {
+        last = rm.Calloc(1, sizeof *last);
+        rm.DictSetC(tokens, sender->bytes, KW_RULE_ID_LEN, last);
+    }
     memcpy(last, payload, sizeof *last);
     kw_fence_on_peer_restore(sender);
 }
