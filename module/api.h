@@ -164,7 +164,6 @@ enum { RM_OPTION_NO_IMPLICIT_SIGNAL = 1 << 1, RM_OPTION_ASYNC_LOAD = 1 << 2, RM_
     X(int, DictSetC, rm_dict *, void *, size_t, void *)                                                                \
     X(void *, DictGetC, rm_dict *, void *, size_t, int *)                                                              \
     X(int, DictDelC, rm_dict *, void *, size_t, void *)                                                                \
-    X(int, GetServerVersion, void)                                                                                     \
     X(void, GetRandomBytes, unsigned char *, size_t)                                                                   \
     X(void *, Alloc, size_t)                                                                                           \
     X(void *, Calloc, size_t, size_t)                                                                                  \
@@ -183,6 +182,7 @@ enum { RM_OPTION_NO_IMPLICIT_SIGNAL = 1 << 1, RM_OPTION_ASYNC_LOAD = 1 << 2, RM_
     X(int, InfoAddSection, rm_info_context *, const char *)                                                            \
     X(int, InfoAddFieldCString, rm_info_context *, const char *, const char *)                                         \
     X(int, InfoAddFieldLongLong, rm_info_context *, const char *, long long)                                           \
+    X(int, GetServerVersion, void)                                                                                     \
     X(const char *, GetMyClusterID, void)                                                                              \
     X(int, GetClusterNodeInfo, rm_context *, const char *, char *, char *, int *, int *)                               \
     X(int, SendClusterMessage, rm_context *, const char *, uint8_t, const char *, uint32_t)                            \
