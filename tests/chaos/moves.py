@@ -175,6 +175,7 @@ class Run(failover.Run):
     def reshard(self):
         source, target = self.rng.sample(self.shards(), 2)
         slots = self.rng.choice((1, 100, self.rng.randrange(1, MAX_SLOTS)))
+        slots = min(slots, (source["slots"] + 1) // 2)  # healthy() writes a key to each shard
         return ["reshard", "--slots", str(slots), "--from", source["id"], "--to", target["id"], "--large"]
 
     def rebalance(self):
@@ -195,6 +196,10 @@ class Run(failover.Run):
                 self.command.kill()
                 raise AssertionError("`keyway-cli %s` has moved no slot in %d s: %s" % (" ".join(args), COMMAND_TIMEOUT_S, operations))
 
+    def slots_moved(self):
+        """Returns the progress of each running operation, or an empty list if there is none."""
+        return [re.findall(r"moved=\d+", repr(operation)) for operation in self.meta.leader().keyway("OPS")]
+
     def run_with_retries(self, args):
         """Runs keyway-cli, and repeats an interrupted `shard` command as an operator would."""
         for attempt in range(10):
@@ -206,7 +211,8 @@ class Run(failover.Run):
                 self.checker.fail("keyway-cli failed without a fault: " + text)
             if args[0] in ("reshard", "rebalance"):
                 return
-            wait_until(lambda: self.meta.leader().keyway("OPS") == [], COMMAND_TIMEOUT_S, "the interrupted migration to finish")
+            while moved := wait_until(lambda: [self.slots_moved()], COMMAND_TIMEOUT_S, "a leader")[0]:
+                wait_until(lambda: self.slots_moved() != moved, COMMAND_TIMEOUT_S, "the interrupted migration to make progress")
         self.checker.fail("`keyway-cli %s` failed %d times" % (" ".join(args), attempt + 1))
 
     # ---- faults in addition to those of failover.py
