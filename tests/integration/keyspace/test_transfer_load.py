@@ -39,7 +39,7 @@ class Load(AttachedTest):
         """Changes several keys atomically until stopped or rejected. Returns the count and the longest wait."""
         number = (0, *DATABASES)[index]
         count = longest = 0
-        with server.client() as c:
+        with server.client(timeout=90) as c:  # longer than the proxy's request-timeout
             c.ok("SELECT", number)
             while not stopping.is_set():
                 begun = time.monotonic()
