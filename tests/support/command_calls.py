@@ -84,6 +84,9 @@ CALLS = {
     "vrange": ["@0 - +"],
     "vsetattr": ['@0 1 {"a":1}'],
     "vsim": ["@0 ELE 1", "@0 ELE 1 WITHSCORES"],
+    # Redis 8.0 does not document the arguments of these.
+    **dict.fromkeys(("vcard", "vdim", "vinfo", "vrandmember"), ["@0"]),
+    **dict.fromkeys(("vemb", "vgetattr", "vismember", "vlinks", "vrem"), ["@0 1"]),
 }
 
 

@@ -165,7 +165,7 @@ class Filter(ModuleTest):
             self.assertRejected(self.admin(*command))
 
     def test_keys_that_only_a_key_specification_describes(self):
-        if is_redis_7_0():
+        if self.admin("COMMAND", "INFO", "MSETEX") == [None]:
             self.skipTest("the server has no MSETEX")
         lock(self.c, self.a)
         self.assertRejected(self.c("MSETEX", 2, self.b, 1, self.a, 1))
