@@ -200,10 +200,14 @@ def test_clients_with_timeouts_leave_a_frozen_proxy(cluster_pool, tmp_path):
     deployment = Deployment(cluster_pool, {**ON_ONE_PROXY, "sentinel-down-after": 2000})
     deployment.start_programs(tmp_path, SENTINEL_TIMEOUTS="1")
     deployment.victim.proc.send_signal(signal.SIGSTOP)
+    since = time.time() + 0.1
+    celery = deployment.logs.pop("Celery")  # its worker polls for the reply to BRPOP, which ignores the timeout
     try:
-        print(deployment.wait_for_success(time.time() + 0.1))
+        print(deployment.wait_for_success(since))
     finally:
-        deployment.victim.proc.send_signal(signal.SIGCONT)
+        deployment.victim.kill()
+    deployment.logs["Celery"] = celery
+    deployment.wait_for_success(since)
 
 
 @pytest.mark.slow
