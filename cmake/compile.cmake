@@ -27,6 +27,11 @@ if(CMAKE_BUILD_TYPE STREQUAL "Release" AND CMAKE_C_FLAGS_RELEASE STREQUAL "-O3 -
   set(CMAKE_C_FLAGS_RELEASE "")
   list(PREPEND default_flags -O3 -g)
 endif()
+# The build type of `./dev up` and `./dev test`. It compiles several times as fast, and keeps line numbers for backtraces.
+if(CMAKE_BUILD_TYPE STREQUAL "Dev")
+  list(PREPEND default_flags -O1 -g1)
+  set(KEYWAY_LTO OFF)
+endif()
 list(JOIN default_flags " " default_flags)
 string(PREPEND CMAKE_C_FLAGS "${default_flags} ")
 string(PREPEND CMAKE_EXE_LINKER_FLAGS "-pie -Wl,-z,relro,-z,now,-z,noexecstack ")

@@ -24,6 +24,7 @@ build_configure() {
     local launcher=()
     local text
     command -v ccache >/dev/null && launcher=(-DCMAKE_C_COMPILER_LAUNCHER=ccache)
+    [ "$directory" != build ] || [ -f build/build.ninja ] || set -- -DCMAKE_BUILD_TYPE=Dev "$@"
     if ! text=$(cmake -S . -B "$directory" -G Ninja "${launcher[@]}" "$@" 2>&1); then
         printf '%s\n' "$text" >&2
         return 1
