@@ -31,24 +31,9 @@ redis_node() {
         -*) ;;
         *) include="include $(quote "$1")" && shift ;;
     esac
-    password=$(quote "${KEYWAY_CLUSTER_PASSWORD:-}")
-    login="requirepass $password"
-    if [ -n "${KEYWAY_CLUSTER_PASSWORD_ALSO:-}" ]; then
-        login="user default on ~* &* +@all $(quote ">$KEYWAY_CLUSTER_PASSWORD") $(quote ">$KEYWAY_CLUSTER_PASSWORD_ALSO")"
-    fi
-    # Servers before 8.2 lack this setting, or can crash with it. Redis 8.8 accepts it only at startup.
-    slot_stats=
-    if redis-server --version | grep -Eq ' v=(8\.([2-9]|1[0-9])|9|[1-9][0-9])'; then slot_stats='cluster-slot-stats-enabled yes'; fi
+    settings=$(keyway-cli node config --module /usr/lib/keyway/keyway.so)
     exec redis-server - "$@" <<CONF
-cluster-enabled yes
-$slot_stats
-cluster-require-full-coverage no
-cluster-allow-replica-migration no
-loadmodule /usr/lib/keyway/keyway.so
-appendonly yes
-save ""
-$login
-masterauth $password
+$settings
 $include
 CONF
 }

@@ -50,7 +50,7 @@ static bool is_help(const char *word) {
 }
 
 static const struct kw_cli_option *shared_options(const struct parser *parser) {
-    return parser->root->offline ? NULL : kw_cli_cluster_options;
+    return parser->selected.offline ? NULL : kw_cli_cluster_options;
 }
 
 static int print_help(const struct parser *parser, int code) {
@@ -88,6 +88,7 @@ static bool select_action(struct parser *parser, const char *word) {
     (void)snprintf(kw_cli.command, sizeof(kw_cli.command), "%s %s", root->name, action->name);
     KW_ASSERT(action->run != NULL);
     parser->selected = *action;
+    parser->selected.offline |= root->offline;
     if (action->timeout_s != 0) kw_cli.timeout_s = action->timeout_s;
     if (action->options != NULL || (root->run == NULL && !root->action_anywhere)) parser->error_name = kw_cli.command;
     if (action->options != NULL) return true;
@@ -266,7 +267,7 @@ static int parse_args(struct parser *parser, int argc, char **argv, int at) {
         report_arg_count(command);
         return KW_EXIT_USAGE;
     }
-    if (!parser->root->offline && !(apply_external_urls(parser) && select_cluster(&kw_cli))) return KW_EXIT_USAGE;
+    if (!command->offline && !(apply_external_urls(parser) && select_cluster(&kw_cli))) return KW_EXIT_USAGE;
     if (command->check != NULL && !run_check(command, &kw_cli)) return KW_EXIT_USAGE;
     return (command->needs & KW_CLI_LOGIN) == 0 || kw_cli_login_complete(&kw_cli.login) ? CONTINUE : KW_EXIT_USAGE;
 }

@@ -123,7 +123,7 @@ struct kw_cli_command {
      */
     const char *interrupted;
 
-    bool offline; /* it has no cluster options, and does not read the credentials */
+    bool offline; /* it has no cluster options, and does not read the credentials; actions inherit it */
 
     enum kw_cli_server server; /* if the arguments are addresses, which may then be URLs */
     unsigned min_args, max_args;

@@ -89,11 +89,12 @@ static char *nonempty(char *text) {
 
 static void environment_read(void) {
     const char *proxy_user = nonempty(getenv("KEYWAY_PROXY_USER"));
-    const char *redis_password = getenv("KEYWAY_CLUSTER_PASSWORD");
+    char *redis_password = getenv("KEYWAY_CLUSTER_PASSWORD");
+    const char *redis_user = nonempty(redis_password) != NULL ? nonempty(getenv("KEYWAY_CLUSTER_USERNAME")) : NULL;
     const char *source_password = getenv("KEYWAY_SOURCE_PASSWORD");
     credentials = (struct kw_cli_credentials){
         .meta_secret = getenv("KEYWAY_SECRET"),
-        .cluster = {.password = redis_password},
+        .cluster = {.user = redis_user, .password = redis_password},
         .proxy = {.user = proxy_user,
                   .password = getenv(proxy_user != NULL ? "KEYWAY_PROXY_PASSWORD" : "KEYWAY_REQUIREPASS")},
         .source = {.password = source_password != NULL ? source_password : redis_password},

@@ -90,6 +90,7 @@ static void redis_password_print(FILE *out, const char *role) {
 
 void kw_cli_help_environment(FILE *out) {
     redis_password_print(out, NULL);
+    kw_cli_help_row(out, KW_CLI_USER_ENV, OPTION_COLUMN, "ACL user that this password belongs to");
     kw_cli_help_row(out, "KEYWAY_SECRET", OPTION_COLUMN, "Secret of the metadata service");
     kw_cli_help_row(out, "KEYWAY_REQUIREPASS", OPTION_COLUMN, "Password of the proxy's default user");
     kw_cli_help_row(out, "KEYWAY_PROXY_USER", OPTION_COLUMN, "ACL user to log in to the proxy as instead");
@@ -116,8 +117,11 @@ static void cluster_options_print(FILE *out, const struct kw_cli_option *options
 /* ---- pages */
 
 const struct kw_cli_help_page *kw_cli_help_find(const char *name) {
-    for (const struct kw_cli_help_page *page = kw_cli_help_pages; page->name != NULL; page++) {
-        if (strcmp(page->name, name) == 0) return page;
+    static const struct kw_cli_help_page *const tables[] = {kw_cli_help_pages, kw_cli_help_pages_tools};
+    for (size_t i = 0; i < KW_ARRAY_LEN(tables); i++) {
+        for (const struct kw_cli_help_page *page = tables[i]; page->name != NULL; page++) {
+            if (strcmp(page->name, name) == 0) return page;
+        }
     }
     return NULL;
 }

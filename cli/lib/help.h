@@ -20,8 +20,8 @@ struct kw_cli_help_page {
     const char *redis_role;  /* optional: the servers that KEYWAY_CLUSTER_PASSWORD is for, if not the cluster's nodes */
 };
 
-/* Every page. The actions of a command directly follow it. The last entry has no name. */
-extern const struct kw_cli_help_page kw_cli_help_pages[];
+/* Every page. The actions of a command directly follow it. Each table's last entry has no name. */
+extern const struct kw_cli_help_page kw_cli_help_pages[], kw_cli_help_pages_tools[];
 
 /* Returns the page with this name, or NULL. */
 const struct kw_cli_help_page *kw_cli_help_find(const char *name);

@@ -15,7 +15,8 @@
 #include "cluster/topology/seeds.h"
 #include "cluster/topology/topology.h"
 
-/* Where users set the password of the Redis nodes, for messages. */
+/* Where users set the login for the Redis nodes. */
+#define KW_CLI_USER_ENV      "KEYWAY_CLUSTER_USERNAME"
 #define KW_CLI_PASSWORD_ENV  "KEYWAY_CLUSTER_PASSWORD"
 #define KW_CLI_PASSWORD_HINT KW_CLI_PASSWORD_ENV " or the password in the credentials file"
 

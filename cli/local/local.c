@@ -29,8 +29,10 @@
 #include "cli/lib/change.h"
 #include "cli/lib/command.h"
 #include "cli/lib/link.h"
+#include "cli/lib/redis_node.h"
 #include "cli/lib/report.h"
 #include "cli/manage/library.h"
+#include "cli/manage/node_settings.h"
 #include "cluster/redis_reply.h"
 
 /* ---- up */
@@ -161,6 +163,9 @@ static int local_up(const struct kw_cli_local_options *options) {
         kw_report_error("Cannot create directory %s: %s.", options->dir, strerror(errno));
         return KW_EXIT_FAILED;
     }
+    /* The proxy and the metadata nodes inherit their login. */
+    const char *user = kw_cli_node_settings_login().user;
+    if (user != NULL) (void)setenv(KW_CLI_USER_ENV, user, 1);
     int lock = kw_cli_local_acquire(state.dir, "write to");
     if (lock < 0) return KW_EXIT_FAILED;
     int rc = kw_cli_local_plan(&state, options);

@@ -78,6 +78,9 @@ struct kw_cli_local_view {
     struct kw_slot_set slots;
 };
 
+/* Like kw_cli_link_open, but logs in if KEYWAY_CLUSTER_PASSWORD is set. Reports no errors. */
+redisContext *kw_cli_local_node_open(uint16_t port, unsigned timeout_ms);
+
 /* Returns true if the node is healthy, and is either a spare or sees a healthy cluster. */
 bool kw_cli_local_view_settled(const struct kw_cli_local_view *view);
 

@@ -23,6 +23,7 @@
 #include "cli/lib/target.h"
 #include "cli/local/local.h"
 #include "cli/manage/attach.h"
+#include "cli/manage/node_settings.h"
 #include "cluster/redis_reply.h"
 
 #define PROGRAM "keyway-meta"
@@ -253,7 +254,8 @@ int kw_cli_local_attach(const struct kw_cli_local_state *state, const struct kw_
     struct kw_cli_meta_link *link = kw_cli_meta_open(&(struct kw_cli_target_options){.dir = state->dir}, limit_ms);
     if (link == NULL) return KW_EINVALID;
     struct kw_seed source = {"127.0.0.1", state->nodes[survey->source].port};
-    struct kw_cli_node_list nodes = {&source, 1, &(struct kw_cli_login){0}};
+    struct kw_cli_login login = kw_cli_node_settings_login();
+    struct kw_cli_node_list nodes = {&source, 1, &login};
     redisReply *status = kw_cli_meta_query(link, "STATUS", "local up");
     bool good = status != NULL && (kw_redis_map_int(status, "attached", 0) != 0 ||
                                    kw_cli_attach(link, &nodes, KW_CLI_ATTACH_NEW | KW_CLI_ATTACH_QUIET) == KW_EXIT_OK);

@@ -8,100 +8,48 @@
  * the end of its log.
  */
 #include <errno.h>
-#include <fcntl.h>
-#include <signal.h>
 #include <stdio.h>
 #include <string.h>
 #include <sys/stat.h>
-#include <unistd.h>
 
 #include "base/alloc.h"
 #include "base/clock.h"
 #include "base/error.h"
-#include "base/file.h"
 #include "cli/lib/link.h"
 #include "cli/lib/redis_node.h"
 #include "cli/lib/report.h"
 #include "cli/local/local.h"
 #include "cli/manage/attach.h"
+#include "cli/manage/node_settings.h"
 #include "cluster/redis_reply.h"
 
-enum {
-    NODE_TIMEOUT_MS = 2000,
-    POLL_MS = 50,
-    VERSION_TIMEOUT_MS = 10000,
-    VIEW_TIMEOUT_MS = 1000,
-    FORM_TIMEOUT_MS = 10000
-};
+enum { POLL_MS = 50, VIEW_TIMEOUT_MS = 1000, FORM_TIMEOUT_MS = 10000 };
 
 /* ---- Starting */
 
-static void write_loadmodule(FILE *file, const char *module) {
-    (void)fputs("loadmodule \"", file);
-    for (const char *at = module; *at != '\0'; at++) {
-        if (*at == '"' || *at == '\\') (void)fputc('\\', file);
-        (void)fputc(*at, file);
-    }
-    (void)fputs("\"\n", file);
+static int conf_write(const struct kw_cli_local_state *state, unsigned index, unsigned version) {
+    struct kw_cli_node_settings node = {.bind = "127.0.0.1", .port = state->nodes[index].port, .version = version};
+    struct kw_str text = {0};
+    if (state->module[0] != '\0') node.module = state->module;
+    kw_str_append_text(&text, "# Written by keyway-cli at each start.\n");
+    kw_cli_node_settings_format(&text, &node);
+    kw_str_printf(&text, "cluster-port %u\ndir .\nlogfile node.log\n", node.port + KW_PORT_BUS_OFFSET);
+    int rc = kw_cli_local_private_write(kw_cli_local_node_path(state, index, "node.conf"), text.data, text.len);
+    kw_str_deinit(&text);
+    return rc;
 }
 
-/*
- * Returns true for version 8.2 or later. Older Redis does not start with 'cluster-slot-stats-enabled', and Redis 8.8
- * accepts it only at startup. Some releases of Valkey 8 crash with it after a failover (Valkey issue 1912).
- */
-static bool has_slot_stats(struct kw_cli_local_state *state) {
-    char path[PATH_MAX + 256], text[256];
-    char *argv[] = {state->server, "--version", NULL};
-    struct kw_process_pending pending;
-    unsigned major, minor;
-    (void)snprintf(path, sizeof(path), "%s", kw_cli_local_path(state, "server.version"));
-    if (kw_process_prepare(&pending, argv, state->dir, path) != 0) return false;
-    if (kw_process_release(&pending) == 0 && kw_process_wait_gone(&pending.process, 1, VERSION_TIMEOUT_MS) != 0)
-        (void)kw_process_signal(&pending.process, SIGKILL);
-    const char *version = kw_file_read_text(AT_FDCWD, path, text, sizeof(text)) > 0 ? strstr(text, " v=") : NULL;
-    (void)unlink(path);
-    return version != NULL && sscanf(version, " v=%u.%u", &major, &minor) == 2 && major * 100 + minor >= 802;
-}
-
-static int conf_write(const char *path, uint16_t port, const char *module, bool slot_stats) {
-    FILE *file = fopen(path, "we");
-    if (file == NULL) return KW_EIO;
-    (void)fprintf(file,
-                  "# Written by keyway-cli at each start.\n"
-                  "bind 127.0.0.1\n"
-                  "port %u\n"
-                  "cluster-port %u\n"
-                  "daemonize no\n"
-                  "dir .\n"
-                  "logfile node.log\n"
-                  "cluster-enabled yes\n"
-                  "cluster-config-file nodes.conf\n"
-                  "cluster-node-timeout %d\n"
-                  "cluster-require-full-coverage no\n"
-                  "cluster-allow-replica-migration no\n"
-                  "appendonly yes\n"
-                  "save \"\"\n"
-                  "repl-diskless-sync yes\n"
-                  "repl-diskless-sync-delay 0\n",
-                  (unsigned)port, (unsigned)port + KW_PORT_BUS_OFFSET, NODE_TIMEOUT_MS);
-    if (slot_stats) (void)fputs("cluster-slot-stats-enabled yes\n", file);
-    if (module[0] != '\0') write_loadmodule(file, module);
-    bool good = ferror(file) == 0;
-    if (fclose(file) == 0 && good) return 0;
-    return KW_EIO;
-}
-
-static int node_start(struct kw_cli_local_state *state, unsigned index, bool slot_stats) {
+static int node_start(struct kw_cli_local_state *state, unsigned index, unsigned version) {
     struct kw_cli_local_node *node = &state->nodes[index];
     char dir[PATH_MAX + 256];
     char log[PATH_MAX + 256];
     (void)snprintf(dir, sizeof(dir), "%s", kw_cli_local_node_path(state, index, ""));
     (void)snprintf(log, sizeof(log), "%s", kw_cli_local_node_path(state, index, "node.log"));
-    if ((mkdir(dir, 0755) != 0 && errno != EEXIST) ||
-        conf_write(kw_cli_local_node_path(state, index, "node.conf"), node->port, state->module, slot_stats) != 0) {
+    if (mkdir(dir, 0755) != 0 && errno != EEXIST) {
         kw_report_error("Cannot set up directory %s: %s.", dir, strerror(errno));
         return KW_EIO;
     }
+    if (conf_write(state, index, version) != 0) return KW_EIO;
 
     char *argv[] = {state->server, "node.conf", NULL};
     return kw_cli_local_run(state, &node->process, argv, dir, log);
@@ -115,10 +63,10 @@ int kw_cli_local_nodes_start(struct kw_cli_local_state *state, unsigned *started
         int rc = kw_cli_local_ports_check(port, (uint16_t)(port + KW_PORT_BUS_OFFSET), "Redis node");
         if (rc != 0) return rc;
     }
-    bool slot_stats = has_slot_stats(state);
+    unsigned version = kw_cli_node_settings_version(state->server); /* a broken server fails below, with its log */
     for (unsigned i = 0; i < state->node_count; i++) {
         if (kw_process_alive(&state->nodes[i].process)) continue;
-        int rc = node_start(state, i, slot_stats);
+        int rc = node_start(state, i, version);
         if (rc != 0) return rc;
         (*started)++;
     }
@@ -132,6 +80,14 @@ unsigned kw_cli_local_nodes_alive(const struct kw_cli_local_state *state) {
 }
 
 /* ---- Views */
+
+redisContext *kw_cli_local_node_open(uint16_t port, unsigned timeout_ms) {
+    struct kw_cli_login login = kw_cli_node_settings_login();
+    redisContext *link = kw_cli_link_open(port, timeout_ms);
+    /* If this fails, either the node needs no password or the next command reports it. */
+    if (login.password != NULL) freeReplyObject(kw_cli_link_command(link, "AUTH %s %s", login.user, login.password));
+    return link;
+}
 
 /* Returns the reply, which the caller frees. Records an error reply in the view. */
 static redisReply *query(redisContext *link, struct kw_cli_local_view *view, const char *command) {
@@ -170,7 +126,7 @@ static void view_read(struct kw_cli_local_view *view, uint16_t port, struct kw_s
     redisReply *replies[QUERIES];
     bool complete = true;
     *view = (struct kw_cli_local_view){0};
-    redisContext *link = kw_cli_link_open(port, VIEW_TIMEOUT_MS);
+    redisContext *link = kw_cli_local_node_open(port, VIEW_TIMEOUT_MS);
     freeReplyObject(query(link, view, "PING"));
     for (size_t i = 0; i < QUERIES; i++) {
         replies[i] = query(link, view, commands[i]);
@@ -251,7 +207,8 @@ int kw_cli_local_nodes_wait(const struct kw_cli_local_state *state, uint64_t dea
 int kw_cli_local_form(struct kw_cli_local_state *state, uint64_t deadline_ms) {
     KW_ASSERT(!state->formed);
     struct kw_seed *seeds = kw_calloc(state->node_count, sizeof(*seeds));
-    struct kw_cli_node_list nodes = {seeds, state->node_count, &(struct kw_cli_login){0}};
+    struct kw_cli_login login = kw_cli_node_settings_login();
+    struct kw_cli_node_list nodes = {seeds, state->node_count, &login};
     for (unsigned i = 0; i < state->node_count; i++) seeds[i] = (struct kw_seed){"127.0.0.1", state->nodes[i].port};
     state->formed = kw_cli_form_cluster(&nodes, state->shards, FORM_TIMEOUT_MS, deadline_ms);
     kw_free(seeds);

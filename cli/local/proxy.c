@@ -174,7 +174,7 @@ static bool proxy_reports(const struct kw_cli_local_state *state, const char *co
 int kw_cli_local_proxy_wait_cross_slot(const struct kw_cli_local_state *state, uint64_t deadline_ms) {
     if (state->meta_count == 0) return 0;
     for (unsigned i = 0; i < state->node_count; i++) {
-        if (!reply_contains(kw_cli_link_open(state->nodes[i].port, PROXY_TIMEOUT_MS), "INFO modules",
+        if (!reply_contains(kw_cli_local_node_open(state->nodes[i].port, PROXY_TIMEOUT_MS), "INFO modules",
                             KW_MODULE_INFO_LINE))
             return 0;
     }

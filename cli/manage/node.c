@@ -25,6 +25,7 @@
 #include "cli/lib/redis_node.h"
 #include "cli/lib/report.h"
 #include "cli/manage/attach.h"
+#include "cli/manage/node_settings.h"
 #include "cluster/redis_reply.h"
 #include "cluster/topology/lock_module.h"
 
@@ -694,6 +695,7 @@ static const struct kw_cli_command actions[] = {
      .interrupted = "The node may have joined the cluster, and may still be synchronizing. " KW_CLI_RUN_AGAIN},
     {"remove", run, ON_REMOVE, .min_args = 1, .max_args = 1, .synopsis = "HOST:PORT",
      .interrupted = "Some nodes may still know the node, which may still have its data. " KW_CLI_RUN_AGAIN},
+    {"config", kw_cli_node_settings_print, .options = kw_cli_node_settings_options, .offline = true},
     {0},
 };
 

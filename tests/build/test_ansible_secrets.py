@@ -73,7 +73,7 @@ def all_tasks():
 def test_no_task_exposes_a_secret():
     tasks = all_tasks()
     secrets = secret_variables([task for _, task in tasks])
-    assert {"keyway_redis_password_rules", "keyway_rotation"} <= secrets
+    assert {"keyway_redis_password_also", "keyway_rotation"} <= secrets
     assert [f"{path.relative_to(ANSIBLE)}: {task.get('name')}: {leak}" for path, task in tasks for leak in leaks(task, secrets)] == []
 
 

@@ -84,7 +84,7 @@ class TestImage(unittest.TestCase):
     def test_one_program_per_container(self):
         image, password = podman.image(), 'a "hard" $password\\'
         redis_port, bus_port, meta_port, raft_port, port, metrics_port = (free_port() for _ in range(6))
-        common = [*LOCKED_DOWN, *env(cluster_password=password, secret="long enough", meta_secret="long enough")]
+        common = [*LOCKED_DOWN, *env(cluster_username="keyway", cluster_password=password, secret="long enough", meta_secret="long enough")]
         meta_address = "127.0.0.1:%d" % meta_port
         redis = podman.Container(*common, volume(), image, "redis-node", "--port", str(redis_port), "--cluster-port", str(bus_port))
         settings = env(port=meta_port, raft_port=raft_port, peers="1=%s:%d" % (meta_address, raft_port), metrics_port=0)

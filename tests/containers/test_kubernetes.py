@@ -378,8 +378,9 @@ class TestUpdates(ReleaseTest):
         for port, component, key in servers:
             for pod in release.pods(component):
                 with Client(port, address_of(pod)) as c:
-                    self.assertIsInstance(c("AUTH", old[key]), ReplyError)
-                    c.ok("AUTH", release.secret()[key])
+                    user = ["keyway"] if component == "shards" else []
+                    self.assertIsInstance(c("AUTH", *user, old[key]), ReplyError)
+                    c.ok("AUTH", *user, release.secret()[key])
         self.assertIn("would reject each other", release.rollback(first))
 
     def test_rollback_repairs_a_bad_setting(self):

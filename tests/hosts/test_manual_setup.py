@@ -135,15 +135,6 @@ def test_cluster_survives_a_host_crash_and_reboot(setup_output):
     wait_healthy()
 
 
-def test_setup_guide_has_the_redis_settings_of_the_ansible_role():
-    (block,) = docs.blocks(SETUP, "ini")
-    template = (hosts.ROOT / "ansible/roles/keyway_redis/templates/keyway.conf.j2").read_text()
-    settings = re.findall(r"(?m)^[a-z].*", template)
-    assert settings
-    for setting in settings:
-        assert "\n" + re.split(r'"?{{', setting)[0] in block.text, setting
-
-
 def test_virtual_ip_moves_when_its_proxy_stops(setup_output):
     for block in docs.blocks(BALANCING, heading="Use a virtual IP"):
         follow(block, edits=lambda number: {"priority 200": "priority 100"} if number == 5 else {})

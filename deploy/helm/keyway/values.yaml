@@ -118,7 +118,6 @@ shards:
   config:
     # Keep this well below the memory limit. Snapshots and replication need the rest.
     maxmemory: 1gb
-    repl-backlog-size: 64mb
   # "preferred" or "required": whether the nodes of a shard must run on different hosts.
   antiAffinity: preferred
   storage:

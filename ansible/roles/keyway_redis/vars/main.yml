@@ -1,7 +1,3 @@
-# ACL password rules for keyway_redis_user. There are two passwords while rotate_secrets.yml runs.
-keyway_redis_password_rules: >-
-  #{{ [keyway_redis_password, keyway_redis_password_also | default(keyway_redis_password)] | unique | map('hash', 'sha256') | join(' #') }}
-
 # For tasks/apply.yml of keyway_common.
 keyway_redis_plan:
   kind: redis

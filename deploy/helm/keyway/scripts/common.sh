@@ -9,14 +9,14 @@ set -uf
 . /etc/keyway/release.sh
 
 # redis HOST COMMAND...
-redis() { REDISCLI_AUTH=$KEYWAY_CLUSTER_PASSWORD query 6379 "$@"; }
+redis() { REDISCLI_AUTH=$KEYWAY_CLUSTER_PASSWORD query 6379 --user keyway -h "$@"; }
 
 # meta HOST COMMAND...
-meta() { REDISCLI_AUTH=$KEYWAY_SECRET query 7380 "$@"; }
+meta() { REDISCLI_AUTH=$KEYWAY_SECRET query 7380 -h "$@"; }
 
 query() {
     port=$1 && shift
-    timeout 2 redis-cli $tls_options -p "$port" -h "$@" 2>/dev/null | tr -d '\r'
+    timeout 2 redis-cli $tls_options -p "$port" "$@" 2>/dev/null | tr -d '\r'
 }
 
 # of_pod HOST: keeps the lines of CLUSTER NODES that belong to that pod, and fails if there are none.

@@ -118,6 +118,9 @@ spec:
         {{- $mayLack := or $optional (hasSuffix "-also" $key) (and (eq $key "cluster-password") (not $.Values.shards.enabled)) }}
         - {name: {{ $name }}, valueFrom: {secretKeyRef: {name: {{ include "keyway.secretName" $ }}, key: {{ $key }}, optional: {{ $mayLack }}}}}
         {{- end }}
+        {{- if $.Values.shards.enabled }}
+        - {name: KEYWAY_CLUSTER_USERNAME, value: keyway}
+        {{- end }}
         {{- range $name, $value := .env }}
         - {name: {{ $name }}, value: {{ quote $value }}}
         {{- end }}
