@@ -12,6 +12,7 @@ import threading
 import pytest
 
 import harness
+import node_settings
 import processes
 
 DEFAULT_TIMEOUT_S = 300
@@ -80,14 +81,11 @@ def hide_own_cluster():
     """Hides the variables, the credentials files and the .keyway directory that lead to the developer's own cluster."""
     directory = harness.temp_dir("cwd")
     os.chmod(directory, 0o755)  # Some tests run programs as another user.
-    # An empty file of the user takes precedence over the system's file.
-    os.mkdir(os.path.join(directory, "keyway"))
-    os.close(os.open(os.path.join(directory, "keyway", "cli.conf"), os.O_CREAT, 0o644))
+    node_settings.install_cli_credentials()  # The user's file takes precedence over the system's file.
     with pytest.MonkeyPatch.context() as patch:
         for name in list(os.environ):
             if name.startswith(("KEYWAY_", "REDISCLI_", "VALKEYCLI_")) and not TEST_VARIABLES.fullmatch(name):
                 patch.delenv(name)
-        patch.setenv("XDG_CONFIG_HOME", directory)
         patch.chdir(directory)
         yield
 

@@ -18,6 +18,7 @@ import baseline as earlier
 import cost_meter
 import cost_workloads
 import harness
+import measure
 
 BASELINE = os.path.join(os.path.dirname(__file__), "cost_baseline.json")
 METERS = (cost_meter.Instructions, cost_meter.SystemCalls)
@@ -89,7 +90,7 @@ def check_cost(name, figure, found, baseline, allowed):
 def running(meters, earlier_bin=None):
     """Starts one cluster and an instrumented proxy for each meter class, then the proxy in `earlier_bin` if it is set."""
     with contextlib.ExitStack() as stack:
-        cluster = harness.Cluster()
+        cluster = measure.cluster()
         stack.callback(cluster.stop)
         proxies = []
         for meter in meters:

@@ -102,8 +102,8 @@ def show_many_families(options):
     counts = collections.defaultdict(list)
     for names in ([], range(1000)):
         with contextlib.ExitStack() as stack:
-            cluster = harness.Cluster(1, node_timeout=60000)
-            counted = harness.Cluster(1, node_timeout=60000, machines=[lease.Counted(os.path.dirname(harness.bin_path("keyway.so")))])
+            cluster = measure.cluster(1, node_timeout=60000)
+            counted = measure.cluster(1, node_timeout=60000, machines=[lease.Counted(os.path.dirname(harness.bin_path("keyway.so")))])
             meta = stack.enter_context(meta_harness.MetaCluster(1, {"down-after": 60000}))
             for each in (cluster, counted):
                 stack.callback(each.stop)
@@ -132,7 +132,7 @@ class System:
 def keyway(stack, title, bin_dir, database, directives):
     """Starts the version of Keyway in `bin_dir` on its own three shards."""
     with mock.patch.dict(os.environ, KEYWAY_BIN_DIR=bin_dir):
-        cluster = harness.Cluster(3, node_timeout=60000, module=os.path.exists(harness.bin_path("keyway.so")))
+        cluster = measure.cluster(3, node_timeout=60000, module=os.path.exists(harness.bin_path("keyway.so")))
         stack.callback(cluster.stop)
         proxy = harness.Proxy(cluster, {"workers": 1, "request-timeout": 60000, **directives})
         stack.callback(proxy.stop)
@@ -211,7 +211,7 @@ def compare_nodes(stack, options):
     if options.only in (None, "scripts"):
         show_scripts(systems, options)
     if options.only in (None, "queues"):
-        cluster = harness.Cluster(1, node_timeout=60000, module=False)
+        cluster = measure.cluster(1, node_timeout=60000, module=False)
         stack.callback(cluster.stop)
         systems.insert(1, System("One cluster node with a hash tag, no proxy", cluster.nodes[0], cluster.nodes, 0, "{bull}"))
         if not options.no_family:
@@ -221,7 +221,7 @@ def compare_nodes(stack, options):
 
 
 def compare_proxies(stack, options):
-    cluster = harness.Cluster(3, node_timeout=15000)
+    cluster = measure.cluster(3, node_timeout=15000)
     stack.callback(cluster.stop)
     proxies = {}
     for name, more in (("plain", {}), ("families", {"family": FAMILIES})):

@@ -61,7 +61,7 @@ def per_command(node, command, depth, requests):
 
 def measure(directory, leased, requests):
     """Returns the idle cost and the cost of each workload. The server is new, because its hash seed changes them by 1%."""
-    cluster = harness.Cluster(1, 1, 60000, {"appendonly": "yes"}, machines=[Counted(directory), harness.LOCAL])
+    cluster = harness.Cluster(1, 1, 60000, harness.ANONYMOUS_ACCESS, machines=[Counted(directory), harness.LOCAL])
     primary, replica = cluster.nodes
     for node, members in ((replica, []), (primary, [replica.id])) if leased else ():
         node("KW.LEASE", "GRANT", node.info("keyway")["keyway_lease_serial"], 1, 1, *members)

@@ -101,7 +101,7 @@ def main(args):
     options.add_argument("--rounds", type=int, default=10, help="Run this many rounds (default: %(default)s)")
     options.add_argument("--seconds", type=float, default=0.4, help="Run each measurement for this many seconds (default: %(default)s)")
     options = options.parse_args(args)
-    cluster = harness.Cluster(3, node_timeout=15000)
+    cluster = measure.cluster(3, node_timeout=15000)
     proxy = harness.Proxy(cluster, {"workers": 1})
     groups = {"proxy": [proxy.pid], "nodes": [node.proc.pid for node in cluster.nodes]}
     harness.load_library(proxy)

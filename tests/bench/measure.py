@@ -1,4 +1,4 @@
-"""Reads CPU time, memory usage and host information from the kernel.
+"""Starts the clusters to measure, and reads CPU time, memory usage and host information from the kernel.
 
 CPU time comes from /proc/PID/task/*/schedstat, which has nanosecond resolution. The 10 ms ticks of /proc/PID/stat are
 too coarse for one-second runs. Threads that exit are missed, but the measured programs keep their threads.
@@ -13,6 +13,15 @@ import subprocess
 import time
 
 import harness
+
+
+# The benchmarks compare Keyway with servers that persist nothing, and with proxies and load generators that do not log in.
+NODE_CONFIG = {**harness.NO_PERSISTENCE, **harness.ANONYMOUS_ACCESS}
+
+
+def cluster(primaries=3, replicas=0, node_timeout=None, config=None, **options):
+    """Returns a harness.Cluster with NODE_CONFIG."""
+    return harness.Cluster(primaries, replicas, node_timeout, {**NODE_CONFIG, **(config or {})}, **options)
 
 
 def cpu_seconds(pids):

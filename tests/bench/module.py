@@ -26,7 +26,7 @@ def nanoseconds_per_command(node, command, requests):
 
 def measure_server(program, rounds, requests):
     """Prints one table row for each command."""
-    clusters = [harness.Cluster(1, program=program, module=case != CASES[0]) for case in CASES]
+    clusters = [measure.cluster(1, program=program, module=case != CASES[0]) for case in CASES]
     nodes = [cluster.nodes[0] for cluster in clusters]
     nodes[2]("HSET", "keyway:{unrelated}locks", "{unrelated}key", "owner")
     for node in nodes:

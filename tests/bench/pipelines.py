@@ -64,7 +64,7 @@ def main(args):
     parser.add_argument("--rounds", type=int, default=7, help="Run this many rounds (default: %(default)s)")
     options = parser.parse_args(args)
     small, large, rows = workloads()
-    cluster = harness.Cluster()
+    cluster = measure.cluster()
     with harness.Server() as plain:
         proxy = harness.Proxy(cluster.addresses(), {"workers": 1})
         targets = {"Redis": plain, "Keyway": proxy}

@@ -270,7 +270,7 @@ def timed_migration(method, target):
 def measure_once(row, method_class, options, rates):
     """Migrates on a new cluster. `rates` keeps the request rate of each row, so that all methods get the same load."""
     with contextlib.ExitStack() as stack:
-        cluster = harness.Cluster(3, 0, GOSSIP_MS, program=row.server)
+        cluster = measure.cluster(3, 0, GOSSIP_MS, program=row.server)
         stack.callback(cluster.stop)
         if row.tag:
             source = cluster.owner(harness.slot_of(row.tag))
@@ -342,7 +342,7 @@ def create_row(name, options):
 
 def one_slot_ms():
     """Returns the median time to migrate an idle slot of 100 small keys, with RESHARD and with raw Redis commands."""
-    cluster, times = harness.Cluster(3, 0, GOSSIP_MS), {"keyway": [], "bare": []}
+    cluster, times = measure.cluster(3, 0, GOSSIP_MS), {"keyway": [], "bare": []}
     tool = Keyway(cluster, None, None)
     source, target = cluster.nodes[:2]
     try:

@@ -41,7 +41,7 @@ BENCH_LOAD = harness.bin_path("bench_load")  # the baseline has none
 CLIENTS = 200  # that use tracking, WATCH or WAIT
 # The cluster bus is quadratic on one host, so the nodes rarely ping each other.
 NODE_CONFIG = {"cluster-node-timeout": 120000, "cluster-require-full-coverage": "no", "cluster-replica-no-failover": "yes",
-               "hz": 2, "maxclients": 15000}
+               "hz": 2, "maxclients": 15000, **measure.NODE_CONFIG}
 
 
 def start_shards(stack, shards, replicas):

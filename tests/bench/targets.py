@@ -114,7 +114,7 @@ class Backend:
 def start_backend(name, stack):
     settings = {"maxclients": str(CLIENTS)}
     if name == "cluster":
-        cluster = harness.Cluster(3, 0, node_timeout=15000, config=settings)
+        cluster = measure.cluster(3, 0, node_timeout=15000, config=settings)
         stack.callback(cluster.stop)
         return Backend(cluster.nodes, True)
     count = {"three": 3, "one": 1, "nobody": 0}[name]

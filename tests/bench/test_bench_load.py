@@ -80,6 +80,8 @@ def measure(targets, args):
 
 
 class Generator(harness.ProxyTest):
+    NODE_CONFIG = harness.ANONYMOUS_ACCESS  # the generator does not log in
+
     def setUp(self):
         self.cluster.flush()
         for node in self.cluster.nodes:

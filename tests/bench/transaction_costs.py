@@ -12,6 +12,7 @@ from unittest import mock
 import baseline
 import generator
 import harness
+import measure
 import lease
 import meta_harness
 from delay_relay import DelayRelay
@@ -38,7 +39,7 @@ class Keyway:
 
     def __init__(self, bin_dir, replicas=0, round_trip=0, counted=False, family=None, workers=1, learns=False):
         with mock.patch.dict(os.environ, KEYWAY_BIN_DIR=bin_dir):
-            self.cluster = harness.Cluster(3, replicas, 60000, **({"machines": [lease.Counted(bin_dir)] * 3} if counted else {}))
+            self.cluster = measure.cluster(3, replicas, 60000, **({"machines": [lease.Counted(bin_dir)] * 3} if counted else {}))
             self.primaries = self.cluster.nodes[:3]
             for node in self.primaries if round_trip else ():
                 self.add_distance(node, round_trip)

@@ -114,7 +114,7 @@ class System:
             self.pids = {"proxy": [], "nodes": [self.endpoint.proc.pid]}
         else:
             with mock.patch.dict(os.environ, KEYWAY_BIN_DIR=bin_dir):
-                cluster = harness.Cluster(3, replicas, 60000, module=name == KEYWAY)
+                cluster = measure.cluster(3, replicas, 60000, module=name == KEYWAY)
                 meta = meta_harness.MetaCluster(1, {"move-together-for": 0, **meta_harness.LONG_TIMEOUTS})
                 meta.attach(cluster)
                 settings = {"workers": 1, "cross-slot": "yes", "meta-nodes": meta.addresses(), "meta-secret": meta_harness.SECRET}

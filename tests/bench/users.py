@@ -94,7 +94,7 @@ def command_for(admin, row):
 
 
 def show_scripts(options):
-    cluster = harness.Cluster(1, node_timeout=60000)
+    cluster = measure.cluster(1, node_timeout=60000)
     programs = {"Restricted user": None}
     if not options.no_baseline:
         programs["Restricted user, " + BASELINE] = os.path.join(baseline.build(BASELINE), "keyway-proxy")
@@ -153,7 +153,7 @@ def main(args):
     if options.only in (None, "scripts"):
         show_scripts(options)
     if options.only != "scripts":
-        cluster = harness.Cluster(3, node_timeout=15000)
+        cluster = measure.cluster(3, node_timeout=15000)
         if options.only != "changes":
             show_requests(cluster)
         if options.only != "requests":

@@ -29,10 +29,10 @@ HERE = os.path.dirname(os.path.abspath(__file__))
 sys.path[:0] = [HERE, os.path.join(os.path.dirname(HERE), "support")]
 
 import harness  # noqa: E402
+import processes  # noqa: E402
 from harness import ConnectionClosed, ReplyError  # noqa: E402
 
 WRITERS, POPPERS, TAGS = 8, 6, 24
-NODE_TIMEOUT_MS = 1500  # longer than any freeze, so that freezes do not trigger a failover
 SHUTDOWN_S = 8
 REPLY_TIMEOUT_S = 25  # request-timeout plus a margin for a busy host
 POP_S = ("0.2", "1", "2")
@@ -322,7 +322,7 @@ class Run:
     def __init__(self, seed):
         self.seed, self.rng = seed, random.Random(seed)
         self.checker, self.stop = Checker(), threading.Event()
-        self.cluster = harness.Cluster(3, 1, node_timeout=NODE_TIMEOUT_MS)
+        self.cluster = harness.Cluster(3, 1, exact=True)
         settings = {"workers": 2, "shutdown-timeout": SHUTDOWN_S}
         self.proxies = [harness.Proxy(self.cluster, settings) for _ in range(2)]
         self.clients = [Writer(self, i) for i in range(WRITERS)] + [Popper(self, WRITERS + i) for i in range(POPPERS)]
@@ -334,7 +334,7 @@ class Run:
     def freeze(self):
         node = self.rng.choice(self.cluster.nodes)
         node.freeze()
-        time.sleep(self.rng.uniform(0.05, 0.6 * NODE_TIMEOUT_MS / 1000))
+        time.sleep(self.rng.uniform(0.05, 0.6 * self.cluster.node_timeout / 1000))  # too short for a failover
         node.thaw()
 
     def freeze_all(self):
@@ -363,6 +363,7 @@ class Run:
         name = self.rng.choice(list(FAULTS))
         FAULTS[name](self)
         self.done[name] += 1
+        processes.check()
         time.sleep(self.rng.uniform(0.05, 0.8))
 
     def final_check(self):

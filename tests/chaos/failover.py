@@ -8,6 +8,7 @@ restarted and partitioned (see cuts.py). Nodes also lose the end of their append
 * No push or increment is applied twice, or after it was reported as not executed. Reads are not stale.
 * There is no split brain: a replaced primary acknowledges no write.
 * After each fault, every replica is in its shard's in-sync set, no failover is pending, and both proxies serve all shards.
+* No node logs a CRITICAL line or a crash report. The nodes have exactly the production settings.
 
 With --replicas 2, a primary also dies while one replica lags and the other is frozen. Partitions require permission to
 create network namespaces. Pass --no-cuts to skip them.
@@ -44,12 +45,8 @@ WRITERS, READERS = 8, 2
 # Without `durable`, a proxy that is cut off from the metadata service writes to the old primary until it is redirected.
 OVERLAP_S = 0.3
 RECOVERY_TIMEOUT_S = 10  # time to detect broken connections and reconnect after a fault
-NODE_TIMEOUT_MS = 5000  # as the installers set it
-DOWN_AFTER_MS = 1000
 REPLACED_AFTER_S = 2  # how long it takes to replace a frozen primary
-REQUEST_TIMEOUT_S = 15
-# The persistence and replication settings of the installers.
-NODE_CONFIG = {"appendonly": "yes", "appendfsync": "everysec", "repl-backlog-size": "64mb", "repl-diskless-load": "disabled"}
+REQUEST_TIMEOUT_S = 15  # above the default, so that fewer writes are in doubt and more are checked
 HARMLESS = {"nothing", "planned", "pause", "move_slots"}  # these are not failures, so they excuse no loss
 
 # Also returns the replication ID, which changes whenever a node becomes a primary.
@@ -141,9 +138,9 @@ class Run:
             self.faults.update(lagging_replica=Run.lagging_replica)
         self.initial_nodes = 3 * (1 + self.REPLICAS)  # number of Redis nodes at the start
         machines = [network.host() if network else harness.LOCAL for _ in range(self.initial_nodes + 5)]
-        self.cluster = harness.Cluster(3, self.REPLICAS, node_timeout=NODE_TIMEOUT_MS, config=NODE_CONFIG, machines=machines[:-5])
+        self.cluster = harness.Cluster(3, self.REPLICAS, machines=machines[:-5], exact=True)
         # Nodes may change their addresses only if the service has `cluster-nodes`, which the Helm chart sets.
-        directives = {"down-after": DOWN_AFTER_MS, "cluster-nodes": " ".join(self.cluster.addresses()), **self.META_DIRECTIVES}
+        directives = {"election-timeout": None, "cluster-nodes": " ".join(self.cluster.addresses()), **self.META_DIRECTIVES}
         self.meta = MetaCluster(3, directives, machines=machines[-5:-2])
         self.meta.leader().keyway("ATTACH", self.cluster.nodes[0]("CLUSTER", "NODES"))
         settings = {"workers": 2, "meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "durable": durable}
@@ -449,6 +446,7 @@ class Run:
 
     def check_data(self, c):
         """Runs after each fault, while the clients are idle."""
+        processes.check()
         self.checker.check_writers(c)
         for client in self.clients:
             client.check(c)
@@ -474,7 +472,7 @@ class Run:
 
     def close(self):
         self.stop.set()
-        for end in [proxy.stop for proxy in self.proxies] + [self.meta.close]:
+        for end in [proxy.stop for proxy in self.proxies] + [self.meta.close, processes.check]:
             try:
                 end()
             except AssertionError as e:

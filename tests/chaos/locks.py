@@ -222,7 +222,7 @@ class Run(meta.Run):
     shards, proxies = None, ()
 
     def start_proxy_load(self):
-        self.shards, self.proxies = harness.Cluster(1, node_timeout=15000), []
+        self.shards, self.proxies = harness.Cluster(1, exact=True), []
         settings = {"meta-nodes": self.cluster.addresses(), "meta-secret": self.cluster.secret, "workers": 1}
         for _ in range(PROXIES):
             self.proxies.append(harness.Proxy(self.shards.addresses(), settings))

@@ -148,8 +148,7 @@ class Run(failover.Run):
         directory = os.path.join(self.cluster.dir, name)
         os.mkdir(directory)
         machine = self.net.host() if self.net else harness.LOCAL
-        config = {**self.cluster.nodes[0].config, "bind": machine.host}
-        return harness.Server(None, directory, config, cluster=True, machine=machine).start()
+        return harness.Server(None, directory, cluster=True, machine=machine, exact=True).start()
 
     # ---- cluster state
 
@@ -241,7 +240,7 @@ class Run(failover.Run):
     def allow_atomic_migration(self, allowed):
         """Holds until a node restarts, so one migration can also use both kinds."""
         for node in self.cluster.nodes:
-            node("ACL", "SETUSER", "default", "+@all")
+            node("ACL", "SETUSER", node.user, "+@all")
         harness.deny_atomic_migration(*([] if allowed else self.cluster.nodes))
 
     def inject_fault(self, name):

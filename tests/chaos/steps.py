@@ -307,7 +307,7 @@ class AtomicRun(BusyRun):
         replica("CLIENT", "KILL", "TYPE", "master")
         time.sleep(data.LOSS_WINDOW_S + 0.5)
         # A migration may wait for the replica, which then reconnects.
-        reconnect = threading.Timer(3, replica, ("CONFIG", "SET", "masterauth", ""))
+        reconnect = threading.Timer(3, replica, ("CONFIG", "SET", "masterauth", replica.password))
         reconnect.start()
         try:
             yield
@@ -316,7 +316,7 @@ class AtomicRun(BusyRun):
             yield
         finally:
             reconnect.cancel()
-            replica("CONFIG", "SET", "masterauth", "")
+            replica("CONFIG", "SET", "masterauth", replica.password)
         node.proc.wait()
         time.sleep(1)  # the replica may take over only if it has caught up
         node.start()

@@ -194,7 +194,7 @@ class Run(failover.Run):
         node("CLIENT", "KILL", "TYPE", "replica")
         time.sleep(self.rng.uniform(0.05, 0.2))
         self.kill(node)
-        replica("CONFIG", "SET", "masterauth", "")
+        replica("CONFIG", "SET", "masterauth", replica.password)
         time.sleep(self.rng.uniform(0, 1))
         node.start()
 

@@ -76,7 +76,8 @@ function ioredisFactory(Redis) {
  * before its command has reached a node.
  */
 function blockedCounter(connect) {
-  const nodes = process.env.KEYWAY_NODE_PORTS.split(' ').map((nodePort) => connect({ port: Number(nodePort) }));
+  const login = { username: process.env.KEYWAY_NODE_USER, password: process.env.KEYWAY_NODE_PASSWORD };
+  const nodes = process.env.KEYWAY_NODE_PORTS.split(' ').map((nodePort) => connect({ port: Number(nodePort), ...login }));
   return async () => {
     const texts = await Promise.all(nodes.map((node) => node.info('clients')));
     return texts.reduce((sum, text) => sum + Number(/blocked_clients:(\d+)/.exec(text)[1]), 0);

@@ -40,7 +40,7 @@ def blocked_at_nodes():
     """
     total = 0
     for port in NODE_PORTS:
-        with redis.Redis(HOST, port) as node:
+        with redis.Redis(HOST, port, username=os.environ["KEYWAY_NODE_USER"], password=os.environ["KEYWAY_NODE_PASSWORD"]) as node:
             total += node.info("clients")["blocked_clients"]
     return total
 

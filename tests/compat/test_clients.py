@@ -134,6 +134,8 @@ def environment(cluster_pool, spread):
         KEYWAY_AUTH_CLUSTER_PORT=str(protected.cluster_port),
         KEYWAY_AUTH_PASSWORD=PASSWORD,
         KEYWAY_NODE_PORTS=" ".join(str(node.port) for node in cluster.nodes),
+        KEYWAY_NODE_USER=cluster.nodes[0].user,
+        KEYWAY_NODE_PASSWORD=cluster.nodes[0].password,
         KEYWAY_TIME_SCALE=str(harness.TIME_SCALE),
     )
     for proxy in (*proxies, protected):

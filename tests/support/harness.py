@@ -5,6 +5,9 @@ wait_until() for synchronization.
 A test class usually derives from ProxyTest, which provides a cluster and a proxy for the whole class. Servers run in
 temporary directories on free loopback ports. processes.py supervises them and cleans up.
 
+Cluster nodes have the production settings (node_settings.py), so they require a login. Server.client(), proxies, metadata
+nodes and keyway-cli get it by default.
+
 Environment variables:
 
     KEYWAY_BIN_DIR        Directory of the programs under test (default: build/bin)
@@ -31,7 +34,9 @@ import threading
 import time
 import unittest
 
+import node_settings
 import processes
+from node_settings import ANONYMOUS_ACCESS, LOGIN, NO_LOGIN, NO_PERSISTENCE  # noqa: F401 (re-exported)
 from processes import HOST, add_cleanup, stop_process, free_port, hold_port, spawn, temp_dir  # noqa: F401 (re-exported)
 
 REPO = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
@@ -52,13 +57,6 @@ def bin_path(name):
 def redis_server():
     """Returns the server program that runs the shards."""
     return os.environ.get("KEYWAY_REDIS_SERVER", "redis-server")
-
-
-@functools.cache
-def has_slot_stats(program):
-    """Returns true if the installers set 'cluster-slot-stats-enabled yes' on this server."""
-    version = re.search(rb" v=(\d+)\.(\d+)", subprocess.run([program, "--version"], capture_output=True).stdout)
-    return bool(version) and (int(version[1]), int(version[2])) >= (8, 2)
 
 
 @functools.cache
@@ -88,7 +86,7 @@ def deny_atomic_migration(*nodes):
     """Makes the metadata service migrate these nodes' slots key by key, until "+@all" is granted again."""
     command = "migrateslots" if server_release().startswith("valkey") else "migration"
     for node in nodes if has_atomic_migration() else ():
-        node("ACL", "SETUSER", "default", "-cluster|" + command)
+        node("ACL", "SETUSER", node.user, "-cluster|" + command)
 
 
 def sanitizer_of(path):
@@ -105,6 +103,7 @@ def sanitizer_of(path):
     return ""
 
 
+_CLI = bin_path("keyway-cli")  # benchmarks later switch KEYWAY_BIN_DIR to the builds of other commits
 SANITIZER = sanitizer_of(bin_path("keyway-proxy"))
 TIME_SCALE = float(os.environ.get("KEYWAY_TIME_SCALE", "5" if SANITIZER else "1"))
 SEED = int(os.environ.get("KEYWAY_TEST_SEED", "0")) or random.SystemRandom().randrange(1, 1 << 31)
@@ -232,7 +231,7 @@ class Client:
     read() returns the next reply, and `raw` holds the exact bytes of that reply.
     """
 
-    def __init__(self, port, host=HOST, timeout=30.0, rcvbuf=None, password=None, tls=None, session=None, source=None):
+    def __init__(self, port, host=HOST, timeout=30.0, rcvbuf=None, password=None, tls=None, session=None, source=None, user=None):
         self.timeout = timeout * TIME_SCALE
         self.sock = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
         if rcvbuf:
@@ -249,7 +248,7 @@ class Client:
         self.pos = 0
         self.raw = b""
         if password is not None:
-            self.ok("AUTH", password)
+            self.ok("AUTH", *([user] if user else []), password)
 
     def __enter__(self):
         return self
@@ -476,31 +475,36 @@ def lock_hash(key):
 class Server:
     """A redis-server process, standalone unless it belongs to a Cluster. By default, only cluster nodes load keyway.so.
 
+    A cluster node has the production settings, then node_settings.TEST_OVERRIDES unless it is `exact`, then `config`. To
+    test another kind of login, pass password="" for none, or user="default" for `requirepass`.
+
     In an ASan build, module="instrumented" loads a sanitized build of the module, which slows down the entire server.
     Mark such a test `asan`, because the core tests run on Valkey in that build, and get the plain module there.
     """
 
-    def __init__(self, program=None, directory=None, config=None, password=None, cluster=False, machine=LOCAL, module=None):
+    def __init__(
+        self, program=None, directory=None, config=None, password=None, cluster=False, machine=LOCAL, module=None, user=None, exact=False
+    ):
         self.module = cluster if module is None else module
         self.program = program or redis_server()
         self.machine = machine
         self.dir = directory or temp_dir("server")
         self.cluster = cluster
-        self.password = password
-        self.config = {
-            "save": "",
-            "appendonly": "no",
-            "bind": machine.host,
-            "protected-mode": "no",
-            "enable-debug-command": "yes",
-            "repl-diskless-sync-delay": "0",
-            "repl-diskless-load": "swapdb",
-        }
+        self.password = node_settings.PASSWORD if cluster and password is None else password or None
+        self.user = user or (node_settings.USER if cluster and self.password else "default")
+        self.config = {"bind": machine.host}
+        if not cluster:
+            self.config.update({**NO_PERSISTENCE, "protected-mode": "no", "enable-debug-command": "yes"})
+            self.config.update({"repl-diskless-sync-delay": "0", "repl-diskless-load": "swapdb"})
+        elif not exact:
+            self.config.update(node_settings.TEST_OVERRIDES)
         if machine.host != HOST and machine.host.startswith("127."):  # peers take the source address for the node's own
             self.config["bind-source-addr"] = machine.host
-        if password:
-            self.config.update({"requirepass": password, "masterauth": password})
+        if self.password and self.user == "default":
+            self.config.update({"requirepass": self.password, "masterauth": self.password})
         self.config.update(config or {})
+        self._production_password = self.password if self.user != "default" else ""
+        self._expected_lines = []
         self.port = self.bus_port = 0
         self.id = None
         self.proc = None
@@ -514,14 +518,34 @@ class Server:
     def log_path(self):
         return os.path.join(self.dir, "log")
 
+    @property
+    def url(self):
+        """The address with the login, for the source of an import or the target of an export."""
+        return "redis://%s:%s@%s" % (self.user, self.password, self.addr) if self.password else self.addr
+
+    @property
+    def login(self):
+        """The directives with which a proxy or a metadata node logs in to this server."""
+        return {"cluster-username": None if self.user == "default" else self.user, "cluster-password": self.password}
+
+    def expect_critical(self, text):
+        """Declares that CRITICAL log lines that contain `text` do not fail a test from now on."""
+        self._expected_lines.append(text)
+
+    def _write_production_settings(self):
+        node_settings.install_cli_credentials()
+        path = os.path.join(self.dir, "keyway.conf")
+        with open(path, "w") as f:
+            f.write(node_settings.config_file(_CLI, self.program, self._production_password, self.config))
+        return path
+
     def _argv(self):
-        argv = [self.program, "--port", str(self.port), "--dir", self.dir, "--daemonize", "no"]
+        argv = [self.program] + (["--include", self._write_production_settings()] if self.cluster else [])
+        argv += ["--port", str(self.port), "--dir", self.dir, "--daemonize", "no"]
         for name, value in self.config.items():
-            argv += ["--" + name, str(value)]
+            argv += [] if name.startswith("user ") else ["--" + name, str(value)]
         if self.cluster:
-            argv += ["--cluster-enabled", "yes", "--cluster-port", str(self.bus_port)]
-        if self.cluster and has_slot_stats(self.program):  # as the installers do
-            argv += ["--cluster-slot-stats-enabled", "yes"]
+            argv += ["--cluster-port", str(self.bus_port)]
         if self.module:
             argv += ["--loadmodule", os.path.abspath(bin_path("keyway-asan.so" if self._instrumented() else "keyway.so"))]
         if self._instrumented():
@@ -538,7 +562,9 @@ class Server:
             self.port = free_port()
             self.bus_port = free_port()
         with open(self.log_path, "ab") as log:
+            start = log.tell()
             self.proc = self.machine.spawn(self._argv(), log, log, cwd=self.dir)
+        processes.watch_node_log(self.proc, self.log_path, start, self._expected_lines)
         self.frozen = False
         return self
 
@@ -548,7 +574,7 @@ class Server:
                 raise AssertionError("%s exited: %s" % (self.program, self.log_tail()))
             with Client(self.port, self.machine.host, timeout=2) as c:
                 if self.password:
-                    c("AUTH", self.password)
+                    c("AUTH", self.user, self.password)
                 reply = c("PING")
                 return reply == b"PONG" or (loading_ok and isinstance(reply, ReplyError) and reply.code == "LOADING")
 
@@ -572,7 +598,7 @@ class Server:
         self.kill()
 
     def client(self, **kw):
-        return Client(self.port, self.machine.host, password=self.password, **kw)
+        return Client(self.port, self.machine.host, **{"user": self.user, "password": self.password, **kw})
 
     def __call__(self, *args):
         """Runs one command on a new connection. Raises ReplyError on an error reply."""
@@ -657,7 +683,7 @@ class SlotMigration:
         return self.src("CLUSTER", "GETKEYSINSLOT", self.slot, count)
 
     def move(self, *keys):
-        auth = ["AUTH", self.src.password] if self.src.password else []
+        auth = ["AUTH2", self.dst.user, self.dst.password] if self.dst.password else []
         reply = self.src("MIGRATE", self.dst.machine.host, self.dst.port, "", 0, 10000, *auth, "KEYS", *keys)
         assert reply in (b"OK", b"NOKEY"), reply
 
@@ -679,37 +705,37 @@ class Cluster:
     """A Redis Cluster of N primaries with R replicas each. Initially, nodes[0..N-1] are the primaries and split the
     slots evenly. Roles can change during a test, so owner() and primary_of() query the nodes.
 
-    Every node loads keyway.so unless `module` is False. `program` can be a list with the server of each node.
+    Every node loads keyway.so unless `module` is False. `program` can be a list with the server of each node. See Server
+    for `password`, `user` and `exact`.
     """
 
     def __init__(
-        self, primaries=3, replicas=0, node_timeout=1000, config=None, password=None, program=None, machines=None, module=True
-    ):
+        self, primaries=3, replicas=0, node_timeout=None, config=None, password=None, program=None, machines=None, module=True,
+        user=None, exact=False,
+    ):  # fmt: skip
         self.dir = temp_dir("cluster")
         self.primaries, self.replicas = primaries, replicas
         self.nodes = []
         self._owner = {}
         self._failovers = {}
-        self.node_timeout = node_timeout
-        settings = {"cluster-node-timeout": node_timeout, "cluster-require-full-coverage": "no"}
-        settings["cluster-allow-replica-migration"] = "no"
-        settings["cluster-replica-validity-factor"] = "0"
-        settings.update(config or {})
+        settings = {**({"cluster-node-timeout": node_timeout} if node_timeout else {}), **(config or {})}
         programs = program if isinstance(program, list) else [program] * (primaries * (1 + replicas))
         for i in range(primaries * (1 + replicas)):
             directory = os.path.join(self.dir, str(i))
             os.mkdir(directory)
             machine = machines[i] if machines else LOCAL
-            self.nodes.append(Server(programs[i], directory, settings, password, cluster=True, machine=machine, module=module))
+            self.nodes.append(Server(programs[i], directory, settings, password, True, machine, module, user, exact))
         for node in self.nodes:
             node.spawn()
         for node in self.nodes:
             node.wait_ready()
             node.id = node("CLUSTER", "MYID").decode()
+        self.login = self.nodes[0].login
+        self.node_timeout = int(self.nodes[0]("CONFIG", "GET", "cluster-node-timeout")[1])
         # The nodes ping each other after half of the timeout. With a long one, their gossip would take many seconds.
-        self._set_node_timeout(min(int(settings["cluster-node-timeout"]), 2000))
+        self._set_node_timeout(min(self.node_timeout, 2000))
         self._form()
-        self._set_node_timeout(settings["cluster-node-timeout"])
+        self._set_node_timeout(self.node_timeout)
 
     def _set_node_timeout(self, ms):
         for node in self.nodes:
@@ -724,23 +750,24 @@ class Cluster:
         wait_until(self.all_met, 30, "the nodes to meet")
         for i, node in enumerate(self.nodes[n:]):
             node("CLUSTER", "REPLICATE", self.nodes[i % n].id)
+        # A new primary rejects keys for two seconds. The replicas need no keys, so they get ready during that time.
+        for primary in self.nodes[:n] if self.replicas else ():
+            wait_until(lambda: int(primary.info("replication")["connected_slaves"]) == self.replicas, 30, "the replicas to connect")
+            primary("FUNCTION", "FLUSH")  # CLUSTER SLOTS omits replicas whose replication offset is still 0.
         self.wait_ok()
         if self.replicas:
-            # CLUSTER SLOTS omits replicas whose replication offset is still 0.
-            for i in range(n):
-                self.nodes[i]("SET", self.key(i), "x")
-                self.nodes[i]("DEL", self.key(i))
             wait_until(self._replicas_listed, 30, "CLUSTER SLOTS to list every replica")
 
     def _replicas_listed(self):
         return all(len(r) == 3 + self.replicas for node in self.nodes for r in node("CLUSTER", "SLOTS"))
 
     def all_met(self):
-        known = "".join(cluster_nodes_lines(self.nodes[0]))
-        for node in self.nodes[1:]:
-            # Send MEET again if the previous handshake timed out.
-            if ":%d@" % node.port not in known:
-                self.nodes[0]("CLUSTER", "MEET", node.machine.host, node.port, node.bus_port)
+        for i, node in enumerate(self.nodes):  # Introducing each pair is faster than gossip.
+            known = "".join(cluster_nodes_lines(node))
+            for other in self.nodes[i + 1 :]:
+                # Send MEET again if the previous handshake timed out.
+                if ":%d@" % other.port not in known:
+                    node("CLUSTER", "MEET", other.machine.host, other.port, other.bus_port)
         for node in self.nodes:
             lines = cluster_nodes_lines(node)
             if len(lines) != len(self.nodes) or any("handshake" in line or " disconnected" in line for line in lines):
@@ -983,7 +1010,7 @@ class ClusterPool:
             for node in cluster.nodes:
                 with node.client(timeout=2) as c:
                     c.ok("CLIENT", "KILL", "TYPE", "normal")
-                    for user in set(c.ok("ACL", "USERS")) - {b"default"}:
+                    for user in set(c.ok("ACL", "USERS")) - {b"default", node.user.encode()}:
                         c.ok("ACL", "DELUSER", user)
                     for command in ("FLUSHALL", "SCRIPT FLUSH", "FUNCTION FLUSH", "SLOWLOG RESET", "LATENCY RESET", "ACL LOG RESET", "CONFIG RESETSTAT"):
                         c.ok(*command.split())
@@ -999,7 +1026,7 @@ class ClusterPool:
                 rows = [line.split() for line in c.ok("CLUSTER", "NODES").splitlines()]
                 topology = sorted(row[:4] + row[6:] for row in rows)  # without the ping times
                 config = c.ok("CONFIG", "GET", "*")
-                state.append((node.proc, topology, dict(zip(config[::2], config[1::2])), c.ok("ACL", "LIST")))
+                state.append((node.proc, topology, dict(zip(config[::2], config[1::2])), c.ok("ACL", "LIST"), node._expected_lines[:]))
         return state
 
 
@@ -1011,7 +1038,7 @@ CLUSTER_POOL = None  # set by tests/conftest.py
 class Proxy:
     """
     A keyway-proxy process. `directives` maps each name to a value, or to a list if the directive takes several
-    arguments. `argv` replaces all arguments, and `program` the path of the binary.
+    arguments, or to None to omit it. `argv` replaces all arguments, and `program` the path of the binary.
     """
 
     def __init__(self, nodes=None, directives=None, argv=None, wait=True, port=None, env=None, machine=LOCAL, program=None):
@@ -1021,6 +1048,7 @@ class Proxy:
         self.proc = None
         self.env = env
         settings = {"bind": machine.host, "port": self.port, "logfile": os.path.join(self.dir, "proxy.log")}
+        settings.update(nodes.login if isinstance(nodes, Cluster) else LOGIN)
         if nodes is not None:
             settings["cluster-nodes"] = nodes.addresses() if isinstance(nodes, Cluster) else nodes
         settings.update(directives or {})
@@ -1159,10 +1187,14 @@ def load_library(proxy):
     subprocess.run(argv, stdout=subprocess.DEVNULL, check=True, timeout=60)
 
 
+def _given(settings):
+    return [(name, value) for name, value in settings.items() if value is not None]
+
+
 def directive_args(settings):
     """Formats directives as command-line arguments."""
     argv = []
-    for name, value in settings.items():
+    for name, value in _given(settings):
         argv.append("--" + name)
         argv += [str(v) for v in value] if isinstance(value, (list, tuple)) else [str(value)]
     return argv
@@ -1171,7 +1203,7 @@ def directive_args(settings):
 def directive_lines(settings):
     """Formats directives as a configuration file."""
     lines = []
-    for name, value in settings.items():
+    for name, value in _given(settings):
         quoted = [str(v) for v in value] if isinstance(value, (list, tuple)) else [str(value)]
         lines.append(" ".join([name] + [w if w and " " not in w else '"%s"' % w for w in quoted]))
     return "\n".join(lines) + "\n"
@@ -1232,7 +1264,7 @@ class ProxyTest(unittest.TestCase):
     REPLICAS = 0
     NODE_TIMEOUT = 15000  # cluster-node-timeout in milliseconds; lower it only to test Redis's own failure detection
     NODE_CONFIG = {}
-    NODE_PASSWORD = None
+    NODE_USER = NODE_PASSWORD = None  # only for tests of other logins than the production one; see Server
     MODULE = True  # whether the nodes load keyway.so
     DIRECTIVES = {}
     TEST_TIMEOUT = 120  # seconds per test, multiplied by TIME_SCALE
@@ -1255,7 +1287,7 @@ class ProxyTest(unittest.TestCase):
         """An empty cluster as the class attributes describe it. It returns to the pool after the last test of the class."""
         cluster = CLUSTER_POOL.acquire(
             primaries=cls.PRIMARIES, replicas=cls.REPLICAS, node_timeout=cls.NODE_TIMEOUT, config=cls.NODE_CONFIG,
-            password=cls.NODE_PASSWORD, program=cls.PROGRAM, module=cls.MODULE,
+            user=cls.NODE_USER, password=cls.NODE_PASSWORD, program=cls.PROGRAM, module=cls.MODULE,
         )  # fmt: skip
         add_cleanup(lambda: CLUSTER_POOL.release(cluster))
         return cluster

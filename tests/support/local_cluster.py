@@ -69,6 +69,8 @@ class LocalCluster:
         for pid in self.running():
             os.kill(pid, signal.SIGKILL)
         processes.check_daemons(glob.glob(self.path("proxy.log")) + glob.glob(self.path("**", "meta.log"), recursive=True))
+        for path in glob.glob(self.path("**", "node.log"), recursive=True):
+            processes.check_node_text(path, processes.read_logs([path]))
 
     def client(self):
         return Client(self.port)

@@ -96,6 +96,7 @@ class MetaNode:
             "raft-port": self.raft_port,
             "dir": self.data,
             "logfile": self.log_path,
+            **harness.LOGIN,
         }
         if self.secret:
             settings["secret"] = self.secret

@@ -6,7 +6,7 @@ def forbid_atomic_migration(cluster):
     for node in cluster.live_nodes():
         with node.client() as c:
             for subcommand in ("migration", "migrateslots"):
-                c("ACL", "SETUSER", "default", "-cluster|" + subcommand)  # each server knows one of them at most
+                c("ACL", "SETUSER", node.user, "-cluster|" + subcommand)  # each server knows one of them at most
 
 
 def set_gossip(nodes, on):

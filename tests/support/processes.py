@@ -11,6 +11,8 @@ The supervisor records these failures, whether or not a test notices them:
 - A proxy or metadata node started with spawn() exits although the test did not terminate it, wait for it, or call
   expect_exit(). Or the test terminated it, and it exits with an error.
 - A sanitizer writes a report.
+- A Redis server logs a crash report, or a CRITICAL line that the test did not declare with Server.expect_critical(). Such
+  a line means that it has skipped a command from its primary or its append-only file.
 
 tests/conftest.py fails the current test with them. A standalone program prints them and exits with status 1.
 """
@@ -38,6 +40,7 @@ PROGRAMS = SERVERS + ("keyway-cli",)
 _CRASH_SIGNALS = {signal.SIGSEGV, signal.SIGABRT, signal.SIGBUS, signal.SIGILL, signal.SIGFPE, signal.SIGTRAP, signal.SIGSYS}
 _STOP_SIGNALS = {signal.SIGTERM, signal.SIGINT, signal.SIGKILL}
 _SANITIZER_MARKERS = ("AddressSanitizer", "LeakSanitizer", "ThreadSanitizer", "UndefinedBehaviorSanitizer", "runtime error:")
+_CRITICAL_MARKER, _CRASH_MARKER = "== CRITICAL ==", "BUG REPORT START"
 _LOG_LINES = 60
 _STOP_TIMEOUT = 60  # seconds
 _PR_SET_PDEATHSIG = 1
@@ -46,6 +49,7 @@ _PR_SET_CHILD_SUBREAPER = 36
 _libc = ctypes.CDLL(None, use_errno=True)
 _supervised = []  # Keyway processes whose exit has not been checked yet
 _child_pids = set()  # every child that a Process object will reap
+_node_logs = []  # (process, open log, expected texts) of the Redis servers whose logs may still grow
 _failures = []
 _lock = threading.RLock()
 
@@ -177,6 +181,38 @@ def _check_exit(process):
         _failures.append("Unplanned exit: %s %s.\nCommand: %s\nLog:\n%s" % (name, _describe_exit(process.returncode), command, _tail(process.log())))
 
 
+def watch_node_log(process, path, start, expected):
+    """Checks what a Redis server logs from offset `start` on. The file stays open, so the test may delete it."""
+    log = open(path, "rb")
+    log.seek(start)
+    with _lock:
+        for earlier in [entry for entry in _node_logs if entry[1].name == path]:  # the same server before a restart
+            _check_node_log(*earlier, end=start)
+        _node_logs.append((process, log, expected))
+
+
+def _check_node_log(process, log, expected, end=None):
+    is_complete = end is not None or process.poll() is not None
+    text = log.read(-1 if end is None else max(0, end - log.tell()))
+    if is_complete:
+        _node_logs.remove((process, log, expected))
+        log.close()
+    else:
+        text, _, partial_line = text.rpartition(b"\n")
+        log.seek(-len(partial_line), os.SEEK_CUR)
+    check_node_text(log.name, text.decode(errors="replace"), expected)
+
+
+def check_node_text(path, text, expected=()):
+    """Records a failure for the first crash report or unexpected CRITICAL line in a part of a Redis server's log."""
+    lines = text.splitlines()
+    for i, line in enumerate(lines):
+        if _CRASH_MARKER in line or (_CRITICAL_MARKER in line and not any(part in line for part in expected)):
+            what, after = ("Crash report", _LOG_LINES) if _CRASH_MARKER in line else ("CRITICAL line", 5)
+            _failures.append("%s in the node log %s:\n%s" % (what, path, "\n".join(lines[max(0, i - 10) : i + after])))
+            return
+
+
 def adopt_daemons():
     """Makes this process the parent of orphaned descendants, so that check_daemons() sees how they exit."""
     if _libc.prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) != 0:
@@ -233,6 +269,8 @@ def take_failures():
             _supervised.remove(process)
             _check_exit(process)
         check_daemons()
+        for entry in _node_logs[:]:
+            _check_node_log(*entry)
         failures = _failures[:]
         _failures.clear()
     return failures
@@ -287,6 +325,11 @@ class Scope:
 
 
 _scopes = [Scope()]
+
+
+def process_scope():
+    """The scope that closes when this process exits."""
+    return _scopes[0]
 
 
 def _die_with_parent():

@@ -30,7 +30,7 @@ def crash(process, sig=signal.SIGSEGV):
 @pytest.fixture
 def proxy():
     with harness.Server() as server:
-        yield harness.Proxy([server.addr])
+        yield harness.Proxy([server.addr], server.login)
 """
 PROXY_LOG = "16384 slots"  # every proxy logs this at startup
 
@@ -211,9 +211,57 @@ def test_failure_in_a_class_cleanup_fails(run):
 
 
 def test_crash_fails_a_standalone_program():
-    program = PREAMBLE + "crash(harness.Proxy([harness.Server().start().addr]).proc)"
+    program = PREAMBLE + "crash(harness.Proxy([harness.Server().start().addr], harness.NO_LOGIN).proc)"
     result = subprocess.run([sys.executable, "-c", program], cwd=os.path.dirname(harness.__file__), stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
     assert_fails(result, "was killed by SIGSEGV", PROXY_LOG)
+
+
+@pytest.mark.core
+@pytest.mark.once
+def test_critical_line_of_a_node_fails_unless_it_is_expected(run):
+    result = run(
+        """
+        def log(text, expected=None):
+            with harness.Server() as server:
+                if expected:
+                    server.expect_critical(expected)
+                server("DEBUG", "LOG", text)
+                server.restart()
+            os.unlink(server.log_path)
+
+        def test_critical():
+            log("== CRITICAL == first", "something else")
+
+        def test_crash_report():
+            log("=== REDIS BUG REPORT START ===", "BUG")
+
+        def test_expected():
+            log("== CRITICAL == second", "second")
+        """
+    )
+    assert_fails(result, "CRITICAL line in the node log", "== CRITICAL == first", "Crash report in the node log", "2 failed, 1 passed")
+
+
+def test_skipped_command_in_the_aof_fails_a_standalone_program():
+    program = PREAMBLE + textwrap.dedent(
+        """
+        server = harness.Server(config={"appendonly": "yes"}).start()
+        server.kill()
+        with open(os.path.join(server.dir, "appendonlydir", "appendonly.aof.1.incr.aof"), "ab") as aof:
+            aof.write(harness.encode("SET", "key", "text") + harness.encode("INCR", "key"))
+        server.start()
+        """
+    )
+    result = subprocess.run([sys.executable, "-c", program], cwd=os.path.dirname(harness.__file__), stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+    assert_fails(result, "CRITICAL line in the node log", "not an integer")
+
+
+def test_nodes_have_the_production_settings():
+    names = ("appendonly", "masteruser", "cluster-node-timeout", "enable-debug-command")
+    for exact, expected in ((True, [b"yes", b"keyway", b"5000", b"no"]), (False, [b"yes", b"keyway", b"1000", b"yes"])):
+        with harness.Server(cluster=True, exact=exact) as node, node.client(password=None) as anonymous:
+            assert [node("CONFIG", "GET", name)[1] for name in names] == expected
+            assert anonymous("DBSIZE").code == "NOAUTH"
 
 
 def test_pool_reuses_only_clusters_that_it_can_reset():
@@ -226,7 +274,7 @@ def test_pool_reuses_only_clusters_that_it_can_reset():
     script = node("SCRIPT", "LOAD", "return 1")
     pool.release(cluster)
     assert pool.acquire(primaries=1) is cluster
-    assert (node("DBSIZE"), node("ACL", "USERS"), node("SCRIPT", "EXISTS", script)) == (0, [b"default"], [0])
+    assert (node("DBSIZE"), node("ACL", "USERS"), node("SCRIPT", "EXISTS", script)) == (0, [b"default", b"keyway"], [0])
 
     node("CONFIG", "SET", "maxmemory", "1gb")
     pool.release(cluster)

@@ -103,7 +103,7 @@ class Clients(harness.ProxyTest):
 class Nodes(harness.ProxyTest):
     """Nodes that require a password."""
 
-    NODE_PASSWORD = "nodesecret"
+    NODE_USER, NODE_PASSWORD = "default", "nodesecret"
     DIRECTIVES = {"cluster-password": "nodesecret", "request-timeout": 20000}
 
     def assert_serves_all_shards(self, proxy):
@@ -133,7 +133,7 @@ class Nodes(harness.ProxyTest):
         self.assert_serves_all_shards(self.start_proxy({"requirepass": "front", "cluster-password": "nodesecret"}))
 
     def test_wrong_password(self):
-        for directives in ({"cluster-password": "wrong"}, {}):
+        for directives in ({"cluster-password": "wrong"}, harness.NO_LOGIN):
             with self.subTest(directives=directives):
                 proxy = self.start_proxy(dict(directives, **{"request-timeout": 800}))
                 with proxy.client() as c:

@@ -27,14 +27,11 @@ def script_calling(args):
 class ClientUser(harness.ProxyTest):
     PRIMARIES = 1
     PROGRAM = None
-    NODE_PASSWORD = None
 
     @classmethod
     def setUpClass(cls):
-        cls.cluster = harness.Cluster(1, 0, password=cls.NODE_PASSWORD, program=cls.PROGRAM)
+        cls.cluster = harness.Cluster(1, 0, user=cls.NODE_USER, password=cls.NODE_PASSWORD, program=cls.PROGRAM)
         cls.directives = {"workers": 1, "request-timeout": 20000}
-        if cls.NODE_PASSWORD:
-            cls.directives["cluster-password"] = cls.NODE_PASSWORD
         cls.proxy = harness.Proxy(cls.cluster, cls.directives)
 
     def setUp(self):
@@ -126,11 +123,15 @@ class ClientUser(harness.ProxyTest):
 
 
 class WithPassword(ClientUser):
-    NODE_PASSWORD = "the nodes' own"
+    NODE_USER, NODE_PASSWORD = "default", "the nodes' own"
 
     def test_user_has_password(self):
         self.client().ok("SET", "key", "1")
         self.assertNotIn(b"nopass", self.user_flags())
+
+
+class WithoutPassword(ClientUser):
+    NODE_PASSWORD = ""
 
 
 @harness.unittest.skipUnless(VALKEY, "valkey-server is not installed")
@@ -140,6 +141,7 @@ class Valkey(ClientUser):
 
 class Settings(harness.ProxyTest):
     PRIMARIES = 1
+    NODE_PASSWORD = ""  # a test sets the first password
 
     def setUp(self):
         self.node = self.cluster.nodes[0]

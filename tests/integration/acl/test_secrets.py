@@ -63,7 +63,7 @@ class Secrets(harness.ProxyTest):
             ("CONFIG", "SET", "slowlog-max-len", 9999, "hz", 12, "MASTERAUTH", s["masterauth"], "masteruser", s["masteruser"]),
             ("CONFIG", "SET", "hz", 12, "tls-key-file-pass", s["key-pass"]),
             ("CONFIG", "SET", "masterauth"), ("CONFIG", "SET", "port", s["typed"]), ("CONFIG", "SET", "requirepass", "a\0" + s["typed"]),
-            ("CONFIG", "SET", "meta-secret", s["typed"]), ("CONFIG", "SET", "masteruser", ""), ("CONFIG", "SET", "masterauth", s["nodes"]),
+            ("CONFIG", "SET", "meta-secret", s["typed"]), ("CONFIG", "SET", "masteruser", "keyway"), ("CONFIG", "SET", "masterauth", s["nodes"]),
             ("ACL", "SETUSER", "somebody", "on", ">" + s["acl"], "+@all"), ("ACL", "DRYRUN", "default", "AUTH", s["acl"]),
             ("MIGRATE", "h", 1, "k", 0, 9, "AUTH", s["migrate"], "KEYS", "k"), ("MIGRATE", "h", 1, "k", 0, 9, "AUTH2", "u", s["migrate"]),
             ("KEYWAY", "CONFIG", "SET", "requirepass", s["live"]), ("KEYWAY", "CONFIG", "SET", "meta-secret", s["live"]),
@@ -139,7 +139,7 @@ class Secrets(harness.ProxyTest):
         s = PLANTED
         path = os.path.join(harness.temp_dir("conf"), "keyway.conf")
         with open(path, "w") as f:
-            f.write("port %d\ncluster-nodes %s\n" % (harness.free_port(), self.cluster.nodes[0].addr))
+            f.write("port %d\ncluster-nodes %s\ncluster-username keyway\n" % (harness.free_port(), self.cluster.nodes[0].addr))
         os.chmod(path, 0o644)
         env = dict(os.environ, KEYWAY_REQUIREPASS=s["front"], KEYWAY_CLUSTER_PASSWORD=s["nodes"])
         with open(path) as f:

@@ -181,9 +181,11 @@ class Nodes(harness.ProxyTest):
     def test_password_changed(self):
         """The log must show the authentication error, not the reset of the old connection."""
         node = self.cluster.nodes[2]
-        proxy = self.start_proxy({"workers": 1, "cluster-password": "old"})
+        proxy = self.start_proxy({"workers": 1})
         log = Log(proxy)
-        node("CONFIG", "SET", "requirepass", "new")
+        old = node.password
+        node("ACL", "SETUSER", node.user, "resetpass", ">new")
+        node("ACL", "DELUSER", "keyway-client")
         node.password = "new"
         try:
             with node.client() as c:
@@ -191,8 +193,8 @@ class Nodes(harness.ProxyTest):
             line = log.wait("node %s: Cannot connect: WRONGPASS" % node.addr, "cluster-password")
             self.assertNotIn("reset", line)
         finally:
-            node("CONFIG", "SET", "requirepass", "")
-            node.password = None
+            node("ACL", "SETUSER", node.user, "resetpass", ">" + old)
+            node.password = old
         log.wait("node %s: Responding again after " % node.addr)
 
     def test_node_is_down(self):

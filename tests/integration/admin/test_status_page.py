@@ -121,7 +121,7 @@ class Deployment(harness.ProxyTest):
         self.addCleanup(cluster.stop)
         self.addCleanup(meta.close)
         (node,) = cluster.nodes
-        node("ACL", "SETUSER", "default", "-cluster|failover")
+        node("ACL", "SETUSER", node.user, "-cluster|failover")
         meta.wait_leader().keyway("ATTACH", node("CLUSTER", "NODES"))
         page = self.open(port_of(meta.leader()))
         page.wait_text("body", "Degraded", node.addr + " denies CLUSTER FAILOVER")

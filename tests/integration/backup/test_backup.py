@@ -383,11 +383,11 @@ class BackupAndRestore(BackupTest):
         self.write_keys()
         self.assertSuccess(self.backup())
         node = self.target.primaries[1]
-        node("ACL", "SETUSER", "default", "-restore")
+        node("ACL", "SETUSER", node.user, "-restore")
         try:
             self.assertExit(self.restore(), FAILED, "Cannot restore '{", "NOPERM", "run the same command again")
         finally:
-            node("ACL", "SETUSER", "default", "+@all")
+            node("ACL", "SETUSER", node.user, "+@all")
         self.assertIn("A restore has not finished", self.cli("status", meta=self.target.meta.addresses()).stdout)
         self.assertExit(self.cli("doctor", meta=self.target.meta.addresses()), DEGRADED, "A restore has not finished")
         self.assertExit(self.cli("backup", temp_dir("partial"), meta=self.target.meta.addresses()), FAILED, "a restore has not finished")

@@ -97,7 +97,7 @@ def test_rediss_uses_tls():
     authority = tls_harness.Authority()
     certificate = authority.issue("node")
     with harness.Server(machine=tls_harness.TlsOnly(certificate)) as server:
-        flags = [flag for flag in certificate.flags() if flag != "--tls"]
+        flags = [flag for flag in certificate.flags() if flag != "--tls"] + ["--credentials", os.devnull]
         assert "not in cluster mode" in run("attach", "rediss://" + server.addr, *flags).stdout
         assert "requires --tls" in run("attach", "redis://" + server.addr, *flags).stdout
         for command, role in (("import", "source"), ("export", "target")):
@@ -108,12 +108,12 @@ def test_rediss_uses_tls():
 
 class Logins(CliTest):
     meta_nodes = 1
-    shards = {"primaries": 1, "replicas": 0, "node_timeout": 15000, "password": 'no"des # 1'}
+    shards = {"primaries": 1, "replicas": 0, "node_timeout": 15000, "user": "default", "password": 'no"des # 1'}
     META = f'meta-secret "{meta_harness.SECRET}"\n'
     NODES = 'cluster-password "no\\"des # 1"\n'
 
     def start_proxy(self):
-        proxy = harness.Proxy(self.cluster, {"cluster-password": self.shards["password"], "requirepass": "clients"})
+        proxy = harness.Proxy(self.cluster, {"requirepass": "clients"})
         self.addCleanup(proxy.stop)
         return proxy
 

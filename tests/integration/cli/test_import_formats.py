@@ -215,7 +215,7 @@ class ValkeyToRedis(ImportChecks, unittest.TestCase):
         self.old = reader.client()
         self.addCleanup(self.old.close)
         self.write(every_type() + self.EXTRA_DATA)
-        self.argv[2] = source.nodes[0].addr
+        self.argv[2] = source.nodes[0].url
         self.run_import(0, "--cluster", "--switch")
         self.assert_same_data()
 

@@ -302,13 +302,13 @@ class Tools(AttachedTest):
 
     @pytest.mark.core
     def test_doctor_on_healthy_cluster(self):
-        self.configure(appendonly="yes", maxmemory="1gb")
+        self.configure(maxmemory="1gb")
         try:
             wait_until(self.is_healthy, what="doctor to report no problems")
             self.assertSuccess(self.cli("doctor"), "No problems found", "Checked 2 shards, 4 nodes, 0 proxies and ")
             self.assertSuccess(self.cli("doctor", self.second.addr, meta=False), "Not checked", "pass --meta instead")
         finally:
-            self.configure(appendonly="no", maxmemory="0")
+            self.configure(maxmemory="0")
 
     def test_doctor_reports_problems_and_fixes(self):
         first, second = self.first, self.second
@@ -318,8 +318,7 @@ class Tools(AttachedTest):
             c.ok("SET", keys["lock"], "holder")
             c.ok("SET", keys["limiter"], 7)
             c.ok("SETRANGE", keys["large"], 9000000, "x")
-            c.ok("CONFIG", "SET", "maxmemory", "64mb", "maxmemory-policy", "allkeys-lru")
-        second.client().ok("CONFIG", "SET", "appendonly", "yes")
+            c.ok("CONFIG", "SET", "maxmemory", "64mb", "maxmemory-policy", "allkeys-lru", "appendonly", "no", "save", "")
         try:
             found, code = self.doctor()
             self.assertEqual(code, DEGRADED)
@@ -339,7 +338,7 @@ class Tools(AttachedTest):
             after, _ = self.doctor()
             self.assertLessEqual({"not-saved", "evicts-work", "lock-without-ttl", "limiter-without-ttl"}, set(found) - set(after))
         finally:
-            self.configure(appendonly="no", maxmemory="0", maxmemory_policy="noeviction")
+            self.configure(appendonly="yes", maxmemory="0", maxmemory_policy="noeviction")
             self.cluster.flush()
 
     def test_doctor_reports_open_slots_and_unreachable_nodes(self):
@@ -496,7 +495,7 @@ class Tools(AttachedTest):
                 self.assertEqual(old("DEBUG", "DIGEST-VALUE", name), owner("DEBUG", "DIGEST-VALUE", name), name)
             self.assertEqual(old("XINFO", "GROUPS", "stream"), new("XINFO", "GROUPS", "stream"))
         self.assertExit(self.cli(*args, meta=False), FAILED, "because it is not empty")
-        self.assertExit(self.cli("import", self.first.addr, meta=False), FAILED, "keyway-cli attach")
+        self.assertExit(self.cli("import", self.first.url, meta=False), FAILED, "keyway-cli attach")
 
     def test_import_from_redis_cluster(self):
         """The source receives writes and migrates a slot during the import."""
@@ -505,7 +504,7 @@ class Tools(AttachedTest):
         for cleanup in (source.stop, source_proxy.stop, proxy.stop, self.cluster.flush):
             self.addCleanup(cleanup)
         state = os.path.join(temp_dir("import"), "state")
-        args = ("import", source.nodes[1].addr, "--cluster", "--proxy", "127.0.0.1:%d" % proxy.port, "--state", state)
+        args = ("import", source.nodes[1].url, "--cluster", "--proxy", "127.0.0.1:%d" % proxy.port, "--state", state)
         with source_proxy.client() as c:
             c.pipeline([("SET", "key:%d" % i, i, "PXAT", 4000000000000 + i) for i in range(2000)])
             c.ok("XADD", "stream", "1-1", "a", 1)
@@ -594,7 +593,7 @@ class Invocation(CliTest):
             (["meta", "list", "--force"], "no option --force"),
             (["meta", "list", "--timeout", "0"], "--timeout takes a duration from 1s"),
             (["attach"], "Missing node address"),
-            (["attach", "127.0.0.1:1", "--username", "u"], "KEYWAY_CLUSTER_PASSWORD"),
+            (["attach", "127.0.0.1:1", "--username", "u", "--credentials", os.devnull], "KEYWAY_CLUSTER_PASSWORD"),
             (["detach", "word"], "Unexpected argument 'word'"),
             (["shard", "add", "127.0.0.1:1"] + ["--replica", "127.0.0.1:2"] * 9, "--replica can be passed at most 8 times"),
             (["statsu"], "Did you mean 'status'?"),
@@ -802,14 +801,7 @@ class Snapshot(CliTest):
 
 
 class Attach(CliTest):
-    shards = {"primaries": 3, "replicas": 0, "node_timeout": 15000, "password": "open sesame"}
-    password = {"KEYWAY_CLUSTER_PASSWORD": "open sesame"}
-
-    @classmethod
-    def setUpClass(cls):
-        super().setUpClass()
-        for node in cls.meta.nodes:
-            node("CONFIG", "SET", "cluster-password", "open sesame")
+    shards = {"primaries": 3, "replicas": 0, "node_timeout": 15000}
 
     def setUp(self):
         self.cli("detach", "--yes")
@@ -819,14 +811,12 @@ class Attach(CliTest):
             return {s[3].decode() for s in c.ok("KEYWAY", "SHARDS")}
 
     def test_attach_and_detach(self):
-        for node in self.meta.nodes:
-            node("CONFIG", "SET", "cluster-password", "open sesame")  # detach must be able to restore the nodes
         addresses = {n.addr for n in self.cluster.nodes}
-        result = self.attach(env=self.password)
+        result = self.attach()
         self.assertSuccess(result, "Attached the cluster: 3 shards, 3 nodes", *addresses)
         self.assertNotIn("Warning", result.stdout)
         self.assertEqual(self.shown(), addresses)
-        self.assertSuccess(self.attach(env=self.password), "Attached")
+        self.assertSuccess(self.attach(), "Attached")
 
         self.assertExit(self.cli("detach", stdin="no\n"), FAILED, "No changes were made")
         self.assertExit(self.cli("detach", stdin=""), FAILED, "--yes")
@@ -837,13 +827,14 @@ class Attach(CliTest):
         self.assertExit(self.cli("status"), DEGRADED, "No cluster is attached")
 
     def test_password(self):
-        self.assertExit(self.attach(), FAILED, "KEYWAY_CLUSTER_PASSWORD")
+        self.assertExit(self.attach("--credentials", os.devnull), FAILED, "KEYWAY_CLUSTER_PASSWORD")
         self.assertExit(self.attach(env={"KEYWAY_CLUSTER_PASSWORD": "wrong"}), FAILED, "WRONGPASS", "--username")
-        self.assertSuccess(self.attach("--username", "default", env=self.password))
+        node = self.cluster.nodes[0]
+        self.assertSuccess(self.attach("--username", node.user, env={"KEYWAY_CLUSTER_PASSWORD": node.password}))
 
     def test_uses_first_reachable_address(self):
         dead = "127.0.0.1:%d" % free_port()
-        self.assertSuccess(self.cli("attach", dead, self.cluster.nodes[1].addr, env=self.password), "Attached", dead)
+        self.assertSuccess(self.cli("attach", dead, self.cluster.nodes[1].addr), "Attached", dead)
         self.assertExit(self.cli("attach", dead), FAILED, "refused")
         self.assertExit(self.cli("attach", "nonsense"), FAILED, "nonsense")
 
@@ -851,14 +842,14 @@ class Attach(CliTest):
         victim = self.cluster.nodes[2]
         victim.freeze()
         try:
-            result = self.attach(env=self.password)
+            result = self.attach()
             self.assertSuccess(result, "Warning: Redis node %s" % victim.addr)
         finally:
             victim.thaw()
             self.cluster.heal()
 
     def test_another_cluster(self):
-        self.assertSuccess(self.attach(env=self.password))
+        self.assertSuccess(self.attach())
         other_cluster = Cluster(primaries=1)
         self.addCleanup(other_cluster.stop)
         other = other_cluster.nodes[0].addr
@@ -874,17 +865,17 @@ class Attach(CliTest):
         )
         self.addCleanup(harness.stop_process, proc)
         wait_until(lambda: Client(port)("PING") == b"PONG", what="a plain server")
-        self.assertExit(self.cli("attach", "127.0.0.1:%d" % port), FAILED, "not in cluster mode")
+        self.assertExit(self.cli("attach", "127.0.0.1:%d" % port, "--credentials", os.devnull), FAILED, "not in cluster mode")
 
         # On its cluster port, a proxy looks like a complete cluster.
-        proxy = harness.Proxy(["127.0.0.1:%d" % port], {"cluster-port": free_port()})
+        proxy = harness.Proxy(["127.0.0.1:%d" % port], {"cluster-port": free_port(), **harness.NO_LOGIN})
         self.addCleanup(proxy.stop)
         for proxy_port in (proxy.port, proxy.cluster_port):
-            self.assertExit(self.cli("attach", "127.0.0.1:%d" % proxy_port), FAILED, "is a Keyway process, not a Redis node")
+            self.assertExit(self.cli("attach", "127.0.0.1:%d" % proxy_port, "--credentials", os.devnull), FAILED, "is a Keyway process, not a Redis node")
 
         incomplete = Cluster(primaries=1)
         self.addCleanup(incomplete.stop)
-        with Client(incomplete.nodes[0].port) as c:
+        with incomplete.nodes[0].client() as c:
             c.ok("CLUSTER", "DELSLOTS", 5)
         self.assertExit(self.cli("attach", incomplete.nodes[0].addr), FAILED, "16383 of 16384")
         self.assertEqual(self.shown(), set())
@@ -894,7 +885,7 @@ class Attach(CliTest):
         lone = Cluster(primaries=1, config={"bind": "127.0.0.1 127.0.0.2"})
         self.addCleanup(lone.stop)
         node = lone.nodes[0]
-        with Client(node.port) as c:
+        with node.client() as c:
             self.assertIn(b" :%d@" % node.port, c.ok("CLUSTER", "NODES"))
         address = "127.0.0.2:%d" % node.port  # differs from the address that a metadata node would guess
         self.assertSuccess(self.cli("attach", address), address)

@@ -125,7 +125,7 @@ class Warnings(FailoverTest):
         try:
             self.wait_warning("%s has no replication link to its primary" % replica.addr, "masterauth")
         finally:
-            replica("CONFIG", "SET", "masterauth", "")
+            replica("CONFIG", "SET", "masterauth", replica.password)
         self.wait_no_warning("link")
 
     def test_replica_in_full_sync(self):

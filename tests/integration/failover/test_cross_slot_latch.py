@@ -276,7 +276,7 @@ class Locks(LatchTest):
         proxy = Proxy(destination.addresses())
         self.addCleanup(proxy.stop)
         state = os.path.join(temp_dir("import"), "state")
-        args = ("import", node.addr, "--cluster", "--proxy", "127.0.0.1:%d" % proxy.port, "--state", state, "--no-follow")
+        args = ("import", node.url, "--cluster", "--proxy", "127.0.0.1:%d" % proxy.port, "--state", state, "--no-follow")
         importer = harness.Worker(lambda: self.cli(*args, meta=False))
         wait_until(lambda: destination.nodes[0]("EXISTS", "free"), 30, "the import to copy the unlocked key")
         unlock(node, "held")

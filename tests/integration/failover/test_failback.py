@@ -118,7 +118,7 @@ class Failback(unittest.TestCase):
         self.assert_no_failback()
 
         primary, replica = self.cluster.nodes[0], self.cluster.nodes[3]  # of another shard
-        with harness.Client(primary.port, primary.machine.host) as backup:
+        with primary.client() as backup:
             backup.send(harness.encode("SYNC"))
             wait_until(lambda: primary.info("replication")["connected_slaves"] == "2")
             self.assert_no_failback()  # also lets the leader poll the node

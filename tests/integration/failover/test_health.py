@@ -11,9 +11,7 @@ import web
 from cli_harness import DEGRADED, DOWN, FAILED, HEALTHY, CliTest
 from harness import Cluster, Server, free_port, wait_until
 from meta_harness import LONG_TIMEOUTS, SECRET, MetaCluster
-
-PASSWORD = "the right password"
-LOGIN = {"KEYWAY_CLUSTER_PASSWORD": PASSWORD}
+from node_settings import PASSWORD, USER
 
 
 def setting(node, name):
@@ -37,7 +35,7 @@ class HealthTest(CliTest):
         pass
 
     def start_meta(self, count=1, directives=None):
-        settings = {**(LONG_TIMEOUTS if count > 1 else {}), "cluster-password": PASSWORD, "down-after": 10000, **(directives or {})}
+        settings = {**(LONG_TIMEOUTS if count > 1 else {}), "down-after": 10000, **(directives or {})}
         self.meta = MetaCluster(count, settings, start=False)
         self.addCleanup(self.meta.close)
         for node in self.meta.nodes:
@@ -46,17 +44,17 @@ class HealthTest(CliTest):
         self.meta.wait_leader()
 
     def start_cluster(self, primaries=1, replicas=1, **options):
-        self.cluster = Cluster(primaries, replicas, **{"node_timeout": 15000, "password": PASSWORD, **options})
+        self.cluster = Cluster(primaries, replicas, **{"node_timeout": 15000, **options})
         self.addCleanup(self.cluster.stop)
         return self.cluster.nodes
 
     def attach_and_wait(self):
-        self.assertSuccess(self.attach(env=LOGIN), "Attached")
+        self.assertSuccess(self.attach(), "Attached")
         for node in self.cluster.nodes:
             self.wait_setting(node, "yes")
 
     def start_managed_proxy(self, **settings):
-        proxy = harness.Proxy(None, {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "cluster-password": PASSWORD, **settings})
+        proxy = harness.Proxy(None, {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, **settings})
         self.addCleanup(proxy.stop)
         wait_until(lambda: proxy.info("keyway")["shards_answering"] != "0", what="the proxy to reach the shards")
         return proxy
@@ -91,7 +89,7 @@ class Credentials(HealthTest):
 
         status = self.wait_status(DEGRADED, "Metadata node 1 cannot log in", "and 1 more (WRONGPASS")
         self.assertEqual([(node["reachable"], node["offset"]) for node in status["nodes"]], [(1, -1)] * 2)
-        self.assertExit(self.cli("doctor", env=LOGIN), DEGRADED, "cannot log in")
+        self.assertExit(self.cli("doctor"), DEGRADED, "cannot log in")
         self.assertEqual(metric(meta, "keyway_meta_failover_problems"), 1)
         self.assertEqual(metric(meta, "keyway_meta_redis_nodes_down"), 0)
         page = json.loads(web.get(meta.directives["metrics-port"], "/status.json", "default:" + SECRET).text)
@@ -111,7 +109,7 @@ class Credentials(HealthTest):
         nodes = self.start_cluster()
         follower = self.meta.followers()[0]
         follower("CONFIG", "SET", "cluster-password", "stale")
-        self.assertExit(self.attach(env=LOGIN), FAILED, "metadata node %d cannot log in" % follower.id, "WRONGPASS")
+        self.assertExit(self.attach(), FAILED, "metadata node %d cannot log in" % follower.id, "WRONGPASS")
         self.assertEqual(self.meta.leader().status()["attached"], 0)
         self.assertEqual(setting(nodes[1], "cluster-replica-no-failover"), "no")
 
@@ -120,7 +118,7 @@ class Credentials(HealthTest):
         # The follower's connections stay authenticated, but it could not open new ones.
         follower("CONFIG", "SET", "cluster-username", "nobody")
         self.wait_status(DEGRADED, "Metadata node %d cannot log in" % follower.id)
-        follower("CONFIG", "SET", "cluster-username", "")
+        follower("CONFIG", "SET", "cluster-username", USER)
         self.wait_status(HEALTHY)
 
         leader = self.meta.leader()
@@ -130,11 +128,11 @@ class Credentials(HealthTest):
 
     def test_create_changes_nothing_if_the_service_has_no_access(self):
         self.start_meta(directives={"cluster-username": "meta"})
-        node = Server(password=PASSWORD, cluster=True).start()
+        node = Server(cluster=True).start()
         self.addCleanup(node.kill)
-        self.assertExit(self.cli("create", node.addr, env=LOGIN), FAILED, "WRONGPASS", "no changes were made")
+        self.assertExit(self.cli("create", node.addr), FAILED, "WRONGPASS", "no changes were made")
         node("ACL", "SETUSER", "meta", "on", ">" + PASSWORD, "-@all")
-        self.assertExit(self.cli("create", node.addr, env=LOGIN), FAILED, "denies INFO, CLUSTER NODES")
+        self.assertExit(self.cli("create", node.addr), FAILED, "denies INFO, CLUSTER NODES")
         self.assertIn(b"cluster_slots_assigned:0", node("CLUSTER", "INFO"))
 
     def test_node_add_requires_access(self):
@@ -142,9 +140,9 @@ class Credentials(HealthTest):
         (primary,) = self.start_cluster(replicas=0)
         primary("ACL", "SETUSER", "meta", "on", ">" + PASSWORD, "~*", "&*", "+@all")
         self.attach_and_wait()
-        node = Server(password=PASSWORD, cluster=True).start()
+        node = Server(cluster=True).start()
         self.addCleanup(node.kill)
-        self.assertExit(self.cli("node", "add", node.addr, "--replica-of", primary.addr, env=LOGIN), FAILED, "cannot log in")
+        self.assertExit(self.cli("node", "add", node.addr, "--replica-of", primary.addr), FAILED, "cannot log in")
         self.assertIn(b"cluster_known_nodes:1", node("CLUSTER", "INFO"))
 
     def test_a_primary_that_rejects_connections_is_not_replaced(self):
@@ -185,7 +183,7 @@ class DeniedCommands(HealthTest):
         primary, replica = nodes = self.start_cluster()
         for node in nodes:
             node("ACL", "SETUSER", "meta", "on", ">" + PASSWORD, "~*", "&*", "+@all", "-config")
-        self.assertSuccess(self.attach(env=LOGIN), "denies CONFIG SET", "own failover stays on")
+        self.assertSuccess(self.attach(), "denies CONFIG SET", "own failover stays on")
         self.wait_status(DEGRADED, "lacks permissions on 2 Redis nodes", "denies CONFIG SET")
         primary.freeze()  # looks the same as a script that runs for less than the default busy-reply-threshold
         self.addCleanup(primary.thaw)
@@ -197,14 +195,14 @@ class DeniedCommands(HealthTest):
         self.start_meta()
         first, second, replica, other_replica = self.start_cluster(primaries=2)
         self.attach_and_wait()
-        replica("ACL", "SETUSER", "default", "-cluster|failover")
+        replica("ACL", "SETUSER", replica.user, "-cluster|failover")
         self.wait_status(DEGRADED, replica.addr + " denies CLUSTER FAILOVER")
         self.wait_setting(replica, "no")
         self.assertEqual(setting(other_replica, "cluster-replica-no-failover"), "yes")
         with self.meta.raw() as client:
             self.assertIn("deny commands", client("KEYWAY", "FAILOVER", first.addr, "FORCE").text)
             self.assertIn("denies CLUSTER FAILOVER", client("KEYWAY", "REBALANCE").text)
-        replica("ACL", "SETUSER", "default", "+@all")
+        replica("ACL", "SETUSER", replica.user, "+@all")
         self.wait_setting(replica, "yes")
         self.wait_status(HEALTHY)
 
@@ -228,7 +226,7 @@ class DeniedCommands(HealthTest):
     def test_renamed_commands_disable_only_dependent_features(self):
         self.start_meta()
         primary, replica = self.start_cluster(config={"include": self.write_config('rename-command MIGRATE ""')})
-        primary("ACL", "SETUSER", "default", "-client|pause")
+        primary("ACL", "SETUSER", primary.user, "-client|pause")
         self.attach_and_wait()
         self.wait_status(HEALTHY, "denies MIGRATE. Slot migration is disabled", "denies CLIENT PAUSE. Planned failover")
         with self.meta.raw() as client:
@@ -273,7 +271,7 @@ class RejectedWrites(HealthTest):
             wait_until(lambda: node.addr + " rejects writes" in meta.log(), 30, "the probe to fail with " + error)
         self.assertEqual(metric(meta, "keyway_meta_primaries_rejecting_writes"), len(causes))
         self.assertExit(self.cli("status"), DEGRADED, "rejects writes (")
-        findings = json.loads(self.cli("doctor", "--json", env=LOGIN).stdout)["findings"]
+        findings = json.loads(self.cli("doctor", "--json").stdout)["findings"]
         self.assertNotIn("scripts-rejected", [finding["code"] for finding in findings])
         for node, (error, fix) in causes.items():
             for lines in (meta.log().splitlines(), [f["text"] for f in findings if f["code"] == "writes-rejected"]):
@@ -284,7 +282,7 @@ class RejectedWrites(HealthTest):
         self.start_meta()
         few, full, broken, denied, paused = nodes = self.start_cluster(primaries=5, replicas=0)
         self.attach_and_wait()
-        login = {"cluster-password": PASSWORD, "cluster-client-username": "apps"}
+        login = {"cluster-client-username": "apps"}
         # One worker, because each new connection to a node restores the rules of the user.
         proxy = harness.Proxy(None, {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "workers": 1, **login})
         self.addCleanup(proxy.stop)
@@ -328,7 +326,7 @@ class RejectedWrites(HealthTest):
         self.attach_and_wait()
         proxy = self.start_managed_proxy(durable=2)
         self.wait_status(DEGRADED, "Too few replicas are connected for 'durable 2' in 1 shard")
-        self.assertExit(self.cli("doctor", env=LOGIN), DEGRADED, "NOREPLICAS")
+        self.assertExit(self.cli("doctor"), DEGRADED, "NOREPLICAS")
         with proxy.client() as c:
             c.ok("CONFIG", "SET", "durable", 1)
             self.wait_status(HEALTHY)
@@ -354,11 +352,11 @@ class InSyncSets(HealthTest):
         self.start_meta()
         primary, replica = self.start_cluster()
         (meta,) = self.meta.nodes
-        self.assertSuccess(self.attach(env=LOGIN))
+        self.assertSuccess(self.attach())
         self.assertEqual(self.shard()["in_sync"], [replica.addr])
         wait_until(lambda: self.shard()["loss_bytes"] == 0, what="equal offsets")
         for command in ("status", "doctor"):
-            self.assertRegex(self.cli(command, env=LOGIN).stdout, r"\n1 +%s +a failover loses \d+ bytes" % replica.addr)
+            self.assertRegex(self.cli(command).stdout, r"\n1 +%s +a failover loses \d+ bytes" % replica.addr)
         self.assertEqual(metric(meta, 'keyway_meta_shard_in_sync_replicas{shard="1"}'), 1)
 
         replica("CONFIG", "SET", "masterauth", "wrong")
@@ -367,7 +365,7 @@ class InSyncSets(HealthTest):
         (shard,) = self.wait_status(DEGRADED, "Shard 1 has no in-sync replica", outcome)["shards"]
         self.assertEqual((shard["in_sync"], shard["loss_bytes"]), ([], -1))
         self.assertGreaterEqual(shard["stale_ms"], 0)
-        self.assertExit(self.cli("doctor", env=LOGIN), DEGRADED, primary.addr + " has no in-sync replica", outcome)
+        self.assertExit(self.cli("doctor"), DEGRADED, primary.addr + " has no in-sync replica", outcome)
         self.assertEqual(metric(meta, 'keyway_meta_shard_in_sync_replicas{shard="1"}'), 0)
         self.assertGreaterEqual(metric(meta, 'keyway_meta_shard_replica_age_seconds{shard="1"}'), 0)
 
@@ -380,13 +378,13 @@ class InSyncSets(HealthTest):
     def test_a_set_whose_members_cannot_be_promoted_is_degraded(self):
         self.start_meta()
         primary, first, second = self.start_cluster(replicas=2)
-        self.assertSuccess(self.attach(env=LOGIN))
+        self.assertSuccess(self.attach())
         for node in (first, second):
             node("CONFIG", "SET", "replica-priority", 0)
         outcome = "no safe failover; its replicas have replica-priority 0"
         (shard,) = self.wait_status(DEGRADED, "Shard 1 cannot fail over safely", outcome)["shards"]
         self.assertEqual(shard["loss_bytes"], -1)
-        self.assertExit(self.cli("doctor", env=LOGIN), DEGRADED, primary.addr, "cannot fail over safely", outcome)
+        self.assertExit(self.cli("doctor"), DEGRADED, primary.addr, "cannot fail over safely", outcome)
 
         first("CONFIG", "SET", "replica-priority", 100)
         self.meta.leader().keyway("PUT", "families", "durable-1", "1")
@@ -397,7 +395,7 @@ class InSyncSets(HealthTest):
     def test_a_primary_without_a_lease_is_down(self):
         self.start_meta()
         primary, replica = self.start_cluster()
-        self.assertSuccess(self.attach(env=LOGIN))
+        self.assertSuccess(self.attach())
         self.assertSuccess(self.cli("failover", "pause"))
         replica.freeze()
         self.addCleanup(replica.thaw)
@@ -410,10 +408,10 @@ class InSyncSets(HealthTest):
     def test_commands_return_when_the_replicas_are_in_sync(self):
         self.start_meta()
         primary, replica = self.start_cluster()
-        self.assertSuccess(self.attach(env=LOGIN))
-        added = Server(password=PASSWORD, cluster=True).start()
+        self.assertSuccess(self.attach())
+        added = Server(cluster=True).start()
         self.addCleanup(added.kill)
-        self.assertSuccess(self.cli("node", "add", added.addr, "--replica-of", 1, env=LOGIN), "is in sync")
+        self.assertSuccess(self.cli("node", "add", added.addr, "--replica-of", 1), "is in sync")
         self.assertCountEqual(self.shard()["in_sync"], [replica.addr, added.addr])
         self.assertSuccess(self.cli("failover", 1, "--to", replica.addr))
         self.assertCountEqual(self.shard()["in_sync"], [primary.addr, added.addr])
@@ -422,11 +420,11 @@ class InSyncSets(HealthTest):
         """Redis 7.0 can leave such a chain after a failover. Its end cannot renew the primary's lease."""
         self.start_meta()
         (primary,) = self.start_cluster(replicas=0)
-        self.assertSuccess(self.attach(env=LOGIN))
-        middle, end = (Server(password=PASSWORD, cluster=True).start() for _ in range(2))
+        self.assertSuccess(self.attach())
+        middle, end = (Server(cluster=True).start() for _ in range(2))
         self.addCleanup(middle.kill)
         self.addCleanup(end.kill)
-        self.assertSuccess(self.cli("shard", "add", middle.addr, "--empty", "--replica", end.addr, env=LOGIN), "is in sync")
+        self.assertSuccess(self.cli("shard", "add", middle.addr, "--empty", "--replica", end.addr), "is in sync")
         middle("CLUSTER", "REPLICATE", primary.id)
         wait_until(lambda: end.info("replication")["master_port"] == str(primary.port), 30, "the chain to be undone")
         wait_until(lambda: len(self.shard()["in_sync"]) == 2, 30, "both replicas to be in sync")
@@ -434,7 +432,7 @@ class InSyncSets(HealthTest):
     def test_no_sets_are_expected_if_redis_handles_failover(self):
         self.start_meta(directives={"failover": "no"})
         self.start_cluster()
-        self.assertNotIn("Warning", self.attach(env=LOGIN).stdout)
+        self.assertNotIn("Warning", self.attach().stdout)
         self.wait_status(HEALTHY, "Redis Cluster promotes a replica")
 
 
@@ -459,10 +457,10 @@ class Down(HealthTest):
         wait_until(lambda: replica("DBSIZE") == 1, what="the replica to have the key")
         self.meta.nodes[0].kill()
         primary.restart()
-        self.assertExit(self.cli("doctor", replica.addr, env=LOGIN), DOWN, primary.addr + " (it has restarted) has no lease")
-        self.assertExit(self.cli("detach", "--nodes", replica.addr, env=LOGIN), FAILED, "may have lost data", "1 of 2 nodes")
+        self.assertExit(self.cli("doctor", replica.addr), DOWN, primary.addr + " (it has restarted) has no lease")
+        self.assertExit(self.cli("detach", "--nodes", replica.addr), FAILED, "may have lost data", "1 of 2 nodes")
         replica("CLUSTER", "FAILOVER", "TAKEOVER")
-        wait_until(lambda: self.cli("detach", "--nodes", replica.addr, env=LOGIN).returncode == 0, 30, "both nodes to be released")
+        wait_until(lambda: self.cli("detach", "--nodes", replica.addr).returncode == 0, 30, "both nodes to be released")
         wait_until(lambda: primary("DBSIZE") == 1, 30, "the old primary to copy the key")
 
     @pytest.mark.core
@@ -475,8 +473,8 @@ class Down(HealthTest):
         status = self.wait_status(DOWN, "Shard 2 is DOWN: 8192 of 16384 slots (50%) are unavailable")
         self.assertEqual((status["state"], status["unavailable_slots"]), ("down", 8192))
         self.assertExit(self.cli("status"), DOWN, "Cluster keyway: down", "8192 of 16384 slots unavailable")
-        self.assertExit(self.cli("doctor", env=LOGIN), DOWN, "8192 of 16384 slots are unavailable")
-        self.assertExit(self.cli("doctor", first.addr, meta=False, env=LOGIN), DOWN, "8192 of 16384 slots are unavailable")
+        self.assertExit(self.cli("doctor"), DOWN, "8192 of 16384 slots are unavailable")
+        self.assertExit(self.cli("doctor", first.addr, meta=False), DOWN, "8192 of 16384 slots are unavailable")
         self.assertEqual(metric(self.meta.nodes[0], "keyway_meta_unavailable_slots"), 8192)
         second.start()
         self.wait_status(HEALTHY)

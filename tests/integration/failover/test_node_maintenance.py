@@ -73,8 +73,8 @@ class MaintenanceTest(CliTest):
         return client
 
     def deny(self, node, command):
-        node("ACL", "SETUSER", "default", "-" + command)
-        self.addCleanup(node, "ACL", "SETUSER", "default", "+@all")
+        node("ACL", "SETUSER", node.user, "-" + command)
+        self.addCleanup(node, "ACL", "SETUSER", node.user, "+@all")
 
     def warning(self, *texts):
         warnings = pairs(self.meta.leader().keyway("STATUS"))["warnings"]
@@ -244,7 +244,7 @@ class Attached(MaintenanceTest):
 
         wait_until(lambda: self.warning(self.primary.addr + " cannot run scripts (NOPERM", "keyway-cli failover"), 30, "a warning")
         self.assertExit(self.cli("doctor"), DEGRADED, "keyway-cli failover " + self.primary.addr)
-        self.primary("ACL", "SETUSER", "default", "+eval")
+        self.primary("ACL", "SETUSER", self.primary.user, "+eval")
         wait_until(lambda: self.meta.leader().keyway("OPS") == [], 60, "the migration to finish")
         wait_until(lambda: not self.warning("cannot run scripts"), 30, "the warning to clear")
         self.assertNotIn("scripts-rejected", self.findings())

@@ -29,7 +29,7 @@ def cut_replication(primary, replicas):
 
 def resume_replication(replicas):
     for replica in replicas:
-        replica("CONFIG", "SET", "masterauth", "")
+        replica("CONFIG", "SET", "masterauth", replica.password)
 
 
 class Base(harness.ProxyTest):

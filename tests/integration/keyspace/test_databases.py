@@ -117,14 +117,14 @@ class Databases(harness.ProxyTest):
         self.addCleanup(cluster.stop)
         node = cluster.nodes[0]
         # The proxy would reset the permissions of its restricted user.
-        node("ACL", "SETUSER", "default", "-cluster|countkeysinslot")
+        node("ACL", "SETUSER", node.user, "-cluster|countkeysinslot")
         with self.start_proxy({"workers": 1, "cluster-client-username": ""}, cluster).client() as c:
             self.check_counts_without_slots(c)
             self.assertError(c("DBSIZE"), "ERR Cannot count the keys")
             self.assertIn(b"db0:keys=", c("INFO"))
 
     def test_key_counts_without_cluster_mode(self):
-        with harness.Server() as server, self.start_proxy({"workers": 1}, server.addr).client() as c:
+        with harness.Server() as server, self.start_proxy({"workers": 1, **server.login}, server.addr).client() as c:
             self.check_counts_without_slots(c)
             self.assertAlmostEqual(c.ok("DBSIZE"), 10001, delta=300)
 

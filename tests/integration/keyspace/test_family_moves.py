@@ -157,7 +157,7 @@ class MovesTest(AttachedTest):
 
     def allow_moves(self, *rules, nodes=None):
         for node in nodes or self.cluster.nodes:
-            node("ACL", "SETUSER", "default", *(rules or ["+@all"]))
+            node("ACL", "SETUSER", node.user, *(rules or ["+@all"]))
 
     def start_stalled_change(self, *command):
         """Returns when the nodes have started to move keys. They delete none until allow_moves() is called."""
@@ -708,7 +708,7 @@ class Moves(MovesTest):
             return self.keyway("export", target.addr, *args, env={"KEYWAY_TARGET_PASSWORD": "target's"}, **kw)
 
         self.assertExit(self.keyway("export", target.addr), FAILED, "'target-password'")
-        self.assertExit(self.keyway("export", self.cluster.nodes[0].addr), FAILED, "is a Redis Cluster node")
+        self.assertExit(self.keyway("export", self.cluster.nodes[0].url), FAILED, "is a Redis Cluster node")
         self.assertSuccess(export("--no-follow", secret=None), "in databases 0, 1, 2")
         for number in (1, 2, 0):
             self.c.pipeline([("SELECT", number), ("DEL", "deleted")])

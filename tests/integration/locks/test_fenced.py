@@ -29,8 +29,8 @@ class FencedTest(MetaTest):
         self.lock = self.id()
         self.c = self.client()
 
-    def client(self, server=None):
-        c = Client((server or self.proxy).port)
+    def client(self, proxy=None):
+        c = Client((proxy or self.proxy).port)
         self.addCleanup(c.close)
         return c
 
@@ -206,7 +206,7 @@ class Tokens(FencedTest):
             node("ECHO", "end of capture")
             gates = [line for line in iter(lambda: monitor.read().split(b"] ", 1)[1], b'"ECHO" "end of capture"') if b"UNVERIFIED" in line]
         late = [arg.encode().decode("unicode_escape") for arg in gates[-1].decode()[1:-1].split('" "')]
-        direct = self.client(node)
+        direct = self.enterContext(node.client())
         self.assertEqual(direct(*late), b"OK")
         self.release("first")
         self.c.ok(*self.acquire("second"), "GET", "k")

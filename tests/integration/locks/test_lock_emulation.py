@@ -125,7 +125,7 @@ class Commands(LockEmulationTest):
     def test_proxy_with_different_prefix_exits(self):
         for prefix in ("locks:", ""):
             log = os.path.join(harness.temp_dir("prefix"), "log")
-            settings = dict(self.settings(prefix), port=harness.free_port(), **{"cluster-nodes": self.cluster.addresses()})
+            settings = dict(self.settings(prefix), port=harness.free_port(), **{"cluster-nodes": self.cluster.addresses()}, **harness.LOGIN)
             with open(log, "wb") as out:
                 proc = harness.spawn([harness.bin_path("keyway-proxy")] + harness.directive_args(settings), out, out)
                 self.assertEqual(proc.wait(20), 1)

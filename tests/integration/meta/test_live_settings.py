@@ -101,7 +101,7 @@ class DatabaseCount(LiveSettingsTest):
 
         def assert_exits(cluster_value, **local):
             log = os.path.join(harness.temp_dir("databases"), "log")
-            settings = dict(self.directives, port=harness.free_port(), **{"cluster-nodes": self.cluster.addresses()}, **local)
+            settings = dict(self.directives, port=harness.free_port(), **{"cluster-nodes": self.cluster.addresses()}, **harness.LOGIN, **local)
             with open(log, "wb") as out:
                 proc = harness.spawn([harness.bin_path("keyway-proxy")] + harness.directive_args(settings), out, out)
                 self.assertEqual(proc.wait(20), 1)

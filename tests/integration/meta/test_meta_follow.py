@@ -126,8 +126,8 @@ class OneNode(FollowTest):
 
     def test_map_routes_requests_when_cluster_command_is_denied(self):
         for node in self.cluster.nodes:
-            node("ACL", "SETUSER", "default", "-cluster")
-            self.addCleanup(node, "ACL", "SETUSER", "default", "+cluster")
+            node("ACL", "SETUSER", node.user, "-cluster")
+            self.addCleanup(node, "ACL", "SETUSER", node.user, "+cluster")
         proxy = self.start()
         with proxy.client() as c:
             self.assert_serves(c, "by-the-map")

@@ -29,14 +29,9 @@ class AtomicTest(unittest.TestCase):
 
     def start(self, meta_nodes=1, password=None, module=True, user=None):
         self.is_valkey = self.release.startswith("valkey")
-        self.cluster = Cluster(3, self.replicas, 60000, None, password, program=newer_server(self.release), module=module)
+        self.cluster = Cluster(3, self.replicas, 60000, None, password, program=newer_server(self.release), module=module, user=user)
         self.addCleanup(self.cluster.stop)
-        login = {"cluster-password": password} if password else {}
-        if user:
-            login["cluster-username"] = user
-            for node in self.cluster.nodes:
-                node("ACL", "SETUSER", user, "on", ">" + password, "~*", "&*", "+@all")
-                node("CONFIG", "SET", "masteruser", user)
+        login = self.cluster.login
         self.meta = MetaCluster(meta_nodes, {"down-after": 60000, **login})
         self.addCleanup(self.meta.close)
         self.meta.wait_format_level()
@@ -394,7 +389,7 @@ class Faults:
         self.assertFalse(self.meta.in_sync()[replica.id])
 
     def test_source_confirms_the_deletion_for_a_member_that_the_leader_cannot_query(self):
-        self.start(password="secret", user="keyway")
+        self.start()
         replica = self.replica_of(self.source)
         self.begin_and_stop_before_handover()
         replica("ACL", "DELUSER", "keyway")
@@ -562,7 +557,7 @@ class Faults:
 
 class Contents:
     def test_locks_and_fencing_tokens_move_with_the_slot(self):
-        self.start(password="secret")
+        self.start(password="secret", user="default")
         self.c.ok("LOCK", "ACQUIRE", "earlier", "OWNER", "test", "PX", 600000)
         self.begin_and_stop_before_handover()
         enter = "redis.call('KW.ENTER') return redis.call(unpack(ARGV))"
@@ -581,16 +576,10 @@ class Contents:
         self.assertEqual(self.c("FENCED", "lock", token, "GET", self.tag), b"locked")
         self.finish()
 
-    def test_without_the_default_user(self):
-        self.start(password="secret", user="keyway")
-        admins = [node.client(timeout=120) for node in self.cluster.nodes]
-        for admin in admins:
-            self.addCleanup(admin.close)
-            admin.ok("ACL", "SETUSER", "default", "off")
+    def test_without_a_password(self):
+        self.start(password="")
         self.begin()
         self.finish()
-        for admin in admins:
-            admin.ok("ACL", "SETUSER", "default", "on")
         self.assert_moved_atomically(self.target)
 
     def test_durable_writes_move_atomically(self):
@@ -708,7 +697,7 @@ class OnRedis(Contents, AtomicTest):
         self.source, self.target = self.target, self.source
         replica = self.replica_of(self.target)
         wait_until(lambda: self.key_count(replica) == 0, 30, "the replica to delete the keys")
-        self.target("ACL", "SETUSER", "default", "-cluster|migration")
+        self.target("ACL", "SETUSER", self.target.user, "-cluster|migration")
         self.meta.leader()("CONFIG", "SET", "move-share", 1)
         self.begin()
         wait_until(lambda: self.key_count(replica) > 600, 60, "more than one batch to arrive")

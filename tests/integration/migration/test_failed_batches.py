@@ -65,10 +65,10 @@ class FailedBatches(harness.ProxyTest):
 
     def deny(self, node, command):
         """Stops the migration at the step that needs the command, until the returned function is called."""
-        node("ACL", "SETUSER", "default", "-" + command)
+        node("ACL", "SETUSER", node.user, "-" + command)
 
         def allow():
-            node("ACL", "SETUSER", "default", "+" + command)
+            node("ACL", "SETUSER", node.user, "+" + command)
 
         self.addCleanup(allow)
         return allow
@@ -109,10 +109,10 @@ class FailedBatches(harness.ProxyTest):
         """The target restores all keys but one, and rejects the repair until the returned function is called."""
         self.prepare(tag, 10)
         self.c.ok("SET", "{%s}denied" % tag, "old")
-        self.target("ACL", "SETUSER", "default", "-restore-asking", "-unlink", "(+restore-asking ~*ok* ~key)", "(+unlink ~key)")  # "key" is for the access check
+        self.target("ACL", "SETUSER", self.target.user, "-restore-asking", "-unlink", "(+restore-asking ~*ok* ~key)", "(+unlink ~key)")  # "key" is for the access check
 
         def allow():
-            self.target("ACL", "SETUSER", "default", "+restore-asking", "+unlink", "clearselectors")
+            self.target("ACL", "SETUSER", self.target.user, "+restore-asking", "+unlink", "clearselectors")
 
         self.addCleanup(allow)
         self.start()

@@ -624,7 +624,7 @@ class Migration(harness.ProxyTest):
         self.assertEqual(c.pipeline([("STRLEN", "huge"), ("SET", "huge", "small")]), [5 << 20, b"OK"])
         for node in self.cluster.nodes:  # falls back to key-by-key migration
             harness.deny_atomic_migration(node)
-            self.addCleanup(node, "ACL", "SETUSER", "default", "+@all")
+            self.addCleanup(node, "ACL", "SETUSER", node.user, "+@all")
         self.assertEqual(self.migrate_slot(slot)[::2], (0, ""))
         self.assertEqual(c("GETDEL", "huge"), b"small")
         self.check_integrity()

@@ -91,8 +91,8 @@ class Throttling(harness.ProxyTest):
     def backed_up_values(self):
         """Stops the migration before it confirms a batch. Returns the values in the source's backup."""
         self.target("CONFIG", "RESETSTAT")
-        self.target("ACL", "SETUSER", "default", "-wait")
-        self.addCleanup(self.target, "ACL", "SETUSER", "default", "+wait")
+        self.target("ACL", "SETUSER", self.target.user, "-wait")
+        self.addCleanup(self.target, "ACL", "SETUSER", self.target.user, "+wait")
         wait_until(lambda: self.target.error_count("NOPERM"), 30, "the confirmation to fail")
         (spare,) = self.source("KEYS", "keyway:fence:*")
         return b"".join(self.source("HVALS", spare))
@@ -107,6 +107,6 @@ class Throttling(harness.ProxyTest):
         self.assertIn(b"compressible", self.backed_up_values())
 
     def test_source_that_denies_config_set(self):
-        self.addCleanup(lambda: self.source("ACL", "SETUSER", "default", "+@all"))
+        self.addCleanup(lambda: self.source("ACL", "SETUSER", self.source.user, "+@all"))
         self.begin("managed", keys=5000)
-        self.source("ACL", "SETUSER", "default", "-config|set")
+        self.source("ACL", "SETUSER", self.source.user, "-config|set")

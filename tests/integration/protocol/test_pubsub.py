@@ -195,7 +195,7 @@ class Fanout(Base):
         self.assertEqual(p("PUBLISH", "far", "m"), 2)
         for s in (c, mine):
             self.assertEqual(s.read(10), [b"message", b"far", b"m"])
-        with harness.Client(self.cluster.owner(0).port) as direct:
+        with self.cluster.owner(0).client() as direct:
             direct("SUBSCRIBE", "far")
             self.assertEqual(p("PUBLISH", "far", "m"), 3)
 

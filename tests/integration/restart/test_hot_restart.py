@@ -46,7 +46,7 @@ class RestartTest(ProxyTest):
     def start(self, directives=None, env=None, password=None):
         directory, port = harness.temp_dir("restart"), free_port()
         self.config, self.link = os.path.join(directory, "proxy.conf"), os.path.join(directory, "keyway-proxy")
-        self.settings = {"bind": harness.HOST, "port": port, "workers": 2, "metrics-port": 0, "request-timeout": 60000}
+        self.settings = {"bind": harness.HOST, "port": port, "workers": 2, "metrics-port": 0, "request-timeout": 60000, **harness.LOGIN}
         self.configure({"cluster-nodes": self.cluster.addresses(), "hot-restart-timeout": FOREVER_S, **(directives or {})})
         self.install(os.path.abspath(bin_path("keyway-proxy")))
         self.proxy = harness.Proxy(directives={"requirepass": password, **self.settings}, argv=[self.config], env=env, program=self.link)

@@ -32,7 +32,7 @@ class ConnectionState(harness.ProxyTest):
     @classmethod
     def setUpClass(cls):
         cls.node = harness.Server().start()
-        cls.proxy = harness.Proxy([cls.node.addr], {"workers": 1})
+        cls.proxy = harness.Proxy([cls.node.addr], {"workers": 1, **cls.node.login})
 
     @classmethod
     def tearDownClass(cls):

@@ -21,6 +21,7 @@ import unittest
 import pytest
 
 import harness
+import node_settings
 from harness import Cluster, Server, wait_until
 from meta_harness import SECRET, MetaCluster
 
@@ -95,7 +96,8 @@ def is_complete(topo, nodes, shards=3):
 
 class DiscoveryTest(unittest.TestCase):
     def probe(self, seeds, *auth):
-        probe = Probe(seeds, *auth)
+        """`auth` is a password and optionally a user. The default is the login of the cluster nodes."""
+        probe = Probe(seeds, *(auth or (node_settings.PASSWORD, node_settings.USER)))
 
         def close():
             code, log = probe.close()
@@ -357,7 +359,7 @@ class Standalone(DiscoveryTest):
 
     def test_single_server_is_one_shard(self):
         with Server() as server:
-            probe = self.probe(server.addr)
+            probe = self.probe(server.addr, "")
             topo = probe.wait(lambda t: t["server_version"] != "", "a map")
             self.assertTrue(topo["standalone"])
             self.assertEqual((topo["shards"], topo["owned"]), (1, 16384))
@@ -382,7 +384,7 @@ class Standalone(DiscoveryTest):
 
     def test_command_table_is_learned_on_each_connect(self):
         with Server() as server:
-            probe = self.probe(server.addr)
+            probe = self.probe(server.addr, "")
             probe.wait(lambda t: True, "a map")
             wait_until(lambda: server.calls("command") == 1, 5, "the probe to send COMMAND")
             server.kill()

@@ -191,7 +191,7 @@ class Loading(harness.ProxyTest):
         self.node.kill()
         self.node.config.update({"key-load-delay": int(500 * harness.TIME_SCALE), "loading-process-events-interval-bytes": "1024"})
         self.node.spawn().wait_ready(loading_ok=True)
-        with harness.Client(self.node.port) as direct:
+        with self.node.client() as direct:
             self.assertError(direct("GET", self.keys[0]), ("CLUSTERDOWN", "LOADING"))
         self.check()
         self.cluster.wait_ok()
@@ -280,7 +280,7 @@ class Replicas(harness.ProxyTest):
                 self.assertEqual(c("GET", key), b"v")
             self.assertGreater(replica.error_count("MASTERDOWN"), before, "the test saw no MASTERDOWN")
         finally:
-            replica("CONFIG", "SET", "masterauth", "", "masteruser", "")
+            replica("CONFIG", "SET", "masterauth", replica.password, "masteruser", replica.user)
             self.cluster.wait_ok()
 
 
@@ -297,7 +297,7 @@ class HostnameRedirects(harness.ProxyTest):
         slot = harness.slot_of("{half}")
         owner = self.cluster.owner(slot)
         move = self.cluster.move(slot, next(n for n in self.cluster.nodes if n is not owner)).begin()
-        with harness.Client(move.src.port) as direct:
+        with move.src.client() as direct:
             self.assertIn("redis.example.net", str(direct("SET", b"{half}new", "n")))
         move.move(*keys[:5])
         self.assertEqual(c.pipeline([("GET", k) for k in keys]), keys)

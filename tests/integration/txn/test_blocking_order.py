@@ -41,7 +41,7 @@ class BlockingOrder(harness.ProxyTest):
                 wait_until(lambda: c("SMOVE", *self.keys[:2], "x") == 0, what="cross-slot writes to be enabled")
 
     def queue_length(self, key):
-        with harness.Client(self.cluster.owner(harness.slot_of(key)).port) as node:
+        with self.cluster.owner(harness.slot_of(key)).client() as node:
             return node("KW.QUEUE", "PEEK", 0, key)[1]
 
     def block(self, proxy, key, *command):
@@ -109,7 +109,7 @@ class BlockingOrder(harness.ProxyTest):
         a, b, _ = self.keys
         waiting = self.block(self.second, b, "BLMPOP", 0, 2, a, b, "LEFT", "COUNT", 2)
         self.assertEqual(self.queue_length(b), 2)
-        with harness.Client(self.cluster.owner(harness.slot_of(b)).port) as node:
+        with self.cluster.owner(harness.slot_of(b)).client() as node:
             node.ok("KW.QUEUE", "JOIN", 1, 1, b)  # stands for a client that is slow to take its element
             self.c.ok("RPUSH", b, 1, 2, 3, 4)
             self.assertEqual(waiting.read(), [b.encode(), [b"1", b"2"]])

@@ -485,8 +485,8 @@ class HeldTransactions(FaultTest):
 
     def test_nodes_that_forbid_setslot(self):
         for node in (self.home, self.participant):
-            node("ACL", "SETUSER", "default", "-cluster|setslot")
-            self.addCleanup(node, "ACL", "SETUSER", "default", "+@all")
+            node("ACL", "SETUSER", node.user, "-cluster|setslot")
+            self.addCleanup(node, "ACL", "SETUSER", node.user, "+@all")
         for commands in self.transfers.values():
             self.assertNoErrors(self.c.pipeline(commands))
         self.assertEqual(self.balances(), [10, 190])
@@ -496,7 +496,7 @@ class Failovers(FaultTest):
     def fail_over(self, primary):
         replica = self.replicas[primary]
         primary.kill()
-        replica("CONFIG", "SET", "masterauth", "")
+        replica("CONFIG", "SET", "masterauth", replica.password)
         self.addCleanup(self.rejoin, primary)
         replica("CLUSTER", "FAILOVER", "TAKEOVER")
 
@@ -570,7 +570,7 @@ class InSyncSet(FaultTest):
     @pytest.mark.core
     def test_replica_without_a_link_does_not_hold_up_transactions(self):
         self.cut_replication(self.participant)
-        self.addCleanup(self.replicas[self.participant], "CONFIG", "SET", "masterauth", "")
+        self.addCleanup(self.replicas[self.participant], "CONFIG", "SET", "masterauth", self.participant.password)
         reply = send(self.client(), self.transfers["MULTI"])
         self.assertIn(self.c("GET", self.a), (b"100", b"70"))
         self.assertEqual(reply(), [70, 130])
@@ -589,7 +589,7 @@ class InSyncSet(FaultTest):
         """A leader that the proxy cannot reach may have added the replica again."""
         leader, stop = self.meta.leader(), threading.Event()
         self.cut_replication(self.participant)
-        self.addCleanup(self.replicas[self.participant], "CONFIG", "SET", "masterauth", "")
+        self.addCleanup(self.replicas[self.participant], "CONFIG", "SET", "masterauth", self.participant.password)
         self.assertEqual(self.c.pipeline(self.transfers["MULTI"])[-1], [70, 130])
 
         def transfer():
