@@ -23,9 +23,11 @@ typedef struct {
     uint64_t id, version;
 } rm_event;
 
-/* The leading fields of the data of RM_EVENT_CLIENT. */
+/* The data of RM_EVENT_CLIENT, and the result of GetClientInfoById(). */
 typedef struct {
     uint64_t version, flags, id;
+    char address[46];
+    uint16_t port, database;
 } rm_client_info;
 
 /* The data of RM_EVENT_VALKEY_MIGRATION. */
@@ -90,7 +92,7 @@ enum { RM_EVENT_ROLE = 0, RM_EVENT_FLUSH = 2, RM_EVENT_LOADING = 3, RM_EVENT_CLI
 enum { RM_EVENT_CRON = 8, RM_EVENT_MODULE = 9, RM_EVENT_LOOP = 15, RM_EVENT_CONFIG = 16 };
 enum { RM_EVENT_REDIS_MIGRATION = 18, RM_EVENT_VALKEY_MIGRATION = 19 };
 enum { RM_IMPORT_STARTED = 0, RM_IMPORT_ABORTED = 2, RM_IMPORT_COMPLETED = 4, RM_REDIS_IMPORT_COMPLETED = 2 };
-enum { RM_CLIENT_DISCONNECTED = 1, RM_LOOP_AFTER_SLEEP = 1, RM_LOADING_ENDED = 3 };
+enum { RM_CLIENT_IN_MULTI = 1 << 5, RM_CLIENT_DISCONNECTED = 1, RM_LOOP_AFTER_SLEEP = 1, RM_LOADING_ENDED = 3 };
 enum { RM_OPEN_READ = 1 << 0, RM_OPEN_WRITE = 1 << 1, RM_OPEN_NO_TOUCH = 1 << 16 };
 enum { RM_OPEN_NO_EVENT = 1 << 17, RM_OPEN_NO_STATS = 1 << 18 }; /* Redis 7.0 ignores these two */
 enum { RM_TYPE_EMPTY = 0, RM_TYPE_HASH = 3, RM_HASH_EXISTS = 1 << 3, RM_REPLY_INTEGER = 2, RM_NO_EXPIRY = -1 };
@@ -109,6 +111,9 @@ enum { RM_OPTION_NO_IMPLICIT_SIGNAL = 1 << 1, RM_OPTION_ASYNC_LOAD = 1 << 2, RM_
     X(int, GetContextFlags, rm_context *)                                                                              \
     X(int, GetSelectedDb, rm_context *)                                                                                \
     X(unsigned long long, GetClientId, rm_context *)                                                                   \
+    X(int, GetClientInfoById, rm_client_info *, uint64_t)                                                              \
+    X(rm_string *, GetClientUserNameById, rm_context *, uint64_t)                                                      \
+    X(rm_string *, GetCurrentUserName, rm_context *)                                                                   \
     X(int, AvoidReplicaTraffic, void)                                                                                  \
     X(float, GetUsedMemoryRatio, void)                                                                                 \
     X(long long, Milliseconds, void)                                                                                   \

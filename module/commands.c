@@ -5,7 +5,7 @@
 #include <stdio.h>
 #include <string.h>
 
-enum { MAX_LISTED_SLOTS = 1000 };
+enum { MAX_LISTED_SLOTS = 1000, MAX_INTERNAL_COMMANDS = 16 };
 
 #define NOT_IN_SCRIPT "ERR this command can only be called from a script"
 #define BAD_NUMBER    "ERR value is not an integer or out of range"
@@ -15,6 +15,63 @@ static enum { POLICY_UNKNOWN, POLICY_ALL_KEYS, POLICY_OTHER } eviction_policy;
 static bool in_script(rm_context *context) {
     return rm.GetContextFlags(context) & RM_IN_SCRIPT;
 }
+
+/* ---- Access from scripts */
+
+/*
+ * A proxy runs its clients' scripts and its own hops on the same connections, as the same user. It therefore declares
+ * that user restricted, and ends the request of each hop with a secret that clients never see.
+ */
+static rm_dict *restricted_users, *proxy_secrets; /* sets, whose values are the dictionary itself */
+static struct {
+    const char *name;
+    rm_command_fn *run;
+} internal_commands[MAX_INTERNAL_COMMANDS];
+static size_t internal_count;
+
+static bool contains(rm_dict *set, kw_text name) {
+    return name.length && rm.DictGetC(set, (void *)name.bytes, name.length, NULL);
+}
+
+static void add(rm_dict *set, kw_text name) {
+    if (name.length && !contains(set, name)) rm.DictSetC(set, (void *)name.bytes, name.length, set);
+}
+
+/* KW.RESTRICT user secret */
+static int restrict_command(rm_context *context, rm_string **argv, int argc) {
+    if (argc != 3) return rm.WrongArity(context);
+    if (kw_text_of(argv[2]).length != KW_PROXY_SECRET_LENGTH) return rm.ReplyWithError(context, "ERR invalid secret");
+    add(restricted_users, kw_text_of(argv[1]));
+    add(proxy_secrets, kw_text_of(argv[2]));
+    return rm.ReplyWithSimpleString(context, "OK");
+}
+
+bool kw_commands_admit_script(rm_context *context, kw_text secret) {
+    if (contains(proxy_secrets, secret)) return true;
+    rm_string *user = rm.GetCurrentUserName(context);
+    bool is_restricted = contains(restricted_users, kw_text_of(user));
+    rm.FreeString(context, user);
+    if (is_restricted) rm.ReplyWithError(context, "ERR Unknown Redis command called from script");
+    return !is_restricted;
+}
+
+static int internal_command(rm_context *context, rm_string **argv, int argc) {
+    if (in_script(context) && !kw_commands_admit_script(context, KW_TEXT(""))) return RM_OK;
+    for (size_t i = 0; i < internal_count; i++) {
+        if (kw_text_is(kw_text_of(argv[0]), internal_commands[i].name))
+            return internal_commands[i].run(context, argv, argc);
+    }
+    return rm.ReplyWithError(context, "ERR unknown command");
+}
+
+bool kw_commands_register_internal(rm_context *context, const char *name, rm_command_fn *run, const char *flags) {
+    if (internal_count == MAX_INTERNAL_COMMANDS) return false;
+    internal_commands[internal_count].name = name;
+    internal_commands[internal_count++].run = run;
+    return rm.CreateCommand(context, name, internal_command, flags, 0, 0, 0) == RM_OK;
+}
+
+/* ---- The commands */
 
 static bool parse_slot(const rm_string *string, int *slot) {
     uint64_t number;
@@ -121,6 +178,7 @@ static int queue_command(rm_context *context, rm_string **argv, int argc) {
  */
 static int locked_command(rm_context *context, rm_string **argv, int argc) {
     char text[96];
+    kw_filter_settle();
     snprintf(text, sizeof text, "LOCKED %" PRIu64 " a cross-slot transaction holds a lock%s", kw_rejections,
              in_script(context) ? " (in a script)" : ", try again");
     rm.ReplyWithError(context, text);
@@ -204,6 +262,8 @@ bool kw_commands_register(rm_context *context) {
         rm_command_fn *run;
         const char *flags;
     } commands[] = {
+        {"kw.restrict", restrict_command,
+         "fast deny-script no-slowlog no-monitor allow-stale allow-loading allow-busy"},
         {"kw.enter", enter_command, "fast"},
         {"kw.reserve", reserve_command, "fast deny-script"},
         {"kw.blocking", blocking_command, "fast deny-script"},
@@ -212,6 +272,7 @@ bool kw_commands_register(rm_context *context) {
         {"kw.lane", lane_command, "fast deny-script allow-stale allow-loading"},
         /* "no-auth" exempts it from ACL rules, so that restricted users get LOCKED instead of NOPERM. */
         {"kw.locked", locked_command, "fast no-auth"},
+        {"kw.locked.default", locked_command, "fast"},
         {"kw.locked.multi", locked_command, "fast"},
         {"kw.collision", collision_command, "fast no-auth"},
         {"kw.unleased", kw_unleased_command, "fast no-auth allow-stale allow-loading"},
@@ -228,9 +289,18 @@ bool kw_commands_register(rm_context *context) {
         {"kw.call", kw_call_command, "write no-slowlog"},
         {"kw.call_ro", kw_call_command, "no-slowlog"},
     };
-    for (size_t i = 0; i < sizeof commands / sizeof *commands; i++)
-        if (rm.CreateCommand(context, commands[i].name, commands[i].run, commands[i].flags, 0, 0, 0) != RM_OK)
+    restricted_users = rm.CreateDict(NULL);
+    proxy_secrets = rm.CreateDict(NULL);
+    for (size_t i = 0; i < sizeof commands / sizeof *commands; i++) {
+        const char *name = commands[i].name, *flags = commands[i].flags;
+        rm_command_fn *run = commands[i].run;
+        /* A step checks its caller itself. The filter puts the others in the place of a script's call. */
+        bool is_open =
+            run == kw_step_command || run == kw_call_command || run == locked_command || strstr(flags, "no-auth");
+        if (is_open || strstr(flags, "deny-script") ? rm.CreateCommand(context, name, run, flags, 0, 0, 0) != RM_OK
+                                                    : !kw_commands_register_internal(context, name, run, flags))
             return false;
+    }
     /* The filter passes no argument to this command, so that the server refuses to queue it. */
     static const rm_details_version version = {.number = 1};
     static const rm_command_details details = {.version = &version, .arity = 2};

@@ -1,11 +1,16 @@
 /*
  * The command filter. It sees every command before the server looks it up, including the calls of scripts and modules
  * and the replication stream. A filter cannot reply, so it rejects a command by rewriting it.
+ *
+ * The filter also runs before authentication. Unless the sender is known to have logged in, whatever a command changes
+ * for other clients is therefore deferred until the next command, and is dropped if the server has replied with an
+ * error.
  */
 #include "module/module.h"
 
 #include <inttypes.h>
 #include <stdio.h>
+#include <stdlib.h>
 #include <string.h>
 
 enum {
@@ -57,6 +62,18 @@ static const struct {
 };
 #define SPECIAL_COMMANDS (sizeof special_commands / sizeof *special_commands)
 
+/* What a command changes for other clients. A slot is meaningful only with the flag before it. */
+typedef struct {
+    bool is_rejected;
+    int rejected_slots[3]; /* any of them may be KW_NO_SLOT */
+    bool reserves;
+    int reserved_slot; /* KW_NO_SLOT for the node */
+    bool sets_slot;    /* CLUSTER SETSLOT */
+    int set_slot;
+    char action[sizeof "importing"];
+    bool runs_queued_function;
+} effects;
+
 /* The state of the command being inspected. */
 typedef struct {
     rm_command *command;
@@ -69,6 +86,7 @@ typedef struct {
     bool overtakes;  /* it follows a rejected command */
     bool is_blocked; /* by the key families, or while subscribers move */
     bool is_large;   /* it had the KW.LARGE: tag, so the proxy has no copy of it */
+    effects effects;
 } request;
 
 uint64_t kw_rejections;
@@ -76,6 +94,12 @@ uint64_t kw_rejections;
 static uint64_t last_rejection[KW_SLOTS];
 static bool entered;          /* the most recent script has called KW.ENTER */
 static int loops_until_clear; /* iterations of the event loop until postponed commands have run */
+static bool may_have_queued_function;
+static struct {
+    bool exists;
+    effects effects;
+    long long errors; /* the server's error replies before the command */
+} deferred;
 /* Indexed by a name's first letter and length, both modulo 32. Bit i is set if special_commands[i] may match. */
 static uint64_t candidates[32][32];
 _Static_assert(SPECIAL_COMMANDS <= 64, "each special command needs a bit");
@@ -117,6 +141,61 @@ void kw_filter_count_rejection(int slot) {
     if (slot != KW_NO_SLOT) last_rejection[slot] = kw_rejections;
 }
 
+/* ---- Effects */
+
+static void apply(const effects *e) {
+    kw_rejections += e->is_rejected;
+    for (size_t i = 0; e->is_rejected && i < sizeof e->rejected_slots / sizeof *e->rejected_slots; i++)
+        if (e->rejected_slots[i] != KW_NO_SLOT) last_rejection[e->rejected_slots[i]] = kw_rejections;
+    if (e->reserves) kw_reservation_set(e->reserved_slot, ADMIN_PRIORITY, ADMIN_RESERVATION_MS);
+    if (e->sets_slot) kw_channels_on_setslot(e->set_slot, (kw_text){e->action, strlen(e->action)});
+    if (e->runs_queued_function) may_have_queued_function = false;
+}
+
+static long long count_errors(void) {
+    rm_info *info = rm.GetServerInfo(NULL, "stats");
+    const char *text = rm.ServerInfoGetFieldC(info, "total_error_replies");
+    long long count = text ? strtoll(text, NULL, 10) : 0;
+    rm.FreeServerInfo(NULL, info);
+    return count;
+}
+
+void kw_filter_settle(void) {
+    if (!deferred.exists) return;
+    deferred.exists = false;
+    if (count_errors() == deferred.errors) apply(&deferred.effects);
+}
+
+/* Until it logs in, a client has the user `default`, and cannot be inside MULTI. A script or a primary has no user. */
+static bool has_logged_in(const request *r) {
+    if (!rm.CommandFilterGetClientId) return false;
+    uint64_t id = rm.CommandFilterGetClientId(r->command);
+    rm_string *user = rm.GetClientUserNameById(kw_context, id);
+    bool is_default = user && kw_text_equals(kw_text_of(user), KW_TEXT("default"));
+    if (user) rm.FreeString(NULL, user);
+    rm_client_info client = {.version = 1};
+    return !is_default || (r->multi && rm.GetClientInfoById(&client, id) == RM_OK && client.flags & RM_CLIENT_IN_MULTI);
+}
+
+static void apply_or_defer(const request *r) {
+    const effects *e = &r->effects;
+    if (!e->is_rejected && !e->reserves && !e->sets_slot && !e->runs_queued_function) return;
+    if (has_logged_in(r)) {
+        apply(e);
+    } else {
+        deferred.exists = true;
+        deferred.effects = *e;
+        deferred.errors = count_errors();
+    }
+}
+
+static void reserve(request *r, int slot) {
+    r->effects.reserves = true;
+    r->effects.reserved_slot = slot;
+}
+
+/* ---- Conflicts */
+
 /* Removes a leading KW.AFTER:<slot>:<seq>. Returns its slot, or KW_NO_SLOT if there is no valid tag. */
 static int remove_order_tag(rm_command *command, kw_text name, bool *overtakes) {
     uint64_t slot, seen;
@@ -143,8 +222,7 @@ static bool keys_conflict(request *r) {
     }
     rm.Free(positions);
     if (r->slot == KW_NO_SLOT) return false;
-    if (kw_text_is(kw_text_of(r->argv[0]), "migrate"))
-        kw_reservation_set(r->slot, ADMIN_PRIORITY, ADMIN_RESERVATION_MS);
+    if (kw_text_is(kw_text_of(r->argv[0]), "migrate")) reserve(r, r->slot);
     return true;
 }
 
@@ -156,13 +234,13 @@ static bool setslot_conflicts(request *r) {
     if (r->multi) r->multi->needs_node = true;
     if (kw_locks_transaction_hash((int)slot).length == 0) return false;
     r->slot = (int)slot;
-    kw_reservation_set(r->slot, ADMIN_PRIORITY, ADMIN_RESERVATION_MS);
+    reserve(r, r->slot);
     return true;
 }
 
 static bool flush_conflicts(request *r) {
     if (r->multi) r->multi->needs_node = true;
-    kw_reservation_set(KW_NO_SLOT, ADMIN_PRIORITY, ADMIN_RESERVATION_MS);
+    reserve(r, KW_NO_SLOT);
     return kw_locked_slots > 0;
 }
 
@@ -218,8 +296,11 @@ static int message_slot(const request *r) {
 static void watch_channels(request *r) {
     uint64_t number;
     if (r->kind == CLUSTER && r->argc >= 4 && kw_text_is(kw_text_of(r->argv[1]), "setslot") &&
-        kw_string_to_number(r->argv[2], KW_SLOTS - 1, &number))
-        kw_channels_on_setslot((int)number, kw_text_of(r->argv[3]));
+        kw_string_to_number(r->argv[2], KW_SLOTS - 1, &number)) {
+        r->effects.sets_slot = true;
+        r->effects.set_slot = (int)number;
+        snprintf(r->effects.action, sizeof r->effects.action, "%s", kw_text_of(r->argv[3]).bytes);
+    }
     int slot = message_slot(r);
     if (slot == KW_NO_SLOT) return;
     if (r->multi && r->kind == SPUBLISH) r->multi->message_slot = slot;
@@ -286,7 +367,12 @@ static bool remove_names_tag(rm_command *command, kw_text rule) {
     return true;
 }
 
-static void reject(const request *r, bool from_script) {
+static void reject(request *r, bool from_script) {
+    /* KW.LOCKED needs no login, so it would show anyone which keys are locked. */
+    bool needs_login = rm.CommandFilterGetClientId && !has_logged_in(r);
+    char name[32];
+    snprintf(name, sizeof name, needs_login ? "KW.LOCKED.DEFAULT" : "KW.LOCKED");
+    if (needs_login) r->multi = NULL; /* the server has refused its MULTI, if any */
     if (r->kind == EXEC) {
         /* With an extra argument, EXEC discards the transaction. While a script runs, EXEC fails anyway. */
         if (!from_script) rm.CommandFilterArgInsert(r->command, 1, new_string("LOCKED"));
@@ -294,7 +380,7 @@ static void reject(const request *r, bool from_script) {
     }
     if (r->is_large && !from_script && !r->multi) {
         rm.CommandFilterArgInsert(r->command, 0, new_string(KW_LARGE_TAG));
-        rm.CommandFilterArgInsert(r->command, 0, new_string("KW.LOCKED"));
+        rm.CommandFilterArgInsert(r->command, 0, new_string(name));
         return;
     }
     /*
@@ -302,7 +388,6 @@ static void reject(const request *r, bool from_script) {
      * 7.0 does not tell which client is inside one. On later servers, the new name must be that of a registered
      * command.
      */
-    char name[32] = "KW.LOCKED";
     if (!from_script && r->multi) snprintf(name, sizeof name, "KW.LOCKED.MULTI");
     if (!from_script && !rm.CommandFilterGetClientId) snprintf(name, sizeof name, "KW.LOCKED:%" PRIu64, kw_rejections);
     for (int i = r->argc - 1; i > 0; i--) rm.CommandFilterArgDelete(r->command, i);
@@ -320,9 +405,13 @@ static bool enforce(request *r) {
     if (flags & (RM_IS_REPLICA | RM_IS_LOADING) && !r->is_blocked) return false;
     if (r->slot != KW_NO_SLOT && !kw_locks_slot_is_served(r->slot)) return false;
 
-    kw_filter_count_rejection(r->slot);
-    if (r->tag_slot != KW_NO_SLOT) last_rejection[r->tag_slot] = kw_rejections;
-    if (r->multi && r->multi->slot != KW_NO_SLOT) last_rejection[r->multi->slot] = kw_rejections;
+    effects rejection = {true, .rejected_slots = {r->slot, r->tag_slot, r->multi ? r->multi->slot : KW_NO_SLOT}};
+    if (rm.CommandFilterGetClientId) {
+        r->effects.is_rejected = true;
+        memcpy(r->effects.rejected_slots, rejection.rejected_slots, sizeof rejection.rejected_slots);
+    } else {
+        apply(&rejection); /* Redis 7.0 reports the unknown command without checking the login */
+    }
     reject(r, flags & RM_IN_SCRIPT);
     return true;
 }
@@ -336,11 +425,11 @@ static void track_client(const request *r, uint64_t id, bool rejected) {
 }
 
 /* A FUNCTION inside MULTI runs at EXEC, possibly in a later iteration of the event loop. */
-static void watch_libraries(const request *r) {
-    static bool may_be_queued;
+static void watch_libraries(request *r) {
     bool changes = r->kind == FUNCTION && r->argc > 1 && !kw_text_is(kw_text_of(r->argv[1]), "list");
-    if (changes || (r->kind == EXEC && may_be_queued)) kw_families_are_stale = true;
-    may_be_queued = changes || (may_be_queued && r->kind != EXEC);
+    r->effects.runs_queued_function = r->kind == EXEC && may_have_queued_function;
+    if (changes || r->effects.runs_queued_function) kw_families_are_stale = true;
+    may_have_queued_function |= changes;
 }
 
 __attribute__((noinline)) static void inspect(request r) {
@@ -359,6 +448,7 @@ __attribute__((noinline)) static void inspect(request r) {
     watch_libraries(&r);
     watch_channels(&r);
     bool rejected = (!(entered || kw_script_is_hop) || kw_fenced) && enforce(&r);
+    apply_or_defer(&r);
     if (rm.CommandFilterGetClientId) track_client(&r, id, rejected);
     if (r.argv != inline_argv) rm.Free(r.argv);
 }
@@ -368,8 +458,21 @@ static bool may_be_tracked(rm_command *command) {
            kw_client_may_be_tracked(rm.CommandFilterGetClientId(command));
 }
 
+/*
+ * Keeps a script from using a tag of the proxy. While a script is busy, the command may be another client's, which then
+ * fails with BUSY as it would have.
+ */
+static bool rejects_tag(rm_command *command, kw_text name) {
+    if (!kw_text_skip(&name, "KW.") || !in_script() || rm.CommandFilterArgsCount(command) < 2) return false;
+    const kw_command_info *tagged = kw_catalog_find(KW_LIST(kw_text_of(rm.CommandFilterArgGet(command, 1))));
+    if (tagged && tagged->denies_scripts) return false;               /* such as MULTI, which a busy server accepts */
+    rm.CommandFilterArgReplace(command, 0, new_string("KW.RESERVE")); /* no script can call it */
+    return true;
+}
+
 void kw_filter(rm_command *command) {
     if (kw_is_calling) return;
+    kw_filter_settle();
     if (rm.AvoidReplicaTraffic()) loops_until_clear = LOOPS_AFTER_PAUSE;
     if (entered) entered = in_script();
     /* A replica that catches up can apply an entire move and serve a read in one iteration of its event loop. */
@@ -380,17 +483,19 @@ void kw_filter(rm_command *command) {
     bool is_unused = kw_script_is_hop && kw_server_remove_unused_tag(command);
     kw_text name = kw_text_of(rm.CommandFilterArgGet(command, 0));
     if (name.length > 8 && name.bytes[8] == ':') {
-        if (kw_text_skip(&name, "KW.FIRST:")) {
+        if (kw_text_skip(&name, "KW.NAMES:")) {
+            checks_names = checks_names && !(name.length && kw_families_are(kw_text_from(name, 1)));
+            if (!remove_names_tag(command, name)) return;
+        } else if (rejects_tag(command, name)) {
+            return;
+        } else if (kw_text_skip(&name, "KW.FIRST:")) {
             /* If other clients wait in this queue, the tag stays, so that the server rejects the command. */
             if (kw_queue_exists(name) || rm.CommandFilterArgsCount(command) < 2) return;
             rm.CommandFilterArgDelete(command, 0);
-        } else if (!kw_text_skip(&name, "KW.NAMES:")) {
+        } else {
             is_large = kw_text_equals(name, KW_TEXT(KW_LARGE_TAG)) && rm.CommandFilterArgsCount(command) > 1;
             tag_slot = remove_order_tag(command, name, &overtakes);
             if (is_large) rm.CommandFilterArgDelete(command, 0);
-        } else {
-            checks_names = checks_names && !(name.length && kw_families_are(kw_text_from(name, 1)));
-            if (!remove_names_tag(command, name)) return;
         }
         name = kw_text_of(rm.CommandFilterArgGet(command, 0));
     }
@@ -402,10 +507,11 @@ void kw_filter(rm_command *command) {
     if (kind == ORDINARY && !kw_fenced && !is_blocked &&
         (entered || !(kw_locked_slots || overtakes || may_be_tracked(command))))
         return;
+    /* Each of these may rewrite the command, which frees `name`. */
+    if (exposes_unleased_data(kind, name)) rm.CommandFilterArgReplace(command, 0, new_string("KW.UNLEASED"));
     if (kind == SELECT) kw_imports_filter_select(command);
     if (kind == REPLCONF) kw_identity_check(command);
     if (kind == REPLCONF) kw_aof_on_replconf(command);
-    if (exposes_unleased_data(kind, name)) rm.CommandFilterArgReplace(command, 0, new_string("KW.UNLEASED"));
     if (kind == CLUSTER || kind == WHOLE_SLOT) kw_handover_filter(command);
     inspect((request){command, kind, .slot = slot, .tag_slot = tag_slot, .overtakes = overtakes,
                       .is_blocked = is_blocked, .is_large = is_large});

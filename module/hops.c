@@ -375,6 +375,7 @@ void kw_step_call(kw_step *s, kw_list argv, int resp) {
 static bool can_run_directly(kw_hop *h, const kw_command_info *command, kw_list argv, kw_list *keys) {
     kw_step *s = h->step;
     if (!s->flags.runs_directly || !h->is_forwarded || h->is_suspended || h->is_storing) return false;
+    if (s->flags.needs_memory) return false; /* that check runs a command, which the filter cannot do */
     if (!command->writes || h->is_read_only || !s->flags.limits_memory || command->has_movable_keys ||
         command->is_from_module || !kw_step_is_known_local(s, s->home_slot) || s->server->has_locks(s->home_slot))
         return false;

@@ -96,6 +96,7 @@ static void update_lease(uint64_t event, uint64_t phase) {
 
 static void on_server_event(rm_context *context, rm_event event, uint64_t phase, void *data) {
     (void)context;
+    if (event.id == RM_EVENT_LOOP) kw_filter_settle();
     if (event.id == RM_EVENT_LOOP || event.id == RM_EVENT_CRON) kw_handover_tick(event.id == RM_EVENT_CRON);
     if (event.id == RM_EVENT_ROLE) kw_handover_reset();
     if (event.id == RM_EVENT_ROLE || event.id == RM_EVENT_LOADING) {

@@ -332,15 +332,18 @@ static void on_message(rm_context *context, const char *sender, uint8_t type, co
         on_decision(&message, type == MESSAGE_COMMIT);
 }
 
-/* The filter runs before authentication, so any client could send these messages. */
+/*
+ * The filter runs before authentication, so any client could send these messages. A script's client is not listed. If
+ * CLIENT fails, the sender may be the peer, whose messages must not pass unguarded.
+ */
 static bool is_from_peer(rm_command *command) {
     long long id = (long long)rm.CommandFilterGetClientId(command);
     char *client = to_text(rm.Call(kw_context, "CLIENT", "ccl", "LIST", "ID", id));
     const char *flags = strstr(client, " flags=");
     if (flags) flags += strlen(" flags=");
-    bool is_other = flags && strcspn(flags, is_valkey ? "iE" : "og") > strcspn(flags, " ");
+    bool is_peer = flags ? strcspn(flags, is_valkey ? "iE" : "og") < strcspn(flags, " ") : client[0] != '$';
     rm.Free(client);
-    return !is_other;
+    return is_peer;
 }
 
 static bool is_barrier(rm_command *command) {
@@ -470,8 +473,8 @@ bool kw_handover_init(rm_context *context, bool valkey) {
     if (!(rm.GetContextFlags(context) & RM_IS_CLUSTER) || !rm.CommandFilterGetClientId || !rm.BlockClient) return true;
     for (int type = MESSAGE_PREPARED; type <= MESSAGE_CONTINUE; type++)
         rm.RegisterClusterMessageReceiver(context, (uint8_t)type, on_message);
-    return rm.CreateCommand(context, "kw.handover", handover_command, "admin", 0, 0, 0) == RM_OK &&
-           rm.CreateCommand(context, "kw.taken", taken_command, "admin may-replicate", 0, 0, 0) == RM_OK;
+    return kw_commands_register_internal(context, "kw.handover", handover_command, "admin") &&
+           kw_commands_register_internal(context, "kw.taken", taken_command, "admin may-replicate");
 }
 
 /* ---- migrations key by key ---- */

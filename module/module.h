@@ -299,6 +299,8 @@ void kw_filter_init(void);
 rm_filter_fn kw_filter;
 /* Call it once per iteration of the event loop. */
 void kw_filter_on_loop(void);
+/* Applies the deferred effects of the last command, unless it has failed. Call it before and after each sleep. */
+void kw_filter_settle(void);
 /* Turns the filter off for the rest of the running script. */
 void kw_filter_enter(void);
 /* Returns true if commands that a client pause postponed may not have run yet. */
@@ -326,11 +328,17 @@ void kw_handover_reset(void);
 
 /* commands.c */
 
+enum { KW_PROXY_SECRET_LENGTH = 32 };
+
 #define KW_EVICTION_THRESHOLD 0.9f /* of maxmemory */
 
 rm_command_fn kw_unleased_command;
 /* Registers the KW.* commands. Returns false on failure. */
 bool kw_commands_register(rm_context *context);
+/* Registers a command that the scripts of a restricted user cannot call. `name` must be static. */
+bool kw_commands_register_internal(rm_context *context, const char *name, rm_command_fn *run, const char *flags);
+/* Returns true if a script may use the module. Otherwise, replies with an error. `secret` may be empty. */
+bool kw_commands_admit_script(rm_context *context, kw_text secret);
 /* Discards the cached eviction policy. */
 void kw_commands_on_config_change(void);
 /* Returns why the node cannot take locks now, as a status of KW.ENTER, or NULL. One reason is `reserved`. */

@@ -459,6 +459,13 @@ static bool is_secret(kw_text text) {
     return kw_text_equals(text, (kw_text){secret, sizeof secret - 1});
 }
 
+/* Returns the secret at the end of a request, or an empty text. A request without one ends with a line break. */
+static kw_text remove_proxy_secret(kw_text *request) {
+    if (request->length < KW_PROXY_SECRET_LENGTH || request->bytes[request->length - 1] == '\n') return KW_TEXT("");
+    request->length -= KW_PROXY_SECRET_LENGTH;
+    return (kw_text){request->bytes + request->length, KW_PROXY_SECRET_LENGTH};
+}
+
 /* KW.STEP|KW.STEP_RO|KW.HOP request|(secret [argument ...]). It declares no key, because it uses many slots. */
 int kw_step_command(rm_context *context, rm_string **argv, int argc) {
     enum { MAX_ARGUMENTS = 5 };
@@ -470,6 +477,7 @@ int kw_step_command(rm_context *context, rm_string **argv, int argc) {
     if (kw_is_calling || (paused && !is_secret(args[1])))
         return rm.ReplyWithError(context, "ERR steps cannot be nested");
     if (!paused && argc != 2) return rm.WrongArity(context);
+    if (!paused && in_script && !kw_commands_admit_script(context, remove_proxy_secret(&args[1]))) return RM_OK;
     if (!paused && kw_fenced) return kw_unleased_command(context, argv, argc);
     current.context = context;
     current.may_replicate = !(flags & RM_IS_REPLICA) && !rm.AvoidReplicaTraffic() && !kw_text_is(args[0], "kw.step_ro");

@@ -16,4 +16,11 @@ bool kw_client_user_allows(const struct kw_command *cmd);
 /* Appends, in RESP, the ACL SETUSER command that creates or resets the user. An empty password means nopass. */
 void kw_client_user_append_setuser(struct kw_str *out, const char *name, const char *password);
 
+/*
+ * Returns this process's secret, a static string of 32 characters. The module rejects its own commands in the
+ * restricted user's scripts, except for a step whose request ends with the secret (module/commands.c). Never show it to
+ * a client.
+ */
+const char *kw_client_user_secret(void);
+
 #endif

@@ -1,10 +1,12 @@
 /* Expands serve_table.inc into an array of struct kw_serving, and derives the restricted user's rules from it. */
 #include "cluster/catalog/serving.h"
 
+#include <pthread.h>
 #include <stdio.h>
 #include <string.h>
 
 #include "base/base.h"
+#include "base/random.h"
 #include "base/resp/command.h"
 #include "cluster/catalog/client_user.h"
 
@@ -50,6 +52,18 @@ const struct kw_serving *kw_serving_find(const char *name) {
  */
 bool kw_client_user_allows(const struct kw_command *cmd) {
     return KW_LIKELY(!(cmd->acl_categories & (KW_ACL_ADMIN | KW_ACL_DANGEROUS))) || cmd->traits & KW_TRAIT_CLIENT_USER;
+}
+
+static char secret[33];
+
+static void generate_secret(void) {
+    kw_random_hex(secret, sizeof(secret));
+}
+
+const char *kw_client_user_secret(void) {
+    static pthread_once_t once = PTHREAD_ONCE_INIT;
+    pthread_once(&once, generate_secret);
+    return secret;
 }
 
 void kw_client_user_append_setuser(struct kw_str *out, const char *name, const char *password) {

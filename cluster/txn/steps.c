@@ -6,6 +6,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "cluster/catalog/client_user.h"
 #include "cluster/catalog/command.h"
 #include "cluster/keyspace/namespace.h"
 #include "cluster/slot.h"
@@ -607,6 +608,7 @@ void kw_txn_append_forwarded(struct kw_str *out, const struct kw_txn_forwarded *
     /* The node's script supplies the frame and the text if a record needs them. The rest is as in put_hop(). */
     const char *const program[] = {"s", "1", "", "2", script->sha1, "", "0", "", "", "0"};
     for (size_t i = 0; i < KW_ARRAY_LEN(program); i++) put_text(&step, program[i]);
+    kw_str_append_text(&step.call.request, kw_client_user_secret());
     kw_str_resp_bulk(out, step.call.request.data, step.call.request.len);
     kw_str_resp_text(out, script->read_only ? "KW.STEP_RO" : "KW.HOP");
     kw_str_deinit(&step.call.request);

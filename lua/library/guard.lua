@@ -41,6 +41,9 @@ end)
 -- Fenced writes. The command runs with `key` as its first argument, unless `fence` has seen a higher token.
 
 define('kw_fenced', 'key fence', 'token:1 command ...', function(keys, token, command, ...)
+  if command:lower():find('^kw%.') then -- a command or a tag of Keyway's module
+    return error_reply('Unknown Redis command called from script')
+  end
   local highest = tonumber(redis.call('GET', keys[2]) or 0)
   if token < highest then
     return redis.error_reply(('STALETOKEN Token %.0f is older than token %.0f. The command did not run.'):format(token, highest))

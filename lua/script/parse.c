@@ -766,7 +766,7 @@ void kw_script_facts_init(struct kw_script_facts *facts, struct kw_arg text, boo
         KW_ASSERT(p->failed || (p->value_count == 0 && p->name_count == 0));
         if (p->token.kind != KW_LUA_END || !is_lua((struct kw_arg){text.data, (size_t)(body.at - text.data)})) fail(p);
     } while (p->changed && !p->failed);
-    facts->flags = p->flags | (p->failed ? KW_SCRIPT_ANY_CALL | KW_SCRIPT_GLOBALS : 0);
+    facts->flags = p->flags | (p->failed ? KW_SCRIPT_ANY_CALL | KW_SCRIPT_GLOBALS | KW_SCRIPT_UNPARSED : 0);
     if (p->deleted && p->jumps) facts->flags |= KW_SCRIPT_USE_AFTER_DELETE;
     if (uses_reply_of_publish(facts)) facts->flags |= KW_SCRIPT_COUNTS_SUBSCRIBERS;
     if (memmem(text.data, text.len, "randomseed", strlen("randomseed"))) facts->flags |= KW_SCRIPT_RANDOMSEED;

@@ -293,6 +293,7 @@ static void emit_runtime(struct kw_script *script, struct kw_str *out) {
 struct kw_txn_script *kw_script_runtime(struct kw_script_cache *cache, struct kw_script *script) {
     uint64_t changes = kw_scripts_changes(cache->registry);
     if (script->profile.untagged.runs + script->profile.tagged.runs < 2) return NULL; /* many are called only once */
+    if (kw_script_facts_of(script)->flags & KW_SCRIPT_UNPARSED) return NULL;
     if (!script->runtime) {
         script->runtime = kw_txn_script_new();
         emit_runtime(script, &script->runtime->text);

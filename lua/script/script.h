@@ -103,7 +103,7 @@ struct kw_script *kw_script_runnable(struct kw_script_cache *cache, struct kw_sc
 
 /*
  * Returns the hop script with this script embedded, which is borrowed and loaded. Returns NULL if the script has not
- * run yet: only a text that compiles by itself cannot break out of the function that it is embedded in.
+ * run yet, or if the parser has not accepted it: such a text could break out of the function that it is embedded in.
  */
 struct kw_txn_script *kw_script_runtime(struct kw_script_cache *cache, struct kw_script *script);
 

@@ -36,6 +36,9 @@ bool kw_locked_may_follow(const struct kw_link *link, const struct kw_request *r
 }
 
 int kw_locked_reserve(struct kw_link *link, const struct kw_request *req) {
+    /* A flush needs a moment without any lock. It precedes all new transactions, until its next retry. */
+    if (req->lock_waits && req->slot < 0 && req->cmd && strncmp(req->cmd->name, "flush", strlen("flush")) == 0)
+        return kw_link_send_command(link, &kw_ignore_reply, "KW.RESERVE NODE 1 20");
     return kw_key_locks_reserve(link, req->slot, req->start_us, req->lock_waits);
 }
 

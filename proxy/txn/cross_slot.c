@@ -159,6 +159,7 @@ bool kw_cross_slot_wrap_script(const struct kw_call *call, unsigned slot, struct
     check_call(call->cmd, call->argv, call->argc, script, frame);
     if (frame->len) return false;
     const struct kw_txn_script *runtime = kw_script_runtime(worker->scripts.cache, script);
+    if (!runtime) return false;
     bool read_only = is_read_only_call(call->cmd, script);
     const char *verb = read_only ? "EVALSHA_RO" : "EVALSHA";
     kw_txn_engine_new_name(worker, call->replicas, name);

@@ -11,6 +11,7 @@
 #include "base/base.h"
 #include "base/resp/command.h"
 #include "base/resp/reader.h"
+#include "cluster/catalog/client_user.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
@@ -80,7 +81,11 @@ bool kw_txn_send_step(struct kw_link *link, const struct kw_txn_call *call, stru
         kw_str_resp_bulk(&frame, call->script->sha1, KW_SHA1_HEX);
         kw_str_resp_count(&frame, 0);
     }
-    kw_str_resp_bulk(&frame, call->request.data, call->request.len);
+    const char *secret = call->script ? kw_client_user_secret() : "";
+    kw_str_printf(&frame, "$%zu\r\n", call->request.len + strlen(secret));
+    kw_str_append(&frame, call->request.data, call->request.len);
+    kw_str_append_text(&frame, secret);
+    kw_str_append_text(&frame, "\r\n");
     if (call->script) kw_str_resp_text(&frame, call->command);
     if (guarded) kw_str_append_text(&frame, KW_RESP_EXEC);
     bool sent = kw_link_send_call(link, frame.data, frame.len, own) == 0;

@@ -10,9 +10,11 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/resp/reader.h"
+#include "cluster/catalog/client_user.h"
 #include "cluster/slot.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/settings.h"
 #include "proxy/upstream/link.h"
 
 enum {
@@ -92,6 +94,12 @@ void kw_key_locks_probe(struct kw_link *link) {
     static const struct kw_reply_handler handler = {.reply = on_probe_reply, .is_setup = true};
     /* WAITAOF arrived in Redis 7.2, together with the client IDs that the module needs. */
     kw_link_send_command(link, &handler, "COMMAND INFO kw.reserve waitaof");
+}
+
+/* A node without the module rejects the command, and has nothing to protect. */
+void kw_key_locks_restrict(struct kw_link *link) {
+    const char *user = kw_server_limits(link->worker->server)->client_username;
+    if (user[0]) kw_link_send_command(link, &kw_ignore_reply, "KW.RESTRICT %s %s", user, kw_client_user_secret());
 }
 
 enum kw_module_state kw_key_locks_expected(const struct kw_link *link) {

@@ -58,6 +58,9 @@ uint64_t kw_key_locks_backoff_us(unsigned rejections);
 
 /* The functions below queue commands and return 0 or KW_ENOMEM. */
 
+/* Keeps the restricted user's scripts from calling the module's commands. Call it before the link's first request. */
+void kw_key_locks_restrict(struct kw_link *link);
+
 /* Like kw_link_send(), but the node rejects the request if it has rejected one in that slot that is still unread. */
 int kw_key_locks_send_follower(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len);
 /* If a command that started at `since_us` is starving, keeps newer transactions off its slot until its next retry. */

@@ -320,6 +320,7 @@ static void queue_handshake(struct kw_link *link) {
     if (uses_resp3[link->kind]) kw_link_set_protocol(link, 3);
     if (readonly) kw_link_send_command(link, &kw_setup_reply, "READONLY");
     if (link->kind >= KW_LINK_SHARED_KINDS) kw_link_send_command(link, &id_handler, "CLIENT ID");
+    if (link->kind != KW_LINK_PUSH && !kw_link_is_admin(link)) kw_key_locks_restrict(link);
     if (readonly || link->kind == KW_LINK_PUSH || kw_link_is_admin(link)) {
         link->locks.module = KW_MODULE_ABSENT;
     } else {

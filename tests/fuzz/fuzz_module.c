@@ -4,12 +4,13 @@
  * a request of KW.STEP, with a comma after each argument and ; for a space. The first word selects the step:
  *
  *     0 to 3 COMMAND...     a top-level command from that client
+ *                           (3 has the user `default`)
  *     s COMMAND...          a call from a script, which runs until a line of another kind
  *     k EVENT KEY [FIELD]   changes the keyspace: hset, del, expire, or vanish (a deletion without an event)
  *     e EVENT PHASE [SLOT]  a server event
  *     r REPLY...            sets the replies, used in turn, to the module's own calls. _ stands for a space.
  *     d CLIENT              a disconnection
- *     t r|p|m               toggles the replica role, a client pause, or memory pressure
+ *     t r|p|m|f             toggles the replica role, a client pause, memory pressure, or the fence
  *     old                   as the first line: behave like Redis 7.0, whose filter cannot identify clients
  *
  * Besides memory errors and leaks, it checks that locked keys are rejected, that a replica rejects no write, and that
@@ -353,6 +354,11 @@ static int fake_GetContextFlags(rm_context *c) {
 static int fake_GetSelectedDb(rm_context *c) { return 0; }
 static unsigned long long fake_GetClientId(rm_context *c) { return id_of(server.client); }
 static unsigned long long fake_CommandFilterGetClientId(rm_command *command) { return id_of(server.client); }
+static int fake_GetClientInfoById(rm_client_info *info, uint64_t id) { return RM_OK; }
+static rm_string *fake_GetClientUserNameById(rm_context *c, uint64_t id) {
+    return id == id_of(3) ? fake_CreateString(c, "default", 7) : id == id_of(SCRIPT_CLIENT) ? NULL : fake_CreateString(c, "user", 4);
+}
+static rm_string *fake_GetCurrentUserName(rm_context *c) { return fake_CreateString(c, "user", 4); }
 static int fake_AvoidReplicaTraffic(void) { return server.is_paused; }
 static float fake_GetUsedMemoryRatio(void) { return server.is_full ? 1 : 0; }
 static long long fake_Milliseconds(void) { return (long long)(server.now_us / 1000); }
@@ -433,6 +439,7 @@ static bool has_rival_hash; /* another key name in the slot of keyway:{a}locks h
 static void run_command(rm_command *command) {
     bool must_reject = !server.in_script && !kw_is_calling && !server.is_replica && !has_rival_hash &&
                        command->argc == 2 && is(command->argv[0], "get") && is_locked(command->argv[1]);
+    kw_filter_settle();
     uint64_t rejections = kw_rejections;
     bool may_publish = false;
     for (int i = 0; i < command->argc; i++)
@@ -441,13 +448,15 @@ static void run_command(rm_command *command) {
     server.in_filter = true;
     server.filter(command);
     server.in_filter = was_in_filter;
+    kw_filter_settle();
     if (must_reject) CHECK(kw_rejections == rejections + 1 && strncmp(command->argv[0]->bytes, "KW.LOCKED", 9) == 0);
     if (server.is_replica && !may_publish) CHECK(kw_rejections == rejections);
 
     for (int i = 0; i < server.command_count; i++) {
         if (!is(command->argv[0], server.commands[i].name)) continue;
         long outer = server.replies_due;
-        bool returns = is(command->argv[0], "kw.locked") && command->argc > 2 && !server.in_script && !kw_is_calling &&
+        bool returns = strncmp(server.commands[i].name, "kw.locked", 9) == 0 && command->argc > 2 &&
+                       !server.in_script && !kw_is_calling &&
                        kw_text_equals(kw_text_of(command->argv[1]), KW_TEXT(KW_LARGE_TAG));
         server.replies_due = 1 + returns;
         server.commands[i].run(&context, command->argv, command->argc);
@@ -484,7 +493,7 @@ static void fire(uint64_t id, uint64_t phase, void *data) {
 }
 
 static void disconnect(uint64_t client) {
-    fire(RM_EVENT_CLIENT, RM_CLIENT_DISCONNECTED, &(rm_client_info){1, 0, id_of(client)});
+    fire(RM_EVENT_CLIENT, RM_CLIENT_DISCONNECTED, &(rm_client_info){.version = 1, .id = id_of(client)});
 }
 
 static uint64_t number(const rm_string *arg, uint64_t limit) {
@@ -519,6 +528,7 @@ static void run_step(char step, rm_string **args, int count) {
         server.is_replica ^= is(args[0], "r");
         server.is_paused ^= is(args[0], "p");
         server.is_full ^= is(args[0], "m");
+        kw_fenced ^= is(args[0], "f");
     }
     CHECK(server.open_keys == 0);
 }
@@ -555,7 +565,7 @@ static void run_line(const char *line, const char *end) {
 
 /* The module cannot be unloaded, so remove everything through its events. Nothing may stay allocated. */
 static void reset(void) {
-    server.in_script = server.is_replica = server.is_paused = server.is_full = has_rival_hash = false;
+    server.in_script = server.is_replica = server.is_paused = server.is_full = has_rival_hash = kw_fenced = false;
     server.now_us += 2000000;
     server.reply_count = 0;
     for (int i = 0; i < MAX_KEYS; i++) delete_key(&server.keys[i]);
@@ -566,6 +576,11 @@ static void reset(void) {
     fire(RM_EVENT_FLUSH, 0, NULL);
     for (int i = 0; i < 2; i++) fire(RM_EVENT_LOOP, RM_LOOP_AFTER_SLEEP, NULL);
     fire(RM_EVENT_MODULE, 0, NULL);
+    for (dict_entry *entry = server.entries, *next; entry; entry = next) {
+        next = entry->next;
+        if (entry->value == entry->dict)
+            fake_DictDelC(entry->dict, entry->key->bytes, entry->key->length, NULL); /* KW.RESTRICT */
+    }
     CHECK(kw_locked_slots == 0 && kw_tracked_clients == 0 && !kw_filter_has_postponed() && server.allocations == 0);
 }
 

@@ -16,17 +16,12 @@ else
 end
 
 -- Returns an error, or nil. The keys of one call must be in the same slot.
---
--- A step that encounters a lock fails, and the proxy repeats it. A step for many slots first reserves the slot for
--- 20 ms, with the priority that the module gives to FLUSHALL, so that a slot that always has some lock cannot starve it.
+-- A step that encounters a lock fails, and the proxy repeats it.
 local function call_for_all(call, command)
   local batch = slot_prefix and 1000 or 1
   for first = 1, #names, batch do
     local result = call(command, unpack(names, first, math.min(first + batch - 1, #names)))
     if type(result) == 'table' then
-      if not slot_prefix and string.sub(result.err, 1, 7) == 'LOCKED ' then
-        redis.call('KW.ENTER', 1, 20, redis.call('CLUSTER', 'KEYSLOT', names[first]))
-      end
       return result
     end
   end

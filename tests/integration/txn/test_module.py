@@ -276,6 +276,55 @@ class Filter(ModuleTest):
             self.assertIn("Cannot load into a running server", server.log_tail())
 
 
+class BeforeLogin(ModuleTest):
+    """The filter also sees the commands of a client that has not logged in."""
+
+    def setUp(self):
+        super().setUp()
+        self.admin.ok("ACL", "SETUSER", "operator", "on", "nopass", "~*", "&*", "+@all")
+        self.admin.ok("AUTH", "operator", "")
+        flags = self.admin("ACL", "GETUSER", "default")[1]
+        self.addCleanup(self.admin.ok, "ACL", "SETUSER", "default", "resetpass", *{b"on", b"off", b"nopass"} & set(flags))
+        self.admin.ok("ACL", "SETUSER", "default", "off")
+        self.stranger = harness.Client(self.node.port)
+        self.addCleanup(self.stranger.close)
+        wait_until(lambda: self.enter(2, 0, self.slot) == b"OK")
+
+    def test_reserves_nothing(self):
+        commands = [("FLUSHALL",), ("FLUSHDB",), ("CLUSTER", "SETSLOT", self.slot, "MIGRATING", "x"), ("MIGRATE", "h", 1, self.b, 0, 1)]
+        for is_locked in (False, True):
+            if is_locked:
+                lock(self.c, self.a)
+            for command in commands + [("MULTI",)] + commands:
+                self.assertError(self.stranger(*command))
+                self.assertEqual(self.enter(2, 0, self.slot), b"OK", command)
+
+    def test_holds_no_messages(self):
+        for action in (("IMPORTING", "x"), ("STABLE",)):
+            self.assertError(self.stranger("CLUSTER", "SETSLOT", self.slot, *action), "^NOAUTH")
+        self.assertEqual(self.c("SPUBLISH", self.a, "message"), 0)
+
+    def test_neither_sees_locks_nor_delays_pipelines(self):
+        if is_redis_7_0():
+            self.skipTest("the filter cannot identify clients")
+        lock(self.c, self.a)
+        seen = self.assertRejected(self.c("GET", self.a))
+        commands = [("GET", self.a), (after(self.a, 0), "GET", self.b), ("KW.LARGE:", "SET", self.a, 1), ("FLUSHALL",)]
+        for command in commands + [("MULTI",)] + commands:
+            self.assertError(self.stranger(*command), "^NOAUTH")
+        self.assertError(self.stranger(after(self.a, 0), "EXEC"))
+        self.assertIsNone(self.c(after(self.a, seen), "GET", self.b))
+        self.assertEqual(self.assertRejected(self.c("GET", self.a)), seen + 1)
+
+    def test_the_default_user_counts_once_it_has_logged_in(self):
+        self.admin.ok("ACL", "SETUSER", "default", "on", ">secret")
+        self.stranger.ok("AUTH", "secret")
+        lock(self.c, self.a)
+        seen = self.assertRejected(self.stranger("GET", self.a))
+        self.assertEqual(self.assertRejected(self.stranger(after(self.a, seen - 1), "GET", self.b)), seen + 1)
+        self.assertError(self.stranger.pipeline([("MULTI",), ("SET", self.b, 1), ("SET", self.a, 1), ("EXEC",)])[-1], "^EXECABORT")
+
+
 class Names(ModuleTest):
     FAMILY = b"KW.NAMES:*\x00\x02\x01\x01rq:"  # {rq}:*
 
@@ -479,6 +528,8 @@ class Commands(ModuleTest):
         lock(self.c, self.a)
         for command in (("FLUSHALL",), ("CLUSTER", "SETSLOT", self.slot, "MIGRATING", "x"), ("MIGRATE", "h", 1, self.b, 0, 1)):
             wait_until(lambda: self.enter(2, 0, self.slot) == b"OK")
+            if is_redis_7_0():
+                command = ("EVAL", CALL, 0, *command)  # it does not check the login of a rejected command
             self.assertEqual(self.reserved_after(command, 2, self.slot), b"RESERVED")
         self.assertEqual(self.enter(2, 0, 9), b"OK")
 
@@ -588,7 +639,7 @@ class Commands(ModuleTest):
         self.admin.ok("ACL", "SETUSER", "reports", *rules)
         names = {info[0] for info in self.admin("COMMAND") if info[0].startswith(b"kw.") and b"admin" not in info[2]}
         harmless = {b"kw.slots", b"kw.locked", b"kw.unleased", b"kw.collision", b"kw.call", b"kw.call_ro", b"kw.families"}
-        harmless.add(b"kw.locked.multi")
+        harmless |= {b"kw.locked.multi", b"kw.locked.default"}
         self.assertEqual({name for name in names if b"-" + name not in rules}, harmless)
 
     def test_malformed_arguments(self):
