@@ -44,6 +44,7 @@ static struct {
     uint64_t epoch;
     slot_set dropped;
     kw_aof_record aof;
+    int64_t is_diverged;
 } saved;
 static char file_name[KW_SETTING_SIZE + sizeof "keyway-.lease" + KW_RULE_ID_LEN];
 static bool enabled, has_file;
@@ -125,6 +126,15 @@ bool kw_fence_is_unsaved(void) {
 
 kw_aof_record kw_fence_aof(void) {
     return saved.aof;
+}
+
+void kw_fence_save_diverged(bool is_diverged) {
+    saved.is_diverged = is_diverged;
+    if (has_file) (void)write_file(is_diverged);
+}
+
+bool kw_fence_is_diverged(void) {
+    return saved.is_diverged;
 }
 
 bool kw_fence_disable(void) {

@@ -36,6 +36,7 @@ typedef enum {
     SELECT,
     FUNCTION,
     SPUBLISH,
+    CONFIG,
 } command_kind;
 
 static const struct {
@@ -58,7 +59,7 @@ static const struct {
     {"replconf", REPLCONF},   {"flushall", FLUSH},
     {"flushdb", FLUSH},       {"cluster", CLUSTER},
     {"select", SELECT},       {"function", FUNCTION},
-    {"spublish", SPUBLISH},
+    {"spublish", SPUBLISH},   {"config", CONFIG},
 };
 #define SPECIAL_COMMANDS (sizeof special_commands / sizeof *special_commands)
 
@@ -512,6 +513,8 @@ void kw_filter(rm_command *command) {
     if (kind == SELECT) kw_imports_filter_select(command);
     if (kind == REPLCONF) kw_identity_check(command);
     if (kind == REPLCONF) kw_aof_on_replconf(command);
+    if (kind == REPLCONF) kw_divergence_on_replconf(command);
+    if (kind == CONFIG) (void)kw_divergence_check(); /* before RESETSTAT erases the evidence */
     if (kind == CLUSTER || kind == WHOLE_SLOT) kw_handover_filter(command);
     inspect((request){command, kind, .slot = slot, .tag_slot = tag_slot, .overtakes = overtakes,
                       .is_blocked = is_blocked, .is_large = is_large});

@@ -1,7 +1,7 @@
 /*
  * Runs the lease (lease_rule.h) on a cluster node: the messages on the cluster bus, KW.LEASE, and INFO. When a primary
  * has no lease, fence.c keeps it from serving and from claiming its slots. This file also keeps a replica from copying
- * a node that has taken over its primary's address.
+ * a node that has taken over its primary's address. divergence.c uses the same handshake.
  *
  *   KW.LEASE GRANT serial tag epoch [member ...]   from the leader; INFO returns the serial and the tag
  *   KW.LEASE PREPARE [member ...]                  before a promotion
@@ -169,21 +169,24 @@ static void on_message(rm_context *context, const char *sender_id, uint8_t type,
     if (type == MESSAGE_RESTORE && length == sizeof(uint32_t)) on_restore(&sender, payload);
 }
 
+/* Cluster mode rejects REPLICAOF. PSYNC FAILOVER has the same effect, and the invalid offset stops it there. */
+void kw_lease_leave_history(void) {
+    report own = {0};
+    read_replication(&own);
+    rm_reply *reply = rm.Call(kw_context, "PSYNC", "bcc", own.history, sizeof own.history, "none", "FAILOVER");
+    if (reply) rm.FreeCallReply(reply);
+    role_changed = true;
+}
+
 /*
  * A node at another node's former address sends messages to itself. If Redis reads one after the node was demoted, the
  * node table lists it as a primary again, while it keeps replicating. It can then be neither promoted nor reassigned.
  * This makes it a real primary without slots, which the leader returns to its shard.
- *
- * Cluster mode rejects REPLICAOF. PSYNC FAILOVER has the same effect, and the invalid offset stops it there.
  */
 static void stop_replicating(void) {
-    report own = {0};
     kw_fence_lift(true); /* forgets any dropped slots */
-    read_replication(&own);
     rm.Log(kw_context, "warning", "The node table lists this replica as a primary. Stopping replication to rejoin.");
-    rm_reply *reply = rm.Call(kw_context, "PSYNC", "bcc", own.history, sizeof own.history, "none", "FAILOVER");
-    if (reply) rm.FreeCallReply(reply);
-    role_changed = true;
+    kw_lease_leave_history();
 }
 
 /*
@@ -328,6 +331,7 @@ static void print_info(rm_info_context *info, int for_crash_report) {
     rm.InfoAddFieldLongLong(info, "lease_unsaved", kw_fence_is_unsaved());
     rm.InfoAddFieldLongLong(info, "lacks_aof", kw_fence_aof().is_outdated || kw_fence_is_unsaved());
     rm.InfoAddFieldLongLong(info, "aof_offset", kw_aof_loaded_offset);
+    rm.InfoAddFieldLongLong(info, "diverged", kw_divergence_check());
     if (kw_families_stored) rm.InfoAddFieldLongLong(info, "families_serial", (long long)kw_families_stored);
     if (kw_channels_spread[0]) rm.InfoAddFieldCString(info, "channels_spread", kw_channels_spread);
     if (kw_taken_window) rm.InfoAddFieldLongLong(info, "taken_window", (long long)kw_taken_window);
@@ -350,7 +354,7 @@ void kw_lease_init(rm_context *context) {
  *
  * The replication handshake has no field for the node that the replica expects, so the replica appends its primary's ID
  * to 'replica-announce-ip'. The node that it reaches closes the connection unless the ID is its own, and otherwise
- * removes the ID before the server sees it.
+ * removes the ID before the server sees it. A diverged replica also appends the newest release that it may copy.
  */
 
 #define SETTING "replica-announce-ip"
@@ -373,18 +377,18 @@ static kw_text split(kw_text value, kw_text *id) {
     return address;
 }
 
-static bool is_id(kw_text text, const kw_node_id *id) {
-    return kw_text_equals(text, (kw_text){id->bytes, strlen(id->bytes)});
-}
-
 void kw_identity_announce(void) {
     if (!stale || !kw_own_id.bytes[0]) return;
     stale = false;
-    char value[KW_SETTING_SIZE], wanted[KW_SETTING_SIZE + sizeof MARKER + KW_RULE_ID_LEN];
+    char value[KW_SETTING_SIZE], suffix[sizeof MARKER + KW_RULE_ID_LEN + 16] = "";
+    char wanted[sizeof value + sizeof suffix];
     kw_text id, address = split(kw_setting_get(SETTING, value), &id);
-    if (is_id(id, &kw_primary_id)) return;
-    snprintf(wanted, sizeof wanted, "%.*s%s%s", (int)address.length, address.bytes,
-             kw_primary_id.bytes[0] ? MARKER : "", kw_primary_id.bytes);
+    if (kw_primary_id.bytes[0] && kw_fence_is_diverged())
+        snprintf(suffix, sizeof suffix, MARKER "%s/%d", kw_primary_id.bytes, kw_divergence_newest_source());
+    else if (kw_primary_id.bytes[0])
+        snprintf(suffix, sizeof suffix, MARKER "%s", kw_primary_id.bytes);
+    snprintf(wanted, sizeof wanted, "%.*s%s", (int)address.length, address.bytes, suffix);
+    if (strcmp(wanted, value) == 0) return;
     if (kw_call_succeeded(rm.Call(kw_context, "CONFIG", "ccc", "SET", SETTING, wanted), "set '" SETTING "'")) return;
     rm.Log(kw_context, "warning",
            "This replica could copy another node that takes over its primary's address. Do not rename the CONFIG "
@@ -395,12 +399,11 @@ static void put(rm_command *command, int index, kw_text text) {
     rm.CommandFilterArgReplace(command, index, rm.CreateString(NULL, text.bytes, text.length));
 }
 
-static void refuse(rm_command *command, kw_text id) {
+static void refuse(rm_command *command, kw_text id, const char *why) {
     static uint64_t logged_us;
     if (!logged_us || rm.MonotonicMicroseconds() - logged_us >= LOG_INTERVAL_US) {
         logged_us = rm.MonotonicMicroseconds();
-        rm.Log(kw_context, "warning", "Rejecting a replica of node %.*s, which had this node's address before.",
-               (int)id.length, id.bytes);
+        rm.Log(kw_context, "warning", "Rejecting a replica of node %.*s, %s.", KW_RULE_ID_LEN, id.bytes, why);
     }
     put(command, 0, (kw_text){"QUIT", strlen("QUIT")});
 }
@@ -410,9 +413,12 @@ void kw_identity_check(rm_command *replconf) {
     for (int i = 1; i + 1 < rm.CommandFilterArgsCount(replconf); i += 2) {
         if (!kw_text_is(kw_text_of(rm.CommandFilterArgGet(replconf, i)), "ip-address")) continue;
         kw_text id, address = split(kw_text_of(rm.CommandFilterArgGet(replconf, i + 1)), &id);
-        if (id.length != KW_RULE_ID_LEN) continue;
-        if (!is_id(id, &kw_own_id)) {
-            refuse(replconf, id);
+        if (id.length < KW_RULE_ID_LEN) continue;
+        kw_text limit = kw_text_from(id, KW_RULE_ID_LEN);
+        if (memcmp(id.bytes, kw_own_id.bytes, KW_RULE_ID_LEN) != 0) {
+            refuse(replconf, id, "which had this node's address before");
+        } else if (kw_text_skip(&limit, "/") && !kw_divergence_may_copy(limit)) {
+            refuse(replconf, id, "because the replica has diverged. Run `keyway-cli status` for the fix");
         } else if (address.length > 0) {
             put(replconf, i + 1, address);
         } else {

@@ -87,6 +87,9 @@ static void update_lease(uint64_t event, uint64_t phase) {
     if (event == RM_EVENT_LOOP || event == RM_EVENT_LOADING) kw_lease_enforce();
     if (event == RM_EVENT_LOOP) kw_fence_close_links();
     if (event == RM_EVENT_LOADING) kw_fence_recheck();
+    if (event == RM_EVENT_CRON) kw_divergence_tick();
+    if (event == RM_EVENT_LOADING) kw_divergence_on_loading(phase);
+    if (event == RM_EVENT_SHUTDOWN) (void)kw_divergence_check();
     if (event == RM_EVENT_LOOP) kw_identity_announce();
     if (event == RM_EVENT_LOADING) kw_aof_on_loading(phase == RM_LOADING_ENDED);
     if (event == RM_EVENT_SHUTDOWN) kw_aof_on_shutdown();

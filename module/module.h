@@ -212,6 +212,21 @@ bool kw_lease_has_started(void);
 void kw_lease_enforce(void);
 /* Returns true if a replica may synchronize with this node. */
 bool kw_lease_allows_copy(void);
+/* Makes a replica drop its link and take a new replication ID. Never call it during a command of the primary. */
+void kw_lease_leave_history(void);
+
+/* divergence.c: a replica that has rejected a command of its primary */
+
+/* Looks for new rejections. Returns true if the node is a replica that has diverged. */
+bool kw_divergence_check(void);
+/* Keeps a diverged replica from replying to its primary's request for an acknowledgment. */
+void kw_divergence_on_replconf(rm_command *replconf);
+/* Call it from the server's timer, after that has queued its own acknowledgment and before it is sent. */
+void kw_divergence_tick(void);
+void kw_divergence_on_loading(uint64_t phase);
+/* Returns the newest release that a diverged replica may copy now, or 0. The primary checks it with the next one. */
+int kw_divergence_newest_source(void);
+bool kw_divergence_may_copy(kw_text newest_source);
 
 /* fence.c: whether the append-only file has every write that this node has confirmed */
 
@@ -257,6 +272,9 @@ void kw_fence_save_aof(kw_aof_record record);
 bool kw_fence_is_unsaved(void);
 /* Returns what this process, or else the previous one, has stored. */
 kw_aof_record kw_fence_aof(void);
+/* Stores and returns whether the replica has diverged. Without a lease file, a restart forgets that. */
+void kw_fence_save_diverged(bool is_diverged);
+bool kw_fence_is_diverged(void);
 /* Disables the lease without restoring any slots, because the node has left its cluster. */
 void kw_fence_forget(void);
 /* Fences the node, or keeps it fenced. `after_stall` pauses the clients instead of rejecting their commands. */

@@ -51,6 +51,7 @@ static const struct {
     {"are unreachable", "Restart a replica. If the primary is also down, restart the primary first"},
     {"replica role", "If the primary is permanently lost and its predecessor has returned, see 'Promote a former "
                      "primary' in docs/operate/troubleshooting.md"},
+    {"rejected writes", "Give a replica the primary's server release, modules and settings, and restart it"},
     {"loading", "Wait for a replica to finish loading its data, then try again"},
     {"in sync", "Wait for a replica to synchronize, then try again. The replica's log shows the progress"},
     {"catch up", "Try again when the write load is lower"},

@@ -54,6 +54,7 @@ static bool is_behind(const struct kw_sync_watch *watch, const struct kw_sync_in
 enum kw_sync kw_sync_next(struct kw_sync_watch *watch, const struct kw_sync_input *input) {
     if (watch->sync != input->sync) *watch = (struct kw_sync_watch){.sync = input->sync, .since_ms = input->now_ms};
     compare_offsets(watch, input);
+    if (input->replica && input->replica->diverged) return KW_SYNC_OUT;
     bool caught_up = watch->reached_ms >= watch->since_ms && input->now_ms - watch->reached_ms < CAUGHT_UP_MS;
     if (input->sync == KW_SYNC_OUT) {
         bool can_promise = !input->leased || (input->replica && input->replica->lease == KW_LEASE_HELD);

@@ -3,8 +3,8 @@
  * cross-slot transactions wait for them. The set is stored in the slot map (enum kw_sync).
  *
  * A replica is removed only on evidence from its primary: that node still takes writes, and the replica has not had
- * them for about a second. The failure of a primary therefore never shrinks its set. A replica joins in two steps, so
- * that the proxies and the primary's lease depend on it before it can be promoted.
+ * them for about a second, or has rejected one. The failure of a primary therefore never shrinks its set. A replica
+ * joins in two steps, so that the proxies and the primary's lease depend on it before it can be promoted.
  *
  * No clock or I/O. Times are in milliseconds on the leader's monotonic clock.
  */

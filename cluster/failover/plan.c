@@ -106,6 +106,7 @@ static enum lead find_lead(const struct kw_failover_input *input, const struct k
     const struct kw_replication_position *recovered = &input->nodes[replica->primary_index].recovered;
     if (primary->loading) return LEAD_POSSIBLE;
     if (info->keys > 0 && primary->keys == 0) return LEAD_CERTAIN;
+    if (info->diverged) return primary->aof_offset > 0 && !primary->aof_stale ? LEAD_NONE : LEAD_POSSIBLE;
     bool member = replica->sync == KW_SYNC_IN;
     enum lead lead = primary->aof_offset < 0 ? find_lead_over_short_file(input, replica) : LEAD_NONE;
     if (lead != LEAD_NONE) return lead;
@@ -135,6 +136,7 @@ static const char *check_membership(const struct kw_failover_input *input, const
     enum lead lead = restarted ? find_lead(input, node) : LEAD_NONE;
     if (accepts_loss(input) && (!restarted || lead == LEAD_CERTAIN)) return NULL;
     if (is_forced(input) && strcmp(input->op->to, node->id) == 0) return NULL;
+    if (info->diverged) return "its replicas have rejected writes of their primary, and lack them";
     if (lead == LEAD_POSSIBLE && (node->sync != KW_SYNC_IN || !kw_witness_is_valid(info)))
         return "the data of a replica may be newer or older than what the primary has loaded";
     if (node->sync != KW_SYNC_IN) return "it has no in-sync replica, so a failover could lose writes of any age";
@@ -168,10 +170,19 @@ static const char *check_candidate(const struct kw_failover_input *input, const 
     return check_membership(input, node);
 }
 
-static bool is_better(const struct kw_failover_node *one, const struct kw_failover_node *than) {
+/*
+ * The other replicas can follow an older release, but may reject the writes of a newer one. That comes first in a
+ * planned failover, which waits for its replica to catch up.
+ */
+static bool is_better(const struct kw_failover_input *input, const struct kw_failover_node *one,
+                      const struct kw_failover_node *than) {
+    long newer_by = kw_node_info_release(one->info) - kw_node_info_release(than->info);
+    if (!one->info->diverged != !than->info->diverged) return than->info->diverged;
+    if (newer_by && is_planned(input)) return newer_by < 0;
     bool covers = kw_witness_covers(one, than);
     if (covers != kw_witness_covers(than, one)) return covers;
     if (one->info->offset != than->info->offset) return one->info->offset > than->info->offset;
+    if (newer_by) return newer_by < 0;
     if (one->info->lease_unsaved != than->info->lease_unsaved) return than->info->lease_unsaved;
     if (one->info->aof_rewriting != than->info->aof_rewriting) return than->info->aof_rewriting;
     return one->info->priority < than->info->priority;
@@ -211,7 +222,7 @@ static int choose_replica(struct kw_failover_next *next, const struct kw_failove
         if (problem) {
             if (!member_failed) why = problem; /* a member's problem is the one to fix */
             member_failed |= node->sync == KW_SYNC_IN;
-        } else if (best < 0 || is_better(node, &input->nodes[best])) {
+        } else if (best < 0 || is_better(input, node, &input->nodes[best])) {
             best = (int)i;
         }
     }

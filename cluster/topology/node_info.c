@@ -52,6 +52,8 @@ static const struct field fields[] = {
     NUMBER("expired_keys", expired_keys),
     NUMBER("keyspace_hits", hits),
     NUMBER("keyspace_misses", misses),
+    NUMBER("unexpected_error_replies", rejected_writes),
+    NUMBER("keyway_diverged", diverged),
     NUMBER("keyway_lacks_aof", aof_stale),
     NUMBER("keyway_aof_offset", aof_offset),
     NUMBER("keyway_lease_unsaved", lease_unsaved),
@@ -134,7 +136,15 @@ bool kw_node_info_parse(struct kw_node_info *out, const char *text, size_t len) 
     }
     out->replicas -= out->followers;
     if (!out->aof_enabled) out->aof_stale = out->aof_offset = 0;
+    /* Only the module knows whether a full synchronization has followed the errors. */
+    if (!out->has_module && kw_node_info_is_replica(out)) out->diverged |= out->rejected_writes;
     return out->role[0] != '\0';
+}
+
+long kw_node_info_release(const struct kw_node_info *info) {
+    char *end;
+    long release = 100L * (uint16_t)strtol(info->valkey[0] ? info->valkey : info->redis, &end, 10);
+    return release + (*end == '.' ? (uint16_t)strtol(end + 1, NULL, 10) : 0);
 }
 
 /* Returns the first release with the node's RDB format, as major * 100 + minor, or 0 if its version is unknown. */
@@ -144,9 +154,7 @@ static long format_release(const struct kw_node_info *info) {
         long first, last, format;
     } shared[] = {{false, 704, 804, 704}, {true, 702, 899, LAST_COMMON_FORMAT}, {true, 900, 901, 900}};
     bool valkey = info->valkey[0] != '\0';
-    char *end;
-    long release = 100L * (uint16_t)strtol(valkey ? info->valkey : info->redis, &end, 10);
-    if (*end == '.') release += (uint16_t)strtol(end + 1, NULL, 10);
+    long release = kw_node_info_release(info);
     for (size_t i = 0; i < KW_ARRAY_LEN(shared); i++) {
         if (shared[i].valkey == valkey && release >= shared[i].first && release <= shared[i].last)
             return shared[i].format;

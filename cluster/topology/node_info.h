@@ -48,6 +48,8 @@ struct kw_node_info {
     long long aof_rewriting;         /* 1 while a rewrite of the append-only file runs or awaits a retry */
     long long aof_stale;             /* 1 if the append-only file, or the one that a restarted primary loaded, is old */
     long long aof_offset;            /* negative if that file lacked confirmed writes; see kw_aof_loaded_offset */
+    long long diverged;        /* not 0 if a replica has rejected writes of its primary; see module/divergence.c */
+    long long rejected_writes; /* unexpected_error_replies */
     long long maxmemory, used_memory;
     long long aof_enabled;                         /* 1 if the append-only file is enabled */
     long long aof_size, aof_base_size, aof_buffer; /* AOF bytes: total, base snapshot, and buffered */
@@ -96,6 +98,9 @@ unsigned kw_node_info_replicas_at(struct kw_arg text, uint64_t offset);
 
 /* Parses INFO output. Returns false if it has no role. Missing fields are 0, except link_down_s, which is -1. */
 bool kw_node_info_parse(struct kw_node_info *out, const char *text, size_t len);
+
+/* Returns the server's version as major * 100 + minor, or 0. A replica can reject the writes of a newer release. */
+long kw_node_info_release(const struct kw_node_info *info);
 
 /*
  * Returns true if `reader` can load the DUMP payloads and snapshots of `writer`, or if either version is unknown.

@@ -140,7 +140,7 @@ static void add_unprotected_shards(const struct kw_api *api, struct kw_api_list 
         kw_api_list_printf(
             list,
             "Shard %u has no in-sync replica. If its primary %s crashes: %s. Wait for a replica to catch "
-            "up, or restart one that is down.",
+            "up, or restart one that is down or has rejected writes.",
             shard_ids[i], kw_api_node_address(&map->nodes[i]).text, text.data);
         kw_str_deinit(&text);
     }

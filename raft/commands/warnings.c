@@ -22,6 +22,8 @@ enum { LISTED_MAX = 4 }; /* nodes listed per message; the rest are counted */
 enum fault {
     NO_REPLICA,
     NO_REACHABLE_REPLICA,
+    DIVERGED,
+    OLDER_RELEASE,
     NOT_REPLICATING,
     SYNCING,
     NO_LINK,
@@ -41,6 +43,12 @@ static const struct fault_text {
     [NO_REACHABLE_REPLICA] =
         {"has no reachable replica", "have no reachable replica",
          "Failover is not possible without one. Restart a replica, or add one with `keyway-cli node add`."},
+    [DIVERGED] = {"has rejected writes of its primary", "have rejected writes of their primaries",
+                  "Such a replica lacks data, and is not promoted automatically until a full synchronization. Its log "
+                  "names the command. Give it the primary's server release, modules and settings, and restart it."},
+    [OLDER_RELEASE] = {"runs an older server release than its primary",
+                       "run older server releases than their primaries",
+                       "Such a replica can reject writes, and may be unable to synchronize again. Upgrade it now."},
     [NOT_REPLICATING] = {"has rejoined but is not yet replicating from the new primary",
                          "have rejoined but are not yet replicating from the new primaries",
                          "This normally resolves within seconds. With 'keep-lost yes', save the node's data, then set "
@@ -89,6 +97,12 @@ static void check_replica(struct findings *all, unsigned node, const struct kw_p
     const struct kw_probe *probe = kw_failover_probe(all->api->failover, all->map->nodes[node].id);
     enum kw_sync sync = kw_api_sync(all->api, &all->map->nodes[node]);
     if (is_up(probe) && probe->info.lease_unsaved) add(all, LEASE_UNSAVED, node);
+    if (is_up(probe) && is_up(primary) && kw_node_info_release(&probe->info) < kw_node_info_release(&primary->info))
+        add(all, OLDER_RELEASE, node);
+    if (is_up(probe) && probe->info.diverged) {
+        add(all, DIVERGED, node);
+        return;
+    }
     if (sync > KW_SYNC_OUT || !is_up(probe) || !is_up(primary)) return;
     if (!kw_node_info_is_replica(&probe->info)) {
         add(all, NOT_REPLICATING, node);

@@ -87,6 +87,7 @@ static bool may_promote(const struct kw_failover *failover, unsigned replica, un
                   kw_failover_find_obstacle(failover, to->id, KW_CAN_MONITOR | KW_CAN_PROMOTE, &why);
     kw_str_deinit(&why);
     return !denied && to->info.priority != 0 && !kw_cross_slot_excludes(failover, to->id) &&
+           kw_node_info_release(&to->info) <= kw_node_info_release(&from->info) &&
            kw_node_info_reads_dumps(&from->info, &to->info);
 }
 
