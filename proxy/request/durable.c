@@ -79,22 +79,29 @@ bool kw_durable_is_settled(const struct kw_worker *worker) {
     return true;
 }
 
-bool kw_durable_must_reject(struct kw_worker *worker, const struct kw_request *req) {
-    const struct kw_node *node = kw_request_node(worker, req);
-    /* A redirect's target may still be listed as a replica, so its own replicas are not known yet. */
-    return node && node->serves_slots && !node->failed && lacks_replicas(req, node) &&
-           kw_worker_now_us(worker) - worker->routes.topology_us >= SETTLED_US;
-}
-
-/* Returns true if the node responds but its replicas have not confirmed. */
-static bool replicas_are_lagging(const struct kw_node *node) {
+/* Returns true if a check has run out of time, or else with `or_pending`, if one is in flight. */
+static bool replicas_are_lagging(const struct kw_node *node, bool or_pending) {
     for (int kind = KW_LINK_DURABLE; kind <= KW_LINK_DURABLE3; kind++) {
         for (unsigned i = 0; i < node->link_count[kind]; i++) {
             const struct kw_confirm *confirm = &node->links[kind][i]->confirm;
-            if (confirm->lacking || confirm->sent_us) return true;
+            if (confirm->lacking || (or_pending && confirm->sent_us)) return true;
         }
     }
     return false;
+}
+
+/* A replica that has left the in-sync set and missed a whole check, such as a diverged one, is not worth a wait. */
+static bool lacks_members(const struct kw_request *req, const struct kw_node *node) {
+    unsigned members = 0;
+    for (unsigned i = 0; i < node->replica_count; i++) members += node->replicas[i]->sync != KW_SYNC_OUT;
+    return members < req->replicas && replicas_are_lagging(node, false);
+}
+
+bool kw_durable_must_reject(struct kw_worker *worker, const struct kw_request *req) {
+    const struct kw_node *node = kw_request_node(worker, req);
+    /* A redirect's target may still be listed as a replica, so its own replicas are not known yet. */
+    return node && node->serves_slots && !node->failed && (lacks_replicas(req, node) || lacks_members(req, node)) &&
+           kw_worker_now_us(worker) - worker->routes.topology_us >= SETTLED_US;
 }
 
 bool kw_durable_reply_noreplicas(struct kw_worker *worker, struct kw_request *req) {
@@ -109,7 +116,7 @@ bool kw_durable_reply_noreplicas(struct kw_worker *worker, struct kw_request *re
         kw_request_reply_error(worker, req,
                                "NOREPLICAS This proxy cannot register 'durable' with the metadata service. The command "
                                "did not run. Start a majority of the metadata nodes.");
-    } else if (replicas_are_lagging(node)) {
+    } else if (replicas_are_lagging(node, true)) {
         kw_request_reply_error(
             worker, req,
             "NOREPLICAS Node %s has too few up-to-date replicas ('durable' requires %u). The command did not run.",
