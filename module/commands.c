@@ -1,4 +1,5 @@
 /* Implements the KW.* commands. docs/internals/module.md describes their arguments and replies. */
+#include "base/module_version.h"
 #include "module/module.h"
 
 #include <inttypes.h>
@@ -256,6 +257,11 @@ static int lease_command(rm_context *context, rm_string **argv, int argc) {
     return result;
 }
 
+static int version_command(rm_context *context, rm_string **argv, int argc) {
+    (void)argv, (void)argc;
+    return rm.ReplyWithLongLong(context, KW_MODULE_VERSION);
+}
+
 bool kw_commands_register(rm_context *context) {
     static const struct {
         const char *name;
@@ -264,6 +270,7 @@ bool kw_commands_register(rm_context *context) {
     } commands[] = {
         {"kw.restrict", restrict_command,
          "fast deny-script no-slowlog no-monitor allow-stale allow-loading allow-busy"},
+        {KW_MODULE_VERSION_COMMAND, version_command, "fast deny-script"},
         {"kw.enter", enter_command, "fast"},
         {"kw.reserve", reserve_command, "fast deny-script"},
         {"kw.blocking", blocking_command, "fast deny-script"},

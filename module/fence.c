@@ -40,7 +40,12 @@ typedef struct {
 bool kw_fenced;
 long long kw_fence_count, kw_fence_restores;
 
+/* The lease file, in the host's byte order. Increase the version when the layout changes. */
+enum { FILE_VERSION = 1 };
+
 static struct {
+    uint64_t version;
+    uint64_t checksum; /* of the remaining fields */
     uint64_t epoch;
     slot_set dropped;
     kw_aof_record aof;
@@ -70,7 +75,21 @@ static bool has_slots(const slot_set *set) {
 
 /* ---- the file */
 
+/* FNV-1a on words, because this runs for each confirmed write. The shift lets the high bits affect the low ones. */
+static uint64_t checksum(void) {
+    _Static_assert(sizeof saved % sizeof(uint64_t) == 0, "the file consists of words");
+    uint64_t sum = 0xcbf29ce484222325, word;
+    for (size_t at = sizeof saved.version + sizeof saved.checksum; at < sizeof saved; at += sizeof word) {
+        memcpy(&word, (const char *)&saved + at, sizeof word);
+        sum = (sum ^ word) * 0x100000001b3;
+        sum ^= sum >> 32;
+    }
+    return sum;
+}
+
 static bool write_file(bool durably) {
+    saved.version = FILE_VERSION;
+    saved.checksum = checksum();
     int fd = open(file_name, O_WRONLY | O_CREAT | O_CLOEXEC, 0644);
     bool written = fd >= 0 && write(fd, &saved, sizeof saved) == sizeof saved && (!durably || fsync(fd) == 0);
     if (!written && !write_failed) rm.Log(kw_context, "warning", "Cannot write %s: %s.", file_name, strerror(errno));
@@ -87,7 +106,7 @@ static bool update_file(void) {
     return !has_file;
 }
 
-/* A file that cannot be read still counts. Its epoch is then unknown, and the append-only file may be outdated. */
+/* A file that cannot be used still counts. Its epoch is then unknown, and the append-only file may be outdated. */
 bool kw_fence_load(void) {
     static char node_table_path[KW_SETTING_SIZE];
     if (!node_table_path[0]) (void)kw_setting_get("cluster-config-file", node_table_path);
@@ -96,7 +115,12 @@ bool kw_fence_load(void) {
              node_table_path, kw_own_id.bytes);
     int fd = open(file_name, O_RDONLY | O_CLOEXEC);
     enabled = has_file = fd >= 0 || errno != ENOENT;
-    if (fd < 0 || read(fd, &saved, sizeof saved) != sizeof saved) {
+    if (fd < 0 || read(fd, &saved, sizeof saved) != sizeof saved || saved.version != FILE_VERSION ||
+        saved.checksum != checksum()) {
+        if (has_file)
+            rm.Log(kw_context, "warning",
+                   "%s is unreadable, damaged or from another version. Assuming that this node's data is outdated.",
+                   file_name);
         memset(&saved, 0, sizeof saved);
         saved.aof.is_outdated = has_file;
     }

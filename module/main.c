@@ -4,8 +4,9 @@
 #include <stdio.h>
 #include <string.h>
 
-/* Shown by MODULE LIST. Increase it when the commands or the rules of the filter change. */
-enum { MODULE_VERSION = 12, API_VERSION = 1 };
+#include "base/module_version.h"
+
+enum { API_VERSION = 1 };
 
 rm_api rm;
 rm_context *kw_context;
@@ -166,7 +167,7 @@ int RedisModule_OnLoad(rm_context *context, rm_string **argv, int argc) {
     RM_OPTIONAL_API(REQUEST)
     if (!complete) return RM_ERROR;
 
-    rm.SetModuleAttribs(context, "keyway", MODULE_VERSION, API_VERSION);
+    rm.SetModuleAttribs(context, "keyway", KW_MODULE_VERSION, API_VERSION);
     if (!server_is_starting()) {
         rm.Log(context, "warning",
                "Cannot load into a running server, because existing locks and blocked clients would be missed. "

@@ -143,7 +143,8 @@ static void check_module(struct kw_cli_doctor *doctor) {
     for (unsigned i = 0; i < doctor->pool->count; i++) {
         const char *info = kw_cli_doctor_info(doctor, i);
         if (info[0] != '\0' && !kw_module_is_listed(info))
-            kw_cli_doctor_add(doctor, fault, doctor->pool->nodes[i].topo->addr, NULL, NULL);
+            kw_cli_doctor_add(doctor, fault, doctor->pool->nodes[i].topo->addr,
+                              kw_module_is_loaded(info) ? "its module has an incompatible version" : NULL, NULL);
     }
 }
 

@@ -9,16 +9,18 @@
 #include <string.h>
 
 #include "base/arg.h"
+#include "base/module_version.h"
 
-/* A node that has loaded the module has a line in INFO that starts with this text. */
-#define KW_MODULE_INFO_LINE "module:name=keyway,"
+/* A node that has loaded a compatible module has a line in INFO that starts with this text. */
+#define KW_MODULE_INFO_LINE "module:name=keyway,ver=" KW_MODULE_TEXT(KW_MODULE_VERSION) ","
 
 /* The command that controls a primary's lease. See module/lease.c. */
 #define KW_LEASE_COMMAND "KW.LEASE"
 
 /* The fix for a node without the module, as a sentence. */
 #define KW_MODULE_FIX                                                                                                  \
-    "Install the keyway-module package, add 'loadmodule /usr/lib/keyway/keyway.so' to the Redis configuration, and "   \
+    "Install this release's keyway-module package, add 'loadmodule /usr/lib/keyway/keyway.so' to the Redis "           \
+    "configuration, and "                                                                                              \
     "restart the node (see docs/deploy/module.md)."
 
 /*
@@ -29,9 +31,14 @@
 #define KW_CROSS_SLOT_ENABLED  "enabled"
 #define KW_CROSS_SLOT_DISABLED "disabled"
 
-/* Returns true if `info`, the NUL-terminated reply to INFO, lists the module. */
+/* Returns true if `info`, the NUL-terminated reply to INFO, lists a compatible module. */
 static inline bool kw_module_is_listed(const char *info) {
     return strstr(info, "\n" KW_MODULE_INFO_LINE) != NULL;
+}
+
+/* Returns true if it lists the module in any version. */
+static inline bool kw_module_is_loaded(const char *info) {
+    return strstr(info, "\nmodule:name=keyway,") != NULL;
 }
 
 /* Returns true for a key that a cross-slot transaction keeps on a node while it runs, such as a slot's lock hash. */

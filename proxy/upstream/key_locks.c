@@ -9,6 +9,7 @@
 #include "base/base.h"
 #include "base/clock.h"
 #include "base/error.h"
+#include "base/module_version.h"
 #include "base/resp/reader.h"
 #include "cluster/catalog/client_user.h"
 #include "cluster/slot.h"
@@ -71,7 +72,7 @@ static bool lists_command(const char *text, size_t len, const char *name) {
 }
 
 static void on_probe_reply(struct kw_link *link, struct kw_request *req KW_UNUSED, const char *text, size_t len) {
-    if (!lists_command(text, len, "\nkw.reserve\r")) {
+    if (!lists_command(text, len, "\n" KW_MODULE_VERSION_COMMAND "\r")) {
         link->locks.module = KW_MODULE_ABSENT;
     } else {
         link->locks.module = lists_command(text, len, "\nwaitaof\r") ? KW_MODULE_LOADED : KW_MODULE_LOADED_7_0;
@@ -93,7 +94,7 @@ bool kw_worker_lacks_module(const struct kw_worker *worker) {
 void kw_key_locks_probe(struct kw_link *link) {
     static const struct kw_reply_handler handler = {.reply = on_probe_reply, .is_setup = true};
     /* WAITAOF arrived in Redis 7.2, together with the client IDs that the module needs. */
-    kw_link_send_command(link, &handler, "COMMAND INFO kw.reserve waitaof");
+    kw_link_send_command(link, &handler, "COMMAND INFO " KW_MODULE_VERSION_COMMAND " waitaof");
 }
 
 /* A node without the module rejects the command, and has nothing to protect. */

@@ -2,10 +2,12 @@
 
 import glob
 import os
+import pathlib
 import re
 import shutil
 import signal
 import socket
+import struct
 import subprocess
 import time
 
@@ -17,6 +19,21 @@ from meta_harness import SECRET, MetaCluster, pairs
 
 LEASE_S = 1.8
 WRITES = 200
+FILE_VERSION, FILE_EPOCH, FILE_BOOT_ID = 0, 2, -2  # words of the lease file
+
+
+def edit_lease_file(node, word, reseal):
+    """Changes one 64-bit word of a stopped node's lease file. With `reseal`, updates the checksum (module/fence.c)."""
+    with open(os.path.join(node.dir, "keyway-%s.lease" % node.id), "r+b") as file:
+        words = [value for (value,) in struct.iter_unpack("Q", file.read())]
+        words[word] ^= 2
+        checksum = 0xCBF29CE484222325
+        for value in words[2:]:
+            checksum = (checksum ^ value) * 0x100000001B3 % 2**64
+            checksum ^= checksum >> 32
+        words[1] = checksum if reseal else words[1]
+        file.seek(0)
+        file.write(struct.pack("%dQ" % len(words), *words))
 
 
 class Base(harness.ProxyTest):
@@ -662,6 +679,18 @@ class InSyncSet(Base):
         self.wait_log(self.service, "may be newer or older")
         self.assertEqual(self.lease(self.primary), "waiting")
 
+    def test_a_lease_file_needs_the_right_version_and_checksum(self):
+        self.service.kill()
+        for word, reseal, is_rejected in ((FILE_EPOCH, True, "0"), (FILE_EPOCH, False, "1"), (FILE_VERSION, True, "1")):
+            self.primary.kill()
+            path = pathlib.Path(self.primary.dir, "keyway-%s.lease" % self.primary.id)
+            intact = path.read_bytes()
+            edit_lease_file(self.primary, word, reseal)
+            info = self.primary.start().info("keyway")
+            self.assertEqual((info["keyway_lease"], info["keyway_lacks_aof"]), ("waiting", is_rejected), (word, reseal))
+            self.primary.kill()
+            path.write_bytes(intact)
+
     def test_a_failed_update_of_the_lease_file_is_repeated(self):
         path = os.path.join(self.primary.dir, "keyway-%s.lease" % self.primary.id)
         os.rename(path, path + ".saved")
@@ -750,9 +779,7 @@ class InSyncSet(Base):
         self.service.kill()
         self.primary.kill()
         if rebooted:
-            with open(os.path.join(self.primary.dir, "keyway-%s.lease" % self.primary.id), "r+b") as file:
-                file.seek(-1, os.SEEK_END)  # in the boot ID
-                file.write(b"x")
+            edit_lease_file(self.primary, FILE_BOOT_ID, reseal=True)
         self.replica.thaw()
         self.primary.start()
         self.service.start()
@@ -764,6 +791,7 @@ class InSyncSet(Base):
     def test_no_file_is_known_to_be_complete_after_a_reboot(self):
         self.restart_under_a_new_leader(rebooted=True)
         self.wait_log(self.service, "may be newer or older")
+        self.assertEqual(self.primary.info("keyway")["keyway_lacks_aof"], "0", "the lease file should be intact")
 
     def test_force_promotes_an_empty_replica_of_a_lost_primary(self):
         self.service.kill()

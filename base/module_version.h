@@ -1,0 +1,17 @@
+/* The version of the interface between keyway.so and the other programs, which treat any other as a missing module. */
+#ifndef KW_BASE_MODULE_VERSION_H
+#define KW_BASE_MODULE_VERSION_H
+
+/*
+ * Shown by MODULE LIST. Increase it only if the commands or the rules of the filter change incompatibly. For a rolling
+ * upgrade, the programs of that release must then accept the previous version too.
+ */
+#define KW_MODULE_VERSION 13
+
+#define KW_MODULE_QUOTE(number) #number
+#define KW_MODULE_TEXT(number)  KW_MODULE_QUOTE(number)
+
+/* The module registers a command with this name, so that a user who may not run INFO finds it with COMMAND INFO. */
+#define KW_MODULE_VERSION_COMMAND "kw.version." KW_MODULE_TEXT(KW_MODULE_VERSION)
+
+#endif
