@@ -12,7 +12,7 @@
 #include "cli/lib/format.h"
 #include "cluster/redis_reply.h"
 #include "cluster/topology/node_config.h"
-#include "cluster/topology/node_info.h"
+#include "cluster/topology/releases.h"
 #include "lua/rewrite/probe.h"
 
 enum {
@@ -211,6 +211,8 @@ static void check_version(struct kw_cli_doctor *doctor, unsigned node, const str
         if (!kw_node_info_reads_dumps(&servers[node], &servers[i])) memcpy(unreadable, other, sizeof(unreadable));
     }
     if (mixed && valkey) kw_cli_doctor_add(doctor, KW_FAULT_MIXED_PRODUCTS, address, version, NULL);
+    if (version[0] != '\0' && !kw_release_is_tested(&servers[node]))
+        kw_cli_doctor_add(doctor, KW_FAULT_UNTESTED_SERVER, address, version, NULL);
     if (older) kw_cli_doctor_add(doctor, KW_FAULT_SERVER_VERSION, address, version, NULL);
     if (unreadable[0] == '\0') return;
     (void)snprintf(detail, sizeof(detail), "%s cannot read %s", version, unreadable);

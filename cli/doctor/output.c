@@ -10,6 +10,7 @@
 #include "cli/lib/report.h"
 #include "cluster/redis_reply.h"
 #include "cluster/topology/lock_module.h"
+#include "cluster/topology/releases.h"
 
 enum { NAMED_MAX = 4 }; /* subjects listed in a sentence; the rest are only counted */
 
@@ -137,6 +138,8 @@ static const struct fault_texts {
     [KW_FAULT_LOCK] =
         {"lock-without-ttl", "looks like a lock but has no TTL", "look like locks but have no TTL",
          "If the holder crashes, the lock is never released. Acquire locks with SET NX PX or LOCK ACQUIRE."},
+    [KW_FAULT_UNTESTED_SERVER] = {"untested-server", "runs a server release that Keyway is not tested with",
+                                  "run server releases that Keyway is not tested with", KW_RELEASE_ADVICE},
     [KW_FAULT_SERVER_VERSION] = {"server-version", "runs an older server version than other nodes",
                                  "run an older server version than other nodes",
                                  "An older server may be unable to replicate from a newer primary. Upgrade the "

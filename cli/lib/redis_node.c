@@ -15,6 +15,7 @@
 #include "cluster/redis_reply.h"
 #include "cluster/topology/lock_module.h"
 #include "cluster/topology/node_config.h"
+#include "cluster/topology/releases.h"
 
 enum { HINT_SIZE = 192, FIELDS_BEFORE_SLOTS = 8 };
 
@@ -146,6 +147,22 @@ int kw_cli_redis_node_check(const struct kw_cli_redis_node *node) {
     if (kind == KW_CLI_REDIS_KEYWAY) return kw_cli_redis_node_reject_keyway(node);
     kw_report_error("Node %s is not in cluster mode. Restart it with 'cluster-enabled yes'.", node->name);
     return KW_EINVALID;
+}
+
+void kw_cli_warn_versions(const char *address, const char *info) {
+    static char warned[sizeof("Valkey ") + sizeof(((struct kw_node_info *)0)->valkey)];
+    char server[sizeof(warned)];
+    struct kw_node_info parsed;
+    if (!kw_node_info_parse(&parsed, info, strlen(info))) return;
+    if (kw_module_is_loaded(info) && !parsed.has_module)
+        kw_report_error("Warning: Node %s has an incompatible version of the Keyway module, which counts as none. %s",
+                        address, KW_MODULE_FIX);
+    (void)snprintf(server, sizeof(server), "%s %s", parsed.valkey[0] ? "Valkey" : "Redis",
+                   parsed.valkey[0] ? parsed.valkey : parsed.redis);
+    if (kw_release_is_tested(&parsed) || strcmp(server, warned) == 0) return;
+    memcpy(warned, server, sizeof(warned));
+    kw_report_error("Warning: Node %s runs %s, which Keyway is not tested with. %s", address, server,
+                    KW_RELEASE_ADVICE);
 }
 
 /* Returns the line of CLUSTER NODES that describes the node itself, or an empty one. */
@@ -293,7 +310,7 @@ bool kw_cli_redis_node_release(const struct kw_cli_redis_node *node) {
     const char *query[KW_NODE_CONFIG_QUERY_ARGS];
     kw_node_config_query(query);
     redisReply *info = restore_step(node, KW_ARRAY_LEN(info_argv), info_argv);
-    bool unleased = info != NULL && (!kw_module_is_listed(kw_redis_string(info)) ||
+    bool unleased = info != NULL && (!kw_module_is_loaded(kw_redis_string(info)) ||
                                      restore_step_succeeds(node, KW_ARRAY_LEN(lease_off), lease_off));
     redisReply *config = unleased ? restore_step(node, KW_ARRAY_LEN(query), query) : NULL;
     bool restored = config != NULL;

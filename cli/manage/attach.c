@@ -45,14 +45,17 @@ static int check_cluster_state(const struct kw_cli_redis_node *node) {
     return KW_EINVALID;
 }
 
-/* Warns of each node that this host cannot reach. */
-static void warn_unreachable(const struct kw_topology *topo, const struct kw_cli_login *login) {
+/* Warns of each node that this host cannot reach, or that runs an unexpected version. */
+static void warn_of_nodes(const struct kw_topology *topo, const struct kw_cli_login *login) {
     for (unsigned i = 0; i < topo->node_count; i++) {
         const struct kw_topo_node *node = &topo->nodes[i];
         char error[256];
         redisContext *link = kw_cli_link_open_at(KW_TLS_NODES, node->host, node->port, login->user, login->password,
                                                  REACH_MS, error, sizeof(error));
         bool good = link != NULL && kw_cli_link_succeeds(link, error, sizeof(error), "PING");
+        redisReply *info = good ? kw_cli_link_command(link, "INFO") : NULL;
+        kw_cli_warn_versions(node->addr, kw_redis_string(info));
+        freeReplyObject(info);
         redisFree(link);
         if (good) continue;
         kw_report_error("Warning: Redis node %s (%s) is unreachable from this host: %s", node->addr,
@@ -68,7 +71,7 @@ static int read_nodes(struct kw_cli_redis_node *node, struct kw_str *text) {
     struct kw_topology *topo = kw_cli_redis_node_topology(node, &self, text);
     if (topo == NULL) return kw_cli_redis_node_failure(node);
     kw_cli_cluster_nodes_set_host(text, topo->nodes[self].id, topo->nodes[self].host);
-    warn_unreachable(topo, &node->login);
+    warn_of_nodes(topo, &node->login);
     kw_topology_unref(topo);
     return 0;
 }
@@ -257,7 +260,7 @@ static bool needs_no_broadcast(const struct kw_seed *node, const struct kw_cli_l
     const char *info = kw_redis_string(reply);
     bool is_unused = strstr(info, "\npubsub_channels:0\r") && strstr(info, "\npubsub_patterns:0\r") &&
                      !strstr(info, "\ncmdstat_subscribe:") && !strstr(info, "\ncmdstat_psubscribe:");
-    bool may_spread = strstr(info, "\n" KW_MODULE_INFO_LINE) && (is_new || is_unused);
+    bool may_spread = kw_module_is_listed(info) && (is_new || is_unused);
     if (may_spread && may_have_unmanaged_proxy(link)) {
         (void)printf("\nThis command does not spread the pub/sub channels, because a proxy without 'meta-nodes' may be "
                      "running.\nOnce all proxies have that setting, run `KEYWAY CONFIG SET channels-spread yes` on "

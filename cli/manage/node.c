@@ -195,6 +195,7 @@ static bool check_new_node(struct addition *add, struct kw_cli_meta_link *link) 
     if (!good || add->has_role) return good;
     redisReply *info = kw_cli_redis_node_text(&add->node, "INFO");
     if (info == NULL) return false;
+    kw_cli_warn_versions(add->node.name, info->str);
     /* A new shard has keys before it has slots, while the first ones are migrating. */
     bool is_member = kw_cli_cluster_by_id(&add->cluster, add->id) != NULL;
     if (strstr(info->str, "\ndb0:") != NULL && !(is_member && add->primary == NULL)) {

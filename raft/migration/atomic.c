@@ -17,13 +17,12 @@
 #include "base/clock.h"
 #include "base/log.h"
 #include "cluster/redis_reply.h"
+#include "cluster/topology/releases.h"
 #include "lua/rewrite/events.h"
 #include "raft/leader/handover.h"
 #include "raft/migration/internal.h"
 
 enum {
-    TESTED_REDIS = 808, /* major * 100 + minor; the module depends on the private messages of each release */
-    TESTED_VALKEY = 901,
     FAILURES_MAX = 5,
     BACKOFF_MS = 100, /* doubles with each failure */
     POLL_MIN_MS = 2,
@@ -281,13 +280,6 @@ static void repair_libraries(struct kw_migration *mig) {
 
 /* ---- choosing atomic migration */
 
-static bool is_tested_release(const struct kw_node_info *info) {
-    char *end;
-    long release = 100 * strtol(info->valkey[0] ? info->valkey : info->redis, &end, 10);
-    if (*end == '.') release += strtol(end + 1, NULL, 10);
-    return release == (info->valkey[0] ? TESTED_VALKEY : TESTED_REDIS);
-}
-
 /* The replicas count too, because the job's own commands are replicated. */
 static bool servers_support_it(const struct kw_migration *mig) {
     const struct kw_map *map = kw_migration_map(mig);
@@ -297,14 +289,14 @@ static bool servers_support_it(const struct kw_migration *mig) {
         int primary = map->nodes[i].primary_index;
         if ((primary != source && primary != target) || !probe || !probe->info_ms) continue;
         bool same_product = (probe->info.valkey[0] != '\0') == kw_migration_is_valkey(mig, &mig->from);
-        if (!same_product || !is_tested_release(&probe->info)) return false;
+        if (!same_product || !kw_release_migrates_atomically(&probe->info)) return false;
     }
     return true;
 }
 
 void kw_atomic_keep_imports(struct kw_migration *mig) {
     const struct kw_node_info *info = &kw_migration_probe(mig, &mig->to)->info;
-    if (info->has_module && !info->valkey[0] && is_tested_release(info))
+    if (info->has_module && !info->valkey[0] && kw_release_migrates_atomically(info))
         kw_migration_command(mig, &mig->to, kw_migration_expect_success, "KW.IMPORT KEEP");
 }
 

@@ -1,4 +1,4 @@
-"""Tests Keyway with the server in KEYWAY_REDIS_SERVER. `./dev compat-servers` runs this for other Debian releases.
+"""Tests Keyway with the server in KEYWAY_REDIS_SERVER. test_releases.py runs this for every tested release.
 
 Generates calls of every command with keys that the server lists, and compares the replies through Keyway with those of
 a standalone server of the same version. Also sends each command to a node that does not own its slot. A node that runs

@@ -38,6 +38,7 @@ import node_settings
 import processes
 from node_settings import ANONYMOUS_ACCESS, LOGIN, NO_LOGIN, NO_PERSISTENCE  # noqa: F401 (re-exported)
 from processes import HOST, add_cleanup, stop_process, free_port, hold_port, spawn, temp_dir  # noqa: F401 (re-exported)
+from releases import RELEASES
 
 REPO = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
 SLOTS = 16384
@@ -61,7 +62,7 @@ def redis_server():
 
 @functools.cache
 def newer_server(name):
-    """The path of "redis-8.8" or "valkey-9.1", installed if necessary. Skips the test if the server is not available."""
+    """The path of a tested release, such as "redis-8.8", installed if necessary. Skips the test if it is not available."""
     script = os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "tools", "servers.sh")
     result = subprocess.run(["bash", "-c", '. "$0" && server_path "$1"', script, name], capture_output=True, text=True)
     if result.returncode == 1:
@@ -79,7 +80,7 @@ def server_release():
 
 def has_atomic_migration():
     """True if Keyway lets redis_server() migrate slots by itself."""
-    return server_release() in ("redis-8.8", "valkey-9.1")
+    return server_release() in RELEASES and RELEASES[server_release()].migrates_atomically
 
 
 def deny_atomic_migration(*nodes):

@@ -20,7 +20,7 @@ debian_mirror() {
 # Pass "install --download-only PACKAGE..." to include all dependencies, or "download PACKAGE..." for none.
 debian_unpack() (
     set -euo pipefail
-    local release=$1 root=$2 uri keyring package
+    local release=$1 root=$2 uri keyring package suite
     mkdir -p "${root%/*}"
     exec 9>"$root.lock"
     flock 9
@@ -29,7 +29,9 @@ debian_unpack() (
     read -r uri keyring < <(debian_mirror)
     rm -rf "$root.part"
     mkdir -p "$root.part"/apt/{lists/partial,cache/archives/partial,parts}
-    printf 'deb [signed-by=%s] %s %s main\n' "$keyring" "$uri" "$release" >"$root.part/apt/sources.list"
+    for suite in "${release%-backports}" "$release"; do # backports depend on the packages of their base
+        printf 'deb [signed-by=%s] %s %s main\n' "$keyring" "$uri" "$suite"
+    done | uniq >"$root.part/apt/sources.list"
     : >"$root.part/apt/status" # an empty status file makes apt download every dependency
     local apt=(apt-get -qq -o "Dir::State=$root.part/apt" -o "Dir::State::status=$root.part/apt/status"
         -o "Dir::Cache=$root.part/apt/cache" -o "Dir::Etc::sourcelist=$root.part/apt/sources.list"
@@ -51,8 +53,8 @@ debian_wrap() {
         cat >"$root/$program" <<TEXT
 #!/bin/sh
 root=\$(dirname "\$(readlink -f "\$0")")
-exec "\$(ls "\$root"/usr/lib*/ld-linux*.so.* "\$root"/usr/lib/*/ld-linux*.so.* 2>/dev/null | head -n 1)" \\
-    --library-path "\$(echo "\$root"/usr/lib/*-linux-gnu*)" "\$root/usr/bin/$program" "\$@"
+exec "\$(ls "\$root"/lib/*/ld-linux*.so.* "\$root"/usr/lib/*/ld-linux*.so.* 2>/dev/null | head -n 1)" \\
+    --library-path "\$(printf %s: "\$root"/lib/*-linux-gnu*)\$(echo "\$root"/usr/lib/*-linux-gnu*)" "\$root/usr/bin/$program" "\$@"
 TEXT
         chmod 755 "$root/$program"
     done

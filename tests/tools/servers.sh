@@ -1,8 +1,20 @@
 # shellcheck shell=bash
 #
-# Locates the releases of Redis, Valkey, ansible-lint and Go that are newer than Debian's. Sourced by ./dev and the tests.
+# Locates the tested releases of Redis and Valkey, and those of ansible-lint and Go that are newer than Debian's. Sourced by
+# ./dev and the tests.
 
-servers_dir=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)/build-servers
+servers_root=$(cd "$(dirname "${BASH_SOURCE[0]}")/../.." && pwd)
+servers_dir=$servers_root/build-servers
+
+# Prints "NAME VERSION SOURCE" for each tested release, such as "redis-8.8 8.8.0 conda-forge".
+server_releases() {
+    local line row='^RELEASE\("([a-z]+)", ([0-9]+), ([0-9]+), ([0-9]+), "([a-z-]+)"'
+    while read -r line; do
+        [[ $line =~ $row ]] || continue
+        set -- "${BASH_REMATCH[@]:1}"
+        echo "$1-$2.$3 $2.$3.$4 $5"
+    done <"$servers_root/cluster/topology/releases.inc"
+}
 
 # server_has_version BINARY NAME: succeeds if BINARY is the product and release that NAME (such as redis-8.8) specifies.
 server_has_version() {
@@ -34,18 +46,37 @@ server_is_installed() {
     [ -x "$servers_dir/$1/bin/$2" ] && [ ! -e "$servers_dir/$1.incomplete" ]
 }
 
-# server_path NAME: prints the absolute path of redis-8.8, valkey-9.1, ansible-lint-26.3 or go-1.26, and installs it if needed.
+# server_from_debian NAME PROGRAM SUITE: prints the host's own server if it is that release, or else unpacks the suite's.
+server_from_debian() (
+    local path
+    if ! path=$(command -v "$2") || ! server_has_version "$path" "$1"; then
+        cd "$servers_root" || return 2
+        # shellcheck source=/dev/null
+        . tests/tools/debian.sh
+        # In a condition, bash would ignore the errors inside this function.
+        debian_unpack "$3" "$servers_dir/$1" install --download-only "$2" >&2 &
+        wait $! && debian_wrap "$servers_dir/$1" "$2" "${2%-*}-check-aof"
+        path=$servers_dir/$1/$2
+    fi
+    server_has_version "$path" "$1" && echo "$path" && return
+    echo "Failed to get $1 from Debian $3. Try again, or check that this suite still has that release." >&2
+    return 2
+)
+
+# server_path NAME: prints the absolute path of a tested release, ansible-lint-26.3 or go-1.26, and installs it if needed.
 # Returns 1 if the program is unavailable, and 2 if it is misconfigured or the installation fails.
 server_path() {
-    local name=$1 variable program version package=
+    local name=$1 variable program version package='' source=conda-forge row
     case $name in
-        redis-8.8) variable=KEYWAY_REDIS_8_8 program=redis-server version=8.8.0 ;;
-        valkey-9.1) variable=KEYWAY_VALKEY_9_1 program=valkey-server version=9.1.0 ;;
         ansible-lint-26.3) variable=KEYWAY_ANSIBLE_LINT program=ansible-lint version=26.3.0 ;;
         go-1.26) variable=KEYWAY_TEST_GO program=go version=1.26.3 package=go-nocgo ;;
         *)
-            echo "Unknown server '$name'. Use redis-8.8 or valkey-9.1." >&2
-            return 2
+            variable=KEYWAY_${name//[-.]/_} variable=${variable^^} program=${name%-*}-server
+            while read -r row version source && [ "$row" != "$name" ]; do :; done <<<"$(server_releases)"
+            if [ "$row" != "$name" ]; then
+                echo "Unknown server '$name'. Use one that docs/reference/servers.md lists, such as redis-8.8." >&2
+                return 2
+            fi
             ;;
     esac
 
@@ -60,6 +91,10 @@ server_path() {
         return 0
     fi
 
+    if [ "$source" != conda-forge ]; then
+        server_from_debian "$name" "$program" "$source"
+        return
+    fi
     if ! server_is_installed "$name" "$program"; then
         if ! command -v micromamba >/dev/null; then
             echo "$name is not available. Set $variable to its $program binary, or add micromamba to the PATH." >&2

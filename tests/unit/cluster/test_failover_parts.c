@@ -16,6 +16,7 @@
 #include "cluster/failover/operation.h"
 #include "cluster/failover/plan.h"
 #include "cluster/topology/node_info.h"
+#include "cluster/topology/releases.h"
 #include "raft/failover/votes.h"
 #include "raft/state/map_internal.h"
 
@@ -225,6 +226,30 @@ static void test_parses_syncing_replica_info(void **state) {
                    "master_link_down_since_seconds:12\r\nslave_priority:0\r\nmaster_repl_offset:0");
     assert_string_equal(info.link, "down");
     assert_true(info.syncing == 1 && info.link_down_s == 12 && info.priority == 0);
+}
+
+static void test_later_patches_of_tested_releases_count(void **state) {
+    (void)state;
+    static const struct {
+        const char *fields;
+        bool is_tested, migrates_atomically;
+    } cases[] = {
+        {"redis_version:7.0.15", true, false},
+        {"redis_version:7.0.9", false, false},
+        {"redis_version:8.8.12", true, true},
+        {"redis_version:8.80.0", false, false},
+        {"redis_version:9.1.0", false, false},
+        {"redis_version:7.2.4\nvalkey_version:9.1.0", true, true},
+        {"redis_version:7.2.4\nvalkey_version:9.0.3", true, false},
+        {"redis_version:7.0.15\nvalkey_version:99.0.0", false, false},
+        {"", false, false},
+    };
+    for (size_t i = 0; i < sizeof(cases) / sizeof(*cases); i++) {
+        struct kw_node_info info;
+        (void)kw_node_info_parse(&info, cases[i].fields, strlen(cases[i].fields));
+        assert_int_equal(kw_release_is_tested(&info), cases[i].is_tested);
+        assert_int_equal(kw_release_migrates_atomically(&info), cases[i].migrates_atomically);
+    }
 }
 
 /* ---- loss.h */
@@ -480,6 +505,7 @@ int main(void) {
         cmocka_unit_test(test_parses_replica_info),
         cmocka_unit_test(test_parses_syncing_replica_info),
         cmocka_unit_test(test_rejects_info_without_role),
+        cmocka_unit_test(test_later_patches_of_tested_releases_count),
         cmocka_unit_test(test_loss_of_frozen_primary),
         cmocka_unit_test(test_loss_of_killed_primary),
         cmocka_unit_test(test_promotion_changes_one_shard),

@@ -1,0 +1,16 @@
+"""The tested server releases, from the table that Keyway itself is built with."""
+
+import collections
+import pathlib
+import re
+
+_TABLE = pathlib.Path(__file__).resolve().parents[2] / "cluster/topology/releases.inc"
+_ROW = r'(?m)^RELEASE\("(\w+)", (\d+), (\d+), (\d+), "([\w-]+)", (true|false)\)'
+
+Release = collections.namedtuple("Release", "title version source migrates_atomically")
+
+# By the name that harness.newer_server() takes, such as "redis-8.8".
+RELEASES = {
+    f"{product}-{major}.{minor}": Release(f"{product.title()} {major}.{minor}", f"{major}.{minor}.{patch}", source, atomic == "true")
+    for product, major, minor, patch, source, atomic in re.findall(_ROW, _TABLE.read_text())
+}
