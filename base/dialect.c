@@ -25,6 +25,7 @@ static const struct {
     [KW_DIALECT_NESTED_MULTI_FATAL] = {NEVER, VERSION(8, 0)},
     [KW_DIALECT_ADJACENT_QUOTES] = {NEVER, VERSION(9, 0)},
     [KW_DIALECT_STRICT_CRLF] = {NEVER, VERSION(9, 0)},
+    [KW_DIALECT_FLUSH_SUSPENDS] = {VERSION(7, 4), NEVER},
 };
 
 static atomic_uint features;

@@ -67,7 +67,7 @@ static bool has_policy(const struct kw_command *cmd) {
 /* Returns true and sets `merge` if the proxy implements the command's response policy. */
 static bool select_merge(const struct kw_command *cmd, enum kw_merge *merge) {
     switch (cmd->response_policy) {
-    case KW_RESP_DEFAULT: *merge = KW_MERGE_CONCAT; return true;
+    case KW_RESP_DEFAULT: *merge = KW_MERGE_CONCAT; return cmd->flags & KW_CMD_READONLY; /* others return no list */
     case KW_RESP_ALL_SUCCEEDED: *merge = KW_MERGE_FIRST; return true;
     case KW_RESP_AGG_SUM: *merge = KW_MERGE_SUM; return true;
     case KW_RESP_AGG_MIN: *merge = KW_MERGE_MIN; return true;
@@ -84,6 +84,12 @@ static struct kw_serving served(enum kw_serve how) {
     return (struct kw_serving){.how = how};
 }
 
+static struct kw_serving stateful(void) {
+    struct kw_serving serving = rejected("it may keep state on the connection, and clients share backend connections");
+    serving.traits = KW_TRAIT_STATE;
+    return serving;
+}
+
 static struct kw_serving by_keys(const struct kw_command *cmd) {
     if (!has_complete_key_specs(cmd)) return rejected("the server does not declare all of its key positions");
     if (!(cmd->flags & (KW_CMD_READONLY | KW_CMD_WRITE))) {
@@ -94,7 +100,11 @@ static struct kw_serving by_keys(const struct kw_command *cmd) {
 
 static struct kw_serving without_keys(const struct kw_command *cmd) {
     static const char help[] = "|help";
+    bool is_help = cmd->name_len >= sizeof(help) && strcmp(cmd->name + cmd->name_len - (sizeof(help) - 1), help) == 0;
     if (cmd->flags & KW_CMD_BLOCKING) return rejected("it can block, but has no key to select a shard");
+    /* No flag declares connection state. But a command that acts on neither data nor the server has no other target. */
+    if (!(cmd->flags & (KW_CMD_READONLY | KW_CMD_WRITE | KW_CMD_ADMIN)) && !is_help && !cmd->container)
+        return stateful();
     if (has_policy(cmd)) {
         enum kw_merge merge;
         if (select_merge(cmd, &merge)) return (struct kw_serving){.how = KW_SERVE_SHARDS, .merge = merge};
@@ -103,17 +113,16 @@ static struct kw_serving without_keys(const struct kw_command *cmd) {
     if (cmd->request_policy != KW_REQ_DEFAULT) {
         return rejected("the server declares a special routing policy that Keyway does not implement");
     }
-    bool is_help = cmd->name_len >= sizeof(help) && strcmp(cmd->name + cmd->name_len - (sizeof(help) - 1), help) == 0;
     if (is_help || (cmd->flags & KW_CMD_READONLY && !(cmd->flags & KW_CMD_ADMIN))) return served(KW_SERVE_ANY);
     return rejected("it has no key, and the server does not declare which shards must run it");
 }
 
 /*
- * Returns why a learned subcommand of a built-in container is rejected, or NULL. Either the container is rejected, or
+ * Returns why a learned subcommand of a container with a row is rejected, or NULL. Either the container is rejected, or
  * the proxy handles it locally and does not implement this subcommand.
  */
 static const char *container_rejection(const struct kw_command *cmd) {
-    if (!cmd->parent || cmd->parent->origin == KW_COMMAND_LEARNED) return NULL;
+    if (!cmd->parent || !cmd->parent->serving->name) return NULL;
     const struct kw_serving *container = cmd->parent->serving;
     if (container->how != KW_SERVE_LOCAL) return container->why;
     return "the proxy handles this command itself and does not implement this subcommand";
@@ -317,6 +326,7 @@ static struct kw_command *new_entry(const struct kw_command_definition *def, con
     };
     *serving = declared_serving(cmd);
     cmd->traits = serving->traits | (parent ? parent->traits : 0);
+    if (cmd->flags & KW_CMD_MODULE) cmd->traits |= KW_TRAIT_SUSPENDS; /* modules do not have to declare it */
     return cmd;
 }
 

@@ -59,7 +59,11 @@
  *                  proxy/scripting/rewrite.h
  *   NEWER          missing from command_table.inc; learned from servers that have it
  *   VALKEY_ONLY    treated as an unknown command if the shards run Redis
- *   STATE          adds state to the connection, so it is rejected after MOVING; see proxy/drain/clients.c
+ *   STATE          adds state to the connection, so it is rejected after MOVING; see proxy/drain/clients.c. If the row is
+ *                  REJECTED, so is a script that calls the command
+ *   SUSPENDS       a node may suspend the connection while a thread works on it, as it may for every module command; see
+ *                  kw_link_borrow()
+ *   CAS            has the CAS option of VADD; see proxy/dispatch/vadd.h
  *   CURSOR         iterates over one collection with a cursor; see proxy/request/reply.c
  */
 #ifndef LOCAL
@@ -207,8 +211,8 @@ CONTAINER("slowlog", 0)
 
 SHARDS("bgrewriteaof", FIRST, 0)
 SHARDS("dbsize", SUM, 0)
-SHARDS("flushall", FIRST, KW_TRAIT_CLIENT_USER)
-SHARDS("flushdb", FIRST, KW_TRAIT_CLIENT_USER)
+SHARDS("flushall", FIRST, KW_TRAIT_CLIENT_USER | KW_TRAIT_SUSPENDS)
+SHARDS("flushdb", FIRST, KW_TRAIT_CLIENT_USER | KW_TRAIT_SUSPENDS)
 SHARDS("function|delete", FIRST, 0)
 SHARDS("function|flush", FIRST, 0)
 SHARDS("function|load", FIRST, 0)
@@ -264,6 +268,7 @@ FORWARD("sort", KEYS, KW_TRAIT_CLIENT_USER)
 FORWARD("sort_ro", KEYS, KW_TRAIT_CLIENT_USER)
 FORWARD("spublish", PUBLISH, 0)
 FORWARD("sscan", KEYS, KW_TRAIT_CURSOR)
+FORWARD("vadd", KEYS, KW_TRAIT_CAS | KW_TRAIT_NEWER)
 FORWARD("watch", WATCH, 0)
 FORWARD("zscan", KEYS, KW_TRAIT_CURSOR)
 
@@ -273,6 +278,8 @@ REJECTED("cluster", KW_TRAIT_CLUSTER,
 REJECTED("cluster|slot-stats", 0, "run it directly on each Redis node (INFO keyway lists the primaries)")
 REJECTED("debug", 0, "run it directly on the Redis node")
 REJECTED("failover", 0, "use keyway-cli failover, or run CLUSTER FAILOVER directly on the replica")
+REJECTED("himport", KW_TRAIT_STATE | KW_TRAIT_NEWER,
+        "it keeps state on the connection, and clients share backend connections. Use HSET instead")
 REJECTED("migrate", 0, "use keyway-cli reshard to migrate slots")
 REJECTED("module", 0, "load modules in the configuration file of each Redis node")
 REJECTED("pfdebug", 0, "run it directly on the Redis node")

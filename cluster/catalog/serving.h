@@ -53,6 +53,8 @@ enum {
     KW_TRAIT_CURSOR = 1 << 16,
     KW_TRAIT_VALKEY_ONLY = 1 << 17,
     KW_TRAIT_STATE = 1 << 18,
+    KW_TRAIT_SUSPENDS = 1 << 19,
+    KW_TRAIT_CAS = 1 << 20,
 };
 
 /* Handler IDs of the LOCAL rows. The functions are in proxy/dispatch/handlers.c. */

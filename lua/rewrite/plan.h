@@ -51,7 +51,7 @@ struct kw_script_plan {
 
 /* Returns true if the script's plan has only its flags, for any unrestricted user whose keys keep their names. */
 static inline bool kw_script_needs_no_plan(const struct kw_script_facts *facts) {
-    return !(facts->flags & KW_SCRIPT_UNDECLARED_KEYS) && facts->protection_count == 0;
+    return !(facts->flags & KW_SCRIPT_UNDECLARED_KEYS) && facts->protection_count == 0 && !facts->stateful;
 }
 
 struct kw_script_plan kw_script_plan(const struct kw_script_context *context);

@@ -79,6 +79,8 @@ struct kw_script_insertion {
 struct kw_script_facts {
     unsigned flags;  /* enum kw_script_flag */
     uint64_t called; /* the literals of all calls */
+    /* A command that it calls and that Keyway rejects for keeping state on the connection, or NULL. */
+    const struct kw_command *stateful;
     struct kw_script_literal *literals;
     struct kw_script_call *calls;
     struct kw_script_insertion *protections; /* see kw_script_append_protected() */

@@ -234,6 +234,11 @@ static inline bool kw_request_is_write(const struct kw_request *req) {
     return !(req->flags & KW_REQF_READONLY) && !kw_request_is_message(req);
 }
 
+/* Returns true if the node may suspend the connection for the request, although it is not a blocking command. */
+static inline bool kw_request_may_suspend(const struct kw_request *req) {
+    return req->cmd && req->cmd->traits & KW_TRAIT_SUSPENDS;
+}
+
 /* Returns the size of the command on the wire. */
 static inline size_t kw_frame_bytes(const struct kw_frame *frame) {
     return frame->len + frame->rest.bytes;

@@ -24,6 +24,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/dispatch/admit.h"
 #include "proxy/dispatch/exec.h"
+#include "proxy/dispatch/vadd.h"
 #include "proxy/drain/clients.h"
 #include "proxy/families/family.h"
 #include "proxy/keyspace/command.h"
@@ -204,7 +205,7 @@ static bool flatten(struct kw_worker *worker, const struct kw_frame_source *fram
 /* Returns true if planning or running the command needs the argument to be contiguous. */
 static bool needs_contiguous(const struct kw_command *cmd, uint32_t arg, size_t argc) {
     enum kw_serve serve = cmd->serving->how;
-    if (serve == KW_SERVE_LOCAL || serve == KW_SERVE_SHARDS) return true;
+    if (serve == KW_SERVE_LOCAL || serve == KW_SERVE_SHARDS || cmd->traits & KW_TRAIT_CAS) return true;
     if (serve == KW_SERVE_SPLIT_SET) return arg % 2 == 1;
     if (cmd->flags & KW_CMD_MOVABLEKEYS || !cmd->keys_simple) return true; /* any argument may be a key */
     int last = cmd->last_key < 0 ? (int)argc + cmd->last_key : cmd->last_key;
@@ -389,6 +390,36 @@ static KW_NOINLINE bool run_unplannable(const struct kw_call *call, const struct
     return true;
 }
 
+/* Moves the client to links of its own. Returns false if it must first wait for its requests on shared links. */
+static KW_NOINLINE bool begin_borrowing(struct kw_session *session, const struct kw_command *cmd) {
+    if (!(cmd->flags & KW_CMD_MODULE) && !kw_dialect_has(KW_DIALECT_FLUSH_SUSPENDS)) return true;
+    if (!session->pipeline.borrows && kw_command_awaits_earlier(session)) return false;
+    session->pipeline.borrows = true;
+    return true;
+}
+
+/* Continues with the command that `rewrite` makes of the call, or sends its error. */
+static KW_INLINE bool run_rewritten(struct kw_call *call,
+                                    bool (*rewrite)(struct kw_call *, struct kw_mapped_command *, struct kw_str *),
+                                    bool (*next)(struct kw_call *)) {
+    struct kw_mapped_command mapped;
+    struct kw_str error = {0};
+    if (!rewrite(call, &mapped, &error)) {
+        kw_command_reject(call->session, call->cmd, &error);
+        kw_str_deinit(&error);
+        return true;
+    }
+    struct kw_call rewritten = *call;
+    rewritten.cmd = mapped.cmd;
+    rewritten.frame = &mapped.frame;
+    rewritten.argv = call->session->worker->argv;
+    rewritten.argc = mapped.argc;
+    bool taken = next(&rewritten);
+    call->is_queued = rewritten.is_queued;
+    kw_mapped_command_deinit(&mapped);
+    return taken;
+}
+
 /* Runs a command whose key names are final, or queues it. */
 static KW_NOINLINE bool run_named(struct kw_call *call) {
     struct kw_session *session = call->session;
@@ -403,11 +434,14 @@ static KW_NOINLINE bool run_named(struct kw_call *call) {
         }
         update_script_cache(session, cmd, argc);
     }
+    if (KW_UNLIKELY(cmd->traits & KW_TRAIT_CAS) && kw_vadd_has_cas(call))
+        return run_rewritten(call, kw_vadd_drop_cas, run_named);
     if (KW_UNLIKELY(session->transaction != NULL) && kw_transaction_queue(call)) {
         track_queued_write(call);
         call->is_queued = true;
         return true;
     }
+    if (KW_UNLIKELY(cmd->traits & KW_TRAIT_SUSPENDS) && !begin_borrowing(session, cmd)) return false;
     kw_planner_plan(worker->planner, cmd, worker->argv, argc, &plan);
     kw_hot_keys_observe(&worker->hot_keys, &plan, worker->argv);
     if (KW_UNLIKELY(plan.serve == KW_SERVE_WATCH)) {
@@ -452,28 +486,6 @@ static KW_NOINLINE bool run_named(struct kw_call *call) {
     case KW_PLAN_ERROR: return run_unplannable(call, &plan);
     }
     return true;
-}
-
-/* Continues with the command that `rewrite` makes of the call, or sends its error. */
-static KW_INLINE bool run_rewritten(struct kw_call *call,
-                                    bool (*rewrite)(struct kw_call *, struct kw_mapped_command *, struct kw_str *),
-                                    bool (*next)(struct kw_call *)) {
-    struct kw_mapped_command mapped;
-    struct kw_str error = {0};
-    if (!rewrite(call, &mapped, &error)) {
-        kw_command_reject(call->session, call->cmd, &error);
-        kw_str_deinit(&error);
-        return true;
-    }
-    struct kw_call rewritten = *call;
-    rewritten.cmd = mapped.cmd;
-    rewritten.frame = &mapped.frame;
-    rewritten.argv = call->session->worker->argv;
-    rewritten.argc = mapped.argc;
-    bool taken = next(&rewritten);
-    call->is_queued = rewritten.is_queued;
-    kw_mapped_command_deinit(&mapped);
-    return taken;
 }
 
 static bool run_mapped(struct kw_call *call) {
@@ -712,7 +724,7 @@ bool kw_command_stream(struct kw_session *session, struct kw_intake *intake) {
     int slot;
     /* Unusual commands are handled by kw_command_request, which reports errors. */
     if (!cmd || session->transaction || cmd->container || cmd->parent || cmd->flags & KW_CMD_NOSCRIPT ||
-        kw_script_wrap_wanted(cmd) || session->monitor)
+        kw_script_wrap_wanted(cmd) || cmd->traits & KW_TRAIT_CAS || session->monitor)
         return false;
     if (session->pipeline.ns) {
         if (!kw_map_streamed_command(session, cmd, intake)) return false;

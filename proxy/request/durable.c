@@ -81,11 +81,8 @@ bool kw_durable_is_settled(const struct kw_worker *worker) {
 
 /* Returns true if a check has run out of time, or else with `or_pending`, if one is in flight. */
 static bool replicas_are_lagging(const struct kw_node *node, bool or_pending) {
-    for (int kind = KW_LINK_DURABLE; kind <= KW_LINK_DURABLE3; kind++) {
-        for (unsigned i = 0; i < node->link_count[kind]; i++) {
-            const struct kw_confirm *confirm = &node->links[kind][i]->confirm;
-            if (confirm->lacking || (or_pending && confirm->sent_us)) return true;
-        }
+    for (const struct kw_link *link = node->all; link; link = link->next) {
+        if (kw_link_is_durable(link) && (link->confirm.lacking || (or_pending && link->confirm.sent_us))) return true;
     }
     return false;
 }
@@ -132,12 +129,9 @@ bool kw_durable_reply_noreplicas(struct kw_worker *worker, struct kw_request *re
 bool kw_durable_may_ask(struct kw_link *link, const struct kw_request *req) {
     if (!(req->flags & KW_REQF_DURABLE) || kw_request_is_blocking(req)) return true; /* a pop creates no missing key */
     if (req->target != link->node || !kw_link_is_durable(link)) return false;
-    for (int kind = KW_LINK_DURABLE; kind <= KW_LINK_DURABLE3; kind++) {
-        for (unsigned i = 0; i < link->node->link_count[kind]; i++) {
-            struct kw_link *other = link->node->links[kind][i];
-            bool is_pending = other->confirm.sent_us && other->confirm.sent_us < req->sent_us;
-            if (is_pending || kw_confirm_is_stuck(other, req->replicas)) return false;
-        }
+    for (struct kw_link *other = link->node->all; other; other = other->next) {
+        bool is_pending = other->confirm.sent_us && other->confirm.sent_us < req->sent_us;
+        if (kw_link_is_durable(other) && (is_pending || kw_confirm_is_stuck(other, req->replicas))) return false;
     }
     return true;
 }

@@ -31,6 +31,7 @@
 #include "proxy/request/names.h"
 #include "proxy/request/order.h"
 #include "proxy/request/redirect.h"
+#include "proxy/request/route.h"
 #include "proxy/txn/watch.h"
 #include "proxy/upstream/link.h"
 #include "proxy/upstream/upstream.h"
@@ -554,6 +555,7 @@ static void expire(struct kw_link *link, uint64_t now_us, uint64_t timeout_us) {
 
 void kw_reply_tick(struct kw_link *link, uint64_t now_us, uint64_t timeout_us) {
     if (link->head && (link->head->flags | link->tail->flags) & KW_REQF_ABANDONED) kw_unblock(link, false);
+    if (link->borrower) kw_rtt_extend_timeouts(link, now_us, timeout_us);
     if (link->head && !link->paused) expire(link, now_us, timeout_us);
     /* WAIT returns within request-timeout, so the node itself is unresponsive while writes await confirmation. */
     if (KW_UNLIKELY(link->confirm.unconfirmed != NULL) && link->head && !kw_link_is_closing(link) &&

@@ -24,7 +24,7 @@
  * go stale. Client commands are not measured, because their duration does not reflect distance.
  */
 
-enum { PING_INTERVAL_US = 1000 * 1000, STALE_US = 3 * PING_INTERVAL_US };
+enum { PING_INTERVAL_US = 1000 * 1000, STALE_US = 3 * PING_INTERVAL_US, PINGS_PER_TIMEOUT = 4 };
 
 static void on_pong(struct kw_link *link, struct kw_request *req, const char *text KW_UNUSED, size_t len KW_UNUSED) {
     struct kw_rtt *rtt = &link->node->rtt;
@@ -48,6 +48,16 @@ void kw_rtt_tick(struct kw_worker *worker) {
     for (struct kw_node *node = worker->nodes; node; node = node->next) {
         bool candidate = node->in_topology && !node->failed && (!node->serves_slots || node->replica_count > 0);
         if (candidate && now_us >= node->rtt.next_ping_us) send_ping(node, now_us);
+    }
+}
+
+void kw_rtt_extend_timeouts(struct kw_link *link, uint64_t now_us, uint64_t timeout_us) {
+    const struct kw_request *head = link->head;
+    if (!head || !head->pipeline || !kw_request_may_suspend(head)) return;
+    if (link->resumed_us < link->node->rtt.last_reply_us) link->resumed_us = link->node->rtt.last_reply_us;
+    if (kw_link_stalled_us(link, now_us) >= timeout_us / PINGS_PER_TIMEOUT) send_ping(link->node, now_us);
+    for (struct kw_request *req = head->active_next; req; req = req->active_next) {
+        if (req->state == KW_REQ_PARKED && req->start_us < link->resumed_us) req->start_us = link->resumed_us;
     }
 }
 

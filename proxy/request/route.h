@@ -18,6 +18,12 @@ struct kw_node *kw_route_node(struct kw_worker *worker, const struct kw_request 
 /* Pings the nodes that are due, if `read-from` is nearest. Call it about ten times per second. */
 void kw_rtt_tick(struct kw_worker *worker);
 
+/*
+ * Pings the node if it may have suspended a borrowed link. While it replies, the suspended command and its client's
+ * later ones do not time out. Call it about ten times per second, with `request-timeout`.
+ */
+void kw_rtt_extend_timeouts(struct kw_link *link, uint64_t now_us, uint64_t timeout_us);
+
 /* ---- The slot map */
 
 /* A worker's slot map: the topology's owners and migrating slots, corrected by redirects. Worker thread only. */

@@ -425,6 +425,18 @@ static struct kw_script *take_text(const struct kw_session *session, const struc
     return script;
 }
 
+/* A script that continues on another shard would find another client's state there, or none. */
+static enum kw_script_readiness reject_stateful(struct kw_session *session, const struct kw_command *cmd) {
+    struct kw_str error = {0};
+    kw_str_resp_error(&error, "ERR The script calls '%s', which is not supported through Keyway: %s", cmd->name,
+                      cmd->serving->why);
+    kw_script_registry_reset(session);
+    kw_transaction_mark_dirty(session);
+    kw_command_send_reply(session, &error);
+    kw_str_deinit(&error);
+    return KW_SCRIPT_REJECTED;
+}
+
 static enum kw_script_readiness prepare_call(struct kw_call *call) {
     struct kw_session *session = call->session;
     const struct kw_arg *argv = call->argv;
@@ -449,6 +461,7 @@ static enum kw_script_readiness prepare_call(struct kw_call *call) {
         return wait_for(session, fetch(worker, script->name));
     struct kw_script_plan plan = plan_call(session, script, facts, argv, argc);
     if (script && script->is_function && awaits_functions(call, &plan, is_known)) return KW_SCRIPT_WAITING;
+    if (facts && facts->stateful) return reject_stateful(session, facts->stateful);
     if (is_known && plan.flags & KW_SCRIPT_UNDECLARED_KEYS && kw_cross_slot_awaits_probe(session))
         return KW_SCRIPT_WAITING;
     call->script = script;

@@ -230,6 +230,7 @@ static void finish_own_write(struct kw_tracker *tracker, const struct kw_request
 static struct kw_tracking_feed *feed_for(const struct kw_tracker *tracker, const struct kw_request *req) {
     struct kw_tracking_feed(*feeds)[2] = tracker->session->worker->tracking->feeds;
     bool resp3 = req->flags & KW_REQF_RESP3, durable = req->flags & KW_REQF_DURABLE;
+    if (req->pipeline->borrows && kw_request_may_suspend(req)) return NULL; /* clients share a feed's links */
     if (!tracker->options.bcast)
         return !durable ? &feeds[KW_FEED_READS][resp3] : may_read(req) ? &feeds[KW_FEED_REPLICATED][resp3] : NULL;
     /* The node would hide the request's writes from all listeners, so the proxy must know its keys. */

@@ -67,7 +67,8 @@ enum { RUNNING_MAX = 8, RUNNING_MAX_TLS = 4 };
 static bool acquire_permit(struct kw_link *link) {
     struct kw_handshakes *all = &link->node->handshakes;
     bool uses_tls = kw_tls_enabled_for(KW_TLS_NODES);
-    if (link->kind < KW_LINK_SHARED_KINDS || (link->kind == KW_LINK_PUSH && !uses_tls)) return true;
+    if ((link->kind < KW_LINK_SHARED_KINDS && !link->borrower) || (link->kind == KW_LINK_PUSH && !uses_tls))
+        return true;
     if (all->running < (uses_tls ? RUNNING_MAX_TLS : RUNNING_MAX)) {
         all->running++;
         link->has_permit = true;
@@ -228,7 +229,7 @@ static void on_read(struct kw_stream *stream, size_t len) {
         if (!link->login) start_next_handshake(link);
         return;
     }
-    if (KW_UNLIKELY(link->raw)) {
+    if (KW_UNLIKELY(link->owner && link->owner->received)) {
         link->owner->received(link, link->worker->rbuf->data, len);
         return;
     }
@@ -329,13 +330,14 @@ static void queue_handshake(struct kw_link *link) {
     }
 }
 
-struct kw_link *kw_link_new(struct kw_node *node, enum kw_link_kind kind) {
+struct kw_link *kw_link_new(struct kw_node *node, enum kw_link_kind kind, uint64_t borrower) {
     KW_ASSERT(kind <= KW_LINK_PUSH);
     struct kw_worker *worker = node->worker;
     struct kw_link *link = kw_calloc(1, sizeof(*link));
     link->worker = worker;
     link->node = node;
     link->kind = kind;
+    link->borrower = borrower;
     link->resp = 2;
     set_connect_deadline(link);
     kw_stream_init(&link->stream, &worker->loop, &stream_user);
@@ -652,8 +654,9 @@ bool kw_link_awaits(const struct kw_link *link, const struct kw_request *req) {
     return at != NULL;
 }
 
-/* Measures from the last read or from when the first request was sent, whichever is later. */
+/* Measures from the last read, from when the first request was sent, or from `resumed_us`, whichever is latest. */
 uint64_t kw_link_stalled_us(const struct kw_link *link, uint64_t now_us) {
     uint64_t since_us = link->last_read_us > link->head->sent_us ? link->last_read_us : link->head->sent_us;
+    if (since_us < link->resumed_us) since_us = link->resumed_us;
     return now_us > since_us ? now_us - since_us : 0;
 }

@@ -4,8 +4,8 @@
 
 #include "proxy/upstream/upstream.h"
 
-/* Creates a link, starts connecting and queues its handshake. Never returns NULL. */
-struct kw_link *kw_link_new(struct kw_node *node, enum kw_link_kind kind);
+/* Creates a link, starts connecting and queues its handshake. `borrower` is a client ID or 0. Never returns NULL. */
+struct kw_link *kw_link_new(struct kw_node *node, enum kw_link_kind kind, uint64_t borrower);
 
 /* End the login: the first starts writing requests, and the second closes a link for which the node has no room. */
 void kw_link_logged_in(struct kw_link *link);
@@ -22,7 +22,7 @@ int kw_link_queue_prefixed(struct kw_link *link, const struct kw_frame *frame, c
 
 /* Returns true for a link that serves one client at a time. */
 static inline bool kw_link_is_dedicated(const struct kw_link *link) {
-    return link->kind == KW_LINK_PRIVATE && !(link->owner && link->owner->is_shared);
+    return link->borrower || (link->kind == KW_LINK_PRIVATE && !(link->owner && link->owner->is_shared));
 }
 
 /* Returns false if a dedicated link would take a descriptor that shared links need, and then sets node->last_error. */

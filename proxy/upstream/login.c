@@ -66,7 +66,7 @@ void kw_login_new(struct kw_link *link) {
         node->client_user = KW_CLIENT_USER_UNKNOWN;
     }
     link->credentials_version = limits->credentials_version;
-    if (limits->cluster_password[0] || wants_client_user(link) || link->kind == KW_LINK_PRIVATE)
+    if (limits->cluster_password[0] || wants_client_user(link) || kw_link_is_dedicated(link))
         link->login = kw_calloc(1, sizeof(*link->login));
 }
 

@@ -123,7 +123,7 @@ int kw_node_history_refresh(struct kw_link *link) {
 
 void kw_node_history_tick(struct kw_link *link) {
     const struct kw_node *node = link->node;
-    bool is_shared = link->kind < KW_LINK_SHARED_KINDS && !link->owner && !link->retiring;
+    bool is_shared = link->kind < KW_LINK_SHARED_KINDS && !link->owner && !link->borrower && !link->retiring;
     if (is_shared && !link->held && node->serves_slots && !node->busy.since_us && !node->history.probing)
         (void)kw_node_history_refresh(link); /* the next tick tries again */
 }

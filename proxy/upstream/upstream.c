@@ -143,7 +143,7 @@ static struct kw_link *add_link(struct kw_node *node, enum kw_link_kind kind) {
     KW_ASSERT(kind < KW_LINK_SHARED_KINDS);
     unsigned count = node->link_count[kind];
     if (count >= KW_LINKS_MAX || !may_connect(node)) return NULL;
-    struct kw_link *link = kw_link_new(node, kind);
+    struct kw_link *link = kw_link_new(node, kind, 0);
     node->links[kind][node->link_count[kind]++] = link;
     /* A client's next request may now use a different link than those in flight. */
     if (count > 0) node->worker->routes.seq++;
@@ -202,9 +202,44 @@ bool kw_upstream_has_spare_fd(struct kw_node *node) {
 
 static void remove_from_idle(struct kw_link *link) {
     KW_ASSERT(link->node->idle_private_count > 0);
-    LIST_REMOVE(link, idle_entry);
+    LIST_REMOVE(link, pool_entry);
     link->node->idle_private_count--;
     link->idle_since_us = 0;
+}
+
+static bool may_add_dedicated(struct kw_node *node) {
+    return may_connect(node) && !kw_login_refusal(node, true) && kw_upstream_has_spare_fd(node);
+}
+
+static bool is_idle(const struct kw_link *link) {
+    return !link->head && !link->confirm.due_us;
+}
+
+/* A link is never returned: once it is idle, any client can take it. */
+struct kw_link *kw_link_borrow(struct kw_node *node, enum kw_link_kind kind, const struct kw_request *req) {
+    struct kw_pipeline *pipeline = req->pipeline;
+    struct kw_link *link, *idle = NULL;
+    bool is_alone = pipeline->inflight == 1 && !req->active_prev && !req->active_next;
+    if (is_alone && !kw_request_may_suspend(req)) {
+        pipeline->borrows = false;
+        return kw_link_pick(node, kind, pipeline->id);
+    }
+    LIST_FOREACH(link, &node->lent[kind], pool_entry) {
+        if (link->retiring) continue;
+        if (!is_idle(link) && link->borrower == pipeline->id) return link;
+        if (is_idle(link) && !idle) idle = link;
+    }
+    if (idle) {
+        idle->borrower = pipeline->id;
+        return idle;
+    }
+    if (!may_add_dedicated(node)) {
+        pipeline->route_seq = node->worker->routes.seq - 1; /* only a pass keeps requests on different links in order */
+        return kw_link_pick(node, kind, pipeline->id);
+    }
+    link = kw_link_new(node, kind, pipeline->id);
+    LIST_INSERT_HEAD(&node->lent[kind], link, pool_entry);
+    return link;
 }
 
 struct kw_link *kw_link_get_private(struct kw_node *node, int resp) {
@@ -214,8 +249,8 @@ struct kw_link *kw_link_get_private(struct kw_node *node, int resp) {
         remove_from_idle(link);
         kw_internal_resend_setup(link); /* it would otherwise wait behind a blocking command */
         if (kw_link_is_closing(link)) return NULL;
-    } else if (may_connect(node) && !kw_login_refusal(node, true) && kw_upstream_has_spare_fd(node)) {
-        link = kw_link_new(node, KW_LINK_PRIVATE);
+    } else if (may_add_dedicated(node)) {
+        link = kw_link_new(node, KW_LINK_PRIVATE, 0);
     }
     if (link && link->resp != resp && kw_link_set_protocol(link, resp)) {
         kw_link_close(link, "out of memory");
@@ -227,10 +262,9 @@ struct kw_link *kw_link_get_private(struct kw_node *node, int resp) {
 static struct kw_link *new_owned(struct kw_node *node, enum kw_link_kind kind, const struct kw_link_owner *owner,
                                  void *owner_ref) {
     if (!may_connect(node)) return NULL;
-    struct kw_link *link = kw_link_new(node, kind);
+    struct kw_link *link = kw_link_new(node, kind, 0);
     link->owner = owner;
     link->owner_ref = owner_ref;
-    link->raw = kind == KW_LINK_ADMIN;
     return link;
 }
 
@@ -265,7 +299,7 @@ void kw_link_put_private(struct kw_link *link) {
     }
     KW_ASSERT(!link->idle_since_us);
     link->idle_since_us = kw_worker_now_us(link->worker);
-    LIST_INSERT_HEAD(&node->idle_private, link, idle_entry);
+    LIST_INSERT_HEAD(&node->idle_private, link, pool_entry);
     node->idle_private_count++;
 }
 
@@ -292,6 +326,7 @@ void kw_upstream_remove_link(struct kw_link *link) {
     KW_ASSERT(link->prev || node->all == link);
     remove_from_shared(link);
     if (link->idle_since_us) remove_from_idle(link);
+    if (link->borrower) LIST_REMOVE(link, pool_entry);
     if (link->prev) {
         link->prev->next = link->next;
     } else {
@@ -301,8 +336,11 @@ void kw_upstream_remove_link(struct kw_link *link) {
 }
 
 static bool is_expired(const struct kw_link *link, uint64_t now_us) {
-    bool is_surplus = link->node->idle_private_count > (link->stream.tls ? SPARE_LINKS_TLS : SPARE_LINKS);
-    return link->idle_since_us && now_us - link->idle_since_us > (is_surplus ? SURPLUS_IDLE_US : SPARE_IDLE_US);
+    bool is_surplus = link->borrower
+                          ? link != LIST_FIRST(&link->node->lent[link->kind])
+                          : link->node->idle_private_count > (link->stream.tls ? SPARE_LINKS_TLS : SPARE_LINKS);
+    uint64_t since_us = link->borrower && is_idle(link) ? link->last_read_us : link->idle_since_us;
+    return since_us && now_us - since_us > (is_surplus ? SURPLUS_IDLE_US : SPARE_IDLE_US);
 }
 
 static void tick_link(struct kw_link *link, uint64_t now_us, uint64_t timeout_us) {

@@ -89,6 +89,7 @@ struct kw_node {
     char *alias;                                               /* owned; name:port in redirects, or NULL */
     struct kw_link *links[KW_LINK_SHARED_KINDS][KW_LINKS_MAX]; /* owned; by kind, packed */
     unsigned link_count[KW_LINK_SHARED_KINDS];
+    LIST_HEAD(, kw_link) lent[KW_LINK_SHARED_KINDS]; /* owned; by kind; see kw_link_borrow() */
     unsigned next_replica;
     LIST_HEAD(, kw_link) idle_private; /* owned; pool of idle private links */
     unsigned idle_private_count;
@@ -135,7 +136,7 @@ struct kw_link_owner {
     void (*ready)(struct kw_link *link);
     /* Called with a request whose final reply has arrived, if its client has CLIENT TRACKING or no longer waits. */
     void (*answered)(struct kw_link *link, struct kw_request *req);
-    /* Gets everything that the node sends, unparsed, if link->raw is set. No request may be in flight then. */
+    /* If set, gets everything that the node sends after the login, unparsed. No request may be in flight then. */
     void (*received)(struct kw_link *link, const char *bytes, size_t len);
     /* Called when the link closes. It is freed at the end of the loop iteration. */
     void (*lost)(struct kw_link *link);
@@ -160,7 +161,8 @@ struct kw_link {
     struct kw_worker *worker;
     struct kw_node *node;           /* borrowed; NULL when the node is gone */
     struct kw_link *prev, *next;    /* node->all */
-    LIST_ENTRY(kw_link) idle_entry; /* in node->idle_private while idle_since_us is set */
+    LIST_ENTRY(kw_link) pool_entry; /* in node->idle_private if idle_since_us is set, or node->lent if `borrower` is */
+    uint64_t borrower;              /* ID of the last client that borrowed it; 0: it is not for borrowing */
     struct kw_link *dirty_next;
     enum kw_link_kind kind;
     enum kw_link_state state;
@@ -188,7 +190,7 @@ struct kw_link {
     uint64_t connect_deadline_us;
     TAILQ_ENTRY(kw_link) queued_entry; /* in node->handshakes.waiting while it is QUEUED */
     uint64_t last_read_us;
-    uint64_t resumed_us; /* when reading last resumed; 0: never paused */
+    uint64_t resumed_us; /* when a delay was last not the node's fault, such as a pause; 0: never */
     uint64_t idle_since_us;
     uint64_t blocked_since_us;    /* when the socket buffer filled up; 0: not full */
     unsigned credentials_version; /* credentials version at login */
@@ -200,7 +202,6 @@ struct kw_link {
     bool retiring;                /* close it once nothing is in flight */
     bool unwanted;                /* closed for a disconnect or a connection limit, not a node failure */
     bool seeded;                  /* it has seeded the node's math.random: see scripting/prepare.h */
-    bool raw;                     /* see struct kw_link_owner */
     bool dirty;
     bool paused; /* backpressure: the client whose reply is next is slow */
     bool held;   /* blocked by a long-running script at its head */
@@ -263,10 +264,18 @@ void kw_node_close_links(struct kw_node *node, const char *why);
 
 /* Returns a shared link, or NULL while the node is unreachable (see node->last_error). */
 struct kw_link *kw_link_pick(struct kw_node *node, enum kw_link_kind kind, uint64_t client_id);
+/*
+ * Like kw_link_pick(), but returns a link on which no other client has a request in flight. A command with
+ * KW_TRAIT_SUSPENDS would delay them all. Its client's later requests use the same link, so they stay pipelined and in
+ * order. If the node or the proxy has no room for another link, returns a shared one.
+ */
+struct kw_link *kw_link_borrow(struct kw_node *node, enum kw_link_kind kind, const struct kw_request *req);
 /* Like kw_link_pick(), for a client's request. Picks the kind that matches the request's protocol. */
 static KW_INLINE struct kw_link *kw_link_for(struct kw_node *node, const struct kw_request *req,
                                              enum kw_link_kind resp2, enum kw_link_kind resp3) {
     uint64_t id = req->pipeline->id;
+    if (KW_UNLIKELY(req->pipeline->borrows))
+        return kw_link_borrow(node, req->flags & KW_REQF_RESP3 ? resp3 : resp2, req);
     return req->flags & KW_REQF_RESP3 ? kw_link_pick(node, resp3, id) : kw_link_pick(node, resp2, id);
 }
 /* Returns an idle or new private link that uses `resp`, or NULL. Release it with kw_link_put_private(). */

@@ -78,6 +78,8 @@ static const struct row {
     {"t.watch", KW_CMD_READONLY, KW_ACL_TRANSACTION, 1, {AT(1, 0, 1, 0)}, {0}, KW_SERVE_REJECTED},
     {"t.login", KW_CMD_READONLY | KW_CMD_NO_AUTH, 0, 0, {{0}}, {0}, KW_SERVE_REJECTED},
     {"t.listen", KW_CMD_PUBSUB | KW_CMD_READONLY, 0, 0, {{0}}, {0}, KW_SERVE_REJECTED},
+    {"t.setup", KW_CMD_DENYOOM, KW_ACL_HASH, 0, {{0}}, {"request_policy:all_shards"}, KW_SERVE_REJECTED},
+    {"t.forget", 0, 0, 0, {{0}}, {"request_policy:all_shards", "response_policy:all_succeeded"}, KW_SERVE_REJECTED},
     /* Keyless commands need routing policies or must be read-only. */
     {"t.words", KW_CMD_READONLY, 0, 0, {{0}}, {0}, KW_SERVE_ANY},
     {"t.purge", KW_CMD_WRITE, 0, 0, {{0}}, {0}, KW_SERVE_REJECTED},
@@ -92,6 +94,8 @@ static const struct row {
      {{0}},
      {"request_policy:all_shards", "response_policy:all_succeeded"},
      KW_SERVE_SHARDS},
+    {"t.names", KW_CMD_READONLY, 0, 0, {{0}}, {"request_policy:all_shards"}, KW_SERVE_SHARDS},
+    {"t.store", KW_CMD_WRITE, 0, 0, {{0}}, {"request_policy:all_shards"}, KW_SERVE_REJECTED},
     {"t.walk", KW_CMD_READONLY, 0, 0, {{0}}, {"request_policy:special", "response_policy:special"}, KW_SERVE_REJECTED},
     {"t.odd",
      KW_CMD_READONLY,
