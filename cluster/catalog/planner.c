@@ -165,6 +165,7 @@ static bool stream_read_blocks(const struct kw_arg *argv, size_t argc) {
         /* This runs for every stream read, so the first letter is compared before any call. */
         int first = argv[i].data && argv[i].len ? argv[i].data[0] | 0x20 : 0;
         if (first == 's' && kw_arg_is(&argv[i], "streams")) break;
+        if (first == 'g' && kw_arg_is(&argv[i], "group")) i += 2; /* its names can look like options */
         if (first == 'b' && kw_arg_is(&argv[i], "block")) return true;
     }
     return false;
@@ -260,7 +261,7 @@ void kw_planner_plan(struct kw_planner *planner, const struct kw_command *cmd, c
     if (count == KW_ENOMEM) {
         kw_str_resp_error(&planner->error, "ERR out of memory");
         plan_error(planner, plan);
-    } else if (KW_UNLIKELY(count < 0 && cmd->origin == KW_COMMAND_LEARNED)) {
+    } else if (KW_UNLIKELY(count < 0 && cmd->origin == KW_COMMAND_LEARNED && !(cmd->traits & KW_TRAIT_NEWER))) {
         plan_no_key_found(planner, cmd, argc, plan);
     } else if (count <= 0) {
         /* No keys were found. If the request is invalid, the node reports the error. */

@@ -16,6 +16,7 @@ struct stream {
     struct kw_str key, id;
     struct kw_str reply_data; /* an error, or entries */
     bool checked;
+    bool has_valid_id; /* otherwise, the first round lets the node reject it */
 };
 
 struct kw_streams {
@@ -33,10 +34,21 @@ static size_t next_option(const struct kw_arg *argv, size_t at) {
 bool kw_txn_command_blocks(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
     if (cmd->serving->how != KW_SERVE_BLOCKING || cmd->serving->timeout != KW_TIMEOUT_AFTER_BLOCK)
         return cmd->serving->how == KW_SERVE_BLOCKING && cmd->key_spec_count > 0;
-    for (size_t at = 1; at + 1 < argc && !kw_arg_is(&argv[at], "streams"); at = next_option(argv, at)) {
-        if (kw_arg_is(&argv[at], "block")) return true;
-    }
-    return false;
+    size_t at = 1;
+    bool blocks = false;
+    for (; at + 1 < argc && !kw_arg_is(&argv[at], "streams"); at = next_option(argv, at))
+        blocks |= kw_arg_is(&argv[at], "block");
+    return blocks && at < argc && (argc - at) % 2 == 1; /* otherwise, a node reports that an ID is missing */
+}
+
+/* Returns true if XREADGROUP certainly accepts the ID. */
+static bool is_group_id(const struct kw_arg *id) {
+    const char *dash = memchr(id->data, '-', id->len);
+    size_t time_len = dash ? (size_t)(dash - id->data) : id->len;
+    uint64_t part;
+    return kw_arg_is(id, ">") ||
+           (kw_arg_uint((struct kw_arg){id->data, time_len}, UINT64_MAX, &part) &&
+            (!dash || kw_arg_uint((struct kw_arg){dash + 1, id->len - time_len - 1}, UINT64_MAX, &part)));
 }
 
 struct kw_streams *kw_streams_new(const struct kw_arg *argv, size_t argc, size_t count, long long *block_ms,
@@ -59,6 +71,7 @@ struct kw_streams *kw_streams_new(const struct kw_arg *argv, size_t argc, size_t
     for (size_t i = 0; i < count; i++) {
         kw_str_resp_bulk(&streams->each[i].key, argv[keys + i].data, argv[keys + i].len);
         kw_str_resp_bulk(&streams->each[i].id, argv[keys + count + i].data, argv[keys + count + i].len);
+        streams->each[i].has_valid_id = !streams->group || is_group_id(&argv[keys + count + i]);
     }
     if (!error->len) return streams;
     kw_streams_free(streams);
@@ -100,7 +113,7 @@ void kw_streams_query(const struct kw_streams *streams, size_t nth, struct kw_st
     kw_str_resp_array(out, streams->head_count + 2);
     kw_str_append(out, streams->head.data, streams->head.len);
     kw_str_append(out, stream->key.data, stream->key.len);
-    if (streams->checked) {
+    if (streams->checked || !stream->has_valid_id) {
         kw_str_append(out, stream->id.data, stream->id.len);
     } else {
         kw_str_resp_text(out, max_id);

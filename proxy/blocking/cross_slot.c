@@ -50,8 +50,8 @@ static bool parse_timeout(const struct kw_arg *arg, uint64_t now_us, uint64_t *d
     return error->len == 0;
 }
 
-/* Fills in `spec` from the arguments of a pop. The planner has already validated the key count. */
-static void parse_pop_args(const struct form *form, const struct kw_arg *argv, size_t argc, const struct kw_arg *where,
+/* Fills in `spec` from the arguments of a pop. Returns false if its key count is invalid. */
+static bool parse_pop_args(const struct form *form, const struct kw_arg *argv, size_t argc, const struct kw_arg *where,
                            struct kw_txn_wait_spec *spec) {
     bool counted = strcmp(form->nonblocking, "LMPOP") == 0 || strcmp(form->nonblocking, "ZMPOP") == 0;
     long long count = 2;
@@ -60,7 +60,7 @@ static void parse_pop_args(const struct form *form, const struct kw_arg *argv, s
         count = (long long)argc - 2;
     } else if (counted) {
         first = 3;
-        (void)kw_arg_int(&argv[2], &count);
+        if (!kw_arg_int(&argv[2], &count) || (size_t)count >= argc - first) return false;
     }
     spec->name = form->nonblocking;
     spec->shape = form->shape;
@@ -72,6 +72,7 @@ static void parse_pop_args(const struct form *form, const struct kw_arg *argv, s
     spec->tail_count = form->where ? 1 : argc - first - (size_t)count - !counted;
     bool has_count = counted && spec->tail_count == 3 && kw_arg_int(&spec->tail[2], &count) && count > 0;
     spec->wanted = !has_count ? 1 : count < UINT32_MAX ? (uint32_t)count : UINT32_MAX;
+    return true;
 }
 
 /* Returns false and appends an error if the timeout is invalid. */
@@ -113,7 +114,7 @@ bool kw_cross_slot_try_block(const struct kw_call *call) {
         return true;
     }
     if (form && form->where) where = (struct kw_arg){form->where, strlen(form->where)};
-    if (form) parse_pop_args(form, argv, argc, &where, &spec);
+    if (form && !parse_pop_args(form, argv, argc, &where, &spec)) return false; /* a node reports the error */
     if (form ? parse_timeout(timeout, now_us, &spec.deadline_us, &frame)
              : parse_stream_args(cmd, argv, argc, now_us, &spec, &frame)) {
         struct kw_request *req = kw_request_new_async(pipeline, cmd);

@@ -105,14 +105,15 @@ static bool is_read_only_call(const struct kw_command *cmd, const struct kw_scri
 static void check_call(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc,
                        const struct kw_script *script, struct kw_str *error) {
     long long count = 0;
-    if (!kw_script_numkeys_is_valid(&argv[2], argc)) {
+    bool is_function = kw_name_rule(cmd) == KW_NAMES_FUNCTION;
+    const char *not_a_number = is_function ? "Bad number of keys provided" : "value is not an integer or out of range";
+    if (!kw_script_numkeys_is_valid(&argv[2], argc) && (script || !is_function)) {
         kw_str_resp_error(error, "ERR %s",
-                          !kw_arg_int(&argv[2], &count) ? "value is not an integer or out of range"
+                          !kw_arg_int(&argv[2], &count) ? not_a_number
                           : count < 0                   ? "Number of keys can't be negative"
                                                         : "Number of keys can't be greater than number of args");
     } else if (!script) {
-        kw_str_resp_error(error, "%s",
-                          kw_name_rule(cmd) == KW_NAMES_FUNCTION ? "ERR Function not found" : KW_NOSCRIPT_ERROR);
+        kw_str_resp_error(error, "%s", is_function ? "ERR Function not found" : KW_NOSCRIPT_ERROR);
     } else if (kw_script_check_shebang(script->text.data, script->text.len, error) &&
                kw_script_skip_shebang(script->text.data, script->text.len) && cmd->flags & KW_CMD_READONLY &&
                !kw_script_declares_no_writes(script->text.data, script->text.len)) {

@@ -28,7 +28,9 @@ struct kw_non_atomic {
 bool kw_non_atomic_supports(const struct kw_command *cmd) {
     static const char *const unsupported[] = {"client|caching", "client|reply", "fenced", "lock",
                                               "monitor",        "move",         "session"};
-    if (cmd->serving->how != KW_SERVE_LOCAL && cmd->serving->how != KW_SERVE_SHARDS) return false;
+    /* The step of a cross-slot transaction can run only what a script can, which excludes FUNCTION LIST. */
+    bool needs_own_request = cmd->serving->how == KW_SERVE_ANY && cmd->flags & KW_CMD_NOSCRIPT;
+    if (cmd->serving->how != KW_SERVE_LOCAL && cmd->serving->how != KW_SERVE_SHARDS && !needs_own_request) return false;
     if (cmd->traits & (KW_TRAIT_MULTI_NODE | KW_TRAIT_SUBSCRIBED) || cmd->flags & KW_CMD_NO_MULTI) return false;
     for (size_t i = 0; i < KW_ARRAY_LEN(unsupported); i++) {
         if (strcmp(cmd->name, unsupported[i]) == 0 || (cmd->parent && strcmp(cmd->parent->name, unsupported[i]) == 0))
@@ -109,6 +111,8 @@ static bool run_next(struct kw_non_atomic *queue, kw_non_atomic_run_fn *run) {
     frame.len = parse.frame_len;
     session->transaction = NULL;
     bool taken = frame.len == 0 || run(session, &frame);
+    struct kw_request *sent = session->pipeline.queue_head;
+    if (sent && sent->cmd && sent->cmd->serving->how == KW_SERVE_ANY) sent->flags |= KW_REQF_NAMES; /* buffers it */
     session->transaction = transaction;
     queue->done += taken;
     queue->done_bytes += taken ? frame.len : 0;

@@ -156,6 +156,12 @@ class Commands(ComparisonTest):
         self.assertEqual([c.read() for c in readers], [[[b"b", [[b"3-0", [b"h", b"x"]]]]]] * 4)
         self.assertIsNone(self.c("XREADGROUP", "GROUP", "block", "me", "STREAMS", "a", "b", ">", ">"))
 
+    def test_a_group_can_be_named_like_an_option(self):
+        self.c.ok("XGROUP", "CREATE", "b", "streams", 0, "MKSTREAM")
+        consumer = self.block("XREADGROUP", "GROUP", "streams", "me", "BLOCK", 0, "STREAMS", "b", ">")
+        self.c.ok("XADD", "b", 1, "f", "v")  # it would never run on a connection that the consumer has blocked
+        self.assertEqual(consumer.read(), [[b"b", [[b"1-0", [b"f", b"v"]]]]])
+
     def test_a_blocked_consumer_gets_an_entry_from_a_transaction(self):
         self.c.ok("XGROUP", "CREATE", "b", "g", 0, "MKSTREAM")
         consumer = self.block("XREADGROUP", "GROUP", "g", "me", "BLOCK", 0, "STREAMS", "b", ">")
