@@ -106,7 +106,7 @@ static kw_text set_key(kw_emulation *e, kw_text key, size_t index, const void *d
     return kw_emulate_send(e, kw_buffer_list(&argv), 0);
 }
 
-/* MSET, MSETNX and MSETEX. */
+/* MSET, MSETNX and MSETEX. SET accepts more options than MSETEX, so the server must check them first. */
 static kw_text mset(kw_emulation *e) {
     size_t end = e->positions[e->key_count - 1] + 2;
     long long required = kw_text_is(e->name, "msetnx") ? 0 : -1; /* the number of keys that must exist */
@@ -114,10 +114,17 @@ static kw_text mset(kw_emulation *e) {
     if (end > e->argv.count)
         return kw_arena_join(e->arena,
                              LIST(TEXT("-ERR wrong number of arguments for '"), e->name, TEXT("' command\r\n")));
+    if (end < e->argv.count) {
+        kw_buffer argv = with_arguments(e, LIST(e->name, TEXT("1"), e->keys[0], TEXT("")), end, e->argv.count);
+        kw_emulation one_pair = *e;
+        one_pair.argv = kw_buffer_list(&argv);
+        one_pair.key_count = 1;
+        kw_text invalid = kw_check_arguments(&one_pair, TEXT(""));
+        if (invalid.length) return invalid;
+    }
     for (size_t i = end; i < e->argv.count; i++) {
         kw_text word = e->argv.items[i];
         long long wanted = kw_text_is(word, "nx") ? 0 : kw_text_is(word, "xx") ? (long long)e->key_count : -1;
-        if (kw_text_is(word, "get") || (wanted >= 0 && required >= 0 && wanted != required)) return KW_SYNTAX_ERROR;
         if (wanted < 0)
             kw_buffer_push(&options, word);
         else
@@ -181,7 +188,9 @@ static kw_text find_first_existing(kw_emulation *e, const kw_text **key) {
 /* LMPOP and ZMPOP. */
 static kw_text pop_many(kw_emulation *e) {
     const kw_text *key;
-    kw_text error = find_first_existing(e, &key);
+    long long count;
+    if (!kw_text_to_integer(e->argv.items[1], &count)) return TEXT("-ERR numkeys should be greater than 0\r\n");
+    kw_text error = e->argv.count == 2 + e->key_count ? KW_SYNTAX_ERROR : find_first_existing(e, &key);
     if (error.length) return error;
     kw_buffer argv = with_arguments(e, LIST(e->name, TEXT("1"), *key), 2 + e->key_count, e->argv.count);
     return finish_with(e, (kw_list){key, 1}, kw_buffer_list(&argv));
@@ -214,6 +223,7 @@ static kw_text remove_timeout(kw_emulation *e) {
     if (!timeout.length || isspace((unsigned char)timeout.bytes[0]) || end != timeout.bytes + timeout.length ||
         isnan(seconds))
         return TEXT("-ERR timeout is not a float or out of range\r\n");
+    if (seconds > 9e15) return TEXT("-ERR timeout is out of range\r\n");
     if (seconds < 0) return TEXT("-ERR timeout is negative\r\n");
     e->name = kw_text_from(e->name, 1);
     kw_buffer argv = with_arguments(e, LIST(e->name), at == 1 ? 2 : 1, at == 1 ? e->argv.count : at);

@@ -54,5 +54,7 @@ bool kw_publish_marker(kw_emulation *e, kw_text marker);
 /* emulate_copies.c */
 
 kw_handler kw_emulate_rename, kw_emulate_copy, kw_emulate_store_range, kw_emulate_sort, kw_emulate_on_copies;
+/* Runs the command on a temporary key instead of all its keys. Returns the server's error, or else `otherwise`. */
+kw_text kw_check_arguments(kw_emulation *e, kw_text otherwise);
 
 #endif

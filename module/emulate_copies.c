@@ -56,6 +56,22 @@ static bool starts_on(kw_emulation *e, const kw_text *key, bool writes, kw_text 
     return kw_call_start(e->hop, &(kw_call){e->name, {key, 1}, writes, {0}}, reply);
 }
 
+static kw_text *copy_arguments(kw_emulation *e) {
+    return memcpy(kw_arena_alloc(e->arena, e->argv.count * sizeof(kw_text)), e->argv.items,
+                  e->argv.count * sizeof(kw_text));
+}
+
+kw_text kw_check_arguments(kw_emulation *e, kw_text otherwise) {
+    kw_text reply;
+    if (starts_on(e, e->keys, false, &reply)) {
+        workspace w = open_workspace(e, e->keys[0], false);
+        kw_text *argv = copy_arguments(e), key = add_temporary(&w, TEXT(""));
+        for (size_t i = 0; i < e->key_count; i++) argv[e->positions[i]] = key;
+        reply = kw_call_finish(e->hop, close_workspace(&w, run_in(&w, (kw_list){argv, e->argv.count})));
+    }
+    return kw_reply_is_error(reply) ? reply : otherwise;
+}
+
 static kw_text size_of(kw_emulation *e, kw_text key, size_t index, const void *data) {
     (void)index, (void)data;
     return kw_emulate_send(e, LIST(TEXT("MEMORY"), TEXT("USAGE"), key), 0);
@@ -145,7 +161,7 @@ kw_text kw_emulate_copy(kw_emulation *e) {
         if (kw_text_is(e->argv.items[i], "replace"))
             replaces = true;
         else if (!kw_text_is(e->argv.items[i], "db") || ++i == e->argv.count || !kw_text_is(e->argv.items[i], "0"))
-            return KW_SYNTAX_ERROR;
+            return kw_check_arguments(e, KW_SYNTAX_ERROR);
     }
     kw_text source, destination, error = kw_find_types(e, &source, &destination);
     if (error.length) return error;
@@ -154,11 +170,6 @@ kw_text kw_emulate_copy(kw_emulation *e) {
 }
 
 /* ---- Commands that combine values */
-
-static kw_text *copy_arguments(kw_emulation *e) {
-    return memcpy(kw_arena_alloc(e->arena, e->argv.count * sizeof(kw_text)), e->argv.items,
-                  e->argv.count * sizeof(kw_text));
-}
 
 /* For a command that stores part of one sorted set: computes the result next to the source, and copies only that. */
 kw_text kw_emulate_store_range(kw_emulation *e) {
@@ -259,8 +270,8 @@ static kw_text fetch_inputs(kw_emulation *e, kw_list keys, const kw_text **ancho
 kw_text kw_emulate_on_copies(kw_emulation *e) {
     kw_list outputs = e->writes ? written_keys(e) : (kw_list){0};
     if (!kw_keys_share_slot(outputs))
-        return kw_error_about(e->arena, TEXT("-CROSSSLOT Cannot run '"), e->name,
-                              TEXT("' across slots, because it writes to several keys.\r\n"));
+        return kw_check_arguments(e, kw_error_about(e->arena, TEXT("-CROSSSLOT Cannot run '"), e->name,
+                                                    TEXT("' across slots, because it writes to several keys.\r\n")));
     size_t skipped =
         e->key_count > 1 && kw_text_contains(e->name, "store"); /* such a command does not read its destination */
     const kw_text *anchor = outputs.items;

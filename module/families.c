@@ -179,6 +179,7 @@ static bool rejects_keys(rm_command *command, int argc, int *slot) {
     rm_string **argv = rm.Calloc((size_t)argc, sizeof(rm_string *));
     for (int i = 0; i < argc; i++) argv[i] = rm.CommandFilterArgGet(command, i);
     int *positions = kw_catalog_keys(argv, argc, &count);
+    rejects |= count == KW_UNKNOWN_KEYS && state.phase >= DRAINING;
     for (int i = 0; positions && i < count && !rejects; i++) {
         if (positions[i] <= 0 || positions[i] >= argc) continue;
         if (in_script && is_outdated(argument(command, positions[i]))) update_name(command, positions[i]);

@@ -212,7 +212,8 @@ static int remove_order_tag(rm_command *command, kw_text name, bool *overtakes) 
 static bool keys_conflict(request *r) {
     int count = 0;
     int *positions = kw_catalog_keys(r->argv, r->argc, &count);
-    if (!positions) return false;
+    if (count == KW_UNKNOWN_KEYS && r->multi) r->multi->needs_node = true;
+    if (!positions) return count == KW_UNKNOWN_KEYS && (kw_fenced || kw_locked_slots > 0);
     for (int i = 0; i < count && r->slot == KW_NO_SLOT; i++) {
         rm_string *key = r->argv[positions[i]];
         int slot = kw_text_slot(kw_text_of(key));
@@ -340,7 +341,7 @@ static bool rename_movable_keys(rm_command *command, kw_text rule, int argc) {
     int count = 0;
     for (int i = 0; i < argc; i++) argv[i] = rm.CommandFilterArgGet(command, i + 1);
     int *positions = kw_catalog_keys(argv, argc, &count);
-    bool is_valid = true;
+    bool is_valid = count != KW_UNKNOWN_KEYS;
     for (int i = 0; positions && i < count && is_valid; i++)
         is_valid = positions[i] <= 0 || positions[i] >= argc || rename_key(command, rule, positions[i] + 1);
     if (positions) rm.Free(positions);

@@ -260,7 +260,7 @@ static kw_keys find_emulated_keys(kw_hop *h, kw_list argv, bool *writes) {
         names[i - 1] = argv.items[positions[i - 1]];
     }
     *writes = fields.count && kw_reply_head(fields.items[0]).integer;
-    return (kw_keys){{names, fields.count ? fields.count - 1 : 0}, positions};
+    return (kw_keys){{names, fields.count ? fields.count - 1 : 0}, positions, false};
 }
 
 /* Runs a command on one slot, or takes the reply that the proxy has determined in advance. */
@@ -348,6 +348,7 @@ static kw_text run_call(kw_hop *h, kw_list argv) {
     if (h->is_suspended || h->is_storing) return KW_SUSPENDED;
     if (!command) return TEXT("-ERR Unknown Redis command called from script\r\n");
     kw_keys keys = kw_step_keys_of(s, command, argv);
+    if (keys.are_unknown) return KW_UNKNOWN_KEYS_ERROR;
     if (command->may_replicate && h->is_read_only)
         return TEXT("-ERR Write commands are not allowed from read-only scripts.\r\n");
     for (size_t i = 0; i < keys.names.count; i++) {

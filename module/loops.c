@@ -73,10 +73,8 @@ static const predictable_write predictable_writes[] = {
     {"zrem", 3, "ZSCORE", IF_PRESENT, 2, 0},
 };
 
-/* Accepts only what the server accepts as an integer. */
 static bool to_small_integer(kw_text text, long long *integer) {
-    if (text.length > MAX_DIGITS || !kw_text_to_integer(text, integer)) return false;
-    return text.length == 1 || text.bytes[text.bytes[0] == '-'] != '0';
+    return text.length <= MAX_DIGITS && kw_text_to_integer(text, integer);
 }
 
 /* Returns the write's reply, or an empty text if it may fail. */

@@ -50,7 +50,10 @@ bool kw_catalog_load(void);
 void kw_catalog_forget(void);
 /* Returns the command or its subcommand, valid until kw_catalog_forget(), or NULL. */
 const kw_command_info *kw_catalog_find(kw_list argv);
-/* Returns the positions of a command's keys, which the caller frees with rm.Free(), or NULL. */
+/*
+ * Returns the positions of a command's keys, which the caller frees with rm.Free(), or NULL. `*count` is then 0, or
+ * KW_UNKNOWN_KEYS if the command may use any key.
+ */
 int *kw_catalog_keys(rm_string **argv, int argc, int *count);
 
 /* locks.c: the slots that have a lock hash, and reservations */

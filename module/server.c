@@ -20,27 +20,68 @@
 
 /* They are loaded from COMMAND in advance, because a filter cannot call the server. */
 
+/* A key specification. See https://redis.io/docs/latest/develop/reference/key-specs/. */
+typedef struct {
+    long long start;           /* the first position, or where the search for the keyword starts */
+    const char *keyword;       /* or NULL */
+    bool is_counted;           /* the keys follow their number, and are not a range */
+    long long count_at, first; /* relative to the start, if they are counted */
+    long long last, limit;     /* of a range */
+    long long step;
+} key_spec;
+
 typedef struct {
     kw_command_info info;
-    long long count_at, first_counted, counted_step; /* of keys that follow their number; `count_at` is 0 otherwise */
+    key_spec *specs;
+    size_t spec_count;
+    bool may_hide_keys;   /* it has keys that its specifications do not describe */
+    bool may_need_caller; /* a script's call of it must not go through the module API */
 } catalog_entry;
 
 static kw_arena catalog_arena;
 static kw_table catalog; /* of catalog_entry */
 static bool is_current;
+static bool modules_move_keys; /* a command of another module has movable keys */
 
-/* Returns the integer after this name in a key specification, or 0. */
-static long long spec_field(kw_text spec, kw_text name) {
-    const char *found = memmem(spec.bytes, spec.length, name.bytes, name.length);
-    return found ? kw_reply_head(kw_text_from(spec, (size_t)(found - spec.bytes) + name.length - 1)).integer : 0;
+/* Returns the value in a key specification whose type byte ends `before`, or zeros. */
+static kw_token spec_field(kw_text spec, const char *before) {
+    const char *found = memmem(spec.bytes, spec.length, before, strlen(before));
+    return found ? kw_reply_head(kw_text_from(spec, (size_t)(found - spec.bytes) + strlen(before) - 1)) : (kw_token){0};
 }
 
-static void read_key_specs(catalog_entry *entry, kw_text specs) {
-    long long start = spec_field(specs, KW_TEXT("\nindex\r\n:"));
-    if (kw_reply_head(specs).children != 1 || !kw_text_contains(specs, "\nkeynumidx\r") || start <= 0) return;
-    entry->count_at = start + spec_field(specs, KW_TEXT("\nkeynumidx\r\n:"));
-    entry->first_counted = start + spec_field(specs, KW_TEXT("\nfirstkey\r\n:"));
-    entry->counted_step = spec_field(specs, KW_TEXT("\nkeystep\r\n:"));
+static void read_key_specs(catalog_entry *entry, kw_list specs) {
+    entry->specs = kw_arena_alloc(&catalog_arena, specs.count * sizeof *entry->specs);
+    entry->may_hide_keys = entry->info.has_movable_keys && specs.count == 0;
+    for (size_t i = 0; i < specs.count; i++) {
+        kw_text text = specs.items[i], keyword = spec_field(text, "*4\r\n$7\r\nkeyword\r\n$").text;
+        key_spec spec = {.start = spec_field(text, keyword.length ? "\nstartfrom\r\n:" : "\nindex\r\n:").integer,
+                         .keyword = keyword.length ? kw_arena_copy(&catalog_arena, keyword).bytes : NULL,
+                         .is_counted = kw_text_contains(text, "\nkeynumidx\r"),
+                         .count_at = spec_field(text, "\nkeynumidx\r\n:").integer,
+                         .first = spec_field(text, "\nfirstkey\r\n:").integer,
+                         .last = spec_field(text, "\nlastkey\r\n:").integer,
+                         .limit = spec_field(text, "\nlimit\r\n:").integer,
+                         .step = spec_field(text, "\nkeystep\r\n:").integer};
+        if (kw_text_contains(text, "+not_key\r")) continue;
+        if (spec.start == 0 || spec.step <= 0 || kw_text_contains(text, "+incomplete\r"))
+            entry->may_hide_keys = true;
+        else
+            entry->specs[entry->spec_count++] = spec;
+    }
+}
+
+/*
+ * The module API runs a command on a client of its own, and a command without keys is often about its client. Such a
+ * command therefore stays with the script, unless it is listed here. These need the journal or an emulation, because
+ * they depend on the node or the time. SELECT must not take the script's later calls out of database 0.
+ */
+static bool is_independent_of_caller(kw_text name) {
+    static const char *const names[] = {"cluster", "command", "dbsize", "echo",      "info", "keys",   "lastsave",
+                                        "lolwut",  "memory",  "pubsub", "randomkey", "scan", "select", "time"};
+    name.length = strcspn(name.bytes, "|");
+    for (size_t i = 0; i < sizeof names / sizeof *names; i++)
+        if (kw_text_is(name, names[i])) return true;
+    return false;
 }
 
 static void add_commands(kw_arena *arena, kw_text reply) {
@@ -64,9 +105,14 @@ static void add_commands(kw_arena *arena, kw_text reply) {
         command->denies_scripts = kw_text_contains(flags, "+noscript\r");
         command->has_movable_keys = kw_text_contains(flags, "+movablekeys\r");
         command->is_from_module = kw_text_contains(flags, "+module\r");
+        kw_list specs = kw_reply_elements(arena, fields.items[KEY_SPECS]);
+        bool has_keys = specs.count || command->first_key || command->has_movable_keys;
+        entry->may_need_caller =
+            !has_keys && !command->writes && !command->is_from_module && !is_independent_of_caller(name);
+        modules_move_keys |= command->is_from_module && command->has_movable_keys;
         command->is_own = command->is_from_module && kw_text_skip(&name, "kw.");
         command->has_subcommands = kw_reply_head(fields.items[SUBCOMMANDS]).children > 0;
-        read_key_specs(entry, fields.items[KEY_SPECS]);
+        read_key_specs(entry, specs);
         add_commands(arena, fields.items[SUBCOMMANDS]);
     }
 }
@@ -108,20 +154,67 @@ const kw_command_info *kw_catalog_find(kw_list argv) {
     return kw_table_get(&catalog, (kw_text){name, append_lowercase(name, length + 1, argv.items[1])});
 }
 
-/* The module API finds no keys for a command that has only a key specification, such as MSETEX. */
-int *kw_catalog_keys(rm_string **argv, int argc, int *count) {
-    int *positions = rm.GetCommandKeys(kw_context, argv, argc, count);
-    const catalog_entry *entry =
-        positions ? NULL : (const catalog_entry *)kw_catalog_find(KW_LIST(kw_text_of(argv[0])));
+static bool has_valid_arity(const kw_command_info *command, int argc) {
+    return command->arity > 0 ? argc == command->arity : argc >= -command->arity;
+}
+
+/* Returns the position after the keyword, or 0. The group and the consumer of a stream can have any name. */
+static long long find_keyword(const key_spec *spec, rm_string **argv, int argc) {
+    bool is_streams = strcasecmp(spec->keyword, "streams") == 0;
+    long long at = is_streams ? 1 : spec->start > 0 ? spec->start : argc + spec->start;
+    for (; at > 0 && at<argc - 1; at += spec->start> 0 ? 1 : -1) {
+        if (kw_text_is(kw_text_of(argv[at]), spec->keyword)) return at + 1;
+        if (is_streams && kw_text_is(kw_text_of(argv[at]), "group")) at += 2;
+    }
+    return 0;
+}
+
+/* Adds the specification's keys, up to a total of `argc`. Returns false if the arguments do not fit it. */
+static bool follow_spec(const key_spec *spec, rm_string **argv, int argc, int *positions, int *count) {
+    long long first = spec->keyword ? find_keyword(spec, argv, argc) : spec->start, end;
     uint64_t number;
-    if (!entry || entry->count_at <= 0 || entry->count_at >= argc || entry->first_counted <= 0 ||
-        entry->counted_step <= 0 || !kw_string_to_number(argv[entry->count_at], (uint64_t)argc, &number) ||
-        number == 0 || entry->first_counted + (long long)number * entry->counted_step > argc)
-        return positions;
-    *count = (int)number;
-    positions = rm.Calloc(number, sizeof *positions);
-    for (int i = 0; i < *count; i++) positions[i] = (int)(entry->first_counted + i * entry->counted_step);
-    return positions;
+    if (first <= 0) return true;
+    if (spec->is_counted) {
+        long long at = first + spec->count_at;
+        if (at < 0 || at >= argc || !kw_string_to_number(argv[at], (uint64_t)argc, &number)) return false;
+        first += spec->first;
+        end = first + (long long)number * spec->step;
+    } else if (spec->last < 0 && spec->limit > 1) {
+        if ((argc - first) % spec->limit != 0) return false;
+        end = first + (argc - first) / spec->limit;
+    } else {
+        end = (spec->last < 0 ? argc : first) + spec->last + 1;
+    }
+    for (long long at = first; at > 0 && at < end && at < argc && *count < argc; at += spec->step)
+        positions[(*count)++] = (int)at;
+    return end <= argc;
+}
+
+/*
+ * The module API does not use key specifications. Its own parsers give up at an option that they do not know, and
+ * without a parser, it finds only the keys at fixed positions.
+ */
+int *kw_catalog_keys(rm_string **argv, int argc, int *count) {
+    int *parsed = rm.GetCommandKeys(kw_context, argv, argc, count);
+    if (parsed && !modules_move_keys) return parsed;
+    if (!parsed) *count = 0;
+    const kw_text words[] = {kw_text_of(argv[0]), kw_text_of(argv[argc > 1])};
+    const catalog_entry *entry = (const catalog_entry *)kw_catalog_find((kw_list){words, argc > 1 ? 2 : 1});
+    if (!entry || !has_valid_arity(&entry->info, argc) || (parsed && !entry->info.is_from_module)) return parsed;
+    if (!parsed && entry->may_hide_keys) *count = KW_UNKNOWN_KEYS;
+    if (entry->may_hide_keys || entry->spec_count == 0) return parsed;
+
+    int *specified = rm.Calloc((size_t)argc, sizeof *specified), found = 0;
+    bool fits = true; /* otherwise, the command fails without using a key */
+    for (size_t i = 0; i < entry->spec_count && fits; i++)
+        fits = follow_spec(&entry->specs[i], argv, argc, specified, &found);
+    if (!fits || found <= *count) {
+        rm.Free(specified);
+        return parsed;
+    }
+    if (parsed) rm.Free(parsed);
+    *count = found;
+    return specified;
 }
 
 /* ---- steps ---- */
@@ -145,7 +238,8 @@ static struct {
     char bytes[KW_MAX_COMMAND_NAME];
     size_t length;
     const kw_command_info *info;
-} diverted; /* the command that the next KW.CALL stands for */
+    kw_text reply; /* empty unless it is known in advance */
+} diverted;        /* the command that the next KW.CALL stands for */
 
 /* ---- Calls */
 
@@ -168,7 +262,7 @@ static void free_strings(rm_string **strings, size_t count) {
     if (count > INLINE_ARGUMENTS) rm.Free(strings);
 }
 
-static size_t find_keys(kw_list argv, size_t *positions) {
+static int find_keys(kw_list argv, size_t *positions) {
     rm_string *buffer[INLINE_ARGUMENTS] = {0}, **strings = to_strings(argv, buffer), *name = strings[0];
     int count = 0;
     strings[0] = kw_string_new(argv.items[0]); /* a call's own name is KW.CALL */
@@ -176,11 +270,11 @@ static size_t find_keys(kw_list argv, size_t *positions) {
     rm.FreeString(NULL, strings[0]);
     strings[0] = name;
     free_strings(strings, argv.count);
-    size_t valid = 0;
-    for (int i = 0; found && i < count && valid < argv.count; i++)
+    int valid = 0;
+    for (int i = 0; found && i < count && (size_t)valid < argv.count; i++)
         if (found[i] > 0 && (size_t)found[i] < argv.count) positions[valid++] = (size_t)found[i];
     if (found) rm.Free(found);
-    return valid;
+    return count == KW_UNKNOWN_KEYS ? count : valid;
 }
 
 static void forget_last_reply(void) {
@@ -506,6 +600,22 @@ static bool call_directly(rm_command *command, const kw_command_info *found, int
     return runs;
 }
 
+/*
+ * Returns the reply to a valid call that counts the copies of a client's writes, or else an empty text. A node knows
+ * nothing about that client, so it can confirm none. Its own count could also change from one hop to the next.
+ */
+static kw_text confirm_nothing(rm_command *command, kw_text name, int argc) {
+    bool counts_files = kw_text_is(name, "waitaof"), is_valid = counts_files || kw_text_is(name, "wait");
+    long long has_file = (rm.GetContextFlags(kw_context) & RM_HAS_AOF) != 0, number;
+    for (int i = 1; i < argc && is_valid; i++) {
+        long long min = i == 1 && !counts_files ? INT64_MIN : 0,
+                  max = i == 1 && counts_files ? has_file : INT64_MAX / 2;
+        is_valid = kw_text_to_integer(kw_text_of(rm.CommandFilterArgGet(command, i)), &number) && number >= min &&
+                   number <= max;
+    }
+    return !is_valid ? KW_TEXT("") : counts_files ? KW_TEXT("*2\r\n:0\r\n:0\r\n") : KW_TEXT(":0\r\n");
+}
+
 bool kw_server_divert(rm_command *command, bool is_unused) {
     int argc = rm.CommandFilterArgsCount(command);
     kw_text name = kw_text_of(rm.CommandFilterArgGet(command, 0));
@@ -515,8 +625,10 @@ bool kw_server_divert(rm_command *command, bool is_unused) {
     if (found && found->is_own && is_secret(words[1])) return true;
     /* The server's own errors are the right ones for these. */
     if (!found && kw_catalog_find((kw_list){words, 1})) return false; /* an unknown subcommand */
-    if (found && (found->denies_scripts || (found->arity > 0 ? argc != found->arity : argc < -found->arity)))
-        return false;
+    if (found && (found->denies_scripts || !has_valid_arity(found, argc))) return false;
+    bool may_need_caller = found && ((const catalog_entry *)found)->may_need_caller;
+    diverted.reply = may_need_caller ? confirm_nothing(command, name, argc) : KW_TEXT("");
+    if (may_need_caller && !diverted.reply.length) return false;
     if (found && is_unused && call_directly(command, found, argc)) return true;
     diverted.length = found ? name.length : 0;
     memcpy(diverted.bytes, name.bytes, diverted.length);
@@ -536,7 +648,10 @@ int kw_call_command(rm_context *context, rm_string **argv, int argc) {
     current.context = context;
     current.strings = argv;
     current.argv = args;
-    kw_step_call(paused, (kw_list){args, (size_t)argc}, rm.GetContextFlags(context) & RM_USES_RESP3 ? 3 : 2);
+    if (diverted.reply.length)
+        reply(diverted.reply);
+    else
+        kw_step_call(paused, (kw_list){args, (size_t)argc}, rm.GetContextFlags(context) & RM_USES_RESP3 ? 3 : 2);
     current.strings = NULL;
     current.argv = NULL;
     forget_last_reply();

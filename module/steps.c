@@ -404,7 +404,9 @@ kw_keys kw_step_keys_of(kw_step *s, const kw_command_info *command, kw_list argv
     if (!command || (command->arity > 0 ? argc != command->arity : argc < -command->arity)) return (kw_keys){0};
     size_t *positions = kw_arena_alloc(&s->scratch, argv.count * sizeof *positions), count = 0;
     if (command->has_movable_keys) {
-        count = s->server->find_keys(argv, positions);
+        int found = s->server->find_keys(argv, positions);
+        if (found == KW_UNKNOWN_KEYS) return (kw_keys){.are_unknown = true};
+        count = (size_t)found;
     } else if (command->first_key > 0 && command->key_step > 0) {
         long long last = command->last_key < 0 ? argc + command->last_key : command->last_key;
         for (long long at = command->first_key; at <= last && at < argc; at += command->key_step)
@@ -421,7 +423,7 @@ kw_keys kw_step_keys_of(kw_step *s, const kw_command_info *command, kw_list argv
     /* A shard channel is not a key, so no family applies to it. cluster/txn/program.c declares the same name. */
     if (count == 1 && kw_text_is(argv.items[0], "spublish"))
         names[0] = kw_slot_key(&s->scratch, kw_text_slot(names[0]), "channels", TEXT(""));
-    return (kw_keys){{names, count}, positions};
+    return (kw_keys){{names, count}, positions, false};
 }
 
 bool kw_keys_share_slot(kw_list keys) {
@@ -434,7 +436,9 @@ kw_text kw_step_run_command(kw_step *s, kw_list argv, bool writes) {
     const kw_command_info *command = argv.count ? s->server->describe(argv) : NULL;
     if (!command) return argv.count ? TEXT("-ERR unknown command\r\n") : TEXT("-ERR invalid frame\r\n");
     if (command->is_from_module && !s->secret.length) return KW_NEEDS_SCRIPT;
-    if (!kw_keys_share_slot(kw_step_keys_of(s, command, argv).names)) /* the servers handle this case differently */
+    kw_keys keys = kw_step_keys_of(s, command, argv);
+    if (keys.are_unknown) return KW_UNKNOWN_KEYS_ERROR;
+    if (!kw_keys_share_slot(keys.names)) /* the servers handle this case differently */
         return TEXT("-CROSSSLOT Keys in request don't hash to the same slot\r\n");
     unsigned flags = KW_CALL_CLIENT | (s->resp == 3 ? KW_CALL_RESP3 : 0) | (writes ? 0 : KW_CALL_READ);
     return s->server->call(&s->scratch, argv, flags);

@@ -31,6 +31,7 @@ enum {
 };
 
 enum { KW_NO_EXPIRY = -1, KW_NO_KEY = -2 };
+enum { KW_UNKNOWN_KEYS = -1 }; /* instead of their number */
 
 /* Results are allocated from the arena. The functions that change something return false if they could not. */
 typedef struct {
@@ -38,9 +39,8 @@ typedef struct {
     kw_text (*call)(kw_arena *arena, kw_list argv, unsigned flags);
     /* Returns NULL for an unknown command, and for the module's own. */
     const kw_command_info *(*describe)(kw_list argv);
-    /* Stores the positions of a command's keys, in any order, and returns their number. There is room for argv.count.
-     */
-    size_t (*find_keys)(kw_list argv, size_t *positions);
+    /* Stores up to argv.count positions of keys, in any order. Returns their number, or KW_UNKNOWN_KEYS. */
+    int (*find_keys)(kw_list argv, size_t *positions);
 
     /* Internal keys. `pairs` alternates fields and values, and a value without bytes deletes its field. */
     kw_text (*get_field)(kw_arena *arena, kw_text hash, kw_text field); /* without bytes if it is missing */

@@ -126,7 +126,11 @@ bool kw_prefix_covers(kw_text wide, kw_text narrow);
 typedef struct {
     kw_list names;
     const size_t *positions;
+    bool are_unknown; /* there are no names, and the command must fail with the error below */
 } kw_keys;
+
+#define KW_UNKNOWN_KEYS_ERROR                                                                                          \
+    TEXT("-CROSSSLOT The server does not report this command's keys, so they cannot be locked\r\n")
 
 /* Returns no keys for invalid arguments, which the server rejects without looking at any slot. Uses `scratch`. */
 kw_keys kw_step_keys_of(kw_step *s, const kw_command_info *command, kw_list argv);

@@ -33,6 +33,7 @@ bool kw_text_to_integer(kw_text text, long long *integer) {
     uint64_t magnitude;
     bool negative = text.length > 0 && text.bytes[0] == '-';
     if (!kw_text_to_number(kw_text_from(text, negative), (uint64_t)INT64_MAX + negative, &magnitude)) return false;
+    if (text.bytes[negative] == '0' && text.length > 1) return false; /* as on the server */
     *integer = (long long)(negative ? -magnitude : magnitude);
     return true;
 }

@@ -55,7 +55,7 @@ static inline bool kw_text_skip(kw_text *text, const char *prefix) {
 bool kw_text_contains(kw_text text, const char *part);
 /* Removes a decimal number from the start of the text. Returns false if there is none or it exceeds `max`. */
 bool kw_text_read_number(kw_text *text, uint64_t max, uint64_t *number);
-/* These return false unless the entire text is a number in range. */
+/* These return false unless the entire text is a number in range. An integer has no leading zeros. */
 bool kw_text_to_number(kw_text text, uint64_t max, uint64_t *number);
 bool kw_text_to_integer(kw_text text, long long *integer);
 /* Has the same result on every node, because the journal stores it. */
