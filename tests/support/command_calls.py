@@ -1,5 +1,5 @@
 """
-Builds a valid call for every command with keys that a server reports, and the data for it to work on.
+Builds a valid call for every command that a server reports, and the data for it to work on.
 
 A call consists of the required arguments in COMMAND DOCS. Every fixture contains the member, field, index, entry, group
 and consumer "1", so "1" is a meaningful value for most arguments. CALLS has the exceptions. In a call, "@0", "@1" and so
@@ -49,6 +49,7 @@ READERS = {
 VALUES = {
     "seconds": "100000", "milliseconds": "100000000", "unix-time-seconds": "4000000000", "unix-time-milliseconds": "4000000000000",
     "timeout": "0.001", "cursor": "0", "start": "0", "end": "9", "stop": "9", "numkeys": "2", "min-idle-time": "0",
+    "destination-db": "0", "numlocal": "0", "numreplicas": "0",
 }  # fmt: skip
 
 # Calls that COMMAND DOCS does not describe well enough, and forms whose options add keys or nulls.
@@ -87,16 +88,29 @@ CALLS = {
     # Redis 8.0 does not document the arguments of these.
     **dict.fromkeys(("vcard", "vdim", "vinfo", "vrandmember"), ["@0"]),
     **dict.fromkeys(("vemb", "vgetattr", "vismember", "vlinks", "vrem"), ["@0 1"]),
+    # Commands without keys. None of these calls disturbs a server or its other clients.
+    **dict.fromkeys(("command|docs", "command|info"), ["get"]),
+    **dict.fromkeys(("command|getkeys", "command|getkeysandflags"), ["get k"]),
+    **dict.fromkeys(("config|get", "keys"), ["hz*"]),
+    **dict.fromkeys(("replicaof", "slaveof"), ["NO ONE"]),
+    "acl|dryrun": ["default ping"],
+    "client|kill": ["ID 987654321"],
+    "client|unblock": ["987654321"],
+    "config|set": ["lfu-log-factor 10"],
+    "debug": ["HELP"],
+    "select": ["0"],
 }
 
 
-def _required(arguments, keys):
-    """Returns values for the required arguments. Appends a placeholder to `keys` for each key, two if it is repeated.
+def _required(arguments, keys, chosen=(), values=VALUES):
+    """Returns values for the required arguments, and for the optional ones and alternatives in `chosen`.
+
+    Appends a placeholder to `keys` for each key, two if it is repeated.
     """
     args = []
     for argument in arguments:
         flags, kind, name = argument.get("flags", []), argument["type"], argument["name"].decode()
-        if b"optional" in flags:
+        if b"optional" in flags and id(argument) not in chosen:
             continue
         if "token" in argument:
             args.append(argument["token"].decode())
@@ -106,10 +120,15 @@ def _required(arguments, keys):
                 keys.append("@%d" % len(keys))
                 args.append(keys[-1])
             elif kind in (b"oneof", b"block"):
-                args += _required(argument["arguments"][: 1 if kind == b"oneof" else None], keys)
+                inner = argument["arguments"]
+                if kind == b"oneof":
+                    inner = [one for one in inner if id(one) in chosen] or inner[:1]
+                args += _required(inner, keys, chosen, values)
+            elif kind == b"integer" and name == "timeout":
+                args.append("1")
             elif kind != b"pure-token":
                 # The second of two members is missing, which puts a null into many replies.
-                args.append("7" if repeat else VALUES.get(name, "2" if name.startswith("num") else "1"))
+                args.append("7" if repeat else values.get(name, "2" if name.startswith("num") else "1"))
     return args
 
 
@@ -117,7 +136,23 @@ def calls_of(spec):
     """Returns the calls of a command, each as a list of strings."""
     name = spec.name.lower()
     rests = [text.split() for text in CALLS[name]] if name in CALLS else [_required(spec.args, [])]
-    return [name.split("|") + rest for rest in rests]
+    calls = [name.split("|") + rest for rest in rests]
+    return [call + ["1"] * (abs(spec.arity) - len(call)) for call in calls]  # some arguments are not documented
+
+
+def _choices(arguments, path=(), are_alternatives=False):
+    """Yields each optional argument and each alternative, together with the arguments that contain it."""
+    for argument in arguments:
+        chosen = (*path, id(argument))
+        if are_alternatives or b"optional" in argument.get("flags", []):
+            yield chosen
+        yield from _choices(argument.get("arguments", []), chosen, argument["type"] == b"oneof")
+
+
+def calls_with_options(spec):
+    """Returns a call for each option in COMMAND DOCS. The server may reject some of them."""
+    values = {**VALUES, "milliseconds": "1"} if "blocking" in spec.flags else VALUES
+    return [spec.name.lower().split("|") + _required(spec.args, [], chosen, values) for chosen in _choices(spec.args)]
 
 
 def key_count(call):

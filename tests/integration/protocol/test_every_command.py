@@ -245,8 +245,6 @@ NOT_CALLED = {
     "move": "changes the database: see test_databases.py",
     "object|freq": "needs an LFU eviction policy, which excludes OBJECT IDLETIME",
 }
-# The levels of a vector index are random, and its ID depends on the server's history.
-MODULE_RULES = {"vinfo": command_rules.length, "vlinks": command_rules.kind}
 # The hash tags a, b and c belong to three different shards.
 OTHER_SHARD = "b"
 SPREAD = "abc"
@@ -256,7 +254,7 @@ FORWARD_AND_COUNT = "redis.call('INCR', KEYS[1]) return redis.pcall(unpack(ARGV)
 
 def command_step(argv, name=None):
     name = name or argv[0].lower()
-    return Step(argv, name, MODULE_RULES.get(name) or rule_of(name))
+    return Step(argv, name, rule_of(name))
 
 
 class Fenced(Step):

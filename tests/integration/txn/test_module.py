@@ -11,8 +11,10 @@ import unittest
 
 import pytest
 
+import command_calls
 import harness
 import module_steps
+from command_comparison import specs_of
 from harness import Cluster, ReplyError, Server, encode, slot_of, wait_until
 
 pytestmark = [pytest.mark.core, pytest.mark.asan]
@@ -170,6 +172,27 @@ class Filter(ModuleTest):
         lock(self.c, self.a)
         self.assertRejected(self.c("MSETEX", 2, self.b, 1, self.a, 1))
         self.assertEqual(self.c("MSETEX", 1, self.b, self.a), 1)
+
+    def test_no_option_hides_a_key(self):
+        lock(self.c, self.a)
+        specs = [spec for spec in specs_of(self.node).callable.values() if spec.keyed and spec.name != "watch"]
+        calls = [call for spec in specs for call in command_calls.calls_of(spec) + command_calls.calls_with_options(spec)]
+        calls += ["XREADGROUP CLAIM 1 GROUP streams streams STREAMS @0 @1 > >".split()] * any("CLAIM" in call for call in calls)
+        commands = [[self.a if arg == key else self.b if arg.startswith("@") else arg for arg in call]
+                    for call in calls for key in call if key.startswith("@")]  # fmt: skip
+        reported = self.admin.pipeline([("COMMAND", "GETKEYS", *argv) for argv in commands])
+        commands = [argv for argv, keys in zip(commands, reported) if argv[1] == "CLAIM" or isinstance(keys, list) and self.a.encode() in keys]
+        self.assertGreater(len(commands), len(specs))
+        self.assertEqual([argv for argv, reply in zip(commands, self.admin.pipeline(commands)) if not rejection_number(reply)], [])
+
+    def test_unknown_keys_conflict_with_every_lock(self):
+        """The server finds no key in this call, and its key specification is incomplete. Other invalid calls just fail."""
+        unknown = ("MIGRATE", "127.0.0.1", 1, self.other, 0, 1, "KEYS", self.other)
+        self.assertError(self.admin(*unknown), "^ERR When using MIGRATE KEYS")
+        lock(self.c, self.a)
+        self.assertRejected(self.admin(*unknown))
+        self.assertError(self.c("ZUNION", 2, self.a), "^ERR syntax")
+        self.assertError(self.c("XREAD", "STREAMS", self.a, self.b, 0), "^ERR Unbalanced")
 
     def test_calls_in_scripts_need_the_whole_slot_unless_they_enter(self):
         lock(self.c, self.a)
