@@ -10,7 +10,7 @@ import re
 import command_calls
 import command_rules
 import harness
-from command_comparison import sample_payloads, shown, specs_of
+from command_comparison import read_raw, sample_payloads, shown, specs_of
 from command_generator import RANDOM_EFFECT, Step, rule_of
 from command_rules import is_error, is_list, parse, unordered_deeply
 from cross_slot_comparison import ComparisonTest
@@ -169,10 +169,9 @@ class Sweep(ComparisonTest):
 
     def read(self, client, label):
         try:
-            client.read()
+            return read_raw(client)[1]
         except (OSError, harness.ConnectionClosed) as error:
             self.fail("no reply to %s: %r" % (label, error))
-        return client.raw
 
     def record(self, label, step, got, want):
         """Keeps one example of each kind of difference."""
