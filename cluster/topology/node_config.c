@@ -12,7 +12,6 @@
 #include "cluster/topology/node_config.h"
 
 #include <ctype.h>
-#include <stdint.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -209,22 +208,82 @@ bool kw_node_config_is_storable(const struct kw_arg *name) {
     return storable;
 }
 
-/* Returns the set of event classes as a bit mask. */
-static uint64_t event_classes(const char *flags) {
-    static const char all[] = "g$lshzxetd";
-    uint64_t mask = 0;
-    for (; *flags; flags++) {
-        const char *classes = *flags == 'A' ? all : flags;
-        size_t count = *flags == 'A' ? strlen(all) : 1;
-        for (size_t i = 0; i < count; i++) mask |= 1ULL << (classes[i] == '$' ? 0 : (unsigned char)classes[i] % 64);
+/* A server that has all ordinary classes prints "A", and then omits every class but "m", even those outside of "A". */
+static bool event_flags_match(const char *stored, const char *reported) {
+    bool reports_all = strchr(reported, 'A'), stores_all = true;
+    for (const char *flag = "g$lshzxetd"; *flag; flag++) stores_all = stores_all && strchr(stored, *flag);
+    for (const char *flag = stored; *flag; flag++) {
+        bool is_omitted = reports_all && *flag != 'm' && !isupper((unsigned char)*flag);
+        if (!is_omitted && !strchr(reported, *flag)) return false;
     }
-    return mask;
+    for (const char *flag = reported; *flag; flag++) {
+        if (!strchr(stored, *flag) && !(*flag == 'A' && stores_all)) return false;
+    }
+    return true;
+}
+
+/* Appends a word as the servers understand it: a size in bytes, a number in one format, or a canonical name. */
+static void append_word(struct kw_str *out, struct kw_arg word) {
+    struct kw_str name = {0};
+    long long bytes;
+    char *end;
+    kw_node_config_canonical_name(&name, &word);
+    double number = strtod(name.data, &end);
+    if (kw_config_parse_bytes(word.data, word.len, &bytes))
+        kw_str_printf(out, "%lld.000000 ", bytes);
+    else if (end > name.data)
+        kw_str_printf(out, "%f%s ", number, number == 0 && *end == '%' ? "" : end);
+    else
+        kw_str_printf(out, "%s ", name.data);
+    kw_str_deinit(&name);
+}
+
+/* Appends the canonical words of a value, with a space before and after each. */
+static void append_words(struct kw_str *out, const char *value) {
+    kw_str_append_text(out, " ");
+    for (struct kw_arg rest = kw_arg_of(value); rest.len;) {
+        struct kw_arg word = kw_arg_cut(&rest, ' ');
+        if (word.len) append_word(out, word);
+    }
+}
+
+/* Returns true if each group of `size` words in `part` occurs in `whole`. Both come from append_words(). */
+static bool has_groups(const struct kw_str *whole, const struct kw_str *part, unsigned size) {
+    const char *start = part->data;
+    unsigned words = 0;
+    for (const char *space = start; (space = strchr(space + 1, ' '));) {
+        if (++words % size) continue;
+        size_t len = (size_t)(space - start) + 1;
+        bool is_default = kw_arg_equals((struct kw_arg){start, len}, " default "); /* the name of no flags */
+        if (!is_default && !memmem(whole->data, whole->len, start, len)) return false;
+        start = space;
+    }
+    return true;
+}
+
+/* Returns the value that a server substitutes for the stored one, or else the stored one. */
+static const char *effective_value(const char *name, const char *stored) {
+    long long number;
+    if (strcmp(name, "oom-score-adj") == 0 && strcasecmp(stored, "relative") == 0) return "yes";
+    if (!kw_config_parse_bytes(stored, strlen(stored), &number)) return stored;
+    if (strcmp(name, "hz") == 0) return number < 1 ? "1" : number > 500 ? "500" : stored;
+    return strcmp(name, "repl-backlog-size") == 0 && number < 16384 ? "16384" : stored;
 }
 
 bool kw_node_config_matches(const char *name, const char *stored, const char *reported) {
-    long long stored_bytes, reported_bytes;
-    if (strcmp(name, "notify-keyspace-events") == 0) return event_classes(stored) == event_classes(reported);
-    if (strcasecmp(stored, reported) == 0) return true;
-    return kw_config_parse_bytes(stored, strlen(stored), &stored_bytes) &&
-           kw_config_parse_bytes(reported, strlen(reported), &reported_bytes) && stored_bytes == reported_bytes;
+    struct kw_str wanted = {0}, actual = {0};
+    bool matches;
+    append_words(&wanted, effective_value(name, stored));
+    append_words(&actual, reported);
+    if (strcmp(name, "notify-keyspace-events") == 0)
+        matches = event_flags_match(stored, reported);
+    else if (strcmp(name, "client-output-buffer-limit") == 0) /* it may set only some classes of clients */
+        matches = has_groups(&actual, &wanted, 4);
+    else if (strstr(name, "shutdown-on-")) /* flags in any order */
+        matches = has_groups(&actual, &wanted, 1) && has_groups(&wanted, &actual, 1);
+    else /* an empty size is 0 */
+        matches = strcmp(wanted.data, actual.data) == 0 || (!stored[0] && strcmp(reported, "0") == 0);
+    kw_str_deinit(&wanted);
+    kw_str_deinit(&actual);
+    return matches;
 }

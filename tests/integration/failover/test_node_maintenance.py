@@ -170,6 +170,31 @@ class Attached(MaintenanceTest):
         self.attach_and_wait()
         wait_until(lambda: "require an attached cluster" not in str(client(*command)), 15, "cross-slot writes to resume")
 
+    def test_settings_that_servers_print_differently_are_not_drift(self):
+        client = self.start_proxy()
+        values = {  # a stored value, and a value that really differs
+            "notify-keyspace-events": ("KEAn", "KEAm"),
+            "client-output-buffer-limit": ("pubsub 64MB 16mb 60 replica 1gb 0 0", "pubsub 64mb 16mb 6"),
+            "latency-tracking-info-percentiles": ("50.0 99.90", "50 99.99"),
+            "shutdown-on-sigint": ("force now", "now"),
+            "oom-score-adj-values": ("0 +200 0800", "0 800 200"),
+            "hz": ("0", "2"),
+            "repl-backlog-size": ("1kb", "1mb"),
+            "maxmemory-clients": ("0%", "1%"),
+            "save": ("09000 1", "9000 1 9900 1"),
+        }
+        stored = [arg for name, (value, _) in values.items() for arg in (name, value)]
+        for node in self.cluster.nodes:
+            self.addCleanup(node, "CONFIG", "SET", *node("CONFIG", "GET", *values))
+            node("CONFIG", "SET", *stored)
+        self.addCleanup(client.ok, "KEYWAY", "NODECONFIG", "DEL", *values)
+        self.meta.leader().keyway("NODECONFIG", "SET", *stored)
+        self.assertNotIn("setting-drift", self.findings())
+        for name, (value, other) in values.items():
+            self.primary("CONFIG", "SET", name, other)
+            self.assertIn("(%s is " % name, self.findings().get("setting-drift", ""))
+            self.primary("CONFIG", "SET", name, value)
+
     def test_stored_settings_survive_a_restart_and_drift_is_reported(self):
         client = self.start_proxy()
         stored = ("notify-keyspace-events", "KEA", "Repl-Backlog-Size", "2mb")
