@@ -273,7 +273,10 @@ static bool is_of_this_cluster(kw_arena *arena, kw_list fields) {
            rm.GetClusterNodeInfo(kw_context, author.bytes, NULL, NULL, NULL, NULL) == RM_OK;
 }
 
-/* If a client has removed the library, the state stays in force, and the leader stores it again. */
+/*
+ * If a client has removed the library, the state stays in force, and the leader stores it again. So it does if an
+ * atomic migration has brought another primary's copy, which would become invalid once its author leaves the cluster.
+ */
 void kw_families_reload(void) {
     if (!kw_families_are_stale || rm.GetContextFlags(kw_context) & (RM_IN_SCRIPT | RM_IS_LOADING)) return;
     kw_families_are_stale = false; /* the filter also sees the call below */
@@ -285,11 +288,25 @@ void kw_families_reload(void) {
     for (at = at ? at + strlen(LIBRARY_CODE) : ""; at[0] >= 'a' && at[1] >= 'a'; at += 2)
         kw_buffer_append(&decoded, (char[]){(char)((at[0] - 'a') << 4 | (at[1] - 'a'))}, 1);
     kw_list fields = kw_reply_strings(&arena, kw_buffer_contents(&decoded));
-    bool is_same = fields.count == STATE_FIELDS && kw_text_equals(fields.items[SERIAL], state.fields[SERIAL]) &&
-                   kw_text_equals(fields.items[STEP], state.fields[STEP]);
-    kw_families_stored = is_same ? state.serial : is_of_this_cluster(&arena, fields) ? apply(fields.items) : 0;
+    bool has_serial = fields.count == STATE_FIELDS && kw_text_equals(fields.items[SERIAL], state.fields[SERIAL]);
+    if (has_serial && !kw_text_equals(fields.items[AUTHOR], state.fields[AUTHOR]) &&
+        !(rm.GetContextFlags(kw_context) & RM_IS_REPLICA))
+        kw_families_stored = 0;
+    else if (has_serial && kw_text_equals(fields.items[STEP], state.fields[STEP]))
+        kw_families_stored = state.serial;
+    else
+        kw_families_stored = is_of_this_cluster(&arena, fields) ? apply(fields.items) : 0;
     kw_families_are_stale = kw_filter_has_postponed(); /* the command that changes the library may not have run */
     kw_arena_clear(&arena);
+}
+
+void kw_families_print_info(rm_info_context *info) {
+    bool moves_keys = state.phase >= FROZEN;
+    for (int slot = kw_locks_next_slot(0); slot < KW_SLOTS && !moves_keys; slot = kw_locks_next_slot(slot + 1))
+        moves_keys = kw_locks_transaction_hash(slot).length == 0; /* the batch of a slot migration */
+    if (kw_families_stored) rm.InfoAddFieldLongLong(info, "families_serial", (long long)kw_families_stored);
+    rm.InfoAddFieldLongLong(info, "move_serial", (long long)state.serial);
+    rm.InfoAddFieldLongLong(info, "moves_keys", moves_keys);
 }
 
 /* ---- Finding the keys */

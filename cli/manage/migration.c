@@ -282,6 +282,8 @@ void kw_cli_migration_describe(struct kw_str *out, const char *text) {
         kw_str_append_text(out, "; canceled, finishing partially migrated slots");
     const char *reason = kw_migration_reason_text(field(text, "auto"));
     if (reason != NULL) kw_str_printf(out, "; started automatically %s", reason);
+    const char *fallback = kw_migration_fallback_text(field(text, "fallback"));
+    if (fallback != NULL) kw_str_printf(out, "; key by key, because %s", fallback);
     unsigned long long pace = field(text, "pace");
     if (pace > 0) kw_str_printf(out, "; throttled to %llu%% to protect client latency", pace);
     if (waits != NULL) kw_str_printf(out, "; waiting: %s", waits + strlen(" waits="));
@@ -397,8 +399,10 @@ static void progress_show(struct kw_cli_meta_link *link, struct progress *progre
 }
 
 static json_t *outcome_json(const char *text, const char *why) {
-    return json_pack("{sI sI sI sI so}", "total", field(text, "total"), "moved", field(text, "moved"), "left",
-                     field(text, "left"), "keys", field(text, "keys"), "why", kw_json_text(why));
+    const char *fallback = kw_migration_fallback_text(field(text, "fallback"));
+    return json_pack("{sI sI sI sI so so}", "total", field(text, "total"), "moved", field(text, "moved"), "left",
+                     field(text, "left"), "keys", field(text, "keys"), "why", kw_json_text(why), "fallback",
+                     kw_json_text(fallback != NULL ? fallback : ""));
 }
 
 /* Prints the result of the last migration, whose record the service keeps. */
@@ -416,6 +420,8 @@ static int report_outcome(struct kw_cli_meta_link *link, bool json) {
     } else {
         (void)printf("Migrated %llu of %llu slots and %llu key%s.\n", field(text, "moved"), field(text, "total"),
                      field(text, "keys"), KW_CLI_PLURAL(field(text, "keys")));
+        const char *fallback = kw_migration_fallback_text(field(text, "fallback"));
+        if (fallback != NULL) (void)printf("Keys were migrated individually, because %s.\n", fallback);
         if (left > 0)
             kw_report_error("%llu %s: %s", left, left == 1 ? "slot was not migrated" : "slots were not migrated", why);
     }

@@ -1,7 +1,8 @@
 /*
  * Formats, parses and updates migration records: "move STEP total=N moved=N left=N keys=N [cancelled=yes] [paused=yes]
- * [large=yes] [auto=REASON] [id=N] [window=SLOTS] [blocking=BYTES] [FROM>TO:SLOTS [also=STEP:BYTES:SLOTS] ...]
- * [why=...]". `also` is the window of a transfer other than the first. `why` is last. Unknown fields are ignored.
+ * [large=yes] [auto=REASON] [fallback=REASON] [id=N] [window=SLOTS] [blocking=BYTES]
+ * [FROM>TO:SLOTS [also=STEP:BYTES:SLOTS] ...] [why=...]". `also` is the window of a transfer other than the first.
+ * `why` is last. Unknown fields are ignored.
  */
 #include "cluster/migration/operation.h"
 
@@ -130,6 +131,18 @@ const char *kw_migration_reason_text(uint64_t reason) {
     return reason < KW_MIGRATION_REASONS ? texts[reason] : NULL;
 }
 
+const char *kw_migration_fallback_text(uint64_t fallback) {
+    static const char *const texts[KW_FALLBACKS] = {
+        [KW_FALLBACK_AUTOMATIC] = "an automatic migration is too small to be worth a fork",
+        [KW_FALLBACK_RELEASE] = "atomic migration is not supported on a node's server release",
+        [KW_FALLBACK_UNABLE] = "a primary lacks the module, or denies a command that atomic migration needs",
+        [KW_FALLBACK_OPEN_SLOT] = "a primary has a partly migrated slot",
+        [KW_FALLBACK_LIBRARY] = "the shards have different code for a function library",
+        [KW_FALLBACK_FAILURES] = "atomic migration failed repeatedly (see the metadata leader's log)",
+    };
+    return fallback < KW_FALLBACKS ? texts[fallback] : NULL;
+}
+
 void kw_migration_op_print(struct kw_str *out, const struct kw_migration_op *op) {
     kw_str_printf(out, "move %s total=%u moved=%u left=%u keys=%llu", steps[op->step], op->total, op->moved,
                   op->skipped, op->keys);
@@ -137,6 +150,7 @@ void kw_migration_op_print(struct kw_str *out, const struct kw_migration_op *op)
     if (op->paused) kw_str_append_text(out, " paused=yes");
     if (op->large) kw_str_append_text(out, " large=yes");
     if (op->reason) kw_str_printf(out, " auto=%u", (unsigned)op->reason);
+    if (op->fallback) kw_str_printf(out, " fallback=%u", (unsigned)op->fallback);
     if (op->id && op->transfer_count) kw_str_printf(out, " id=%u", (unsigned)op->id);
     if (op->window_id && op->step == KW_MIGRATION_ATOMIC) kw_str_printf(out, " window_id=%u", (unsigned)op->window_id);
     if (kw_migration_op_has_window(op)) {
@@ -203,6 +217,9 @@ static bool parse_field(struct kw_migration_op *op, const char *at, const char *
     const char *window_id = value_of(at, end, "window_id"), *reason = value_of(at, end, "auto");
     if (reason && kw_migration_reason_text(kw_digits(reason, end)))
         op->reason = (enum kw_migration_reason)kw_digits(reason, end);
+    const char *fallback = value_of(at, end, "fallback");
+    if (fallback && kw_migration_fallback_text(kw_digits(fallback, end)))
+        op->fallback = (enum kw_migration_fallback)kw_digits(fallback, end);
     if (window_id) op->window_id = (uint32_t)kw_digits(window_id, end);
     if (id) op->id = (uint32_t)kw_digits(id, end);
     if (blocking) op->large_bytes = kw_digits(blocking, end);

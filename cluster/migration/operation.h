@@ -46,6 +46,21 @@ enum kw_migration_reason {
 /* Returns a phrase such as "to co-locate ..." if `reason` is an automatic one, and NULL for any other number. */
 const char *kw_migration_reason_text(uint64_t reason);
 
+/* Why a window migrates key by key, and not atomically. The values are stored. */
+enum kw_migration_fallback {
+    KW_FALLBACK_NONE,
+    KW_FALLBACK_AUTOMATIC,
+    KW_FALLBACK_RELEASE,
+    KW_FALLBACK_UNABLE,
+    KW_FALLBACK_OPEN_SLOT,
+    KW_FALLBACK_LIBRARY,
+    KW_FALLBACK_FAILURES,
+    KW_FALLBACKS,
+};
+
+/* Returns a static clause that can follow "because", or NULL for KW_FALLBACK_NONE and any unknown number. */
+const char *kw_migration_fallback_text(uint64_t fallback);
+
 struct kw_migration_transfer {
     char from[KW_TOPO_ID_LEN + 1], to[KW_TOPO_ID_LEN + 1]; /* one node of each shard, usually the primary */
     struct kw_slot_set slots;                              /* still to be migrated */
@@ -57,11 +72,12 @@ struct kw_migration_transfer {
 struct kw_migration_op {
     enum kw_migration_step step;
     enum kw_migration_reason reason;
-    bool cancelled;                 /* stop after the current window */
-    bool paused;                    /* start no new window until resumed */
-    bool large;                     /* move keys of any size, even if that blocks a node */
-    unsigned total, moved, skipped; /* slots: total, migrated and skipped */
-    unsigned long long keys;        /* keys moved */
+    enum kw_migration_fallback fallback; /* of the first window that had one */
+    bool cancelled;                      /* stop after the current window */
+    bool paused;                         /* start no new window until resumed */
+    bool large;                          /* move keys of any size, even if that blocks a node */
+    unsigned total, moved, skipped;      /* slots: total, migrated and skipped */
+    unsigned long long keys;             /* keys moved */
     struct kw_slot_set window;
     unsigned long long large_bytes; /* the window may send keys up to this size, which block the nodes; 0: none */
     uint32_t id;                    /* kw_migration_op_id() from before the transfers were reordered; or 0 */

@@ -189,8 +189,9 @@ static void event_describe(struct kw_str *out, const struct kw_event *event) {
         break;
     case KW_EVENT_MIGRATION_STARTED: describe_migration_start(out, event); break;
     case KW_EVENT_MIGRATION_FINISHED:
-        message = event->after.len > 0 ? "The slot migration ended (slots: %1 of %0, keys: %2): %a."
-                                       : "The slot migration ended (slots: %1 of %0, keys: %2).";
+        expand(out, "The slot migration ended (slots: %1 of %0, keys: %2)", event);
+        if (event->after.len > 0) expand(out, ": %a", event);
+        message = event->before.len > 0 ? ". Keys were migrated individually, because %b." : ".";
         break;
     case KW_EVENT_SETTING_CHANGED:
     case KW_EVENT_NODE_SETTING_CHANGED:

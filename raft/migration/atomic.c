@@ -18,6 +18,7 @@
 #include "base/log.h"
 #include "cluster/redis_reply.h"
 #include "cluster/topology/releases.h"
+#include "lua/library/library.h"
 #include "lua/rewrite/events.h"
 #include "raft/leader/handover.h"
 #include "raft/migration/internal.h"
@@ -123,7 +124,8 @@ static bool parse_report(struct kw_atomic_report *report, const redisReply *repl
         .owns = owner && strcmp(owner, kw_topo_view_self_id(view)) == 0,
         .moved = reply->element[JOB_MOVED]->integer != 0,
         .busy = reply->element[JOB_BUSY]->integer != 0,
-        .able = reply->element[JOB_ABLE]->integer != 0 && !strstr(nodes, "->-") && !strstr(nodes, "-<-"),
+        .able = reply->element[JOB_ABLE]->integer != 0,
+        .has_open_slot = strstr(nodes, "->-") || strstr(nodes, "-<-"),
         .full = kw_migration_is_full(&info),
         .replicas = info.replicas,
         .offset = info.offset,
@@ -159,6 +161,15 @@ static bool read_report(struct kw_migration *mig, const redisReply *reply) {
     return mig->step_ok;
 }
 
+static enum kw_migration_fallback obstacle_of(const struct kw_atomic_report *report) {
+    return !report->able ? KW_FALLBACK_UNABLE : report->has_open_slot ? KW_FALLBACK_OPEN_SLOT : KW_FALLBACK_NONE;
+}
+
+/* Keeps the first reason. */
+static void fall_back(struct kw_migration *mig, enum kw_migration_fallback reason) {
+    if (!mig->fallback) mig->fallback = reason;
+}
+
 static void on_report(void *ctx, const redisReply *reply) {
     kw_migration_reply_done(ctx, read_report(ctx, reply));
 }
@@ -167,7 +178,8 @@ static void on_report(void *ctx, const redisReply *reply) {
  * ---- function libraries
  * The snapshot of a Redis source includes its libraries, which replace those with the same names on the target. A job
  * therefore starts only if they are equal. A client can still replace or delete one between the fork and the arrival of
- * the snapshot, so they are compared again afterward.
+ * the snapshot, so they are compared again afterward. Keyway's own libraries may differ, because any shard's copy will
+ * do (see kw_families_reload() in the module).
  *
  * A list of libraries is kept as NAME, CODE, NAME, CODE ..., each with a terminating NUL.
  */
@@ -205,17 +217,40 @@ static void query_libraries(struct kw_migration *mig, struct kw_migration_peer *
     kw_migration_command(mig, peer, fn, "FUNCTION LIST WITHCODE");
 }
 
+/* ---- libraries for a new shard */
+
+/* Errors do not count: the nodes may deny FUNCTION, and a proxy also copies the libraries that a call misses. */
+static void on_dump(void *ctx, const redisReply *reply) {
+    struct kw_migration *mig = ctx;
+    struct kw_migration_call call = {0};
+    if (kw_redis_is(reply, REDIS_REPLY_STRING) && may_send(mig, &mig->to)) {
+        kw_migration_call_text(&call, "FUNCTION");
+        kw_migration_call_text(&call, "RESTORE");
+        kw_migration_call_arg(&call, reply->str, reply->len);
+        kw_migration_call_text(&call, "FLUSH");
+        kw_migration_send_call(mig, &mig->to, &call, on_any_reply);
+    }
+    kw_migration_reply_done(mig, reply != NULL);
+}
+
+void kw_migration_copy_libraries(struct kw_migration *mig) {
+    const struct kw_map *map = kw_migration_map(mig);
+    if (!kw_map_owns_slots(map, kw_map_find(map, mig->to.id)) && may_send(mig, &mig->from))
+        kw_migration_command(mig, &mig->from, on_dump, "FUNCTION DUMP");
+}
+
 /* ---- libraries before the job */
 
 static void on_target_before(void *ctx, const redisReply *reply) {
     static struct kw_log_limit limit;
     struct kw_migration *mig = ctx;
-    if (!kw_redis_is(reply, REDIS_REPLY_ARRAY)) mig->atomic = false;
-    for (size_t i = 0; reply && mig->atomic && i < reply->elements; i++) {
+    if (!kw_redis_is(reply, REDIS_REPLY_ARRAY)) fall_back(mig, KW_FALLBACK_UNABLE);
+    for (size_t i = 0; reply && !mig->fallback && i < reply->elements; i++) {
         const char *name = library_field(reply->element[i], "library_name");
         const char *code = find_code(&mig->atomic_state.libraries, name);
-        if (!code || strcmp(code, library_field(reply->element[i], "library_code")) == 0) continue;
-        mig->atomic = false;
+        if (!code || kw_library_is_internal(name)) continue;
+        if (strcmp(code, library_field(reply->element[i], "library_code")) == 0) continue;
+        fall_back(mig, KW_FALLBACK_LIBRARY);
         kw_log_limited(&limit, KW_LOG_NOTICE,
                        "migration: The shards have different versions of function library '%.60s', so keys are "
                        "migrated individually. Load it again with FUNCTION LOAD REPLACE.",
@@ -227,13 +262,13 @@ static void on_target_before(void *ctx, const redisReply *reply) {
 static void on_source_before(void *ctx, const redisReply *reply) {
     struct kw_migration *mig = ctx;
     bool ok = reply && kw_migration_can_continue(mig, &mig->to);
-    if (!kw_redis_is(reply, REDIS_REPLY_ARRAY)) mig->atomic = false;
+    if (!kw_redis_is(reply, REDIS_REPLY_ARRAY)) fall_back(mig, KW_FALLBACK_UNABLE);
     read_list(&mig->atomic_state.libraries, reply);
     if (ok && mig->atomic_state.libraries.len) query_libraries(mig, &mig->to, on_target_before);
     kw_migration_reply_done(mig, ok);
 }
 
-/* Clears mig->atomic if a job would overwrite a function library on the target with different code. */
+/* Falls back if a job would overwrite a function library on the target with different code. */
 static void compare_libraries(struct kw_migration *mig) {
     kw_str_clear(&mig->atomic_state.libraries);
     if (!kw_migration_is_valkey(mig, &mig->from)) query_libraries(mig, &mig->from, on_source_before);
@@ -304,7 +339,7 @@ static void on_ability(void *ctx, const redisReply *reply) {
     struct kw_migration *mig = ctx;
     struct kw_atomic_report report;
     bool parsed = parse_report(&report, reply, KW_SLOT_COUNT), denied = kw_redis_is_error(reply, "NOPERM");
-    if (!parsed || !report.able) mig->atomic = false;
+    fall_back(mig, parsed ? obstacle_of(&report) : KW_FALLBACK_UNABLE);
     kw_migration_reply_done(mig, denied || kw_migration_check_reply(mig, reply));
 }
 
@@ -326,11 +361,11 @@ static void check_subscribers(struct kw_migration *mig) {
     kw_migration_command(mig, &mig->to, on_event_classes, "CONFIG GET notify-keyspace-events");
 }
 
-/* The few keys of an automatic migration are not worth a fork. */
 void kw_atomic_check(struct kw_migration *mig) {
-    mig->atomic =
-        mig->atomic_state.failures < FAILURES_MAX && servers_support_it(mig) && kw_slot_set_count(&mig->automatic) == 0;
-    if (!mig->atomic) return;
+    mig->fallback = servers_support_it(mig) ? KW_FALLBACK_NONE : KW_FALLBACK_RELEASE;
+    if (kw_slot_set_count(&mig->automatic)) fall_back(mig, KW_FALLBACK_AUTOMATIC);
+    if (mig->atomic_state.failures >= FAILURES_MAX) fall_back(mig, KW_FALLBACK_FAILURES);
+    if (mig->fallback) return;
     send_action(mig, &mig->from, "status", on_ability);
     send_action(mig, &mig->to, "status", on_ability);
     check_subscribers(mig);
@@ -481,7 +516,7 @@ static void on_guarded(void *ctx, const redisReply *reply) {
 
 static void start_job(struct kw_migration *mig) {
     const struct kw_atomic_window *window = &mig->atomic_state.window;
-    if (!window->source.able || !window->target.able || !servers_support_it(mig)) {
+    if (obstacle_of(&window->source) || obstacle_of(&window->target) || !servers_support_it(mig)) {
         cancel_job(mig, "a node does not allow it");
     } else if (window->source.busy || window->target.busy) {
         kw_migration_record_stall(mig, false, "a primary is saving a snapshot or migrating other slots");
@@ -591,6 +626,7 @@ static void finish_job(struct kw_migration *mig) {
         if (!is_deletion_replicated(mig)) return;
         end_guards(mig);
         repair_libraries(mig);
+        kw_migration_copy_libraries(mig);
         kw_pace_record_batch(&mig->pace, mig->options.limits, 0, kw_clock_us() - BLOCKED_US, kw_clock_us());
         mig->atomic_state.failures = 0;
         mig->progress.empty = true;

@@ -28,7 +28,8 @@ struct kw_atomic_report {
     bool owns;                      /* that is this node */
     bool moved;                     /* its latest job for the window has succeeded */
     bool busy;                      /* a new job has to wait */
-    bool able;                      /* it permits the commands, and has no slot that is migrating key by key */
+    bool able;                      /* it has the module, and permits the commands */
+    bool has_open_slot;             /* one that is migrating key by key */
     bool full;                      /* it is low on memory */
     long long replicas, offset;     /* connected replicas, and the replication offset */
     char replid[KW_RUN_ID_LEN + 1]; /* of that offset */
@@ -56,13 +57,18 @@ struct kw_atomic_state {
     struct kw_str libraries, latest; /* owned; the source's function libraries before and after the job */
 };
 
-/* MEASURE: sets mig->atomic if the next window can migrate atomically. Replies to this step may clear it again. */
+/* MEASURE: sets mig->fallback for the next window. Replies to this step may set it later. */
 void kw_atomic_check(struct kw_migration *mig);
 /*
  * ACCEPT and CONFIRM: keeps an earlier job from deleting the imported keys when a replica of the target is promoted
  * (module/migration.c). A replica that has needed a full synchronization misses the first call.
  */
 void kw_atomic_keep_imports(struct kw_migration *mig);
+/*
+ * BEGIN, and the end of a job: gives a target without slots the source's function libraries. The proxies send FUNCTION
+ * commands only to primaries that own slots or import them key by key.
+ */
+void kw_migration_copy_libraries(struct kw_migration *mig);
 /* POLL: starts, watches or cancels the window's job. */
 void kw_atomic_poll(struct kw_migration *mig);
 /* Returns the delay before the next POLL. */

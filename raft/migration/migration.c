@@ -132,6 +132,11 @@ static bool record_next(struct kw_migration *mig) {
             kw_migration_op_skip(&next, &mig->skipped, mig->why);
             kw_log(KW_LOG_NOTICE, "migration: Leaving slots on their shard: %s.", next.why);
         }
+        if (mig->fallback && !next.fallback) {
+            next.fallback = mig->fallback;
+            kw_log(KW_LOG_NOTICE, "migration: Keys are migrated individually, because %s.",
+                   kw_migration_fallback_text(next.fallback));
+        }
         next.window = mig->next_window;
         next.window_id = (uint32_t)kw_random_u64() | 1;
         /* The window comes from a node's reply, so it may contain slots that no remaining transfer has. */
@@ -139,7 +144,7 @@ static bool record_next(struct kw_migration *mig) {
             kw_slot_set_count(&next.window) == 0) {
             kw_migration_op_transition(&next, KW_MIGRATION_READY);
         } else {
-            kw_migration_op_transition(&next, mig->atomic ? KW_MIGRATION_ATOMIC : KW_MIGRATION_OPEN);
+            kw_migration_op_transition(&next, mig->fallback ? KW_MIGRATION_OPEN : KW_MIGRATION_ATOMIC);
         }
         break;
     case KW_MIGRATION_OPEN:

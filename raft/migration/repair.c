@@ -54,6 +54,7 @@ void kw_migration_begin_window(struct kw_migration *mig) {
     kw_migration_start_spare_script(mig, &mig->from, &call, KW_SCRIPT_BEGIN);
     kw_migration_send_call(mig, &mig->from, &call, on_begun);
     kw_migration_prepare_sending(mig);
+    kw_migration_copy_libraries(mig);
 }
 
 /* ---- ACCEPT */

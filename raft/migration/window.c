@@ -45,7 +45,7 @@ static unsigned max_slots_at_once(const struct kw_migration *mig) {
 /* A job cannot be throttled, so a lower 'move-share' means smaller windows, with pauses between them. */
 static unsigned max_slots(const struct kw_migration *mig) {
     unsigned share = (unsigned)mig->options.limits->share_percent;
-    if (mig->atomic) {
+    if (!mig->fallback) {
         unsigned limit = max_slots_at_once(mig);
         return share * share < limit ? share * share : limit;
     }
@@ -67,7 +67,7 @@ static long long max_atomic_keys(const struct kw_migration *mig) {
 
 /* Returns true if the window is full or has all remaining slots. */
 static bool is_window_complete(const struct kw_migration *mig) {
-    return kw_slot_set_count(&mig->next_window) >= max_slots(mig) || (!mig->atomic && mig->window_keys >= KEYS_MAX) ||
+    return kw_slot_set_count(&mig->next_window) >= max_slots(mig) || (mig->fallback && mig->window_keys >= KEYS_MAX) ||
            kw_slot_set_next(&mig->op.transfers[0].slots, mig->measure_cursor) == KW_SLOT_COUNT;
 }
 
@@ -157,9 +157,9 @@ static void add_slots(struct kw_migration *mig) {
     const struct kw_map *map = kw_migration_map(mig);
     const struct kw_slot_set *slots = &mig->op.transfers[0].slots;
     int from = kw_map_find(map, mig->from.id);
-    unsigned requested = 0, chunk = mig->atomic ? ATOMIC_CHUNK_SLOTS : CHUNK_SLOTS;
-    kw_migration_start_script(mig, &mig->from, &call, mig->atomic ? KW_SCRIPT_COUNT : KW_SCRIPT_MEASURE);
-    if (!mig->atomic) {
+    unsigned requested = 0, chunk = mig->fallback ? CHUNK_SLOTS : ATOMIC_CHUNK_SLOTS;
+    kw_migration_start_script(mig, &mig->from, &call, mig->fallback ? KW_SCRIPT_MEASURE : KW_SCRIPT_COUNT);
+    if (mig->fallback) {
         kw_migration_call_number(&call, CHUNK_KEYS);
         kw_migration_call_number(&call, mig->options.limits->max_block_ms * KEYS_SIZED_PER_MS);
     }
@@ -174,7 +174,7 @@ static void add_slots(struct kw_migration *mig) {
         }
     }
     if (requested) {
-        kw_migration_send_call(mig, &mig->from, &call, mig->atomic ? on_counted : on_measured);
+        kw_migration_send_call(mig, &mig->from, &call, mig->fallback ? on_measured : on_counted);
     } else {
         kw_migration_call_deinit(&call);
         mig->measure_cursor = KW_SLOT_COUNT;

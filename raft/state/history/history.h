@@ -44,7 +44,7 @@ enum kw_event_type {
     KW_EVENT_MIGRATION_PAUSED,   /* numbers: slots, slots migrated, keys migrated; as for the next three */
     KW_EVENT_MIGRATION_RESUMED,
     KW_EVENT_MIGRATION_CANCELED,
-    KW_EVENT_MIGRATION_FINISHED,   /* after: why slots were skipped */
+    KW_EVENT_MIGRATION_FINISHED,   /* before: why keys moved individually; after: why slots were skipped */
     KW_EVENT_SETTING_CHANGED,      /* subject: the name; before, after: the values; numbers: whether each exists */
     KW_EVENT_NODE_SETTING_CHANGED, /* the same */
     KW_EVENT_USERS_CHANGED,

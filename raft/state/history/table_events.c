@@ -73,6 +73,7 @@ static void on_migration_changed(struct kw_meta_state *state, const struct kw_mi
     if (after->step == KW_MIGRATION_ENDED) {
         event.type = KW_EVENT_MIGRATION_FINISHED;
         event.after = kw_arg_of(after->why);
+        if (after->fallback) event.before = kw_arg_of(kw_migration_fallback_text(after->fallback));
     } else if (after->cancelled && !before->cancelled) {
         event.type = KW_EVENT_MIGRATION_CANCELED;
     } else if (after->paused != before->paused) {

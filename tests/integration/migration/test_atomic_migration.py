@@ -2,8 +2,10 @@
 
 import collections
 import contextlib
+import os
 import re
 import socket
+import subprocess
 import time
 import unittest
 
@@ -72,6 +74,14 @@ class AtomicTest(unittest.TestCase):
     def assert_moved_atomically(self, target):
         self.assertIn(self.jobs(target)[0], ("completed", "success"))
         self.assertEqual(target.calls("restore-asking"), 0)
+
+    def assert_fell_back(self, reason):
+        outputs = [self.meta.leader().log()]
+        for command in (["ops", "watch"], ["events"]):
+            argv = [harness.bin_path("keyway-cli"), *command, "--meta", self.meta.leader().addr]
+            outputs.append(subprocess.check_output(argv, env={**os.environ, "KEYWAY_SECRET": SECRET}, text=True))
+        for output in outputs:
+            self.assertIn("migrated individually, because " + reason, " ".join(output.split()))
 
     def assert_idle(self, source, target):
         for node in (source, target):
@@ -556,6 +566,16 @@ class Faults:
 
 
 class Contents:
+    def test_key_family_does_not_prevent_it(self):
+        """Each primary writes its own ID into its copy of the families, which a Redis snapshot includes."""
+        self.start()
+        wait_until(lambda: self.c.ok("KEYWAY", "FAMILY", "SET", "app", "app:{*}:*"), 30, "the family")
+        self.begin()
+        self.finish()
+        self.assert_moved_atomically(self.target)
+        author = "".join(chr(ord("a") + int(digit, 16)) for digit in self.target.id.encode().hex())
+        wait_until(lambda: author in str(self.target("FUNCTION", "LIST", "WITHCODE")), 30, "the target to have its own copy")
+
     def test_locks_and_fencing_tokens_move_with_the_slot(self):
         self.start(password="secret", user="default")
         self.c.ok("LOCK", "ACQUIRE", "earlier", "OWNER", "test", "PX", 600000)
@@ -667,6 +687,7 @@ class OnRedis(Contents, AtomicTest):
         self.begin()
         self.finish()
         self.assertEqual((self.jobs(self.target), self.target("FCALL", "version", 0)), ([], 2))
+        self.assert_fell_back("the shards have different code for a function library")
 
         # The target gets the new version first, and then the snapshot's old one.
         self.source, self.target = self.target, self.source
@@ -685,6 +706,7 @@ class OnRedis(Contents, AtomicTest):
         self.begin()
         self.finish()
         self.assertIn("Keys are migrated individually instead", self.meta.leader().log())
+        self.assert_fell_back("atomic migration failed repeatedly")
         self.assert_idle(self.source, self.target)
 
     def test_successor_keeps_keys_that_return_individually(self):
@@ -733,6 +755,7 @@ class OnRedis(Contents, AtomicTest):
         self.begin()
         self.finish()
         self.assertEqual(self.jobs(self.target), [])
+        self.assert_fell_back("a primary lacks the module")
 
 
 class OnValkey(Contents, AtomicTest):
