@@ -8,6 +8,12 @@
 
 enum { MAX_COUNTED_KEYS = 10000, RANDOM_ATTEMPTS = 100 };
 
+typedef struct {
+    kw_text id; /* of the primary */
+    size_t index;
+    uint64_t span;
+} shard_range;
+
 static kw_text ask_node(kw_emulation *e, kw_list argv) {
     return e->hop->step->server->call(e->arena, argv, KW_CALL_LOCAL);
 }
@@ -40,7 +46,11 @@ kw_text kw_database_of(const kw_emulation *e, kw_text name) {
     return TEXT("");
 }
 
-/* Sets one internal key for each shard. A call on such a key runs on that shard. Returns an error or an empty text. */
+/*
+ * Sets one internal key for each shard. A call on such a key runs on that shard. Returns an error or an empty text.
+ *
+ * The call would wait while the key's slot migrates, so that is the middle of the shard's largest range.
+ */
 static kw_text find_shards(kw_emulation *e, kw_list *shards) {
     kw_text reply;
     if (kw_call_start(e->hop, &(kw_call){.name = TEXT("CLUSTER")}, &reply)) {
@@ -50,10 +60,20 @@ static kw_text find_shards(kw_emulation *e, kw_list *shards) {
         for (size_t i = 0; i < ranges.count; i++) {
             kw_list range = kw_reply_elements(e->arena, ranges.items[i]);
             kw_list owner = range.count > 2 ? kw_reply_elements(e->arena, range.items[2]) : (kw_list){0};
-            if (owner.count < 3 || kw_table_get(&seen, owner.items[2])) continue;
-            (void)kw_table_put(&seen, e->arena, owner.items[2], sizeof(kw_text));
-            int slot = (int)((uint64_t)kw_reply_head(range.items[0]).integer % KW_SLOTS);
-            kw_buffer_push(&keys, kw_slot_key(e->arena, slot, "shard", TEXT("")));
+            if (owner.count < 3) continue;
+            uint64_t first = (uint64_t)kw_reply_head(range.items[0]).integer % KW_SLOTS;
+            uint64_t last = (uint64_t)kw_reply_head(range.items[1]).integer % KW_SLOTS;
+            shard_range *largest = kw_table_get(&seen, owner.items[2]);
+            if (!largest) {
+                largest = kw_table_put(&seen, e->arena, owner.items[2], sizeof *largest);
+                largest->index = kw_buffer_list(&keys).count;
+                kw_buffer_push(&keys, TEXT(""));
+            } else if (last - first <= largest->span) {
+                continue;
+            }
+            largest->span = last - first;
+            kw_text key = kw_slot_key(e->arena, (int)((first + last) / 2), "shard", TEXT(""));
+            memcpy(keys.bytes + largest->index * sizeof key, &key, sizeof key);
         }
         kw_buffer_strings(&array, kw_buffer_list(&keys));
         reply = kw_call_finish(e->hop, kw_buffer_contents(&array));
@@ -67,6 +87,63 @@ static kw_text on_each_shard(kw_emulation *e, kw_key_action *action, kw_list *re
     kw_text *all = NULL, error = find_shards(e, replies);
     if (!error.length) error = kw_emulate_each(e, *replies, e->writes, action, NULL, &all);
     replies->items = all;
+    return error;
+}
+
+/* Returns an array of the action's reply and this node's slots, as CLUSTER NODES lists them. */
+static kw_text act_and_list_slots(kw_emulation *e, kw_text shard, size_t index, const void *action) {
+    kw_text reply = (*(kw_key_action *const *)action)(e, shard, index, NULL);
+    if (kw_reply_is_error(reply)) return reply;
+    kw_text nodes = kw_arena_copy(e->arena, ask_node(e, LIST(TEXT("CLUSTER"), TEXT("NODES"))));
+    const char *at = strstr(nodes.bytes, "myself");
+    if (at) at = strstr(at, "connected");
+    if (!at) return TEXT("-ERR Cannot list the slots of a shard, because CLUSTER NODES has failed\r\n");
+    at += strlen("connected");
+    kw_buffer both = {.arena = e->arena};
+    kw_buffer_header(&both, '*', 2);
+    kw_buffer_text(&both, reply);
+    kw_buffer_bulk(&both, (kw_text){at, strcspn(at, "\n")});
+    return kw_buffer_contents(&both);
+}
+
+/* Marks the slots of a list such as " 0-99 120 [7->-ID]", except for those that are migrating. */
+static void cover_slots(bool covered[KW_SLOTS], kw_text list) {
+    bool is_stable[KW_SLOTS] = {0};
+    uint64_t first, last;
+    while (kw_text_skip(&list, " ")) {
+        bool is_open = kw_text_skip(&list, "[");
+        if (!kw_text_read_number(&list, KW_SLOTS - 1, &first)) break;
+        if (!kw_text_skip(&list, "-") || !kw_text_read_number(&list, KW_SLOTS - 1, &last)) last = first;
+        while (first <= last) is_stable[first++] = !is_open;
+        while (list.length && list.bytes[0] != ' ') list = kw_text_from(list, 1);
+    }
+    for (int slot = 0; slot < KW_SLOTS; slot++) covered[slot] |= is_stable[slot];
+}
+
+/*
+ * Like on_each_shard(), but misses no key that migrates between the calls. While some slot was not entirely on a shard
+ * at the time of its call, it makes another call in that slot, which waits until the slot has migrated.
+ */
+static kw_text on_each_slot(kw_emulation *e, kw_key_action *action, kw_list *replies) {
+    bool *covered = memset(kw_arena_alloc(e->arena, KW_SLOTS), 0, KW_SLOTS);
+    kw_buffer all = {.arena = e->arena};
+    kw_list shards;
+    kw_text *parts, next, error = find_shards(e, &shards);
+    while (!error.length) {
+        error = kw_emulate_each(e, shards, e->writes, act_and_list_slots, &action, &parts);
+        for (size_t i = 0; !error.length && i < shards.count; i++) {
+            kw_list both = kw_reply_elements(e->arena, parts[i]);
+            covered[kw_text_slot(shards.items[i])] = true;
+            if (both.count != 2) continue;
+            kw_buffer_push(&all, both.items[0]);
+            cover_slots(covered, kw_reply_string(both.items[1]));
+        }
+        const bool *missed = memchr(covered, false, KW_SLOTS);
+        if (!missed) break;
+        next = kw_slot_key(e->arena, (int)(missed - covered), "shard", TEXT(""));
+        shards = (kw_list){&next, 1};
+    }
+    *replies = kw_buffer_list(&all);
     return error;
 }
 
@@ -91,17 +168,19 @@ static kw_text array_of(kw_emulation *e, kw_list strings) {
     return kw_buffer_contents(&array);
 }
 
-/* Sets all of the strings in the shards' arrays, and returns like on_each_shard(). */
-static kw_text collect_names(kw_emulation *e, kw_key_action *action, kw_list *names) {
-    kw_list parts;
+/* Returns the distinct strings in the shards' arrays. */
+static kw_list join_names(kw_emulation *e, kw_list parts) {
     kw_buffer all = {.arena = e->arena};
-    kw_text error = on_each_shard(e, action, &parts);
-    for (size_t i = 0; !error.length && i < parts.count; i++) {
+    kw_table seen = {0};
+    for (size_t i = 0; i < parts.count; i++) {
         kw_list part = kw_reply_strings(e->arena, parts.items[i]);
-        kw_buffer_append(&all, part.items, part.count * sizeof(kw_text));
+        for (const kw_text *name = part.items; part.count && name < part.items + part.count; name++) {
+            if (kw_table_get(&seen, *name)) continue;
+            (void)kw_table_put(&seen, e->arena, *name, sizeof(kw_text));
+            kw_buffer_push(&all, *name);
+        }
     }
-    *names = kw_buffer_list(&all);
-    return error;
+    return kw_buffer_list(&all);
 }
 
 static kw_text list_keys(kw_emulation *e, kw_text shard, size_t index, const void *data) {
@@ -110,9 +189,9 @@ static kw_text list_keys(kw_emulation *e, kw_text shard, size_t index, const voi
 }
 
 kw_text kw_emulate_keys(kw_emulation *e) {
-    kw_list names;
-    kw_text error = collect_names(e, list_keys, &names);
-    return error.length ? error : array_of(e, names);
+    kw_list parts;
+    kw_text error = on_each_slot(e, list_keys, &parts);
+    return error.length ? error : array_of(e, join_names(e, parts));
 }
 
 /* The cursor is the node's, times the number of shards, plus the shard's index. */
@@ -176,8 +255,10 @@ static kw_text pick_local_key(kw_emulation *e, kw_text shard, size_t index, cons
 
 kw_text kw_emulate_randomkey(kw_emulation *e) {
     kw_list names;
-    kw_text reply = collect_names(e, pick_local_key, &names);
-    if (reply.length || !names.count) return reply.length ? reply : kw_null_reply(e, false);
+    kw_text reply = on_each_shard(e, pick_local_key, &names);
+    if (reply.length) return reply;
+    names = join_names(e, names);
+    if (!names.count) return kw_null_reply(e, false);
     if (!kw_call_start(e->hop, &(kw_call){.name = e->name}, &reply)) return reply;
     kw_text entropy = kw_arena_join(
         e->arena, LIST(e->hop->step->id, kw_arena_integer(e->arena, (long long)e->hop->journal.position)));
@@ -207,7 +288,7 @@ kw_text kw_emulate_flush(kw_emulation *e) {
     kw_text option = e->argv.count > 1 ? e->argv.items[1] : TEXT("sync");
     kw_list replies;
     if (e->argv.count > 2 || (!kw_text_is(option, "sync") && !kw_text_is(option, "async"))) return KW_SYNTAX_ERROR;
-    kw_text error = on_each_shard(e, delete_local_keys, &replies);
+    kw_text error = on_each_slot(e, delete_local_keys, &replies);
     e->hop->journal.last_flush = e->hop->journal.position;
     return error.length ? error : KW_OK_REPLY;
 }

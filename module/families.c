@@ -104,7 +104,7 @@ static bool is_outdated(kw_text name) {
 }
 
 static bool is_moving(kw_text name) {
-    return fate_of(name, NULL, NULL) != KW_KEY_STAYS;
+    return kw_key_is_shard(name) || fate_of(name, NULL, NULL) != KW_KEY_STAYS;
 }
 
 bool kw_families_block(kw_text key, bool has_started) {

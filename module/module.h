@@ -137,6 +137,8 @@ void kw_families_reload(void);
 void kw_families_reset_search(void);
 /* Returns true if a script or transaction cannot use the key now. One that has started gets updated names instead. */
 bool kw_families_block(kw_text key, bool has_started);
+/* Adds the INFO fields that tell a flush whether keys are moving between shards, or have moved for a family. */
+void kw_families_print_info(rm_info_context *info);
 /* Returns true if the node has exactly these patterns, and no move is in progress. */
 bool kw_families_are(kw_text encoded);
 /* Like kw_name_store(), with the node's families. It requires kw_has_families, as does the next function. */

@@ -310,3 +310,8 @@ kw_text kw_slot_key(kw_arena *arena, int slot, const char *kind, kw_text id) {
 bool kw_key_is_internal(kw_text key) {
     return kw_text_skip(&key, "keyway:") && (kw_text_skip(&key, "{") || kw_text_skip(&key, "fence:{"));
 }
+
+bool kw_key_is_shard(kw_text key) {
+    return key.length == strlen("keyway:{@@@@}shard") && kw_text_skip(&key, "keyway:{") &&
+           kw_text_equals(kw_text_from(key, strlen("@@@@")), KW_TEXT("}shard"));
+}

@@ -154,5 +154,7 @@ int kw_text_slot(kw_text key);
 kw_text kw_slot_key(kw_arena *arena, int slot, const char *kind, kw_text id);
 /* Returns true for a name that clients cannot use. */
 bool kw_key_is_internal(kw_text key);
+/* Returns true for the internal key that a script's command on the entire database locks on each shard. */
+bool kw_key_is_shard(kw_text key);
 
 #endif

@@ -15,6 +15,7 @@ lua_script(LINE keyspace/sort_command)
 lua_script(LINE checks/probe)
 lua_script(LINE checks/slot_costs)
 
+lua_script(LINE database/claims)
 lua_script(LINE database/copy)
 lua_script(LINE database/copy_read)
 lua_script(LINE database/copy_step)

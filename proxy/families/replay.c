@@ -214,14 +214,14 @@ static void replace_head(struct kw_session *session, const struct sent *sent) {
         kw_request_emit_ready(pipeline);
 }
 
-/* A listing or a flush may have missed the keys that moved between its parts. The slow log keeps only short calls. */
+/* A listing may have missed the keys that moved between its parts. The slow log keeps only short calls. */
 static bool must_repeat(const struct kw_request *parent) {
     const struct kw_command *cmd = parent->cmd;
     struct kw_arg *argv = NULL;
     bool has_call = parent->has_call && kw_request_args(parent, &argv) > 0;
     kw_free(argv);
     return has_call && cmd->acl_categories & KW_ACL_KEYSPACE && cmd->key_spec_count == 0 &&
-           (cmd->flags & KW_CMD_READONLY || strncmp(cmd->name, "flush", strlen("flush")) == 0);
+           cmd->flags & KW_CMD_READONLY;
 }
 
 /* Returns true if the request must be mapped again. */

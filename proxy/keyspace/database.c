@@ -1,7 +1,6 @@
 /*
- * DBSIZE, FLUSHDB, RANDOMKEY and KEYWAY DATABASES. A node keeps all keys in one database, so scripts separate them
- * (lua/rewrite/database_scripts.h). FLUSHDB deletes in pages so that it does not block the node. Keys that are written
- * between two pages may survive.
+ * DBSIZE, RANDOMKEY and KEYWAY DATABASES. A node keeps all keys in one database, so scripts separate them
+ * (lua/rewrite/database_scripts.h).
  */
 #include "proxy/keyspace/database.h"
 
@@ -29,102 +28,55 @@ static void start_node_call(struct kw_str *frame, struct kw_worker *worker, cons
     kw_db_script_start_node_call(frame, script, kw_server_limits(worker->server)->databases, database, more);
 }
 
-/* ---- Walks, which run a script on one page of a database at a time, shard by shard */
+bool kw_take_cursor(struct kw_worker *worker, struct kw_outq *reply, char cursor[KW_CURSOR_SIZE]) {
+    long long len = kw_take_header(worker, reply, '$');
+    if (len <= 0 || len >= KW_CURSOR_SIZE) return false;
+    cursor[kw_outq_peek(reply, cursor, (size_t)len)] = '\0';
+    return true;
+}
 
+/* ---- RANDOMKEY */
+
+/* A search for any key of the database, one page at a time, shard by shard. */
 struct walk {
     struct kw_steps steps;
-    const char *script;
-    const char *interrupted; /* the end of the error if a shard leaves the cluster */
     unsigned database, shard;
-    char cursor[24]; /* "" until the walk starts */
+    char cursor[KW_CURSOR_SIZE]; /* "" until the walk starts */
 };
-
-static bool is_single_slot(const struct walk *walk) {
-    return walk->database && kw_namespace_is_single_slot(kw_namespace_get(walk->database));
-}
-
-static void build_step(struct walk *walk, struct kw_worker *worker, struct kw_str *frame,
-                       struct kw_broadcast_options *options) {
-    const struct kw_namespace *ns = kw_namespace_get(walk->database);
-    bool more;
-    KW_ASSERT(walk->cursor[0]);
-    if (is_single_slot(walk)) {
-        kw_resp_command(frame, "EVAL %s 1 %s", walk->script, ns->tag);
-        options->by_slot = true;
-        options->slot = (uint16_t)ns->slot;
-        return;
-    }
-    start_node_call(frame, worker, walk->script, walk->database, 1);
-    kw_str_resp_text(frame, walk->cursor);
-    options->only = kw_nth_shard(worker, walk->shard, &more);
-    options->needs_run_id = true;
-}
 
 static void send_step(struct kw_worker *worker, struct kw_request *parent) {
     struct walk *walk = parent->group->context;
-    struct kw_broadcast_options options = {0};
+    bool more;
+    struct kw_broadcast_options options = {.only = kw_nth_shard(worker, walk->shard, &more), .needs_run_id = true};
     struct kw_str frame = {0};
-    build_step(walk, worker, &frame, &options);
-    if (options.only || options.by_slot) {
-        (parent->group->part_count > 1 ? kw_broadcast_again : kw_broadcast_more)(parent, frame.data, frame.len,
-                                                                                 &options);
+    start_node_call(&frame, worker, kw_lua_database_randomkey, walk->database, 1);
+    kw_str_resp_text(&frame, walk->cursor);
+    if (options.only) {
+        kw_broadcast_again(parent, frame.data, frame.len, &options);
     } else {
-        kw_request_reply_error(worker, parent, "CLUSTERDOWN A shard left the cluster during %s", walk->interrupted);
+        kw_request_reply_error(worker, parent, "CLUSTERDOWN A shard left the cluster during RANDOMKEY. Try again.");
         kw_request_complete(worker, parent);
     }
     kw_str_deinit(&frame);
-}
-
-static struct walk *walk_new(const struct kw_session *session, const char *script, const char *interrupted) {
-    struct walk *walk = kw_malloc(sizeof(*walk));
-    *walk = (struct walk){
-        .steps.next = send_step, .script = script, .interrupted = interrupted, .database = session->pipeline.database};
-    return walk;
 }
 
 /* Handles the reply to a step, which is the next cursor. After the last step, the client gets `last_reply`. */
 static bool continue_walk(struct kw_worker *worker, struct kw_request *parent, const char *last_reply) {
     KW_ASSERT(parent->group->part_count == 1);
     struct walk *walk = parent->group->context;
-    struct kw_outq *reply = &parent->group->parts[0]->reply;
     bool more = false;
-    char text[40] = "";
-    size_t len = kw_take_header(worker, reply, '$') > 0 ? kw_outq_peek(reply, text, sizeof(text) - 1) : 0;
-    text[len] = '\0';
-    text[strcspn(text, "\r")] = '\0';
-    if (!text[0] || strlen(text) >= sizeof(walk->cursor)) {
-        kw_request_reply_error(worker, parent, "ERR Unexpected reply from a node to '%s'", parent->cmd->name);
+    if (!kw_take_cursor(worker, &parent->group->parts[0]->reply, walk->cursor)) {
+        kw_request_reply_error(worker, parent, "ERR Unexpected reply from a node to RANDOMKEY");
         return true;
     }
-    memcpy(walk->cursor, text, strlen(text) + 1);
-    if (strcmp(text, "0") != 0) return kw_steps_continue(worker, parent);
-    if (!is_single_slot(walk) && kw_nth_shard(worker, walk->shard, &more) && more) {
+    if (strcmp(walk->cursor, "0") != 0) return kw_steps_continue(worker, parent);
+    if (kw_nth_shard(worker, walk->shard, &more) && more) {
         walk->shard++;
         return kw_steps_continue(worker, parent);
     }
     kw_request_reply_text(worker, parent, last_reply, strlen(last_reply));
     return true;
 }
-
-/* ---- FLUSHDB */
-
-static bool merge_flush(struct kw_worker *worker, struct kw_request *parent) {
-    return continue_walk(worker, parent, "+OK\r\n");
-}
-
-static void flush_database(struct kw_session *session, const struct kw_command *cmd) {
-    struct walk *walk = walk_new(session, kw_lua_database_flushdb,
-                                 "FLUSHDB. Only part of the database was deleted. Run FLUSHDB again.");
-    struct kw_broadcast_options options = {.merge = merge_flush, .context = walk, .free_context = kw_free};
-    struct kw_str frame = {0};
-    walk->cursor[0] = '0';
-    build_step(walk, session->worker, &frame, &options);
-    kw_broadcast(&session->pipeline, cmd, frame.data, frame.len, &options);
-    session->pipeline.wait_idle = session->pipeline.queue_head != NULL; /* later commands must see an empty database */
-    kw_str_deinit(&frame);
-}
-
-/* ---- RANDOMKEY */
 
 /*
  * Each shard has replied "*2 :size $key". Chooses one key; a shard's chance is proportional to its size. If there is
@@ -172,11 +124,12 @@ static bool merge_random(struct kw_worker *worker, struct kw_request *parent) {
 
 void kw_cmd_randomkey(struct kw_command_call *call) {
     struct kw_pipeline *pipeline = &call->session->pipeline;
-    struct walk *walk = walk_new(call->session, kw_lua_database_randomkey, "RANDOMKEY. Try again.");
+    struct walk *walk = kw_malloc(sizeof(*walk));
+    *walk = (struct walk){.steps.next = send_step, .database = pipeline->database};
     struct kw_broadcast_options options = {
         .merge = merge_random, .needs_run_id = true, .context = walk, .free_context = kw_free};
     struct kw_str frame = {0};
-    start_node_call(&frame, pipeline->worker, walk->script, walk->database, 0);
+    start_node_call(&frame, pipeline->worker, kw_lua_database_randomkey, walk->database, 0);
     kw_broadcast(pipeline, call->cmd, frame.data, frame.len, &options);
     if (kw_namespace_any_spread() && pipeline->queue_head) pipeline->wait_idle = true; /* a walk may follow */
     kw_str_deinit(&frame);
@@ -255,13 +208,12 @@ void kw_cmd_keyway_databases(struct kw_command_call *call) {
 
 bool kw_database_try_run(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
                          size_t argc) {
-    if (kw_server_limits(session->worker->server)->databases <= 1) return false;
-    if (strcmp(cmd->name, "flushdb") == 0) {
+    if (strcmp(cmd->name, "flushall") == 0 || strcmp(cmd->name, "flushdb") == 0) {
         if (!kw_db_script_flush_is_valid(argv, argc)) return false; /* the nodes report the error */
-        flush_database(session, cmd);
+        kw_flush_run(session, cmd, argv, argc);
         return true;
     }
-    if (strcmp(cmd->name, "dbsize") != 0) return false;
+    if (strcmp(cmd->name, "dbsize") != 0 || kw_server_limits(session->worker->server)->databases <= 1) return false;
     struct kw_broadcast_options options = {.merge = kw_merge_for(cmd, KW_SERVE_SHARDS), .needs_run_id = true};
     struct kw_str frame = {0};
     start_node_call(&frame, session->worker, kw_lua_database_dbsize, session->pipeline.database, 0);

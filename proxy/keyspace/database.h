@@ -10,6 +10,7 @@
 
 struct kw_call;
 struct kw_node;
+struct kw_outq;
 struct kw_session;
 struct kw_worker;
 
@@ -19,9 +20,17 @@ struct kw_worker;
  */
 struct kw_node *kw_nth_shard(struct kw_worker *worker, unsigned index, bool *more);
 
+enum { KW_CURSOR_SIZE = 24 };
+
+/* database.c: takes a script's reply to one page, which is the next cursor. Returns false for any other reply. */
+bool kw_take_cursor(struct kw_worker *worker, struct kw_outq *reply, char cursor[KW_CURSOR_SIZE]);
+
+/* flush.c: runs a FLUSHALL or FLUSHDB with valid options. The client's later commands wait for its reply. */
+void kw_flush_run(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc);
+
 /*
- * database.c: runs DBSIZE or FLUSHDB for one of several databases. Returns false for other commands or if there is only
- * one database. The caller then broadcasts the command unchanged.
+ * database.c: runs a flush, or DBSIZE for one of several databases. Returns false for other commands. The caller then
+ * broadcasts the command unchanged.
  */
 bool kw_database_try_run(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
                          size_t argc);

@@ -13,6 +13,7 @@
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/active.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/names.h"
 #include "proxy/request/send.h"
@@ -161,6 +162,7 @@ static bool is_target(const struct kw_node *node, const struct kw_broadcast_opti
     switch (options->to) {
     case KW_TO_NODES: return node->in_topology;
     case KW_TO_LIVE_NODES: return node->in_topology && !node->failed;
+    case KW_TO_SHARDS: return node->serves_slots || node->imports;
     default: return node->serves_slots;
     }
 }
@@ -186,6 +188,8 @@ static void broadcast_part(struct kw_pipeline *pipeline, struct kw_request *pare
     if (options->probes) part->flags |= KW_REQF_PROBE;
     if (options->private_links) part->flags |= KW_REQF_EXCLUSIVE;
     if (options->admin || !kw_client_user_allows(part->cmd)) part->flags |= KW_REQF_ADMIN;
+    if (options->reads) part->flags |= KW_REQF_READONLY;
+    part->asking = options->asking;
     if (options->blocks) {
         part->flags |= KW_REQF_UNBOUNDED | KW_REQF_READONLY;
         part->until_us = options->block_us ? part->start_us + options->block_us : UINT64_MAX;
@@ -239,7 +243,12 @@ static void send_round(struct kw_request *parent, uint32_t count, const char *fr
             kw_str_append(&text, common.data, common.len);
         }
         const struct kw_str *sent = options->prepend ? &text : &common;
-        send_part(pipeline, part, sent->data, sent->len);
+        if (options->delay_us && kw_request_copy_frame(worker, part, sent->data, sent->len) == 0) {
+            kw_dispatch_append(pipeline, part);
+            kw_dispatch_park(part, options->delay_us);
+        } else {
+            send_part(pipeline, part, sent->data, sent->len);
+        }
     }
     kw_str_deinit(&common);
     kw_str_deinit(&text);

@@ -21,7 +21,7 @@ void kw_split_again(struct kw_request *part, const struct kw_plan *plan, const s
 
 /* Which nodes get a broadcast. */
 enum kw_broadcast_to {
-    KW_TO_SHARDS,     /* every primary that owns slots */
+    KW_TO_SHARDS,     /* every primary that owns or imports slots */
     KW_TO_ANY_SHARD,  /* any one such primary */
     KW_TO_NODES,      /* every node, including replicas */
     KW_TO_LIVE_NODES, /* every node that is not marked as failed */
@@ -46,6 +46,9 @@ struct kw_broadcast_options {
     uint32_t skip;      /* replies to discard before the real one (MULTI) */
     bool private_links; /* so that a script does not hold up a shared link */
     bool admin;         /* send as the admin user; implied if the restricted user is denied */
+    bool reads;         /* the frame writes nothing, even if the client's command does */
+    bool asking;        /* send it after ASKING, so that it can use the keys of importing slots */
+    uint64_t delay_us;  /* send it after this time, or with the next topology */
     uint64_t wait_us;   /* timeout of a part, if shorter than request-timeout; 0: request-timeout */
     void *context;      /* owned; freed by free_context */
     void (*free_context)(void *context);

@@ -113,9 +113,8 @@ static uint64_t backoff_us(const struct kw_request *req, unsigned delay_ms) {
     return (req->attempts > 16 ? ms * 4 : ms) * 1000;
 }
 
-/* Returns true for a script or a FLUSHDB step, which would miss the keys that have not migrated yet. */
+/* Returns true for a script, which would miss the keys that have not migrated yet. */
 static bool needs_entire_slot(const struct kw_request *req) {
-    if (req->parent) return req->parent->cmd->key_spec_count == 0;
     return req->guard || req->wrapped_script ||
            (req->flags & KW_REQF_SCRIPT && req->ns && kw_namespace_is_single_slot(kw_namespace_get(req->ns)));
 }

@@ -409,9 +409,11 @@ static void settle_request(struct kw_link *link, struct kw_request *req, uint64_
         kw_watch_exec_failed(worker, req);
         kw_request_complete_active(worker, req);
     } else {
-        req->asking = false;
         if (ran) req->flags |= KW_REQF_IN_DOUBT;
-        if (!(req->flags & KW_REQF_ANY_SLOT)) req->target = NULL;
+        if (!(req->flags & KW_REQF_ANY_SLOT)) {
+            req->target = NULL;
+            req->asking = false;
+        }
         if (req->attempts < UINT8_MAX) req->attempts++;
         kw_dispatch_park(req, 0);
     }

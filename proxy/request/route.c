@@ -243,6 +243,7 @@ static void mark_node(struct kw_node *node, const struct kw_topo_node *from) {
     if (failed && !node->failed) kw_node_close_links(node, "the node has failed and is being replaced");
     node->failed = failed;
     node->leaving = from->leaving;
+    node->imports = from->primary && from->has_open_slots && from->reachable && !failed;
 }
 
 static void mark_replicas(const struct kw_topology *topology, unsigned index, struct kw_node **by_index) {
@@ -269,7 +270,7 @@ static int rank_of(const struct kw_topo_node *node) {
  */
 static void mark_nodes(struct kw_worker *worker, const struct kw_topology *topology, struct kw_node **by_index) {
     for (struct kw_node *node = worker->nodes; node; node = node->next) {
-        node->in_topology = node->serves_slots = false;
+        node->in_topology = node->serves_slots = node->imports = false;
         node->replica_count = 0;
     }
     for (unsigned i = 0; i < topology->node_count; i++)

@@ -96,6 +96,7 @@ struct kw_node {
     struct kw_link *all; /* every link that is not closed */
     bool in_topology;
     bool serves_slots;         /* a primary that owns slots */
+    bool imports;              /* a reachable primary with slots that are migrating key by key */
     uint64_t redirected_us;    /* when a redirect or an import last pointed to it; 0: not since it owned slots */
     struct kw_node *successor; /* borrowed; the replica that took over from this primary; NULL: none */
     struct kw_node **replicas; /* owned array of borrowed nodes */

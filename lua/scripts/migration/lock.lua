@@ -73,7 +73,10 @@ while ARGV[index] do
   if key_count > 0 and not fits then
     break
   end
-  if count > 0 then
+  -- A flush can run only between batches, and reserves the node or the slot so that it gets its turn.
+  if count > 0 and has_module and redis.call('KW.ENTER', 2, 0, slot).ok == 'RESERVED' then
+    break
+  elseif count > 0 then
     add_slot(slot, 'keyway:{' .. ARGV[index + 1] .. '}batch', are_small, fits and count or max_keys)
   end
   if too_large > 0 or bytes >= max_bytes or not fits then

@@ -7,8 +7,9 @@ local target, slots = ARGV[2], {}
 for i = 3, #ARGV, 2 do
   slots[#slots + 1] = ARGV[i]
 end
--- The reservation keeps new transactions out of the window, so that a busy slot cannot starve the migration.
-redis.pcall('KW.ENTER', 1, 100, unpack(slots))
+-- The reservation keeps new transactions out of the window, so that a busy slot cannot starve the migration. Only
+-- a flush has a higher priority.
+redis.pcall('KW.ENTER', 2, 100, unpack(slots))
 
 -- In a slot that is already marked, a command on a missing key fails.
 local locked, stuck, marked = {}, {}, {}
