@@ -36,7 +36,7 @@ def traffic(proxy, seconds, stop):
 
 
 def main(directory, seconds="300"):
-    cluster, meta = harness.Cluster(3, 1, config={"appendonly": "yes"}), meta_harness.MetaCluster(3, start=False)
+    cluster, meta = harness.Cluster(3, 1), meta_harness.MetaCluster(3, start=False)
     for node in meta.nodes:
         node.directives |= {"metrics-port": harness.free_port()}
     meta.start()

@@ -362,7 +362,8 @@ class Files(UsersTest):
 
     def test_config_rewrite(self):
         port = harness.free_port()
-        path = self.write("port %d\ncluster-nodes %s\nuser ann on >plain-word +@all\nuser eve on\n" % (port, self.cluster.nodes[0].addr))
+        nodes = harness.directive_lines({"cluster-nodes": self.cluster.nodes[0].addr, **harness.LOGIN})
+        path = self.write("port %d\n%suser ann on >plain-word +@all\nuser eve on\n" % (port, nodes))
         proxy = self.start_proxy(argv=[path], port=port)
         c = self.connect(proxy, "ann", "plain-word")
         self.assertNoErrors(c.pipeline([["ACL", "SETUSER", "bob", '~a"\\b', "(+get ~b)", "max-requests=5"], ["ACL", "DELUSER", "eve"],

@@ -300,7 +300,7 @@ class NodeSettings(harness.ReferenceTest):
             ["CONFIG", "SET", "save", "3600 1 300 100"],
             ["CONFIG", "GET", "save"],
             ["CONFIG", "SET", "save", ""],
-            ["CONFIG", "GET", "appendonly"],
+            ["CONFIG", "GET", "appendfsync"],
         )
         self.assertEqual(self.node_values("maxmemory"), {b"104857600"})
         self.assertEqual(self.node_values("notify-keyspace-events"), {b"AKE"})

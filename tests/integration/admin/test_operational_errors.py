@@ -184,8 +184,8 @@ class Nodes(harness.ProxyTest):
         proxy = self.start_proxy({"workers": 1})
         log = Log(proxy)
         old = node.password
+        node("ACL", "SETUSER", "keyway-client", "resetpass", ">new")
         node("ACL", "SETUSER", node.user, "resetpass", ">new")
-        node("ACL", "DELUSER", "keyway-client")
         node.password = "new"
         try:
             with node.client() as c:
@@ -223,7 +223,7 @@ class Nodes(harness.ProxyTest):
                 proxy = self.start_proxy({"workers": 1})
                 log = Log(proxy)
                 log.begin = 0
-                log.wait("node %s: Cannot connect: ERR max number of clients" % node.addr, "Raise 'maxclients'")
+                log.wait("node %s: Cannot connect: " % node.addr, "ERR max number of clients", "Raise 'maxclients'")
             finally:
                 c.ok("CONFIG", "SET", "maxclients", original)
         log.wait("node %s: Responding again after " % node.addr)

@@ -96,6 +96,7 @@ class ServerCommands(harness.ReferenceTest):
     def test_waitaof(self):
         if not self.server_supports("waitaof"):
             return
+        self.configure("appendonly", "no")  # like the reference server
         for resp in (2, 3):
             self.assert_same_replies(["WAITAOF", 0, 0, 0], ["WAITAOF", 1, 0, 0], ["WAITAOF", 0, "x", 0], ["WAITAOF", 0, 0, -1], resp=resp)
         self.configure("appendfsync", "always")

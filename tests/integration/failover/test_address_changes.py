@@ -34,7 +34,7 @@ def publish(path, names):
 class TestWithMetadataService(harness.ProxyTest):
     @classmethod
     def setUpClass(cls):
-        cls.cluster = harness.Cluster(2, 1, 60000, config={"appendonly": "yes"})
+        cls.cluster = harness.Cluster(2, 1, 60000)
         cls.addClassCleanup(cls.cluster.stop)
         cls.names = os.path.join(harness.temp_dir("names"), "hosts")
         cls.publish_names()
@@ -109,7 +109,7 @@ class TestSwappedPrimaries(unittest.TestCase):
     """Two of three primaries swap their addresses."""
 
     def setUp(self):
-        self.cluster = harness.Cluster(3, 0, 60000, config={"appendonly": "yes"})
+        self.cluster = harness.Cluster(3, 0, 60000)
         self.addCleanup(self.cluster.stop)
         self.meta = MetaCluster(1, {"cluster-nodes": " ".join(self.cluster.addresses())})
         self.addCleanup(self.meta.close)
@@ -205,7 +205,7 @@ class TestMetadataNodes(unittest.TestCase):
 
 class TestReplicaOfMovedPrimary(unittest.TestCase):
     def test_replica_that_learned_the_address_from_gossip_reconnects(self):
-        cluster = harness.Cluster(2, 1, 600000, config={"appendonly": "yes"})
+        cluster = harness.Cluster(2, 1, 600000)
         self.addCleanup(cluster.stop)
         replica = next(node for node in cluster.nodes if node.info("replication")["role"] == "slave")
         primary = next(node for node in cluster.nodes if node.port == int(replica.info("replication")["master_port"]))
@@ -233,7 +233,7 @@ class TestReplicaOfMovedPrimary(unittest.TestCase):
 class TestWithoutMetadataService(harness.ProxyTest):
     @classmethod
     def setUpClass(cls):
-        cls.cluster = harness.Cluster(3, 0, 60000, config={"appendonly": "yes"})
+        cls.cluster = harness.Cluster(3, 0, 60000)
         cls.addClassCleanup(cls.cluster.stop)
 
     def test_proxy_follows_a_node_that_reports_its_old_address(self):

@@ -101,6 +101,9 @@ class Failover(FailoverTest):
 class Warnings(FailoverTest):
     def test_persistence_disabled(self):
         first, second = self.primary(1)[0], self.primary(2)[0]
+        for node in self.cluster.nodes:
+            node("CONFIG", "SET", "appendonly", "no")
+            self.addCleanup(node, "CONFIG", "SET", "appendonly", "yes")
         warning = self.wait_warning("have persistence disabled", "appendonly yes")
         self.assertIn(first, warning)
         self.assertIn(second, warning)
@@ -109,9 +112,11 @@ class Warnings(FailoverTest):
         self.wait_no_warning("persistence disabled")
         self.node(second)("CONFIG", "SET", "save", "")
         self.wait_warning(second, "has persistence disabled")
-        self.node(first)("CONFIG", "SET", "appendonly", "no")
 
     def test_warnings_do_not_affect_health(self):
+        for node in self.cluster.nodes:
+            node("CONFIG", "SET", "appendonly", "no")
+            self.addCleanup(node, "CONFIG", "SET", "appendonly", "yes")
         warning = self.wait_warning("have persistence disabled")
         self.assertExit(self.healthy(), HEALTHY, "WARNINGS", warning)
         shown = json.loads(self.healthy("--json").stdout)
@@ -263,6 +268,8 @@ class Nodes(FailoverTest):
 
 class Release(FailoverTest):
     """Detaching after the metadata service is permanently lost."""
+
+    shards = {**FailoverTest.shards, "config": {"busy-reply-threshold": 5000}}  # so that there is a value to restore
 
     def settings(self, node):
         return [node("CONFIG", "GET", name)[1] for name in ("cluster-replica-no-failover", "busy-reply-threshold")]

@@ -82,7 +82,7 @@ class Base(harness.ProxyTest):
         """Skips the shared cluster and proxy."""
 
     def setUp(self):
-        self.cluster = harness.Cluster(self.PRIMARIES, self.REPLICAS, 60000)
+        self.cluster = harness.Cluster(self.PRIMARIES, self.REPLICAS, 60000, harness.NO_PERSISTENCE)
         self.addCleanup(self.cluster.stop)
         self.meta = MetaCluster(1, self.META_DIRECTIVES)
         self.addCleanup(self.meta.close)

@@ -451,7 +451,7 @@ class Down(HealthTest):
     def test_a_restarted_primary_without_the_service(self):
         """`doctor` explains the outage, and `detach --nodes` does not let the replica copy the empty primary."""
         self.start_meta()
-        primary, replica = self.start_cluster()
+        primary, replica = self.start_cluster(config=harness.NO_PERSISTENCE)
         self.attach_and_wait()
         primary("SET", "key", 1)
         wait_until(lambda: replica("DBSIZE") == 1, what="the replica to have the key")

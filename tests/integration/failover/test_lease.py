@@ -222,16 +222,6 @@ class Lease(Base):
                 header = bus.recv(8, socket.MSG_WAITALL)
                 return header + bus.recv(int.from_bytes(header[4:], "big") - len(header), socket.MSG_WAITALL)
 
-    @pytest.mark.core
-    def test_a_primary_that_restarts_empty_is_not_copied(self):
-        self.service.kill()
-        self.primary.restart()
-        self.wait_log(self.replica, "this primary has no lease")
-        self.assertEqual(self.lease(self.primary), "waiting")
-        self.service.start()
-        self.assertWrites(WRITES)
-        self.wait_copied(self.primary, WRITES)
-
     def test_a_replaced_primary_restarts_with_a_higher_epoch(self):
         self.primary.kill()
         self.write()
@@ -359,6 +349,31 @@ class Lease(Base):
         self.write()
         self.assertEqual(glob.glob(os.path.join(self.primary.dir, "*.lease")), [])
 
+    def test_a_primary_that_cannot_save_its_lease_outlives_its_replica(self):
+        self.service("CONFIG", "SET", "primary-lease", "no")
+        self.wait_lease(self.primary, "off")
+        os.symlink("missing/file", os.path.join(self.primary.dir, "keyway-%s.lease" % self.primary.id))
+        self.service("CONFIG", "SET", "primary-lease", "yes")
+        self.wait_log(self.primary, "Cannot write")
+        self.replica.kill()
+        wait_until(lambda: not self.meta.in_sync()[self.replica.id], 30, "the replica to leave the set")
+        self.assertEqual(self.lease(self.primary), "off")
+        self.write()
+
+
+class EmptyRestart(Base):
+    CONFIG = harness.NO_PERSISTENCE
+
+    @pytest.mark.core
+    def test_a_primary_that_restarts_empty_is_not_copied(self):
+        self.service.kill()
+        self.primary.restart()
+        self.wait_log(self.replica, "this primary has no lease")
+        self.assertEqual(self.lease(self.primary), "waiting")
+        self.service.start()
+        self.assertWrites(WRITES)
+        self.wait_copied(self.primary, WRITES)
+
     def test_turning_it_off_does_not_release_a_primary_that_restarted_empty(self):
         self.service.kill()
         self.replica.freeze()
@@ -370,17 +385,6 @@ class Lease(Base):
         self.assertEqual(self.lease(self.primary), "waiting")
         self.replica.thaw()
         self.assertWrites(WRITES)
-
-    def test_a_primary_that_cannot_save_its_lease_outlives_its_replica(self):
-        self.service("CONFIG", "SET", "primary-lease", "no")
-        self.wait_lease(self.primary, "off")
-        os.symlink("missing/file", os.path.join(self.primary.dir, "keyway-%s.lease" % self.primary.id))
-        self.service("CONFIG", "SET", "primary-lease", "yes")
-        self.wait_log(self.primary, "Cannot write")
-        self.replica.kill()
-        wait_until(lambda: not self.meta.in_sync()[self.replica.id], 30, "the replica to leave the set")
-        self.assertEqual(self.lease(self.primary), "off")
-        self.write()
 
 
 class FullCache(Base):
@@ -443,7 +447,7 @@ class LargeHostFailure(Base):
 
 
 class Snapshots(Base):
-    CONFIG = {"save": "3600 1"}
+    CONFIG = {"appendonly": "no", "save": "3600 1"}
 
     def test_a_restarted_primary_waits_for_a_replica_with_a_later_snapshot(self):
         self.primary("SAVE")
@@ -487,7 +491,7 @@ class Snapshots(Base):
 
 class TwoReplicas(Base):
     PRIMARIES, REPLICAS = 1, 2
-    CONFIG = {"appendonly": "yes", "appendfsync": "no"}  # a slow fsync would delay writes to the file
+    CONFIG = {"appendfsync": "no"}  # a slow fsync would delay writes to the file
 
     def test_force_does_not_replace_a_restarted_primary_with_a_stale_replica(self):
         member = self.cluster.nodes[2]
@@ -605,7 +609,7 @@ class PostponedWrites(Base):
 
 class FormerPrimary(Base):
     PRIMARIES = 1
-    CONFIG = {"appendonly": "yes", "appendfsync": "no"}
+    CONFIG = {"appendfsync": "no"}
 
     def test_the_documented_recovery_after_the_loss_of_its_successor(self):
         self.primary.kill()

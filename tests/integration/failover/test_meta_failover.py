@@ -13,6 +13,7 @@ import unittest
 import pytest
 
 import harness
+import processes
 from harness import ReplyError, wait_until
 from meta_harness import SECRET, MetaCluster, pairs
 
@@ -181,14 +182,10 @@ class PrimaryFailure(Base):
         with self.proxy.client() as c:
             self.assertEqual(int(c.ok("GET", writer.key)), values[-1])
 
-    def test_lost_writes_are_reported(self):
+    def lose_write(self, old):
         """The primary stalls before it has replicated a write, and is replaced in the meantime."""
-        old, leader = self.primary(0), self.meta.leader()
-        files = os.path.join(old.dir, "appendonlydir", "*.base.rdb")
-        before = set(glob.glob(files))  # left by an earlier failover
-        for node in self.cluster.nodes:  # the harness turns this delay off, so a resync could replace the old data first
-            self.addCleanup(node, "CONFIG", "SET", *node("CONFIG", "GET", "repl-diskless-sync-delay"))
-            node("CONFIG", "SET", "repl-diskless-sync-delay", 600)
+        leader = self.meta.leader()
+        start = len(leader.log())
         with old.client() as c:
             stall = harness.encode("DEBUG", "LOG", "stalling") + harness.encode("DEBUG", "SLEEP", 3)
             c.send(harness.encode("SET", self.cluster.key(0, "w"), "x" * 5000) + stall)
@@ -197,13 +194,31 @@ class PrimaryFailure(Base):
             wait_until(lambda: self.primary(0).port != old.port, 20, "the frozen primary to be replaced")
             old.thaw()
             self.assertEqual(c.read(), b"OK")
-        wait_until(lambda: re.search(r"%s had 50\d\d bytes in its replication stream" % old.addr, leader.log()), 20, "the report")
-        wait_until(lambda: "Preserving the old data of %s" % old.addr in leader.log(), 20, "its data to be kept")
+        wait_until(lambda: re.search(r"%s had 50\d\d bytes in its replication stream" % old.addr, leader.log()[start:]), 20, "the report")
+        wait_until(lambda: "Preserving the old data of %s" % old.addr in leader.log()[start:], 20, "its data to be kept")
+        warnings = pairs(leader.keyway("STATUS"))["warnings"]
+        self.assertTrue([text for text in warnings if text.startswith(b"Writes were lost: %s had 50" % old.addr.encode())], warnings)
+
+    def test_lost_writes_stay_in_the_append_only_file(self):
+        old = self.primary(0)
+        self.lose_write(old)
+        self.meta.wait_in_sync(old)
+        wait_until(lambda: old.info("persistence")["aof_rewrite_in_progress"] == "0", 20, "the new append-only file")
+        self.assertIn("x" * 5000, processes.read_logs(glob.glob(os.path.join(old.dir, "appendonlydir", "*.aof"))))
+
+    def test_lost_writes_are_saved_without_an_append_only_file(self):
+        old = self.primary(0)
+        self.addCleanup(old, "CONFIG", "SET", "appendonly", "yes")
+        old("CONFIG", "SET", "appendonly", "no")
+        files = os.path.join(old.dir, "appendonlydir", "*.base.rdb")
+        before = set(glob.glob(files))
+        for node in self.cluster.nodes:  # without this delay, a resync could replace the old data first
+            self.addCleanup(node, "CONFIG", "SET", *node("CONFIG", "GET", "repl-diskless-sync-delay"))
+            node("CONFIG", "SET", "repl-diskless-sync-delay", 600)
+        self.lose_write(old)
         kept = wait_until(lambda: set(glob.glob(files)) - before, 20, "the file").pop()
         with harness.Server(config={"dbfilename": os.path.basename(kept)}, directory=os.path.dirname(kept)) as copy:
             self.assertEqual(len(copy("GET", self.cluster.key(0, "w"))), 5000)
-        warnings = pairs(leader.keyway("STATUS"))["warnings"]
-        self.assertTrue([text for text in warnings if text.startswith(b"Writes were lost: %s had 50" % old.addr.encode())], warnings)
         self.assertRegex(b" ".join(warnings), rb"around the failover at 20\d\d-\d\d-\d\dT\d\d:\d\d:\d\dZ")
 
     @pytest.mark.timing

@@ -40,7 +40,8 @@ def config_text(node):
 def restart_from_file(node):
     """Moves the node's arguments to a configuration file, with the ORIGINAL values, and restarts it."""
     argv = node._argv()
-    lines = ['%s "%s"\n' % (name[2:], value) for name, value in zip(argv[1::2], argv[2::2])]
+    with open(argv[2]) as included:  # CONFIG REWRITE would duplicate the users of an included file
+        lines = included.readlines() + ['%s "%s"\n' % (name[2:], value) for name, value in zip(argv[3::2], argv[4::2])]
     with open(config_path(node), "w") as file:
         file.writelines(lines + ["%s %s\n" % (name, value.decode()) for name, value in ORIGINAL.items()])
     node._argv = lambda: [node.program, config_path(node)]
@@ -198,7 +199,7 @@ class Attached(MaintenanceTest):
     def test_stored_settings_survive_a_restart_and_drift_is_reported(self):
         client = self.start_proxy()
         stored = ("notify-keyspace-events", "KEA", "Repl-Backlog-Size", "2mb")
-        client.ok("CONFIG", "SET", *stored, "slave-priority", 50, "masterauth", "", "slowlog-max-len", 77)
+        client.ok("CONFIG", "SET", *stored, "slave-priority", 50, "masterauth", self.primary.password, "slowlog-max-len", 77)
         self.assertEqual(client.ok("CONFIG", "GET", "slowlog-max-len")[1], b"77")
         expected = settings(self.primary, ["notify-keyspace-events", "repl-backlog-size"])
         restart(self.replica)

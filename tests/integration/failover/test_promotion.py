@@ -8,7 +8,7 @@ import harness
 
 class Base(harness.ProxyTest):
     REPLICAS = 1
-    NODE_CONFIG = {"cluster-replica-no-failover": "yes", "appendonly": "yes", "appendfsync": "no"}  # an fsync delays writes
+    NODE_CONFIG = {"cluster-replica-no-failover": "yes", "appendfsync": "no"}  # an fsync delays writes
     DIRECTIVES = {"workers": 2, "request-timeout": 20000}
 
     def setUp(self):

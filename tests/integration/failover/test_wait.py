@@ -85,6 +85,8 @@ class Unplanned(Base):
 
 
 class Restarted(Base):
+    NODE_CONFIG = harness.NO_PERSISTENCE
+
     def test_restart_loses_the_write(self):
         c, primary = self.client(), self.cluster.nodes[0]
         c.ok("SET", "k", 1)

@@ -429,9 +429,6 @@ class Faults:
 
         def prepare():
             self.meta.leader().keyway("FAILOVER", "PAUSE")  # the source then stays the primary
-            self.source("CONFIG", "SET", "appendonly", "yes")
-            wait_until(lambda: self.source.info("persistence")["aof_rewrite_in_progress"] == "0", 30, "the append-only file")
-            self.source.config["appendonly"] = "yes"
 
         unaware, resume_leader = self.start_with_unnoticed_takeover(prepare)
         self.freeze(self.target)

@@ -86,13 +86,13 @@ class Writers:
     def wait_more(self, count=50):
         goal = self.writes + count
         wait_until(lambda: self.errors or self.writes >= goal, 30, "more writes")
-        assert not self.errors, self.errors
+        assert not self.errors, repr(self.errors)
 
     def stop(self):
         self._stop = True
         for thread in self._threads:
             thread.join()
-        assert not self.errors, self.errors
+        assert not self.errors, repr(self.errors)
 
 
 class Migration(harness.ProxyTest):
@@ -163,7 +163,7 @@ class Migration(harness.ProxyTest):
         return self.last()
 
     def new_node(self):
-        config = {"cluster-node-timeout": GOSSIP_MS, "cluster-require-full-coverage": "no", "cluster-replica-validity-factor": "0"}
+        config = {"cluster-node-timeout": GOSSIP_MS}
         return Server(config=config, cluster=True)
 
     def check_integrity(self, *others):

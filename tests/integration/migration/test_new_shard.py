@@ -26,10 +26,11 @@ def next_bus_message(node):
 
 class Base(unittest.TestCase):
     SERVER = None
+    CONFIG = {}
 
     def setUp(self):
         program = self.SERVER and harness.newer_server(self.SERVER)
-        self.cluster = harness.Cluster(1, 0, 2000, program=program)
+        self.cluster = harness.Cluster(1, 0, 2000, self.CONFIG, program=program)
         self.addCleanup(self.cluster.stop)
         self.source = source = self.cluster.nodes[0]
         self.primary, *self.replicas = nodes = [harness.Server(program, config=source.config, cluster=True).start() for _ in range(3)]
@@ -76,7 +77,9 @@ class Base(unittest.TestCase):
         self.assertEqual(set(self.c("MGET", *KEYS)), {b"new"})
 
 
-class NewShard(Base):
+class EmptyRestart(Base):
+    CONFIG = harness.NO_PERSISTENCE
+
     def test_it_restarts_empty(self):
         self.primary.restart()
         self.finish()
@@ -85,6 +88,8 @@ class NewShard(Base):
         repeat = ["shard", "add", self.primary.addr, *replicas, "--empty", "--meta", self.service.addr]
         subprocess.run([harness.bin_path("keyway-cli"), *repeat], env={**os.environ, "KEYWAY_SECRET": SECRET}, check=True)
 
+
+class NewShard(Base):
     def test_it_dies_while_a_replica_restarts(self):
         self.replicas[1].kill()
         self.primary.kill()

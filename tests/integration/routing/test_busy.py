@@ -15,7 +15,6 @@ ENDLESS = "while true do end"
 
 class Busy(harness.ProxyTest):
     NODE_TIMEOUT = 60000  # a node sends no PING during a script and must not be marked as failed
-    NODE_CONFIG = {"busy-reply-threshold": 300}
     DIRECTIVES = {"workers": 2, "request-timeout": 20000}
 
     def setUp(self):
@@ -133,6 +132,7 @@ class Threshold(harness.ReferenceTest):
     """A client sets busy-reply-threshold. The nodes start with the default of five seconds."""
 
     NODE_TIMEOUT = 60000
+    NODE_CONFIG = {"busy-reply-threshold": 5000}
     DIRECTIVES = {"workers": 2, "request-timeout": 60000}
     LIBRARY = "#!lua name=spin\nredis.register_function('spin', function() %s end)" % ENDLESS
 
