@@ -107,6 +107,7 @@ static void on_server_event(rm_context *context, rm_event event, uint64_t phase,
         kw_families_reset_search();
         kw_families_are_stale = true;
     }
+    if (event.id == RM_EVENT_LOADING || event.id == RM_EVENT_LOOP) kw_startup_allow_replay();
     update_lease(event.id, phase);
     switch (event.id) {
     case RM_EVENT_LOOP:
@@ -187,6 +188,7 @@ int RedisModule_OnLoad(rm_context *context, rm_string **argv, int argc) {
                                      (valkey_migration ? RM_OPTION_VALKEY_MIGRATION : 0));
 
     kw_context = rm.GetDetachedThreadSafeContext(context);
+    kw_startup_init();
     kw_lease_init(context);
     kw_clients_init();
     kw_channels_init(context);

@@ -260,6 +260,14 @@ void kw_aof_invalidate(void);
 /* Runs the requested update, if any. Call it before the server sends its replies. */
 void kw_aof_update(void);
 
+/* startup.c */
+
+void kw_startup_init(void);
+/* Lets a disabled default user replay the append-only file. Call it once the server has loaded its users. */
+void kw_startup_allow_replay(void);
+/* Returns true if a restart would undo a change of 'appendonly'. Reads the configuration file while that is so. */
+bool kw_startup_aof_is_unsaved(void);
+
 /* fence.c: a primary without a lease. The functions that return bool return false if the file cannot be updated. */
 
 extern bool kw_fenced;              /* the filter must reject commands that use keys */

@@ -13,6 +13,7 @@
 #include "cluster/redis_reply.h"
 #include "cluster/topology/node_config.h"
 #include "cluster/topology/releases.h"
+#include "cluster/topology/restart_risk.h"
 #include "lua/rewrite/probe.h"
 
 enum {
@@ -50,6 +51,18 @@ static void check_persistence(struct kw_cli_doctor *doctor, unsigned node, const
                                   at->topo->addr);
     else if (points[0] == '\0')
         kw_cli_doctor_add_node(doctor, KW_FAULT_NOT_SAVED, node, NULL, "CONFIG SET appendonly yes");
+}
+
+static void check_restart(struct kw_cli_doctor *doctor, unsigned node, const redisReply *default_user) {
+    const char *address = doctor->pool->nodes[node].topo->addr;
+    const char *risk = kw_restart_risk(kw_cli_doctor_info(doctor, node), default_user);
+    struct kw_str text = {0};
+    if (kw_redis_len(default_user) == 0 && info_is(doctor, node, "aof_enabled", "1"))
+        kw_cli_doctor_add_skipped(doctor, "The default user on %s, because ACL GETUSER failed on that node.", address);
+    if (risk == NULL) return;
+    kw_str_printf(&text, "%s would lose data at its next start. %s", address, risk);
+    kw_cli_doctor_add(doctor, KW_FAULT_RESTART, text.data, NULL, NULL);
+    kw_str_deinit(&text);
 }
 
 /* ---- Memory */
@@ -338,9 +351,11 @@ void kw_cli_doctor_check_nodes(struct kw_cli_doctor *doctor) {
     struct kw_cli_node_pool *pool = doctor->pool;
     redisReply **saves = kw_cli_node_pool_broadcast(pool, "CONFIG GET save");
     redisReply **pages = kw_cli_node_pool_broadcast(pool, "CONFIG GET disable-thp");
+    redisReply **users = kw_cli_node_pool_broadcast(pool, "ACL GETUSER default");
     for (unsigned i = 0; i < pool->count; i++) {
         if (doctor->infos[i] == NULL) continue;
         check_persistence(doctor, i, saves[i]);
+        check_restart(doctor, i, users[i]);
         check_memory(doctor, i);
         check_host_memory(doctor, i);
         check_process(doctor, i, pages[i]);
@@ -351,4 +366,5 @@ void kw_cli_doctor_check_nodes(struct kw_cli_doctor *doctor) {
     probe_primaries(doctor);
     kw_cli_node_pool_free_replies(pool, saves);
     kw_cli_node_pool_free_replies(pool, pages);
+    kw_cli_node_pool_free_replies(pool, users);
 }

@@ -27,6 +27,7 @@ static const struct fault_texts {
                            "A primary without a lease rejects commands with keys. Start a majority of the metadata "
                            "nodes, and any replica that is down."},
     [KW_FAULT_WRITES] = {"writes-rejected", "", "", "Clients cannot write to the keys of this shard."},
+    [KW_FAULT_RESTART] = {"restart-loses-data", "", "", "Fix this before the node restarts."},
     [KW_FAULT_METADATA] =
         {"metadata", "", "",
          "Automatic failover requires a majority of the metadata nodes, and each proxy must be able to reach them."},
@@ -50,7 +51,7 @@ static const struct fault_texts {
                                "If the primary fails, its shard is unavailable. Fix or restart the replicas."},
     [KW_FAULT_NOT_SAVED] = {"not-saved", "has persistence disabled", "have persistence disabled",
                             "A restart loses all keys on this node, so the shard then depends on its other nodes. "
-                            "Enable persistence unless the data is only a cache."},
+                            "Unless the data is only a cache, enable persistence, also in the configuration file."},
     [KW_FAULT_SAVE_FAILED] = {"save-failed", "failed to write to disk", "failed to write to disk",
                               "The node may reject all writes until a save succeeds. Check that the disk has free "
                               "space and that Redis can fork (set vm.overcommit_memory to 1)."},

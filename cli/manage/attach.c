@@ -110,6 +110,13 @@ static bool fail(const struct check *check, long long member, const struct kw_se
     return false;
 }
 
+static bool fail_unsafe(const struct check *check, const struct kw_seed *node, const char *risk) {
+    kw_report_error("Command '%s' failed: Redis node %s:%u would lose data at its next start, so no changes were made. "
+                    "%s",
+                    check->command, node->host, node->port, risk);
+    return false;
+}
+
 static void warn(const struct check *check, long long member, unsigned index, const char *detail) {
     KW_ASSERT(index < check->count);
     if (check->warned[index]) return;
@@ -139,6 +146,7 @@ static bool check_nodes(const struct check *check, long long member, redisContex
         if (error) return skip(member, detail);
         unreachable += strcmp(result, "unreachable") == 0;
         if (strcmp(result, "rejected") == 0 || unreachable == check->count) return fail(check, member, node, detail);
+        if (strcmp(result, "unsafe") == 0) return fail_unsafe(check, node, detail);
         if (strcmp(result, "ok") != 0) warn(check, member, i, detail);
     }
     return true;

@@ -39,8 +39,9 @@ int kw_cli_attach_addresses(const struct kw_cli_context *cli, struct kw_seed **n
 
 /*
  * Has every metadata node log in to each of the `count` Redis nodes. Returns false, after reporting why, if a metadata
- * node is rejected or reaches none of them, or if the service has no leader. Prints a warning for commands that a node
- * denies, and for anything that could not be checked. `command` names the keyway-cli command in messages.
+ * node is rejected or reaches none of them, if a Redis node would lose data at its next start, or if the service has no
+ * leader. Prints a warning for commands that a node denies, and for anything that could not be checked. `command` names
+ * the keyway-cli command in messages.
  */
 bool kw_cli_access_check(struct kw_cli_meta_link *link, const char *command, const struct kw_seed *nodes,
                          unsigned count);

@@ -2,6 +2,7 @@
  * Checks the metadata service's access to a node with this sequence of commands:
  *
  *   AUTH - (rejected: AUTH as the default user) - the script - CONFIG GET (script failed: INFO, CLUSTER NODES)
+ *   - INFO - ACL GETUSER
  *
  * Redis keeps a connection authenticated after its password changes, so only a new AUTH reveals stale credentials.
  */
@@ -14,9 +15,10 @@
 #include "base/base.h"
 #include "base/secret.h"
 #include "cluster/redis_reply.h"
+#include "cluster/topology/restart_risk.h"
 
 /* The rows that the code below refers to. */
-enum { ROW_INFO, ROW_NODES, ROW_SCRIPT, ROW_CONFIG_SET, ROW_CONFIG_GET };
+enum { ROW_INFO, ROW_NODES, ROW_SCRIPT, ROW_CONFIG_SET, ROW_CONFIG_GET, ROW_GETUSER };
 
 /* The arguments only satisfy the arity and key checks. The script runs none of these commands. */
 static const struct {
@@ -28,6 +30,7 @@ static const struct {
     [ROW_SCRIPT] = {"EVAL_RO", "script 0", KW_CAN_PROMOTE},
     [ROW_CONFIG_SET] = {"CONFIG SET", "name value", KW_CAN_CONFIGURE},
     [ROW_CONFIG_GET] = {"CONFIG GET", "name", KW_CAN_CONFIGURE},
+    [ROW_GETUSER] = {"ACL GETUSER", "default", KW_CAN_PROBE},
     {"EVAL", "script 0", KW_CAN_PROMOTE},
     {"TIME", "", KW_CAN_PROMOTE},
     {"CLUSTER FAILOVER", "TAKEOVER", KW_CAN_PROMOTE},
@@ -73,12 +76,14 @@ _Static_assert(KW_ARRAY_LEN(commands) <= 64, "kw_access.denied has one bit per c
 struct check {
     struct kw_control_link *link;
     struct kw_access access;
+    struct kw_str info; /* owned */
     kw_access_fn *fn;
     void *ctx;
 };
 
 static void finish(struct check *check, bool conclusive) {
     check->fn(check->ctx, conclusive ? &check->access : NULL);
+    kw_str_deinit(&check->info);
     kw_free(check);
 }
 
@@ -98,9 +103,37 @@ static void record_script_error(struct check *check, const char *error) {
     snprintf(check->access.script_error, sizeof(check->access.script_error), "%s", error);
 }
 
+static void on_default_user(void *ctx, const redisReply *reply) {
+    struct check *check = ctx;
+    record_denial(check, reply, ROW_GETUSER);
+    check->access.restart_risk = kw_restart_risk(check->info.data, reply);
+    finish(check, reply && !kw_redis_is_error(reply, "BUSY "));
+}
+
+static void on_persistence(void *ctx, const redisReply *reply) {
+    struct check *check = ctx;
+    const char *argv[] = {"ACL", "GETUSER", "default"};
+    if (!kw_redis_text(reply)) {
+        finish(check, reply && !kw_redis_is_error(reply, "BUSY "));
+        return;
+    }
+    kw_str_append_text(&check->info, reply->str);
+    send_next(check, on_default_user, KW_ARRAY_LEN(argv), argv);
+}
+
+/* Runs the last two steps, unless `previous`, the reply of the step before, has made the check inconclusive. */
+static void check_restart(struct check *check, const redisReply *previous) {
+    const char *argv[] = {"INFO", "server", "persistence", "keyway"};
+    if (previous && !kw_redis_is_error(previous, "BUSY ")) {
+        send_next(check, on_persistence, KW_ARRAY_LEN(argv), argv);
+    } else {
+        finish(check, false);
+    }
+}
+
 static void on_nodes(void *ctx, const redisReply *reply) {
     record_denial(ctx, reply, ROW_NODES);
-    finish(ctx, reply != NULL);
+    check_restart(ctx, reply);
 }
 
 static void on_info(void *ctx, const redisReply *reply) {
@@ -114,7 +147,7 @@ static void on_stale_data(void *ctx, const redisReply *reply) {
     bool found = reply && reply->type == REDIS_REPLY_ARRAY && reply->elements == 2 && reply->element[1]->str;
     if (found && strcmp(reply->element[1]->str, "no") == 0)
         record_script_error(ctx, "during a failover, unless you set 'replica-serve-stale-data yes'");
-    finish(ctx, reply && !kw_redis_is_error(reply, "BUSY "));
+    check_restart(ctx, reply);
 }
 
 static void on_script(void *ctx, const redisReply *reply) {
@@ -137,8 +170,10 @@ static void on_script(void *ctx, const redisReply *reply) {
     if (listed && !(check->access.denied >> ROW_CONFIG_GET & 1)) {
         const char *argv[] = {"CONFIG", "GET", "replica-serve-stale-data"};
         send_next(check, on_stale_data, KW_ARRAY_LEN(argv), argv);
+    } else if (listed) {
+        check_restart(check, reply);
     } else {
-        finish(check, listed || (reply && check->access.login_error[0]));
+        finish(check, reply && check->access.login_error[0]);
     }
 }
 

@@ -1,7 +1,7 @@
 /*
  * Checks whether a Redis node accepts the metadata service's credentials, and which of the commands that the service
- * needs it denies, by ACL or by renaming. The check changes nothing on the node: it sends AUTH, CONFIG GET, and a
- * read-only script that calls redis.acl_check_cmd().
+ * needs it denies, by ACL or by renaming. It also checks whether the node would keep its data at a restart.
+ * The check changes nothing on the node. Its script is read-only, and calls redis.acl_check_cmd().
  *
  * Runs on the event loop's thread.
  */
@@ -22,7 +22,7 @@ enum kw_capability {
     KW_CAN_PAUSE = 1 << 3,  /* hold writes during a planned failover */
     KW_CAN_REJOIN = 1 << 4, /* turn a former primary into a replica */
     KW_CAN_MIGRATE = 1 << 5,
-    KW_CAN_PROBE = 1 << 6, /* find out whether a primary accepts writes */
+    KW_CAN_PROBE = 1 << 6, /* find out whether a primary accepts writes, and a node keeps them at a restart */
     KW_CAN_FAIL_OVER = KW_CAN_MONITOR | KW_CAN_CONFIGURE | KW_CAN_PROMOTE,
 };
 
@@ -35,6 +35,7 @@ struct kw_access {
     char login_error[KW_ACCESS_ERROR_SIZE];  /* why the node rejects new connections; empty if it accepts them */
     char script_error[KW_ACCESS_ERROR_SIZE]; /* why scripts fail, unless they are simply denied */
     uint64_t denied;                         /* one bit per denied command; opaque */
+    const char *restart_risk;                /* static; from kw_restart_risk() */
 };
 
 /*

@@ -24,7 +24,7 @@ static const struct {
     {KW_CAN_PAUSE, "Planned failover is disabled for its shard"},
     {KW_CAN_REJOIN, "Keyway cannot make it a replica if it returns as a primary after a failover"},
     {KW_CAN_MIGRATE, "Slot migration is disabled"},
-    {KW_CAN_PROBE, "Keyway may not notice if it rejects writes"},
+    {KW_CAN_PROBE, "Keyway may not notice if it rejects writes, or would lose them at a restart"},
 };
 
 static const char advice[] = "Allow these commands for 'cluster-username', and do not rename them.";
@@ -164,12 +164,23 @@ void kw_api_durability_problems(const struct kw_api *api, struct kw_api_list *li
         needed, count, count == 1 ? "" : "s", kw_api_node_address(first).text);
 }
 
+static void add_restart_risks(const struct kw_api *api, struct kw_api_list *list) {
+    const struct kw_map *map = kw_api_slot_map(api);
+    for (const struct kw_map_node *node = map->nodes; node < map->nodes + map->node_count; node++) {
+        const struct kw_probe *probe = kw_failover_probe(api->failover, node->id);
+        if (!probe || !probe->access.restart_risk) continue;
+        kw_api_list_printf(list, "Redis node %s would lose data at its next start. %s", kw_api_node_address(node).text,
+                           probe->access.restart_risk);
+    }
+}
+
 struct kw_api_list kw_api_shard_problems(const struct kw_api *api) {
     struct kw_api_list list = {0};
     struct kw_str text = {0};
     if (kw_maintenance_problem(kw_failover_maintenance(api->failover), KW_PROBLEM_WRITES, &text))
         kw_api_list_printf(&list, "%s", text.data);
     kw_str_deinit(&text);
+    add_restart_risks(api, &list);
     if (!kw_api_slot_map(api)->standalone) add_unprotected_shards(api, &list);
     return list;
 }
@@ -213,6 +224,8 @@ static void on_checked(void *ctx, const struct kw_access *access) {
         kw_str_append_text(&text, "the node denies ");
         kw_access_print_denied(&text, access, KW_CAN_MONITOR);
         finish(check, "rejected", text.data);
+    } else if (access->restart_risk) {
+        finish(check, "unsafe", access->restart_risk);
     } else if (access->denied && check->manages_failover) {
         describe_restriction(&text, access, KW_CAN_FAIL_OVER,
                              "Redis Cluster's own failover stays on for its shard, and slot migration is disabled");

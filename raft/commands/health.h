@@ -40,7 +40,7 @@ void kw_api_disabled_features(const struct kw_api *api, struct kw_api_list *list
 /* Appends a message for each maintenance step that Redis nodes keep rejecting. */
 void kw_api_node_problems(const struct kw_api *api, struct kw_api_list *list);
 
-/* Returns what keeps shards from accepting writes or from failing over safely. The caller frees the list. */
+/* Returns what keeps shards from accepting writes, restarting or failing over safely. The caller frees the list. */
 struct kw_api_list kw_api_shard_problems(const struct kw_api *api);
 
 /* Counts the shards that hold a learned family and are filling up faster than the others. `list` may be NULL. */

@@ -61,7 +61,8 @@ static const struct fault_text {
                  "Such a replica is not in the in-sync set. If this persists, check its CPU, disk and network."},
     [NO_PERSISTENCE] =
         {"has persistence disabled", "have persistence disabled",
-         "A power failure will lose the data. Unless it is a cache, run `CONFIG SET appendonly yes` on each node."},
+         "A power failure will lose the data. Unless it is a cache, run `CONFIG SET appendonly yes` on each node, "
+         "and add that setting to its configuration file."},
     [NO_MODULE] = {"has not loaded the Keyway module", "have not loaded the Keyway module",
                    "Such a replica is not promoted, and such a primary ignores locks and fails cross-slot "
                    "writes. " KW_MODULE_FIX},

@@ -16,9 +16,10 @@ base/net base/metrics base/daemon
 base/http
 base/status
 cluster
-cluster/catalog cluster/topology
+cluster/catalog
 cluster/keyspace
 cluster/acl
+cluster/topology
 cluster/failover cluster/migration
 cluster/txn
 lua/scripts
