@@ -162,13 +162,14 @@ static bool has_word(const redisReply *name, const char *const *list, size_t cou
 /* Suggests a command only if the key name needs no shell escaping. */
 static void add_missing_ttl(struct kw_cli_doctor *doctor, enum kw_cli_fault fault, const struct kw_cli_key *key,
                             const char *shown) {
-    const struct kw_topo_node *at = doctor->pool->nodes[key->node].topo;
+    struct kw_str cli = {0};
+    kw_cli_doctor_append_redis_cli(doctor, key->node, &cli);
     bool plain = strpbrk(shown, "'\\ ") == NULL && strlen(shown) == key->name->len;
     if (plain)
-        kw_cli_doctor_add(doctor, fault, shown, NULL, "redis-cli -h %s -p %u EXPIRE '%s' 60", at->host, at->port,
-                          shown);
+        kw_cli_doctor_add(doctor, fault, shown, NULL, "%sEXPIRE '%s' 60", cli.data, shown);
     else
         kw_cli_doctor_add(doctor, fault, shown, NULL, NULL);
+    kw_str_deinit(&cli);
 }
 
 static void on_key(void *ctx, const struct kw_cli_key *key) {

@@ -334,7 +334,8 @@ class Tools(AttachedTest):
 
             # The suggested commands fix the problems.
             for code in ("not-saved", "lock-without-ttl", "limiter-without-ttl", "evicts-work"):
-                subprocess.run(found[code]["where"][0]["command"], shell=True, check=True, stdout=subprocess.DEVNULL)
+                env = {**os.environ, "REDISCLI_AUTH": first.password}
+                subprocess.run(found[code]["where"][0]["command"], shell=True, check=True, stdout=subprocess.DEVNULL, env=env)
             after, _ = self.doctor()
             self.assertLessEqual({"not-saved", "evicts-work", "lock-without-ttl", "limiter-without-ttl"}, set(found) - set(after))
         finally:

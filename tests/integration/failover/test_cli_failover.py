@@ -98,31 +98,30 @@ class Failover(FailoverTest):
             leader("CONFIG", "SET", "failover", "yes")
 
 
-class Warnings(FailoverTest):
+class WithoutPersistence(FailoverTest):
+    shards = {**FailoverTest.shards, "config": harness.NO_PERSISTENCE}
+
     def test_persistence_disabled(self):
         first, second = self.primary(1)[0], self.primary(2)[0]
-        for node in self.cluster.nodes:
-            node("CONFIG", "SET", "appendonly", "no")
-            self.addCleanup(node, "CONFIG", "SET", "appendonly", "yes")
         warning = self.wait_warning("have persistence disabled", "appendonly yes")
         self.assertIn(first, warning)
         self.assertIn(second, warning)
         self.node(first)("CONFIG", "SET", "appendonly", "yes")
+        self.addCleanup(self.node(first), "CONFIG", "SET", "appendonly", "no")
         self.node(second)("CONFIG", "SET", "save", "3600 1")
         self.wait_no_warning("persistence disabled")
         self.node(second)("CONFIG", "SET", "save", "")
         self.wait_warning(second, "has persistence disabled")
 
     def test_warnings_do_not_affect_health(self):
-        for node in self.cluster.nodes:
-            node("CONFIG", "SET", "appendonly", "no")
-            self.addCleanup(node, "CONFIG", "SET", "appendonly", "yes")
         warning = self.wait_warning("have persistence disabled")
         self.assertExit(self.healthy(), HEALTHY, "WARNINGS", warning)
         shown = json.loads(self.healthy("--json").stdout)
         self.assertIn(warning, shown["warnings"])
         self.assertEqual([s["warnings"] for s in shown["shards"]], [["%s has persistence disabled" % s["address"]] for s in shown["shards"]])
 
+
+class Warnings(FailoverTest):
     def test_broken_replication_link(self):
         replica = self.node(self.primary(1)[1][0])
         replica("CONFIG", "SET", "masterauth", "wrong")
