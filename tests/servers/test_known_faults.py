@@ -30,7 +30,7 @@ def restart_cleanly(server):
 
 def follow(replica, primary):
     replica("REPLICAOF", harness.HOST, primary.port)
-    wait_until(lambda: harness.replicas_online([primary]) == 1, what="the replica to synchronize")
+    wait_until(lambda: replica.info("replication")["master_link_status"] == "up", what="the replica to synchronize")
 
 
 def add_expiring_field(c):
@@ -122,4 +122,5 @@ def documented_faults():
 @pytest.mark.parametrize("fault, affected", documented_faults().items(), ids=range(len(PROBES)))
 def test_exactly_the_listed_releases_have_the_fault(fault, affected):
     (probe,) = (probe for phrase, probe in PROBES.items() if phrase in fault)
-    assert {release.title for name, release in RELEASES.items() if probe(harness.newer_server(name))} == affected, fault
+    found = {release.title for name, release in RELEASES.items() if probe(harness.newer_server(name))}
+    assert found == affected, f"{fault}: found in {sorted(found)}"
