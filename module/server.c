@@ -172,13 +172,13 @@ static long long find_keyword(const key_spec *spec, rm_string **argv, int argc) 
 /* Adds the specification's keys, up to a total of `argc`. Returns false if the arguments do not fit it. */
 static bool follow_spec(const key_spec *spec, rm_string **argv, int argc, int *positions, int *count) {
     long long first = spec->keyword ? find_keyword(spec, argv, argc) : spec->start, end;
-    uint64_t number;
     if (first <= 0) return true;
     if (spec->is_counted) {
-        long long at = first + spec->count_at;
-        if (at < 0 || at >= argc || !kw_string_to_number(argv[at], (uint64_t)argc, &number)) return false;
+        long long at = first + spec->count_at, number;
+        if (at < 0 || at >= argc || !kw_text_to_integer(kw_text_of(argv[at]), &number) || number < 0 || number > argc)
+            return false;
         first += spec->first;
-        end = first + (long long)number * spec->step;
+        end = first + number * spec->step;
     } else if (spec->last < 0 && spec->limit > 1) {
         if ((argc - first) % spec->limit != 0) return false;
         end = first + (argc - first) / spec->limit;
