@@ -22,7 +22,7 @@ struct stream {
 struct kw_streams {
     struct kw_str head; /* the arguments up to STREAMS in RESP, without BLOCK */
     size_t head_count, count;
-    bool group, checked;
+    bool group, checked, claims;
     struct stream each[];
 };
 
@@ -58,6 +58,7 @@ struct kw_streams *kw_streams_new(const struct kw_arg *argv, size_t argc, size_t
     streams->count = count;
     streams->group = kw_arg_is(&argv[0], "xreadgroup");
     for (size_t at = 0, next = 1; at < keys && !error->len; at = next, next = next_option(argv, at)) {
+        streams->claims |= kw_arg_is(&argv[at], "claim");
         if (!kw_arg_is(&argv[at], "block")) {
             for (; at < next && at < keys; at++, streams->head_count++) {
                 kw_str_resp_bulk(&streams->head, argv[at].data, argv[at].len);
@@ -96,6 +97,10 @@ struct kw_arg kw_streams_id(const struct kw_streams *streams, size_t nth) {
 
 static bool wants_last(const struct kw_streams *streams, const struct stream *stream) {
     return !streams->group && strcmp(stream->id.data, "$1\r\n$\r\n") == 0;
+}
+
+bool kw_streams_claims(const struct kw_streams *streams) {
+    return streams->claims;
 }
 
 bool kw_streams_round_writes(const struct kw_streams *streams) {

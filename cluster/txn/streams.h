@@ -32,6 +32,9 @@ struct kw_arg kw_streams_id(const struct kw_streams *streams, size_t nth);
 /* Returns true if this round's commands deliver entries to a consumer group, which is a write. */
 bool kw_streams_round_writes(const struct kw_streams *streams);
 
+/* Returns true if the read also takes idle entries, which become available although no stream changes. */
+bool kw_streams_claims(const struct kw_streams *streams);
+
 /* Appends this round's command for the nth stream. */
 void kw_streams_query(const struct kw_streams *streams, size_t nth, struct kw_str *out);
 

@@ -66,6 +66,7 @@ struct wait {
     long long ahead;     /* the elements of that key that older clients want */
     uint64_t stalled_us; /* since when it has yielded to them without progress, or 0 */
     uint64_t retry_us;   /* when it may query a node again, or 0 */
+    uint64_t claim_us;   /* when to look for idle stream entries again, or 0 */
     uint64_t failed_us;  /* since when a key that it needs has been unavailable, or 0 */
     uint64_t attempt_us; /* when its last attempt to pop started */
     unsigned pending;    /* its own queries in flight */
@@ -448,6 +449,8 @@ static void drive_pop(struct wait *wait) {
 
 /* ---- Streams */
 
+enum { CLAIM_POLL_US = 100000 };
+
 static void on_stream_reply(struct kw_internal_call *own, char *text, size_t len) {
     struct query *query = KW_CONTAINER_OF(own, struct query, call);
     struct wait *wait = query->wait;
@@ -491,6 +494,7 @@ static bool finish_if_entries(struct wait *wait) {
     wait->tried |= round == KW_STREAMS_EMPTY && !wait->failed;
     if (round == KW_STREAMS_AGAIN || wait->failed) wait->since = 0;
     wait->retry_us = wait->failed ? now_us(wait) + POLL_US : 0;
+    wait->claim_us = kw_streams_claims(wait->spec.streams) ? now_us(wait) + CLAIM_POLL_US : 0;
     if (round != KW_STREAMS_REPLY) return false;
     finish_wait(wait, resp == 2 && kw_meta_to_resp2(&plain, reply.data, reply.len) == 0 ? &plain : &reply);
     kw_str_deinit(&reply);
@@ -500,7 +504,7 @@ static bool finish_if_entries(struct wait *wait) {
 
 /* Starts a round whenever a key has been queried again, which happens after each change. */
 static void drive_streams(struct wait *wait) {
-    bool has_changed = false;
+    bool has_changed = wait->claim_us && now_us(wait) >= wait->claim_us;
     for (size_t i = 0; i < wait->spec.source_count; i++) has_changed |= wait->sources[i].key->sent > wait->since;
     if (!has_changed || now_us(wait) < wait->retry_us || poll_disconnected(wait)) return;
     require_new_answers(wait);
@@ -606,7 +610,9 @@ static void sleep_if_blocked(struct kw_txn_waits *waits, struct wait *wait) {
     TAILQ_REMOVE(&waits->awake, wait, awake_entry);
     wait->is_awake = false;
     uint64_t scan_us = now_us(wait) + waits->count * SCAN_US;
-    if (scan_us < wait->spec.deadline_us) scan_us = wait->spec.deadline_us;
+    uint64_t due_us =
+        wait->claim_us && wait->claim_us < wait->spec.deadline_us ? wait->claim_us : wait->spec.deadline_us;
+    if (scan_us < due_us) scan_us = due_us;
     if (scan_us < waits->scan_us) waits->scan_us = scan_us;
 }
 

@@ -162,6 +162,14 @@ class Commands(ComparisonTest):
         self.c.ok("XADD", "b", 1, "f", "v")  # it would never run on a connection that the consumer has blocked
         self.assertEqual(consumer.read(), [[b"b", [[b"1-0", [b"f", b"v"]]]]])
 
+    def test_a_blocked_consumer_claims_an_entry_once_it_is_idle(self):
+        if b"CLAIM" not in repr(self.reference("COMMAND", "DOCS", "XREADGROUP")).encode():
+            self.skipTest("the server's XREADGROUP has no CLAIM")
+        setup = ["XGROUP CREATE a g 0 MKSTREAM", "XGROUP CREATE b g 0 MKSTREAM", "XADD a 1 f v", "XREADGROUP GROUP g gone STREAMS a >"]
+        self.assertNoErrors(self.c.pipeline([to_argv(step) for step in setup]))
+        reply = self.c.ok(*to_argv("XREADGROUP GROUP g me BLOCK 4000 CLAIM 300 STREAMS a b > >"))
+        self.assertEqual([(key, entries[0][0]) for key, entries in reply or []], [(b"a", b"1-0")])
+
     def test_a_blocked_consumer_gets_an_entry_from_a_transaction(self):
         self.c.ok("XGROUP", "CREATE", "b", "g", 0, "MKSTREAM")
         consumer = self.block("XREADGROUP", "GROUP", "g", "me", "BLOCK", 0, "STREAMS", "b", ">")
