@@ -6,7 +6,12 @@
 
 #define EVENTS_CHANNEL TEXT("__keyway__:events")
 
-enum { MAX_COUNTED_KEYS = 10000, RANDOM_ATTEMPTS = 100 };
+enum {
+    MAX_COUNTED_KEYS = 10000,
+    RANDOM_ATTEMPTS = 100,
+    PAGE_KEYS = 10000,
+    MIN_FLUSHED_KEYS = 1000, /* fewer are deleted one by one, which disturbs other clients less */
+};
 
 typedef struct {
     kw_text id; /* of the primary */
@@ -90,9 +95,19 @@ static kw_text on_each_shard(kw_emulation *e, kw_key_action *action, kw_list *re
     return error;
 }
 
+/* An action that replies with a status other than OK has more to do. It is called again, with that reply as its data.
+ */
+typedef struct {
+    kw_key_action *action;
+    kw_text previous; /* empty in a shard's first call */
+    bool *has_run;    /* in this hop */
+} visit;
+
 /* Returns an array of the action's reply and this node's slots, as CLUSTER NODES lists them. */
-static kw_text act_and_list_slots(kw_emulation *e, kw_text shard, size_t index, const void *action) {
-    kw_text reply = (*(kw_key_action *const *)action)(e, shard, index, NULL);
+static kw_text act_and_list_slots(kw_emulation *e, kw_text shard, size_t index, const void *data) {
+    const visit *v = data;
+    kw_text reply = v->action(e, shard, index, &v->previous);
+    *v->has_run = true;
     if (kw_reply_is_error(reply)) return reply;
     kw_text nodes = kw_arena_copy(e->arena, ask_node(e, LIST(TEXT("CLUSTER"), TEXT("NODES"))));
     const char *at = strstr(nodes.bytes, "myself");
@@ -106,8 +121,8 @@ static kw_text act_and_list_slots(kw_emulation *e, kw_text shard, size_t index, 
     return kw_buffer_contents(&both);
 }
 
-/* Marks the slots of a list such as " 0-99 120 [7->-ID]", except for those that are migrating. */
-static void cover_slots(bool covered[KW_SLOTS], kw_text list) {
+/* Marks the slots that are migrating, or are not in a list such as " 0-99 120 [7->-ID]". */
+static void mark_missed_slots(bool missed[KW_SLOTS], kw_text list) {
     bool is_stable[KW_SLOTS] = {0};
     uint64_t first, last;
     while (kw_text_skip(&list, " ")) {
@@ -117,7 +132,31 @@ static void cover_slots(bool covered[KW_SLOTS], kw_text list) {
         while (first <= last) is_stable[first++] = !is_open;
         while (list.length && list.bytes[0] != ' ') list = kw_text_from(list, 1);
     }
-    for (int slot = 0; slot < KW_SLOTS; slot++) covered[slot] |= is_stable[slot];
+    for (int slot = 0; slot < KW_SLOTS; slot++) missed[slot] |= !is_stable[slot];
+}
+
+/*
+ * Finishes the action on a shard, given the reply to its first call, and returns its last reply or an error. Each
+ * further call gets a hop of its own if possible, so that the node serves other clients in between.
+ */
+static kw_text finish_visit(kw_emulation *e, visit v, const kw_text *shard, kw_text reply, bool covered[KW_SLOTS]) {
+    kw_hop *h = e->hop;
+    bool missed[KW_SLOTS] = {0};
+    for (kw_list both; (both = kw_reply_elements(e->arena, reply)).count == 2;) {
+        mark_missed_slots(missed, kw_reply_string(both.items[1]));
+        v.previous = both.items[0];
+        if (v.previous.bytes[0] != '+' || kw_text_equals(v.previous, KW_OK_REPLY)) {
+            for (int slot = 0; slot < KW_SLOTS; slot++) covered[slot] |= !missed[slot];
+            return v.previous;
+        }
+        if (*v.has_run && h->can_lock && !h->journal.is_full) {
+            kw_journal_want(h, kw_hop_key(h, *shard));
+            h->is_suspended = true;
+        }
+        if (kw_call_start(h, &(kw_call){e->name, {shard, 1}, e->writes, {0}}, &reply))
+            reply = kw_call_finish(h, act_and_list_slots(e, *shard, 0, &v));
+    }
+    return reply;
 }
 
 /*
@@ -128,15 +167,16 @@ static kw_text on_each_slot(kw_emulation *e, kw_key_action *action, kw_list *rep
     bool *covered = memset(kw_arena_alloc(e->arena, KW_SLOTS), 0, KW_SLOTS);
     kw_buffer all = {.arena = e->arena};
     kw_list shards;
+    bool has_run = false;
+    const visit first = {action, TEXT(""), &has_run};
     kw_text *parts, next, error = find_shards(e, &shards);
     while (!error.length) {
-        error = kw_emulate_each(e, shards, e->writes, act_and_list_slots, &action, &parts);
+        error = kw_emulate_each(e, shards, e->writes, act_and_list_slots, &first, &parts);
         for (size_t i = 0; !error.length && i < shards.count; i++) {
-            kw_list both = kw_reply_elements(e->arena, parts[i]);
+            kw_text reply = finish_visit(e, first, &shards.items[i], parts[i], covered);
             covered[kw_text_slot(shards.items[i])] = true;
-            if (both.count != 2) continue;
-            kw_buffer_push(&all, both.items[0]);
-            cover_slots(covered, kw_reply_string(both.items[1]));
+            if (kw_reply_is_error(reply)) error = reply;
+            kw_buffer_push(&all, reply);
         }
         const bool *missed = memchr(covered, false, KW_SLOTS);
         if (!missed) break;
@@ -160,6 +200,15 @@ static kw_list visible_names(kw_emulation *e, kw_list names, kw_text pattern) {
 
 static kw_list local_keys(kw_emulation *e, kw_text pattern) {
     return visible_names(e, kw_reply_strings(e->arena, ask_node(e, LIST(TEXT("KEYS"), pattern))), pattern);
+}
+
+/* Sets the node's next names, and advances the cursor. Returns an error or an empty text. */
+static kw_text scan_page(kw_emulation *e, kw_text *cursor, kw_list *names) {
+    kw_text reply = ask_node(e, LIST(TEXT("SCAN"), *cursor, TEXT("COUNT"), kw_arena_integer(e->arena, PAGE_KEYS)));
+    kw_list page = kw_reply_elements(e->arena, reply);
+    *names = page.count == 2 ? kw_reply_strings(e->arena, page.items[1]) : (kw_list){0};
+    *cursor = page.count == 2 ? kw_reply_string(page.items[0]) : TEXT("");
+    return cursor->length ? TEXT("") : TEXT("-ERR Cannot list the keys, because SCAN has failed\r\n");
 }
 
 static kw_text array_of(kw_emulation *e, kw_list strings) {
@@ -249,8 +298,20 @@ static kw_text pick_local_key(kw_emulation *e, kw_text shard, size_t index, cons
         if (name.type != '$') break;
         names = visible_names(e, LIST(name.text), TEXT("*"));
     }
-    if (!names.count) names = local_keys(e, TEXT("*"));
-    return array_of(e, (kw_list){names.items, names.count > 0});
+    kw_text reply = array_of(e, names), cursor = TEXT("0");
+    /* Nearly all keys belong to other databases. */
+    for (bool searches = !names.count; searches;) {
+        kw_arena arena = {0};
+        kw_emulation page = *e;
+        page.arena = &arena;
+        kw_text error = scan_page(&page, &cursor, &names);
+        names = visible_names(&page, names, TEXT("*"));
+        reply = error.length ? error : array_of(e, (kw_list){names.items, names.count > 0});
+        cursor = kw_arena_copy(e->arena, cursor);
+        searches = !error.length && !names.count && !kw_text_is(cursor, "0");
+        kw_arena_clear(&arena);
+    }
+    return reply;
 }
 
 kw_text kw_emulate_randomkey(kw_emulation *e) {
@@ -267,28 +328,107 @@ kw_text kw_emulate_randomkey(kw_emulation *e) {
     return kw_call_finish(e->hop, kw_buffer_contents(&chosen));
 }
 
-/* The node's own FLUSHDB would also delete the locks. Keys that another transaction has locked are left to it. */
-static kw_text delete_local_keys(kw_emulation *e, kw_text shard, size_t index, const void *data) {
-    (void)shard, (void)index, (void)data;
+/* ---- FLUSHDB and FLUSHALL */
+
+/* Returns true if the flush must keep keys of the numbered databases, or if finding out would take long. */
+static bool may_have_other_databases(kw_emulation *e) {
+    kw_text rest = kw_text_is(e->name, "flushall") ? TEXT("") : e->hop->database_prefixes;
+    for (size_t length; (length = prefix_length(rest)); rest = kw_text_from(rest, length)) {
+        if (rest.bytes[0] != '{') return true;
+        kw_text slot = kw_arena_integer(e->arena, kw_text_slot((kw_text){rest.bytes, length}));
+        kw_text reply =
+            ask_node(e, LIST(TEXT("CLUSTER"), TEXT("GETKEYSINSLOT"), slot, kw_arena_integer(e->arena, PAGE_KEYS)));
+        kw_list names = kw_reply_strings(e->arena, reply);
+        if (kw_reply_is_error(reply) || names.count >= PAGE_KEYS) return true;
+        for (size_t i = 0; i < names.count; i++)
+            if (kw_database_of(e, names.items[i]).length) return true;
+    }
+    return false;
+}
+
+/* Returns true if the transaction may delete the key. Keys that another transaction has locked are left to that. */
+static bool may_delete(kw_emulation *e, kw_text name) {
     kw_step *s = e->hop->step;
+    kw_text owner = kw_lock_find(s, name).owner;
+    return !owner.length ||
+           (kw_text_equals(owner, s->id) && (kw_key_is_internal(name) || kw_hop_use(e->hop, name, false)));
+}
+
+/* Adds the names of the transaction's locks and records. Returns false if the node has any other lock. */
+static bool find_own_hashes(kw_emulation *e, kw_buffer *names) {
+    kw_step *s = e->hop->step;
+    for (int slot = 0; slot < KW_SLOTS; slot++) {
+        if (!s->server->has_locks(slot)) continue;
+        if (!kw_step_is_local(s, slot)) return false;
+        kw_text hash = kw_slot_key(e->arena, slot, "locks", TEXT(""));
+        kw_list locks = s->server->get_fields(e->arena, hash);
+        for (size_t i = 0; i < locks.count; i += 2)
+            if (!may_delete(e, locks.items[i])) return false;
+        kw_buffer_push(names, hash);
+        kw_buffer_push(names, kw_slot_key(e->arena, slot, "txn:", s->id));
+    }
+    return true;
+}
+
+/*
+ * Runs the node's own flush, which takes constant time, and puts the transaction's state back. Like a client's flush,
+ * it also deletes tombstones and the records of fencing tokens. Returns false if the node has anything else to keep.
+ */
+static bool flush_at_once(kw_emulation *e) {
+    kw_step *s = e->hop->step;
+    kw_buffer own = {.arena = e->arena};
+    if (kw_reply_head(ask_node(e, LIST(TEXT("DBSIZE")))).integer < MIN_FLUSHED_KEYS || !find_own_hashes(e, &own) ||
+        may_have_other_databases(e))
+        return false;
+    kw_text nodes = ask_node(e, LIST(TEXT("CLUSTER"), TEXT("NODES")));
+    if (kw_reply_is_error(nodes) || kw_text_contains(nodes, "->-") || kw_text_contains(nodes, "-<-")) return false;
+    kw_list names = kw_buffer_list(&own), *fields = kw_arena_alloc(e->arena, names.count * sizeof *fields);
+    for (size_t i = 0; i < names.count; i++) fields[i] = s->server->get_fields(e->arena, names.items[i]);
+    if (kw_reply_is_error(kw_emulate_send(e, LIST(TEXT("FLUSHDB"), TEXT("ASYNC")), 0))) return false;
+    for (size_t i = 0; i < names.count; i++)
+        if (fields[i].count) kw_step_set_fields(s, names.items[i], fields[i]);
+    return true;
+}
+
+/* Returns the next cursor, or an error. */
+static kw_text delete_page(kw_emulation *e, kw_text cursor) {
+    kw_list names;
+    kw_text error = scan_page(e, &cursor, &names);
     bool is_muted = kw_publish_marker(e, TEXT("mute"));
-    kw_list names = kw_reply_strings(e->arena, ask_node(e, LIST(TEXT("KEYS"), TEXT("*"))));
     for (size_t i = 0; i < names.count; i++) {
         kw_text name = names.items[i];
         if (kw_key_is_internal(name) || (!kw_text_is(e->name, "flushall") && kw_database_of(e, name).length)) continue;
-        kw_text owner = kw_lock_find(s, name).owner;
-        if (!owner.length || (kw_text_equals(owner, s->id) && kw_hop_acquire(e->hop, kw_hop_key(e->hop, name))))
-            (void)kw_emulate_send(e, LIST(TEXT("UNLINK"), name), 0);
+        if (may_delete(e, name)) (void)kw_emulate_send(e, LIST(TEXT("UNLINK"), name), 0);
     }
     if (is_muted) (void)kw_publish_marker(e, TEXT("end"));
-    return KW_OK_REPLY;
+    return error.length ? error : cursor;
+}
+
+/*
+ * Deletes some or all of the node's keys. Replies with OK if it has finished, and otherwise with a cursor. That is
+ * meaningless to another process, such as a promoted replica, so it has a prefix that identifies this one.
+ */
+static kw_text continue_flush(kw_emulation *e, kw_text shard, size_t index, const void *previous) {
+    (void)shard, (void)index;
+    kw_text process = kw_arena_integer(e->arena, kw_text_hash(e->hop->step->secret));
+    kw_text prefix = kw_arena_join(e->arena, LIST(TEXT("+"), process, TEXT(" "))), cursor = *(const kw_text *)previous;
+    cursor = kw_text_skip(&cursor, prefix.bytes) ? (kw_text){cursor.bytes, cursor.length - 2} : TEXT("0");
+    kw_arena arena = {0};
+    kw_emulation page = *e;
+    page.arena = &arena;
+    cursor = flush_at_once(&page) ? TEXT("0") : delete_page(&page, cursor);
+    kw_text reply = kw_reply_is_error(cursor) ? kw_arena_copy(e->arena, cursor)
+                    : kw_text_is(cursor, "0") ? KW_OK_REPLY
+                                              : kw_arena_join(e->arena, LIST(prefix, cursor, TEXT("\r\n")));
+    kw_arena_clear(&arena);
+    return reply;
 }
 
 kw_text kw_emulate_flush(kw_emulation *e) {
     kw_text option = e->argv.count > 1 ? e->argv.items[1] : TEXT("sync");
     kw_list replies;
     if (e->argv.count > 2 || (!kw_text_is(option, "sync") && !kw_text_is(option, "async"))) return KW_SYNTAX_ERROR;
-    kw_text error = on_each_slot(e, delete_local_keys, &replies);
+    kw_text error = on_each_slot(e, continue_flush, &replies);
     e->hop->journal.last_flush = e->hop->journal.position;
     return error.length ? error : KW_OK_REPLY;
 }

@@ -22,6 +22,7 @@
 #define LIBRARY_CODE "#!lua name=" LIBRARY "\nredis.register_function('" LIBRARY "', function() end)\n-- "
 
 enum { SCAN_US = 2000, BATCH_KEYS = 1000, BATCH_BYTES = 1 << 20, INLINE_BUFFER = 512 };
+enum { BATCH_NAMES = 10 * BATCH_KEYS };                               /* including those of keys that no longer exist */
 enum { SERIAL, STEP, PHASE, FROM, TO, RECORD, AUTHOR, STATE_FIELDS }; /* the author is the primary's node ID */
 
 typedef enum {
@@ -52,11 +53,11 @@ static struct {
     rm_cursor *cursor; /* NULL until it starts */
     kw_buffer names;   /* a list, which may repeat a name or have one that no longer exists */
     kw_buffer fences;  /* a list of the records of fencing tokens (proxy/locks/fence.h) */
-    size_t measured, finished;
+    size_t measured, finished, dropped_fences;
     long long keys, bytes, largest;
     kw_text conflict;            /* a key that cannot be moved, or whose name is needed */
     bool has_ended, is_complete; /* the scan, and also the measuring */
-    bool saw_no_multi, has_dropped_fences;
+    bool saw_no_multi;
 } search;
 
 /* ---- Names */
@@ -393,9 +394,9 @@ static bool has_migrating_slot(rm_context *context, kw_arena *arena) {
 
 /* Adds the old name, the new name, the expiry time and the value of the next keys. Returns false on failure. */
 static bool dump_batch(rm_context *context, kw_buffer *batch) {
-    size_t bytes = 0, count = 0;
+    size_t bytes = 0, count = 0, end = search.finished + BATCH_NAMES;
     for (size_t i = search.finished;
-         i < kw_buffer_list(&search.names).count && count < BATCH_KEYS && bytes < BATCH_BYTES; i++) {
+         i < kw_buffer_list(&search.names).count && i < end && count < BATCH_KEYS && bytes < BATCH_BYTES; i++) {
         kw_text name = kw_buffer_list(&search.names).items[i], new_name = name;
         errno = 0;
         rm_reply *dump = rm.Call(context, "DUMP", "b", name.bytes, name.length);
@@ -422,7 +423,9 @@ static int reply_with_progress(rm_context *context, kw_arena *arena, kw_text siz
     bool busy = (state.phase == DRAINING || state.phase == FROZEN) && is_busy(context, arena);
     if (with_batch && !dump_batch(context, &batch)) return rm.ReplyWithError(context, "ERR cannot read a key");
     kw_list entries = kw_buffer_list(&batch);
-    const long long numbers[] = {search.is_complete, busy, search.keys, search.bytes, search.largest};
+    bool has_more = with_batch && (search.finished < kw_buffer_list(&search.names).count ||
+                                   search.dropped_fences < kw_buffer_list(&search.fences).count);
+    const long long numbers[] = {search.is_complete && !has_more, busy, search.keys, search.bytes, search.largest};
     rm.ReplyWithArray(context, (long)(sizeof numbers / sizeof *numbers + 2 + entries.count));
     for (size_t i = 0; i < sizeof numbers / sizeof *numbers; i++) rm.ReplyWithLongLong(context, numbers[i]);
     rm.ReplyWithStringBuffer(context, search.conflict.length ? search.conflict.bytes : "", search.conflict.length);
@@ -445,9 +448,10 @@ static void publish_marker(rm_context *context, kw_arena *arena, kw_text marker)
 /* A key's new slot may still list a token that its old slot knew to be stale. Without a record, tokens are verified. */
 static void drop_fences(rm_context *context, kw_arena *arena) {
     kw_list names = kw_buffer_list(&search.fences);
-    for (size_t i = 0; i < names.count && !search.has_dropped_fences; i++)
-        (void)copy_reply(arena, rm.Call(context, "UNLINK", "!b", names.items[i].bytes, names.items[i].length));
-    search.has_dropped_fences = true;
+    for (size_t count = 0; search.dropped_fences < names.count && count < BATCH_NAMES; count++) {
+        kw_text name = names.items[search.dropped_fences++];
+        (void)copy_reply(arena, rm.Call(context, "UNLINK", "!b", name.bytes, name.length));
+    }
 }
 
 static int write_batch(rm_context *context, kw_arena *arena, bool restores, rm_string **args, int count) {

@@ -14,6 +14,10 @@
 #include "module/steps_internal.h"
 
 enum { EXPIRY_HORIZON_MS = 60000, FORWARDED_DEADLINE_MS = 500, MAX_PREFIX_BYTES = 256, LARGE_JOURNAL_BYTES = 65536 };
+enum {
+    MAX_INDEXED_KEYS = 10000, /* further keys get a kw_brief_key */
+    LOCK_BYTES = 256,         /* what it takes to lock a key and to replicate that, apart from its name */
+};
 enum { RESULT_WROTE = 1, RESULT_HOLDS_WANTED_KEY = 2 };
 
 /* ---- Keys */
@@ -52,6 +56,30 @@ bool kw_hop_acquire(kw_hop *h, kw_key *key) {
     key->state = KW_KEY_AVAILABLE;
     *h->last_used = key;
     h->last_used = &key->next_used;
+    h->journal.lock_bytes += key->name.length + LOCK_BYTES;
+    return true;
+}
+
+bool kw_hop_is_at_last_command(const kw_hop *h) {
+    return h->finished + 1 == h->frames.count && !h->step->flags.has_more;
+}
+
+bool kw_hop_use(kw_hop *h, kw_text name, bool writes) {
+    kw_step *s = h->step;
+    bool has_room = h->keys.count < MAX_INDEXED_KEYS && !h->journal.is_full;
+    if (has_room || h->is_watched || kw_table_get(&h->keys, name)) return kw_hop_acquire(h, kw_hop_key(h, name));
+    if (!kw_step_is_local(s, kw_text_slot(name)) || s->server->is_blocked(name, true)) return false;
+    if (kw_lock_find(s, name).owner.length) return kw_hop_acquire(h, kw_hop_key(h, name));
+    /* A program that cannot continue in another hop needs no more locks. */
+    if (!h->can_lock || (h->journal.is_full && kw_hop_is_at_last_command(h))) return true;
+    if (!h->brief || !kw_text_equals((kw_text){h->brief->name, h->brief->length}, name)) {
+        kw_brief_key *key = kw_arena_alloc(&s->arena, sizeof *key + name.length);
+        *key = (kw_brief_key){.next = h->brief, .length = (uint32_t)name.length};
+        memcpy(key->name, name.bytes, name.length);
+        h->brief = key;
+        h->journal.lock_bytes += name.length + LOCK_BYTES;
+    }
+    h->brief->is_written |= writes;
     return true;
 }
 
@@ -75,7 +103,10 @@ bool kw_hop_prepare_write(kw_hop *h, kw_list keys) {
         kw_hop_refuse(h, "WRITE");
         return false;
     }
-    for (size_t i = 0; i < keys.count; i++) kw_hop_key(h, keys.items[i])->is_written = true;
+    for (size_t i = 0; i < keys.count; i++) {
+        kw_key *key = kw_table_get(&h->keys, keys.items[i]);
+        if (key) key->is_written = true;
+    }
     return h->has_written = true;
 }
 
@@ -93,18 +124,31 @@ static void undo_temporary_expiry(kw_step *s, const kw_key *key) {
         set_expiry(s, key, key->expiry_ms);
 }
 
+static void hold_key(kw_step *s, const kw_key *key, kw_buffer *slots, bool continues) {
+    kw_text detail = continues ? suspend_expiration(s, key) : TEXT("");
+    undo_temporary_expiry(s, key);
+    kw_buffer_header(slots, ':', kw_text_slot(key->name));
+    if (!key->detail.bytes)
+        kw_lock_take(s, key->name, detail);
+    else if (!kw_text_equals(key->detail, detail))
+        kw_lock_set(s, key->name, detail);
+}
+
 /* Locks the keys that this hop has used. Until the next hop, their new elements must not reach a blocked client. */
 static void hold_used_keys(kw_hop *h, kw_buffer *slots, bool continues) {
     kw_step *s = h->step;
+    /* The program has ended, so it can do without the locks that were too many to record. */
+    bool takes_locks = continues || s->flags.has_more || !h->journal.is_full;
     for (const kw_key *key = h->used; key; key = key->next_used) {
-        kw_text detail = continues ? suspend_expiration(s, key) : TEXT("");
-        undo_temporary_expiry(s, key);
-        kw_buffer_header(slots, ':', kw_text_slot(key->name));
-        if (!key->detail.bytes)
-            kw_lock_take(s, key->name, detail);
-        else if (!kw_text_equals(key->detail, detail))
-            kw_lock_set(s, key->name, detail);
+        if (takes_locks || key->detail.bytes || key == h->entry) hold_key(s, key, slots, continues);
         if (key->is_written && continues) kw_step_require(s, s->server->unblock(key->name, false));
+        kw_arena_reset(&s->scratch);
+    }
+    for (const kw_brief_key *brief = h->brief; brief && takes_locks; brief = brief->next) {
+        kw_key key = {.name = {brief->name, brief->length}};
+        /* Locking a key again would lose its suspended expiry time. */
+        if (!kw_lock_find(s, key.name).owner.length) hold_key(s, &key, slots, continues);
+        if (brief->is_written && continues) kw_step_require(s, s->server->unblock(key.name, false));
         kw_arena_reset(&s->scratch);
     }
 }
@@ -385,8 +429,7 @@ static bool can_run_directly(kw_hop *h, const kw_command_info *command, kw_list 
     *keys = kw_step_keys_of(s, command, argv).names;
     for (size_t i = 0; i < keys->count; i++) {
         kw_text name = keys->items[i];
-        if (kw_text_slot(name) != s->home_slot || kw_key_is_internal(name) || !kw_hop_acquire(h, kw_hop_key(h, name)))
-            return false;
+        if (kw_text_slot(name) != s->home_slot || kw_key_is_internal(name) || !kw_hop_use(h, name, true)) return false;
     }
     return keys->count > 0;
 }

@@ -12,11 +12,18 @@
 #include "module/steps_internal.h"
 
 enum {
-    /* These bound the replies that a script's hop records, apart from the largest one. Most are never needed. */
+    /*
+     * These bound the replies that a script's hop records, apart from the largest one. Most are never needed. The first
+     * also bounds the locks that the hop takes.
+     */
     MAX_BYTES = 128 << 20,
     MAX_LOCAL_BYTES = 32 << 20, /* if it is expected to stay on this node */
     LOOP_HOPS = 12,             /* after this many, a command is treated as a loop */
 };
+
+#define TOO_LARGE                                                                                                      \
+    TEXT("-ERR The script has read too much data or used too many keys to continue on another shard. Its earlier "     \
+         "writes remain. Do less per call, or give the keys a common hash tag.\r\n")
 
 /* ---- Entries */
 
@@ -63,10 +70,12 @@ bool kw_journal_open(kw_hop *h) {
 
 void kw_journal_add(kw_journal *journal, kw_text id, uint32_t tag, kw_text reply) {
     const uint32_t id_length = htole32((uint32_t)id.length), rest[] = {htole32(tag), htole32((uint32_t)reply.length)};
+    kw_buffer old = journal->log;
     kw_buffer_append(&journal->log, &id_length, sizeof id_length);
     kw_buffer_text(&journal->log, id);
     kw_buffer_append(&journal->log, rest, sizeof rest);
     kw_buffer_text(&journal->log, reply);
+    if (journal->log.bytes != old.bytes) kw_arena_release(old.arena, old.bytes, old.capacity);
 }
 
 const kw_entry *kw_journal_at(const kw_journal *journal, size_t position) {
@@ -79,10 +88,18 @@ kw_text kw_call_finish(kw_hop *h, kw_text reply) {
     const uint32_t id = htole32((uint32_t)journal->position);
     bool is_local = !journal->past.count && !h->step->flags.distributed && !h->is_watched;
     if (reply.length > journal->largest_reply) journal->largest_reply = reply.length;
-    journal->is_full |=
-        h->kinds.bytes[h->finished] == 's' &&
-        journal->log.length + reply.length > journal->largest_reply + (is_local ? MAX_LOCAL_BYTES : MAX_BYTES);
+    bool is_script = h->kinds.bytes[h->finished] == 's', has_many_locks = is_script && journal->lock_bytes > MAX_BYTES;
+    size_t max_bytes = journal->largest_reply + (is_local ? MAX_LOCAL_BYTES : MAX_BYTES);
+    bool is_over = has_many_locks || (is_script && journal->log.length + reply.length > max_bytes);
+    if (is_over && journal->deferred && !h->is_suspended) {
+        /* A deferred write needs another hop, which needs the journal. */
+        kw_journal_want(h, journal->deferred);
+        h->is_suspended = true;
+    }
+    journal->is_full |= is_over && !journal->deferred;
     if (journal->is_full && is_local) h->can_lock = false;
+    if (has_many_locks && journal->is_full && h->can_lock && !kw_hop_is_at_last_command(h))
+        kw_journal_fail(h, TOO_LARGE); /* the commands that follow would need all of those locks */
     if (!journal->is_full && (h->can_lock || h->is_watched))
         kw_journal_add(journal, (kw_text){(const char *)&id, sizeof id}, journal->fingerprint, reply);
     return reply;
@@ -144,9 +161,7 @@ static bool defer_push(kw_hop *h, const kw_call *call, kw_key *key, kw_text *rep
 static kw_text handle_unavailable(kw_hop *h, const kw_call *call, kw_key *key) {
     kw_text reply;
     if (h->journal.is_full && (h->can_lock || h->is_watched || h->has_written)) {
-        kw_journal_fail(h,
-                        TEXT("-ERR The script has read too much data to continue on another shard. Its earlier writes "
-                             "remain. Read less per call, or give the keys a common hash tag.\r\n"));
+        kw_journal_fail(h, TOO_LARGE);
         return KW_SUSPENDED;
     }
     if (defer_push(h, call, key, &reply)) return reply;
@@ -174,16 +189,17 @@ bool kw_call_start(kw_hop *h, const kw_call *call, kw_text *reply) {
     if (h->is_suspended) return false;
     journal->position++;
     journal->fingerprint = kw_text_hash(call->name) * 31 + (call->keys.count ? kw_text_hash(call->keys.items[0]) : 0);
-    if (journal->loop && kw_loop_intercept(h, call, reply)) return false;
+    if (journal->loop && !journal->is_full && kw_loop_intercept(h, call, reply)) return false;
     const kw_entry *entry = kw_journal_at(journal, journal->position);
     if (entry) {
         *reply = replay(h, call, entry);
         return false;
     }
     for (size_t i = 0; i < call->keys.count; i++) {
-        kw_key *key = kw_hop_key(h, call->keys.items[i]);
-        if (kw_hop_acquire(h, key)) continue;
-        *reply = handle_unavailable(h, call, key);
+        kw_text name = call->keys.items[i];
+        if (kw_hop_use(h, name, call->writes)) continue;
+        bool only_fails = h->has_written && !h->can_lock; /* the script can catch any number of such errors */
+        *reply = handle_unavailable(h, call, only_fails ? &(kw_key){.name = name} : kw_hop_key(h, name));
         return false;
     }
     if (call->writes && journal->denies_oom && !h->has_written && h->step->flags.limits_memory) {

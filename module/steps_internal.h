@@ -151,6 +151,14 @@ typedef struct kw_key {
     long long length;                         /* of the list after `last_push` */
 } kw_key;
 
+/* A free key that a hop has used after many others, and of which it keeps only what is needed to lock it. */
+typedef struct kw_brief_key {
+    struct kw_brief_key *next;
+    uint32_t length;
+    bool is_written;
+    char name[];
+} kw_brief_key;
+
 /* A reply that an earlier hop has recorded. */
 typedef struct {
     kw_text id;   /* the call's position, or a prefetched read */
@@ -164,6 +172,7 @@ typedef struct {
     kw_buffer log; /* the new entries */
     size_t position, last_flush;
     size_t largest_reply;
+    size_t lock_bytes;    /* an estimate for the keys that the calls have used in this hop */
     bool is_full;         /* it has stopped recording, so the command cannot be resumed */
     uint32_t fingerprint; /* of the current call */
     kw_key *deferred;     /* the first key with a write that a later hop must run */
@@ -192,6 +201,7 @@ struct kw_hop {
 
     kw_table keys; /* of kw_key */
     kw_key *used, **last_used;
+    kw_brief_key *brief; /* a list, which may repeat a key */
     kw_key *entry, *deadlocked;
     kw_buffer wanted; /* the names of the keys that it could not use; the next hop starts at the first one */
     bool holds_wanted;
@@ -214,6 +224,10 @@ bool kw_hop_resume(kw_hop *h, kw_list args);
 kw_key *kw_hop_key(kw_hop *h, kw_text name);
 /* Returns true if this hop can use the key. It is then locked when the hop leaves locks behind. */
 bool kw_hop_acquire(kw_hop *h, kw_key *key);
+/* Like kw_hop_acquire(), but needs little or no memory once the hop knows many keys. */
+bool kw_hop_use(kw_hop *h, kw_text name, bool writes);
+/* Returns true if no command of the program follows the current one. */
+bool kw_hop_is_at_last_command(const kw_hop *h);
 /* Returns false, and suspends the command, if the hop must not write. */
 bool kw_hop_prepare_write(kw_hop *h, kw_list keys);
 /* Ends the step with this status. */

@@ -157,6 +157,15 @@ kw_text kw_error_about(kw_arena *arena, kw_text before, kw_text name, kw_text af
     return kw_arena_join(arena, KW_LIST(before, {line, name.length}, after));
 }
 
+void kw_arena_release(kw_arena *arena, const void *allocation, size_t size) {
+    if (size <= BLOCK_BYTES) return;
+    struct kw_block **link = &arena->blocks;
+    while ((*link)->bytes != allocation) link = &(*link)->next;
+    struct kw_block *block = *link;
+    *link = block->next;
+    rm.Free(block);
+}
+
 void kw_arena_clear(kw_arena *arena) {
     for (struct kw_block *block = arena->blocks, *next; block; block = next) {
         next = block->next;

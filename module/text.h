@@ -77,6 +77,9 @@ kw_text kw_arena_integer(kw_arena *arena, long long integer);
 kw_text kw_arena_join(kw_arena *arena, kw_list parts);
 /* Returns an error that consists of these parts, with any line breaks in the name replaced. */
 kw_text kw_error_about(kw_arena *arena, kw_text before, kw_text name, kw_text after);
+/* Frees an allocation early if it is large enough to have its own block. Takes time in proportion to the arena's size.
+ */
+void kw_arena_release(kw_arena *arena, const void *allocation, size_t size);
 void kw_arena_clear(kw_arena *arena);
 /* Like kw_arena_clear(), but may keep a block for the next allocations. */
 void kw_arena_reset(kw_arena *arena);

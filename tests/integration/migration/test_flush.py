@@ -193,9 +193,9 @@ class KeyByKey(FlushTest):
             with self.subTest(database=database, commands=commands):
                 self.fill()
                 self.move_half()
-                before = self.source.calls("keys")
+                before = self.source.calls("keys") + self.source.calls("scan")
                 flush = self.send(database, commands)
-                wait_until(lambda: self.source.calls("keys") > before, 30, "the script to reach the source")
+                wait_until(lambda: self.source.calls("keys") + self.source.calls("scan") > before, 30, "the script to reach the source")
                 self.begin()
                 self.finish()
                 self.assert_ok(flush)
