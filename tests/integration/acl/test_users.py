@@ -393,7 +393,7 @@ class Files(UsersTest):
         for flags, message in (("--user a >plain-word -flushal", "-flushal': Unknown command"), ("--user a plain-word", "Syntax error"),
                             ("--user a --user a", "Duplicate user"), ("--aclfile nosuch", "opening file"),
                             ("--user a --aclfile x", "not both")):  # fmt: skip
-            argv = ["--port", str(harness.free_port()), "--cluster-nodes", self.cluster.nodes[0].addr] + flags.split()
+            argv = ["--port", str(harness.free_port()), "--cluster-nodes", self.cluster.nodes[0].addr, *harness.directive_args(harness.LOGIN)] + flags.split()
             proxy = harness.Proxy(argv=argv, wait=False)
             self.assertIn(proxy.wait(), (1, 2))
             self.assertIn(message, proxy.log())

@@ -153,7 +153,7 @@ class InvalidSeeds(unittest.TestCase):
         with open(os.path.join(directory, "log"), "wb") as log:
             meta = spawn(argv, log, log, cwd=directory)
         self.addCleanup(harness.stop_process, meta)
-        self.assert_seed_rejected(self.proxy(["127.0.0.1:%d" % port]), "127.0.0.1:%d, which is a metadata node" % port)
+        self.assert_seed_rejected(self.proxy(["127.0.0.1:%d" % port], **harness.NO_LOGIN), "127.0.0.1:%d, which is a metadata node" % port)
 
     def test_invalid_seeds_among_cluster_nodes(self):
         """Cluster nodes are used and the other seeds are ignored, including a standalone server."""
