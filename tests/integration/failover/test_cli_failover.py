@@ -3,6 +3,7 @@ Also covers the warnings that `status` and KEYWAY STATUS report before a failure
 """
 
 import json
+import os
 import signal
 
 import harness
@@ -262,7 +263,7 @@ class Nodes(FailoverTest):
         self.assertExit(self.add(other_cluster.nodes[1]), FAILED, "belongs to another cluster")
         plain = Server().start()
         self.addCleanup(plain.kill)
-        self.assertExit(self.add(plain), FAILED, "not in cluster mode", "cluster-enabled yes")
+        self.assertExit(self.add(plain, env={"KEYWAY_CREDENTIALS": os.devnull}), FAILED, "not in cluster mode", "cluster-enabled yes")
 
 
 class Release(FailoverTest):

@@ -198,6 +198,7 @@ class PrimaryFailure(Base):
         wait_until(lambda: "Preserving the old data of %s" % old.addr in leader.log()[start:], 20, "its data to be kept")
         warnings = pairs(leader.keyway("STATUS"))["warnings"]
         self.assertTrue([text for text in warnings if text.startswith(b"Writes were lost: %s had 50" % old.addr.encode())], warnings)
+        self.assertRegex(b" ".join(warnings), rb"around the failover at 20\d\d-\d\d-\d\dT\d\d:\d\d:\d\dZ")
 
     def test_lost_writes_stay_in_the_append_only_file(self):
         old = self.primary(0)
@@ -219,7 +220,6 @@ class PrimaryFailure(Base):
         kept = wait_until(lambda: set(glob.glob(files)) - before, 20, "the file").pop()
         with harness.Server(config={"dbfilename": os.path.basename(kept)}, directory=os.path.dirname(kept)) as copy:
             self.assertEqual(len(copy("GET", self.cluster.key(0, "w"))), 5000)
-        self.assertRegex(b" ".join(warnings), rb"around the failover at 20\d\d-\d\d-\d\dT\d\d:\d\d:\d\dZ")
 
     @pytest.mark.timing
     def test_busy_primary_is_not_replaced(self):
