@@ -101,6 +101,12 @@ def runs_msetex_without_the_slot(program):
         return c("DBSIZE") > 0
 
 
+def replies_twice(program):
+    with Server(program) as server, server.client() as c:
+        c.ok("SET", "key", "old")
+        return c.pipeline([("SET", "key", "new", "GET", "IFDEQ", "short"), ("PING",)])[1] != b"PONG"
+
+
 # By a phrase in the table's row.
 PROBES = {
     "skips transactions": skips_transactions,
@@ -108,6 +114,7 @@ PROBES = {
     "ignores an `HPERSIST`": ignores_late_hpersist,
     "rejects an intact": rejects_intact_file,
     "as `HSETEX`": replicates_hsetex,
+    "replies twice": replies_twice,
     "`MSETEX` runs": runs_msetex_without_the_slot,
 }
 

@@ -17,8 +17,8 @@ STEPS = int(os.environ.get("KEYWAY_SERVERS_COMMANDS", "10000"))
 # Commands that a node runs even if it does not own the slot. Must match proxy/scripting/wrap.c.
 GUARDED = {"msetex"}
 # Commands whose replies are random or server-specific. Module commands without argument docs are also skipped.
-NOT_COMPARED = {"watch", "memory|usage", "object|freq", "object|idletime", "object|help", "xinfo|help", "memory|help", "dump", "restore",
-                "clusterscan", "spublish", "eval", "eval_ro", "evalsha", "evalsha_ro", "fcall", "fcall_ro"}  # fmt: skip
+NOT_COMPARED = {"watch", "memory|usage", "object|freq", "object|idletime", "object|refcount", "object|help", "xinfo|help", "memory|help",
+                "dump", "restore", "clusterscan", "spublish", "eval", "eval_ro", "evalsha", "evalsha_ro", "fcall", "fcall_ro"}  # fmt: skip
 
 
 class DataGenerator(command_generator.Generator):
@@ -32,6 +32,14 @@ class DataGenerator(command_generator.Generator):
         """Also excludes PFMERGE with one argument. COMMAND GETKEYS finds no key in it, so its slot could be anything.
         """
         return not (spec.name == "pfmerge" and len(argv) == 2) and super().is_safe(argv, spec, one_slot)
+
+    def command(self, name, one_slot=False):
+        """Omits SET with GET and a digest, to which the standalone server can reply twice."""
+        while True:
+            step = super().command(name, one_slot)
+            options = {word.upper() for word in step.argv[3:]}
+            if not (name == "set" and b"GET" in options and options & {b"IFDEQ", b"IFDNE"}):
+                return step
 
     def transaction(self):
         """Omits nested MULTI and WATCH. Since Valkey 8.1 they abort the transaction, unlike in Redis and Keyway."""
