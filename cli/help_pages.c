@@ -643,5 +643,38 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
         .examples = "# Save the source to a file\n"
                     "keyway-cli library print > keyway.lua",
     },
+    {
+        .name = "transactions",
+        .summary = "List cross-slot transactions, and retry or abort a parked one",
+        .description = "A transaction is parked when a node has failed twice while running it. Its keys then stay "
+                       "locked. The default action is 'list'.",
+    },
+    {
+        .name = "transactions list",
+        .summary = "List the transactions that hold locks",
+        .description = "Shows up to 10 locked keys per shard. ATTEMPTS counts those that a node did not survive. The "
+                       "state is uncommitted, running, waiting (for another transaction's key) or parked. Only a "
+                       "parked transaction needs your decision.",
+        .examples = "# Find a parked transaction\n"
+                    "keyway-cli transactions list",
+    },
+    {
+        .name = "transactions retry",
+        .summary = "Run a parked transaction once more",
+        .usage = "ID [options]",
+        .description = "Fix the cause first, because the node may fail again. The command waits up to 15 seconds for "
+                       "a proxy to finish the transaction.",
+        .examples = "# Retry after adding memory to the node\n"
+                    "keyway-cli transactions retry 1767225600500-866-N-4f1c.0.2a/0.1",
+    },
+    {
+        .name = "transactions abort",
+        .summary = "Drop the remaining writes of a parked transaction",
+        .usage = "ID [--yes] [options]",
+        .description = "Shows which shards have applied their writes, asks for confirmation, and releases the locks. "
+                       "Applied writes are not undone.",
+        .examples = "# See what an abort would leave behind\n"
+                    "keyway-cli transactions abort 1767225600500-866-N-4f1c.0.2a/0.1 --dry-run",
+    },
     {.name = NULL},
 };

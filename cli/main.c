@@ -13,7 +13,7 @@
 #include "cli/lib/report.h"
 #include "cli/lib/tls.h"
 
-enum { COMMAND_COLUMN = 14 };
+enum { COMMAND_COLUMN = 16 };
 
 static int print_completion(struct kw_cli_context *cli);
 
@@ -48,6 +48,7 @@ static const struct {
     {&kw_cli_command_families, "Manage application features"},
     {&kw_cli_command_lock, NULL},
     {&kw_cli_command_library, NULL},
+    {&kw_cli_command_transactions, NULL},
     {&kw_cli_command_import, "Migrate and back up"},
     {&kw_cli_command_export, NULL},
     {&kw_cli_command_backup, NULL},

@@ -225,18 +225,20 @@ static int create_command(rm_context *context, rm_string **argv, int argc) {
     return rm.ReplyWithLongLong(context, is_new);
 }
 
-/* KW.SLOTS min_age_ms */
+/* KW.SLOTS min_age_ms. Parked slots come last, with KW_SLOTS added, and do not count toward the limit. */
 static int slots_command(rm_context *context, rm_string **argv, int argc) {
     if (argc != 2) return rm.WrongArity(context);
     uint64_t min_age_ms;
     if (!kw_string_to_number(argv[1], INT64_MAX, &min_age_ms)) return rm.ReplyWithError(context, BAD_NUMBER);
-    uint16_t found[MAX_LISTED_SLOTS];
+    static uint16_t found[KW_SLOTS];
     int count = 0;
-    int slot = rm.GetContextFlags(context) & RM_IS_REPLICA ? KW_SLOTS : kw_locks_next_slot(0);
-    for (; slot < KW_SLOTS && count < MAX_LISTED_SLOTS; slot = kw_locks_next_slot(slot + 1))
+    int first = rm.GetContextFlags(context) & RM_IS_REPLICA ? KW_SLOTS : kw_locks_next_slot(0);
+    for (int slot = first; slot < KW_SLOTS && count < MAX_LISTED_SLOTS; slot = kw_locks_next_slot(slot + 1))
         if (kw_locks_transaction_hash(slot).length && kw_locks_age_ms(slot) >= min_age_ms &&
-            kw_locks_slot_is_served(slot))
+            kw_locks_slot_is_served(slot) && !kw_locks_are_parked(slot))
             found[count++] = (uint16_t)slot;
+    for (int slot = first; slot < KW_SLOTS; slot = kw_locks_next_slot(slot + 1))
+        if (kw_locks_are_parked(slot) && kw_locks_slot_is_served(slot)) found[count++] = (uint16_t)(KW_SLOTS + slot);
     rm.ReplyWithArray(context, count);
     for (int i = 0; i < count; i++) rm.ReplyWithLongLong(context, found[i]);
     return RM_OK;

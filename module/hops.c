@@ -18,7 +18,6 @@ enum {
     MAX_INDEXED_KEYS = 10000, /* further keys get a kw_brief_key */
     LOCK_BYTES = 256,         /* what it takes to lock a key and to replicate that, apart from its name */
 };
-enum { RESULT_WROTE = 1, RESULT_HOLDS_WANTED_KEY = 2 };
 
 /* ---- Keys */
 
@@ -173,7 +172,8 @@ static void reply_with_result(kw_hop *h, kw_text locked, kw_text released) {
     kw_buffer *reply = &h->step->reply;
     kw_list wanted = kw_buffer_list(&h->wanted);
     bool has_prefix = h->step->flags.has_undeclared && h->used;
-    kw_buffer_header(reply, ':', (h->has_written ? RESULT_WROTE : 0) | (h->holds_wanted ? RESULT_HOLDS_WANTED_KEY : 0));
+    kw_buffer_header(reply, ':',
+                     (h->has_written ? KW_RESULT_WROTE : 0) | (h->holds_wanted ? KW_RESULT_HOLDS_WANTED_KEY : 0));
     kw_buffer_header(reply, '*', (long long)h->finished);
     kw_buffer_text(reply, kw_buffer_contents(&h->replies));
     kw_buffer_bulk(reply, locked);
@@ -485,7 +485,7 @@ static bool open_first(kw_hop *h) {
     bool may_run = !h->obstacle || (!s->flags.distributed && strcmp(h->obstacle, "EVICTING") == 0);
     return kw_step_check(s, may_run, h->obstacle) && kw_step_check(s, kw_step_is_local(s, s->home_slot), "MOVED") &&
            kw_step_check_keys(s) && (!s->flags.distributed || kw_step_check_deadline(s, s->home_slot)) &&
-           (kw_text_is(h->kinds, "s") || kw_step_check_memory(s, s->home_slot));
+           (kw_text_is(h->kinds, "s") || kw_step_check_memory(s, s->home_slot)) && kw_step_check_uncommitted(s);
 }
 
 static void finish_later(kw_hop *h) {
@@ -545,7 +545,7 @@ static bool open_later(kw_hop *h, kw_text nonce, kw_text deadlocked_key) {
     h->deadlocked = s->flags.deadlocked ? kw_hop_key(h, deadlocked_key) : NULL;
     h->has_written = s->flags.has_written;
     h->can_lock = true;
-    return kw_step_check(s, is_held || may_lock, "GONE");
+    return kw_step_check(s, is_held || may_lock, "GONE") && kw_step_check_attempt(s, h->entry_slot);
 }
 
 static void finish_watched(kw_hop *h) {
@@ -555,7 +555,7 @@ static void finish_watched(kw_hop *h) {
 static bool open_watched(kw_hop *h) {
     h->is_watched = true;
     for (size_t i = 0; i < h->step->keys.count; i++) kw_hop_key(h, h->step->keys.items[i])->is_watched = true;
-    return kw_step_check_keys(h->step);
+    return kw_step_check_keys(h->step) && kw_step_check_uncommitted(h->step);
 }
 
 /*

@@ -19,6 +19,7 @@ typedef struct {
     uint64_t created_us;
     uint64_t last_change; /* a value of kw_lock_changes */
     bool may_expire;      /* the hash is not known to be free of an expiry time */
+    bool is_parked;       /* it had KW_PARKED_LOCK when it was last verified */
 } lock_hash;
 
 typedef struct {
@@ -61,7 +62,7 @@ static void remove_hash(int slot) {
 }
 
 static void add_hash(int slot, kw_text name) {
-    hashes[slot] = (lock_hash){rm.CreateString(NULL, name.bytes, name.length), rm.MonotonicMicroseconds(), 0, false};
+    hashes[slot] = (lock_hash){.name = kw_string_new(name), .created_us = rm.MonotonicMicroseconds()};
     bitmap[slot / 64] |= 1ULL << (slot % 64);
     kw_locked_slots++;
 }
@@ -120,6 +121,11 @@ static void verify_hash(int slot) {
     rm_string *name = rm.CreateString(NULL, text.bytes, text.length);
     rm_key *key = open_hash(name);
     if (key) {
+        rm_string *field = kw_string_new(KW_TEXT(KW_PARKED_LOCK));
+        int is_parked = 0;
+        rm.HashGet(key, RM_HASH_EXISTS, field, &is_parked, NULL);
+        rm.FreeString(NULL, field);
+        hashes[slot].is_parked = is_parked;
         hashes[slot].may_expire = rm.GetAbsExpire(key) != RM_NO_EXPIRY;
         rm.CloseKey(key);
     } else if (hashes[slot].name) {
@@ -153,6 +159,17 @@ bool kw_locks_cover_key(int slot, rm_string *key) {
 
 uint64_t kw_locks_age_ms(int slot) {
     return (rm.MonotonicMicroseconds() - hashes[slot].created_us) / 1000;
+}
+
+bool kw_locks_are_parked(int slot) {
+    return kw_locks_in_slot(slot) && hashes[slot].is_parked;
+}
+
+int kw_locks_count_parked(void) {
+    int count = 0;
+    for (int slot = kw_locks_next_slot(0); slot < KW_SLOTS; slot = kw_locks_next_slot(slot + 1))
+        count += hashes[slot].is_parked;
+    return count;
 }
 
 bool kw_locks_slot_is_served(int slot) {

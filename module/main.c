@@ -104,6 +104,7 @@ static void on_server_event(rm_context *context, rm_event event, uint64_t phase,
     if (event.id == RM_EVENT_LOOP || event.id == RM_EVENT_CRON) kw_handover_tick(event.id == RM_EVENT_CRON);
     if (event.id == RM_EVENT_ROLE) kw_handover_reset();
     if (event.id == RM_EVENT_ROLE || event.id == RM_EVENT_LOADING) {
+        kw_server_on_new_term();
         kw_families_reset_search();
         kw_families_are_stale = true;
     }

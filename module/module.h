@@ -77,6 +77,9 @@ bool kw_locks_changed_since(int slot, uint64_t changes);
 bool kw_locks_cover_key(int slot, rm_string *key);
 /* Returns how long the slot has had locks without interruption. The slot must have locks. */
 uint64_t kw_locks_age_ms(int slot);
+/* Returns true if a parked transaction had locks in the slot at the last check, which the periodic timer requests. */
+bool kw_locks_are_parked(int slot);
+int kw_locks_count_parked(void); /* such slots */
 /* Returns false if the node only stores the slot, as during an atomic import. */
 bool kw_locks_slot_is_served(int slot);
 /* Records the start or the end of an atomic import on Valkey. Ignores slots that are out of range. */
@@ -381,6 +384,8 @@ extern bool kw_is_calling;    /* the current command is the module's own call, w
 extern bool kw_script_is_hop; /* the running script is part of a hop, so its calls must pass kw_server_divert() */
 
 void kw_server_init(void);
+/* Call it when the role changes, and when data is loaded. */
+void kw_server_on_new_term(void);
 rm_command_fn kw_step_command; /* KW.STEP, KW.STEP_RO and KW.HOP */
 rm_command_fn kw_call_command; /* KW.CALL and KW.CALL_RO */
 /* Only the filter calls the next two. The first returns true if it has removed the tag of a call without a result. */

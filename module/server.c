@@ -232,6 +232,7 @@ static struct {
     rm_reply *last_reply; /* owned; the server can pass it on without parsing it */
 } current;
 
+static kw_step_node node;
 static kw_step *paused; /* owned; NULL unless kw_script_is_hop */
 static char secret[2 * SECRET_BYTES + 1];
 static struct {
@@ -509,6 +510,7 @@ static long long now_ms(void) {
 }
 
 static const kw_step_server server = {
+    .node = &node,
     .call = call,
     .describe = describe,
     .find_keys = find_keys,
@@ -547,6 +549,13 @@ void kw_server_init(void) {
     unsigned char random[SECRET_BYTES];
     rm.GetRandomBytes(random, sizeof random);
     for (size_t i = 0; i < sizeof random; i++) snprintf(secret + 2 * i, 3, "%02x", random[i]);
+    rm.GetRandomBytes((unsigned char *)&node.process, sizeof node.process);
+    node.process &= INT64_MAX;
+    kw_server_on_new_term();
+}
+
+void kw_server_on_new_term(void) {
+    node.primary_since_ms = now_ms();
 }
 
 static bool is_secret(kw_text text) {

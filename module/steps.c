@@ -3,9 +3,7 @@
 
 #include "module/steps_internal.h"
 
-#define TOKEN_PREFIX "keyway:{@@@@}token:"
-
-enum { MAX_ID_LENGTH = 80, TOMBSTONE_MS = 30000, MAX_SAMPLES = 512, MIN_BULK_BYTES = sizeof "$0\r\n\r\n" - 1 };
+enum { TOMBSTONE_MS = 30000, MAX_SAMPLES = 512, MIN_BULK_BYTES = sizeof "$0\r\n\r\n" - 1 };
 
 /* ---- Requests and replies */
 
@@ -43,9 +41,14 @@ static void parse_flags(kw_step *s, kw_text names) {
     s->is_malformed |= names.length > 0;
 }
 
+static kw_text take_name(kw_step *s) {
+    kw_text name = kw_step_take(s);
+    s->is_malformed |= name.length == 0 || name.length > KW_MAX_ID_LENGTH || memchr(name.bytes, ' ', name.length);
+    return name;
+}
+
 static void parse_header(kw_step *s) {
-    s->id = kw_step_take(s);
-    s->is_malformed |= s->id.length == 0 || s->id.length > MAX_ID_LENGTH || memchr(s->id.bytes, ' ', s->id.length);
+    s->id = take_name(s);
     parse_flags(s, kw_step_take(s));
     s->since_ms = to_number(s, kw_step_take(s), INT64_MAX);
     s->reserve_ms = to_number(s, kw_step_take(s), INT64_MAX);
@@ -58,6 +61,9 @@ static void parse_header(kw_step *s) {
     for (size_t i = 0; i < numbers.count; i++) slots[i] = (int)to_number(s, numbers.items[i], KW_SLOTS - 1);
     s->slots = slots;
     s->slot_count = numbers.count;
+    if (!s->flags.repeated) return;
+    s->ticket = take_name(s);
+    s->known_failures = (long long)to_number(s, kw_step_take(s), INT32_MAX);
 }
 
 void kw_step_status(kw_step *s, const char *status) {
@@ -125,7 +131,7 @@ const char *kw_step_enter(kw_step *s) {
     bool reserved = false;
     for (size_t i = 0; i < s->slot_count; i++) {
         /* All tokens share a slot, so each has its own reservation instead. */
-        if (!s->flags.has_token || s->slots[i] != kw_text_slot(TEXT(TOKEN_PREFIX)))
+        if (!s->flags.has_token || s->slots[i] != kw_text_slot(TEXT(KW_TOKEN_PREFIX)))
             s->server->reserve(s->slots[i], s->since_ms, s->reserve_ms);
         reserved = reserved || s->server->is_reserved(s->slots[i], s->since_ms);
     }
@@ -134,11 +140,11 @@ const char *kw_step_enter(kw_step *s) {
 
 /* ---- Locks */
 
-static kw_text lock_hash(kw_step *s, int slot) {
+kw_text kw_lock_hash(kw_step *s, int slot) {
     return kw_slot_key(&s->scratch, slot, "locks", TEXT(""));
 }
 
-static kw_lock parse_lock(kw_text value) {
+kw_lock kw_lock_parse(kw_text value) {
     const char *space = value.length ? memchr(value.bytes, ' ', value.length) : NULL;
     if (!space) return (kw_lock){value.length ? value : TEXT(""), TEXT("")};
     size_t length = (size_t)(space - value.bytes);
@@ -147,17 +153,17 @@ static kw_lock parse_lock(kw_text value) {
 
 kw_lock kw_lock_find(kw_step *s, kw_text key) {
     int slot = kw_text_slot(key);
-    return parse_lock(s->server->has_locks(slot) ? s->server->get_field(&s->arena, lock_hash(s, slot), key) : TEXT(""));
+    return kw_lock_parse(s->server->has_locks(slot) ? s->server->get_field(&s->arena, kw_lock_hash(s, slot), key)
+                                                    : TEXT(""));
 }
 
-/* Returns the slot's keys and the values of their locks, in turns. */
-static kw_list list_locks(kw_step *s, int slot) {
-    return s->server->has_locks(slot) ? s->server->get_fields(&s->scratch, lock_hash(s, slot)) : (kw_list){0};
+kw_list kw_locks_list(kw_step *s, int slot) {
+    return s->server->has_locks(slot) ? s->server->get_fields(&s->scratch, kw_lock_hash(s, slot)) : (kw_list){0};
 }
 
 void kw_lock_set(kw_step *s, kw_text key, kw_text detail) {
     kw_text value = kw_arena_join(&s->scratch, LIST(s->id, TEXT(" "), detail));
-    kw_step_set_fields(s, lock_hash(s, kw_text_slot(key)), LIST(key, value));
+    kw_step_set_fields(s, kw_lock_hash(s, kw_text_slot(key)), LIST(key, value));
 }
 
 /* A client that is blocked in BLMOVE would push to the key without passing the filter again. */
@@ -166,15 +172,16 @@ void kw_lock_take(kw_step *s, kw_text key, kw_text detail) {
     kw_lock_set(s, key, detail);
 }
 
-static bool check_owner(kw_step *s, kw_lock held) {
+static bool check_owner(kw_step *s, kw_text key, kw_lock held) {
     if (kw_step_check(s, held.owner.length == 0 || kw_text_equals(held.owner, s->id), "CONFLICT")) return true;
     kw_buffer_bulk(&s->reply, held.owner);
+    kw_buffer_header(&s->reply, ':', kw_step_is_parked(s, kw_text_slot(key), held.owner));
     return false;
 }
 
 /* Turns the name of a token into its key prefix. Returns false for any other key. */
 static bool is_token(kw_text *key) {
-    return kw_text_skip(key, TOKEN_PREFIX);
+    return kw_text_skip(key, KW_TOKEN_PREFIX);
 }
 
 bool kw_prefix_covers(kw_text wide, kw_text narrow) {
@@ -194,11 +201,11 @@ static bool check_token(kw_step *s, kw_text prefix) {
         if (is_boundary && s->server->is_reserved(token_reservation((kw_text){prefix.bytes, length}), s->since_ms))
             return kw_step_check(s, false, "RESERVED");
     }
-    kw_list locks = list_locks(s, kw_text_slot(TEXT(TOKEN_PREFIX)));
+    kw_list locks = kw_locks_list(s, kw_text_slot(TEXT(KW_TOKEN_PREFIX)));
     for (size_t i = 0; i < locks.count; i += 2) {
         kw_text other = locks.items[i];
         bool overlaps = is_token(&other) && (kw_prefix_covers(prefix, other) || kw_prefix_covers(other, prefix));
-        if (overlaps && !check_owner(s, parse_lock(locks.items[i + 1]))) return false;
+        if (overlaps && !check_owner(s, locks.items[i], kw_lock_parse(locks.items[i + 1]))) return false;
     }
     return true;
 }
@@ -208,17 +215,17 @@ bool kw_step_check_keys(kw_step *s) {
         kw_text key = s->keys.items[i];
         if (!check_local(s, kw_text_slot(key)) || !kw_step_check(s, !s->server->is_blocked(key, false), "PAUSED"))
             return false;
-        if (is_token(&key) ? !check_token(s, key) : !check_owner(s, kw_lock_find(s, key))) return false;
+        if (is_token(&key) ? !check_token(s, key) : !check_owner(s, key, kw_lock_find(s, key))) return false;
     }
     return true;
 }
 
 static void release_locks(kw_step *s, int slot) {
-    kw_list locks = list_locks(s, slot);
+    kw_list locks = kw_locks_list(s, slot);
     kw_buffer released = {.arena = &s->scratch};
     for (size_t i = 0; i < locks.count && !s->error.length; i += 2) {
         kw_text key = locks.items[i];
-        kw_lock held = parse_lock(locks.items[i + 1]);
+        kw_lock held = kw_lock_parse(locks.items[i + 1]);
         uint64_t expiry_ms;
         if (!kw_text_equals(held.owner, s->id)) continue;
         kw_buffer_push(&released, key);
@@ -227,7 +234,7 @@ static void release_locks(kw_step *s, int slot) {
             kw_step_require(s, s->server->set_expiry(key, (long long)expiry_ms));
         if (is_token(&key)) s->server->reserve(token_reservation(key), s->since_ms, s->reserve_ms);
     }
-    if (released.length) kw_step_set_fields(s, lock_hash(s, slot), kw_buffer_list(&released));
+    if (released.length) kw_step_set_fields(s, kw_lock_hash(s, slot), kw_buffer_list(&released));
 }
 
 /* Both must happen together, because a hop runs again if its key is still locked but its result is gone. */
@@ -254,10 +261,12 @@ static void step_release(kw_step *s) {
         if (check_local(s, s->slots[i])) kw_step_release_slot(s, s->slots[i]);
 }
 
-/* Releases every slot of this node, for a transaction that has no record. */
-static void step_purge(kw_step *s) {
-    for (int slot = 0; slot < KW_SLOTS && kw_step_check_request(s, true); slot++)
-        if (s->server->has_locks(slot) && kw_step_is_local(s, slot)) kw_step_release_slot(s, slot);
+static void each_locked_slot(kw_step *s, void (*visit)(kw_step *s, int slot)) {
+    for (int slot = 0; slot < KW_SLOTS && kw_step_check_request(s, true); slot++) {
+        if (!s->server->has_locks(slot) || !kw_step_is_local(s, slot)) continue;
+        visit(s, slot);
+        kw_arena_reset(&s->scratch);
+    }
 }
 
 /* ---- Records and recovery */
@@ -311,7 +320,7 @@ static void step_acquire(kw_step *s) {
         return;
     if (s->flags.leaves_tombstone) leave_tombstone(s, kw_text_slot(key), TEXT("GONE"));
     kw_lock held = kw_lock_find(s, key);
-    if (!check_owner(s, held)) return;
+    if (!check_owner(s, key, held)) return;
     if (held.owner.length == 0)
         kw_lock_take(s, key, kw_arena_join(&s->arena, LIST(TEXT("?"), nonce)));
     else
@@ -334,7 +343,8 @@ static long long heartbeat(kw_step *s) {
 
 /*
  * Shows that the coordinator is alive, and records which transaction it is waiting for, if any. Also reports whether
- * the given hop has already run in the home slot, which happens when another coordinator has broken a deadlock.
+ * the given hop has already run in the home slot, which happens when another coordinator has broken a deadlock,
+ * and how often it is known to have failed.
  */
 static void step_renew(kw_step *s) {
     kw_text hop = kw_step_take(s), waits_for = kw_step_take(s);
@@ -344,6 +354,7 @@ static void step_renew(kw_step *s) {
     kw_text count = kw_arena_integer(&s->arena, heartbeat(s) + 1);
     kw_step_set_fields(s, record_name(s), LIST(TEXT("heartbeat"), count, TEXT("waits_for"), waits_for));
     kw_buffer_header(&s->reply, ':', record_field(s, hop).bytes != NULL);
+    kw_buffer_header(&s->reply, ':', kw_step_share_failures(s, hop));
 }
 
 /* Returns the transaction that this one is waiting for, or an empty string. */
@@ -380,16 +391,16 @@ static void step_resolve(kw_step *s) {
     if (s->flags.take_over) reply_with_program(s);
 }
 
-/* Samples the locks of the request's slots, and returns the ID of each holder, followed by one of its slots. */
+/* Samples the locks of the request's slots, and returns the ID and a slot of each holder that is not parked. */
 static void step_sample(kw_step *s) {
     kw_table holders = {0};
     for (size_t i = 0; i < s->slot_count && kw_step_check_request(s, true); i++) {
         if (!kw_step_is_local(s, s->slots[i])) continue;
-        kw_list argv = LIST(TEXT("HRANDFIELD"), lock_hash(s, s->slots[i]), TEXT("16"), TEXT("WITHVALUES"));
+        kw_list argv = LIST(TEXT("HRANDFIELD"), kw_lock_hash(s, s->slots[i]), TEXT("16"), TEXT("WITHVALUES"));
         kw_list locks = kw_reply_strings(&s->scratch, s->server->call(&s->scratch, argv, KW_CALL_READ));
         for (size_t at = 1; at < locks.count && holders.count < MAX_SAMPLES; at += 2) {
-            kw_text owner = parse_lock(locks.items[at]).owner;
-            if (kw_table_get(&holders, owner)) continue;
+            kw_text owner = kw_lock_parse(locks.items[at]).owner;
+            if (kw_table_get(&holders, owner) || kw_step_is_parked(s, s->slots[i], owner)) continue;
             (void)kw_table_put(&holders, &s->arena, owner, sizeof owner);
             kw_buffer_bulk(&s->reply, owner);
             kw_buffer_header(&s->reply, ':', s->slots[i]);
@@ -470,7 +481,8 @@ static void run_commands(kw_step *s, kw_list commands, bool writes, const kw_tab
 /* Runs one shard's part of a read without locks. The coordinator is watching the keys. */
 static void step_read(kw_step *s) {
     kw_list commands = take_commands(s);
-    if (kw_step_check_request(s, true) && kw_step_check_keys(s)) run_commands(s, commands, false, NULL);
+    if (kw_step_check_request(s, true) && kw_step_check_keys(s) && kw_step_check_uncommitted(s))
+        run_commands(s, commands, false, NULL);
 }
 
 /*
@@ -486,7 +498,8 @@ static void step_begin(kw_step *s) {
     const char *obstacle = kw_step_enter(s);
     if (!kw_step_check(s, !obstacle || (!distributed && strcmp(obstacle, "RESERVED") != 0), obstacle) ||
         !check_local(s, s->home_slot) || !kw_step_check_keys(s) ||
-        (distributed && !kw_step_check_deadline(s, s->home_slot)) || !kw_step_check_memory(s, s->home_slot))
+        (distributed && !kw_step_check_deadline(s, s->home_slot)) || !kw_step_check_memory(s, s->home_slot) ||
+        !kw_step_check_uncommitted(s))
         return;
     if (distributed) {
         kw_text record = record_name(s), protocol = s->resp == 3 ? TEXT("batch3") : TEXT("batch2");
@@ -503,16 +516,19 @@ static void step_begin(kw_step *s) {
 static void step_apply(kw_step *s) {
     kw_list commands = take_commands(s);
     kw_table finished = {0};
+    int lowest = KW_SLOTS; /* of the others, so that all coordinators count the attempts in the same slot */
     if (!kw_step_check_request(s, true)) return;
     for (size_t i = 0; i < s->keys.count; i++)
         if (!check_local(s, kw_text_slot(s->keys.items[i]))) return;
     for (size_t i = 0; i < s->keys.count; i++) {
         int slot = kw_text_slot(s->keys.items[i]);
-        if (kw_text_equals(kw_lock_find(s, s->keys.items[i]).owner, s->id))
-            release_locks(s, slot);
-        else
+        if (!kw_text_equals(kw_lock_find(s, s->keys.items[i]).owner, s->id))
             (void)kw_table_put(&finished, &s->arena, kw_arena_integer(&s->arena, slot), sizeof(kw_text));
+        else if (slot < lowest)
+            lowest = slot;
     }
+    if (lowest < KW_SLOTS && !kw_step_check_attempt(s, lowest)) return;
+    for (size_t i = 0; i < s->keys.count; i++) kw_step_release_slot(s, kw_text_slot(s->keys.items[i]));
     run_commands(s, commands, true, &finished);
 }
 
@@ -538,10 +554,24 @@ kw_step *kw_step_start(const kw_step_server *server, kw_text request, kw_text se
     static const struct {
         const char *name;
         void (*run)(kw_step *s);
-    } steps[] = {{"lock", step_lock},       {"begin", step_begin},     {"apply", step_apply},
-                 {"release", step_release}, {"read", step_read},       {"acquire", step_acquire},
-                 {"renew", step_renew},     {"inspect", step_inspect}, {"resolve", step_resolve},
-                 {"purge", step_purge},     {"sample", step_sample}};
+        void (*run_in_slot)(kw_step *s, int slot); /* instead, for each of the node's slots that has locks */
+    } steps[] = {
+        {"lock", .run = step_lock},
+        {"begin", .run = step_begin},
+        {"apply", .run = step_apply},
+        {"release", .run = step_release},
+        {"read", .run = step_read},
+        {"acquire", .run = step_acquire},
+        {"renew", .run = step_renew},
+        {"inspect", .run = step_inspect},
+        {"resolve", .run = step_resolve},
+        {"sample", .run = step_sample},
+        {"purge", .run_in_slot = kw_step_release_slot}, /* for a transaction that has no record, or is aborted */
+        {"park", .run_in_slot = kw_slot_park},
+        {"unpark", .run_in_slot = kw_slot_unpark},
+        {"retry", .run_in_slot = kw_slot_retry},
+        {"list", .run_in_slot = kw_slot_list},
+    };
     kw_arena arena = {0};
     kw_step *s = kw_arena_alloc(&arena, sizeof *s);
     *s = (kw_step){.server = server, .arena = arena, .secret = secret, .reply.arena = &s->arena};
@@ -551,7 +581,10 @@ kw_step *kw_step_start(const kw_step_server *server, kw_text request, kw_text se
     kw_step_status(s, "OK");
     for (size_t i = 0; i < sizeof steps / sizeof *steps; i++) {
         if (!kw_text_is(name, steps[i].name)) continue;
-        steps[i].run(s);
+        if (steps[i].run)
+            steps[i].run(s);
+        else
+            each_locked_slot(s, steps[i].run_in_slot);
         return end_unless(s, false);
     }
     return end_unless(s, kw_hop_start(s, name));

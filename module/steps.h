@@ -30,11 +30,27 @@ enum {
     KW_CALL_LOCAL = 1 << 3, /* is not replicated */
 };
 
-enum { KW_NO_EXPIRY = -1, KW_NO_KEY = -2 };
 enum { KW_UNKNOWN_KEYS = -1 }; /* instead of their number */
+enum { KW_NO_EXPIRY = -1, KW_NO_KEY = -2, KW_MAX_ID_LENGTH = 80 };
+
+/* The field that the lock hash of a slot has while a parked transaction holds locks there. */
+#define KW_PARKED_LOCK "keyway:{parked}"
+
+/* What a process remembers between steps. The server sets the first two fields. */
+typedef struct {
+    long long process;          /* a positive number that no other process of the shard has had */
+    long long primary_since_ms; /* wall clock; when it last loaded its data or changed its role */
+    struct {
+        char id[KW_MAX_ID_LENGTH + 1], ticket[KW_MAX_ID_LENGTH + 1]; /* the ticket is empty if there is none */
+        int slot;
+        long long since_ms;
+    } turn; /* the recorded attempt that has not run yet */
+} kw_step_node;
 
 /* Results are allocated from the arena. The functions that change something return false if they could not. */
 typedef struct {
+    kw_step_node *node;
+
     /* Runs a command, regardless of maxmemory, and returns its reply. */
     kw_text (*call)(kw_arena *arena, kw_list argv, unsigned flags);
     /* Returns NULL for an unknown command, and for the module's own. */

@@ -1,19 +1,20 @@
 /*
  * The state of a step, shared by steps.c (requests, locks, batches and recovery), hops.c (programs), journal.c (their
- * calls), loops.c (prefetching) and emulate*.c (commands that span slots).
+ * calls), loops.c (prefetching), emulate*.c (commands that span slots) and attempts.c (repeated steps and parking).
  *
  * A transaction keeps its state in these keys, where TAG is a hash tag of the slot:
  *
  *   keyway:{TAG}locks      Hash from each locked key to "ID DETAIL". The filter enforces these locks.
  *   keyway:{TAG}txn:ID     Hash with the results of the hops that started in this slot, by hop number. In the home
  *                          slot, it is also the transaction record: program, protocol, heartbeat, waits_for, and the
- *                          text of each script under its SHA1.
+ *                          text of each script under its SHA1. attempts.c adds fields of its own.
  *   keyway:{TAG}ended:ID   Tombstone, which stops a delayed step from taking locks in this slot. It expires.
  *   keyway:{TAG}ended:     Sorted set of the tombstones that have no expiry, by the time when they can be deleted.
  *   keyway:{TAG}token:P    Is locked as the token of the key prefix P, in one fixed slot. The key never exists.
  *   keyway:{TAG}tmp:N      Exists only during one step.
  *
- * An ID is "DEADLINE-HOME_SLOT-TOKEN-UNIQUE". DETAIL is empty, "?NONCE" for a tentative lock, or "@EXPIRY" for a key
+ * An ID is "DEADLINE-HOME_SLOT-TOKEN-UNIQUE", followed by "+MS" if the deadline is not the usual time after its start.
+ * DETAIL is empty, "?NONCE" for a tentative lock, or "@EXPIRY" for a key
  * whose expiration is suspended.
  */
 #ifndef KW_MODULE_STEPS_INTERNAL_H
@@ -23,6 +24,8 @@
 
 #define TEXT KW_TEXT
 #define LIST KW_LIST
+
+#define KW_TOKEN_PREFIX "keyway:{@@@@}token:"
 
 /* The flags of a request. cluster/txn/steps.c decides when each one is set. */
 #define KW_STEP_FLAGS(X)                                                                                               \
@@ -46,11 +49,14 @@
     X(takes_lock)       /* the hop may lock its first key itself */                                                    \
     X(leaves_tombstone) /* no delayed hop may do that anymore */                                                       \
     X(take_over)        /* the caller is going to finish the transaction */                                            \
+    X(repeated)         /* the step may have been sent before; the header then has two more arguments */               \
+    X(recorded)         /* the in-sync replicas have the record of this attempt */                                     \
     X(home_first)       /* nothing is released unless the transaction record is deleted too */
 
 #define KW_STEP_FLAG_FIELD(name) bool name;
 
 enum { KW_PROBED_SLOTS = 64, KW_SHA1_LENGTH = 40 };
+enum { KW_RESULT_WROTE = 1, KW_RESULT_HOLDS_WANTED_KEY = 2 }; /* the flags of a hop's result */
 
 typedef struct kw_hop kw_hop;
 
@@ -70,7 +76,9 @@ struct kw_step {
     kw_list keys;
     const int *slots;
     size_t slot_count;
-    kw_text rest; /* the unread arguments */
+    kw_text ticket;           /* if it is repeated: identifies the coordinator's attempt */
+    long long known_failures; /* likewise: stands in for the node's count, if the node has lost its data */
+    kw_text rest;             /* the unread arguments */
     bool is_malformed;
 
     kw_buffer reply;             /* a status and its fields, as a sequence of replies */
@@ -109,6 +117,10 @@ bool kw_step_is_known_local(const kw_step *s, int slot);
 void kw_step_require(kw_step *s, bool succeeded);
 void kw_step_set_fields(kw_step *s, kw_text hash, kw_list pairs);
 
+kw_text kw_lock_hash(kw_step *s, int slot); /* its name, in `scratch` */
+kw_lock kw_lock_parse(kw_text value);
+/* Returns the slot's keys and the values of their locks, in turns, in `scratch`. */
+kw_list kw_locks_list(kw_step *s, int slot);
 /* The key's slot must be local. */
 kw_lock kw_lock_find(kw_step *s, kw_text key);
 void kw_lock_set(kw_step *s, kw_text key, kw_text detail);
@@ -137,6 +149,21 @@ kw_keys kw_step_keys_of(kw_step *s, const kw_command_info *command, kw_list argv
 bool kw_keys_share_slot(kw_list keys);
 /* Runs a client's command on one slot, and returns its reply in `scratch`. `argv` is empty for an invalid frame. */
 kw_text kw_step_run_command(kw_step *s, kw_list argv, bool writes);
+
+/* ---- attempts.c. A `slot` must be local. */
+
+/* Call one of these last before a client's commands run. A committed step keeps its count in `slot`, which it holds. */
+bool kw_step_check_uncommitted(kw_step *s);
+bool kw_step_check_attempt(kw_step *s, int slot);
+/* Keeps the highest `known_failures` of a hop in the transaction record, which must exist, and returns it. */
+long long kw_step_share_failures(kw_step *s, kw_text hop);
+bool kw_step_is_parked(kw_step *s, int slot, kw_text id);
+
+/* The steps with these names call the function for each slot that has locks. */
+void kw_slot_park(kw_step *s, int slot);   /* marks the transaction's locks, so that proxies leave them alone */
+void kw_slot_unpark(kw_step *s, int slot); /* undoes that */
+void kw_slot_retry(kw_step *s, int slot);  /* also allows one more attempt */
+void kw_slot_list(kw_step *s, int slot);   /* describes each holder of locks */
 
 /* ---- hops.c */
 

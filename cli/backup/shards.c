@@ -189,6 +189,8 @@ static bool have_no_locks(struct kw_backup_shards *shards) {
     if (!kw_backup_ask(shards, "KW.SLOTS 0")) return false;
     for (size_t i = 0; i < shards->count; i++) {
         const redisReply *reply = shards->at[i].reply;
+        if (kw_redis_int(kw_redis_at(reply, kw_redis_len(reply) - 1), 0) >= KW_SLOT_COUNT)
+            return kw_backup_postpone(shards, "a transaction is parked (run `keyway-cli transactions list`)");
         if (kw_redis_len(reply) > 0)
             return kw_backup_postpone(shards, "a cross-slot transaction has not finished (that takes a running proxy)");
         if (reply->type == REDIS_REPLY_ERROR && strstr(reply->str, "unknown command") == NULL)

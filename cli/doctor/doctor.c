@@ -148,6 +148,15 @@ static void check_module(struct kw_cli_doctor *doctor) {
     }
 }
 
+static void check_parked(struct kw_cli_doctor *doctor) {
+    for (unsigned i = 0; i < doctor->pool->shard_count; i++) {
+        unsigned node = doctor->pool->primaries[i];
+        if (kw_redis_info_number(kw_cli_doctor_info(doctor, node), "keyway_parked_slots") > 0)
+            kw_cli_doctor_add(doctor, KW_FAULT_PARKED, doctor->pool->nodes[node].topo->addr, NULL,
+                              "keyway-cli transactions list");
+    }
+}
+
 /* Reports the prefixes that Keyway would co-locate if it could, and others with many cross-slot operations. */
 static void check_cross_slot(struct kw_cli_doctor *doctor) {
     enum { FREQUENT_PER_SECOND = 100 };
@@ -174,6 +183,7 @@ static void run_checks(struct kw_cli_doctor *doctor) {
     kw_cli_doctor_check_shards(doctor);
     kw_cli_doctor_check_nodes(doctor);
     check_module(doctor);
+    check_parked(doctor);
     check_cross_slot(doctor);
     kw_cli_doctor_sort(doctor);
 }

@@ -28,6 +28,10 @@ static const struct fault_texts {
                            "nodes, and any replica that is down."},
     [KW_FAULT_WRITES] = {"writes-rejected", "", "", "Clients cannot write to the keys of this shard."},
     [KW_FAULT_RESTART] = {"restart-loses-data", "", "", "Fix this before the node restarts."},
+    [KW_FAULT_PARKED] = {"transaction-parked", "has keys that a parked transaction has locked",
+                         "have keys that a parked transaction has locked",
+                         "A node failed twice while it ran that transaction. Commands on its keys, flushes and backups "
+                         "fail until you retry or abort it."},
     [KW_FAULT_METADATA] =
         {"metadata", "", "",
          "Automatic failover requires a majority of the metadata nodes, and each proxy must be able to reach them."},

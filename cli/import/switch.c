@@ -187,8 +187,8 @@ static bool make_read_only(struct kw_import_job *job, void (*check)(struct kw_im
 
 static void report_postponed(const struct kw_import_job *job) {
     char shown[KW_IMPORT_SHOWN] = "";
-    const char *reason =
-        job->found_locks ? "a cross-slot transaction is in progress" : "the destination has not confirmed every write";
+    const char *reason = job->found_locks ? "a cross-slot transaction is in progress or parked"
+                                          : "the destination has not confirmed every write";
     for (unsigned i = 0; i < job->count && !job->found_locks; i++) {
         if (job->sources[i].changed.first == NULL) continue;
         reason = "too much was left to copy, including key ";

@@ -92,6 +92,22 @@ bool kw_cli_change(const char *fmt, ...) {
     return !changes.dry_run;
 }
 
+bool kw_cli_confirm(const char *fmt, ...) {
+    FILE *out = changes.json ? stderr : stdout;
+    char answer[16] = "";
+    va_list args;
+    va_start(args, fmt);
+    (void)vfprintf(out, fmt, args);
+    va_end(args);
+    (void)fputs(" [y/N] ", out);
+    (void)fflush(out);
+    bool answered = fgets(answer, sizeof(answer), stdin) != NULL;
+    answer[strcspn(answer, "\r\n")] = '\0';
+    if (strcasecmp(answer, "y") == 0 || strcasecmp(answer, "yes") == 0) return true;
+    (void)fputs(answered ? UNCHANGED "\n" : "\nNo changes were made. Pass --yes to skip the confirmation.\n", out);
+    return false;
+}
+
 void kw_cli_changes_end(bool succeeded) {
     if (changes.dry_run && succeeded) {
         if (!changes.json)

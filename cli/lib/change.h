@@ -23,6 +23,9 @@ bool kw_cli_is_dry_run(void);
  */
 bool kw_cli_change(const char *fmt, ...) KW_PRINTF(1, 2);
 
+/* Asks the question, and returns true for "y" or "yes". Otherwise, reports that nothing has changed. */
+bool kw_cli_confirm(const char *fmt, ...) KW_PRINTF(1, 2);
+
 /* From now on, SIGINT and SIGTERM print this message and exit with KW_EXIT_INTERRUPTED. */
 void kw_cli_on_interrupt(const char *fmt, ...) KW_PRINTF(1, 2);
 

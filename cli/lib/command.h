@@ -176,6 +176,7 @@ extern const struct kw_cli_command kw_cli_command_advice, kw_cli_command_attach,
     kw_cli_command_families, kw_cli_command_hotkeys, kw_cli_command_import, kw_cli_command_library,
     kw_cli_command_local, kw_cli_command_lock, kw_cli_command_meta, kw_cli_command_node, kw_cli_command_ops,
     kw_cli_command_proxy, kw_cli_command_rebalance, kw_cli_command_reshard, kw_cli_command_restore,
-    kw_cli_command_shard, kw_cli_command_slots, kw_cli_command_snapshot, kw_cli_command_status, kw_cli_command_top;
+    kw_cli_command_shard, kw_cli_command_slots, kw_cli_command_snapshot, kw_cli_command_status, kw_cli_command_top,
+    kw_cli_command_transactions;
 
 #endif

@@ -28,20 +28,12 @@ static const struct kw_cli_option options[] = {
     {0},
 };
 
-/* Prompts for confirmation. Returns true for "y" or "yes". */
 static bool confirm(const redisReply *status) {
-    char answer[16] = "";
     long long shards = kw_redis_map_int(status, "shards", 0), nodes = kw_redis_map_int(status, "nodes", 0);
-    (void)printf("Detach cluster %s (%lld shard%s, %lld node%s)? The metadata service will stop managing its failover "
-                 "and sending its slot map to the proxies. [y/N] ",
-                 kw_redis_map_string(status, "cluster"), shards, KW_CLI_PLURAL(shards), nodes, KW_CLI_PLURAL(nodes));
-    (void)fflush(stdout);
-    bool answered = fgets(answer, sizeof(answer), stdin) != NULL;
-    answer[strcspn(answer, "\r\n")] = '\0';
-    if (strcasecmp(answer, "y") == 0 || strcasecmp(answer, "yes") == 0) return true;
-    (void)printf("%sNo changes were made%s.\n", answered ? "" : "\n",
-                 answered ? "" : ". Pass --yes to skip the confirmation");
-    return false;
+    return kw_cli_confirm(
+        "Detach cluster %s (%lld shard%s, %lld node%s)? The metadata service will stop managing its failover "
+        "and sending its slot map to the proxies.",
+        kw_redis_map_string(status, "cluster"), shards, KW_CLI_PLURAL(shards), nodes, KW_CLI_PLURAL(nodes));
 }
 
 /* `failures` lists the nodes whose settings the leader could not restore. */

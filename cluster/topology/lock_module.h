@@ -23,6 +23,9 @@
     "configuration, and "                                                                                              \
     "restart the node (see docs/deploy/module.md)."
 
+/* The fix for a parked cross-slot transaction, as a sentence. */
+#define KW_PARKED_FIX "Run `keyway-cli transactions list`, and retry or abort the parked transaction."
+
 /*
  * The record in the table "families" that tells the proxies whether they may take locks. Only the metadata leader
  * writes it. It is absent until the leader has checked the attached cluster.

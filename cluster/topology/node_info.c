@@ -57,6 +57,7 @@ static const struct field fields[] = {
     NUMBER("keyway_lacks_aof", aof_stale),
     NUMBER("keyway_aof_offset", aof_offset),
     NUMBER("keyway_lease_unsaved", lease_unsaved),
+    NUMBER("keyway_parked_slots", parked_slots),
     NUMBER("keyway_lease_serial", lease_serial),
     NUMBER("keyway_lease_tag", lease_tag),
     NUMBER("keyway_lease_confirmed_mask", lease_confirmed),

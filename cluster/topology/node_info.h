@@ -61,6 +61,7 @@ struct kw_node_info {
     bool never_evicts;                             /* maxmemory-policy is noeviction */
     enum kw_lease_status lease;
     long long lease_unsaved;                  /* 1 while the node cannot update its lease file */
+    long long parked_slots;                   /* slots in which a parked cross-slot transaction holds locks */
     long long lease_serial, lease_tag;        /* identify the last grant; see module/lease.c */
     long long lease_confirmed, lease_overdue; /* masks with a bit for each member of that grant */
     long long families_serial;                /* identifies the key families that it stores; see module/families.c */

@@ -77,8 +77,8 @@ static const struct kw_sm txn_sm = {
     .next[KW_PHASE_CHECKING_CLIENT] = PHASE(BEGINNING) | RELEASE,
     .next[KW_PHASE_BEGINNING] = PHASE(RESOLVING) | PHASE(APPLYING) | PHASE(HOPPING) | PHASE(ACQUIRING) | RELEASE,
     .next[KW_PHASE_RESOLVING] = PHASE(RESOLVING) | PHASE(APPLYING) | PHASE(HOPPING) | PHASE(PURGING) | RELEASE,
-    .next[KW_PHASE_APPLYING] = PHASE(APPLYING) | RELEASE,
-    .next[KW_PHASE_HOPPING] = PHASE(HOPPING) | PHASE(ACQUIRING) | RELEASE,
+    .next[KW_PHASE_APPLYING] = PHASE(APPLYING) | PHASE(PARKING) | RELEASE,
+    .next[KW_PHASE_HOPPING] = PHASE(HOPPING) | PHASE(ACQUIRING) | PHASE(PARKING) | RELEASE,
     .next[KW_PHASE_ACQUIRING] = PHASE(ACQUIRING) | PHASE(CONFIRMING) | PHASE(HOPPING) | RELEASE,
     .next[KW_PHASE_CONFIRMING] = PHASE(CONFIRMING) | PHASE(INSPECTING) | PHASE(HOPPING) | RELEASE,
     .next[KW_PHASE_INSPECTING] = PHASE(INSPECTING) | PHASE(ACQUIRING) | PHASE(HOPPING) | RELEASE,
@@ -121,24 +121,6 @@ static void release(struct kw_txn *txn, bool home_first) {
 
 /* ---- Attempts */
 
-static bool spans_shards(const struct kw_txn *txn) {
-    unsigned home = kw_txn_shard(txn, txn->home_slot);
-    for (size_t i = 0; i < txn->program.key_count; i++) {
-        if (kw_txn_shard(txn, txn->program.keys[i]->slot) != home) return true;
-    }
-    return false;
-}
-
-/* The home shard's keys are not locked before BEGIN, so their slots can migrate in the meantime. */
-static bool has_unlocked_remote_key(const struct kw_txn *txn) {
-    unsigned home = kw_txn_shard(txn, txn->home_slot);
-    for (size_t i = 0; i < txn->program.key_count && !txn->tries_home; i++) {
-        unsigned slot = txn->program.keys[i]->slot;
-        if (kw_txn_shard(txn, slot) != home && !kw_slot_set_has(&txn->attempt.locked, slot)) return true;
-    }
-    return false;
-}
-
 static enum kw_txn_locking check_locking(const struct kw_txn *txn, const char **reason) {
     *reason = txn->lacks_module ? kw_txn_lock_failure(KW_STATUS_NOMODULE) : txn->lock_failure;
     return *reason ? KW_TXN_LOCKING_UNAVAILABLE : txn->options.cluster.locking(txn->options.cluster.ctx, reason);
@@ -158,11 +140,13 @@ static void rewind_hops(struct kw_txn_hops *hops) {
 
 static void reset_attempt(struct kw_txn *txn, const struct kw_txn_time *time) {
     txn->summary.attempts++;
+    txn->crash.alone_until_us = time->now_us + HEARTBEAT_TIMEOUT_US;
     txn->attempt = (struct kw_txn_attempt){.started_us = time->now_us};
     rewind_hops(&txn->hops);
     txn->hops.has_written = txn->hops.locked_on_demand = txn->hops.deadlocked = txn->hops.takes_lock =
         txn->hops.was_lost = false;
     txn->hops.nonce[0] = '\0';
+    txn->hops.failures = 0;
     kw_str_clear(&txn->reply_bytes);
     memset(txn->replies, 0, txn->program.command_count * sizeof(*txn->replies));
     for (size_t i = 0; i < txn->program.key_count; i++) txn->program.keys[i]->watched = false;
@@ -205,7 +189,7 @@ static void start_attempt(struct kw_txn *txn, const struct kw_txn_time *time) {
         advance(txn, KW_PHASE_FINISHED);
         return;
     }
-    txn->summary.distributed = spans_shards(txn);
+    txn->summary.distributed = kw_txn_spans_shards(txn);
     bool may_span = txn->summary.distributed || txn->program.has_undeclared;
     if (locking == KW_TXN_LOCKING_UNKNOWN && may_span && !prefers_reading(txn)) {
         kw_str_clear(&txn->last_error);
@@ -217,12 +201,7 @@ static void start_attempt(struct kw_txn *txn, const struct kw_txn_time *time) {
     txn->attempt.can_lock = locking == KW_TXN_LOCKING_AVAILABLE;
     txn->tries_home &= txn->attempt.can_lock && txn->summary.distributed;
     advance(txn, txn->attempt.can_lock ? choose_with_locks(txn) : choose_without_locks(txn, time, reason));
-    snprintf(txn->id, sizeof(txn->id), "%lld-%u-%c-%s.%u", time->wall_ms + txn->skew_ms + txn->deadline_ms,
-             txn->home_slot,
-             !txn->attempt.has_token  ? 'N'
-             : txn->attempt.token_len ? 'P'
-                                      : 'T',
-             txn->options.name, txn->summary.attempts);
+    kw_txn_set_id(txn, time);
 }
 
 /* Rolls back an attempt that has changed nothing, and starts another after releasing its locks. */
@@ -239,10 +218,15 @@ static void record_conflict(struct kw_txn *txn, const struct kw_txn_time *time) 
 
 /* Handles a step before the commit point that has not run. */
 static void abort_attempt(struct kw_txn *txn, const struct kw_txn_time *time) {
+    static const char replaced[] =
+        "A node failed during this transaction. Nothing was changed. Keyway has not repeated "
+        "the transaction, because it may have caused the failure.";
+    if (txn->wait.holder_is_parked) kw_txn_reply_parked(txn, time);
     switch (txn->status) {
     case KW_STATUS_CONFLICT:
     case KW_STATUS_RESERVED: record_conflict(txn, time); break;
     case KW_STATUS_LATE: txn->deadline_ms *= txn->deadline_ms < MAX_DEADLINE_MS ? 2 : 1; break;
+    case KW_STATUS_REPLACED: kw_txn_reply_error(txn, time, "TRYAGAIN ", replaced); break;
     case KW_STATUS_NOMODULE: txn->lacks_module = true; break;
     case KW_STATUS_EVICTING: txn->lock_failure = kw_txn_lock_failure(txn->status); break;
     case KW_STATUS_CHANGED: kw_txn_reply_watch_failed(txn, time); break;
@@ -276,6 +260,12 @@ static bool succeeded(struct kw_txn *txn, const struct kw_txn_time *time) {
         release(txn, true);
     } else if (txn->status == KW_STATUS_ERROR) {
         end_with_error(txn, time);
+    } else if (txn->status == KW_STATUS_PARKED && kw_txn_counts_attempts(txn)) {
+        txn->summary.parked = true;
+        kw_txn_reply_parked(txn, time);
+        advance(txn, KW_PHASE_PARKING);
+    } else if (txn->status == KW_STATUS_RECORDED) {
+        advance(txn, txn->phase);
     } else {
         repeat(txn, time, MAX_RETRY_DELAY_US);
     }
@@ -365,9 +355,10 @@ static void end_checking_client(struct kw_txn *txn, const struct kw_txn_time *ti
 /*
  * A hop that locks its own key must not arrive after the transaction has finished. So only the original coordinator
  * sends one, and never repeats one that was lost. A retry or a recovery first leaves a tombstone in the key's slot.
+ * A hop whose attempt may be recorded needs its lock first, too.
  */
 static bool may_lock_in_hop(const struct kw_txn *txn, const struct kw_txn_time *time) {
-    return !txn->recovering && time->now_us - txn->attempt.started_us < txn->deadline_ms * 1000ULL;
+    return !txn->crash.is_possible && time->now_us - txn->attempt.started_us < txn->deadline_ms * 1000ULL;
 }
 
 /* Chooses what follows a hop. All coordinators of a transaction must start the next hop at the same key. */
@@ -485,7 +476,8 @@ static void end_hopping(struct kw_txn *txn, const struct kw_txn_time *time) {
 static void end_acquiring(struct kw_txn *txn, const struct kw_txn_time *time) {
     txn->hops.acquired = txn->status == KW_STATUS_OK;
     if (txn->hops.acquired) txn->wait.holder[0] = '\0';
-    if (txn->is_outdated && !txn->hops.has_written && !txn->recovering) {
+    if (txn->wait.holder_is_parked) kw_txn_reply_parked(txn, time);
+    if (!txn->hops.has_written && (txn->wait.holder_is_parked || (txn->is_outdated && !txn->recovering))) {
         retry(txn);
     } else if (txn->status == KW_STATUS_CONFLICT && time->now_us - txn->wait.blocked_us > DEADLOCK_CHECK_US) {
         txn->wait.blocked_us = time->now_us;
@@ -574,6 +566,7 @@ static void end_phase(struct kw_txn *txn, const struct kw_txn_time *time, bool h
     case KW_PHASE_RELEASING_HOME:
     case KW_PHASE_RELEASING: end_releasing(txn, time); break;
     case KW_PHASE_PURGING:
+    case KW_PHASE_PARKING: /* a recovery parks the locks that this has missed */
     case KW_PHASE_FINISHED: advance(txn, KW_PHASE_FINISHED); break;
     }
 }
@@ -616,28 +609,18 @@ struct kw_txn *kw_txn_new(struct kw_txn_program *program, const struct kw_txn_op
     return txn;
 }
 
-/* Copies `id` to `text` and parses it. Returns false if it is malformed. */
-static bool read_id(const struct kw_arg *id, char text[KW_TXN_ID_SIZE], struct kw_txn_id_fields *fields) {
-    snprintf(text, KW_TXN_ID_SIZE, "%.*s", (int)id->len, id->data);
-    return id->len < KW_TXN_ID_SIZE && kw_txn_parse_id(text, fields);
-}
-
-bool kw_txn_is_id(const struct kw_arg *id) {
-    char text[KW_TXN_ID_SIZE];
-    return read_id(id, text, &(struct kw_txn_id_fields){0});
-}
-
 static struct kw_txn *create_for_id(const struct kw_arg *id, struct kw_txn_program *program,
                                     const struct kw_txn_options *options, const struct kw_txn_time *time,
                                     long long *deadline_ms) {
-    char text[KW_TXN_ID_SIZE];
-    struct kw_txn_id_fields fields;
-    if (!read_id(id, text, &fields)) return NULL;
+    struct kw_txn_id_fields fields = {0};
+    if (!kw_txn_is_id(id)) return NULL;
     struct kw_txn *txn = create(program, options, time);
-    memcpy(txn->id, text, sizeof(text));
+    memcpy(txn->id, id->data, id->len);
+    (void)kw_txn_parse_id(txn->id, &fields);
     txn->home_slot = fields.home_slot;
     txn->attempt.has_token = fields.has_token;
     txn->attempt.token_len = fields.excludes_all ? 0 : SIZE_MAX;
+    txn->since_ms = fields.start_ms;
     *deadline_ms = fields.deadline_ms;
     return txn;
 }
@@ -648,6 +631,8 @@ struct kw_txn *kw_txn_resume(const struct kw_arg *id, struct kw_txn_program *pro
     struct kw_txn *txn = create_for_id(id, program, options, time, &deadline_ms);
     if (!txn) return NULL;
     txn->summary.attempts = 1;
+    txn->since_ms = time->wall_ms;
+    txn->crash.alone_until_us = time->now_us + HEARTBEAT_TIMEOUT_US;
     continue_from_record(txn, time);
     return txn;
 }
@@ -662,7 +647,7 @@ struct kw_txn *kw_txn_recover(const struct kw_arg *id, unsigned slot, const stru
         kw_txn_free(txn);
         return NULL;
     }
-    txn->recovering = txn->replied = true;
+    txn->recovering = txn->replied = txn->crash.is_possible = true;
     txn->seen_slot = (uint16_t)slot;
     advance(txn, KW_PHASE_RESOLVING);
     return txn;
@@ -701,9 +686,11 @@ struct kw_txn_call *kw_txn_next_call(struct kw_txn *txn, const struct kw_txn_tim
     }
     while (!txn->planned && txn->phase != KW_PHASE_FINISHED && time->now_us >= txn->plan_us) {
         bool timed_out = txn->reply.len || txn->replied;
-        if (txn->phase == KW_PHASE_BEGINNING && (timed_out || has_unlocked_remote_key(txn))) retry(txn);
+        if (txn->phase == KW_PHASE_BEGINNING && (timed_out || kw_txn_has_unlocked_remote_key(txn))) retry(txn);
         txn->planned = true;
         txn->status = KW_STATUS_OK;
+        txn->wait.holder_is_parked = false;
+        txn->crash.is_possible |= txn->attempt.committed && time->now_us >= txn->crash.alone_until_us;
         kw_txn_plan_steps(txn, time);
         if (!txn->unsent) end_phase(txn, time, false);
     }
@@ -731,6 +718,8 @@ void kw_txn_on_outcome(struct kw_txn *txn, struct kw_txn_call *call, enum kw_txn
                        const struct kw_arg *reply, const struct kw_txn_time *time) {
     struct kw_txn_step *step = KW_CONTAINER_OF(call, struct kw_txn_step, call);
     if (step == txn->renewal) {
+        if (outcome == KW_TXN_REPLIED && kw_txn_is_success(reply) && time->now_us < txn->crash.alone_until_us)
+            txn->crash.alone_until_us = txn->renew_us + (HEARTBEAT_TIMEOUT_US - RENEW_US);
         txn->renewal = NULL;
         kw_txn_step_free(step);
         return;
@@ -783,7 +772,7 @@ bool kw_txn_withdraw(struct kw_txn *txn) {
 bool kw_txn_will_lock(const struct kw_txn *txn) {
     const char *reason;
     return !prefers_reading(txn) && check_locking(txn, &reason) == KW_TXN_LOCKING_AVAILABLE &&
-           (txn->wants_token || txn->options.client_watches || spans_shards(txn));
+           (txn->wants_token || txn->options.client_watches || kw_txn_spans_shards(txn));
 }
 
 const char *kw_txn_id(const struct kw_txn *txn) {

@@ -9,6 +9,8 @@
  * single-shard transaction consists of BEGIN alone, as does one that is expected to only read on its home shard. One
  * that reads from several shards runs optimistically, under WATCH instead of locks.
  *
+ * A step that has taken its node down twice is not sent again. Its transaction is parked, and keeps its locks.
+ *
  * Not thread-safe.
  */
 #ifndef KW_CLUSTER_TXN_COORDINATOR_H
@@ -85,8 +87,9 @@ struct kw_txn_call {
 
 enum kw_txn_outcome {
     KW_TXN_REPLIED,
-    KW_TXN_NOT_SENT, /* no node is available */
-    KW_TXN_LOST,     /* it may have run, and its writes may not survive a failover */
+    KW_TXN_NOT_SENT,   /* no node is available */
+    KW_TXN_LOST,       /* it may have run, and its writes may not survive a failover */
+    KW_TXN_UNANSWERED, /* likewise, and the node may have died while it ran the step */
 };
 
 /* Progress so far, for statistics and script profiling. */
@@ -100,6 +103,7 @@ struct kw_txn_summary {
     bool ran;            /* all commands ran, and all scripts compiled */
     bool invalid_script; /* a script did not compile */
     bool recovered;      /* it finished another coordinator's transaction */
+    bool parked;         /* it stopped at a step that has failed too often */
     bool stale_topology; /* a node did not own a slot that was sent to it */
     const char *fault;   /* why it stopped unfinished after its commit point, or NULL */
 };
@@ -109,6 +113,15 @@ struct kw_txn;
 /* Starts a transaction. `program` is moved into it and left empty. */
 struct kw_txn *kw_txn_new(struct kw_txn_program *program, const struct kw_txn_options *options,
                           const struct kw_txn_time *time);
+
+struct kw_txn_id_fields {
+    long long start_ms, deadline_ms; /* of the attempt, on the home node's wall clock */
+    uint16_t home_slot;
+    bool has_token, excludes_all;
+};
+
+/* Reads the fields of an ID. Returns false if it is malformed. */
+bool kw_txn_parse_id(const char *id, struct kw_txn_id_fields *fields);
 
 /* Returns true if `id` is a well-formed transaction ID. */
 bool kw_txn_is_id(const struct kw_arg *id);
@@ -204,6 +217,9 @@ void kw_txn_append_lock_hash(struct kw_str *out, unsigned slot);
 /* Fills `call`, which must be all zeros, with a step that lists lock holders in `slots`. Free call->request afterward.
  */
 void kw_txn_sample_call(struct kw_txn_call *call, const uint16_t *slots, size_t count);
+
+/* Returns the request of a step that visits all locks of a node, such as "list" or "retry". The caller frees it. */
+struct kw_str kw_txn_node_request(const char *step, const char *id);
 
 /* Returns true for an error that means that the node ran nothing and a retry may succeed. */
 bool kw_txn_is_transient_error(const char *reply, size_t len);

@@ -27,6 +27,7 @@ enum kw_txn_phase {
     KW_PHASE_RELEASING_HOME,
     KW_PHASE_RELEASING,
     KW_PHASE_PURGING, /* releases one node's locks of a transaction that has no record */
+    KW_PHASE_PARKING, /* marks its locks, so that no recovery continues it */
     KW_PHASE_FINISHED,
 };
 
@@ -40,10 +41,14 @@ enum kw_txn_status {
     KW_STATUS_WRITE, /* an attempt without locks tried to write */
     KW_STATUS_CONFLICT,
     KW_STATUS_RESERVED,
+    KW_STATUS_PARKED,
+    KW_STATUS_RECORDED, /* the node has recorded the attempt, and runs the step when it gets it again */
+    KW_STATUS_QUEUED,   /* another attempt has the node's turn */
     KW_STATUS_PAUSED,
     KW_STATUS_LATE,
     KW_STATUS_MOVED, /* or the node is unavailable; nothing ran */
     KW_STATUS_LOST,
+    KW_STATUS_REPLACED, /* an uncommitted step got no reply, and its node has been replaced since */
     KW_STATUS_NOMODULE,
     KW_STATUS_EVICTING,
     KW_STATUS_CHANGED, /* a watched key was touched */
@@ -61,6 +66,7 @@ struct kw_txn_step {
 struct kw_txn_reply {
     size_t offset, len; /* in `reply_bytes`; a length of 0 means that the reply was lost */
     bool ran;
+    bool is_recorded; /* the step that starts with this command has just got KW_STATUS_RECORDED */
 };
 
 /* The locks and the commit state of one attempt. Each attempt starts with all zeros. */
@@ -84,6 +90,7 @@ struct kw_txn_hops {
     size_t revisits;         /* of those, the hops that ended at a key that the command had already used */
     struct kw_str entry_key; /* owned; where the next hop starts, unless `at_home` */
     char nonce[KW_TXN_ID_SIZE];
+    unsigned failures; /* of the next hop, in case its node loses the count along with its data */
     bool at_home, has_written, acquired, deadlocked;
     bool locked_on_demand; /* so a stale coordinator could lock a key again after its release */
     bool takes_lock;       /* the next hop locks `entry_key` itself, without ACQUIRING and CONFIRMING */
@@ -97,6 +104,14 @@ struct kw_txn_wait {
     char inspected[KW_TXN_ID_SIZE]; /* the current position in the chain of waiting transactions */
     unsigned chain_length;
     bool is_victim;
+    bool holder_is_parked;
+};
+
+/* Steps that may have taken their node down. */
+struct kw_txn_crash {
+    bool is_possible;            /* so the nodes must check each step that runs commands */
+    unsigned unanswered, ticket; /* count such steps, and those among them whose attempts were recorded */
+    uint64_t alone_until_us;     /* its heartbeats have kept recoveries from sending steps until then */
 };
 
 struct kw_txn {
@@ -104,7 +119,7 @@ struct kw_txn {
     struct kw_txn_options options;
     struct kw_txn_summary summary;
     char id[KW_TXN_ID_SIZE];
-    long long since_ms; /* its priority for reservations */
+    long long since_ms; /* its start, which is its priority for reservations */
     uint64_t random;
 
     /* The current phase. */
@@ -130,6 +145,7 @@ struct kw_txn {
     struct kw_txn_attempt attempt;
     struct kw_txn_hops hops;
     struct kw_txn_wait wait;
+    struct kw_txn_crash crash;
     struct kw_txn_reply *replies; /* owned; one per command, from the current attempt */
     struct kw_str reply_bytes;    /* owned */
 
@@ -151,10 +167,27 @@ static inline unsigned kw_txn_shard(const struct kw_txn *txn, unsigned slot) {
     return txn->options.cluster.shard_of(txn->options.cluster.ctx, slot);
 }
 
+/* Returns true in the phases that run commands after the commit point. */
+static inline bool kw_txn_counts_attempts(const struct kw_txn *txn) {
+    return txn->phase == KW_PHASE_APPLYING || txn->phase == KW_PHASE_HOPPING;
+}
+
+/* Returns the entry of the first command of a step in such a phase. */
+static inline struct kw_txn_reply *kw_txn_first_reply(const struct kw_txn *txn, const struct kw_txn_step *step) {
+    return &txn->replies[step->commands.len ? *(const size_t *)(const void *)step->commands.data : txn->hops.cursor];
+}
+
 /* Returns true if the attempt has a token, and has used a key outside that token's prefix. */
 static inline bool kw_txn_has_left_prefix(const struct kw_txn *txn) {
     return txn->attempt.has_token && txn->prefix.len < txn->attempt.token_len;
 }
+
+/* Writes the ID of a new attempt. module/steps_internal.h describes it. */
+void kw_txn_set_id(struct kw_txn *txn, const struct kw_txn_time *time);
+
+bool kw_txn_spans_shards(const struct kw_txn *txn);
+/* The home shard's keys are not locked before BEGIN, so their slots can migrate in the meantime. */
+bool kw_txn_has_unlocked_remote_key(const struct kw_txn *txn);
 
 /* Sets txn->prefix to the common prefix of the program's keys. */
 void kw_txn_find_prefix(struct kw_txn *txn);
@@ -175,17 +208,11 @@ enum kw_txn_status kw_txn_record_outcome(struct kw_txn *txn, const struct kw_txn
                                          enum kw_txn_outcome outcome, const struct kw_arg *reply,
                                          const struct kw_txn_time *time);
 
+/* Returns true if a step's reply has the status OK. */
+bool kw_txn_is_success(const struct kw_arg *reply);
+
 /* Returns a static message for the client that explains why a node with this status rejects locks. */
 const char *kw_txn_lock_failure(enum kw_txn_status status);
-
-struct kw_txn_id_fields {
-    long long deadline_ms; /* on the home node's wall clock */
-    uint16_t home_slot;
-    bool has_token, excludes_all;
-};
-
-/* Reads the fields of an ID. Returns false if it is malformed. */
-bool kw_txn_parse_id(const char *id, struct kw_txn_id_fields *fields);
 
 /* The following functions set the client's reply, unless it already has one. */
 
@@ -206,6 +233,9 @@ void kw_txn_reply_unless_repeatable(struct kw_txn *txn, const struct kw_txn_time
 
 /* Likewise for a committed transaction whose results are lost. The caller must release the locks next. */
 void kw_txn_reply_lost(struct kw_txn *txn, const struct kw_txn_time *time);
+
+/* Reports that this transaction has been parked, or else that wait.holder has. */
+void kw_txn_reply_parked(struct kw_txn *txn, const struct kw_txn_time *time);
 
 /* Replies with the error for 'request-timeout', without waiting for the locks to be released. */
 void kw_txn_reply_timeout(struct kw_txn *txn, const struct kw_txn_time *time);

@@ -5,6 +5,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "cluster/slot.h"
+#include "cluster/topology/lock_module.h"
 #include "cluster/txn/coordinator_internal.h"
 
 /* ---- The nodes' replies ---- */
@@ -43,6 +44,10 @@ static enum kw_txn_status parse_status(const struct kw_arg *token) {
         [KW_STATUS_WRITE] = "WRITE",
         [KW_STATUS_CONFLICT] = "CONFLICT",
         [KW_STATUS_RESERVED] = "RESERVED",
+        [KW_STATUS_RECORDED] = "RECORDED",
+        [KW_STATUS_QUEUED] = "QUEUED",
+        [KW_STATUS_REPLACED] = "REPLACED",
+        [KW_STATUS_PARKED] = "PARKED",
         [KW_STATUS_PAUSED] = "PAUSED",
         [KW_STATUS_LATE] = "LATE",
         [KW_STATUS_MOVED] = "MOVED",
@@ -69,6 +74,12 @@ static struct step_reply split_reply(const struct kw_arg *reply) {
     return parts;
 }
 
+bool kw_txn_is_success(const struct kw_arg *reply) {
+    struct step_reply parts = split_reply(reply);
+    struct kw_arg status = kw_resp_take_string(&parts.fields);
+    return parse_status(&status) == KW_STATUS_OK;
+}
+
 /* Stores one command's reply. That is a string of raw RESP, the number of a script's result, or 0 if it is lost. */
 static void take_command_reply(struct kw_txn *txn, size_t index, struct step_reply *parts) {
     KW_ASSERT(index < txn->program.command_count);
@@ -84,7 +95,7 @@ static void take_command_reply(struct kw_txn *txn, size_t index, struct step_rep
         kw_str_resp_null(&txn->reply_bytes, txn->program.resp);
     }
     kw_str_append(&txn->reply_bytes, bytes.data, bytes.len);
-    txn->replies[index] = (struct kw_txn_reply){offset, txn->reply_bytes.len - offset, true};
+    txn->replies[index] = (struct kw_txn_reply){offset, txn->reply_bytes.len - offset, .ran = true};
 }
 
 static void mark_step_slots(struct kw_txn *txn, const struct kw_txn_step *step, bool locked) {
@@ -148,6 +159,7 @@ static void take_hop_result(struct kw_txn *txn, struct step_reply *parts) {
         if (txn->phase == KW_PHASE_READING) (void)kw_txn_program_add_key(&txn->program, &key);
     }
     txn->hops.count++;
+    txn->hops.failures = 0;
     txn->hops.nonce[0] = '\0';
     txn->hops.deadlocked = txn->hops.takes_lock = txn->hops.was_lost = false;
 }
@@ -190,7 +202,10 @@ static void take_success(struct kw_txn *txn, const struct kw_txn_step *step, str
         take_id(txn->hops.nonce, &text);
         mark_step_slots(txn, step, true);
         break;
-    case KW_PHASE_CONFIRMING: txn->hops.at_home = kw_resp_take_integer(reader) != 0; break;
+    case KW_PHASE_CONFIRMING:
+        txn->hops.at_home = kw_resp_take_integer(reader) != 0;
+        txn->hops.failures = (unsigned)kw_resp_take_integer(reader);
+        break;
     case KW_PHASE_INSPECTING:
         text = kw_resp_take_string(reader);
         bool has_left = kw_starts_with(text.data, text.len, "!"); /* see put_renewal() */
@@ -250,7 +265,12 @@ static enum kw_txn_status take_reply(struct kw_txn *txn, const struct kw_txn_ste
         take_success(txn, step, &parts);
     } else if (status == KW_STATUS_CONFLICT) {
         token = kw_resp_take_string(reader);
-        take_id(txn->wait.holder, &token);
+        if (!txn->wait.holder_is_parked) take_id(txn->wait.holder, &token);
+        txn->wait.holder_is_parked |= kw_resp_take_integer(reader) != 0;
+    } else if (status == KW_STATUS_RECORDED && txn->program.needs_hops) {
+        txn->hops.failures = (unsigned)kw_resp_take_integer(reader);
+    } else if (status == KW_STATUS_QUEUED) {
+        txn->crash.is_possible = true; /* another coordinator may have sent the step */
     } else if (status == KW_STATUS_LATE) {
         txn->skew_ms = kw_resp_take_integer(reader) - time->wall_ms;
     } else if (status == KW_STATUS_RESTART && !txn->tries_home) {
@@ -277,13 +297,29 @@ static void take_loss(struct kw_txn *txn, const struct kw_txn_step *step) {
     }
 }
 
+/* Like a read in one slot, a read without scripts is repeated after a failover, although only once. */
+static void take_silence(struct kw_txn *txn, bool was_recorded) {
+    bool is_plain_read = !kw_txn_program_may_write(&txn->program) && txn->program.source_count == 0;
+    txn->crash.is_possible |= ++txn->crash.unanswered > 1 || !is_plain_read || txn->attempt.committed;
+    txn->crash.ticket += was_recorded;
+    txn->hops.failures += was_recorded && txn->program.needs_hops;
+}
+
 enum kw_txn_status kw_txn_record_outcome(struct kw_txn *txn, const struct kw_txn_step *step,
                                          enum kw_txn_outcome outcome, const struct kw_arg *reply,
                                          const struct kw_txn_time *time) {
-    if (outcome == KW_TXN_REPLIED) return take_reply(txn, step, reply, time);
-    if (outcome == KW_TXN_NOT_SENT) return reply ? take_error(txn, reply) : KW_STATUS_MOVED;
-    take_loss(txn, step);
-    return KW_STATUS_LOST;
+    struct kw_txn_reply *first = kw_txn_counts_attempts(txn) ? kw_txn_first_reply(txn, step) : NULL;
+    enum kw_txn_status status = KW_STATUS_LOST;
+    if (outcome == KW_TXN_UNANSWERED && step->call.runs_commands) take_silence(txn, first && first->is_recorded);
+    if (outcome == KW_TXN_REPLIED) {
+        status = take_reply(txn, step, reply, time);
+    } else if (outcome == KW_TXN_NOT_SENT) {
+        status = reply ? take_error(txn, reply) : KW_STATUS_MOVED;
+    } else {
+        take_loss(txn, step);
+    }
+    if (first) first->is_recorded = status == KW_STATUS_RECORDED;
+    return status;
 }
 
 /* ---- The client's reply ---- */
@@ -361,6 +397,27 @@ void kw_txn_reply_results(struct kw_txn *txn, const struct kw_txn_time *time) {
     if (txn->program.is_multi) kw_str_resp_array(reply, txn->program.command_count);
     for (size_t i = 0; i < txn->program.command_count; i++) {
         kw_str_append(reply, txn->reply_bytes.data + txn->replies[i].offset, txn->replies[i].len);
+    }
+}
+
+void kw_txn_reply_parked(struct kw_txn *txn, const struct kw_txn_time *time) {
+    struct kw_str *reply = open_reply(txn, time);
+    if (!reply) return;
+    if (txn->summary.parked) {
+        kw_str_resp_error(reply,
+                          "%s A node failed twice while it ran this transaction, so it was parked as %s, with its keys "
+                          "locked. Do not repeat it. " KW_PARKED_FIX,
+                          kw_txn_program_may_write(&txn->program) ? "INDOUBT" : "PARKED", txn->id);
+    } else if (txn->attempt.committed && txn->hops.has_written) {
+        kw_str_resp_error(reply,
+                          "INDOUBT The transaction has written, and now waits for a key of the parked transaction %s. "
+                          "Do not repeat it. " KW_PARKED_FIX,
+                          txn->wait.holder);
+    } else {
+        kw_str_resp_error(reply,
+                          "PARKED The parked transaction %s holds a lock that this request needs. Nothing was "
+                          "changed. " KW_PARKED_FIX,
+                          txn->wait.holder);
     }
 }
 

@@ -28,6 +28,7 @@ struct header {
     size_t key_count;
     long long since_ms;
     unsigned reserve_ms;
+    const struct kw_txn *repeated; /* NULL unless the step has that flag */
 };
 
 /* ---- Tokens */
@@ -67,10 +68,36 @@ struct kw_arg kw_txn_token_prefix(const struct kw_txn *txn) {
 
 /* ---- Building blocks */
 
+bool kw_txn_spans_shards(const struct kw_txn *txn) {
+    unsigned home = kw_txn_shard(txn, txn->home_slot);
+    for (size_t i = 0; i < txn->program.key_count; i++) {
+        if (kw_txn_shard(txn, txn->program.keys[i]->slot) != home) return true;
+    }
+    return false;
+}
+
+bool kw_txn_has_unlocked_remote_key(const struct kw_txn *txn) {
+    unsigned home = kw_txn_shard(txn, txn->home_slot);
+    for (size_t i = 0; i < txn->program.key_count && !txn->tries_home; i++) {
+        unsigned slot = txn->program.keys[i]->slot;
+        if (kw_txn_shard(txn, slot) != home && !kw_slot_set_has(&txn->attempt.locked, slot)) return true;
+    }
+    return false;
+}
+
 void kw_txn_append_lock_hash(struct kw_str *out, unsigned slot) {
     kw_str_append_text(out, "keyway:{");
     kw_str_append(out, kw_slot_tag(slot), KW_SLOT_TAG_LEN);
     kw_str_append_text(out, "}locks");
+}
+
+void kw_txn_set_id(struct kw_txn *txn, const struct kw_txn_time *time) {
+    char length[16] = "";
+    if (txn->deadline_ms != KW_TXN_DEADLINE_MS) snprintf(length, sizeof(length), "+%u", txn->deadline_ms);
+    int token = !txn->attempt.has_token ? 'N' : txn->attempt.token_len ? 'P' : 'T';
+    int len = snprintf(txn->id, sizeof(txn->id), "%lld-%u-%c-%s.%u%s", time->wall_ms + txn->skew_ms + txn->deadline_ms,
+                       txn->home_slot, token, txn->options.name, txn->summary.attempts, length);
+    KW_ASSERT(len < KW_TXN_ID_SIZE);
 }
 
 bool kw_txn_parse_id(const char *id, struct kw_txn_id_fields *fields) {
@@ -78,8 +105,17 @@ bool kw_txn_parse_id(const char *id, struct kw_txn_id_fields *fields) {
     long long deadline_ms = strtoll(id, &rest, 10);
     long slot = rest > id && *rest == '-' ? strtol(rest + 1, &rest, 10) : -1;
     if (slot < 0 || slot >= KW_SLOT_COUNT || *rest != '-') return false;
-    *fields = (struct kw_txn_id_fields){deadline_ms, (uint16_t)slot, rest[1] == 'T' || rest[1] == 'P', rest[1] == 'T'};
+    const char *plus = strchr(rest, '+');
+    long long length_ms = plus ? (uint16_t)strtoul(plus + 1, NULL, 10) : KW_TXN_DEADLINE_MS;
+    *fields = (struct kw_txn_id_fields){deadline_ms > length_ms ? deadline_ms - length_ms : 0, deadline_ms,
+                                        (uint16_t)slot, rest[1] == 'T' || rest[1] == 'P', rest[1] == 'T'};
     return true;
+}
+
+bool kw_txn_is_id(const struct kw_arg *id) {
+    char text[KW_TXN_ID_SIZE];
+    snprintf(text, sizeof(text), "%.*s", (int)id->len, id->data);
+    return id->len < KW_TXN_ID_SIZE && kw_txn_parse_id(text, &(struct kw_txn_id_fields){0});
 }
 
 void kw_txn_step_free(struct kw_txn_step *step) {
@@ -154,6 +190,7 @@ static void add_key(struct header *header, const char *name, size_t len) {
 /* Writes the header and the step's slots, and frees the header. */
 static void put_header(struct kw_txn_step *step, struct header *header, int resp) {
     size_t slot_count = step->slots.len / sizeof(uint16_t);
+    set_flag(header, "repeated", header->repeated);
     put_text(step, header->step);
     put_text(step, header->id);
     put_bytes(step, header->flags.data, header->flags.len);
@@ -164,6 +201,12 @@ static void put_header(struct kw_txn_step *step, struct header *header, int resp
     put_list(step, &header->keys, header->key_count);
     put_number(step, slot_count);
     for (size_t i = 0; i < slot_count; i++) put_number(step, ((const uint16_t *)step->slots.data)[i]);
+    if (header->repeated) {
+        char ticket[KW_TXN_ID_SIZE];
+        snprintf(ticket, sizeof(ticket), "%s.%u", header->repeated->options.name, header->repeated->crash.ticket);
+        put_text(step, ticket);
+        put_number(step, header->repeated->hops.failures);
+    }
     kw_str_deinit(&header->flags);
     kw_str_deinit(&header->keys);
 }
@@ -239,11 +282,15 @@ static bool is_pending_on(const struct kw_txn *txn, size_t index, unsigned shard
     return !txn->replies[index].ran && kw_txn_shard(txn, slot_of_command(txn, index)) == shard;
 }
 
-/* Writes the commands of a batch that are to run on the step's shard. */
-static void put_batch(const struct kw_txn *txn, struct kw_txn_step *step) {
+static void choose_commands(const struct kw_txn *txn, struct kw_txn_step *step) {
     for (size_t i = 0; i < txn->program.command_count; i++) {
         if (is_pending_on(txn, i, step->shard)) kw_str_append(&step->commands, &i, sizeof(i));
     }
+}
+
+/* Writes the commands of a batch that are to run on the step's shard. */
+static void put_batch(const struct kw_txn *txn, struct kw_txn_step *step) {
+    if (!step->commands.len) choose_commands(txn, step);
     size_t count = step->commands.len / sizeof(size_t);
     put_number(step, 2 * count);
     for (size_t i = 0; i < count; i++) {
@@ -314,6 +361,7 @@ static void put_hop(const struct kw_txn *txn, struct kw_txn_step *step) {
 static struct header command_header(const struct kw_txn *txn, struct kw_txn_step *step, const char *name) {
     struct header header = new_header(txn, name);
     step->call.runs_commands = true;
+    header.repeated = txn->crash.is_possible ? txn : NULL;
     set_flag(&header, "can_lock", txn->attempt.can_lock);
     set_flag(&header, "has_undeclared", txn->program.has_undeclared);
     return header;
@@ -452,6 +500,8 @@ static void plan_apply(struct kw_txn *txn) {
     }
     for (struct kw_txn_step *step = txn->unsent; step; step = step->next) {
         struct header header = command_header(txn, step, "apply");
+        choose_commands(txn, step);
+        set_flag(&header, "recorded", kw_txn_first_reply(txn, step)->is_recorded);
         for (size_t i = 0; i < txn->program.key_count; i++) {
             const struct kw_txn_key *key = txn->program.keys[i];
             if (!kw_slot_set_has(&pending, key->slot) || kw_txn_shard(txn, key->slot) != step->shard) continue;
@@ -478,6 +528,7 @@ static void plan_hop(struct kw_txn *txn) {
     set_flag(&header, "releases", !txn->hops.locked_on_demand);
     set_flag(&header, "deadlocked", txn->hops.deadlocked);
     set_flag(&header, "takes_lock", txn->hops.takes_lock);
+    set_flag(&header, "recorded", kw_txn_first_reply(txn, step)->is_recorded);
     put_header(step, &header, txn->program.resp);
     put_hop(txn, step);
     step->call.replicate = true;
@@ -505,6 +556,7 @@ static void put_renewal(const struct kw_txn *txn, struct kw_txn_step *step) {
     snprintf(waits_for, sizeof(waits_for), "%s%s", txn->wait.holder[0] && kw_txn_has_left_prefix(txn) ? "!" : "",
              txn->wait.holder);
     struct header header = new_header(txn, "renew");
+    header.repeated = txn->crash.is_possible ? txn : NULL;
     put_header(step, &header, txn->program.resp);
     put_number(step, txn->hops.count);
     put_text(step, waits_for);
@@ -545,7 +597,10 @@ static void plan_release(struct kw_txn *txn) {
         each_locked_slot(txn, add_slot_to_its_step);
     }
     for (struct kw_txn_step *step = txn->unsent; step; step = step->next) {
-        struct header header = new_header(txn, txn->phase == KW_PHASE_PURGING ? "purge" : "release");
+        const char *name = txn->phase == KW_PHASE_PURGING   ? "purge"
+                           : txn->phase == KW_PHASE_PARKING ? "park"
+                                                            : "release";
+        struct header header = new_header(txn, name);
         if (txn->attempt.retry_after_release) header.reserve_ms = txn->reserve_ms; /* zero drops the reservations */
         set_flag(&header, "home_first", home_first);
         set_flag(&header, "has_token", txn->attempt.has_token);
@@ -573,11 +628,12 @@ void kw_txn_plan_steps(struct kw_txn *txn, const struct kw_txn_time *time) {
     case KW_PHASE_INSPECTING: plan_inspect(txn); break;
     case KW_PHASE_RELEASING_HOME:
     case KW_PHASE_RELEASING:
+    case KW_PHASE_PARKING:
     case KW_PHASE_PURGING: plan_release(txn); break;
     case KW_PHASE_STARTING:
     case KW_PHASE_FINISHED: break;
     }
-    bool contested = txn->recovering || txn->retries || time->now_us - txn->attempt.started_us > UNCONTESTED_US;
+    bool contested = txn->crash.is_possible || txn->retries || time->now_us - txn->attempt.started_us > UNCONTESTED_US;
     for (struct kw_txn_step *step = txn->unsent; step; step = step->next) {
         step->call.needs_barrier |= contested || txn->options.durable;
     }
@@ -592,6 +648,12 @@ void kw_txn_sample_call(struct kw_txn_call *call, const uint16_t *slots, size_t 
     put_header(&step, &header, 2);
     kw_str_deinit(&step.slots);
     *call = step.call;
+}
+
+struct kw_str kw_txn_node_request(const char *step, const char *id) {
+    struct kw_txn_step built = {0};
+    put_header(&built, &(struct header){.step = step, .id = id}, 2);
+    return built.call.request;
 }
 
 void kw_txn_append_forwarded(struct kw_str *out, const struct kw_txn_forwarded *script) {

@@ -111,7 +111,7 @@ static void send_query(struct wait *wait, size_t source, struct kw_str *frame,
     KW_ASSERT(source < wait->spec.source_count);
     struct kw_link *link = kw_tracked_keys_link(&wait->engine->waits->keys, wait->sources[source].key->tracker_id);
     struct query *query = kw_malloc(sizeof(*query));
-    *query = (struct query){{on_reply}, wait, source};
+    *query = (struct query){{.on_reply = on_reply}, wait, source};
     wait->pending++;
     if (!link || kw_link_send_call(link, frame->data, frame->len, &query->call)) on_reply(&query->call, NULL, 0);
     kw_str_deinit(frame);

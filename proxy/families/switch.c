@@ -170,7 +170,7 @@ void kw_family_switch_tick(struct kw_worker *worker) {
         struct kw_link *link = asks ? kw_link_pick(node, KW_LINK_SHARED, 0) : NULL;
         if (!link) continue;
         struct node_query *query = kw_malloc(sizeof(*query));
-        *query = (struct node_query){{on_node_reply}, server, NULL, 0};
+        *query = (struct node_query){{.on_reply = on_node_reply}, server, NULL, 0};
         if (kw_link_call_command(link, &query->call, "KW.FAMILIES %llu", (unsigned long long)server->families_version))
             kw_free(query);
         *polled_us = now_us;

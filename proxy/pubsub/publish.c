@@ -285,7 +285,7 @@ static void query_total(struct totals *totals, struct kw_link *link, const struc
     totals->counts = kw_realloc(totals->counts, sizeof(*totals->counts) + (index + 1) * sizeof(struct reply_count));
     totals->counts->items[index] = (struct reply_count){.position = at->position};
     struct total_query *query = kw_malloc(sizeof(*query));
-    *query = (struct total_query){{on_total}, totals, index};
+    *query = (struct total_query){{.on_reply = on_total}, totals, index};
     if (kw_link_call_command(link, &query->call, "KW.PUBSUB TOTAL %s %.*s", kw_count_names[at->kind],
                              KW_ARG(at->argv[1])))
         kw_free(query);

@@ -4,9 +4,12 @@
  */
 #include "proxy/request/locked.h"
 
+#include <stdatomic.h>
+
 #include "base/base.h"
 #include "base/error.h"
 #include "cluster/keyspace/namespace.h"
+#include "cluster/topology/lock_module.h"
 #include "proxy/blocking/blocking.h"
 #include "proxy/blocking/wait_queue.h"
 #include "proxy/core/pipeline.h"
@@ -18,7 +21,14 @@
 #include "proxy/txn/watch.h"
 #include "proxy/upstream/link.h"
 
-enum { RECENT_US = 500 * 1000 };
+enum {
+    RECENT_US = 500 * 1000,
+    PARKED_US = 1000 * 1000,     /* several sweeps; see proxy/txn/engine.c */
+    PARKED_WAIT_US = 100 * 1000, /* in a parked slot, for the locks of other transactions */
+};
+
+/* Until when each slot counts as parked. The last element stands for any slot. */
+static _Atomic uint64_t parked_until_us[KW_SLOT_COUNT + 1];
 
 static const char evicted[] = "-UNBLOCKED client unblocked via CLIENT UNBLOCK";
 
@@ -86,6 +96,26 @@ bool kw_locked_waits_for_older(struct kw_worker *worker, struct kw_request *req)
     return true;
 }
 
+/* ---- Parked transactions */
+
+void kw_locked_note_parked(struct kw_worker *worker, unsigned slot) {
+    KW_ASSERT(slot < KW_SLOT_COUNT);
+    parked_until_us[slot] = parked_until_us[KW_SLOT_COUNT] = kw_worker_now_us(worker) + PARKED_US;
+}
+
+unsigned kw_locked_count_parked(uint64_t now_us) {
+    unsigned count = 0;
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) count += now_us < parked_until_us[slot];
+    return count;
+}
+
+/* A rejection does not name the holder. A flush has no slot of its own, and conflicts with every lock. */
+static bool waits_for_parked(const struct kw_request *req, uint64_t now_us) {
+    bool has_slot = req->slot >= 0 && !(req->flags & KW_REQF_ANY_SLOT);
+    return req->lock_waits > 2 && now_us - req->start_us >= PARKED_WAIT_US &&
+           now_us < parked_until_us[has_slot ? req->slot : KW_SLOT_COUNT];
+}
+
 /* ---- Rejections */
 
 bool kw_locked_is_cause(const struct kw_link *link, const struct kw_request *req, const char *text, size_t len) {
@@ -146,6 +176,12 @@ bool kw_locked_retry(struct kw_link *link, struct kw_request *req, const char *t
     if (req->flags & KW_REQF_STREAMED) {
         kw_upload_take_back(link, req);
         return true;
+    }
+    if (waits_for_parked(req, now_us)) {
+        kw_request_reply_error(worker, req,
+                               "PARKED A parked transaction holds a lock that this command needs. The "
+                               "command did not run. " KW_PARKED_FIX);
+        return false;
     }
     join_blocked_order(req);
     uint64_t delay_us =

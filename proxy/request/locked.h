@@ -42,6 +42,11 @@ bool kw_locked_is_cause(const struct kw_link *link, const struct kw_request *req
  */
 bool kw_locked_retry(struct kw_link *link, struct kw_request *req, const char *text, size_t len);
 
+/* Records that a parked transaction has locks in the slot. For a second, all workers then stop waiting for them. */
+void kw_locked_note_parked(struct kw_worker *worker, unsigned slot);
+/* Returns the number of such slots. `now_us` is from kw_clock_us(). Thread-safe. */
+unsigned kw_locked_count_parked(uint64_t now_us);
+
 /* Returns true if the node has just rejected something, so that a request that timed out was waiting for a lock. */
 bool kw_locked_recently(const struct kw_node *node);
 /* Sets the reply of a request that has waited for a lock until `request-timeout`. */

@@ -16,6 +16,7 @@
 #include "cluster/catalog/command.h"
 #include "cluster/failover/witness.h"
 #include "cluster/keyspace/namespace.h"
+#include "cluster/topology/lock_module.h"
 #include "lua/registry/scripts.h"
 #include "lua/script/script.h"
 #include "lua/scripts/embedded.h"
@@ -25,6 +26,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/request/active.h"
 #include "proxy/request/durable.h"
+#include "proxy/request/locked.h"
 #include "proxy/request/visit.h"
 #include "proxy/txn/engine_internal.h"
 #include "proxy/txn/watch_set.h"
@@ -189,12 +191,18 @@ static struct kw_txn_run *add_run(struct kw_txn_engine *engine, struct kw_txn *t
 }
 
 static void log_outcome(const struct kw_txn *txn) {
-    static struct kw_log_limit limits[2];
+    static struct kw_log_limit limits[3];
     const struct kw_txn_summary *summary = kw_txn_summary_of(txn);
     if (summary->fault) {
         kw_log_limited(&limits[0], KW_LOG_WARNING,
                        "Cannot finish cross-slot transaction %s: %.200s. Some of its writes may be missing.",
                        kw_txn_id(txn), summary->fault);
+    } else if (summary->parked) {
+        kw_log_limited(
+            &limits[2], KW_LOG_WARNING,
+            "Parked cross-slot transaction %s, because a node failed twice while it ran the same step. Commands "
+            "on its keys fail. " KW_PARKED_FIX,
+            kw_txn_id(txn));
     } else if (summary->recovered) {
         kw_log_limited(&limits[1], KW_LOG_NOTICE, "Recovered cross-slot transaction %s, whose coordinator had stopped.",
                        kw_txn_id(txn));
@@ -207,7 +215,8 @@ static void remove_run(struct kw_txn_run *run) {
     if (run->next) run->next->prev = run->prev;
     leave_queue(run);
     log_outcome(run->txn);
-    engine->worker->stats.txn_recoveries += kw_txn_summary_of(run->txn)->recovered;
+    engine->worker->stats.txn_recoveries +=
+        kw_txn_summary_of(run->txn)->recovered && !kw_txn_summary_of(run->txn)->parked;
     kw_watch_set_free(run->client_watches);
     kw_watch_set_free(run->read_watches);
     kw_txn_free(run->txn);
@@ -434,11 +443,26 @@ static void sample_locks(struct kw_worker *worker, void *ctx) {
     kw_str_deinit(&call.request);
 }
 
-/* If there are many slots, the sample starts at a different one each time. */
+/* Reports the parked slots in the reply to KW.SLOTS, and returns the number of the others, which come first. */
+static size_t note_parked_slots(struct kw_worker *worker, struct kw_resp_reader reader, size_t count) {
+    size_t others = 0;
+    for (size_t i = 0; i < count; i++) {
+        unsigned slot = (unsigned)kw_resp_take_integer(&reader);
+        if (slot >= KW_SLOT_COUNT) kw_locked_note_parked(worker, slot % KW_SLOT_COUNT);
+        others += slot < KW_SLOT_COUNT;
+    }
+    return others;
+}
+
+/*
+ * If there are many slots, the sample starts at a different one each time. Parked slots can have other holders too, but
+ * must not crowd out the rest, so half of the samples skip them.
+ */
 static void on_slots(struct kw_internal_call *own, char *text, size_t len) {
     struct sweep *sweep = KW_CONTAINER_OF(own, struct sweep, call);
     struct kw_resp_reader reader = kw_resp_reader_over(text ? text : "", len);
-    size_t count = kw_resp_take_array(&reader);
+    size_t count = kw_resp_take_array(&reader), others = note_parked_slots(sweep->engine->worker, reader, count);
+    if (others > 0 && sweep->engine->sweeps % 2) count = others;
     size_t first = count > MAX_SAMPLED_SLOTS ? sweep->engine->sweep_us % (count - MAX_SAMPLED_SLOTS + 1) : 0;
     for (size_t i = 0; i < count && sweep->slot_count < MAX_SAMPLED_SLOTS; i++) {
         uint16_t slot = (uint16_t)((unsigned)kw_resp_take_integer(&reader) % KW_SLOT_COUNT);
@@ -472,6 +496,7 @@ static void sweep_nodes(struct kw_txn_engine *engine) {
     uint64_t now_us = kw_worker_now_us(worker);
     if (now_us - engine->sweep_us < (worker->server->may_lock ? SWEEP_US : IDLE_SWEEP_US)) return;
     engine->sweep_us = now_us;
+    engine->sweeps++;
     for (struct kw_node *node = worker->nodes; node; node = node->next) {
         if (node->serves_slots && !node->failed && !runs_long_script(node)) sweep_node(engine, node);
     }

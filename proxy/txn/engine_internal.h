@@ -74,6 +74,7 @@ struct kw_txn_engine {
     struct kw_txn_run *last_in_bucket[KW_TXN_QUEUE_BUCKETS];
     struct kw_txn_waits *waits; /* owned; NULL until a client blocks */
     uint64_t sweep_us;          /* when recovery last queried the nodes */
+    unsigned sweeps;            /* how often it has */
 
     /* advice.c */
     struct kw_txn_partner {

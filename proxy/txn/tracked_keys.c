@@ -151,7 +151,7 @@ static bool send_query(struct kw_tracked_key *key, uint64_t now_us) {
     key->tracker_id = tracker ? tracker->id : 0;
     if (!tracker || kw_key_locks_reserve(tracker->link, (int)key->slot, key->failed_us, key->failures)) return false;
     struct query *query = kw_malloc(sizeof(*query));
-    *query = (struct query){{on_reply}, key, key->sent, now_us};
+    *query = (struct query){{.on_reply = on_reply}, key, key->sent, now_us};
     int err = kw_link_call_command(tracker->link, &query->call, "TYPE %.*s", KW_ARG(key->name));
     if (err) kw_free(query);
     key->queries += !err;

@@ -227,12 +227,14 @@ static void collect(struct kw_txn_transfer *transfer) {
         kw_free(transfer->reply);
         transfer->reply = NULL;
         transfer->loads_script = lacks_script;
+        transfer->node_call.was_sent = false;
         send_or_finish(transfer);
         return;
     }
     if (reply.data && transfer->call->kind == KW_TXN_CALL_GUARDED_SCRIPT && strncmp(reply.data, "*1\r\n", 4) == 0)
         reply = (struct kw_arg){reply.data + 4, reply.len - 4};
-    finish(transfer, reply.data ? KW_TXN_REPLIED : KW_TXN_LOST, &reply);
+    enum kw_txn_outcome lost = transfer->node_call.was_sent ? KW_TXN_UNANSWERED : KW_TXN_LOST;
+    finish(transfer, reply.data ? KW_TXN_REPLIED : lost, &reply);
 }
 
 void kw_txn_transfers_collect(struct kw_txn_engine *engine) {

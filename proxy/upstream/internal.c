@@ -37,8 +37,9 @@ static void on_call_reply(struct kw_link *link KW_UNUSED, struct kw_request *req
     call->on_reply(call, kw_request_copy_reply(req), req->reply.bytes);
 }
 
-static void on_call_lost(struct kw_link *link KW_UNUSED, struct kw_request *req, bool sent KW_UNUSED) {
+static void on_call_lost(struct kw_link *link KW_UNUSED, struct kw_request *req, bool sent) {
     struct kw_internal_call *call = req->context;
+    call->was_sent = sent;
     call->on_reply(call, NULL, 0);
 }
 

@@ -42,6 +42,7 @@ int kw_link_send_command(struct kw_link *link, const struct kw_reply_handler *ha
 struct kw_internal_call {
     /* Takes ownership of `text`, the entire reply, which is NULL if the link was lost. Must not use the link. */
     void (*on_reply)(struct kw_internal_call *call, char *text, size_t len);
+    bool was_sent; /* set if the link was lost: the node may have run the command */
 };
 
 /* Queues a copy of a RESP frame, with a handler that passes the reply to `call`. */

@@ -20,6 +20,7 @@
 enum { LISTED_MAX = 4 }; /* nodes listed per message; the rest are counted */
 
 enum fault {
+    PARKED,
     NO_REPLICA,
     NO_REACHABLE_REPLICA,
     DIVERGED,
@@ -37,6 +38,8 @@ enum fault {
 static const struct fault_text {
     const char *singular, *plural, *advice;
 } fault_text[FAULT_COUNT] = {
+    [PARKED] = {"has keys that a parked transaction has locked", "have keys that a parked transaction has locked",
+                "A node failed twice while it ran that transaction. Commands on its keys fail. " KW_PARKED_FIX},
     [NO_REPLICA] =
         {"has no replica", "have no replica",
          "Failover is not possible without one. Add a replica with `keyway-cli node add HOST:PORT --replica-of NODE`."},
@@ -130,6 +133,7 @@ static void check_shard(struct findings *all, unsigned shard) {
         if (kw_cross_slot_excludes(all->api->failover, map->nodes[i].id)) add(all, NO_MODULE, i);
     }
     if (kw_cross_slot_excludes(all->api->failover, map->nodes[shard].id)) add(all, NO_MODULE, shard);
+    if (is_up(primary) && primary->info.parked_slots > 0) add(all, PARKED, shard);
     if (replicas == 0) add(all, NO_REPLICA, shard);
     if (replicas > 0 && down == replicas) add(all, NO_REACHABLE_REPLICA, shard);
     if (is_up(primary) && !primary->info.aof_enabled && primary->save_points < 0) add(all, NO_PERSISTENCE, shard);

@@ -487,8 +487,9 @@ static bool may_go_on(struct kw_family_mover *mover, bool has_new_shards) {
     if (mover->step == CONNECTING && !check_cluster(mover)) return false;
     if (mover->step == CONNECTING || !kw_family_round_progress(&mover->round).is_busy)
         return reject(mover, KW_FAMILY_BUSY, "a node is slow or unreachable");
-    return reject(mover, KW_FAMILY_BUSY,
-                  "a long script or transaction uses its keys, or a client has an open MULTI on a node");
+    return reject(
+        mover, KW_FAMILY_BUSY,
+        "a long script or a long or parked transaction uses its keys, or a client has an open MULTI on a node");
 }
 
 /* Drops the outstanding replies and the current batch. */

@@ -26,7 +26,8 @@ enum {
     SETTLE_TIMEOUT_MS = 5000 /* after this, stop waiting for replicas to learn the new owner */
 };
 
-static const char locked_reason[] = "a cross-slot operation holds a lock in one of the slots";
+static const char locked_reason[] =
+    "a cross-slot operation holds a lock in one of the slots (see `keyway-cli transactions list`)";
 
 /* ---- step completion */
 

@@ -46,6 +46,16 @@ groups:
             Applications are receiving CLUSTERDOWN, INDOUBT, NOREPLICAS, OOM or TIMEOUT errors. Check the proxy's log to
             find the Redis node, and run `keyway-cli doctor`.
 
+      - alert: KeywayTransactionParked
+        expr: max by (job) (keyway_cross_slot_parked_slots) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "A parked transaction holds locks in {{ $value }} slots"
+          description: >-
+            A node failed twice while it ran the transaction, and commands on its keys fail. Run `keyway-cli
+            transactions list`, then retry or abort it.
+
       - alert: KeywayNodeDown
         expr: min by (job, node) (keyway_node_up) == 0
         for: 2m

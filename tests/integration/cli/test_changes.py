@@ -20,7 +20,7 @@ from web import Scrape
 INTERRUPTED = 130
 READ_ONLY = """status, doctor, events, top, slots, bigkeys, hotkeys, databases, advice, shard list, ops list, ops watch, proxy list,
     meta list, meta backup, families list, families check, lock list, lock info, lock watch, library list, library print,
-    backup verify, local status, node config, completion"""
+    backup verify, transactions list, local status, node config, completion"""
 # These run for a long time, and have their own options and signal handling.
 JOBS = ("import", "export", "lock run")
 

@@ -4,6 +4,9 @@
  * unreplicated writes, and slots migrate. Every transaction must run exactly once or not at all, in a serializable
  * order, and leave nothing behind. Each mutation removes one rule of the protocol, and must cause a violation.
  *
+ * In some worlds, one write of the first transaction kills its node. That must happen only twice, and once more each
+ * time that an operator retries it. Unless nodes also fail at random, no other transaction may be parked.
+ *
  *   test_txn_sim FIRST_SEED [COUNT]    runs only these seeds, and traces the steps if there is just one
  */
 #include <setjmp.h>
@@ -76,6 +79,7 @@ struct message {
     const char *command;
     struct kw_str args, reply; /* an empty reply means that it was lost */
     unsigned shard;
+    bool is_unconfirmed; /* the reply was lost only after it had reached the proxy */
 };
 
 static struct world {
@@ -85,12 +89,20 @@ static struct world {
     struct run runs[MAX_RUNS];
     struct message messages[MAX_MESSAGES];
     unsigned run_count;
-    bool durable, hops_forever;
+    kw_step_node nodes[SHARDS]; /* the current primaries */
+    unsigned processes;
+    bool durable, hops_forever, fails_over;
+    struct {
+        char name[KW_TXN_NAME_SIZE + 2]; /* the part of its IDs that all attempts share */
+        bool exists, was_aborted;
+        unsigned deaths, retries, shard; /* `shard` had the last death */
+    } killer;
+    const char *violation;
 } world;
 
-static struct { unsigned steps, recoveries, deadlocks; } totals;
+static struct { unsigned steps, recoveries, deadlocks, retries, aborts; } totals;
 /* Protocol rules that the test breaks while delivering calls. */
-static enum sabotage { NONE, HOME_RELEASED_LAST, NO_WAIT, NO_BARRIER } sabotage;
+static enum sabotage { NONE, HOME_RELEASED_LAST, NO_WAIT, NO_BARRIER, SILENCE_IGNORED } sabotage;
 static lua_State *lua;
 static struct kw_scripts *scripts;
 static struct kw_script_cache *cache;
@@ -144,6 +156,8 @@ static int lua_now_ms(lua_State *state) {
 rm_api rm = {.Alloc = malloc, .Free = free};
 static struct kw_str step_reply;
 static kw_step *paused_step;
+static kw_step_server server; /* see lua_run_in_module() */
+static kw_step_node *running_node;
 
 static kw_text server_call(kw_arena *arena, kw_list argv, unsigned flags KW_UNUSED) {
     kw_text result;
@@ -223,24 +237,25 @@ static void server_reply_string(kw_text text) { kw_str_resp_bulk(&step_reply, te
 
 /* Runs a command of a script or a coordinator in the module, and returns its reply in RESP. */
 static int lua_run_in_module(lua_State *state) {
-    static const kw_step_server server = {.call = server_call,
-                                          .describe = server_describe,
-                                          .get_field = server_get_field,
-                                          .get_fields = server_get_fields,
-                                          .set_fields = server_set_fields,
-                                          .remove = server_remove,
-                                          .has_locks = server_has_locks,
-                                          .get_expiry = server_get_expiry,
-                                          .unblock = server_unblock,
-                                          .check_memory = server_check_memory,
-                                          .obstacle = server_obstacle,
-                                          .reserve = server_reserve,
-                                          .is_reserved = server_is_reserved,
-                                          .is_blocked = server_is_blocked,
-                                          .update_name = server_update_name,
-                                          .now_ms = server_now_ms,
-                                          .reply = server_reply,
-                                          .reply_string = server_reply_string};
+    server = (kw_step_server){.node = running_node,
+                              .call = server_call,
+                              .describe = server_describe,
+                              .get_field = server_get_field,
+                              .get_fields = server_get_fields,
+                              .set_fields = server_set_fields,
+                              .remove = server_remove,
+                              .has_locks = server_has_locks,
+                              .get_expiry = server_get_expiry,
+                              .unblock = server_unblock,
+                              .check_memory = server_check_memory,
+                              .obstacle = server_obstacle,
+                              .reserve = server_reserve,
+                              .is_reserved = server_is_reserved,
+                              .is_blocked = server_is_blocked,
+                              .update_name = server_update_name,
+                              .now_ms = server_now_ms,
+                              .reply = server_reply,
+                              .reply_string = server_reply_string};
     kw_text argv[8];
     size_t argc = (size_t)lua_gettop(state) - 1;
     assert_in_range(argc, 2, KW_ARRAY_LEN(argv));
@@ -379,6 +394,10 @@ static void start_client(struct client *client) {
     options.expects_home = client->workload == HOME_READ || random_below(3) == 0;
     program.home_key = program.needs_hops && program.key_count == 2 && random_below(4) == 0;
     client->start_us = UINT64_MAX;
+    if (client == world.clients && world.killer.exists) {
+        snprintf(world.killer.name, sizeof(world.killer.name), "-%s.", options.name);
+        call_model("set_fatal", "ss", client->second, entry);
+    }
     add_run(kw_txn_new(&program, &options, &time), client, random_below(PROXIES));
 }
 
@@ -442,6 +461,41 @@ static bool is_running(unsigned proxy, const char *id) {
     return false;
 }
 
+static void run_step(unsigned shard, const char *sha1, const struct kw_str *args, const char *command) {
+    running_node = &world.nodes[shard];
+    call_model("run", "usbs", shard, sha1, args, command);
+    assert_null(paused_step);
+}
+
+static void run_operator_step(unsigned shard, const char *step, const char *id) {
+    struct kw_str request = kw_txn_node_request(step, id);
+    if (tracing) printf("%9.3f operator shard %u : %s %s\n", (double)world.now_us / MS, shard, step, id);
+    run_step(shard, "", &request, "KW.STEP");
+    kw_str_deinit(&request);
+}
+
+/* Does what `keyway-cli transactions` does. After one retry in vain, it aborts the killer, or removes the cause. */
+static void resolve_parked(unsigned slot) {
+    struct kw_str lock_hash = {0};
+    struct kw_txn_id_fields fields;
+    char id[KW_TXN_ID_SIZE];
+    kw_txn_append_lock_hash(&lock_hash, slot);
+    call_model("parked", "s", lock_hash.data);
+    kw_str_deinit(&lock_hash);
+    if (!lua_toboolean(lua, RESULT)) return;
+    snprintf(id, sizeof(id), "%s", lua_tostring(lua, RESULT));
+    assert_true(kw_txn_parse_id(id, &fields));
+    bool is_killer = world.killer.exists && strstr(id, world.killer.name);
+    bool gives_up = is_killer && world.killer.deaths > 2, aborts = gives_up && random_below(2);
+    if (!is_killer && !world.fails_over) world.violation = "an innocent transaction was parked";
+    if (gives_up && !aborts) call_model("set_fatal", "ss", "", "");
+    if (aborts) run_operator_step(world.owner[fields.home_slot], "purge", id);
+    for (unsigned shard = 0; shard < SHARDS; shard++) run_operator_step(shard, aborts ? "unpark" : "retry", id);
+    world.killer.was_aborted |= aborts;
+    world.killer.retries += is_killer && !aborts;
+    *(aborts ? &totals.aborts : &totals.retries) += is_killer;
+}
+
 /* Starts recovery for abandoned locks. Returns true if any lock exists. */
 static bool sweep(void) {
     struct kw_txn_time time = now();
@@ -450,6 +504,7 @@ static bool sweep(void) {
     if (world.now_us > FAULTS_END_US) memcpy(world.known_owner, world.owner, sizeof(world.owner));
     for (unsigned i = 0; i <= KEYS; i++) {
         unsigned slot = used_slots[i], proxy = random_below(PROXIES);
+        if (random_below(2)) resolve_parked(slot);
         const char *id = lock_holder(slot);
         found |= id != NULL;
         if (!id || is_running(proxy, id)) continue;
@@ -492,6 +547,35 @@ static void trace(const char *label, const struct kw_str *resp) {
     }
 }
 
+static void fail_over(unsigned shard, unsigned lost_steps) {
+    if (tracing) printf("%9.3f shard %u fails over\n", (double)world.now_us / MS, shard);
+    call_model("fail_over", "uu", shard, lost_steps);
+    world.nodes[shard] = (kw_step_node){.process = ++world.processes, .primary_since_ms = now().wall_ms + 1};
+    for (struct message *message = world.messages; message < world.messages + MAX_MESSAGES; message++) {
+        if (message->stage != REPLICATING || message->shard != shard) continue;
+        kw_str_clear(&message->reply);
+        message->is_unconfirmed = true;
+        message->stage = TO_PROXY;
+    }
+}
+
+/* The running step leaves nothing behind. Neither it nor the others that were sent to this process get a reply. */
+static void kill_node(unsigned shard) {
+    if (tracing) printf("%9.3f the step has killed its node\n", (double)world.now_us / MS);
+    /* Until the key is locked, it can migrate to a node that knows nothing of the first death. */
+    if (world.killer.deaths == 1 && world.killer.shard != shard) world.killer.deaths = 0;
+    world.killer.shard = shard;
+    if (++world.killer.deaths > 2 + world.killer.retries) world.violation = "a step has killed its node too often";
+    fail_over(shard, 1 + random_below(3));
+    for (struct message *message = world.messages; message < world.messages + MAX_MESSAGES; message++) {
+        if (message->stage != TO_NODE || message->shard != shard) continue;
+        kw_str_clear(&message->reply);
+        message->stage = TO_PROXY;
+        message->due_us = after(2 * MS);
+        if (!message->call) free_message(message);
+    }
+}
+
 static void execute(struct message *message) {
     const struct kw_txn_call *call = message->call;
     bool waits = false;
@@ -500,8 +584,7 @@ static void execute(struct message *message) {
         if (lua_toboolean(lua, RESULT)) kw_str_resp_simple(&message->reply, "OK");
     } else {
         if (call) watch_keys(message->run, call);
-        call_model("run", "usbs", message->shard, message->sha1, &message->args, message->command);
-        assert_null(paused_step);
+        run_step(message->shard, message->sha1, &message->args, message->command);
         kw_str_append(&message->reply, lua_tostring(lua, RESULT), lua_objlen(lua, RESULT));
         /* Without a barrier, WAIT returns at once after a step that has written nothing. */
         bool has_barrier = call && call->needs_barrier && sabotage != NO_BARRIER;
@@ -513,6 +596,11 @@ static void execute(struct message *message) {
             trace(":", &message->args);
             trace("=>", &message->reply);
             printf("\n");
+        }
+        call_model("has_died", "");
+        if (lua_toboolean(lua, RESULT)) {
+            kill_node(message->shard);
+            return;
         }
     }
     if (fault_occurs(5)) {
@@ -538,22 +626,14 @@ static void deliver(struct message *message) {
     if (message->call->kind == KW_TXN_CALL_VALIDATE_READS) {
         kw_txn_on_validation(run->txn, message->call, message->reply.len > 0, &time);
     } else {
-        kw_txn_on_outcome(run->txn, message->call, message->reply.len ? KW_TXN_REPLIED : KW_TXN_LOST,
+        enum kw_txn_outcome lost =
+            message->is_unconfirmed || sabotage == SILENCE_IGNORED ? KW_TXN_LOST : KW_TXN_UNANSWERED;
+        kw_txn_on_outcome(run->txn, message->call, message->reply.len ? KW_TXN_REPLIED : lost,
                           &(struct kw_arg){message->reply.data, message->reply.len}, &time);
     }
     if (kw_txn_summary_of(run->txn)->stale_topology) memcpy(world.known_owner, world.owner, sizeof(world.owner));
     run->outstanding--;
     free_message(message);
-}
-
-static void fail_over(unsigned shard) {
-    if (tracing) printf("%9.3f shard %u fails over\n", (double)world.now_us / MS, shard);
-    call_model("fail_over", "uu", shard, random_below(6));
-    for (struct message *message = world.messages; message < world.messages + MAX_MESSAGES; message++) {
-        if (message->stage != REPLICATING || message->shard != shard) continue;
-        kw_str_clear(&message->reply);
-        message->stage = TO_PROXY;
-    }
 }
 
 static void migrate(unsigned slot, unsigned target) {
@@ -573,7 +653,7 @@ static void advance_message(struct message *message) {
     } else {
         deliver(message);
     }
-    if (fault_occurs(2)) fail_over(random_below(SHARDS));
+    if (world.fails_over && fault_occurs(2)) fail_over(random_below(SHARDS), random_below(6));
     if (fault_occurs(5)) migrate(slot_of(keys[random_below(KEYS)]), random_below(SHARDS));
 }
 
@@ -621,6 +701,11 @@ static void create_world(unsigned seed) {
         world.clients[i] =
             (struct client){UNDECLARED, keys[2 + i % 3], keys[2 + (i + 1) % 3], .start_us = after(2 * MS)};
     }
+    world.killer.exists = seed % 3 == 1;
+    world.fails_over = seed % 6 != 1;
+    if (world.killer.exists) world.clients[0].workload %= READ;
+    for (size_t i = 0; i < TRANSACTIONS && !world.fails_over; i++) world.clients[i].start_us = after(5 * MS);
+    for (unsigned shard = 0; shard < SHARDS; shard++) world.nodes[shard].process = ++world.processes;
     call_model("reset", "");
 }
 
@@ -629,7 +714,12 @@ static void destroy_world(void) {
 }
 
 static const char *check_world(void) {
+    if (world.violation) return world.violation;
     for (struct client *client = world.clients; client < world.clients + TRANSACTIONS; client++) {
+        if (client == world.clients && world.killer.was_aborted) {
+            call_model("add_result", "sssuu", client->first, client->second, "", 0U, 0U); /* it has run in part */
+            continue;
+        }
         call_model("add_result", "sssuu", client->first, client->second, client->reply.len ? client->reply.data : "",
                    (unsigned)(client->workload < READ), (unsigned)client->is_replicated);
     }
@@ -668,8 +758,10 @@ static void test_transactions_are_atomic_and_isolated(void **state) {
         if (violation) fail_msg("Seed %u: %s", seed, violation);
     }
     lua_close(lua);
-    print_message("%u steps, %u recoveries, %u deadlocks\n", totals.steps, totals.recoveries, totals.deadlocks);
-    assert_true(seed_count < SEEDS || (totals.recoveries > 0 && totals.deadlocks > 0));
+    print_message("%u steps, %u recoveries, %u deadlocks, %u retries, %u aborts\n", totals.steps, totals.recoveries,
+                  totals.deadlocks, totals.retries, totals.aborts);
+    assert_true(seed_count < SEEDS ||
+                (totals.recoveries > 0 && totals.deadlocks > 0 && totals.retries > 0 && totals.aborts > 0));
 }
 
 static void test_every_rule_is_needed(void **state) {
@@ -705,6 +797,7 @@ static void test_every_rule_is_needed(void **state) {
         {"the home slot is released first", "", HOME_RELEASED_LAST},
         {"each step is replicated before the next one", "", NO_WAIT},
         {"a repeated step waits for the first one's writes", "", NO_BARRIER},
+        {"a step without a reply is suspect", "", SILENCE_IGNORED},
     };
     (void)state;
     for (size_t i = 0; i < KW_ARRAY_LEN(mutations); i++) {

@@ -9,6 +9,7 @@ local data, versions, backlogs, watches, txns
 local packed -- the values that cmsgpack.pack() has returned a handle for
 local scripts = {}
 local shard, undo -- of the running step
+local fatal, has_died -- the write that kills its node, and whether the running step has made it
 
 local function copy(value)
   if type(value) ~= 'table' then
@@ -106,6 +107,7 @@ function keyed.SET(key, value, condition)
 end
 
 function keyed.APPEND(key, value)
+  has_died = has_died or fatal == key .. value
   write(key, (data[key] or '') .. value)
   return #data[key]
 end
@@ -206,12 +208,22 @@ end
 
 function model.reset()
   data, versions, watches, packed, txns = {}, {}, {}, {}, {}
-  backlogs = { [0] = {}, {}, {} }
+  backlogs, fatal = { [0] = {}, {}, {} }, nil
+end
+
+-- Appending `value` to the key now kills its node.
+function model.set_fatal(key, value)
+  fatal = key .. value
+end
+
+-- Returns true if the last step has killed its node. Its writes are then the last ones in the shard's backlog.
+function model.has_died()
+  return has_died
 end
 
 -- Runs a step on a shard, in a script unless `sha1` is empty. Returns its reply in RESP, and whether it has written.
 function model.run(target, sha1, args, command)
-  shard, undo, request = target, {}, parse_array(args)
+  shard, undo, request, has_died = target, {}, parse_array(args), false
   intercept(request, 'START')
   args = string.match(encode(request), '^.-\n(.*)')
   globals.ARGV = { args, command }
@@ -259,6 +271,11 @@ function model.holder(lock_hash, choice)
   end
   table.sort(ids)
   return ids[choice % math.max(#ids, 1) + 1]
+end
+
+-- Returns the ID of a parked transaction that holds a lock, or false.
+function model.parked(lock_hash)
+  return read_field(lock_hash, 'keyway:{parked}')
 end
 
 -- The checker -----------------------------------------------------------------------------------------------------

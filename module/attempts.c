@@ -1,0 +1,216 @@
+/*
+ * Keeps a step that takes its node down from running forever. docs/decisions/0015-cross-slot.md explains the rules.
+ *
+ * A node that dies in a step keeps nothing of it. So before a step is repeated, its attempt is recorded and replicated,
+ * and running the step deletes that record. A process that finds the attempt of another process counts it as failed.
+ * These fields of the hash keyway:{TAG}txn:ID, in the step's slot, hold the state:
+ *
+ *   failures   The attempts that their node did not survive
+ *   limit      Replaces MAX_FAILURES once an operator has asked for another attempt
+ *   attempt    "PROCESS TICKET" of the attempt that may be running
+ *
+ * A parked transaction holds two more locks in each of its slots: KW_PARKED_LOCK followed by its ID, and KW_PARKED_LOCK
+ * itself unless another parked transaction has it.
+ */
+#include "module/steps_internal.h"
+
+enum {
+    MAX_FAILURES = 2,
+    TURN_MS = 1000,         /* for a coordinator to replicate its attempt and send the step */
+    NEW_PRIMARY_MS = 30000, /* so long, a primary records repeated steps even if the clocks suggest that it need not */
+    MAX_LISTED_KEYS = 10,   /* per transaction and slot */
+};
+
+static kw_text state_of(kw_step *s, int slot, kw_text id) {
+    return kw_slot_key(&s->scratch, slot, "txn:", id);
+}
+
+static long long number_in(kw_step *s, kw_text hash, kw_text field, long long otherwise) {
+    uint64_t number;
+    return kw_text_to_number(s->server->get_field(&s->scratch, hash, field), INT32_MAX, &number) ? (long long)number
+                                                                                                 : otherwise;
+}
+
+/* ---- Attempts */
+
+static bool node_is_newer(const kw_step *s) {
+    return (uint64_t)s->server->node->primary_since_ms > s->since_ms;
+}
+
+bool kw_step_check_uncommitted(kw_step *s) {
+    return kw_step_check(s, !s->flags.repeated || !node_is_newer(s), "REPLACED");
+}
+
+static kw_text text_of(const char *string) {
+    return (kw_text){string, strlen(string)};
+}
+
+static void copy_name(char name[KW_MAX_ID_LENGTH + 1], kw_text text) {
+    memcpy(name, text.bytes, text.length);
+    name[text.length] = '\0';
+}
+
+/* A node has one recorded attempt at a time, so that its death counts against only one transaction. */
+static bool take_turn(kw_step *s, int slot) {
+    kw_step_node *node = s->server->node;
+    long long now = s->server->now_ms();
+    if (node->turn.ticket[0] && !kw_text_equals(text_of(node->turn.ticket), s->ticket)) {
+        if ((uint64_t)(now - node->turn.since_ms) < TURN_MS) return false;
+        if (kw_step_is_local(s, node->turn.slot))
+            kw_step_set_fields(s, state_of(s, node->turn.slot, text_of(node->turn.id)), LIST(TEXT("attempt"), {0}));
+    }
+    copy_name(node->turn.id, s->id);
+    copy_name(node->turn.ticket, s->ticket);
+    node->turn.slot = slot;
+    node->turn.since_ms = now;
+    return true;
+}
+
+/* A coordinator changes its ticket when a recorded attempt gets no reply, so one with the same ticket did no harm. */
+static bool has_failed(const kw_step *s, kw_text attempt) {
+    uint64_t process;
+    return kw_text_read_number(&attempt, UINT64_MAX, &process) && process != (uint64_t)s->server->node->process &&
+           !(kw_text_skip(&attempt, " ") && kw_text_equals(attempt, s->ticket));
+}
+
+bool kw_step_check_attempt(kw_step *s, int slot) {
+    kw_step_node *node = s->server->node;
+    if (!s->flags.repeated && !node_is_newer(s)) return true;
+    kw_text state = state_of(s, slot, s->id), attempt = s->server->get_field(&s->scratch, state, TEXT("attempt"));
+    long long failures = number_in(s, state, TEXT("failures"), -1);
+    if (!s->flags.repeated) return kw_step_check(s, failures < 0, "QUEUED");
+    if (failures < 0) {
+        /* The first attempt has no record. It counts if this node has replaced the one that may have received it. */
+        failures = s->known_failures > node_is_newer(s) ? s->known_failures : node_is_newer(s);
+        if (failures == 0 && s->server->now_ms() - node->primary_since_ms > NEW_PRIMARY_MS) return true;
+    }
+    kw_text own = kw_arena_join(&s->scratch, LIST(kw_arena_integer(&s->scratch, node->process), TEXT(" "), s->ticket));
+    if (s->flags.recorded && kw_text_equals(attempt, own)) {
+        node->turn.ticket[0] = '\0';
+        kw_step_set_fields(s, state, LIST(TEXT("attempt"), {0}, TEXT("failures"), {0}, TEXT("limit"), {0}));
+        return !s->error.length;
+    }
+    failures += has_failed(s, attempt);
+    kw_text count = kw_arena_integer(&s->scratch, failures);
+    if (failures >= number_in(s, state, TEXT("limit"), MAX_FAILURES)) {
+        kw_step_set_fields(s, state, LIST(TEXT("failures"), count, TEXT("attempt"), TEXT("")));
+        return kw_step_check(s, false, "PARKED");
+    }
+    if (!kw_step_check(s, take_turn(s, slot), "QUEUED")) return false;
+    kw_step_set_fields(s, state, LIST(TEXT("failures"), count, TEXT("attempt"), own));
+    kw_step_status(s, "RECORDED");
+    kw_buffer_header(&s->reply, ':', failures);
+    return false;
+}
+
+long long kw_step_share_failures(kw_step *s, kw_text hop) {
+    kw_text record = state_of(s, s->home_slot, s->id), field = kw_arena_join(&s->scratch, LIST(TEXT("failures:"), hop));
+    long long stored = s->flags.repeated ? number_in(s, record, field, 0) : 0;
+    if (stored >= s->known_failures) return stored;
+    kw_step_set_fields(s, record, LIST(field, kw_arena_integer(&s->scratch, s->known_failures)));
+    return s->known_failures;
+}
+
+/* ---- Parking */
+
+static kw_text parked_lock(kw_step *s, kw_text id) {
+    return kw_arena_join(&s->scratch, LIST(TEXT(KW_PARKED_LOCK), id));
+}
+
+static kw_text owner_of(kw_step *s, int slot, kw_text key) {
+    return kw_lock_parse(s->server->get_field(&s->scratch, kw_lock_hash(s, slot), key)).owner;
+}
+
+bool kw_step_is_parked(kw_step *s, int slot, kw_text id) {
+    return owner_of(s, slot, TEXT(KW_PARKED_LOCK)).length && owner_of(s, slot, parked_lock(s, id)).length;
+}
+
+/* A token protects no data, and would keep other scripts from running, so it is released. */
+void kw_slot_park(kw_step *s, int slot) {
+    kw_list locks = kw_locks_list(s, slot);
+    bool holds_key = false;
+    for (size_t i = 0; i < locks.count; i += 2) {
+        kw_text rest = locks.items[i];
+        if (!kw_text_equals(kw_lock_parse(locks.items[i + 1]).owner, s->id)) continue;
+        if (kw_text_skip(&rest, KW_TOKEN_PREFIX))
+            kw_step_set_fields(s, kw_lock_hash(s, slot), LIST(locks.items[i], {0}));
+        else
+            holds_key = true;
+    }
+    if (!holds_key) return;
+    kw_step_set_fields(s, kw_lock_hash(s, slot), LIST(parked_lock(s, s->id), s->id));
+    if (!owner_of(s, slot, TEXT(KW_PARKED_LOCK)).length)
+        kw_step_set_fields(s, kw_lock_hash(s, slot), LIST(TEXT(KW_PARKED_LOCK), s->id));
+}
+
+void kw_slot_unpark(kw_step *s, int slot) {
+    if (kw_text_equals(owner_of(s, slot, TEXT(KW_PARKED_LOCK)), s->id))
+        kw_step_set_fields(s, kw_lock_hash(s, slot), LIST(TEXT(KW_PARKED_LOCK), {0}));
+    if (owner_of(s, slot, parked_lock(s, s->id)).length)
+        kw_step_set_fields(s, kw_lock_hash(s, slot), LIST(parked_lock(s, s->id), {0}));
+}
+
+void kw_slot_retry(kw_step *s, int slot) {
+    kw_text state = state_of(s, slot, s->id);
+    long long failures = number_in(s, state, TEXT("failures"), 0);
+    if (failures >= MAX_FAILURES)
+        kw_step_set_fields(s, state, LIST(TEXT("limit"), kw_arena_integer(&s->scratch, failures + 1)));
+    kw_slot_unpark(s, slot);
+}
+
+/* ---- Listing */
+
+typedef struct holder {
+    kw_text id;
+    struct holder *next;
+    kw_text keys[MAX_LISTED_KEYS];
+    size_t key_count;
+} holder;
+
+/* Returns true if a hop that started in the slot has written, or came after one that had. */
+static bool has_written(kw_step *s, kw_text state) {
+    kw_list fields = s->server->get_fields(&s->scratch, state);
+    for (size_t i = 0; i < fields.count; i += 2) {
+        kw_text result = kw_reply_string(fields.items[i + 1]), status;
+        uint64_t hop;
+        if (kw_text_to_number(fields.items[i], UINT32_MAX, &hop) && kw_text_read_bulk(&result, &status) &&
+            kw_reply_head(result).integer & KW_RESULT_WROTE)
+            return true;
+    }
+    return false;
+}
+
+/* read_slot() in cli/manage/transactions.c reads these fields. Only the request's transaction gets its program. */
+static void reply_with_holder(kw_step *s, int slot, const holder *held) {
+    kw_text state = state_of(s, slot, held->id);
+    bool is_named = kw_text_equals(held->id, s->id);
+    kw_buffer_bulk(&s->reply, held->id);
+    kw_buffer_header(&s->reply, ':', slot);
+    kw_buffer_header(&s->reply, ':', kw_step_is_parked(s, slot, held->id));
+    kw_buffer_header(&s->reply, ':', number_in(s, state, TEXT("failures"), 0));
+    kw_buffer_header(&s->reply, ':', is_named && has_written(s, state));
+    kw_buffer_bulk(&s->reply, s->server->get_field(&s->scratch, state, TEXT("waits_for")));
+    kw_buffer_bulk(&s->reply, s->server->get_field(&s->scratch, state, TEXT("protocol")));
+    kw_buffer_bulk(&s->reply, is_named ? s->server->get_field(&s->scratch, state, TEXT("program")) : TEXT(""));
+    kw_buffer_header(&s->reply, ':', (long long)held->key_count);
+    kw_buffer_strings(&s->reply,
+                      (kw_list){held->keys, held->key_count < MAX_LISTED_KEYS ? held->key_count : MAX_LISTED_KEYS});
+}
+
+void kw_slot_list(kw_step *s, int slot) {
+    kw_list locks = kw_locks_list(s, slot);
+    kw_table holders = {0};
+    holder *first = NULL;
+    for (size_t i = 0; i < locks.count; i += 2) {
+        size_t known = holders.count;
+        holder *held = kw_table_put(&holders, &s->scratch, kw_lock_parse(locks.items[i + 1]).owner, sizeof *held);
+        if (holders.count > known) {
+            held->next = first;
+            first = held;
+        }
+        if (kw_key_is_internal(locks.items[i])) continue;
+        if (held->key_count < MAX_LISTED_KEYS) held->keys[held->key_count] = locks.items[i];
+        held->key_count++;
+    }
+    for (const holder *held = first; held; held = held->next) reply_with_holder(s, slot, held);
+}
