@@ -632,35 +632,9 @@ static KW_INLINE bool may_reply_twice(const struct kw_command *cmd, size_t argc)
     return KW_UNLIKELY(argc >= 6) && strcmp(cmd->name, "set") == 0;
 }
 
-/*
- * Redis replies twice to SET with GET and a digest of the wrong length. The second reply would go to another client of
- * the shared connection. An option that is too large to be contiguous is invalid anyway.
- */
-static KW_NOINLINE bool rejects_digest(struct kw_session *session, const struct kw_command *cmd, size_t argc) {
-    enum { DIGEST_LEN = 16 };
-    struct kw_worker *worker = session->worker;
-    bool has_get = false, is_malformed = false;
-    for (const struct kw_arg *option = worker->argv + 3, *end = worker->argv + argc; option < end; option++) {
-        if (!option->data) {
-            has_get = is_malformed = true;
-        } else if (kw_arg_is_option(option, "ifdeq") || kw_arg_is_option(option, "ifdne")) {
-            is_malformed |= ++option < end && option->len != DIGEST_LEN;
-        } else if (kw_arg_is_option(option, "ifeq") || kw_arg_is_option(option, "ifne")) {
-            option++;
-        } else {
-            has_get |= kw_arg_is_option(option, "get");
-        }
-    }
-    if (!has_get || !is_malformed) return false;
-    kw_str_clear(&worker->scratch);
-    kw_str_resp_error(&worker->scratch, "ERR must be exactly 16 hexadecimal characters");
-    kw_command_reject(session, cmd, &worker->scratch);
-    return true;
-}
-
 static KW_INLINE bool run(struct kw_session *session, const struct kw_command *cmd, const struct kw_frame_source *frame,
                           size_t argc) {
-    if (may_reply_twice(cmd, argc) && rejects_digest(session, cmd, argc)) return true;
+    if (may_reply_twice(cmd, argc) && kw_command_rejects_digest(session, cmd, argc)) return true;
     bool is_plain = cmd->single_key && !kw_alert_flags(session->worker->alert);
     return KW_LIKELY(is_plain && try_single_key(session, cmd, frame, argc)) || run_any(session, cmd, frame, argc);
 }
