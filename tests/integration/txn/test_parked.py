@@ -118,6 +118,8 @@ class WithReplicas(ParkedTest):
         replica = self.cluster.replicas_of(primary)[0]
         reply = self.send([("EVAL", SLOW_TRANSFER, 2, self.a, self.b)])
         self.kill_in_step(primary)
+        # The promotion is a script too, and can be slow.
+        wait_until(lambda: replica.id not in self.meta.in_sync(), 30, "the replica to be promoted")
         self.kill_in_step(replica)
         for node in (replica, primary):
             self.restart(node)
