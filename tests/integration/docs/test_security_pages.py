@@ -29,5 +29,5 @@ class Examples(harness.ProxyTest):
         with self.client() as c:
             c.ok("SET", "key", "value")
         (block,) = docs.blocks("security/model.md", heading="Create the restricted user yourself")
-        node(*block.text.replace("keyway-client", "documented").replace(">PASSWORD", "nopass").split())
+        node(*block.text.replace("keyway-client", "documented").replace(">PASSWORD", ">" + node.password).split())
         self.assertEqual(node("ACL", "GETUSER", "documented"), node("ACL", "GETUSER", "keyway-client"))
