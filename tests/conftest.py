@@ -1,10 +1,12 @@
 """
 Connects the test harness to pytest: process supervision, per-class cleanup, timeouts and shared clusters.
 
-The markers are listed in pytest.ini, and tests/run selects the tiers. See docs/internals/testing.md.
+The markers are listed in pytest.ini, and tests/run and tests/slices/table.py select the tests. See docs/internals/testing.md.
 """
 
+import functools
 import os
+import pathlib
 import re
 import signal
 import threading
@@ -27,6 +29,7 @@ TEST_VARIABLES = re.compile(
 
 def pytest_addoption(parser):
     parser.addoption("--skip-all", metavar="REASON", help="Report the selected tests as skipped instead of running them")
+    parser.addoption("--part", metavar="K/N", help="Split the selected tests into N parts, and run only part K")
 
 
 def pytest_configure():
@@ -40,7 +43,23 @@ def pytest_report_header():
     return "programs: %s%s, server: %s, KEYWAY_TEST_SEED=%d" % (harness.bin_path(""), sanitizer, harness.redis_server(), harness.SEED)
 
 
+@functools.cache
+def is_dev_build():
+    cache = pathlib.Path(harness.bin_path("../CMakeCache.txt"))
+    return cache.exists() and "CMAKE_BUILD_TYPE:STRING=Dev\n" in cache.read_text()
+
+
+def keep_part(config, items):
+    """Applies --part. The tests of a class stay together, because they share their servers."""
+    part, parts = map(int, config.getoption("--part").split("/"))
+    numbers = {}
+    items[:] = [item for item in items if numbers.setdefault(item.cls or item.nodeid, len(numbers)) % parts == part - 1]
+
+
+@pytest.hookimpl(trylast=True)  # after -k and -m
 def pytest_collection_modifyitems(config, items):
+    if config.getoption("--part"):
+        keep_part(config, items)
     if hasattr(config, "workerinput"):
         # A class with a long timeout is slow. Start it first, so that the other workers do not wait for it at the end.
         items.sort(key=lambda item: getattr(item.cls, "TEST_TIMEOUT", 0) <= DEFAULT_TIMEOUT_S)
@@ -55,6 +74,8 @@ def pytest_collection_modifyitems(config, items):
             item.add_marker(pytest.mark.timeout(seconds * harness.TIME_SCALE))
         if harness.SANITIZER and "release_only" in markers:
             item.add_marker(pytest.mark.skip(reason="needs a build without sanitizers"))
+        if "optimized" in markers and is_dev_build():
+            item.add_marker(pytest.mark.skip(reason="needs full optimization: run it with ./dev test optimized"))
 
 
 @pytest.hookimpl(hookwrapper=True)

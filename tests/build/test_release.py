@@ -25,6 +25,16 @@ def commit(tree):
         subprocess.run(["git", *command], cwd=tree, check=True, capture_output=True)
 
 
+def commit_scripts(tree):
+    """Creates a repository with only the files that a release reads before it builds."""
+    scripts = ("dev", "tests/slices/run", "tests/slices/table.py", *ROOT.glob("tests/tools/*.sh"))
+    for name in (".gitignore", "CMakeLists.txt", "CHANGELOG.md", "ansible/galaxy.yml", CHART, *scripts):
+        copy = tree / (ROOT / name).relative_to(ROOT)
+        copy.parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(ROOT / name, copy)
+    commit(tree)
+
+
 def release(tree, *options):
     return subprocess.run([tree / "dev", "release", *options], stdin=subprocess.DEVNULL, capture_output=True, text=True)
 
@@ -38,17 +48,19 @@ def member(archive, name):
     "path, prefix", [(CHART, "\nversion: "), (CHART, "appVersion: "), ("ansible/galaxy.yml", "version: "), ("CHANGELOG.md", "## ")]
 )
 def test_rejects_uncommitted_changes_and_different_versions(tmp_path, path, prefix):
-    for name in ("dev", "CMakeLists.txt", "CHANGELOG.md", "ansible/galaxy.yml", CHART, *ROOT.glob("tests/tools/*.sh")):
-        copy = tmp_path / (ROOT / name).relative_to(ROOT)
-        copy.parent.mkdir(parents=True, exist_ok=True)
-        shutil.copy(ROOT / name, copy)
-    commit(tmp_path)
+    commit_scripts(tmp_path)
     (tmp_path / path).write_text((ROOT / path).read_text().replace(prefix + VERSION, prefix + "99.0.0"))
     done = release(tmp_path)
     assert done.returncode == 1 and "uncommitted changes" in done.stderr, done.stderr
     commit(tmp_path)
     done = release(tmp_path)
     assert done.returncode == 1 and f"{path} has version '99.0.0'" in done.stderr, done.stderr
+
+
+def test_rejects_a_commit_on_which_slices_have_not_passed(tmp_path):
+    commit_scripts(tmp_path)
+    done = release(tmp_path)
+    assert done.returncode == 1 and "slices have not passed on this commit" in done.stderr, done.stderr
 
 
 @pytest.mark.slow
@@ -65,7 +77,7 @@ def test_release(tmp_path, monkeypatch):
     (tree / "ansible/ignored.pyc").touch()
     (tree / "deploy/helm/keyway/ignored.pyc").touch()
     commit(tree)
-    done = release(tree, "--base", podman.BASE, "--podman", podman.__file__)
+    done = release(tree, "--untested", "--base", podman.BASE, "--podman", podman.__file__)
     assert done.returncode == 0, done.stdout[-3000:] + done.stderr[-3000:]
 
     output = tree / "build-release"

@@ -21,7 +21,11 @@ esac
 APT_CACHE = r"""
 event read
 [ -e "$HOME/lists" ] || exit 0
-case " $UNAVAILABLE " in *" $2 "*) echo '  Candidate: (none)' ;; *) echo '  Candidate: 1:14.0' ;; esac
+shift
+for package; do
+    echo "$package:"
+    case " $UNAVAILABLE " in *" $package "*) echo '  Candidate: (none)' ;; *) echo '  Candidate: 1:14.0' ;; esac
+done
 """
 DPKG_QUERY = r"""
 format=$2

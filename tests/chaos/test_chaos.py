@@ -1,4 +1,4 @@
-"""The chaos scenarios: a short run for CI, and long ones for `./dev test all`. `./dev chaos` has more options."""
+"""The chaos scenarios: a short run for CI, and long ones for the slices. `./dev chaos` has more options."""
 
 import os
 import subprocess
@@ -6,6 +6,7 @@ import subprocess
 import pytest
 
 import harness
+import steps
 
 pytestmark = [pytest.mark.timing, pytest.mark.release_only, pytest.mark.timeout(1800)]
 
@@ -50,9 +51,9 @@ def test_scenario(scenario):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("durable", ["0", "1"])
+@pytest.mark.parametrize("durable", ["0", "1"], ids="durable-{}".format)
 @pytest.mark.parametrize("scenario", SECONDS)
-@pytest.mark.parametrize("server", SERVERS)
+@pytest.mark.parametrize("server", SERVERS, ids=lambda server: server or "default")
 def test_guarantee(server, scenario, durable):
     run_with_partitions(scenario, "--seconds", str(SECONDS[scenario]), "--durable", durable, "--seed", str(harness.SEED), server=server)
 
@@ -69,7 +70,9 @@ def test_overload_causes_no_failover():
 
 
 @pytest.mark.slow
-@pytest.mark.timeout(7200)
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize("half", [0, 1])
 @pytest.mark.parametrize("server, options", [(None, "--durable=1"), *((server, "--durable=%d" % n) for server in NEWER_SERVERS for n in (0, 1))])
-def test_fault_after_each_migration_step(server, options):
-    run_with_partitions("steps", options, server=server)
+def test_fault_after_each_migration_step(server, options, half):
+    faults = steps.ATOMIC_FAULTS if server else steps.FAULTS
+    run_with_partitions("steps", options, "--only", *faults[half::2], server=server)

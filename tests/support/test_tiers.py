@@ -1,4 +1,4 @@
-"""The tiers of tests/run cover what docs/internals/testing.md promises."""
+"""The core tests cover what docs/internals/testing.md promises."""
 
 import os
 import subprocess

@@ -3,10 +3,14 @@
 #
 # The build directories and their CMake options. Sourced by ./dev and tests/run.
 
-# Let ccache share objects between build directories and between clones, whatever the locale.
-export CCACHE_NOHASHDIR=1 CCACHE_BASEDIR=$PWD CCACHE_SLOPPINESS=locale
+# Let ccache share objects between build directories and between clones, whatever the locale. In depend mode, a miss does
+# not run the preprocessor twice.
+export CCACHE_DEPEND=1 CCACHE_NOHASHDIR=1 CCACHE_BASEDIR=$PWD CCACHE_SLOPPINESS=locale
 
-build_gcc_options=(-DCMAKE_C_COMPILER=gcc -DKEYWAY_WERROR=ON -DKEYWAY_TESTS=ON)
+# The options of build/ must not change a compiler flag, or `./dev test` would compile the programs of `./dev up` again. A
+# warning of a new compiler must not stop `./dev up`, so it is CI that rejects warnings in this directory.
+build_gcc_options=(-DCMAKE_C_COMPILER=gcc -DKEYWAY_TESTS=ON)
+build_optimized_options=("${build_gcc_options[@]}" -DKEYWAY_WERROR=ON)
 build_clang_options=(-DCMAKE_C_COMPILER=clang -DKEYWAY_WERROR=ON -DKEYWAY_TESTS=ON)
 build_asan_options=("${build_clang_options[@]}" -DKEYWAY_SANITIZE=address,undefined)
 build_tsan_options=("${build_clang_options[@]}" -DKEYWAY_SANITIZE=thread)
@@ -17,33 +21,61 @@ build_package_options=(-DCMAKE_C_COMPILER=gcc -DKEYWAY_TESTS=OFF -DKEYWAY_PORTAB
 # Versions of clang-format disagree in details. The sources follow the version in Debian 12.
 clang_format=clang-format-14
 
-# build_configure DIRECTORY OPTION...: runs CMake, and prints its output only if it fails.
+# build_configure DIRECTORY OPTION...: runs CMake, and prints its output only if it fails. A new build/ gets the build type
+# that compiles quickly. An existing one keeps its type, so nothing replaces the programs of `./dev build` with slower ones.
 build_configure() {
-    local directory=$1
-    shift
-    local launcher=()
-    local text
-    command -v ccache >/dev/null && launcher=(-DCMAKE_C_COMPILER_LAUNCHER=ccache)
-    [ "$directory" != build ] || [ -f build/build.ninja ] || set -- -DCMAKE_BUILD_TYPE=Dev "$@"
-    if ! text=$(cmake -S . -B "$directory" -G Ninja "${launcher[@]}" "$@" 2>&1); then
+    local directory=$1 defaults=() text
+    command -v ccache >/dev/null && defaults+=(-DCMAKE_C_COMPILER_LAUNCHER=ccache)
+    [ "$directory" != build ] || [ -f build/build.ninja ] || defaults+=(-DCMAKE_BUILD_TYPE=Dev)
+    if ! text=$(cmake -S . -B "$directory" -G Ninja "${defaults[@]}" "${@:2}" 2>&1); then
         printf '%s\n' "$text" >&2
         return 1
+    fi
+}
+
+# Filters ninja's output for a log: copies the compiler's messages, and reports progress every few seconds, also during a
+# long link.
+build_progress() {
+    local began=$SECONDS reported=$SECONDS steps='' line='' part status
+    while true; do
+        IFS= read -r -t 1 part && status=0 || status=$?
+        line+=$part # A read that times out can return a part of a line.
+        [ "$status" -ne 1 ] || return 0
+        if [ "$status" -eq 0 ]; then
+            case $line in
+                "step "[0-9]*) steps=${line%%:*} ;;
+                "ninja: Entering directory"* | "ninja: no work to do.") ;;
+                *) printf '%s\n' "$line" ;;
+            esac
+            line=
+        fi
+        if [ $((SECONDS - reported)) -ge "${build_progress_seconds:-10}" ]; then
+            reported=$SECONDS
+            echo "Building${steps:+: $steps} ($((SECONDS - began)) s)"
+        fi
+    done
+}
+
+# build_run DIRECTORY [TARGET ...]: runs ninja, and shows its progress on standard error.
+build_run() {
+    if [ -t 2 ]; then
+        ninja -C "$@" >&2
+    else
+        NINJA_STATUS='step %f of %t: ' ninja -C "$@" 2>&1 | build_progress >&2
+        return "${PIPESTATUS[0]}"
     fi
 }
 
 # build_all DIRECTORY OPTION...: configures the directory and builds every target, or those in $build_targets.
 build_all() {
     # shellcheck disable=SC2086  # a list of names
-    build_configure "$@" && ninja -C "$1" --quiet ${build_targets:-} >&2
+    build_configure "$@" && build_run "$1" ${build_targets:-}
 }
 
-# Builds only the programs, in build/. A new directory is configured like that of `./dev test` if cmocka is installed, so
-# that both commands share their objects.
+# build_programs [OPTION ...]: builds only the programs, in build/. The tests use the same objects.
 build_programs() {
-    if [ ! -f build/build.ninja ]; then
-        local options=(-DCMAKE_C_COMPILER=gcc)
-        if pkg-config --exists cmocka; then options+=(-DKEYWAY_TESTS=ON); fi
-        build_configure build "${options[@]}" -DKEYWAY_META=ON || return 1
+    if [ $# -gt 0 ] || [ ! -f build/build.ninja ]; then
+        build_configure build -DCMAKE_C_COMPILER=gcc -DKEYWAY_META=ON "$@" || return 1
     fi
-    ninja -C build --quiet keyway-proxy keyway-meta keyway-cli keyway-module >&2
+    build_run build keyway-proxy keyway-meta keyway-cli keyway-module
 }

@@ -40,17 +40,20 @@ exit
 """
 
 # The tests run next to both things that a developer may have: the files of a stopped cluster in .keyway, and a running
-# cluster on the default ports. A test that finds either one fails, or changes the number of keys.
+# cluster on the default ports. A test that finds either one fails, or changes the number of keys. A compiler warning
+# fails the run.
 COMMANDS = """
-./dev up {options}
+set -o pipefail
+./dev up {options} 2>&1 | tee ~/output
 test "$(redis-cli -p {port} MSET user:1 ann user:3 bob user:4 eve)" = OK
 test "$(redis-cli -p {port} RENAME user:1 user:4)" = OK
 test "$(redis-cli -p {port} GET user:4)" = ann
 ./dev down
 test ! -e /usr/sbin/policy-rc.d
 build/bin/keyway-cli local up --dir ~/other {options} >/dev/null
-./dev test
+./dev test 2>&1 | tee -a ~/output
 test "$(redis-cli -p {port} DBSIZE)" = 0
+if grep -E '^[^ ]+:[0-9]+:[0-9]+: warning: ' ~/output; then exit 1; fi
 """
 
 

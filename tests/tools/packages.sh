@@ -16,11 +16,12 @@ packages_lint=("${packages_run[@]}" libcmocka-dev clang clang-tidy libclang-rt-d
 packages_package=("${packages_run[@]}" dpkg-dev file)
 packages_charts=(python3-pygal)
 packages_docs=(mkdocs mkdocs-material)
-packages_release=("${packages_package[@]}" ansible-core git podman runc)
-packages_ci=("${packages_test[@]}" "${packages_format[@]}" "${packages_lint[@]}" "${packages_package[@]}"
-    "${packages_charts[@]}" "${packages_docs[@]}" git valkey-server valkey-tools haproxy
+packages_release=("${packages_package[@]}" ansible-core git podman python3 runc)
+packages_ci=("${packages_test[@]}" "${packages_format[@]}" "${packages_lint[@]}" git iproute2 lua-check mmdebstrap shellcheck
+    valkey-server valkey-tools)
+packages_slices=("${packages_ci[@]}" "${packages_package[@]}" "${packages_charts[@]}" "${packages_docs[@]}" haproxy
     # Checkers and debugging tools
-    gdb libnghttp2-dev lintian lua-check netcat-openbsd shellcheck spin strace tcl valgrind
+    gdb libnghttp2-dev lintian netcat-openbsd spin strace tcl valgrind
     # Client libraries and frameworks
     nodejs npm php-cli php-illuminate-cache php-illuminate-queue php-illuminate-redis php-redis php-symfony-lock
     php-symfony-redis-messenger python3 python3-celery python3-django python3-django-redis python3-flask
@@ -28,10 +29,10 @@ packages_ci=("${packages_test[@]}" "${packages_format[@]}" "${packages_lint[@]}"
     # Consumers of the metrics and the status page
     chromium prometheus prometheus-redis-exporter
     # Playbooks and their test hosts
-    ansible-core ansible-mitogen iproute2 mmdebstrap openssh-client)
-packages_containers=("${packages_ci[@]}" gpg gpg-agent podman runc
+    ansible-core ansible-mitogen openssh-client)
+packages_containers=("${packages_slices[@]}" gpg gpg-agent podman runc
     conntrack containerd containernetworking-plugins iptables)
-packages_bench=("${packages_ci[@]}" etcd-server nutcracker)
+packages_bench=("${packages_slices[@]}" etcd-server nutcracker)
 
 # On Debian 12, these packages come from bookworm-backports.
 packages_backported=(libraft-dev valkey-server valkey-tools)
@@ -117,9 +118,9 @@ packages_installed_version() {
     { dpkg-query -W -f='${db:Status-Status} ${Version}\n' "$1" 2>/dev/null || true; } | sed -n 's/^installed //p'
 }
 
-# Prints the version that apt would install, or nothing if there is none.
-packages_candidate_version() {
-    LC_ALL=C apt-cache policy "$1" | sed -n '/(none)/d; s/^ *Candidate: //p'
+# Prints the name and the version of each package that apt can install. One call can take seconds, so pass them all.
+packages_candidates() {
+    LC_ALL=C apt-cache policy "$@" | awk '/^[^ ]/ { sub(/:.*/, ""); name = $0 } $1 == "Candidate:" && $2 != "(none)" { print name, $2 }'
 }
 
 # packages_clang_runtime VERSION: prints the name of the sanitizer runtime package for that version of clang.
@@ -218,8 +219,10 @@ TEXT
 # Fails with one message that lists every argument that apt cannot provide. Derivatives may lack some packages.
 packages_check_available() {
     local package version unavailable=()
+    local -A candidates=()
+    while read -r package version; do candidates[$package]=$version; done < <(packages_candidates "$@")
     for package in "$@"; do
-        version=$(packages_candidate_version "$package")
+        version=${candidates[$package]:-}
         if [ "$package" = libraft-dev ]; then
             dpkg --compare-versions "${version:-0}" ge "$packages_raft_minimum" ||
                 unavailable+=("$package (>= $packages_raft_minimum)")
@@ -281,7 +284,9 @@ packages_install() (
         packages_add_backports
         packages_root apt-get update
     fi
-    regular=("${regular[@]/#libclang-rt-dev/$(packages_clang_runtime "$(packages_candidate_version clang)")}")
+    if [[ " $* " == *" libclang-rt-dev "* ]]; then
+        regular=("${regular[@]/#libclang-rt-dev/$(packages_clang_runtime "$(packages_candidates clang | sed 's/.* //')")}")
+    fi
     packages_check_available "${regular[@]}"
 
     trap packages_policy_restore EXIT
@@ -308,6 +313,7 @@ packages_list() {
             lint) packages+=("${packages_lint[@]}") ;;
             package) packages+=("${packages_package[@]}") ;;
             ci) packages+=("${packages_ci[@]}") ;;
+            slices) packages+=("${packages_slices[@]}") ;;
             containers) packages+=("${packages_containers[@]}") ;;
             charts) packages+=("${packages_charts[@]}") ;;
             docs) packages+=("${packages_docs[@]}") ;;

@@ -13,13 +13,15 @@ root=$PWD
 
 usage() {
     cat <<'TEXT'
-Usage: ./dev release [--base IMAGE] [--podman PROGRAM]
+Usage: ./dev release [--base IMAGE] [--podman PROGRAM] [--untested]
 
 Build the Debian packages, the container image, the Helm chart, the Ansible collection
-and SHA256SUMS from a clean clone of HEAD, in build-release/.
+and SHA256SUMS from a clean clone of HEAD, in build-release/. Every slice of the tests must
+have passed on this commit (see `./dev slices`).
 
   --base IMAGE      Build on this Debian 12 or 13 image (default: BASE in the Containerfile)
   --podman PROGRAM  Run this program to build and save the image (default: podman)
+  --untested        Build even if slices have not passed. Do not publish the result
 TEXT
 }
 
@@ -31,11 +33,13 @@ expect_version() {
 }
 
 podman=podman
+untested=false
 image_options=(--build-arg PACKAGES=prebuilt)
 while [ $# -gt 0 ]; do
     case $1 in
         help | -h | --help) usage && exit ;;
         --base=* | --podman=*) set -- "${1%%=*}" "${1#*=}" "${@:2}" && continue ;;
+        --untested) untested=true && shift && continue ;;
         --base) image_options+=(--build-arg "BASE=${2:-}") ;;
         --podman) podman=${2:-} ;;
         *) packages_die "unknown option '$1'. See ./dev release --help." ;;
@@ -55,6 +59,9 @@ expect_version deploy/helm/keyway/Chart.yaml 'version: '
 expect_version deploy/helm/keyway/Chart.yaml 'appVersion: '
 expect_version ansible/galaxy.yml 'version: '
 expect_version CHANGELOG.md '## '
+
+command -v python3 >/dev/null || packages_ensure release
+$untested || tests/slices/run --check
 
 packages_ensure release
 helm=$(helm_path)

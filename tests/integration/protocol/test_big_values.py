@@ -1,4 +1,4 @@
-"""Large values (64 MB, or 512 MB in `./dev test all`) are streamed, so proxy memory grows by only a few megabytes.
+"""Large values (64 MB, or 512 MB in a slow test) are streamed, so proxy memory grows by only a few megabytes.
 
 A client that disconnects in the middle of a value does not affect other clients.
 """

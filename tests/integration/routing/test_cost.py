@@ -15,7 +15,7 @@ import cost_workloads
 import harness
 from cost import ALLOWED, ALLOWED_ELSEWHERE, DEPENDS, differences, check_cost, load_baseline
 
-pytestmark = pytest.mark.release_only
+pytestmark = [pytest.mark.optimized, pytest.mark.release_only]
 
 # A worker's timer wakes its event loop ten times per second. Idle clients must cause no other system calls.
 TIMER_WAKEUPS_PER_SECOND = 10
