@@ -50,7 +50,7 @@ add("timing", "Upper bounds on elapsed time", [*INTEGRATION, "tests/compat/"],
 add("optimized", "Core tests and cost checks with full optimization", [*PRODUCT, "tests/bench/"],
     "./dev test optimized core", "./dev test optimized -n auto -m 'optimized and not (timing or slow)'")  # fmt: skip
 add("newer-servers", "Core tests on Redis 8.8 and Valkey 9.1", INTEGRATION, "./dev test redis-8.8 core", "./dev test valkey-9.1 core")
-add("releases", "The sweep and a failover on every tested release", [*NODES, "cluster/", "tests/servers/"], "./dev test -m releases")
+add("releases", "The sweep and a failover on every tested release", [*NODES, "cluster/", "tests/servers/"], "./dev test -n 2 -m releases")
 add("asan", "Unit tests, marked tests and the core on Valkey under ASan", [*INTEGRATION, "tests/unit/", "tests/fuzz/"],
     "./dev test asan unit", "./dev test asan -n auto --dist=load -m 'asan and not (release_only or slow)'",
     "./dev test asan valkey-9.1 core")  # fmt: skip
