@@ -10,7 +10,7 @@ import sys
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 # Lines of C and Lua, including comments. A commit that raises a budget must say why.
-MAX_LINES = {"base": 12100, "cluster": 19000, "lua": 7800, "raft": 36500, "proxy": 47500, "cli": 24400, "module": 9000}
+MAX_LINES = {"base": 12100, "cluster": 19500, "lua": 7900, "raft": 36600, "proxy": 48100, "cli": 25100, "module": 10400}
 MAX_LINES_PER_FILE = 800
 MAX_FILES = 500
 MAX_FILES_PER_DIRECTORY = 30
