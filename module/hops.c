@@ -376,13 +376,11 @@ static bool run_program(kw_hop *h) {
 
 /* ---- The calls of a script */
 
-/* Redis 7.0 rejects blocking commands in scripts, and XREAD if it has this option. */
-static bool rejects_block_option(kw_step *s, const kw_command_info *command, kw_list argv) {
-    kw_text name = command->name;
-    if (!command->has_movable_keys || !kw_text_skip(&name, "xread")) return false;
-    const kw_command_info *blpop = s->server->describe(LIST(TEXT("blpop")));
+/* Before 7.4, Redis rejects XREAD in a script if it has this option. */
+static bool rejects_block_option(const kw_command_info *command, kw_list argv) {
+    if (!command->denies_block_option) return false;
     for (size_t i = 1; i + 1 < argv.count && !kw_text_is(argv.items[i], "streams"); i++) {
-        if (kw_text_is(argv.items[i], "block")) return blpop && blpop->denies_scripts;
+        if (kw_text_is(argv.items[i], "block")) return true;
         if (kw_text_is(argv.items[i], "group")) i += 2;
     }
     return false;
@@ -401,7 +399,7 @@ static kw_text run_call(kw_hop *h, kw_list argv) {
         if (kw_key_is_internal(argv.items[keys.positions[i]]))
             return TEXT("-ERR Key names that begin with 'keyway:{' or 'keyway:fence:{' are reserved for Keyway\r\n");
     }
-    if (rejects_block_option(s, command, argv)) {
+    if (rejects_block_option(command, argv)) {
         kw_text reason = TEXT(" command is not allowed with BLOCK option from scripts\r\n");
         return kw_arena_join(&s->scratch, LIST(TEXT("-ERR "), argv.items[0], reason));
     }

@@ -103,6 +103,8 @@ static void add_commands(kw_arena *arena, kw_text reply) {
         command->may_replicate = command->writes || kw_text_is(name, "pfcount");
         command->denies_oom = kw_text_contains(flags, "+denyoom\r");
         command->denies_scripts = kw_text_contains(flags, "+noscript\r");
+        command->denies_block_option = (kw_text_is(name, "xread") || kw_text_is(name, "xreadgroup")) &&
+                                       rm.GetServerVersion && rm.GetServerVersion() < 0x070400;
         command->has_movable_keys = kw_text_contains(flags, "+movablekeys\r");
         command->is_from_module = kw_text_contains(flags, "+module\r");
         kw_list specs = kw_reply_elements(arena, fields.items[KEY_SPECS]);
