@@ -37,6 +37,9 @@ NOT_COMPARED = {
 # Commands whose valid calls fail on the plain server.
 ALWAYS_FAIL = {"object|freq": "it needs an LFU eviction policy", "watch": "MULTI rejects it"}
 INVALID_ARGUMENTS = re.compile(rb"wrong number of arg|syntax error|not an integer|unknown subcommand", re.I)
+# Debian's Redis 8.0 declares the keys of XREAD as incomplete, so the module rejects a malformed call with its own error.
+INVALID_STREAM_READ = re.compile(rb"-ERR (syntax error|Unbalanced [^\r]*)\r\n")
+UNKNOWN_KEYS = b"-CROSSSLOT The server does not report this command's keys, so they cannot be locked\r\n"
 
 # Options that some command accepts. Keyway parses the options of commands with several keys itself.
 FOREIGN_OPTIONS = ["GET", "NX XX", "NX NX", "IFEQ 1", "IFNE 1", "PERSIST", "EX 0", "EX 9000 PX 9000000", "EX 9000 KEEPTTL", "XX EX x",
@@ -180,6 +183,8 @@ class Sweep(ComparisonTest):
 
     def compare_replies(self, steps, gots, wants):
         for (label, step), got, want in zip(steps, gots, wants):
+            if label.startswith("xread") and (invalid := INVALID_STREAM_READ.search(want)):
+                got = got.replace(UNKNOWN_KEYS, invalid[0])
             if not command_rules.same(step, want, got):
                 self.record(label, step, got, want)
 
