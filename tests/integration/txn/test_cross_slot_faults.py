@@ -522,7 +522,7 @@ class Failovers(FaultTest):
         self.assertEqual(self.balances(), [70, 130])
 
     def test_acknowledgment_of_a_non_member_does_not_count(self):
-        outsider = harness.Server(config={"repl-diskless-load": "disabled"}).start()
+        outsider = harness.Server(config={"repl-diskless-load": "disabled", "masteruser": self.home.user, "masterauth": self.home.password}).start()
         self.addCleanup(outsider.kill)
         outsider("REPLICAOF", harness.HOST, self.home.port)
         wait_until(lambda: harness.replicas_online([self.home]) == 2, 30, "the other replica to be online")
