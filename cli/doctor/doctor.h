@@ -95,8 +95,6 @@ const char *kw_cli_doctor_info(const struct kw_cli_doctor *doctor, unsigned node
 /* Adds a finding. `command` is a printf format. It and `detail` may be NULL. */
 void kw_cli_doctor_add(struct kw_cli_doctor *doctor, enum kw_cli_fault fault, const char *subject, const char *detail,
                        const char *command, ...) KW_PRINTF(5, 6);
-/* Appends the start of a shell command for a node. The password must come from REDISCLI_AUTH. */
-void kw_cli_doctor_append_redis_cli(const struct kw_cli_doctor *doctor, unsigned node, struct kw_str *out);
 /* Adds a finding for a Redis node. `command` is a Redis command to run on that node. */
 void kw_cli_doctor_add_node(struct kw_cli_doctor *doctor, enum kw_cli_fault fault, unsigned node, const char *detail,
                             const char *command, ...) KW_PRINTF(5, 6);

@@ -188,13 +188,6 @@ void kw_cli_doctor_add(struct kw_cli_doctor *doctor, enum kw_cli_fault fault, co
     add(doctor, fault, subject, detail, &text);
 }
 
-void kw_cli_doctor_append_redis_cli(const struct kw_cli_doctor *doctor, unsigned node, struct kw_str *out) {
-    KW_ASSERT(node < doctor->pool->count);
-    const struct kw_topo_node *at = doctor->pool->nodes[node].topo;
-    kw_str_printf(out, "redis-cli -h %s -p %u ", at->host, at->port);
-    if (doctor->pool->login->user != NULL) kw_str_printf(out, "--user %s ", doctor->pool->login->user);
-}
-
 void kw_cli_doctor_add_node(struct kw_cli_doctor *doctor, enum kw_cli_fault fault, unsigned node, const char *detail,
                             const char *command, ...) {
     KW_ASSERT(node < doctor->pool->count);
@@ -202,7 +195,7 @@ void kw_cli_doctor_add_node(struct kw_cli_doctor *doctor, enum kw_cli_fault faul
     struct kw_str text = {0};
     va_list args;
     va_start(args, command);
-    if (command != NULL) kw_cli_doctor_append_redis_cli(doctor, node, &text);
+    if (command != NULL) kw_cli_node_pool_append_redis_cli(doctor->pool, node, &text);
     if (command != NULL) kw_str_vprintf(&text, command, args);
     va_end(args);
     add(doctor, fault, at->addr, detail, &text);

@@ -34,22 +34,26 @@ static bool is_migrating(const struct kw_cli_doctor *doctor) {
 
 static void check_slots(struct kw_cli_doctor *doctor) {
     const struct kw_topology *topology = doctor->pool->topology;
-    const char *any = topology->node_count > 0 ? topology->nodes[0].addr : "";
+    const char *any = topology->node_count > 0 ? topology->nodes[0].addr : "", *user = doctor->pool->login->user;
     char subject[TEXT_SIZE];
+    struct kw_str fix = {0};
+    kw_str_printf(&fix, "redis-cli --cluster fix %s", any);
+    if (user != NULL) kw_str_printf(&fix, " --user %s", user);
     unsigned unassigned = KW_SLOT_COUNT - topology->owned_slots;
     bool migrating = is_migrating(doctor);
     for (unsigned slot = 0; slot < KW_SLOT_COUNT && unassigned > 0; slot++) {
         if (topology->owner[slot] >= 0) continue;
         (void)snprintf(subject, sizeof(subject), unassigned > 1 ? "Slot %u and %u more" : "Slot %u", slot,
                        unassigned - 1);
-        kw_cli_doctor_add(doctor, KW_FAULT_NO_OWNER, subject, NULL, "redis-cli --cluster fix %s", any);
+        kw_cli_doctor_add(doctor, KW_FAULT_NO_OWNER, subject, NULL, "%s", fix.data);
         break;
     }
     for (unsigned slot = 0; slot < KW_SLOT_COUNT && !migrating; slot++) {
         if (!kw_topology_slot_open(topology, slot)) continue;
         (void)snprintf(subject, sizeof(subject), "Slot %u", slot);
-        kw_cli_doctor_add(doctor, KW_FAULT_OPEN_SLOT, subject, NULL, "redis-cli --cluster fix %s", any);
+        kw_cli_doctor_add(doctor, KW_FAULT_OPEN_SLOT, subject, NULL, "%s", fix.data);
     }
+    kw_str_deinit(&fix);
 }
 
 /* ---- Replicas */
@@ -163,7 +167,7 @@ static bool has_word(const redisReply *name, const char *const *list, size_t cou
 static void add_missing_ttl(struct kw_cli_doctor *doctor, enum kw_cli_fault fault, const struct kw_cli_key *key,
                             const char *shown) {
     struct kw_str cli = {0};
-    kw_cli_doctor_append_redis_cli(doctor, key->node, &cli);
+    kw_cli_node_pool_append_redis_cli(doctor->pool, key->node, &cli);
     bool plain = strpbrk(shown, "'\\ ") == NULL && strlen(shown) == key->name->len;
     if (plain)
         kw_cli_doctor_add(doctor, fault, shown, NULL, "%sEXPIRE '%s' 60", cli.data, shown);

@@ -193,15 +193,17 @@ static int report(struct ranks *ranks, bool json) {
 
 /* Explains how to enable LFU. `node` is one of the `count` nodes that lack it. */
 static void lfu_explain(const struct ranks *ranks, unsigned node, unsigned count, bool evicts) {
-    KW_ASSERT(count > 0 && node < ranks->pool->count);
-    const struct kw_topo_node *at = ranks->pool->nodes[node].topo;
+    KW_ASSERT(count > 0);
+    struct kw_str cli = {0};
+    kw_cli_node_pool_append_redis_cli(ranks->pool, node, &cli);
     kw_report_error("Key access frequency is unavailable on %u of %u shards, because Redis tracks it only with an LFU "
                     "eviction policy. %s To enable it, run:",
                     count, ranks->pool->shard_count,
                     evicts ? "With that policy, a node that reaches 'maxmemory' evicts keys that have a TTL."
                            : "These shards have no 'maxmemory' limit, so the policy will not evict any keys.");
-    (void)fprintf(stderr, "      redis-cli -h %s -p %u CONFIG SET maxmemory-policy volatile-lfu%s\n", at->host,
-                  at->port, count > 1 ? "   # repeat for the other shards" : "");
+    (void)fprintf(stderr, "      %sCONFIG SET maxmemory-policy volatile-lfu%s\n", cli.data,
+                  count > 1 ? "   # repeat for the other shards" : "");
+    kw_str_deinit(&cli);
     (void)fprintf(stderr, "Then wait a few minutes and try again. Alternatively, pass --proxy to use a proxy's "
                           "samples, which work with any policy.\n");
 }

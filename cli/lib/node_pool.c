@@ -130,6 +130,12 @@ bool kw_cli_node_pool_report_unreachable(const struct kw_cli_node_pool *pool) {
     return incomplete;
 }
 
+void kw_cli_node_pool_append_redis_cli(const struct kw_cli_node_pool *pool, unsigned node, struct kw_str *out) {
+    KW_ASSERT(node < pool->count);
+    kw_str_printf(out, "redis-cli -h %s -p %u ", pool->nodes[node].topo->host, pool->nodes[node].topo->port);
+    if (pool->login->user != NULL) kw_str_printf(out, "--user %s ", pool->login->user);
+}
+
 static void shards_count(struct kw_cli_node_pool *pool) {
     const struct kw_topology *topology = pool->topology;
     kw_free(pool->primaries);

@@ -67,6 +67,9 @@ unsigned kw_cli_node_pool_shard_index(const struct kw_cli_node_pool *pool, unsig
 /* Reports each unreachable primary, whose shard is missing from the results. Returns true if there are any. */
 bool kw_cli_node_pool_report_unreachable(const struct kw_cli_node_pool *pool);
 
+/* Appends the start of a shell command for a node. The password must come from REDISCLI_AUTH. */
+void kw_cli_node_pool_append_redis_cli(const struct kw_cli_node_pool *pool, unsigned node, struct kw_str *out);
+
 /* Sends the commands queued by redisAppendCommand without waiting for replies. */
 void kw_cli_pool_node_flush(struct kw_cli_pool_node *node);
 /* Returns the next reply of a pipeline, which the caller frees, or NULL if the node is gone. */

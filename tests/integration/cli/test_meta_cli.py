@@ -412,7 +412,7 @@ class Tools(AttachedTest):
     def test_hotkeys(self):
         self.fill()
         try:
-            self.assertExit(self.cli("hotkeys"), FAILED, "CONFIG SET maxmemory-policy volatile-lfu")
+            self.assertExit(self.cli("hotkeys"), FAILED, "--user keyway CONFIG SET maxmemory-policy volatile-lfu")
             self.configure(maxmemory_policy="volatile-lfu")
             used = self.cluster.key(1, "used")
             with self.second.client() as c:
