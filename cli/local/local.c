@@ -97,6 +97,8 @@ static void result_print(const struct kw_cli_local_state *state, const struct st
     ports_print("metadata", state->metas, state->meta_count, NULL, false);
     status_url_print(state);
     (void)printf("\nConnect:  redis-cli -p %u\n", (unsigned)state->proxy_port);
+    const char *user = kw_cli_node_settings_login().user;
+    if (user != NULL) (void)printf("Manage:   export %s=%s   (for keyway-cli)\n", KW_CLI_USER_ENV, user);
 }
 
 /* Nodes that were removed from the cluster count as spares. */

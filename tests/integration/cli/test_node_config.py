@@ -113,6 +113,7 @@ def test_local_cluster():
     try:
         done = local.up("--shards", 1, "--meta", 1, env={**os.environ, **LOGIN})
         assert done.returncode == 0, done.stdout
+        assert "export KEYWAY_CLUSTER_USERNAME=keyway " in done.stdout
         with local.client() as c:
             c.ok("MSET", "a", 1, "b", 2)
         files = list(pathlib.Path(local.dir).glob("node-*/node.conf"))
