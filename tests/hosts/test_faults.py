@@ -144,6 +144,7 @@ def no_replica():
     is_rejected(*change, error="has no replica")
     is_rejected(*change, "-e", "keyway_redis_downtime=yes", error="would start empty")
     assert node(primary, "CONFIG", "SET", "appendonly", "yes") == "OK"
+    is_rejected(*change, *extra(keyway_redis_downtime=True, keyway_redis_appendonly=False), error="outdated snapshot")
     play(*change, "-e", "keyway_redis_downtime=yes")
     assert proxy("GET", "kept") == "1"
     play("site.yml", "--tags", "keyway_cluster")

@@ -483,8 +483,11 @@ class Redis(Service):
             if not self.plan["downtime"]:
                 raise Failure(f"shard {shard['shard']} has no replica, and would be unavailable. Add a replica, or pass "
                               "-e keyway_redis_downtime=yes to accept the outage")  # fmt: skip
-            if directive(read(self.source), "appendonly") == "yes" and self.info()["aof_enabled"] == "0":
+            change = self.info()["aof_enabled"], directive(read(self.source), "appendonly")
+            if change == ("0", "yes"):
                 raise Failure("it has neither a replica nor an append-only file, and would start empty. Run CONFIG SET appendonly yes on it")
+            if change == ("1", "no"):
+                raise Failure("it has no replica, and would load an outdated snapshot or none. Run CONFIG SET appendonly no save '3600 1' on it")
             return
         if not shard["in_sync"]:
             raise NotYet(f"shard {shard['shard']} has no other in-sync copy")
