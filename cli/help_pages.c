@@ -1,7 +1,6 @@
 /*
  * The text of the --help pages, continued in help_pages_tools.c. Options are described in the option table of each
- * command. After changing either, run
- * `./dev docs` to regenerate docs/reference/cli.md.
+ * command. After changing either, run `./dev docs` to regenerate docs/reference/cli.md.
  */
 #include "cli/lib/help.h"
 

@@ -28,7 +28,7 @@ static bool is_atomic(const struct kw_migration *mig) {
     return mig->op.step == KW_MIGRATION_READY ? !mig->fallback : mig->op.step == KW_MIGRATION_ATOMIC;
 }
 
-/* Returns true if MEASURE has set `atomic`. A reset in the middle of its last call leaves only `measured` set. */
+/* Returns true if MEASURE has set `fallback`. A reset in the middle of its last call leaves only `measured` set. */
 static bool has_chosen(const struct kw_migration *mig) {
     return mig->progress.ready || mig->progress.measured;
 }
