@@ -136,10 +136,11 @@ static void on_lost(struct kw_link *link KW_UNUSED, struct kw_request *req, bool
     abandon(req->context);
 }
 
-static void on_count(struct kw_link *link KW_UNUSED, struct kw_request *req, const char *text, size_t len) {
+static void on_count(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {
     struct kw_txn_replication *replication = req->context;
     replication->count = text[0] == ':' ? (unsigned)kw_digits(text + 1, text + len) : 0;
     replication->count_is_valid = !(req->flags & KW_REQF_QUEUE_ERROR);
+    link->confirm.demoted |= kw_starts_with(text, len, "-UNBLOCKED force unblock");
     if (text[0] != ':') finish_steps(&replication->covered, false);
 }
 

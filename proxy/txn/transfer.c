@@ -48,6 +48,9 @@ static void on_reply(struct kw_internal_call *own, char *text, size_t len) {
     transfer->reply_len = len;
     transfer->was_refused =
         !text && transfer->link && transfer->link->unwanted && transfer->link->state == KW_LINK_FAILED;
+    /* A demotion closes the links that wait for replicas. That is no sign that the step has harmed the node. */
+    if (!text && transfer->link && (transfer->link->confirm.demoted || transfer->link->node->leaving))
+        own->was_sent = false;
     if (text && transfer->sent_us)
         kw_txn_run_time_step(transfer->run, transfer->sent_us, transfer->call->runs_commands);
     if (transfer->state != KW_TRANSFER_REPLICATING) kw_txn_transfer_complete(transfer);

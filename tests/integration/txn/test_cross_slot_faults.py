@@ -545,6 +545,19 @@ class Failovers(FaultTest):
             self.reset()
             self.assertEqual(self.c.pipeline(self.transfers["MULTI"])[-1], [70, 130])
 
+    def test_a_demotion_is_not_taken_for_a_crash(self):
+        """A demoted node closes a link that waits for replicas, with the steps on it. CLIENT KILL stands in for that."""
+        self.home("CLIENT", "PAUSE", NEVER_MS, "WRITE")
+        self.addCleanup(self.home, "CLIENT", "UNPAUSE")
+        reply = send(self.client(), self.transfers["MULTI"])
+        wait_until(lambda: blocked_clients(self.home), what="the commit to wait")
+        self.replicas[self.home]("CLUSTER", "FAILOVER", "TAKEOVER")
+        demoted = b"primary=%s,slots=5461,replicas=1" % self.replicas[self.home].addr.encode()
+        wait_until(lambda: demoted in self.c("INFO", "keyway"), 30, "the proxy to see the demotion")
+        self.home("CLIENT", "KILL", "TYPE", "normal")
+        self.home("CLIENT", "UNPAUSE")
+        self.assertEqual((reply(), self.balances()), ([70, 130], [70, 130]))
+
     def test_home_shard_loses_the_commit(self):
         self.cut_replication(self.home)
         reply = send(self.client(), self.transfers["MULTI"])
