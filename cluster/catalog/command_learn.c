@@ -90,6 +90,15 @@ static struct kw_serving stateful(void) {
     return serving;
 }
 
+/* A module does not have to declare that it suspends a connection. Those for JSON and probabilistic types never do. */
+static bool may_suspend(const struct kw_command *cmd) {
+    static const char *const prompt[] = {"json.", "bf.", "cf.", "cms.", "topk.", "tdigest."};
+    for (size_t i = 0; i < KW_ARRAY_LEN(prompt); i++) {
+        if (kw_starts_with(cmd->name, cmd->name_len, prompt[i])) return false;
+    }
+    return cmd->flags & KW_CMD_MODULE;
+}
+
 static struct kw_serving by_keys(const struct kw_command *cmd) {
     if (!has_complete_key_specs(cmd)) return rejected("the server does not declare all of its key positions");
     if (!(cmd->flags & (KW_CMD_READONLY | KW_CMD_WRITE))) {
@@ -326,7 +335,7 @@ static struct kw_command *new_entry(const struct kw_command_definition *def, con
     };
     *serving = declared_serving(cmd);
     cmd->traits = serving->traits | (parent ? parent->traits : 0);
-    if (cmd->flags & KW_CMD_MODULE) cmd->traits |= KW_TRAIT_SUSPENDS; /* modules do not have to declare it */
+    if (may_suspend(cmd)) cmd->traits |= KW_TRAIT_SUSPENDS;
     return cmd;
 }
 

@@ -3,7 +3,7 @@
  *
  *   SAMPLE.READ key, SAMPLE.WRITE key   suspend the connection until SAMPLE.RESUME, and then reply OK
  *   SAMPLE.RESUME                       resumes all suspended connections
- *   SAMPLE.NOW key                      replies OK at once
+ *   SAMPLE.NOW key, JSON.GET key        reply OK at once
  *   SAMPLE.SEARCH                       does the same without a key
  *   HIMPORT PREPARE, SAMPLE.BULK OPEN   are declared like HIMPORT PREPARE in Redis 8.10, which keeps connection state
  *   HIMPORT SET key, SAMPLE.BULK ADD key
@@ -81,5 +81,6 @@ int RedisModule_OnLoad(void *ctx) {
            api.CreateCommand(ctx, "sample.write", suspend, "write", 1, 1, 1) ||
            api.CreateCommand(ctx, "sample.resume", resume, "admin", 0, 0, 0) ||
            api.CreateCommand(ctx, "sample.now", reply_ok, "readonly", 1, 1, 1) ||
+           api.CreateCommand(ctx, "JSON.GET", reply_ok, "readonly", 1, 1, 1) ||
            api.CreateCommand(ctx, "sample.search", reply_ok, "readonly", 0, 0, 0);
 }

@@ -104,6 +104,12 @@ class Suspension(ModuleTest):
                 self.connect(self.proxy, ("SAMPLE.NOW", "k"), ("GET", "k"))
             self.assertEqual(harness.parse_info(admin("INFO", "stats"))["total_connections_received"], before)
 
+    def test_a_json_read_can_be_cached(self):
+        client = self.connect(self.proxy, ("HELLO", 3), ("CLIENT", "TRACKING", "ON"))
+        self.assertEqual([client("JSON.GET", "k"), client("GET", "other"), client("PING")], [OK, None, b"PONG"])
+        self.connect(self.proxy, ("SET", "k", 1))
+        self.assertEqual(list(client.read()), [b"invalidate", [b"k"]])
+
     def test_a_disconnected_client_delays_nobody(self):
         client = self.connect(self.proxy)
         self.suspend(client, self.node, ("SAMPLE.READ", "k"))
