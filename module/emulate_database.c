@@ -15,7 +15,7 @@ enum {
 
 typedef struct {
     kw_text id; /* of the primary */
-    size_t index;
+    int middle;
     uint64_t span;
 } shard_range;
 
@@ -60,7 +60,7 @@ static kw_text find_shards(kw_emulation *e, kw_list *shards) {
     kw_text reply;
     if (kw_call_start(e->hop, &(kw_call){.name = TEXT("CLUSTER")}, &reply)) {
         kw_list ranges = kw_reply_elements(e->arena, ask_node(e, LIST(TEXT("CLUSTER"), TEXT("SLOTS"))));
-        kw_buffer keys = {.arena = e->arena}, array = {.arena = e->arena};
+        kw_buffer ids = {.arena = e->arena}, keys = {.arena = e->arena}, array = {.arena = e->arena};
         kw_table seen = {0};
         for (size_t i = 0; i < ranges.count; i++) {
             kw_list range = kw_reply_elements(e->arena, ranges.items[i]);
@@ -71,14 +71,16 @@ static kw_text find_shards(kw_emulation *e, kw_list *shards) {
             shard_range *largest = kw_table_get(&seen, owner.items[2]);
             if (!largest) {
                 largest = kw_table_put(&seen, e->arena, owner.items[2], sizeof *largest);
-                largest->index = kw_buffer_list(&keys).count;
-                kw_buffer_push(&keys, TEXT(""));
+                kw_buffer_push(&ids, owner.items[2]);
             } else if (last - first <= largest->span) {
                 continue;
             }
             largest->span = last - first;
-            kw_text key = kw_slot_key(e->arena, (int)((first + last) / 2), "shard", TEXT(""));
-            memcpy(keys.bytes + largest->index * sizeof key, &key, sizeof key);
+            largest->middle = (int)((first + last) / 2);
+        }
+        for (size_t i = 0; i < kw_buffer_list(&ids).count; i++) {
+            const shard_range *largest = kw_table_get(&seen, kw_buffer_list(&ids).items[i]);
+            kw_buffer_push(&keys, kw_slot_key(e->arena, largest->middle, "shard", TEXT("")));
         }
         kw_buffer_strings(&array, kw_buffer_list(&keys));
         reply = kw_call_finish(e->hop, kw_buffer_contents(&array));
