@@ -59,6 +59,7 @@ def test_every_test_is_in_ci_or_in_a_slice():
     lines = subprocess.check_output([HERE / "run", "--dry-run", *names(ROOT)], text=True).splitlines()
     # The sanitizers and the larger inputs only repeat tests, so they must not hide a gap.
     commands = [line for line in lines if "./dev test" in line and not line.startswith(("asan", "tsan", "random"))]
+    assert "optimized: ./dev test optimized core" in lines  # which includes the long core tests
     selections = [*filter(None, map(pytest_arguments, commands)), ["-m", "core and not slow"], ["tests/chaos/test_chaos.py", "-m", "not slow"]]
     done = subprocess.run([sys.executable, "-c", COVERAGE, json.dumps(selections)], cwd=ROOT, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr

@@ -43,6 +43,7 @@ class TlsEverywhere(harness.ProxyTest):
         return cls.cli(*args, "--meta", ",".join(cls.meta.addresses()), *ADMIN.flags(), **kw)
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_all_backend_connection_types(self):
         c, listener, blocked, value = self.client(), self.client(), self.client(), os.urandom(12 << 20)
         self.assertTrue(c.pipeline([("SET", "large", value), ("GETDEL", "large")]) == [b"OK", value])

@@ -203,6 +203,7 @@ class OneSlot(UserScriptsTest):
 
         self.compare_scripts(fcall, USERS[1:2], [text for text in SCRIPTS if not text.startswith("#!")])
 
+    @pytest.mark.long
     def test_random_scripts(self):
         rng = random.Random(SEED)
 

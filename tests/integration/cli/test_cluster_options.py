@@ -199,6 +199,7 @@ class WithoutService(CliTest):
         self.assertExit(result, DEGRADED, "Cannot get the status from the metadata service", self.cluster.nodes[0].addr)
 
 
+@pytest.mark.long
 class DuringAnOutage(StableCluster):
     def test_inspection_commands_use_the_proxy_and_keep_the_shard_ids(self):
         proxy = harness.Proxy(None, {"meta-nodes": self.meta.addresses(), "meta-secret": meta_harness.SECRET})

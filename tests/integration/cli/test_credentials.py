@@ -68,6 +68,7 @@ def test_tls_key_passphrase(tmp_path):
 
 
 @pytest.mark.once
+@pytest.mark.long
 def test_errors_hide_passwords(tmp_path):
     url = f"redis://ann:{SECRET}@127.0.0.1:1"
     malformed = [url + "x", url + "/x", url + "?a=b", "http" + url[5:], url[8:], url.replace("@", ",x@"), url.replace("@", "%@"), url.partition("@")[0]]

@@ -453,6 +453,7 @@ class Tools(AttachedTest):
 
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_import_from_live_server(self):
         """Source and destination end up identical despite a flush, repeated kills and continuous writes."""
         source, proxy = harness.Server().start(), harness.Proxy(self.cluster.addresses())
@@ -760,6 +761,7 @@ class Backup(CliTest):
 class Snapshot(CliTest):
     shards = {"primaries": 3, "replicas": 0, "node_timeout": 15000}
 
+    @pytest.mark.long
     def test_snapshot_is_consistent_across_shards(self):
         """A writer sets a counter on each shard in order, so the saved values may differ by at most one."""
         self.assertSuccess(self.attach())

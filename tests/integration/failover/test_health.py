@@ -278,6 +278,7 @@ class RejectedWrites(HealthTest):
                 self.assertTrue(any("%s rejects writes (%s" % (node.addr, error) in line and fix in line for line in lines), lines)
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_each_cause_is_reported_with_its_fix(self):
         self.start_meta()
         few, full, broken, denied, paused = nodes = self.start_cluster(primaries=5, replicas=0)

@@ -248,10 +248,12 @@ class Lease(Base):
         self.assertWrites(2 * WRITES)
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_a_replaced_source_of_a_migration_resumes_with_an_unheard_epoch(self):
         self.replace_source_with_unheard_epoch(lambda direct, commands: direct.send(commands))
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_a_replaced_source_reads_the_bus_in_the_iteration_that_stalled(self):
         def send_before_heartbeats(direct, commands):
             direct.ok("PING")
@@ -263,6 +265,7 @@ class Lease(Base):
         self.replace_source_with_unheard_epoch(send_before_heartbeats)
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_a_replaced_primary_discards_the_claims_that_it_queued_before_it_stalled(self):
         """It has taken a slot of the other shard, which has not heard of that."""
         other, key = self.cluster.nodes[1], self.cluster.key(1)

@@ -97,6 +97,7 @@ class ScriptNames(harness.ReferenceTest):
         self.check("EVAL", "return redis.pcall('%s', unpack(ARGV))" % args[0], 1, key, *args[1:])
         self.check("EVAL", "return redis.pcall(unpack(ARGV))", 1, key, *args)
 
+    @pytest.mark.long
     def test_generated_scripts(self):
         r = random.Random(harness.SEED)
         for prefix in self.namespaces():

@@ -70,6 +70,7 @@ class NamedMembersTest(ReturnTest):
         self.follower.start()
 
 
+@pytest.mark.long
 class StaleName(NamedMembersTest):
     def listen_at_old_address(self):
         listener = socket.create_server((self.follower.machine.host, self.follower.raft_port), backlog=0)

@@ -289,6 +289,7 @@ class WithoutModule(harness.ProxyTest):
 
 
 @unittest.skipUnless(shutil.which("valkey-server"), "needs valkey-server")
+@pytest.mark.long
 class FailedBatchesOnValkey(FailedBatches):
     """A replica inherits the marks of its primary's slots."""
 

@@ -557,6 +557,7 @@ class Migration(harness.ProxyTest):
         self.migrate_under_load(harness.slot_of("many"), 0, "{many}", steps)
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_expiries_are_exact(self):
         """MIGRATE alone would extend each TTL by the transfer time."""
         c, names = self.client(), ["{exact}%d" % i for i in range(400)]
@@ -573,6 +574,7 @@ class Migration(harness.ProxyTest):
         self.test_expiries_are_exact()
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_only_real_keyspace_events_are_delivered(self):
         """A client deletes and restores keys while their slot migrates, and some keys expire."""
         c, stop, expected = self.client(), threading.Event(), collections.Counter()

@@ -98,6 +98,7 @@ class NewShard(Base):
         self.wait_members(1)
 
     @pytest.mark.core
+    @pytest.mark.long
     def test_it_freezes(self):
         """When it resumes, it first reads that the source has given up the slot. Valkey would then take the slot."""
         with socket.create_connection((harness.HOST, self.primary.bus_port)) as bus:

@@ -394,15 +394,18 @@ class EveryKeyedCommand(ComparisonTest):
         self.assertFalse(invalid, "\n".join(map(repr, invalid)))
 
     @pytest.mark.release_only
+    @pytest.mark.long
     def test_database_0(self):
         self.check(0, "{%s}%s", protocols=(2, 3))
 
     def test_database_3(self):
         self.check(3, "%s:%s", cross_slot=False)  # the whole database is in one slot
 
+    @pytest.mark.long
     def test_distributed_database(self):
         self.check(5, "{%s}%s")
 
     @pytest.mark.release_only
+    @pytest.mark.long
     def test_family(self):
         self.check(0, "fam:%s:%s")

@@ -358,6 +358,7 @@ class Removal(HandoverBase):
 
 
 @pytest.mark.core
+@pytest.mark.long
 class SpreadHandover(HandoverBase):
     DIRECTIVES = {"channels-spread": "yes"}
     SLOT = 256  # of the second lane

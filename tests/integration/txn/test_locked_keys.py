@@ -167,6 +167,7 @@ class Retries(LockTest):
         self.node.thaw()
         self.assertEqual(self.c.read_n(100), list(range(101, 201)))
 
+    @pytest.mark.long
     def test_long_pipelines_in_a_hot_slot_finish_in_order(self):
         count, clients = 1500, [self.client() for _ in range(4)]
         before = error_replies(self.node)
