@@ -35,7 +35,7 @@ static void test_builds_acl_setuser(void **state KW_UNUSED) {
     struct kw_str no_password = {0}, with_password = {0};
     kw_client_user_append_setuser(&no_password, "me", "");
     kw_client_user_append_setuser(&with_password, "me", "a b");
-    assert_memory_equal(no_password.data, "*19\r\n$3\r\nACL\r\n$7\r\nSETUSER\r\n$2\r\nme\r\n$5\r\nreset\r\n", 44);
+    assert_memory_equal(no_password.data, "*20\r\n$3\r\nACL\r\n$7\r\nSETUSER\r\n$2\r\nme\r\n$5\r\nreset\r\n", 44);
     assert_string_equal(no_password.data + no_password.len - 12, "$6\r\nnopass\r\n");
     assert_string_equal(with_password.data + with_password.len - 10, "$4\r\n>a b\r\n");
     kw_str_deinit(&no_password);
