@@ -263,6 +263,7 @@ RULES = {
     "punsubscribe": (kind, "the order of the patterns is unspecified"),
     "sunsubscribe": (kind, "the order of the channels is unspecified"),
 }
+NOT_IN_REDIS_7_0 = {"commandlog|get", "commandlog|len", "vinfo", "vlinks", "waitaof"}
 
 
 def same(step, want_raw, got_raw):

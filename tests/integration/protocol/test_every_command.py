@@ -128,7 +128,8 @@ class EveryCommand(harness.ProxyTest):
         groups = [{n for n in self.specs.callable if Generator.generated(n)}, set(REJECTED), set(TESTED_SEPARATELY), cluster]
         for name in sorted(self.specs.callable):
             self.assertEqual(sum(name in group for group in groups), 1, "%s must be in one table" % name)
-        tables = [REJECTED, TESTED_SEPARATELY, ALWAYS_ERROR, command_rules.RULES, CLUSTER_READS, CLUSTER_WITH_NODE_ID,
+        rules = set(command_rules.RULES) - command_rules.NOT_IN_REDIS_7_0
+        tables = [REJECTED, TESTED_SEPARATELY, ALWAYS_ERROR, rules, CLUSTER_READS, CLUSTER_WITH_NODE_ID,
                   command_generator.RARE, command_generator.ARGUMENT_BUILDERS, command_generator.NOT_QUEUED]  # fmt: skip
         for table in tables:
             self.assertEqual(sorted(set(table) - known), [], "named in a table, unknown to Redis")

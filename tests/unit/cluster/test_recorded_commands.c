@@ -58,7 +58,7 @@ static const struct row {
     {"httl a fields 1 f", "a", 0},
     /* Redis 8.0: the vector set module */
     {"vadd a values 1 1 e", "a", 0},
-    {"vadd", NULL, REJECTED},
+    {"vcard", NULL, REJECTED},
     {"vcard a", "a", 0},
     {"vdim a", "a", 0},
     {"vemb a e", "a", 0},
