@@ -21,7 +21,7 @@ typedef struct {
     bool may_replicate; /* a read-only script cannot call it. COMMAND does not show this flag. */
     bool denies_oom, denies_scripts, has_movable_keys, has_subcommands, is_from_module;
     bool denies_block_option; /* a script may call it, but not with BLOCK */
-    bool is_own; /* a command of this module */
+    bool is_own;              /* a command of this module */
 } kw_command_info;
 
 enum {
