@@ -196,7 +196,10 @@ static void store_info(struct monitor *monitor, const struct kw_node_info *info,
     }
     probe->info = *info;
     probe->info_ms = sent_ms;
-    probe->replied_ms = kw_clock_ms();
+    /* The node read its clock between the request and the reply. A slow exchange must not spoil a good estimate. */
+    long long lowest_us = info->time_us - (long long)kw_clock_us(),
+              highest_us = info->time_us - (long long)sent_ms * 1000;
+    if (probe->clock_ahead_us < lowest_us || probe->clock_ahead_us > highest_us) probe->clock_ahead_us = lowest_us;
 }
 
 static void on_info(void *ctx, const redisReply *reply) {

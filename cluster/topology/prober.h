@@ -37,7 +37,7 @@ struct kw_probe {
     enum kw_health health;
     struct kw_node_info info; /* as of info_ms or later */
     uint64_t info_ms;         /* monotonic; 0 if there was no reply yet, or the process has exited since */
-    uint64_t replied_ms;      /* when that reply arrived */
+    long long clock_ahead_us; /* the node's Unix time minus this process's monotonic time; rather too low */
     uint64_t unlinked_ms;     /* when a replica lost its replication link; otherwise 0 */
     int save_points;          /* 1 if configured, -1 if not, 0 if unknown */
     uint64_t queried_ms;      /* send time of the pending kw_prober_query(); 0 if none */

@@ -11,10 +11,10 @@
 #include "base/clock.h"
 #include "cluster/topology/prober.h"
 
-/* Returns the time `ms` from now on the node's clock, in microseconds. Errs early if its INFO reply was slow. */
+/* Returns the time `ms` from now on the node's clock, in microseconds. Errs early if its replies are slow. */
 static inline long long kw_expiry_us(const struct kw_probe *probe, unsigned ms) {
     if (!probe->info.time_us) return INT64_MAX;
-    return probe->info.time_us + (long long)(kw_clock_ms() - probe->replied_ms + ms) * 1000;
+    return probe->clock_ahead_us + (long long)(kw_clock_ms() + ms) * 1000;
 }
 
 #endif

@@ -70,6 +70,7 @@ struct kw_migration {
     bool step_rejected;            /* a node has replied to this step with an error */
     unsigned waiting;              /* outstanding replies */
     uint64_t step_started_us, phase_started_ms;
+    unsigned expire_ms;      /* of its scripts; never shrinks during an operation */
     unsigned long long keys; /* migrated so far in this window */
     struct kw_pace pace;
     struct kw_migration_sending sending;

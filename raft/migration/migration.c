@@ -76,7 +76,9 @@ static bool is_up(const struct kw_migration *mig, const struct kw_migration_peer
 /* ---- step completion */
 
 void kw_migration_reset_progress(struct kw_migration *mig) {
-    mig->progress = (struct kw_migration_progress){.quiet_ms = kw_clock_ms() + KW_MIGRATION_EXPIRE_MS};
+    uint64_t quiet_ms = kw_clock_ms() + mig->expire_ms;
+    if (quiet_ms < mig->progress.quiet_ms) quiet_ms = mig->progress.quiet_ms;
+    mig->progress = (struct kw_migration_progress){.quiet_ms = quiet_ms};
     mig->sending.small = (struct kw_slot_set){0};
 }
 
@@ -365,6 +367,7 @@ void kw_migration_load(struct kw_migration *mig, int transfer) {
     if (before.step == KW_MIGRATION_ENDED) kw_pace_begin(&mig->pace, kw_clock_us());
     if (mig->op.step == KW_MIGRATION_ENDED) {
         mig->atomic_state.failures = 0;
+        mig->expire_ms = KW_MIGRATION_EXPIRE_MS;
         mig->automatic = (struct kw_slot_set){0};
     }
     if (!is_unaffected(mig, &before)) {
@@ -400,6 +403,7 @@ void kw_migration_refresh(struct kw_migration *mig, bool is_leader) {
         kw_str_clear(&mig->atomic_state.libraries);
         kw_pace_begin(&mig->pace, kw_clock_us());
         kw_migration_reset_progress(mig); /* the previous leader may have commands in flight */
+        mig->progress.quiet_ms = kw_clock_ms() + KW_MIGRATION_EXPIRE_MAX_MS;
     }
     load_failover(mig);
     /* The others have nothing to do without a transfer, except to disconnect. */
@@ -428,6 +432,7 @@ void kw_migration_init(struct kw_migration *mig, uv_loop_t *loop, struct kw_migr
     mig->migrator = migrator;
     mig->options = *options;
     mig->op.step = KW_MIGRATION_ENDED;
+    mig->expire_ms = KW_MIGRATION_EXPIRE_MS;
     mig->from.migration = mig->to.migration = mig;
     kw_task_init(&mig->task, loop, options->raft_node, on_task_timer, destroy, mig);
 }

@@ -69,7 +69,7 @@ static void import_and_repair(struct kw_migration *mig) {
         kw_log(KW_LOG_NOTICE, "migration: Repairing %u key%s that may be missing or incomplete on the target shard.",
                mig->repairs.count / 2, mig->repairs.count == 2 ? "" : "s");
         kw_migration_call_script(&call, KW_SCRIPT_REPAIR, kw_migration_probe(mig, &mig->to),
-                                 KW_MIGRATION_EXPIRE_MS + transfer_ms);
+                                 mig->expire_ms + transfer_ms);
         kw_migration_call_append(&call, &mig->repairs);
         kw_migration_call_deinit(&mig->repairs);
         kw_migration_send_asking(mig, &call, kw_migration_expect_success);

@@ -22,7 +22,6 @@
 enum {
     BATCH_SLOTS_MAX = 32,  /* each nonempty slot costs a round trip to the target */
     BATCH_SLOTS_FIRST = 4, /* until the round-trip time is known */
-    MIGRATE_MS = 100,      /* how long the source waits for a frozen target */
     LARGE_BYTES = 1 << 20, /* a larger key must be recorded in the operation first */
     SIZES_VALID_MS = 5000, /* how long the sizes from MEASURE are trusted */
     RETRY_US = 300 * 1000, /* after a failed batch, so that clients get through between the attempts */
@@ -154,6 +153,11 @@ static void on_executed(void *ctx, const redisReply *reply) {
     }
 }
 
+/* Returns how long the source waits for the target. Its clients wait too, so this starts at 100 ms. */
+static unsigned migrate_ms(const struct kw_migration *mig) {
+    return mig->expire_ms / 2 - KW_MIGRATION_EXPIRE_MS / 6;
+}
+
 /* See lua/scripts/migration/send.lua for the arguments. */
 static void send_batch(struct kw_migration *mig, kw_control_link_reply_fn *fn) {
     struct kw_migration_call call = {0};
@@ -164,7 +168,7 @@ static void send_batch(struct kw_migration *mig, kw_control_link_reply_fn *fn) {
     kw_migration_call_text(&call, target->host);
     kw_migration_call_number(&call, target->port);
     kw_migration_call_login(&call, mig->options.auth);
-    kw_migration_call_number(&call, is_large ? kw_migration_block_ms(mig->op.large_bytes) / 2 : MIGRATE_MS);
+    kw_migration_call_number(&call, is_large ? kw_migration_block_ms(mig->op.large_bytes) / 2 : migrate_ms(mig));
     kw_migration_call_number(&call, sending->keeps_values);
     kw_migration_call_number(&call, sending->target_holds);
     kw_migration_call_number(&call, sending->ticket);

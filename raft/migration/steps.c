@@ -12,6 +12,7 @@
 #include "base/clock.h"
 #include "base/log.h"
 #include "base/secret.h"
+#include "cluster/redis_reply.h"
 #include "cluster/topology/lock_module.h"
 #include "raft/migration/internal.h"
 
@@ -121,6 +122,11 @@ static void record_rejection(struct kw_migration *mig, const redisReply *error) 
     kw_migration_record_stall(mig, true, reason);
 }
 
+/* A node that is always busy would otherwise miss every deadline, and the keys of a locked batch would stay locked. */
+static void extend_expiry(struct kw_migration *mig) {
+    if (mig->expire_ms < KW_MIGRATION_EXPIRE_MAX_MS) mig->expire_ms *= 2;
+}
+
 bool kw_migration_check_reply(struct kw_migration *mig, const redisReply *reply) {
     static struct kw_log_limit limit;
     if (!reply || reply->type != REDIS_REPLY_ERROR || is_harmless(reply)) return reply != NULL;
@@ -129,6 +135,7 @@ bool kw_migration_check_reply(struct kw_migration *mig, const redisReply *reply)
         kw_migration_record_stall(mig, false, locked_reason);
         return false;
     }
+    if (kw_redis_is_error(reply, "ERR too late") || kw_redis_is_error(reply, "IOERR")) extend_expiry(mig);
     kw_log_limited(&limit, KW_LOG_NOTICE, "migration: A Redis node rejected a step: %.150s", reply->str);
     record_rejection(mig, reply);
     return false;
@@ -203,7 +210,7 @@ struct kw_topo_view *kw_migration_parse_view(const redisReply *reply) {
 
 void kw_migration_start_script(struct kw_migration *mig, struct kw_migration_peer *peer, struct kw_migration_call *call,
                                enum kw_migration_script script) {
-    kw_migration_call_script(call, script, kw_migration_probe(mig, peer), KW_MIGRATION_EXPIRE_MS);
+    kw_migration_call_script(call, script, kw_migration_probe(mig, peer), mig->expire_ms);
 }
 
 void kw_migration_start_spare_script(struct kw_migration *mig, struct kw_migration_peer *peer,
@@ -241,8 +248,10 @@ bool kw_migration_can_continue(const struct kw_migration *mig, const struct kw_m
 }
 
 /* Guards a command that has no deadline. After a pause of this process, another leader may have continued. */
-static bool is_prompt(const struct kw_migration *mig) {
-    return kw_clock_us() - mig->step_started_us < KW_MIGRATION_EXPIRE_MS * 1000ULL;
+static bool is_prompt(struct kw_migration *mig) {
+    bool prompt = kw_clock_us() - mig->step_started_us < mig->expire_ms * 1000ULL;
+    if (!prompt) extend_expiry(mig);
+    return prompt;
 }
 
 static void unmark(struct kw_migration *mig, const redisReply *slots) {

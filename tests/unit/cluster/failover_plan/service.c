@@ -478,7 +478,7 @@ static void complete_call(struct call *call, bool lost) {
     if (!unlinked || !peer_state->probe.unlinked_ms) peer_state->probe.unlinked_ms = unlinked ? call->sent_ms : 0;
     peer_state->probe.info = call->info;
     peer_state->probe.info_ms = call->sent_ms;
-    peer_state->probe.replied_ms = sim.now_ms;
+    peer_state->probe.clock_ahead_us = call->info.time_us - (long long)sim.now_ms * 1000;
     update_health(call->meta, call->node, 0);
     if (notify) metas[call->meta].prober.options.on_update(metas[call->meta].prober.options.ctx, &peer_state->probe);
 }

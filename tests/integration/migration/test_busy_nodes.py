@@ -1,0 +1,45 @@
+"""A migration makes progress although its nodes respond late to every command."""
+
+import threading
+
+import harness
+from harness import wait_until
+from meta_harness import LONG_TIMEOUTS, MetaCluster
+from migration_harness import forbid_atomic_migration
+
+STALL_S = 0.25  # a command waits for up to two of them
+
+
+class BusyNodes(harness.ProxyTest):
+    PRIMARIES, REPLICAS, NODE_TIMEOUT = 2, 0, 60000
+
+    def keep_busy(self, node, stop):
+        """Each sleep is sent while the previous one runs, so that the node sleeps in every iteration of its event loop."""
+        with node.client() as c:
+            c.send(harness.encode("DEBUG", "SLEEP", STALL_S))
+            while not stop.wait(STALL_S / 2):
+                c.send(harness.encode("DEBUG", "SLEEP", STALL_S))
+                c.read()
+
+    def migrate_while_busy(self, tag, is_busy):
+        meta = MetaCluster(1, {**LONG_TIMEOUTS, "move-together-for": 0})
+        self.addCleanup(meta.close)
+        forbid_atomic_migration(self.cluster)
+        meta.attach(self.cluster)
+        slot, names = harness.slot_of(tag), ["{%s}%d" % (tag, i) for i in range(5)]
+        source = self.cluster.owner(slot)
+        target = next(node for node in self.cluster.nodes if node is not source)
+        self.client().ok("MSET", *(arg for name in names for arg in (name, name)))
+        stop = threading.Event()
+        sleeper = harness.Worker(self.keep_busy, source if is_busy == "source" else target, stop)
+        self.addCleanup(sleeper.finish)
+        self.addCleanup(stop.set)
+        meta.leader().keyway("RESHARD", "SLOTS", slot, "FROM", source.id, "TO", target.id)
+        wait_until(lambda: not meta.leader().keyway("OPS"), 60, "the migration to finish")
+        self.assertEqual([node("CLUSTER", "COUNTKEYSINSLOT", slot) for node in (source, target)], [0, len(names)])
+
+    def test_busy_source(self):
+        self.migrate_while_busy("first", "source")
+
+    def test_busy_target(self):
+        self.migrate_while_busy("second", "target")
