@@ -15,9 +15,9 @@ VALKEY = shutil.which("valkey-server")
 # One example of each kind of administrative command that a standalone server allows in scripts.
 FORBIDDEN = (
     ("CLUSTER", "BUMPEPOCH"), ("CLUSTER", "SAVECONFIG"), ("CLUSTER", "FORGET", "0" * 40), ("SLOWLOG", "RESET"),
-    ("SLOWLOG", "GET"), ("LASTSAVE",), ("SWAPDB", "0", "0"), ("PFSELFTEST",), ("MIGRATE", "127.0.0.1", "1", "k", "0", "9"),
+    ("SLOWLOG", "GET"), ("SWAPDB", "0", "0"), ("PFSELFTEST",), ("MIGRATE", "127.0.0.1", "1", "k", "0", "9"),
 )  # fmt: skip
-ALLOWED = (("KEYS", "nothing"), ("SORT", "nothing"), ("INFO", "server"), ("CLUSTER", "KEYSLOT", "a"), ("MEMORY", "USAGE", "nothing"))
+ALLOWED = (("KEYS", "nothing"), ("LASTSAVE",), ("SORT", "nothing"), ("INFO", "server"), ("CLUSTER", "KEYSLOT", "a"), ("MEMORY", "USAGE", "nothing"))
 
 
 def script_calling(args):
@@ -149,7 +149,7 @@ class Settings(harness.ProxyTest):
     def test_empty_username_disables_restriction(self):
         proxy = self.start_proxy({"cluster-client-username": ""})
         with proxy.client() as c:
-            self.assertIsInstance(c("EVAL", script_calling(("LASTSAVE",)), 0), int)
+            self.assertEqual(c("EVAL", script_calling(("PFSELFTEST",)), 0), b"OK")
 
     def test_restricted_user_is_immutable(self):
         with self.start_proxy().client() as c:
@@ -157,7 +157,7 @@ class Settings(harness.ProxyTest):
                 self.assertIn("immutable", c("CONFIG", "SET", "cluster-client-username", name).text)
             self.assertIn("must differ", c("CONFIG", "SET", "cluster-username", "keyway-client").text)
             self.assertEqual(c("CONFIG", "GET", "cluster-username"), [b"cluster-username", b""])
-            self.assertError(c("EVAL", script_calling(("LASTSAVE",)), 0), "NOPERM")
+            self.assertError(c("EVAL", script_calling(("PFSELFTEST",)), 0), "NOPERM")
 
     def test_restricted_user_cannot_be_admin(self):
         for admin, restricted in (("", "default"), ("admin", "admin"), ("admin", "default"), ("", "a b")):
@@ -179,7 +179,7 @@ class Settings(harness.ProxyTest):
         self.node("ACL", "SETUSER", "ready", "on", ">pw", "~*", "&*", "+@all", "-@admin", "-@dangerous")
         proxy = self.start_proxy({"cluster-username": "tenant", "cluster-password": "pw", "cluster-client-username": "ready"})
         with proxy.client() as c:
-            self.assertError(c("EVAL", script_calling(("LASTSAVE",)), 0), "NOPERM")
+            self.assertError(c("EVAL", script_calling(("PFSELFTEST",)), 0), "NOPERM")
 
     def test_user_gets_password_when_nodes_do(self):
         """The restricted user must not remain passwordless."""

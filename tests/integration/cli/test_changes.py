@@ -23,6 +23,7 @@ READ_ONLY = """status, doctor, events, top, slots, bigkeys, hotkeys, databases, 
     backup verify, transactions list, local status, node config, completion"""
 # These run for a long time, and have their own options and signal handling.
 JOBS = ("import", "export", "lock run")
+PARKED_ID = "1767225600500-866-N-4f1c.0.2a/0.1"
 
 
 @functools.cache
@@ -111,6 +112,8 @@ class Changes(AttachedTest):
             "families release": ["kept"],
             "families cancel": [],
             "lock release": ["held"],
+            "transactions retry": [PARKED_ID],
+            "transactions abort": [PARKED_ID, "--yes"],
             "library load": [],
             "backup": [os.path.join(directory, "new")],
             "restore": [os.path.join(directory, "old"), "--replace"],
@@ -154,7 +157,8 @@ class Changes(AttachedTest):
                     self.assertEqual(self.state(spare, directory), before)
 
         examples = self.examples(self.first.addr, spare.addr, self.address, directory)
-        check(args for name, args in examples.items() if not name.startswith(("ops", "failover resume")))
+        # test_parked.py has the dry runs that need a parked transaction.
+        check(args for name, args in examples.items() if not name.startswith(("ops", "failover resume", "transactions")))
         check([["detach", "--nodes", spare.addr], ["shard", "add", spare.addr, "--replica", self.spare().addr], ["proxy", "drain", self.address, "--cancel"]])
         check([["rebalance", "--weights", "redis://%s=2" % self.first.addr]])
         self.keyway("FAILOVER", "PAUSE")

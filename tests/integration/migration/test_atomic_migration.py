@@ -402,10 +402,14 @@ class Faults:
         self.start()
         replica = self.replica_of(self.source)
         self.begin_and_stop_before_handover()
-        replica("ACL", "DELUSER", "keyway")
-        self.delay_handover(False)
-        self.finish()
-        self.assertEqual((self.meta.in_sync()[replica.id], self.key_count(replica)), (True, 0))
+        replica("ACL", "SETUSER", "observer", "on", ">observer", "~*", "+@all")
+        with replica.client() as observer:
+            observer.ok("AUTH", "observer", "observer")
+            observer.ok("ACL", "DELUSER", "keyway")
+            self.delay_handover(False)
+            self.finish()
+            self.assertTrue(self.meta.in_sync()[replica.id])
+            self.assertNotIn(b"db0:", observer.ok("INFO", "keyspace"))
 
     def test_successor_of_the_source_deletes_the_copies_that_it_has_kept(self):
         """Its link fails just before the handover, and no leader removes it from the in-sync set. If a stall of the host

@@ -296,7 +296,7 @@ class ShapesTest:
     def setUpClass(cls):
         cls.cluster = harness.Cluster(3, 0, program=cls.PROGRAM, config={"latency-monitor-threshold": 1})
         cls.proxy = harness.Proxy(cls.cluster, {"workers": 2})
-        cls.reference = harness.Server(cls.PROGRAM, config={"latency-monitor-threshold": 1}).start()
+        cls.reference = harness.Server(cls.PROGRAM, config={"latency-monitor-threshold": 1, "appendonly": "yes"}).start()
 
     @classmethod
     def tearDownClass(cls):
