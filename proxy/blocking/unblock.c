@@ -140,7 +140,8 @@ static bool start_search(struct kw_peer_task *task, struct kw_str *error) {
         return false;
     }
     struct search *search = kw_malloc(sizeof(*search));
-    *search = (struct search){.node_call = {on_node_reply}, .task = task, .id = (uint64_t)id, .error = with_error};
+    *search = (struct search){
+        .node_call = {.on_reply = on_node_reply}, .task = task, .id = (uint64_t)id, .error = with_error};
     task->is_single = true;
     task->id_count = 1;
     task->ids = kw_malloc(sizeof(*task->ids));

@@ -486,7 +486,7 @@ static void sweep_node(struct kw_txn_engine *engine, struct kw_node *node) {
     bool is_stalled = link && link->head && kw_link_stalled_us(link, kw_worker_now_us(engine->worker)) > SWEEP_US;
     if (!link || is_stalled || !kw_key_locks_enforced(&link->locks)) return;
     struct sweep *sweep = kw_malloc(sizeof(*sweep));
-    *sweep = (struct sweep){.call = {on_slots}, .engine = engine};
+    *sweep = (struct sweep){.call = {.on_reply = on_slots}, .engine = engine};
     if (kw_link_call_command(link, &sweep->call, "KW.SLOTS 300")) kw_free(sweep);
 }
 

@@ -202,7 +202,7 @@ static void send_or_finish(struct kw_txn_transfer *transfer) {
 
 void kw_txn_transfer_start(struct kw_txn_run *run, struct kw_txn_call *call) {
     struct kw_txn_transfer *transfer = kw_malloc(sizeof(*transfer));
-    *transfer = (struct kw_txn_transfer){.node_call = {on_reply}, .run = run, .call = call};
+    *transfer = (struct kw_txn_transfer){.node_call = {.on_reply = on_reply}, .run = run, .call = call};
     if (call->kind == KW_TXN_CALL_VALIDATE_READS || call->kind == KW_TXN_CALL_VALIDATE_CLIENT) {
         transfer->state = KW_TRANSFER_VALIDATING;
         kw_watch_set_validate(call->kind == KW_TXN_CALL_VALIDATE_READS ? run->read_watches : run->client_watches,

@@ -65,7 +65,7 @@ static const struct kw_link_owner link_owner = {.lost = on_lost};
 
 struct kw_watch_set *kw_watch_set_new(struct kw_worker *worker, int resp) {
     struct kw_watch_set *set = kw_malloc(sizeof(*set));
-    *set = (struct kw_watch_set){.call = {on_reply}, .worker = worker, .resp = resp};
+    *set = (struct kw_watch_set){.call = {.on_reply = on_reply}, .worker = worker, .resp = resp};
     return set;
 }
 
