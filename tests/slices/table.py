@@ -79,6 +79,7 @@ for server in ("default", "redis-8.8", "valkey-9.1"):
         add(f"chaos-{server}-durable-{durable}", "The guarantee under random faults", [*FAILOVER, *TRANSACTIONS, *MIGRATION],
             f"./dev test optimized {CHAOS} -k 'test_guarantee and {server} and durable-{durable}'")  # fmt: skip
 add("chaos-replicas", "Every fault with two replicas", FAILOVER, f"./dev test optimized {CHAOS} -k two_replicas")
+add("events", "Ordinary events, compared with plain Redis Cluster", [*FAILOVER, "proxy/upstream/", "tests/bench/events"], "./dev bench events")
 add("chaos-steps", "A fault after each step of a migration", MIGRATION, f"./dev test optimized {CHAOS} -k migration_step", parts=10)
 
 add("packages", "The Debian packages and the main playbooks", [*ANSIBLE, "docs/deploy/systemd.md"], "./dev test packaged -m 'packages and not slow'")

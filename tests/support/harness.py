@@ -710,6 +710,8 @@ class Cluster:
     for `password`, `user` and `exact`.
     """
 
+    new_server = Server
+
     def __init__(
         self, primaries=3, replicas=0, node_timeout=None, config=None, password=None, program=None, machines=None, module=True,
         user=None, exact=False,
@@ -725,7 +727,7 @@ class Cluster:
             directory = os.path.join(self.dir, str(i))
             os.mkdir(directory)
             machine = machines[i] if machines else LOCAL
-            self.nodes.append(Server(programs[i], directory, settings, password, True, machine, module, user, exact))
+            self.nodes.append(self.new_server(programs[i], directory, settings, password, True, machine, module, user, exact))
         for node in self.nodes:
             node.spawn()
         for node in self.nodes:
