@@ -14,4 +14,7 @@
 /* The module registers a command with this name, so that a user who may not run INFO finds it with COMMAND INFO. */
 #define KW_MODULE_VERSION_COMMAND "kw.version." KW_MODULE_TEXT(KW_MODULE_VERSION)
 
+/* The words by which proxies and tools recognize the rejections of a fenced primary. */
+#define KW_NO_LEASE "this primary has no lease"
+
 #endif

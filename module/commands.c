@@ -180,7 +180,8 @@ static int queue_command(rm_context *context, rm_string **argv, int argc) {
 static int locked_command(rm_context *context, rm_string **argv, int argc) {
     char text[96];
     kw_filter_settle();
-    snprintf(text, sizeof text, "LOCKED %" PRIu64 " a cross-slot transaction holds a lock%s", kw_rejections,
+    snprintf(text, sizeof text, "%s %" PRIu64 " %s%s", kw_fenced ? "LOADING" : "LOCKED", kw_rejections,
+             kw_fenced ? KW_NO_LEASE : "a cross-slot transaction holds a lock",
              in_script(context) ? " (in a script)" : ", try again");
     rm.ReplyWithError(context, text);
     if (argc < 3 || !kw_text_equals(kw_text_of(argv[1]), KW_TEXT(KW_LARGE_TAG)) || in_script(context) || kw_is_calling)
@@ -247,7 +248,7 @@ static int slots_command(rm_context *context, rm_string **argv, int argc) {
 /* The filter's replacement for PSYNC and SCAN. Replicas and proxies treat this error as temporary, and retry. */
 int kw_unleased_command(rm_context *context, rm_string **argv, int argc) {
     (void)argv, (void)argc;
-    return rm.ReplyWithError(context, "LOADING this primary has no lease, so its data may be out of date");
+    return rm.ReplyWithError(context, "LOADING " KW_NO_LEASE ", so its data may be out of date");
 }
 
 /* It can run while a hop's script is busy, and its calls are not that script's. */
@@ -283,6 +284,7 @@ bool kw_commands_register(rm_context *context) {
         {"kw.locked", locked_command, "fast no-auth"},
         {"kw.locked.default", locked_command, "fast"},
         {"kw.locked.multi", locked_command, "fast"},
+        {"kw.locked.no-lease", locked_command, "fast"},
         {"kw.collision", collision_command, "fast no-auth"},
         {"kw.unleased", kw_unleased_command, "fast no-auth allow-stale allow-loading"},
         {"kw.lease", lease_command, "admin deny-script allow-stale allow-loading allow-busy"},
@@ -310,9 +312,10 @@ bool kw_commands_register(rm_context *context) {
                                                     : !kw_commands_register_internal(context, name, run, flags))
             return false;
     }
-    /* The filter passes no argument to this command, so that the server refuses to queue it. */
+    /* The filter passes no argument to these commands, so that the server refuses to queue them. */
     static const rm_details_version version = {.number = 1};
     static const rm_command_details details = {.version = &version, .arity = 2};
     return !rm.CommandFilterGetClientId ||
-           rm.SetCommandInfo(rm.GetCommand(context, "kw.locked.multi"), &details) == RM_OK;
+           (rm.SetCommandInfo(rm.GetCommand(context, "kw.locked.multi"), &details) == RM_OK &&
+            rm.SetCommandInfo(rm.GetCommand(context, "kw.locked.no-lease"), &details) == RM_OK);
 }

@@ -6,6 +6,7 @@
  * for other clients is therefore deferred until the next command, and is dropped if the server has replied with an
  * error.
  */
+#include "base/module_version.h"
 #include "module/module.h"
 
 #include <inttypes.h>
@@ -17,6 +18,7 @@ enum {
     ADMIN_PRIORITY = 1,
     ADMIN_RESERVATION_MS = 100,
     LOOPS_AFTER_PAUSE = 2,
+    MULTI_CHECK_US = 100 * 1000,
     INLINE_ARGUMENTS = 16,
     INLINE_NAME = 512
 };
@@ -96,6 +98,7 @@ static uint64_t last_rejection[KW_SLOTS];
 static bool entered;          /* the most recent script has called KW.ENTER */
 static int loops_until_clear; /* iterations of the event loop until postponed commands have run */
 static bool may_have_queued_function;
+static bool may_have_multi; /* some client may be inside MULTI; for Redis 7.0, which does not tell the filter */
 static struct {
     bool exists;
     effects effects;
@@ -127,10 +130,25 @@ void kw_filter_enter(void) {
     entered = true;
 }
 
+/* Lets a fenced Redis 7.0 reject commands with a real error code whenever that cannot split a transaction. */
+static void check_for_multi(void) {
+    static uint64_t due_us;
+    if (rm.MonotonicMicroseconds() < due_us) return;
+    rm_reply *reply = rm.Call(kw_context, "CLIENT", "c", "LIST");
+    size_t length = 0;
+    const char *at = reply ? rm.CallReplyProto(reply, &length) : NULL, *end = at ? at + length : NULL;
+    may_have_multi = !at || at[0] != '$';
+    while (!may_have_multi && (at = memmem(at + 1, (size_t)(end - at - 1), " multi=", strlen(" multi="))))
+        may_have_multi = at[strlen(" multi=")] != '-';
+    if (reply) rm.FreeCallReply(reply);
+    due_us = rm.MonotonicMicroseconds() + MULTI_CHECK_US;
+}
+
 void kw_filter_on_loop(void) {
     if (entered) entered = in_script();
     kw_server_check_hop();
     if (loops_until_clear) loops_until_clear = rm.AvoidReplicaTraffic() ? LOOPS_AFTER_PAUSE : loops_until_clear - 1;
+    if (kw_fenced && may_have_multi && !loops_until_clear && !in_script()) check_for_multi();
 }
 
 bool kw_filter_has_postponed(void) {
@@ -390,10 +408,12 @@ static void reject(request *r, bool from_script) {
      * 7.0 does not tell which client is inside one. On later servers, the new name must be that of a registered
      * command.
      */
-    if (!from_script && r->multi) snprintf(name, sizeof name, "KW.LOCKED.MULTI");
-    if (!from_script && !rm.CommandFilterGetClientId) snprintf(name, sizeof name, "KW.LOCKED:%" PRIu64, kw_rejections);
+    bool is_unknown = !from_script && !rm.CommandFilterGetClientId && (!kw_fenced || may_have_multi);
+    if (!from_script && r->multi) snprintf(name, sizeof name, kw_fenced ? "KW.LOCKED.NO-LEASE" : "KW.LOCKED.MULTI");
+    if (is_unknown) snprintf(name, sizeof name, "KW.LOCKED:%" PRIu64, kw_rejections);
     for (int i = r->argc - 1; i > 0; i--) rm.CommandFilterArgDelete(r->command, i);
     rm.CommandFilterArgReplace(r->command, 0, new_string(name));
+    if (is_unknown && kw_fenced) rm.CommandFilterArgInsert(r->command, 1, new_string(KW_NO_LEASE)); /* it is quoted */
 }
 
 /* Rejects the command if necessary. Returns true if it did. */
@@ -447,6 +467,7 @@ __attribute__((noinline)) static void inspect(request r) {
         id = rm.CommandFilterGetClientId(command);
         r.multi = kw_multi_find(id);
     }
+    may_have_multi |= r.kind == MULTI && !rm.CommandFilterGetClientId;
     watch_libraries(&r);
     watch_channels(&r);
     bool rejected = (!(entered || kw_script_is_hop) || kw_fenced) && enforce(&r);

@@ -72,6 +72,7 @@ static union kw_address client_address(const struct kw_pipeline *pipeline) {
 
 const struct kw_pipeline_client kw_pipeline_client = {
     .close = close_client,
+    .cuts_off = kw_session_cuts_off,
     .is_disconnected = client_has_left,
     .resume = resume_client,
     .is_backlogged = client_is_backlogged,

@@ -22,6 +22,7 @@ static const char *const spread_names[] = {"no", "yes", "all", NULL};        /* 
 static const char *const learning_names[] = {"off", "advise", "auto", NULL}; /* enum kw_learning */
 static const char *const certificate_fields[] = {"off", "CN", NULL};
 static const char *const read_from_names[] = {"primary", "prefer-replica", "replica", "nearest", NULL};
+static const char *const on_outage_names[] = {"reply", "close", NULL};
 static const char *const sentinel_spread_names[] = {"connection", "address", NULL};
 static const char *const loglevel_names[] = {"debug", "verbose", "notice", "warning", "nothing", NULL};
 static const char *const channel_defaults[] = {"resetchannels", "allchannels", NULL};
@@ -162,6 +163,7 @@ const struct kw_config_row kw_settings_rows[] = {
     ENUM("sentinel-spread", sentinel.spread, "connection", sentinel_spread_names, "How Sentinel clients are spread over the proxies. With 'connection', clients that share an IP address take turns, unless their library is known to need one answer. With 'address', they all get the same proxy", NULL),
     INT("sentinel-down-after", sentinel.down_after_ms, 0, "2000", 100, 600000, "milliseconds", "Time without a reply after which Sentinel clients are directed away from another proxy. A proxy whose process has exited is detected immediately", NULL),
     INT("request-timeout", request_timeout_ms, KW_CONFIG_MUTABLE, "5000", 10, 3600000, "milliseconds", "Maximum time for a request in milliseconds, from when the proxy reads it, including redirects and waiting for a failover. In a pipeline, the node has this long for each reply, and requests queued after a request to an unresponsive node fail with it. For blocking commands such as BLPOP and WAIT, only time without a usable node counts", kw_apply_limits),
+    ENUM("on-outage", closes_on_outage, "reply", on_outage_names, "What a client gets when its command fails because of an outage, as with CLUSTERDOWN, TIMEOUT or INDOUBT. With 'close', the proxy closes the connection instead of replying, for clients such as rsyslog that retry only after a lost connection. The ACL rules on-outage=close and on-outage=reply override it for a user. See docs/develop/connecting.md", kw_apply_limits),
     INT("connect-timeout", connect_timeout_ms, KW_CONFIG_MUTABLE, "1000", 10, 60000, "milliseconds", "Maximum time to connect to a Redis node, in milliseconds", kw_apply_limits),
     INT("topology-refresh", topology_refresh_ms, 0, "1000", 50, 60000, "milliseconds", "Interval for checking the Redis nodes while the cluster is stable, in milliseconds. Up to 8 nodes are also polled for topology changes, but only every tenth time while the metadata service manages the cluster", NULL),
     INT("node-links", node_links, KW_CONFIG_MUTABLE, "1", 1, 8, "connections", "Number of shared backend connections from each worker to each Redis node", kw_apply_limits),
@@ -274,6 +276,7 @@ struct kw_limits *kw_limits_new(const struct kw_settings *settings, struct kw_li
         .tcp_keepalive_s = (unsigned)settings->tcp_keepalive_s,
         .node_links = (unsigned)settings->node_links,
         .read_from = settings->read_from,
+        .closes_on_outage = settings->closes_on_outage,
         .durable = (unsigned)settings->durable,
         .databases = (unsigned)settings->databases,
         .cross_slot = settings->cross_slot,
@@ -334,7 +337,7 @@ const struct kw_config_topic kw_settings_topics[] = {
     {"Network", "bind port unixsocket unixsocketperm tcp-backlog tcp-keepalive timeout"},
     {"PROXY protocol", "proxy-protocol-from proxy-protocol metrics-proxy-protocol"},
     {"Redis nodes", "cluster-nodes cluster-username cluster-password cluster-client-username connect-timeout "
-                    "request-timeout topology-refresh node-links"},
+                    "request-timeout on-outage topology-refresh node-links"},
     {"Metadata service and locks", "meta-nodes meta-secret lock-prefix"},
     {"Reads and durability", "read-from coalesce-reads durable"},
     {"Databases and key families", "databases databases-spread family"},

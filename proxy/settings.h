@@ -74,6 +74,7 @@ struct kw_settings {
     long long topology_refresh_ms;
     long long node_links;
     int read_from;
+    int closes_on_outage;
     int coalesce_reads;
     long long durable;
     int cross_slot;
@@ -133,6 +134,7 @@ struct kw_limits {
     unsigned tcp_keepalive_s;
     unsigned node_links;
     int read_from;
+    bool closes_on_outage;
     unsigned durable; /* replicas that must acknowledge a write; 0: none */
     unsigned databases;
     bool cross_slot; /* cross-slot commands run atomically */

@@ -55,8 +55,8 @@ static bool save_metadata(struct kw_cli_context *cli, const struct kw_archive *a
     return err == 0;
 }
 
-static bool start_download(struct kw_backup_shards *shards KW_UNUSED, void *ctx) {
-    return kw_download_start(((struct backup *)ctx)->download);
+static bool start_download(struct kw_backup_shards *shards, void *ctx) {
+    return kw_download_start(((struct backup *)ctx)->download, shards);
 }
 
 /* The key families determine the stored key names, so the metadata must have those that the forks have seen. */

@@ -102,7 +102,7 @@ static bool receive_line(struct transfer *transfer, const char **line) {
     return true;
 }
 
-bool kw_download_start(struct kw_download *download) {
+bool kw_download_start(struct kw_download *download, struct kw_backup_shards *shards) {
     for (size_t i = 0; i < download->count; i++) {
         redisContext *link = download->transfers[i].node.link;
         (void)redisAppendCommand(link, "PSYNC ? -1");
@@ -117,7 +117,8 @@ bool kw_download_start(struct kw_download *download) {
             if (kw_clock_ms() >= deadline_ms) return fail(transfer, "it did not start to save");
             if (!receive_line(transfer, &line)) return false;
         }
-        if (!kw_starts_with(line, strlen(line), "+FULLRESYNC")) return fail(transfer, line + 1);
+        if (!kw_starts_with(line, strlen(line), "+FULLRESYNC"))
+            return kw_backup_accepts(shards, line + 1) && fail(transfer, line + 1);
     }
     return true;
 }

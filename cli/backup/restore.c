@@ -1,10 +1,10 @@
 /*
  * `keyway-cli restore`: loads a backup into a running cluster of any size.
  *
- *   1. Verify the files and check the cluster .
+ *   1. Verify the files and check the cluster.
  *   2. Record that a restore is in progress, and merge the metadata, which also raises the fencing tokens.
  *   3. Wait until the nodes have the backup's key families.
- *   4. Empty the shards, and send each key to the primary of its slot.
+ *   4. Empty the shards, and send each key to the primary of its slot. A lock or a missing lease restarts this step.
  *   5. Check that nothing was lost on the way, and remove the record.
  *
  * After an interruption, the same command starts over. The record lets it replace the partial data.
@@ -30,7 +30,6 @@
 #include "cluster/keyspace/namespace.h"
 #include "cluster/redis_reply.h"
 #include "cluster/restore.h"
-#include "cluster/topology/lock_module.h"
 #include "lua/library/library.h"
 
 /* ---- Checking the cluster */
@@ -322,18 +321,6 @@ static bool apply_redis_settings(struct kw_cli_context *cli, const struct kw_arc
 
 /* ---- Data */
 
-static bool flush_shards(struct kw_backup_shards *shards, void *ctx KW_UNUSED) {
-    if (!kw_backup_ask(shards, "FLUSHALL ASYNC")) return false;
-    for (const struct kw_backup_shard *shard = shards->at; shard < shards->at + shards->count; shard++) {
-        if (shard->reply->type != REDIS_REPLY_ERROR) continue;
-        if (kw_module_is_rejection(shard->reply->str))
-            return kw_backup_postpone(shards, "a cross-slot transaction has not finished (that takes a running proxy)");
-        kw_report_error("Cannot empty node %s: %s", shard->node.name, shard->reply->str);
-        return false;
-    }
-    return true;
-}
-
 /*
  * The metadata leader maintains the key families, and the users marker must not disappear while the default user has
  * rules (lua/library/library.h). The other libraries belong to the data.
@@ -368,13 +355,13 @@ static bool prepare_shards(struct restore *restore) {
     KW_ASSERT(restore->destinations == NULL);
     KW_ASSERT(!kw_cli_is_dry_run());
     struct kw_backup_shards *shards = &restore->shards;
-    if (!kw_backup_retry(shards, flush_shards, NULL) || !delete_libraries(shards) ||
+    if (!kw_backup_broadcast(shards, "FLUSHALL ASYNC") || !delete_libraries(shards) ||
         !kw_backup_retry(shards, wait_freed, NULL))
         return false;
     restore->destinations = kw_calloc(shards->count, sizeof(*restore->destinations));
     for (size_t i = 0; i < shards->count; i++) {
         const struct kw_backup_shard *shard = &shards->at[i];
-        restore->destinations[i].sender.node = &shard->node;
+        restore->destinations[i].sender = (struct kw_sender){.shards = shards, .node = &shard->node};
         restore->destinations[i].evicted_keys = kw_redis_info_number(kw_redis_string(shard->reply), "evicted_keys");
         for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
             if (kw_slot_set_has(&shard->slots, slot)) restore->owners[slot] = (uint16_t)i;
@@ -428,9 +415,9 @@ static bool finish_loading(struct restore *restore) {
 /* A node can accept a key and lose it again, through eviction, a failover or a client. */
 static bool check_loaded(struct restore *restore) {
     struct kw_backup_shards *shards = &restore->shards;
-    shards->obstacle = NULL;
     if (!kw_backup_shards_are_unchanged(shards)) {
         if (shards->obstacle != NULL) kw_report_error("A slot migration or failover started during the restore.");
+        shards->obstacle = NULL;
         return false;
     }
     if (!kw_backup_broadcast(shards, "INFO stats keyspace")) return false;
@@ -452,6 +439,24 @@ static bool check_loaded(struct restore *restore) {
     return true;
 }
 
+static void free_destinations(struct restore *restore) {
+    for (size_t i = 0; restore->destinations != NULL && i < restore->shards.count; i++)
+        kw_sender_deinit(&restore->destinations[i].sender);
+    kw_free(restore->destinations);
+    restore->destinations = NULL;
+}
+
+/* The commands after a rejected one have run, and none are kept. So each attempt starts over, on new connections. */
+static bool load_data(struct kw_backup_shards *shards, void *ctx) {
+    struct restore *restore = ctx;
+    restore->keys = restore->expired_keys = restore->unreachable_keys = 0;
+    bool good = kw_backup_shards_open(shards) && prepare_shards(restore) &&
+                kw_archive_read(&restore->archive, "Restoring", load_entry, restore) && finish_loading(restore) &&
+                check_loaded(restore);
+    free_destinations(restore);
+    return good;
+}
+
 /* ---- The command */
 
 static bool replace_everything(struct restore *restore) {
@@ -463,10 +468,8 @@ static bool replace_everything(struct restore *restore) {
         if (unchanged) (void)mark_finished(cli);
         return false;
     }
-    bool good = load_families(restore) && prepare_shards(restore) &&
-                kw_archive_read(archive, "Restoring", load_entry, restore) && finish_loading(restore) &&
-                check_loaded(restore) && apply_redis_settings(cli, archive) &&
-                record_id(cli, KW_RESTORED_KEY, archive) && mark_finished(cli);
+    bool good = load_families(restore) && kw_backup_retry(&restore->shards, load_data, restore) &&
+                apply_redis_settings(cli, archive) && record_id(cli, KW_RESTORED_KEY, archive) && mark_finished(cli);
     if (!good)
         kw_report_error("The restore did not finish, and the cluster's data is incomplete. Fix the cause, then run the "
                         "same command again.");
@@ -503,9 +506,6 @@ static int run(struct kw_cli_context *cli) {
                replace_everything(&restore);
     }
     if (good) print_result(&restore);
-    for (size_t i = 0; restore.destinations != NULL && i < restore.shards.count; i++)
-        kw_sender_deinit(&restore.destinations[i].sender);
-    kw_free(restore.destinations);
     kw_backup_shards_close(&restore.shards);
     kw_archive_close(&restore.archive);
     kw_str_deinit(&restore.unfinished);

@@ -31,10 +31,11 @@ static void fail_connection(struct kw_sender *sender, const char *reason) {
 
 static void fail_command(struct kw_sender *sender, struct kw_arg key, const char *error) {
     struct kw_str name = {0};
+    sender->failed = true;
+    if (!kw_backup_accepts(sender->shards, error)) return;
     kw_cli_keys_format(&name, key.data, key.len, KEY_SHOWN_BYTES - 1);
     kw_report_key_error("Cannot restore '%s' on node %s: %s", name.len > 0 ? name.data : "", sender->node->name, error);
     kw_str_deinit(&name);
-    sender->failed = true;
 }
 
 /* Each key is stored as a length byte and that many bytes. */

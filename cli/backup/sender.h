@@ -7,10 +7,11 @@
 #define KW_CLI_BACKUP_SENDER_H
 
 #include "base/arg.h"
-#include "cli/lib/redis_node.h"
+#include "cli/backup/shards.h"
 
-/* Set `node` and leave the rest zero. */
+/* Set `shards` and `node`, and leave the rest zero. */
 struct kw_sender {
+    struct kw_backup_shards *shards;      /* borrowed; a rejection postpones its attempt, and is not reported */
     const struct kw_cli_redis_node *node; /* borrowed */
     struct kw_str out;                    /* owned; unsent RESP, to which the caller may append short pieces */
     bool failed;

@@ -14,10 +14,12 @@
 #include "cli/lib/report.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/redis_reply.h"
+#include "cluster/topology/lock_module.h"
 
 enum { FIRST_DELAY_MS = 100, LONGEST_DELAY_MS = 5000 };
 
 static const char moving[] = "a slot migration or failover is in progress";
+static const char unfinished[] = "a cross-slot transaction has not finished (that takes a running proxy)";
 
 bool kw_backup_postpone(struct kw_backup_shards *shards, const char *obstacle) {
     KW_ASSERT(obstacle != NULL);
@@ -25,15 +27,22 @@ bool kw_backup_postpone(struct kw_backup_shards *shards, const char *obstacle) {
     return false;
 }
 
-/* An attempt can delay clients, so the attempts become rarer. */
+bool kw_backup_accepts(struct kw_backup_shards *shards, const char *error) {
+    if (!kw_module_is_rejection(error)) return true;
+    return kw_backup_postpone(shards,
+                              kw_module_lacks_lease(error, strlen(error)) ? "a primary has no lease" : unfinished);
+}
+
+/* An attempt can delay clients, so the attempts become rarer. The first one may be long, and does not count. */
 bool kw_backup_retry(struct kw_backup_shards *shards, bool (*attempt)(struct kw_backup_shards *shards, void *ctx),
                      void *ctx) {
-    uint64_t deadline_ms = kw_clock_ms() + shards->timeout_s * 1000ULL;
+    uint64_t deadline_ms = 0;
     const char *shown = NULL;
     for (unsigned delay_ms = FIRST_DELAY_MS;; delay_ms = delay_ms < LONGEST_DELAY_MS / 2 ? 2 * delay_ms : delay_ms) {
         shards->obstacle = NULL;
         if (attempt(shards, ctx)) return true;
         if (shards->obstacle == NULL) return false;
+        if (deadline_ms == 0) deadline_ms = kw_clock_ms() + shards->timeout_s * 1000ULL;
         if (kw_clock_ms() >= deadline_ms) break;
         if (shards->obstacle != shown) kw_report_progress("Waiting, because %s.", shards->obstacle);
         shown = shards->obstacle;
@@ -42,6 +51,7 @@ bool kw_backup_retry(struct kw_backup_shards *shards, bool (*attempt)(struct kw_
     kw_report_error("Command '%s' timed out after %us, because %s. Check `keyway-cli status`, then run the command "
                     "again. To wait longer, pass --timeout.",
                     shards->cli->command, shards->timeout_s, shards->obstacle);
+    shards->obstacle = NULL;
     return false;
 }
 
@@ -60,6 +70,8 @@ bool kw_backup_ask(struct kw_backup_shards *shards, const char *command) {
         kw_report_error("Node %s did not respond to %s: %s", shard->node.name, command, shard->node.link->errstr);
         good = false;
     }
+    for (size_t i = 0; good && i < shards->count; i++)
+        good = kw_backup_accepts(shards, kw_redis_error(shards->at[i].reply, ""));
     return good;
 }
 
@@ -191,8 +203,7 @@ static bool have_no_locks(struct kw_backup_shards *shards) {
         const redisReply *reply = shards->at[i].reply;
         if (kw_redis_int(kw_redis_at(reply, kw_redis_len(reply) - 1), 0) >= KW_SLOT_COUNT)
             return kw_backup_postpone(shards, "a transaction is parked (run `keyway-cli transactions list`)");
-        if (kw_redis_len(reply) > 0)
-            return kw_backup_postpone(shards, "a cross-slot transaction has not finished (that takes a running proxy)");
+        if (kw_redis_len(reply) > 0) return kw_backup_postpone(shards, unfinished);
         if (reply->type == REDIS_REPLY_ERROR && strstr(reply->str, "unknown command") == NULL)
             return kw_backup_postpone(shards, "a primary rejects KW.SLOTS (it is busy, or the user lacks permission)");
     }

@@ -33,6 +33,9 @@ struct kw_backup_shards {
 /* Records why the current attempt must be repeated, as a clause: "a slot migration is in progress". Returns false. */
 bool kw_backup_postpone(struct kw_backup_shards *shards, const char *obstacle);
 
+/* Returns false, and postpones the attempt, if a node's error is a rejection for a lock or a missing lease. */
+bool kw_backup_accepts(struct kw_backup_shards *shards, const char *error);
+
 /* Calls `attempt` until it succeeds, fails or times out. Returns false after an error was reported. */
 bool kw_backup_retry(struct kw_backup_shards *shards, bool (*attempt)(struct kw_backup_shards *shards, void *ctx),
                      void *ctx);
@@ -50,7 +53,7 @@ bool kw_backup_shards_are_unchanged(struct kw_backup_shards *shards);
 
 /* Sends a command to every primary in parallel, and stores the replies. An error reply is a failure. */
 bool kw_backup_broadcast(struct kw_backup_shards *shards, const char *command);
-/* Like kw_backup_broadcast, but fails only if a node does not respond. */
+/* Like kw_backup_broadcast, but an error reply counts only if kw_backup_accepts says so. */
 bool kw_backup_ask(struct kw_backup_shards *shards, const char *command);
 
 /* Stores the value of a metadata record in `value` ("" if it is missing). */

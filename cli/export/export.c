@@ -106,7 +106,7 @@ static bool open_target(struct export *export) {
 
 /* Claims the databases that have keys, so that one that is missing or not empty on the target is found at once. */
 static void claim_databases(struct kw_import_job *job, redisContext *proxy) {
-    redisReply *databases = kw_cli_link_command(proxy, "KEYWAY DATABASES");
+    redisReply *databases = kw_import_ask(job, proxy, "the proxy", "KEYWAY DATABASES");
     if (!kw_redis_is(databases, REDIS_REPLY_ARRAY))
         kw_import_fail(job, "Cannot list the databases: %s", kw_redis_error(databases, "no response"));
     for (unsigned i = 0; i < kw_redis_len(databases) && i < KW_DATABASES_MAX; i++) {

@@ -57,7 +57,7 @@ static void follow_redirect(const struct kw_import_key *key, const char *redirec
 
 static void on_read_error(struct kw_rebuild *job, const char *error) {
     const struct kw_import_key *key = job->key;
-    bool is_locked = kw_module_is_rejection(error); /* by a cross-slot transaction, usually for a moment */
+    bool is_locked = kw_module_is_rejection(error); /* or fenced; usually for a moment */
     if (is_locked && job->has_written) return;      /* read again, instead of losing the parts */
     job->done = true;
     if (has_code(error, "MOVED ") || has_code(error, "ASK "))

@@ -278,9 +278,10 @@ bool kw_import_wait(struct kw_import_job *job, redisContext *link, const char *a
 /* These return a reply that the caller frees, or NULL after failing the job. Formats are those of hiredis. */
 redisReply *kw_import_source_reply(const struct kw_import_key *key);
 redisReply *kw_import_target_reply(const struct kw_import_key *key);
-/* Run a command. `link` may be NULL, and must have no replies pending. */
-redisReply *kw_import_ask_source(struct kw_import *import, redisContext *link, const char *format, ...);
-redisReply *kw_import_ask_target(struct kw_import_job *job, redisContext *link, const char *format, ...);
+/* Run a command, and repeat it while a lock or an outage rejects it. `link` may be NULL, and has no replies pending. */
+redisReply *kw_import_ask(struct kw_import_job *job, redisContext *link, const char *address, const char *format, ...);
+#define kw_import_ask_source(import, link, ...) kw_import_ask((import)->job, link, (import)->address, __VA_ARGS__)
+#define kw_import_ask_target(job, link, ...)    kw_import_ask(job, link, (job)->options->target, __VA_ARGS__)
 
 /* Returns the server's 'min-replicas-to-write' if a cutover has made it read-only, or else 0. */
 long long kw_import_read_only_value(redisContext *link);

@@ -12,10 +12,12 @@
 #include "cli/import/import.h"
 #include "cli/lib/keys.h"
 #include "cli/lib/link.h"
+#include "cli/lib/process.h"
 #include "cli/lib/screen.h"
 #include "cluster/redis_reply.h"
+#include "cluster/topology/lock_module.h"
 
-enum { TIMEOUT_MS = 30000, STALL_MS = 1000 };
+enum { TIMEOUT_MS = 30000, STALL_MS = 1000, RETRY_MS = 20 };
 
 /* Bounds the memory for tracking. A small key costs little to copy again when it next changes. */
 enum { SMALL_TRACKED_MAX = 250000, SMALL_BYTES = 4096 };
@@ -153,22 +155,22 @@ redisReply *kw_import_target_reply(const struct kw_import_key *key) {
     return next_reply(key->source->job, key->to, key->source->job->options->target);
 }
 
-redisReply *kw_import_ask_source(struct kw_import *import, redisContext *link, const char *format, ...) {
-    va_list args;
-    if (link == NULL) return NULL;
-    va_start(args, format);
-    (void)redisvAppendCommand(link, format, args);
-    va_end(args);
-    return next_reply(import->job, link, import->address);
-}
-
-redisReply *kw_import_ask_target(struct kw_import_job *job, redisContext *link, const char *format, ...) {
-    va_list args;
-    if (link == NULL) return NULL;
-    va_start(args, format);
-    (void)redisvAppendCommand(link, format, args);
-    va_end(args);
-    return next_reply(job, link, job->options->target);
+redisReply *kw_import_ask(struct kw_import_job *job, redisContext *link, const char *address, const char *format, ...) {
+    for (uint64_t deadline_ms = kw_clock_ms() + TIMEOUT_MS; link != NULL; kw_process_pause_ms(RETRY_MS)) {
+        va_list args;
+        va_start(args, format);
+        (void)redisvAppendCommand(link, format, args);
+        va_end(args);
+        redisReply *reply = next_reply(job, link, address);
+        const char *error = kw_redis_error(reply, "");
+        bool is_rejected = kw_module_is_rejection(error) || strstr(error, KW_NO_PRIMARY) != NULL;
+        if (!is_rejected || kw_clock_ms() >= deadline_ms || kw_cli_screen_interrupted()) return reply;
+        kw_import_show_status(job, "Waiting for %s, because %s.", address,
+                              strstr(error, "no lease") != NULL ? "a primary has no lease"
+                                                                : "keys are locked or unavailable");
+        freeReplyObject(reply);
+    }
+    return NULL;
 }
 
 /* ---- Databases */

@@ -140,6 +140,7 @@ static void append_limits(const struct kw_user *user, struct kw_str *out) {
         unsigned long long limit = user->limits[kind];
         if (limit) kw_str_printf(out, " %s=%llu", kw_quota_names[kind], limit);
     }
+    if (user->on_outage) kw_str_printf(out, " %s", kw_on_outage_rules[user->on_outage]);
 }
 
 void kw_user_describe_selectors(const struct kw_user *user, enum kw_acl_form form, struct kw_str *out) {

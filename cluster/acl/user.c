@@ -150,11 +150,21 @@ static bool apply_number(struct kw_user *user, const struct kw_arg *rule, const 
     return field != NULL;
 }
 
+const char *const kw_on_outage_rules[KW_ON_OUTAGE_VALUES] = {"on-outage=default", "on-outage=reply", "on-outage=close"};
+
+static bool apply_on_outage(struct kw_user *user, const struct kw_arg *rule) {
+    enum kw_on_outage value = 0;
+    while (value < KW_ON_OUTAGE_VALUES && !kw_arg_is(rule, kw_on_outage_rules[value])) value++;
+    if (value < KW_ON_OUTAGE_VALUES) user->on_outage = value;
+    return value < KW_ON_OUTAGE_VALUES;
+}
+
 static void reset(struct kw_user *user, const struct kw_acl_context *context) {
     clear_passwords(user, false);
     truncate_selectors(user, 0);
     add_selector(user, context);
     memset(user->limits, 0, sizeof(user->limits));
+    user->on_outage = KW_ON_OUTAGE_DEFAULT;
     user->enabled = false;
     user->payload = sanitize;
 }
@@ -175,7 +185,7 @@ static const char *apply_rule(struct kw_user *user, const struct kw_arg *rule, c
         truncate_selectors(user, 1);
     } else if (kw_arg_is(rule, "reset")) {
         reset(user, context);
-    } else if (!apply_number(user, rule, context)) {
+    } else if (!apply_number(user, rule, context) && !apply_on_outage(user, rule)) {
         return apply_to_selector(&user->selectors[0], rule, context);
     }
     return NULL;

@@ -24,6 +24,10 @@ struct kw_acl_context {
     bool shared;             /* the rules come from the metadata service and include the user ID */
 };
 
+/* What a client gets when its command fails because of an outage. The default is the proxy's setting. */
+enum kw_on_outage { KW_ON_OUTAGE_DEFAULT, KW_ON_OUTAGE_REPLY, KW_ON_OUTAGE_CLOSE, KW_ON_OUTAGE_VALUES };
+extern const char *const kw_on_outage_rules[KW_ON_OUTAGE_VALUES];
+
 struct kw_user {
     char *name;  /* owned */
     uint64_t id; /* distinguishes it from a deleted user of the same name; 0 for the default user */
@@ -34,7 +38,8 @@ struct kw_user {
     struct kw_selector *selectors;   /* owned; the first holds the rules outside parentheses */
     size_t selector_count;           /* at least 1 */
     uint64_t limits[KW_QUOTA_KINDS]; /* 0 means unlimited */
-    struct kw_quota *quota;          /* owned reference */
+    enum kw_on_outage on_outage;
+    struct kw_quota *quota; /* owned reference */
     /* Derived from the rules. */
     bool restricted;                        /* at least one operation is denied */
     bool restricts_scripts;                 /* a script could perform a denied operation */

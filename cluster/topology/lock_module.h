@@ -23,6 +23,9 @@
     "configuration, and "                                                                                              \
     "restart the node (see docs/deploy/module.md)."
 
+/* The start of a proxy's error for a command that did not run, because of a lost lease or any other outage. */
+#define KW_NO_PRIMARY "CLUSTERDOWN The shard has no serving primary: "
+
 /* The fix for a parked cross-slot transaction, as a sentence. */
 #define KW_PARKED_FIX "Run `keyway-cli transactions list`, and retry or abort the parked transaction."
 
@@ -49,10 +52,16 @@ static inline bool kw_module_is_record(const char *key, size_t len) {
     return kw_starts_with(key, len, "keyway:{");
 }
 
-/* Returns true if `error`, the NUL-terminated text of an error reply, is the module's rejection of a locked key. */
+/* Returns true if the text of an error reply says that a primary without a lease has rejected the command. */
+static inline bool kw_module_lacks_lease(const char *error, size_t len) {
+    return memmem(error, len, KW_NO_LEASE, strlen(KW_NO_LEASE)) ||
+           memmem(error, len, "'kw.locked.no-lease'", strlen("'kw.locked.no-lease'"));
+}
+
+/* Returns true if `error`, which is NUL-terminated, is a rejection for a locked key or a missing lease. */
 static inline bool kw_module_is_rejection(const char *error) {
     return strncmp(error, "LOCKED ", strlen("LOCKED ")) == 0 || strstr(error, "unknown command 'KW.LOCKED") != NULL ||
-           strstr(error, "arguments for 'kw.locked.multi'") != NULL;
+           strstr(error, "arguments for 'kw.locked.multi'") != NULL || kw_module_lacks_lease(error, strlen(error));
 }
 
 #endif

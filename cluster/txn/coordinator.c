@@ -28,6 +28,7 @@ enum {
     DEADLOCK_CHECK_US = 50 * 1000,
     RENEW_US = 100 * 1000,
     HEARTBEAT_TIMEOUT_US = 400 * 1000, /* without a heartbeat, before a recovery takes over */
+    RETRY_GRACE_US = 500 * 1000,       /* covers two rounds of WAIT on the step's connection */
     TOKEN_WAIT_US = 200 * 1000,        /* for an unavailable token, before the script runs without it */
     ABANDON_US = 5 * 1000 * 1000,      /* after the timeout, before the rest is left to a recovery */
     TOMBSTONE_US = 20 * 1000 * 1000,   /* less than TOMBSTONE_MS in module/steps.c */
@@ -674,8 +675,12 @@ static bool needs_heartbeat(const struct kw_txn *txn) {
     return txn->attempt.committed && txn->phase < KW_PHASE_RELEASING_HOME && !txn->renewal;
 }
 
+/* A BEGIN in flight would leave the outcome in doubt, so one that starts just before the timeout gets time to fail. */
 static uint64_t timeout_us(const struct kw_txn *txn) {
-    return txn->replied || txn->reply.len ? UINT64_MAX : txn->progress_us + txn->options.timeout_us;
+    if (txn->replied || txn->reply.len) return UINT64_MAX;
+    uint64_t limit_us = txn->options.timeout_us, due_us = txn->progress_us + limit_us;
+    uint64_t grace_us = txn->attempt.started_us + (limit_us < RETRY_GRACE_US ? limit_us : RETRY_GRACE_US);
+    return txn->phase == KW_PHASE_BEGINNING && txn->planned && grace_us > due_us ? grace_us : due_us;
 }
 
 struct kw_txn_call *kw_txn_next_call(struct kw_txn *txn, const struct kw_txn_time *time) {

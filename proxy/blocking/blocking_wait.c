@@ -262,8 +262,15 @@ static void finish_empty(struct wait *wait) {
 
 static void finish_unreachable(struct wait *wait) {
     struct kw_str reply = {0};
-    kw_str_resp_error(&reply, "TIMEOUT A shard that holds one of the keys did not respond within 'request-timeout'. No "
-                              "elements were removed.");
+    struct kw_worker *worker = wait->engine->worker;
+    for (size_t i = 0; i < wait->spec.source_count && !reply.len; i++) {
+        unsigned slot = wait->sources[i].key->slot;
+        (void)kw_node_outage_explain(worker, kw_worker_owner(worker, slot), (int)slot, &reply);
+    }
+    if (!reply.len)
+        kw_str_resp_error(&reply,
+                          "TIMEOUT A shard that holds one of the keys did not respond within 'request-timeout'. "
+                          "No elements were removed.");
     finish_wait(wait, &reply);
     kw_str_deinit(&reply);
 }

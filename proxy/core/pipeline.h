@@ -57,7 +57,8 @@ struct kw_pipeline_cold {
     struct kw_str watched;          /* owned; the watched keys in RESP */
     struct kw_outq *capture;        /* borrowed; captures the replies; see txn/non_atomic.h */
     struct kw_table totals;         /* subscriber counts for its EXECs, by request; see pubsub/publish.h */
-    bool restricted_scripts;        /* it has run scripts as a restricted user; see scripting/rewrite.h */
+    bool cut_off;            /* `on-outage close` withholds the next reply, and closes it once `out` is written */
+    bool restricted_scripts; /* it has run scripts as a restricted user; see scripting/rewrite.h */
 };
 
 struct kw_pipeline {
@@ -111,10 +112,16 @@ struct kw_pipeline {
     bool closing : 1;      /* no more output will be sent */
 };
 
+static inline bool kw_pipeline_is_cut_off(const struct kw_pipeline *pipeline) {
+    return pipeline->cold && pipeline->cold->cut_off;
+}
+
 /* Callbacks from the lower layers into a client's session. The table is in proxy/callbacks.c. */
 struct kw_pipeline_client {
     /* Closes the client and drops its unsent replies. */
     void (*close)(struct kw_pipeline *pipeline);
+    /* Sets `cut_off` and returns true if the client is to be closed instead of getting this error reply. */
+    bool (*cuts_off)(struct kw_pipeline *pipeline, const char *error, size_t len);
     /* Returns true if the client has disconnected, even while reading is paused. */
     bool (*is_disconnected)(const struct kw_pipeline *pipeline);
     /* Resumes processing the client's commands after a wait. */

@@ -215,6 +215,7 @@ void kw_request_reply_error(struct kw_worker *worker, struct kw_request *req, co
     va_end(args);
     kw_str_resp_error(&line, "%s", plain);
     kw_request_reply_text(worker, req, line.data, line.len);
+    req->flags &= ~KW_REQF_SCRIPT_FAILED;
     kw_str_deinit(&line);
 }
 

@@ -84,6 +84,9 @@ enum kw_request_flag {
     KW_REQF_TRACKING = KW_REQF_CACHED | KW_REQF_UNCACHED,    /* a mask */
 };
 
+/* Its error may be a script's own, so the code means nothing to the proxy. An enumerator cannot have this bit. */
+#define KW_REQF_SCRIPT_FAILED (1U << 31)
+
 /* Whether a script needs a node that holds its entire slot; see request/send.c. */
 enum kw_guard {
     KW_GUARD_NONE,

@@ -194,9 +194,17 @@ static KW_INLINE void dequeue(struct kw_pipeline *pipeline, const struct kw_requ
     update_reply_avg(pipeline, req->reply_bytes + (uint32_t)held);
 }
 
-/* Returns false if the reply still waits for subscriber counts. */
+static KW_NOINLINE bool cuts_off(struct kw_pipeline *pipeline, const struct kw_request *req) {
+    char error[WHY_MAX];
+    if (kw_pipeline_is_cut_off(pipeline)) return true;
+    return !(req->flags & (KW_REQF_SCRIPT_FAILED | KW_REQF_SILENT)) &&
+           kw_pipeline_client.cuts_off(pipeline, error, kw_outq_peek(&req->reply, error, sizeof(error)));
+}
+
+/* Returns false if the reply still waits for subscriber counts, or stays in the queue until its client is closed. */
 static KW_INLINE bool emit_request(struct kw_worker *worker, struct kw_pipeline *pipeline, struct kw_request *req) {
     const uint32_t special = KW_REQF_SILENT | KW_REQF_CLOSE | KW_REQF_EXCLUSIVE | KW_REQF_WATCH;
+    if (KW_UNLIKELY(req->reply_type == '-') && cuts_off(pipeline, req)) return false;
     if (KW_UNLIKELY(req->flags & special || pipeline->cold)) {
         if (pipeline->cold && pipeline->cold->totals.count > 0 && !kw_pipeline_client.apply_totals(req)) return false;
         dequeue(pipeline, req);

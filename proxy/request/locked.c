@@ -135,8 +135,8 @@ bool kw_locked_recently(const struct kw_node *node) {
 }
 
 void kw_locked_reply_timeout(struct kw_worker *worker, struct kw_request *req) {
-    static const char text[] = "-TRYAGAIN A cross-slot transaction held a lock for longer than 'request-timeout', the "
-                               "shard's primary has no lease, or a key family is moving. The command did not run.\r\n";
+    static const char text[] = "-TRYAGAIN A cross-slot transaction held a lock for longer than 'request-timeout', or a "
+                               "key family is moving. The command did not run.\r\n";
     kw_request_reply_text(worker, req, text, sizeof(text) - 1);
 }
 
@@ -162,6 +162,7 @@ bool kw_locked_retry(struct kw_link *link, struct kw_request *req, const char *t
     uint64_t now_us = kw_worker_now_us(worker);
     kw_key_locks_note_rejection(link, text, len);
     link->node->rejection_us = now_us;
+    bool is_fenced = kw_reply_mentions_lock(text, len) && kw_node_outage_record(link->node, text, len);
     if (kw_request_is_message(req)) kw_server_refresh_topology(worker->server); /* its slot is changing owners */
     if (kw_link_is_replica(link)) {
         req->attempts = 1; /* goes to the primary, because the replica may lag behind a key family move */
@@ -177,7 +178,7 @@ bool kw_locked_retry(struct kw_link *link, struct kw_request *req, const char *t
         kw_upload_take_back(link, req);
         return true;
     }
-    if (waits_for_parked(req, now_us)) {
+    if (!is_fenced && waits_for_parked(req, now_us)) {
         kw_request_reply_error(worker, req,
                                "PARKED A parked transaction holds a lock that this command needs. The "
                                "command did not run. " KW_PARKED_FIX);
@@ -189,7 +190,7 @@ bool kw_locked_retry(struct kw_link *link, struct kw_request *req, const char *t
     req->rejected = true;
     req->pipeline->retry_window = 1;
     if (req->guard) req->guard = KW_GUARD_WANTED;
-    kw_locked_reply_timeout(worker, req);
+    if (!kw_route_reply_outage(worker, req)) kw_locked_reply_timeout(worker, req);
     if (req->flags & KW_REQF_EXCLUSIVE) kw_exclusive_finished(link, req);
     /* After the deadline, the request stays parked until kw_dispatch_expire() fails it. */
     bool late = req->lock_waits && now_us - req->start_us >= kw_request_timeout_us(worker);

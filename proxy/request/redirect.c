@@ -10,6 +10,7 @@
 #include <string.h>
 
 #include "base/base.h"
+#include "base/module_version.h"
 #include "base/resp/reader.h"
 #include "cluster/keyspace/namespace.h"
 #include "lua/registry/calls.h"
@@ -59,7 +60,7 @@ static const struct error_rule error_rules[] = {
     {"-CLUSTERDOWN Hash slot not served", ACT_WAIT, 20},
     {"-LOADING Redis is loading the dataset in memory", ACT_WAIT, 20},
     {"-LOADING Valkey is loading the dataset in memory", ACT_WAIT, 20},
-    {"-LOADING this primary has no lease", ACT_WAIT, 20},
+    {"-LOADING " KW_NO_LEASE, ACT_WAIT, 20},
     {"-BUSY ", ACT_WAIT_BUSY, 5}, /* node_errors.h limits the retries */
     {"-MASTERDOWN Link with MASTER is down", ACT_WAIT, 20},
     {"-READONLY You can't write against a read only replica", ACT_WAIT, 10},
@@ -228,12 +229,14 @@ bool kw_redirect_handle(struct kw_link *link, struct kw_request *req, const char
         return false;
     }
     if (row->action == ACT_WAIT_BUSY && forwards_busy(link, req, text, len)) return false;
+    bool is_outage = kw_node_outage_record(link->node, text, len);
     if (kw_watch_is_exec(req)) {
         /* On another node, EXEC would run without the watches. */
         kw_watch_reply_nil(link->worker, req);
         return false;
     }
     if (req->flags & KW_REQF_STREAMED) {
+        if (is_outage && kw_route_reply_outage(link->worker, req)) return false;
         kw_request_reply_error(
             link->worker, req,
             "TRYAGAIN The slot migrated while a large value was being sent. The command did not run.");

@@ -178,6 +178,7 @@ static KW_NOINLINE void handle_error(struct kw_link *link) {
         if (req->flags & KW_REQF_QUEUE_ERROR) kw_request_clear_reply(link->worker, req);
         return;
     }
+    if (req->flags & KW_REQF_SCRIPT) req->flags |= KW_REQF_SCRIPT_FAILED;
     if (req->flags & KW_REQF_QUEUE_ERROR) reply_aborted(link->worker, req, text, len);
     if (KW_UNLIKELY(req->ns)) kw_names_map_error(link->worker, req);
     finish_failed(link, req);
@@ -470,7 +471,9 @@ static bool expire_inflight(struct kw_link *link, struct kw_request *req) {
     bool keep_link = has_started && kw_request_is_blocking(req) && kw_abandoned_replace(link, placeholder, req);
     /* Queued bytes are still sent when the node recovers, unless the link closes. */
     bool may_run = req->link_end <= kw_link_sent_offset(link) || keep_link || !(req->flags & KW_REQF_EXCLUSIVE);
-    if (req->flags & KW_REQF_READONLY) {
+    if ((req->flags & KW_REQF_READONLY || !may_run) && kw_route_reply_outage(worker, req)) {
+        /* The node is not merely slow. */
+    } else if (req->flags & KW_REQF_READONLY) {
         kw_request_reply_error(worker, req, "TIMEOUT Node %s did not respond within 'request-timeout'",
                                link->node->addr);
     } else if (!may_run) {

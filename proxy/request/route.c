@@ -181,6 +181,15 @@ struct kw_node *kw_route_node(struct kw_worker *worker, const struct kw_request 
     return node && must_wait(node, req) ? NULL : node;
 }
 
+bool kw_route_reply_outage(struct kw_worker *worker, struct kw_request *req) {
+    struct kw_str error = {0};
+    const struct kw_node *node = node_of(worker, req);
+    bool is_down = kw_node_outage_explain(worker, node ? node : kw_request_node(worker, req), req->slot, &error);
+    if (is_down) kw_request_reply_text(worker, req, error.data, error.len);
+    kw_str_deinit(&error);
+    return is_down;
+}
+
 /* A read uses a durable link only after a durable write of the same client. */
 static struct kw_link *durable_link(struct kw_node *node, const struct kw_request *req, struct kw_link *prefer) {
     struct kw_link *link = prefer;

@@ -14,6 +14,8 @@ struct kw_link *kw_route_link(struct kw_worker *worker, const struct kw_request 
 
 /* Returns the node for a request that needs a private link, or NULL if none is available. */
 struct kw_node *kw_route_node(struct kw_worker *worker, const struct kw_request *req);
+/* Sets the reply of a request that did not run, and returns true, if its shard has no serving primary. */
+bool kw_route_reply_outage(struct kw_worker *worker, struct kw_request *req);
 
 /* Pings the nodes that are due, if `read-from` is nearest. Call it about ten times per second. */
 void kw_rtt_tick(struct kw_worker *worker);

@@ -88,7 +88,9 @@ static void reply_unavailable(struct kw_worker *worker, struct kw_request *req) 
     } else if (!worker->topology) {
         kw_request_reply_error(worker, req, "CLUSTERDOWN No cluster node has responded yet");
     } else if (!node) {
-        kw_request_reply_error(worker, req, "CLUSTERDOWN Hash slot %d is not served by any node", (int)req->slot);
+        kw_request_reply_error(worker, req,
+                               "CLUSTERDOWN No shard has a serving primary. Run `keyway-cli status` for details. The "
+                               "command did not run.");
     } else if (kw_locked_recently(node)) {
         kw_locked_reply_timeout(worker, req);
     } else if (node->busy.since_us) {
@@ -107,8 +109,9 @@ static KW_NOINLINE void expire_request(struct kw_worker *worker, struct kw_reque
         kw_request_reply_error(worker, req,
                                "INDOUBT The node was lost while the command was blocked, and no replacement became "
                                "available within 'request-timeout'. The command may or may not have run.");
-    } else if (req->flags & KW_REQF_DURABLE && kw_durable_reply_noreplicas(worker, req)) {
-        /* The missing replicas explain more than any earlier rejection. */
+    } else if (kw_route_reply_outage(worker, req) ||
+               (req->flags & KW_REQF_DURABLE && kw_durable_reply_noreplicas(worker, req))) {
+        /* The missing primary or replicas explain more than any earlier rejection. */
     } else if (req->reply.bytes == 0) {
         reply_unavailable(worker, req);
     } else if (kw_request_has_error(req, "ASK") || kw_request_has_error(req, "MOVED")) {
@@ -427,6 +430,7 @@ static void pass(struct kw_pipeline *pipeline) {
     bool sent = false;
     unsigned retries = 0; /* requests in flight that a lock has rejected before */
     pipeline->needs_pass = false;
+    if (kw_pipeline_is_cut_off(pipeline)) return; /* the client would never learn that a later command ran */
     kw_order_mark_later(pipeline);
     kw_order_begin(worker);
     struct kw_request *next;

@@ -14,7 +14,8 @@
 void kw_command_send_reply(struct kw_session *session, const struct kw_str *reply) {
     struct kw_worker *worker = session->worker;
     if (!reply->len || KW_UNLIKELY(session->pipeline.reply_off || session->pipeline.reply_skip)) return;
-    if (!session->pipeline.queue_head && !(session->cold && session->pipeline.cold->capture)) {
+    /* An error goes through the queue, which applies `on-outage`. */
+    if (!session->pipeline.queue_head && reply->data[0] != '-' && !(session->cold && session->pipeline.cold->capture)) {
         if (kw_outq_copy_try(&session->pipeline.out, worker->pool, reply->data, reply->len, 4096)) {
             kw_session_mark_dirty(session);
         } else {

@@ -17,6 +17,7 @@
 #include "base/base.h"
 #include "base/log.h"
 #include "base/net/address.h"
+#include "base/resp/reader.h"
 #include "cluster/acl/check.h"
 #include "cluster/keyspace/namespace.h"
 #include "proxy/blocking/abandoned.h"
@@ -97,6 +98,24 @@ void kw_session_close(struct kw_session *session) {
 void kw_session_close_after_reply(struct kw_session *session) {
     session->pipeline.close_after_reply = true;
     kw_session_mark_dirty(session);
+}
+
+/* These errors take the place of a lost connection to a single Redis, or of a reply that it would only have delayed. */
+bool kw_session_cuts_off(struct kw_pipeline *pipeline, const char *error, size_t len) {
+    static const char *const codes[] = {"CLUSTERDOWN", "TIMEOUT",  "INDOUBT", "TRYAGAIN",
+                                        "NOREPLICAS",  "NOQUORUM", "LOADING"};
+    static struct kw_log_limit lines;
+    struct kw_session *session = kw_session_of(pipeline);
+    enum kw_on_outage rule = session->user->on_outage;
+    if (rule ? rule != KW_ON_OUTAGE_CLOSE : !kw_server_limits(session->worker->server)->closes_on_outage) return false;
+    bool is_outage = false;
+    for (size_t i = 0; i < KW_ARRAY_LEN(codes); i++) is_outage |= kw_resp_is_error(error, len, codes[i]);
+    if (!is_outage) return false;
+    kw_session_cold(session)->pipeline.cut_off = true;
+    kw_log_limited(&lines, KW_LOG_WARNING, "Closed %s: 'on-outage' replaces this error: %.*s",
+                   kw_session_describe(session), (int)kw_resp_line_len(error, len) - 1, error + 1);
+    kw_session_close_after_reply(session);
+    return true;
 }
 
 KW_INLINE size_t kw_session_output_bytes(const struct kw_session *session) {
@@ -291,7 +310,8 @@ void kw_session_select(struct kw_session *session, unsigned database) {
 }
 
 static bool is_drained(const struct kw_session *session) {
-    return session->pipeline.out.bytes == 0 && !session->stream.writing && !session->pipeline.queue_head;
+    return session->pipeline.out.bytes == 0 && !session->stream.writing &&
+           (!session->pipeline.queue_head || kw_pipeline_is_cut_off(&session->pipeline));
 }
 
 /* Writes as much output as the kernel accepts. Returns false if the session is closing. */

@@ -151,6 +151,8 @@ void kw_session_set_departing(struct kw_session *session, bool departing);
 void kw_session_close(struct kw_session *session);
 /* Closes the session once all queued replies have been written. */
 void kw_session_close_after_reply(struct kw_session *session);
+/* Implements kw_pipeline_client.cuts_off. */
+bool kw_session_cuts_off(struct kw_pipeline *pipeline, const char *error, size_t len);
 
 /* Schedules the session's output to be written at the end of this loop iteration. */
 static inline void kw_session_mark_dirty(struct kw_session *session) {

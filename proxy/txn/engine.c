@@ -276,10 +276,24 @@ static void record_writes(struct kw_pipeline *pipeline, const struct kw_txn_prog
     for (size_t i = 0; i < program->key_count; i++) kw_written_add(&pipeline->written, program->keys[i]->slot);
 }
 
+/* A transaction can time out without reaching the shard that is down, because it waits for others that need it. */
+static void blame_outage(struct kw_worker *worker, const struct kw_txn_program *program, struct kw_str *reply) {
+    struct kw_str outage = {0};
+    for (size_t i = 0; i < program->key_count && !outage.len; i++) {
+        unsigned slot = program->keys[i]->slot;
+        (void)kw_node_outage_explain(worker, kw_worker_owner(worker, slot), (int)slot, &outage);
+    }
+    if (!outage.len) return;
+    kw_str_deinit(reply);
+    *reply = outage;
+}
+
 static void deliver_reply(struct kw_txn_run *run, struct kw_str *reply) {
     struct kw_worker *worker = run->engine->worker;
     struct kw_request *client = run->client;
     run->client = NULL;
+    if (!kw_txn_summary_of(run->txn)->ran && kw_resp_is_error(reply->data, reply->len, "TIMEOUT"))
+        blame_outage(worker, kw_txn_program_of(run->txn), reply);
     count_reply(&worker->stats, kw_txn_summary_of(run->txn), reply);
     update_script_profiles(run);
     record_writes(client->pipeline, kw_txn_program_of(run->txn));
@@ -296,6 +310,7 @@ static void deliver_reply(struct kw_txn_run *run, struct kw_str *reply) {
     uint64_t total_us = kw_worker_now_us(worker) - client->start_us;
     kw_stats_time(&worker->stats, client->cmd, total_us);
     record_slow(run, client, total_us);
+    if (kw_txn_summary_of(run->txn)->ran) client->flags |= KW_REQF_SCRIPT_FAILED;
     kw_request_finish_async(worker, client, reply);
 }
 

@@ -54,7 +54,8 @@ struct kw_txn_transfer {
     size_t reply_len;
     uint64_t sent_us;
     const struct kw_link *link; /* borrowed until the reply */
-    bool was_refused;           /* the node had no room for that link, so the step has not run */
+    bool was_refused;           /* that link never connected, or the node had no room for it: the step has not run */
+    bool met_outage;            /* the node serves no keys, and has rejected the step */
     enum { KW_TRANSFER_WATCHING, KW_TRANSFER_SENT, KW_TRANSFER_REPLICATING, KW_TRANSFER_VALIDATING } state;
     bool unchanged;    /* the outcome of a validation */
     bool loads_script; /* this is a retry after NOSCRIPT */

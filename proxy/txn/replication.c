@@ -214,13 +214,30 @@ void kw_txn_replication_add(struct kw_txn_transfer *transfer, struct kw_link *li
     (*at)->later = transfer;
 }
 
+/* A primary without a lease has no replica that would confirm its rejections. */
+static void finish_rejected(struct kw_txn_transfer **list) {
+    for (struct kw_txn_transfer *transfer; (transfer = *list);) {
+        if (transfer->met_outage) {
+            *list = transfer->next;
+            kw_txn_transfer_complete(transfer);
+            kw_worker_wake(transfer->run->engine->worker);
+        } else {
+            list = &transfer->next;
+        }
+    }
+}
+
 void kw_txn_replication_flush(struct kw_txn_engine *engine) {
     while (engine->replications) {
         struct kw_txn_replication *replication = engine->replications;
         engine->replications = replication->next;
         replication->next = engine->confirming;
         engine->confirming = replication;
-        if (kw_link_is_closing(replication->link) || send_round(replication)) {
+        finish_rejected(&replication->covered);
+        finish_rejected(&replication->later);
+        if (!replication->covered && !replication->later) {
+            end_round(replication);
+        } else if (kw_link_is_closing(replication->link) || send_round(replication)) {
             kw_link_close(replication->link, "out of memory");
             abandon(replication);
         }

@@ -130,6 +130,7 @@ static void on_reply(struct kw_internal_call *own, char *text, size_t len) {
     if (!text || text[0] != '+') {
         if (text && node && kw_reply_is_lock_rejection(text, len))
             node->rejection_rtt_us = kw_worker_now_us(engine->worker) - query->sent_us;
+        if (text && node) (void)kw_node_outage_record(node, text, len);
         record_failure(key);
     } else if (query->number > key->answered) { /* the slot's previous owner may reply last */
         key->answered = query->number;

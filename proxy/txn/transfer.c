@@ -46,8 +46,10 @@ static void on_reply(struct kw_internal_call *own, char *text, size_t len) {
     KW_ASSERT(!transfer->reply);
     transfer->reply = text;
     transfer->reply_len = len;
-    transfer->was_refused =
-        !text && transfer->link && transfer->link->unwanted && transfer->link->state == KW_LINK_FAILED;
+    transfer->was_refused = !text && transfer->link && transfer->link->state == KW_LINK_FAILED;
+    /* An error from inside a script may follow partial work. */
+    transfer->met_outage = text && text[0] == '-' && transfer->link && !memmem(text, len, "script: ", 8) &&
+                           kw_node_outage_record(transfer->link->node, text, len);
     /* A demotion closes the links that wait for replicas. That is no sign that the step has harmed the node. */
     if (!text && transfer->link && (transfer->link->confirm.demoted || transfer->link->node->leaving))
         own->was_sent = false;
@@ -138,13 +140,12 @@ static bool send_call(struct kw_txn_transfer *transfer, struct kw_str *error) {
     struct kw_node *node = kw_worker_owner(worker, transfer->call->slot);
     const struct kw_request write = {.slot = (int16_t)transfer->call->slot, .replicas = (uint8_t)run->replicas};
     if (!node || node->failed) {
-        kw_str_resp_error(error, "CLUSTERDOWN Hash slot %u is not served by any available node. Nothing was changed.",
-                          transfer->call->slot);
+        (void)kw_node_outage_explain(worker, node, transfer->call->slot, error);
         return false;
     }
     bool durable = transfer->call->replicate && run->replicas;
     if (durable && !kw_durable_may_send(&write, node)) {
-        if (kw_durable_must_reject(worker, &write))
+        if (!kw_node_outage_explain(worker, node, write.slot, error) && kw_durable_must_reject(worker, &write))
             kw_str_resp_error(error,
                               "NOREPLICAS Node %s has fewer than the %u replicas that 'durable' requires. "
                               "Nothing was changed.",
@@ -155,6 +156,7 @@ static bool send_call(struct kw_txn_transfer *transfer, struct kw_str *error) {
     struct kw_link *link = choose_link(transfer, node, replicates);
     const char *refusal = link ? NULL : kw_login_refusal(node, false);
     if (refusal) kw_str_resp_error(error, "%s", refusal);
+    if (!link && !refusal) (void)kw_node_outage_explain(worker, node, write.slot, error);
     if (link && replicates && kw_node_history_begin_write(link)) return false;
     if (link && transfer->call->runs_commands && kw_txn_program_of(run->txn)->source_count > 0) {
         kw_script_seed_prepare(link, run->client && run->client->sets_seed);
@@ -237,7 +239,13 @@ static void collect(struct kw_txn_transfer *transfer) {
     if (reply.data && transfer->call->kind == KW_TXN_CALL_GUARDED_SCRIPT && strncmp(reply.data, "*1\r\n", 4) == 0)
         reply = (struct kw_arg){reply.data + 4, reply.len - 4};
     enum kw_txn_outcome lost = transfer->node_call.was_sent ? KW_TXN_UNANSWERED : KW_TXN_LOST;
+    struct kw_worker *worker = transfer->run->engine->worker;
+    unsigned slot = transfer->call->slot;
+    struct kw_str outage = {0};
+    if (transfer->met_outage && kw_node_outage_explain(worker, kw_worker_owner(worker, slot), (int)slot, &outage))
+        reply = (struct kw_arg){outage.data, outage.len};
     finish(transfer, reply.data ? KW_TXN_REPLIED : lost, &reply);
+    kw_str_deinit(&outage);
 }
 
 void kw_txn_transfers_collect(struct kw_txn_engine *engine) {

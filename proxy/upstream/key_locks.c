@@ -26,20 +26,24 @@ enum {
     RESERVATION_MARGIN_US = 3 * 1000, /* includes the granularity of the retry timer */
 };
 
-static const char locked[] = "-LOCKED ";
-static const char locked_reason[] = " a cross-slot transaction";
-static const char locked_command[] = "-ERR unknown command 'KW.LOCKED:";
-static const char locked_multi[] = "-ERR wrong number of arguments for 'kw.locked.multi'";
+static const char locked_multi[] = "-ERR wrong number of arguments for 'kw.locked.";
 static const char locked_exec[] = "-EXECABORT Transaction discarded because of: wrong number of arguments for 'exec'";
 
 /* Returns the first digit of a rejection's sequence number, or NULL. */
 static const char *find_sequence(const char *text, size_t len) {
-    bool renamed = kw_starts_with(text, len, locked_command);
-    if (!renamed && !kw_starts_with(text, len, locked)) return NULL;
-    size_t first = strlen(renamed ? locked_command : locked), end = first;
-    while (end < len && isdigit((unsigned char)text[end])) end++;
-    /* An application's script may return an error of its own, such as "LOCKED 30". */
-    return end > first && (renamed || kw_starts_with(text + end, len - end, locked_reason)) ? text + first : NULL;
+    /* The text after the number counts too, because a script may return an error of its own, such as "LOCKED 30". */
+    static const struct {
+        const char *before, *after;
+    } forms[] = {{"-LOCKED ", " a cross-slot transaction"},
+                 {"-LOADING ", " " KW_NO_LEASE},
+                 {"-ERR unknown command 'KW.LOCKED:", ""}};
+    for (size_t i = 0; i < KW_ARRAY_LEN(forms); i++) {
+        if (!kw_starts_with(text, len, forms[i].before)) continue;
+        size_t first = strlen(forms[i].before), end = first;
+        while (end < len && isdigit((unsigned char)text[end])) end++;
+        if (end > first && kw_starts_with(text + end, len - end, forms[i].after)) return text + first;
+    }
+    return NULL;
 }
 
 bool kw_reply_mentions_lock(const char *text, size_t len) {
@@ -50,7 +54,7 @@ bool kw_reply_mentions_lock(const char *text, size_t len) {
 bool kw_reply_is_lock_rejection(const char *text, size_t len) {
     if (!kw_reply_mentions_lock(text, len)) return false;
     /* The module marks the rejection of a script's call, because the script can return that error after a write. */
-    return !kw_starts_with(text, len, locked) || !memmem(text, kw_resp_line_len(text, len), " script", 7);
+    return kw_resp_is_error(text, len, "ERR") || !memmem(text, kw_resp_line_len(text, len), " script", 7);
 }
 
 void kw_key_locks_note_rejection(struct kw_link *link, const char *text, size_t len) {

@@ -1,4 +1,4 @@
-/* Maps error prefixes of Redis 7.0 and Valkey 8 to warnings that explain the fix, and tracks busy nodes. */
+/* Maps error prefixes of Redis 7.0 and Valkey 8 to warnings that explain the fix, and tracks outages and busy nodes. */
 #include "proxy/upstream/node_errors.h"
 
 #include <stdio.h>
@@ -7,6 +7,7 @@
 #include "base/base.h"
 #include "base/resp/reader.h"
 #include "base/warning.h"
+#include "cluster/topology/lock_module.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
@@ -26,8 +27,8 @@ static const struct {
      KW_WARNING_TEXT("Rejected because the node has too few replicas (NOREPLICAS). Start its replicas, or "
                      "lower its 'min-replicas-to-write'.")},
     {"-LOADING ",
-     KW_WARNING_TEXT("Delayed because the node is loading its data (LOADING). Run INFO persistence on the node "
-                     "to see the progress.")},
+     KW_WARNING_TEXT("Delayed because the node is loading its data or has no lease (LOADING). Run INFO persistence "
+                     "keyway on the node to see which.")},
     {"-MASTERDOWN ",
      KW_WARNING_TEXT(
          "Delayed because the replica has lost its primary (MASTERDOWN). Start the primary, or promote a replica.")},
@@ -77,6 +78,57 @@ void kw_node_errors_tick(struct kw_node *node) {
         if (node->errors.counts[i]) kw_warning(subject, node->errors.counts[i], "%s", known_errors[i].text);
     }
     node->errors = (struct kw_node_errors){0};
+}
+
+/* ---- Outages */
+
+enum { OUTAGE_US = 500 * 1000 }; /* how long a rejection describes the node; waiting requests retry more often */
+
+#define NOT_RUN ". Run `keyway-cli status` for details. The command did not run."
+
+static const char no_lease[] = "has no lease, because it has restarted or has lost contact with its replicas. Start "
+                               "its replicas and the metadata service";
+
+static const char *recent_cause(const struct kw_node *node) {
+    return kw_worker_now_us(node->worker) - node->outage.seen_us < OUTAGE_US ? node->outage.cause : NULL;
+}
+
+bool kw_node_outage_record(struct kw_node *node, const char *text, size_t len) {
+    static const struct {
+        const char *prefix, *cause;
+    } causes[] = {
+        {"-LOADING ", "is loading its data. Wait for it to finish"},
+        {"-CLUSTERDOWN Hash slot", "has given up its slots. Start the shard's other nodes and the metadata service"},
+        {"-CLUSTERDOWN ", "considers the cluster down. Start the failed nodes"},
+        {"-MASTERDOWN ", "is a replica that has lost its primary. Start the primary"},
+        {"-READONLY ", "has become a replica. Wait for the failover to finish"},
+    };
+    const char *cause = kw_module_lacks_lease(text, len) ? no_lease : NULL;
+    for (size_t i = 0; !cause && i < KW_ARRAY_LEN(causes); i++) {
+        if (kw_starts_with(text, len, causes[i].prefix)) cause = causes[i].cause;
+    }
+    /* A node without a lease drops its slots, so its CLUSTERDOWN is only a symptom. */
+    if (recent_cause(node) != no_lease || !kw_resp_is_error(text, len, "CLUSTERDOWN"))
+        node->outage = (struct kw_node_outage){cause, kw_worker_now_us(node->worker)};
+    return cause != NULL;
+}
+
+bool kw_node_outage_explain(const struct kw_worker *worker, const struct kw_node *node, int slot,
+                            struct kw_str *error) {
+    if (!worker->topology || (!node && slot < 0)) return false;
+    if (!node) {
+        kw_str_resp_error(error, KW_NO_PRIMARY "no node owns slot %d. Start the node that owned it" NOT_RUN, slot);
+    } else if (node->failed || node->failures > 0) {
+        kw_str_resp_error(error,
+                          KW_NO_PRIMARY "node %s is down or unreachable (%s), and no replica has replaced it. "
+                                        "Restore it or an in-sync replica" NOT_RUN,
+                          node->addr, node->last_error[0] ? node->last_error : "no response");
+    } else if (recent_cause(node)) {
+        kw_str_resp_error(error, KW_NO_PRIMARY "node %s %s" NOT_RUN, node->addr, recent_cause(node));
+    } else {
+        return false;
+    }
+    return true;
 }
 
 /* ---- Busy nodes */

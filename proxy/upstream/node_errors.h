@@ -9,8 +9,11 @@
 #include <stddef.h>
 #include <stdint.h>
 
+#include "base/str.h"
+
 struct kw_node;
 struct kw_request;
+struct kw_worker;
 
 enum { KW_NODE_ERRORS_MAX = 12 };
 
@@ -26,6 +29,24 @@ bool kw_node_errors_record(struct kw_node *node, const char *text, size_t len);
 void kw_node_errors_report(struct kw_node *node, const char *line, size_t len);
 /* Logs and resets the counters. Call it about ten times per second. */
 void kw_node_errors_tick(struct kw_node *node);
+
+/* ---- Outages */
+
+/* Every kind of request gets the same error while its shard has no serving primary. Worker thread only. */
+
+struct kw_node_outage {
+    const char *cause; /* static; why the node last rejected a command, or NULL if not because of an outage */
+    uint64_t seen_us;
+};
+
+/* Records why the node has rejected a command. Returns true if the error means that it serves no keys. */
+bool kw_node_outage_record(struct kw_node *node, const char *text, size_t len);
+
+/*
+ * Appends the error for a command that did not run, and returns true, if `node` does not serve `slot` now. `node` is
+ * NULL for a slot without an owner. `slot` is -1 for a command without keys.
+ */
+bool kw_node_outage_explain(const struct kw_worker *worker, const struct kw_node *node, int slot, struct kw_str *error);
 
 /* ---- Busy nodes */
 

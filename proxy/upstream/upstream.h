@@ -105,6 +105,7 @@ struct kw_node {
     bool failed;  /* marked as failed by the cluster */
     bool leaving; /* a planned failover is replacing it; see topology.h */
     struct kw_node_busy busy;
+    struct kw_node_outage outage;
     struct kw_node_functions functions;
     struct kw_node_history history;
     uint8_t module;               /* enum kw_module_state: the last probe's result, until the node may have restarted */

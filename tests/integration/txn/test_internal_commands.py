@@ -13,7 +13,7 @@ LIBRARY = "#!lua name=any\nredis.register_function('any', function(_, args) retu
 VICTIM = "{b}victim"
 LOCK_STEP = module_steps.pack(*module_steps.request("lock", keys=[VICTIM], slots=[slot_of(VICTIM)]))
 # The filter puts these in the place of a rejected call. They only return an error.
-REPLACEMENTS = {b"kw.locked", b"kw.locked.default", b"kw.locked.multi", b"kw.collision", b"kw.unleased"}
+REPLACEMENTS = {b"kw.locked", b"kw.locked.default", b"kw.locked.multi", b"kw.locked.no-lease", b"kw.collision", b"kw.unleased"}
 
 
 class InternalCommands(ComparisonTest):
