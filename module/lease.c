@@ -4,6 +4,7 @@
  * a node that has taken over its primary's address. divergence.c uses the same handshake.
  *
  *   KW.LEASE GRANT serial tag epoch [member ...]   from the leader; INFO returns the serial and the tag
+ *   KW.LEASE EXTEND serial stamp member            in place of a member that lags; INFO returns the stamp
  *   KW.LEASE PREPARE [member ...]                  before a promotion
  *   KW.LEASE REVOKE primary                        returns the milliseconds until that primary has no lease
  *   KW.LEASE OFF
@@ -31,6 +32,7 @@ static kw_lease_rule rule;
 static bool is_cluster, loaded;
 static bool role_changed;
 static bool has_restarted;   /* with the lease enabled; cleared by the first tick */
+static uint64_t stepped_ms;  /* about when a step of a cross-slot transaction last ran */
 static uint64_t granted_tag; /* lets the leader recognize its grant; 0 if the members are not from one */
 
 /* This clock also counts the time during which the host was suspended. */
@@ -230,6 +232,10 @@ void kw_lease_on_role_change(void) {
     role_changed = true;
 }
 
+void kw_lease_on_step(void) {
+    stepped_ms = rule.ran_ms;
+}
+
 bool kw_lease_has_started(void) {
     return loaded && rule.started;
 }
@@ -285,6 +291,16 @@ static int grant(rm_context *context, rm_string **argv, int argc, uint64_t now) 
     return reply_saved(context, true);
 }
 
+static int extend(rm_context *context, rm_string **argv, uint64_t now) {
+    kw_node_id member;
+    uint64_t serial, stamp;
+    if (!kw_string_to_number(argv[2], UINT64_MAX, &serial) || !kw_string_to_number(argv[3], UINT64_MAX, &stamp) ||
+        !read_ids(&member, argv + 4, 1))
+        return rm.ReplyWithError(context, "ERR syntax error");
+    if (kw_rule_extend(&rule, serial, &member, stamp, now)) return rm.ReplyWithSimpleString(context, "OK");
+    return rm.ReplyWithError(context, "TRYAGAIN the extension is out of date");
+}
+
 /* A replica that does not follow this primary yet has promised it nothing, although its first lease may be running. */
 static int revoke(rm_context *context, const kw_node_id *primary, uint64_t now) {
     bool follows_other = rule.replica && strcmp(primary->bytes, kw_primary_id.bytes) != 0;
@@ -298,6 +314,7 @@ int kw_lease_command(rm_context *context, rm_string **argv, int argc) {
     kw_text verb = kw_text_of(argv[1]);
     uint64_t now = refresh();
     if (kw_text_is(verb, "grant") && argc >= 5) return grant(context, argv, argc, now);
+    if (kw_text_is(verb, "extend") && argc == 5) return extend(context, argv, now);
     if (kw_text_is(verb, "revoke") && argc == 3 && read_ids(ids, argv + 2, 1)) return revoke(context, ids, now);
     if (kw_text_is(verb, "prepare") && read_ids(ids, argv + 2, argc - 2)) {
         kw_rule_prepare(&rule, ids, (unsigned)argc - 2);
@@ -323,6 +340,8 @@ static void print_info(rm_info_context *info, int for_crash_report) {
     rm.InfoAddSection(info, "");
     rm.InfoAddFieldCString(info, "lease", names[kw_rule_status_at(&rule, now)]);
     rm.InfoAddFieldLongLong(info, "lease_serial", (long long)rule.serial);
+    rm.InfoAddFieldLongLong(info, "lease_stamp", (long long)now);
+    rm.InfoAddFieldLongLong(info, "runs_steps", stepped_ms && now - stepped_ms < KW_RULE_LEASE_MS);
     rm.InfoAddFieldLongLong(info, "lease_tag", (long long)granted_tag);
     rm.InfoAddFieldLongLong(info, "lease_members", rule.replica ? 0 : rule.member_count);
     rm.InfoAddFieldLongLong(info, "lease_confirmed_mask", confirmed);

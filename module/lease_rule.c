@@ -88,6 +88,15 @@ bool kw_rule_grant(kw_lease_rule *rule, uint64_t serial, const kw_node_id *ids, 
     return true;
 }
 
+bool kw_rule_extend(kw_lease_rule *rule, uint64_t serial, const kw_node_id *id, uint64_t stamp, uint64_t now_ms) {
+    kw_rule_member *member = rule->replica ? NULL : find_member(rule, id);
+    if (serial != rule->serial || !member || stamp > now_ms) return false;
+    member->confirmed = false;
+    member->promised_ms = later(member->promised_ms, stamp);
+    member->copied_ms = later(member->copied_ms, stamp);
+    return true;
+}
+
 void kw_rule_prepare(kw_lease_rule *rule, const kw_node_id *ids, unsigned count) {
     if (!rule->replica) return;
     for (unsigned i = 0; i < count; i++) rule->members[i].id = ids[i];

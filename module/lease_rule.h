@@ -10,6 +10,8 @@
  *   - Every member has each write that is two seconds older than the primary's last one.
  *   - The lease needs no leader while the members are healthy, and never ends if there are none.
  *
+ * The leader can stand in for a member that lags. It then keeps the first two promises itself.
+ *
  * A restarted process may have lost data, so only the leader starts its lease.
  *
  * No clock, I/O or allocation. Times are milliseconds on the node's own monotonic clock, and are never 0.
@@ -84,6 +86,12 @@ bool kw_rule_is_waking(const kw_lease_rule *rule, uint64_t now_ms);
  * status is KW_RULE_WAITING and there are members. The leader must first give up the copies of the earlier process.
  */
 bool kw_rule_grant(kw_lease_rule *rule, uint64_t serial, const kw_node_id *ids, unsigned count, uint64_t now_ms);
+/*
+ * Renews the lease in place of a member, from `stamp` on. Returns false, and changes nothing, if `serial` is out of
+ * date. The leader must first make sure that the member is promoted only after that lease, and with the writes up to
+ * `stamp`.
+ */
+bool kw_rule_extend(kw_lease_rule *rule, uint64_t serial, const kw_node_id *id, uint64_t stamp, uint64_t now_ms);
 /* Sets the members that a replica will have once it is promoted. Does nothing on a primary. */
 void kw_rule_prepare(kw_lease_rule *rule, const kw_node_id *ids, unsigned count);
 /*

@@ -291,9 +291,10 @@ static void start_leader_work(struct kw_meta_server *server) {
         .enabled = &settings->failover,
         .keep_lost = &settings->keep_lost,
         .down_after_ms = &settings->down_after_ms,
+        .busy_timeout_ms = &settings->busy_timeout_ms,
         .failback = &settings->failback,
         .lease = &settings->primary_lease,
-        .unclean = &settings->unclean_failover,
+        .max_loss_s = &settings->failover_max_loss_s,
         .fenced = proxies_are_fenced,
         .ctx = server,
     };

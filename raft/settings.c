@@ -26,6 +26,12 @@ static int valid_name(const char *value, char *why, size_t why_size) {
     return kw_error_explain(KW_EINVALID, why, why_size, "must be 1 to 64 printable characters without spaces");
 }
 
+static int valid_max_loss(const char *value, char *why, size_t why_size) {
+    if (strcmp(value, "0") != 0 && strcmp(value, "1") != 0) return 0;
+    return kw_error_explain(KW_EINVALID, why, why_size,
+                            "must be at least 2, or -1. To lose no writes, set 'durable' on the proxies");
+}
+
 static int valid_secret(const char *value, char *why, size_t why_size) {
     if (!value[0] || strlen(value) >= SECRET_MIN) return 0;
     return kw_error_explain(KW_EINVALID, why, why_size, "must be at least %d characters long", SECRET_MIN);
@@ -72,7 +78,8 @@ const struct kw_config_row kw_meta_settings_rows[] = {
     TEXT("cluster-username", KW_CONFIG_STRING, cluster_username, KW_CONFIG_MUTABLE, "", "ACL user for connections to the Redis nodes. If unset, the default user is used", NULL, kw_meta_apply_auth),
     TEXT("cluster-password", KW_CONFIG_SECRET, cluster_password, KW_CONFIG_MUTABLE, "", "Password for connections to the Redis nodes", NULL, kw_meta_apply_auth),
     {"failover", KW_CONFIG_BOOL, KW_CONFIG_MUTABLE, KW_CONFIG_BOOL_AT(S, failover), "yes", 0, 0, NULL, NULL, NULL, "Let the metadata service replace failed primaries. If set to no, Redis Cluster's built-in failover is used instead. Use the same value on all metadata nodes", NULL, NULL},
-    {"down-after", KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, down_after_ms), "1000", 200, 600000, NULL, NULL, "milliseconds", "Time without a response before a Redis node is considered down. A crashed process is detected immediately. Set this higher than the duration of your slowest command", NULL, NULL},
+    {"down-after", KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, down_after_ms), "1000", 200, 600000, NULL, NULL, "milliseconds", "Time without a response from a Redis node or its host before the node is considered down. A crashed process is detected immediately", NULL, NULL},
+    INT("busy-timeout", busy_timeout_ms, KW_CONFIG_MUTABLE, "15000", 0, 3600000, "milliseconds", "Time without a response before a Redis node is considered down although its host still acknowledges TCP segments, as during a slow command. Set 'request-timeout' on the proxies at least 3 seconds higher. 0 uses 'down-after'"),
     INT("failback-interval", failback.interval_s, KW_CONFIG_MUTABLE, "60", 0, 604800, "seconds", "Time for which the cluster must be healthy and idle before each planned failover that spreads the primaries over hosts and zones. 0 disables automatic failback"),
     INT("failback-hold", failback.hold_s, KW_CONFIG_MUTABLE, "3600", 0, 604800, "seconds", "Time without automatic failback after a failover that an operator requested, or after a planned failover that was aborted"),
     TEXT("zones", KW_CONFIG_LIST, failback.zones, KW_CONFIG_MUTABLE, "", "Zones of the Redis nodes for automatic failback, each as zone=pattern. A pattern is a glob that matches the IP addresses of nodes, as in a=10.0.1.* b=10.0.2.*. If unset, primaries are spread only over hosts", valid_zones, NULL),
@@ -82,7 +89,7 @@ const struct kw_config_row kw_meta_settings_rows[] = {
     {"move-max-sources", KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, move_max_sources), "4", 1, 8, NULL, NULL, "shards", "Migrate slots from up to this many shards to one destination at once. A throttled migration uses one at a time", NULL, NULL},
     {"move-together-for", KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, affinity_ttl_s), "600", 0, 31536000, NULL, NULL, "seconds", "Migrate slots that cross-slot operations often use together to one shard, and keep them there until they have not been used together for this long. Proxies report such slots every 10 seconds. 0 disables it", NULL, NULL},
     {"primary-lease", KW_CONFIG_BOOL, KW_CONFIG_MUTABLE, KW_CONFIG_BOOL_AT(S, primary_lease), "yes", 0, 0, NULL, NULL, NULL, "Let a primary that has the server module serve only while it holds a lease. If set to no, a replaced or restarted primary can overwrite newer data. Use the same value on all metadata nodes", NULL, NULL},
-    {"unclean-failover", KW_CONFIG_BOOL, KW_CONFIG_MUTABLE, KW_CONFIG_BOOL_AT(S, unclean_failover), "no", 0, 0, NULL, NULL, NULL, "Promote a replica outside the in-sync set if a failed primary has no other. This loses writes of any age, so use it only for caches. Use the same value on all metadata nodes", NULL, NULL},
+    {"failover-max-loss", KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, failover_max_loss_s), "2", -1, 31536000, NULL, NULL, "seconds", "Maximum seconds of writes that an automatic failover may lose, at least 2. A higher value lets Keyway promote a replica that has left the in-sync set, which can also tear cross-slot transactions. -1 removes the limit, which suits a cache. Use the same value on all metadata nodes", valid_max_loss, NULL},
     {"keep-lost", KW_CONFIG_BOOL, KW_CONFIG_MUTABLE, KW_CONFIG_BOOL_AT(S, keep_lost), "no", 0, 0, NULL, NULL, NULL, "Preserve a former primary's old data on its disk if it rejoins with writes that the new primary never received", NULL, NULL},
 #include "base/tls/settings_table.inc"
     INT("metrics-port", metrics.port, 0, "9380", 0, PORT_MAX, NULL, "HTTP port for the status page, /metrics, /healthz and /readyz. 0 disables it. If the default port is in use, the node starts without it"),
@@ -235,7 +242,8 @@ const struct kw_config_topic kw_meta_settings_topics[] = {
     {"Raft and storage", "dir heartbeat election-timeout disk-timeout snapshot-entries"},
     {"Quotas", "lock-quota lock-prefix-quota lock-prefix-user-quota"},
     {"Redis nodes", "cluster-nodes cluster-username cluster-password"},
-    {"Failover", "failover down-after primary-lease unclean-failover keep-lost failback-interval failback-hold zones"},
+    {"Failover", "failover down-after busy-timeout failover-max-loss primary-lease keep-lost failback-interval "
+                 "failback-hold zones"},
     {"Slot migration", "move-max-block-ms move-share move-max-p99-ms move-max-sources move-together-for"},
     {"TLS",
      "tls-port tls-cluster tls-replication tls-cert-file tls-key-file tls-key-file-pass tls-client-cert-file "

@@ -38,8 +38,8 @@ struct kw_meta_settings {
     long long snapshot_entries;
     long long maxclients;
     long long lock_quota, prefix_quota, prefix_user_quota; /* bytes */
-    bool failover, keep_lost, primary_lease, unclean_failover;
-    long long down_after_ms;
+    bool failover, keep_lost, primary_lease;
+    long long down_after_ms, busy_timeout_ms, failover_max_loss_s;
     struct kw_failback_settings failback;
     struct kw_pace_limits migration;
     long long move_max_sources;

@@ -121,7 +121,8 @@ static void set_options(int fd, const struct kw_dial_options *options) {
     if (options->keepalive_s) {
         set_option(fd, SOL_SOCKET, SO_KEEPALIVE, 1);
         set_option(fd, IPPROTO_TCP, TCP_KEEPIDLE, options->keepalive_s);
-        set_option(fd, IPPROTO_TCP, TCP_KEEPINTVL, PROBE_INTERVAL_S);
+        set_option(fd, IPPROTO_TCP, TCP_KEEPINTVL,
+                   options->keepalive_s < PROBE_INTERVAL_S ? options->keepalive_s : PROBE_INTERVAL_S);
         set_option(fd, IPPROTO_TCP, TCP_KEEPCNT, PROBES);
     }
 }

@@ -45,15 +45,23 @@ static void compare_offsets(struct kw_sync_watch *watch, const struct kw_sync_in
     watch->primary_ms = input->primary_ms;
 }
 
-static bool is_behind(const struct kw_sync_watch *watch, const struct kw_sync_input *input) {
-    if (input->primary->lease == KW_LEASE_OFF) return input->primary_ms - watch->target_ms >= KW_SYNC_LAG_MS;
-    return input->overdue || (input->unlinked_ms && input->primary_ms >= input->unlinked_ms + KW_SYNC_LAG_MS &&
-                              input->replica_ms >= input->unlinked_ms + KW_SYNC_LAG_MS);
+/* If the extensions do not arrive in time, as with a slow metadata service, the member must go after all. */
+static bool may_lag(const struct kw_sync_watch *watch, const struct kw_sync_input *input) {
+    if (input->sync != KW_SYNC_IN) return false;
+    if (watch->extended_info_ms == input->primary_ms) return true; /* the primary may have failed since */
+    if (!input->owed_offset) return input->may_lag_ms > 0;
+    bool failed = input->primary->lease == KW_LEASE_EXPIRED && input->primary_ms >= watch->lagging_ms + KW_SYNC_LAG_MS;
+    return !failed && input->now_ms - watch->lagging_ms < input->may_lag_ms;
 }
 
-enum kw_sync kw_sync_next(struct kw_sync_watch *watch, const struct kw_sync_input *input) {
-    if (watch->sync != input->sync) *watch = (struct kw_sync_watch){.sync = input->sync, .since_ms = input->now_ms};
-    compare_offsets(watch, input);
+static bool is_behind(const struct kw_sync_watch *watch, const struct kw_sync_input *input) {
+    if (input->primary->lease == KW_LEASE_OFF) return input->primary_ms - watch->target_ms >= KW_SYNC_LAG_MS;
+    return (input->overdue && !may_lag(watch, input)) ||
+           (input->unlinked_ms && input->primary_ms >= input->unlinked_ms + KW_SYNC_LAG_MS &&
+            input->replica_ms >= input->unlinked_ms + KW_SYNC_LAG_MS);
+}
+
+static enum kw_sync next_sync(const struct kw_sync_watch *watch, const struct kw_sync_input *input) {
     if (input->replica && input->replica->diverged) return KW_SYNC_OUT;
     bool caught_up = watch->reached_ms >= watch->since_ms && input->now_ms - watch->reached_ms < CAUGHT_UP_MS;
     if (input->sync == KW_SYNC_OUT) {
@@ -67,6 +75,28 @@ enum kw_sync kw_sync_next(struct kw_sync_watch *watch, const struct kw_sync_inpu
     bool guards_lease = !input->leased || (input->granted_ms >= watch->since_ms && input->confirmed);
     bool announced = watch->reached_ms >= watch->since_ms + ANNOUNCE_MS;
     return caught_up && guards_lease && announced ? KW_SYNC_IN : input->sync;
+}
+
+struct kw_sync_place kw_sync_next(struct kw_sync_watch *watch, const struct kw_sync_input *input) {
+    if (watch->sync != input->sync) *watch = (struct kw_sync_watch){.sync = input->sync, .since_ms = input->now_ms};
+    if (!input->owed_offset) {
+        watch->lagging_ms = 0;
+    } else if (!watch->lagging_ms) {
+        watch->lagging_ms = watch->extended_ms = input->now_ms; /* an earlier leader may have just extended the lease */
+    }
+    compare_offsets(watch, input);
+    struct kw_sync_place place = {.sync = next_sync(watch, input)};
+    if (place.sync != KW_SYNC_IN || input->sync != KW_SYNC_IN) return place;
+    place.extends = input->overdue && watch->extended_info_ms != input->primary_ms;
+    if (place.extends) {
+        watch->extended_ms = input->now_ms;
+        watch->extended_info_ms = input->primary_ms;
+        place.owed_offset =
+            input->primary->offset < input->owed_offset ? input->owed_offset : input->primary->offset + 1;
+    } else if (watch->reached_ms < watch->extended_ms + KW_SYNC_EXTENSION_MS) {
+        place.owed_offset = input->owed_offset;
+    }
+    return place;
 }
 
 /* ---- witnesses ---- */

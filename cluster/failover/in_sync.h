@@ -6,6 +6,10 @@
  * them for about a second, or has rejected one. The failure of a primary therefore never shrinks its set. A replica
  * joins in two steps, so that the proxies and the primary's lease depend on it before it can be promoted.
  *
+ * The last member gets more time if it is merely busy and nothing waits for it, because the shard would otherwise have
+ * no failover. The leader then extends the primary's lease in its place. It first records the primary's offset in the
+ * map, and the member can be promoted only if it has reached that offset. It then lacks no more than any other member.
+ *
  * No clock or I/O. Times are in milliseconds on the leader's monotonic clock.
  */
 #ifndef KW_CLUSTER_FAILOVER_IN_SYNC_H
@@ -20,16 +24,21 @@
 enum {
     KW_SYNC_MEMBERS_MAX = 15, /* a promoted replica's lease also lists the old primary */
     KW_SYNC_LAG_MS = 1000,
+    KW_SYNC_LOSS_S = 2,          /* the most that a member lacks of its primary's writes */
+    KW_SYNC_EXTENSION_MS = 1850, /* a lease (module/lease_rule.h), and a margin for the rates of the clocks */
 };
 
 /* What a leader remembers about a replica. Zeroed for a new leader. */
 struct kw_sync_watch {
-    enum kw_sync sync;       /* as last seen in the map */
-    uint64_t since_ms;       /* when that changed */
-    uint64_t primary_ms;     /* of the primary's latest INFO */
-    uint64_t target_ms;      /* of the INFO whose offset the replica has yet to reach; 0 if none */
-    long long target_offset; /* that offset */
-    uint64_t reached_ms;     /* of the latest INFO whose offset it has reached */
+    enum kw_sync sync;         /* as last seen in the map */
+    uint64_t since_ms;         /* when that changed */
+    uint64_t primary_ms;       /* of the primary's latest INFO */
+    uint64_t target_ms;        /* of the INFO whose offset the replica has yet to reach; 0 if none */
+    long long target_offset;   /* that offset */
+    uint64_t reached_ms;       /* of the latest INFO whose offset it has reached */
+    uint64_t lagging_ms;       /* since when it has had an offset to reach; 0 if it has none */
+    uint64_t extended_ms;      /* when this leader last decided to extend the lease, or found such an offset; or 0 */
+    uint64_t extended_info_ms; /* of the primary's INFO on which that decision rested */
 };
 
 struct kw_sync_input {
@@ -42,10 +51,18 @@ struct kw_sync_input {
     bool leased;                        /* the primary has a lease, or is about to get one */
     uint64_t granted_ms;                /* send time of the grant that the next two fields refer to; 0 if none */
     bool confirmed, overdue;            /* the primary's verdict on this member */
+    long long owed_offset;              /* in the committed map */
+    uint64_t may_lag_ms;                /* for how long it may stay a member although it is overdue */
+};
+
+struct kw_sync_place {
+    enum kw_sync sync;
+    long long owed_offset; /* see kw_map_node */
+    bool extends;          /* once the map has that offset, extend the lease from the time of the primary's INFO */
 };
 
 /* Returns the place that the replica should have, and updates `watch`. */
-enum kw_sync kw_sync_next(struct kw_sync_watch *watch, const struct kw_sync_input *input);
+struct kw_sync_place kw_sync_next(struct kw_sync_watch *watch, const struct kw_sync_input *input);
 
 /* Returns the short form of a replication ID that the slot map stores for a member. */
 uint64_t kw_sync_history(const char *replication_id);

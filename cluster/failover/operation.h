@@ -23,7 +23,7 @@ enum kw_failover_reason {
 };
 
 enum kw_failover_step {
-    KW_FAILOVER_FENCE,   /* proxies stop sending to the old primary */
+    KW_FAILOVER_FENCE,   /* proxies hold new requests for the old primary, but stay connected to it */
     KW_FAILOVER_PROMOTE, /* `to` is chosen; no other replica is promoted unless `to` fails */
     KW_FAILOVER_STEPS,
 };

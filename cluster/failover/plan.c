@@ -2,8 +2,8 @@
  * Plans failovers. These sequences were verified to be safe on real servers:
  *
  *   dead:          query replicas - RECORD promote - TAKEOVER - VIEW - FINISH
- *   unresponsive:  RECORD fence - REVOKE until the lease has ended - query replicas - RECORD promote - REVOKE -
- *                  TAKEOVER - VIEW - FINISH
+ *   unresponsive:  RECORD fence - proxies hold requests - REVOKE until the lease has ended - query replicas -
+ *                  RECORD promote - proxies disconnect - REVOKE - TAKEOVER - VIEW - FINISH
  *   planned:       RECORD promote - proxies hold durable writes - PAUSE the old primary - the replica catches up -
  *                  TAKEOVER - VIEW - RESUME - FINISH
  *
@@ -24,20 +24,20 @@
 #include "cluster/failover/witness.h"
 
 enum {
-    SETTLE_MS = 50,       /* gap between failovers, so that all nodes learn of the first */
-    REPLY_WAIT_MS = 100,  /* how long to wait for a replica's offset before ignoring it */
-    REVOKE_POLL_MS = 50,  /* between polls of a promise that is running out */
-    REVOKED_MS = 500,     /* the end of a promise is this recent at a TAKEOVER; see kw_rule_revoke() */
-    JOIN_MS = 3000,       /* a planned failover waits this long for a replica to join the in-sync set */
-    RETRY_MS = 200,       /* before resending a TAKEOVER that had no effect */
-    EPOCH_POLL_MS = 20,   /* between polls of a replica's highest known epoch */
-    OFFSET_POLL_MS = 2,   /* between polls of a node that is catching up */
-    CATCH_UP_MS = 1500,   /* a planned failover is canceled if the replica has not caught up by then */
-    GOSSIP_MS = 500,      /* for the last failover to propagate to all nodes */
-    PAUSE_MS = 1000,      /* PAUSE is renewed after this, so that it outlasts a new TAKEOVER */
-    GIVE_UP_MS = 5000,    /* before lifting a useless fence, or abandoning an unresponsive replica */
-    ELECTION_MS = 5000,   /* Redis abandons the election of CLUSTER FAILOVER FORCE after this */
-    FLAP_GRACE_MS = 10000 /* grace period for a primary that replaced an unresponsive one */
+    SETTLE_MS = 50,      /* gap between failovers, so that all nodes learn of the first */
+    REPLY_WAIT_MS = 100, /* how long to wait for a replica's offset before ignoring it */
+    REVOKE_POLL_MS = 50, /* between polls of a promise that is running out */
+    REVOKED_MS = 500,    /* the end of a promise is this recent at a TAKEOVER; see kw_rule_revoke() */
+    JOIN_MS = 3000,      /* a planned failover waits this long for a replica to join the in-sync set */
+    RETRY_MS = 200,      /* before resending a TAKEOVER that had no effect */
+    EPOCH_POLL_MS = 20,  /* between polls of a replica's highest known epoch */
+    OFFSET_POLL_MS = 2,  /* between polls of a node that is catching up */
+    CATCH_UP_MS = 1500,  /* a planned failover is canceled if the replica has not caught up by then */
+    GOSSIP_MS = 500,     /* for the last failover to propagate to all nodes */
+    PAUSE_MS = 1000,     /* PAUSE is renewed after this, so that it outlasts a new TAKEOVER */
+    GIVE_UP_MS = 5000,   /* before lifting a useless fence, or abandoning an unresponsive replica */
+    ELECTION_MS = 5000,  /* Redis abandons the election of CLUSTER FAILOVER FORCE after this */
+    ABSENT_MS = 2000,    /* how long a restarted primary with all of its data waits for an unresponsive replica */
 };
 
 static const char handover_unknown[] = "it was handing slots over to another shard, which has not reported the outcome";
@@ -81,8 +81,14 @@ static bool is_planned(const struct kw_failover_input *input) {
     return input->op && input->op->reason == KW_FAILOVER_PLANNED;
 }
 
-static bool accepts_loss(const struct kw_failover_input *input) {
-    return is_forced(input) || (input->unclean && !is_planned(input));
+/* Such a replica may lack transactions, which a member never does. So the limit must be above that of a member. */
+bool kw_failover_allows_loss(long long max_loss_s, long long behind_ms) {
+    if (max_loss_s <= KW_SYNC_LOSS_S) return max_loss_s < 0;
+    return behind_ms >= 0 && behind_ms + KW_SYNC_LAG_MS <= max_loss_s * 1000;
+}
+
+static bool accepts_loss(const struct kw_failover_input *input, const struct kw_failover_node *replica) {
+    return is_forced(input) || (kw_failover_allows_loss(input->max_loss_s, replica->behind_ms) && !is_planned(input));
 }
 
 enum lead { LEAD_NONE, LEAD_POSSIBLE, LEAD_CERTAIN };
@@ -127,19 +133,21 @@ static enum lead find_lead(const struct kw_failover_input *input, const struct k
 
 /*
  * A member that has restarted has only what it saved. That is enough if its primary has restarted with less. A
- * restarted primary may also have all of its data, so a forced or unclean failover waives these checks only for a
+ * restarted primary may also have all of its data, so a failover that accepts a loss waives these checks only for a
  * replica that is known to have more, or that the operator has specified.
  */
 static const char *check_membership(const struct kw_failover_input *input, const struct kw_failover_node *node) {
     const struct kw_node_info *info = node->info;
     bool restarted = input->nodes[node->primary_index].restarted;
     enum lead lead = restarted ? find_lead(input, node) : LEAD_NONE;
-    if (accepts_loss(input) && (!restarted || lead == LEAD_CERTAIN)) return NULL;
+    if (accepts_loss(input, node) && (!restarted || lead == LEAD_CERTAIN)) return NULL;
     if (is_forced(input) && strcmp(input->op->to, node->id) == 0) return NULL;
     if (info->diverged) return "its replicas have rejected writes of their primary, and lack them";
     if (lead == LEAD_POSSIBLE && (node->sync != KW_SYNC_IN || !kw_witness_is_valid(info)))
         return "the data of a replica may be newer or older than what the primary has loaded";
     if (node->sync != KW_SYNC_IN) return "it has no in-sync replica, so a failover could lose writes of any age";
+    if (info->offset + 1 < node->owed_offset)
+        return "its replica has fallen behind, and may lack more than 2 seconds of writes";
     if (!kw_witness_is_valid(info))
         return lead == LEAD_CERTAIN ? NULL : "its in-sync replicas have restarted, and may have lost data";
     bool same = node->history == kw_sync_history(info->replid) || node->history == kw_sync_history(info->replid2);
@@ -165,7 +173,7 @@ static const char *check_candidate(const struct kw_failover_input *input, const 
         return "its replicas have never been in sync";
     /* The replica of a full cache is always near its limit, on either side. */
     bool too_small = info->maxmemory && info->used_memory - info->maxmemory > info->maxmemory / 4;
-    if (too_small && !info->never_evicts && !accepts_loss(input))
+    if (too_small && !info->never_evicts && !accepts_loss(input, node))
         return "its replicas exceed their maxmemory and would evict keys if promoted";
     return check_membership(input, node);
 }
@@ -263,34 +271,37 @@ static void record(struct kw_failover_next *next, const struct kw_failover_op *o
 
 /* ---- failure detection */
 
-static bool took_over_recently(const struct kw_failover_input *input, const struct kw_failover_node *node) {
-    return node->took_over_ms && input->now_ms - node->took_over_ms < FLAP_GRACE_MS;
-}
-
 static bool is_target_up(const struct kw_failover_node *source) {
     return source->handover_target->health == KW_HEALTH_UP;
 }
 
+/* Returns a member that was promoted in a failover that was then canceled, because it could not be reached; or -1. */
+static int find_promoted_member(const struct kw_failover_input *input, unsigned primary) {
+    for (unsigned i = 0; i < input->count; i++) {
+        const struct kw_failover_node *node = &input->nodes[i];
+        if (node->primary_index != (int)primary || node->sync != KW_SYNC_IN || node->health != KW_HEALTH_UP) continue;
+        if (node->info && node->info->lease == KW_LEASE_EXPIRED &&
+            node->history == kw_sync_history(node->info->replid2))
+            return (int)i;
+    }
+    return -1;
+}
+
 /*
  * Starts a failover. An unresponsive primary is fenced before its replicas' offsets are read, so here they only show
- * that a candidate exists. A recently promoted primary gets a grace period, or two slow nodes would flap forever.
+ * that a candidate exists.
  */
 static void start_failover(struct kw_failover_next *next, const struct kw_failover_input *input, unsigned primary) {
     const struct kw_failover_node *node = &input->nodes[primary];
     bool gone = node->health == KW_HEALTH_GONE;
-    if (!gone && took_over_recently(input, node)) {
-        raise_alarm(
-            next, primary,
-            "it is unresponsive, but it recently replaced another unresponsive primary and gets more time to recover");
-        return;
-    }
     /* A failover that gave up on the handover is retried after a pause, which is longer while the target is down. */
     if (node->handover_target && node->aborted_ms &&
         input->now_ms - node->aborted_ms < (is_target_up(node) ? GOSSIP_MS : GIVE_UP_MS)) {
         raise_alarm(next, primary, handover_unknown);
         return;
     }
-    int to = choose_replica(next, input, primary, gone ? node->health_ms : 1);
+    int to = gone ? find_promoted_member(input, primary) : -1;
+    if (to < 0) to = choose_replica(next, input, primary, gone ? node->health_ms : 1);
     if (to < 0) return;
     struct kw_failover_op op = {.reason = gone ? KW_FAILOVER_DEAD : KW_FAILOVER_UNRESPONSIVE,
                                 .step = KW_FAILOVER_FENCE};
@@ -311,7 +322,7 @@ static void start_first_failover(struct kw_failover_next *next, const struct kw_
     for (unsigned i = 0; i < input->count; i++) {
         const struct kw_failover_node *node = &input->nodes[i];
         if (!is_primary(input, i) || node->health != health || hands_over != (node->handover_target != NULL)) continue;
-        if (node->restarted && kw_failover_may_keep(input, i)) continue;
+        if (node->busy || (node->restarted && kw_failover_may_keep(input, i))) continue;
         if (input->paused && (!node->restarted || node->info->loading)) {
             raise_alarm(next, i, "automatic failover is paused");
         } else {
@@ -336,6 +347,15 @@ static void detect(struct kw_failover_next *next, const struct kw_failover_input
 /* ---- restarted primaries */
 
 /*
+ * Returns true if a restarted primary has every write that the guarantee covers. After a power failure, its file cannot
+ * be proved complete, and may lack the writes since the last fsync. Only durable writes are entitled to more.
+ */
+static bool meets_guarantee(const struct kw_failover_input *input, const struct kw_node_info *primary) {
+    if (!primary->aof_enabled || primary->aof_stale) return false;
+    return primary->aof_offset > 0 || (primary->aof_offset == 0 && primary->keys > 0 && !input->durable);
+}
+
+/*
  * Returns true if the restarted primary must wait for this replica, or be replaced by it. A replica outside the in-sync
  * set counts too if it can have confirmed a durable write, or if the primary has no up-to-date append-only file.
  */
@@ -344,17 +364,21 @@ static bool outranks(const struct kw_failover_input *input, const struct kw_fail
     const struct kw_node_info *own = primary->info, *info = replica->info;
     bool member = replica->sync == KW_SYNC_IN, needed = member || input->durable;
     bool lost_data = own->keys == 0 || own->aof_stale, in_doubt = lost_data || !own->aof_enabled;
+    bool any_loss = input->max_loss_s < 0;
     if (replica->health == KW_HEALTH_GONE) {
         if (replica->volatile_only) return false;
         if (needed && own->aof_offset < 0) return true;
-        return !replica->was_empty && (needed ? in_doubt : lost_data && !input->unclean);
+        return !replica->was_empty && (needed ? in_doubt : lost_data && !any_loss);
     }
-    if (replica->health == KW_HEALTH_UNRESPONSIVE) /* it may still have its data in memory */
-        return needed || (in_doubt && !input->unclean);
+    if (replica->health == KW_HEALTH_UNRESPONSIVE) { /* it may still have its data in memory */
+        uint64_t since_ms = replica->health_ms > primary->health_ms ? replica->health_ms : primary->health_ms;
+        if (input->now_ms - since_ms >= ABSENT_MS && meets_guarantee(input, own)) return false;
+        return needed || (in_doubt && !any_loss);
+    }
     if (!info || info->loading || replica->info_ms < primary->health_ms) return needed || in_doubt;
     if (!kw_node_info_is_replica(info)) return member || (info->keys > 0 && lost_data);
     enum lead lead = find_lead(input, replica);
-    if (!needed) return lead == LEAD_CERTAIN || (lead == LEAD_POSSIBLE && !input->unclean);
+    if (!needed) return lead == LEAD_CERTAIN || (lead == LEAD_POSSIBLE && !any_loss);
     /* A complete file has every confirmed write, so it beats a replica that lacks the witnesses for a promotion. */
     if (input->durable && lead == LEAD_POSSIBLE && member && own->aof_offset > 0 && !in_doubt)
         return kw_witness_has_quorum(input, (unsigned)replica->primary_index, (unsigned)(replica - input->nodes), 0);
@@ -433,8 +457,9 @@ static bool is_unleased(struct kw_failover_next *next, const struct kw_failover_
     uint64_t age_ms = input->now_ms - progress->revoke_ms;
     if (!node || node->sync != KW_SYNC_IN || node->info->lease == KW_LEASE_OFF) return true;
     bool remembered = progress->revoke_ms && progress->revoke_serial == node->info->lease_serial;
-    if (remembered && progress->unleased_ms && age_ms < REVOKED_MS) return true;
-    if (progress->revoke_ms && age_ms < REVOKE_POLL_MS) {
+    bool extended = node->owed_offset && input->now_ms - node->extended_ms < KW_SYNC_EXTENSION_MS;
+    if (!extended && remembered && progress->unleased_ms && age_ms < REVOKED_MS) return true;
+    if (extended || (progress->revoke_ms && age_ms < REVOKE_POLL_MS)) {
         wait_for(next, REVOKE_POLL_MS);
     } else {
         set_action(next, KW_DO_REVOKE, member, NULL);
@@ -686,6 +711,10 @@ static bool is_still_unleased(struct kw_failover_next *next, const struct kw_fai
                               unsigned to) {
     enum kw_health health = input->nodes[from].health;
     if (input->op->reason != KW_FAILOVER_UNRESPONSIVE || health == KW_HEALTH_GONE) return true;
+    if (!input->progress.fenced_ms) {
+        wait_for(next, REPLY_WAIT_MS);
+        return false;
+    }
     if (!is_unleased(next, input, (int)to)) {
         bool renewed = input->progress.revoke_ms && !input->progress.unleased_ms;
         if (renewed && health == KW_HEALTH_UP)

@@ -22,12 +22,15 @@ struct kw_failover_node {
     bool importing;                  /* it owns none yet, but may have the only copy of migrated keys */
     enum kw_health health;           /* majority vote of the metadata nodes */
     uint64_t health_ms;              /* time of the last health change */
-    uint64_t took_over_ms;           /* when it replaced an unresponsive primary under this leader; 0 if never */
+    bool busy;                       /* it is unresponsive, but its host is not, so it may yet resume */
     const struct kw_node_info *info; /* borrowed; latest INFO; NULL if there is none or the process exited */
     uint64_t info_ms;                /* when that INFO was requested */
     uint64_t queried_ms;             /* send time of the pending INFO request; 0 if none */
     enum kw_sync sync;               /* a replica's place in the in-sync set */
     uint64_t history;                /* of a member; see kw_map_node */
+    long long owed_offset;           /* likewise */
+    uint64_t extended_ms;            /* with that: no leader has extended its primary's lease for it after this time */
+    long long behind_ms;             /* it lacks the writes of about this long before its primary failed; -1: unknown */
     bool restarted;                  /* a primary whose new process has no lease yet; its health is GONE */
     bool kept;                       /* the leader has already decided that this process stays the primary */
     bool volatile_only;              /* when it last reported, it saved nothing to disk */
@@ -83,7 +86,7 @@ struct kw_failover_input {
     const struct kw_failover_op *op; /* NULL if no failover is running */
     bool awaits_migration;           /* a planned failover is waiting for a slot migration */
     bool paused;                     /* an operator has paused automatic failover */
-    bool unclean;                    /* replicas outside the in-sync set may be promoted automatically */
+    long long max_loss_s;            /* 'failover-max-loss'; negative if there is no limit */
     struct kw_failover_progress progress;
 };
 
@@ -112,6 +115,9 @@ struct kw_failover_next {
 };
 
 void kw_failover_plan(struct kw_failover_next *next, const struct kw_failover_input *input);
+
+/* Returns true if the setting allows promoting a replica that is not in sync. See kw_failover_node for `behind_ms`. */
+bool kw_failover_allows_loss(long long max_loss_s, long long behind_ms);
 
 /* Returns why no replica could replace the primary at that index now, as a static string, or NULL if one could. */
 const char *kw_failover_check_replicas(const struct kw_failover_input *input, unsigned primary);

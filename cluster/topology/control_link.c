@@ -7,6 +7,9 @@
  * that backoff, the connect deadline, or the deadline of the oldest command. All failures go through link_fail(): name
  * resolution, connect, authentication, timeouts, EOF, and malformed or oversized replies.
  *
+ * A peer that accepts connections but does not reply is stalled or slow. The timeout of the handshake then doubles
+ * instead of the backoff, so that a connection is waiting when the peer resumes.
+ *
  * A struct conn frees itself when its stream has closed. The link abandons it by clearing its `link`.
  */
 #include "cluster/topology/control_link.h"
@@ -36,6 +39,7 @@ enum {
     BACKOFF_MAX_MS = 1000,
     CONNECT_TIMEOUT_MS = 500,
     COMMAND_TIMEOUT_MS = 1000,
+    HANDSHAKE_DOUBLINGS_MAX = 3,
     KEEPALIVE_S = 15,
     /* Grace period after a deadline. If this process was stalled, replies may be waiting unread. */
     GRACE_MS = 10,
@@ -82,6 +86,7 @@ struct kw_control_link {
     struct kw_backoff backoff;
     char auth_error[WHY_SIZE]; /* the node's error reply to AUTH */
     bool peer_replied;         /* during the current attempt, with RESP or with a TLS error */
+    unsigned slow_handshakes;  /* that have timed out in a row, up to HANDSHAKE_DOUBLINGS_MAX */
     enum kw_control_link_failure failure;
     unsigned auth_generation; /* of the credentials that were sent last */
     void (*closed)(void *ctx);
@@ -374,6 +379,8 @@ static void on_dialed(void *ctx, int fd, int err) {
         return;
     }
     KW_SM_MOVE(&link_sm, link, state, HANDSHAKE);
+    if (link->slow_handshakes)
+        uv_timer_start(&link->timer, on_timer, (uint64_t)link->opts.connect_timeout_ms << link->slow_handshakes, 0);
     int rc = start_handshake(link);
     if (rc != 0) link_fail(link, rc, "%s", kw_error_text(rc));
 }
@@ -399,6 +406,12 @@ static void link_fail(struct kw_control_link *link, int err, const char *fmt, ..
     if (link->state == HANDSHAKE) {
         link->memory.next_index++;
         link->failure = link->peer_replied && err != KW_ETIMEOUT ? KW_LINK_REJECTED : KW_LINK_NO_REPLY;
+    }
+    if (link->state == HANDSHAKE && err == KW_ETIMEOUT) {
+        link->slow_handshakes += link->slow_handshakes < HANDSHAKE_DOUBLINGS_MAX;
+        kw_backoff_reset(&link->backoff);
+    } else {
+        link->slow_handshakes = 0;
     }
     disconnect(link);
     KW_SM_MOVE(&link_sm, link, state, WAITING);

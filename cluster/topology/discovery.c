@@ -411,8 +411,9 @@ static struct kw_topology *build_standalone(const struct kw_discovery *d) {
 static void mark_fenced(const struct kw_discovery *d, struct kw_topology *topo) {
     for (unsigned i = 0; i < topo->node_count; i++) {
         bool named = strcmp(topo->nodes[i].id, d->fenced) == 0;
-        topo->nodes[i].fenced = named && !d->leaving;
-        topo->nodes[i].leaving = named && d->leaving;
+        topo->nodes[i].fenced = named && d->fence == KW_FENCE_FENCED;
+        topo->nodes[i].suspect = named && d->fence == KW_FENCE_SUSPECT;
+        topo->nodes[i].leaving = named && d->fence == KW_FENCE_LEAVING;
     }
 }
 
@@ -627,10 +628,11 @@ void kw_discovery_hint(struct kw_discovery *d, struct kw_topo_view *view) {
     if (!d->opts.follows_hints) kw_discovery_refresh_soon(d);
 }
 
-void kw_discovery_fence(struct kw_discovery *d, const char *id, bool leaving, void (*done)(void *ctx), void *ctx) {
+void kw_discovery_fence(struct kw_discovery *d, const char *id, enum kw_fence fence, void (*done)(void *ctx),
+                        void *ctx) {
     KW_ASSERT(!d->closing);
     snprintf(d->fenced, sizeof(d->fenced), "%s", id ? id : "");
-    d->leaving = leaving;
+    d->fence = fence;
     d->fence_done = done;
     d->fence_ctx = ctx;
     start_timer(&d->merge_timer, on_merge, 0);

@@ -85,11 +85,15 @@ void kw_discovery_hint(struct kw_discovery *d, struct kw_topo_view *view);
 /* While the hint may be stale, any replica may have joined its in-sync set, so none is reported as KW_SYNC_OUT. */
 void kw_discovery_set_hint_stale(struct kw_discovery *d, bool stale);
 
+/* The flag of kw_topo_node that a failover sets on the old primary. */
+enum kw_fence { KW_FENCE_FENCED, KW_FENCE_SUSPECT, KW_FENCE_LEAVING };
+
 /*
- * Marks a node as fenced (or only as `leaving`) until the next call. `id` may be NULL. `done` (may be NULL) runs once,
+ * Sets that flag on a node until the next call. `id` may be NULL. `done` (may be NULL) runs once,
  * later, when the published topology reflects the fence.
  */
-void kw_discovery_fence(struct kw_discovery *d, const char *id, bool leaving, void (*done)(void *ctx), void *ctx);
+void kw_discovery_fence(struct kw_discovery *d, const char *id, enum kw_fence fence, void (*done)(void *ctx),
+                        void *ctx);
 
 /* Sends INFO to a node on its control link. Returns the same values as kw_control_link_command(). */
 int kw_discovery_info(struct kw_discovery *d, const struct kw_topo_node *node, kw_control_link_reply_fn *fn, void *ctx);

@@ -74,8 +74,8 @@ struct kw_discovery {
     bool hint_is_new;                /* it has not been merged yet */
     bool hint_agrees;                /* with the topology */
     bool settled;                    /* no live node is disputed, and Redis Cluster's own failover is off */
-    bool leaving;                    /* that node is only leaving, not fenced */
-    void (*fence_done)(void *ctx);   /* may be NULL */
+    enum kw_fence fence;
+    void (*fence_done)(void *ctx); /* may be NULL */
     void *fence_ctx;
     uint64_t version;
     uint64_t round;

@@ -5,6 +5,8 @@
 #include "cluster/topology/prober.h"
 
 #include <hiredis/hiredis.h>
+#include <netinet/in.h>
+#include <netinet/tcp.h>
 #include <stdio.h>
 #include <string.h>
 #include <unistd.h>
@@ -25,7 +27,8 @@ enum {
     ACCESS_MS = 2000,
     REJECTED_MS = 5000,   /* how long a rejection proves that a node is alive; longer than the reconnect backoff */
     LATE_MS = 150,        /* a reply slower than this triggers a connect probe */
-    DIAL_MS = 50,         /* timeout of a connect probe */
+    DIAL_MS = 250,        /* timeout of a connect probe */
+    KEEPALIVE_S = 1,      /* the shortest interval that the kernel supports */
     DIAL_PAUSE_MS = 1000, /* between probes of a failed node; a frozen one queues each in its backlog */
     STALL_MS = 3 * TICK_MS,
     /* How long a restarted primary is still reported as GONE. Redis starts serving after two seconds. */
@@ -46,6 +49,7 @@ struct monitor {
     struct kw_prober *owner;
     struct kw_control_link *link; /* owned; NULL until it starts connecting */
     struct kw_dial *dial;         /* connect probe in progress, or NULL */
+    int host_fd;                  /* owned; the connection of a connect probe that succeeded, or -1 */
     struct kw_dial_history memory;
     uint64_t started_ms, last_reply_ms; /* last_reply_ms is 0 before the first reply */
     uint64_t pending_ms;                /* send time of the pending PING or INFO; 0 if none */
@@ -110,10 +114,35 @@ static enum kw_health health_of(const struct monitor *monitor, uint64_t now) {
     return now - monitor->last_reply_ms >= down_after ? KW_HEALTH_UNRESPONSIVE : KW_HEALTH_UP;
 }
 
+static void close_host_connection(struct monitor *monitor) {
+    if (monitor->host_fd >= 0) close(monitor->host_fd);
+    monitor->host_fd = -1;
+}
+
+/* Returns true if the node's kernel has acknowledged the keepalive probes. It does so while this process stalls, too.
+ */
+static bool host_responds(struct monitor *monitor) {
+    struct tcp_info tcp;
+    socklen_t len = sizeof(tcp);
+    if (monitor->host_fd < 0) return false;
+    if (getsockopt(monitor->host_fd, IPPROTO_TCP, TCP_INFO, &tcp, &len) != 0 || tcp.tcpi_state != TCP_ESTABLISHED) {
+        monitor->dialed_ms = 0; /* the process may have exited */
+    } else if (tcp.tcpi_last_ack_recv < KEEPALIVE_S * 1000 + *monitor->owner->options.down_after_ms) {
+        return true;
+    }
+    close_host_connection(monitor);
+    return false;
+}
+
 static void update_health(struct monitor *monitor) {
-    enum kw_health health = health_of(monitor, kw_clock_ms());
-    if (health == monitor->probe.health) return;
+    uint64_t now = kw_clock_ms();
+    uint64_t silent_ms = now - (monitor->last_reply_ms ? monitor->last_reply_ms : monitor->started_ms);
+    enum kw_health health = health_of(monitor, now);
+    bool busy = health == KW_HEALTH_UNRESPONSIVE && silent_ms < (uint64_t)*monitor->owner->options.busy_timeout_ms &&
+                host_responds(monitor);
+    if (health == monitor->probe.health && busy == monitor->probe.busy) return;
     monitor->probe.health = health;
+    monitor->probe.busy = busy;
     monitor->owner->options.on_update(monitor->owner->options.ctx, &monitor->probe);
 }
 
@@ -122,6 +151,7 @@ static void record_reply(struct monitor *monitor) {
     monitor->pending_ms = 0;
     monitor->refused = false;
     monitor->probe.never_replied = false;
+    close_host_connection(monitor);
 }
 
 /* ---- connect probes */
@@ -130,7 +160,10 @@ static void on_dialed(void *ctx, int fd, int err) {
     struct monitor *monitor = ctx;
     KW_ASSERT(monitor->dial);
     monitor->dial = NULL;
-    if (fd >= 0) close(fd);
+    if (fd >= 0) {
+        close_host_connection(monitor);
+        monitor->host_fd = fd;
+    }
     monitor->refused = err == UV_ECONNREFUSED;
     if (monitor->refused) monitor->probe.info_ms = 0;
     update_health(monitor);
@@ -140,6 +173,7 @@ static void dial_node(struct monitor *monitor) {
     if (monitor->dial) return;
     struct kw_dial_options options = {.host = monitor->probe.host,
                                       .port = monitor->probe.port,
+                                      .keepalive_s = KEEPALIVE_S,
                                       .address_timeout_ms = DIAL_MS,
                                       .history = &monitor->memory};
     monitor->dialed_ms = kw_clock_ms();
@@ -359,7 +393,7 @@ static void tick_monitor(struct monitor *monitor, uint64_t now) {
     bool late = !up || (monitor->pending_ms && now - monitor->pending_ms >= LATE_MS);
     bool known =
         monitor->rejected || monitor->probe.health == KW_HEALTH_UNRESPONSIVE || monitor->probe.health == KW_HEALTH_GONE;
-    if (late && now - monitor->dialed_ms >= (known ? DIAL_PAUSE_MS : DIAL_MS)) dial_node(monitor);
+    if (late && now - monitor->dialed_ms >= (known ? DIAL_PAUSE_MS : TICK_MS)) dial_node(monitor);
     update_health(monitor);
 }
 
@@ -392,6 +426,7 @@ static void add_monitor(struct kw_prober *prober, const struct kw_probe_target *
     struct monitor *monitor = kw_calloc(1, sizeof(*monitor));
     monitor->owner = prober;
     monitor->wanted = true;
+    monitor->host_fd = -1;
     monitor->probe.port = target->port;
     memcpy(monitor->probe.id, target->id, strnlen(target->id, KW_TOPO_ID_LEN));
     memcpy(monitor->probe.host, target->host, strnlen(target->host, KW_TOPO_HOST_MAX));
@@ -409,6 +444,7 @@ static void on_link_closed(void *ctx) {
 static void remove_monitor(struct monitor *monitor) {
     kw_table_remove(&monitor->owner->monitors, &monitor->node);
     if (monitor->dial) kw_dial_cancel(monitor->dial);
+    close_host_connection(monitor);
     if (monitor->link) {
         kw_control_link_close(monitor->link, on_link_closed, monitor);
     } else {
@@ -460,7 +496,7 @@ int kw_prober_command(struct kw_prober *prober, const char *id, kw_control_link_
 }
 
 struct kw_prober *kw_prober_new(uv_loop_t *loop, const struct kw_prober_options *options) {
-    KW_ASSERT(options->on_update && options->down_after_ms);
+    KW_ASSERT(options->on_update && options->down_after_ms && options->busy_timeout_ms);
     struct kw_prober *prober = kw_calloc(1, sizeof(*prober));
     prober->loop = loop;
     prober->options = *options;

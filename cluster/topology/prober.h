@@ -4,6 +4,9 @@
  * refused one proves that the process has exited. Existing connections are not enough, because they close late after
  * kill -9 of a large process, and not at all while a forked child is saving.
  *
+ * The last such connection that has succeeded stays open, unused, until the node replies. The node's kernel
+ * acknowledges its keepalive probes even while the process is stalled, which tells a busy node from a lost host.
+ *
  * A node that rejects the login or the TLS handshake is alive, so its health is UP. `access` describes the problem.
  *
  * Each connection also checks the node's ID. If another node has taken over the address, the monitored one is GONE, and
@@ -35,6 +38,7 @@ struct kw_probe {
     char host[KW_TOPO_HOST_MAX + 1];
     unsigned port;
     enum kw_health health;
+    bool busy;                /* it is UNRESPONSIVE, but its host is not, and 'busy-timeout' has not passed */
     struct kw_node_info info; /* as of info_ms or later */
     uint64_t info_ms;         /* monotonic; 0 if there was no reply yet, or the process has exited since */
     long long clock_ahead_us; /* the node's Unix time minus this process's monotonic time; rather too low */
@@ -51,6 +55,7 @@ struct kw_probe {
 struct kw_prober_options {
     const struct kw_control_link_auth *auth; /* borrowed until the prober is closed */
     const long long *down_after_ms;          /* borrowed and reread on each check; timeout for UNRESPONSIVE */
+    const long long *busy_timeout_ms;        /* likewise; for how long a node can be busy */
     /* Called when a node's health, access or lease changes, or a reply to kw_prober_query() arrives. */
     void (*on_update)(void *ctx, const struct kw_probe *probe);
     void *ctx;

@@ -49,6 +49,7 @@ struct kw_topo_node {
      */
     bool failed;
     bool fenced;            /* a failover is reassigning its slots; send it nothing */
+    bool suspect;           /* it may be fenced soon; send it nothing, but wait for its replies */
     bool leaving;           /* planned failover; only durable writes wait for the new primary */
     bool has_open_slots;    /* it reports that it is migrating or importing a slot */
     bool reachable;         /* the node responds on its control link, and is still a member */

@@ -109,7 +109,7 @@ static void advance(struct kw_txn *txn, enum kw_txn_phase phase) {
 /* Repeats the current phase after a delay, or leaves the transaction to a later recovery. */
 static void repeat(struct kw_txn *txn, const struct kw_txn_time *time, uint64_t max_delay_us) {
     uint64_t delay_us = txn->retries < 8 ? 250ULL << txn->retries : max_delay_us;
-    bool abandoned = time->now_us > txn->progress_us + txn->options.timeout_us + ABANDON_US;
+    bool abandoned = time->now_us > txn->progress_us + txn->options.timeout_us + time->paused_us + ABANDON_US;
     txn->retries++;
     enter(txn, abandoned ? KW_PHASE_FINISHED : txn->phase,
           time->now_us + (delay_us < max_delay_us ? delay_us : max_delay_us));
@@ -678,12 +678,13 @@ static bool needs_heartbeat(const struct kw_txn *txn) {
 /* A BEGIN in flight would leave the outcome in doubt, so one that starts just before the timeout gets time to fail. */
 static uint64_t timeout_us(const struct kw_txn *txn) {
     if (txn->replied || txn->reply.len) return UINT64_MAX;
-    uint64_t limit_us = txn->options.timeout_us, due_us = txn->progress_us + limit_us;
+    uint64_t limit_us = txn->options.timeout_us, due_us = txn->progress_us + limit_us + txn->paused_us;
     uint64_t grace_us = txn->attempt.started_us + (limit_us < RETRY_GRACE_US ? limit_us : RETRY_GRACE_US);
     return txn->phase == KW_PHASE_BEGINNING && txn->planned && grace_us > due_us ? grace_us : due_us;
 }
 
 struct kw_txn_call *kw_txn_next_call(struct kw_txn *txn, const struct kw_txn_time *time) {
+    txn->paused_us = time->paused_us;
     if (txn->abandoned || time->now_us >= timeout_us(txn)) kw_txn_reply_timeout(txn, time);
     if (txn->abandoned) {
         if (txn->outstanding == 0) advance(txn, KW_PHASE_FINISHED);

@@ -31,8 +31,9 @@ enum {
 };
 
 struct kw_txn_time {
-    uint64_t now_us;   /* monotonic */
-    long long wall_ms; /* affects only fairness and how soon a recovery starts */
+    uint64_t now_us;    /* monotonic */
+    long long wall_ms;  /* affects only fairness and how soon a recovery starts */
+    uint64_t paused_us; /* extends the timeout, because this process has recently been paused for this long */
 };
 
 enum kw_txn_locking { KW_TXN_LOCKING_UNKNOWN, KW_TXN_LOCKING_AVAILABLE, KW_TXN_LOCKING_UNAVAILABLE };

@@ -157,6 +157,7 @@ struct kw_txn {
     /* Liveness and the client. */
     struct kw_txn_step *renewal; /* the outstanding heartbeat, if any */
     uint64_t renew_us, progress_us, reply_us;
+    uint64_t paused_us;  /* of the latest kw_txn_time */
     struct kw_str reply; /* owned; empty until it is known */
     bool replied;
     bool killed, abandoned; /* see kw_txn_kill() and kw_txn_abandon() */

@@ -178,7 +178,7 @@ struct kw_node *kw_request_node(const struct kw_worker *worker, const struct kw_
 }
 
 uint64_t kw_request_timeout_us(const struct kw_worker *worker) {
-    return kw_server_limits(worker->server)->request_timeout_us;
+    return kw_server_limits(worker->server)->request_timeout_us + worker->clock.paused_us;
 }
 
 char *kw_request_copy_reply(const struct kw_request *req) {

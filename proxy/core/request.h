@@ -284,7 +284,7 @@ void kw_request_keys_deinit(struct kw_request_keys *parsed);
 /* Returns the request's target, or else the owner of its slot, or NULL. */
 struct kw_node *kw_request_node(const struct kw_worker *worker, const struct kw_request *req);
 
-/* Returns the `request-timeout` setting. */
+/* Returns the `request-timeout` setting. For as long after the worker was paused, adds the length of the pause. */
 uint64_t kw_request_timeout_us(const struct kw_worker *worker);
 
 /* Copies a small command into the request's frame. Returns 0 or KW_ENOMEM. */

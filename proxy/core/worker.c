@@ -6,11 +6,20 @@
 #include "proxy/core/alert.h"
 #include "proxy/core/pipeline.h"
 
-enum { READ_CHUNK = 64 * 1024 };
+enum { READ_CHUNK = 64 * 1024, PAUSE_US = 500 * 1000 /* a worker reads the clock ten times per second */ };
 
 KW_NOINLINE void kw_worker_read_clock(struct kw_worker *worker) {
-    worker->clock.now_us = worker->clock.received_us = kw_clock_us();
-    worker->clock.now_valid = true;
+    struct kw_worker_clock *clock = &worker->clock;
+    uint64_t now_us = kw_clock_us();
+    if (KW_UNLIKELY(now_us - clock->now_us >= PAUSE_US) && clock->now_us) {
+        clock->paused_us += now_us - clock->now_us;
+        clock->resumed_us = now_us;
+    } else if (KW_UNLIKELY(clock->paused_us) &&
+               now_us - clock->resumed_us >= kw_server_limits(worker->server)->request_timeout_us) {
+        clock->paused_us = 0;
+    }
+    clock->now_us = clock->received_us = now_us;
+    clock->now_valid = true;
 }
 
 struct kw_chunk *kw_worker_read_chunk(struct kw_worker *worker) {

@@ -92,6 +92,8 @@ struct kw_worker_restart {
 struct kw_worker_clock {
     uint64_t received_us; /* when the current input arrived */
     uint64_t now_us;
+    uint64_t paused_us;  /* how long the thread has recently not run; see kw_request_timeout_us() */
+    uint64_t resumed_us; /* when the last such pause ended */
     bool now_valid;
 };
 

@@ -251,13 +251,15 @@ static void on_fence_timer(uv_timer_t *timer) {
 static void on_fence(struct kw_meta_sync *sync, const struct kw_meta_push *push) {
     char id[KW_TOPO_ID_LEN + 1] = "";
     uint64_t version = push->number;
-    bool planned = push->kind == KW_META_PUSH_LEAVING;
+    enum kw_fence fence = push->kind == KW_META_PUSH_LEAVING   ? KW_FENCE_LEAVING
+                          : push->kind == KW_META_PUSH_SUSPECT ? KW_FENCE_SUSPECT
+                                                               : KW_FENCE_FENCED;
     if (push->bytes.len < sizeof(id)) memcpy(id, push->bytes.data, push->bytes.len);
     if (!version && !sync->fence) return;
     sync->fence = version;
     sync->published = false;
     uv_timer_stop(&sync->fence_timer);
-    kw_discovery_fence(sync->discovery, id, planned, version ? on_fence_published : NULL, sync);
+    kw_discovery_fence(sync->discovery, id, fence, version ? on_fence_published : NULL, sync);
 }
 
 /* ---- slot migrations ---- */
@@ -449,6 +451,7 @@ static void on_push(void *ctx, const struct kw_meta_push *push) {
     struct kw_meta_sync *sync = ctx;
     switch (push->kind) {
     case KW_META_PUSH_FENCE:
+    case KW_META_PUSH_SUSPECT:
     case KW_META_PUSH_LEAVING: on_fence(sync, push); break;
     case KW_META_PUSH_CONFIG: read_settings(sync); break;
     case KW_META_PUSH_REPORT: sync->on_report(sync->report_ctx); break;

@@ -430,7 +430,7 @@ static void release_unsubscribing(struct kw_feed *feed, uint64_t now_us, uint64_
 
 void kw_feed_tick(struct kw_pubsub *pubsub) {
     struct kw_worker *worker = pubsub->worker;
-    uint64_t timeout_us = kw_server_limits(worker->server)->request_timeout_us;
+    uint64_t timeout_us = kw_request_timeout_us(worker);
     struct kw_feed *next;
     for (struct kw_feed *feed = LIST_FIRST(&pubsub->feeds); feed; feed = next) {
         next = LIST_NEXT(feed, entry);

@@ -367,7 +367,7 @@ void kw_pubsub_subscribe(struct kw_session *session, enum kw_topic_kind kind, co
     wait->kind = kind;
     wait->members = kw_calloc(count, sizeof(struct kw_membership *));
     wait->count = count;
-    wait->deadline_us = kw_worker_now_us(worker) + kw_server_limits(worker->server)->request_timeout_us;
+    wait->deadline_us = kw_worker_now_us(worker) + kw_request_timeout_us(worker);
     LIST_INSERT_HEAD(&pubsub->waits, wait, entry);
     subscriber_of(session)->wait = wait;
     wait->req = kw_request_new(worker);

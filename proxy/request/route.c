@@ -247,10 +247,12 @@ static void mark_node(struct kw_node *node, const struct kw_topo_node *from) {
     if (node->serves_slots || from->reachable) node->connect_not_before_us = 0;
     if (from->reachable) node->failures = 0;
     /* A failed node that the proxy can reach has just recovered or is partitioned from its peers. Let it reply. */
-    bool failed = from->fenced || (from->failed && !from->reachable);
-    /* Do not leave requests in flight on a failed node. */
-    if (failed && !node->failed) kw_node_close_links(node, "the node has failed and is being replaced");
+    bool failed = from->fenced || from->suspect || (from->failed && !from->reachable);
+    /* A primary may resume and finish the requests in flight, so they wait until it has a successor. */
+    bool abandoned = from->fenced || (failed && !node->serves_slots);
+    if (abandoned && !node->abandoned) kw_node_close_links(node, "the node has failed and is being replaced");
     node->failed = failed;
+    node->abandoned = abandoned;
     node->leaving = from->leaving;
     node->imports = from->primary && from->has_open_slots && from->reachable && !failed;
 }
@@ -270,7 +272,7 @@ static void mark_replicas(const struct kw_topology *topology, unsigned index, st
 
 /* Ranks the nodes that share an address. A fence must hold, whichever of them is really there. */
 static int rank_of(const struct kw_topo_node *node) {
-    return 4 * node->fenced + 2 * node->reachable + (node->slot_count > 0);
+    return 4 * (node->fenced || node->suspect) + 2 * node->reachable + (node->slot_count > 0);
 }
 
 /*

@@ -132,7 +132,7 @@ static KW_NOINLINE void expire_request(struct kw_worker *worker, struct kw_reque
 static KW_NOINLINE bool timed_out_in_backlog(const struct kw_pipeline *pipeline, const struct kw_link *link) {
     struct kw_worker *worker = pipeline->worker;
     uint64_t now_us = kw_worker_now_us(worker);
-    uint64_t timeout_us = kw_server_limits(worker->server)->request_timeout_us;
+    uint64_t timeout_us = kw_request_timeout_us(worker);
     if (now_us - worker->clock.received_us < timeout_us) return false;
     if (link && link->last_read_us) return link->head && kw_link_stalled_us(link, now_us) >= timeout_us;
     return pipeline->last_timeout_ms && kw_worker_now_ms(worker) - pipeline->last_timeout_ms < RECENT_TIMEOUT_MS;
@@ -486,7 +486,7 @@ void kw_dispatch_run_passes(struct kw_worker *worker, enum kw_run_passes which) 
 
 void kw_dispatch_expire(struct kw_worker *worker) {
     uint64_t now_us = kw_worker_now_us(worker);
-    uint64_t timeout_us = kw_server_limits(worker->server)->request_timeout_us;
+    uint64_t timeout_us = kw_request_timeout_us(worker);
     bool stranded = !worker->topology && kw_server_is_stranded(worker->server);
     for (uint32_t at = worker->dispatch.waiting_count; at > 0; at--) {
         if (at > worker->dispatch.waiting_count) continue;

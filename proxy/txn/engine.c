@@ -39,7 +39,8 @@ enum {
 };
 
 struct kw_txn_time kw_txn_now(struct kw_worker *worker) {
-    return (struct kw_txn_time){kw_worker_now_us(worker), (long long)(kw_clock_wall_us() / 1000)};
+    uint64_t now_us = kw_worker_now_us(worker);
+    return (struct kw_txn_time){now_us, (long long)(kw_clock_wall_us() / 1000), worker->clock.paused_us};
 }
 
 static void on_timer(uv_timer_t *timer) {

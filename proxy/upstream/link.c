@@ -27,7 +27,7 @@ enum {
     PAUSE_ABOVE = 1024 * 1024, /* bytes of replies that wait for earlier ones */
     BACKOFF_MIN_US = 10 * 1000,
     BACKOFF_MAX_US = 500 * 1000,
-    USER_TIMEOUT_MS = 10000,
+    USER_TIMEOUT_MS = 10000, /* after request-timeout, because a busy node also leaves a large request unsent */
     KEEPALIVE_S = 15,
     ANY_IDENTITY = 1, /* of a node that denies CLUSTER MYID */
 };
@@ -290,7 +290,8 @@ static void start_connect(struct kw_link *link) {
     struct kw_dial_options options = {.host = node->host,
                                       .port = node->port,
                                       .keepalive_s = KEEPALIVE_S,
-                                      .user_timeout_ms = USER_TIMEOUT_MS,
+                                      .user_timeout_ms =
+                                          (unsigned)(kw_request_timeout_us(link->worker) / 1000) + USER_TIMEOUT_MS,
                                       .history = &node->memory};
     link->dial = kw_dial_start(&link->worker->loop, &options, on_dialed, link);
 }

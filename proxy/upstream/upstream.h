@@ -102,8 +102,9 @@ struct kw_node {
     struct kw_node **replicas; /* owned array of borrowed nodes */
     unsigned replica_count;
     struct kw_dial_history memory;
-    bool failed;  /* marked as failed by the cluster */
-    bool leaving; /* a planned failover is replacing it; see topology.h */
+    bool failed;    /* it gets no requests, because the cluster or a failover considers it down */
+    bool abandoned; /* its replies are no longer awaited either */
+    bool leaving;   /* a planned failover is replacing it; see topology.h */
     struct kw_node_busy busy;
     struct kw_node_outage outage;
     struct kw_node_functions functions;

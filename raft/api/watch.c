@@ -22,7 +22,8 @@ enum { MAPS_RETAINED = 8 }; /* older maps, so that a watcher that reconnects can
 enum topic {
     CONFIG, /* cluster-wide settings */
     /*
-     * The primary that a failover is replacing. Proxies stop sending to it and confirm with PROXY FENCED. In a planned
+     * The primary that a failover is replacing. Proxies stop sending to it and confirm with PROXY FENCED. They wait for
+     * its replies until a replica is chosen ("suspect"), because the failover may still be canceled. In a planned
      * failover ("leaving") the primary pauses writes itself, but no longer asks its replicas for their offsets. Proxies
      * then hold back only the writes that replicas must confirm, and respond once those in flight are confirmed.
      */
@@ -148,7 +149,9 @@ static void push_topic(struct kw_api_session *session, enum topic topic) {
         [CONFIG] = "config", [FENCE] = "fence",    [FLUSH] = "flush",  [FAMILIES] = "families",
         [USERS] = "users",   [MIGRATION] = "move", [REPORT] = "report"};
     const struct kw_api_watchers *watchers = session->api->watchers;
-    bool planned = topic == FENCE && watchers->versions[FENCE] && watchers->fence.reason == KW_FAILOVER_PLANNED;
+    const char *name = names[topic];
+    if (topic == FENCE && watchers->versions[FENCE] && watchers->fence.step == KW_FAILOVER_FENCE) name = "suspect";
+    if (topic == FENCE && watchers->versions[FENCE] && watchers->fence.reason == KW_FAILOVER_PLANNED) name = "leaving";
     struct kw_str frame = {0};
     if (in_long_reply(session)) {
         if (topic != REPORT) session->watch.topics_due |= 1U << topic;
@@ -157,7 +160,7 @@ static void push_topic(struct kw_api_session *session, enum topic topic) {
     session->watch.topics_due &= ~(1U << topic);
     kw_str_resp_push(&frame, session->resp, topic == FENCE ? 4 : 3);
     kw_str_resp_text(&frame, "keyway");
-    kw_str_resp_named_int(&frame, planned ? "leaving" : names[topic], (long long)watchers->versions[topic]);
+    kw_str_resp_named_int(&frame, name, (long long)watchers->versions[topic]);
     if (topic == FENCE) kw_str_resp_text(&frame, watchers->fence.from);
     kw_api_send(session, frame.data, frame.len);
     kw_str_deinit(&frame);

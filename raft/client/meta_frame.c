@@ -53,6 +53,7 @@ static const struct push_type {
     {"move", "n", KW_META_PUSH_MIGRATION},   {"report", "", KW_META_PUSH_REPORT},
     {"config", "", KW_META_PUSH_CONFIG},     {"families", "", KW_META_PUSH_FAMILIES},
     {"users", "", KW_META_PUSH_USERS},       {"ask", "nb", KW_META_PUSH_ASK},
+    {"suspect", "nb", KW_META_PUSH_SUSPECT},
 };
 
 static int parse_push(struct kw_meta_push *out, struct kw_resp_cursor *c, const struct push_type *type,

@@ -22,6 +22,7 @@ enum kw_meta_push_kind {
     KW_META_PUSH_USERS,     /* the users changed */
     KW_META_PUSH_MIGRATION, /* a slot migration started or ended; `number` is its ID, or 0 */
     KW_META_PUSH_FENCE,     /* `bytes` is the ID of the fenced Redis node, or empty */
+    KW_META_PUSH_SUSPECT,   /* the same, before a replica is chosen */
     KW_META_PUSH_LEAVING,   /* the same, for a planned failover (see topology.h) */
     KW_META_PUSH_LOCK,      /* `text` is an event of the lock named `bytes` */
     KW_META_PUSH_REPORT,    /* a status page needs a report */

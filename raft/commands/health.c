@@ -3,6 +3,7 @@
  * a Redis node before the cluster is attached.
  */
 #include "raft/commands/health.h"
+#include "cluster/failover/plan.h"
 
 #include <stdio.h>
 
@@ -109,7 +110,8 @@ void kw_api_describe_exposure(const struct kw_api *api, const struct kw_api_expo
     } else if (exposure->in_sync == 0 && !exposure->best) {
         kw_str_append_text(out, "no automatic failover; no replica is available");
     } else if (exposure->in_sync == 0) {
-        const char *outcome = api->options.settings->unclean_failover ? "an unclean failover" : "no automatic failover";
+        bool allowed = kw_failover_allows_loss(api->options.settings->failover_max_loss_s, exposure->stale_ms);
+        const char *outcome = allowed ? "a failover with data loss" : "no automatic failover";
         kw_str_printf(out, "%s; the data of %s is ", outcome, kw_api_node_address(exposure->best).text);
         if (exposure->stale_ms >= 0) kw_api_append_duration(out, (uint64_t)exposure->stale_ms);
         kw_str_append_text(out, exposure->stale_ms >= 0 ? " old" : "of unknown age");

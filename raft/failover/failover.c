@@ -63,7 +63,7 @@ static struct kw_vote_count *count_votes(const struct kw_failover *failover, uin
         }
         for (unsigned n = 0; n < map->node_count; n++) {
             const struct kw_probe *probe = kw_failover_probe_at(failover, n);
-            if (probe) kw_vote_count(&counts[n], probe->health);
+            if (probe) kw_vote_count(&counts[n], probe->health, probe->busy);
         }
     }
     return counts;
@@ -86,6 +86,14 @@ static bool has_restarted(const struct kw_failover *failover, unsigned index) {
     return failover->map->nodes[index].primary && probe && probe->info_ms && probe->info.lease == KW_LEASE_WAITING;
 }
 
+static void log_busy(const struct kw_failover *failover, unsigned index) {
+    static struct kw_log_limit limit;
+    kw_log_limited(&limit, KW_LOG_NOTICE,
+                   "failover: Primary %s is busy. Its host responds, so its requests wait, and it is replaced only "
+                   "after 'busy-timeout' (%lld ms). Check its SLOWLOG, and the CPU, memory and disk of its host.",
+                   node_name(&failover->map->nodes[index]), *failover->options.busy_timeout_ms);
+}
+
 /* Updates each node's health from the majority vote. */
 static void update_health(struct kw_failover *failover, uint64_t now) {
     static const char *const names[] = {
@@ -101,6 +109,9 @@ static void update_health(struct kw_failover *failover, uint64_t now) {
         struct kw_failover_node_state *node_state = &failover->node_states[i];
         enum kw_health health = kw_votes_verdict(&counts[i], voters, probe ? probe->health : KW_HEALTH_UNKNOWN);
         if (has_restarted(failover, i)) health = KW_HEALTH_GONE;
+        bool busy = health == KW_HEALTH_UNRESPONSIVE && kw_votes_find_busy(&counts[i], voters);
+        if (busy && !node_state->busy && failover->map->nodes[i].primary) log_busy(failover, i);
+        node_state->busy = busy;
         if (health == node_state->health) continue;
         node_state->health = health;
         node_state->health_ms = now;
@@ -126,6 +137,16 @@ static bool is_importing_first_slots(const struct kw_failover *failover, unsigne
            kw_handover_is_target(kw_failover_state(failover), (int)index);
 }
 
+/* A primary that has not exited may still be running writes. */
+static long long behind_ms(const struct kw_failover *failover, unsigned index) {
+    const struct kw_map_node *node = &failover->map->nodes[index];
+    if (!node->left_ms || node->primary_index < 0) return -1;
+    const struct kw_failover_node_state *primary = &failover->node_states[node->primary_index];
+    uint64_t until_ms = kw_clock_wall_us() / 1000;
+    if (primary->health == KW_HEALTH_GONE) until_ms -= kw_clock_ms() - primary->health_ms;
+    return until_ms > node->left_ms ? (long long)(until_ms - node->left_ms) : 0;
+}
+
 static void fill_nodes(const struct kw_failover *failover, struct kw_failover_node *nodes) {
     const struct kw_map *map = failover->map;
     for (unsigned i = 0; i < map->node_count; i++) {
@@ -140,13 +161,16 @@ static void fill_nodes(const struct kw_failover *failover, struct kw_failover_no
             .importing = is_importing_first_slots(failover, i),
             .health = excused ? KW_HEALTH_UNKNOWN : node_state->health,
             .health_ms = node_state->health_ms,
-            .took_over_ms = node_state->relieved_ms,
+            .busy = node_state->busy,
             .aborted_ms = node_state->aborted_ms,
             .queried_ms = probe ? probe->queried_ms : 0,
             .info = probe && probe->info_ms ? &probe->info : NULL,
             .info_ms = probe ? probe->info_ms : 0,
             .sync = map->nodes[i].sync,
             .history = map->nodes[i].history,
+            .owed_offset = map->nodes[i].owed_offset,
+            .extended_ms = node_state->watch.extended_ms ? node_state->watch.extended_ms : failover->leader_since_ms,
+            .behind_ms = behind_ms(failover, i),
             .restarted = has_restarted(failover, i),
             .volatile_only = has_reported && !probe->info.aof_enabled && probe->save_points < 0,
             .was_empty = has_reported && probe->info.keys == 0,
@@ -278,7 +302,7 @@ static void evaluate(struct kw_failover *failover) {
         .awaits_migration =
             failover->op_version && kw_handover_blocks_failover(kw_failover_state(failover), &failover->op),
         .paused = kw_failover_pause_left_ms(kw_failover_state(failover)) != 0,
-        .unclean = *failover->options.unclean,
+        .max_loss_s = *failover->options.max_loss_s,
         .progress = failover->progress,
     };
     review_restarts(failover, &world);
@@ -321,7 +345,6 @@ static void on_op_ended(struct kw_failover *failover) {
     struct kw_str why = {0};
     if (done) {
         failover->ended_ms = kw_clock_ms();
-        if (failover->op.reason == KW_FAILOVER_UNRESPONSIVE) failover->node_states[to].relieved_ms = failover->ended_ms;
         kw_log(KW_LOG_WARNING, "failover: Promoted %s to replace %s.", node_name(&failover->map->nodes[to]),
                node_name(&failover->map->nodes[from]));
         memcpy(failover->node_states[from].successor, failover->op.to, sizeof(failover->op.to));
@@ -369,10 +392,10 @@ void kw_failover_load_op(struct kw_failover *failover) {
         log_begin(failover);
     }
     kw_str_clear(&failover->step_error);
-    /* The old primary stays fenced from one step to the next. */
+    /* The proxies keep their connections until a replica is chosen, and so acknowledge that step again. */
     struct kw_failover_progress progress = {.since_ms = kw_clock_ms()};
     if (had_op && !ended && before.reason != KW_FAILOVER_PLANNED) {
-        progress.fenced_ms = failover->progress.fenced_ms;
+        if (before.step == KW_FAILOVER_PROMOTE) progress.fenced_ms = failover->progress.fenced_ms;
         progress.handover_waived = failover->progress.handover_waived;
         progress.unleased_ms = failover->progress.unleased_ms;
     }
@@ -422,6 +445,7 @@ static void load_map(struct kw_failover *failover) {
     if (wanted && !failover->prober) {
         struct kw_prober_options options = {.auth = failover->options.auth,
                                             .down_after_ms = failover->options.down_after_ms,
+                                            .busy_timeout_ms = failover->options.busy_timeout_ms,
                                             .on_update = on_probe,
                                             .ctx = failover};
         failover->prober = kw_prober_new(failover->loop, &options);
@@ -488,7 +512,7 @@ static void send_vote(struct kw_failover *failover) {
     kw_str_deinit(&problem);
     for (unsigned i = 0; failover->prober && i < failover->map->node_count; i++) {
         const struct kw_probe *probe = kw_failover_probe_at(failover, i);
-        if (probe) kw_vote_add(&text, probe->id, probe->health);
+        if (probe) kw_vote_add(&text, probe->id, probe->health, probe->busy);
     }
     kw_reporter_send(failover->reporter, &text);
     kw_str_deinit(&text);

@@ -26,9 +26,9 @@ struct kw_failover_options {
     struct kw_raft_node *raft_node;          /* borrowed */
     const char *secret;                      /* of the metadata service; borrowed */
     const struct kw_control_link_auth *auth; /* for the Redis nodes; borrowed */
-    const bool *enabled;                     /* this and the next four are borrowed, mutable settings */
-    const bool *keep_lost, *lease, *unclean;
-    const long long *down_after_ms;
+    const bool *enabled;                     /* this and the next five are borrowed, mutable settings */
+    const bool *keep_lost, *lease;
+    const long long *down_after_ms, *busy_timeout_ms, *max_loss_s;
     const struct kw_failback_settings *failback; /* borrowed and mutable; NULL disables failback */
     /* Returns true once all proxies have stopped using the primary that the operation with this version replaces. */
     bool (*fenced)(void *ctx, uint64_t version);

@@ -4,7 +4,8 @@
  *
  * The primary's members always include the committed set. A replica leaves the map first and the lease second, and
  * joins in the opposite order. A grant follows a quorum read, and is void if the node has had another one since the
- * INFO that preceded that read. A deposed leader therefore cannot free a primary from its members.
+ * INFO that preceded that read. A deposed leader therefore cannot free a primary from its members. An extension
+ * follows such a read too, and counts from the time of that INFO.
  */
 #include <hiredis/hiredis.h>
 #include <stdio.h>
@@ -18,6 +19,8 @@
 #include "cluster/redis_reply.h"
 #include "cluster/topology/lock_module.h"
 #include "raft/failover/internal.h"
+#include "raft/leader/handover.h"
+#include "raft/migration/family_move.h"
 
 enum { GRANT_RETRY_MS = 100, REJECTED_RETRY_MS = 2000, NUMBER_SIZE = 24, GRANT_ARGS = 5 };
 
@@ -89,7 +92,12 @@ static struct grant describe_grant(const struct kw_failover *failover, const str
     return grant;
 }
 
-enum lease_change { LEASE_KEEP, LEASE_GRANT, LEASE_OFF };
+enum lease_change { LEASE_KEEP, LEASE_GRANT, LEASE_EXTEND, LEASE_OFF };
+
+static bool may_extend(const struct kw_map *map, const struct kw_lease_extension *extension) {
+    int member = extension->member[0] ? kw_map_find(map, extension->member) : -1;
+    return member >= 0 && map->nodes[member].owed_offset >= extension->owed_offset;
+}
 
 /* A replica needs a grant only to enable the rule. A replaced primary gets none, so it stays fenced. */
 static enum lease_change find_change(const struct kw_failover *failover, const struct shards *shards, int index) {
@@ -109,7 +117,8 @@ static enum lease_change find_change(const struct kw_failover *failover, const s
     if (!node->primary) return info->lease == KW_LEASE_OFF ? LEASE_GRANT : LEASE_KEEP;
     struct grant grant = describe_grant(failover, shards, index);
     if (info->lease == KW_LEASE_WAITING) return grant.argc == GRANT_ARGS ? LEASE_GRANT : LEASE_KEEP;
-    return info->lease_tag != grant.tag || grant.joining ? LEASE_GRANT : LEASE_KEEP;
+    if (info->lease_tag != grant.tag || grant.joining) return LEASE_GRANT;
+    return may_extend(failover->map, &node_state->extension) ? LEASE_EXTEND : LEASE_KEEP;
 }
 
 struct request {
@@ -134,6 +143,16 @@ static void on_lease_changed(void *ctx, const redisReply *reply) {
     kw_free(request);
 }
 
+/* If it has no effect, the member stays overdue, and the next review decides again. */
+static void send_extension(struct kw_failover *failover, const char *primary, struct kw_lease_extension *extension) {
+    char serial[NUMBER_SIZE], stamp[NUMBER_SIZE];
+    const char *argv[] = {KW_LEASE_COMMAND, "EXTEND", serial, stamp, extension->member};
+    snprintf(serial, sizeof(serial), "%lld", extension->serial);
+    snprintf(stamp, sizeof(stamp), "%lld", extension->stamp);
+    (void)kw_failover_command(failover, primary, NULL, NULL, KW_ARRAY_LEN(argv), argv);
+    *extension = (struct kw_lease_extension){0};
+}
+
 static void change_lease(struct kw_failover *failover, const struct shards *shards, int index) {
     struct kw_failover_node_state *node_state = &failover->node_states[index];
     const struct kw_map_node *node = &failover->map->nodes[index];
@@ -147,6 +166,10 @@ static void change_lease(struct kw_failover *failover, const struct shards *shar
         grant.argv[2 + i] = numbers[i];
     }
     if (change == LEASE_OFF) grant = (struct grant){.argv = {KW_LEASE_COMMAND, "OFF"}, .argc = 2};
+    if (change == LEASE_EXTEND) {
+        send_extension(failover, node->id, &node_state->extension);
+        return;
+    }
     struct request *request = kw_calloc(1, sizeof(*request));
     *request = (struct request){.failover = failover, .sent_ms = kw_clock_ms()};
     memcpy(request->id, node->id, sizeof(request->id));
@@ -205,25 +228,45 @@ static struct kw_map_node *edit(const struct kw_failover *failover, struct kw_ma
     return &(*fresh)->nodes[index];
 }
 
-static void set_place(struct kw_map_node *node, enum kw_sync sync, uint64_t history) {
-    if (node->sync == KW_SYNC_IN && sync == KW_SYNC_OUT) {
-        node->left_ms = kw_clock_wall_us() / 1000 - KW_SYNC_LAG_MS;
+static void set_place(struct kw_map_node *node, struct kw_sync_place place, uint64_t history) {
+    bool was_current = node->sync == KW_SYNC_IN && !node->owed_offset;
+    if (node->sync == KW_SYNC_IN && place.sync == KW_SYNC_OUT) {
         kw_log(KW_LOG_WARNING,
                "failover: Removing replica %s:%u from its shard's in-sync set. It is not promoted automatically until "
                "it has caught up with its primary.",
                node->host, node->port);
-    } else if (node->sync != KW_SYNC_IN && sync == KW_SYNC_IN) {
-        node->left_ms = 0;
+    } else if (node->sync != KW_SYNC_IN && place.sync == KW_SYNC_IN) {
         kw_log(KW_LOG_NOTICE, "failover: Adding replica %s:%u to its shard's in-sync set.", node->host, node->port);
     }
-    node->sync = sync;
-    node->history = sync == KW_SYNC_IN ? history : 0;
+    if (place.sync == KW_SYNC_IN && !place.owed_offset) {
+        node->left_ms = 0;
+    } else if (was_current) {
+        node->left_ms = kw_clock_wall_us() / 1000 - KW_SYNC_LAG_MS;
+    }
+    node->sync = place.sync;
+    node->owed_offset = place.owed_offset;
+    node->history = place.sync == KW_SYNC_IN ? history : 0;
+}
+
+/* Transactions and migrations wait for every member, so a shard that runs any cannot keep one that lags. */
+static bool may_lag(const struct kw_failover *failover, const struct shards *shards, int member,
+                    const struct kw_map *map) {
+    const struct kw_failover_node_state *node_state = &failover->node_states[member];
+    const struct kw_meta_state *state = kw_failover_state(failover);
+    int primary = map->nodes[member].primary_index;
+    for (int i = shards->first[primary]; i >= 0; i = shards->next[i]) {
+        if (i != member && map->nodes[i].sync == KW_SYNC_IN) return false;
+    }
+    bool has_failed =
+        node_state->health == KW_HEALTH_GONE || (node_state->health == KW_HEALTH_UNRESPONSIVE && !node_state->busy);
+    return !has_failed && informed_probe(failover, member) && !informed_probe(failover, primary)->info.runs_steps &&
+           !kw_handover_is_migrating(state) && !kw_families_delay_slots(state, NULL);
 }
 
 static void review_shard(struct kw_failover *failover, const struct shards *shards, int primary,
                          struct kw_map **fresh) {
     const struct kw_probe *probe = informed_probe(failover, primary);
-    const struct kw_failover_node_state *primary_state = &failover->node_states[primary];
+    struct kw_failover_node_state *primary_state = &failover->node_states[primary];
     if (!probe || kw_node_info_is_replica(&probe->info) || is_failing_over(failover, primary)) return;
     bool restarted = probe->info.lease == KW_LEASE_WAITING;
     if (restarted && !primary_state->kept) return;
@@ -248,13 +291,23 @@ static void review_shard(struct kw_failover *failover, const struct shards *shar
             .granted_ms = primary_state->granted_ms,
             .confirmed = current && probe->info.lease_confirmed & bit,
             .overdue = current && probe->info.lease_overdue & bit,
+            .owed_offset = node->owed_offset,
         };
-        enum kw_sync sync = restarted ? KW_SYNC_OUT : kw_sync_next(&failover->node_states[i].watch, &input);
-        if (node->sync == KW_SYNC_OUT && sync != KW_SYNC_OUT && members++ >= KW_SYNC_MEMBERS_MAX) continue;
+        if (input.overdue && may_lag(failover, shards, i, *fresh ? *fresh : failover->map))
+            input.may_lag_ms = (uint64_t)*failover->options.busy_timeout_ms;
+        struct kw_sync_place place = {.sync = KW_SYNC_OUT};
+        if (!restarted) place = kw_sync_next(&failover->node_states[i].watch, &input);
+        if (node->sync == KW_SYNC_OUT && place.sync != KW_SYNC_OUT && members++ >= KW_SYNC_MEMBERS_MAX) continue;
+        if (place.extends) {
+            primary_state->extension = (struct kw_lease_extension){
+                .serial = probe->info.lease_serial, .stamp = probe->info.lease_stamp, .owed_offset = place.owed_offset};
+            memcpy(primary_state->extension.member, node->id, sizeof(node->id));
+        }
         bool follows = replica && strcmp(replica->info.replid, probe->info.replid) == 0;
         uint64_t history = follows || node->sync != KW_SYNC_IN ? kw_sync_history(probe->info.replid) : node->history;
-        if (sync != node->sync || (sync == KW_SYNC_IN && history != node->history))
-            set_place(edit(failover, fresh, i), sync, history);
+        if (place.sync != node->sync || place.owed_offset != node->owed_offset ||
+            (place.sync == KW_SYNC_IN && history != node->history))
+            set_place(edit(failover, fresh, i), place, history);
     }
 }
 
@@ -295,6 +348,7 @@ void kw_failover_poll_replication(struct kw_failover *failover) {
         const struct kw_probe *primary = kw_failover_probe_at(failover, (unsigned)node->primary_index);
         if (!primary) continue;
         kw_failover_query(failover, primary->id);
-        if (node->sync != KW_SYNC_IN || primary->info.lease != KW_LEASE_HELD) kw_failover_query(failover, node->id);
+        if (node->sync != KW_SYNC_IN || node->owed_offset || primary->info.lease != KW_LEASE_HELD)
+            kw_failover_query(failover, node->id);
     }
 }

@@ -17,10 +17,18 @@
 #include "raft/state/map.h"
 #include "raft/store/node.h"
 
+/* The arguments of KW.LEASE EXTEND, all from one INFO of the primary. */
+struct kw_lease_extension {
+    char member[KW_TOPO_ID_LEN + 1]; /* "" if there is none */
+    long long serial, stamp;
+    long long owed_offset; /* the map must have this one first */
+};
+
 /* The leader's in-memory state for one Redis node. */
 struct kw_failover_node_state {
     enum kw_health health; /* as determined by a majority vote */
-    uint64_t health_ms, relieved_ms;
+    bool busy;             /* likewise; see kw_probe */
+    uint64_t health_ms;
     uint64_t aborted_ms;                 /* when its last failover was canceled */
     uint64_t excused_ms;                 /* until then, a large key that it migrates explains why it is unresponsive */
     struct kw_sync_watch watch;          /* of a replica */
@@ -28,6 +36,7 @@ struct kw_failover_node_state {
     uint64_t grant_retry_ms;             /* no grant is sent before then */
     uint64_t serial;                     /* of its lease, from before the quorum read */
     bool grant_due;                      /* when that read completes */
+    struct kw_lease_extension extension; /* of a primary's lease, which is yet to be sent */
     uint64_t canceled_ms;                /* of the last kw_failover_report_canceled_handover() for it */
     bool kept;                           /* a restarted primary may serve again */
     char kept_run_id[KW_RUN_ID_LEN + 1]; /* the process for which that was decided */

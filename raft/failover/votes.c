@@ -7,11 +7,9 @@
 
 enum { VALID_MS = 1000 };
 
-static const char gone[] = "gone ", silent[] = "silent ";
-
-void kw_vote_add(struct kw_str *text, const char *id, enum kw_health health) {
+void kw_vote_add(struct kw_str *text, const char *id, enum kw_health health, bool busy) {
     if (health != KW_HEALTH_GONE && health != KW_HEALTH_UNRESPONSIVE) return;
-    kw_str_printf(text, "%s%s ", health == KW_HEALTH_GONE ? gone : silent, id);
+    kw_str_printf(text, "%s %s ", health == KW_HEALTH_GONE ? "gone" : busy ? "busy" : "silent", id);
 }
 
 static void clear_problem(struct kw_vote *vote) {
@@ -66,7 +64,8 @@ void kw_votes_clear(struct kw_votes *votes) {
     *votes = (struct kw_votes){0};
 }
 
-void kw_vote_count(struct kw_vote_count *count, enum kw_health health) {
+void kw_vote_count(struct kw_vote_count *count, enum kw_health health, bool busy) {
+    count->busy += busy;
     count->gone += health == KW_HEALTH_GONE;
     count->down += health == KW_HEALTH_GONE || health == KW_HEALTH_UNRESPONSIVE;
 }
@@ -74,14 +73,15 @@ void kw_vote_count(struct kw_vote_count *count, enum kw_health health) {
 static void count_text(const struct kw_str *text, const struct kw_map *map, struct kw_vote_count *counts) {
     const char *at = text->data, *end = at + text->len;
     while (at < end) {
-        bool is_gone = (size_t)(end - at) > sizeof(gone) && memcmp(at, gone, sizeof(gone) - 1) == 0;
+        bool is_gone = kw_starts_with(at, (size_t)(end - at), "gone ");
+        bool is_busy = kw_starts_with(at, (size_t)(end - at), "busy ");
         const char *id = memchr(at, ' ', (size_t)(end - at));
         char copy[KW_TOPO_ID_LEN + 1] = "";
         if (!id || end - ++id <= KW_TOPO_ID_LEN) return;
         memcpy(copy, id, KW_TOPO_ID_LEN);
         at = id + KW_TOPO_ID_LEN + 1;
         int index = kw_map_find(map, copy);
-        if (index >= 0) kw_vote_count(&counts[index], is_gone ? KW_HEALTH_GONE : KW_HEALTH_UNRESPONSIVE);
+        if (index >= 0) kw_vote_count(&counts[index], is_gone ? KW_HEALTH_GONE : KW_HEALTH_UNRESPONSIVE, is_busy);
     }
 }
 
@@ -115,4 +115,8 @@ enum kw_health kw_votes_verdict(const struct kw_vote_count *count, unsigned vote
     if (count->gone * 2 > voters) return KW_HEALTH_GONE;
     if (count->down * 2 > voters) return KW_HEALTH_UNRESPONSIVE;
     return local == KW_HEALTH_UP ? KW_HEALTH_UP : KW_HEALTH_UNKNOWN;
+}
+
+bool kw_votes_find_busy(const struct kw_vote_count *count, unsigned voters) {
+    return count->down * 2 > voters && (count->down - count->busy) * 2 <= voters;
 }

@@ -26,8 +26,8 @@ struct kw_votes {
     struct kw_vote list[KW_META_PEERS_MAX];
 };
 
-/* Adds a node that is down to the text of a vote: "gone ID " or "silent ID ". */
-void kw_vote_add(struct kw_str *text, const char *id, enum kw_health health);
+/* Adds a node that is down to the text of a vote: "gone ID ", "busy ID " or "silent ID ". */
+void kw_vote_add(struct kw_str *text, const char *id, enum kw_health health, bool busy);
 
 /* Replaces a metadata node's previous vote. */
 void kw_votes_record(struct kw_votes *votes, uint64_t voter, const char *text, size_t len, uint64_t now_ms);
@@ -38,11 +38,11 @@ void kw_votes_record_problem(struct kw_votes *votes, uint64_t voter, unsigned in
 const struct kw_vote *kw_votes_find(const struct kw_votes *votes, uint64_t voter);
 void kw_votes_clear(struct kw_votes *votes);
 
-/* The number of voters that report a Redis node as down, and how many of them saw its process exit. */
+/* The number of voters that report a Redis node as down, and how many of them saw its process exit or find it busy. */
 struct kw_vote_count {
-    unsigned down, gone;
+    unsigned down, gone, busy;
 };
-void kw_vote_count(struct kw_vote_count *count, enum kw_health health);
+void kw_vote_count(struct kw_vote_count *count, enum kw_health health, bool busy);
 
 /* Adds a voter's reports to the counts of the map's nodes. Ignores a vote that is older than one second. */
 void kw_votes_count(const struct kw_votes *votes, uint64_t voter, const struct kw_map *map,
@@ -53,5 +53,7 @@ uint64_t kw_votes_best(const struct kw_votes *votes, uint64_t now_ms, unsigned *
 
 /* Returns the majority's verdict if the node is down. Otherwise returns UP if `local` is UP, or else UNKNOWN. */
 enum kw_health kw_votes_verdict(const struct kw_vote_count *count, unsigned voters, enum kw_health local);
+/* Returns true if the node is down only by the votes of those that find it busy. */
+bool kw_votes_find_busy(const struct kw_vote_count *count, unsigned voters);
 
 #endif

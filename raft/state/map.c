@@ -76,6 +76,7 @@ bool kw_map_node_equal(const struct kw_map_node *a, const struct kw_map_node *b)
     return strcmp(a->id, b->id) == 0 && strcmp(a->host, b->host) == 0 && a->port == b->port &&
            a->primary == b->primary && a->failed == b->failed && a->primary_index == b->primary_index &&
            a->config_epoch == b->config_epoch && a->history == b->history && a->left_ms == b->left_ms &&
+           a->owed_offset == b->owed_offset &&
            (a->sync == b->sync || (a->sync <= KW_SYNC_OUT && b->sync <= KW_SYNC_OUT));
 }
 
@@ -178,6 +179,7 @@ void kw_map_keep_in_sync(struct kw_map *fresh, const struct kw_map *map, const c
         if (strcmp(was, is) != 0 && (strcmp(was, from) != 0 || strcmp(is, to) != 0)) continue;
         node->sync = recorded->sync;
         node->history = recorded->history;
+        node->owed_offset = recorded->owed_offset;
         node->left_ms = recorded->left_ms;
     }
 }
@@ -206,6 +208,7 @@ struct kw_map *kw_map_promote(const struct kw_map *map, int from, unsigned to, u
     fresh->nodes[to].failed = false;
     fresh->nodes[to].sync = KW_SYNC_OUT;
     fresh->nodes[to].history = fresh->nodes[to].left_ms = 0;
+    fresh->nodes[to].owed_offset = 0;
     return fresh;
 }
 

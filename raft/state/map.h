@@ -24,7 +24,10 @@ struct kw_map_node {
     uint64_t config_epoch;
     enum kw_sync sync; /* never KW_SYNC_UNKNOWN in a decoded map */
     uint64_t history;  /* of a member: kw_sync_history() of the replication ID that it follows; otherwise 0 */
-    uint64_t left_ms;  /* of another replica: the Unix time until which it had its shard's writes; 0 if unknown */
+    /* Of a member that lags (cluster/failover/in_sync.h): the first offset that it may lack if it is promoted; or 0. */
+    long long owed_offset;
+    uint64_t
+        left_ms; /* of that or another replica: the Unix time until which it had its shard's writes; 0 if unknown */
 };
 
 struct kw_map {

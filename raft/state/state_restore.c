@@ -152,6 +152,7 @@ static void activate_backup(struct kw_meta_state *state, struct kw_meta_state *b
     for (unsigned i = 0; i < backup->map->node_count; i++) {
         backup->map->nodes[i].sync = KW_SYNC_OUT;
         backup->map->nodes[i].history = backup->map->nodes[i].left_ms = 0;
+        backup->map->nodes[i].owed_offset = 0;
     }
     backup->touched = true;
     kw_meta_drop_parts(backup);

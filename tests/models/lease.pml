@@ -14,6 +14,8 @@
  *   NO_CONFIRM   any report confirms a new member, even if its promise ends before the member's first lease
  *   NO_RESTART   a restarted replica forgets that it may have made a promise
  *   NO_FENCE     a revoked replica may promise again at once
+ *   NO_WAIT      the leader promotes a member although it has just extended the lease in its place
+ *   NO_HANDOVER  a new leader does not assume such an extension by its predecessor
  */
 #define LEASE 2 /* ticks */
 #define FENCE 1 /* for how long a replica stays revoked, and a TAKEOVER stays valid */
@@ -38,14 +40,17 @@ byte promoted; /* mask */
 /* The committed state. */
 byte place[2];
 bool failing_over;
+bool lags; /* replica 0 has an owed offset; the other one never has, which keeps the model small */
 
 /* The leader. */
 bool has_serial; /* its last INFO has the primary's current serial */
 byte granted;    /* mask: the primary has accepted a grant that this leader sent after the replica began to join */
+byte extension;  /* until the last extension has ended, as far as this leader knows */
 
 /* Messages in flight. A grant is dropped as soon as its serial is out of date. */
 byte echo[2];       /* the lease that the stamp in a report is worth */
 byte takeover[2];   /* until it expires */
+byte extend;        /* the lease that the stamp in an EXTEND is worth */
 byte grant;         /* the leader's latest one */
 byte grant_joining; /* mask: the members that have been joining since before it was sent */
 byte late_grant;    /* an earlier one, or one from a deposed leader */
@@ -72,6 +77,7 @@ inline change_serial() {
     grant_joining = 0;
     late_grant = 0;
 #endif
+    extend = 0;
     has_serial = false
 }
 
@@ -89,6 +95,8 @@ inline set_members(mask) {
 
 inline set_place(i, value) {
     place[i] = value;
+    lags = lags && i != 0;
+    extension = (lags -> extension : 0);
     granted = granted & ~BIT(i);
     grant_joining = grant_joining & ~BIT(i)
 }
@@ -105,6 +113,11 @@ inline report(i, ticks) {
     promise[i] = (ticks > promise[i] -> ticks : promise[i])
 }
 
+#ifdef NO_WAIT
+#define EXTENDED(i) false
+#else
+#define EXTENDED(i) (i == 0 && extension)
+#endif
 #define ACCEPTS(message) (message && (started || message == SENT))
 #define PLACES(value)    ((place[0] == value -> 1 : 0) | (place[1] == value -> 2 : 0))
 
@@ -119,6 +132,10 @@ end:
            grant_joining = 0;
            change_serial() }
     :: d_step { ACCEPTS(late_grant) -> set_members(late_grant); started = true; late_grant = 0; change_serial() }
+    :: d_step { extend && HAS(members, 0) ->
+           lease[0] = (extend > lease[0] -> extend : lease[0]);
+           confirmed = confirmed & ~BIT(0);
+           extend = 0 }
     :: d_step { started -> set_members(0); started = false; change_serial() } /* a restart */
     od
 }
@@ -160,7 +177,7 @@ end:
 #ifdef NO_PROMISE
     :: d_step { failing_over && !promoted && place[me] == IN ->
 #else
-    :: d_step { failing_over && !promoted && place[me] == IN && !promise[me] ->
+    :: d_step { failing_over && !promoted && place[me] == IN && !promise[me] && !EXTENDED(me) ->
 #endif
 #ifndef NO_FENCE
            revoked[me] = FENCE;
@@ -179,7 +196,17 @@ end:
            postpone_grant();
            grant_joining = PLACES(JOINING);
            grant = SENT | grant_joining | PLACES(IN) }
-    :: d_step { postpone_grant(); has_serial = false; granted = 0 } /* a new leader */
+    :: d_step { has_serial && !failing_over && place[0] == IN -> lags = true; extension = LEASE; extend = LEASE }
+    :: d_step { lags && !extension -> lags = false }
+    :: d_step { /* a new leader */
+           postpone_grant();
+           has_serial = false;
+#ifdef NO_HANDOVER
+           extension = 0;
+#else
+           extension = (lags -> LEASE : 0);
+#endif
+           granted = 0 }
     :: d_step { !failing_over -> failing_over = true }
     :: d_step { failing_over && !promoted && !takeover[0] && !takeover[1] -> failing_over = false }
     od
@@ -188,7 +215,7 @@ end:
 active proctype clock() {
 end:
     do
-    :: d_step { tick(0); tick(1) }
+    :: d_step { tick(0); tick(1); count_down(extend); count_down(extension) }
     od
 }
 

@@ -415,10 +415,10 @@ static void test_counts_votes(void **state) {
     struct kw_votes votes = {0};
     struct kw_vote_count counts[4] = {{0}};
     struct kw_str text = {0};
-    kw_vote_add(&text, ID_A, KW_HEALTH_GONE);
-    kw_vote_add(&text, ID_B, KW_HEALTH_UP);
-    kw_vote_add(&text, ID_C, KW_HEALTH_UNKNOWN);
-    kw_vote_add(&text, ID_D, KW_HEALTH_UNRESPONSIVE);
+    kw_vote_add(&text, ID_A, KW_HEALTH_GONE, false);
+    kw_vote_add(&text, ID_B, KW_HEALTH_UP, false);
+    kw_vote_add(&text, ID_C, KW_HEALTH_UNKNOWN, false);
+    kw_vote_add(&text, ID_D, KW_HEALTH_UNRESPONSIVE, false);
     assert_string_equal(text.data, "gone " ID_A " silent " ID_D " ");
     kw_votes_record(&votes, 7, text.data, text.len, 1000);
     kw_votes_count(&votes, 7, map, counts, 2000);
@@ -476,20 +476,24 @@ static void test_majority_decides_health(void **state) {
         unsigned voters;
         enum kw_health own, health;
     } rows[] = {
-        {{0, 0}, 3, KW_HEALTH_UP, KW_HEALTH_UP},
-        {{1, 1}, 3, KW_HEALTH_UP, KW_HEALTH_UP},
-        {{1, 1}, 3, KW_HEALTH_GONE, KW_HEALTH_UNKNOWN},
-        {{2, 2}, 3, KW_HEALTH_UP, KW_HEALTH_GONE},
-        {{2, 1}, 3, KW_HEALTH_GONE, KW_HEALTH_UNRESPONSIVE},
-        {{2, 2}, 4, KW_HEALTH_UNRESPONSIVE, KW_HEALTH_UNKNOWN},
-        {{1, 1}, 1, KW_HEALTH_GONE, KW_HEALTH_GONE},
-        {{0, 0}, 1, KW_HEALTH_UNKNOWN, KW_HEALTH_UNKNOWN},
-        {{3, 2}, 5, KW_HEALTH_UNRESPONSIVE, KW_HEALTH_UNRESPONSIVE},
+        {{0, 0, 0}, 3, KW_HEALTH_UP, KW_HEALTH_UP},
+        {{1, 1, 0}, 3, KW_HEALTH_UP, KW_HEALTH_UP},
+        {{1, 1, 0}, 3, KW_HEALTH_GONE, KW_HEALTH_UNKNOWN},
+        {{2, 2, 0}, 3, KW_HEALTH_UP, KW_HEALTH_GONE},
+        {{2, 1, 0}, 3, KW_HEALTH_GONE, KW_HEALTH_UNRESPONSIVE},
+        {{2, 2, 0}, 4, KW_HEALTH_UNRESPONSIVE, KW_HEALTH_UNKNOWN},
+        {{1, 1, 0}, 1, KW_HEALTH_GONE, KW_HEALTH_GONE},
+        {{0, 0, 0}, 1, KW_HEALTH_UNKNOWN, KW_HEALTH_UNKNOWN},
+        {{3, 2, 0}, 5, KW_HEALTH_UNRESPONSIVE, KW_HEALTH_UNRESPONSIVE},
     };
     for (size_t i = 0; i < KW_ARRAY_LEN(rows); i++) {
         enum kw_health health = kw_votes_verdict(&rows[i].count, rows[i].voters, rows[i].own);
         if (health != rows[i].health) fail_msg("row %zu: %d", i, (int)health);
     }
+    assert_true(kw_votes_find_busy(&(struct kw_vote_count){.down = 3, .busy = 2}, 3));
+    assert_true(kw_votes_find_busy(&(struct kw_vote_count){.down = 2, .busy = 1}, 3));
+    assert_false(kw_votes_find_busy(&(struct kw_vote_count){.down = 3, .busy = 1}, 3));
+    assert_false(kw_votes_find_busy(&(struct kw_vote_count){.down = 1, .busy = 1}, 3));
 }
 
 int main(void) {

@@ -119,7 +119,16 @@ static struct kw_failover_node *find_input_node(struct plan_input *plan_input, c
 }
 
 static void no_membership(struct plan_input *plan_input) {
-    plan_input->world.unclean = true;
+    plan_input->world.max_loss_s = -1;
+}
+
+static void no_owed_offset(struct plan_input *plan_input) {
+    for (unsigned i = 0; i < plan_input->world.count; i++)
+        plan_input->nodes[i].owed_offset = plan_input->nodes[i].owed_offset > 0;
+}
+
+static void no_extension_wait(struct plan_input *plan_input) {
+    for (unsigned i = 0; i < plan_input->world.count; i++) plan_input->nodes[i].extended_ms = 0;
 }
 
 static void no_revoke(struct plan_input *plan_input) {
@@ -153,6 +162,7 @@ static void no_bump(struct plan_input *plan_input) {
 
 static void kill_primary(void), kill_primaries_quickly(void), lose_successor(void), restart_unobserved(void);
 static void kill_behind_stalled_replica(void), delay_grants(void), freeze_primary(void), request_planned(void);
+static void hide_behind_frozen_replica(void);
 
 /* Each run for a rule starts with its `fault`, which saves thousands of seeds. */
 static const struct rule {
@@ -162,6 +172,8 @@ static const struct rule {
     enum defect defect;
 } rules[] = {
     {"members", kill_behind_stalled_replica, no_membership, NO_DEFECT},
+    {"owed-offset", kill_behind_stalled_replica, no_owed_offset, NO_DEFECT},
+    {"extension", hide_behind_frozen_replica, no_extension_wait, NO_DEFECT},
     {"revoke", freeze_primary, no_revoke, NO_DEFECT},
     {"one-replica", lose_successor, unresponsive_is_dead, NO_DEFECT},
     {"offsets", kill_primary, no_offsets, NO_DEFECT},
@@ -302,7 +314,9 @@ static bool needs_operator(int shard) {
     const struct node *primary = &sim.nodes[sim.primary[shard]];
     bool lost = !is_running(sim.primary[shard]) || primary->wiped || !primary->primary;
     for (int i = 0; i < (int)sim.nodes_count; i++) {
-        if (sim.nodes[i].shard == shard && is_member(i) && node_is_eligible(i)) return false;
+        long long owed_offset = sim.map->nodes[kw_map_find(sim.map, sim.nodes[i].id)].owed_offset;
+        if (sim.nodes[i].shard == shard && is_member(i) && node_is_eligible(i) && node_offset(i) + 1 >= owed_offset)
+            return false;
     }
     return lost;
 }
@@ -468,6 +482,23 @@ static void kill_behind_stalled_replica(void) {
     sim_post(NONE, sim_pick(4000), on_kill, sim.primary[sim.nodes[nth].shard], 0, 0);
 }
 
+static void on_isolate(int nth, int a KW_UNUSED, uint64_t b KW_UNUSED) {
+    if (sim.healed) return;
+    node_set_partitioned(nth, true, true);
+    sim_post(NONE, 5000, on_node_healed, nth, 0, 0);
+}
+
+/* The primary is cut off while the leader extends its lease in place of a replica. */
+static void hide_behind_frozen_replica(void) {
+    int nth = (int)sim_pick(sim.nodes_count);
+    unsigned ms = 1000 + sim_pick(2500);
+    sim.reliable = false;
+    sim.writes = sim.writes && sim_pick(2); /* without writes, the replica stays complete */
+    node_freeze(nth);
+    sim_post(NONE, ms, on_thaw, nth, 0, 0);
+    sim_post(NONE, ms - 200 + sim_pick(400), on_isolate, sim.primary[sim.nodes[nth].shard], 0, 0);
+}
+
 /* The primary is back before a leader notices. */
 static void restart_unobserved(void) {
     int nth = pick_primary();
@@ -550,11 +581,32 @@ static void request_forced(void) {
 
 /* Metadata service faults come first, because some runs use only those. */
 static void (*const faults[])(void) = {
-    request_planned,    request_planned, kill_meta,      freeze_meta,   partition_meta,
-    leader_transfer,    kill_service,    kill_node,      kill_node,     kill_node,
-    kill_node,          freeze_node,     freeze_node,    freeze_node,   request_forced,
-    freeze_many,        partition_node,  partition_node, stall_replica, kill_behind_stalled_replica,
-    restart_unobserved, lose_successor,  lose_successor, delay_grants,  kill_primaries_quickly,
+    request_planned,
+    request_planned,
+    kill_meta,
+    freeze_meta,
+    partition_meta,
+    leader_transfer,
+    kill_service,
+    kill_node,
+    kill_node,
+    kill_node,
+    kill_node,
+    freeze_node,
+    freeze_node,
+    freeze_node,
+    request_forced,
+    freeze_many,
+    partition_node,
+    partition_node,
+    stall_replica,
+    kill_behind_stalled_replica,
+    restart_unobserved,
+    lose_successor,
+    lose_successor,
+    delay_grants,
+    kill_primaries_quickly,
+    hide_behind_frozen_replica,
 };
 enum { SERVICE_FAULTS = 7 };
 
@@ -805,6 +857,53 @@ static void test_replica_of_other_shard_is_not_promoted(void **state) {
     assert_int_equal(after_crash, primary);
 }
 
+/* Runs a shard with one replica, which `fault` disturbs. Returns true if that replica has become the primary. */
+static bool run_pair(uint64_t seed, void (*fault)(int primary, int replica)) {
+    scenario_init(seed, NULL, false);
+    sim.shards = SHARDS_MAX;
+    sim.reliable = true;
+    scenario_start();
+    int primary = sim.primary[0], replica = NONE;
+    for (int i = 0; i < (int)sim.nodes_count; i++) {
+        if (i == primary || sim.nodes[i].shard != 0) continue;
+        if (replica != NONE) node_kill(replica);
+        replica = i;
+    }
+    sim.faults = 2;
+    sim_run(JOIN_MS);
+    fault(primary, replica);
+    sim_run(BUSY_TIMEOUT_MS + JOIN_MS);
+    bool is_replaced = sim.primary[0] == replica;
+    const char *violation = scenario_finish();
+    if (violation) fail_msg("seed %llu: %s", (unsigned long long)seed, violation);
+    return is_replaced;
+}
+
+static void stall_primary(int primary, int replica KW_UNUSED) {
+    node_freeze(primary);
+    sim.nodes[primary].host_is_down = false;
+    sim_run(BUSY_TIMEOUT_MS - 500);
+    node_thaw(primary);
+}
+
+static void stall_replica_and_lose_primary(int primary, int replica) {
+    node_freeze(replica);
+    sim.nodes[replica].host_is_down = false;
+    sim_run(1000 + sim_pick(2000));
+    node_thaw(replica);
+    sim_run(50);
+    node_freeze(primary);
+}
+
+static void test_busy_nodes_keep_their_roles(void **state) {
+    (void)state;
+    for (uint64_t seed = 1; seed <= SCENARIO_SEEDS; seed++) {
+        if (run_pair(seed, stall_primary)) fail_msg("seed %llu: replaced", (unsigned long long)seed);
+        if (!run_pair(seed, stall_replica_and_lose_primary))
+            fail_msg("seed %llu: not replaced", (unsigned long long)seed);
+    }
+}
+
 static void request_other_shard(int self KW_UNUSED, int a KW_UNUSED, uint64_t b KW_UNUSED) {
     leader_request_failover(sim.primary[1], NONE, false);
 }
@@ -856,6 +955,7 @@ int main(int argc, char **argv) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_invariants_hold_under_random_faults),
         cmocka_unit_test(test_frozen_candidate_does_not_block_failover),
+        cmocka_unit_test(test_busy_nodes_keep_their_roles),
         cmocka_unit_test(test_partitioned_leader_steps_down),
         cmocka_unit_test(test_replica_of_other_shard_is_not_promoted),
         cmocka_unit_test(test_one_entry_ends_a_failover_and_begins_the_next),

@@ -63,7 +63,7 @@ static void test_replica_changes_its_place(void **state KW_UNUSED) {
         input.primary = &primary;
         for (; ms < NEVER; ms += POLL_MS) {
             input.now_ms = input.primary_ms = input.replica_ms = START_MS + ms;
-            next = kw_sync_next(&watch, &input);
+            next = kw_sync_next(&watch, &input).sync;
             if (next != input.sync) break;
         }
         if (next != cases[i].next || ms != cases[i].after_ms) fail_msg("case %zu: %d after %u ms", i, (int)next, ms);
@@ -75,9 +75,9 @@ static void test_silent_primary_keeps_its_set(void **state KW_UNUSED) {
     struct kw_sync_input input = {.sync = KW_SYNC_IN, .primary = &primary, .primary_ms = START_MS};
     struct kw_sync_watch watch = {0};
     for (input.now_ms = START_MS; input.now_ms < START_MS + NEVER; input.now_ms += POLL_MS)
-        assert_int_equal(kw_sync_next(&watch, &input), KW_SYNC_IN);
+        assert_int_equal(kw_sync_next(&watch, &input).sync, KW_SYNC_IN);
     input.primary_ms = input.now_ms;
-    assert_int_equal(kw_sync_next(&watch, &input), KW_SYNC_IN);
+    assert_int_equal(kw_sync_next(&watch, &input).sync, KW_SYNC_IN);
 }
 
 static void test_restarted_primary_yields_to_better_copies(void **state KW_UNUSED) {
@@ -161,7 +161,7 @@ static void test_non_member_may_have_durable_writes(void **state KW_UNUSED) {
     const struct kw_failover_node intact = RUNNING(KW_SYNC_OUT, LINKED(.keys = 5, .offset = 100));
     const struct kw_failover_node frozen = {.sync = KW_SYNC_OUT, .health = KW_HEALTH_UNRESPONSIVE};
     const struct kw_failover_node dead = {.sync = KW_SYNC_OUT, .health = KW_HEALTH_GONE};
-    const struct kw_failover_input durable = {.durable = 1}, unclean = {.durable = 1, .unclean = true};
+    const struct kw_failover_input durable = {.durable = 1}, cache = {.durable = 1, .max_loss_s = -1};
     assert_int_equal(plan_restart(durable, &aof, intact), WAITS);
     assert_int_equal(plan_restart(durable, &aof, frozen), WAITS);
     assert_int_equal(plan_restart(durable, &aof, RUNNING(KW_SYNC_OUT, NULL)), WAITS);
@@ -170,8 +170,8 @@ static void test_non_member_may_have_durable_writes(void **state KW_UNUSED) {
     assert_int_equal(plan_restart(durable, &aof, RUNNING(KW_SYNC_OUT, reloaded)), KEPT);
     assert_int_equal(plan_restart(durable, &aof, RUNNING(KW_SYNC_OUT, &aof)), KEPT); /* a former primary */
     assert_int_equal(plan_restart(durable, &rdb, intact), KEPT);
-    assert_int_equal(plan_restart(unclean, &aof, intact), WAITS);
-    assert_int_equal(plan_restart(unclean, &empty, intact), REPLACED);
+    assert_int_equal(plan_restart(cache, &aof, intact), WAITS);
+    assert_int_equal(plan_restart(cache, &empty, intact), REPLACED);
 }
 
 /* Offsets continue across a promotion, so they can corroborate the recorded history. */
@@ -197,11 +197,11 @@ static void test_non_member_outranks_a_primary_that_lost_data(void **state KW_UN
     const struct kw_failover_node frozen = {.sync = KW_SYNC_OUT, .health = KW_HEALTH_UNRESPONSIVE};
     const struct kw_failover_node dead = {.sync = KW_SYNC_OUT, .health = KW_HEALTH_GONE};
     const struct kw_failover_node others[] = {ahead, frozen, dead};
-    const struct kw_failover_input input = {0}, unclean = {.unclean = true};
+    const struct kw_failover_input input = {0}, cache = {.max_loss_s = -1};
     for (size_t i = 0; i < KW_ARRAY_LEN(others); i++) {
         assert_int_equal(plan_restart(input, &aof, others[i]), KEPT);
         assert_int_equal(plan_restart(input, &old, others[i]), WAITS);
-        assert_int_equal(plan_restart(unclean, &old, others[i]), KEPT);
+        assert_int_equal(plan_restart(cache, &old, others[i]), KEPT);
     }
     assert_int_equal(plan_restart(input, &old, RUNNING(KW_SYNC_OUT, &aof)), WAITS); /* a former primary */
     assert_int_equal(plan_restart(input, &old, RUNNING(KW_SYNC_IN, ahead.info)), REPLACED);
@@ -209,7 +209,7 @@ static void test_non_member_outranks_a_primary_that_lost_data(void **state KW_UN
     assert_int_equal(plan_restart(input, &rdb, frozen), WAITS);
     assert_int_equal(plan_restart(input, &rdb, dead), KEPT);
     assert_int_equal(plan_restart(input, &rdb, RUNNING(KW_SYNC_OUT, LINKED(.keys = 5, .offset = 100))), KEPT);
-    assert_int_equal(plan_restart(unclean, &rdb, ahead), REPLACED);
+    assert_int_equal(plan_restart(cache, &rdb, ahead), REPLACED);
 }
 
 #define RELOADED(...) REPLICA(.replid = "b", .link_down_s = -1, .aof_enabled = 1, __VA_ARGS__)

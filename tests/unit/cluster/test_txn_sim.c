@@ -123,7 +123,7 @@ static uint64_t after(unsigned max_delay_us) {
 }
 
 static struct kw_txn_time now(void) {
-    return (struct kw_txn_time){world.now_us, START_WALL_MS + (long long)(world.now_us / MS)};
+    return (struct kw_txn_time){world.now_us, START_WALL_MS + (long long)(world.now_us / MS), 0};
 }
 
 static struct kw_arg arg_of(const char *text) {

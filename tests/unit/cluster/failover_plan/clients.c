@@ -62,13 +62,15 @@ static void report_fenced(int nth, int a KW_UNUSED, uint64_t version) {
     leader_fenced(nth, version);
 }
 
-/* `push` has the push sequence number in its upper 32 bits and the operation's version in the lower 32. */
+/* `push` has the push sequence number in its upper 32 bits and the operation's version in the lower 32. NODES_MAX is
+ * added to a node that is only suspect. */
 static void on_fence_push(int nth, int node, uint64_t push) {
     struct proxy *proxy = &sim.proxies[nth];
     if (push < proxy->last_push) return;
     proxy->last_push = push;
-    if (node != NONE && proxy->fenced != node) proxy_disconnect(nth, node, 0);
-    proxy->fenced = node;
+    bool is_suspect = node >= NODES_MAX;
+    if (node != NONE && !is_suspect) proxy_disconnect(nth, node, 0);
+    proxy->fenced = is_suspect ? node - NODES_MAX : node;
     /* A planned failover fences only durable writes, which these clients do not send. */
     if ((uint32_t)push && !sim_chance(sim.loss)) sim_post(NONE, sim_delay_ms(), report_fenced, nth, 0, (uint32_t)push);
 }
@@ -101,7 +103,8 @@ void proxies_push(void) {
             uint64_t epoch = sim.map->nodes[index].config_epoch;
             sim_post(NONE, in_ms, on_map_push, nth, shard | sim.primary[shard] << 8, epoch);
         }
-        sim_post(NONE, in_ms, on_fence_push, nth, fence ? node_index(sim.op.from) : NONE, push);
+        sim_post(NONE, in_ms, on_fence_push, nth,
+                 fence ? node_index(sim.op.from) + NODES_MAX * (sim.op.step == KW_FAILOVER_FENCE) : NONE, push);
     }
 }
 

@@ -132,6 +132,9 @@ const char *lease_run(int nth, const struct request *request, long long *result)
     const char *error = NULL;
     if (request->command == CMD_GRANT) {
         error = grant(nth, request, now);
+    } else if (request->command == CMD_EXTEND) {
+        if (!kw_rule_extend(&node->rule, request->serial, request->ids, request->stamp, now))
+            error = "TRYAGAIN out of date";
     } else if (request->command == CMD_PREPARE) {
         if (sim.defect != IGNORES_PREPARE) kw_rule_prepare(&node->rule, request->ids, request->id_count);
     } else if (request->command == CMD_REVOKE) {
@@ -156,6 +159,7 @@ void lease_info(int nth, struct kw_node_info *info) {
     info->has_module = true;
     info->lease = statuses[kw_rule_status_at(rule, now)];
     info->lease_serial = (long long)rule->serial;
+    info->lease_stamp = (long long)now;
     info->lease_tag = (long long)sim.nodes[nth].granted_tag;
     for (unsigned i = 0; i < rule->member_count && !rule->replica; i++) {
         info->lease_confirmed |= (long long)rule->members[i].confirmed << i;

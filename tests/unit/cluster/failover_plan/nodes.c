@@ -427,6 +427,7 @@ void node_freeze(int nth) {
     sim_trace("* node %d freezes", nth);
     stop(nth);
     sim.processes[NODE(nth)].state = FROZEN;
+    node_at(nth)->host_is_down = sim_pick(2);
     service_notify(nth);
 }
 

@@ -447,8 +447,14 @@ static void update_health(int meta, int node, uint64_t b KW_UNUSED) {
     struct peer_state *peer_state = peer_state_of(meta, node);
     if (!peer_state->watched) return;
     enum kw_health health = health_of(meta, node);
-    if (health == peer_state->probe.health) return;
+    uint64_t since_ms = peer_state->last_reply_ms ? peer_state->last_reply_ms : peer_state->added_ms;
+    bool busy = health == KW_HEALTH_UNRESPONSIVE && !is_partitioned(meta, node) && !sim.nodes[node].host_is_down &&
+                sim.now_ms - since_ms < BUSY_TIMEOUT_MS;
+    if (busy && !peer_state->probe.busy)
+        sim_post(META(meta), since_ms + BUSY_TIMEOUT_MS - sim.now_ms, update_health, meta, node, 0);
+    if (health == peer_state->probe.health && busy == peer_state->probe.busy) return;
     peer_state->probe.health = health;
+    peer_state->probe.busy = busy;
     metas[meta].prober.options.on_update(metas[meta].prober.options.ctx, &peer_state->probe);
 }
 
@@ -682,6 +688,7 @@ static enum command command_of(const char **argv) {
     if (strcmp(argv[1], "UNPAUSE") == 0) return CMD_RESUME;
     if (strcmp(argv[1], "NODES") == 0) return CMD_VIEW;
     if (strcmp(argv[1], "GRANT") == 0) return CMD_GRANT;
+    if (strcmp(argv[1], "EXTEND") == 0) return CMD_EXTEND;
     if (strcmp(argv[1], "PREPARE") == 0) return CMD_PREPARE;
     if (strcmp(argv[1], "REVOKE") == 0) return CMD_REVOKE;
     if (strcmp(argv[1], "OFF") == 0) return CMD_OFF;
@@ -701,6 +708,10 @@ static void parse_request(struct request *request, int argc, const char **argv) 
         request->tag = strtoull(argv[first_id++], NULL, 10);
         request->epoch = strtoull(argv[first_id++], NULL, 10);
     }
+    if (command == CMD_EXTEND) {
+        request->serial = strtoull(argv[first_id++], NULL, 10);
+        request->stamp = strtoull(argv[first_id++], NULL, 10);
+    }
     KW_ASSERT(argc - first_id <= SHARD_NODES_MAX);
     for (int i = first_id; i < argc; i++) memcpy(request->ids[request->id_count++].bytes, argv[i], KW_RULE_ID_LEN);
 }
@@ -711,8 +722,8 @@ int __wrap_kw_prober_command(struct kw_prober *to, const char *id, reply_fn *fn,
 int __wrap_kw_prober_command(struct kw_prober *to, const char *id, reply_fn *fn, void *ctx, int c, const char **v,
                              const size_t *lens) {
     (void)lens;
-    static const char *const names[] = {"INFO",   "PAUSE", "RESUME",  "TAKEOVER", "VIEW", "BUMP",
-                                        "REJOIN", "GRANT", "PREPARE", "REVOKE",   "OFF"};
+    static const char *const names[] = {"INFO",   "PAUSE", "RESUME", "TAKEOVER", "VIEW",   "BUMP",
+                                        "REJOIN", "GRANT", "EXTEND", "PREPARE",  "REVOKE", "OFF"};
     int node = watched(to, id);
     if (node == NONE || !to->peer_states[node].linked || c < 2 || strcmp(v[0], "CONFIG") == 0) return KW_EUNREACHABLE;
     unsigned request = 1 + request_count++ % (REQUESTS - 1);
@@ -835,6 +846,7 @@ static struct kw_map *observed(const struct kw_map *map) {
             if (keeps_place(map, i, owner)) continue;
             fresh->nodes[i].sync = KW_SYNC_OUT;
             fresh->nodes[i].history = fresh->nodes[i].left_ms = 0;
+            fresh->nodes[i].owed_offset = 0;
         }
         for (unsigned slot = shard * width; slot < (shard + 1) * width; slot++) fresh->owner[slot] = (int16_t)owner;
     }
@@ -862,7 +874,7 @@ static void observe(int a, int b, uint64_t c) {
 
 static void meta_start(int nth) {
     static const bool enabled = true;
-    static const long long down_after_ms = DOWN_AFTER_MS;
+    static const long long down_after_ms = DOWN_AFTER_MS, busy_timeout_ms = BUSY_TIMEOUT_MS, max_loss_s = 2;
     static const bool disabled = false;
     struct kw_raft_node *raft_node = &metas[nth];
     struct kw_str vote = raft_node->vote;
@@ -878,7 +890,8 @@ static void meta_start(int nth) {
                                           .down_after_ms = &down_after_ms,
                                           .keep_lost = &disabled,
                                           .lease = &enabled,
-                                          .unclean = &disabled,
+                                          .busy_timeout_ms = &busy_timeout_ms,
+                                          .max_loss_s = &max_loss_s,
                                           .fenced = are_fenced,
                                           .ctx = raft_node};
     raft_node->failover = kw_failover_new((uv_loop_t *)(void *)raft_node, &options);

@@ -17,6 +17,7 @@
 #include "raft/state/map.h"
 
 enum { SHARDS_MAX = 4, NODES_MAX = 16, METAS = 3, PROXIES = 2, ITEMS_MAX = 1 << 15, NONE = -1, DOWN_AFTER_MS = 1000 };
+enum { BUSY_TIMEOUT_MS = 4000 /* shorter than the default, so that many faults outlast it */ };
 enum { SHARD_NODES_MAX = NODES_MAX / SHARDS_MAX, IDS = 97 /* a prime */ };
 
 /* ---- Time and processes */
@@ -74,6 +75,7 @@ struct node {
     unsigned sync_replid; /* of the primary that has accepted a full sync */
     bool stalled;         /* a replica that receives no writes, although its link is up */
     bool cut_off, hidden; /* from the other Redis nodes; from the metadata nodes */
+    bool host_is_down;    /* while it is frozen, its kernel does not respond either */
     bool restarted;       /* as a replica, and it has not synced since */
     bool wiped;           /* it has restarted without its data, and has neither synced nor served since */
     bool dropped;         /* the fence has dropped its slots */
@@ -99,6 +101,7 @@ enum command {
     CMD_BUMP,
     CMD_REJOIN,
     CMD_GRANT, /* this and the rest are subcommands of KW.LEASE */
+    CMD_EXTEND,
     CMD_PREPARE,
     CMD_REVOKE,
     CMD_OFF,
@@ -109,7 +112,7 @@ struct request {
     enum command command;
     uint64_t expiry_ms; /* of a script, by the node's clock; otherwise 0 */
     unsigned run;       /* the process that TAKEOVER is for */
-    uint64_t serial, tag, epoch;
+    uint64_t serial, tag, epoch, stamp;
     kw_node_id ids[SHARD_NODES_MAX];
     unsigned id_count;
 };
