@@ -224,6 +224,9 @@ static void describe_outage(const struct kw_cli_status *status, const redisReply
                            "primary's cluster bus port.");
     } else if (up) {
         kw_str_append_text(out, "is loading its data. Wait for it to finish.");
+    } else if (kw_redis_map_int(primary, "busy", 0) == 1) {
+        kw_str_append_text(out, "is busy. Its host responds, so requests wait. It is replaced after 'busy-timeout'. "
+                                "Check its SLOWLOG, and the CPU, memory and disk of its host.");
     } else if (stale) {
         kw_str_printf(out,
                       "is unreachable, and no replica is in sync. Restart it. If it is lost, `keyway-cli failover %zu "
@@ -264,6 +267,8 @@ static void check_cluster(struct kw_cli_status *status) {
         const char *address = kw_redis_map_string(node, "address");
         if (kw_redis_map_int(node, "failed", 0) != 0)
             reason_add(status, "Redis %s %s has failed.", role, address);
+        else if (kw_redis_map_int(node, "busy", 0) == 1)
+            reason_add(status, "Redis %s %s is busy, and does not respond.", role, address);
         else if (kw_redis_map_int(node, "reachable", -1) == 0)
             reason_add(status, "Redis %s %s is unreachable from the metadata leader.", role, address);
     }
@@ -361,6 +366,7 @@ static void ranges_print(const redisReply *ranges, struct kw_str *out) {
 }
 
 static const char *node_state_name(const redisReply *node) {
+    if (kw_redis_map_int(node, "busy", 0) == 1) return "busy";
     if (kw_redis_map_int(node, "failed", 0) != 0) return "failed";
     long long reachable = kw_redis_map_int(node, "reachable", -1);
     const char *sync = kw_redis_map_string(node, "sync");

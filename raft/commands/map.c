@@ -135,6 +135,7 @@ static void add_observed(struct kw_api_call *call, const struct kw_map_node *nod
     kw_str_resp_named_text(call->out, "lease",
                            probe && kw_api_offset(call->api, node) >= 0 ? leases[probe->info.lease] : "unknown");
     kw_str_resp_named_int(call->out, "reachable", known ? probe->health == KW_HEALTH_UP : -1);
+    kw_str_resp_named_int(call->out, "busy", probe && probe->busy);
     kw_str_resp_named_int(call->out, "offset", kw_api_offset(call->api, node));
     kw_str_resp_named_int(call->out, "lag", kw_api_lag(call->api, node));
 }
@@ -147,7 +148,7 @@ void kw_api_nodes(struct kw_api_call *call) {
     for (unsigned i = 0; i < summary.map->node_count; i++) {
         const struct kw_map_node *node = &summary.map->nodes[i];
         bool has_primary = !node->primary && node->primary_index >= 0;
-        kw_str_resp_map(call->out, call->resp, 14);
+        kw_str_resp_map(call->out, call->resp, 15);
         kw_str_resp_named_text(call->out, "id", node->id);
         kw_str_resp_named_text(call->out, "address", kw_api_node_address(node).text);
         kw_str_resp_named_text(call->out, "role", node->primary ? "primary" : "replica");

@@ -45,8 +45,8 @@ WRITERS, READERS = 8, 2
 # Without `durable`, a proxy that is cut off from the metadata service writes to the old primary until it is redirected.
 OVERLAP_S = 0.3
 RECOVERY_TIMEOUT_S = 10  # time to detect broken connections and reconnect after a fault
-REPLACED_AFTER_S = 2  # how long it takes to replace a frozen primary
-REQUEST_TIMEOUT_S = 15  # above the default, so that fewer writes are in doubt and more are checked
+REPLACED_AFTER_S = 2  # 'busy-timeout', shortened so that many freezes outlast it
+REQUEST_TIMEOUT_S = 15
 HARMLESS = {"nothing", "planned", "pause", "move_slots"}  # these are not failures, so they excuse no loss
 
 # Also returns the replication ID, which changes whenever a node becomes a primary.
@@ -140,7 +140,7 @@ class Run:
         machines = [network.host() if network else harness.LOCAL for _ in range(self.initial_nodes + 5)]
         self.cluster = harness.Cluster(3, self.REPLICAS, machines=machines[:-5], exact=True)
         # Nodes may change their addresses only if the service has `cluster-nodes`, which the Helm chart sets.
-        directives = {"election-timeout": None, "cluster-nodes": " ".join(self.cluster.addresses()), **self.META_DIRECTIVES}
+        directives = {"election-timeout": None, "busy-timeout": 1000 * REPLACED_AFTER_S, "cluster-nodes": " ".join(self.cluster.addresses()), **self.META_DIRECTIVES}
         self.meta = MetaCluster(3, directives, machines=machines[-5:-2])
         self.meta.leader().keyway("ATTACH", self.cluster.nodes[0]("CLUSTER", "NODES"))
         settings = {"workers": 2, "meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "durable": durable}

@@ -25,6 +25,7 @@ from harness import LOCAL, Client, ConnectionClosed, ReplyError, bin_path, stop_
 SECRET = "a secret of the tests"
 # For data-heavy tests that are not about elections. A busy host must not trigger an election or a disk timeout.
 LONG_TIMEOUTS = {"election-timeout": 2000, "disk-timeout": 20000}
+FROZEN_IS_LOST = {"busy-timeout": 0}  # for tests in which a frozen process stands for a lost host
 REPLY_TIMEOUT_S = 2.0  # a node that is frozen or has no quorum may never reply
 
 

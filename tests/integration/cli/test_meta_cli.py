@@ -283,7 +283,6 @@ class Tools(AttachedTest):
     @classmethod
     def setUpClass(cls):
         super().setUpClass()
-        cls.meta.leader()("CONFIG", "SET", "down-after", 60000)  # a busy host must not cause a failover
         cls.first, cls.second = (cls.cluster.primary_of(shard) for shard in range(2))
 
     def doctor(self, *args, **kw):

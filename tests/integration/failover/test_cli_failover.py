@@ -20,7 +20,6 @@ class FailoverTest(AttachedTest):
     @classmethod
     def setUpClass(cls):
         super().setUpClass()
-        cls.meta.leader()("CONFIG", "SET", "down-after", 60000)  # a busy host must not cause a failover
 
     def setUp(self):
         for node in self.cluster.nodes:

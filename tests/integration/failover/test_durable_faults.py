@@ -8,7 +8,7 @@ import pytest
 
 import harness
 from harness import wait_until
-from meta_harness import SECRET, MetaCluster, pairs
+from meta_harness import FROZEN_IS_LOST, SECRET, MetaCluster, pairs
 
 BLOCKED = b"may have durable writes that the others lack"
 
@@ -84,7 +84,7 @@ class Base(harness.ProxyTest):
     def setUp(self):
         self.cluster = harness.Cluster(self.PRIMARIES, self.REPLICAS, 60000, harness.NO_PERSISTENCE)
         self.addCleanup(self.cluster.stop)
-        self.meta = MetaCluster(1, self.META_DIRECTIVES)
+        self.meta = MetaCluster(1, {**FROZEN_IS_LOST, **self.META_DIRECTIVES})
         self.addCleanup(self.meta.close)
         self.meta.attach(self.cluster)
         settings = {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "workers": 1, "request-timeout": 60000}
@@ -119,7 +119,7 @@ class Quorum(Base):
 
     PRIMARIES = 1
     REPLICAS = 2
-    META_DIRECTIVES = {"down-after": 60000, "unclean-failover": "yes"}
+    META_DIRECTIVES = {"down-after": 60000, "failover-max-loss": -1}
 
     def diverge(self):
         """Acknowledges a write that only one replica has. Returns the primary, that replica and the frozen other one."""

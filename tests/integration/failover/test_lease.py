@@ -15,7 +15,7 @@ import pytest
 
 import harness
 from harness import ReplyError, wait_until
-from meta_harness import SECRET, MetaCluster, pairs
+from meta_harness import FROZEN_IS_LOST, SECRET, MetaCluster, pairs
 
 LEASE_S = 1.8
 WRITES = 200
@@ -53,7 +53,7 @@ class Base(harness.ProxyTest):
     def setUp(self):
         self.cluster = harness.Cluster(self.PRIMARIES, self.REPLICAS, 60000, self.CONFIG)
         self.addCleanup(self.cluster.stop)
-        self.meta = MetaCluster(1)
+        self.meta = MetaCluster(1, FROZEN_IS_LOST)
         self.addCleanup(self.meta.close)
         self.service = self.meta.leader()
         self.meta.attach(self.cluster)
@@ -834,9 +834,9 @@ class InSyncSet(Base):
         self.service.keyway("FAILOVER", self.primary.id, "FORCE")
         self.assertWrites(WRITES)
 
-    def test_unclean_failover_promotes_a_stale_replica(self):
+    def test_unlimited_loss_promotes_a_stale_replica(self):
         self.crash_with_stale_replica()
-        self.service("CONFIG", "SET", "unclean-failover", "yes")
+        self.service("CONFIG", "SET", "failover-max-loss", -1)
         self.assertWrites(WRITES)
 
     def test_a_shard_restarts_and_its_primary_has_lost_its_disk(self):

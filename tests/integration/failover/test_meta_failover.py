@@ -15,7 +15,7 @@ import pytest
 import harness
 import processes
 from harness import ReplyError, wait_until
-from meta_harness import SECRET, MetaCluster, pairs
+from meta_harness import FROZEN_IS_LOST, SECRET, MetaCluster, pairs
 
 GOSSIP_MS = 60000
 FAILOVER_LIMIT_S = 2.0  # generous, to tolerate a busy host; see the benchmark for actual times
@@ -67,7 +67,7 @@ class Base(harness.ProxyTest):
     def setUpClass(cls):
         cls.cluster = harness.Cluster(cls.PRIMARIES, cls.REPLICAS, GOSSIP_MS)
         cls.addClassCleanup(cls.cluster.stop)
-        cls.meta = MetaCluster(cls.METAS, cls.META_DIRECTIVES)
+        cls.meta = MetaCluster(cls.METAS, {**FROZEN_IS_LOST, **cls.META_DIRECTIVES})
         cls.addClassCleanup(cls.meta.close)
         cls.meta.attach(cls.cluster)
         cls.proxy = cls.new_proxy()

@@ -59,7 +59,6 @@ class MaintenanceTest(CliTest):
     @classmethod
     def setUpClass(cls):
         super().setUpClass()
-        cls.meta.leader()("CONFIG", "SET", "down-after", 60000)  # a busy host must not cause a failover
 
     def attach_and_wait(self):
         self.meta.attach(self.cluster)

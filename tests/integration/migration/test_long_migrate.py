@@ -6,7 +6,7 @@ import pytest
 
 import harness
 from harness import wait_until
-from meta_harness import LONG_TIMEOUTS, SECRET, MetaCluster
+from meta_harness import FROZEN_IS_LOST, LONG_TIMEOUTS, SECRET, MetaCluster
 from migration_harness import forbid_atomic_migration
 
 DOWN_AFTER_MS = 400
@@ -19,7 +19,7 @@ class LongMigrate(harness.ProxyTest):
     def setUpClass(cls):
         cls.cluster = harness.Cluster(3, 1, 60000)
         cls.addClassCleanup(cls.cluster.stop)
-        cls.meta = MetaCluster(1, {**LONG_TIMEOUTS, "down-after": 60000})
+        cls.meta = MetaCluster(1, {**LONG_TIMEOUTS, **FROZEN_IS_LOST, "down-after": 60000})
         cls.addClassCleanup(cls.meta.close)
         cls.leader = cls.meta.leader()
         cls.meta.attach(cls.cluster)

@@ -102,7 +102,7 @@ class Migration(harness.ProxyTest):
     def setUpClass(cls):
         cls.cluster = harness.Cluster(3, 1, GOSSIP_MS)
         cls.addClassCleanup(cls.cluster.stop)
-        cls.meta = MetaCluster(3, {"down-after": 5000})  # a busy host must not cause a failover
+        cls.meta = MetaCluster(3)
         cls.addClassCleanup(cls.meta.close)
         cls.meta.attach(cls.cluster)
         cls.proxy = harness.Proxy(None, {"meta-nodes": cls.meta.addresses(), "meta-secret": SECRET, "workers": 2, "request-timeout": 20000})

@@ -608,7 +608,7 @@ class WithMetadataService(unittest.TestCase):
     def test_proxy_follows_the_service(self):
         cluster = Cluster(primaries=5, replicas=1, node_timeout=4000)
         self.addCleanup(cluster.stop)
-        meta = MetaCluster(1, {"down-after": 60000})  # a busy host must not cause a failover
+        meta = MetaCluster(1)
         self.addCleanup(meta.close)
         meta.attach(cluster)
         proxy = harness.Proxy(None, {"meta-nodes": meta.addresses(), "meta-secret": SECRET, "topology-refresh": 200})

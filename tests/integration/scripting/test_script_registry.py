@@ -27,7 +27,7 @@ class TwoProxies(harness.ProxyTest):
     def setUpClass(cls):
         cls.cluster = harness.Cluster(cls.PRIMARIES, cls.REPLICAS, GOSSIP_MS)
         cls.addClassCleanup(cls.cluster.stop)
-        cls.meta = MetaCluster(1, {"down-after": 60000})  # a busy host must not cause a failover
+        cls.meta = MetaCluster(1)
         cls.addClassCleanup(cls.meta.close)
         cls.meta.attach(cls.cluster)
         cls.proxy = cls.new_proxy()

@@ -1,0 +1,152 @@
+"""With the default settings, a stalled process causes no error, no failover and no need for an operator."""
+
+import os
+import signal
+import time
+
+import pytest
+
+import harness
+from harness import wait_until
+from meta_harness import SECRET, MetaCluster, pairs
+
+
+class BusyNodes(harness.ProxyTest):
+    """Each test has its own shard with one replica."""
+
+    @classmethod
+    def setUpClass(cls):
+        cls.cluster = cls.proxy = None
+
+    @classmethod
+    def tearDownClass(cls):
+        pass
+
+    def setUp(self):
+        self.cluster = harness.Cluster(2 if "transactions" in self.id() else 1, 1, 15000)
+        self.addCleanup(self.cluster.stop)
+        self.meta = MetaCluster(1)
+        self.addCleanup(self.meta.close)
+        self.meta.attach(self.cluster)
+        self.primary = self.cluster.owner(harness.slot_of("counter"))
+        (self.replica,) = self.cluster.replicas_of(self.primary)
+        self.proxy = harness.Proxy(None, {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "workers": 1})
+        self.addCleanup(self.proxy.stop)
+        self.meta.wait_in_sync()
+        self.c = self.connect()
+        self.c.ok("SET", "counter", 0)
+
+    def connect(self):
+        client = self.proxy.client(timeout=60)
+        self.addCleanup(client.close)
+        return client
+
+    def configure(self, name, value):
+        self.meta.leader()("CONFIG", "SET", name, value)
+
+    def wait_logged(self, text):
+        wait_until(lambda: text in self.meta.leader().log(), 30, text)
+
+    def lose_primary(self):
+        """A frozen primary stands for a lost host once 'busy-timeout' is 0."""
+        self.primary.freeze()
+        self.configure("busy-timeout", 0)
+
+    def outlast_lease(self):
+        """Returns when the primary has served for longer than one lease, and its replica has been silent for as long."""
+        stamp = int(self.primary.info("keyway")["keyway_lease_stamp"])
+        wait_until(lambda: int(self.primary.info("keyway")["keyway_lease_stamp"]) > stamp + 3000, 30, "a lease to pass")
+
+    @pytest.mark.core
+    def test_stalled_primary_finishes_its_requests(self):
+        clients, reader = [self.connect() for _ in range(20)], self.connect()
+        reads = self.primary.calls("strlen")
+        self.primary.freeze()
+        for client in clients:
+            client.send(harness.encode("INCR", "counter"))
+        reader.send(harness.encode("STRLEN", "other"))
+        self.wait_logged("is busy")
+        self.assertEqual([node["id"] for node in map(pairs, self.meta.leader().keyway("NODES")) if node["busy"]], [self.primary.id])
+        wait_until(lambda: int(self.replica.info("replication")["master_last_io_seconds_ago"]) >= 3, 30, "the lease to end")
+        self.primary.thaw()
+        self.assertEqual(sorted(client.read() for client in clients), list(range(1, 21)))
+        self.assertEqual((reader.read(), self.primary.calls("strlen") - reads), (0, 1))
+        self.assertEqual(self.primary("ROLE")[0], b"master")
+        self.assertNotIn("is unresponsive", self.meta.leader().log())
+
+    def test_primary_that_stays_busy_is_replaced(self):
+        self.configure("busy-timeout", 4000)
+        began = time.monotonic()
+        self.primary.freeze()
+        self.assertEqual(self.c("EXISTS", "counter"), 1)
+        self.assertGreater(time.monotonic() - began, 3.8)
+        self.assertEqual(self.replica("ROLE")[0], b"master")
+
+    def test_crash_of_a_busy_primary_is_noticed(self):
+        self.configure("busy-timeout", 600000)
+        self.primary.freeze()
+        self.wait_logged("is busy")
+        self.primary.kill()
+        self.assertEqual(self.c("INCR", "counter"), 1)
+
+    def test_pause_of_the_proxy_does_not_count(self):
+        self.c.ok("CONFIG", "SET", "request-timeout", 1500)
+        self.primary("CLIENT", "PAUSE", 600000, "WRITE")
+        self.c.send(harness.encode("INCR", "counter"))
+        wait_until(lambda: self.primary.info("clients")["blocked_clients"] != "0", 30, "the write to arrive")
+        os.kill(self.proxy.pid, signal.SIGSTOP)
+        self.addCleanup(os.kill, self.proxy.pid, signal.SIGCONT)
+        self.outlast_lease()
+        os.kill(self.proxy.pid, signal.SIGCONT)
+        stamp = int(self.primary.info("keyway")["keyway_lease_stamp"])
+        wait_until(lambda: int(self.primary.info("keyway")["keyway_lease_stamp"]) > stamp + 300, 30, "the proxy's timers")
+        self.primary("CLIENT", "UNPAUSE")
+        self.assertEqual(self.c.read(), 1)
+
+    @pytest.mark.core
+    def test_replica_that_has_stalled_is_promoted(self):
+        self.replica.freeze()
+        self.outlast_lease()
+        self.assertEqual(self.c("INCR", "counter"), 1)
+        self.lose_primary()
+        self.replica.thaw()
+        self.assertEqual(self.c("GET", "counter"), b"1")
+        self.assertEqual(self.replica("ROLE")[0], b"master")
+
+    def test_replica_that_lacks_old_writes_is_not_promoted(self):
+        self.replica.freeze()
+        self.c.ok("SET", "filler", "x" * (32 << 20))  # more than the sockets hold
+        self.outlast_lease()
+        self.primary.kill()
+        self.replica.thaw()
+        self.wait_logged("Cannot fail over")
+        self.wait_logged("has fallen behind")
+        self.assertEqual(self.replica("ROLE")[0], b"slave")
+        self.configure("failover-max-loss", 600)
+        self.assertEqual(self.c("GET", "counter"), b"0")
+
+    def test_primary_is_fenced_without_its_replica_and_the_leader(self):
+        self.replica.freeze()
+        self.outlast_lease()
+        self.assertEqual(self.primary.info("keyway")["keyway_lease_members"], "1")
+        self.meta.leader().kill()
+        wait_until(lambda: self.primary.info("keyway")["keyway_lease"] == "expired", 30, "the lease to end")
+
+    def test_transactions_do_not_wait_for_a_stalled_replica(self):
+        self.configure("busy-timeout", 600000)
+        self.replica.freeze()
+        self.outlast_lease()
+        keys = self.cluster.key(0), self.cluster.key(1)
+        self.assertEqual(self.c("EVAL", "redis.call('SET', KEYS[1], 1) return redis.call('INCR', KEYS[2])", 2, *keys), 1)
+        self.assertFalse(self.meta.in_sync()[self.replica.id])
+
+    def test_restarted_primary_does_not_wait_for_a_silent_replica(self):
+        self.c.ok("INCR", "counter")
+        self.assertEqual(self.c("WAIT", 1, 0), 1)
+        self.replica.freeze()
+        self.primary.kill()
+        self.primary.start()
+        self.assertEqual(self.c("GET", "counter"), b"1")
+
+    def test_max_loss_below_the_guarantee_is_rejected(self):
+        self.assertRaisesRegex(harness.ReplyError, "must be at least 2", self.configure, "failover-max-loss", 0)
