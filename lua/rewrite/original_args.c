@@ -41,9 +41,8 @@ static void restore_keys(struct kw_original_args *args, const struct kw_script_c
         }
     }
     if (cmd->traits & (KW_TRAIT_SCRIPT_TEXT | KW_TRAIT_SCRIPT_DIGEST)) {
-        if (args->argc >= 3 + 2 * (size_t)keys.count &&
-            kw_script_takes_names(cache, args->argv[1], cmd->traits & KW_TRAIT_SCRIPT_DIGEST))
-            args->argc -= keys.count;
+        const struct kw_script *script = kw_script_find(cache, args->argv[1], cmd->traits & KW_TRAIT_SCRIPT_DIGEST);
+        if (args->argc >= 3 + 2 * (size_t)keys.count && script && script->takes_names) args->argc -= keys.count;
         if (ns->spread && keys.count == 0 && args->argc > 3 && kw_arg_is(&args->argv[args->argc - 1], ns->tag))
             args->argc--;
     }
@@ -77,15 +76,28 @@ static void restore_names(struct kw_original_args *args, const struct kw_script_
 }
 
 void kw_original_args_restore_script(const struct kw_script_cache *cache, const struct kw_command *cmd,
-                                     struct kw_arg *argv, size_t argc) {
-    if (cmd && cmd->traits & (KW_TRAIT_SCRIPT_TEXT | KW_TRAIT_SCRIPT_DIGEST) && argc > 1)
-        argv[1] = kw_script_original(cache, argv[1], cmd->traits & KW_TRAIT_SCRIPT_DIGEST);
+                                     struct kw_arg *argv, size_t argc, char key_count[KW_KEY_COUNT_SIZE]) {
+    if (!cmd || !(cmd->traits & (KW_TRAIT_SCRIPT_TEXT | KW_TRAIT_SCRIPT_DIGEST)) || argc < 3) return;
+    bool is_digest = cmd->traits & KW_TRAIT_SCRIPT_DIGEST;
+    const struct kw_script *sent = kw_script_find(cache, argv[1], is_digest);
+    if (!sent) return;
+    argv[1] = kw_script_original(cache, argv[1], is_digest);
+    /* If the client's script is no longer cached, the call remains one of a variant, which may need its keys moved. */
+    uint64_t moved = sent->moved_keys & ~kw_script_find(cache, argv[1], is_digest)->moved_keys;
+    long long keys;
+    if (!moved || !kw_arg_int(&argv[2], &keys) || keys < 0) return;
+    for (struct kw_arg *first = argv + 3; moved && (size_t)keys < argc - 3; moved &= moved - 1, keys++) {
+        long long position = __builtin_ctzll(moved);
+        struct kw_arg key = first[keys];
+        for (long long i = keys; i >= position; i--) first[i] = i > position ? first[i - 1] : key;
+    }
+    argv[2] = (struct kw_arg){key_count, (size_t)snprintf(key_count, KW_KEY_COUNT_SIZE, "%lld", keys)};
 }
 
 void kw_original_args_init(struct kw_original_args *args, const struct kw_script_cache *cache, unsigned ns_id,
                            const struct kw_arg *argv, size_t argc) {
     restore_names(args, cache, ns_id, argv, argc);
-    kw_original_args_restore_script(cache, kw_command_resolve(args->argv, args->argc), args->argv, args->argc);
+    kw_original_args_restore_script(cache, kw_command_resolve(args->argv, args->argc), args->argv, args->argc, args->key_count);
 }
 
 void kw_original_args_deinit(struct kw_original_args *args) {

@@ -9,11 +9,13 @@
 struct kw_command;
 struct kw_script_cache;
 
+enum { KW_KEY_COUNT_SIZE = 24 };
+
 struct kw_original_args {
     struct kw_arg *argv; /* owned; the bytes point into the command, the cache or the fields below */
     size_t argc;
     char *names; /* owned; buffer for restored key family names */
-    char key_count[24];
+    char key_count[KW_KEY_COUNT_SIZE];
 };
 
 /* `argv` is the command sent to the node, and `ns_id` the number of its namespace. */
@@ -21,9 +23,12 @@ void kw_original_args_init(struct kw_original_args *args, const struct kw_script
                            const struct kw_arg *argv, size_t argc);
 void kw_original_args_deinit(struct kw_original_args *args);
 
-/* Does only this part: replaces the script or digest of an EVAL or EVALSHA. `cmd` may be any command, or NULL. */
+/*
+ * Does only this part: replaces the script or digest of an EVAL or EVALSHA, and puts its moved keys back. Their new count
+ * is written to `key_count`. `cmd` may be any command, or NULL.
+ */
 void kw_original_args_restore_script(const struct kw_script_cache *cache, const struct kw_command *cmd,
-                                     struct kw_arg *argv, size_t argc);
+                                     struct kw_arg *argv, size_t argc, char key_count[KW_KEY_COUNT_SIZE]);
 
 /*
  * If `argv` is an EVAL that wraps a FENCED command (lua/scripts/fence/), returns the index at which that command

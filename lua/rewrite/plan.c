@@ -80,6 +80,7 @@ static enum kw_script_names choose_names(const struct kw_script_context *context
         return KW_SCRIPT_NAMES_LUA;
     if (plan->checks_permissions || plan->guards_node || plan->protects_globals) return KW_SCRIPT_NAMES_LUA;
     if (!(plan->flags & KW_SCRIPT_READS_KEYS)) return KW_SCRIPT_NAMES_KEYS;
+    if (plan->moved_keys) return KW_SCRIPT_NAMES_LUA;
     return context->has_module && (!families || kw_families_rule(families).data) ? KW_SCRIPT_NAMES_MODULE
                                                                                  : KW_SCRIPT_NAMES_LUA;
 }
@@ -110,6 +111,32 @@ static bool first_key_has_tag(const struct kw_script_context *context) {
     if (context->key_count == 0 || !key->data) return false;
     return kw_slot_has_tag(key->data, key->len) ||
            (families && kw_families_store(families, key->data, key->len, NULL) > key->len);
+}
+
+static bool spans_slots(const struct kw_script_context *context) {
+    struct kw_str stored = {0};
+    unsigned first = 0;
+    bool spans = false;
+    for (size_t i = 0; i < context->key_count && !spans; i++) {
+        struct kw_arg key = context->args[i];
+        if (context->ns) {
+            kw_str_clear(&stored);
+            kw_namespace_append_stored(context->ns, &key, &stored);
+            if (stored.len) key = (struct kw_arg){stored.data, stored.len};
+        }
+        unsigned slot = kw_slot_of_key(key.data, key.len);
+        if (i == 0) first = slot;
+        spans = slot != first;
+    }
+    kw_str_deinit(&stored);
+    return spans;
+}
+
+/* A call whose keys share a slot gains nothing from moving them, and runs unchanged. */
+static uint64_t choose_moved_keys(const struct kw_script_context *context) {
+    if (!context->facts || context->is_built_in || context->has_lock_key || context->is_standalone) return 0;
+    uint64_t movable = kw_script_movable_keys(context->facts, context->key_count);
+    return movable && !is_single_slot(context) && spans_slots(context) ? movable : 0;
 }
 
 /* Returns true if the script names SPUBLISH, or may take that name from its arguments. */
@@ -144,7 +171,8 @@ struct kw_script_plan kw_script_plan(const struct kw_script_context *context) {
     /* A function's globals are protected when it is turned into a script. */
     plan.protects_globals = facts && facts->protection_count > 0 && !context->is_function;
     plan.checks_permissions = context->user->restricts_scripts && !is_approved(context);
-    plan.is_replaced = context->user->restricts_scripts || plan.guards_node || plan.protects_globals;
+    plan.moved_keys = choose_moved_keys(context);
+    plan.is_replaced = context->user->restricts_scripts || plan.guards_node || plan.protects_globals || plan.moved_keys;
     if (context->ns && needs_names(context, plan.flags)) plan.names = choose_names(context, &plan);
     plan.may_leave_slot = may_leave_slot(context, &plan);
     return plan;

@@ -8,6 +8,7 @@
 
 #include <stdbool.h>
 #include <stddef.h>
+#include <stdint.h>
 
 #include "base/arg.h"
 #include "lua/script/parse.h"
@@ -25,6 +26,7 @@ struct kw_script_context {
     unsigned database; /* whose rules apply to the user */
     bool is_function, is_built_in;
     bool is_fenced;
+    bool has_lock_key;  /* a key is on the lock prefix, so the metadata service runs the script */
     bool is_standalone; /* there is one server instead of a cluster */
     bool cross_slot;    /* the setting */
     bool may_exist;     /* without facts: the metadata service or the nodes could not be asked for the script */
@@ -42,16 +44,25 @@ enum kw_script_names {
 struct kw_script_plan {
     unsigned flags; /* those of the facts, or what must be assumed without them */
     enum kw_script_names names;
-    bool is_replaced;        /* the proxy's copy runs, with the three changes below. If it has none, the call fails. */
+    bool is_replaced;        /* the proxy's copy runs, with the four changes below. If it has none, the call fails. */
     bool checks_permissions; /* the ACL preamble */
     bool guards_node;        /* the node guard */
     bool protects_globals;   /* kw_script_append_protected() */
+    /* Bit N is set if key N + 1 becomes an argument, so that it is neither locked nor routed by: unused_keys.lua. */
+    uint64_t moved_keys;
     bool may_leave_slot;     /* it runs as a cross-slot transaction, even if its declared keys share a slot */
 };
 
+/* Returns the unused ones of a call's keys, as in `moved_keys`. If all are unused, the first still selects the shard. */
+static inline uint64_t kw_script_movable_keys(const struct kw_script_facts *facts, size_t key_count) {
+    if (key_count < 2 || key_count > KW_SCRIPT_POSITIONS_MAX) return 0;
+    uint64_t all = UINT64_MAX >> (KW_SCRIPT_POSITIONS_MAX - key_count), unused = facts->unused_keys & all;
+    return unused == all ? all - 1 : unused;
+}
+
 /* Returns true if the script's plan has only its flags, for any unrestricted user whose keys keep their names. */
-static inline bool kw_script_needs_no_plan(const struct kw_script_facts *facts) {
-    return !(facts->flags & KW_SCRIPT_UNDECLARED_KEYS) && facts->protection_count == 0 && !facts->stateful;
+static inline bool kw_script_needs_no_plan(const struct kw_script_facts *facts, size_t key_count) {
+    return !kw_script_movable_keys(facts, key_count) && !(facts->flags & KW_SCRIPT_UNDECLARED_KEYS) && facts->protection_count == 0 && !facts->stateful;
 }
 
 struct kw_script_plan kw_script_plan(const struct kw_script_context *context);

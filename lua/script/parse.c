@@ -60,6 +60,7 @@ struct value {
     unsigned function;  /* FUNCTION: its index in `variables` */
     struct kw_arg text; /* STRING */
     uint64_t literals;  /* COMMAND, or a STRING that names one: as in struct kw_script_call */
+    uint64_t excluded;  /* KEY: bit N is set if it is not KEYS[N + 1] */
 };
 
 /* A local variable. A function also has an entry, which its parameters follow. */
@@ -152,6 +153,16 @@ static bool is_at_field_name(struct parser *p) {
     return p->token.kind == KW_LUA_NAME && kw_lua_is(&next, "=") && (ahead.at == ahead.end || *ahead.at != '=');
 }
 
+/* Returns the positions in KEYS that the index at the current token cannot be. Only a lone integer excludes any. */
+static uint64_t exclude_positions(const struct parser *p) {
+    struct kw_lua_scan ahead = p->scan;
+    struct kw_lua_token next = kw_lua_next(&ahead);
+    long long index;
+    bool is_integer = p->token.kind == KW_LUA_NUMBER && kw_lua_is(&next, "]") &&
+                      kw_arg_int(&(struct kw_arg){p->token.data, p->token.len}, &index);
+    return is_integer && index >= 1 && index <= KW_SCRIPT_POSITIONS_MAX ? ~(UINT64_C(1) << (index - 1)) : 0;
+}
+
 /* ---- values and variables */
 
 /* Returns the unknown value that replaces it. */
@@ -168,6 +179,7 @@ static struct value escape(struct parser *p, struct value value) {
 static struct value join(struct parser *p, struct value a, struct value b) {
     a.expands = b.expands = false;
     if (a.kind == NOTHING) return b;
+    if (b.kind != NOTHING) a.excluded &= b.excluded;
     if (b.kind == NOTHING ||
         (a.kind == b.kind && a.function == b.function && a.literals == b.literals && kw_arg_same(a.text, b.text)))
         return a;
@@ -178,9 +190,9 @@ static struct value join(struct parser *p, struct value a, struct value b) {
 
 static void store(struct parser *p, unsigned variable, struct value value) {
     KW_ASSERT(variable < p->variable_capacity);
-    value = join(p, p->variables[variable].value, value);
-    p->changed |=
-        value.kind != p->variables[variable].value.kind || value.literals != p->variables[variable].value.literals;
+    struct value old = p->variables[variable].value;
+    value = join(p, old, value);
+    p->changed |= value.kind != old.kind || value.literals != old.literals || value.excluded != old.excluded;
     p->variables[variable].value = value;
 }
 
@@ -310,7 +322,7 @@ static bool deletes(const struct kw_command *cmd) {
 }
 
 /* Returns the flags for a call of this command, whose name is at `first`. */
-static unsigned check_arguments(const struct parser *p, const struct kw_command *cmd, unsigned first) {
+static unsigned check_arguments(struct parser *p, const struct kw_command *cmd, unsigned first) {
     bool has_keys = kw_command_has_keys(cmd) || cmd->key_spec_count > 0;
     if (!cmd->container && !has_keys && cmd->acl_categories & KW_ACL_KEYSPACE)
         return KW_SCRIPT_ANY_KEY | KW_SCRIPT_NODE_WIDE;
@@ -319,11 +331,12 @@ static unsigned check_arguments(const struct parser *p, const struct kw_command 
     /* The last value can expand, so continue until every kind of position has come up. */
     int end = (int)(p->value_count - first) + cmd->first_key + cmd->key_step + (cmd->last_key < 0 ? 0 : cmd->last_key);
     for (int nth = 1; nth <= end; nth++) {
-        enum kind kind = nth_value(p, first, (unsigned)nth).kind;
+        struct value value = nth_value(p, first, (unsigned)nth);
         bool is_key = has_keys && nth >= cmd->first_key && (cmd->last_key < 0 || nth <= cmd->last_key) &&
                       (nth - cmd->first_key) % cmd->key_step == 0;
-        if (is_key && kind != KEY && kind != NOTHING) flags |= KW_SCRIPT_ANY_KEY;
-        if (!is_key && kind == KEY) flags |= KW_SCRIPT_READS_KEYS;
+        if (is_key && value.kind != KEY && value.kind != NOTHING) flags |= KW_SCRIPT_ANY_KEY;
+        if (is_key && value.kind == KEY) p->facts->unused_keys &= value.excluded;
+        if (!is_key && value.kind == KEY) flags |= KW_SCRIPT_READS_KEYS;
     }
     return flags;
 }
@@ -511,7 +524,9 @@ static struct value parse_prefix(struct parser *p, struct target *target) {
         if (take(p, ".")) {
             value = read_field(p, value, (struct value){.kind = STRING, .text = take_name(p)});
         } else if (take(p, "[")) {
+            uint64_t excluded = value.kind == KEY_TABLE ? exclude_positions(p) : 0;
             value = read_field(p, value, parse_expression(p, false));
+            value.excluded = excluded;
             expect(p, "]");
         } else if (take(p, ":")) {
             (void)take_name(p);
@@ -747,7 +762,7 @@ static unsigned scan_tokens(struct kw_script_facts *facts, struct kw_lua_scan sc
 void kw_script_facts_init(struct kw_script_facts *facts, struct kw_arg text, bool is_library) {
     const struct kw_lua_scan body = {text.data + kw_script_skip_shebang(text.data, text.len), text.data + text.len};
     struct parser *p = kw_calloc(1, sizeof(*p));
-    *facts = (struct kw_script_facts){0};
+    *facts = (struct kw_script_facts){.unused_keys = UINT64_MAX};
     p->facts = facts;
     p->text = text.data;
     p->is_library = is_library;
@@ -769,6 +784,7 @@ void kw_script_facts_init(struct kw_script_facts *facts, struct kw_arg text, boo
         if (p->token.kind != KW_LUA_END || !is_lua((struct kw_arg){text.data, (size_t)(body.at - text.data)})) fail(p);
     } while (p->changed && !p->failed);
     facts->flags = p->flags | (p->failed ? KW_SCRIPT_ANY_CALL | KW_SCRIPT_GLOBALS | KW_SCRIPT_UNPARSED : 0);
+    if (facts->flags & (KW_SCRIPT_UNDECLARED_KEYS | KW_SCRIPT_UNKNOWN_API)) facts->unused_keys = 0;
     if (p->deleted && p->jumps) facts->flags |= KW_SCRIPT_USE_AFTER_DELETE;
     if (uses_reply_of_publish(facts)) facts->flags |= KW_SCRIPT_COUNTS_SUBSCRIBERS;
     if (memmem(text.data, text.len, "randomseed", strlen("randomseed"))) facts->flags |= KW_SCRIPT_RANDOMSEED;

@@ -50,7 +50,7 @@ enum kw_script_flag {
                          KW_SCRIPT_COUNTS_SUBSCRIBERS | KW_SCRIPT_CATCHES,
 };
 
-enum { KW_SCRIPT_LITERALS_MAX = 64 };
+enum { KW_SCRIPT_LITERALS_MAX = 64, KW_SCRIPT_POSITIONS_MAX = 64 };
 
 /* A string in the text that is the name of a command. */
 struct kw_script_literal {
@@ -79,6 +79,8 @@ struct kw_script_insertion {
 struct kw_script_facts {
     unsigned flags;  /* enum kw_script_flag */
     uint64_t called; /* the literals of all calls */
+    /* Bit N is set if KEYS[N + 1] is never the key of a command. The script may still use it as a value. */
+    uint64_t unused_keys;
     /* A command that it calls and that Keyway rejects for keeping state on the connection, or NULL. */
     const struct kw_command *stateful;
     struct kw_script_literal *literals;

@@ -306,20 +306,17 @@ struct kw_txn_script *kw_script_runtime(struct kw_script_cache *cache, struct kw
     return runtime;
 }
 
+const struct kw_script *kw_script_find(const struct kw_script_cache *cache, struct kw_arg variant, bool is_digest) {
+    return is_digest ? find_name(&cache->digests, variant.data, variant.len) : find_text(cache, variant);
+}
+
 /* A variant is longer than its origin, so there are no cycles. */
 struct kw_arg kw_script_original(const struct kw_script_cache *cache, struct kw_arg variant, bool is_digest) {
-    const struct kw_script *script =
-        is_digest ? find_name(&cache->digests, variant.data, variant.len) : find_text(cache, variant);
+    const struct kw_script *script = kw_script_find(cache, variant, is_digest);
     while (script && script->origin[0] && (script = find_name(&cache->digests, script->origin, KW_SHA1_HEX))) {
         if (is_digest || script->text.data) variant = is_digest ? kw_arg_of(script->name) : script->text;
     }
     return variant;
-}
-
-bool kw_script_takes_names(const struct kw_script_cache *cache, struct kw_arg variant, bool is_digest) {
-    const struct kw_script *script =
-        is_digest ? find_name(&cache->digests, variant.data, variant.len) : find_text(cache, variant);
-    return script && script->takes_names;
 }
 
 void kw_script_restore_digest(const struct kw_script_cache *cache, char *error, size_t len) {

@@ -166,7 +166,8 @@ static size_t pack_args(const struct kw_worker *worker, struct kw_str *packed, c
         if (!read_count(&at, end, '$', &len) || end - at < 2 || (size_t)(end - at) - 2 < len) return 0;
         argv[i] = (struct kw_arg){at, len};
     }
-    kw_original_args_restore_script(worker->scripts.cache, cmd, argv, shown);
+    char key_count[KW_KEY_COUNT_SIZE];
+    kw_original_args_restore_script(worker->scripts.cache, cmd, argv, shown, key_count);
     /* Every command that takes a secret has one of these flags, so the others skip the search. */
     bool may_have_secret = cmd->flags & KW_CMD_NOSCRIPT || cmd->acl_categories & KW_ACL_DANGEROUS;
     pack_argv(packed, may_have_secret ? cmd : NULL, argv, argc);

@@ -24,6 +24,7 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/keyspace/database.h"
+#include "proxy/locks/emulation.h"
 #include "proxy/session/call.h"
 #include "proxy/txn/cross_slot.h"
 #include "proxy/txn/multi.h"
@@ -330,23 +331,30 @@ static enum kw_script_readiness prepare_exists(struct kw_session *session, const
     return last ? wait_for(session, last) : KW_SCRIPT_READY;
 }
 
-static struct kw_script_plan plan_call(const struct kw_session *session, const struct kw_script *script,
-                                       const struct kw_script_facts *facts, const struct kw_arg *argv, size_t argc) {
+/* Returns 0 if the count is invalid. */
+static size_t count_keys(const struct kw_call *call) {
+    long long count;
+    return kw_arg_int(&call->argv[2], &count) && count > 0 && (size_t)count <= call->argc - 3 ? (size_t)count : 0;
+}
+
+static struct kw_script_plan plan_call(const struct kw_call *call, const struct kw_script *script,
+                                       const struct kw_script_facts *facts) {
+    const struct kw_session *session = call->session;
     const struct kw_worker *worker = session->worker;
-    long long key_count = 0;
-    if (kw_script_numkeys_is_valid(&argv[2], argc)) (void)kw_arg_int(&argv[2], &key_count);
+    const struct kw_arg *argv = call->argv;
     bool is_function = script && script->is_function;
     return kw_script_plan(&(struct kw_script_context){
         .facts = facts,
         .user = session->user,
         .ns = kw_namespace_get(session->pipeline.ns),
         .args = argv + 3,
-        .key_count = (size_t)key_count,
-        .arg_count = argc - 3,
+        .key_count = count_keys(call),
+        .arg_count = call->argc - 3,
         .database = session->user->limits_databases ? session->pipeline.database : 0,
         .is_function = is_function,
         .is_built_in = is_function && kw_library_has(&argv[1]),
         .is_fenced = kw_transaction_is_fenced(session),
+        .has_lock_key = worker->serves_locks && kw_emulation_applies(session, call->cmd, argv, call->argc),
         .is_standalone = worker->topology && worker->topology->standalone,
         .cross_slot = kw_cross_slot_is_on(session),
         .may_exist = is_function ? !worker->scripts.registry->functions_us
@@ -452,14 +460,14 @@ static enum kw_script_readiness prepare_call(struct kw_call *call) {
     bool is_known = has_text || (script && kw_script_is_loaded(cache, script));
     const struct kw_script_facts *facts = is_known ? kw_script_facts_of(script) : NULL;
     bool is_plain = facts && !script->is_function && !session->pipeline.ns && !session->user->restricts_scripts;
-    if (KW_LIKELY(is_plain && kw_script_needs_no_plan(facts))) {
+    if (KW_LIKELY(is_plain && kw_script_needs_no_plan(facts, count_keys(call)))) {
         call->script = call->variant = script;
         call->plan.flags = facts->flags;
         return KW_SCRIPT_READY;
     }
     if (has_digest && !is_known && needs_fetch(worker, script) && !was_queried(session))
         return wait_for(session, fetch(worker, script->name));
-    struct kw_script_plan plan = plan_call(session, script, facts, argv, argc);
+    struct kw_script_plan plan = plan_call(call, script, facts);
     if (script && script->is_function && awaits_functions(call, &plan, is_known)) return KW_SCRIPT_WAITING;
     if (facts && facts->stateful) return reject_stateful(session, facts->stateful);
     if (is_known && plan.flags & KW_SCRIPT_UNDECLARED_KEYS && kw_cross_slot_awaits_probe(session))

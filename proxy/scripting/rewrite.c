@@ -29,6 +29,7 @@ enum { ERROR_MAX = 4096 };
 
 /* The inputs of emit_guarded(). It is compared as bytes, so it must have no padding. */
 struct recipe {
+    uint64_t moved_keys;
     char permissions[KW_SHA1_HEX];
     uint32_t database, command_count, guards_node, protects_globals;
 };
@@ -36,6 +37,25 @@ struct recipe {
 /* Without database rules, one variant serves all databases. */
 static unsigned acl_database(const struct kw_session *session) {
     return session->user->limits_databases ? session->pipeline.database : 0;
+}
+
+static void emit_moved_keys(uint64_t moved, struct kw_str *out) {
+    const char *rest = kw_lua_append_until(out, kw_lua_unused_keys, "PROXY_POSITIONS");
+    for (; moved; moved &= moved - 1) kw_str_printf(out, "%d,", __builtin_ctzll(moved) + 1);
+    kw_str_printf(out, "%s;", rest);
+}
+
+/* Appends the key count and the keys, with the moved ones last. Returns the index of the next argument. */
+static size_t put_keys(const struct kw_mapping *mapping, uint64_t moved, struct kw_str *text) {
+    long long count = 0;
+    (void)kw_arg_int(&mapping->argv[2], &count);
+    KW_ASSERT(count <= KW_SCRIPT_POSITIONS_MAX && count > __builtin_popcountll(moved));
+    kw_str_resp_count(text, (unsigned long long)(count - __builtin_popcountll(moved)));
+    for (uint64_t is_moved = 0; is_moved < 2; is_moved++) {
+        for (size_t i = 0; i < (size_t)count; i++)
+            if ((moved >> i & 1) == is_moved) kw_mapping_put_arg(mapping, 3 + i, text);
+    }
+    return 3 + (size_t)count;
 }
 
 /* The node guard comes first, so that the user's permissions are checked before it. */
@@ -46,6 +66,7 @@ static void emit_guarded(struct kw_script *script, const void *context, struct k
     struct kw_arg body = {script->text.data + from, script->text.len - from};
     kw_str_append(out, script->text.data, from);
     if (body.len == 0) return;
+    if (call->plan.moved_keys) emit_moved_keys(call->plan.moved_keys, out);
     if (call->plan.guards_node) kw_str_printf(out, "%s;", kw_lua_node_guard);
     if (call->plan.checks_permissions)
         kw_acl_preamble_append(call->session->user, acl_database(call->session), facts, body, out);
@@ -62,11 +83,13 @@ static struct kw_script *guarded_variant(const struct kw_call *call) {
     struct kw_script *script = call->variant;
     if (script && script->is_function) script = kw_script_runnable(cache, script);
     if (script) (void)kw_script_load(cache, script); /* EXEC finds only the variant */
-    if (!script || !(plan->checks_permissions || plan->guards_node || plan->protects_globals)) return script;
-    struct recipe recipe = {"", acl_database(call->session), kw_command_count(), plan->guards_node,
+    if (!script || !(plan->checks_permissions || plan->guards_node || plan->protects_globals || plan->moved_keys)) return script;
+    struct recipe recipe = {plan->moved_keys, "", acl_database(call->session), kw_command_count(), plan->guards_node,
                             plan->protects_globals};
     if (plan->checks_permissions) memcpy(recipe.permissions, call->session->user->permissions_sha1, KW_SHA1_HEX);
-    return kw_script_variant(cache, script, (struct kw_arg){(const char *)&recipe, sizeof(recipe)}, emit_guarded, call);
+    struct kw_script *variant = kw_script_variant(cache, script, (struct kw_arg){(const char *)&recipe, sizeof(recipe)}, emit_guarded, call);
+    if (variant != script) variant->moved_keys = plan->moved_keys; /* an empty script is its own variant */
+    return variant;
 }
 
 bool kw_restricted_script_begin(struct kw_call *call, struct kw_mapped_command *out, struct kw_str *error) {
@@ -94,7 +117,7 @@ bool kw_restricted_script_begin(struct kw_call *call, struct kw_mapped_command *
     kw_str_resp_array(&text, call->argc);
     kw_str_resp_text(&text, name);
     kw_str_resp_bulk(&text, first.data, first.len);
-    kw_mapping_put_args(&mapping, 2, &text);
+    kw_mapping_put_args(&mapping, call->plan.moved_keys ? put_keys(&mapping, call->plan.moved_keys, &text) : 2, &text);
     bool ok = kw_mapping_replace(&mapping, kw_command_lookup(name, strlen(name)), &text);
     out->frame.original_cmd = NULL; /* a retry must use the rewritten command */
     if (!ok) kw_mapped_command_deinit(out);
@@ -177,6 +200,7 @@ static struct kw_script *mapped_variant(const struct kw_mapping *mapping, struct
     script =
         kw_script_variant(cache, script, (struct kw_arg){(const char *)recipe, sizeof(recipe)}, emit_mapped, mapping);
     script->takes_names = families != NULL;
+    script->moved_keys = mapping->call->plan.moved_keys;
     return script;
 }
 

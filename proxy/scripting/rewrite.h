@@ -1,6 +1,6 @@
 /*
  * Replaces a script or function for which the plan requires it (lua/rewrite/plan.h): with a variant that enforces a
- * restricted user's ACL, that has the node guard, or that protects the globals. The call then runs like any other. A
+ * restricted user's ACL, that has the node guard, that protects the globals, or that gets unused keys as arguments. The call then runs like any other. A
  * call whose source is unknown never reaches a node. Call on the worker's thread.
  */
 #ifndef KW_PROXY_SCRIPTING_REWRITE_H

@@ -47,7 +47,7 @@ static struct kw_script_plan plan(const char *text, const char *key, struct kw_s
     context.args = &arg;
     context.key_count = context.arg_count = 1;
     struct kw_script_plan result = kw_script_plan(&context);
-    if (text && !context.ns && !context.user->restricts_scripts && kw_script_needs_no_plan(&facts))
+    if (text && !context.ns && !context.user->restricts_scripts && kw_script_needs_no_plan(&facts, 1))
         assert_false(result.is_replaced || result.may_leave_slot || result.names);
     kw_script_facts_deinit(&facts);
     return result;
