@@ -97,7 +97,8 @@ void kw_original_args_restore_script(const struct kw_script_cache *cache, const 
 void kw_original_args_init(struct kw_original_args *args, const struct kw_script_cache *cache, unsigned ns_id,
                            const struct kw_arg *argv, size_t argc) {
     restore_names(args, cache, ns_id, argv, argc);
-    kw_original_args_restore_script(cache, kw_command_resolve(args->argv, args->argc), args->argv, args->argc, args->key_count);
+    kw_original_args_restore_script(cache, kw_command_resolve(args->argv, args->argc), args->argv, args->argc,
+                                    args->key_count);
 }
 
 void kw_original_args_deinit(struct kw_original_args *args) {

@@ -24,8 +24,8 @@ void kw_original_args_init(struct kw_original_args *args, const struct kw_script
 void kw_original_args_deinit(struct kw_original_args *args);
 
 /*
- * Does only this part: replaces the script or digest of an EVAL or EVALSHA, and puts its moved keys back. Their new count
- * is written to `key_count`. `cmd` may be any command, or NULL.
+ * Does only this part: replaces the script or digest of an EVAL or EVALSHA, and puts its moved keys back. Their new
+ * count is written to `key_count`. `cmd` may be any command, or NULL.
  */
 void kw_original_args_restore_script(const struct kw_script_cache *cache, const struct kw_command *cmd,
                                      struct kw_arg *argv, size_t argc, char key_count[KW_KEY_COUNT_SIZE]);

@@ -50,10 +50,11 @@ struct kw_script_plan {
     bool protects_globals;   /* kw_script_append_protected() */
     /* Bit N is set if key N + 1 becomes an argument, so that it is neither locked nor routed by: unused_keys.lua. */
     uint64_t moved_keys;
-    bool may_leave_slot;     /* it runs as a cross-slot transaction, even if its declared keys share a slot */
+    bool may_leave_slot; /* it runs as a cross-slot transaction, even if its declared keys share a slot */
 };
 
-/* Returns the unused ones of a call's keys, as in `moved_keys`. If all are unused, the first still selects the shard. */
+/* Returns the unused ones of a call's keys, as in `moved_keys`. If all are unused, the first still selects the shard.
+ */
 static inline uint64_t kw_script_movable_keys(const struct kw_script_facts *facts, size_t key_count) {
     if (key_count < 2 || key_count > KW_SCRIPT_POSITIONS_MAX) return 0;
     uint64_t all = UINT64_MAX >> (KW_SCRIPT_POSITIONS_MAX - key_count), unused = facts->unused_keys & all;
@@ -62,7 +63,8 @@ static inline uint64_t kw_script_movable_keys(const struct kw_script_facts *fact
 
 /* Returns true if the script's plan has only its flags, for any unrestricted user whose keys keep their names. */
 static inline bool kw_script_needs_no_plan(const struct kw_script_facts *facts, size_t key_count) {
-    return !kw_script_movable_keys(facts, key_count) && !(facts->flags & KW_SCRIPT_UNDECLARED_KEYS) && facts->protection_count == 0 && !facts->stateful;
+    return !kw_script_movable_keys(facts, key_count) && !(facts->flags & KW_SCRIPT_UNDECLARED_KEYS) &&
+           facts->protection_count == 0 && !facts->stateful;
 }
 
 struct kw_script_plan kw_script_plan(const struct kw_script_context *context);

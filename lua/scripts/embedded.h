@@ -16,7 +16,8 @@ struct kw_txn_script;
 #define KW_DB_SCRIPT_MARK "--keyway\n"
 
 extern const char kw_lua_library[], kw_lua_acl_preamble[], kw_lua_acl_shadows[], kw_lua_node_guard[], kw_lua_seed[],
-    kw_lua_state_library[], kw_lua_unused_keys[], kw_lua_keyspace_module[], kw_lua_keyspace_preamble[], kw_lua_keyspace_sort_command[];
+    kw_lua_state_library[], kw_lua_unused_keys[], kw_lua_keyspace_module[], kw_lua_keyspace_preamble[],
+    kw_lua_keyspace_sort_command[];
 extern const char kw_lua_checks_probe[], kw_lua_checks_slot_costs[];
 extern const char kw_lua_database_claims[], kw_lua_database_copy[], kw_lua_database_copy_read[],
     kw_lua_database_copy_step[], kw_lua_database_dbsize[], kw_lua_database_flushdb[], kw_lua_database_info[],

@@ -322,7 +322,8 @@ static void finish_role(struct kw_gathered *all) {
 void kw_cmd_role(struct kw_command_call *call) {
     struct kw_local_address *address = kw_malloc(sizeof(*address));
     kw_local_address_get(call->session, address);
-    kw_gather(call, finish_role, &(struct kw_broadcast_options){.context = address, .free_context = kw_free});
+    kw_gather(call, finish_role,
+              &(struct kw_broadcast_options){.needs_one = true, .context = address, .free_context = kw_free});
 }
 
 /* REPLICAOF NO ONE has no effect on a primary. */

@@ -193,7 +193,10 @@ struct kw_group {
     uint8_t database;         /* the client's, when it sent the command */
     bool is_split;            /* each part has some of a command's keys */
     bool tolerant;            /* `merge` handles failed parts; otherwise their error is the reply */
-    struct kw_request *cause; /* borrowed; the blocking part whose failure canceled the others */
+    bool needs_one;           /* see struct kw_broadcast_options */
+    bool is_answered;         /* with `needs_one`: a node has replied, so the other parts have only a short time left */
+    bool is_partial;          /* with `needs_one`: failed parts were removed before the merge */
+    struct kw_request *cause; /* borrowed; the part whose failure canceled the others */
     void *context;            /* owned; freed by free_context */
     void (*free_context)(void *context);
     /* Sets the parent's reply. Returns false if other code will complete the parent later. */

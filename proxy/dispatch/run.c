@@ -139,6 +139,7 @@ static void forward(const struct kw_call *call, const struct kw_plan *plan) {
     size_t len = frame->len;
     req->replicas = call->replicas;
     if (plan->key_count > 1) req->flags |= KW_REQF_MULTIKEY;
+    if (KW_UNLIKELY(plan->serve == KW_SERVE_ANY)) req->flags |= KW_REQF_READONLY;
     if (plan->slot < 0 && !kw_client_user_allows(cmd)) req->flags |= KW_REQF_ADMIN;
     if (KW_UNLIKELY(req->flags & KW_REQF_SCRIPT)) prepare_script_call(call, req);
     if (KW_UNLIKELY(session->pipeline.ns)) {
@@ -250,6 +251,8 @@ static void run_on_all_shards(struct kw_session *session, const struct kw_comman
     struct kw_str frame = {0};
     kw_resp_command_argv(&frame, worker->argv, argc);
     struct kw_broadcast_options options = {.merge = kw_merge_for(cmd, KW_SERVE_SHARDS),
+                                           .needs_one =
+                                               cmd->traits & KW_TRAIT_SCRIPT_LOAD, /* the others load it on demand */
                                            .needs_run_id = (cmd->acl_categories & KW_ACL_KEYSPACE) != 0};
     if (cmd->origin == KW_COMMAND_LEARNED && cmd->request_policy == KW_REQ_ALL_NODES) options.to = KW_TO_LIVE_NODES;
     kw_broadcast(&session->pipeline, cmd, frame.data, frame.len, &options);

@@ -12,6 +12,7 @@
 #include "proxy/core/stats.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/active.h"
+#include "proxy/request/route.h"
 #include "proxy/scripting/timing.h"
 #include "proxy/txn/watch.h"
 
@@ -93,6 +94,31 @@ void kw_group_cancel(struct kw_group *group) {
     }
 }
 
+/* Handles the first reply of a group that needs only one. ERR is a verdict on the command, such as a syntax error. */
+static void note_answer(struct kw_worker *worker, struct kw_group *group, struct kw_request *part) {
+    bool failed = part->reply_type == '-';
+    if (failed && !kw_request_has_error(part, "ERR")) return;
+    if (failed) group->cause = part;
+    group->is_answered = true;
+    uint64_t start_us = kw_worker_now_us(worker) + KW_UNRESPONSIVE_US - kw_request_timeout_us(worker);
+    for (uint32_t i = 0; i < group->part_count; i++) group->parts[i]->start_us = start_us;
+}
+
+/* Frees the failed parts, unless all have failed. */
+static void remove_failed_parts(struct kw_worker *worker, struct kw_group *group) {
+    uint32_t kept = 0;
+    for (uint32_t i = 0; i < group->part_count; i++) {
+        struct kw_request *part = group->parts[i];
+        if (part->reply_type == '-') continue;
+        group->parts[i] = group->parts[kept];
+        group->parts[kept++] = part;
+    }
+    if (kept == 0) return;
+    group->cause = NULL;
+    group->is_partial = kept < group->part_count;
+    while (group->part_count > kept) kw_request_free(worker, group->parts[--group->part_count]);
+}
+
 /* Completes a part. The last one merges the replies and completes the parent. */
 static KW_NOINLINE void complete_part(struct kw_worker *worker, struct kw_request *part) {
     struct kw_request *parent = part->parent;
@@ -102,12 +128,14 @@ static KW_NOINLINE void complete_part(struct kw_worker *worker, struct kw_reques
         group->cause = part;
         kw_group_cancel(group);
     }
+    if (KW_UNLIKELY(group->needs_one) && !group->is_answered) note_answer(worker, group, part);
     if (--group->pending > 0) return;
     struct kw_pipeline *pipeline = parent->pipeline;
     for (uint32_t i = 0; i < group->part_count; i++) {
         if (pipeline) pipeline->held_bytes -= group->parts[i]->reply.bytes;
         group->parts[i]->pipeline = NULL;
     }
+    if (group->needs_one) remove_failed_parts(worker, group);
     struct kw_request *failed = group->tolerant ? NULL : failed_part(group);
     parent->pipeline = NULL; /* so that the reply's bytes are counted only once, below */
     if (failed) fail_parent(worker, parent, failed);

@@ -188,7 +188,7 @@ static void broadcast_part(struct kw_pipeline *pipeline, struct kw_request *pare
     if (options->probes) part->flags |= KW_REQF_PROBE;
     if (options->private_links) part->flags |= KW_REQF_EXCLUSIVE;
     if (options->admin || !kw_client_user_allows(part->cmd)) part->flags |= KW_REQF_ADMIN;
-    if (options->reads) part->flags |= KW_REQF_READONLY;
+    if (options->reads || options->needs_one || options->to == KW_TO_ANY_SHARD) part->flags |= KW_REQF_READONLY;
     part->asking = options->asking;
     if (options->blocks) {
         part->flags |= KW_REQF_UNBOUNDED | KW_REQF_READONLY;
@@ -215,6 +215,7 @@ static void send_round(struct kw_request *parent, uint32_t count, const char *fr
     struct kw_worker *worker = pipeline->worker;
     struct kw_group *group = parent->group;
     group->tolerant = options->tolerant;
+    group->needs_one = options->needs_one;
     if (count == 0) {
         struct kw_request *part = part_new(pipeline, parent, 0, -1);
         kw_request_reply_error(worker, part,

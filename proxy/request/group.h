@@ -22,7 +22,7 @@ void kw_split_again(struct kw_request *part, const struct kw_plan *plan, const s
 /* Which nodes get a broadcast. */
 enum kw_broadcast_to {
     KW_TO_SHARDS,     /* every primary that owns or imports slots */
-    KW_TO_ANY_SHARD,  /* any one such primary */
+    KW_TO_ANY_SHARD,  /* any one such primary; the frame must not write */
     KW_TO_NODES,      /* every node, including replicas */
     KW_TO_LIVE_NODES, /* every node that is not marked as failed */
 };
@@ -37,6 +37,7 @@ struct kw_broadcast_options {
     size_t slot_count;
     bool counts;        /* the replies count subscribers: see KW_REQF_PUBLISH */
     bool tolerant;      /* a failed part does not fail the parent */
+    bool needs_one;     /* merge the replies of the nodes that respond promptly, and fail only if none does */
     bool plain;         /* the nodes reply in RESP2, whatever the client uses */
     bool blocks;        /* the command blocks, as do later ones; requires private_links */
     uint64_t block_us;  /* its own timeout; 0: none */

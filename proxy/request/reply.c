@@ -444,14 +444,10 @@ void kw_reply_link_lost(struct kw_link *link, const char *why) {
     }
 }
 
-/*
- * Fails a timed-out request. An empty placeholder takes its place on the link, to drop the late reply or requeue its
- * elements. Returns true if the link must stay open for that.
- */
-static bool expire_inflight(struct kw_link *link, struct kw_request *req) {
+/* Takes a request off its link. Returns the empty placeholder that gets its late reply. */
+static struct kw_request *leave_placeholder(struct kw_link *link, struct kw_request *req) {
     KW_ASSERT(req->state == KW_REQ_INFLIGHT && req->link == link);
-    struct kw_worker *worker = link->worker;
-    struct kw_request *placeholder = kw_request_new(worker);
+    struct kw_request *placeholder = kw_request_new(link->worker);
     kw_request_set_state(placeholder, KW_REQ_INFLIGHT);
     placeholder->link = link;
     placeholder->link_next = req->link_next;
@@ -467,6 +463,14 @@ static bool expire_inflight(struct kw_link *link, struct kw_request *req) {
     }
     if (link->tail == req) link->tail = placeholder;
     if (link->streaming == req) link->streaming = NULL;
+    req->link_next = NULL;
+    return placeholder;
+}
+
+/* Fails a timed-out request. Returns true if the link must stay open, to requeue the elements of the late reply. */
+static bool expire_inflight(struct kw_link *link, struct kw_request *req) {
+    struct kw_worker *worker = link->worker;
+    struct kw_request *placeholder = leave_placeholder(link, req);
     bool has_started = kw_link_sent_offset(link) > 0; /* otherwise, it is still queued or logging in */
     bool keep_link = has_started && kw_request_is_blocking(req) && kw_abandoned_replace(link, placeholder, req);
     /* Queued bytes are still sent when the node recovers, unless the link closes. */
@@ -495,6 +499,7 @@ static bool expire_inflight(struct kw_link *link, struct kw_request *req) {
 /* Returns true if the reply is overdue. The timeout restarts after backpressure, which is not the node's fault. */
 static bool is_overdue(const struct kw_link *link, const struct kw_request *req, uint64_t now_us, uint64_t timeout_us) {
     if (req->flags & KW_REQF_REPLYING) return false;
+    if (req->parent && req->parent->group->is_answered) return now_us - req->start_us >= timeout_us;
     if (link->resumed_us && now_us - link->resumed_us < timeout_us) return false;
     /* Only the handshake can precede a blocking command, so at the head it has reached the node. */
     if (req->flags & KW_REQF_UNBOUNDED && (link->head == req || kw_wait_queue_awaits_turn(link)))
@@ -558,7 +563,25 @@ static void expire(struct kw_link *link, uint64_t now_us, uint64_t timeout_us) {
     }
 }
 
+/* Sends the reads that any node can serve, such as COMMAND, to another one. A script could stall that node too. */
+static void reroute_keyless_reads(struct kw_link *link) {
+    const uint32_t mask =
+        KW_REQF_READONLY | KW_REQF_RUNS_SCRIPTS | KW_REQF_EXCLUSIVE | KW_REQF_REPLYING | KW_REQF_PUBLISH;
+    for (struct kw_request *req = link->head, *next; req; req = next) {
+        next = req->link_next;
+        if (!req->pipeline || req->slot >= 0 || req->target || req->skip_total) continue;
+        if ((req->flags & mask) != KW_REQF_READONLY || kw_route_node(link->worker, req) == link->node) continue;
+        (void)leave_placeholder(link, req);
+        kw_request_clear_reply(link->worker, req);
+        req->reply_type = 0;
+        kw_dispatch_park(req, 0);
+    }
+}
+
 void kw_reply_tick(struct kw_link *link, uint64_t now_us, uint64_t timeout_us) {
+    if (link->head && kw_link_stalled_us(link, now_us) >= KW_UNRESPONSIVE_US && link->node &&
+        kw_route_avoids(link->node))
+        reroute_keyless_reads(link);
     if (link->head && (link->head->flags | link->tail->flags) & KW_REQF_ABANDONED) kw_unblock(link, false);
     if (link->borrower) kw_rtt_extend_timeouts(link, now_us, timeout_us);
     if (link->head && !link->paused) expire(link, now_us, timeout_us);

@@ -36,7 +36,7 @@ static void finish_exists(struct kw_gathered *all) {
     }
     kw_str_resp_array(all->out, known->count);
     for (size_t n = 0; n < known->count; n++) {
-        bool everywhere = true;
+        bool everywhere = !all->is_partial;
         for (uint32_t i = 0; i < all->count; i++) {
             const redisReply *exists = kw_redis_at_of(all->replies[i], n, REDIS_REPLY_INTEGER);
             everywhere = everywhere && exists && exists->integer;
@@ -51,14 +51,21 @@ void kw_cmd_script_exists(struct kw_command_call *call) {
     struct known *known = kw_calloc(1, sizeof(*known) + count * sizeof(known->cached[0]));
     known->count = count;
     struct kw_str text = {0};
+    bool all_cached = true;
     for (size_t n = 0; n < count; n++) {
         kw_str_clear(&text);
         const struct kw_arg *sha1 = &call->argv[n + 2];
         known->cached[n] = kw_scripts_find(scripts, sha1->data, sha1->len, kw_scripts_sequence(scripts), &text);
+        all_cached = all_cached && known->cached[n];
     }
     kw_str_deinit(&text);
-    struct kw_broadcast_options options = {.context = known, .free_context = kw_free};
-    kw_gather(call, finish_exists, &options);
+    if (all_cached) {
+        finish_exists(&(struct kw_gathered){.context = known, .out = call->out});
+        kw_free(known);
+    } else {
+        kw_gather(call, finish_exists,
+                  &(struct kw_broadcast_options){.needs_one = true, .context = known, .free_context = kw_free});
+    }
 }
 
 /* ---- SCRIPT SHOW: from the proxy's cache, or from any shard that has the script. */

@@ -26,6 +26,7 @@
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/active.h"
+#include "proxy/request/route.h"
 #include "proxy/upstream/link.h"
 
 enum {
@@ -65,7 +66,7 @@ static void start_check(struct kw_node *node) {
     kw_str_deinit(&node->functions.largest_dump);
     node->functions = (struct kw_node_functions){.started_us = kw_worker_now_us(node->worker)};
     for (struct kw_node *at = node->worker->nodes; at; at = at->next) {
-        if (at == node || at->serves_slots) send_command(at, node, NULL);
+        if (at == node || (at->serves_slots && !kw_route_avoids(at))) send_command(at, node, NULL);
     }
 }
 
@@ -101,6 +102,17 @@ static void finish_check(struct kw_node *node) {
     }
 }
 
+/* Continues without the replies that are still missing. */
+static void compare_dumps(struct kw_node *node) {
+    struct kw_node_functions *functions = &node->functions;
+    functions->pending = 0;
+    functions->started_us = kw_worker_now_us(node->worker);
+    if (functions->dump_bytes && functions->largest_dump.len > functions->dump_bytes)
+        send_command(node, node, &functions->largest_dump);
+    kw_str_deinit(&functions->largest_dump);
+    if (functions->pending == 0) finish_check(node);
+}
+
 bool kw_functions_missing(struct kw_link *link, struct kw_request *req) {
     struct kw_node *node = link->node;
     bool calls_function = req->flags & KW_REQF_SCRIPT && !req->skip_total && req->slot >= 0 &&
@@ -117,7 +129,11 @@ bool kw_functions_missing(struct kw_link *link, struct kw_request *req) {
 
 bool kw_functions_ready(struct kw_node *node) {
     if (node->functions.complete || was_just_checked(node)) return true;
-    if (!is_checking(node)) start_check(node);
+    if (is_checking(node)) return false;
+    if (node->functions.pending && node->functions.dump_bytes)
+        compare_dumps(node); /* another shard has not replied */
+    else
+        start_check(node);
     return !node->functions.pending;
 }
 
@@ -137,11 +153,7 @@ static void on_reply(struct kw_link *link, struct kw_request *req, const char *t
         kw_str_deinit(&functions->largest_dump);
         functions->largest_dump = (struct kw_str){kw_request_copy_reply(req), bytes, bytes + 1};
     }
-    if (functions->pending > 0) return;
-    if (functions->dump_bytes && functions->largest_dump.len > functions->dump_bytes)
-        send_command(node, node, &functions->largest_dump);
-    kw_str_deinit(&functions->largest_dump);
-    if (functions->pending == 0) finish_check(node);
+    if (functions->pending == 0) compare_dumps(node);
 }
 
 /* ---- Denied commands */

@@ -25,6 +25,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/keyspace/database.h"
 #include "proxy/locks/emulation.h"
+#include "proxy/request/route.h"
 #include "proxy/session/call.h"
 #include "proxy/txn/cross_slot.h"
 #include "proxy/txn/multi.h"
@@ -52,7 +53,7 @@ enum {
     CHANGING_US = 1000 * 1000,    /* the cache is bypassed for this long after a local change */
 };
 
-enum query_kind { QUERY_FETCH, QUERY_STORE, QUERY_FLUSH, QUERY_REMOVE, QUERY_REPORT, QUERY_FUNCTIONS };
+enum query_kind { QUERY_FETCH, QUERY_STORE, QUERY_FLUSH, QUERY_REMOVE, QUERY_REPORT, QUERY_FUNCTIONS, QUERY_ABANDONED };
 
 struct kw_script_query {
     struct kw_script_query *next;
@@ -63,8 +64,8 @@ struct kw_script_query {
     char sha1[KW_SHA1_HEX + 1];
     /* QUERY_FUNCTIONS tries each shard in order until one has the function `name`. */
     struct kw_internal_call call;
-    struct kw_str name; /* owned */
-    unsigned shard;
+    struct kw_str name;      /* owned */
+    unsigned shard;          /* the next one to try */
     uint64_t sent_us, pause; /* `pause` is from current_pause() */
 };
 
@@ -121,23 +122,27 @@ static enum kw_script_readiness wait_for(struct kw_session *session, struct kw_s
     return KW_SCRIPT_WAITING;
 }
 
-/* Frees the query and resumes its waiters. If `error` (static) is set, their commands fail with it. */
-static void finish(struct kw_script_query *query, const char *error) {
-    struct kw_worker *worker = query->worker;
-    struct kw_script_query **at = &worker->scripts.registry->queries;
-    while (*at != query) at = &(*at)->next;
-    *at = query->next;
+/* Unless the query `is_done`, its waiters send another. If `error` (static) is set, their commands fail with it. */
+static void resume_waiters(struct kw_script_query *query, bool is_done, const char *error) {
     /* This may run from a timer, so keep the loop from blocking until the next event. */
-    if (query->waiting) kw_worker_wake(worker);
+    if (query->waiting) kw_worker_wake(query->worker);
     while (query->waiting) {
         struct kw_session *session = query->waiting;
         query->waiting = session->cold->script_next;
         session->cold->script_query = NULL;
-        session->cold->script_query_done = true;
+        session->cold->script_query_done = is_done;
         session->cold->script_error = error;
         session->wait_script = false;
         kw_session_resume(session);
     }
+}
+
+/* Frees the query and resumes its waiters. */
+static void finish(struct kw_script_query *query, const char *error) {
+    struct kw_script_query **at = &query->worker->scripts.registry->queries;
+    while (*at != query) at = &(*at)->next;
+    *at = query->next;
+    resume_waiters(query, true, error);
     kw_str_deinit(&query->name);
     kw_free(query);
 }
@@ -235,7 +240,7 @@ static bool query_next_shard(struct kw_script_query *query) {
     struct kw_node *node;
     bool more;
     while (!query->worker->stopping && (node = kw_nth_shard(query->worker, query->shard++, &more))) {
-        struct kw_link *link = node->failed ? NULL : kw_link_pick(node, KW_LINK_ADMIN, 0);
+        struct kw_link *link = node->failed || kw_route_avoids(node) ? NULL : kw_link_pick(node, KW_LINK_ADMIN, 0);
         if (link && kw_link_call_command(link, &query->call, "FUNCTION LIST WITHCODE") == 0) return true;
     }
     return false;
@@ -268,6 +273,17 @@ static struct kw_script_query *list_functions(struct kw_worker *worker, const st
     if (query_next_shard(query)) return query;
     finish(query, NULL);
     return NULL;
+}
+
+/* Stops waiting for the function lists of unresponsive shards. */
+static void abandon_stalled_queries(struct kw_worker *worker) {
+    for (struct kw_script_query *query = worker->scripts.registry->queries; query; query = query->next) {
+        bool more;
+        struct kw_node *node = query->kind == QUERY_FUNCTIONS ? kw_nth_shard(worker, query->shard - 1, &more) : NULL;
+        if (!node || !kw_route_avoids(node)) continue;
+        query->kind = QUERY_ABANDONED;
+        resume_waiters(query, false, NULL);
+    }
 }
 
 /* ---- commands */
@@ -445,8 +461,19 @@ static enum kw_script_readiness reject_stateful(struct kw_session *session, cons
     return KW_SCRIPT_REJECTED;
 }
 
+/* A script without keys runs on any node, but cannot move once it is sent. A PING, which can, finds a responsive one.
+ */
+static bool awaits_responsive_node(struct kw_session *session) {
+    struct kw_pipeline *pipeline = &session->pipeline;
+    if (session->transaction || pipeline->queue_head || pipeline->awaited_shards) return false;
+    pipeline->lacks_shards = kw_route_is_untested(session->worker);
+    return kw_command_awaits_shards(session);
+}
+
 static enum kw_script_readiness prepare_call(struct kw_call *call) {
     struct kw_session *session = call->session;
+    size_t key_count = count_keys(call);
+    if (key_count == 0 && awaits_responsive_node(session)) return KW_SCRIPT_WAITING;
     const struct kw_arg *argv = call->argv;
     size_t argc = call->argc;
     struct kw_worker *worker = session->worker;
@@ -460,7 +487,7 @@ static enum kw_script_readiness prepare_call(struct kw_call *call) {
     bool is_known = has_text || (script && kw_script_is_loaded(cache, script));
     const struct kw_script_facts *facts = is_known ? kw_script_facts_of(script) : NULL;
     bool is_plain = facts && !script->is_function && !session->pipeline.ns && !session->user->restricts_scripts;
-    if (KW_LIKELY(is_plain && kw_script_needs_no_plan(facts, count_keys(call)))) {
+    if (KW_LIKELY(is_plain && kw_script_needs_no_plan(facts, key_count))) {
         call->script = call->variant = script;
         call->plan.flags = facts->flags;
         return KW_SCRIPT_READY;
@@ -502,6 +529,7 @@ enum kw_script_readiness kw_script_registry_prepare(struct kw_call *call) {
 
 void kw_script_registry_reset(struct kw_session *session) {
     if (session->cold) session->cold->script_query_done = false;
+    session->pipeline.awaited_shards = false;
 }
 
 void kw_script_registry_cancel(struct kw_session *session) {
@@ -540,6 +568,7 @@ static bool on_reported(void *ctx, const char *reply, size_t len) {
 
 void kw_script_registry_tick(struct kw_worker *worker) {
     uint64_t now_us = kw_worker_now_us(worker);
+    abandon_stalled_queries(worker);
     if (now_us < worker->scripts.registry->report_us) return;
     worker->scripts.registry->report_us = now_us + REPORT_US;
     struct kw_arg argv[REPORT_MAX + 3] = {{"KEYWAY", 6}, {"SCRIPTS", 7}, {"USED", 4}};

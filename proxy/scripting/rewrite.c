@@ -83,11 +83,14 @@ static struct kw_script *guarded_variant(const struct kw_call *call) {
     struct kw_script *script = call->variant;
     if (script && script->is_function) script = kw_script_runnable(cache, script);
     if (script) (void)kw_script_load(cache, script); /* EXEC finds only the variant */
-    if (!script || !(plan->checks_permissions || plan->guards_node || plan->protects_globals || plan->moved_keys)) return script;
-    struct recipe recipe = {plan->moved_keys, "", acl_database(call->session), kw_command_count(), plan->guards_node,
-                            plan->protects_globals};
+    if (!script || !(plan->checks_permissions || plan->guards_node || plan->protects_globals || plan->moved_keys))
+        return script;
+    struct recipe recipe = {
+        plan->moved_keys,      "", acl_database(call->session), kw_command_count(), plan->guards_node,
+        plan->protects_globals};
     if (plan->checks_permissions) memcpy(recipe.permissions, call->session->user->permissions_sha1, KW_SHA1_HEX);
-    struct kw_script *variant = kw_script_variant(cache, script, (struct kw_arg){(const char *)&recipe, sizeof(recipe)}, emit_guarded, call);
+    struct kw_script *variant =
+        kw_script_variant(cache, script, (struct kw_arg){(const char *)&recipe, sizeof(recipe)}, emit_guarded, call);
     if (variant != script) variant->moved_keys = plan->moved_keys; /* an empty script is its own variant */
     return variant;
 }

@@ -1,7 +1,7 @@
 /*
  * Replaces a script or function for which the plan requires it (lua/rewrite/plan.h): with a variant that enforces a
- * restricted user's ACL, that has the node guard, that protects the globals, or that gets unused keys as arguments. The call then runs like any other. A
- * call whose source is unknown never reaches a node. Call on the worker's thread.
+ * restricted user's ACL, that has the node guard, that protects the globals, or that gets unused keys as arguments. The
+ * call then runs like any other. A call whose source is unknown never reaches a node. Call on the worker's thread.
  */
 #ifndef KW_PROXY_SCRIPTING_REWRITE_H
 #define KW_PROXY_SCRIPTING_REWRITE_H

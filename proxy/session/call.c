@@ -44,7 +44,7 @@ void kw_command_send_silent(struct kw_session *session, int slot, const char *na
     req->cmd = kw_command_lookup(name, strlen(name));
     req->slot = (int16_t)slot;
     req->start_us = kw_worker_now_us(session->worker);
-    req->flags |= KW_REQF_SILENT;
+    req->flags |= slot < 0 ? KW_REQF_SILENT | KW_REQF_READONLY : KW_REQF_SILENT;
     kw_request_enqueue(&session->pipeline, req);
     kw_dispatch_new(&session->pipeline, req, frame.data, frame.len);
     kw_str_deinit(&frame);

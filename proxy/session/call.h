@@ -53,7 +53,7 @@ void kw_command_send_reply(struct kw_session *session, const struct kw_str *repl
 /* Returns true if earlier commands are outstanding. The current one is then retried after they complete. */
 bool kw_command_awaits_earlier(struct kw_session *session);
 
-/* Sends a command on behalf of the client, and discards the reply. `args` are in RESP. `slot` may be -1 for any. */
+/* Sends a command on behalf of the client, and discards the reply. `args` are in RESP. A read may have `slot` -1. */
 void kw_command_send_silent(struct kw_session *session, int slot, const char *name, const struct kw_str *args,
                             size_t count);
 

@@ -47,6 +47,7 @@ static bool merge(struct kw_worker *worker, struct kw_request *parent) {
         .replies = kw_calloc(group->part_count, sizeof(redisReply *)),
         .names = kw_calloc(group->part_count, sizeof(char *)),
         .count = group->part_count,
+        .is_partial = group->is_partial,
         .worker = worker,
         .cmd = parent->cmd,
         .context = gather->context,

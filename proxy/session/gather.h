@@ -17,6 +17,7 @@ struct kw_gathered {
     struct redisReply **replies; /* one for each shard; none is NULL */
     const char **names;          /* the address of each shard */
     uint32_t count;
+    bool is_partial; /* with `needs_one`: some shards are missing */
     struct kw_worker *worker;
     const struct kw_command *cmd; /* the client's */
     void *context;

@@ -97,6 +97,44 @@ static void test_classifies_key_use(void **state KW_UNUSED) {
     }
 }
 
+static void test_finds_the_keys_that_commands_use(void **state KW_UNUSED) {
+    static const struct {
+        uint64_t used;
+        const char *text;
+    } scripts[] = {
+        {0, "return {KEYS[1], #KEYS, unpack(KEYS)}"},
+        {1, "redis.call('HSET', KEYS[1], KEYS[2], tonumber(KEYS[3])) redis.call('PUBLISH', KEYS[4], 1)"},
+        {1, "for i = 2, #KEYS do redis.call('RPUSH', KEYS[1], KEYS[i]) end"},
+        {5, "redis.call('MSET', KEYS[1], KEYS[2], KEYS[3], KEYS[4])"},
+        {6, "local k = KEYS[2] for _ = 1, 2 do redis.call('GET', k) k = KEYS[3] end"},
+        {6, "local function get(k) return redis.call('GET', k) end return get(KEYS[2]) or get(ARGV[1] and KEYS[3])"},
+        {3, "redis.call(ARGV[1] and 'SET' or 'RENAME', KEYS[1], KEYS[2])"},
+        {2, "redis.call('SPUBLISH', KEYS[2], KEYS[1])"},
+        {UINT64_C(1) << 63, "redis.call('GET', KEYS[64])"},
+        {2, LIBRARY "redis.register_function('f', function(keys) redis.call('SET', keys[2], keys[1]) end)"},
+        {UINT64_MAX, "redis.call('GET', KEYS[1 + 1])"},
+        {UINT64_MAX, "redis.call('GET', KEYS[1e1])"},
+        {UINT64_MAX, "redis.call('GET', KEYS[0x2])"},
+        {UINT64_MAX, "redis.call('GET', KEYS[1 and 2])"},
+        {UINT64_MAX, "redis.call('GET', KEYS[65])"},
+        {UINT64_MAX, "redis.call('GET', KEYS[1] or KEYS[#KEYS])"},
+        {UINT64_MAX, "redis.call('DEL', unpack(KEYS, 2))"},
+        {UINT64_MAX, "for _, k in ipairs(KEYS) do redis.call('DEL', k) end"},
+        {UINT64_MAX, "local t = {KEYS[2]} redis.call('GET', t[1])"},
+        {UINT64_MAX, "table.remove(KEYS, 1) redis.call('GET', KEYS[1])"},
+        {UINT64_MAX, "redis.call('SORT', KEYS[1], 'STORE', KEYS[2])"},
+        {UINT64_MAX, "redis.call(ARGV[1], KEYS[1], KEYS[2])"},
+        {UINT64_MAX, "redis.newer_function(KEYS[2])"},
+        {UINT64_MAX, "return ("},
+    };
+    for (size_t i = 0; i < KW_ARRAY_LEN(scripts); i++) {
+        struct kw_script_facts facts;
+        kw_script_facts_init(&facts, kw_arg_of(scripts[i].text), scripts[i].text[0] == '#');
+        kw_script_facts_deinit(&facts);
+        if (~facts.unused_keys != scripts[i].used) fail_msg("%s", scripts[i].text);
+    }
+}
+
 static void test_protects_the_globals_that_wrappers_replace(void **state KW_UNUSED) {
     static const char *const pairs[][2] = {
         {"#!lua\nlocal a a, redis, a = 1", "#!lua\nlocal a a, redis, a ,__keyway= 1"},
@@ -179,11 +217,12 @@ static void generate(struct kw_str *out, const char *pattern, unsigned depth) {
 
 /*
  * Runs a script, or calls a library's function twice with different keys. Each listed call has been given the names of
- * its possible commands as a first argument. Returns the flags that the script has needed.
+ * its possible commands as a first argument. Returns the flags that the script has needed, and a bit for each
+ * position in KEYS that it has used as a key.
  */
 static const char runner[] =
     "local text, undeclared, node_wide, hidden, computed, reads_keys = ...\n"
-    "local needed, declared, callback = {}, {}, nil\n"
+    "local needed, declared, used, callback = {}, {}, {0, 0}, nil\n"
     "local function read(...) for i = 1, select('#', ...) do\n"
     "  if declared[select(i, ...) or 0] then needed[reads_keys] = true end\n"
     "end end\n"
@@ -195,10 +234,11 @@ static const char runner[] =
     "  for i = 1, name == 'GET' and 1 or name == 'MGET' and select('#', ...) or 0 do\n"
     "    local key = select(i, ...)\n"
     "    if key and not declared[key] then needed[undeclared] = true end\n"
+    "    if key and declared[key] then used[declared[key]] = declared[key] end\n"
     "  end\n"
     "  return 'reply'\n"
     "end\n"
-    "local function keys(a, b) declared = {[a] = true, [b] = true} return {a, b} end\n"
+    "local function keys(a, b) declared = {[a] = 1, [b] = 2} return {a, b} end\n"
     "redis = {call = call, pcall = call, register_function = function(_, f) callback = f end}\n"
     "KEYS = keys('a', 'b')\n"
     "local function run(f, ...)\n"
@@ -209,7 +249,7 @@ static const char runner[] =
     "run(assert(loadstring(text)))\n"
     "if callback then run(callback, keys('c', 'd'), {}) run(callback, keys('e', 'f'), {}) end\n"
     "local flags = 0 for flag in pairs(needed) do flags = flags + flag end\n"
-    "return flags";
+    "return flags, used[1] + used[2]";
 
 static void push_with_listed_calls(lua_State *lua, const struct kw_str *text, const struct kw_script_facts *facts) {
     struct kw_str marked = {0};
@@ -232,7 +272,7 @@ static void test_covers_every_call_of_generated_scripts(void **state KW_UNUSED) 
         "local b, c = nil, {} redis.register_function('f', function(keys) local KEYS, a = keys, keys[1] @b end)"};
     static const unsigned checked[] = {KW_SCRIPT_UNDECLARED_KEYS, KW_SCRIPT_NODE_WIDE, KW_SCRIPT_HIDDEN_CALLS,
                                        KW_SCRIPT_COMPUTED_CALLS, KW_SCRIPT_READS_KEYS};
-    unsigned ever_needed = 0, safe = 0;
+    unsigned ever_needed = 0, safe = 0, partly_used = 0;
     lua_State *lua = luaL_newstate();
     luaL_openlibs(lua);
     assert_int_equal(luaL_loadstring(lua, runner), 0);
@@ -244,23 +284,27 @@ static void test_covers_every_call_of_generated_scripts(void **state KW_UNUSED) 
         lua_pushvalue(lua, 1);
         push_with_listed_calls(lua, &text, &facts);
         for (size_t n = 0; n < KW_ARRAY_LEN(checked); n++) lua_pushinteger(lua, checked[n]);
-        if (lua_pcall(lua, 1 + KW_ARRAY_LEN(checked), 1, 0) != 0) fail_msg("%s: %s", lua_tostring(lua, -1), text.data);
-        unsigned needed = (unsigned)lua_tointeger(lua, -1);
+        if (lua_pcall(lua, 1 + KW_ARRAY_LEN(checked), 2, 0) != 0) fail_msg("%s: %s", lua_tostring(lua, -1), text.data);
+        unsigned needed = (unsigned)lua_tointeger(lua, -2), used = (unsigned)lua_tointeger(lua, -1);
+        if (used & facts.unused_keys) fail_msg("an unused key is used in: %s", text.data);
+        partly_used += used && facts.unused_keys & 3;
         if (needed & ~facts.flags) fail_msg("%u instead of %u for: %s", facts.flags, needed, text.data);
         safe += !(facts.flags & KW_SCRIPT_UNDECLARED_KEYS);
         ever_needed |= needed;
-        lua_pop(lua, 1);
+        lua_pop(lua, 2);
         kw_script_facts_deinit(&facts);
         kw_str_deinit(&text);
     }
     lua_close(lua);
     assert_in_range(safe, SCRIPTS / 5, SCRIPTS);
+    assert_in_range(partly_used, SCRIPTS / 100, SCRIPTS);
     for (size_t n = 0; n < KW_ARRAY_LEN(checked); n++) assert_true(ever_needed & checked[n]);
 }
 
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_classifies_key_use),
+        cmocka_unit_test(test_finds_the_keys_that_commands_use),
         cmocka_unit_test(test_protects_the_globals_that_wrappers_replace),
         cmocka_unit_test(test_handles_any_substring),
         cmocka_unit_test(test_limits_its_work),
