@@ -19,7 +19,7 @@ class ShardOutage(harness.ProxyTest):
 
     @classmethod
     def setUpClass(cls):
-        cls.cluster = harness.Cluster(2, 0)
+        cls.cluster = harness.Cluster(3, 0)  # the other two primaries remain a majority
         cls.addClassCleanup(cls.cluster.stop)
         cls.meta = MetaCluster(1, {"down-after": 60000})  # the proxies must notice by themselves
         cls.addClassCleanup(cls.meta.close)
@@ -36,7 +36,7 @@ class ShardOutage(harness.ProxyTest):
         return c
 
     def check_scripts(self, fail, recover):
-        for shard in range(2):
+        for shard in range(3):
             node, text = self.cluster.primary_of(shard), "return '%s %d'" % (self.id(), shard)
             digest = hashlib.sha1(text.encode()).hexdigest().encode()
             first, second = self.connect(), self.connect()
@@ -45,7 +45,7 @@ class ShardOutage(harness.ProxyTest):
                 self.assertEqual(first("SCRIPT", "LOAD", text), digest)
                 self.assertError(first("SCRIPT", "LOAD", "return ("), "ERR Error compiling script")
                 self.assertEqual(first("SCRIPT", "EXISTS", digest, "0" * 40), [1, 0])
-                self.assertEqual(first("EVALSHA", digest, 1, self.cluster.key(1 - shard)), text[8:-1].encode())
+                self.assertEqual(first("EVALSHA", digest, 1, self.cluster.key((shard + 1) % 3)), text[8:-1].encode())
                 for command in STARTUP_COMMANDS:
                     first.ok(*command)
             finally:
@@ -63,8 +63,8 @@ class ShardOutage(harness.ProxyTest):
 
     def test_first_command_finds_a_responsive_shard(self):
         self.client().ok("FUNCTION", "LOAD", "REPLACE", LIBRARY)
-        for shard in range(2):
-            node, call = self.cluster.primary_of(shard), ("FCALL", "count", 1, self.cluster.key(1 - shard))
+        for shard in range(3):
+            node, call = self.cluster.primary_of(shard), ("FCALL", "count", 1, self.cluster.key((shard + 1) % 3))
             node.freeze()
             try:
                 for commands in [[command] for command in STARTUP_COMMANDS] + [[call], [("MULTI",), call, ("EXEC",)]]:

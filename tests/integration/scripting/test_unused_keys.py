@@ -65,10 +65,10 @@ class UnusedKeys(ComparisonTest):
         monitor = self.client()
         monitor.ok("MONITOR")
         for database, key in ((0, "a"), (0, "app:1:x"), (1, "a")):
-            call = [word.encode() for word in ("EVALSHA", sha1(SCATTERED), "5", "b", key, "c", key, "7", "x")]
+            call = [word.encode() for word in ("evalsha", sha1(SCATTERED), "5", "b", key, "c", key, "7", "x")]
             self.assertNoErrors(self.c.pipeline([("SELECT", database), ("SCRIPT", "LOAD", SCATTERED), ("SLOWLOG", "RESET"), call]))
             self.assertIn(call, [entry[3] for entry in self.c.ok("SLOWLOG", "GET")])
             self.assertNoErrors(self.c.pipeline([("MULTI",), call, ("EXEC",)]))
             for _ in range(2):
-                line = wait_until(lambda: b"EVALSHA" in (line := monitor.read()) and line, 10, "the call")
+                line = wait_until(lambda: b"evalsha" in (line := monitor.read()) and line, 10, "the call")
                 self.assertTrue(line.endswith(b" ".join(b'"%s"' % word for word in call)), line)
