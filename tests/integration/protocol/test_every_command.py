@@ -67,7 +67,7 @@ REJECTED_FORMS = [
     (["SORT_RO", "{t}a", "BY", "{t}w_*"], "ERR BY option of SORT denied in Cluster mode", "the nodes run in cluster mode"),
     (["RENAME", "{one}a", "{two}a"], "CROSSSLOT", "two slots, one command"),
     (["SMOVE", "{one}a", "{two}a", "m"], "CROSSSLOT", "two slots, one command"),
-    (["EVAL", "return 1", 2, "{one}a", "{two}a"], "CROSSSLOT", "two slots, one script"),
+    (["EVAL", "return redis.call('MGET', unpack(KEYS))", 2, "{one}a", "{two}a"], "CROSSSLOT", "two slots, one script"),
 ]
 
 # The read-only CLUSTER subcommands and their arguments. The others change the topology and are rejected.

@@ -518,11 +518,12 @@ class FailedShard(harness.ProxyTest):
             c.ok("MSET", *[x for i in range(30) for x in ("k%d" % i, "v")])
             self.cluster.primary_of(1).kill()
             c.ok("CONFIG", "SET", "request-timeout", 1000)
-            for command in (["FLUSHALL"], ["FLUSHDB", "ASYNC"], ["DBSIZE"], ["KEYS", "*"], ["LASTSAVE"], ["ROLE"], ["MEMORY", "STATS"],
-                            ["LATENCY", "LATEST"], ["SCRIPT", "EXISTS", "x"], ["FUNCTION", "STATS"], ["RANDOMKEY"]):
+            for command in (["FLUSHALL"], ["FLUSHDB", "ASYNC"], ["DBSIZE"], ["KEYS", "*"], ["LASTSAVE"], ["MEMORY", "STATS"],
+                            ["LATENCY", "LATEST"], ["FUNCTION", "STATS"], ["RANDOMKEY"]):
                 with self.subTest(command=command):
                     self.assertError(c(*command), ("CLUSTERDOWN", "INDOUBT"))
             self.assertError(c("SCRIPT", "KILL"), ("CLUSTERDOWN", "INDOUBT"))
+            self.assertEqual((c("ROLE")[0], c("SCRIPT", "EXISTS", "x")), (b"master", [0]))  # these need only one shard
             # The remaining checks need replies from the live shards, so allow more time.
             c.ok("CONFIG", "SET", "request-timeout", 20000)
             reply = c("CONFIG", "SET", "maxmemory-samples", "7")

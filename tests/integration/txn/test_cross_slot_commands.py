@@ -125,7 +125,7 @@ class Commands(ComparisonTest):
             other.pipeline([("SELECT", 3), ("SET", "secret", 1)])
         stored = next(key for node in self.cluster.nodes for key in node("KEYS", "*secret"))
         for name in (stored, "keyway:{a}locks"):
-            for command in (("GET", name), ("MGET", "a", name), ("RENAME", name, "b"), ("EVAL", "return 1", 2, "b", name)):
+            for command in (("GET", name), ("MGET", "a", name), ("RENAME", name, "b"), ("EVAL", "return redis.call('MGET', unpack(KEYS))", 2, "b", name)):
                 self.assertError(self.c(*command), "ERR Key names that begin with")
                 self.assertError(self.c.pipeline([("MULTI",), ("GET", "b"), command, ("DISCARD",)])[2], "ERR Key names that begin with")
             self.assertError(self.c("WATCH", "b", name), "ERR Key names that begin with")

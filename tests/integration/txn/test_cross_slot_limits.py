@@ -20,7 +20,7 @@ for first = ARGV[1], ARGV[2], 1000 do
 end"""
 READS = (
     multi("GET a", "GET b", "GET {a}x", "GET f"), multi("MGET a b"), ["LCS a b"], ["SORT_RO {a}list BY * GET # GET *"],
-    [("EVAL", "return redis.call('MGET', KEYS[1], ARGV[1])", 1, "a", "b")], [("EVAL_RO", "return redis.call('GET', KEYS[2])", 2, "a", "b")],
+    [("EVAL", "return redis.call('MGET', KEYS[1], ARGV[1])", 1, "a", "b")], [("EVAL_RO", "return redis.call('GET', KEYS[#KEYS])", 2, "a", "b")],
     ["WATCH a b", *multi("GET a", "GET b")],
 )  # fmt: skip
 WRITES = (
@@ -97,7 +97,7 @@ class WithModule(LimitsTest):
     def test_a_command_with_20000_arguments(self):
         many = range(20000)
         steps = (
-            *multi("INCR a", ("RPUSH", "b", *many)), *multi("MGET a c", ("SADD", "c", *many)), ("EVAL", "return #ARGV", 2, "a", "b", *many),
+            *multi("INCR a", ("RPUSH", "b", *many)), *multi("MGET a c", ("SADD", "c", *many)), ("EVAL", "return #ARGV + redis.call('EXISTS', unpack(KEYS))", 2, "a", "b", *many),
             ("MSETNX", *["{%s}%d" % ("abc"[i % 3], i) for i in many]), "DBSIZE", "SADD {a}set x",
             ("ZUNIONSTORE", "d", 10000, "c", "{a}set", *["{a}none%d" % i for i in range(9998)], "WEIGHTS", *range(10000)),
         )  # fmt: skip
@@ -144,7 +144,7 @@ class WithModule(LimitsTest):
         self.configure(node, "maxmemory-policy", "allkeys-lru")
         self.configure(node, "maxmemory", int(node.info("memory")["used_memory"]) + (20 << 20))
         evicted = node.info("stats")["evicted_keys"]
-        reads, keys = "for i = 1, 250 do redis.call('GET', KEYS[3]) end ", (3, "a", "b", "{a}large")
+        reads, keys = "for i = 1, 250 do redis.call('GET', KEYS[#KEYS]) end ", (3, "a", "b", "{a}large")
         self.assertRejected([[("EVAL", reads + "redis.call('INCR', KEYS[1]) redis.call('INCR', KEYS[2])", *keys)]], "CROSSSLOT", "maxmemory")
         self.assertEqual(node.info("stats")["evicted_keys"], evicted)
         # This one is also tried without locks, and that large reply may evict keys. It must not commit.

@@ -23,12 +23,18 @@ until cursor == '0'
 return deleted"""
 
 
+def using_all_keys(script):
+    """Returns a script with the same effects and line numbers that runs cross-slot even if it ignores a key."""
+    start = script.find("\n") + 1 if script.startswith("#!") else 0
+    return script[:start] + "if false then redis.call('EXISTS', unpack(KEYS)) end " + script[start:]
+
+
 class Scripts(ComparisonTest):
     SHARED_SETTINGS = {"databases-spread": 1}
 
     def assertSameInEveryStage(self, setup, scripts):
         """Runs each script with the keys a and b, as a new script, embedded in the runtime, and inside MULTI."""
-        calls = [("EVAL", script, 2, "a", "b") for script in scripts]
+        calls = [("EVAL", using_all_keys(script), 2, "a", "b") for script in scripts]
         self.assertSameReplies(*setup, *[step for call in calls for step in (call, call, call, *multi("GET c", call))])
 
     def forwarded(self, script, *arguments):
@@ -154,7 +160,7 @@ class Scripts(ComparisonTest):
             "return redis.call('RENAME', 'none', KEYS[2])", "#!lua flags=no-writes\nreturn redis.call('DEL', KEYS[2])",
             "#!lua flags=nosuch\nreturn 1", "#!lua\nerror('x')", "return 1 end, function() return 2",
         ])  # fmt: skip
-        self.assertSameReplies(("EVAL_RO", TRANSFER, 2, "a", "b", 1), ("EVAL_RO", "#!lua\nreturn 1", 2, "a", "b"))
+        self.assertSameReplies(("EVAL_RO", TRANSFER, 2, "a", "b", 1), ("EVAL_RO", using_all_keys("#!lua\nreturn 1"), 2, "a", "b"))
         self.assertError(self.c("EVALSHA", "f" * 40, 2, "a", "b"), "NOSCRIPT")
 
     def test_a_caught_call_with_an_invalid_argument(self):
@@ -256,7 +262,7 @@ redis.register_function('raises', function() error('x') end)"""
                     return True
                 raise
 
-        loop = "redis.call('GET', KEYS[1]) redis.call('GET', KEYS[%d]) for _ = 1, 2e9 do end redis.call('DEL', KEYS[1])"
+        loop = "redis.call('GET', KEYS[1]) redis.call('GET', KEYS[%d]) for _ = 1, 2e9 do end redis.call('DEL', unpack(KEYS))"
         for command, script, busy_key in (("EVAL_RO", loop % 2, "b"), ("EVAL", loop % 1, "a"), ("EVAL", loop % 2, "b")):
             with self.node_of(busy_key).client() as direct:
                 self.c.cmd(command, script, 2, "a", "b")

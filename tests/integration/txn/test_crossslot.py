@@ -42,7 +42,7 @@ class CrossSlot(harness.ProxyTest):
             ["PFCOUNT", a, b],
             ["PFMERGE", a, b],
             ["BITOP", "AND", a, a, b],
-            ["EVAL", "return 1", 2, a, b],
+            ["EVAL", "return redis.call('MGET', unpack(KEYS))", 2, a, b],
             ["EVALSHA", "f" * 40, 2, a, b],
             ["XREAD", "STREAMS", a, b, "0", "0"],
             ["LCS", a, b],
