@@ -105,6 +105,9 @@ struct kw_frame {
     struct kw_outq rest;
 };
 
+/* After this long without a reply, commands that can do without a node stop waiting for it. Nothing else follows. */
+enum { KW_UNRESPONSIVE_US = 250 * 1000 };
+
 enum { KW_TRACKING_CLOCK_MASK = (1 << 30) - 1 };
 
 /* The state of a request with KW_REQF_TRACKING; see tracking/reads.c. */

@@ -12,7 +12,6 @@
 #include "proxy/core/stats.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/active.h"
-#include "proxy/request/route.h"
 #include "proxy/scripting/timing.h"
 #include "proxy/txn/watch.h"
 

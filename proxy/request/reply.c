@@ -580,7 +580,7 @@ static void reroute_keyless_reads(struct kw_link *link) {
 
 void kw_reply_tick(struct kw_link *link, uint64_t now_us, uint64_t timeout_us) {
     if (link->head && kw_link_stalled_us(link, now_us) >= KW_UNRESPONSIVE_US && link->node &&
-        kw_route_avoids(link->node))
+        kw_node_is_avoided(link->node))
         reroute_keyless_reads(link);
     if (link->head && (link->head->flags | link->tail->flags) & KW_REQF_ABANDONED) kw_unblock(link, false);
     if (link->borrower) kw_rtt_extend_timeouts(link, now_us, timeout_us);

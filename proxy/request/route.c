@@ -151,43 +151,20 @@ static struct kw_link *replica_read_link(struct kw_node *primary, const struct k
 
 /* ---- Choosing a link: first the node, then the kind of link that the request needs */
 
-/* Only the kinds up to this one show whether a node responds. The others carry commands that block, such as WAIT. */
-enum { LAST_PROMPT_KIND = KW_LINK_ADMIN3 };
-
-static bool is_responsive(const struct kw_node *node) {
-    uint64_t now_us = kw_worker_now_us(node->worker);
-    for (unsigned kind = 0; kind <= LAST_PROMPT_KIND; kind++) {
-        for (unsigned i = 0; i < node->link_count[kind]; i++) {
-            const struct kw_link *link = node->links[kind][i];
-            if (link->head && !link->paused && kw_link_stalled_us(link, now_us) >= KW_UNRESPONSIVE_US) return false;
-        }
-    }
-    return !node->failed && node->failures == 0 && !node->busy.since_us;
-}
-
 /* Returns the first responsive primary, otherwise one that has not failed, preferably a connected one. */
 static struct kw_node *any_primary(struct kw_worker *worker) {
     struct kw_node *found = NULL;
     for (struct kw_node *node = worker->nodes; node; node = node->next) {
         if (!node->serves_slots || node->failed) continue;
-        if (is_responsive(node)) return node;
+        if (kw_node_is_responsive(node)) return node;
         if (!found || (found->failures > 0 && node->failures == 0)) found = node;
     }
     return found;
 }
 
-bool kw_route_avoids(const struct kw_node *node) {
-    const struct kw_node *other = is_responsive(node) ? NULL : any_primary(node->worker);
-    return other && is_responsive(other);
-}
-
 bool kw_route_is_untested(struct kw_worker *worker) {
     const struct kw_node *node = any_primary(worker);
-    for (unsigned kind = 0; node && kind <= LAST_PROMPT_KIND; kind++) {
-        for (unsigned i = 0; i < node->link_count[kind]; i++)
-            if (kw_worker_now_us(worker) - node->links[kind][i]->last_read_us < KW_UNRESPONSIVE_US) return false;
-    }
-    return node && is_responsive(node);
+    return node && kw_node_is_idle(node) && kw_node_is_responsive(node);
 }
 
 /* A client's requests without a slot stay in order, because each follows the previous one while that is in flight. */

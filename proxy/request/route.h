@@ -9,12 +9,6 @@ struct kw_node;
 struct kw_request;
 struct kw_worker;
 
-/* After this long without a reply, commands that can do without a node stop waiting for it. Nothing else follows. */
-enum { KW_UNRESPONSIVE_US = 250 * 1000 };
-
-/* Returns true if the node is down or unresponsive while another primary is neither. */
-bool kw_route_avoids(const struct kw_node *node);
-
 /* Returns true if a request without a slot would go to a node that has been idle, so a stall would not have shown. */
 bool kw_route_is_untested(struct kw_worker *worker);
 

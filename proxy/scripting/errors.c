@@ -26,7 +26,6 @@
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/active.h"
-#include "proxy/request/route.h"
 #include "proxy/upstream/link.h"
 
 enum {
@@ -66,7 +65,7 @@ static void start_check(struct kw_node *node) {
     kw_str_deinit(&node->functions.largest_dump);
     node->functions = (struct kw_node_functions){.started_us = kw_worker_now_us(node->worker)};
     for (struct kw_node *at = node->worker->nodes; at; at = at->next) {
-        if (at == node || (at->serves_slots && !kw_route_avoids(at))) send_command(at, node, NULL);
+        if (at == node || (at->serves_slots && !kw_node_is_avoided(at))) send_command(at, node, NULL);
     }
 }
 

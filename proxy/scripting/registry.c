@@ -240,7 +240,7 @@ static bool query_next_shard(struct kw_script_query *query) {
     struct kw_node *node;
     bool more;
     while (!query->worker->stopping && (node = kw_nth_shard(query->worker, query->shard++, &more))) {
-        struct kw_link *link = node->failed || kw_route_avoids(node) ? NULL : kw_link_pick(node, KW_LINK_ADMIN, 0);
+        struct kw_link *link = node->failed || kw_node_is_avoided(node) ? NULL : kw_link_pick(node, KW_LINK_ADMIN, 0);
         if (link && kw_link_call_command(link, &query->call, "FUNCTION LIST WITHCODE") == 0) return true;
     }
     return false;
@@ -280,7 +280,7 @@ static void abandon_stalled_queries(struct kw_worker *worker) {
     for (struct kw_script_query *query = worker->scripts.registry->queries; query; query = query->next) {
         bool more;
         struct kw_node *node = query->kind == QUERY_FUNCTIONS ? kw_nth_shard(worker, query->shard - 1, &more) : NULL;
-        if (!node || !kw_route_avoids(node)) continue;
+        if (!node || !kw_node_is_avoided(node)) continue;
         query->kind = QUERY_ABANDONED;
         resume_waiters(query, false, NULL);
     }

@@ -77,6 +77,34 @@ struct kw_node *kw_node_get(struct kw_worker *worker, const char *host, unsigned
     return node;
 }
 
+/* Only the kinds up to this one show whether a node responds. The others carry commands that block, such as WAIT. */
+enum { LAST_PROMPT_KIND = KW_LINK_ADMIN3 };
+
+bool kw_node_is_responsive(const struct kw_node *node) {
+    uint64_t now_us = kw_worker_now_us(node->worker);
+    for (unsigned kind = 0; kind <= LAST_PROMPT_KIND; kind++) {
+        for (unsigned i = 0; i < node->link_count[kind]; i++) {
+            const struct kw_link *link = node->links[kind][i];
+            if (link->head && !link->paused && kw_link_stalled_us(link, now_us) >= KW_UNRESPONSIVE_US) return false;
+        }
+    }
+    return !node->failed && node->failures == 0 && !node->busy.since_us;
+}
+
+bool kw_node_is_idle(const struct kw_node *node) {
+    for (unsigned kind = 0; kind <= LAST_PROMPT_KIND; kind++) {
+        for (unsigned i = 0; i < node->link_count[kind]; i++)
+            if (kw_worker_now_us(node->worker) - node->links[kind][i]->last_read_us < KW_UNRESPONSIVE_US) return false;
+    }
+    return true;
+}
+
+bool kw_node_is_avoided(const struct kw_node *node) {
+    const struct kw_node *other = kw_node_is_responsive(node) ? NULL : node->worker->nodes;
+    while (other && !(other->serves_slots && kw_node_is_responsive(other))) other = other->next;
+    return other != NULL;
+}
+
 bool kw_node_may_have_keys(const struct kw_node *node) {
     if (node->serves_slots) return true;
     if (!node->redirected_us || !node->in_topology || node->failed || node->history.role == KW_HISTORY_REPLICA)
