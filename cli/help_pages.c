@@ -211,7 +211,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
     },
     {
         .name = "node",
-        .summary = "Add or remove a replica, or print the settings for a Redis node",
+        .summary = "Add, remove or rebuild a replica, or print Redis settings",
         .description = "Changes the replicas of an existing shard. To add or remove an entire shard, use "
                        "`keyway-cli shard`.",
     },
@@ -233,6 +233,16 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
                        "first run `keyway-cli failover`.",
         .examples = "# Remove a replica\n"
                     "keyway-cli node remove 10.0.0.14:6379",
+    },
+    {
+        .name = "node rebuild",
+        .summary = "Replace a replica's data with a new copy from its primary",
+        .usage = "HOST:PORT [options]",
+        .description = "Forces a full synchronization, and waits until the replica is in sync. Until then, the replica "
+                       "is not promoted automatically. The command changes nothing if the primary is not serving, or "
+                       "if the replica may be the only copy of the data.",
+        .examples = "# Rebuild a replica\n"
+                    "keyway-cli node rebuild 10.0.0.14:6379",
     },
     {
         .name = "node config",

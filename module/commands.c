@@ -248,6 +248,8 @@ static int slots_command(rm_context *context, rm_string **argv, int argc) {
 /* The filter's replacement for PSYNC and SCAN. Replicas and proxies treat this error as temporary, and retry. */
 int kw_unleased_command(rm_context *context, rm_string **argv, int argc) {
     (void)argv, (void)argc;
+    if (!kw_fenced && rm.GetContextFlags(kw_context) & RM_IN_SCRIPT)
+        return rm.ReplyWithError(context, "LOADING this node is running a script. Try again later");
     return rm.ReplyWithError(context, "LOADING " KW_NO_LEASE ", so its data may be out of date");
 }
 
@@ -286,7 +288,7 @@ bool kw_commands_register(rm_context *context) {
         {"kw.locked.multi", locked_command, "fast"},
         {"kw.locked.no-lease", locked_command, "fast"},
         {"kw.collision", collision_command, "fast no-auth"},
-        {"kw.unleased", kw_unleased_command, "fast no-auth allow-stale allow-loading"},
+        {"kw.unleased", kw_unleased_command, "fast no-auth allow-stale allow-loading allow-busy"},
         {"kw.lease", lease_command, "admin deny-script allow-stale allow-loading allow-busy"},
         {"kw.create", create_command, "write fast"},
         {"kw.import", kw_import_command, "fast may-replicate"},

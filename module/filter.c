@@ -271,9 +271,12 @@ static bool exec_conflicts(request *r) {
     return r->slot != KW_NO_SLOT || (r->multi->needs_node && kw_locked_slots > 0);
 }
 
-/* Returns true if the command would expose the data of a primary without a lease, although it names no key. */
+/*
+ * Returns true if the command would expose the data of a primary without a lease, although it names no key. PSYNC must
+ * not fail with BUSY either, because the replica would fall back to SYNC (findings/replica-falls-back-to-sync.sh).
+ */
 static bool exposes_unleased_data(command_kind kind, kw_text name) {
-    if (kind == SYNC) return !kw_lease_allows_copy();
+    if (kind == SYNC) return in_script() || !kw_lease_allows_copy();
     return kw_fenced && (kw_text_is(name, "scan") || kw_text_is(name, "keys") || kw_text_is(name, "randomkey") ||
                          kw_text_is(name, "dbsize"));
 }

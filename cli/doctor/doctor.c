@@ -55,6 +55,11 @@ static void check_in_sync_sets(struct kw_cli_doctor *doctor) {
         if (blocked[0] != '\0')
             kw_cli_doctor_add(doctor, KW_FAULT_NO_CANDIDATE, kw_redis_map_string(shard, "address"), blocked, NULL);
     }
+    KW_REDIS_FOREACH (node, nodes) {
+        const char *address = kw_redis_map_string(node, "address");
+        if (kw_redis_map_int(node, "stuck", 0))
+            kw_cli_doctor_add(doctor, KW_FAULT_STUCK, address, NULL, "keyway-cli node rebuild %s", address);
+    }
     freeReplyObject(nodes);
 }
 

@@ -50,7 +50,10 @@ static const struct fault_texts {
                              "that is down."},
     [KW_FAULT_NO_IN_SYNC] =
         {"no-in-sync-replica", "has no in-sync replica", "have no in-sync replica",
-         "A failover would lose writes of any age. Wait for a replica to catch up, or restart one that is down."},
+         "A failover would lose writes of any age. The status shows what keeps each replica out of the set."},
+    [KW_FAULT_STUCK] =
+        {"replica-stuck", "cannot catch up with its primary", "cannot catch up with their primaries",
+         "Such a replica needs a full synchronization, which Keyway starts at most once in five minutes."},
     [KW_FAULT_NO_CANDIDATE] = {"failover-blocked", "cannot fail over safely", "cannot fail over safely",
                                "If the primary fails, its shard is unavailable. Fix or restart the replicas."},
     [KW_FAULT_NOT_SAVED] = {"not-saved", "has persistence disabled", "have persistence disabled",

@@ -1,5 +1,5 @@
 /*
- * `keyway-cli node`: adds and removes Redis nodes. Every step is idempotent, so an interrupted command can be repeated.
+ * `keyway-cli node`: adds, removes and rebuilds Redis nodes. An interrupted command can be repeated.
  *
  * Adding validates the new node, introduces it to every other node and makes it a replica. It then waits until the node
  * has synchronized and the metadata service lists it. A new shard's primary is only introduced.
@@ -16,10 +16,12 @@
 
 #include "base/base.h"
 #include "base/clock.h"
+#include "base/error.h"
 #include "base/net/address.h"
 #include "cli/lib/change.h"
 #include "cli/lib/cluster.h"
 #include "cli/lib/command.h"
+#include "cli/lib/format.h"
 #include "cli/lib/link.h"
 #include "cli/lib/process.h"
 #include "cli/lib/redis_node.h"
@@ -29,7 +31,7 @@
 #include "cluster/redis_reply.h"
 #include "cluster/topology/lock_module.h"
 
-enum { LOG_PROGRESS_MS = 5000, MEGABYTE = 1024 * 1024 };
+enum { LOG_PROGRESS_MS = 5000, REBUILD_POLL_MS = 100, MEGABYTE = 1024 * 1024 };
 
 enum {
     FORGET_RETRY_MS = 3000,
@@ -652,6 +654,57 @@ int kw_cli_node_remove(struct kw_cli_meta_link *link, const struct kw_cli_node_o
     return code;
 }
 
+/* ---- Rebuilding */
+
+/* Repeats the request until the replica has left the in-sync set and the leader has started the rebuild. */
+static bool start_rebuild(struct kw_cli_context *cli, const char *address, uint64_t deadline_ms) {
+    for (;;) {
+        redisReply *reply =
+            kw_cli_meta_call(cli->meta, KW_CLI_META_ONCE, "REBUILD", address, cli->dry_run ? "DRYRUN" : NULL, NULL);
+        bool started = kw_redis_int(reply, 0) != 0;
+        if (reply == NULL && cli->meta->code == KW_EPROTOCOL) {
+            kw_report_error("Cannot rebuild node %s: %s.", address, cli->meta->error);
+            return false;
+        }
+        if (!kw_cli_meta_succeeded(cli, reply)) return false;
+        if (started || cli->dry_run) return true;
+        if (!kw_cli_node_wait(deadline_ms, address, "to leave the in-sync set")) return false;
+    }
+}
+
+static bool wait_until_rebuilt(struct kw_cli_context *cli, const char *id, uint64_t deadline_ms) {
+    struct kw_cli_cluster now = {0};
+    bool done = false;
+    while (!done && kw_cli_cluster_read(&now, cli->meta, cli->command)) {
+        done = strcmp(kw_redis_map_string(kw_cli_cluster_by_id(&now, id), "sync"), kw_sync_name(KW_SYNC_IN)) == 0;
+        if (!done && kw_clock_ms() >= deadline_ms) {
+            kw_report_error("Timed out, but the rebuild continues. Run `keyway-cli status` to follow it.");
+            break;
+        }
+        if (!done) kw_process_pause_ms(REBUILD_POLL_MS);
+    }
+    kw_cli_cluster_deinit(&now);
+    return done;
+}
+
+static int rebuild(struct kw_cli_context *cli, unsigned timeout_s) {
+    const redisReply *node = kw_cli_cluster_require(&cli->cluster, cli->args[0]);
+    if (node == NULL) return KW_EXIT_FAILED;
+    const char *address = kw_redis_map_string(node, "address");
+    const char *primary = kw_redis_map_string(kw_cli_cluster_primary(&cli->cluster, node), "address");
+    uint64_t deadline_ms = kw_clock_ms() + timeout_s * 1000ULL;
+    if (cli->dry_run && !start_rebuild(cli, address, deadline_ms)) return KW_EXIT_FAILED;
+    if (!kw_cli_change("replace the data of %s with a new copy from %s", address, primary)) return KW_EXIT_OK;
+    if (!start_rebuild(cli, address, deadline_ms)) return KW_EXIT_FAILED;
+    if (!cli->json) kw_report_progress("Rebuilding replica %s from %s...", address, primary);
+    if (!wait_until_rebuilt(cli, kw_redis_map_string(node, "id"), deadline_ms)) return KW_EXIT_FAILED;
+    if (cli->json)
+        kw_cli_json_print(json_pack("{so so}", "replica", kw_json_text(address), "primary", kw_json_text(primary)));
+    else
+        kw_report_progress("Replica %s has copied its primary and is in sync.", address);
+    return KW_EXIT_OK;
+}
+
 /* ---- Command */
 
 enum { DEFAULT_TIMEOUT_S = 600, TIMEOUT_MAX_S = 86400 };
@@ -666,6 +719,13 @@ static const struct kw_cli_option options[] = {
     {"timeout", "SECONDS", "Stop waiting after this long (default: 600)", .number = &request.timeout_s, .min = 1,
      .max = TIMEOUT_MAX_S},
     KW_CLI_LOGIN_OPTION,
+    {0},
+};
+
+static const struct kw_cli_option rebuild_options[] = {
+    {"timeout", "SECONDS", "Stop waiting after this long (default: 600)", .number = &request.timeout_s, .min = 1,
+     .max = TIMEOUT_MAX_S},
+    KW_CLI_JSON_OPTION(0),
     {0},
 };
 
@@ -691,11 +751,18 @@ static int run(struct kw_cli_context *cli) {
     return request.replica_of != NULL ? kw_cli_node_add(cli->meta, &request) : kw_cli_node_remove(cli->meta, &request);
 }
 
+static int run_rebuild(struct kw_cli_context *cli) {
+    return rebuild(cli, request.timeout_s);
+}
+
 static const struct kw_cli_command actions[] = {
     {"add", run, ON_ADD, .check = check_add, .min_args = 1, .max_args = 1, .synopsis = "HOST:PORT --replica-of NODE",
      .interrupted = "The node may have joined the cluster, and may still be synchronizing. " KW_CLI_RUN_AGAIN},
     {"remove", run, ON_REMOVE, .min_args = 1, .max_args = 1, .synopsis = "HOST:PORT",
      .interrupted = "Some nodes may still know the node, which may still have its data. " KW_CLI_RUN_AGAIN},
+    {"rebuild", run_rebuild, .options = rebuild_options, .needs = KW_CLI_CLUSTER, .server = KW_CLI_SERVER_NODE,
+     .min_args = 1, .max_args = 1, .synopsis = "HOST:PORT",
+     .interrupted = "A rebuild that has started continues. Run `keyway-cli status` to follow it."},
     {"config", kw_cli_node_settings_print, .options = kw_cli_node_settings_options, .offline = true},
     {0},
 };

@@ -129,6 +129,7 @@ bool kw_node_info_parse(struct kw_node_info *out, const char *text, size_t len) 
             out->keys = kw_signed_digits(line.data + strlen(keys), line.data + line.len);
         out->aof_rewriting |= kw_arg_equals(line, "aof_rewrite_scheduled:1");
         out->never_evicts |= kw_arg_equals(line, "maxmemory_policy:noeviction");
+        out->used_sync |= kw_arg_equals(line, "repl_backlog_first_byte_offset:0"); /* a real stream starts at 1 */
         out->followers += kw_node_info_is_follower(line.data, line.len);
         struct kw_arg value = line, name = kw_arg_cut(&value, ':');
         if (kw_arg_equals(name, "keyway_lease")) out->lease = parse_lease(value);
@@ -138,6 +139,7 @@ bool kw_node_info_parse(struct kw_node_info *out, const char *text, size_t len) 
         }
     }
     out->replicas -= out->followers;
+    out->used_sync &= strcmp(out->link, "up") == 0;
     if (!out->aof_enabled) out->aof_stale = out->aof_offset = 0;
     /* Only the module knows whether a full synchronization has followed the errors. */
     if (!out->has_module && kw_node_info_is_replica(out)) out->diverged |= out->rejected_writes;

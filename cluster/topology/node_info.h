@@ -59,6 +59,7 @@ struct kw_node_info {
     long long hits, misses;                        /* key lookups */
     bool has_module;                               /* keyway.so is loaded */
     bool never_evicts;                             /* maxmemory-policy is noeviction */
+    bool used_sync; /* a linked replica has fallen back from PSYNC to SYNC, so its offset is wrong */
     enum kw_lease_status lease;
     long long lease_unsaved;                  /* 1 while the node cannot update its lease file */
     long long parked_slots;                   /* slots in which a parked cross-slot transaction holds locks */

@@ -1,6 +1,6 @@
 /*
- * KEYWAY FAILOVER starts a manual failover, or pauses or resumes automatic failover. KEYWAY VOTE carries a follower's
- * failure reports to the leader.
+ * KEYWAY FAILOVER starts a manual failover, or pauses or resumes automatic failover. KEYWAY REBUILD makes a replica
+ * copy its primary again. KEYWAY VOTE carries a follower's failure reports to the leader.
  */
 #include <stdio.h>
 
@@ -67,6 +67,36 @@ static void handle_failover(struct kw_api_call *call) {
                         pending);
 }
 
+static void on_rebuilding(void *ctx, const char *why) {
+    struct kw_api_pending *pending = ctx;
+    if (why && why[0]) {
+        kw_str_resp_error(&pending->reply, "ERR %s", why);
+    } else {
+        kw_str_resp_int(&pending->reply, !why);
+    }
+    kw_api_pending_done(pending);
+}
+
+/* REBUILD replica [DRYRUN] */
+static void handle_rebuild(struct kw_api_call *call) {
+    const struct kw_map *map = kw_api_slot_map(call->api);
+    bool dry_run = call->arg_count == 2 && kw_arg_is(&call->args[1], "dryrun");
+    if (call->arg_count > 1 && !dry_run) {
+        kw_api_syntax_error(call);
+        return;
+    }
+    int node = kw_api_require_leader(call) ? kw_api_find_node(call, map, &call->args[0]) : -1;
+    if (node < 0) return;
+    const char *why = kw_failover_check_rebuild(call->api->failover, map->nodes[node].id);
+    if (why) {
+        kw_str_resp_error(call->out, "ERR %s", why);
+    } else if (dry_run) {
+        kw_str_resp_int(call->out, 0);
+    } else {
+        kw_failover_rebuild(call->api->failover, map->nodes[node].id, on_rebuilding, kw_api_defer(call));
+    }
+}
+
 /* ---- pausing */
 
 /* FAILOVER PAUSE [milliseconds]. The end is a wall clock time, so that it survives a leader change. */
@@ -109,6 +139,7 @@ static const struct kw_api_command commands[] = {
     {"keyway|failover", -3, KW_API_WRITE, KW_API_NO_ID | KW_API_PARENT, handle_failover, 0, "<node of the shard> [TO <replica>] [FORCE]", "Promote a replica to primary. FORCE proceeds even if the primary is unreachable, which can lose writes."},
     {"keyway|failover|pause", -3, KW_API_WRITE, 0, handle_pause, 0, "[<milliseconds>]", "Stop replacing failed primaries automatically, for this long or until FAILOVER RESUME."},
     {"keyway|failover|resume", 3, KW_API_WRITE, 0, handle_resume, 0, "", "Resume automatic failover. Returns 1 if it was paused, and otherwise 0."},
+    {"keyway|rebuild", -3, KW_API_WRITE, KW_API_NO_ID, handle_rebuild, 0, "<replica> [DRYRUN]", "Make a replica copy its primary again. Returns 1 once that has started. Repeat it while it returns 0."},
     {"keyway|vote", 4, KW_API_WRITE, KW_API_NO_ID, handle_vote, 0, "<id> <text>", "Report the Redis nodes that a metadata node cannot reach."},
 };
 /* clang-format on */

@@ -139,11 +139,14 @@ static void add_unprotected_shards(const struct kw_api *api, struct kw_api_list 
         }
         if (exposure.replicas == 0 || exposure.in_sync > 0 || !kw_map_owns_slots(map, (int)i)) continue;
         kw_api_describe_exposure(api, &exposure, &text);
-        kw_api_list_printf(
-            list,
-            "Shard %u has no in-sync replica. If its primary %s crashes: %s. Wait for a replica to catch "
-            "up, or restart one that is down or has rejected writes.",
-            shard_ids[i], kw_api_node_address(&map->nodes[i]).text, text.data);
+        if (exposure.best && kw_failover_is_stuck(api->failover, exposure.best->id)) {
+            kw_str_printf(&text, ". Run `keyway-cli node rebuild %s`", kw_api_node_address(exposure.best).text);
+        } else {
+            kw_str_append_text(&text,
+                               ". Wait for a replica to catch up, or restart one that is down or has rejected writes");
+        }
+        kw_api_list_printf(list, "Shard %u has no in-sync replica. If its primary %s crashes: %s.", shard_ids[i],
+                           kw_api_node_address(&map->nodes[i]).text, text.data);
         kw_str_deinit(&text);
     }
     kw_free(shard_ids);

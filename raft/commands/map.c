@@ -138,6 +138,7 @@ static void add_observed(struct kw_api_call *call, const struct kw_map_node *nod
     kw_str_resp_named_int(call->out, "busy", probe && probe->busy);
     kw_str_resp_named_int(call->out, "offset", kw_api_offset(call->api, node));
     kw_str_resp_named_int(call->out, "lag", kw_api_lag(call->api, node));
+    kw_str_resp_named_int(call->out, "stuck", kw_failover_is_stuck(call->api->failover, node->id));
 }
 
 void kw_api_nodes(struct kw_api_call *call) {

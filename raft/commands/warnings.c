@@ -28,6 +28,7 @@ enum fault {
     NOT_REPLICATING,
     SYNCING,
     NO_LINK,
+    STUCK,
     LAGGING,
     NO_PERSISTENCE,
     NO_MODULE,
@@ -60,6 +61,9 @@ static const struct fault_text {
                  "A replica cannot be promoted until the sync completes."},
     [NO_LINK] = {"has no replication link to its primary", "have no replication link to their primaries",
                  "Such a replica receives no writes. Check its log. A common cause is a wrong 'masterauth'."},
+    [STUCK] = {"cannot catch up with its primary", "cannot catch up with their primaries",
+               "Such a replica needs a full synchronization, which Keyway starts at most once in five minutes. To "
+               "start it now, run `keyway-cli node rebuild HOST:PORT`."},
     [LAGGING] = {"has not caught up with its primary", "have not caught up with their primaries",
                  "Such a replica is not in the in-sync set. If this persists, check its CPU, disk and network."},
     [NO_PERSISTENCE] =
@@ -103,8 +107,8 @@ static void check_replica(struct findings *all, unsigned node, const struct kw_p
     if (is_up(probe) && probe->info.lease_unsaved) add(all, LEASE_UNSAVED, node);
     if (is_up(probe) && is_up(primary) && kw_node_info_release(&probe->info) < kw_node_info_release(&primary->info))
         add(all, OLDER_RELEASE, node);
-    if (is_up(probe) && probe->info.diverged) {
-        add(all, DIVERGED, node);
+    if (is_up(probe) && (probe->info.diverged || kw_failover_is_stuck(all->api->failover, probe->id))) {
+        add(all, probe->info.diverged ? DIVERGED : STUCK, node);
         return;
     }
     if (sync > KW_SYNC_OUT || !is_up(probe) || !is_up(primary)) return;

@@ -123,6 +123,16 @@ unsigned kw_durability_weakest(const struct kw_meta_state *state);
  */
 long long kw_failover_pause_left_ms(const struct kw_meta_state *state);
 
+/* Returns true if the leader has found that replica `id` cannot catch up without a full synchronization. */
+bool kw_failover_is_stuck(const struct kw_failover *failover, const char *id);
+/* Returns NULL if node `id` may be rebuilt now, and otherwise a static reason. */
+const char *kw_failover_check_rebuild(const struct kw_failover *failover, const char *id);
+/*
+ * Starts a full synchronization of a replica that has passed that check. `done` may run before this returns. Its reason
+ * is empty if the replica is still leaving the in-sync set, so that the call must be repeated.
+ */
+void kw_failover_rebuild(struct kw_failover *failover, const char *id, kw_failover_done *done, void *ctx);
+
 /* Returns the nth message about writes lost in failovers, or NULL. See lost_writes.h. */
 const char *kw_failover_loss(const struct kw_failover *failover, unsigned nth);
 

@@ -296,7 +296,8 @@ static void review_shard(struct kw_failover *failover, const struct shards *shar
         if (input.overdue && may_lag(failover, shards, i, *fresh ? *fresh : failover->map))
             input.may_lag_ms = (uint64_t)*failover->options.busy_timeout_ms;
         struct kw_sync_place place = {.sync = KW_SYNC_OUT};
-        if (!restarted) place = kw_sync_next(&failover->node_states[i].watch, &input);
+        bool rebuilding = input.now_ms < failover->node_states[i].rebuild.excluded_until_ms;
+        if (!restarted && !rebuilding) place = kw_sync_next(&failover->node_states[i].watch, &input);
         if (node->sync == KW_SYNC_OUT && place.sync != KW_SYNC_OUT && members++ >= KW_SYNC_MEMBERS_MAX) continue;
         if (place.extends) {
             primary_state->extension = (struct kw_lease_extension){

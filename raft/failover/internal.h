@@ -24,6 +24,16 @@ struct kw_lease_extension {
     long long owed_offset; /* the map must have this one first */
 };
 
+/* What the leader remembers about a replica that may need a full synchronization (rebuild.c). */
+struct kw_failover_rebuild {
+    long long gap;              /* a distance to its primary's offset; -1 for another history, 0 for none */
+    uint64_t since_ms, seen_ms; /* when it first and last had that distance */
+    long long offset;           /* its own, at `since_ms` */
+    bool stuck;
+    uint64_t excluded_until_ms; /* it stays out of the in-sync set until then */
+    uint64_t next_ms;           /* no automatic rebuild starts before then */
+};
+
 /* The leader's in-memory state for one Redis node. */
 struct kw_failover_node_state {
     enum kw_health health; /* as determined by a majority vote */
@@ -32,6 +42,7 @@ struct kw_failover_node_state {
     uint64_t aborted_ms;                 /* when its last failover was canceled */
     uint64_t excused_ms;                 /* until then, a large key that it migrates explains why it is unresponsive */
     struct kw_sync_watch watch;          /* of a replica */
+    struct kw_failover_rebuild rebuild;  /* of a replica */
     uint64_t granted_ms;                 /* send time of this leader's last grant that the node accepted; 0 if none */
     uint64_t grant_retry_ms;             /* no grant is sent before then */
     uint64_t serial;                     /* of its lease, from before the quorum read */
@@ -106,6 +117,8 @@ void kw_failover_load_op(struct kw_failover *failover);
 
 /* Turns replaced primaries that have returned into replicas (rejoin.c). */
 void kw_failover_rejoin_nodes(struct kw_failover *failover, uint64_t now);
+/* Checks whether the node at that index of the map is a stuck replica, and rebuilds it if that is safe (rebuild.c). */
+void kw_failover_rebuild_if_stuck(struct kw_failover *failover, unsigned index, uint64_t now);
 
 /* ---- in-sync sets and leases (failover/in_sync.c) */
 

@@ -134,6 +134,7 @@ void kw_failover_rejoin_nodes(struct kw_failover *failover, uint64_t now) {
     for (unsigned i = 0; can_act && i < failover->map->node_count; i++) {
         struct kw_failover_node_state *node_state = &failover->node_states[i];
         follow_moved_primary(failover, i, now);
+        kw_failover_rebuild_if_stuck(failover, i, now);
         int target = node_state->successor[0] ? find_redirect_target(failover, i) : -1;
         if (target < 0 && !is_stray_primary(failover, i)) {
             kw_maintenance_report(failover->maintenance, failover->map->nodes[i].id, KW_PROBLEM_REJOIN, NULL);
