@@ -352,6 +352,7 @@ static void print_info(rm_info_context *info, int for_crash_report) {
     rm.InfoAddFieldLongLong(info, "aof_offset", kw_aof_loaded_offset);
     rm.InfoAddFieldLongLong(info, "diverged", kw_divergence_check());
     kw_families_print_info(info);
+    kw_stall_print_info(info);
     if (kw_startup_aof_is_unsaved()) rm.InfoAddFieldLongLong(info, "appendonly_unsaved", 1);
     if (kw_channels_spread[0]) rm.InfoAddFieldCString(info, "channels_spread", kw_channels_spread);
     rm.InfoAddFieldLongLong(info, "parked_slots", kw_locks_count_parked());

@@ -113,6 +113,7 @@ static void on_server_event(rm_context *context, rm_event event, uint64_t phase,
     switch (event.id) {
     case RM_EVENT_LOOP:
         if (phase == RM_LOOP_AFTER_SLEEP) kw_filter_on_loop();
+        kw_stall_on_loop(phase == RM_LOOP_AFTER_SLEEP);
         kw_locks_verify();
         kw_channels_tick();
         kw_families_reload();

@@ -225,6 +225,11 @@ bool kw_lease_allows_copy(void);
 /* Makes a replica drop its link and take a new replication ID. Never call it during a command of the primary. */
 void kw_lease_leave_history(void);
 
+/* stall.c: which writes a stalled primary had not acknowledged */
+
+void kw_stall_on_loop(bool after_sleep);
+void kw_stall_print_info(rm_info_context *info);
+
 /* divergence.c: a replica that has rejected a command of its primary */
 
 /* Looks for new rejections. Returns true if the node is a replica that has diverged. */

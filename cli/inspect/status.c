@@ -230,7 +230,7 @@ static void describe_outage(const struct kw_cli_status *status, const redisReply
     } else if (stale) {
         kw_str_printf(out,
                       "is unreachable, and no replica is in sync. Restart it. If it is lost, `keyway-cli failover %zu "
-                      "--force` promotes a replica, and loses the writes that it lacks. The age of its data is %s.",
+                      "--force` promotes a replica, and loses %s of writes from before the failure.",
                       kw_cli_shard_number(shard), kw_cli_data_age(shard).text);
     } else {
         kw_str_append_text(

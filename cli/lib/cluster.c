@@ -145,9 +145,9 @@ bool kw_cli_node_is_out_of_sync(const redisReply *node) {
 }
 
 struct kw_cli_age kw_cli_data_age(const redisReply *entry) {
-    struct kw_cli_age age = {"unknown"};
+    struct kw_cli_age age = {"an unknown amount"};
     long long ms = kw_redis_map_int(entry, "stale_ms", -1);
-    if (ms >= 0) (void)snprintf(age.text, sizeof(age.text), "%llds", (ms + 999) / 1000);
+    if (ms >= 0) (void)snprintf(age.text, sizeof(age.text), "up to %llds", (ms + 999) / 1000);
     return age;
 }
 

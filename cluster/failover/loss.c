@@ -13,6 +13,11 @@ static void set_loss(struct kw_loss *loss, enum kw_loss_kind accuracy, long long
     loss->accuracy = accuracy;
 }
 
+static void set_unacknowledged(struct kw_loss *loss, const struct kw_node_info *old) {
+    long long bytes = old->stall_ago_ms ? old->stream_offset - old->stall_offset : 0;
+    if (bytes >= MIN_WRITE_BYTES) loss->unacknowledged = loss->bytes - bytes < MIN_WRITE_BYTES ? loss->bytes : bytes;
+}
+
 static bool equal(const char *one, const char *other) {
     return strcmp(one, other) == 0;
 }
@@ -32,6 +37,7 @@ bool kw_loss_estimate(struct kw_loss *loss, const struct kw_node_info *last, con
     if (!now->role[0]) return false;
     if (equal(now->replid, history)) {
         set_loss(loss, KW_LOSS_EXACT, now->stream_offset, successor);
+        set_unacknowledged(loss, now);
         return kw_node_info_is_replica(now) || kw_node_info_is_fenced(now);
     }
     if (equal(now->replid, successor->replid)) { /* already resynchronized from the successor */

@@ -64,6 +64,8 @@ static const struct field fields[] = {
     NUMBER("keyway_lease_tag", lease_tag),
     NUMBER("keyway_lease_confirmed_mask", lease_confirmed),
     NUMBER("keyway_lease_overdue_mask", lease_overdue),
+    NUMBER("keyway_stall_offset", stall_offset),
+    NUMBER("keyway_stall_ago_ms", stall_ago_ms),
     NUMBER("keyway_families_serial", families_serial),
     NUMBER("keyway_taken_window", taken_window),
 };

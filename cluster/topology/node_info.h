@@ -67,6 +67,7 @@ struct kw_node_info {
     long long lease_stamp;                    /* the time on the lease's clock */
     long long runs_steps;                     /* 1 if it has just run a step of a cross-slot transaction */
     long long lease_confirmed, lease_overdue; /* masks with a bit for each member of that grant */
+    long long stall_offset, stall_ago_ms;     /* of its last stall, or 0; see module/stall.c */
     long long families_serial;                /* identifies the key families that it stores; see module/families.c */
     long long taken_window;                   /* the window_id of a completed handover, or 0; see module/migration.c */
 };

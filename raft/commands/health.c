@@ -9,7 +9,6 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/clock.h"
 #include "raft/commands/history.h"
 #include "raft/commands/proxies.h"
 #include "raft/failover/maintenance.h"
@@ -71,10 +70,10 @@ long long kw_api_lag(const struct kw_api *api, const struct kw_map_node *node) {
     return ahead > offset ? ahead - offset : 0; /* the offsets are sampled at different times */
 }
 
-long long kw_api_stale_ms(const struct kw_map_node *node) {
-    uint64_t now_ms = kw_clock_wall_us() / 1000;
-    if (node->primary || node->sync == KW_SYNC_IN || node->left_ms == 0) return -1;
-    return now_ms > node->left_ms ? (long long)(now_ms - node->left_ms) : 0;
+long long kw_api_stale_ms(const struct kw_api *api, const struct kw_map_node *node) {
+    if (node->primary || node->primary_index < 0 || node->sync == KW_SYNC_IN || node->left_ms == 0) return -1;
+    uint64_t end_ms = kw_failover_served_until_ms(api->failover, kw_api_slot_map(api)->nodes[node->primary_index].id);
+    return end_ms > node->left_ms ? (long long)(end_ms - node->left_ms) : 0;
 }
 
 struct kw_api_exposure kw_api_exposure(const struct kw_api *api, unsigned primary) {
@@ -96,7 +95,7 @@ struct kw_api_exposure kw_api_exposure(const struct kw_api *api, unsigned primar
     if (result.in_sync > 0) result.blocked = kw_failover_forecast(api->failover, map->nodes[primary].id);
     if (result.blocked) result.loss_bytes = -1;
     if (result.in_sync > 0 || !api->options.settings->failover) result.best = NULL;
-    if (result.best) result.stale_ms = kw_api_stale_ms(result.best);
+    if (result.best) result.stale_ms = kw_api_stale_ms(api, result.best);
     return result;
 }
 

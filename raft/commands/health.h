@@ -16,8 +16,11 @@ static inline enum kw_sync kw_api_sync(const struct kw_api *api, const struct kw
 long long kw_api_offset(const struct kw_api *api, const struct kw_map_node *node);
 /* Returns the bytes by which a node trails its primary, or -1 if that is unknown. */
 long long kw_api_lag(const struct kw_api *api, const struct kw_map_node *node);
-/* Returns the age in milliseconds of the data of a replica outside the in-sync set. Otherwise, or if unknown, -1. */
-long long kw_api_stale_ms(const struct kw_map_node *node);
+/*
+ * Returns how many milliseconds of writes a replica outside the in-sync set may lack. Otherwise, or if unknown, -1.
+ * The result does not grow while its primary is down.
+ */
+long long kw_api_stale_ms(const struct kw_api *api, const struct kw_map_node *node);
 
 /* What a crash of a shard's primary would lose right now. */
 struct kw_api_exposure {

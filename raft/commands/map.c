@@ -158,7 +158,7 @@ void kw_api_nodes(struct kw_api_call *call) {
         kw_str_resp_named_int(call->out, "slots", summary.totals[i].slots);
         kw_str_resp_named_int(call->out, "failed", node->failed);
         kw_str_resp_named_text(call->out, "sync", node->primary ? "" : kw_sync_name(kw_api_sync(call->api, node)));
-        kw_str_resp_named_int(call->out, "stale_ms", kw_api_stale_ms(node));
+        kw_str_resp_named_int(call->out, "stale_ms", kw_api_stale_ms(call->api, node));
         add_observed(call, node);
         kw_str_resp_named_int(call->out, "shard", summary.shard_ids[i]);
     }

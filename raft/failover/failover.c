@@ -25,6 +25,7 @@ enum { TICK_MS = 250, POLL_WAIT_MS = 100, RETRY_MS = 20, ALARM_GRACE_MS = 300, S
 enum {
     CONFIRM_MS = 100,          /* for the proxies to acknowledge a fence, and to confirm their last durable writes */
     VOTE_LAG_MS = 3000,        /* until every metadata node has noticed that a node responds again */
+    SERVING_MS = 1500,         /* a node that serves replies to INFO more often */
     BETTER_PEER_MS = 2000,     /* a vote may be older than the leader's own probes */
     TRANSFER_PAUSE_MS = 10000, /* between attempts to transfer the leadership */
 };
@@ -595,7 +596,25 @@ const struct kw_control_link_auth *kw_failover_auth(const struct kw_failover *fa
     return failover->options.auth;
 }
 
+/* A node that was already down when this process first saw it may have served until then. */
+static void track_serving(struct kw_failover *failover) {
+    uint64_t now = kw_clock_ms(), wall_ms = kw_clock_wall_us() / 1000;
+    for (unsigned i = 0; i < failover->map->node_count; i++) {
+        const struct kw_probe *probe = kw_failover_probe_at(failover, i);
+        bool serves = probe && probe->health == KW_HEALTH_UP && probe->info_ms + SERVING_MS > now &&
+                      !probe->info.loading && !kw_node_info_is_fenced(&probe->info);
+        if (serves || !failover->node_states[i].served_ms) failover->node_states[i].served_ms = wall_ms + TICK_MS;
+    }
+}
+
+uint64_t kw_failover_served_until_ms(const struct kw_failover *failover, const char *id) {
+    int index = failover ? kw_map_find(failover->map, id) : -1;
+    uint64_t served_ms = index < 0 ? 0 : failover->node_states[index].served_ms;
+    return served_ms ? served_ms : kw_clock_wall_us() / 1000;
+}
+
 static void on_tick(uv_timer_t *timer) {
+    track_serving(timer->data);
     kw_failover_log_access(timer->data);
     kw_failover_poll_replication(timer->data);
     kw_failback_tick(timer->data);
@@ -615,7 +634,8 @@ void kw_failover_update(struct kw_failover *failover) {
         failover->op_unsupported = false;
         for (unsigned i = 0; i < failover->map->node_count; i++) {
             struct kw_failover_node_state *node_state = &failover->node_states[i];
-            *node_state = (struct kw_failover_node_state){.slots = node_state->slots};
+            *node_state =
+                (struct kw_failover_node_state){.slots = node_state->slots, .served_ms = node_state->served_ms};
         }
         kw_maintenance_set_map(failover->maintenance, is_leader ? failover->map : NULL);
         if (!is_leader) kw_lost_writes_prune(failover->lost_writes, NULL);

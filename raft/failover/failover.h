@@ -123,6 +123,9 @@ unsigned kw_durability_weakest(const struct kw_meta_state *state);
  */
 long long kw_failover_pause_left_ms(const struct kw_meta_state *state);
 
+/* Returns the Unix time until which primary `id` may have served, as this node saw it. It stops during an outage. */
+uint64_t kw_failover_served_until_ms(const struct kw_failover *failover, const char *id);
+
 /* Returns true if the leader has found that replica `id` cannot catch up without a full synchronization. */
 bool kw_failover_is_stuck(const struct kw_failover *failover, const char *id);
 /* Returns NULL if node `id` may be rebuilt now, and otherwise a static reason. */

@@ -39,6 +39,7 @@ struct kw_failover_node_state {
     enum kw_health health; /* as determined by a majority vote */
     bool busy;             /* likewise; see kw_probe */
     uint64_t health_ms;
+    uint64_t served_ms;                  /* Unix time until which it was seen serving; followers track it too */
     uint64_t aborted_ms;                 /* when its last failover was canceled */
     uint64_t excused_ms;                 /* until then, a large key that it migrates explains why it is unresponsive */
     struct kw_sync_watch watch;          /* of a replica */

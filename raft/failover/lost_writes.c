@@ -39,12 +39,14 @@ struct loss_case {
     char id[KW_TOPO_ID_LEN + 1]; /* of the old primary */
     char from[KW_TOPO_HOST_MAX + 16], to[KW_TOPO_HOST_MAX + 16];
     char replaced_at[32];     /* the time of the failover, in UTC */
+    uint64_t replaced_ms;     /* the same time, on the monotonic clock */
     struct kw_node_info last; /* last INFO of the old primary before its demotion */
     struct peer old, successor;
     uv_timer_t poll_timer;
+    struct kw_loss exact; /* the latest exact result */
     struct kw_loss loss;  /* as last logged */
     uint64_t reported_ms; /* 0: not logged yet */
-    char text[2 * KW_TOPO_HOST_MAX + 300];
+    char text[2 * KW_TOPO_HOST_MAX + 400];
     unsigned polls;
     bool preserving; /* the command to preserve its data is in flight */
     bool finished;
@@ -94,10 +96,21 @@ static void report_loss(struct loss_case *item, const struct kw_loss *loss) {
     if (!changed || loss->accuracy < item->loss.accuracy) return;
     item->loss = *loss;
     item->reported_ms = kw_clock_ms();
-    snprintf(item->text, sizeof(item->text),
-             "Writes were lost: %s had %s%lld bytes in its replication stream that %s never received. They were made "
-             "around the failover at %s. To prevent this, set 'durable' on the proxies.",
-             item->from, qualifiers[loss->accuracy], loss->bytes, item->to, item->replaced_at);
+    if (loss->unacknowledged == loss->bytes) {
+        snprintf(item->text, sizeof(item->text),
+                 "Unacknowledged writes were discarded: %s had %lld bytes in its replication stream that %s never "
+                 "received. It ran them during a stall around the failover at %s, and replied only after the proxies "
+                 "had disconnected. Only clients that connect to it directly need to repeat their writes.",
+                 item->from, loss->bytes, item->to, item->replaced_at);
+    } else {
+        char rest[80] = "";
+        if (loss->unacknowledged)
+            snprintf(rest, sizeof(rest), " The last %lld bytes were never acknowledged.", loss->unacknowledged);
+        snprintf(item->text, sizeof(item->text),
+                 "Writes were lost: %s had %s%lld bytes in its replication stream that %s never received. They were "
+                 "made around the failover at %s.%s To prevent this, set 'durable' on the proxies.",
+                 item->from, qualifiers[loss->accuracy], loss->bytes, item->to, item->replaced_at, rest);
+    }
     kw_log(KW_LOG_WARNING, "failover: %s", item->text);
 }
 
@@ -136,8 +149,13 @@ static void evaluate(struct loss_case *item) {
     if (!item->successor.info.role[0]) return;
     bool final = kw_loss_estimate(&loss, &item->last, &item->old.info, &item->successor.info);
     /* Do not report an interim count while the old primary may still accept writes. */
+    if (loss.accuracy == KW_LOSS_EXACT) {
+        item->exact = loss;
+    } else if (item->exact.bytes) { /* it has resynced or restarted since the last poll */
+        loss = item->exact;
+        loss.accuracy = KW_LOSS_AT_LEAST;
+    }
     if (final || !item->old.info.role[0]) report_loss(item, &loss);
-    if (loss.accuracy == KW_LOSS_EXACT) item->last = item->old.info; /* it may resync before the next poll */
     if (final && keep(item, &loss)) return;
     if (final || item->polls++ >= POLLS_MAX) finish(item);
 }
@@ -147,6 +165,8 @@ static void on_info(void *ctx, const redisReply *reply) {
     struct loss_case *item = peer->owner;
     if (item->finished || item->preserving || !reply) return;
     if (reply->type != REDIS_REPLY_STRING || !kw_node_info_parse(&peer->info, reply->str, reply->len)) return;
+    /* A node that resumed before the failover was complete may have replied on connections that were still open. */
+    if ((uint64_t)peer->info.stall_ago_ms > kw_clock_ms() - item->replaced_ms) peer->info.stall_ago_ms = 0;
     evaluate(item);
     if (!item->finished && !item->preserving && peer == &item->old) {
         uv_update_time(item->lost->loop);
@@ -195,6 +215,7 @@ void kw_lost_writes_track(struct kw_lost_writes *lost, const struct kw_map_node 
     }
     item->lost = lost;
     item->last = *last;
+    item->replaced_ms = kw_clock_ms();
     time_t now = (time_t)(kw_clock_wall_us() / 1000000);
     struct tm utc;
     if (gmtime_r(&now, &utc)) strftime(item->replaced_at, sizeof(item->replaced_at), "%Y-%m-%dT%H:%M:%SZ", &utc);

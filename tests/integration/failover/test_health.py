@@ -2,6 +2,7 @@
 
 import json
 import os
+import time
 
 import pytest
 
@@ -372,8 +373,12 @@ class InSyncSets(HealthTest):
 
         primary.kill()
         self.wait_status(DOWN, "no replica is in sync", "keyway-cli failover 1 --force")
-        self.assertRegex(self.cli("status").stdout, r"The age of its data is \d+s")
-        self.assertRegex(self.cli("failover", 1, "--force").stdout, r"The age of its data was \d+s")
+        stale_ms, later = self.shard()["stale_ms"], time.monotonic() + 1.5
+        while time.monotonic() < later:
+            self.assertEqual(self.shard()["stale_ms"], stale_ms, "the loss must not grow during the outage")
+        age = "up to %ds of writes" % -(-stale_ms // 1000)
+        self.assertIn(age, self.cli("status").stdout)
+        self.assertIn(age, self.cli("failover", 1, "--force").stdout)
         self.assertTrue(is_primary(replica))
 
     def test_a_set_whose_members_cannot_be_promoted_is_degraded(self):

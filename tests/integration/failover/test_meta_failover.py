@@ -16,6 +16,7 @@ import harness
 import processes
 from harness import ReplyError, wait_until
 from meta_harness import FROZEN_IS_LOST, SECRET, MetaCluster, pairs
+from node_settings import USER
 
 GOSSIP_MS = 60000
 FAILOVER_LIMIT_S = 2.0  # generous, to tolerate a busy host; see the benchmark for actual times
@@ -182,23 +183,34 @@ class PrimaryFailure(Base):
         with self.proxy.client() as c:
             self.assertEqual(int(c.ok("GET", writer.key)), values[-1])
 
-    def lose_write(self, old):
+    def lose_write(self, old, acknowledged=True):
         """The primary stalls before it has replicated a write, and is replaced in the meantime."""
         leader = self.meta.leader()
         start = len(leader.log())
         with old.client() as c:
             stall = harness.encode("DEBUG", "LOG", "stalling") + harness.encode("DEBUG", "SLEEP", 3)
-            c.send(harness.encode("SET", self.cluster.key(0, "w"), "x" * 5000) + stall)
+            write = harness.encode("SET", self.cluster.key(0, "w"), "x" * 5000)
+            if acknowledged:
+                self.addCleanup(old, "ACL", "SETUSER", USER, "+psync", "+sync")
+                old("ACL", "SETUSER", USER, "-psync", "-sync")
+                c.send(harness.encode("CLIENT", "KILL", "TYPE", "replica") + write)
+                self.assertEqual([c.read(), c.read()], [self.REPLICAS, b"OK"])
+            c.send(stall if acknowledged else write + stall)
             wait_until(lambda: "stalling" in old.log_tail(), 20, "the write to run")
             old.freeze()
             wait_until(lambda: self.primary(0).port != old.port, 20, "the frozen primary to be replaced")
             old.thaw()
             self.assertEqual(c.read(), b"OK")
-        wait_until(lambda: re.search(r"%s had 50\d\d bytes in its replication stream" % old.addr, leader.log()[start:]), 20, "the report")
+        report = "Writes were lost: %s had 50" if acknowledged else "Unacknowledged writes were discarded: %s had 50"
+        wait_until(lambda: re.search(report % old.addr + r"\d\d bytes in its replication stream", leader.log()[start:]), 20, "the report")
         wait_until(lambda: "Preserving the old data of %s" % old.addr in leader.log()[start:], 20, "its data to be kept")
         warnings = pairs(leader.keyway("STATUS"))["warnings"]
-        self.assertTrue([text for text in warnings if text.startswith(b"Writes were lost: %s had 50" % old.addr.encode())], warnings)
+        self.assertTrue([text for text in warnings if text.startswith((report % old.addr).encode())], warnings)
+        self.assertEqual("Writes were lost" in leader.log()[start:], acknowledged)
         self.assertRegex(b" ".join(warnings), rb"around the failover at 20\d\d-\d\d-\d\dT\d\d:\d\d:\d\dZ")
+
+    def test_a_write_whose_reply_had_not_left_is_not_reported_as_lost(self):
+        self.lose_write(self.primary(0), acknowledged=False)
 
     def test_lost_writes_stay_in_the_append_only_file(self):
         old = self.primary(0)

@@ -288,6 +288,23 @@ static void test_loss_of_frozen_primary(void **state) {
     assert_loss(0, KW_LOSS_AT_LEAST, last, "role:slave\r\nmaster_replid:" NEW "\r\n", true);
 }
 
+static void test_loss_of_stalled_primary(void **state) {
+    (void)state;
+    static const struct {
+        long long stall_offset, unacknowledged;
+    } cases[] = {{6000, 1000}, {6782, 1000}, {6796, 1000}, {7282, 500}, {7782, 0}};
+    for (size_t i = 0; i < KW_ARRAY_LEN(cases); i++) {
+        char now[200];
+        snprintf(now, sizeof(now),
+                 "role:slave\r\nmaster_replid:" OLD "\r\nmaster_repl_offset:7782\r\nkeyway_stall_offset:%lld\r\n"
+                 "keyway_stall_ago_ms:1\r\n",
+                 cases[i].stall_offset);
+        struct kw_loss loss = loss_of("role:master\r\n", now, true);
+        assert_int_equal(loss.bytes, 1000);
+        assert_int_equal(loss.unacknowledged, cases[i].unacknowledged);
+    }
+}
+
 static void test_loss_of_killed_primary(void **state) {
     (void)state;
     const char *last = "role:master\r\nmaster_replid:" OLD "\r\nmaster_repl_offset:13648\r\naof_enabled:1\r\n"
@@ -511,6 +528,7 @@ int main(void) {
         cmocka_unit_test(test_rejects_info_without_role),
         cmocka_unit_test(test_later_patches_of_tested_releases_count),
         cmocka_unit_test(test_loss_of_frozen_primary),
+        cmocka_unit_test(test_loss_of_stalled_primary),
         cmocka_unit_test(test_loss_of_killed_primary),
         cmocka_unit_test(test_promotion_changes_one_shard),
         cmocka_unit_test(test_promotion_completes_a_partly_observed_one),

@@ -1,0 +1,42 @@
+/*
+ * Records where the replication stream stood when a primary last stalled, and when that stall ended. The server sends
+ * replies only between iterations of its event loop, so no later write was acknowledged before the end of the stall.
+ * The metadata leader needs this to tell lost writes from unacknowledged ones (raft/failover/lost_writes.c).
+ */
+#include <stdlib.h>
+
+#include "module/module.h"
+
+enum {
+    STALL_US = 1000 * 1000,
+    /* Reading the offset builds an INFO reply. Under load, the sample is therefore up to this old. */
+    SAMPLE_US = 5 * 1000,
+    BURST_US = 100 * SAMPLE_US,
+};
+
+static uint64_t ran_us, stall_end_us, next_sample_us;
+static long long sampled_offset, stall_offset;
+
+static void sample(uint64_t now_us) {
+    rm_info *info = rm.GetServerInfo(NULL, "replication");
+    const char *text = rm.ServerInfoGetFieldC(info, "master_repl_offset");
+    sampled_offset = text ? strtoll(text, NULL, 10) : 0;
+    rm.FreeServerInfo(NULL, info);
+    next_sample_us = (next_sample_us > now_us ? next_sample_us : now_us) + SAMPLE_US;
+}
+
+void kw_stall_on_loop(bool after_sleep) {
+    uint64_t now_us = rm.MonotonicMicroseconds(), before_us = ran_us;
+    ran_us = now_us;
+    if (!kw_own_id.bytes[0] || kw_primary_id.bytes[0]) return;
+    if (after_sleep && next_sample_us <= now_us + BURST_US) sample(now_us);
+    if (!before_us || now_us - before_us < STALL_US) return;
+    stall_offset = sampled_offset;
+    stall_end_us = now_us;
+}
+
+void kw_stall_print_info(rm_info_context *info) {
+    if (!stall_end_us) return;
+    rm.InfoAddFieldLongLong(info, "stall_offset", stall_offset);
+    rm.InfoAddFieldLongLong(info, "stall_ago_ms", (long long)((rm.MonotonicMicroseconds() - stall_end_us) / 1000) + 1);
+}
