@@ -237,7 +237,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
     {
         .name = "node rebuild",
         .summary = "Replace a replica's data with a new copy from its primary",
-        .usage = "HOST:PORT [options]",
+        .usage = "HOST:PORT [--json] [options]",
         .description = "Forces a full synchronization, and waits until the replica is in sync. Until then, the replica "
                        "is not promoted automatically. The command changes nothing if the primary is not serving, or "
                        "if the replica may be the only copy of the data.",

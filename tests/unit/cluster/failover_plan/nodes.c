@@ -310,6 +310,15 @@ static const char *rejoin(int nth, int successor) {
     return NULL;
 }
 
+static const char *leave_history(int nth, uint64_t replid) {
+    struct node *node = node_at(nth);
+    if (node->primary || replid != node_replid(nth)) return "ERR PSYNC FAILOVER replid must match my replid";
+    unlink_replica(nth);
+    forget_history(nth);
+    sim_post(NODE(nth), sim_pick(1000), link_up, nth, 0, 0);
+    return "ERR value is not an integer or out of range";
+}
+
 /* BUMPEPOCH has no effect on a node that knows of no higher epoch, and is not broadcast immediately. */
 static void bump(int nth) {
     struct node *node = node_at(nth);
@@ -336,6 +345,7 @@ const char *node_run(int nth, const struct request *request, long long *result) 
         release(nth, 0, 0);
         break;
     case CMD_TAKEOVER: return request->run == sim.processes[NODE(nth)].run ? take_over(nth) : "ERR restarted";
+    case CMD_REBUILD: return leave_history(nth, request->serial);
     case CMD_BUMP: bump(nth); break;
     case CMD_REJOIN: return rejoin(nth, node_index(request->ids[0].bytes));
     default: break;

@@ -684,6 +684,7 @@ void __wrap_kw_prober_query(struct kw_prober *prober, const char *id) {
 
 static enum command command_of(const char **argv) {
     if (strcmp(argv[0], "EVAL") == 0) return strstr(argv[1], "TAKEOVER") ? CMD_TAKEOVER : CMD_REJOIN;
+    if (strcmp(argv[0], "PSYNC") == 0) return CMD_REBUILD;
     if (strcmp(argv[1], "PAUSE") == 0) return CMD_PAUSE;
     if (strcmp(argv[1], "UNPAUSE") == 0) return CMD_RESUME;
     if (strcmp(argv[1], "NODES") == 0) return CMD_VIEW;
@@ -702,6 +703,7 @@ static void parse_request(struct request *request, int argc, const char **argv) 
     *request = (struct request){.command = command};
     if (strncmp(argv[0], "EVAL", strlen("EVAL")) == 0) request->expiry_ms = strtoull(argv[3], NULL, 10) / 1000;
     if (command == CMD_TAKEOVER) request->run = (unsigned)strtoul(argv[4], NULL, 10);
+    if (command == CMD_REBUILD) request->serial = strtoull(argv[1], NULL, 10); /* the replication ID */
     if (command == CMD_REJOIN) memcpy(request->ids[0].bytes, argv[4], KW_RULE_ID_LEN);
     if (command == CMD_GRANT) {
         request->serial = strtoull(argv[first_id++], NULL, 10);
@@ -722,8 +724,8 @@ int __wrap_kw_prober_command(struct kw_prober *to, const char *id, reply_fn *fn,
 int __wrap_kw_prober_command(struct kw_prober *to, const char *id, reply_fn *fn, void *ctx, int c, const char **v,
                              const size_t *lens) {
     (void)lens;
-    static const char *const names[] = {"INFO",   "PAUSE", "RESUME", "TAKEOVER", "VIEW",   "BUMP",
-                                        "REJOIN", "GRANT", "EXTEND", "PREPARE",  "REVOKE", "OFF"};
+    static const char *const names[] = {"INFO",    "PAUSE", "RESUME", "TAKEOVER", "VIEW",   "BUMP", "REJOIN",
+                                        "REBUILD", "GRANT", "EXTEND", "PREPARE",  "REVOKE", "OFF"};
     int node = watched(to, id);
     if (node == NONE || !to->peer_states[node].linked || c < 2 || strcmp(v[0], "CONFIG") == 0) return KW_EUNREACHABLE;
     unsigned request = 1 + request_count++ % (REQUESTS - 1);

@@ -100,6 +100,7 @@ enum command {
     CMD_VIEW,
     CMD_BUMP,
     CMD_REJOIN,
+    CMD_REBUILD,
     CMD_GRANT, /* this and the rest are subcommands of KW.LEASE */
     CMD_EXTEND,
     CMD_PREPARE,
