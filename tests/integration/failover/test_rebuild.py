@@ -110,7 +110,8 @@ class Automatic(Base):
         """A paused replica keeps its link and responds, but applies nothing."""
         before = self.copies()
         self.primary("CONFIG", "SET", "repl-ping-replica-period", 3600)
-        self.replica("CLIENT", "PAUSE", 8000, "WRITE")
+        self.meta.leader()("CONFIG", "SET", "busy-timeout", 1000)  # the last member may lag for that long
+        self.replica("CLIENT", "PAUSE", 10000, "WRITE")
         self.primary("SET", "data", "new")
         wait_until(lambda: not self.meta.in_sync()[self.replica.id], 30, "the replica to leave the in-sync set")
         self.meta.wait_in_sync()
