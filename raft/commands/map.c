@@ -149,7 +149,7 @@ void kw_api_nodes(struct kw_api_call *call) {
     for (unsigned i = 0; i < summary.map->node_count; i++) {
         const struct kw_map_node *node = &summary.map->nodes[i];
         bool has_primary = !node->primary && node->primary_index >= 0;
-        kw_str_resp_map(call->out, call->resp, 15);
+        kw_str_resp_map(call->out, call->resp, 16);
         kw_str_resp_named_text(call->out, "id", node->id);
         kw_str_resp_named_text(call->out, "address", kw_api_node_address(node).text);
         kw_str_resp_named_text(call->out, "role", node->primary ? "primary" : "replica");
