@@ -15,6 +15,7 @@
 #include "base/alloc.h"
 #include "base/clock.h"
 #include "base/error.h"
+#include "base/file.h"
 #include "cli/lib/link.h"
 #include "cli/lib/redis_node.h"
 #include "cli/lib/report.h"
@@ -39,6 +40,47 @@ static int conf_write(const struct kw_cli_local_state *state, unsigned index, un
     return rc;
 }
 
+/* Returns the shard ID in a line of nodes.conf, or NULL if it has none. */
+static char *shard_id_of(char *line) {
+    static const char label[] = ",shard-id=";
+    char *found = memmem(line, strcspn(line, "\n"), label, strlen(label));
+    return found != NULL && strcspn(found, " \n") >= strlen(label) + KW_TOPO_ID_LEN ? found + strlen(label) : NULL;
+}
+
+static char *next_line(char *line) {
+    line = strchrnul(line, '\n');
+    return line + (*line == '\n');
+}
+
+/* Gives each replica in the text of nodes.conf its primary's shard ID. Returns true if that changed anything. */
+static bool shard_ids_align(char *table) {
+    bool changed = false;
+    for (char *replica = table; *replica != '\0'; replica = next_line(replica)) {
+        char primary_id[KW_TOPO_ID_LEN + 1], *own = shard_id_of(replica), *primary = table;
+        if (own == NULL || sscanf(replica, "%*s %*s %*s %40[0-9a-f]", primary_id) != 1) continue;
+        while (*primary != '\0' && strncmp(primary, primary_id, KW_TOPO_ID_LEN) != 0) primary = next_line(primary);
+        const char *wanted = shard_id_of(primary);
+        if (wanted == NULL || memcmp(own, wanted, KW_TOPO_ID_LEN) == 0) continue;
+        memcpy(own, wanted, KW_TOPO_ID_LEN);
+        changed = true;
+    }
+    return changed;
+}
+
+/*
+ * For some seconds after nodes have met, they can list a replica and its primary under different shard IDs. Valkey
+ * 8.1.1 saves such a table, but cannot load it. A file that cannot be read is left for the server to report.
+ */
+static int node_table_repair(const char *path) {
+    struct stat info;
+    if (stat(path, &info) != 0) return 0;
+    char *table = kw_calloc((size_t)info.st_size + 1, 1);
+    ssize_t len = kw_file_read_text(AT_FDCWD, path, table, (size_t)info.st_size + 1);
+    int rc = len > 0 && shard_ids_align(table) ? kw_cli_local_private_write(path, table, (size_t)len) : 0;
+    kw_free(table);
+    return rc;
+}
+
 static int node_start(struct kw_cli_local_state *state, unsigned index, unsigned version) {
     struct kw_cli_local_node *node = &state->nodes[index];
     char dir[PATH_MAX + 256];
@@ -50,6 +92,7 @@ static int node_start(struct kw_cli_local_state *state, unsigned index, unsigned
         return KW_EIO;
     }
     if (conf_write(state, index, version) != 0) return KW_EIO;
+    if (node_table_repair(kw_cli_local_node_path(state, index, "nodes.conf")) != 0) return KW_EIO;
 
     char *argv[] = {state->server, "node.conf", NULL};
     return kw_cli_local_run(state, &node->process, argv, dir, log);
