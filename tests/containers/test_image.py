@@ -1,6 +1,7 @@
 """The container image, run by Podman on the host's network."""
 
 import os
+import pathlib
 import re
 import unittest
 import urllib.request
@@ -26,12 +27,25 @@ def env(**variables):
     return ["--env=KEYWAY_%s=%s" % (name.upper(), value) for name, value in variables.items()]
 
 
+def print_logs(container):
+    """Prints both output streams, and the log files on the volume, of which the demo shows only the last lines."""
+    done = podman.call("logs", container.id)
+    print("---- container %.12s\n%s%s" % (container.id, done.stdout, done.stderr))
+    for directory in podman.run("inspect", "--format", "{{range .Mounts}}{{println .Source}}{{end}}", container.id).splitlines():
+        for path in sorted(pathlib.Path(directory).rglob("*.log")):
+            print("---- %s\n%s" % (path, path.read_text(errors="replace")))
+
+
 def wait_for_log(container, text):
     def logged():
-        assert container.state("Running") == "true", podman.call("logs", container.id)
+        assert container.state("Running") == "true", "the container has exited"
         return text in container.logs()
 
-    wait_until(logged, 120, "the log to contain " + text)
+    try:
+        wait_until(logged, 120, "the log to contain " + text)
+    except AssertionError:
+        print_logs(container)
+        raise
 
 
 class TestImage(unittest.TestCase):
