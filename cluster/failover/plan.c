@@ -88,7 +88,9 @@ bool kw_failover_allows_loss(long long max_loss_s, long long behind_ms) {
 }
 
 static bool accepts_loss(const struct kw_failover_input *input, const struct kw_failover_node *replica) {
-    return is_forced(input) || (kw_failover_allows_loss(input->max_loss_s, replica->behind_ms) && !is_planned(input));
+    bool is_intact = kw_witness_is_valid(replica->info) && !replica->info->diverged;
+    return is_forced(input) ||
+           (kw_failover_allows_loss(input->max_loss_s, is_intact ? replica->behind_ms : -1) && !is_planned(input));
 }
 
 enum lead { LEAD_NONE, LEAD_POSSIBLE, LEAD_CERTAIN };
@@ -280,6 +282,7 @@ static int find_promoted_member(const struct kw_failover_input *input, unsigned 
     for (unsigned i = 0; i < input->count; i++) {
         const struct kw_failover_node *node = &input->nodes[i];
         if (node->primary_index != (int)primary || node->sync != KW_SYNC_IN || node->health != KW_HEALTH_UP) continue;
+        if (node->owed_offset) continue; /* the old primary has served without it */
         if (node->info && node->info->lease == KW_LEASE_EXPIRED &&
             node->history == kw_sync_history(node->info->replid2))
             return (int)i;
@@ -347,12 +350,13 @@ static void detect(struct kw_failover_next *next, const struct kw_failover_input
 /* ---- restarted primaries */
 
 /*
- * Returns true if a restarted primary has every write that the guarantee covers. After a power failure, its file cannot
- * be proved complete, and may lack the writes since the last fsync. Only durable writes are entitled to more.
+ * Returns true if a restarted primary may serve without an unresponsive replica. After a power failure, its file cannot
+ * be proved complete, and may lack the writes since the last fsync. That is accepted if the replica's host is lost too.
  */
-static bool meets_guarantee(const struct kw_failover_input *input, const struct kw_node_info *primary) {
-    if (!primary->aof_enabled || primary->aof_stale) return false;
-    return primary->aof_offset > 0 || (primary->aof_offset == 0 && primary->keys > 0 && !input->durable);
+static bool may_serve_without(const struct kw_failover_input *input, const struct kw_node_info *primary,
+                              const struct kw_failover_node *replica) {
+    if (!primary->aof_enabled || primary->aof_stale || primary->aof_offset < 0) return false;
+    return primary->aof_offset > 0 || (primary->keys > 0 && !input->durable && !replica->was_busy);
 }
 
 /*
@@ -372,7 +376,7 @@ static bool outranks(const struct kw_failover_input *input, const struct kw_fail
     }
     if (replica->health == KW_HEALTH_UNRESPONSIVE) { /* it may still have its data in memory */
         uint64_t since_ms = replica->health_ms > primary->health_ms ? replica->health_ms : primary->health_ms;
-        if (input->now_ms - since_ms >= ABSENT_MS && meets_guarantee(input, own)) return false;
+        if (input->now_ms - since_ms >= ABSENT_MS && may_serve_without(input, own, replica)) return false;
         return needed || (in_doubt && !any_loss);
     }
     if (!info || info->loading || replica->info_ms < primary->health_ms) return needed || in_doubt;

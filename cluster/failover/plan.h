@@ -23,6 +23,7 @@ struct kw_failover_node {
     enum kw_health health;           /* majority vote of the metadata nodes */
     uint64_t health_ms;              /* time of the last health change */
     bool busy;                       /* it is unresponsive, but its host is not, so it may yet resume */
+    bool was_busy;                   /* that was so at some time since `health_ms` */
     const struct kw_node_info *info; /* borrowed; latest INFO; NULL if there is none or the process exited */
     uint64_t info_ms;                /* when that INFO was requested */
     uint64_t queried_ms;             /* send time of the pending INFO request; 0 if none */

@@ -160,8 +160,9 @@ static void on_dialed(void *ctx, int fd, int err) {
     struct monitor *monitor = ctx;
     KW_ASSERT(monitor->dial);
     monitor->dial = NULL;
-    if (fd >= 0) {
-        close_host_connection(monitor);
+    if (fd >= 0 && host_responds(monitor)) {
+        close(fd); /* the node's backlog may be full by now, so that only this side has a connection */
+    } else if (fd >= 0) {
         monitor->host_fd = fd;
     }
     monitor->refused = err == UV_ECONNREFUSED;

@@ -4,7 +4,7 @@
  * refused one proves that the process has exited. Existing connections are not enough, because they close late after
  * kill -9 of a large process, and not at all while a forked child is saving.
  *
- * The last such connection that has succeeded stays open, unused, until the node replies. The node's kernel
+ * The first such connection that succeeds stays open, unused, until the node replies. The node's kernel
  * acknowledges its keepalive probes even while the process is stalled, which tells a busy node from a lost host.
  *
  * A node that rejects the login or the TLS handshake is alive, so its health is UP. `access` describes the problem.

@@ -12,7 +12,8 @@ KW_NOINLINE void kw_worker_read_clock(struct kw_worker *worker) {
     struct kw_worker_clock *clock = &worker->clock;
     uint64_t now_us = kw_clock_us();
     if (KW_UNLIKELY(now_us - clock->now_us >= PAUSE_US) && clock->now_us) {
-        clock->paused_us += now_us - clock->now_us;
+        uint64_t limit_us = kw_server_limits(worker->server)->request_timeout_us; /* frequent pauses must not add up */
+        clock->paused_us = (clock->paused_us < limit_us ? clock->paused_us : limit_us) + now_us - clock->now_us;
         clock->resumed_us = now_us;
     } else if (KW_UNLIKELY(clock->paused_us) &&
                now_us - clock->resumed_us >= kw_server_limits(worker->server)->request_timeout_us) {

@@ -250,6 +250,8 @@ KW_INLINE struct kw_link *kw_route_link(struct kw_worker *worker, const struct k
 
 enum { OPEN_MARK_US = 3 * 1000 * 1000 };
 
+static const char replaced[] = "the node has failed and is being replaced";
+
 static void mark_node(struct kw_node *node, const struct kw_topo_node *from) {
     kw_node_set_name(node, from->name);
     if (node->serves_slots) {
@@ -265,7 +267,7 @@ static void mark_node(struct kw_node *node, const struct kw_topo_node *from) {
     bool failed = from->fenced || from->suspect || (from->failed && !from->reachable);
     /* A primary may resume and finish the requests in flight, so they wait until it has a successor. */
     bool abandoned = from->fenced || (failed && !node->serves_slots);
-    if (abandoned && !node->abandoned) kw_node_close_links(node, "the node has failed and is being replaced");
+    if (abandoned && !node->abandoned) kw_node_close_links(node, replaced);
     node->failed = failed;
     node->abandoned = abandoned;
     node->leaving = from->leaving;
@@ -330,7 +332,10 @@ static void mark_successors(struct kw_worker *worker, const struct kw_topology *
         struct kw_node *node = kw_node_find(worker, old->nodes[before].addr, strlen(old->nodes[before].addr));
         int was = kw_topology_find_addr(old, topology->nodes[now].host, topology->nodes[now].port);
         bool served = was >= 0 && old->nodes[was].slot_count > 0;
-        if (node && !node->serves_slots && !node->successor && !served) node->successor = by_index[now];
+        if (!node || node->serves_slots || node->successor || served) continue;
+        node->successor = by_index[now];
+        /* The fence lasts only milliseconds, so this proxy may have missed it. */
+        if (!old->nodes[before].reachable) kw_node_close_links(node, replaced);
     }
 }
 

@@ -113,6 +113,7 @@ static void update_health(struct kw_failover *failover, uint64_t now) {
         bool busy = health == KW_HEALTH_UNRESPONSIVE && kw_votes_find_busy(&counts[i], voters);
         if (busy && !node_state->busy && failover->map->nodes[i].primary) log_busy(failover, i);
         node_state->busy = busy;
+        node_state->was_busy = busy || (node_state->was_busy && health == node_state->health);
         if (health == node_state->health) continue;
         node_state->health = health;
         node_state->health_ms = now;
@@ -138,13 +139,13 @@ static bool is_importing_first_slots(const struct kw_failover *failover, unsigne
            kw_handover_is_target(kw_failover_state(failover), (int)index);
 }
 
-/* A primary that has not exited may still be running writes. */
+/* A primary that has neither exited nor stalled may still be running writes. */
 static long long behind_ms(const struct kw_failover *failover, unsigned index) {
     const struct kw_map_node *node = &failover->map->nodes[index];
     if (!node->left_ms || node->primary_index < 0) return -1;
     const struct kw_failover_node_state *primary = &failover->node_states[node->primary_index];
     uint64_t until_ms = kw_clock_wall_us() / 1000;
-    if (primary->health == KW_HEALTH_GONE) until_ms -= kw_clock_ms() - primary->health_ms;
+    if (primary->health == KW_HEALTH_GONE || primary->was_busy) until_ms -= kw_clock_ms() - primary->health_ms;
     return until_ms > node->left_ms ? (long long)(until_ms - node->left_ms) : 0;
 }
 
@@ -163,6 +164,7 @@ static void fill_nodes(const struct kw_failover *failover, struct kw_failover_no
             .health = excused ? KW_HEALTH_UNKNOWN : node_state->health,
             .health_ms = node_state->health_ms,
             .busy = node_state->busy,
+            .was_busy = node_state->was_busy,
             .aborted_ms = node_state->aborted_ms,
             .queried_ms = probe ? probe->queried_ms : 0,
             .info = probe && probe->info_ms ? &probe->info : NULL,

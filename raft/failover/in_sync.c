@@ -16,11 +16,11 @@
 #include "base/clock.h"
 #include "base/hash.h"
 #include "base/log.h"
+#include "cluster/keyspace/family.h"
 #include "cluster/redis_reply.h"
 #include "cluster/topology/lock_module.h"
 #include "raft/failover/internal.h"
 #include "raft/leader/handover.h"
-#include "raft/migration/family_move.h"
 
 enum { GRANT_RETRY_MS = 100, REJECTED_RETRY_MS = 2000, NUMBER_SIZE = 24, GRANT_ARGS = 5 };
 
@@ -260,7 +260,16 @@ static bool may_lag(const struct kw_failover *failover, const struct shards *sha
     bool has_failed =
         node_state->health == KW_HEALTH_GONE || (node_state->health == KW_HEALTH_UNRESPONSIVE && !node_state->busy);
     return !has_failed && informed_probe(failover, member) && !informed_probe(failover, primary)->info.runs_steps &&
-           !kw_handover_is_migrating(state) && !kw_families_delay_slots(state, NULL);
+           !kw_handover_is_migrating(state) &&
+           !kw_meta_state_get(state, KW_META_FAMILIES, KW_FAMILIES_CHANGE, &(struct kw_ptable_item){0});
+}
+
+/* An extension must predate its quorum read. A newer one needs another commit, so it could overtake each one in turn.
+ */
+static bool may_replace_extension(const struct kw_failover *failover, const struct kw_lease_extension *pending,
+                                  const struct kw_node_info *primary) {
+    return !failover->confirming_grants && (!pending->member[0] || pending->serial != primary->lease_serial ||
+                                            primary->lease_stamp - pending->stamp >= KW_SYNC_LAG_MS);
 }
 
 static void review_shard(struct kw_failover *failover, const struct shards *shards, int primary,
@@ -299,7 +308,7 @@ static void review_shard(struct kw_failover *failover, const struct shards *shar
         bool rebuilding = input.now_ms < failover->node_states[i].rebuild.excluded_until_ms;
         if (!restarted && !rebuilding) place = kw_sync_next(&failover->node_states[i].watch, &input);
         if (node->sync == KW_SYNC_OUT && place.sync != KW_SYNC_OUT && members++ >= KW_SYNC_MEMBERS_MAX) continue;
-        if (place.extends) {
+        if (place.extends && may_replace_extension(failover, &primary_state->extension, &probe->info)) {
             primary_state->extension = (struct kw_lease_extension){
                 .serial = probe->info.lease_serial, .stamp = probe->info.lease_stamp, .owed_offset = place.owed_offset};
             memcpy(primary_state->extension.member, node->id, sizeof(node->id));

@@ -37,7 +37,7 @@ struct kw_failover_rebuild {
 /* The leader's in-memory state for one Redis node. */
 struct kw_failover_node_state {
     enum kw_health health; /* as determined by a majority vote */
-    bool busy;             /* likewise; see kw_probe */
+    bool busy, was_busy;   /* likewise; see kw_failover_node */
     uint64_t health_ms;
     uint64_t served_ms;                  /* Unix time until which it was seen serving; followers track it too */
     uint64_t aborted_ms;                 /* when its last failover was canceled */
