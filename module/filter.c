@@ -530,6 +530,7 @@ void kw_filter(rm_command *command) {
     if (kw_script_is_hop && kw_server_divert(command, is_unused)) return;
     /* Special commands are inspected even after KW.ENTER, because other clients can send MULTI during a busy script. */
     command_kind kind = kind_of(name);
+    if (name.length == strlen("wait") && kw_text_is(name, "wait")) kw_lease_on_wait();
     if (kind == ORDINARY && !kw_fenced && !is_blocked &&
         (entered || !(kw_locked_slots || overtakes || may_be_tracked(command))))
         return;

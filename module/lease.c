@@ -32,7 +32,7 @@ static kw_lease_rule rule;
 static bool is_cluster, loaded;
 static bool role_changed;
 static bool has_restarted;   /* with the lease enabled; cleared by the first tick */
-static uint64_t stepped_ms;  /* about when a step of a cross-slot transaction last ran */
+static uint64_t waited_ms;   /* about when a client last sent WAIT */
 static uint64_t granted_tag; /* lets the leader recognize its grant; 0 if the members are not from one */
 
 /* This clock also counts the time during which the host was suspended. */
@@ -232,8 +232,8 @@ void kw_lease_on_role_change(void) {
     role_changed = true;
 }
 
-void kw_lease_on_step(void) {
-    stepped_ms = rule.ran_ms;
+void kw_lease_on_wait(void) {
+    waited_ms = rule.ran_ms;
 }
 
 bool kw_lease_has_started(void) {
@@ -341,7 +341,7 @@ static void print_info(rm_info_context *info, int for_crash_report) {
     rm.InfoAddFieldCString(info, "lease", names[kw_rule_status_at(&rule, now)]);
     rm.InfoAddFieldLongLong(info, "lease_serial", (long long)rule.serial);
     rm.InfoAddFieldLongLong(info, "lease_stamp", (long long)now);
-    rm.InfoAddFieldLongLong(info, "runs_steps", stepped_ms && now - stepped_ms < KW_RULE_LEASE_MS);
+    rm.InfoAddFieldLongLong(info, "awaits_replicas", waited_ms && now - waited_ms < KW_RULE_LEASE_MS);
     rm.InfoAddFieldLongLong(info, "lease_tag", (long long)granted_tag);
     rm.InfoAddFieldLongLong(info, "lease_members", rule.replica ? 0 : rule.member_count);
     rm.InfoAddFieldLongLong(info, "lease_confirmed_mask", confirmed);

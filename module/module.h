@@ -214,8 +214,8 @@ extern kw_node_id kw_primary_id; /* empty unless the node is a replica */
 void kw_lease_init(rm_context *context);
 rm_command_fn kw_lease_command;
 void kw_lease_on_role_change(void);
-/* Notes a step that may write. Its transaction will wait for the members, so the leader must not let one lag. */
-void kw_lease_on_step(void);
+/* Notes a WAIT. A transaction repeats it until every member has its writes, so the leader must not let one lag. */
+void kw_lease_on_wait(void);
 /* Returns true for a cluster node, unless it is a restarted primary that waits for the leader. */
 bool kw_lease_has_started(void);
 /* Applies or lifts the fence. Call it before the server reads its sockets, and never during a command. */

@@ -579,7 +579,6 @@ int kw_step_command(rm_context *context, rm_string **argv, int argc) {
     for (int i = 0; i < argc; i++) args[i] = kw_text_of(argv[i]);
     int flags = rm.GetContextFlags(context);
     bool in_script = flags & RM_IN_SCRIPT;
-    if (!kw_text_is(args[0], "kw.step_ro")) kw_lease_on_step();
     if (kw_is_calling || (paused && !is_secret(args[1])))
         return rm.ReplyWithError(context, "ERR steps cannot be nested");
     if (!paused && argc != 2) return rm.WrongArity(context);

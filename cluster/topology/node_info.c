@@ -60,7 +60,7 @@ static const struct field fields[] = {
     NUMBER("keyway_parked_slots", parked_slots),
     NUMBER("keyway_lease_serial", lease_serial),
     NUMBER("keyway_lease_stamp", lease_stamp),
-    NUMBER("keyway_runs_steps", runs_steps),
+    NUMBER("keyway_awaits_replicas", awaits_replicas),
     NUMBER("keyway_lease_tag", lease_tag),
     NUMBER("keyway_lease_confirmed_mask", lease_confirmed),
     NUMBER("keyway_lease_overdue_mask", lease_overdue),

@@ -65,7 +65,7 @@ struct kw_node_info {
     long long parked_slots;                   /* slots in which a parked cross-slot transaction holds locks */
     long long lease_serial, lease_tag;        /* identify the last grant; see module/lease.c */
     long long lease_stamp;                    /* the time on the lease's clock */
-    long long runs_steps;                     /* 1 if it has just run a step of a cross-slot transaction */
+    long long awaits_replicas;                /* 1 if a client, such as a transaction, has just sent WAIT */
     long long lease_confirmed, lease_overdue; /* masks with a bit for each member of that grant */
     long long stall_offset, stall_ago_ms;     /* of its last stall, or 0; see module/stall.c */
     long long families_serial;                /* identifies the key families that it stores; see module/families.c */

@@ -259,8 +259,8 @@ static bool may_lag(const struct kw_failover *failover, const struct shards *sha
     }
     bool has_failed =
         node_state->health == KW_HEALTH_GONE || (node_state->health == KW_HEALTH_UNRESPONSIVE && !node_state->busy);
-    return !has_failed && informed_probe(failover, member) && !informed_probe(failover, primary)->info.runs_steps &&
-           !kw_handover_is_migrating(state) &&
+    return !has_failed && informed_probe(failover, member) &&
+           !informed_probe(failover, primary)->info.awaits_replicas && !kw_handover_is_migrating(state) &&
            !kw_meta_state_get(state, KW_META_FAMILIES, KW_FAMILIES_CHANGE, &(struct kw_ptable_item){0});
 }
 
