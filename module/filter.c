@@ -271,12 +271,19 @@ static bool exec_conflicts(request *r) {
     return r->slot != KW_NO_SLOT || (r->multi->needs_node && kw_locked_slots > 0);
 }
 
+/* Returns true for PSYNC as a replica sends it. The server itself denies a script's own call. */
+static bool names_history(rm_command *command) {
+    if (rm.CommandFilterArgsCount(command) < 3) return false;
+    kw_text history = kw_text_of(rm.CommandFilterArgGet(command, 1));
+    return history.length == KW_RULE_ID_LEN || kw_text_is(history, "?");
+}
+
 /*
  * Returns true if the command would expose the data of a primary without a lease, although it names no key. PSYNC must
  * not fail with BUSY either, because the replica would fall back to SYNC (findings/replica-falls-back-to-sync.sh).
  */
-static bool exposes_unleased_data(command_kind kind, kw_text name) {
-    if (kind == SYNC) return in_script() || !kw_lease_allows_copy();
+static bool exposes_unleased_data(rm_command *command, command_kind kind, kw_text name) {
+    if (kind == SYNC) return (in_script() && names_history(command)) || !kw_lease_allows_copy();
     return kw_fenced && (kw_text_is(name, "scan") || kw_text_is(name, "keys") || kw_text_is(name, "randomkey") ||
                          kw_text_is(name, "dbsize"));
 }
@@ -535,7 +542,7 @@ void kw_filter(rm_command *command) {
         (entered || !(kw_locked_slots || overtakes || may_be_tracked(command))))
         return;
     /* Each of these may rewrite the command, which frees `name`. */
-    if (exposes_unleased_data(kind, name)) rm.CommandFilterArgReplace(command, 0, new_string("KW.UNLEASED"));
+    if (exposes_unleased_data(command, kind, name)) rm.CommandFilterArgReplace(command, 0, new_string("KW.UNLEASED"));
     if (kind == SELECT) kw_imports_filter_select(command);
     if (kind == REPLCONF) kw_identity_check(command);
     if (kind == REPLCONF) kw_aof_on_replconf(command);

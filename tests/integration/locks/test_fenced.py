@@ -334,7 +334,7 @@ class ScriptsAndTransactions(FencedTest):
         fence = self.acquire("a")
         for command in (("SET", "other", 1), ("DBSIZE",), ("FENCED", "other", 1, "INCR", "k"), (*fence, "RESET", 1)):
             self.assertError(self.c.pipeline([("MULTI",), (*fence, "INCR", "k"), command, ("EXEC",)])[-1], "EXECABORT")
-        self.assertError(self.c(*fence, "EVAL", INCREMENT, 2, "k", "other", 1), "ERR 'eval' cannot be fenced")
+        self.assertError(self.c(*fence, "EVAL", "redis.call('INCR', KEYS[2]) " + INCREMENT, 2, "k", "other", 1), "ERR 'eval' cannot be fenced")
         self.assertEqual(self.c("MGET", "k", "other"), [None, None])
 
 

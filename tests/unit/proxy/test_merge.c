@@ -21,6 +21,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/group.h"
+#include "proxy/session/session.h"
 
 static const char unexpected[] = "-ERR Unexpected reply from a node\r\n";
 
@@ -35,7 +36,10 @@ struct fixture {
 static void fixture_init(struct fixture *fixture, uint32_t parts, kw_merge_fn merge) {
     fixture->worker = kw_calloc(1, sizeof(*fixture->worker));
     fixture->worker->pool = kw_pool_new();
-    fixture->pipeline = kw_calloc(1, sizeof(*fixture->pipeline));
+    static struct kw_user user = {.on_outage = KW_ON_OUTAGE_REPLY};
+    struct kw_session *session = kw_calloc(1, sizeof(*session));
+    session->user = &user;
+    fixture->pipeline = &session->pipeline;
     fixture->pipeline->worker = fixture->worker;
     fixture->parent = kw_request_new(fixture->worker);
     fixture->parent->group = kw_group_new(parts, KEYS_MAX);
@@ -84,7 +88,7 @@ static void expect_output(struct fixture *fixture, const char *want, size_t len)
     kw_str_deinit(&worker->scratch);
     kw_request_pool_deinit(worker);
     kw_pool_free(worker->pool);
-    kw_free(pipeline);
+    kw_free(kw_session_of(pipeline));
     kw_free(worker);
 }
 
