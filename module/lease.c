@@ -4,7 +4,7 @@
  * a node that has taken over its primary's address. divergence.c uses the same handshake.
  *
  *   KW.LEASE GRANT serial tag epoch [member ...]   from the leader; INFO returns the serial and the tag
- *   KW.LEASE EXTEND serial stamp member            in place of a member that lags; INFO returns the stamp
+ *   KW.LEASE EXTEND serial stamp member            on behalf of a member that lags; INFO returns the stamp
  *   KW.LEASE PREPARE [member ...]                  before a promotion
  *   KW.LEASE REVOKE primary                        returns the milliseconds until that primary has no lease
  *   KW.LEASE OFF

@@ -87,7 +87,7 @@ bool kw_rule_is_waking(const kw_lease_rule *rule, uint64_t now_ms);
  */
 bool kw_rule_grant(kw_lease_rule *rule, uint64_t serial, const kw_node_id *ids, unsigned count, uint64_t now_ms);
 /*
- * Renews the lease in place of a member, from `stamp` on. Returns false, and changes nothing, if `serial` is out of
+ * Renews the lease on behalf of a member, from `stamp` on. Returns false, and changes nothing, if `serial` is out of
  * date. The leader must first make sure that the member is promoted only after that lease, and with the writes up to
  * `stamp`.
  */

@@ -488,7 +488,7 @@ static void on_isolate(int nth, int a KW_UNUSED, uint64_t b KW_UNUSED) {
     sim_post(NONE, 5000, on_node_healed, nth, 0, 0);
 }
 
-/* The primary is cut off while the leader extends its lease in place of a replica. */
+/* The primary is cut off while the leader extends its lease on behalf of a replica. */
 static void hide_behind_frozen_replica(void) {
     int nth = (int)sim_pick(sim.nodes_count);
     unsigned ms = 1000 + sim_pick(2500);
