@@ -119,8 +119,7 @@ static void close_host_connection(struct monitor *monitor) {
     monitor->host_fd = -1;
 }
 
-/* Returns true if the node's kernel has acknowledged the keepalive probes. It does so while this process stalls, too.
- */
+/* Returns true if the node's kernel acknowledges the keepalive probes, which go on while this process stalls. */
 static bool host_responds(struct monitor *monitor) {
     struct tcp_info tcp;
     socklen_t len = sizeof(tcp);

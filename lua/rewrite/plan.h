@@ -53,8 +53,7 @@ struct kw_script_plan {
     bool may_leave_slot; /* it runs as a cross-slot transaction, even if its declared keys share a slot */
 };
 
-/* Returns the unused ones of a call's keys, as in `moved_keys`. If all are unused, the first still selects the shard.
- */
+/* Returns a call's unused keys, as in `moved_keys`. If all are unused, the first still selects the shard. */
 static inline uint64_t kw_script_movable_keys(const struct kw_script_facts *facts, size_t key_count) {
     if (key_count < 2 || key_count > KW_SCRIPT_POSITIONS_MAX) return 0;
     uint64_t all = UINT64_MAX >> (KW_SCRIPT_POSITIONS_MAX - key_count), unused = facts->unused_keys & all;

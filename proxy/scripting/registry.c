@@ -461,8 +461,7 @@ static enum kw_script_readiness reject_stateful(struct kw_session *session, cons
     return KW_SCRIPT_REJECTED;
 }
 
-/* A script without keys runs on any node, but cannot move once it is sent. A PING, which can, finds a responsive one.
- */
+/* A script without keys runs on any node, but is never resent. So a PING first finds a responsive one. */
 static bool awaits_responsive_node(struct kw_session *session) {
     struct kw_pipeline *pipeline = &session->pipeline;
     if (session->transaction || pipeline->queue_head || pipeline->awaited_shards) return false;

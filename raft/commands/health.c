@@ -3,12 +3,12 @@
  * a Redis node before the cluster is attached.
  */
 #include "raft/commands/health.h"
-#include "cluster/failover/plan.h"
 
 #include <stdio.h>
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "cluster/failover/plan.h"
 #include "raft/commands/history.h"
 #include "raft/commands/proxies.h"
 #include "raft/failover/maintenance.h"

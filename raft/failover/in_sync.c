@@ -264,8 +264,7 @@ static bool may_lag(const struct kw_failover *failover, const struct shards *sha
            !kw_meta_state_get(state, KW_META_FAMILIES, KW_FAMILIES_CHANGE, &(struct kw_ptable_item){0});
 }
 
-/* An extension must predate its quorum read. A newer one needs another commit, so it could overtake each one in turn.
- */
+/* An extension must predate its quorum read. A newer one needs another commit, so replacing each would starve all. */
 static bool may_replace_extension(const struct kw_failover *failover, const struct kw_lease_extension *pending,
                                   const struct kw_node_info *primary) {
     return !failover->confirming_grants && (!pending->member[0] || pending->serial != primary->lease_serial ||
