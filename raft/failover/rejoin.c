@@ -27,8 +27,9 @@ static bool is_stray_primary(const struct kw_failover *failover, unsigned index)
     const struct kw_map_node *node = &failover->map->nodes[index];
     if (node->primary || node->primary_index < 0) return false;
     const struct kw_probe *primary = kw_failover_probe_at(failover, (unsigned)node->primary_index);
-    return is_primary(kw_failover_probe(failover, node->id)) && is_primary(primary) &&
-           !kw_node_info_is_fenced(&primary->info);
+    const struct kw_probe *own = kw_failover_probe(failover, node->id);
+    /* A replica reports the primary role until it has loaded its files. */
+    return is_primary(own) && !own->info.loading && is_primary(primary) && !kw_node_info_is_fenced(&primary->info);
 }
 
 struct attempt {
