@@ -304,6 +304,7 @@ static void start_leader_work(struct kw_meta_server *server) {
     struct kw_migration_options migration_options = {.raft_node = server->raft_node,
                                                      .failover = server->failover,
                                                      .auth = &server->nodes_auth,
+                                                     .busy_timeout_ms = &settings->busy_timeout_ms,
                                                      .affinity_ttl_s = &settings->affinity_ttl_s,
                                                      .max_sources = &settings->move_max_sources,
                                                      .limits = &settings->migration};

@@ -594,6 +594,10 @@ void kw_failover_report_access(struct kw_failover *failover, uint64_t voter, uns
     if (failover) kw_votes_record_problem(&failover->votes, voter, inaccessible, text->data, text->len);
 }
 
+bool kw_failover_enabled(const struct kw_failover *failover) {
+    return *failover->options.enabled;
+}
+
 const struct kw_control_link_auth *kw_failover_auth(const struct kw_failover *failover) {
     return failover->options.auth;
 }

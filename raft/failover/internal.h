@@ -97,10 +97,6 @@ struct kw_failover {
     bool is_leader;
 };
 
-static inline bool kw_failover_enabled(const struct kw_failover *failover) {
-    return *failover->options.enabled;
-}
-
 static inline const struct kw_meta_state *kw_failover_state(const struct kw_failover *failover) {
     return kw_raft_node_state(failover->options.raft_node);
 }

@@ -21,7 +21,7 @@ struct kw_migration_peer {
     long long offset;                /* CONFIRM: what its replicas must have; 0 until the first attempt has read it */
     char replid[KW_RUN_ID_LEN + 1];  /* CONFIRM: the replication ID of `offset` */
     long long replicas;              /* CONFIRM: how many are connected */
-    bool lags;                       /* CONFIRM: its in-sync set is too small, so no further batch may start */
+    uint64_t lagging_ms;             /* CONFIRM: since when too few of its connected replicas keep up; or 0 */
 };
 
 /* The steps that had to be repeated since the migration last made progress. */

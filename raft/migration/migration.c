@@ -47,6 +47,7 @@ static void connect_peer(struct kw_migration *mig, struct kw_migration_peer *pee
     memcpy(peer->address, address, sizeof(address));
     if (peer->link) kw_control_link_close(peer->link, NULL, NULL);
     peer->link = NULL;
+    peer->lagging_ms = 0;
     snprintf(peer->id, sizeof(peer->id), "%s", id);
     if (index < 0) return;
     struct kw_control_link_options options = {
@@ -264,6 +265,16 @@ static bool is_restoring(const struct kw_migration *mig) {
     return kw_meta_state_get(kw_migration_state(mig), KW_META_FAMILIES, KW_RESTORE_KEY, &item);
 }
 
+/* Nobody has asked for an automatic migration, so it starts only if no replica would keep its window open. */
+static bool may_start_automatic(const struct kw_migration *mig) {
+    const struct kw_map *map = kw_migration_map(mig);
+    for (unsigned i = 0; kw_failover_enabled(mig->options.failover) && i < map->node_count; i++) {
+        const struct kw_map_node *node = &map->nodes[i];
+        if (!node->primary && !node->failed && (node->sync != KW_SYNC_IN || node->owed_offset)) return false;
+    }
+    return !mig->failover && !is_restoring(mig) && !kw_families_delay_slots(kw_migration_state(mig), NULL);
+}
+
 static void start_automatic(struct kw_migration *mig, const struct kw_migration_op *op) {
     KW_ASSERT(!mig->busy && op->transfer_count > 0);
     mig->busy = record(mig, op, NULL);
@@ -275,8 +286,7 @@ bool kw_migration_reserve_slot(struct kw_migrator *migrator, unsigned slot) {
     if (!migrator) return false;
     const struct kw_migration *mig = migrator->sources;
     kw_affinity_release(&migrator->affinity, slot, kw_clock_ms() + AFFINITY_HOLD_MS);
-    return mig->is_leader && !mig->busy && !mig->failover && migrator->op.step == KW_MIGRATION_ENDED &&
-           !is_restoring(mig) && !kw_families_delay_slots(kw_migration_state(mig), NULL);
+    return mig->is_leader && !mig->busy && migrator->op.step == KW_MIGRATION_ENDED && may_start_automatic(mig);
 }
 
 void kw_migration_place_slot(struct kw_migrator *migrator, unsigned slot, unsigned target) {
@@ -294,9 +304,7 @@ static void plan_affinity(struct kw_migration *mig) {
     struct kw_migration_op op = {0};
     uint64_t now_ms = kw_clock_ms(), ttl_ms = (uint64_t)*mig->options.affinity_ttl_s * 1000;
     kw_task_schedule(&mig->task, AFFINITY_CHECK_MS);
-    if (mig->failover || now_ms - mig->phase_started_ms < AFFINITY_CHECK_MS || is_restoring(mig) ||
-        kw_families_delay_slots(kw_migration_state(mig), NULL))
-        return;
+    if (now_ms - mig->phase_started_ms < AFFINITY_CHECK_MS || !may_start_automatic(mig)) return;
     if (kw_affinity_plan(&mig->migrator->affinity, kw_migration_map(mig), ttl_ms, now_ms, &op)) {
         kw_log(KW_LOG_NOTICE, "migration: Colocating slots that are often used together, or separating those that no "
                               "longer are ('move-together-for').");

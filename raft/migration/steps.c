@@ -76,7 +76,7 @@ static void record_progress(struct kw_migration *mig) {
         break;
     case KW_MIGRATION_UNLOCK:
         kw_migration_advance(progress, action);
-        progress->unconfirmed |= mig->to.lags;
+        progress->unconfirmed |= mig->to.lagging_ms != 0;
         break;
     case KW_MIGRATION_POLL: pause_ms = kw_atomic_poll_delay_ms(mig); break;
     case KW_MIGRATION_TAKE: progress->claimed = true; break;
@@ -361,8 +361,7 @@ static long long count_replicas(const struct kw_migration *mig, const struct kw_
     return count;
 }
 
-/* On the target, even replicas that are still syncing count, because the migrated keys would be the first to be lost.
- */
+/* On the target, replicas outside the set count too, because the migrated keys would be the first to be lost. */
 static long long wanted_replicas(const struct kw_migration *mig, const struct kw_migration_peer *peer) {
     if (peer == &mig->from) return 0;
     long long durable = kw_durability_weakest(kw_migration_state(mig));
@@ -395,15 +394,27 @@ static void query_members(struct kw_migration *mig, struct kw_migration_peer *pe
     }
 }
 
-/* Clients wait for a locked batch, so it needs only the in-sync set. If that is too small, the next batch waits. */
+/*
+ * Returns true if the next batch waits for a replica outside the in-sync set. Clients wait for a locked batch, so that
+ * needs only the set. Their transactions and scripts also wait for an open window, so a replica that lags for longer
+ * than a busy node may counts as down.
+ */
+static bool awaits_laggard(const struct kw_migration *mig, const struct kw_migration_peer *peer) {
+    return peer->lagging_ms && mig->progress.batch == KW_BATCH_NONE &&
+           kw_clock_ms() - peer->lagging_ms < (uint64_t)*mig->options.busy_timeout_ms;
+}
+
 static void on_waited(void *ctx, const redisReply *reply) {
     struct kw_migration *mig = ctx;
     struct kw_migration_peer *peer = mig->replying;
     bool ok = kw_migration_check_reply(mig, reply) && reply->type == REDIS_REPLY_INTEGER && !mig->task.closing;
     if (ok) {
         if (peer == &mig->to) mig->sending.keeps_values = peer->replicas > 0 || count_replicas(mig, peer, true) > 0;
-        peer->lags = reply->integer < wanted_replicas(mig, peer);
-        if (reply->integer < count_replicas(mig, peer, true) || (peer->lags && mig->progress.batch == KW_BATCH_NONE))
+        if (reply->integer >= wanted_replicas(mig, peer))
+            peer->lagging_ms = 0;
+        else if (!peer->lagging_ms)
+            peer->lagging_ms = kw_clock_ms();
+        if (reply->integer < count_replicas(mig, peer, true) || awaits_laggard(mig, peer))
             mig->confirmed = false;
         else if (reply->integer < peer->replicas || reply->integer < count_replicas(mig, peer, false))
             query_members(mig, peer);
@@ -436,7 +447,7 @@ static void confirm(struct kw_migration *mig, struct kw_migration_peer *peer) {
     else
         kw_migration_send_call(mig, peer, &call, on_touched);
     long long members = count_replicas(mig, peer, true), wanted = wanted_replicas(mig, peer);
-    if (wanted < members || (peer->lags && mig->progress.batch != KW_BATCH_NONE)) wanted = members;
+    if (wanted < members || (peer->lagging_ms && !awaits_laggard(mig, peer))) wanted = members;
     kw_migration_command(mig, peer, on_waited, "WAIT %lld %d", wanted, WAIT_MS);
 }
 
