@@ -4,7 +4,7 @@
  * a node that has taken over its primary's address. divergence.c uses the same handshake.
  *
  *   KW.LEASE GRANT serial tag epoch [member ...]   from the leader; INFO returns the serial and the tag
- *   KW.LEASE EXTEND serial stamp member            on behalf of a member that lags; INFO returns the stamp
+ *   KW.LEASE EXTEND serial stamp offset member     on behalf of a member that lags; INFO returns the stamp
  *   KW.LEASE PREPARE [member ...]                  before a promotion
  *   KW.LEASE REVOKE primary                        returns the milliseconds until that primary has no lease
  *   KW.LEASE OFF
@@ -293,11 +293,12 @@ static int grant(rm_context *context, rm_string **argv, int argc, uint64_t now) 
 
 static int extend(rm_context *context, rm_string **argv, uint64_t now) {
     kw_node_id member;
-    uint64_t serial, stamp;
+    uint64_t serial, stamp, offset;
     if (!kw_string_to_number(argv[2], UINT64_MAX, &serial) || !kw_string_to_number(argv[3], UINT64_MAX, &stamp) ||
-        !read_ids(&member, argv + 4, 1))
+        !kw_string_to_number(argv[4], INT64_MAX, &offset) || !read_ids(&member, argv + 5, 1))
         return rm.ReplyWithError(context, "ERR syntax error");
-    if (kw_rule_extend(&rule, serial, &member, stamp, now)) return rm.ReplyWithSimpleString(context, "OK");
+    if (kw_rule_extend(&rule, serial, &member, stamp, (long long)offset, now))
+        return rm.ReplyWithSimpleString(context, "OK");
     return rm.ReplyWithError(context, "TRYAGAIN the extension is out of date");
 }
 
@@ -314,7 +315,7 @@ int kw_lease_command(rm_context *context, rm_string **argv, int argc) {
     kw_text verb = kw_text_of(argv[1]);
     uint64_t now = refresh();
     if (kw_text_is(verb, "grant") && argc >= 5) return grant(context, argv, argc, now);
-    if (kw_text_is(verb, "extend") && argc == 5) return extend(context, argv, now);
+    if (kw_text_is(verb, "extend") && argc == 6) return extend(context, argv, now);
     if (kw_text_is(verb, "revoke") && argc == 3 && read_ids(ids, argv + 2, 1)) return revoke(context, ids, now);
     if (kw_text_is(verb, "prepare") && read_ids(ids, argv + 2, argc - 2)) {
         kw_rule_prepare(&rule, ids, (unsigned)argc - 2);
@@ -342,6 +343,7 @@ static void print_info(rm_info_context *info, int for_crash_report) {
     rm.InfoAddFieldLongLong(info, "lease_serial", (long long)rule.serial);
     rm.InfoAddFieldLongLong(info, "lease_stamp", (long long)now);
     rm.InfoAddFieldLongLong(info, "awaits_replicas", waited_ms && now - waited_ms < KW_RULE_LEASE_MS);
+    rm.InfoAddFieldLongLong(info, "covered_offset", rule.covered_offset);
     rm.InfoAddFieldLongLong(info, "lease_tag", (long long)granted_tag);
     rm.InfoAddFieldLongLong(info, "lease_members", rule.replica ? 0 : rule.member_count);
     rm.InfoAddFieldLongLong(info, "lease_confirmed_mask", confirmed);

@@ -45,6 +45,7 @@ void kw_rule_change_role(kw_lease_rule *rule, bool replica, uint64_t now_ms) {
     rule->started = true;
     rule->serial++;
     rule->sample_count = 0;
+    rule->covered_offset = 0;
     rule->stamp = rule->revoked_until_ms = 0;
     if (replica) {
         rule->member_count = 0;
@@ -83,14 +84,17 @@ bool kw_rule_grant(kw_lease_rule *rule, uint64_t serial, const kw_node_id *ids, 
     }
     for (unsigned i = 0; i < count; i++) rule->members[i] = members[i];
     rule->member_count = count;
+    rule->covered_offset = 0;
     rule->enabled = rule->started = true;
     rule->serial++;
     return true;
 }
 
-bool kw_rule_extend(kw_lease_rule *rule, uint64_t serial, const kw_node_id *id, uint64_t stamp, uint64_t now_ms) {
+bool kw_rule_extend(kw_lease_rule *rule, uint64_t serial, const kw_node_id *id, uint64_t stamp, long long offset,
+                    uint64_t now_ms) {
     kw_rule_member *member = rule->replica ? NULL : find_member(rule, id);
     if (serial != rule->serial || !member || stamp > now_ms) return false;
+    if (rule->member_count == 1 && offset > rule->covered_offset) rule->covered_offset = offset;
     member->confirmed = false;
     member->promised_ms = later(member->promised_ms, stamp);
     member->copied_ms = later(member->copied_ms, stamp);
@@ -118,6 +122,7 @@ void kw_rule_disable(kw_lease_rule *rule) {
     rule->enabled = false;
     rule->started = true;
     rule->member_count = 0;
+    rule->covered_offset = 0;
     rule->serial++;
 }
 

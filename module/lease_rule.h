@@ -58,6 +58,7 @@ typedef struct {
     /* As a primary. On a replica, the members are those that it will have once it is promoted. */
     kw_rule_member members[KW_RULE_MEMBERS_MAX];
     unsigned member_count;
+    long long covered_offset; /* no member is promoted without the writes up to it, as the leader has said; or 0 */
     struct {
         uint64_t at_ms;
         long long offset;
@@ -89,9 +90,10 @@ bool kw_rule_grant(kw_lease_rule *rule, uint64_t serial, const kw_node_id *ids, 
 /*
  * Renews the lease on behalf of a member, from `stamp` on. Returns false, and changes nothing, if `serial` is out of
  * date. The leader must first make sure that the member is promoted only after that lease, and with the writes up to
- * `stamp`.
+ * `offset`, which the primary had at `stamp`.
  */
-bool kw_rule_extend(kw_lease_rule *rule, uint64_t serial, const kw_node_id *id, uint64_t stamp, uint64_t now_ms);
+bool kw_rule_extend(kw_lease_rule *rule, uint64_t serial, const kw_node_id *id, uint64_t stamp, long long offset,
+                    uint64_t now_ms);
 /* Sets the members that a replica will have once it is promoted. Does nothing on a primary. */
 void kw_rule_prepare(kw_lease_rule *rule, const kw_node_id *ids, unsigned count);
 /*

@@ -214,7 +214,7 @@ extern kw_node_id kw_primary_id; /* empty unless the node is a replica */
 void kw_lease_init(rm_context *context);
 rm_command_fn kw_lease_command;
 void kw_lease_on_role_change(void);
-/* Notes a WAIT. A transaction repeats it until every member has its writes, so the leader must not let one lag. */
+/* Notes a WAIT. A transaction repeats it until a member that lags is covered, so the leader must then hurry. */
 void kw_lease_on_wait(void);
 /* Returns true for a cluster node, unless it is a restarted primary that waits for the leader. */
 bool kw_lease_has_started(void);

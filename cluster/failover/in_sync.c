@@ -1,5 +1,4 @@
-/* Judges from replication offsets which writes a replica has: for the in-sync set, and as a witness of durable writes.
- */
+/* Judges from replication offsets which writes a replica has, as a member of the in-sync set or as a witness. */
 #include "cluster/failover/in_sync.h"
 
 #include <stdlib.h>
@@ -45,6 +44,12 @@ static void compare_offsets(struct kw_sync_watch *watch, const struct kw_sync_in
     watch->primary_ms = input->primary_ms;
 }
 
+/* Transactions wait for each extension, so they must not have to wait until the member is overdue again. */
+static bool needs_extension(const struct kw_sync_watch *watch, const struct kw_sync_input *input) {
+    return input->overdue || (input->owed_offset && input->primary->awaits_replicas &&
+                              input->primary_ms >= watch->reached_ms + KW_SYNC_LAG_MS);
+}
+
 /* If the extensions do not arrive in time, as with a slow metadata service, the member must go after all. */
 static bool may_lag(const struct kw_sync_watch *watch, const struct kw_sync_input *input) {
     if (input->sync != KW_SYNC_IN) return false;
@@ -56,7 +61,7 @@ static bool may_lag(const struct kw_sync_watch *watch, const struct kw_sync_inpu
 
 static bool is_behind(const struct kw_sync_watch *watch, const struct kw_sync_input *input) {
     if (input->primary->lease == KW_LEASE_OFF) return input->primary_ms - watch->target_ms >= KW_SYNC_LAG_MS;
-    return (input->overdue && !may_lag(watch, input)) ||
+    return (needs_extension(watch, input) && !may_lag(watch, input)) ||
            (input->unlinked_ms && input->primary_ms >= input->unlinked_ms + KW_SYNC_LAG_MS &&
             input->replica_ms >= input->unlinked_ms + KW_SYNC_LAG_MS);
 }
@@ -87,7 +92,7 @@ struct kw_sync_place kw_sync_next(struct kw_sync_watch *watch, const struct kw_s
     compare_offsets(watch, input);
     struct kw_sync_place place = {.sync = next_sync(watch, input)};
     if (place.sync != KW_SYNC_IN || input->sync != KW_SYNC_IN) return place;
-    place.extends = input->overdue && watch->extended_info_ms != input->primary_ms;
+    place.extends = needs_extension(watch, input) && watch->extended_info_ms != input->primary_ms;
     if (place.extends) {
         watch->extended_ms = input->now_ms;
         watch->extended_info_ms = input->primary_ms;

@@ -6,9 +6,10 @@
  * them for about a second, or has rejected one. The failure of a primary therefore never shrinks its set. A replica
  * joins in two steps, so that the proxies and the primary's lease depend on it before it can be promoted.
  *
- * The last member gets more time if it is merely busy and nothing waits for it, because the shard would otherwise have
- * no failover. The leader then extends the primary's lease in its place. It first records the primary's offset in the
- * map, and the member can be promoted only if it has reached that offset. It then lacks no more than any other member.
+ * The last member gets more time if it is merely busy, because the shard would otherwise have no failover. The leader
+ * then extends the primary's lease for it. It first records the primary's offset in the map, and the member can be
+ * promoted only if it has reached that offset. It then lacks no more than any other member, and a transaction can take
+ * that offset for the member's acknowledgment.
  *
  * No clock or I/O. Times are in milliseconds on the leader's monotonic clock.
  */

@@ -199,10 +199,17 @@ unsigned *kw_meta_sync_shard_ids(struct kw_meta_sync *sync, const struct kw_topo
 
 /* ---- slot map ---- */
 
+/* The map changes many times per second while transactions wait for such a replica. */
+static bool has_lagging_member(const struct kw_map *map) {
+    for (unsigned i = 0; i < map->node_count; i++)
+        if (map->nodes[i].owed_offset) return true;
+    return false;
+}
+
 static void on_map(void *ctx, struct kw_map *map) {
     struct kw_meta_sync *sync = ctx;
-    bool changed = !sync->map || sync->map->version != map->version;
-    kw_log(changed ? KW_LOG_NOTICE : KW_LOG_VERBOSE,
+    bool is_news = !sync->map || (sync->map->version != map->version && !has_lagging_member(map));
+    kw_log(is_news ? KW_LOG_NOTICE : KW_LOG_VERBOSE,
            "Received slot map version %llu from the metadata service: %u node%s%s.", (unsigned long long)map->version,
            map->node_count, map->node_count == 1 ? "" : "s", map->node_count == 0 ? " (no cluster is attached)" : "");
     if (map->version > 0) kw_meta_guard_set(KW_META_GUARD_ON);

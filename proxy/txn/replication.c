@@ -4,16 +4,18 @@
  *
  * WAIT counts any replica, so INFO follows it to show which ones have acknowledged. A link has one such round in
  * flight, and later steps share the next one. Each round uses the current set, so a wait ends when the leader removes a
- * member.
+ * member. The last member may lag instead. The primary then reports the offset without which it is not promoted.
  */
 #include "base/alloc.h"
 #include "base/base.h"
+#include "cluster/redis_reply.h"
 #include "proxy/core/worker.h"
 #include "proxy/txn/engine_internal.h"
 #include "proxy/upstream/upstream.h"
 
 enum {
     ROUND_MS = 200,
+    LAGGING_ROUND_MS = 20,
     UNLISTED_US = 3 * 1000 * 1000, /* the leader removes a disconnected member sooner */
 };
 
@@ -27,7 +29,7 @@ struct kw_txn_replication {
     uint64_t start_us;               /* of the first round for the oldest step in `covered` */
     uint64_t offset;                 /* a replica that has reached it has all of `covered` */
     unsigned durable;                /* replicas that `covered` requires */
-    unsigned count;                  /* the reply to the last WAIT */
+    unsigned wanted, count;          /* the argument of the last WAIT, and its reply */
     bool count_is_valid;             /* that many replicas have `covered` */
     bool doubtful;                   /* the node may have been demoted after a step in `later` was sent */
 };
@@ -93,6 +95,12 @@ static bool members_have(const struct kw_node *node, struct kw_arg info, uint64_
     return !member_is_unlisted || unidentified >= unlisted;
 }
 
+/* Returns true if the last member lags, but is not promoted without the writes up to `offset` (module/lease_rule.h). */
+static bool is_covered(const char *info, uint64_t offset) {
+    long long covered = kw_redis_info_number(info, "keyway_covered_offset");
+    return covered > 0 && (uint64_t)covered >= offset;
+}
+
 /* ---- Rounds */
 
 /* An unconfirmed step counts as lost, unless the node has rejected it. */
@@ -139,6 +147,7 @@ static void on_lost(struct kw_link *link KW_UNUSED, struct kw_request *req, bool
 static void on_count(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {
     struct kw_txn_replication *replication = req->context;
     replication->count = text[0] == ':' ? (unsigned)kw_digits(text + 1, text + len) : 0;
+    link->node->replicas_lag = replication->count < replication->wanted;
     replication->count_is_valid = !(req->flags & KW_REQF_QUEUE_ERROR);
     link->confirm.demoted |= kw_starts_with(text, len, "-UNBLOCKED force unblock");
     if (text[0] != ':') finish_steps(&replication->covered, false);
@@ -156,7 +165,8 @@ static void on_status(struct kw_link *link, struct kw_request *req, const char *
     if ((uint64_t)status.stream_offset < replication->offset) replication->offset = (uint64_t)status.stream_offset;
     lower_offset(replication, info);
     if (usable && kw_node_info_replicas_at(info, replication->offset) >= replication->durable &&
-        members_have(node, info, replication->offset) && (node->serves_slots || replication->count > 0)) {
+        (members_have(node, info, replication->offset) || is_covered(text, replication->offset)) &&
+        (node->serves_slots || replication->count > 0)) {
         finish_steps(&replication->covered, true);
     } else if (!usable || !node->serves_slots ||
                kw_worker_now_us(link->worker) - replication->start_us >= kw_request_timeout_us(link->worker)) {
@@ -193,9 +203,11 @@ static int send_round(struct kw_txn_replication *replication) {
     for (const struct kw_txn_transfer *transfer = replication->covered; transfer; transfer = transfer->next)
         needs_barrier |= transfer->call->needs_barrier;
     if (wanted < replication->durable) wanted = replication->durable;
-    int err = kw_confirm_send_wait(link, &count, needs_barrier, wanted, ROUND_MS);
+    replication->wanted = wanted;
+    bool lags = link->node->replicas_lag;
+    int err = kw_confirm_send_wait(link, &count, needs_barrier, wanted, lags ? LAGGING_ROUND_MS : ROUND_MS);
     if (!err) link->tail->context = replication;
-    if (!err) err = kw_link_send_command(link, &status, "INFO replication");
+    if (!err) err = kw_link_send_command(link, &status, lags ? "INFO replication keyway" : "INFO replication");
     if (!err) link->tail->context = replication;
     return err;
 }

@@ -102,9 +102,10 @@ struct kw_node {
     struct kw_node **replicas; /* owned array of borrowed nodes */
     unsigned replica_count;
     struct kw_dial_history memory;
-    bool failed;    /* it gets no requests, because the cluster or a failover considers it down */
-    bool abandoned; /* its replies are no longer awaited either */
-    bool leaving;   /* a planned failover is replacing it; see topology.h */
+    bool failed;       /* it gets no requests, because the cluster or a failover considers it down */
+    bool abandoned;    /* its replies are no longer awaited either */
+    bool leaving;      /* a planned failover is replacing it; see topology.h */
+    bool replicas_lag; /* the last WAIT of a transaction has timed out; see txn/replication.c */
     struct kw_node_busy busy;
     struct kw_node_outage outage;
     struct kw_node_functions functions;

@@ -22,6 +22,7 @@
 #include "raft/failover/internal.h"
 #include "raft/leader/handover.h"
 
+enum { LAGGING_POLL_MS = 25 }; /* for the primary's offset, while transactions wait for extensions */
 enum { GRANT_RETRY_MS = 100, REJECTED_RETRY_MS = 2000, NUMBER_SIZE = 24, GRANT_ARGS = 5 };
 
 /* The replicas of every primary, as linked lists of indexes into the map. -1 ends a list. */
@@ -145,8 +146,9 @@ static void on_lease_changed(void *ctx, const redisReply *reply) {
 
 /* If it has no effect, the member stays overdue, and the next review decides again. */
 static void send_extension(struct kw_failover *failover, const char *primary, struct kw_lease_extension *extension) {
-    char serial[NUMBER_SIZE], stamp[NUMBER_SIZE];
-    const char *argv[] = {KW_LEASE_COMMAND, "EXTEND", serial, stamp, extension->member};
+    char serial[NUMBER_SIZE], stamp[NUMBER_SIZE], offset[NUMBER_SIZE];
+    const char *argv[] = {KW_LEASE_COMMAND, "EXTEND", serial, stamp, offset, extension->member};
+    snprintf(offset, sizeof(offset), "%lld", extension->owed_offset - 1);
     snprintf(serial, sizeof(serial), "%lld", extension->serial);
     snprintf(stamp, sizeof(stamp), "%lld", extension->stamp);
     (void)kw_failover_command(failover, primary, NULL, NULL, KW_ARRAY_LEN(argv), argv);
@@ -248,7 +250,7 @@ static void set_place(struct kw_map_node *node, struct kw_sync_place place, uint
     node->history = place.sync == KW_SYNC_IN ? history : 0;
 }
 
-/* Transactions and migrations wait for every member, so a shard that runs any cannot keep one that lags. */
+/* Migrations wait for every member, so no member may lag during one. */
 static bool may_lag(const struct kw_failover *failover, const struct shards *shards, int member,
                     const struct kw_map *map) {
     const struct kw_failover_node_state *node_state = &failover->node_states[member];
@@ -259,8 +261,7 @@ static bool may_lag(const struct kw_failover *failover, const struct shards *sha
     }
     bool has_failed =
         node_state->health == KW_HEALTH_GONE || (node_state->health == KW_HEALTH_UNRESPONSIVE && !node_state->busy);
-    return !has_failed && informed_probe(failover, member) &&
-           !informed_probe(failover, primary)->info.awaits_replicas && !kw_handover_is_migrating(state) &&
+    return !has_failed && informed_probe(failover, member) && !kw_handover_is_migrating(state) &&
            !kw_meta_state_get(state, KW_META_FAMILIES, KW_FAMILIES_CHANGE, &(struct kw_ptable_item){0});
 }
 
@@ -269,6 +270,13 @@ static bool may_replace_extension(const struct kw_failover *failover, const stru
                                   const struct kw_node_info *primary) {
     return !failover->confirming_grants && (!pending->member[0] || pending->serial != primary->lease_serial ||
                                             primary->lease_stamp - pending->stamp >= KW_SYNC_LAG_MS);
+}
+
+/* Each poll leads to a new map, which must not compete with that of a failover. */
+static void poll_sooner(struct kw_failover *failover, const struct kw_probe *primary) {
+    if (failover->op_version) return;
+    if (kw_clock_ms() - primary->info_ms >= LAGGING_POLL_MS) kw_failover_query(failover, primary->id);
+    kw_task_schedule(&failover->task, LAGGING_POLL_MS);
 }
 
 static void review_shard(struct kw_failover *failover, const struct shards *shards, int primary,
@@ -301,7 +309,7 @@ static void review_shard(struct kw_failover *failover, const struct shards *shar
             .overdue = current && probe->info.lease_overdue & bit,
             .owed_offset = node->owed_offset,
         };
-        if (input.overdue && may_lag(failover, shards, i, *fresh ? *fresh : failover->map))
+        if ((input.overdue || input.owed_offset) && may_lag(failover, shards, i, *fresh ? *fresh : failover->map))
             input.may_lag_ms = (uint64_t)*failover->options.busy_timeout_ms;
         struct kw_sync_place place = {.sync = KW_SYNC_OUT};
         bool rebuilding = input.now_ms < failover->node_states[i].rebuild.excluded_until_ms;
@@ -312,6 +320,7 @@ static void review_shard(struct kw_failover *failover, const struct shards *shar
                 .serial = probe->info.lease_serial, .stamp = probe->info.lease_stamp, .owed_offset = place.owed_offset};
             memcpy(primary_state->extension.member, node->id, sizeof(node->id));
         }
+        if (place.owed_offset && probe->info.awaits_replicas) poll_sooner(failover, probe);
         bool follows = replica && strcmp(replica->info.replid, probe->info.replid) == 0;
         uint64_t history = follows || node->sync != KW_SYNC_IN ? kw_sync_history(probe->info.replid) : node->history;
         if (place.sync != node->sync || place.owed_offset != node->owed_offset ||

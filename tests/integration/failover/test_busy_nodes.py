@@ -132,13 +132,52 @@ class BusyNodes(harness.ProxyTest):
         self.meta.leader().kill()
         wait_until(lambda: self.primary.info("keyway")["keyway_lease"] == "expired", 30, "the lease to end")
 
-    def test_transactions_do_not_wait_for_a_stalled_replica(self):
+    def transfer(self):
+        """Writes to both shards, with each of them as the home."""
+        keys = [self.cluster.key(0), self.cluster.key(1)]
+        return [self.c("EVAL", "redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[2])", 2, *order) for order in (keys, keys[::-1])]
+
+    @pytest.mark.core
+    def test_transactions_go_on_and_a_stalled_replica_stays_promotable(self):
+        self.configure("busy-timeout", 600000)
+        self.replica.freeze()
+        for number in range(1, 21, 2):
+            self.assertEqual(self.transfer(), [number, number + 1])
+        self.outlast_lease()
+        self.assertNotIn("Migrating", self.meta.leader().log())
+        self.lose_primary()
+        self.replica.thaw()
+        self.assertEqual(self.c("MGET", self.cluster.key(0), self.cluster.key(1)), [b"20", b"20"])
+        self.assertEqual(self.replica("ROLE")[0], b"master")
+
+    def test_replica_that_lacks_transactions_is_not_promoted(self):
+        """The writes that it lacks are more recent than any lease, so only the transaction's offset protects them."""
         self.configure("busy-timeout", 600000)
         self.replica.freeze()
         self.outlast_lease()
-        keys = self.cluster.key(0), self.cluster.key(1)
-        self.assertEqual(self.c("EVAL", "redis.call('SET', KEYS[1], 1) return redis.call('INCR', KEYS[2])", 2, *keys), 1)
-        self.assertFalse(self.meta.in_sync()[self.replica.id])
+        self.c.ok("SET", "{counter}filler", "x" * (32 << 20))
+        self.assertEqual(self.transfer(), [1, 2])
+        self.primary.kill()
+        self.replica.thaw()
+        self.wait_logged("has fallen behind")
+        self.assertEqual(self.replica("ROLE")[0], b"slave")
+
+    def test_transactions_outlast_the_removal_of_a_stalled_replica(self):
+        self.configure("busy-timeout", 3000)
+        self.replica.freeze()
+        replies = []
+        wait_until(lambda: replies.extend(self.transfer()) or not self.meta.in_sync()[self.replica.id], 30, "its removal")
+        self.assertEqual(replies, list(range(1, len(replies) + 1)))
+
+    def test_transactions_outlast_a_migration_to_a_shard_whose_replica_hangs(self):
+        self.configure("busy-timeout", 3000)
+        (key,) = (key for key in (self.cluster.key(0), self.cluster.key(1)) if self.cluster.owner(harness.slot_of(key)) is not self.primary)
+        self.c.ok("SET", key, 0)
+        self.replica.freeze()
+        self.meta.leader().keyway("RESHARD", "SLOTS", harness.slot_of(key), "FROM", self.cluster.owner(harness.slot_of(key)).id, "TO", self.primary.id)
+        self.wait_logged("no replica with the latest keys")
+        self.assertEqual(self.transfer(), [1, 2])
+        self.wait_logged("Finished after migrating 1 of 1 slot")
 
     def test_restarted_primary_does_not_wait_for_a_silent_replica(self):
         self.c.ok("INCR", "counter")
@@ -147,6 +186,15 @@ class BusyNodes(harness.ProxyTest):
         self.primary.kill()
         self.primary.start()
         self.assertEqual(self.c("GET", "counter"), b"1")
+
+    def test_replica_that_loads_its_file_needs_no_repair(self):
+        self.c.pipeline([("INCR", "counter")] * 5000)
+        self.assertEqual(self.c("WAIT", 1, 0), 1)
+        self.replica.config["key-load-delay"] = 1000
+        self.replica.kill()
+        self.replica.start()
+        wait_until(lambda: self.replica.info("replication").get("master_link_status") == "up", 60, "the replica to reconnect")
+        self.assertNotIn("cannot rejoin", self.meta.leader().log())
 
     def test_max_loss_below_the_guarantee_is_rejected(self):
         self.assertRaisesRegex(harness.ReplyError, "must be at least 2", self.configure, "failover-max-loss", 0)

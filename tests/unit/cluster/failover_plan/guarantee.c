@@ -31,6 +31,10 @@ void check_members(int shard) {
         for (unsigned at = 0; !listed && at < rule->member_count; at++)
             listed = strcmp(rule->members[at].id.bytes, sim.nodes[i].id) == 0;
         if (!listed) sim_fail("a primary's lease does not depend on a member of the in-sync set");
+        if (sim.nodes[i].shard != shard || !is_member(i) || !node_is_eligible(i)) continue;
+        long long owed_offset = sim.map->nodes[kw_map_find(sim.map, sim.nodes[i].id)].owed_offset;
+        if (node_offset(i) < rule->covered_offset && owed_offset <= rule->covered_offset)
+            sim_fail("a member could be promoted without the writes of a confirmed transaction");
     }
 }
 

@@ -133,8 +133,10 @@ const char *lease_run(int nth, const struct request *request, long long *result)
     if (request->command == CMD_GRANT) {
         error = grant(nth, request, now);
     } else if (request->command == CMD_EXTEND) {
-        if (!kw_rule_extend(&node->rule, request->serial, request->ids, request->stamp, now))
+        if (!kw_rule_extend(&node->rule, request->serial, request->ids, request->stamp, (long long)request->offset,
+                            now))
             error = "TRYAGAIN out of date";
+        check_members(node->shard);
     } else if (request->command == CMD_PREPARE) {
         if (sim.defect != IGNORES_PREPARE) kw_rule_prepare(&node->rule, request->ids, request->id_count);
     } else if (request->command == CMD_REVOKE) {
@@ -160,6 +162,7 @@ void lease_info(int nth, struct kw_node_info *info) {
     info->lease = statuses[kw_rule_status_at(rule, now)];
     info->lease_serial = (long long)rule->serial;
     info->lease_stamp = (long long)now;
+    info->awaits_replicas = sim.nodes[nth].shard % 2 == 0;
     info->lease_tag = (long long)sim.nodes[nth].granted_tag;
     for (unsigned i = 0; i < rule->member_count && !rule->replica; i++) {
         info->lease_confirmed |= (long long)rule->members[i].confirmed << i;

@@ -713,6 +713,7 @@ static void parse_request(struct request *request, int argc, const char **argv) 
     if (command == CMD_EXTEND) {
         request->serial = strtoull(argv[first_id++], NULL, 10);
         request->stamp = strtoull(argv[first_id++], NULL, 10);
+        request->offset = strtoull(argv[first_id++], NULL, 10);
     }
     KW_ASSERT(argc - first_id <= SHARD_NODES_MAX);
     for (int i = first_id; i < argc; i++) memcpy(request->ids[request->id_count++].bytes, argv[i], KW_RULE_ID_LEN);

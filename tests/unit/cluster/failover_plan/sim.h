@@ -113,7 +113,7 @@ struct request {
     enum command command;
     uint64_t expiry_ms; /* of a script, by the node's clock; otherwise 0 */
     unsigned run;       /* the process that TAKEOVER is for */
-    uint64_t serial, tag, epoch, stamp;
+    uint64_t serial, tag, epoch, stamp, offset;
     kw_node_id ids[SHARD_NODES_MAX];
     unsigned id_count;
 };
