@@ -32,8 +32,10 @@ def pytest_addoption(parser):
     parser.addoption("--part", metavar="K/N", help="Split the selected tests into N parts, and run only part K")
 
 
-def pytest_configure():
+def pytest_configure(config):
     processes.adopt_daemons()
+    for _ in range(0 if hasattr(config, "workerinput") else harness.BUSY_PROCESSES):
+        harness.busy_process()
     if threading.current_thread() is threading.main_thread():
         signal.signal(signal.SIGINT, signal.default_int_handler)  # pytest runs the teardowns and prints a summary
 

@@ -7,8 +7,6 @@ import collections
 import contextlib
 import errno
 import os
-import subprocess
-import sys
 import time
 
 import events_host
@@ -54,7 +52,10 @@ def union_of(side, seconds):
 
 
 def fill(side):
-    """Gives the first shard its data, in values that cannot be compressed."""
+    """Gives the first shard its data, which the nodes then save and copy at its full size."""
+    for node in (side.primary, side.replica):
+        node.config["rdbcompression"] = "no"
+        node("CONFIG", "SET", "rdbcompression", "no")
     events_host.require_memory(3 * side.gigabytes)
     copy = "for i = 1, 256 do redis.call('COPY', KEYS[1], KEYS[1] .. ARGV[1] .. ':' .. i) end"
     batches = [("EVAL", copy, 1, side.key("data"), batch) for batch in range(int(side.gigabytes * 64))]
@@ -64,7 +65,7 @@ def fill(side):
 
 @contextlib.contextmanager
 def busy_processes(count):
-    burners = [harness.spawn([sys.executable, "-c", "while True: pass"], subprocess.DEVNULL, subprocess.DEVNULL) for _ in range(count)]
+    burners = [harness.busy_process() for _ in range(count)]
     yield
     for burner in burners:
         burner.kill()
@@ -255,21 +256,23 @@ def lost_replica(side):
     time.sleep(4)
 
 
+def drop_packets(side, seconds):
+    side.connect(side.primary, False)
+    time.sleep(seconds)
+    side.connect(side.primary, True)
+
+
 @event()
 def packet_loss(side):
     """A primary's network drops all packets for 0.5 s"""
-    side.connect(side.primary, False)
-    time.sleep(0.5)
-    side.connect(side.primary, True)
+    drop_packets(side, 0.5)
 
 
 @event(margin=events_load.WRITERS,
        why="Keyway cannot tell this from a lost host, so it fails over. The outcome of the writes in flight is then unknown.")  # fmt: skip
 def partition(side):
     """A primary's network drops all packets for 5 s"""
-    side.connect(side.primary, False)
-    time.sleep(5)
-    side.connect(side.primary, True)
+    drop_packets(side, 5)
 
 
 @event()
@@ -313,8 +316,9 @@ def stall_then_lost_host(side):
 
 @event()
 def restart_without_replica(side):
-    """Both nodes of a shard crash, and only the primary restarts"""
-    side.crash(side.primary, side.replica)
+    """A replica's host is lost, and its primary crashes and restarts"""
+    side.lose_host(side.replica)
+    side.crash(side.primary)
     side.primary.spawn()
 
 

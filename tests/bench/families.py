@@ -104,7 +104,7 @@ def show_many_families(options):
         with contextlib.ExitStack() as stack:
             cluster = measure.cluster(1, node_timeout=60000)
             counted = measure.cluster(1, node_timeout=60000, machines=[lease.Counted(os.path.dirname(harness.bin_path("keyway.so")))])
-            meta = stack.enter_context(meta_harness.MetaCluster(1, {"down-after": 60000}))
+            meta = stack.enter_context(meta_harness.MetaCluster(1))
             for each in (cluster, counted):
                 stack.callback(each.stop)
             lines = ["f%d key:f%d:{*}:*" % (n, n) for n in names]

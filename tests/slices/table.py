@@ -49,6 +49,7 @@ add("timing", "Upper bounds on elapsed time", [*INTEGRATION, "tests/compat/"],
     f"./dev test optimized --ignore {CHAOS} -n 2 -m 'timing and not (slow or packages or releases)'")  # fmt: skip
 add("optimized", "Core tests and cost checks with full optimization", [*PRODUCT, "tests/bench/"],
     "./dev test optimized core", "./dev test optimized -n auto -m 'optimized and not (timing or slow)'")  # fmt: skip
+add("busy-host", "Core tests next to 20 busy processes, without a failover", [*FAILOVER, *HARNESS], "KEYWAY_TEST_BUSY=20 ./dev test core")
 add("newer-servers", "Core tests on Redis 8.8 and Valkey 9.1", INTEGRATION, "./dev test redis-8.8 core", "./dev test valkey-9.1 core")
 add("releases", "The sweep and a failover on every tested release", [*NODES, "cluster/", "tests/servers/"], "./dev test -n 2 -m releases")
 add("asan", "Unit tests, marked tests and the core on Valkey under ASan", [*INTEGRATION, "tests/unit/", "tests/fuzz/"],

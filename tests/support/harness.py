@@ -11,6 +11,7 @@ nodes and keyway-cli get it by default.
 Environment variables:
 
     KEYWAY_BIN_DIR        Directory of the programs under test (default: build/bin)
+    KEYWAY_TEST_BUSY      Run this many busy processes next to the tests, and fail if a silent primary is replaced
     KEYWAY_REDIS_SERVER   Server program for the shards (default: redis-server)
     KEYWAY_TEST_SEED      Seed for the randomized tests (default: a random seed)
     KEYWAY_TEST_SIZE      Factor applied to the number of random commands and queued jobs (default: 1)
@@ -30,6 +31,7 @@ import signal
 import socket
 import struct
 import subprocess
+import sys
 import threading
 import time
 import unittest
@@ -107,6 +109,7 @@ def sanitizer_of(path):
 _CLI = bin_path("keyway-cli")  # benchmarks later switch KEYWAY_BIN_DIR to the builds of other commits
 SANITIZER = sanitizer_of(bin_path("keyway-proxy"))
 TIME_SCALE = float(os.environ.get("KEYWAY_TIME_SCALE", "5" if SANITIZER else "1"))
+BUSY_PROCESSES = int(os.environ.get("KEYWAY_TEST_BUSY", 0))
 SEED = int(os.environ.get("KEYWAY_TEST_SEED", "0")) or random.SystemRandom().randrange(1, 1 << 31)
 SIZE = int(os.environ.get("KEYWAY_TEST_SIZE", "1"))
 
@@ -140,6 +143,11 @@ LOCAL = Machine()
 
 class WaitTimeout(AssertionError):
     """Raised when wait_until() times out."""
+
+
+def busy_process():
+    """Starts a process that uses all the CPU time that it gets."""
+    return spawn([sys.executable, "-c", "while True: pass"], subprocess.DEVNULL, subprocess.DEVNULL)
 
 
 def wait_until(cond, timeout=15.0, what=None):

@@ -70,6 +70,7 @@ class MetaNode:
         self.program = bin_path("keyway-meta")
         self.proc = None
         self.frozen = False
+        self.expects_silence = False  # a test that sets 'busy-timeout' wants a silent primary replaced
         os.makedirs(directory, exist_ok=True)
 
     @property
@@ -182,6 +183,7 @@ class MetaNode:
 
     def __call__(self, *args):
         """Runs one command on a new connection. Raises ReplyError on an error reply."""
+        self.expects_silence |= "busy-timeout" in args
         with self.raw() as c:
             return c.ok(*args)
 
@@ -381,6 +383,8 @@ class MetaCluster:
             except subprocess.TimeoutExpired:
                 stop_process(node.proc)
                 problems.append("node %d ignored SIGTERM: %s" % (node.id, node.log()[-2000:]))
+        if harness.BUSY_PROCESSES and "busy-timeout" not in self.directives and not any(node.expects_silence for node in self.nodes):
+            problems += [line for node in self.nodes for line in node.log().splitlines() if line.endswith(" is unresponsive.")]
         if not processes.keep_files():
             shutil.rmtree(self.dir, ignore_errors=True)
         if check and problems:

@@ -21,7 +21,7 @@ class TlsEverywhere(harness.ProxyTest):
     @classmethod
     def setUpClass(cls):
         cls.cluster = harness.Cluster(2, 1, 15000, machines=[TLS_HOST] * 4)
-        cls.meta = meta_harness.MetaCluster(3, {"down-after": 10000, "snapshot-entries": 16}, machines=[TLS_HOST] * 3)
+        cls.meta = meta_harness.MetaCluster(3, {"snapshot-entries": 16}, machines=[TLS_HOST] * 3)
         cls.addClassCleanup(cls.meta.close)
         cls.meta_cli("attach", cls.cluster.nodes[0].addr)
         directives = {"meta-nodes": cls.meta.addresses(), "meta-secret": meta_harness.SECRET, "tls-verify-host": "yes"}

@@ -43,7 +43,7 @@ class Deployment(EventsTest):
     @classmethod
     def setUpClass(cls):
         cls.meta_port, cls.port = free_port(), free_port()
-        cls.meta = MetaCluster(1, {"metrics-port": cls.meta_port, "down-after": 60000})
+        cls.meta = MetaCluster(1, {"metrics-port": cls.meta_port})
         cls.addClassCleanup(cls.meta.close)
         cls.cluster = Cluster(2, 1, node_timeout=60000)
         cls.addClassCleanup(cls.cluster.stop)

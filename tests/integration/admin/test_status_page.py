@@ -35,7 +35,7 @@ class Deployment(harness.ProxyTest):
         cls.cluster, cls.meta = harness.Cluster(2, 1, node_timeout=15000), meta_harness.MetaCluster(3, start=False)
         cls.addClassCleanup(cls.meta.close)
         for node in cls.meta.nodes:
-            node.directives |= {"metrics-port": free_port(), "down-after": 15000, "election-timeout": 1000}
+            node.directives |= {"metrics-port": free_port(), "election-timeout": 1000}
         cls.meta.start()
         cls.meta.attach(cls.cluster)
         cls.port = free_port()
@@ -117,7 +117,7 @@ class Deployment(harness.ProxyTest):
         self.assertEqual(Scrape(port_of(leader), LOGIN)("keyway_meta_slots_to_move"), 300)
 
     def test_page_is_degraded_without_failover_and_down_without_a_primary(self):
-        cluster, meta = harness.Cluster(1), meta_harness.MetaCluster(1, {"metrics-port": free_port(), "down-after": 15000})
+        cluster, meta = harness.Cluster(1), meta_harness.MetaCluster(1, {"metrics-port": free_port()})
         self.addCleanup(cluster.stop)
         self.addCleanup(meta.close)
         (node,) = cluster.nodes

@@ -31,7 +31,7 @@ class Deployment:
         self.cluster = Cluster(primaries, replicas, node_timeout=60000, machines=[machine] * primaries * (1 + replicas), **options)
         add_cleanup(self.cluster.stop)
         self.primaries = self.cluster.nodes[:primaries]
-        self.meta = MetaCluster(1, {**LONG_TIMEOUTS, "down-after": 60000, "move-together-for": 0}, machines=[machine])
+        self.meta = MetaCluster(1, {**LONG_TIMEOUTS, "move-together-for": 0}, machines=[machine])
         add_cleanup(self.meta.close)
         self.keyway("ATTACH", self.cluster.nodes[0]("CLUSTER", "NODES"))
         directives = {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "lock-prefix": "lock:", "request-timeout": 60000}

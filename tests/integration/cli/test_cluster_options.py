@@ -34,9 +34,6 @@ def write_file(name, text, mode=0o600):
 
 
 class StableCluster(AttachedTest):
-    """A busy host must not cause a failover."""
-
-    meta_directives = {"down-after": 60000}
     shards = {**AttachedTest.shards, "node_timeout": 15000}
 
 

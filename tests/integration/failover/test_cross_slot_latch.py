@@ -49,7 +49,7 @@ class LatchTest(CliTest):
     def start(self, primaries, replicas, **options):
         self.cluster = Cluster(primaries, replicas, node_timeout=15000, **options)
         self.addCleanup(self.cluster.stop)
-        self.meta = MetaCluster(1, {"down-after": 10000, "metrics-port": free_port()})
+        self.meta = MetaCluster(1, {"metrics-port": free_port()})
         self.addCleanup(self.meta.close)
         self.assertSuccess(self.attach(), "Attached")
         return self.cluster.nodes

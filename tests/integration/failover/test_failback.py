@@ -22,7 +22,7 @@ class Failback(unittest.TestCase):
     def start(self, replica_hosts=HOSTS[1:] + HOSTS[:1]):
         self.cluster = harness.Cluster(3, 1, 60000, machines=[machine(host) for host in HOSTS + replica_hosts])
         self.addCleanup(self.cluster.stop)
-        self.meta = MetaCluster(1, {"failback-interval": INTERVAL_S, "down-after": 10000})
+        self.meta = MetaCluster(1, {"failback-interval": INTERVAL_S})
         self.addCleanup(self.meta.close)
         self.leader = self.meta.leader()
         self.leader.keyway("ATTACH", self.cluster.nodes[0]("CLUSTER", "NODES"))

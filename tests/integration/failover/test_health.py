@@ -36,7 +36,7 @@ class HealthTest(CliTest):
         pass
 
     def start_meta(self, count=1, directives=None):
-        settings = {**(LONG_TIMEOUTS if count > 1 else {}), "down-after": 10000, **(directives or {})}
+        settings = {**(LONG_TIMEOUTS if count > 1 else {}), **(directives or {})}
         self.meta = MetaCluster(count, settings, start=False)
         self.addCleanup(self.meta.close)
         for node in self.meta.nodes:

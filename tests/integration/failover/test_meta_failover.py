@@ -265,8 +265,6 @@ class PrimaryFailure(Base):
 
 
 class Planned(Base):
-    META_DIRECTIVES = {"down-after": 60000}  # a busy host must not cause an unplanned failover
-
     def failover(self, *args):
         with self.meta.raw() as c:
             return c("KEYWAY", "FAILOVER", *args)
@@ -433,7 +431,7 @@ class LargeNodeTable(unittest.TestCase):
             table.writelines("%040x :0@0,%s master,noaddr - 0 0 0 disconnected\n" % (n + 1, "h" * 240) for n in range(1000))
         replica.start()
         self.assertGreater(len(replica("CLUSTER", "NODES")), 300000)
-        meta = MetaCluster(1, {"down-after": 60000})  # a crash is still detected at once
+        meta = MetaCluster(1)
         self.addCleanup(meta.close)
         meta.attach(cluster)
         primary.kill()

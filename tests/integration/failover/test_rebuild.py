@@ -24,7 +24,7 @@ class Base(CliTest):
         self.cluster = Cluster(1, 1, 60000, {"repl-ping-replica-period": 1}, module=self.MODULE)
         self.addCleanup(self.cluster.stop)
         self.primary, self.replica = self.cluster.nodes
-        self.meta = MetaCluster(1, {"down-after": 60000})
+        self.meta = MetaCluster(1)
         self.addCleanup(self.meta.close)
         self.meta.attach(self.cluster)
         self.primary("SET", "data", "x" * 100000)

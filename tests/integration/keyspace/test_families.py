@@ -227,7 +227,7 @@ class Live(harness.ProxyTest):
     @classmethod
     def setUpClass(cls):
         cls.cluster = harness.Cluster(cls.PRIMARIES, node_timeout=60000)
-        cls.meta = MetaCluster(1, {"down-after": 60000, **LONG_TIMEOUTS})
+        cls.meta = MetaCluster(1, LONG_TIMEOUTS)
         cls.meta.attach(cls.cluster)
         cls.directives = {"meta-nodes": [n.addr for n in cls.meta.nodes], "meta-secret": cls.meta.secret, "workers": 2}
         cls.proxy = harness.Proxy(cls.cluster, cls.directives)

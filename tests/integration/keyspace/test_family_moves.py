@@ -58,7 +58,7 @@ class Gate(socketserver.ThreadingTCPServer):
 
 class MovesTest(AttachedTest):
     shards = {"primaries": 2, "replicas": 1, "node_timeout": 60000}
-    meta_directives = {"move-together-for": 0, "down-after": 60000, **meta_harness.LONG_TIMEOUTS}
+    meta_directives = {"move-together-for": 0, **meta_harness.LONG_TIMEOUTS}
 
     @classmethod
     def setUpClass(cls):

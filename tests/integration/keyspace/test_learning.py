@@ -27,7 +27,7 @@ class LearningTest(CliTest):
     @classmethod
     def setUpClass(cls):
         cls.metrics_port = harness.free_port()
-        cls.meta_directives = {"metrics-port": cls.metrics_port, **meta_harness.LONG_TIMEOUTS} if cls.meta_nodes == 1 else {"down-after": 60000}
+        cls.meta_directives = {"metrics-port": cls.metrics_port, **meta_harness.LONG_TIMEOUTS} if cls.meta_nodes == 1 else {}
         super().setUpClass()
         cls.nodes = [harness.Server(cluster=True).start() for _ in range(3)]
         for node in cls.nodes:

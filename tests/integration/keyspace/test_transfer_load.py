@@ -21,7 +21,7 @@ WRITERS = 4
 class Load(AttachedTest):
     TEST_TIMEOUT = 900
     shards = {"primaries": 3, "replicas": 1, "node_timeout": 60000}
-    meta_directives = {"down-after": 60000, **meta_harness.LONG_TIMEOUTS}
+    meta_directives = meta_harness.LONG_TIMEOUTS
 
     def fill(self, server):
         with server.client() as c:

@@ -32,7 +32,7 @@ RELEASE = "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del'
 class LockEmulationTest(MetaTest):
     """One Redis cluster and two proxies per test class."""
 
-    DIRECTIVES = {"election-timeout": 300, "down-after": 60000}
+    DIRECTIVES = {"election-timeout": 300}
 
     @classmethod
     def setUpClass(cls):

@@ -31,7 +31,7 @@ class QuotaTest(CliTest):
 
     def setUp(self):
         self.metrics_port = free_port()
-        self.meta = MetaCluster(1, {**LONG_TIMEOUTS, "metrics-port": self.metrics_port, "down-after": 60000})
+        self.meta = MetaCluster(1, {**LONG_TIMEOUTS, "metrics-port": self.metrics_port})
         self.addCleanup(self.meta.close)
         self.leader = self.meta.leader()
         self.leader.keyway("ATTACH", self.cluster.nodes[0]("CLUSTER", "NODES"))

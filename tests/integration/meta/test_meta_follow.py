@@ -35,7 +35,7 @@ class FollowTest(harness.ProxyTest):
     def setUpClass(cls):
         cls.cluster = harness.Cluster(cls.PRIMARIES, cls.REPLICAS, cls.NODE_TIMEOUT)
         cls.addClassCleanup(cls.cluster.stop)
-        cls.meta = MetaCluster(cls.METAS, {"down-after": 60000}, secret=cls.SECRET)
+        cls.meta = MetaCluster(cls.METAS, secret=cls.SECRET)
         cls.addClassCleanup(cls.meta.close)
         cls.meta.leader().keyway("ATTACH", nodes_text(cls.cluster))
         if cls.META_PROXY:

@@ -21,7 +21,7 @@ class FailedBatches(harness.ProxyTest):
     def setUpClass(cls):
         cls.cluster = harness.Cluster(2, 1, 60000, config={"notify-keyspace-events": "KAn"}, program=cls.program)
         cls.addClassCleanup(cls.cluster.stop)
-        cls.meta = MetaCluster(1, {**LONG_TIMEOUTS, "down-after": 60000, "move-together-for": 0})
+        cls.meta = MetaCluster(1, {**LONG_TIMEOUTS, "move-together-for": 0})
         cls.addClassCleanup(cls.meta.close)
         cls.meta.attach(cls.cluster)
         cls.proxy = harness.Proxy(None, {"meta-nodes": cls.meta.addresses(), "meta-secret": SECRET, "request-timeout": 120000})
@@ -275,7 +275,7 @@ class WithoutModule(harness.ProxyTest):
     MODULE, PRIMARIES, REPLICAS, NODE_TIMEOUT = False, 2, 1, 60000
 
     def test_keys_migrate(self):
-        meta = MetaCluster(1, {**LONG_TIMEOUTS, "down-after": 60000})
+        meta = MetaCluster(1, LONG_TIMEOUTS)
         self.addCleanup(meta.close)
         forbid_atomic_migration(self.cluster)
         source, target = map(self.cluster.primary_of, range(2))

@@ -40,7 +40,7 @@ class FlushTest(harness.ProxyTest):
         cls.addClassCleanup(cls.cluster.stop)
         directives = {"databases-spread": 2, "request-timeout": 60000}
         if cls.HAS_META:
-            cls.meta = MetaCluster(1, {**LONG_TIMEOUTS, "down-after": 60000, "move-together-for": 0, "move-max-p99-ms": 0})
+            cls.meta = MetaCluster(1, {**LONG_TIMEOUTS, "move-together-for": 0, "move-max-p99-ms": 0})
             cls.addClassCleanup(cls.meta.close)
             cls.meta.attach(cls.cluster)
             cls.meta.leader().keyway("PUT", "config", "databases-spread", 2)

@@ -19,7 +19,7 @@ class Throttling(harness.ProxyTest):
     @classmethod
     def setUpClass(cls):
         cls.cluster = harness.Cluster(2, 1, 60000, program=shutil.which("valkey-server"))
-        cls.meta = MetaCluster(1, {"down-after": 60000})
+        cls.meta = MetaCluster(1, {"busy-timeout": 600000})
         cls.addClassCleanup(cls.meta.close)
         cls.leader = cls.meta.leader()
         cls.meta.attach(cls.cluster)

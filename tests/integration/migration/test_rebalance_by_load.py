@@ -15,7 +15,6 @@ USES = 8000  # of a hot key; about 125 samples
 
 
 class RebalanceByLoad(AttachedTest):
-    meta_directives = {"down-after": 20000}  # a busy host must not cause a failover
     shards = {"primaries": 3, "replicas": 0, "node_timeout": 15000}
 
     @classmethod

@@ -35,7 +35,7 @@ def cpu_seconds(node):
 
 class ParkedTest(CliTest):
     meta_nodes = 1
-    meta_directives = {"down-after": 60000, "move-together-for": 0}
+    meta_directives = {"move-together-for": 0}
 
     @classmethod
     def setUpClass(cls):
