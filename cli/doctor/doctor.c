@@ -42,7 +42,7 @@ static void check_failover_pause(struct kw_cli_doctor *doctor, long long left_ms
 }
 
 static void check_in_sync_sets(struct kw_cli_doctor *doctor) {
-    redisReply *nodes = kw_cli_meta_call(doctor->pool->meta, KW_CLI_META_ANY, "NODES", NULL);
+    redisReply *nodes = doctor->nodes = kw_cli_meta_call(doctor->pool->meta, KW_CLI_META_ANY, "NODES", NULL);
     doctor->shards = kw_cli_meta_call(doctor->pool->meta, KW_CLI_META_ANY, "SHARDS", NULL);
     if (nodes == NULL || doctor->shards == NULL)
         kw_cli_doctor_add_skipped(doctor, "In-sync sets, because the metadata service did not return them.");
@@ -60,7 +60,6 @@ static void check_in_sync_sets(struct kw_cli_doctor *doctor) {
         if (kw_redis_map_int(node, "stuck", 0))
             kw_cli_doctor_add(doctor, KW_FAULT_STUCK, address, NULL, "keyway-cli node rebuild %s", address);
     }
-    freeReplyObject(nodes);
 }
 
 static void check_restore(struct kw_cli_doctor *doctor) {
@@ -107,7 +106,9 @@ static void check_reachability(struct kw_cli_doctor *doctor) {
         const struct kw_cli_pool_node *node = &doctor->pool->nodes[i];
         const char *why = kw_redis_error(doctor->infos[i], node->error);
         if (kw_cli_doctor_info(doctor, i)[0] != '\0') continue;
-        kw_cli_doctor_add(doctor, KW_FAULT_UNREACHABLE, node->topo->addr, why, NULL);
+        bool busy = kw_redis_map_int(kw_redis_find_map(doctor->nodes, "id", node->topo->id), "busy", 0) == 1;
+        kw_cli_doctor_add(doctor, busy ? KW_FAULT_BUSY : KW_FAULT_UNREACHABLE, node->topo->addr, busy ? NULL : why,
+                          NULL);
     }
 }
 
@@ -182,8 +183,8 @@ static void run_checks(struct kw_cli_doctor *doctor) {
     struct kw_cli_node_pool *pool = doctor->pool;
     doctor->infos = kw_cli_node_pool_broadcast(pool, "INFO default keyway");
     doctor->samples = kw_calloc(pool->count + 1, sizeof(*doctor->samples));
-    check_reachability(doctor);
     check_meta_service(doctor);
+    check_reachability(doctor);
     check_availability(doctor);
     kw_cli_doctor_check_shards(doctor);
     kw_cli_doctor_check_nodes(doctor);
@@ -201,6 +202,7 @@ static void doctor_deinit(struct kw_cli_doctor *doctor) {
         kw_free(doctor->findings[i].command);
     }
     freeReplyObject(doctor->shards);
+    freeReplyObject(doctor->nodes);
     kw_free(doctor->samples);
     kw_free(doctor->findings);
     kw_str_deinit(&doctor->users);

@@ -23,6 +23,7 @@ enum kw_cli_fault {
     KW_FAULT_FAILOVER_PAUSED,
     KW_FAULT_NO_OWNER,
     KW_FAULT_UNREACHABLE,
+    KW_FAULT_BUSY,
     KW_FAULT_NO_REPLICA,
     KW_FAULT_NO_IN_SYNC,
     KW_FAULT_STUCK,
@@ -83,7 +84,7 @@ struct kw_cli_doctor {
     size_t count, capacity;
     struct kw_str skipped; /* checks that could not run, one per line */
     unsigned long long keys, sampled;
-    redisReply *shards; /* owned; the reply to KEYWAY SHARDS, or NULL */
+    redisReply *shards, *nodes; /* owned; the replies to KEYWAY SHARDS and KEYWAY NODES, or NULL */
     unsigned proxies;
     struct kw_str users; /* that the proxies run client commands as, each terminated by NUL */
     unsigned unavailable_slots;

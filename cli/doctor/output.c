@@ -6,6 +6,7 @@
 #include "base/alloc.h"
 #include "cli/doctor/doctor.h"
 #include "cli/inspect/status.h"
+#include "cli/lib/cluster.h"
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
 #include "cluster/redis_reply.h"
@@ -42,8 +43,9 @@ static const struct fault_texts {
                            "Commands on keys in unassigned slots fail with CLUSTERDOWN. With "
                            "'cluster-require-full-coverage yes', all other keys are unavailable too."},
     [KW_FAULT_UNREACHABLE] = {"no-answer", "is unreachable", "are unreachable",
-                              "The shard has one less copy of its data, and is unavailable if no copy is left. Restart "
-                              "the node, or check the network and the password."},
+                              "The shard has one less copy of its data, and is unavailable if no copy is left. If the "
+                              "node is running, check its SLOWLOG, the network and the password. Otherwise, start it."},
+    [KW_FAULT_BUSY] = {"busy", "is busy", "are busy", KW_CLI_BUSY_ADVICE},
     [KW_FAULT_NO_REPLICA] = {"no-replica", "has no replica", "have no replica",
                              "If the primary fails, its keys are unavailable until it restarts, and may be lost. Add a "
                              "replica, or restart one "

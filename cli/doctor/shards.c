@@ -212,6 +212,10 @@ static void check_keys(struct kw_cli_doctor *doctor) {
     for (unsigned i = 0; i < pool->shard_count; i++)
         doctor->keys += kw_redis_info_keys(kw_cli_doctor_info(doctor, pool->primaries[i]));
     doctor->sampled = kw_cli_keys_scan(doctor->pool, pool->primaries, pool->shard_count, &scan);
+    for (unsigned i = 0; i < pool->shard_count; i++) {
+        const struct kw_cli_pool_node *node = &pool->nodes[pool->primaries[i]];
+        if (node->rejects_scan) kw_cli_doctor_add_skipped(doctor, "Keys of shard %u: %s", node->shard, node->error);
+    }
 }
 
 void kw_cli_doctor_check_shards(struct kw_cli_doctor *doctor) {

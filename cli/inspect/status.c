@@ -224,14 +224,16 @@ static void describe_outage(const struct kw_cli_status *status, const redisReply
                            "primary's cluster bus port.");
     } else if (up) {
         kw_str_append_text(out, "is loading its data. Wait for it to finish.");
-    } else if (kw_redis_map_int(primary, "busy", 0) == 1) {
-        kw_str_append_text(out, "is busy. Its host responds, so requests wait. It is replaced after 'busy-timeout'. "
-                                "Check its SLOWLOG, and the CPU, memory and disk of its host.");
     } else if (stale) {
         kw_str_printf(out,
                       "is unreachable, and no replica is in sync. Restart it. If it is lost, `keyway-cli failover %zu "
                       "--force` promotes a replica, and loses %s of writes from before the failure.",
                       kw_cli_shard_number(shard), kw_cli_data_age(shard).text);
+    } else if (replica_up && kw_redis_map_string(shard, "blocked")[0] != '\0') {
+        kw_str_printf(out,
+                      "is unreachable, and cannot be replaced: %s. Restart it. If it is lost, run `keyway-cli "
+                      "failover %zu --force`.",
+                      kw_redis_map_string(shard, "blocked"), kw_cli_shard_number(shard));
     } else {
         kw_str_append_text(
             out, replica_up ? "is unreachable, and no replica has replaced it yet. If this persists, restart it."
@@ -265,10 +267,10 @@ static void check_cluster(struct kw_cli_status *status) {
     KW_REDIS_FOREACH (node, status->nodes) {
         const char *role = kw_redis_map_string(node, "role");
         const char *address = kw_redis_map_string(node, "address");
-        if (kw_redis_map_int(node, "failed", 0) != 0)
+        if (kw_redis_map_int(node, "busy", 0) == 1)
+            reason_add(status, "Redis %s %s is busy. " KW_CLI_BUSY_ADVICE, role, address);
+        else if (kw_redis_map_int(node, "failed", 0) != 0)
             reason_add(status, "Redis %s %s has failed.", role, address);
-        else if (kw_redis_map_int(node, "busy", 0) == 1)
-            reason_add(status, "Redis %s %s is busy, and does not respond.", role, address);
         else if (kw_redis_map_int(node, "reachable", -1) == 0)
             reason_add(status, "Redis %s %s is unreachable from the metadata leader.", role, address);
     }

@@ -39,6 +39,10 @@ const redisReply *kw_cli_cluster_replica_of(const struct kw_cli_cluster *cluster
 bool kw_cli_cluster_overlaps(const struct kw_cli_cluster *cluster, const struct kw_topology *view, unsigned self);
 bool kw_cli_cluster_is_primary(const redisReply *node);
 
+#define KW_CLI_BUSY_ADVICE                                                                                             \
+    "Its host responds, so Keyway waits for up to 'busy-timeout'. A restart would discard the command that it is "     \
+    "running. Check its SLOWLOG, and the CPU, memory and disk of its host."
+
 /* Returns true for a replica that is not in its shard's in-sync set, unless the service keeps no sets. */
 bool kw_cli_node_is_out_of_sync(const redisReply *node);
 /* Formats the `stale_ms` of a node or a shard as "up to 12s" or "an unknown amount". */

@@ -86,6 +86,10 @@ static void receive_page(struct scanner *scanner, const struct kw_cli_key_scan *
     for (size_t i = 0; i < kw_redis_len(keys) && complete; i++) complete = receive_key(scanner, scan, keys->element[i]);
     freeReplyObject(scanner->page);
     scanner->page = complete && more ? kw_cli_pool_node_reply(scanner->node) : NULL;
+    if (kw_redis_is(scanner->page, REDIS_REPLY_ERROR)) {
+        scanner->node->rejects_scan = true;
+        (void)snprintf(scanner->node->error, sizeof(scanner->node->error), "%.127s", scanner->page->str);
+    }
     scanner->done = kw_redis_len(scanner->page) != 2 || (scan->max_keys > 0 && scanner->seen >= scan->max_keys);
     if (scanner->done) return;
     (void)snprintf(scanner->cursor, sizeof(scanner->cursor), "%s", kw_redis_string(kw_redis_at(scanner->page, 0)));

@@ -115,6 +115,7 @@ void kw_cli_node_pool_choose(struct kw_cli_node_pool *pool, bool replicas, unsig
         if (pool->nodes[i].shard > 0 && kw_redis_info_is(info, "master_link_status", "up"))
             nodes[kw_cli_node_pool_shard_index(pool, pool->nodes[i].shard)] = i;
     }
+    for (unsigned i = 0; i < pool->shard_count; i++) pool->nodes[nodes[i]].stands_in = nodes[i] != pool->primaries[i];
     kw_cli_node_pool_free_replies(pool, replies);
 }
 
@@ -122,9 +123,12 @@ bool kw_cli_node_pool_report_unreachable(const struct kw_cli_node_pool *pool) {
     bool incomplete = false;
     for (unsigned i = 0; i < pool->shard_count; i++) {
         const struct kw_cli_pool_node *node = &pool->nodes[pool->primaries[i]];
-        if (node->link != NULL) continue;
-        kw_report_error("The results do not include shard %u, because its primary %s is unreachable: %s", node->shard,
-                        node->topo->addr, node->error);
+        for (const struct kw_cli_pool_node *other = pool->nodes; other < pool->nodes + pool->count; other++)
+            if (other->stands_in && other->shard == node->shard) node = other;
+        if (node->link != NULL && !node->rejects_scan) continue;
+        kw_report_error("The results lack keys of shard %u, because its %s %s %s: %s", node->shard,
+                        node->stands_in ? "replica" : "primary", node->topo->addr,
+                        node->link == NULL ? "is unreachable" : "rejects SCAN", node->error);
         incomplete = true;
     }
     return incomplete;

@@ -16,7 +16,9 @@ struct kw_cli_pool_node {
     const struct kw_topo_node *topo; /* borrowed from the topology */
     unsigned shard;                  /* its shard ID; 0 if its shard has no slots */
     redisContext *link;              /* owned; NULL if the node is unreachable */
-    char error[128];                 /* why `link` is NULL */
+    bool stands_in;                  /* a replica that is scanned instead of its primary */
+    bool rejects_scan;
+    char error[128]; /* why `link` is NULL, or the reply to that SCAN */
 };
 
 struct kw_cli_node_pool {
@@ -64,7 +66,7 @@ void kw_cli_node_pool_choose(struct kw_cli_node_pool *pool, bool replicas, unsig
 /* Returns the index in `primaries` of the shard with this ID, which must exist. */
 unsigned kw_cli_node_pool_shard_index(const struct kw_cli_node_pool *pool, unsigned shard);
 
-/* Reports each unreachable primary, whose shard is missing from the results. Returns true if there are any. */
+/* Reports each shard that is missing from the results, because its node has failed. Returns true if there are any. */
 bool kw_cli_node_pool_report_unreachable(const struct kw_cli_node_pool *pool);
 
 /* Appends the start of a shell command for a node. The password must come from REDISCLI_AUTH. */

@@ -34,8 +34,7 @@ unsigned kw_api_unavailable_slots(const struct kw_api *api) {
     unsigned count = 0;
     if (map->node_count == 0) return 0;
     bool *down = kw_calloc(map->node_count, sizeof(*down));
-    for (unsigned i = 0; i < map->node_count; i++)
-        down[i] = kw_failover_is_unavailable(api->failover, map->nodes[i].id);
+    for (unsigned i = 0; i < map->node_count; i++) down[i] = kw_failover_is_outage(api->failover, map->nodes[i].id);
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) count += map->owner[slot] < 0 || down[map->owner[slot]];
     kw_free(down);
     return count;

@@ -99,7 +99,7 @@ static void add_shard(struct kw_api_call *call, const struct map_summary *summar
     add_exposure(call, summary->map, index);
     kw_str_resp_text(call->out, "warnings");
     kw_api_shard_warnings(call->api, index, call->out);
-    kw_str_resp_named_int(call->out, "down", kw_failover_is_unavailable(call->api->failover, node->id));
+    kw_str_resp_named_int(call->out, "down", kw_failover_is_outage(call->api->failover, node->id));
     kw_str_resp_named_int(call->out, "shard", summary->shard_ids[index]);
 }
 

@@ -126,6 +126,10 @@ bool kw_failover_is_unavailable(const struct kw_failover *failover, const char *
     return is_down(probe) || (probe->info_ms && probe->info.loading);
 }
 
+bool kw_failover_is_outage(const struct kw_failover *failover, const char *id) {
+    return kw_failover_is_unavailable(failover, id) && !kw_failover_probe(failover, id)->busy;
+}
+
 /* The access problems of one metadata node. */
 struct survey {
     const struct kw_probe *rejecting, *denying, *misconfigured; /* the first node of each kind */

@@ -97,6 +97,8 @@ enum kw_failover_mode kw_failover_wanted_mode(const struct kw_failover *failover
  * this metadata node is available.
  */
 bool kw_failover_is_unavailable(const struct kw_failover *failover, const char *id);
+/* The same, except for a busy node, whose requests merely wait. */
+bool kw_failover_is_outage(const struct kw_failover *failover, const char *id);
 
 /*
  * Returns why the planner would promote no member if this primary crashed now, as a static string. Returns NULL if it

@@ -351,7 +351,7 @@ class Tools(AttachedTest):
             found, code = self.doctor()
             self.assertEqual(code, DEGRADED)
             self.assertIn("Slot %d " % slot, found["slot-open"]["text"])
-            self.assertIn(replica.addr, found["no-answer"]["text"])
+            self.assertIn(replica.addr, found["busy"]["text"])
         finally:
             replica.thaw()
             self.first.client().ok("CLUSTER", "SETSLOT", slot, "STABLE")
