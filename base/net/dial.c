@@ -116,15 +116,16 @@ static void on_address_timeout(uv_timer_t *timer) {
     }
 }
 
+void kw_dial_set_keepalive(int fd, unsigned idle_s) {
+    set_option(fd, SOL_SOCKET, SO_KEEPALIVE, 1);
+    set_option(fd, IPPROTO_TCP, TCP_KEEPIDLE, idle_s);
+    set_option(fd, IPPROTO_TCP, TCP_KEEPINTVL, idle_s < PROBE_INTERVAL_S ? idle_s : PROBE_INTERVAL_S);
+    set_option(fd, IPPROTO_TCP, TCP_KEEPCNT, PROBES);
+}
+
 static void set_options(int fd, const struct kw_dial_options *options) {
     set_option(fd, IPPROTO_TCP, TCP_NODELAY, 1);
-    if (options->keepalive_s) {
-        set_option(fd, SOL_SOCKET, SO_KEEPALIVE, 1);
-        set_option(fd, IPPROTO_TCP, TCP_KEEPIDLE, options->keepalive_s);
-        set_option(fd, IPPROTO_TCP, TCP_KEEPINTVL,
-                   options->keepalive_s < PROBE_INTERVAL_S ? options->keepalive_s : PROBE_INTERVAL_S);
-        set_option(fd, IPPROTO_TCP, TCP_KEEPCNT, PROBES);
-    }
+    if (options->keepalive_s) kw_dial_set_keepalive(fd, options->keepalive_s);
 }
 
 /* Starts a non-blocking connect. Returns 0 or a libuv error. */

@@ -41,4 +41,7 @@ struct kw_dial *kw_dial_start(uv_loop_t *loop, const struct kw_dial_options *opt
 /* Cancels the dial, so that `fn` does not run. A name resolution in progress may finish in the background. */
 void kw_dial_cancel(struct kw_dial *dial);
 
+/* Changes the `keepalive_s` of a connected socket to a positive value. */
+void kw_dial_set_keepalive(int fd, unsigned idle_s);
+
 #endif

@@ -489,6 +489,10 @@ void kw_control_link_set_limits(struct kw_control_link *link, unsigned command_t
     link->opts.reply_max = reply_max;
 }
 
+int kw_control_link_fd(const struct kw_control_link *link) {
+    return link->state == UP ? kw_stream_fd(&link->conn->stream) : -1;
+}
+
 bool kw_control_link_is_up(const struct kw_control_link *link) {
     return link->state == UP;
 }

@@ -79,6 +79,9 @@ enum kw_control_link_failure kw_control_link_failure(const struct kw_control_lin
 /* True from on_up to on_down. */
 bool kw_control_link_is_up(const struct kw_control_link *link);
 
+/* Returns the socket, which is borrowed until the event loop runs again, or -1 unless the link is up. */
+int kw_control_link_fd(const struct kw_control_link *link);
+
 /*
  * Closes the link permanently. Pending commands receive NULL before this returns, and on_down is not called. `closed`
  * (may be NULL) runs from the loop after the link is freed.

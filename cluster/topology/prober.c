@@ -4,6 +4,7 @@
  */
 #include "cluster/topology/prober.h"
 
+#include <fcntl.h>
 #include <hiredis/hiredis.h>
 #include <netinet/in.h>
 #include <netinet/tcp.h>
@@ -49,7 +50,7 @@ struct monitor {
     struct kw_prober *owner;
     struct kw_control_link *link; /* owned; NULL until it starts connecting */
     struct kw_dial *dial;         /* connect probe in progress, or NULL */
-    int host_fd;                  /* owned; the connection of a connect probe that succeeded, or -1 */
+    int host_fd;                  /* owned; shows whether the host of a silent node responds; or -1 */
     struct kw_dial_history memory;
     uint64_t started_ms, last_reply_ms; /* last_reply_ms is 0 before the first reply */
     uint64_t pending_ms;                /* send time of the pending PING or INFO; 0 if none */
@@ -131,6 +132,16 @@ static bool host_responds(struct monitor *monitor) {
     }
     close_host_connection(monitor);
     return false;
+}
+
+/* A busy node's backlog may fill up before a connect probe gets in, so the link's own socket is kept open instead. */
+static void keep_link_socket(struct monitor *monitor) {
+    struct tcp_info tcp;
+    socklen_t len = sizeof(tcp);
+    int fd = monitor->host_fd < 0 ? kw_control_link_fd(monitor->link) : -1;
+    if (fd < 0 || getsockopt(fd, IPPROTO_TCP, TCP_INFO, &tcp, &len) != 0 || tcp.tcpi_unacked > 0) return;
+    kw_dial_set_keepalive(fd, KEEPALIVE_S);
+    monitor->host_fd = fcntl(fd, F_DUPFD_CLOEXEC, 0);
 }
 
 static void update_health(struct monitor *monitor) {
@@ -393,6 +404,7 @@ static void tick_monitor(struct monitor *monitor, uint64_t now) {
     bool late = !up || (monitor->pending_ms && now - monitor->pending_ms >= LATE_MS);
     bool known =
         monitor->rejected || monitor->probe.health == KW_HEALTH_UNRESPONSIVE || monitor->probe.health == KW_HEALTH_GONE;
+    if (late) keep_link_socket(monitor);
     if (late && now - monitor->dialed_ms >= (known ? DIAL_PAUSE_MS : TICK_MS)) dial_node(monitor);
     update_health(monitor);
 }
