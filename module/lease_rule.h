@@ -90,7 +90,8 @@ bool kw_rule_grant(kw_lease_rule *rule, uint64_t serial, const kw_node_id *ids, 
 /*
  * Renews the lease on behalf of a member, from `stamp` on. Returns false, and changes nothing, if `serial` is out of
  * date. The leader must first make sure that the member is promoted only after that lease, and with the writes up to
- * `offset`, which the primary had at `stamp`.
+ * `offset`, which the primary had at `stamp`. If no transaction waits, it passes 0, and only bounds the age of the
+ * loss.
  */
 bool kw_rule_extend(kw_lease_rule *rule, uint64_t serial, const kw_node_id *id, uint64_t stamp, long long offset,
                     uint64_t now_ms);

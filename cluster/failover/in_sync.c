@@ -14,6 +14,7 @@
 
 enum {
     CAUGHT_UP_MS = KW_SYNC_LAG_MS / 2, /* less than the lag that removes it, so that a slow replica does not flap */
+    SAMPLE_MS = KW_SYNC_LOSS_S * 1000 / (KW_SYNC_SAMPLES - 2),
     STALL_MS = KW_SYNC_LAG_MS * 3 / 4, /* a longer gap between samples is not the replica's fault */
     /* By then, every proxy either has the map or knows that it has lost the service. */
     ANNOUNCE_MS = KW_HEARTBEAT_OVERDUE_MS,
@@ -55,7 +56,7 @@ static bool may_lag(const struct kw_sync_watch *watch, const struct kw_sync_inpu
     if (input->sync != KW_SYNC_IN) return false;
     if (watch->extended_info_ms == input->primary_ms) return true; /* the primary may have failed since */
     if (!input->owed_offset) return input->may_lag_ms > 0;
-    bool failed = input->primary->lease == KW_LEASE_EXPIRED && input->primary_ms >= watch->lagging_ms + KW_SYNC_LAG_MS;
+    bool failed = watch->expired_ms && input->primary_ms >= watch->expired_ms + KW_SYNC_LAG_MS;
     return !failed && input->now_ms - watch->lagging_ms < input->may_lag_ms;
 }
 
@@ -82,18 +83,43 @@ static enum kw_sync next_sync(const struct kw_sync_watch *watch, const struct kw
     return caught_up && guards_lease && announced ? KW_SYNC_IN : input->sync;
 }
 
+static void add_sample(struct kw_sync_watch *watch, const struct kw_sync_input *input) {
+    if (input->primary_ms < watch->samples[0].at_ms + SAMPLE_MS) return;
+    memmove(watch->samples + 1, watch->samples, sizeof(watch->samples) - sizeof(watch->samples[0]));
+    watch->samples[0].at_ms = input->primary_ms;
+    watch->samples[0].offset = input->primary->offset;
+}
+
+long long kw_sync_owed_after_exit(const struct kw_sync_watch *watch, long long owed_offset, uint64_t exited_ms) {
+    for (unsigned i = 0; i < KW_SYNC_SAMPLES && watch->lagging_ms && !watch->may_cover; i++) {
+        bool suffices = watch->samples[i].at_ms && watch->samples[i].at_ms + KW_SYNC_LOSS_S * 1000ULL >= exited_ms;
+        if (suffices && watch->samples[i].offset < owed_offset) owed_offset = watch->samples[i].offset + 1;
+    }
+    return owed_offset;
+}
+
 struct kw_sync_place kw_sync_next(struct kw_sync_watch *watch, const struct kw_sync_input *input) {
     if (watch->sync != input->sync) *watch = (struct kw_sync_watch){.sync = input->sync, .since_ms = input->now_ms};
     if (!input->owed_offset) {
+        if (watch->lagging_ms) watch->may_cover = false; /* it has caught up with every extension */
         watch->lagging_ms = 0;
     } else if (!watch->lagging_ms) {
+        watch->may_cover |= !watch->extended_ms;
         watch->lagging_ms = watch->extended_ms = input->now_ms; /* an earlier leader may have just extended the lease */
     }
+    if (!input->owed_offset || input->primary->lease != KW_LEASE_EXPIRED) {
+        watch->expired_ms = 0;
+    } else if (!watch->expired_ms || input->primary_ms - watch->primary_ms >= STALL_MS) {
+        watch->expired_ms = input->primary_ms; /* the primary's own stall is no fault of the extensions */
+    }
     compare_offsets(watch, input);
+    add_sample(watch, input);
     struct kw_sync_place place = {.sync = next_sync(watch, input)};
     if (place.sync != KW_SYNC_IN || input->sync != KW_SYNC_IN) return place;
     place.extends = needs_extension(watch, input) && watch->extended_info_ms != input->primary_ms;
     if (place.extends) {
+        place.covers = input->primary->awaits_replicas;
+        watch->may_cover |= place.covers;
         watch->extended_ms = input->now_ms;
         watch->extended_info_ms = input->primary_ms;
         place.owed_offset =

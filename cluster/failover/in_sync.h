@@ -25,7 +25,8 @@
 enum {
     KW_SYNC_MEMBERS_MAX = 15, /* a promoted replica's lease also lists the old primary */
     KW_SYNC_LAG_MS = 1000,
-    KW_SYNC_LOSS_S = 2,          /* the most that a member lacks of its primary's writes */
+    KW_SYNC_LOSS_S = 2, /* the most that a member lacks of its primary's writes */
+    KW_SYNC_SAMPLES = 12,
     KW_SYNC_EXTENSION_MS = 1850, /* a lease (module/lease_rule.h), and a margin for the rates of the clocks */
 };
 
@@ -40,6 +41,12 @@ struct kw_sync_watch {
     uint64_t lagging_ms;       /* since when it has had an offset to reach; 0 if it has none */
     uint64_t extended_ms;      /* when this leader last decided to extend the lease, or found such an offset; or 0 */
     uint64_t extended_info_ms; /* of the primary's INFO on which that decision rested */
+    uint64_t expired_ms;       /* since when its running primary has had no lease despite the extensions; or 0 */
+    bool may_cover;            /* since `lagging_ms`, an extension may have let a transaction go on */
+    struct {
+        uint64_t at_ms;
+        long long offset;
+    } samples[KW_SYNC_SAMPLES]; /* of the primary's offset, from the last two seconds; the latest comes first */
 };
 
 struct kw_sync_input {
@@ -60,10 +67,17 @@ struct kw_sync_place {
     enum kw_sync sync;
     long long owed_offset; /* see kw_map_node */
     bool extends;          /* once the map has that offset, extend the lease from the time of the primary's INFO */
+    bool covers;           /* that extension also lets transactions go on */
 };
 
 /* Returns the place that the replica should have, and updates `watch`. */
 struct kw_sync_place kw_sync_next(struct kw_sync_watch *watch, const struct kw_sync_input *input);
+
+/*
+ * Returns the first offset that a member may lack if its primary had exited by `exited_ms`. That can be less than
+ * `owed_offset`, which also allows for the rest of a lease. It is 0 only if `owed_offset` is.
+ */
+long long kw_sync_owed_after_exit(const struct kw_sync_watch *watch, long long owed_offset, uint64_t exited_ms);
 
 /* Returns the short form of a replication ID that the slot map stores for a member. */
 uint64_t kw_sync_history(const char *replication_id);

@@ -111,7 +111,9 @@ static void update_health(struct kw_failover *failover, uint64_t now) {
         enum kw_health health = kw_votes_verdict(&counts[i], voters, probe ? probe->health : KW_HEALTH_UNKNOWN);
         if (has_restarted(failover, i)) health = KW_HEALTH_GONE;
         bool busy = health == KW_HEALTH_UNRESPONSIVE && kw_votes_find_busy(&counts[i], voters);
-        if (busy && !node_state->busy && failover->map->nodes[i].primary) log_busy(failover, i);
+        bool is_known_busy = busy && counts[i].busy * 2 > voters;
+        if (is_known_busy && !node_state->is_known_busy && failover->map->nodes[i].primary) log_busy(failover, i);
+        node_state->is_known_busy = is_known_busy;
         node_state->busy = busy;
         node_state->was_busy = busy || (node_state->was_busy && health == node_state->health);
         if (health == node_state->health) continue;
@@ -149,6 +151,16 @@ static long long behind_ms(const struct kw_failover *failover, unsigned index) {
     return until_ms > node->left_ms ? (long long)(until_ms - node->left_ms) : 0;
 }
 
+/* A primary that has restarted may still have all of its writes, so the member does not get off with fewer. */
+static long long owed_offset(const struct kw_failover *failover, unsigned index) {
+    const struct kw_map_node *node = &failover->map->nodes[index];
+    if (!node->owed_offset || node->primary_index < 0) return node->owed_offset;
+    const struct kw_failover_node_state *primary = &failover->node_states[node->primary_index];
+    if (primary->health != KW_HEALTH_GONE || has_restarted(failover, (unsigned)node->primary_index))
+        return node->owed_offset;
+    return kw_sync_owed_after_exit(&failover->node_states[index].watch, node->owed_offset, primary->health_ms);
+}
+
 static void fill_nodes(const struct kw_failover *failover, struct kw_failover_node *nodes) {
     const struct kw_map *map = failover->map;
     for (unsigned i = 0; i < map->node_count; i++) {
@@ -171,7 +183,7 @@ static void fill_nodes(const struct kw_failover *failover, struct kw_failover_no
             .info_ms = probe ? probe->info_ms : 0,
             .sync = map->nodes[i].sync,
             .history = map->nodes[i].history,
-            .owed_offset = map->nodes[i].owed_offset,
+            .owed_offset = owed_offset(failover, i),
             .extended_ms = node_state->watch.extended_ms ? node_state->watch.extended_ms : failover->leader_since_ms,
             .behind_ms = behind_ms(failover, i),
             .restarted = has_restarted(failover, i),

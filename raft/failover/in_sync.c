@@ -148,7 +148,7 @@ static void on_lease_changed(void *ctx, const redisReply *reply) {
 static void send_extension(struct kw_failover *failover, const char *primary, struct kw_lease_extension *extension) {
     char serial[NUMBER_SIZE], stamp[NUMBER_SIZE], offset[NUMBER_SIZE];
     const char *argv[] = {KW_LEASE_COMMAND, "EXTEND", serial, stamp, offset, extension->member};
-    snprintf(offset, sizeof(offset), "%lld", extension->owed_offset - 1);
+    snprintf(offset, sizeof(offset), "%lld", extension->covers ? extension->owed_offset - 1 : 0);
     snprintf(serial, sizeof(serial), "%lld", extension->serial);
     snprintf(stamp, sizeof(stamp), "%lld", extension->stamp);
     (void)kw_failover_command(failover, primary, NULL, NULL, KW_ARRAY_LEN(argv), argv);
@@ -316,8 +316,10 @@ static void review_shard(struct kw_failover *failover, const struct shards *shar
         if (!restarted && !rebuilding) place = kw_sync_next(&failover->node_states[i].watch, &input);
         if (node->sync == KW_SYNC_OUT && place.sync != KW_SYNC_OUT && members++ >= KW_SYNC_MEMBERS_MAX) continue;
         if (place.extends && may_replace_extension(failover, &primary_state->extension, &probe->info)) {
-            primary_state->extension = (struct kw_lease_extension){
-                .serial = probe->info.lease_serial, .stamp = probe->info.lease_stamp, .owed_offset = place.owed_offset};
+            primary_state->extension = (struct kw_lease_extension){.serial = probe->info.lease_serial,
+                                                                   .stamp = probe->info.lease_stamp,
+                                                                   .owed_offset = place.owed_offset,
+                                                                   .covers = place.covers};
             memcpy(primary_state->extension.member, node->id, sizeof(node->id));
         }
         if (place.owed_offset && probe->info.awaits_replicas) poll_sooner(failover, probe);

@@ -22,6 +22,7 @@ struct kw_lease_extension {
     char member[KW_TOPO_ID_LEN + 1]; /* "" if there is none */
     long long serial, stamp;
     long long owed_offset; /* the map must have this one first */
+    bool covers;           /* see kw_sync_place */
 };
 
 /* What the leader remembers about a replica that may need a full synchronization (rebuild.c). */
@@ -38,6 +39,7 @@ struct kw_failover_rebuild {
 struct kw_failover_node_state {
     enum kw_health health; /* as determined by a majority vote */
     bool busy, was_busy;   /* likewise; see kw_failover_node */
+    bool is_known_busy;    /* a majority finds it busy, and not just those whose votes decide */
     uint64_t health_ms;
     uint64_t served_ms;                  /* Unix time until which it was seen serving; followers track it too */
     uint64_t aborted_ms;                 /* when its last failover was canceled */

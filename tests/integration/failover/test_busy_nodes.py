@@ -1,7 +1,10 @@
 """With the default settings, a stalled process causes no error, no failover and no need for an operator."""
 
+import contextlib
 import os
 import signal
+import socket
+import subprocess
 import time
 
 import pytest
@@ -41,6 +44,10 @@ class BusyNodes(harness.ProxyTest):
         self.addCleanup(client.close)
         return client
 
+    def cli(self, *args):
+        argv = [harness.bin_path("keyway-cli"), *args, "--meta", self.meta.leader().addr]
+        return subprocess.run(argv, env={**os.environ, "KEYWAY_SECRET": SECRET}, capture_output=True, text=True, timeout=120)
+
     def configure(self, name, value):
         self.meta.leader()("CONFIG", "SET", name, value)
 
@@ -73,6 +80,36 @@ class BusyNodes(harness.ProxyTest):
         self.assertEqual((reader.read(), self.primary.calls("strlen") - reads), (0, 1))
         self.assertEqual(self.primary("ROLE")[0], b"master")
         self.assertNotIn("is unresponsive", self.meta.leader().log())
+
+    def test_primary_with_a_full_backlog_is_busy(self):
+        backlog = int(self.primary("CONFIG", "GET", "tcp-backlog")[1])
+        self.primary.freeze()
+        with contextlib.ExitStack() as stack:
+            for _ in range(backlog + 20):
+                waiting = stack.enter_context(socket.socket())
+                waiting.setblocking(False)
+                waiting.connect_ex(("127.0.0.1", self.primary.port))
+            self.c.send(harness.encode("INCR", "counter"))
+            wait_until(lambda: int(self.replica.info("replication").get("master_last_io_seconds_ago", 99)) >= 5, 30, "a long stall")
+        self.primary.thaw()
+        self.assertEqual(self.c.read(), 1)
+        self.assertNotIn("is unresponsive", self.meta.leader().log())
+
+    def test_tools_tell_busy_from_down(self):
+        self.configure("busy-timeout", 600000)
+        self.primary.freeze()
+        self.wait_logged("is busy")
+        for command in ("status", "doctor"):
+            output = self.cli(command).stdout
+            self.assertIn("%s is busy" % self.primary.addr, output)
+            self.assertNotRegex(output, "DOWN|[Rr]estart (the node|its primary)")
+
+    def test_scan_reports_a_shard_that_rejects_it(self):
+        self.primary("ACL", "SETUSER", self.primary.user, "-scan")
+        self.replica("ACL", "SETUSER", self.replica.user, "-scan")
+        done = self.cli("bigkeys")
+        self.assertEqual(done.returncode, 1)
+        self.assertIn("rejects SCAN: NOPERM", done.stderr)
 
     def test_primary_that_stays_busy_is_replaced(self):
         self.configure("busy-timeout", 4000)
@@ -112,6 +149,27 @@ class BusyNodes(harness.ProxyTest):
         self.replica.thaw()
         self.assertEqual(self.c("GET", "counter"), b"1")
         self.assertEqual(self.replica("ROLE")[0], b"master")
+
+    def test_replica_stays_promotable_if_its_primary_stalls_too(self):
+        self.configure("busy-timeout", 600000)
+        self.replica.freeze()
+        self.outlast_lease()
+        self.primary("DEBUG", "SLEEP", 2.5)
+        self.assertEqual(self.c("INCR", "counter"), 1)
+        self.assertTrue(self.meta.in_sync()[self.replica.id])
+
+    @pytest.mark.timing
+    def test_replica_that_lacks_only_recent_writes_is_promoted(self):
+        self.configure("busy-timeout", 600000)
+        self.replica.freeze()
+        self.outlast_lease()
+        self.primary("CLIENT", "KILL", "TYPE", "replica")  # so that no socket holds the next write
+        version = self.meta.leader().status()["map_version"]
+        self.c.ok("INCR", "counter")
+        wait_until(lambda: self.meta.leader().status()["map_version"] > version, 30, "the offset to be recorded")
+        self.primary.kill()
+        self.replica.thaw()
+        self.assertEqual(self.c("GET", "counter"), b"0")
 
     def test_replica_that_lacks_old_writes_is_not_promoted(self):
         self.replica.freeze()
