@@ -134,7 +134,7 @@ static bool spans_slots(const struct kw_script_context *context) {
 
 /* A call whose keys share a slot gains nothing from moving them, and runs unchanged. */
 static uint64_t choose_moved_keys(const struct kw_script_context *context) {
-    if (!context->facts || context->is_built_in || context->has_lock_key || context->is_standalone) return 0;
+    if (!context->facts || context->is_built_in || context->needs_keys || context->is_standalone) return 0;
     uint64_t movable = kw_script_movable_keys(context->facts, context->key_count);
     return movable && !is_single_slot(context) && spans_slots(context) ? movable : 0;
 }

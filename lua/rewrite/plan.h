@@ -26,7 +26,7 @@ struct kw_script_context {
     unsigned database; /* whose rules apply to the user */
     bool is_function, is_built_in;
     bool is_fenced;
-    bool has_lock_key;  /* a key is on the lock prefix, so the metadata service runs the script */
+    bool needs_keys; /* even unused ones: one is on the lock prefix, or Redis 7.0 would track them all for the client */
     bool is_standalone; /* there is one server instead of a cluster */
     bool cross_slot;    /* the setting */
     bool may_exist;     /* without facts: the metadata service or the nodes could not be asked for the script */

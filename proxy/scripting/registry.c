@@ -370,7 +370,8 @@ static struct kw_script_plan plan_call(const struct kw_call *call, const struct 
         .is_function = is_function,
         .is_built_in = is_function && kw_library_has(&argv[1]),
         .is_fenced = kw_transaction_is_fenced(session),
-        .has_lock_key = worker->serves_locks && kw_emulation_applies(session, call->cmd, argv, call->argc),
+        .needs_keys = session->pipeline.tracking ||
+                      (worker->serves_locks && kw_emulation_applies(session, call->cmd, argv, call->argc)),
         .is_standalone = worker->topology && worker->topology->standalone,
         .cross_slot = kw_cross_slot_is_on(session),
         .may_exist = is_function ? !worker->scripts.registry->functions_us
