@@ -23,7 +23,8 @@
 
 enum { TICK_MS = 250, POLL_WAIT_MS = 100, RETRY_MS = 20, ALARM_GRACE_MS = 300, STUCK_STEP_MS = 10000 };
 enum {
-    CONFIRM_MS = 100,          /* for the proxies to acknowledge a fence, and to confirm their last durable writes */
+    FENCE_MS = 100,            /* for the proxies to acknowledge a fence */
+    CONFIRM_MS = 800,          /* instead, in a planned failover: they first confirm their last durable writes */
     VOTE_LAG_MS = 3000,        /* until every metadata node has noticed that a node responds again */
     SERVING_MS = 1500,         /* a node that serves replies to INFO more often */
     BETTER_PEER_MS = 2000,     /* a vote may be older than the leader's own probes */
@@ -273,7 +274,8 @@ static void check_fence(struct kw_failover *failover, uint64_t now) {
     struct kw_failover_progress *progress = &failover->progress;
     if (!failover->op_version || progress->fenced_ms) return;
     bool acknowledged = failover->options.fenced(failover->options.ctx, failover->op_version);
-    if (!acknowledged && now - progress->since_ms < CONFIRM_MS) return;
+    uint64_t limit_ms = failover->op.reason == KW_FAILOVER_PLANNED ? CONFIRM_MS : FENCE_MS;
+    if (!acknowledged && now - progress->since_ms < limit_ms) return;
     progress->fenced_ms = now;
 }
 
