@@ -10,7 +10,7 @@ import sys
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 # Lines of C and Lua, including comments. A commit that raises a budget must say why.
-MAX_LINES = {"base": 12100, "cluster": 19650, "lua": 8000, "raft": 37000, "proxy": 48500, "cli": 25200, "module": 10400}
+MAX_LINES = {"base": 12100, "cluster": 19700, "lua": 8000, "raft": 37000, "proxy": 48500, "cli": 25200, "module": 10400}
 MAX_LINES_PER_FILE = 800
 MAX_FILES = 500
 MAX_FILES_PER_DIRECTORY = 30

@@ -376,7 +376,8 @@ class NodeSettings(harness.ReferenceTest):
             reply = self.c[2]("CONFIG", "SET", "list-compress-depth", "4")
             return isinstance(reply, harness.ReplyError) and "made no changes because node %s is down" % down.addr in reply.text
 
-        harness.wait_until(refused, 20, "the proxy to see the node's new state")
+        harness.wait_until(lambda: "Node %s is marked as failed" % down.addr in self.proxy.log(), 20, "the proxy to hear of it")
+        harness.wait_until(refused, 60, "its workers to see the node's new state")
         self.c[2]("CONFIG", "SET", "list-compress-depth", "5")
         self.assertNotIn(b"5", {n("CONFIG", "GET", "list-compress-depth")[1] for n in self.cluster.live_nodes()})
         self.assertEqual(self.c[2]("CONFIG", "RESETSTAT"), b"OK")

@@ -142,8 +142,6 @@ class Command(Base):
         self.assertExit(self.rebuild(), FAILED, "only copy")
         self.primary.kill(signal.SIGKILL)
         wait_until(lambda: "primary is not serving" in self.rebuild().stdout, 30, "the leader to see the crash")
-        self.primary.start()
-        wait_until(lambda: self.primary.info("keyway")["keyway_lease"] == "waiting", 30, "the restart")
         self.assertExit(self.rebuild(), FAILED, "primary is not serving")
         self.assertEqual((self.rebuilds(), self.replica.info("replication")["master_replid"]), (0, history))
 

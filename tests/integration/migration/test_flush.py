@@ -173,15 +173,16 @@ class KeyByKey(FlushTest):
     def test_batches_wait_for_a_flush(self):
         self.fill()
         release = self.hold_flush("FLUSHALL")
-        self.source("KW.RESERVE", "NODE", 1, 1000)  # as the flush does, but for long enough on a busy host
         before = self.source.calls("cluster|countkeysinslot"), self.source.calls("migrate")
-        self.begin()
 
         def has_tried_often():
-            self.source("KW.RESERVE", "NODE", 1, 1000)
+            self.source("KW.RESERVE", "NODE", 1, 1000)  # as the flush does, but for long enough on a busy host
             return self.source.calls("cluster|countkeysinslot") > before[0] + 20 or self.source.calls("migrate") > before[1]
 
-        wait_until(has_tried_often, 30, "the leader to look for a batch")
+        has_tried_often()
+        reserver = harness.Worker(wait_until, has_tried_often, 30, "the leader to look for a batch")
+        self.begin()
+        reserver.finish()
         sent = self.source.calls("migrate") - before[1]
         release()
         self.finish()

@@ -591,12 +591,13 @@ class InSyncSet(FaultTest):
         self.assertEqual(self.c("GET", self.a), b"70")
         self.assertEqual(self.c.pipeline(self.transfers["MULTI"])[-1], [40, 160])
 
-    def test_steps_wait_until_a_frozen_member_is_removed(self):
+    def test_steps_wait_until_a_frozen_member_owes_them(self):
         self.freeze(self.participant)
+        before = int(self.participant.info("replication")["master_repl_offset"])
         keys = [[self.cluster.key(shard, "n%d" % i) for shard in (HOME, PARTICIPANT)] for i in range(20)]
         replies = [send(self.client(), multi(("INCR", first), ("INCR", second))) for first, second in keys]
         self.assertEqual([reply() for reply in replies], [[1, 1]] * len(keys))
-        self.assertIn("out-of-sync", [pairs(fields)["sync"] for fields in self.meta.leader().keyway("NODES")])
+        self.assertGreater(int(self.participant.info("keyway")["keyway_covered_offset"]), before)
 
     def test_proxy_without_the_service_does_not_trust_its_set(self):
         """A leader that the proxy cannot reach may have added the replica again."""
