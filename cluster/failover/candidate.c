@@ -129,14 +129,15 @@ bool kw_candidate_is_better(const struct kw_failover_input *input, const struct 
 
 /* ---- restarted primaries */
 
-/*
- * Returns true if a restarted primary may serve without an unresponsive replica. After a power failure, its file cannot
- * be proved complete, and may lack the writes since the last fsync. That is accepted if the replica's host is lost too.
- */
+bool kw_candidate_has_its_data(const struct kw_failover_input *input, const struct kw_node_info *primary) {
+    if (!primary->aof_enabled || primary->aof_stale || primary->aof_offset < 0) return false;
+    return primary->aof_offset > 0 || (primary->keys > 0 && !input->durable);
+}
+
+/* A replica that is merely busy still has what a power failure may have cost its primary, so it is worth the wait. */
 static bool may_serve_without(const struct kw_failover_input *input, const struct kw_node_info *primary,
                               const struct kw_failover_node *replica) {
-    if (!primary->aof_enabled || primary->aof_stale || primary->aof_offset < 0) return false;
-    return primary->aof_offset > 0 || (primary->keys > 0 && !input->durable && !replica->was_busy);
+    return kw_candidate_has_its_data(input, primary) && (primary->aof_offset > 0 || !replica->was_busy);
 }
 
 /*

@@ -20,6 +20,12 @@ static inline bool is_planned(const struct kw_failover_input *input) {
 /* Returns why the replica must not be promoted, as a static string, or NULL if it is eligible. */
 const char *kw_candidate_check(const struct kw_failover_input *input, const struct kw_failover_node *node);
 
+/*
+ * Returns true if a restarted primary has an up-to-date append-only file. After a power failure, that cannot be proved,
+ * and the file may lack the writes since the last fsync. Only durable writes rule that out.
+ */
+bool kw_candidate_has_its_data(const struct kw_failover_input *input, const struct kw_node_info *primary);
+
 /* Compares two eligible replicas of one shard. */
 bool kw_candidate_is_better(const struct kw_failover_input *input, const struct kw_failover_node *one,
                             const struct kw_failover_node *than);

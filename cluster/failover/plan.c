@@ -151,10 +151,11 @@ static int find_promoted_member(const struct kw_failover_input *input, unsigned 
     for (unsigned i = 0; i < input->count; i++) {
         const struct kw_failover_node *node = &input->nodes[i];
         if (node->primary_index != (int)primary || node->sync != KW_SYNC_IN || node->health != KW_HEALTH_UP) continue;
-        if (node->owed_offset) continue; /* the old primary has served without it */
-        if (node->info && node->info->lease == KW_LEASE_EXPIRED &&
-            node->history == kw_sync_history(node->info->replid2))
-            return (int)i;
+        if (node->owed_offset || !node->info) continue; /* the old primary has served without one that lags */
+        const struct kw_node_info *info = node->info;
+        if (info->lease == KW_LEASE_EXPIRED && node->history == kw_sync_history(info->replid2)) return (int)i;
+        if (info->lease == KW_LEASE_WAITING && kw_candidate_has_its_data(input, info))
+            return (int)i; /* and restarted */
     }
     return -1;
 }
