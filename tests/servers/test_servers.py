@@ -9,6 +9,7 @@ import os
 import sys
 
 import command_generator
+import command_rules
 import harness
 from command_comparison import Run, sample_payloads, specs_of
 
@@ -38,6 +39,8 @@ class DataGenerator(command_generator.Generator):
         while True:
             step = super().command(name, one_slot)
             options = {word.upper() for word in step.argv[3:]}
+            if name == "xreadgroup" and b"CLAIM" in options:
+                step.rule = command_rules.claimed
             if not (name == "set" and b"GET" in options and options & {b"IFDEQ", b"IFDNE"}):
                 return step
 

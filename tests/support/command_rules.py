@@ -152,6 +152,14 @@ def pending(want, got):
     return True
 
 
+def claimed(want, got):
+    """Matches XREADGROUP with CLAIM, whose entries are [id, fields, idle, deliveries]. The idle time may differ by a minute."""
+    if want[0] != got[0] or not isinstance(want[1], list) or not isinstance(got[1], list) or len(want[1]) != len(got[1]):
+        return want == got
+    is_entry = [item[0] for item in want[1]] == [b"$", b"*", b":", b":"]
+    return all((near(MINUTE) if is_entry and i == 2 else claimed)(w, g) for i, (w, g) in enumerate(zip(want[1], got[1])))
+
+
 def dump(want, got):
     """Matches the same RDB type and size. The payload depends on hash table order and on consumer timestamps."""
     if want[1] is None or got[1] is None:
