@@ -99,12 +99,12 @@ def enter_network():
     return lambda: enter(previous)
 
 
-def crash(pod):
-    """Sends SIGKILL to the pod's processes, including its sandbox, so that it restarts at a new address."""
+def crash(pod, sig=signal.SIGKILL):
+    """Signals the pod's processes, including its sandbox. After SIGKILL, it restarts at a new address."""
     for path in glob.glob("%s/**/pod%s/*/cgroup.procs" % (_cgroups()["pids"], pod["metadata"]["uid"]), recursive=True):
         for pid in _read(path).split():
             with contextlib.suppress(ProcessLookupError):
-                os.kill(int(pid), signal.SIGKILL)
+                os.kill(int(pid), sig)
 
 
 def load_image(name):

@@ -6,6 +6,7 @@ import itertools
 import json
 import os
 import re
+import signal
 import ssl
 import subprocess
 import threading
@@ -211,8 +212,9 @@ class Release:
     def lose_volume(self, pod):
         """Ends the pod as the loss of its host would, without its preStop hook."""
         kubectl("delete", "pvc", "data-" + name_of(pod), "--wait=false")
-        kube.crash(pod)
+        kube.crash(pod, signal.SIGSTOP)  # the kubelet would restart a killed container with its old volume
         kubectl("delete", "pod", name_of(pod), "--grace-period=0", "--force")
+        kube.crash(pod)
 
 
 class ReleaseTest(unittest.TestCase):
