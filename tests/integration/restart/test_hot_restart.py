@@ -583,8 +583,8 @@ class Failures(RestartTest):
         self.start({"hot-restart-timeout": 1})
         wait_until(lambda: self.client().ok("INFO", "keyway").count(b"state=ok") == 3)
         node = self.enterContext(self.cluster.nodes[1].client())
-        node.ok("CONFIG", "SET", "requirepass", "unknown")  # existing connections stay authenticated
-        self.addCleanup(node.ok, "CONFIG", "SET", "requirepass", "")
+        node.ok("ACL", "SETUSER", self.cluster.nodes[1].user, "off")  # existing connections stay authenticated
+        self.addCleanup(node.ok, "ACL", "SETUSER", self.cluster.nodes[1].user, "on")
         self.assertFails("not ready within 'hot-restart-timeout'")
 
     def test_disabled_or_draining(self):

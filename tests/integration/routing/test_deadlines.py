@@ -84,10 +84,10 @@ class UnresponsiveShard(Base):
         """A blocking pop that timed out may still take an element. It is requeued when the node recovers."""
         short, long = self.blocking()
         self.client().ok("GET", self.key("k"))
-        self.node.freeze()
-        clients = self.send_each(*short, *long)
-        self.assertInTime(clients, 0.3, ("INDOUBT", "TIMEOUT"))
         with self.node.client() as pusher:
+            self.node.freeze()
+            clients = self.send_each(*short, *long)
+            self.assertInTime(clients, 0.3, ("INDOUBT", "TIMEOUT"))
             pusher.cmd("RPUSH", self.key("l"), "a", "b")
             self.node.thaw()
             self.assertIn(pusher.read(), (1, 2))
