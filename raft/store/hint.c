@@ -207,6 +207,7 @@ static void prune(struct kw_hints *hints) {
             at = &hint->next;
         } else {
             *at = hint->next;
+            hints->pruned[hints->pruned_count++ % KW_ARRAY_LEN(hints->pruned)] = hint->id;
             hint_close(hint);
         }
     }
@@ -277,6 +278,14 @@ static struct kw_inbound_hint **inbound_find(struct kw_meta_transport *transport
 const char *kw_hints_source(struct kw_meta_transport *transport, uint64_t id) {
     const struct kw_inbound_hint *inbound = *inbound_find(transport, id);
     return inbound && inbound->source[0] ? inbound->source : NULL;
+}
+
+bool kw_hints_has_left(struct kw_meta_transport *transport, uint64_t id) {
+    const struct kw_hints *hints = &transport->hints;
+    bool has_left = false;
+    for (size_t i = 0; i < KW_ARRAY_LEN(hints->pruned); i++) has_left |= hints->pruned[i] == id;
+    for (const struct kw_hint *hint = hints->outbound; hint; hint = hint->next) has_left &= hint->id != id;
+    return has_left && !*inbound_find(transport, id);
 }
 
 void kw_hints_forget_source(struct kw_meta_transport *transport, uint64_t id, const char *ip) {

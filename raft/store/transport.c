@@ -658,6 +658,7 @@ static int transport_connect(struct raft_uv_transport *raft, struct raft_uv_conn
                              const char *address, raft_uv_connect_cb cb) {
     struct kw_meta_transport *transport = raft->impl;
     if (transport->closing) return RAFT_CANCELED;
+    if (kw_hints_has_left(transport, id)) return RAFT_NOCONNECTION; /* libraft retries until it is closed */
     req->cb = cb;
     return kw_meta_dial_start(transport, id, address, KW_PURPOSE_RAFT, on_dialed, req) ? 0 : RAFT_NOCONNECTION;
 }

@@ -26,12 +26,16 @@ void kw_meta_dial_cancel(struct kw_meta_dial *dial); /* `done` still runs */
 struct kw_hints {
     struct kw_hint *outbound;        /* owned; one per peer */
     struct kw_inbound_hint *inbound; /* owned; one per peer */
+    uint64_t pruned[16];             /* the last peers that were removed or changed their address; a ring */
+    unsigned pruned_count;
 };
 
 /* Takes ownership of a peer's inbound connection, and closes its previous one. */
 void kw_hints_accept(struct kw_meta_transport *transport, uint64_t id, const char *ip, uv_tcp_t *tcp);
 /* Returns the source IP address of a peer's open inbound connection, or NULL. Borrowed until the loop runs again. */
 const char *kw_hints_source(struct kw_meta_transport *transport, uint64_t id);
+/* Returns true if the node has been removed from the peers, and is not connected to this one. */
+bool kw_hints_has_left(struct kw_meta_transport *transport, uint64_t id);
 /* Stops reporting the source address `ip`, because the peer could not be authenticated there. */
 void kw_hints_forget_source(struct kw_meta_transport *transport, uint64_t id, const char *ip);
 /* Closes all connections. kw_meta_transport_query_terms() and kw_meta_transport_level() return 0 from then on. */

@@ -3,6 +3,8 @@ down during a change.
 """
 
 import os
+import select
+import socket
 import subprocess
 
 import harness
@@ -86,6 +88,22 @@ class Removed(MembersTest):
         self.meta.wait_leader(leader)
         self.puts("after removal", 3)
         self.assertEqual(sorted(self.members()), sorted(node.id for node in self.meta.nodes))
+
+
+class RemovalOfDeadNode(MembersTest):
+    def test_nobody_keeps_connecting_to_it(self):
+        """Each attempt would log a warning, also on a new node at the same address."""
+        dead = self.meta.followers()[0]
+        self.puts("before removal", 3)
+        dead.kill()
+        self.meta.nodes.remove(dead)
+        self.assertEqual(self.meta.leader().keyway("META", "REMOVE", dead.id), b"OK")
+        with socket.create_server((dead.machine.host, dead.raft_port)) as listener:
+
+            def is_quiet():
+                return not select.select([listener], [], [], 1)[0] or listener.accept()[0].close()
+
+            wait_until(is_quiet, 15, "a second without a connection")
 
 
 class DownDuringChange(MembersTest):
