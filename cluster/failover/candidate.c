@@ -164,9 +164,10 @@ static bool outranks(const struct kw_failover_input *input, const struct kw_fail
     if (!kw_node_info_is_replica(info)) return member || (info->keys > 0 && lost_data);
     enum lead lead = find_lead(input, replica);
     if (!needed) return lead == LEAD_CERTAIN || (lead == LEAD_POSSIBLE && !any_loss);
-    /* A complete file has every confirmed write, so it beats a replica that lacks the witnesses for a promotion. */
+    /* A complete file has every confirmed write, so it beats a replica that has fallen behind or lacks witnesses. */
     if (input->durable && lead == LEAD_POSSIBLE && member && own->aof_offset > 0 && !in_doubt)
-        return kw_witness_has_quorum(input, (unsigned)replica->primary_index, (unsigned)(replica - input->nodes), 0);
+        return info->offset + 1 >= replica->owed_offset &&
+               kw_witness_has_quorum(input, (unsigned)replica->primary_index, (unsigned)(replica - input->nodes), 0);
     return lead != LEAD_NONE || (!input->paused && !input->durable && !kw_candidate_check(input, replica));
 }
 

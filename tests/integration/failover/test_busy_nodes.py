@@ -245,6 +245,20 @@ class BusyNodes(harness.ProxyTest):
         self.primary.start()
         self.assertEqual(self.c("GET", "counter"), b"1")
 
+    def test_restarted_primary_does_not_wait_for_a_replica_that_lags_with_durable(self):
+        self.configure("busy-timeout", 600000)
+        self.c.ok("CONFIG", "SET", "durable", 1)
+        self.assertEqual(self.c("INCR", "counter"), 1)
+        self.replica.freeze()
+        self.primary("CLIENT", "KILL", "TYPE", "replica")  # so that no socket holds the next write
+        self.assertEqual(self.primary("INCR", "counter"), 2)
+        self.outlast_lease()
+        self.primary.kill()
+        self.replica.thaw()
+        self.wait_logged("Cannot fail over")
+        self.primary.start()
+        self.assertEqual(self.c("GET", "counter"), b"2")
+
     def test_replica_that_loads_its_file_needs_no_repair(self):
         self.c.pipeline([("INCR", "counter")] * 5000)
         self.assertEqual(self.c("WAIT", 1, 0), 1)
