@@ -2,9 +2,18 @@
  * `keyway-cli export`: copies the cluster to a standalone server, as a job (cli/import/import.h) whose sources are the
  * primaries. Each stored key becomes the application's key in the application's database. Keyway's own keys, and keys
  * that no client can reach, are skipped.
+ *
+ * The key families can change at any time, so the export's list may be outdated. That is safe for learned families:
+ *
+ *   - A stored name shows the application's name without any list. Whichever of a key's names a stream has, the export
+ *     queues the one that its own list gives. A move therefore queues every key that it moves.
+ *   - The nodes reject a read of a name that is moving or outdated, so the key stays queued until the list is reloaded.
+ *
+ * A change of any other family can give a stored name another meaning. All keys are then copied again.
  */
 #include <stdio.h>
 
+#include "base/alloc.h"
 #include "base/clock.h"
 #include "cli/import/import.h"
 #include "cli/import/switch.h"
@@ -14,7 +23,6 @@
 #include "cli/lib/process.h"
 #include "cli/lib/redis_node.h"
 #include "cli/lib/report.h"
-#include "cluster/keyspace/family_change.h"
 #include "cluster/redis_reply.h"
 
 enum { TIMEOUT_MS = 30000, NAME_SIZE = 512, LOCKS_POLL_MS = 2, RESERVE_MS = 1000 };
@@ -26,6 +34,7 @@ static struct kw_import_options options = {.noun = "export", .share = KW_IMPORT_
 struct export {
     struct kw_cli_context *cli; /* borrowed */
     struct kw_cli_naming naming;
+    bool is_moving;                  /* a change was moving keys when the families were last read */
     struct kw_cli_redis_node target; /* for commands on the entire server */
 };
 
@@ -36,9 +45,11 @@ static bool to_target(struct kw_import_job *job, unsigned *database, struct kw_a
     int number = kw_cli_naming_database(&export->naming, stored);
     if (number < 0) return false;
     *database = (unsigned)number;
-    if (number == 0) return kw_cli_naming_restore(export->naming.families, stored, out);
-    struct kw_arg name = kw_namespace_restore(kw_namespace_get(*database), stored.data, stored.len, NULL);
+    char *buffer = kw_malloc(stored.len + 1);
+    struct kw_arg name = number == 0 ? kw_families_restore_any(export->naming.families, stored.data, stored.len, buffer)
+                                     : kw_namespace_restore(kw_namespace_get(*database), stored.data, stored.len, NULL);
     kw_str_append(out, name.data, name.len);
+    kw_free(buffer);
     return true;
 }
 
@@ -51,25 +62,41 @@ static bool to_source(struct kw_import_job *job, unsigned *database, struct kw_a
     return true;
 }
 
-/* Keys that were copied under other families have the wrong names. They do not change while an export is connected. */
-static void check_families(struct kw_import_job *job) {
-    const struct export *export = job->options->ctx;
+static uint64_t hash_unlearned(const struct kw_families *families) {
+    return kw_families_hash(families);
+}
+
+/* Unlike a proxy's list, the metadata service's is never behind the nodes. Returns NULL, or why it cannot be read. */
+static const char *read_families(struct export *export) {
+    static char why[160];
     struct kw_cli_meta_link *meta = export->cli->pool.meta;
-    char why[160];
-    if (meta == NULL) return;
-    redisReply *lines = kw_cli_meta_call(meta, KW_CLI_META_LEADER, "GET", "families", KW_FAMILIES_ROW, NULL);
+    if (meta == NULL) return NULL;
     redisReply *change = kw_cli_meta_call(meta, KW_CLI_META_LEADER, "GET", "families", KW_FAMILIES_CHANGE, NULL);
-    struct kw_families *now = kw_families_new(kw_redis_string(lines), why, sizeof(why));
-    if (lines == NULL || change == NULL)
-        kw_import_fail(job, "Cannot check the key families (%s). Run the same command again to resume.", meta->error);
-    else if (kw_redis_string(change)[0] != '\0')
-        kw_import_fail(job, "The keys of a family are moving. Run the same command again when that has finished.");
-    else if (now == NULL || !kw_families_same_mapping(now, export->naming.families))
-        kw_import_fail(job, "The key families have changed during the export, so the copy may have wrong key names. "
-                            "Your clients still use Keyway. Export to an empty server with a new --state file.");
-    kw_families_free(now);
-    freeReplyObject(lines);
+    if (change == NULL) return meta->error;
+    export->is_moving = kw_starts_with(change->str, change->len, "move ");
     freeReplyObject(change);
+    redisReply *lines = kw_cli_meta_call(meta, KW_CLI_META_LEADER, "GET", "families", KW_FAMILIES_ROW, NULL);
+    if (lines == NULL) return meta->error;
+    struct kw_families *families = kw_families_new(kw_redis_string(lines), why, sizeof(why));
+    freeReplyObject(lines);
+    if (families == NULL) return why;
+    kw_families_free(export->naming.families);
+    export->naming.families = families;
+    return NULL;
+}
+
+/* While keys move, most reads of the queued keys would be rejected. */
+static bool reload_mapping(struct kw_import_job *job) {
+    struct export *export = job->options->ctx;
+    uint64_t before = kw_families_hash(export->naming.families);
+    const char *error = read_families(export);
+    uint64_t mapping = hash_unlearned(export->naming.families);
+    if (kw_families_hash(export->naming.families) != before || mapping != job->mapping) kw_import_remap(job, mapping);
+    if (error != NULL)
+        kw_import_show_status(job, "Waiting for the key families, which cannot be read: %s", error);
+    else if (export->is_moving)
+        kw_import_show_status(job, "Waiting for the keys of a family to move.");
+    return error == NULL && !export->is_moving;
 }
 
 /* ---- The cutover */
@@ -80,12 +107,26 @@ static void reserve_nodes(const struct kw_import_job *job, unsigned ms) {
         freeReplyObject(kw_cli_link_command(job->sources[i].source, "KW.RESERVE NODE 2 %u", ms));
 }
 
+/* A read-only cluster could not finish a change of the families. One that starts after this shows in the streams. */
+static bool have_settled_families(struct kw_import_job *job) {
+    bool settled = true;
+    for (unsigned i = 0; i < job->count && settled; i++) {
+        redisReply *state = kw_cli_link_command(job->sources[i].source, "KW.FAMILIES 0");
+        settled = kw_redis_int(kw_redis_at(state, 1), 1) != 0;
+        freeReplyObject(state);
+    }
+    if (!settled) kw_import_show_status(job, "Waiting for a change of the key families to finish.");
+    return settled;
+}
+
 /* Pausing the nodes can catch a cross-slot transaction halfway. Under load that happens every time. */
 static bool cut_over(struct kw_import_job *job) {
+    job->needs_mapping = !have_settled_families(job);
+    if (job->needs_mapping) return false;
     uint64_t begun_ms = kw_clock_ms();
     reserve_nodes(job, RESERVE_MS);
     while (kw_import_has_locks(job) && kw_clock_ms() - begun_ms < RESERVE_MS / 2) kw_process_pause_ms(LOCKS_POLL_MS);
-    bool switched = kw_import_switch(job, check_families);
+    bool switched = kw_import_switch(job, NULL);
     reserve_nodes(job, 0);
     job->paused_ms = kw_clock_ms() - begun_ms;
     return switched;
@@ -102,6 +143,13 @@ static bool open_target(struct export *export) {
         kw_report_error("The target %s is a %s. Pass the address of a standalone Redis or Valkey server.",
                         options.target, kind == KW_CLI_REDIS_KEYWAY ? "Keyway process" : "Redis Cluster node");
     return kind == KW_CLI_REDIS_SINGLE;
+}
+
+/* The keys in the state file get their names from this list. */
+static bool load_families(struct export *export) {
+    const char *error = read_families(export);
+    if (error != NULL) kw_report_error("Cannot read the key families: %s", error);
+    return error == NULL;
 }
 
 /* Claims the databases that have keys, so that one that is missing or not empty on the target is found at once. */
@@ -156,13 +204,11 @@ static int run_job(struct kw_import_job *job, const struct export *export) {
     /* A read-only cluster has been replaced, so the target may have newer data. */
     options.overwrites = reverse && kw_import_read_only_value(export->target.link) != 0 &&
                          kw_import_read_only_value(job->sources[0].source) == 0;
-    check_families(job);
     claim_databases(job, export->cli->proxy);
     if (options.inspect != NULL) return kw_import_verify(job);
     if (options.overwrites) claim_old_databases(job);
     if (dry_run) return print_plan(job);
     kw_import_job_run(job);
-    if (job->complete && !job->switched) check_families(job);
     for (unsigned i = 0; i < KW_DATABASES_MAX; i++)
         keys += (unsigned long long)kw_cli_link_number(job->targets[i], "DBSIZE", 0);
     (void)snprintf(done, sizeof(done), "Point your clients at %s.", options.target);
@@ -178,10 +224,10 @@ static int run_export(struct kw_cli_context *cli) {
     int code = KW_EXIT_FAILED;
     if (cli->json) kw_report_reserve_output();
     if (open_target(&export) && kw_cli_naming_read(&export.naming, cli->proxy) &&
-        kw_cli_node_pool_open(&cli->pool, &cli->meta_options, &cli->login, NULL, false, cli->command)) {
+        kw_cli_node_pool_open(&cli->pool, &cli->meta_options, &cli->login, NULL, false, cli->command) &&
+        load_families(&export)) {
         (void)snprintf(state, sizeof(state), "keyway-export-%s", options.target);
-        (void)snprintf(scope, sizeof(scope), "export-%u-%u-%08x", export.naming.databases, export.naming.spread,
-                       (unsigned)kw_families_hash(export.naming.families));
+        (void)snprintf(scope, sizeof(scope), "export-%u-%u", export.naming.databases, export.naming.spread);
         if (options.state == NULL) options.state = state;
         options.scope = scope;
         options.source_login = cli->login;
@@ -191,6 +237,7 @@ static int run_export(struct kw_cli_context *cli) {
         options.prepare = reverse ? kw_import_make_target_writable : NULL;
         options.to_target = to_target;
         options.to_source = to_source;
+        options.reload_mapping = reload_mapping;
         options.cut_over = switches ? cut_over : NULL;
         options.retry_ms = KW_IMPORT_SWITCH_RETRY_MS;
         options.json = cli->json;

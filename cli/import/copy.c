@@ -58,7 +58,8 @@ static void follow_redirect(const struct kw_import_key *key, const char *redirec
 static void on_read_error(struct kw_rebuild *job, const char *error) {
     const struct kw_import_key *key = job->key;
     bool is_locked = kw_module_is_rejection(error); /* or fenced; usually for a moment */
-    if (is_locked && job->has_written) return;      /* read again, instead of losing the parts */
+    /* Read again instead of losing the parts, unless the key has changed or moved. */
+    if (is_locked && job->has_written && tracked(key) != NULL) return;
     job->done = true;
     if (has_code(error, "MOVED ") || has_code(error, "ASK "))
         follow_redirect(key, error);

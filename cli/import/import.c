@@ -89,6 +89,19 @@ static void sweep(const struct kw_import_job *job, struct kw_import_key *const *
     for (unsigned i = 0; job->options->inspect == NULL && i < found; i++) kw_import_invalidate(missing[i], false);
 }
 
+/* Returns the original of a key on the target. Deletes a copy whose name the mapping no longer allows. */
+static struct kw_import_key *find_original(struct kw_import_job *job, unsigned database, struct kw_arg copy) {
+    struct kw_import_key *key = kw_import_key_of_copy(job, database, copy);
+    if (key == NULL && job->options->inspect == NULL &&
+        !job->options->to_source(job, &(unsigned){database}, copy, &job->scratch)) {
+        redisReply *reply = kw_import_ask_target(job, job->targets[database], "UNLINK %b", copy.data, copy.len);
+        if (kw_redis_is(reply, REDIS_REPLY_ERROR))
+            kw_import_fail(job, "Cannot delete a key on %s: %s", job->options->target, reply->str);
+        freeReplyObject(reply);
+    }
+    return key;
+}
+
 /* Processes up to KW_IMPORT_PAGE names from a reply to SCAN, which can repeat a name. */
 static void process_page(struct kw_import *import, redisReply *const *names, size_t name_count) {
     struct kw_import_job *job = import->job;
@@ -100,10 +113,14 @@ static void process_page(struct kw_import *import, redisReply *const *names, siz
         struct kw_import_key *key = NULL;
         if (names[i]->type != REDIS_REPLY_STRING) continue;
         if (import->phase == KW_IMPORT_SWEEP)
-            key = kw_import_key_of_copy(job, database, name);
+            key = find_original(job, database, name);
         else if (kw_import_find_tracked(import, database, name) == NULL)
             key = kw_import_key_new(import, database, name);
-        if (key != NULL) (void)kw_import_set_add(&page, key);
+        if (key != NULL && import->phase == KW_IMPORT_COPY && job->options->inspect == NULL &&
+            !kw_import_key_is(key, name))
+            kw_import_invalidate(key, false); /* it may have another source */
+        else if (key != NULL)
+            (void)kw_import_set_add(&page, key);
         kw_import_key_free(key);
     }
     unsigned count = kw_import_set_take(&page, keys);

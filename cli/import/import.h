@@ -79,7 +79,7 @@ struct kw_import_job;
 
 /*
  * Maps a key to the other side: replaces `*database`, and appends the other name to `out`. Returns false if the key is
- * not part of the job.
+ * not part of the job. `to_target` also accepts a name that the key had earlier, or has under a newer mapping.
  */
 typedef bool kw_import_map_fn(struct kw_import_job *job, unsigned *database, struct kw_arg name, struct kw_str *out);
 
@@ -97,6 +97,11 @@ struct kw_import_options {
     bool all_databases;
     unsigned database;
     kw_import_map_fn *to_target, *to_source;
+    /*
+     * Optional. Brings the mapping up to date after the sources' key families may have changed, and calls
+     * kw_import_remap(). Returns false if copying must wait.
+     */
+    bool (*reload_mapping)(struct kw_import_job *job);
 
     /* Optional. Receives each page of keys instead of copying it. The job then writes nothing, and has no state. */
     void (*inspect)(struct kw_import_key *const *keys, unsigned count);
@@ -199,6 +204,7 @@ struct kw_import_job {
     redisContext *control;                   /* owned; likewise, for commands on the entire target */
     unsigned claimed;                        /* bit mask of the target's databases that belong to the job */
     unsigned long long history, evicted;     /* sums of the replication IDs and evictions of the target's primaries */
+    unsigned long long mapping;              /* see kw_import_remap() */
     struct kw_import_writers writers;        /* this run's */
     struct kw_import_writers old_writers;    /* the previous run's, while their writes may still run */
     char offline[KW_TOPO_ADDR_SIZE];         /* the offline replica that was last reported, or "" */
@@ -207,7 +213,7 @@ struct kw_import_job {
     struct kw_import_pipeline pipeline;
     struct kw_import_progress progress;
     struct kw_str checkpoint; /* the lines of the state file after its header */
-    struct kw_str scratch;
+    struct kw_str scratch, current_name;
     FILE *lock;        /* owned; keeps another process from using the state file */
     bool resumed;      /* a state file was loaded */
     bool started;      /* copying has begun, so a state file is needed */
@@ -215,6 +221,7 @@ struct kw_import_job {
     bool complete;     /* the target and its replicas have every write that preceded the end of the last phase */
     bool in_doubt;     /* a write that got no reply from its node may still run, so no key may be copied */
     bool switched;
+    bool needs_mapping;   /* the sources' key families may have changed since `reload_mapping` last succeeded */
     bool found_locks;     /* the last cutover was postponed because of a cross-slot transaction */
     uint64_t deadline_ms; /* while clients are paused: when to stop copying. Otherwise 0. */
     uint64_t paused_ms;   /* how long the last cutover paused clients */
@@ -293,11 +300,19 @@ unsigned kw_import_read_databases(struct kw_import *import, unsigned *highest);
 /* Refreshes the source's `keys`. With `all_databases`, also claims each database that has keys. */
 void kw_import_refresh_databases(struct kw_import *import);
 
-/* Returns a key that the caller frees, or NULL if it is not part of the job or the job has failed. */
+/*
+ * Returns a key that the caller frees, or NULL if it is not part of the job or the job has failed. For an outdated
+ * name, the key has the current one, and the source of that.
+ */
 struct kw_import_key *kw_import_key_new(struct kw_import *import, unsigned database, struct kw_arg name);
 /* Like kw_import_key_new, for the original of a key on the target. */
 struct kw_import_key *kw_import_key_of_copy(struct kw_import_job *job, unsigned database, struct kw_arg copy);
 void kw_import_key_free(struct kw_import_key *key); /* NULL is allowed */
+
+static inline bool kw_import_key_is(const struct kw_import_key *key, struct kw_arg name) {
+    return kw_arg_same((struct kw_arg){key->name, key->len}, name);
+}
+
 /* Formats the key's name for a message. Returns `out`. */
 const char *kw_import_key_format(const struct kw_import_key *key, char out[KW_IMPORT_SHOWN]);
 
@@ -322,6 +337,12 @@ void kw_import_invalidate(const struct kw_import_key *key, bool is_late);
 struct kw_import_key *kw_import_track(const struct kw_import_key *key);
 /* Returns the key if it is tracked for this source. It is valid until the next write, flush or read of a stream. */
 struct kw_import_key *kw_import_find_tracked(struct kw_import *import, unsigned database, struct kw_arg name);
+
+/*
+ * Gives the job's keys their names under a new mapping. No write may be in flight. `mapping` identifies the part whose
+ * changes can give a name another meaning. If that differs, also from the previous run's, all keys are copied again.
+ */
+void kw_import_remap(struct kw_import_job *job, unsigned long long mapping);
 
 /* ---- The phases of one source (import.c) */
 
@@ -366,6 +387,8 @@ void kw_import_write(struct kw_import_key *key, enum kw_import_write_kind kind, 
 /* Waits for the replies to all writes. Call it before sending anything else on one of the job's `targets`. */
 void kw_import_flush(struct kw_import_job *job);
 
+/* Sets `needs_rescan`, and reports why. Fails a comparison instead. */
+void kw_import_start_again(struct kw_import_job *job, const char *reason);
 /* Sets `needs_rescan` if the target may have lost writes. Returns false if that, or its state, is unknown. */
 bool kw_import_check_history(struct kw_import_job *job);
 /* Waits up to `ms` until the target's replicas have every write, but not for an offline one. True if they all do. */

@@ -32,10 +32,17 @@ static void close_target(struct kw_import_job *job) {
     job->control = NULL;
 }
 
+/* Returns false if copying must wait. */
+static bool update_mapping(struct kw_import_job *job) {
+    if (job->needs_mapping) job->needs_mapping = !job->options->reload_mapping(job);
+    return !job->needs_mapping;
+}
+
 /* A key can move between sources while changes are being missed, so all of them start again. */
 static void restart_if_needed(struct kw_import_job *job) {
     if (!job->needs_rescan || kw_import_failed(job)) return;
     job->needs_rescan = false;
+    job->needs_mapping = job->options->reload_mapping != NULL;
     kw_import_set_clear(&job->tracked);
     close_target(job);
     for (unsigned i = 0; i < job->count; i++) kw_import_restart(&job->sources[i]);
@@ -43,7 +50,7 @@ static void restart_if_needed(struct kw_import_job *job) {
 }
 
 static bool is_in_sync(struct kw_import_job *job) {
-    bool in_sync = !job->needs_rescan && !job->in_doubt;
+    bool in_sync = !job->needs_rescan && !job->needs_mapping && !job->in_doubt;
     for (unsigned i = 0; i < job->count; i++) in_sync = kw_import_is_in_sync(&job->sources[i]) && in_sync;
     return in_sync && !kw_import_failed(job);
 }
@@ -63,8 +70,8 @@ static bool has_rejected_keys(const struct kw_import_job *job) {
 
 /* Applies the streams, and copies one page of changes and one of the current phase from each source. */
 static void run_round(struct kw_import_job *job) {
-    kw_import_follow(job, job->in_doubt ? POLL_MS : has_little_left(job) ? IDLE_MS : 0);
-    if (!kw_import_resolve_doubt(job)) return;
+    kw_import_follow(job, job->in_doubt ? POLL_MS : job->needs_mapping || has_little_left(job) ? IDLE_MS : 0);
+    if (!kw_import_resolve_doubt(job) || !update_mapping(job)) return;
     restart_if_needed(job);
     for (struct kw_import *import = job->sources; import < job->sources + job->count && is_running(job); import++) {
         kw_import_copy_changes(import);
@@ -87,7 +94,7 @@ static bool is_ready_for_cutover(struct kw_import_job *job) {
     for (struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
         if (!kw_import_read_offset(import) || !kw_import_feed_advance(import, import->end_offset)) return false;
     }
-    if (kw_clock_ms() - begun_ms <= CUTOVER_LAG_MS && has_little_left(job)) return true;
+    if (kw_clock_ms() - begun_ms <= CUTOVER_LAG_MS && has_little_left(job)) return !job->needs_mapping;
     kw_import_show_status(job, "Waiting for the lag to shrink before the cutover.");
     return false;
 }
@@ -147,6 +154,7 @@ static void begin(struct kw_import_job *job) {
     await_old_writers(job);
     if (!kw_import_failed(job)) check_target(job);
     if (!kw_import_failed(job)) check_functions(job);
+    if (!kw_import_failed(job)) (void)update_mapping(job);
     restart_if_needed(job);
     job->started = !kw_import_failed(job);
     kw_import_state_checkpoint(job, KW_IMPORT_CHECKPOINT_FIRST);
@@ -180,11 +188,11 @@ void kw_import_job_run(struct kw_import_job *job) {
         } else if (is_ready_for_cutover(job)) {
             kw_import_clear_progress(job);
             job->complete = job->switched = options->cut_over(job);
-            retry_at_ms = kw_clock_ms() + options->retry_ms;
+            retry_at_ms = kw_clock_ms() + (job->needs_mapping ? POLL_MS : options->retry_ms);
         }
     }
     bool was_following = options->cut_over == NULL && !options->no_follow && !kw_import_failed(job);
-    if (was_following) job->complete = is_in_sync(job) && finish(job);
+    if (was_following) job->complete = update_mapping(job) && is_in_sync(job) && finish(job);
     kw_import_clear_progress(job);
     restart_if_needed(job);
     if (!job->in_doubt && job->pipeline.count == 0) job->writers.proxy[0] = '\0';
@@ -242,7 +250,7 @@ bool kw_import_job_open(struct kw_import_job *job, const struct kw_import_option
                         const struct kw_topology *topology, const char *address) {
     KW_ASSERT(options->to_target != NULL && options->to_source != NULL);
     KW_ASSERT(options->share >= 1 && options->share <= 100);
-    *job = (struct kw_import_job){.options = options};
+    *job = (struct kw_import_job){.options = options, .needs_mapping = options->reload_mapping != NULL};
     job->sources = kw_calloc(topology != NULL ? topology->node_count + 1 : 1, sizeof(*job->sources));
     if (topology == NULL)
         add_source(job, address);
@@ -266,5 +274,6 @@ void kw_import_job_close(struct kw_import_job *job) {
     kw_free(job->owners);
     kw_str_deinit(&job->checkpoint);
     kw_str_deinit(&job->scratch);
+    kw_str_deinit(&job->current_name);
     *job = (struct kw_import_job){0};
 }

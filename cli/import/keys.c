@@ -240,12 +240,23 @@ static struct kw_arg text_of(const struct kw_str *name) {
     return (struct kw_arg){name->len > 0 ? name->data : "", name->len};
 }
 
+/* Returns the source that owned the name's slot when the job began. */
+static struct kw_import *owner_of(struct kw_import_job *job, struct kw_arg name) {
+    return &job->sources[job->owners != NULL ? job->owners[kw_slot_of_key(name.data, name.len)] : 0];
+}
+
 struct kw_import_key *kw_import_key_new(struct kw_import *import, unsigned database, struct kw_arg name) {
     struct kw_import_job *job = import->job;
     unsigned into = database;
     kw_str_clear(&job->scratch);
+    kw_str_clear(&job->current_name);
     if (!job->options->to_target(job, &into, name, &job->scratch)) return NULL;
     struct kw_arg copy = text_of(&job->scratch);
+    if (!job->options->to_source(job, &(unsigned){into}, copy, &job->current_name)) return NULL;
+    if (!kw_arg_same(name, text_of(&job->current_name))) {
+        name = text_of(&job->current_name);
+        import = owner_of(job, name);
+    }
     struct kw_import_key key = {.source = import,
                                 .database = database,
                                 .into = into,
@@ -259,15 +270,11 @@ struct kw_import_key *kw_import_key_new(struct kw_import *import, unsigned datab
     return key.to != NULL ? key_alloc(&key) : NULL;
 }
 
-/* The key's source is the one that owned its slot when the job began. */
 struct kw_import_key *kw_import_key_of_copy(struct kw_import_job *job, unsigned database, struct kw_arg copy) {
     struct kw_str text = {0};
     struct kw_import_key *key = NULL;
-    if (job->options->to_source(job, &database, copy, &text)) {
-        struct kw_arg name = text_of(&text);
-        unsigned owner = job->owners != NULL ? job->owners[kw_slot_of_key(name.data, name.len)] : 0;
-        key = kw_import_key_new(&job->sources[owner], database, name);
-    }
+    if (job->options->to_source(job, &database, copy, &text))
+        key = kw_import_key_new(owner_of(job, text_of(&text)), database, text_of(&text));
     kw_str_deinit(&text);
     return key;
 }
@@ -372,4 +379,38 @@ struct kw_import_key *kw_import_find_tracked(struct kw_import *import, unsigned 
     kw_str_append(id, name.data, name.len);
     struct kw_import_key *key = find(&import->job->tracked, id->data, id->len);
     return key != NULL && key->source == import && key->database == database ? key : NULL;
+}
+
+/* ---- Changes of the mapping */
+
+/* A key whose name has changed is queued under the new one. A rejected key stays rejected until it has been copied. */
+static void remap_set(struct kw_import_set *set) {
+    for (struct kw_import_key *key = set->first, *next; key != NULL; key = next) {
+        struct kw_arg name = {key->name, key->len};
+        struct kw_import_key *renamed = kw_import_key_new(key->source, key->database, name);
+        next = key->next;
+        if (renamed != NULL && !kw_import_key_is(renamed, name)) {
+            kw_import_queue(renamed, key->is_late);
+            if (set == &key->source->rejected) {
+                struct kw_import_key *rejected = kw_import_set_add(&renamed->source->rejected, renamed);
+                if (rejected->reason == NULL) rejected->reason = kw_strdup(key->reason);
+            }
+            kw_import_set_remove(set, key);
+        }
+        kw_import_key_free(renamed);
+    }
+}
+
+void kw_import_remap(struct kw_import_job *job, unsigned long long mapping) {
+    KW_ASSERT(job->pipeline.count == 0);
+    if (mapping != job->mapping) {
+        job->mapping = mapping;
+        kw_import_start_again(job, "a key family has been set or deleted");
+        return;
+    }
+    remap_set(&job->tracked);
+    for (unsigned i = 0; i < job->count; i++) {
+        remap_set(&job->sources[i].changed);
+        remap_set(&job->sources[i].rejected);
+    }
 }

@@ -10,6 +10,9 @@
 #include "cluster/redis_reply.h"
 #include "lua/library/library.h"
 
+/* The nodes load this library again in each phase of a change of the key families. */
+#define FAMILIES_CODE "#!lua name=" KW_FAMILIES_LIBRARY "\n"
+
 /* Replaying a command costs about as much as copying this many bytes. A copy also has a fixed cost, in commands. */
 enum { COMMAND_COST_BYTES = 1024, COPY_COST_COMMANDS = 64 };
 
@@ -254,6 +257,8 @@ void kw_import_apply(struct kw_import *import, const struct kw_arg *argv, size_t
         import->job->needs_rescan = true;
     } else if (argc == 3 && kw_arg_is(&argv[0], "function") && kw_arg_is(&argv[1], "delete")) {
         delete_library(import->job, argv[2].data);
+    } else if (kw_arg_is(&argv[0], "function") && options->reload_mapping != NULL) {
+        import->job->needs_mapping |= kw_starts_with(argv[argc - 1].data, argv[argc - 1].len, FAMILIES_CODE);
     } else if (kw_arg_is(&argv[0], "move") || (kw_arg_is(&argv[0], "copy") && has_option(argv, argc, 3, "db"))) {
         if (options->all_databases) kw_import_refresh_databases(import);
         apply_to_keys(import, KW_IMPORT_UNKNOWN, argv, argc);

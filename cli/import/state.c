@@ -5,7 +5,7 @@
  *   scope WORD
  *   databases MASK
  *   writers PROXY CLIENT-ID...                                   (unless every write of the run has finished)
- *   target HISTORY EVICTIONS
+ *   target HISTORY EVICTIONS MAPPING
  *   source ADDRESS RUN-ID REPLICATION-ID OFFSET SELECTED PHASE DATABASE CURSOR      (one for each source)
  *   key KIND DATABASE SIZE HEXADECIMAL-NAME                                         (for the preceding source)
  *   end
@@ -59,7 +59,7 @@ static void load_key(struct kw_import *import, char *line) {
     for (const char *at = line + (*line == ' '); kw_hex_digit(at[0]) >= 0 && kw_hex_digit(at[1]) >= 0; at += 2)
         line[len++] = (char)(kw_hex_digit(at[0]) * 16 + kw_hex_digit(at[1]));
     struct kw_import_key *key = kw_import_key_new(import, (unsigned)database, (struct kw_arg){line, len});
-    if (key != NULL && kind == QUEUED) {
+    if (key != NULL && (kind == QUEUED || !kw_import_key_is(key, (struct kw_arg){line, len}))) {
         kw_import_queue(key, false);
     } else if (key != NULL) {
         struct kw_import_key *tracked = kw_import_track(key);
@@ -85,7 +85,8 @@ static void load_checkpoint(struct kw_import_job *job, FILE *file) {
     for (ssize_t len; !whole && (len = getline(&line, &size, file)) > 0;) {
         if (kw_starts_with(line, (size_t)len, "target ")) {
             job->history = strtoull(line + strlen("target "), &rest, 10);
-            job->evicted = strtoull(rest, NULL, 10);
+            job->evicted = strtoull(rest, &rest, 10);
+            job->mapping = strtoull(rest, NULL, 10);
         } else if (kw_starts_with(line, (size_t)len, "writers ")) {
             load_writers(&job->old_writers, line);
         } else if (kw_starts_with(line, (size_t)len, "source ")) {
@@ -186,7 +187,7 @@ void kw_import_state_checkpoint(struct kw_import_job *job, enum kw_import_checkp
     for (const struct kw_import *import = job->sources; import < end; import++) queued += import->changed.table.count;
     if (kind == KW_IMPORT_CHECKPOINT_PERIODIC && queued > PERIODIC_KEYS_MAX) return;
     kw_str_clear(out);
-    kw_str_printf(out, "target %llu %llu\n", job->history, job->evicted);
+    kw_str_printf(out, "target %llu %llu %llu\n", job->history, job->evicted, job->mapping);
     for (const struct kw_import *import = job->sources; import < end; import++) {
         kw_str_printf(out, "source %s %s %s %llu %d %d %u %s\n", import->address, import->run_id,
                       import->replid[0] != '\0' ? import->replid : "?", import->offset, import->selected, import->phase,

@@ -87,11 +87,13 @@ static bool catch_up(struct kw_import_job *job, uint64_t deadline_ms) {
         for (unsigned i = 0; i < job->count; i++) kw_import_copy_changes(&job->sources[i]);
         done = true;
         for (unsigned i = 0; i < job->count; i++) done = done && job->sources[i].changed.first == NULL;
-        if (kw_import_failed(job) || job->needs_rescan || job->in_doubt || kw_cli_screen_interrupted()) break;
+        if (kw_import_failed(job) || job->needs_rescan || job->needs_mapping || job->in_doubt ||
+            kw_cli_screen_interrupted())
+            break;
     }
     job->deadline_ms = 0;
     for (unsigned i = 0; i < job->count; i++) done = done && job->sources[i].rejected.first == NULL;
-    return done && !kw_import_failed(job) && !job->needs_rescan;
+    return done && !kw_import_failed(job) && !job->needs_rescan && !job->needs_mapping;
 }
 
 /* ---- Rejecting writes */
@@ -176,7 +178,7 @@ static bool settle(struct kw_import_job *job, uint64_t deadline_ms) {
 static bool make_read_only(struct kw_import_job *job, void (*check)(struct kw_import_job *job), uint64_t deadline_ms) {
     unsigned changed = 0;
     if (!settle(job, deadline_ms)) return false;
-    check(job);
+    if (check != NULL) check(job);
     while (changed < job->count && !kw_import_failed(job)) (void)reject_writes(&job->sources[changed++]);
     if (!kw_import_failed(job) && settle(job, kw_clock_ms() + KW_IMPORT_SWITCH_MS) &&
         kw_import_confirm(job, CONFIRM_MS))
@@ -187,9 +189,10 @@ static bool make_read_only(struct kw_import_job *job, void (*check)(struct kw_im
 
 static void report_postponed(const struct kw_import_job *job) {
     char shown[KW_IMPORT_SHOWN] = "";
-    const char *reason = job->found_locks ? "a cross-slot transaction is in progress or parked"
-                                          : "the destination has not confirmed every write";
-    for (unsigned i = 0; i < job->count && !job->found_locks; i++) {
+    const char *reason = job->found_locks     ? "a cross-slot transaction is in progress or parked"
+                         : job->needs_mapping ? "the key families are changing"
+                                              : "the destination has not confirmed every write";
+    for (unsigned i = 0; i < job->count && !job->found_locks && !job->needs_mapping; i++) {
         if (job->sources[i].changed.first == NULL) continue;
         reason = "too much was left to copy, including key ";
         (void)kw_import_key_format(job->sources[i].changed.first, shown);

@@ -10,9 +10,9 @@ enum {
 };
 
 /*
- * Pauses writes on all sources, copies the remaining changes, and makes the sources read-only. `check` runs during the
- * pause, and prevents the cutover by failing the job. Returns false if the sources are as writable as before. The job
- * has then failed if a retry cannot help.
+ * Pauses writes on all sources, copies the remaining changes, and makes the sources read-only. The optional `check`
+ * runs during the pause, and prevents the cutover by failing the job. Returns false if the sources are as writable as
+ * before. The job has then failed if a retry cannot help.
  */
 bool kw_import_switch(struct kw_import_job *job, void (*check)(struct kw_import_job *job));
 /* After a cutover, prints that the sources are read-only, and how to undo that. */

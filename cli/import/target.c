@@ -230,16 +230,20 @@ static bool survey_primary(struct survey *survey, struct kw_arg text) {
     return true;
 }
 
-static void start_again(struct kw_import_job *job) {
+void kw_import_start_again(struct kw_import_job *job, const char *reason) {
     kw_import_clear_progress(job);
     if (!job->needs_rescan && job->options->inspect != NULL)
-        kw_import_fail(job, "%s may have lost writes during the comparison. Run the same command again.",
-                       job->options->target);
+        kw_import_fail(job, "The comparison stopped because %s. Run the same command again.", reason);
     else if (!job->needs_rescan)
-        kw_report_progress(
-            "Copying all keys again, because %s may have lost writes in a failover, restart or eviction.",
-            job->options->target);
+        kw_report_progress("Copying all keys again, because %s.", reason);
     job->needs_rescan = true;
+}
+
+static void start_again(struct kw_import_job *job) {
+    char reason[KW_TOPO_ADDR_SIZE + 80];
+    (void)snprintf(reason, sizeof(reason), "%s may have lost writes in a failover, restart or eviction",
+                   job->options->target);
+    kw_import_start_again(job, reason);
 }
 
 /* Returns false if a primary does not respond. */

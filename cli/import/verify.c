@@ -267,6 +267,12 @@ void kw_import_verify_page(struct kw_import_key *const *keys, unsigned count) {
     kw_free(findings);
 }
 
+/* A key that has moved during the comparison is compared again under its new name. */
+static void await_mapping(struct kw_import_job *job) {
+    while (job->options->reload_mapping != NULL && !kw_import_failed(job) && !job->options->reload_mapping(job))
+        kw_process_pause_ms(RECHECK_MS);
+}
+
 static void recheck(struct kw_import *import) {
     struct kw_import_set suspects = import->rejected;
     struct kw_import_key *page[KW_IMPORT_PAGE];
@@ -292,11 +298,15 @@ int kw_import_verify(struct kw_import_job *job) {
     struct kw_str library = {0};
     char name[KW_IMPORT_SHOWN];
     unsigned long long different = 0;
+    await_mapping(job);
     if (kw_import_job_await_target(job)) job->needs_rescan = false; /* from now on, it means a loss of writes */
     if (kw_import_job_scan(job, KW_IMPORT_SWEEP) && kw_import_find_different_library(job, true, &library))
         kw_report_error("The function library '%s' is missing from the copy, or differs.", library.data);
+    for (unsigned i = 0; i < RECHECKS; i++) {
+        await_mapping(job);
+        for (unsigned source = 0; source < job->count; source++) recheck(&job->sources[source]);
+    }
     for (struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
-        for (unsigned i = 0; i < RECHECKS; i++) recheck(import);
         for (const struct kw_import_key *key = import->rejected.first; key != NULL; key = key->next) {
             if (different++ < SHOWN) kw_report_key_error("Key %s: %s.", kw_import_key_format(key, name), key->reason);
         }

@@ -210,14 +210,6 @@ int kw_cli_naming_database(const struct kw_cli_naming *naming, struct kw_arg sto
     return naming->databases > 1 ? (int)kw_namespace_database_of(stored.data, stored.len) : 0;
 }
 
-bool kw_cli_naming_restore(const struct kw_families *families, struct kw_arg stored, struct kw_str *out) {
-    char *buffer = kw_malloc(stored.len + 1);
-    struct kw_arg name = kw_families_restore(families, stored.data, stored.len, buffer);
-    if (name.data != NULL) kw_str_append(out, name.data, name.len);
-    kw_free(buffer);
-    return name.data != NULL;
-}
-
 bool kw_cli_naming_store(const struct kw_families *families, struct kw_arg name, struct kw_str *out) {
     if (kw_families_classify(families, name.data, name.len) > KW_FAMILY_TAGGED) return false;
     kw_namespace_append_stored(&(struct kw_namespace){.families = families}, &name, out);

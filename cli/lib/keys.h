@@ -61,8 +61,6 @@ void kw_cli_naming_deinit(struct kw_cli_naming *naming);
 /* Returns the database of a stored key, or -1 for one of Keyway's internal keys. */
 int kw_cli_naming_database(const struct kw_cli_naming *naming, struct kw_arg stored);
 
-/* Appends the application's name for a stored key of database 0. Returns false if clients cannot reach the key. */
-bool kw_cli_naming_restore(const struct kw_families *families, struct kw_arg stored, struct kw_str *out);
 /* Appends the stored name for a key of database 0. Returns false if the families reject the name. */
 bool kw_cli_naming_store(const struct kw_families *families, struct kw_arg name, struct kw_str *out);
 

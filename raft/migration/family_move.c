@@ -313,8 +313,6 @@ static bool check_nodes(struct kw_family_mover *mover, const struct kw_map *map)
         if (!is_protected && is_up)
             return reject(mover, KW_FAMILY_BUSY, "the shard of %s:%u has no in-sync replica", node->host, node->port);
         if (!is_up || !node->primary) continue;
-        if (probe->info.followers && mover->step > CONNECTING)
-            return reject(mover, KW_FAMILY_BUSY, "a backup or an export is reading the keys");
         if (!first) first = probe;
         if (!kw_node_info_reads_dumps(&first->info, &probe->info) ||
             !kw_node_info_reads_dumps(&probe->info, &first->info))
