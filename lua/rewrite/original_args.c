@@ -81,9 +81,14 @@ void kw_original_args_restore_script(const struct kw_script_cache *cache, const 
     bool is_digest = cmd->traits & KW_TRAIT_SCRIPT_DIGEST;
     const struct kw_script *sent = kw_script_find(cache, argv[1], is_digest);
     if (!sent) return;
+    const char *function = kw_script_function_of(cache, argv[1], is_digest);
     argv[1] = kw_script_original(cache, argv[1], is_digest);
     /* If the client's script is no longer cached, the call remains one of a variant, which may need its keys moved. */
     uint64_t moved = sent->moved_keys & ~kw_script_find(cache, argv[1], is_digest)->moved_keys;
+    if (function) {
+        argv[0] = kw_arg_of(cmd->flags & KW_CMD_READONLY ? "FCALL_RO" : "FCALL");
+        argv[1] = kw_arg_of(function);
+    }
     long long keys;
     if (!moved || !kw_arg_int(&argv[2], &keys) || keys < 0) return;
     for (struct kw_arg *first = argv + 3; moved && (size_t)keys < argc - 3; moved &= moved - 1, keys++) {

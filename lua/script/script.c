@@ -55,6 +55,7 @@ void kw_script_release(struct kw_script *script) {
     forget_facts(script);
     kw_txn_script_release(script->runtime);
     kw_free((char *)script->text.data);
+    kw_free(script->function);
     kw_free(script);
 }
 
@@ -243,18 +244,6 @@ struct kw_script *kw_script_variant(struct kw_script_cache *cache, struct kw_scr
     return touch(cache, result);
 }
 
-static void emit_function(struct kw_script *function, const void *functions, struct kw_str *out) {
-    KW_ASSERT(function->is_function);
-    struct kw_arg name = {function->name, function->by_name.len};
-    kw_functions_append_script(functions, &name, kw_script_facts_of(function), out);
-}
-
-struct kw_script *kw_script_runnable(struct kw_script_cache *cache, struct kw_script *script) {
-    if (!script || !kw_script_is_loaded(cache, script)) return NULL;
-    if (!script->is_function) return script;
-    return kw_script_variant(cache, script, kw_arg_of("script"), emit_function, cache->functions);
-}
-
 /*
  * Appends the text from `from` on, with a tag in each call whose result is unused (see module/server.c). Only a script
  * without guards gets tags. It cannot catch errors, and does not name `xpcall`, so hop.lua passes the tag in that.
@@ -319,13 +308,40 @@ struct kw_arg kw_script_original(const struct kw_script_cache *cache, struct kw_
     return variant;
 }
 
-void kw_script_restore_digest(const struct kw_script_cache *cache, char *error, size_t len) {
-    static const char mark[] = " script: ";
-    for (char *at = error; (at = memmem(at, (size_t)(error + len - at), mark, strlen(mark)));) {
-        at += strlen(mark);
-        if (error + len - at < KW_SHA1_HEX) return;
-        memmove(at, kw_script_original(cache, (struct kw_arg){at, KW_SHA1_HEX}, true).data, KW_SHA1_HEX);
+const char *kw_script_function_of(const struct kw_script_cache *cache, struct kw_arg variant, bool is_digest) {
+    const struct kw_script *script = kw_script_find(cache, kw_script_original(cache, variant, is_digest), is_digest);
+    return script ? script->function : NULL;
+}
+
+/* Moves the text before `mark` from `*rest` to `out`, and skips the mark. Returns false if there is none. */
+static bool copy_until(struct kw_arg *rest, const char *mark, struct kw_str *out) {
+    const char *at = memmem(rest->data, rest->len, mark, strlen(mark));
+    if (!at) return false;
+    size_t len = (size_t)(at - rest->data);
+    kw_str_append(out, rest->data, len);
+    *rest = (struct kw_arg){at + strlen(mark), rest->len - len - strlen(mark)};
+    return true;
+}
+
+/* The message is "ERR user_script:3: TEXT script: DIGEST, on @user_script:3.", or has no position before the text. */
+void kw_script_restore_error(const struct kw_script_cache *cache, struct kw_arg sent, struct kw_arg error,
+                             struct kw_str *out) {
+    struct kw_str text = {0};
+    const char *function = NULL;
+    while (copy_until(&error, " script: ", &text)) {
+        size_t len = error.len > KW_SHA1_HEX && error.data[KW_SHA1_HEX] == ',' ? KW_SHA1_HEX : 0;
+        struct kw_arg digest = len ? (struct kw_arg){error.data, len} : sent;
+        function = digest.data ? kw_script_function_of(cache, digest, digest.len == KW_SHA1_HEX) : NULL;
+        kw_str_append_text(&text, " script: ");
+        if (len) digest = function ? kw_arg_of(function) : kw_script_original(cache, digest, true);
+        if (len) kw_str_append(&text, digest.data, digest.len);
+        error = (struct kw_arg){error.data + len, error.len - len};
     }
+    kw_str_append(&text, error.data, error.len);
+    error = (struct kw_arg){text.data, text.len};
+    while (function && copy_until(&error, "user_script:", out)) kw_str_append_text(out, "user_function:");
+    kw_str_append(out, error.data, error.len);
+    kw_str_deinit(&text);
 }
 
 /* ---- Functions ---- */
@@ -419,4 +435,20 @@ void kw_functions_append_script(const struct kw_functions *functions, const stru
     rest = kw_lua_append_until(out, rest, "PROXY_LIBRARY_CODE()");
     kw_script_append_protected(facts, code, kw_script_skip_shebang(code.data, code.len), out);
     kw_str_printf(out, "\n%s", rest);
+}
+
+static void emit_function(struct kw_script *function, const void *functions, struct kw_str *out) {
+    KW_ASSERT(function->is_function);
+    struct kw_arg name = {function->name, function->by_name.len};
+    kw_functions_append_script(functions, &name, kw_script_facts_of(function), out);
+}
+
+struct kw_script *kw_script_runnable(struct kw_script_cache *cache, struct kw_script *script) {
+    if (!script || !kw_script_is_loaded(cache, script)) return NULL;
+    if (!script->is_function) return script;
+    struct kw_script *variant = kw_script_variant(cache, script, kw_arg_of("script"), emit_function, cache->functions);
+    const struct function *row =
+        variant->function ? NULL : find(cache->functions, &(struct kw_arg){script->name, script->by_name.len});
+    if (row) variant->function = kw_strndup(row->name->str, row->name->len);
+    return variant;
 }

@@ -46,6 +46,7 @@ struct kw_script {
     unsigned command_count; /* when the text was parsed; 0 if it has not been */
     struct kw_table variants;
     char origin[KW_SHA1_HEX + 1];  /* empty unless it is a variant */
+    char *function;                /* owned; the name of the function that it runs, or NULL */
     struct kw_txn_script *runtime; /* a reference; NULL until it is first needed */
     uint64_t runtime_version;
     size_t bytes;
@@ -112,7 +113,13 @@ struct kw_txn_script *kw_script_runtime(struct kw_script_cache *cache, struct kw
 struct kw_arg kw_script_original(const struct kw_script_cache *cache, struct kw_arg variant, bool is_digest);
 /* Returns the script with this text or digest, or NULL if it is not cached. */
 const struct kw_script *kw_script_find(const struct kw_script_cache *cache, struct kw_arg variant, bool is_digest);
-/* Replaces a variant's digest in a node's error message with the one that the client knows. */
-void kw_script_restore_digest(const struct kw_script_cache *cache, char *error, size_t len);
+/* Returns the name of the function that a variant runs, borrowed, or NULL. */
+const char *kw_script_function_of(const struct kw_script_cache *cache, struct kw_arg variant, bool is_digest);
+/*
+ * Appends a node's error message, with the digest or the function's name that the client knows instead of a variant's
+ * digest. Some servers leave the digest out, so pass the text or digest that was `sent`, if it is at hand.
+ */
+void kw_script_restore_error(const struct kw_script_cache *cache, struct kw_arg sent, struct kw_arg error,
+                             struct kw_str *out);
 
 #endif

@@ -117,15 +117,17 @@ static void map_name(struct pass *pass) {
     kw_free(owned);
 }
 
-static void map_error(struct pass *pass) {
+/* `script` is the command's first argument, if that is known. */
+static void map_error(struct pass *pass, struct kw_arg script) {
     size_t len = kw_element_bytes(pass->from);
     char *text = kw_malloc(len + 1);
-    struct kw_str clean = {0};
+    struct kw_str clean = {0}, restored = {0};
     kw_outq_peek(pass->from, text, len);
     kw_namespace_restore_text(pass->ns, text, len, &clean);
     kw_outq_consume(pass->from, pass->worker->pool, len);
-    kw_script_restore_digest(pass->worker->scripts.cache, clean.data, clean.len);
-    put(pass, clean.data, clean.len);
+    kw_script_restore_error(pass->worker->scripts.cache, script, (struct kw_arg){clean.data, clean.len}, &restored);
+    put(pass, restored.data, restored.len);
+    kw_str_deinit(&restored);
     kw_str_deinit(&clean);
     kw_free(text);
 }
@@ -208,7 +210,7 @@ static void map_reply(struct pass *pass, const struct kw_command *cmd, const str
     size_t first = 0;
     enum kw_name_rule rule = cmd ? kw_name_rule(cmd) : KW_NAMES_NONE;
     if (next_type(pass) == '-') {
-        map_error(pass);
+        map_error(pass, count > 1 ? argv[1] : (struct kw_arg){0});
     } else if (rule == KW_NAMES_FIRST) {
         map_first(pass);
     } else if (rule == KW_NAMES_STREAMS) {
@@ -297,7 +299,8 @@ void kw_names_map_error(struct kw_worker *worker, struct kw_request *req) {
     size_t before = req->reply.bytes;
     struct pass pass = {.worker = worker, .ns = kw_namespace_get(req->ns), .from = &req->reply};
     if (kw_element_bytes(&req->reply) != before) return;
-    map_error(&pass);
+    struct kw_arg head = kw_frame_head(&req->frame), script;
+    map_error(&pass, head.data && kw_request_peek_arg(head.data, head.len, 1, &script) ? script : (struct kw_arg){0});
     replace_reply(req, &pass, before);
 }
 

@@ -138,12 +138,14 @@ static bool move_reply(struct kw_session *session, struct kw_outq *to, struct kw
     if (len == 0 || len > sizeof(error) || error[0] != '-') return len && kw_outq_move_try(to, from, pool, len) == 0;
     kw_outq_peek(from, error, len);
     kw_outq_consume(from, pool, len);
-    struct kw_str object = {0};
+    struct kw_str object = {0}, restored = {0};
     enum kw_denial denial = kw_acl_preamble_take_denial(error, &len, &object);
     if (denial) kw_acl_log(session, &(struct kw_verdict){denial, {object.data, object.len}, 0}, true);
     kw_str_deinit(&object);
-    kw_script_restore_digest(session->worker->scripts.cache, error, len);
-    return kw_outq_copy_try(to, pool, error, len, ERROR_MAX) != NULL;
+    kw_script_restore_error(session->worker->scripts.cache, (struct kw_arg){0}, (struct kw_arg){error, len}, &restored);
+    bool ok = kw_outq_copy_try(to, pool, restored.data, restored.len, ERROR_MAX) != NULL;
+    kw_str_deinit(&restored);
+    return ok;
 }
 
 void kw_restricted_script_reply(struct kw_pipeline *pipeline, struct kw_request *req) {

@@ -54,8 +54,10 @@ static void test_finds_the_origin_of_a_variant(void **state) {
     assert_true(kw_script_facts_of(outer)->flags & KW_SCRIPT_GLOBALS);
     char error[80];
     snprintf(error, sizeof(error), "ERR x script: %s, on", outer->name);
-    kw_script_restore_digest(cache, error, strlen(error));
-    assert_non_null(strstr(error, script->name));
+    struct kw_str restored = {0};
+    kw_script_restore_error(cache, (struct kw_arg){0}, kw_arg_of(error), &restored);
+    assert_non_null(strstr(restored.data, script->name));
+    kw_str_deinit(&restored);
 }
 
 static void test_drops_the_least_recently_used_scripts(void **state) {
