@@ -19,7 +19,6 @@
 #include "proxy/request/group.h"
 #include "proxy/request/release.h"
 #include "proxy/txn/multi.h"
-#include "proxy/txn/watch.h"
 
 static void copy_frame(const struct kw_request *req, struct kw_str *out) {
     struct kw_arg first = kw_frame_chunk(&req->frame);
@@ -241,14 +240,10 @@ static bool read_sent(struct kw_worker *worker, struct kw_request *req, struct s
 
 static void replay_head(struct kw_session *session, struct kw_request *head) {
     struct sent sent = {.req = head};
-    if (kw_watch_is_exec(head)) {
-        kw_watch_reply_nil(session->worker, head);
-        kw_request_complete(session->worker, head);
-    } else if (read_sent(session->worker, head, &sent)) {
+    if (read_sent(session->worker, head, &sent))
         replace_head(session, &sent);
-    } else {
+    else
         kw_dispatch_resume(head);
-    }
     kw_str_deinit(&sent.frames);
     kw_args_deinit(&sent.fence);
 }
