@@ -10,7 +10,8 @@ class Subscriber:
 
     def __init__(self, server, channels=(), patterns=()):
         self.server, self.client = server, server.client()
-        self.barrier_pattern = b"__keyspace@0__:" + BARRIER + b"*"
+        self.barrier = BARRIER + b"%d:" % id(self)  # other subscribers ignore it
+        self.barrier_pattern = b"__keyspace@0__:" + self.barrier + b"*"
         commands = [("SUBSCRIBE", name) for name in channels] + [("PSUBSCRIBE", name) for name in (*patterns, self.barrier_pattern)]
         self.client.pipeline(commands)
 
@@ -32,9 +33,8 @@ class Subscriber:
                 messages.append(message)
         return messages
 
-    @staticmethod
-    def _write_barrier(node):
+    def _write_barrier(self, node):
         with node.client() as c:
-            key = next(key for key in (BARRIER + b"%d" % i for i in range(10000)) if not isinstance(c("SET", key, ""), harness.ReplyError))
+            key = next(key for key in (self.barrier + b"%d" % i for i in range(10000)) if not isinstance(c("SET", key, ""), harness.ReplyError))
             c.ok("DEL", key)
         return key

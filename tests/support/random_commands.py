@@ -226,11 +226,8 @@ class Generator:
         return self.plain()
 
 
-class DifferentialTest(harness.ReferenceTest):
+class Comparison:
     """Sends the same pipelines to the proxy and to a plain server, and compares the replies."""
-
-    DIRECTIVES = {"workers": 2, "request-timeout": 600000}
-    TEST_TIMEOUT = 3600
 
     def send_in_chunks(self, client, data, r):
         """Sends the data in chunks of random size: usually large, sometimes only a few bytes."""
@@ -259,6 +256,9 @@ class DifferentialTest(harness.ReferenceTest):
     def round(self, generator, proxy, reference, history):
         r = generator.r
         commands = [generator.command() for _ in range(r.choice([1, 1, 2, 5, 20, 100, 500]))]
+        return self.compare_pipeline(commands, r, proxy, reference, history)
+
+    def compare_pipeline(self, commands, r, proxy, reference, history):
         data = b"".join(harness.encode(*c) for c in commands)
         sender = harness.Worker(self.send_in_chunks, proxy, data, random.Random(r.random()))
         reference_sender = harness.Worker(reference.send, data)
@@ -282,6 +282,11 @@ class DifferentialTest(harness.ReferenceTest):
             "seed %d: %r\n  proxy: %r\n  redis: %r\n  earlier commands on these keys:\n    %s"
             % (harness.SEED, command, got[:400], want[:400], "\n    ".join(repr(c)[:300] for c in related[-12:]))
         )
+
+
+class DifferentialTest(Comparison, harness.ReferenceTest):
+    DIRECTIVES = {"workers": 2, "request-timeout": 600000}
+    TEST_TIMEOUT = 3600
 
     def one_client(self, number, count):
         generator = Generator(harness.SEED, number)
