@@ -459,11 +459,19 @@ static bool load_data(struct kw_backup_shards *shards, void *ctx) {
 
 /* ---- The command */
 
+/*
+ * A merge keeps the cluster's key families while they are changing. No change starts once the restore is recorded, and
+ * writing the record again commits any that has just started.
+ */
+static bool has_settled(struct kw_backup_shards *shards, void *ctx) {
+    return record_id(shards->cli, KW_RESTORE_KEY, &((struct restore *)ctx)->archive) && kw_backup_shards_open(shards);
+}
+
 static bool replace_everything(struct restore *restore) {
     struct kw_cli_context *cli = restore->shards.cli;
     const struct kw_archive *archive = &restore->archive;
     if (!record_id(cli, KW_RESTORE_KEY, archive)) return false;
-    if (!merge_metadata(cli, archive)) {
+    if (!kw_backup_retry(&restore->shards, has_settled, restore) || !merge_metadata(cli, archive)) {
         bool unchanged = restore->unfinished.len == 0 && cli->meta->code != KW_EINDOUBT;
         if (unchanged) (void)mark_finished(cli);
         return false;

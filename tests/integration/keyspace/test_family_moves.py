@@ -688,6 +688,22 @@ class Moves(MovesTest):
             self.assertIn("is complete: 100 keys", backup.stdout.read())
         self.assertEqual(changes[0].finish(), b"OK")
 
+    def test_restore(self):
+        """A move starts just after the restore has last checked that there is none. The backup's families must win."""
+        self.fill(100)
+        directory = os.path.join(self.directory, "backup")
+        self.assertSuccess(self.cli("backup", directory))
+        gate, checks, changes = self.enterContext(Gate(self.meta.leader().port)), itertools.count(1), []
+        gate.on_reply = lambda request: b"\nchange\r" in request and next(checks) == 2 and changes.append(self.start_stalled_change(*SET))
+        argv = [harness.bin_path("keyway-cli"), "restore", directory, "--replace", "--meta", gate.addr]
+        env = {**os.environ, "KEYWAY_SECRET": meta_harness.SECRET}
+        with subprocess.Popen(argv, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, env=env) as restore:
+            any("the key families are being changed" in line for line in restore.stdout)
+            self.allow_moves()
+            self.assertIn("Restored the metadata and 100 keys", restore.stdout.read())
+        self.assertEqual((changes[0].finish(), self.families()), (b"OK", []))
+        self.assert_filled(self.c, 100)
+
     # ---- Export
 
     @pytest.mark.core
