@@ -3,10 +3,13 @@
  * change. docs/decisions/0013-families.md describes the protocol, and raft/migration/family_move.c runs it.
  *
  *   KW.MOVE SET serial step phase from to record   stores the state, unless the node has a later one
- *   KW.MOVE NEXT serial                            continues the scan for affected keys, and returns the next batch
+ *   KW.MOVE NEXT serial batch-us key-us            continues the scan for affected keys, and returns the next batch
  *   KW.MOVE RESTORE serial [name expiry payload ...]
  *   KW.MOVE DELETE serial [name ...]
  *   KW.FAMILIES serial                             returns any later serial, whether it is settled, and its record
+ *
+ * A key's cost is the estimated time to move it. A batch ends at a cost of `batch-us`, or before a key that costs more
+ * than `key-us`.
  *
  * The state is a comment in a function library. It is therefore saved and replicated in order with the keys, and a
  * flush or an eviction does not remove it.
@@ -21,8 +24,11 @@
 #define LIBRARY      "keyway_families"
 #define LIBRARY_CODE "#!lua name=" LIBRARY "\nredis.register_function('" LIBRARY "', function() end)\n-- "
 
-enum { SCAN_US = 2000, BATCH_KEYS = 1000, BATCH_BYTES = 1 << 20, INLINE_BUFFER = 512 };
-enum { BATCH_NAMES = 10 * BATCH_KEYS };                               /* including those of keys that no longer exist */
+enum { SCAN_US = 2000, INLINE_BUFFER = 512 };
+enum { BATCH_NAMES = 10000 }; /* including those of keys that no longer exist */
+/* The cost of a key. Lists and streams are copied in blocks, so their elements count less. */
+enum { KEY_US = 20, BYTES_PER_US = 50, ELEMENT_US = 2, BLOCK_ELEMENTS = 16 };
+enum { SAMPLES_MAX = 1 << 18 }; /* more than the elements of any key that can move without FORCE */
 enum { SERIAL, STEP, PHASE, FROM, TO, RECORD, AUTHOR, STATE_FIELDS }; /* the author is the primary's node ID */
 
 typedef enum {
@@ -47,18 +53,38 @@ static struct {
     const struct kw_patterns *from, *to, *active;
 } state;
 
+typedef struct {
+    kw_text name;
+    long long cost_us;
+} moving_key;
+
+typedef struct {
+    long long batch_us, key_us;
+} move_limits;
+
 /* This primary's search for the keys that must move. Keys that are created during it are added by their event. */
 static struct {
     kw_arena arena;
     rm_cursor *cursor; /* NULL until it starts */
-    kw_buffer names;   /* a list, which may repeat a name or have one that no longer exists */
+    kw_buffer moving;  /* an array of moving_key, which may repeat a name or have one that no longer exists */
+    kw_buffer arrived; /* the same for the keys that have a new name, which a reversal must move */
     kw_buffer fences;  /* a list of the records of fencing tokens (proxy/locks/fence.h) */
     size_t measured, finished, dropped_fences;
     long long keys, bytes, largest;
-    kw_text conflict;            /* a key that cannot be moved, or whose name is needed */
-    bool has_ended, is_complete; /* the scan, and also the measuring */
+    long long cost_us, highest_cost_us; /* of the keys that have yet to move, and of one key */
+    kw_text conflict;                   /* a key that cannot be moved, or whose name is needed */
+    bool has_ended, is_complete;        /* the scan, and also the measuring */
     bool saw_no_multi;
 } search;
+
+static size_t moving_count(void) {
+    return search.moving.length / sizeof(moving_key);
+}
+
+/* The result is valid until a key is added, which any access to a key can cause. */
+static moving_key *moving_at(size_t index) {
+    return (moving_key *)(void *)search.moving.bytes + index;
+}
 
 /* ---- Names */
 
@@ -211,6 +237,15 @@ void kw_families_reset_search(void) {
     memset(&search, 0, sizeof search);
 }
 
+/* Another scan would take time in proportion to all keys, while the moving ones are paused. */
+static void reverse_search(void) {
+    search.moving = search.arrived;
+    search.arrived = (kw_buffer){.arena = &search.arena};
+    search.measured = search.finished = 0;
+    search.highest_cost_us = 0;
+    search.cost_us = KEY_US * (long long)moving_count();
+}
+
 static const struct kw_patterns *index_patterns(kw_text encoded) {
     size_t size = kw_patterns_size(arg_of(encoded));
     struct kw_patterns *patterns = memset(kw_arena_alloc(&state.arena, size), 0, size);
@@ -227,8 +262,10 @@ static uint64_t apply(const kw_text fields[STATE_FIELDS]) {
         !kw_text_to_number(fields[STEP], INT64_MAX, &step) || serial == 0 || serial < state.serial ||
         (serial == state.serial && step < state.step))
         return 0;
-    if (phase <= SCANNING || !kw_text_equals(fields[FROM], state.fields[FROM]) ||
-        !kw_text_equals(fields[TO], state.fields[TO]))
+    bool is_same = kw_text_equals(fields[FROM], state.fields[FROM]) && kw_text_equals(fields[TO], state.fields[TO]);
+    if (!is_same && phase == MOVING && search.is_complete && kw_text_equals(fields[FROM], state.fields[TO]))
+        reverse_search();
+    else if (!is_same || phase <= SCANNING)
         kw_families_reset_search();
     kw_arena_clear(&state.arena);
     for (int i = 0; i < STATE_FIELDS; i++) state.fields[i] = kw_arena_copy(&state.arena, fields[i]);
@@ -316,7 +353,11 @@ static void note_key(kw_text name) {
     enum kw_key_fate fate = fate_of(name, NULL, NULL);
     kw_text rest = name;
     if (kw_text_skip(&rest, "keyway:fence:{")) kw_buffer_push(&search.fences, kw_arena_copy(&search.arena, name));
-    if (fate == KW_KEY_MOVES) kw_buffer_push(&search.names, kw_arena_copy(&search.arena, name));
+    if (fate == KW_KEY_MOVES || fate == KW_KEY_ARRIVES) {
+        moving_key key = {kw_arena_copy(&search.arena, name), KEY_US};
+        kw_buffer_append(fate == KW_KEY_MOVES ? &search.moving : &search.arrived, &key, sizeof key);
+    }
+    if (fate == KW_KEY_MOVES) search.cost_us += KEY_US;
     if ((fate == KW_KEY_ARRIVES || fate == KW_KEY_REJECTED) && state.phase < MOVING && !search.conflict.length)
         search.conflict = kw_arena_copy(&search.arena, name);
 }
@@ -332,11 +373,45 @@ static int on_new_key(rm_context *context, int type, const char *event, rm_strin
     return RM_OK;
 }
 
-/* Appends the key's new slot and its size to `sizes`, each followed by a space. */
-static void measure(rm_context *context, kw_text name, kw_buffer *sizes) {
-    rm_reply *reply = rm.Call(context, "MEMORY", "cb", "USAGE", name.bytes, name.length);
-    long long bytes = reply && rm.CallReplyType(reply) == RM_REPLY_INTEGER ? rm.CallReplyInteger(reply) : 0;
-    if (reply) rm.FreeCallReply(reply);
+typedef struct {
+    long long bytes, cost_us; /* the cost is 0 if the key does not exist */
+    long long expiry_ms;
+} key_size;
+
+/*
+ * By default, MEMORY USAGE extrapolates from five elements. Walking all of them takes a fraction of the key's cost, and
+ * is skipped if their number alone exceeds the limit.
+ */
+static key_size inspect(rm_context *context, kw_text name, long long limit_us) {
+    key_size size = {0};
+    rm_string *string = rm.CreateString(NULL, name.bytes, name.length);
+    rm_key *key = rm.OpenKey(context, string, RM_OPEN_WRITE | RM_OPEN_NO_TOUCH); /* a read would count as a miss */
+    int type = rm.KeyType(key);
+    if (type != RM_TYPE_EMPTY) {
+        long long elements = type == RM_TYPE_STRING ? 0 : (long long)rm.ValueLength(key);
+        if (type == RM_TYPE_LIST || type == RM_TYPE_STREAM) elements /= BLOCK_ELEMENTS;
+        size = (key_size){0, KEY_US + ELEMENT_US * elements, rm.GetAbsExpire(key)};
+    }
+    rm.CloseKey(key);
+    if (size.cost_us) {
+        long long samples = size.cost_us > limit_us ? 1 : SAMPLES_MAX;
+        rm_reply *reply = rm.Call(context, "MEMORY", "cscl", "USAGE", string, "SAMPLES", samples);
+        if (reply && rm.CallReplyType(reply) == RM_REPLY_INTEGER) size.bytes = rm.CallReplyInteger(reply);
+        if (reply) rm.FreeCallReply(reply);
+        size.cost_us += size.bytes / BYTES_PER_US;
+    }
+    rm.FreeString(NULL, string);
+    if (size.cost_us > search.highest_cost_us) search.highest_cost_us = size.cost_us;
+    return size;
+}
+
+/* Measures the next key. Appends its new slot and its size to `sizes`, each followed by a space. */
+static void measure(rm_context *context, long long limit_us, kw_buffer *sizes) {
+    kw_text name = moving_at(search.measured)->name;
+    key_size size = inspect(context, name, limit_us);
+    long long bytes = size.bytes;
+    moving_at(search.measured++)->cost_us = size.cost_us;
+    search.cost_us += size.cost_us - KEY_US;
     search.keys += bytes > 0;
     search.bytes += bytes;
     if (bytes > search.largest) search.largest = bytes;
@@ -346,22 +421,23 @@ static void measure(rm_context *context, kw_text name, kw_buffer *sizes) {
 }
 
 /* The event slows down the creation of every key, so a node subscribes to it only for its first move. */
-static void continue_search(rm_context *context, kw_buffer *sizes) {
+static void continue_search(rm_context *context, long long limit_us, kw_buffer *sizes) {
     static bool is_subscribed;
     if (!is_subscribed) is_subscribed = rm.SubscribeToKeyspaceEvents(kw_context, RM_ON_NEW, on_new_key) == RM_OK;
     if (!search.cursor) {
         search.cursor = rm.ScanCursorCreate();
-        search.names.arena = search.fences.arena = &search.arena;
+        search.moving.arena = search.arrived.arena = search.fences.arena = &search.arena;
     }
-    for (uint64_t end_us = rm.MonotonicMicroseconds() + SCAN_US;
-         !search.is_complete && rm.MonotonicMicroseconds() < end_us;) {
-        kw_list names = kw_buffer_list(&search.names);
-        if (search.measured < names.count)
-            measure(context, names.items[search.measured++], sizes);
-        else if (!search.has_ended)
+    if (search.is_complete && state.phase == MOVING) return;
+    for (uint64_t end_us = rm.MonotonicMicroseconds() + SCAN_US; rm.MonotonicMicroseconds() < end_us;) {
+        if (search.measured < moving_count()) {
+            measure(context, limit_us, sizes);
+        } else if (!search.has_ended) {
             search.has_ended = !rm.Scan(context, search.cursor, on_scanned, NULL);
-        else
+        } else {
             search.is_complete = true;
+            return;
+        }
     }
 }
 
@@ -392,40 +468,47 @@ static bool has_migrating_slot(rm_context *context, kw_arena *arena) {
 
 /* ---- Moving them */
 
-/* Adds the old name, the new name, the expiry time and the value of the next keys. Returns false on failure. */
-static bool dump_batch(rm_context *context, kw_buffer *batch) {
-    size_t bytes = 0, count = 0, end = search.finished + BATCH_NAMES;
-    for (size_t i = search.finished;
-         i < kw_buffer_list(&search.names).count && i < end && count < BATCH_KEYS && bytes < BATCH_BYTES; i++) {
-        kw_text name = kw_buffer_list(&search.names).items[i], new_name = name;
-        errno = 0;
-        rm_reply *dump = rm.Call(context, "DUMP", "b", name.bytes, name.length);
-        if (!dump && errno != EPERM) return false; /* a key in another node's slot is a leftover */
-        kw_text value = kw_reply_string(copy_reply(batch->arena, dump));
-        kw_text expiry = copy_reply(batch->arena, rm.Call(context, "PEXPIRETIME", "b", name.bytes, name.length));
-        long long expiry_ms = kw_reply_head(expiry).integer;
-        if (value.length == 0 || expiry_ms == KW_NO_KEY) {
-            search.finished += i == search.finished;
+/*
+ * Adds the old name, the new name, the expiry time and the value of the next keys. Returns false on failure. Each key
+ * is measured again, because it may have grown since the scan.
+ */
+static bool dump_batch(rm_context *context, const move_limits *limits, kw_buffer *batch) {
+    long long cost_us = 0;
+    for (size_t i = search.finished, end = i + BATCH_NAMES; i < moving_count() && i < end && cost_us < limits->batch_us;
+         i++) {
+        kw_text name = moving_at(i)->name, new_name = name, value = KW_TEXT("");
+        key_size size = inspect(context, name, limits->key_us);
+        if (size.cost_us > limits->key_us) break;
+        if (size.cost_us) {
+            errno = 0;
+            rm_reply *dump = rm.Call(context, "DUMP", "b", name.bytes, name.length);
+            if (!dump && errno != EPERM) return false; /* a key in another node's slot is a leftover */
+            value = kw_reply_string(copy_reply(batch->arena, dump));
+        }
+        if (value.length == 0) {
+            if (i == search.finished) search.cost_us -= moving_at(search.finished++)->cost_us;
             continue;
         }
         (void)fate_of(name, batch->arena, &new_name);
-        const kw_text entry[] = {name, new_name, kw_arena_integer(batch->arena, expiry_ms < 0 ? 0 : expiry_ms), value};
+        kw_text expiry = kw_arena_integer(batch->arena, size.expiry_ms < 0 ? 0 : size.expiry_ms);
+        const kw_text entry[] = {name, new_name, expiry, value};
         kw_buffer_append(batch, entry, sizeof entry);
-        bytes += value.length;
-        count++;
+        cost_us += size.cost_us;
     }
     return true;
 }
 
-/* raft/migration/family_move.c reads these fields. */
-static int reply_with_progress(rm_context *context, kw_arena *arena, kw_text sizes, bool with_batch) {
+/* raft/migration/family_round.c reads these fields. Without `limits`, there is no batch. */
+static int reply_with_progress(rm_context *context, kw_arena *arena, kw_text sizes, const move_limits *limits) {
     kw_buffer batch = {.arena = arena};
     bool busy = (state.phase == DRAINING || state.phase == FROZEN) && is_busy(context, arena);
-    if (with_batch && !dump_batch(context, &batch)) return rm.ReplyWithError(context, "ERR cannot read a key");
+    if (limits && !dump_batch(context, limits, &batch)) return rm.ReplyWithError(context, "ERR cannot read a key");
     kw_list entries = kw_buffer_list(&batch);
-    bool has_more = with_batch && (search.finished < kw_buffer_list(&search.names).count ||
-                                   search.dropped_fences < kw_buffer_list(&search.fences).count);
-    const long long numbers[] = {search.is_complete && !has_more, busy, search.keys, search.bytes, search.largest};
+    bool has_more =
+        limits && (search.finished < moving_count() || search.dropped_fences < kw_buffer_list(&search.fences).count);
+    const long long numbers[] = {
+        search.is_complete && !has_more, busy, search.keys, search.bytes, search.largest, search.cost_us,
+        search.highest_cost_us};
     rm.ReplyWithArray(context, (long)(sizeof numbers / sizeof *numbers + 2 + entries.count));
     for (size_t i = 0; i < sizeof numbers / sizeof *numbers; i++) rm.ReplyWithLongLong(context, numbers[i]);
     rm.ReplyWithStringBuffer(context, search.conflict.length ? search.conflict.bytes : "", search.conflict.length);
@@ -479,16 +562,18 @@ static int run_move(rm_context *context, kw_arena *arena, rm_string **argv, int 
         if (!store(context)) return rm.ReplyWithError(context, "ERR cannot store the key families");
         if ((state.phase == SCANNING || state.phase == FROZEN) && has_migrating_slot(context, arena))
             return rm.ReplyWithError(context, "ERR a slot migration is in progress");
-        return reply_with_progress(context, arena, KW_TEXT(""), false);
+        return reply_with_progress(context, arena, KW_TEXT(""), NULL);
     }
     if (!kw_string_to_number(argv[2], INT64_MAX, &serial) || serial != state.serial || state.phase == SETTLED)
         return rm.ReplyWithError(context, outdated);
-    if (kw_text_is(action, "next")) {
+    move_limits limits;
+    if (kw_text_is(action, "next") && argc == 5 && kw_text_to_integer(kw_text_of(argv[3]), &limits.batch_us) &&
+        kw_text_to_integer(kw_text_of(argv[4]), &limits.key_us)) {
         kw_buffer sizes = {.arena = arena};
-        continue_search(context, &sizes);
+        continue_search(context, limits.key_us, &sizes);
         bool has_batch = state.phase == MOVING && search.is_complete;
         if (has_batch) drop_fences(context, arena);
-        return reply_with_progress(context, arena, kw_buffer_contents(&sizes), has_batch);
+        return reply_with_progress(context, arena, kw_buffer_contents(&sizes), has_batch ? &limits : NULL);
     }
     bool restores = kw_text_is(action, "restore");
     if (state.phase != MOVING || !(restores || kw_text_is(action, "delete")))

@@ -82,7 +82,10 @@ static void on_changed(void *ctx, const struct kw_family_outcome *outcome) {
                           outcome->error);
     else if (outcome->error)
         kw_str_resp_error(&pending->reply, "ERR Cannot update the families: %s. No changes were made.%s",
-                          outcome->error, outcome->status == KW_FAMILY_BUSY ? " Try again." : "");
+                          outcome->error,
+                          outcome->status == KW_FAMILY_BUSY ? " Try again."
+                          : outcome->needs_force            ? " Add FORCE to accept that."
+                                                            : "");
     else
         kw_str_resp_simple(&pending->reply, "OK");
     kw_api_pending_done(pending);

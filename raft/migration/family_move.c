@@ -40,8 +40,18 @@ enum {
     KEY_BYTES_MAX = 256 << 20,
 };
 
-/* The estimate of a pause: the fixed steps, and the time for each key and byte. */
-enum { PAUSE_BASE_MS = 40, KEYS_PER_MS = 50, BYTES_PER_MS = 50 * 1024 };
+enum {
+    PAUSE_BASE_MS = 40,   /* the fixed steps; the nodes estimate the cost of the keys */
+    BATCH_US = 40 * 1000, /* the cost of a batch from all shards together, because one shard may receive all of it */
+    KEY_SHARE = 4,        /* the pause limit, divided by the limit for one key */
+};
+
+/* The speed of the second half. */
+struct pace {
+    uint64_t cost_us; /* of all keys */
+    uint64_t start_ms, batch_start_ms;
+    uint64_t batches, fastest_batch_ms;
+};
 
 /* The step whose replies the mover is waiting for. */
 enum step {
@@ -76,7 +86,9 @@ struct kw_family_mover {
     enum step step;
     bool is_recording, has_caught_up, cancels;
     struct kw_families *from, *to; /* owned; NULL while there is no change */
+    struct kw_families *original;  /* owned; the result of a reversal, unless it was resumed */
     struct kw_str description;
+    struct pace pace;
     uint64_t sent_states; /* orders the states that have the same serial */
     uint64_t deadline_ms, paused_ms, failing_ms, largest;
     struct kw_family_outcome outcome;
@@ -127,6 +139,12 @@ KW_PRINTF(3, 4) static bool reject(struct kw_family_mover *mover, enum kw_family
     return false;
 }
 
+/* Call it after reject(). */
+static bool unless_forced(struct kw_family_mover *mover) {
+    mover->outcome.needs_force = true;
+    return false;
+}
+
 static void complete(struct request *request, const struct kw_family_outcome *outcome) {
     request->fields.done(request->fields.ctx, outcome);
     kw_args_deinit(&request->args);
@@ -139,8 +157,9 @@ static void end_change(struct kw_family_mover *mover) {
     if (request) complete(request, &mover->outcome);
     kw_families_free(mover->from);
     kw_families_free(mover->to);
+    kw_families_free(mover->original);
     kw_str_clear(&mover->description);
-    mover->from = mover->to = NULL;
+    mover->from = mover->to = mover->original = NULL;
     mover->outcome = (struct kw_family_outcome){0};
     mover->step = IDLE;
     mover->cancels = false;
@@ -216,6 +235,11 @@ static void record_result(struct kw_family_mover *mover) {
         record(mover, FINISHING, none, kw_arg_of(kw_families_text(mover->from)), none);
         return;
     }
+    if (mover->original) { /* no proxy has used the new names, so they need not stay reserved */
+        kw_families_free(mover->to);
+        mover->to = mover->original;
+        mover->original = NULL;
+    }
     outcome->pause_ms = mover->paused_ms ? kw_clock_ms() - mover->paused_ms : 0;
     if (outcome->keys) {
         kw_str_printf(&mover->description, " Moved %" PRIu64 " %s, which paused for %" PRIu64 " ms.", outcome->keys,
@@ -280,6 +304,15 @@ static void enter_phase(struct kw_family_mover *mover, enum step step, const cha
         send_state(mover, &mover->round.shards[i], phase, mover->from, mover->to);
 }
 
+/* A change that is forced, resumed or reversed has no limit. */
+static uint64_t pause_limit_ms(const struct kw_family_mover *mover) {
+    return mover->request ? mover->request->fields.max_pause_ms : 0;
+}
+
+static uint64_t key_limit_us(const struct kw_family_mover *mover) {
+    return pause_limit_ms(mover) ? pause_limit_ms(mover) * 1000 / KEY_SHARE : INT64_MAX;
+}
+
 /* Sends an action to all shards. A shard without a part of the batch is left out of RESTORE and DELETE. */
 static void send_action(struct kw_family_mover *mover, enum step step, const char *action) {
     bool writes = step == RESTORING || step == DELETING;
@@ -289,8 +322,13 @@ static void send_action(struct kw_family_mover *mover, enum step step, const cha
         struct kw_migration_call call = {0}, *part = step == RESTORING ? &shard->restores : &shard->deletes;
         if (writes && part->count == 0) continue;
         start_call(&call, mover, action);
-        if (writes) kw_migration_call_append(&call, part);
-        if (writes) kw_migration_call_deinit(part);
+        if (writes) {
+            kw_migration_call_append(&call, part);
+            kw_migration_call_deinit(part);
+        } else {
+            kw_migration_call_number(&call, BATCH_US / mover->round.count);
+            kw_migration_call_number(&call, (long long)key_limit_us(mover));
+        }
         kw_family_round_send(shard, &call, step >= FETCHING, NULL);
     }
 }
@@ -364,27 +402,60 @@ static bool check_batch(struct kw_family_mover *mover) {
     return true;
 }
 
+static bool reject_long_pause(struct kw_family_mover *mover, const struct kw_family_progress *found) {
+    reject(mover, KW_FAMILY_TOO_LARGE,
+           "at least %" PRIu64 " keys (%" PRIu64 " MB) would pause for more than %" PRIu64 " ms", found->keys,
+           found->bytes >> 20, pause_limit_ms(mover));
+    return unless_forced(mover);
+}
+
+static bool check_largest_key(struct kw_family_mover *mover, const struct kw_family_progress *found) {
+    if (found->highest_cost_us <= key_limit_us(mover)) return true;
+    reject(mover, KW_FAMILY_TOO_LARGE, "a key is so large that it would block its node for more than %" PRIu64 " ms",
+           key_limit_us(mover) / 1000);
+    return unless_forced(mover);
+}
+
 static bool check_keys(struct kw_family_mover *mover, const struct kw_family_progress *found) {
-    uint64_t limit_ms = mover->request->fields.max_pause_ms;
+    uint64_t limit_ms = pause_limit_ms(mover);
     struct kw_family_outcome *outcome = &mover->outcome;
     *outcome = (struct kw_family_outcome){.keys = found->keys, .bytes = found->bytes};
-    outcome->pause_ms = PAUSE_BASE_MS + found->keys / KEYS_PER_MS + found->bytes / BYTES_PER_MS;
+    outcome->pause_ms = PAUSE_BASE_MS + found->cost_us / 1000;
     mover->largest = found->largest;
     if (limit_ms && mover->round.conflict[0]) {
-        return reject(mover, KW_FAMILY_FAILED,
-                      "the existing key '%s' would be replaced or become inaccessible. Rename or delete it, or add "
-                      "FORCE to accept that",
-                      mover->round.conflict);
+        reject(mover, KW_FAMILY_FAILED, "the existing key '%s' would be replaced or become inaccessible",
+               mover->round.conflict);
+        return unless_forced(mover);
     }
     if (found->largest > KEY_BYTES_MAX)
         return reject(mover, KW_FAMILY_TOO_LARGE, "a key is larger than %d MB", KEY_BYTES_MAX >> 20);
-    if (limit_ms && outcome->pause_ms > limit_ms) {
-        return reject(mover, KW_FAMILY_TOO_LARGE,
-                      "at least %" PRIu64 " keys (%" PRIu64 " MB) would pause for more than %" PRIu64
-                      " ms. Add FORCE to accept a longer pause",
-                      found->keys, found->bytes >> 20, limit_ms);
+    if (!check_largest_key(mover, found)) return false;
+    return limit_ms && outcome->pause_ms > limit_ms ? reject_long_pause(mover, found) : check_memory(mover);
+}
+
+/*
+ * Returns false at the last moment at which the keys can move back within the limit, unless finishing is faster. The
+ * way back takes as long as the way so far, and a failure is expected to last as long again.
+ */
+static bool check_pause(struct kw_family_mover *mover, const struct kw_family_progress *left) {
+    const struct pace *pace = &mover->pace;
+    uint64_t now = kw_clock_ms(), limit_ms = pause_limit_ms(mover), spent_ms = now - pace->start_ms;
+    uint64_t done_us = pace->batches && pace->cost_us > left->cost_us ? pace->cost_us - left->cost_us : 0;
+    uint64_t back_ms = PAUSE_BASE_MS + (done_us ? spent_ms : 0);
+    uint64_t finish_ms = done_us ? spent_ms * left->cost_us / done_us : left->cost_us / 1000;
+    if (mover->failing_ms) finish_ms += now - mover->failing_ms;
+    if (!limit_ms || now - mover->paused_ms + back_ms < limit_ms || finish_ms <= back_ms) return true;
+    if (mover->failing_ms) {
+        char failure[sizeof(mover->error)];
+        memcpy(failure, mover->error, sizeof(failure));
+        return reject(mover, KW_FAMILY_BUSY, "%s", failure);
     }
-    return check_memory(mover);
+    /* One hiccup says nothing about the keys. They are the cause if even the best pace is too slow. */
+    if (done_us && pace->batches > 2 && pace->fastest_batch_ms * pace->batches * pace->cost_us / done_us > limit_ms)
+        return reject_long_pause(mover, left);
+    return reject(mover, KW_FAMILY_BUSY,
+                  "a slow node, replica or transaction would have paused the keys for more than %" PRIu64 " ms",
+                  limit_ms);
 }
 
 /* ---- a change */
@@ -404,7 +475,8 @@ static void describe(struct kw_family_mover *mover) {
                   args->argv[0].data);
     bool is_preset = args->argc > 2 && kw_arg_is(&args->argv[1], "preset");
     if (args->argc > 1) kw_str_printf(out, " (%s%s)", is_preset ? "preset " : "", args->argv[1 + is_preset].data);
-    kw_str_printf(out, "%s%s.", reason ? ": " : "", reason ? reason : "");
+    if (reason) kw_str_printf(out, ": %s", reason);
+    if (out->data[out->len - 1] != '.') kw_str_append_text(out, ".");
     for (char *at = out->data; (at = strchr(at, '\n'));) *at = ' ';
 }
 
@@ -441,7 +513,7 @@ static void begin(struct kw_family_mover *mover) {
 }
 
 static void start_pause(struct kw_family_mover *mover) {
-    uint64_t limit_ms = mover->request->fields.max_pause_ms;
+    uint64_t limit_ms = pause_limit_ms(mover);
     mover->paused_ms = kw_clock_ms();
     mover->deadline_ms = mover->paused_ms + (limit_ms ? limit_ms : FORCED_DRAIN_MS);
     enter_phase(mover, DRAINING, "draining");
@@ -471,6 +543,8 @@ static bool prepare(struct kw_family_mover *mover) {
         enter_phase(mover, DRAINING, "draining"); /* a transaction has reached another shard, and must finish */
     } else {
         mover->outcome.keys = 0;
+        mover->pace =
+            (struct pace){.cost_us = found.cost_us, .start_ms = kw_clock_ms(), .fastest_batch_ms = UINT64_MAX};
         record_change(mover, DECIDING);
     }
     return true;
@@ -509,8 +583,9 @@ static void abandon(struct kw_family_mover *mover) {
 
 /* Fails the request with the current outcome. The keys that have moved are now the ones to move. */
 static void reverse(struct kw_family_mover *mover) {
+    KW_ASSERT(!mover->original);
     struct kw_families *to = kw_families_succeed(mover->to, mover->from);
-    kw_families_free(mover->from);
+    mover->original = mover->from;
     mover->from = mover->to;
     mover->to = to;
     mover->cancels = false;
@@ -524,23 +599,34 @@ static void reverse(struct kw_family_mover *mover) {
     record_change(mover, DECIDING);
 }
 
+static void count_batch(struct kw_family_mover *mover) {
+    struct pace *pace = &mover->pace;
+    uint64_t now = kw_clock_ms(), batch_ms = now - pace->batch_start_ms;
+    if (mover->round.batch_keys) pace->batches++;
+    if (mover->round.batch_keys && batch_ms < pace->fastest_batch_ms) pace->fastest_batch_ms = batch_ms;
+    pace->batch_start_ms = now;
+    mover->outcome.keys += mover->round.batch_keys;
+    mover->round.batch_keys = 0;
+}
+
 /* Runs the step after a round of the second half. A batch is deleted only when the replicas of its targets have it. */
 static void move(struct kw_family_mover *mover) {
     struct kw_family_round *round = &mover->round;
+    struct kw_family_progress left = kw_family_round_progress(round);
     if (mover->step == DECIDING) {
         enter_phase(mover, DELETING, "moving");
     } else if (mover->step == DELETING) {
-        mover->outcome.keys += round->batch_keys;
-        round->batch_keys = 0;
+        count_batch(mover);
         send_action(mover, FETCHING, "NEXT");
     } else if (mover->step == RESTORING) {
         mover->failing_ms = 0;
         send_action(mover, DELETING, "DELETE");
-    } else if (round->batch_keys && !check_batch(mover)) {
+    } else if (!check_largest_key(mover, &left) ||
+               (round->batch_keys && !(check_batch(mover) && check_pause(mover, &left)))) {
         reverse(mover);
     } else if (round->batch_keys) {
         send_action(mover, RESTORING, "RESTORE");
-    } else if (!kw_family_round_progress(round).is_scanned) {
+    } else if (!left.is_scanned) {
         send_action(mover, FETCHING, "NEXT");
     } else {
         record_result(mover);

@@ -29,6 +29,7 @@ enum kw_family_status {
 struct kw_family_outcome {
     enum kw_family_status status;
     bool in_doubt;        /* with KW_FAMILY_BUSY: the next leader may complete the change */
+    bool needs_force;     /* a request without a pause limit would not fail for this reason */
     uint64_t keys, bytes; /* moved, or found so far; the bytes are memory usage */
     uint64_t pause_ms;    /* how long the keys paused, or an estimate */
     const char *error;    /* a clause without a period, or NULL on success */
@@ -44,7 +45,11 @@ struct kw_family_request {
     } kind;
     const struct kw_arg *args; /* borrowed for the call */
     size_t count;
-    uint64_t max_pause_ms; /* 0 forces the change, also if it replaces a key or makes one inaccessible */
+    /*
+     * Includes the time to move the keys back. One key may take a quarter of it, because that key blocks its nodes. 0
+     * forces the change, also if it replaces a key or makes one inaccessible.
+     */
+    uint64_t max_pause_ms;
     kw_family_done_fn *done;
     void *ctx;
 };

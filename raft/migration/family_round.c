@@ -10,7 +10,7 @@
 #include "cluster/slot.h"
 
 enum { COMMAND_TIMEOUT_MS = 60 * 1000, REPLY_MAX = 512 << 20 }; /* for one large key */
-enum { SCANNED, BUSY, KEYS, BYTES, LARGEST, CONFLICT, SIZES, PROGRESS_FIELDS };
+enum { SCANNED, BUSY, KEYS, BYTES, LARGEST, COST, HIGHEST_COST, CONFLICT, SIZES, PROGRESS_FIELDS };
 enum { OLD_NAME, NEW_NAME, EXPIRY, PAYLOAD, ENTRY_FIELDS };
 
 static const struct kw_map *map_of(const struct kw_family_round *round) {
@@ -129,9 +129,13 @@ static void on_reply(void *ctx, const redisReply *reply) {
     struct kw_family_shard *shard = ctx;
     if (!kw_family_round_accept(shard, reply) || reply->elements < PROGRESS_FIELDS) return;
     redisReply *const *fields = reply->element;
-    shard->progress =
-        (struct kw_family_progress){fields[SCANNED]->integer, fields[BUSY]->integer, (uint64_t)fields[KEYS]->integer,
-                                    (uint64_t)fields[BYTES]->integer, (uint64_t)fields[LARGEST]->integer};
+    shard->progress = (struct kw_family_progress){fields[SCANNED]->integer,
+                                                  fields[BUSY]->integer,
+                                                  (uint64_t)fields[KEYS]->integer,
+                                                  (uint64_t)fields[BYTES]->integer,
+                                                  (uint64_t)fields[LARGEST]->integer,
+                                                  (uint64_t)fields[COST]->integer,
+                                                  (uint64_t)fields[HIGHEST_COST]->integer};
     if (fields[CONFLICT]->len)
         snprintf(shard->round->conflict, sizeof(shard->round->conflict), "%s", fields[CONFLICT]->str);
     add_incoming(shard->round, (struct kw_arg){fields[SIZES]->str, fields[SIZES]->len});
@@ -196,7 +200,10 @@ struct kw_family_progress kw_family_round_progress(const struct kw_family_round 
         total.is_busy |= shard->progress.is_busy;
         total.keys += shard->progress.keys;
         total.bytes += shard->progress.bytes;
+        total.cost_us += shard->progress.cost_us;
         if (shard->progress.largest > total.largest) total.largest = shard->progress.largest;
+        if (shard->progress.highest_cost_us > total.highest_cost_us)
+            total.highest_cost_us = shard->progress.highest_cost_us;
     }
     return total;
 }

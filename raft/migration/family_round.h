@@ -11,6 +11,7 @@ struct kw_family_progress {
     bool is_scanned; /* it has found all keys that move */
     bool is_busy;    /* a command that has started may still use one of them */
     uint64_t keys, bytes, largest;
+    uint64_t cost_us, highest_cost_us; /* the estimated time to move the remaining keys, and the most costly key */
 };
 
 struct kw_family_shard {

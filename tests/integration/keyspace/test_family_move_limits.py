@@ -1,0 +1,121 @@
+"""A change of the key families keeps to its pause limit."""
+
+import time
+
+import harness
+from family_harness import SET, MovesTest
+from harness import ReplyError, wait_until
+
+LIMIT_S = 2
+KEY = "app:1:large"
+SPIN = "local function now() local t = redis.call('TIME') return t[1] * 1e3 + t[2] / 1e3 end local stop = now() + 15 while now() < stop do end"
+
+
+class LimitsTest(MovesTest):
+    def primaries(self):
+        return [self.cluster.primary_of(shard) for shard in range(2)]
+
+    def dumps(self):
+        return sum(node.calls("dump") for node in self.primaries())
+
+    def wait_until_paused(self, key):
+        with self.cluster.owner(harness.slot_of(key)).client() as node:
+            wait_until(lambda: isinstance(node("EXISTS", key), ReplyError), 30, "the keys to pause")
+
+    def assert_unchanged(self):
+        """No name stays reserved either."""
+        wait_until(lambda: self.phase() == "", 30, "the change to end")
+        self.assertEqual((self.meta.leader().keyway("GET", "families", "of-all-proxies"), [key for key in self.stored() if key.startswith("app:{")]), (b"", []))
+
+
+class Sizes(LimitsTest):
+    def assert_too_large(self, *commands):
+        self.c.pipeline([("DEL", KEY), *commands])
+        self.wait_for_replicas()
+        dumps = self.dumps()
+        self.assertRegex(str(self.c(*SET)), r"a key .* would block its node.*\. No changes were made\. Add FORCE")
+        self.assertEqual(self.dumps(), dumps)
+
+    def test_few_large_elements_among_small_ones(self):
+        small, large = range(10000), [b"%d" % i + bytes(4 << 20) for i in range(8)]
+        for command, words in (("RPUSH", lambda e: [e]), ("SADD", lambda e: [e]), ("HSET", lambda e: [e, 1]), ("ZADD", lambda e: [isinstance(e, bytes) + 0, e])):
+            with self.subTest(command):
+                self.assert_too_large(*[(command, KEY, *words(element)) for element in (*small, *large, *small)])
+        self.assert_too_large(*[("XADD", KEY, "*", "f", element) for element in (*small, *large, *small)])
+
+    def test_many_small_elements(self):
+        self.assert_too_large(*[("SADD", KEY, *["m%d" % i for i in range(n, n + 1000)]) for n in range(0, 300000, 1000)])
+        self.c.ok(*SET, "FORCE")
+        self.assertEqual(self.c("SCARD", KEY), 300000)
+
+    def test_pending_entries(self):
+        groups = [[("XGROUP", "CREATE", KEY, n, 0), ("XREADGROUP", "GROUP", n, "c", "STREAMS", KEY, ">")] for n in range(60)]
+        self.assert_too_large(*[("XADD", KEY, "*", "f", 1)] * 5000, *sum(groups, []))
+
+    def test_key_that_grows_after_the_scan(self):
+        self.fill(3000)
+        self.c.ok("SET", KEY, "x")
+        with self.cluster.owner(harness.slot_of(KEY)).client() as direct:
+            direct.pipeline([("MULTI",), ("SETRANGE", KEY, 30 << 20, "x")])
+            change = self.start_change(*SET)
+            self.wait_until_paused(KEY)
+            direct.ok("EXEC")
+        self.assertIn("would block its node", str(change.finish()))
+        self.assert_filled(self.c, 3000)
+        self.assertEqual(self.c("STRLEN", KEY), (30 << 20) + 1)
+        self.assert_unchanged()
+
+
+class Pauses(LimitsTest):
+    def timed_change(self, on_pause=lambda: None):
+        """Returns the reply, and for how many seconds the keys paused."""
+        self.wait_for_replicas()
+        with self.primaries()[0].client() as direct:
+            direct.ok("MULTI")  # delays the first batch
+            change = self.start_change(*SET)
+            self.wait_until_paused("app:0:key")
+            start = time.monotonic()
+            on_pause()
+        self.assertEqual(self.c("GET", "app:0:key"), b"0")
+        return change.finish(), time.monotonic() - start
+
+    def test_slow_move_goes_back_without_another_scan(self):
+        def spin(c):
+            while not self.stopping.is_set():
+                c.ok("EVAL", SPIN, 0)
+
+        self.fill(50000)
+        for n in range(300):
+            self.c.ok("MSET", *[word for i in range(1000) for word in ("{%d}other:%d" % (n, i), 1)])
+        spinners = []
+        reply, seconds = self.timed_change(lambda: spinners.extend(harness.Worker(spin, self.enterContext(node.client())) for node in self.primaries()))
+        self.stopping.set()
+        for spinner in spinners:
+            spinner.finish()
+        self.assertRegex(str(reply), r"would pause for more than 2000 ms\. No changes were made\. Add FORCE")
+        self.assertLess(seconds, 1.5 * LIMIT_S * harness.TIME_SCALE)
+        self.assert_filled(self.c, 50000)
+        self.assert_unchanged()
+
+    def test_failing_target_is_a_reason_to_try_again(self):
+        self.fill(100)
+        self.addCleanup(self.allow_moves)
+        self.allow_moves("-kw.move", "+kw.move|set", "+kw.move|next", "+kw.move|delete")
+        reply, seconds = self.timed_change()
+        self.assertRegex(str(reply), r"NOPERM.*Try again\.$")
+        self.assertLess(seconds, 1.5 * LIMIT_S * harness.TIME_SCALE)
+        self.assert_unchanged()
+        self.allow_moves()
+        self.c.ok(*SET)
+        self.assert_filled(self.c, 100)
+
+    def test_lagging_replica_is_a_reason_to_try_again(self):
+        self.fill(30000)
+        replica = self.cluster.replicas_of(self.primaries()[0])[0]
+        self.addCleanup(replica.thaw)
+        self.assertRegex(str(self.timed_change(replica.freeze)[0]), r"Try again\.$")
+        replica.thaw()
+        self.assert_unchanged()
+        self.wait_for_replicas()
+        self.c.ok(*SET)
+        self.assert_filled(self.c, 30000)
