@@ -9,7 +9,8 @@
 
 #include "base/base.h"
 
-enum { HEAD_MAX = 63 }; /* longer heads are indexed by this many bytes */
+enum { HEAD_MAX = 63 };                                       /* longer heads are indexed by this many bytes */
+enum { BRACES = 2, LEARNED_HEADER = 2 + KW_LEARNED_TAG_LEN }; /* bytes */
 
 static const uint32_t HASH_START = 2166136261U;
 
@@ -35,14 +36,62 @@ static bool matches_from(const struct kw_pattern *pattern, struct kw_arg name, s
            (pattern->flags & KW_PATTERN_OPEN || name.len == rest + pattern->after.len);
 }
 
+static bool has_shape(struct kw_arg shape, struct kw_arg text) {
+    size_t at = 0;
+    for (size_t i = 0; i < shape.len; i++) {
+        if (shape.data[i] == '*') {
+            struct kw_arg end = {shape.data + i + 1, shape.len - i - 1};
+            return text.len - at >= end.len && has_at(text, text.len - end.len, end);
+        }
+        if (shape.data[i] == '%' || shape.data[i] == '#') {
+            while (at < text.len && text.data[at] != ':') at++;
+        } else if (at == text.len || text.data[at++] != shape.data[i]) {
+            return false;
+        }
+    }
+    return at == text.len;
+}
+
+struct kw_arg kw_shapes_find(struct kw_arg shapes, struct kw_arg text) {
+    for (size_t from = 0, to = 0; from < shapes.len; from = ++to) {
+        while (to < shapes.len && shapes.data[to] != ',') to++;
+        struct kw_arg shape = {shapes.data + from, to - from};
+        if (has_shape(shape, text)) return shape;
+    }
+    return (struct kw_arg){NULL, 0};
+}
+
+/* Stored names depend on this function, so never change it. It is simple enough for Lua's numbers. */
+static unsigned stable_hash(struct kw_arg text) {
+    unsigned hash = 0;
+    for (size_t i = 0; i < text.len; i++) hash = (hash * 31 + (unsigned char)text.data[i]) % 65536;
+    return hash;
+}
+
+/* A queue's fixed keys have no digit. They can be large, so they are the last to leave a family. */
+static bool is_in_share(unsigned share, struct kw_arg rest) {
+    for (size_t i = 0; share < KW_SHARE_ALL && i < rest.len; i++) {
+        if (rest.data[i] >= '0' && rest.data[i] <= '9') return stable_hash(rest) % KW_SHARE_ALL < share;
+    }
+    return true;
+}
+
+static struct kw_arg after_tag(struct kw_arg name, struct kw_tag_range tag) {
+    return (struct kw_arg){name.data + tag.to, name.len - tag.to};
+}
+
 static bool matches(const struct kw_pattern *pattern, struct kw_arg name, struct kw_tag_range *tag) {
-    return has_at(name, 0, pattern->before) && matches_from(pattern, name, pattern->before.len, 0, tag);
+    if (!has_at(name, 0, pattern->before) || !matches_from(pattern, name, pattern->before.len, 0, tag)) return false;
+    return !(pattern->flags & KW_PATTERN_LEARNED) ||
+           (!memchr(name.data, '{', name.len) && kw_shapes_find(pattern->learned.shapes, after_tag(name, *tag)).data &&
+            is_in_share(pattern->learned.share, after_tag(name, *tag)));
 }
 
 /* If `stored` has the pattern's tag, writes the name without its braces to `buffer`, unless that is NULL. */
 static bool remove_tag(const struct kw_pattern *pattern, struct kw_arg stored, char *buffer) {
     struct kw_tag_range tag;
     size_t open = pattern->before.len;
+    if (pattern->flags & KW_PATTERN_LEARNED) return false;
     if (!stored.data || open >= stored.len || stored.data[open] != '{' || !has_at(stored, 0, pattern->before) ||
         !matches_from(pattern, stored, open + 1, 1, &tag) || stored.data[tag.to] != '}')
         return false;
@@ -53,13 +102,28 @@ static bool remove_tag(const struct kw_pattern *pattern, struct kw_arg stored, c
     return true;
 }
 
-struct kw_arg kw_patterns_add_tag(struct kw_arg name, struct kw_tag_range tag, char *buffer) {
+static void write_prefix(const struct kw_pattern *pattern, struct kw_arg tag, char prefix[KW_PATTERN_GROWTH]) {
+    char *hash_tag = mempcpy(prefix, KW_LEARNED_PREFIX, strlen(KW_LEARNED_PREFIX));
+    memcpy(hash_tag, pattern->learned.hash_tag, KW_LEARNED_TAG_LEN);
+    hash_tag[KW_LEARNED_TAG_LEN] = '}';
+    if (!(pattern->flags & KW_PATTERN_WILDCARD)) return;
+    unsigned hash = stable_hash(tag);
+    for (int i = 0; i < KW_LEARNED_TAG_LEN; i++, hash /= 16) hash_tag[i] = (char)('@' + hash % 16);
+}
+
+struct kw_arg kw_pattern_add_tag(const struct kw_pattern *pattern, struct kw_arg name, struct kw_tag_range tag,
+                                 char *buffer) {
+    if (pattern->flags & KW_PATTERN_LEARNED) {
+        write_prefix(pattern, (struct kw_arg){name.data + tag.from, tag.to - tag.from}, buffer);
+        memcpy(buffer + KW_PATTERN_GROWTH, name.data, name.len);
+        return (struct kw_arg){buffer, name.len + KW_PATTERN_GROWTH};
+    }
     memcpy(buffer, name.data, tag.from);
     buffer[tag.from] = '{';
     memcpy(buffer + tag.from + 1, name.data + tag.from, tag.to - tag.from);
     buffer[tag.to + 1] = '}';
     memcpy(buffer + tag.to + 2, name.data + tag.to, name.len - tag.to);
-    return (struct kw_arg){buffer, name.len + KW_PATTERN_GROWTH};
+    return (struct kw_arg){buffer, name.len + BRACES};
 }
 
 /* ---- The index */
@@ -98,7 +162,16 @@ static bool read_pattern(struct kw_arg *encoded, struct kw_pattern *pattern) {
     size_t size = KW_PATTERN_HEADER + (size_t)header[0] + header[1] + header[2];
     if (encoded->len < size) return false;
     const char *before = encoded->data + KW_PATTERN_HEADER, *tag = before + header[0];
-    *pattern = (struct kw_pattern){{before, header[0]}, {tag, header[1]}, {tag + header[1], header[2]}, header[3]};
+    *pattern =
+        (struct kw_pattern){{before, header[0]}, {tag, header[1]}, {tag + header[1], header[2]}, .flags = header[3]};
+    if (pattern->flags & KW_PATTERN_LEARNED) {
+        const unsigned char *learned = header + size;
+        if (encoded->len < size + LEARNED_HEADER || encoded->len < size + LEARNED_HEADER + learned[0]) return false;
+        pattern->learned.shapes = (struct kw_arg){encoded->data + size + LEARNED_HEADER, learned[0]};
+        pattern->learned.share = learned[1];
+        memcpy(pattern->learned.hash_tag, learned + 2, KW_LEARNED_TAG_LEN);
+        size += LEARNED_HEADER + (size_t)learned[0];
+    }
     *encoded = (struct kw_arg){encoded->data + size, encoded->len - size};
     return true;
 }
@@ -154,8 +227,9 @@ void kw_patterns_init(struct kw_patterns *patterns, struct kw_arg encoded) {
     patterns->cell_mask = cell_count(patterns->count) - 1;
     for (size_t i = 0; i < patterns->count; i++) {
         if (!(patterns->list[i].flags & KW_PATTERN_RESERVED)) add_head(patterns, i, false);
-        add_head(patterns, i, true);
+        if (!(patterns->list[i].flags & KW_PATTERN_LEARNED)) add_head(patterns, i, true);
     }
+    patterns->first_bytes[(unsigned char)KW_LEARNED_PREFIX[0]] = true;
 }
 
 struct search {
@@ -195,7 +269,8 @@ static KW_NOINLINE bool matches_either_form(const struct kw_patterns *patterns, 
 }
 
 bool kw_patterns_may_match(const struct kw_patterns *patterns, struct kw_arg name) {
-    return may_have_head(patterns, name) && matches_either_form(patterns, name);
+    return kw_patterns_has_learned_prefix(name) ||
+           (may_have_head(patterns, name) && matches_either_form(patterns, name));
 }
 
 static bool applies(struct search *search, const struct kw_pattern *pattern) {
@@ -221,28 +296,44 @@ const struct kw_pattern *kw_patterns_find_reserved(const struct kw_patterns *pat
     return find_first(&(struct search){.patterns = patterns, .name = stored}, reserves);
 }
 
-static bool adds_tag(const struct kw_patterns *patterns, struct kw_arg name, struct kw_tag_range *tag) {
-    const struct kw_pattern *pattern = kw_patterns_find(patterns, name, tag);
-    return pattern && pattern->flags & KW_PATTERN_ADDS_TAG;
+bool kw_patterns_names_job(const struct kw_patterns *patterns, struct kw_arg name) {
+    struct kw_tag_range tag;
+    const struct kw_pattern *pattern = kw_patterns_find(patterns, name, &tag);
+    if (!pattern || !(pattern->flags & KW_PATTERN_LEARNED)) return false;
+    struct kw_arg shape = kw_shapes_find(pattern->learned.shapes, after_tag(name, tag));
+    return shape.data && memchr(shape.data, '#', shape.len);
 }
 
 struct kw_arg kw_patterns_store(const struct kw_patterns *patterns, struct kw_arg name, char *buffer) {
     struct kw_tag_range tag;
-    return adds_tag(patterns, name, &tag) ? kw_patterns_add_tag(name, tag, buffer) : name;
+    const struct kw_pattern *pattern = kw_patterns_find(patterns, name, &tag);
+    return kw_pattern_growth(pattern) ? kw_pattern_add_tag(pattern, name, tag, buffer) : name;
+}
+
+static struct kw_arg restore_learned(const struct kw_patterns *patterns, struct kw_arg stored) {
+    struct kw_tag_range tag;
+    struct kw_arg name = kw_patterns_strip_learned(stored);
+    const struct kw_pattern *pattern = kw_patterns_find(patterns, name, &tag);
+    if (!pattern || !(pattern->flags & KW_PATTERN_LEARNED)) return (struct kw_arg){NULL, 0};
+    char prefix[KW_PATTERN_GROWTH];
+    write_prefix(pattern, (struct kw_arg){name.data + tag.from, tag.to - tag.from}, prefix);
+    return has_at(stored, 0, (struct kw_arg){prefix, sizeof(prefix)}) ? name : (struct kw_arg){NULL, 0};
 }
 
 /* An earlier pattern may apply to the name without the braces. */
 static bool has_added_tag(struct search *search, const struct kw_pattern *pattern) {
     if (!(pattern->flags & KW_PATTERN_ADDS_TAG) || !remove_tag(pattern, search->name, search->buffer)) return false;
-    struct kw_arg name = {search->buffer, search->name.len - KW_PATTERN_GROWTH};
+    struct kw_arg name = {search->buffer, search->name.len - BRACES};
     return kw_patterns_find(search->patterns, name, &search->tag) == pattern;
 }
 
 struct kw_arg kw_patterns_restore(const struct kw_patterns *patterns, struct kw_arg stored, char *buffer) {
+    if (stored.data && kw_patterns_has_learned_prefix(stored)) return restore_learned(patterns, stored);
     struct search search = {.patterns = patterns, .name = stored, .buffer = buffer};
     const struct kw_pattern *pattern = find_first(&search, has_added_tag);
-    if (pattern && remove_tag(pattern, stored, buffer)) return (struct kw_arg){buffer, stored.len - KW_PATTERN_GROWTH};
-    bool is_outdated = adds_tag(patterns, stored, &search.tag) || kw_patterns_find_reserved(patterns, stored);
+    if (pattern && remove_tag(pattern, stored, buffer)) return (struct kw_arg){buffer, stored.len - BRACES};
+    bool is_outdated = kw_pattern_growth(kw_patterns_find(patterns, stored, &search.tag)) ||
+                       kw_patterns_find_reserved(patterns, stored);
     return is_outdated ? (struct kw_arg){NULL, 0} : stored;
 }
 
@@ -253,16 +344,18 @@ static bool had_added_tag(struct search *search, const struct kw_pattern *patter
 }
 
 struct kw_arg kw_patterns_restore_any(const struct kw_patterns *patterns, struct kw_arg stored, char *buffer) {
+    if (stored.data && kw_patterns_has_learned_prefix(stored)) return kw_patterns_strip_learned(stored);
     struct kw_arg name = kw_patterns_restore(patterns, stored, buffer);
     if (name.data) return name;
     struct search search = {.patterns = patterns, .name = stored, .buffer = buffer};
     const struct kw_pattern *pattern = find_first(&search, had_added_tag);
     if (!pattern || !remove_tag(pattern, stored, buffer)) return stored;
-    return (struct kw_arg){buffer, stored.len - KW_PATTERN_GROWTH};
+    return (struct kw_arg){buffer, stored.len - BRACES};
 }
 
 struct kw_arg kw_patterns_store_checked(const struct kw_patterns *patterns, struct kw_arg name, char *buffer) {
     struct kw_arg stored = kw_patterns_store(patterns, name, buffer);
+    if (!memchr(name.data, '{', name.len) && !memchr(name.data, '}', name.len)) return stored; /* it has one origin */
     struct kw_arg back = kw_patterns_restore(patterns, stored, buffer + name.len + KW_PATTERN_GROWTH);
     return back.data && kw_arg_same(back, name) ? stored : (struct kw_arg){NULL, 0};
 }

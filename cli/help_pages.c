@@ -518,11 +518,22 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
                     "keyway-cli families set jobs preset bullmq",
     },
     {
+        .name = "families learn",
+        .summary = "Keep the keys of a job queue in one slot",
+        .usage = "LIBRARY PREFIX [--max-pause SECONDS] [options]",
+        .description =
+            "Creates the family that Keyway would learn by itself, for a queue that is too large for that or that "
+            "'family-learning' excludes. LIBRARY is bullmq (also for Bull), kue, rq or saq. Commands on the "
+            "queue's keys wait while they move. No key is lost, and no name changes for clients.",
+        .examples = "# Accept a pause of up to 10 seconds for a BullMQ queue\n"
+                    "keyway-cli families learn bullmq bull:mail --max-pause 10",
+    },
+    {
         .name = "families del",
         .summary = "Delete a key family",
         .usage = "NAME [--force] [options]",
-        .description =
-            "Removes the family from all proxies. Its stored names stay reserved until you release them. " FAMILY_MOVE,
+        .description = "Removes the family from all proxies. Unless it was learned, its stored names stay reserved "
+                       "until you release them. " FAMILY_MOVE,
         .examples = "# Delete the family named limiter\n"
                     "keyway-cli families del limiter",
     },
@@ -532,7 +543,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
         .usage = "NAME [options]",
         .description = "The nodes reject the stored names of a deleted family, so that a proxy that has missed the "
                        "deletion cannot write to them. Release the names only if your applications need them, and "
-                       "no proxy has been cut off since the deletion. Keyway may then learn the family again.",
+                       "no proxy has been cut off since the deletion.",
         .examples = "# Allow keys such as limiter:{42}:hour again\n"
                     "keyway-cli families release limiter",
     },

@@ -140,8 +140,9 @@ bool kw_families_block(kw_text key, bool has_started) {
     return !has_started && is_outdated(key);
 }
 
-bool kw_families_are(kw_text encoded) {
-    return state.phase == SETTLED && kw_text_equals(encoded, state.fields[TO]);
+bool kw_families_follow(kw_text rule) {
+    return state.phase == SETTLED && rule.length &&
+           (rule.bytes[0] == '@' || kw_text_equals(kw_text_from(rule, 1), state.fields[TO]));
 }
 
 kw_name_result kw_families_store(kw_text name, char *buffer, size_t *length) {

@@ -6,6 +6,7 @@
  * for other clients is therefore deferred until the next command, and is dropped if the server has replied with an
  * error.
  */
+#include "base/key_patterns.h"
 #include "base/module_version.h"
 #include "module/module.h"
 
@@ -351,7 +352,7 @@ static bool uses_own_families(kw_text rule) {
 static bool rename_key(rm_command *command, kw_text rule, int position) {
     kw_text name = kw_text_of(rm.CommandFilterArgGet(command, position));
     char inline_name[INLINE_NAME];
-    size_t size = rule.length + name.length + 1, length;
+    size_t size = rule.length + name.length + KW_PATTERN_GROWTH, length;
     char *buffer = size > sizeof inline_name ? rm.Calloc(size, 1) : inline_name;
     kw_name_result result =
         uses_own_families(rule) ? kw_families_store(name, buffer, &length) : kw_name_store(rule, name, buffer, &length);
@@ -517,7 +518,7 @@ void kw_filter(rm_command *command) {
     kw_text name = kw_text_of(rm.CommandFilterArgGet(command, 0));
     if (name.length > 8 && name.bytes[8] == ':') {
         if (kw_text_skip(&name, "KW.NAMES:")) {
-            checks_names = checks_names && !(name.length && kw_families_are(kw_text_from(name, 1)));
+            checks_names = checks_names && !kw_families_follow(name);
             if (!remove_names_tag(command, name)) return;
         } else if (rejects_tag(command, name)) {
             return;

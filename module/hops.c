@@ -397,7 +397,8 @@ static kw_text run_call(kw_hop *h, kw_list argv) {
         return TEXT("-ERR Write commands are not allowed from read-only scripts.\r\n");
     for (size_t i = 0; i < keys.names.count; i++) {
         if (kw_key_is_internal(argv.items[keys.positions[i]]))
-            return TEXT("-ERR Key names that begin with 'keyway:{' or 'keyway:fence:{' are reserved for Keyway\r\n");
+            return TEXT("-ERR Key names that begin with 'keyway:{', 'keyway:q{' or 'keyway:fence:{' are reserved for "
+                        "Keyway\r\n");
     }
     if (rejects_block_option(command, argv)) {
         kw_text reason = TEXT(" command is not allowed with BLOCK option from scripts\r\n");

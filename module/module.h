@@ -142,8 +142,8 @@ void kw_families_reset_search(void);
 bool kw_families_block(kw_text key, bool has_started);
 /* Adds the INFO fields that tell a flush whether keys are moving between shards, or have moved for a family. */
 void kw_families_print_info(rm_info_context *info);
-/* Returns true if the node has exactly these patterns, and no move is in progress. */
-bool kw_families_are(kw_text encoded);
+/* Returns true if a script's rule (names.h) gives the same names as the node's families, and no move is in progress. */
+bool kw_families_follow(kw_text rule);
 /* Like kw_name_store(), with the node's families. It requires kw_has_families, as does the next function. */
 kw_name_result kw_families_store(kw_text name, char *buffer, size_t *length);
 /* Returns the name that a current proxy would have produced, for work that has started and cannot be rejected. */

@@ -247,11 +247,15 @@ static int check_keys(struct kw_cli_context *cli) {
     "A change that has started keeps running. Run `keyway-cli families` to check it, or `keyway-cli families cancel` " \
     "to stop it."
 
-enum { ARGS_MAX = 24, CHANGE_TIMEOUT_S = 3600, ON_CHANGE = 1 };
+enum { ARGS_MAX = 24, CHANGE_TIMEOUT_S = 3600, ON_CHANGE = 1, ON_LEARN = 2 };
+
+static unsigned max_pause_ms = 2000;
 
 static const struct kw_cli_option options[] = {
     {"force", NULL, "Accept a long pause, and the loss of keys whose names conflict with the family",
      .flag = &kw_cli.force, .actions = ON_CHANGE},
+    {"max-pause", "SECONDS", "Give up, and move the keys back, if they would pause for longer (default: 2)",
+     .duration_ms = &max_pause_ms, .min = 1, .max = CHANGE_TIMEOUT_S * 1000, .actions = ON_LEARN},
     {0},
 };
 
@@ -282,7 +286,8 @@ static void print(const redisReply *families, const redisReply *stats) {
         kw_cli_table_text(&table, kw_redis_map_string(family, "name"));
         kw_cli_table_text(&table, kw_redis_map_string(family, "pattern"));
         kw_cli_table_number(&table, kw_redis_map_int(kw_redis_at(stats, i), "calls", 0));
-        kw_cli_table_text(&table, kw_redis_map_string(family, "options"));
+        kw_cli_table_text(&table,
+                          kw_redis_map_get(family, "reason") ? "learned" : kw_redis_map_string(family, "options"));
     }
     if (table.cells > 0)
         kw_cli_table_print(&table, 0, &out);
@@ -347,6 +352,16 @@ static int set(struct kw_cli_context *cli) {
     return change(cli, "SET", "is now active on all proxies");
 }
 
+static int learn(struct kw_cli_context *cli) {
+    if (!kw_cli_change("learn the family of queue '%s' and move its keys", cli->args[1])) return KW_EXIT_OK;
+    redisReply *reply =
+        kw_cli_link_command(cli->proxy, "KEYWAY FAMILY LEARN %s %s PAUSE %u", cli->args[0], cli->args[1], max_pause_ms);
+    int code = kw_redis_is(reply, REDIS_REPLY_STATUS) ? KW_EXIT_OK : fail(cli, reply);
+    if (code == KW_EXIT_OK) (void)printf("Family '%s' is now active on all proxies.\n", cli->args[1]);
+    freeReplyObject(reply);
+    return code;
+}
+
 static int del(struct kw_cli_context *cli) {
     if (!kw_cli_change("delete family '%s' and move its keys back", cli->args[0])) return KW_EXIT_OK;
     return change(cli, "DEL", "is now removed from all proxies");
@@ -367,6 +382,8 @@ static const struct kw_cli_command actions[] = {
     {"set", set, ON_CHANGE, .timeout_s = CHANGE_TIMEOUT_S, .min_args = 2, .max_args = ARGS_MAX,
      .missing_args = "`families set` requires a name and a pattern. See `keyway-cli families --help`.",
      .interrupted = MOVE_CONTINUES},
+    {"learn", learn, ON_LEARN, .timeout_s = CHANGE_TIMEOUT_S, .min_args = 2, .max_args = 2,
+     .synopsis = "LIBRARY PREFIX", .interrupted = MOVE_CONTINUES},
     {"del", del, ON_CHANGE, .timeout_s = CHANGE_TIMEOUT_S, .min_args = 1, .max_args = 1, .synopsis = "NAME",
      .interrupted = MOVE_CONTINUES},
     {"release", release, .timeout_s = CHANGE_TIMEOUT_S, .min_args = 1, .max_args = 1, .synopsis = "NAME",

@@ -9,6 +9,7 @@
 #include "base/base.h"
 #include "cluster/keyspace/family_internal.h"
 #include "cluster/keyspace/family_stats.h"
+#include "cluster/keyspace/namespace.h"
 
 /* Returns the first family that matches the name, or NULL. */
 static const struct kw_family *family_of(const struct kw_families *families, const char *name, size_t len,
@@ -18,8 +19,8 @@ static const struct kw_family *family_of(const struct kw_families *families, con
     return pattern ? &families->list[pattern - patterns->list] : NULL;
 }
 
-static bool adds_tag(const struct kw_family *family) {
-    return family && family->parts.flags & KW_PATTERN_ADDS_TAG;
+static size_t growth_of(const struct kw_family *family) {
+    return family ? kw_pattern_growth(&family->parts) : 0;
 }
 
 static bool requires_tag(const struct kw_family *family) {
@@ -28,10 +29,10 @@ static bool requires_tag(const struct kw_family *family) {
 
 size_t kw_families_store(const struct kw_families *families, const char *name, size_t len, char *out) {
     struct kw_tag_range tag;
-    if (adds_tag(family_of(families, name, len, &tag)))
-        return out ? kw_patterns_add_tag((struct kw_arg){name, len}, tag, out).len : len + KW_FAMILY_GROWTH;
+    const struct kw_family *family = family_of(families, name, len, &tag);
+    if (out && growth_of(family)) return kw_pattern_add_tag(&family->parts, (struct kw_arg){name, len}, tag, out).len;
     if (out && len) memcpy(out, name, len);
-    return len;
+    return len + growth_of(family);
 }
 
 struct kw_arg kw_families_restore(const struct kw_families *families, const char *stored, size_t len, char *buf) {
@@ -41,7 +42,8 @@ struct kw_arg kw_families_restore(const struct kw_families *families, const char
 
 struct kw_arg kw_families_restore_any(const struct kw_families *families, const char *stored, size_t len, char *buf) {
     struct kw_arg name = {stored, len};
-    return families->patterns ? kw_patterns_restore_any(families->patterns, name, buf) : name;
+    return families->patterns ? kw_patterns_restore_any(families->patterns, name, buf)
+                              : kw_patterns_strip_learned(name);
 }
 
 static bool collides(const struct kw_families *families, struct kw_arg name) {
@@ -69,7 +71,7 @@ enum kw_family_match kw_families_find(const struct kw_families *families, const 
     /* With a single pair of braces, a stored name can have only one origin. */
     bool has_brace = memchr(name, '{', len) || memchr(name, '}', len);
     if (has_brace && collides(families, (struct kw_arg){name, len})) return KW_FAMILY_COLLISION;
-    return bare ? KW_FAMILY_PLAIN : adds_tag(family) ? KW_FAMILY_TAGGED : KW_FAMILY_NONE;
+    return bare ? KW_FAMILY_PLAIN : growth_of(family) ? KW_FAMILY_TAGGED : KW_FAMILY_NONE;
 }
 
 enum kw_family_match kw_families_classify(const struct kw_families *families, const char *name, size_t len) {
@@ -84,10 +86,12 @@ void kw_families_append_error(const struct kw_families *families, const struct k
     struct kw_tag_range tag;
     const struct kw_family *family = family_of(families, name->data, name->len, &tag);
     const struct kw_pattern *reserved = kw_patterns_find_reserved(families->patterns, *name);
-    char *buf = kw_malloc(name->len + KW_FAMILY_GROWTH);
+    char *buf = kw_malloc(name->len + KW_PATTERN_GROWTH);
     int shown = name->len > SHOWN ? SHOWN : (int)name->len;
-    if (requires_tag(family) && !reserved) {
-        size_t len = kw_patterns_add_tag(*name, tag, buf).len;
+    if (kw_patterns_has_learned_prefix(*name)) {
+        kw_str_resp_error(out, KW_RESERVED_NAME_ERROR);
+    } else if (requires_tag(family) && !reserved) {
+        size_t len = kw_pattern_add_tag(&family->parts, *name, tag, buf).len;
         kw_str_resp_error(out, "NOTAG Key '%.*s' has no hash tag, but family '%s' requires one. Use '%.*s'.", shown,
                           name->data, family->name, len > SHOWN ? SHOWN : (int)len, buf);
     } else if (reserved) {
@@ -109,46 +113,85 @@ static bool overlap(struct kw_arg a, struct kw_arg b) {
     return memcmp(a.data, b.data, a.len < b.len ? a.len : b.len) == 0;
 }
 
-/* Returns true if the family puts its opening brace inside the prefix, for some name that starts with it. */
-static bool opens_in_prefix(const struct kw_family *family, struct kw_arg prefix) {
+/* Returns true if the family renames some names that start with the prefix. */
+static bool may_rename(const struct kw_family *family, struct kw_arg prefix) {
     size_t at = family->parts.before.len;
-    return adds_tag(family) && prefix.len > at && overlap(prefix, family->parts.before) &&
-           overlap((struct kw_arg){prefix.data + at, prefix.len - at}, family->parts.tag);
+    return growth_of(family) && overlap(prefix, family->parts.before) &&
+           (prefix.len <= at || overlap((struct kw_arg){prefix.data + at, prefix.len - at}, family->parts.tag));
 }
 
 void kw_families_add_prefixes(const struct kw_families *families, struct kw_arg prefix, struct kw_args *out) {
-    char *buffer = kw_malloc(prefix.len + KW_FAMILY_GROWTH);
+    char *buffer = kw_malloc(prefix.len + KW_PATTERN_GROWTH);
+    bool has_learned = false;
     for (size_t i = 0; i < families->count; i++) {
         const struct kw_family *family = &families->list[i];
         const struct kw_pattern *parts = &family->parts;
-        if (!opens_in_prefix(family, prefix)) continue;
+        if (!may_rename(family, prefix)) continue;
+        has_learned |= family->shapes != NULL;
+        if (family->shapes || prefix.len <= parts->before.len) continue;
         struct kw_tag_range tag = {parts->before.len, parts->before.len + parts->tag.len};
         while (parts->flags & KW_PATTERN_WILDCARD && tag.to < prefix.len &&
                !(parts->after.len && prefix.data[tag.to] == parts->after.data[0]))
             tag.to++;
         if (tag.to > prefix.len) tag.to = prefix.len;
-        struct kw_arg stored = kw_patterns_add_tag(prefix, tag, buffer);
+        struct kw_arg stored = kw_pattern_add_tag(parts, prefix, tag, buffer);
         if (tag.to == prefix.len) stored.len--; /* the tag may continue */
         kw_args_add(out, &stored, 1);
     }
+    if (has_learned) kw_args_add_text(out, KW_LEARNED_PREFIX);
     kw_free(buffer);
 }
 
-bool kw_families_widen_pattern(const struct kw_families *families, const struct kw_arg *pattern, struct kw_str *out) {
-    size_t plain = 0;
-    while (plain < pattern->len && !strchr("*?[\\", pattern->data[plain])) plain++; /* also stops at a NUL */
-    struct kw_arg prefix = {pattern->data, plain};
-    bool may_match = false;
-    for (size_t i = 0; i < families->count; i++) {
-        const struct kw_family *family = &families->list[i];
-        bool opens = opens_in_prefix(family, prefix);
-        if (opens && family->parts.before.len < plain) plain = family->parts.before.len;
-        may_match |= opens || (adds_tag(family) && prefix.len <= family->parts.before.len &&
-                               overlap(prefix, family->parts.before));
+/* Where the families can add bytes to a name. */
+struct gaps {
+    bool at_start, has_braces;
+    bool next_to[256]; /* a brace can come before or after this byte */
+};
+
+static void add_gaps(struct gaps *gaps, const struct kw_family *family) {
+    const struct kw_pattern *parts = &family->parts;
+    gaps->at_start |= family->shapes || !parts->before.len;
+    if (family->shapes) return;
+    gaps->has_braces = true;
+    if (parts->before.len) gaps->next_to[(unsigned char)parts->before.data[parts->before.len - 1]] = true;
+    if (parts->after.len)
+        gaps->next_to[(unsigned char)parts->after.data[0]] = true;
+    else if (parts->tag.len)
+        gaps->next_to[(unsigned char)parts->tag.data[parts->tag.len - 1]] = true;
+}
+
+/* Allows any text in each gap. The rest of the pattern is dropped at a class, an escape, or too many wildcards. */
+static void append_with_gaps(const struct gaps *gaps, struct kw_arg pattern, struct kw_str *out) {
+    enum { STARS_MAX = 12 }; /* each one makes matching slower */
+    bool is_open = gaps->at_start;
+    unsigned stars = 0;
+    for (const char *at = pattern.data; at < pattern.data + pattern.len && stars < STARS_MAX; at++) {
+        if (*at == '[' || *at == '\\') break;
+        bool is_wildcard = *at == '*' || *at == '?', has_gaps = is_wildcard || gaps->next_to[(unsigned char)*at];
+        if (!is_wildcard && (is_open || has_gaps)) {
+            kw_str_append(out, "*", 1);
+            stars++;
+        }
+        if (!is_wildcard) kw_str_append(out, at, 1);
+        is_open = has_gaps;
     }
-    if (!may_match) return false;
-    kw_str_append(out, pattern->data, plain);
     kw_str_append(out, "*", 1);
+}
+
+bool kw_families_widen_pattern(const struct kw_families *families, const struct kw_arg *pattern, struct kw_str *out) {
+    struct kw_arg prefix = {pattern->data, 0};
+    struct gaps gaps = {0};
+    while (prefix.len < pattern->len && !strchr("*?[\\", pattern->data[prefix.len])) prefix.len++; /* or up to a NUL */
+    for (size_t i = 0; i < families->count; i++) {
+        if (may_rename(&families->list[i], prefix)) add_gaps(&gaps, &families->list[i]);
+    }
+    if (gaps.has_braces) {
+        append_with_gaps(&gaps, *pattern, out);
+        return true;
+    }
+    if (!gaps.at_start || pattern->len == 0 || pattern->data[0] == '*') return false;
+    kw_str_append(out, "*", 1);
+    kw_str_append(out, pattern->data, pattern->len);
     return true;
 }
 

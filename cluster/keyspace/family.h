@@ -6,8 +6,12 @@
  * text, or a * that matches up to the character after the braces. The first matching family wins. The mapping is
  * injective: a name that collides with another name's stored form is rejected.
  *
+ * Keyway learns families for job queues (queues.h). Their stored names are invisible to clients, and they come after
+ * the operator's families. Their lines also have the fields of struct kw_learned.
+ *
  * A deleted family stays in the list with `tag reserved`. It changes no names, and makes the stored names of its
- * pattern unreachable, so that the nodes can reject a proxy that still uses them. It has no index.
+ * pattern unreachable, so that the nodes can reject a proxy that still uses them. It has no index. A deleted learned
+ * family has `tag deleted`, and only keeps Keyway from learning it again.
  *
  * Immutable after creation, and thread-safe.
  */
@@ -18,6 +22,7 @@
 #include <stddef.h>
 
 #include "base/arg.h"
+#include "base/key_patterns.h"
 #include "base/str.h"
 
 /* Records of the metadata service's `families` table. One record has all families, because their order matters. */
@@ -35,8 +40,6 @@ enum kw_family_match {
     KW_FAMILY_COLLISION,   /* rejected: collides with another name's stored form */
     KW_FAMILY_TAG_MISSING, /* rejected: lacks the tag that its family requires */
 };
-
-enum { KW_FAMILY_GROWTH = 2 }; /* maximum bytes added to a stored name */
 
 /* Optional rules for a family's keys. 0 disables a rule. */
 struct kw_family_rules {
@@ -71,9 +74,11 @@ enum kw_family_match kw_families_classify(const struct kw_families *families, co
 /* Like kw_families_classify(), and sets `*family` to the index of the matching family, or -1. */
 enum kw_family_match kw_families_find(const struct kw_families *families, const char *name, size_t len, int *family);
 
-/* Return the fields of the family at this index. The reason is NULL unless Keyway has learned the family. */
+/* Returns the index of the family with this name, or -1. */
+int kw_families_index(const struct kw_families *families, struct kw_arg name);
+/* Return the fields of the family at this index. The first one is NULL unless Keyway has learned the family. */
+const struct kw_learned *kw_families_learned(const struct kw_families *families, size_t family);
 const char *kw_families_pattern(const struct kw_families *families, size_t family);
-const char *kw_families_reason(const struct kw_families *families, size_t family);
 const char *kw_families_name(const struct kw_families *families, size_t family);
 const struct kw_family_rules *kw_families_rules(const struct kw_families *families, size_t family);
 /* Returns the strictest stream length, script time and replica count of any family, each 0 if unset. */
@@ -86,7 +91,7 @@ void kw_families_append_error(const struct kw_families *families, const struct k
 size_t kw_families_store(const struct kw_families *families, const char *name, size_t len, char *out);
 
 /*
- * Returns the application's name for a stored name. It points into `buf` (`len` bytes) or is `stored` itself. Its data
+ * Returns the application's name for a stored name. It points into `buf` (`len` bytes) or into `stored`. Its data
  * is NULL if the key is unreachable, because it was stored before the family existed or its name is reserved.
  */
 struct kw_arg kw_families_restore(const struct kw_families *families, const char *stored, size_t len, char *buf);
@@ -97,20 +102,23 @@ struct kw_arg kw_families_restore_any(const struct kw_families *families, const 
 /* Returns true if the pattern is reserved, or may match keys of a deleted family that has not been released. */
 bool kw_families_was_deleted(const struct kw_families *families, const char *pattern);
 
-/* Adds the other prefixes that the stored form of a name with this prefix can have. */
+/* Adds the other prefixes that the stored form of a name with this prefix can have. They may cover more names. */
 void kw_families_add_prefixes(const struct kw_families *families, struct kw_arg prefix, struct kw_args *out);
 
 /*
  * Appends a glob pattern that matches at least the stored names of all keys that `pattern` matches. Returns false and
- * appends nothing if `pattern` itself matches exactly those.
+ * appends nothing if `pattern` itself does.
  */
 bool kw_families_widen_pattern(const struct kw_families *families, const struct kw_arg *pattern, struct kw_str *out);
 
 /* Appends a message with stored names replaced by the application's names. */
 void kw_families_restore_text(const struct kw_families *families, const char *text, size_t len, struct kw_str *out);
 
-/* Returns true if any family changes names or limits streams, so that a script's calls must be translated. */
-bool kw_families_affect_scripts(const struct kw_families *families);
+/*
+ * Returns true if any family changes names or limits streams, so that a script's calls must be translated. A script
+ * that `stays_in_tag` of the client never reaches a learned family.
+ */
+bool kw_families_affect_scripts(const struct kw_families *families, bool stays_in_tag);
 
 /* Returns the families as a one-line Lua table (borrowed), for lua/scripts/keyspace/families.lua. */
 const char *kw_families_lua(const struct kw_families *families);
@@ -119,8 +127,8 @@ const char *kw_families_lua(const struct kw_families *families);
 struct kw_arg kw_families_encoded(const struct kw_families *families);
 
 /*
- * Returns the rule for the calls of a script (module/names.h), borrowed. Its data is NULL if there are many families or
- * their prefixes overlap, unless the nodes store them.
+ * Returns the rule for the calls of a script (module/names.h), borrowed. Its data is NULL if there are many or learned
+ * families, or if their prefixes overlap, unless the nodes store them.
  */
 struct kw_arg kw_families_rule(const struct kw_families *families);
 /* Declares that the nodes store these families. Call it before sharing them. */

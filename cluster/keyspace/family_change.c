@@ -4,8 +4,15 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/alloc.h"
 #include "base/base.h"
 #include "cluster/keyspace/family_internal.h"
+
+/*
+ * Without any family, nodes and proxies skip their checks, and a stalled proxy could use the stored names of the last
+ * learned family. This line therefore stays in a list that has ever had one.
+ */
+#define MARKER "- {-} tag deleted"
 
 /* Parses lines that are known to be valid, and frees them. */
 static struct kw_families *take_lines(struct kw_str *lines) {
@@ -26,7 +33,7 @@ static void append_args(struct kw_str *lines, const struct kw_arg *args, size_t 
 }
 
 static bool owns_stored_names(const struct kw_family *family) {
-    return family->parts.flags & (KW_PATTERN_ADDS_TAG | KW_PATTERN_RESERVED);
+    return family->parts.flags & (KW_PATTERN_ADDS_TAG | KW_PATTERN_RESERVED | KW_PATTERN_LEARNED);
 }
 
 /* Returns true if one of the first `count` families owns the same stored names. The search starts at `hint`. */
@@ -39,6 +46,25 @@ static bool has_pattern(const struct kw_families *families, size_t count, const 
     return false;
 }
 
+static void append_deleted(struct kw_str *lines, const struct kw_family *family) {
+    unsigned flags = KW_PATTERN_RESERVED | (family->parts.flags & KW_PATTERN_LEARNED);
+    kw_family_append_line(lines, &(struct kw_family){family->name, family->pattern, .parts.flags = flags});
+}
+
+static bool has_learned(const struct kw_families *families) {
+    for (size_t i = 0; i < families->count; i++) {
+        if (families->list[i].parts.flags & KW_PATTERN_LEARNED) return true;
+    }
+    return false;
+}
+
+/* Parses the lines of a list that follows `previous`, and frees them. */
+static struct kw_families *take_successor(const struct kw_families *previous, struct kw_str *lines) {
+    bool has_marker = lines->len && strstr(lines->data, MARKER);
+    if (has_learned(previous) && !has_marker) kw_str_printf(lines, "%s" MARKER, lines->len ? "\n" : "");
+    return take_lines(lines);
+}
+
 struct kw_families *kw_families_succeed(const struct kw_families *previous, const struct kw_families *next) {
     struct kw_str lines = {0};
     for (size_t i = 0; i < next->count; i++) {
@@ -47,12 +73,10 @@ struct kw_families *kw_families_succeed(const struct kw_families *previous, cons
     }
     for (size_t i = 0; i < previous->count; i++) {
         const struct kw_family *family = &previous->list[i];
-        struct kw_family deleted = {
-            .name = family->name, .pattern = family->pattern, .parts.flags = KW_PATTERN_RESERVED};
-        if (owns_stored_names(family) && !has_pattern(next, next->count, family, i ? i - 1 : 0))
-            kw_family_append_line(&lines, &deleted);
+        if (owns_stored_names(family) && !family->shapes && !has_pattern(next, next->count, family, i ? i - 1 : 0))
+            append_deleted(&lines, family);
     }
-    return take_lines(&lines);
+    return take_successor(previous, &lines);
 }
 
 struct kw_families *kw_families_edit(const struct kw_families *families, const struct kw_arg *args, size_t count,
@@ -66,6 +90,7 @@ struct kw_families *kw_families_edit(const struct kw_families *families, const s
         exists |= same;
         if (!same) kw_family_append_line(&lines, &families->list[i]);
         if (same && count > 1) append_args(&lines, args, count);
+        if (same && count == 1 && families->list[i].shapes) append_deleted(&lines, &families->list[i]);
     }
     if (!exists && count > 1) append_args(&lines, args, count);
     struct kw_families *edited = NULL;
@@ -86,14 +111,33 @@ struct kw_families *kw_families_release(const struct kw_families *families, stru
         if (i < kw_families_count(families) || !kw_arg_equals(name, families->list[i].name))
             kw_family_append_line(&lines, &families->list[i]);
     }
-    return take_lines(&lines);
+    return take_successor(families, &lines);
+}
+
+struct kw_families *kw_families_learn(const struct kw_families *families, const char *name, const char *pattern,
+                                      const struct kw_learned *learned) {
+    struct kw_str lines = {0};
+    int index = kw_families_index(families, kw_arg_of(name));
+    KW_ASSERT(index < 0 || families->list[index].shapes);
+    for (size_t i = 0; i < families->count; i++) {
+        if ((int)i != index) kw_family_append_line(&lines, &families->list[i]);
+    }
+    if (learned) {
+        struct kw_family family = {kw_strdup(name), kw_strdup(pattern),
+                                   kw_strndup(learned->shapes.data, learned->shapes.len), .parts.learned = *learned};
+        kw_family_append_line(&lines, &family);
+        kw_family_deinit(&family);
+    }
+    struct kw_families *edited = take_lines(&lines), *result = kw_families_succeed(families, edited);
+    kw_families_free(edited);
+    return result;
 }
 
 /* The families after the last one that adds or requires a tag cannot keep another one from applying. */
 static size_t count_relevant(const struct kw_families *families) {
     size_t count = kw_families_count(families);
-    while (count > 0 && !(families->list[count - 1].parts.flags & (KW_PATTERN_ADDS_TAG | KW_PATTERN_REQUIRES_TAG)))
-        count--;
+    const unsigned relevant = KW_PATTERN_ADDS_TAG | KW_PATTERN_REQUIRES_TAG | KW_PATTERN_LEARNED;
+    while (count > 0 && !(families->list[count - 1].parts.flags & relevant)) count--;
     return count;
 }
 
@@ -101,7 +145,10 @@ bool kw_families_same_mapping(const struct kw_families *a, const struct kw_famil
     size_t count = count_relevant(a);
     if (count != count_relevant(b)) return false;
     for (size_t i = 0; i < count; i++) {
-        if (!kw_family_has_same_pattern(&a->list[i], &b->list[i]) || a->list[i].parts.flags != b->list[i].parts.flags)
+        const struct kw_pattern *one = &a->list[i].parts, *other = &b->list[i].parts;
+        if (!kw_family_has_same_pattern(&a->list[i], &b->list[i]) || one->flags != other->flags ||
+            !kw_arg_same(one->learned.shapes, other->learned.shapes) || one->learned.share != other->learned.share ||
+            memcmp(one->learned.hash_tag, other->learned.hash_tag, KW_LEARNED_TAG_LEN) != 0)
             return false;
     }
     return true;
@@ -112,7 +159,7 @@ static void list_defined(const struct kw_families *families, struct kw_args *lin
     for (size_t i = 0; i < kw_families_count(families); i++) {
         struct kw_str line = {0};
         kw_family_append_line(&line, &families->list[i]);
-        if (!families->list[i].reason) kw_args_add_text(lines, line.data);
+        if (!families->list[i].shapes) kw_args_add_text(lines, line.data);
         kw_str_deinit(&line);
     }
 }

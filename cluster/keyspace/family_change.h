@@ -16,6 +16,13 @@
 struct kw_families *kw_families_edit(const struct kw_families *families, const struct kw_arg *args, size_t count,
                                      char *why, size_t why_size);
 
+/*
+ * Returns a new list (owned) in which a learned family is added or replaced. If `learned` is NULL, it is dropped
+ * without a trace. The name must not be that of an operator's family, and the fields must be valid.
+ */
+struct kw_families *kw_families_learn(const struct kw_families *families, const char *name, const char *pattern,
+                                      const struct kw_learned *learned);
+
 /* Returns a copy (owned) of `next`, in which the stored names that only `previous` has are reserved. */
 struct kw_families *kw_families_succeed(const struct kw_families *previous, const struct kw_families *next);
 

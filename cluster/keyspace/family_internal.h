@@ -10,8 +10,8 @@
 #include "cluster/keyspace/family.h"
 
 struct kw_family {
-    char *name, *pattern, *reason; /* owned; the last one is NULL unless the family was learned */
-    struct kw_pattern parts;       /* points into `pattern` */
+    char *name, *pattern, *shapes; /* owned; the last one is NULL unless the family was learned */
+    struct kw_pattern parts;       /* points into `pattern` and `shapes` */
     bool warns;                    /* untagged names are counted */
     struct kw_family_rules rules;
 };
@@ -32,7 +32,9 @@ struct kw_families {
 void kw_family_append_arg(struct kw_str *out, const char *arg, size_t len);
 void kw_family_append_line(struct kw_str *out, const struct kw_family *family);
 
-/* Returns true if both describe the same names. */
+void kw_family_deinit(struct kw_family *family);
+
+/* Returns true if both describe the same names, and either both or neither were learned. */
 bool kw_family_has_same_pattern(const struct kw_family *a, const struct kw_family *b);
 
 #endif

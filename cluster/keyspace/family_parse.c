@@ -22,7 +22,7 @@ static const char *parse_plain(struct kw_pattern *parts, const char *pattern) {
     len -= is_open;
     if (len == 0 || strpbrk(pattern, "{}") || memchr(pattern, '*', len))
         return "a pattern without braces must be literal text, optionally followed by one '*'";
-    *parts = (struct kw_pattern){{pattern, len}, {"", 0}, {"", 0}, is_open ? KW_PATTERN_OPEN : 0};
+    *parts = (struct kw_pattern){{pattern, len}, {"", 0}, {"", 0}, .flags = is_open ? KW_PATTERN_OPEN : 0};
     return NULL;
 }
 
@@ -73,6 +73,7 @@ static const struct {
 } tag_modes[] = {{"add", KW_PATTERN_ADDS_TAG},
                  {"required", KW_PATTERN_REQUIRES_TAG},
                  {"reserved", KW_PATTERN_RESERVED},
+                 {"deleted", KW_PATTERN_RESERVED | KW_PATTERN_LEARNED},
                  {"warn", 0}};
 
 /* Numeric options that can follow the pattern. */
@@ -93,32 +94,38 @@ static long long *number_at(struct kw_family_rules *rules, const struct number *
 
 void kw_family_append_line(struct kw_str *out, const struct kw_family *family) {
     struct kw_family_rules rules = family->rules;
+    const struct kw_learned *learned = &family->parts.learned;
+    unsigned mode = family->parts.flags & ~(unsigned)(KW_PATTERN_OPEN | KW_PATTERN_WILDCARD);
     if (out->len) kw_str_append(out, "\n", 1);
     kw_family_append_arg(out, family->name, strlen(family->name));
     kw_str_append(out, " ", 1);
     kw_family_append_arg(out, family->pattern, strlen(family->pattern));
     for (size_t i = 1; i < KW_ARRAY_LEN(tag_modes); i++) {
-        if (tag_modes[i].flag ? family->parts.flags & tag_modes[i].flag : family->warns)
+        if (tag_modes[i].flag ? mode == tag_modes[i].flag : family->warns)
             kw_str_printf(out, " tag %s", tag_modes[i].name);
     }
     for (size_t i = 0; i < KW_ARRAY_LEN(numbers); i++) {
         long long value = *number_at(&rules, &numbers[i]);
         if (value) kw_str_printf(out, " %s %lld", numbers[i].name, value);
     }
-    if (!family->reason) return;
-    kw_str_append_text(out, " reason ");
-    kw_family_append_arg(out, family->reason, strlen(family->reason));
+    if (!family->shapes) return;
+    kw_str_printf(out, " shapes %s hash-tag %.*s", family->shapes, KW_LEARNED_TAG_LEN, learned->hash_tag);
+    if (learned->share < KW_SHARE_ALL) kw_str_printf(out, " share %u", learned->share);
 }
 
 bool kw_family_has_same_pattern(const struct kw_family *a, const struct kw_family *b) {
-    return strcmp(a->pattern, b->pattern) == 0;
+    return strcmp(a->pattern, b->pattern) == 0 && !((a->parts.flags ^ b->parts.flags) & KW_PATTERN_LEARNED);
+}
+
+int kw_families_index(const struct kw_families *families, struct kw_arg name) {
+    for (size_t i = 0; i < kw_families_count(families); i++) {
+        if (kw_arg_equals(name, families->list[i].name)) return (int)i;
+    }
+    return -1;
 }
 
 static bool has_family(const struct kw_families *families, const char *name) {
-    for (size_t i = 0; i < kw_families_count(families); i++) {
-        if (strcmp(families->list[i].name, name) == 0) return true;
-    }
-    return false;
+    return kw_families_index(families, kw_arg_of(name)) >= 0;
 }
 
 /* Presets for common libraries and use cases. %s is the key prefix. */
@@ -184,19 +191,41 @@ static const char *parse_tag(struct kw_family *family, const struct kw_arg *mode
     return "'tag' must be add, required or warn";
 }
 
-/* Allocates the family's pattern and reason, even if it fails. */
+/* Returns true if the text has only these characters, besides letters and digits. */
+static bool is_word(struct kw_arg text, const char *others) {
+    for (size_t i = 0; i < text.len; i++) {
+        if (!isalnum((unsigned char)text.data[i]) && !memchr(others, text.data[i], strlen(others))) return false;
+    }
+    return true;
+}
+
+/* Parses `shapes LIST hash-tag TAG [share N]`. */
+static const char *parse_learned(struct kw_family *family, const struct kw_arg *args, size_t count) {
+    uint64_t share = KW_SHARE_ALL;
+    bool has_share = count == 6 && kw_arg_is(&args[4], "share") && kw_arg_uint(args[5], KW_SHARE_ALL, &share);
+    if ((count != 4 && !has_share) || args[1].len > UCHAR_MAX || args[1].data[0] != ':' ||
+        !is_word(args[1], ":,%#*_-") || !kw_arg_is(&args[2], "hash-tag") || args[3].len != KW_LEARNED_TAG_LEN ||
+        !is_word(args[3], "@"))
+        return "a learned family has the options shapes, hash-tag and share, in that order";
+    family->shapes = kw_strdup(args[1].data);
+    family->parts.flags = KW_PATTERN_LEARNED;
+    family->parts.learned = (struct kw_learned){kw_arg_of(family->shapes), (unsigned)share, {0}};
+    memcpy(family->parts.learned.hash_tag, args[3].data, KW_LEARNED_TAG_LEN);
+    return NULL;
+}
+
+/* Allocates the family's pattern and shapes, even if it fails. */
 static const char *parse_family(struct kw_family *family, const struct kw_arg *args, size_t count) {
     if (count < 2) return "expected NAME PATTERN [OPTION VALUE ...]";
     if (count > 2 && kw_arg_is(&args[1], "preset")) return parse_preset(family, args, count);
     const char *error = count % 2 ? "each option requires one value" : NULL;
     bool has_tag_option = false;
     family->parts.flags = KW_PATTERN_ADDS_TAG;
-    for (size_t i = 2; i + 1 < count && !error; i += 2) {
+    if (count > 2 && kw_arg_is(&args[2], "shapes")) error = parse_learned(family, args + 2, count - 2);
+    for (size_t i = 2; i + 1 < count && !error && !family->shapes; i += 2) {
         if (kw_arg_is(&args[i], "tag")) {
             has_tag_option = true;
             error = parse_tag(family, &args[i + 1]);
-        } else if (kw_arg_is(&args[i], "reason") && !family->reason) {
-            family->reason = kw_strdup(args[i + 1].data);
         } else {
             error = parse_number(family, &args[i], &args[i + 1]);
         }
@@ -204,14 +233,20 @@ static const char *parse_family(struct kw_family *family, const struct kw_arg *a
     if (error) return error;
     if (args[1].len > UCHAR_MAX) return "the pattern is longer than 255 bytes";
     family->pattern = kw_strdup(args[1].data);
-    bool is_plain = !has_tag_option && count > 2 && !strpbrk(family->pattern, "{}");
+    bool is_plain = !has_tag_option && !family->shapes && count > 2 && !strpbrk(family->pattern, "{}");
     return (is_plain ? parse_plain : parse_pattern)(&family->parts, family->pattern);
 }
 
-static void family_deinit(struct kw_family *family) {
+void kw_family_deinit(struct kw_family *family) {
     kw_free(family->name);
     kw_free(family->pattern);
-    kw_free(family->reason);
+    kw_free(family->shapes);
+}
+
+/* The operator's families come first, then the learned ones with one slot, those with many, and the deleted ones. */
+static int rank_of(const struct kw_family *family) {
+    if (family->parts.flags & KW_PATTERN_RESERVED) return 3;
+    return !family->shapes ? 0 : family->parts.flags & KW_PATTERN_WILDCARD ? 2 : 1;
 }
 
 static int add_family(void *ctx, const struct kw_arg *args, size_t count) {
@@ -221,12 +256,13 @@ static int add_family(void *ctx, const struct kw_arg *args, size_t count) {
     bool is_deleted = family.parts.flags & KW_PATTERN_RESERVED;
     if (!error && !is_deleted && has_family(families, args[0].data)) error = "duplicate family name";
     if (error) {
-        family_deinit(&family);
+        kw_family_deinit(&family);
         return kw_error_explain(KW_EINVALID, families->why, families->why_size, "family '%.64s': %s",
                                 count ? args[0].data : "", error);
     }
     family.name = kw_strdup(args[0].data);
-    size_t at = is_deleted ? families->count : kw_families_count(families);
+    size_t at = families->count;
+    while (at > 0 && rank_of(&families->list[at - 1]) > rank_of(&family)) at--;
     families->list = kw_realloc(families->list, (families->count + 1) * sizeof(family));
     memmove(families->list + at + 1, families->list + at, (families->count++ - at) * sizeof(family));
     families->list[at] = family;
@@ -265,6 +301,11 @@ static void append_encoded(struct kw_str *out, const struct kw_pattern *parts) {
     kw_str_append(out, parts->before.data, parts->before.len);
     kw_str_append(out, parts->tag.data, parts->tag.len);
     kw_str_append(out, parts->after.data, parts->after.len);
+    if (!(parts->flags & KW_PATTERN_LEARNED)) return;
+    const struct kw_learned *learned = &parts->learned;
+    kw_str_append(out, (const unsigned char[]){(unsigned char)learned->shapes.len, (unsigned char)learned->share}, 2);
+    kw_str_append(out, learned->hash_tag, KW_LEARNED_TAG_LEN);
+    if (learned->shapes.len) kw_str_append(out, learned->shapes.data, learned->shapes.len);
 }
 
 static void append_field(struct kw_str *out, const char *name, struct kw_arg text) {
@@ -280,6 +321,11 @@ static void append_table(struct kw_str *out, const struct kw_family *family, boo
     if (!(family->parts.flags & KW_PATTERN_WILDCARD)) append_field(out, "tag", family->parts.tag);
     if (family->parts.flags & KW_PATTERN_OPEN) kw_str_append_text(out, "open=true,");
     if (family->parts.flags & KW_PATTERN_ADDS_TAG) kw_str_append_text(out, "tags=true,");
+    if (family->shapes) {
+        append_field(out, "shapes", family->parts.learned.shapes);
+        append_field(out, "hash_tag", (struct kw_arg){family->parts.learned.hash_tag, KW_LEARNED_TAG_LEN});
+        kw_str_printf(out, "share=%u,", family->parts.learned.share);
+    }
     if (is_first) kw_str_append_text(out, "first=true,");
     if (family->rules.stream_maxlen) kw_str_printf(out, "stream_maxlen='%lld',", family->rules.stream_maxlen);
     kw_str_append_text(out, "},");
@@ -297,6 +343,7 @@ static void encode_for_nodes(struct kw_families *families) {
         if (i >= count) continue;
         bool is_first = count <= RULE_FAMILIES_MAX && has_unique_prefix(families->list, i);
         append_table(&families->lua, family, is_first);
+        has_rule &= !family->shapes;
         if (!(family->parts.flags & KW_PATTERN_ADDS_TAG)) continue;
         has_rule &= is_first;
         append_encoded(&families->rule, &family->parts);
@@ -343,7 +390,7 @@ struct kw_families *kw_families_new(const char *lines, char *why, size_t why_siz
 
 void kw_families_free(struct kw_families *families) {
     if (!families) return;
-    for (size_t i = 0; i < families->count; i++) family_deinit(&families->list[i]);
+    for (size_t i = 0; i < families->count; i++) kw_family_deinit(&families->list[i]);
     kw_free(families->patterns);
     kw_str_deinit(&families->encoded);
     kw_str_deinit(&families->text);
@@ -387,9 +434,9 @@ const char *kw_families_pattern(const struct kw_families *families, size_t famil
     return families->list[family].pattern;
 }
 
-const char *kw_families_reason(const struct kw_families *families, size_t family) {
+const struct kw_learned *kw_families_learned(const struct kw_families *families, size_t family) {
     KW_ASSERT(family < families->count);
-    return families->list[family].reason;
+    return families->list[family].shapes ? &families->list[family].parts.learned : NULL;
 }
 
 const char *kw_families_name(const struct kw_families *families, size_t family) {
@@ -429,9 +476,10 @@ void kw_families_use_nodes(struct kw_families *families) {
     if (!families->rule.data) kw_str_append_text(&families->rule, "KW.NAMES:@");
 }
 
-bool kw_families_affect_scripts(const struct kw_families *families) {
+bool kw_families_affect_scripts(const struct kw_families *families, bool stays_in_tag) {
     for (size_t i = 0; i < families->count; i++) {
-        if (families->list[i].parts.flags & KW_PATTERN_ADDS_TAG) return true;
+        if (families->list[i].parts.flags & KW_PATTERN_ADDS_TAG || (families->list[i].shapes && !stays_in_tag))
+            return true;
     }
     return families->strictest.stream_maxlen != 0;
 }

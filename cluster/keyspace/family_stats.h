@@ -16,6 +16,9 @@ enum kw_family_event {
     KW_FAMILY_EVENTS,
 };
 
+/* In a report to the metadata leader, each family has its name, and then a count and an example for each event. */
+enum { KW_FAMILY_FIELDS = 1 + 2 * KW_FAMILY_EVENTS };
+
 enum { KW_FAMILY_EXAMPLE_SIZE = 80 };
 
 struct kw_family_counters {

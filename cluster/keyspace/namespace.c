@@ -162,6 +162,11 @@ bool kw_namespace_is_internal(const char *stored, size_t len) {
     return stored[head] == '{' || (len >= head + more && memcmp(stored + head, fence, more) == 0);
 }
 
+bool kw_namespace_is_reserved(struct kw_arg name) {
+    return kw_namespace_is_internal(name.data, name.len) ||
+           (kw_patterns_has_learned_prefix(name) && !kw_namespace_number(0));
+}
+
 void kw_namespace_restore_text(const struct kw_namespace *ns, const char *text, size_t len, struct kw_str *out) {
     const char *end = text + len, *tag;
     if (ns->families) {
@@ -180,7 +185,8 @@ void kw_namespace_restore_text(const struct kw_namespace *ns, const char *text, 
 
 struct kw_arg kw_namespace_client_name(const struct kw_namespace *ns, struct kw_arg stored, char *buf) {
     if (ns && ns->families && buf) return kw_families_restore_any(ns->families, stored.data, stored.len, buf);
-    struct kw_arg name = ns ? kw_namespace_restore(ns, stored.data, stored.len, buf) : stored;
+    struct kw_arg name =
+        ns ? kw_namespace_restore(ns, stored.data, stored.len, buf) : kw_patterns_strip_learned(stored);
     return name.data ? name : stored;
 }
 

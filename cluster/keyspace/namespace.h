@@ -14,14 +14,18 @@
 #include <stdint.h>
 
 #include "base/arg.h"
+#include "base/key_patterns.h"
 #include "base/str.h"
+
+#define KW_RESERVED_NAME_ERROR                                                                                         \
+    "ERR Key names that begin with 'keyway:{', 'keyway:q{' or 'keyway:fence:{' are reserved for Keyway"
 
 struct kw_families;
 
 enum {
     KW_DATABASES_MAX = 16,
     KW_NAMESPACE_FAMILIES = KW_DATABASES_MAX, /* namespace number of database 0 when it has key families */
-    KW_NAME_GROWTH = 8,                       /* maximum bytes added to a stored name */
+    KW_NAME_GROWTH = KW_PATTERN_GROWTH,       /* maximum bytes added to a stored name */
 };
 
 /* The key namespace of one database. */
@@ -93,6 +97,12 @@ unsigned kw_namespace_database_of(const char *stored, size_t len);
  * temporary keys of cross-slot operations (keyway:{...).
  */
 bool kw_namespace_is_internal(const char *stored, size_t len);
+
+/*
+ * Returns true for the name of an internal key. While there are no families, also returns true for a name with the
+ * prefix of learned families. Otherwise, kw_families_find() rejects that before names are mapped.
+ */
+bool kw_namespace_is_reserved(struct kw_arg name);
 
 /* Bitmap of the numbered databases' slots, indexed by the low ten bits so that it fits in two cache lines. */
 enum { KW_NAMESPACE_SLOT_WORDS = 16 };

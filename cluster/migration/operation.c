@@ -124,7 +124,6 @@ void kw_migration_spare_key(char out[KW_MIGRATION_SPARE_SIZE], unsigned first_sl
 
 const char *kw_migration_reason_text(uint64_t reason) {
     static const char *const texts[KW_MIGRATION_REASONS] = {
-        [KW_MIGRATION_FOR_FAMILY] = "to place a learned key family on the least loaded shard ('family-learning')",
         [KW_MIGRATION_TO_COLOCATE] = "to co-locate slots that are often used together ('move-together-for')",
         [KW_MIGRATION_TO_SEPARATE] = "to return slots that are no longer used together ('move-together-for')",
     };

@@ -37,7 +37,6 @@ enum {
 /* Why a migration started. The values are stored. */
 enum kw_migration_reason {
     KW_MIGRATION_REQUESTED,
-    KW_MIGRATION_FOR_FAMILY,
     KW_MIGRATION_TO_COLOCATE,
     KW_MIGRATION_TO_SEPARATE,
     KW_MIGRATION_REASONS,

@@ -1,12 +1,7 @@
 /*
- * Groups the last minute's samples of cross-slot operations by key prefix, and decides for each prefix whether a key
- * family should put it in one slot. The metadata leader acts on the result (raft/commands/learning.c). KEYWAY ADVICE,
- * the status page, `top` and `doctor` show it. A proxy without a metadata service has its own learner.
- *
- * A prefix qualifies if its operations keep using the same few keys, as those of a job queue do. They already take
- * turns on these keys, so one slot costs them no parallelism. The most popular keys among many similar ones do not
- * count. A family also takes all other keys with its prefix, so a prefix with signs of a data set does not qualify,
- * such as a bank whose transfers share a ledger.
+ * Groups the last minute's samples of cross-slot operations by key prefix, and gives one answer for each prefix. Only
+ * the queues of known libraries (cluster/keyspace/queues.h) get a key family, which the metadata leader creates
+ * (raft/commands/learning.c). Other prefixes get advice. A proxy without a metadata service has its own learner.
  *
  * No I/O. Not thread-safe. Times are monotonic milliseconds.
  */
@@ -22,43 +17,61 @@
 enum kw_learning { KW_LEARNING_OFF, KW_LEARNING_ADVISE, KW_LEARNING_AUTO };
 
 enum kw_verdict {
-    KW_VERDICT_NO_PREFIX,
-    KW_VERDICT_OBSERVING,   /* too few windows so far */
-    KW_VERDICT_PARALLEL,    /* its operations do not keep using the same keys */
-    KW_VERDICT_DATA_SET,    /* it has many other keys, which may outgrow one shard */
-    KW_VERDICT_BUSY,        /* its other traffic would overload one shard */
-    KW_VERDICT_MANY_GROUPS, /* each operation stays within one of many longer prefixes, such as a user's */
-    KW_VERDICT_DENIED,
-    KW_VERDICT_DELETED,   /* the operator has deleted its family */
-    KW_VERDICT_OVERLAPS,  /* with other families */
-    KW_VERDICT_ADVISED,   /* it qualifies, but the policy does not allow moves */
-    KW_VERDICT_TOO_LARGE, /* this one and the next come from kw_learner_postpone() */
-    KW_VERDICT_POSTPONED,
-    KW_VERDICT_MOVE, /* the caller should create the family */
+    KW_VERDICT_OBSERVING,
+    KW_VERDICT_MOVE, /* the caller should create the queue's family */
     KW_VERDICT_COLOCATED,
+    KW_VERDICT_NO_PREFIX,
+    KW_VERDICT_FEW_KEYS,    /* moving their slots is enough */
+    KW_VERDICT_SHARED_KEYS, /* it may be the queue of an unknown library */
+    KW_VERDICT_PARALLEL,
+    KW_VERDICT_MANY_GROUPS, /* each operation stays within one of many longer prefixes, such as a user's */
+    KW_VERDICT_DENIED,      /* from here on, a queue that will not be learned soon */
+    KW_VERDICT_DELETED,
+    KW_VERDICT_OVERLAPS,
+    KW_VERDICT_NARROWED,
+    KW_VERDICT_ADVISED,   /* the policy does not allow moves */
+    KW_VERDICT_TOO_LARGE, /* this one and the next are refusals */
+    KW_VERDICT_FAILED,
 };
 
 struct kw_learner_policy {
-    const struct kw_families *families; /* borrowed, like the other fields */
+    const struct kw_families *families; /* borrowed, like the next two fields */
     const char *deny;                   /* key prefixes, separated by spaces */
     const char *obstacle;               /* a sentence that says why no keys may move, or NULL */
+    bool has_service;
+    long long keys; /* in the cluster */
 };
 
-enum { KW_LEARNER_TEXT_SIZE = KW_SAMPLE_PREFIX_MAX + 8, KW_LEARNER_REASON_SIZE = 256 };
+enum { KW_LEARNER_REASON_SIZE = 320, KW_LEARNER_FIX_SIZE = 256, KW_LEARNER_QUEUES = 512 };
 
 /* The result for one prefix. */
 struct kw_prefix_row {
     enum kw_verdict verdict;
-    char keys[KW_LEARNER_TEXT_SIZE];                                /* a glob pattern */
-    char name[KW_LEARNER_TEXT_SIZE], pattern[KW_LEARNER_TEXT_SIZE]; /* of the family that would co-locate them */
-    char reason[KW_LEARNER_REASON_SIZE];                            /* sentences that explain the verdict */
+    char keys[KW_QUEUE_PATTERN_SIZE];    /* a glob pattern */
+    char reason[KW_LEARNER_REASON_SIZE]; /* sentences that explain the verdict */
+    char fix[KW_LEARNER_FIX_SIZE];       /* a shell command, or "" */
     struct kw_sample example;
     uint64_t operations, rejected, attempts, us; /* estimated totals */
-    uint64_t per_second;                         /* operations, in the last few seconds */
+    uint64_t recent;                             /* operations in the last few seconds */
 };
 
-/* Returns true for a learned pattern such as {rq}:*, and false for one such as bull:{*}:*. */
-bool kw_learner_uses_one_slot(const char *pattern);
+/* A queue that was sampled or has a learned family. It is forgotten when a newer one needs its place. */
+struct kw_queue_state {
+    struct kw_queue queue; /* only the prefix is known until it is sampled; "" if this entry is unused */
+    struct kw_prefix_row row;
+    uint64_t first_ms, last_ms; /* of its samples */
+    bool is_due;                /* the caller should try to create its family now */
+    int partner;                /* index of the family whose hash tag it should take, or -1 */
+
+    /* The caller sets these. */
+    struct kw_refusal {
+        enum kw_verdict verdict; /* MOVE after a transient failure; OBSERVING if there is no refusal */
+        char reason[KW_LEARNER_REASON_SIZE];
+        uint64_t delay_ms, until_ms;
+        long long keys; /* in the cluster; it also ends when many of them are gone */
+    } refusal;
+    uint64_t used_ms, rest_ms; /* the last use or check of its family, and the time until the next check */
+};
 
 struct kw_learner;
 
@@ -69,12 +82,16 @@ void kw_learner_free(struct kw_learner *learner); /* accepts NULL */
 void kw_learner_update(struct kw_learner *learner, struct kw_sampler *sampler, const struct kw_learner_policy *policy,
                        uint64_t now_ms);
 
+/* Returns all KW_LEARNER_QUEUES entries, borrowed. */
+struct kw_queue_state *kw_learner_queues(struct kw_learner *learner);
+/* Returns the entry with this prefix, which it adds if necessary. */
+struct kw_queue_state *kw_learner_queue(struct kw_learner *learner, const char *prefix);
+/* Returns MOVE if the policy allows a family for the queue. Otherwise, also fills in the row's reason. */
+enum kw_verdict kw_learner_check(const struct kw_learner_policy *policy, const struct kw_queue *queue,
+                                 struct kw_prefix_row *row);
+
 /* Returns a row, which is borrowed until the next update, or NULL after the last one. The busiest come first. */
 const struct kw_prefix_row *kw_learner_row(const struct kw_learner *learner, size_t index);
-
-/* Records that the move to a pattern did not happen. Until `until_ms`, its row gets `verdict` instead of MOVE. */
-void kw_learner_postpone(struct kw_learner *learner, const char *pattern, enum kw_verdict verdict, const char *reason,
-                         uint64_t until_ms);
 
 /* Appends the reply to KEYWAY ADVICE: one map per row. */
 void kw_learner_print(const struct kw_learner *learner, int resp, struct kw_str *out);

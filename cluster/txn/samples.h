@@ -1,6 +1,6 @@
 /*
- * Samples of cross-slot operations, from which learner.h derives key families. A proxy keeps a bounded number of them
- * per second and sends them to the metadata leader, which thins out those of all proxies in the same way. No I/O. Not
+ * Samples of cross-slot operations, from which learner.h derives its advice. A proxy keeps a bounded number of them per
+ * second and sends them to the metadata leader, which thins out those of all proxies in the same way. No I/O. Not
  * thread-safe.
  */
 #ifndef KW_CLUSTER_TXN_SAMPLES_H
@@ -12,32 +12,26 @@
 
 #include "base/arg.h"
 #include "base/str.h"
+#include "cluster/keyspace/queues.h"
 
-enum { KW_SAMPLE_KEYS = 16, KW_SAMPLE_NAME_MAX = 96, KW_SAMPLE_PREFIX_MAX = 64 };
+enum { KW_SAMPLE_KEYS = 16, KW_SAMPLE_NAME_MAX = 160, KW_SAMPLE_PREFIX_MAX = 64 };
 
-/* One operation, or one key access of any command. It has no pointers and no padding, and is sent as it is. */
+/* One operation. It has no pointers and no padding, and is sent as it is. */
 struct kw_sample {
-    uint32_t weight;    /* how many operations or accesses it stands for */
+    uint32_t weight;    /* how many operations it stands for */
     uint32_t us;        /* latency, without the time that a blocking command waits for an element */
     uint16_t attempts;  /* 0 if the operation was rejected */
-    uint16_t key_count; /* 1 for a key access */
+    uint16_t key_count; /* at most KW_SAMPLE_KEYS */
     uint8_t common;     /* bytes that all names begin with */
     uint8_t shortest;   /* length of the shortest name */
     uint8_t name_lens[2];
     char names[2][KW_SAMPLE_NAME_MAX]; /* truncated: the first key, and the one that differs from it earliest */
-    struct kw_sample_key {
-        uint32_t hash;
-        uint16_t shape;    /* equal for names that differ only in IDs or in their last segment */
-        uint8_t id_offset; /* of its last segment that is an ID, or 0; at most 255 */
-        uint8_t id_hash;   /* of all segments that are IDs */
-    } keys[KW_SAMPLE_KEYS];
+    uint32_t hashes[KW_SAMPLE_KEYS];   /* of the names */
+    struct kw_queue queue;             /* to which the keys belong, if any */
 };
 
-/* Returns true if a segment of a key name looks like an ID, because it has a digit. */
-bool kw_segment_is_id(struct kw_arg segment);
-
-/* Adds a key under the application's name for it. The sample must start without keys. Ignores an empty name. */
-void kw_sample_add_key(struct kw_sample *sample, struct kw_arg name);
+/* Fills in the keys of a zeroed sample from the application's names, which must not be empty. */
+void kw_sample_set_keys(struct kw_sample *sample, const struct kw_arg *names, size_t count);
 
 /*
  * Returns the longest prefix of all keys that consists of whole colon-separated segments, without its last colon. It
@@ -46,13 +40,13 @@ void kw_sample_add_key(struct kw_sample *sample, struct kw_arg name);
 struct kw_arg kw_sample_prefix(const struct kw_sample *sample);
 
 /*
- * Weighted reservoirs. Key accesses have their own. Operations are spread over the others by their first segment, so
- * that a busy application does not hide a slow one. Zero-initialize it.
+ * Weighted reservoirs. Operations are spread over them by their queue or their first segment, so that a busy
+ * application does not hide a quiet one. Zero-initialize it.
  */
-enum { KW_SAMPLER_RESERVOIRS = 8, KW_SAMPLER_RESERVOIR_SIZE = 64 };
+enum { KW_SAMPLER_RESERVOIRS = 8, KW_SAMPLER_RESERVOIR_SIZE = 32 };
 struct kw_sampler {
     uint64_t random;
-    uint32_t round; /* changes which segments share a reservoir */
+    uint32_t round; /* changes which operations share a reservoir */
     struct kw_reservoir {
         uint64_t seen, weight;
         struct kw_sample samples[KW_SAMPLER_RESERVOIR_SIZE];

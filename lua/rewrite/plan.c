@@ -85,6 +85,11 @@ static enum kw_script_names choose_names(const struct kw_script_context *context
                                                                                  : KW_SCRIPT_NAMES_LUA;
 }
 
+/* Returns true if the client has written a hash tag in the first key. */
+static bool first_key_has_tag(const struct kw_script_context *context) {
+    return context->key_count > 0 && context->args->data && kw_slot_has_tag(context->args->data, context->args->len);
+}
+
 /* Returns false if no key family can affect the call. */
 static bool needs_names(const struct kw_script_context *context, unsigned flags) {
     const struct kw_families *families = context->ns->families;
@@ -96,7 +101,9 @@ static bool needs_names(const struct kw_script_context *context, unsigned flags)
     }
     /* Without translation, a script could reach a family's key by a stored name that the user's patterns match. */
     if (context->user->restricts_scripts && context->user->matches_braces) return true;
-    return flags & KW_SCRIPT_UNDECLARED_KEYS && !context->is_built_in && kw_families_affect_scripts(families);
+    if (!(flags & KW_SCRIPT_UNDECLARED_KEYS) || context->is_built_in) return false;
+    bool stays_in_tag = context->is_function && !(flags & KW_SCRIPT_NODE_WIDE) && first_key_has_tag(context);
+    return kw_families_affect_scripts(families, stays_in_tag);
 }
 
 /* ---- Slots */
@@ -105,12 +112,12 @@ static bool is_single_slot(const struct kw_script_context *context) {
     return context->ns && kw_namespace_is_single_slot(context->ns);
 }
 
-static bool first_key_has_tag(const struct kw_script_context *context) {
+/* Without the module, a family's tag counts too, because a script that writes could not run across slots. */
+static bool is_confined_by_tag(const struct kw_script_context *context) {
     const struct kw_arg *key = context->args;
-    const struct kw_families *families = context->ns ? context->ns->families : NULL;
-    if (context->key_count == 0 || !key->data) return false;
-    return kw_slot_has_tag(key->data, key->len) ||
-           (families && kw_families_store(families, key->data, key->len, NULL) > key->len);
+    const struct kw_families *families = context->ns && context->lacks_module ? context->ns->families : NULL;
+    return first_key_has_tag(context) || (families && context->key_count > 0 && key->data &&
+                                          kw_families_store(families, key->data, key->len, NULL) > key->len);
 }
 
 static bool spans_slots(const struct kw_script_context *context) {
@@ -153,7 +160,7 @@ static bool may_leave_slot(const struct kw_script_context *context, const struct
     if (!(plan->flags & KW_SCRIPT_UNDECLARED_KEYS) || is_single_slot(context) || context->is_built_in) return false;
     /* A transaction fails such a call. If the script is not in the service, the node may have it from a recent EVAL. */
     if (!context->facts) return context->may_exist && !context->lacks_module && !plan->is_replaced && !plan->names;
-    if (!first_key_has_tag(context)) return true;
+    if (!is_confined_by_tag(context)) return true;
     /* Without the module, a hash tag means what it does on Redis Cluster. It does for a function's keys too. */
     return !context->lacks_module && (!context->is_function || plan->flags & KW_SCRIPT_NODE_WIDE);
 }

@@ -60,7 +60,7 @@ local function first_denied(patterns, access, args, first, last, step)
         if database and find(patterns.databases, database .. ' ', 1, true) then
           return position
         end
-      elseif first_byte == 107 and (find(name, '^keyway:{') or find(name, '^keyway:fence:{')) then -- "k"
+      elseif first_byte == 107 and (find(name, '^keyway:q?{') or find(name, '^keyway:fence:{')) then -- "k"
         return position
       end
       --#end

@@ -43,6 +43,8 @@ static const struct subcommand {
     {"family", "set", kw_cmd_keyway_family_change, false, SIZE_MAX / 2,
      "<name> <pattern> [<option> <value> ...] [FORCE]",
      "Define a key family, and move its keys while clients keep running. FORCE accepts a long pause."},
+    {"family", "learn", kw_cmd_keyway_family_change, false, 4, "<library> <prefix> [PAUSE <milliseconds>]",
+     "Learn the family of a job queue now. PAUSE overrides 'family-learning', and limits how long its keys pause."},
     {"family", "del", kw_cmd_keyway_family_change, false, 2, "<name> [FORCE]",
      "Delete a key family, and move its keys back."},
     {"family", "release", kw_cmd_keyway_family_change, false, 1, "<name>",

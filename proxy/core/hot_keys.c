@@ -28,9 +28,7 @@ struct item {
 
 struct kw_hot_period {
     struct kw_sketch keys;
-    uint64_t samples, taken; /* `taken` is the value of `samples` at the last kw_hot_keys_take_latest() */
-    struct item latest;
-    size_t latest_len;             /* of its name */
+    uint64_t samples;
     uint32_t slots[KW_SLOT_COUNT]; /* samples */
 };
 
@@ -86,23 +84,13 @@ static void record_sample(struct kw_hot_keys *hot, const struct kw_arg *key, int
     if (!key->data) return;
     if (!hot->periods[0]) hot->periods[0] = kw_calloc(1, sizeof(struct kw_hot_period));
     struct kw_hot_period *period = hot->periods[0];
-    struct item *item = &period->latest;
-    item->slot = (uint16_t)(slot >= 0 ? (unsigned)slot : kw_slot_of_key(key->data, key->len));
-    memcpy(item->name, key->data, len);
-    period->latest_len = len;
+    struct item item;
+    item.slot = (uint16_t)(slot >= 0 ? (unsigned)slot : kw_slot_of_key(key->data, key->len));
+    memcpy(item.name, key->data, len);
     period->samples++;
-    period->slots[item->slot]++;
-    uint32_t samples = kw_sketch_add(&period->keys, item, sizeof(item->slot) + len, hash_of(item, len));
+    period->slots[item.slot]++;
+    uint32_t samples = kw_sketch_add(&period->keys, &item, sizeof(item.slot) + len, hash_of(&item, len));
     if (samples >= SAMPLES_MIN) hot->signals |= KW_HOT_SAMPLED;
-}
-
-uint32_t kw_hot_keys_take_latest(struct kw_hot_keys *hot, struct kw_arg *key) {
-    struct kw_hot_period *period = hot->periods[0];
-    if (!period) return 0;
-    uint64_t samples = period->samples - period->taken;
-    period->taken = period->samples;
-    *key = (struct kw_arg){period->latest.name, period->latest_len};
-    return (uint32_t)(samples * KW_HOT_INTERVAL);
 }
 
 KW_NOINLINE void kw_hot_keys_sample(struct kw_hot_keys *hot, const struct kw_plan *plan, const struct kw_arg *argv) {

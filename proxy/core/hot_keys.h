@@ -41,12 +41,6 @@ void kw_hot_keys_reset(struct kw_hot_keys *hot, uint64_t now_us);
 /* Expires old samples. Call it a few times per second. */
 void kw_hot_keys_tick(struct kw_hot_keys *hot, uint64_t now_us);
 
-/*
- * Returns an estimate of the key accesses since the last call. Unless that is 0, sets `key` to the stored name of the
- * latest sample, which may be truncated and is borrowed until the next command or tick.
- */
-uint32_t kw_hot_keys_take_latest(struct kw_hot_keys *hot, struct kw_arg *key);
-
 /* For kw_hot_keys_observe only. */
 void kw_hot_keys_sample(struct kw_hot_keys *hot, const struct kw_plan *plan, const struct kw_arg *argv);
 

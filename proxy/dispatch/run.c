@@ -748,8 +748,7 @@ bool kw_command_stream(struct kw_session *session, struct kw_intake *intake) {
     for (unsigned i = 0; key && !session->pipeline.database && i < keys.count; i++) {
         const struct kw_arg *name = &worker->argv[keys.pos[i]];
         /* A name that may be reserved takes the buffered path, which reports the error. */
-        if (!name->data || kw_namespace_database_of(name->data, name->len) ||
-            kw_namespace_is_internal(name->data, name->len))
+        if (!name->data || kw_namespace_database_of(name->data, name->len) || kw_namespace_is_reserved(*name))
             key = NULL;
     }
     if (key && worker->serves_locks && kw_emulation_applies(session, cmd, worker->argv, argc_seen)) key = NULL;

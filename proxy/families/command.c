@@ -32,19 +32,16 @@ static int put_entry(void *ctx, const struct kw_arg *args, size_t count) {
     const struct kw_families *families = kw_namespace_families();
     struct kw_str options = {0}, *out = listing->call->out;
     if (listing->index == kw_families_count(families)) return 0;
-    const char *reason = kw_families_reason(families, listing->index++);
-    for (size_t i = 2; i + 1 < count; i += 2) {
-        if (!kw_arg_is(&args[i], "reason"))
-            kw_str_printf(&options, "%s%s %s", options.len ? " " : "", args[i].data, args[i + 1].data);
-    }
-    kw_str_resp_map(out, listing->call->resp, reason ? 4 : 3);
+    bool is_learned = kw_families_learned(families, listing->index++) != NULL;
+    for (size_t i = 2; i < count; i++) kw_str_printf(&options, "%s%s", i > 2 ? " " : "", args[i].data);
+    kw_str_resp_map(out, listing->call->resp, is_learned ? 4 : 3);
     kw_str_resp_text(out, "name");
     kw_str_resp_bulk(out, args[0].data, args[0].len);
     kw_str_resp_text(out, "pattern");
     kw_str_resp_bulk(out, args[1].data, args[1].len);
     kw_str_resp_text(out, "options");
     kw_str_resp_bulk(out, options.data, options.len);
-    if (reason) kw_str_resp_named_text(out, "reason", reason);
+    if (is_learned) kw_str_resp_named_text(out, "reason", "Learned for a job queue.");
     kw_str_deinit(&options);
     return 0;
 }
@@ -56,7 +53,7 @@ void kw_cmd_keyway_family_list(struct kw_command_call *call) {
         kw_config_table_each(kw_families_text(families), put_entry, &(struct listing){call, 0});
 }
 
-/* ---- SET, DEL, RELEASE and CANCEL */
+/* ---- SET, LEARN, DEL, RELEASE and CANCEL */
 
 struct change {
     struct kw_worker *worker;
@@ -101,7 +98,6 @@ void kw_cmd_keyway_family_change(struct kw_command_call *call) {
  */
 
 enum {
-    FAMILY_FIELDS = 1 + 2 * KW_FAMILY_EVENTS, /* per family: the name, then a count and an example per event */
     REPORT_US = 2 * 1000 * 1000,
     REFRESH_US = 10 * 1000 * 1000, /* resend unchanged counters before they expire */
     QUERY_TIMEOUT_MS = 500,
@@ -126,7 +122,7 @@ static void send_report(struct kw_worker *worker, struct kw_meta_client *leader)
     const struct kw_family_stats *uses = worker->keyspace.family_uses;
     const struct kw_families *families = kw_namespace_families();
     size_t rows = uses && uses->count == kw_families_count(families) ? uses->count : 0, argc = 0;
-    struct kw_arg *argv = kw_calloc(5 + rows * FAMILY_FIELDS, sizeof(*argv));
+    struct kw_arg *argv = kw_calloc(5 + rows * KW_FAMILY_FIELDS, sizeof(*argv));
     char(*numbers)[24] = kw_calloc(1 + rows * KW_FAMILY_EVENTS, sizeof(*numbers)), (*number)[24] = numbers;
     snprintf(*number, sizeof(*number), "%u", worker->index);
     argv[argc++] = kw_arg_of("KEYWAY");
@@ -201,18 +197,11 @@ static void print(const struct stats *stats, int resp, struct kw_str *out) {
     }
 }
 
-static int find_family(const struct kw_families *families, const char *name, size_t len) {
-    for (size_t i = 0; i < kw_families_count(families); i++) {
-        if (kw_arg_equals((struct kw_arg){name, len}, kw_families_name(families, i))) return (int)i;
-    }
-    return -1;
-}
-
-/* Adds the FAMILY_FIELDS fields of one family from another proxy. */
+/* Adds the KW_FAMILY_FIELDS fields of one family from another proxy. */
 static void add_family(struct stats *stats, struct kw_resp_reader *reader) {
     struct kw_family_counters use = {0};
     struct kw_arg name = kw_resp_take_string(reader);
-    int family = find_family(stats->families, name.data, name.len);
+    int family = kw_families_index(stats->families, name);
     for (int event = 0; event < KW_FAMILY_EVENTS; event++) {
         struct kw_arg count = kw_resp_take_string(reader);
         struct kw_arg example = kw_resp_take_string(reader);
@@ -227,7 +216,7 @@ static bool on_remote_stats(void *ctx, const char *reply, size_t len) {
     struct kw_str out = {0};
     struct kw_resp_reader reader = kw_resp_reader_over(reply, len);
     size_t count = kw_resp_take_array(&reader);
-    for (size_t i = 0; count % FAMILY_FIELDS == 0 && i < count; i += FAMILY_FIELDS) add_family(stats, &reader);
+    for (size_t i = 0; count % KW_FAMILY_FIELDS == 0 && i < count; i += KW_FAMILY_FIELDS) add_family(stats, &reader);
     print(stats, kw_request_resp(stats->req), &out);
     kw_request_finish_async(stats->worker, stats->req, &out);
     kw_worker_wake(stats->worker); /* this may run from a timer, so do not wait for another event */
@@ -267,7 +256,7 @@ static void skip_free(void *context) {
 
 void kw_cmd_keyway_family_stats(struct kw_command_call *call) {
     const struct kw_families *families = kw_namespace_families();
-    int only = call->argc > 3 ? find_family(families, call->argv[3].data, call->argv[3].len) : -1;
+    int only = call->argc > 3 ? kw_families_index(families, call->argv[3]) : -1;
     if (call->argc > 3 && only < 0) {
         kw_str_resp_error(call->out, "ERR No such family");
         return;

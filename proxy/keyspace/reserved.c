@@ -15,9 +15,8 @@ bool kw_name_reserved(const struct kw_session *session, const struct kw_arg *nam
             error,
             "ERR Key names that begin with '%s' are reserved for database %u. Use SELECT to access that database.",
             kw_namespace_get(database)->tag, database);
-    } else if (kw_namespace_is_internal(name->data, name->len)) {
-        kw_str_resp_error(error,
-                          "ERR Key names that begin with 'keyway:{' or 'keyway:fence:{' are reserved for Keyway");
+    } else if (kw_namespace_is_reserved(*name)) {
+        kw_str_resp_error(error, KW_RESERVED_NAME_ERROR);
     }
     return error->len > 0;
 }

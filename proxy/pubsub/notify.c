@@ -243,7 +243,8 @@ bool kw_notification_translate(const struct kw_notification *notification, unsig
     unsigned database = databases > 1 ? kw_namespace_database_of(stored->data, stored->len) : 0;
     const struct kw_namespace *ns = kw_namespace_get(kw_namespace_number(database));
     char *buf = kw_malloc(stored->len + 1);
-    struct kw_arg key = ns ? kw_namespace_restore(ns, stored->data, stored->len, buf) : *stored;
+    struct kw_arg key = kw_patterns_strip_learned(*stored); /* this proxy may not know that family yet */
+    if (ns && key.len == stored->len) key = kw_namespace_restore(ns, stored->data, stored->len, buf);
     if (!key.data) {
         kw_free(buf);
         return false;

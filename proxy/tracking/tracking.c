@@ -72,7 +72,7 @@ bool kw_prefixes_match(const struct kw_args *prefixes, struct kw_arg name) {
 }
 
 static bool concerns(const struct kw_tracker *tracker, struct kw_arg key) {
-    return (!tracker->options.bcast || kw_prefixes_match(&tracker->prefixes, key)) &&
+    return (!tracker->options.bcast || kw_prefixes_match(&tracker->prefixes, kw_patterns_strip_learned(key))) &&
            !kw_namespace_is_internal(key.data, key.len);
 }
 

@@ -1,7 +1,6 @@
 /*
  * Records which keys are used together: by name for advice.h, and by slot so that the metadata leader can move slots to
- * one shard (raft/migration/affinity.h). This proxy's samples are collected under a mutex. Single-key commands cost
- * nothing extra: see sample_accesses().
+ * one shard (raft/migration/affinity.h). This proxy's samples are collected under a mutex.
  */
 #include "proxy/txn/advice.h"
 
@@ -19,12 +18,7 @@
 #include "proxy/request/visit.h"
 #include "proxy/txn/engine_internal.h"
 
-enum {
-    REPORT_MS = 1000,
-    LATEST_TTL_MS = 10 * 1000,
-    TIMEOUT_MS = 2000,
-    ACCESSES_MIN = 256, /* per tick; fewer wait for the next report instead of causing one */
-};
+enum { REPORT_MS = 1000, LATEST_TTL_MS = 10 * 1000, TIMEOUT_MS = 2000 };
 
 struct kw_advice {
     pthread_mutex_t lock;
@@ -51,41 +45,39 @@ void kw_advice_free(struct kw_advice *advice) {
 
 /* ---- Sampling */
 
-void kw_advice_add_key(struct kw_sample *sample, struct kw_arg stored) {
-    char buf[512];
-    if (!stored.data || kw_namespace_is_internal(stored.data, stored.len)) return;
-    if (stored.len > sizeof(buf)) stored.len = sizeof(buf);
-    struct kw_arg name = kw_families_restore(kw_namespace_families(), stored.data, stored.len, buf);
-    kw_sample_add_key(sample, name.data ? name : stored);
+/* The keys of one operation, under the application's names. Only `count` needs a first value. */
+struct names {
+    size_t count;
+    struct kw_arg list[KW_SAMPLE_KEYS];
+    char buffers[KW_SAMPLE_KEYS][256];
+};
+
+static void add_name(struct names *names, struct kw_arg stored) {
+    if (names->count == KW_SAMPLE_KEYS || !stored.data || stored.len == 0)
+        return; /* libraries pass "" for unused keys */
+    if (kw_namespace_is_internal(stored.data, stored.len)) return;
+    if (stored.len > sizeof(*names->buffers)) stored.len = sizeof(*names->buffers);
+    names->list[names->count] =
+        kw_families_restore_any(kw_namespace_families(), stored.data, stored.len, names->buffers[names->count]);
+    names->count++;
 }
 
-static void add_sample(struct kw_server *server, const struct kw_sample *sample) {
-    KW_ASSERT(sample->key_count > 0);
-    if (kw_server_limits(server)->family_learning == KW_LEARNING_OFF) return;
+/* Returns true if the keys belong to a queue that the leader may learn. */
+static bool add_sample(struct kw_server *server, struct kw_sample sample, const struct names *names) {
+    if (names->count < 2 || kw_server_limits(server)->family_learning == KW_LEARNING_OFF) return false;
+    kw_sample_set_keys(&sample, names->list, names->count);
     pthread_mutex_lock(&server->advice->lock);
-    kw_sampler_add(&server->advice->sampler, sample);
-    server->advice->is_due |= sample->key_count > 1 || sample->weight >= ACCESSES_MIN;
+    kw_sampler_add(&server->advice->sampler, &sample);
+    server->advice->is_due = true;
     pthread_mutex_unlock(&server->advice->lock);
-}
-
-void kw_advice_record(struct kw_worker *worker, const struct kw_sample *sample) {
-    if (sample->key_count > 1) add_sample(worker->server, sample);
+    return sample.queue.library != 0;
 }
 
 void kw_advice_record_rejected(struct kw_worker *worker, const struct kw_arg *argv, const struct kw_plan *plan) {
-    struct kw_sample sample = {.weight = 1};
-    for (unsigned i = 0; i < plan->key_count; i++) kw_advice_add_key(&sample, argv[plan->keys[i]]);
-    kw_advice_record(worker, &sample);
-}
-
-/* The last key that hot key detection has sampled stands for all accesses since the previous tick. */
-static void sample_accesses(struct kw_worker *worker) {
-    struct kw_arg key;
-    uint32_t accesses = kw_hot_keys_take_latest(&worker->hot_keys, &key);
-    if (accesses == 0) return;
-    struct kw_sample sample = {.weight = accesses};
-    kw_advice_add_key(&sample, key);
-    if (sample.key_count == 1) add_sample(worker->server, &sample);
+    struct names names;
+    names.count = 0;
+    for (unsigned i = 0; i < plan->key_count; i++) add_name(&names, argv[plan->keys[i]]);
+    (void)add_sample(worker->server, (struct kw_sample){.weight = 1}, &names);
 }
 
 /* ---- Results. The caller of these two functions holds the lock. */
@@ -93,7 +85,8 @@ static void sample_accesses(struct kw_worker *worker) {
 static void evaluate_locally(struct kw_server *server, int resp, struct kw_str *out) {
     struct kw_advice *advice = server->advice;
     struct kw_learner_policy policy = {kw_namespace_families(), kw_server_limits(server)->family_learning_deny,
-                                       "Moving keys requires the metadata service. Without it, set 'family'."};
+                                       .obstacle =
+                                           "Moving keys requires the metadata service. Without it, set 'family'."};
     if (!advice->learner) advice->learner = kw_learner_new();
     kw_learner_update(advice->learner, &advice->sampler, &policy, kw_clock_ms());
     kw_learner_print(advice->learner, resp, out);
@@ -131,7 +124,6 @@ static bool on_reported(void *ctx, const char *reply, size_t len) {
 void kw_advice_tick(struct kw_worker *worker) {
     struct kw_advice *advice = worker->server->advice;
     uint64_t now_ms = kw_worker_now_us(worker) / 1000;
-    sample_accesses(worker);
     if (worker->index != 0 || worker->draining || now_ms - advice->reported_ms < REPORT_MS) return;
     pthread_mutex_lock(&advice->lock);
     if (advice->is_due && !worker->server->meta_sync) {
@@ -222,7 +214,8 @@ static void vote(struct kw_txn_engine *engine, uint16_t slot, uint16_t anchor, u
     if (partner->anchor == anchor) {
         partner->cost_us += cost_us;
         if (partner->cost_us >= THRESHOLD_US)
-            kw_worker_leader_notify(engine->worker, "TOGETHER", (const unsigned[]){slot, anchor}, 2);
+            kw_worker_leader_notify(engine->worker, "TOGETHER", (const unsigned[]){slot, anchor, partner->has_queue},
+                                    3);
     } else if (partner->cost_us > OTHER_ANCHOR_WEIGHT * cost_us) {
         partner->cost_us -= OTHER_ANCHOR_WEIGHT * cost_us;
     } else {
@@ -261,15 +254,18 @@ static uint16_t choose_anchor(struct kw_txn_engine *engine, const struct kw_txn_
 }
 
 /* Unlike affinity, a key family also helps with the keys that a script has not declared. */
-static void sample_keys(struct kw_worker *worker, const struct kw_txn_program *program, unsigned attempts,
+static void sample_keys(struct kw_txn_engine *engine, const struct kw_txn_program *program, unsigned attempts,
                         uint64_t elapsed_us) {
     struct kw_sample sample = {.weight = 1, .us = (uint32_t)elapsed_us, .attempts = (uint16_t)attempts};
+    struct names names;
+    names.count = 0;
     bool spans_slots = false;
     for (size_t i = 0; i < program->key_count; i++) {
-        kw_advice_add_key(&sample, (struct kw_arg){program->keys[i]->name, program->keys[i]->len});
+        add_name(&names, (struct kw_arg){program->keys[i]->name, program->keys[i]->len});
         spans_slots |= program->keys[i]->slot != program->keys[0]->slot;
     }
-    if (spans_slots) kw_advice_record(worker, &sample);
+    if (!spans_slots || !add_sample(engine->worker->server, sample, &names)) return;
+    for (size_t i = 0; i < program->key_count; i++) engine->partners[program->keys[i]->slot].has_queue = true;
 }
 
 void kw_txn_affinity_record(struct kw_txn_engine *engine, const struct kw_txn_program *program,
@@ -279,7 +275,7 @@ void kw_txn_affinity_record(struct kw_txn_engine *engine, const struct kw_txn_pr
         memset(engine->partners, 0, sizeof(engine->partners));
         engine->round_us = now_us;
     }
-    sample_keys(engine->worker, program, summary->ran ? summary->attempts : 0, elapsed_us);
+    sample_keys(engine, program, summary->ran ? summary->attempts : 0, elapsed_us);
     uint16_t anchor = choose_anchor(engine, program);
     if (anchor == KW_SLOT_COUNT) return;
     uint32_t cost_us = cost_of(engine, summary->distributed, elapsed_us);

@@ -6,7 +6,6 @@
 #ifndef KW_PROXY_TXN_ADVICE_H
 #define KW_PROXY_TXN_ADVICE_H
 
-#include "cluster/txn/samples.h"
 #include "proxy/session/call.h"
 
 struct kw_advice;
@@ -15,10 +14,6 @@ struct kw_plan;
 struct kw_advice *kw_advice_new(void);
 void kw_advice_free(struct kw_advice *advice);
 
-/* Adds a key to a sample by its stored name. */
-void kw_advice_add_key(struct kw_sample *sample, struct kw_arg stored);
-/* Records an operation on the worker's thread. Ignores one with fewer than two keys. */
-void kw_advice_record(struct kw_worker *worker, const struct kw_sample *sample);
 /* Records a command that was rejected because its keys are in different slots. */
 void kw_advice_record_rejected(struct kw_worker *worker, const struct kw_arg *argv, const struct kw_plan *plan);
 

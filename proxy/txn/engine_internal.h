@@ -80,6 +80,7 @@ struct kw_txn_engine {
     /* advice.c */
     struct kw_txn_partner {
         uint16_t anchor;
+        bool has_queue; /* a key of one that the leader may learn */
         uint32_t cost_us;
         uint32_t uses, last_use; /* transactions in this round, and the value of `recorded` at the last one */
     } partners[KW_SLOT_COUNT];

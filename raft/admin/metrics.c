@@ -8,6 +8,7 @@
 #include "raft/admin/status.h"
 #include "raft/commands/health.h"
 #include "raft/commands/history.h"
+#include "raft/commands/learning.h"
 #include "raft/commands/quota.h"
 #include "raft/commands/status.h"
 #include "raft/failover/cross_slot.h"
@@ -144,7 +145,7 @@ void kw_api_metrics(struct kw_api *api, struct kw_exposition *e) {
         {"keyway_meta_primaries_rejecting_writes", KW_GAUGE, kw_maintenance_problem(kw_failover_maintenance(api->failover), KW_PROBLEM_WRITES, NULL), "Primaries that fail the write probe. Only the leader runs it."},
         {"keyway_meta_cross_slot_writes_enabled", KW_GAUGE, kw_cross_slot_is_enabled(state), "1 if proxies may run cross-slot writes, otherwise 0."},
         {"keyway_meta_redis_nodes_without_module", KW_GAUGE, kw_cross_slot_count_missing(api->failover), "Running Redis nodes that have not loaded the Keyway module."},
-        {"keyway_meta_outgrown_shards", KW_GAUGE, kw_api_outgrown_shards(api, NULL), "Shards that store a learned key family and are filling up faster than the others."},
+        {"keyway_meta_outgrown_shards", KW_GAUGE, kw_learning_outgrown_shards(api), "Shards that store a learned key family and are filling up faster than the others."},
         {"keyway_meta_operations", KW_GAUGE, kw_api_op_count(api), "Failovers and slot migrations in progress."},
         {"keyway_meta_slots_to_move", KW_GAUGE, slots_to_move(api), "Slots remaining in the current slot migration."},
         {"keyway_meta_warnings", KW_GAUGE, count_warnings(api), "Active warnings, as listed by keyway-cli status."},

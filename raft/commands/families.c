@@ -6,7 +6,10 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "cluster/keyspace/family_change.h"
+#include "cluster/keyspace/family_stats.h"
 #include "raft/commands/features.h"
+#include "raft/commands/learning.h"
 #include "raft/commands/proxies.h"
 
 enum { MAX_PAUSE_MS = 2000 }; /* without FORCE; well below the default request-timeout */
@@ -16,10 +19,9 @@ enum { SET, DEL, RELEASE };
 struct counts {
     struct counts *next;
     uint64_t at_ms;
-    uint64_t families; /* version of the families that they refer to */
-    size_t value_count;
-    struct kw_str text; /* owned; the counters in RESP */
-    char *id, *worker;  /* owned; `id` is the proxy's */
+    uint64_t families;     /* version of the families that they refer to */
+    struct kw_args values; /* owned; KW_FAMILY_FIELDS for each family */
+    char *id, *worker;     /* owned; `id` is the proxy's */
 };
 
 struct families {
@@ -57,7 +59,7 @@ const char *kw_api_families_alarm(const struct kw_api *api) {
     return kw_family_mover_alarm(state_of(api)->mover);
 }
 
-static void request_change(struct kw_api *api, const struct kw_family_request *request) {
+void kw_api_families_change(struct kw_api *api, const struct kw_family_request *request) {
     struct kw_family_mover *mover = state_of(api)->mover;
     const char *error = !mover                         ? "this metadata node is not the leader"
                         : kw_family_mover_alarm(mover) ? "an earlier move is stalled. Run `keyway-cli status`"
@@ -68,27 +70,55 @@ static void request_change(struct kw_api *api, const struct kw_family_request *r
         kw_family_mover_request(mover, request);
 }
 
-void kw_api_families_change(struct kw_api *api, const struct kw_arg *args, size_t count, uint64_t max_pause_ms,
-                            kw_family_done_fn *done, void *ctx) {
-    request_change(api, &(struct kw_family_request){KW_FAMILY_EDIT, args, count, max_pause_ms, done, ctx});
-}
-
-/* ---- commands */
-
-static void on_changed(void *ctx, const struct kw_family_outcome *outcome) {
-    struct kw_api_pending *pending = ctx;
+void kw_api_families_reply(struct kw_api_pending *pending, const struct kw_family_outcome *outcome, const char *effect,
+                           const char *remedy) {
     if (outcome->in_doubt)
         kw_str_resp_error(&pending->reply, "INDOUBT %s, so the change may or may not be applied. It is safe to retry",
                           outcome->error);
     else if (outcome->error)
-        kw_str_resp_error(&pending->reply, "ERR Cannot update the families: %s. No changes were made.%s",
-                          outcome->error,
+        kw_str_resp_error(&pending->reply, "ERR Cannot update the families: %s.%s%s", outcome->error, effect,
                           outcome->status == KW_FAMILY_BUSY ? " Try again."
-                          : outcome->needs_force            ? " Add FORCE to accept that."
+                          : outcome->needs_force            ? remedy
                                                             : "");
     else
         kw_str_resp_simple(&pending->reply, "OK");
     kw_api_pending_done(pending);
+}
+
+/* ---- commands */
+
+/* An operator's SET, DEL or RELEASE. */
+struct change {
+    struct kw_api_pending *pending;
+    int variant;
+    struct kw_args args;
+};
+
+static struct kw_families *edit(void *ctx, const struct kw_families *from, struct kw_str *text) {
+    static const char *const verbs[] = {[SET] = "Set", [DEL] = "Deleted", [RELEASE] = "Released the names of"};
+    const struct change *change = ctx;
+    const struct kw_args *args = &change->args;
+    char why[200];
+    struct kw_families *to = change->variant == RELEASE
+                                 ? kw_families_release(from, args->argv[0])
+                                 : kw_families_edit(from, args->argv, args->argc, why, sizeof(why));
+    if (!to) {
+        kw_str_append_text(text, why);
+        return NULL;
+    }
+    bool is_preset = args->argc > 2 && kw_arg_is(&args->argv[1], "preset");
+    kw_str_printf(text, "%s key family '%s'", verbs[change->variant], args->argv[0].data);
+    if (args->argc > 1) kw_str_printf(text, " (%s%s)", is_preset ? "preset " : "", args->argv[1 + is_preset].data);
+    kw_str_append_text(text, ".");
+    for (char *at = text->data; (at = strchr(at, '\n'));) *at = ' ';
+    return to;
+}
+
+static void on_changed(void *ctx, const struct kw_family_outcome *outcome) {
+    struct change *change = ctx;
+    kw_api_families_reply(change->pending, outcome, " No changes were made.", " Add FORCE to accept that.");
+    kw_args_deinit(&change->args);
+    kw_free(change);
 }
 
 static void handle_family_change(struct kw_api_call *call) {
@@ -97,11 +127,21 @@ static void handle_family_change(struct kw_api_call *call) {
     size_t count = call->arg_count - force;
     if (variant == SET ? count < 2 : count != 1) {
         kw_str_resp_error(call->out, "ERR wrong number of arguments for '%s' command", call->command->name);
-    } else if (kw_api_require_leader(call)) {
-        request_change(call->api,
-                       &(struct kw_family_request){variant == RELEASE ? KW_FAMILY_RELEASE : KW_FAMILY_EDIT, call->args,
-                                                   count, force ? 0 : MAX_PAUSE_MS, on_changed, kw_api_defer(call)});
+        return;
     }
+    if (!kw_api_require_leader(call)) return;
+    const struct kw_families *families = kw_api_families(call->api);
+    int index = kw_families_index(families, call->args[0]);
+    if (variant == DEL && !force && index >= 0 && kw_families_learned(families, (size_t)index)) {
+        kw_learning_handle_del(call);
+        return;
+    }
+    struct change *change = kw_calloc(1, sizeof(*change));
+    change->pending = kw_api_defer(call);
+    change->variant = variant;
+    kw_args_add(&change->args, call->args, count);
+    kw_api_families_change(
+        call->api, &(struct kw_family_request){edit, on_changed, change, .max_pause_ms = force ? 0 : MAX_PAUSE_MS});
 }
 
 static void handle_family_cancel(struct kw_api_call *call) {
@@ -145,28 +185,35 @@ static struct counts **all_counts(const struct kw_api *api) {
 static void drop_counts(struct counts **at) {
     struct counts *entry = *at;
     *at = entry->next;
-    kw_str_deinit(&entry->text);
+    kw_args_deinit(&entry->values);
     kw_free(entry->id);
     kw_free(entry->worker);
     kw_free(entry);
 }
 
+/* The first two fields are the name and the calls. A worker's count starts over when the families change. */
+static void note_uses(struct kw_api *api, const struct kw_args *before, const struct kw_arg *values, size_t count) {
+    for (size_t at = 0; at + KW_FAMILY_FIELDS <= count; at += KW_FAMILY_FIELDS) {
+        bool is_same = before && at + 1 < before->argc && kw_arg_same(before->argv[at], values[at]) &&
+                       kw_arg_same(before->argv[at + 1], values[at + 1]);
+        if (!is_same && !kw_arg_equals(values[at + 1], "0")) kw_learning_note_use(api, values[at]);
+    }
+}
+
 static void store_counts(struct kw_api *api, const struct kw_arg *args, size_t count) {
     struct counts **at = all_counts(api);
     size_t rows = 0;
-    for (; *at; at = &(*at)->next, rows++) {
-        if (!kw_arg_equals(args[0], (*at)->id) || !kw_arg_equals(args[1], (*at)->worker)) continue;
-        drop_counts(at);
-        break;
-    }
+    for (; *at && !(kw_arg_equals(args[0], (*at)->id) && kw_arg_equals(args[1], (*at)->worker)); rows++)
+        at = &(*at)->next;
+    note_uses(api, *at ? &(*at)->values : NULL, args + 2, count - 2);
+    if (*at) drop_counts(at);
     if (count == 2 || rows >= ROWS_MAX) return;
     struct counts *entry = kw_calloc(1, sizeof(*entry));
     entry->at_ms = uv_now(api->loop);
     entry->families = families_version(api);
     entry->id = kw_strndup(args[0].data, args[0].len);
     entry->worker = kw_strndup(args[1].data, args[1].len);
-    for (size_t i = 2; i < count; i++) kw_str_resp_bulk(&entry->text, args[i].data, args[i].len);
-    entry->value_count = count - 2;
+    kw_args_add(&entry->values, args + 2, count - 2);
     entry->next = *all_counts(api);
     *all_counts(api) = entry;
 }
@@ -188,8 +235,9 @@ static void handle_family_counts(struct kw_api_call *call) {
     }
     for (const struct counts *entry = *all_counts(api); entry; entry = entry->next) {
         if (!is_wanted(api, entry, &call->args[0])) continue;
-        kw_str_append(&values.items, entry->text.data, entry->text.len);
-        values.count += entry->value_count;
+        for (size_t i = 0; i < entry->values.argc; i++)
+            kw_str_resp_bulk(&values.items, entry->values.argv[i].data, entry->values.argv[i].len);
+        values.count += entry->values.argc;
     }
     kw_api_list_write(&values, call->out);
 }
@@ -234,6 +282,7 @@ static const struct kw_api_command commands[] = {
     {"keyway|family|cancel", 3, KW_API_WRITE, KW_API_NO_ID, handle_family_cancel, 0, "", "Stop the running change of the key families, and move its keys back."},
     {"keyway|family|counts", -4, KW_API_WRITE, KW_API_NO_ID, handle_family_counts, 0, "<id> [<worker> [<word> ...]]", "Store a proxy worker's key family counters, or return the counters of the other proxies."},
     {"keyway|family|del", -4, KW_API_WRITE, KW_API_NO_ID, handle_family_change, DEL, "<name> [FORCE]", "Delete a key family, and move its keys back."},
+    {"keyway|family|learn", -5, KW_API_WRITE, KW_API_NO_ID, kw_learning_handle_learn, 0, "<library> <prefix> [PAUSE <milliseconds>]", "Learn the key family of a job queue now, and move its keys."},
     {"keyway|family|release", 4, KW_API_WRITE, KW_API_NO_ID, handle_family_change, RELEASE, "<name>", "Let clients use the stored names of a deleted key family."},
     {"keyway|family|set", -5, KW_API_WRITE, KW_API_NO_ID, handle_family_change, SET, "<name> <pattern> [<option> <value> ...] [FORCE]", "Add or replace a key family, and move its keys."},
     {"keyway|family|state", 4, KW_API_READ, KW_API_LEADER_ONLY, handle_family_state, 0, "<id>", "Return the active key families. Used by proxies."},

@@ -46,9 +46,6 @@ void kw_api_node_problems(const struct kw_api *api, struct kw_api_list *list);
 /* Returns what keeps shards from accepting writes, restarting or failing over safely. The caller frees the list. */
 struct kw_api_list kw_api_shard_problems(const struct kw_api *api);
 
-/* Counts the shards that hold a learned family and are filling up faster than the others. `list` may be NULL. */
-unsigned kw_api_outgrown_shards(const struct kw_api *api, struct kw_api_list *list);
-
 /* Returns the warnings about the whole cluster. The caller frees the list. */
 struct kw_api_list kw_api_warnings(const struct kw_api *api);
 

@@ -9,6 +9,7 @@
 #include "cluster/migration/rebalance.h"
 #include "cluster/topology/lock_module.h"
 #include "raft/commands/features.h"
+#include "raft/commands/learning.h"
 #include "raft/failover/cross_slot.h"
 #include "raft/leader/handover.h"
 
@@ -294,13 +295,15 @@ static void handle_reshard(struct kw_api_call *call) {
     plan_deinit(&plan);
 }
 
-/* TOGETHER slot anchor */
+/* TOGETHER slot anchor [has-queue] */
 static void handle_affinity(struct kw_api_call *call) {
-    uint64_t slot, anchor;
+    uint64_t slot, anchor, has_queue = 0;
     if (!is_new_request(call) || !kw_api_parse_number(call, 0, KW_SLOT_COUNT - 1, &slot)) return;
     if (!kw_api_parse_number(call, 1, KW_SLOT_COUNT - 1, &anchor)) return;
+    if (call->arg_count > 2 && !kw_api_parse_number(call, 2, 1, &has_queue)) return;
     struct kw_str obstacle = {0};
-    if (call->api->options.settings->failover && !is_denied(call->api, &obstacle))
+    bool is_needed = !has_queue || kw_learning_has_given_up(call->api);
+    if (is_needed && call->api->options.settings->failover && !is_denied(call->api, &obstacle))
         kw_migration_report_coaccess(call->api->migration, (unsigned)slot, (unsigned)anchor);
     kw_str_deinit(&obstacle);
     kw_str_resp_simple(call->out, "OK");
@@ -348,7 +351,7 @@ static const struct kw_api_command commands[] = {
     {"keyway|rebalance", -2, KW_API_WRITE, KW_API_RERUN, handle_rebalance, 0, "[WITHOUT <node> ...] [WEIGHT <node> <weight> ...] [LARGE] [DRYRUN]", "Distribute the slots across the shards by weight (default: 1). WITHOUT drains a shard. LARGE includes slots whose migration can block a node. DRYRUN only returns the plan."},
     {"keyway|reshard", -7, KW_API_WRITE, KW_API_RERUN, handle_reshard, 0, "(<number> | SLOTS <ranges>) FROM <node> TO <node> [SLOTS <ranges> FROM <node> TO <node> ...] [LARGE] [DRYRUN]", "Migrate a number of slots, or ranges such as 0-99,200, from one shard to another. DRYRUN only returns the plan."},
     {"keyway|resume", 3, KW_API_WRITE, KW_API_RERUN, handle_control, RESUME, "move", "Resume a paused slot migration."},
-    {"keyway|together", 4, KW_API_WRITE, KW_API_NO_ID, handle_affinity, 0, "<slot> <anchor>", "Report that two slots are often used together, so that the leader can migrate the first to the anchor's shard."},
+    {"keyway|together", -4, KW_API_WRITE, KW_API_NO_ID, handle_affinity, 0, "<slot> <anchor> [<has-queue>]", "Report that two slots are often used together, so that the leader can migrate the first to the anchor's shard. The slots of a queue that it is about to learn stay where they are."},
 };
 /* clang-format on */
 const struct kw_api_feature kw_migration_feature = {commands, KW_ARRAY_LEN(commands), 0, {0}};

@@ -14,6 +14,7 @@
 #include "raft/commands/families.h"
 #include "raft/commands/health.h"
 #include "raft/commands/history.h"
+#include "raft/commands/learning.h"
 #include "raft/commands/quota.h"
 #include "raft/failover/cross_slot.h"
 
@@ -250,7 +251,7 @@ struct kw_api_list kw_api_warnings(const struct kw_api *api) {
     kw_api_node_problems(api, &list);
     for (enum fault fault = 0; fault < FAULT_COUNT; fault++) warn_fault(&list, &all, fault);
     kw_quota_warnings(api, &list);
-    (void)kw_api_outgrown_shards(api, &list);
+    kw_learning_warnings(api, &list);
     kw_free(all.list);
     return list;
 }

@@ -45,15 +45,6 @@ void kw_affinity_record(struct kw_affinity_table *affinity, const struct kw_map 
     if (anchor_of(affinity, anchor) == slot) (void)join(affinity, map, anchor, slot, now_ms);
 }
 
-void kw_affinity_release(struct kw_affinity_table *affinity, unsigned slot, uint64_t until_ms) {
-    affinity->held_until_ms = until_ms;
-    for (unsigned i = affinity->count; i-- > 0;) {
-        struct kw_colocated_slot *entry = &affinity->entries[i];
-        if (entry->anchor == slot) entry->anchor = entry->slot;
-        if (entry->slot == slot) *entry = affinity->entries[--affinity->count];
-    }
-}
-
 /* Returns true if `to` has room for `count` more co-located slots, and `from` keeps a slot for them to return to. */
 static bool may_move(const struct kw_affinity_table *affinity, const struct kw_map *map, int from, int to,
                      unsigned count) {
@@ -64,6 +55,15 @@ static bool may_move(const struct kw_affinity_table *affinity, const struct kw_m
         guests += map->owner[entry->slot] == to && kw_handover_primary(map, entry->home) != to;
     }
     return count < owned && guests + count <= KW_AFFINITY_GUESTS_MAX;
+}
+
+/* Nobody has asked for these migrations, so they wait while a replica would keep their window open. */
+static bool has_lagging_replica(const struct kw_map *map, int from, int to) {
+    for (const struct kw_map_node *node = map->nodes; node < map->nodes + map->node_count; node++) {
+        if (node->primary || node->failed || (node->primary_index != from && node->primary_index != to)) continue;
+        if (node->sync != KW_SYNC_IN || node->owed_offset) return true;
+    }
+    return false;
 }
 
 /* Adds a slot to the migration. Returns false if its source or target differs from the existing transfer. */
@@ -79,13 +79,13 @@ bool kw_affinity_plan(struct kw_affinity_table *affinity, const struct kw_map *m
                       struct kw_migration_op *op) {
     KW_ASSERT(op->transfer_count == 0);
     if (map->node_count == 0) affinity->count = 0;
-    if (now_ms < affinity->held_until_ms) return false;
     for (unsigned i = affinity->count; i-- > 0;) {
         struct kw_colocated_slot *entry = &affinity->entries[i];
         bool expired = now_ms - entry->reported_ms >= ttl_ms;
         int from = map->owner[entry->slot];
         int to = expired ? kw_handover_primary(map, entry->home) : map->owner[entry->anchor];
         if (from >= 0 && to >= 0 && from != to && (expired || now_ms >= entry->cooldown_until_ms)) {
+            if (has_lagging_replica(map, from, to)) continue;
             /* A shard without slots is about to be removed. */
             bool allowed = expired ? kw_map_owns_slots(map, to) : may_move(affinity, map, from, to, op->total + 1);
             if (allowed && !add_to_migration(op, map->nodes[from].id, map->nodes[to].id, entry->slot)) continue;

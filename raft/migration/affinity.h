@@ -31,18 +31,11 @@ struct kw_affinity_table {
         uint64_t cooldown_until_ms; /* it is not migrated again before this time */
     } entries[KW_AFFINITY_SLOTS_MAX];
     unsigned count;
-    uint64_t held_until_ms; /* no migration is planned before this time */
 };
 
 /* Records a proxy's report that `slot` and `anchor` were accessed together. */
 void kw_affinity_record(struct kw_affinity_table *affinity, const struct kw_map *map, unsigned slot, unsigned anchor,
                         uint64_t now_ms);
-
-/*
- * Leaves a slot to a learned key family: it neither follows another slot nor returns home, and its followers stay where
- * they are until they expire. Plans nothing before `until_ms`, so that the family's move gets its turn.
- */
-void kw_affinity_release(struct kw_affinity_table *affinity, unsigned slot, uint64_t until_ms);
 
 /* Plans the next migration into the empty `op`. An entry expires after `ttl_ms`. Returns false if none is due. */
 bool kw_affinity_plan(struct kw_affinity_table *affinity, const struct kw_map *map, uint64_t ttl_ms, uint64_t now_ms,

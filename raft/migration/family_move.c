@@ -74,7 +74,6 @@ enum step {
 struct request {
     STAILQ_ENTRY(request) link;
     struct kw_family_request fields;
-    struct kw_args args;
 };
 
 struct kw_family_mover {
@@ -147,7 +146,6 @@ static bool unless_forced(struct kw_family_mover *mover) {
 
 static void complete(struct request *request, const struct kw_family_outcome *outcome) {
     request->fields.done(request->fields.ctx, outcome);
-    kw_args_deinit(&request->args);
     kw_free(request);
 }
 
@@ -372,9 +370,13 @@ static long long gain_of(const struct kw_family_shard *shard) {
     return (long long)shard->incoming_bytes - (long long)shard->progress.bytes;
 }
 
+static unsigned memory_limit_percent(const struct kw_family_mover *mover) {
+    return mover->request->fields.max_memory_percent ? mover->request->fields.max_memory_percent : 90;
+}
+
 static bool reject_full(struct kw_family_mover *mover, const struct kw_family_shard *shard) {
-    return reject(mover, KW_FAMILY_TOO_LARGE, "%s:%u would have less than 10%% of its maxmemory free",
-                  shard->primary.host, shard->primary.port);
+    return reject(mover, KW_FAMILY_TOO_LARGE, "%s:%u would have less than %u%% of its maxmemory free",
+                  shard->primary.host, shard->primary.port, 100 - memory_limit_percent(mover));
 }
 
 static bool check_memory(struct kw_family_mover *mover) {
@@ -382,10 +384,22 @@ static bool check_memory(struct kw_family_mover *mover) {
     for (const struct kw_family_shard *shard = round->shards; shard && shard < round->shards + round->count; shard++) {
         const struct kw_probe *probe = kw_failover_probe(mover->options.failover, shard->primary.id);
         if (gain_of(shard) > 0 && probe && probe->info.maxmemory &&
-            probe->info.used_memory + gain_of(shard) > probe->info.maxmemory / 10 * 9)
+            probe->info.used_memory + gain_of(shard) > probe->info.maxmemory / 100 * memory_limit_percent(mover))
             return reject_full(mover, shard);
     }
     return true;
+}
+
+/* Checks whether the change is worth making, by the request's own measure. */
+static bool check_purpose(struct kw_family_mover *mover, const struct kw_family_progress *found) {
+    const struct kw_family_request *request = &mover->request->fields;
+    bool is_enough = !found->is_scanned || mover->step != SCANNING;
+    for (unsigned i = 0; i < mover->round.count; i++)
+        is_enough |= mover->round.shards[i].progress.bytes >= request->min_shard_bytes;
+    if (request->max_keys && found->keys > request->max_keys)
+        return reject(mover, KW_FAMILY_FAILED, "the family still has keys");
+    return is_enough ||
+           reject(mover, KW_FAMILY_FAILED, "they are too small to be the reason why a shard is filling up");
 }
 
 /*
@@ -460,40 +474,16 @@ static bool check_pause(struct kw_family_mover *mover, const struct kw_family_pr
 
 /* ---- a change */
 
-static void describe(struct kw_family_mover *mover) {
-    const struct kw_args *args = &mover->request->args;
-    struct kw_str *out = &mover->description;
-    const char *reason = NULL;
-    for (size_t i = 2; i + 1 < args->argc; i += 2) {
-        if (kw_arg_is(&args->argv[i], "reason")) reason = args->argv[i + 1].data;
-    }
-    kw_str_printf(out, "%s key family '%s'",
-                  mover->request->fields.kind == KW_FAMILY_RELEASE ? "Released the names of"
-                  : args->argc == 1                                ? "Deleted"
-                  : reason                                         ? "Learned"
-                                                                   : "Set",
-                  args->argv[0].data);
-    bool is_preset = args->argc > 2 && kw_arg_is(&args->argv[1], "preset");
-    if (args->argc > 1) kw_str_printf(out, " (%s%s)", is_preset ? "preset " : "", args->argv[1 + is_preset].data);
-    if (reason) kw_str_printf(out, ": %s", reason);
-    if (out->data[out->len - 1] != '.') kw_str_append_text(out, ".");
-    for (char *at = out->data; (at = strchr(at, '\n'));) *at = ' ';
-}
-
 static void begin(struct kw_family_mover *mover) {
     KW_ASSERT(!mover->request && mover->step == IDLE);
     uint64_t version;
-    char why[200] = "a newer version of Keyway has stored the families";
     struct request *request = mover->request = STAILQ_FIRST(&mover->queue);
     STAILQ_REMOVE_HEAD(&mover->queue, link);
     mover->from = parse(lookup(state_of(mover), KW_FAMILIES_ROW, &version));
-    if (mover->from && request->fields.kind == KW_FAMILY_RELEASE)
-        mover->to = kw_families_release(mover->from, request->args.argv[0]);
-    else if (mover->from)
-        mover->to = kw_families_edit(mover->from, request->args.argv, request->args.argc, why, sizeof(why));
-    describe(mover);
+    if (mover->from) mover->to = request->fields.edit(request->fields.ctx, mover->from, &mover->description);
     if (!mover->to) {
-        reject(mover, KW_FAMILY_FAILED, "%s", why);
+        reject(mover, KW_FAMILY_FAILED, "%s",
+               mover->from ? mover->description.data : "a newer version of Keyway has stored the families");
     } else if (strlen(kw_families_text(mover->to)) > kw_meta_tables[KW_META_FAMILIES].value_max / 3) {
         reject(mover, KW_FAMILY_FAILED, "there are too many families");
     } else if (kw_families_same_mapping(mover->from, mover->to)) {
@@ -524,7 +514,7 @@ static bool prepare(struct kw_family_mover *mover) {
     struct kw_family_progress found = kw_family_round_progress(&mover->round);
     /* An obstacle such as a replica that is joining may be gone in a moment. */
     if (!check_cluster(mover)) return mover->step == CONNECTING && mover->outcome.status == KW_FAMILY_BUSY;
-    if (!check_keys(mover, &found)) return false;
+    if (!check_keys(mover, &found) || !check_purpose(mover, &found)) return false;
     if (mover->step == CONNECTING) {
         for (unsigned i = 0; i < mover->round.count; i++) {
             if (!kw_control_link_is_up(mover->round.shards[i].link)) return true;
@@ -781,10 +771,9 @@ const char *kw_family_mover_alarm(const struct kw_family_mover *mover) {
 }
 
 void kw_family_mover_request(struct kw_family_mover *mover, const struct kw_family_request *fields) {
-    KW_ASSERT(fields->done && fields->count > 0 && !mover->task.closing);
+    KW_ASSERT(fields->edit && fields->done && !mover->task.closing);
     struct request *request = kw_calloc(1, sizeof(*request));
     request->fields = *fields;
-    kw_args_add(&request->args, fields->args, fields->count);
     STAILQ_INSERT_TAIL(&mover->queue, request, link);
     if (mover->step == IDLE) kw_task_schedule(&mover->task, 0);
 }

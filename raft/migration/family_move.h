@@ -11,9 +11,10 @@
 #include <stdint.h>
 #include <uv.h>
 
-#include "base/arg.h"
+#include "base/str.h"
 
 struct kw_failover;
+struct kw_families;
 struct kw_family_mover;
 struct kw_meta_state;
 struct kw_probe;
@@ -39,19 +40,21 @@ struct kw_family_outcome {
 typedef void kw_family_done_fn(void *ctx, const struct kw_family_outcome *outcome);
 
 struct kw_family_request {
-    enum kw_family_edit {
-        KW_FAMILY_EDIT,    /* `args` is a family's definition, or only its name to delete it */
-        KW_FAMILY_RELEASE, /* `args` is the name of a deleted family, whose stored names become ordinary names */
-    } kind;
-    const struct kw_arg *args; /* borrowed for the call */
-    size_t count;
+    /*
+     * Runs when it is the request's turn. Returns the list (owned) that follows `from`, and appends a sentence that
+     * describes the change to `text`. Otherwise, returns NULL and appends the error.
+     */
+    struct kw_families *(*edit)(void *ctx, const struct kw_families *from, struct kw_str *text);
+    kw_family_done_fn *done;
+    void *ctx;
     /*
      * Includes the time to move the keys back. One key may take a quarter of it, because that key blocks its nodes. 0
      * forces the change, also if it replaces a key or makes one inaccessible.
      */
     uint64_t max_pause_ms;
-    kw_family_done_fn *done;
-    void *ctx;
+    uint64_t max_keys;           /* that move; 0 for any number */
+    uint64_t min_shard_bytes;    /* that at least one shard must give up */
+    unsigned max_memory_percent; /* of the maxmemory of a shard that gains keys; 0 for the default */
 };
 
 struct kw_family_mover_options {

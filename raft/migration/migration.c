@@ -24,7 +24,6 @@
 #include "raft/migration/family_move.h"
 
 enum { RETRY_MS = 20, ALARM_GRACE_MS = 1000, COMMAND_TIMEOUT_MS = 2000, AFFINITY_CHECK_MS = 1000 };
-enum { AFFINITY_HOLD_MS = 3000 };
 enum { REPLY_MAX = 256 << 20 }; /* one reply has the code of all function libraries */
 enum { STALL_GRACE_MS = 3000, STALL_MEMORY_MS = 5000 };
 
@@ -265,13 +264,7 @@ static bool is_restoring(const struct kw_migration *mig) {
     return kw_meta_state_get(kw_migration_state(mig), KW_META_FAMILIES, KW_RESTORE_KEY, &item);
 }
 
-/* Nobody has asked for an automatic migration, so it starts only if no replica would keep its window open. */
 static bool may_start_automatic(const struct kw_migration *mig) {
-    const struct kw_map *map = kw_migration_map(mig);
-    for (unsigned i = 0; kw_failover_enabled(mig->options.failover) && i < map->node_count; i++) {
-        const struct kw_map_node *node = &map->nodes[i];
-        if (!node->primary && !node->failed && (node->sync != KW_SYNC_IN || node->owed_offset)) return false;
-    }
     return !mig->failover && !is_restoring(mig) && !kw_families_delay_slots(kw_migration_state(mig), NULL);
 }
 
@@ -279,24 +272,6 @@ static void start_automatic(struct kw_migration *mig, const struct kw_migration_
     KW_ASSERT(!mig->busy && op->transfer_count > 0);
     mig->busy = record(mig, op, NULL);
     mig->automatic = op->transfers[0].slots;
-}
-
-bool kw_migration_reserve_slot(struct kw_migrator *migrator, unsigned slot) {
-    KW_ASSERT(slot < KW_SLOT_COUNT);
-    if (!migrator) return false;
-    const struct kw_migration *mig = migrator->sources;
-    kw_affinity_release(&migrator->affinity, slot, kw_clock_ms() + AFFINITY_HOLD_MS);
-    return mig->is_leader && !mig->busy && migrator->op.step == KW_MIGRATION_ENDED && may_start_automatic(mig);
-}
-
-void kw_migration_place_slot(struct kw_migrator *migrator, unsigned slot, unsigned target) {
-    const struct kw_map *map = kw_migration_map(migrator->sources);
-    KW_ASSERT(map->owner[slot] >= 0 && target < map->node_count);
-    struct kw_migration_op op = {.reason = KW_MIGRATION_FOR_FAMILY, .total = 1};
-    kw_slot_set_add(&kw_migration_op_add(&op, map->nodes[map->owner[slot]].id, map->nodes[target].id)->slots, slot);
-    kw_log(KW_LOG_NOTICE, "migration: Migrating slot %u to the least loaded shard, for a learned key family.", slot);
-    start_automatic(migrator->sources, &op);
-    kw_migration_op_deinit(&op);
 }
 
 /* Starts an affinity migration while idle, after a delay that lets clients read the previous result. */

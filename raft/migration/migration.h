@@ -44,13 +44,6 @@ void kw_migration_close(struct kw_migrator *migrator);
 
 /* Records that two slots were accessed together (affinity.h). `migrator` may be NULL, here and below. */
 void kw_migration_report_coaccess(struct kw_migrator *migrator, unsigned slot, unsigned anchor);
-/*
- * Claims a slot for a learned key family. Affinity releases the slot and starts no migration for a few seconds. Returns
- * false while a migration, a failover, a restore or a family change is running.
- */
-bool kw_migration_reserve_slot(struct kw_migrator *migrator, unsigned slot);
-/* Migrates a slot that was just reserved to the primary with this index in the map. A large slot is skipped. */
-void kw_migration_place_slot(struct kw_migrator *migrator, unsigned slot, unsigned target);
 /* Records a proxy's latency report. See kw_pace_observe(). */
 void kw_migration_report_latency(struct kw_migrator *migrator, const struct kw_pace_report *report);
 /* Returns the current speed as a percentage of full speed. */

@@ -44,12 +44,13 @@ end
 --#end
 
 --#if families
--- A stored name can have braces anywhere, so the node's pattern only requires the first few characters, in order.
+-- A stored name can have braces anywhere, so the node's pattern only requires the first and last few characters, in order.
 local function widen(pattern)
   if type(pattern) ~= 'string' and type(pattern) ~= 'number' then
     return pattern
   end
-  return '*' .. tostring(pattern):sub(1, 8):match('^[^*?[\\]*'):gsub('.', '%0*')
+  local literal = tostring(pattern):match('^[^[\\]*'):gsub('[*?]', '')
+  return '*' .. (#literal > 12 and literal:sub(1, 6) .. literal:sub(-6) or literal):gsub('.', '%0*')
 end
 
 local function matching_names(names, glob)

@@ -2,6 +2,7 @@
 --
 -- A family's pattern is `before`, the tag, and `after`. `tag` is nil if any text up to `after` is the tag. `open` means that
 -- more may follow, `tags` that Keyway adds braces around the tag, and `first` that no earlier family can match its names.
+-- A learned family has the fields of struct kw_learned instead of `tags`.
 
 local families = PROXY_FAMILIES
 local sub, byte = string.sub, string.byte
@@ -19,18 +20,54 @@ local function match_tag(family, name, from, gap)
   return at and sub(name, at, at + #after - 1) == after and (family.open or #name == at + #after - 1) and at
 end
 
+local function stable_hash(text)
+  local hash = 0
+  for i = 1, #text do
+    hash = (hash * 31 + byte(text, i)) % 65536
+  end
+  return hash
+end
+
+-- Returns the stored name if a learned family covers the name, whose tag ends before `at`.
+local function store_learned(family, name, at)
+  local rest, hash_tag = sub(name, at), family.hash_tag
+  if name:find('{', 1, true) or family.share < 255 and rest:find('%d') and stable_hash(rest) % 255 >= family.share then
+    return nil
+  elseif not family.tag then
+    local hash = stable_hash(sub(name, #family.before + 1, at - 1))
+    hash_tag = hash_tag:gsub('.', function()
+      local digit = hash % 16
+      hash = (hash - digit) / 16
+      return string.char(64 + digit)
+    end)
+  end
+  for shape in family.shapes:gmatch('[^,]+') do
+    if rest:find('^' .. shape:gsub('%p', { ['*'] = '.*', ['%'] = '[^:]*', ['#'] = '[^:]*', ['-'] = '%-' }) .. '$') then
+      return 'keyway:q{' .. hash_tag .. '}' .. name
+    end
+  end
+end
+
 -- Returns the name's family and its stored name, or nothing.
 local function find_family(name)
   for _, family in ipairs(families) do
     local before = family.before
     local at = sub(name, 1, #before) == before and match_tag(family, name, #before + 1, 0)
-    if at then
+    if at and family.shapes then
+      local stored = store_learned(family, name, at)
+      if stored then
+        return family, stored, at
+      end
+    elseif at then
       return family, family.tags and before .. '{' .. sub(name, #before + 1, at - 1) .. '}' .. sub(name, at) or name, at
     end
   end
 end
 
 function to_client(stored)
+  if sub(stored, 1, 9) == 'keyway:q{' then
+    return sub(stored, 15)
+  end
   for _, family in ipairs(families) do
     local before = family.before
     local at = family.tags and sub(stored, 1, #before) == before and byte(stored, #before + 1) == OPEN_BRACE

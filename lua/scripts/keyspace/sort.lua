@@ -38,7 +38,7 @@ local function look_up(pattern, elements)
     local name = head and head .. element .. (name_end or tail)
     --#if families
     -- Other databases and Keyway's own keys are not visible in database 0.
-    name = name and not (name:find('^[{<]db%d+%l[}>]') or name:find('^keyway:{') or name:find('^keyway:fence:{')) and name
+    name = name and not (name:find('^[{<]db%d+%l[}>]') or name:find('^keyway:q?{') or name:find('^keyway:fence:{')) and name
     --#end
     reads[#reads + 1] = name and { index = i, key = to_stored(name) } or nil
   end

@@ -196,6 +196,59 @@ static void test_preexisting_keys_have_no_client_name(void **state) {
     kw_families_free(families);
 }
 
+static const char *stored_name(const struct kw_families *families, const char *name) {
+    static char stored[128];
+    stored[kw_families_store(families, name, strlen(name), stored)] = '\0';
+    return stored;
+}
+
+static void test_learned_names(void **state) {
+    (void)state;
+    static const char *const rows[][2] = {
+        {"bull:mail:7", "keyway:q{ABCD}bull:mail:7"},
+        {"bull:mail:7:lock", "keyway:q{ABCD}bull:mail:7:lock"},
+        {"bull:mail:7:other", "bull:mail:7:other"},
+        {"bull:mail:{7}", "bull:mail:{7}"},
+        {"{bull:mail}:7", "{bull:mail}:7"},
+        {"bull:video:7", "keyway:q{KGDA}bull:video:7"},
+        {"bull:own:7", "{bull:own}:7"},
+    };
+    struct kw_families *families = parse_families("bull:* bull:{*}:* shapes :% hash-tag @@@@\n"
+                                                  "bull:mail {bull:mail}:* shapes :%,:%:lock hash-tag ABCD\n"
+                                                  "own {bull:own}:*");
+    for (size_t i = 0; i < sizeof(rows) / sizeof(rows[0]); i++) {
+        assert_string_equal(stored_name(families, rows[i][0]), rows[i][1]);
+        assert_true(kw_families_classify(families, rows[i][0], strlen(rows[i][0])) <= KW_FAMILY_TAGGED);
+    }
+    static const char *const reserved[] = {"keyway:q{ABCD}bull:mail:7", "keyway:q{DCBA}bull:mail:7", "keyway:q{x"};
+    for (size_t i = 0; i < sizeof(reserved) / sizeof(reserved[0]); i++) {
+        char buffer[64];
+        assert_int_equal(kw_families_classify(families, reserved[i], strlen(reserved[i])), KW_FAMILY_COLLISION);
+        assert_int_equal(kw_families_restore(families, reserved[i], strlen(reserved[i]), buffer).data != NULL, i == 0);
+    }
+    kw_families_free(families);
+}
+
+static void test_patterns_stay_selective(void **state) {
+    (void)state;
+    static const char *const rows[][3] = {
+        {"a {bull:mail}:* shapes :% hash-tag ABCD", "bull:*:meta", "*bull:*:meta"},
+        {"a {bull:mail}:* shapes :% hash-tag ABCD", "*:meta", NULL},
+        {"a {bull:mail}:* shapes :% hash-tag ABCD", "user:*", NULL},
+        {"a {bull:mail}:*", "bull:*:meta", "*bull*:*:*meta*"},
+        {"a bull:{*}:*", "*:meta", "*:*meta*"},
+    };
+    for (size_t i = 0; i < sizeof(rows) / sizeof(rows[0]); i++) {
+        struct kw_families *families = parse_families(rows[i][0]);
+        struct kw_arg pattern = kw_arg_of(rows[i][1]);
+        struct kw_str wide = {0};
+        assert_int_equal(kw_families_widen_pattern(families, &pattern, &wide), rows[i][2] != NULL);
+        if (rows[i][2]) assert_string_equal(wide.data, rows[i][2]);
+        kw_str_deinit(&wide);
+        kw_families_free(families);
+    }
+}
+
 /* ---- Exhaustive tests over a small alphabet, with several configurations. */
 
 static const char *const configs[] = {
@@ -211,6 +264,8 @@ static const char *const configs[] = {
     "a {a}a\nb {aa}*\nc {*}a",
     "a a:* stream-maxlen 5\nb a{*}:*",
     "a a:{*}:* tag warn durable 1\nb {a}*",
+    "a {a}:* shapes :%,:%:a hash-tag ABCD",
+    "a a:{*}:* shapes :#,:*a hash-tag ABCD\nb {a:a}:* shapes :a* hash-tag @@@@\nc {aa}*",
 };
 static const char alphabet[] = "a:{}";
 enum { MAX_NAME_LEN = 6, NAMES = 4 + 16 + 64 + 256 + 1024 + 4096 };
@@ -228,7 +283,8 @@ static size_t nth_name(size_t nth, char *out) {
 
 static void check_pattern(const struct kw_families *families, const char *name, size_t len, const char *stored,
                           size_t size) {
-    static const char *const patterns[] = {"a*", "*a", "a:a*", "a:?:*", "a:a:a", "a:[a]*", "{a}*", "aa*a"};
+    static const char *const patterns[] = {"a*",   "*a",   "a:a*", "a:?:*", "a:a:a", "a:[a]*",
+                                           "{a}*", "aa*a", "*:a",  "?:*:",  "*a:a*", "a\\:*"};
     for (size_t i = 0; i < sizeof(patterns) / sizeof(patterns[0]); i++) {
         struct kw_arg pattern = {patterns[i], strlen(patterns[i])};
         struct kw_str wide = {0};
@@ -246,7 +302,7 @@ static void test_stored_names_do_not_collide(void **state) {
         struct kw_families *families = parse_families(configs[s]);
         size_t tagged = 0;
         for (size_t i = 0; i < NAMES; i++) {
-            char name[MAX_NAME_LEN], stored[MAX_NAME_LEN + 2], buffer[MAX_NAME_LEN + 2];
+            char name[MAX_NAME_LEN], stored[MAX_NAME_LEN + KW_PATTERN_GROWTH], buffer[MAX_NAME_LEN + KW_PATTERN_GROWTH];
             size_t len = nth_name(i, name);
             enum kw_family_match fit = kw_families_classify(families, name, len);
             if (fit > KW_FAMILY_TAGGED) continue;
@@ -283,7 +339,7 @@ static void test_scripts_use_the_same_mapping(void **state) {
         kw_script_facts_deinit(&facts);
         if (luaL_dostring(lua, text.data)) fail_msg("%s", lua_tostring(lua, -1));
         for (size_t i = 0; i < NAMES; i++) {
-            char name[MAX_NAME_LEN], stored[MAX_NAME_LEN + 2];
+            char name[MAX_NAME_LEN], stored[MAX_NAME_LEN + KW_PATTERN_GROWTH];
             size_t len = nth_name(i, name), size;
             enum kw_family_match fit = kw_families_classify(families, name, len);
             if (fit == KW_FAMILY_TAG_MISSING) continue; /* scripts may use untagged names */
@@ -319,7 +375,7 @@ static void test_the_module_uses_the_same_mapping(void **state) {
         checked += rule.data != NULL;
         if (rule.data) (void)kw_arg_cut(&rule, ':');
         for (size_t i = 0; rule.data && i < NAMES; i++) {
-            char name[MAX_NAME_LEN], stored[MAX_NAME_LEN + 2], got[MAX_NAME_LEN + 2];
+            char name[MAX_NAME_LEN], stored[MAX_NAME_LEN + KW_PATTERN_GROWTH], got[MAX_NAME_LEN + KW_PATTERN_GROWTH];
             size_t len = nth_name(i, name), size = 0;
             enum kw_family_match fit = kw_families_classify(families, name, len);
             kw_name_result result = kw_name_store((kw_text){rule.data, rule.len}, (kw_text){name, len}, got, &size);
@@ -345,6 +401,8 @@ int main(void) {
         cmocka_unit_test(test_presets),
         cmocka_unit_test(test_rules),
         cmocka_unit_test(test_preexisting_keys_have_no_client_name),
+        cmocka_unit_test(test_learned_names),
+        cmocka_unit_test(test_patterns_stay_selective),
         cmocka_unit_test(test_stored_names_do_not_collide),
         cmocka_unit_test(test_scripts_use_the_same_mapping),
         cmocka_unit_test(test_the_module_uses_the_same_mapping),

@@ -74,7 +74,7 @@ static void test_difference(void **state) {
     (void)state;
     static const char *const rows[][3] = {
         {"a x:{*}:*", "a x:{*}:* tag add", ""},
-        {"", "a x:{*}:* reason busy\nb {b}* tag reserved", ""},
+        {"", "a x:{*}:* shapes :* hash-tag AAAA\nb {b}* tag reserved", ""},
         {"a x:{*}:*", "", "only on this proxy: 'family a x:{*}:*'"},
         {"", "a x:{*}:*", "only in the cluster: 'family a x:{*}:*'"},
         {"a x:{*}:*\nb {b}*", "a x:{*}\nb {b}*",

@@ -18,7 +18,7 @@ static struct kw_learner_policy policy;
 static struct kw_families *families;
 static uint64_t now_ms;
 static unsigned seed, next_id, population, skew;
-static char proposed[4096]; /* every pattern that was ever proposed, each followed by a space */
+static char proposed[4096]; /* every prefix that was ever proposed, each followed by a space */
 
 static void set_families(const char *lines) {
     char why[200];
@@ -30,7 +30,7 @@ static void set_families(const char *lines) {
 static int start_over(void **state KW_UNUSED) {
     kw_learner_free(learner);
     learner = kw_learner_new();
-    policy = (struct kw_learner_policy){.deny = ""};
+    policy = (struct kw_learner_policy){.deny = "", .has_service = true};
     set_families("");
     proposed[0] = '\0';
     population = 1;
@@ -38,19 +38,27 @@ static int start_over(void **state KW_UNUSED) {
     return 0;
 }
 
-/* Samples one operation on the space-separated keys. */
+/* Returns a sample of the space-separated keys. A + stands for a space in a name. */
+static struct kw_sample sample_of(char *keys) {
+    struct kw_sample sample = {.weight = 1, .attempts = 1, .us = 1000};
+    struct kw_arg names[KW_SAMPLE_KEYS];
+    size_t count = 0;
+    for (char *key = keys; *key; key += strspn(key, " ")) {
+        names[count] = (struct kw_arg){key, strcspn(key, " ")};
+        key += names[count++].len;
+    }
+    for (char *at = keys; (at = strchr(at, '+'));) *at = ' ';
+    kw_sample_set_keys(&sample, names, count);
+    return sample;
+}
+
 KW_PRINTF(1, 2) static void use(const char *format, ...) {
     char keys[1024];
     va_list args;
     va_start(args, format);
     vsnprintf(keys, sizeof(keys), format, args);
     va_end(args);
-    struct kw_sample sample = {.weight = 1, .attempts = 1, .us = 1000};
-    for (char *key = keys; *key; key += strspn(key, " ")) {
-        struct kw_arg name = {key, strcspn(key, " ")};
-        key += name.len;
-        kw_sample_add_key(&sample, name);
-    }
+    struct kw_sample sample = sample_of(keys);
     kw_sampler_add(&proxy, &sample);
 }
 
@@ -68,25 +76,26 @@ static unsigned pick(void) {
 static void run(void (*workload)(void), unsigned per_second, unsigned seconds) {
     while (seconds--) {
         struct kw_str report = {0};
-        const struct kw_prefix_row *row;
         for (unsigned i = 0; i < per_second; i++) workload();
         kw_sampler_drain(&proxy, &report);
         assert_true(report.len <= sizeof(proxy));
         assert_true(kw_sampler_merge(&leader, (struct kw_arg){report.data, report.len}));
         kw_str_deinit(&report);
         kw_learner_update(learner, &leader, &policy, now_ms += 1000);
-        for (size_t i = 0; (row = kw_learner_row(learner, i)); i++) {
+        for (size_t i = 0; i < KW_LEARNER_QUEUES; i++) {
+            const struct kw_queue_state *state = &kw_learner_queues(learner)[i];
+            char word[KW_QUEUE_PATTERN_SIZE];
             size_t len = strlen(proposed);
-            if (row->verdict == KW_VERDICT_MOVE && !strstr(proposed, row->pattern))
-                snprintf(proposed + len, sizeof(proposed) - len, "%s ", row->pattern);
+            snprintf(word, sizeof(word), "%s ", state->queue.prefix);
+            if (state->is_due && !strstr(proposed, word)) snprintf(proposed + len, sizeof(proposed) - len, "%s", word);
         }
     }
 }
 
-static const struct kw_prefix_row *assert_first_row(const char *pattern, enum kw_verdict verdict) {
+static const struct kw_prefix_row *assert_first_row(const char *keys, enum kw_verdict verdict) {
     const struct kw_prefix_row *row = kw_learner_row(learner, 0);
     assert_non_null(row);
-    assert_string_equal(row->pattern, pattern);
+    assert_string_equal(row->keys, keys);
     assert_int_equal(row->verdict, verdict);
     return row;
 }
@@ -103,15 +112,8 @@ static void bullmq(void) {
     if (job % 8 == 0) use("%s:%u %s:%u:logs", q, job, q, job);
 }
 
-/* A worker with a backlog. Each call finishes one job and takes the next. */
-static void bullmq_backlog(void) {
-    unsigned job = next_id++;
-    use("b:m:wait b:m:active b:m:pc b:m:events b:m:stalled b:m:meta b:m:%u b:m:%u:lock b:m:%u", job, job, job + 1);
-}
-
 static void bullmq_flows(void) {
     unsigned job = next_id++;
-    bullmq();
     use("bull:a:active bull:a:meta bull:a:completed bull:a:events bull:a:%u bull:b:wait bull:b:meta bull:b:%u", job,
         job);
 }
@@ -132,13 +134,6 @@ static void rq(void) {
 static void laravel(void) {
     use("queues:default:delayed queues:default queues:default:notify");
     use("queues:default queues:default:reserved queues:default:notify");
-}
-
-static void named_laravel_queues(void) {
-    char q[32];
-    unsigned number = pick();
-    snprintf(q, sizeof(q), "queues:%c%c", 'a' + number / 26, 'a' + number % 26);
-    if (kw_families_classify(families, q, strlen(q)) == KW_FAMILY_NONE) use("%s %s:reserved %s:notify", q, q, q);
 }
 
 static void celery(void) {
@@ -180,15 +175,15 @@ static void tenants(void) {
     use("%s:%u %s:a%u %s:b%u %s:c%u %s:d%u %s:e%u", t, row, t, row, t, row, t, row, t, row, t, row);
 }
 
-/* All keys begin with the application's name. Two of them are used together, and it also has a queue. */
+/* All keys begin with the application's name. */
 static void application(void) {
-    char key[32];
-    struct kw_sample reads = {.weight = 64};
-    snprintf(key, sizeof(key), "shop:customer:%u", next_id++);
-    kw_sample_add_key(&reads, kw_arg_of(key));
-    kw_sampler_add(&proxy, &reads);
     use("shop:orders shop:revenue");
-    use("shop:mail:wait shop:mail:active");
+    use("shop:mail:wait shop:mail:paused shop:mail:meta shop:mail:id shop:mail:%u", next_id++);
+    use("shop:mail:%u:lock shop:mail:stalled", next_id);
+}
+
+static void unknown_queue(void) {
+    use("work:ready work:running work:task:%u", next_id++);
 }
 
 static void cache(void) {
@@ -210,166 +205,204 @@ static void users(void) {
 static void queue_beside_a_bank(void) {
     population = 100000;
     for (int i = 0; i < 1000; i++) bank();
-    laravel();
-}
-
-static void queue_with_many_reads(void) {
-    struct kw_sample reads = {.weight = 5000};
-    kw_sample_add_key(&reads, kw_arg_of("queues:default:size"));
-    kw_sampler_add(&proxy, &reads);
-    laravel();
+    idle_rq();
 }
 
 /* ---- Tests */
 
-static void test_queues_are_learned_after_three_windows(void **state) {
+static void test_libraries_are_recognized_by_their_names(void **state KW_UNUSED) {
+    static const char *const cases[][3] = {
+        {"bull:mail:7:lock bull:mail:stalled", "bullmq", "bull:mail"},
+        {"bull:a+b:wait bull:a+b:meta", "bullmq", "bull:a b"},
+        {"bull:a:b:id bull:a:b:wait bull:a:b:paused bull:a:b:meta-paused", "bullmq", "bull:a:b"},
+        {"app:mail:wait app:mail:paused app:mail:meta app:mail:id", "bullmq", "app:mail"},
+        {"q:job:7 q:jobs:active", "kue", "q"},
+        {"app:job:7 app:jobs:inactive app:jobs:mail:inactive app:mail:jobs", "kue", "app"},
+        {"rq:queue:high rq:queue:low", "rq", "rq"},
+        {"saq:mail:incomplete saq:job:mail:7 saq:mail:queued saq:abort:7", "saq", "saq"},
+        {"app:mail:wait app:mail:active app:mail:7"},
+        {"game:7:meta game:7:events game:7:paused game:7:id"},
+        {"{bull}:mail:wait {bull}:mail:meta {bull}:mail:id {bull}:mail:paused"},
+        {"bull:{mail}:wait bull:{mail}:meta"},
+        {"bull:it's:wait bull:it's:meta"},
+        {"bull:a:wait bull:b:wait"},
+        {"q:cache:1 q:cache:2"},
+        {"rq:queue:high user:7"},
+        {"queues:default queues:default:reserved"},
+    };
+    for (size_t i = 0; i < KW_ARRAY_LEN(cases); i++) {
+        char keys[256];
+        snprintf(keys, sizeof(keys), "%s", cases[i][0]);
+        struct kw_sample sample = sample_of(keys);
+        if (!sample.queue.library != !cases[i][1]) fail_msg("%s", cases[i][0]);
+        if (!cases[i][1]) continue;
+        assert_true(kw_queue_is_valid(&sample.queue));
+        assert_string_equal(kw_queue_library(&sample.queue), cases[i][1]);
+        assert_string_equal(sample.queue.prefix, cases[i][2]);
+    }
+}
+
+static void test_queues_are_learned_after_three_seconds(void **state) {
     static const struct {
         void (*workload)(void);
         unsigned population;
-        const char *patterns;
-    } cases[] = {{bullmq, 1, "{bull:q0}:* "},
-                 {bullmq_flows, 2, "{bull}:* "},
-                 {rq, 1, "{rq}:* "},
-                 {rq, 64, "{rq}:* "},
-                 {idle_rq, 1, "{rq:queue}:* "},
-                 {laravel, 1, "{queues:default}* "},
-                 {bullmq_backlog, 1, "{b:m}:* "},
-                 {bullmq, 40, "bull:{*}:* "},
-                 {bullmq, 5000, "bull:{*}:* "}};
-    for (size_t i = 0; i < 2 * KW_ARRAY_LEN(cases); i++) {
+        const char *prefixes;
+    } cases[] = {{bullmq, 1, "bull:q0 "},        {rq, 64, "rq "},         {idle_rq, 1, "rq "},
+                 {application, 1, "shop:mail "}, {bullmq, 40, "bull:* "}, {bullmq, 5000, "bull:* "}};
+    for (size_t i = 0; i < KW_ARRAY_LEN(cases); i++) {
         start_over(state);
-        population = cases[i / 2].population;
-        run(cases[i / 2].workload, i % 2 ? 1000 : 5, 6);
+        population = cases[i].population;
+        run(cases[i].workload, 1000, 3);
         assert_string_equal(proposed, "");
-        run(cases[i / 2].workload, i % 2 ? 1000 : 5, i % 2 ? 1 : 15);
-        assert_string_equal(proposed, cases[i / 2].patterns);
+        run(cases[i].workload, 1000, 5);
+        assert_string_equal(proposed, cases[i].prefixes);
     }
+}
+
+static void test_two_operations_reveal_a_quiet_queue(void **state KW_UNUSED) {
+    run(idle_rq, 1, 1);
+    run(idle_rq, 0, 300);
+    assert_string_equal(proposed, "");
+    run(idle_rq, 1, 1);
+    assert_string_equal(proposed, "rq ");
+}
+
+static void test_a_burst_is_not_enough(void **state KW_UNUSED) {
+    run(bullmq, 5000, 2);
+    run(bullmq, 0, 30);
+    assert_string_equal(proposed, "");
 }
 
 static void test_each_of_twenty_queues_gets_a_family(void **state KW_UNUSED) {
-    char pattern[32];
+    char prefix[32];
     population = 20;
-    run(bullmq, 500, 30);
+    run(bullmq, 500, 10);
     for (unsigned i = 0; i < population; i++) {
-        snprintf(pattern, sizeof(pattern), "{bull:q%u}:*", i);
-        assert_non_null(strstr(proposed, pattern));
+        snprintf(prefix, sizeof(prefix), "bull:q%u ", i);
+        assert_non_null(strstr(proposed, prefix));
     }
-    assert_null(strstr(proposed, "{bull}"));
+    assert_null(strchr(proposed, '*'));
 }
 
-static void test_each_of_a_hundred_named_queues_gets_a_family(void **state KW_UNUSED) {
-    struct kw_str lines = {0};
-    const struct kw_prefix_row *row;
-    population = 100;
-    for (unsigned second = 0; second < 400 && kw_families_count(families) < population; second++) {
-        /* The leader creates one family per second, after which that queue is no longer sampled. */
-        run(named_laravel_queues, 200, 1);
-        size_t i = 0;
-        while ((row = kw_learner_row(learner, i)) && row->verdict != KW_VERDICT_MOVE) i++;
-        if (!row) continue;
-        kw_str_printf(&lines, "%s %s reason x\n", row->name, row->pattern);
-        set_families(lines.data);
-    }
-    assert_int_equal(kw_families_count(families), population);
-    kw_str_deinit(&lines);
+static void test_queues_get_their_own_families_if_their_group_is_too_large(void **state KW_UNUSED) {
+    population = 40;
+    run(bullmq, 1000, 2);
+    kw_learner_queue(learner, "bull:*")->refusal = (struct kw_refusal){KW_VERDICT_TOO_LARGE, .until_ms = UINT64_MAX};
+    run(bullmq, 1000, 10);
+    assert_non_null(strstr(proposed, "bull:q39 "));
+    assert_null(strchr(proposed, '*'));
 }
 
-static void test_parallel_workloads_stay_distributed(void **state) {
-    static void (*const workloads[])(void) = {bank,  bank_with_ledger,     bank_with_fees, deposits_with_fees, cache,
-                                              users, users_with_bare_keys, tenants};
-    static const unsigned populations[] = {100, 1000, 100000}, rates[] = {15, 300};
-    for (unsigned i = 0; i < 3 * 3 * 2; i++) {
-        for (size_t w = 0; w < KW_ARRAY_LEN(workloads); w++) {
-            start_over(state);
-            population = populations[i % 3];
-            skew = i / 3 % 3;
-            run(workloads[w], rates[i / 9], 70);
-            if (proposed[0])
-                fail_msg("workload %zu, %u keys, skew %u, %u/s: %s", w, population, skew, rates[i / 9], proposed);
+static void test_the_queues_of_a_flow_take_the_lower_tag(void **state KW_UNUSED) {
+    set_families("bull:a {bull:a}:* shapes :% hash-tag BBBB\nbull:b {bull:b}:* shapes :% hash-tag AAAA");
+    run(bullmq_flows, 10, 5);
+    assert_string_equal(proposed, "bull:a ");
+    assert_int_equal(kw_learner_queue(learner, "bull:a")->partner, 1);
+    set_families("bull:a {bull:a}:* shapes :% hash-tag AAAA\nbull:b {bull:b}:* shapes :% hash-tag AAAA");
+    run(bullmq_flows, 0, 1);
+    assert_false(kw_learner_queue(learner, "bull:a")->is_due || kw_learner_queue(learner, "bull:b")->is_due);
+}
+
+static void test_other_workloads_are_never_moved(void **state) {
+    static void (*const workloads[])(void) = {
+        bank,  bank_with_ledger, bank_with_fees, deposits_with_fees, cache,
+        users, tenants,          laravel,        unknown_queue,      users_with_bare_keys};
+    for (unsigned i = 0; i < 3 * KW_ARRAY_LEN(workloads); i++) {
+        start_over(state);
+        population = 1000;
+        skew = i % 3;
+        run(workloads[i / 3], 100, 10);
+        assert_string_equal(proposed, "");
+    }
+}
+
+static void test_each_prefix_gets_one_stable_answer(void **state) {
+    static const struct {
+        void (*workload)(void);
+        const char *keys;
+        enum kw_verdict verdict;
+        const char *fix;
+    } cases[] = {
+        {users, "user:*", KW_VERDICT_MANY_GROUPS, "keyway-cli families set user 'user:{*}:*'"},
+        {users_with_bare_keys, "user:*", KW_VERDICT_PARALLEL, ""},
+        {bank, "bank:account:*", KW_VERDICT_PARALLEL, ""},
+        {bank_with_ledger, "bank:*", KW_VERDICT_PARALLEL, ""},
+        {laravel, "queues:default*", KW_VERDICT_FEW_KEYS, ""},
+        {unknown_queue, "work:*", KW_VERDICT_SHARED_KEYS, "keyway-cli families set work '{work}:*'"},
+        {celery, "*", KW_VERDICT_NO_PREFIX, ""},
+        {rq, "rq:*", KW_VERDICT_MOVE, ""},
+    };
+    for (size_t i = 0; i < 2 * KW_ARRAY_LEN(cases); i++) {
+        start_over(state);
+        population = 1000;
+        run(cases[i / 2].workload, i % 2 ? 500 : 3, 10);
+        for (int second = 0; second < 100; second++) {
+            run(cases[i / 2].workload, i % 2 ? 500 : 3, 1);
+            assert_string_equal(assert_first_row(cases[i / 2].keys, cases[i / 2].verdict)->fix, cases[i / 2].fix);
+            assert_null(kw_learner_row(learner, 1));
         }
     }
 }
 
-static void test_an_application_prefix_stays_distributed(void **state KW_UNUSED) {
-    run(application, 20, 10);
-    assert_first_row("{shop}:*", KW_VERDICT_DATA_SET);
-    assert_string_equal(proposed, "{shop:mail}:* ");
-}
-
-static void test_rows_explain_distributed_workloads(void **state) {
-    population = 1000;
-    run(users, 100, 10);
-    assert_first_row("user:{*}:*", KW_VERDICT_MANY_GROUPS);
-    start_over(state);
+static void test_rows_have_the_totals_of_the_last_minute(void **state KW_UNUSED) {
     run(celery, 500, 10);
-    const struct kw_prefix_row *row = kw_learner_row(learner, 0);
-    assert_int_equal(row->verdict, KW_VERDICT_NO_PREFIX);
-    assert_int_equal(row->per_second, 1000);
-    assert_int_equal(row->us, 10 * 1000 * 1000);
+    assert_int_equal(kw_learner_row(learner, 0)->operations, 10 * 1000);
+    assert_int_equal(kw_learner_row(learner, 0)->us, 10 * 1000 * 1000);
     run(celery, 0, 60);
     assert_null(kw_learner_row(learner, 0));
 }
 
-static void test_a_burst_is_not_enough(void **state KW_UNUSED) {
-    run(laravel, 5000, 2);
-    run(laravel, 0, 30);
-    assert_string_equal(proposed, "");
-}
-
 static void test_a_busy_application_does_not_hide_a_slow_queue(void **state KW_UNUSED) {
-    run(queue_beside_a_bank, 10, 12);
-    assert_string_equal(proposed, "{queues:default}* ");
-    assert_first_row("{bank:account}:*", KW_VERDICT_PARALLEL);
+    run(queue_beside_a_bank, 1, 8);
+    assert_string_equal(proposed, "rq ");
+    assert_first_row("bank:account:*", KW_VERDICT_PARALLEL);
 }
 
 static void test_guards(void **state KW_UNUSED) {
-    const char *pattern = "{queues:default}*";
-    run(queue_with_many_reads, 20, 10);
-    assert_first_row(pattern, KW_VERDICT_BUSY);
     policy.obstacle = "No.";
-    run(laravel, 20, 6);
-    assert_string_equal(assert_first_row(pattern, KW_VERDICT_ADVISED)->reason, "No.");
+    run(rq, 20, 6);
+    assert_string_equal(assert_first_row("rq:*", KW_VERDICT_ADVISED)->reason, "No.");
     policy.obstacle = NULL;
-    static const char *const deny_lists[] = {"queues:", "a queues:*", "queues:default:delayed b", "*"};
+    static const char *const deny_lists[] = {"rq:", "a rq:*", "rq:job: b", "*"};
     for (size_t i = 0; i < KW_ARRAY_LEN(deny_lists); i++) {
         policy.deny = deny_lists[i];
-        run(laravel, 20, 1);
-        assert_first_row(pattern, KW_VERDICT_DENIED);
+        run(rq, 20, 1);
+        assert_first_row("rq:*", KW_VERDICT_DENIED);
     }
-    policy.deny = "queues:mail  bull";
-    kw_learner_postpone(learner, pattern, KW_VERDICT_TOO_LARGE, "Too large.", now_ms + 2000);
-    run(laravel, 20, 1);
-    assert_first_row(pattern, KW_VERDICT_TOO_LARGE);
+    policy.deny = "rqx  bull";
+    policy.keys = 1000;
+    kw_learner_queue(learner, "rq")->refusal =
+        (struct kw_refusal){KW_VERDICT_TOO_LARGE, .until_ms = UINT64_MAX, .keys = 1000};
+    run(rq, 20, 1);
+    assert_string_equal(assert_first_row("rq:*", KW_VERDICT_TOO_LARGE)->fix,
+                        "keyway-cli families learn rq 'rq' --max-pause 10");
     assert_string_equal(proposed, "");
-    run(laravel, 20, 1);
-    assert_first_row(pattern, KW_VERDICT_MOVE);
+    policy.keys = 500;
+    run(rq, 20, 1);
+    assert_first_row("rq:*", KW_VERDICT_TOO_LARGE);
+    assert_string_equal(proposed, "rq ");
 }
 
-static void test_families_never_nest(void **state KW_UNUSED) {
+static void test_existing_families(void **state KW_UNUSED) {
     static const struct {
-        const char *families, *name;
+        const char *families;
         enum kw_verdict verdict;
     } cases[] = {
-        {"other {rqx}:*", "rq", KW_VERDICT_MOVE},
-        {"first {rq:queue}:* reason x", "first", KW_VERDICT_MOVE},
-        {"first {rq:queue}:*", "rq", KW_VERDICT_OVERLAPS},
-        {"a {rq:queue}:* reason x\nb {rq:job}:* reason x", "rq", KW_VERDICT_OVERLAPS},
-        {"wide {r}* reason x", "rq", KW_VERDICT_OVERLAPS},
-        {"each rq:{*}:*", "rq", KW_VERDICT_OVERLAPS},
-        {"rq {unrelated}:*", "rq", KW_VERDICT_OVERLAPS},
-        {"rq {rq}:* tag reserved", "rq", KW_VERDICT_DELETED},
-        {"part {rq:queue}:* tag reserved", "rq", KW_VERDICT_DELETED},
-        {"each rq:{*}:* tag reserved", "rq", KW_VERDICT_DELETED},
-        {"other {rqx}:* tag reserved", "rq", KW_VERDICT_MOVE},
-        {"first {rq:a}:* reason x\nfirst {rq:a:b}:* tag reserved", "first", KW_VERDICT_MOVE},
-        {"each rq:a:{*}:* reason x", "rq", KW_VERDICT_OVERLAPS},
-        {"rq {rq}:* reason x", "rq", KW_VERDICT_COLOCATED},
+        {"other {rqx}:*", KW_VERDICT_MOVE},
+        {"other {rqx}:* tag reserved\n- {-} tag deleted", KW_VERDICT_MOVE},
+        {"jobs {rq}:*", KW_VERDICT_COLOCATED},
+        {"jobs rq:* durable 1", KW_VERDICT_OVERLAPS},
+        {"rq {unrelated}:*", KW_VERDICT_OVERLAPS},
+        {"rq {rq}:* tag deleted", KW_VERDICT_DELETED},
+        {"each rq:{*}:* tag reserved", KW_VERDICT_DELETED},
+        {"rq {rq}:* shapes :* hash-tag AAAA", KW_VERDICT_COLOCATED},
+        {"rq {rq}:* shapes :* hash-tag AAAA share 9", KW_VERDICT_NARROWED},
     };
     run(rq, 20, 10);
     for (size_t i = 0; i < KW_ARRAY_LEN(cases); i++) {
         set_families(cases[i].families);
         run(rq, 20, 1);
-        assert_string_equal(assert_first_row("{rq}:*", cases[i].verdict)->name, cases[i].name);
+        assert_first_row("rq:*", cases[i].verdict);
     }
 }
 
@@ -386,8 +419,9 @@ static void test_prefixes(void **state KW_UNUSED) {
         {"a:", "a:b", "", "a"},
     };
     for (size_t i = 0; i < KW_ARRAY_LEN(cases); i++) {
-        struct kw_sample sample = {0};
-        for (int k = 0; k < 3; k++) kw_sample_add_key(&sample, kw_arg_of(cases[i][k]));
+        char keys[64];
+        snprintf(keys, sizeof(keys), "%s %s %s", cases[i][0], cases[i][1], cases[i][2]);
+        struct kw_sample sample = sample_of(keys);
         if (!kw_arg_equals(kw_sample_prefix(&sample), cases[i][3])) fail_msg("case %zu", i);
     }
 }
@@ -396,6 +430,7 @@ static void test_any_report_is_safe(void **state KW_UNUSED) {
     for (int i = 0; i < 20000; i++) {
         unsigned char bytes[sizeof(struct kw_sample)];
         for (size_t at = 0; at < sizeof(bytes); at++) bytes[at] = (unsigned char)"a::b\0\1\xff"[rand_r(&seed) % 7];
+        memcpy(bytes + offsetof(struct kw_sample, key_count), &(uint16_t){(uint16_t)(i % 18)}, sizeof(uint16_t));
         (void)kw_sampler_merge(&leader, (struct kw_arg){(char *)bytes, sizeof(bytes) - (i % 100 == 0)});
         if (i % 500 == 0) run(celery, 0, 1);
     }
@@ -403,17 +438,20 @@ static void test_any_report_is_safe(void **state KW_UNUSED) {
 
 int main(void) {
     const struct CMUnitTest tests[] = {
-        cmocka_unit_test(test_queues_are_learned_after_three_windows),
-        cmocka_unit_test_setup(test_each_of_twenty_queues_gets_a_family, start_over),
-        cmocka_unit_test_setup(test_each_of_a_hundred_named_queues_gets_a_family, start_over),
-        cmocka_unit_test(test_parallel_workloads_stay_distributed),
-        cmocka_unit_test_setup(test_an_application_prefix_stays_distributed, start_over),
-        cmocka_unit_test_setup(test_rows_explain_distributed_workloads, start_over),
+        cmocka_unit_test_setup(test_libraries_are_recognized_by_their_names, start_over),
+        cmocka_unit_test_setup(test_queues_are_learned_after_three_seconds, start_over),
+        cmocka_unit_test_setup(test_two_operations_reveal_a_quiet_queue, start_over),
         cmocka_unit_test_setup(test_a_burst_is_not_enough, start_over),
+        cmocka_unit_test_setup(test_each_of_twenty_queues_gets_a_family, start_over),
+        cmocka_unit_test_setup(test_queues_get_their_own_families_if_their_group_is_too_large, start_over),
+        cmocka_unit_test_setup(test_the_queues_of_a_flow_take_the_lower_tag, start_over),
+        cmocka_unit_test_setup(test_other_workloads_are_never_moved, start_over),
+        cmocka_unit_test_setup(test_each_prefix_gets_one_stable_answer, start_over),
+        cmocka_unit_test_setup(test_rows_have_the_totals_of_the_last_minute, start_over),
         cmocka_unit_test_setup(test_a_busy_application_does_not_hide_a_slow_queue, start_over),
         cmocka_unit_test_setup(test_guards, start_over),
-        cmocka_unit_test_setup(test_families_never_nest, start_over),
-        cmocka_unit_test(test_prefixes),
+        cmocka_unit_test_setup(test_existing_families, start_over),
+        cmocka_unit_test_setup(test_prefixes, start_over),
         cmocka_unit_test_setup(test_any_report_is_safe, start_over),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
