@@ -40,10 +40,10 @@ class Gate(socketserver.ThreadingTCPServer):
         with contextlib.suppress(OSError), socket.create_connection((harness.HOST, self.port)) as node:
             while (data := (source := select.select([client, node], [], [])[0][0]).recv(65536)) and self.is_open:
                 if source is client:
-                    request = data
+                    node.sendall(request := data)
                 else:
                     self.on_reply(request)
-                (client if source is node else node).sendall(data.replace(real, self.addr.encode()))
+                    client.sendall(data.replace(real, self.addr.encode()))
 
     def __exit__(self, *_):
         self.shutdown()
