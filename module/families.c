@@ -28,6 +28,7 @@ enum { SCAN_US = 2000, INLINE_BUFFER = 512 };
 enum { BATCH_NAMES = 10000 }; /* including those of keys that no longer exist */
 /* The cost of a key. Lists and streams are copied in blocks, so their elements count less. */
 enum { KEY_US = 20, BYTES_PER_US = 50, ELEMENT_US = 2, BLOCK_ELEMENTS = 16 };
+enum { OTHER_KEYS_MAX = 32 };   /* on each node; a BullMQ queue has about 20 fixed keys */
 enum { SAMPLES_MAX = 1 << 18 }; /* more than the elements of any key that can move without FORCE */
 enum { SERIAL, STEP, PHASE, FROM, TO, RECORD, AUTHOR, STATE_FIELDS }; /* the author is the primary's node ID */
 
@@ -72,7 +73,8 @@ static struct {
     size_t measured, finished, dropped_fences;
     long long keys, bytes, largest;
     long long cost_us, highest_cost_us; /* of the keys that have yet to move, and of one key */
-    kw_text conflict;                   /* a key that cannot be moved, or whose name is needed */
+    size_t other_keys;                  /* see check_job() */
+    kw_text conflict;                   /* a clause about a key that is in the way */
     bool has_ended, is_complete;        /* the scan, and also the measuring */
     bool saw_no_multi;
 } search;
@@ -350,6 +352,13 @@ void kw_families_print_info(rm_info_context *info) {
 
 /* ---- Finding the keys */
 
+static void note_conflict(kw_text name, kw_text why) {
+    enum { SHOWN = 128 };
+    if (state.phase >= MOVING || search.conflict.length) return;
+    kw_text shown = {name.bytes, name.length < SHOWN ? name.length : SHOWN};
+    search.conflict = kw_arena_join(&search.arena, KW_LIST(KW_TEXT("the existing key '"), shown, KW_TEXT("' "), why));
+}
+
 static void note_key(kw_text name) {
     enum kw_key_fate fate = fate_of(name, NULL, NULL);
     kw_text rest = name;
@@ -359,8 +368,8 @@ static void note_key(kw_text name) {
         kw_buffer_append(fate == KW_KEY_MOVES ? &search.moving : &search.arrived, &key, sizeof key);
     }
     if (fate == KW_KEY_MOVES) search.cost_us += KEY_US;
-    if ((fate == KW_KEY_ARRIVES || fate == KW_KEY_REJECTED) && state.phase < MOVING && !search.conflict.length)
-        search.conflict = kw_arena_copy(&search.arena, name);
+    if (fate == KW_KEY_ARRIVES || fate == KW_KEY_REJECTED)
+        note_conflict(name, KW_TEXT("would be replaced or become inaccessible"));
 }
 
 static void on_scanned(rm_context *context, rm_string *name, rm_key *key, void *data) {
@@ -377,6 +386,7 @@ static int on_new_key(rm_context *context, int type, const char *event, rm_strin
 typedef struct {
     long long bytes, cost_us; /* the cost is 0 if the key does not exist */
     long long expiry_ms;
+    bool is_hash;
 } key_size;
 
 /*
@@ -391,7 +401,7 @@ static key_size inspect(rm_context *context, kw_text name, long long limit_us) {
     if (type != RM_TYPE_EMPTY) {
         long long elements = type == RM_TYPE_STRING ? 0 : (long long)rm.ValueLength(key);
         if (type == RM_TYPE_LIST || type == RM_TYPE_STREAM) elements /= BLOCK_ELEMENTS;
-        size = (key_size){0, KEY_US + ELEMENT_US * elements, rm.GetAbsExpire(key)};
+        size = (key_size){0, KEY_US + ELEMENT_US * elements, rm.GetAbsExpire(key), type == RM_TYPE_HASH};
     }
     rm.CloseKey(key);
     if (size.cost_us) {
@@ -406,11 +416,22 @@ static key_size inspect(rm_context *context, kw_text name, long long limit_us) {
     return size;
 }
 
+/* A job is a hash with the field "data". Only a queue's few fixed keys have the same shape, unless it shares its
+ * prefix. */
+static void check_job(rm_context *context, kw_text name, key_size size, kw_arena *arena) {
+    if (!size.cost_us || !kw_patterns_names_job(state.to, arg_of(name))) return;
+    kw_text reply = size.is_hash ? copy_reply(arena, rm.Call(context, "HEXISTS", "bc", name.bytes, name.length, "data"))
+                                 : KW_TEXT(":0\r\n");
+    if (kw_reply_head(reply).integer == 0 && ++search.other_keys > OTHER_KEYS_MAX)
+        note_conflict(name, KW_TEXT("and many like it are named like jobs, but are not jobs"));
+}
+
 /* Measures the next key. Appends its new slot and its size to `sizes`, each followed by a space. */
 static void measure(rm_context *context, long long limit_us, kw_buffer *sizes) {
     kw_text name = moving_at(search.measured)->name;
     key_size size = inspect(context, name, limit_us);
     long long bytes = size.bytes;
+    check_job(context, name, size, sizes->arena);
     moving_at(search.measured++)->cost_us = size.cost_us;
     search.cost_us += size.cost_us - KEY_US;
     search.keys += bytes > 0;

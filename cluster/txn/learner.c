@@ -1,7 +1,6 @@
 /*
  * The learner keeps a ring of recent samples, and a table of queues. Each update adds the samples of a queue to its
- * row. It sorts the other samples by prefix, walks the prefix tree from the top, and judges the shortest prefixes that
- * operations span, so rows never nest.
+ * row. It groups the other samples by their prefix up to its first ID, so each operation counts in exactly one row.
  */
 #include "cluster/txn/learner.h"
 
@@ -19,18 +18,17 @@ enum {
     QUEUE_AGE_MS = 3000, /* a queue that is used only briefly is not worth a scan */
     QUEUE_MEMORY_MS = 600 * 1000,
     SAMPLES_MIN = 24,
-    SAMPLES_MAX = 256,    /* the latest ones decide about a prefix */
-    FEW_KEYS_MAX = 32,    /* a Laravel queue has 4 */
-    SHARED_PERCENT = 25,  /* of the operations use a shared key */
-    SPANNING_PERCENT = 5, /* fewer operations across longer prefixes do not unite them */
-    GROUPS_MAX = 32,      /* longer prefixes or queues that get their own rows */
-    RARE_GROUPS_MAX = 8,  /* more rarely used ones suggest many that were not sampled */
-    LONG_PAUSE_S = 10,    /* half of the default request-timeout */
+    SAMPLES_MAX = 256,      /* the latest ones decide about a prefix */
+    FEW_KEYS_MAX = 32,      /* a Laravel queue has 4 */
+    SHARED_PERCENT = 25,    /* of the operations use a shared key */
+    GROUP_MEMBERS_MIN = 33, /* fewer queues get a family each */
+    LONG_PAUSE_S = 10,      /* half of the default request-timeout */
 };
 
 struct entry {
     struct kw_sample sample;
     struct kw_arg prefix;         /* points into the sample */
+    bool has_id;                  /* all keys also share the segment after `prefix`, which has a digit */
     struct kw_queue_state *queue; /* or NULL */
     uint64_t at_ms;
 };
@@ -47,12 +45,6 @@ struct kw_learner {
     uint64_t now_ms;
     const struct entry *others[RING_SIZE];
     uint32_t hashes[SAMPLES_MAX * KW_SAMPLE_KEYS];
-};
-
-/* A range of learner->others. */
-struct group {
-    const struct entry **entries;
-    size_t count;
 };
 
 /* clang-format off */
@@ -249,7 +241,7 @@ static struct kw_queue_state *representative(struct kw_learner *learner, struct 
     struct kw_queue_state *group = kw_learner_queue(learner, queue.prefix);
     enum kw_verdict verdict = group->row.verdict;
     bool is_possible = verdict <= KW_VERDICT_MOVE || verdict == KW_VERDICT_ADVISED;
-    return verdict == KW_VERDICT_COLOCATED || (is_possible && members > GROUPS_MAX) ? group : state;
+    return verdict == KW_VERDICT_COLOCATED || (is_possible && members >= GROUP_MEMBERS_MIN) ? group : state;
 }
 
 static void add_queues(struct kw_learner *learner) {
@@ -288,39 +280,56 @@ static int by_value(const void *a, const void *b) {
     return (*(const uint32_t *)a > *(const uint32_t *)b) - (*(const uint32_t *)a < *(const uint32_t *)b);
 }
 
-static int by_age(const void *a, const void *b) {
+/* Sorts by prefix, and then by age. */
+static int by_prefix(const void *a, const void *b) {
     const struct entry *one = *(const struct entry *const *)a, *other = *(const struct entry *const *)b;
-    return (one->at_ms < other->at_ms) - (one->at_ms > other->at_ms);
+    if (one->prefix.len != other->prefix.len) return one->prefix.len < other->prefix.len ? -1 : 1;
+    int order = memcmp(one->prefix.data, other->prefix.data, one->prefix.len);
+    return order ? order : (one->at_ms < other->at_ms) - (one->at_ms > other->at_ms);
+}
+
+static void cut_at_id(struct entry *entry) {
+    for (size_t at = 0, colon = 0; at < entry->prefix.len; at++) {
+        if (entry->prefix.data[at] == ':') colon = at;
+        if (colon == 0 || entry->prefix.data[at] < '0' || entry->prefix.data[at] > '9') continue;
+        entry->prefix.len = colon;
+        entry->has_id = true;
+    }
 }
 
 /* Decides by how often the latest operations use each key. */
-static enum kw_verdict judge_keys(struct kw_learner *learner, struct group group) {
-    size_t count = 0, keys = 0, shared = 0;
-    if (group.count < SAMPLES_MIN) return KW_VERDICT_OBSERVING;
-    qsort((void *)group.entries, group.count, sizeof(struct entry *), by_age);
-    if (group.count > SAMPLES_MAX) group.count = SAMPLES_MAX;
-    for (size_t i = 0; i < group.count; i++) {
-        const struct kw_sample *sample = &group.entries[i]->sample;
+static enum kw_verdict judge_keys(struct kw_learner *learner, const struct entry **entries, size_t samples) {
+    size_t count = 0, keys = 0, shared = 0, within_id = 0;
+    if (entries[0]->prefix.len == 0) return KW_VERDICT_NO_PREFIX;
+    if (samples < SAMPLES_MIN) return KW_VERDICT_OBSERVING;
+    if (samples > SAMPLES_MAX) samples = SAMPLES_MAX;
+    for (size_t i = 0; i < samples; i++) {
+        const struct kw_sample *sample = &entries[i]->sample;
         memcpy(learner->hashes + count, sample->hashes, sample->key_count * sizeof(*sample->hashes));
         count += sample->key_count;
+        /* No pattern matches both user:7 and user:7:cart. */
+        within_id += entries[i]->has_id && sample->shortest > kw_sample_prefix(sample).len;
     }
     qsort(learner->hashes, count, sizeof(*learner->hashes), by_value);
     for (size_t first = 0, end = 0; first < count; first = end, keys++) {
         while (end < count && learner->hashes[end] == learner->hashes[first]) end++;
-        shared += (end - first) * 100 >= group.count * SHARED_PERCENT;
+        shared += (end - first) * 100 >= samples * SHARED_PERCENT;
     }
     bool are_few = keys <= FEW_KEYS_MAX && keys * 4 <= count;
     if (are_few && learner->policy->has_service) return KW_VERDICT_FEW_KEYS;
+    if (within_id > samples / 2) return KW_VERDICT_MANY_GROUPS;
     return are_few || shared >= 2 ? KW_VERDICT_SHARED_KEYS : KW_VERDICT_PARALLEL;
 }
 
-static void add_row(struct kw_learner *learner, struct group group, struct kw_arg prefix, enum kw_verdict verdict) {
+static void add_row(struct kw_learner *learner, const struct entry **entries, size_t samples) {
+    enum kw_verdict verdict = judge_keys(learner, entries, samples);
+    struct kw_arg prefix = entries[0]->prefix;
     struct kw_prefix_row row = {0};
     const char *rest = prefix.len ? ":*" : "*";
     int len = (int)prefix.len;
-    for (size_t i = 0; i < group.count; i++) {
-        add_totals(learner, &row, group.entries[i]);
-        if (group.entries[i]->sample.shortest == prefix.len) rest = "*"; /* the prefix is a key too */
+    for (size_t i = 0; i < samples; i++) {
+        add_totals(learner, &row, entries[i]);
+        if (entries[i]->sample.shortest == prefix.len) rest = "*"; /* the prefix is a key too */
     }
     snprintf(row.keys, sizeof(row.keys), "%.*s%s", len, prefix.data, rest);
     int family = kw_families_index(learner->policy->families, prefix);
@@ -338,63 +347,6 @@ static void add_row(struct kw_learner *learner, struct group group, struct kw_ar
     insert_row(learner, &row);
 }
 
-/* Sorts a prefix directly before those that extend it by segments, and equal prefixes by age. */
-static int by_prefix(const void *a, const void *b) {
-    const struct entry *one = *(const struct entry *const *)a, *other = *(const struct entry *const *)b;
-    for (size_t i = 0; i < one->prefix.len && i < other->prefix.len; i++) {
-        char left = one->prefix.data[i], right = other->prefix.data[i];
-        if (left != right) return left == ':' || (right != ':' && left < right) ? -1 : 1;
-    }
-    if (one->prefix.len != other->prefix.len) return one->prefix.len < other->prefix.len ? -1 : 1;
-    return by_age(a, b);
-}
-
-/* Removes the first operations of `rest` that share the segment after `len` bytes. Sets `prefix` to end with it. */
-static struct group take_child(struct group *rest, size_t len, struct kw_arg *prefix) {
-    struct group child = {rest->entries, 0};
-    *prefix = rest->entries[0]->prefix;
-    const char *colon = memchr(prefix->data + len + 1, ':', prefix->len - len - 1);
-    if (colon) prefix->len = (size_t)(colon - prefix->data);
-    for (; child.count < rest->count; child.count++) {
-        struct kw_arg next = rest->entries[child.count]->prefix;
-        if (!begins_with(next, *prefix) || (next.len > prefix->len && next.data[prefix->len] != ':')) break;
-    }
-    *rest = (struct group){rest->entries + child.count, rest->count - child.count};
-    return child;
-}
-
-/* Returns OBSERVING unless the operations fall into many prefixes that are one segment longer. */
-static enum kw_verdict judge_children(struct group rest, size_t len) {
-    size_t count = 0, rare = 0;
-    bool has_bare_key = false; /* no pattern matches both user:7 and user:7:cart */
-    for (struct kw_arg prefix; rest.count > 0; count++) {
-        struct group child = take_child(&rest, len, &prefix);
-        rare += child.count <= 2;
-        for (size_t i = 0; i < child.count; i++) has_bare_key |= child.entries[i]->sample.shortest == prefix.len;
-    }
-    if (len == 0 || (count <= GROUPS_MAX && rare <= RARE_GROUPS_MAX)) return KW_VERDICT_OBSERVING;
-    return has_bare_key ? KW_VERDICT_PARALLEL : KW_VERDICT_MANY_GROUPS;
-}
-
-/* Adds the rows for the operations within a prefix. Each call is one segment deeper, which bounds the recursion. */
-static void visit(struct kw_learner *learner, struct group group, struct kw_arg prefix) {
-    struct group own = {group.entries, 0};
-    while (own.count < group.count && group.entries[own.count]->prefix.len == prefix.len) own.count++;
-    struct group longer = {group.entries + own.count, group.count - own.count};
-    if (prefix.len == 0 && own.count > 0) add_row(learner, own, prefix, KW_VERDICT_NO_PREFIX);
-    if (prefix.len > 0 && own.count * 100 >= group.count * SPANNING_PERCENT) {
-        add_row(learner, group, prefix, judge_keys(learner, group));
-        return;
-    }
-    enum kw_verdict verdict = judge_children(longer, prefix.len);
-    if (verdict != KW_VERDICT_OBSERVING) add_row(learner, longer, prefix, verdict);
-    while (verdict == KW_VERDICT_OBSERVING && longer.count > 0) {
-        struct kw_arg child_prefix;
-        struct group child = take_child(&longer, prefix.len, &child_prefix);
-        visit(learner, child, child_prefix);
-    }
-}
-
 void kw_learner_update(struct kw_learner *learner, struct kw_sampler *sampler, const struct kw_learner_policy *policy,
                        uint64_t now_ms) {
     struct kw_str fresh = {0};
@@ -407,18 +359,23 @@ void kw_learner_update(struct kw_learner *learner, struct kw_sampler *sampler, c
         memcpy(&entry->sample, fresh.data + at, sizeof(entry->sample));
         entry->prefix = kw_sample_prefix(&entry->sample);
         entry->queue = find_queue(learner, entry);
+        entry->has_id = false;
+        cut_at_id(entry);
         entry->at_ms = now_ms;
     }
     kw_str_deinit(&fresh);
     add_queues(learner);
 
-    struct group others = {learner->others, 0};
-    for (size_t i = 0; i < learner->added && i < RING_SIZE; i++) {
-        const struct entry *entry = &learner->ring[i];
-        if (!entry->queue && now_ms - entry->at_ms < HISTORY_MS) others.entries[others.count++] = entry;
+    const struct entry **others = learner->others;
+    size_t count = 0;
+    for (const struct entry *entry = learner->ring; entry < learner->ring + RING_SIZE; entry++) {
+        if (entry->sample.weight && !entry->queue && now_ms - entry->at_ms < HISTORY_MS) others[count++] = entry;
     }
-    qsort((void *)others.entries, others.count, sizeof(struct entry *), by_prefix);
-    visit(learner, others, kw_arg_of(""));
+    qsort((void *)others, count, sizeof(struct entry *), by_prefix);
+    for (size_t first = 0, end = 0; first < count; first = end) {
+        while (end < count && kw_arg_same(others[end]->prefix, others[first]->prefix)) end++;
+        add_row(learner, others + first, end - first);
+    }
     learner->policy = NULL;
 }
 

@@ -24,7 +24,7 @@ enum kw_verdict {
     KW_VERDICT_FEW_KEYS,    /* moving their slots is enough */
     KW_VERDICT_SHARED_KEYS, /* it may be the queue of an unknown library */
     KW_VERDICT_PARALLEL,
-    KW_VERDICT_MANY_GROUPS, /* each operation stays within one of many longer prefixes, such as a user's */
+    KW_VERDICT_MANY_GROUPS, /* each operation stays within one ID, such as a user's */
     KW_VERDICT_DENIED,      /* from here on, a queue that will not be learned soon */
     KW_VERDICT_DELETED,
     KW_VERDICT_OVERLAPS,

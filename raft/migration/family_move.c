@@ -437,8 +437,7 @@ static bool check_keys(struct kw_family_mover *mover, const struct kw_family_pro
     outcome->pause_ms = PAUSE_BASE_MS + found->cost_us / 1000;
     mover->largest = found->largest;
     if (limit_ms && mover->round.conflict[0]) {
-        reject(mover, KW_FAMILY_FAILED, "the existing key '%s' would be replaced or become inaccessible",
-               mover->round.conflict);
+        reject(mover, KW_FAMILY_FAILED, "%s", mover->round.conflict);
         return unless_forced(mover);
     }
     if (found->largest > KEY_BYTES_MAX)

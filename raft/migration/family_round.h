@@ -32,7 +32,7 @@ struct kw_family_round {
     unsigned count, waiting;        /* shards, and replies that are outstanding */
     unsigned gap_ms;                /* between the last reply and the next step; applies once */
     uint64_t batch_keys;            /* in the current batch */
-    char conflict[128];             /* a key that the change would replace or make inaccessible, or "" */
+    char conflict[256];             /* a clause about a key that is in the way, or "" */
     char error[384];                /* the first failure, or "" */
 };
 
