@@ -11,6 +11,7 @@
 #include "base/base.h"
 #include "base/clock.h"
 #include "cluster/keyspace/namespace.h"
+#include "cluster/slot.h"
 #include "cluster/txn/learner.h"
 #include "proxy/core/leader.h"
 #include "proxy/core/server.h"
@@ -265,7 +266,10 @@ static void sample_keys(struct kw_txn_engine *engine, const struct kw_txn_progra
         spans_slots |= program->keys[i]->slot != program->keys[0]->slot;
     }
     if (!spans_slots || !add_sample(engine->worker->server, sample, &names)) return;
-    for (size_t i = 0; i < program->key_count; i++) engine->partners[program->keys[i]->slot].has_queue = true;
+    for (size_t i = 0; i < program->key_count; i++) {
+        const struct kw_txn_key *key = program->keys[i];
+        engine->partners[key->slot].has_queue |= !kw_slot_has_tag(key->name, key->len); /* else it has a family */
+    }
 }
 
 void kw_txn_affinity_record(struct kw_txn_engine *engine, const struct kw_txn_program *program,

@@ -12,7 +12,6 @@
 #include "raft/commands/learning.h"
 #include "raft/commands/proxies.h"
 
-enum { MAX_PAUSE_MS = 2000 }; /* without FORCE; well below the default request-timeout */
 enum { SET, DEL, RELEASE };
 
 /* The counters of one worker. */
@@ -140,8 +139,8 @@ static void handle_family_change(struct kw_api_call *call) {
     change->pending = kw_api_defer(call);
     change->variant = variant;
     kw_args_add(&change->args, call->args, count);
-    kw_api_families_change(
-        call->api, &(struct kw_family_request){edit, on_changed, change, .max_pause_ms = force ? 0 : MAX_PAUSE_MS});
+    kw_api_families_change(call->api, &(struct kw_family_request){edit, on_changed, change,
+                                                                  .max_pause_ms = force ? 0 : KW_FAMILIES_PAUSE_MS});
 }
 
 static void handle_family_cancel(struct kw_api_call *call) {

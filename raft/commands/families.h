@@ -6,6 +6,8 @@
 #include "raft/api/call.h"
 #include "raft/migration/family_move.h"
 
+enum { KW_FAMILIES_PAUSE_MS = 2000 }; /* for an operator without FORCE; well below the default request-timeout */
+
 /* Returns the active families, which are borrowed until the next entry is applied. */
 const struct kw_families *kw_api_families(const struct kw_api *api);
 

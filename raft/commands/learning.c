@@ -256,8 +256,9 @@ static void job_free(struct job *job) {
 
 static void postpone(struct kw_api *api, struct kw_queue_state *queue, const struct kw_family_outcome *outcome) {
     struct kw_refusal *refusal = &queue->refusal;
-    bool is_busy = outcome->status == KW_FAMILY_BUSY;
-    enum kw_verdict verdict = outcome->status == KW_FAMILY_TOO_LARGE ? KW_VERDICT_TOO_LARGE : KW_VERDICT_FAILED;
+    /* If the pause keeps being too long, the queue is too large for these hosts. */
+    bool is_busy = outcome->status == KW_FAMILY_BUSY && !(outcome->needs_force && refusal->verdict);
+    enum kw_verdict verdict = outcome->status == KW_FAMILY_FAILED ? KW_VERDICT_FAILED : KW_VERDICT_TOO_LARGE;
     if (is_busy) verdict = refusal->verdict ? refusal->verdict : KW_VERDICT_MOVE;
     if (verdict != refusal->verdict) {
         kw_log(KW_LOG_NOTICE, "families: Cannot move the keys of %s yet: %s.", queue->queue.prefix, outcome->error);
@@ -440,6 +441,10 @@ static struct kw_families *edit_undo(void *ctx, const struct kw_families *from, 
 
 static kw_family_done_fn on_undone;
 
+static uint64_t step_limit_ms(const struct job *job) {
+    return job->pending ? KW_FAMILIES_PAUSE_MS : PAUSE_MAX_MS;
+}
+
 static void undo(struct job *job, uint64_t max_pause_ms, uint64_t min_shard_bytes) {
     kw_api_families_change(job->api,
                            &(struct kw_family_request){edit_undo, on_undone, job, .max_pause_ms = max_pause_ms,
@@ -449,15 +454,15 @@ static void undo(struct job *job, uint64_t max_pause_ms, uint64_t min_shard_byte
 /* If even the smallest step takes too long, only an operator's request goes on. */
 static void on_undone(void *ctx, const struct kw_family_outcome *outcome) {
     struct job *job = ctx;
-    bool is_large = outcome->status == KW_FAMILY_TOO_LARGE && outcome->needs_force;
+    bool is_large = outcome->status != KW_FAMILY_FAILED && outcome->needs_force;
     unsigned moved = job->step < job->share ? job->step : job->share;
     if (!outcome->error && job->step <= job->share) {
         job->has_narrowed = true;
-        if (outcome->pause_ms < PAUSE_MAX_MS / 3) job->step *= 2;
-        undo(job, PAUSE_MAX_MS, 0);
+        if (outcome->pause_ms < step_limit_ms(job) * 2 / 3) job->step += job->step / 3 + 1;
+        undo(job, step_limit_ms(job), 0);
     } else if (is_large && job->share > 0 && job->step > 1) {
         job->step = moved / 4 + 1 < job->step ? moved / 4 + 1 : 1;
-        undo(job, PAUSE_MAX_MS, 0);
+        undo(job, step_limit_ms(job), 0);
     } else if (is_large && job->pending) {
         undo(job, 0, 0);
     } else {
@@ -543,7 +548,7 @@ void kw_learning_handle_del(struct kw_api_call *call) {
     snprintf(job->queues[job->count++].prefix, KW_QUEUE_PREFIX_SIZE, "%.*s", (int)call->args[0].len,
              call->args[0].data);
     job->step = KW_SHARE_ALL + 1;
-    undo(job, PAUSE_MAX_MS, 0);
+    undo(job, step_limit_ms(job), 0);
 }
 
 static void handle_advice(struct kw_api_call *call) {

@@ -466,9 +466,9 @@ static bool check_pause(struct kw_family_mover *mover, const struct kw_family_pr
     /* One hiccup says nothing about the keys. They are the cause if even the best pace is too slow. */
     if (done_us && pace->batches > 2 && pace->fastest_batch_ms * pace->batches * pace->cost_us / done_us > limit_ms)
         return reject_long_pause(mover, left);
-    return reject(mover, KW_FAMILY_BUSY,
-                  "a slow node, replica or transaction would have paused the keys for more than %" PRIu64 " ms",
-                  limit_ms);
+    reject(mover, KW_FAMILY_BUSY,
+           "a slow node, replica or transaction would have paused the keys for more than %" PRIu64 " ms", limit_ms);
+    return unless_forced(mover);
 }
 
 /* ---- a change */

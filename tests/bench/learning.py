@@ -43,7 +43,7 @@ LIBRARIES = {
     "rq": ("RQ", sys.executable, "rq_jobs.py", [], 2000),
     "laravel": ("Laravel", "php", "laravel_jobs.php", [], 6000),
 }
-PATTERNS = {"bullmq": "{bull:mail}:*", "sidekiq": "{queue}:*", "rq": "{rq}:*", "laravel": "{queues:default}*"}  # as learned
+PREFIXES = {"bullmq": "bull:mail", "rq": "rq"}  # the others get slot moves instead of a family
 
 
 class System:
@@ -170,8 +170,8 @@ def run_instructions(options):
 
         for node in system.nodes:
             node("CONFIG", "SET", "slowlog-log-slower-than", 10**7)  # every script is slow under callgrind
-        if system.keyway and library in PATTERNS:  # cross-slot scripts time out under callgrind
-            system.client.ok("KEYWAY", "FAMILY", "SET", library, PATTERNS[library], "FORCE")
+        if system.keyway and library in PREFIXES:  # cross-slot scripts time out under callgrind
+            system.client.ok("KEYWAY", "FAMILY", "LEARN", library, PREFIXES[library], "PAUSE", 600000)
         elif system.keyway:
             learn(library, system)
         short, long = backlogs  # the short run shows what connecting costs
@@ -204,7 +204,7 @@ def run_queues(options):
     def sample(system):
         queues = ["mail", "video", "report", "export", "invoice", "webhook"]
         bullmq(system, "work", LEARN_S if system.keyway else 1, *queues)
-        shards = [len(node("KEYS", "{bull:*}:meta")) for node in system.nodes]
+        shards = [len(node("KEYS", "keyway:q{*}bull:*:meta")) for node in system.nodes]
         return [", ".join(map(str, shards)) if system.keyway else "-", *map(number, bullmq(system, "drain", 10000, *queues[:2]))]
 
     rows = [[name, *cells] for name, cells in each_system(options, sample, [KEYWAY, PLAIN]).items()]

@@ -243,7 +243,7 @@ class BackupAndRestore(BackupTest):
         self.assertEqual([event["type"] for event in history()[len(events) :]].count("meta-restored"), 1)
 
     def test_proxy_that_misses_the_restore_gets_its_families(self):
-        self.source("KEYWAY", "FAMILY", "SET", "cart", "cart:{*}:*", "reason", "it was learned")
+        self.source("KEYWAY", "FAMILY", "SET", "cart", "cart:{*}:*", "member-max", 9)
         self.source("SET", "cart:7:a", 1)
         self.assertSuccess(self.backup())
         with self.target.proxy.client() as sleeper:
@@ -256,7 +256,7 @@ class BackupAndRestore(BackupTest):
                 self.target.signal_proxy(signal.SIGCONT)
             self.assertEqual(sleeper.read(), 2)
         self.assertEqual(self.target.contents().keys(), {b"cart:{7}:a"})
-        self.assertEqual(pairs(self.target("KEYWAY", "FAMILY", "LIST")[0])["reason"], "it was learned")
+        self.assertEqual(pairs(self.target("KEYWAY", "FAMILY", "LIST")[0])["options"], "member-max 9")
 
     def test_restores_the_lock_prefix_unless_it_is_in_use(self):
         for deployment in (self.source, self.target):

@@ -1,115 +1,316 @@
-"""Learned key families, on a cluster that `keyway-cli create` has created. test_learner.c covers the decision rule."""
+"""What Keyway learns, and when it takes a family back. test_learner.c covers the decision rule.
+
+test_learning_random.py checks that clients cannot tell, and test_family_move_limits.py that a move is bounded.
+"""
 
 import collections
+import itertools
 import json
+import re
 import shlex
+import signal
 import subprocess
 import sys
-import threading
 from pathlib import Path
 
 import pytest
 
 import harness
 import meta_harness
-from cli_harness import CliTest
 from harness import wait_until
+from learning_harness import LEARN_S, LearningTest
 from meta_harness import pairs
 from web import Scrape, get
 
-LEARN_S = 60
+LEARNED = "keyway:q{????}"
+# Uses its keys as BullMQ does when it adds a job.
+ADD_JOB = """
+local id = redis.call('INCR', KEYS[4])
+redis.call('HSET', ARGV[1] .. id, 'data', ARGV[2])
+redis.call('HSET', KEYS[3], 'version', 1)
+return redis.call('RPUSH', KEYS[1], id)"""
 
 
-class LearningTest(CliTest):
-    meta_nodes = 1
-    has_replicas = False
-
-    @classmethod
-    def setUpClass(cls):
-        cls.metrics_port = harness.free_port()
-        cls.meta_directives = {"metrics-port": cls.metrics_port, **meta_harness.LONG_TIMEOUTS} if cls.meta_nodes == 1 else {}
-        super().setUpClass()
-        cls.nodes = [harness.Server(cluster=True).start() for _ in range(3)]
-        for node in cls.nodes:
-            cls.addClassCleanup(node.kill)
-        created = cls.cli(cls, "create", *(node.addr for node in cls.nodes))
-        assert created.returncode == 0, created.stdout
-        cls.replicas = [harness.Server(cluster=True).start() for _ in cls.nodes if cls.has_replicas]
-        for node, replica in zip(cls.nodes, cls.replicas):
-            cls.addClassCleanup(replica.kill)
-        for added in [harness.Worker(cls.cli, cls, "node", "add", replica.addr, "--replica-of", node.addr) for node, replica in zip(cls.nodes, cls.replicas)]:
-            result = added.finish(90)
-            assert result.returncode == 0, result.stdout
-        settings = {"workers": 2, "request-timeout": 60000, "meta-secret": meta_harness.SECRET, "meta-nodes": cls.meta.addresses()}
-        cls.proxies = [harness.Proxy(None, settings) for _ in range(2)]
-        for proxy in cls.proxies:
-            cls.addClassCleanup(proxy.stop)
-            wait_until(lambda: proxy.info()["meta_cross_slot_writes"] == "enabled", 30, "cross-slot writes to be enabled")
-
-    def setUp(self):
-        self.c = self.proxies[0].client()
-        self.addCleanup(self.c.close)
-        self.stopping, self.loops = threading.Event(), []
-        self.addCleanup(self.stopping.set)
-
-    def repeat(self, commands_of, proxy=0):
-        """Sends commands_of(n) for n = 0, 1, ... until finish(). No command may fail."""
-
-        def loop():
-            with self.proxies[proxy].client(timeout=60) as c:
-                count = 0
-                while not self.stopping.wait(0.01):
-                    replies = c.pipeline(commands_of(count))
-                    self.assertEqual([reply.text for reply in replies if isinstance(reply, harness.ReplyError)], [])
-                    count += 1
-                return count
-
-        self.loops.append(harness.Worker(loop))
-
-    def queue(self, prefix, proxy=0):
-        self.repeat(lambda n: [("RPUSH", prefix + ":wait", n), ("RPOPLPUSH", prefix + ":wait", prefix + ":done")], proxy)
-
-    def finish(self):
-        """Returns how many times each loop has run."""
-        self.stopping.set()
-        return [loop.finish() for loop in self.loops]
-
-    def advice(self):
-        return {row["keys"]: row for row in map(pairs, self.c.ok("KEYWAY", "ADVICE"))}
-
-    def wait_states(self, expected):
-        def states():
-            return {keys: row["state"] for keys, row in self.advice().items() if keys in expected}
-
-        try:
-            wait_until(lambda: states() == expected, LEARN_S)
-        except harness.WaitTimeout:
-            self.assertEqual(states(), expected, self.advice())
-
-    def stored(self, pattern):
-        return [sorted(node("KEYS", pattern)) for node in self.nodes]
+def add_job(prefix, data="{}"):
+    return ("EVAL", ADD_JOB, 4, *(prefix + word for word in (":wait", ":paused", ":meta", ":id")), prefix + ":", data)
 
 
-class Placement(LearningTest):
-    def test_six_queues_end_up_two_on_each_shard(self):
+class QueueTest(LearningTest):
+    def jobs(self, prefix, proxy=0):
+        self.repeat(lambda n: [add_job(prefix)], proxy)
+
+    def assert_jobs(self, prefix, count):
+        self.assertEqual(self.c.ok("LRANGE", prefix + ":wait", 0, -1), [b"%d" % n for n in range(1, count + 1)])
+        self.assertEqual(self.c.ok("EXISTS", *("%s:%d" % (prefix, n) for n in range(1, count + 1))), count)
+
+    def families(self):
+        return {pairs(family)["name"] for family in self.c.ok("KEYWAY", "FAMILY", "LIST")}
+
+    def wait_learned(self, *prefixes):
+        wait_until(lambda: self.families() >= set(prefixes), LEARN_S, "the families of %s" % (prefixes,))
+
+    def learn(self, prefix):
+        self.c.ok("KEYWAY", "FAMILY", "LEARN", "bullmq", prefix, "PAUSE", 60000)
+
+    def fill(self, name, first, end, command=("HSET", "data", "{}")):
+        for start in range(first, end, 1000):
+            replies = self.c.pipeline([(command[0], name % n, *command[1:]) for n in range(start, min(start + 1000, end))])
+            self.assertEqual([reply.text for reply in replies if isinstance(reply, harness.ReplyError)][:1], [])
+
+    def events(self):
+        return " ".join(self.cli("events", "--count", 1000).stdout.split())
+
+    def proxy_option(self):
+        return "--proxy", "127.0.0.1:%d" % self.proxies[0].port
+
+    def status(self):
+        return " ".join(self.cli("status").stdout.split())
+
+
+@pytest.mark.core
+class Placement(QueueTest):
+    def test_six_queues_end_up_two_on_each_shard_and_no_slot_moves(self):
         prefixes = [prefix for prefix in map("jobs:q{}".format, range(100)) if harness.slot_of(prefix) < 5000][:6]
         for number, prefix in enumerate(prefixes):
-            self.queue(prefix, number % 2)
+            self.jobs(prefix, number % 2)
         self.wait_states({prefix + ":*": "colocated" for prefix in prefixes})
         for prefix, count in zip(prefixes, self.finish()):
-            self.assertEqual(self.c.ok("LRANGE", prefix + ":done", 0, -1), [b"%d" % n for n in reversed(range(count))])
-        self.assertEqual(list(map(len, self.stored("{jobs:*}:done"))), [2, 2, 2])
-        self.assertIn("Learned from", self.cli("events").stdout)
+            self.assert_jobs(prefix, count)
+        self.assertEqual(list(map(len, self.stored(LEARNED + "jobs:*:wait"))), [2, 2, 2])
+        self.assertIn("Learned key family 'jobs:q", self.events())
+        self.assertEqual(len(self.nodes[0]("CLUSTER", "SLOTS")), 3)
 
-        # The family's shard fills up.
-        node = next(node for node in self.nodes if node("KEYS", "{%s}:done" % prefixes[0]))
-        self.c.ok("SETRANGE", prefixes[0] + ":large", 30 << 20, "x")
-        node("CONFIG", "SET", "maxmemory", int(node.info()["used_memory"]) * 5 // 4)
+
+@pytest.mark.core
+class Invisible(QueueTest):
+    def test_a_function_is_confined_only_by_the_clients_own_tag(self):
+        pay = "redis.call('DECRBY', keys[1], 6) for i = 1, 6 do redis.call('INCR', 'seller:' .. i) end return 1"
+        self.c.ok("FUNCTION", "LOAD", "#!lua name=shop\nredis.register_function('pay', function(keys) %s end)" % pay)
+        self.learn("app:pay")
+        self.c.ok("KEYWAY", "FAMILY", "SET", "bank", "{bank}:*")
+        for balance in ("app:pay:balance", "bank:balance"):
+            self.assertEqual([self.c("FCALL", "pay", 1, balance), self.c("GET", balance)], [1, b"-6"])
+        self.assertEqual(self.c.ok("MGET", *("seller:%d" % n for n in range(1, 7))), [b"2"] * 6)
+        self.assertEqual(sum(map(len, self.stored(LEARNED + "app:pay:balance"))), 1)
+
+    def test_keys_with_their_own_tag_are_left_alone(self):
+        tagged = ["bull:{q%d}:wait" % n for n in range(30)] + ["{bull}:a b:wait", "{bull:a b}:lock", "bull:a b:{board}"]
+        self.c.ok("MSET", *(word for name in tagged[::2] for word in (name, 1)))
+        self.jobs("bull:a b")
+        self.wait_learned("bull:a b")
+        self.learn("bull:*")
+        for name in tagged[1::2]:
+            self.c.ok("SET", name, 1)
+        self.assert_jobs("bull:a b", *self.finish())
+        for name in tagged:
+            self.assertEqual(sum(self.stored(re.sub(r"(\W)", r"\\\1", name)), []), [name.encode()])
+        self.c.ok("SETRANGE", "tmp:{board}", 12 << 20, "x")
+        self.c.ok("RENAME", "tmp:{board}", "bull:a b:{board}")
+        self.c.ok("DEL", "bull:a b:{board}")
+
+    def test_patterns_stay_selective_on_the_nodes(self):
+        def bytes_from_nodes(function):
+            def total():
+                return sum(int(node.info()["total_net_output_bytes"]) for node in self.nodes)
+
+            before = total()
+            self.assertEqual(sorted(function()), [b"wide:a:meta", b"wide:b:meta", b"wide:c:meta"])
+            return total() - before
+
+        def scan():
+            cursor, names = self.c.ok("SCAN", 0, "MATCH", "wide:*:meta", "COUNT", 100000)
+            while cursor != b"0":
+                cursor, more = self.c.ok("SCAN", cursor, "MATCH", "wide:*:meta", "COUNT", 100000)
+                names += more
+            return names
+
+        def notifications():
+            with self.proxies[0].client() as subscriber:
+                subscriber("PSUBSCRIBE", "__keyspace@0__:wide:*:meta")
+                self.fill(other, 0, 5000, ("SET", 2))
+                self.c.ok("MSET", "wide:a:meta", 1, "wide:b:meta", 1, "wide:c:meta", 1)
+                return [subscriber.read()[2].split(b":", 1)[1] for _ in range(3)]
+
+        other = "wide:cache:%d:" + "x" * 500
+        self.learn("wide:a")
+        self.c.ok("KEYWAY", "FAMILY", "SET", "wide", "{wide:b}:*")
+        self.fill(other, 0, 5000, ("SET", 1))
+        self.c.ok("CONFIG", "SET", "notify-keyspace-events", "K$")
+        self.addCleanup(self.c.ok, "CONFIG", "SET", "notify-keyspace-events", "")
+        script = "return redis.call('KEYS', 'wide:*:meta')"
+        for function in (notifications, scan, lambda: self.c.ok("KEYS", "wide:*:meta"), lambda: self.c.ok("EVAL", script, 0)):
+            self.assertLess(bytes_from_nodes(function), 1250000, function)  # half of the other names
+
+
+@pytest.mark.core
+class StoredNames(QueueTest):
+    def test_nobody_can_use_them_before_during_or_after_a_family(self):
+        def assert_rejected(name):
+            for command in (("SET", name, 1), ("MGET", "a", name), ("EVAL", "return 1", 1, name), ("SET", name, "x" * (4 << 20))):
+                self.assertIn("reserved for Keyway", self.c(*command).text)
+
+        assert_rejected("keyway:q{ABCD}bull:mail:id")
+        self.learn("bull:mail")
+        self.c.ok("SET", "bull:mail:id", 1)
+        (stored,) = sum(self.stored(LEARNED + "*"), [])
+        assert_rejected(stored)
+
+        # A proxy that misses the end of the last family must not write to its names.
+        with self.proxies[1].client() as sleeper:
+            self.assertEqual(sleeper.ok("INCR", "bull:mail:id"), 2)
+            self.proxies[1].proc.send_signal(signal.SIGSTOP)
+            try:
+                self.c.ok("KEYWAY", "FAMILY", "DEL", "bull:mail")
+                self.c.ok("KEYWAY", "FAMILY", "RELEASE", "bull:mail")
+                sleeper.cmd("INCR", "bull:mail:id")
+            finally:
+                self.proxies[1].proc.send_signal(signal.SIGCONT)
+            self.assertEqual(sleeper.read(), 3)
+        self.assertEqual(sum(self.stored("*bull*"), []), [b"bull:mail:id"])
+        assert_rejected(stored)
+
+
+@pytest.mark.core
+class Certain(QueueTest):
+    def test_a_cache_with_the_queues_prefix_stays_distributed_in_any_order(self):
+        """Each application has one prefix for all its keys. While it is idle, Keyway forgets all samples."""
+        orders = {"app%d" % n: order for n, order in enumerate(itertools.permutations(("queue", "cache", "idle")))}
+        for step in range(3):
+            self.c.ok("KEYWAY", "ADVICE", "RESET")
+            queues = [app + ":mail" for app, order in orders.items() if order[step] == "queue"]
+            for app in (app for app, order in orders.items() if order[step] == "cache"):
+                for name in (":cache:views/%d", ":user:%d", ":mail:template:%d"):
+                    self.fill(app + name, 0, 300, ("SET", "x"))
+            wait_until(lambda: all(self.c.ok(*add_job(queue)) for queue in queues) and self.families() >= set(queues), LEARN_S)
+        self.assertEqual({name for name in self.families() if name.startswith("app")}, {app + ":mail" for app in orders})
+        for app in orders:
+            self.assertEqual([len(names) > 200 for names in self.stored(app + ":*")], [True] * 3)
+            self.assertEqual(sum(map(len, self.stored(app + ":*"))), 900)
+
+    def test_other_keys_that_are_named_like_jobs_prevent_learning(self):
+        self.fill("shop:mail:to-%d", 0, 1000, ("RPUSH", "hello"))
+        self.jobs("shop:mail")
+        self.wait_states({"shop:mail:*": "advised"})
+        self.assertRegex(self.advice()["shop:mail:*"]["reason"], "key 'shop:mail:.*' and many like it .* are not jobs")
+        self.assert_jobs("shop:mail", *self.finish())
+        self.assertNotIn("shop:mail", self.families())
+
+    def test_a_few_fixed_keys_keep_their_names_and_move_to_one_shard(self):
+        prefix = next(prefix for prefix in map("fixed{}".format, range(100)) if not self.is_together(prefix + ":wait", prefix + ":done"))
+        self.queue(prefix)
+        wait_until(lambda: self.is_together(prefix + ":wait", prefix + ":done"), LEARN_S, "a slot to move")
+        self.wait_states({prefix + ":*": "few-keys"})
+        self.assertEqual(self.finish(), [self.c.ok("LLEN", prefix + ":done")])
+        self.assertNotIn(prefix, self.families())
+
+    def is_together(self, *keys):
+        ranges = self.nodes[0]("CLUSTER", "SLOTS")
+        return len({found[2][1] for key in keys for found in ranges if found[0] <= harness.slot_of(key) <= found[1]}) == 1
+
+    def test_queues_that_a_flow_spans_share_a_slot(self):
+        self.learn("bull:parent")
+        self.learn("bull:child")
+        self.repeat(lambda n: [add_job("bull:child"), ("MSETNX", "bull:child:wait", 1, "bull:child:id", 1, "bull:parent:id", 1)])
+        self.c.ok(*add_job("bull:parent"))
+        wait_until(lambda: len({name[:14] for name in sum(self.stored(LEARNED + "bull:*:id"), [])}) == 1 and "flows" in self.events(), LEARN_S)
+        self.assert_jobs("bull:child", *self.finish())
+
+
+@pytest.mark.core
+class Large(QueueTest):
+    def test_a_queue_with_history_gets_a_warning_with_a_command_that_works(self):
+        self.fill("bull:mail:done-%d", 0, 30000)
+        self.jobs("bull:mail")
+        wait_until(lambda: "The job queue bull:mail:* spans" in self.status(), LEARN_S, "the warning")
+        (command,) = re.findall(r"`keyway-cli (families learn .*?)`", self.status())
+        self.assertEqual(self.advice()["bull:mail:*"]["fix"], "keyway-cli " + command)
+        self.assertSuccess(self.cli(*shlex.split(command), *self.proxy_option(), meta=False))
+        wait_until(lambda: "job queue" not in self.status(), LEARN_S, "the warning to end")
+        self.assertEqual(sum(map(len, self.stored(LEARNED + "bull:mail:done-*"))), 30000)
+
+        # No single pause could move them back.
+        self.fill("bull:mail:done-%d", 0, 4000, ("HSET", "data", "x" * 20000))
+        self.assertSuccess(self.cli("families", "del", "bull:mail", *self.proxy_option(), meta=False))
+        self.assertEqual(self.families(), set())
+        self.assertIn("Narrowed key family 'bull:mail'", self.events())
+        self.assertEqual([len(names) > 9000 for names in self.stored("bull:mail:done-*")], [True] * 3)
+        self.assertEqual(sum(map(len, self.stored("*done-*"))), 30000)
+        self.wait_states({"bull:mail:*": "denied"})
+        self.assert_jobs("bull:mail", *self.finish())
+
+    def test_a_large_list_with_a_small_head_stays(self):
+        for _ in range(30):
+            self.c.ok("LPUSH", "bull:video:completed", *["x" * 100000] * 10)
+        self.c.ok("LPUSH", "bull:video:completed", *["y" * 200] * 300)
+        self.jobs("bull:video")
+        self.wait_states({"bull:video:*": "advised"})
+        self.assertIn("a key is so large", self.advice()["bull:video:*"]["reason"])
+        self.c.ok("DEL", "bull:video:completed")
+        self.wait_learned("bull:video")
+        self.assert_jobs("bull:video", *self.finish())
+        self.c.ok("KEYWAY", "FAMILY", "DEL", "bull:video")
+
+
+@pytest.mark.core
+class FillingShard(QueueTest):
+    def test_only_the_family_that_fills_its_shard_is_distributed(self):
+        queues = ["bull:q%d" % n for n in range(6)]
+        for prefix in queues:
+            self.learn(prefix)
+            self.c.ok(*add_job(prefix))
+        node = next(node for node in self.nodes if node("KEYS", LEARNED + "bull:q5:wait"))
+        limit = int(node.info()["used_memory"]) + (40 << 20)
+        self.c.ok("CONFIG", "SET", "maxmemory", limit, "maxmemory-policy", "noeviction")
+        self.jobs("bull:q5")
+        names = ("bull:q5:big-%d" % n for n in itertools.count())
+
+        def grow_to(percent):
+            while int(node.info()["used_memory"]) < limit * percent // 100 and "bull:q5" in self.families():
+                self.assertEqual(self.c.pipeline([("HSET", next(names), "data", "x" * 10000) for _ in range(50)]), [1] * 50)
+
+        self.c.ok("KEYWAY", "CONFIG", "SET", "family-learning", "advise")  # it applies only to new families
+        grow_to(75)
+        wait_until(lambda: "bull:q5" not in self.families(), LEARN_S, "the family to be distributed")
+        self.c.ok("KEYWAY", "CONFIG", "SET", "family-learning", "auto")
+        self.assertIn("'bull:q5', which was filling its shard", self.events())
+        wait_until(lambda: self.advice()["bull:q5:*"]["reason"].startswith("Keyway has not moved the keys"), LEARN_S, "a refusal")
+        self.assertEqual(self.families(), set(queues[:5]))
+        self.assertEqual(self.c.pipeline([("HSET", next(names), "data", "x" * 10000) for _ in range(3000)]), [1] * 3000)
+        self.assert_jobs("bull:q5", self.finish()[0] + 1)
+
+        # Another cause only gets a warning.
+        self.c.ok("DEL", *self.c.ok("KEYS", "bull:q5:*"))
+        self.c.ok("MSET", *(word for n in range(30) for word in ("other:%d" % n, "")))
+        self.c.ok("SETRANGE", node("KEYS", "other:*")[0], limit * 4 // 5 - int(node.info()["used_memory"]), "x")
         wait_until(lambda: Scrape(self.metrics_port, ":" + meta_harness.SECRET)("keyway_meta_outgrown_shards") == 1)
-        self.assertRegex(" ".join(self.cli("status").stdout.split()), node.addr + " uses .* the learned family 'jobs:q")
+        self.assertRegex(self.status(), node.addr + " uses .* the learned family 'bull:q")
+        wait_until(lambda: "too small to be the reason" in self.meta.leader().log(), LEARN_S, "the family to be measured")
+        self.assertGreaterEqual(self.families(), set(queues[:5]))
 
 
-class Failures(LearningTest):
+@pytest.mark.core
+@pytest.mark.once
+@pytest.mark.long
+class Unused(QueueTest):
+    def test_families_of_short_lived_queues_are_dropped(self):
+        queues = ["tenant:t%d" % n for n in range(20)]
+        wait_until(lambda: all(self.c.ok(*add_job(queue)) for queue in queues) and self.families() >= set(queues), LEARN_S)
+        self.fill("tenant:t7:old-%d", 0, 500)
+        self.c.ok("DEL", *(name for queue in queues if queue != "tenant:t7" for name in self.c.ok("KEYS", queue + ":*")))
+        self.repeat(lambda n: [("LLEN", "tenant:t3:wait")], 1)
+        wait_until(lambda: self.families() == {"tenant:t3", "tenant:t7"}, 60 + LEARN_S, "the empty families to be dropped")
+        self.assertEqual(len(self.meta.leader().keyway("GET", "families", "of-all-proxies").splitlines()), 3)
+
+        # A quiet queue is learned again.
+        self.c.ok(*add_job("tenant:t0"))
+        self.wait_states({"tenant:t0:*": "observing"})
+        wait_until(lambda: self.advice()["tenant:t0:*"]["per_second"] == 0, LEARN_S)
+        self.c.ok(*add_job("tenant:t0"))
+        self.wait_learned("tenant:t0")
+        self.finish()
+
+
+class Failures(QueueTest):
     meta_nodes = 3
     has_replicas = True
 
@@ -119,73 +320,74 @@ class Failures(LearningTest):
         self.meta.wait_leader(other_than=leader)
         leader.start()
 
-    def test_learning_outlives_two_leaders(self):
+    def test_learning_and_undoing_outlive_their_leaders(self):
         """One leader crashes while it observes, and the next one after its first family. The 40 queues share a family."""
-
-        def patterns():
-            return {pairs(family)["pattern"] for family in self.c.ok("KEYWAY", "FAMILY", "LIST")}
-
-        count_up = "for _, key in ipairs(KEYS) do redis.call('INCR', key) end"
-        self.queue("mail")
-        self.queue("video", 1)
-        self.repeat(lambda n: [("EVAL", count_up, 6, *("bull:q%d:%s" % (n % 40, word) for word in "abcdef"))], 1)
-        wait_until(lambda: "mail:*" in self.advice(), LEARN_S, "the first samples")
+        self.jobs("app:mail")
+        self.jobs("app:video", 1)
+        self.repeat(lambda n: [add_job("bull:q%d" % i) for i in range(40)], 1)
+        wait_until(lambda: "app:mail:*" in self.advice(), LEARN_S, "the first samples")
         self.crash_leader()
-        wait_until(patterns, LEARN_S, "the first family")
+        wait_until(self.families, LEARN_S, "the first family")
         self.crash_leader()
-        wait_until(lambda: patterns() >= {"{mail}:*", "{video}:*", "bull:{*}:*"}, 2 * LEARN_S, "all families")
-        mail, video, calls = self.finish()
-        for prefix, count in (("mail", mail), ("video", video)):
-            self.assertEqual(self.c.ok("LRANGE", prefix + ":done", 0, -1), [b"%d" % n for n in reversed(range(count))])
-        self.assertEqual(sum(map(int, self.c.ok("MGET", *("bull:q%d:f" % n for n in range(40))))), calls)
-        self.assertTrue(all(self.stored("bull:{q*}:f")), "the queues are not on all shards")
-        wait_until(lambda: [sorted(node("KEYS", "*:done")) for node in self.replicas] == self.stored("*:done"), what="the replicas")
-        self.assertEqual(sorted(self.stored("*:done")), [[], [b"{mail}:done"], [b"{video}:done"]])
+        self.wait_learned("app:mail", "app:video", "bull:*")
+        self.assertTrue(all(self.stored(LEARNED + "bull:q*:wait")), "the queues are not on all shards")
+        wait_until(lambda: [sorted(node("KEYS", "*:wait")) for node in self.replicas] == self.stored("*:wait"), what="the replicas")
+
+        self.fill("app:mail:old-%d", 0, 6000, ("HSET", "data", "x" * 20000))
+        deletion = harness.Worker(self.proxies[1].client(timeout=2 * LEARN_S), "KEYWAY", "FAMILY", "DEL", "app:mail")
+        wait_until(lambda: b" share " in self.meta.leader().keyway("GET", "families", "of-all-proxies"), LEARN_S, "the first step")
+        self.crash_leader()
+        deletion.finish(2 * LEARN_S)
+        wait_until(lambda: "app:mail" not in self.families(), 2 * LEARN_S, "the next leader to finish")
+        self.assertEqual(sum(map(len, self.stored("app:mail:old-*"))), 6000)
+        mail, video, rounds = self.finish()
+        for prefix, count in (("app:mail", mail), ("app:video", video), ("bull:q0", rounds), ("bull:q39", rounds)):
+            self.assert_jobs(prefix, count)
 
 
-class Control(LearningTest):
+class Control(QueueTest):
     def test_guards_and_settings(self):
         self.c.ok("KEYWAY", "CONFIG", "SET", "family-learning", "advise")
         self.c.ok("KEYWAY", "CONFIG", "SET", "family-learning-deny", "other private:")
-        for first in range(0, 200000, 10000):
-            self.c.ok("MSET", *(word for n in range(first, first + 10000) for word in ("large:%d" % n, 0)))
-        self.c.ok("KEYWAY", "ADVICE", "RESET")  # so that only the move finds these keys
-        for prefix in ("mail", "private", "large"):
-            self.queue(prefix)
-        transfer = "for _, key in ipairs(KEYS) do redis.call('INCR', key) end"
-        self.repeat(lambda n: [("EVAL", transfer, 4, "bank:ledger", "bank:fees", "bank:%d" % (n % 500), "bank:%d" % (500 + n * 7 % 500))], 1)
-        self.repeat(lambda n: [("EVAL", transfer, 2, "shop:orders", "shop:revenue"), *(("GET", "shop:item:%d" % (20 * n + i)) for i in range(20))], 1)
-        self.wait_states({"mail:*": "advised", "large:*": "advised", "private:*": "denied", "bank:*": "distributed", "shop:*": "distributed"})
-        self.assertEqual(self.c.ok("KEYWAY", "FAMILY", "LIST"), [])
+        self.jobs("bull:mail")
+        self.jobs("private:mail")
+        count_up = "for _, key in ipairs(KEYS) do redis.call('INCR', key) end"
+        self.repeat(lambda n: [("EVAL", count_up, 3, "bank:ledger", "bank:%d" % (n % 500), "bank:%d" % (500 + n * 7 % 500))], 1)
+        self.repeat(lambda n: [("EVAL", count_up, 3, "work:ready", "work:running", "work:task:%d" % n)], 1)
+        others = {"private:mail:*": "denied", "bank:*": "distributed", "work:*": "advised"}
+        self.wait_states({"bull:mail:*": "advised", **others})
+        self.assertEqual(self.families(), set())
+        self.assertIn("'family-learning' is not set to auto", self.c("KEYWAY", "FAMILY", "LEARN", "bullmq", "bull:mail").text)
+        for arguments in (("resque", "a"), ("bullmq", "a{b}"), ("rq", "other"), ("bullmq", "app:*")):
+            self.assertIn("Unknown library or invalid prefix", self.c("KEYWAY", "FAMILY", "LEARN", *arguments).text)
 
-        fix = "keyway-cli families set mail '{mail}:*'"
+        fix = "keyway-cli families learn bullmq 'bull:mail' --max-pause 10"
         self.assertIn(fix, self.cli("doctor").stdout)
         self.assertIn(fix, [row["fix"] for row in json.loads(self.cli("top", "--once", "--json").stdout)["cross_slot"]])
         wait_until(lambda: fix in get(self.metrics_port, "/status.json", ":" + meta_harness.SECRET).text, what="the status page")
 
         # Another proxy reports a shorter deny list. Both apply, until that one expires.
-        rows = map(pairs, self.meta.leader().keyway("SAMPLES", "advise", "mail:", "", "NOW"))
-        self.assertEqual({row["keys"] for row in rows if row["state"] == "denied"}, {"mail:*", "private:*"})
+        rows = map(pairs, self.meta.leader().keyway("SAMPLES", "advise", "bull:", "", "NOW"))
+        self.assertEqual({row["keys"] for row in rows if row["state"] == "denied"}, {"bull:mail:*", "private:mail:*"})
 
         self.c.ok("KEYWAY", "CONFIG", "SET", "family-learning", "auto")
-        wait_until(lambda: "would pause for" in self.advice()["large:*"]["reason"], LEARN_S, "the large prefix to be refused")
-        self.assertEqual(shlex.split(self.advice()["large:*"]["fix"])[-2:], ["{large}:*", "--force"])
-        self.wait_states({"mail:*": "colocated", "large:*": "advised", "private:*": "denied", "bank:*": "distributed"})
+        self.wait_states({"bull:mail:*": "colocated", **others})
+        self.assertEqual(self.families(), {"bull:mail"})
 
-        self.c.ok("KEYWAY", "FAMILY", "DEL", "mail")
-        self.wait_states({"mail:*": "denied"})
-        self.assertEqual(self.c.ok("KEYWAY", "FAMILY", "LIST"), [])
+        wait_until(lambda: self.c("KEYWAY", "FAMILY", "DEL", "bull:mail") == b"OK", LEARN_S, "any slot migration to end")
+        self.wait_states({"bull:mail:*": "denied"})
+        self.assertEqual(self.families(), set())
 
         self.c.ok("KEYWAY", "CONFIG", "SET", "family-learning", "off")
         wait_until(lambda: self.c.ok("KEYWAY", "ADVICE", "RESET") and not self.advice(), what="the sampling to stop")
-        self.assertEqual(self.finish()[0], self.c.ok("LLEN", "mail:done"))
+        self.assert_jobs("bull:mail", self.finish()[0])
 
 
 @pytest.mark.release_only
-class Libraries(LearningTest):
-    """Runs the programs of test_queue_backlog.py with their producers and workers on different proxies."""
+class Libraries(QueueTest):
+    """Runs real libraries with their producers and workers on different proxies."""
 
-    def run_until_learned(self, expected, interpreter, program, *arguments):
+    def run_until_learned(self, prefix, interpreter, program, *arguments):
         directory, jobs = Path(harness.temp_dir("learning")), 100
         output, errors = directory / "output", directory / "errors"
 
@@ -199,25 +401,30 @@ class Libraries(LearningTest):
 
         def run_batch():
             with self.proxies[0].client() as c:
-                learned = any(row["keys"] == expected and row["state"] == "colocated" for row in map(pairs, c.ok("KEYWAY", "ADVICE")))
+                learned = any(pairs(family)["name"] == prefix for family in c.ok("KEYWAY", "FAMILY", "LIST"))
             batches.append(subprocess.run(argv("enqueue", self.proxies[1]), check=True))
             wait_until(lambda: worker.poll() is not None or output.read_bytes().count(b"\n") >= jobs * len(batches), LEARN_S, program)
             self.assertIsNone(worker.poll(), errors.read_text()[-2000:])
             return learned
 
-        try:
-            wait_until(run_batch, 2 * LEARN_S)
-        except harness.WaitTimeout as error:
-            self.fail("%s was not learned: %s; %s" % (expected, error, self.cli("advice", "--port", self.proxies[0].port, meta=False).stdout))
+        wait_until(run_batch, 2 * LEARN_S, prefix + " to be learned")
         self.assertEqual(collections.Counter(map(int, output.read_text().split())), dict.fromkeys(range(jobs), len(batches)))
 
-    def test_every_job_runs_once(self):
+    def test_every_job_runs_once_and_every_key_is_covered(self):
         if int(subprocess.check_output(["node", "--version"])[1:3]) < 20:
             self.skipTest("needs Node.js 20")
         harness.ensure_node_packages()
-        libraries = [("bull:mail:*", "node", "bullmq_jobs.js", "mail"), ("rq:*", sys.executable, "rq_jobs.py"), ("queues:default*", "php", "laravel_jobs.php")]
-        if subprocess.check_output(["ruby", "-rsidekiq/version", "-e", "print Sidekiq::VERSION"]).startswith(b"6."):
-            libraries.append(("queue:*", "ruby", "sidekiq_jobs.rb"))
+        libraries = [("bull:mail", "node", "bullmq_jobs.js", "mail"), ("rq", sys.executable, "rq_jobs.py")]
+        libraries += [(prefix, "node", "kue_jobs.js", prefix) for prefix in ("q", "shop")]
         for run in [harness.Worker(self.run_until_learned, *library) for library in libraries]:
             run.finish(3 * LEARN_S)
-        self.assertEqual(len(self.c.ok("KEYWAY", "FAMILY", "LIST")), len(libraries))
+        self.assertEqual([self.stored(library[0] + ":*") for library in libraries], [[[]] * 3] * len(libraries))
+
+    def test_saq(self):
+        """Debian does not package SAQ, so this uses its key names."""
+        names = ["saq:job:mail:%d", "saq:abort:%d", "saq:mail:worker_info:%d"]
+        fixed = ["saq:mail:" + word for word in ("incomplete", "queued", "active", "schedule", "sweep", "stats")]
+        self.repeat(lambda n: [("EVAL", "for _, key in ipairs(KEYS) do redis.call('INCR', key) end", 9, *fixed, *(name % n for name in names))])
+        self.wait_learned("saq")
+        self.assertEqual(sum(map(len, self.stored(LEARNED + "saq:*"))) > 6 and self.stored("saq:*"), [[]] * 3)
+        self.finish()
