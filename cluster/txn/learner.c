@@ -137,16 +137,19 @@ static struct kw_queue_state *note_sample(struct kw_learner *learner, const stru
 }
 
 /* Most operations of a queue have too few keys to be recognized on their own. */
-static struct kw_queue_state *find_queue(struct kw_learner *learner, const struct entry *entry) {
-    struct kw_queue group;
-    if (entry->sample.queue.library) {
-        if (kw_queue_find_group(&entry->sample.queue, &group)) (void)note_sample(learner, &group);
-        return note_sample(learner, &entry->sample.queue);
-    }
+static struct kw_queue_state *find_by_prefix(struct kw_learner *learner, const struct kw_sample *sample) {
     for (struct kw_queue_state *state = learner->queues; state < learner->queues + KW_LEARNER_QUEUES; state++) {
-        if (state->queue.library && kw_arg_equals(entry->prefix, state->queue.prefix)) return state;
+        size_t len = state->queue.library ? strlen(state->queue.prefix) : SIZE_MAX;
+        if (len < sample->common && sample->names[0][len] == ':' && !memcmp(sample->names[0], state->queue.prefix, len))
+            return state;
     }
     return NULL;
+}
+
+static struct kw_queue_state *find_queue(struct kw_learner *learner, const struct kw_sample *sample) {
+    struct kw_queue group;
+    if (kw_queue_find_group(&sample->queue, &group)) (void)note_sample(learner, &group);
+    return sample->queue.library ? note_sample(learner, &sample->queue) : find_by_prefix(learner, sample);
 }
 
 static bool is_denied(const char *deny, struct kw_arg start) {
@@ -210,7 +213,7 @@ static void judge_queue(const struct kw_learner *learner, struct kw_queue_state 
         explain(row, KW_VERDICT_OBSERVING, NULL);
     } else if (kw_learner_check(policy, &state->queue, row) == KW_VERDICT_MOVE) {
         state->is_due = learner->now_ms >= refusal->until_ms || policy->keys < refusal->keys - refusal->keys / 10;
-        if (refusal->verdict) explain(row, refusal->verdict, refusal->reason);
+        if (refusal->verdict) explain(row, learned ? KW_VERDICT_COLOCATED : refusal->verdict, refusal->reason);
     }
 }
 
@@ -240,7 +243,7 @@ static struct kw_queue_state *representative(struct kw_learner *learner, struct 
         return state;
     struct kw_queue_state *group = kw_learner_queue(learner, queue.prefix);
     enum kw_verdict verdict = group->row.verdict;
-    bool is_possible = verdict <= KW_VERDICT_MOVE || verdict == KW_VERDICT_ADVISED;
+    bool is_possible = verdict <= KW_VERDICT_MOVE || verdict == KW_VERDICT_ADVISED || group->is_due;
     return verdict == KW_VERDICT_COLOCATED || (is_possible && members >= GROUP_MEMBERS_MIN) ? group : state;
 }
 
@@ -358,7 +361,7 @@ void kw_learner_update(struct kw_learner *learner, struct kw_sampler *sampler, c
         struct entry *entry = &learner->ring[learner->added++ % RING_SIZE];
         memcpy(&entry->sample, fresh.data + at, sizeof(entry->sample));
         entry->prefix = kw_sample_prefix(&entry->sample);
-        entry->queue = find_queue(learner, entry);
+        entry->queue = find_queue(learner, &entry->sample);
         entry->has_id = false;
         cut_at_id(entry);
         entry->at_ms = now_ms;
@@ -374,7 +377,7 @@ void kw_learner_update(struct kw_learner *learner, struct kw_sampler *sampler, c
     qsort((void *)others, count, sizeof(struct entry *), by_prefix);
     for (size_t first = 0, end = 0; first < count; first = end) {
         while (end < count && kw_arg_same(others[end]->prefix, others[first]->prefix)) end++;
-        add_row(learner, others + first, end - first);
+        if (!find_by_prefix(learner, &others[first]->sample)) add_row(learner, others + first, end - first);
     }
     learner->policy = NULL;
 }

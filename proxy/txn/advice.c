@@ -268,7 +268,8 @@ static void sample_keys(struct kw_txn_engine *engine, const struct kw_txn_progra
     if (!spans_slots || !add_sample(engine->worker->server, sample, &names)) return;
     for (size_t i = 0; i < program->key_count; i++) {
         const struct kw_txn_key *key = program->keys[i];
-        engine->partners[key->slot].has_queue |= !kw_slot_has_tag(key->name, key->len); /* else it has a family */
+        struct kw_arg name = kw_patterns_strip_learned((struct kw_arg){key->name, key->len});
+        engine->partners[key->slot].has_queue |= !kw_slot_has_tag(name.data, name.len);
     }
 }
 

@@ -230,11 +230,13 @@ void kw_learning_warnings(const struct kw_api *api, struct kw_api_list *list) {
     }
 }
 
+/* Flows keep spanning slots if their queues are in a group, or are too large to move together. */
 bool kw_learning_has_given_up(const struct kw_api *api) {
-    const struct kw_learner *learner = state_of(api)->learner;
-    const struct kw_prefix_row *row;
-    for (size_t i = 0; learner && (row = kw_learner_row(learner, i)); i++) {
-        if (row->verdict >= KW_VERDICT_DENIED && row->recent) return true;
+    const struct kw_queue_state *queues = kw_learner_queues(learner_of(api));
+    for (const struct kw_queue_state *queue = queues; queue < queues + KW_LEARNER_QUEUES; queue++) {
+        bool is_final = queue->row.verdict == KW_VERDICT_COLOCATED &&
+                        (queue->refusal.verdict || kw_queue_is_group(queue->queue.prefix));
+        if (queue->row.recent && (is_final || queue->row.verdict >= KW_VERDICT_DENIED)) return true;
     }
     return false;
 }
@@ -336,7 +338,7 @@ static struct kw_families *edit_learn(void *ctx, const struct kw_families *from,
         set_family(&to, from, queue->prefix, pattern, &learned);
     }
     describe(job, "Learned", text);
-    kw_str_printf(text, " (%s).", job->tags[0][0] ? "flows that span queues" : kw_queue_library(job->queues));
+    kw_str_append_text(text, job->tags[0][0] ? " again, because flows span queues." : ".");
     return to;
 }
 

@@ -1,6 +1,8 @@
 """A replica that can never catch up is rebuilt with a full synchronization, automatically or by `keyway-cli node rebuild`."""
 
 import json
+import os
+import shutil
 import signal
 
 from cli_harness import DEGRADED, FAILED, CliTest
@@ -142,6 +144,9 @@ class Command(Base):
         self.assertExit(self.rebuild(), FAILED, "only copy")
         self.primary.kill(signal.SIGKILL)
         wait_until(lambda: "primary is not serving" in self.rebuild().stdout, 30, "the leader to see the crash")
+        shutil.rmtree(os.path.join(self.primary.dir, "appendonlydir"))  # so that it keeps waiting for its lease
+        self.primary.start()
+        wait_until(lambda: self.primary.info("keyway")["keyway_lease"] == "waiting", 30, "the restart")
         self.assertExit(self.rebuild(), FAILED, "primary is not serving")
         self.assertEqual((self.rebuilds(), self.replica.info("replication")["master_replid"]), (0, history))
 
