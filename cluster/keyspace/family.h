@@ -114,11 +114,15 @@ bool kw_families_widen_pattern(const struct kw_families *families, const struct 
 /* Appends a message with stored names replaced by the application's names. */
 void kw_families_restore_text(const struct kw_families *families, const char *text, size_t len, struct kw_str *out);
 
-/*
- * Returns true if any family changes names or limits streams, so that a script's calls must be translated. A script
- * that `stays_in_tag` of the client never reaches a learned family.
- */
-bool kw_families_affect_scripts(const struct kw_families *families, bool stays_in_tag);
+/* What the families mean for the key names that a script or a SORT computes. */
+enum kw_family_effect {
+    KW_EFFECT_NONE,
+    KW_EFFECT_LEARNED, /* only learned families change them, and the module does that by itself (module/families.c) */
+    KW_EFFECT_ANY,     /* the calls must be translated, also on nodes that lack the families */
+};
+
+/* `families` may be NULL for a numbered database, whose effect is KW_EFFECT_ANY. */
+enum kw_family_effect kw_families_effect(const struct kw_families *families);
 
 /* Returns the families as a one-line Lua table (borrowed), for lua/scripts/keyspace/families.lua. */
 const char *kw_families_lua(const struct kw_families *families);

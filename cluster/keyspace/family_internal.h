@@ -20,6 +20,7 @@ struct kw_families {
     struct kw_family *list; /* owned; the deleted families come last */
     size_t count, deleted;  /* `count` includes those */
     struct kw_family_rules strictest;
+    unsigned flags;               /* of all patterns that have not been deleted */
     struct kw_patterns *patterns; /* owned; NULL if the list is empty. Its patterns have the families' indexes */
     bool first_bytes[256];        /* a copy of the field in `patterns`, for the fast path */
     struct kw_str text, encoded, lua, rule;

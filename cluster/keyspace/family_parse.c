@@ -366,6 +366,7 @@ static void update_strictest(struct kw_family_rules *strictest, const struct kw_
 static void build_index(struct kw_families *families) {
     for (size_t i = 0; i < families->count; i++) {
         update_strictest(&families->strictest, &families->list[i].rules);
+        if (!(families->list[i].parts.flags & KW_PATTERN_RESERVED)) families->flags |= families->list[i].parts.flags;
         kw_family_append_line(&families->text, &families->list[i]);
     }
     encode_for_nodes(families);
@@ -476,10 +477,7 @@ void kw_families_use_nodes(struct kw_families *families) {
     if (!families->rule.data) kw_str_append_text(&families->rule, "KW.NAMES:@");
 }
 
-bool kw_families_affect_scripts(const struct kw_families *families, bool stays_in_tag) {
-    for (size_t i = 0; i < families->count; i++) {
-        if (families->list[i].parts.flags & KW_PATTERN_ADDS_TAG || (families->list[i].shapes && !stays_in_tag))
-            return true;
-    }
-    return families->strictest.stream_maxlen != 0;
+enum kw_family_effect kw_families_effect(const struct kw_families *families) {
+    if (!families || families->flags & KW_PATTERN_ADDS_TAG || families->strictest.stream_maxlen) return KW_EFFECT_ANY;
+    return families->flags & KW_PATTERN_LEARNED ? KW_EFFECT_LEARNED : KW_EFFECT_NONE;
 }

@@ -54,6 +54,11 @@ static bool is_named(const struct kw_command *cmd, const char *name) {
     return strcmp(cmd->name, name) == 0;
 }
 
+/* Returns true if a name that escapes translation still reaches the right key. */
+static bool module_renames(const struct preamble *preamble) {
+    return kw_families_effect(preamble->ns->families) != KW_EFFECT_ANY;
+}
+
 /* Returns the Lua handler for what key specs cannot describe, or NULL. Adds the section that has it to `sections`. */
 static const char *handler_of(const struct preamble *preamble, const struct kw_command *cmd, unsigned *sections) {
     bool has_prefix = preamble->sections & SECTION_PREFIX;
@@ -62,6 +67,8 @@ static const char *handler_of(const struct preamble *preamble, const struct kw_c
         *sections |= SECTION_DATABASE;
         return cmd->name;
     }
+    /* These then run as they would without families. */
+    if ((rule == KW_NAMES_SORT || rule == KW_NAMES_UNKNOWN) && module_renames(preamble)) return NULL;
     switch (rule) {
     case KW_NAMES_SORT: *sections |= SECTION_SORT; return "sort";
     case KW_NAMES_FIRST: return "pop";
@@ -233,8 +240,9 @@ static void put_value(void *ctx, struct kw_arg name, struct kw_str *out) {
     } else if (kw_arg_equals(name, "FAMILIES")) {
         kw_str_append_text(out, kw_families_lua(preamble->ns->families));
     } else {
-        KW_ASSERT(kw_arg_equals(name, "USES_ENVIRONMENTS"));
-        kw_str_append_text(out, preamble->facts->flags & KW_SCRIPT_ENVIRONMENTS ? "true" : "false");
+        KW_ASSERT(kw_arg_equals(name, "REJECTS_ENVIRONMENTS"));
+        bool rejects = preamble->facts->flags & KW_SCRIPT_ENVIRONMENTS && !module_renames(preamble);
+        kw_str_append_text(out, rejects ? "true" : "false");
     }
 }
 

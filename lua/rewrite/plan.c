@@ -90,7 +90,7 @@ static bool first_key_has_tag(const struct kw_script_context *context) {
     return context->key_count > 0 && context->args->data && kw_slot_has_tag(context->args->data, context->args->len);
 }
 
-/* Returns false if no key family can affect the call. */
+/* Returns false if the call can run as it would without the key families. */
 static bool needs_names(const struct kw_script_context *context, unsigned flags) {
     const struct kw_families *families = context->ns->families;
     if (!families) return true;
@@ -102,8 +102,10 @@ static bool needs_names(const struct kw_script_context *context, unsigned flags)
     /* Without translation, a script could reach a family's key by a stored name that the user's patterns match. */
     if (context->user->restricts_scripts && context->user->matches_braces) return true;
     if (!(flags & KW_SCRIPT_UNDECLARED_KEYS) || context->is_built_in) return false;
+    if (kw_families_effect(families) != KW_EFFECT_LEARNED) return kw_families_effect(families) == KW_EFFECT_ANY;
+    /* The module renames the arguments, so only a script that may find a key's name in a reply must change. */
     bool stays_in_tag = context->is_function && !(flags & KW_SCRIPT_NODE_WIDE) && first_key_has_tag(context);
-    return kw_families_affect_scripts(families, stays_in_tag);
+    return context->facts && !stays_in_tag && !renames_only_arguments(context->facts, context->ns);
 }
 
 /* ---- Slots */

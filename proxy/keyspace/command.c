@@ -316,7 +316,9 @@ static bool rewrite_as_script(struct kw_mapping *mapping, const char *script, co
 }
 
 static bool map_sort(struct kw_mapping *mapping) {
-    if (!kw_command_has_sort_patterns(mapping->cmd, mapping->argv, mapping->argc)) return kw_map_keys(mapping);
+    if (!kw_command_has_sort_patterns(mapping->cmd, mapping->argv, mapping->argc) ||
+        kw_families_effect(mapping->ns->families) != KW_EFFECT_ANY)
+        return kw_map_keys(mapping);
     /* The later check sees only the script that replaces the command. */
     if (kw_names_reserved_unplanned(mapping->session, mapping->cmd, mapping->argv, mapping->argc, mapping->error))
         return false;

@@ -80,10 +80,11 @@ bool kw_cross_slot_may_leave_slot(const struct kw_call *call) {
     if (call->script) return call->plan.may_leave_slot && kw_script_numkeys_is_valid(&call->argv[2], call->argc);
     if (!kw_cross_slot_is_on(session) || (worker->topology ? worker->topology->standalone : !worker->server->meta_sync))
         return false;
-    if (!ns) return kw_command_has_sort_patterns(call->cmd, call->argv, call->argc);
-    /* Where names are mapped, a SORT with patterns has been rewritten as a script. */
-    size_t at =
-        is_script(call->cmd) && !kw_namespace_is_single_slot(ns) ? kw_db_script_args_start(call->argv, call->argc) : 0;
+    if (kw_command_has_sort_patterns(call->cmd, call->argv, call->argc)) return true;
+    /* Where the proxy maps the names that it computes, a SORT with patterns has been rewritten as a script. */
+    size_t at = ns && is_script(call->cmd) && !kw_namespace_is_single_slot(ns)
+                    ? kw_db_script_args_start(call->argv, call->argc)
+                    : 0;
     return at && (kw_arg_is(&call->argv[at], "sort") || kw_arg_is(&call->argv[at], "sort_ro"));
 }
 

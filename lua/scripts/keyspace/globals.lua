@@ -2,7 +2,7 @@
 
 local _G, loadstring, load = (function()
   -- These functions exist only on a server that enables its deprecated Lua API.
-  if rawget(_G, 'getfenv') and PROXY_USES_ENVIRONMENTS then
+  if rawget(_G, 'getfenv') and PROXY_REJECTS_ENVIRONMENTS then
     error('getfenv and setfenv are not supported in databases 1 to 15 or with key families', 0)
   end
 
