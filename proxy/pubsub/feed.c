@@ -105,6 +105,13 @@ bool kw_feed_watch_markers(struct kw_feed *feed) {
     return feed->markers == MARKERS_ON;
 }
 
+/* Returns the serial of the oldest command for a topic that has no reply yet, or else that of the next one. */
+static uint64_t awaited_serial(const struct kw_feed *feed) {
+    const struct op *op = STAILQ_FIRST(&feed->ops);
+    while (op && op->serial == 0) op = STAILQ_NEXT(op, entry);
+    return op ? op->serial : feed->pubsub->next_serial + 1;
+}
+
 bool kw_feed_holds_before(const struct kw_feed *feed, uint64_t markers) {
     return feed->filter.head && feed->filter.head->markers < markers;
 }
@@ -296,6 +303,7 @@ static void handle_message(struct kw_feed *feed, enum kw_topic_kind kind, const 
         kw_free(notification);
     } else {
         notification->markers = feed->pubsub->markers;
+        notification->serial = awaited_serial(feed);
         kw_event_filter_add(&feed->filter, notification);
         if (feed->filter.needs_slots) update_filter(feed);
         deliver_notifications(feed);

@@ -243,8 +243,11 @@ bool kw_notification_translate(const struct kw_notification *notification, unsig
     unsigned database = databases > 1 ? kw_namespace_database_of(stored->data, stored->len) : 0;
     const struct kw_namespace *ns = kw_namespace_get(kw_namespace_number(database));
     char *buf = kw_malloc(stored->len + 1);
-    struct kw_arg key = kw_patterns_strip_learned(*stored); /* this proxy may not know that family yet */
-    if (ns && key.len == stored->len) key = kw_namespace_restore(ns, stored->data, stored->len, buf);
+    /* A learned family may have been created or deleted since the event, or this proxy may not know it yet. */
+    bool may_be_hidden =
+        ns && kw_families_effect(ns->families) == KW_EFFECT_ANY && !kw_patterns_has_learned_prefix(*stored);
+    struct kw_arg key = may_be_hidden ? kw_namespace_restore(ns, stored->data, stored->len, buf)
+                                      : kw_namespace_client_name(ns, *stored, buf);
     if (!key.data) {
         kw_free(buf);
         return false;

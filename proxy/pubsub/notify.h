@@ -42,6 +42,7 @@ struct kw_notification {
     char alias[16]; /* if not empty, replaces `event` for clients */
 
     uint64_t markers; /* the number of cut markers before it; see cut.c */
+    uint64_t serial;  /* the node sent it before running the commands from this serial on */
 
     /* For event_filter.c. */
     struct kw_notification *next;

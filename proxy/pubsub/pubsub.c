@@ -23,7 +23,8 @@
 #include "proxy/session/session.h"
 #include "proxy/settings.h"
 
-enum { EARLY_MAX = 1024 * 1024 }; /* bytes of messages that wait for the reply to SUBSCRIBE */
+enum { EARLY_MAX = 1024 * 1024 };      /* bytes of messages that wait for the reply to SUBSCRIBE */
+enum { RETIRED_US = 5 * 1000 * 1000 }; /* as long as the event filter can hold a notification */
 
 static const char *const subscribe_verbs[] = {"subscribe", "psubscribe", "ssubscribe"};
 static const char *const unsubscribe_verbs[] = {"unsubscribe", "punsubscribe", "sunsubscribe"};
@@ -137,7 +138,8 @@ static void leave_topic(struct kw_membership *member) {
 
 /* Returns the membership that receives the notifications for this one, which may be itself. */
 static const struct kw_membership *notified_member(const struct kw_membership *member) {
-    return member->companion && member->companion->is_companion ? member->companion : member;
+    const struct kw_membership *next = member->companion;
+    return next && next->is_companion && !next->is_retired ? next : member;
 }
 
 static void join_carriers(struct kw_membership *member) {
@@ -253,12 +255,32 @@ static void add_if_renamed(void *ctx, enum kw_topic_kind kind, struct kw_arg nam
     kw_args_add(&renamed->names[kind], &name, 1);
 }
 
+/* Keys that do not move keep causing notifications, which a node sends under the old topic until it has the new one. */
+static void keep_old_topic(struct kw_membership *member, const struct kw_topic *old) {
+    struct kw_pubsub *pubsub = old->pubsub;
+    struct kw_membership *last = member;
+    while (last->companion) last = last->companion;
+    last->companion = join_topic(member->session, old->kind, &(struct kw_arg){old->name, old->node.len},
+                                 &(struct kw_arg){member->node.key, member->node.len}, true);
+    last->companion->is_retired = true;
+    for (; member; member = member->companion) member->rename_serial = pubsub->next_serial;
+    pubsub->retired_until_us = kw_worker_now_us(pubsub->worker) + RETIRED_US;
+}
+
+static void drop_old_topic(void *session, enum kw_topic_kind kind, struct kw_arg name) {
+    struct kw_membership *member = member_find(((struct kw_session *)session)->cold->sub, kind, name.data, name.len);
+    while (member->companion && !member->companion->is_retired) member = member->companion;
+    if (member->companion) leave_topic(member->companion);
+    member->companion = NULL;
+}
+
 /* Replaces a membership, also in a SUBSCRIBE or a cut that waits for it. Topics that both use stay subscribed. */
 static void rejoin(struct kw_session *session, enum kw_topic_kind kind, const struct kw_arg *name) {
     struct kw_subscriber *sub = session->cold->sub;
     struct kw_membership *old = member_find(sub, kind, name->data, name->len);
     kw_table_remove(&sub->tables[kind], &old->node);
     struct kw_membership *member = member_get(session, kind, name);
+    if (!old->pending) keep_old_topic(member, notified_member(old)->topic);
     for (struct kw_membership *part = member; part; part = part->companion) part->cut = old->cut;
     for (size_t i = 0; sub->wait && i < sub->wait->count; i++) {
         if (sub->wait->members[i] == old) sub->wait->members[i] = member;
@@ -568,6 +590,7 @@ void kw_pubsub_notify(struct kw_topic *topic, const struct kw_notification *noti
         struct kw_session *session = member->session;
         struct kw_arg name = {member->node.key, member->node.len};
         if (member->pending || notified_member(member) != member || session->pipeline.closing) continue;
+        if (member->is_retired != (notification->serial <= member->rename_serial)) continue;
         bool matches = kind == KW_TOPIC_PATTERN
                            ? kw_glob_match(name.data, name.len, channel.data, channel.len, false)
                            : name.len == channel.len && memcmp(name.data, channel.data, name.len) == 0;
@@ -595,6 +618,11 @@ void kw_pubsub_on_topology(struct kw_pubsub *pubsub) {
 }
 
 void kw_pubsub_tick(struct kw_pubsub *pubsub) {
+    if (pubsub->retired_until_us && kw_worker_now_us(pubsub->worker) >= pubsub->retired_until_us) {
+        for (struct kw_session *session = pubsub->worker->sessions; session; session = session->next)
+            kw_pubsub_each(session, drop_old_topic, session);
+        pubsub->retired_until_us = 0;
+    }
     kw_lanes_merge(pubsub);
     /* This precedes kw_feed_tick(), which closes feeds without sources. */
     if (pubsub->needs_placement) kw_topic_place_all(pubsub);

@@ -31,10 +31,12 @@ struct kw_membership {
     uint64_t serial;                 /* of the command that makes the node count the client */
     bool pending;                    /* the client has no confirmation yet */
     bool is_companion;               /* it only receives notifications, so it is not counted as a client */
+    bool is_retired;                 /* a companion that keeps the topic from before a change of the key families */
+    uint64_t rename_serial;          /* each feed's notifications switch topics at the reply to this command; or 0 */
     char *client_name;               /* owned; the client's name for the topic if different (notify.h) */
     /*
      * An owned list of further memberships, which are in no subscriber's table. For KW_NOTIFY_SPLIT, the first one
-     * receives the notifications. The others are in the topic's carriers.
+     * receives the notifications. The others are in the topic's carriers, and the last one may be retired.
      */
     struct kw_membership *companion;
 };
@@ -138,6 +140,7 @@ struct kw_pubsub {
     uint64_t markers;                     /* number of cut markers received */
     struct kw_stream_position delivering; /* of the message being delivered */
     uint64_t next_serial;
+    uint64_t retired_until_us;              /* when the retired memberships end, or 0 if there are none */
     struct kw_unsubscribing *unsubscribing; /* borrowed; the UNSUBSCRIBE that commands are being sent for */
     bool needs_placement;                   /* some topic is not subscribed where it should be */
 };
