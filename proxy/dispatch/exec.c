@@ -390,6 +390,7 @@ static void run_queued(struct kw_session *session, const struct kw_command *cmd)
                 kw_scripts_register_all(session->worker->server->scripts, txn->frames.data, txn->frames.len);
             }
             kw_cross_slot_exec(session, cmd, &txn->frames, txn->count, txn->replicas);
+            kw_watch_release(&session->pipeline);
         } else {
             send_transaction(session, cmd);
         }

@@ -311,10 +311,6 @@ void kw_cross_slot_exec(struct kw_session *session, const struct kw_command *cmd
     /* Keep the commands, for a replay and to restore the key names in their replies. */
     if (kw_request_copy_frame(session->worker, job.client, frames->data, frames->len))
         job.client->flags |= KW_REQF_CLOSE;
-    if (session->transaction->is_outdated && !(job.client->flags & KW_REQF_CLOSE)) {
-        kw_request_withdraw_async(session->worker, job.client); /* the replay finds the watches intact */
-        return;
-    }
     (void)kw_request_next_argv(&rest, &argv); /* MULTI */
     for (size_t argc; (argc = kw_request_next_argv(&rest, &argv));) {
         add_command(session->worker, &job, kw_command_resolve(argv, argc), argv, argc);
@@ -327,7 +323,6 @@ void kw_cross_slot_exec(struct kw_session *session, const struct kw_command *cmd
         if (!kw_namespace_is_internal(key.data, key.len)) (void)kw_txn_program_add_key(&job.program, &key);
     }
     job.watches = kw_watch_take_set(&session->pipeline);
-    kw_watch_release(&session->pipeline);
     if (session->transaction->publishes) kw_publish_query_totals(session, job.client, frames);
     kw_txn_engine_start(session->worker, &job);
 }

@@ -69,10 +69,7 @@ void kw_cross_slot_watch(const struct kw_call *call);
  */
 void kw_cross_slot_await_watched(struct kw_session *session, const struct kw_str *frames);
 
-/*
- * Starts EXEC and takes over the client's watches. `frames` has MULTI and the `count` queued commands in RESP. If the
- * key families have changed since MULTI, it is withdrawn for a replay instead.
- */
+/* Starts EXEC and takes over the client's watches. `frames` has MULTI and the `count` queued commands in RESP. */
 void kw_cross_slot_exec(struct kw_session *session, const struct kw_command *cmd, const struct kw_str *frames,
                         unsigned count, uint8_t replicas);
 

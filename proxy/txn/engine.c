@@ -29,6 +29,7 @@
 #include "proxy/request/locked.h"
 #include "proxy/request/visit.h"
 #include "proxy/txn/engine_internal.h"
+#include "proxy/txn/watch.h"
 #include "proxy/txn/watch_set.h"
 #include "proxy/upstream/key_locks.h"
 #include "proxy/upstream/upstream.h"
@@ -316,16 +317,15 @@ static void deliver_reply(struct kw_txn_run *run, struct kw_str *reply) {
 }
 
 /*
- * A script or a SORT can compute such a name. A client with watches would have to start over for nothing. The pop of a
- * blocked client computes none, and would be withdrawn forever, because its request is not mapped again.
+ * A script or a SORT can compute such a name. The pop of a blocked client computes none, and would be withdrawn
+ * forever, because its request is not mapped again.
  */
 static bool may_use_outdated_name(const struct kw_txn_run *run) {
     const struct kw_txn_program *program = kw_txn_program_of(run->txn);
     for (size_t i = 0; i < program->key_count; i++) {
         if (kw_namespace_is_outdated((struct kw_arg){program->keys[i]->name, program->keys[i]->len})) return true;
     }
-    return program->needs_hops && !run->client_watches && !run->on_reply &&
-           (!run->client->ns || run->client->ns == KW_NAMESPACE_FAMILIES);
+    return program->needs_hops && !run->on_reply && (!run->client->ns || run->client->ns == KW_NAMESPACE_FAMILIES);
 }
 
 /* A replay starts a new transaction with a new timeout. One that has waited long enough is left to time out instead. */
@@ -343,7 +343,8 @@ static bool withdraws(struct kw_txn_run *run) {
         return false;
     struct kw_str nil = {0};
     kw_str_resp_null_array(&nil, kw_request_resp(client));
-    if (run->on_reply || run->client_watches)
+    if (run->client_watches && client->pipeline) kw_watch_give_back(client->pipeline, &run->client_watches);
+    if (run->on_reply)
         deliver_reply(run, &nil);
     else
         kw_request_withdraw_async(run->engine->worker, client);

@@ -85,7 +85,15 @@ struct kw_watch_set *kw_watch_take_set(struct kw_pipeline *pipeline) {
     if (!kw_watch_is_active(pipeline) && !kw_watch_spans_slots(pipeline)) return NULL;
     struct kw_watch_set *set = kw_watch_widen(pipeline);
     pipeline->cold->watch_set = NULL;
+    kw_watch_set_swap_names(set, &pipeline->cold->watched);
     return set;
+}
+
+void kw_watch_give_back(struct kw_pipeline *pipeline, struct kw_watch_set **set) {
+    KW_ASSERT(!kw_watch_is_open(pipeline));
+    kw_watch_set_swap_names(*set, &pipeline->cold->watched);
+    pipeline->cold->watch_set = *set;
+    *set = NULL;
 }
 
 void kw_watch_release(struct kw_pipeline *pipeline) {

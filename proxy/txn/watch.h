@@ -34,6 +34,8 @@ bool kw_watch_is_lost(const struct kw_pipeline *pipeline);
 struct kw_watch_set *kw_watch_widen(struct kw_pipeline *pipeline);
 /* Likewise, but the caller owns the set. Returns NULL if the client watches nothing. */
 struct kw_watch_set *kw_watch_take_set(struct kw_pipeline *pipeline);
+/* Undoes that for an EXEC that is withdrawn before it has checked the set, and clears `*set`. */
+void kw_watch_give_back(struct kw_pipeline *pipeline, struct kw_watch_set **set);
 
 /* Clears the client's watches and returns the link to the pool. */
 void kw_watch_release(struct kw_pipeline *pipeline);

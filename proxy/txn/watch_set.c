@@ -22,6 +22,7 @@ struct kw_watch_set {
     struct kw_internal_call call; /* gets all replies */
     struct kw_worker *worker;
     struct member *members; /* owned */
+    struct kw_str names;    /* owned */
     kw_watch_set_fn *fn;
     void *ctx;
     unsigned pending;
@@ -94,6 +95,7 @@ void kw_watch_set_free(struct kw_watch_set *set) {
         kw_str_deinit(&member->slots);
         kw_free(member);
     }
+    kw_str_deinit(&set->names);
     set->freed = true;
     set->pending--;
     settle(set);
@@ -145,6 +147,12 @@ void kw_watch_set_wait(struct kw_watch_set *set, kw_watch_set_fn *fn, void *ctx)
     set->fn = fn;
     set->ctx = ctx;
     settle(set);
+}
+
+void kw_watch_set_swap_names(struct kw_watch_set *set, struct kw_str *names) {
+    struct kw_str kept = set->names;
+    set->names = *names;
+    *names = kept;
 }
 
 void kw_watch_set_mark_changed(struct kw_watch_set *set) {

@@ -8,6 +8,7 @@
 #include <stdbool.h>
 
 #include "base/arg.h"
+#include "base/str.h"
 
 struct kw_link;
 struct kw_node;
@@ -37,6 +38,9 @@ void kw_watch_set_wait(struct kw_watch_set *set, kw_watch_set_fn *fn, void *ctx)
 
 /* Checks whether any key has changed, with an empty transaction on each link. That ends the watching. */
 void kw_watch_set_validate(struct kw_watch_set *set, kw_watch_set_fn *fn, void *ctx);
+
+/* Exchanges `*names` with the text that the set keeps for its owner, which is empty at first. */
+void kw_watch_set_swap_names(struct kw_watch_set *set, struct kw_str *names);
 
 /* Makes the set count as changed. */
 void kw_watch_set_mark_changed(struct kw_watch_set *set);
