@@ -210,11 +210,16 @@ static bool check_token(kw_step *s, kw_text prefix) {
     return true;
 }
 
+/* A change of the families waits for a transaction's locks, so one that may have checked its watches can finish. */
+static bool is_paused(kw_step *s, kw_text key) {
+    return s->server->is_blocked(key, false) &&
+           (s->server->is_blocked(key, true) || !s->id.length || !kw_text_equals(kw_lock_find(s, key).owner, s->id));
+}
+
 bool kw_step_check_keys(kw_step *s) {
     for (size_t i = 0; i < s->keys.count; i++) {
         kw_text key = s->keys.items[i];
-        if (!check_local(s, kw_text_slot(key)) || !kw_step_check(s, !s->server->is_blocked(key, false), "PAUSED"))
-            return false;
+        if (!check_local(s, kw_text_slot(key)) || !kw_step_check(s, !is_paused(s, key), "PAUSED")) return false;
         if (is_token(&key) ? !check_token(s, key) : !check_owner(s, key, kw_lock_find(s, key))) return false;
     }
     return true;
