@@ -178,9 +178,8 @@ enum { RM_OPTION_NO_IMPLICIT_SIGNAL = 1 << 1, RM_OPTION_ASYNC_LOAD = 1 << 2, RM_
 
 /* NULL if the server lacks them. */
 #define RM_OPTIONAL_API(X)                                                                                             \
-    X(unsigned long long, CommandFilterGetClientId, rm_command *)  /* Redis 7.2 and later */                           \
-    X(int, GetModuleOptionsAll, void)                              /* Redis 7.2 and later */                           \
-    X(int, PublishMessage, rm_context *, rm_string *, rm_string *) /* used only for atomic slot migration */           \
+    X(unsigned long long, CommandFilterGetClientId, rm_command *) /* Redis 7.2 and later */                            \
+    X(int, GetModuleOptionsAll, void)                             /* Redis 7.2 and later */                            \
     /* Every supported server has the next two, which are used only together with CommandFilterGetClientId. */         \
     X(void *, GetCommand, rm_context *, const char *)                                                                  \
     X(int, SetCommandInfo, void *, const rm_command_details *)                                                         \
@@ -198,6 +197,9 @@ enum { RM_OPTION_NO_IMPLICIT_SIGNAL = 1 << 1, RM_OPTION_ASYNC_LOAD = 1 << 2, RM_
     X(const char *, CallReplyStringPtr, rm_reply *, size_t *)                                                          \
     X(rm_reply *, CallReplyArrayElement, rm_reply *, size_t)                                                           \
     X(rm_blocked *, BlockClient, rm_context *, rm_command_fn *, rm_command_fn *, rm_free_fn *, long long)              \
+    X(int, PublishMessage, rm_context *, rm_string *, rm_string *)                                                     \
+    X(int, GetNotifyKeyspaceEvents, void)                                                                              \
+    X(int, NotifyKeyspaceEvent, rm_context *, int, const char *, rm_string *)                                          \
     X(int, UnblockClient, rm_blocked *, void *)                                                                        \
     /* Only Redis with atomic slot migration has the last group. */                                                    \
     X(int, ClusterCanAccessKeysInSlot, int)                                                                            \

@@ -4,7 +4,7 @@
  *
  *   KW.MOVE SET serial step phase from to record   stores the state, unless the node has a later one
  *   KW.MOVE NEXT serial batch-us key-us            continues the scan for affected keys, and returns the next batch
- *   KW.MOVE RESTORE serial [name expiry payload ...]
+ *   KW.MOVE RESTORE serial [name expiry payload ...]     a tombstone has its event as `expiry`, and no payload
  *   KW.MOVE DELETE serial [name ...]
  *   KW.FAMILIES serial                             returns any later serial, whether it is settled, and its record
  *
@@ -63,6 +63,15 @@ typedef struct {
     long long batch_us, key_us;
 } move_limits;
 
+/*
+ * Stands for a key that has expired or been evicted during the move, and moves like that key. The node that has it at
+ * the end announces the event, because the key may have existed twice, and the proxies did not know its new name.
+ */
+typedef struct {
+    kw_text name;
+    int event; /* RM_ON_EXPIRED, RM_ON_EVICTED, or 0 if it has been removed */
+} tombstone;
+
 /* This primary's search for the keys that must move. Keys that are created during it are added by their event. */
 static struct {
     kw_arena arena;
@@ -70,6 +79,7 @@ static struct {
     kw_buffer moving;  /* an array of moving_key, which may repeat a name or have one that no longer exists */
     kw_buffer arrived; /* the same for the keys that have a new name, which a reversal must move */
     kw_buffer fences;  /* a list of the records of fencing tokens (proxy/locks/fence.h) */
+    kw_table tombstones;
     size_t measured, finished, dropped_fences;
     long long keys, bytes, largest;
     long long cost_us, highest_cost_us; /* of the keys that have yet to move, and of one key */
@@ -232,6 +242,24 @@ bool kw_families_filter(rm_command *command, int *slot) {
     return is_suspect && rejects_keys(command, argc, slot);
 }
 
+/* ---- Tombstones */
+
+static const char *event_name(int event) {
+    return event == RM_ON_EVICTED ? "evicted" : "expired";
+}
+
+static void announce_tombstones(void) {
+    if (search.tombstones.count) kw_mark_events(kw_context, KW_TEXT("end"));
+    for (size_t i = 0; i < search.tombstones.capacity; i++) {
+        const tombstone *key = (const tombstone *)search.tombstones.cells[i];
+        if (!key || !key->event) continue;
+        rm_string *name = rm.CreateString(NULL, key->name.bytes, key->name.length);
+        rm.NotifyKeyspaceEvent(kw_context, key->event, event_name(key->event), name);
+        rm.FreeString(NULL, name);
+    }
+    search.tombstones = (kw_table){0};
+}
+
 /* ---- The state */
 
 void kw_families_reset_search(void) {
@@ -265,6 +293,8 @@ static uint64_t apply(const kw_text fields[STATE_FIELDS]) {
         !kw_text_to_number(fields[STEP], INT64_MAX, &step) || serial == 0 || serial < state.serial ||
         (serial == state.serial && step < state.step))
         return 0;
+    state.phase = phase;
+    if (phase != MOVING) announce_tombstones();
     bool is_same = kw_text_equals(fields[FROM], state.fields[FROM]) && kw_text_equals(fields[TO], state.fields[TO]);
     if (!is_same && phase == MOVING && search.is_complete && kw_text_equals(fields[FROM], state.fields[TO]))
         reverse_search();
@@ -274,7 +304,6 @@ static uint64_t apply(const kw_text fields[STATE_FIELDS]) {
     for (int i = 0; i < STATE_FIELDS; i++) state.fields[i] = kw_arena_copy(&state.arena, fields[i]);
     state.serial = serial;
     state.step = step;
-    state.phase = phase;
     state.to = index_patterns(state.fields[TO]);
     state.from = phase == SETTLED ? state.to : index_patterns(state.fields[FROM]);
     state.active = phase == MOVING ? state.to : state.from;
@@ -377,9 +406,25 @@ static void on_scanned(rm_context *context, rm_string *name, rm_key *key, void *
     note_key(kw_text_of(name));
 }
 
-static int on_new_key(rm_context *context, int type, const char *event, rm_string *name) {
-    (void)context, (void)type, (void)event;
-    if (search.cursor) note_key(kw_text_of(name));
+/* Returns false if the event need not wait for the end of the move. */
+static bool add_tombstone(kw_text name, int event) {
+    if (!search.cursor || state.phase != MOVING || !(rm.GetNotifyKeyspaceEvents() & event)) return false;
+    enum kw_key_fate fate = fate_of(name, NULL, NULL);
+    if (fate != KW_KEY_MOVES && fate != KW_KEY_ARRIVES) return false;
+    ((tombstone *)kw_table_put(&search.tombstones, &search.arena, name, sizeof(tombstone)))->event = event;
+    if (fate == KW_KEY_ARRIVES || !search.has_ended) note_key(name); /* it may not have been noted yet */
+    return true;
+}
+
+/* The server calls this before it publishes the notification. */
+static int on_key_event(rm_context *context, int type, const char *event, rm_string *name) {
+    (void)event;
+    if (type == RM_ON_NEW && search.cursor) note_key(kw_text_of(name));
+    if (type != RM_ON_NEW && add_tombstone(kw_text_of(name), type)) {
+        kw_arena arena = {0};
+        kw_mark_events(context, kw_arena_join(&arena, KW_LIST(KW_TEXT("defer "), kw_text_of(name))));
+        kw_arena_clear(&arena);
+    }
     return RM_OK;
 }
 
@@ -442,10 +487,11 @@ static void measure(rm_context *context, long long limit_us, kw_buffer *sizes) {
     kw_buffer_append(sizes, text, (size_t)snprintf(text, sizeof text, "%d %lld ", kw_text_slot(name), bytes));
 }
 
-/* The event slows down the creation of every key, so a node subscribes to it only for its first move. */
+/* The events slow down the creation of every key, so a node subscribes to them only for its first move. */
 static void continue_search(rm_context *context, long long limit_us, kw_buffer *sizes) {
     static bool is_subscribed;
-    if (!is_subscribed) is_subscribed = rm.SubscribeToKeyspaceEvents(kw_context, RM_ON_NEW, on_new_key) == RM_OK;
+    int types = RM_ON_NEW | RM_ON_EXPIRED | RM_ON_EVICTED;
+    if (!is_subscribed) is_subscribed = rm.SubscribeToKeyspaceEvents(kw_context, types, on_key_event) == RM_OK;
     if (!search.cursor) {
         search.cursor = rm.ScanCursorCreate();
         search.moving.arena = search.arrived.arena = search.fences.arena = &search.arena;
@@ -507,15 +553,17 @@ static bool dump_batch(rm_context *context, const move_limits *limits, kw_buffer
             if (!dump && errno != EPERM) return false; /* a key in another node's slot is a leftover */
             value = kw_reply_string(copy_reply(batch->arena, dump));
         }
-        if (value.length == 0) {
+        const tombstone *gone = value.length ? NULL : kw_table_get(&search.tombstones, name);
+        if (value.length == 0 && !(gone && gone->event)) {
             if (i == search.finished) search.cost_us -= moving_at(search.finished++)->cost_us;
             continue;
         }
         (void)fate_of(name, batch->arena, &new_name);
         kw_text expiry = kw_arena_integer(batch->arena, size.expiry_ms < 0 ? 0 : size.expiry_ms);
+        if (gone) expiry = (kw_text){event_name(gone->event), strlen(event_name(gone->event))};
         const kw_text entry[] = {name, new_name, expiry, value};
         kw_buffer_append(batch, entry, sizeof entry);
-        cost_us += size.cost_us;
+        cost_us += gone ? KEY_US : size.cost_us;
     }
     return true;
 }
@@ -540,16 +588,6 @@ static int reply_with_progress(rm_context *context, kw_arena *arena, kw_text siz
     return RM_OK;
 }
 
-/* Keeps the move out of the clients' keyspace notifications (lua/rewrite/events.h). */
-static void publish_marker(rm_context *context, kw_arena *arena, kw_text marker) {
-    static const char channel[] = "__keyway__:events";
-    kw_list subscribers =
-        kw_reply_elements(arena, copy_reply(arena, rm.Call(context, "PUBSUB", "cc", "NUMSUB", channel)));
-    if (subscribers.count != 2 || kw_reply_head(subscribers.items[1]).integer == 0) return;
-    marker = kw_arena_join(arena, KW_LIST((kw_text){kw_own_id.bytes, strlen(kw_own_id.bytes)}, KW_TEXT(" "), marker));
-    (void)copy_reply(arena, rm.Call(context, "PUBLISH", "cb", channel, marker.bytes, marker.length));
-}
-
 /* A key's new slot may still list a token that its old slot knew to be stale. Without a record, tokens are verified. */
 static void drop_fences(rm_context *context, kw_arena *arena) {
     kw_list names = kw_buffer_list(&search.fences);
@@ -559,16 +597,32 @@ static void drop_fences(rm_context *context, kw_arena *arena) {
     }
 }
 
+/* Replaces a key or its tombstone with the value in `args`, with a tombstone, or with nothing. */
+static kw_text write_key(rm_context *context, kw_arena *arena, bool restores, rm_string **args) {
+    kw_text name = kw_text_of(args[0]), reply = KW_TEXT("");
+    long long expiry_ms = 0;
+    if (restores && kw_text_to_integer(kw_text_of(args[1]), &expiry_ms)) {
+        reply = copy_reply(arena, rm.Call(context, "RESTORE", "E!vcc", args, (size_t)3, "REPLACE", "ABSTTL"));
+        if (!reply.length || kw_reply_is_error(reply)) return reply;
+    }
+    /* RESTORE discards an expired value without an event. */
+    bool exists = reply.length && (expiry_ms == 0 || expiry_ms > rm.Milliseconds());
+    if (!exists) reply = copy_reply(arena, rm.Call(context, "UNLINK", "E!s", args[0]));
+    tombstone *previous = kw_table_get(&search.tombstones, name);
+    if (previous) previous->event = 0;
+    if (restores && !exists)
+        (void)add_tombstone(name, kw_text_is(kw_text_of(args[1]), "evicted") ? RM_ON_EVICTED : RM_ON_EXPIRED);
+    return reply;
+}
+
+/* The markers keep the move out of the clients' keyspace notifications. */
 static int write_batch(rm_context *context, kw_arena *arena, bool restores, rm_string **args, int count) {
     kw_text reply = KW_TEXT("+OK\r\n");
     if (restores && count % 3) return rm.WrongArity(context);
-    publish_marker(context, arena, KW_TEXT("mute"));
-    for (rm_string **at = args; at < args + count && reply.length && !kw_reply_is_error(reply);
-         at += restores ? 3 : 1) {
-        reply = copy_reply(arena, restores ? rm.Call(context, "RESTORE", "E!vcc", at, (size_t)3, "REPLACE", "ABSTTL")
-                                           : rm.Call(context, "UNLINK", "E!s", *at));
-    }
-    publish_marker(context, arena, KW_TEXT("end"));
+    kw_mark_events(context, KW_TEXT("mute"));
+    for (rm_string **at = args; at < args + count && reply.length && !kw_reply_is_error(reply); at += restores ? 3 : 1)
+        reply = write_key(context, arena, restores, at);
+    kw_mark_events(context, KW_TEXT("end"));
     if (reply.length && !kw_reply_is_error(reply)) return rm.ReplyWithSimpleString(context, "OK");
     return rm.ReplyWithError(context, kw_arena_copy(arena, kw_reply_head(reply).text).bytes);
 }

@@ -30,22 +30,27 @@ kw_text kw_setting_get(const char *name, char value[KW_SETTING_SIZE]) {
     return (kw_text){value, strlen(value)};
 }
 
+void kw_mark_events(rm_context *context, kw_text marker) {
+    static const char channel_name[] = "__keyway__:events";
+    if ((rm.GetContextFlags(context) & (RM_IS_CLUSTER | RM_IS_REPLICA | RM_IS_LOADING)) != RM_IS_CLUSTER) return;
+    kw_arena arena = {0};
+    marker = kw_arena_join(&arena, KW_LIST((kw_text){rm.GetMyClusterID(), KW_RULE_ID_LEN}, KW_TEXT(" "), marker));
+    rm_string *channel = rm.CreateString(NULL, channel_name, sizeof channel_name - 1);
+    rm_string *payload = rm.CreateString(NULL, marker.bytes, marker.length);
+    rm.PublishMessage(context, channel, payload);
+    rm.FreeString(NULL, channel);
+    rm.FreeString(NULL, payload);
+    kw_arena_clear(&arena);
+}
+
 /*
- * Shows the proxies which keyspace notifications come from an import, by publishing a marker (lua/rewrite/events.h).
- * Only the server knows the exact point at which it takes over the slots.
+ * Shows the proxies which keyspace notifications come from an import. Only the server knows the exact point at which it
+ * takes over the slots.
  */
 static void publish_import(rm_context *context, bool completed, int first_slot, int last_slot) {
-    static const char channel_name[] = "__keyway__:events";
-    char text[96];
-    if (!rm.PublishMessage || !rm.GetMyClusterID || rm.GetContextFlags(context) & (RM_IS_REPLICA | RM_IS_LOADING))
-        return;
-    int length = snprintf(text, sizeof text, "%.40s %s %d-%d", rm.GetMyClusterID(), completed ? "imported" : "import",
-                          first_slot, last_slot);
-    rm_string *channel = rm.CreateString(NULL, channel_name, sizeof channel_name - 1);
-    rm_string *marker = rm.CreateString(NULL, text, (size_t)length);
-    rm.PublishMessage(context, channel, marker);
-    rm.FreeString(NULL, channel);
-    rm.FreeString(NULL, marker);
+    char text[48];
+    int length = snprintf(text, sizeof text, "%s %d-%d", completed ? "imported" : "import", first_slot, last_slot);
+    kw_mark_events(context, (kw_text){text, (size_t)length});
 }
 
 static void on_redis_migration(rm_context *context, rm_event event, uint64_t phase, void *data) {

@@ -23,6 +23,8 @@ extern rm_context *kw_context; /* for calls outside of a command; has database 0
 
 /* Frees the result of rm.Call(), which may be NULL. On failure, logs "Cannot <action>" and returns false. */
 bool kw_call_succeeded(rm_reply *reply, const char *action);
+/* Publishes a marker for the proxies (lua/rewrite/events.h), on a primary in cluster mode. Calls no command. */
+void kw_mark_events(rm_context *context, kw_text marker);
 /* Copies a server setting to `value`, truncated if necessary, and returns the copy. It is empty on failure. */
 kw_text kw_setting_get(const char *name, char value[KW_SETTING_SIZE]);
 

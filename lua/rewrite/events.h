@@ -11,8 +11,9 @@
  *   hold           A MIGRATE is about to restore keys on this node. Other clients' commands can run in between.
  *   release KEYS   The MIGRATE has finished. KEYS are the keys that it restored, each as LENGTH:NAME.
  *
- * The server module publishes two more, for each range of an atomic slot migration to this node:
+ * The server module publishes three more, for a key family move and for each range of an atomic slot migration:
  *
+ *   defer KEY             Until the next marker, the expiration or eviction of KEY is internal. It is announced later.
  *   import FIRST-LAST     Notifications for these slots now come from the migration.
  *   imported FIRST-LAST   The node has taken over the slots, so later ones come from clients.
  *

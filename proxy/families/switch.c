@@ -22,7 +22,7 @@
 #include "proxy/upstream/key_locks.h"
 #include "proxy/upstream/upstream.h"
 
-enum { KEPT_MS = 60 * 1000, POLL_US = 1000 * 1000 };
+enum { KEPT_MS = 60 * 1000, POLL_US = 1000 * 1000, RESUBSCRIBE_MS = 200 };
 
 struct kw_family_version {
     struct kw_families *families;    /* owned */
@@ -109,10 +109,16 @@ static void switch_to(struct kw_server *server, const struct kw_stored_families 
     kw_server_broadcast(server, switch_worker, server->families);
 }
 
+static bool has_resubscribed(const struct kw_worker *worker) {
+    const struct kw_family_version *version = atomic_load(&worker->server->families);
+    return !worker->pubsub || kw_pubsub_is_renamed(worker->pubsub) ||
+           kw_clock_ms() - version->since_ms > RESUBSCRIBE_MS;
+}
+
 void kw_family_switch_apply(void *server, const struct kw_stored_families *stored, void (*done)(void *ctx, bool),
                             void *ctx) {
     switch_to(server, stored);
-    kw_server_barrier(server, NULL, done, ctx);
+    kw_server_barrier(server, has_resubscribed, done, ctx);
 }
 
 void kw_family_switch_init(struct kw_server *server, const char *lines) {

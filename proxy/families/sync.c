@@ -122,12 +122,14 @@ static void release(struct kw_family_sync *sync) {
     if (--sync->references == 0) kw_free(sync);
 }
 
-static void on_applied(void *ctx, bool passed KW_UNUSED) {
+/* The report lets the nodes announce events under the new names, so it waits for the subscriptions to those. */
+static void on_applied(void *ctx, bool has_resubscribed) {
     struct kw_family_sync *sync = ctx;
-    bool has_changed = sync->version != sync->applying;
+    bool has_changed = has_resubscribed && sync->version != sync->applying;
     sync->is_busy = false;
     sync->is_loaded = true;
-    sync->version = sync->applying;
+    sync->must_read |= !has_resubscribed;
+    if (has_changed) sync->version = sync->applying;
     if (!sync->is_stopped) {
         if (has_changed) report(sync);
         admit_clients(sync);

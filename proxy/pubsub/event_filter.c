@@ -11,7 +11,7 @@
 
 enum { MARKER_TIMEOUT_US = 5 * 1000 * 1000 };
 
-/* Any command can trigger these by looking up a key or using memory, so they are never internal. */
+/* Any command can trigger these by looking up a key or using memory, so "mute" does not apply. */
 static bool is_expiration_or_eviction(const struct kw_arg *event) {
     return kw_arg_equals(*event, "expired") || kw_arg_equals(*event, "hexpired") || kw_arg_equals(*event, "evicted");
 }
@@ -21,6 +21,7 @@ static unsigned slot_of(const struct kw_notification *notification) {
 }
 
 void kw_event_filter_deinit(struct kw_event_filter *filter) {
+    kw_str_deinit(&filter->deferred);
     while (filter->head) {
         struct kw_notification *next = filter->head->next;
         kw_free(filter->head);
@@ -31,7 +32,8 @@ void kw_event_filter_deinit(struct kw_event_filter *filter) {
 void kw_event_filter_add(struct kw_event_filter *filter, struct kw_notification *notification) {
     KW_ASSERT(!notification->next);
     const struct kw_arg *event = &notification->event;
-    if (filter->muted && !is_expiration_or_eviction(event)) {
+    struct kw_arg deferred = {filter->deferred.data, filter->deferred.len};
+    if (is_expiration_or_eviction(event) ? deferred.len && kw_arg_same(deferred, notification->key) : filter->muted) {
         kw_free(notification);
         return;
     }
@@ -81,6 +83,7 @@ static void release(struct kw_event_filter *filter, struct kw_arg keys) {
 
 static void end_marker(struct kw_event_filter *filter) {
     filter->muted = false;
+    kw_str_deinit(&filter->deferred);
     memset(filter->alias, 0, sizeof(filter->alias));
 }
 
@@ -106,11 +109,16 @@ void kw_event_filter_mark(struct kw_event_filter *filter, const struct kw_arg *m
         mark_import(filter, operand, kw_arg_equals(verb, "imported"));
         return;
     }
+    filter->end_deadline_us = now_us + MARKER_TIMEOUT_US;
+    if (kw_arg_equals(verb, "defer")) { /* it can occur inside a "mute" or an "as" */
+        kw_str_clear(&filter->deferred);
+        kw_str_append(&filter->deferred, operand.data, operand.len);
+        return;
+    }
     end_marker(filter);
     filter->muted = kw_arg_equals(verb, "mute");
     if (kw_arg_equals(verb, "as") && operand.len < sizeof(filter->alias))
         memcpy(filter->alias, operand.data, operand.len);
-    filter->end_deadline_us = now_us + MARKER_TIMEOUT_US;
 }
 
 /*

@@ -15,6 +15,7 @@
 #include <stdint.h>
 
 #include "base/arg.h"
+#include "base/str.h"
 #include "cluster/migration/slot_set.h"
 #include "proxy/pubsub/notify.h"
 
@@ -27,7 +28,8 @@ struct kw_event_filter {
     bool needs_slots;                    /* a queued notification waits for kw_event_filter_set_slots() */
     bool muted;
     char alias[16];            /* the EVENT of an "as" marker, or "" */
-    uint64_t end_deadline_us;  /* when `muted` and `alias` lapse */
+    struct kw_str deferred;    /* owned; the KEY of a "defer" marker, or empty */
+    uint64_t end_deadline_us;  /* when `muted`, `alias` and `deferred` lapse */
     uint64_t hold_deadline_us; /* 0 unless a "hold" marker is in effect */
 };
 

@@ -116,6 +116,13 @@ bool kw_feed_holds_before(const struct kw_feed *feed, uint64_t markers) {
     return feed->filter.head && feed->filter.head->markers < markers;
 }
 
+bool kw_pubsub_is_renamed(const struct kw_pubsub *pubsub) {
+    for (const struct kw_feed *feed = LIST_FIRST(&pubsub->feeds); feed; feed = LIST_NEXT(feed, entry)) {
+        if (awaited_serial(feed) <= pubsub->renamed_serial) return false;
+    }
+    return true;
+}
+
 /* Sends the commands whose replies the event filter needs. */
 static void update_filter(struct kw_feed *feed) {
     const struct kw_topology *topology = feed->pubsub->worker->topology;

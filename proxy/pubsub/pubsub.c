@@ -286,6 +286,7 @@ static void rejoin(struct kw_session *session, enum kw_topic_kind kind, const st
         if (sub->wait->members[i] == old) sub->wait->members[i] = member;
     }
     if (!old->pending) member_activate(member);
+    session->worker->pubsub->renamed_serial = session->worker->pubsub->next_serial;
     member_release(old);
 }
 

@@ -141,6 +141,7 @@ struct kw_pubsub {
     struct kw_stream_position delivering; /* of the message being delivered */
     uint64_t next_serial;
     uint64_t retired_until_us;              /* when the retired memberships end, or 0 if there are none */
+    uint64_t renamed_serial;                /* of the last command that kw_pubsub_rename() has sent */
     struct kw_unsubscribing *unsubscribing; /* borrowed; the UNSUBSCRIBE that commands are being sent for */
     bool needs_placement;                   /* some topic is not subscribed where it should be */
 };

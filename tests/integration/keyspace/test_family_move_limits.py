@@ -1,14 +1,15 @@
-"""A change of the key families keeps to its pause limit."""
+"""A change of the key families keeps to its pause limit, and announces each key that expires in the meantime once."""
 
+import collections
+import contextlib
 import time
 
 import harness
-from family_harness import SET, MovesTest
+from family_harness import DEL, SET, MovesTest
 from harness import ReplyError, wait_until
 
 LIMIT_S = 2
 KEY = "app:1:large"
-SPIN = "local function now() local t = redis.call('TIME') return t[1] * 1e3 + t[2] / 1e3 end local stop = now() + 15 while now() < stop do end"
 
 
 class LimitsTest(MovesTest):
@@ -80,18 +81,18 @@ class Pauses(LimitsTest):
         return change.finish(), time.monotonic() - start
 
     def test_slow_move_goes_back_without_another_scan(self):
-        def spin(c):
+        def slow_down(c):
             while not self.stopping.is_set():
-                c.ok("EVAL", SPIN, 0)
+                c.ok("DEBUG", "SLEEP", 0.015)
 
         self.fill(50000)
         for n in range(300):
             self.c.ok("MSET", *[word for i in range(1000) for word in ("{%d}other:%d" % (n, i), 1)])
-        spinners = []
-        reply, seconds = self.timed_change(lambda: spinners.extend(harness.Worker(spin, self.enterContext(node.client())) for node in self.primaries()))
+        sleepers = []
+        reply, seconds = self.timed_change(lambda: sleepers.extend(harness.Worker(slow_down, self.enterContext(node.client())) for node in self.primaries()))
         self.stopping.set()
-        for spinner in spinners:
-            spinner.finish()
+        for sleeper in sleepers:
+            sleeper.finish()
         self.assertRegex(str(reply), r"would pause for more than 2000 ms\. No changes were made\. Add FORCE")
         self.assertLess(seconds, 1.5 * LIMIT_S * harness.TIME_SCALE)
         self.assert_filled(self.c, 50000)
@@ -119,3 +120,80 @@ class Pauses(LimitsTest):
         self.wait_for_replicas()
         self.c.ok(*SET)
         self.assert_filled(self.c, 30000)
+
+
+class Notifications(LimitsTest):
+    @contextlib.contextmanager
+    def announced_once(self, keys, event=b"expired"):
+        """Subscribes in three ways on each proxy. At the end, each subscriber has received each key's event once."""
+        for node in self.cluster.nodes:
+            node("CONFIG", "SET", "notify-keyspace-events", "KExe")
+            self.addCleanup(node, "CONFIG", "SET", "notify-keyspace-events", "")
+        keys, listeners = [key.encode() for key in keys], []
+        last = [b"app:last:%d" % i for i in range(16)]  # some on each shard
+        for proxy in range(2):
+            channels = [b"__keyspace@0__:" + key for key in keys + last]
+            for command in (("SUBSCRIBE", "__keyevent@0__:expired", "__keyevent@0__:evicted"), ("SUBSCRIBE", *channels), ("PSUBSCRIBE", "__keyspace@0__:app:*:*")):
+                listeners.append(self.connect(proxy))
+                listeners[-1].cmd(*command)
+                listeners[-1].read_n(len(command) - 1)
+        yield
+        wait_until(lambda: not self.c.ok("EXISTS", *keys), 30, "the keys to expire")
+        self.c.pipeline([("SET", key, 1, "PX", 1) for key in last])
+        wait_until(lambda: not self.c.ok("EXISTS", *last), 30, "the last keys to expire")
+        wanted = collections.Counter([(key, event) for key in keys] + [(key, b"expired") for key in last])
+        for number, listener in enumerate(listeners):
+            seen = collections.Counter()
+            while not all(seen[key, b"expired"] for key in last):
+                channel, payload = listener.read()[-2:]
+                name = channel.split(b":", 1)[1]
+                seen[(payload, name) if channel.startswith(b"__keyevent") else (name, payload)] += 1
+            self.assertFalse(list(wanted - seen)[:5] + list(seen - wanted)[:5], (number, len(wanted - seen), len(seen - wanted)))
+            listener.close()
+
+    def test_keys_expire_throughout_a_move(self):
+        keys = ["app:%d:ttl" % i for i in range(4000)]
+        self.fill(10000)
+        for change in (SET, DEL):
+            with self.announced_once(keys):
+                self.wait_for_replicas()
+                start_ms = int(time.time() * 1000) + 300
+                self.c.pipeline([("SET", key, 1, "PXAT", start_ms + i // 4) for i, key in enumerate(keys)])
+                wait_until(lambda: not self.c("EXISTS", keys[0]), 30, "the first key to expire")
+                self.c.ok(*change, "FORCE")
+
+    def stall_until_gone(self, keys, ttl_ms, remove=lambda: None):
+        """The keys disappear while they exist under both names."""
+        self.c.pipeline([("SET", key, 1, "PX", ttl_ms) for key in keys])
+        change = self.start_stalled_change(*SET)
+        remove()
+        wait_until(lambda: not any(node.info().get("db0") for node in self.primaries()), 30, "the keys to disappear")
+        return change
+
+    def test_both_copies_expire(self):
+        keys = ["app:%d:ttl" % i for i in range(100)]
+        with self.announced_once(keys):
+            change = self.stall_until_gone(keys, 1500)
+            self.allow_moves()
+            self.assertEqual(change.finish(), b"OK")
+
+    def test_keys_expire_during_a_move_that_is_canceled(self):
+        keys = ["app:%d:ttl" % i for i in range(100)]
+        with self.announced_once(keys):
+            change = self.stall_until_gone(keys, 1500)
+            self.meta.leader().keyway("FAMILY", "CANCEL")
+            self.assertIn("canceled", change.finish().text)
+            self.allow_moves()
+
+    def test_both_copies_are_evicted(self):
+        def limit_memory(size):
+            for node in self.primaries():
+                node("CONFIG", "SET", "maxmemory", size, "maxmemory-policy", "volatile-random" if size else "noeviction")
+
+        keys = ["app:%d:ttl" % i for i in range(100)]
+        self.addCleanup(limit_memory, 0)
+        with self.announced_once(keys, b"evicted"):
+            change = self.stall_until_gone(keys, 600000, lambda: limit_memory(1))
+            limit_memory(0)
+            self.allow_moves()
+            change.finish()  # it may go back, because the shards were full
