@@ -22,7 +22,7 @@
 #include "proxy/upstream/key_locks.h"
 #include "proxy/upstream/upstream.h"
 
-enum { KEPT_MS = 60 * 1000, POLL_US = 1000 * 1000, RESUBSCRIBE_MS = 200 };
+enum { KEPT_MS = 60 * 1000, POLL_US = 1000 * 1000, RESUBSCRIBE_MS = 1000 };
 
 struct kw_family_version {
     struct kw_families *families;    /* owned */

@@ -35,7 +35,7 @@ enum {
     SCAN_GAP_MS = 8, /* a node scans for 2 ms at a time */
     CONNECT_MS = 3000,
     FORCED_DRAIN_MS = 5000,
-    PROXIES_MS = 200, /* for them to move their subscriptions before the first write */
+    PROXIES_MS = 1000, /* for them to move their subscriptions; this pause is better than lost notifications */
     ALARM_MS = 3000,
     KEY_BYTES_MAX = 256 << 20,
 };
@@ -44,13 +44,6 @@ enum {
     PAUSE_BASE_MS = 40,   /* the fixed steps; the nodes estimate the cost of the keys */
     BATCH_US = 40 * 1000, /* the cost of a batch from all shards together, because one shard may receive all of it */
     KEY_SHARE = 4,        /* the pause limit, divided by the limit for one key */
-};
-
-/* The speed of the second half. */
-struct pace {
-    uint64_t cost_us; /* of all keys */
-    uint64_t start_ms, batch_start_ms;
-    uint64_t batches, fastest_batch_ms;
 };
 
 /* The step whose replies the mover is waiting for. */
@@ -87,7 +80,6 @@ struct kw_family_mover {
     struct kw_families *from, *to; /* owned; NULL while there is no change */
     struct kw_families *original;  /* owned; the result of a reversal, unless it was resumed */
     struct kw_str description;
-    struct pace pace;
     uint64_t sent_states; /* orders the states that have the same serial */
     uint64_t deadline_ms, paused_ms, failing_ms, largest;
     struct kw_family_outcome outcome;
@@ -447,25 +439,20 @@ static bool check_keys(struct kw_family_mover *mover, const struct kw_family_pro
 }
 
 /*
- * Returns false at the last moment at which the keys can move back within the limit, unless finishing is faster. The
- * way back takes as long as the way so far, and a failure is expected to last as long again.
+ * Returns false at the last moment at which the keys can move back within the limit, unless finishing is faster. A
+ * failure is expected to last as long again. The keys are the cause only if even the best pace is too slow.
  */
 static bool check_pause(struct kw_family_mover *mover, const struct kw_family_progress *left) {
-    const struct pace *pace = &mover->pace;
-    uint64_t now = kw_clock_ms(), limit_ms = pause_limit_ms(mover), spent_ms = now - pace->start_ms;
-    uint64_t done_us = pace->batches && pace->cost_us > left->cost_us ? pace->cost_us - left->cost_us : 0;
-    uint64_t back_ms = PAUSE_BASE_MS + (done_us ? spent_ms : 0);
-    uint64_t finish_ms = done_us ? spent_ms * left->cost_us / done_us : left->cost_us / 1000;
-    if (mover->failing_ms) finish_ms += now - mover->failing_ms;
+    struct kw_family_forecast forecast = kw_family_round_forecast(&mover->round);
+    uint64_t now = kw_clock_ms(), limit_ms = pause_limit_ms(mover), back_ms = PAUSE_BASE_MS + forecast.back_ms;
+    uint64_t finish_ms = forecast.finish_ms + (mover->failing_ms ? now - mover->failing_ms : 0);
     if (!limit_ms || now - mover->paused_ms + back_ms < limit_ms || finish_ms <= back_ms) return true;
     if (mover->failing_ms) {
         char failure[sizeof(mover->error)];
         memcpy(failure, mover->error, sizeof(failure));
         return reject(mover, KW_FAMILY_BUSY, "%s", failure);
     }
-    /* One hiccup says nothing about the keys. They are the cause if even the best pace is too slow. */
-    if (done_us && pace->batches > 2 && pace->fastest_batch_ms * pace->batches * pace->cost_us / done_us > limit_ms)
-        return reject_long_pause(mover, left);
+    if (forecast.best_total_ms > limit_ms) return reject_long_pause(mover, left);
     reject(mover, KW_FAMILY_BUSY,
            "a slow node, replica or transaction would have paused the keys for more than %" PRIu64 " ms", limit_ms);
     return unless_forced(mover);
@@ -532,8 +519,7 @@ static bool prepare(struct kw_family_mover *mover) {
         enter_phase(mover, DRAINING, "draining"); /* a transaction has reached another shard, and must finish */
     } else {
         mover->outcome.keys = 0;
-        mover->pace =
-            (struct pace){.cost_us = found.cost_us, .start_ms = kw_clock_ms(), .fastest_batch_ms = UINT64_MAX};
+        mover->round.pace = (struct kw_family_pace){.cost_us = found.cost_us, .start_ms = kw_clock_ms()};
         record_change(mover, DECIDING);
     }
     return true;
@@ -588,16 +574,6 @@ static void reverse(struct kw_family_mover *mover) {
     record_change(mover, DECIDING);
 }
 
-static void count_batch(struct kw_family_mover *mover) {
-    struct pace *pace = &mover->pace;
-    uint64_t now = kw_clock_ms(), batch_ms = now - pace->batch_start_ms;
-    if (mover->round.batch_keys) pace->batches++;
-    if (mover->round.batch_keys && batch_ms < pace->fastest_batch_ms) pace->fastest_batch_ms = batch_ms;
-    pace->batch_start_ms = now;
-    mover->outcome.keys += mover->round.batch_keys;
-    mover->round.batch_keys = 0;
-}
-
 /* Runs the step after a round of the second half. A batch is deleted only when the replicas of its targets have it. */
 static void move(struct kw_family_mover *mover) {
     struct kw_family_round *round = &mover->round;
@@ -605,7 +581,7 @@ static void move(struct kw_family_mover *mover) {
     if (mover->step == DECIDING) {
         enter_phase(mover, DELETING, "moving");
     } else if (mover->step == DELETING) {
-        count_batch(mover);
+        mover->outcome.keys += kw_family_round_end_batch(round);
         send_action(mover, FETCHING, "NEXT");
     } else if (mover->step == RESTORING) {
         mover->failing_ms = 0;
@@ -705,7 +681,7 @@ static bool awaits_proxies(struct kw_family_mover *mover) {
 /* A node that misses this gets the families from reconcile(). */
 static void settle(struct kw_family_mover *mover) {
     uint64_t now = kw_clock_ms();
-    if (mover->step == FINISHING) mover->deadline_ms = now + PROXIES_MS;
+    if (mover->step == FINISHING) mover->deadline_ms = now + (mover->outcome.error ? 0 : PROXIES_MS);
     mover->step = PUBLISHING;
     if (awaits_proxies(mover)) return;
     mover->step = SETTLING;

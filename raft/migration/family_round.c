@@ -6,6 +6,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "base/clock.h"
 #include "cluster/redis_reply.h"
 #include "cluster/slot.h"
 
@@ -206,4 +207,26 @@ struct kw_family_progress kw_family_round_progress(const struct kw_family_round 
             total.highest_cost_us = shard->progress.highest_cost_us;
     }
     return total;
+}
+
+/* ---- pace */
+
+uint64_t kw_family_round_end_batch(struct kw_family_round *round) {
+    struct kw_family_pace *pace = &round->pace;
+    uint64_t keys = round->batch_keys, now = kw_clock_ms(), batch_ms = now - pace->batch_start_ms;
+    if (keys && (pace->batches == 0 || batch_ms < pace->fastest_batch_ms)) pace->fastest_batch_ms = batch_ms;
+    pace->batches += keys > 0;
+    pace->batch_start_ms = now;
+    round->batch_keys = 0;
+    return keys;
+}
+
+struct kw_family_forecast kw_family_round_forecast(const struct kw_family_round *round) {
+    enum { BATCHES_MIN = 3 }; /* one delay can affect two batches */
+    const struct kw_family_pace *pace = &round->pace;
+    uint64_t left_us = kw_family_round_progress(round).cost_us;
+    if (pace->batches == 0 || left_us >= pace->cost_us) return (struct kw_family_forecast){.finish_ms = left_us / 1000};
+    uint64_t done_us = pace->cost_us - left_us, spent_ms = kw_clock_ms() - pace->start_ms;
+    uint64_t best_ms = pace->batches >= BATCHES_MIN ? pace->batches * pace->fastest_batch_ms : 0;
+    return (struct kw_family_forecast){spent_ms * left_us / done_us, spent_ms, best_ms * pace->cost_us / done_us};
 }

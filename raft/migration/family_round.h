@@ -25,6 +25,17 @@ struct kw_family_shard {
     struct kw_migration_call restores, deletes; /* its part of the current batch */
 };
 
+/* The speed of the batches. Set the first two members before the first batch. */
+struct kw_family_pace {
+    uint64_t cost_us, start_ms; /* the cost is that of all keys */
+    uint64_t batches, batch_start_ms, fastest_batch_ms;
+};
+
+struct kw_family_forecast {
+    uint64_t finish_ms, back_ms; /* to move the remaining keys, and the others, at the average pace */
+    uint64_t best_total_ms;      /* to move all keys at the pace of the fastest batch; 0 if there were too few */
+};
+
 struct kw_family_round {
     struct kw_task *task;           /* borrowed; scheduled when a link comes up or the last reply arrives */
     struct kw_failover *failover;   /* borrowed */
@@ -32,8 +43,9 @@ struct kw_family_round {
     unsigned count, waiting;        /* shards, and replies that are outstanding */
     unsigned gap_ms;                /* between the last reply and the next step; applies once */
     uint64_t batch_keys;            /* in the current batch */
-    char conflict[256];             /* a clause about a key that is in the way, or "" */
-    char error[384];                /* the first failure, or "" */
+    struct kw_family_pace pace;
+    char conflict[256]; /* a clause about a key that is in the way, or "" */
+    char error[384];    /* the first failure, or "" */
 };
 
 /*
@@ -57,5 +69,10 @@ bool kw_family_round_is_confirmed(struct kw_family_round *round);
 
 /* Returns the progress of all shards together. */
 struct kw_family_progress kw_family_round_progress(const struct kw_family_round *round);
+
+/* Ends the current batch, which may be empty, and starts timing the next. Returns the number of its keys. */
+uint64_t kw_family_round_end_batch(struct kw_family_round *round);
+/* Call it after the replies to NEXT. */
+struct kw_family_forecast kw_family_round_forecast(const struct kw_family_round *round);
 
 #endif

@@ -10,6 +10,7 @@ from harness import ReplyError, wait_until
 
 LIMIT_S = 2
 KEY = "app:1:large"
+LEARN = ("KEYWAY", "FAMILY", "LEARN", "bullmq", "bull:mail", "PAUSE")
 
 
 class LimitsTest(MovesTest):
@@ -43,6 +44,13 @@ class Sizes(LimitsTest):
             with self.subTest(command):
                 self.assert_too_large(*[(command, KEY, *words(element)) for element in (*small, *large, *small)])
         self.assert_too_large(*[("XADD", KEY, "*", "f", element) for element in (*small, *large, *small)])
+
+    def test_backlog_with_small_jobs_at_its_head_is_not_learned(self):
+        self.c.pipeline([("LPUSH", "bull:mail:wait", bytes(100000))] * 100 + [("LPUSH", "bull:mail:wait", *["y" * 200] * 300)])
+        self.wait_for_replicas()
+        dumps = self.dumps()
+        self.assertIn("would block its node for more than 125 ms", str(self.c(*LEARN, 500)))
+        self.assertEqual((self.dumps(), self.families()), (dumps, []))
 
     def test_many_small_elements(self):
         self.assert_too_large(*[("SADD", KEY, *["m%d" % i for i in range(n, n + 1000)]) for n in range(0, 300000, 1000)])
@@ -110,16 +118,27 @@ class Pauses(LimitsTest):
         self.c.ok(*SET)
         self.assert_filled(self.c, 100)
 
+    def test_learning_goes_back(self):
+        self.c.pipeline([("HSET", "bull:mail:%d" % i, "data", i) for i in range(100)])
+        self.wait_for_replicas()
+        self.addCleanup(self.allow_moves)
+        self.allow_moves("-kw.move", "+kw.move|set", "+kw.move|next", "+kw.move|restore")
+        self.assertIn("NOPERM", str(self.c(*LEARN, 500)))
+        self.allow_moves()
+        self.assert_unchanged()
+        self.assertEqual(sum(node("DBSIZE") for node in self.primaries()), 100)
+        self.assertEqual(self.c.pipeline([("HGET", "bull:mail:%d" % i, "data") for i in range(100)]), [b"%d" % i for i in range(100)])
+
     def test_lagging_replica_is_a_reason_to_try_again(self):
-        self.fill(30000)
+        self.fill(3000)
         replica = self.cluster.replicas_of(self.primaries()[0])[0]
-        self.addCleanup(replica.thaw)
-        self.assertRegex(str(self.timed_change(replica.freeze)[0]), r"Try again\.$")
-        replica.thaw()
+        self.addCleanup(replica, "CLIENT", "UNPAUSE")
+        self.assertRegex(str(self.timed_change(lambda: replica("CLIENT", "PAUSE", 600000, "WRITE"))[0]), r"Try again\.$")
+        replica("CLIENT", "UNPAUSE")
         self.assert_unchanged()
         self.wait_for_replicas()
         self.c.ok(*SET)
-        self.assert_filled(self.c, 30000)
+        self.assert_filled(self.c, 3000)
 
 
 class Notifications(LimitsTest):
@@ -130,10 +149,10 @@ class Notifications(LimitsTest):
             node("CONFIG", "SET", "notify-keyspace-events", "KExe")
             self.addCleanup(node, "CONFIG", "SET", "notify-keyspace-events", "")
         keys, listeners = [key.encode() for key in keys], []
-        last = [b"app:last:%d" % i for i in range(16)]  # some on each shard
+        last = [b"app:last%d:key" % i for i in range(16)]  # some on each shard
         for proxy in range(2):
             channels = [b"__keyspace@0__:" + key for key in keys + last]
-            for command in (("SUBSCRIBE", "__keyevent@0__:expired", "__keyevent@0__:evicted"), ("SUBSCRIBE", *channels), ("PSUBSCRIBE", "__keyspace@0__:app:*:*")):
+            for command in (("SUBSCRIBE", "__keyevent@0__:expired", "__keyevent@0__:evicted"), ("SUBSCRIBE", *channels), ("PSUBSCRIBE", "__keyspace@0__:app:*:*", "__keyspace@0__:bull:mail:*")):
                 listeners.append(self.connect(proxy))
                 listeners[-1].cmd(*command)
                 listeners[-1].read_n(len(command) - 1)
@@ -161,6 +180,17 @@ class Notifications(LimitsTest):
                 self.c.pipeline([("SET", key, 1, "PXAT", start_ms + i // 4) for i, key in enumerate(keys)])
                 wait_until(lambda: not self.c("EXISTS", keys[0]), 30, "the first key to expire")
                 self.c.ok(*change, "FORCE")
+
+    def test_jobs_expire_while_their_queue_is_learned_and_forgotten(self):
+        keys = ["bull:mail:%d" % i for i in range(2000)]
+        for change in ((*LEARN, 60000), (*DEL[:3], "bull:mail")):
+            self.c.pipeline([("HSET", key, "data", 1) for key in keys])
+            with self.announced_once(keys):
+                self.wait_for_replicas()
+                start_ms = int(time.time() * 1000) + 300
+                self.c.pipeline([("PEXPIREAT", key, start_ms + i // 4) for i, key in enumerate(keys)])
+                wait_until(lambda: not self.c("EXISTS", keys[0]), 30, "the first key to expire")
+                self.c.ok(*change)
 
     def stall_until_gone(self, keys, ttl_ms, remove=lambda: None):
         """The keys disappear while they exist under both names."""
