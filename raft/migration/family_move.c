@@ -581,10 +581,10 @@ static void move(struct kw_family_mover *mover) {
     if (mover->step == DECIDING) {
         enter_phase(mover, DELETING, "moving");
     } else if (mover->step == DELETING) {
+        if (round->batch_keys) mover->failing_ms = 0;
         mover->outcome.keys += kw_family_round_end_batch(round);
         send_action(mover, FETCHING, "NEXT");
     } else if (mover->step == RESTORING) {
-        mover->failing_ms = 0;
         send_action(mover, DELETING, "DELETE");
     } else if (!check_largest_key(mover, &left) ||
                (round->batch_keys && !(check_batch(mover) && check_pause(mover, &left)))) {

@@ -14,6 +14,13 @@ LEARN = ("KEYWAY", "FAMILY", "LEARN", "bullmq", "bull:mail", "PAUSE")
 
 
 class LimitsTest(MovesTest):
+    def setUp(self):
+        super().setUp()
+        self.original = self.family_lines()
+
+    def family_lines(self):
+        return self.meta.leader().keyway("GET", "families", "of-all-proxies") or b""
+
     def primaries(self):
         return [self.cluster.primary_of(shard) for shard in range(2)]
 
@@ -27,7 +34,7 @@ class LimitsTest(MovesTest):
     def assert_unchanged(self):
         """No name stays reserved either."""
         wait_until(lambda: self.phase() == "", 30, "the change to end")
-        self.assertEqual((self.meta.leader().keyway("GET", "families", "of-all-proxies"), [key for key in self.stored() if key.startswith("app:{")]), (b"", []))
+        self.assertEqual((self.family_lines(), [key for key in self.stored() if key.startswith("app:{")]), (self.original, []))
 
 
 class Sizes(LimitsTest):
