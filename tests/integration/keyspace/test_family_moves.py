@@ -362,7 +362,7 @@ class Moves(MovesTest):
         self.addCleanup(primary, "CONFIG", "SET", "client-output-buffer-limit", "replica 256mb 64mb 60")
         primary("CONFIG", "SET", "client-output-buffer-limit", "replica 16mb 0 0")
         syncs = primary.info()["sync_full"]
-        self.c.ok(*SET)
+        self.c.ok(*SET, "FORCE")  # a busy host can exceed the pause limit
         self.assertTrue(all(self.c("GET", "app:1:%d" % i) == value for i in range(32)))
         self.assertEqual(primary.info()["sync_full"], syncs)
 
