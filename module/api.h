@@ -108,6 +108,8 @@ enum { RM_OPTION_NO_IMPLICIT_SIGNAL = 1 << 1, RM_OPTION_ASYNC_LOAD = 1 << 2, RM_
     X(int, CreateCommand, rm_context *, const char *, rm_command_fn *, const char *, int, int, int)                    \
     X(void *, RegisterCommandFilter, rm_context *, rm_filter_fn *, int)                                                \
     X(int, SubscribeToKeyspaceEvents, rm_context *, int, rm_key_event_fn *)                                            \
+    X(int, GetNotifyKeyspaceEvents, void)                                                                              \
+    X(int, NotifyKeyspaceEvent, rm_context *, int, const char *, rm_string *)                                          \
     X(int, SubscribeToServerEvent, rm_context *, rm_event, rm_event_fn *)                                              \
     X(rm_context *, GetDetachedThreadSafeContext, rm_context *)                                                        \
     X(int, GetContextFlags, rm_context *)                                                                              \
@@ -198,8 +200,6 @@ enum { RM_OPTION_NO_IMPLICIT_SIGNAL = 1 << 1, RM_OPTION_ASYNC_LOAD = 1 << 2, RM_
     X(rm_reply *, CallReplyArrayElement, rm_reply *, size_t)                                                           \
     X(rm_blocked *, BlockClient, rm_context *, rm_command_fn *, rm_command_fn *, rm_free_fn *, long long)              \
     X(int, PublishMessage, rm_context *, rm_string *, rm_string *)                                                     \
-    X(int, GetNotifyKeyspaceEvents, void)                                                                              \
-    X(int, NotifyKeyspaceEvent, rm_context *, int, const char *, rm_string *)                                          \
     X(int, UnblockClient, rm_blocked *, void *)                                                                        \
     /* Only Redis with atomic slot migration has the last group. */                                                    \
     X(int, ClusterCanAccessKeysInSlot, int)                                                                            \
