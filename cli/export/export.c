@@ -15,6 +15,7 @@
 
 #include "base/alloc.h"
 #include "base/clock.h"
+#include "base/hash.h"
 #include "cli/import/import.h"
 #include "cli/import/switch.h"
 #include "cli/lib/command.h"
@@ -35,6 +36,7 @@ struct export {
     struct kw_cli_context *cli; /* borrowed */
     struct kw_cli_naming naming;
     bool is_moving;                  /* a change was moving keys when the families were last read */
+    bool has_new_names;              /* the job's keys still have those of an earlier list */
     struct kw_cli_redis_node target; /* for commands on the entire server */
 };
 
@@ -62,8 +64,18 @@ static bool to_source(struct kw_import_job *job, unsigned *database, struct kw_a
     return true;
 }
 
-static uint64_t hash_unlearned(const struct kw_families *families) {
-    return kw_families_hash(families);
+/* Returns a hash of the patterns that are not learned, which is the same in all processes. */
+static uint32_t hash_unlearned(const struct kw_families *families) {
+    uint32_t hash = KW_FNV1A_INIT;
+    struct kw_patterns *patterns = kw_calloc(1, kw_patterns_size(kw_families_encoded(families)));
+    kw_patterns_init(patterns, kw_families_encoded(families));
+    for (const struct kw_pattern *each = patterns->list; each < patterns->list + patterns->count; each++) {
+        const char *encoded = each->before.data - KW_PATTERN_HEADER;
+        for (; !(each->flags & KW_PATTERN_LEARNED) && encoded < each->after.data + each->after.len; encoded++)
+            hash = kw_fnv1a_step(hash, (unsigned char)*encoded);
+    }
+    kw_free(patterns);
+    return hash;
 }
 
 /* Unlike a proxy's list, the metadata service's is never behind the nodes. Returns NULL, or why it cannot be read. */
@@ -80,6 +92,7 @@ static const char *read_families(struct export *export) {
     struct kw_families *families = kw_families_new(kw_redis_string(lines), why, sizeof(why));
     freeReplyObject(lines);
     if (families == NULL) return why;
+    export->has_new_names |= !kw_arg_same(kw_families_encoded(families), kw_families_encoded(export->naming.families));
     kw_families_free(export->naming.families);
     export->naming.families = families;
     return NULL;
@@ -88,10 +101,10 @@ static const char *read_families(struct export *export) {
 /* While keys move, most reads of the queued keys would be rejected. */
 static bool reload_mapping(struct kw_import_job *job) {
     struct export *export = job->options->ctx;
-    uint64_t before = kw_families_hash(export->naming.families);
     const char *error = read_families(export);
-    uint64_t mapping = hash_unlearned(export->naming.families);
-    if (kw_families_hash(export->naming.families) != before || mapping != job->mapping) kw_import_remap(job, mapping);
+    uint32_t mapping = hash_unlearned(export->naming.families);
+    if (export->has_new_names || mapping != job->mapping) kw_import_remap(job, mapping);
+    export->has_new_names = false;
     if (error != NULL)
         kw_import_show_status(job, "Waiting for the key families, which cannot be read: %s", error);
     else if (export->is_moving)
