@@ -171,11 +171,13 @@ static void print(const struct ranks *ranks) {
 
 static json_t *to_json(const struct ranks *ranks) {
     json_t *first = json_array();
-    for (const struct ranked *key = ranks->top; key < ranks->top + ranks->count; key++)
-        json_array_append_new(first, json_pack("{so sI so sI sI si}", "key", kw_json_bytes(key->name, key->len),
+    for (const struct ranked *key = ranks->top; key < ranks->top + ranks->count; key++) {
+        struct kw_arg name = kw_patterns_strip_learned((struct kw_arg){key->name, key->len});
+        json_array_append_new(first, json_pack("{so sI so sI sI si}", "key", kw_json_bytes(name.data, name.len),
                                                ranks->which == BIG ? "bytes" : "use", key->score, "type",
                                                kw_json_text(key->type), "length", key->elements, "ttl_ms", key->ttl_ms,
                                                "shard", ranks->pool->nodes[key->node].shard));
+    }
     return json_pack("{sI sI si so}", "keys", ranks->keys, "seen", ranks->seen, "proxies", ranks->proxies, "first",
                      first);
 }

@@ -154,10 +154,9 @@ void kw_cli_keys_format(struct kw_str *out, const char *name, size_t len, size_t
     const struct kw_namespace *space = kw_namespace_of_stored(name, len);
     char *buffer = kw_malloc(len + 1);
     struct kw_arg client_name = space != NULL ? kw_namespace_restore(space, name, len, buffer) : (struct kw_arg){0};
-    if (client_name.data == NULL)
-        name_show(out, name, len, max_len);
-    else
-        name_show(out, client_name.data, client_name.len, max_len);
+    struct kw_arg shown =
+        client_name.data != NULL ? client_name : kw_patterns_strip_learned((struct kw_arg){name, len});
+    name_show(out, shown.data, shown.len, max_len);
     if (client_name.data != NULL && space->database > 0) kw_str_printf(out, " (database %u)", space->database);
     kw_free(buffer);
 }

@@ -223,6 +223,21 @@ class BackupAndRestore(BackupTest):
             settings = pairs(node("CONFIG", "GET", "hash-max-listpack-entries", "maxmemory"))
             self.assertEqual((str(settings["hash-max-listpack-entries"]), str(settings["maxmemory"])), ("99", "0"))
 
+    def test_restores_learned_families_over_others(self):
+        """The target has none at first. Then it has another one, and one that stores the same names elsewhere."""
+        values = {"bull:%s:%d" % (queue, n): b"%d" % n for queue in ("mail", "video") for n in range(50)}
+        self.source("MSET", *(arg for pair in values.items() for arg in pair))
+        self.source("KEYWAY", "FAMILY", "LEARN", "bullmq", "bull:mail", "PAUSE", 60000)
+        self.assertSuccess(self.backup(), "100 keys")
+        for options in ((), ("--replace",)):
+            self.assertSuccess(self.restore(*options), "100 keys into 2 shards")
+            self.assertEqual(self.target("MGET", *values), list(values.values()))
+            self.assertEqual((self.target.families(), self.target("DBSIZE")), (["bull:mail"], 100))
+            self.target.clear()
+            for prefix in ("bull:*", "bull:video"):
+                self.target("KEYWAY", "FAMILY", "LEARN", "bullmq", prefix, "PAUSE", 60000)
+            self.target("MSET", "bull:mail:1", "other", "bull:video:99", "other")
+
     def test_keeps_the_state_that_describes_the_cluster(self):
         def history():
             return [json.loads(line) for line in self.cli("events", "--json", "--count", 5000, meta=self.target.meta.addresses()).stdout.splitlines()]
