@@ -126,6 +126,7 @@ static int run_import(struct kw_cli_context *cli) {
     options.target_is_proxy = true;
     options.not_empty_hint = "Otherwise, choose an empty database with --db and --into.";
     if (dry_run) options.inspect = kw_import_preview_page;
+    options.prepare = kw_import_learn_queues;
     options.to_target = to_target;
     options.to_source = to_source;
     options.cut_over = switches ? cut_over : NULL;

@@ -21,6 +21,7 @@
 #include "base/table.h"
 #include "cli/lib/credentials.h"
 #include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/queues.h"
 #include "cluster/topology/topology.h"
 
 enum { KW_IMPORT_PAGE = 500, KW_IMPORT_REPLID = 40, KW_IMPORT_UNKNOWN = -1, KW_IMPORT_SHOWN = 200 };
@@ -263,6 +264,21 @@ void kw_import_verify_page(struct kw_import_key *const *keys, unsigned count);
 int kw_import_verify(struct kw_import_job *job);
 void kw_import_preview_page(struct kw_import_key *const *keys, unsigned count);
 int kw_import_preview(struct kw_import_job *job);
+
+/* ---- Job queues (queues.c) */
+
+struct kw_import_queue {
+    struct kw_queue queue;
+    unsigned long long bytes; /* an estimate */
+    bool fits;                /* on one shard */
+};
+
+/* Searches the keys that go to database 0. Returns the number of queues, and points `*queues` at them. */
+unsigned kw_import_find_queues(struct kw_import_job *job, const struct kw_import_queue **queues);
+/* Does the same unless all keys have been copied, and creates the queues' key families. */
+void kw_import_learn_queues(struct kw_import_job *job);
+/* Keeps those families while the copy runs. Keyway drops one that stays empty and idle. */
+void kw_import_renew_queues(struct kw_import_job *job);
 
 /* ---- Connections and keys (keys.c) */
 

@@ -188,16 +188,28 @@ static void print_source(struct kw_import *import) {
                    "copied only if they support them.");
 }
 
+static void print_queues(const struct kw_import_queue *queues, unsigned count) {
+    char size[KW_CLI_AMOUNT_SIZE];
+    struct list list = {0};
+    for (const struct kw_import_queue *each = queues; each < queues + count; each++)
+        list_add(&list, "%s (%s): about %s%s", each->queue.prefix, kw_queue_library(&each->queue),
+                 kw_cli_amount_bytes(size, each->bytes), each->fits ? "" : ", too large to learn");
+    list_print(&list, "Job queues. If Keyway learns one, its memory is on one shard instead of spread as shown above");
+}
+
 int kw_import_preview(struct kw_import_job *job) {
     KW_ASSERT(job->options->inspect == kw_import_preview_page);
     char size[KW_CLI_AMOUNT_SIZE];
     found.slot_bytes = kw_calloc(KW_SLOT_COUNT, sizeof(*found.slot_bytes));
     bool good = kw_import_control_link(job) != NULL && kw_cli_naming_read(&found.naming, job->control);
     if (good) check_target(job);
+    const struct kw_import_queue *queues = NULL;
+    unsigned queue_count = good ? kw_import_find_queues(job, &queues) : 0;
     if (good && kw_import_job_scan(job, KW_IMPORT_COPY)) {
         (void)printf("The import would copy %llu key%s, about %s. Nothing has been changed.\n", found.keys,
                      KW_CLI_PLURAL(found.keys), kw_cli_amount_bytes(size, found.bytes));
         print_shards(job);
+        print_queues(queues, queue_count);
         list_print(&found.large, "Large keys");
         print_source(&job->sources[0]);
         list_print(&found.problems, "Cannot be copied");

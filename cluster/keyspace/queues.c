@@ -35,6 +35,17 @@ static const struct library {
      ":job:*,:abort:*,:*:queued,:*:active,:*:incomplete,:*:schedule,:*:sweep,:*:stats,:%:stats:*,:%:worker_info:*",
      NULL, NULL},
 };
+
+const struct kw_queue_marker kw_queue_markers[] = {
+    {"bullmq", "*",      ":meta",       "HGET %b:meta opts.maxLenEvents", ""},
+    {"bullmq", "*",      ":meta",       "HGET %b:meta version",           "bullmq"},
+    {"bullmq", "bull:%", ":id",         "TYPE %b:id",                     "string"},
+    {"kue",    "*",      ":job:types",  "TYPE %b:ids",                    "string"},
+    {"rq",     "rq",     ":queues",     "TYPE %b:queues",                 "set"},
+    {"saq",    "saq:*",  ":incomplete", "TYPE %b:incomplete",             "zset"},
+    {"saq",    "saq:*",  ":stats",      "TYPE %b:stats",                  "zset"},
+    {0},
+};
 /* clang-format on */
 
 static bool has_shape(const char *shapes, struct kw_arg text) {
@@ -126,6 +137,16 @@ bool kw_queue_recognize(const struct kw_arg *names, size_t count, struct kw_queu
         if (recognize(&libraries[i], names, count, queue)) return true;
     }
     return false;
+}
+
+/* A library with a fixed prefix has one family for all of its queues. */
+bool kw_queue_of_marker(const struct kw_queue_marker *marker, struct kw_arg name, struct kw_queue *queue) {
+    size_t suffix_len = strlen(marker->suffix);
+    if (name.len <= suffix_len) return false;
+    struct kw_arg stem = {name.data, name.len - suffix_len}, library = kw_arg_of(marker->library);
+    if (!count_names(&name, 1, stem, marker->suffix) || !has_shape(marker->stem, stem)) return false;
+    if (kw_queue_init(queue, library, stem)) return !kw_queue_is_group(queue->prefix);
+    return kw_queue_init(queue, library, first_segments(stem, "")) && !libraries[queue->library].anchor;
 }
 
 const char *kw_queue_library(const struct kw_queue *queue) {

@@ -29,6 +29,17 @@ bool kw_queue_is_valid(const struct kw_queue *queue);
 /* Returns true, and fills in `queue`, if the keys of one operation are certain to belong to a queue. */
 bool kw_queue_recognize(const struct kw_arg *names, size_t count, struct kw_queue *queue);
 
+/* A key that shows that a queue exists, even if no client is using it. Its name is a stem and a suffix. */
+struct kw_queue_marker {
+    const char *library, *stem, *suffix; /* the stem is a shape (base/key_patterns.h) */
+    const char *query, *reply; /* a command with %b for the stem, and the start of the text that confirms it */
+};
+
+extern const struct kw_queue_marker kw_queue_markers[]; /* the last one has no library */
+
+/* Returns true, and fills in `queue`, if the name looks like the marker. */
+bool kw_queue_of_marker(const struct kw_queue_marker *marker, struct kw_arg name, struct kw_queue *queue);
+
 /*
  * A group, such as bull:*, stands for all queues under a library's default prefix. Its family gives each of them a
  * slot. Returns false if the queue is not in one.

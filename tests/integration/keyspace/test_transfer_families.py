@@ -2,11 +2,15 @@
 
 import contextlib
 import itertools
+import json
 import os
 import random
 import signal
 import subprocess
 import threading
+import time
+
+import pytest
 
 import harness
 import meta_harness
@@ -16,6 +20,7 @@ from meta_harness import pairs
 
 FUTURE_MS = 4_000_000_000_000
 LEARN, FORGET = ("LEARN", "bullmq", "bull:mail", "PAUSE", 60000), ("DEL", "bull:mail")
+LEARN_ALL, FORGET_ALL = ("LEARN", "bullmq", "bull:*", "PAUSE", 60000), ("DEL", "bull:*")
 SET, DEL = ("SET", "mail", "bull:{mail}:*", "FORCE"), ("DEL", "mail")
 AGAIN = "Copying all keys again"
 
@@ -35,6 +40,7 @@ class TransferTest(AttachedTest):
         super().setUpClass()
         for node in cls.cluster.nodes:
             node("CONFIG", "SET", "repl-backlog-size", "64mb")
+        cls.meta.leader().keyway("PUT", "config", "family-learning", "auto")
         cls.proxy = harness.Proxy(cls.cluster, {"meta-nodes": cls.meta.addresses(), "meta-secret": meta_harness.SECRET, "request-timeout": 60000})
         cls.addClassCleanup(cls.proxy.stop)
         wait_until(lambda: cls.proxy.info()["meta_cross_slot_writes"] == "enabled", 30, "cross-slot writes")
@@ -202,3 +208,131 @@ class ExportWithSetFamily(Export, TransferTest):
         self.assertIn(AGAIN, self.finish(self.start("export", "--no-follow")))
         self.assertEqual(self.other("KEYS", "*"), [b"bull:mail:1"])
         self.assertNotIn(AGAIN, self.finish(self.start("export", "--no-follow")))
+
+
+class ExportWithLearnedFamily(Export, TransferTest):
+    changes = [LEARN, FORGET]
+
+    def check_output(self, output):
+        self.assertNotIn(AGAIN, output)
+
+    def test_only_the_moved_keys_are_copied_again(self):
+        """The second change gives the keys another hash tag."""
+        self.change("SET", "own", "own:{*}:*")
+        self.fill(self.proxy, 100)
+        self.fill(self.proxy, 1000, "other")
+        self.finish(self.start("export", "--no-follow"))
+        for change in (LEARN_ALL, LEARN, FORGET, FORGET_ALL):
+            self.change(*change)
+            self.c.ok("INCR", "bull:mail:0")
+            self.assertLessEqual(json.loads(self.finish(self.start("export", "--no-follow", "--json")))["copied"], 300)
+            self.assert_equal()
+
+    def test_automatic_learning(self):
+        self.fill(self.proxy, 2000, "bull:auto")
+        export = self.start("export")
+        self.wait_copied(export)
+        self.c.ok("RPUSH", "bull:auto:wait", 1, 2, 3)
+        wait_until(lambda: self.c.ok("RPOPLPUSH", "bull:auto:wait", "bull:auto:active") and self.c.ok("RPOPLPUSH", "bull:auto:active", "bull:auto:wait") and self.families(), 60, "learning")
+        self.c.ok("DEL", "bull:auto:7")
+        self.wait_copied(export)
+        export.send_signal(signal.SIGINT)
+        export.wait(60)
+        self.check_output(export.output() + self.finish(self.start("export", "--switch")))
+        self.assert_equal()
+
+
+class Import(TransferTest):
+    QUEUES = [
+        ("HSET", "bull:mail:meta", "opts.maxLenEvents", 10000), ("HSET", "shop:orders:meta", "version", "bullmq:5.1.0"), ("SET", "bull:old:id", 7),
+        ("SADD", "rq:queues", "rq:queue:default"), ("SADD", "q:job:types", "email"), ("SET", "q:ids", 1), ("ZADD", "saq:default:incomplete", 0, "a"),
+    ]  # fmt: skip
+    LOOKALIKES = [
+        ("HSET", "app:config:meta", "version", 3), ("SET", "user:1:meta", "x"), ("HSET", "{bull}:tagged:meta", "opts.maxLenEvents", 1),
+        ("SET", "app:last:id", 1), ("SADD", "hr:job:types", "clerk"), ("SADD", "my:rq:queues", "a"), ("ZADD", "saq:{a}:stats", 0, "a"),
+    ]  # fmt: skip
+
+    def write(self, commands):
+        with self.other.client() as c:
+            c.pipeline(commands)
+
+    def test_queues_are_learned_before_the_copy(self):
+        self.write(self.QUEUES + self.LOOKALIKES)
+        self.fill(self.other, 30000)
+        expected = ["bull:mail", "bull:old", "q", "rq", "saq", "shop:orders"]
+        listed = self.finish(self.start("import", "--dry-run")).split("Job queues")[1].split("\n\n")[0].splitlines()[1:]
+        self.assertEqual((sorted(line.split()[0] for line in listed), self.families()), (expected, []))
+        self.assertIn("Key families for job queues: 6 of 6 created.\n", self.finish(self.start("import", "--no-follow")))
+        self.assertEqual(self.families(), expected)
+        self.assertGreater(max(node("DBSIZE") for node in self.cluster.nodes), 30000)
+        self.assert_equal()
+        self.assertNotIn("job queues", self.finish(self.start("import", "--no-follow")))
+
+    def test_many_queues_share_a_family(self):
+        self.write([("HSET", "bull:q%d:meta" % i, "opts.maxLenEvents", 1) for i in range(300)] + self.QUEUES[1:2])
+        self.finish(self.start("import", "--no-follow"))
+        self.assertEqual(self.families(), ["bull:*", "shop:orders"])
+        self.assert_equal()
+
+    def test_only_database_0_has_families(self):
+        self.write([self.QUEUES[0], ("SELECT", 2), self.QUEUES[1]])
+        self.finish(self.start("import", "--no-follow", "--db", 0, "--into", 1))
+        self.assertEqual(self.families(), [])
+        self.finish(self.start("import", "--no-follow", "--db", 2, "--into", 0))
+        self.assertEqual(self.families(), ["shop:orders"])
+
+    @pytest.mark.slow
+    def test_lost_family_is_learned_again(self):
+        self.write(self.QUEUES[:1])
+        self.fill(self.other, 20000, "other")
+        process = self.start("import", "--share", 3)
+        wait_until(lambda: "1 of 1 created" in process.output(), 60, "the family")
+        process.send_signal(signal.SIGSTOP)
+        due = time.monotonic() + 15
+        self.change(*FORGET)
+        self.change("RELEASE", "bull:mail")
+        wait_until(lambda: time.monotonic() > due, 30, "the renewal to be due")
+        process.send_signal(signal.SIGCONT)
+        wait_until(self.families, 30, "the family to return")
+
+    def test_queue_that_fits_on_no_shard(self):
+        limit = 40 << 20
+        for node in self.cluster.nodes:
+            self.addCleanup(node, "CONFIG", "SET", "maxmemory", 0, "repl-backlog-size", "64mb")
+            node("CONFIG", "SET", "maxmemory", limit, "repl-backlog-size", "1mb")
+        self.write(self.QUEUES[:2] + [("HSET", "bull:mail:%d" % i, "data", "x" * 10000) for i in range(5000)])
+        self.assertRegex(self.finish(self.start("import", "--dry-run")), r"bull:mail \(bullmq\): about [45]\d.\d MB, too large")
+        self.assertIn("1 of 2 created. Queue 'bull:mail' would take too much", self.finish(self.start("import", "--no-follow", "--share", 100)))
+        self.assertEqual((self.c("DBSIZE"), self.families()), (5002, ["shop:orders"]))
+
+    def test_proxy_without_the_metadata_service(self):
+        self.write(self.QUEUES[:1])
+        self.proxy = harness.Proxy(self.cluster)
+        self.addCleanup(self.proxy.stop)
+        self.assertRegex(self.finish(self.start("import", "--no-follow")), "0 of 1 created. First error: .*metadata service")
+        self.assert_equal()
+
+    def test_refusal_is_not_an_error(self):
+        self.write(self.QUEUES[:1])
+        self.addCleanup(self.c.ok, "KEYWAY", "CONFIG", "SET", "family-learning", "auto")
+        self.c.ok("KEYWAY", "CONFIG", "SET", "family-learning", "off")
+        self.assertRegex(self.finish(self.start("import", "--no-follow")), "0 of 1 created. First error: .*'bull:mail'.*family-learning")
+        self.assertEqual(self.families(), [])
+        self.assert_equal()
+
+
+class Reports(TransferTest):
+    def test_reports_have_the_names_of_clients(self):
+        self.c.ok("RPUSH", "bull:mail:wait", *range(1000))
+        self.change(*LEARN)
+
+        def report(*args):
+            result = self.cli(*args)
+            self.assertSuccess(result)
+            self.assertNotIn("keyway:q", result.stdout)
+            return result.stdout
+
+        wait_until(lambda: self.c.pipeline([("LLEN", "bull:mail:wait")] * 2000) and "bull:mail:wait" in self.cli("hotkeys").stdout, 30, "samples")
+        for command, options in itertools.product(("bigkeys", "hotkeys", "slots"), ((), ("--json",))):
+            self.assertIn("bull:mail:wait", report(command, *options))
+        self.assertIn("bull:mail", report("families", "check"))
