@@ -32,6 +32,7 @@ kw_text kw_setting_get(const char *name, char value[KW_SETTING_SIZE]) {
 
 void kw_mark_events(rm_context *context, kw_text marker) {
     static const char channel_name[] = "__keyway__:events";
+    if (!rm.PublishMessage || !rm.GetMyClusterID) return;
     if ((rm.GetContextFlags(context) & (RM_IS_CLUSTER | RM_IS_REPLICA | RM_IS_LOADING)) != RM_IS_CLUSTER) return;
     kw_arena arena = {0};
     marker = kw_arena_join(&arena, KW_LIST((kw_text){rm.GetMyClusterID(), KW_RULE_ID_LEN}, KW_TEXT(" "), marker));
