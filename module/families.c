@@ -1,6 +1,6 @@
 /*
  * Enforces the key families, so that no proxy can use a key under an outdated name, and moves keys when the families
- * change. docs/decisions/0013-families.md describes the protocol, and raft/migration/family_move.c runs it.
+ * change. docs/decisions/0013-families.md describes the protocol, and meta/families/move.c runs it.
  *
  *   KW.MOVE SET serial step phase from to record   stores the state, unless the node has a later one
  *   KW.MOVE NEXT serial batch-us key-us            continues the scan for affected keys, and returns the next batch
@@ -568,7 +568,7 @@ static bool dump_batch(rm_context *context, const move_limits *limits, kw_buffer
     return true;
 }
 
-/* raft/migration/family_round.c reads these fields. Without `limits`, there is no batch. */
+/* meta/families/round.c reads these fields. Without `limits`, there is no batch. */
 static int reply_with_progress(rm_context *context, kw_arena *arena, kw_text sizes, const move_limits *limits) {
     kw_buffer batch = {.arena = arena};
     bool busy = (state.phase == DRAINING || state.phase == FROZEN) && is_busy(context, arena);

@@ -26,7 +26,7 @@
  * Valkey has a switch that holds back the takeover. Redis takes over as soon as it reads the end of the stream, so the
  * source puts a barrier just before it, at which the target blocks the connection.
  *
- * That switch and the messages of CLUSTER SYNCSLOTS are private to the servers. raft/migration/atomic.c lists the
+ * That switch and the messages of CLUSTER SYNCSLOTS are private to the servers. meta/migration/atomic.c lists the
  * tested releases.
  */
 

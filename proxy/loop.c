@@ -12,6 +12,7 @@
 #include "base/error.h"
 #include "base/log.h"
 #include "cluster/acl/users.h"
+#include "meta/state/proxy_record.h"
 #include "proxy/blocking/abandoned.h"
 #include "proxy/blocking/wait_queue.h"
 #include "proxy/clients/pause.h"
@@ -41,7 +42,6 @@
 #include "proxy/txn/advice.h"
 #include "proxy/txn/engine.h"
 #include "proxy/upstream/upstream.h"
-#include "raft/state/proxy_record.h"
 
 enum {
     TICK_MS = 100,

@@ -30,6 +30,7 @@
 #include "cluster/topology/proxy_watch.h"
 #include "cluster/topology/seeds.h"
 #include "lua/registry/scripts.h"
+#include "meta/state/proxy_record.h"
 #include "proxy/acl/user_store.h"
 #include "proxy/admin/status.h"
 #include "proxy/clients/handlers.h"
@@ -48,7 +49,6 @@
 #include "proxy/restart/takeover.h"
 #include "proxy/sentinel/sentinel.h"
 #include "proxy/txn/advice.h"
-#include "raft/state/proxy_record.h"
 
 enum { TOPOLOGY_TIMEOUT_MS = 500, METADATA_TIMEOUT_MS = 3000, TICK_MS = 1000 };
 

@@ -1,13 +1,7 @@
-# The proxy links the state machine, the client and the watch, and keyway-cli only the client.
-# Only keyway-meta itself needs libraft.
-kw_library(kw_meta_state SOURCES state/*.c state/emulation/*.c state/history/*.c DEPENDS kw_lua PkgConfig::LUA)
-kw_library(kw_meta_client SOURCES client/meta_client.c client/meta_frame.c client/meta_nodes.c DEPENDS kw_cluster)
-kw_library(kw_meta_watch SOURCES client/meta_watch.c DEPENDS kw_meta_client kw_meta_state)
+# The proxy links the pages, as a part of the state machine. Only keyway-meta needs libraft.
+kw_library(kw_raft_pages SOURCES pages/*.c DEPENDS kw_base)
 
 if(TARGET PkgConfig::RAFT)
   unset(lto_compile_flags) # the proxy uses none of this
-  add_link_options(${no_lto_link_flags})
-  kw_library(kw_meta SOURCES store/*.c leader/*.c failover/*.c migration/*.c api/*.c commands/*.c admin/*.c *.c
-    DEPENDS kw_meta_state kw_lua PkgConfig::RAFT)
-  kw_program(keyway-meta kw_meta)
+  kw_library(kw_raft SOURCES *.c DEPENDS kw_meta_state PkgConfig::RAFT)
 endif()

@@ -1,5 +1,5 @@
 /*
- * Runs a metadata client (raft/client/meta_client.h) until the reply to a command arrives, and words its failures.
+ * Runs a metadata client (meta/client/meta_client.h) until the reply to a command arrives, and words its failures.
  *
  * With only a proxy's address, a direct connection is preferred if there is a secret, and is needed for the commands
  * that a proxy does not forward. Otherwise the proxy relays the commands and checks its user's permissions.
@@ -25,7 +25,7 @@
 #include "cli/lib/report.h"
 #include "cli/lib/tls.h"
 #include "cluster/redis_reply.h"
-#include "raft/client/meta_client.h"
+#include "meta/client/meta_client.h"
 
 #define SECRET_SOURCES      "KEYWAY_SECRET, --secret-file or the credentials file"
 #define PROXY_LOGIN_SOURCES "KEYWAY_REQUIREPASS, KEYWAY_PROXY_USER and KEYWAY_PROXY_PASSWORD, or the credentials file"

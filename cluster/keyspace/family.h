@@ -27,7 +27,7 @@
 
 /* Records of the metadata service's `families` table. One record has all families, because their order matters. */
 #define KW_FAMILIES_ROW    "of-all-proxies"
-#define KW_FAMILIES_CHANGE "change"      /* exists while keys are being moved (raft/migration/family_move.h) */
+#define KW_FAMILIES_CHANGE "change"      /* exists while keys are being moved (meta/families/move.h) */
 #define KW_FAMILIES_EVENT  "last-change" /* describes it for the event history */
 
 struct kw_families;

@@ -24,6 +24,7 @@
 #include "base/resp/reader.h"
 #include "cluster/keyspace/namespace.h"
 #include "cluster/txn/streams.h"
+#include "meta/client/meta_frame.h"
 #include "proxy/blocking/abandoned.h"
 #include "proxy/blocking/blocking.h"
 #include "proxy/core/pipeline.h"
@@ -36,7 +37,6 @@
 #include "proxy/txn/tracked_keys.h"
 #include "proxy/upstream/key_locks.h"
 #include "proxy/upstream/upstream.h"
-#include "raft/client/meta_frame.h"
 
 enum {
     POLL_US = 2000,        /* between queries while a node is unavailable, or other clients are first */

@@ -5,7 +5,7 @@
 #ifndef KW_PROXY_CORE_LEADER_H
 #define KW_PROXY_CORE_LEADER_H
 
-#include "raft/client/meta_client.h"
+#include "meta/client/meta_client.h"
 
 struct kw_worker;
 

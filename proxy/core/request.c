@@ -16,10 +16,10 @@
 #include "base/sm.h"
 #include "base/str.h"
 #include "lua/script/script.h"
+#include "meta/client/meta_client.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "raft/client/meta_client.h"
 
 enum {
     FREE_REQUESTS_MAX = 16384,

@@ -120,7 +120,7 @@ struct kw_server {
     char address[80];       /* host:port that clients connect to */
     struct kw_drain *drain; /* owned; main thread */
     _Atomic enum kw_drain_phase drain_phase;
-    uint64_t client_id_base;               /* the first of this proxy's client IDs; see raft/state/proxy_record.h */
+    uint64_t client_id_base;               /* the first of this proxy's client IDs; see meta/state/proxy_record.h */
     _Atomic uint64_t next_client_id;       /* relative to `client_id_base` */
     _Atomic uint64_t rejected_connections; /* because of maxclients */
     _Atomic uint64_t functions_changed_us; /* last function load or delete through this proxy */

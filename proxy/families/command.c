@@ -1,4 +1,4 @@
-/* KEYWAY FAMILY: LIST, STATS, and the subcommands that the metadata leader carries out (raft/commands/families.c). */
+/* KEYWAY FAMILY: LIST, STATS, and the subcommands that the metadata leader carries out (meta/families/commands.c). */
 #include "proxy/families/command.h"
 
 #include <stdio.h>
@@ -92,7 +92,7 @@ void kw_cmd_keyway_family_change(struct kw_command_call *call) {
 /* ---- Counters */
 
 /*
- * KEYWAY FAMILY STATS. Each worker reports its counters to the metadata leader (raft/commands/families.c). The
+ * KEYWAY FAMILY STATS. Each worker reports its counters to the metadata leader (meta/families/commands.c). The
  * command sums this proxy's workers, then adds the other proxies' counters from the leader. Without a leader, it
  * returns only the local ones.
  */

@@ -11,8 +11,8 @@
 #include "base/resp/reader.h"
 #include "cluster/keyspace/family_change.h"
 #include "cluster/keyspace/namespace.h"
+#include "meta/client/meta_client.h"
 #include "proxy/core/server.h"
-#include "raft/client/meta_client.h"
 
 enum {
     TICK_MS = 100,

@@ -12,12 +12,12 @@
 #include "base/log.h"
 #include "cluster/acl/user.h"
 #include "lua/registry/scripts.h"
+#include "meta/locks/prefix/emulation.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/locks/lock.h"
 #include "proxy/session/call.h"
 #include "proxy/txn/multi.h"
-#include "raft/state/emulation/emulation.h"
 
 enum { HEAD_MAX = 5 /* KEYWAY RECIPE, USER and its name, and the database */ };
 

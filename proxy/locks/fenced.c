@@ -14,6 +14,7 @@
 #include "lua/script/script.h"
 #include "lua/script/shebang.h"
 #include "lua/scripts/embedded.h"
+#include "meta/locks/lock.h"
 #include "proxy/core/leader.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
@@ -26,7 +27,6 @@
 #include "proxy/request/names.h"
 #include "proxy/txn/cross_slot.h"
 #include "proxy/txn/multi.h"
-#include "raft/state/lock.h"
 
 enum { ARGS_MAX = 7000 }; /* limited by the size of the Lua stack */
 

@@ -19,7 +19,7 @@ void kw_overrides_free(struct kw_overrides *overrides);
 
 /*
  * Applies the changed settings in `reply`, the RESP2 reply to KEYWAY SCAN config. Appends each result to `report`, in
- * the format of raft/commands/config.c. Returns 0, or KW_EPROTOCOL if the reply is malformed.
+ * the format of meta/commands/config.c. Returns 0, or KW_EPROTOCOL if the reply is malformed.
  */
 int kw_overrides_apply(struct kw_overrides *overrides, const char *reply, size_t len, struct kw_str *report);
 

@@ -1,5 +1,5 @@
 /*
- * Runs a command on this proxy, and then on the others through the metadata leader (raft/api/relay.c). The question is
+ * Runs a command on this proxy, and then on the others through the metadata leader (meta/api/relay.c). The question is
  * the command in RESP. An answer is the count in decimal, a newline and the text, or empty if the command failed.
  *
  * A worker asks over its tagged connection, so a slow proxy delays no other request. Questions arrive on the main
@@ -9,13 +9,13 @@
 #include "base/base.h"
 #include "base/resp/reader.h"
 #include "base/warning.h"
+#include "meta/state/proxy_record.h"
 #include "proxy/core/leader.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/meta/call.h"
 #include "proxy/meta/sync.h"
 #include "proxy/request/visit.h"
-#include "raft/state/proxy_record.h"
 
 enum {
     ASK_TIMEOUT_MS = 4000, /* the leader gives up on a proxy after at most 3 seconds */

@@ -26,12 +26,12 @@
 #include "cluster/topology/lock_module.h"
 #include "cluster/topology/shard_ids.h"
 #include "cluster/topology/topology.h"
+#include "meta/locks/prefix/emulation.h"
 #include "proxy/core/server.h"
 #include "proxy/families/sync.h"
 #include "proxy/meta/overrides.h"
 #include "proxy/request/durable.h"
 #include "proxy/scripting/flush.h"
-#include "raft/state/emulation/emulation.h"
 
 enum {
     LEADERLESS_MS = 2000, /* an election takes less time */

@@ -9,8 +9,8 @@
 #include <uv.h>
 
 #include "base/str.h"
+#include "meta/client/meta_watch.h"
 #include "proxy/families/sync.h"
-#include "raft/client/meta_watch.h"
 
 struct kw_meta_sync;
 struct kw_discovery;

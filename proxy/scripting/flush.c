@@ -7,9 +7,9 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "lua/registry/scripts.h"
+#include "meta/client/meta_client.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "raft/client/meta_client.h"
 
 enum { POLL_MS = 1 };
 
@@ -61,7 +61,7 @@ void kw_flush_apply(struct kw_flush *flush, uint64_t version) {
     /* The first version is only a baseline: that flush happened before this process connected. */
     if (flush->has_version && version > flush->version) kw_scripts_clear(flush->server->scripts);
     flush->has_version = true;
-    /* A lagging node pushes an older version. New ones always increase, even after a restore (raft/state/state.c). */
+    /* A lagging node pushes an older version. New ones always increase, even after a restore (meta/state/state.c). */
     if (version > flush->version) flush->version = version;
     poll_workers(flush);
 }

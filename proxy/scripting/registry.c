@@ -1,6 +1,6 @@
 /*
  * Stores and fetches script source in the metadata service, and lists functions on the nodes. Any number of sessions
- * can wait for one query. Every query completes, because the client times out (raft/client/meta_client.h).
+ * can wait for one query. Every query completes, because the client times out (meta/client/meta_client.h).
  *
  * A flush can overtake a store that is in flight. That script is deleted as soon as its write completes, and until then
  * this proxy does not acknowledge the flush (proxy/scripting/flush.h).

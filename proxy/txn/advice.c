@@ -1,6 +1,6 @@
 /*
  * Records which keys are used together: by name for advice.h, and by slot so that the metadata leader can move slots to
- * one shard (raft/migration/affinity.h). This proxy's samples are collected under a mutex.
+ * one shard (meta/migration/affinity.h). This proxy's samples are collected under a mutex.
  */
 #include "proxy/txn/advice.h"
 

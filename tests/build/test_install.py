@@ -73,7 +73,7 @@ def test_all_missing_libraries_are_reported_together(tmp_path):
 )
 def test_meta_is_optional(tmp_path, option, raft, built, notice):
     result = configure(tmp_path, f"-DKEYWAY_META={option}", raft=raft)
-    assert bool(compile_flags(tmp_path, "raft/main.c")) == built
+    assert bool(compile_flags(tmp_path, "meta/main.c")) == built
     assert ("keyway-meta will not be built" in result.stdout) == notice
 
 

@@ -18,11 +18,11 @@
 #include "base/log.h"
 #include "base/resp/reply.h"
 #include "base/str.h"
-#include "raft/api/api.h"
-#include "raft/server.h"
-#include "raft/settings.h"
-#include "raft/state/state.h"
-#include "raft/store/node.h"
+#include "meta/api/api.h"
+#include "meta/server.h"
+#include "meta/settings.h"
+#include "meta/state/state.h"
+#include "raft/node.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

@@ -11,8 +11,8 @@
 
 #include "base/base.h"
 #include "base/digest.h"
-#include "raft/store/handshake.h"
-#include "raft/store/transport_filter.h"
+#include "raft/handshake.h"
+#include "raft/transport_filter.h"
 
 enum { TO_ACCEPTOR, TO_DIALER, TO_FILTER, KINDS, FIX_PROOFS = 4, OUTPUT_MAX = 1024 };
 

@@ -8,9 +8,9 @@
 
 #include "base/base.h"
 #include "base/str.h"
-#include "raft/state/bytes.h"
-#include "raft/state/map.h"
-#include "raft/state/map_internal.h"
+#include "meta/state/map.h"
+#include "meta/state/map_internal.h"
+#include "raft/pages/bytes.h"
 
 enum { DIFF_FROM_VERSION = 12, DIFF_FROM_SUM = 36, DIFF_HEAD = 52 };
 

@@ -12,9 +12,9 @@
 #include "base/log.h"
 #include "base/resp/reader.h"
 #include "base/resp/reply.h"
-#include "raft/client/meta_frame.h"
-#include "raft/client/meta_nodes.h"
-#include "raft/state/map_internal.h"
+#include "meta/client/meta_frame.h"
+#include "meta/client/meta_nodes.h"
+#include "meta/state/map_internal.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

@@ -9,8 +9,8 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "base/str.h"
-#include "raft/state/lock.h"
-#include "raft/state/state.h"
+#include "meta/locks/lock.h"
+#include "meta/state/state.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

@@ -8,7 +8,7 @@
 #include <string.h>
 
 #include "base/base.h"
-#include "raft/store/disk_internal.h"
+#include "raft/disk_internal.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

@@ -9,11 +9,11 @@
 
 #include "base/base.h"
 #include "base/str.h"
-#include "raft/state/bytes.h"
-#include "raft/state/hash.h"
-#include "raft/state/pages.h"
-#include "raft/state/requests.h"
-#include "raft/state/state.h"
+#include "meta/state/requests.h"
+#include "meta/state/state.h"
+#include "raft/pages/bytes.h"
+#include "raft/pages/hash.h"
+#include "raft/pages/pages.h"
 
 enum { HEAD = 80, HEAD_SUMMED = 72, TABLE_HEAD = 40, TABLE_SUMMED = 32, MAP_SUM = 8, TABLES = KW_META_TABLE_COUNT + 1 };
 

@@ -11,13 +11,13 @@ Slice = collections.namedtuple("Slice", "about paths commands")
 SLICES = {}
 
 BUILD = ["CMakeLists.txt", "cmake/"]
-PRODUCT = [*BUILD, "base/", "cluster/", "lua/", "raft/", "proxy/", "cli/", "module/"]
+PRODUCT = [*BUILD, "base/", "cluster/", "lua/", "raft/", "meta/", "proxy/", "cli/", "module/"]
 HARNESS = ["tests/support/", "tests/conftest.py"]
 INTEGRATION = [*PRODUCT, *HARNESS, "tests/integration/"]
 NODES = ["module/", "lua/scripts/", "cluster/catalog/", "cluster/topology/"]
-FAILOVER = ["module/", "raft/", "cluster/failover/", "cluster/topology/", "lua/scripts/f", "proxy/request/", "tests/chaos/"]
+FAILOVER = ["module/", "raft/", "meta/", "cluster/failover/", "cluster/topology/", "lua/scripts/f", "proxy/request/", "tests/chaos/"]
 TRANSACTIONS = ["cluster/txn/", "proxy/txn/", "lua/scripts/txn/"]
-MIGRATION = ["module/migration.c", "cluster/migration/", "raft/migration/", "lua/scripts/migration/", "tests/chaos/"]
+MIGRATION = ["module/migration.c", "cluster/migration/", "meta/migration/", "lua/scripts/migration/", "tests/chaos/"]
 ANSIBLE = ["ansible/", "cmake/package", "cli/manage/", "tests/hosts/"]
 CONTAINERS = ["Containerfile", "deploy/", "cmake/package", "cli/manage/", "tests/containers/"]
 
@@ -55,7 +55,7 @@ add("releases", "The sweep and a failover on every tested release", [*NODES, "cl
 add("asan", "Unit tests, marked tests and the core on Valkey under ASan", [*INTEGRATION, "tests/unit/", "tests/fuzz/"],
     "./dev test asan unit", "./dev test asan -n auto --dist=load -m 'asan and not (release_only or slow)'",
     "./dev test asan valkey-9.1 core")  # fmt: skip
-add("tsan", "Unit tests with threads and marked tests under TSan", [*BUILD, "base/", "proxy/", "raft/", "cli/"],
+add("tsan", "Unit tests with threads and marked tests under TSan", [*BUILD, "base/", "proxy/", "raft/", "meta/", "cli/"],
     "./dev test tsan unit", "./dev test tsan -n auto --dist=load -m 'tsan and not (release_only or slow)'")  # fmt: skip
 for sanitizer in ("asan", "tsan"):
     add(f"{sanitizer}-all", "All ordinary tests under the sanitizer", [],
@@ -68,12 +68,12 @@ add("large", "Data of real size, and other slow tests", ["cli/import/", "cli/bac
 
 add("tidy", "clang-tidy on all sources", [".clang-tidy"], "./dev lint")
 add("clang", "Unit tests, compiled with clang", BUILD, "./dev test clang unit")
-add("fuzz", "One minute of each fuzz target", ["base/", "cluster/", "lua/", "module/", "raft/state/", "tests/fuzz/"], "./dev test fuzz")
+add("fuzz", "One minute of each fuzz target", ["base/", "cluster/", "lua/", "module/", "meta/state/", "tests/fuzz/"], "./dev test fuzz")
 add("simulations", "The protocol model and long simulations", [*FAILOVER, *TRANSACTIONS, "tests/sim/", "tests/models/"],
     "./dev test optimized models simulations")  # fmt: skip
 add("tcl", "The Tcl test suite of Redis 7.0", ["proxy/", "module/", "cluster/catalog/", "tests/compat/tcl"], "./dev test tcl")
 
-add("chaos-meta", "Faults of the metadata service and locks, and overload", ["raft/", "proxy/locks/", "tests/chaos/"],
+add("chaos-meta", "Faults of the metadata service and locks, and overload", ["raft/", "meta/", "proxy/locks/", "tests/chaos/"],
     f"./dev test optimized {CHAOS} -k 'test_scenario or test_overload'")  # fmt: skip
 for server in ("default", "redis-8.8", "valkey-9.1"):
     for durable in (0, 1):

@@ -26,7 +26,7 @@ lua/scripts
 lua/registry lua/library
 lua/script
 lua/rewrite
-raft/client
+meta/client
 
 cli/lib
 cli/inspect
@@ -36,15 +36,9 @@ cli/import
 cli/export cli/backup
 cli
 
-raft/state
-raft/store
-raft/client/meta_watch raft/leader raft/settings
-raft/failover
-raft/migration
-raft/api
-raft/commands
-raft/admin
+raft/pages
 raft
+meta
 
 proxy/settings
 proxy/core
@@ -87,7 +81,7 @@ for entry in $layers; do
 done
 
 grep -rnE --include='*.[ch]' --include='*.inc' '^[[:space:]]*#[[:space:]]*include[[:space:]]*"' \
-    base cluster lua raft proxy cli module | awk -v layers="$layers" '
+    base cluster lua raft meta proxy cli module | awk -v layers="$layers" '
 # Returns the most specific entry that contains the path.
 function entry_of(path) {
     sub(/\.[a-z]+$/, "", path)
@@ -109,7 +103,7 @@ BEGIN {
     to = entry_of(header)
     if (header !~ /\//) problem = "the path must be relative to the top of the tree"
     else if (header ~ /^proxy/ && (getline text < header) < 0) problem = "there is no such file"
-    else if (from == to) problem = ""
+    else if (from == to || (from to) ~ /^(raft|meta|meta\/client)(raft|meta)$/) problem = ""
     else if (to == "module") problem = "only the server loads the module"
     else if (to ~ /^cli/ && from !~ /^cli/) problem = "only keyway-cli may use cli/"
     else problem = (to in layer) && layer[to] < layer[from] ? "" : from " may not use " to

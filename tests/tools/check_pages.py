@@ -40,12 +40,12 @@ MAX_LIMITATIONS = 80
 
 _BANNED = [(re.compile(r"(?<![\w./-])(?:%s)(?![\w/-]|\.\w)" % p.replace(" ", r"\s+"), re.I), fix) for p, fix in BANNED.items()]
 _LINK = re.compile(r"\]\(([^)\s]+)\)|\bsrc=\"([^\"]+)\"")
-# A code span that holds a relative path, or the end of one: `proxy/request/group.c`, `split.c`, `raft/leader/`.
+# A code span that holds a relative path, or the end of one: `proxy/request/group.c`, `split.c`, `meta/leader/`.
 _FILE = re.compile(r"`((?:[\w-]+/)*(?:[\w-]+\.(?:c|h|inc|py|sh|md)|[\w-]+/))`")
 _IDENTIFIER = re.compile(r"\b(?:kw|KW)_\w+")
 _PAGE_PATH = re.compile(r"(?<![\w/])docs/[\w/-]+\.md\b")
 _C_TOKEN = re.compile(r"""//[^\n]*|/\*.*?\*/|'(?:\\.|[^'\\])*'|((?:"(?:\\.|[^"\\\n])*"\s*)+)""", re.S)
-_PROGRAM_SOURCES = ("base/", "cli/", "cluster/", "lua/", "proxy/", "raft/")
+_PROGRAM_SOURCES = ("base/", "cli/", "cluster/", "lua/", "meta/", "proxy/", "raft/")
 
 
 def tree_files():
@@ -179,7 +179,7 @@ def problems():
     for problem in excess_words(docs.DOCS, MAX_WORDS):
         yield "docs/README.md", *problem
     for path in files:
-        if path.endswith(".md") or path.startswith(("tests/fuzz/", "tests/unit/raft/records/", "docs/", "tests/integration/docs/")):
+        if path.endswith(".md") or path.startswith(("tests/fuzz/", "tests/unit/meta/records/", "docs/", "tests/integration/docs/")):
             continue
         text = read(path)
         found = list(missing_pages(text))

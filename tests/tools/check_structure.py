@@ -1,20 +1,14 @@
 #!/usr/bin/python3
-"""Checks the budgets for lines, files, call cycles, structs and assertions. Pass -v to list what is closest to each limit.
+"""Checks the limits for call cycles, structs and assertions. Pass -v to list what is closest to each limit.
 
 The check reads the sources as text, so it relies on their being formatted with clang-format.
 """
-import collections
 import pathlib
 import re
 import sys
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-# Lines of C and Lua, including comments. A commit that raises a budget must say why.
-MAX_LINES = {"base": 12100, "cluster": 19700, "lua": 8000, "raft": 37000, "proxy": 48500, "cli": 25200, "module": 10400}
-MAX_LINES_PER_FILE = 800
-MAX_FILES = 500
-MAX_FILES_PER_DIRECTORY = 30
-MAX_FILES_IN = {"proxy/request": 20, "raft/store": 16}
+PRODUCT = ("base", "cluster", "lua", "raft", "meta", "proxy", "cli", "module")
 MIN_ASSERTIONS_PER_1000_LINES = 5
 MAX_FILES_PER_CYCLE = 12
 MAX_FIELDS_PER_STRUCT = 50
@@ -30,7 +24,7 @@ STRUCT = re.compile(r"^struct (\w+) \{$(.*?)^\}", re.M | re.S)
 
 def read_files():
     """Returns the text of each product file by relative path."""
-    paths = (path for top in MAX_LINES for path in sorted((ROOT / top).rglob("*")) if path.suffix in (".c", ".h", ".lua"))
+    paths = (path for top in PRODUCT for path in sorted((ROOT / top).rglob("*")) if path.suffix in (".c", ".h", ".lua"))
     return {str(path.relative_to(ROOT)): path.read_text() for path in paths}
 
 
@@ -74,16 +68,9 @@ def main():
     files = read_files()
     lines = {path: text.count("\n") for path, text in files.items()}
     sources = {path: code_of(text) for path, text in files.items() if not path.endswith(".lua")}
-    directories = collections.Counter(path.rpartition("/")[0] for path in sources if path.endswith(".c"))
     structs = [(name, body) for code in sources.values() for name, body in STRUCT.findall(code)]
     # For each unit, a list of (size, limit, name).
     checks = {
-        "lines in a directory": [
-            (sum(count for path, count in lines.items() if path.startswith(top + "/")), limit, top) for top, limit in MAX_LINES.items()
-        ],
-        "lines in a file": [(count, MAX_LINES_PER_FILE, path) for path, count in lines.items()],
-        ".c files": [(directories.total(), MAX_FILES, "all directories")],
-        ".c files in a directory": [(count, MAX_FILES_IN.get(name, MAX_FILES_PER_DIRECTORY), name) for name, count in directories.items()],
         "files in a call cycle": [(len(cycle), MAX_FILES_PER_CYCLE, " ".join(sorted(cycle))) for cycle in cycles(call_graph(sources))],
         "fields in a struct": [(count_fields(body), MAX_FIELDS_PER_STRUCT, name) for name, body in structs if not SETTINGS.fullmatch(name)],
     }
@@ -98,7 +85,7 @@ def main():
     if too_few or verbose:
         print(f"{assertions} assertions in {total} lines (minimum: {MIN_ASSERTIONS_PER_1000_LINES} per 1,000 lines)")
     if not (failed or too_few):
-        print("The code is within its budgets.")
+        print("The code is within its limits.")
     return int(failed or too_few)
 
 

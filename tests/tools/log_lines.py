@@ -6,7 +6,7 @@ import os
 import re
 
 REPO = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
-DIRECTORIES = ("base", "cluster", "lua", "raft", "proxy")
+DIRECTORIES = ("base", "cluster", "lua", "raft", "meta", "proxy")
 _LITERAL = r'"(?:[^"\\]|\\.)*"'
 _TEXT = r"(?P<text>(?:%s\s*|PRI\w+\s*)+)" % _LITERAL
 _CALLS = (

@@ -6,7 +6,7 @@ import docs
 
 SOURCES = [
     path
-    for directory in ("base", "cluster", "lua", "proxy", "raft")
+    for directory in ("base", "cluster", "lua", "proxy", "raft", "meta")
     for path in sorted((docs.REPO / directory).rglob("*"))
     if path.suffix in (".c", ".h", ".lua")
 ]

@@ -11,8 +11,8 @@
 #include "base/config/internal.h"
 #include "base/secret.h"
 #include "cluster/catalog/command.h"
+#include "meta/settings.h"
 #include "proxy/settings.h"
-#include "raft/settings.h"
 
 static void assert_agrees(const struct kw_config_row *rows, size_t count) {
     for (size_t i = 0; i < count; i++) {

@@ -17,8 +17,8 @@
 #include "cluster/failover/plan.h"
 #include "cluster/topology/node_info.h"
 #include "cluster/topology/releases.h"
-#include "raft/failover/votes.h"
-#include "raft/state/map_internal.h"
+#include "meta/failover/votes.h"
+#include "meta/state/map_internal.h"
 
 #define ID_A "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa"
 #define ID_B "bbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbb"
@@ -370,7 +370,7 @@ static void test_promotion_changes_one_shard(void **state) {
 }
 
 /*
- * A replica that missed a migration announces its slots in two steps (raft/failover/steps.c). The observer can
+ * A replica that missed a migration announces its slots in two steps (meta/failover/steps.c). The observer can
  * record the state in between, in which the old primary keeps some slots and its other replica.
  */
 static void test_promotion_completes_a_partly_observed_one(void **state) {

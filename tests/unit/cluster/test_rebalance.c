@@ -10,7 +10,7 @@
 
 #include "base/base.h"
 #include "cluster/migration/rebalance.h"
-#include "raft/state/record.h"
+#include "meta/state/record.h"
 
 #define ID_A "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa"
 #define ID_B "bbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbb"

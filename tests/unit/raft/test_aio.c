@@ -1,4 +1,4 @@
-/* Tests raft/store/aio.c: io_destroy is offloaded, and other system calls keep their arguments and errors. */
+/* Tests raft/aio.c: io_destroy is offloaded, and other system calls keep their arguments and errors. */
 #include <setjmp.h>
 #include <stdarg.h>
 #include <stddef.h>
@@ -12,7 +12,7 @@
 #include <unistd.h>
 
 #include "base/base.h"
-#include "raft/store/aio.h"
+#include "raft/aio.h"
 
 /* The kernel rejects an invalid context, but an offloaded call cannot report that. */
 static void test_only_io_destroy_is_offloaded(void **state KW_UNUSED) {

@@ -25,9 +25,9 @@
 #include "base/crc32.h"
 #include "base/error.h"
 #include "base/log.h"
-#include "raft/store/disk.h"
-#include "raft/store/disk_internal.h"
-#include "raft/store/handshake.h"
+#include "raft/disk.h"
+#include "raft/disk_internal.h"
+#include "raft/handshake.h"
 #include "tests/unit/raft/data_dir_state.h"
 
 enum { PATH_SIZE = 512, TEXT_SIZE = 1024 };

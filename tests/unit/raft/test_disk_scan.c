@@ -25,7 +25,7 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "base/log.h"
-#include "raft/store/disk_internal.h"
+#include "raft/disk_internal.h"
 #include "tests/unit/raft/data_dir_state.h"
 
 enum { PATH_SIZE = 512, SEGMENT = 8 * 1024 * 1024, MEBIBYTE = 1024 * 1024, SECTOR = 512, ID = 7 };

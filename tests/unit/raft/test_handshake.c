@@ -10,8 +10,8 @@
 
 #include "base/base.h"
 #include "base/digest.h"
-#include "raft/state/level.h"
-#include "raft/store/handshake.h"
+#include "meta/state/level.h"
+#include "raft/handshake.h"
 
 static const unsigned char nonce_a[KW_HANDSHAKE_NONCE] = "nonce of the one who dials", //
     nonce_b[KW_HANDSHAKE_NONCE] = "nonce of the one who accepts";

@@ -10,7 +10,7 @@
 
 #include "base/base.h"
 #include "base/error.h"
-#include "raft/store/address.h"
+#include "raft/address.h"
 
 static void test_parses_and_prints(void **state KW_UNUSED) {
     static const struct {

@@ -30,8 +30,8 @@
 #include "base/base.h"
 #include "base/clock.h"
 #include "base/error.h"
-#include "raft/store/handshake.h"
-#include "raft/store/transport.h"
+#include "raft/handshake.h"
+#include "raft/transport.h"
 
 enum { WAIT_MS = 15000, STREAMS_MAX = 4, IDS = 4, BYTES = 100000, IDLE_CLIENTS = 1000, LARGE = 4 << 20 };
 

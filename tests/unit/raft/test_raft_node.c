@@ -22,8 +22,8 @@
 #include "base/error.h"
 #include "base/log.h"
 #include "base/str.h"
-#include "raft/store/disk_internal.h"
-#include "raft/store/node_internal.h"
+#include "raft/disk_internal.h"
+#include "raft/node_internal.h"
 
 enum {
     NODES_MAX = 4,

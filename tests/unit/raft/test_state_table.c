@@ -16,10 +16,10 @@
 #include "base/alloc.h"
 #include "base/error.h"
 #include "base/str.h"
-#include "raft/state/bytes.h"
-#include "raft/state/hash.h"
-#include "raft/state/pages.h"
-#include "raft/state/table.h"
+#include "raft/pages/bytes.h"
+#include "raft/pages/hash.h"
+#include "raft/pages/pages.h"
+#include "raft/pages/table.h"
 
 enum { HEADER = 40 }; /* image header size */
 

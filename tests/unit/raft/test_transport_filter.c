@@ -11,7 +11,7 @@
 #include <raft.h>
 
 #include "base/base.h"
-#include "raft/store/transport_filter.h"
+#include "raft/transport_filter.h"
 
 enum { SIZE = 2048 };
 

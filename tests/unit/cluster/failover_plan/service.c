@@ -14,10 +14,10 @@
 #include "base/error.h"
 #include "base/str.h"
 #include "cluster/topology/prober.h"
-#include "raft/failover/failover.h"
-#include "raft/failover/reporter.h"
-#include "raft/state/map_internal.h"
-#include "raft/store/node.h"
+#include "meta/failover/failover.h"
+#include "meta/failover/reporter.h"
+#include "meta/state/map_internal.h"
+#include "raft/node.h"
 #include "sim_events.h"
 
 enum { RESTARTED_MS = 1500, INFO_MS = 1000, CALLS_MAX = 256, BATCHES_MAX = 1024, WAITERS_MAX = 8, LOG_MAX = 1024 };
@@ -819,7 +819,7 @@ void __wrap_uv_close(uv_handle_t *handle, uv_close_cb closed) {
 
 /* ---- Observer: reconciles the slot map with the nodes */
 
-/* As in raft/leader/observer.c, a replica keeps its place while it has the same primary, or the chosen one. */
+/* As in meta/leader/observer.c, a replica keeps its place while it has the same primary, or the chosen one. */
 static bool keeps_place(const struct kw_map *map, unsigned index, int owner) {
     int before = map->nodes[index].primary_index;
     bool chosen = sim.op_version && strcmp(map->nodes[before].id, sim.op.from) == 0 &&

@@ -2,7 +2,7 @@
  * The failover simulator: a fake clock, processes that freeze and crash, Redis nodes (nodes.c), proxies with clients
  * (clients.c) and the metadata service (service.c). All state is in the global `sim`.
  *
- * It runs the real failover code (raft/failover/) with its votes, planner, in-sync sets, slot map and state machine,
+ * It runs the real failover code (meta/failover/) with its votes, planner, in-sync sets, slot map and state machine,
  * and the module's real lease rule (lease.c). The clock, timers, log, prober and Raft node are fakes.
  */
 #ifndef KW_TESTS_FAILOVER_SIM_H
@@ -13,8 +13,8 @@
 
 #include "base/base.h"
 #include "cluster/failover/plan.h"
+#include "meta/state/map.h"
 #include "module/lease_rule.h"
-#include "raft/state/map.h"
 
 enum { SHARDS_MAX = 4, NODES_MAX = 16, METAS = 3, PROXIES = 2, ITEMS_MAX = 1 << 15, NONE = -1, DOWN_AFTER_MS = 1000 };
 enum { BUSY_TIMEOUT_MS = 4000 /* shorter than the default, so that many faults outlast it */ };

@@ -1,0 +1,196 @@
+/* Parses frames from the metadata service in place. Only the RESP2 conversion allocates, for its output. */
+#include "meta/client/meta_frame.h"
+
+#include <string.h>
+
+#include "base/base.h"
+#include "base/error.h"
+#include "base/resp/reader.h"
+
+enum { ERROR_TEXT_MAX = 160 };
+
+static bool next_text(struct kw_resp_cursor *c, struct kw_arg *out) {
+    struct kw_resp_item item;
+    if (!kw_resp_next(c, &item) || item.null || (item.type != '$' && item.type != '+')) return false;
+    *out = item.at;
+    return true;
+}
+
+/* Reads an integer or a string of digits. */
+static bool next_number(struct kw_resp_cursor *c, uint64_t *out) {
+    struct kw_resp_item item;
+    if (!kw_resp_next(c, &item) || item.null || (item.type != ':' && item.type != '$')) return false;
+    size_t number = kw_digits(item.at.data, item.at.data + item.at.len);
+    *out = number;
+    return number != SIZE_MAX;
+}
+
+/* ---- pushes ---- */
+
+/* Reads the fields of a push into `out`, as described by `layout` in push_types. */
+static bool parse_fields(struct kw_meta_push *out, struct kw_resp_cursor *c, const char *layout) {
+    bool ok = true;
+    for (; ok && *layout; layout++) {
+        switch (*layout) {
+        case 'n': ok = next_number(c, &out->number); break;
+        case 'i': ok = next_number(c, &out->leader_id); break;
+        case 'l': ok = next_text(c, &out->leader); break;
+        case 'b': ok = next_text(c, &out->bytes); break;
+        default: ok = next_text(c, &out->text); break;
+        }
+    }
+    return ok;
+}
+
+/* The layout has one letter per required field: number, leader ID, leader, bytes or text. */
+static const struct push_type {
+    const char *name, *layout;
+    enum kw_meta_push_kind kind;
+} push_types[] = {
+    {"alive", "nil", KW_META_PUSH_ALIVE},    {"lock", "bt", KW_META_PUSH_LOCK},
+    {"map", "ntb", KW_META_PUSH_MAP},        {"fence", "nb", KW_META_PUSH_FENCE},
+    {"leaving", "nb", KW_META_PUSH_LEAVING}, {"flush", "n", KW_META_PUSH_FLUSH},
+    {"move", "n", KW_META_PUSH_MIGRATION},   {"report", "", KW_META_PUSH_REPORT},
+    {"config", "", KW_META_PUSH_CONFIG},     {"families", "", KW_META_PUSH_FAMILIES},
+    {"users", "", KW_META_PUSH_USERS},       {"ask", "nb", KW_META_PUSH_ASK},
+    {"suspect", "nb", KW_META_PUSH_SUSPECT},
+};
+
+static int parse_push(struct kw_meta_push *out, struct kw_resp_cursor *c, const struct push_type *type,
+                      uint64_t fields) {
+    size_t required = strlen(type->layout);
+    if (fields < required || !parse_fields(out, c, type->layout)) return KW_EPROTOCOL;
+    if (type->kind == KW_META_PUSH_ALIVE && fields > required && !next_number(c, &out->term)) return KW_EPROTOCOL;
+    bool diff = type->kind == KW_META_PUSH_MAP && !kw_arg_equals(out->text, "full");
+    if (diff && !kw_arg_equals(out->text, "diff")) return KW_EPROTOCOL;
+    out->kind = diff ? KW_META_PUSH_DIFF : type->kind;
+    return 0;
+}
+
+int kw_meta_push_parse(struct kw_meta_push *out, const char *frame, size_t len) {
+    struct kw_resp_cursor c = {frame, frame + len};
+    struct kw_resp_item head;
+    struct kw_arg subject, topic;
+    *out = (struct kw_meta_push){.kind = KW_META_PUSH_OTHER};
+    if (!kw_resp_next(&c, &head) || head.type != '>' || head.count < 1 || !next_text(&c, &subject)) return KW_EPROTOCOL;
+    if (!kw_arg_equals(subject, "keyway")) return 0;
+    if (head.count < 2 || !next_text(&c, &topic)) return KW_EPROTOCOL;
+    for (size_t i = 0; i < KW_ARRAY_LEN(push_types); i++) {
+        if (kw_arg_equals(topic, push_types[i].name)) return parse_push(out, &c, &push_types[i], head.count - 2);
+    }
+    return 0;
+}
+
+/* ---- replies ---- */
+
+/* Advances to the value of `name` in a map whose header was read. Returns false if it is missing. */
+static bool find_field(struct kw_resp_cursor *c, const struct kw_resp_item *map, const char *name) {
+    if (map->type != '%') return false;
+    for (uint64_t i = 0; i < map->count; i += 2) {
+        struct kw_resp_item key;
+        if (!kw_resp_next(c, &key) || key.count > 0) return false;
+        if ((key.type == '$' || key.type == '+') && kw_arg_equals(key.at, name)) return true;
+        if (!kw_resp_skip(c, 1)) return false;
+    }
+    return false;
+}
+
+void kw_meta_members_each(const char *frame, size_t len, kw_meta_member_fn *fn, void *ctx) {
+    struct kw_resp_cursor c = {frame, frame + len};
+    struct kw_resp_item status, members, member;
+    if (!kw_resp_next(&c, &status) || !find_field(&c, &status, "members") || !kw_resp_next(&c, &members) ||
+        members.type != '*')
+        return;
+    for (uint64_t i = 0; i < members.count; i++) {
+        struct kw_resp_cursor inside = c;
+        struct kw_arg address;
+        if (!kw_resp_next(&inside, &member)) return;
+        if (find_field(&inside, &member, "address") && next_text(&inside, &address)) fn(ctx, address.data, address.len);
+        if (!kw_resp_skip(&c, 1)) return;
+    }
+}
+
+bool kw_meta_is_notleader(const char *frame, size_t len, struct kw_arg *address) {
+    static const char code[] = "-NOTLEADER ";
+    size_t code_len = sizeof(code) - 1;
+    if (!kw_resp_is_error(frame, len, "NOTLEADER") || len <= code_len) return false;
+    *address = (struct kw_arg){frame + code_len, 0};
+    while (code_len + address->len < len && address->data[address->len] > ' ') address->len++;
+    return true;
+}
+
+int kw_meta_rejection(const char *frame, size_t len) {
+    static const struct {
+        const char *start;
+        int code;
+    } rejections[] = {
+        {"NOTLEADER", KW_ENOTLEADER},
+        {"NOLEADER", KW_ENOTLEADER},
+        {"NOQUORUM", KW_ENOTLEADER},
+        {"BUSY", KW_ELIMIT},
+        {"INDOUBT", KW_EINDOUBT},
+        {"LOADING", KW_ECLOSED},
+        {"TIMEOUT", KW_ECLOSED},
+        {"ERR No metadata node is reachable.", KW_ECLOSED}, /* these two come from a proxy */
+    };
+    for (size_t i = 0; i < KW_ARRAY_LEN(rejections) && frame[0] == '-'; i++) {
+        if (kw_resp_is_error(frame, len, rejections[i].start)) return rejections[i].code;
+    }
+    return 0;
+}
+
+struct kw_arg kw_meta_error_text(const char *frame, size_t len) {
+    struct kw_arg text = {frame + 1, 0};
+    while (text.len < ERROR_TEXT_MAX && text.len + 1 < len && text.data[text.len] >= ' ') text.len++;
+    return text;
+}
+
+/* ---- RESP2 ---- */
+
+static void put_line(struct kw_str *out, char type, const struct kw_arg *text) {
+    kw_str_append(out, &type, 1);
+    kw_str_append(out, text->data, text->len);
+    kw_str_append(out, "\r\n", 2);
+}
+
+static int put_resp2(struct kw_str *out, struct kw_resp_cursor *c, const struct kw_resp_item *item) {
+    switch (item->type) {
+    case '|': return kw_resp_skip(c, item->count) ? 0 : KW_EPROTOCOL;
+    case '*':
+    case '%':
+    case '~':
+    case '>':
+        if (item->null) {
+            kw_str_append_text(out, "*-1\r\n");
+        } else {
+            kw_str_resp_array(out, (size_t)item->count);
+        }
+        return 0;
+    case '_': kw_str_resp_nil(out); return 0;
+    case '#': kw_str_resp_int(out, item->at.len > 0 && item->at.data[0] == 't'); return 0;
+    case '!': kw_str_resp_error(out, "%.*s", (int)item->at.len, item->at.data); return 0;
+    case ',':
+    case '(': kw_str_resp_bulk(out, item->at.data, item->at.len); return 0;
+    case '=':
+        if (item->at.len < 4) return KW_EPROTOCOL;
+        kw_str_resp_bulk(out, item->at.data + 4, item->at.len - 4);
+        return 0;
+    case '$':
+        if (item->null) {
+            kw_str_resp_nil(out);
+        } else {
+            kw_str_resp_bulk(out, item->at.data, item->at.len);
+        }
+        return 0;
+    default: put_line(out, item->type, &item->at); return 0;
+    }
+}
+
+int kw_meta_to_resp2(struct kw_str *out, const char *frame, size_t len) {
+    struct kw_resp_cursor c = {frame, frame + len};
+    struct kw_resp_item item;
+    while (c.at < c.end) {
+        if (!kw_resp_next(&c, &item) || put_resp2(out, &c, &item) != 0) return KW_EPROTOCOL;
+    }
+    return 0;
+}

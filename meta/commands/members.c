@@ -1,0 +1,145 @@
+/* KEYWAY META LIST, ADD, REMOVE and TRANSFER: the membership and leadership of the metadata service. */
+#include <string.h>
+
+#include "base/base.h"
+#include "base/error.h"
+#include "meta/commands/status.h"
+
+void kw_api_members(const struct kw_raft_node_stats *stats, struct kw_str *out, int resp) {
+    kw_str_resp_array(out, stats->member_count);
+    for (unsigned i = 0; i < stats->member_count; i++) {
+        const struct kw_raft_node_member *member = &stats->members[i];
+        kw_str_resp_map(out, resp, 6);
+        kw_str_resp_named_int(out, "id", (long long)member->peer.id);
+        kw_str_resp_named_text(out, "address",
+                               kw_api_host_port(member->peer.address.host, member->peer.address.port).text);
+        kw_str_resp_named_int(out, "raft_port", member->peer.address.raft_port);
+        kw_str_resp_named_int(out, "voter", member->voter);
+        kw_str_resp_named_int(out, "match_index", (long long)member->match_index);
+        kw_str_resp_named_int(out, "format_level", member->level);
+    }
+}
+
+static void handle_meta_list(struct kw_api_call *call) {
+    struct kw_raft_node_stats stats;
+    kw_raft_node_stats(call->api->raft_node, &stats);
+    kw_api_members(&stats, call->out, call->resp);
+}
+
+static bool parse_id(struct kw_api_call *call, const struct kw_arg *arg, uint64_t *id) {
+    if (kw_api_u64(arg, id) && *id > 0 && *id <= (uint64_t)INT64_MAX) return true;
+    return KW_API_REJECT(call->out, "ERR the metadata node ID must be a positive integer");
+}
+
+static bool require_member(struct kw_api_call *call, const struct kw_raft_node_stats *stats, uint64_t id) {
+    for (unsigned i = 0; i < stats->member_count; i++) {
+        if (stats->members[i].peer.id == id) return true;
+    }
+    return KW_API_REJECT(call->out, "NOTFOUND no metadata node has ID %llu", (unsigned long long)id);
+}
+
+/* Stored in pending->count for a leadership transfer, instead of a node ID. */
+enum { LEADERSHIP_TRANSFER = 0 };
+
+/* Writes the outcome of a membership change. pending->count holds the node ID. */
+static void on_changed(void *ctx, int code, const struct kw_meta_result *result KW_UNUSED) {
+    struct kw_api_pending *pending = ctx;
+    const char *invalid_text = pending->data;
+    switch (code) {
+    case 0: kw_str_resp_simple(&pending->reply, "OK"); break;
+    case KW_ELIMIT:
+        kw_str_resp_error(&pending->reply, "BUSY another membership change is in progress. Retry when it has finished");
+        break;
+    case KW_EINVALID: kw_str_resp_error(&pending->reply, "ERR %s", invalid_text); break;
+    case KW_EINDOUBT:
+    case KW_ECLOSED:
+        kw_str_resp_error(&pending->reply, "INDOUBT the leader changed, so the membership change may or may not have "
+                                           "been applied. Check KEYWAY META LIST. It is safe to retry");
+        break;
+    case KW_ETIMEOUT:
+        if (pending->count == LEADERSHIP_TRANSFER) {
+            kw_str_resp_error(&pending->reply, "ERR the leadership transfer timed out. This node is still the leader");
+            break;
+        }
+        kw_str_resp_error(&pending->reply,
+                          "ERR timed out waiting for metadata node %lld. Check that it is running with the same "
+                          "version, 'secret' and 'cluster-name'",
+                          pending->count);
+        break;
+    default: kw_api_raft_error(pending->api, &pending->reply, code); break;
+    }
+    kw_api_pending_done(pending);
+}
+
+static struct kw_api_pending *change_pending(struct kw_api_call *call, uint64_t id, const char *if_invalid) {
+    struct kw_api_pending *pending = kw_api_defer(call);
+    pending->count = (long long)id;
+    pending->data = (void *)if_invalid; /* static text, not freed */
+    return pending;
+}
+
+/* Loads `stats` and requires leadership, because only the leader's member list is current. */
+static bool get_leader_stats(struct kw_api_call *call, struct kw_raft_node_stats *stats) {
+    kw_raft_node_stats(call->api->raft_node, stats);
+    return kw_api_require_leader(call);
+}
+
+static void handle_meta_add(struct kw_api_call *call) {
+    struct kw_raft_node_stats stats;
+    struct kw_meta_peer peer = {0};
+    char why[256] = "";
+    if (!parse_id(call, &call->args[0], &peer.id)) return;
+    if (kw_meta_address_parse(&peer.address, call->args[1].data, call->args[1].len, why, sizeof(why))) {
+        kw_str_resp_error(call->out, "ERR invalid address %s", why);
+        return;
+    }
+    if (!get_leader_stats(call, &stats)) return;
+    if (stats.member_count >= KW_META_PEERS_MAX) {
+        kw_str_resp_error(call->out, "ERR the service already has the maximum of %d metadata nodes", KW_META_PEERS_MAX);
+        return;
+    }
+    struct kw_api_pending *pending = change_pending(
+        call, peer.id, "this ID or address is already in use, or the ID belonged to a removed metadata node");
+    int err = kw_raft_node_add(call->api->raft_node, &peer, on_changed, pending);
+    if (err) on_changed(pending, err, NULL);
+}
+
+static void handle_meta_remove(struct kw_api_call *call) {
+    struct kw_raft_node_stats stats;
+    uint64_t id;
+    if (!parse_id(call, &call->args[0], &id) || !get_leader_stats(call, &stats) || !require_member(call, &stats, id))
+        return;
+    struct kw_api_pending *pending = change_pending(call, id, "the last voter cannot be removed");
+    int err = kw_raft_node_remove(call->api->raft_node, id, on_changed, pending);
+    if (err) on_changed(pending, err, NULL);
+}
+
+static void handle_meta_transfer(struct kw_api_call *call) {
+    struct kw_raft_node_stats stats;
+    uint64_t id = 0;
+    if (call->arg_count > 1) {
+        kw_str_resp_error(call->out, "ERR wrong number of arguments for 'keyway|meta|transfer' command");
+        return;
+    }
+    if ((call->arg_count == 1 && !parse_id(call, &call->args[0], &id)) || !get_leader_stats(call, &stats)) return;
+    if (id && !require_member(call, &stats, id)) return;
+    if (id == stats.id) {
+        kw_str_resp_simple(call->out, "OK");
+        return;
+    }
+    struct kw_api_pending *pending =
+        change_pending(call, LEADERSHIP_TRANSFER, "there is no other voter to transfer leadership to");
+    int err = kw_raft_node_transfer(call->api->raft_node, id, on_changed, pending);
+    if (err) on_changed(pending, err, NULL);
+}
+
+/* clang-format off */
+static const struct kw_api_command commands[] = {
+    {"keyway|meta", -3, KW_API_GROUP, 0, NULL, 0, NULL, NULL},
+    {"keyway|meta|add", 5, KW_API_WRITE, KW_API_NO_ID, handle_meta_add, 0, "<id> <host:port[:raftport]>", "Add a metadata node that was started with 'join yes'."},
+    {"keyway|meta|list", 3, KW_API_READ, 0, handle_meta_list, 0, "", "List the metadata nodes."},
+    {"keyway|meta|remove", 4, KW_API_WRITE, KW_API_NO_ID, handle_meta_remove, 0, "<id>", "Remove a metadata node. Its ID cannot be reused."},
+    {"keyway|meta|transfer", -3, KW_API_WRITE, KW_API_NO_ID, handle_meta_transfer, 0, "[<id>]", "Transfer leadership to another metadata node."},
+};
+/* clang-format on */
+const struct kw_api_feature kw_members_feature = {commands, KW_ARRAY_LEN(commands), 0, {0}};

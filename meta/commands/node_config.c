@@ -1,0 +1,106 @@
+/*
+ * KEYWAY NODECONFIG: the Redis settings that clients have changed with CONFIG SET through a proxy. The leader reapplies
+ * them to nodes that restart or join (meta/failover/maintenance.h). KEYWAY PROBLEMS: the maintenance steps that keep
+ * failing.
+ */
+#include "cluster/topology/node_config.h"
+#include "base/base.h"
+#include "base/error.h"
+#include "meta/commands/health.h"
+#include "meta/failover/maintenance.h"
+
+static void handle_list(struct kw_api_call *call) {
+    struct kw_ptable_item item;
+    struct kw_api_list pairs = {0};
+    for (uint64_t cursor = 0; kw_ptable_next(kw_api_table(call->api, KW_META_NODE_CONFIG), &cursor, &item);) {
+        if (kw_node_config_is_progress_key(item.key, item.key_len)) continue;
+        kw_api_list_add(&pairs, item.key, item.key_len);
+        kw_api_list_add(&pairs, item.value, item.value_len);
+    }
+    kw_api_list_write_map(&pairs, call->out, call->resp);
+}
+
+/* Replies after the last record, with the number of settings that were written or deleted, or with the first error. */
+static void on_written(void *ctx, int code, const struct kw_meta_result *result) {
+    struct kw_api_pending *pending = ctx;
+    if (!code && result->code != KW_EUNKNOWN) {
+        code = result->code;
+        pending->count++;
+    }
+    if (!pending->code) pending->code = code;
+    kw_api_batch_release(pending);
+}
+
+/* Submits a record for each name. A PUT takes its value from the argument after the name. */
+static void write_settings(struct kw_api_call *call, enum kw_record_type type) {
+    struct kw_api_pending *pending = kw_api_defer(call);
+    struct kw_str name = {0};
+    bool has_values = type == KW_RECORD_PUT;
+    pending->waiting = 1; /* until all are submitted */
+    for (size_t i = 0; i < call->arg_count; i += has_values ? 2 : 1) {
+        kw_node_config_canonical_name(&name, &call->args[i]);
+        struct kw_record record = kw_record_write(KW_META_NODE_CONFIG, (struct kw_arg){name.data, name.len},
+                                                  has_values ? &call->args[i + 1] : NULL, KW_EXPECT_ANY);
+        kw_api_request_id(record.request_id, call, (unsigned)i);
+        if (kw_record_check(&record) == 0) {
+            pending->waiting++;
+            kw_api_submit_for(pending, &record, on_written);
+        } else if (has_values) {
+            pending->code = KW_EINVALID;
+        }
+    }
+    kw_str_deinit(&name);
+    kw_api_batch_release(pending);
+}
+
+/* SET name value [name value ...] */
+static void handle_set(struct kw_api_call *call) {
+    const struct kw_meta_state *state = kw_api_state(call->api);
+    const struct kw_map *map = kw_meta_state_map(state);
+    if (call->arg_count % 2) {
+        kw_api_syntax_error(call);
+        return;
+    }
+    for (size_t i = 0; i < call->arg_count; i += 2) {
+        if (kw_node_config_is_storable(&call->args[i])) continue;
+        kw_str_resp_error(call->out, "ERR '%.*s' is a secret or a per-node setting and cannot be stored",
+                          kw_api_echo_len(&call->args[i]), call->args[i].data);
+        return;
+    }
+    if (!kw_api_require_leader(call)) return;
+    if (map->node_count == 0 || map->standalone) {
+        kw_str_resp_int(call->out, 0); /* CONFIG SET must keep working without a cluster */
+    } else {
+        write_settings(call, KW_RECORD_PUT);
+    }
+}
+
+static void handle_del(struct kw_api_call *call) {
+    write_settings(call, KW_RECORD_DELETE);
+}
+
+void kw_api_node_problems(const struct kw_api *api, struct kw_api_list *list) {
+    for (enum kw_node_problem kind = 0; kind < KW_PROBLEM_WRITES; kind++) {
+        struct kw_str message = {0};
+        if (kw_maintenance_problem(kw_failover_maintenance(api->failover), kind, &message))
+            kw_api_list_printf(list, "%s", message.data);
+        kw_str_deinit(&message);
+    }
+}
+
+static void handle_problems(struct kw_api_call *call) {
+    struct kw_api_list messages = {0};
+    kw_api_node_problems(call->api, &messages);
+    kw_api_list_write(&messages, call->out);
+}
+
+/* clang-format off */
+static const struct kw_api_command commands[] = {
+    {"keyway|nodeconfig", -3, KW_API_GROUP, 0, NULL, 0, NULL, NULL},
+    {"keyway|nodeconfig|del", -4, KW_API_WRITE, 0, handle_del, 0, "<name> [<name> ...]", "Forget stored Redis settings. The nodes keep their current values."},
+    {"keyway|nodeconfig|list", 3, KW_API_READ, 0, handle_list, 0, "", "Return the Redis settings that are reapplied to nodes that restart or join."},
+    {"keyway|nodeconfig|set", -5, KW_API_WRITE, 0, handle_set, 0, "<name> <value> [<name> <value> ...]", "Store Redis settings that a proxy has applied to the nodes. Used by proxies."},
+    {"keyway|problems", 2, KW_API_READ, 0, handle_problems, 0, "", "List the maintenance steps that Redis nodes keep rejecting. Only the leader knows them."},
+};
+/* clang-format on */
+const struct kw_api_feature kw_node_config_feature = {commands, KW_ARRAY_LEN(commands), 0, {0}};

@@ -1,0 +1,27 @@
+/*
+ * Limits what clients can store in the metadata service, so that a backup always fits. The state machine enforces the
+ * quotas of the lock prefix (meta/locks/prefix/store.c). The leader enforces the limits for LOCK, SESSION and shared
+ * scripts before it submits a record. All functions run on the loop's thread and require a running Raft node.
+ */
+#ifndef KW_META_COMMANDS_QUOTA_H
+#define KW_META_COMMANDS_QUOTA_H
+
+#include "base/metrics/exposition.h"
+#include "meta/api/call.h"
+
+/*
+ * Sets `bytes` to what the locks or the session of a request would add, possibly 0. `in_flight` is the sum for the
+ * admitted requests that are not applied yet. Returns false after writing an error if 'lock-quota' is used up.
+ */
+bool kw_quota_admit_locks(const struct kw_api *api, const struct kw_lock_request *request, size_t in_flight,
+                          size_t *bytes, struct kw_str *out);
+
+/* Returns false after writing an error to `out` if a PUT record would add a script to a full script cache. */
+bool kw_quota_admit_script(const struct kw_api *api, const struct kw_record *record, struct kw_str *out);
+
+/* Appends a message for each quota that is nearly used up. */
+void kw_quota_warnings(const struct kw_api *api, struct kw_api_list *list);
+
+void kw_quota_metrics(const struct kw_api *api, struct kw_exposition *exposition);
+
+#endif

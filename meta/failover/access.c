@@ -1,0 +1,239 @@
+/*
+ * Decides what the service may do, given the access that the Redis nodes grant it (access.h), and describes what is
+ * missing.
+ *
+ * A shard is "delegated" if one of its nodes denies a command that a safe failover needs. The service then starts no
+ * automatic failover there, and enables Redis Cluster's own failover on the nodes that allow it.
+ */
+#include <string.h>
+
+#include "base/clock.h"
+#include "base/warning.h"
+#include "meta/failover/cross_slot.h"
+#include "meta/failover/internal.h"
+
+enum {
+    LOG_GRACE_MS = 1000,
+    VOTE_OVERDUE_MS = 10000, /* followers vote four times per second */
+};
+
+static bool is_down(const struct kw_probe *probe) {
+    return probe->health == KW_HEALTH_UNRESPONSIVE || probe->health == KW_HEALTH_GONE;
+}
+
+/* ---- delegation */
+
+/* Settings that were applied before CONFIG was revoked stay in effect until the node restarts. */
+static unsigned not_needed(const struct kw_failover *failover, const struct kw_probe *probe) {
+    return kw_maintenance_has_configured(failover->maintenance, probe) ? KW_CAN_CONFIGURE : 0;
+}
+
+static bool prevents_failover(const struct kw_failover *failover, unsigned node) {
+    const struct kw_probe *probe = kw_failover_probe_at(failover, node);
+    if (!probe || !probe->access.denied || (is_down(probe) && !failover->map->nodes[node].primary)) return false;
+    return kw_access_denies(&probe->access, KW_CAN_FAIL_OVER & ~not_needed(failover, probe));
+}
+
+void kw_failover_mark_delegated(struct kw_failover *failover) {
+    const struct kw_map *map = failover->map;
+    for (unsigned i = 0; i < map->node_count; i++) failover->node_states[i].delegated = false;
+    for (unsigned i = 0; i < map->node_count && kw_failover_enabled(failover); i++) {
+        int primary = map->nodes[i].primary_index;
+        if (primary >= 0 && prevents_failover(failover, i)) failover->node_states[primary].delegated = true;
+    }
+    for (unsigned i = 0; i < map->node_count; i++) {
+        int primary = map->nodes[i].primary_index;
+        if (primary >= 0) failover->node_states[i].delegated = failover->node_states[primary].delegated;
+    }
+}
+
+enum kw_failover_mode kw_failover_wanted_mode(const struct kw_failover *failover, const struct kw_probe *probe) {
+    int node = kw_map_find(failover->map, probe->id);
+    if (!kw_failover_enabled(failover)) return KW_FAILOVER_BY_REDIS;
+    if (node < 0 || probe->access_pending) return KW_FAILOVER_UNDECIDED;
+    if (kw_access_denies(&probe->access, KW_CAN_CONFIGURE)) return KW_FAILOVER_UNDECIDED;
+    if (!failover->node_states[node].delegated && !prevents_failover(failover, (unsigned)node))
+        return KW_FAILOVER_BY_KEYWAY;
+    /* An election must not race with a promotion that is in flight. */
+    return failover->op_version ? KW_FAILOVER_UNDECIDED : KW_FAILOVER_BY_REDIS;
+}
+
+void kw_failover_restrict(const struct kw_failover *failover, unsigned index, struct kw_failover_node *node) {
+    const struct kw_probe *probe = kw_failover_probe_at(failover, index);
+    if (!probe || failover->map->nodes[index].primary) return;
+    enum kw_failover_reason reason = failover->op.reason;
+    bool manual = failover->op_version && (reason == KW_FAILOVER_PLANNED || reason == KW_FAILOVER_FORCED);
+    bool inaccessible = probe->access.login_error[0] || kw_access_denies(&probe->access, KW_CAN_MONITOR);
+    /* The planner waits for INFO from a replica that is up, and this one will not provide it. */
+    if (inaccessible && !probe->info_ms && node->health == KW_HEALTH_UP) node->health = KW_HEALTH_UNKNOWN;
+    node->needs_module =
+        kw_cross_slot_is_enabled(kw_failover_state(failover)) && !(manual && reason == KW_FAILOVER_FORCED);
+    node->restricted =
+        manual ? kw_access_denies(&probe->access, KW_CAN_PROMOTE) : failover->node_states[index].delegated;
+}
+
+/* ---- descriptions */
+
+static void print_node(struct kw_str *out, const struct kw_probe *probe) {
+    kw_str_printf(out, strchr(probe->host, ':') ? "Redis node [%s]:%u" : "Redis node %s:%u", probe->host, probe->port);
+}
+
+static void print_denial(struct kw_str *out, const struct kw_probe *probe, unsigned capabilities) {
+    print_node(out, probe);
+    kw_str_append_text(out, " denies ");
+    kw_access_print_denied(out, &probe->access, capabilities);
+}
+
+bool kw_failover_find_obstacle(const struct kw_failover *failover, const char *id, unsigned capabilities,
+                               struct kw_str *out) {
+    int first = !failover ? -1 : id ? kw_map_find(failover->map, id) : 0;
+    if (first < 0) return false;
+    unsigned end = id ? (unsigned)first + 1 : failover->map->node_count;
+    for (unsigned i = (unsigned)first; i < end; i++) {
+        const struct kw_probe *probe = kw_failover_probe_at(failover, i);
+        if (!probe || is_down(probe)) continue;
+        if (probe->access.login_error[0] && !probe->info_ms) {
+            print_node(out, probe);
+            kw_str_printf(out, " rejects the metadata service (%s)", probe->access.login_error);
+            return true;
+        }
+        if (kw_access_denies(&probe->access, capabilities & ~not_needed(failover, probe))) {
+            print_denial(out, probe, capabilities);
+            return true;
+        }
+    }
+    return false;
+}
+
+/* Returns a node that accepts connections but has never replied, if no node at all replies. TLS is the usual cause. */
+static const struct kw_probe *find_protocol_mismatch(const struct kw_failover *failover) {
+    const struct kw_probe *found = NULL;
+    for (unsigned i = 0; i < failover->map->node_count; i++) {
+        const struct kw_probe *probe = kw_failover_probe_at(failover, i);
+        if (probe && probe->health == KW_HEALTH_UP) return NULL;
+        if (probe && probe->never_replied && probe->health == KW_HEALTH_UNRESPONSIVE) found = probe;
+    }
+    return found;
+}
+
+bool kw_failover_is_unavailable(const struct kw_failover *failover, const char *id) {
+    const struct kw_probe *probe = kw_failover_probe(failover, id);
+    if (!probe) return false;
+    int node = kw_map_find(failover->map, id);
+    if (node >= 0 && failover->map->nodes[node].primary && probe->info_ms && kw_node_info_is_fenced(&probe->info))
+        return true;
+    if (probe->health == KW_HEALTH_UNRESPONSIVE && probe->never_replied) return !find_protocol_mismatch(failover);
+    return is_down(probe) || (probe->info_ms && probe->info.loading);
+}
+
+bool kw_failover_is_outage(const struct kw_failover *failover, const char *id) {
+    return kw_failover_is_unavailable(failover, id) && !kw_failover_probe(failover, id)->busy;
+}
+
+/* The access problems of one metadata node. */
+struct survey {
+    const struct kw_probe *rejecting, *denying, *misconfigured; /* the first node of each kind */
+    unsigned rejections, denials, down;
+    unsigned capabilities; /* that the current mode needs */
+};
+
+static struct survey take_survey(const struct kw_failover *failover) {
+    struct survey survey = {.capabilities = kw_failover_enabled(failover) ? KW_CAN_FAIL_OVER : KW_CAN_MONITOR};
+    for (unsigned i = 0; i < failover->map->node_count; i++) {
+        const struct kw_probe *probe = kw_failover_probe_at(failover, i);
+        if (!probe) continue;
+        if (is_down(probe)) {
+            survey.down++;
+        } else if (probe->access.login_error[0]) {
+            if (survey.rejections++ == 0) survey.rejecting = probe;
+        } else if (kw_access_denies(&probe->access, survey.capabilities)) {
+            if (survey.denials++ == 0) survey.denying = probe;
+        } else if (kw_failover_enabled(failover) &&
+                   kw_maintenance_has_problem(failover->maintenance, probe->id, KW_PROBLEM_MANAGED_SETTINGS)) {
+            survey.misconfigured = probe;
+        }
+    }
+    return survey;
+}
+
+static void print_rejections(struct kw_str *out, const struct survey *survey) {
+    kw_str_append_text(out, "cannot log in to ");
+    print_node(out, survey->rejecting);
+    if (survey->rejections > 1) kw_str_printf(out, " and %u more", survey->rejections - 1);
+    kw_str_printf(out,
+                  " (%s). Automatic failover is at risk, because this metadata node cannot perform one. Check its "
+                  "'cluster-username', 'cluster-password' and TLS settings.",
+                  survey->rejecting->access.login_error);
+}
+
+static void print_denials(struct kw_str *out, const struct survey *survey) {
+    kw_str_printf(out, "lacks permissions on %u Redis node%s: ", survey->denials, survey->denials == 1 ? "" : "s");
+    print_denial(out, survey->denying, survey->capabilities);
+    kw_str_append_text(out, ". Keyway cannot guarantee automatic failover for the affected shards, and leaves it to "
+                            "Redis Cluster where it can. Allow these commands for 'cluster-username', and do not "
+                            "rename them.");
+}
+
+unsigned kw_failover_describe_access(const struct kw_failover *failover, struct kw_str *out) {
+    struct survey survey = take_survey(failover);
+    if (survey.rejecting) {
+        print_rejections(out, &survey);
+    } else if (survey.denying) {
+        print_denials(out, &survey);
+    } else if (survey.misconfigured) {
+        kw_str_append_text(out, "cannot set 'cluster-replica-no-failover' on ");
+        print_node(out, survey.misconfigured);
+        kw_str_append_text(out,
+                           ". Keyway and Redis Cluster may both promote a replica. Check the metadata node's log.");
+    } else if (survey.down > 0 && survey.down == failover->map->node_count) {
+        kw_str_printf(out, "gets no reply from any Redis node. It cannot perform a failover. Check %s.",
+                      find_protocol_mismatch(failover) ? "that its 'tls-cluster' setting matches the Redis nodes"
+                                                       : "that the nodes are running and reachable from its host");
+    }
+    return survey.rejections + survey.denials;
+}
+
+void kw_failover_log_access(const struct kw_failover *failover) {
+    struct kw_str text = {0};
+    if (kw_failover_describe_access(failover, &text) > 0) {
+        kw_warning_ongoing("Redis access", LOG_GRACE_MS, "Failover is impaired: this node %s", text.data);
+    } else {
+        kw_warning_clear("Redis access");
+    }
+    kw_str_deinit(&text);
+}
+
+/* Appends what the leader knows to be wrong with a follower. A follower that is down is reported elsewhere. */
+static void describe_follower(const struct kw_failover *failover, const struct kw_raft_node_member *member,
+                              struct kw_str *out) {
+    const struct kw_vote *vote = kw_votes_find(&failover->votes, member->peer.id);
+    uint64_t last_vote_ms = vote && vote->at_ms > failover->leader_since_ms ? vote->at_ms : failover->leader_since_ms;
+    if (!member->voter || member->level == 0) return;
+    if (kw_clock_ms() - last_vote_ms >= VOTE_OVERDUE_MS) {
+        kw_str_append_text(out, "is not reporting to the leader, so it does not count toward the majority that a "
+                                "failover needs. Check that it can reach the leader's client port.");
+    } else if (vote && vote->at_ms >= failover->leader_since_ms && vote->problem.len) {
+        kw_str_append(out, vote->problem.data, vote->problem.len);
+    }
+}
+
+unsigned kw_failover_problems(const struct kw_failover *failover, struct kw_str *out) {
+    struct kw_raft_node_stats stats;
+    unsigned count = 0;
+    if (!failover || !failover->prober) return 0;
+    kw_raft_node_stats(failover->options.raft_node, &stats);
+    for (unsigned i = 0; i < stats.member_count; i++) {
+        struct kw_str text = {0};
+        kw_str_printf(&text, "Metadata node %llu ", (unsigned long long)stats.members[i].peer.id);
+        size_t subject_len = text.len;
+        if (stats.members[i].peer.id == stats.id) {
+            kw_failover_describe_access(failover, &text);
+        } else if (failover->is_leader) {
+            describe_follower(failover, &stats.members[i], &text);
+        }
+        count += text.len > subject_len;
+        if (out && text.len > subject_len) kw_str_resp_text(out, text.data);
+        kw_str_deinit(&text);
+    }
+    return count;
+}

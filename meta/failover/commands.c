@@ -1,0 +1,146 @@
+/*
+ * KEYWAY FAILOVER starts a manual failover, or pauses or resumes automatic failover. KEYWAY REBUILD makes a replica
+ * copy its primary again. KEYWAY VOTE carries a follower's failure reports to the leader.
+ */
+#include <stdio.h>
+
+#include "base/base.h"
+#include "base/clock.h"
+#include "meta/commands/features.h"
+#include "meta/state/history/history.h"
+
+#define PAUSE_MAX_MS (UINT64_C(365) * 24 * 3600 * 1000)
+
+/* VOTE id text */
+static void handle_vote(struct kw_api_call *call) {
+    uint64_t voter;
+    if (!kw_api_u64(&call->args[0], &voter)) {
+        kw_str_resp_error(call->out, "ERR the metadata node ID must be a positive integer");
+    } else if (kw_api_require_leader(call)) {
+        kw_failover_vote(call->api->failover, voter, call->args[1].data, call->args[1].len);
+        kw_str_resp_simple(call->out, "OK");
+    }
+}
+
+static void on_done(void *ctx, const char *why) {
+    struct kw_api_pending *pending = ctx;
+    if (why) {
+        kw_str_resp_error(&pending->reply, "ERR cannot fail over: %s", why);
+    } else {
+        kw_str_resp_simple(&pending->reply, "OK");
+    }
+    kw_api_pending_done(pending);
+}
+
+/* Parses [TO replica] [FORCE]. Returns false after writing an error. */
+static bool parse_options(struct kw_api_call *call, const struct kw_map *map, int *to, bool *force) {
+    for (size_t i = 1; i < call->arg_count; i++) {
+        if (kw_arg_is(&call->args[i], "force")) {
+            *force = true;
+        } else if (kw_arg_is(&call->args[i], "to") && i + 1 < call->arg_count) {
+            *to = kw_api_find_node(call, map, &call->args[++i]);
+            if (*to < 0) return false;
+        } else {
+            return kw_api_syntax_error(call);
+        }
+    }
+    return true;
+}
+
+/* FAILOVER node [TO replica] [FORCE] */
+static void handle_failover(struct kw_api_call *call) {
+    const struct kw_map *map = kw_api_slot_map(call->api);
+    int to = -1;
+    bool force = false;
+    if (!kw_api_require_leader(call)) return;
+    int node = kw_api_find_node(call, map, &call->args[0]);
+    if (node < 0 || !parse_options(call, map, &to, &force)) return;
+    int from = map->nodes[node].primary_index;
+    if (to < 0 && from != node && call->arg_count == 1) to = node; /* naming a replica selects it as the target */
+    if (from < 0 || (to >= 0 && (map->nodes[to].primary_index != from || (to == from && !force)))) {
+        kw_str_resp_error(call->out,
+                          "ERR the TO node is not a replica in that shard. KEYWAY SHARDS lists the replicas");
+        return;
+    }
+    struct kw_api_pending *pending = kw_api_defer(call);
+    kw_failover_request(call->api->failover, map->nodes[from].id, to >= 0 ? map->nodes[to].id : NULL, force, on_done,
+                        pending);
+}
+
+static void on_rebuilding(void *ctx, const char *why) {
+    struct kw_api_pending *pending = ctx;
+    if (why && why[0]) {
+        kw_str_resp_error(&pending->reply, "ERR %s", why);
+    } else {
+        kw_str_resp_int(&pending->reply, !why);
+    }
+    kw_api_pending_done(pending);
+}
+
+/* REBUILD replica [DRYRUN] */
+static void handle_rebuild(struct kw_api_call *call) {
+    const struct kw_map *map = kw_api_slot_map(call->api);
+    bool dry_run = call->arg_count == 2 && kw_arg_is(&call->args[1], "dryrun");
+    if (call->arg_count > 1 && !dry_run) {
+        kw_api_syntax_error(call);
+        return;
+    }
+    int node = kw_api_require_leader(call) ? kw_api_find_node(call, map, &call->args[0]) : -1;
+    if (node < 0) return;
+    const char *why = kw_failover_check_rebuild(call->api->failover, map->nodes[node].id);
+    if (why) {
+        kw_str_resp_error(call->out, "ERR %s", why);
+    } else if (dry_run) {
+        kw_str_resp_int(call->out, 0);
+    } else {
+        kw_failover_rebuild(call->api->failover, map->nodes[node].id, on_rebuilding, kw_api_defer(call));
+    }
+}
+
+/* ---- pausing */
+
+/* FAILOVER PAUSE [milliseconds]. The end is a wall clock time, so that it survives a leader change. */
+static void handle_pause(struct kw_api_call *call) {
+    uint64_t duration_ms = 0;
+    char until[24];
+    if (call->arg_count > 1) {
+        kw_api_syntax_error(call);
+    } else if (call->arg_count == 1 && (!kw_arg_uint(call->args[0], PAUSE_MAX_MS, &duration_ms) || duration_ms == 0)) {
+        kw_str_resp_error(call->out, "ERR the duration must be a positive number of milliseconds, up to 365 days");
+    } else if (!kw_api_require_leader(call)) {
+        return;
+    } else if (kw_api_slot_map(call->api)->node_count == 0) {
+        kw_str_resp_error(call->out, "ERR no cluster is attached");
+    } else if (!call->api->options.settings->failover) {
+        kw_str_resp_error(call->out, "ERR Redis Cluster handles failover ('failover no'), so Keyway cannot pause it");
+    } else {
+        uint64_t until_ms = duration_ms ? kw_clock_wall_us() / 1000 + duration_ms : 0;
+        size_t len = (size_t)snprintf(until, sizeof(until), "%llu", (unsigned long long)until_ms);
+        struct kw_record record = kw_record_set(KW_META_CLUSTER, KW_FAILOVER_PAUSE_KEY, until, len, KW_EXPECT_ANY);
+        kw_api_submit(call, &record, kw_api_reply_ok);
+    }
+}
+
+static void handle_resume(struct kw_api_call *call) {
+    struct kw_record record = kw_record_set(KW_META_CLUSTER, KW_FAILOVER_PAUSE_KEY, NULL, 0, KW_EXPECT_ANY);
+    kw_api_submit(call, &record, kw_api_reply_deleted);
+}
+
+/* An expired pause already has no effect. Deleting it records the event. */
+static void on_tick(struct kw_api *api) {
+    struct kw_ptable_item item;
+    if (!api->leading || !kw_api_lookup(api, KW_META_CLUSTER, KW_FAILOVER_PAUSE_KEY, &item)) return;
+    if (kw_failover_pause_left_ms(kw_api_state(api)) == 0)
+        kw_api_discard(api, KW_META_CLUSTER, kw_arg_of(KW_FAILOVER_PAUSE_KEY), item.version);
+}
+
+/* clang-format off */
+static const struct kw_api_command commands[] = {
+    {"keyway|failover", -3, KW_API_WRITE, KW_API_NO_ID | KW_API_PARENT, handle_failover, 0, "<node of the shard> [TO <replica>] [FORCE]", "Promote a replica to primary. FORCE proceeds even if the primary is unreachable, which can lose writes."},
+    {"keyway|failover|pause", -3, KW_API_WRITE, 0, handle_pause, 0, "[<milliseconds>]", "Stop replacing failed primaries automatically, for this long or until FAILOVER RESUME."},
+    {"keyway|failover|resume", 3, KW_API_WRITE, 0, handle_resume, 0, "", "Resume automatic failover. Returns 1 if it was paused, and otherwise 0."},
+    {"keyway|rebuild", -3, KW_API_WRITE, KW_API_NO_ID, handle_rebuild, 0, "<replica> [DRYRUN]", "Make a replica copy its primary again. Returns 1 once that has started. Repeat it while it returns 0."},
+    {"keyway|vote", 4, KW_API_WRITE, KW_API_NO_ID, handle_vote, 0, "<id> <text>", "Report the Redis nodes that a metadata node cannot reach."},
+};
+/* clang-format on */
+const struct kw_api_feature kw_failover_feature = {commands, KW_ARRAY_LEN(commands), 0, {[KW_API_ON_TICK] = on_tick}};

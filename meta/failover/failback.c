@@ -1,0 +1,146 @@
+/*
+ * Decides when a failback may run, and requests it. The event history tells which failovers an operator started, so a
+ * new leader respects them too.
+ */
+#include "meta/failover/failback.h"
+
+#include <stdio.h>
+
+#include "base/alloc.h"
+#include "base/clock.h"
+#include "base/log.h"
+#include "cluster/failover/placement.h"
+#include "cluster/keyspace/family.h"
+#include "cluster/restore.h"
+#include "meta/failover/cross_slot.h"
+#include "meta/failover/internal.h"
+#include "meta/leader/handover.h"
+#include "meta/state/history/history.h"
+
+enum { REQUEST_MS = 1000 }; /* longest time between the event of a failback and the event of its failover */
+
+/* ---- when */
+
+/* Returns the index of the node's primary, or -1 if it is not in a shard with slots. */
+static int shard_of(const struct kw_failover *failover, unsigned index) {
+    int primary = failover->map->nodes[index].primary_index;
+    return primary >= 0 && failover->node_states[primary].slots ? primary : -1;
+}
+
+/* A follower is a backup or an export, which a failover would interrupt. */
+static bool is_node_idle(const struct kw_failover *failover, unsigned index) {
+    const struct kw_map_node *node = &failover->map->nodes[index];
+    const struct kw_probe *probe = kw_failover_probe_at(failover, index);
+    return probe && probe->info_ms && probe->health == KW_HEALTH_UP && !probe->info.followers && !node->failed &&
+           !kw_failover_is_unavailable(failover, node->id) && (node->primary || node->sync == KW_SYNC_IN);
+}
+
+/* Returns true if no shard is degraded, and no failover, migration, backup, restore or failover pause is active. */
+static bool is_idle(const struct kw_failover *failover) {
+    const struct kw_meta_state *state = kw_failover_state(failover);
+    struct kw_ptable_item item;
+    if (failover->op_version || kw_handover_is_migrating(state) || kw_failover_pause_left_ms(state) != 0 ||
+        kw_meta_state_get(state, KW_META_FAMILIES, KW_FAMILIES_CHANGE, &item) ||
+        kw_meta_state_get(state, KW_META_FAMILIES, KW_RESTORE_KEY, &item))
+        return false;
+    for (unsigned i = 0; i < failover->map->node_count; i++) {
+        if (shard_of(failover, i) >= 0 && !is_node_idle(failover, i)) return false;
+    }
+    return true;
+}
+
+static bool follows_failback(const struct kw_meta_state *state, const struct kw_event *event) {
+    struct kw_event before;
+    return kw_history_get(state, event->id - 1, &before) && before.type == KW_EVENT_FAILBACK &&
+           event->time_ms <= before.time_ms + REQUEST_MS;
+}
+
+static bool starts_hold(const struct kw_meta_state *state, const struct kw_event *event) {
+    bool requested = event->numbers[0] == KW_FAILOVER_PLANNED || event->numbers[0] == KW_FAILOVER_FORCED;
+    switch (event->type) {
+    case KW_EVENT_FAILOVER_STARTED: return requested && !follows_failback(state, event);
+    case KW_EVENT_FAILOVER_COMPLETED: return event->numbers[0] == KW_FAILOVER_EXTERNAL;
+    case KW_EVENT_FAILOVER_ABORTED: return requested; /* each attempt pauses writes */
+    default: return false;
+    }
+}
+
+/* The hold covers all shards, because a host that an operator has drained must not get another shard's primary. */
+static bool is_held(const struct kw_meta_state *state, uint64_t hold_ms) {
+    struct kw_event event;
+    uint64_t now_ms = kw_clock_wall_us() / 1000;
+    for (uint64_t id = kw_history_last_id(state); kw_history_get(state, id, &event); id--) {
+        if (event.time_ms + hold_ms <= now_ms) break;
+        if (starts_hold(state, &event)) return true;
+    }
+    return false;
+}
+
+/* ---- where */
+
+/* The rest of the shard must be able to replicate from the new primary, so it must not run a newer server. */
+static bool may_promote(const struct kw_failover *failover, unsigned replica, unsigned primary) {
+    const struct kw_probe *to = kw_failover_probe_at(failover, replica),
+                          *from = kw_failover_probe_at(failover, primary);
+    struct kw_str why = {0};
+    bool denied = kw_failover_find_obstacle(failover, from->id, KW_CAN_MONITOR | KW_CAN_PAUSE, &why) ||
+                  kw_failover_find_obstacle(failover, to->id, KW_CAN_MONITOR | KW_CAN_PROMOTE, &why);
+    kw_str_deinit(&why);
+    return !denied && to->info.priority != 0 && !kw_cross_slot_excludes(failover, to->id) &&
+           kw_node_info_release(&to->info) <= kw_node_info_release(&from->info) &&
+           kw_node_info_reads_dumps(&from->info, &to->info);
+}
+
+/* The cluster must be idle, so that every node of a shard has a probe. */
+static bool choose(struct kw_placement_move *move, const struct kw_failover *failover, const char *zones) {
+    const struct kw_map *map = failover->map;
+    struct kw_placement_node *nodes = kw_calloc(map->node_count + 1, sizeof(*nodes));
+    for (unsigned i = 0; i < map->node_count; i++) {
+        int primary = shard_of(failover, i);
+        bool eligible = primary >= 0 && primary != (int)i && may_promote(failover, i, (unsigned)primary);
+        nodes[i] = (struct kw_placement_node){map->nodes[i].host, primary, eligible};
+    }
+    bool found = kw_placement_choose(move, nodes, map->node_count, zones);
+    kw_free(nodes);
+    return found;
+}
+
+/* ---- the request */
+
+static void on_done(void *ctx KW_UNUSED, const char *why) {
+    if (why) kw_log(KW_LOG_WARNING, "failover: Cannot fail back: %s.", why);
+}
+
+/* The two records are adjacent in the log, and so are their events. */
+static void request(struct kw_failover *failover, const struct kw_placement_move *move) {
+    const struct kw_map_node *from = &failover->map->nodes[move->from], *to = &failover->map->nodes[move->to];
+    const char *unit = move->for_zones ? "zone" : "host";
+    struct kw_str why = {0};
+    kw_str_printf(&why, "%s:%u is one of %u primaries %s its %s, and the %s of its replica %s:%u has %u", from->host,
+                  from->port, move->from_count, move->for_zones ? "in" : "on", unit, unit, to->host, to->port,
+                  move->to_count);
+    struct kw_record record = kw_record_set(KW_META_CLUSTER, KW_FAILBACK_KEY, why.data, why.len, KW_EXPECT_ANY);
+    if (kw_raft_node_submit(failover->options.raft_node, &record, NULL, NULL) == 0) {
+        kw_log(KW_LOG_NOTICE, "failover: Failing back to spread the primaries: %s.", why.data);
+        kw_failover_request(failover, from->id, to->id, false, on_done, NULL);
+    }
+    kw_str_deinit(&why);
+}
+
+void kw_failback_tick(struct kw_failover *failover) {
+    const struct kw_failback_settings *settings = failover->options.failback;
+    struct kw_failback *failback = &failover->failback;
+    struct kw_placement_move move;
+    uint64_t now_ms = kw_clock_ms();
+    bool idle = settings && failover->is_leader && kw_failover_enabled(failover) && is_idle(failover);
+    /* A new map also reveals a replica that left its in-sync set between two ticks. */
+    if (!idle || failback->map_version != failover->map->version) {
+        *failback = (struct kw_failback){failover->map->version, now_ms};
+        return;
+    }
+    if (!settings->interval_s || now_ms - failback->idle_since_ms < (uint64_t)settings->interval_s * 1000) return;
+    failback->idle_since_ms = now_ms;
+    if (choose(&move, failover, settings->zones) &&
+        !is_held(kw_failover_state(failover), (uint64_t)settings->hold_s * 1000))
+        request(failover, &move);
+}

@@ -1,0 +1,170 @@
+/*
+ * Failover. Every metadata node monitors the Redis nodes and votes. The leader executes the steps that
+ * cluster/failover/plan.h chooses, one at a time, and records them so that a new leader can resume. Redis Cluster's own
+ * elections are disabled (maintenance.h).
+ *
+ * Loop thread only.
+ */
+#ifndef KW_META_FAILOVER_FAILOVER_H
+#define KW_META_FAILOVER_FAILOVER_H
+
+#include <stdbool.h>
+#include <stddef.h>
+#include <stdint.h>
+#include <uv.h>
+
+#include "base/arg.h"
+#include "base/str.h"
+#include "cluster/topology/prober.h"
+
+struct kw_failback_settings;
+struct kw_failover;
+struct kw_meta_state;
+struct kw_raft_node;
+
+struct kw_failover_options {
+    struct kw_raft_node *raft_node;          /* borrowed */
+    const char *secret;                      /* of the metadata service; borrowed */
+    const struct kw_control_link_auth *auth; /* for the Redis nodes; borrowed */
+    const bool *enabled;                     /* this and the next five are borrowed, mutable settings */
+    const bool *keep_lost, *lease;
+    const long long *down_after_ms, *busy_timeout_ms, *max_loss_s;
+    const struct kw_failback_settings *failback; /* borrowed and mutable; NULL disables failback */
+    /* Returns true once all proxies have stopped using the primary that the operation with this version replaces. */
+    bool (*fenced)(void *ctx, uint64_t version);
+    void *ctx;
+};
+
+struct kw_failover *kw_failover_new(uv_loop_t *loop, const struct kw_failover_options *options);
+/*
+ * Call this after entries were applied, the role changed, or a proxy acknowledged a fence. This and the following
+ * functions do nothing if `failover` is NULL.
+ */
+void kw_failover_update(struct kw_failover *failover);
+
+/* Records the vote of another metadata node (votes.h). */
+void kw_failover_vote(struct kw_failover *failover, uint64_t voter, const char *text, size_t len);
+
+/*
+ * Replaces the primary `from` with `to`, or with the best replica if `to` is NULL. `force` proceeds even if the primary
+ * is unreachable, without waiting for the replica to catch up. `done` runs once, possibly inline, with NULL on success
+ * or the reason for the failure.
+ */
+typedef void kw_failover_done(void *ctx, const char *why);
+void kw_failover_request(struct kw_failover *failover, const char *from, const char *to, bool force,
+                         kw_failover_done *done, void *ctx);
+
+/*
+ * Returns why a failed primary cannot be replaced, or NULL if there is none or this node is not the leader. Borrowed
+ * until the next loop iteration.
+ */
+const char *kw_failover_alarm(const struct kw_failover *failover);
+
+/*
+ * Reports that the target of an atomic migration has no job, and not the slots. The primary `source` can then be
+ * replaced, or serve again after a restart.
+ */
+void kw_failover_report_canceled_handover(struct kw_failover *failover, const char *source);
+
+/* Records a follower's access problem, as described by kw_votes_record_problem. `text` is copied. */
+void kw_failover_report_access(struct kw_failover *failover, uint64_t voter, unsigned inaccessible,
+                               const struct kw_arg *text);
+
+/*
+ * Returns the number of metadata nodes that cannot do their part in a failover. A follower knows only about itself.
+ * Unless `out` is NULL, appends a RESP string for each, with the cause and the fix.
+ */
+unsigned kw_failover_problems(const struct kw_failover *failover, struct kw_str *out);
+
+/*
+ * Returns true if Redis node `id` (NULL: any node) rejects this metadata node, or denies a command that `capabilities`
+ * (enum kw_capability) need. If so, appends a clause that names the node and the cause to `out`.
+ */
+bool kw_failover_find_obstacle(const struct kw_failover *failover, const char *id, unsigned capabilities,
+                               struct kw_str *out);
+
+enum kw_failover_mode {
+    KW_FAILOVER_UNDECIDED, /* leave the node's settings as they are */
+    KW_FAILOVER_BY_KEYWAY,
+    KW_FAILOVER_BY_REDIS,
+};
+
+/* Returns whose failover the Redis node should be configured for, given the access that its shard grants. */
+enum kw_failover_mode kw_failover_wanted_mode(const struct kw_failover *failover, const struct kw_probe *probe);
+
+/*
+ * Returns true if the Redis node is down, is loading, or is a primary without a lease. A node that only rejects
+ * this metadata node is available.
+ */
+bool kw_failover_is_unavailable(const struct kw_failover *failover, const char *id);
+/* The same, except for a busy node, whose requests merely wait. */
+bool kw_failover_is_outage(const struct kw_failover *failover, const char *id);
+
+/*
+ * Returns why the planner would promote no member if this primary crashed now, as a static string. Returns NULL if it
+ * would promote one, or if the node is unknown. Works on any metadata node.
+ */
+const char *kw_failover_forecast(const struct kw_failover *failover, const char *id);
+
+/* Returns the credentials for the Redis nodes, which live as long as the process. `failover` must not be NULL. */
+const struct kw_control_link_auth *kw_failover_auth(const struct kw_failover *failover);
+
+/* Returns the error with which a node rejects the running failover, or NULL. Valid for this loop iteration. */
+const char *kw_failover_step_error(const struct kw_failover *failover);
+
+/*
+ * Returns the weakest durability that clients have been promised, in replicas, or 0 if there is none. A proxy stores a
+ * record for its level of "durable" before it sends the first such write. The record outlives the proxy and the
+ * setting, as the writes do. Only an operator deletes it.
+ */
+unsigned kw_durability_weakest(const struct kw_meta_state *state);
+
+/*
+ * Returns the milliseconds until automatic failover resumes, by this node's wall clock: 0 if it is not paused, or -1 if
+ * the pause has no end.
+ */
+long long kw_failover_pause_left_ms(const struct kw_meta_state *state);
+
+/* Returns the setting 'failover'. Without it, no replica is in an in-sync set. */
+bool kw_failover_enabled(const struct kw_failover *failover);
+
+/* Returns the Unix time until which primary `id` may have served, as this node saw it. It stops during an outage. */
+uint64_t kw_failover_served_until_ms(const struct kw_failover *failover, const char *id);
+
+/* Returns true if the leader has found that replica `id` cannot catch up without a full synchronization. */
+bool kw_failover_is_stuck(const struct kw_failover *failover, const char *id);
+/* Returns NULL if node `id` may be rebuilt now, and otherwise a static reason. */
+const char *kw_failover_check_rebuild(const struct kw_failover *failover, const char *id);
+/*
+ * Starts a full synchronization of a replica that has passed that check. `done` may run before this returns. Its reason
+ * is empty if the replica is still leaving the in-sync set, so that the call must be repeated.
+ */
+void kw_failover_rebuild(struct kw_failover *failover, const char *id, kw_failover_done *done, void *ctx);
+
+/* Returns the nth message about writes lost in failovers, or NULL. See lost_writes.h. */
+const char *kw_failover_loss(const struct kw_failover *failover, unsigned nth);
+
+/* Returns this node's view of a Redis node, or NULL. Valid for this loop iteration. */
+const struct kw_probe *kw_failover_probe(const struct kw_failover *failover, const char *id);
+
+/* Refreshes that view, unless a refresh is already pending. */
+void kw_failover_query(struct kw_failover *failover, const char *id);
+
+/* Publishes cluster-wide through any connected Redis node. The message is dropped if there is none. */
+void kw_failover_publish(struct kw_failover *failover, const struct kw_arg *channel, const struct kw_arg *text);
+
+/* Sends a command on the node's monitoring connection, as kw_prober_command() does. */
+int kw_failover_command(const struct kw_failover *failover, const char *id, kw_control_link_reply_fn *fn, void *ctx,
+                        int argc, const char **argv);
+
+/*
+ * Tells the node's module the cluster-wide 'channels-spread', or none if `clears`, for the proxies that do not use the
+ * service. Does nothing if the setting still has `*version`, which starts at 0 for each process, and otherwise sets it.
+ */
+void kw_failover_share_spread(const struct kw_failover *failover, const struct kw_probe *probe, bool clears,
+                              uint64_t *version);
+
+/* Fails pending requests at once. The memory is freed from the loop. */
+void kw_failover_close(struct kw_failover *failover);
+
+#endif

@@ -1,0 +1,374 @@
+/*
+ * Keeps each shard's in-sync set in the slot map (cluster/failover/in_sync.h), and passes it to the primary as the
+ * members of its lease (module/lease_rule.h). The leader runs this after every change of a probe or of the map.
+ *
+ * The primary's members always include the committed set. A replica leaves the map first and the lease second, and
+ * joins in the opposite order. A grant follows a quorum read, and is void if the node has had another one since the
+ * INFO that preceded that read. A deposed leader therefore cannot free a primary from its members. An extension
+ * follows such a read too, and counts from the time of that INFO.
+ */
+#include <hiredis/hiredis.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/clock.h"
+#include "base/hash.h"
+#include "base/log.h"
+#include "cluster/keyspace/family.h"
+#include "cluster/redis_reply.h"
+#include "cluster/topology/lock_module.h"
+#include "meta/failover/internal.h"
+#include "meta/leader/handover.h"
+
+enum { LAGGING_POLL_MS = 25 }; /* for the primary's offset, while transactions wait for extensions */
+enum { GRANT_RETRY_MS = 100, REJECTED_RETRY_MS = 2000, NUMBER_SIZE = 24, GRANT_ARGS = 5 };
+
+/* The replicas of every primary, as linked lists of indexes into the map. -1 ends a list. */
+struct shards {
+    int *first, *next; /* owned; one allocation */
+};
+
+static struct shards list_shards(const struct kw_map *map) {
+    int *first = kw_calloc(2 * (size_t)map->node_count + 1, sizeof(*first));
+    struct shards shards = {first, first + map->node_count};
+    for (unsigned i = 0; i < map->node_count; i++) first[i] = -1;
+    for (int i = (int)map->node_count - 1; i >= 0; i--) {
+        int primary = map->nodes[i].primary_index;
+        if (primary < 0 || primary == i) continue;
+        shards.next[i] = first[primary];
+        first[primary] = i;
+    }
+    return shards;
+}
+
+/* Returns the node's probe if it has INFO from the running process. */
+static const struct kw_probe *informed_probe(const struct kw_failover *failover, int index) {
+    const struct kw_probe *probe = kw_failover_probe_at(failover, (unsigned)index);
+    return probe && probe->info_ms && probe->health != KW_HEALTH_GONE ? probe : NULL;
+}
+
+/* A planned failover may be waiting for its replica to join. Any other step relies on the set as it is. */
+static bool is_failing_over(const struct kw_failover *failover, int primary) {
+    const struct kw_failover_op *op = &failover->op;
+    const char *id = failover->map->nodes[primary].id;
+    if (!failover->op_version || (op->reason == KW_FAILOVER_PLANNED && op->step == KW_FAILOVER_FENCE)) return false;
+    return failover->op_unsupported || strcmp(op->from, id) == 0 || strcmp(op->to, id) == 0;
+}
+
+/* A lease needs a replica that can renew it. A node that has never reported is assumed to have the module. */
+static bool wants_lease(const struct kw_failover *failover, const struct shards *shards, int primary) {
+    bool renewable = false;
+    for (int i = shards->first[primary]; i >= 0; i = shards->next[i]) {
+        const struct kw_probe *probe = kw_failover_probe_at(failover, (unsigned)i);
+        renewable |= !probe || !probe->info.role[0] || probe->info.has_module;
+    }
+    const struct kw_probe *probe = kw_failover_probe_at(failover, (unsigned)primary);
+    return renewable && (!probe || !probe->info.role[0] || probe->info.has_module) && *failover->options.lease &&
+           kw_failover_enabled(failover) && !failover->node_states[primary].delegated;
+}
+
+/* ---- grants */
+
+struct grant {
+    const char *argv[GRANT_ARGS + KW_SYNC_MEMBERS_MAX];
+    int argc;
+    uint32_t tag; /* identifies the members and the epoch; never 0 */
+    bool joining; /* a member has started to join since this leader's last grant */
+};
+
+static struct grant describe_grant(const struct kw_failover *failover, const struct shards *shards, int index) {
+    const struct kw_map_node *nodes = failover->map->nodes;
+    struct grant grant = {.argv = {KW_LEASE_COMMAND, "GRANT"}, .argc = GRANT_ARGS};
+    grant.tag = kw_fnv1a_step(KW_FNV1A_INIT, (uint32_t)nodes[index].config_epoch);
+    for (int i = shards->first[index]; i >= 0 && grant.argc < (int)KW_ARRAY_LEN(grant.argv); i = shards->next[i]) {
+        const struct kw_sync_watch *watch = &failover->node_states[i].watch;
+        if (nodes[i].sync == KW_SYNC_OUT) continue;
+        grant.argv[grant.argc++] = nodes[i].id;
+        grant.tag = kw_fnv1a_text(grant.tag, nodes[i].id);
+        grant.joining |= nodes[i].sync == KW_SYNC_JOINING && watch->since_ms > failover->node_states[index].granted_ms;
+    }
+    grant.tag |= 1;
+    return grant;
+}
+
+enum lease_change { LEASE_KEEP, LEASE_GRANT, LEASE_EXTEND, LEASE_OFF };
+
+static bool may_extend(const struct kw_map *map, const struct kw_lease_extension *extension) {
+    int member = extension->member[0] ? kw_map_find(map, extension->member) : -1;
+    return member >= 0 && map->nodes[member].owed_offset >= extension->owed_offset;
+}
+
+/* A replica needs a grant only to enable the rule. A replaced primary gets none, so it stays fenced. */
+static enum lease_change find_change(const struct kw_failover *failover, const struct shards *shards, int index) {
+    const struct kw_probe *probe = informed_probe(failover, index);
+    const struct kw_map_node *node = &failover->map->nodes[index];
+    if (!probe || !probe->info.has_module || node->primary_index < 0 ||
+        is_failing_over(failover, node->primary_index) || !kw_maintenance_may_manage(failover->maintenance, node->id))
+        return LEASE_KEEP;
+    const struct kw_node_info *info = &probe->info;
+    if (node->primary == kw_node_info_is_replica(info)) return LEASE_KEEP;
+    /* Even with the lease turned off, a restarted primary is first compared with its replicas. */
+    const struct kw_failover_node_state *node_state = &failover->node_states[index];
+    if (info->lease == KW_LEASE_WAITING && !node_state->kept && !node_state->delegated && kw_failover_enabled(failover))
+        return LEASE_KEEP;
+    if (!wants_lease(failover, shards, node->primary_index))
+        return info->lease == KW_LEASE_OFF ? LEASE_KEEP : LEASE_OFF;
+    if (!node->primary) return info->lease == KW_LEASE_OFF ? LEASE_GRANT : LEASE_KEEP;
+    struct grant grant = describe_grant(failover, shards, index);
+    if (info->lease == KW_LEASE_WAITING) return grant.argc == GRANT_ARGS ? LEASE_GRANT : LEASE_KEEP;
+    if (info->lease_tag != grant.tag || grant.joining) return LEASE_GRANT;
+    return may_extend(failover->map, &node_state->extension) ? LEASE_EXTEND : LEASE_KEEP;
+}
+
+struct request {
+    struct kw_failover *failover;
+    char id[KW_TOPO_ID_LEN + 1];
+    uint64_t sent_ms;
+};
+
+static void on_lease_changed(void *ctx, const redisReply *reply) {
+    struct request *request = ctx;
+    struct kw_failover *failover = request->failover;
+    int index = reply && !failover->task.closing ? kw_map_find(failover->map, request->id) : -1;
+    if (index >= 0) {
+        bool ok = reply->type != REDIS_REPLY_ERROR;
+        bool rejected = !ok && !kw_redis_is_error(reply, "TRYAGAIN ") && !kw_redis_is_error(reply, "BUSY ");
+        if (ok) failover->node_states[index].granted_ms = request->sent_ms;
+        if (rejected) failover->node_states[index].grant_retry_ms = kw_clock_ms() + REJECTED_RETRY_MS;
+        if (ok || rejected)
+            kw_maintenance_report(failover->maintenance, request->id, KW_PROBLEM_LEASE, ok ? NULL : reply->str);
+        kw_failover_query(failover, request->id);
+    }
+    kw_free(request);
+}
+
+/* If it has no effect, the member stays overdue, and the next review decides again. */
+static void send_extension(struct kw_failover *failover, const char *primary, struct kw_lease_extension *extension) {
+    char serial[NUMBER_SIZE], stamp[NUMBER_SIZE], offset[NUMBER_SIZE];
+    const char *argv[] = {KW_LEASE_COMMAND, "EXTEND", serial, stamp, offset, extension->member};
+    snprintf(offset, sizeof(offset), "%lld", extension->covers ? extension->owed_offset - 1 : 0);
+    snprintf(serial, sizeof(serial), "%lld", extension->serial);
+    snprintf(stamp, sizeof(stamp), "%lld", extension->stamp);
+    (void)kw_failover_command(failover, primary, NULL, NULL, KW_ARRAY_LEN(argv), argv);
+    *extension = (struct kw_lease_extension){0};
+}
+
+static void change_lease(struct kw_failover *failover, const struct shards *shards, int index) {
+    struct kw_failover_node_state *node_state = &failover->node_states[index];
+    const struct kw_map_node *node = &failover->map->nodes[index];
+    enum lease_change change = find_change(failover, shards, index);
+    if (change == LEASE_KEEP) return;
+    struct grant grant = describe_grant(failover, shards, index);
+    char numbers[3][NUMBER_SIZE];
+    const unsigned long long values[] = {node_state->serial, grant.tag, node->config_epoch};
+    for (size_t i = 0; i < KW_ARRAY_LEN(values); i++) {
+        snprintf(numbers[i], sizeof(numbers[i]), "%llu", values[i]);
+        grant.argv[2 + i] = numbers[i];
+    }
+    if (change == LEASE_OFF) grant = (struct grant){.argv = {KW_LEASE_COMMAND, "OFF"}, .argc = 2};
+    if (change == LEASE_EXTEND) {
+        send_extension(failover, node->id, &node_state->extension);
+        return;
+    }
+    struct request *request = kw_calloc(1, sizeof(*request));
+    *request = (struct request){.failover = failover, .sent_ms = kw_clock_ms()};
+    memcpy(request->id, node->id, sizeof(request->id));
+    node_state->grant_retry_ms = request->sent_ms + GRANT_RETRY_MS;
+    if (kw_failover_command(failover, node->id, on_lease_changed, request, grant.argc, grant.argv)) kw_free(request);
+}
+
+static void on_leadership_confirmed(void *ctx, int code, const struct kw_meta_result *result KW_UNUSED) {
+    struct kw_failover *failover = ctx;
+    KW_ASSERT(failover->confirming_grants);
+    failover->confirming_grants = false;
+    if (!code && !failover->task.closing) kw_failover_update(failover);
+    struct shards shards = list_shards(failover->map);
+    for (int i = 0; i < (int)failover->map->node_count; i++) {
+        bool due = failover->node_states[i].grant_due;
+        failover->node_states[i].grant_due = false;
+        if (due && !code && !failover->task.closing && failover->is_leader) change_lease(failover, &shards, i);
+    }
+    kw_free(shards.first);
+    kw_task_unref(&failover->task);
+}
+
+static void review_leases(struct kw_failover *failover, const struct shards *shards, uint64_t now) {
+    bool any = false;
+    if (failover->confirming_grants) return;
+    for (int i = 0; i < (int)failover->map->node_count; i++) {
+        struct kw_failover_node_state *node_state = &failover->node_states[i];
+        node_state->grant_due = now >= node_state->grant_retry_ms && find_change(failover, shards, i) != LEASE_KEEP;
+        if (node_state->grant_due) node_state->serial = (uint64_t)informed_probe(failover, i)->info.lease_serial;
+        any |= node_state->grant_due;
+    }
+    if (!any || kw_raft_node_read(failover->options.raft_node, on_leadership_confirmed, failover)) return;
+    failover->confirming_grants = true;
+    failover->task.refs++;
+}
+
+void kw_failover_prepare_lease(const struct kw_failover *failover) {
+    const struct kw_map *map = failover->map;
+    const char *argv[3 + KW_SYNC_MEMBERS_MAX] = {KW_LEASE_COMMAND, "PREPARE", failover->op.from};
+    const struct kw_probe *probe = kw_failover_probe(failover, failover->op.to);
+    int argc = 3, from = kw_map_find(map, failover->op.from);
+    if (!probe || probe->info.lease == KW_LEASE_OFF) return;
+    for (unsigned i = 0; i < map->node_count && argc < (int)KW_ARRAY_LEN(argv); i++) {
+        const struct kw_map_node *node = &map->nodes[i];
+        if (node->primary_index == from && node->sync != KW_SYNC_OUT && strcmp(node->id, probe->id) != 0)
+            argv[argc++] = node->id;
+    }
+    (void)kw_failover_command(failover, probe->id, NULL, NULL, argc, argv); /* the promotion would fail as well */
+}
+
+/* ---- the set */
+
+/* Returns the node in the map to be submitted, which is created with the first change. */
+static struct kw_map_node *edit(const struct kw_failover *failover, struct kw_map **fresh, int index) {
+    if (!*fresh) *fresh = kw_map_clone(failover->map);
+    return &(*fresh)->nodes[index];
+}
+
+static void set_place(struct kw_map_node *node, struct kw_sync_place place, uint64_t history) {
+    bool was_current = node->sync == KW_SYNC_IN && !node->owed_offset;
+    if (node->sync == KW_SYNC_IN && place.sync == KW_SYNC_OUT) {
+        kw_log(KW_LOG_WARNING,
+               "failover: Removing replica %s:%u from its shard's in-sync set. It is not promoted automatically until "
+               "it has caught up with its primary.",
+               node->host, node->port);
+    } else if (node->sync != KW_SYNC_IN && place.sync == KW_SYNC_IN) {
+        kw_log(KW_LOG_NOTICE, "failover: Adding replica %s:%u to its shard's in-sync set.", node->host, node->port);
+    }
+    if (place.sync == KW_SYNC_IN && !place.owed_offset) {
+        node->left_ms = 0;
+    } else if (was_current) {
+        node->left_ms = kw_clock_wall_us() / 1000 - KW_SYNC_LAG_MS;
+    }
+    node->sync = place.sync;
+    node->owed_offset = place.owed_offset;
+    node->history = place.sync == KW_SYNC_IN ? history : 0;
+}
+
+/* Migrations wait for every member, so no member may lag during one. */
+static bool may_lag(const struct kw_failover *failover, const struct shards *shards, int member,
+                    const struct kw_map *map) {
+    const struct kw_failover_node_state *node_state = &failover->node_states[member];
+    const struct kw_meta_state *state = kw_failover_state(failover);
+    int primary = map->nodes[member].primary_index;
+    for (int i = shards->first[primary]; i >= 0; i = shards->next[i]) {
+        if (i != member && map->nodes[i].sync == KW_SYNC_IN) return false;
+    }
+    bool has_failed =
+        node_state->health == KW_HEALTH_GONE || (node_state->health == KW_HEALTH_UNRESPONSIVE && !node_state->busy);
+    return !has_failed && informed_probe(failover, member) && !kw_handover_is_migrating(state) &&
+           !kw_meta_state_get(state, KW_META_FAMILIES, KW_FAMILIES_CHANGE, &(struct kw_ptable_item){0});
+}
+
+/* An extension must predate its quorum read. A newer one needs another commit, so replacing each would starve all. */
+static bool may_replace_extension(const struct kw_failover *failover, const struct kw_lease_extension *pending,
+                                  const struct kw_node_info *primary) {
+    return !failover->confirming_grants && (!pending->member[0] || pending->serial != primary->lease_serial ||
+                                            primary->lease_stamp - pending->stamp >= KW_SYNC_LAG_MS);
+}
+
+/* Each poll leads to a new map, which must not compete with that of a failover. */
+static void poll_sooner(struct kw_failover *failover, const struct kw_probe *primary) {
+    if (failover->op_version) return;
+    if (kw_clock_ms() - primary->info_ms >= LAGGING_POLL_MS) kw_failover_query(failover, primary->id);
+    kw_task_schedule(&failover->task, LAGGING_POLL_MS);
+}
+
+static void review_shard(struct kw_failover *failover, const struct shards *shards, int primary,
+                         struct kw_map **fresh) {
+    const struct kw_probe *probe = informed_probe(failover, primary);
+    struct kw_failover_node_state *primary_state = &failover->node_states[primary];
+    if (!probe || kw_node_info_is_replica(&probe->info) || is_failing_over(failover, primary)) return;
+    bool restarted = probe->info.lease == KW_LEASE_WAITING;
+    if (restarted && !primary_state->kept) return;
+    struct grant grant = describe_grant(failover, shards, primary);
+    bool current = probe->info.lease_tag == grant.tag;
+    bool pending = wants_lease(failover, shards, primary) &&
+                   !kw_maintenance_has_problem(failover->maintenance, probe->id, KW_PROBLEM_LEASE);
+    int members = grant.argc - GRANT_ARGS;
+    for (int i = shards->first[primary], nth = 0; i >= 0; i = shards->next[i]) {
+        const struct kw_map_node *node = &failover->map->nodes[i];
+        const struct kw_probe *replica = informed_probe(failover, i);
+        long long bit = node->sync != KW_SYNC_OUT && nth < KW_SYNC_MEMBERS_MAX ? 1LL << nth++ : 0;
+        struct kw_sync_input input = {
+            .now_ms = kw_clock_ms(),
+            .sync = node->sync,
+            .primary = &probe->info,
+            .primary_ms = probe->info_ms,
+            .replica = replica ? &replica->info : NULL,
+            .replica_ms = replica ? replica->info_ms : 0,
+            .unlinked_ms = replica ? replica->unlinked_ms : 0,
+            .leased = pending || probe->info.lease != KW_LEASE_OFF,
+            .granted_ms = primary_state->granted_ms,
+            .confirmed = current && probe->info.lease_confirmed & bit,
+            .overdue = current && probe->info.lease_overdue & bit,
+            .owed_offset = node->owed_offset,
+        };
+        if ((input.overdue || input.owed_offset) && may_lag(failover, shards, i, *fresh ? *fresh : failover->map))
+            input.may_lag_ms = (uint64_t)*failover->options.busy_timeout_ms;
+        struct kw_sync_place place = {.sync = KW_SYNC_OUT};
+        bool rebuilding = input.now_ms < failover->node_states[i].rebuild.excluded_until_ms;
+        if (!restarted && !rebuilding) place = kw_sync_next(&failover->node_states[i].watch, &input);
+        if (node->sync == KW_SYNC_OUT && place.sync != KW_SYNC_OUT && members++ >= KW_SYNC_MEMBERS_MAX) continue;
+        if (place.extends && may_replace_extension(failover, &primary_state->extension, &probe->info)) {
+            primary_state->extension = (struct kw_lease_extension){.serial = probe->info.lease_serial,
+                                                                   .stamp = probe->info.lease_stamp,
+                                                                   .owed_offset = place.owed_offset,
+                                                                   .covers = place.covers};
+            memcpy(primary_state->extension.member, node->id, sizeof(node->id));
+        }
+        if (place.owed_offset && probe->info.awaits_replicas) poll_sooner(failover, probe);
+        bool follows = replica && strcmp(replica->info.replid, probe->info.replid) == 0;
+        uint64_t history = follows || node->sync != KW_SYNC_IN ? kw_sync_history(probe->info.replid) : node->history;
+        if (place.sync != node->sync || place.owed_offset != node->owed_offset ||
+            (place.sync == KW_SYNC_IN && history != node->history))
+            set_place(edit(failover, fresh, i), place, history);
+    }
+}
+
+static void on_saved(void *ctx, int code KW_UNUSED, const struct kw_meta_result *result KW_UNUSED) {
+    struct kw_failover *failover = ctx;
+    KW_ASSERT(failover->saving_sets);
+    failover->saving_sets = false; /* after a failure, the next review finds the same changes */
+    kw_task_unref(&failover->task);
+}
+
+static void review_sets(struct kw_failover *failover, const struct shards *shards) {
+    struct kw_map *fresh = NULL;
+    struct kw_str bytes = {0};
+    for (int i = 0; i < (int)failover->map->node_count && !failover->saving_sets; i++) {
+        if (shards->first[i] >= 0) review_shard(failover, shards, i, &fresh);
+    }
+    if (!fresh) return;
+    struct kw_record record = kw_record_map(&bytes, fresh, failover->map->version);
+    failover->saving_sets = kw_task_submit(&failover->task, &record, NULL, 0, on_saved, failover) == 0;
+    kw_str_deinit(&bytes);
+    kw_map_unref(fresh);
+}
+
+void kw_failover_review_in_sync(struct kw_failover *failover) {
+    KW_ASSERT(failover->is_leader);
+    if (!failover->prober) return;
+    struct shards shards = list_shards(failover->map);
+    review_sets(failover, &shards);
+    review_leases(failover, &shards, kw_clock_ms());
+    kw_free(shards.first);
+}
+
+/* A primary with a lease reports on its members, so only the other replicas are polled. */
+void kw_failover_poll_replication(struct kw_failover *failover) {
+    for (unsigned i = 0; failover->is_leader && i < failover->map->node_count; i++) {
+        const struct kw_map_node *node = &failover->map->nodes[i];
+        if (node->primary || node->primary_index < 0) continue;
+        const struct kw_probe *primary = kw_failover_probe_at(failover, (unsigned)node->primary_index);
+        if (!primary) continue;
+        kw_failover_query(failover, primary->id);
+        if (node->sync != KW_SYNC_IN || node->owed_offset || primary->info.lease != KW_LEASE_HELD)
+            kw_failover_query(failover, node->id);
+    }
+}

@@ -1,0 +1,181 @@
+/* The state and functions that the files in raft/failover share. */
+#ifndef KW_META_FAILOVER_INTERNAL_H
+#define KW_META_FAILOVER_INTERNAL_H
+
+#include <sys/queue.h>
+
+#include "base/base.h"
+#include "cluster/failover/in_sync.h"
+#include "cluster/failover/plan.h"
+#include "meta/failover/failback.h"
+#include "meta/failover/failover.h"
+#include "meta/failover/lost_writes.h"
+#include "meta/failover/maintenance.h"
+#include "meta/failover/reporter.h"
+#include "meta/failover/votes.h"
+#include "meta/leader/task.h"
+#include "meta/state/map.h"
+#include "raft/node.h"
+
+/* The arguments of KW.LEASE EXTEND, all from one INFO of the primary. */
+struct kw_lease_extension {
+    char member[KW_TOPO_ID_LEN + 1]; /* "" if there is none */
+    long long serial, stamp;
+    long long owed_offset; /* the map must have this one first */
+    bool covers;           /* see kw_sync_place */
+};
+
+/* What the leader remembers about a replica that may need a full synchronization (rebuild.c). */
+struct kw_failover_rebuild {
+    long long gap;              /* a distance to its primary's offset; -1 for another history, 0 for none */
+    uint64_t since_ms, seen_ms; /* when it first and last had that distance */
+    long long offset;           /* its own, at `since_ms` */
+    bool stuck;
+    uint64_t excluded_until_ms; /* it stays out of the in-sync set until then */
+    uint64_t next_ms;           /* no automatic rebuild starts before then */
+};
+
+/* The leader's in-memory state for one Redis node. */
+struct kw_failover_node_state {
+    enum kw_health health; /* as determined by a majority vote */
+    bool busy, was_busy;   /* likewise; see kw_failover_node */
+    bool is_known_busy;    /* a majority finds it busy, and not just those whose votes decide */
+    uint64_t health_ms;
+    uint64_t served_ms;                  /* Unix time until which it was seen serving; followers track it too */
+    uint64_t aborted_ms;                 /* when its last failover was canceled */
+    uint64_t excused_ms;                 /* until then, a large key that it migrates explains why it is unresponsive */
+    struct kw_sync_watch watch;          /* of a replica */
+    struct kw_failover_rebuild rebuild;  /* of a replica */
+    uint64_t granted_ms;                 /* send time of this leader's last grant that the node accepted; 0 if none */
+    uint64_t grant_retry_ms;             /* no grant is sent before then */
+    uint64_t serial;                     /* of its lease, from before the quorum read */
+    bool grant_due;                      /* when that read completes */
+    struct kw_lease_extension extension; /* of a primary's lease, which is yet to be sent */
+    uint64_t canceled_ms;                /* of the last kw_failover_report_canceled_handover() for it */
+    bool kept;                           /* a restarted primary may serve again */
+    char kept_run_id[KW_RUN_ID_LEN + 1]; /* the process for which that was decided */
+    bool forced;                         /* an operator has decided that */
+    unsigned slots;                      /* number of slots that it owns in the map */
+    uint64_t detached_ms;                /* when it stopped following its successor; 0 if it follows or has none */
+    uint64_t reconnect_ms;               /* when a replica was last told to check its primary's address */
+    char successor[KW_TOPO_ID_LEN + 1];  /* of a replaced primary, until it has synced from that shard, or "" */
+    bool delegated;                      /* failover of its shard is left to Redis Cluster (failover/access.c) */
+};
+
+struct kw_failover {
+    struct kw_task task;
+    uv_loop_t *loop;
+    struct kw_failover_options options;
+    struct kw_prober *prober; /* owned; NULL if no cluster is attached */
+    struct kw_reporter *reporter;
+    struct kw_lost_writes *lost_writes; /* owned */
+    struct kw_maintenance *maintenance; /* owned; NULL while closing */
+    struct kw_votes votes;
+    uint64_t better_peer_ms; /* since when another node has reached more Redis nodes; 0: none does */
+    uint64_t transfer_ms;    /* when this leader last tried to transfer the leadership; 0: never */
+    uv_timer_t tick;
+    struct kw_failback failback;
+    struct kw_map *map; /* owned reference; `node_states` is parallel to its nodes */
+    struct kw_failover_node_state *node_states;
+    struct kw_failover_op op;
+    uint64_t op_version; /* version of its record; 0 if no failover is running */
+    bool op_unsupported; /* written by a newer version, so this node ignores it */
+    struct kw_failover_progress progress;
+    struct kw_failover_next step; /* the step in progress */
+    uint64_t step_started_ms;     /* when it started */
+    uint64_t step_op_version;     /* the operation that it belongs to */
+    bool busy;
+    uint64_t ended_ms;
+    LIST_HEAD(, kw_failover_waiter) waiters;
+    const char *cancel_reason; /* static; why the last operation was canceled */
+    struct kw_str alarm;       /* owned; empty if there is none */
+    struct kw_str step_error;  /* owned; the running operation's last error reply, or empty */
+    uint64_t step_error_ms;    /* when the first one arrived */
+    uint64_t leader_since_ms;
+    uint64_t cross_slot_undecided_ms; /* since when the cross-slot record has been absent; 0: it exists */
+    bool saving_cross_slot;           /* a write of that record is in flight */
+    bool saving_sets;                 /* so is a change of the in-sync sets */
+    bool confirming_grants;           /* so is the quorum read that precedes grants */
+    bool is_leader;
+};
+
+static inline const struct kw_meta_state *kw_failover_state(const struct kw_failover *failover) {
+    return kw_raft_node_state(failover->options.raft_node);
+}
+
+/* Returns the probe of the node at that index of the map, or NULL. Valid for this loop iteration. */
+static inline const struct kw_probe *kw_failover_probe_at(const struct kw_failover *failover, unsigned index) {
+    KW_ASSERT(index < failover->map->node_count);
+    return kw_failover_probe(failover, failover->map->nodes[index].id);
+}
+
+/* Reloads the committed operation if it has changed. */
+void kw_failover_load_op(struct kw_failover *failover);
+
+/* ---- Redis nodes */
+
+/* Turns replaced primaries that have returned into replicas (rejoin.c). */
+void kw_failover_rejoin_nodes(struct kw_failover *failover, uint64_t now);
+/* Checks whether the node at that index of the map is a stuck replica, and rebuilds it if that is safe (rebuild.c). */
+void kw_failover_rebuild_if_stuck(struct kw_failover *failover, unsigned index, uint64_t now);
+
+/* ---- in-sync sets and leases (failover/in_sync.c) */
+
+/* Requests the INFO that the review needs. Call it four times per second. */
+void kw_failover_poll_replication(struct kw_failover *failover);
+/* Commits the changes to the sets, and brings the nodes' leases up to date. Leader only. */
+void kw_failover_review_in_sync(struct kw_failover *failover);
+/*
+ * Tells the chosen replica on whom its lease will depend. That includes the old primary, so a promotion that the leader
+ * never records ends by itself. Call it just before the promotion.
+ */
+void kw_failover_prepare_lease(const struct kw_failover *failover);
+
+/* ---- access to the Redis nodes (failover/access.c) */
+
+/* Updates `delegated` for every node. */
+void kw_failover_mark_delegated(struct kw_failover *failover);
+/* Keeps the planner from choosing a replica that the service cannot promote safely. */
+void kw_failover_restrict(const struct kw_failover *failover, unsigned index, struct kw_failover_node *node);
+/*
+ * Appends what impairs this metadata node's access, as a sentence without its subject, or nothing. Returns the number
+ * of Redis nodes that are up but reject it or deny it commands.
+ */
+unsigned kw_failover_describe_access(const struct kw_failover *failover, struct kw_str *out);
+/* Logs the start and the end of such a problem. Call it regularly. */
+void kw_failover_log_access(const struct kw_failover *failover);
+
+/* ---- steps; a bool result is true if the step was started */
+
+/* Finishes the current step and schedules the next one, after a short delay if it failed. */
+void kw_failover_step_done(struct kw_failover *failover, bool ok);
+/*
+ * Submits the change from the committed operation `before` to `after`, with `map` unless that is NULL. A NULL operation
+ * means no failover. Every change of step goes through here, and must satisfy kw_failover_op_may_follow(). Returns as
+ * kw_task_submit() does.
+ */
+int kw_failover_transition(struct kw_failover *failover, const struct kw_failover_op *before,
+                           const struct kw_failover_op *after, const struct kw_map *map, kw_raft_node_done *done,
+                           void *ctx);
+/* Commits the planner's next operation, or cancels the running one if `op` is NULL. */
+bool kw_failover_record_op(struct kw_failover *failover, const struct kw_failover_op *op);
+/* Commits the map in which node `to` is the primary, and deletes the operation. */
+bool kw_failover_finish(struct kw_failover *failover, unsigned to);
+/* Sends the command of that action to node `id`. */
+bool kw_failover_send_step(struct kw_failover *failover, const char *id, enum kw_failover_action action);
+/* Sends TAKEOVER after a quorum has confirmed that this node is the leader. */
+bool kw_failover_take_over(struct kw_failover *failover);
+
+/* ---- manual failover requests */
+
+/* Lets a restarted primary serve again, whatever its replicas have. Returns NULL, or a static reason for failure. */
+const char *kw_failover_keep_primary(struct kw_failover *failover, const char *id);
+
+/*
+ * Completes the requests whose operation has started, only for primary `from` if given. Skips the request that wrote
+ * the record with `except_version`, if that is not 0. `why` is NULL on success.
+ */
+void kw_failover_complete_requests(struct kw_failover *failover, const char *from, uint64_t except_version,
+                                   const char *why);
+
+#endif

@@ -1,0 +1,221 @@
+/* Executes the steps of a failover, as Raft records and as commands to the Redis nodes. A failed step is retried. */
+#include <hiredis/hiredis.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "base/base.h"
+#include "base/clock.h"
+#include "base/error.h"
+#include "base/log.h"
+#include "cluster/topology/lock_module.h"
+#include "lua/scripts/embedded.h"
+#include "meta/failover/internal.h"
+#include "meta/leader/expiry.h"
+#include "meta/leader/handover.h"
+
+enum { CONFIRM_TIMEOUT_MS = 100 };
+
+static void on_recorded(void *ctx, int code, const struct kw_meta_result *result) {
+    struct kw_failover *failover = ctx;
+    if (!code && result) code = result->code;
+    if (code) kw_log(KW_LOG_NOTICE, "failover: Cannot record a step: %s.", kw_error_text(code));
+    kw_failover_step_done(failover, code == 0);
+    kw_task_unref(&failover->task);
+}
+
+int kw_failover_transition(struct kw_failover *failover, const struct kw_failover_op *before,
+                           const struct kw_failover_op *after, const struct kw_map *map, kw_raft_node_done *done,
+                           void *ctx) {
+    KW_ASSERT(kw_failover_op_may_follow(before, after));
+    KW_ASSERT(!map || (!after && before->step == KW_FAILOVER_PROMOTE));
+    struct kw_str text = {0};
+    if (after) kw_failover_op_print(&text, after);
+    uint64_t expect = before ? failover->op_version : KW_EXPECT_ABSENT;
+    struct kw_record record = kw_record_set(KW_META_OPERATIONS, KW_FAILOVER_KEY, text.data, text.len, expect);
+    int err = kw_task_submit(&failover->task, &record, map, failover->map->version, done, ctx);
+    kw_str_deinit(&text);
+    return err;
+}
+
+bool kw_failover_record_op(struct kw_failover *failover, const struct kw_failover_op *op) {
+    const struct kw_failover_op *before = failover->op_version ? &failover->op : NULL;
+    return kw_failover_transition(failover, before, op, NULL, on_recorded, failover) == 0;
+}
+
+/* If the map has changed in the meantime, nothing is committed and the step is repeated. */
+bool kw_failover_finish(struct kw_failover *failover, unsigned to) {
+    KW_ASSERT(failover->op_version && to < failover->map->node_count);
+    bool dead = failover->op.reason != KW_FAILOVER_PLANNED;
+    int from = kw_map_find(failover->map, failover->op.from);
+    struct kw_map *fresh = kw_map_promote(failover->map, from, to, failover->progress.epoch, dead);
+    bool sent = kw_failover_transition(failover, &failover->op, NULL, fresh, on_recorded, failover) == 0;
+    kw_map_unref(fresh);
+    return sent;
+}
+
+/* Records the role, slots and epoch that the new primary reports in CLUSTER NODES. */
+static void record_view(struct kw_failover *failover, const redisReply *reply) {
+    struct kw_topo_view *view;
+    if (reply->type != REDIS_REPLY_STRING || kw_topo_view_parse(&view, reply->str, reply->len, "127.0.0.1")) return;
+    failover->progress.primary = kw_topo_view_self_primary(view);
+    kw_topo_view_self_claims(view, &failover->progress.slots, &failover->progress.epoch);
+    failover->progress.highest_epoch = kw_topo_view_highest_epoch(view);
+    const struct kw_meta_state *state = kw_failover_state(failover);
+    failover->progress.handover_known =
+        kw_handover_is_known(state, kw_handover_primary(kw_meta_state_map(state), failover->op.from), view);
+    failover->progress.view_ms = failover->step_started_ms;
+    if (!failover->progress.first_view_ms) failover->progress.first_view_ms = kw_clock_ms();
+    kw_topo_view_free(view);
+}
+
+static void record_step_error(struct kw_failover *failover, const char *error) {
+    static struct kw_log_limit limit;
+    kw_log_limited(&limit, KW_LOG_WARNING, "failover: A Redis node rejected a step: %.200s", error);
+    if (failover->step_op_version != failover->op_version || failover->step.node >= failover->map->node_count) return;
+    const struct kw_map_node *node = &failover->map->nodes[failover->step.node];
+    if (!failover->step_error.len) failover->step_error_ms = kw_clock_ms();
+    kw_str_clear(&failover->step_error);
+    kw_str_printf(&failover->step_error, "node %s:%u rejected a step (%.200s)", node->host, node->port, error);
+}
+
+static void on_reply(void *ctx, const redisReply *reply) {
+    struct kw_failover *failover = ctx;
+    struct kw_failover_progress *progress = &failover->progress;
+    if (failover->task.closing) return;
+    bool ok = reply && reply->type != REDIS_REPLY_ERROR;
+    if (reply && !ok) record_step_error(failover, reply->str);
+    bool current = ok && failover->step_op_version == failover->op_version;
+    switch (current ? failover->step.action : KW_DO_NOTHING) {
+    case KW_DO_PAUSE:
+        progress->paused_ms = failover->step_started_ms;
+        progress->pause_confirmed_ms = kw_clock_ms();
+        break;
+    case KW_DO_RESUME: progress->resumed = true; break;
+    case KW_DO_REVOKE:
+        progress->revoke_ms = failover->step_started_ms;
+        if (!progress->unleased_ms) progress->unleased_ms = kw_clock_ms();
+        if (reply->type != REDIS_REPLY_INTEGER || reply->integer > 0) progress->unleased_ms = 0;
+        break;
+    case KW_DO_VIEW: record_view(failover, reply); break;
+    case KW_DO_TAKEOVER:
+        if (reply->type == REDIS_REPLY_STATUS && strcmp(reply->str, "ELECTION") == 0) progress->electing = true;
+        if (reply->type != REDIS_REPLY_INTEGER) break;
+        kw_log(KW_LOG_NOTICE, "failover: Assigned the new primary %lld slot%s of its shard that it did not know about.",
+               reply->integer, reply->integer == 1 ? "" : "s");
+        break;
+    default: break;
+    }
+    kw_failover_step_done(failover, ok);
+}
+
+/*
+ * ---- the promotion
+ * Promotes a replica. One script on that node applies all related changes atomically.
+ *
+ * The replica claims the slots that it believes its primary had, but the map is more accurate after a recent migration.
+ * The script adds the slots that the replica missed, unless another node has claimed them since the map was written. It
+ * drops those that another shard owns or is claiming. Otherwise the new primary would win them with its higher epoch,
+ * and the other shard would delete their keys.
+ *
+ * Some keys of migrating slots are already on the target. The new primary redirects clients there for missing keys, so
+ * that they are not recreated.
+ *
+ * A replica cannot run SETSLOT, so the script uses DELSLOTS to drop slots.
+ */
+
+static void print_expected(struct kw_str *out, const struct kw_map *map, int shard,
+                           const struct kw_slot_set *uncertain) {
+    struct kw_slot_set slots = {0}, others = {0};
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT && shard >= 0; slot++) {
+        if (map->owner[slot] >= 0) kw_slot_set_add(map->owner[slot] == shard ? &slots : &others, slot);
+    }
+    kw_slot_set_subtract(&slots, uncertain);
+    kw_slot_set_subtract(&others, uncertain);
+    kw_str_printf(out, "%llu %u ,", (unsigned long long)map->highest_epoch, kw_slot_set_count(&slots));
+    kw_slot_set_print(out, &slots);
+    kw_str_append_text(out, " ,");
+    kw_slot_set_print(out, &others);
+}
+
+/*
+ * Promotes `replica`. An integer reply is the number of slots that the replica had missed. The script does nothing if
+ * it arrives after KW_FAILOVER_EXPIRE_MS, or if the node has restarted and may have lost its data. Returns as
+ * kw_prober_command() does.
+ */
+static int send_takeover(struct kw_prober *prober, const char *replica, const struct kw_meta_state *state,
+                         kw_control_link_reply_fn *fn, void *ctx) {
+    const struct kw_probe *probe = kw_prober_find(prober, replica);
+    const struct kw_map *map = kw_meta_state_map(state);
+    struct kw_str window = {0}, expected = {0};
+    struct kw_slot_set uncertain = {0};
+    char expiry[24];
+    if (!probe) return KW_EUNREACHABLE;
+    snprintf(expiry, sizeof(expiry), "%lld", kw_expiry_us(probe, KW_FAILOVER_EXPIRE_MS));
+    kw_handover_print(&window, &uncertain, state, replica, probe->info.valkey[0] != '\0');
+    print_expected(&expected, map, kw_handover_primary(map, replica), &uncertain);
+    const char *argv[] = {"EVAL",       kw_lua_failover_takeover, "0", expiry, probe->info.run_id, window.data,
+                          expected.data};
+    int err = kw_prober_command(prober, replica, fn, ctx, KW_ARRAY_LEN(argv), argv, NULL);
+    kw_str_deinit(&window);
+    kw_str_deinit(&expected);
+    return err;
+}
+
+/* ---- sending a step */
+
+static bool send_bump(struct kw_failover *failover, const char *id) {
+    const struct kw_probe *probe = kw_prober_find(failover->prober, id);
+    char expiry[24];
+    const char *argv[] = {"EVAL_RO", kw_lua_failover_bump_epoch, "0", expiry}; /* also while writes are paused */
+    if (!probe) return false;
+    snprintf(expiry, sizeof(expiry), "%lld", kw_expiry_us(probe, KW_FAILOVER_EXPIRE_MS));
+    return kw_prober_command(failover->prober, id, on_reply, failover, KW_ARRAY_LEN(argv), argv, NULL) == 0;
+}
+
+bool kw_failover_send_step(struct kw_failover *failover, const char *id, enum kw_failover_action action) {
+    const char *pause[] = {"CLIENT", "PAUSE", "7000", "WRITE"}; /* KW_FAILOVER_HOLD_MS */
+    const char *resume[] = {"CLIENT", "UNPAUSE"}, *view[] = {"CLUSTER", "NODES"};
+    const char *revoke[] = {KW_LEASE_COMMAND, "REVOKE", failover->op.from};
+    struct kw_failover_progress *progress = &failover->progress;
+    failover->step_started_ms = kw_clock_ms();
+    failover->step_op_version = failover->op_version;
+    if (action == KW_DO_BUMP) progress->bumped_ms = failover->step_started_ms;
+    if (action == KW_DO_TAKEOVER) progress->takeover_ms = failover->step_started_ms;
+    if (action == KW_DO_TAKEOVER || action == KW_DO_BUMP) progress->view_ms = 0;
+    if (action == KW_DO_BUMP) return send_bump(failover, id);
+    if (action == KW_DO_REVOKE) {
+        long long serial = kw_failover_probe(failover, id)->info.lease_serial;
+        if (serial != progress->revoke_serial) progress->revoke_ms = 0;
+        progress->revoke_serial = serial;
+        return kw_failover_command(failover, id, on_reply, failover, 3, revoke) == 0;
+    }
+    if (action == KW_DO_TAKEOVER) {
+        kw_failover_prepare_lease(failover);
+        return send_takeover(failover->prober, id, kw_failover_state(failover), on_reply, failover) == 0;
+    }
+    KW_ASSERT(action == KW_DO_PAUSE || action == KW_DO_RESUME || action == KW_DO_VIEW);
+    const char **argv = action == KW_DO_PAUSE ? pause : action == KW_DO_RESUME ? resume : view;
+    return kw_failover_command(failover, id, on_reply, failover, argv == pause ? KW_ARRAY_LEN(pause) : 2, argv) == 0;
+}
+
+static void on_confirmed(void *ctx, int code, const struct kw_meta_result *result KW_UNUSED) {
+    struct kw_failover *failover = ctx;
+    uint64_t version = failover->op_version;
+    if (failover->task.closing) code = KW_ECLOSED;
+    if (!code) kw_failover_load_op(failover);
+    bool valid =
+        !code && failover->is_leader && version == failover->op_version &&
+        kw_clock_ms() - failover->step_started_ms < CONFIRM_TIMEOUT_MS; /* the plan's input goes stale after that */
+    if (!valid || !kw_failover_send_step(failover, failover->op.to, KW_DO_TAKEOVER))
+        kw_failover_step_done(failover, false);
+    kw_task_unref(&failover->task);
+}
+
+/* A new or recently paused leader may have a stale record. Confirm leadership before this irreversible step. */
+bool kw_failover_take_over(struct kw_failover *failover) {
+    KW_ASSERT(failover->op_version && failover->op.step == KW_FAILOVER_PROMOTE);
+    failover->step_started_ms = kw_clock_ms();
+    if (kw_raft_node_read(failover->options.raft_node, on_confirmed, failover)) return false;
+    failover->task.refs++;
+    return true;
+}

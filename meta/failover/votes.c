@@ -1,0 +1,122 @@
+/* Stores the latest vote of each metadata node and tallies the recent ones. Parsing stops at malformed text. */
+#include "meta/failover/votes.h"
+
+#include <string.h>
+
+#include "base/base.h"
+
+enum { VALID_MS = 1000 };
+
+void kw_vote_add(struct kw_str *text, const char *id, enum kw_health health, bool busy) {
+    if (health != KW_HEALTH_GONE && health != KW_HEALTH_UNRESPONSIVE) return;
+    kw_str_printf(text, "%s %s ", health == KW_HEALTH_GONE ? "gone" : busy ? "busy" : "silent", id);
+}
+
+static void clear_problem(struct kw_vote *vote) {
+    kw_str_clear(&vote->problem);
+    vote->inaccessible = 0;
+}
+
+/* Returns the voter's entry, or reuses the oldest one. */
+static struct kw_vote *entry_for(struct kw_votes *votes, uint64_t voter) {
+    struct kw_vote *to = NULL;
+    for (unsigned i = 0; i < KW_ARRAY_LEN(votes->list); i++) {
+        struct kw_vote *at = &votes->list[i];
+        if (at->voter == voter) return at;
+        if (!to || at->at_ms < to->at_ms) to = at; /* unused, or from a removed member */
+    }
+    to->voter = voter;
+    kw_str_clear(&to->text);
+    clear_problem(to);
+    return to;
+}
+
+void kw_votes_record_problem(struct kw_votes *votes, uint64_t voter, unsigned inaccessible, const char *text,
+                             size_t len) {
+    struct kw_vote *vote = entry_for(votes, voter);
+    clear_problem(vote);
+    kw_str_append(&vote->problem, text, len);
+    vote->inaccessible = inaccessible;
+    vote->problem_renewed = true;
+}
+
+const struct kw_vote *kw_votes_find(const struct kw_votes *votes, uint64_t voter) {
+    for (unsigned i = 0; i < KW_ARRAY_LEN(votes->list); i++) {
+        if (votes->list[i].voter == voter) return &votes->list[i];
+    }
+    return NULL;
+}
+
+void kw_votes_record(struct kw_votes *votes, uint64_t voter, const char *text, size_t len, uint64_t now_ms) {
+    struct kw_vote *to = entry_for(votes, voter);
+    if (!to->problem_renewed) clear_problem(to);
+    to->problem_renewed = false;
+    to->at_ms = now_ms;
+    kw_str_clear(&to->text);
+    kw_str_append(&to->text, text, len);
+}
+
+void kw_votes_clear(struct kw_votes *votes) {
+    for (unsigned i = 0; i < KW_ARRAY_LEN(votes->list); i++) {
+        kw_str_deinit(&votes->list[i].text);
+        kw_str_deinit(&votes->list[i].problem);
+    }
+    *votes = (struct kw_votes){0};
+}
+
+void kw_vote_count(struct kw_vote_count *count, enum kw_health health, bool busy) {
+    count->busy += busy;
+    count->gone += health == KW_HEALTH_GONE;
+    count->down += health == KW_HEALTH_GONE || health == KW_HEALTH_UNRESPONSIVE;
+}
+
+static void count_text(const struct kw_str *text, const struct kw_map *map, struct kw_vote_count *counts) {
+    const char *at = text->data, *end = at + text->len;
+    while (at < end) {
+        bool is_gone = kw_starts_with(at, (size_t)(end - at), "gone ");
+        bool is_busy = kw_starts_with(at, (size_t)(end - at), "busy ");
+        const char *id = memchr(at, ' ', (size_t)(end - at));
+        char copy[KW_TOPO_ID_LEN + 1] = "";
+        if (!id || end - ++id <= KW_TOPO_ID_LEN) return;
+        memcpy(copy, id, KW_TOPO_ID_LEN);
+        at = id + KW_TOPO_ID_LEN + 1;
+        int index = kw_map_find(map, copy);
+        if (index >= 0) kw_vote_count(&counts[index], is_gone ? KW_HEALTH_GONE : KW_HEALTH_UNRESPONSIVE, is_busy);
+    }
+}
+
+void kw_votes_count(const struct kw_votes *votes, uint64_t voter, const struct kw_map *map,
+                    struct kw_vote_count *counts, uint64_t now_ms) {
+    const struct kw_vote *vote = kw_votes_find(votes, voter);
+    if (vote && now_ms - vote->at_ms <= VALID_MS && vote->text.len) count_text(&vote->text, map, counts);
+}
+
+/* Counts the down nodes in a vote, which has two tokens for each. */
+static unsigned count_down(const struct kw_str *text) {
+    unsigned spaces = 0;
+    for (size_t i = 0; i < text->len; i++) spaces += text->data[i] == ' ';
+    return spaces / 2;
+}
+
+uint64_t kw_votes_best(const struct kw_votes *votes, uint64_t now_ms, unsigned *down) {
+    uint64_t best = 0;
+    for (unsigned i = 0; i < KW_ARRAY_LEN(votes->list); i++) {
+        const struct kw_vote *vote = &votes->list[i];
+        if (!vote->voter || now_ms - vote->at_ms > VALID_MS) continue;
+        unsigned total = count_down(&vote->text) + vote->inaccessible;
+        if (best && total >= *down) continue;
+        best = vote->voter;
+        *down = total;
+    }
+    return best;
+}
+
+enum kw_health kw_votes_verdict(const struct kw_vote_count *count, unsigned voters, enum kw_health local) {
+    if (count->gone * 2 > voters) return KW_HEALTH_GONE;
+    if (count->down * 2 > voters) return KW_HEALTH_UNRESPONSIVE;
+    return local == KW_HEALTH_UP ? KW_HEALTH_UP : KW_HEALTH_UNKNOWN;
+}
+
+bool kw_votes_find_busy(const struct kw_vote_count *count, unsigned voters) {
+    return count->down * 2 > voters && (count->down - count->busy) * 2 <= voters;
+}

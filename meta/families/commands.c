@@ -1,0 +1,296 @@
+/*
+ * KEYWAY FAMILY: reads and changes the key families (cluster/keyspace/family.h). The leader carries out one change at a
+ * time (meta/families/move.h), and replies when its keys have moved.
+ */
+#include "meta/families/commands.h"
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "cluster/keyspace/family_change.h"
+#include "cluster/keyspace/family_stats.h"
+#include "meta/commands/features.h"
+#include "meta/commands/proxies.h"
+#include "meta/families/learning.h"
+
+enum { SET, DEL, RELEASE };
+
+/* The counters of one worker. */
+struct counts {
+    struct counts *next;
+    uint64_t at_ms;
+    uint64_t families;     /* version of the families that they refer to */
+    struct kw_args values; /* owned; KW_FAMILY_FIELDS for each family */
+    char *id, *worker;     /* owned; `id` is the proxy's */
+};
+
+struct families {
+    struct kw_family_mover *mover; /* owned; NULL unless this node leads */
+    struct kw_families *parsed;    /* owned; the families with `version` */
+    uint64_t version;
+    struct counts *counts; /* owned; a list */
+};
+
+static struct families *state_of(const struct kw_api *api) {
+    return kw_api_feature_state(api, &kw_families_feature);
+}
+
+/* Returns the version of the active families, or 0 if they were never set. */
+static uint64_t families_version(const struct kw_api *api) {
+    struct kw_ptable_item item;
+    return kw_api_lookup(api, KW_META_FAMILIES, KW_FAMILIES_ROW, &item) ? item.version : 0;
+}
+
+const struct kw_families *kw_api_families(const struct kw_api *api) {
+    struct families *state = state_of(api);
+    struct kw_ptable_item item;
+    kw_api_lookup(api, KW_META_FAMILIES, KW_FAMILIES_ROW, &item);
+    if (item.version != state->version) {
+        char why[160], *lines = kw_strndup(item.value, item.value_len);
+        kw_families_free(state->parsed);
+        state->parsed = kw_families_new(lines, why, sizeof(why));
+        state->version = item.version;
+        kw_free(lines);
+    }
+    return state->parsed ? state->parsed : &kw_families_none;
+}
+
+const char *kw_api_families_alarm(const struct kw_api *api) {
+    return kw_family_mover_alarm(state_of(api)->mover);
+}
+
+void kw_api_families_change(struct kw_api *api, const struct kw_family_request *request) {
+    struct kw_family_mover *mover = state_of(api)->mover;
+    const char *error = !mover                         ? "this metadata node is not the leader"
+                        : kw_family_mover_alarm(mover) ? "an earlier move is stalled. Run `keyway-cli status`"
+                                                       : NULL;
+    if (error)
+        request->done(request->ctx, &(struct kw_family_outcome){KW_FAMILY_BUSY, .error = error});
+    else
+        kw_family_mover_request(mover, request);
+}
+
+void kw_api_families_reply(struct kw_api_pending *pending, const struct kw_family_outcome *outcome, const char *effect,
+                           const char *remedy) {
+    if (outcome->in_doubt)
+        kw_str_resp_error(&pending->reply, "INDOUBT %s, so the change may or may not be applied. It is safe to retry",
+                          outcome->error);
+    else if (outcome->error)
+        kw_str_resp_error(&pending->reply, "ERR Cannot update the families: %s.%s%s", outcome->error, effect,
+                          outcome->status == KW_FAMILY_BUSY ? " Try again."
+                          : outcome->needs_force            ? remedy
+                                                            : "");
+    else
+        kw_str_resp_simple(&pending->reply, "OK");
+    kw_api_pending_done(pending);
+}
+
+/* ---- commands */
+
+/* An operator's SET, DEL or RELEASE. */
+struct change {
+    struct kw_api_pending *pending;
+    int variant;
+    struct kw_args args;
+};
+
+static struct kw_families *edit(void *ctx, const struct kw_families *from, struct kw_str *text) {
+    static const char *const verbs[] = {[SET] = "Set", [DEL] = "Deleted", [RELEASE] = "Released the names of"};
+    const struct change *change = ctx;
+    const struct kw_args *args = &change->args;
+    char why[200];
+    struct kw_families *to = change->variant == RELEASE
+                                 ? kw_families_release(from, args->argv[0])
+                                 : kw_families_edit(from, args->argv, args->argc, why, sizeof(why));
+    if (!to) {
+        kw_str_append_text(text, why);
+        return NULL;
+    }
+    bool is_preset = args->argc > 2 && kw_arg_is(&args->argv[1], "preset");
+    kw_str_printf(text, "%s key family '%s'", verbs[change->variant], args->argv[0].data);
+    if (args->argc > 1) kw_str_printf(text, " (%s%s)", is_preset ? "preset " : "", args->argv[1 + is_preset].data);
+    kw_str_append_text(text, ".");
+    for (char *at = text->data; (at = strchr(at, '\n'));) *at = ' ';
+    return to;
+}
+
+static void on_changed(void *ctx, const struct kw_family_outcome *outcome) {
+    struct change *change = ctx;
+    kw_api_families_reply(change->pending, outcome, " No changes were made.", " Add FORCE to accept that.");
+    kw_args_deinit(&change->args);
+    kw_free(change);
+}
+
+static void handle_family_change(struct kw_api_call *call) {
+    int variant = call->command->variant;
+    bool force = call->arg_count > 1 && kw_arg_is(&call->args[call->arg_count - 1], "force");
+    size_t count = call->arg_count - force;
+    if (variant == SET ? count < 2 : count != 1) {
+        kw_str_resp_error(call->out, "ERR wrong number of arguments for '%s' command", call->command->name);
+        return;
+    }
+    if (!kw_api_require_leader(call)) return;
+    const struct kw_families *families = kw_api_families(call->api);
+    int index = kw_families_index(families, call->args[0]);
+    if (variant == DEL && !force && index >= 0 && kw_families_learned(families, (size_t)index)) {
+        kw_learning_handle_del(call);
+        return;
+    }
+    struct change *change = kw_calloc(1, sizeof(*change));
+    change->pending = kw_api_defer(call);
+    change->variant = variant;
+    kw_args_add(&change->args, call->args, count);
+    kw_api_families_change(call->api, &(struct kw_family_request){edit, on_changed, change,
+                                                                  .max_pause_ms = force ? 0 : KW_FAMILIES_PAUSE_MS});
+}
+
+static void handle_family_cancel(struct kw_api_call *call) {
+    struct kw_family_mover *mover = state_of(call->api)->mover;
+    if (!kw_api_require_leader(call)) return;
+    if (mover && kw_family_mover_cancel(mover))
+        kw_str_resp_simple(call->out, "OK");
+    else
+        kw_str_resp_error(call->out, "ERR no change of the key families is in progress");
+}
+
+/* STATE id: returns the active families' version and lines, 1 if the nodes have them, and the number of other proxies.
+ */
+static void handle_family_state(struct kw_api_call *call) {
+    KW_ASSERT(call->linear);
+    const struct kw_ptable *proxies = kw_api_table(call->api, KW_META_PROXIES);
+    struct kw_ptable_item active, item;
+    kw_api_lookup(call->api, KW_META_FAMILIES, KW_FAMILIES_ROW, &active);
+    kw_str_resp_array(call->out, 4);
+    kw_str_resp_int(call->out, (long long)active.version);
+    kw_str_resp_bulk(call->out, active.value, active.value_len);
+    kw_str_resp_int(call->out, kw_api_slot_map(call->api)->node_count > 0 &&
+                                   kw_api_lookup(call->api, KW_META_FAMILIES, KW_FAMILIES_EVENT, &item));
+    kw_str_resp_int(call->out, (long long)kw_ptable_count(proxies) -
+                                   kw_ptable_get(proxies, call->args[0].data, call->args[0].len, &item));
+}
+
+/*
+ * ---- counters
+ * KEYWAY FAMILY COUNTS: collects the key family counters of all proxy workers, so that any proxy can report totals. The
+ * leader keeps them in memory only. Workers resend them every few seconds, which also informs a new leader.
+ */
+
+enum { COUNTS_TTL_MS = 30 * 1000, ROWS_MAX = 10000 };
+
+/* Returns the head of the list. */
+static struct counts **all_counts(const struct kw_api *api) {
+    return &state_of(api)->counts;
+}
+
+static void drop_counts(struct counts **at) {
+    struct counts *entry = *at;
+    *at = entry->next;
+    kw_args_deinit(&entry->values);
+    kw_free(entry->id);
+    kw_free(entry->worker);
+    kw_free(entry);
+}
+
+/* The first two fields are the name and the calls. A worker's count starts over when the families change. */
+static void note_uses(struct kw_api *api, const struct kw_args *before, const struct kw_arg *values, size_t count) {
+    for (size_t at = 0; at + KW_FAMILY_FIELDS <= count; at += KW_FAMILY_FIELDS) {
+        bool is_same = before && at + 1 < before->argc && kw_arg_same(before->argv[at], values[at]) &&
+                       kw_arg_same(before->argv[at + 1], values[at + 1]);
+        if (!is_same && !kw_arg_equals(values[at + 1], "0")) kw_learning_note_use(api, values[at]);
+    }
+}
+
+static void store_counts(struct kw_api *api, const struct kw_arg *args, size_t count) {
+    struct counts **at = all_counts(api);
+    size_t rows = 0;
+    for (; *at && !(kw_arg_equals(args[0], (*at)->id) && kw_arg_equals(args[1], (*at)->worker)); rows++)
+        at = &(*at)->next;
+    note_uses(api, *at ? &(*at)->values : NULL, args + 2, count - 2);
+    if (*at) drop_counts(at);
+    if (count == 2 || rows >= ROWS_MAX) return;
+    struct counts *entry = kw_calloc(1, sizeof(*entry));
+    entry->at_ms = uv_now(api->loop);
+    entry->families = families_version(api);
+    entry->id = kw_strndup(args[0].data, args[0].len);
+    entry->worker = kw_strndup(args[1].data, args[1].len);
+    kw_args_add(&entry->values, args + 2, count - 2);
+    entry->next = *all_counts(api);
+    *all_counts(api) = entry;
+}
+
+/* Returns true for the counters of another proxy that refer to the current families. */
+static bool is_wanted(const struct kw_api *api, const struct counts *entry, const struct kw_arg *requester) {
+    return entry->families == families_version(api) && !kw_arg_equals(*requester, entry->id);
+}
+
+/* COUNTS id [worker [value ...]]: replaces a worker's counters or, without a worker, returns those of other proxies. */
+static void handle_family_counts(struct kw_api_call *call) {
+    const struct kw_api *api = call->api;
+    struct kw_api_list values = {0};
+    if (!kw_api_require_leader(call)) return;
+    if (call->arg_count > 1) {
+        store_counts(call->api, call->args, call->arg_count);
+        kw_str_resp_simple(call->out, "OK");
+        return;
+    }
+    for (const struct counts *entry = *all_counts(api); entry; entry = entry->next) {
+        if (!is_wanted(api, entry, &call->args[0])) continue;
+        for (size_t i = 0; i < entry->values.argc; i++)
+            kw_str_resp_bulk(&values.items, entry->values.argv[i].data, entry->values.argv[i].len);
+        values.count += entry->values.argc;
+    }
+    kw_api_list_write(&values, call->out);
+}
+
+static void expire_counts(struct kw_api *api) {
+    uint64_t now = uv_now(api->loop);
+    for (struct counts **at = all_counts(api); *at;) {
+        if (!api->leading || now - (*at)->at_ms > COUNTS_TTL_MS) {
+            drop_counts(at);
+        } else {
+            at = &(*at)->next;
+        }
+    }
+}
+
+/* ---- lifecycle */
+
+static bool is_loaded(void *api, uint64_t version) {
+    return kw_api_proxies_acknowledged(api, KW_PROXY_LOADED, version);
+}
+
+static void on_stop(struct kw_api *api) {
+    struct kw_family_mover *mover = state_of(api)->mover;
+    state_of(api)->mover = NULL;
+    if (mover) kw_family_mover_close(mover);
+}
+
+static void on_leadership(struct kw_api *api) {
+    const struct kw_family_mover_options options = {api->raft_node, api->failover, is_loaded, api};
+    on_stop(api);
+    if (api->leading && api->failover) state_of(api)->mover = kw_family_mover_new(api->loop, &options);
+}
+
+static void on_free(struct kw_api *api) {
+    while (*all_counts(api)) drop_counts(all_counts(api));
+    kw_families_free(state_of(api)->parsed);
+}
+
+/* clang-format off */
+static const struct kw_api_command commands[] = {
+    {"keyway|family", -3, KW_API_GROUP, 0, NULL, 0, NULL, NULL},
+    {"keyway|family|cancel", 3, KW_API_WRITE, KW_API_NO_ID, handle_family_cancel, 0, "", "Stop the running change of the key families, and move its keys back."},
+    {"keyway|family|counts", -4, KW_API_WRITE, KW_API_NO_ID, handle_family_counts, 0, "<id> [<worker> [<word> ...]]", "Store a proxy worker's key family counters, or return the counters of the other proxies."},
+    {"keyway|family|del", -4, KW_API_WRITE, KW_API_NO_ID, handle_family_change, DEL, "<name> [FORCE]", "Delete a key family, and move its keys back."},
+    {"keyway|family|learn", -5, KW_API_WRITE, KW_API_NO_ID, kw_learning_handle_learn, 0, "<library> <prefix> [PAUSE <milliseconds>]", "Learn the key family of a job queue now, and move its keys."},
+    {"keyway|family|release", 4, KW_API_WRITE, KW_API_NO_ID, handle_family_change, RELEASE, "<name>", "Let clients use the stored names of a deleted key family."},
+    {"keyway|family|set", -5, KW_API_WRITE, KW_API_NO_ID, handle_family_change, SET, "<name> <pattern> [<option> <value> ...] [FORCE]", "Add or replace a key family, and move its keys."},
+    {"keyway|family|state", 4, KW_API_READ, KW_API_LEADER_ONLY, handle_family_state, 0, "<id>", "Return the active key families. Used by proxies."},
+};
+/* clang-format on */
+const struct kw_api_feature kw_families_feature = {commands,
+                                                   KW_ARRAY_LEN(commands),
+                                                   sizeof(struct families),
+                                                   {[KW_API_ON_LEADERSHIP] = on_leadership,
+                                                    [KW_API_ON_TICK] = expire_counts,
+                                                    [KW_API_ON_STOP] = on_stop,
+                                                    [KW_API_ON_FREE] = on_free}};

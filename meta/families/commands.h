@@ -1,0 +1,23 @@
+/* The key families, for the features that read or change them. Runs on the loop's thread. */
+#ifndef KW_META_FAMILIES_COMMANDS_H
+#define KW_META_FAMILIES_COMMANDS_H
+
+#include "cluster/keyspace/family.h"
+#include "meta/api/call.h"
+#include "meta/families/move.h"
+
+enum { KW_FAMILIES_PAUSE_MS = 2000 }; /* for an operator without FORCE; well below the default request-timeout */
+
+/* Returns the active families, which are borrowed until the next entry is applied. */
+const struct kw_families *kw_api_families(const struct kw_api *api);
+
+/* Requests a change. Its `done` runs exactly once, and inline if this node is not the leader or a move is stalled. */
+void kw_api_families_change(struct kw_api *api, const struct kw_family_request *request);
+/* Replies to the command that requested a change. After an error, adds `effect`, and `remedy` if forcing would help. */
+void kw_api_families_reply(struct kw_api_pending *pending, const struct kw_family_outcome *outcome, const char *effect,
+                           const char *remedy);
+
+/* Returns why a move is stalled, or NULL. Valid for this loop iteration. */
+const char *kw_api_families_alarm(const struct kw_api *api);
+
+#endif

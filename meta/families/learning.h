@@ -1,0 +1,21 @@
+/* Learned key families, for the features that depend on them. Runs on the loop's thread. */
+#ifndef KW_META_FAMILIES_LEARNING_H
+#define KW_META_FAMILIES_LEARNING_H
+
+#include "meta/api/call.h"
+
+/* KEYWAY FAMILY LEARN, and DEL for a learned family. */
+void kw_learning_handle_learn(struct kw_api_call *call);
+void kw_learning_handle_del(struct kw_api_call *call);
+
+/* Records that clients have used the family with this name, so that it is not dropped. */
+void kw_learning_note_use(struct kw_api *api, struct kw_arg name);
+/* Returns true if a queue that is in use will not get a family soon. */
+bool kw_learning_has_given_up(const struct kw_api *api);
+
+/* Counts the shards that hold a learned family and are filling up faster than the others. */
+unsigned kw_learning_outgrown_shards(const struct kw_api *api);
+/* Adds a warning for each of those, and for each queue that is too large to learn. */
+void kw_learning_warnings(const struct kw_api *api, struct kw_api_list *list);
+
+#endif

@@ -1,0 +1,83 @@
+/*
+ * Changes the key families, and moves the keys whose stored name changes while clients keep running. The nodes enforce
+ * each phase (module/families.c), so no proxy has to agree. docs/decisions/0013-families.md has the safety argument.
+ *
+ * A mover exists only on the leader. It also keeps the nodes' copy of the families current. Loop thread only.
+ */
+#ifndef KW_META_FAMILIES_MOVE_H
+#define KW_META_FAMILIES_MOVE_H
+
+#include <stdbool.h>
+#include <stdint.h>
+#include <uv.h>
+
+#include "base/str.h"
+
+struct kw_failover;
+struct kw_families;
+struct kw_family_mover;
+struct kw_meta_state;
+struct kw_probe;
+struct kw_raft_node;
+
+enum kw_family_status {
+    KW_FAMILY_CHANGED,
+    KW_FAMILY_BUSY,      /* the same change may succeed later */
+    KW_FAMILY_TOO_LARGE, /* the keys would pause for too long, or do not fit */
+    KW_FAMILY_FAILED,
+};
+
+struct kw_family_outcome {
+    enum kw_family_status status;
+    bool in_doubt;        /* with KW_FAMILY_BUSY: the next leader may complete the change */
+    bool needs_force;     /* a request without a pause limit would not fail for this reason */
+    uint64_t keys, bytes; /* moved, or found so far; the bytes are memory usage */
+    uint64_t pause_ms;    /* how long the keys paused, or an estimate */
+    const char *error;    /* a clause without a period, or NULL on success */
+};
+
+/* `outcome` is borrowed for the call. */
+typedef void kw_family_done_fn(void *ctx, const struct kw_family_outcome *outcome);
+
+struct kw_family_request {
+    /*
+     * Runs when it is the request's turn. Returns the list (owned) that follows `from`, and appends a sentence that
+     * describes the change to `text`. Otherwise, returns NULL and appends the error.
+     */
+    struct kw_families *(*edit)(void *ctx, const struct kw_families *from, struct kw_str *text);
+    kw_family_done_fn *done;
+    void *ctx;
+    /*
+     * Includes the time to move the keys back. One key may take a quarter of it, because that key blocks its nodes. 0
+     * forces the change, also if it replaces a key or makes one inaccessible.
+     */
+    uint64_t max_pause_ms;
+    uint64_t max_keys;           /* that move; 0 for any number */
+    uint64_t min_shard_bytes;    /* that at least one shard must give up */
+    unsigned max_memory_percent; /* of the maxmemory of a shard that gains keys; 0 for the default */
+};
+
+struct kw_family_mover_options {
+    struct kw_raft_node *raft_node; /* borrowed */
+    struct kw_failover *failover;   /* borrowed; monitors the nodes */
+    /* Returns true if all responsive proxies use the families with this version. */
+    bool (*is_loaded)(void *ctx, uint64_t version);
+    void *ctx;
+};
+
+/* Resumes the recorded change, if there is one. */
+struct kw_family_mover *kw_family_mover_new(uv_loop_t *loop, const struct kw_family_mover_options *options);
+/* Fails the pending requests. The memory is freed from the loop. */
+void kw_family_mover_close(struct kw_family_mover *mover);
+
+/* Queues a change. Its `done` runs exactly once, and never inline. */
+void kw_family_mover_request(struct kw_family_mover *mover, const struct kw_family_request *request);
+/* Abandons the running change, and moves its keys back. Returns false if there is none. */
+bool kw_family_mover_cancel(struct kw_family_mover *mover);
+/* Returns why the running move is stalled, or NULL. Valid for this loop iteration. `mover` may be NULL. */
+const char *kw_family_mover_alarm(const struct kw_family_mover *mover);
+
+/* Returns true if a node must not receive slots yet, because keys are moving or it lacks the current families. */
+bool kw_families_delay_slots(const struct kw_meta_state *state, const struct kw_probe *target);
+
+#endif

@@ -1,0 +1,214 @@
+/* The state and functions that the files in raft/migration share. */
+#ifndef KW_META_MIGRATION_INTERNAL_H
+#define KW_META_MIGRATION_INTERNAL_H
+
+#include "cluster/migration/plan.h"
+#include "meta/failover/failover.h"
+#include "meta/leader/task.h"
+#include "meta/migration/affinity.h"
+#include "meta/migration/atomic.h"
+#include "meta/migration/calls.h"
+#include "meta/migration/migration.h"
+#include "meta/state/history/history.h"
+#include "raft/node.h"
+
+/* The source or target primary. */
+struct kw_migration_peer {
+    struct kw_migration *migration;
+    char id[KW_TOPO_ID_LEN + 1];
+    struct kw_control_link *link;    /* owned; may be NULL */
+    char address[KW_TOPO_ADDR_SIZE]; /* of `link` */
+    long long offset;                /* CONFIRM: what its replicas must have; 0 until the first attempt has read it */
+    char replid[KW_RUN_ID_LEN + 1];  /* CONFIRM: the replication ID of `offset` */
+    long long replicas;              /* CONFIRM: how many are connected */
+    uint64_t lagging_ms;             /* CONFIRM: since when too few of its connected replicas keep up; or 0 */
+};
+
+/* The steps that had to be repeated since the migration last made progress. */
+struct kw_migration_stall {
+    uint64_t first_ms, last_ms; /* 0: none */
+    bool rejected;              /* the last one failed with an error reply */
+    char reason[KW_TOPO_HOST_MAX + 256];
+};
+
+/* A slot costs a round trip in SEND, so a batch of many small slots takes several, which share the waits for replicas.
+ */
+enum { KW_MIGRATION_BATCH_PARTS = 4 };
+
+/* What SEND keeps between batches (send.c). */
+struct kw_migration_sending {
+    unsigned next_slot;     /* earlier slots of the window have no keys left on the source */
+    unsigned max_slots;     /* per SEND; 0 before the first */
+    unsigned failures;      /* batches that have failed in a row */
+    bool stops_compression; /* on the source, around each batch */
+    bool keeps_values;      /* the target has a replica, so the spare keeps each batch until it is confirmed */
+    bool target_holds;      /* proxies hold back the target's notifications until they learn the keys of this batch */
+    bool shares_target;     /* no proxy did at the last batch, so other sources may send at the same time */
+    bool awaits_target;     /* it needs the target to itself, and waits for the other sources' batches */
+    long long ticket;       /* from ACCEPT: what the target's module expects as the database of MIGRATE, or 0 */
+    long long bytes, largest_bytes; /* of the batch in flight, without slots whose keys are all small */
+    /* Owned; the arguments of each SEND of that batch: for each slot, the number of keys and their names. */
+    struct kw_migration_call parts[KW_MIGRATION_BATCH_PARTS];
+    unsigned part_count, parts_sent;
+    struct kw_slot_set small; /* from MEASURE: slots whose keys are all at most KW_MIGRATION_KEY_BYTES */
+    struct kw_slot_set batch; /* the slots of the batch in flight */
+    struct kw_str unreleased; /* owned; the keys of a failed batch whose notifications are still held back */
+};
+
+/* Migrates the windows of one transfer at a time. */
+struct kw_migration {
+    struct kw_task task;
+    struct kw_migrator *migrator; /* the owner */
+    struct kw_migration_options options;
+    struct kw_migration_op op;         /* owned; the record with this transfer in front, or ENDED if it has none */
+    uint64_t op_version;               /* version of its record; 0: none */
+    uint64_t failover;                 /* version of the failover's record; 0 if none runs, or it waits for us */
+    struct kw_migration_peer from, to; /* of the first transfer */
+    struct kw_migration_progress progress;
+    struct kw_migration_next step; /* the step in progress */
+    bool busy, step_ok;            /* step_ok: all of its replies so far were successful */
+    bool step_rejected;            /* a node has replied to this step with an error */
+    unsigned waiting;              /* outstanding replies */
+    uint64_t step_started_us, phase_started_ms;
+    unsigned expire_ms;      /* of its scripts; never shrinks during an operation */
+    unsigned long long keys; /* migrated so far in this window */
+    struct kw_pace pace;
+    struct kw_migration_sending sending;
+    struct kw_atomic_state atomic_state;
+    char spare[KW_MIGRATION_SPARE_SIZE];     /* key name of this window's spare */
+    struct kw_migration_call repairs;        /* owned; the arguments of REPAIR */
+    bool has_failed_batch;                   /* from BEGIN: a batch was interrupted */
+    struct kw_slot_set next_window, skipped; /* from MEASURE: the next window, and the slots to skip */
+    unsigned measure_cursor, window_keys;    /* from MEASURE: next slot to measure; keys in the window */
+    enum kw_migration_fallback fallback;     /* from MEASURE: why the servers' atomic migration cannot be used */
+    char why[KW_MIGRATION_WHY_SIZE];
+    bool reconnected;  /* a primary may have restarted since the last evaluation */
+    bool confirmed;    /* the step has achieved its goal, and need not be repeated */
+    uint64_t epoch;    /* from SETTLE: the target's epoch */
+    const char *alarm; /* static, or stall.reason; NULL: none */
+    struct kw_migration_stall stall;
+    struct kw_migration_peer *replying; /* the sender of the latest reply */
+    struct kw_slot_set automatic;       /* slots that are migrating automatically, for affinity */
+    bool is_leader;
+};
+
+/* Distributes the transfers of the recorded operation among its migrations (migrator.c). */
+struct kw_migrator {
+    struct kw_migration sources[KW_MIGRATION_SOURCES_MAX];
+    struct kw_migration_op op; /* owned; as recorded, or ENDED */
+    uint64_t op_version;
+    struct kw_affinity_table affinity;
+    unsigned open_tasks;
+};
+
+enum { KW_MIGRATION_KEY_BYTES = 1024 }; /* the pacer counts this many bytes as one key */
+
+static inline const struct kw_meta_state *kw_migration_state(const struct kw_migration *mig) {
+    return kw_raft_node_state(mig->options.raft_node);
+}
+
+static inline struct kw_map *kw_migration_map(const struct kw_migration *mig) {
+    return kw_meta_state_map(kw_migration_state(mig));
+}
+
+/* Returns true if a failover is replacing this primary. */
+static inline bool kw_migration_is_replaced(const struct kw_migration *mig, const struct kw_migration_peer *peer) {
+    return kw_meta_state_failover(kw_migration_state(mig), peer->id, &(struct kw_failover_op){0});
+}
+
+/* Returns the bytes that a node may migrate at once. With compression and two writes, it copies about 25 KB per ms. */
+static inline long long kw_migration_max_bytes(const struct kw_migration *mig) {
+    return mig->options.limits->max_block_ms * 25 * 1024;
+}
+
+static inline const struct kw_probe *kw_migration_probe(const struct kw_migration *mig,
+                                                        const struct kw_migration_peer *peer) {
+    return kw_failover_probe(mig->options.failover, peer->id);
+}
+
+static inline bool kw_migration_is_valkey(const struct kw_migration *mig, const struct kw_migration_peer *peer) {
+    const struct kw_probe *probe = kw_migration_probe(mig, peer);
+    return probe && probe->info.valkey[0];
+}
+
+/* Checks memory in advance, because a replica enforces maxmemory only after promotion, and then evicts keys. */
+static inline bool kw_migration_is_full(const struct kw_node_info *info) {
+    return info->maxmemory && info->used_memory > info->maxmemory / 10 * 9;
+}
+
+/* ---- migration.c */
+
+void kw_migration_init(struct kw_migration *mig, uv_loop_t *loop, struct kw_migrator *migrator,
+                       const struct kw_migration_options *options);
+/* Loads the migrator's record. `transfer` is the index of the one to work on, or -1 for none. */
+void kw_migration_load(struct kw_migration *mig, int transfer);
+/* Notes the role and any failover, and schedules an evaluation. */
+void kw_migration_refresh(struct kw_migration *mig, bool is_leader);
+/* The last source to finish its reply handlers frees the migrator. */
+void kw_migration_stop(struct kw_migration *mig);
+
+/* ---- migrator.c */
+
+/* Turns `next` into a wait if it would conflict with what another source is doing. */
+void kw_migrator_admit(struct kw_migration *mig, struct kw_migration_next *next);
+
+/* ---- running a step */
+
+/* Sends the commands of `mig->step`. After all replies, records the progress and schedules the next evaluation. */
+void kw_migration_run_step(struct kw_migration *mig);
+/* Finishes the current step and schedules the next evaluation after `pause_ms`. */
+void kw_migration_step_done(struct kw_migration *mig, unsigned pause_ms);
+/* Discards the progress. The window restarts once the commands in flight have expired. */
+void kw_migration_reset_progress(struct kw_migration *mig);
+
+/* ---- steps.c: helpers for the steps in other files */
+
+/* Starts a script call with a deadline. */
+void kw_migration_start_script(struct kw_migration *mig, struct kw_migration_peer *peer, struct kw_migration_call *call,
+                               enum kw_migration_script script);
+/* Starts a script call whose first argument is the name of the backup key. */
+void kw_migration_start_spare_script(struct kw_migration *mig, struct kw_migration_peer *peer,
+                                     struct kw_migration_call *call, enum kw_migration_script script);
+/* Sends a command as part of the step. `fn` must finish with kw_migration_reply_done(). */
+void kw_migration_send_call(struct kw_migration *mig, struct kw_migration_peer *peer, struct kw_migration_call *call,
+                            kw_control_link_reply_fn *fn);
+/* Sends a short command. Single spaces separate its arguments, which must not contain any. */
+void kw_migration_command(struct kw_migration *mig, struct kw_migration_peer *peer, kw_control_link_reply_fn *fn,
+                          const char *format, ...) KW_PRINTF(4, 5);
+/* The reply handler for a command that only has to succeed. */
+void kw_migration_expect_success(void *ctx, const redisReply *reply);
+/* As kw_migration_send_call(), but after ASKING, for a script on the target that uses keys of the window. */
+void kw_migration_send_asking(struct kw_migration *mig, struct kw_migration_call *call, kw_control_link_reply_fn *fn);
+/* Returns false if the reply is missing or an error, and records the error. */
+bool kw_migration_check_reply(struct kw_migration *mig, const redisReply *reply);
+/* Returns true if a reply handler may send another command to this node. */
+bool kw_migration_can_continue(const struct kw_migration *mig, const struct kw_migration_peer *peer);
+void kw_migration_reply_done(struct kw_migration *mig, bool ok);
+/* Reports to the pacer that the source was busy until now and sent `keys` keys. */
+void kw_migration_record_work(struct kw_migration *mig, unsigned keys);
+/* Notes why the step has to be repeated. `rejected` means that a node has replied with an error. */
+void kw_migration_record_stall(struct kw_migration *mig, bool rejected, const char *reason);
+/* Makes the target take the window. It must have all of the keys. */
+void kw_migration_claim_slots(struct kw_migration *mig);
+/* Sends CLUSTER SETSLOT for each of the slots. */
+void kw_migration_set_slots(struct kw_migration *mig, struct kw_migration_peer *peer, const struct kw_slot_set *slots,
+                            const char *state, const char *id);
+/* Parses a CLUSTER NODES reply. The caller frees the view. Returns NULL if the reply is invalid. */
+struct kw_topo_view *kw_migration_parse_view(const redisReply *reply);
+
+/* ---- steps in other files */
+
+/* MEASURE (window.c). */
+void kw_migration_measure(struct kw_migration *mig);
+/* LOCK, SEND and UNLOCK, and their preparation during BEGIN (send.c). */
+void kw_migration_lock_batch(struct kw_migration *mig);
+void kw_migration_send_keys(struct kw_migration *mig);
+void kw_migration_unlock_batch(struct kw_migration *mig);
+void kw_migration_prepare_sending(struct kw_migration *mig);
+/* Ends the hold on the target's notifications that a failed batch has left, if there is one (send.c). */
+void kw_migration_release_failed_batch(struct kw_migration *mig);
+/* BEGIN and ACCEPT (repair.c). */
+void kw_migration_begin_window(struct kw_migration *mig);
+void kw_migration_accept_window(struct kw_migration *mig);
+
+#endif

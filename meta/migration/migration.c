@@ -1,0 +1,427 @@
+/*
+ * The control loop of one source. evaluate() builds the planner's input, and execute_step() runs the chosen step: a
+ * Raft record, or commands to the nodes (steps.c). When all replies have arrived, the next evaluation follows.
+ *
+ * An error or a missing reply discards all unrecorded progress. Once the commands in flight have expired, the window
+ * restarts from the state that the nodes report.
+ */
+#include "meta/migration/internal.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/clock.h"
+#include "base/error.h"
+#include "base/log.h"
+#include "base/random.h"
+#include "base/warning.h"
+#include "cluster/failover/operation.h"
+#include "cluster/restore.h"
+#include "meta/failover/cross_slot.h"
+#include "meta/families/move.h"
+#include "meta/leader/handover.h"
+
+enum { RETRY_MS = 20, ALARM_GRACE_MS = 1000, COMMAND_TIMEOUT_MS = 2000, AFFINITY_CHECK_MS = 1000 };
+enum { REPLY_MAX = 256 << 20 }; /* one reply has the code of all function libraries */
+enum { STALL_GRACE_MS = 3000, STALL_MEMORY_MS = 5000 };
+
+/* ---- connections to the two primaries */
+
+static void on_up(void *ctx) {
+    struct kw_migration *mig = ctx;
+    mig->reconnected = true;
+    kw_task_schedule(&mig->task, 0);
+}
+
+/* Connects to the current address of the primary of the shard of `node`, or disconnects if that is unknown. */
+static void connect_peer(struct kw_migration *mig, struct kw_migration_peer *peer, const char *node) {
+    const struct kw_map *map = kw_migration_map(mig);
+    int index = node ? kw_handover_primary(map, node) : -1;
+    const char *id = index >= 0 ? map->nodes[index].id : "";
+    char address[sizeof(peer->address)] = "";
+    if (index >= 0) snprintf(address, sizeof(address), "%s:%u", map->nodes[index].host, map->nodes[index].port);
+    if (strcmp(id, peer->id) == 0 && strcmp(address, peer->address) == 0) return;
+    memcpy(peer->address, address, sizeof(address));
+    if (peer->link) kw_control_link_close(peer->link, NULL, NULL);
+    peer->link = NULL;
+    peer->lagging_ms = 0;
+    snprintf(peer->id, sizeof(peer->id), "%s", id);
+    if (index < 0) return;
+    struct kw_control_link_options options = {
+        .host = map->nodes[index].host,
+        .port = map->nodes[index].port,
+        .auth = mig->options.auth,
+        .command_timeout_ms = COMMAND_TIMEOUT_MS,
+        .reply_max = REPLY_MAX,
+        .on_up = on_up,
+        .ctx = mig,
+    };
+    peer->link = kw_control_link_new(mig->task.timer.loop, &options);
+}
+
+/* A large key delays the replies, and a repair reads it from the source. */
+static void set_link_limits(const struct kw_migration *mig, const struct kw_migration_peer *peer) {
+    if (!peer->link) return;
+    kw_control_link_set_limits(peer->link, COMMAND_TIMEOUT_MS + kw_migration_block_ms(mig->op.large_bytes),
+                               REPLY_MAX + (size_t)mig->op.large_bytes);
+}
+
+static bool is_up(const struct kw_migration *mig, const struct kw_migration_peer *peer) {
+    const struct kw_probe *probe = kw_migration_probe(mig, peer);
+    return probe && probe->health == KW_HEALTH_UP && probe->info_ms && peer->link && kw_control_link_is_up(peer->link);
+}
+
+/* ---- step completion */
+
+void kw_migration_reset_progress(struct kw_migration *mig) {
+    uint64_t quiet_ms = kw_clock_ms() + mig->expire_ms;
+    if (quiet_ms < mig->progress.quiet_ms) quiet_ms = mig->progress.quiet_ms;
+    mig->progress = (struct kw_migration_progress){.quiet_ms = quiet_ms};
+    mig->sending.small = (struct kw_slot_set){0};
+}
+
+/* tests/chaos/steps.py has its breakpoint here. */
+__attribute__((noinline, used)) void kw_migration_step_done(struct kw_migration *mig, unsigned pause_ms) {
+    KW_ASSERT(mig->busy);
+    mig->busy = false;
+    kw_task_schedule(&mig->task, pause_ms);
+}
+
+/* ---- records */
+
+static void on_recorded(void *ctx, int code, const struct kw_meta_result *result) {
+    struct kw_migration *mig = ctx;
+    if (!code && result) code = result->code;
+    if (code) kw_log(KW_LOG_VERBOSE, "migration: Cannot record a step: %s.", kw_error_text(code));
+    kw_migration_step_done(mig, code ? RETRY_MS : 0);
+    kw_task_unref(&mig->task);
+}
+
+/* Submits the operation, atomically with `map` unless that is NULL. */
+static bool record(struct kw_migration *mig, const struct kw_migration_op *op, const struct kw_map *map) {
+    struct kw_str text = {0};
+    kw_migration_op_print(&text, op);
+    uint64_t expect = mig->op_version ? mig->op_version : KW_EXPECT_ABSENT;
+    struct kw_record put = kw_record_set(KW_META_OPERATIONS, KW_MIGRATION_KEY, text.data, text.len, expect);
+    bool sent = kw_task_submit(&mig->task, &put, map, kw_migration_map(mig)->version, on_recorded, mig) == 0;
+    kw_str_deinit(&text);
+    return sent;
+}
+
+/* Identifies the shards by their current primaries, because a former one may leave the cluster. */
+static void update_peer_ids(const struct kw_migration *mig, struct kw_migration_op *op) {
+    const struct kw_map *map = kw_migration_map(mig);
+    for (unsigned i = 1; i < op->transfer_count; i++) {
+        int target = kw_handover_primary(map, op->transfers[i].to);
+        if (target >= 0) memcpy(op->transfers[i].to, map->nodes[target].id, sizeof(op->transfers[i].to));
+    }
+    if (op->transfer_count == 0 || !mig->from.id[0] || !mig->to.id[0]) return;
+    memcpy(op->transfers[0].from, mig->from.id, sizeof(mig->from.id));
+    memcpy(op->transfers[0].to, mig->to.id, sizeof(mig->to.id));
+}
+
+static bool record_next(struct kw_migration *mig) {
+    struct kw_migration_op next;
+    struct kw_map *map = NULL;
+    int to = kw_map_find(kw_migration_map(mig), mig->to.id);
+    kw_migration_op_copy(&next, &mig->op);
+    update_peer_ids(mig, &next);
+    switch (next.step) {
+    case KW_MIGRATION_READY:
+        if (kw_slot_set_count(&mig->skipped)) {
+            kw_migration_op_skip(&next, &mig->skipped, mig->why);
+            kw_log(KW_LOG_NOTICE, "migration: Leaving slots on their shard: %s.", next.why);
+        }
+        if (mig->fallback && !next.fallback) {
+            next.fallback = mig->fallback;
+            kw_log(KW_LOG_NOTICE, "migration: Keys are migrated individually, because %s.",
+                   kw_migration_fallback_text(next.fallback));
+        }
+        next.window = mig->next_window;
+        next.window_id = (uint32_t)kw_random_u64() | 1;
+        /* The window comes from a node's reply, so it may contain slots that no remaining transfer has. */
+        if (next.transfer_count < mig->op.transfer_count || next.transfer_count == 0 ||
+            kw_slot_set_count(&next.window) == 0) {
+            kw_migration_op_transition(&next, KW_MIGRATION_READY);
+        } else {
+            kw_migration_op_transition(&next, mig->fallback ? KW_MIGRATION_OPEN : KW_MIGRATION_ATOMIC);
+        }
+        break;
+    case KW_MIGRATION_OPEN:
+        if (mig->progress.large_bytes > next.large_bytes) {
+            kw_migration_op_transition(&next, KW_MIGRATION_OPEN);
+            next.large_bytes = mig->progress.large_bytes;
+            break;
+        }
+        kw_migration_op_transition(&next, KW_MIGRATION_CLAIM);
+        next.keys += mig->keys;
+        break;
+    default:
+        if (next.step == KW_MIGRATION_ATOMIC && !mig->progress.settled) {
+            kw_migration_op_transition(&next, KW_MIGRATION_READY);
+            break;
+        }
+        map = kw_map_move(kw_migration_map(mig), &next.window, (unsigned)to, mig->epoch);
+        kw_migration_op_finish_window(&next, next.step == KW_MIGRATION_ATOMIC ? mig->window_keys : 0);
+        break;
+    }
+    kw_migration_op_normalize(&next);
+    bool sent = record(mig, &next, map);
+    kw_map_unref(map);
+    kw_migration_op_deinit(&next);
+    return sent;
+}
+
+static bool finish(struct kw_migration *mig, const char *why) {
+    struct kw_migration_op ended;
+    kw_migration_op_copy(&ended, &mig->op);
+    kw_migration_op_finish(&ended, why);
+    bool sent = record(mig, &ended, NULL);
+    kw_migration_op_deinit(&ended);
+    return sent;
+}
+
+/* ---- planning */
+
+/* Returns why steps are being repeated without progress, or NULL. A retry passes through steps that succeed. */
+static const char *stall_reason(struct kw_migration *mig) {
+    struct kw_migration_stall *stall = &mig->stall;
+    if (kw_clock_ms() - stall->last_ms >= STALL_MEMORY_MS) stall->first_ms = 0;
+    return stall->first_ms && stall->last_ms - stall->first_ms >= STALL_GRACE_MS ? stall->reason : NULL;
+}
+
+static void execute_step(struct kw_migration *mig, const struct kw_migration_next *next) {
+    bool waits = next->action == KW_MIGRATION_WAIT ||
+                 (next->action == KW_MIGRATION_CONFIRM && mig->step.action == KW_MIGRATION_CONFIRM);
+    mig->step = *next;
+    mig->step_started_us = kw_clock_us();
+    mig->alarm = waits && next->why ? next->why : stall_reason(mig);
+    const char *alarm = kw_migration_alarm(mig->migrator);
+    if (alarm) {
+        kw_warning_ongoing("migration", ALARM_GRACE_MS,
+                           "The slot migration is stalled: %s. Run `keyway-cli ops` for details.", alarm);
+    } else {
+        kw_warning_clear("migration");
+    }
+    if (next->action == KW_MIGRATION_WAIT) {
+        if (next->wait_ms) kw_task_schedule(&mig->task, next->wait_ms);
+        return;
+    }
+    mig->busy = true;
+    if (next->action == KW_MIGRATION_RECORD || next->action == KW_MIGRATION_FINISH) {
+        bool sent = next->action == KW_MIGRATION_RECORD ? record_next(mig) : finish(mig, next->why);
+        if (!sent) kw_migration_step_done(mig, RETRY_MS);
+    } else {
+        kw_migration_run_step(mig);
+    }
+}
+
+static bool is_full(const struct kw_probe *probe) {
+    return probe && kw_migration_is_full(&probe->info);
+}
+
+static bool target_owns(const struct kw_migration *mig) {
+    const struct kw_map *map = kw_migration_map(mig);
+    int target = kw_map_find(map, mig->to.id);
+    unsigned slot = kw_slot_set_next(&mig->op.window, 0);
+    while (slot < KW_SLOT_COUNT && target >= 0 && map->owner[slot] == target) {
+        slot = kw_slot_set_next(&mig->op.window, slot + 1);
+    }
+    return slot == KW_SLOT_COUNT;
+}
+
+/* Returns the source. If it lost all slots in a failover that Keyway did not run, returns their current owner. */
+static const char *source_of(const struct kw_migration *mig) {
+    const struct kw_map *map = kw_migration_map(mig);
+    const struct kw_migration_transfer *transfer = &mig->op.transfers[0];
+    int source = kw_handover_primary(map, transfer->from), now = map->owner[kw_slot_set_next(&transfer->slots, 0)];
+    bool gone = !kw_map_owns_slots(map, source) && now >= 0 && now != kw_handover_primary(map, transfer->to);
+    return gone ? map->nodes[now].id : transfer->from;
+}
+
+/* Returns the probe of the current primary of the shard that the node `id` belongs to, or NULL. */
+static const struct kw_probe *primary_probe(const struct kw_migration *mig, const char *id) {
+    const struct kw_map *map = kw_migration_map(mig);
+    int primary = kw_handover_primary(map, id);
+    return primary >= 0 ? kw_failover_probe(mig->options.failover, map->nodes[primary].id) : NULL;
+}
+
+/* Checks all transfers, so that an operation that cannot finish is rejected before the first slot migrates. */
+static bool formats_differ(const struct kw_migration *mig) {
+    for (unsigned i = 0; i < mig->op.transfer_count; i++) {
+        const struct kw_probe *source = primary_probe(mig, mig->op.transfers[i].from);
+        const struct kw_probe *target = primary_probe(mig, mig->op.transfers[i].to);
+        if (source && target && !kw_node_info_reads_dumps(&target->info, &source->info)) return true;
+    }
+    return false;
+}
+
+/* A restore sends each key to the primary that owned its slot at the start. */
+static bool is_restoring(const struct kw_migration *mig) {
+    struct kw_ptable_item item;
+    return kw_meta_state_get(kw_migration_state(mig), KW_META_FAMILIES, KW_RESTORE_KEY, &item);
+}
+
+static bool may_start_automatic(const struct kw_migration *mig) {
+    return !mig->failover && !is_restoring(mig) && !kw_families_delay_slots(kw_migration_state(mig), NULL);
+}
+
+static void start_automatic(struct kw_migration *mig, const struct kw_migration_op *op) {
+    KW_ASSERT(!mig->busy && op->transfer_count > 0);
+    mig->busy = record(mig, op, NULL);
+    mig->automatic = op->transfers[0].slots;
+}
+
+/* Starts an affinity migration while idle, after a delay that lets clients read the previous result. */
+static void plan_affinity(struct kw_migration *mig) {
+    struct kw_migration_op op = {0};
+    uint64_t now_ms = kw_clock_ms(), ttl_ms = (uint64_t)*mig->options.affinity_ttl_s * 1000;
+    kw_task_schedule(&mig->task, AFFINITY_CHECK_MS);
+    if (now_ms - mig->phase_started_ms < AFFINITY_CHECK_MS || !may_start_automatic(mig)) return;
+    if (kw_affinity_plan(&mig->migrator->affinity, kw_migration_map(mig), ttl_ms, now_ms, &op)) {
+        kw_log(KW_LOG_NOTICE, "migration: Colocating slots that are often used together, or separating those that no "
+                              "longer are ('move-together-for').");
+        start_automatic(mig, &op);
+    }
+    kw_migration_op_deinit(&op);
+}
+
+static void evaluate(struct kw_migration *mig) {
+    mig->sending.awaits_target = false;
+    if (!mig->is_leader || mig->busy || mig->task.closing) return;
+    const struct kw_migration_op *op = mig->op_version ? &mig->op : NULL;
+    bool runs = op && op->step != KW_MIGRATION_ENDED && op->transfer_count > 0;
+    struct kw_migration_next next;
+    if (mig->reconnected && mig->progress.begun) kw_migration_reset_progress(mig);
+    mig->reconnected = false;
+    connect_peer(mig, &mig->from, runs ? source_of(mig) : NULL);
+    connect_peer(mig, &mig->to, runs ? op->transfers[0].to : NULL);
+    set_link_limits(mig, &mig->from);
+    set_link_limits(mig, &mig->to);
+    struct kw_migration_input world = {
+        .now_ms = kw_clock_ms(),
+        .op = op,
+        .nodes_known = mig->from.link && mig->to.link,
+        .source_up = is_up(mig, &mig->from),
+        .target_up = is_up(mig, &mig->to),
+        .target_full = is_full(kw_migration_probe(mig, &mig->to)),
+        .target_lacks_module = kw_cross_slot_excludes(mig->options.failover, mig->to.id),
+        .families_pending = kw_families_delay_slots(kw_migration_state(mig), kw_migration_probe(mig, &mig->to)),
+        .formats_differ = runs && op->step == KW_MIGRATION_READY && formats_differ(mig),
+        .owned = runs && target_owns(mig),
+        .failover = mig->failover != 0,
+        .target_failover = mig->failover && kw_migration_is_replaced(mig, &mig->to),
+        .pause_ms = kw_pace_wait_ms(&mig->pace, kw_clock_us()),
+        .progress = mig->progress,
+    };
+    kw_migration_plan(&next, &world);
+    kw_migrator_admit(mig, &next);
+    execute_step(mig, &next);
+    const struct kw_migrator *migrator = mig->migrator;
+    if (mig == migrator->sources && migrator->affinity.count && migrator->op.step == KW_MIGRATION_ENDED)
+        plan_affinity(mig);
+}
+
+static void on_task_timer(uv_timer_t *timer) {
+    evaluate(timer->data);
+}
+
+/* ---- committed operations */
+
+/* Returns true if only another source, or a cancellation, has changed the record. */
+static bool is_unaffected(const struct kw_migration *mig, const struct kw_migration_op *before) {
+    const struct kw_migration_op *op = &mig->op;
+    if (before->step != op->step || before->transfer_count == 0 || op->transfer_count == 0) return false;
+    if (op->step != KW_MIGRATION_READY) return memcmp(&before->window, &op->window, sizeof(op->window)) == 0;
+    return before->paused == op->paused && !(mig->busy && mig->step.action == KW_MIGRATION_RECORD) &&
+           memcmp(&before->transfers[0].slots, &op->transfers[0].slots, sizeof(op->window)) == 0;
+}
+
+void kw_migration_load(struct kw_migration *mig, int transfer) {
+    struct kw_migration_op before = mig->op;
+    mig->op = (struct kw_migration_op){.step = KW_MIGRATION_ENDED};
+    mig->op_version = mig->migrator->op_version;
+    if (transfer >= 0) {
+        kw_migration_op_copy(&mig->op, &mig->migrator->op);
+        kw_migration_op_focus(&mig->op, (unsigned)transfer);
+    }
+    if (before.step == KW_MIGRATION_ENDED) kw_pace_begin(&mig->pace, kw_clock_us());
+    if (mig->op.step == KW_MIGRATION_ENDED) {
+        mig->atomic_state.failures = 0;
+        mig->expire_ms = KW_MIGRATION_EXPIRE_MS;
+        mig->automatic = (struct kw_slot_set){0};
+    }
+    if (!is_unaffected(mig, &before)) {
+        uint64_t quiet_ms = mig->progress.quiet_ms;
+        mig->progress = (struct kw_migration_progress){.quiet_ms = quiet_ms};
+        mig->phase_started_ms = kw_clock_ms();
+        mig->stall = (struct kw_migration_stall){0};
+        mig->atomic_state.window = (struct kw_atomic_window){0};
+        mig->alarm = NULL;
+        mig->spare[0] = '\0';
+        mig->keys = 0;
+        kw_str_clear(&mig->sending.unreleased);
+    }
+    kw_migration_op_deinit(&before);
+}
+
+/* Resets the progress when a failover starts or ends, so that the nodes are queried again. */
+static void load_failover(struct kw_migration *mig) {
+    const struct kw_meta_state *state = kw_migration_state(mig);
+    struct kw_ptable_item item;
+    struct kw_failover_op op;
+    bool exists = kw_meta_state_get(state, KW_META_OPERATIONS, KW_FAILOVER_KEY, &item);
+    if (exists && kw_failover_op_parse(&op, item.value, item.value_len))
+        exists = !kw_handover_blocks_failover(state, &op);
+    if (exists != (mig->failover != 0)) kw_migration_reset_progress(mig);
+    if (exists && !mig->failover) kw_atomic_on_failover(mig);
+    mig->failover = exists ? item.version : 0;
+}
+
+void kw_migration_refresh(struct kw_migration *mig, bool is_leader) {
+    if (is_leader != mig->is_leader) {
+        mig->is_leader = is_leader;
+        kw_str_clear(&mig->atomic_state.libraries);
+        kw_pace_begin(&mig->pace, kw_clock_us());
+        kw_migration_reset_progress(mig); /* the previous leader may have commands in flight */
+        mig->progress.quiet_ms = kw_clock_ms() + KW_MIGRATION_EXPIRE_MAX_MS;
+    }
+    load_failover(mig);
+    /* The others have nothing to do without a transfer, except to disconnect. */
+    if (mig == mig->migrator->sources || mig->op.step != KW_MIGRATION_ENDED || mig->from.link || mig->to.link)
+        kw_task_schedule(&mig->task, 0);
+}
+
+/* ---- lifecycle */
+
+static void destroy(void *owner) {
+    struct kw_migration *mig = owner;
+    kw_str_deinit(&mig->sending.unreleased);
+    for (unsigned i = 0; i < KW_MIGRATION_BATCH_PARTS; i++) kw_migration_call_deinit(&mig->sending.parts[i]);
+    kw_migration_call_deinit(&mig->repairs);
+    kw_str_deinit(&mig->atomic_state.libraries);
+    kw_str_deinit(&mig->atomic_state.latest);
+    kw_migration_op_deinit(&mig->op);
+    KW_ASSERT(mig->migrator->open_tasks > 0);
+    if (--mig->migrator->open_tasks > 0) return;
+    kw_migration_op_deinit(&mig->migrator->op);
+    kw_free(mig->migrator);
+}
+
+void kw_migration_init(struct kw_migration *mig, uv_loop_t *loop, struct kw_migrator *migrator,
+                       const struct kw_migration_options *options) {
+    mig->migrator = migrator;
+    mig->options = *options;
+    mig->op.step = KW_MIGRATION_ENDED;
+    mig->expire_ms = KW_MIGRATION_EXPIRE_MS;
+    mig->from.migration = mig->to.migration = mig;
+    kw_task_init(&mig->task, loop, options->raft_node, on_task_timer, destroy, mig);
+}
+
+void kw_migration_stop(struct kw_migration *mig) {
+    kw_task_close(&mig->task);
+    connect_peer(mig, &mig->from, NULL);
+    connect_peer(mig, &mig->to, NULL);
+}

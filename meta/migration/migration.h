@@ -1,0 +1,54 @@
+/*
+ * Slot migration. The leader executes the steps that cluster/migration/plan.h chooses, and records them so that a new
+ * leader can resume. A failover takes priority, and the migration continues afterward. An operation starts when its
+ * record is written (meta/migration/commands.c).
+ *
+ * Loop thread only.
+ */
+#ifndef KW_META_MIGRATION_MIGRATION_H
+#define KW_META_MIGRATION_MIGRATION_H
+
+#include <uv.h>
+
+#include "cluster/migration/pace.h"
+#include "cluster/migration/slot_set.h"
+#include "cluster/topology/control_link.h"
+
+struct kw_failover;
+struct kw_migrator;
+struct kw_raft_node;
+
+struct kw_migration_options {
+    struct kw_raft_node *raft_node;          /* borrowed, like all other fields */
+    struct kw_failover *failover;            /* monitors the nodes; must not be closed earlier */
+    const struct kw_control_link_auth *auth; /* for the Redis nodes */
+    const long long *busy_timeout_ms;        /* read on each use */
+    const long long *affinity_ttl_s;         /* 'move-together-for'; read on each use */
+    const long long *max_sources;            /* 'move-max-sources'; read on each use */
+    const struct kw_pace_limits *limits;     /* read on each use */
+};
+
+struct kw_migrator *kw_migration_new(uv_loop_t *loop, const struct kw_migration_options *options);
+/* Call this after entries were applied or the role changed. `migrator` may be NULL. */
+void kw_migration_update(struct kw_migrator *migrator);
+
+/* Returns why the migration is stalled, or NULL if it is not or this node is a follower. Valid for this iteration. */
+const char *kw_migration_alarm(const struct kw_migrator *migrator);
+/* Returns true if the alarm is about a step that a node keeps rejecting. */
+bool kw_migration_is_failing(const struct kw_migrator *migrator);
+/* Returns the keys migrated in the open windows. The record counts those of earlier windows. */
+unsigned long long kw_migration_keys(const struct kw_migrator *migrator);
+
+/* Closes the migration. The memory is freed from the loop. */
+void kw_migration_close(struct kw_migrator *migrator);
+
+/* Records that two slots were accessed together (affinity.h). `migrator` may be NULL, here and below. */
+void kw_migration_report_coaccess(struct kw_migrator *migrator, unsigned slot, unsigned anchor);
+/* Records a proxy's latency report. See kw_pace_observe(). */
+void kw_migration_report_latency(struct kw_migrator *migrator, const struct kw_pace_report *report);
+/* Returns the current speed as a percentage of full speed. */
+unsigned kw_migration_pace(const struct kw_migrator *migrator);
+/* Adds the co-located slots and their anchors to `slots`. */
+void kw_migration_colocated_slots(const struct kw_migrator *migrator, struct kw_slot_set *slots);
+
+#endif

@@ -1,0 +1,276 @@
+/*
+ * LOCK, SEND and UNLOCK: migrate one batch of the window's keys to the target.
+ *
+ * For large values, compressing the dump (rdbcompression) takes most of the time for which the source is blocked. A
+ * transaction therefore disables it around the batch, so other clients never see the change and no failure leaves it
+ * off. If the transaction is rejected for lack of memory or permissions, batches run without it.
+ *
+ * MIGRATE uses its own connection to the target, so a script cannot mute its keyspace notifications there. Instead, the
+ * target publishes a "hold" marker before the batch and a "release" marker with the keys afterward (see
+ * lua/rewrite/events.h).
+ *
+ * If MIGRATE fails, the target may have the keys all the same, or get them later. The batch then stays locked until
+ * ACCEPT has deleted those copies.
+ */
+#include <hiredis/hiredis.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/clock.h"
+#include "meta/migration/internal.h"
+
+enum {
+    BATCH_SLOTS_MAX = 32,  /* each nonempty slot costs a round trip to the target */
+    BATCH_SLOTS_FIRST = 4, /* until the round-trip time is known */
+    LARGE_BYTES = 1 << 20, /* a larger key must be recorded in the operation first */
+    SIZES_VALID_MS = 5000, /* how long the sizes from MEASURE are trusted */
+    RETRY_US = 300 * 1000, /* after a failed batch, so that clients get through between the attempts */
+    SIZE_SAMPLES = 5,      /* the default of MEMORY USAGE */
+    SAMPLED_FAILURES = 2,  /* after this many, the estimate may be what is wrong */
+};
+
+/* The replies of KW_SCRIPT_LOCK and KW_SCRIPT_SEND. */
+enum { LOCKED_NEXT_SLOT, LOCKED_BYTES, LOCKED_TOO_LARGE, LOCKED_LARGEST, LOCKED_SLOTS, LOCKED_KEYS, LOCKED_FIELDS };
+enum { SENT_KEYS, SENT_EXPIRIES, SENT_NAMES, SENT_FAILURE, SENT_FIELDS };
+
+static bool is_array(const redisReply *reply, size_t elements) {
+    return reply && reply->type == REDIS_REPLY_ARRAY && reply->elements == elements;
+}
+
+/* Ignores errors, which EXEC reports. */
+static void on_queued(void *ctx, const redisReply *reply) {
+    kw_migration_reply_done(ctx, reply != NULL);
+}
+
+static void on_setting(void *ctx, const redisReply *reply) {
+    struct kw_migration *mig = ctx;
+    const char *value =
+        is_array(reply, 1) && is_array(reply->element[0], 2) ? reply->element[0]->element[1]->str : NULL;
+    mig->sending.stops_compression = value && strcmp(value, "yes") == 0;
+    kw_migration_reply_done(mig, reply != NULL);
+}
+
+/* Reads the setting in a transaction, which also tests whether transactions are allowed. */
+void kw_migration_prepare_sending(struct kw_migration *mig) {
+    mig->sending.next_slot = 0;
+    kw_migration_command(mig, &mig->from, on_queued, "MULTI");
+    kw_migration_command(mig, &mig->from, on_queued, "CONFIG GET rdbcompression");
+    kw_migration_command(mig, &mig->from, on_setting, "EXEC");
+}
+
+/* MIGRATE sends relative TTLs, which extends them by the transfer time. Restores the absolute expiry times. */
+static void fix_expiries(struct kw_migration *mig, const redisReply *expiries) {
+    struct kw_migration_call call = {0};
+    kw_migration_start_script(mig, &mig->to, &call, KW_SCRIPT_FIX_EXPIRY);
+    kw_migration_call_number(&call,
+                             (long long)((kw_clock_us() - mig->step_started_us) / 1000) + 2); /* both nodes round */
+    for (size_t i = 0; i < expiries->elements; i++) {
+        kw_migration_call_arg(&call, expiries->element[i]->str, expiries->element[i]->len);
+    }
+    kw_migration_send_asking(mig, &call, kw_migration_expect_success);
+}
+
+static void publish_marker(struct kw_migration *mig, const char *verb, struct kw_arg names,
+                           kw_control_link_reply_fn *fn) {
+    struct kw_migration_call call = {0};
+    struct kw_str marker = {0};
+    kw_str_printf(&marker, "%s ", verb);
+    kw_str_append(&marker, names.data, names.len);
+    kw_migration_start_script(mig, &mig->to, &call, KW_SCRIPT_MARKER);
+    kw_migration_call_arg(&call, marker.data, marker.len);
+    kw_str_deinit(&marker);
+    kw_migration_send_call(mig, &mig->to, &call, fn);
+}
+
+static void release_notifications(struct kw_migration *mig, struct kw_arg names) {
+    if (mig->sending.target_holds && kw_migration_can_continue(mig, &mig->to))
+        publish_marker(mig, "release", names, on_queued);
+    mig->sending.target_holds = false;
+}
+
+void kw_migration_release_failed_batch(struct kw_migration *mig) {
+    struct kw_str *names = &mig->sending.unreleased;
+    if (names->len) publish_marker(mig, "release", (struct kw_arg){names->data, names->len}, on_queued);
+    kw_str_clear(names);
+}
+
+/* With a distant target, the round trips of many slots would block the source for too long. */
+static void adapt_slot_count(struct kw_migration *mig) {
+    bool slow = kw_clock_us() - mig->step_started_us > (uint64_t)mig->options.limits->max_block_ms * 1000;
+    unsigned slots = slow ? (mig->sending.max_slots + 1) / 2 : mig->sending.max_slots * 2;
+    mig->sending.max_slots = slots < BATCH_SLOTS_MAX ? slots : BATCH_SLOTS_MAX;
+}
+
+static void record_sent(struct kw_migration *mig, redisReply *const *sent) {
+    long long keys = sent[SENT_KEYS]->integer, weight = mig->sending.bytes / KW_MIGRATION_KEY_BYTES;
+    if (keys > 0) {
+        mig->stall = (struct kw_migration_stall){0};
+        mig->sending.failures = 0;
+    }
+    kw_migration_record_work(mig, (unsigned)(weight > keys ? weight : keys));
+    mig->sending.bytes = 0;
+    mig->confirmed = ++mig->sending.parts_sent == mig->sending.part_count;
+    adapt_slot_count(mig);
+    release_notifications(mig, (struct kw_arg){sent[SENT_NAMES]->str, sent[SENT_NAMES]->len});
+    if (sent[SENT_EXPIRIES]->elements) fix_expiries(mig, sent[SENT_EXPIRIES]);
+}
+
+/* Restarts the window at once, because clients wait for the locks. None of the leader's commands is in flight. */
+static void record_failure(struct kw_migration *mig, redisReply *const *sent) {
+    kw_str_append(&mig->sending.unreleased, sent[SENT_NAMES]->str, sent[SENT_NAMES]->len);
+    mig->sending.target_holds = false;
+    mig->sending.failures++;
+    mig->confirmed = false;
+    mig->sending.small = (struct kw_slot_set){0};
+    mig->progress = (struct kw_migration_progress){.quiet_ms = mig->progress.quiet_ms};
+    mig->pace.resume_us = kw_clock_us() + RETRY_US;
+}
+
+static void on_sent(void *ctx, const redisReply *reply) {
+    struct kw_migration *mig = ctx;
+    bool ok = kw_migration_check_reply(mig, reply) && is_array(reply, SENT_FIELDS) &&
+              kw_migration_can_continue(mig, &mig->from) && kw_migration_can_continue(mig, &mig->to);
+    if (ok) mig->keys += (unsigned long long)reply->element[SENT_KEYS]->integer;
+    if (!ok) {
+        release_notifications(mig, kw_arg_of(""));
+    } else if (kw_migration_check_reply(mig, reply->element[SENT_FAILURE])) {
+        record_sent(mig, reply->element);
+    } else {
+        record_failure(mig, reply->element);
+    }
+    kw_migration_reply_done(mig, ok);
+}
+
+static void on_executed(void *ctx, const redisReply *reply) {
+    struct kw_migration *mig = ctx;
+    if (is_array(reply, 3)) {
+        on_sent(mig, reply->element[1]);
+    } else {
+        mig->sending.stops_compression = false; /* nothing has run */
+        release_notifications(mig, kw_arg_of(""));
+        mig->confirmed = false;
+        kw_migration_reply_done(mig, reply != NULL);
+    }
+}
+
+/* Returns how long the source waits for the target. Its clients wait too, so this starts at 100 ms. */
+static unsigned migrate_ms(const struct kw_migration *mig) {
+    return mig->expire_ms / 2 - KW_MIGRATION_EXPIRE_MS / 6;
+}
+
+/* See lua/scripts/migration/send.lua for the arguments. */
+static void send_batch(struct kw_migration *mig, kw_control_link_reply_fn *fn) {
+    struct kw_migration_call call = {0};
+    const struct kw_migration_sending *sending = &mig->sending;
+    const struct kw_probe *target = kw_migration_probe(mig, &mig->to);
+    bool is_large = sending->largest_bytes > LARGE_BYTES;
+    kw_migration_start_spare_script(mig, &mig->from, &call, KW_SCRIPT_SEND);
+    kw_migration_call_text(&call, target->host);
+    kw_migration_call_number(&call, target->port);
+    kw_migration_call_login(&call, mig->options.auth);
+    kw_migration_call_number(&call, is_large ? kw_migration_block_ms(mig->op.large_bytes) / 2 : migrate_ms(mig));
+    kw_migration_call_number(&call, sending->keeps_values);
+    kw_migration_call_number(&call, sending->target_holds);
+    kw_migration_call_number(&call, sending->ticket);
+    kw_migration_call_append(&call, &sending->parts[sending->parts_sent]);
+    kw_migration_send_call(mig, &mig->from, &call, fn);
+}
+
+static void send_to_source(struct kw_migration *mig) {
+    if (!mig->sending.stops_compression) {
+        send_batch(mig, on_sent);
+        return;
+    }
+    kw_migration_command(mig, &mig->from, kw_migration_expect_success, "MULTI");
+    kw_migration_command(mig, &mig->from, on_queued, "CONFIG SET rdbcompression no");
+    send_batch(mig, on_queued);
+    kw_migration_command(mig, &mig->from, on_queued, "CONFIG SET rdbcompression yes");
+    kw_migration_command(mig, &mig->from, on_executed, "EXEC");
+}
+
+static void on_held(void *ctx, const redisReply *reply) {
+    struct kw_migration *mig = ctx;
+    bool ok = kw_migration_check_reply(mig, reply) && kw_migration_can_continue(mig, &mig->from) &&
+              kw_migration_can_continue(mig, &mig->to);
+    mig->sending.target_holds = reply && reply->integer == 1;
+    mig->sending.shares_target = ok && !mig->sending.target_holds;
+    if (ok) {
+        mig->step_started_us = kw_clock_us(); /* the pace measures how long the source is busy */
+        kw_control_link_cork(mig->from.link, true);
+        send_to_source(mig);
+        kw_control_link_cork(mig->from.link, false);
+    } else {
+        release_notifications(mig, kw_arg_of(""));
+    }
+    kw_migration_reply_done(mig, ok);
+}
+
+void kw_migration_send_keys(struct kw_migration *mig) {
+    publish_marker(mig, "hold", kw_arg_of(""), on_held);
+}
+
+/* ---- LOCK and UNLOCK */
+
+static void record_locked(struct kw_migration *mig, redisReply *const *locked) {
+    struct kw_migration_sending *sending = &mig->sending;
+    const redisReply *slots = locked[LOCKED_SLOTS], *keys = locked[LOCKED_KEYS];
+    sending->next_slot = (unsigned)locked[LOCKED_NEXT_SLOT]->integer;
+    sending->bytes = locked[LOCKED_BYTES]->integer;
+    sending->largest_bytes = locked[LOCKED_LARGEST]->integer;
+    sending->batch = (struct kw_slot_set){0};
+    sending->part_count = sending->parts_sent = 0;
+    for (size_t i = 0, at = 0; i < slots->elements && at < keys->elements; i++) {
+        kw_slot_set_add(&sending->batch, (unsigned)slots->element[i]->integer % KW_SLOT_COUNT);
+        if (i % sending->max_slots == 0 && sending->part_count < KW_MIGRATION_BATCH_PARTS)
+            kw_migration_call_deinit(&sending->parts[sending->part_count++]);
+        struct kw_migration_call *part = &sending->parts[sending->part_count - 1];
+        for (size_t end = at + 1 + strtoul(keys->element[at]->str, NULL, 10); at < end && at < keys->elements; at++)
+            kw_migration_call_arg(part, keys->element[at]->str, keys->element[at]->len);
+    }
+    mig->confirmed = sending->part_count > 0;
+    mig->progress.empty = kw_slot_set_next(&mig->op.window, sending->next_slot) == KW_SLOT_COUNT;
+    mig->progress.unconfirmed = mig->progress.empty;                                       /* covers the last UNLOCK */
+    mig->progress.large_bytes = 2 * (unsigned long long)locked[LOCKED_TOO_LARGE]->integer; /* room to grow */
+    kw_migration_record_work(mig, 0);
+    if (!mig->confirmed) adapt_slot_count(mig);
+}
+
+static void on_locked(void *ctx, const redisReply *reply) {
+    struct kw_migration *mig = ctx;
+    bool ok = kw_migration_check_reply(mig, reply) && is_array(reply, LOCKED_FIELDS);
+    if (ok) record_locked(mig, reply->element);
+    kw_migration_reply_done(mig, ok);
+}
+
+/* See lua/scripts/migration/lock.lua for the arguments. */
+void kw_migration_lock_batch(struct kw_migration *mig) {
+    struct kw_migration_call call = {0};
+    struct kw_migration_sending *sending = &mig->sending;
+    long long keys = kw_pace_keys(&mig->pace), bytes = keys * KW_MIGRATION_KEY_BYTES;
+    long long max_bytes = kw_migration_max_bytes(mig) / 2; /* the last key may exceed the limit */
+    bool sizes_valid = kw_clock_ms() - mig->phase_started_ms < SIZES_VALID_MS;
+    if (sending->max_slots == 0) sending->max_slots = BATCH_SLOTS_FIRST;
+    kw_migration_start_spare_script(mig, &mig->from, &call, KW_SCRIPT_LOCK);
+    kw_migration_call_number(&call, kw_migration_probe(mig, &mig->from)->info.has_module);
+    kw_migration_call_number(&call, keys);
+    kw_migration_call_number(&call, bytes < max_bytes ? bytes : max_bytes);
+    kw_migration_call_number(&call, mig->op.large_bytes > LARGE_BYTES ? (long long)mig->op.large_bytes : LARGE_BYTES);
+    kw_migration_call_number(&call, sending->failures < SAMPLED_FAILURES ? SIZE_SAMPLES : 0);
+    unsigned slot = kw_slot_set_next(&mig->op.window, sending->next_slot);
+    for (unsigned i = 0; i < sending->max_slots * KW_MIGRATION_BATCH_PARTS && slot < KW_SLOT_COUNT; i++) {
+        kw_migration_call_number(&call, slot);
+        kw_migration_call_arg(&call, kw_slot_tag(slot), KW_SLOT_TAG_LEN);
+        kw_migration_call_number(&call, sizes_valid && kw_slot_set_has(&sending->small, slot));
+        slot = kw_slot_set_next(&mig->op.window, slot + 1);
+    }
+    kw_migration_send_call(mig, &mig->from, &call, on_locked);
+}
+
+void kw_migration_unlock_batch(struct kw_migration *mig) {
+    struct kw_migration_call call = {0};
+    const struct kw_slot_set *batch = &mig->sending.batch;
+    kw_migration_start_spare_script(mig, &mig->from, &call, KW_SCRIPT_UNLOCK);
+    for (unsigned slot = kw_slot_set_next(batch, 0); slot < KW_SLOT_COUNT; slot = kw_slot_set_next(batch, slot + 1))
+        kw_migration_call_arg(&call, kw_slot_tag(slot), KW_SLOT_TAG_LEN);
+    kw_migration_send_call(mig, &mig->from, &call, kw_migration_expect_success);
+}

@@ -1,0 +1,574 @@
+/*
+ * Executes migration steps on the Redis nodes. A step fans out one or more commands, and its progress is recorded once
+ * all of them have succeeded. Any failure restarts the window.
+ */
+#include <hiredis/hiredis.h>
+#include <stdarg.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/clock.h"
+#include "base/log.h"
+#include "base/secret.h"
+#include "cluster/redis_reply.h"
+#include "cluster/topology/lock_module.h"
+#include "meta/migration/internal.h"
+
+enum {
+    COMMAND_SIZE = 128,
+    WAIT_MS = 500,
+    RETRY_MS = 20,
+    SETTLE_POLL_MS = 5,
+    LOCKED_MS = 2,           /* a transaction holds its locks for about this long */
+    UNMARK_MS = 500,         /* of waiting for locks, before the rest of the window is unmarked */
+    ERROR_LEN_MAX = 200,     /* bytes of an error reply */
+    SETTLE_TIMEOUT_MS = 5000 /* after this, stop waiting for replicas to learn the new owner */
+};
+
+static const char locked_reason[] =
+    "a cross-slot operation holds a lock in one of the slots (see `keyway-cli transactions list`)";
+
+/* ---- step completion */
+
+void kw_migration_record_work(struct kw_migration *mig, unsigned keys) {
+    kw_pace_record_batch(&mig->pace, mig->options.limits, keys, mig->step_started_us, kw_clock_us());
+}
+
+void kw_migration_record_stall(struct kw_migration *mig, bool rejected, const char *reason) {
+    struct kw_migration_stall *stall = &mig->stall;
+    stall->last_ms = kw_clock_ms();
+    if (!stall->first_ms) stall->first_ms = stall->last_ms;
+    stall->rejected = rejected;
+    snprintf(stall->reason, sizeof(stall->reason), "%s", reason);
+}
+
+/* Records the progress of a step whose commands all succeeded. */
+static void record_progress(struct kw_migration *mig) {
+    struct kw_migration_progress *progress = &mig->progress;
+    enum kw_migration_action action = mig->step.action;
+    unsigned pause_ms = 0;
+    switch (action) {
+    case KW_MIGRATION_MEASURE:
+        if (progress->ready) break;
+        kw_migration_record_stall(mig, false, "the target primary does not report cluster_state:ok");
+        pause_ms = RETRY_MS;
+        break;
+    case KW_MIGRATION_BEGIN:
+        kw_migration_advance(progress, action);
+        if (mig->has_failed_batch) progress->batch = KW_BATCH_SENT;
+        break;
+    case KW_MIGRATION_MARK:
+        if (mig->confirmed) {
+            kw_migration_advance(progress, action);
+            break;
+        }
+        kw_migration_record_stall(mig, false, locked_reason);
+        pause_ms = LOCKED_MS;
+        break;
+    case KW_MIGRATION_ACCEPT:
+    case KW_MIGRATION_LOCK:
+    case KW_MIGRATION_SEND:
+    case KW_MIGRATION_FORGET:
+    case KW_MIGRATION_CONFIRM:
+        if (mig->confirmed) kw_migration_advance(progress, action);
+        break;
+    case KW_MIGRATION_UNLOCK:
+        kw_migration_advance(progress, action);
+        progress->unconfirmed |= mig->to.lagging_ms != 0;
+        break;
+    case KW_MIGRATION_POLL: pause_ms = kw_atomic_poll_delay_ms(mig); break;
+    case KW_MIGRATION_TAKE: progress->claimed = true; break;
+    case KW_MIGRATION_NOTIFY: progress->notified = true; break;
+    case KW_MIGRATION_SETTLE:
+        progress->settled = mig->confirmed;
+        if (mig->confirmed) break;
+        kw_migration_record_stall(mig, false, "the nodes do not agree on the new owner of some slots");
+        pause_ms = SETTLE_POLL_MS;
+        break;
+    default: break; /* the other steps record their own progress */
+    }
+    kw_migration_step_done(mig, pause_ms);
+}
+
+void kw_migration_reply_done(struct kw_migration *mig, bool ok) {
+    KW_ASSERT(mig->waiting > 0);
+    mig->step_ok = mig->step_ok && ok;
+    bool finished = --mig->waiting == 0 && !mig->task.closing;
+    if (finished && mig->step_ok) {
+        record_progress(mig);
+    } else if (finished) {
+        if (!mig->step_rejected) kw_migration_record_stall(mig, false, "a primary did not respond as expected");
+        kw_migration_reset_progress(mig);
+        kw_migration_step_done(mig, RETRY_MS);
+    }
+    kw_task_unref(&mig->task);
+}
+
+/* Returns true if the error only means that the change was already made. */
+static bool is_harmless(const redisReply *reply) {
+    return strstr(reply->str, "already the owner") != NULL;
+}
+
+/* Keeps the first error of a step, because later ones are usually its consequence. */
+static void record_rejection(struct kw_migration *mig, const redisReply *error) {
+    const struct kw_probe *probe = mig->task.closing || !mig->replying ? NULL : kw_migration_probe(mig, mig->replying);
+    char reason[sizeof(mig->stall.reason)];
+    if (!probe || mig->step_rejected) return;
+    snprintf(reason, sizeof(reason), "node %s:%u rejected a step (%.*s)", probe->host, probe->port,
+             (int)kw_secret_error_len(error->str, strnlen(error->str, ERROR_LEN_MAX)), error->str);
+    mig->step_rejected = true;
+    kw_migration_record_stall(mig, true, reason);
+}
+
+/* A node that is always busy would otherwise miss every deadline, and the keys of a locked batch would stay locked. */
+static void extend_expiry(struct kw_migration *mig) {
+    if (mig->expire_ms < KW_MIGRATION_EXPIRE_MAX_MS) mig->expire_ms *= 2;
+}
+
+bool kw_migration_check_reply(struct kw_migration *mig, const redisReply *reply) {
+    static struct kw_log_limit limit;
+    if (!reply || reply->type != REDIS_REPLY_ERROR || is_harmless(reply)) return reply != NULL;
+    if (kw_module_is_rejection(reply->str)) {
+        mig->step_rejected = true;
+        kw_migration_record_stall(mig, false, locked_reason);
+        return false;
+    }
+    if (kw_redis_is_error(reply, "ERR too late") || kw_redis_is_error(reply, "IOERR")) extend_expiry(mig);
+    kw_log_limited(&limit, KW_LOG_NOTICE, "migration: A Redis node rejected a step: %.150s", reply->str);
+    record_rejection(mig, reply);
+    return false;
+}
+
+void kw_migration_expect_success(void *ctx, const redisReply *reply) {
+    kw_migration_reply_done(ctx, kw_migration_check_reply(ctx, reply));
+}
+
+/* Counts an outstanding reply, or fails the step if sending failed. */
+static void expect_reply(struct kw_migration *mig, int err) {
+    KW_ASSERT(mig->waiting > 0);
+    if (err) {
+        mig->step_ok = false;
+    } else {
+        mig->task.refs++;
+        mig->waiting++;
+    }
+}
+
+/* Remembers the recipient of a command, so that an error can name the node. */
+struct sent_command {
+    struct kw_migration_peer *peer;
+    kw_control_link_reply_fn *on_reply;
+};
+
+static void on_command_reply(void *ctx, const redisReply *reply) {
+    struct sent_command sent = *(struct sent_command *)ctx;
+    kw_free(ctx);
+    sent.peer->migration->replying = sent.peer;
+    sent.on_reply(sent.peer->migration, reply);
+}
+
+void kw_migration_send_call(struct kw_migration *mig, struct kw_migration_peer *peer, struct kw_migration_call *call,
+                            kw_control_link_reply_fn *fn) {
+    KW_ASSERT(peer->migration == mig && fn);
+    struct sent_command *sent = kw_calloc(1, sizeof(*sent));
+    *sent = (struct sent_command){peer, fn};
+    int err = kw_migration_call_send(call, peer->link, on_command_reply, sent);
+    if (err) kw_free(sent);
+    expect_reply(mig, err);
+}
+
+void kw_migration_command(struct kw_migration *mig, struct kw_migration_peer *peer, kw_control_link_reply_fn *fn,
+                          const char *format, ...) {
+    char text[COMMAND_SIZE];
+    struct kw_migration_call call = {0};
+    va_list values;
+    va_start(values, format);
+    int len = vsnprintf(text, sizeof(text), format, values);
+    va_end(values);
+    KW_ASSERT(len > 0 && len < COMMAND_SIZE);
+    for (const char *at = text; at <= text + len; at += strcspn(at, " ") + 1)
+        kw_migration_call_arg(&call, at, strcspn(at, " "));
+    kw_migration_send_call(mig, peer, &call, fn);
+}
+
+/* ---- helpers for all steps */
+
+void kw_migration_set_slots(struct kw_migration *mig, struct kw_migration_peer *peer, const struct kw_slot_set *slots,
+                            const char *state, const char *id) {
+    unsigned slot = kw_slot_set_next(slots, 0);
+    for (; slot < KW_SLOT_COUNT; slot = kw_slot_set_next(slots, slot + 1))
+        kw_migration_command(mig, peer, kw_migration_expect_success, "CLUSTER SETSLOT %u %s %s", slot, state, id);
+}
+
+struct kw_topo_view *kw_migration_parse_view(const redisReply *reply) {
+    struct kw_topo_view *view = NULL;
+    bool text = reply && reply->type == REDIS_REPLY_STRING;
+    return text && kw_topo_view_parse(&view, reply->str, reply->len, "127.0.0.1") == 0 ? view : NULL;
+}
+
+void kw_migration_start_script(struct kw_migration *mig, struct kw_migration_peer *peer, struct kw_migration_call *call,
+                               enum kw_migration_script script) {
+    kw_migration_call_script(call, script, kw_migration_probe(mig, peer), mig->expire_ms);
+}
+
+void kw_migration_start_spare_script(struct kw_migration *mig, struct kw_migration_peer *peer,
+                                     struct kw_migration_call *call, enum kw_migration_script script) {
+    kw_migration_start_script(mig, peer, call, script);
+    if (!mig->spare[0]) kw_migration_spare_key(mig->spare, kw_slot_set_next(&mig->op.window, 0));
+    kw_migration_call_text(call, mig->spare);
+}
+
+void kw_migration_send_asking(struct kw_migration *mig, struct kw_migration_call *call, kw_control_link_reply_fn *fn) {
+    kw_migration_command(mig, &mig->to, kw_migration_expect_success, "ASKING");
+    kw_migration_send_call(mig, &mig->to, call, fn);
+}
+
+/* ---- marking the window on the source */
+
+/* Sends KW_SCRIPT_MARK. With `target` NULL, the script only reserves the window and looks for locks. */
+static void send_mark_script(struct kw_migration *mig, const char *target, kw_control_link_reply_fn *fn) {
+    struct kw_migration_call call = {0};
+    const struct kw_slot_set *window = &mig->op.window;
+    kw_migration_start_script(mig, &mig->from, &call, KW_SCRIPT_MARK);
+    kw_migration_call_text(&call, target ? target : "");
+    for (unsigned slot = kw_slot_set_next(window, 0); slot < KW_SLOT_COUNT; slot = kw_slot_set_next(window, slot + 1)) {
+        kw_migration_call_number(&call, slot);
+        kw_migration_call_arg(&call, kw_slot_tag(slot), KW_SLOT_TAG_LEN);
+    }
+    kw_migration_send_call(mig, &mig->from, &call, fn);
+}
+
+/* The reply of KW_SCRIPT_MARK has three lists of slots: with locks, with locks and marked, and only marked. */
+enum { MARK_LOCKED, MARK_STUCK, MARK_MARKED, MARK_FIELDS };
+
+bool kw_migration_can_continue(const struct kw_migration *mig, const struct kw_migration_peer *peer) {
+    return !mig->task.closing && peer->link && kw_migration_probe(mig, peer);
+}
+
+/* Guards a command that has no deadline. After a pause of this process, another leader may have continued. */
+static bool is_prompt(struct kw_migration *mig) {
+    bool prompt = kw_clock_us() - mig->step_started_us < mig->expire_ms * 1000ULL;
+    if (!prompt) extend_expiry(mig);
+    return prompt;
+}
+
+static void unmark(struct kw_migration *mig, const redisReply *slots) {
+    for (size_t i = 0; is_prompt(mig) && i < slots->elements; i++)
+        kw_migration_command(mig, &mig->from, kw_migration_expect_success, "CLUSTER SETSLOT %u STABLE",
+                             (unsigned)slots->element[i]->integer);
+}
+
+static void on_empty_slots(void *ctx, const redisReply *reply) {
+    struct kw_migration *mig = ctx;
+    bool ok = kw_migration_check_reply(mig, reply) && reply->type == REDIS_REPLY_ARRAY &&
+              kw_migration_can_continue(mig, &mig->from);
+    if (ok) unmark(mig, reply);
+    kw_migration_reply_done(mig, ok);
+}
+
+/* Another tool may have left keys on the target. Unmarking would hide them, so their slots stay marked. */
+static void unmark_if_empty(struct kw_migration *mig, const redisReply *slots) {
+    struct kw_migration_call call = {0};
+    if (slots->elements == 0 || !kw_migration_can_continue(mig, &mig->to)) return;
+    kw_migration_start_script(mig, &mig->to, &call, KW_SCRIPT_EMPTY);
+    for (size_t i = 0; i < slots->elements; i++) kw_migration_call_number(&call, slots->element[i]->integer);
+    kw_migration_send_call(mig, &mig->to, &call, on_empty_slots);
+}
+
+/*
+ * Returns false if the script failed. Clears `confirmed`, so that the step is repeated, if it found locks.
+ *
+ * A transaction can run only in stable slots, so a marked slot with locks is unmarked. If the locks stay, their holder
+ * may be waiting for another slot of the window. No client has reached the target, because ACCEPT requires a window
+ * without locks.
+ */
+static bool read_locked_slots(struct kw_migration *mig, const redisReply *reply) {
+    bool ok = kw_migration_check_reply(mig, reply) && reply->type == REDIS_REPLY_ARRAY &&
+              reply->elements == MARK_FIELDS && kw_migration_can_continue(mig, &mig->from);
+    if (!ok || reply->element[MARK_LOCKED]->elements == 0) return ok;
+    mig->confirmed = false;
+    unmark(mig, reply->element[MARK_STUCK]);
+    if (mig->stall.first_ms && mig->stall.last_ms - mig->stall.first_ms >= UNMARK_MS)
+        unmark_if_empty(mig, reply->element[MARK_MARKED]);
+    return true;
+}
+
+static void on_marked(void *ctx, const redisReply *reply) {
+    kw_migration_reply_done(ctx, read_locked_slots(ctx, reply));
+}
+
+/* Sent only now, because the script expires and each SETSLOT may have waited for the replicas. */
+static void on_slots_set(void *ctx, const redisReply *reply) {
+    struct kw_migration *mig = ctx;
+    bool ok = reply && kw_migration_can_continue(mig, &mig->from);
+    if (ok) send_mark_script(mig, NULL, on_marked);
+    kw_migration_reply_done(mig, ok);
+}
+
+static void on_slot_set(void *ctx, const redisReply *reply) {
+    struct kw_migration *mig = ctx;
+    bool locked = reply && reply->type == REDIS_REPLY_ERROR && kw_module_is_rejection(reply->str);
+    if (locked) mig->confirmed = false;
+    kw_migration_reply_done(mig, locked || kw_migration_check_reply(mig, reply));
+}
+
+static void on_reserved(void *ctx, const redisReply *reply) {
+    struct kw_migration *mig = ctx;
+    bool ok = read_locked_slots(mig, reply);
+    if (ok && mig->confirmed) {
+        const struct kw_slot_set *window = &mig->op.window;
+        kw_control_link_cork(mig->from.link, true);
+        for (unsigned slot = kw_slot_set_next(window, 0); slot < KW_SLOT_COUNT;
+             slot = kw_slot_set_next(window, slot + 1))
+            kw_migration_command(mig, &mig->from, on_slot_set, "CLUSTER SETSLOT %u MIGRATING %s", slot, mig->to.id);
+        kw_migration_command(mig, &mig->from, on_slots_set, "PING");
+        kw_control_link_cork(mig->from.link, false);
+    }
+    kw_migration_reply_done(mig, ok);
+}
+
+/*
+ * A slot with locks must not be marked. One script marks the whole window or none of it, because a transaction that
+ * holds a lock in one slot may still need another. Valkey forbids SETSLOT in scripts, so there the script runs before
+ * and after the commands.
+ */
+static void mark(struct kw_migration *mig) {
+    if (!kw_migration_probe(mig, &mig->from)->info.has_module) {
+        kw_migration_set_slots(mig, &mig->from, &mig->op.window, "MIGRATING", mig->to.id);
+    } else if (kw_migration_is_valkey(mig, &mig->from)) {
+        send_mark_script(mig, NULL, on_reserved);
+    } else {
+        send_mark_script(mig, mig->to.id, on_marked);
+    }
+}
+
+/* ---- confirming and clearing */
+
+static bool is_replica_of(const struct kw_map *map, unsigned node, const struct kw_migration_peer *peer) {
+    int primary = map->nodes[node].primary_index;
+    return !map->nodes[node].primary && primary >= 0 && strcmp(map->nodes[primary].id, peer->id) == 0;
+}
+
+/* Returns the number of replicas in the map, or of those that a failover may promote now or soon. */
+static long long count_replicas(const struct kw_migration *mig, const struct kw_migration_peer *peer,
+                                bool only_members) {
+    const struct kw_map *map = kw_migration_map(mig);
+    long long count = 0;
+    for (unsigned i = 0; i < map->node_count; i++)
+        count += is_replica_of(map, i, peer) && (!only_members || map->nodes[i].sync != KW_SYNC_OUT);
+    return count;
+}
+
+/* On the target, replicas outside the set count too, because the migrated keys would be the first to be lost. */
+static long long wanted_replicas(const struct kw_migration *mig, const struct kw_migration_peer *peer) {
+    if (peer == &mig->from) return 0;
+    long long durable = kw_durability_weakest(kw_migration_state(mig));
+    long long wanted = durable > 1 ? durable : 1;
+    return wanted < peer->replicas ? wanted : peer->replicas;
+}
+
+static bool parse_info(struct kw_node_info *info, const redisReply *reply) {
+    return reply && reply->type == REDIS_REPLY_STRING && kw_node_info_parse(info, reply->str, reply->len);
+}
+
+static void on_member_offset(void *ctx, const redisReply *reply) {
+    struct kw_migration_peer *peer = ctx;
+    struct kw_node_info info;
+    if (!parse_info(&info, reply) || strcmp(info.replid, peer->replid) != 0 || info.offset < peer->offset)
+        peer->migration->confirmed = false;
+    kw_migration_reply_done(peer->migration, true);
+}
+
+/* WAIT does not tell which replicas have confirmed. */
+static void query_members(struct kw_migration *mig, struct kw_migration_peer *peer) {
+    const struct kw_map *map = kw_migration_map(mig);
+    const char *argv[] = {"INFO", "replication"};
+    for (unsigned i = 0; i < map->node_count; i++) {
+        if (!is_replica_of(map, i, peer) || map->nodes[i].sync == KW_SYNC_OUT) continue;
+        if (kw_failover_command(mig->options.failover, map->nodes[i].id, on_member_offset, peer, 2, argv))
+            mig->confirmed = false;
+        else
+            expect_reply(mig, 0);
+    }
+}
+
+/*
+ * Returns true if the next batch waits for a replica outside the in-sync set. Clients wait for a locked batch, so that
+ * needs only the set. Their transactions and scripts also wait for an open window, so a replica that lags for longer
+ * than a busy node may counts as down.
+ */
+static bool awaits_laggard(const struct kw_migration *mig, const struct kw_migration_peer *peer) {
+    return peer->lagging_ms && mig->progress.batch == KW_BATCH_NONE &&
+           kw_clock_ms() - peer->lagging_ms < (uint64_t)*mig->options.busy_timeout_ms;
+}
+
+static void on_waited(void *ctx, const redisReply *reply) {
+    struct kw_migration *mig = ctx;
+    struct kw_migration_peer *peer = mig->replying;
+    bool ok = kw_migration_check_reply(mig, reply) && reply->type == REDIS_REPLY_INTEGER && !mig->task.closing;
+    if (ok) {
+        if (peer == &mig->to) mig->sending.keeps_values = peer->replicas > 0 || count_replicas(mig, peer, true) > 0;
+        if (reply->integer >= wanted_replicas(mig, peer))
+            peer->lagging_ms = 0;
+        else if (!peer->lagging_ms)
+            peer->lagging_ms = kw_clock_ms();
+        if (reply->integer < count_replicas(mig, peer, true) || awaits_laggard(mig, peer))
+            mig->confirmed = false;
+        else if (reply->integer < peer->replicas || reply->integer < count_replicas(mig, peer, false))
+            query_members(mig, peer);
+    }
+    kw_migration_reply_done(mig, ok);
+}
+
+static void on_touched(void *ctx, const redisReply *reply) {
+    struct kw_migration *mig = ctx;
+    struct kw_migration_peer *peer = mig->replying;
+    struct kw_node_info info;
+    bool ok = kw_migration_check_reply(mig, reply) && parse_info(&info, reply);
+    if (ok) {
+        if (!peer->offset) peer->offset = info.offset;
+        memcpy(peer->replid, info.replid, sizeof(peer->replid));
+        peer->replicas = info.replicas;
+    }
+    kw_migration_reply_done(mig, ok);
+}
+
+/* Since Redis 7.2, WAIT covers only the writes of its own connection, so a write precedes it. */
+static void confirm(struct kw_migration *mig, struct kw_migration_peer *peer) {
+    struct kw_migration_call call = {0};
+    if (peer == &mig->from && count_replicas(mig, peer, true) == 0) return;
+    if (peer == &mig->to) kw_atomic_keep_imports(mig);
+    kw_migration_start_spare_script(mig, peer, &call, KW_SCRIPT_TOUCH);
+    kw_migration_call_text(&call, peer == &mig->to ? "target" : "source");
+    if (peer == &mig->to)
+        kw_migration_send_asking(mig, &call, on_touched);
+    else
+        kw_migration_send_call(mig, peer, &call, on_touched);
+    long long members = count_replicas(mig, peer, true), wanted = wanted_replicas(mig, peer);
+    if (wanted < members || (peer->lagging_ms && !awaits_laggard(mig, peer))) wanted = members;
+    kw_migration_command(mig, peer, on_waited, "WAIT %lld %d", wanted, WAIT_MS);
+}
+
+static void forget(struct kw_migration *mig) {
+    struct kw_migration_call call = {0};
+    kw_migration_start_spare_script(mig, &mig->from, &call, KW_SCRIPT_FORGET);
+    kw_migration_send_call(mig, &mig->from, &call, kw_migration_expect_success);
+}
+
+static void on_cleared(void *ctx, const redisReply *reply) {
+    struct kw_migration *mig = ctx;
+    bool ok = kw_migration_check_reply(mig, reply) && reply->type == REDIS_REPLY_INTEGER;
+    mig->progress.cleared = ok && reply->integer == 0;
+    if (!mig->progress.cleared) mig->progress.empty = false;
+    mig->sending.next_slot = 0;
+    kw_migration_reply_done(mig, ok);
+}
+
+static void clear(struct kw_migration *mig) {
+    struct kw_migration_call call = {0};
+    kw_migration_start_spare_script(mig, &mig->from, &call, KW_SCRIPT_CLEAR);
+    kw_migration_call_slots(&call, &mig->op.window);
+    kw_migration_send_call(mig, &mig->from, &call, on_cleared);
+}
+
+/* ---- transferring ownership */
+
+static void on_ping(void *ctx, const redisReply *reply) {
+    struct kw_migration *mig = ctx;
+    bool ok = kw_migration_check_reply(mig, reply) && mig->to.link && is_prompt(mig);
+    if (ok) kw_migration_set_slots(mig, &mig->to, &mig->op.window, "NODE", mig->to.id);
+    kw_migration_reply_done(mig, ok);
+}
+
+/* This raises the target's epoch, so it needs a deadline (expiry.h). On Valkey, a prompt PING reply has to suffice. */
+void kw_migration_claim_slots(struct kw_migration *mig) {
+    struct kw_migration_call call = {0};
+    if (kw_migration_is_valkey(mig, &mig->to)) {
+        kw_migration_command(mig, &mig->to, on_ping, "PING");
+        return;
+    }
+    kw_migration_start_script(mig, &mig->to, &call, KW_SCRIPT_TAKE);
+    kw_migration_call_text(&call, mig->to.id);
+    kw_migration_call_slots(&call, &mig->op.window);
+    kw_migration_send_call(mig, &mig->to, &call, kw_migration_expect_success);
+}
+
+/* Bumps the target's epoch if needed, because the higher epoch wins when two nodes claim a slot. */
+static void on_epoch(void *ctx, const redisReply *reply) {
+    struct kw_migration *mig = ctx;
+    struct kw_topo_view *view = kw_migration_probe(mig, &mig->to) ? kw_migration_parse_view(reply) : NULL;
+    unsigned slots;
+    if (view) {
+        kw_topo_view_self_claims(view, &slots, &mig->epoch);
+        if (mig->epoch < kw_topo_view_highest_epoch(view)) {
+            struct kw_migration_call bump = {0};
+            kw_migration_start_script(mig, &mig->to, &bump, KW_SCRIPT_BUMP);
+            kw_migration_send_call(mig, &mig->to, &bump, kw_migration_expect_success);
+            mig->confirmed = false;
+        }
+        kw_topo_view_free(view);
+    }
+    kw_migration_reply_done(mig, view != NULL);
+}
+
+/* Checks that a replica knows the new owner. Otherwise, it would claim the slots if it were promoted. */
+static void on_replica_view(void *ctx, const redisReply *reply) {
+    struct kw_migration *mig = ctx;
+    struct kw_topo_view *view = kw_migration_parse_view(reply);
+    const char *owner = view ? kw_topo_view_owner(view, kw_slot_set_last(&mig->op.window)) : NULL;
+    bool late = kw_clock_ms() - mig->phase_started_ms >= SETTLE_TIMEOUT_MS;
+    if (view && !late && (!owner || strcmp(owner, mig->to.id) != 0)) mig->confirmed = false;
+    kw_topo_view_free(view);
+    kw_migration_reply_done(mig, true);
+}
+
+static void settle(struct kw_migration *mig) {
+    const struct kw_map *map = kw_migration_map(mig);
+    int source = kw_map_find(map, mig->from.id), target = kw_map_find(map, mig->to.id);
+    const char *argv[] = {"CLUSTER", "NODES"};
+    kw_migration_command(mig, &mig->to, on_epoch, "CLUSTER NODES");
+    for (unsigned i = 0; i < map->node_count; i++) {
+        int primary = map->nodes[i].primary_index;
+        if (map->nodes[i].primary || (primary != source && primary != target)) continue;
+        int err = kw_failover_command(mig->options.failover, map->nodes[i].id, on_replica_view, mig, 2, argv);
+        if (!err) expect_reply(mig, 0);
+    }
+}
+
+/* ---- dispatch */
+
+void kw_migration_run_step(struct kw_migration *mig) {
+    KW_ASSERT(mig->busy && mig->waiting == 0);
+    mig->step_ok = mig->confirmed = true;
+    if (mig->step.action != KW_MIGRATION_CONFIRM) mig->from.offset = mig->to.offset = 0;
+    mig->step_rejected = false;
+    mig->waiting = 1; /* until all commands are sent */
+    mig->task.refs++;
+    kw_control_link_cork(mig->from.link, true);
+    kw_control_link_cork(mig->to.link, true);
+    switch (mig->step.action) {
+    case KW_MIGRATION_MEASURE: kw_migration_measure(mig); break;
+    case KW_MIGRATION_BEGIN: kw_migration_begin_window(mig); break;
+    case KW_MIGRATION_ACCEPT: kw_migration_accept_window(mig); break;
+    case KW_MIGRATION_MARK: mark(mig); break;
+    case KW_MIGRATION_LOCK: kw_migration_lock_batch(mig); break;
+    case KW_MIGRATION_SEND: kw_migration_send_keys(mig); break;
+    case KW_MIGRATION_FORGET: forget(mig); break;
+    case KW_MIGRATION_UNLOCK: kw_migration_unlock_batch(mig); break;
+    case KW_MIGRATION_CONFIRM:
+        confirm(mig, &mig->from);
+        if (kw_migration_confirms_target(&mig->progress)) confirm(mig, &mig->to);
+        break;
+    case KW_MIGRATION_CLEAR: clear(mig); break;
+    case KW_MIGRATION_POLL: kw_atomic_poll(mig); break;
+    case KW_MIGRATION_TAKE: kw_migration_claim_slots(mig); break;
+    case KW_MIGRATION_NOTIFY: kw_migration_set_slots(mig, &mig->from, &mig->op.window, "NODE", mig->to.id); break;
+    case KW_MIGRATION_SETTLE: settle(mig); break;
+    default: break;
+    }
+    kw_control_link_cork(mig->from.link, false);
+    kw_control_link_cork(mig->to.link, false);
+    kw_migration_reply_done(mig, true);
+}

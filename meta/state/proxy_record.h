@@ -1,0 +1,29 @@
+/* Reads a record of the proxies table: "address version workers map_version item;item;...". Thread-safe. */
+#ifndef KW_META_STATE_PROXY_RECORD_H
+#define KW_META_STATE_PROXY_RECORD_H
+
+#include "base/arg.h"
+#include "raft/pages/table.h"
+
+/*
+ * A proxy's client IDs are the KW_CLIENT_ID_SPAN numbers that start at the item "clients". All are below
+ * KW_CLIENT_ID_LIMIT, so they are exact in a double.
+ */
+#define KW_CLIENT_ID_SPAN  (UINT64_C(1) << 40)
+#define KW_CLIENT_ID_LIMIT (UINT64_C(1) << 53)
+
+/* The bytes of all answers to one relayed question (meta/api/relay.c). They must fit in KW_META_REPLY_MAX. */
+enum { KW_RELAY_ANSWERS_MAX = 12 * 1024 * 1024 };
+
+/* Returns the value of the item "name value", borrowed from the record. It is empty if there is no such item. */
+static inline struct kw_arg kw_proxy_record_item(const struct kw_ptable_item *proxy, const char *name) {
+    struct kw_arg rest = {proxy->value, proxy->value_len};
+    for (int i = 0; i < 4; i++) (void)kw_arg_cut(&rest, ' ');
+    while (rest.len > 0) {
+        struct kw_arg item = kw_arg_cut(&rest, ';');
+        if (kw_arg_equals(kw_arg_cut(&item, ' '), name)) return item;
+    }
+    return kw_arg_of("");
+}
+
+#endif

@@ -1,0 +1,109 @@
+/*
+ * The replicated state machine: the tables, the slot map and the deduplication cache. Applying the same entries in the
+ * same order produces the same bytes on every member. Nothing may depend on a clock, randomness, pointer order or the
+ * locale. Each record gets its own result. Not thread-safe.
+ */
+#ifndef KW_META_STATE_STATE_H
+#define KW_META_STATE_STATE_H
+
+#include <stdbool.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include "base/str.h"
+#include "meta/state/map.h"
+#include "meta/state/record.h"
+#include "raft/pages/table.h"
+
+#define KW_SCRIPTS_FLUSH_KEY "flushed" /* the record in the scripts table that marks the last flush */
+
+struct kw_meta_state;
+
+/* The result of a record. */
+struct kw_meta_result {
+    /*
+     * 0, KW_ECONFLICT (`expect` did not match), KW_ELIMIT (table full), KW_EINVALID (invalid key, value or map) or
+     * KW_EUNKNOWN (no such key)
+     */
+    int code;
+    /*
+     * The version written, the current version on a conflict, the recovery epoch for the last part of a backup, or 0.
+     * Record versions are unique and never below the entry's index. For a GROUP: the version of its last record, or on
+     * failure the index of the first record that failed
+     */
+    uint64_t version;
+    bool duplicate; /* the cached result of an earlier request with this ID */
+    /*
+     * Work units used by an emulation record. KW_ELIMIT means that the entry's work limit was already reached: the
+     * record was skipped, its ID is not cached, and it can be resubmitted
+     */
+    uint64_t work;
+};
+
+/* Called by kw_meta_state_apply for each record, in order. */
+typedef void kw_meta_result_fn(void *ctx, unsigned nth, const struct kw_meta_result *result);
+
+/* Returns a record that replaces the map of version `expect`. Its value is in `bytes`, which must start out empty. */
+static inline struct kw_record kw_record_map(struct kw_str *bytes, const struct kw_map *map, uint64_t expect) {
+    kw_map_encode(bytes, map);
+    return (struct kw_record){.type = KW_RECORD_MAP, .expect = expect, .value = bytes->data, .value_len = bytes->len};
+}
+
+struct kw_meta_state *kw_meta_state_new(void);
+void kw_meta_state_free(struct kw_meta_state *state);
+
+/*
+ * Applies the entry at `index`. `fn` may be NULL. Returns 0, KW_EPROTOCOL (corrupt entry), KW_EUNKNOWN (written by a
+ * newer version) or KW_ERANGE (index already applied). An error leaves the state unchanged, and the process must exit.
+ */
+int kw_meta_state_apply(struct kw_meta_state *state, uint64_t index, const void *entry, size_t len,
+                        kw_meta_result_fn *fn, void *ctx);
+
+/* Accessors. Pointers are borrowed until the next apply or load. */
+uint64_t kw_meta_state_index(const struct kw_meta_state *state);          /* last applied index */
+uint64_t kw_meta_state_recovery_epoch(const struct kw_meta_state *state); /* incremented by each restore */
+unsigned kw_meta_state_level(const struct kw_meta_state *state);          /* active format level; never decreases */
+struct kw_map *kw_meta_state_map(const struct kw_meta_state *state);      /* kw_map_ref to keep it */
+const struct kw_ptable *kw_meta_state_table(const struct kw_meta_state *state, enum kw_meta_table table);
+/* Looks up the C string `key`. If it is absent, returns false and sets `item` to an empty value of version 0. */
+bool kw_meta_state_get(const struct kw_meta_state *state, enum kw_meta_table table, const char *key,
+                       struct kw_ptable_item *item);
+size_t kw_meta_state_bytes(const struct kw_meta_state *state);
+/* Returns true if no cluster was ever attached and no backup was restored. */
+bool kw_meta_state_is_new(const struct kw_meta_state *state);
+/* Returns true if the state holds nothing but what proxies write automatically, which a restore may replace. */
+bool kw_meta_state_accepts_restore(const struct kw_meta_state *state);
+/* Returns true if the deduplication cache has a result for this request ID. */
+bool kw_meta_state_has_request(const struct kw_meta_state *state, const unsigned char *request_id);
+/* Returns true if the cached result of the request is KW_ECONFLICT. */
+bool kw_meta_state_has_conflict(const struct kw_meta_state *state, const unsigned char *request_id);
+
+/*
+ * A snapshot image of the entire state, as pieces to write in order. The pieces are borrowed until the image is freed.
+ * Taking an image is fast at any size (table.h).
+ */
+struct kw_meta_image;
+struct kw_meta_image *kw_meta_state_freeze(struct kw_meta_state *state);
+const struct kw_pattern_part *kw_meta_image_pieces(const struct kw_meta_image *image, size_t *count);
+size_t kw_meta_image_bytes(const struct kw_meta_image *image);
+void kw_meta_image_free(struct kw_meta_image *image); /* any thread */
+
+/*
+ * Replaces the state with a serialized image. On failure, leaves the state unchanged and returns KW_EPROTOCOL or
+ * KW_EUNKNOWN with the reason in `why`.
+ */
+int kw_meta_state_load(struct kw_meta_state *state, const void *bytes, size_t len, char *why, size_t why_size);
+
+/*
+ * A backup is a snapshot image. It is restored by submitting RESTORE records of up to 512 KiB, in order, to an empty
+ * service. The last one activates the backup and increments its recovery epoch. Clients and proxies may still hold
+ * versions that the old service issued after the backup, so record and map versions continue from the leader's wall
+ * clock in microseconds. If that clock is older than the backup, they rise by
+ * KW_META_RESTORE_GAP instead. kw_meta_restore_part encodes part `nth` of an image, and returns false after the last.
+ *
+ * The same parts as MERGE records restore only the application's metadata, into any service. See state_restore.c.
+ */
+#define KW_META_RESTORE_GAP (UINT64_C(1) << 40)
+bool kw_meta_restore_part(struct kw_record *out, struct kw_str *scratch, const void *bytes, size_t len, unsigned nth);
+
+#endif

@@ -1,0 +1,132 @@
+/*
+ * The disk watchdog thread checks the oldest in-flight append four times per timeout, and exits the process if it is
+ * overdue. A leader with a stalled disk could otherwise keep sending heartbeats and prevent an election.
+ *
+ * A process that was paused (SIGSTOP) must not be mistaken for a stalled disk. The thread detects that it overslept and
+ * restarts the timers of all appends.
+ */
+#include <errno.h>
+#include <stdatomic.h>
+#include <time.h>
+#include <unistd.h>
+
+#include "base/alloc.h"
+#include "base/clock.h"
+#include "base/error.h"
+#include "base/log.h"
+#include "raft/disk_internal.h"
+
+enum { CHECKS_PER_TIMEOUT = 4, EXIT_CODE = 70, LOG_WAIT_MS = 200 };
+
+void kw_disk_watch_init(struct kw_disk_watch *watch) {
+    pthread_condattr_t attr;
+    pthread_condattr_init(&attr);
+    pthread_condattr_setclock(&attr, CLOCK_MONOTONIC);
+    pthread_cond_init(&watch->wake, &attr);
+    pthread_condattr_destroy(&attr);
+    pthread_mutex_init(&watch->lock, NULL);
+}
+
+void kw_disk_watch_deinit(struct kw_disk_watch *watch) {
+    if (watch->running) {
+        pthread_mutex_lock(&watch->lock);
+        watch->stop = true;
+        pthread_cond_signal(&watch->wake);
+        pthread_mutex_unlock(&watch->lock);
+        pthread_join(watch->thread, NULL);
+    }
+    pthread_cond_destroy(&watch->wake);
+    pthread_mutex_destroy(&watch->lock);
+    kw_free(watch->started_ms);
+}
+
+static void ring_grow(struct kw_disk_watch *watch) {
+    size_t cap = watch->cap ? watch->cap * 2 : 16;
+    uint64_t *grown = kw_malloc(cap * sizeof(*grown));
+    for (size_t i = 0; i < watch->count; i++) grown[i] = watch->started_ms[(watch->head + i) % watch->cap];
+    kw_free(watch->started_ms);
+    watch->started_ms = grown;
+    watch->cap = cap;
+    watch->head = 0;
+}
+
+void kw_disk_watch_append(struct kw_disk_watch *watch, bool started) {
+    pthread_mutex_lock(&watch->lock);
+    if (started) {
+        if (watch->count == watch->cap) ring_grow(watch);
+        watch->started_ms[(watch->head + watch->count++) % watch->cap] = kw_clock_ms();
+    } else {
+        KW_ASSERT(watch->count > 0);
+        watch->head = (watch->head + 1) % watch->cap;
+        watch->count--;
+    }
+    pthread_mutex_unlock(&watch->lock);
+}
+
+static void restart_timers(struct kw_disk_watch *watch, uint64_t now_ms) {
+    for (size_t i = 0; i < watch->count; i++) watch->started_ms[(watch->head + i) % watch->cap] = now_ms;
+}
+
+struct stall_report {
+    uint64_t age_ms;
+    unsigned limit_ms;
+    atomic_bool logged;
+};
+
+static void *log_stall(void *arg) {
+    struct stall_report *report = arg;
+    kw_log(KW_LOG_WARNING,
+           "The disk is stalled: a log write has taken %llums ('disk-timeout' is %ums). Exiting so that another node "
+           "can lead. Check the disk and what else is using it.",
+           (unsigned long long)report->age_ms, report->limit_ms);
+    atomic_store(&report->logged, true);
+    return NULL;
+}
+
+/* The log file may be on the stalled disk, so a helper thread writes the message, with a timeout. */
+KW_NORETURN static void exit_stalled(uint64_t age_ms, unsigned limit_ms) {
+    static struct stall_report report;
+    const struct timespec step = {.tv_nsec = 1000000L};
+    pthread_t logger;
+    report.age_ms = age_ms;
+    report.limit_ms = limit_ms;
+    if (pthread_create(&logger, NULL, log_stall, &report) == 0) {
+        pthread_detach(logger);
+        for (int i = 0; i < LOG_WAIT_MS && !atomic_load(&report.logged); i++) nanosleep(&step, NULL);
+    }
+    _exit(EXIT_CODE);
+}
+
+static void sleep_until(struct kw_disk_watch *watch, uint64_t until_ms) {
+    const struct timespec until = {.tv_sec = (time_t)(until_ms / 1000U),
+                                   .tv_nsec = (long)(until_ms % 1000U) * 1000000L};
+    while (!watch->stop && pthread_cond_timedwait(&watch->wake, &watch->lock, &until) != ETIMEDOUT) {
+    }
+}
+
+static void *run(void *arg) {
+    struct kw_disk_watch *watch = arg;
+    pthread_mutex_lock(&watch->lock);
+    const uint64_t interval_ms = watch->limit_ms / CHECKS_PER_TIMEOUT;
+    while (!watch->stop) {
+        sleep_until(watch, watch->checked_ms + interval_ms);
+        uint64_t now_ms = kw_clock_ms();
+        if (now_ms - watch->checked_ms > 2 * interval_ms) restart_timers(watch, now_ms);
+        watch->checked_ms = now_ms; /* same clock reading, so the next check detects any pause after it */
+        uint64_t age_ms = watch->count > 0 ? now_ms - watch->started_ms[watch->head] : 0;
+        if (!watch->stop && age_ms > watch->limit_ms) exit_stalled(age_ms, watch->limit_ms);
+    }
+    pthread_mutex_unlock(&watch->lock);
+    return NULL;
+}
+
+int kw_disk_watch(struct kw_disk *disk, unsigned limit_ms) {
+    struct kw_disk_watch *watch = &disk->watch;
+    if (watch->running || limit_ms < CHECKS_PER_TIMEOUT) return KW_EINVALID;
+    watch->limit_ms = limit_ms;
+    watch->checked_ms = kw_clock_ms();
+    restart_timers(watch, watch->checked_ms);
+    if (pthread_create(&watch->thread, NULL, run, watch) != 0) return KW_ENOMEM;
+    watch->running = true;
+    return 0;
+}

@@ -1,0 +1,87 @@
+/*
+ * The transport between metadata nodes, which implements libraft's raft_uv_transport. It resolves names asynchronously,
+ * authenticates both sides (handshake.h), and passes the socket to libraft. Unauthenticated peers are limited in bytes,
+ * time and connections. Sockets use TCP_NODELAY, keepalive and a 2-second TCP_USER_TIMEOUT. With TLS, traffic passes
+ * through a relay (base/net/relay.h), and both sides present a certificate.
+ *
+ * Messages from authenticated peers still pass a filter that validates lengths (transport_filter.h).
+ *
+ * The same listener accepts crash hint connections (hint.c). Runs on the loop thread. Callbacks never run inline.
+ */
+#ifndef KW_RAFT_TRANSPORT_H
+#define KW_RAFT_TRANSPORT_H
+
+#include <raft.h>
+#include <raft/uv.h>
+#include <stdint.h>
+#include <uv.h>
+
+#include "raft/handshake.h"
+
+struct kw_meta_transport;
+
+enum { KW_META_SECRET_MIN = 8 }; /* bytes */
+
+struct kw_meta_transport_options {
+    const char *bind; /* space-separated listen addresses, or "*"; copied */
+    unsigned raft_port;
+    const char *secret;            /* copied; "" is allowed for loopback addresses only (the caller checks) */
+    const char *alternate_secret;  /* borrowed; see handshake.h */
+    const char *cluster;           /* 1 to 64 bytes; must match the peer's; copied */
+    unsigned handshake_timeout_ms; /* for connecting, and again for authenticating; default 2000 */
+    unsigned pending_max;          /* unauthenticated connections; the oldest is evicted; default 64 */
+    /*
+     * Called when an outbound crash hint connection is authenticated (`up`), and once when it breaks. Not called for
+     * peers that kw_meta_transport_peers removed, or during shutdown. May be NULL.
+     */
+    void (*on_peer)(void *ctx, uint64_t id, bool up);
+    /* Returns this node's term for a peer's query. If NULL, queries get no reply. */
+    uint64_t (*term)(void *ctx);
+    /* Reports that a peer was in `term` after query `number` was sent. */
+    void (*on_term)(void *ctx, uint64_t id, uint64_t number, uint64_t term);
+    /* This node's incarnation, and the check of its peers' (see handshake.h; gets `ctx`; may be NULL). */
+    uint64_t incarnation;
+    enum kw_handshake_reason (*check_peer)(void *ctx, uint64_t id, uint64_t incarnation, bool proved);
+    /* Reports that authenticated node `by` knows this node under another incarnation. Can repeat. May be NULL. */
+    void (*on_stale_incarnation)(void *ctx, uint64_t by);
+    void *ctx;
+};
+
+/*
+ * Creates a transport for raft_uv_init, without binding. Returns 0, or KW_EINVALID for an invalid cluster name or port,
+ * or a secret that is too short.
+ */
+int kw_meta_transport_new(struct kw_meta_transport **out, uv_loop_t *loop,
+                          const struct kw_meta_transport_options *options);
+/* Returns the libraft interface, which is valid until kw_meta_transport_free. */
+struct raft_uv_transport *kw_meta_transport_raft(struct kw_meta_transport *transport);
+/* Call this after raft_close has called back, or before raft_init. Accepts NULL. */
+void kw_meta_transport_free(struct kw_meta_transport *transport);
+
+/*
+ * Replaces the set of peers that have a crash hint connection, skipping this node. Reconnects to a peer whose address
+ * changed. Call it after raft_init.
+ */
+void kw_meta_transport_peers(struct kw_meta_transport *transport, const struct raft_configuration *conf);
+
+/*
+ * Queries the term of each connected peer, and returns the number of queries sent. Each peer replies once, or its
+ * connection closes (on_peer). `number` must increase with each call.
+ */
+unsigned kw_meta_transport_query_terms(struct kw_meta_transport *transport, uint64_t number);
+
+/* Returns the format level that a peer supports, or 0 if its crash hint connection is down. */
+unsigned kw_meta_transport_level(const struct kw_meta_transport *transport, uint64_t id);
+
+/* Counters of inbound connections, for INFO. */
+struct kw_meta_transport_stats {
+    uint64_t accepted;
+    uint64_t rejected_secret;
+    uint64_t rejected_protocol; /* bad protocol or version, or closed or timed out before authenticating */
+    uint64_t rejected_busy;     /* evicted by `pending_max` */
+    uint64_t rejected_cluster;  /* wrong cluster, node ID or incarnation */
+    uint64_t unchecked;         /* accepted, but not filtered because libraft reads differently */
+};
+void kw_meta_transport_stats(const struct kw_meta_transport *transport, struct kw_meta_transport_stats *out);
+
+#endif

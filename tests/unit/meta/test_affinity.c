@@ -1,0 +1,103 @@
+/* Plans co-location in clusters of any size, under a fake clock. */
+#include <setjmp.h>
+#include <stdarg.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include <cmocka.h>
+#include <stdio.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "meta/migration/affinity.h"
+
+enum { TTL_MS = 600 * 1000 };
+
+struct cluster {
+    struct kw_map map;
+    struct kw_affinity_table affinity;
+};
+
+static unsigned first_slot(const struct cluster *cluster, unsigned shard) {
+    return shard * KW_SLOT_COUNT / cluster->map.node_count;
+}
+
+/* Returns a cluster of primaries with equal ranges. */
+static struct cluster *cluster_new(unsigned shards) {
+    struct cluster *cluster = kw_calloc(1, sizeof(*cluster));
+    struct kw_map *map = &cluster->map;
+    map->node_count = shards;
+    map->nodes = kw_calloc(shards, sizeof(*map->nodes));
+    for (unsigned i = 0; i < shards; i++) {
+        map->nodes[i] = (struct kw_map_node){.primary = true, .primary_index = (int)i};
+        (void)snprintf(map->nodes[i].id, sizeof(map->nodes[i].id), "%040u", i);
+        for (unsigned slot = first_slot(cluster, i); slot < first_slot(cluster, i + 1); slot++)
+            map->owner[slot] = (int16_t)i;
+    }
+    return cluster;
+}
+
+static void cluster_free(struct cluster *cluster) {
+    kw_free(cluster->map.nodes);
+    kw_free(cluster);
+}
+
+/* Runs all migrations that are due. Returns the number of slots that they move. */
+static unsigned migrate(struct cluster *cluster, uint64_t now_ms) {
+    unsigned moved = 0;
+    struct kw_migration_op op = {0};
+    while (kw_affinity_plan(&cluster->affinity, &cluster->map, TTL_MS, now_ms, &op)) {
+        int target = kw_map_find(&cluster->map, op.transfers[0].to);
+        for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
+            if (kw_slot_set_has(&op.transfers[0].slots, slot)) cluster->map.owner[slot] = (int16_t)target;
+        }
+        moved += op.total;
+        kw_migration_op_deinit(&op);
+    }
+    return moved;
+}
+
+static const unsigned sizes[] = {3, 164, 500, 1000};
+
+static void test_slot_follows_its_anchor_and_returns(void **state KW_UNUSED) {
+    for (size_t i = 0; i < KW_ARRAY_LEN(sizes); i++) {
+        struct cluster *cluster = cluster_new(sizes[i]);
+        unsigned slot = first_slot(cluster, 2);
+        kw_affinity_record(&cluster->affinity, &cluster->map, slot, 0, 0);
+        assert_int_equal(migrate(cluster, 0), 1);
+        assert_int_equal(cluster->map.owner[slot], 0);
+        assert_int_equal(migrate(cluster, TTL_MS), 1);
+        assert_int_equal(cluster->map.owner[slot], 2);
+        cluster_free(cluster);
+    }
+}
+
+static void test_shard_takes_the_same_number_of_slots_at_any_size(void **state KW_UNUSED) {
+    for (size_t i = 0; i < KW_ARRAY_LEN(sizes); i++) {
+        struct cluster *cluster = cluster_new(sizes[i]);
+        for (unsigned slot = KW_SLOT_COUNT / 2; slot < KW_SLOT_COUNT / 2 + 4 * KW_AFFINITY_GUESTS_MAX; slot += 2)
+            kw_affinity_record(&cluster->affinity, &cluster->map, slot, 0, 0);
+        assert_int_equal(migrate(cluster, 0), 64);
+        cluster_free(cluster);
+    }
+}
+
+/* A shard without slots counts as leaving, so its slots would never return. */
+static void test_small_shard_keeps_a_slot(void **state KW_UNUSED) {
+    struct cluster *cluster = cluster_new(500);
+    unsigned first = first_slot(cluster, 7), count = first_slot(cluster, 8) - first;
+    for (unsigned slot = first; slot < first + count; slot++)
+        kw_affinity_record(&cluster->affinity, &cluster->map, slot, 0, 0);
+    assert_int_equal(migrate(cluster, 0), count - 1);
+    assert_int_equal(migrate(cluster, TTL_MS), count - 1);
+    cluster_free(cluster);
+}
+
+int main(void) {
+    const struct CMUnitTest tests[] = {
+        cmocka_unit_test(test_slot_follows_its_anchor_and_returns),
+        cmocka_unit_test(test_shard_takes_the_same_number_of_slots_at_any_size),
+        cmocka_unit_test(test_small_shard_keeps_a_slot),
+    };
+    return cmocka_run_group_tests(tests, NULL, NULL);
+}
