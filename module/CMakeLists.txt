@@ -1,5 +1,5 @@
 # keyway.so runs inside Redis or Valkey. It shares two files with the rest of Keyway, and uses no library except libc.
-file(GLOB sources CONFIGURE_DEPENDS *.c)
+file(GLOB_RECURSE sources CONFIGURE_DEPENDS *.c)
 list(APPEND sources ${PROJECT_SOURCE_DIR}/base/key_patterns.c ${PROJECT_SOURCE_DIR}/base/glob.c)
 
 # kw_module(TARGET FILE_NAME)

@@ -8,10 +8,10 @@
 #ifndef KW_MODULE_MODULE_H
 #define KW_MODULE_MODULE_H
 
-#include "module/api.h"
-#include "module/lease_rule.h"
+#include "module/lease/rule.h"
 #include "module/names.h"
-#include "module/steps.h"
+#include "module/server/api.h"
+#include "module/txn/steps.h"
 
 #include <stdbool.h>
 

@@ -11,7 +11,7 @@
 #ifndef KW_MODULE_NAMES_H
 #define KW_MODULE_NAMES_H
 
-#include "module/text.h"
+#include "module/lib/text.h"
 
 typedef enum {
     KW_NAME_UNCHANGED,

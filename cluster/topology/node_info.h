@@ -15,7 +15,7 @@ enum kw_health {
     KW_HEALTH_GONE,         /* the process exited: connections are refused, or a new process replies */
 };
 
-/* The lease that keyway.so enforces on a primary (module/lease_rule.h). */
+/* The lease that keyway.so enforces on a primary (module/lease/rule.h). */
 enum kw_lease_status {
     KW_LEASE_OFF,     /* the node serves without one, or lacks the module */
     KW_LEASE_HELD,    /* also the status of a replica whose lease is enabled */
@@ -48,7 +48,7 @@ struct kw_node_info {
     long long aof_rewriting;         /* 1 while a rewrite of the append-only file runs or awaits a retry */
     long long aof_stale;             /* 1 if the append-only file, or the one that a restarted primary loaded, is old */
     long long aof_offset;            /* negative if that file lacked confirmed writes; see kw_aof_loaded_offset */
-    long long diverged;        /* not 0 if a replica has rejected writes of its primary; see module/divergence.c */
+    long long diverged;        /* not 0 if a replica has rejected its primary's writes; see module/lease/divergence.c */
     long long rejected_writes; /* unexpected_error_replies */
     long long maxmemory, used_memory;
     long long aof_enabled;                         /* 1 if the append-only file is enabled */
@@ -63,11 +63,11 @@ struct kw_node_info {
     enum kw_lease_status lease;
     long long lease_unsaved;                  /* 1 while the node cannot update its lease file */
     long long parked_slots;                   /* slots in which a parked cross-slot transaction holds locks */
-    long long lease_serial, lease_tag;        /* identify the last grant; see module/lease.c */
+    long long lease_serial, lease_tag;        /* identify the last grant; see module/lease/lease.c */
     long long lease_stamp;                    /* the time on the lease's clock */
     long long awaits_replicas;                /* 1 if a client, such as a transaction, has just sent WAIT */
     long long lease_confirmed, lease_overdue; /* masks with a bit for each member of that grant */
-    long long stall_offset, stall_ago_ms;     /* of its last stall, or 0; see module/stall.c */
+    long long stall_offset, stall_ago_ms;     /* of its last stall, or 0; see module/lease/stall.c */
     long long families_serial;                /* identifies the key families that it stores; see module/families.c */
     long long taken_window;                   /* the window_id of a completed handover, or 0; see module/migration.c */
 };

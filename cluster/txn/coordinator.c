@@ -31,7 +31,7 @@ enum {
     RETRY_GRACE_US = 500 * 1000,       /* covers two rounds of WAIT on the step's connection */
     TOKEN_WAIT_US = 200 * 1000,        /* for an unavailable token, before the script runs without it */
     ABANDON_US = 5 * 1000 * 1000,      /* after the timeout, before the rest is left to a recovery */
-    TOMBSTONE_US = 20 * 1000 * 1000,   /* less than TOMBSTONE_MS in module/steps.c */
+    TOMBSTONE_US = 20 * 1000 * 1000,   /* less than TOMBSTONE_MS in module/txn/steps.c */
 };
 
 /* xorshift64, for backoff and nonces. */

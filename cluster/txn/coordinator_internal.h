@@ -183,7 +183,7 @@ static inline bool kw_txn_has_left_prefix(const struct kw_txn *txn) {
     return txn->attempt.has_token && txn->prefix.len < txn->attempt.token_len;
 }
 
-/* Writes the ID of a new attempt. module/steps_internal.h describes it. */
+/* Writes the ID of a new attempt. module/txn/steps_internal.h describes it. */
 void kw_txn_set_id(struct kw_txn *txn, const struct kw_txn_time *time);
 
 bool kw_txn_spans_shards(const struct kw_txn *txn);

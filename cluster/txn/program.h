@@ -17,7 +17,7 @@
 
 struct kw_command;
 
-/* How a node runs a command. module/hops.c uses the same letters. */
+/* How a node runs a command. module/txn/hops.c uses the same letters. */
 enum kw_txn_kind {
     KW_TXN_READ = 'r',     /* natively, in one slot or without keys */
     KW_TXN_WRITE = 'w',    /* likewise */

@@ -127,7 +127,7 @@ static void record_better_home(struct kw_txn *txn, const struct kw_arg *wanted) 
     }
 }
 
-/* Reads the fields of reply_with_result() in module/hops.c. */
+/* Reads the fields of reply_with_result() in module/txn/hops.c. */
 static void take_hop_result(struct kw_txn *txn, struct step_reply *parts) {
     enum { WROTE = 1, HOLDS_WANTED_KEY = 2 };
     struct kw_resp_reader *reader = &parts->fields;

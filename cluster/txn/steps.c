@@ -1,4 +1,4 @@
-/* Writes the requests for the steps of each phase. module/steps.c and module/hops.c read them. */
+/* Writes the requests for the steps of each phase. module/txn/steps.c and module/txn/hops.c read them. */
 #include <pthread.h>
 #include <stdio.h>
 #include <stdlib.h>

@@ -258,7 +258,7 @@ static struct value read_field(struct parser *p, struct value table, struct valu
 
 static struct value parse_variable(struct parser *p, struct target *target) {
     bool leads_to_globals = IS_AT(p, "_G", "load", "loadstring", "getfenv", "setfenv");
-    /* The names that scripts/acl_shadows.lua, scripts/keyspace/globals.lua and scripts/txn/guards.lua declare. */
+    /* The names that scripts/acl_shadows.lua, scripts/keyspace/globals.lua and scripts/txn/redis_api.lua declare. */
     bool is_replaced = IS_AT(p, "redis", "server", "KEYS", "ARGV", "pcall", "xpcall", "math", "coroutine", "_G", "load",
                              "loadstring", "getfenv", "setfenv");
     struct kw_arg name = take_name(p);

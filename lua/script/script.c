@@ -245,8 +245,9 @@ struct kw_script *kw_script_variant(struct kw_script_cache *cache, struct kw_scr
 }
 
 /*
- * Appends the text from `from` on, with a tag in each call whose result is unused (see module/server.c). Only a script
- * without guards gets tags. It cannot catch errors, and does not name `xpcall`, so hop.lua passes the tag in that.
+ * Appends the text from `from` on, with a tag in each call whose result is unused (see module/txn/step_commands.c).
+ * Only a script without guards gets tags. It cannot catch errors, and does not name `xpcall`, so hop.lua passes the tag
+ * in that.
  */
 static void append_with_tags(struct kw_script *script, size_t from, bool has_guards, struct kw_str *out) {
     const struct kw_script_facts *facts = kw_script_facts_of(script);

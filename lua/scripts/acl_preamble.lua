@@ -6,7 +6,7 @@
 --
 -- This is a security boundary. The code must never expose `native`, and never rely on anything that the script could have
 -- replaced. The server's globals and libraries are read-only. The methods of strings are not, and neither are the names
--- that txn/guards.lua turns into variables, such as `math` and `KEYS`.
+-- that txn/redis_api.lua turns into variables, such as `math` and `KEYS`.
 --
 -- The metadata service also runs this code, for scripts on the lock prefix. It has no string.find, so any check that
 -- needs `find` denies the command there. The name appears in Lua's errors about invalid arguments.

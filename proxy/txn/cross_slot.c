@@ -1,4 +1,4 @@
-/* Builds engine jobs from cross-slot commands, scripts, EXEC and WATCH. Wrapped scripts: see module/hops.c. */
+/* Builds engine jobs from cross-slot commands, scripts, EXEC and WATCH. Wrapped scripts: see module/txn/hops.c. */
 #include "proxy/txn/cross_slot.h"
 
 #include <limits.h>

@@ -2,7 +2,7 @@
 #include <string.h>
 
 #include "base/module_version.h"
-#include "module/api.h"
+#include "module/server/api.h"
 
 rm_api rm;
 

@@ -4,7 +4,7 @@
 -- luacheck: ignore 211 212
 
 local EMBEDDED = {
-  -- The parameters are SHADOWED_GLOBALS in guards.lua.
+  -- The parameters are SHADOWED_GLOBALS in redis_api.lua.
   main = function(redis, server, KEYS, ARGV, pcall, xpcall, math, coroutine, _G, loadstring, load, getfenv, ...)
     PROXY_CODE()
   end,

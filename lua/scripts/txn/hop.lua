@@ -1,4 +1,4 @@
--- Runs the client's scripts for a hop of a cross-slot transaction. The module does the rest (module/hops.c), and gets
+-- Runs the client's scripts for a hop of a cross-slot transaction. The module does the rest (module/txn/hops.c), and gets
 -- each of their calls through its command filter. It cannot run a script itself, because the server would then keep
 -- serving the connection that is waiting for the step.
 --
@@ -42,7 +42,7 @@ local function run_script(script, keys, args, secret)
       return script.main(redis, redis, keys, args, nil, secret, math) -- see append_with_tags() in script.c
     end
   else
-    --#include guards
+    --#include redis_api
   end
   if not main then
     return { err = 'ERR Error compiling script (new function): ' .. message }

@@ -30,8 +30,8 @@
 #include "lua/registry/scripts.h"
 #include "lua/script/script.h"
 #include "lua/scripts/embedded.h"
-#include "module/api.h"
-#include "module/steps.h"
+#include "module/server/api.h"
+#include "module/txn/steps.h"
 
 enum { SHARDS = 3, KEYS = 5, PROXIES = 2, TRANSACTIONS = 8, MAX_RUNS = 64, MAX_MESSAGES = 256 };
 enum { SEEDS = 150, MAX_MUTATION_SEEDS = 2000 };

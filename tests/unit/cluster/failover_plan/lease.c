@@ -1,6 +1,6 @@
 /*
- * The lease on the simulated nodes. The rule is the real one (module/lease_rule.c). This file stands in for the code
- * around it: the bus messages, KW.LEASE and INFO of module/lease.c, and the fence of module/fence.c.
+ * The lease on the simulated nodes. The rule is the real one (module/lease/rule.c). This file stands in for the code
+ * around it: the bus messages, KW.LEASE and INFO of module/lease/lease.c, and the fence of module/lease/fence.c.
  */
 #include <string.h>
 

@@ -8,10 +8,10 @@
  * The steps reach the server only through a table of functions. The simulator (tests/unit/cluster/test_txn_sim.c)
  * supplies its own. Main thread only.
  */
-#ifndef KW_MODULE_STEPS_H
-#define KW_MODULE_STEPS_H
+#ifndef KW_MODULE_TXN_STEPS_H
+#define KW_MODULE_TXN_STEPS_H
 
-#include "module/text.h"
+#include "module/lib/text.h"
 
 /* What COMMAND reports about a command or a subcommand. */
 typedef struct {

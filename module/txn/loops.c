@@ -9,7 +9,7 @@
 #include <ctype.h>
 #include <string.h>
 
-#include "module/steps_internal.h"
+#include "module/txn/steps_internal.h"
 
 enum {
     MAX_ITERATION_CALLS = 32,

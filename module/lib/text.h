@@ -2,8 +2,8 @@
  * Strings, RESP and temporary memory for the module, which links against no other part of Keyway. A parser accepts any
  * bytes. Main thread only.
  */
-#ifndef KW_MODULE_TEXT_H
-#define KW_MODULE_TEXT_H
+#ifndef KW_MODULE_LIB_TEXT_H
+#define KW_MODULE_LIB_TEXT_H
 
 #include <stdbool.h>
 #include <stddef.h>

@@ -1,9 +1,9 @@
 /* Parses and builds arguments and replies. The hash slot function is that of the Redis Cluster specification. */
-#include "module/text.h"
+#include "module/lib/text.h"
 
 #include <endian.h>
 
-#include "module/api.h"
+#include "module/server/api.h"
 
 /* AddressSanitizer can check an allocation only if it has its own block. */
 #ifdef __SANITIZE_ADDRESS__

@@ -1,7 +1,7 @@
 /* A step parses its request, checks everything that could make it refuse, and only then writes. */
 #include <string.h>
 
-#include "module/steps_internal.h"
+#include "module/txn/steps_internal.h"
 
 enum { TOMBSTONE_MS = 30000, MAX_SAMPLES = 512, MIN_BULK_BYTES = sizeof "$0\r\n\r\n" - 1 };
 

@@ -9,7 +9,7 @@
 #include <endian.h>
 #include <string.h>
 
-#include "module/steps_internal.h"
+#include "module/txn/steps_internal.h"
 
 enum {
     /*

@@ -12,7 +12,7 @@
  * A parked transaction holds two more locks in each of its slots: KW_PARKED_LOCK followed by its ID, and KW_PARKED_LOCK
  * itself unless another parked transaction has it.
  */
-#include "module/steps_internal.h"
+#include "module/txn/steps_internal.h"
 
 enum {
     MAX_FAILURES = 2,

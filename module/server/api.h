@@ -2,8 +2,8 @@
  * The part of the Redis module API that keyway.so uses. Valkey exports the same functions under the same names.
  * The server passes a lookup function when it loads the module, so the module does not link against the server.
  */
-#ifndef KW_MODULE_API_H
-#define KW_MODULE_API_H
+#ifndef KW_MODULE_SERVER_API_H
+#define KW_MODULE_SERVER_API_H
 
 #include <stddef.h>
 #include <stdint.h>

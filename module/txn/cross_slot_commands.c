@@ -1,5 +1,5 @@
 /* Chooses a command's handler, and has those for strings, lists, sets and streams. None of these copies a value. */
-#include "module/emulate.h"
+#include "module/txn/cross_slot_commands.h"
 
 #include <ctype.h>
 #include <math.h>

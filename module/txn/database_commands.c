@@ -2,7 +2,7 @@
 #include <ctype.h>
 #include <string.h>
 
-#include "module/emulate.h"
+#include "module/txn/cross_slot_commands.h"
 
 #define EVENTS_CHANNEL TEXT("__keyway__:events")
 

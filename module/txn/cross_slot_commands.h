@@ -2,10 +2,10 @@
  * Commands that no single node can run, written in terms of journaled calls. A handler returns its reply, and returns
  * at the first error, which includes KW_SUSPENDED. Its calls use RESP2, unless it returns their reply as it is.
  */
-#ifndef KW_MODULE_EMULATE_H
-#define KW_MODULE_EMULATE_H
+#ifndef KW_MODULE_TXN_CROSS_SLOT_COMMANDS_H
+#define KW_MODULE_TXN_CROSS_SLOT_COMMANDS_H
 
-#include "module/steps_internal.h"
+#include "module/txn/steps_internal.h"
 
 #define KW_OK_REPLY     TEXT("+OK\r\n")
 #define KW_SYNTAX_ERROR TEXT("-ERR syntax error\r\n")
@@ -25,7 +25,7 @@ typedef kw_text kw_handler(kw_emulation *e);
 /* Does the part of a command that concerns one key, and returns a reply. */
 typedef kw_text kw_key_action(kw_emulation *e, kw_text key, size_t index, const void *data);
 
-/* emulate.c */
+/* cross_slot_commands.c */
 
 /* Runs a command on this node, as part of a call that has started. */
 kw_text kw_emulate_send(kw_emulation *e, kw_list argv, unsigned flags);
@@ -43,7 +43,7 @@ long long kw_sum(const kw_text *replies, size_t count);
 /* Sets the types of the first two keys, and returns like kw_emulate_each(). Either shard can make progress. */
 kw_text kw_find_types(kw_emulation *e, kw_text *source, kw_text *destination);
 
-/* emulate_database.c */
+/* database_commands.c */
 
 kw_handler kw_emulate_keys, kw_emulate_scan, kw_emulate_dbsize, kw_emulate_randomkey, kw_emulate_flush;
 /* Returns the prefix of the numbered database that a stored name belongs to, or an empty text for database 0. */
@@ -51,7 +51,7 @@ kw_text kw_database_of(const kw_emulation *e, kw_text name);
 /* Tells the proxies how to treat the next notifications (lua/rewrite/events.h). Returns true if "end" must follow. */
 bool kw_publish_marker(kw_emulation *e, kw_text marker);
 
-/* emulate_copies.c */
+/* cross_slot_copies.c */
 
 kw_handler kw_emulate_rename, kw_emulate_copy, kw_emulate_store_range, kw_emulate_sort, kw_emulate_on_copies;
 /* Runs the command on a temporary key instead of all its keys. Returns the server's error, or else `otherwise`. */

@@ -1,4 +1,5 @@
--- Sets `main` to a function that runs the script, or `message` to the compiler's error.
+-- The `redis.*` functions and the other globals that a cross-slot script sees, unless it can use the server's own. Sets
+-- `main` to a function that runs the script, or `message` to the compiler's error.
 --
 -- The module fails every call of a suspended script. One that caught these errors could loop forever, so level 1 replaces
 -- the functions that catch them. Level 2 also journals random numbers, and covers the other ways to reach the globals.

@@ -17,10 +17,10 @@
  * DETAIL is empty, "?NONCE" for a tentative lock, or "@EXPIRY" for a key
  * whose expiration is suspended.
  */
-#ifndef KW_MODULE_STEPS_INTERNAL_H
-#define KW_MODULE_STEPS_INTERNAL_H
+#ifndef KW_MODULE_TXN_STEPS_INTERNAL_H
+#define KW_MODULE_TXN_STEPS_INTERNAL_H
 
-#include "module/steps.h"
+#include "module/txn/steps.h"
 
 #define TEXT KW_TEXT
 #define LIST KW_LIST
@@ -262,7 +262,7 @@ void kw_hop_refuse(kw_hop *h, const char *status);
 
 /* ---- journal.c */
 
-/* The reply to a call that must wait for another hop. lua/scripts/txn/guards.lua recognizes its code. */
+/* The reply to a call that must wait for another hop. lua/scripts/txn/redis_api.lua recognizes its code. */
 #define KW_SUSPENDED TEXT("-KWSTOP The script continues on another shard\r\n")
 
 typedef struct {
@@ -301,7 +301,7 @@ bool kw_loop_intercept(kw_hop *h, const kw_call *call, kw_text *reply);
 /* Prefetches for the loop that has just been suspended at this key, if any. */
 void kw_loop_prefetch(kw_hop *h, kw_text key);
 
-/* ---- emulate.c */
+/* ---- cross_slot_commands.c */
 
 /* Returns true if a node would reject or misinterpret the command although its keys share a slot. */
 bool kw_needs_emulation(kw_list argv, const kw_command_info *command);

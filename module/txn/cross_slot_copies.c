@@ -5,7 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "module/emulate.h"
+#include "module/txn/cross_slot_commands.h"
 
 /* ---- Temporary keys */
 
