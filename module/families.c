@@ -78,7 +78,7 @@ static struct {
     rm_cursor *cursor; /* NULL until it starts */
     kw_buffer moving;  /* an array of moving_key, which may repeat a name or have one that no longer exists */
     kw_buffer arrived; /* the same for the keys that have a new name, which a reversal must move */
-    kw_buffer fences;  /* a list of the records of fencing tokens (proxy/locks/fence.h) */
+    kw_buffer fences;  /* a list of the records of fencing tokens (proxy/locks/fence_gate.h) */
     kw_table tombstones;
     size_t measured, finished, dropped_fences;
     long long keys, bytes, largest;

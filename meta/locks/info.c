@@ -49,7 +49,7 @@ static void handle_lock_info(struct kw_api_call *call) {
 }
 
 /*
- * HOLDERS name token: the read with which a proxy verifies a fencing token (proxy/locks/fence.h).
+ * HOLDERS name token: the read with which a proxy verifies a fencing token (proxy/locks/fence_gate.h).
  *
  * Replies nil unless the token holds the lock. Otherwise replies [floor, highest, token ...]: no
  * holder has a token below `floor`, and every holder with a token up to `highest` is listed. If there are too many

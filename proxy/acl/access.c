@@ -11,10 +11,10 @@
 #include "cluster/keyspace/rules.h"
 #include "lua/library/library.h"
 #include "proxy/core/worker.h"
-#include "proxy/locks/emulation.h"
-#include "proxy/request/names.h"
+#include "proxy/locks/prefix_emulation.h"
+#include "proxy/request/reply_names.h"
 #include "proxy/session/session.h"
-#include "proxy/txn/multi.h"
+#include "proxy/session/transaction.h"
 
 /* ---- permissions */
 

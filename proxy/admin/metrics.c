@@ -8,7 +8,7 @@
 
 #include "base/clock.h"
 #include "proxy/meta/sync.h"
-#include "proxy/request/locked.h"
+#include "proxy/request/lock_retry.h"
 
 static void write_totals(struct kw_exposition *e, const struct kw_snapshot *snapshot) {
     struct kw_server *server = snapshot->server;

@@ -1,5 +1,5 @@
 /*
- * The CLIENT subcommands, and KEYWAY CLIENTS. Others are in pause.c, proxy/blocking/ and proxy/tracking/.
+ * The CLIENT subcommands, and KEYWAY CLIENTS. Others are in pause.c, unblock.c and proxy/tracking/.
  *
  * A selection visits every worker, picks clients with filter.c and formats them with fields.c. LIST and KILL run one
  * selection on each proxy (meta/peers.c).

@@ -12,10 +12,10 @@
 #include "cluster/topology/server_profile.h"
 #include "proxy/core/worker.h"
 #include "proxy/pubsub/pubsub.h"
+#include "proxy/request/watch.h"
 #include "proxy/session/session.h"
+#include "proxy/session/transaction.h"
 #include "proxy/tracking/tracking.h"
-#include "proxy/txn/multi.h"
-#include "proxy/txn/watch.h"
 
 void kw_client_flags(const struct kw_session *session, char out[KW_CLIENT_FLAGS_MAX]) {
     const struct kw_tracking_options *tracking = kw_tracking_options(session);

@@ -2,8 +2,8 @@
 #ifndef KW_PROXY_CLIENTS_HANDLERS_H
 #define KW_PROXY_CLIENTS_HANDLERS_H
 
-#include "proxy/blocking/unblock.h"
 #include "proxy/clients/pause.h"
+#include "proxy/clients/unblock.h"
 
 kw_command_handler kw_cmd_client_id, kw_cmd_client_getname, kw_cmd_client_no_evict, kw_cmd_client_no_touch,
     kw_cmd_client_capa, kw_cmd_client_reply, kw_cmd_client_info, kw_cmd_client_list, kw_cmd_keyway_clients,

@@ -18,7 +18,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/request/send.h"
 #include "proxy/session/intake.h"
-#include "proxy/txn/multi.h"
+#include "proxy/session/transaction.h"
 
 static uint64_t remaining_us(const struct kw_alert *alert) {
     uint64_t end_us = atomic_load(&alert->pause_end_us);

@@ -8,7 +8,7 @@
 #include "proxy/commands/handlers.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/group.h"
+#include "proxy/request/fan_out.h"
 
 /* Returns true if an argument is a Keyway command, which the nodes do not know. */
 static bool has_keyway_command(const struct kw_command_call *call) {

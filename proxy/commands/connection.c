@@ -11,10 +11,10 @@
 #include "proxy/core/worker.h"
 #include "proxy/pubsub/pubsub.h"
 #include "proxy/request/complete.h"
+#include "proxy/request/watch.h"
 #include "proxy/session/session.h"
+#include "proxy/session/transaction.h"
 #include "proxy/tracking/tracking.h"
-#include "proxy/txn/multi.h"
-#include "proxy/txn/watch.h"
 
 void kw_cmd_ping(struct kw_command_call *call) {
     if (call->argc > 2) {

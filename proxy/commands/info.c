@@ -31,7 +31,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/meta/sync.h"
 #include "proxy/pubsub/receivers.h"
-#include "proxy/request/group.h"
+#include "proxy/request/fan_out.h"
 #include "proxy/request/visit.h"
 #include "proxy/settings.h"
 #include "proxy/upstream/upstream.h"

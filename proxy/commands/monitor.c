@@ -21,7 +21,7 @@
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/session/flow.h"
+#include "proxy/session/backpressure.h"
 #include "proxy/session/intake.h"
 
 enum { BATCH_MAX = 64 * 1024 };

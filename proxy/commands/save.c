@@ -9,7 +9,7 @@
 #include "base/alloc.h"
 #include "base/resp/command.h"
 #include "proxy/commands/handlers.h"
-#include "proxy/request/group.h"
+#include "proxy/request/fan_out.h"
 #include "proxy/request/visit.h"
 #include "proxy/session/gather.h"
 

@@ -8,7 +8,7 @@
  *
  * A node waits for the replication offset of the connection that sends WAIT, but the client's writes used other
  * connections. A barrier is therefore sent first to advance the offset to the end of the replication stream. On Redis
- * 7.0 any command does that, while newer servers need a replicated one (see upstream/confirm.h).
+ * 7.0 any command does that, while newer servers need a replicated one (see upstream/replica_acks.h).
  *
  * The counts say nothing about a write that the primary no longer has. A client of a single server would lose its
  * connection along with such a write. Here it gets -INDOUBT instead, until it writes again. A second round after the
@@ -24,7 +24,7 @@
 #include "proxy/commands/handlers.h"
 #include "proxy/core/request.h"
 #include "proxy/request/complete.h"
-#include "proxy/request/group.h"
+#include "proxy/request/fan_out.h"
 #include "proxy/request/visit.h"
 #include "proxy/session/gather.h"
 #include "proxy/session/session.h"

@@ -50,12 +50,12 @@ struct kw_written {
 /* Rarely used fields. The session allocates them on first use. */
 struct kw_pipeline_cold {
     struct kw_outq pushes;          /* push frames deferred until the current reply ends */
-    struct kw_link *watch_link;     /* borrowed while the client watches keys; see txn/watch.h */
+    struct kw_link *watch_link;     /* borrowed while the client watches keys; see request/watch.h */
     int watch_slot;                 /* slot of the watched keys; -1: none */
     bool watch_lost;                /* EXEC must return nil, for example because the link was lost */
     struct kw_watch_set *watch_set; /* owned; replaces watch_link when the keys span slots */
     struct kw_str watched;          /* owned; the watched keys in RESP */
-    struct kw_outq *capture;        /* borrowed; captures the replies; see txn/non_atomic.h */
+    struct kw_outq *capture;        /* borrowed; captures the replies; see multi/non_atomic.h */
     struct kw_table totals;         /* subscriber counts for its EXECs, by request; see pubsub/publish.h */
     bool cut_off;            /* `on-outage close` withholds the next reply, and closes it once `out` is written */
     bool restricted_scripts; /* it has run scripts as a restricted user; see scripting/rewrite.h */
@@ -66,7 +66,7 @@ struct kw_pipeline {
     struct kw_pipeline *dirty_next; /* in worker->clients.dirty */
     struct kw_pipeline_cold *cold;  /* owned by the session; usually NULL */
     struct kw_upload *upload;       /* owned by the session; usually NULL */
-    struct kw_waiter *waiter;       /* owned; set during a blocking command; see blocking/wait_queue.h */
+    struct kw_waiter *waiter;       /* owned; set during a blocking command; see request/wait_queue.h */
     struct kw_outq out;             /* replies that are ready to write */
     struct kw_request *queue_head, *queue_tail;
     struct kw_request *active_head, *active_tail;
@@ -92,7 +92,7 @@ struct kw_pipeline {
     bool needs_pass : 1;      /* retry parked requests at the end of this loop iteration */
     bool hold : 1;            /* a request runs alone on a private link: later ones wait */
     bool borrows : 1;         /* its requests use links of their own: see kw_link_borrow() */
-    bool blocked : 1;         /* it waits for keys of several slots: see blocking/blocking_wait.h */
+    bool blocked : 1;         /* it waits for keys of several slots: see txn/blocking_wait.h */
     bool wait_idle : 1;       /* the next command waits for all earlier replies */
     bool lacks_shards : 1;    /* the current command has not run, because no shard is known: see kw_broadcast() */
     bool awaited_shards : 1;  /* it has already waited for one */

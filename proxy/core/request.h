@@ -52,14 +52,14 @@ enum kw_request_flag {
     KW_REQF_READONLY = 1 << 0,     /* safe to retry */
     KW_REQF_INTERNAL = 1 << 1,     /* sent by the proxy (HELLO, ASKING); `handler` gets the reply */
     KW_REQF_EXCLUSIVE = 1 << 2,    /* runs alone, on a private link */
-    KW_REQF_STREAMED = 1 << 3,     /* streamed without buffering: see request/exclusive.h */
+    KW_REQF_STREAMED = 1 << 3,     /* streamed without buffering: see request/private_link.h */
     KW_REQF_REPLYING = 1 << 4,     /* part of the reply has been sent to the client */
     KW_REQF_CLOSE = 1 << 5,        /* the client is closed after its reply */
     KW_REQF_ANY_SLOT = 1 << 6,     /* a barrier: no later request of the client overtakes it */
     KW_REQF_SCRIPT = 1 << 7,       /* runs a script or function, which may return any error */
     KW_REQF_SHARD = 1 << 8,        /* addressed to the shard of `target`, even after a failover */
     KW_REQF_LOCAL = 1 << 9,        /* the proxy generates the reply */
-    KW_REQF_UNBOUNDED = 1 << 10,   /* blocks until its own timeout; see blocking.h */
+    KW_REQF_UNBOUNDED = 1 << 10,   /* blocks until its own timeout; see request/blocking.h */
     KW_REQF_ASYNC = 1 << 11,       /* completed asynchronously, even if the client disconnects */
     KW_REQF_MULTIKEY = 1 << 12,    /* the node may reject it (TRYAGAIN) but run a later one */
     KW_REQF_SILENT = 1 << 13,      /* the reply is dropped: CLIENT REPLY OFF or SKIP, or an unimportant error */
@@ -68,14 +68,14 @@ enum kw_request_flag {
     KW_REQF_CACHED = 1 << 16,      /* its client has CLIENT TRACKING, which applies to its reads */
     KW_REQF_UNCACHED = 1 << 17,    /* its client has CLIENT TRACKING, but has not opted in or has opted out */
     KW_REQF_EVALSHA = 1 << 18,     /* it calls a script by digest, or is a transaction with scripts */
-    KW_REQF_ABANDONED = 1 << 19,   /* its client disconnected while blocked; see abandoned.h */
+    KW_REQF_ABANDONED = 1 << 19,   /* its client disconnected while blocked; see request/blocking_cancel.h */
     KW_REQF_IN_DOUBT = 1 << 20,    /* in doubt: the link failed after it was sent */
     KW_REQF_ADMIN = 1 << 21,       /* uses a link of the admin user; see upstream/login.h */
     KW_REQF_RUN = 1 << 22,         /* valid for one node process only; see upstream/node_history.h */
     KW_REQF_WATCH = 1 << 23,       /* WATCH or its EXEC; uses the watching link */
     KW_REQF_PUBLISH = 1 << 24,     /* its reply counts subscribers: see publish.h */
     KW_REQF_DURABLE = 1 << 25,     /* a write that replicas must have: see request/durable.h */
-    KW_REQF_NAMES = 1 << 26,       /* its reply may contain key names: see request/names.h */
+    KW_REQF_NAMES = 1 << 26,       /* its reply may contain key names: see request/reply_names.h */
     KW_REQF_FCALL = 1 << 27,       /* a transaction that calls functions */
     KW_REQF_PROBE = 1 << 28,       /* kw_node_history_probe() precedes it */
     KW_REQF_OUTDATED = 1 << 29,    /* its names were mapped before the key families last changed */
@@ -94,7 +94,7 @@ enum kw_guard {
     KW_GUARD_SKIP_ONCE, /* send it once without the guard */
 };
 
-/* The payload of a fenced request, which determines the form of its reply: see locks/fence.h. */
+/* The payload of a fenced request, which determines the form of its reply: see locks/fence_gate.h. */
 enum kw_fenced { KW_FENCED_NO, KW_FENCED_COMMAND, KW_FENCED_TRANSACTION, KW_FENCED_GATE_ONLY };
 
 /* The bytes of a command: one contiguous piece, or a queue when it has large arguments. */
@@ -140,7 +140,7 @@ struct kw_request {
     struct kw_link *link;         /* borrowed; where it is in flight, or REPLICATING */
     struct kw_node *target;       /* borrowed; the node chosen by a redirect or broadcast, or NULL */
     const struct kw_command *cmd;
-    struct kw_blocked_place *place; /* owned; set after a lock conflict while blocking; see wait_queue.h */
+    struct kw_blocked_place *place; /* owned; set after a lock conflict while blocking; see request/wait_queue.h */
     struct kw_script *script;       /* a reference, or NULL; the client's script or function, for its statistics */
     struct kw_frame frame;
     struct kw_outq reply;
@@ -157,7 +157,7 @@ struct kw_request {
     uint32_t skip_total; /* replies to discard before the real one (MULTI and queued commands) */
     uint32_t skip;       /* how many of these are still to come */
     uint32_t flags;
-    uint32_t logical_time; /* of an EVALSHA (scripts.h); errors.c: a node index */
+    uint32_t logical_time; /* of an EVALSHA (scripts.h); request/script_errors.c: a node index */
     uint32_t arrival;      /* worker->dispatch.arrivals when it became active */
     struct kw_request_tracking tracking;
     int16_t slot; /* -1: any primary will do */
@@ -166,15 +166,15 @@ struct kw_request {
     bool asking;         /* send it to `target` after ASKING */
     bool overtaken;      /* a later request for the same key ran after this one was rejected */
     bool later_inflight; /* PARKED: a later request of its slot is still at a node */
-    /* See request/locked.h. */
+    /* See request/lock_retry.h. */
     uint8_t lock_waits;         /* how often the module has rejected it while it was first in its slot */
     bool follows : 1;           /* it was last sent with a KW.AFTER tag */
     bool rejected : 1;          /* the module has rejected it, possibly only to keep it in order */
     bool watches_locks : 1;     /* a nil reply to its EXEC is a rejection */
     bool unblock_requested : 1; /* this proxy has sent CLIENT UNBLOCK for it */
-    bool interrupted : 1;       /* a hot restart has sent CLIENT UNBLOCK for it; see abandoned.h */
+    bool interrupted : 1;       /* a hot restart has sent CLIENT UNBLOCK for it; see request/blocking_cancel.h */
     bool wrapped_script : 1;    /* it calls a script inside the hop script: see txn/cross_slot.h */
-    bool sets_seed : 1;         /* it runs a script that may call math.randomseed: see scripting/prepare.h */
+    bool sets_seed : 1;         /* it runs a script that may call math.randomseed: see upstream/script_load.h */
     bool has_call : 1;          /* `frame` only holds the client's arguments for SLOWLOG */
     char reply_type;            /* first byte of the reply */
     uint8_t ns;                 /* namespace of the frame's keys; see cluster/keyspace/namespace.h */
@@ -185,7 +185,7 @@ struct kw_request {
 
 /*
  * The fan-out state of a request that was split by slot or broadcast. The parent request waits in pipeline->queue. When
- * the last part completes, `merge` builds the parent's reply. See request/group.h.
+ * the last part completes, `merge` builds the parent's reply. See request/fan_out.h.
  */
 struct kw_group {
     struct kw_request **parts; /* allocated after this struct; NULL if freed with its client */

@@ -46,7 +46,7 @@ struct kw_dispatch_state {
     struct kw_pipeline **waiting;             /* owned array of the pipelines with parked requests */
     uint32_t waiting_count, waiting_cap;
     bool retry_wanted;           /* start the retry timer at the end of this loop iteration */
-    struct kw_table wait_queues; /* owned; see blocking/wait_queue.h */
+    struct kw_table wait_queues; /* owned; see request/wait_queue.h */
     uint64_t last_ticket;
 };
 

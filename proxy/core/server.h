@@ -52,7 +52,8 @@ bool kw_mailbox_close_if_empty(struct kw_mailbox *mailbox);
 
 /*
  * The effective client limit: `maxclients`, lowered if there are too few file descriptors. Backend connections need
- * descriptors too, so the limit is recomputed when the cluster grows. For the buffer limits, see session/flow.h.
+ * descriptors too, so the limit is recomputed when the cluster grows. For the buffer limits, see
+ * session/backpressure.h.
  */
 
 struct kw_client_limit {
@@ -124,7 +125,7 @@ struct kw_server {
     _Atomic uint64_t next_client_id;       /* relative to `client_id_base` */
     _Atomic uint64_t rejected_connections; /* because of maxclients */
     _Atomic uint64_t functions_changed_us; /* last function load or delete through this proxy */
-    _Atomic uint64_t seeded_node;      /* the node whose math.random a script seeded last; see scripting/prepare.h */
+    _Atomic uint64_t seeded_node;      /* the node whose math.random a script seeded last; see upstream/script_load.h */
     _Atomic unsigned durable_recorded; /* the level of "durable" that the metadata service has stored; 0: none */
     _Atomic bool may_lock;             /* the metadata service has enabled cross-slot writes */
     _Atomic bool may_lock_known;       /* false while `may_lock` is off only because the service has not decided yet */

@@ -25,7 +25,7 @@
 #include "proxy/core/server.h"
 #include "proxy/core/stats.h"
 
-/* Memory used by a worker's clients; see session/flow.h. */
+/* Memory used by a worker's clients; see session/backpressure.h. */
 struct kw_evict {
     size_t sum;                 /* bytes of all clients, accumulated during a tick */
     size_t largest_bytes;       /* of the largest client */
@@ -50,7 +50,7 @@ struct kw_worker_links {
     size_t awaited;           /* requests in flight, of all clients */
     bool recheck_paused;      /* a slow client has read, so paused links may be able to resume */
     uint64_t no_fds_until_us; /* out of descriptors: open no private link before this time */
-    uint64_t eval_calls;      /* at least the number of script bodies sent to nodes; see scripting/prepare.c */
+    uint64_t eval_calls;      /* at least the number of script bodies sent to nodes; see upstream/script_load.c */
     uint8_t module;           /* the enum kw_module_state that a node has reported most recently */
     bool has_missed_module;   /* some node has reported that it lacks the module */
 };
@@ -68,7 +68,7 @@ struct kw_worker_scripts {
     struct kw_script_registry *registry; /* always set; see scripting/registry.h */
     struct kw_script_cache *cache;       /* always set */
     unsigned writes;                     /* script bodies being written to the metadata service */
-    _Atomic unsigned long_scripts;       /* flags of those in flight; see scripting/timing.h */
+    _Atomic unsigned long_scripts;       /* flags of those in flight; see upstream/script_timing.h */
     _Atomic unsigned long_running;       /* a bit for each enum kw_txn_script_state of its long-running scripts */
     _Atomic bool kill_long_running;      /* any worker may set it */
 };
@@ -109,8 +109,8 @@ struct kw_worker {
     struct kw_worker_drain *drain; /* owned; NULL unless it is closing clients; see drain/clients.h */
     bool draining, stopping;       /* it exits after this drain; it is closing its handles */
     unsigned async_count;          /* requests that it must complete before it exits; see request/visit.h */
-    uint32_t abandoned;            /* blocked requests of disconnected clients; see blocking/abandoned.h */
-    struct kw_requeue *requeues;   /* owned list; see blocking/abandoned.h */
+    uint32_t abandoned;            /* blocked requests of disconnected clients; see request/blocking_cancel.h */
+    struct kw_requeue *requeues;   /* owned list; see request/blocking_cancel.h */
 
     /* Reading and planning commands. */
     struct kw_pool *pool;
@@ -142,7 +142,7 @@ struct kw_worker {
     uint32_t tracking_clock; /* counts invalidations, and wraps; see tracking/reads.c */
     struct kw_monitor_state *monitor;
     struct kw_users *users; /* see acl/user_store.h */
-    uint8_t serves_locks;   /* 1 if there is a lock-prefix; see locks/emulation.h */
+    uint8_t serves_locks;   /* 1 if there is a lock-prefix; see locks/prefix_emulation.h */
     uv_timer_t unpause;     /* see clients/pause.h */
     struct kw_worker_restart restart;
     struct kw_hot_keys hot_keys;

@@ -13,10 +13,10 @@
 #include "proxy/acl/access.h"
 #include "proxy/core/worker.h"
 #include "proxy/dispatch/run.h"
+#include "proxy/request/watch.h"
 #include "proxy/scripting/registry.h"
+#include "proxy/session/transaction.h"
 #include "proxy/tracking/tracking.h"
-#include "proxy/txn/multi.h"
-#include "proxy/txn/watch.h"
 
 /* An invalid EXEC aborts its transaction with EXECABORT. */
 static void reject_exec(struct kw_session *session, const struct kw_str *reply) {

@@ -22,22 +22,22 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/dispatch/admit.h"
+#include "proxy/dispatch/key_mapping.h"
+#include "proxy/dispatch/reserved_keys.h"
 #include "proxy/dispatch/run.h"
-#include "proxy/keyspace/command.h"
 #include "proxy/keyspace/database.h"
-#include "proxy/keyspace/reserved.h"
-#include "proxy/locks/fenced.h"
+#include "proxy/locks/fenced_command.h"
+#include "proxy/multi/non_atomic.h"
 #include "proxy/pubsub/publish.h"
 #include "proxy/request/active.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/durable.h"
-#include "proxy/request/names.h"
+#include "proxy/request/reply_names.h"
+#include "proxy/request/watch.h"
 #include "proxy/scripting/rewrite.h"
 #include "proxy/session/intake.h"
+#include "proxy/session/transaction.h"
 #include "proxy/txn/cross_slot.h"
-#include "proxy/txn/multi.h"
-#include "proxy/txn/non_atomic.h"
-#include "proxy/txn/watch.h"
 
 static bool is_current_database(const struct kw_session *session, const struct kw_arg *number) {
     long long database;
@@ -427,8 +427,9 @@ bool kw_transaction_exec_in_steps(struct kw_session *session, const struct kw_co
 /* ---- FENCED ---- */
 
 /*
- * Protects the whole transaction with a fencing token (see fenced.h). Outside MULTI, this begins an implicit
- * transaction for one command. Writes `error` and returns false if the transaction has a different lock or token.
+ * Protects the whole transaction with a fencing token (see locks/fenced_command.h). Outside MULTI, this begins an
+ * implicit transaction for one command. Writes `error` and returns false if the transaction has a different lock or
+ * token.
  */
 static bool set_fence(struct kw_session *session, const struct kw_arg *lock, long long token, struct kw_str *error) {
     if (kw_transaction_begin(session)) session->transaction->implicit = true;

@@ -14,7 +14,8 @@ kw_command_handler kw_cmd_exec;
 bool kw_transaction_queue(const struct kw_call *call);
 
 /*
- * Returns true if non-atomic commands are queued (non_atomic.h). If so, call the next function until it returns true.
+ * Returns true if non-atomic commands are queued (multi/non_atomic.h). If so, call the next function until it returns
+ * true.
  */
 bool kw_transaction_has_non_atomic(const struct kw_session *session);
 bool kw_transaction_exec_in_steps(struct kw_session *session, const struct kw_command *cmd);

@@ -3,7 +3,7 @@
 
 #include "base/resp/command.h"
 #include "proxy/core/worker.h"
-#include "proxy/keyspace/mapping.h"
+#include "proxy/dispatch/mapper.h"
 #include "proxy/session/call.h"
 #include "proxy/session/session.h"
 

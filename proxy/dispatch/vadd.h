@@ -8,7 +8,7 @@
 
 #include <stdbool.h>
 
-#include "proxy/keyspace/command.h"
+#include "proxy/dispatch/key_mapping.h"
 
 /* Returns true if the VADD has the option. A key, element or attribute named CAS does not count. */
 bool kw_vadd_has_cas(const struct kw_call *call);

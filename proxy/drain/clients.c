@@ -3,8 +3,8 @@
  * anything left at the deadline is logged.
  *
  * A client that got MOVING is served until it disconnects or the grace period ends. Any other client is marked as
- * leaving: it may finish its transaction, starts nothing else (session/flow.h), and is closed once it has all its
- * replies. So a command that gets no reply has not run.
+ * leaving: it may finish its transaction, starts nothing else (session/backpressure.h), and is closed once it has all
+ * its replies. So a command that gets no reply has not run.
  *
  * A blocking command is canceled with CLIENT UNBLOCK rather than by closing the link, so the client still gets an
  * element that the node has just popped. Otherwise the connection closes without a reply, as when Redis shuts down.
@@ -16,12 +16,12 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/log.h"
-#include "proxy/blocking/abandoned.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/drain/handlers.h"
-#include "proxy/session/flow.h"
+#include "proxy/request/blocking_cancel.h"
+#include "proxy/session/backpressure.h"
 #include "proxy/session/session.h"
 #include "proxy/txn/engine.h"
 

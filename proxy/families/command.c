@@ -14,7 +14,7 @@
 #include "proxy/core/leader.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/families/sync.h"
+#include "proxy/meta/families.h"
 #include "proxy/request/visit.h"
 
 enum { CHANGE_TIMEOUT_MS = 3600 * 1000 }; /* the nodes search their keys slowly, so that clients do not notice */

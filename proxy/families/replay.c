@@ -8,17 +8,17 @@
 #include "base/resp/command.h"
 #include "cluster/keyspace/namespace.h"
 #include "lua/rewrite/original_args.h"
-#include "proxy/blocking/blocking.h"
 #include "proxy/core/worker.h"
+#include "proxy/dispatch/key_mapping.h"
+#include "proxy/dispatch/mapper.h"
 #include "proxy/dispatch/run.h"
-#include "proxy/keyspace/command.h"
-#include "proxy/keyspace/mapping.h"
-#include "proxy/locks/fenced.h"
+#include "proxy/locks/fenced_command.h"
 #include "proxy/request/active.h"
+#include "proxy/request/blocking.h"
 #include "proxy/request/complete.h"
-#include "proxy/request/group.h"
+#include "proxy/request/fan_out.h"
 #include "proxy/request/release.h"
-#include "proxy/txn/multi.h"
+#include "proxy/session/transaction.h"
 
 static void copy_frame(const struct kw_request *req, struct kw_str *out) {
     struct kw_arg first = kw_frame_chunk(&req->frame);

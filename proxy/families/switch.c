@@ -15,10 +15,10 @@
 #include "proxy/core/worker.h"
 #include "proxy/pubsub/pubsub.h"
 #include "proxy/request/active.h"
-#include "proxy/request/locked.h"
+#include "proxy/request/lock_retry.h"
 #include "proxy/session/session.h"
+#include "proxy/session/transaction.h"
 #include "proxy/tracking/tracking.h"
-#include "proxy/txn/multi.h"
 #include "proxy/upstream/key_locks.h"
 #include "proxy/upstream/upstream.h"
 

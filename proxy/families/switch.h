@@ -5,7 +5,7 @@
 #ifndef KW_PROXY_FAMILIES_SWITCH_H
 #define KW_PROXY_FAMILIES_SWITCH_H
 
-#include "proxy/families/sync.h"
+#include "proxy/meta/families.h"
 
 struct kw_worker;
 

@@ -28,7 +28,7 @@
 #include "proxy/core/server.h"
 #include "proxy/keyspace/database.h"
 #include "proxy/request/complete.h"
-#include "proxy/request/group.h"
+#include "proxy/request/fan_out.h"
 #include "proxy/request/visit.h"
 #include "proxy/session/gather.h"
 #include "proxy/session/session.h"

@@ -1,6 +1,6 @@
 /*
  * SCAN and KEYS across all shards, for database 0 and distributed databases. SCAN in a numbered database
- * that is stored in one slot is rewritten by command.c instead.
+ * that is stored in one slot is rewritten by dispatch/key_mapping.c instead.
  *
  * SCAN visits the shards in order of their lowest slot, which a failover does not change. It restarts a shard if its
  * process has changed, and all shards if slots have migrated (scan_cursor.h). Keys may repeat, but none is missed.
@@ -24,8 +24,8 @@
 #include "proxy/keyspace/handlers.h"
 #include "proxy/keyspace/scan_cursor.h"
 #include "proxy/request/complete.h"
-#include "proxy/request/group.h"
-#include "proxy/request/names.h"
+#include "proxy/request/fan_out.h"
+#include "proxy/request/reply_names.h"
 #include "proxy/request/visit.h"
 #include "proxy/upstream/link.h"
 #include "proxy/upstream/upstream.h"

@@ -22,8 +22,8 @@
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/locks/emulation.h"
 #include "proxy/locks/handlers.h"
+#include "proxy/locks/prefix_emulation.h"
 #include "proxy/request/visit.h"
 
 enum { RENEWALS = 3 }; /* per lease period */
@@ -35,7 +35,7 @@ struct kw_lock_call {
     struct kw_meta_call *call;  /* borrowed; valid until the reply arrives */
     char *user;                 /* owned; the ACL user for the session check, or NULL to skip it */
     bool grants, releases;
-    bool emulated;                  /* a lock library's command; see locks/emulation.h */
+    bool emulated;                  /* a lock library's command; see locks/prefix_emulation.h */
     struct kw_lock_args *keepalive; /* owned; the command to send in a lock session, or NULL */
     bool retried;                   /* the lock session was lost, and this is the only retry */
     struct {                        /* of LOCK ACQUIRE ... WAIT, for kw_lock_rewind() */

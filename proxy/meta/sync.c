@@ -28,10 +28,10 @@
 #include "cluster/topology/topology.h"
 #include "meta/locks/prefix/emulation.h"
 #include "proxy/core/server.h"
-#include "proxy/families/sync.h"
-#include "proxy/meta/overrides.h"
+#include "proxy/meta/cluster_settings.h"
+#include "proxy/meta/families.h"
+#include "proxy/meta/script_flush.h"
 #include "proxy/request/durable.h"
-#include "proxy/scripting/flush.h"
 
 enum {
     LEADERLESS_MS = 2000, /* an election takes less time */

@@ -10,7 +10,7 @@
 
 #include "base/str.h"
 #include "meta/client/meta_watch.h"
-#include "proxy/families/sync.h"
+#include "proxy/meta/families.h"
 
 struct kw_meta_sync;
 struct kw_discovery;

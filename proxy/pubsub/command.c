@@ -7,7 +7,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/pubsub/handlers.h"
 #include "proxy/pubsub/pubsub_internal.h"
-#include "proxy/request/group.h"
+#include "proxy/request/fan_out.h"
 #include "proxy/session/gather.h"
 
 static enum kw_topic_kind kind_of(const struct kw_command *cmd) {

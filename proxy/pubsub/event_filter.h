@@ -17,7 +17,7 @@
 #include "base/arg.h"
 #include "base/str.h"
 #include "cluster/migration/slot_set.h"
-#include "proxy/pubsub/notify.h"
+#include "proxy/pubsub/keyspace_events.h"
 
 struct kw_topo_view;
 

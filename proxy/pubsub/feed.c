@@ -20,7 +20,7 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/pubsub/event_filter.h"
-#include "proxy/pubsub/notify.h"
+#include "proxy/pubsub/keyspace_events.h"
 #include "proxy/pubsub/pubsub_internal.h"
 #include "proxy/request/route.h"
 #include "proxy/settings.h"

@@ -25,7 +25,7 @@
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/pubsub/notify.h"
+#include "proxy/pubsub/keyspace_events.h"
 #include "proxy/pubsub/pubsub_internal.h"
 #include "proxy/session/session.h"
 #include "proxy/upstream/upstream.h"

@@ -1,4 +1,5 @@
-/* Private state shared by pubsub.c (clients), topic.c, lanes.c and home.c (placement), and feed.c (connections). */
+/* Private state shared by pubsub.c (clients), topic.c, lanes.c and owner_change.c (placement), and feed.c
+ * (connections). */
 #ifndef KW_PROXY_PUBSUB_PUBSUB_INTERNAL_H
 #define KW_PROXY_PUBSUB_PUBSUB_INTERNAL_H
 
@@ -27,13 +28,13 @@ struct kw_membership {
     struct kw_topic *topic;          /* borrowed; exists while it has members */
     struct kw_session *session;      /* borrowed */
     LIST_ENTRY(kw_membership) entry; /* in the topic's list */
-    struct kw_cut *cut;              /* borrowed; set while the client moves between processes; see cut.h */
+    struct kw_cut *cut;              /* borrowed; set while the client moves between processes; see restart_cut.h */
     uint64_t serial;                 /* of the command that makes the node count the client */
     bool pending;                    /* the client has no confirmation yet */
     bool is_companion;               /* it only receives notifications, so it is not counted as a client */
     bool is_retired;                 /* a companion that keeps the topic from before a change of the key families */
     uint64_t rename_serial;          /* each feed's notifications switch topics at the reply to this command; or 0 */
-    char *client_name;               /* owned; the client's name for the topic if different (notify.h) */
+    char *client_name;               /* owned; the client's name for the topic if different (keyspace_events.h) */
     /*
      * An owned list of further memberships, which are in no subscriber's table. For KW_NOTIFY_SPLIT, the first one
      * receives the notifications. The others are in the topic's carriers, and the last one may be retired.
@@ -113,7 +114,7 @@ struct kw_stream_position {
     uint64_t markers;           /* kw_pubsub.markers at that point */
 };
 
-/* The switch of a lane to a new home; see home.c. Each array has the old feed first. */
+/* The switch of a lane to a new home; see owner_change.c. Each array has the old feed first. */
 struct kw_home_move {
     struct kw_feed *to; /* borrowed; NULL if there is no move */
     uint64_t marker;    /* the ID of the last one, or 0; the ID of its echo is one less */
@@ -208,7 +209,7 @@ bool kw_lane_is_carrier(struct kw_arg name);
  */
 bool kw_lane_deliver(struct kw_topic *carrier, struct kw_arg head, size_t payload_at, const struct kw_outq *frame);
 
-/* ---- home.c */
+/* ---- owner_change.c */
 /* A move's marker is this prefix and its ID, on KW_EVENTS_CHANNEL. */
 #define KW_MOVE_MARKER "move "
 /* Starts or continues the moves that are due, and drops expired barriers. Call it on each tick and topology. */
@@ -221,7 +222,7 @@ void kw_home_on_marker(struct kw_pubsub *pubsub, const struct kw_feed *feed, str
 void kw_home_on_message(struct kw_pubsub *pubsub, unsigned index, const struct kw_feed *feed,
                         const struct kw_outq *frame);
 
-/* ---- cut.c */
+/* ---- restart_cut.c */
 /* A cut's marker is this prefix and the cut's ID, on KW_EVENTS_CHANNEL. */
 #define KW_CUT_MARKER "cut "
 void kw_cut_on_marker(struct kw_pubsub *pubsub, const struct kw_node *node, struct kw_arg id);

@@ -8,7 +8,7 @@
 #include "base/base.h"
 #include "cluster/slot.h"
 #include "proxy/core/worker.h"
-#include "proxy/pubsub/notify.h"
+#include "proxy/pubsub/keyspace_events.h"
 #include "proxy/pubsub/pubsub_internal.h"
 #include "proxy/upstream/upstream.h"
 
@@ -146,7 +146,7 @@ static struct kw_feed *active_feed(const struct kw_topic *topic, const struct kw
     return NULL;
 }
 
-/* The channels and patterns of a lane all use one feed, which only home.c replaces. */
+/* The channels and patterns of a lane all use one feed, which only owner_change.c replaces. */
 static void place_in_lane(struct kw_topic *topic, unsigned index) {
     struct kw_lane *lane = &topic->pubsub->lanes[index];
     struct kw_node *owner = kw_lane_owner(topic->pubsub->worker, index);

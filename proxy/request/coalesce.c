@@ -18,7 +18,7 @@
 #include "proxy/request/complete.h"
 #include "proxy/request/route.h"
 #include "proxy/request/send.h"
-#include "proxy/txn/watch.h"
+#include "proxy/request/watch.h"
 #include "proxy/upstream/upstream.h"
 
 enum {

@@ -12,8 +12,8 @@
 #include "proxy/core/stats.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/active.h"
-#include "proxy/scripting/timing.h"
-#include "proxy/txn/watch.h"
+#include "proxy/request/watch.h"
+#include "proxy/upstream/script_timing.h"
 
 enum { STREAM_OUT_FROM = 64 * 1024, COPY_OUT_MAX = 1024 };
 

@@ -9,12 +9,12 @@
 #include "base/base.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
-#include "proxy/blocking/abandoned.h"
-#include "proxy/blocking/blocking.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
+#include "proxy/request/blocking.h"
+#include "proxy/request/blocking_cancel.h"
 #include "proxy/request/complete.h"
-#include "proxy/request/exclusive.h"
+#include "proxy/request/private_link.h"
 #include "proxy/upstream/upstream.h"
 
 /* After a failover, the topology lists a node's replicas slightly late. */
@@ -178,7 +178,7 @@ static void requeue_popped(struct kw_worker *worker, const struct kw_request *re
     if (kw_request_is_blocking(req) && kw_abandoned_can_requeue(req)) kw_abandoned_requeue(worker, req, req->ns);
 }
 
-/* The client may have disconnected since its element was popped; see blocking/delivery.h. */
+/* The client may have disconnected since its element was popped; see session/pop_delivery.h. */
 static void track_delivery(struct kw_request *req) {
     if (!kw_request_is_blocking(req) || req->reply_type == '-') return;
     for (const struct kw_seg *seg = req->reply.head; seg; seg = seg->next) {

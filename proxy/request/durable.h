@@ -1,7 +1,7 @@
 /*
  * Durable writes. With `durable N`, set globally or for a key family, a write is acknowledged only after N replicas
  * have it. The request holds the node's reply in state REPLICATING until the WAIT after it returns (see
- * upstream/confirm.h). If too few replicas confirm in time, the reply becomes -INDOUBT. Worker thread only.
+ * upstream/replica_acks.h). If too few replicas confirm in time, the reply becomes -INDOUBT. Worker thread only.
  */
 #ifndef KW_PROXY_REQUEST_DURABLE_H
 #define KW_PROXY_REQUEST_DURABLE_H

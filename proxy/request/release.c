@@ -2,15 +2,15 @@
 #include "proxy/request/release.h"
 
 #include "base/base.h"
-#include "proxy/blocking/abandoned.h"
-#include "proxy/blocking/wait_queue.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/active.h"
+#include "proxy/request/blocking_cancel.h"
 #include "proxy/request/coalesce.h"
 #include "proxy/request/durable.h"
-#include "proxy/txn/watch.h"
+#include "proxy/request/wait_queue.h"
+#include "proxy/request/watch.h"
 #include "proxy/upstream/link.h"
 
 /* Returns true if the request is waiting for its node or for replicas. */

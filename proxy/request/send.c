@@ -22,12 +22,12 @@
 #include "proxy/request/active.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/durable.h"
-#include "proxy/request/exclusive.h"
-#include "proxy/request/locked.h"
+#include "proxy/request/lock_retry.h"
 #include "proxy/request/order.h"
+#include "proxy/request/private_link.h"
 #include "proxy/request/route.h"
-#include "proxy/scripting/prepare.h"
 #include "proxy/upstream/link.h"
+#include "proxy/upstream/script_load.h"
 #include "proxy/upstream/upstream.h"
 
 enum { NODE_RETRY_US = 10 * 1000, BACKOFF_MIN_MS = 5, BACKOFF_MAX_MS = 100, RECENT_TIMEOUT_MS = 1000 };
@@ -148,7 +148,7 @@ static bool held_by_locks(struct kw_pipeline *pipeline, const struct kw_link *li
     return pipeline->active_head->parent != req->parent;
 }
 
-/* Returns true if a new request needs nothing from locked.h: it is one command, and no lock can reorder it. */
+/* Returns true if a new request needs nothing from lock_retry.h: it is one command, and no lock can reorder it. */
 static KW_INLINE bool ignores_locks(const struct kw_link *link, const struct kw_request *req, bool follows) {
     if (req->slot < 0 || req->skip_total) return false;
     return KW_LIKELY(!follows) || (!(req->flags & KW_REQF_UNBOUNDED) && !kw_locked_is_possible(link, req));

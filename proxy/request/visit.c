@@ -12,8 +12,8 @@
 #include "proxy/core/worker.h"
 #include "proxy/request/active.h"
 #include "proxy/request/complete.h"
-#include "proxy/request/names.h"
-#include "proxy/scripting/timing.h"
+#include "proxy/request/reply_names.h"
+#include "proxy/upstream/script_timing.h"
 
 struct walk {
     struct kw_visit round;

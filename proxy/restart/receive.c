@@ -1,7 +1,7 @@
 /*
  * The new process's side of a lane. A client is acknowledged before its socket is used, so that the old process knows
  * exactly which clients it can keep if this one dies. A subscriber is restored before its socket arrives, and collects
- * the messages after the cut (pubsub/cut.h) until then.
+ * the messages after the cut (pubsub/restart_cut.h) until then.
  */
 #include <sys/queue.h>
 #include <unistd.h>
@@ -11,7 +11,7 @@
 #include "base/net/channel.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
-#include "proxy/pubsub/cut.h"
+#include "proxy/pubsub/restart_cut.h"
 #include "proxy/restart/client.h"
 #include "proxy/restart/lanes.h"
 #include "proxy/session/session.h"

@@ -3,7 +3,7 @@
  * and sends those that have settled. Moving a few at a time keeps each client's pause independent of their number.
  *
  * A record and its socket are kept until the new process acknowledges them. If a lane closes first, the new process has
- * not used the socket, and the client is restored here. Subscribers move in batches, with a cut (pubsub/cut.h).
+ * not used the socket, and the client is restored here. Subscribers move in batches, with a cut (pubsub/restart_cut.h).
  */
 #include <sys/queue.h>
 
@@ -15,7 +15,7 @@
 #include "base/random.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
-#include "proxy/pubsub/cut.h"
+#include "proxy/pubsub/restart_cut.h"
 #include "proxy/restart/client.h"
 #include "proxy/restart/lanes.h"
 #include "proxy/session/session.h"

@@ -14,12 +14,12 @@
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/group.h"
+#include "proxy/request/fan_out.h"
 #include "proxy/request/visit.h"
 #include "proxy/scripting/handlers.h"
-#include "proxy/scripting/timing.h"
 #include "proxy/session/gather.h"
 #include "proxy/txn/engine.h"
+#include "proxy/upstream/script_timing.h"
 #include "proxy/upstream/upstream.h"
 
 /* ---- SCRIPT EXISTS: 1 if every shard has the script, or if the proxy has it and can load it on demand. */

@@ -29,9 +29,9 @@
 #include "proxy/core/worker.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/visit.h"
-#include "proxy/scripting/prepare.h"
 #include "proxy/session/session.h"
-#include "proxy/txn/multi.h"
+#include "proxy/session/transaction.h"
+#include "proxy/upstream/script_load.h"
 #include "proxy/upstream/upstream.h"
 
 enum {
@@ -305,7 +305,7 @@ static bool starts_script(const struct kw_session *session, const struct kw_comm
 bool kw_monitor_scripts_defer(struct kw_session *session, const struct kw_command *cmd) {
     struct kw_worker *worker = session->worker;
     if (kw_alert_flags(worker->alert) < KW_ALERT_MONITOR) return false;
-    /* A non-atomic EXEC (see non_atomic.h) gets here for each step, but starts its scripts only once. */
+    /* A non-atomic EXEC (see multi/non_atomic.h) gets here for each step, but starts its scripts only once. */
     if (session->cold && session->pipeline.cold->capture) return false;
     bool is_script = starts_script(session, cmd), starting = is_script && open_feeds(worker);
     /* A queued command has no line yet. */

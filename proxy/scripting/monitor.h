@@ -1,7 +1,7 @@
 /*
  * MONITOR lines for the calls that scripts make, which only the node sees. While the proxy has monitors, each worker
  * that runs scripts keeps a feed (a connection in MONITOR mode) to every node that can run them. It forwards the calls
- * that follow its own markers (scripting/prepare.h) and drops everything else.
+ * that follow its own markers (upstream/script_load.h) and drops everything else.
  *
  * A client synchronizes with the feeds before a script, so that they are listening, and before its next command, so
  * that the lines stay in order. The wait for a feed times out after one second.

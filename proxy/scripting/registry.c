@@ -3,7 +3,7 @@
  * can wait for one query. Every query completes, because the client times out (meta/client/meta_client.h).
  *
  * A flush can overtake a store that is in flight. That script is deleted as soon as its write completes, and until then
- * this proxy does not acknowledge the flush (proxy/scripting/flush.h).
+ * this proxy does not acknowledge the flush (proxy/meta/script_flush.h).
  */
 #include "proxy/scripting/registry.h"
 
@@ -24,11 +24,11 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/keyspace/database.h"
-#include "proxy/locks/emulation.h"
+#include "proxy/locks/prefix_emulation.h"
 #include "proxy/request/route.h"
 #include "proxy/session/call.h"
+#include "proxy/session/transaction.h"
 #include "proxy/txn/cross_slot.h"
-#include "proxy/txn/multi.h"
 #include "proxy/upstream/key_locks.h"
 #include "proxy/upstream/upstream.h"
 

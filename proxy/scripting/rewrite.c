@@ -21,7 +21,7 @@
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/keyspace/mapping.h"
+#include "proxy/dispatch/mapper.h"
 #include "proxy/pubsub/receivers.h"
 #include "proxy/session/call.h"
 

@@ -8,7 +8,7 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/complete.h"
-#include "proxy/request/group.h"
+#include "proxy/request/fan_out.h"
 #include "proxy/request/send.h"
 
 void kw_command_send_reply(struct kw_session *session, const struct kw_str *reply) {

@@ -10,7 +10,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/group.h"
+#include "proxy/request/fan_out.h"
 #include "proxy/session/call.h"
 
 struct gather {

@@ -8,7 +8,7 @@
 
 #include "base/str.h"
 #include "cluster/redis_reply.h"
-#include "proxy/request/group.h"
+#include "proxy/request/fan_out.h"
 
 struct kw_command_call;
 struct kw_outq;

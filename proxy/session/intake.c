@@ -14,8 +14,8 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/complete.h"
-#include "proxy/request/exclusive.h"
-#include "proxy/session/flow.h"
+#include "proxy/request/private_link.h"
+#include "proxy/session/backpressure.h"
 #include "proxy/session/session.h"
 #include "proxy/settings.h"
 

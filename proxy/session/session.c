@@ -1,7 +1,7 @@
 /*
- * Accepts, reads, writes and closes client connections. intake.c parses the input, and flow.c applies backpressure.
- * kw_session_close() drops outstanding replies, while a half-close delivers them first. The close callback frees the
- * session.
+ * Accepts, reads, writes and closes client connections. intake.c parses the input, and backpressure.c applies
+ * backpressure. kw_session_close() drops outstanding replies, while a half-close delivers them first. The close
+ * callback frees the session.
  */
 #include "proxy/session/session.h"
 
@@ -20,16 +20,16 @@
 #include "base/resp/reader.h"
 #include "cluster/acl/check.h"
 #include "cluster/keyspace/namespace.h"
-#include "proxy/blocking/abandoned.h"
-#include "proxy/blocking/wait_queue.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/blocking_cancel.h"
 #include "proxy/request/release.h"
-#include "proxy/session/flow.h"
+#include "proxy/request/wait_queue.h"
+#include "proxy/request/watch.h"
+#include "proxy/session/backpressure.h"
 #include "proxy/session/intake.h"
-#include "proxy/txn/watch.h"
 #include "proxy/upstream/upstream.h"
 
 enum {

@@ -38,7 +38,7 @@ struct kw_session_cold {
     unsigned keepalive_locks;             /* an estimate: grants with KEEPALIVE CONNECTION, minus releases */
     size_t free_bytes;                    /* error output that is exempt from max-bytes */
     uint64_t throttled_until_us;          /* end of the delay after a failed login */
-    struct kw_request *unconfirmed;       /* owned; see delivery.h */
+    struct kw_request *unconfirmed;       /* owned; see pop_delivery.h */
     struct kw_lock_call *lock;            /* owned; see locks/lock.c */
     struct kw_lock_lease *leases;         /* owned; see locks/lock.c */
     struct kw_script_query *script_query; /* borrowed; the next command waits for it; see scripting/registry.h */
@@ -72,7 +72,7 @@ struct kw_session {
     uint32_t over_soft_s;               /* when output exceeded the soft limit; 0: below it */
     uint16_t last_command;              /* command ID + 1; 0: none yet */
     bool authenticated : 1;
-    bool ever_authenticated : 1;  /* stays set after RESET; until then, flow.c allows only small buffers */
+    bool ever_authenticated : 1;  /* stays set after RESET; until then, backpressure.c allows only small buffers */
     bool checked : 1;             /* its user has restrictions or quotas; see acl/access.h */
     bool permissions_changed : 1; /* since MULTI */
     bool paused : 1;              /* not reading */
@@ -90,7 +90,7 @@ struct kw_session {
     bool all_replied : 1;     /* all replies have been written */
     bool lingering : 1;       /* it is closed, but its socket is not yet; see session.c */
     bool quiet : 1;           /* no input since the last tick, while it lingers */
-    bool tracks_delivery : 1; /* the current reply is being copied; see delivery.h */
+    bool tracks_delivery : 1; /* the current reply is being copied; see pop_delivery.h */
     bool no_evict : 1;
     bool capa_redirect : 1;   /* CLIENT CAPA redirect */
     bool reply_skip_next : 1; /* CLIENT REPLY SKIP */
@@ -109,7 +109,7 @@ static inline struct kw_session *kw_session_of(struct kw_pipeline *pipeline) {
     return pipeline ? KW_CONTAINER_OF(pipeline, struct kw_session, pipeline) : NULL;
 }
 
-/* Returns true if the client may not have received some popped elements: see blocking/delivery.h. */
+/* Returns true if the client may not have received some popped elements: see session/pop_delivery.h. */
 static inline bool kw_delivery_pending(const struct kw_session *session) {
     return session->cold && session->cold->unconfirmed;
 }

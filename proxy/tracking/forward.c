@@ -18,8 +18,8 @@
 #include "base/str.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/families/sync.h"
-#include "proxy/session/flow.h"
+#include "proxy/meta/families.h"
+#include "proxy/session/backpressure.h"
 #include "proxy/session/session.h"
 #include "proxy/tracking/internal.h"
 

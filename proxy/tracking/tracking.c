@@ -10,7 +10,7 @@
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/visit.h"
-#include "proxy/session/flow.h"
+#include "proxy/session/backpressure.h"
 #include "proxy/session/session.h"
 #include "proxy/tracking/internal.h"
 

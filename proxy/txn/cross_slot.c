@@ -22,17 +22,17 @@
 #include "proxy/core/worker.h"
 #include "proxy/pubsub/publish.h"
 #include "proxy/request/complete.h"
-#include "proxy/request/names.h"
+#include "proxy/request/reply_names.h"
 #include "proxy/request/send.h"
 #include "proxy/request/visit.h"
+#include "proxy/request/watch.h"
 #include "proxy/session/call.h"
+#include "proxy/session/transaction.h"
 #include "proxy/settings.h"
 #include "proxy/txn/engine.h"
-#include "proxy/txn/multi.h"
-#include "proxy/txn/watch.h"
-#include "proxy/txn/watch_set.h"
 #include "proxy/upstream/key_locks.h"
 #include "proxy/upstream/upstream.h"
+#include "proxy/upstream/watch_set.h"
 
 enum { WRAPPED_REQUEST_ARG = 4 }; /* in the call of a wrapped script */
 

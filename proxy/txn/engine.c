@@ -26,13 +26,13 @@
 #include "proxy/core/worker.h"
 #include "proxy/request/active.h"
 #include "proxy/request/durable.h"
-#include "proxy/request/locked.h"
+#include "proxy/request/lock_retry.h"
 #include "proxy/request/visit.h"
+#include "proxy/request/watch.h"
 #include "proxy/txn/engine_internal.h"
-#include "proxy/txn/watch.h"
-#include "proxy/txn/watch_set.h"
 #include "proxy/upstream/key_locks.h"
 #include "proxy/upstream/upstream.h"
+#include "proxy/upstream/watch_set.h"
 
 enum {
     QUEUE_STALL_US = 1000 * 1000, /* after this, a run stops blocking its successors, whose shards may be healthy */

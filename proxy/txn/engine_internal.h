@@ -91,7 +91,7 @@ struct kw_txn_engine {
 /* Returns the worker's engine, and creates it on first use. */
 struct kw_txn_engine *kw_txn_engine_of(struct kw_worker *worker);
 
-/* transfer.c: sends a call. kw_txn_transfers_collect() reports the outcome. A failure to send is reported at once. */
+/* node_calls.c: sends a call. kw_txn_transfers_collect() reports the outcome. A failure to send is reported at once. */
 void kw_txn_transfer_start(struct kw_txn_run *run, struct kw_txn_call *call);
 /* Reports all outcomes to their coordinators. */
 void kw_txn_transfers_collect(struct kw_txn_engine *engine);

@@ -1,6 +1,6 @@
 /*
  * The protocol between a backend connection and the node's Keyway module (module/), which rejects commands on locked
- * keys. request/locked.h decides when to retry. Call these functions on the worker's thread.
+ * keys. request/lock_retry.h decides when to retry. Call these functions on the worker's thread.
  */
 #ifndef KW_PROXY_UPSTREAM_KEY_LOCKS_H
 #define KW_PROXY_UPSTREAM_KEY_LOCKS_H

@@ -23,12 +23,12 @@
 #include "lua/registry/sent_scripts.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
-#include "proxy/upstream/confirm.h"
 #include "proxy/upstream/internal.h"
 #include "proxy/upstream/key_locks.h"
 #include "proxy/upstream/login.h"
 #include "proxy/upstream/node_errors.h"
 #include "proxy/upstream/node_history.h"
+#include "proxy/upstream/replica_acks.h"
 
 struct kw_reply_counts;
 struct kw_worker;
@@ -41,7 +41,7 @@ enum kw_link_kind {
     KW_LINK_REPLICA3,
     KW_LINK_ADMIN, /* logged in as cluster-username; see login.h */
     KW_LINK_ADMIN3,
-    KW_LINK_DURABLE, /* for durable writes; see confirm.h */
+    KW_LINK_DURABLE, /* for durable writes; see replica_acks.h */
     KW_LINK_DURABLE3,
     KW_LINK_TXN, /* for the steps of cross-slot transactions that a WAIT follows: see txn/replication.c */
     KW_LINK_TXN3,
@@ -52,7 +52,7 @@ enum kw_link_kind {
 
 enum { KW_LINKS_MAX = 16 }; /* shared links to a node, of each kind */
 
-/* The check that a node has the other shards' functions; see scripting/errors.h. */
+/* The check that a node has the other shards' functions; see request/script_errors.h. */
 struct kw_node_functions {
     uint64_t started_us, checked_us; /* start and end of the last check; 0: never */
     unsigned pending;                /* outstanding replies */
@@ -183,7 +183,7 @@ struct kw_link {
     struct kw_reply_scan scan;
     const struct kw_link_owner *owner; /* NULL: none */
     void *owner_ref;                   /* borrowed; the owner's context */
-    uint64_t killed_us;                /* sent_us of the last script killed; see scripting/timing.c */
+    uint64_t killed_us;                /* sent_us of the last script killed; see upstream/script_timing.c */
     struct kw_script_set scripts;      /* scripts loaded through this link */
     struct kw_outq push;               /* the pushed frame being received */
     uint64_t node_client_id;           /* CLIENT ID on the node; 0: unknown */
@@ -205,7 +205,7 @@ struct kw_link {
     bool set_up_late;             /* setup was rejected at first, so some requests ran without it */
     bool retiring;                /* close it once nothing is in flight */
     bool unwanted;                /* closed for a disconnect or a connection limit, not a node failure */
-    bool seeded;                  /* it has seeded the node's math.random: see scripting/prepare.h */
+    bool seeded;                  /* it has seeded the node's math.random: see upstream/script_load.h */
     bool dirty;
     bool paused; /* backpressure: the client whose reply is next is slow */
     bool held;   /* blocked by a long-running script at its head */
@@ -246,9 +246,9 @@ struct kw_link_user {
     void (*writes_lost)(struct kw_worker *worker, uint64_t ranges);
     /* Checks the deadlines of requests in flight, about ten times per second. */
     void (*tick)(struct kw_link *link, uint64_t now_us, uint64_t timeout_us);
-    /* Queues what precedes a request with KW_REQF_RUNS_SCRIPTS: see scripting/prepare.h. */
+    /* Queues what precedes a request with KW_REQF_RUNS_SCRIPTS: see upstream/script_load.h. */
     void (*prepare_script)(struct kw_link *link, const struct kw_request *req, const char *bytes, size_t len);
-    /* Updates link->held on each tick: see scripting/timing.h. */
+    /* Updates link->held on each tick: see upstream/script_timing.h. */
     void (*time_script)(struct kw_link *link, uint64_t now_us);
     /* The worker has lost its last link to the node, which may mean a restart. */
     void (*disconnected)(const struct kw_node *node);

@@ -43,25 +43,18 @@ meta
 proxy/settings
 proxy/core
 proxy/upstream
-proxy/scripting/prepare proxy/scripting/timing proxy/txn/watch_set
-proxy/txn/watch
-proxy/request/active proxy/request/names
-proxy/request/complete
-proxy/blocking/blocking proxy/scripting/errors
-proxy/blocking/abandoned
-proxy/blocking/wait_queue
 proxy/request
-proxy/locks/fence
+proxy/locks/fence_gate
 proxy/request/reply
 proxy/session
-proxy/families/sync proxy/scripting/flush
+proxy/multi proxy/txn/handlers proxy/dispatch/mapper proxy/dispatch/reserved_keys
+proxy/dispatch/key_mapping
+proxy/session/transaction
 proxy/meta
 proxy/pubsub proxy/tracking
 proxy/txn
-proxy/clients/pause
 proxy/keyspace
 proxy/locks
-proxy/blocking
 proxy/clients proxy/drain
 proxy/acl
 proxy/scripting proxy/families

@@ -16,7 +16,7 @@
 #include "cluster/catalog/command.h"
 #include "cluster/catalog/command_reference.h"
 #include "cluster/catalog/planner.h"
-#include "proxy/request/group.h"
+#include "proxy/request/fan_out.h"
 
 struct row {
     const char *name, *text;

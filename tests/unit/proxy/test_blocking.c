@@ -14,9 +14,9 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/str.h"
-#include "proxy/blocking/blocking.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/blocking.h"
 
 enum { PARSED_US = 10 * 1000 * 1000 };
 

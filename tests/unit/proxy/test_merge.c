@@ -20,7 +20,7 @@
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/complete.h"
-#include "proxy/request/group.h"
+#include "proxy/request/fan_out.h"
 #include "proxy/session/session.h"
 
 static const char unexpected[] = "-ERR Unexpected reply from a node\r\n";

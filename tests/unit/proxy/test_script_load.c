@@ -22,10 +22,10 @@
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/scripting/prepare.h"
+#include "proxy/upstream/script_load.h"
 #include "proxy/upstream/upstream.h"
 
-enum { SET_MAX = 8192, HALF_FULL = SET_MAX / 2 }; /* as in scripting/prepare.c */
+enum { SET_MAX = 8192, HALF_FULL = SET_MAX / 2 }; /* as in upstream/script_load.c */
 
 static struct kw_server server;
 static struct kw_scripts *scripts;

@@ -1,0 +1,51 @@
+/*
+ * Maps a client's command to the form that the nodes receive: with stored key names (cluster/keyspace/namespace.h), and
+ * sometimes as a different command. proxy/request/reply_names.h maps the replies. Call on the worker's thread.
+ */
+#ifndef KW_PROXY_DISPATCH_KEY_MAPPING_H
+#define KW_PROXY_DISPATCH_KEY_MAPPING_H
+
+#include <stdbool.h>
+#include <stddef.h>
+
+#include "base/resp/request.h"
+#include "base/str.h"
+#include "proxy/session/intake.h"
+
+struct kw_call;
+struct kw_chunk;
+struct kw_command;
+struct kw_intake;
+struct kw_session;
+
+struct kw_mapped_command {
+    const struct kw_command *cmd;
+    size_t argc;
+    struct kw_frame_source frame;
+    struct kw_request_parse parse; /* owned; used if the command was rewritten */
+    struct kw_chunk *chunk;        /* owned; the frame's bytes, or NULL if unchanged */
+    size_t *big_offsets;           /* owned; original offsets of the large arguments */
+};
+
+/*
+ * Maps the command, and updates worker->argv, call->variant and call->replicas. On failure, writes `error` and
+ * returns false, and `out` needs no cleanup.
+ */
+bool kw_mapped_command_init(struct kw_call *call, struct kw_mapped_command *out, struct kw_str *error);
+/*
+ * Maps the start of a command in intake->partial before its large value is streamed. Returns false and changes nothing
+ * if mapping requires the complete command.
+ */
+bool kw_map_streamed_command(struct kw_session *session, const struct kw_command *cmd, struct kw_intake *intake);
+
+/*
+ * Maps a `single_key` command outside a transaction without allocating, and updates worker->argv. `frame` holds the
+ * complete RESP command, and is replaced by bytes that are valid until the next call. Returns the key's slot, or -1
+ * without changing anything if the command needs kw_mapped_command_init().
+ */
+int kw_map_single_key(struct kw_session *session, struct kw_arg *frame);
+
+/* Releases the mapped command. Call after it has been dispatched or deferred. */
+void kw_mapped_command_deinit(struct kw_mapped_command *mapped);
+
+#endif

@@ -1,0 +1,243 @@
+/* Parses FENCED and wraps each queued write in a Lua fencing check. Rejects commands that cannot run in a script. */
+#include "proxy/locks/fenced_command.h"
+
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/resp/command.h"
+#include "cluster/catalog/client_user.h"
+#include "cluster/catalog/planner.h"
+#include "cluster/keyspace/rules.h"
+#include "lua/registry/calls.h"
+#include "lua/rewrite/original_args.h"
+#include "lua/script/script.h"
+#include "lua/script/shebang.h"
+#include "lua/scripts/embedded.h"
+#include "meta/locks/lock.h"
+#include "proxy/core/leader.h"
+#include "proxy/core/request.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
+#include "proxy/dispatch/key_mapping.h"
+#include "proxy/dispatch/mapper.h"
+#include "proxy/dispatch/reserved_keys.h"
+#include "proxy/locks/fence_gate.h"
+#include "proxy/locks/handlers.h"
+#include "proxy/request/reply_names.h"
+#include "proxy/session/transaction.h"
+#include "proxy/txn/cross_slot.h"
+
+enum { ARGS_MAX = 7000 }; /* limited by the size of the Lua stack */
+
+#define TOKEN_LIMIT (1LL << 53) /* Lua numbers are exact below this */
+
+/* ---- Rewriting the queued commands */
+
+struct rewrite {
+    struct kw_session *session;
+    struct kw_arg token;
+    struct kw_str record;
+    struct kw_str out;
+};
+
+/* Appends an EVAL of `script`. The record becomes the last key, and the token the last argument. */
+static void append_eval(struct rewrite *rewrite, struct kw_arg script, const struct kw_arg *keys, size_t key_count,
+                        const struct kw_arg *args, size_t arg_count) {
+    struct kw_str *out = &rewrite->out;
+    kw_resp_command_start(out, 2 + key_count + 1 + arg_count + 1, "EVAL");
+    kw_str_resp_bulk(out, script.data, script.len); /* a client's script can be too long for KW_ARG() */
+    kw_str_resp_count(out, key_count + 1);
+    kw_resp_args(out, keys, key_count);
+    kw_str_resp_bulk(out, rewrite->record.data, rewrite->record.len);
+    kw_resp_args(out, args, arg_count);
+    kw_str_resp_bulk(out, rewrite->token.data, rewrite->token.len);
+}
+
+static void append_command(struct rewrite *rewrite, const struct kw_command *cmd, const struct kw_arg *argv,
+                           size_t argc) {
+    struct kw_key_positions positions;
+    kw_key_positions_init(&positions);
+    (void)kw_command_keys(cmd, argv, argc, &positions); /* already validated to compute the slot */
+    struct kw_arg *keys = kw_calloc(positions.count + 1, sizeof(*keys));
+    for (unsigned i = 0; i < positions.count; i++) keys[i] = argv[positions.pos[i]];
+    const char *script = rewrite->session->pipeline.resp3 ? kw_lua_fence_command_resp3 : kw_lua_fence_command_resp2;
+    append_eval(rewrite, (struct kw_arg){script, strlen(script)}, keys, positions.count, argv, argc);
+    kw_free(keys);
+    kw_key_positions_deinit(&positions);
+}
+
+/* Returns the source of the called script or function. If it is unknown, returns a script that returns the error. */
+static struct kw_arg find_script(struct kw_script_cache *cache, const struct kw_command *cmd, struct kw_arg name) {
+    if (cmd->traits & KW_TRAIT_SCRIPT_TEXT) return name;
+    bool is_digest = cmd->traits & KW_TRAIT_SCRIPT_DIGEST;
+    const struct kw_script *script =
+        kw_script_runnable(cache, is_digest ? kw_script_of_digest(cache, name) : kw_script_of_function(cache, name));
+    return script ? script->text : kw_arg_of(is_digest ? KW_LUA_NO_SCRIPT : kw_lua_wrappers_no_function);
+}
+
+/* The fencing check runs first, before the keyspace and ACL preambles. */
+static void append_script(struct rewrite *rewrite, const struct kw_command *cmd, const struct kw_arg *argv,
+                          size_t argc) {
+    struct kw_arg text = find_script(rewrite->session->worker->scripts.cache, cmd, argv[1]);
+    struct kw_str checked = {0};
+    long long key_count = 0;
+    (void)kw_arg_int(&argv[2], &key_count);
+    size_t body = kw_script_skip_shebang(text.data, text.len);
+    kw_str_append(&checked, text.data, body);
+    kw_str_printf(&checked, "%s ", kw_lua_fence_check);
+    kw_str_append(&checked, text.data + body, text.len - body);
+    append_eval(rewrite, (struct kw_arg){checked.data, checked.len}, argv + 3, (size_t)key_count, argv + 3 + key_count,
+                argc - 3 - (size_t)key_count);
+    kw_str_deinit(&checked);
+}
+
+static bool runs_script(const struct kw_command *cmd) {
+    return kw_name_rule_runs_script(kw_name_rule(cmd));
+}
+
+/* Returns true if the command may have side effects. */
+static bool needs_check(const struct kw_command *cmd) {
+    return !(cmd->flags & KW_CMD_READONLY) && cmd->flags & (KW_CMD_WRITE | KW_CMD_MAY_REPLICATE | KW_CMD_NOSCRIPT);
+}
+
+/* Returns why the command cannot be wrapped in the fencing check, or NULL if it can. */
+static const char *wrap_error(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
+    if (runs_script(cmd)) return kw_script_numkeys_is_valid(&argv[2], argc) ? NULL : "its number of keys is invalid";
+    if (argc > ARGS_MAX) return "it has too many arguments";
+    return cmd->flags & KW_CMD_NOSCRIPT || !kw_client_user_allows(cmd) ? "it is not allowed in scripts" : NULL;
+}
+
+bool kw_fenced_rewrite(struct kw_session *session, const struct kw_fence *fence, unsigned slot, struct kw_str *frames,
+                       struct kw_str *reason) {
+    struct rewrite rewrite = {.session = session, .token = {fence->token.data, fence->token.len}};
+    struct kw_arg rest = {frames->data, frames->len}, *argv = NULL;
+    size_t argc;
+    kw_fence_record_name(&rewrite.record, &(struct kw_arg){fence->lock.data, fence->lock.len}, slot);
+    kw_fence_begin_frames(&rewrite.out, &(struct kw_arg){rewrite.record.data, rewrite.record.len}, &rewrite.token);
+    (void)kw_request_next_argv(&rest, &argv); /* MULTI */
+    for (const char *from = rest.data; !reason->len && (argc = kw_request_next_argv(&rest, &argv)); from = rest.data) {
+        const struct kw_command *cmd = kw_command_resolve(argv, argc);
+        KW_ASSERT(cmd); /* it was resolved when it was queued */
+        const char *problem = wrap_error(cmd, argv, argc);
+        if (!needs_check(cmd)) {
+            kw_str_append(&rewrite.out, from, (size_t)(rest.data - from));
+        } else if (problem) {
+            kw_str_printf(reason, "'%s' cannot be fenced: %s", cmd->name, problem);
+        } else {
+            (runs_script(cmd) ? append_script : append_command)(&rewrite, cmd, argv, argc);
+        }
+    }
+    kw_free(argv);
+    kw_str_deinit(&rewrite.record);
+    kw_str_deinit(frames);
+    *frames = rewrite.out;
+    return reason->len == 0;
+}
+
+/* Undoes append_eval() in place, and returns the command. `text` holds its new arguments. */
+static struct kw_arg *unwrap(struct kw_arg *argv, size_t *argc, struct kw_str *text) {
+    long long key_count = 0;
+    size_t first = kw_fence_wrapped_command(argv, *argc), body = kw_script_skip_shebang(argv[1].data, argv[1].len);
+    size_t rest = body + strlen(kw_lua_fence_check) + 1;
+    *argc -= first ? first + 1 : 2;
+    if (first) return argv + first;
+    (void)kw_arg_int(&argv[2], &key_count);
+    kw_str_append(text, argv[1].data, body);
+    kw_str_append(text, argv[1].data + rest, argv[1].len - rest);
+    size_t script_len = text->len, record = 2 + (size_t)key_count;
+    kw_str_printf(text, "%lld", key_count - 1);
+    argv[1] = (struct kw_arg){text->data, script_len};
+    argv[2] = (struct kw_arg){text->data + script_len, text->len - script_len};
+    memmove(argv + record, argv + record + 1, (*argc - record) * sizeof(*argv));
+    return argv;
+}
+
+void kw_fenced_restore(const struct kw_request *req, struct kw_args *prefix, struct kw_str *frames) {
+    struct kw_arg words[KW_FENCED_PREFIX_ARGC] = {kw_arg_of("FENCED")}, *argv = NULL;
+    struct kw_arg rest = kw_fence_read(req, &words[1], &words[2]);
+    bool is_multi = req->fence != KW_FENCED_COMMAND;
+    kw_args_add(prefix, words, KW_FENCED_PREFIX_ARGC);
+    if (is_multi) kw_str_append_text(frames, KW_RESP_MULTI);
+    for (size_t argc; (argc = kw_request_next_argv(&rest, &argv)) && rest.len;) {
+        struct kw_str text = {0};
+        const struct kw_arg *command = needs_check(kw_command_resolve(argv, argc)) ? unwrap(argv, &argc, &text) : argv;
+        kw_resp_command_argv(frames, command, argc);
+        kw_str_deinit(&text);
+    }
+    if (is_multi) kw_str_append_text(frames, KW_RESP_EXEC);
+    kw_free(argv);
+}
+
+/* ---- The command */
+
+/* Returns why the planned command cannot run in one slot, or NULL if it can. */
+static const char *slot_error(const struct kw_call *call, const struct kw_plan *plan) {
+    if (plan->kind == KW_PLAN_SPLIT || plan->kind == KW_PLAN_ERROR)
+        return "its keys are in different slots. Give them a common hash tag.";
+    if (plan->kind == KW_PLAN_EXCLUSIVE) return "blocking commands and WATCH are not supported";
+    if (plan->kind != KW_PLAN_FORWARD || plan->slot < 0) return "it has no key";
+    /* With a hash tag, a script's other keys are assumed to have the same tag. A learned tag promises nothing. */
+    bool is_script = kw_name_rule_runs_script(kw_name_rule(call->cmd));
+    struct kw_arg first_key = is_script ? kw_patterns_strip_learned(call->argv[3]) : kw_arg_of("");
+    if (!kw_slot_has_tag(first_key.data, first_key.len) && kw_cross_slot_may_leave_slot(call))
+        return "it may use keys in other slots. Declare all its keys, and give them a common hash tag.";
+    return kw_client_user_allows(call->cmd) ? NULL : "it is not allowed in scripts";
+}
+
+int kw_fenced_slot(const struct kw_call *call, struct kw_str *error) {
+    struct kw_plan plan;
+    kw_planner_plan(call->session->worker->planner, call->cmd, call->argv, call->argc, &plan);
+    if (plan.kind == KW_PLAN_ERROR && !plan.cross_slot) {
+        kw_names_clean(call->session->pipeline.ns, plan.error, error);
+        return -1;
+    }
+    if (kw_names_reserved(call->session, call->cmd, call->argv, call->argc, &plan, error)) return -1;
+    const char *problem = slot_error(call, &plan);
+    if (problem) kw_str_resp_error(error, "ERR '%s' cannot be fenced: %s", call->cmd->name, problem);
+    return problem ? -1 : plan.slot;
+}
+
+const struct kw_command *kw_fenced_parse(struct kw_worker *worker, size_t argc, long long *token,
+                                         struct kw_str *error) {
+    const struct kw_arg *argv = worker->argv, *inner_argv = argv + KW_FENCED_PREFIX_ARGC;
+    size_t inner_argc = argc - KW_FENCED_PREFIX_ARGC;
+    const struct kw_command *inner = kw_command_resolve(inner_argv, inner_argc);
+    if (argv[1].len == 0 || argv[1].len > KW_LOCK_NAME_MAX) {
+        kw_str_resp_error(error, "ERR a lock name must be 1 to %d bytes long", KW_LOCK_NAME_MAX);
+    } else if (!kw_arg_int(&argv[2], token) || *token <= 0 || *token >= TOKEN_LIMIT) {
+        kw_str_resp_error(error, "ERR The fencing token must be the positive integer that LOCK ACQUIRE returned");
+    } else if (!inner || !kw_command_is_accepted(inner)) {
+        kw_planner_unknown_error(error, inner_argv, inner_argc);
+    } else if (!kw_command_arity_ok(inner, inner_argc)) {
+        kw_planner_arity_error(error, inner);
+    } else if (inner->flags & KW_CMD_NOSCRIPT && !(inner->flags & KW_CMD_BLOCKING) && !runs_script(inner)) {
+        kw_str_resp_error(error, "ERR '%s' cannot be fenced: it is not allowed in scripts", inner->name);
+    } else if (!kw_worker_leader(worker)) {
+        kw_str_resp_error(error, "ERR No metadata service is configured, and FENCED requires one. Set 'meta-nodes'.");
+    }
+    return error->len ? NULL : inner;
+}
+
+bool kw_fenced_unwrap(struct kw_worker *worker, const struct kw_command *inner, const struct kw_frame_source *frame,
+                      size_t argc, struct kw_mapped_command *out, struct kw_str *error) {
+    KW_ASSERT(argc > KW_FENCED_PREFIX_ARGC);
+    struct kw_mapping mapping = {
+        .worker = worker, .cmd = inner, .argv = worker->argv, .argc = argc, .frame = frame, .out = out, .error = error};
+    struct kw_str text = {0};
+    *out = (struct kw_mapped_command){0};
+    kw_str_resp_array(&text, argc - KW_FENCED_PREFIX_ARGC);
+    kw_mapping_put_args(&mapping, KW_FENCED_PREFIX_ARGC, &text);
+    if (kw_mapping_replace(&mapping, inner, &text)) return true;
+    kw_mapped_command_deinit(out);
+    return false;
+}
+
+/*
+ * Never called. FENCED has a LOCAL row in serve_table.inc so that it is not sent to a node, and each such row must
+ * have a handler. A handler cannot make its command wait or queue it, so run_named() calls kw_transaction_run_fenced()
+ * instead.
+ */
+void kw_cmd_fenced(struct kw_command_call *call KW_UNUSED) {
+    KW_ASSERT(false);
+}

@@ -1,0 +1,131 @@
+/*
+ * Routes commands on `lock-prefix` keys to the metadata service, which rejects any that also use other keys. EVALSHA is
+ * sent as EVAL if this proxy has the source, because SCRIPT LOAD has no key and reaches only the shards.
+ */
+#include "proxy/locks/prefix_emulation.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/log.h"
+#include "cluster/acl/user.h"
+#include "lua/registry/scripts.h"
+#include "meta/locks/prefix/emulation.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
+#include "proxy/locks/lock.h"
+#include "proxy/session/call.h"
+#include "proxy/session/transaction.h"
+
+enum { HEAD_MAX = 5 /* KEYWAY RECIPE, USER and its name, and the database */ };
+
+static bool has_lock_prefix(const struct kw_session *session, const struct kw_arg *key) {
+    const char *prefix = session->worker->server->lock_prefix;
+    struct kw_arg prefixes = {prefix, strlen(prefix)};
+    return key->data && kw_emulation_name_matches(&prefixes, key);
+}
+
+/* Returns the index of the first key under the prefix, or -1. */
+static int find_lock_key(const struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
+                         size_t argc) {
+    struct kw_key_positions keys;
+    int found = -1;
+    kw_key_positions_init(&keys);
+    int count = kw_command_keys(cmd, argv, argc, &keys);
+    for (int i = 0; i < count && found < 0; i++) {
+        if (has_lock_prefix(session, &argv[keys.pos[i]])) found = i;
+    }
+    kw_key_positions_deinit(&keys);
+    return found;
+}
+
+bool kw_emulation_applies(const struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
+                          size_t argc) {
+    return find_lock_key(session, cmd, argv, argc) >= 0;
+}
+
+/* Returns true if the command may acquire a lock, which must be released if the client disconnects before the reply. */
+static bool may_acquire(const struct kw_command *cmd) {
+    static const char *const names[] = {"set", "setnx", "hincrby", "zadd", "eval", "evalsha"};
+    for (size_t i = 0; i < KW_ARRAY_LEN(names); i++) {
+        if (strcmp(cmd->name, names[i]) == 0) return true;
+    }
+    return false;
+}
+
+static bool find_text(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
+                      struct kw_str *text) {
+    struct kw_scripts *scripts = session->worker->server->scripts;
+    if (strcmp(cmd->name, "evalsha") != 0) return false;
+    return kw_scripts_find(scripts, argv[1].data, argv[1].len, kw_scripts_sequence(scripts), text);
+}
+
+/* Returns why the command cannot be sent, or NULL if it can. */
+static const char *rejection_reason(const struct kw_session *session, const struct kw_command *cmd,
+                                    const struct kw_arg *argv, size_t argc) {
+    if (find_lock_key(session, cmd, argv, argc) != 0) return "either all of its keys or none must match the prefix";
+    if (session->transaction) return "MULTI cannot contain keys that match the prefix";
+    if (argc > KW_EMULATION_ARGS_MAX) return "too many arguments";
+    for (size_t i = 0; i < argc; i++) {
+        if (!argv[i].data) return "an argument is too large";
+    }
+    return NULL;
+}
+
+static void send_command(struct kw_command_call *call) {
+    struct kw_str text = {0};
+    char database[8];
+    int len = snprintf(database, sizeof(database), "%u", call->session->pipeline.database);
+    const char *user = call->session->user->name;
+    struct kw_arg *args = kw_calloc(HEAD_MAX + call->argc, sizeof(*args));
+    size_t head = 0;
+    args[head++] = (struct kw_arg){"KEYWAY", 6};
+    args[head++] = (struct kw_arg){"RECIPE", 6};
+    if (strcmp(user, "default") != 0) {
+        args[head++] = (struct kw_arg){"USER", 4};
+        args[head++] = (struct kw_arg){user, strlen(user)};
+    }
+    args[head++] = (struct kw_arg){database, (size_t)len};
+    memcpy(args + head, call->argv, call->argc * sizeof(*args));
+    if (find_text(call->session, call->cmd, call->argv, &text)) {
+        args[head] = (struct kw_arg){"EVAL", 4};
+        args[head + 1] = (struct kw_arg){text.data, text.len};
+    }
+    kw_lock_forward(call, args, head + call->argc, may_acquire(call->cmd));
+    kw_free(args);
+    kw_str_deinit(&text);
+}
+
+void kw_emulation_log_rejection(struct kw_session *session, const char *reply, size_t len) {
+    static const char mark[] = " on the lock prefix ";
+    static struct kw_log_limit limit;
+    if (reply[0] != '-' || !memmem(reply, len, mark, sizeof(mark) - 1)) return;
+    kw_log_limited(&limit, KW_LOG_WARNING, "Rejected a command on a 'lock-prefix' key from %s: %.*s",
+                   kw_session_describe(session), (int)(len - 3), reply + 1);
+}
+
+static void reject(struct kw_command_call *call, const char *reason) {
+    const char *prefix = call->session->worker->server->lock_prefix;
+    kw_str_resp_error(call->out, "ERR '%s' is not supported on the lock prefix '%.64s': %s", call->cmd->name, prefix,
+                      reason);
+    kw_emulation_log_rejection(call->session, call->out->data, call->out->len);
+    kw_transaction_mark_dirty(call->session);
+}
+
+bool kw_emulation_dispatch(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
+                           size_t argc) {
+    if (kw_command_awaits_earlier(session)) return false;
+    struct kw_str out = {0};
+    struct kw_command_call call = {session, cmd, argv, argc, kw_session_resp(session), &out, 0};
+    const char *reason = rejection_reason(session, cmd, argv, argc);
+    if (reason)
+        reject(&call, reason);
+    else
+        send_command(&call);
+    kw_command_send_reply(session, &out);
+    kw_str_deinit(&out);
+    if (session->pipeline.queue_head) session->pipeline.wait_idle = true;
+    return true;
+}

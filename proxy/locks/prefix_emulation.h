@@ -1,0 +1,27 @@
+/*
+ * Lock emulation for existing lock libraries (docs/develop/locks.md). Commands on keys under `lock-prefix` run in the
+ * metadata service (meta/locks/prefix/emulation.h) instead of on a shard. Call on the worker's thread.
+ */
+#ifndef KW_PROXY_LOCKS_PREFIX_EMULATION_H
+#define KW_PROXY_LOCKS_PREFIX_EMULATION_H
+
+#include <stdbool.h>
+#include <stddef.h>
+
+#include "base/arg.h"
+#include "cluster/catalog/command.h"
+
+struct kw_session;
+
+/* Returns true if any key is under the prefix. The command must then go to kw_emulation_dispatch(). */
+bool kw_emulation_applies(const struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
+                          size_t argc);
+
+/* Sends the command to the service, or rejects it. Returns false if it must wait for earlier replies. */
+bool kw_emulation_dispatch(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
+                           size_t argc);
+
+/* Logs a rejection of a command on the prefix, because some libraries swallow all errors. */
+void kw_emulation_log_rejection(struct kw_session *session, const char *reply, size_t len);
+
+#endif

@@ -1,0 +1,244 @@
+/*
+ * Applies cluster-wide settings, and restores a directive's local value when its setting is removed. The database
+ * settings and 'lock-prefix' are only compared, and a mismatch exits the process.
+ */
+#include "proxy/meta/cluster_settings.h"
+
+#include <string.h>
+#include <sys/queue.h>
+#include <unistd.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/config/config.h"
+#include "base/error.h"
+#include "base/log.h"
+#include "cluster/keyspace/namespace.h"
+#include "cluster/redis_reply.h"
+#include "meta/locks/prefix/emulation.h"
+
+/* Settings that must match the cluster's, because they determine the names of keys or channels on the nodes. */
+static const struct compared_setting {
+    const char *name, *fallback; /* the default applies if the service has no value */
+    const char *topic, *page;
+    bool is_applied; /* the service's value replaces the local one, which is then not compared */
+} compared[] = {{"databases", "16", "database", "databases", false},
+                {"databases-spread", "", "database", "databases", false},
+                {"channels-spread", "no", "pub/sub", "pubsub", true}};
+
+enum { ERROR_SHOWN_BYTES = 160, REPORT_BYTES_MAX = 3000 };
+
+struct setting {
+    LIST_ENTRY(setting) entry;
+    char *name;        /* owned */
+    char *local_value; /* owned; the local value to restore */
+    unsigned long long version;
+    bool seen;
+};
+
+struct kw_overrides {
+    struct kw_config *cfg;
+    bool prefix_seen;              /* the service has a lock-prefix */
+    bool databases_checked;        /* the database settings match the cluster's */
+    LIST_HEAD(, setting) settings; /* owned; the applied cluster-wide settings */
+};
+
+struct kw_overrides *kw_overrides_new(struct kw_config *cfg) {
+    struct kw_overrides *overrides = kw_calloc(1, sizeof(*overrides));
+    overrides->cfg = cfg;
+    return overrides;
+}
+
+static void drop(struct setting *item) {
+    LIST_REMOVE(item, entry);
+    kw_free(item->name);
+    kw_free(item->local_value);
+    kw_free(item);
+}
+
+void kw_overrides_free(struct kw_overrides *overrides) {
+    while (!LIST_EMPTY(&overrides->settings)) drop(LIST_FIRST(&overrides->settings));
+    kw_free(overrides);
+}
+
+static void keep_value(void *ctx, const char *name KW_UNUSED, const char *value) {
+    *(char **)ctx = kw_strdup(value);
+}
+
+static char *current_value(struct kw_overrides *overrides, const char *name) {
+    struct kw_arg pattern = {name, strlen(name)};
+    char *value = NULL;
+    kw_config_get(overrides->cfg, &pattern, 1, keep_value, &value);
+    return value;
+}
+
+/*
+ * Exits if this proxy's 'lock-prefix' differs from the cluster's. With two prefixes, one lock could have two holders.
+ */
+static void check_lock_prefix(struct kw_overrides *overrides, const char *value) {
+    char *local = current_value(overrides, KW_EMULATION_PREFIX_SETTING);
+    overrides->prefix_seen = true;
+    if (local && strcmp(local, value) != 0) {
+        kw_log(KW_LOG_WARNING,
+               "Exiting: 'lock-prefix' is '%s' on this proxy but '%s' in the cluster. Set it to the cluster's value, "
+               "or see docs/develop/locks.md to change it on all proxies.",
+               local, value);
+        _exit(1);
+    }
+    kw_free(local);
+}
+
+/* Compares two values as numbers or as unordered lists of numbers. */
+static bool is_same(const char *a, const char *b) {
+    unsigned a_mask, b_mask;
+    if (strcmp(a, b) == 0) return true;
+    return kw_namespace_parse_spread(a, &a_mask) && kw_namespace_parse_spread(b, &b_mask) && a_mask == b_mask;
+}
+
+static void check_setting(struct kw_overrides *overrides, const redisReply *items,
+                          const struct compared_setting *setting) {
+    const char *name = setting->name, *value = setting->fallback;
+    for (size_t i = 0; i < items->elements; i += 3) {
+        if (strcmp(items->element[i]->str, name) != 0) continue;
+        if (setting->is_applied) return;
+        value = items->element[i + 1]->str;
+    }
+    char *local = current_value(overrides, name);
+    if (local && !is_same(local, value)) {
+        kw_log(KW_LOG_WARNING,
+               "Exiting: %s setting '%s' is %s on this proxy but %s in the cluster. Set it to the cluster's "
+               "value, or see docs/develop/%s.md to change it on all proxies.",
+               setting->topic, name, local[0] ? local : "\"\"", value[0] ? value : "\"\"", setting->page);
+        _exit(1);
+    }
+    kw_free(local);
+}
+
+/*
+ * Checks the database settings once, on the first read. Proxies never store them, because a misconfigured new proxy
+ * could then make all the others exit.
+ */
+static void check_databases(struct kw_overrides *overrides, const redisReply *items) {
+    for (size_t i = 0; i < KW_ARRAY_LEN(compared) && !overrides->databases_checked; i++) {
+        check_setting(overrides, items, &compared[i]);
+    }
+    overrides->databases_checked = true;
+}
+
+static bool is_only_compared(const char *name) {
+    bool found = strcmp(name, KW_EMULATION_PREFIX_SETTING) == 0;
+    for (size_t i = 0; i < KW_ARRAY_LEN(compared); i++)
+        found |= !compared[i].is_applied && strcmp(name, compared[i].name) == 0;
+    return found;
+}
+
+static struct setting *find(const struct kw_overrides *overrides, const char *name) {
+    struct setting *item = LIST_FIRST(&overrides->settings);
+    while (item && strcmp(item->name, name) != 0) item = LIST_NEXT(item, entry);
+    return item;
+}
+
+bool kw_overrides_include(const struct kw_overrides *overrides, const char *name) {
+    return find(overrides, name) != NULL;
+}
+
+char *kw_overrides_local_value(struct kw_overrides *overrides, const char *name) {
+    bool shared = find(overrides, name) || (overrides->prefix_seen && strcmp(name, KW_EMULATION_PREFIX_SETTING) == 0);
+    char *local = shared ? NULL : current_value(overrides, name);
+    if (local && local[0]) return local;
+    kw_free(local);
+    return NULL;
+}
+
+/* Applies one setting. Returns 0, or an error code with the reason in `err`. */
+static int apply_setting(struct kw_overrides *overrides, const char *name, const char *value,
+                         unsigned long long version, struct kw_config_error *err) {
+    struct setting *item = find(overrides, name);
+    if (item) item->seen = true;
+    if (item && item->version == version) return 0;
+    char *before = item ? NULL : current_value(overrides, name);
+    int rc = kw_config_set(overrides->cfg, name, value, err);
+    if (rc) {
+        kw_log(KW_LOG_WARNING, "Cannot apply cluster-wide setting '%s' on this proxy: %s", name, err->text);
+        kw_free(before);
+        return rc;
+    }
+    kw_log(KW_LOG_NOTICE, "Applied cluster-wide setting '%s' with value '%s'.", name, value);
+    if (!item) {
+        item = kw_calloc(1, sizeof(*item));
+        item->name = kw_strdup(name);
+        item->local_value = before;
+        item->seen = true;
+        LIST_INSERT_HEAD(&overrides->settings, item, entry);
+    }
+    item->version = version;
+    return 0;
+}
+
+static void restore_removed(struct kw_overrides *overrides) {
+    struct kw_config_error err;
+    for (struct setting *item = LIST_FIRST(&overrides->settings), *next; item; item = next) {
+        next = LIST_NEXT(item, entry);
+        if (item->seen) continue;
+        int rc = kw_config_set(overrides->cfg, item->name, item->local_value, &err);
+        kw_log(rc ? KW_LOG_WARNING : KW_LOG_NOTICE, "Cluster-wide setting '%s' was removed. %s%s", item->name,
+               rc ? "Cannot restore this proxy's own value: " : "Restored this proxy's own value.", rc ? err.text : "");
+        drop(item);
+    }
+}
+
+static void append_result(struct kw_str *report, const char *name, unsigned long long version, const char *error) {
+    if (report->len > REPORT_BYTES_MAX) return;
+    if (report->len) kw_str_append(report, ";", 1);
+    size_t from = report->len;
+    kw_str_printf(report, "%.100s%c%llu", name, error ? '!' : '=', version);
+    if (error) kw_str_printf(report, " %.*s", ERROR_SHOWN_BYTES, error);
+    for (size_t i = from; i < report->len; i++) {
+        if (report->data[i] == ';') report->data[i] = ',';
+    }
+}
+
+static bool is_scan(const redisReply *reply) {
+    const redisReply *items = kw_redis_at_of(reply, 1, REDIS_REPLY_ARRAY);
+    if (!items || kw_redis_len(reply) != 2 || items->elements % 3) return false;
+    for (size_t i = 0; i < items->elements; i++) {
+        if (items->element[i]->type != (i % 3 == 2 ? REDIS_REPLY_INTEGER : REDIS_REPLY_STRING)) return false;
+    }
+    return true;
+}
+
+static void apply_all(struct kw_overrides *overrides, const redisReply *items, struct kw_str *report) {
+    for (struct setting *item = LIST_FIRST(&overrides->settings); item; item = LIST_NEXT(item, entry))
+        item->seen = false;
+    overrides->prefix_seen = false;
+    check_databases(overrides, items);
+    for (size_t i = 0; i < items->elements; i += 3) {
+        const char *name = items->element[i]->str, *value = items->element[i + 1]->str;
+        unsigned long long version = (unsigned long long)items->element[i + 2]->integer;
+        struct kw_config_error err = {""};
+        if (strcmp(name, KW_EMULATION_PREFIX_SETTING) == 0) check_lock_prefix(overrides, value);
+        int rc = is_only_compared(name) ? 0 : apply_setting(overrides, name, value, version, &err);
+        append_result(report, name, version, rc ? err.text : NULL);
+    }
+    restore_removed(overrides);
+}
+
+/* Parses a RESP2 reply to KEYWAY SCAN (cursor; key, value, version ...). The caller frees it. NULL if malformed. */
+static redisReply *parse_scan(const char *reply, size_t len) {
+    redisReader *reader = redisReaderCreate();
+    void *parsed = NULL;
+    if (!reader) return NULL;
+    if (redisReaderFeed(reader, reply, len) == REDIS_OK) (void)redisReaderGetReply(reader, &parsed);
+    redisReaderFree(reader);
+    if (is_scan(parsed)) return parsed;
+    if (parsed) freeReplyObject(parsed);
+    return NULL;
+}
+
+int kw_overrides_apply(struct kw_overrides *overrides, const char *reply, size_t len, struct kw_str *report) {
+    redisReply *page = parse_scan(reply, len);
+    if (!page) return KW_EPROTOCOL;
+    apply_all(overrides, page->element[1], report);
+    freeReplyObject(page);
+    return 0;
+}

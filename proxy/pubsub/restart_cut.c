@@ -1,0 +1,165 @@
+/*
+ * Records where each node's stream was cut. A position is the number of markers that the worker had received. A
+ * notification keeps the position of its arrival, because the event filter may deliver it after the marker.
+ */
+#include "proxy/pubsub/restart_cut.h"
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/resp/command.h"
+#include "lua/rewrite/events.h"
+#include "proxy/core/worker.h"
+#include "proxy/pubsub/pubsub_internal.h"
+#include "proxy/session/session.h"
+#include "proxy/upstream/upstream.h"
+
+struct kw_cut {
+    LIST_ENTRY(kw_cut) entry;
+    struct kw_pubsub *pubsub;
+    enum kw_cut_side side;
+    uint64_t id;
+    LIST_HEAD(, kw_subscriber) subscribers; /* borrowed */
+    struct kw_stream_position *marks;       /* owned; at most one per node */
+    size_t mark_count;
+};
+
+struct kw_cut *kw_cut_new(struct kw_worker *worker, enum kw_cut_side side, uint64_t id) {
+    struct kw_cut *cut = kw_malloc(sizeof(*cut));
+    *cut = (struct kw_cut){.pubsub = worker->pubsub, .side = side, .id = id};
+    LIST_INSERT_HEAD(&worker->pubsub->cuts, cut, entry);
+    return cut;
+}
+
+/* Returns true if `test` holds for all of the subscriber's memberships. Calls it for each in any case. */
+static bool all_members(struct kw_subscriber *sub, bool (*test)(struct kw_membership *member, void *ctx), void *ctx) {
+    bool all = true;
+    for (int kind = 0; kind < KW_TOPIC_KINDS; kind++) {
+        for (struct kw_table_node *node = NULL; (node = kw_table_next(&sub->tables[kind], node));) {
+            struct kw_membership *member = KW_CONTAINER_OF(node, struct kw_membership, node);
+            for (; member; member = member->companion) all &= test(member, ctx);
+        }
+    }
+    return all;
+}
+
+static bool all_members_of_cut(struct kw_cut *cut, bool (*test)(struct kw_membership *member, void *ctx), void *ctx) {
+    bool all = true;
+    for (struct kw_subscriber *sub = LIST_FIRST(&cut->subscribers); sub; sub = LIST_NEXT(sub, cut_entry))
+        all &= all_members(sub, test, ctx);
+    return all;
+}
+
+static bool assign(struct kw_membership *member, void *cut) {
+    member->cut = cut;
+    return true;
+}
+
+void kw_cut_add(struct kw_cut *cut, struct kw_session *session) {
+    struct kw_subscriber *sub = session->cold->sub;
+    KW_ASSERT(!sub->cut_session);
+    sub->cut_session = session;
+    LIST_INSERT_HEAD(&cut->subscribers, sub, cut_entry);
+    all_members(sub, assign, cut);
+}
+
+bool kw_cut_includes(const struct kw_session *session) {
+    return session->cold && session->cold->sub && session->cold->sub->cut_session;
+}
+
+void kw_cut_leave(struct kw_subscriber *sub) {
+    if (!sub->cut_session) return;
+    sub->cut_session = NULL;
+    LIST_REMOVE(sub, cut_entry);
+    all_members(sub, assign, NULL);
+}
+
+void kw_cut_free(struct kw_cut *cut) {
+    if (!cut) return;
+    while (!LIST_EMPTY(&cut->subscribers)) kw_cut_leave(LIST_FIRST(&cut->subscribers));
+    LIST_REMOVE(cut, entry);
+    kw_free(cut->marks);
+    kw_free(cut);
+}
+
+struct kw_session *kw_cut_next(const struct kw_cut *cut, const struct kw_session *previous) {
+    struct kw_subscriber *sub = previous ? LIST_NEXT(previous->cold->sub, cut_entry) : LIST_FIRST(&cut->subscribers);
+    return sub ? sub->cut_session : NULL;
+}
+
+/* ---- the marker */
+
+static bool prepare_member(struct kw_membership *member, void *ctx KW_UNUSED) {
+    const struct kw_topic *topic = member->topic;
+    bool ready = kw_topic_ready(topic);
+    for (unsigned i = 0; i < topic->source_count; i++)
+        ready &= kw_feed_watch_markers(topic->sources[i].feed) && topic->sources[i].active;
+    return ready;
+}
+
+bool kw_cut_prepare(struct kw_cut *cut) {
+    return all_members_of_cut(cut, prepare_member, NULL);
+}
+
+/* Returns false if the membership gets messages from this node. */
+static bool avoids_node(struct kw_membership *member, void *node) {
+    for (unsigned i = 0; i < member->topic->source_count; i++) {
+        if (kw_feed_node(member->topic->sources[i].feed) == node) return false;
+    }
+    return true;
+}
+
+/* The cluster bus also carries the marker to the other nodes, but may drop it. The first copy on each node counts. */
+void kw_cut_publish(struct kw_cut *cut) {
+    KW_ASSERT(cut->side == KW_CUT_RECEIVER);
+    for (struct kw_node *node = cut->pubsub->worker->nodes; node; node = node->next) {
+        if (all_members_of_cut(cut, avoids_node, node)) continue;
+        struct kw_link *link = kw_link_pick(node, KW_LINK_SHARED, 0);
+        if (!link) continue; /* the sender times out */
+        kw_link_send_command(link, NULL, "PUBLISH %s %s%llu", KW_EVENTS_CHANNEL, KW_CUT_MARKER,
+                             (unsigned long long)cut->id);
+    }
+}
+
+static const struct kw_stream_position *find_mark(const struct kw_cut *cut, const struct kw_node *node) {
+    for (size_t i = 0; i < cut->mark_count; i++) {
+        if (cut->marks[i].node == node) return &cut->marks[i];
+    }
+    return NULL;
+}
+
+void kw_cut_on_marker(struct kw_pubsub *pubsub, const struct kw_node *node, struct kw_arg id) {
+    uint64_t number;
+    if (!kw_arg_uint(id, UINT64_MAX, &number)) return;
+    for (struct kw_cut *cut = LIST_FIRST(&pubsub->cuts); cut; cut = LIST_NEXT(cut, entry)) {
+        if (cut->id != number || find_mark(cut, node)) continue;
+        cut->marks = kw_realloc(cut->marks, (cut->mark_count + 1) * sizeof(*cut->marks));
+        cut->marks[cut->mark_count++] = (struct kw_stream_position){node, ++pubsub->markers};
+    }
+}
+
+bool kw_cut_has_begun(const struct kw_cut *cut) {
+    return cut->mark_count > 0;
+}
+
+static bool is_member_cut(struct kw_membership *member, void *cut) {
+    for (unsigned i = 0; member->cut == cut && i < member->topic->source_count; i++) {
+        const struct kw_feed *feed = member->topic->sources[i].feed;
+        const struct kw_stream_position *mark = find_mark(cut, kw_feed_node(feed));
+        if (!mark || kw_feed_holds_before(feed, mark->markers)) return false;
+    }
+    return true;
+}
+
+bool kw_cut_is_complete(struct kw_cut *cut) {
+    return LIST_EMPTY(&cut->subscribers) || (kw_cut_has_begun(cut) && all_members_of_cut(cut, is_member_cut, cut));
+}
+
+struct kw_outq *kw_cut_route(const struct kw_cut *cut, struct kw_session *session) {
+    KW_ASSERT(session->cold->sub->cut_session == session);
+    const struct kw_stream_position *at = &cut->pubsub->delivering, *mark = find_mark(cut, at->node);
+    bool attached = kw_stream_fd(&session->stream) >= 0;
+    /* A message that the proxy generated is in no node's stream. The process that has the socket delivers it. */
+    bool delivers = at->node ? (mark && at->markers >= mark->markers) == (cut->side == KW_CUT_RECEIVER) : attached;
+    if (!delivers) return NULL;
+    return attached ? kw_session_push_queue(session) : &session->cold->pipeline.pushes;
+}

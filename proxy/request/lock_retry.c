@@ -1,0 +1,199 @@
+/*
+ * Retries requests that a key lock rejected, with backoff, and reserves the slot for those that starve. A rejection is
+ * routine: it is not logged or counted as a node error, and triggers a topology refresh only for a message.
+ */
+#include "proxy/request/lock_retry.h"
+
+#include <stdatomic.h>
+
+#include "base/base.h"
+#include "base/error.h"
+#include "cluster/keyspace/namespace.h"
+#include "cluster/topology/lock_module.h"
+#include "proxy/core/pipeline.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
+#include "proxy/request/active.h"
+#include "proxy/request/blocking.h"
+#include "proxy/request/private_link.h"
+#include "proxy/request/route.h"
+#include "proxy/request/wait_queue.h"
+#include "proxy/request/watch.h"
+#include "proxy/upstream/link.h"
+
+enum {
+    RECENT_US = 500 * 1000,
+    PARKED_US = 1000 * 1000,     /* several sweeps; see proxy/txn/engine.c */
+    PARKED_WAIT_US = 100 * 1000, /* in a parked slot, for the locks of other transactions */
+};
+
+/* Until when each slot counts as parked. The last element stands for any slot. */
+static _Atomic uint64_t parked_until_us[KW_SLOT_COUNT + 1];
+
+static const char evicted[] = "-UNBLOCKED client unblocked via CLIENT UNBLOCK";
+
+/* ---- Sending */
+
+KW_INLINE bool kw_locked_is_possible(const struct kw_link *link, const struct kw_request *req) {
+    if (link->locks.module == KW_MODULE_ABSENT) return false;
+    return !req->ns || !kw_namespace_is_single_slot(kw_namespace_get(req->ns)) || req->flags & KW_REQF_PUBLISH;
+}
+
+bool kw_locked_may_follow(const struct kw_link *link, const struct kw_request *req) {
+    if (!kw_locked_is_possible(link, req)) return true;
+    /* Only a single command can carry the tag. A script with a guard is sent in a MULTI. */
+    return kw_key_locks_enforced(&link->locks) && !req->skip_total && req->guard != KW_GUARD_WANTED;
+}
+
+int kw_locked_reserve(struct kw_link *link, const struct kw_request *req) {
+    /* A flush needs a moment without any lock. It precedes all new transactions, until its next retry. */
+    if (req->lock_waits && req->slot < 0 && req->cmd && strncmp(req->cmd->name, "flush", strlen("flush")) == 0)
+        return kw_link_send_command(link, &kw_ignore_reply, "KW.RESERVE NODE 1 20");
+    return kw_key_locks_reserve(link, req->slot, req->start_us, req->lock_waits);
+}
+
+static int prepare_blocking(struct kw_link *link, struct kw_request *req) {
+    if (!kw_request_is_blocking(req)) return kw_key_locks_clear_blocking(link);
+    if (kw_wait_queue_prepare(link, req)) return KW_ENOMEM;
+    /* The node reads both commands before it replies, so PONG without a second reply means that the client blocks. */
+    if (req->place && kw_link_send_command(link, &kw_ignore_reply, "PING")) return KW_ENOMEM;
+    if (kw_key_locks_expected(link) == KW_MODULE_ABSENT) return 0;
+    int lookups = kw_blocking_look_up_ids(link, req);
+    /* If the node rejects a lookup, it must reject the command too. */
+    req->follows = lookups > 0 && kw_key_locks_enforced(&link->locks);
+    return lookups < 0 ? KW_ENOMEM : kw_key_locks_declare_blocking(link, req);
+}
+
+int kw_locked_send(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len, bool follows) {
+    bool watching = false;
+    req->follows = follows && kw_locked_is_possible(link, req);
+    if (!req->follows) {
+        if (kw_locked_reserve(link, req)) return KW_ENOMEM;
+        if (req->skip_total && kw_locked_is_possible(link, req) && kw_key_locks_watch(link, req->slot, &watching))
+            return KW_ENOMEM;
+        if (req->flags & KW_REQF_UNBOUNDED && prepare_blocking(link, req)) return KW_ENOMEM;
+    }
+    req->watches_locks = watching && !kw_watch_is_exec(req);
+    if (req->follows) return kw_key_locks_send_follower(link, req, bytes, len);
+    return kw_request_is_blocking(req) ? kw_wait_queue_send(link, req) : kw_link_send(link, req, bytes, len);
+}
+
+/* XREAD takes nothing away from other clients, so its position does not matter. */
+static void join_blocked_order(struct kw_request *req) {
+    if (!kw_request_is_blocking(req) || req->flags & KW_REQF_READONLY) return;
+    kw_blocked_order_join(req, req->place ? 0 : kw_blocking_key_filter(req));
+}
+
+bool kw_locked_waits_for_older(struct kw_worker *worker, struct kw_request *req) {
+    if (KW_LIKELY(kw_blocked_order_is_empty()) || !kw_request_is_blocking(req)) return false;
+    /* Giving up the position is better than timing out because older clients are evicted again and again. */
+    uint64_t now_us = kw_worker_now_us(worker);
+    if (now_us - req->start_us >= kw_request_timeout_us(worker) / 2 || (req->until_us && now_us >= req->until_us))
+        return false;
+    join_blocked_order(req);
+    if (kw_blocked_order_is_next(req)) return false;
+    if (!req->until_us) kw_blocking_begin(worker, req); /* its timeout runs while it waits here */
+    return true;
+}
+
+/* ---- Parked transactions */
+
+void kw_locked_note_parked(struct kw_worker *worker, unsigned slot) {
+    KW_ASSERT(slot < KW_SLOT_COUNT);
+    parked_until_us[slot] = parked_until_us[KW_SLOT_COUNT] = kw_worker_now_us(worker) + PARKED_US;
+}
+
+unsigned kw_locked_count_parked(uint64_t now_us) {
+    unsigned count = 0;
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) count += now_us < parked_until_us[slot];
+    return count;
+}
+
+/* A rejection does not name the holder. A flush has no slot of its own, and conflicts with every lock. */
+static bool waits_for_parked(const struct kw_request *req, uint64_t now_us) {
+    bool has_slot = req->slot >= 0 && !(req->flags & KW_REQF_ANY_SLOT);
+    return req->lock_waits > 2 && now_us - req->start_us >= PARKED_WAIT_US &&
+           now_us < parked_until_us[has_slot ? req->slot : KW_SLOT_COUNT];
+}
+
+/* ---- Rejections */
+
+bool kw_locked_is_cause(const struct kw_link *link, const struct kw_request *req, const char *text, size_t len) {
+    if (kw_starts_with(text, len, evicted)) {
+        return kw_key_locks_enforced(&link->locks) && kw_request_is_blocking(req) && !req->unblock_requested &&
+               !(req->flags & KW_REQF_CLOSE);
+    }
+    /* Only a script can forge this error, and on a node without the module it is the script's own. */
+    if (req->flags & KW_REQF_SCRIPT && link->locks.module == KW_MODULE_ABSENT && !kw_link_is_replica(link))
+        return false;
+    /* Parts run only the proxy's own scripts (lua/rewrite/database_scripts.h), which are safe to repeat. */
+    return req->parent ? kw_reply_mentions_lock(text, len) : kw_reply_is_lock_rejection(text, len);
+}
+
+bool kw_locked_recently(const struct kw_node *node) {
+    return node->rejection_us && kw_worker_now_us(node->worker) - node->rejection_us < RECENT_US;
+}
+
+void kw_locked_reply_timeout(struct kw_worker *worker, struct kw_request *req) {
+    static const char text[] = "-TRYAGAIN A cross-slot transaction held a lock for longer than 'request-timeout', or a "
+                               "key family is moving. The command did not run.\r\n";
+    kw_request_reply_text(worker, req, text, sizeof(text) - 1);
+}
+
+/* Returns the delay before the retry. */
+static uint64_t note_rejection(struct kw_link *link, struct kw_request *req, uint64_t now_us) {
+    link->node->rejection_rtt_us = now_us - req->sent_us;
+    /* A follower waits for the request before it anyway, and its own keys may not be locked at all. */
+    if (req->follows && !(req->flags & KW_REQF_EXCLUSIVE)) return 0;
+    if (req->lock_waits < UINT8_MAX) req->lock_waits++;
+    return req->lock_waits == 1 ? 0 : kw_key_locks_backoff_us(req->lock_waits);
+}
+
+/* Returns the delay before the retry, which gives older clients on other workers the time to queue up. */
+static uint64_t note_eviction(struct kw_request *req, uint64_t now_us) {
+    req->start_us = now_us;
+    req->lock_waits = 0;
+    return kw_key_locks_backoff_us(0);
+}
+
+bool kw_locked_retry(struct kw_link *link, struct kw_request *req, const char *text, size_t len) {
+    KW_ASSERT(req->state == KW_REQ_INFLIGHT);
+    struct kw_worker *worker = link->worker;
+    uint64_t now_us = kw_worker_now_us(worker);
+    kw_key_locks_note_rejection(link, text, len);
+    link->node->rejection_us = now_us;
+    bool is_fenced = kw_reply_mentions_lock(text, len) && kw_node_outage_record(link->node, text, len);
+    if (kw_request_is_message(req)) kw_server_refresh_topology(worker->server); /* its slot is changing owners */
+    if (kw_link_is_replica(link)) {
+        req->attempts = 1; /* goes to the primary, because the replica may lag behind a key family move */
+    } else if (req->slot >= 0 && !kw_locked_is_possible(link, req)) {
+        kw_slots_open(worker, (unsigned)req->slot); /* only a slot migration locks the keys of a numbered database */
+    }
+    req->flags &= ~(uint32_t)KW_REQF_QUEUE_ERROR;
+    if (kw_watch_is_exec(req)) {
+        kw_watch_reply_nil(worker, req); /* EXEC has ended the client's WATCH */
+        return false;
+    }
+    if (req->flags & KW_REQF_STREAMED) {
+        kw_upload_take_back(link, req);
+        return true;
+    }
+    if (!is_fenced && waits_for_parked(req, now_us)) {
+        kw_request_reply_error(worker, req,
+                               "PARKED A parked transaction holds a lock that this command needs. The "
+                               "command did not run. " KW_PARKED_FIX);
+        return false;
+    }
+    join_blocked_order(req);
+    uint64_t delay_us =
+        kw_starts_with(text, len, evicted) ? note_eviction(req, now_us) : note_rejection(link, req, now_us);
+    req->rejected = true;
+    req->pipeline->retry_window = 1;
+    if (req->guard) req->guard = KW_GUARD_WANTED;
+    if (!kw_route_reply_outage(worker, req)) kw_locked_reply_timeout(worker, req);
+    if (req->flags & KW_REQF_EXCLUSIVE) kw_exclusive_finished(link, req);
+    /* After the deadline, the request stays parked until kw_dispatch_expire() fails it. */
+    bool late = req->lock_waits && now_us - req->start_us >= kw_request_timeout_us(worker);
+    kw_dispatch_park(req, late ? kw_request_timeout_us(worker) : delay_us);
+    return true;
+}

@@ -1,0 +1,55 @@
+/*
+ * Forwarded requests and the key locks of cross-slot transactions. A node rejects a command on a locked key, and the
+ * proxy retries it until `request-timeout`. docs/decisions/0001-order.md explains how pipelines stay in order.
+ *
+ * A follower is a request that is sent while an earlier one of the same client and slot is outstanding.
+ *
+ * Call these functions on the worker's thread.
+ */
+#ifndef KW_PROXY_REQUEST_LOCK_RETRY_H
+#define KW_PROXY_REQUEST_LOCK_RETRY_H
+
+#include <stdbool.h>
+#include <stddef.h>
+#include <stdint.h>
+
+struct kw_link;
+struct kw_node;
+struct kw_request;
+struct kw_worker;
+
+/* Returns true if a lock could make the request overtake another one on this connection. */
+bool kw_locked_is_possible(const struct kw_link *link, const struct kw_request *req);
+
+/* Returns true if a follower can be sent now. Otherwise it must wait for the requests before it. */
+bool kw_locked_may_follow(const struct kw_link *link, const struct kw_request *req);
+
+/* Like kw_link_send(), but adds what the node's module needs. `follows` requires kw_locked_may_follow(). */
+int kw_locked_send(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len, bool follows);
+
+/* Queues a reservation of the request's slot if the request is starving. Returns 0 or KW_ENOMEM. */
+int kw_locked_reserve(struct kw_link *link, const struct kw_request *req);
+
+/* Returns true if a blocking command must wait until older clients have blocked again. */
+bool kw_locked_waits_for_older(struct kw_worker *worker, struct kw_request *req);
+
+/* Returns true if this error reply means that a lock rejected or evicted the request. */
+bool kw_locked_is_cause(const struct kw_link *link, const struct kw_request *req, const char *text, size_t len);
+
+/*
+ * Handles a request that a lock kept from running, and that has been taken off the connection. `text` is the error,
+ * if there was one. Returns true if the request will be retried. Otherwise req->reply is its final reply.
+ */
+bool kw_locked_retry(struct kw_link *link, struct kw_request *req, const char *text, size_t len);
+
+/* Records that a parked transaction has locks in the slot. For a second, all workers then stop waiting for them. */
+void kw_locked_note_parked(struct kw_worker *worker, unsigned slot);
+/* Returns the number of such slots. `now_us` is from kw_clock_us(). Thread-safe. */
+unsigned kw_locked_count_parked(uint64_t now_us);
+
+/* Returns true if the node has just rejected something, so that a request that timed out was waiting for a lock. */
+bool kw_locked_recently(const struct kw_node *node);
+/* Sets the reply of a request that has waited for a lock until `request-timeout`. */
+void kw_locked_reply_timeout(struct kw_worker *worker, struct kw_request *req);
+
+#endif

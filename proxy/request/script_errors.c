@@ -1,0 +1,202 @@
+/*
+ * Handles two errors that scripts get on a node: a missing function, and a denied command.
+ *
+ * For the first, runs FUNCTION DUMP on all shards, restores the largest dump on the affected node, and retries the
+ * calls.
+ *
+ * A function can return the same error text itself, so a call is retried only if the node had fewer libraries than
+ * another. If a link is lost during the check, the calls are retried after WAIT_US and the check restarts.
+ */
+#include "proxy/request/script_errors.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/base.h"
+#include "base/digest.h"
+#include "base/log.h"
+#include "base/resp/command.h"
+#include "base/resp/reader.h"
+#include "base/str.h"
+#include "cluster/catalog/client_user.h"
+#include "lua/rewrite/acl_preamble.h"
+#include "lua/script/script.h"
+#include "proxy/core/pipeline.h"
+#include "proxy/core/request.h"
+#include "proxy/core/worker.h"
+#include "proxy/request/active.h"
+#include "proxy/upstream/link.h"
+
+enum {
+    WAIT_US = 1000 * 1000,
+    CHECK_TTL_US = 1000 * 1000, /* how long the result of a check is trusted */
+};
+
+static const char missing[] = "-ERR Function not found";
+
+/* Returns the node being checked. If its table row was reused, the new node harmlessly gets the libraries. */
+static struct kw_node *checked_node(const struct kw_worker *worker, const struct kw_request *req) {
+    return req->logical_time < worker->routes.node_table_size ? worker->routes.node_table[req->logical_time] : NULL;
+}
+
+static void on_reply(struct kw_link *link, struct kw_request *req, const char *text, size_t len);
+
+/* Sends FUNCTION DUMP, or FUNCTION RESTORE if `dump`, a RESP bulk string, is not NULL. */
+static void send_command(struct kw_node *to, struct kw_node *subject, const struct kw_str *dump) {
+    static const struct kw_reply_handler handler = {.reply = on_reply, .keeps_reply = true};
+    struct kw_link *link = kw_link_pick(to, KW_LINK_ADMIN, 0);
+    struct kw_resp_reader reader = kw_resp_reader_over(dump ? dump->data : "", dump ? dump->len : 0);
+    struct kw_arg payload = kw_resp_take_string(&reader);
+    if (!link) return;
+    int err = dump ? kw_link_send_command(link, &handler, "FUNCTION RESTORE %.*s REPLACE", KW_ARG(payload))
+                   : kw_link_send_command(link, &handler, "FUNCTION DUMP");
+    if (err) return;
+    link->tail->logical_time = subject->index;
+    subject->functions.pending++;
+}
+
+static bool is_checking(const struct kw_node *node) {
+    return node->functions.pending && kw_worker_now_us(node->worker) - node->functions.started_us < WAIT_US;
+}
+
+static void start_check(struct kw_node *node) {
+    KW_ASSERT(!is_checking(node));
+    kw_str_deinit(&node->functions.largest_dump);
+    node->functions = (struct kw_node_functions){.started_us = kw_worker_now_us(node->worker)};
+    for (struct kw_node *at = node->worker->nodes; at; at = at->next) {
+        if (at == node || (at->serves_slots && !kw_node_is_avoided(at))) send_command(at, node, NULL);
+    }
+}
+
+static bool was_just_checked(const struct kw_node *node) {
+    return node->functions.checked_us && kw_worker_now_us(node->worker) - node->functions.checked_us < CHECK_TTL_US;
+}
+
+/* ---- Parked calls */
+
+static bool waits_for(const struct kw_request *req, const struct kw_node *node) {
+    char text[sizeof(missing) - 1];
+    return req->state == KW_REQ_PARKED && req->flags & KW_REQF_SCRIPT && req->slot >= 0 &&
+           kw_worker_owner(node->worker, (unsigned)req->slot) == node &&
+           kw_outq_peek(&req->reply, text, sizeof(text)) == sizeof(text) && memcmp(text, missing, sizeof(text)) == 0;
+}
+
+/* Retries the parked calls, or lets them fail if nothing was restored. */
+static void finish_check(struct kw_node *node) {
+    KW_ASSERT(node->functions.pending == 0);
+    struct kw_worker *worker = node->worker;
+    bool restored = node->functions.restored;
+    node->functions.checked_us = kw_worker_now_us(worker);
+    node->functions.complete = node->functions.dump_bytes > 0;
+    if (restored) {
+        kw_log(KW_LOG_NOTICE, "Copied missing function libraries to node %s from another shard.", node->addr);
+    }
+    for (uint32_t at = 0; at < worker->dispatch.waiting_count; at++) {
+        struct kw_pipeline *pipeline = worker->dispatch.waiting[at];
+        for (struct kw_request *req = pipeline->active_head; req; req = req->active_next) {
+            if (waits_for(req, node)) req->overtaken = !restored;
+        }
+        kw_dispatch_retry_now(pipeline);
+    }
+}
+
+/* Continues without the replies that are still missing. */
+static void compare_dumps(struct kw_node *node) {
+    struct kw_node_functions *functions = &node->functions;
+    functions->pending = 0;
+    functions->started_us = kw_worker_now_us(node->worker);
+    if (functions->dump_bytes && functions->largest_dump.len > functions->dump_bytes)
+        send_command(node, node, &functions->largest_dump);
+    kw_str_deinit(&functions->largest_dump);
+    if (functions->pending == 0) finish_check(node);
+}
+
+bool kw_functions_missing(struct kw_link *link, struct kw_request *req) {
+    struct kw_node *node = link->node;
+    bool calls_function = req->flags & KW_REQF_SCRIPT && !req->skip_total && req->slot >= 0 &&
+                          !(req->cmd->traits & (KW_TRAIT_SCRIPT_TEXT | KW_TRAIT_SCRIPT_DIGEST));
+    if (!calls_function || !node || !node->serves_slots) return false;
+    if (!is_checking(node)) {
+        if (was_just_checked(node)) return false;
+        start_check(node);
+        if (!node->functions.pending) return false;
+    }
+    kw_dispatch_park(req, WAIT_US);
+    return true;
+}
+
+bool kw_functions_ready(struct kw_node *node) {
+    if (node->functions.complete || was_just_checked(node)) return true;
+    if (is_checking(node)) return false;
+    if (node->functions.pending && node->functions.dump_bytes)
+        compare_dumps(node); /* another shard has not replied */
+    else
+        start_check(node);
+    return !node->functions.pending;
+}
+
+/* ---- Replies */
+
+static void on_reply(struct kw_link *link, struct kw_request *req, const char *text, size_t len KW_UNUSED) {
+    struct kw_node *node = checked_node(link->worker, req);
+    if (!node || node->functions.pending == 0) return;
+    struct kw_node_functions *functions = &node->functions;
+    size_t bytes = req->reply.bytes;
+    functions->pending--;
+    if (text[0] == '+') {
+        functions->restored = true;
+    } else if (text[0] == '$' && link->node == node) {
+        functions->dump_bytes = bytes;
+    } else if (text[0] == '$' && bytes > functions->largest_dump.len) {
+        kw_str_deinit(&functions->largest_dump);
+        functions->largest_dump = (struct kw_str){kw_request_copy_reply(req), bytes, bytes + 1};
+    }
+    if (functions->pending == 0) compare_dumps(node);
+}
+
+/* ---- Denied commands */
+
+/*
+ * Explains which command a script called that the restricted user (upstream/login.h) may not run.
+ *
+ * Valkey and newer Redis name it: "... to run the 'cluster|reset' command script: <sha1>, on @user_script:3." Redis 7.0
+ * reports only the script and line, so the first denied call on that line is used.
+ */
+
+enum { LINE_BYTES = 512 };
+
+/* Returns NULL if it is unknown. */
+static const struct kw_command *find_denied_command(struct kw_worker *worker, const char *error, long line) {
+    struct kw_script_cache *cache = worker->scripts.cache;
+    const char *mark = strstr(error, "script: ");
+    if (!mark || strlen(mark + 8) < KW_SHA1_HEX) return NULL;
+    struct kw_script *script =
+        kw_script_of_digest(cache, kw_script_original(cache, (struct kw_arg){mark + 8, KW_SHA1_HEX}, true));
+    const struct kw_script_facts *facts = kw_script_is_loaded(cache, script) ? kw_script_facts_of(script) : NULL;
+    for (size_t i = 0; facts && i < facts->call_count; i++) {
+        const struct kw_command *cmd = facts->calls[i].cmd;
+        if (facts->calls[i].line == line && cmd && !kw_client_user_allows(cmd)) return cmd;
+    }
+    return NULL;
+}
+
+void kw_script_noperm_explain(struct kw_worker *worker, struct kw_request *req, const char *text, size_t len) {
+    char error[LINE_BYTES], name[96] = "an administrative command";
+    if (kw_acl_preamble_is_error(text, len)) return; /* denied by the caller's own permissions */
+    snprintf(error, sizeof(error), "%.*s", (int)len, text);
+    const char *where = strstr(error, " on @"), *colon = where ? strchr(where, ':') : NULL;
+    long number = colon ? strtol(colon + 1, NULL, 10) : 0;
+    const char *quoted = strstr(error, "to run the '");
+    if (quoted) {
+        quoted += strlen("to run the '");
+        const struct kw_command *cmd = kw_command_by_full_name(quoted, strcspn(quoted, "'"));
+        if (cmd && kw_client_user_allows(cmd)) return; /* denied by the node's own ACL, so keep its error */
+        snprintf(name, sizeof(name), "the administrative command '%.*s'", (int)strcspn(quoted, "'"), quoted);
+    } else {
+        const struct kw_command *cmd = find_denied_command(worker, error, number);
+        if (cmd) snprintf(name, sizeof(name), "the administrative command '%s'", cmd->name);
+    }
+    kw_request_reply_error(
+        worker, req, "NOPERM Line %ld of the script calls %s, which scripts cannot run through Keyway", number, name);
+}

@@ -1,0 +1,577 @@
+/*
+ * A worker has one queue for each name (see kw_blocking_name()), and so does the module while any proxy has sleepers.
+ *
+ *   ASLEEP -> ADMITTED -> AWAITING_TURN -> PASSED
+ *              ^    |
+ *              TAGGED
+ *
+ * A command normally has a KW.FIRST tag, and runs unless the module has such a queue. Otherwise, KW.QUEUE TURN goes in
+ * front of it, and blocks the connection until the older clients have reached the node. A retry does not wait again.
+ *
+ * A worker joins the module's queue in the order of its own, admitted clients first. If they waited for their turn
+ * after one of its sleepers, nothing would ever wake that sleeper. XREAD takes nothing from other clients, and needs no
+ * order.
+ */
+#include "proxy/request/wait_queue.h"
+
+#include <inttypes.h>
+#include <pthread.h>
+#include <stdatomic.h>
+#include <string.h>
+#include <sys/queue.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/error.h"
+#include "base/random.h"
+#include "base/resp/command.h"
+#include "base/resp/reader.h"
+#include "base/table.h"
+#include "cluster/keyspace/namespace.h"
+#include "proxy/core/pipeline.h"
+#include "proxy/core/request.h"
+#include "proxy/core/worker.h"
+#include "proxy/request/active.h"
+#include "proxy/request/blocking.h"
+#include "proxy/request/blocking_cancel.h"
+#include "proxy/request/complete.h"
+#include "proxy/upstream/link.h"
+
+enum {
+    ADMITTED_MAX = 16,       /* also the most pops that a worker makes from a backlog in one round trip */
+    BLOCKED_US = 100 * 1000, /* a command without a reply for this long may be blocked */
+    TURN_US = 250 * 1000,    /* a command may wait this long for its turn, because canceling it costs a connection */
+    REJOIN_US = 500 * 1000,  /* between signs of life to the module, and after it has rejected a ticket */
+};
+
+enum waiter_state { NEW, ASLEEP, ADMITTED, TAGGED, AWAITING_TURN, PASSED };
+
+struct kw_waiter {
+    TAILQ_ENTRY(kw_waiter) entry;
+    struct queue *queue;    /* borrowed; NULL while it is NEW, or if its command cannot be queued */
+    struct kw_request *req; /* borrowed; NULL if it has left during a lookup */
+    enum waiter_state state;
+    unsigned lookups; /* of `$`, in flight */
+    bool has_joined;  /* queue->link holds its ticket */
+    uint64_t ticket;
+    uint64_t sent_us, turn_us; /* when it was last sent, and when it then got its turn, or 0 */
+    uint64_t overdue_us;       /* when it was first seen without a reply for BLOCKED_US, or 0 */
+};
+
+struct queue {
+    struct kw_table_node node;
+    struct kw_worker *worker;
+    TAILQ_HEAD(, kw_waiter) admitted, asleep; /* oldest first; there are sleepers only if `admitted` is full */
+    unsigned admitted_count;
+    unsigned slot;
+    bool is_ordered;
+    bool is_contended;    /* the module has had this queue, so a tag would probably be rejected */
+    struct kw_link *link; /* borrowed until on_link_lost(); holds the tickets; NULL: none */
+    uint64_t join_us;     /* when to use that link or to open it next */
+    uint64_t blocked_us;  /* when an admitted command was last seen to block */
+    uint64_t alive_us;    /* when one was last seen on its node */
+    uint64_t check_us;    /* when the check in progress began, or 0; see check_node() */
+    uint64_t checked_us;  /* when the last completed one began */
+    char name[KW_BLOCKING_NAME_LEN];
+};
+
+static uint64_t now_us(const struct queue *queue) {
+    return kw_worker_now_us(queue->worker);
+}
+
+static struct kw_waiter *waiter_of(const struct kw_request *req) {
+    struct kw_waiter *waiter = req && req->pipeline ? req->pipeline->waiter : NULL;
+    return waiter && waiter->req == req && waiter->queue ? waiter : NULL;
+}
+
+/* ---- Tickets */
+
+static void on_link_lost(struct kw_link *link) {
+    struct queue *queue = link->owner_ref;
+    struct kw_waiter *waiter;
+    queue->link = NULL;
+    TAILQ_FOREACH(waiter, &queue->admitted, entry) waiter->has_joined = false;
+    TAILQ_FOREACH(waiter, &queue->asleep, entry) waiter->has_joined = false;
+}
+
+static const struct kw_link_owner link_owner = {.lost = on_link_lost, .is_shared = true};
+
+/*
+ * Starts over after an error, because later tickets must not get ahead of this one. A link that is back in the pool
+ * must close too. It may still hold tickets, which would block their queue whenever it joins one.
+ */
+static void on_queue_reply(struct kw_link *link, struct kw_request *req KW_UNUSED, const char *text,
+                           size_t len KW_UNUSED) {
+    if (text[0] != '-') return;
+    if (link->owner == &link_owner)
+        kw_link_close(link, "the node rejected KW.QUEUE");
+    else
+        kw_link_retire(link);
+}
+
+static void set_joined(struct kw_waiter *waiter, bool joins) {
+    static const struct kw_reply_handler handler = {.reply = on_queue_reply};
+    struct queue *queue = waiter->queue;
+    struct kw_link *link = queue->link;
+    struct kw_arg name = {queue->name, sizeof(queue->name)};
+    if (!link) return;
+    waiter->has_joined = joins;
+    if (joins ? kw_link_send_command(link, &handler, "KW.QUEUE JOIN %" PRIu64 " 1 %.*s", waiter->ticket, KW_ARG(name))
+              : kw_link_send_command(link, &handler, "KW.QUEUE LEAVE %" PRIu64 " %.*s", waiter->ticket, KW_ARG(name)))
+        kw_link_close(link, "out of memory");
+}
+
+/* Joins for the sleepers from `first` on, or for all of them on a new link. Without a link, only the local order holds.
+ */
+static void join(struct queue *queue, struct kw_waiter *first) {
+    struct kw_node *node = kw_worker_owner(queue->worker, queue->slot);
+    struct kw_waiter *waiter;
+    if (!queue->link) {
+        if (!queue->is_ordered || !node || node->failed || node->module == KW_MODULE_ABSENT) return;
+        if (now_us(queue) < queue->join_us || !(queue->link = kw_link_get_private(node, 2))) return;
+        queue->link->owner = &link_owner;
+        queue->link->owner_ref = queue;
+        queue->join_us = now_us(queue) + REJOIN_US;
+        first = TAILQ_FIRST(&queue->asleep);
+    }
+    TAILQ_FOREACH(waiter, &queue->admitted, entry) {
+        if (!waiter->has_joined && waiter->state != PASSED) set_joined(waiter, true);
+    }
+    for (waiter = first; waiter; waiter = TAILQ_NEXT(waiter, entry)) set_joined(waiter, true);
+}
+
+bool kw_wait_queue_has_ticket(const struct kw_request *req) {
+    const struct kw_waiter *waiter = waiter_of(req);
+    return waiter && waiter->state == ADMITTED && waiter->has_joined;
+}
+
+/* ---- Entering and leaving */
+
+static void add_admitted(struct queue *queue, struct kw_waiter *waiter) {
+    KW_ASSERT(queue->admitted_count < ADMITTED_MAX);
+    TAILQ_INSERT_TAIL(&queue->admitted, waiter, entry);
+    queue->admitted_count++;
+    waiter->state = ADMITTED;
+}
+
+static struct queue *queue_of(struct kw_worker *worker, const struct kw_request *req) {
+    char name[KW_BLOCKING_NAME_LEN];
+    if (req->slot < 0 || !kw_blocking_name(req, name)) return NULL;
+    struct kw_table_node *node = kw_table_find(&worker->dispatch.wait_queues, name, sizeof(name));
+    if (node) return KW_CONTAINER_OF(node, struct queue, node);
+    struct queue *queue = kw_malloc(sizeof(*queue));
+    *queue = (struct queue){.worker = worker,
+                            .slot = (unsigned)req->slot,
+                            .is_ordered = !(req->flags & KW_REQF_READONLY),
+                            .alive_us = kw_worker_now_us(worker)};
+    TAILQ_INIT(&queue->admitted);
+    TAILQ_INIT(&queue->asleep);
+    memcpy(queue->name, name, sizeof(name));
+    kw_table_add(&worker->dispatch.wait_queues, &queue->node, queue->name, sizeof(name));
+    return queue;
+}
+
+/* After a failed lookup, the command goes to the node by itself, where it gets the same error or redirect. */
+static void on_lookup(struct kw_link *link KW_UNUSED, struct kw_request *lookup, const char *text, size_t len) {
+    struct kw_waiter *waiter = lookup->context;
+    KW_ASSERT(waiter->lookups > 0);
+    if (waiter->req && !kw_blocking_apply_lookup(waiter->req, lookup, text, len)) waiter->state = PASSED;
+    if (--waiter->lookups > 0) return;
+    if (waiter->req)
+        kw_dispatch_retry_now(waiter->req->pipeline);
+    else
+        kw_free(waiter);
+}
+
+static void on_lookup_lost(struct kw_link *link, struct kw_request *lookup, bool sent KW_UNUSED) {
+    on_lookup(link, lookup, "-", 1);
+}
+
+/* Returns true if an XREAD has no `$`. That must be replaced before it sleeps, which also changes its name. */
+static bool has_ids(struct kw_worker *worker, struct kw_waiter *waiter) {
+    static const struct kw_reply_handler handler = {.reply = on_lookup, .lost = on_lookup_lost};
+    struct kw_node *node = kw_request_node(worker, waiter->req);
+    struct kw_link *link = node && !node->failed ? kw_link_pick(node, KW_LINK_SHARED, 0) : NULL;
+    return link && !kw_blocking_send_lookups(link, waiter->req, &handler, waiter, &waiter->lookups) && !waiter->lookups;
+}
+
+static void enter(struct kw_worker *worker, struct kw_waiter *waiter) {
+    struct kw_request *req = waiter->req;
+    struct queue *queue = queue_of(worker, req);
+    if (!queue) {
+        waiter->state = PASSED;
+    } else if (queue->admitted_count < ADMITTED_MAX) {
+        waiter->queue = queue;
+        add_admitted(queue, waiter);
+    } else {
+        if (!req->until_us) kw_blocking_begin(worker, req);
+        if (!queue->is_ordered && !has_ids(worker, waiter)) return;
+        waiter->queue = queue;
+        waiter->state = ASLEEP;
+        queue->is_contended = true;
+        TAILQ_INSERT_TAIL(&queue->asleep, waiter, entry);
+        kw_dispatch_set_asleep(req->pipeline, true);
+        join(queue, waiter);
+    }
+}
+
+bool kw_wait_queue_admit(struct kw_request *req) {
+    KW_ASSERT(req->state == KW_REQ_PARKED && kw_request_is_blocking(req));
+    struct kw_pipeline *pipeline = req->pipeline;
+    struct kw_worker *worker = pipeline->worker;
+    if (!pipeline->waiter) {
+        if (!worker->dispatch.last_ticket) worker->dispatch.last_ticket = kw_random_u64() >> 2;
+        pipeline->waiter = kw_malloc(sizeof(*pipeline->waiter));
+        *pipeline->waiter = (struct kw_waiter){.req = req, .ticket = ++worker->dispatch.last_ticket};
+    }
+    struct kw_waiter *waiter = pipeline->waiter;
+    KW_ASSERT(waiter->req == req);
+    if (waiter->state == NEW && !waiter->lookups) enter(worker, waiter);
+    return waiter->state > ASLEEP && !waiter->lookups;
+}
+
+/* Returns true if a key of a sleeping request has moved. Any other keeps its position, instead of being replayed. */
+static bool has_moved_key(struct kw_request *req) {
+    struct kw_request_keys parsed;
+    bool has_moved = false;
+    if (!(req->flags & KW_REQF_OUTDATED)) return false;
+    kw_request_keys_init(&parsed, req);
+    for (unsigned i = 0; i < parsed.keys.count; i++)
+        has_moved |= kw_namespace_is_outdated(parsed.argv[parsed.keys.pos[i]]);
+    kw_request_keys_deinit(&parsed);
+    if (!has_moved) req->flags &= ~(uint32_t)KW_REQF_OUTDATED;
+    return has_moved;
+}
+
+/* Only the time without a usable node counts toward request-timeout. */
+static uint64_t stranded_since_us(const struct kw_waiter *waiter) {
+    return waiter->req->start_us > waiter->queue->alive_us ? waiter->req->start_us : waiter->queue->alive_us;
+}
+
+static void admit_next(struct queue *queue) {
+    struct kw_waiter *next = TAILQ_FIRST(&queue->asleep);
+    if (next) {
+        KW_ASSERT(next->state == ASLEEP);
+        TAILQ_REMOVE(&queue->asleep, next, entry);
+        add_admitted(queue, next);
+        (void)has_moved_key(next->req);
+        next->req->start_us = stranded_since_us(next);
+        kw_dispatch_set_asleep(next->req->pipeline, false);
+    } else if (queue->admitted_count == 0) {
+        if (queue->link) kw_link_put_private(queue->link);
+        kw_table_remove(&queue->worker->dispatch.wait_queues, &queue->node);
+        kw_free(queue);
+    }
+}
+
+void kw_wait_queue_leave(struct kw_pipeline *pipeline, const struct kw_request *req) {
+    struct kw_waiter *waiter = pipeline->waiter;
+    if (!waiter || waiter->req != req) return;
+    struct queue *queue = waiter->queue;
+    pipeline->waiter = NULL;
+    waiter->req = NULL;
+    if (waiter->has_joined) set_joined(waiter, false);
+    if (queue && waiter->state == ASLEEP) {
+        TAILQ_REMOVE(&queue->asleep, waiter, entry);
+    } else if (queue) {
+        if (req->state == KW_REQ_DONE && req->reply_type != '-') {
+            queue->alive_us = now_us(queue);
+            /* A command that does not block replies together with its turn. */
+            if (waiter->turn_us && waiter->turn_us != now_us(queue) && !(req->flags & KW_REQF_DURABLE))
+                queue->blocked_us = now_us(queue);
+        }
+        TAILQ_REMOVE(&queue->admitted, waiter, entry);
+        KW_ASSERT(queue->admitted_count > 0);
+        queue->admitted_count--;
+        admit_next(queue);
+    }
+    if (!waiter->lookups) kw_free(waiter);
+}
+
+/* ---- Sending */
+
+static void pass(struct kw_waiter *waiter) {
+    waiter->state = PASSED;
+    if (waiter->has_joined) set_joined(waiter, false); /* its JOIN may have arrived after its turn */
+}
+
+static void on_turn(struct kw_link *link, struct kw_request *turn KW_UNUSED, const char *text, size_t len) {
+    struct kw_waiter *waiter = waiter_of(kw_link_first_work(link));
+    bool is_error = kw_starts_with(text, len, "-UNBLOCKED client unblocked");
+    if (!waiter) return;
+    struct kw_request *req = waiter->req;
+    waiter->turn_us = now_us(waiter->queue);
+    req->start_us += waiter->turn_us - req->sent_us;
+    req->sent_us = waiter->turn_us;
+    pass(waiter);
+    if (!is_error && (text[0] == '+' || text[0] == '-')) return;
+    /* This CLIENT UNBLOCK was meant for the command, which has started now. */
+    req->interrupted = true;
+    kw_unblock(link, is_error);
+}
+
+static const struct kw_reply_handler turn_handler = {.reply = on_turn};
+
+bool kw_wait_queue_awaits_turn(const struct kw_link *link) {
+    return link->head && link->head->flags & KW_REQF_INTERNAL && link->head->handler == &turn_handler;
+}
+
+int kw_wait_queue_prepare(struct kw_link *link, struct kw_request *req) {
+    struct kw_waiter *waiter = waiter_of(req);
+    if (!waiter) return 0;
+    const struct queue *queue = waiter->queue;
+    enum kw_module_state module = queue->is_ordered ? kw_key_locks_expected(link) : KW_MODULE_ABSENT;
+    waiter->sent_us = now_us(queue);
+    waiter->turn_us = waiter->overdue_us = 0;
+    if (waiter->state != ADMITTED || (module == KW_MODULE_ABSENT && !queue->is_contended)) {
+        pass(waiter);
+        return 0;
+    }
+    waiter->state = module >= KW_MODULE_LOADED && !queue->is_contended ? TAGGED : AWAITING_TURN;
+    if (waiter->state == TAGGED) return 0;
+    /* The reply still shows whether the command blocks. */
+    if (module == KW_MODULE_ABSENT) return kw_link_send_command(link, &turn_handler, "PING");
+    /* A transaction must not mistake this wait for the connection's previous command. */
+    if (kw_key_locks_clear_blocking(link)) return KW_ENOMEM;
+    return kw_link_send_command(link, &turn_handler, "KW.QUEUE TURN %" PRIu64 " %.*s", waiter->ticket,
+                                (int)sizeof(queue->name), queue->name);
+}
+
+int kw_wait_queue_send(struct kw_link *link, struct kw_request *req) {
+    const struct kw_waiter *waiter = waiter_of(req);
+    char tag[] = "$33\r\nKW.FIRST:........................\r\n";
+    _Static_assert(KW_BLOCKING_NAME_LEN == 24, "the name replaces the dots");
+    if (!waiter || waiter->state != TAGGED) return kw_link_send(link, req, NULL, 0);
+    memcpy(strchr(tag, ':') + 1, waiter->queue->name, KW_BLOCKING_NAME_LEN);
+    return kw_link_send_prefixed(link, req, NULL, 0, &(struct kw_arg){tag, sizeof(tag) - 1});
+}
+
+bool kw_wait_queue_is_behind(struct kw_request *req, const char *text, size_t len) {
+    struct kw_waiter *waiter = waiter_of(req);
+    if (!waiter || waiter->state != TAGGED || !kw_starts_with(text, len, "-ERR unknown command 'KW.FIRST:"))
+        return false;
+    waiter->state = ADMITTED;
+    waiter->queue->is_contended = true;
+    return true;
+}
+
+/* ---- Timeouts and failures */
+
+bool kw_wait_queue_is_blocked(const struct kw_pipeline *pipeline) {
+    const struct kw_waiter *waiter = pipeline->waiter;
+    return waiter && waiter->state == ASLEEP && waiter->queue->blocked_us >= waiter->req->start_us;
+}
+
+static void finish_check(struct queue *queue) {
+    if (queue->check_us) queue->checked_us = queue->check_us;
+    queue->check_us = 0;
+}
+
+/* Returns the queue that a reply to PING names, or NULL. */
+static struct queue *echoed_queue(const struct kw_link *link, const char *text, size_t len) {
+    struct kw_resp_reader reader = kw_resp_reader_over(text, len);
+    struct kw_arg name = kw_resp_take_string(&reader);
+    if (reader.failed) return NULL;
+    struct kw_table_node *node = kw_table_find(&link->worker->dispatch.wait_queues, name.data, name.len);
+    return node ? KW_CONTAINER_OF(node, struct queue, node) : NULL;
+}
+
+static void ping(struct kw_link *link, const struct queue *queue, const struct kw_reply_handler *handler) {
+    (void)kw_link_send_command(link, handler, "PING %.*s", (int)sizeof(queue->name), queue->name);
+}
+
+static void on_second_ping(struct kw_link *link, struct kw_request *req KW_UNUSED, const char *text, size_t len) {
+    struct queue *queue = echoed_queue(link, text, len);
+    if (queue) finish_check(queue);
+}
+
+static void on_first_ping(struct kw_link *link, struct kw_request *req KW_UNUSED, const char *text, size_t len) {
+    static const struct kw_reply_handler handler = {.reply = on_second_ping};
+    const struct queue *queue = echoed_queue(link, text, len);
+    if (queue) ping(link, queue, &handler);
+}
+
+/*
+ * A command may be overdue because the node or this thread has stalled. After two round trips, the node has sent the
+ * replies to all earlier commands that did not block. If it stays silent, the sleepers must still time out.
+ */
+static void check_node(struct queue *queue) {
+    static const struct kw_reply_handler handler = {.reply = on_first_ping};
+    if (queue->check_us) {
+        if (now_us(queue) - queue->check_us >= kw_request_timeout_us(queue->worker) / 2) finish_check(queue);
+        return;
+    }
+    struct kw_node *node = kw_worker_owner(queue->worker, queue->slot);
+    struct kw_link *link = node ? kw_link_pick(node, KW_LINK_SHARED, 0) : NULL;
+    queue->check_us = now_us(queue);
+    if (link) ping(link, queue, &handler);
+}
+
+static void tick_admitted(struct queue *queue, struct kw_waiter *waiter) {
+    struct kw_request *req = waiter->req;
+    uint64_t now = now_us(queue);
+    if (req->state != KW_REQ_INFLIGHT || req->link->state != KW_LINK_READY) return;
+    queue->alive_us = now;
+    if (!waiter->overdue_us && now - waiter->sent_us >= BLOCKED_US) waiter->overdue_us = now;
+    if (waiter->overdue_us && waiter->overdue_us <= queue->checked_us && queue->blocked_us < queue->checked_us)
+        queue->blocked_us = queue->checked_us;
+    bool awaits_turn = kw_wait_queue_awaits_turn(req->link);
+    if (awaits_turn && req->place) kw_blocked_order_leave(req);
+    /* The node starts the command's timeout only at its turn. */
+    bool is_delayed = awaits_turn || waiter->turn_us > waiter->sent_us + BLOCKED_US;
+    if (!is_delayed || now < req->until_us || now - waiter->sent_us < TURN_US) return;
+    req->interrupted = true;
+    kw_unblock(req->link, false);
+}
+
+static void tick_sleeper(struct queue *queue, struct kw_waiter *waiter) {
+    struct kw_request *req = waiter->req;
+    struct kw_pipeline *pipeline = req->pipeline;
+    if (req->state != KW_REQ_PARKED) return; /* it has been withdrawn */
+    /* However short its timeout is, a client must not get a null during a backlog. */
+    if (now_us(queue) >= req->until_us && kw_wait_queue_is_blocked(pipeline)) {
+        const char *null = kw_request_resp(req) == 3 ? "_\r\n" : "*-1\r\n";
+        kw_wait_queue_leave(pipeline, req);
+        kw_request_reply_text(queue->worker, req, null, strlen(null));
+        kw_request_complete_active(queue->worker, req);
+    } else if (has_moved_key(req) ||
+               now_us(queue) - stranded_since_us(waiter) >= kw_request_timeout_us(queue->worker)) {
+        req->start_us = stranded_since_us(waiter);
+        kw_wait_queue_leave(pipeline, req);
+        kw_dispatch_set_asleep(pipeline, false); /* to be replayed or to expire, like any parked request */
+    }
+}
+
+static void tick_queue(struct queue *queue) {
+    struct kw_waiter *waiter, *next;
+    bool is_overdue = false, has_new_sleeper = false;
+    TAILQ_FOREACH(waiter, &queue->admitted, entry) {
+        tick_admitted(queue, waiter);
+        is_overdue |= waiter->overdue_us != 0;
+    }
+    for (waiter = TAILQ_FIRST(&queue->asleep); waiter; waiter = next) {
+        next = TAILQ_NEXT(waiter, entry);
+        has_new_sleeper |= waiter->req->start_us > queue->blocked_us;
+        tick_sleeper(queue, waiter);
+    }
+    if (is_overdue && has_new_sleeper) check_node(queue);
+    if (queue->link && queue->link->node != kw_worker_owner(queue->worker, queue->slot))
+        kw_link_close(queue->link, "no longer needed");
+    waiter = TAILQ_FIRST(&queue->asleep);
+    if (waiter && !queue->link) {
+        join(queue, waiter);
+    } else if (waiter && now_us(queue) >= queue->join_us) {
+        queue->join_us = now_us(queue) + REJOIN_US;
+        set_joined(waiter, true); /* the module skips the tickets of a silent proxy */
+    }
+}
+
+void kw_wait_queue_tick(struct kw_worker *worker) {
+    const struct kw_table *queues = &worker->dispatch.wait_queues;
+    if (queues->count == 0) return;
+    for (struct kw_table_node *node = kw_table_next(queues, NULL); node; node = kw_table_next(queues, node))
+        tick_queue(KW_CONTAINER_OF(node, struct queue, node));
+    if (worker->links.dirty || worker->clients.dirty) kw_worker_wake(worker);
+}
+
+/* ---- The order after an eviction */
+
+/* A mutex-protected list sorted by age. It is empty unless a blocking command has just hit a lock. */
+
+struct kw_blocked_place {
+    struct kw_blocked_place *older, *younger; /* guarded by the mutex */
+    struct kw_worker *worker;
+    uint64_t client_id;
+    uint64_t since_us;
+    uint64_t keys;
+    uint32_t arrival; /* orders the commands of one event loop iteration */
+    int slot;
+    bool queued; /* used only by `worker` */
+};
+
+static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER;
+static struct kw_blocked_place *youngest;
+static atomic_uint length;
+
+bool kw_blocked_order_is_empty(void) {
+    return atomic_load_explicit(&length, memory_order_relaxed) == 0;
+}
+
+static bool is_older(const struct kw_blocked_place *a, const struct kw_blocked_place *b) {
+    return a->since_us != b->since_us ? a->since_us < b->since_us : (int32_t)(a->arrival - b->arrival) < 0;
+}
+
+static bool share_key(const struct kw_blocked_place *a, const struct kw_blocked_place *b) {
+    return a->slot == b->slot && a->keys & b->keys;
+}
+
+void kw_blocked_order_join(struct kw_request *req, uint64_t keys) {
+    KW_ASSERT(kw_request_is_blocking(req));
+    if (!req->place) {
+        req->place = kw_malloc(sizeof(*req->place));
+        *req->place = (struct kw_blocked_place){.worker = req->pipeline->worker,
+                                                .client_id = req->pipeline->id,
+                                                .since_us = req->start_us,
+                                                .keys = keys,
+                                                .arrival = req->arrival,
+                                                .slot = req->slot};
+    }
+    struct kw_blocked_place *place = req->place;
+    if (place->queued) return;
+    place->queued = true;
+    pthread_mutex_lock(&mutex);
+    place->younger = NULL;
+    for (place->older = youngest; place->older && is_older(place, place->older); place->older = place->older->older) {
+        place->younger = place->older;
+    }
+    if (place->older) place->older->younger = place;
+    *(place->younger ? &place->younger->older : &youngest) = place;
+    length++;
+    pthread_mutex_unlock(&mutex);
+}
+
+bool kw_blocked_order_is_next(const struct kw_request *req) {
+    if (!req->place || !req->place->queued) return true;
+    pthread_mutex_lock(&mutex);
+    const struct kw_blocked_place *other = req->place->older;
+    while (other && !share_key(other, req->place)) other = other->older;
+    pthread_mutex_unlock(&mutex);
+    return !other;
+}
+
+static void on_wakeup(struct kw_worker *worker, void *ctx) {
+    uint64_t *client_id = ctx;
+    for (uint32_t i = 0; i < worker->dispatch.waiting_count; i++) {
+        if (worker->dispatch.waiting[i]->id == *client_id) worker->dispatch.waiting[i]->needs_pass = true;
+    }
+    kw_free(client_id);
+}
+
+static void wake(const struct kw_blocked_place *place) {
+    uint64_t *client_id = kw_malloc(sizeof(*client_id));
+    *client_id = place->client_id;
+    if (!kw_mailbox_call(&place->worker->mailbox, on_wakeup, client_id)) kw_free(client_id);
+}
+
+void kw_blocked_order_leave(struct kw_request *req) {
+    struct kw_blocked_place *place = req->place;
+    if (!place->queued) return;
+    place->queued = false;
+    pthread_mutex_lock(&mutex);
+    if (place->older) place->older->younger = place->younger;
+    *(place->younger ? &place->younger->older : &youngest) = place->older;
+    KW_ASSERT(length > 0);
+    length--;
+    for (const struct kw_blocked_place *next = place->younger; next && place->keys; next = next->younger) {
+        if (next->slot != place->slot || !(next->keys & place->keys)) continue;
+        wake(next);
+        if (!(place->keys & ~next->keys)) break; /* the rest wait for that one */
+    }
+    pthread_mutex_unlock(&mutex);
+}
+
+void kw_blocked_order_free(struct kw_request *req) {
+    kw_blocked_order_leave(req);
+    kw_free(req->place);
+    req->place = NULL;
+}

@@ -1,0 +1,76 @@
+/*
+ * Limits the backend connections of clients that block on the same keys of one slot. Only the oldest few of a worker
+ * are admitted to the node. The others sleep in the proxy, and each takes the place of one that has finished. The node
+ * would serve the admitted ones first anyway, so a sleeping client misses nothing. The module keeps the order across
+ * workers and proxies. See docs/decisions/0026-wait-queues.md.
+ *
+ * A sleeping request is parked. Call these functions on the worker's thread.
+ */
+#ifndef KW_PROXY_REQUEST_WAIT_QUEUE_H
+#define KW_PROXY_REQUEST_WAIT_QUEUE_H
+
+#include <stdbool.h>
+#include <stddef.h>
+#include <stdint.h>
+
+struct kw_link;
+struct kw_pipeline;
+struct kw_request;
+struct kw_worker;
+
+/* Returns true if a parked blocking command may be sent now. Otherwise, a later pass gets it again. */
+bool kw_wait_queue_admit(struct kw_request *req);
+/* Returns true if the request has a position in the module's queue. */
+bool kw_wait_queue_has_ticket(const struct kw_request *req);
+
+/* Queues what an admitted command needs to wait for its turn. Call it first. Returns 0 or KW_ENOMEM. */
+int kw_wait_queue_prepare(struct kw_link *link, struct kw_request *req);
+/* Like kw_link_send() with the request's frame. Call it after kw_wait_queue_prepare(). */
+int kw_wait_queue_send(struct kw_link *link, struct kw_request *req);
+
+/* Returns true if this error means that older clients wait in a proxy. The request has not run, and must be resent. */
+bool kw_wait_queue_is_behind(struct kw_request *req, const char *text, size_t len);
+/* Returns true if the link's blocking command is waiting for its turn on the node. */
+bool kw_wait_queue_awaits_turn(const struct kw_link *link);
+/* Returns true if the client sleeps, and is known to have had no result. It can then be canceled in the proxy. */
+bool kw_wait_queue_is_blocked(const struct kw_pipeline *pipeline);
+
+/* Frees pipeline->waiter if it belongs to this request, and admits the next client. Call it before the request is
+ * freed. */
+void kw_wait_queue_leave(struct kw_pipeline *pipeline, const struct kw_request *req);
+
+/* Handles timeouts and changes of the topology. Call it about ten times per second, right before kw_dispatch_expire().
+ */
+void kw_wait_queue_tick(struct kw_worker *worker);
+
+/* ---- The order after an eviction */
+
+/*
+ * Keeps blocked clients in arrival order when a cross-slot transaction evicts them from their node.
+ *
+ * Each of them has its own backend connection, possibly on another worker, so resending them all at once would shuffle
+ * them. They wait in one process-wide queue instead. A command is sent only when no older one for any of its keys is
+ * queued, and it leaves the queue when the node has blocked it.
+ *
+ * Call these functions on the thread of the worker that owns the request.
+ */
+
+/* Returns true if no command is queued. Takes no lock. */
+bool kw_blocked_order_is_empty(void);
+
+/*
+ * Queues the request unless it is queued already. `keys` is a Bloom filter of its keys. The first call allocates
+ * req->place and fixes the request's age.
+ */
+void kw_blocked_order_join(struct kw_request *req, uint64_t keys);
+
+/* Returns true if no older command for one of the request's keys is queued. */
+bool kw_blocked_order_is_next(const struct kw_request *req);
+
+/* Takes the request out of the queue, if it is there, and wakes the commands after it. Needs req->place. */
+void kw_blocked_order_leave(struct kw_request *req);
+
+/* Leaves the queue and frees req->place. */
+void kw_blocked_order_free(struct kw_request *req);
+
+#endif

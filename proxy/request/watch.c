@@ -1,0 +1,146 @@
+/* Borrows the watching link from the node's pool of private links. An owner callback reports if it is lost. */
+#include "proxy/request/watch.h"
+
+#include <string.h>
+
+#include "base/resp/reader.h"
+#include "cluster/keyspace/namespace.h"
+#include "proxy/core/pipeline.h"
+#include "proxy/core/request.h"
+#include "proxy/upstream/upstream.h"
+#include "proxy/upstream/watch_set.h"
+
+int kw_watch_slot(const struct kw_pipeline *pipeline) {
+    return pipeline->cold ? pipeline->cold->watch_slot : -1;
+}
+
+struct kw_link *kw_watch_link(const struct kw_pipeline *pipeline) {
+    return pipeline->cold ? pipeline->cold->watch_link : NULL;
+}
+
+bool kw_watch_is_active(const struct kw_pipeline *pipeline) {
+    return kw_watch_slot(pipeline) >= 0;
+}
+
+bool kw_watch_spans_slots(const struct kw_pipeline *pipeline) {
+    return pipeline->cold && pipeline->cold->watch_set;
+}
+
+bool kw_watch_is_open(const struct kw_pipeline *pipeline) {
+    return kw_watch_is_active(pipeline) || kw_watch_spans_slots(pipeline);
+}
+
+/* A key that moves is not watched under its new name. */
+bool kw_watch_is_lost(const struct kw_pipeline *pipeline) {
+    const struct kw_pipeline_cold *cold = pipeline->cold;
+    if (!cold || cold->watch_lost || !cold->watched.len || !kw_namespace_number(0)) return cold && cold->watch_lost;
+    struct kw_resp_reader keys = kw_resp_reader_over(cold->watched.data, cold->watched.len);
+    while (kw_resp_peek(&keys)) {
+        if (kw_namespace_is_outdated(kw_resp_take_string(&keys))) return kw_watch_is_open(pipeline);
+    }
+    return false;
+}
+
+bool kw_watch_is_exec(const struct kw_request *req) {
+    return req->flags & KW_REQF_WATCH && req->skip_total > 0;
+}
+
+static void on_lost(struct kw_link *link) {
+    struct kw_pipeline *pipeline = link->owner_ref;
+    pipeline->cold->watch_link = NULL;
+    pipeline->cold->watch_lost = true;
+}
+
+static const struct kw_link_owner watch_owner = {.lost = on_lost};
+
+/* Clears the client's WATCH state and returns its link, or NULL. */
+static struct kw_link *detach(struct kw_pipeline *pipeline) {
+    struct kw_link *link = kw_watch_link(pipeline);
+    if (link) {
+        link->owner = NULL;
+        link->owner_ref = NULL;
+    }
+    if (pipeline->cold) {
+        pipeline->cold->watch_link = NULL;
+        pipeline->cold->watch_slot = -1;
+        pipeline->cold->watch_lost = false;
+        kw_str_deinit(&pipeline->cold->watched);
+        struct kw_watch_set *set = pipeline->cold->watch_set;
+        pipeline->cold->watch_set = NULL;
+        kw_watch_set_free(set);
+    }
+    return link;
+}
+
+struct kw_watch_set *kw_watch_widen(struct kw_pipeline *pipeline) {
+    struct kw_pipeline_cold *cold = pipeline->cold;
+    if (!cold->watch_set) cold->watch_set = kw_watch_set_new(pipeline->worker, pipeline->resp3 ? 3 : 2);
+    if (cold->watch_link) kw_watch_set_adopt(cold->watch_set, cold->watch_link, (unsigned)cold->watch_slot);
+    cold->watch_link = NULL;
+    cold->watch_slot = -1;
+    return cold->watch_set;
+}
+
+struct kw_watch_set *kw_watch_take_set(struct kw_pipeline *pipeline) {
+    if (!kw_watch_is_active(pipeline) && !kw_watch_spans_slots(pipeline)) return NULL;
+    struct kw_watch_set *set = kw_watch_widen(pipeline);
+    pipeline->cold->watch_set = NULL;
+    kw_watch_set_swap_names(set, &pipeline->cold->watched);
+    return set;
+}
+
+void kw_watch_give_back(struct kw_pipeline *pipeline, struct kw_watch_set **set) {
+    KW_ASSERT(!kw_watch_is_open(pipeline));
+    kw_watch_set_swap_names(*set, &pipeline->cold->watched);
+    pipeline->cold->watch_set = *set;
+    *set = NULL;
+}
+
+void kw_watch_release(struct kw_pipeline *pipeline) {
+    struct kw_link *link = detach(pipeline);
+    if (link && !kw_link_is_closing(link)) kw_watch_return_link(link, true);
+}
+
+/* Assigns the link to the client. Later WATCH commands reuse it. */
+static void attach(struct kw_pipeline *pipeline, const struct kw_request *req, struct kw_link *link) {
+    struct kw_pipeline_cold *cold = pipeline->cold;
+    KW_ASSERT(cold); /* allocated before WATCH was sent */
+    if (cold->watch_slot < 0) cold->watch_lost = false;
+    cold->watch_slot = req->slot;
+    cold->watch_link = link;
+    link->owner = &watch_owner;
+    link->owner_ref = pipeline;
+}
+
+void kw_watch_on_reply(struct kw_request *req, struct kw_link *link) {
+    KW_ASSERT(link);
+    struct kw_pipeline *pipeline = req->pipeline;
+    bool ours = pipeline && kw_watch_link(pipeline) == link;
+    if (kw_watch_is_exec(req)) {
+        if (ours) detach(pipeline);
+        /* After an error, the node may still be watching. */
+        if (req->reply_type == '-') {
+            kw_link_close(link, "no longer needed");
+        } else {
+            kw_link_put_private(link);
+        }
+    } else if (pipeline && req->reply_type != '-') {
+        attach(pipeline, req, link);
+    } else if (!ours) {
+        kw_link_put_private(link);
+    } else {
+        /* Rejected on a link that is already watching: the slot has migrated with the watched keys. */
+        kw_link_close(link, "the watched slot migrated");
+    }
+}
+
+void kw_watch_reply_nil(struct kw_worker *worker, struct kw_request *req) {
+    const char *nil = req->flags & KW_REQF_RESP3 ? "_\r\n" : "*-1\r\n";
+    req->flags &= ~(uint32_t)(KW_REQF_QUEUE_ERROR | KW_REQF_DURABLE); /* nothing has run */
+    kw_request_reply_text(worker, req, nil, strlen(nil));
+}
+
+void kw_watch_exec_failed(struct kw_worker *worker, struct kw_request *req) {
+    if (req->pipeline) detach(req->pipeline);
+    kw_watch_reply_nil(worker, req);
+}

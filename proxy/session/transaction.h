@@ -1,0 +1,80 @@
+/* A client's MULTI state. proxy/dispatch/exec.h queues and runs the commands. Use only on the worker's thread. */
+#ifndef KW_PROXY_SESSION_TRANSACTION_H
+#define KW_PROXY_SESSION_TRANSACTION_H
+
+#include <stdbool.h>
+#include <stddef.h>
+
+#include "base/arg.h"
+#include "base/resp/request.h"
+#include "base/str.h"
+#include "cluster/catalog/command.h"
+
+struct kw_session;
+
+/* The lock and the token that protect a transaction. Both strings are owned, and empty if it is not fenced. */
+struct kw_fence {
+    struct kw_str lock, token;
+};
+
+struct kw_transaction {
+    struct kw_str frames;  /* owned; MULTI and the queued commands, as sent to the node */
+    struct kw_str digests; /* owned; of the scripts whose text has been queued, one after the other */
+    unsigned count;
+    int slot; /* -1 while no command has a key */
+    bool dirty;
+    bool is_outdated;                 /* the key families have changed since MULTI */
+    bool cross_slot;                  /* the keys span several slots; see txn/cross_slot.h */
+    bool may_leave_slot;              /* a queued script may use undeclared keys */
+    struct kw_str cross_slot_error;   /* owned; error for a command that cannot run across slots */
+    struct kw_non_atomic *non_atomic; /* owned; may be NULL */
+    bool publishes;
+    uint8_t replicas;   /* highest durability among its key families; see request/durable.h */
+    bool calls_scripts; /* some command calls a script by its SHA-1 */
+    bool has_script_source;
+    bool calls_functions;
+    bool sets_seed;     /* one of its scripts may call math.randomseed */
+    bool needs_guard;   /* a script may call FLUSHDB or similar, and relies on cross-slot execution */
+    uint16_t *commands; /* owned; IDs of the queued commands, for statistics */
+    unsigned commands_cap;
+    bool spans_databases;
+    unsigned noop_selects; /* queued SELECTs of the current database */
+    unsigned non_atomic_count;
+    bool executing;          /* EXEC has started the non-atomic commands */
+    uint8_t exit_database;   /* database to select afterward; until EXEC, the one at MULTI */
+    uint8_t mapped_database; /* last nonzero database of a command in `frames`, or 0 */
+    struct kw_fence fence;
+    bool implicit; /* a single FENCED command outside MULTI; ignores WATCH */
+};
+
+/* Starts a transaction. Returns false if one is already open. */
+bool kw_transaction_begin(struct kw_session *session);
+/* Records that a command failed to queue, so that EXEC fails with EXECABORT. */
+void kw_transaction_mark_dirty(struct kw_session *session);
+/* Rejects MULTI or WATCH inside a transaction. `text` is Redis's error. Valkey uses its own and also aborts EXEC. */
+void kw_transaction_reject(struct kw_session *session, const struct kw_command *cmd, const char *text,
+                           struct kw_str *out);
+/* Writes the error for a command that is not allowed inside a transaction. */
+void kw_transaction_not_allowed(const struct kw_session *session, const struct kw_command *cmd, struct kw_str *out);
+void kw_transaction_discard(struct kw_session *session);
+/* Returns true if the transaction needs cross-slot execution. EXEC then waits for earlier requests. */
+bool kw_transaction_is_cross_slot(const struct kw_session *session);
+/*
+ * Returns true if the transaction has a SELECT, a MOVE or a COPY to another database. After a queued SELECT, the
+ * session is in the selected database, so that later commands are mapped for it. Discarding the transaction undoes
+ * that.
+ */
+bool kw_transaction_spans_databases(const struct kw_session *session);
+/* Returns the number of queued commands, or -1 outside a transaction. */
+int kw_transaction_length(const struct kw_session *session);
+
+/* Returns MULTI and the queued commands in RESP (borrowed), or NULL outside a transaction. */
+const struct kw_str *kw_transaction_frames(const struct kw_session *session);
+
+/* Returns true if the session is in a transaction that FENCED protects. */
+bool kw_transaction_is_fenced(const struct kw_session *session);
+
+/* Returns true if the session is in a transaction that has queued a script or a function. */
+bool kw_transaction_runs_scripts(const struct kw_session *session);
+
+#endif

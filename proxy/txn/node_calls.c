@@ -1,0 +1,258 @@
+/*
+ * Sends the coordinators' calls to the nodes. Replies are queued on arrival and reported at the end of the loop
+ * iteration, so that no coordinator runs inside a link's read handler and many steps share one write.
+ *
+ * A step that must be replicated uses a separate kind of link, because the WAIT that follows it blocks the link (see
+ * replication.c).
+ */
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/resp/command.h"
+#include "base/resp/reader.h"
+#include "cluster/catalog/client_user.h"
+#include "proxy/core/pipeline.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
+#include "proxy/request/active.h"
+#include "proxy/request/durable.h"
+#include "proxy/tracking/tracking.h"
+#include "proxy/txn/engine_internal.h"
+#include "proxy/upstream/script_load.h"
+#include "proxy/upstream/upstream.h"
+#include "proxy/upstream/watch_set.h"
+
+void kw_txn_transfer_complete(struct kw_txn_transfer *transfer) {
+    struct kw_txn_engine *engine = transfer->run->engine;
+    transfer->next = NULL;
+    *engine->completed_tail = transfer;
+    engine->completed_tail = &transfer->next;
+}
+
+void kw_txn_run_time_step(struct kw_txn_run *run, uint64_t sent_us, bool runs_commands) {
+    uint64_t now_us = kw_worker_now_us(run->engine->worker);
+    if (!run->timing.round_trip_us || now_us - sent_us < run->timing.round_trip_us)
+        run->timing.round_trip_us = now_us - sent_us;
+    if (!runs_commands) return;
+    bool is_parallel = sent_us < run->timing.replied_us;
+    run->timing.commands_us += now_us - (is_parallel ? run->timing.replied_us : sent_us);
+    run->timing.rounds += !is_parallel;
+    run->timing.replied_us = now_us;
+}
+
+static void on_reply(struct kw_internal_call *own, char *text, size_t len) {
+    struct kw_txn_transfer *transfer = KW_CONTAINER_OF(own, struct kw_txn_transfer, node_call);
+    KW_ASSERT(!transfer->reply);
+    transfer->reply = text;
+    transfer->reply_len = len;
+    transfer->was_refused = !text && transfer->link && transfer->link->state == KW_LINK_FAILED;
+    /* An error from inside a script may follow partial work. */
+    transfer->met_outage = text && text[0] == '-' && transfer->link && !memmem(text, len, "script: ", 8) &&
+                           kw_node_outage_record(transfer->link->node, text, len);
+    /* A demotion closes the links that wait for replicas. That is no sign that the step has harmed the node. */
+    if (!text && transfer->link && (transfer->link->confirm.demoted || transfer->link->node->leaving))
+        own->was_sent = false;
+    if (text && transfer->sent_us)
+        kw_txn_run_time_step(transfer->run, transfer->sent_us, transfer->call->runs_commands);
+    if (transfer->state != KW_TRANSFER_REPLICATING) kw_txn_transfer_complete(transfer);
+}
+
+static void on_watch_set(void *ctx, bool unchanged) {
+    struct kw_txn_transfer *transfer = ctx;
+    KW_ASSERT(transfer->state == KW_TRANSFER_VALIDATING);
+    transfer->unchanged = unchanged;
+    kw_txn_transfer_complete(transfer);
+}
+
+/* ---- Sending */
+
+static bool load_script(struct kw_link *link, const struct kw_txn_script *script) {
+    struct kw_str frame = {0};
+    kw_resp_command(&frame, "SCRIPT LOAD %.*s", KW_ARG(script->text));
+    bool sent = kw_link_send_internal(link, NULL, frame.data, frame.len) == 0;
+    kw_str_deinit(&frame);
+    return sent;
+}
+
+bool kw_txn_send_step(struct kw_link *link, const struct kw_txn_call *call, struct kw_internal_call *own) {
+    bool guarded = call->kind == KW_TXN_CALL_GUARDED_SCRIPT;
+    struct kw_str frame = {0};
+    if (guarded && call->script && !load_script(link, call->script)) return false;
+    if (guarded) kw_str_append_text(&frame, KW_RESP_MULTI);
+    kw_str_resp_array(&frame, call->script ? 5 : 2);
+    kw_str_resp_text(&frame, call->script ? "EVALSHA" : call->command);
+    if (call->script) {
+        kw_str_resp_bulk(&frame, call->script->sha1, KW_SHA1_HEX);
+        kw_str_resp_count(&frame, 0);
+    }
+    const char *secret = call->script ? kw_client_user_secret() : "";
+    kw_str_printf(&frame, "$%zu\r\n", call->request.len + strlen(secret));
+    kw_str_append(&frame, call->request.data, call->request.len);
+    kw_str_append_text(&frame, secret);
+    kw_str_append_text(&frame, "\r\n");
+    if (call->script) kw_str_resp_text(&frame, call->command);
+    if (guarded) kw_str_append_text(&frame, KW_RESP_EXEC);
+    bool sent = kw_link_send_call(link, frame.data, frame.len, own) == 0;
+    if (sent && guarded) link->tail->skip = 2;
+    /* so that a slow script does not block other clients */
+    if (sent && call->script) link->tail->flags |= KW_REQF_SCRIPT;
+    kw_str_deinit(&frame);
+    return sent;
+}
+
+static void watch_keys(struct kw_txn_run *run, const struct kw_txn_call *call) {
+    struct kw_str lock_hash = {0};
+    if (run->read_attempt != kw_txn_summary_of(run->txn)->attempts) {
+        kw_watch_set_free(run->read_watches);
+        run->read_watches = kw_watch_set_new(run->engine->worker, kw_txn_program_of(run->txn)->resp);
+        run->read_attempt = kw_txn_summary_of(run->txn)->attempts;
+    }
+    for (size_t i = 0; i < call->watch_count; i++) {
+        const struct kw_txn_key *key = call->watch[i];
+        kw_str_clear(&lock_hash);
+        kw_txn_append_lock_hash(&lock_hash, key->slot);
+        kw_watch_set_add(run->read_watches, &(struct kw_arg){key->name, key->len},
+                         &(struct kw_arg){lock_hash.data, lock_hash.len});
+    }
+    kw_str_deinit(&lock_hash);
+}
+
+/* Returns true if the step must use a link with CLIENT TRACKING, so that the node tracks its reads. */
+static bool is_tracked(const struct kw_txn_transfer *transfer) {
+    return transfer->call->runs_commands && kw_tracking_covers_steps(transfer->run->client);
+}
+
+static struct kw_link *choose_link(const struct kw_txn_transfer *transfer, struct kw_node *node, bool replicates) {
+    static const enum kw_link_kind kinds[2][2] = {{KW_LINK_SHARED, KW_LINK_SHARED3}, {KW_LINK_TXN, KW_LINK_TXN3}};
+    const struct kw_txn_run *run = transfer->run;
+    if (transfer->call->kind == KW_TXN_CALL_GUARDED_SCRIPT) return kw_watch_set_link(run->client_watches, node);
+    if (is_tracked(transfer)) return kw_tracking_step_link(run->client, node, replicates);
+    struct kw_link *watching = transfer->call->watch ? kw_watch_set_link(run->read_watches, node) : NULL;
+    if (watching) return watching;
+    return kw_link_pick(node, kinds[replicates][kw_txn_program_of(run->txn)->resp == 3], 0);
+}
+
+/* Returns false if nothing was sent. `error` then has the reason, if the client should get one. */
+static bool send_call(struct kw_txn_transfer *transfer, struct kw_str *error) {
+    struct kw_txn_run *run = transfer->run;
+    struct kw_worker *worker = run->engine->worker;
+    struct kw_node *node = kw_worker_owner(worker, transfer->call->slot);
+    const struct kw_request write = {.slot = (int16_t)transfer->call->slot, .replicas = (uint8_t)run->replicas};
+    if (!node || node->failed) {
+        (void)kw_node_outage_explain(worker, node, transfer->call->slot, error);
+        return false;
+    }
+    bool durable = transfer->call->replicate && run->replicas;
+    if (durable && !kw_durable_may_send(&write, node)) {
+        if (!kw_node_outage_explain(worker, node, write.slot, error) && kw_durable_must_reject(worker, &write))
+            kw_str_resp_error(error,
+                              "NOREPLICAS Node %s has fewer than the %u replicas that 'durable' requires. "
+                              "Nothing was changed.",
+                              node->addr, run->replicas);
+        return false;
+    }
+    bool replicates = durable || (transfer->call->replicate && kw_txn_awaited_replicas(node) > 0);
+    struct kw_link *link = choose_link(transfer, node, replicates);
+    const char *refusal = link ? NULL : kw_login_refusal(node, false);
+    if (refusal) kw_str_resp_error(error, "%s", refusal);
+    if (!link && !refusal) (void)kw_node_outage_explain(worker, node, write.slot, error);
+    if (link && replicates && kw_node_history_begin_write(link)) return false;
+    if (link && transfer->call->runs_commands && kw_txn_program_of(run->txn)->source_count > 0) {
+        kw_script_seed_prepare(link, run->client && run->client->sets_seed);
+        kw_script_marker_send(link, run->client);
+    }
+    bool no_touch = run->client && run->client->pipeline && run->client->pipeline->no_touch;
+    if (!link || kw_link_set_no_touch(link, no_touch) ||
+        (transfer->loads_script && !load_script(link, transfer->call->script)) ||
+        !kw_txn_send_step(link, transfer->call, &transfer->node_call)) {
+        return false;
+    }
+    run->used_watch_link |= transfer->call->kind == KW_TXN_CALL_GUARDED_SCRIPT;
+    transfer->state = KW_TRANSFER_SENT;
+    transfer->link = link;
+    transfer->sent_us = kw_worker_now_us(worker);
+    if (replicates) kw_txn_replication_add(transfer, link);
+    return true;
+}
+
+static void finish(struct kw_txn_transfer *transfer, enum kw_txn_outcome outcome, const struct kw_arg *reply) {
+    struct kw_txn_run *run = transfer->run;
+    struct kw_pipeline *pipeline = run->client ? run->client->pipeline : NULL;
+    if (pipeline && outcome != KW_TXN_NOT_SENT && transfer->call->runs_commands && !transfer->call->read_only) {
+        pipeline->written.ranges |= kw_slot_range_bit(transfer->call->slot);
+        kw_written_add(&pipeline->written, transfer->call->slot);
+    }
+    struct kw_txn_time time = kw_txn_now(run->engine->worker);
+    if (transfer->state == KW_TRANSFER_VALIDATING) {
+        kw_txn_on_validation(run->txn, transfer->call, transfer->unchanged, &time);
+    } else {
+        kw_txn_on_outcome(run->txn, transfer->call, outcome, reply, &time);
+    }
+    if (kw_txn_summary_of(run->txn)->stale_topology) kw_server_refresh_topology(run->engine->worker->server);
+    kw_txn_run_wake(run);
+    kw_free(transfer->reply);
+    kw_free(transfer);
+}
+
+static void send_or_finish(struct kw_txn_transfer *transfer) {
+    struct kw_str error = {0};
+    if (!send_call(transfer, &error))
+        finish(transfer, KW_TXN_NOT_SENT, error.len ? &(struct kw_arg){error.data, error.len} : NULL);
+    kw_str_deinit(&error);
+}
+
+void kw_txn_transfer_start(struct kw_txn_run *run, struct kw_txn_call *call) {
+    struct kw_txn_transfer *transfer = kw_malloc(sizeof(*transfer));
+    *transfer = (struct kw_txn_transfer){.node_call = {.on_reply = on_reply}, .run = run, .call = call};
+    if (call->kind == KW_TXN_CALL_VALIDATE_READS || call->kind == KW_TXN_CALL_VALIDATE_CLIENT) {
+        transfer->state = KW_TRANSFER_VALIDATING;
+        kw_watch_set_validate(call->kind == KW_TXN_CALL_VALIDATE_READS ? run->read_watches : run->client_watches,
+                              on_watch_set, transfer);
+        return;
+    }
+    if (call->kind == KW_TXN_CALL_GUARDED_SCRIPT && kw_watch_set_has_changed(run->client_watches)) {
+        finish(transfer, KW_TXN_REPLIED, &(struct kw_arg){"_\r\n", 3});
+        return;
+    }
+    if (call->watch) watch_keys(run, call);
+    struct kw_node *node = kw_worker_owner(run->engine->worker, call->slot);
+    struct kw_link *watching =
+        call->watch_count && is_tracked(transfer) ? kw_watch_set_link(run->read_watches, node) : NULL;
+    /* The step uses another link, so it must wait until the WATCH has taken effect. */
+    if (watching && kw_link_call_command(watching, &transfer->node_call, "PING") == 0) return;
+    send_or_finish(transfer);
+}
+
+static void collect(struct kw_txn_transfer *transfer) {
+    struct kw_arg reply = {transfer->reply, transfer->reply_len};
+    bool lacks_script = reply.data && transfer->call->script && !transfer->loads_script &&
+                        kw_resp_is_error(reply.data, reply.len, "NOSCRIPT");
+    if (transfer->state == KW_TRANSFER_WATCHING || lacks_script || transfer->was_refused) {
+        kw_free(transfer->reply);
+        transfer->reply = NULL;
+        transfer->loads_script = lacks_script;
+        transfer->node_call.was_sent = false;
+        send_or_finish(transfer);
+        return;
+    }
+    if (reply.data && transfer->call->kind == KW_TXN_CALL_GUARDED_SCRIPT && strncmp(reply.data, "*1\r\n", 4) == 0)
+        reply = (struct kw_arg){reply.data + 4, reply.len - 4};
+    enum kw_txn_outcome lost = transfer->node_call.was_sent ? KW_TXN_UNANSWERED : KW_TXN_LOST;
+    struct kw_worker *worker = transfer->run->engine->worker;
+    unsigned slot = transfer->call->slot;
+    struct kw_str outage = {0};
+    if (transfer->met_outage && kw_node_outage_explain(worker, kw_worker_owner(worker, slot), (int)slot, &outage))
+        reply = (struct kw_arg){outage.data, outage.len};
+    finish(transfer, reply.data ? KW_TXN_REPLIED : lost, &reply);
+    kw_str_deinit(&outage);
+}
+
+void kw_txn_transfers_collect(struct kw_txn_engine *engine) {
+    while (engine->completed) {
+        struct kw_txn_transfer *transfer = engine->completed;
+        engine->completed = transfer->next;
+        if (!engine->completed) engine->completed_tail = &engine->completed;
+        collect(transfer);
+    }
+}

@@ -1,0 +1,156 @@
+/*
+ * Queues what must precede a script on a link: its source, a random seed and the marker for MONITOR. Tracks which
+ * scripts each link has loaded, and estimates when the node may have evicted them.
+ */
+#include "proxy/upstream/script_load.h"
+
+#include <stdatomic.h>
+#include <stdint.h>
+#include <string.h>
+
+#include "base/base.h"
+#include "base/digest.h"
+#include "base/hash.h"
+#include "base/random.h"
+#include "base/resp/command.h"
+#include "base/resp/request.h"
+#include "cluster/catalog/command.h"
+#include "cluster/keyspace/rules.h"
+#include "lua/registry/calls.h"
+#include "lua/registry/scripts.h"
+#include "lua/scripts/embedded.h"
+#include "proxy/core/pipeline.h"
+#include "proxy/core/request.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
+#include "proxy/upstream/upstream.h"
+
+enum { MAX_IDLE = 250 }; /* in eviction_clock() units; then the script is reloaded */
+
+bool kw_script_send(struct kw_link *link, const char *sha1, size_t len, uint32_t logical_time) {
+    struct kw_str text = {0};
+    bool known = kw_scripts_find(link->worker->server->scripts, sha1, len, logical_time, &text) &&
+                 kw_link_send_command(link, NULL, "SCRIPT LOAD %.*s", KW_ARG(text)) == 0;
+    kw_str_deinit(&text);
+    return known;
+}
+
+/*
+ * Servers after Redis 7.0 keep only the 500 most recently used scripts that EVAL has brought. This counter estimates
+ * how many others have run. It counts this worker's EVAL calls, the process's new scripts, and one per millisecond for
+ * everyone else.
+ */
+static uint64_t eviction_clock(struct kw_worker *worker) {
+    if (!kw_command_accepts_newer()) return 0;
+    return worker->links.eval_calls + kw_scripts_sequence(worker->server->scripts) + kw_worker_now_us(worker) / 1000;
+}
+
+static void ensure(struct kw_link *link, const char *sha1, size_t len, uint32_t logical_time, bool is_evictable) {
+    if (len != KW_SHA1_HEX) return;
+    struct kw_script_set *set = &link->scripts;
+    uint64_t generation = kw_scripts_generation(link->worker->server->scripts);
+    if (KW_UNLIKELY(set->generation != generation)) {
+        kw_script_set_deinit(set);
+        set->generation = generation;
+    }
+    struct kw_script_entry *entry = kw_script_set_find(set, sha1);
+    uint64_t now = eviction_clock(link->worker);
+    if (KW_UNLIKELY(!entry || (is_evictable && now - entry->used > MAX_IDLE))) {
+        if (!kw_script_send(link, sha1, len, logical_time)) return;
+        if (!entry) entry = kw_script_set_add(set, sha1);
+    }
+    entry->used = now;
+}
+
+bool kw_script_digest(const struct kw_request *req, const char **sha1, size_t *len) {
+    struct kw_arg arg, head = kw_frame_head(&req->frame);
+    if (!head.data || !kw_request_peek_arg(head.data, head.len, 1, &arg)) return false;
+    *sha1 = arg.data;
+    *len = arg.len;
+    return true;
+}
+
+struct calls {
+    struct kw_link *link;
+    uint32_t logical_time;
+};
+
+static void ensure_call(void *context, const struct kw_arg *sha1) {
+    const struct calls *calls = context;
+    ensure(calls->link, sha1->data, sha1->len, calls->logical_time, true);
+}
+
+void kw_script_ensure(struct kw_link *link, const struct kw_request *req, const char *bytes, size_t len) {
+    struct kw_arg head = bytes ? (struct kw_arg){bytes, len} : kw_frame_head(&req->frame);
+    if (!head.data) return;
+    struct kw_arg sha1;
+    if (req->skip_total > 0) {
+        /* A transaction: the scripts that its own commands define are registered by now. */
+        struct calls calls = {link, kw_scripts_sequence(link->worker->server->scripts)};
+        kw_script_each_digest(head.data, head.len, ensure_call, &calls);
+    } else if (kw_request_peek_arg(head.data, head.len, 1, &sha1)) {
+        ensure(link, sha1.data, sha1.len, req->logical_time, !req->wrapped_script); /* no EVAL brings a hop script */
+    }
+}
+
+void kw_script_prepare(struct kw_link *link, const struct kw_request *req, const char *bytes, size_t len) {
+    kw_script_seed_prepare(link, req->sets_seed);
+    if (req->flags & KW_REQF_EVALSHA) kw_script_ensure(link, req, bytes, len);
+    kw_script_marker_send(link, req);
+    link->worker->links.eval_calls += req->flags & KW_REQF_EVALSHA ? req->skip_total : 1;
+}
+
+/* ---- Random seeds */
+
+/* Seeds the nodes' generators. Each worker has its own node objects, so nodes are identified by an address hash. */
+
+/* Never returns 0. */
+static uint64_t node_hash(const struct kw_node *node) {
+    return kw_hash(node->addr, strlen(node->addr)) | 1ULL << 63;
+}
+
+/* If the node rejects the command, kw_internal_check_reply() clears link->seeded. */
+static void send_seed(struct kw_link *link) {
+    int seed = (int)(kw_random_u64() & INT32_MAX);
+    link->seeded = kw_link_send_command(link, NULL, "EVAL_RO %s 0 %d", kw_lua_seed, seed) == 0;
+}
+
+static void reseed_node(struct kw_worker *worker, uint64_t hash) {
+    struct kw_node *node = worker->nodes;
+    while (node && node_hash(node) != hash) node = node->next;
+    struct kw_link *link = node && !node->failed ? kw_link_pick(node, KW_LINK_SHARED, 0) : NULL;
+    if (link) send_seed(link);
+}
+
+void kw_script_seed_prepare(struct kw_link *link, bool sets_seed) {
+    if (KW_LIKELY(link->seeded && !sets_seed)) return;
+    _Atomic uint64_t *seeded_node = &link->worker->server->seeded_node;
+    uint64_t hash = node_hash(link->node);
+    uint64_t previous = sets_seed ? atomic_exchange(seeded_node, hash) : atomic_load(seeded_node);
+    if (previous == hash) return;
+    if (!link->seeded) send_seed(link);
+    if (sets_seed && previous) reseed_node(link->worker, previous);
+}
+
+void kw_script_seed_forget(const struct kw_node *node) {
+    uint64_t hash = node_hash(node);
+    atomic_compare_exchange_strong(&node->worker->server->seeded_node, &hash, 0);
+}
+
+/* ---- Markers */
+
+/* Formats and queues the ECHO marker. It is best effort: errors are ignored. */
+
+void kw_script_marker_prefix(const struct kw_worker *worker, struct kw_str *out) {
+    kw_str_printf(out, "keyway-monitor:%.12s:%u:", worker->server->info.run_id, worker->index);
+}
+
+void kw_script_marker_send(struct kw_link *link, const struct kw_request *req) {
+    if (KW_LIKELY(kw_alert_flags(link->worker->alert) < KW_ALERT_MONITOR) || !req || !req->pipeline) return;
+    if (!req->skip_total && !kw_name_rule_runs_script(kw_name_rule(req->cmd))) return; /* Keyway's own script */
+    struct kw_str text = {0};
+    kw_script_marker_prefix(link->worker, &text);
+    kw_str_printf(&text, "%u %u", (unsigned)req->pipeline->database, (unsigned)req->ns);
+    (void)kw_link_send_command(link, &kw_ignore_reply, "ECHO %s", text.data);
+    kw_str_deinit(&text);
+}

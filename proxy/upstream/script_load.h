@@ -1,0 +1,67 @@
+/*
+ * Queues what must precede a script on a link: its source, a random seed and the marker for MONITOR.
+ *
+ * Makes EVALSHA work on a node that does not have the script. A link sends SCRIPT LOAD before it first uses a digest,
+ * so that pipelined commands stay in order. If the node has lost the script, it returns NOSCRIPT and redirect.c reloads
+ * it. That retry is out of order, so a link also reloads a script that has been idle long enough to be evicted.
+ */
+#ifndef KW_PROXY_UPSTREAM_SCRIPT_LOAD_H
+#define KW_PROXY_UPSTREAM_SCRIPT_LOAD_H
+
+#include <stdbool.h>
+#include <stddef.h>
+#include <stdint.h>
+
+#include "base/str.h"
+
+struct kw_link;
+struct kw_node;
+struct kw_request;
+struct kw_worker;
+
+/* Loads the known scripts that `req` calls, before it is queued. `bytes` is its frame, or NULL for req->frame. */
+void kw_script_ensure(struct kw_link *link, const struct kw_request *req, const char *bytes, size_t len);
+
+/* Queues everything that must precede a request with KW_REQF_RUNS_SCRIPTS, including the above. */
+void kw_script_prepare(struct kw_link *link, const struct kw_request *req, const char *bytes, size_t len);
+
+/* Sends SCRIPT LOAD for a digest. Returns false if it was unknown at `logical_time` (scripts.h) or memory ran out. */
+bool kw_script_send(struct kw_link *link, const char *sha1, size_t len, uint32_t logical_time);
+
+/* Borrows the digest from the request's frame. Returns false if the frame has none. */
+bool kw_script_digest(const struct kw_request *req, const char **sha1, size_t *len);
+
+/* ---- Random seeds */
+
+/*
+ * Keeps math.random independent between nodes. A node has one generator for all scripts and functions, and starts it
+ * with the same seed every time. Each backend connection therefore sends a random seed before its first script.
+ *
+ * A seed that a script sets stays in effect for later scripts, as on a single server. Two nodes with the same seed
+ * would produce the same values, so only the node that was seeded last keeps it. The previous one gets a random seed.
+ *
+ * Worker thread only.
+ */
+
+/* Call before queuing a client's script on the link. `sets_seed` is true if the script may call math.randomseed. */
+void kw_script_seed_prepare(struct kw_link *link, bool sets_seed);
+
+/* Call when the worker has lost its last connection to the node, which may mean a restart. */
+void kw_script_seed_forget(const struct kw_node *node);
+
+/* ---- Markers */
+
+/*
+ * While a client is in MONITOR, an ECHO precedes each script on its backend connection. The node's own MONITOR output
+ * then shows whose script follows (see scripting/monitor.h). Worker thread only. The argument is
+ *
+ *   keyway-monitor:<run ID of the proxy>:<worker>:<database> <namespace>
+ */
+
+/* Appends the part of the argument before the database. */
+void kw_script_marker_prefix(const struct kw_worker *worker, struct kw_str *out);
+
+/* Queues the marker if there are monitors and `req` is a client's script, function or transaction. */
+void kw_script_marker_send(struct kw_link *link, const struct kw_request *req);
+
+#endif
