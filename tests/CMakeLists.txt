@@ -92,27 +92,6 @@ if(KEYWAY_TESTS AND NOT KEYWAY_SANITIZE)
   kw_wrap(stale_proxy tools/stale_proxy.c)
 endif()
 
-# The benchmark's load generator, and the baseline server that proxies are compared with.
-if(KEYWAY_TESTS)
-  add_executable(bench_floor bench/floor.c)
-  target_link_libraries(bench_floor PRIVATE kw_base)
-  file(GLOB load_sources CONFIGURE_DEPENDS bench/load/*.c)
-  add_executable(bench_load ${load_sources})
-  target_link_libraries(bench_load PRIVATE kw_cluster)
-  add_dependencies(bench_load bench_floor)
-endif()
-
-# The load generator for metadata services. It needs HTTP/2 for etcd.
-if(KEYWAY_TESTS)
-  pkg_check_modules(NGHTTP2 IMPORTED_TARGET libnghttp2)
-endif()
-if(KEYWAY_TESTS AND NGHTTP2_FOUND)
-  file(GLOB load_meta_sources CONFIGURE_DEPENDS bench/load_meta/*.c)
-  add_executable(bench_meta ${load_meta_sources} bench/load/histogram.c)
-  target_link_libraries(bench_meta PRIVATE kw_cluster PkgConfig::NGHTTP2)
-  add_dependencies(bench_load bench_meta)
-endif()
-
 # Everything that the end-to-end tests run, without the unit tests.
 if(KEYWAY_TESTS)
   add_custom_target(end_to_end)

@@ -15,7 +15,7 @@ import harness
 
 pytestmark = pytest.mark.release_only
 
-RUN = os.path.join(harness.REPO, "tests", "bench", "run")
+RUN = os.path.join(harness.REPO, "bench", "run")
 
 # A peer that needs no extra package: a standalone Redis that rejects two of the workloads.
 PEER_CONFIG = """\
@@ -105,7 +105,7 @@ class Bench(unittest.TestCase):
 
     def test_transactions(self):
         rows = "shard-alias,transfer-tag,transfer-shards,laravel-empty"
-        done = self.bench(RUN, "transactions", "--quick", "--no-baseline", "--seconds", "0.05", "--timeout", "60", "--only", rows)
+        done = self.bench(RUN, "transactions", "--quick", "--seconds", "0.05", "--timeout", "60", "--only", rows)
         self.assertNothingLeft()
         self.assertEqual(done.stderr, "")
         self.assertRegex(done.stdout, r"\| Transfer, two shards: Redis CPU time relative to a hash tag \| ≤ 7 \| \d")

@@ -15,7 +15,7 @@ import docs
 
 pytestmark = pytest.mark.release_only
 
-RUN = docs.REPO / "tests/bench/run"
+RUN = docs.REPO / "bench/run"
 STALE = "The chart does not match benchmark-results.md. Run `./dev bench charts`."
 
 

@@ -19,7 +19,7 @@ import failover_timeline
 
 pytestmark = pytest.mark.release_only
 
-RUN = os.path.join(harness.REPO, "tests", "bench", "run")
+RUN = os.path.join(harness.REPO, "bench", "run")
 
 
 class Statistics(unittest.TestCase):

@@ -15,7 +15,7 @@ from meta_harness import MetaCluster
 
 pytestmark = pytest.mark.release_only
 
-RUN = os.path.join(harness.REPO, "tests", "bench", "run")
+RUN = os.path.join(harness.REPO, "bench", "run")
 ETCD = shutil.which("etcd") is not None
 
 

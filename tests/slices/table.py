@@ -47,7 +47,7 @@ add("clients", "Client libraries, frameworks and our own tools", [*PRODUCT, "tes
     f"./dev test --ignore tests/integration -n auto -m 'not core and {ORDINARY}'")  # fmt: skip
 add("timing", "Upper bounds on elapsed time", [*INTEGRATION, "tests/compat/"],
     f"./dev test optimized --ignore {CHAOS} -n 2 -m 'timing and not (slow or packages or releases)'")  # fmt: skip
-add("optimized", "Core tests and cost checks with full optimization", [*PRODUCT, "tests/bench/"],
+add("optimized", "Core tests and cost checks with full optimization", [*PRODUCT, "bench/", "tests/bench/"],
     "./dev test optimized core", "./dev test optimized -n auto -m 'optimized and not (timing or slow)'")  # fmt: skip
 add("busy-host", "Core tests next to 20 busy processes, without a failover", [*FAILOVER, *HARNESS], "KEYWAY_TEST_BUSY=20 ./dev test core")
 add("newer-servers", "Core tests on Redis 8.8 and Valkey 9.1", INTEGRATION, "./dev test redis-8.8 core", "./dev test valkey-9.1 core")
@@ -80,7 +80,7 @@ for server in ("default", "redis-8.8", "valkey-9.1"):
         add(f"chaos-{server}-durable-{durable}", "The guarantee under random faults", [*FAILOVER, *TRANSACTIONS, *MIGRATION],
             f"./dev test optimized {CHAOS} -k 'test_guarantee and {server} and durable-{durable}'")  # fmt: skip
 add("chaos-replicas", "Every fault with two replicas", FAILOVER, f"./dev test optimized {CHAOS} -k two_replicas")
-add("events", "Ordinary events, compared with plain Redis Cluster", [*FAILOVER, "proxy/upstream/", "tests/bench/events"], "./dev bench events")
+add("events", "Ordinary events, compared with plain Redis Cluster", [*FAILOVER, "proxy/upstream/", "bench/events"], "./dev bench events")
 add("chaos-steps", "A fault after each step of a migration", MIGRATION, f"./dev test optimized {CHAOS} -k migration_step", parts=10)
 
 add("packages", "The Debian packages and the main playbooks", [*ANSIBLE, "docs/deploy/systemd.md"], "./dev test packaged -m 'packages and not slow'")
