@@ -54,7 +54,7 @@ static bool has_shape(struct kw_arg shape, struct kw_arg text) {
 
 struct kw_arg kw_shapes_find(struct kw_arg shapes, struct kw_arg text) {
     for (size_t from = 0, to = 0; from < shapes.len; from = ++to) {
-        while (to < shapes.len && shapes.data[to] != ',') to++;
+        while (to < shapes.len && shapes.data[to] != ',' && shapes.data[to] != ';') to++;
         struct kw_arg shape = {shapes.data + from, to - from};
         if (has_shape(shape, text)) return shape;
     }
@@ -68,12 +68,12 @@ static unsigned stable_hash(struct kw_arg text) {
     return hash;
 }
 
-/* A queue's fixed keys have no digit. They can be large, so they are the last to leave a family. */
-static bool is_in_share(unsigned share, struct kw_arg rest) {
-    for (size_t i = 0; share < KW_SHARE_ALL && i < rest.len; i++) {
-        if (rest.data[i] >= '0' && rest.data[i] <= '9') return stable_hash(rest) % KW_SHARE_ALL < share;
-    }
-    return true;
+/* A queue's fixed keys can be large, so they are the last to leave a family. */
+static bool is_in_share(const struct kw_learned *learned, struct kw_arg rest) {
+    if (learned->share == KW_SHARE_ALL || stable_hash(rest) % KW_SHARE_ALL < learned->share) return true;
+    const char *end = learned->shapes.data + learned->shapes.len,
+               *fixed = memchr(learned->shapes.data, ';', learned->shapes.len);
+    return fixed && kw_shapes_find((struct kw_arg){fixed + 1, (size_t)(end - fixed) - 1}, rest).data;
 }
 
 static struct kw_arg after_tag(struct kw_arg name, struct kw_tag_range tag) {
@@ -84,7 +84,7 @@ static bool matches(const struct kw_pattern *pattern, struct kw_arg name, struct
     if (!has_at(name, 0, pattern->before) || !matches_from(pattern, name, pattern->before.len, 0, tag)) return false;
     return !(pattern->flags & KW_PATTERN_LEARNED) ||
            (!memchr(name.data, '{', name.len) && kw_shapes_find(pattern->learned.shapes, after_tag(name, *tag)).data &&
-            is_in_share(pattern->learned.share, after_tag(name, *tag)));
+            is_in_share(&pattern->learned, after_tag(name, *tag)));
 }
 
 /* If `stored` has the pattern's tag, writes the name without its braces to `buffer`, unless that is NULL. */

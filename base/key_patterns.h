@@ -46,7 +46,7 @@ enum {
 /* The rest of a learned pattern. It looks at the text of a name after the tag. */
 struct kw_learned {
     struct kw_arg shapes;              /* that text must have one of them; see kw_shapes_find() */
-    unsigned share;                    /* of the texts with a digit, this many in KW_SHARE_ALL match */
+    unsigned share;                    /* except for fixed keys, only this many texts in KW_SHARE_ALL match */
     char hash_tag[KW_LEARNED_TAG_LEN]; /* not terminated; a wildcard pattern derives it from each name instead */
 };
 
@@ -57,9 +57,9 @@ struct kw_pattern {
 };
 
 /*
- * Returns the first of the comma-separated shapes that matches all of `text`, or NULL data. In a shape, % matches up to
- * the next colon. So does #, which also marks the names of jobs. A * matches any text, and only literal text can
- * follow.
+ * Returns the first of the shapes that matches all of `text`, or NULL data. Commas separate them, except that a
+ * semicolon comes before those of a queue's fixed keys. In a shape, % matches up to the next colon. So does #, which
+ * also marks the names of jobs. A * matches any text, and only literal text can follow.
  */
 struct kw_arg kw_shapes_find(struct kw_arg shapes, struct kw_arg text);
 

@@ -278,6 +278,12 @@ static void append_violations(const redisReply *stats, struct kw_str *out) {
     }
 }
 
+static const char *rules_of(const redisReply *family) {
+    const char *rules = kw_redis_map_string(family, "options");
+    if (!kw_redis_map_get(family, "reason")) return rules;
+    return strstr(rules, " share ") ? "learned, for some of the queue's keys" : "learned, for the queue's keys only";
+}
+
 static void print(const redisReply *families, const redisReply *stats) {
     struct kw_cli_table table = {.titles = {"NAME", "PATTERN", ">CALLS", "RULES"}};
     struct kw_str out = {0};
@@ -286,8 +292,7 @@ static void print(const redisReply *families, const redisReply *stats) {
         kw_cli_table_text(&table, kw_redis_map_string(family, "name"));
         kw_cli_table_text(&table, kw_redis_map_string(family, "pattern"));
         kw_cli_table_number(&table, kw_redis_map_int(kw_redis_at(stats, i), "calls", 0));
-        kw_cli_table_text(&table,
-                          kw_redis_map_get(family, "reason") ? "learned" : kw_redis_map_string(family, "options"));
+        kw_cli_table_text(&table, rules_of(family));
     }
     if (table.cells > 0)
         kw_cli_table_print(&table, 0, &out);

@@ -22,17 +22,18 @@ static const struct library {
 } libraries[] = {
     {NULL, NULL, NULL, NULL, NULL},
     {"bullmq", "bull:%", /* also Bull */
-     ":#,:%:lock,:%:logs,:%:dependencies,:%:processed,:%:failed,:%:unsuccessful,:repeat:*,:de:*,:metrics:*",
+     ":#,:%:lock,:%:logs,:%:dependencies,:%:processed,:%:failed,:%:unsuccessful,:repeat:*,:de:*,:metrics:*;"
+     ":wait,:paused,:active,:completed,:failed,:delayed,:priority,:prioritized,:waiting-children,:events",
      ":wait", ":paused,:meta,:meta-paused,:id,:events,:marker,:stalled,:stalled-check,:priority,:prioritized,:pc,:limiter,:delayed"},
     {"kue", "q",
-     ":job:#,:job:%:log,:jobs,:jobs:*,:#:jobs,:#:%:jobs,:#:%:%:jobs,:ids,:stats:work-time,:settings",
+     ":job:#,:job:%:log;:jobs,:jobs:*,:#:jobs,:#:%:jobs,:#:%:%:jobs,:ids,:stats:work-time,:settings",
      ":jobs:inactive", ":job:%,:jobs:%:inactive,:jobs:%:%:inactive,:*:jobs"},
     {"rq", "rq",
-     ":job:*,:queue:*,:queues,:worker:*,:workers*,:wip:*,:finished:*,:failed:*,:deferred:*,:scheduled:*,:canceled:*,"
-     ":results:*,:execution*,:suspended,:clean_registries:*,:scheduler*,:group*,:registry:*",
+     ":job:*,:worker:*,:results:*,:execution*,:group*;:queue:*,:queues,:workers*,:wip:*,:finished:*,:failed:*,"
+     ":deferred:*,:scheduled:*,:canceled:*,:suspended,:clean_registries:*,:scheduler*,:registry:*",
      NULL, NULL},
     {"saq", "saq",
-     ":job:*,:abort:*,:*:queued,:*:active,:*:incomplete,:*:schedule,:*:sweep,:*:stats,:%:stats:*,:%:worker_info:*",
+     ":job:*,:abort:*;:*:queued,:*:active,:*:incomplete,:*:schedule,:*:sweep,:*:stats,:%:stats:*,:%:worker_info:*",
      NULL, NULL},
 };
 

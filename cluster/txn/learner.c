@@ -53,7 +53,7 @@ static const struct {
 } verdicts[] = {
     [KW_VERDICT_OBSERVING] = {"observing", "Keyway needs more samples."},
     [KW_VERDICT_MOVE] = {"moving", "Keyway is creating a key family for this queue."},
-    [KW_VERDICT_COLOCATED] = {"colocated", "A key family keeps these keys together."},
+    [KW_VERDICT_COLOCATED] = {"colocated", "A key family keeps these keys together. Only operations that also use other keys are still cross-slot."},
     [KW_VERDICT_NO_PREFIX] = {"distributed", "The keys have no common prefix. The metadata service migrates slots that keep being used together. A numbered database avoids the overhead."},
     [KW_VERDICT_FEW_KEYS] = {"few-keys", "The operations use a few fixed keys. The metadata service migrates their slots to one shard, so they need no family."},
     [KW_VERDICT_SHARED_KEYS] = {"advised", "The operations share some keys, so one slot would be faster. Create the family only if all keys with this prefix will always fit on one shard."},
@@ -62,8 +62,8 @@ static const struct {
     [KW_VERDICT_DENIED] = {"denied", "The prefix is listed in 'family-learning-deny'."},
     [KW_VERDICT_DELETED] = {"denied", "An operator has deleted a family for these keys."},
     [KW_VERDICT_OVERLAPS] = {"denied", "An operator's family has these keys or this name."},
-    [KW_VERDICT_NARROWED] = {"distributed", "Keyway is distributing these keys again. See `keyway-cli events`."},
     [KW_VERDICT_ADVISED] = {"advised", NULL},
+    [KW_VERDICT_LONG_PAUSE] = {"advised", NULL},
     [KW_VERDICT_TOO_LARGE] = {"advised", NULL},
     [KW_VERDICT_FAILED] = {"advised", NULL},
 };
@@ -188,11 +188,12 @@ static int family_of(const struct kw_families *families, const struct kw_sample 
 /* BullMQ's flows span queues. Their families all take the lowest of their hash tags, so they cannot take turns. */
 static struct kw_queue_state *find_follower(struct kw_learner *learner, const struct entry *entry) {
     const struct kw_families *families = learner->policy->families;
-    int one = family_of(families, &entry->sample, 0), other = family_of(families, &entry->sample, 1);
+    int one = family_of(families, &entry->sample, 0), other = family_of(families, &entry->sample, 2);
     if (one < 0 || other < 0 || !entry->sample.queue.library) return NULL;
-    int order = memcmp(kw_families_learned(families, (size_t)one)->hash_tag,
-                       kw_families_learned(families, (size_t)other)->hash_tag, KW_LEARNED_TAG_LEN);
-    if (order == 0) return NULL;
+    const struct kw_learned *a = kw_families_learned(families, (size_t)one),
+                            *b = kw_families_learned(families, (size_t)other);
+    int order = memcmp(a->hash_tag, b->hash_tag, KW_LEARNED_TAG_LEN);
+    if (order == 0 || !kw_arg_same(a->shapes, b->shapes)) return NULL;
     struct kw_queue_state *state =
         kw_learner_queue(learner, kw_families_name(families, (size_t)(order > 0 ? one : other)));
     state->partner = order > 0 ? other : one;
@@ -206,9 +207,10 @@ static void judge_queue(const struct kw_learner *learner, struct kw_queue_state 
     struct kw_prefix_row *row = &state->row;
     int index = kw_families_index(policy->families, kw_arg_of(state->queue.prefix));
     const struct kw_learned *learned = index < 0 ? NULL : kw_families_learned(policy->families, (size_t)index);
+    if (learned && learned->share < KW_SHARE_ALL) learned = NULL; /* it can be learned again */
     state->is_due = false;
-    if (learned && (learned->share < KW_SHARE_ALL || flow_samples < SAMPLES_MIN)) {
-        explain(row, learned->share < KW_SHARE_ALL ? KW_VERDICT_NARROWED : KW_VERDICT_COLOCATED, NULL);
+    if (learned && flow_samples < SAMPLES_MIN) {
+        explain(row, KW_VERDICT_COLOCATED, NULL);
     } else if (!state->queue.library || (!learned && state->last_ms - state->first_ms < QUEUE_AGE_MS)) {
         explain(row, KW_VERDICT_OBSERVING, NULL);
     } else if (kw_learner_check(policy, &state->queue, row) == KW_VERDICT_MOVE) {
@@ -227,7 +229,7 @@ static void add_queue_row(struct kw_learner *learner, struct kw_queue_state *sta
         snprintf(row->fix, sizeof(row->fix), "keyway-cli families set %s '%s'", kw_queue_library(&state->queue),
                  pattern);
     } else if (row->verdict == KW_VERDICT_ADVISED || row->verdict == KW_VERDICT_DELETED ||
-               row->verdict == KW_VERDICT_TOO_LARGE) {
+               row->verdict == KW_VERDICT_LONG_PAUSE) {
         snprintf(row->fix, sizeof(row->fix), "keyway-cli families learn %s '%s' --max-pause %d",
                  kw_queue_library(&state->queue), prefix, LONG_PAUSE_S);
     }
@@ -319,7 +321,7 @@ static enum kw_verdict judge_keys(struct kw_learner *learner, const struct entry
         shared += (end - first) * 100 >= samples * SHARED_PERCENT;
     }
     bool are_few = keys <= FEW_KEYS_MAX && keys * 4 <= count;
-    if (are_few && learner->policy->has_service) return KW_VERDICT_FEW_KEYS;
+    if (are_few && learner->policy->moves_slots) return KW_VERDICT_FEW_KEYS;
     if (within_id > samples / 2) return KW_VERDICT_MANY_GROUPS;
     return are_few || shared >= 2 ? KW_VERDICT_SHARED_KEYS : KW_VERDICT_PARALLEL;
 }

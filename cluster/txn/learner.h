@@ -28,9 +28,9 @@ enum kw_verdict {
     KW_VERDICT_DENIED,      /* from here on, a queue that will not be learned soon */
     KW_VERDICT_DELETED,
     KW_VERDICT_OVERLAPS,
-    KW_VERDICT_NARROWED,
-    KW_VERDICT_ADVISED,   /* the policy does not allow moves */
-    KW_VERDICT_TOO_LARGE, /* this one and the next are refusals */
+    KW_VERDICT_ADVISED,    /* the policy does not allow moves */
+    KW_VERDICT_LONG_PAUSE, /* this one and the next two are refusals */
+    KW_VERDICT_TOO_LARGE,
     KW_VERDICT_FAILED,
 };
 
@@ -38,7 +38,7 @@ struct kw_learner_policy {
     const struct kw_families *families; /* borrowed, like the next two fields */
     const char *deny;                   /* key prefixes, separated by spaces */
     const char *obstacle;               /* a sentence that says why no keys may move, or NULL */
-    bool has_service;
+    bool has_service, moves_slots;
     long long keys; /* in the cluster */
 };
 

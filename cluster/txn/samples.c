@@ -24,6 +24,10 @@ void kw_sample_set_keys(struct kw_sample *sample, const struct kw_arg *names, si
             memcpy(sample->names[i > 0], name.data, len);
             sample->name_lens[i > 0] = len;
         }
+        if (i + 1 == count) {
+            memcpy(sample->names[2], name.data, len);
+            sample->name_lens[2] = len;
+        }
         sample->common = i == 0 ? len : same;
         if (i == 0 || len < sample->shortest) sample->shortest = len;
     }
@@ -71,8 +75,8 @@ bool kw_sampler_merge(struct kw_sampler *sampler, struct kw_arg bytes) {
     for (; bytes.len >= sizeof(sample); bytes.data += sizeof(sample), bytes.len -= sizeof(sample)) {
         memcpy(&sample, bytes.data, sizeof(sample));
         if (sample.weight == 0 || sample.name_lens[0] > KW_SAMPLE_NAME_MAX ||
-            sample.name_lens[1] > KW_SAMPLE_NAME_MAX || sample.key_count > KW_SAMPLE_KEYS ||
-            (sample.queue.library && !kw_queue_is_valid(&sample.queue)))
+            sample.name_lens[1] > KW_SAMPLE_NAME_MAX || sample.name_lens[2] > KW_SAMPLE_NAME_MAX ||
+            sample.key_count > KW_SAMPLE_KEYS || (sample.queue.library && !kw_queue_is_valid(&sample.queue)))
             return false;
         kw_sampler_add(sampler, &sample);
     }

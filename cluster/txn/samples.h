@@ -24,10 +24,11 @@ struct kw_sample {
     uint16_t key_count; /* at most KW_SAMPLE_KEYS */
     uint8_t common;     /* bytes that all names begin with */
     uint8_t shortest;   /* length of the shortest name */
-    uint8_t name_lens[2];
-    char names[2][KW_SAMPLE_NAME_MAX]; /* truncated: the first key, and the one that differs from it earliest */
-    uint32_t hashes[KW_SAMPLE_KEYS];   /* of the names */
-    struct kw_queue queue;             /* to which the keys belong, if any */
+    uint8_t name_lens[3], unused[3];
+    char names[3]
+              [KW_SAMPLE_NAME_MAX];  /* truncated: the first key, the one that differs from it earliest, and the last */
+    uint32_t hashes[KW_SAMPLE_KEYS]; /* of the names */
+    struct kw_queue queue;           /* to which the keys belong, if any */
 };
 
 /* Fills in the keys of a zeroed sample from the application's names, which must not be empty. */

@@ -1,7 +1,7 @@
 /*
  * The leader passes the proxies' samples to a learner (cluster/txn/learner.h), and makes one change at a time: it
  * undoes a family that is filling its shard, creates those that the learner proposes, or drops unused ones. All state
- * is in the leader's memory. A new leader starts over, and continues to undo any family that has been narrowed.
+ * is in the leader's memory. A new leader starts over, which takes a few seconds.
  */
 #include "meta/families/learning.h"
 
@@ -113,6 +113,7 @@ static struct kw_learner_policy policy_of(struct kw_api *api) {
     struct learning *state = state_of(api);
     add_prefixes(&state->deny, setting_of(api, KW_LEARNING_SETTING "-deny", ""));
     struct kw_learner_policy policy = {kw_api_families(api), state->deny.data, .has_service = true};
+    policy.moves_slots = api->options.settings->affinity_ttl_s && api->options.settings->failover;
     if (!kw_cross_slot_is_enabled(kw_api_state(api)))
         policy.obstacle = "Moving keys requires 'cross-slot', an attached cluster and the Keyway module on every node.";
     else if (!is_automatic(api))
@@ -146,7 +147,7 @@ static bool is_filling_up(const struct kw_node_info *info) {
            (info->maxmemory ? info->maxmemory / 100 * OUTGROWN_PERCENT : (long long)OUTGROWN_UNLIMITED_MIB << 20);
 }
 
-/* Returns the tag of a slot on the primary with the fewest learned families, among those with free memory. */
+/* Returns the tag of a slot on the primary with the fewest learned families, among those that are at most half full. */
 static const char *choose_tag(const struct kw_api *api, const struct kw_families *families, const char *prefix) {
     const struct kw_map *map = kw_api_slot_map(api);
     unsigned slot = kw_slot_of_key(prefix, strlen(prefix));
@@ -155,7 +156,8 @@ static const char *choose_tag(const struct kw_api *api, const struct kw_families
     for (unsigned node = 0; node < map->node_count; node++) {
         const struct kw_node_info *info = info_of(api, node);
         if (!info) continue;
-        size_t load = info->maxmemory && is_filling_up(info) ? LEARNED_MAX : 0;
+        size_t percent = info->maxmemory ? (size_t)(info->used_memory * 100 / info->maxmemory) : 0;
+        size_t load = percent > 50 ? percent * LEARNED_MAX : 0;
         for (size_t i = 0; i < kw_families_count(families); i++) load += is_on(map, families, i, node, true);
         if (load < lowest || (load == lowest && (int)node == map->owner[slot])) {
             best = (int)node;
@@ -221,12 +223,13 @@ void kw_learning_warnings(const struct kw_api *api, struct kw_api_list *list) {
     const struct kw_prefix_row *row;
     (void)list_outgrown(api, list);
     for (size_t i = 0; learner && (row = kw_learner_row(learner, i)); i++) {
-        if (row->verdict != KW_VERDICT_TOO_LARGE) continue;
+        if (row->verdict != KW_VERDICT_LONG_PAUSE && row->verdict != KW_VERDICT_TOO_LARGE) continue;
         kw_api_list_printf(
             list,
             "The job queue %s spans several slots, so it is many times slower than it could be. %s Remove "
-            "its finished jobs, or accept a longer pause with `%s`.",
-            row->keys, row->reason, row->fix);
+            "its finished jobs%s%s%s.",
+            row->keys, row->reason, row->fix[0] ? ", or accept a longer pause with `" : "", row->fix,
+            row->fix[0] ? "`" : "");
     }
 }
 
@@ -260,7 +263,9 @@ static void postpone(struct kw_api *api, struct kw_queue_state *queue, const str
     struct kw_refusal *refusal = &queue->refusal;
     /* If the pause keeps being too long, the queue is too large for these hosts. */
     bool is_busy = outcome->status == KW_FAMILY_BUSY && !(outcome->needs_force && refusal->verdict);
-    enum kw_verdict verdict = outcome->status == KW_FAMILY_FAILED ? KW_VERDICT_FAILED : KW_VERDICT_TOO_LARGE;
+    enum kw_verdict verdict = outcome->status == KW_FAMILY_FAILED ? KW_VERDICT_FAILED
+                              : outcome->needs_force              ? KW_VERDICT_LONG_PAUSE
+                                                                  : KW_VERDICT_TOO_LARGE;
     if (is_busy) verdict = refusal->verdict ? refusal->verdict : KW_VERDICT_MOVE;
     if (verdict != refusal->verdict) {
         kw_log(KW_LOG_NOTICE, "families: Cannot move the keys of %s yet: %s.", queue->queue.prefix, outcome->error);
@@ -297,8 +302,9 @@ static void end_job(void *ctx, const struct kw_family_outcome *outcome) {
             postpone(job->api, queue, outcome);
     }
     if (job->pending)
-        kw_api_families_reply(job->pending, outcome,
-                              job->has_narrowed ? " The family has been narrowed." : " No changes were made.", "");
+        kw_api_families_reply(
+            job->pending, outcome, job->has_narrowed ? " The family has been narrowed." : " No changes were made.",
+            outcome->status == KW_FAMILY_TOO_LARGE ? " Remove jobs from the queue, or allow a longer pause." : "");
     job_free(job);
 }
 
@@ -311,8 +317,11 @@ static void set_family(struct kw_families **families, const struct kw_families *
 }
 
 static void describe(const struct job *job, const char *verb, struct kw_str *out) {
-    kw_str_printf(out, "%s key family '%s'", verb, job->queues[0].prefix);
-    if (job->count > 1) kw_str_printf(out, " and %zu more", job->count - 1);
+    enum { NAMED_MAX = 5 };
+    kw_str_printf(out, "%s key %s", verb, job->count == 1 ? "family" : "families");
+    for (size_t i = 0; i < job->count && i < NAMED_MAX; i++)
+        kw_str_printf(out, "%s '%s'", i ? "," : "", job->queues[i].prefix);
+    if (job->count > NAMED_MAX) kw_str_printf(out, " and %zu more", job->count - NAMED_MAX);
 }
 
 /* ---- Learning */
@@ -330,11 +339,14 @@ static struct kw_families *edit_learn(void *ctx, const struct kw_families *from,
         }
         kw_queue_pattern(queue, pattern);
         kw_queue_shapes(queue, shapes);
+        const struct kw_learned *old = index < 0 ? NULL : kw_families_learned(from, (size_t)index);
         struct kw_learned learned = {kw_arg_of(shapes), KW_SHARE_ALL, {0}};
-        const char *tag = job->tags[queue - job->queues][0] ? job->tags[queue - job->queues]
-                          : index >= 0                      ? kw_families_learned(from, (size_t)index)->hash_tag
-                                                            : choose_tag(job->api, to ? to : from, queue->prefix);
-        memcpy(learned.hash_tag, tag, KW_LEARNED_TAG_LEN);
+        if (old && old->share == KW_SHARE_ALL)
+            learned = *old;
+        else
+            memcpy(learned.hash_tag, choose_tag(job->api, to ? to : from, queue->prefix), KW_LEARNED_TAG_LEN);
+        if (job->tags[queue - job->queues][0])
+            memcpy(learned.hash_tag, job->tags[queue - job->queues], KW_LEARNED_TAG_LEN);
         set_family(&to, from, queue->prefix, pattern, &learned);
     }
     describe(job, "Learned", text);
@@ -443,8 +455,9 @@ static struct kw_families *edit_undo(void *ctx, const struct kw_families *from, 
 
 static kw_family_done_fn on_undone;
 
+/* One large job must not keep the others on a shard that is filling up. */
 static uint64_t step_limit_ms(const struct job *job) {
-    return job->pending ? KW_FAMILIES_PAUSE_MS : PAUSE_MAX_MS;
+    return job->pending || (job->step == 1 && job->share > 0) ? KW_FAMILIES_PAUSE_MS : PAUSE_MAX_MS;
 }
 
 static void undo(struct job *job, uint64_t max_pause_ms, uint64_t min_shard_bytes) {
@@ -476,11 +489,11 @@ static bool undo_next(struct kw_api *api) {
     const struct kw_map *map = kw_api_slot_map(api);
     const struct kw_families *families = kw_api_families(api);
     for (unsigned node = 0; node < map->node_count; node++) {
-        const struct kw_node_info *info = is_outgrown(api, node) ? info_of(api, node) : NULL;
+        const struct kw_node_info *info = info_of(api, node);
+        if (!info || !info->maxmemory || !is_outgrown(api, node)) continue;
         for (size_t i = 0; i < kw_families_count(families); i++) {
             if (!is_on(map, families, i, node, false)) continue;
             bool has_begun = kw_families_learned(families, i)->share < KW_SHARE_ALL;
-            if (!has_begun && !(info && info->maxmemory)) continue;
             const struct kw_queue_state *queue = kw_learner_queue(learner_of(api), kw_families_name(families, i));
             bool has_grown =
                 queue->refusal.keys && policy_of(api).keys > queue->refusal.keys + queue->refusal.keys / 20;

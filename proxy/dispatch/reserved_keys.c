@@ -32,6 +32,12 @@ static bool has_reserved_option(const struct kw_session *session, const struct k
     if (kw_name_rule(cmd) != KW_NAMES_SORT) return false;
     for (size_t i = 2; i < argc; i++) {
         if (is_reserved(session, &argv[i], error)) return true;
+        /* Unlike the destination, a pattern has not been mapped. */
+        if (session->pipeline.database || !argv[i].data || !kw_patterns_has_learned_prefix(argv[i]) ||
+            kw_arg_is(&argv[i - 1], "store"))
+            continue;
+        kw_str_resp_error(error, KW_RESERVED_NAME_ERROR);
+        return true;
     }
     return false;
 }

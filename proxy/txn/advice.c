@@ -260,12 +260,15 @@ static void sample_keys(struct kw_txn_engine *engine, const struct kw_txn_progra
     struct kw_sample sample = {.weight = 1, .us = (uint32_t)elapsed_us, .attempts = (uint16_t)attempts};
     struct names names;
     names.count = 0;
-    bool spans_slots = false;
-    for (size_t i = 0; i < program->key_count; i++) {
-        add_name(&names, (struct kw_arg){program->keys[i]->name, program->keys[i]->len});
-        spans_slots |= program->keys[i]->slot != program->keys[0]->slot;
+    size_t other = 0;
+    while (other < program->key_count && program->keys[other]->slot == program->keys[0]->slot) other++;
+    if (other == program->key_count) return;
+    /* A key in another slot comes last, so that the sample keeps its name. */
+    for (size_t i = 0; i < program->key_count && names.count < KW_SAMPLE_KEYS - 1; i++) {
+        if (i != other) add_name(&names, (struct kw_arg){program->keys[i]->name, program->keys[i]->len});
     }
-    if (!spans_slots || !add_sample(engine->worker->server, sample, &names)) return;
+    add_name(&names, (struct kw_arg){program->keys[other]->name, program->keys[other]->len});
+    if (!add_sample(engine->worker->server, sample, &names)) return;
     for (size_t i = 0; i < program->key_count; i++) {
         const struct kw_txn_key *key = program->keys[i];
         struct kw_arg name = kw_patterns_strip_learned((struct kw_arg){key->name, key->len});

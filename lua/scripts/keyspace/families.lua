@@ -28,10 +28,19 @@ local function stable_hash(text)
   return hash
 end
 
+local function has_shape(shapes, text)
+  for shape in shapes:gmatch('[^,;]+') do
+    if text:find('^' .. shape:gsub('%p', { ['*'] = '.*', ['%'] = '[^:]*', ['#'] = '[^:]*', ['-'] = '%-' }) .. '$') then
+      return true
+    end
+  end
+end
+
 -- Returns the stored name if a learned family covers the name, whose tag ends before `at`.
 local function store_learned(family, name, at)
   local rest, hash_tag = sub(name, at), family.hash_tag
-  if name:find('{', 1, true) or family.share < 255 and rest:find('%d') and stable_hash(rest) % 255 >= family.share then
+  local is_in_share = family.share == 255 or stable_hash(rest) % 255 < family.share
+  if name:find('{', 1, true) or not has_shape(is_in_share and family.shapes or family.shapes:match(';.*') or '', rest) then
     return nil
   elseif not family.tag then
     local hash = stable_hash(sub(name, #family.before + 1, at - 1))
@@ -41,11 +50,7 @@ local function store_learned(family, name, at)
       return string.char(64 + digit)
     end)
   end
-  for shape in family.shapes:gmatch('[^,]+') do
-    if rest:find('^' .. shape:gsub('%p', { ['*'] = '.*', ['%'] = '[^:]*', ['#'] = '[^:]*', ['-'] = '%-' }) .. '$') then
-      return 'keyway:q{' .. hash_tag .. '}' .. name
-    end
-  end
+  return 'keyway:q{' .. hash_tag .. '}' .. name
 end
 
 -- Returns the name's family and its stored name, or nothing.

@@ -265,6 +265,7 @@ static const char *const configs[] = {
     "a a:* stream-maxlen 5\nb a{*}:*",
     "a a:{*}:* tag warn durable 1\nb {a}*",
     "a {a}:* shapes :%,:%:a hash-tag ABCD",
+    "a {a}:* shapes :*;:a,:%:a hash-tag ABCD share 100",
     "a a:{*}:* shapes :#,:*a hash-tag ABCD\nb {a:a}:* shapes :a* hash-tag @@@@\nc {aa}*",
 };
 static const char alphabet[] = "a:{}";

@@ -30,7 +30,7 @@ static void set_families(const char *lines) {
 static int start_over(void **state KW_UNUSED) {
     kw_learner_free(learner);
     learner = kw_learner_new();
-    policy = (struct kw_learner_policy){.deny = "", .has_service = true};
+    policy = (struct kw_learner_policy){.deny = "", .has_service = true, .moves_slots = true};
     set_families("");
     proposed[0] = '\0';
     population = 1;
@@ -287,7 +287,7 @@ static void test_each_of_twenty_queues_gets_a_family(void **state KW_UNUSED) {
 static void test_queues_get_their_own_families_if_their_group_is_too_large(void **state KW_UNUSED) {
     population = 40;
     run(bullmq, 1000, 2);
-    kw_learner_queue(learner, "bull:*")->refusal = (struct kw_refusal){KW_VERDICT_TOO_LARGE, .until_ms = UINT64_MAX};
+    kw_learner_queue(learner, "bull:*")->refusal = (struct kw_refusal){KW_VERDICT_LONG_PAUSE, .until_ms = UINT64_MAX};
     run(bullmq, 1000, 10);
     assert_non_null(strstr(proposed, "bull:q39 "));
     assert_null(strchr(proposed, '*'));
@@ -372,14 +372,14 @@ static void test_guards(void **state KW_UNUSED) {
     policy.deny = "rqx  bull";
     policy.keys = 1000;
     kw_learner_queue(learner, "rq")->refusal =
-        (struct kw_refusal){KW_VERDICT_TOO_LARGE, .until_ms = UINT64_MAX, .keys = 1000};
+        (struct kw_refusal){KW_VERDICT_LONG_PAUSE, .until_ms = UINT64_MAX, .keys = 1000};
     run(rq, 20, 1);
-    assert_string_equal(assert_first_row("rq:*", KW_VERDICT_TOO_LARGE)->fix,
+    assert_string_equal(assert_first_row("rq:*", KW_VERDICT_LONG_PAUSE)->fix,
                         "keyway-cli families learn rq 'rq' --max-pause 10");
     assert_string_equal(proposed, "");
     policy.keys = 500;
     run(rq, 20, 1);
-    assert_first_row("rq:*", KW_VERDICT_TOO_LARGE);
+    assert_first_row("rq:*", KW_VERDICT_LONG_PAUSE);
     assert_string_equal(proposed, "rq ");
 }
 
@@ -396,7 +396,7 @@ static void test_existing_families(void **state KW_UNUSED) {
         {"rq {rq}:* tag deleted", KW_VERDICT_DELETED},
         {"each rq:{*}:* tag reserved", KW_VERDICT_DELETED},
         {"rq {rq}:* shapes :* hash-tag AAAA", KW_VERDICT_COLOCATED},
-        {"rq {rq}:* shapes :* hash-tag AAAA share 9", KW_VERDICT_NARROWED},
+        {"rq {rq}:* shapes :* hash-tag AAAA share 9", KW_VERDICT_MOVE},
     };
     run(rq, 20, 10);
     for (size_t i = 0; i < KW_ARRAY_LEN(cases); i++) {
