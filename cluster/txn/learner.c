@@ -342,10 +342,11 @@ static void add_row(struct kw_learner *learner, const struct entry **entries, si
         kw_families_classify(learner->policy->families, row.example.names[0], row.example.name_lens[0]) ==
             KW_FAMILY_TAGGED)
         verdict = KW_VERDICT_COLOCATED;
-    if (verdict == KW_VERDICT_MANY_GROUPS)
+    bool needs_help = verdict == KW_VERDICT_OBSERVING && !learner->policy->moves_slots; /* and may be getting errors */
+    if (verdict == KW_VERDICT_MANY_GROUPS || (needs_help && entries[0]->has_id))
         snprintf(row.fix, sizeof(row.fix), "keyway-cli families set %.*s '%.*s:{*}:*'", len, prefix.data, len,
                  prefix.data);
-    if (verdict == KW_VERDICT_SHARED_KEYS)
+    else if (verdict == KW_VERDICT_SHARED_KEYS || needs_help)
         snprintf(row.fix, sizeof(row.fix), "keyway-cli families set %.*s '{%.*s}%s'", len, prefix.data, len,
                  prefix.data, rest);
     explain(&row, verdict, NULL);
