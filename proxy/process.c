@@ -33,7 +33,7 @@
 #include "meta/state/proxy_record.h"
 #include "proxy/acl/user_store.h"
 #include "proxy/admin/status.h"
-#include "proxy/clients/handlers.h"
+#include "proxy/clients/command.h"
 #include "proxy/core/server.h"
 #include "proxy/core/stats.h"
 #include "proxy/core/worker.h"

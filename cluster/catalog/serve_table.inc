@@ -63,7 +63,7 @@
  *                  REJECTED, so is a script that calls the command
  *   SUSPENDS       a node may suspend the connection while a thread works on it, as it may for every module command; see
  *                  kw_link_borrow()
- *   CAS            has the CAS option of VADD; see proxy/dispatch/vadd.h
+ *   CAS            has the CAS option of VADD; see proxy/dispatch/server_quirks.h
  *   CURSOR         iterates over one collection with a cursor; see proxy/request/reply.c
  */
 #ifndef LOCAL

@@ -57,7 +57,7 @@ enum {
     KW_TRAIT_CAS = 1 << 20,
 };
 
-/* Handler IDs of the LOCAL rows. The functions are in proxy/dispatch/handlers.c. */
+/* Handler IDs of the LOCAL rows. The functions are in proxy/dispatch/local.c. */
 enum kw_handler {
     KW_HANDLER_NONE,
 #define LOCAL(name, function, when, traits) KW_HANDLER_##function,

@@ -15,10 +15,10 @@
 #include "base/clock.h"
 #include "base/warning.h"
 #include "proxy/acl/access.h"
-#include "proxy/acl/handlers.h"
 #include "proxy/clients/fields.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/session/call.h"
 
 enum {
     MERGE_LOOKBACK = 10,

@@ -8,7 +8,6 @@
 
 #include "proxy/meta/call.h"
 
-kw_command_handler kw_cmd_client_pause, kw_cmd_client_unpause;
 extern const struct kw_peer_command kw_client_pause_command, kw_client_unpause_command;
 
 /* Makes every worker reevaluate its paused commands. Thread-safe. */

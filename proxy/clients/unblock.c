@@ -4,7 +4,7 @@
  * connection's client ID. A command that waits in the proxy, for its node or for a lock, is completed locally. If a new
  * connection has no client ID yet, the search retries on that worker.
  */
-#include "proxy/clients/unblock.h"
+#include "proxy/clients/command.h"
 
 #include "base/alloc.h"
 #include "base/base.h"

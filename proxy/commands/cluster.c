@@ -20,7 +20,7 @@
 #include "cluster/topology/proxies.h"
 #include "cluster/topology/proxy_watch.h"
 #include "cluster/topology/topology.h"
-#include "proxy/commands/handlers.h"
+#include "proxy/commands/commands.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/session/gather.h"

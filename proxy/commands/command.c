@@ -5,10 +5,10 @@
  */
 #include <string.h>
 
-#include "proxy/commands/handlers.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/fan_out.h"
+#include "proxy/session/call.h"
 
 /* Returns true if an argument is a Keyway command, which the nodes do not know. */
 static bool has_keyway_command(const struct kw_command_call *call) {

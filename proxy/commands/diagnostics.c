@@ -11,7 +11,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "cluster/redis_reply.h"
-#include "proxy/commands/handlers.h"
+#include "proxy/session/call.h"
 #include "proxy/session/gather.h"
 
 /* ---- MEMORY */

@@ -9,7 +9,7 @@
 #include "base/alloc.h"
 #include "cluster/keyspace/namespace.h"
 #include "cluster/redis_reply.h"
-#include "proxy/commands/handlers.h"
+#include "proxy/commands/commands.h"
 #include "proxy/core/hot_keys.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/visit.h"

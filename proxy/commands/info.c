@@ -24,7 +24,7 @@
 #include "cluster/topology/shard_ids.h"
 #include "lua/rewrite/database_scripts.h"
 #include "lua/scripts/embedded.h"
-#include "proxy/commands/handlers.h"
+#include "proxy/commands/commands.h"
 #include "proxy/commands/info_merge.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"

@@ -14,14 +14,17 @@
 #include "base/clock.h"
 #include "base/resp/request.h"
 #include "base/secret.h"
+#include "cluster/keyspace/namespace.h"
 #include "cluster/keyspace/rules.h"
 #include "lua/rewrite/original_args.h"
-#include "proxy/commands/handlers.h"
 #include "proxy/core/alert.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/dispatch/admit.h"
+#include "proxy/dispatch/run.h"
 #include "proxy/session/backpressure.h"
+#include "proxy/session/call.h"
 #include "proxy/session/intake.h"
 
 enum { BATCH_MAX = 64 * 1024 };
@@ -227,4 +230,37 @@ void kw_cmd_monitor(struct kw_command_call *call) {
     if (call->session->monitor) return;
     kw_str_resp_simple(call->out, "OK");
     kw_monitor_start(call->session);
+}
+
+/* ---- Stages of dispatch */
+
+bool kw_monitor_reject(struct kw_call *call) {
+    struct kw_str *error = &call->session->worker->scratch;
+    kw_str_clear(error);
+    kw_str_resp_error(error, "ERR Replica can't interact with the keyspace");
+    kw_command_reject(call->session, call->cmd, error);
+    return true;
+}
+
+bool kw_monitor_run(struct kw_call *call) {
+    struct kw_str line = {0};
+    kw_monitor_format_line(call->session, call->cmd, call->argv, call->frame->parse, call->frame->bigs, &line);
+    bool taken = kw_command_continue(call);
+    if (taken && !call->is_queued) kw_monitor_show(call->session, &line);
+    kw_str_deinit(&line);
+    return taken;
+}
+
+void kw_monitor_show_streamed(struct kw_session *session, const struct kw_command *cmd,
+                              const struct kw_request_parse *parse) {
+    struct kw_str line = {0};
+    const struct kw_namespace *ns = kw_namespace_get(session->pipeline.ns);
+    for (uint32_t i = 0; ns && i < parse->argc_seen; i++) {
+        struct kw_arg *arg = &session->worker->argv[i];
+        struct kw_arg name = arg->data ? kw_namespace_restore(ns, arg->data, arg->len, NULL) : *arg;
+        if (name.data) *arg = name;
+    }
+    kw_monitor_format_line(session, cmd, session->worker->argv, parse, NULL, &line);
+    kw_monitor_show(session, &line);
+    kw_str_deinit(&line);
 }

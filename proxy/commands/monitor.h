@@ -13,6 +13,7 @@
 #include "cluster/catalog/command.h"
 
 struct kw_big;
+struct kw_call;
 struct kw_request_parse;
 struct kw_session;
 struct kw_worker;
@@ -48,5 +49,12 @@ void kw_monitor_show_script_call(struct kw_worker *worker, unsigned database, co
 
 /* Sends the batched lines. Call at the end of a loop iteration, before replies are sent. */
 void kw_monitor_flush(struct kw_worker *worker);
+
+/* Two stages (core/features.h). One sends the error for kw_monitor_rejects(). The other runs a command and shows it. */
+bool kw_monitor_reject(struct kw_call *call);
+bool kw_monitor_run(struct kw_call *call);
+/* Shows the command in worker->argv, whose large value is being uploaded. Monitors see only the size of that. */
+void kw_monitor_show_streamed(struct kw_session *session, const struct kw_command *cmd,
+                              const struct kw_request_parse *parse);
 
 #endif

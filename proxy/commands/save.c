@@ -8,9 +8,9 @@
 
 #include "base/alloc.h"
 #include "base/resp/command.h"
-#include "proxy/commands/handlers.h"
 #include "proxy/request/fan_out.h"
 #include "proxy/request/visit.h"
+#include "proxy/session/call.h"
 #include "proxy/session/gather.h"
 
 void kw_cmd_bgsave(struct kw_command_call *call) {

@@ -116,7 +116,7 @@ static inline bool kw_pipeline_is_cut_off(const struct kw_pipeline *pipeline) {
     return pipeline->cold && pipeline->cold->cut_off;
 }
 
-/* Callbacks from the lower layers into a client's session. The table is in proxy/callbacks.c. */
+/* Callbacks from the lower layers into a client's session. The table is in session/session.c. */
 struct kw_pipeline_client {
     /* Closes the client and drops its unsent replies. */
     void (*close)(struct kw_pipeline *pipeline);
@@ -128,34 +128,14 @@ struct kw_pipeline_client {
     void (*resume)(struct kw_pipeline *pipeline);
     /* True while the client has too many unread replies. */
     bool (*is_backlogged)(const struct kw_pipeline *pipeline);
-    /* With CLIENT TRACKING: returns false for an ordinary link. Otherwise sets `*link`, to NULL if `req` must wait. */
-    bool (*tracking_route)(const struct kw_request *req, struct kw_node *node, struct kw_link **link);
-    /* With CLIENT TRACKING: called before `req` is queued, with the arguments and the result of kw_link_send(). */
-    int (*tracking_send)(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len);
-    /* With CLIENT TRACKING: called before req->reply moves to the output, where cold->pushes follow it. */
-    void (*tracking_reply)(struct kw_pipeline *pipeline, const struct kw_request *req);
     /* Called before each piece of a blocking command's reply is sent. `first` marks the start of the reply. */
     void (*blocked_piece)(struct kw_request *req, struct kw_chunk *chunk, size_t off, size_t len, bool first);
     /* Moves the pieces so far to req->reply. Returns false if some are gone. */
     bool (*reclaim_reply)(struct kw_request *req);
-    /* Returns false if a request with KW_REQF_PUBLISH must wait. */
-    bool (*may_publish)(struct kw_worker *worker, const struct kw_request *req);
-    /* Called before a request with KW_REQF_PUBLISH is queued, and with its complete reply. See pubsub/publish.h. */
-    int (*publishing)(struct kw_link *link, const struct kw_request *req, const char *bytes, size_t len);
-    void (*published)(struct kw_link *link, struct kw_request *req);
-    /* For a client with `totals`. The first is called before a reply is sent, and returns false if that must wait. */
-    bool (*apply_totals)(struct kw_request *req);
-    void (*drop_totals)(struct kw_request *req);
-    /* Called before req->reply is sent to a client with `restricted_scripts`. */
-    void (*script_reply)(struct kw_pipeline *pipeline, struct kw_request *req);
-    /* Returns true if the error reply to a wrapped script has started a transaction, which completes `req`. */
-    bool (*resume_script)(struct kw_request *req, const char *error, size_t len);
-    /* Called when a request has completed, if the client has a `waiter`. */
-    void (*stop_waiting)(struct kw_pipeline *pipeline, const struct kw_request *req);
     /* Frees req->place. The client may be gone. */
     void (*free_place)(struct kw_request *req);
-    /* Dispatches a COALESCED request, because its client has sent another command. */
-    void (*send_alone)(struct kw_request *req);
+    /* Writes the replies that reference the read buffer, so that it can be reused while still in the CPU cache. */
+    void (*release_read_buffer)(struct kw_worker *worker);
     /* Return the client's name (borrowed, "" if unset) and its address. */
     const char *(*name)(const struct kw_pipeline *pipeline);
     union kw_address (*address)(const struct kw_pipeline *pipeline);

@@ -10,13 +10,10 @@
 #include "base/log.h"
 #include "base/resp/reader.h"
 #include "cluster/catalog/planner.h"
-#include "proxy/acl/access.h"
 #include "proxy/core/worker.h"
 #include "proxy/dispatch/run.h"
 #include "proxy/request/watch.h"
-#include "proxy/scripting/registry.h"
 #include "proxy/session/transaction.h"
-#include "proxy/tracking/tracking.h"
 
 /* An invalid EXEC aborts its transaction with EXECABORT. */
 static void reject_exec(struct kw_session *session, const struct kw_str *reply) {
@@ -46,7 +43,7 @@ void kw_command_reject(struct kw_session *session, const struct kw_command *cmd,
 
 KW_INLINE void kw_command_begin(struct kw_session *session, const struct kw_command *cmd) {
     session->last_command = (uint16_t)(cmd->id + 1);
-    if (KW_UNLIKELY(session->pipeline.tracking)) kw_tracking_next_command(session, cmd);
+    if (KW_UNLIKELY(session->pipeline.tracking)) kw_features.begin_tracked(session, cmd);
 }
 
 /* ---- Name and arity */
@@ -93,7 +90,7 @@ static KW_NOINLINE void reject_syntax(struct kw_session *session, const struct k
         kw_planner_arity_error(&worker->scratch, cmd);
     }
     bool hidden = !session->authenticated && !(cmd && cmd->flags & KW_CMD_NO_AUTH) &&
-                  kw_dialect_has(KW_DIALECT_NOAUTH_FIRST) && !kw_access_login_default(session, &noauth);
+                  kw_dialect_has(KW_DIALECT_NOAUTH_FIRST) && !kw_features.login_default(session, &noauth);
     kw_command_reject(session, cmd, hidden ? &noauth : &worker->scratch);
     kw_str_deinit(&noauth);
 }
@@ -128,9 +125,9 @@ static KW_NOINLINE bool admit_session(struct kw_session *session, const struct k
     size_t argc = parse->argc_seen;
     if (is_streamed) {
         return session->authenticated && subscriber_may_run(session, cmd) &&
-               (!session->checked || kw_access_allows_stream(session, cmd, argv, parse->argc, argc));
+               (!session->checked || kw_features.allows_stream(session, cmd, argv, parse->argc, argc));
     }
-    if (!session->authenticated && !(cmd->flags & KW_CMD_NO_AUTH) && !kw_access_login_default(session, error)) {
+    if (!session->authenticated && !(cmd->flags & KW_CMD_NO_AUTH) && !kw_features.login_default(session, error)) {
         if (may_precede_login(session, cmd, error))
             kw_command_run(&(struct kw_call){.session = session, .cmd = cmd, .argv = argv, .argc = argc});
         else
@@ -140,11 +137,8 @@ static KW_NOINLINE bool admit_session(struct kw_session *session, const struct k
     /* ACL LOG shows the command that it denies as the client's last one. */
     if (session->checked || subscriber_may_run(session, cmd)) kw_command_begin(session, cmd);
     if (cmd->traits & KW_TRAIT_EXEC && kw_command_is_in_exec(session)) return true;
-    if (session->checked && !kw_access_allows(session, cmd, argv, argc, error)) {
-        kw_script_registry_reset(session);
-    } else if (subscriber_may_run(session, cmd)) {
-        return true;
-    } else {
+    if (!session->checked || kw_features.allows(session, cmd, argv, argc, error)) {
+        if (subscriber_may_run(session, cmd)) return true;
         kw_str_resp_error(error,
                           "ERR Can't execute '%s': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are "
                           "allowed in this context",
@@ -167,30 +161,4 @@ KW_INLINE const struct kw_command *kw_command_admit(struct kw_session *session, 
         return admit_session(session, cmd, parse, is_streamed) ? cmd : NULL;
     if (!is_streamed) kw_command_begin(session, cmd);
     return cmd;
-}
-
-/*
- * Redis replies twice to SET with GET and a digest of the wrong length. The second reply would go to another client of
- * the shared connection. An option that is too large to be contiguous is invalid anyway.
- */
-bool kw_command_rejects_digest(struct kw_session *session, const struct kw_command *cmd, size_t argc) {
-    enum { DIGEST_LEN = 16 };
-    struct kw_worker *worker = session->worker;
-    bool has_get = false, is_malformed = false;
-    for (const struct kw_arg *option = worker->argv + 3, *end = worker->argv + argc; option < end; option++) {
-        if (!option->data) {
-            has_get = is_malformed = true;
-        } else if (kw_arg_is_option(option, "ifdeq") || kw_arg_is_option(option, "ifdne")) {
-            is_malformed |= ++option < end && option->len != DIGEST_LEN;
-        } else if (kw_arg_is_option(option, "ifeq") || kw_arg_is_option(option, "ifne")) {
-            option++;
-        } else {
-            has_get |= kw_arg_is_option(option, "get");
-        }
-    }
-    if (!has_get || !is_malformed) return false;
-    kw_str_clear(&worker->scratch);
-    kw_str_resp_error(&worker->scratch, "ERR must be exactly 16 hexadecimal characters");
-    kw_command_reject(session, cmd, &worker->scratch);
-    return true;
 }

@@ -29,7 +29,4 @@ void kw_command_reject(struct kw_session *session, const struct kw_command *cmd,
 /* Returns true during an EXEC that runs in steps. Each dispatches it again, which must not reject or pause it. */
 bool kw_command_is_in_exec(const struct kw_session *session);
 
-/* Returns true after rejecting a SET, whose arguments are in worker->argv, because a node would reply to it twice. */
-bool kw_command_rejects_digest(struct kw_session *session, const struct kw_command *cmd, size_t argc);
-
 #endif

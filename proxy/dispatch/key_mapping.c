@@ -363,7 +363,7 @@ static bool reject(struct kw_mapping *mapping) {
 }
 
 static bool map_script(struct kw_mapping *mapping) {
-    return kw_mapping_features.map_script(mapping);
+    return kw_features.map_script(mapping);
 }
 
 static bool (*const mappers[])(struct kw_mapping *mapping) = {
@@ -404,7 +404,7 @@ bool kw_mapped_command_init(struct kw_call *call, struct kw_mapped_command *out,
     *out = (struct kw_mapped_command){.cmd = call->cmd, .argc = call->argc, .frame = *call->frame};
     /* The command that FENCED wraps is mapped after it has been unwrapped. */
     bool has_families = mapping.ns->families && kw_name_rule(call->cmd) != KW_NAMES_FENCED;
-    if (has_families ? kw_mapping_features.map_family(&mapping) : kw_map_by_rule(&mapping)) return true;
+    if (has_families ? kw_features.map_family(&mapping) : kw_map_by_rule(&mapping)) return true;
     kw_mapped_command_deinit(out);
     return false;
 }

@@ -47,14 +47,6 @@ bool kw_mapping_replace(struct kw_mapping *mapping, const struct kw_command *cmd
 /* Calls the mapper for the command's rule. */
 bool kw_map_by_rule(struct kw_mapping *mapping);
 
-/* Callbacks from keyspace/ into families/ and scripting/. The table is in proxy/callbacks.c. */
-struct kw_mapping_features {
-    bool (*map_family)(struct kw_mapping *mapping); /* any command, while there are key families */
-    bool (*map_script)(struct kw_mapping *mapping); /* a call of a script or function */
-};
-
-extern const struct kw_mapping_features kw_mapping_features;
-
 /* The mapper for most commands: renames the declared keys. */
 bool kw_map_keys(struct kw_mapping *mapping);
 

@@ -1,4 +1,7 @@
-/* Plans and dispatches a command that admit.c has let through. The run_*() functions return false if it must wait. */
+/*
+ * Plans and dispatches a command that admit.c has let through, or passes it to a feature's stage (core/features.h). The
+ * run_*() functions return false if it must wait.
+ */
 #include "proxy/dispatch/run.h"
 
 #include <string.h>
@@ -7,48 +10,30 @@
 #include "base/base.h"
 #include "base/dialect.h"
 #include "base/resp/command.h"
-#include "base/resp/reader.h"
 #include "cluster/catalog/client_user.h"
-#include "cluster/keyspace/rules.h"
 #include "cluster/slot.h"
 #include "lua/registry/calls.h"
 #include "lua/registry/scripts.h"
 #include "lua/script/script.h"
-#include "proxy/clients/pause.h"
-#include "proxy/commands/monitor.h"
 #include "proxy/core/alert.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/slowlog.h"
 #include "proxy/core/worker.h"
 #include "proxy/dispatch/admit.h"
-#include "proxy/dispatch/exec.h"
 #include "proxy/dispatch/key_mapping.h"
 #include "proxy/dispatch/reserved_keys.h"
-#include "proxy/dispatch/vadd.h"
-#include "proxy/drain/clients.h"
-#include "proxy/families/family.h"
-#include "proxy/keyspace/database.h"
-#include "proxy/locks/prefix_emulation.h"
-#include "proxy/pubsub/pubsub.h"
+#include "proxy/dispatch/server_quirks.h"
 #include "proxy/request/coalesce.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/fan_out.h"
 #include "proxy/request/reply_names.h"
 #include "proxy/request/send.h"
 #include "proxy/request/watch.h"
-#include "proxy/scripting/monitor.h"
-#include "proxy/scripting/registry.h"
-#include "proxy/scripting/rewrite.h"
 #include "proxy/session/call.h"
 #include "proxy/session/intake.h"
 #include "proxy/session/session.h"
 #include "proxy/session/transaction.h"
-#include "proxy/tracking/tracking.h"
-#include "proxy/txn/advice.h"
-#include "proxy/txn/blocking_wait.h"
-#include "proxy/txn/cross_slot.h"
-#include "proxy/upstream/script_timing.h"
 
 /* Fills worker->argv from the parsed request. Returns false if out of memory. */
 static KW_INLINE bool fill_argv(struct kw_worker *worker, const struct kw_request_parse *parse, const char *base,
@@ -66,8 +51,7 @@ static KW_INLINE bool fill_argv(struct kw_worker *worker, const struct kw_reques
     return true;
 }
 
-/* Creates and enqueues a request. */
-static KW_INLINE struct kw_request *request_for(struct kw_session *session, const struct kw_command *cmd, int slot) {
+KW_INLINE struct kw_request *kw_command_enqueue(struct kw_session *session, const struct kw_command *cmd, int slot) {
     struct kw_request *req = kw_request_new(session->worker);
     req->cmd = cmd;
     req->slot = (int16_t)slot;
@@ -134,7 +118,7 @@ static void forward(const struct kw_call *call, const struct kw_plan *plan) {
     const struct kw_command *cmd = call->cmd;
     const struct kw_frame_source *frame = call->frame;
     struct kw_worker *worker = session->worker;
-    struct kw_request *req = request_for(session, cmd, plan->slot);
+    struct kw_request *req = kw_command_enqueue(session, cmd, plan->slot);
     const char *bytes = frame->base;
     size_t len = frame->len;
     req->replicas = call->replicas;
@@ -149,7 +133,7 @@ static void forward(const struct kw_call *call, const struct kw_plan *plan) {
     if (KW_UNLIKELY(cmd->traits & KW_TRAIT_CURSOR)) req->flags |= KW_REQF_RUN;
     if (KW_UNLIKELY(plan->serve == KW_SERVE_PUBLISH)) {
         req->flags |= KW_REQF_PUBLISH;
-        if (plan->slot < 0 && kw_pubsub_route(worker, req, call->argv, &worker->scratch)) {
+        if (plan->slot < 0 && kw_features.route_publish(worker, req, call->argv, &worker->scratch)) {
             kw_command_send(session, req, &worker->scratch);
             return;
         }
@@ -244,18 +228,17 @@ static void split(const struct kw_call *call, const struct kw_plan *plan) {
     kw_free(by_arg);
 }
 
-static void run_on_all_shards(struct kw_session *session, const struct kw_command *cmd, size_t argc) {
-    struct kw_worker *worker = session->worker;
-    if (kw_database_try_run(session, cmd, worker->argv, argc) || kw_keys_try_run(session, cmd, worker->argv, argc))
-        return;
+static void run_on_all_shards(const struct kw_call *call) {
+    const struct kw_command *cmd = call->cmd;
+    if (kw_features.try_database(call)) return;
     struct kw_str frame = {0};
-    kw_resp_command_argv(&frame, worker->argv, argc);
+    kw_resp_command_argv(&frame, call->argv, call->argc);
     struct kw_broadcast_options options = {.merge = kw_merge_for(cmd, KW_SERVE_SHARDS),
                                            .needs_one =
                                                cmd->traits & KW_TRAIT_SCRIPT_LOAD, /* the others load it on demand */
                                            .needs_run_id = (cmd->acl_categories & KW_ACL_KEYSPACE) != 0};
     if (cmd->origin == KW_COMMAND_LEARNED && cmd->request_policy == KW_REQ_ALL_NODES) options.to = KW_TO_LIVE_NODES;
-    kw_broadcast(&session->pipeline, cmd, frame.data, frame.len, &options);
+    kw_broadcast(&call->session->pipeline, cmd, frame.data, frame.len, &options);
     kw_str_deinit(&frame);
 }
 
@@ -283,14 +266,6 @@ static bool must_wait(struct kw_session *session, const struct kw_command *cmd, 
         return false;
     session->pipeline.wait_idle = true;
     return true;
-}
-
-/* Records whether the transaction writes, for CLIENT PAUSE. */
-static void track_queued_write(const struct kw_call *call) {
-    struct kw_session *session = call->session;
-    bool first = kw_transaction_length(session) <= 1;
-    bool before = !first && session->queued_write;
-    session->queued_write = before || kw_pause_may_write(call);
 }
 
 /* Performs the checks that the planner omits. Returns true if it rejected the command. */
@@ -331,65 +306,8 @@ static KW_NOINLINE bool rejects_reserved_key(struct kw_session *session, const s
 static KW_NOINLINE bool rejects_state(struct kw_session *session, const struct kw_command *cmd) {
     struct kw_str *error = &session->worker->scratch;
     kw_str_clear(error);
-    if (!kw_moving_rejects_state(session, error)) return false;
+    if (!kw_features.rejects_state(session, error)) return false;
     kw_command_reject(session, cmd, error);
-    return true;
-}
-
-static void begin_cross_slot(const struct kw_call *call) {
-    if (!kw_cross_slot_try_block(call)) kw_cross_slot_run(call);
-}
-
-/* Starts a cross-slot operation once all earlier commands have completed. */
-static KW_NOINLINE bool run_cross_slot(const struct kw_call *call, void (*begin)(const struct kw_call *call)) {
-    struct kw_session *session = call->session;
-    struct kw_worker *worker = session->worker;
-    kw_str_clear(&worker->scratch);
-    if (kw_names_reserved_unplanned(session, call->cmd, call->argv, call->argc, &worker->scratch)) {
-        kw_command_reject(session, call->cmd, &worker->scratch);
-        return true;
-    }
-    if (kw_command_awaits_earlier(session)) return false;
-    begin(call);
-    return true;
-}
-
-/* Runs a command that may use keys outside its slot. */
-static KW_NOINLINE bool run_with_undeclared_keys(const struct kw_call *call, int slot) {
-    struct kw_session *session = call->session;
-    struct kw_worker *worker = session->worker;
-    struct kw_str *frame = &worker->scratch;
-    kw_str_clear(frame);
-    if (slot < 0 || !kw_cross_slot_wrap_script(call, (unsigned)slot, frame))
-        return run_cross_slot(call, begin_cross_slot);
-    struct kw_request *req = request_for(session, call->cmd, slot);
-    req->wrapped_script = true;
-    req->sets_seed = call->plan.flags & KW_SCRIPT_RANDOMSEED;
-    req->flags |= KW_REQF_EVALSHA;
-    req->script = kw_script_retain(call->script);
-    req->logical_time = kw_scripts_sequence(worker->server->scripts);
-    req->replicas = call->replicas;
-    if (session->pipeline.ns) kw_names_mark(req, session->pipeline.ns);
-    kw_command_send(session, req, frame);
-    return true;
-}
-
-/* Handles a command that the planner rejected or that must not be split: runs it cross-slot, or sends the error. */
-static KW_NOINLINE bool run_unplannable(const struct kw_call *call, const struct kw_plan *plan) {
-    struct kw_session *session = call->session;
-    const struct kw_command *cmd = call->cmd;
-    struct kw_worker *worker = session->worker;
-    if (kw_copy_leaves_database(session, cmd, call->argv, call->argc)) return kw_copy_run(call);
-    kw_str_clear(&worker->scratch);
-    if (kw_cluster_rejects(session, cmd, &worker->scratch)) {
-        /* The error is already in worker->scratch. */
-    } else if (plan->kind == KW_PLAN_SPLIT || (plan->cross_slot && kw_cross_slot_is_on(session))) {
-        if (kw_cross_slot_accepts(session, cmd, &worker->scratch)) return run_cross_slot(call, begin_cross_slot);
-    } else {
-        kw_names_clean(session->pipeline.ns, plan->error, &worker->scratch);
-    }
-    if (plan->cross_slot) kw_advice_record_rejected(worker, call->argv, plan);
-    kw_command_reject(session, cmd, &worker->scratch);
     return true;
 }
 
@@ -423,35 +341,26 @@ static KW_INLINE bool run_rewritten(struct kw_call *call,
     return taken;
 }
 
-/* Runs a command whose key names are final, or queues it. */
-static KW_NOINLINE bool run_named(struct kw_call *call) {
+KW_NOINLINE bool kw_command_run_named(struct kw_call *call) {
     struct kw_session *session = call->session;
     const struct kw_command *cmd = call->cmd;
     size_t argc = call->argc;
     struct kw_worker *worker = session->worker;
     struct kw_plan plan;
     if (KW_UNLIKELY(cmd->flags & KW_CMD_NOSCRIPT)) {
-        if (cmd->serving->handler == KW_HANDLER_fenced) {
-            call->is_queued = session->transaction != NULL;
-            return kw_transaction_run_fenced(call);
-        }
+        if (cmd->serving->handler == KW_HANDLER_fenced) return kw_features.run_fenced(call);
         update_script_cache(session, cmd, argc);
     }
     if (KW_UNLIKELY(cmd->traits & KW_TRAIT_CAS) && kw_vadd_has_cas(call))
-        return run_rewritten(call, kw_vadd_drop_cas, run_named);
-    if (KW_UNLIKELY(session->transaction != NULL) && kw_transaction_queue(call)) {
-        track_queued_write(call);
-        call->is_queued = true;
-        return true;
-    }
+        return run_rewritten(call, kw_vadd_drop_cas, kw_command_run_named);
+    if (KW_UNLIKELY(session->transaction != NULL) && kw_features.queue(call)) return true;
     if (KW_UNLIKELY(cmd->traits & KW_TRAIT_SUSPENDS) && !begin_borrowing(session, cmd)) return false;
     kw_planner_plan(worker->planner, cmd, worker->argv, argc, &plan);
     kw_hot_keys_observe(&worker->hot_keys, &plan, worker->argv);
     if (KW_UNLIKELY(plan.serve == KW_SERVE_WATCH)) {
         if (rejects_state(session, cmd)) return true;
         session->has_watched = true;
-        if (kw_cross_slot_record_watch(session, worker->argv, argc, &plan))
-            return run_cross_slot(call, kw_cross_slot_watch);
+        if (kw_features.widens_watch(session, worker->argv, argc, &plan)) return kw_features.run_watch(call);
     }
     switch (plan.kind) {
     case KW_PLAN_FORWARD:
@@ -460,15 +369,15 @@ static KW_NOINLINE bool run_named(struct kw_call *call) {
             rejects_reserved_keys(session, cmd, &plan, argc)) {
             break;
         }
-        if (KW_UNLIKELY(cmd->flags & KW_CMD_MOVABLEKEYS) && kw_cross_slot_may_leave_slot(call))
-            return run_with_undeclared_keys(call, plan.slot);
+        if (KW_UNLIKELY(cmd->flags & KW_CMD_MOVABLEKEYS) && kw_features.may_leave_slot(call))
+            return kw_features.run_leaving_slot(call, plan.slot);
         /* KW_SERVE_SLOT or KW_SERVE_WATCH, in one comparison. */
         if (KW_UNLIKELY(plan.serve >= KW_SERVE_SLOT) && rejects_forward(session, cmd, &plan)) break;
         forward(call, &plan);
         break;
     case KW_PLAN_SPLIT:
         if (plan.serve != KW_SERVE_SPLIT_SUM && kw_server_limits(worker->server)->mset_atomic) {
-            return run_unplannable(call, &plan);
+            return kw_features.run_unplannable(call, &plan);
         }
         if (!rejects_reserved_keys(session, cmd, &plan, argc)) split(call, &plan);
         break;
@@ -476,122 +385,44 @@ static KW_NOINLINE bool run_named(struct kw_call *call) {
         if (must_wait(session, cmd, plan.kind)) return false;
         if (cmd->traits & KW_TRAIT_STATE && rejects_state(session, cmd)) break;
         if (cmd->traits & KW_TRAIT_EXEC && kw_transaction_has_non_atomic(session))
-            return kw_transaction_exec_in_steps(session, cmd);
+            return kw_features.run_exec_in_steps(call);
         kw_command_run(call);
         return !kw_command_awaits_shards(session);
     case KW_PLAN_SHARDS:
         if (must_wait(session, cmd, plan.kind)) return false;
         const struct kw_request *previous = session->pipeline.queue_tail;
-        run_on_all_shards(session, cmd, argc);
+        run_on_all_shards(call);
         kw_slowlog_attach_call(&session->pipeline, previous, worker->argv, argc);
         (void)must_wait(session, cmd, plan.kind); /* the next command must not overtake it either */
         return !kw_command_awaits_shards(session);
-    case KW_PLAN_ERROR: return run_unplannable(call, &plan);
+    case KW_PLAN_ERROR: return kw_features.run_unplannable(call, &plan);
     }
     return true;
 }
 
 static bool run_mapped(struct kw_call *call) {
     uint64_t *count = &call->session->worker->stats.in_database[call->session->pipeline.database];
-    bool taken = run_named(call);
+    bool taken = kw_command_run_named(call);
     *count += taken;
     return taken;
 }
 
-/* Maps key names for a numbered database or key families, then runs the command. Kept out of the fast path. */
-static KW_NOINLINE bool run_renamed(struct kw_call *call) {
-    struct kw_session *session = call->session;
-    const struct kw_arg *arriving = kw_copy_name_in_database_0(call->cmd, call->argv, call->argc);
-    if (arriving) kw_family_require_replicas(session->worker, call, arriving);
-    /* These two keys belong to different databases. FENCED does not support that, which map_copy() reports. */
-    if (kw_name_rule(call->cmd) == KW_NAMES_COPY && !kw_transaction_is_fenced(session) &&
-        kw_copy_leaves_database(session, call->cmd, call->argv, call->argc))
-        return session->transaction ? run_named(call) : kw_copy_run(call);
+KW_NOINLINE bool kw_command_run_renamed(struct kw_call *call) {
     return run_rewritten(call, kw_mapped_command_init, run_mapped);
 }
 
 /* Selects lock emulation, name mapping or direct execution. */
 static inline bool run_plan(struct kw_call *call) {
     struct kw_session *session = call->session;
-    if (KW_LIKELY(!(session->pipeline.ns | session->worker->serves_locks))) return run_named(call);
-    if (session->worker->serves_locks && kw_emulation_applies(session, call->cmd, call->argv, call->argc))
-        return kw_emulation_dispatch(session, call->cmd, call->argv, call->argc);
-    return session->pipeline.ns ? run_renamed(call) : run_named(call);
+    if (KW_LIKELY(!(session->pipeline.ns | session->worker->serves_locks))) return kw_command_run_named(call);
+    if (session->worker->serves_locks && kw_features.is_lock(session, call->cmd, call->argv, call->argc))
+        return kw_features.run_lock(call);
+    if (!session->pipeline.ns) return kw_command_run_named(call);
+    return call->cmd->traits & KW_TRAIT_DATABASE ? kw_features.run_copy(call) : kw_command_run_renamed(call);
 }
 
-/* Like run_plan(), but first replaces a script that must be guarded. */
-static KW_NOINLINE bool run_restricted(struct kw_call *call) {
-    return call->plan.is_replaced ? run_rewritten(call, kw_restricted_script_begin, run_plan) : run_plan(call);
-}
-
-/*
- * Returns true if an overdue script on any shard stands in the command's way. A command that goes to the shard of its
- * keys gets BUSY from there instead. Keyway's own commands keep working, so that locks do not expire. So does SELECT,
- * because some clients continue in database 0 if it fails.
- */
-static KW_NOINLINE bool is_blocked_by_script(struct kw_session *session, const struct kw_command *cmd, size_t argc) {
-    struct kw_worker *worker = session->worker;
-    if (cmd->flags & KW_CMD_ALLOW_BUSY || cmd->origin == KW_COMMAND_OWN || kw_command_is_in_exec(session)) return false;
-    if (cmd->serving->handler == KW_HANDLER_select && !session->transaction) return false;
-    struct kw_key_positions keys;
-    kw_key_positions_init(&keys);
-    bool has_shard = !session->transaction && kw_command_keys(cmd, worker->argv, argc, &keys) > 0;
-    kw_key_positions_deinit(&keys);
-    if (has_shard) return false;
-    kw_long_scripts_publish(worker); /* the script may have just finished */
-    return kw_alert_flags(worker->alert) & KW_ALERT_BUSY;
-}
-
-/* Returns false if the command must wait, because the script may be the client's own. */
-static KW_NOINLINE bool reject_busy(struct kw_session *session, const struct kw_command *cmd) {
-    struct kw_worker *worker = session->worker;
-    if (kw_command_awaits_earlier(session)) return false;
-    kw_script_registry_reset(session);
-    kw_str_clear(&worker->scratch);
-    kw_str_resp_error(&worker->scratch,
-                      "BUSY %s is busy running a script. You can only call %s KILL or SHUTDOWN NOSAVE.",
-                      kw_dialect_has(KW_DIALECT_REDIS_BRAND) ? "Redis" : "Valkey",
-                      kw_long_scripts_get(worker->server) & KW_LONG_OVERDUE_FUNCTION ? "FUNCTION" : "SCRIPT");
-    kw_command_reject(session, cmd, &worker->scratch);
-    return true;
-}
-
-/* The slow path while any flag of core/alert.h is set. */
-static KW_NOINLINE bool run_alert(struct kw_call *call) {
-    struct kw_session *session = call->session;
-    const struct kw_command *cmd = call->cmd;
-    struct kw_worker *worker = session->worker;
-    if (kw_monitor_rejects(session, cmd)) {
-        kw_str_clear(&worker->scratch);
-        kw_str_resp_error(&worker->scratch, "ERR Replica can't interact with the keyspace");
-        kw_command_reject(session, cmd, &worker->scratch);
-        return true;
-    }
-    if (kw_alert_flags(worker->alert) & KW_ALERT_BUSY && is_blocked_by_script(session, cmd, call->argc))
-        return reject_busy(session, cmd);
-    if (!kw_command_is_in_exec(session) && kw_pause_defer(call)) return false;
-    if (kw_monitor_scripts_defer(session, cmd)) return false;
-    struct kw_str line = {0};
-    kw_monitor_format_line(session, cmd, worker->argv, call->frame->parse, call->frame->bigs, &line);
-    bool taken = run_restricted(call);
-    if (taken && !call->is_queued) kw_monitor_show(session, &line);
-    kw_str_deinit(&line);
-    return taken;
-}
-
-/* Monitors see only the size of an uploaded value. */
-static void monitor_stream(struct kw_session *session, const struct kw_command *cmd,
-                           const struct kw_request_parse *parse) {
-    struct kw_str line = {0};
-    const struct kw_namespace *ns = kw_namespace_get(session->pipeline.ns);
-    for (uint32_t i = 0; ns && i < parse->argc_seen; i++) {
-        struct kw_arg *arg = &session->worker->argv[i];
-        struct kw_arg name = arg->data ? kw_namespace_restore(ns, arg->data, arg->len, NULL) : *arg;
-        if (name.data) *arg = name;
-    }
-    kw_monitor_format_line(session, cmd, session->worker->argv, parse, NULL, &line);
-    kw_monitor_show(session, &line);
-    kw_str_deinit(&line);
+KW_NOINLINE bool kw_command_continue(struct kw_call *call) {
+    return call->plan.is_replaced ? run_rewritten(call, kw_features.replace_script, run_plan) : run_plan(call);
 }
 
 /*
@@ -605,7 +436,7 @@ static KW_INLINE bool try_single_key(struct kw_session *session, const struct kw
     struct kw_arg bytes = {frame->base, frame->len};
     if (KW_UNLIKELY(session->transaction || frame->parse->is_inline || frame->big_count || bytes.len >= KW_REF_MIN))
         return false;
-    if (KW_UNLIKELY(worker->serves_locks) && kw_emulation_applies(session, cmd, argv, argc)) return false;
+    if (KW_UNLIKELY(worker->serves_locks) && kw_features.is_lock(session, cmd, argv, argc)) return false;
     int slot;
     if (KW_UNLIKELY(session->pipeline.ns)) {
         if ((slot = kw_map_single_key(session, &bytes)) < 0) return false;
@@ -617,7 +448,7 @@ static KW_INLINE bool try_single_key(struct kw_session *session, const struct kw
     if (KW_UNLIKELY(!session->pipeline.database && kw_name_may_be_reserved(&argv[1], slot)) &&
         rejects_reserved_key(session, cmd))
         return true;
-    struct kw_request *req = request_for(session, cmd, slot);
+    struct kw_request *req = kw_command_enqueue(session, cmd, slot);
     req->ns = session->pipeline.ns;
     if (!kw_coalesce_try(worker, req, bytes.data, bytes.len))
         kw_dispatch_new_inline(&session->pipeline, req, bytes.data, bytes.len);
@@ -627,7 +458,7 @@ static KW_INLINE bool try_single_key(struct kw_session *session, const struct kw
 static KW_NOINLINE bool run_any(struct kw_session *session, const struct kw_command *cmd,
                                 const struct kw_frame_source *frame, size_t argc) {
     struct kw_call call = {.session = session, .cmd = cmd, .frame = frame, .argv = session->worker->argv, .argc = argc};
-    return KW_UNLIKELY(kw_alert_flags(session->worker->alert)) ? run_alert(&call) : run_plan(&call);
+    return KW_UNLIKELY(kw_alert_flags(session->worker->alert)) ? kw_features.run_alert(&call) : run_plan(&call);
 }
 
 /* Returns true for a SET with enough arguments for both GET and a digest. */
@@ -642,25 +473,10 @@ static KW_INLINE bool run(struct kw_session *session, const struct kw_command *c
     return KW_LIKELY(is_plain && try_single_key(session, cmd, frame, argc)) || run_any(session, cmd, frame, argc);
 }
 
-static bool may_use_undeclared_keys(const struct kw_call *call) {
-    return kw_name_rule_runs_script(kw_name_rule(call->cmd)) &&
-           (!call->script || call->plan.flags & KW_SCRIPT_UNDECLARED_KEYS || call->plan.may_leave_slot);
-}
-
-/* Runs a scripting command, unless it must wait for a script body. */
 static KW_NOINLINE bool run_script(struct kw_session *session, const struct kw_command *cmd,
                                    const struct kw_frame_source *frame, size_t argc) {
-    struct kw_worker *worker = session->worker;
-    /* Preparing SCRIPT LOAD or SCRIPT FLUSH already has effects. */
-    if (KW_UNLIKELY(kw_alert_flags(worker->alert) & KW_ALERT_BUSY) && is_blocked_by_script(session, cmd, argc))
-        return reject_busy(session, cmd);
-    struct kw_call call = {.session = session, .cmd = cmd, .frame = frame, .argv = worker->argv, .argc = argc};
-    enum kw_script_readiness status = kw_script_registry_prepare(&call);
-    if (status != KW_SCRIPT_READY) return status == KW_SCRIPT_REJECTED;
-    if (KW_UNLIKELY(session->pipeline.tracking) && may_use_undeclared_keys(&call)) kw_tracking_expect_any_key(session);
-    bool taken = KW_UNLIKELY(kw_alert_flags(worker->alert)) ? run_alert(&call) : run_restricted(&call);
-    if (taken) kw_script_registry_reset(session);
-    return taken;
+    struct kw_call call = {.session = session, .cmd = cmd, .frame = frame, .argv = session->worker->argv, .argc = argc};
+    return kw_features.run_script(&call);
 }
 
 KW_NOINLINE bool kw_command_run_wrapped(struct kw_session *session, const struct kw_command *cmd,
@@ -718,12 +534,13 @@ bool kw_command_request(struct kw_session *session, const struct kw_frame_source
     if (KW_UNLIKELY(!taken)) {
         /* CLIENT REPLY SKIP and CLIENT CACHING must still apply when the command is retried. */
         session->reply_skip_next = session->pipeline.reply_skip;
-        if (session->pipeline.tracking) kw_tracking_set_caching(session, session->pipeline.caching);
+        if (session->pipeline.tracking) kw_features.keep_caching(session, session->pipeline.caching);
     }
     return taken;
 }
 
-bool kw_command_stream(struct kw_session *session, struct kw_intake *intake) {
+/* Tries to stream a command whose large value is still arriving. Returns true if the upload has started or failed. */
+static bool run_streamed(struct kw_session *session, struct kw_intake *intake) {
     KW_ASSERT(!intake->streaming && !intake->upload.request);
     struct kw_worker *worker = session->worker;
     const struct kw_request_parse *parse = &intake->parse;
@@ -751,13 +568,13 @@ bool kw_command_stream(struct kw_session *session, struct kw_intake *intake) {
         if (!name->data || kw_namespace_database_of(name->data, name->len) || kw_namespace_is_reserved(*name))
             key = NULL;
     }
-    if (key && worker->serves_locks && kw_emulation_applies(session, cmd, worker->argv, argc_seen)) key = NULL;
+    if (key && worker->serves_locks && kw_features.is_lock(session, cmd, worker->argv, argc_seen)) key = NULL;
     struct kw_request *req = NULL;
     if (key && key->len < KW_REF_MIN) {
         session->pipeline.reply_skip = session->reply_skip_next;
         session->reply_skip_next = false;
         kw_command_begin(session, cmd);
-        req = request_for(session, cmd, slot);
+        req = kw_command_enqueue(session, cmd, slot);
         if (session->pipeline.ns) kw_names_mark(req, session->pipeline.ns);
         req->flags |= KW_REQF_EXCLUSIVE | KW_REQF_STREAMED;
         session->pipeline.hold = true;
@@ -772,10 +589,11 @@ bool kw_command_stream(struct kw_session *session, struct kw_intake *intake) {
     if (!req) return false;
     kw_session_charge(session, KW_QUOTA_REQUESTS, 1);
     intake->upload.request = req;
-    if (KW_UNLIKELY(kw_alert_flags(worker->alert))) {
-        monitor_stream(session, cmd, parse);
-        if (kw_pause_defer(&(struct kw_call){.session = session, .cmd = cmd})) return true;
-    }
+    if (KW_UNLIKELY(kw_alert_flags(worker->alert)) &&
+        kw_features.defers_stream(&(struct kw_call){.session = session, .cmd = cmd}, parse))
+        return true;
     kw_dispatch_new(&session->pipeline, req, NULL, 0);
     return true;
 }
+
+const struct kw_session_reader kw_session_reader = {.frame = kw_command_request, .stream = run_streamed};

@@ -4,17 +4,12 @@
 
 #include "proxy/session/call.h"
 
-struct kw_call;
 struct kw_frame_source;
-struct kw_intake;
 
 /* Runs a complete command. Returns false if it must wait; the session records why and calls again later. */
 bool kw_command_request(struct kw_session *session, const struct kw_frame_source *frame);
 
-/* Tries to stream a command whose large value is still arriving. Returns true if the upload has started or failed. */
-bool kw_command_stream(struct kw_session *session, struct kw_intake *intake);
-
-/* Runs a command that the proxy handles itself (handlers.c). The reply keeps its place in the pipeline. */
+/* Runs a command that the proxy handles itself (local.c). The reply keeps its place in the pipeline. */
 void kw_command_run(const struct kw_call *call);
 
 /*
@@ -24,6 +19,13 @@ void kw_command_run(const struct kw_call *call);
 bool kw_command_run_wrapped(struct kw_session *session, const struct kw_command *cmd,
                             const struct kw_frame_source *frame, size_t argc);
 
+/* A stage (core/features.h) hands a command back with one of these. Each leads to the next. */
+kw_stage kw_command_continue;    /* replaces a script that must be guarded, and diverts emulated locks */
+kw_stage kw_command_run_renamed; /* maps key names for a numbered database or for key families */
+kw_stage kw_command_run_named;   /* queues the command, or plans and runs it */
+
+/* Creates a request for the command, and appends it to the session's queue. */
+struct kw_request *kw_command_enqueue(struct kw_session *session, const struct kw_command *cmd, int slot);
 /* Sends `req`, which is in the session's queue, with a copy of `frame`. Fails it if memory is exhausted. */
 void kw_command_send(struct kw_session *session, struct kw_request *req, const struct kw_str *frame);
 

@@ -19,9 +19,9 @@
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/drain/handlers.h"
 #include "proxy/request/blocking_cancel.h"
 #include "proxy/session/backpressure.h"
+#include "proxy/session/call.h"
 #include "proxy/session/session.h"
 #include "proxy/txn/engine.h"
 

@@ -11,9 +11,9 @@
 #include "cluster/topology/proxy_watch.h"
 #include "proxy/core/worker.h"
 #include "proxy/drain/clients.h"
-#include "proxy/drain/handlers.h"
 #include "proxy/meta/sync.h"
 #include "proxy/request/visit.h"
+#include "proxy/session/call.h"
 
 enum {
     /* drain-delay defaults to 0 to keep SIGTERM fast, but a load balancer needs a few health checks to react. */

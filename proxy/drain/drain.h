@@ -12,6 +12,7 @@
 #include <uv.h>
 
 #include "proxy/core/server.h"
+#include "proxy/session/call.h"
 
 enum kw_drain_exit {
     KW_DRAIN_GRACEFUL,  /* waits for drain-delay, and gives clients drain-timeout to move or finish a transaction */
@@ -41,5 +42,8 @@ bool kw_drain_is_final(const struct kw_drain *drain);
 
 /* Frees the drain from the loop. Call it after the workers have exited. */
 void kw_drain_close(struct kw_drain *drain);
+
+/* KEYWAY DRAIN. These run on a worker. */
+kw_command_handler kw_cmd_keyway_drain_start, kw_cmd_keyway_drain_status, kw_cmd_keyway_drain_cancel;
 
 #endif

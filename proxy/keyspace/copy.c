@@ -15,14 +15,18 @@
 #include "base/resp/command.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
+#include "cluster/keyspace/rules.h"
 #include "cluster/slot.h"
 #include "lua/scripts/embedded.h"
 #include "proxy/dispatch/reserved_keys.h"
+#include "proxy/dispatch/run.h"
+#include "proxy/families/family.h"
 #include "proxy/keyspace/database.h"
-#include "proxy/keyspace/handlers.h"
 #include "proxy/request/fan_out.h"
 #include "proxy/request/visit.h"
+#include "proxy/session/call.h"
 #include "proxy/session/gather.h"
+#include "proxy/session/transaction.h"
 #include "proxy/txn/cross_slot.h"
 #include "proxy/txn/engine.h"
 
@@ -199,7 +203,8 @@ bool kw_copy_leaves_database(const struct kw_session *session, const struct kw_c
     return number && !(kw_arg_int(number, &database) && database == session->pipeline.database);
 }
 
-const struct kw_arg *kw_copy_name_in_database_0(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
+/* Returns the destination key of a MOVE or COPY that names database 0, or NULL for any other command. */
+static const struct kw_arg *name_in_database_0(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc) {
     if (!(cmd->traits & KW_TRAIT_DATABASE)) return NULL;
     bool moves = cmd->serving->handler == KW_HANDLER_move;
     const struct kw_arg *number = moves ? &argv[2] : database_option(argv, argc);
@@ -279,4 +284,15 @@ bool kw_copy_run(const struct kw_call *call) {
     kw_command_send_reply(session, &error);
     kw_str_deinit(&error);
     return true;
+}
+
+bool kw_copy_run_renamed(struct kw_call *call) {
+    struct kw_session *session = call->session;
+    const struct kw_arg *arriving = name_in_database_0(call->cmd, call->argv, call->argc);
+    if (arriving) kw_family_require_replicas(session->worker, call, arriving);
+    /* These two keys belong to different databases. FENCED does not support that, which map_copy() reports. */
+    if (kw_name_rule(call->cmd) == KW_NAMES_COPY && !kw_transaction_is_fenced(session) &&
+        kw_copy_leaves_database(session, call->cmd, call->argv, call->argc))
+        return session->transaction ? kw_command_run_named(call) : kw_copy_run(call);
+    return kw_command_run_renamed(call);
 }

@@ -15,11 +15,11 @@
 #include "lua/scripts/embedded.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
-#include "proxy/keyspace/handlers.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/fan_out.h"
 #include "proxy/request/reply_names.h"
 #include "proxy/request/visit.h"
+#include "proxy/session/call.h"
 #include "proxy/settings.h"
 #include "proxy/upstream/upstream.h"
 
@@ -206,11 +206,13 @@ void kw_cmd_keyway_databases(struct kw_command_call *call) {
 
 /* ---- Dispatch */
 
-bool kw_database_try_run(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                         size_t argc) {
+bool kw_database_try_run(const struct kw_call *call) {
+    struct kw_session *session = call->session;
+    const struct kw_command *cmd = call->cmd;
+    if (kw_keys_try_run(session, cmd, call->argv, call->argc)) return true;
     if (strcmp(cmd->name, "flushall") == 0 || strcmp(cmd->name, "flushdb") == 0) {
-        if (!kw_db_script_flush_is_valid(argv, argc)) return false; /* the nodes report the error */
-        kw_flush_run(session, cmd, argv, argc);
+        if (!kw_db_script_flush_is_valid(call->argv, call->argc)) return false; /* the nodes report the error */
+        kw_flush_run(session, cmd, call->argv, call->argc);
         return true;
     }
     if (strcmp(cmd->name, "dbsize") != 0 || kw_server_limits(session->worker->server)->databases <= 1) return false;

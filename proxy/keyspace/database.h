@@ -7,11 +7,10 @@
 
 #include "base/arg.h"
 #include "cluster/catalog/command.h"
+#include "proxy/session/call.h"
 
-struct kw_call;
 struct kw_node;
 struct kw_outq;
-struct kw_session;
 struct kw_worker;
 
 /*
@@ -19,6 +18,8 @@ struct kw_worker;
  * *more if other shards follow.
  */
 struct kw_node *kw_nth_shard(struct kw_worker *worker, unsigned index, bool *more);
+
+kw_command_handler kw_cmd_keyway_databases;
 
 enum { KW_CURSOR_SIZE = 24 };
 
@@ -29,13 +30,12 @@ bool kw_take_cursor(struct kw_worker *worker, struct kw_outq *reply, char cursor
 void kw_flush_run(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc);
 
 /*
- * database.c: runs a flush, or DBSIZE for one of several databases. Returns false for other commands. The caller then
- * broadcasts the command unchanged.
+ * database.c: runs a flush, KEYS, or DBSIZE for one of several databases. Returns false for other commands. The caller
+ * then broadcasts the command unchanged.
  */
-bool kw_database_try_run(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                         size_t argc);
+bool kw_database_try_run(const struct kw_call *call);
 
-/* scan.c: runs KEYS if key names are mapped. Otherwise, returns false, and the caller broadcasts it unchanged. */
+/* scan.c: runs KEYS if key names are mapped. Otherwise, returns false. */
 bool kw_keys_try_run(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc);
 
 /* copy.c: MOVE, and COPY to another database. In these functions, `argv` has the client's own key names. */
@@ -44,11 +44,10 @@ bool kw_keys_try_run(struct kw_session *session, const struct kw_command *cmd, c
 bool kw_copy_leaves_database(const struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
                              size_t argc);
 
-/* Returns the destination key of a MOVE or COPY that names database 0, or NULL for any other command. */
-const struct kw_arg *kw_copy_name_in_database_0(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc);
-
 /* Runs or rejects such a command outside MULTI. Returns false if it must wait for the client's earlier commands. */
 bool kw_copy_run(const struct kw_call *call);
+/* Takes any MOVE or COPY while key names are mapped. */
+kw_stage kw_copy_run_renamed;
 
 /*
  * Appends an EVAL with the effect of such a command to `call`, in RESP, and sets the slots of its source and its

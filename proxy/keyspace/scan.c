@@ -21,12 +21,12 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/keyspace/database.h"
-#include "proxy/keyspace/handlers.h"
 #include "proxy/keyspace/scan_cursor.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/fan_out.h"
 #include "proxy/request/reply_names.h"
 #include "proxy/request/visit.h"
+#include "proxy/session/call.h"
 #include "proxy/upstream/link.h"
 #include "proxy/upstream/upstream.h"
 

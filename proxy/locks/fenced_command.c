@@ -23,8 +23,8 @@
 #include "proxy/dispatch/mapper.h"
 #include "proxy/dispatch/reserved_keys.h"
 #include "proxy/locks/fence_gate.h"
-#include "proxy/locks/handlers.h"
 #include "proxy/request/reply_names.h"
+#include "proxy/session/call.h"
 #include "proxy/session/transaction.h"
 #include "proxy/txn/cross_slot.h"
 

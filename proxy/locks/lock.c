@@ -22,9 +22,9 @@
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/locks/handlers.h"
 #include "proxy/locks/prefix_emulation.h"
 #include "proxy/request/visit.h"
+#include "proxy/session/call.h"
 
 enum { RENEWALS = 3 }; /* per lease period */
 

@@ -5,9 +5,9 @@
 #include "lua/rewrite/events.h"
 #include "proxy/core/stats.h"
 #include "proxy/core/worker.h"
-#include "proxy/pubsub/handlers.h"
 #include "proxy/pubsub/pubsub_internal.h"
 #include "proxy/request/fan_out.h"
+#include "proxy/session/call.h"
 #include "proxy/session/gather.h"
 
 static enum kw_topic_kind kind_of(const struct kw_command *cmd) {

@@ -7,11 +7,14 @@
 #include <string.h>
 
 #include "base/base.h"
+#include "proxy/core/features.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/slowlog.h"
 #include "proxy/core/stats.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/active.h"
+#include "proxy/request/coalesce.h"
+#include "proxy/request/wait_queue.h"
 #include "proxy/request/watch.h"
 #include "proxy/upstream/script_timing.h"
 
@@ -30,7 +33,7 @@ KW_INLINE void kw_request_enqueue(struct kw_pipeline *pipeline, struct kw_reques
     struct kw_request *last = pipeline->queue_tail;
     if (last && KW_UNLIKELY(last->state == KW_REQ_COALESCED)) {
         /* This request must not overtake a read that waits to be coalesced. */
-        kw_pipeline_client.send_alone(last);
+        kw_coalesce_send_alone(last);
         last = pipeline->queue_tail;
     }
     if (last) {
@@ -199,15 +202,15 @@ static KW_INLINE void update_reply_avg(struct kw_pipeline *pipeline, uint32_t by
 /* Moves the reply to the output of a client with uncommon state, or of a request whose end changes that state. */
 static KW_NOINLINE void emit_special(struct kw_pipeline *pipeline, struct kw_request *req) {
     struct kw_pool *pool = pipeline->worker->pool;
-    if (pipeline->tracking) kw_pipeline_client.tracking_reply(pipeline, req);
+    if (pipeline->tracking) kw_features.tracking_reply(pipeline, req);
     if (req->flags & KW_REQF_SILENT) kw_outq_clear(&req->reply, pool);
-    if (pipeline->cold && pipeline->cold->restricted_scripts) kw_pipeline_client.script_reply(pipeline, req);
+    if (pipeline->cold && pipeline->cold->restricted_scripts) kw_features.script_reply(pipeline, req);
     if (pipeline->cold && pipeline->cold->capture) kw_outq_splice(pipeline->cold->capture, &req->reply);
     kw_outq_splice_or_copy(&pipeline->out, &req->reply, pool, COPY_OUT_MAX);
     if (pipeline->cold && !pipeline->cold->capture) kw_outq_splice(&pipeline->out, &pipeline->cold->pushes);
     if (req->flags & KW_REQF_CLOSE) pipeline->close_after_reply = true;
     if (req->flags & KW_REQF_EXCLUSIVE) pipeline->hold = false;
-    if (pipeline->waiter) kw_pipeline_client.stop_waiting(pipeline, req);
+    if (pipeline->waiter) kw_wait_queue_leave(pipeline, req);
     /* EXEC clears the client's watches, whatever its outcome. */
     if (req->flags & KW_REQF_WATCH && kw_watch_is_exec(req)) kw_watch_release(pipeline);
 }
@@ -233,7 +236,7 @@ static KW_INLINE bool emit_request(struct kw_worker *worker, struct kw_pipeline 
     const uint32_t special = KW_REQF_SILENT | KW_REQF_CLOSE | KW_REQF_EXCLUSIVE | KW_REQF_WATCH;
     if (KW_UNLIKELY(req->reply_type == '-') && cuts_off(pipeline, req)) return false;
     if (KW_UNLIKELY(req->flags & special || pipeline->cold)) {
-        if (pipeline->cold && pipeline->cold->totals.count > 0 && !kw_pipeline_client.apply_totals(req)) return false;
+        if (pipeline->cold && pipeline->cold->totals.count > 0 && !kw_features.apply_totals(req)) return false;
         dequeue(pipeline, req);
         emit_special(pipeline, req);
     } else {

@@ -14,6 +14,7 @@
 #include "base/resp/reader.h"
 #include "cluster/keyspace/namespace.h"
 #include "lua/registry/calls.h"
+#include "proxy/core/features.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
@@ -204,7 +205,7 @@ bool kw_redirect_handle(struct kw_link *link, struct kw_request *req, const char
         return true;
     }
     if (req->interrupted && park_interrupted(link, req, text, len)) return true;
-    if (req->wrapped_script && kw_pipeline_client.resume_script(req, text, len)) return true;
+    if (req->wrapped_script && kw_features.resume_script(req, text, len)) return true;
     if (kw_locked_is_cause(link, req, text, len)) return kw_locked_retry(link, req, text, len);
     const struct error_rule *row = find_rule(text, len);
     if (KW_LIKELY(!row)) return false;

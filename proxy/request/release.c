@@ -2,6 +2,7 @@
 #include "proxy/request/release.h"
 
 #include "base/base.h"
+#include "proxy/core/features.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
@@ -45,7 +46,7 @@ static void release_group(struct kw_worker *worker, struct kw_request *parent) {
 /* Frees a disconnected client's request, now or when its reply arrives. */
 static void release_request(struct kw_worker *worker, struct kw_request *req) {
     const struct kw_pipeline_cold *cold = req->pipeline ? req->pipeline->cold : NULL;
-    if (cold && cold->totals.count > 0) kw_pipeline_client.drop_totals(req);
+    if (cold && cold->totals.count > 0) kw_features.drop_totals(req);
     req->queue_next = NULL;
     if (req->flags & KW_REQF_ASYNC) {
         req->pipeline = NULL;

@@ -5,8 +5,6 @@
  * When a link is lost, reads, blocking commands and requests that were not fully written are retried. Any other request
  * fails with -INDOUBT, because it may have run.
  */
-#include "proxy/request/reply.h"
-
 #include <stdbool.h>
 #include <stdio.h>
 #include <string.h>
@@ -15,11 +13,11 @@
 #include "base/resp/reader.h"
 #include "base/resp/request.h"
 #include "cluster/topology/topology.h"
+#include "proxy/core/features.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/locks/fence_gate.h"
 #include "proxy/request/active.h"
 #include "proxy/request/blocking.h"
 #include "proxy/request/blocking_cancel.h"
@@ -229,19 +227,19 @@ static KW_NOINLINE bool rewrite_reply(struct kw_link *link, struct kw_request *r
         finish_failed(link, req);
         return false;
     }
-    if (req->fence && req->reply_type != '-' && !kw_fence_check_reply(link, req)) return false;
+    if (req->fence && req->reply_type != '-' && !kw_features.check_fence(link, req)) return false;
     if (req->flags & KW_REQF_NAMES && req->reply_type != '-' && !kw_names_map_reply(link->worker, req)) {
         kw_pipeline_client.close(req->pipeline);
         return true;
     }
     if (req->flags & KW_REQF_PUBLISH) {
-        kw_pipeline_client.published(link, req);
+        kw_features.published(link, req);
     } else if (req->flags & KW_REQF_RUN && !req->parent && req->reply_type != '-' && !tag_cursor(link, req)) {
         kw_link_pop(link);
         kw_dispatch_park(req, 0);
         return false;
     }
-    if (req->fence && req->pipeline && !kw_fence_unwrap_reply(req)) kw_pipeline_client.close(req->pipeline);
+    if (req->fence && req->pipeline && !kw_features.unwrap_fence(req)) kw_pipeline_client.close(req->pipeline);
     return true;
 }
 
@@ -352,7 +350,7 @@ static KW_INLINE void reply_piece(struct kw_link *link, struct kw_request *req, 
     }
 }
 
-bool kw_reply_received(struct kw_link *link, struct kw_chunk *chunk, size_t len) {
+static bool on_received(struct kw_link *link, struct kw_chunk *chunk, size_t len) {
     size_t pos = 0;
     while (pos < len && !kw_link_is_closing(link)) {
         size_t used;
@@ -420,7 +418,7 @@ static void settle_request(struct kw_link *link, struct kw_request *req, uint64_
     }
 }
 
-void kw_reply_link_lost(struct kw_link *link, const char *why) {
+static void on_link_lost(struct kw_link *link, const char *why) {
     KW_ASSERT(kw_link_is_closing(link));
     uint64_t sent = kw_link_sent_offset(link);
     struct kw_request *probing = link->streaming;
@@ -578,7 +576,8 @@ static void reroute_keyless_reads(struct kw_link *link) {
     }
 }
 
-void kw_reply_tick(struct kw_link *link, uint64_t now_us, uint64_t timeout_us) {
+/* Fails requests that have timed out. Their late replies are dropped. */
+static void on_tick(struct kw_link *link, uint64_t now_us, uint64_t timeout_us) {
     if (link->head && kw_link_stalled_us(link, now_us) >= KW_UNRESPONSIVE_US && link->node &&
         kw_node_is_avoided(link->node))
         reroute_keyless_reads(link);
@@ -592,3 +591,10 @@ void kw_reply_tick(struct kw_link *link, uint64_t now_us, uint64_t timeout_us) {
         kw_server_refresh_topology(link->worker->server);
     }
 }
+
+const struct kw_link_user kw_link_user = {
+    .received = on_received,
+    .lost = on_link_lost,
+    .confirmed = kw_durable_confirmed,
+    .tick = on_tick,
+};

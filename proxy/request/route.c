@@ -5,6 +5,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "proxy/core/features.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
@@ -219,12 +220,12 @@ static KW_NOINLINE struct kw_link *special_link(struct kw_node *node, const stru
                                                 struct kw_link *prefer) {
     if (req->flags & KW_REQF_DURABLE && !kw_durable_may_send(req, node)) return NULL;
     if (req->flags & KW_REQF_FCALL && !kw_functions_ready(node)) return NULL;
-    if (req->flags & KW_REQF_PUBLISH && !kw_pipeline_client.may_publish(node->worker, req)) return NULL;
+    if (req->flags & KW_REQF_PUBLISH && !kw_features.may_publish(node->worker, req)) return NULL;
     if (req->flags & KW_REQF_ADMIN) {
         return kw_link_for(node, req, KW_LINK_ADMIN, KW_LINK_ADMIN3);
     }
     struct kw_link *link;
-    if (req->pipeline->tracking && kw_pipeline_client.tracking_route(req, node, &link)) return link;
+    if (req->pipeline->tracking && kw_features.tracking_route(req, node, &link)) return link;
     if (req->flags & KW_REQF_DURABLE || (prefer && kw_link_is_durable(prefer))) return durable_link(node, req, prefer);
     return prefer && prefer->node == node && !kw_link_is_closing(prefer) && !prefer->owner
                ? prefer
@@ -350,7 +351,7 @@ static void mark_histories(struct kw_worker *worker, const struct kw_topology *o
         bool planned = previous && !previous->failed && (previous->leaving || was_leaving);
         kw_node_history_on_new_owner(by_index[topology->owner[slot]], previous, planned);
         if (previous && !(old->owner[slot] >= 0 && old->nodes[old->owner[slot]].fenced))
-            kw_topology_listener.handed_over(previous, by_index[topology->owner[slot]], slot);
+            kw_features.handed_over(previous, by_index[topology->owner[slot]], slot);
     }
     for (unsigned i = 0; i < topology->node_count; i++)
         kw_node_history_on_role(by_index[i], topology->nodes[i].primary || by_index[i]->serves_slots);
@@ -381,7 +382,7 @@ void kw_slots_set_topology(struct kw_worker *worker, struct kw_topology *topolog
         moved |= worker->routes.owner[slot] && worker->routes.owner[slot] != owner;
         worker->routes.owner[slot] = owner;
     }
-    if (moved) kw_topology_listener.slots_moved(worker);
+    if (moved) kw_features.slots_moved(worker);
     worker->routes.home_slot = -1;
     for (int slot = 0; slot < KW_SLOT_COUNT && worker->routes.home_slot < 0; slot++) {
         if (worker->routes.owner[slot]) worker->routes.home_slot = slot;
@@ -389,7 +390,7 @@ void kw_slots_set_topology(struct kw_worker *worker, struct kw_topology *topolog
     reset_open_slots(worker);
     worker->routes.seq++;
     kw_free(by_index);
-    kw_topology_listener.changed(worker);
+    kw_features.topology_changed(worker);
     kw_node_sweep(worker);
     /* Parked requests may have a new node now, so skip their backoff. */
     kw_dispatch_retry_all(worker);
@@ -401,9 +402,9 @@ void kw_slots_moved(struct kw_worker *worker, unsigned slot, struct kw_node *nod
     struct kw_node *previous = kw_worker_owner(worker, slot);
     if (previous == node) return;
     kw_node_history_on_new_owner(node, previous, previous && previous->leaving && !previous->failed);
-    if (previous) kw_topology_listener.handed_over(previous, node, slot);
+    if (previous) kw_features.handed_over(previous, node, slot);
     worker->routes.owner[slot] = node->index;
-    kw_topology_listener.slots_moved(worker);
+    kw_features.slots_moved(worker);
     worker->routes.seq++;
 }
 

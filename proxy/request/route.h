@@ -33,15 +33,6 @@ void kw_rtt_extend_timeouts(struct kw_link *link, uint64_t now_us, uint64_t time
 
 /* A worker's slot map: the topology's owners and migrating slots, corrected by redirects. Worker thread only. */
 
-/* Callbacks for routing changes. The table is in proxy/callbacks.c. */
-struct kw_topology_listener {
-    /* The slot has a new owner, and the previous one was not fenced. */
-    void (*handed_over)(struct kw_node *from, struct kw_node *to, unsigned slot);
-    void (*slots_moved)(struct kw_worker *worker); /* at least one slot has a new owner */
-    void (*changed)(struct kw_worker *worker);     /* the worker has a new topology */
-};
-extern const struct kw_topology_listener kw_topology_listener;
-
 /* Applies a new topology: updates owners and migrating slots, and closes links to failed nodes. */
 void kw_slots_set_topology(struct kw_worker *worker, struct kw_topology *topology);
 

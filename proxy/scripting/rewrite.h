@@ -27,17 +27,4 @@ void kw_restricted_script_reply(struct kw_pipeline *pipeline, struct kw_request 
 /* Maps the key names of a script or function call: see dispatch/mapper.h. */
 bool kw_script_map(struct kw_mapping *mapping);
 
-/* ---- Wrapped commands */
-
-/*
- * Some commands run on any node, even one that does not own their slot (MSETEX in Valkey 9.1). During a migration their
- * writes could be lost. They are therefore wrapped in a script that declares their keys, so that the node redirects
- * them as usual.
- */
-
-bool kw_script_wrap_wanted(const struct kw_command *cmd);
-
-/* Appends the script call in RESP. Every argument must be contiguous. Thread-safe. */
-void kw_script_wrap_encode(struct kw_str *out, const struct kw_command *cmd, const struct kw_arg *argv, size_t argc);
-
 #endif

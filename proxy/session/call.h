@@ -2,8 +2,7 @@
  * The interface of command handlers, and their shared helpers. Each command that the proxy handles itself has a
  * function kw_cmd_NAME(), which writes the reply or defers it. Worker thread only.
  *
- * To add one, add a row for it to cluster/catalog/serve_table.inc, and declare the function in the handlers.h of the
- * directory that defines it.
+ * To add one, add a row for it to cluster/catalog/serve_table.inc, and define the function in its feature's directory.
  */
 #ifndef KW_PROXY_SESSION_CALL_H
 #define KW_PROXY_SESSION_CALL_H
@@ -15,6 +14,7 @@
 #include "base/str.h"
 #include "cluster/catalog/command.h"
 #include "lua/rewrite/plan.h"
+#include "proxy/core/features.h"
 #include "proxy/session/session.h"
 
 struct kw_broadcast_options;
@@ -45,7 +45,8 @@ struct kw_command_call {
     uint8_t replicas;   /* as in struct kw_call */
 };
 
-typedef void kw_command_handler(struct kw_command_call *call);
+#define LOCAL(name, function, when, traits) kw_command_handler kw_cmd_##function;
+#include "cluster/catalog/serve_table.inc"
 
 /* Sends a locally generated reply, in pipeline order. Does nothing if `reply` is empty. */
 void kw_command_send_reply(struct kw_session *session, const struct kw_str *reply);

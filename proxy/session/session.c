@@ -20,6 +20,7 @@
 #include "base/resp/reader.h"
 #include "cluster/acl/check.h"
 #include "cluster/keyspace/namespace.h"
+#include "proxy/core/features.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
@@ -30,6 +31,8 @@
 #include "proxy/request/watch.h"
 #include "proxy/session/backpressure.h"
 #include "proxy/session/intake.h"
+#include "proxy/session/pop_delivery.h"
+#include "proxy/session/transaction.h"
 #include "proxy/upstream/upstream.h"
 
 enum {
@@ -59,7 +62,7 @@ static void on_closed(struct kw_stream *stream) {
     KW_ASSERT(session->pipeline.closing && !kw_delivery_pending(session));
     kw_outq_clear(&session->pipeline.out, worker->pool);
     kw_intake_free(session);
-    kw_session_reader.freed(session);
+    kw_transaction_discard(session);
     free_cold(session);
     kw_free(session);
 }
@@ -87,7 +90,7 @@ void kw_session_close(struct kw_session *session) {
     worker->clients.count--;
     atomic_fetch_sub_explicit(&worker->clients.load, 1, memory_order_relaxed);
     kw_release_all(&session->pipeline);
-    kw_session_reader.closing(session);
+    kw_features.closing(session);
     kw_session_logout(session);
     if (session->pipeline.stalls_link) worker->links.recheck_paused = true;
     kw_stream_read(&session->stream, false);
@@ -101,7 +104,7 @@ void kw_session_close_after_reply(struct kw_session *session) {
 }
 
 /* These errors take the place of a lost connection to a single Redis, or of a reply that it would only have delayed. */
-bool kw_session_cuts_off(struct kw_pipeline *pipeline, const char *error, size_t len) {
+static bool cuts_off(struct kw_pipeline *pipeline, const char *error, size_t len) {
     static const char *const codes[] = {"CLUSTERDOWN", "TIMEOUT",  "INDOUBT", "TRYAGAIN",
                                         "NOREPLICAS",  "NOQUORUM", "LOADING"};
     static struct kw_log_limit lines;
@@ -345,7 +348,8 @@ static void flush(struct kw_session *session) {
     if (session->paused || session->intake) kw_session_resume(session);
 }
 
-void kw_session_flush_large(struct kw_worker *worker) {
+/* Writes large outputs early, while they are still in the CPU cache. */
+static void flush_large(struct kw_worker *worker) {
     for (struct kw_pipeline *pipeline = worker->clients.dirty; pipeline; pipeline = pipeline->dirty_next) {
         if (pipeline->out.bytes >= KW_REF_MIN && !pipeline->closing) write_out(kw_session_of(pipeline));
     }
@@ -372,7 +376,7 @@ static void close_lingerer(struct kw_session *session) {
     KW_ASSERT(session->lingering && worker->clients.lingerer_count > 0);
     list_remove(&worker->clients.lingerers, session);
     worker->clients.lingerer_count--;
-    if (kw_delivery_pending(session)) kw_session_reader.settle_delivery(session);
+    if (kw_delivery_pending(session)) kw_delivery_settle(session);
     kw_stream_close(&session->stream);
 }
 
@@ -415,7 +419,7 @@ void kw_linger_tick(struct kw_worker *worker) {
     for (struct kw_session *session = worker->clients.lingerers; session; session = next) {
         next = session->next;
         uint32_t age_s = kw_worker_now_s(worker) - session->last_s;
-        if (kw_delivery_pending(session) && kw_session_reader.knows_delivery(session)) {
+        if (kw_delivery_pending(session) && kw_delivery_is_known(session)) {
             close_lingerer(session);
             continue;
         }
@@ -435,7 +439,7 @@ static void close_connection(struct kw_session *session) {
     bool unconfirmed = kw_delivery_pending(session);
     bool drained = session->all_replied || (unconfirmed && kw_session_output_bytes(session) == 0);
     if (drained && (unconfirmed || !session->pipeline.input_closed) && begin_linger(session)) return;
-    if (unconfirmed) kw_session_reader.settle_delivery(session);
+    if (unconfirmed) kw_delivery_settle(session);
     kw_stream_close(&session->stream);
 }
 
@@ -447,7 +451,7 @@ void kw_session_flush_all(struct kw_worker *worker) {
         struct kw_session *session = kw_session_of(pipeline);
         worker->clients.dirty = pipeline->dirty_next;
         pipeline->dirty = false;
-        if (KW_UNLIKELY(pipeline->has_outdated) && !pipeline->closing) kw_session_reader.replay(session);
+        if (KW_UNLIKELY(pipeline->has_outdated) && !pipeline->closing) kw_features.replay(session);
         if (!session->pipeline.closing && session->intake_due) {
             session->intake_due = false;
             kw_intake_resume(session);
@@ -583,6 +587,48 @@ void kw_census_add(struct kw_stats *sum, const struct kw_worker *worker) {
         for (const struct kw_link *link = node->all; link; link = link->next) sum->links++;
     }
 }
+
+/* ---- The client, as the lower layers see it */
+
+static void close_client(struct kw_pipeline *pipeline) {
+    kw_session_close(kw_session_of(pipeline));
+}
+
+static bool client_has_left(const struct kw_pipeline *pipeline) {
+    return pipeline->input_closed ||
+           kw_session_is_disconnected(KW_CONTAINER_OF(pipeline, const struct kw_session, pipeline));
+}
+
+static void resume_client(struct kw_pipeline *pipeline) {
+    kw_session_resume(kw_session_of(pipeline));
+}
+
+static bool client_is_backlogged(const struct kw_pipeline *pipeline) {
+    return kw_flow_is_backlogged(KW_CONTAINER_OF(pipeline, const struct kw_session, pipeline));
+}
+
+static const char *client_name(const struct kw_pipeline *pipeline) {
+    const struct kw_session *session = KW_CONTAINER_OF(pipeline, const struct kw_session, pipeline);
+    return session->cold && session->cold->name ? session->cold->name : "";
+}
+
+static union kw_address client_address(const struct kw_pipeline *pipeline) {
+    return kw_session_peer_address(KW_CONTAINER_OF(pipeline, const struct kw_session, pipeline));
+}
+
+const struct kw_pipeline_client kw_pipeline_client = {
+    .close = close_client,
+    .cuts_off = cuts_off,
+    .is_disconnected = client_has_left,
+    .resume = resume_client,
+    .is_backlogged = client_is_backlogged,
+    .blocked_piece = kw_delivery_piece,
+    .reclaim_reply = kw_delivery_reclaim,
+    .free_place = kw_blocked_order_free,
+    .release_read_buffer = flush_large,
+    .name = client_name,
+    .address = client_address,
+};
 
 /* ---- Users */
 

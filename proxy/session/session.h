@@ -114,21 +114,12 @@ static inline bool kw_delivery_pending(const struct kw_session *session) {
     return session->cold && session->cold->unconfirmed;
 }
 
-/* Callbacks from session/ into dispatch and the features. The table is in proxy/callbacks.c. */
+/* Callbacks from session/ into dispatch/. The table is in dispatch/run.c. */
 struct kw_session_reader {
     /* Runs a complete command. Returns false if it must wait; the session records why and retries later. */
     bool (*frame)(struct kw_session *session, const struct kw_frame_source *frame);
     /* Called when a large value begins. Returns true if its request is queued and the value will be streamed. */
     bool (*stream)(struct kw_session *session, struct kw_intake *intake);
-    /* Called at the end of a loop iteration while the client has outdated requests. */
-    void (*replay)(struct kw_session *session);
-    /* Cancels a closing client's subscriptions, tracking and monitoring. */
-    void (*closing)(struct kw_session *session);
-    /* With kw_delivery_pending(): tell whether the outcome is known, and act on it before the socket closes. */
-    bool (*knows_delivery)(const struct kw_session *session);
-    void (*settle_delivery)(struct kw_session *session);
-    /* Called just before the session is freed. */
-    void (*freed)(struct kw_session *session);
 };
 extern const struct kw_session_reader kw_session_reader;
 
@@ -151,16 +142,12 @@ void kw_session_set_departing(struct kw_session *session, bool departing);
 void kw_session_close(struct kw_session *session);
 /* Closes the session once all queued replies have been written. */
 void kw_session_close_after_reply(struct kw_session *session);
-/* Implements kw_pipeline_client.cuts_off. */
-bool kw_session_cuts_off(struct kw_pipeline *pipeline, const char *error, size_t len);
 
 /* Schedules the session's output to be written at the end of this loop iteration. */
 static inline void kw_session_mark_dirty(struct kw_session *session) {
     kw_pipeline_wake(&session->pipeline);
 }
 void kw_session_flush_all(struct kw_worker *worker);
-/* Writes large outputs early, while they are still in the CPU cache. */
-void kw_session_flush_large(struct kw_worker *worker);
 
 /* Returns the size of the output that has not been written yet. */
 size_t kw_session_output_bytes(const struct kw_session *session);

@@ -1,4 +1,4 @@
-/* A client's MULTI state. proxy/dispatch/exec.h queues and runs the commands. Use only on the worker's thread. */
+/* A client's MULTI state. proxy/multi/ queues and runs the commands. Use only on the worker's thread. */
 #ifndef KW_PROXY_SESSION_TRANSACTION_H
 #define KW_PROXY_SESSION_TRANSACTION_H
 
@@ -47,15 +47,8 @@ struct kw_transaction {
     bool implicit; /* a single FENCED command outside MULTI; ignores WATCH */
 };
 
-/* Starts a transaction. Returns false if one is already open. */
-bool kw_transaction_begin(struct kw_session *session);
 /* Records that a command failed to queue, so that EXEC fails with EXECABORT. */
 void kw_transaction_mark_dirty(struct kw_session *session);
-/* Rejects MULTI or WATCH inside a transaction. `text` is Redis's error. Valkey uses its own and also aborts EXEC. */
-void kw_transaction_reject(struct kw_session *session, const struct kw_command *cmd, const char *text,
-                           struct kw_str *out);
-/* Writes the error for a command that is not allowed inside a transaction. */
-void kw_transaction_not_allowed(const struct kw_session *session, const struct kw_command *cmd, struct kw_str *out);
 void kw_transaction_discard(struct kw_session *session);
 /* Returns true if the transaction needs cross-slot execution. EXEC then waits for earlier requests. */
 bool kw_transaction_is_cross_slot(const struct kw_session *session);
@@ -68,13 +61,13 @@ bool kw_transaction_spans_databases(const struct kw_session *session);
 /* Returns the number of queued commands, or -1 outside a transaction. */
 int kw_transaction_length(const struct kw_session *session);
 
-/* Returns MULTI and the queued commands in RESP (borrowed), or NULL outside a transaction. */
-const struct kw_str *kw_transaction_frames(const struct kw_session *session);
-
 /* Returns true if the session is in a transaction that FENCED protects. */
 bool kw_transaction_is_fenced(const struct kw_session *session);
 
 /* Returns true if the session is in a transaction that has queued a script or a function. */
 bool kw_transaction_runs_scripts(const struct kw_session *session);
+
+/* Returns true if EXEC must run in steps, because commands are queued that no single node can run. */
+bool kw_transaction_has_non_atomic(const struct kw_session *session);
 
 #endif

@@ -10,7 +10,7 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/visit.h"
-#include "proxy/tracking/handlers.h"
+#include "proxy/session/call.h"
 #include "proxy/tracking/internal.h"
 
 enum action { ACTION_ON, ACTION_OFF, ACTION_INVALID };

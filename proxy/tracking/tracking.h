@@ -65,7 +65,7 @@ void kw_tracking_next_command(struct kw_session *session, const struct kw_comman
 /* Call before a script that may read undeclared keys. The client then gets all of the worker's invalidations. */
 void kw_tracking_expect_any_key(struct kw_session *session);
 
-/* The steps of a tracking client's request. See struct kw_pipeline_client. */
+/* The steps of a tracking client's request. See core/features.h. */
 bool kw_tracking_route(const struct kw_request *req, struct kw_node *node, struct kw_link **link);
 int kw_tracking_on_send(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len);
 void kw_tracking_on_reply(struct kw_pipeline *pipeline, const struct kw_request *req);

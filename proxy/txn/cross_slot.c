@@ -15,11 +15,15 @@
 #include "cluster/keyspace/rules.h"
 #include "cluster/txn/streams.h"
 #include "lua/registry/calls.h"
+#include "lua/registry/scripts.h"
 #include "lua/rewrite/database_scripts.h"
 #include "lua/script/script.h"
 #include "lua/script/shebang.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/dispatch/admit.h"
+#include "proxy/dispatch/reserved_keys.h"
+#include "proxy/dispatch/run.h"
 #include "proxy/pubsub/publish.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/reply_names.h"
@@ -29,6 +33,8 @@
 #include "proxy/session/call.h"
 #include "proxy/session/transaction.h"
 #include "proxy/settings.h"
+#include "proxy/txn/advice.h"
+#include "proxy/txn/blocking_wait.h"
 #include "proxy/txn/engine.h"
 #include "proxy/upstream/key_locks.h"
 #include "proxy/upstream/upstream.h"
@@ -146,7 +152,11 @@ static void add_script(struct kw_worker *worker, struct kw_txn_job *job, struct 
         job->token_levels = kw_script_reach_token_levels(reach);
 }
 
-bool kw_cross_slot_wrap_script(const struct kw_call *call, unsigned slot, struct kw_str *frame) {
+/*
+ * Wraps a script that may leave its slot but is not expected to. Writes the hop's call to `frame`, to be forwarded
+ * like any other command with req->wrapped_script set. Returns false if the script needs a coordinator.
+ */
+static bool wrap_script(const struct kw_call *call, unsigned slot, struct kw_str *frame) {
     struct kw_session *session = call->session;
     struct kw_worker *worker = session->worker;
     struct kw_script *script =
@@ -274,7 +284,8 @@ static void save_command(struct kw_worker *worker, struct kw_request *req, const
     kw_str_deinit(&frame);
 }
 
-void kw_cross_slot_run(const struct kw_call *call) {
+/* Starts a command that kw_cross_slot_accepts() allowed, without blocking. Its arguments must be contiguous. */
+static void begin_command(const struct kw_call *call) {
     struct kw_session *session = call->session;
     struct kw_txn_job job = {.program.resp = kw_session_resp(session),
                              .client = new_request(session, call->cmd, call->replicas)};
@@ -398,7 +409,7 @@ static void on_watching(void *ctx, bool unchanged) {
     kw_free(pending);
 }
 
-void kw_cross_slot_watch(const struct kw_call *call) {
+static void begin_watch(const struct kw_call *call) {
     struct kw_session *session = call->session;
     struct pending_watch *pending = kw_malloc(sizeof(*pending));
     remember_watched(session, call->argv, call->argc);
@@ -406,4 +417,63 @@ void kw_cross_slot_watch(const struct kw_call *call) {
     for (size_t i = 1; i < call->argc; i++) kw_watch_set_add(set, &call->argv[i], NULL);
     *pending = (struct pending_watch){session->worker, new_request(session, call->cmd, 0)};
     kw_watch_set_wait(set, on_watching, pending);
+}
+
+/* ---- Stages of dispatch */
+
+static void begin_any(const struct kw_call *call) {
+    if (!kw_cross_slot_try_block(call)) begin_command(call);
+}
+
+/* Starts a cross-slot operation once all earlier commands have completed. */
+static bool run_when_idle(const struct kw_call *call, void (*begin)(const struct kw_call *call)) {
+    struct kw_session *session = call->session;
+    struct kw_worker *worker = session->worker;
+    kw_str_clear(&worker->scratch);
+    if (kw_names_reserved_unplanned(session, call->cmd, call->argv, call->argc, &worker->scratch)) {
+        kw_command_reject(session, call->cmd, &worker->scratch);
+        return true;
+    }
+    if (kw_command_awaits_earlier(session)) return false;
+    begin(call);
+    return true;
+}
+
+bool kw_cross_slot_run_leaving(const struct kw_call *call, int slot) {
+    struct kw_session *session = call->session;
+    struct kw_worker *worker = session->worker;
+    struct kw_str *frame = &worker->scratch;
+    kw_str_clear(frame);
+    if (slot < 0 || !wrap_script(call, (unsigned)slot, frame)) return run_when_idle(call, begin_any);
+    struct kw_request *req = kw_command_enqueue(session, call->cmd, slot);
+    req->wrapped_script = true;
+    req->sets_seed = call->plan.flags & KW_SCRIPT_RANDOMSEED;
+    req->flags |= KW_REQF_EVALSHA;
+    req->script = kw_script_retain(call->script);
+    req->logical_time = kw_scripts_sequence(worker->server->scripts);
+    req->replicas = call->replicas;
+    if (session->pipeline.ns) kw_names_mark(req, session->pipeline.ns);
+    kw_command_send(session, req, frame);
+    return true;
+}
+
+bool kw_cross_slot_run_or_reject(const struct kw_call *call, const struct kw_plan *plan) {
+    struct kw_session *session = call->session;
+    const struct kw_command *cmd = call->cmd;
+    struct kw_worker *worker = session->worker;
+    kw_str_clear(&worker->scratch);
+    if (kw_cluster_rejects(session, cmd, &worker->scratch)) {
+        /* The error is already in worker->scratch. */
+    } else if (plan->kind == KW_PLAN_SPLIT || (plan->cross_slot && kw_cross_slot_is_on(session))) {
+        if (kw_cross_slot_accepts(session, cmd, &worker->scratch)) return run_when_idle(call, begin_any);
+    } else {
+        kw_names_clean(session->pipeline.ns, plan->error, &worker->scratch);
+    }
+    if (plan->cross_slot) kw_advice_record_rejected(worker, call->argv, plan);
+    kw_command_reject(session, cmd, &worker->scratch);
+    return true;
+}
+
+bool kw_cross_slot_run_watch(struct kw_call *call) {
+    return run_when_idle(call, begin_watch);
 }

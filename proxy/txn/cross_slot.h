@@ -32,12 +32,11 @@ bool kw_cross_slot_awaits_probe(struct kw_session *session);
  * others: SORT with patterns, or a script whose plan says so.
  */
 bool kw_cross_slot_may_leave_slot(const struct kw_call *call);
+/* Runs such a command. `slot` is that of its declared keys, or -1. Returns false if it must wait. */
+bool kw_cross_slot_run_leaving(const struct kw_call *call, int slot);
 
-/*
- * Wraps a script that may leave its slot but is not expected to. Writes the hop's call to `frame`, to be forwarded
- * like any other command with req->wrapped_script set. Returns false if the script needs a coordinator.
- */
-bool kw_cross_slot_wrap_script(const struct kw_call *call, unsigned slot, struct kw_str *frame);
+/* Runs a command that the planner rejected or that must not be split, or sends its error. Returns false to wait. */
+bool kw_cross_slot_run_or_reject(const struct kw_call *call, const struct kw_plan *plan);
 
 /*
  * Handles a node's error reply to a wrapped script. If the script needs another shard, starts a transaction that
@@ -48,20 +47,17 @@ bool kw_cross_slot_resume_script(struct kw_request *req, const char *error, size
 /* Returns true if the command can be part of a transaction. Otherwise, writes the error, unless the setting is off. */
 bool kw_cross_slot_accepts(const struct kw_session *session, const struct kw_command *cmd, struct kw_str *error);
 
-/* Starts a command that kw_cross_slot_accepts() allowed, without blocking. Its arguments must be contiguous. */
-void kw_cross_slot_run(const struct kw_call *call);
-
 /* Starts MOVE or COPY as the script call from kw_copy_as_script(). `cross-slot-max-bytes` does not apply. */
 void kw_cross_slot_run_copy(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
                             size_t argc, const struct kw_str *call, uint8_t replicas);
 
 /*
  * Remembers the keys of a WATCH, which a cross-slot EXEC has to lock. Returns true if the client now watches several
- * slots, in which case kw_cross_slot_watch() must run the command.
+ * slots, in which case kw_cross_slot_run_watch() must run the command.
  */
 bool kw_cross_slot_record_watch(struct kw_session *session, const struct kw_arg *argv, size_t argc,
                                 const struct kw_plan *plan);
-void kw_cross_slot_watch(const struct kw_call *call);
+bool kw_cross_slot_run_watch(struct kw_call *call);
 
 /*
  * Call this before forwarding a single-slot EXEC that follows WATCH. It makes EXEC wait while a watched key is locked.

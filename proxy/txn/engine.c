@@ -29,6 +29,7 @@
 #include "proxy/request/lock_retry.h"
 #include "proxy/request/visit.h"
 #include "proxy/request/watch.h"
+#include "proxy/txn/blocking_wait.h"
 #include "proxy/txn/engine_internal.h"
 #include "proxy/upstream/key_locks.h"
 #include "proxy/upstream/upstream.h"
@@ -548,7 +549,7 @@ void kw_txn_engine_process(struct kw_worker *worker) {
     if (!kw_txn_engine_has_work(worker)) return;
     kw_txn_transfers_collect(engine);
     if (engine->timer_fired) wake_due_runs(engine);
-    if (engine->waits_due) arm_timer(engine, kw_txn_waiters.drive(engine));
+    if (engine->waits_due) arm_timer(engine, kw_txn_waits_drive(engine));
     while (engine->due) {
         struct kw_txn_run *run = engine->due;
         engine->due = run->next_due;
@@ -611,7 +612,7 @@ void kw_txn_engine_tick(struct kw_worker *worker) {
         if (run->start_us && kw_worker_now_us(worker) - run->start_us > QUEUE_STALL_US) leave_queue(run);
     }
     check_long_scripts(worker);
-    kw_txn_waiters.tick(worker->txn);
+    kw_txn_waits_tick(worker->txn);
     if (kw_txn_engine_has_work(worker)) kw_worker_wake(worker);
 }
 
@@ -623,7 +624,7 @@ void kw_txn_engine_deinit(struct kw_worker *worker) {
     struct kw_txn_engine *engine = worker->txn;
     if (!engine) return;
     KW_ASSERT(!engine->runs); /* they count as asynchronous requests, which the worker waits for */
-    kw_txn_waiters.deinit(engine);
+    kw_txn_waits_deinit(engine);
     kw_free(engine);
     worker->txn = NULL;
 }

@@ -66,13 +66,4 @@ bool kw_txn_engine_is_busy(const struct kw_worker *worker);
 
 struct kw_txn_engine;
 
-/* Callbacks from the engine into txn/blocking_wait.h. The table is in proxy/callbacks.c. */
-struct kw_txn_waiters {
-    uint64_t (*drive)(struct kw_txn_engine *engine);
-    void (*tick)(struct kw_txn_engine *engine);
-    void (*deinit)(struct kw_txn_engine *engine);
-};
-
-extern const struct kw_txn_waiters kw_txn_waiters;
-
 #endif

@@ -17,9 +17,11 @@
 #include "base/resp/reader.h"
 #include "base/sm.h"
 #include "base/tls/tls.h"
+#include "proxy/core/features.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/upstream/script_load.h"
 #include "proxy/upstream/upstream.h"
 
 enum {
@@ -179,7 +181,7 @@ static void close_link(struct kw_link *link, enum kw_link_state state, const cha
     if (!node->all) { /* a restart would go unnoticed */
         node->module = KW_MODULE_UNKNOWN;
         node->history.disconnected = true;
-        kw_link_user.disconnected(node);
+        kw_script_seed_forget(node);
     }
     kw_link_user.lost(link, why);
     if (link->owner && link->owner->lost) link->owner->lost(link);
@@ -238,7 +240,7 @@ static void on_read(struct kw_stream *stream, size_t len) {
         return;
     }
     if (link->head && !kw_link_is_closing(link)) kw_link_check_pause(link);
-    if (link->worker->rbuf->refs > 1) kw_link_user.release_read_buffer(link->worker);
+    if (link->worker->rbuf->refs > 1) kw_pipeline_client.release_read_buffer(link->worker);
 }
 
 static void on_flushed(struct kw_stream *stream, int status) {
@@ -552,8 +554,8 @@ bool kw_link_reaches(struct kw_link *link, const char *node_id) {
 /* Handles uncommon prerequisites: scripts, subscriber counts, CLIENT TRACKING and WAIT. Returns 0 or KW_ENOMEM. */
 static KW_NOINLINE int prepare(struct kw_link *link, struct kw_request *req, const char *bytes, size_t len) {
     if (req->flags & KW_REQF_DURABLE && kw_node_history_begin_write(link)) return KW_ENOMEM;
-    if (req->flags & KW_REQF_RUNS_SCRIPTS) kw_link_user.prepare_script(link, req, bytes, len);
-    if (req->flags & KW_REQF_PUBLISH && kw_pipeline_client.publishing(link, req, bytes, len)) return KW_ENOMEM;
+    if (req->flags & KW_REQF_RUNS_SCRIPTS) kw_script_prepare(link, req, bytes, len);
+    if (req->flags & KW_REQF_PUBLISH && kw_features.publishing(link, req, bytes, len)) return KW_ENOMEM;
     bool probes = req->flags & KW_REQF_PROBE || (req->flags & KW_REQF_RUN && !link->run);
     if (probes && kw_node_history_probe(link)) return KW_ENOMEM;
     if (req->flags & KW_REQF_RUN && req->flags & KW_REQF_SHARD && identify_node(link)) return KW_ENOMEM;
@@ -561,7 +563,7 @@ static KW_NOINLINE int prepare(struct kw_link *link, struct kw_request *req, con
         kw_confirm_schedule(link, req->start_us, req->replicas);
     /* A broadcast part (INFO) may time out before earlier requests; see can_stop_scan() in reply.c. */
     if (req->flags & KW_REQF_ANY_SLOT) link->repeated++;
-    return req->flags & KW_REQF_TRACKING ? kw_pipeline_client.tracking_send(link, req, bytes, len) : 0;
+    return req->flags & KW_REQF_TRACKING ? kw_features.tracking_send(link, req, bytes, len) : 0;
 }
 
 /* Queues the commands that go in front of a request. Returns 0 or KW_ENOMEM. */

@@ -7,6 +7,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/resp/reader.h"
+#include "proxy/core/features.h"
 #include "proxy/core/worker.h"
 #include "proxy/upstream/link.h"
 
@@ -32,7 +33,7 @@ static void report_loss(struct kw_worker *worker, const struct kw_node *node, bo
             if (req->pipeline && kw_request_is_write(req)) req->pipeline->writes_lost = true;
         }
     }
-    kw_link_user.writes_lost(worker, kw_node_slot_ranges(worker, node));
+    kw_features.writes_lost(worker, kw_node_slot_ranges(worker, node));
 }
 
 static void mark_demoted(struct kw_node *node) {

@@ -1,6 +1,6 @@
 /*
  * Detects that a shard may have lost acknowledged writes, so that a confirmation from its replicas proves nothing
- * about them. There are three causes, each reported through kw_link_user.writes_lost():
+ * about them. There are three causes, each reported through kw_features.writes_lost():
  *
  *   - A replica takes over the slots, and the metadata service has not announced a planned failover.
  *   - The primary has restarted. Its run ID has changed.

@@ -12,6 +12,7 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/upstream/link.h"
+#include "proxy/upstream/script_timing.h"
 
 enum { NO_FDS_BACKOFF_US = 50 * 1000, TOPOLOGY_LAG_US = 10 * 1000 * 1000 };
 
@@ -402,7 +403,7 @@ static void tick_link(struct kw_link *link, uint64_t now_us, uint64_t timeout_us
             return;
         }
     }
-    kw_link_user.time_script(link, now_us);
+    kw_long_scripts_check_link(link, now_us);
     kw_internal_resend_setup(link);
     if (!kw_link_is_closing(link)) kw_node_history_tick(link);
     if (link->head) kw_link_user.tick(link, now_us, timeout_us);

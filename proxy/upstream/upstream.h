@@ -232,26 +232,16 @@ static inline bool kw_link_is_durable(const struct kw_link *link) {
     return link->kind == KW_LINK_DURABLE || link->kind == KW_LINK_DURABLE3;
 }
 
-/* Callbacks from links into request/ and scripting/. The table is in proxy/callbacks.c. */
+/* Callbacks from links into request/ and scripting/. The table is in request/reply.c. */
 struct kw_link_user {
     /* Processes bytes from the node. Returns false on a protocol error. */
     bool (*received)(struct kw_link *link, struct kw_chunk *chunk, size_t len);
-    /* Writes the replies that reference the read buffer, so that it can be reused while still in the CPU cache. */
-    void (*release_read_buffer)(struct kw_worker *worker);
     /* Retries or fails the requests in flight on a lost link. */
     void (*lost)(struct kw_link *link, const char *why);
     /* Reports that `count` replicas have the link's unconfirmed writes. `doubt` is why the count is unknown, or "". */
     void (*confirmed)(struct kw_link *link, size_t count, const char *doubt);
-    /* Reports that acknowledged writes in these slot ranges may be lost: see node_history.h. Must not use a link. */
-    void (*writes_lost)(struct kw_worker *worker, uint64_t ranges);
     /* Checks the deadlines of requests in flight, about ten times per second. */
     void (*tick)(struct kw_link *link, uint64_t now_us, uint64_t timeout_us);
-    /* Queues what precedes a request with KW_REQF_RUNS_SCRIPTS: see upstream/script_load.h. */
-    void (*prepare_script)(struct kw_link *link, const struct kw_request *req, const char *bytes, size_t len);
-    /* Updates link->held on each tick: see upstream/script_timing.h. */
-    void (*time_script)(struct kw_link *link, uint64_t now_us);
-    /* The worker has lost its last link to the node, which may mean a restart. */
-    void (*disconnected)(const struct kw_node *node);
 };
 extern const struct kw_link_user kw_link_user;
 

@@ -16,7 +16,6 @@
 #include "proxy/core/worker.h"
 #include "proxy/pubsub/pubsub.h"
 #include "proxy/pubsub/receivers.h"
-#include "proxy/request/reply.h"
 #include "proxy/session/session.h"
 #include "proxy/settings.h"
 #include "proxy/upstream/upstream.h"
@@ -91,7 +90,7 @@ static void feed_bytes(struct kw_worker *worker, struct kw_session **sessions, c
         KW_ASSERT(chunk);
         memcpy(chunk->data, data + at, piece);
         chunk->len = piece;
-        valid_resp = kw_reply_received(&feed_link, chunk, piece);
+        valid_resp = kw_link_user.received(&feed_link, chunk, piece);
         kw_chunk_unref(chunk);
         for (unsigned i = 0; i < CLIENTS; i++) drain_output(worker, sessions[i]);
         if (data[0] & 2) kw_pubsub_leave(sessions[seed % CLIENTS]);

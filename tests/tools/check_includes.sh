@@ -44,24 +44,18 @@ proxy/settings
 proxy/core
 proxy/upstream
 proxy/request
-proxy/locks/fence_gate
-proxy/request/reply
 proxy/session
-proxy/multi proxy/txn/handlers proxy/dispatch/mapper proxy/dispatch/reserved_keys
-proxy/dispatch/key_mapping
-proxy/session/transaction
+proxy/dispatch
 proxy/meta
 proxy/pubsub proxy/tracking
 proxy/txn
-proxy/keyspace
-proxy/locks
-proxy/clients proxy/drain
-proxy/acl
-proxy/scripting proxy/families
+proxy/locks proxy/drain
+proxy/families proxy/clients
+proxy/keyspace proxy/acl
+proxy/scripting
 proxy/commands
 proxy/scripting/monitor
-proxy/dispatch proxy/admin proxy/restart
-proxy/families/replay
+proxy/multi proxy/admin proxy/restart
 proxy/sentinel
 proxy
 '

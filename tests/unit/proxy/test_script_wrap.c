@@ -8,7 +8,7 @@
 #include <cmocka.h>
 
 #include "base/base.h"
-#include "proxy/scripting/rewrite.h"
+#include "proxy/dispatch/server_quirks.h"
 
 static const struct kw_command *learn(const char *name) {
     static const struct kw_key_spec pairs = {

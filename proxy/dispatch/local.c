@@ -1,27 +1,11 @@
-/* Runs the commands that the proxy handles itself. The handler table is generated from serve_table.inc. */
+/* Runs the commands that the proxy handles itself. */
 #include "proxy/dispatch/run.h"
 
 #include "base/base.h"
-#include "proxy/acl/handlers.h"
-#include "proxy/clients/handlers.h"
-#include "proxy/commands/handlers.h"
 #include "proxy/core/server.h"
 #include "proxy/core/slowlog.h"
 #include "proxy/core/stats.h"
 #include "proxy/core/worker.h"
-#include "proxy/dispatch/exec.h"
-#include "proxy/drain/handlers.h"
-#include "proxy/keyspace/handlers.h"
-#include "proxy/locks/handlers.h"
-#include "proxy/pubsub/handlers.h"
-#include "proxy/scripting/handlers.h"
-#include "proxy/tracking/handlers.h"
-#include "proxy/txn/handlers.h"
-
-static kw_command_handler *const handlers[] = {
-#define LOCAL(name, function, when, traits) [KW_HANDLER_##function] = kw_cmd_##function,
-#include "cluster/catalog/serve_table.inc"
-};
 
 void kw_command_run(const struct kw_call *call) {
     struct kw_session *session = call->session;
@@ -31,14 +15,14 @@ void kw_command_run(const struct kw_call *call) {
     worker->scratch = (struct kw_str){0};
     kw_str_clear(&out);
     const struct kw_serving *serving = cmd->serving;
-    KW_ASSERT(handlers[serving->handler]); /* a container command has no handler and never runs */
+    KW_ASSERT(kw_features.handlers[serving->handler]); /* a container command has no handler and never runs */
     int resp = kw_session_resp(session);
     struct kw_command_call local = {session, cmd, call->argv, call->argc, resp, &out, call->replicas};
     const struct kw_request *previous = session->pipeline.queue_tail;
     /* These commands take microseconds, so reading the clock is worthwhile only for a low threshold. */
     bool timed = (uint64_t)kw_server_limits(worker->server)->slowlog_slower_us < 1000;
     uint64_t start_ns = timed ? uv_hrtime() : 0;
-    handlers[serving->handler](&local);
+    kw_features.handlers[serving->handler](&local);
     if (!out.len) {
         kw_slowlog_attach_call(&session->pipeline, previous, call->argv, call->argc);
     } else if (timed) {

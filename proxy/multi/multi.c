@@ -2,7 +2,7 @@
  * Builds a transaction's frames as its commands are queued. EXEC sends them to one node, starts a cross-slot
  * transaction, or runs them in steps. A queue-time error aborts the transaction at EXEC.
  */
-#include "proxy/dispatch/exec.h"
+#include "proxy/multi/multi.h"
 
 #include <string.h>
 
@@ -17,6 +17,7 @@
 #include "lua/script/parse.h"
 #include "lua/scripts/embedded.h"
 #include "proxy/acl/access.h"
+#include "proxy/clients/pause.h"
 #include "proxy/commands/monitor.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
@@ -25,6 +26,7 @@
 #include "proxy/dispatch/key_mapping.h"
 #include "proxy/dispatch/reserved_keys.h"
 #include "proxy/dispatch/run.h"
+#include "proxy/dispatch/server_quirks.h"
 #include "proxy/keyspace/database.h"
 #include "proxy/locks/fenced_command.h"
 #include "proxy/multi/non_atomic.h"
@@ -34,10 +36,40 @@
 #include "proxy/request/durable.h"
 #include "proxy/request/reply_names.h"
 #include "proxy/request/watch.h"
-#include "proxy/scripting/rewrite.h"
 #include "proxy/session/intake.h"
 #include "proxy/session/transaction.h"
 #include "proxy/txn/cross_slot.h"
+
+/* Starts a transaction. Returns false if one is already open. */
+static bool begin(struct kw_session *session) {
+    if (session->transaction) return false;
+    session->permissions_changed = false;
+    session->transaction = kw_calloc(1, sizeof(*session->transaction));
+    session->transaction->exit_database = session->pipeline.database;
+    session->transaction->slot = kw_watch_slot(&session->pipeline);
+    kw_str_append_text(&session->transaction->frames, KW_RESP_MULTI);
+    return true;
+}
+
+/* Writes the error for a command that is not allowed inside a transaction. */
+static void write_not_allowed(const struct kw_session *session, const struct kw_command *cmd, struct kw_str *out) {
+    if (kw_topology_generation(session->worker->topology) >= KW_VALKEY_9_0) {
+        kw_str_resp_error(out, "ERR Command '%s' not allowed inside a transaction", cmd->name);
+    } else {
+        kw_str_resp_error(out, "ERR Command not allowed inside a transaction");
+    }
+}
+
+/* Rejects MULTI or WATCH inside a transaction. `text` is Redis's error. Valkey uses its own and also aborts EXEC. */
+static void reject_nested(struct kw_session *session, const struct kw_command *cmd, const char *text,
+                          struct kw_str *out) {
+    if (!kw_dialect_has(KW_DIALECT_NESTED_MULTI_FATAL)) {
+        kw_str_resp_error(out, "ERR %s", text);
+        return;
+    }
+    kw_transaction_mark_dirty(session);
+    write_not_allowed(session, cmd, out);
+}
 
 static bool is_current_database(const struct kw_session *session, const struct kw_arg *number) {
     long long database;
@@ -75,7 +107,7 @@ static bool slot_of(const struct kw_call *call, int *slot, struct kw_str *error)
     *slot = -1;
     if (cmd->traits & KW_TRAIT_MULTI_NODE) return true;
     if (cmd->flags & KW_CMD_NO_MULTI) {
-        kw_transaction_not_allowed(session, cmd, error);
+        write_not_allowed(session, cmd, error);
         return false;
     }
     kw_planner_plan(session->worker->planner, cmd, call->argv, call->argc, &plan);
@@ -211,7 +243,7 @@ static void queue_implicit(const struct kw_call *call) {
     kw_str_deinit(&error);
 }
 
-bool kw_transaction_queue(const struct kw_call *call) {
+static bool queue(const struct kw_call *call) {
     struct kw_session *session = call->session;
     const struct kw_command *cmd = call->cmd;
     struct kw_transaction *txn = session->transaction;
@@ -224,7 +256,7 @@ bool kw_transaction_queue(const struct kw_call *call) {
     if (cmd->traits & KW_TRAIT_MULTI_NOW && !nested) return false;
     struct kw_str reply = {0};
     if (nested || cmd->serving->how == KW_SERVE_WATCH) {
-        kw_transaction_reject(session, cmd, "WATCH inside MULTI is not allowed", &reply);
+        reject_nested(session, cmd, "WATCH inside MULTI is not allowed", &reply);
         kw_command_send_reply(session, &reply);
         kw_str_deinit(&reply);
         return true;
@@ -280,6 +312,15 @@ bool kw_transaction_queue(const struct kw_call *call) {
     if (txn->frames.len + kw_non_atomic_bytes(txn->non_atomic) >
         kw_server_limits(session->worker->server)->query_buffer_max)
         kw_session_close(session);
+    return true;
+}
+
+bool kw_multi_queue(struct kw_call *call) {
+    struct kw_session *session = call->session;
+    if (!queue(call)) return false;
+    /* CLIENT PAUSE WRITE delays the EXEC of a transaction that writes. */
+    session->queued_write = (kw_transaction_length(session) > 1 && session->queued_write) || kw_pause_may_write(call);
+    call->is_queued = true;
     return true;
 }
 
@@ -400,12 +441,8 @@ static void run_queued(struct kw_session *session, const struct kw_command *cmd)
     kw_str_deinit(&reply);
 }
 
-bool kw_transaction_has_non_atomic(const struct kw_session *session) {
-    return session->transaction && session->transaction->non_atomic && !session->transaction->dirty &&
-           !kw_transaction_is_fenced(session);
-}
-
-bool kw_transaction_exec_in_steps(struct kw_session *session, const struct kw_command *cmd) {
+bool kw_multi_exec_in_steps(struct kw_call *call) {
+    struct kw_session *session = call->session;
     struct kw_transaction *txn = session->transaction;
     KW_ASSERT(txn->non_atomic);
     if (!txn->executing) kw_session_select(session, txn->exit_database); /* each SELECT now runs in order */
@@ -415,7 +452,7 @@ bool kw_transaction_exec_in_steps(struct kw_session *session, const struct kw_co
         /* The request needs a database with mapped names if any of its commands has one. */
         unsigned database = session->pipeline.database;
         kw_session_select(session, txn->mapped_database);
-        run_queued(session, cmd);
+        run_queued(session, call->cmd);
         kw_session_select(session, database);
     }
     if (step == KW_NON_ATOMIC_WAIT) return false;
@@ -432,7 +469,7 @@ bool kw_transaction_exec_in_steps(struct kw_session *session, const struct kw_co
  * token.
  */
 static bool set_fence(struct kw_session *session, const struct kw_arg *lock, long long token, struct kw_str *error) {
-    if (kw_transaction_begin(session)) session->transaction->implicit = true;
+    if (begin(session)) session->transaction->implicit = true;
     struct kw_fence *fence = &session->transaction->fence;
     long long earlier = 0;
     if (!fence->lock.len && session->transaction->calls_functions) {
@@ -466,7 +503,7 @@ static void end_implicit(struct kw_session *session, const struct kw_command *cm
     kw_transaction_discard(session);
 }
 
-bool kw_transaction_run_fenced(const struct kw_call *call) {
+bool kw_multi_run_fenced(struct kw_call *call) {
     KW_ASSERT(call->cmd->serving->handler == KW_HANDLER_fenced);
     struct kw_session *session = call->session;
     struct kw_worker *worker = session->worker;
@@ -474,6 +511,7 @@ bool kw_transaction_run_fenced(const struct kw_call *call) {
     struct kw_str error = {0};
     long long token = 0;
     bool taken = true, implicit = !session->transaction;
+    call->is_queued = !implicit;
     const struct kw_command *inner = kw_fenced_parse(worker, call->argc, &token, &error);
     if (inner && set_fence(session, &worker->argv[1], token, &error) &&
         kw_fenced_unwrap(worker, inner, call->frame, call->argc, &unwrapped, &error)) {
@@ -487,6 +525,8 @@ bool kw_transaction_run_fenced(const struct kw_call *call) {
     return taken;
 }
 
+/* ---- Command handlers */
+
 void kw_cmd_exec(struct kw_command_call *call) {
     if (!call->session->transaction) {
         kw_str_resp_error(call->out, "ERR EXEC without MULTI");
@@ -494,4 +534,27 @@ void kw_cmd_exec(struct kw_command_call *call) {
     }
     run_queued(call->session, call->cmd);
     kw_transaction_discard(call->session);
+}
+
+void kw_cmd_multi(struct kw_command_call *call) {
+    if (begin(call->session)) {
+        kw_str_resp_simple(call->out, "OK");
+    } else {
+        reject_nested(call->session, call->cmd, "MULTI calls can not be nested", call->out);
+    }
+}
+
+void kw_cmd_discard(struct kw_command_call *call) {
+    if (!call->session->transaction) {
+        kw_str_resp_error(call->out, "ERR DISCARD without MULTI");
+        return;
+    }
+    kw_transaction_discard(call->session);
+    kw_watch_release(&call->session->pipeline);
+    kw_str_resp_simple(call->out, "OK");
+}
+
+void kw_cmd_unwatch(struct kw_command_call *call) {
+    kw_watch_release(&call->session->pipeline);
+    kw_str_resp_simple(call->out, "OK");
 }
