@@ -6,7 +6,7 @@
 
 #include "base/config/config.h"
 #include "meta/server.h"
-#include "meta/settings.h"
+#include "meta/settings/settings.h"
 #include "meta/state/level.h"
 #include "raft/disk.h"
 

@@ -20,15 +20,29 @@
 #include "base/status/site.h"
 #include "base/systemd.h"
 #include "base/tls/tls.h"
-#include "meta/admin/status.h"
 #include "meta/api/api.h"
+#include "meta/api/connection.h"
 #include "meta/commands/features.h"
-#include "meta/commands/proxies.h"
+#include "meta/failover/commands.h"
 #include "meta/failover/failover.h"
-#include "meta/leader/observer.h"
+#include "meta/families/commands.h"
+#include "meta/families/learning.h"
+#include "meta/history/commands.h"
+#include "meta/locks/commands.h"
 #include "meta/locks/leases.h"
+#include "meta/locks/prefix/commands.h"
+#include "meta/machine/machine.h"
+#include "meta/migration/commands.h"
 #include "meta/migration/migration.h"
-#include "meta/settings.h"
+#include "meta/proxies/registry.h"
+#include "meta/proxies/relay.h"
+#include "meta/proxies/script_cache.h"
+#include "meta/settings/settings.h"
+#include "meta/status/health.h"
+#include "meta/status/site.h"
+#include "meta/status/status.h"
+#include "meta/topology/attach.h"
+#include "meta/topology/observer.h"
 #include "raft/node.h"
 
 enum {
@@ -143,7 +157,7 @@ static void on_transfer_timer(uv_timer_t *timer) {
     close_all(timer->data);
 }
 
-static void on_transferred(void *ctx, int code, const struct kw_meta_result *result KW_UNUSED) {
+static void on_transferred(void *ctx, int code, const struct kw_record_result *result KW_UNUSED) {
     struct kw_meta_server *server = ctx;
     if (server->closing) return;
     kw_log(KW_LOG_NOTICE, "Leadership was %stransferred%s%s.", code ? "not " : "", code ? ": " : "",
@@ -221,6 +235,7 @@ static int open_api(struct kw_meta_server *server, char *why, size_t why_size) {
 static int open_raft_node(struct kw_meta_server *server, char *why, size_t why_size) {
     const struct kw_meta_settings *settings = server->settings;
     struct kw_raft_node_options options = {
+        .machine = &kw_meta_machine,
         .id = (uint64_t)settings->id,
         .address = server->identity.address,
         .bind = settings->bind,
@@ -357,6 +372,7 @@ int kw_meta_server_run(struct kw_config *cfg, struct kw_meta_settings *settings)
     int code = open_all(server);
     if (code) return code; /* no cleanup; the process exits */
     start_leader_work(server);
+    kw_leases_listen(server->leases, kw_lock_push_event, server->api);
     kw_api_start(server->api, server->raft_node, server->observer, server->failover, server->leases, server->migration);
     on_role(server);
     log_ready(settings);

@@ -23,7 +23,7 @@ static bool host_char(char c, bool bracketed) {
 }
 
 static bool host_valid(const char *host, size_t len, bool bracketed) {
-    if (len == 0 || len > KW_META_HOST_MAX) return false;
+    if (len == 0 || len > KW_RAFT_HOST_MAX) return false;
     for (size_t i = 0; i < len; i++) {
         if (!host_char(host[i], bracketed)) return false;
     }
@@ -46,7 +46,7 @@ static const char *find_host_end(const char *text, const char *end, bool bracket
     return close && close + 1 < end && close[1] == ':' ? close + 1 : NULL;
 }
 
-int kw_meta_address_parse(struct kw_meta_address *out, const char *text, size_t len, char *why, size_t why_size) {
+int kw_raft_address_parse(struct kw_raft_address *out, const char *text, size_t len, char *why, size_t why_size) {
     const char *end = text + len;
     bool bracketed = len > 0 && text[0] == '[';
     const char *colon = find_host_end(text, end, bracketed);
@@ -57,7 +57,7 @@ int kw_meta_address_parse(struct kw_meta_address *out, const char *text, size_t 
 
     const char *second = memchr(colon + 1, ':', (size_t)(end - colon) - 1);
     unsigned port = (unsigned)number_parse(colon + 1, second ? second : end, PORT_MAX);
-    unsigned raft_port = second ? (unsigned)number_parse(second + 1, end, PORT_MAX) : port + KW_META_RAFT_PORT_OFFSET;
+    unsigned raft_port = second ? (unsigned)number_parse(second + 1, end, PORT_MAX) : port + KW_RAFT_PORT_OFFSET;
     if (port == 0 || raft_port == 0)
         return parse_error(why, why_size, text, len, "the port must be between 1 and 65535");
     if (raft_port > PORT_MAX) {
@@ -74,26 +74,26 @@ int kw_meta_address_parse(struct kw_meta_address *out, const char *text, size_t 
     return 0;
 }
 
-void kw_meta_address_print(const struct kw_meta_address *address, char out[KW_META_ADDRESS_SIZE]) {
+void kw_raft_address_print(const struct kw_raft_address *address, char out[KW_RAFT_ADDRESS_SIZE]) {
     const char *format = strchr(address->host, ':') ? "[%s]:%u:%u" : "%s:%u:%u";
-    snprintf(out, KW_META_ADDRESS_SIZE, format, address->host, address->port, address->raft_port);
+    snprintf(out, KW_RAFT_ADDRESS_SIZE, format, address->host, address->port, address->raft_port);
 }
 
 /* Returns true if the addresses share a host and a port. */
-static bool collides(const struct kw_meta_address *a, const struct kw_meta_address *b) {
+static bool collides(const struct kw_raft_address *a, const struct kw_raft_address *b) {
     if (strcmp(a->host, b->host) != 0) return false;
     return a->port == b->port || a->raft_port == b->raft_port || a->port == b->raft_port || a->raft_port == b->port;
 }
 
-static int peer_parse(struct kw_meta_peer *out, const char *token, size_t len, char *why, size_t why_size) {
+static int peer_parse(struct kw_raft_peer *out, const char *token, size_t len, char *why, size_t why_size) {
     const char *equals = memchr(token, '=', len);
     if (!equals) return parse_error(why, why_size, token, len, "expected id=host:port");
     out->id = number_parse(token, equals, SIZE_MAX - 1);
     if (out->id == 0) return parse_error(why, why_size, token, len, "the ID must be a positive integer");
-    return kw_meta_address_parse(&out->address, equals + 1, len - (size_t)(equals + 1 - token), why, why_size);
+    return kw_raft_address_parse(&out->address, equals + 1, len - (size_t)(equals + 1 - token), why, why_size);
 }
 
-static const char *find_conflict(const struct kw_meta_peer *list, int count, const struct kw_meta_peer *peer) {
+static const char *find_conflict(const struct kw_raft_peer *list, int count, const struct kw_raft_peer *peer) {
     for (int i = 0; i < count; i++) {
         if (list[i].id == peer->id) return "duplicate ID";
         if (collides(&list[i].address, &peer->address)) return "duplicate address";
@@ -101,15 +101,15 @@ static const char *find_conflict(const struct kw_meta_peer *list, int count, con
     return NULL;
 }
 
-int kw_meta_peers_parse(struct kw_meta_peer out[KW_META_PEERS_MAX], const char *text, char *why, size_t why_size) {
+int kw_raft_peers_parse(struct kw_raft_peer out[KW_RAFT_PEERS_MAX], const char *text, char *why, size_t why_size) {
     int count = 0;
     for (const char *at = text + strspn(text, separators); *at != '\0'; at += strspn(at, separators)) {
         size_t len = strcspn(at, separators);
-        struct kw_meta_peer peer = {0};
+        struct kw_raft_peer peer = {0};
         int code = peer_parse(&peer, at, len, why, why_size);
         if (code) return code;
         const char *reason = find_conflict(out, count, &peer);
-        if (!reason && count == KW_META_PEERS_MAX) reason = "too many peers (the maximum is 9)";
+        if (!reason && count == KW_RAFT_PEERS_MAX) reason = "too many peers (the maximum is 9)";
         if (reason) return parse_error(why, why_size, at, len, reason);
         out[count++] = peer;
         at += len;

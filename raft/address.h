@@ -8,27 +8,27 @@
 #include <stddef.h>
 #include <stdint.h>
 
-enum { KW_META_HOST_MAX = 255, KW_META_ADDRESS_SIZE = 288, KW_META_PEERS_MAX = 9, KW_META_RAFT_PORT_OFFSET = 10000 };
+enum { KW_RAFT_HOST_MAX = 255, KW_RAFT_ADDRESS_SIZE = 288, KW_RAFT_PEERS_MAX = 9, KW_RAFT_PORT_OFFSET = 10000 };
 
-struct kw_meta_address {
-    char host[KW_META_HOST_MAX + 1]; /* without brackets */
+struct kw_raft_address {
+    char host[KW_RAFT_HOST_MAX + 1]; /* without brackets */
     unsigned port;                   /* RESP */
     unsigned raft_port;
 };
 
-struct kw_meta_peer {
+struct kw_raft_peer {
     uint64_t id;
-    struct kw_meta_address address;
+    struct kw_raft_address address;
 };
 
 /* Returns 0, or KW_EINVALID with the reason in `why`. */
-int kw_meta_address_parse(struct kw_meta_address *out, const char *text, size_t len, char *why, size_t why_size);
+int kw_raft_address_parse(struct kw_raft_address *out, const char *text, size_t len, char *why, size_t why_size);
 /* Formats the full "host:port:raftport" form, which the Raft configuration stores. */
-void kw_meta_address_print(const struct kw_meta_address *address, char out[KW_META_ADDRESS_SIZE]);
+void kw_raft_address_print(const struct kw_raft_address *address, char out[KW_RAFT_ADDRESS_SIZE]);
 /*
  * Parses "1=host:port[:raftport] 2=...", separated by spaces or commas. Returns the number of peers, or KW_EINVALID,
  * which includes duplicate IDs and addresses.
  */
-int kw_meta_peers_parse(struct kw_meta_peer out[KW_META_PEERS_MAX], const char *text, char *why, size_t why_size);
+int kw_raft_peers_parse(struct kw_raft_peer out[KW_RAFT_PEERS_MAX], const char *text, char *why, size_t why_size);
 
 #endif

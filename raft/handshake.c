@@ -6,7 +6,6 @@
 
 #include "base/base.h"
 #include "base/digest.h"
-#include "meta/state/level.h"
 
 /* Eight bytes each, not NUL-terminated. */
 static const unsigned char hello_magic[8] = {'k', 'w', 'm', 'e', 't', 'a', '>', '\n'};
@@ -34,7 +33,7 @@ enum {
     WELCOME_VERDICT = MAGIC,
     WELCOME_PROOF = WELCOME_VERDICT + VERDICT,
 };
-_Static_assert(HELLO_ADDRESS + KW_META_ADDRESS_SIZE == KW_HANDSHAKE_HELLO, "an address fills the hello");
+_Static_assert(HELLO_ADDRESS + KW_RAFT_ADDRESS_SIZE == KW_HANDSHAKE_HELLO, "an address fills the hello");
 _Static_assert(CHALLENGE_NONCE + KW_HANDSHAKE_NONCE == KW_HANDSHAKE_CHALLENGE, "the nonce ends the challenge");
 _Static_assert(WELCOME_PROOF + KW_HMAC_SIZE == KW_HANDSHAKE_WELCOME, "the proof ends the welcome");
 _Static_assert((int)KW_HANDSHAKE_PROOF == (int)VERDICT + (int)KW_HMAC_SIZE, "the proof is a verdict and its HMAC");
@@ -99,7 +98,7 @@ static void put_proof(const struct kw_handshake *shake, bool dialer, unsigned ch
                       enum kw_handshake_reason verdict) {
     memset(at, 0, VERDICT);
     at[0] = (unsigned char)verdict;
-    at[1] = (unsigned char)kw_format_level();
+    at[1] = (unsigned char)shake->self->level;
     compute_proof(shake, dialer, at, at + VERDICT);
 }
 
@@ -171,9 +170,9 @@ static enum kw_handshake_step on_hello(struct kw_handshake *shake) {
     shake->peer_incarnation = get_int(hello + HELLO_INCARNATION, 8);
     bool valid =
         (purpose == KW_PURPOSE_RAFT || purpose == KW_PURPOSE_HINT) && shake->peer_id != 0 &&
-        get_int(hello + HELLO_ADDRESS_LEN + 2, 2) == 0 && address_len < KW_META_ADDRESS_SIZE &&
+        get_int(hello + HELLO_ADDRESS_LEN + 2, 2) == 0 && address_len < KW_RAFT_ADDRESS_SIZE &&
         get_text(shake->peer_cluster, hello + HELLO_CLUSTER, hello[HELLO_CLUSTER_LEN], KW_HANDSHAKE_CLUSTER_MAX) &&
-        get_text(shake->peer_address, hello + HELLO_ADDRESS, address_len, KW_META_ADDRESS_SIZE);
+        get_text(shake->peer_address, hello + HELLO_ADDRESS, address_len, KW_RAFT_ADDRESS_SIZE);
     if (!valid) return reject(shake, KW_REASON_GARBAGE);
     shake->purpose = (enum kw_handshake_purpose)purpose;
     if (strcmp(shake->peer_cluster, shake->self->cluster) != 0) return reject_hello(shake, KW_REASON_CLUSTER);

@@ -74,7 +74,8 @@ const char *kw_handshake_reason_text(enum kw_handshake_reason reason);
 /* The local node's identity and secrets. Handshakes borrow it. */
 struct kw_handshake_self {
     uint64_t id, incarnation;
-    char address[KW_META_ADDRESS_SIZE];
+    unsigned level; /* the highest format level that it supports */
+    char address[KW_RAFT_ADDRESS_SIZE];
     char cluster[KW_HANDSHAKE_CLUSTER_MAX + 1];
     const char *secret;
     size_t secret_len;
@@ -98,7 +99,7 @@ struct kw_handshake {
     /* The peer's identity. On the acceptor, it is unverified until the handshake is done. */
     uint64_t peer_id, peer_incarnation;
     unsigned peer_level;                     /* dialer only: the peer's format level */
-    char peer_address[KW_META_ADDRESS_SIZE]; /* acceptor only */
+    char peer_address[KW_RAFT_ADDRESS_SIZE]; /* acceptor only */
     char peer_cluster[KW_HANDSHAKE_CLUSTER_MAX + 1];
     enum kw_handshake_purpose purpose;
     enum kw_handshake_reason reason;

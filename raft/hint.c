@@ -22,10 +22,10 @@ enum { RETRY_MS = 150, QUERY_BYTES = 8, REPLY_BYTES = 16, FRAMES_MAX = 8 };
 
 struct kw_hint {
     struct kw_hint *next;
-    struct kw_meta_transport *transport; /* borrowed */
+    struct kw_raft_transport *transport; /* borrowed */
     uint64_t id;
     char *address; /* owned */
-    struct kw_meta_dial *dial;
+    struct kw_raft_dial *dial;
     uv_tcp_t *tcp;
     unsigned level; /* the peer's format level, from the handshake */
     uv_timer_t retry;
@@ -36,7 +36,7 @@ struct kw_hint {
 
 struct kw_inbound_hint {
     struct kw_inbound_hint *next;
-    struct kw_meta_transport *transport; /* borrowed */
+    struct kw_raft_transport *transport; /* borrowed */
     uint64_t id;
     uv_tcp_t *tcp;                 /* owned */
     char source[INET6_ADDRSTRLEN]; /* empty if unusable */
@@ -64,13 +64,13 @@ static void on_inbound_alloc(uv_handle_t *handle, size_t suggested KW_UNUSED, uv
 }
 
 static void on_tcp_closed(uv_handle_t *handle) {
-    struct kw_meta_transport *transport = handle->data;
+    struct kw_raft_transport *transport = handle->data;
     raft_free(handle);
     kw_transport_unref(transport);
 }
 
 /* The close callback frees the handle. No more read callbacks run. */
-static void close_tcp(struct kw_meta_transport *transport, uv_tcp_t *tcp) {
+static void close_tcp(struct kw_raft_transport *transport, uv_tcp_t *tcp) {
     transport->objects++;
     tcp->data = transport;
     uv_close((uv_handle_t *)tcp, on_tcp_closed);
@@ -86,7 +86,7 @@ static void hint_schedule_retry(struct kw_hint *hint) {
 
 static void hint_lost(struct kw_hint *hint) {
     KW_ASSERT(hint->tcp && !hint->closing);
-    struct kw_meta_transport *transport = hint->transport;
+    struct kw_raft_transport *transport = hint->transport;
     close_tcp(transport, hint->tcp);
     hint->tcp = NULL;
     hint_schedule_retry(hint);
@@ -96,7 +96,7 @@ static void hint_lost(struct kw_hint *hint) {
 /* Only the last reply matters, because it also covers all earlier queries. */
 static void on_hint_read(uv_stream_t *stream, ssize_t count, const uv_buf_t *buf KW_UNUSED) {
     struct kw_hint *hint = stream->data;
-    struct kw_meta_transport *transport = hint->transport;
+    struct kw_raft_transport *transport = hint->transport;
     if (count == 0) return;
     if (count < 0) {
         hint_lost(hint);
@@ -121,14 +121,14 @@ static bool hint_query(struct kw_hint *hint, uint64_t number) {
     return sent == QUERY_BYTES;
 }
 
-unsigned kw_meta_transport_query_terms(struct kw_meta_transport *transport, uint64_t number) {
+unsigned kw_raft_transport_query_terms(struct kw_raft_transport *transport, uint64_t number) {
     unsigned sent_count = 0;
     for (struct kw_hint *hint = transport->hints.outbound; hint; hint = hint->next)
         sent_count += hint_query(hint, number);
     return sent_count;
 }
 
-unsigned kw_meta_transport_level(const struct kw_meta_transport *transport, uint64_t id) {
+unsigned kw_raft_transport_level(const struct kw_raft_transport *transport, uint64_t id) {
     const struct kw_hint *hint = transport->hints.outbound;
     while (hint && hint->id != id) hint = hint->next;
     return hint && hint->tcp ? hint->level : 0;
@@ -136,7 +136,7 @@ unsigned kw_meta_transport_level(const struct kw_meta_transport *transport, uint
 
 static void hint_maybe_free(struct kw_hint *hint) {
     KW_ASSERT(hint->closing);
-    struct kw_meta_transport *transport = hint->transport;
+    struct kw_raft_transport *transport = hint->transport;
     if (hint->dial || hint->retry.data) return;
     kw_free(hint->address);
     kw_free(hint);
@@ -145,8 +145,8 @@ static void hint_maybe_free(struct kw_hint *hint) {
 
 static void on_dialed(void *ctx, uv_tcp_t *tcp, bool canceled KW_UNUSED) {
     struct kw_hint *hint = ctx;
-    struct kw_meta_transport *transport = hint->transport;
-    if (tcp) hint->level = kw_meta_dial_level(hint->dial);
+    struct kw_raft_transport *transport = hint->transport;
+    if (tcp) hint->level = kw_raft_dial_level(hint->dial);
     hint->dial = NULL;
     if (tcp && !hint->closing) {
         tcp->data = hint;
@@ -167,11 +167,11 @@ static void on_dialed(void *ctx, uv_tcp_t *tcp, bool canceled KW_UNUSED) {
 
 static void hint_dial(struct kw_hint *hint) {
     KW_ASSERT(!hint->dial && !hint->tcp && !hint->closing);
-    hint->dial = kw_meta_dial_start(hint->transport, hint->id, hint->address, KW_PURPOSE_HINT, on_dialed, hint);
+    hint->dial = kw_raft_dial_start(hint->transport, hint->id, hint->address, KW_PURPOSE_HINT, on_dialed, hint);
     if (!hint->dial) hint_schedule_retry(hint);
 }
 
-static void hint_new(struct kw_meta_transport *transport, uint64_t id, const char *address) {
+static void hint_new(struct kw_raft_transport *transport, uint64_t id, const char *address) {
     struct kw_hint *hint = kw_malloc(sizeof(*hint));
     *hint = (struct kw_hint){.transport = transport, .id = id, .address = kw_strdup(address), .listed = true};
     transport->objects++;
@@ -192,7 +192,7 @@ static void on_retry_closed(uv_handle_t *handle) {
 static void hint_close(struct kw_hint *hint) {
     KW_ASSERT(!hint->closing);
     hint->closing = true;
-    if (hint->dial) kw_meta_dial_cancel(hint->dial);
+    if (hint->dial) kw_raft_dial_cancel(hint->dial);
     if (hint->tcp) close_tcp(hint->transport, hint->tcp);
     hint->tcp = NULL;
     uv_close((uv_handle_t *)&hint->retry, on_retry_closed);
@@ -220,7 +220,7 @@ static struct kw_hint *find(struct kw_hints *hints, uint64_t id, const char *add
     return NULL;
 }
 
-void kw_meta_transport_peers(struct kw_meta_transport *transport, const struct raft_configuration *conf) {
+void kw_raft_transport_peers(struct kw_raft_transport *transport, const struct raft_configuration *conf) {
     struct kw_hints *hints = &transport->hints;
     if (transport->closing) return;
     KW_ASSERT(transport->opened);
@@ -245,7 +245,7 @@ static void inbound_close(struct kw_inbound_hint **at) {
 }
 
 static bool inbound_reply(struct kw_inbound_hint *inbound) {
-    const struct kw_meta_transport *transport = inbound->transport;
+    const struct kw_raft_transport *transport = inbound->transport;
     unsigned char replies[REPLY_BYTES * FRAMES_MAX];
     size_t complete = inbound->in_len - inbound->in_len % QUERY_BYTES, len = 0;
     uint64_t term = transport->options.term ? transport->options.term(transport->options.ctx) : 0;
@@ -269,18 +269,18 @@ static void on_inbound_read(uv_stream_t *stream, ssize_t count, const uv_buf_t *
 }
 
 /* Returns the list position of a peer's inbound connection, which holds NULL if there is none. */
-static struct kw_inbound_hint **inbound_find(struct kw_meta_transport *transport, uint64_t id) {
+static struct kw_inbound_hint **inbound_find(struct kw_raft_transport *transport, uint64_t id) {
     struct kw_inbound_hint **at = &transport->hints.inbound;
     while (*at && (*at)->id != id) at = &(*at)->next;
     return at;
 }
 
-const char *kw_hints_source(struct kw_meta_transport *transport, uint64_t id) {
+const char *kw_hints_source(struct kw_raft_transport *transport, uint64_t id) {
     const struct kw_inbound_hint *inbound = *inbound_find(transport, id);
     return inbound && inbound->source[0] ? inbound->source : NULL;
 }
 
-bool kw_hints_has_left(struct kw_meta_transport *transport, uint64_t id) {
+bool kw_hints_has_left(struct kw_raft_transport *transport, uint64_t id) {
     const struct kw_hints *hints = &transport->hints;
     bool has_left = false;
     for (size_t i = 0; i < KW_ARRAY_LEN(hints->pruned); i++) has_left |= hints->pruned[i] == id;
@@ -288,12 +288,12 @@ bool kw_hints_has_left(struct kw_meta_transport *transport, uint64_t id) {
     return has_left && !*inbound_find(transport, id);
 }
 
-void kw_hints_forget_source(struct kw_meta_transport *transport, uint64_t id, const char *ip) {
+void kw_hints_forget_source(struct kw_raft_transport *transport, uint64_t id, const char *ip) {
     struct kw_inbound_hint *inbound = *inbound_find(transport, id);
     if (inbound && strcmp(inbound->source, ip) == 0) inbound->source[0] = '\0';
 }
 
-void kw_hints_accept(struct kw_meta_transport *transport, uint64_t id, const char *ip, uv_tcp_t *tcp) {
+void kw_hints_accept(struct kw_raft_transport *transport, uint64_t id, const char *ip, uv_tcp_t *tcp) {
     struct kw_inbound_hint **at = inbound_find(transport, id);
     if (*at) inbound_close(at);
     struct kw_inbound_hint *inbound = kw_calloc(1, sizeof(*inbound));
@@ -308,7 +308,7 @@ void kw_hints_accept(struct kw_meta_transport *transport, uint64_t id, const cha
     transport->hints.inbound = inbound;
 }
 
-void kw_hints_close(struct kw_meta_transport *transport) {
+void kw_hints_close(struct kw_raft_transport *transport) {
     struct kw_hints *hints = &transport->hints;
     for (struct kw_hint *hint = hints->outbound; hint; hint = hint->next) hint->listed = false;
     prune(hints);

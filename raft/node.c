@@ -194,7 +194,7 @@ void kw_raft_node_wake(struct kw_raft_node *node) {
 }
 
 void kw_raft_node_call(struct kw_raft_node *node, kw_raft_node_done *done, void *ctx, int code,
-                       const struct kw_meta_result *result) {
+                       const struct kw_record_result *result) {
     node->callback_ran = true;
     if (done) done(ctx, code, result);
 }
@@ -309,21 +309,22 @@ static void node_free(struct kw_raft_node *node) {
     KW_ASSERT(!node->raft_up && !node->handles_up && node->handles == 0);
     if (node->uv_up) raft_uv_close(node->io);
     if (node->guard) kw_guard_free(node->guard);
-    kw_meta_transport_free(node->transport);
+    kw_raft_transport_free(node->transport);
     kw_disk_close(node->disk);
-    if (node->image) kw_meta_image_free(node->image);
-    kw_meta_state_free(node->state);
+    if (node->image) node->options.machine->free_image(node->image);
+    node->options.machine->destroy(node->state);
     options_deinit(&node->options);
     kw_free(node);
 }
 
 static int transport_open(struct kw_raft_node *node, char *why, size_t why_size) {
-    struct kw_meta_transport_options options = {
+    struct kw_raft_transport_options options = {
         .bind = node->options.bind,
         .raft_port = node->options.address.raft_port,
         .secret = node->options.secret,
         .alternate_secret = node->options.alternate_secret,
         .cluster = node->options.cluster,
+        .level = node->options.machine->supported_level(),
         .on_peer = on_peer,
         .term = current_term,
         .on_term = kw_raft_node_round_on_reply,
@@ -332,19 +333,19 @@ static int transport_open(struct kw_raft_node *node, char *why, size_t why_size)
         .on_stale_incarnation = on_stale_incarnation,
         .ctx = node,
     };
-    int code = kw_meta_transport_new(&node->transport, node->loop, &options);
+    int code = kw_raft_transport_new(&node->transport, node->loop, &options);
     if (code) {
         snprintf(why, why_size,
                  "Cannot create the Raft transport on '%s' port %u. The cluster name must be 1 to %d bytes long, the "
                  "secret must be empty or at least %d bytes long, and the port must be between 1 and 65535.",
-                 options.bind, options.raft_port, KW_HANDSHAKE_CLUSTER_MAX, KW_META_SECRET_MIN);
+                 options.bind, options.raft_port, KW_HANDSHAKE_CLUSTER_MAX, KW_RAFT_SECRET_MIN);
     }
     return code;
 }
 
 static int raft_error(struct kw_raft_node *node, const char *what, int code, char *why, size_t why_size) {
     const char *detail = node->raft_up ? raft_errmsg(&node->raft) : node->io->errmsg;
-    if (!detail[0]) detail = kw_meta_transport_raft(node->transport)->errmsg;
+    if (!detail[0]) detail = kw_raft_transport_uv(node->transport)->errmsg;
     if (node->failed)
         snprintf(why, why_size, "%s", node->fatal.text);
     else
@@ -366,7 +367,7 @@ static int io_open(struct kw_raft_node *node, char *why, size_t why_size) {
     };
     node->guard = kw_guard_new(&options);
     node->io = kw_guard_io(node->guard);
-    int code = raft_uv_init(node->io, node->loop, node->options.dir, kw_meta_transport_raft(node->transport));
+    int code = raft_uv_init(node->io, node->loop, node->options.dir, kw_raft_transport_uv(node->transport));
     if (code) return raft_error(node, "Cannot open the data directory", code, why, why_size);
     node->uv_up = true;
     raft_uv_set_segment_size(node->io, SEGMENT_BYTES);
@@ -396,9 +397,9 @@ static void raft_settings(struct kw_raft_node *node) {
 }
 
 static int raft_open(struct kw_raft_node *node, char *why, size_t why_size) {
-    char address[KW_META_ADDRESS_SIZE];
+    char address[KW_RAFT_ADDRESS_SIZE];
     kw_raft_node_fsm_init(node);
-    kw_meta_address_print(&node->options.address, address);
+    kw_raft_address_print(&node->options.address, address);
     node->raft.data = node;
     int code = raft_init(&node->raft, node->io, &node->fsm, node->options.id, address);
     if (code) return raft_error(node, "Cannot open the data directory", code, why, why_size);
@@ -414,17 +415,17 @@ static int raft_open(struct kw_raft_node *node, char *why, size_t why_size) {
 static int bootstrap(struct kw_raft_node *node, const struct kw_raft_node_options *options, char *why,
                      size_t why_size) {
     struct raft_configuration conf;
-    char address[KW_META_ADDRESS_SIZE];
+    char address[KW_RAFT_ADDRESS_SIZE];
     int code = 0;
     raft_configuration_init(&conf);
     for (uint64_t last = 0; code == 0;) {
-        const struct kw_meta_peer *next = NULL;
+        const struct kw_raft_peer *next = NULL;
         for (unsigned i = 0; i < options->peer_count; i++) {
-            const struct kw_meta_peer *peer = &options->peers[i];
+            const struct kw_raft_peer *peer = &options->peers[i];
             if (peer->id > last && (!next || peer->id < next->id)) next = peer;
         }
         if (!next) break;
-        kw_meta_address_print(&next->address, address);
+        kw_raft_address_print(&next->address, address);
         code = raft_configuration_add(&conf, next->id, address, RAFT_VOTER);
         last = next->id;
     }
@@ -531,7 +532,7 @@ static int open_all(struct kw_raft_node *node, const struct kw_raft_node_options
                KW_DISK_RESERVE_BYTES / (1024 * 1024), options->dir);
         node->low_on_space = true;
     }
-    node->state = kw_meta_state_new();
+    node->state = options->machine->create();
     code = transport_open(node, why, why_size);
     if (!code) code = io_open(node, why, why_size);
     if (!code) code = raft_open(node, why, why_size);
@@ -544,7 +545,7 @@ static int open_all(struct kw_raft_node *node, const struct kw_raft_node_options
 int kw_raft_node_new(struct kw_raft_node **out, uv_loop_t *loop, const struct kw_raft_node_options *options, char *why,
                      size_t why_size) {
     KW_ASSERT(options->id != 0 && why_size > 0);
-    KW_ASSERT(options->peer_count <= KW_META_PEERS_MAX && (options->peer_count == 0 || options->peers));
+    KW_ASSERT(options->peer_count <= KW_RAFT_PEERS_MAX && (options->peer_count == 0 || options->peers));
     struct kw_raft_node *node = kw_calloc(1, sizeof(*node));
     options_copy(&node->options, options);
     node->loop = loop;
@@ -570,16 +571,8 @@ bool kw_raft_node_applying_local(const struct kw_raft_node *node) {
     return node->applying_local;
 }
 
-const struct kw_meta_state *kw_raft_node_state(const struct kw_raft_node *node) {
+void *kw_raft_node_state(const struct kw_raft_node *node) {
     return node->state;
-}
-
-void kw_raft_node_listen(struct kw_raft_node *node, kw_lock_event_fn *fn, void *ctx) {
-    kw_lock_listen(node->state, fn, ctx);
-}
-
-struct kw_meta_image *kw_raft_node_backup(struct kw_raft_node *node) {
-    return kw_meta_state_freeze(node->state);
 }
 
 static uint64_t match_of(struct raft *raft, uint64_t id) {
@@ -591,10 +584,10 @@ static uint64_t match_of(struct raft *raft, uint64_t id) {
 static void fill_members(struct kw_raft_node *node, struct kw_raft_node_stats *out) {
     const struct raft_configuration *conf = &node->raft.configuration;
     char why[128];
-    for (unsigned i = 0; i < conf->n && out->member_count < KW_META_PEERS_MAX; i++) {
+    for (unsigned i = 0; i < conf->n && out->member_count < KW_RAFT_PEERS_MAX; i++) {
         const struct raft_server *server = &conf->servers[i];
         struct kw_raft_node_member *member = &out->members[out->member_count];
-        if (kw_meta_address_parse(&member->peer.address, server->address, strlen(server->address), why, sizeof(why))) {
+        if (kw_raft_address_parse(&member->peer.address, server->address, strlen(server->address), why, sizeof(why))) {
             continue;
         }
         member->peer.id = server->id;
@@ -618,8 +611,8 @@ static void fill_raft(struct kw_raft_node *node, struct kw_raft_node_stats *out)
 }
 
 static uint64_t count_rejected_peers(const struct kw_raft_node *node) {
-    struct kw_meta_transport_stats stats = {0};
-    kw_meta_transport_stats(node->transport, &stats);
+    struct kw_raft_transport_stats stats = {0};
+    kw_raft_transport_stats(node->transport, &stats);
     return stats.rejected_secret + stats.rejected_protocol + stats.rejected_busy + stats.rejected_cluster;
 }
 

@@ -2,9 +2,9 @@
  * The Raft node: libraft, its guard and the state machine. Callers submit records, make linearizable reads and change
  * the membership. Everything runs on one loop thread.
  *
- * The submissions of one loop iteration are batched into one log entry (up to 256 records or KW_RECORD_ENTRY_MAX
- * bytes). A few entries can be in flight, and the rest wait in a bounded queue. The reads of one iteration are
- * confirmed together, by ReadIndex or by a log entry.
+ * The submissions of one loop iteration are batched into one log entry (up to 256 records or 1 MiB). A few entries can
+ * be in flight, and the rest wait in a bounded queue. The reads of one iteration are confirmed together, by ReadIndex
+ * or by a log entry.
  *
  * Callbacks run in the poll, timer, check or prepare phase. After a callback in the prepare phase the loop does not
  * block, so output that a caller flushes from its own prepare handle is not delayed. The process must ignore SIGPIPE,
@@ -19,9 +19,8 @@
 #include <uv.h>
 
 #include "base/metrics/histogram.h"
-#include "meta/locks/lock.h"
-#include "meta/state/state.h"
 #include "raft/address.h"
+#include "raft/state_machine.h"
 
 struct kw_raft_node;
 
@@ -31,14 +30,15 @@ enum { KW_RAFT_NODE_RECORD_MAX = 6 * 1024 * 1024, KW_RAFT_NODE_GUARD_RULES = 13 
 enum kw_raft_node_role { KW_ROLE_FOLLOWER, KW_ROLE_CANDIDATE, KW_ROLE_LEADER, KW_ROLE_STOPPED };
 
 struct kw_raft_node_options {
-    uint64_t id;                    /* never 0; never reused with another data directory */
-    struct kw_meta_address address; /* advertised to peers */
-    const char *bind;               /* space-separated listen addresses */
+    const struct kw_raft_state_machine *machine; /* borrowed */
+    uint64_t id;                                 /* never 0; never reused with another data directory */
+    struct kw_raft_address address;              /* advertised to peers */
+    const char *bind;                            /* space-separated listen addresses */
     const char *dir;
     const char *secret;
     const char *alternate_secret; /* borrowed; see handshake.h */
     const char *cluster;          /* name */
-    const struct kw_meta_peer
+    const struct kw_raft_peer
         /* initial members, including this node; used only to bootstrap. If empty, the node waits to be added */
         *peers;
     unsigned peer_count;
@@ -79,7 +79,7 @@ void kw_raft_node_close(struct kw_raft_node *node, void (*closed)(void *ctx), vo
  * quorum is out of disk space), KW_EINDOUBT (leadership was lost, so it may still commit; retry with the same request
  * ID) or KW_ECLOSED. `result` is borrowed for the call, and is NULL except for a successful submission.
  */
-typedef void kw_raft_node_done(void *ctx, int code, const struct kw_meta_result *result);
+typedef void kw_raft_node_done(void *ctx, int code, const struct kw_record_result *result);
 
 /*
  * Submits a copy of `record`. If it returns 0, `done` (may be NULL) runs once, later. Otherwise returns KW_ENOTLEADER,
@@ -93,14 +93,12 @@ int kw_raft_node_submit(struct kw_raft_node *node, const struct kw_record *recor
  */
 int kw_raft_node_read(struct kw_raft_node *node, kw_raft_node_done *done, void *ctx);
 
-/* Returns this node's applied state (borrowed). It can be stale unless a linearizable read confirmed it. */
-const struct kw_meta_state *kw_raft_node_state(const struct kw_raft_node *node);
-
 /*
- * Sets the only lock event listener (NULL for none). It runs in the middle of an apply, so it must record the event and
- * act no earlier than on_applied.
+ * Returns the state that the machine created (borrowed). It can be stale unless a linearizable read confirmed it. Only
+ * the node may apply entries to it.
  */
-void kw_raft_node_listen(struct kw_raft_node *node, kw_lock_event_fn *fn, void *ctx);
+void *kw_raft_node_state(const struct kw_raft_node *node);
+
 /*
  * Returns true if the entry being applied was submitted on this node. Otherwise another leader may have replied to its
  * requests.
@@ -108,12 +106,12 @@ void kw_raft_node_listen(struct kw_raft_node *node, kw_lock_event_fn *fn, void *
 bool kw_raft_node_applying_local(const struct kw_raft_node *node);
 
 /* Returns the leader's ID, or 0 if unknown, and stores its address in `out` (may be NULL). */
-uint64_t kw_raft_node_leader(const struct kw_raft_node *node, struct kw_meta_address *out);
+uint64_t kw_raft_node_leader(const struct kw_raft_node *node, struct kw_raft_address *out);
 enum kw_raft_node_role kw_raft_node_role(const struct kw_raft_node *node);
 const char *kw_raft_node_role_name(enum kw_raft_node_role role);
 
 struct kw_raft_node_member {
-    struct kw_meta_peer peer;
+    struct kw_raft_peer peer;
     bool voter;
     uint64_t match_index; /* known only on the leader; otherwise 0 */
     unsigned level;       /* supported format level; 0 if not connected */
@@ -121,7 +119,7 @@ struct kw_raft_node_member {
 
 struct kw_raft_node_stats {
     uint64_t id, leader_id; /* 0: no leader known */
-    struct kw_meta_address leader;
+    struct kw_raft_address leader;
     enum kw_raft_node_role role;
     uint64_t term, commit_index, applied_index, last_index, snapshot_index;
     uint64_t submitted, rejected, entries, reads, barriers, rounds, snapshots, elections;
@@ -133,7 +131,7 @@ struct kw_raft_node_stats {
     uint64_t longest_iteration_us;     /* longest loop iteration since kw_raft_node_loop_stats_reset */
     uint64_t longest_iteration_cpu_us; /* the same in thread CPU time */
     unsigned member_count;
-    struct kw_raft_node_member members[KW_META_PEERS_MAX];
+    struct kw_raft_node_member members[KW_RAFT_PEERS_MAX];
 };
 void kw_raft_node_stats(struct kw_raft_node *node, struct kw_raft_node_stats *out);
 void kw_raft_node_loop_stats_reset(struct kw_raft_node *node);
@@ -145,11 +143,8 @@ void kw_raft_node_loop_stats_reset(struct kw_raft_node *node);
  * (duplicate or unknown member), KW_ETIMEOUT (rolled back, or leadership did not move) or KW_EINDOUBT. It does not run
  * if the call returns an error.
  */
-int kw_raft_node_add(struct kw_raft_node *node, const struct kw_meta_peer *peer, kw_raft_node_done *done, void *ctx);
+int kw_raft_node_add(struct kw_raft_node *node, const struct kw_raft_peer *peer, kw_raft_node_done *done, void *ctx);
 int kw_raft_node_remove(struct kw_raft_node *node, uint64_t id, kw_raft_node_done *done, void *ctx);
 int kw_raft_node_transfer(struct kw_raft_node *node, uint64_t id, kw_raft_node_done *done, void *ctx);
-
-/* Returns a snapshot image of the current state for a backup. The caller frees it. */
-struct kw_meta_image *kw_raft_node_backup(struct kw_raft_node *node);
 
 #endif

@@ -5,7 +5,7 @@
  * If an entry or snapshot cannot be read, the node stops applying entries and taking snapshots, and reports a fatal
  * error.
  */
-#include <stdio.h>
+#include <string.h>
 
 #include "base/alloc.h"
 #include "base/base.h"
@@ -13,24 +13,15 @@
 #include "base/error.h"
 #include "raft/node_internal.h"
 
-static void on_result(void *ctx, unsigned nth, const struct kw_meta_result *result) {
+static void on_result(void *ctx, unsigned nth, const struct kw_record_result *result) {
     struct kw_batch *batch = ctx;
-    if (batch && nth < batch->count) batch->waiters[nth].result = *result;
+    if (batch && nth < batch->count)
+        memcpy(kw_batch_result(batch, nth), result, batch->node->options.machine->result_size);
 }
 
 enum { ADVICE_SIZE = 128, REPLAY_MAX_US = 2000000 };
 
 static const char corrupt_advice[] = "the data is corrupt, so wipe the data directory and add this node with a new ID";
-
-static void fail_at_entry(struct kw_raft_node *node, uint64_t index, int code, const struct raft_buffer *buffer) {
-    char advice[ADVICE_SIZE];
-    if (code == KW_EUNKNOWN)
-        kw_format_advice(advice, sizeof(advice), kw_entry_since(buffer->base, buffer->len));
-    else
-        snprintf(advice, sizeof(advice), "%s", corrupt_advice);
-    kw_raft_node_fail(node, 0, "Cannot apply log entry %llu (%s): %s.", (unsigned long long)index, kw_error_text(code),
-                      advice);
-}
 
 /* A restart applies all entries since the last snapshot at once. If they were expensive, take the next one early. */
 static void limit_replay(struct kw_raft_node *node, uint64_t apply_us) {
@@ -50,10 +41,13 @@ static int fsm_apply(struct raft_fsm *fsm, const struct raft_buffer *buffer, voi
     struct kw_batch *batch = kw_raft_node_batch_at(node, index);
     node->applying_local = batch != NULL;
     uint64_t start_us = kw_clock_us();
-    int code = kw_meta_state_apply(node->state, index, buffer->base, buffer->len, on_result, batch);
+    char advice[ADVICE_SIZE];
+    int code = node->options.machine->apply(node->state, index, buffer->base, buffer->len, on_result, batch, advice,
+                                            sizeof(advice));
     limit_replay(node, kw_clock_us() - start_us);
     if (code) {
-        fail_at_entry(node, index, code, buffer);
+        kw_raft_node_fail(node, 0, "Cannot apply log entry %llu (%s): %s.", (unsigned long long)index,
+                          kw_error_text(code), code == KW_EUNKNOWN ? advice : corrupt_advice);
         return 0;
     }
     *result = batch;
@@ -65,14 +59,14 @@ static int fsm_apply(struct raft_fsm *fsm, const struct raft_buffer *buffer, voi
 static int fsm_snapshot(struct raft_fsm *fsm, struct raft_buffer *bufs[], unsigned *n_bufs) {
     struct kw_raft_node *node = fsm->data;
     if (node->failed || node->image) return RAFT_BUSY;
-    node->image = kw_meta_state_freeze(node->state);
+    const struct kw_image_piece *pieces;
+    size_t count;
+    node->image = node->options.machine->freeze(node->state, &pieces, &count);
     raft_set_snapshot_threshold(&node->raft, node->options.snapshot_entries);
     node->replay_us = 0;
-    size_t count = 0;
-    const struct kw_pattern_part *pieces = kw_meta_image_pieces(node->image, &count);
-    _Static_assert(sizeof(struct kw_pattern_part) == sizeof(struct raft_buffer) &&
-                       offsetof(struct kw_pattern_part, base) == offsetof(struct raft_buffer, base) &&
-                       offsetof(struct kw_pattern_part, len) == offsetof(struct raft_buffer, len),
+    _Static_assert(sizeof(struct kw_image_piece) == sizeof(struct raft_buffer) &&
+                       offsetof(struct kw_image_piece, base) == offsetof(struct raft_buffer, base) &&
+                       offsetof(struct kw_image_piece, len) == offsetof(struct raft_buffer, len),
                    "a list of the one is a list of the other");
     *bufs = (struct raft_buffer *)(uintptr_t)pieces;
     *n_bufs = (unsigned)count;
@@ -82,11 +76,13 @@ static int fsm_snapshot(struct raft_fsm *fsm, struct raft_buffer *bufs[], unsign
 struct release {
     uv_work_t work;
     struct kw_raft_node *node;
-    struct kw_meta_image *image;
+    void (*free_image)(void *image);
+    void *image;
 };
 
 static void release_run(uv_work_t *work) {
-    kw_meta_image_free(KW_CONTAINER_OF(work, struct release, work)->image);
+    const struct release *release = KW_CONTAINER_OF(work, struct release, work);
+    release->free_image(release->image);
 }
 
 static void release_done(uv_work_t *work, int status KW_UNUSED) {
@@ -102,6 +98,7 @@ static void release_done(uv_work_t *work, int status KW_UNUSED) {
 static void release_image(struct kw_raft_node *node) {
     struct release *release = kw_calloc(1, sizeof(*release));
     release->node = node;
+    release->free_image = node->options.machine->free_image;
     release->image = node->image;
     node->image = NULL;
     node->handles++;
@@ -123,7 +120,7 @@ static int fsm_snapshot_done(struct raft_fsm *fsm, struct raft_buffer *bufs[], u
 static int fsm_restore(struct raft_fsm *fsm, struct raft_buffer *buffer) {
     struct kw_raft_node *node = fsm->data;
     char why[KW_DISK_WHY_SIZE / 2] = "";
-    int code = kw_meta_state_load(node->state, buffer->base, buffer->len, why, sizeof(why));
+    int code = node->options.machine->load(node->state, buffer->base, buffer->len, why, sizeof(why));
     if (code) {
         bool newer = code == KW_EUNKNOWN; /* `why` then includes the fix */
         kw_raft_node_fail(node, 0, "Cannot read the snapshot (%s): %s%s%s.", kw_error_text(code), why,

@@ -21,11 +21,12 @@
 #include "raft/transport.h"
 
 enum {
-    KW_RAFT_NODE_BATCH_MAX = 256,  /* records per entry; bounds how long an apply blocks the loop */
-    KW_RAFT_NODE_ENTRIES_MAX = 4,  /* entries in flight */
-    KW_RAFT_NODE_BARRIERS_MAX = 2, /* barriers in flight */
-    KW_RAFT_NODE_ROUNDS_MAX = 4,   /* ReadIndex rounds in flight */
-    KW_RAFT_NODE_EXIT_DISK = 70,   /* exit code after a disk failure */
+    KW_RAFT_NODE_BATCH_MAX = 256,           /* records per entry; bounds how long an apply blocks the loop */
+    KW_RAFT_NODE_BATCH_BYTES = 1024 * 1024, /* per entry; a single record may exceed this */
+    KW_RAFT_NODE_ENTRIES_MAX = 4,           /* entries in flight */
+    KW_RAFT_NODE_BARRIERS_MAX = 2,          /* barriers in flight */
+    KW_RAFT_NODE_ROUNDS_MAX = 4,            /* ReadIndex rounds in flight */
+    KW_RAFT_NODE_EXIT_DISK = 70,            /* exit code after a disk failure */
 };
 
 /* Reads that are confirmed together. */
@@ -40,7 +41,6 @@ struct kw_reads {
 struct kw_batch_waiter {
     kw_raft_node_done *done; /* may be NULL */
     void *ctx;
-    struct kw_meta_result result;
 };
 
 /* The records of one log entry. Batches are filled at the tail of the queue and sent from its head. */
@@ -52,6 +52,7 @@ struct kw_batch {
     size_t bytes;            /* counted against the queue limit */
     unsigned count, cap;
     struct kw_batch_waiter *waiters; /* owned */
+    char *results;                   /* owned; parallel to `waiters` */
     struct kw_reads reads;           /* confirmed by this entry */
     uint64_t term;                   /* in which it was sent */
     uint64_t start_us;               /* when the first record was added */
@@ -63,7 +64,7 @@ TAILQ_HEAD(kw_batch_list, kw_batch);
 struct kw_round {
     uint64_t number, term;
     uint64_t index;                   /* the read index: the commit index at the start */
-    uint64_t acks[KW_META_PEERS_MAX]; /* IDs of the peers that confirmed */
+    uint64_t acks[KW_RAFT_PEERS_MAX]; /* IDs of the peers that confirmed */
     unsigned ack_count;
     uint64_t start_ms;
     struct kw_reads reads;
@@ -147,10 +148,10 @@ struct kw_raft_node {
     struct raft_fsm fsm;
     struct kw_guard *guard;              /* owned */
     struct raft_io *io;                  /* embedded in the guard */
-    struct kw_meta_transport *transport; /* owned */
+    struct kw_raft_transport *transport; /* owned */
     struct kw_disk *disk;                /* owned */
-    struct kw_meta_state *state;         /* owned */
-    struct kw_meta_image *image;         /* owned; the snapshot being written */
+    void *state;                         /* owned */
+    void *image;                         /* owned; the snapshot being written */
 
     uv_prepare_t prepare;
     uv_check_t check;
@@ -186,12 +187,16 @@ struct kw_raft_node {
     void (*closed)(void *ctx);
     void *closed_ctx;
 
-    bool level_pending; /* a LEVEL record is in flight */
+    unsigned pending_level; /* the format level that a record in flight activates, or 0 */
     bool low_on_space;
     uint64_t snapshot_left_s; /* for the snapshot that is being written; 0 if there is none */
     uint64_t iteration_start_us, iteration_idle_us, iteration_cpu_us; /* the clocks when this loop iteration began */
     uint64_t replay_us; /* time spent applying the entries since the last snapshot */
 };
+
+static inline struct kw_record_result *kw_batch_result(const struct kw_batch *batch, unsigned nth) {
+    return (void *)(batch->results + nth * batch->node->options.machine->result_size);
+}
 
 /* node.c */
 /*
@@ -206,7 +211,7 @@ void kw_raft_node_maybe_closed(struct kw_raft_node *node);
 void kw_raft_node_wake(struct kw_raft_node *node);
 /* Runs `done` unless it is NULL, and records that a callback ran. */
 void kw_raft_node_call(struct kw_raft_node *node, kw_raft_node_done *done, void *ctx, int code,
-                       const struct kw_meta_result *result);
+                       const struct kw_record_result *result);
 void kw_raft_node_space_check(struct kw_raft_node *node);
 
 /* node_fsm.c */

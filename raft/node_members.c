@@ -158,18 +158,18 @@ static int reset_on_error(struct kw_raft_node *node, int code) {
     return code;
 }
 
-int kw_raft_node_add(struct kw_raft_node *node, const struct kw_meta_peer *peer, kw_raft_node_done *done, void *ctx) {
-    char address[KW_META_ADDRESS_SIZE];
+int kw_raft_node_add(struct kw_raft_node *node, const struct kw_raft_peer *peer, kw_raft_node_done *done, void *ctx) {
+    char address[KW_RAFT_ADDRESS_SIZE];
     const struct raft_configuration *conf = &node->raft.configuration;
     int code = change_begin(node, peer->id, done, ctx);
     if (code) return code;
-    kw_meta_address_print(&peer->address, address);
+    kw_raft_address_print(&peer->address, address);
     const struct raft_server *known = kw_raft_node_server(conf, peer->id);
     /* A spare was left by an addition that was cut off. */
     if (known && known->role == RAFT_SPARE && strcmp(known->address, address) == 0) {
         return reset_on_error(node, assign(node, KW_CHANGE_PROMOTING, RAFT_VOTER));
     }
-    if (known || conf->n >= KW_META_PEERS_MAX || peer->id == 0) return reset_on_error(node, KW_EINVALID);
+    if (known || conf->n >= KW_RAFT_PEERS_MAX || peer->id == 0) return reset_on_error(node, KW_EINVALID);
     node->change.step = KW_CHANGE_ADDING;
     return reset_on_error(node,
                           translate_error(raft_add(&node->raft, &node->change.request, peer->id, address, on_change)));
@@ -205,22 +205,27 @@ int kw_raft_node_transfer(struct kw_raft_node *node, uint64_t id, kw_raft_node_d
 
 /*
  * ---- the format level
- * Manages the active format level (meta/state/level.h). The leader raises it with a LEVEL record once every member, in
- * any role, is connected and supports a higher one. Members report their level in the handshake, so it always reflects
- * the running binary. The level never decreases, because the log and snapshots keep data that needs it.
+ * Manages the active format level (docs/decisions/0009-format-levels.md). The leader raises it with a record once every
+ * member, in any role, is connected and supports a higher one. Members report their level in the handshake, so it
+ * always reflects the running binary. The level never decreases, because the log and snapshots keep data that needs it.
  *
  * A new service starts at its first leader's level. An unreachable member blocks an upgrade until it returns or is
  * removed. An older version that joins later cannot read the log and exits with an error.
  */
 
 unsigned kw_raft_node_level_of(const struct kw_raft_node *node, uint64_t id) {
-    return id == node->options.id ? kw_format_level() : kw_meta_transport_level(node->transport, id);
+    return id == node->options.id ? node->options.machine->supported_level()
+                                  : kw_raft_transport_level(node->transport, id);
+}
+
+static unsigned active_level(const struct kw_raft_node *node) {
+    return node->options.machine->active_level(node->state);
 }
 
 /* Returns the highest level that all members support, or 0 if one is not connected. */
 static unsigned common_level(const struct kw_raft_node *node) {
     const struct raft_configuration *conf = &node->raft.configuration;
-    unsigned min_level = kw_format_level();
+    unsigned min_level = node->options.machine->supported_level();
     for (unsigned i = 0; i < conf->n; i++) {
         unsigned level = kw_raft_node_level_of(node, conf->servers[i].id);
         if (level < min_level) min_level = level;
@@ -228,33 +233,33 @@ static unsigned common_level(const struct kw_raft_node *node) {
     return min_level;
 }
 
-static void on_level_raised(void *ctx, int code, const struct kw_meta_result *result) {
+static void on_level_raised(void *ctx, int code, const struct kw_record_result *result KW_UNUSED) {
     struct kw_raft_node *node = ctx;
-    KW_ASSERT(node->level_pending);
-    node->level_pending = false;
-    if (code == 0 && result->code == 0) {
+    KW_ASSERT(node->pending_level > 0);
+    bool is_active = code == 0 && active_level(node) >= node->pending_level;
+    node->pending_level = 0;
+    if (is_active) {
         kw_log(KW_LOG_NOTICE, "raft: Format level %u is now active. Older versions can no longer join.",
-               kw_meta_state_level(node->state));
+               active_level(node));
     }
 }
 
 void kw_raft_node_level_check(struct kw_raft_node *node) {
-    unsigned char value[KW_LEVEL_VALUE];
-    if (!kw_raft_node_is_leader(node) || node->level_pending) return;
+    if (!kw_raft_node_is_leader(node) || node->pending_level) return;
     bool is_new = raft_last_index(&node->raft) == 1; /* the log has only the initial members */
-    unsigned level = is_new ? kw_format_level() : common_level(node);
-    if (level <= kw_meta_state_level(node->state)) return;
-    struct kw_record record = kw_record_level(value, level);
-    node->level_pending = kw_raft_node_submit(node, &record, on_level_raised, node) == 0;
+    unsigned level = is_new ? node->options.machine->supported_level() : common_level(node);
+    if (level <= active_level(node)) return;
+    const struct kw_record *record = node->options.machine->level_record(level);
+    if (kw_raft_node_submit(node, record, on_level_raised, node) == 0) node->pending_level = level;
 }
 
 void kw_raft_node_level_peer(struct kw_raft_node *node, uint64_t id) {
     unsigned level = kw_raft_node_level_of(node, id);
-    if (level > 0 && level < kw_meta_state_level(node->state)) {
+    if (level > 0 && level < active_level(node)) {
         kw_log(KW_LOG_WARNING,
                "raft: Node %llu runs an older version that supports format level %u, but level %u is active. That node "
                "will exit. Upgrade it to the version that the other nodes run.",
-               (unsigned long long)id, level, kw_meta_state_level(node->state));
+               (unsigned long long)id, level, active_level(node));
     }
     kw_raft_node_level_check(node);
 }

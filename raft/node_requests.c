@@ -14,7 +14,7 @@
 #include "base/log.h"
 #include "raft/node_internal.h"
 
-enum { NO_SPACE_RETRY_MS = 1000, RECORD_OVERHEAD = 64 };
+enum { NO_SPACE_RETRY_MS = 1000 };
 
 bool kw_raft_node_is_leader(const struct kw_raft_node *node) {
     return !node->closing && !node->failed && node->raft.state == RAFT_LEADER;
@@ -130,7 +130,7 @@ static bool round_begin(struct kw_raft_node *node) {
     if (node->reads.round_count == KW_RAFT_NODE_ROUNDS_MAX) return true; /* reads wait for the next round */
     uint64_t number = ++node->reads.round_number;
     unsigned voters = kw_raft_node_voters(node), self = is_voter(node, node->options.id);
-    if (kw_meta_transport_query_terms(node->transport, number) + self <= voters / 2) return false;
+    if (kw_raft_transport_query_terms(node->transport, number) + self <= voters / 2) return false;
     struct kw_round *round = &node->reads.rounds[node->reads.round_count++];
     *round = (struct kw_round){
         .number = number, .term = node->raft.current_term, .index = node->raft.commit_index, .start_ms = kw_clock_ms()};
@@ -153,7 +153,7 @@ void kw_raft_node_round_on_reply(void *ctx, uint64_t id, uint64_t number, uint64
     for (unsigned i = 0; i < node->reads.round_count; i++) {
         struct kw_round *round = &node->reads.rounds[i];
         if (round->number > number || round->term != term || round_has_ack(round, id)) continue;
-        if (round->ack_count < KW_META_PEERS_MAX) round->acks[round->ack_count++] = id;
+        if (round->ack_count < KW_RAFT_PEERS_MAX) round->acks[round->ack_count++] = id;
     }
     round_complete(node);
     if (node->reads.waiting.count > 0) kw_raft_node_wake(node);
@@ -259,7 +259,7 @@ static struct kw_batch *batch_new(struct kw_raft_node *node) {
     struct kw_batch *batch = kw_calloc(1, sizeof(*batch));
     batch->node = node;
     batch->start_us = kw_clock_us();
-    kw_entry_begin(&batch->entry, kw_clock_wall_us() / 1000);
+    node->options.machine->begin_entry(&batch->entry, kw_clock_wall_us() / 1000);
     TAILQ_INSERT_TAIL(&node->queue, batch, link);
     return batch;
 }
@@ -269,18 +269,20 @@ static struct kw_batch *batch_for_record(struct kw_raft_node *node, size_t len) 
     struct kw_batch *batch = TAILQ_LAST(&node->queue, kw_batch_list);
     if (!batch) return batch_new(node);
     bool full = batch->count == KW_RAFT_NODE_BATCH_MAX;
-    if (full || (batch->count > 0 && batch->entry.len + len > KW_RECORD_ENTRY_MAX)) return batch_new(node);
+    if (full || (batch->count > 0 && batch->entry.len + len > KW_RAFT_NODE_BATCH_BYTES)) return batch_new(node);
     return batch;
 }
 
 static void batch_add(struct kw_batch *batch, const struct kw_record *record, kw_raft_node_done *done, void *ctx) {
+    const struct kw_raft_state_machine *machine = batch->node->options.machine;
     KW_ASSERT(batch->count < KW_RAFT_NODE_BATCH_MAX && batch->apply.index == 0);
     if (batch->count == batch->cap) {
         batch->cap = batch->cap ? batch->cap * 2 : 8;
         batch->waiters = kw_realloc(batch->waiters, batch->cap * sizeof(*batch->waiters));
+        batch->results = kw_realloc(batch->results, batch->cap * machine->result_size);
     }
     size_t before = batch->entry.len;
-    kw_record_encode(&batch->entry, record);
+    machine->add_record(&batch->entry, record);
     batch->waiters[batch->count++] = (struct kw_batch_waiter){.done = done, .ctx = ctx};
     batch->bytes += batch->entry.len - before;
     batch->node->bytes += batch->entry.len - before;
@@ -294,12 +296,13 @@ static void batch_complete(struct kw_batch *batch, int code) {
     node->bytes -= batch->bytes;
     for (unsigned i = 0; i < batch->count; i++) {
         struct kw_batch_waiter *waiter = &batch->waiters[i];
-        kw_raft_node_call(node, waiter->done, waiter->ctx, code, code ? NULL : &waiter->result);
+        kw_raft_node_call(node, waiter->done, waiter->ctx, code, code ? NULL : kw_batch_result(batch, i));
     }
     /* Reads change nothing, so they are never in doubt. */
     read_complete(node, &batch->reads, code == KW_EINDOUBT ? KW_ENOTLEADER : code);
     kw_str_deinit(&batch->entry);
     kw_free(batch->waiters);
+    kw_free(batch->results);
     kw_free(batch);
 }
 
@@ -338,7 +341,7 @@ static bool batch_send(struct kw_raft_node *node) {
     KW_ASSERT(batch->count > 0 && node->sent_count < KW_RAFT_NODE_ENTRIES_MAX);
     struct kw_str *entry = &batch->entry;
     size_t open_len = entry->len;
-    kw_entry_end(entry, batch->count);
+    node->options.machine->end_entry(entry, batch->count);
     TAILQ_REMOVE(&node->queue, batch, link);
     TAILQ_INSERT_TAIL(&node->sent, batch, link);
     node->sent_count++;
@@ -381,7 +384,7 @@ void kw_raft_node_submit_fail(struct kw_raft_node *node, int code) {
 }
 
 int kw_raft_node_submit(struct kw_raft_node *node, const struct kw_record *record, kw_raft_node_done *done, void *ctx) {
-    size_t len = record->key_len + record->value_len + RECORD_OVERHEAD;
+    size_t len = node->options.machine->record_size(record);
     int code = 0;
     if (!kw_raft_node_is_leader(node))
         code = KW_ENOTLEADER;

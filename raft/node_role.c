@@ -45,22 +45,21 @@ enum kw_raft_node_role kw_raft_node_role(const struct kw_raft_node *node) {
     }
 }
 
-uint64_t kw_raft_node_leader(const struct kw_raft_node *node, struct kw_meta_address *out) {
+uint64_t kw_raft_node_leader(const struct kw_raft_node *node, struct kw_raft_address *out) {
     const char *address = NULL;
     char why[128];
     raft_id id = 0;
     if (kw_raft_node_role(node) != KW_ROLE_STOPPED) raft_leader((struct raft *)(uintptr_t)&node->raft, &id, &address);
     if (!out || id == 0) return id;
-    if (!address || kw_meta_address_parse(out, address, strlen(address), why, sizeof(why)) != 0) {
-        *out = (struct kw_meta_address){0};
+    if (!address || kw_raft_address_parse(out, address, strlen(address), why, sizeof(why)) != 0) {
+        *out = (struct kw_raft_address){0};
     }
     return id;
 }
 
 static void leader_begin(struct kw_raft_node *node) {
-    struct kw_record nop = {.type = KW_RECORD_NOP};
     node->no_space_ms = 0;
-    kw_raft_node_submit(node, &nop, NULL, NULL);
+    kw_raft_node_submit(node, node->options.machine->nop, NULL, NULL);
     kw_raft_node_level_check(node);
 }
 
@@ -115,7 +114,7 @@ static void configuration_poll(struct kw_raft_node *node) {
     if (committed == node->seen.committed && uncommitted == node->seen.uncommitted) return;
     node->seen.committed = committed;
     node->seen.uncommitted = uncommitted;
-    kw_meta_transport_peers(node->transport, &node->raft.configuration);
+    kw_raft_transport_peers(node->transport, &node->raft.configuration);
     kw_raft_node_keepalive_all(node);
     membership_check(node);
 }
@@ -149,7 +148,7 @@ static uint64_t known_leader(const struct raft *raft) {
 bool kw_raft_node_hint_is_leader_down(void *ctx) {
     const struct kw_raft_node *node = ctx;
     uint64_t leader = known_leader(&node->raft);
-    return leader != 0 && leader == node->hint.last && kw_meta_transport_level(node->transport, leader) == 0;
+    return leader != 0 && leader == node->hint.last && kw_raft_transport_level(node->transport, leader) == 0;
 }
 
 /* Defers the action until after the next poll, so that pending messages from peers are processed first. */

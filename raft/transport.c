@@ -38,8 +38,8 @@ enum kw_link_outcome {
     KW_LINK_CANCELED,     /* by this node */
 };
 
-struct kw_meta_link {
-    struct kw_meta_transport *transport; /* borrowed */
+struct kw_raft_link {
+    struct kw_raft_transport *transport; /* borrowed */
     uv_tcp_t *tcp;                       /* an owned struct kw_filtered; NULL once handed over */
     uv_timer_t deadline;
     unsigned open; /* handles not closed yet */
@@ -52,22 +52,22 @@ struct kw_meta_link {
      * Runs once, from the loop, after the link's handles have closed. The owner takes `tcp`, which is NULL on failure,
      * and may free the link.
      */
-    void (*done)(struct kw_meta_link *link, uv_tcp_t *tcp);
+    void (*done)(struct kw_raft_link *link, uv_tcp_t *tcp);
 };
 
 /* An accepted connection during its handshake. */
-struct kw_meta_incoming {
-    struct kw_meta_link link;
-    TAILQ_ENTRY(kw_meta_incoming) entry;
+struct kw_raft_incoming {
+    struct kw_raft_link link;
+    TAILQ_ENTRY(kw_raft_incoming) entry;
 };
 
-struct kw_meta_dial {
-    struct kw_meta_link link;
-    LIST_ENTRY(kw_meta_dial) entry;
-    struct kw_meta_transport *transport; /* borrowed */
+struct kw_raft_dial {
+    struct kw_raft_link link;
+    LIST_ENTRY(kw_raft_dial) entry;
+    struct kw_raft_transport *transport; /* borrowed */
     uint64_t id;
     enum kw_handshake_purpose purpose;
-    struct kw_meta_address address;
+    struct kw_raft_address address;
     struct kw_dial *by_name, *by_source; /* the attempts to connect; both NULL during a handshake */
     struct kw_dial_history memory;       /* of `by_name` */
     unsigned failed_handshakes;          /* after `by_name` connected */
@@ -82,7 +82,7 @@ struct kw_meta_dial {
 
 enum { TRANSPORT_VERSION = 1, HANDSHAKE_TIMEOUT_MS = 2000, PENDING_MAX = 64 };
 
-void kw_transport_unref(struct kw_meta_transport *transport) {
+void kw_transport_unref(struct kw_raft_transport *transport) {
     KW_ASSERT(transport->objects > 0);
     if (--transport->objects > 0 || !transport->closing) return;
     transport->opened = false;
@@ -117,7 +117,7 @@ static void tune_socket(const uv_tcp_t *tcp) {
 }
 
 static void on_link_closed(uv_handle_t *handle) {
-    struct kw_meta_link *link = handle->data;
+    struct kw_raft_link *link = handle->data;
     KW_ASSERT(link->open > 0);
     if (handle == (uv_handle_t *)link->tcp) {
         raft_free(link->tcp);
@@ -130,7 +130,7 @@ static void on_link_closed(uv_handle_t *handle) {
 }
 
 /* Describes the peer for the log, as far as it has identified itself. */
-static void describe(const struct kw_meta_link *link, char *out, size_t size) {
+static void describe(const struct kw_raft_link *link, char *out, size_t size) {
     const struct kw_handshake *shake = &link->shake;
     if (!shake->peer_id) {
         snprintf(out, size, "%s", link->host);
@@ -142,8 +142,8 @@ static void describe(const struct kw_meta_link *link, char *out, size_t size) {
     }
 }
 
-static void log_failure(struct kw_meta_link *link) {
-    struct kw_meta_transport *transport = link->transport;
+static void log_failure(struct kw_raft_link *link) {
+    struct kw_raft_transport *transport = link->transport;
     const struct kw_handshake *shake = &link->shake;
     char peer[KW_LINK_HOST_SIZE + KW_HANDSHAKE_CLUSTER_MAX + 64];
     describe(link, peer, sizeof(peer));
@@ -164,8 +164,8 @@ static void log_failure(struct kw_meta_link *link) {
     }
 }
 
-static void update_stats(struct kw_meta_link *link) {
-    struct kw_meta_transport_stats *stats = &link->transport->stats;
+static void update_stats(struct kw_raft_link *link) {
+    struct kw_raft_transport_stats *stats = &link->transport->stats;
     if (link->outcome == KW_LINK_AUTHENTICATED) stats->accepted++;
     if (link->outcome == KW_LINK_TIMED_OUT || link->outcome == KW_LINK_DISCONNECTED) stats->rejected_protocol++;
     if (link->outcome == KW_LINK_EVICTED) stats->rejected_busy++;
@@ -181,14 +181,14 @@ static void update_stats(struct kw_meta_link *link) {
 }
 
 /* Requires a proof, so that an unauthenticated peer cannot make this node exit. */
-static bool is_stale_incarnation(const struct kw_meta_link *link) {
+static bool is_stale_incarnation(const struct kw_raft_link *link) {
     const struct kw_handshake *shake = &link->shake;
     return link->outcome == KW_LINK_AUTH_FAILED && shake->reason == KW_REASON_INCARNATION && shake->by_peer &&
            shake->proved;
 }
 
 /* Runs exactly once, on success or failure. */
-static void link_finish(struct kw_meta_link *link, enum kw_link_outcome outcome) {
+static void link_finish(struct kw_raft_link *link, enum kw_link_outcome outcome) {
     KW_ASSERT(link->outcome == KW_LINK_OPEN && outcome != KW_LINK_OPEN);
     link->outcome = outcome;
     if (link->accepted) {
@@ -198,13 +198,13 @@ static void link_finish(struct kw_meta_link *link, enum kw_link_outcome outcome)
     }
     if (outcome != KW_LINK_AUTHENTICATED && outcome != KW_LINK_CANCELED) log_failure(link);
     uv_close((uv_handle_t *)&link->deadline, on_link_closed);
-    const struct kw_meta_transport *transport = link->transport;
+    const struct kw_raft_transport *transport = link->transport;
     if (is_stale_incarnation(link) && transport->options.on_stale_incarnation)
         transport->options.on_stale_incarnation(transport->options.ctx, link->shake.peer_id);
 }
 
 /* Fails the link, unless it has already failed. */
-static void link_fail(struct kw_meta_link *link, enum kw_link_outcome outcome) {
+static void link_fail(struct kw_raft_link *link, enum kw_link_outcome outcome) {
     bool first = link->outcome == KW_LINK_OPEN;
     if (!first && (link->outcome != KW_LINK_AUTHENTICATED || uv_is_closing((uv_handle_t *)link->tcp))) return;
     if (first) link_finish(link, outcome);
@@ -213,14 +213,14 @@ static void link_fail(struct kw_meta_link *link, enum kw_link_outcome outcome) {
     uv_close((uv_handle_t *)link->tcp, on_link_closed);
 }
 
-static void link_succeed(struct kw_meta_link *link) {
+static void link_succeed(struct kw_raft_link *link) {
     link->open--; /* the socket stays open */
     uv_read_stop((uv_stream_t *)link->tcp);
     link_finish(link, KW_LINK_AUTHENTICATED);
 }
 
 /* Sends the pending handshake output. Returns false on an error or a short write. */
-static bool link_flush(struct kw_meta_link *link) {
+static bool link_flush(struct kw_raft_link *link) {
     const unsigned char *bytes;
     size_t len = kw_handshake_take_output(&link->shake, &bytes);
     if (len == 0) return true;
@@ -229,14 +229,14 @@ static bool link_flush(struct kw_meta_link *link) {
 }
 
 static void on_alloc(uv_handle_t *handle, size_t suggested KW_UNUSED, uv_buf_t *buf) {
-    struct kw_meta_link *link = handle->data;
+    struct kw_raft_link *link = handle->data;
     unsigned char *at;
     size_t len = kw_handshake_input_buffer(&link->shake, &at);
     *buf = uv_buf_init((char *)at, (unsigned)len);
 }
 
 static void on_read(uv_stream_t *stream, ssize_t count_read, const uv_buf_t *buf KW_UNUSED) {
-    struct kw_meta_link *link = stream->data;
+    struct kw_raft_link *link = stream->data;
     if (count_read == 0) return;
     if (count_read < 0) {
         link_fail(link, KW_LINK_DISCONNECTED);
@@ -258,8 +258,8 @@ static void on_deadline(uv_timer_t *timer) {
 }
 
 /* Creates the socket and starts the timeout. Returns 0, or a libuv error that needs no cleanup. */
-static int link_open(struct kw_meta_link *link, struct kw_meta_transport *transport,
-                     void (*done)(struct kw_meta_link *link, uv_tcp_t *tcp)) {
+static int link_open(struct kw_raft_link *link, struct kw_raft_transport *transport,
+                     void (*done)(struct kw_raft_link *link, uv_tcp_t *tcp)) {
     memset(link, 0, sizeof(*link));
     link->transport = transport;
     link->done = done;
@@ -280,7 +280,7 @@ static int link_open(struct kw_meta_link *link, struct kw_meta_transport *transp
 }
 
 /* Records the peer's address, before a TLS relay hides it. */
-static void format_host(struct kw_meta_link *link) {
+static void format_host(struct kw_raft_link *link) {
     struct sockaddr_storage peer = {0};
     int len = sizeof(peer);
     (void)uv_tcp_getpeername(link->tcp, (struct sockaddr *)&peer, &len); /* on failure the host is "?" */
@@ -294,7 +294,7 @@ static void on_tls_failed(const char *host, const char *why) {
 }
 
 /* Starts a TLS relay if enabled, because libraft uses the socket directly. Returns 0 or a libuv error. */
-static int start_tls(struct kw_meta_link *link, const char *host) {
+static int start_tls(struct kw_raft_link *link, const char *host) {
     uv_loop_t *loop = link->transport->loop;
     int fd = -1;
     if (!kw_tls_enabled_for(KW_TLS_RAFT)) return 0;
@@ -304,7 +304,7 @@ static int start_tls(struct kw_meta_link *link, const char *host) {
 }
 
 /* `host` is the dialed name, or NULL for an accepted connection. */
-static void link_start(struct kw_meta_link *link, const char *host) {
+static void link_start(struct kw_raft_link *link, const char *host) {
     format_host(link);
     tune_socket(link->tcp);
     if (start_tls(link, host) != 0 || uv_read_start((uv_stream_t *)link->tcp, on_alloc, on_read) != 0 ||
@@ -314,7 +314,7 @@ static void link_start(struct kw_meta_link *link, const char *host) {
 }
 
 /* This and link_dial() start the handshake on a connected socket. */
-static void link_accept(struct kw_meta_link *link) {
+static void link_accept(struct kw_raft_link *link) {
     unsigned char nonce[KW_HANDSHAKE_NONCE];
     kw_random_bytes(nonce, KW_HANDSHAKE_NONCE);
     link->accepted = true;
@@ -323,7 +323,7 @@ static void link_accept(struct kw_meta_link *link) {
     link_start(link, NULL);
 }
 
-static void link_dial(struct kw_meta_link *link, const char *host, uint64_t id, enum kw_handshake_purpose purpose) {
+static void link_dial(struct kw_raft_link *link, const char *host, uint64_t id, enum kw_handshake_purpose purpose) {
     unsigned char nonce[KW_HANDSHAKE_NONCE];
     kw_random_bytes(nonce, KW_HANDSHAKE_NONCE);
     kw_handshake_dial(&link->shake, &link->transport->self, id, purpose, nonce);
@@ -345,35 +345,35 @@ enum {
     SOURCE_DELAY_MS = 100, /* the head start of the name, and the interval of checks for a new source address */
 };
 
-static void connect_by_name(struct kw_meta_dial *dial);
-static void connect_by_source(struct kw_meta_dial *dial);
+static void connect_by_name(struct kw_raft_dial *dial);
+static void connect_by_source(struct kw_raft_dial *dial);
 
 static void on_timer_closed(uv_handle_t *handle) {
-    struct kw_meta_dial *dial = handle->data;
-    struct kw_meta_transport *transport = dial->transport;
+    struct kw_raft_dial *dial = handle->data;
+    struct kw_raft_transport *transport = dial->transport;
     kw_free(dial);
     kw_transport_unref(transport);
 }
 
-static void dial_finish(struct kw_meta_dial *dial, uv_tcp_t *tcp) {
+static void dial_finish(struct kw_raft_dial *dial, uv_tcp_t *tcp) {
     KW_ASSERT(!dial->by_name && !dial->by_source && !dial->linked);
     LIST_REMOVE(dial, entry);
     uv_close((uv_handle_t *)&dial->timer, on_timer_closed);
     dial->done(dial->ctx, tcp, dial->canceled);
 }
 
-static void stop_connecting(struct kw_meta_dial *dial) {
+static void stop_connecting(struct kw_raft_dial *dial) {
     if (dial->by_name) kw_dial_cancel(dial->by_name);
     if (dial->by_source) kw_dial_cancel(dial->by_source);
     dial->by_name = dial->by_source = NULL;
 }
 
-static const char *subject_of(const struct kw_meta_dial *dial, char out[48]) {
+static const char *subject_of(const struct kw_raft_dial *dial, char out[48]) {
     snprintf(out, 48, "metadata node %llu", (unsigned long long)dial->id);
     return out;
 }
 
-static void report_unreachable(struct kw_meta_dial *dial, int err) {
+static void report_unreachable(struct kw_raft_dial *dial, int err) {
     char subject[48];
     kw_warning_ongoing(subject_of(dial, subject), UNREACHABLE_MS,
                        "Cannot connect to %s port %u: %s. Start that node, or check the network and DNS. If it is "
@@ -381,22 +381,22 @@ static void report_unreachable(struct kw_meta_dial *dial, int err) {
                        dial->address.host, dial->address.raft_port, uv_strerror(err));
 }
 
-static void report_reachable(struct kw_meta_dial *dial) {
+static void report_reachable(struct kw_raft_dial *dial) {
     char subject[48];
     uint64_t lasted_ms = kw_warning_clear(subject_of(dial, subject));
     if (lasted_ms) kw_log(KW_LOG_NOTICE, "%s: Reachable again after %.1fs.", subject, (double)lasted_ms / 1000);
 }
 
 /* Follows a failed attempt. Ends the dial if no other attempt is in progress or possible. */
-static void attempt_failed(struct kw_meta_dial *dial) {
+static void attempt_failed(struct kw_raft_dial *dial) {
     connect_by_source(dial);
     if (dial->by_name || dial->by_source) return;
     if (dial->err) report_unreachable(dial, dial->err);
     dial_finish(dial, NULL);
 }
 
-static void on_dial_link_done(struct kw_meta_link *link, uv_tcp_t *tcp) {
-    struct kw_meta_dial *dial = KW_CONTAINER_OF(link, struct kw_meta_dial, link);
+static void on_dial_link_done(struct kw_raft_link *link, uv_tcp_t *tcp) {
+    struct kw_raft_dial *dial = KW_CONTAINER_OF(link, struct kw_raft_dial, link);
     dial->linked = false;
     if (tcp || dial->canceled) {
         dial_finish(dial, tcp);
@@ -413,7 +413,7 @@ static void on_dial_link_done(struct kw_meta_link *link, uv_tcp_t *tcp) {
 }
 
 /* Starts the handshake on the first socket that connects. */
-static void open_link(struct kw_meta_dial *dial, int fd, bool by_source) {
+static void open_link(struct kw_raft_dial *dial, int fd, bool by_source) {
     KW_ASSERT(!dial->linked);
     if (dial->by_source) dial->source[0] = '\0'; /* interrupted, so it may be tried again */
     stop_connecting(dial);
@@ -435,7 +435,7 @@ static void open_link(struct kw_meta_dial *dial, int fd, bool by_source) {
 }
 
 static void on_name_connected(void *ctx, int fd, int err) {
-    struct kw_meta_dial *dial = ctx;
+    struct kw_raft_dial *dial = ctx;
     dial->by_name = NULL;
     dial->err = err;
     if (fd >= 0) {
@@ -446,7 +446,7 @@ static void on_name_connected(void *ctx, int fd, int err) {
 }
 
 static void on_source_connected(void *ctx, int fd, int err KW_UNUSED) {
-    struct kw_meta_dial *dial = ctx;
+    struct kw_raft_dial *dial = ctx;
     dial->by_source = NULL;
     if (fd >= 0) {
         open_link(dial, fd, true);
@@ -455,7 +455,7 @@ static void on_source_connected(void *ctx, int fd, int err KW_UNUSED) {
     }
 }
 
-static struct kw_dial *connect_to(struct kw_meta_dial *dial, const char *host, struct kw_dial_history *history,
+static struct kw_dial *connect_to(struct kw_raft_dial *dial, const char *host, struct kw_dial_history *history,
                                   kw_dial_fn *fn) {
     struct kw_dial_options options = {.host = host,
                                       .port = dial->address.raft_port,
@@ -464,7 +464,7 @@ static struct kw_dial *connect_to(struct kw_meta_dial *dial, const char *host, s
     return kw_dial_start(dial->transport->loop, &options, fn, dial);
 }
 
-static void connect_by_name(struct kw_meta_dial *dial) {
+static void connect_by_name(struct kw_raft_dial *dial) {
     KW_ASSERT(!dial->by_name && !dial->linked);
     dial->by_name = connect_to(dial, dial->address.host, &dial->memory, on_name_connected);
 }
@@ -475,7 +475,7 @@ static bool is_numeric(const char *host) {
 }
 
 /* Tries each source address once. A member that is configured by IP address is never looked for elsewhere. */
-static void connect_by_source(struct kw_meta_dial *dial) {
+static void connect_by_source(struct kw_raft_dial *dial) {
     const char *source = kw_hints_source(dial->transport, dial->id);
     if (!source || strcmp(source, dial->source) == 0 || is_numeric(dial->address.host)) return;
     if (dial->by_source) kw_dial_cancel(dial->by_source);
@@ -484,7 +484,7 @@ static void connect_by_source(struct kw_meta_dial *dial) {
 }
 
 static void on_dial_timer(uv_timer_t *timer) {
-    struct kw_meta_dial *dial = timer->data;
+    struct kw_raft_dial *dial = timer->data;
     if (dial->linked) return;
     if (dial->canceled) {
         dial_finish(dial, NULL);
@@ -493,14 +493,14 @@ static void on_dial_timer(uv_timer_t *timer) {
     }
 }
 
-struct kw_meta_dial *kw_meta_dial_start(struct kw_meta_transport *transport, uint64_t id, const char *address,
+struct kw_raft_dial *kw_raft_dial_start(struct kw_raft_transport *transport, uint64_t id, const char *address,
                                         enum kw_handshake_purpose purpose,
                                         void (*done)(void *ctx, uv_tcp_t *tcp, bool canceled), void *ctx) {
     KW_ASSERT(!transport->closing);
-    struct kw_meta_dial *dial = kw_malloc(sizeof(*dial));
+    struct kw_raft_dial *dial = kw_malloc(sizeof(*dial));
     char *why = transport->raft.errmsg;
-    *dial = (struct kw_meta_dial){.transport = transport, .id = id, .purpose = purpose, .done = done, .ctx = ctx};
-    if (kw_meta_address_parse(&dial->address, address, strlen(address), why, sizeof(transport->raft.errmsg)) != 0) {
+    *dial = (struct kw_raft_dial){.transport = transport, .id = id, .purpose = purpose, .done = done, .ctx = ctx};
+    if (kw_raft_address_parse(&dial->address, address, strlen(address), why, sizeof(transport->raft.errmsg)) != 0) {
         kw_free(dial);
         return NULL;
     }
@@ -513,12 +513,12 @@ struct kw_meta_dial *kw_meta_dial_start(struct kw_meta_transport *transport, uin
     return dial;
 }
 
-unsigned kw_meta_dial_level(const struct kw_meta_dial *dial) {
+unsigned kw_raft_dial_level(const struct kw_raft_dial *dial) {
     KW_ASSERT(dial->link.outcome == KW_LINK_AUTHENTICATED);
     return dial->link.shake.peer_level;
 }
 
-void kw_meta_dial_cancel(struct kw_meta_dial *dial) {
+void kw_raft_dial_cancel(struct kw_raft_dial *dial) {
     if (dial->canceled) return;
     dial->canceled = true;
     if (dial->linked) {
@@ -537,9 +537,9 @@ void kw_meta_dial_cancel(struct kw_meta_dial *dial) {
 
 enum { BACKLOG = 511 };
 
-static void on_incoming_done(struct kw_meta_link *link, uv_tcp_t *tcp) {
-    struct kw_meta_incoming *conn = KW_CONTAINER_OF(link, struct kw_meta_incoming, link);
-    struct kw_meta_transport *transport = link->transport;
+static void on_incoming_done(struct kw_raft_link *link, uv_tcp_t *tcp) {
+    struct kw_raft_incoming *conn = KW_CONTAINER_OF(link, struct kw_raft_incoming, link);
+    struct kw_raft_transport *transport = link->transport;
     struct kw_handshake *shake = &link->shake;
     TAILQ_REMOVE(&transport->incoming, conn, entry);
     if (tcp && shake->purpose == KW_PURPOSE_HINT) {
@@ -552,15 +552,15 @@ static void on_incoming_done(struct kw_meta_link *link, uv_tcp_t *tcp) {
     kw_transport_unref(transport);
 }
 
-static void drop_oldest(struct kw_meta_transport *transport) {
-    struct kw_meta_incoming *conn = TAILQ_FIRST(&transport->incoming);
+static void drop_oldest(struct kw_raft_transport *transport) {
+    struct kw_raft_incoming *conn = TAILQ_FIRST(&transport->incoming);
     while (conn && conn->link.outcome != KW_LINK_OPEN) conn = TAILQ_NEXT(conn, entry);
     if (conn) link_fail(&conn->link, KW_LINK_EVICTED);
 }
 
 static void on_connection(uv_stream_t *listener, int status) {
-    struct kw_meta_transport *transport = listener->data;
-    struct kw_meta_incoming *conn = kw_calloc(1, sizeof(*conn));
+    struct kw_raft_transport *transport = listener->data;
+    struct kw_raft_incoming *conn = kw_calloc(1, sizeof(*conn));
     if (status == 0) status = link_open(&conn->link, transport, on_incoming_done);
     if (status != 0) {
         kw_log_limited(&transport->accept_log, KW_LOG_WARNING,
@@ -581,7 +581,7 @@ static void on_connection(uv_stream_t *listener, int status) {
 }
 
 /* Returns 0 or a libuv error. */
-static int listen_on(struct kw_meta_transport *transport, int fd) {
+static int listen_on(struct kw_raft_transport *transport, int fd) {
     KW_ASSERT(transport->listener_count < KW_BIND_MAX);
     uv_tcp_t *listener = &transport->listeners[transport->listener_count];
     int err = uv_tcp_init(transport->loop, listener);
@@ -601,7 +601,7 @@ static int listen_on(struct kw_meta_transport *transport, int fd) {
 }
 
 /* Listens on the `bind` addresses. Returns 0, or RAFT_IOERR and sets errmsg. */
-static int listen_open(struct kw_meta_transport *transport) {
+static int listen_open(struct kw_raft_transport *transport) {
     int fds[KW_BIND_MAX];
     char *why = transport->raft.errmsg;
     size_t why_size = sizeof(transport->raft.errmsg);
@@ -619,11 +619,11 @@ static void on_handle_closed(uv_handle_t *handle) {
     kw_transport_unref(handle->data);
 }
 
-static void listen_close(struct kw_meta_transport *transport) {
+static void listen_close(struct kw_raft_transport *transport) {
     for (unsigned i = 0; i < transport->listener_count; i++) {
         uv_close((uv_handle_t *)&transport->listeners[i], on_handle_closed);
     }
-    for (struct kw_meta_incoming *conn = TAILQ_FIRST(&transport->incoming); conn; conn = TAILQ_NEXT(conn, entry)) {
+    for (struct kw_raft_incoming *conn = TAILQ_FIRST(&transport->incoming); conn; conn = TAILQ_NEXT(conn, entry)) {
         link_fail(&conn->link, KW_LINK_CANCELED);
     }
 }
@@ -631,7 +631,7 @@ static void listen_close(struct kw_meta_transport *transport) {
 /* ---- libraft's interface */
 
 static int transport_init(struct raft_uv_transport *raft, raft_id id, const char *address) {
-    struct kw_meta_transport *transport = raft->impl;
+    struct kw_raft_transport *transport = raft->impl;
     if (id == 0 || strlen(address) >= sizeof(transport->self.address)) {
         snprintf(raft->errmsg, sizeof(raft->errmsg), "the node ID is 0 or the address is too long");
         return RAFT_INVALID;
@@ -643,7 +643,7 @@ static int transport_init(struct raft_uv_transport *raft, raft_id id, const char
 }
 
 static int transport_listen(struct raft_uv_transport *raft, raft_uv_accept_cb on_accept) {
-    struct kw_meta_transport *transport = raft->impl;
+    struct kw_raft_transport *transport = raft->impl;
     transport->on_accept = on_accept;
     return listen_open(transport);
 }
@@ -656,15 +656,15 @@ static void on_dialed(void *ctx, uv_tcp_t *tcp, bool canceled) {
 
 static int transport_connect(struct raft_uv_transport *raft, struct raft_uv_connect *req, raft_id id,
                              const char *address, raft_uv_connect_cb cb) {
-    struct kw_meta_transport *transport = raft->impl;
+    struct kw_raft_transport *transport = raft->impl;
     if (transport->closing) return RAFT_CANCELED;
     if (kw_hints_has_left(transport, id)) return RAFT_NOCONNECTION; /* libraft retries until it is closed */
     req->cb = cb;
-    return kw_meta_dial_start(transport, id, address, KW_PURPOSE_RAFT, on_dialed, req) ? 0 : RAFT_NOCONNECTION;
+    return kw_raft_dial_start(transport, id, address, KW_PURPOSE_RAFT, on_dialed, req) ? 0 : RAFT_NOCONNECTION;
 }
 
 static void transport_close(struct raft_uv_transport *raft, raft_uv_transport_close_cb on_closed) {
-    struct kw_meta_transport *transport = raft->impl;
+    struct kw_raft_transport *transport = raft->impl;
     KW_ASSERT(!transport->closing);
     transport->closing = true;
     transport->on_closed = on_closed;
@@ -673,19 +673,19 @@ static void transport_close(struct raft_uv_transport *raft, raft_uv_transport_cl
     transport->last.data = transport;
     uv_close((uv_handle_t *)&transport->last, on_handle_closed);
     kw_hints_close(transport);
-    for (struct kw_meta_dial *dial = LIST_FIRST(&transport->dials); dial; dial = LIST_NEXT(dial, entry))
-        kw_meta_dial_cancel(dial);
+    for (struct kw_raft_dial *dial = LIST_FIRST(&transport->dials); dial; dial = LIST_NEXT(dial, entry))
+        kw_raft_dial_cancel(dial);
     listen_close(transport);
 }
 
-int kw_meta_transport_new(struct kw_meta_transport **out, uv_loop_t *loop,
-                          const struct kw_meta_transport_options *options) {
+int kw_raft_transport_new(struct kw_raft_transport **out, uv_loop_t *loop,
+                          const struct kw_raft_transport_options *options) {
     size_t cluster_len = strlen(options->cluster), secret_len = strlen(options->secret);
     if (cluster_len == 0 || cluster_len > KW_HANDSHAKE_CLUSTER_MAX) return KW_EINVALID;
-    if (secret_len > 0 && secret_len < KW_META_SECRET_MIN) return KW_EINVALID;
+    if (secret_len > 0 && secret_len < KW_RAFT_SECRET_MIN) return KW_EINVALID;
     if (options->raft_port == 0 || options->raft_port > UINT16_MAX) return KW_EINVALID;
 
-    struct kw_meta_transport *transport = kw_calloc(1, sizeof(*transport));
+    struct kw_raft_transport *transport = kw_calloc(1, sizeof(*transport));
     transport->loop = loop;
     transport->options = *options;
     transport->options.bind = transport->bind = kw_strdup(options->bind);
@@ -697,6 +697,7 @@ int kw_meta_transport_new(struct kw_meta_transport **out, uv_loop_t *loop,
     if (!options->handshake_timeout_ms) transport->options.handshake_timeout_ms = HANDSHAKE_TIMEOUT_MS;
     if (!options->pending_max) transport->options.pending_max = PENDING_MAX;
     TAILQ_INIT(&transport->incoming);
+    transport->self.level = options->level;
     transport->self.incarnation = options->incarnation;
     transport->self.check_peer = options->check_peer;
     transport->self.check_peer_ctx = options->ctx;
@@ -712,11 +713,11 @@ int kw_meta_transport_new(struct kw_meta_transport **out, uv_loop_t *loop,
     return 0;
 }
 
-struct raft_uv_transport *kw_meta_transport_raft(struct kw_meta_transport *transport) {
+struct raft_uv_transport *kw_raft_transport_uv(struct kw_raft_transport *transport) {
     return &transport->raft;
 }
 
-void kw_meta_transport_free(struct kw_meta_transport *transport) {
+void kw_raft_transport_free(struct kw_raft_transport *transport) {
     if (!transport) return;
     KW_ASSERT(transport->objects == 0);
     explicit_bzero(transport->secret, strlen(transport->secret));
@@ -725,6 +726,6 @@ void kw_meta_transport_free(struct kw_meta_transport *transport) {
     kw_free(transport);
 }
 
-void kw_meta_transport_stats(const struct kw_meta_transport *transport, struct kw_meta_transport_stats *out) {
+void kw_raft_transport_stats(const struct kw_raft_transport *transport, struct kw_raft_transport_stats *out) {
     *out = transport->stats;
 }

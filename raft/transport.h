@@ -18,21 +18,22 @@
 
 #include "raft/handshake.h"
 
-struct kw_meta_transport;
+struct kw_raft_transport;
 
-enum { KW_META_SECRET_MIN = 8 }; /* bytes */
+enum { KW_RAFT_SECRET_MIN = 8 }; /* bytes */
 
-struct kw_meta_transport_options {
+struct kw_raft_transport_options {
     const char *bind; /* space-separated listen addresses, or "*"; copied */
     unsigned raft_port;
     const char *secret;            /* copied; "" is allowed for loopback addresses only (the caller checks) */
     const char *alternate_secret;  /* borrowed; see handshake.h */
     const char *cluster;           /* 1 to 64 bytes; must match the peer's; copied */
+    unsigned level;                /* the highest format level that this node supports */
     unsigned handshake_timeout_ms; /* for connecting, and again for authenticating; default 2000 */
     unsigned pending_max;          /* unauthenticated connections; the oldest is evicted; default 64 */
     /*
      * Called when an outbound crash hint connection is authenticated (`up`), and once when it breaks. Not called for
-     * peers that kw_meta_transport_peers removed, or during shutdown. May be NULL.
+     * peers that kw_raft_transport_peers removed, or during shutdown. May be NULL.
      */
     void (*on_peer)(void *ctx, uint64_t id, bool up);
     /* Returns this node's term for a peer's query. If NULL, queries get no reply. */
@@ -51,30 +52,30 @@ struct kw_meta_transport_options {
  * Creates a transport for raft_uv_init, without binding. Returns 0, or KW_EINVALID for an invalid cluster name or port,
  * or a secret that is too short.
  */
-int kw_meta_transport_new(struct kw_meta_transport **out, uv_loop_t *loop,
-                          const struct kw_meta_transport_options *options);
-/* Returns the libraft interface, which is valid until kw_meta_transport_free. */
-struct raft_uv_transport *kw_meta_transport_raft(struct kw_meta_transport *transport);
+int kw_raft_transport_new(struct kw_raft_transport **out, uv_loop_t *loop,
+                          const struct kw_raft_transport_options *options);
+/* Returns the libraft interface, which is valid until kw_raft_transport_free. */
+struct raft_uv_transport *kw_raft_transport_uv(struct kw_raft_transport *transport);
 /* Call this after raft_close has called back, or before raft_init. Accepts NULL. */
-void kw_meta_transport_free(struct kw_meta_transport *transport);
+void kw_raft_transport_free(struct kw_raft_transport *transport);
 
 /*
  * Replaces the set of peers that have a crash hint connection, skipping this node. Reconnects to a peer whose address
  * changed. Call it after raft_init.
  */
-void kw_meta_transport_peers(struct kw_meta_transport *transport, const struct raft_configuration *conf);
+void kw_raft_transport_peers(struct kw_raft_transport *transport, const struct raft_configuration *conf);
 
 /*
  * Queries the term of each connected peer, and returns the number of queries sent. Each peer replies once, or its
  * connection closes (on_peer). `number` must increase with each call.
  */
-unsigned kw_meta_transport_query_terms(struct kw_meta_transport *transport, uint64_t number);
+unsigned kw_raft_transport_query_terms(struct kw_raft_transport *transport, uint64_t number);
 
 /* Returns the format level that a peer supports, or 0 if its crash hint connection is down. */
-unsigned kw_meta_transport_level(const struct kw_meta_transport *transport, uint64_t id);
+unsigned kw_raft_transport_level(const struct kw_raft_transport *transport, uint64_t id);
 
 /* Counters of inbound connections, for INFO. */
-struct kw_meta_transport_stats {
+struct kw_raft_transport_stats {
     uint64_t accepted;
     uint64_t rejected_secret;
     uint64_t rejected_protocol; /* bad protocol or version, or closed or timed out before authenticating */
@@ -82,6 +83,6 @@ struct kw_meta_transport_stats {
     uint64_t rejected_cluster;  /* wrong cluster, node ID or incarnation */
     uint64_t unchecked;         /* accepted, but not filtered because libraft reads differently */
 };
-void kw_meta_transport_stats(const struct kw_meta_transport *transport, struct kw_meta_transport_stats *out);
+void kw_raft_transport_stats(const struct kw_raft_transport *transport, struct kw_raft_transport_stats *out);
 
 #endif

@@ -15,12 +15,12 @@
  * Connects to node `id` at `address` (host:port:raftport) and authenticates. `done` runs once, from the loop, and takes
  * the socket, which is NULL on failure. Returns NULL and sets the transport's errmsg if the address is invalid.
  */
-struct kw_meta_dial *kw_meta_dial_start(struct kw_meta_transport *transport, uint64_t id, const char *address,
+struct kw_raft_dial *kw_raft_dial_start(struct kw_raft_transport *transport, uint64_t id, const char *address,
                                         enum kw_handshake_purpose purpose,
                                         void (*done)(void *ctx, uv_tcp_t *tcp, bool canceled), void *ctx);
 /* Returns the peer's format level. Call it from `done`, after a success. */
-unsigned kw_meta_dial_level(const struct kw_meta_dial *dial);
-void kw_meta_dial_cancel(struct kw_meta_dial *dial); /* `done` still runs */
+unsigned kw_raft_dial_level(const struct kw_raft_dial *dial);
+void kw_raft_dial_cancel(struct kw_raft_dial *dial); /* `done` still runs */
 
 /* ---- hint.c */
 struct kw_hints {
@@ -31,40 +31,40 @@ struct kw_hints {
 };
 
 /* Takes ownership of a peer's inbound connection, and closes its previous one. */
-void kw_hints_accept(struct kw_meta_transport *transport, uint64_t id, const char *ip, uv_tcp_t *tcp);
+void kw_hints_accept(struct kw_raft_transport *transport, uint64_t id, const char *ip, uv_tcp_t *tcp);
 /* Returns the source IP address of a peer's open inbound connection, or NULL. Borrowed until the loop runs again. */
-const char *kw_hints_source(struct kw_meta_transport *transport, uint64_t id);
+const char *kw_hints_source(struct kw_raft_transport *transport, uint64_t id);
 /* Returns true if the node has been removed from the peers, and is not connected to this one. */
-bool kw_hints_has_left(struct kw_meta_transport *transport, uint64_t id);
+bool kw_hints_has_left(struct kw_raft_transport *transport, uint64_t id);
 /* Stops reporting the source address `ip`, because the peer could not be authenticated there. */
-void kw_hints_forget_source(struct kw_meta_transport *transport, uint64_t id, const char *ip);
-/* Closes all connections. kw_meta_transport_query_terms() and kw_meta_transport_level() return 0 from then on. */
-void kw_hints_close(struct kw_meta_transport *transport);
+void kw_hints_forget_source(struct kw_raft_transport *transport, uint64_t id, const char *ip);
+/* Closes all connections. kw_raft_transport_query_terms() and kw_raft_transport_level() return 0 from then on. */
+void kw_hints_close(struct kw_raft_transport *transport);
 
-struct kw_meta_transport {
+struct kw_raft_transport {
     struct raft_uv_transport raft;
     uv_loop_t *loop; /* borrowed */
     struct kw_handshake_self self;
     char *bind, *secret; /* owned */
-    struct kw_meta_transport_options options;
+    struct kw_raft_transport_options options;
 
     raft_uv_accept_cb on_accept;
     raft_uv_transport_close_cb on_closed;
     uv_tcp_t listeners[KW_BIND_MAX];
     unsigned listener_count;
-    TAILQ_HEAD(, kw_meta_incoming) incoming; /* oldest first */
+    TAILQ_HEAD(, kw_raft_incoming) incoming; /* oldest first */
     unsigned pending;                        /* incoming connections that are still authenticating */
-    LIST_HEAD(, kw_meta_dial) dials;
+    LIST_HEAD(, kw_raft_dial) dials;
     struct kw_hints hints;
     uv_timer_t last;  /* defers the close callback even if nothing is open */
     unsigned objects; /* see transport.c */
     bool opened, closing;
 
-    struct kw_meta_transport_stats stats;
+    struct kw_raft_transport_stats stats;
     struct kw_log_limit rejection_logs[KW_REASON_COUNT], timeout_log, eviction_log, accept_log;
 };
 
 /* Releases one reference in `objects`. The last one completes a pending close. */
-void kw_transport_unref(struct kw_meta_transport *transport);
+void kw_transport_unref(struct kw_raft_transport *transport);
 
 #endif

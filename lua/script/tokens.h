@@ -1,8 +1,8 @@
 /*
  * A Lua 5.1 tokenizer that skips comments. It does not check syntax and accepts any bytes. Thread-safe.
  *
- * The metadata service meters scripts by their tokens (meta/locks/prefix/meter.c), so changing the output requires a
- * new format level.
+ * The metadata service meters scripts by their tokens (meta/locks/prefix/state/meter.c), so changing the output
+ * requires a new format level.
  */
 #ifndef KW_LUA_SCRIPT_TOKENS_H
 #define KW_LUA_SCRIPT_TOKENS_H

@@ -170,7 +170,6 @@ void kw_api_start(struct kw_api *api, struct kw_raft_node *raft_node, struct kw_
     api->failover = failover;
     api->leases = leases;
     api->migration = migration;
-    if (leases) kw_leases_listen(leases, kw_api_lock_event, api);
     uv_prepare_start(&api->flush, on_prepare);
     uv_timer_start(&api->tick, on_tick, TICK_MS, TICK_MS);
     uv_timer_start(&api->heartbeat, on_heartbeat, KW_HEARTBEAT_MS, KW_HEARTBEAT_MS);

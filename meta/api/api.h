@@ -9,15 +9,18 @@
 #include <uv.h>
 
 #include "base/config/config.h"
-#include "meta/failover/failover.h"
-#include "meta/leader/observer.h"
-#include "meta/locks/leases.h"
-#include "meta/migration/migration.h"
-#include "meta/settings.h"
+#include "meta/settings/settings.h"
+#include "meta/state/state.h"
 #include "raft/node.h"
 
 struct kw_api;
 struct kw_api_feature;
+
+/* The features' leader tasks. The API only keeps these pointers for the commands that use them. */
+struct kw_failover;
+struct kw_leases;
+struct kw_migrator;
+struct kw_observer;
 
 struct kw_api_options {
     struct kw_config *cfg;                        /* borrowed */

@@ -1,4 +1,4 @@
-/* Functions that are private to raft/api. */
+/* Functions that are private to meta/api. */
 #ifndef KW_META_API_API_INTERNAL_H
 #define KW_META_API_API_INTERNAL_H
 
@@ -17,8 +17,6 @@ const char *kw_api_session_describe(const struct kw_api_session *session);
 
 /* Returns the number of bytes that are ready to be written to the socket. */
 size_t kw_api_unsent_bytes(const struct kw_api_session *session);
-/* Queues output for the end of the loop iteration. Returns false if it closed the session (no memory, or limit). */
-bool kw_api_send(struct kw_api_session *session, const void *bytes, size_t len);
 bool kw_api_send_chunk(struct kw_api_session *session, struct kw_chunk *chunk);
 void kw_api_mark_dirty(struct kw_api_session *session);
 void kw_api_flush(struct kw_api *api);
@@ -57,6 +55,5 @@ void kw_api_watch_heartbeat(struct kw_api *api);          /* sends a heartbeat t
 void kw_api_watch_role(struct kw_api *api);               /* sends one if the leader has changed */
 void kw_api_watch_resume(struct kw_api_session *session); /* after a long reply */
 void kw_api_watch_leader(struct kw_api_call *call);       /* replies with the node ID, and sends only heartbeats */
-kw_lock_event_fn kw_api_lock_event;
 
 #endif

@@ -32,7 +32,7 @@ bool kw_api_lookup(const struct kw_api *api, enum kw_meta_table table, const cha
 /* ---- error replies */
 
 static void reply_not_leader(struct kw_api *api, struct kw_str *out) {
-    struct kw_meta_address address;
+    struct kw_raft_address address;
     uint64_t leader = api->raft_node ? kw_raft_node_leader(api->raft_node, &address) : 0;
     if (leader == 0 || leader == (uint64_t)api->options.settings->id) {
         kw_str_resp_error(out, "NOLEADER this metadata node has no leader. Retry here or on another metadata node");
@@ -75,7 +75,7 @@ void kw_api_lock_error(struct kw_api *api, struct kw_str *out, int code) {
     }
 }
 
-void kw_api_result_error(struct kw_str *out, const struct kw_meta_result *result) {
+void kw_api_result_error(struct kw_str *out, const struct kw_record_result *result) {
     KW_ASSERT(result->code != 0);
     switch (result->code) {
     case KW_ECONFLICT:
@@ -126,7 +126,7 @@ static void run_read(struct kw_api_pending *pending, bool linear) {
 }
 
 /* Records the outcome only. The reply is built when it is next in order and the output has capacity. */
-static void on_read(void *ctx, int code, const struct kw_meta_result *result KW_UNUSED) {
+static void on_read(void *ctx, int code, const struct kw_record_result *result KW_UNUSED) {
     struct kw_api_pending *pending = ctx;
     pending->code = code;
     pending->read_due = pending->session != NULL;
@@ -182,7 +182,7 @@ struct kw_api_pending *kw_api_defer_with(struct kw_api_call *call, void *data, v
     return pending;
 }
 
-void kw_api_on_submitted(void *ctx, int code, const struct kw_meta_result *result) {
+void kw_api_on_submitted(void *ctx, int code, const struct kw_record_result *result) {
     struct kw_api_pending *pending = ctx;
     if (pending->session) {
         if (code) {
@@ -224,7 +224,7 @@ void kw_api_call_rerunning(struct kw_api_call *call) {
     run_write(save_call(call));
 }
 
-static void rerun_on_conflict(void *ctx, int code, const struct kw_meta_result *result) {
+static void rerun_on_conflict(void *ctx, int code, const struct kw_record_result *result) {
     struct kw_api_pending *pending = ctx;
     if (code || result->code != KW_ECONFLICT || !pending->session) {
         kw_api_on_submitted(pending, code, result);
@@ -266,7 +266,7 @@ void kw_api_batch_release(struct kw_api_pending *pending) {
     kw_api_pending_done(pending);
 }
 
-void kw_api_reply_ok(struct kw_api_pending *pending, const struct kw_meta_result *result) {
+void kw_api_reply_ok(struct kw_api_pending *pending, const struct kw_record_result *result) {
     if (result->code) {
         kw_api_result_error(&pending->reply, result);
     } else {
@@ -274,7 +274,7 @@ void kw_api_reply_ok(struct kw_api_pending *pending, const struct kw_meta_result
     }
 }
 
-void kw_api_reply_version(struct kw_api_pending *pending, const struct kw_meta_result *result) {
+void kw_api_reply_version(struct kw_api_pending *pending, const struct kw_record_result *result) {
     if (result->code) {
         kw_api_result_error(&pending->reply, result);
     } else {
@@ -282,7 +282,7 @@ void kw_api_reply_version(struct kw_api_pending *pending, const struct kw_meta_r
     }
 }
 
-void kw_api_reply_deleted(struct kw_api_pending *pending, const struct kw_meta_result *result) {
+void kw_api_reply_deleted(struct kw_api_pending *pending, const struct kw_record_result *result) {
     if (result->code && result->code != KW_EUNKNOWN) {
         kw_api_result_error(&pending->reply, result);
     } else {

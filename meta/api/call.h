@@ -139,7 +139,7 @@ struct kw_api_session {
     struct kw_table tags;   /* pending replies by tag; replaces the queue */
 };
 
-typedef void kw_api_result_fn(struct kw_api_pending *pending, const struct kw_meta_result *result);
+typedef void kw_api_result_fn(struct kw_api_pending *pending, const struct kw_record_result *result);
 
 /* A deferred reply. It holds the request's position in the session's reply order. */
 struct kw_api_pending {
@@ -249,6 +249,8 @@ bool kw_api_resolve(const struct kw_api_commands *table, struct kw_api_call *cal
 /* ---- session.c, pending.c */
 /* Logs that the session sent a wrong secret, and delays its next request. */
 void kw_api_auth_failed(struct kw_api_session *session);
+/* Queues output for the end of the loop iteration. Returns false if it closed the session (no memory, or limit). */
+bool kw_api_send(struct kw_api_session *session, const void *bytes, size_t len);
 /* Returns the bytes of replies that the client has not read yet. */
 size_t kw_api_unread_bytes(const struct kw_api_session *session);
 /* Derives a request ID from the tag of the current request. */
@@ -258,14 +260,12 @@ kw_api_handler kw_api_tagged;
 /* ---- watch.c */
 /* Returns the version of the last script flush, or 0 if there was none. */
 uint64_t kw_api_scripts_flushed(const struct kw_api *api);
-void kw_api_watch_request_reports(struct kw_api *api); /* see meta/admin/reports.c */
+void kw_api_watch_request_reports(struct kw_api *api); /* see meta/status/proxy_reports.c */
+/* Returns the RESP3 pushes that follow the current entry to the subscribers of lock events, or NULL if there are none.
+ */
+struct kw_str *kw_api_watch_lock_events(struct kw_api *api);
 void kw_api_watch_stop(struct kw_api_session *session);
 kw_api_handler kw_api_watch, kw_api_events;
-
-/* ---- relay.c */
-extern const struct kw_api_feature kw_relay_feature;
-/* Makes this connection the one that gets the proxy's questions. Copies the ID. */
-void kw_api_relay_attach(struct kw_api_session *session, struct kw_arg proxy_id);
 
 /* ---- pending.c */
 /* Reserves the next position in the session's reply order. Copies the arguments. */
@@ -307,7 +307,7 @@ void kw_api_raft_error(struct kw_api *api, struct kw_str *out, int code);
 /* The same, with the error codes of LOCK. */
 void kw_api_lock_error(struct kw_api *api, struct kw_str *out, int code);
 /* Writes the error reply for a record that the state machine rejected. */
-void kw_api_result_error(struct kw_str *out, const struct kw_meta_result *result);
+void kw_api_result_error(struct kw_str *out, const struct kw_record_result *result);
 /* Derives the request ID of a call's nth record. No I/O. */
 void kw_api_request_id(unsigned char out[KW_REQUEST_ID_SIZE], const struct kw_api_call *call, unsigned nth);
 kw_api_result_fn kw_api_reply_ok, kw_api_reply_version, kw_api_reply_deleted;
@@ -346,7 +346,7 @@ void kw_api_pair_bulk(struct kw_str *out, const char *name, const void *bytes, s
 
 /* "host:port", with an IPv6 host in brackets. */
 struct kw_api_address {
-    char text[KW_META_ADDRESS_SIZE];
+    char text[KW_RAFT_ADDRESS_SIZE];
 };
 struct kw_api_address kw_api_host_port(const char *host, unsigned port);
 struct kw_api_address kw_api_node_address(const struct kw_map_node *node);

@@ -309,7 +309,7 @@ bool kw_api_stream_image(struct kw_api_session *session) {
     struct kw_api_pending *pending = session->head;
     KW_ASSERT(pending->image && pending->done);
     size_t count;
-    const struct kw_pattern_part *pieces = kw_meta_image_pieces(pending->image, &count);
+    const struct kw_image_piece *pieces = kw_meta_image_pieces(pending->image, &count);
     if (!pending->streaming) {
         struct kw_str head = {0};
         kw_str_printf(&head, "$%zu\r\n", kw_meta_image_bytes(pending->image));
@@ -320,7 +320,7 @@ bool kw_api_stream_image(struct kw_api_session *session) {
     }
     while (pending->piece < count) {
         if (kw_api_unsent_bytes(session) >= KW_API_OUT_HIGH) return false;
-        const struct kw_pattern_part *piece = &pieces[pending->piece];
+        const struct kw_image_piece *piece = &pieces[pending->piece];
         size_t left = piece->len - pending->piece_off;
         size_t take = left < PIECE_SIZE ? left : PIECE_SIZE;
         if (!kw_api_send(session, (const char *)piece->base + pending->piece_off, take)) return false;

@@ -14,7 +14,7 @@
 #include "base/hash.h"
 #include "cluster/failover/operation.h"
 #include "meta/api/api_internal.h"
-#include "meta/leader/handover.h"
+#include "meta/state/operations.h"
 
 enum { MAPS_RETAINED = 8 }; /* older maps, so that a watcher that reconnects can get a diff */
 
@@ -211,7 +211,7 @@ static void publish_migration(struct kw_api *api) {
     kw_api_lookup(api, KW_META_OPERATIONS, KW_MIGRATION_KEY, &item);
     if (item.version == api->watchers->migration_version) return;
     api->watchers->migration_version = item.version;
-    bool runs = kw_handover_read(&op, kw_api_state(api)) && op.step != KW_MIGRATION_ENDED;
+    bool runs = kw_operations_read_migration(&op, kw_api_state(api)) && op.step != KW_MIGRATION_ENDED;
     if (!runs || op.transfer_count > 0) publish(api, MIGRATION, runs ? kw_migration_op_id(&op) : 0, 0);
     kw_migration_op_deinit(&op);
 }
@@ -271,29 +271,8 @@ void kw_api_watch_resume(struct kw_api_session *session) {
 
 /* ---- lock events */
 
-static const char *lock_event_name(const struct kw_lock_event *event) {
-    const struct kw_claim *claim = event->claim;
-    if (!claim || claim->token == 0) return NULL;
-    /* otherwise renewed */
-    if (event->kind == KW_CLAIM_HOLDS) return claim->token == claim->version ? "granted" : NULL;
-    if (event->kind != KW_CLAIM_REMOVED) return NULL;
-    if (event->op == KW_LOCK_END) return "expired";
-    return event->op == KW_LOCK_FORCE ? "lost" : "released";
-}
-
-/* Events occur in the middle of a state change, where no connection may be closed. They are sent after the change. */
-void kw_api_lock_event(void *ctx, const struct kw_lock_event *event) {
-    struct kw_api_watchers *watchers = ((struct kw_api *)ctx)->watchers;
-    const char *event_name = watchers->lock_subscribers ? lock_event_name(event) : NULL;
-    if (!event_name) return;
-    struct kw_str text = {0};
-    kw_str_printf(&text, "%s %llu ", event_name, (unsigned long long)event->claim->token);
-    kw_str_append(&text, event->claim->owner, event->claim->owner_len);
-    kw_str_resp_push(&watchers->lock_events, 3, 4);
-    kw_str_resp_named_text(&watchers->lock_events, "keyway", "lock");
-    kw_str_resp_bulk(&watchers->lock_events, event->claim->name, event->claim->name_len);
-    kw_str_resp_bulk(&watchers->lock_events, text.data, text.len);
-    kw_str_deinit(&text);
+struct kw_str *kw_api_watch_lock_events(struct kw_api *api) {
+    return api->watchers->lock_subscribers ? &api->watchers->lock_events : NULL;
 }
 
 /* KEYWAY EVENTS */

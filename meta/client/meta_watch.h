@@ -6,7 +6,7 @@
 #define KW_META_CLIENT_META_WATCH_H
 
 #include "meta/client/meta_client.h"
-#include "meta/state/map.h"
+#include "meta/state/slot_map.h"
 
 struct kw_meta_watch;
 

@@ -9,11 +9,24 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "meta/commands/features.h"
+#include "meta/locks/prefix/state/emulation.h"
+#include "meta/machine/machine.h"
+#include "meta/proxies/script_cache.h"
+
+#define MIB                   UINT64_C(1048576)
+#define WRITE_QUEUE_BYTES_MAX (64 * MIB) /* scripts that were admitted but are not applied yet */
+#define OTHER_BYTES_MAX       (16 * MIB) /* slot map, users, settings, request IDs and the overhead of the caches */
+
+_Static_assert(KW_LOCK_QUOTA_MAX + KW_PREFIX_QUOTA_MAX + KW_PREFIX_QUOTA_MAX / KW_EMULATION_RESERVE_DIVISOR +
+                       KW_EMULATION_CACHE_BYTES_MAX + (uint64_t)KW_EMULATION_SCRIPTS_MAX * KW_EMULATION_VALUE_MAX +
+                       KW_SCRIPT_CACHE_BYTES_MAX + WRITE_QUEUE_BYTES_MAX + OTHER_BYTES_MAX <=
+                   KW_API_BULK_MAX,
+               "a backup must fit when every quota and cache is full");
 
 static void handle_backup(struct kw_api_call *call) {
     KW_ASSERT(call->linear);
     /* A backup is always a confirmed read, so its reply is a pending one. */
-    call->pending->image = kw_raft_node_backup(call->api->raft_node);
+    call->pending->image = kw_meta_state_freeze(kw_raft_node_state(call->api->raft_node));
     if (kw_meta_image_bytes(call->pending->image) <= KW_API_BULK_MAX) return;
     kw_meta_image_free(call->pending->image);
     call->pending->image = NULL;
@@ -39,7 +52,7 @@ static void restore_free(void *data) {
     kw_free(restore);
 }
 
-static void on_part(void *ctx, int code, const struct kw_meta_result *result);
+static void on_part(void *ctx, int code, const struct kw_record_result *result);
 
 /* Submits the next part. Returns false if none is left. */
 static bool submit_part(struct kw_api_pending *pending) {
@@ -53,7 +66,7 @@ static bool submit_part(struct kw_api_pending *pending) {
     return true;
 }
 
-static void on_part(void *ctx, int code, const struct kw_meta_result *result) {
+static void on_part(void *ctx, int code, const struct kw_record_result *result) {
     struct kw_api_pending *pending = ctx;
     if (code) {
         kw_api_raft_error(pending->api, &pending->reply, code);

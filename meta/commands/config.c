@@ -190,7 +190,7 @@ static void handle_cluster_config_set(struct kw_api_call *call) {
 }
 
 /* Runs once per key. The reply is the number of deleted keys, or the first error. */
-static void on_key_deleted(void *ctx, int code, const struct kw_meta_result *result) {
+static void on_key_deleted(void *ctx, int code, const struct kw_record_result *result) {
     struct kw_api_pending *pending = ctx;
     if (code && !pending->code) pending->code = code;
     if (!code) pending->count += result->code == 0;

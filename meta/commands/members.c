@@ -3,22 +3,8 @@
 
 #include "base/base.h"
 #include "base/error.h"
-#include "meta/commands/status.h"
-
-void kw_api_members(const struct kw_raft_node_stats *stats, struct kw_str *out, int resp) {
-    kw_str_resp_array(out, stats->member_count);
-    for (unsigned i = 0; i < stats->member_count; i++) {
-        const struct kw_raft_node_member *member = &stats->members[i];
-        kw_str_resp_map(out, resp, 6);
-        kw_str_resp_named_int(out, "id", (long long)member->peer.id);
-        kw_str_resp_named_text(out, "address",
-                               kw_api_host_port(member->peer.address.host, member->peer.address.port).text);
-        kw_str_resp_named_int(out, "raft_port", member->peer.address.raft_port);
-        kw_str_resp_named_int(out, "voter", member->voter);
-        kw_str_resp_named_int(out, "match_index", (long long)member->match_index);
-        kw_str_resp_named_int(out, "format_level", member->level);
-    }
-}
+#include "meta/commands/features.h"
+#include "meta/status/status.h"
 
 static void handle_meta_list(struct kw_api_call *call) {
     struct kw_raft_node_stats stats;
@@ -42,7 +28,7 @@ static bool require_member(struct kw_api_call *call, const struct kw_raft_node_s
 enum { LEADERSHIP_TRANSFER = 0 };
 
 /* Writes the outcome of a membership change. pending->count holds the node ID. */
-static void on_changed(void *ctx, int code, const struct kw_meta_result *result KW_UNUSED) {
+static void on_changed(void *ctx, int code, const struct kw_record_result *result KW_UNUSED) {
     struct kw_api_pending *pending = ctx;
     const char *invalid_text = pending->data;
     switch (code) {
@@ -86,16 +72,16 @@ static bool get_leader_stats(struct kw_api_call *call, struct kw_raft_node_stats
 
 static void handle_meta_add(struct kw_api_call *call) {
     struct kw_raft_node_stats stats;
-    struct kw_meta_peer peer = {0};
+    struct kw_raft_peer peer = {0};
     char why[256] = "";
     if (!parse_id(call, &call->args[0], &peer.id)) return;
-    if (kw_meta_address_parse(&peer.address, call->args[1].data, call->args[1].len, why, sizeof(why))) {
+    if (kw_raft_address_parse(&peer.address, call->args[1].data, call->args[1].len, why, sizeof(why))) {
         kw_str_resp_error(call->out, "ERR invalid address %s", why);
         return;
     }
     if (!get_leader_stats(call, &stats)) return;
-    if (stats.member_count >= KW_META_PEERS_MAX) {
-        kw_str_resp_error(call->out, "ERR the service already has the maximum of %d metadata nodes", KW_META_PEERS_MAX);
+    if (stats.member_count >= KW_RAFT_PEERS_MAX) {
+        kw_str_resp_error(call->out, "ERR the service already has the maximum of %d metadata nodes", KW_RAFT_PEERS_MAX);
         return;
     }
     struct kw_api_pending *pending = change_pending(

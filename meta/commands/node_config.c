@@ -1,13 +1,11 @@
 /*
  * KEYWAY NODECONFIG: the Redis settings that clients have changed with CONFIG SET through a proxy. The leader reapplies
- * them to nodes that restart or join (meta/failover/maintenance.h). KEYWAY PROBLEMS: the maintenance steps that keep
- * failing.
+ * them to nodes that restart or join (meta/failover/maintenance.h).
  */
 #include "cluster/topology/node_config.h"
 #include "base/base.h"
 #include "base/error.h"
-#include "meta/commands/health.h"
-#include "meta/failover/maintenance.h"
+#include "meta/commands/features.h"
 
 static void handle_list(struct kw_api_call *call) {
     struct kw_ptable_item item;
@@ -21,7 +19,7 @@ static void handle_list(struct kw_api_call *call) {
 }
 
 /* Replies after the last record, with the number of settings that were written or deleted, or with the first error. */
-static void on_written(void *ctx, int code, const struct kw_meta_result *result) {
+static void on_written(void *ctx, int code, const struct kw_record_result *result) {
     struct kw_api_pending *pending = ctx;
     if (!code && result->code != KW_EUNKNOWN) {
         code = result->code;
@@ -79,28 +77,12 @@ static void handle_del(struct kw_api_call *call) {
     write_settings(call, KW_RECORD_DELETE);
 }
 
-void kw_api_node_problems(const struct kw_api *api, struct kw_api_list *list) {
-    for (enum kw_node_problem kind = 0; kind < KW_PROBLEM_WRITES; kind++) {
-        struct kw_str message = {0};
-        if (kw_maintenance_problem(kw_failover_maintenance(api->failover), kind, &message))
-            kw_api_list_printf(list, "%s", message.data);
-        kw_str_deinit(&message);
-    }
-}
-
-static void handle_problems(struct kw_api_call *call) {
-    struct kw_api_list messages = {0};
-    kw_api_node_problems(call->api, &messages);
-    kw_api_list_write(&messages, call->out);
-}
-
 /* clang-format off */
 static const struct kw_api_command commands[] = {
     {"keyway|nodeconfig", -3, KW_API_GROUP, 0, NULL, 0, NULL, NULL},
     {"keyway|nodeconfig|del", -4, KW_API_WRITE, 0, handle_del, 0, "<name> [<name> ...]", "Forget stored Redis settings. The nodes keep their current values."},
     {"keyway|nodeconfig|list", 3, KW_API_READ, 0, handle_list, 0, "", "Return the Redis settings that are reapplied to nodes that restart or join."},
     {"keyway|nodeconfig|set", -5, KW_API_WRITE, 0, handle_set, 0, "<name> <value> [<name> <value> ...]", "Store Redis settings that a proxy has applied to the nodes. Used by proxies."},
-    {"keyway|problems", 2, KW_API_READ, 0, handle_problems, 0, "", "List the maintenance steps that Redis nodes keep rejecting. Only the leader knows them."},
 };
 /* clang-format on */
 const struct kw_api_feature kw_node_config_feature = {commands, KW_ARRAY_LEN(commands), 0, {0}};

@@ -6,7 +6,8 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "meta/commands/features.h"
-#include "meta/commands/quota.h"
+#include "meta/locks/state/lock.h"
+#include "meta/proxies/script_cache.h"
 
 enum {
     SCAN_COUNT = 10,
@@ -97,7 +98,7 @@ static bool parse_put(struct kw_api_call *call, const struct kw_arg *args, size_
         !kw_api_table_fits(call->out, table, key, value))
         return false;
     *record = kw_record_write(table, *key, value, expect);
-    return kw_quota_admit_script(call->api, record, call->out);
+    return kw_script_cache_admit(call->api, record, call->out);
 }
 
 /* Parses: table key [EXPECT version]. Returns false after writing an error. */
@@ -126,7 +127,7 @@ static void handle_delete(struct kw_api_call *call) {
 
 /* ---- atomic groups */
 
-static void reply_group(struct kw_api_pending *pending, const struct kw_meta_result *result) {
+static void reply_group(struct kw_api_pending *pending, const struct kw_record_result *result) {
     unsigned long long nth = (unsigned long long)result->version + 1;
     switch (result->code) {
     case 0: kw_str_resp_int(&pending->reply, (long long)result->version); break;

@@ -6,8 +6,9 @@
 
 #include "base/base.h"
 #include "base/clock.h"
-#include "meta/commands/features.h"
-#include "meta/state/history/history.h"
+#include "meta/failover/commands.h"
+#include "meta/failover/failover.h"
+#include "meta/history/state/history.h"
 
 #define PAUSE_MAX_MS (UINT64_C(365) * 24 * 3600 * 1000)
 

@@ -92,7 +92,7 @@ void kw_cross_slot_reset(struct kw_raft_node *raft_node) {
         (void)kw_raft_node_submit(raft_node, &record, NULL, NULL);
 }
 
-static void on_saved(void *ctx, int code, const struct kw_meta_result *result) {
+static void on_saved(void *ctx, int code, const struct kw_record_result *result) {
     struct kw_failover *failover = ctx;
     KW_ASSERT(failover->saving_cross_slot);
     failover->saving_cross_slot = false;

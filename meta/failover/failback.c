@@ -14,8 +14,8 @@
 #include "cluster/restore.h"
 #include "meta/failover/cross_slot.h"
 #include "meta/failover/internal.h"
-#include "meta/leader/handover.h"
-#include "meta/state/history/history.h"
+#include "meta/history/state/history.h"
+#include "meta/state/operations.h"
 
 enum { REQUEST_MS = 1000 }; /* longest time between the event of a failback and the event of its failover */
 
@@ -39,7 +39,7 @@ static bool is_node_idle(const struct kw_failover *failover, unsigned index) {
 static bool is_idle(const struct kw_failover *failover) {
     const struct kw_meta_state *state = kw_failover_state(failover);
     struct kw_ptable_item item;
-    if (failover->op_version || kw_handover_is_migrating(state) || kw_failover_pause_left_ms(state) != 0 ||
+    if (failover->op_version || kw_operations_is_migrating(state) || kw_failover_pause_left_ms(state) != 0 ||
         kw_meta_state_get(state, KW_META_FAMILIES, KW_FAMILIES_CHANGE, &item) ||
         kw_meta_state_get(state, KW_META_FAMILIES, KW_RESTORE_KEY, &item))
         return false;

@@ -17,9 +17,9 @@
 #include "base/warning.h"
 #include "cluster/failover/witness.h"
 #include "meta/failover/cross_slot.h"
+#include "meta/failover/handover.h"
 #include "meta/failover/internal.h"
-#include "meta/leader/handover.h"
-#include "meta/state/history/history.h"
+#include "meta/history/state/history.h"
 
 enum { TICK_MS = 250, POLL_WAIT_MS = 100, RETRY_MS = 20, ALARM_GRACE_MS = 300, STUCK_STEP_MS = 10000 };
 enum {

@@ -20,7 +20,7 @@
 #include "cluster/redis_reply.h"
 #include "cluster/topology/lock_module.h"
 #include "meta/failover/internal.h"
-#include "meta/leader/handover.h"
+#include "meta/state/operations.h"
 
 enum { LAGGING_POLL_MS = 25 }; /* for the primary's offset, while transactions wait for extensions */
 enum { GRANT_RETRY_MS = 100, REJECTED_RETRY_MS = 2000, NUMBER_SIZE = 24, GRANT_ARGS = 5 };
@@ -179,7 +179,7 @@ static void change_lease(struct kw_failover *failover, const struct shards *shar
     if (kw_failover_command(failover, node->id, on_lease_changed, request, grant.argc, grant.argv)) kw_free(request);
 }
 
-static void on_leadership_confirmed(void *ctx, int code, const struct kw_meta_result *result KW_UNUSED) {
+static void on_leadership_confirmed(void *ctx, int code, const struct kw_record_result *result KW_UNUSED) {
     struct kw_failover *failover = ctx;
     KW_ASSERT(failover->confirming_grants);
     failover->confirming_grants = false;
@@ -261,7 +261,7 @@ static bool may_lag(const struct kw_failover *failover, const struct shards *sha
     }
     bool has_failed =
         node_state->health == KW_HEALTH_GONE || (node_state->health == KW_HEALTH_UNRESPONSIVE && !node_state->busy);
-    return !has_failed && informed_probe(failover, member) && !kw_handover_is_migrating(state) &&
+    return !has_failed && informed_probe(failover, member) && !kw_operations_is_migrating(state) &&
            !kw_meta_state_get(state, KW_META_FAMILIES, KW_FAMILIES_CHANGE, &(struct kw_ptable_item){0});
 }
 
@@ -331,7 +331,7 @@ static void review_shard(struct kw_failover *failover, const struct shards *shar
     }
 }
 
-static void on_saved(void *ctx, int code KW_UNUSED, const struct kw_meta_result *result KW_UNUSED) {
+static void on_saved(void *ctx, int code KW_UNUSED, const struct kw_record_result *result KW_UNUSED) {
     struct kw_failover *failover = ctx;
     KW_ASSERT(failover->saving_sets);
     failover->saving_sets = false; /* after a failure, the next review finds the same changes */

@@ -1,4 +1,4 @@
-/* The state and functions that the files in raft/failover share. */
+/* The state and functions that the files in meta/failover share. */
 #ifndef KW_META_FAILOVER_INTERNAL_H
 #define KW_META_FAILOVER_INTERNAL_H
 
@@ -14,7 +14,7 @@
 #include "meta/failover/reporter.h"
 #include "meta/failover/votes.h"
 #include "meta/leader/task.h"
-#include "meta/state/map.h"
+#include "meta/state/slot_map.h"
 #include "raft/node.h"
 
 /* The arguments of KW.LEASE EXTEND, all from one INFO of the primary. */

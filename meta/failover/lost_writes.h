@@ -12,7 +12,7 @@
 
 #include "cluster/topology/control_link.h"
 #include "cluster/topology/node_info.h"
-#include "meta/state/map.h"
+#include "meta/state/slot_map.h"
 
 struct kw_lost_writes;
 

@@ -31,6 +31,7 @@
 #include "cluster/topology/node_config.h"
 #include "lua/rewrite/probe.h"
 #include "meta/state/proxy_record.h"
+#include "meta/state/state.h"
 #include "raft/node.h"
 
 enum {
@@ -268,7 +269,7 @@ static void sweep_progress(struct kw_maintenance *maint) {
     }
 }
 
-static void on_state_current(void *ctx, int code, const struct kw_meta_result *result KW_UNUSED) {
+static void on_state_current(void *ctx, int code, const struct kw_record_result *result KW_UNUSED) {
     struct kw_maintenance *maint = ctx;
     if (maint->freed) {
         kw_free(maint);

@@ -16,7 +16,7 @@
 
 #include "base/str.h"
 #include "meta/failover/failover.h"
-#include "meta/state/map.h"
+#include "meta/state/slot_map.h"
 
 struct kw_maintenance;
 

@@ -5,8 +5,8 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
+#include "meta/failover/handover.h"
 #include "meta/failover/internal.h"
-#include "meta/leader/handover.h"
 
 struct kw_failover_waiter {
     LIST_ENTRY(kw_failover_waiter) entry;
@@ -33,7 +33,7 @@ void kw_failover_complete_requests(struct kw_failover *failover, const char *fro
     }
 }
 
-static void on_request_committed(void *ctx, int code, const struct kw_meta_result *result) {
+static void on_request_committed(void *ctx, int code, const struct kw_record_result *result) {
     struct kw_failover_waiter *waiter = ctx;
     struct kw_failover *failover = waiter->failover;
     KW_ASSERT(waiter->version == 0);

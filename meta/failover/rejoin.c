@@ -12,9 +12,9 @@
 #include "base/base.h"
 #include "base/log.h"
 #include "lua/scripts/embedded.h"
+#include "meta/failover/handover.h"
 #include "meta/failover/internal.h"
-#include "meta/leader/expiry.h"
-#include "meta/leader/handover.h"
+#include "meta/leader/deadline.h"
 
 enum { EXPIRE_MS = 500, REJOIN_DELAY_MS = 1000 };
 
@@ -63,7 +63,7 @@ static void rejoin(const struct kw_failover *failover, unsigned index) {
     const struct kw_node_info *successor = &kw_failover_probe(failover, primary->id)->info;
     char expiry[24], offset[24];
     snprintf(offset, sizeof(offset), "%lld", successor->second_offset);
-    snprintf(expiry, sizeof(expiry), "%lld", kw_expiry_us(probe, EXPIRE_MS));
+    snprintf(expiry, sizeof(expiry), "%lld", kw_deadline_us(probe, EXPIRE_MS));
     const char *keys = *failover->options.keep_lost ? "keep" : "flush";
     const char *argv[] = {"EVAL", kw_lua_failover_rejoin, "0", expiry, primary->id, successor->replid2, offset, keys};
     static struct kw_log_limit limit; /* the node may reject it for a while */
@@ -90,7 +90,7 @@ static void redirect(const struct kw_failover *failover, unsigned index, unsigne
     char expiry[24];
     const char *argv[] = {"EVAL", kw_lua_failover_replicate, "0", expiry, target->id};
     if (!probe || probe->health != KW_HEALTH_UP || !is_primary(kw_failover_probe(failover, target->id))) return;
-    snprintf(expiry, sizeof(expiry), "%lld", kw_expiry_us(probe, EXPIRE_MS));
+    snprintf(expiry, sizeof(expiry), "%lld", kw_deadline_us(probe, EXPIRE_MS));
     kw_log_limited(&limit, KW_LOG_NOTICE,
                    "failover: Node %s:%u has rejoined in the wrong shard. Making it a replica of %s:%u.", node->host,
                    node->port, target->host, target->port);

@@ -15,7 +15,7 @@ struct kw_reporter {
     struct kw_raft_node *raft_node;
     struct kw_control_link_auth auth;
     struct kw_control_link *link; /* owned; NULL on the leader, or if there is none */
-    struct kw_meta_address to;
+    struct kw_raft_address to;
     char self_id[24]; /* in decimal */
 };
 
@@ -25,7 +25,7 @@ static void disconnect(struct kw_reporter *reporter) {
 }
 
 void kw_reporter_follow(struct kw_reporter *reporter) {
-    struct kw_meta_address leader;
+    struct kw_raft_address leader;
     uint64_t id = kw_raft_node_leader(reporter->raft_node, &leader);
     bool wanted = id && kw_raft_node_role(reporter->raft_node) != KW_ROLE_LEADER;
     bool same = reporter->link && leader.port == reporter->to.port && strcmp(leader.host, reporter->to.host) == 0;

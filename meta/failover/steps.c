@@ -9,13 +9,13 @@
 #include "base/log.h"
 #include "cluster/topology/lock_module.h"
 #include "lua/scripts/embedded.h"
+#include "meta/failover/handover.h"
 #include "meta/failover/internal.h"
-#include "meta/leader/expiry.h"
-#include "meta/leader/handover.h"
+#include "meta/leader/deadline.h"
 
 enum { CONFIRM_TIMEOUT_MS = 100 };
 
-static void on_recorded(void *ctx, int code, const struct kw_meta_result *result) {
+static void on_recorded(void *ctx, int code, const struct kw_record_result *result) {
     struct kw_failover *failover = ctx;
     if (!code && result) code = result->code;
     if (code) kw_log(KW_LOG_NOTICE, "failover: Cannot record a step: %s.", kw_error_text(code));
@@ -150,7 +150,7 @@ static int send_takeover(struct kw_prober *prober, const char *replica, const st
     struct kw_slot_set uncertain = {0};
     char expiry[24];
     if (!probe) return KW_EUNREACHABLE;
-    snprintf(expiry, sizeof(expiry), "%lld", kw_expiry_us(probe, KW_FAILOVER_EXPIRE_MS));
+    snprintf(expiry, sizeof(expiry), "%lld", kw_deadline_us(probe, KW_FAILOVER_EXPIRE_MS));
     kw_handover_print(&window, &uncertain, state, replica, probe->info.valkey[0] != '\0');
     print_expected(&expected, map, kw_handover_primary(map, replica), &uncertain);
     const char *argv[] = {"EVAL",       kw_lua_failover_takeover, "0", expiry, probe->info.run_id, window.data,
@@ -168,7 +168,7 @@ static bool send_bump(struct kw_failover *failover, const char *id) {
     char expiry[24];
     const char *argv[] = {"EVAL_RO", kw_lua_failover_bump_epoch, "0", expiry}; /* also while writes are paused */
     if (!probe) return false;
-    snprintf(expiry, sizeof(expiry), "%lld", kw_expiry_us(probe, KW_FAILOVER_EXPIRE_MS));
+    snprintf(expiry, sizeof(expiry), "%lld", kw_deadline_us(probe, KW_FAILOVER_EXPIRE_MS));
     return kw_prober_command(failover->prober, id, on_reply, failover, KW_ARRAY_LEN(argv), argv, NULL) == 0;
 }
 
@@ -198,7 +198,7 @@ bool kw_failover_send_step(struct kw_failover *failover, const char *id, enum kw
     return kw_failover_command(failover, id, on_reply, failover, argv == pause ? KW_ARRAY_LEN(pause) : 2, argv) == 0;
 }
 
-static void on_confirmed(void *ctx, int code, const struct kw_meta_result *result KW_UNUSED) {
+static void on_confirmed(void *ctx, int code, const struct kw_record_result *result KW_UNUSED) {
     struct kw_failover *failover = ctx;
     uint64_t version = failover->op_version;
     if (failover->task.closing) code = KW_ECLOSED;

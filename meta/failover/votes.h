@@ -10,7 +10,7 @@
 
 #include "base/str.h"
 #include "cluster/topology/node_info.h"
-#include "meta/state/map.h"
+#include "meta/state/slot_map.h"
 #include "raft/address.h"
 
 struct kw_vote {
@@ -23,7 +23,7 @@ struct kw_vote {
 };
 
 struct kw_votes {
-    struct kw_vote list[KW_META_PEERS_MAX];
+    struct kw_vote list[KW_RAFT_PEERS_MAX];
 };
 
 /* Adds a node that is down to the text of a vote: "gone ID ", "busy ID " or "silent ID ". */

@@ -8,9 +8,8 @@
 #include "base/base.h"
 #include "cluster/keyspace/family_change.h"
 #include "cluster/keyspace/family_stats.h"
-#include "meta/commands/features.h"
-#include "meta/commands/proxies.h"
 #include "meta/families/learning.h"
+#include "meta/proxies/registry.h"
 
 enum { SET, DEL, RELEASE };
 

@@ -13,7 +13,6 @@
 #include "cluster/keyspace/family_change.h"
 #include "cluster/slot.h"
 #include "cluster/txn/learner.h"
-#include "meta/commands/features.h"
 #include "meta/failover/cross_slot.h"
 #include "meta/families/commands.h"
 

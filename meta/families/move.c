@@ -24,7 +24,7 @@
 #include "cluster/restore.h"
 #include "cluster/slot.h"
 #include "meta/families/round.h"
-#include "meta/leader/handover.h"
+#include "meta/state/operations.h"
 
 #define SEPARATOR "\n->\n"
 #define CANCELED  "Canceled a change of the key families."
@@ -161,7 +161,7 @@ static void end_change(struct kw_family_mover *mover) {
 /* ---- records */
 
 /* After a failure, the committed records decide how to go on, as they do for a new leader. */
-static void on_recorded(void *ctx, int code, const struct kw_meta_result *result) {
+static void on_recorded(void *ctx, int code, const struct kw_record_result *result) {
     struct kw_family_mover *mover = ctx;
     KW_ASSERT(mover->is_recording);
     mover->is_recording = false;
@@ -268,23 +268,23 @@ static void resume(struct kw_family_mover *mover, struct kw_arg change) {
 
 /* ---- commands to the nodes */
 
-static void start_call(struct kw_migration_call *call, const struct kw_family_mover *mover, const char *action) {
+static void start_call(struct kw_node_command *call, const struct kw_family_mover *mover, const char *action) {
     uint64_t change = version_of(state_of(mover), KW_FAMILIES_CHANGE);
-    kw_migration_call_text(call, "KW.MOVE");
-    kw_migration_call_text(call, action);
-    kw_migration_call_number(call, (long long)(change ? change : version_of(state_of(mover), KW_FAMILIES_ROW)));
+    kw_node_command_text(call, "KW.MOVE");
+    kw_node_command_text(call, action);
+    kw_node_command_number(call, (long long)(change ? change : version_of(state_of(mover), KW_FAMILIES_ROW)));
 }
 
 static void send_state(struct kw_family_mover *mover, struct kw_family_shard *shard, const char *phase,
                        const struct kw_families *from, const struct kw_families *to) {
     uint64_t version;
-    struct kw_migration_call call = {0};
+    struct kw_node_command call = {0};
     struct kw_arg text = lookup(state_of(mover), from ? KW_FAMILIES_CHANGE : KW_FAMILIES_ROW, &version);
     const struct kw_arg fields[] = {kw_arg_of(phase), kw_families_encoded(from ? from : &kw_families_none),
                                     kw_families_encoded(to), text};
     start_call(&call, mover, "SET");
-    kw_migration_call_number(&call, (long long)++mover->sent_states);
-    for (size_t i = 0; i < KW_ARRAY_LEN(fields); i++) kw_migration_call_arg(&call, fields[i].data, fields[i].len);
+    kw_node_command_number(&call, (long long)++mover->sent_states);
+    for (size_t i = 0; i < KW_ARRAY_LEN(fields); i++) kw_node_command_arg(&call, fields[i].data, fields[i].len);
     kw_family_round_send(shard, &call, mover->step == FREEZING || mover->step == DELETING, NULL);
 }
 
@@ -309,15 +309,15 @@ static void send_action(struct kw_family_mover *mover, enum step step, const cha
     mover->step = step;
     for (struct kw_family_shard *shard = mover->round.shards; shard && shard < mover->round.shards + mover->round.count;
          shard++) {
-        struct kw_migration_call call = {0}, *part = step == RESTORING ? &shard->restores : &shard->deletes;
+        struct kw_node_command call = {0}, *part = step == RESTORING ? &shard->restores : &shard->deletes;
         if (writes && part->count == 0) continue;
         start_call(&call, mover, action);
         if (writes) {
-            kw_migration_call_append(&call, part);
-            kw_migration_call_deinit(part);
+            kw_node_command_append(&call, part);
+            kw_node_command_deinit(part);
         } else {
-            kw_migration_call_number(&call, BATCH_US / mover->round.count);
-            kw_migration_call_number(&call, (long long)key_limit_us(mover));
+            kw_node_command_number(&call, BATCH_US / mover->round.count);
+            kw_node_command_number(&call, (long long)key_limit_us(mover));
         }
         kw_family_round_send(shard, &call, step >= FETCHING, NULL);
     }
@@ -353,7 +353,7 @@ static bool check_cluster(struct kw_family_mover *mover) {
     const struct kw_meta_state *state = state_of(mover);
     if (kw_meta_state_map(state)->node_count == 0)
         return reject(mover, KW_FAMILY_FAILED, "no cluster is attached, so the families are static");
-    if (kw_handover_is_migrating(state)) return reject(mover, KW_FAMILY_BUSY, "a slot migration is in progress");
+    if (kw_operations_is_migrating(state)) return reject(mover, KW_FAMILY_BUSY, "a slot migration is in progress");
     if (version_of(state, KW_RESTORE_KEY)) return reject(mover, KW_FAMILY_BUSY, "a restore has not finished");
     return check_nodes(mover, kw_meta_state_map(state));
 }
@@ -604,8 +604,8 @@ static void retry_move(struct kw_family_mover *mover) {
     snprintf(mover->error, sizeof(mover->error), "%s", round->count ? round->error : "no cluster is attached");
     if (!mover->failing_ms) mover->failing_ms = kw_clock_ms();
     for (struct kw_family_shard *shard = round->shards; shard && shard < round->shards + round->count; shard++) {
-        kw_migration_call_deinit(&shard->restores);
-        kw_migration_call_deinit(&shard->deletes);
+        kw_node_command_deinit(&shard->restores);
+        kw_node_command_deinit(&shard->deletes);
         shard->unconfirmed.replid[0] = '\0';
     }
     round->batch_keys = 0;
@@ -654,15 +654,15 @@ static bool reconcile(struct kw_family_mover *mover) {
     struct kw_families *active = differs && !adopts && STAILQ_EMPTY(&mover->queue) ? parse(lines) : NULL;
     for (unsigned i = 0; i < mover->round.count && mover->step == IDLE; i++) {
         struct kw_family_shard *shard = &mover->round.shards[i];
-        struct kw_migration_call call = {0};
+        struct kw_node_command call = {0};
         long long serial = serial_on(mover, &shard->primary);
         if (serial < 0 || serial == (long long)version || !kw_control_link_is_up(shard->link)) continue;
         if (active) send_state(mover, shard, "settled", NULL, active);
         kw_failover_query(mover->options.failover, shard->primary.id);
         if (!adopts || serial != newest) continue;
         mover->step = ADOPTING;
-        kw_migration_call_text(&call, "KW.FAMILIES");
-        kw_migration_call_text(&call, "0");
+        kw_node_command_text(&call, "KW.FAMILIES");
+        kw_node_command_text(&call, "0");
         kw_family_round_send(shard, &call, false, on_newer_families);
     }
     if (mover->round.waiting) mover->round.gap_ms = RETRY_MS;

@@ -46,8 +46,8 @@ bool kw_family_round_connect(struct kw_family_round *round, bool wanted) {
     if (map ? has_same_primaries(round, map) : round->count == 0) return false;
     for (unsigned i = 0; i < round->count; i++) {
         kw_control_link_close(round->shards[i].link, NULL, NULL);
-        kw_migration_call_deinit(&round->shards[i].restores);
-        kw_migration_call_deinit(&round->shards[i].deletes);
+        kw_node_command_deinit(&round->shards[i].restores);
+        kw_node_command_deinit(&round->shards[i].deletes);
     }
     kw_free(round->shards);
     round->shards = map && map->node_count ? kw_calloc(map->node_count, sizeof(*round->shards)) : NULL;
@@ -100,8 +100,8 @@ bool kw_family_round_accept(struct kw_family_shard *shard, const redisReply *rep
     return false;
 }
 
-static void add_element(struct kw_migration_call *call, const redisReply *element) {
-    kw_migration_call_arg(call, element->str, element->len);
+static void add_element(struct kw_node_command *call, const redisReply *element) {
+    kw_node_command_arg(call, element->str, element->len);
 }
 
 static void add_to_batch(struct kw_family_shard *source, redisReply *const *entry) {
@@ -165,10 +165,10 @@ static void count_request(struct kw_family_shard *shard, int err) {
         shard->round->waiting++;
 }
 
-void kw_family_round_send(struct kw_family_shard *shard, struct kw_migration_call *call, bool confirms,
+void kw_family_round_send(struct kw_family_shard *shard, struct kw_node_command *call, bool confirms,
                           kw_control_link_reply_fn *fn) {
     const char *info[] = {"INFO", "replication", "memory"};
-    count_request(shard, kw_migration_call_send(call, shard->link, fn ? fn : on_reply, shard));
+    count_request(shard, kw_node_command_send(call, shard->link, fn ? fn : on_reply, shard));
     if (confirms) count_request(shard, kw_control_link_command(shard->link, on_position, shard, 3, info, NULL));
 }
 

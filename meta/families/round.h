@@ -2,9 +2,11 @@
 #ifndef KW_META_FAMILIES_ROUND_H
 #define KW_META_FAMILIES_ROUND_H
 
+#include <hiredis/hiredis.h>
+
 #include "meta/failover/failover.h"
+#include "meta/leader/node_command.h"
 #include "meta/leader/task.h"
-#include "meta/migration/calls.h"
 
 /* A node's reply to KW.MOVE SET and NEXT. */
 struct kw_family_progress {
@@ -22,7 +24,7 @@ struct kw_family_shard {
     uint64_t incoming_bytes;                    /* of the keys that move to it, among those found so far */
     long long used_memory, maxmemory;           /* after the last command that was sent with `confirms` */
     struct kw_replication_position unconfirmed; /* that its in-sync replicas must reach */
-    struct kw_migration_call restores, deletes; /* its part of the current batch */
+    struct kw_node_command restores, deletes;   /* its part of the current batch */
 };
 
 /* The speed of the batches. Set the first two members before the first batch. */
@@ -59,7 +61,7 @@ bool kw_family_round_connect(struct kw_family_round *round, bool wanted);
  * sets `error`. `fn` replaces the default handling of the reply unless it is NULL, and must call
  * kw_family_round_accept().
  */
-void kw_family_round_send(struct kw_family_shard *shard, struct kw_migration_call *call, bool confirms,
+void kw_family_round_send(struct kw_family_shard *shard, struct kw_node_command *call, bool confirms,
                           kw_control_link_reply_fn *fn);
 /* Counts a reply. Returns false if it is a failure. */
 bool kw_family_round_accept(struct kw_family_shard *shard, const redisReply *reply);

@@ -8,7 +8,7 @@
 #include <stdbool.h>
 #include <uv.h>
 
-#include "meta/state/map.h"
+#include "meta/state/state.h"
 #include "raft/node.h"
 
 struct kw_task {

@@ -2,7 +2,7 @@
 #include <string.h>
 
 #include "base/base.h"
-#include "meta/locks/commands_internal.h"
+#include "meta/locks/commands.h"
 #include "raft/pages/bytes.h"
 #include "raft/pages/hash.h"
 

@@ -1,5 +1,5 @@
 /*
- * The LOCK and SESSION commands that modify state. meta/locks/lock.h defines their semantics.
+ * The LOCK and SESSION commands that modify state. meta/locks/state/lock.h defines their semantics.
  *
  * Normally the arguments are parsed into a request and submitted as a record, whose result is the reply. A request that
  * would change nothing, such as polling a held lock, bypasses the log and is served as a linearizable read. That
@@ -15,9 +15,9 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
-#include "meta/commands/features.h"
-#include "meta/commands/quota.h"
-#include "meta/locks/commands_internal.h"
+#include "meta/locks/commands.h"
+#include "meta/locks/leases.h"
+#include "meta/locks/quota.h"
 #include "raft/pages/bytes.h"
 #include "raft/pages/hash.h"
 
@@ -58,7 +58,7 @@ static void decode_request(const struct lock_call *lock, struct kw_lock_request 
 
 /* ---- error replies ---- */
 
-static void reply_rejected(struct kw_str *out, const struct kw_meta_result *result) {
+static void reply_rejected(struct kw_str *out, const struct kw_record_result *result) {
     switch (result->code) {
     case KW_ECONFLICT:
         kw_str_resp_error(out, "ERR this owner already holds or is waiting for some of these locks through a different "
@@ -152,7 +152,7 @@ static bool still_holds(const struct kw_api_pending *pending, uint64_t token) {
 }
 
 /* Returns false if the reply is deferred until the wait ends. */
-static bool reply_acquire(struct kw_api_pending *pending, const struct kw_meta_result *result) {
+static bool reply_acquire(struct kw_api_pending *pending, const struct kw_record_result *result) {
     struct lock_call *lock = pending->data;
     struct kw_api *api = pending->api;
     if (kw_api_pending_is_abandoned(pending)) {
@@ -179,7 +179,7 @@ static void reply_count(struct kw_api_pending *pending, uint64_t version) {
         kw_str_resp_int(&pending->reply, is_boolean ? version > 0 : (long long)version);
 }
 
-static void on_submitted(void *ctx, int code, const struct kw_meta_result *result) {
+static void on_submitted(void *ctx, int code, const struct kw_record_result *result) {
     struct kw_api_pending *pending = ctx;
     const struct lock_call *lock = pending->data;
     KW_ASSERT(state_of(pending->api)->bytes_reserved >= lock->reserved);
@@ -234,7 +234,7 @@ static bool is_noop(const struct kw_api *api, const struct lock_call *lock, cons
 }
 
 /* Runs after the read is confirmed. Submits the request if it is no longer a no-op. */
-static void on_confirmed(void *ctx, int code, const struct kw_meta_result *result KW_UNUSED) {
+static void on_confirmed(void *ctx, int code, const struct kw_record_result *result KW_UNUSED) {
     struct kw_api_pending *pending = ctx;
     struct lock_call *lock = pending->data;
     struct kw_lock_request request;

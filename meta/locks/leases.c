@@ -16,7 +16,7 @@
 #include "base/error.h"
 #include "base/str.h"
 #include "base/table.h"
-#include "meta/locks/lock.h"
+#include "meta/locks/state/lock.h"
 #include "raft/node.h"
 
 enum {
@@ -411,7 +411,7 @@ struct kw_leases *kw_leases_new(uv_loop_t *loop, struct kw_raft_node *raft_node)
     leases->replaced = true;
     uv_timer_init(loop, &leases->timer);
     leases->timer.data = leases;
-    kw_raft_node_listen(raft_node, on_event, leases);
+    kw_lock_listen(kw_raft_node_state(raft_node), on_event, leases);
     return leases;
 }
 
@@ -424,7 +424,7 @@ static void on_closed(uv_handle_t *handle) {
 }
 
 void kw_leases_close(struct kw_leases *leases) {
-    kw_raft_node_listen(leases->raft_node, NULL, NULL);
+    kw_lock_listen(kw_raft_node_state(leases->raft_node), NULL, NULL);
     fail_waits(leases, KW_ECLOSED);
     KW_ASSERT(leases->waits.count == 0 && !leases->completed);
     uv_close((uv_handle_t *)&leases->timer, on_closed);

@@ -1,7 +1,7 @@
 /*
- * Lease expiry for locks. The replicated state has no clock (meta/locks/lock.h), so every metadata node records on its
- * monotonic clock when it applied the last renewal of each claim and session. The leader expires them with a record
- * that is conditional on that renewal's version.
+ * Lease expiry for locks. The replicated state has no clock (meta/locks/state/lock.h), so every metadata node records
+ * on its monotonic clock when it applied the last renewal of each claim and session. The leader expires them with a
+ * record that is conditional on that renewal's version.
  *
  * A holder measures its lease from when it sent the request, which is before any node applied it. A lock is therefore
  * never reassigned while its holder may rely on it. A new leader restarts every lease, so that holders can reconnect.
@@ -17,7 +17,7 @@
 #include <stdint.h>
 #include <uv.h>
 
-#include "meta/locks/lock.h"
+#include "meta/locks/state/lock.h"
 
 struct kw_leases;
 struct kw_raft_node;

@@ -4,7 +4,7 @@
 #include <string.h>
 
 #include "base/base.h"
-#include "meta/leader/handover.h"
+#include "meta/failover/handover.h"
 
 enum { COOLDOWN_MS = 60 * 1000 };
 

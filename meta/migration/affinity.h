@@ -16,7 +16,7 @@
 #include <stdint.h>
 
 #include "cluster/migration/operation.h"
-#include "meta/state/map.h"
+#include "meta/state/slot_map.h"
 
 enum {
     KW_AFFINITY_SLOTS_MAX = 1024,

@@ -20,7 +20,7 @@
 #include "cluster/topology/releases.h"
 #include "lua/library/library.h"
 #include "lua/rewrite/events.h"
-#include "meta/leader/handover.h"
+#include "meta/failover/handover.h"
 #include "meta/migration/internal.h"
 
 enum {
@@ -49,24 +49,24 @@ static bool is_reachable(const struct kw_migration *mig, const struct kw_migrati
            kw_migration_probe(mig, peer)->health == KW_HEALTH_UP;
 }
 
-static void append_ranges(struct kw_migration_call *call, const struct kw_slot_set *window) {
+static void append_ranges(struct kw_node_command *call, const struct kw_slot_set *window) {
     for (unsigned slot = kw_slot_set_next(window, 0); slot < KW_SLOT_COUNT; slot = kw_slot_set_next(window, slot + 1)) {
-        kw_migration_call_number(call, slot);
+        kw_node_command_number(call, slot);
         while (slot + 1 < KW_SLOT_COUNT && kw_slot_set_has(window, slot + 1)) slot++;
-        kw_migration_call_number(call, slot);
+        kw_node_command_number(call, slot);
     }
 }
 
-static void build_action(struct kw_migration *mig, struct kw_migration_peer *peer, struct kw_migration_call *call,
+static void build_action(struct kw_migration *mig, struct kw_migration_peer *peer, struct kw_node_command *call,
                          const char *action) {
     bool is_source = peer == &mig->from;
     kw_migration_start_script(mig, peer, call, KW_SCRIPT_ATOMIC);
-    kw_migration_call_text(call, is_source ? "source" : "target");
-    kw_migration_call_text(call, action);
-    kw_migration_call_text(call, is_source ? mig->to.id : mig->from.id);
-    kw_migration_call_number(call, is_source ? SOURCE_PERMIT_MS : TARGET_PERMIT_MS);
-    kw_migration_call_number(call, mig->atomic_state.window.replicas);
-    kw_migration_call_number(call, mig->op.window_id);
+    kw_node_command_text(call, is_source ? "source" : "target");
+    kw_node_command_text(call, action);
+    kw_node_command_text(call, is_source ? mig->to.id : mig->from.id);
+    kw_node_command_number(call, is_source ? SOURCE_PERMIT_MS : TARGET_PERMIT_MS);
+    kw_node_command_number(call, mig->atomic_state.window.replicas);
+    kw_node_command_number(call, mig->op.window_id);
     append_ranges(call, &mig->op.window);
 }
 
@@ -79,7 +79,7 @@ static bool may_send(struct kw_migration *mig, const struct kw_migration_peer *p
 /* Sends an action of KW_SCRIPT_ATOMIC. */
 static void send_action(struct kw_migration *mig, struct kw_migration_peer *peer, const char *action,
                         kw_control_link_reply_fn *fn) {
-    struct kw_migration_call call = {0};
+    struct kw_node_command call = {0};
     if (!may_send(mig, peer)) return;
     build_action(mig, peer, &call, action);
     kw_migration_send_call(mig, peer, &call, fn);
@@ -87,7 +87,7 @@ static void send_action(struct kw_migration *mig, struct kw_migration_peer *peer
 
 /* Deletes the window's keys. The node must neither own the window nor have a job, and another node must own it. */
 static void purge(struct kw_migration *mig, struct kw_migration_peer *peer, kw_control_link_reply_fn *fn) {
-    struct kw_migration_call call = {0};
+    struct kw_node_command call = {0};
     if (!may_send(mig, peer)) return;
     kw_migration_start_script(mig, peer, &call, KW_SCRIPT_PURGE);
     append_ranges(&call, &mig->op.window);
@@ -222,12 +222,12 @@ static void query_libraries(struct kw_migration *mig, struct kw_migration_peer *
 /* Errors do not count: the nodes may deny FUNCTION, and a proxy also copies the libraries that a call misses. */
 static void on_dump(void *ctx, const redisReply *reply) {
     struct kw_migration *mig = ctx;
-    struct kw_migration_call call = {0};
+    struct kw_node_command call = {0};
     if (kw_redis_is(reply, REDIS_REPLY_STRING) && may_send(mig, &mig->to)) {
-        kw_migration_call_text(&call, "FUNCTION");
-        kw_migration_call_text(&call, "RESTORE");
-        kw_migration_call_arg(&call, reply->str, reply->len);
-        kw_migration_call_text(&call, "FLUSH");
+        kw_node_command_text(&call, "FUNCTION");
+        kw_node_command_text(&call, "RESTORE");
+        kw_node_command_arg(&call, reply->str, reply->len);
+        kw_node_command_text(&call, "FLUSH");
         kw_migration_send_call(mig, &mig->to, &call, on_any_reply);
     }
     kw_migration_reply_done(mig, reply != NULL);
@@ -278,11 +278,11 @@ static void compare_libraries(struct kw_migration *mig) {
 
 /* Loads the code on the target, or deletes the library if `code` is NULL. */
 static void repair_library(struct kw_migration *mig, const char *name, const char *code) {
-    struct kw_migration_call call = {0};
-    kw_migration_call_text(&call, "FUNCTION");
-    kw_migration_call_text(&call, code ? "LOAD" : "DELETE");
-    if (code) kw_migration_call_text(&call, "REPLACE");
-    kw_migration_call_text(&call, code ? code : name);
+    struct kw_node_command call = {0};
+    kw_node_command_text(&call, "FUNCTION");
+    kw_node_command_text(&call, code ? "LOAD" : "DELETE");
+    if (code) kw_node_command_text(&call, "REPLACE");
+    kw_node_command_text(&call, code ? code : name);
     kw_migration_send_call(mig, &mig->to, &call, kw_migration_expect_success);
 }
 
@@ -486,12 +486,12 @@ static void cancel_job(struct kw_migration *mig, const char *problem) {
 
 /* Redis would restart the job with the source's successor and pause it, while POLL may still wait for the source. */
 void kw_atomic_on_failover(struct kw_migration *mig) {
-    struct kw_migration_call call = {0};
+    struct kw_node_command call = {0};
     if (!mig->is_leader || mig->op.step != KW_MIGRATION_ATOMIC || !kw_migration_is_replaced(mig, &mig->from) ||
         !kw_migration_can_continue(mig, &mig->to))
         return;
     build_action(mig, &mig->to, &call, "cancel");
-    (void)kw_migration_call_send(&call, mig->to.link, NULL, NULL); /* POLL repeats it */
+    (void)kw_node_command_send(&call, mig->to.link, NULL, NULL); /* POLL repeats it */
 }
 
 /* ---- starting, watching and finishing a job */
@@ -669,7 +669,7 @@ static void on_bumped(void *ctx, const redisReply *reply) {
 /* The source's successor may have inherited the old claim. A target that loses to its epoch would delete the keys. */
 static void reclaim(struct kw_migration *mig) {
     const struct kw_atomic_window *window = &mig->atomic_state.window;
-    struct kw_migration_call bump = {0};
+    struct kw_node_command bump = {0};
     if (window->target.highest_epoch < window->source.highest_epoch) {
         kw_migration_record_stall(mig, false, "the target primary has not heard who owns the slots");
         return;

@@ -6,7 +6,7 @@
  * has it. The spare also lists the keys that are about to be sent. It is in the window's first slot, under a name that
  * SCAN hides from clients.
  *
- * Only kw_migration_call_send() performs I/O.
+ * No I/O.
  */
 #ifndef KW_META_MIGRATION_CALLS_H
 #define KW_META_MIGRATION_CALLS_H
@@ -14,28 +14,9 @@
 #include <hiredis/hiredis.h>
 #include <stdbool.h>
 
-#include "base/str.h"
 #include "cluster/migration/slot_set.h"
-#include "cluster/topology/control_link.h"
 #include "cluster/topology/prober.h"
-
-/* A command under construction. */
-struct kw_migration_call {
-    struct kw_str bytes; /* owned; the concatenated arguments */
-    size_t *lens;        /* owned */
-    unsigned count;
-};
-
-void kw_migration_call_deinit(struct kw_migration_call *call);
-void kw_migration_call_arg(struct kw_migration_call *call, const void *arg, size_t len);
-void kw_migration_call_text(struct kw_migration_call *call, const char *text);
-void kw_migration_call_number(struct kw_migration_call *call, long long number);
-void kw_migration_call_slots(struct kw_migration_call *call, const struct kw_slot_set *slots);
-/* Appends all arguments of `other`. */
-void kw_migration_call_append(struct kw_migration_call *call, const struct kw_migration_call *other);
-/* Sends the command as kw_control_link_command() does, and frees the call. */
-int kw_migration_call_send(struct kw_migration_call *call, struct kw_control_link *link, kw_control_link_reply_fn *fn,
-                           void *ctx);
+#include "meta/leader/node_command.h"
 
 enum kw_migration_script {
     KW_SCRIPT_MEASURE,    /* key limits, slots; returns each slot's key count and largest key */
@@ -60,10 +41,12 @@ enum kw_migration_script {
 };
 
 /* Starts an EVAL with the script and its deadline, `expire_ms` from now. The caller appends the other arguments. */
-void kw_migration_call_script(struct kw_migration_call *call, enum kw_migration_script script,
+void kw_migration_call_script(struct kw_node_command *call, enum kw_migration_script script,
                               const struct kw_probe *node, unsigned expire_ms);
 
+void kw_migration_call_slots(struct kw_node_command *call, const struct kw_slot_set *slots);
+
 /* Appends the credentials that SEND uses on the target, padded so that SLOWLOG truncates them. */
-void kw_migration_call_login(struct kw_migration_call *call, const struct kw_control_link_auth *auth);
+void kw_migration_call_login(struct kw_node_command *call, const struct kw_control_link_auth *auth);
 
 #endif

@@ -8,10 +8,11 @@
 #include "base/base.h"
 #include "cluster/migration/rebalance.h"
 #include "cluster/topology/lock_module.h"
-#include "meta/commands/features.h"
 #include "meta/failover/cross_slot.h"
 #include "meta/families/learning.h"
-#include "meta/leader/handover.h"
+#include "meta/migration/commands.h"
+#include "meta/migration/migration.h"
+#include "meta/state/operations.h"
 
 struct plan {
     const struct kw_map *map;
@@ -80,7 +81,7 @@ static bool can_start(struct kw_api_call *call, struct plan *plan) {
     struct kw_str obstacle = {0};
     const char *why = NULL;
     bool exists = kw_api_lookup(call->api, KW_META_OPERATIONS, KW_MIGRATION_KEY, &item);
-    bool ended = !exists || (kw_handover_read(&last, state) && last.step == KW_MIGRATION_ENDED);
+    bool ended = !exists || (kw_operations_read_migration(&last, state) && last.step == KW_MIGRATION_ENDED);
     kw_migration_op_deinit(&last);
     plan->expect = exists ? item.version : KW_EXPECT_ABSENT;
     if (plan->map->node_count == 0) {
@@ -327,8 +328,8 @@ static void handle_control(struct kw_api_call *call) {
     struct kw_ptable_item item;
     const struct kw_meta_state *state = kw_api_state(call->api);
     if (!is_new_request(call)) return;
-    bool runs =
-        kw_arg_is(&call->args[0], KW_MIGRATION_KEY) && kw_handover_read(&op, state) && op.step != KW_MIGRATION_ENDED;
+    bool runs = kw_arg_is(&call->args[0], KW_MIGRATION_KEY) && kw_operations_read_migration(&op, state) &&
+                op.step != KW_MIGRATION_ENDED;
     if (runs) {
         kw_api_lookup(call->api, KW_META_OPERATIONS, KW_MIGRATION_KEY, &item);
         if (call->command->variant == CANCEL) {

@@ -4,12 +4,12 @@
 
 #include "cluster/migration/plan.h"
 #include "meta/failover/failover.h"
+#include "meta/history/state/history.h"
 #include "meta/leader/task.h"
 #include "meta/migration/affinity.h"
 #include "meta/migration/atomic.h"
 #include "meta/migration/calls.h"
 #include "meta/migration/migration.h"
-#include "meta/state/history/history.h"
 #include "raft/node.h"
 
 /* The source or target primary. */
@@ -48,7 +48,7 @@ struct kw_migration_sending {
     long long ticket;       /* from ACCEPT: what the target's module expects as the database of MIGRATE, or 0 */
     long long bytes, largest_bytes; /* of the batch in flight, without slots whose keys are all small */
     /* Owned; the arguments of each SEND of that batch: for each slot, the number of keys and their names. */
-    struct kw_migration_call parts[KW_MIGRATION_BATCH_PARTS];
+    struct kw_node_command parts[KW_MIGRATION_BATCH_PARTS];
     unsigned part_count, parts_sent;
     struct kw_slot_set small; /* from MEASURE: slots whose keys are all at most KW_MIGRATION_KEY_BYTES */
     struct kw_slot_set batch; /* the slots of the batch in flight */
@@ -76,7 +76,7 @@ struct kw_migration {
     struct kw_migration_sending sending;
     struct kw_atomic_state atomic_state;
     char spare[KW_MIGRATION_SPARE_SIZE];     /* key name of this window's spare */
-    struct kw_migration_call repairs;        /* owned; the arguments of REPAIR */
+    struct kw_node_command repairs;          /* owned; the arguments of REPAIR */
     bool has_failed_batch;                   /* from BEGIN: a batch was interrupted */
     struct kw_slot_set next_window, skipped; /* from MEASURE: the next window, and the slots to skip */
     unsigned measure_cursor, window_keys;    /* from MEASURE: next slot to measure; keys in the window */
@@ -164,13 +164,13 @@ void kw_migration_reset_progress(struct kw_migration *mig);
 /* ---- steps.c: helpers for the steps in other files */
 
 /* Starts a script call with a deadline. */
-void kw_migration_start_script(struct kw_migration *mig, struct kw_migration_peer *peer, struct kw_migration_call *call,
+void kw_migration_start_script(struct kw_migration *mig, struct kw_migration_peer *peer, struct kw_node_command *call,
                                enum kw_migration_script script);
 /* Starts a script call whose first argument is the name of the backup key. */
 void kw_migration_start_spare_script(struct kw_migration *mig, struct kw_migration_peer *peer,
-                                     struct kw_migration_call *call, enum kw_migration_script script);
+                                     struct kw_node_command *call, enum kw_migration_script script);
 /* Sends a command as part of the step. `fn` must finish with kw_migration_reply_done(). */
-void kw_migration_send_call(struct kw_migration *mig, struct kw_migration_peer *peer, struct kw_migration_call *call,
+void kw_migration_send_call(struct kw_migration *mig, struct kw_migration_peer *peer, struct kw_node_command *call,
                             kw_control_link_reply_fn *fn);
 /* Sends a short command. Single spaces separate its arguments, which must not contain any. */
 void kw_migration_command(struct kw_migration *mig, struct kw_migration_peer *peer, kw_control_link_reply_fn *fn,
@@ -178,7 +178,7 @@ void kw_migration_command(struct kw_migration *mig, struct kw_migration_peer *pe
 /* The reply handler for a command that only has to succeed. */
 void kw_migration_expect_success(void *ctx, const redisReply *reply);
 /* As kw_migration_send_call(), but after ASKING, for a script on the target that uses keys of the window. */
-void kw_migration_send_asking(struct kw_migration *mig, struct kw_migration_call *call, kw_control_link_reply_fn *fn);
+void kw_migration_send_asking(struct kw_migration *mig, struct kw_node_command *call, kw_control_link_reply_fn *fn);
 /* Returns false if the reply is missing or an error, and records the error. */
 bool kw_migration_check_reply(struct kw_migration *mig, const redisReply *reply);
 /* Returns true if a reply handler may send another command to this node. */

@@ -20,8 +20,8 @@
 #include "cluster/failover/operation.h"
 #include "cluster/restore.h"
 #include "meta/failover/cross_slot.h"
+#include "meta/failover/handover.h"
 #include "meta/families/move.h"
-#include "meta/leader/handover.h"
 
 enum { RETRY_MS = 20, ALARM_GRACE_MS = 1000, COMMAND_TIMEOUT_MS = 2000, AFFINITY_CHECK_MS = 1000 };
 enum { REPLY_MAX = 256 << 20 }; /* one reply has the code of all function libraries */
@@ -91,7 +91,7 @@ __attribute__((noinline, used)) void kw_migration_step_done(struct kw_migration 
 
 /* ---- records */
 
-static void on_recorded(void *ctx, int code, const struct kw_meta_result *result) {
+static void on_recorded(void *ctx, int code, const struct kw_record_result *result) {
     struct kw_migration *mig = ctx;
     if (!code && result) code = result->code;
     if (code) kw_log(KW_LOG_VERBOSE, "migration: Cannot record a step: %s.", kw_error_text(code));
@@ -399,8 +399,8 @@ void kw_migration_refresh(struct kw_migration *mig, bool is_leader) {
 static void destroy(void *owner) {
     struct kw_migration *mig = owner;
     kw_str_deinit(&mig->sending.unreleased);
-    for (unsigned i = 0; i < KW_MIGRATION_BATCH_PARTS; i++) kw_migration_call_deinit(&mig->sending.parts[i]);
-    kw_migration_call_deinit(&mig->repairs);
+    for (unsigned i = 0; i < KW_MIGRATION_BATCH_PARTS; i++) kw_node_command_deinit(&mig->sending.parts[i]);
+    kw_node_command_deinit(&mig->repairs);
     kw_str_deinit(&mig->atomic_state.libraries);
     kw_str_deinit(&mig->atomic_state.latest);
     kw_migration_op_deinit(&mig->op);

@@ -12,7 +12,8 @@
 #include "base/alloc.h"
 #include "base/clock.h"
 #include "base/log.h"
-#include "meta/leader/handover.h"
+#include "meta/failover/handover.h"
+#include "meta/state/operations.h"
 
 enum { SOURCES = KW_MIGRATION_SOURCES_MAX, TURN_MS = 1, WINDOW_TURN_MS = 100, COACCESS_MS = 20 };
 
@@ -184,7 +185,7 @@ static void load_op(struct kw_migrator *migrator, bool is_leader) {
     bool exists = kw_meta_state_get(state, KW_META_OPERATIONS, KW_MIGRATION_KEY, &item);
     if (item.version == migrator->op_version) return;
     kw_migration_op_deinit(&migrator->op);
-    bool known = kw_handover_read(&migrator->op, state);
+    bool known = kw_operations_read_migration(&migrator->op, state);
     if (!known) migrator->op.step = KW_MIGRATION_ENDED;
     if (exists && !known)
         kw_log(KW_LOG_WARNING,

@@ -18,14 +18,14 @@ enum { LARGE_REPAIR_BYTES = 4 << 20 }; /* more than this may not arrive before t
 static void on_begun(void *ctx, const redisReply *reply) {
     struct kw_migration *mig = ctx;
     bool ok = kw_migration_check_reply(mig, reply) && reply->type == REDIS_REPLY_ARRAY;
-    kw_migration_call_deinit(&mig->repairs);
+    kw_node_command_deinit(&mig->repairs);
     mig->has_failed_batch = ok && reply->elements > 0;
     mig->sending.batch = mig->op.window;
     for (size_t i = 0; ok && i + 1 < reply->elements; i += 2) {
         const redisReply *key = reply->element[i], *value = reply->element[i + 1];
         if (kw_arg_equals((struct kw_arg){key->str, key->len}, mig->spare)) continue;
-        kw_migration_call_arg(&mig->repairs, key->str, key->len);
-        kw_migration_call_arg(&mig->repairs, value->str, value->len);
+        kw_node_command_arg(&mig->repairs, key->str, key->len);
+        kw_node_command_arg(&mig->repairs, value->str, value->len);
     }
     kw_migration_reply_done(mig, ok);
 }
@@ -49,7 +49,7 @@ static void on_owners(void *ctx, const redisReply *reply) {
 }
 
 void kw_migration_begin_window(struct kw_migration *mig) {
-    struct kw_migration_call call = {0};
+    struct kw_node_command call = {0};
     kw_migration_command(mig, &mig->to, on_owners, "CLUSTER NODES");
     kw_migration_start_spare_script(mig, &mig->from, &call, KW_SCRIPT_BEGIN);
     kw_migration_send_call(mig, &mig->from, &call, on_begun);
@@ -61,7 +61,7 @@ void kw_migration_begin_window(struct kw_migration *mig) {
 
 /* Opens the slots and repairs lost keys in one write, so that no client command runs in between. */
 static void import_and_repair(struct kw_migration *mig) {
-    struct kw_migration_call call = {0};
+    struct kw_node_command call = {0};
     kw_migration_set_slots(mig, &mig->to, &mig->op.window, "IMPORTING", mig->from.id);
     if (mig->repairs.count > 0) {
         unsigned transfer_ms =
@@ -70,8 +70,8 @@ static void import_and_repair(struct kw_migration *mig) {
                mig->repairs.count / 2, mig->repairs.count == 2 ? "" : "s");
         kw_migration_call_script(&call, KW_SCRIPT_REPAIR, kw_migration_probe(mig, &mig->to),
                                  mig->expire_ms + transfer_ms);
-        kw_migration_call_append(&call, &mig->repairs);
-        kw_migration_call_deinit(&mig->repairs);
+        kw_node_command_append(&call, &mig->repairs);
+        kw_node_command_deinit(&mig->repairs);
         kw_migration_send_asking(mig, &call, kw_migration_expect_success);
     }
     kw_migration_release_failed_batch(mig);

@@ -60,24 +60,24 @@ void kw_migration_prepare_sending(struct kw_migration *mig) {
 
 /* MIGRATE sends relative TTLs, which extends them by the transfer time. Restores the absolute expiry times. */
 static void fix_expiries(struct kw_migration *mig, const redisReply *expiries) {
-    struct kw_migration_call call = {0};
+    struct kw_node_command call = {0};
     kw_migration_start_script(mig, &mig->to, &call, KW_SCRIPT_FIX_EXPIRY);
-    kw_migration_call_number(&call,
-                             (long long)((kw_clock_us() - mig->step_started_us) / 1000) + 2); /* both nodes round */
+    kw_node_command_number(&call,
+                           (long long)((kw_clock_us() - mig->step_started_us) / 1000) + 2); /* both nodes round */
     for (size_t i = 0; i < expiries->elements; i++) {
-        kw_migration_call_arg(&call, expiries->element[i]->str, expiries->element[i]->len);
+        kw_node_command_arg(&call, expiries->element[i]->str, expiries->element[i]->len);
     }
     kw_migration_send_asking(mig, &call, kw_migration_expect_success);
 }
 
 static void publish_marker(struct kw_migration *mig, const char *verb, struct kw_arg names,
                            kw_control_link_reply_fn *fn) {
-    struct kw_migration_call call = {0};
+    struct kw_node_command call = {0};
     struct kw_str marker = {0};
     kw_str_printf(&marker, "%s ", verb);
     kw_str_append(&marker, names.data, names.len);
     kw_migration_start_script(mig, &mig->to, &call, KW_SCRIPT_MARKER);
-    kw_migration_call_arg(&call, marker.data, marker.len);
+    kw_node_command_arg(&call, marker.data, marker.len);
     kw_str_deinit(&marker);
     kw_migration_send_call(mig, &mig->to, &call, fn);
 }
@@ -160,19 +160,19 @@ static unsigned migrate_ms(const struct kw_migration *mig) {
 
 /* See lua/scripts/migration/send.lua for the arguments. */
 static void send_batch(struct kw_migration *mig, kw_control_link_reply_fn *fn) {
-    struct kw_migration_call call = {0};
+    struct kw_node_command call = {0};
     const struct kw_migration_sending *sending = &mig->sending;
     const struct kw_probe *target = kw_migration_probe(mig, &mig->to);
     bool is_large = sending->largest_bytes > LARGE_BYTES;
     kw_migration_start_spare_script(mig, &mig->from, &call, KW_SCRIPT_SEND);
-    kw_migration_call_text(&call, target->host);
-    kw_migration_call_number(&call, target->port);
+    kw_node_command_text(&call, target->host);
+    kw_node_command_number(&call, target->port);
     kw_migration_call_login(&call, mig->options.auth);
-    kw_migration_call_number(&call, is_large ? kw_migration_block_ms(mig->op.large_bytes) / 2 : migrate_ms(mig));
-    kw_migration_call_number(&call, sending->keeps_values);
-    kw_migration_call_number(&call, sending->target_holds);
-    kw_migration_call_number(&call, sending->ticket);
-    kw_migration_call_append(&call, &sending->parts[sending->parts_sent]);
+    kw_node_command_number(&call, is_large ? kw_migration_block_ms(mig->op.large_bytes) / 2 : migrate_ms(mig));
+    kw_node_command_number(&call, sending->keeps_values);
+    kw_node_command_number(&call, sending->target_holds);
+    kw_node_command_number(&call, sending->ticket);
+    kw_node_command_append(&call, &sending->parts[sending->parts_sent]);
     kw_migration_send_call(mig, &mig->from, &call, fn);
 }
 
@@ -222,10 +222,10 @@ static void record_locked(struct kw_migration *mig, redisReply *const *locked) {
     for (size_t i = 0, at = 0; i < slots->elements && at < keys->elements; i++) {
         kw_slot_set_add(&sending->batch, (unsigned)slots->element[i]->integer % KW_SLOT_COUNT);
         if (i % sending->max_slots == 0 && sending->part_count < KW_MIGRATION_BATCH_PARTS)
-            kw_migration_call_deinit(&sending->parts[sending->part_count++]);
-        struct kw_migration_call *part = &sending->parts[sending->part_count - 1];
+            kw_node_command_deinit(&sending->parts[sending->part_count++]);
+        struct kw_node_command *part = &sending->parts[sending->part_count - 1];
         for (size_t end = at + 1 + strtoul(keys->element[at]->str, NULL, 10); at < end && at < keys->elements; at++)
-            kw_migration_call_arg(part, keys->element[at]->str, keys->element[at]->len);
+            kw_node_command_arg(part, keys->element[at]->str, keys->element[at]->len);
     }
     mig->confirmed = sending->part_count > 0;
     mig->progress.empty = kw_slot_set_next(&mig->op.window, sending->next_slot) == KW_SLOT_COUNT;
@@ -244,33 +244,33 @@ static void on_locked(void *ctx, const redisReply *reply) {
 
 /* See lua/scripts/migration/lock.lua for the arguments. */
 void kw_migration_lock_batch(struct kw_migration *mig) {
-    struct kw_migration_call call = {0};
+    struct kw_node_command call = {0};
     struct kw_migration_sending *sending = &mig->sending;
     long long keys = kw_pace_keys(&mig->pace), bytes = keys * KW_MIGRATION_KEY_BYTES;
     long long max_bytes = kw_migration_max_bytes(mig) / 2; /* the last key may exceed the limit */
     bool sizes_valid = kw_clock_ms() - mig->phase_started_ms < SIZES_VALID_MS;
     if (sending->max_slots == 0) sending->max_slots = BATCH_SLOTS_FIRST;
     kw_migration_start_spare_script(mig, &mig->from, &call, KW_SCRIPT_LOCK);
-    kw_migration_call_number(&call, kw_migration_probe(mig, &mig->from)->info.has_module);
-    kw_migration_call_number(&call, keys);
-    kw_migration_call_number(&call, bytes < max_bytes ? bytes : max_bytes);
-    kw_migration_call_number(&call, mig->op.large_bytes > LARGE_BYTES ? (long long)mig->op.large_bytes : LARGE_BYTES);
-    kw_migration_call_number(&call, sending->failures < SAMPLED_FAILURES ? SIZE_SAMPLES : 0);
+    kw_node_command_number(&call, kw_migration_probe(mig, &mig->from)->info.has_module);
+    kw_node_command_number(&call, keys);
+    kw_node_command_number(&call, bytes < max_bytes ? bytes : max_bytes);
+    kw_node_command_number(&call, mig->op.large_bytes > LARGE_BYTES ? (long long)mig->op.large_bytes : LARGE_BYTES);
+    kw_node_command_number(&call, sending->failures < SAMPLED_FAILURES ? SIZE_SAMPLES : 0);
     unsigned slot = kw_slot_set_next(&mig->op.window, sending->next_slot);
     for (unsigned i = 0; i < sending->max_slots * KW_MIGRATION_BATCH_PARTS && slot < KW_SLOT_COUNT; i++) {
-        kw_migration_call_number(&call, slot);
-        kw_migration_call_arg(&call, kw_slot_tag(slot), KW_SLOT_TAG_LEN);
-        kw_migration_call_number(&call, sizes_valid && kw_slot_set_has(&sending->small, slot));
+        kw_node_command_number(&call, slot);
+        kw_node_command_arg(&call, kw_slot_tag(slot), KW_SLOT_TAG_LEN);
+        kw_node_command_number(&call, sizes_valid && kw_slot_set_has(&sending->small, slot));
         slot = kw_slot_set_next(&mig->op.window, slot + 1);
     }
     kw_migration_send_call(mig, &mig->from, &call, on_locked);
 }
 
 void kw_migration_unlock_batch(struct kw_migration *mig) {
-    struct kw_migration_call call = {0};
+    struct kw_node_command call = {0};
     const struct kw_slot_set *batch = &mig->sending.batch;
     kw_migration_start_spare_script(mig, &mig->from, &call, KW_SCRIPT_UNLOCK);
     for (unsigned slot = kw_slot_set_next(batch, 0); slot < KW_SLOT_COUNT; slot = kw_slot_set_next(batch, slot + 1))
-        kw_migration_call_arg(&call, kw_slot_tag(slot), KW_SLOT_TAG_LEN);
+        kw_node_command_arg(&call, kw_slot_tag(slot), KW_SLOT_TAG_LEN);
     kw_migration_send_call(mig, &mig->from, &call, kw_migration_expect_success);
 }

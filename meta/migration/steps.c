@@ -169,12 +169,12 @@ static void on_command_reply(void *ctx, const redisReply *reply) {
     sent.on_reply(sent.peer->migration, reply);
 }
 
-void kw_migration_send_call(struct kw_migration *mig, struct kw_migration_peer *peer, struct kw_migration_call *call,
+void kw_migration_send_call(struct kw_migration *mig, struct kw_migration_peer *peer, struct kw_node_command *call,
                             kw_control_link_reply_fn *fn) {
     KW_ASSERT(peer->migration == mig && fn);
     struct sent_command *sent = kw_calloc(1, sizeof(*sent));
     *sent = (struct sent_command){peer, fn};
-    int err = kw_migration_call_send(call, peer->link, on_command_reply, sent);
+    int err = kw_node_command_send(call, peer->link, on_command_reply, sent);
     if (err) kw_free(sent);
     expect_reply(mig, err);
 }
@@ -182,14 +182,14 @@ void kw_migration_send_call(struct kw_migration *mig, struct kw_migration_peer *
 void kw_migration_command(struct kw_migration *mig, struct kw_migration_peer *peer, kw_control_link_reply_fn *fn,
                           const char *format, ...) {
     char text[COMMAND_SIZE];
-    struct kw_migration_call call = {0};
+    struct kw_node_command call = {0};
     va_list values;
     va_start(values, format);
     int len = vsnprintf(text, sizeof(text), format, values);
     va_end(values);
     KW_ASSERT(len > 0 && len < COMMAND_SIZE);
     for (const char *at = text; at <= text + len; at += strcspn(at, " ") + 1)
-        kw_migration_call_arg(&call, at, strcspn(at, " "));
+        kw_node_command_arg(&call, at, strcspn(at, " "));
     kw_migration_send_call(mig, peer, &call, fn);
 }
 
@@ -208,19 +208,19 @@ struct kw_topo_view *kw_migration_parse_view(const redisReply *reply) {
     return text && kw_topo_view_parse(&view, reply->str, reply->len, "127.0.0.1") == 0 ? view : NULL;
 }
 
-void kw_migration_start_script(struct kw_migration *mig, struct kw_migration_peer *peer, struct kw_migration_call *call,
+void kw_migration_start_script(struct kw_migration *mig, struct kw_migration_peer *peer, struct kw_node_command *call,
                                enum kw_migration_script script) {
     kw_migration_call_script(call, script, kw_migration_probe(mig, peer), mig->expire_ms);
 }
 
 void kw_migration_start_spare_script(struct kw_migration *mig, struct kw_migration_peer *peer,
-                                     struct kw_migration_call *call, enum kw_migration_script script) {
+                                     struct kw_node_command *call, enum kw_migration_script script) {
     kw_migration_start_script(mig, peer, call, script);
     if (!mig->spare[0]) kw_migration_spare_key(mig->spare, kw_slot_set_next(&mig->op.window, 0));
-    kw_migration_call_text(call, mig->spare);
+    kw_node_command_text(call, mig->spare);
 }
 
-void kw_migration_send_asking(struct kw_migration *mig, struct kw_migration_call *call, kw_control_link_reply_fn *fn) {
+void kw_migration_send_asking(struct kw_migration *mig, struct kw_node_command *call, kw_control_link_reply_fn *fn) {
     kw_migration_command(mig, &mig->to, kw_migration_expect_success, "ASKING");
     kw_migration_send_call(mig, &mig->to, call, fn);
 }
@@ -229,13 +229,13 @@ void kw_migration_send_asking(struct kw_migration *mig, struct kw_migration_call
 
 /* Sends KW_SCRIPT_MARK. With `target` NULL, the script only reserves the window and looks for locks. */
 static void send_mark_script(struct kw_migration *mig, const char *target, kw_control_link_reply_fn *fn) {
-    struct kw_migration_call call = {0};
+    struct kw_node_command call = {0};
     const struct kw_slot_set *window = &mig->op.window;
     kw_migration_start_script(mig, &mig->from, &call, KW_SCRIPT_MARK);
-    kw_migration_call_text(&call, target ? target : "");
+    kw_node_command_text(&call, target ? target : "");
     for (unsigned slot = kw_slot_set_next(window, 0); slot < KW_SLOT_COUNT; slot = kw_slot_set_next(window, slot + 1)) {
-        kw_migration_call_number(&call, slot);
-        kw_migration_call_arg(&call, kw_slot_tag(slot), KW_SLOT_TAG_LEN);
+        kw_node_command_number(&call, slot);
+        kw_node_command_arg(&call, kw_slot_tag(slot), KW_SLOT_TAG_LEN);
     }
     kw_migration_send_call(mig, &mig->from, &call, fn);
 }
@@ -270,10 +270,10 @@ static void on_empty_slots(void *ctx, const redisReply *reply) {
 
 /* Another tool may have left keys on the target. Unmarking would hide them, so their slots stay marked. */
 static void unmark_if_empty(struct kw_migration *mig, const redisReply *slots) {
-    struct kw_migration_call call = {0};
+    struct kw_node_command call = {0};
     if (slots->elements == 0 || !kw_migration_can_continue(mig, &mig->to)) return;
     kw_migration_start_script(mig, &mig->to, &call, KW_SCRIPT_EMPTY);
-    for (size_t i = 0; i < slots->elements; i++) kw_migration_call_number(&call, slots->element[i]->integer);
+    for (size_t i = 0; i < slots->elements; i++) kw_node_command_number(&call, slots->element[i]->integer);
     kw_migration_send_call(mig, &mig->to, &call, on_empty_slots);
 }
 
@@ -437,11 +437,11 @@ static void on_touched(void *ctx, const redisReply *reply) {
 
 /* Since Redis 7.2, WAIT covers only the writes of its own connection, so a write precedes it. */
 static void confirm(struct kw_migration *mig, struct kw_migration_peer *peer) {
-    struct kw_migration_call call = {0};
+    struct kw_node_command call = {0};
     if (peer == &mig->from && count_replicas(mig, peer, true) == 0) return;
     if (peer == &mig->to) kw_atomic_keep_imports(mig);
     kw_migration_start_spare_script(mig, peer, &call, KW_SCRIPT_TOUCH);
-    kw_migration_call_text(&call, peer == &mig->to ? "target" : "source");
+    kw_node_command_text(&call, peer == &mig->to ? "target" : "source");
     if (peer == &mig->to)
         kw_migration_send_asking(mig, &call, on_touched);
     else
@@ -452,7 +452,7 @@ static void confirm(struct kw_migration *mig, struct kw_migration_peer *peer) {
 }
 
 static void forget(struct kw_migration *mig) {
-    struct kw_migration_call call = {0};
+    struct kw_node_command call = {0};
     kw_migration_start_spare_script(mig, &mig->from, &call, KW_SCRIPT_FORGET);
     kw_migration_send_call(mig, &mig->from, &call, kw_migration_expect_success);
 }
@@ -467,7 +467,7 @@ static void on_cleared(void *ctx, const redisReply *reply) {
 }
 
 static void clear(struct kw_migration *mig) {
-    struct kw_migration_call call = {0};
+    struct kw_node_command call = {0};
     kw_migration_start_spare_script(mig, &mig->from, &call, KW_SCRIPT_CLEAR);
     kw_migration_call_slots(&call, &mig->op.window);
     kw_migration_send_call(mig, &mig->from, &call, on_cleared);
@@ -484,13 +484,13 @@ static void on_ping(void *ctx, const redisReply *reply) {
 
 /* This raises the target's epoch, so it needs a deadline (expiry.h). On Valkey, a prompt PING reply has to suffice. */
 void kw_migration_claim_slots(struct kw_migration *mig) {
-    struct kw_migration_call call = {0};
+    struct kw_node_command call = {0};
     if (kw_migration_is_valkey(mig, &mig->to)) {
         kw_migration_command(mig, &mig->to, on_ping, "PING");
         return;
     }
     kw_migration_start_script(mig, &mig->to, &call, KW_SCRIPT_TAKE);
-    kw_migration_call_text(&call, mig->to.id);
+    kw_node_command_text(&call, mig->to.id);
     kw_migration_call_slots(&call, &mig->op.window);
     kw_migration_send_call(mig, &mig->to, &call, kw_migration_expect_success);
 }
@@ -503,7 +503,7 @@ static void on_epoch(void *ctx, const redisReply *reply) {
     if (view) {
         kw_topo_view_self_claims(view, &slots, &mig->epoch);
         if (mig->epoch < kw_topo_view_highest_epoch(view)) {
-            struct kw_migration_call bump = {0};
+            struct kw_node_command bump = {0};
             kw_migration_start_script(mig, &mig->to, &bump, KW_SCRIPT_BUMP);
             kw_migration_send_call(mig, &mig->to, &bump, kw_migration_expect_success);
             mig->confirmed = false;

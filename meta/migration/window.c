@@ -153,20 +153,20 @@ static void begin(struct kw_migration *mig) {
 
 /* Measures the next chunk of slots. Skips those that another tool has migrated since planning. */
 static void add_slots(struct kw_migration *mig) {
-    struct kw_migration_call call = {0};
+    struct kw_node_command call = {0};
     const struct kw_map *map = kw_migration_map(mig);
     const struct kw_slot_set *slots = &mig->op.transfers[0].slots;
     int from = kw_map_find(map, mig->from.id);
     unsigned requested = 0, chunk = mig->fallback ? CHUNK_SLOTS : ATOMIC_CHUNK_SLOTS;
     kw_migration_start_script(mig, &mig->from, &call, mig->fallback ? KW_SCRIPT_MEASURE : KW_SCRIPT_COUNT);
     if (mig->fallback) {
-        kw_migration_call_number(&call, CHUNK_KEYS);
-        kw_migration_call_number(&call, mig->options.limits->max_block_ms * KEYS_SIZED_PER_MS);
+        kw_node_command_number(&call, CHUNK_KEYS);
+        kw_node_command_number(&call, mig->options.limits->max_block_ms * KEYS_SIZED_PER_MS);
     }
     for (unsigned slot = mig->measure_cursor;
          requested < chunk && (slot = kw_slot_set_next(slots, slot)) < KW_SLOT_COUNT; slot++) {
         if (map->owner[slot] == from) {
-            kw_migration_call_number(&call, slot);
+            kw_node_command_number(&call, slot);
             requested++;
         } else {
             kw_slot_set_add(&mig->skipped, slot);
@@ -176,7 +176,7 @@ static void add_slots(struct kw_migration *mig) {
     if (requested) {
         kw_migration_send_call(mig, &mig->from, &call, mig->fallback ? on_measured : on_counted);
     } else {
-        kw_migration_call_deinit(&call);
+        kw_node_command_deinit(&call);
         mig->measure_cursor = KW_SLOT_COUNT;
         mig->progress.measured = true;
     }

@@ -12,7 +12,7 @@
 #define KW_CLIENT_ID_SPAN  (UINT64_C(1) << 40)
 #define KW_CLIENT_ID_LIMIT (UINT64_C(1) << 53)
 
-/* The bytes of all answers to one relayed question (meta/api/relay.c). They must fit in KW_META_REPLY_MAX. */
+/* The bytes of all answers to one relayed question (meta/proxies/relay.c). They must fit in KW_META_REPLY_MAX. */
 enum { KW_RELAY_ANSWERS_MAX = 12 * 1024 * 1024 };
 
 /* Returns the value of the item "name value", borrowed from the record. It is empty if there is no such item. */

@@ -15,8 +15,6 @@
 
 #include "base/base.h"
 #include "base/error.h"
-#include "meta/locks/lock.h"
-#include "meta/locks/prefix/emulation.h"
 #include "raft/pages/bytes.h"
 #include "raft/pages/hash.h"
 
@@ -74,20 +72,12 @@ bool kw_record_has_id(const struct kw_record *record) {
     return memcmp(record->request_id, none, sizeof(none)) != 0;
 }
 
-/* Validates the value of the types that have a structured one. */
+/* Validates the value of a GROUP or LEVEL record. */
 static int check_value(const struct kw_record *record) {
     struct kw_record parts[KW_GROUP_MAX];
     unsigned level, count;
     uint32_t since;
     if (record->type == KW_RECORD_GROUP) return kw_group_read(parts, &count, record);
-    if (record->type == KW_RECORD_LOCK) {
-        struct kw_lock_request request;
-        return kw_lock_request_read(&request, record->value, record->value_len) ? 0 : KW_EINVALID;
-    }
-    if (record->type == KW_RECORD_EMULATION) {
-        struct kw_emulation_request request;
-        return kw_emulation_request_read(&request, record->value, record->value_len) ? 0 : KW_EINVALID;
-    }
     bool valid = record->type != KW_RECORD_LEVEL || kw_record_level_read(record, &level, &since);
     return valid ? 0 : KW_EINVALID;
 }

@@ -16,7 +16,6 @@
 
 enum {
     KW_RECORD_BATCH_MAX = 512,              /* records per entry that readers accept */
-    KW_RECORD_ENTRY_MAX = 1024 * 1024,      /* bytes per entry; a single record may exceed this */
     KW_RECORD_BYTES_MAX = 16 * 1024 * 1024, /* bytes per record */
     KW_GROUP_MAX = 32                       /* records per GROUP */
 };
@@ -96,7 +95,7 @@ static inline struct kw_record kw_record_set(enum kw_meta_table table, const cha
 
 /*
  * Validates a record, such as one built from client arguments. Returns 0, or KW_EINVALID for an unknown type or table,
- * an empty or oversized key, or an oversized or malformed value.
+ * an empty or oversized key, or an oversized or malformed value. Lock requests are validated when they are applied.
  */
 int kw_record_check(const struct kw_record *record);
 bool kw_record_has_id(const struct kw_record *record);

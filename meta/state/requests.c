@@ -32,7 +32,7 @@ static const unsigned char *row_at(const struct kw_requests *requests, size_t ro
     return kw_pages_read(&requests->pages, row / PAGE_ROWS, &len) + row % PAGE_ROWS * ROW;
 }
 
-static void row_read(const unsigned char *row, struct kw_meta_result *result) {
+static void row_read(const unsigned char *row, struct kw_record_result *result) {
     result->version = kw_get64(row + KW_REQUEST_ID_SIZE);
     result->code = codes[row[KW_REQUEST_ID_SIZE + 8]];
 }
@@ -46,7 +46,7 @@ size_t kw_requests_pages(uint64_t added) {
 }
 
 void kw_requests_row(const struct kw_requests *requests, size_t nth, const unsigned char **id,
-                     struct kw_meta_result *result) {
+                     struct kw_record_result *result) {
     size_t first = requests->added > KW_REQUESTS_MAX ? (size_t)(requests->added % KW_REQUESTS_MAX) : 0;
     *id = row_at(requests, (first + nth) % KW_REQUESTS_MAX);
     row_read(*id, result);
@@ -106,7 +106,7 @@ size_t kw_requests_bytes(const struct kw_requests *requests) {
     return requests->pages.heap_bytes + requests->index_capacity * sizeof(*requests->index);
 }
 
-bool kw_requests_find(const struct kw_requests *requests, const unsigned char *id, struct kw_meta_result *result) {
+bool kw_requests_find(const struct kw_requests *requests, const unsigned char *id, struct kw_record_result *result) {
     if (requests->added == 0) return false;
     size_t at = index_probe(requests, id);
     if (!requests->index[at]) return false;
@@ -122,7 +122,7 @@ static unsigned char *row_to_write(struct kw_requests *requests, size_t row) {
 }
 
 static void row_write(struct kw_requests *requests, size_t row, const unsigned char *id,
-                      const struct kw_meta_result *result) {
+                      const struct kw_record_result *result) {
     unsigned char *bytes = row_to_write(requests, row);
     memcpy(bytes, id, KW_REQUEST_ID_SIZE);
     kw_put64(bytes + KW_REQUEST_ID_SIZE, result->version);
@@ -130,12 +130,12 @@ static void row_write(struct kw_requests *requests, size_t row, const unsigned c
     kw_pages_seal(&requests->pages, row / PAGE_ROWS);
 }
 
-void kw_requests_replace(struct kw_requests *requests, const unsigned char *id, const struct kw_meta_result *result) {
+void kw_requests_replace(struct kw_requests *requests, const unsigned char *id, const struct kw_record_result *result) {
     uint32_t entry = requests->added ? requests->index[index_probe(requests, id)] : 0;
     if (entry) row_write(requests, entry - 1, id, result);
 }
 
-void kw_requests_add(struct kw_requests *requests, const unsigned char *id, const struct kw_meta_result *result) {
+void kw_requests_add(struct kw_requests *requests, const unsigned char *id, const struct kw_record_result *result) {
     size_t count = kw_requests_count(requests), row = (size_t)(requests->added % KW_REQUESTS_MAX);
     if (count == KW_REQUESTS_MAX) index_remove(requests, index_probe(requests, row_at(requests, row)));
     size_t after = count < KW_REQUESTS_MAX ? count + 1 : count;

@@ -28,14 +28,14 @@ size_t kw_requests_bytes(const struct kw_requests *requests);
 size_t kw_requests_count(const struct kw_requests *requests);
 
 /* Looks up the result of `id`. Returns false if it is not cached. */
-bool kw_requests_find(const struct kw_requests *requests, const unsigned char *id, struct kw_meta_result *result);
+bool kw_requests_find(const struct kw_requests *requests, const unsigned char *id, struct kw_record_result *result);
 /* `id` must not be cached yet. */
-void kw_requests_add(struct kw_requests *requests, const unsigned char *id, const struct kw_meta_result *result);
+void kw_requests_add(struct kw_requests *requests, const unsigned char *id, const struct kw_record_result *result);
 /* Replaces the result of `id`. Does nothing if `id` is not cached. */
-void kw_requests_replace(struct kw_requests *requests, const unsigned char *id, const struct kw_meta_result *result);
+void kw_requests_replace(struct kw_requests *requests, const unsigned char *id, const struct kw_record_result *result);
 /* Reads the `nth` oldest cached result. */
 void kw_requests_row(const struct kw_requests *requests, size_t nth, const unsigned char **id,
-                     struct kw_meta_result *result);
+                     struct kw_record_result *result);
 
 /* Returns the number of pages that `added` requests occupy. */
 size_t kw_requests_pages(uint64_t added);

@@ -1,7 +1,6 @@
 /*
- * The replicated state machine: the tables, the slot map and the deduplication cache. Applying the same entries in the
- * same order produces the same bytes on every member. Nothing may depend on a clock, randomness, pointer order or the
- * locale. Each record gets its own result. Not thread-safe.
+ * The replicated state: the tables, the slot map and the deduplication cache. meta/machine/ applies the log to it. Not
+ * thread-safe.
  */
 #ifndef KW_META_STATE_STATE_H
 #define KW_META_STATE_STATE_H
@@ -11,8 +10,8 @@
 #include <stdint.h>
 
 #include "base/str.h"
-#include "meta/state/map.h"
 #include "meta/state/record.h"
+#include "meta/state/slot_map.h"
 #include "raft/pages/table.h"
 
 #define KW_SCRIPTS_FLUSH_KEY "flushed" /* the record in the scripts table that marks the last flush */
@@ -20,7 +19,7 @@
 struct kw_meta_state;
 
 /* The result of a record. */
-struct kw_meta_result {
+struct kw_record_result {
     /*
      * 0, KW_ECONFLICT (`expect` did not match), KW_ELIMIT (table full), KW_EINVALID (invalid key, value or map) or
      * KW_EUNKNOWN (no such key)
@@ -40,9 +39,6 @@ struct kw_meta_result {
     uint64_t work;
 };
 
-/* Called by kw_meta_state_apply for each record, in order. */
-typedef void kw_meta_result_fn(void *ctx, unsigned nth, const struct kw_meta_result *result);
-
 /* Returns a record that replaces the map of version `expect`. Its value is in `bytes`, which must start out empty. */
 static inline struct kw_record kw_record_map(struct kw_str *bytes, const struct kw_map *map, uint64_t expect) {
     kw_map_encode(bytes, map);
@@ -51,13 +47,6 @@ static inline struct kw_record kw_record_map(struct kw_str *bytes, const struct 
 
 struct kw_meta_state *kw_meta_state_new(void);
 void kw_meta_state_free(struct kw_meta_state *state);
-
-/*
- * Applies the entry at `index`. `fn` may be NULL. Returns 0, KW_EPROTOCOL (corrupt entry), KW_EUNKNOWN (written by a
- * newer version) or KW_ERANGE (index already applied). An error leaves the state unchanged, and the process must exit.
- */
-int kw_meta_state_apply(struct kw_meta_state *state, uint64_t index, const void *entry, size_t len,
-                        kw_meta_result_fn *fn, void *ctx);
 
 /* Accessors. Pointers are borrowed until the next apply or load. */
 uint64_t kw_meta_state_index(const struct kw_meta_state *state);          /* last applied index */
@@ -84,26 +73,8 @@ bool kw_meta_state_has_conflict(const struct kw_meta_state *state, const unsigne
  */
 struct kw_meta_image;
 struct kw_meta_image *kw_meta_state_freeze(struct kw_meta_state *state);
-const struct kw_pattern_part *kw_meta_image_pieces(const struct kw_meta_image *image, size_t *count);
+const struct kw_image_piece *kw_meta_image_pieces(const struct kw_meta_image *image, size_t *count);
 size_t kw_meta_image_bytes(const struct kw_meta_image *image);
 void kw_meta_image_free(struct kw_meta_image *image); /* any thread */
-
-/*
- * Replaces the state with a serialized image. On failure, leaves the state unchanged and returns KW_EPROTOCOL or
- * KW_EUNKNOWN with the reason in `why`.
- */
-int kw_meta_state_load(struct kw_meta_state *state, const void *bytes, size_t len, char *why, size_t why_size);
-
-/*
- * A backup is a snapshot image. It is restored by submitting RESTORE records of up to 512 KiB, in order, to an empty
- * service. The last one activates the backup and increments its recovery epoch. Clients and proxies may still hold
- * versions that the old service issued after the backup, so record and map versions continue from the leader's wall
- * clock in microseconds. If that clock is older than the backup, they rise by
- * KW_META_RESTORE_GAP instead. kw_meta_restore_part encodes part `nth` of an image, and returns false after the last.
- *
- * The same parts as MERGE records restore only the application's metadata, into any service. See state_restore.c.
- */
-#define KW_META_RESTORE_GAP (UINT64_C(1) << 40)
-bool kw_meta_restore_part(struct kw_record *out, struct kw_str *scratch, const void *bytes, size_t len, unsigned nth);
 
 #endif

@@ -14,7 +14,7 @@
 #include "lua/script/script.h"
 #include "lua/script/shebang.h"
 #include "lua/scripts/embedded.h"
-#include "meta/locks/lock.h"
+#include "meta/locks/state/lock.h"
 #include "proxy/core/leader.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"

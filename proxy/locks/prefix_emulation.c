@@ -12,7 +12,7 @@
 #include "base/log.h"
 #include "cluster/acl/user.h"
 #include "lua/registry/scripts.h"
-#include "meta/locks/prefix/emulation.h"
+#include "meta/locks/prefix/state/emulation.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/locks/lock.h"

@@ -1,6 +1,6 @@
 /*
  * Lock emulation for existing lock libraries (docs/develop/locks.md). Commands on keys under `lock-prefix` run in the
- * metadata service (meta/locks/prefix/emulation.h) instead of on a shard. Call on the worker's thread.
+ * metadata service (meta/locks/prefix/state/emulation.h) instead of on a shard. Call on the worker's thread.
  */
 #ifndef KW_PROXY_LOCKS_PREFIX_EMULATION_H
 #define KW_PROXY_LOCKS_PREFIX_EMULATION_H

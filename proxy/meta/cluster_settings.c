@@ -15,7 +15,7 @@
 #include "base/log.h"
 #include "cluster/keyspace/namespace.h"
 #include "cluster/redis_reply.h"
-#include "meta/locks/prefix/emulation.h"
+#include "meta/locks/prefix/state/emulation.h"
 
 /* Settings that must match the cluster's, because they determine the names of keys or channels on the nodes. */
 static const struct compared_setting {

@@ -1,6 +1,6 @@
 /*
- * Runs a command on this proxy, and then on the others through the metadata leader (meta/api/relay.c). The question is
- * the command in RESP. An answer is the count in decimal, a newline and the text, or empty if the command failed.
+ * Runs a command on this proxy, and then on the others through the metadata leader (meta/proxies/relay.c). The question
+ * is the command in RESP. An answer is the count in decimal, a newline and the text, or empty if the command failed.
  *
  * A worker asks over its tagged connection, so a slow proxy delays no other request. Questions arrive on the main
  * thread, and run on a worker as a request without a client.

@@ -61,7 +61,7 @@ void kw_flush_apply(struct kw_flush *flush, uint64_t version) {
     /* The first version is only a baseline: that flush happened before this process connected. */
     if (flush->has_version && version > flush->version) kw_scripts_clear(flush->server->scripts);
     flush->has_version = true;
-    /* A lagging node pushes an older version. New ones always increase, even after a restore (meta/state/state.c). */
+    /* A lagging node pushes an older version. New ones always increase, even after a restore (meta/machine/apply.c). */
     if (version > flush->version) flush->version = version;
     poll_workers(flush);
 }

@@ -26,7 +26,7 @@
 #include "cluster/topology/lock_module.h"
 #include "cluster/topology/shard_ids.h"
 #include "cluster/topology/topology.h"
-#include "meta/locks/prefix/emulation.h"
+#include "meta/locks/prefix/state/emulation.h"
 #include "proxy/core/server.h"
 #include "proxy/meta/cluster_settings.h"
 #include "proxy/meta/families.h"

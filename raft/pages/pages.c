@@ -31,12 +31,12 @@ struct page {
 
 struct kw_pages_chunk {
     _Atomic unsigned refs;
-    struct kw_pattern_part page[CHUNK]; /* `base` points to a page's `wire`, or is NULL */
+    struct kw_image_piece page[CHUNK]; /* `base` points to a page's `wire`, or is NULL */
 };
 
 /* ---- one page ---- */
 
-static struct page *page_of(const struct kw_pattern_part *piece) {
+static struct page *page_of(const struct kw_image_piece *piece) {
     return KW_CONTAINER_OF((unsigned char *)(uintptr_t)piece->base, struct page, wire);
 }
 
@@ -97,7 +97,7 @@ static struct kw_pages_chunk *chunk_copy(const struct kw_pages_chunk *from) {
 }
 
 /* Returns a page's entry, copying its chunk first if that is shared. */
-static struct kw_pattern_part *writable_entry(struct kw_pages *pages, size_t nth) {
+static struct kw_image_piece *writable_entry(struct kw_pages *pages, size_t nth) {
     struct kw_pages_chunk **chunk = &pages->chunks[nth / CHUNK];
     if (atomic_load_explicit(&(*chunk)->refs, memory_order_acquire) > 1) {
         struct kw_pages_chunk *copy = chunk_copy(*chunk);
@@ -107,7 +107,7 @@ static struct kw_pattern_part *writable_entry(struct kw_pages *pages, size_t nth
     return &(*chunk)->page[nth % CHUNK];
 }
 
-static void entry_set(struct kw_pattern_part *entry, const struct page *page, size_t len) {
+static void entry_set(struct kw_image_piece *entry, const struct page *page, size_t len) {
     entry->base = page->wire;
     entry->len = KW_PAGE_HEADER + len;
 }
@@ -122,7 +122,7 @@ void kw_pages_deinit(struct kw_pages *pages) {
 
 const unsigned char *kw_pages_read(const struct kw_pages *pages, size_t nth, size_t *len) {
     KW_ASSERT(nth < pages->count);
-    const struct kw_pattern_part *piece = &pages->chunks[nth / CHUNK]->page[nth % CHUNK];
+    const struct kw_image_piece *piece = &pages->chunks[nth / CHUNK]->page[nth % CHUNK];
     *len = piece->len - KW_PAGE_HEADER;
     return (const unsigned char *)piece->base + KW_PAGE_HEADER;
 }
@@ -162,7 +162,7 @@ static struct page *open_gap(struct kw_pages *pages, struct page *page, size_t l
 
 unsigned char *kw_pages_edit(struct kw_pages *pages, size_t nth, size_t at, size_t old, size_t fresh) {
     KW_ASSERT(nth < pages->count);
-    struct kw_pattern_part *entry = writable_entry(pages, nth);
+    struct kw_image_piece *entry = writable_entry(pages, nth);
     struct page *page = page_of(entry);
     size_t len = entry->len - KW_PAGE_HEADER;
     KW_ASSERT(at <= len && old <= len - at);
@@ -215,13 +215,13 @@ unsigned char *kw_pages_push(struct kw_pages *pages, size_t len) {
 void kw_pages_drop(struct kw_pages *pages, size_t nth) {
     KW_ASSERT(nth < pages->count);
     size_t last = pages->count - 1;
-    struct kw_pattern_part *from = writable_entry(pages, last), *to = writable_entry(pages, nth);
+    struct kw_image_piece *from = writable_entry(pages, last), *to = writable_entry(pages, nth);
     struct page *dropped = page_of(to);
 
     pages->heap_bytes -= page_bytes(dropped);
     page_unref(dropped);
     *to = *from;
-    *from = (struct kw_pattern_part){0};
+    *from = (struct kw_image_piece){0};
     pages->count--;
     if (pages->count % CHUNK == 0) {
         chunk_unref(pages->chunks[pages->count / CHUNK]);
@@ -241,7 +241,7 @@ void kw_pages_freeze(const struct kw_pages *pages, struct kw_pages_image *image)
     }
 }
 
-void kw_pages_image_pieces(const struct kw_pages_image *image, struct kw_pattern_part *pieces) {
+void kw_pages_image_pieces(const struct kw_pages_image *image, struct kw_image_piece *pieces) {
     for (size_t done = 0; done < image->count; done += CHUNK) {
         size_t n = image->count - done < CHUNK ? image->count - done : CHUNK;
         memcpy(pieces + done, image->chunks[done / CHUNK]->page, n * sizeof(*pieces));

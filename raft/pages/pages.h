@@ -48,7 +48,7 @@ struct kw_pages_image {
 /* Creates an image by taking one reference per chunk. */
 void kw_pages_freeze(const struct kw_pages *pages, struct kw_pages_image *image);
 /* Writes `image->count` pieces to `pieces`. */
-void kw_pages_image_pieces(const struct kw_pages_image *image, struct kw_pattern_part *pieces);
+void kw_pages_image_pieces(const struct kw_pages_image *image, struct kw_image_piece *pieces);
 void kw_pages_image_deinit(struct kw_pages_image *image); /* any thread */
 
 /*

@@ -377,8 +377,8 @@ size_t kw_ptable_image_count(const struct kw_ptable_image *image) {
     return 1 + image->buckets.count + image->large.count;
 }
 
-void kw_ptable_image_pieces(const struct kw_ptable_image *image, struct kw_pattern_part *pieces) {
-    pieces[0] = (struct kw_pattern_part){image->header, HEADER};
+void kw_ptable_image_pieces(const struct kw_ptable_image *image, struct kw_image_piece *pieces) {
+    pieces[0] = (struct kw_image_piece){image->header, HEADER};
     kw_pages_image_pieces(&image->buckets, pieces + 1);
     kw_pages_image_pieces(&image->large, pieces + 1 + image->buckets.count);
 }

@@ -55,12 +55,12 @@ struct kw_ptable_image *kw_ptable_freeze(struct kw_ptable *table);
  * One checksummed piece of an image, borrowed until kw_ptable_image_free. Pieces are written in order. The `pieces`
  * array must hold kw_ptable_image_count entries.
  */
-struct kw_pattern_part {
+struct kw_image_piece {
     const void *base;
     size_t len;
 };
 size_t kw_ptable_image_count(const struct kw_ptable_image *image);
-void kw_ptable_image_pieces(const struct kw_ptable_image *image, struct kw_pattern_part *pieces);
+void kw_ptable_image_pieces(const struct kw_ptable_image *image, struct kw_image_piece *pieces);
 void kw_ptable_image_free(struct kw_ptable_image *image); /* any thread */
 
 /*

@@ -19,8 +19,9 @@
 #include "base/resp/reply.h"
 #include "base/str.h"
 #include "meta/api/api.h"
+#include "meta/machine/machine.h"
 #include "meta/server.h"
-#include "meta/settings.h"
+#include "meta/settings/settings.h"
 #include "meta/state/state.h"
 #include "raft/node.h"
 
@@ -55,15 +56,15 @@ static struct job *job_add(kw_raft_node_done *done, void *ctx) {
     return job;
 }
 
-static void store_result(void *ctx, unsigned nth, const struct kw_meta_result *result) {
+static void store_result(void *ctx, unsigned nth, const struct kw_record_result *result) {
     (void)nth;
-    *(struct kw_meta_result *)ctx = *result;
+    *(struct kw_record_result *)ctx = *result;
 }
 
 static void pump(struct kw_api *api) {
     while (fake.head) {
         struct job *job = fake.head;
-        struct kw_meta_result result = {0};
+        struct kw_record_result result = {0};
         fake.head = job->next;
         if (!fake.head) fake.tail = &fake.head;
         if (job->entry.len) {
@@ -101,9 +102,9 @@ int __wrap_kw_raft_node_read(struct kw_raft_node *raft_node, kw_raft_node_done *
     return 0;
 }
 
-int __wrap_kw_raft_node_add(struct kw_raft_node *r, const struct kw_meta_peer *peer, kw_raft_node_done *done,
+int __wrap_kw_raft_node_add(struct kw_raft_node *r, const struct kw_raft_peer *peer, kw_raft_node_done *done,
                             void *ctx);
-int __wrap_kw_raft_node_add(struct kw_raft_node *r, const struct kw_meta_peer *peer, kw_raft_node_done *done,
+int __wrap_kw_raft_node_add(struct kw_raft_node *r, const struct kw_raft_peer *peer, kw_raft_node_done *done,
                             void *ctx) {
     (void)r;
     if (peer->id == 1) return KW_EINVALID;
@@ -128,22 +129,16 @@ int __wrap_kw_raft_node_transfer(struct kw_raft_node *raft_node, uint64_t id, kw
     return KW_ELIMIT;
 }
 
-const struct kw_meta_state *__wrap_kw_raft_node_state(const struct kw_raft_node *raft_node);
-const struct kw_meta_state *__wrap_kw_raft_node_state(const struct kw_raft_node *raft_node) {
+void *__wrap_kw_raft_node_state(const struct kw_raft_node *raft_node);
+void *__wrap_kw_raft_node_state(const struct kw_raft_node *raft_node) {
     (void)raft_node;
     return fake.state;
 }
 
-struct kw_meta_image *__wrap_kw_raft_node_backup(struct kw_raft_node *raft_node);
-struct kw_meta_image *__wrap_kw_raft_node_backup(struct kw_raft_node *raft_node) {
+uint64_t __wrap_kw_raft_node_leader(const struct kw_raft_node *raft_node, struct kw_raft_address *out);
+uint64_t __wrap_kw_raft_node_leader(const struct kw_raft_node *raft_node, struct kw_raft_address *out) {
     (void)raft_node;
-    return kw_meta_state_freeze(fake.state);
-}
-
-uint64_t __wrap_kw_raft_node_leader(const struct kw_raft_node *raft_node, struct kw_meta_address *out);
-uint64_t __wrap_kw_raft_node_leader(const struct kw_raft_node *raft_node, struct kw_meta_address *out) {
-    (void)raft_node;
-    if (out) *out = (struct kw_meta_address){.host = "::1", .port = 7380, .raft_port = 17380};
+    if (out) *out = (struct kw_raft_address){.host = "::1", .port = 7380, .raft_port = 17380};
     return fake.leads ? 1 : 2;
 }
 
@@ -158,8 +153,8 @@ void __wrap_kw_raft_node_stats(struct kw_raft_node *raft_node, struct kw_raft_no
     *out = (struct kw_raft_node_stats){.id = 1, .member_count = 2, .term = 7};
     out->leader_id = __wrap_kw_raft_node_leader(raft_node, &out->leader);
     out->role = __wrap_kw_raft_node_role(raft_node);
-    out->members[0].peer = (struct kw_meta_peer){.id = 1, .address = out->leader};
-    out->members[1].peer = (struct kw_meta_peer){.id = 2, .address = out->leader};
+    out->members[0].peer = (struct kw_raft_peer){.id = 1, .address = out->leader};
+    out->members[1].peer = (struct kw_raft_peer){.id = 2, .address = out->leader};
 }
 
 /* The configuration hooks affect the server process, so stub them out. */

@@ -31,6 +31,7 @@ static enum kw_handshake_reason check_peer(void *ctx, uint64_t id, uint64_t inca
 
 static const struct kw_handshake_self self = {.id = 2,
                                               .incarnation = 9,
+                                              .level = 1,
                                               .address = "127.0.0.1:7380:17380",
                                               .cluster = "orders",
                                               .secret = secret,
@@ -105,7 +106,7 @@ static void try_handshake(unsigned kind, bool fix_proofs, const uint8_t *data, s
     if (unsplit.step == KW_HANDSHAKE_DONE && kind == TO_ACCEPTOR) {
         const struct kw_handshake *shake = &unsplit.shake;
         KW_ASSERT(shake->peer_id != 0 && shake->peer_id != self.id && strcmp(shake->peer_cluster, "orders") == 0);
-        KW_ASSERT(strlen(shake->peer_address) > 0 && strlen(shake->peer_address) < KW_META_ADDRESS_SIZE);
+        KW_ASSERT(strlen(shake->peer_address) > 0 && strlen(shake->peer_address) < KW_RAFT_ADDRESS_SIZE);
     }
 }
 

@@ -8,8 +8,8 @@
 
 #include "base/base.h"
 #include "base/str.h"
-#include "meta/state/map.h"
-#include "meta/state/map_internal.h"
+#include "meta/state/slot_map.h"
+#include "meta/state/slot_map_internal.h"
 #include "raft/pages/bytes.h"
 
 enum { DIFF_FROM_VERSION = 12, DIFF_FROM_SUM = 36, DIFF_HEAD = 52 };

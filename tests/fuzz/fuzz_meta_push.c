@@ -14,7 +14,7 @@
 #include "base/resp/reply.h"
 #include "meta/client/meta_frame.h"
 #include "meta/client/meta_nodes.h"
-#include "meta/state/map_internal.h"
+#include "meta/state/slot_map_internal.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 

@@ -9,7 +9,8 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "base/str.h"
-#include "meta/locks/lock.h"
+#include "meta/locks/state/lock.h"
+#include "meta/machine/machine.h"
 #include "meta/state/state.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
@@ -17,7 +18,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
 static void write_image(struct kw_str *out, struct kw_meta_state *meta) {
     struct kw_meta_image *image = kw_meta_state_freeze(meta);
     size_t count;
-    const struct kw_pattern_part *pieces = kw_meta_image_pieces(image, &count);
+    const struct kw_image_piece *pieces = kw_meta_image_pieces(image, &count);
     for (size_t i = 0; i < count; i++) kw_str_append(out, pieces[i].base, pieces[i].len);
     kw_meta_image_free(image);
 }
@@ -41,10 +42,10 @@ static void check_snapshot(struct kw_meta_state *meta) {
 
 struct results {
     unsigned count;
-    struct kw_meta_result row[KW_RECORD_BATCH_MAX];
+    struct kw_record_result row[KW_RECORD_BATCH_MAX];
 };
 
-static void store_result(void *ctx, unsigned nth, const struct kw_meta_result *result) {
+static void store_result(void *ctx, unsigned nth, const struct kw_record_result *result) {
     struct results *results = ctx;
     KW_ASSERT(nth == results->count && nth < KW_RECORD_BATCH_MAX);
     results->row[results->count++] = *result;
@@ -62,7 +63,7 @@ static unsigned count_records(const uint8_t *data, size_t size, size_t *len) {
 }
 
 /* A repeated ACQUIRE reports the current state of its claims. A command that had to wait has not run yet. */
-static bool has_final_result(const struct kw_record *record, const struct kw_meta_result *result) {
+static bool has_final_result(const struct kw_record *record, const struct kw_record_result *result) {
     struct kw_lock_request request;
     if (record->type == KW_RECORD_EMULATION) return result->code != KW_ELIMIT;
     return record->type != KW_RECORD_LOCK || !kw_lock_request_read(&request, record->value, record->value_len) ||

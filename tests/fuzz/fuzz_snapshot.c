@@ -9,6 +9,7 @@
 
 #include "base/base.h"
 #include "base/str.h"
+#include "meta/machine/machine.h"
 #include "meta/state/requests.h"
 #include "meta/state/state.h"
 #include "raft/pages/bytes.h"
@@ -58,7 +59,7 @@ static void fix_checksums(unsigned char *bytes, size_t size) {
 static void write_image(struct kw_str *out, struct kw_meta_state *meta) {
     struct kw_meta_image *image = kw_meta_state_freeze(meta);
     size_t count;
-    const struct kw_pattern_part *pieces = kw_meta_image_pieces(image, &count);
+    const struct kw_image_piece *pieces = kw_meta_image_pieces(image, &count);
     for (size_t i = 0; i < count; i++) kw_str_append(out, pieces[i].base, pieces[i].len);
     KW_ASSERT(out->len == kw_meta_image_bytes(image));
     kw_meta_image_free(image);

@@ -68,7 +68,7 @@ add("large", "Data of real size, and other slow tests", ["cli/import/", "cli/bac
 
 add("tidy", "clang-tidy on all sources", [".clang-tidy"], "./dev lint")
 add("clang", "Unit tests, compiled with clang", BUILD, "./dev test clang unit")
-add("fuzz", "One minute of each fuzz target", ["base/", "cluster/", "lua/", "module/", "meta/state/", "tests/fuzz/"], "./dev test fuzz")
+add("fuzz", "One minute of each fuzz target", ["base/", "cluster/", "lua/", "module/", "raft/", "meta/", "tests/fuzz/"], "./dev test fuzz")
 add("simulations", "The protocol model and long simulations", [*FAILOVER, *TRANSACTIONS, "tests/sim/", "tests/models/"],
     "./dev test optimized models simulations")  # fmt: skip
 add("tcl", "The Tcl test suite of Redis 7.0", ["proxy/", "module/", "cluster/catalog/", "tests/compat/tcl"], "./dev test tcl")

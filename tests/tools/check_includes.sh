@@ -26,6 +26,9 @@ lua/scripts
 lua/registry lua/library
 lua/script
 lua/rewrite
+raft/pages
+raft
+meta/state meta/settings
 meta/client
 
 cli/lib
@@ -36,8 +39,16 @@ cli/import
 cli/export cli/backup
 cli
 
-raft/pages
-raft
+meta/history/state meta/locks/state meta/locks/prefix/state
+meta/machine
+meta/api meta/leader
+meta/history
+meta/failover
+meta/proxies meta/locks/prefix
+meta/locks meta/families
+meta/migration meta/topology
+meta/status
+meta/commands
 meta
 
 proxy/settings
@@ -90,7 +101,7 @@ BEGIN {
     to = entry_of(header)
     if (header !~ /\//) problem = "the path must be relative to the top of the tree"
     else if (header ~ /^proxy/ && (getline text < header) < 0) problem = "there is no such file"
-    else if (from == to || (from to) ~ /^(raft|meta|meta\/client)(raft|meta)$/) problem = ""
+    else if (from == to) problem = ""
     else if (to == "module") problem = "only the server loads the module"
     else if (to ~ /^cli/ && from !~ /^cli/) problem = "only keyway-cli may use cli/"
     else problem = (to in layer) && layer[to] < layer[from] ? "" : from " may not use " to

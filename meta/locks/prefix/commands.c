@@ -1,305 +1,293 @@
 /*
- * The command table, and the string and generic key commands. Error messages match Redis 7.0. Commands that are not in
- * the table are rejected.
+ * KEYWAY RECIPE: runs one command of a lock library for a proxy. meta/locks/prefix/state/emulation.h has the semantics.
+ *
+ * As with LOCK (lock.c), a command that changes state is submitted as a record. One that does not, such as polling a
+ * held lock, is served as a linearizable read.
+ *
+ * A proxy retries a request under the same ID until it gets a reply. If its client has disconnected, locks acquired for
+ * it are released. Messages that a script publishes are forwarded to the Redis nodes from here.
+ *
+ * Every trial run and submission goes through the scheduler (scheduler.h).
  */
-#include <limits.h>
-#include <stdio.h>
+#include <string.h>
 
+#include "base/alloc.h"
 #include "base/base.h"
-#include "meta/locks/prefix/internal.h"
+#include "base/clock.h"
+#include "base/error.h"
+#include "base/resp/cursor.h"
+#include "meta/failover/failover.h"
+#include "meta/locks/prefix/commands.h"
+#include "meta/locks/prefix/scheduler.h"
+#include "meta/locks/prefix/state/emulation.h"
 
-enum { SECOND = 1000, COMMAND_WORK = 2000, ARG_WORK = 100 };
-
-static const char not_an_integer[] = "ERR value is not an integer or out of range";
-const char kw_emulation_overflow[] = "ERR increment or decrement would overflow";
-static const char syntax_error[] = "ERR syntax error";
-
-bool kw_emulation_get_typed(struct kw_emulation_run *run, const struct kw_arg *name, unsigned type,
-                            struct kw_emulation_value *value, struct kw_str *out) {
-    if (!kw_emulation_get(run, name, value) || value->type == type) return true;
-    kw_str_resp_error(out, "WRONGTYPE Operation against a key holding the wrong kind of value");
-    return false;
-}
-
-bool kw_emulation_parse_int(const struct kw_emulation_call *call, unsigned index, long long *value) {
-    if (kw_arg_int(&call->argv[index], value)) return true;
-    kw_str_resp_error(call->out, "%s", not_an_integer);
-    return false;
-}
-
-/* ---- strings ---- */
-
-static void get(struct kw_emulation_run *run, const struct kw_emulation_call *call) {
-    struct kw_emulation_value value;
-    if (!kw_emulation_get_typed(run, &call->argv[1], KW_EMULATION_STRING, &value, call->out)) return;
-    if (value.type)
-        kw_str_resp_bulk(call->out, value.content.data, value.content.len);
-    else
-        kw_str_resp_nil(call->out);
-}
-
-struct set_options {
-    bool if_absent, if_exists, keep_ttl;
-    const struct kw_arg *lease;
-    long long unit_ms;
+struct emulation {
+    struct kw_scheduler scheduler;
+    uint64_t base_ms, since_ms; /* the state's clock and this node's at the same moment; since_ms is 0 if unknown */
 };
 
-static bool read_set_options(struct set_options *options, const struct kw_arg *argv, unsigned count) {
-    for (unsigned i = 0; i < count; i++) {
-        bool ms = kw_arg_is(&argv[i], "px"), lease = ms || kw_arg_is(&argv[i], "ex");
-        if (kw_arg_is(&argv[i], "nx") && !options->if_exists) {
-            options->if_absent = true;
-        } else if (kw_arg_is(&argv[i], "xx") && !options->if_absent) {
-            options->if_exists = true;
-        } else if (kw_arg_is(&argv[i], "keepttl") && !options->lease) {
-            options->keep_ttl = true;
-        } else if (lease && !options->lease && !options->keep_ttl && i + 1 < count) {
-            options->lease = &argv[++i];
-            options->unit_ms = ms ? 1 : SECOND;
-        } else {
-            return false;
-        }
-    }
-    return true;
+static struct emulation *state_of(const struct kw_api *api) {
+    return kw_api_feature_state(api, &kw_lock_emulation_feature);
 }
 
-/* Converts a TTL argument to a deadline. Returns false after writing an error. */
-static bool parse_deadline(const struct kw_emulation_run *run, const struct kw_arg *arg, long long unit_ms,
-                           const char *command, uint64_t *deadline_ms, struct kw_str *out) {
-    long long lease;
-    if (!kw_arg_int(arg, &lease)) {
-        kw_str_resp_error(out, "%s", not_an_integer);
-        return false;
-    }
-    if (lease <= 0 || lease > (LLONG_MAX - (long long)run->now_ms) / unit_ms) {
-        kw_str_resp_error(out, "ERR invalid expire time in '%s' command", command);
-        return false;
-    }
-    *deadline_ms = run->now_ms + (uint64_t)(lease * unit_ms);
-    return true;
-}
-
-static void set(struct kw_emulation_run *run, const struct kw_emulation_call *call) {
-    struct set_options options = {0};
-    struct kw_emulation_value old, value = {.type = KW_EMULATION_STRING, .content = call->argv[2]};
-    if (!read_set_options(&options, call->argv + 3, call->argc - 3)) {
-        kw_str_resp_error(call->out, "%s", syntax_error);
-        return;
-    }
-    if (options.lease && !parse_deadline(run, options.lease, options.unit_ms, "set", &value.deadline_ms, call->out))
-        return;
-    run->blind = !run->scripted;
-    bool found = kw_emulation_get(run, &call->argv[1], &old);
-    if (found ? options.if_absent : options.if_exists) {
-        kw_str_resp_nil(call->out);
-        return;
-    }
-    if (options.keep_ttl) value.deadline_ms = old.deadline_ms;
-    run->acquires = run->acquires || !found;
-    kw_emulation_put(run, &call->argv[1], &value);
-    kw_str_resp_simple(call->out, "OK");
-}
-
-static void setnx(struct kw_emulation_run *run, const struct kw_emulation_call *call) {
-    struct kw_emulation_value value = {.type = KW_EMULATION_STRING, .content = call->argv[2]}, old;
-    run->blind = !run->scripted;
-    bool found = kw_emulation_get(run, &call->argv[1], &old);
-    if (!found) kw_emulation_put(run, &call->argv[1], &value);
-    run->acquires = run->acquires || !found;
-    kw_str_resp_int(call->out, !found);
-}
-
-/* INCR and INCRBY. */
-static void incr(struct kw_emulation_run *run, const struct kw_emulation_call *call) {
-    struct kw_emulation_value value;
-    long long number = 0, by = 1;
-    char text[24];
-    if (call->argc > 2 && !kw_emulation_parse_int(call, 2, &by)) return;
-    if (!kw_emulation_get_typed(run, &call->argv[1], KW_EMULATION_STRING, &value, call->out)) return;
-    if (value.type && !kw_arg_int(&value.content, &number)) {
-        kw_str_resp_error(call->out, "%s", not_an_integer);
-    } else if (__builtin_add_overflow(number, by, &number)) {
-        kw_str_resp_error(call->out, "%s", kw_emulation_overflow);
-    } else {
-        int len = snprintf(text, sizeof(text), "%lld", number);
-        value.type = KW_EMULATION_STRING;
-        value.content = (struct kw_arg){text, (size_t)len};
-        kw_emulation_put(run, &call->argv[1], &value);
-        kw_str_resp_int(call->out, number);
-    }
-}
-
-/* ---- generic key commands ---- */
-
-/* Lowercases a command name for error messages. Other characters become '?'. */
-static void lower(char *out, size_t size, const struct kw_arg *arg) {
-    size_t len = arg->len < size ? arg->len : size - 1;
-    for (size_t i = 0; i < len; i++) {
-        char c = (char)(arg->data[i] | 0x20);
-        out[i] = (char)(c >= 'a' && c <= 'z' ? c : '?');
-    }
-    out[len] = '\0';
-}
-
-static void del(struct kw_emulation_run *run, const struct kw_emulation_call *call) {
-    long long deleted = 0;
-    for (unsigned i = 1; i < call->argc; i++) deleted += kw_emulation_delete(run, &call->argv[i]);
-    run->releases = run->releases || deleted > 0;
-    kw_str_resp_int(call->out, deleted);
-}
-
-static void exists(struct kw_emulation_run *run, const struct kw_emulation_call *call) {
-    struct kw_emulation_value value;
-    long long found = 0;
-    for (unsigned i = 1; i < call->argc; i++) found += kw_emulation_get(run, &call->argv[i], &value);
-    kw_str_resp_int(call->out, found);
-}
-
-static void type(struct kw_emulation_run *run, const struct kw_emulation_call *call) {
-    static const char *const names[] = {"none", "string", "hash", "zset"};
-    struct kw_emulation_value value;
-    kw_emulation_get(run, &call->argv[1], &value);
-    kw_str_resp_simple(call->out, names[value.type]);
-}
-
-/* EXPIRE, PEXPIRE and PEXPIREAT. */
-static void expire(struct kw_emulation_run *run, const struct kw_emulation_call *call) {
-    const struct kw_arg *argv = call->argv;
-    long long base_ms = kw_arg_is(&argv[0], "pexpireat") ? 0 : (long long)run->now_ms;
-    long long unit_ms = kw_arg_is(&argv[0], "expire") ? SECOND : 1;
-    struct kw_emulation_value value;
-    long long time;
-    char command[16];
-    lower(command, sizeof(command), &argv[0]);
-    if (!kw_emulation_parse_int(call, 2, &time)) return;
-    if (time > (LLONG_MAX - base_ms) / unit_ms || time < LLONG_MIN / unit_ms) {
-        kw_str_resp_error(call->out, "ERR invalid expire time in '%s' command", command);
-        return;
-    }
-    bool found = kw_emulation_get(run, &argv[1], &value);
-    long long deadline = base_ms + time * unit_ms;
-    if (found && deadline <= (long long)run->now_ms) {
-        kw_emulation_delete(run, &argv[1]);
-        run->releases = true;
-    } else if (found) {
-        value.deadline_ms = (uint64_t)deadline;
-        kw_emulation_put(run, &argv[1], &value);
-    }
-    kw_str_resp_int(call->out, found);
-}
-
-/* TTL and PTTL. -1: the key does not expire; -2: it does not exist. */
-static void ttl(struct kw_emulation_run *run, const struct kw_emulation_call *call) {
-    struct kw_emulation_value value;
-    long long left = kw_emulation_get(run, &call->argv[1], &value) ? -1 : -2;
-    if (value.deadline_ms) left = (long long)(value.deadline_ms - run->now_ms);
-    if (left >= 0 && kw_arg_is(&call->argv[0], "ttl")) left = (left + SECOND / 2) / SECOND;
-    kw_str_resp_int(call->out, left);
-}
-
-/* ---- keyless commands ---- */
-
-static void time_command(struct kw_emulation_run *run, const struct kw_emulation_call *call) {
-    kw_str_resp_array(call->out, 2);
-    kw_str_resp_count(call->out, run->now_ms / SECOND);
-    kw_str_resp_count(call->out, run->now_ms % SECOND * SECOND);
-}
-
-/* Queues the message until the command completes. The subscriber count is unknown here, so the reply is 0. */
-static void publish(struct kw_emulation_run *run, const struct kw_emulation_call *call) {
-    run->changes = true;
-    run->message_count++;
-    kw_str_resp_bulk(&run->messages, call->argv[1].data, call->argv[1].len);
-    kw_str_resp_bulk(&run->messages, call->argv[2].data, call->argv[2].len);
-    if (run->messages.len > KW_EMULATION_REPLY_MAX)
-        kw_emulation_reject(run, "ERR the command publishes too much data on the lock prefix");
-    kw_str_resp_int(call->out, 0);
-}
-
-static void select_db(struct kw_emulation_run *run, const struct kw_emulation_call *call) {
-    long long db;
-    if (!kw_emulation_parse_int(call, 1, &db)) return;
-    if (db < 0 || db >= KW_EMULATION_DATABASES) {
-        kw_str_resp_error(call->out, "ERR DB index is out of range");
-    } else {
-        run->db = (unsigned)db;
-        kw_str_resp_simple(call->out, "OK");
-    }
-}
-
-/* ---- command table ---- */
-
-enum { IN_SCRIPTS = 1, PLAIN = 2, BOTH = 3 };
-
-static const struct command_def {
-    const char *name;
-    int arity; /* includes the name; negative: the minimum */
-    unsigned where;
-    kw_emulation_fn *run;
-} commands[] = {
-    {"get", 2, BOTH, get},
-    {"set", -3, BOTH, set},
-    {"setnx", 3, BOTH, setnx},
-    {"incr", 2, BOTH, incr},
-    {"incrby", 3, BOTH, incr},
-    {"del", -2, BOTH, del},
-    {"unlink", -2, BOTH, del},
-    {"exists", -2, BOTH, exists},
-    {"type", 2, BOTH, type},
-    {"expire", 3, BOTH, expire},
-    {"pexpire", 3, BOTH, expire},
-    {"pexpireat", 3, BOTH, expire},
-    {"ttl", 2, BOTH, ttl},
-    {"pttl", 2, BOTH, ttl},
-    {"time", 1, IN_SCRIPTS, time_command},
-    {"publish", 3, IN_SCRIPTS, publish},
-    {"select", 2, IN_SCRIPTS, select_db},
-    {"hexists", 3, BOTH, kw_emulation_hexists},
-    {"hincrby", 4, BOTH, kw_emulation_hincrby},
-    {"zadd", -4, BOTH, kw_emulation_zadd},
-    {"zrem", -3, BOTH, kw_emulation_zrem},
-    {"zcard", 2, BOTH, kw_emulation_zcard},
-    {"zcount", 4, BOTH, kw_emulation_zrange_by_score},
-    {"zscore", 3, BOTH, kw_emulation_zscore},
-    {"zremrangebyscore", 4, BOTH, kw_emulation_zrange_by_score},
-    {"zrevrange", -4, BOTH, kw_emulation_zrevrange},
-    {"eval", -3, PLAIN, kw_emulation_eval},
-    {"evalsha", -3, PLAIN, kw_emulation_evalsha},
+/* A request in flight. */
+struct emulation_call {
+    struct kw_str value; /* the record's value */
+    unsigned char id[KW_REQUEST_ID_SIZE];
+    bool has_id;
+    bool pipelined; /* earlier requests are pending, so a trial run could miss their writes */
+    struct kw_job job;
 };
 
-static const struct command_def *find_command(const struct kw_emulation_run *run, const struct kw_arg *arg) {
-    for (size_t i = 0; i < KW_ARRAY_LEN(commands); i++) {
-        if ((commands[i].where & (run->scripted ? IN_SCRIPTS : PLAIN)) && kw_arg_is(arg, commands[i].name))
-            return &commands[i];
+/* Scratch space for one call at a time. Too large for the stack. */
+static struct kw_emulation_request request;
+
+static void emulation_call_free(void *data) {
+    struct emulation_call *call = data;
+    kw_str_deinit(&call->value);
+    kw_free(call);
+}
+
+static void finish(struct kw_api_pending *pending) {
+    struct emulation_call *call = pending->data;
+    kw_job_finish(&call->job);
+    kw_api_pending_done(pending);
+}
+
+/* ---- time ---- */
+
+/* Returns the replicated clock, extrapolated by the time that has passed on this leader. */
+static uint64_t now_ms(struct kw_api *api) {
+    struct emulation *emulation = state_of(api);
+    uint64_t state_ms = kw_emulation_clock(kw_api_state(api)), now = kw_clock_ms();
+    if (state_ms == 0) return kw_clock_wall_us() / 1000;
+    if (emulation->since_ms == 0 || emulation->base_ms + (now - emulation->since_ms) < state_ms) {
+        emulation->since_ms = now;
+        emulation->base_ms = state_ms;
     }
-    return NULL;
+    return emulation->base_ms + (now - emulation->since_ms);
 }
 
-static bool arity_matches(int arity, unsigned count) {
-    return arity >= 0 ? count == (unsigned)arity : count >= (unsigned)-arity;
+static void on_role(struct kw_api *api) {
+    state_of(api)->since_ms = 0;
 }
 
-static void reject_unsupported(struct kw_emulation_run *run, const struct kw_arg *arg) {
-    struct kw_arg prefixes = kw_emulation_prefixes(run);
-    char name[32];
-    lower(name, sizeof(name), arg);
-    kw_emulation_reject(
-        run,
-        "ERR '%s' is not supported on the lock prefix '%.*s', which accepts only the commands that lock libraries use",
-        name, (int)(prefixes.len < 64 ? prefixes.len : 64), prefixes.data);
+static void submit_internal(struct kw_api *api, enum kw_emulation_op op, const unsigned char *id) {
+    struct kw_str value = {0};
+    request = (struct kw_emulation_request){.op = op, .now_ms = now_ms(api)};
+    if (id) memcpy(request.id, id, sizeof(request.id));
+    kw_emulation_request_write(&value, &request);
+    struct kw_record record = {.type = KW_RECORD_EMULATION, .value = value.data, .value_len = value.len};
+    kw_raft_node_submit(api->raft_node, &record, NULL, NULL);
+    kw_str_deinit(&value);
 }
 
-void kw_emulation_execute(struct kw_emulation_run *run, const struct kw_arg *argv, unsigned count, struct kw_str *out) {
-    const struct command_def *def = find_command(run, &argv[0]);
-    size_t work = COMMAND_WORK;
-    for (unsigned i = 0; i < count; i++) work += ARG_WORK + argv[i].len;
-    if (!kw_emulation_charge(run, work)) return;
-    if (!def)
-        reject_unsupported(run, &argv[0]);
-    else if (arity_matches(def->arity, count))
-        def->run(run, &(struct kw_emulation_call){argv, count, out});
-    else if (run->scripted)
-        kw_str_resp_error(out, "ERR Wrong number of args calling Redis command from script");
-    else
-        kw_str_resp_error(out, "ERR wrong number of arguments for '%s' command", def->name);
+/* Advances the replicated clock, so that keys expire. */
+static void on_tick(struct kw_api *api) {
+    if (kw_raft_node_role(api->raft_node) != KW_ROLE_LEADER || !kw_emulation_needs_time(kw_api_state(api))) return;
+    submit_internal(api, KW_EMULATION_TICK, NULL);
 }
+
+/* ---- replies ---- */
+
+static void publish(struct kw_api *api, const struct kw_emulation_reply *stored) {
+    if (stored->message_count == 0) return;
+    struct kw_resp_cursor messages = {stored->messages.data, stored->messages.data + stored->messages.len};
+    struct kw_resp_item channel, text;
+    while (kw_resp_next(&messages, &channel) && kw_resp_next(&messages, &text)) {
+        kw_failover_publish(api->failover, &channel.at, &text.at);
+    }
+}
+
+/* Appends a stored RESP2 reply. Only nil needs converting for RESP3. */
+static void append_reply(struct kw_str *out, const struct kw_arg *reply, int resp) {
+    for (const char *at = reply->data, *end = at + reply->len; at < end;) {
+        const char *next = (const char *)memchr(at, '\n', (size_t)(end - at)) + 1;
+        bool nil = at[0] == '$' && at[1] == '-';
+        if (at[0] == '$' && !nil) next += kw_digits(at + 1, end) + 2;
+        if (nil && resp >= 3)
+            kw_str_append_text(out, "_\r\n");
+        else
+            kw_str_append(out, at, (size_t)(next - at));
+        at = next;
+    }
+}
+
+static void submit(struct kw_api_pending *pending);
+
+static void on_submitted(void *ctx, int code, const struct kw_record_result *result) {
+    struct kw_api_pending *pending = ctx;
+    struct emulation_call *call = pending->data;
+    struct kw_emulation_reply stored;
+    struct kw_api *api = pending->api;
+    if (!code && result->code == KW_ELIMIT) { /* its log entry reached the work limit first */
+        submit(pending);
+        return;
+    }
+    if (!code) kw_job_charge(&call->job, result->work);
+    if (code) {
+        kw_api_lock_error(api, &pending->reply, code);
+    } else if (result->code) {
+        kw_api_result_error(&pending->reply, result);
+    } else if (!api->raft_node || !kw_emulation_reply(kw_api_state(api), result->version, &stored)) {
+        kw_str_resp_error(&pending->reply, "INDOUBT the command was applied, but its reply is no longer stored");
+    } else {
+        publish(api, &stored);
+        append_reply(&pending->reply, &stored.reply, pending->resp);
+        bool canceled = pending->client_left && call->has_id;
+        if (canceled && stored.revocable) submit_internal(api, KW_EMULATION_ROLLBACK, call->id);
+    }
+    finish(pending);
+}
+
+/* ---- submission ---- */
+
+static void submit(struct kw_api_pending *pending) {
+    struct emulation_call *call = pending->data;
+    struct kw_record record = {.type = KW_RECORD_EMULATION, .value = call->value.data, .value_len = call->value.len};
+    if (call->has_id) memcpy(record.request_id, call->id, sizeof(record.request_id));
+    kw_api_submit_for(pending, &record, on_submitted);
+}
+
+/* Returns true, with the reply in `out`, if a trial run changes nothing. A repeated request needs its first reply. */
+static bool is_noop(struct kw_api *api, struct emulation_call *call, struct kw_str *out) {
+    uint64_t work;
+    if (!api->raft_node || kw_raft_node_role(api->raft_node) != KW_ROLE_LEADER) return false;
+    const struct kw_meta_state *state = kw_api_state(api);
+    if (call->has_id && kw_meta_state_has_request(state, call->id)) return false;
+    bool ok = kw_emulation_request_read(&request, call->value.data, call->value.len);
+    KW_ASSERT(ok);
+    request.now_ms = now_ms(api);
+    bool idle = kw_emulation_dry_run(state, &request, out, &work);
+    kw_job_charge(&call->job, work);
+    return idle;
+}
+
+/* Repeats the trial run on a state that is known to be current. */
+static void run_confirmed(void *ctx) {
+    struct kw_api_pending *pending = ctx;
+    struct kw_str reply = {0};
+    if (kw_api_pending_is_abandoned(pending)) {
+        finish(pending);
+    } else if (is_noop(pending->api, pending->data, &reply)) {
+        append_reply(&pending->reply, &(struct kw_arg){reply.data, reply.len}, pending->resp);
+        finish(pending);
+    } else {
+        submit(pending);
+    }
+    kw_str_deinit(&reply);
+}
+
+static void on_confirmed(void *ctx, int code, const struct kw_record_result *result KW_UNUSED) {
+    struct kw_api_pending *pending = ctx;
+    struct emulation_call *call = pending->data;
+    if (code) {
+        kw_api_lock_error(pending->api, &pending->reply, code == KW_ECLOSED ? KW_ENOTLEADER : code);
+        finish(pending);
+        return;
+    }
+    call->job.run = run_confirmed;
+    kw_job_resume(&call->job);
+}
+
+static void run_first(void *ctx) {
+    struct kw_api_pending *pending = ctx;
+    struct emulation_call *call = pending->data;
+    struct kw_str reply = {0};
+    bool idle = !call->pipelined && is_noop(pending->api, call, &reply);
+    kw_str_deinit(&reply);
+    if (!idle) {
+        submit(pending);
+        return;
+    }
+    int err = kw_raft_node_read(pending->api->raft_node, on_confirmed, pending);
+    if (err) on_confirmed(pending, err, NULL);
+}
+
+/* Removes USER and its value from the arguments. Returns the name, which is never empty. */
+static struct kw_arg strip_user(struct kw_api_call *call) {
+    struct kw_arg user = {"default", 7};
+    if (call->arg_count < 4 || !kw_arg_is(&call->args[0], "user")) return user;
+    if (call->args[1].len > 0) user = call->args[1];
+    if (user.len > KW_EMULATION_USER_MAX) user.len = KW_EMULATION_USER_MAX;
+    call->args += 2;
+    call->arg_count -= 2;
+    return user;
+}
+
+static void set_quota(const struct kw_api *api, const struct kw_arg *user) {
+    const struct kw_meta_settings *settings = api->options.settings;
+    request.user = *user;
+    request.quota =
+        (struct kw_emulation_usage){(uint64_t)settings->prefix_quota, (uint64_t)settings->prefix_user_quota};
+}
+
+/* Parses the arguments into `request` and encodes it to `value`. Returns false after writing an error. */
+static bool read_request(struct kw_api_call *call, const struct kw_arg *user, struct kw_str *value) {
+    uint64_t db;
+    if (!kw_api_u64(&call->args[0], &db) || db >= KW_EMULATION_DATABASES)
+        return KW_API_REJECT(call->out, "ERR DB index is out of range");
+    request = (struct kw_emulation_request){.op = KW_EMULATION_RUN, .now_ms = now_ms(call->api), .db = (unsigned)db};
+    set_quota(call->api, user);
+    size_t count = call->arg_count - 1;
+    if (count <= KW_EMULATION_ARGS_MAX) {
+        memcpy(request.argv, call->args + 1, count * sizeof(*request.argv));
+        request.argc = (unsigned)count;
+        kw_emulation_request_write(value, &request);
+        if (value->len <= KW_EMULATION_BYTES_MAX) return true;
+    }
+    return KW_API_REJECT(call->out, "ERR a command on the lock prefix is limited to %d arguments and %d bytes",
+                         KW_EMULATION_ARGS_MAX, KW_EMULATION_BYTES_MAX);
+}
+
+/* KEYWAY RECIPE [USER name] database command [arg ...] */
+static void handle_emulated_command(struct kw_api_call *call) {
+    struct kw_str value = {0};
+    const struct kw_arg user = strip_user(call);
+    if (!read_request(call, &user, &value)) {
+        kw_str_deinit(&value);
+        return;
+    }
+    struct emulation_call *data = kw_calloc(1, sizeof(*data));
+    data->value = value;
+    data->has_id = call->has_id;
+    memcpy(data->id, call->request_id, sizeof(data->id));
+    data->pipelined = call->session->head != NULL;
+    struct kw_api_pending *pending = kw_api_defer_with(call, data, emulation_call_free);
+    data->job = (struct kw_job){.run = run_first, .ctx = pending, .bytes = value.len};
+    if (kw_job_add(&state_of(call->api)->scheduler, &data->job, &user)) return;
+    kw_str_resp_error(&pending->reply, "BUSY too many commands of this user are waiting on the lock prefix. No changes "
+                                       "were made. Try again later");
+    finish(pending);
+}
+
+static void on_open(struct kw_api *api) {
+    kw_scheduler_init(&state_of(api)->scheduler, api->loop);
+}
+
+static void on_stop(struct kw_api *api) {
+    kw_scheduler_drain(&state_of(api)->scheduler);
+}
+
+static void on_close(struct kw_api *api) {
+    kw_api_close_handle(api, (uv_handle_t *)&state_of(api)->scheduler.idle);
+}
+
+static void on_free(struct kw_api *api) {
+    kw_scheduler_deinit(&state_of(api)->scheduler);
+}
+
+/* clang-format off */
+static const struct kw_api_command commands[] = {
+    {"keyway|recipe", -4, KW_API_WRITE, 0, handle_emulated_command, 0, "[USER <name>] <database> <command>", "Run a lock library's command on keys under the lock prefix. Used by proxies."},
+};
+/* clang-format on */
+const struct kw_api_feature kw_lock_emulation_feature = {commands,
+                                                         KW_ARRAY_LEN(commands),
+                                                         sizeof(struct emulation),
+                                                         {[KW_API_ON_OPEN] = on_open,
+                                                          [KW_API_ON_ROLE] = on_role,
+                                                          [KW_API_ON_TICK] = on_tick,
+                                                          [KW_API_ON_STOP] = on_stop,
+                                                          [KW_API_ON_CLOSE] = on_close,
+                                                          [KW_API_ON_FREE] = on_free}};

@@ -11,7 +11,7 @@
 #include "base/config/internal.h"
 #include "base/secret.h"
 #include "cluster/catalog/command.h"
-#include "meta/settings.h"
+#include "meta/settings/settings.h"
 #include "proxy/settings.h"
 
 static void assert_agrees(const struct kw_config_row *rows, size_t count) {

@@ -18,7 +18,7 @@
 #include "cluster/topology/node_info.h"
 #include "cluster/topology/releases.h"
 #include "meta/failover/votes.h"
-#include "meta/state/map_internal.h"
+#include "meta/state/slot_map_internal.h"
 
 #define ID_A "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa"
 #define ID_B "bbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbbb"
@@ -477,11 +477,11 @@ static void test_number_of_voters_is_bounded(void **state) {
     struct kw_map *map = map_new();
     struct kw_votes votes = {0};
     struct kw_vote_count counts[4] = {{0}};
-    for (uint64_t voter = 1; voter <= 3 * KW_META_PEERS_MAX; voter++) cast_vote(&votes, voter, "gone " ID_A " ", voter);
-    for (uint64_t voter = 1; voter <= 3 * KW_META_PEERS_MAX; voter++) {
-        kw_votes_count(&votes, voter, map, counts, 3 * KW_META_PEERS_MAX);
+    for (uint64_t voter = 1; voter <= 3 * KW_RAFT_PEERS_MAX; voter++) cast_vote(&votes, voter, "gone " ID_A " ", voter);
+    for (uint64_t voter = 1; voter <= 3 * KW_RAFT_PEERS_MAX; voter++) {
+        kw_votes_count(&votes, voter, map, counts, 3 * KW_RAFT_PEERS_MAX);
     }
-    assert_int_equal(counts[0].gone, KW_META_PEERS_MAX);
+    assert_int_equal(counts[0].gone, KW_RAFT_PEERS_MAX);
     kw_votes_clear(&votes);
     kw_map_unref(map);
 }

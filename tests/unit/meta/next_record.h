@@ -10,19 +10,20 @@
 #include <cmocka.h>
 
 #include "base/str.h"
+#include "meta/machine/machine.h"
 #include "meta/state/level.h"
 #include "meta/state/record.h"
 #include "meta/state/state.h"
 
-static void store_result(void *ctx, unsigned nth, const struct kw_meta_result *result) {
+static void store_result(void *ctx, unsigned nth, const struct kw_record_result *result) {
     assert_int_equal(nth, 0);
-    *(struct kw_meta_result *)ctx = *result;
+    *(struct kw_record_result *)ctx = *result;
 }
 
 /* Applies the record as the next entry of the log. */
-static struct kw_meta_result next(struct kw_meta_state *meta, const struct kw_record *record) {
+static struct kw_record_result next(struct kw_meta_state *meta, const struct kw_record *record) {
     struct kw_str entry = {0};
-    struct kw_meta_result result = {.code = 1};
+    struct kw_record_result result = {.code = 1};
     kw_entry_begin(&entry, 0);
     kw_record_encode(&entry, record);
     kw_entry_end(&entry, 1);

@@ -16,9 +16,10 @@
 #include "base/error.h"
 #include "base/str.h"
 #include "meta/api/api_internal.h"
-#include "meta/commands/features.h"
+#include "meta/locks/commands.h"
 #include "meta/locks/leases.h"
-#include "meta/locks/lock.h"
+#include "meta/locks/state/lock.h"
+#include "meta/machine/machine.h"
 #include "raft/node.h"
 
 enum { SECOND = 1000, LEASE = 10 * SECOND };
@@ -59,8 +60,8 @@ int __wrap_uv_timer_stop(uv_timer_t *timer) {
     return 0;
 }
 
-const struct kw_meta_state *__wrap_kw_raft_node_state(const struct kw_raft_node *raft_node);
-const struct kw_meta_state *__wrap_kw_raft_node_state(const struct kw_raft_node *raft_node) {
+void *__wrap_kw_raft_node_state(const struct kw_raft_node *raft_node);
+void *__wrap_kw_raft_node_state(const struct kw_raft_node *raft_node) {
     (void)raft_node;
     return fixture.state;
 }
@@ -75,12 +76,6 @@ bool __wrap_kw_raft_node_applying_local(const struct kw_raft_node *raft_node);
 bool __wrap_kw_raft_node_applying_local(const struct kw_raft_node *raft_node) {
     (void)raft_node;
     return !fixture.inherits;
-}
-
-void __wrap_kw_raft_node_listen(struct kw_raft_node *raft_node, kw_lock_event_fn *fn, void *ctx);
-void __wrap_kw_raft_node_listen(struct kw_raft_node *raft_node, kw_lock_event_fn *fn, void *ctx) {
-    (void)raft_node;
-    kw_lock_listen(fixture.state, fn, ctx);
 }
 
 int __wrap_kw_raft_node_submit(struct kw_raft_node *r, const struct kw_record *record, kw_raft_node_done *done,
@@ -99,7 +94,7 @@ int __wrap_kw_raft_node_submit(struct kw_raft_node *r, const struct kw_record *r
 
 /* ---- fixture ---- */
 
-static void store_result(void *ctx, unsigned nth, const struct kw_meta_result *result) {
+static void store_result(void *ctx, unsigned nth, const struct kw_record_result *result) {
     (void)nth;
     assert_int_equal(result->code, 0);
     *(uint64_t *)ctx = result->version & ~KW_LOCK_WAITS;
@@ -325,7 +320,7 @@ static void test_leases_from_snapshot_expire(void **state) {
     struct kw_str bytes = {0};
     size_t count;
     char why[128];
-    const struct kw_pattern_part *pieces = kw_meta_image_pieces(image, &count);
+    const struct kw_image_piece *pieces = kw_meta_image_pieces(image, &count);
     for (size_t i = 0; i < count; i++) kw_str_append(&bytes, pieces[i].base, pieces[i].len);
     kw_meta_image_free(image);
     advance_clock(LEASE / 2);
@@ -482,7 +477,7 @@ static void test_wait_outlives_its_connection_during_shutdown(void **state) {
     acquire_lock("ann", "l");
     call.command->run(&call);
     finish_iteration();
-    fixture.on_applied(call.pending, 0, &(struct kw_meta_result){.version = KW_LOCK_WAITS});
+    fixture.on_applied(call.pending, 0, &(struct kw_record_result){.version = KW_LOCK_WAITS});
     free_lock_call = call.pending->free_data;
     call.pending->free_data = count_freed_reply;
 

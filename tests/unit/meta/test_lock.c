@@ -16,7 +16,8 @@
 #include "base/base.h"
 #include "base/clock.h"
 #include "base/error.h"
-#include "meta/locks/lock.h"
+#include "meta/locks/state/lock.h"
+#include "meta/machine/machine.h"
 #include "meta/state/requests.h"
 #include "meta/state/state.h"
 #include "raft/pages/bytes.h"
@@ -42,24 +43,24 @@ static struct kw_lock_request request_of(enum kw_lock_op op, const char *owner, 
 }
 
 /* Applies a request with request ID `id` (0 for none). */
-static struct kw_meta_result apply_with_id(struct kw_meta_state *meta, const struct kw_lock_request *request,
-                                           uint64_t id) {
+static struct kw_record_result apply_with_id(struct kw_meta_state *meta, const struct kw_lock_request *request,
+                                             uint64_t id) {
     struct kw_str value = {0};
     kw_lock_request_write(&value, request);
     struct kw_record record = {.type = KW_RECORD_LOCK, .value = value.data, .value_len = value.len};
     if (id) kw_put64(record.request_id, id);
-    struct kw_meta_result result = next(meta, &record);
+    struct kw_record_result result = next(meta, &record);
     kw_str_deinit(&value);
     return result;
 }
 
-static struct kw_meta_result apply(struct kw_meta_state *meta, const struct kw_lock_request *request) {
+static struct kw_record_result apply(struct kw_meta_state *meta, const struct kw_lock_request *request) {
     return apply_with_id(meta, request, 0);
 }
 
 /* Applies a request that must succeed, and returns the result's version. */
 static uint64_t apply_ok(struct kw_meta_state *meta, const struct kw_lock_request *request) {
-    struct kw_meta_result result = apply(meta, request);
+    struct kw_record_result result = apply(meta, request);
     assert_int_equal(result.code, 0);
     return result.version;
 }
@@ -103,7 +104,7 @@ static void assert_lock(const struct kw_meta_state *meta, const char *name, uint
 static void serialize(struct kw_str *out, struct kw_meta_state *meta) {
     struct kw_meta_image *image = kw_meta_state_freeze(meta);
     size_t count;
-    const struct kw_pattern_part *pieces = kw_meta_image_pieces(image, &count);
+    const struct kw_image_piece *pieces = kw_meta_image_pieces(image, &count);
     kw_str_clear(out);
     for (size_t i = 0; i < count; i++) kw_str_append(out, pieces[i].base, pieces[i].len);
     kw_meta_image_free(image);
@@ -188,8 +189,8 @@ static void test_waiters_are_granted_in_order(void **state) {
     kw_meta_state_free(fresh);
 }
 
-static struct kw_meta_result acquire_kind(struct kw_meta_state *meta, const char *owner, enum kw_lock_kind kind,
-                                          uint64_t limit, uint64_t wait_ms) {
+static struct kw_record_result acquire_kind(struct kw_meta_state *meta, const char *owner, enum kw_lock_kind kind,
+                                            uint64_t limit, uint64_t wait_ms) {
     struct kw_lock_request request = request_of(KW_LOCK_ACQUIRE, owner, "l");
     request.kind = kind;
     request.limit = limit;
@@ -505,7 +506,7 @@ static void test_full_queue_rejects_waiter(void **state) {
     acquire(meta, "0", "l");
     assert_int_equal(apply(meta, &request).code, 0);
     request.owner = arg("2");
-    struct kw_meta_result result = apply(meta, &request);
+    struct kw_record_result result = apply(meta, &request);
     assert_int_equal(result.code, KW_ELIMIT);
     assert_int_equal(result.version, 1);
     assert_lock(meta, "l", 1, 1);
@@ -552,8 +553,8 @@ static void test_rejects_invalid_requests(void **state) {
     kw_meta_state_free(meta);
 }
 
-static struct kw_meta_result write_directly(struct kw_meta_state *meta, enum kw_record_type type,
-                                            enum kw_meta_table table) {
+static struct kw_record_result write_directly(struct kw_meta_state *meta, enum kw_record_type type,
+                                              enum kw_meta_table table) {
     return next(meta, &(struct kw_record){.type = type,
                                           .table = table,
                                           .expect = KW_EXPECT_ANY,
@@ -685,7 +686,7 @@ static void test_random_requests_keep_invariants(void **state) {
         struct kw_lock_request request = random_request(sessions);
         if (request.op == KW_LOCK_END || request.op == KW_LOCK_WITHDRAW) random_end(meta, &request);
         uint64_t highest = highest_token(meta);
-        struct kw_meta_result result = apply_with_id(meta, &request, pick(3) ? 0 : 1 + pick(3000));
+        struct kw_record_result result = apply_with_id(meta, &request, pick(3) ? 0 : 1 + pick(3000));
         /* A reused request ID may return the cached result of another kind of request. */
         if (request.op == KW_SESSION_OPEN && result.code == 0 && !result.duplicate) sessions[pick(4)] = result.version;
         assert_true(result.code != KW_EINVALID || request.session == 0);

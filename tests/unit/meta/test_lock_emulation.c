@@ -13,7 +13,8 @@
 #include <string.h>
 
 #include "base/base.h"
-#include "meta/locks/prefix/emulation.h"
+#include "meta/locks/prefix/state/emulation.h"
+#include "meta/machine/machine.h"
 #include "raft/pages/bytes.h"
 #include "tests/unit/meta/next_record.h"
 
@@ -50,13 +51,13 @@ static void add_arg(const char *arg, size_t len) {
     request.argv[request.argc++] = (struct kw_arg){arg, len};
 }
 
-static struct kw_meta_result submit(struct kw_meta_state *meta, uint64_t id) {
+static struct kw_record_result submit(struct kw_meta_state *meta, uint64_t id) {
     struct kw_str value = {0};
     kw_emulation_request_write(&value, &request);
     struct kw_record record = {.type = KW_RECORD_EMULATION, .value = value.data, .value_len = value.len};
     if (id) kw_put64(record.request_id, id);
     assert_int_equal(kw_record_check(&record), 0);
-    struct kw_meta_result result = next(meta, &record);
+    struct kw_record_result result = next(meta, &record);
     kw_str_deinit(&value);
     return result;
 }
@@ -64,7 +65,7 @@ static struct kw_meta_result submit(struct kw_meta_state *meta, uint64_t id) {
 /* Applies the current request and returns its reply. */
 static const char *execute(struct kw_meta_state *meta, uint64_t id) {
     struct kw_emulation_reply cached;
-    struct kw_meta_result result = submit(meta, id);
+    struct kw_record_result result = submit(meta, id);
     kw_str_clear(&reply);
     if (!kw_emulation_reply(meta, result.version, &cached)) return "forgotten";
     kw_str_append(&reply, cached.reply.data, cached.reply.len);
@@ -324,7 +325,7 @@ static void test_unused_scripts_are_evicted(void **state KW_UNUSED) {
 static void serialize(struct kw_meta_state *meta, struct kw_str *out) {
     struct kw_meta_image *image = kw_meta_state_freeze(meta);
     size_t count;
-    const struct kw_pattern_part *pieces = kw_meta_image_pieces(image, &count);
+    const struct kw_image_piece *pieces = kw_meta_image_pieces(image, &count);
     kw_str_clear(out);
     for (size_t i = 0; i < count; i++) kw_str_append(out, pieces[i].base, pieces[i].len);
     kw_meta_image_free(image);

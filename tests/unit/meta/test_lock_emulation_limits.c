@@ -16,7 +16,8 @@
 #include "base/base.h"
 #include "base/clock.h"
 #include "base/error.h"
-#include "meta/locks/prefix/emulation.h"
+#include "meta/locks/prefix/state/emulation.h"
+#include "meta/machine/machine.h"
 #include "raft/pages/bytes.h"
 #include "tests/unit/meta/next_record.h"
 
@@ -126,7 +127,7 @@ static int64_t work_of(struct kw_meta_state *meta, const char *code) {
              "local A, t = {s = ('x'):rep(%d), n = ('0'):rep(%d), z = ('\\0'):rep(%d)}, {('x'):rep(%d):byte(1, -1)} %s",
              TEXT_BYTES, TEXT_BYTES, TEXT_BYTES, LIST_ITEMS, code);
     struct kw_record record = record_of("", (const char *const[]){"eval", script, "0", NULL});
-    struct kw_meta_result result = next(meta, &record);
+    struct kw_record_result result = next(meta, &record);
     struct kw_emulation_reply cached;
     assert_true(kw_emulation_reply(meta, result.version, &cached));
     if (cached.reply.data[0] == '-') fail_msg("%s: %.*s", code, (int)cached.reply.len, cached.reply.data);
@@ -194,13 +195,13 @@ static void test_work_does_not_depend_on_addresses(void **state KW_UNUSED) {
     kw_meta_state_free(meta);
 }
 
-static void collect(void *ctx, unsigned nth, const struct kw_meta_result *result) {
-    ((struct kw_meta_result *)ctx)[nth] = *result;
+static void collect(void *ctx, unsigned nth, const struct kw_record_result *result) {
+    ((struct kw_record_result *)ctx)[nth] = *result;
 }
 
 static void test_entry_skips_commands_after_limit(void **state KW_UNUSED) {
     struct kw_meta_state *meta = new_state();
-    struct kw_meta_result results[BATCH];
+    struct kw_record_result results[BATCH];
     struct kw_str entry = {0};
     struct kw_record record = record_of("", (const char *const[]){"eval", "for i = 1, 100000 do end", "0", NULL});
     kw_entry_begin(&entry, 0);
@@ -211,7 +212,7 @@ static void test_entry_skips_commands_after_limit(void **state KW_UNUSED) {
     kw_entry_end(&entry, BATCH);
     assert_int_equal(kw_meta_state_apply(meta, 10, entry.data, entry.len, collect, results), 0);
     for (unsigned i = 0; i < BATCH; i++) assert_int_equal(results[i].code, i == 0 ? 0 : KW_ELIMIT);
-    struct kw_meta_result again = next(meta, &record);
+    struct kw_record_result again = next(meta, &record);
     assert_int_equal(again.code, 0);
     assert_false(again.duplicate);
     kw_str_deinit(&entry);
@@ -265,7 +266,7 @@ static void test_usage_survives_snapshot_until_expiry(void **state KW_UNUSED) {
     fill(meta, "ann");
     uint64_t used = kw_emulation_largest_user(meta, &user);
     struct kw_meta_image *image = kw_meta_state_freeze(meta);
-    const struct kw_pattern_part *pieces = kw_meta_image_pieces(image, &count);
+    const struct kw_image_piece *pieces = kw_meta_image_pieces(image, &count);
     for (size_t i = 0; i < count; i++) kw_str_append(&bytes, pieces[i].base, pieces[i].len);
     kw_meta_image_free(image);
     assert_int_equal(kw_meta_state_load(meta, bytes.data, bytes.len, why, sizeof(why)), 0);

@@ -15,12 +15,12 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "meta/api/call.h"
-#include "meta/commands/connection.h"
-#include "meta/commands/status.h"
-#include "meta/leader/observer.h"
-#include "meta/locks/commands_internal.h"
+#include "meta/api/connection.h"
+#include "meta/locks/commands.h"
 #include "meta/server.h"
-#include "meta/settings.h"
+#include "meta/settings/settings.h"
+#include "meta/status/status.h"
+#include "meta/topology/observer.h"
 
 static struct kw_api_commands commands;
 

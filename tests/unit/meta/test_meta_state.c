@@ -15,8 +15,9 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
-#include "meta/state/map_internal.h"
+#include "meta/machine/machine.h"
 #include "meta/state/requests.h"
+#include "meta/state/slot_map_internal.h"
 #include "meta/state/state.h"
 #include "raft/pages/bytes.h"
 #include "raft/pages/hash.h"
@@ -27,10 +28,10 @@ enum { RESULTS_MAX = KW_RECORD_BATCH_MAX };
 
 struct results {
     unsigned count;
-    struct kw_meta_result row[RESULTS_MAX];
+    struct kw_record_result row[RESULTS_MAX];
 };
 
-static void store_result(void *ctx, unsigned nth, const struct kw_meta_result *result) {
+static void store_result(void *ctx, unsigned nth, const struct kw_record_result *result) {
     struct results *results = ctx;
     assert_int_equal(nth, results->count);
     results->row[results->count++] = *result;
@@ -38,7 +39,7 @@ static void store_result(void *ctx, unsigned nth, const struct kw_meta_result *r
 
 static uint64_t wall_clock_ms; /* the timestamp of the entries that apply() writes */
 
-static struct kw_meta_result apply(struct kw_meta_state *meta, uint64_t index, const struct kw_record *record) {
+static struct kw_record_result apply(struct kw_meta_state *meta, uint64_t index, const struct kw_record *record) {
     struct kw_str entry = {0};
     struct results results = {0};
     kw_entry_begin(&entry, wall_clock_ms);
@@ -52,11 +53,11 @@ static struct kw_meta_result apply(struct kw_meta_state *meta, uint64_t index, c
 }
 
 /* Applies at the next index. */
-static struct kw_meta_result next(struct kw_meta_state *meta, const struct kw_record *record) {
+static struct kw_record_result next(struct kw_meta_state *meta, const struct kw_record *record) {
     return apply(meta, kw_meta_state_index(meta) + 1, record);
 }
 
-static void assert_result(struct kw_meta_result result, int code, uint64_t version) {
+static void assert_result(struct kw_record_result result, int code, uint64_t version) {
     if (result.code != code || result.version != version) {
         fail_msg("result %d, version %llu; expected %d, %llu", result.code, (unsigned long long)result.version, code,
                  (unsigned long long)version);
@@ -73,13 +74,13 @@ static struct kw_record put_of(unsigned table, const char *key, const char *valu
                               .value_len = strlen(value)};
 }
 
-static struct kw_meta_result put(struct kw_meta_state *meta, unsigned table, const char *key, const char *value,
-                                 uint64_t expect) {
+static struct kw_record_result put(struct kw_meta_state *meta, unsigned table, const char *key, const char *value,
+                                   uint64_t expect) {
     struct kw_record record = put_of(table, key, value, expect);
     return next(meta, &record);
 }
 
-static struct kw_meta_result del(struct kw_meta_state *meta, unsigned table, const char *key, uint64_t expect) {
+static struct kw_record_result del(struct kw_meta_state *meta, unsigned table, const char *key, uint64_t expect) {
     struct kw_record record = put_of(table, key, "", expect);
     record.type = KW_RECORD_DELETE;
     return next(meta, &record);
@@ -98,7 +99,7 @@ static void assert_value(const struct kw_meta_state *meta, enum kw_meta_table ta
 static void serialize(struct kw_str *out, struct kw_meta_state *meta) {
     struct kw_meta_image *image = kw_meta_state_freeze(meta);
     size_t count;
-    const struct kw_pattern_part *pieces = kw_meta_image_pieces(image, &count);
+    const struct kw_image_piece *pieces = kw_meta_image_pieces(image, &count);
     kw_str_clear(out);
     for (size_t i = 0; i < count; i++) kw_str_append(out, pieces[i].base, pieces[i].len);
     assert_int_equal(out->len, kw_meta_image_bytes(image));
@@ -279,11 +280,11 @@ static struct kw_map *sample_map(unsigned shards, uint64_t epoch) {
     return map;
 }
 
-static struct kw_meta_result put_map(struct kw_meta_state *meta, unsigned shards, uint64_t epoch, uint64_t expect) {
+static struct kw_record_result put_map(struct kw_meta_state *meta, unsigned shards, uint64_t epoch, uint64_t expect) {
     struct kw_map *map = sample_map(shards, epoch);
     struct kw_str bytes = {0};
     kw_map_encode(&bytes, map);
-    struct kw_meta_result result =
+    struct kw_record_result result =
         next(meta,
              &(struct kw_record){.type = KW_RECORD_MAP, .expect = expect, .value = bytes.data, .value_len = bytes.len});
     kw_str_deinit(&bytes);
@@ -326,7 +327,7 @@ static void test_map_updates_check_version(void **state) {
 
 /* ---- levels and groups ---- */
 
-static struct kw_meta_result raise_level(struct kw_meta_state *meta, unsigned level) {
+static struct kw_record_result raise_level(struct kw_meta_state *meta, unsigned level) {
     unsigned char value[KW_LEVEL_VALUE];
     struct kw_record record = kw_record_level(value, level);
     return next(meta, &record);
@@ -338,10 +339,10 @@ static struct kw_record group_of(struct kw_str *scratch, const struct kw_record 
     return (struct kw_record){.type = KW_RECORD_GROUP, .value = scratch->data, .value_len = scratch->len};
 }
 
-static struct kw_meta_result put_group(struct kw_meta_state *meta, const struct kw_record *parts, size_t count) {
+static struct kw_record_result put_group(struct kw_meta_state *meta, const struct kw_record *parts, size_t count) {
     struct kw_str scratch = {0};
     struct kw_record record = group_of(&scratch, parts, count);
-    struct kw_meta_result result = next(meta, &record);
+    struct kw_record_result result = next(meta, &record);
     kw_str_deinit(&scratch);
     return result;
 }
@@ -760,13 +761,13 @@ static struct kw_meta_state *large_state(void) {
     return meta;
 }
 
-static struct kw_meta_result restore_part(struct kw_meta_state *meta, const struct kw_str *image, unsigned nth,
-                                          uint64_t id) {
+static struct kw_record_result restore_part(struct kw_meta_state *meta, const struct kw_str *image, unsigned nth,
+                                            uint64_t id) {
     struct kw_record record;
     struct kw_str scratch = {0};
     assert_true(kw_meta_restore_part(&record, &scratch, image->data, image->len, nth));
     if (id) set_id(&record, id);
-    struct kw_meta_result result = next(meta, &record);
+    struct kw_record_result result = next(meta, &record);
     kw_str_deinit(&scratch);
     return result;
 }

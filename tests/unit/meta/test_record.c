@@ -17,10 +17,11 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
-#include "meta/locks/lock.h"
-#include "meta/locks/prefix/emulation.h"
-#include "meta/state/map.h"
+#include "meta/locks/prefix/state/emulation.h"
+#include "meta/locks/state/lock.h"
+#include "meta/machine/machine.h"
 #include "meta/state/record.h"
+#include "meta/state/slot_map.h"
 #include "meta/state/state.h"
 #include "raft/pages/bytes.h"
 
@@ -485,7 +486,7 @@ static void snapshot_bytes(struct kw_str *out) {
     add_emulated_lock(meta, add_locks(meta, index));
     struct kw_meta_image *image = kw_meta_state_freeze(meta);
     size_t count;
-    const struct kw_pattern_part *pieces = kw_meta_image_pieces(image, &count);
+    const struct kw_image_piece *pieces = kw_meta_image_pieces(image, &count);
     for (size_t i = 0; i < count; i++) kw_str_append(out, pieces[i].base, pieces[i].len);
     kw_meta_image_free(image);
     kw_meta_state_free(meta);

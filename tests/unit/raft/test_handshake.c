@@ -10,7 +10,6 @@
 
 #include "base/base.h"
 #include "base/digest.h"
-#include "meta/state/level.h"
 #include "raft/handshake.h"
 
 static const unsigned char nonce_a[KW_HANDSHAKE_NONCE] = "nonce of the one who dials", //
@@ -20,6 +19,7 @@ static struct kw_handshake_self self_of(uint64_t id, const char *cluster, const 
     struct kw_handshake_self self = {
         .id = id,
         .incarnation = 0x1111111111111111 * id,
+        .level = 1 + (unsigned)(id % 100),
         .address = "10.0.0.1:7380:17380",
         .secret = secret,
         .secret_len = strlen(secret),
@@ -105,7 +105,7 @@ static void test_mutual_authentication(void **state) {
             assert_true(pair.acceptor.peer_incarnation == 0x1111111111111111);
             assert_true(pair.dialer.peer_incarnation == 0x2222222222222222);
             assert_true(pair.acceptor.proved && pair.dialer.proved);
-            assert_int_equal(pair.dialer.peer_level, KW_FORMAT_LEVEL);
+            assert_int_equal(pair.dialer.peer_level, pair.acceptor_self.level);
             assert_string_equal(pair.acceptor.peer_address, "10.0.0.1:7380:17380");
         }
     }

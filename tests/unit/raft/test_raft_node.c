@@ -22,6 +22,7 @@
 #include "base/error.h"
 #include "base/log.h"
 #include "base/str.h"
+#include "meta/machine/machine.h"
 #include "raft/disk_internal.h"
 #include "raft/node_internal.h"
 
@@ -65,10 +66,10 @@ uint64_t __wrap_kw_disk_free_bytes(const struct kw_disk *disk) {
 struct tally {
     unsigned completed, succeeded;
     int last;
-    struct kw_meta_result result;
+    struct kw_record_result result;
 };
 
-static void on_done(void *ctx, int code, const struct kw_meta_result *result) {
+static void on_done(void *ctx, int code, const struct kw_record_result *result) {
     struct tally *tally = ctx;
     tally->completed++;
     tally->last = code;
@@ -160,11 +161,11 @@ static int tear_down(void **state KW_UNUSED) {
     return nftw(t.root, remove_one, 16, FTW_DEPTH | FTW_PHYS);
 }
 
-static struct kw_meta_peer peer_of(uint64_t id) {
-    struct kw_meta_peer peer = {.id = id};
+static struct kw_raft_peer peer_of(uint64_t id) {
+    struct kw_raft_peer peer = {.id = id};
     snprintf(peer.address.host, sizeof(peer.address.host), "%s", t.host);
     peer.address.port = t.first_port + (unsigned)id;
-    peer.address.raft_port = peer.address.port + KW_META_RAFT_PORT_OFFSET;
+    peer.address.raft_port = peer.address.port + KW_RAFT_PORT_OFFSET;
     return peer;
 }
 
@@ -185,9 +186,10 @@ static struct node *leader(void) {
 /* Opens node `id` with `count` initial members. If `count` is 0, the node waits to be added. */
 static int try_open(uint64_t id, unsigned count, const char *dir, struct kw_raft_node **out, char *why,
                     size_t why_size) {
-    struct kw_meta_peer peers[NODES_MAX];
+    struct kw_raft_peer peers[NODES_MAX];
     for (unsigned i = 0; i < count; i++) peers[i] = peer_of(count - i); /* the order does not matter */
     struct kw_raft_node_options options = t.options;
+    options.machine = &kw_meta_machine;
     options.id = id;
     options.address = peer_of(id).address;
     options.bind = t.host;
@@ -282,9 +284,9 @@ static bool is_matched(void *ctx) {
 }
 
 static void serialize(const struct node *node, struct kw_str *out) {
-    struct kw_meta_image *image = kw_raft_node_backup(node->raft_node);
+    struct kw_meta_image *image = kw_meta_state_freeze(kw_raft_node_state(node->raft_node));
     size_t count = 0;
-    const struct kw_pattern_part *pieces = kw_meta_image_pieces(image, &count);
+    const struct kw_image_piece *pieces = kw_meta_image_pieces(image, &count);
     for (size_t i = 0; i < count; i++) kw_str_append(out, pieces[i].base, pieces[i].len);
     kw_meta_image_free(image);
 }
@@ -394,7 +396,7 @@ static void test_follower_rejects_requests(void **state KW_UNUSED) {
     assert_int_equal(put(other, "k", "v", 1, NULL, &tally), KW_ENOTLEADER);
     assert_int_equal(kw_raft_node_read(other->raft_node, on_done, &tally), KW_ENOTLEADER);
     assert_int_equal(kw_raft_node_transfer(other->raft_node, 0, on_done, &tally), KW_ENOTLEADER);
-    struct kw_meta_address address;
+    struct kw_raft_address address;
     assert_int_equal(kw_raft_node_leader(other->raft_node, &address), id_of(leader()));
     assert_int_equal(address.port, peer_of(id_of(leader())).address.port);
     assert_int_equal(stats_of(other).rejected, 2);
@@ -611,7 +613,7 @@ static void test_membership(void **state KW_UNUSED) {
     start_three();
     struct node *head = settle();
     put_sequentially(0, 20);
-    struct kw_meta_peer fourth = peer_of(4);
+    struct kw_raft_peer fourth = peer_of(4);
     struct tally tally = {0};
     start(4, 0);
     assert_int_equal(kw_raft_node_add(head->raft_node, &fourth, on_done, &tally), 0);
@@ -671,7 +673,7 @@ static void test_removes_leader_and_dead_node(void **state KW_UNUSED) {
 static void test_add_times_out_without_catch_up(void **state KW_UNUSED) {
     start_three();
     struct node *head = settle();
-    struct kw_meta_peer fourth = peer_of(4); /* never started */
+    struct kw_raft_peer fourth = peer_of(4); /* never started */
     struct tally tally = {0};
     raft_set_max_catch_up_round_duration(&head->raft_node->raft, 200);
     assert_int_equal(kw_raft_node_add(head->raft_node, &fourth, on_done, &tally), 0);
@@ -684,7 +686,7 @@ static void test_add_times_out_without_catch_up(void **state KW_UNUSED) {
 static void test_add_succeeds_after_rollback(void **state KW_UNUSED) {
     start_three();
     struct node *head = settle();
-    struct kw_meta_peer fourth = peer_of(4); /* not started yet */
+    struct kw_raft_peer fourth = peer_of(4); /* not started yet */
     struct tally tally = {0}, again = {0};
     raft_set_max_catch_up_round_duration(&head->raft_node->raft, WAIT_MS);
     assert_int_equal(kw_raft_node_add(head->raft_node, &fourth, on_done, &tally), 0);

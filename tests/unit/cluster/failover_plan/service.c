@@ -16,7 +16,8 @@
 #include "cluster/topology/prober.h"
 #include "meta/failover/failover.h"
 #include "meta/failover/reporter.h"
-#include "meta/state/map_internal.h"
+#include "meta/machine/machine.h"
+#include "meta/state/slot_map_internal.h"
 #include "raft/node.h"
 #include "sim_events.h"
 
@@ -70,7 +71,7 @@ struct batch {
     uint64_t term;
     struct kw_str entry;
     struct waiter waiters[WAITERS_MAX];
-    struct kw_meta_result results[WAITERS_MAX];
+    struct kw_record_result results[WAITERS_MAX];
 };
 
 static struct batch batches[BATCHES_MAX];
@@ -92,7 +93,7 @@ static uint64_t checked_version; /* 0: no failover */
  * because one entry can end a failover and begin the next.
  */
 static void check_transition(void *ctx KW_UNUSED, unsigned nth KW_UNUSED,
-                             const struct kw_meta_result *result KW_UNUSED) {
+                             const struct kw_record_result *result KW_UNUSED) {
     struct kw_ptable_item item;
     struct kw_failover_op before = checked_op;
     const struct kw_ptable *table = kw_meta_state_table(committed, KW_META_OPERATIONS);
@@ -140,7 +141,7 @@ static void commit(const struct kw_str *entry) {
     sim_fault_point();
 }
 
-static void store_result(void *ctx, unsigned nth, const struct kw_meta_result *result) {
+static void store_result(void *ctx, unsigned nth, const struct kw_record_result *result) {
     struct batch *batch = ctx;
     if (batch) batch->results[nth] = *result;
 }
@@ -340,8 +341,8 @@ int __wrap_kw_raft_node_read(struct kw_raft_node *raft_node, kw_raft_node_done *
     return 0;
 }
 
-const struct kw_meta_state *__wrap_kw_raft_node_state(const struct kw_raft_node *raft_node);
-const struct kw_meta_state *__wrap_kw_raft_node_state(const struct kw_raft_node *raft_node) {
+void *__wrap_kw_raft_node_state(const struct kw_raft_node *raft_node);
+void *__wrap_kw_raft_node_state(const struct kw_raft_node *raft_node) {
     return raft_node->state;
 }
 
@@ -819,7 +820,7 @@ void __wrap_uv_close(uv_handle_t *handle, uv_close_cb closed) {
 
 /* ---- Observer: reconciles the slot map with the nodes */
 
-/* As in meta/leader/observer.c, a replica keeps its place while it has the same primary, or the chosen one. */
+/* As in meta/topology/observer.c, a replica keeps its place while it has the same primary, or the chosen one. */
 static bool keeps_place(const struct kw_map *map, unsigned index, int owner) {
     int before = map->nodes[index].primary_index;
     bool chosen = sim.op_version && strcmp(map->nodes[before].id, sim.op.from) == 0 &&

@@ -13,7 +13,7 @@
 
 #include "base/base.h"
 #include "cluster/failover/plan.h"
-#include "meta/state/map.h"
+#include "meta/state/slot_map.h"
 #include "module/lease/rule.h"
 
 enum { SHARDS_MAX = 4, NODES_MAX = 16, METAS = 3, PROXIES = 2, ITEMS_MAX = 1 << 15, NONE = -1, DOWN_AFTER_MS = 1000 };

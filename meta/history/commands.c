@@ -1,0 +1,315 @@
+/*
+ * KEYWAY HISTORY returns the events that the state machine has recorded. The state machine does not see elections or
+ * membership changes, so the leader copies both into the table "cluster", where a change becomes an event.
+ */
+#include "meta/history/commands.h"
+
+#include "base/base.h"
+#include "base/secret.h"
+#include "cluster/migration/operation.h"
+
+enum { DEFAULT_COUNT = 100 };
+
+/* ---- names and messages, which docs/operate/events.md lists */
+
+/*
+ * In a message, %n is the shard, %s, %b and %a are the texts `subject`, `before` and `after`, and %0 to %2 are the
+ * numbers. Types without a message have a function below.
+ */
+static const struct {
+    const char *name, *message;
+    bool warning;
+} types[KW_EVENT_TYPES] = {
+    [KW_EVENT_CLUSTER_ATTACHED] = {"cluster-attached", "Attached a cluster (shards: %0, nodes: %1).", false},
+    [KW_EVENT_CLUSTER_DETACHED] = {"cluster-detached", "Detached the cluster.", false},
+    [KW_EVENT_SHARD_ADDED] = {"shard-added", "Added shard %n with primary %s.", false},
+    [KW_EVENT_SHARD_REMOVED] = {"shard-removed", "Removed shard %n.", false},
+    [KW_EVENT_NODE_ADDED] = {"node-added", "Redis node %s joined the cluster.", false},
+    [KW_EVENT_NODE_REMOVED] = {"node-removed", "Redis node %s left the cluster.", false},
+    [KW_EVENT_NODE_FAILED] = {"node-failed", "Redis node %s is marked as failed.", true},
+    [KW_EVENT_NODE_RECOVERED] = {"node-recovered", "Redis node %s is no longer marked as failed.", false},
+    [KW_EVENT_NODE_MOVED] = {"node-moved", "Redis node %b changed its address to %s.", false},
+    [KW_EVENT_REPLICA_ADDED] = {"shard-replica-added", "Redis node %s became a replica of shard %n.", false},
+    [KW_EVENT_FAILOVER_STARTED] = {"failover-started", NULL, false},
+    [KW_EVENT_FAILOVER_COMPLETED] = {"failover-completed", NULL, false},
+    [KW_EVENT_FAILOVER_ABORTED] = {"failover-aborted", "Aborted the failover of shard %n. %s is still the primary.",
+                                   true},
+    [KW_EVENT_FAILOVER_PAUSED] = {"failover-paused", NULL, true},
+    [KW_EVENT_FAILOVER_RESUMED] = {"failover-resumed", NULL, false},
+    [KW_EVENT_FAILBACK] = {"failback", "Failing back to spread the primaries: %a.", false},
+    [KW_EVENT_MIGRATION_STARTED] = {"migration-started", NULL, false},
+    [KW_EVENT_MIGRATION_PAUSED] = {"migration-paused", "Paused the slot migration after %1 of %0 slots.", false},
+    [KW_EVENT_MIGRATION_RESUMED] = {"migration-resumed", "Resumed the slot migration.", false},
+    [KW_EVENT_MIGRATION_CANCELED] = {"migration-canceled", "Canceled the slot migration after %1 of %0 slots.", false},
+    [KW_EVENT_MIGRATION_FINISHED] = {"migration-finished", NULL, false},
+    [KW_EVENT_SETTING_CHANGED] = {"setting-changed", NULL, false},
+    [KW_EVENT_NODE_SETTING_CHANGED] = {"setting-changed", NULL, false},
+    [KW_EVENT_USERS_CHANGED] = {"users-changed", "Updated the ACL users.", false},
+    [KW_EVENT_FAMILIES_CHANGED] = {"families-changed", "%a", false},
+    [KW_EVENT_PROXY_ADDED] = {"proxy-added", "Proxy %s (version %a) registered.", false},
+    [KW_EVENT_PROXY_REMOVED] = {"proxy-removed", "Proxy %s (version %a) stopped, or its registration expired.", false},
+    [KW_EVENT_META_LEADER_CHANGED] = {"meta-leader-changed", NULL, false},
+    [KW_EVENT_META_MEMBERS_CHANGED] = {"meta-members-changed", NULL, false},
+    [KW_EVENT_META_UPGRADED] = {"meta-upgraded", "The metadata service now uses format level %0.", false},
+    [KW_EVENT_META_RESTORED] = {"meta-restored", "Restored the metadata from a backup (recovery epoch %0).", true},
+};
+
+static const char *event_name(enum kw_event_type type) {
+    return types[type].name;
+}
+
+const char *kw_failover_outcome_name(unsigned outcome) {
+    static const char *const names[KW_FAILOVER_OUTCOMES] = {
+        [KW_FAILOVER_DEAD] = "down",     [KW_FAILOVER_UNRESPONSIVE] = "unresponsive", [KW_FAILOVER_PLANNED] = "planned",
+        [KW_FAILOVER_FORCED] = "forced", [KW_FAILOVER_EXTERNAL] = "external",         [KW_FAILOVER_ABORTED] = "aborted",
+    };
+    KW_ASSERT(outcome < KW_FAILOVER_OUTCOMES);
+    return names[outcome];
+}
+
+/* Returns true if the event indicates a failure or a risk. */
+static bool event_is_warning(const struct kw_event *event) {
+    switch (event->type) {
+    case KW_EVENT_FAILOVER_STARTED:
+    case KW_EVENT_FAILOVER_COMPLETED: return event->numbers[0] != KW_FAILOVER_PLANNED;
+    case KW_EVENT_MIGRATION_FINISHED: return event->numbers[1] < event->numbers[0];
+    default: return types[event->type].warning;
+    }
+}
+
+void kw_api_append_duration(struct kw_str *out, uint64_t ms) {
+    unsigned long long s = ms / 1000 + (ms % 1000 > 0);
+    if (s >= 3600) kw_str_printf(out, "%lluh%s", s / 3600, s % 3600 >= 60 ? " " : "");
+    if (s % 3600 >= 60) kw_str_printf(out, "%llum%s", s % 3600 / 60, s < 3600 && s % 60 ? " " : "");
+    if (s == 0 || (s < 3600 && s % 60)) kw_str_printf(out, "%llus", s % 60);
+}
+
+static void expand(struct kw_str *out, const char *message, const struct kw_event *event) {
+    for (const char *at = message; *at; at++) {
+        if (*at != '%') {
+            kw_str_append(out, at, 1);
+        } else if (*++at == 'n') {
+            kw_str_printf(out, "%u", event->shard);
+        } else if (*at >= '0' && *at <= '2') {
+            kw_str_printf(out, "%llu", (unsigned long long)event->numbers[*at - '0']);
+        } else {
+            const struct kw_arg *text = *at == 's' ? &event->subject : *at == 'b' ? &event->before : &event->after;
+            kw_str_append(out, text->data, text->len);
+            if (text->len == KW_EVENT_TEXT_MAX) kw_str_append_text(out, "...");
+        }
+    }
+}
+
+static const char *failover_message(const struct kw_event *event) {
+    bool started = event->type == KW_EVENT_FAILOVER_STARTED;
+    switch (event->numbers[0]) {
+    case KW_FAILOVER_DEAD:
+        return started ? "Primary %s of shard %n is down. Started a failover."
+                       : "Promoted %s in shard %n to replace %b, which was down.";
+    case KW_FAILOVER_UNRESPONSIVE:
+        return started ? "Primary %s of shard %n is unresponsive. Started a failover."
+                       : "Promoted %s in shard %n to replace %b, which was unresponsive.";
+    case KW_FAILOVER_PLANNED:
+        return started ? "Started a planned failover of shard %n, whose primary is %s."
+                       : "Promoted %s in shard %n to replace %b in a planned failover.";
+    case KW_FAILOVER_FORCED:
+        return started ? "Started a forced failover of shard %n, whose primary is %s."
+                       : "Promoted %s in shard %n to replace %b in a forced failover.";
+    default: return "%s replaced %b as the primary of shard %n. Keyway did not start this failover.";
+    }
+}
+
+/* Secrets cannot be stored as settings. A name that a later version treats as secret may be in the history, though. */
+static const char *setting_message(const struct kw_event *event) {
+    bool existed = event->numbers[0], exists = event->numbers[1];
+    if (!exists) return " '%s' is no longer stored.";
+    if (kw_secret_name(event->subject.data, event->subject.len)) return " '%s' was changed.";
+    return existed ? " '%s' was changed from '%b' to '%a'." : " '%s' was set to '%a'.";
+}
+
+/* Turns "1 2 new" into "shards 1, 2 and a new shard". */
+static void append_shards(struct kw_str *out, struct kw_arg rest) {
+    for (bool first = true; rest.len > 0; first = false) {
+        struct kw_arg shard = kw_arg_cut(&rest, ' ');
+        bool is_new = kw_arg_equals(shard, "new"), more = rest.len > 0 && !kw_arg_equals(rest, "new");
+        if (!first) kw_str_append_text(out, rest.len > 0 ? ", " : " and ");
+        if (first && !is_new) kw_str_append_text(out, more ? "shards " : "shard ");
+        if (is_new) shard = kw_arg_of("a new shard");
+        kw_str_append(out, shard.data, shard.len);
+    }
+}
+
+static void describe_migration_start(struct kw_str *out, const struct kw_event *event) {
+    expand(out, event->numbers[0] == 1 ? "Started to migrate 1 slot from " : "Started to migrate %0 slots from ",
+           event);
+    append_shards(out, event->before);
+    kw_str_append_text(out, " to ");
+    append_shards(out, event->after);
+    const char *reason = kw_migration_reason_text(event->numbers[1]);
+    if (reason) kw_str_printf(out, " automatically, %s", reason);
+    kw_str_append_text(out, ".");
+}
+
+static void describe_pause(struct kw_str *out, uint64_t duration_ms) {
+    kw_str_append_text(out, duration_ms ? "Paused automatic failover for " : "Paused automatic failover indefinitely");
+    if (duration_ms) kw_api_append_duration(out, duration_ms);
+    kw_str_append_text(out, ".");
+}
+
+static void describe_leader(struct kw_str *out, struct kw_arg term) {
+    struct kw_arg id = kw_arg_cut(&term, ' ');
+    kw_str_printf(out, "Metadata node %.*s became the leader in term %.*s.", (int)id.len, id.data, (int)term.len,
+                  term.data);
+}
+
+/* Appends a sentence for each "ID=ADDRESS" of `members` that `others` lacks. */
+static void describe_members(struct kw_str *out, const char *verb, struct kw_arg members, struct kw_arg others) {
+    while (members.len > 0) {
+        struct kw_arg address = kw_arg_cut(&members, ' ');
+        bool found = false;
+        for (struct kw_arg rest = others; rest.len > 0 && !found;) found = kw_arg_same(kw_arg_cut(&rest, ' '), address);
+        if (found) continue;
+        struct kw_arg id = kw_arg_cut(&address, '=');
+        kw_str_printf(out, "%s%s metadata node %.*s (%.*s).", out->len ? " " : "", verb, (int)id.len, id.data,
+                      (int)address.len, address.data);
+    }
+}
+
+/* Appends a sentence that describes the event. Its texts may contain any bytes. */
+static void event_describe(struct kw_str *out, const struct kw_event *event) {
+    const char *message = types[event->type].message;
+    switch (event->type) {
+    case KW_EVENT_FAILOVER_STARTED:
+    case KW_EVENT_FAILOVER_COMPLETED: message = failover_message(event); break;
+    case KW_EVENT_FAILOVER_PAUSED: describe_pause(out, event->numbers[0]); break;
+    case KW_EVENT_FAILOVER_RESUMED:
+        message = event->numbers[0] ? "Resumed automatic failover, because the pause expired."
+                                    : "Resumed automatic failover.";
+        break;
+    case KW_EVENT_MIGRATION_STARTED: describe_migration_start(out, event); break;
+    case KW_EVENT_MIGRATION_FINISHED:
+        expand(out, "The slot migration ended (slots: %1 of %0, keys: %2)", event);
+        if (event->after.len > 0) expand(out, ": %a", event);
+        message = event->before.len > 0 ? ". Keys were migrated individually, because %b." : ".";
+        break;
+    case KW_EVENT_SETTING_CHANGED:
+    case KW_EVENT_NODE_SETTING_CHANGED:
+        kw_str_append_text(out, event->type == KW_EVENT_SETTING_CHANGED ? "Cluster-wide setting" : "Redis setting");
+        message = setting_message(event);
+        break;
+    case KW_EVENT_META_LEADER_CHANGED: describe_leader(out, event->after); break;
+    case KW_EVENT_META_MEMBERS_CHANGED:
+        describe_members(out, "Removed", event->before, event->after);
+        describe_members(out, "Added", event->after, event->before);
+        if (out->len == 0) message = "The members of the metadata service changed.";
+        break;
+    default: break;
+    }
+    if (message) expand(out, message, event);
+}
+
+/* ---- reading */
+
+/* Replaces control characters, which clients can put into names and values, so that a terminal shows one line. */
+static void put_line(struct kw_str *out, const char *name, struct kw_str *text) {
+    for (size_t i = 0; i < text->len; i++) {
+        if ((unsigned char)text->data[i] < ' ' || text->data[i] == 0x7f) text->data[i] = '?';
+    }
+    kw_api_pair_bulk(out, name, text->data, text->len);
+}
+
+static void put_event(struct kw_str *out, int resp, const struct kw_event *event) {
+    struct kw_str message = {0};
+    event_describe(&message, event);
+    kw_str_resp_map(out, resp, 7);
+    kw_str_resp_named_int(out, "id", (long long)event->id);
+    kw_str_resp_named_int(out, "time_ms", (long long)event->time_ms);
+    kw_str_resp_named_text(out, "type", event_name(event->type));
+    kw_str_resp_named_text(out, "severity", event_is_warning(event) ? "warning" : "info");
+    kw_str_resp_named_int(out, "shard", event->shard);
+    kw_api_pair_bulk(out, "subject", event->subject.data, event->subject.len);
+    put_line(out, "message", &message);
+    kw_str_deinit(&message);
+}
+
+/* Writes the oldest `count` of the retained events whose ID is above `after`. */
+static void put_events(struct kw_api_call *call, uint64_t after, uint64_t count) {
+    const struct kw_meta_state *state = kw_api_state(call->api);
+    uint64_t last = kw_history_last_id(state);
+    struct kw_api_list list = {0};
+    struct kw_event event;
+    if (last > KW_HISTORY_MAX && after < last - KW_HISTORY_MAX) after = last - KW_HISTORY_MAX;
+    for (uint64_t id = after + 1; id <= last && list.count < count; id++) {
+        if (!kw_history_get(state, id, &event)) continue;
+        put_event(&list.items, call->resp, &event);
+        list.count++;
+    }
+    kw_api_list_write(&list, call->out);
+}
+
+void kw_api_recent_events(struct kw_api_call *call, uint64_t count) {
+    uint64_t last = kw_history_last_id(kw_api_state(call->api));
+    put_events(call, last > count ? last - count : 0, count);
+}
+
+/* HISTORY [AFTER id] [COUNT n] */
+static void handle_history(struct kw_api_call *call) {
+    uint64_t after = 0, count = DEFAULT_COUNT;
+    bool has_after = false;
+    for (size_t i = 0; i < call->arg_count; i += 2) {
+        bool is_after = kw_arg_is(&call->args[i], "after");
+        if (i + 1 == call->arg_count || (!is_after && !kw_arg_is(&call->args[i], "count"))) {
+            kw_api_syntax_error(call);
+            return;
+        }
+        if (!kw_api_parse_number(call, i + 1, INT64_MAX, is_after ? &after : &count)) return;
+        has_after |= is_after;
+    }
+    if (has_after) {
+        put_events(call, after, count);
+    } else {
+        kw_api_recent_events(call, count);
+    }
+}
+
+/* ---- the leader and the members */
+
+/* Frees `value`. If the write fails, the next tick repeats it. */
+static void store_if_changed(struct kw_api *api, const char *key, struct kw_str *value) {
+    struct kw_ptable_item item;
+    kw_api_lookup(api, KW_META_CLUSTER, key, &item);
+    if (!kw_arg_same((struct kw_arg){item.value, item.value_len}, (struct kw_arg){value->data, value->len})) {
+        struct kw_record record = kw_record_set(KW_META_CLUSTER, key, value->data, value->len, item.version);
+        (void)kw_raft_node_submit(api->raft_node, &record, NULL, NULL);
+    }
+    kw_str_deinit(value);
+}
+
+/* A service that has neither a cluster nor a proxy stays idle. */
+static bool is_in_use(const struct kw_api *api) {
+    return !kw_meta_state_is_new(kw_api_state(api)) || kw_ptable_count(kw_api_table(api, KW_META_PROXIES)) > 0;
+}
+
+static void record_service(struct kw_api *api) {
+    struct kw_raft_node_stats stats;
+    struct kw_str leader = {0}, members = {0};
+    if (!api->leading || !is_in_use(api)) return;
+    kw_raft_node_stats(api->raft_node, &stats);
+    kw_str_printf(&leader, "%llu %llu", (unsigned long long)stats.id, (unsigned long long)stats.term);
+    store_if_changed(api, KW_META_LEADER_KEY, &leader);
+    for (unsigned i = 0; i < stats.member_count; i++) {
+        const struct kw_raft_peer *peer = &stats.members[i].peer;
+        if (!stats.members[i].voter) continue;
+        kw_str_printf(&members, "%s%llu=%s", members.len ? " " : "", (unsigned long long)peer->id,
+                      kw_api_host_port(peer->address.host, peer->address.port).text);
+    }
+    if (members.len > 0) store_if_changed(api, KW_META_MEMBERS_KEY, &members);
+}
+
+/* clang-format off */
+static const struct kw_api_command commands[] = {
+    {"keyway|history", -2, KW_API_READ, 0, handle_history, 0, "[AFTER <id>] [COUNT <n>]", "Return the latest events, such as failovers, slot migrations and setting changes."},
+};
+/* clang-format on */
+const struct kw_api_feature kw_history_feature = {
+    commands, KW_ARRAY_LEN(commands), 0, {[KW_API_ON_LEADERSHIP] = record_service, [KW_API_ON_TICK] = record_service}};

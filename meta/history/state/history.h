@@ -1,0 +1,92 @@
+/*
+ * What the state machine derives from its writes: the event history, the failover counts and the shard IDs. An event is
+ * stored by the log entry that causes it, so it is neither lost nor repeated when the leader changes. Events hold
+ * facts, not sentences, because every member must store the same bytes (meta/history/commands.c words them).
+ *
+ * Not thread-safe. See docs/decisions/0019-shard-ids-and-events.md.
+ */
+#ifndef KW_META_HISTORY_STATE_HISTORY_H
+#define KW_META_HISTORY_STATE_HISTORY_H
+
+#include "base/arg.h"
+#include "cluster/failover/operation.h"
+#include "meta/state/state.h"
+
+enum {
+    KW_HISTORY_MAX = 5000,   /* events kept */
+    KW_EVENT_TEXT_MAX = 400, /* bytes; longer texts are truncated */
+};
+
+/* Keys in the table "cluster", besides KW_SHARD_REGISTRY_KEY. The leader writes them. */
+#define KW_FAILOVER_PAUSE_KEY "failover-pause" /* when the pause ends, in Unix milliseconds; 0 for never */
+#define KW_META_LEADER_KEY    "leader"         /* "ID TERM" */
+#define KW_META_MEMBERS_KEY   "members"        /* "ID=ADDRESS" for each voter, separated by spaces */
+#define KW_FAILBACK_KEY       "failback"       /* the reason for the latest failback */
+
+/* The comments list the fields that each type sets. The values are stored, so add new types at the end. */
+enum kw_event_type {
+    KW_EVENT_CLUSTER_ATTACHED, /* numbers: shards, nodes */
+    KW_EVENT_CLUSTER_DETACHED,
+    KW_EVENT_SHARD_ADDED,   /* shard; subject: its primary */
+    KW_EVENT_SHARD_REMOVED, /* shard */
+    KW_EVENT_NODE_ADDED,    /* shard, if any; subject: the node's address, as for the next five */
+    KW_EVENT_NODE_REMOVED,
+    KW_EVENT_NODE_FAILED,
+    KW_EVENT_NODE_RECOVERED,
+    KW_EVENT_NODE_MOVED, /* before: its old address */
+    KW_EVENT_REPLICA_ADDED,
+    KW_EVENT_FAILOVER_STARTED,   /* shard; subject: the primary; numbers: enum kw_failover_reason */
+    KW_EVENT_FAILOVER_COMPLETED, /* shard; subject: the new primary; before: the old one; numbers: the outcome */
+    KW_EVENT_FAILOVER_ABORTED,   /* shard; subject: the primary */
+    KW_EVENT_FAILOVER_PAUSED,    /* numbers: the duration in milliseconds, or 0 */
+    KW_EVENT_FAILOVER_RESUMED,   /* numbers: 1 if the pause expired */
+    KW_EVENT_MIGRATION_STARTED,  /* numbers: slots, enum kw_migration_reason; before, after: the shards */
+    KW_EVENT_MIGRATION_PAUSED,   /* numbers: slots, slots migrated, keys migrated; as for the next three */
+    KW_EVENT_MIGRATION_RESUMED,
+    KW_EVENT_MIGRATION_CANCELED,
+    KW_EVENT_MIGRATION_FINISHED,   /* before: why keys moved individually; after: why slots were skipped */
+    KW_EVENT_SETTING_CHANGED,      /* subject: the name; before, after: the values; numbers: whether each exists */
+    KW_EVENT_NODE_SETTING_CHANGED, /* the same */
+    KW_EVENT_USERS_CHANGED,
+    KW_EVENT_FAMILIES_CHANGED,     /* after: the value of KW_FAMILIES_EVENT */
+    KW_EVENT_PROXY_ADDED,          /* subject: its address; after: its version */
+    KW_EVENT_PROXY_REMOVED,        /* the same */
+    KW_EVENT_META_LEADER_CHANGED,  /* after: the value of KW_META_LEADER_KEY */
+    KW_EVENT_META_MEMBERS_CHANGED, /* before, after: the values of KW_META_MEMBERS_KEY */
+    KW_EVENT_META_UPGRADED,        /* numbers: the format level */
+    KW_EVENT_META_RESTORED,        /* numbers: the recovery epoch */
+    KW_EVENT_FAILBACK,             /* after: the value of KW_FAILBACK_KEY */
+    KW_EVENT_TYPES,
+};
+
+struct kw_event {
+    uint64_t id;      /* counts from 1, without gaps */
+    uint64_t time_ms; /* Unix time on the leader */
+    enum kw_event_type type;
+    unsigned shard; /* 0: none */
+    uint64_t numbers[3];
+    struct kw_arg subject, before, after; /* borrowed until the next apply */
+};
+
+/* Returns the ID of the newest event, or 0. */
+uint64_t kw_history_last_id(const struct kw_meta_state *state);
+/* Returns false if the event was dropped or does not exist yet. */
+bool kw_history_get(const struct kw_meta_state *state, uint64_t id, struct kw_event *event);
+
+/* A failover's outcome is its enum kw_failover_reason if Keyway completed it, and otherwise one of these. */
+enum { KW_FAILOVER_EXTERNAL = KW_FAILOVER_REASONS, KW_FAILOVER_ABORTED, KW_FAILOVER_OUTCOMES };
+uint64_t kw_history_failover_count(const struct kw_meta_state *state, unsigned shard, unsigned outcome);
+
+/* Reads the running failover. Returns false if there is none, or if `from` is set and it replaces another primary. */
+bool kw_meta_state_failover(const struct kw_meta_state *state, const char *from, struct kw_failover_op *op);
+
+/* Returns the shard ID of each node in the slot map, or 0, by node index. The caller frees the array. */
+unsigned *kw_meta_state_shard_ids(const struct kw_meta_state *state);
+
+/*
+ * Returns true if an operator has paused automatic failover, even if the pause has expired. Sets `*until_ms` to its end
+ * as a Unix time, or to 0 if it has none.
+ */
+bool kw_meta_state_failover_pause(const struct kw_meta_state *state, uint64_t *until_ms);
+
+#endif

@@ -1,0 +1,52 @@
+/* Collects the arguments of a command in one buffer. */
+#include "meta/leader/node_command.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+
+void kw_node_command_deinit(struct kw_node_command *command) {
+    kw_str_deinit(&command->bytes);
+    kw_free(command->lens);
+    *command = (struct kw_node_command){0};
+}
+
+void kw_node_command_arg(struct kw_node_command *command, const void *arg, size_t len) {
+    if ((command->count & (command->count + 1)) == 0) { /* grow by doubling */
+        command->lens = kw_realloc(command->lens, (2 * (size_t)command->count + 2) * sizeof(*command->lens));
+    }
+    kw_str_append(&command->bytes, arg, len);
+    command->lens[command->count++] = len;
+}
+
+void kw_node_command_text(struct kw_node_command *command, const char *text) {
+    kw_node_command_arg(command, text, strlen(text));
+}
+
+void kw_node_command_number(struct kw_node_command *command, long long number) {
+    char text[24];
+    snprintf(text, sizeof(text), "%lld", number);
+    kw_node_command_text(command, text);
+}
+
+void kw_node_command_append(struct kw_node_command *command, const struct kw_node_command *other) {
+    const char *at = other->bytes.data;
+    for (unsigned i = 0; i < other->count; at += other->lens[i++]) kw_node_command_arg(command, at, other->lens[i]);
+}
+
+int kw_node_command_send(struct kw_node_command *command, struct kw_control_link *link, kw_control_link_reply_fn *fn,
+                         void *ctx) {
+    KW_ASSERT(command->count > 0);
+    const char **argv = (const char **)kw_calloc(command->count, sizeof(char *));
+    const char *at = command->bytes.data;
+    for (unsigned i = 0; i < command->count; i++) {
+        argv[i] = at;
+        at += command->lens[i];
+    }
+    int err = kw_control_link_command(link, fn, ctx, (int)command->count, argv, command->lens);
+    kw_free((void *)argv);
+    kw_node_command_deinit(command);
+    return err;
+}

@@ -1,0 +1,25 @@
+/* Builds a command for a Redis node, one argument at a time, and sends it. Loop thread only. */
+#ifndef KW_META_LEADER_NODE_COMMAND_H
+#define KW_META_LEADER_NODE_COMMAND_H
+
+#include "base/str.h"
+#include "cluster/topology/control_link.h"
+
+/* A command under construction. */
+struct kw_node_command {
+    struct kw_str bytes; /* owned; the concatenated arguments */
+    size_t *lens;        /* owned */
+    unsigned count;
+};
+
+void kw_node_command_deinit(struct kw_node_command *command);
+void kw_node_command_arg(struct kw_node_command *command, const void *arg, size_t len);
+void kw_node_command_text(struct kw_node_command *command, const char *text);
+void kw_node_command_number(struct kw_node_command *command, long long number);
+/* Appends all arguments of `other`. */
+void kw_node_command_append(struct kw_node_command *command, const struct kw_node_command *other);
+/* Sends the command as kw_control_link_command() does, and frees the command. */
+int kw_node_command_send(struct kw_node_command *command, struct kw_control_link *link, kw_control_link_reply_fn *fn,
+                         void *ctx);
+
+#endif

@@ -1,0 +1,84 @@
+/* Enforces and reports storage quotas. Their upper bounds derive from the largest backup that can be restored. */
+#include "meta/locks/quota.h"
+
+#include "base/base.h"
+#include "meta/locks/prefix/state/emulation.h"
+
+enum {
+    RECORD_OVERHEAD = 512, /* bytes; more than a claim with its lock, or a session, needs besides the names */
+    WARNING_PERCENT = 80,
+};
+
+static uint64_t table_bytes(const struct kw_api *api, enum kw_meta_table table) {
+    return kw_ptable_bytes(kw_api_table(api, table));
+}
+
+static uint64_t lock_bytes(const struct kw_api *api) {
+    return table_bytes(api, KW_META_LOCKS) + table_bytes(api, KW_META_CLAIMS) + table_bytes(api, KW_META_SESSIONS);
+}
+
+/* An upper bound on the bytes that a request adds. An owner who already holds or awaits a lock adds nothing. */
+static size_t lock_growth(const struct kw_api *api, const struct kw_lock_request *request) {
+    struct kw_claim claim;
+    size_t bytes = request->op == KW_SESSION_OPEN ? RECORD_OVERHEAD : 0;
+    for (unsigned i = 0; request->op == KW_LOCK_ACQUIRE && i < request->name_count; i++) {
+        if (kw_claim_find(kw_api_state(api), &request->names[i], &request->owner, &claim)) continue;
+        bytes += RECORD_OVERHEAD + 2 * request->names[i].len + request->owner.len;
+    }
+    return bytes;
+}
+
+bool kw_quota_admit_locks(const struct kw_api *api, const struct kw_lock_request *request, size_t in_flight,
+                          size_t *bytes, struct kw_str *out) {
+    long long quota = api->options.settings->lock_quota;
+    size_t growth = kw_raft_node_role(api->raft_node) == KW_ROLE_LEADER ? lock_growth(api, request) : 0;
+    if (growth > 0 && lock_bytes(api) + in_flight + growth > (uint64_t)quota) {
+        return KW_API_REJECT(out,
+                             "OOM the quota of %lld bytes for locks and sessions is used up. No changes were made. "
+                             "Release locks, or raise 'lock-quota' on the metadata nodes",
+                             quota);
+    }
+    *bytes = growth;
+    return true;
+}
+
+/* ---- reporting ---- */
+
+static void warn(struct kw_api_list *list, const char *subject, uint64_t bytes, long long quota, const char *setting) {
+    uint64_t percent = bytes * 100 / (uint64_t)quota;
+    if (percent < WARNING_PERCENT) return;
+    kw_api_list_printf(list,
+                       "%s use %llu%% of '%s' (%lld bytes). At 100%%, new locks are rejected. Release or delete unused "
+                       "locks, or raise the setting on all metadata nodes.",
+                       subject, (unsigned long long)percent, setting, quota);
+}
+
+void kw_quota_warnings(const struct kw_api *api, struct kw_api_list *list) {
+    const struct kw_meta_settings *settings = api->options.settings;
+    struct kw_str subject = {0};
+    struct kw_arg user;
+    uint64_t user_bytes = kw_emulation_largest_user(kw_api_state(api), &user);
+    kw_str_printf(&subject, "The lock prefix keys of user '%.*s'", (int)user.len, user.data);
+    warn(list, "Locks and sessions", lock_bytes(api), settings->lock_quota, "lock-quota");
+    warn(list, "The keys on the lock prefix", kw_emulation_stored_bytes(kw_api_state(api)), settings->prefix_quota,
+         "lock-prefix-quota");
+    warn(list, subject.data, user_bytes, settings->prefix_user_quota, "lock-prefix-user-quota");
+    kw_str_deinit(&subject);
+}
+
+void kw_quota_metrics(const struct kw_api *api, struct kw_exposition *exposition) {
+    const struct kw_meta_settings *settings = api->options.settings;
+    const struct kw_meta_state *state = kw_api_state(api);
+    struct kw_arg user;
+    /* clang-format off */
+    const struct kw_metric rows[] = {
+        {"keyway_meta_lock_bytes", KW_GAUGE, lock_bytes(api), "Storage used by locks and sessions."},
+        {"keyway_meta_lock_quota_bytes", KW_GAUGE, (uint64_t)settings->lock_quota, "The lock-quota setting."},
+        {"keyway_meta_lock_prefix_bytes", KW_GAUGE, kw_emulation_stored_bytes(state), "Storage used by keys on the lock prefix."},
+        {"keyway_meta_lock_prefix_quota_bytes", KW_GAUGE, (uint64_t)settings->prefix_quota, "The lock-prefix-quota setting."},
+        {"keyway_meta_lock_prefix_user_bytes", KW_GAUGE, kw_emulation_largest_user(state, &user), "Storage used on the lock prefix by the user who stores the most."},
+        {"keyway_meta_lock_prefix_user_quota_bytes", KW_GAUGE, (uint64_t)settings->prefix_user_quota, "The lock-prefix-user-quota setting."},
+    };
+    /* clang-format on */
+    kw_expose_table(exposition, rows, KW_ARRAY_LEN(rows));
+}

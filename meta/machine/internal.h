@@ -1,0 +1,21 @@
+/* The functions that the files of the state machine share. */
+#ifndef KW_META_MACHINE_INTERNAL_H
+#define KW_META_MACHINE_INTERNAL_H
+
+#include "meta/machine/machine.h"
+#include "meta/state/state_internal.h"
+
+/* ---- machine.c */
+/* Moves `fresh` into `state`, keeping the listener. `fresh` must not be used afterward. */
+void kw_meta_state_replace(struct kw_meta_state *state, struct kw_meta_state *fresh);
+
+/* ---- restore.c */
+/* Applies a RESTORE or MERGE record. */
+void kw_meta_apply_restore(struct kw_meta_state *state, const struct kw_record *record,
+                           struct kw_record_result *result);
+/* Returns true if the backup parts in a loaded snapshot are consistent. */
+bool kw_meta_parts_valid(const struct kw_meta_state *state);
+/* Drops the parts of an incomplete backup. */
+void kw_meta_drop_parts(struct kw_meta_state *state);
+
+#endif

@@ -1,0 +1,106 @@
+/*
+ * Connects the state machine to the Raft node, and loads snapshots. Loading builds and validates a separate state, and
+ * swaps it in at the end, so a failure changes nothing.
+ */
+#include "base/base.h"
+#include "base/error.h"
+#include "meta/locks/prefix/state/emulation.h"
+#include "meta/locks/state/lock.h"
+#include "meta/machine/internal.h"
+
+void kw_meta_state_replace(struct kw_meta_state *state, struct kw_meta_state *fresh) {
+    KW_ASSERT(fresh != state);
+    fresh->entry_ms = state->entry_ms;
+    fresh->listener = state->listener;
+    fresh->listener_ctx = state->listener_ctx;
+    kw_meta_state_deinit(state);
+    *state = *fresh;
+    kw_lock_notify_replaced(state);
+}
+
+/* Returns what is wrong with the tables of a snapshot, or NULL. */
+static const char *find_defect(const struct kw_meta_state *state) {
+    if (!kw_meta_parts_valid(state)) return "invalid backup parts";
+    if (!kw_lock_state_valid(state)) return "invalid lock state";
+    return kw_emulation_state_valid(state) ? NULL : "invalid keys under the lock prefix";
+}
+
+int kw_meta_state_load(struct kw_meta_state *state, const void *bytes, size_t len, char *why, size_t why_size) {
+    struct kw_meta_state fresh;
+    kw_meta_state_init(&fresh);
+    int rc = kw_meta_snapshot_read(&fresh, bytes, len, why, why_size);
+    const char *defect = rc == 0 ? find_defect(&fresh) : NULL;
+    if (defect) rc = kw_error_explain(KW_EPROTOCOL, why, why_size, "%s", defect);
+    if (rc != 0) {
+        kw_meta_state_deinit(&fresh);
+        return rc;
+    }
+    kw_emulation_usage_rebuild(&fresh);
+    kw_meta_state_replace(state, &fresh);
+    return 0;
+}
+
+/* ---- the interface of the Raft node */
+
+static void *create(void) {
+    return kw_meta_state_new();
+}
+
+static void destroy(void *state) {
+    kw_meta_state_free(state);
+}
+
+static size_t record_size(const struct kw_record *record) {
+    enum { OVERHEAD = 64 };
+    return record->key_len + record->value_len + OVERHEAD;
+}
+
+static int apply(void *state, uint64_t index, const void *entry, size_t len, kw_record_result_fn *fn, void *ctx,
+                 char *why, size_t why_size) {
+    int rc = kw_meta_state_apply(state, index, entry, len, fn, ctx);
+    if (rc == KW_EUNKNOWN) kw_format_advice(why, why_size, kw_entry_since(entry, len));
+    return rc;
+}
+
+static int load(void *state, const void *bytes, size_t len, char *why, size_t why_size) {
+    return kw_meta_state_load(state, bytes, len, why, why_size);
+}
+
+static void *freeze(void *state, const struct kw_image_piece **pieces, size_t *count) {
+    struct kw_meta_image *image = kw_meta_state_freeze(state);
+    *pieces = kw_meta_image_pieces(image, count);
+    return image;
+}
+
+static void free_image(void *image) {
+    kw_meta_image_free(image);
+}
+
+static unsigned active_level(const void *state) {
+    return kw_meta_state_level(state);
+}
+
+static const struct kw_record *level_record(unsigned level) {
+    static unsigned char value[KW_LEVEL_VALUE];
+    static struct kw_record record;
+    record = kw_record_level(value, level);
+    return &record;
+}
+
+const struct kw_raft_state_machine kw_meta_machine = {
+    .create = create,
+    .destroy = destroy,
+    .begin_entry = kw_entry_begin,
+    .add_record = kw_record_encode,
+    .end_entry = kw_entry_end,
+    .record_size = record_size,
+    .result_size = sizeof(struct kw_record_result),
+    .nop = &(const struct kw_record){.type = KW_RECORD_NOP},
+    .apply = apply,
+    .load = load,
+    .freeze = freeze,
+    .free_image = free_image,
+    .supported_level = kw_format_level,
+    .active_level = active_level,
+    .level_record = level_record,
+};

@@ -1,0 +1,278 @@
+/*
+ * KEYWAY PROXIES and PROXY: the proxy registry. A proxy registers every five seconds, but a record is written only on a
+ * change: "address version workers map_version settings" (see config.c for settings, which may start with
+ * "draining;", "sentinel PORT;", "replicas N;", "user NAME;" and "clients FIRST-ID;"). The leader tracks when it last
+ * saw each proxy, in memory, and deletes the record after 30 seconds. A new leader counts from its election.
+ *
+ * A proxy also reports every second that it is alive, so that a failover does not wait for one that is gone.
+ */
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/table.h"
+#include "cluster/topology/lease.h"
+#include "meta/failover/failover.h"
+#include "meta/proxies/registry.h"
+#include "meta/proxies/relay.h"
+#include "meta/state/proxy_record.h"
+#include "raft/pages/bytes.h"
+
+enum { REGISTRATION_TTL_MS = KW_PROXY_EXPIRY_S * 1000, RECENT_MS = 7 * 1000, DELETES_PER_TICK = 256, TEXT_MAX = 256 };
+enum { LATE_MS = 1500 };
+
+struct proxy_state {
+    struct kw_table_node node;
+    uint64_t at_ms;
+    uint64_t acks[KW_PROXY_ACK_COUNT]; /* versions */
+    uint64_t expired_version;          /* of the record whose deletion was submitted, or 0 */
+    bool registered;                   /* registered with this leader; otherwise at_ms is its election */
+    size_t id_len;
+    char id[];
+};
+
+static struct kw_table *state_table(const struct kw_api *api) {
+    return kw_api_feature_state(api, &kw_proxies_feature);
+}
+
+static struct proxy_state *state_find(const struct kw_api *api, const void *id, size_t len) {
+    struct kw_table_node *node = kw_table_find(state_table(api), id, len);
+    return node ? KW_CONTAINER_OF(node, struct proxy_state, node) : NULL;
+}
+
+static struct proxy_state *state_get(struct kw_api *api, const void *id, size_t len) {
+    struct proxy_state *state = state_find(api, id, len);
+    if (state) return state;
+    state = kw_calloc(1, sizeof(*state) + len);
+    memcpy(state->id, id, len);
+    state->id_len = len;
+    state->at_ms = uv_now(api->loop);
+    kw_table_add(state_table(api), &state->node, state->id, len);
+    return state;
+}
+
+static void state_free(struct kw_api *api, struct proxy_state *state) {
+    kw_table_remove(state_table(api), &state->node);
+    kw_free(state);
+}
+
+/* ---- expiry */
+
+/*
+ * Frees the entries of proxies that have no record in `registry`, or all entries if it is NULL. A recent entry stays,
+ * because its record may not be committed yet.
+ */
+static void prune_states(struct kw_api *api, const struct kw_ptable *registry) {
+    struct kw_table_node *next;
+    for (struct kw_table_node *node = kw_table_next(state_table(api), NULL); node; node = next) {
+        struct proxy_state *state = KW_CONTAINER_OF(node, struct proxy_state, node);
+        struct kw_ptable_item item;
+        next = kw_table_next(state_table(api), node);
+        if (registry && uv_now(api->loop) - state->at_ms < RECENT_MS) continue;
+        if (!registry || !kw_ptable_get(registry, state->id, state->id_len, &item)) state_free(api, state);
+    }
+}
+
+/* Returns the proxy that has replaced this one at the same address, or NULL. */
+static const struct proxy_state *successor(const struct kw_api *api, const struct kw_ptable_item *proxy) {
+    const struct kw_ptable *table = kw_api_table(api, KW_META_PROXIES);
+    const struct proxy_state *self = state_find(api, proxy->key, proxy->key_len);
+    struct kw_arg address = kw_api_proxy_address(proxy);
+    struct kw_ptable_item other;
+    uint64_t cursor = 0;
+    while (kw_ptable_next(table, &cursor, &other)) {
+        struct kw_arg other_address = kw_api_proxy_address(&other);
+        const struct proxy_state *state = state_find(api, other.key, other.key_len);
+        if (!state || state == self || !state->registered || (self && state->at_ms <= self->at_ms)) continue;
+        if (kw_bytes_equal(&address, other_address.data, other_address.len)) return state;
+    }
+    return NULL;
+}
+
+static void expire_proxy(struct kw_api *api, struct proxy_state *state, const struct kw_ptable_item *item) {
+    state->expired_version = item->version;
+    /* If the proxy updates its record concurrently, the version check keeps it. */
+    kw_api_discard(api, KW_META_PROXIES, (struct kw_arg){item->key, item->key_len}, item->version);
+}
+
+static void on_tick(struct kw_api *api) {
+    if (!api->leading) return;
+    const struct kw_ptable *table = kw_api_table(api, KW_META_PROXIES);
+    struct kw_ptable_item item;
+    uint64_t cursor = 0, now = uv_now(api->loop);
+    unsigned deletes = 0;
+    while (deletes < DELETES_PER_TICK && kw_ptable_next(table, &cursor, &item)) {
+        struct proxy_state *state = state_get(api, item.key, item.key_len);
+        uint64_t idle_ms = now - state->at_ms;
+        /* Expire a replaced proxy early, so that a crash and restart does not delay failovers for 30 seconds. */
+        if (idle_ms < RECENT_MS || (idle_ms < REGISTRATION_TTL_MS && !successor(api, &item))) continue;
+        expire_proxy(api, state, &item);
+        deletes++;
+    }
+    if (state_table(api)->count > kw_ptable_count(table)) prune_states(api, table);
+}
+
+static void on_leadership(struct kw_api *api) {
+    prune_states(api, NULL);
+    on_tick(api);
+}
+
+static void on_free(struct kw_api *api) {
+    prune_states(api, NULL);
+    kw_table_deinit(state_table(api));
+}
+
+/* ---- acknowledgments: id version */
+
+bool kw_api_proxies_acknowledged(const struct kw_api *api, enum kw_proxy_ack ack, uint64_t version) {
+    const uint64_t recent_ms = ack == KW_PROXY_FLUSHED ? RECENT_MS : LATE_MS;
+    const struct kw_ptable *table = kw_api_table(api, KW_META_PROXIES);
+    struct kw_ptable_item item;
+    uint64_t cursor = 0;
+    while (kw_ptable_next(table, &cursor, &item)) {
+        const struct proxy_state *state = state_find(api, item.key, item.key_len);
+        if (!state || (state->acks[ack] < version && uv_now(api->loop) - state->at_ms < recent_ms)) return false;
+    }
+    return true;
+}
+
+bool kw_api_proxy_acknowledge(struct kw_api_call *call, enum kw_proxy_ack ack) {
+    uint64_t version;
+    if (!kw_api_parse_u64(call, &call->args[1], &version) || !kw_api_require_leader(call)) return false;
+    state_get(call->api, call->args[0].data, call->args[0].len)->acks[ack] = version;
+    kw_str_resp_simple(call->out, "OK");
+    return true;
+}
+
+static void handle_proxy_fenced(struct kw_api_call *call) {
+    if (kw_api_proxy_acknowledge(call, KW_PROXY_FENCED)) kw_failover_update(call->api->failover);
+}
+
+/* ALIVE id version: the version is that of the proxy's key families. */
+static void handle_proxy_alive(struct kw_api_call *call) {
+    if (kw_api_proxy_acknowledge(call, KW_PROXY_LOADED))
+        state_get(call->api, call->args[0].data, call->args[0].len)->at_ms = uv_now(call->api->loop);
+}
+
+/* ---- PROXIES */
+
+static long long number_of(struct kw_arg token) {
+    long long value;
+    return kw_arg_int(&token, &value) ? value : 0;
+}
+
+unsigned kw_api_proxies_durable(const struct kw_api *api) {
+    struct kw_ptable_item item;
+    unsigned highest = 0;
+    for (uint64_t cursor = 0; kw_ptable_next(kw_api_table(api, KW_META_PROXIES), &cursor, &item);) {
+        unsigned level = (unsigned)number_of(kw_proxy_record_item(&item, "replicas"));
+        if (level > highest) highest = level;
+    }
+    return highest;
+}
+
+void kw_api_proxies(struct kw_api_call *call) {
+    struct kw_api *api = call->api;
+    const struct kw_ptable *table = kw_api_table(api, KW_META_PROXIES);
+    struct kw_ptable_item item;
+    uint64_t cursor = 0, now = uv_now(api->loop);
+    kw_str_resp_array(call->out, kw_ptable_count(table));
+    while (kw_ptable_next(table, &cursor, &item)) {
+        const char *at = item.value, *end = at + item.value_len;
+        struct kw_arg address = kw_api_next_token(&at, end), version = kw_api_next_token(&at, end);
+        struct kw_arg workers = kw_api_next_token(&at, end), map_version = kw_api_next_token(&at, end);
+        struct proxy_state *state = api->leading ? state_find(api, item.key, item.key_len) : NULL;
+        kw_str_resp_map(call->out, call->resp, 9);
+        kw_api_pair_bulk(call->out, "id", item.key, item.key_len);
+        kw_api_pair_bulk(call->out, "address", address.data, address.len);
+        kw_api_pair_bulk(call->out, "version", version.data, version.len);
+        kw_str_resp_named_int(call->out, "workers", number_of(workers));
+        kw_str_resp_named_int(call->out, "map_version", number_of(map_version));
+        kw_str_resp_named_int(call->out, "idle_ms", state && state->registered ? (long long)(now - state->at_ms) : -1);
+        kw_str_resp_named_int(call->out, "draining", kw_starts_with(at, (size_t)(end - at), " draining;"));
+        kw_str_resp_named_int(call->out, "sentinel_port", number_of(kw_proxy_record_item(&item, "sentinel")));
+        struct kw_arg user = kw_proxy_record_item(&item, "user");
+        kw_api_pair_bulk(call->out, "user", user.data, user.len);
+    }
+}
+
+/* ---- PROXY REGISTER, REMOVE */
+
+static bool is_token(const struct kw_arg *arg) {
+    for (size_t i = 0; i < arg->len; i++) {
+        if (arg->data[i] <= ' ' || arg->data[i] > '~') return false;
+    }
+    return arg->len > 0 && arg->len <= TEXT_MAX;
+}
+
+static bool check_id(struct kw_api_call *call, const struct kw_arg *id) {
+    if (!is_token(id)) return KW_API_REJECT(call->out, "ERR the proxy ID must be printable text without spaces");
+    return kw_api_table_fits(call->out, KW_META_PROXIES, id, NULL);
+}
+
+/* REGISTER id address version workers map_version */
+static void handle_proxy_register(struct kw_api_call *call) {
+    struct kw_api *api = call->api;
+    const struct kw_arg *id = &call->args[0];
+    uint64_t workers, map_version;
+    if (!check_id(call, id)) return;
+    if (call->arg_count > 6) {
+        kw_api_syntax_error(call);
+        return;
+    }
+    if (!is_token(&call->args[1]) || !is_token(&call->args[2])) {
+        kw_str_resp_error(call->out, "ERR the address and version must be printable text without spaces");
+        return;
+    }
+    if (!kw_api_parse_u64(call, &call->args[3], &workers) || !kw_api_parse_u64(call, &call->args[4], &map_version))
+        return;
+    if (!kw_api_require_leader(call)) return;
+    struct kw_str value = {0};
+    struct kw_ptable_item item;
+    kw_str_printf(&value, "%.*s %.*s %llu %llu", (int)call->args[1].len, call->args[1].data, (int)call->args[2].len,
+                  call->args[2].data, (unsigned long long)workers, (unsigned long long)map_version);
+    if (call->arg_count == 6 && call->args[5].len) {
+        kw_str_append(&value, " ", 1);
+        kw_str_append(&value, call->args[5].data, call->args[5].len);
+    }
+    struct kw_arg encoded = {value.data, value.len};
+    if (!kw_api_table_fits(call->out, KW_META_PROXIES, id, &encoded)) {
+        kw_str_deinit(&value);
+        return;
+    }
+    struct proxy_state *state = state_get(api, id->data, id->len);
+    state->at_ms = uv_now(api->loop);
+    state->registered = true;
+    bool known = kw_ptable_get(kw_api_table(api, KW_META_PROXIES), id->data, id->len, &item);
+    if (known && item.version != state->expired_version && kw_bytes_equal(&encoded, item.value, item.value_len)) {
+        kw_str_resp_simple(call->out, "OK");
+    } else {
+        struct kw_record record = kw_record_write(KW_META_PROXIES, *id, &encoded, KW_EXPECT_ANY);
+        kw_api_submit(call, &record, kw_api_reply_ok);
+    }
+    kw_str_deinit(&value);
+    kw_api_relay_attach(call->session, *id);
+}
+
+static void handle_proxy_remove(struct kw_api_call *call) {
+    const struct kw_arg *id = &call->args[0];
+    if (!check_id(call, id)) return;
+    struct kw_record record = kw_record_write(KW_META_PROXIES, *id, NULL, KW_EXPECT_ANY);
+    kw_api_submit(call, &record, kw_api_reply_deleted);
+}
+
+/* clang-format off */
+static const struct kw_api_command commands[] = {
+    {"keyway|proxies", 2, KW_API_READ, 0, kw_api_proxies, 0, "", "List the registered proxies."},
+    {"keyway|proxy", -3, KW_API_GROUP, 0, NULL, 0, NULL, NULL},
+    {"keyway|proxy|alive", 5, KW_API_WRITE, KW_API_NO_ID, handle_proxy_alive, 0, "<id> <version>", "Report that a proxy is running, and the version of its key families."},
+    {"keyway|proxy|fenced", 5, KW_API_WRITE, KW_API_NO_ID, handle_proxy_fenced, 0, "<id> <version>", "Report that a proxy has stopped sending commands to the primary that a failover is replacing."},
+    {"keyway|proxy|register", -8, KW_API_WRITE, 0, handle_proxy_register, 0, "<id> <address> <version> <workers> <map_version> [<settings>]", "Register a proxy or renew its registration."},
+    {"keyway|proxy|remove", 4, KW_API_WRITE, 0, handle_proxy_remove, 0, "<id>", "Remove a proxy's registration."},
+};
+/* clang-format on */
+const struct kw_api_feature kw_proxies_feature = {
+    commands,
+    KW_ARRAY_LEN(commands),
+    sizeof(struct kw_table),
+    {[KW_API_ON_LEADERSHIP] = on_leadership, [KW_API_ON_TICK] = on_tick, [KW_API_ON_FREE] = on_free}};

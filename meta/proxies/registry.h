@@ -1,0 +1,25 @@
+/* The leader's view of the registered proxies. Runs on the loop's thread. */
+#ifndef KW_META_PROXIES_REGISTRY_H
+#define KW_META_PROXIES_REGISTRY_H
+
+#include "meta/api/call.h"
+
+extern const struct kw_api_feature kw_proxies_feature;
+
+/* The versioned events that a proxy acknowledges. */
+enum kw_proxy_ack {
+    KW_PROXY_FENCED,  /* it no longer uses the primary that this failover replaces */
+    KW_PROXY_FLUSHED, /* it has carried out this script flush */
+    KW_PROXY_LOADED,  /* it uses the key families with this version */
+    KW_PROXY_ACK_COUNT,
+};
+
+kw_api_handler kw_api_proxies;
+/* Handles the arguments "id version" and writes the reply. Returns true if the acknowledgment was recorded. */
+bool kw_api_proxy_acknowledge(struct kw_api_call *call, enum kw_proxy_ack ack);
+/* Returns true if every responsive proxy has acknowledged that version. A script flush waits for slower ones too. */
+bool kw_api_proxies_acknowledged(const struct kw_api *api, enum kw_proxy_ack ack, uint64_t version);
+/* Returns the highest 'durable' level of any registered proxy or its key families. */
+unsigned kw_api_proxies_durable(const struct kw_api *api);
+
+#endif

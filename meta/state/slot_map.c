@@ -1,0 +1,294 @@
+/*
+ * Creates, validates and compares slot maps, and converts them from and to a topology. The creator holds the first
+ * reference, and the last unref frees the map.
+ */
+#include "meta/state/slot_map.h"
+
+#include <stdatomic.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/error.h"
+#include "base/log.h"
+#include "meta/state/slot_map_internal.h"
+
+struct kw_map *kw_map_new_try(unsigned nodes) {
+    struct kw_map *map = kw_calloc_try(1, sizeof(*map));
+    struct kw_map_node *list = kw_calloc_try(nodes, sizeof(*list));
+    if (!map || !list) {
+        kw_free(map);
+        kw_free(list);
+        return NULL;
+    }
+    map->nodes = list;
+    map->node_count = nodes;
+    memset(map->owner, 0xff, sizeof(map->owner));
+    atomic_init(&map->refs, 1);
+    return map;
+}
+
+struct kw_map *kw_map_ref(struct kw_map *map) {
+    unsigned before = atomic_fetch_add_explicit(&map->refs, 1, memory_order_relaxed);
+    KW_ASSERT(before > 0);
+    return map;
+}
+
+void kw_map_unref(struct kw_map *map) {
+    if (!map) return;
+    unsigned before = atomic_fetch_sub_explicit(&map->refs, 1, memory_order_acq_rel);
+    KW_ASSERT(before > 0);
+    if (before > 1) return;
+    kw_free(map->nodes);
+    kw_free(map);
+}
+
+struct kw_map *kw_map_empty(void) {
+    struct kw_map *map = kw_map_new_try(0);
+    KW_ASSERT(map);
+    return map;
+}
+
+struct kw_map *kw_map_from_topology(const struct kw_topology *topo) {
+    struct kw_map *map = kw_map_new_try(topo->node_count);
+    KW_ASSERT(map);
+    map->highest_epoch = topo->cluster_epoch;
+    map->standalone = topo->standalone;
+    memcpy(map->owner, topo->owner, sizeof(map->owner));
+    for (unsigned i = 0; i < topo->node_count; i++) {
+        const struct kw_topo_node *from = &topo->nodes[i];
+        struct kw_map_node *node = &map->nodes[i];
+        memcpy(node->id, from->id, sizeof(node->id));
+        memcpy(node->host, from->host, sizeof(node->host));
+        node->port = from->port;
+        node->primary = from->primary;
+        node->failed = from->failed;
+        node->sync = KW_SYNC_OUT;
+        node->primary_index = from->primary_index;
+        node->config_epoch = from->config_epoch;
+        if (node->config_epoch > map->highest_epoch) map->highest_epoch = node->config_epoch;
+    }
+    return map;
+}
+
+bool kw_map_node_equal(const struct kw_map_node *a, const struct kw_map_node *b) {
+    return strcmp(a->id, b->id) == 0 && strcmp(a->host, b->host) == 0 && a->port == b->port &&
+           a->primary == b->primary && a->failed == b->failed && a->primary_index == b->primary_index &&
+           a->config_epoch == b->config_epoch && a->history == b->history && a->left_ms == b->left_ms &&
+           a->owed_offset == b->owed_offset &&
+           (a->sync == b->sync || (a->sync <= KW_SYNC_OUT && b->sync <= KW_SYNC_OUT));
+}
+
+bool kw_map_equal(const struct kw_map *a, const struct kw_map *b) {
+    if (a == b) return true;
+    if (a->node_count != b->node_count || a->standalone != b->standalone ||
+        memcmp(a->owner, b->owner, sizeof(a->owner)) != 0) {
+        return false;
+    }
+    for (unsigned i = 0; i < a->node_count; i++) {
+        if (!kw_map_node_equal(&a->nodes[i], &b->nodes[i])) return false;
+    }
+    return true;
+}
+
+static bool id_valid(const char *id) {
+    for (size_t i = 0; i < KW_TOPO_ID_LEN; i++) {
+        char c = id[i];
+        if (!((c >= '0' && c <= '9') || (c >= 'a' && c <= 'z') || (c >= 'A' && c <= 'Z'))) return false;
+    }
+    return id[KW_TOPO_ID_LEN] == '\0';
+}
+
+/* Returns true if the host can appear in a CLUSTER NODES line. */
+static bool host_valid(const char *host) {
+    for (const char *c = host; *c; c++) {
+        if (*c <= ' ' || *c > '~' || *c == ',' || *c == '@') return false;
+    }
+    return host[0] != '\0';
+}
+
+static bool node_valid(const struct kw_map *map, unsigned index) {
+    const struct kw_map_node *node = &map->nodes[index];
+    if (!id_valid(node->id) || !host_valid(node->host) || node->port == 0 || node->port > UINT16_MAX) return false;
+    if (index > 0 && strcmp(map->nodes[index - 1].id, node->id) >= 0) return false;
+    if (node->primary) return node->primary_index == (int)index;
+    if (node->primary_index == -1) return true;
+    return node->primary_index >= 0 && node->primary_index < (int)map->node_count &&
+           map->nodes[node->primary_index].primary;
+}
+
+bool kw_map_valid(const struct kw_map *map) {
+    if (map->node_count > KW_TOPO_NODES_MAX || (map->standalone && map->node_count != 1)) return false;
+    for (unsigned i = 0; i < map->node_count; i++) {
+        if (!node_valid(map, i)) return false;
+    }
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
+        int owner = map->owner[slot];
+        if (owner < -1 || owner >= (int)map->node_count || (owner >= 0 && !map->nodes[owner].primary)) return false;
+    }
+    return true;
+}
+
+bool kw_map_shares_a_node(const struct kw_map *a, const struct kw_map *b) {
+    for (unsigned i = 0; i < a->node_count; i++) {
+        if (kw_map_find(b, a->nodes[i].id) >= 0) return true;
+    }
+    return false;
+}
+
+bool kw_map_owns_slots(const struct kw_map *map, int node) {
+    for (unsigned slot = 0; node >= 0 && slot < KW_SLOT_COUNT; slot++) {
+        if (map->owner[slot] == node) return true;
+    }
+    return false;
+}
+
+static int compare_id(const void *id, const void *node) {
+    return strcmp(id, ((const struct kw_map_node *)node)->id);
+}
+
+int kw_map_find(const struct kw_map *map, const char *id) {
+    if (map->node_count == 0) return -1;
+    const struct kw_map_node *node = bsearch(id, map->nodes, map->node_count, sizeof(*map->nodes), compare_id);
+    return node ? (int)(node - map->nodes) : -1;
+}
+
+/* Returns a copy with version 0 whose highest epoch is at least `epoch`. */
+static struct kw_map *copy_map(const struct kw_map *map, uint64_t epoch) {
+    struct kw_map *fresh = kw_map_new_try(map->node_count);
+    KW_ASSERT(fresh);
+    fresh->highest_epoch = epoch > map->highest_epoch ? epoch : map->highest_epoch;
+    memcpy(fresh->owner, map->owner, sizeof(fresh->owner));
+    memcpy(fresh->nodes, map->nodes, map->node_count * sizeof(*fresh->nodes));
+    return fresh;
+}
+
+struct kw_map *kw_map_clone(const struct kw_map *map) {
+    return copy_map(map, 0);
+}
+
+void kw_map_keep_in_sync(struct kw_map *fresh, const struct kw_map *map, const char *from, const char *to) {
+    KW_ASSERT(atomic_load(&fresh->refs) == 1);
+    for (unsigned i = 0; i < fresh->node_count; i++) {
+        struct kw_map_node *node = &fresh->nodes[i];
+        int before = kw_map_find(map, node->id);
+        if (node->primary || node->primary_index < 0 || before < 0 || map->nodes[before].primary_index < 0) continue;
+        const struct kw_map_node *recorded = &map->nodes[before];
+        const char *was = map->nodes[recorded->primary_index].id, *is = fresh->nodes[node->primary_index].id;
+        if (strcmp(was, is) != 0 && (strcmp(was, from) != 0 || strcmp(is, to) != 0)) continue;
+        node->sync = recorded->sync;
+        node->history = recorded->history;
+        node->owed_offset = recorded->owed_offset;
+        node->left_ms = recorded->left_ms;
+    }
+}
+
+/* Passes the slots and the replicas of `from` to `to`, and makes `from` a replica too. */
+static void replace_primary(struct kw_map *map, int from, unsigned to, uint64_t epoch, bool dead) {
+    for (unsigned i = 0; i < map->node_count; i++) {
+        if (map->nodes[i].primary_index != from) continue;
+        map->nodes[i].primary_index = (int)to;
+        map->nodes[i].config_epoch = epoch; /* as in CLUSTER NODES; supersedes older views */
+    }
+    if (from < 0 || from == (int)to) return;
+    map->nodes[from].primary = false;
+    map->nodes[from].failed = dead;
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
+        if (map->owner[slot] == from) map->owner[slot] = (int16_t)to;
+    }
+}
+
+struct kw_map *kw_map_promote(const struct kw_map *map, int from, unsigned to, uint64_t epoch, bool dead) {
+    struct kw_map *fresh = copy_map(map, epoch);
+    replace_primary(fresh, map->nodes[to].primary_index, to, epoch, dead);
+    /* If the observer saw the promotion first, both nodes are primaries, and the old one may still have some slots. */
+    if (from >= 0 && fresh->nodes[from].primary) replace_primary(fresh, from, to, epoch, dead);
+    fresh->nodes[to].primary = true;
+    fresh->nodes[to].failed = false;
+    fresh->nodes[to].sync = KW_SYNC_OUT;
+    fresh->nodes[to].history = fresh->nodes[to].left_ms = 0;
+    fresh->nodes[to].owed_offset = 0;
+    return fresh;
+}
+
+struct kw_map *kw_map_move(const struct kw_map *map, const struct kw_slot_set *slots, unsigned to, uint64_t epoch) {
+    struct kw_map *fresh = copy_map(map, epoch);
+    for (unsigned i = 0; i < fresh->node_count; i++) {
+        if (fresh->nodes[i].primary_index == (int)to) fresh->nodes[i].config_epoch = epoch;
+    }
+    for (unsigned slot = kw_slot_set_next(slots, 0); slot < KW_SLOT_COUNT; slot = kw_slot_set_next(slots, slot + 1)) {
+        fresh->owner[slot] = (int16_t)to;
+    }
+    return fresh;
+}
+
+/*
+ * ---- conversion to a view
+ * The map is formatted as a CLUSTER NODES reply, so that the topology parser can read maps too.
+ */
+
+/* Consecutive slots with the same owner. */
+struct run {
+    unsigned first, last;
+    int next; /* the owner's next run, or -1 */
+};
+
+/* Returns all owned runs, and sets `*head` to each node's first run. The caller frees both arrays. */
+static struct run *find_runs(const struct kw_map *map, int **head) {
+    struct run *runs = kw_malloc(KW_SLOT_COUNT * sizeof(*runs));
+    int count = 0;
+    *head = kw_malloc(map->node_count * sizeof(**head));
+    for (unsigned i = 0; i < map->node_count; i++) (*head)[i] = -1;
+    for (unsigned end = KW_SLOT_COUNT, slot; end > 0; end = slot) { /* backward, so the lists are ascending */
+        int owner = map->owner[end - 1];
+        for (slot = end - 1; slot > 0 && map->owner[slot - 1] == owner;) slot--;
+        if (owner < 0) continue;
+        runs[count] = (struct run){slot, end - 1, (*head)[owner]};
+        (*head)[owner] = count++;
+    }
+    return runs;
+}
+
+static void write_slots(struct kw_str *out, const struct run *runs, int nth) {
+    for (; nth >= 0; nth = runs[nth].next) {
+        kw_str_printf(out, " %u", runs[nth].first);
+        if (runs[nth].last > runs[nth].first) kw_str_printf(out, "-%u", runs[nth].last);
+    }
+}
+
+void kw_map_nodes_text(struct kw_str *out, const struct kw_map *map, unsigned self) {
+    int *head;
+    struct run *runs = find_runs(map, &head);
+    for (unsigned i = 0; i < map->node_count; i++) {
+        const struct kw_map_node *node = &map->nodes[i];
+        bool follows = !node->primary && node->primary_index >= 0;
+        unsigned bus = node->port + 10000 <= UINT16_MAX ? node->port + 10000 : 0;
+        kw_str_printf(out, "%s %s:%u@%u %s%s%s", node->id, node->host, node->port, bus, i == self ? "myself," : "",
+                      node->primary ? "master" : "slave", node->failed ? ",fail" : "");
+        if (follows && node->sync) kw_str_printf(out, ",%s", kw_sync_name(node->sync));
+        kw_str_printf(out, " %s 0 0 %llu connected", follows ? map->nodes[node->primary_index].id : "-",
+                      (unsigned long long)node->config_epoch);
+        write_slots(out, runs, head[i]);
+        kw_str_append_text(out, "\n");
+    }
+    kw_free(runs);
+    kw_free(head);
+}
+
+struct kw_topo_view *kw_map_view(const struct kw_map *map) {
+    struct kw_topo_view *view = NULL;
+    struct kw_str text = {0};
+    if (map->version == 0 || map->node_count == 0) return NULL;
+    kw_map_nodes_text(&text, map, 0);
+    /* Pass the node's own address, so that the parser substitutes nothing. */
+    int err = kw_topo_view_parse(&view, text.data, text.len, map->nodes[0].host);
+    if (err) {
+        kw_log(KW_LOG_WARNING,
+               "metadata: Cannot use slot map version %llu: %s. Reading the topology from the Redis nodes instead. "
+               "Check that the proxy and the metadata service run compatible versions.",
+               (unsigned long long)map->version, kw_error_text(err));
+    }
+    kw_str_deinit(&text);
+    return view;
+}

@@ -1,0 +1,163 @@
+/* The metrics of a metadata node. docs/reference/metrics.md lists them. */
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/clock.h"
+#include "cluster/migration/operation.h"
+#include "cluster/restore.h"
+#include "meta/failover/cross_slot.h"
+#include "meta/failover/maintenance.h"
+#include "meta/families/learning.h"
+#include "meta/history/commands.h"
+#include "meta/locks/quota.h"
+#include "meta/state/operations.h"
+#include "meta/status/health.h"
+#include "meta/status/site.h"
+#include "meta/status/status.h"
+
+static uint64_t count_records(const struct kw_api *api, enum kw_meta_table table) {
+    return kw_ptable_count(kw_api_table(api, table));
+}
+
+static uint64_t count_warnings(const struct kw_api *api) {
+    struct kw_api_list list = kw_api_warnings(api);
+    kw_str_deinit(&list.items);
+    return list.count;
+}
+
+static uint64_t slots_to_move(const struct kw_api *api) {
+    struct kw_ptable_item item;
+    struct kw_migration_op op;
+    if (!kw_api_lookup(api, KW_META_OPERATIONS, KW_MIGRATION_KEY, &item) || !kw_operation_is_running(&item)) return 0;
+    if (!kw_migration_op_parse(&op, item.value, item.value_len)) return 0;
+    uint64_t slots = op.total - op.moved - op.skipped;
+    kw_migration_op_deinit(&op);
+    return slots;
+}
+
+static uint64_t nodes_down(const struct kw_api *api, const struct kw_map *map) {
+    uint64_t count = 0;
+    for (unsigned i = 0; i < map->node_count; i++) {
+        const struct kw_probe *probe = kw_failover_probe(api->failover, map->nodes[i].id);
+        count += probe && (probe->health == KW_HEALTH_UNRESPONSIVE || probe->health == KW_HEALTH_GONE);
+    }
+    return count;
+}
+
+static uint64_t members_connected(const struct kw_raft_node_stats *stats) {
+    uint64_t count = 0;
+    for (unsigned i = 0; i < stats->member_count; i++) count += stats->members[i].level > 0;
+    return count;
+}
+
+/* Exports every series from zero, because Prometheus sees no increase in a series' first sample. */
+static void write_failovers(const struct kw_meta_state *state, struct kw_exposition *e) {
+    const struct kw_map *map = kw_meta_state_map(state);
+    unsigned *shard_ids = kw_meta_state_shard_ids(state);
+    kw_expose_family(e, "keyway_meta_failovers_total", KW_COUNTER,
+                     "Failovers by shard and type. Every metadata node reports the same counts.");
+    for (unsigned i = 0; i < map->node_count; i++) {
+        if (!map->nodes[i].primary || shard_ids[i] == 0) continue;
+        for (unsigned outcome = 0; outcome < KW_FAILOVER_OUTCOMES; outcome++) {
+            kw_expose_label_number(e, "shard", shard_ids[i]);
+            kw_expose_label(e, "type", kw_failover_outcome_name(outcome));
+            kw_expose_value(e, kw_history_failover_count(state, shard_ids[i], outcome));
+        }
+    }
+    kw_free(shard_ids);
+}
+
+/* An unknown value has no sample. */
+static void write_exposure(const struct kw_api *api, struct kw_exposition *e) {
+    enum { REPLICAS, IN_SYNC, LOSS, AGE, FAMILIES };
+    /* clang-format off */
+    static const char *const families[FAMILIES][2] = {
+        {"keyway_meta_shard_replicas", "Replicas of the shard, in any state."},
+        {"keyway_meta_shard_in_sync_replicas", "Replicas in the shard's in-sync set. Absent if Redis Cluster handles failover."},
+        {"keyway_meta_shard_failover_loss_bytes", "Writes that a crash of the primary would lose now: the lag of the best in-sync replica."},
+        {"keyway_meta_shard_replica_age_seconds", "While the in-sync set is empty, the age of the best reachable replica's data."},
+    };
+    /* clang-format on */
+    const struct kw_map *map = kw_api_slot_map(api);
+    unsigned *shard_ids = kw_meta_state_shard_ids(kw_api_state(api));
+    for (unsigned family = 0; family < FAMILIES; family++) {
+        kw_expose_family(e, families[family][0], KW_GAUGE, families[family][1]);
+        for (unsigned i = 0; i < map->node_count; i++) {
+            if (!map->nodes[i].primary || shard_ids[i] == 0) continue;
+            struct kw_api_exposure shard = kw_api_exposure(api, i);
+            const long long values[FAMILIES] = {
+                [REPLICAS] = shard.replicas,
+                [IN_SYNC] = api->options.settings->failover ? (long long)shard.in_sync : -1,
+                [LOSS] = shard.loss_bytes,
+                [AGE] = shard.stale_ms < 0 ? -1 : shard.stale_ms / 1000,
+            };
+            if (values[family] < 0) continue;
+            kw_expose_label_number(e, "shard", shard_ids[i]);
+            kw_expose_value(e, (uint64_t)values[family]);
+        }
+    }
+    kw_free(shard_ids);
+}
+
+static void write_backup_age(const struct kw_api *api, struct kw_exposition *e) {
+    struct kw_ptable_item item;
+    uint64_t taken_s, now_s = kw_clock_wall_us() / 1000000;
+    kw_expose_family(e, "keyway_meta_backup_age_seconds", KW_GAUGE,
+                     "Time since the last complete keyway-cli backup was taken. Absent until the first one.");
+    if (kw_api_lookup(api, KW_META_FAMILIES, KW_BACKUP_TIME_KEY, &item) &&
+        kw_arg_uint((struct kw_arg){item.value, item.value_len}, INT64_MAX, &taken_s))
+        kw_expose_value(e, now_s > taken_s ? now_s - taken_s : 0);
+}
+
+void kw_api_metrics(struct kw_api *api, struct kw_exposition *e) {
+    const struct kw_meta_state *state = kw_api_state(api);
+    const struct kw_map *map = kw_meta_state_map(state);
+    struct kw_raft_node_stats stats;
+    kw_raft_node_stats(api->raft_node, &stats);
+    /* clang-format off */
+    const struct kw_metric rows[] = {
+        {"keyway_meta_is_leader", KW_GAUGE, stats.role == KW_ROLE_LEADER, "1 if this node is the leader, otherwise 0."},
+        {"keyway_meta_has_leader", KW_GAUGE, stats.leader_id != 0, "1 if this node knows the current leader, otherwise 0."},
+        {"keyway_meta_term", KW_GAUGE, stats.term, "Current Raft term. Each election increases it."},
+        {"keyway_meta_members", KW_GAUGE, stats.member_count, "Members of the metadata service."},
+        {"keyway_meta_members_connected", KW_GAUGE, members_connected(&stats), "Members connected to this node, including itself. Only the leader needs all of them."},
+        {"keyway_meta_commit_index", KW_GAUGE, stats.commit_index, "Index of the last Raft log entry known to be committed."},
+        {"keyway_meta_applied_index", KW_GAUGE, stats.applied_index, "Index of the last Raft log entry applied on this node."},
+        {"keyway_meta_writes_total", KW_COUNTER, stats.submitted, "Records submitted to the Raft log."},
+        {"keyway_meta_writes_rejected_total", KW_COUNTER, stats.rejected, "Records rejected instead of being written to the Raft log."},
+        {"keyway_meta_writes_pending", KW_GAUGE, stats.queue_records, "Records waiting to be committed."},
+        {"keyway_meta_reads_total", KW_COUNTER, stats.reads, "Linearizable reads."},
+        {"keyway_meta_snapshots_total", KW_COUNTER, stats.snapshots, "Raft snapshots taken."},
+        {"keyway_meta_state_bytes", KW_GAUGE, kw_meta_state_bytes(state), "Size of the replicated state."},
+        {"keyway_meta_disk_free_bytes", KW_GAUGE, stats.disk_free_bytes, "Free space on the file system of the data directory."},
+        {"keyway_meta_connected_clients", KW_GAUGE, api->session_count, "Open client connections, including those from proxies."},
+        {"keyway_meta_requests_total", KW_COUNTER, api->commands, "Commands received."},
+        {"keyway_meta_error_replies_total", KW_COUNTER, api->errors, "Error replies sent to clients."},
+        {"keyway_meta_locks", KW_GAUGE, count_records(api, KW_META_LOCKS), "Locks that have a holder or a waiter."},
+        {"keyway_meta_lock_claims", KW_GAUGE, count_records(api, KW_META_CLAIMS), "Holders and waiters across all locks."},
+        {"keyway_meta_proxies", KW_GAUGE, count_records(api, KW_META_PROXIES), "Registered proxies."},
+        {"keyway_meta_map_version", KW_GAUGE, map->version, "Version of the slot map."},
+        {"keyway_meta_redis_nodes", KW_GAUGE, map->node_count, "Redis nodes in the cluster."},
+        {"keyway_meta_redis_nodes_down", KW_GAUGE, nodes_down(api, map), "Redis nodes that are unreachable from this metadata node."},
+        {"keyway_meta_unavailable_slots", KW_GAUGE, kw_api_unavailable_slots(api), "Slots that are unassigned, or whose primary is down or loading, as seen from this metadata node."},
+        {"keyway_meta_failover_problems", KW_GAUGE, kw_failover_problems(api->failover, NULL), "Metadata nodes that cannot do their part in a failover. A follower counts only itself."},
+        {"keyway_meta_failover_paused", KW_GAUGE, kw_failover_pause_left_ms(state) != 0, "1 while automatic failover is paused, otherwise 0."},
+        {"keyway_meta_primaries_rejecting_scripts", KW_GAUGE, kw_maintenance_problem(kw_failover_maintenance(api->failover), KW_PROBLEM_SCRIPTS, NULL), "Primaries that fail the script probe. Only the leader runs it."},
+        {"keyway_meta_primaries_rejecting_writes", KW_GAUGE, kw_maintenance_problem(kw_failover_maintenance(api->failover), KW_PROBLEM_WRITES, NULL), "Primaries that fail the write probe. Only the leader runs it."},
+        {"keyway_meta_cross_slot_writes_enabled", KW_GAUGE, kw_cross_slot_is_enabled(state), "1 if proxies may run cross-slot writes, otherwise 0."},
+        {"keyway_meta_redis_nodes_without_module", KW_GAUGE, kw_cross_slot_count_missing(api->failover), "Running Redis nodes that have not loaded the Keyway module."},
+        {"keyway_meta_outgrown_shards", KW_GAUGE, kw_learning_outgrown_shards(api), "Shards that store a learned key family and are filling up faster than the others."},
+        {"keyway_meta_operations", KW_GAUGE, kw_api_op_count(api), "Failovers and slot migrations in progress."},
+        {"keyway_meta_slots_to_move", KW_GAUGE, slots_to_move(api), "Slots remaining in the current slot migration."},
+        {"keyway_meta_warnings", KW_GAUGE, count_warnings(api), "Active warnings, as listed by keyway-cli status."},
+    };
+    /* clang-format on */
+    kw_expose_table(e, rows, KW_ARRAY_LEN(rows));
+    write_failovers(state, e);
+    write_exposure(api, e);
+    write_backup_age(api, e);
+    kw_quota_metrics(api, e);
+    kw_expose_family(e, "keyway_meta_commit_duration_seconds", KW_HISTOGRAM,
+                     "Time from submitting the first record of a log entry until a majority has it on disk.");
+    kw_expose_histogram(e, &stats.commit_times);
+}

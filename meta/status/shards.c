@@ -1,0 +1,210 @@
+/* KEYWAY SHARDS, NODES, SLOTS and MAP: the slot map in readable and binary formats. */
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "meta/failover/failover.h"
+#include "meta/history/state/history.h"
+#include "meta/status/health.h"
+#include "meta/status/status.h"
+#include "meta/topology/observer.h"
+
+size_t kw_api_ranges(const struct kw_map *map, struct kw_api_range *out) {
+    size_t count = 0;
+    for (int slot = 0; slot < KW_SLOT_COUNT; slot++) {
+        int owner = map->owner[slot];
+        if (owner < 0) continue;
+        if (count && out[count - 1].last == slot - 1 && out[count - 1].owner == owner) {
+            out[count - 1].last = slot;
+        } else {
+            out[count++] = (struct kw_api_range){slot, slot, owner};
+        }
+    }
+    return count;
+}
+
+/* The map with per-node totals, built for one call. */
+struct map_summary {
+    const struct kw_map *map;
+    struct kw_api_range *ranges; /* owned */
+    size_t range_count;
+    unsigned *shard_ids; /* owned; one per node */
+    struct node_totals {
+        unsigned slots, runs, replicas;
+    } * totals; /* owned; one per node */
+};
+
+static void summary_init(struct map_summary *summary, const struct kw_api *api) {
+    const struct kw_map *map = kw_api_slot_map(api);
+    *summary = (struct map_summary){.map = map, .shard_ids = kw_meta_state_shard_ids(kw_api_state(api))};
+    summary->ranges = kw_calloc(KW_SLOT_COUNT, sizeof(*summary->ranges));
+    summary->totals = kw_calloc(map->node_count + 1, sizeof(*summary->totals));
+    summary->range_count = kw_api_ranges(map, summary->ranges);
+    for (size_t i = 0; i < summary->range_count; i++) {
+        const struct kw_api_range *range = &summary->ranges[i];
+        summary->totals[range->owner].runs++;
+        summary->totals[range->owner].slots += (unsigned)(range->last - range->first + 1);
+    }
+    for (unsigned i = 0; i < map->node_count; i++) {
+        const struct kw_map_node *node = &map->nodes[i];
+        if (!node->primary && node->primary_index >= 0) summary->totals[node->primary_index].replicas++;
+    }
+}
+
+static void summary_deinit(struct map_summary *summary) {
+    kw_free(summary->ranges);
+    kw_free(summary->totals);
+    kw_free(summary->shard_ids);
+}
+
+static bool is_replica_of(const struct kw_map_node *node, unsigned primary) {
+    return !node->primary && node->primary_index == (int)primary;
+}
+
+static void add_exposure(struct kw_api_call *call, const struct kw_map *map, unsigned primary) {
+    struct kw_api_exposure exposure = kw_api_exposure(call->api, primary);
+    struct kw_str text = {0};
+    kw_str_resp_text(call->out, "in_sync");
+    kw_str_resp_array(call->out, exposure.in_sync);
+    for (const struct kw_map_node *node = map->nodes; node < map->nodes + map->node_count; node++) {
+        if (is_replica_of(node, primary) && kw_api_sync(call->api, node) == KW_SYNC_IN)
+            kw_str_resp_text(call->out, kw_api_node_address(node).text);
+    }
+    kw_str_resp_named_text(call->out, "blocked", exposure.blocked ? exposure.blocked : "");
+    kw_str_resp_named_int(call->out, "loss_bytes", exposure.loss_bytes);
+    kw_str_resp_named_int(call->out, "stale_ms", exposure.stale_ms);
+    kw_api_describe_exposure(call->api, &exposure, &text);
+    kw_str_resp_named_text(call->out, "on_crash", text.data);
+    kw_str_deinit(&text);
+}
+
+static void add_shard(struct kw_api_call *call, const struct map_summary *summary, unsigned index) {
+    const struct kw_map_node *node = &summary->map->nodes[index];
+    kw_str_resp_map(call->out, call->resp, 14);
+    kw_str_resp_named_text(call->out, "primary", node->id);
+    kw_str_resp_named_text(call->out, "address", kw_api_node_address(node).text);
+    kw_str_resp_named_int(call->out, "epoch", (long long)node->config_epoch);
+    kw_str_resp_text(call->out, "slots");
+    kw_str_resp_array(call->out, summary->totals[index].runs);
+    for (size_t i = 0; i < summary->range_count; i++) {
+        if (summary->ranges[i].owner != (int)index) continue;
+        kw_str_resp_array(call->out, 2);
+        kw_str_resp_int(call->out, summary->ranges[i].first);
+        kw_str_resp_int(call->out, summary->ranges[i].last);
+    }
+    kw_str_resp_named_int(call->out, "slot_count", summary->totals[index].slots);
+    kw_str_resp_text(call->out, "replicas");
+    kw_str_resp_array(call->out, summary->totals[index].replicas);
+    for (unsigned i = 0; i < summary->map->node_count; i++) {
+        if (!is_replica_of(&summary->map->nodes[i], index)) continue;
+        kw_str_resp_text(call->out, kw_api_node_address(&summary->map->nodes[i]).text);
+    }
+    add_exposure(call, summary->map, index);
+    kw_str_resp_text(call->out, "warnings");
+    kw_api_shard_warnings(call->api, index, call->out);
+    kw_str_resp_named_int(call->out, "down", kw_failover_is_outage(call->api->failover, node->id));
+    kw_str_resp_named_int(call->out, "shard", summary->shard_ids[index]);
+}
+
+/* Returns the index of the primary that owns slots and has the lowest shard ID above `after`, or -1. */
+static int next_shard(const struct map_summary *summary, unsigned after) {
+    int next = -1;
+    for (unsigned i = 0; i < summary->map->node_count; i++) {
+        if (summary->totals[i].slots == 0 || summary->shard_ids[i] <= after) continue;
+        if (next < 0 || summary->shard_ids[i] < summary->shard_ids[next]) next = (int)i;
+    }
+    return next;
+}
+
+void kw_api_shards(struct kw_api_call *call) {
+    struct map_summary summary;
+    size_t shards = 0;
+    summary_init(&summary, call->api);
+    for (unsigned i = 0; i < summary.map->node_count; i++) shards += summary.totals[i].slots > 0;
+    kw_str_resp_array(call->out, shards);
+    for (int i = next_shard(&summary, 0); i >= 0; i = next_shard(&summary, summary.shard_ids[i]))
+        add_shard(call, &summary, (unsigned)i);
+    summary_deinit(&summary);
+}
+
+/* Writes the fields that this metadata node observes directly. */
+static void add_observed(struct kw_api_call *call, const struct kw_map_node *node) {
+    static const char *const leases[] = {[KW_LEASE_OFF] = "off",
+                                         [KW_LEASE_HELD] = "held",
+                                         [KW_LEASE_EXPIRED] = "expired",
+                                         [KW_LEASE_WAITING] = "waiting"};
+    const struct kw_probe *probe = kw_failover_probe(call->api->failover, node->id);
+    bool known = probe && (probe->health == KW_HEALTH_UP || kw_failover_is_unavailable(call->api->failover, node->id));
+    kw_str_resp_named_text(call->out, "lease",
+                           probe && kw_api_offset(call->api, node) >= 0 ? leases[probe->info.lease] : "unknown");
+    kw_str_resp_named_int(call->out, "reachable", known ? probe->health == KW_HEALTH_UP : -1);
+    kw_str_resp_named_int(call->out, "busy", probe && probe->busy);
+    kw_str_resp_named_int(call->out, "offset", kw_api_offset(call->api, node));
+    kw_str_resp_named_int(call->out, "lag", kw_api_lag(call->api, node));
+    kw_str_resp_named_int(call->out, "stuck", kw_failover_is_stuck(call->api->failover, node->id));
+}
+
+void kw_api_nodes(struct kw_api_call *call) {
+    struct map_summary summary;
+    kw_observer_refresh(call->api->observer); /* keyway-cli polls this while a node joins or leaves */
+    summary_init(&summary, call->api);
+    kw_str_resp_array(call->out, summary.map->node_count);
+    for (unsigned i = 0; i < summary.map->node_count; i++) {
+        const struct kw_map_node *node = &summary.map->nodes[i];
+        bool has_primary = !node->primary && node->primary_index >= 0;
+        kw_str_resp_map(call->out, call->resp, 16);
+        kw_str_resp_named_text(call->out, "id", node->id);
+        kw_str_resp_named_text(call->out, "address", kw_api_node_address(node).text);
+        kw_str_resp_named_text(call->out, "role", node->primary ? "primary" : "replica");
+        kw_str_resp_named_text(call->out, "primary", has_primary ? summary.map->nodes[node->primary_index].id : "");
+        kw_str_resp_named_int(call->out, "epoch", (long long)node->config_epoch);
+        kw_str_resp_named_int(call->out, "slots", summary.totals[i].slots);
+        kw_str_resp_named_int(call->out, "failed", node->failed);
+        kw_str_resp_named_text(call->out, "sync", node->primary ? "" : kw_sync_name(kw_api_sync(call->api, node)));
+        kw_str_resp_named_int(call->out, "stale_ms", kw_api_stale_ms(call->api, node));
+        add_observed(call, node);
+        kw_str_resp_named_int(call->out, "shard", summary.shard_ids[i]);
+    }
+    summary_deinit(&summary);
+}
+
+static void add_endpoint(struct kw_str *out, const struct kw_map_node *node) {
+    kw_str_resp_array(out, 3);
+    kw_str_resp_text(out, node->host);
+    kw_str_resp_int(out, node->port);
+    kw_str_resp_text(out, node->id);
+}
+
+static void handle_slots(struct kw_api_call *call) {
+    struct map_summary summary;
+    summary_init(&summary, call->api);
+    kw_str_resp_array(call->out, summary.range_count);
+    for (size_t i = 0; i < summary.range_count; i++) {
+        const struct kw_api_range *range = &summary.ranges[i];
+        unsigned owner = (unsigned)range->owner;
+        kw_str_resp_array(call->out, 3 + summary.totals[owner].replicas);
+        kw_str_resp_int(call->out, range->first);
+        kw_str_resp_int(call->out, range->last);
+        add_endpoint(call->out, &summary.map->nodes[owner]);
+        for (unsigned n = 0; n < summary.map->node_count && summary.totals[owner].replicas; n++) {
+            if (is_replica_of(&summary.map->nodes[n], owner)) add_endpoint(call->out, &summary.map->nodes[n]);
+        }
+    }
+    summary_deinit(&summary);
+}
+
+static void handle_map(struct kw_api_call *call) {
+    struct kw_str bytes = {0};
+    kw_map_encode(&bytes, kw_api_slot_map(call->api));
+    kw_str_resp_bulk(call->out, bytes.data, bytes.len);
+    kw_str_deinit(&bytes);
+}
+
+/* clang-format off */
+static const struct kw_api_command commands[] = {
+    {"keyway|map", 2, KW_API_READ, 0, handle_map, 0, "", "Return the slot map in binary form."},
+    {"keyway|nodes", 2, KW_API_READ, 0, kw_api_nodes, 0, "", "List the Redis nodes with their roles, replication offsets and lag."},
+    {"keyway|shards", 2, KW_API_READ, 0, kw_api_shards, 0, "", "List the shards and their slots."},
+    {"keyway|slots", 2, KW_API_READ, 0, handle_slots, 0, "", "Return the slot map in the format of CLUSTER SLOTS."},
+};
+/* clang-format on */
+const struct kw_api_feature kw_map_feature = {commands, KW_ARRAY_LEN(commands), 0, {0}};

@@ -1,0 +1,143 @@
+/* KEYWAY STATUS and OPS: this node's role and counts, and the operations that are running. */
+
+#include "meta/status/status.h"
+#include "base/base.h"
+#include "meta/failover/cross_slot.h"
+#include "meta/migration/migration.h"
+#include "meta/state/operations.h"
+#include "meta/status/health.h"
+
+void kw_api_members(const struct kw_raft_node_stats *stats, struct kw_str *out, int resp) {
+    kw_str_resp_array(out, stats->member_count);
+    for (unsigned i = 0; i < stats->member_count; i++) {
+        const struct kw_raft_node_member *member = &stats->members[i];
+        kw_str_resp_map(out, resp, 6);
+        kw_str_resp_named_int(out, "id", (long long)member->peer.id);
+        kw_str_resp_named_text(out, "address",
+                               kw_api_host_port(member->peer.address.host, member->peer.address.port).text);
+        kw_str_resp_named_int(out, "raft_port", member->peer.address.raft_port);
+        kw_str_resp_named_int(out, "voter", member->voter);
+        kw_str_resp_named_int(out, "match_index", (long long)member->match_index);
+        kw_str_resp_named_int(out, "format_level", member->level);
+    }
+}
+
+unsigned kw_api_op_count(const struct kw_api *api) {
+    const struct kw_ptable *table = kw_api_table(api, KW_META_OPERATIONS);
+    struct kw_ptable_item item;
+    uint64_t cursor = 0;
+    unsigned count = 0;
+    while (kw_ptable_next(table, &cursor, &item)) count += kw_operation_is_running(&item);
+    return count;
+}
+
+static void status_cluster(struct kw_api_call *call) {
+    const struct kw_meta_state *state = kw_api_state(call->api);
+    const struct kw_map *map = kw_meta_state_map(state);
+    long long shards = 0, slots = 0;
+    bool owns[KW_TOPO_NODES_MAX] = {0};
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
+        int owner = map->owner[slot];
+        slots += owner >= 0;
+        if (owner < 0 || owner >= KW_TOPO_NODES_MAX || owns[owner]) continue;
+        owns[owner] = true;
+        shards++;
+    }
+    kw_str_resp_named_int(call->out, "map_version", (long long)map->version);
+    kw_str_resp_named_int(call->out, "attached", map->node_count > 0);
+    kw_str_resp_named_int(call->out, "shards", shards);
+    kw_str_resp_named_int(call->out, "nodes", map->node_count);
+    kw_str_resp_named_int(call->out, "slots", slots);
+    kw_str_resp_named_int(call->out, "proxies",
+                          (long long)kw_ptable_count(kw_meta_state_table(state, KW_META_PROXIES)));
+    kw_str_resp_named_int(call->out, "operations", (long long)kw_api_op_count(call->api));
+}
+
+static void status_cross_slot(struct kw_api_call *call) {
+    struct kw_str reason = {0};
+    kw_cross_slot_explain(call->api->failover, &reason);
+    kw_str_resp_named_int(call->out, "cross_slot_writes", kw_cross_slot_is_enabled(kw_api_state(call->api)));
+    kw_str_resp_named_text(call->out, "cross_slot_reason", reason.len ? reason.data : "");
+    kw_str_deinit(&reason);
+}
+
+void kw_api_status(struct kw_api_call *call) {
+    struct kw_raft_node_stats stats;
+    kw_raft_node_stats(call->api->raft_node, &stats);
+    kw_str_resp_map(call->out, call->resp, 25);
+    kw_str_resp_named_int(call->out, "id", (long long)stats.id);
+    kw_str_resp_named_text(call->out, "role",
+                           kw_raft_node_role_name(stats.role == KW_ROLE_STOPPED ? KW_ROLE_FOLLOWER : stats.role));
+    kw_str_resp_named_int(call->out, "term", (long long)stats.term);
+    kw_str_resp_named_int(call->out, "leader", (long long)stats.leader_id);
+    kw_str_resp_named_text(call->out, "leader_address", kw_api_leader_address(&stats).text);
+    kw_str_resp_named_text(call->out, "consistency", call->linear ? "linearizable" : "local");
+    kw_str_resp_named_text(call->out, "cluster", call->api->options.settings->cluster_name);
+    kw_str_resp_named_int(call->out, "recovery_epoch",
+                          (long long)kw_meta_state_recovery_epoch(kw_api_state(call->api)));
+    kw_str_resp_named_int(call->out, "applied_index", (long long)kw_meta_state_index(kw_api_state(call->api)));
+    kw_str_resp_named_int(call->out, "format_level", kw_meta_state_level(kw_api_state(call->api)));
+    status_cluster(call);
+    kw_str_resp_named_int(call->out, "unavailable_slots", kw_api_unavailable_slots(call->api));
+    status_cross_slot(call);
+    kw_str_resp_named_int(call->out, "failover_pause_ms", kw_failover_pause_left_ms(kw_api_state(call->api)));
+    kw_str_resp_text(call->out, "problems");
+    struct kw_api_list problems = {0};
+    problems.count = kw_failover_problems(call->api->failover, &problems.items);
+    kw_api_durability_problems(call->api, &problems);
+    kw_api_list_write(&problems, call->out);
+    kw_str_resp_text(call->out, "shard_problems");
+    problems = kw_api_shard_problems(call->api);
+    kw_api_list_write(&problems, call->out);
+    kw_str_resp_text(call->out, "warnings");
+    struct kw_api_list warnings = kw_api_warnings(call->api);
+    kw_api_list_write(&warnings, call->out);
+    kw_str_resp_text(call->out, "members");
+    kw_api_members(&stats, call->out, call->resp);
+}
+
+/* Writes the recorded text of an operation, plus the progress that only the leader knows. */
+static void add_detail(struct kw_api_call *call, const char *text, size_t len, bool is_migration) {
+    struct kw_str detail = {0};
+    const char *alarm =
+        is_migration ? kw_migration_alarm(call->api->migration) : kw_failover_step_error(call->api->failover);
+    unsigned long long keys = is_migration ? kw_migration_keys(call->api->migration) : 0;
+    if (keys) kw_str_printf(&detail, "now=%llu ", keys);
+    unsigned pace = is_migration ? kw_migration_pace(call->api->migration) : 100;
+    if (pace < 100) kw_str_printf(&detail, "pace=%u ", pace);
+    if (is_migration && kw_migration_is_failing(call->api->migration)) kw_str_append_text(&detail, "failing=1 ");
+    kw_str_append(&detail, text, len);
+    if (alarm) kw_str_printf(&detail, " waits=%s", alarm);
+    kw_api_pair_bulk(call->out, "detail", detail.data, detail.len);
+    kw_str_deinit(&detail);
+}
+
+/* OPS [ENDED]. An operation is recorded as "kind step detail ...". */
+void kw_api_ops(struct kw_api_call *call) {
+    const struct kw_ptable *table = kw_api_table(call->api, KW_META_OPERATIONS);
+    struct kw_ptable_item item;
+    uint64_t cursor = 0;
+    size_t running = kw_api_op_count(call->api);
+    bool ended;
+    if (!kw_api_parse_flag(call, 0, "ended", &ended)) return;
+    kw_str_resp_array(call->out, ended ? kw_ptable_count(table) - running : running);
+    while (kw_ptable_next(table, &cursor, &item)) {
+        if (kw_operation_is_running(&item) == ended) continue;
+        const char *at = item.value, *end = at + item.value_len;
+        struct kw_arg kind = kw_api_next_token(&at, end), step = kw_api_next_token(&at, end);
+        if (at < end) at++;
+        kw_str_resp_map(call->out, call->resp, 4);
+        kw_api_pair_bulk(call->out, "id", item.key, item.key_len);
+        kw_api_pair_bulk(call->out, "kind", kind.data, kind.len);
+        kw_api_pair_bulk(call->out, "step", step.data, step.len);
+        add_detail(call, at, (size_t)(end - at), kw_arg_is(&kind, "move"));
+    }
+}
+
+/* clang-format off */
+static const struct kw_api_command commands[] = {
+    {"keyway|ops", -2, KW_API_READ, 0, kw_api_ops, 0, "[ENDED]", "List the running operations. ENDED returns the result of the last slot migration instead."},
+    {"keyway|status", 2, KW_API_READ, 0, kw_api_status, 0, "", "Return this node's role, the members of the service, cluster totals and warnings."},
+};
+/* clang-format on */
+const struct kw_api_feature kw_status_feature = {commands, KW_ARRAY_LEN(commands), 0, {0}};

@@ -1,0 +1,271 @@
+/*
+ * Finds conditions that put data or availability at risk when a Redis node fails. A table holds the singular text,
+ * plural text and advice for each kind of fault. KEYWAY STATUS reports one message per kind, and KEYWAY SHARDS reports
+ * the faults of each shard's nodes.
+ *
+ * Unknown state is not a fault. A replica is not checked while its primary is down, because failover reports that.
+ */
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "cluster/restore.h"
+#include "cluster/topology/lock_module.h"
+#include "meta/failover/cross_slot.h"
+#include "meta/families/commands.h"
+#include "meta/families/learning.h"
+#include "meta/history/commands.h"
+#include "meta/locks/quota.h"
+#include "meta/migration/migration.h"
+#include "meta/status/health.h"
+
+enum { LISTED_MAX = 4 }; /* nodes listed per message; the rest are counted */
+
+enum fault {
+    PARKED,
+    NO_REPLICA,
+    NO_REACHABLE_REPLICA,
+    DIVERGED,
+    OLDER_RELEASE,
+    NOT_REPLICATING,
+    SYNCING,
+    NO_LINK,
+    STUCK,
+    LAGGING,
+    NO_PERSISTENCE,
+    NO_MODULE,
+    LEASE_UNSAVED,
+    FAULT_COUNT
+};
+
+static const struct fault_text {
+    const char *singular, *plural, *advice;
+} fault_text[FAULT_COUNT] = {
+    [PARKED] = {"has keys that a parked transaction has locked", "have keys that a parked transaction has locked",
+                "A node failed twice while it ran that transaction. Commands on its keys fail. " KW_PARKED_FIX},
+    [NO_REPLICA] =
+        {"has no replica", "have no replica",
+         "Failover is not possible without one. Add a replica with `keyway-cli node add HOST:PORT --replica-of NODE`."},
+    [NO_REACHABLE_REPLICA] =
+        {"has no reachable replica", "have no reachable replica",
+         "Failover is not possible without one. Restart a replica, or add one with `keyway-cli node add`."},
+    [DIVERGED] = {"has rejected writes of its primary", "have rejected writes of their primaries",
+                  "Such a replica lacks data, and is not promoted automatically until a full synchronization. Its log "
+                  "names the command. Give it the primary's server release, modules and settings, and restart it."},
+    [OLDER_RELEASE] = {"runs an older server release than its primary",
+                       "run older server releases than their primaries",
+                       "Such a replica can reject writes, and may be unable to synchronize again. Upgrade it now."},
+    [NOT_REPLICATING] = {"has rejoined but is not yet replicating from the new primary",
+                         "have rejoined but are not yet replicating from the new primaries",
+                         "This normally resolves within seconds. With 'keep-lost yes', save the node's data, then set "
+                         "'keep-lost no' until it has rejoined."},
+    [SYNCING] = {"is still syncing from its primary", "are still syncing from their primaries",
+                 "A replica cannot be promoted until the sync completes."},
+    [NO_LINK] = {"has no replication link to its primary", "have no replication link to their primaries",
+                 "Such a replica receives no writes. Check its log. A common cause is a wrong 'masterauth'."},
+    [STUCK] = {"cannot catch up with its primary", "cannot catch up with their primaries",
+               "Such a replica needs a full synchronization, which Keyway starts at most once in five minutes. To "
+               "start it now, run `keyway-cli node rebuild HOST:PORT`."},
+    [LAGGING] = {"has not caught up with its primary", "have not caught up with their primaries",
+                 "Such a replica is not in the in-sync set. If this persists, check its CPU, disk and network."},
+    [NO_PERSISTENCE] =
+        {"has persistence disabled", "have persistence disabled",
+         "A power failure will lose the data. Unless it is a cache, run `CONFIG SET appendonly yes` on each node, "
+         "and add that setting to its configuration file."},
+    [NO_MODULE] = {"has not loaded the Keyway module", "have not loaded the Keyway module",
+                   "Such a replica is not promoted, and such a primary ignores locks and fails cross-slot "
+                   "writes. " KW_MODULE_FIX},
+    [LEASE_UNSAVED] = {"cannot update its lease file", "cannot update their lease files",
+                       "Such a replica would confirm no writes as a primary. Check its log, and that it can write to "
+                       "the directory of its 'cluster-config-file'."},
+};
+
+struct finding {
+    enum fault fault;
+    unsigned node; /* its index in the map */
+};
+
+struct findings {
+    const struct kw_api *api;
+    const struct kw_map *map;
+    struct finding *list; /* owned; capacity for four per node */
+    size_t count;
+};
+
+/* ---- checks */
+
+static void add(struct findings *all, enum fault fault, unsigned node) {
+    KW_ASSERT(all->count < 4 * (size_t)all->map->node_count);
+    all->list[all->count++] = (struct finding){fault, node};
+}
+
+static bool is_up(const struct kw_probe *probe) {
+    return probe && probe->health == KW_HEALTH_UP && probe->info_ms;
+}
+
+static void check_replica(struct findings *all, unsigned node, const struct kw_probe *primary) {
+    const struct kw_probe *probe = kw_failover_probe(all->api->failover, all->map->nodes[node].id);
+    enum kw_sync sync = kw_api_sync(all->api, &all->map->nodes[node]);
+    if (is_up(probe) && probe->info.lease_unsaved) add(all, LEASE_UNSAVED, node);
+    if (is_up(probe) && is_up(primary) && kw_node_info_release(&probe->info) < kw_node_info_release(&primary->info))
+        add(all, OLDER_RELEASE, node);
+    if (is_up(probe) && (probe->info.diverged || kw_failover_is_stuck(all->api->failover, probe->id))) {
+        add(all, probe->info.diverged ? DIVERGED : STUCK, node);
+        return;
+    }
+    if (sync > KW_SYNC_OUT || !is_up(probe) || !is_up(primary)) return;
+    if (!kw_node_info_is_replica(&probe->info)) {
+        add(all, NOT_REPLICATING, node);
+    } else if (probe->info.syncing || probe->info.loading) {
+        add(all, SYNCING, node);
+    } else if (strcmp(probe->info.link, "up") != 0) {
+        add(all, NO_LINK, node);
+    } else if (sync == KW_SYNC_OUT) {
+        add(all, LAGGING, node);
+    }
+}
+
+static void check_shard(struct findings *all, unsigned shard) {
+    KW_ASSERT(shard < all->map->node_count);
+    const struct kw_map *map = all->map;
+    const struct kw_probe *primary = kw_failover_probe(all->api->failover, map->nodes[shard].id);
+    unsigned replicas = 0, down = 0;
+    for (unsigned i = 0; i < map->node_count; i++) {
+        if (map->nodes[i].primary || map->nodes[i].primary_index != (int)shard) continue;
+        const struct kw_probe *probe = kw_failover_probe(all->api->failover, map->nodes[i].id);
+        replicas++;
+        down += probe && (probe->health == KW_HEALTH_UNRESPONSIVE || probe->health == KW_HEALTH_GONE);
+        check_replica(all, i, primary);
+        if (kw_cross_slot_excludes(all->api->failover, map->nodes[i].id)) add(all, NO_MODULE, i);
+    }
+    if (kw_cross_slot_excludes(all->api->failover, map->nodes[shard].id)) add(all, NO_MODULE, shard);
+    if (is_up(primary) && primary->info.parked_slots > 0) add(all, PARKED, shard);
+    if (replicas == 0) add(all, NO_REPLICA, shard);
+    if (replicas > 0 && down == replicas) add(all, NO_REACHABLE_REPLICA, shard);
+    if (is_up(primary) && !primary->info.aof_enabled && primary->save_points < 0) add(all, NO_PERSISTENCE, shard);
+}
+
+static void findings_init(struct findings *all, const struct kw_api *api) {
+    const struct kw_map *map = kw_api_slot_map(api);
+    *all = (struct findings){.api = api, .map = map};
+    all->list = kw_calloc(4 * (size_t)map->node_count + 1, sizeof(*all->list));
+}
+
+static void check_all_shards(struct findings *all) {
+    const struct kw_map *map = all->map;
+    bool *owns = kw_calloc(map->node_count + 1, sizeof(*owns));
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
+        if (map->owner[slot] >= 0) owns[map->owner[slot]] = true;
+    }
+    for (unsigned i = 0; i < map->node_count && !map->standalone; i++) {
+        if (owns[i]) check_shard(all, i);
+    }
+    kw_free(owns);
+}
+
+/* ---- messages */
+
+/* Appends a message like "10.0.0.1:6379, 10.0.0.2:6379 and 3 more have no replica. ..." if any node has the fault. */
+static void warn_fault(struct kw_api_list *list, const struct findings *all, enum fault fault) {
+    struct kw_str nodes = {0};
+    size_t count = 0;
+    for (size_t i = 0; i < all->count; i++) {
+        if (all->list[i].fault != fault || count++ >= LISTED_MAX) continue;
+        kw_str_printf(&nodes, "%s%s", count > 1 ? ", " : "",
+                      kw_api_node_address(&all->map->nodes[all->list[i].node]).text);
+    }
+    if (count == 0) return;
+    if (count > LISTED_MAX) kw_str_printf(&nodes, " and %zu more", count - LISTED_MAX);
+    kw_api_list_printf(list, "%s %s. %s", nodes.data, count > 1 ? fault_text[fault].plural : fault_text[fault].singular,
+                       fault_text[fault].advice);
+    kw_str_deinit(&nodes);
+}
+
+static void warn_failover_running(struct kw_api_list *list, const struct kw_api *api) {
+    const struct kw_map *map = kw_api_slot_map(api);
+    struct kw_failover_op op;
+    int from = kw_meta_state_failover(kw_api_state(api), NULL, &op) ? kw_map_find(map, op.from) : -1;
+    if (from < 0) return;
+    int to = kw_map_find(map, op.to);
+    struct kw_api_address successor = {"a replica"}, primary = kw_api_node_address(&map->nodes[from]);
+    if (to >= 0) successor = kw_api_node_address(&map->nodes[to]);
+    const char *error = kw_failover_step_error(api->failover);
+    if (error) {
+        kw_api_list_printf(list,
+                           "A failover is in progress: %s is replacing %s, but %s. The shard may be unavailable until "
+                           "you fix this error.",
+                           successor.text, primary.text, error);
+    } else {
+        kw_api_list_printf(list, "A failover is in progress: %s is replacing %s. This usually takes about a second.",
+                           successor.text, primary.text);
+    }
+}
+
+static void warn_failover_paused(struct kw_api_list *list, const struct kw_api *api) {
+    long long left_ms = kw_failover_pause_left_ms(kw_api_state(api));
+    struct kw_str left = {0};
+    if (left_ms == 0) return;
+    kw_str_append_text(&left, left_ms > 0 ? "for another " : "indefinitely");
+    if (left_ms > 0) kw_api_append_duration(&left, (uint64_t)left_ms);
+    kw_api_list_printf(list,
+                       "Automatic failover is paused %s. A primary that fails is not replaced. Run `keyway-cli "
+                       "failover resume` when the maintenance is done.",
+                       left.data);
+    kw_str_deinit(&left);
+}
+
+static void warn_operations(struct kw_api_list *list, const struct kw_api *api) {
+    const char *text = kw_failover_alarm(api->failover);
+    if (text) {
+        kw_api_list_printf(
+            list,
+            "%s. The shard may be unavailable. Restart that node or its replicas. If a replica is "
+            "reachable, `keyway-cli failover NODE --force` promotes it, and loses the writes that it lacks.",
+            text);
+    }
+    warn_failover_running(list, api);
+    for (unsigned i = 0; (text = kw_failover_loss(api->failover, i)); i++) kw_api_list_printf(list, "%s", text);
+    text = kw_migration_alarm(api->migration);
+    if (text) kw_api_list_printf(list, "The slot migration is stalled: %s. Run `keyway-cli ops` for details.", text);
+    text = kw_api_families_alarm(api);
+    if (text) {
+        kw_api_list_printf(list,
+                           "The move of a key family is stalled, and its keys are unavailable: %s. The move continues "
+                           "when that shard recovers.",
+                           text);
+    }
+    struct kw_ptable_item item;
+    if (kw_api_lookup(api, KW_META_FAMILIES, KW_RESTORE_KEY, &item)) {
+        kw_api_list_printf(list, "A restore has not finished, so the data is incomplete. If `keyway-cli restore` is no "
+                                 "longer running, run it again.");
+    }
+}
+
+struct kw_api_list kw_api_warnings(const struct kw_api *api) {
+    struct findings all;
+    struct kw_api_list list = {0};
+    findings_init(&all, api);
+    check_all_shards(&all);
+    warn_failover_paused(&list, api);
+    warn_operations(&list, api);
+    kw_api_disabled_features(api, &list);
+    kw_api_node_problems(api, &list);
+    for (enum fault fault = 0; fault < FAULT_COUNT; fault++) warn_fault(&list, &all, fault);
+    kw_quota_warnings(api, &list);
+    kw_learning_warnings(api, &list);
+    kw_free(all.list);
+    return list;
+}
+
+void kw_api_shard_warnings(const struct kw_api *api, unsigned primary, struct kw_str *out) {
+    struct findings all;
+    struct kw_api_list list = {0};
+    findings_init(&all, api);
+    if (!all.map->standalone) check_shard(&all, primary);
+    for (size_t i = 0; i < all.count; i++) {
+        kw_api_list_printf(&list, "%s %s", kw_api_node_address(&all.map->nodes[all.list[i].node]).text,
+                           fault_text[all.list[i].fault].singular);
+    }
+    kw_api_list_write(&list, out);
+    kw_free(all.list);
+}

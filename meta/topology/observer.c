@@ -1,0 +1,369 @@
+/*
+ * Compares each topology from discovery with the recorded map. If they differ, it submits the new map as a
+ * compare-and-swap on the recorded version. Only one submission is in flight, and the comparison is repeated after a
+ * conflict or a concurrent change.
+ *
+ * If a submission fails because leadership was lost, the next leader observes and submits the same change. Discovery
+ * reports failed nodes as part of the topology.
+ */
+#include "meta/topology/observer.h"
+
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/error.h"
+#include "base/log.h"
+#include "base/str.h"
+#include "cluster/topology/discovery.h"
+#include "cluster/topology/seeds.h"
+#include "meta/failover/handover.h"
+#include "meta/history/state/history.h"
+#include "raft/node.h"
+
+struct kw_observer {
+    uv_loop_t *loop;
+    struct kw_raft_node *raft_node; /* borrowed */
+    struct kw_discovery *discovery; /* owned; NULL if not observing */
+    const char *names;              /* borrowed; NULL if the nodes keep their addresses */
+    char *user, *password;          /* owned */
+    bool submitting;
+    bool closing;
+    struct kw_map *seed_map;  /* owned reference: the map that seeded discovery */
+    struct kw_topology *seen; /* owned reference: the latest topology */
+    /* Owned references to the last pair that was compared, which is not compared again. */
+    struct kw_map *compared_map;
+    struct kw_topology *compared_seen;
+    uint64_t hinted_version;     /* version of the map that discovery last got as a hint, or 0 */
+    uint64_t stale_version;      /* version of `seen` when another writer changed the map, or 0 */
+    struct kw_topology *written; /* owned reference: the last topology committed */
+    uint64_t written_version;    /* version of the resulting map */
+    unsigned open;               /* closes in progress */
+};
+
+static void reconcile(struct kw_observer *observer);
+
+/* ---- validation */
+
+static bool shares_a_node(const struct kw_map *map, const struct kw_topology *seen) {
+    for (unsigned i = 0; i < seen->node_count; i++) {
+        if (kw_map_find(map, seen->nodes[i].id) >= 0) return true;
+    }
+    return false;
+}
+
+/*
+ * Returns true if a slot would move to an owner with a lower epoch. Unless `always` is set, this counts only if the
+ * recorded owner is an unreachable member. The reachable nodes, such as a partitioned primary, then missed a change.
+ */
+static bool regresses_epoch(const struct kw_map *map, const struct kw_topology *seen, const struct kw_map *fresh,
+                            bool always) {
+    int before_owner = -1, before_fresh = -1;
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
+        int owner = map->owner[slot], next = fresh->owner[slot];
+        if (owner < 0 || next < 0 || (owner == before_owner && next == before_fresh)) continue;
+        before_owner = owner;
+        before_fresh = next;
+        const struct kw_map_node *recorded = &map->nodes[owner], *reported = &fresh->nodes[next];
+        if (strcmp(recorded->id, reported->id) == 0 || reported->config_epoch >= recorded->config_epoch) continue;
+        if (always) return true;
+        int index = kw_topology_find_id(seen, recorded->id);
+        if (index >= 0 && !seen->nodes[index].reachable) return true;
+    }
+    return false;
+}
+
+const char *kw_observer_reject_reason(const struct kw_map *map, const struct kw_topology *seen,
+                                      const struct kw_map *fresh) {
+    unsigned reachable = 0;
+    for (unsigned i = 0; i < seen->node_count; i++) reachable += seen->nodes[i].reachable;
+    if (reachable == 0) return "no Redis node is reachable";
+    if (seen->owned_slots == 0) return "no slot has an owner";
+    if (!seen->standalone && !shares_a_node(map, seen)) return "the nodes belong to a different cluster";
+    if (regresses_epoch(map, seen, fresh, false)) return "all reachable nodes missed the latest change";
+    return NULL;
+}
+
+/*
+ * A replaced primary that returns reports its old role, and any epoch if it has dropped its slots. Keep it as the
+ * replica that the map records. rejoin.c enforces that role.
+ *
+ * Other nodes may also list migrating slots under it that its successor did not claim. The migration assigns those, and
+ * would wait forever if they formed a shard of their own. Its old claim even wins on a primary that has dropped its
+ * slots for lack of a lease. Such slots keep their recorded owners.
+ */
+static void keep_replaced(const struct kw_meta_state *state, const struct kw_map *map, struct kw_map *fresh) {
+    for (unsigned i = 0; i < fresh->node_count; i++) {
+        struct kw_map_node *node = &fresh->nodes[i];
+        int before = kw_map_find(map, node->id);
+        if (!node->primary || before < 0 || map->nodes[before].primary) continue;
+        const struct kw_map_node *recorded = &map->nodes[before];
+        int successor = recorded->primary_index >= 0 ? kw_map_find(fresh, map->nodes[recorded->primary_index].id) : -1;
+        if (successor < 0 || !fresh->nodes[successor].primary) continue;
+        bool outbid = node->config_epoch < map->nodes[recorded->primary_index].config_epoch;
+        bool handing_over = kw_handover_is_open(state, recorded->primary_index);
+        if (!outbid && !kw_map_owns_slots(fresh, successor)) continue;
+        if (!outbid && kw_map_owns_slots(fresh, (int)i) && !handing_over) continue;
+        for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
+            if (fresh->owner[slot] != (int)i) continue;
+            int owner = handing_over || map->owner[slot] < 0 ? -1 : kw_map_find(fresh, map->nodes[map->owner[slot]].id);
+            fresh->owner[slot] = (int16_t)(owner >= 0 && fresh->nodes[owner].primary ? owner : successor);
+        }
+        for (unsigned j = 0; j < fresh->node_count; j++) { /* the node, and any replica that still follows it */
+            if (fresh->nodes[j].primary_index == (int)i) fresh->nodes[j].primary_index = successor;
+        }
+        node->primary = false;
+        node->config_epoch = recorded->config_epoch;
+    }
+}
+
+/*
+ * Only claims to slots settle which node is a shard's primary. A shard that is receiving its first slots has none, so
+ * its nodes keep their recorded roles, and only a failover changes those.
+ */
+static void keep_new_shards(const struct kw_meta_state *state, const struct kw_map *map, struct kw_map *fresh) {
+    for (int shard = 0; shard < (int)map->node_count; shard++) {
+        if (!map->nodes[shard].primary || kw_map_owns_slots(map, shard) || !kw_handover_is_target(state, shard))
+            continue;
+        int primary = kw_map_find(fresh, map->nodes[shard].id);
+        for (unsigned i = 0; i < map->node_count && primary >= 0; i++) {
+            int at = map->nodes[i].primary_index == shard ? kw_map_find(fresh, map->nodes[i].id) : -1;
+            if (at < 0 || kw_map_owns_slots(fresh, at)) continue;
+            fresh->nodes[at].primary = at == primary;
+            fresh->nodes[at].primary_index = primary;
+            fresh->nodes[at].config_epoch = map->nodes[i].config_epoch;
+        }
+    }
+}
+
+/* The nodes may report a promotion before the failover has recorded it. */
+static void keep_in_sync(const struct kw_meta_state *state, const struct kw_map *map, struct kw_map *fresh) {
+    struct kw_failover_op op = {0};
+    (void)kw_meta_state_failover(state, NULL, &op);
+    kw_map_keep_in_sync(fresh, map, op.from, op.to);
+}
+
+/* ---- submitting changes */
+
+static void set_compared(struct kw_observer *observer, struct kw_map *map, struct kw_topology *seen) {
+    struct kw_map *old_map = observer->compared_map;
+    struct kw_topology *old_seen = observer->compared_seen;
+    observer->compared_map = map ? kw_map_ref(map) : NULL;
+    observer->compared_seen = seen ? kw_topology_ref(seen) : NULL;
+    kw_map_unref(old_map);
+    kw_topology_unref(old_seen);
+}
+
+static void free_when_done(struct kw_observer *observer) {
+    if (!observer->closing || observer->open > 0 || observer->submitting) return;
+    set_compared(observer, NULL, NULL);
+    kw_topology_unref(observer->seen);
+    kw_topology_unref(observer->written);
+    kw_free(observer->user);
+    kw_free(observer->password);
+    kw_free(observer);
+}
+
+static void on_written(void *ctx, int code, const struct kw_record_result *result) {
+    struct kw_observer *observer = ctx;
+    KW_ASSERT(observer->submitting);
+    observer->submitting = false;
+    if (observer->closing) {
+        free_when_done(observer);
+        return;
+    }
+    if (code || result->code) {
+        static struct kw_log_limit limit;
+        kw_log_limited(&limit, KW_LOG_VERBOSE, "observer: Cannot store the slot map: %s.",
+                       kw_error_text(code ? code : result->code));
+        kw_topology_unref(observer->written);
+        observer->written = NULL;
+        /* A map that the state machine rejected as invalid is not resubmitted. */
+        if (code || result->code == KW_ECONFLICT) set_compared(observer, NULL, NULL);
+    } else {
+        observer->written_version = result->version;
+        kw_log(KW_LOG_NOTICE, "observer: The cluster topology changed. The slot map is now at version %llu.",
+               (unsigned long long)result->version);
+    }
+    if (!code) reconcile(observer);
+}
+
+static void submit(struct kw_observer *observer, const struct kw_map *map, const struct kw_map *fresh) {
+    KW_ASSERT(!observer->submitting);
+    struct kw_str bytes = {0};
+    struct kw_record record = kw_record_map(&bytes, fresh, map->version);
+    observer->submitting = kw_raft_node_submit(observer->raft_node, &record, on_written, observer) == 0;
+    if (observer->submitting) {
+        kw_topology_unref(observer->written);
+        observer->written = kw_topology_ref(observer->seen);
+    } else {
+        set_compared(observer, NULL, NULL); /* retry on the next change */
+    }
+    kw_str_deinit(&bytes);
+}
+
+static void reconcile(struct kw_observer *observer) {
+    struct kw_topology *seen = observer->seen;
+    if (!observer->discovery || !seen || observer->submitting) return;
+    struct kw_map *map = kw_meta_state_map(kw_raft_node_state(observer->raft_node));
+    KW_ASSERT(map); /* empty if no cluster is attached */
+    if (map == observer->compared_map && seen == observer->compared_seen) return;
+    set_compared(observer, map, seen);
+    struct kw_map *fresh = kw_map_from_topology(seen);
+    keep_new_shards(kw_raft_node_state(observer->raft_node), map, fresh);
+    keep_replaced(kw_raft_node_state(observer->raft_node), map, fresh);
+    keep_in_sync(kw_raft_node_state(observer->raft_node), map, fresh);
+    const char *reason = kw_observer_reject_reason(map, seen, fresh);
+    if (seen->version == observer->stale_version && regresses_epoch(map, seen, fresh, true)) {
+        kw_discovery_refresh_soon(observer->discovery); /* a failover has changed the map since */
+    } else if (reason) {
+        static struct kw_log_limit limit;
+        bool hint_only = seen->version == 1; /* no node has had time to reply */
+        kw_log_limited(&limit, hint_only ? KW_LOG_VERBOSE : KW_LOG_NOTICE,
+                       "observer: Ignoring the topology that the Redis nodes report: %s.", reason);
+    } else if ((seen != observer->written || map->version != observer->written_version) && !kw_map_equal(map, fresh)) {
+        submit(observer, map, fresh);
+    }
+    kw_map_unref(fresh);
+}
+
+/* ---- discovery */
+
+static void on_topology(void *ctx, struct kw_topology *topo) {
+    struct kw_observer *observer = ctx;
+    kw_topology_unref(observer->seen);
+    observer->seen = kw_topology_ref(topo);
+    reconcile(observer);
+}
+
+static void add_seed(struct kw_str *seeds, const struct kw_map_node *node, unsigned *count) {
+    if (*count >= KW_SEEDS_MAX || node->port == 0 || !node->host[0]) return;
+    kw_str_printf(seeds, strchr(node->host, ':') ? "%s[%s]:%u" : "%s%s:%u", *count ? " " : "", node->host, node->port);
+    (*count)++;
+}
+
+/* Lists primaries first. If the seed limit is reached, they lead to the other nodes. */
+static void seeds_of(const struct kw_map *map, struct kw_str *seeds) {
+    unsigned count = 0;
+    for (unsigned i = 0; i < map->node_count; i++) {
+        if (map->nodes[i].primary) add_seed(seeds, &map->nodes[i], &count);
+    }
+    for (unsigned i = 0; i < map->node_count; i++) {
+        if (!map->nodes[i].primary) add_seed(seeds, &map->nodes[i], &count);
+    }
+}
+
+static void start(struct kw_observer *observer, struct kw_map *map) {
+    KW_ASSERT(!observer->discovery && !observer->seed_map);
+    struct kw_str seeds = {0};
+    seeds_of(map, &seeds);
+    struct kw_discovery_options options = {
+        .seeds = seeds.data ? seeds.data : "",
+        .names = observer->names,
+        .user = observer->user,
+        .password = observer->password,
+        .auth_impact = "Automatic failover is unavailable for its shard.",
+        .on_topology = on_topology,
+        .ctx = observer,
+    };
+    int err = kw_discovery_new(&observer->discovery, observer->loop, &options);
+    if (err) {
+        static struct kw_log_limit limit;
+        kw_log_limited(&limit, KW_LOG_WARNING,
+                       "observer: The slot map has no usable node address. Topology changes will not be detected. Run "
+                       "`keyway-cli attach` again.");
+        observer->discovery = NULL;
+    } else {
+        kw_log(KW_LOG_NOTICE, "observer: Monitoring %u Redis node%s.", map->node_count,
+               map->node_count == 1 ? "" : "s");
+        observer->seed_map = kw_map_ref(map);
+        kw_discovery_start(observer->discovery);
+    }
+    kw_str_deinit(&seeds);
+}
+
+static void on_part_closed(void *ctx) {
+    struct kw_observer *observer = ctx;
+    KW_ASSERT(observer->open > 0);
+    observer->open--;
+    free_when_done(observer);
+}
+
+static void stop(struct kw_observer *observer) {
+    if (!observer->discovery) return;
+    observer->open++;
+    kw_discovery_close(observer->discovery, on_part_closed, observer);
+    observer->discovery = NULL;
+    kw_topology_unref(observer->seen);
+    kw_topology_unref(observer->written);
+    observer->seen = observer->written = NULL;
+    observer->stale_version = observer->hinted_version = 0;
+    kw_map_unref(observer->seed_map);
+    observer->seed_map = NULL;
+    set_compared(observer, NULL, NULL);
+    if (!observer->closing) kw_log(KW_LOG_NOTICE, "observer: stopped");
+}
+
+/* Returns true if the recorded map now belongs to a different cluster than the observed one. */
+static bool observes_other_cluster(const struct kw_observer *observer, const struct kw_map *map) {
+    if (!observer->discovery) return false;
+    if (observer->seen && !observer->seen->standalone) return !shares_a_node(map, observer->seen);
+    return !kw_map_shares_a_node(map, observer->seed_map);
+}
+
+/*
+ * Every map is a hint for discovery. After a failover, it is newer than the observed topology. Redis erases a node's
+ * address when another node responds there, and only the map then keeps that node, its slots and its in-sync set. The
+ * map also identifies the cluster if a foreign node has taken an address.
+ */
+static void hint_map_change(struct kw_observer *observer, struct kw_map *map) {
+    if (!observer->discovery || map->version == observer->hinted_version) return;
+    struct kw_topo_view *view = kw_map_view(map);
+    if (!view) return;
+    observer->hinted_version = map->version;
+    observer->stale_version = observer->seen ? observer->seen->version : 0;
+    kw_discovery_hint(observer->discovery, view);
+}
+
+void kw_observer_update(struct kw_observer *observer, bool leader) {
+    KW_ASSERT(!observer->closing);
+    struct kw_map *map = kw_meta_state_map(kw_raft_node_state(observer->raft_node));
+    bool wanted = leader && map->node_count > 0;
+    if (!wanted || observes_other_cluster(observer, map)) stop(observer);
+    if (wanted && !observer->discovery) start(observer, map);
+    hint_map_change(observer, map);
+    reconcile(observer);
+}
+
+/* ---- lifecycle */
+
+struct kw_observer *kw_observer_new(uv_loop_t *loop, struct kw_raft_node *raft_node, const char *names,
+                                    const char *user, const char *password) {
+    struct kw_observer *observer = kw_calloc(1, sizeof(*observer));
+    observer->loop = loop;
+    observer->raft_node = raft_node;
+    observer->names = names[0] ? names : NULL;
+    kw_observer_set_auth(observer, user, password);
+    return observer;
+}
+
+void kw_observer_set_auth(struct kw_observer *observer, const char *user, const char *password) {
+    char *old_user = observer->user, *old_password = observer->password;
+    observer->user = kw_strdup(user);
+    observer->password = kw_strdup(password);
+    kw_free(old_user);
+    kw_free(old_password);
+    if (observer->discovery) kw_discovery_set_auth(observer->discovery, user, password);
+}
+
+void kw_observer_refresh(struct kw_observer *observer) {
+    if (observer && observer->discovery) kw_discovery_refresh_soon(observer->discovery);
+}
+
+void kw_observer_close(struct kw_observer *observer) {
+    KW_ASSERT(!observer->closing);
+    observer->closing = true;
+    observer->open++; /* hold a reference while the closes are started */
+    stop(observer);
+    on_part_closed(observer);
+}

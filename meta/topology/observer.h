@@ -1,0 +1,43 @@
+/*
+ * Records topology changes that Keyway did not make, including those made while failover is off. While this node is the
+ * leader and a cluster is attached, it polls the Redis nodes for their roles and slots (cluster/topology/discovery.h)
+ * and submits each change as a new map. Otherwise it has no connections.
+ *
+ * A topology is ignored if it has no reachable node, has no slots, belongs to another cluster or has an older epoch.
+ * Loop thread only.
+ */
+#ifndef KW_META_TOPOLOGY_OBSERVER_H
+#define KW_META_TOPOLOGY_OBSERVER_H
+
+#include <stdbool.h>
+#include <stdint.h>
+#include <uv.h>
+
+#include "cluster/topology/topology.h"
+#include "meta/state/slot_map.h"
+
+struct kw_observer;
+struct kw_raft_node;
+
+/*
+ * `raft_node` and `names` are borrowed. `names` is a valid seed list that leads to nodes whose address has changed, or
+ * "". `user` and `password` are copied, and may be "".
+ */
+struct kw_observer *kw_observer_new(uv_loop_t *loop, struct kw_raft_node *raft_node, const char *names,
+                                    const char *user, const char *password);
+
+/* Starts, stops or re-evaluates. Call this after entries were applied or the role changed. */
+void kw_observer_update(struct kw_observer *observer, bool leader);
+void kw_observer_set_auth(struct kw_observer *observer, const char *user, const char *password);
+
+/* Polls the nodes again soon, for a client that waits for a change. `observer` may be NULL. */
+void kw_observer_refresh(struct kw_observer *observer);
+
+/* Stops observing. The memory is freed when the last callback has run. */
+void kw_observer_close(struct kw_observer *observer);
+
+/* Returns why a topology must not replace the map, or NULL if it may. No I/O. */
+const char *kw_observer_reject_reason(const struct kw_map *map, const struct kw_topology *seen,
+                                      const struct kw_map *fresh);
+
+#endif

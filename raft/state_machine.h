@@ -1,0 +1,53 @@
+/*
+ * What a Raft node needs from the state machine that it replicates. A record is one command, and a log entry is a batch
+ * of records. The node never looks inside records, results, entries or snapshots. All functions run on the loop thread,
+ * except where noted.
+ */
+#ifndef KW_RAFT_STATE_MACHINE_H
+#define KW_RAFT_STATE_MACHINE_H
+
+#include <stddef.h>
+#include <stdint.h>
+
+#include "base/str.h"
+#include "raft/pages/table.h"
+
+/* The state machine defines these. */
+struct kw_record;
+struct kw_record_result;
+
+/* Receives the result of each record of an entry, in order. */
+typedef void kw_record_result_fn(void *ctx, unsigned nth, const struct kw_record_result *result);
+
+struct kw_raft_state_machine {
+    void *(*create)(void);
+    void (*destroy)(void *state); /* accepts NULL */
+
+    /* Building an entry. `time_ms` is the leader's wall clock. A finished entry is a multiple of 8 bytes long. */
+    void (*begin_entry)(struct kw_str *entry, uint64_t time_ms);
+    void (*add_record)(struct kw_str *entry, const struct kw_record *record);
+    void (*end_entry)(struct kw_str *entry, unsigned record_count);
+    size_t (*record_size)(const struct kw_record *record); /* an upper bound on its encoded size */
+    size_t result_size;                                    /* of struct kw_record_result */
+    const struct kw_record *nop;                           /* a new leader's first record */
+
+    /*
+     * These apply an entry and replace the state with a snapshot. An error leaves the state unchanged, and stops the
+     * node. KW_EUNKNOWN means that a newer version wrote the data, and `why` then has the fix. `load` explains every
+     * error.
+     */
+    int (*apply)(void *state, uint64_t index, const void *entry, size_t len, kw_record_result_fn *fn, void *ctx,
+                 char *why, size_t why_size);
+    int (*load)(void *state, const void *bytes, size_t len, char *why, size_t why_size);
+
+    /* Returns an immutable image of the state. Its pieces are the snapshot, and are borrowed from the image. */
+    void *(*freeze)(void *state, const struct kw_image_piece **pieces, size_t *count);
+    void (*free_image)(void *image); /* any thread */
+
+    /* Format levels, which let members of different versions work together (node_members.c). */
+    unsigned (*supported_level)(void);
+    unsigned (*active_level)(const void *state);
+    const struct kw_record *(*level_record)(unsigned level); /* activates a level; valid until the next call */
+};
+
+#endif
