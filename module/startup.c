@@ -1,6 +1,6 @@
 /*
  * Guards against settings that lose data when the server starts: a default user that may not replay the append-only
- * file, and an 'appendonly' that was changed only at runtime. cluster/topology/restart_risk.h reports what remains.
+ * file, and an 'appendonly' that was changed only at runtime. cluster/nodes/restart_risk.h reports what remains.
  */
 #include <glob.h>
 #include <limits.h>

@@ -13,9 +13,9 @@
 #include "base/error.h"
 #include "base/log.h"
 #include "base/net/proxy_protocol.h"
+#include "cluster/discovery/discovery.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
-#include "cluster/topology/discovery.h"
 
 static const char *const no_yes[] = {"no", "yes", NULL};
 static const char *const spread_names[] = {"no", "yes", "all", NULL};        /* enum kw_channels_spread */

@@ -15,7 +15,7 @@
 #include "base/resp/request.h"
 #include "base/status/settings.h"
 #include "base/tls/settings.h"
-#include "cluster/topology/proxies.h"
+#include "cluster/proxies/proxies.h"
 
 enum { KW_READ_PRIMARY, KW_READ_PREFER_REPLICA, KW_READ_REPLICA, KW_READ_NEAREST };
 

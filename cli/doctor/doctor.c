@@ -15,9 +15,9 @@
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
+#include "cluster/nodes/lock_module.h"
 #include "cluster/redis_reply.h"
 #include "cluster/restore.h"
-#include "cluster/topology/lock_module.h"
 
 const char *kw_cli_doctor_info(const struct kw_cli_doctor *doctor, unsigned node) {
     KW_ASSERT(node < doctor->pool->count);

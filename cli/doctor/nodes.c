@@ -10,10 +10,10 @@
 #include "base/clock.h"
 #include "cli/doctor/doctor.h"
 #include "cli/lib/format.h"
+#include "cluster/nodes/node_config.h"
+#include "cluster/nodes/releases.h"
+#include "cluster/nodes/restart_risk.h"
 #include "cluster/redis_reply.h"
-#include "cluster/topology/node_config.h"
-#include "cluster/topology/releases.h"
-#include "cluster/topology/restart_risk.h"
 #include "lua/rewrite/probe.h"
 
 enum {

@@ -9,9 +9,9 @@
 #include "cli/lib/cluster.h"
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
+#include "cluster/nodes/lock_module.h"
+#include "cluster/nodes/releases.h"
 #include "cluster/redis_reply.h"
-#include "cluster/topology/lock_module.h"
-#include "cluster/topology/releases.h"
 
 enum { NAMED_MAX = 4 }; /* subjects listed in a sentence; the rest are only counted */
 

@@ -14,8 +14,8 @@
 #include "cli/lib/link.h"
 #include "cli/lib/process.h"
 #include "cli/lib/screen.h"
+#include "cluster/nodes/lock_module.h"
 #include "cluster/redis_reply.h"
-#include "cluster/topology/lock_module.h"
 
 enum { TIMEOUT_MS = 30000, STALL_MS = 1000, RETRY_MS = 20 };
 

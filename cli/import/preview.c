@@ -8,8 +8,8 @@
 #include "cli/lib/format.h"
 #include "cli/lib/keys.h"
 #include "cli/lib/report.h"
+#include "cluster/nodes/node_info.h"
 #include "cluster/redis_reply.h"
-#include "cluster/topology/node_info.h"
 #include "lua/library/library.h"
 
 enum { SHOWN = 20, VALUE_SIZE = 64 };

@@ -22,8 +22,8 @@
 #include "cli/lib/link.h"
 #include "cli/lib/process.h"
 #include "cli/lib/report.h"
+#include "cluster/nodes/node_info.h"
 #include "cluster/redis_reply.h"
-#include "cluster/topology/node_info.h"
 #include "lua/library/library.h"
 
 enum { PIPELINE_BYTES = 1024 * 1024, EXPIRY_MARGIN_MS = 100, WAIT_MS = 10, HISTORY_DIGITS = 15 };

@@ -15,8 +15,8 @@
 #include "cli/lib/report.h"
 #include "cluster/keyspace/family_change.h"
 #include "cluster/keyspace/namespace.h"
+#include "cluster/nodes/lock_module.h"
 #include "cluster/redis_reply.h"
-#include "cluster/topology/lock_module.h"
 
 enum { PAGE_KEYS = 200, PAUSE_MAX_MS = 2000, ARGS_MAX = 4 };
 

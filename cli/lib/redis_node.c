@@ -12,10 +12,10 @@
 #include "cli/lib/change.h"
 #include "cli/lib/link.h"
 #include "cli/lib/report.h"
+#include "cluster/nodes/lock_module.h"
+#include "cluster/nodes/node_config.h"
+#include "cluster/nodes/releases.h"
 #include "cluster/redis_reply.h"
-#include "cluster/topology/lock_module.h"
-#include "cluster/topology/node_config.h"
-#include "cluster/topology/releases.h"
 
 enum { HINT_SIZE = 192, FIELDS_BEFORE_SLOTS = 8 };
 

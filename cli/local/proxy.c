@@ -18,8 +18,8 @@
 #include "cli/lib/report.h"
 #include "cli/lib/target.h"
 #include "cli/local/local.h"
+#include "cluster/nodes/lock_module.h"
 #include "cluster/redis_reply.h"
-#include "cluster/topology/lock_module.h"
 
 #define PROXY_NAME "keyway-proxy"
 #define LOG_NAME   "proxy.log"

@@ -16,11 +16,11 @@
 #include "cli/lib/redis_node.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
+#include "cluster/discovery/discovery.h"
+#include "cluster/family_learning/learner.h"
+#include "cluster/nodes/lock_module.h"
 #include "cluster/redis_reply.h"
-#include "cluster/topology/discovery.h"
-#include "cluster/topology/lock_module.h"
 #include "cluster/topology/topology.h"
-#include "cluster/txn/learner.h"
 
 /* ---- Checking the cluster */
 

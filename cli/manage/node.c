@@ -28,8 +28,8 @@
 #include "cli/lib/report.h"
 #include "cli/manage/attach.h"
 #include "cli/manage/node_settings.h"
+#include "cluster/nodes/lock_module.h"
 #include "cluster/redis_reply.h"
-#include "cluster/topology/lock_module.h"
 
 enum { LOG_PROGRESS_MS = 5000, REBUILD_POLL_MS = 100, MEGABYTE = 1024 * 1024 };
 

@@ -11,8 +11,8 @@
 #include "cli/lib/screen.h"
 #include "cli/manage/migration.h"
 #include "cli/manage/node.h"
+#include "cluster/nodes/node_info.h"
 #include "cluster/redis_reply.h"
-#include "cluster/topology/node_info.h"
 
 enum { TIMEOUT_S = 3600, REPLICAS_MAX = 8 };
 enum { ON_ADD = 1, ON_REMOVE = 2 };

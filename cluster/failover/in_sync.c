@@ -6,7 +6,7 @@
 
 #include "base/hash.h"
 #include "cluster/failover/witness.h"
-#include "cluster/topology/lease.h"
+#include "cluster/proxies/lease.h"
 
 /* ---- the in-sync set ---- */
 

@@ -19,7 +19,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "cluster/topology/node_info.h"
+#include "cluster/nodes/node_info.h"
 #include "cluster/topology/topology.h"
 
 enum {

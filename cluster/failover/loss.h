@@ -10,7 +10,7 @@
 
 #include <stdbool.h>
 
-#include "cluster/topology/node_info.h"
+#include "cluster/nodes/node_info.h"
 
 /* Accuracy of the estimate, from worst to best. */
 enum kw_loss_kind { KW_LOSS_UNKNOWN, KW_LOSS_AT_LEAST, KW_LOSS_APPROXIMATE, KW_LOSS_EXACT };

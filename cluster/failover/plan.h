@@ -12,7 +12,7 @@
 #include <stdint.h>
 
 #include "cluster/failover/operation.h"
-#include "cluster/topology/node_info.h"
+#include "cluster/nodes/node_info.h"
 
 /* A node in the committed slot map. */
 struct kw_failover_node {

@@ -1,4 +1,4 @@
-/* The internals of views and topologies, private to cluster/topology/. */
+/* The internals of views and topologies, private to cluster/topology/ and cluster/discovery/. */
 #ifndef KW_CLUSTER_TOPOLOGY_TOPOLOGY_INTERNAL_H
 #define KW_CLUSTER_TOPOLOGY_TOPOLOGY_INTERNAL_H
 

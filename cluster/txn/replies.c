@@ -4,8 +4,8 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "cluster/nodes/lock_module.h"
 #include "cluster/slot.h"
-#include "cluster/topology/lock_module.h"
 #include "cluster/txn/coordinator_internal.h"
 
 /* ---- The nodes' replies ---- */

@@ -5,8 +5,8 @@
 #include <string.h>
 
 #include "base/base.h"
+#include "cluster/nodes/lock_module.h"
 #include "cluster/slot.h"
-#include "cluster/topology/lock_module.h"
 #include "lua/scripts/embedded.h"
 
 void kw_script_probe_init(struct kw_script_probe *probe, unsigned slot, const char *user) {

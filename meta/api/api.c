@@ -15,7 +15,7 @@
 #include "base/log.h"
 #include "base/random.h"
 #include "base/warning.h"
-#include "cluster/topology/lease.h"
+#include "cluster/proxies/lease.h"
 
 #include "meta/api/api_internal.h"
 

@@ -23,7 +23,7 @@
 #include "base/resp/reader.h"
 #include "base/resp/reply.h"
 #include "base/secret.h"
-#include "cluster/topology/lease.h"
+#include "cluster/proxies/lease.h"
 
 enum {
     BACKOFF_MIN_MS = 25,

@@ -2,7 +2,7 @@
  * KEYWAY NODECONFIG: the Redis settings that clients have changed with CONFIG SET through a proxy. The leader reapplies
  * them to nodes that restart or join (meta/failover/maintenance.h).
  */
-#include "cluster/topology/node_config.h"
+#include "cluster/nodes/node_config.h"
 #include "base/base.h"
 #include "base/error.h"
 #include "meta/commands/features.h"

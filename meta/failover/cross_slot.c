@@ -6,7 +6,7 @@
 #include "base/base.h"
 #include "base/clock.h"
 #include "base/log.h"
-#include "cluster/topology/lock_module.h"
+#include "cluster/nodes/lock_module.h"
 #include "meta/failover/internal.h"
 
 enum { UNDECIDED_MS = 3000 }; /* how long proxies hold cross-slot writes while a node has not reported */

@@ -15,7 +15,7 @@
 
 #include "base/arg.h"
 #include "base/str.h"
-#include "cluster/topology/prober.h"
+#include "cluster/nodes/prober.h"
 
 struct kw_failback_settings;
 struct kw_failover;

@@ -17,8 +17,8 @@
 #include "base/hash.h"
 #include "base/log.h"
 #include "cluster/keyspace/family.h"
+#include "cluster/nodes/lock_module.h"
 #include "cluster/redis_reply.h"
-#include "cluster/topology/lock_module.h"
 #include "meta/failover/internal.h"
 #include "meta/state/operations.h"
 

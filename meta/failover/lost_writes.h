@@ -10,8 +10,8 @@
 
 #include <uv.h>
 
-#include "cluster/topology/control_link.h"
-#include "cluster/topology/node_info.h"
+#include "cluster/nodes/control_link.h"
+#include "cluster/nodes/node_info.h"
 #include "meta/state/slot_map.h"
 
 struct kw_lost_writes;

@@ -1,7 +1,7 @@
 /*
  * Maintains the Redis nodes while this metadata node is the leader:
  *
- * - Applies the settings that failover needs, and restores the previous values (cluster/topology/node_config.h).
+ * - Applies the settings that failover needs, and restores the previous values (cluster/nodes/node_config.h).
  * - Applies the stored settings to nodes that restart or join. A leader change alone applies nothing.
  * - Checks that every primary accepts writes and can run scripts.
  *

@@ -7,7 +7,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/error.h"
-#include "cluster/topology/control_link.h"
+#include "cluster/nodes/control_link.h"
 #include "raft/node.h"
 
 struct kw_reporter {

@@ -8,7 +8,7 @@
 #include <uv.h>
 
 #include "base/str.h"
-#include "cluster/topology/control_link.h"
+#include "cluster/nodes/control_link.h"
 
 struct kw_reporter;
 struct kw_raft_node;

@@ -7,7 +7,7 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/log.h"
-#include "cluster/topology/lock_module.h"
+#include "cluster/nodes/lock_module.h"
 #include "lua/scripts/embedded.h"
 #include "meta/failover/handover.h"
 #include "meta/failover/internal.h"

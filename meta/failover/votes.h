@@ -9,7 +9,7 @@
 #include <stdint.h>
 
 #include "base/str.h"
-#include "cluster/topology/node_info.h"
+#include "cluster/nodes/node_info.h"
 #include "meta/state/slot_map.h"
 #include "raft/address.h"
 

@@ -1,7 +1,7 @@
 /*
- * The leader passes the proxies' samples to a learner (cluster/txn/learner.h), and makes one change at a time: it
- * undoes a family that is filling its shard, creates those that the learner proposes, or drops unused ones. All state
- * is in the leader's memory. A new leader starts over, which takes a few seconds.
+ * The leader passes the proxies' samples to a learner (cluster/family_learning/learner.h), and makes one change at a
+ * time: it undoes a family that is filling its shard, creates those that the learner proposes, or drops unused ones.
+ * All state is in the leader's memory. A new leader starts over, which takes a few seconds.
  */
 #include "meta/families/learning.h"
 
@@ -10,9 +10,9 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/log.h"
+#include "cluster/family_learning/learner.h"
 #include "cluster/keyspace/family_change.h"
 #include "cluster/slot.h"
-#include "cluster/txn/learner.h"
 #include "meta/failover/cross_slot.h"
 #include "meta/families/commands.h"
 

@@ -3,7 +3,7 @@
 #define KW_META_LEADER_NODE_COMMAND_H
 
 #include "base/str.h"
-#include "cluster/topology/control_link.h"
+#include "cluster/nodes/control_link.h"
 
 /* A command under construction. */
 struct kw_node_command {

@@ -12,7 +12,7 @@
 #include <stdint.h>
 
 #include "base/str.h"
-#include "cluster/topology/node_info.h"
+#include "cluster/nodes/node_info.h"
 #include "cluster/topology/topology.h"
 
 struct kw_migration;

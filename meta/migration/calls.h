@@ -15,7 +15,7 @@
 #include <stdbool.h>
 
 #include "cluster/migration/slot_set.h"
-#include "cluster/topology/prober.h"
+#include "cluster/nodes/prober.h"
 #include "meta/leader/node_command.h"
 
 enum kw_migration_script {

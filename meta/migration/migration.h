@@ -12,7 +12,7 @@
 
 #include "cluster/migration/pace.h"
 #include "cluster/migration/slot_set.h"
-#include "cluster/topology/control_link.h"
+#include "cluster/nodes/control_link.h"
 
 struct kw_failover;
 struct kw_migrator;

@@ -12,8 +12,8 @@
 #include "base/clock.h"
 #include "base/log.h"
 #include "base/secret.h"
+#include "cluster/nodes/lock_module.h"
 #include "cluster/redis_reply.h"
-#include "cluster/topology/lock_module.h"
 #include "meta/migration/internal.h"
 
 enum {

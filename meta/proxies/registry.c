@@ -11,7 +11,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/table.h"
-#include "cluster/topology/lease.h"
+#include "cluster/proxies/lease.h"
 #include "meta/failover/failover.h"
 #include "meta/proxies/registry.h"
 #include "meta/proxies/relay.h"

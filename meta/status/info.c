@@ -10,7 +10,7 @@
 #include "base/clock.h"
 #include "base/metrics/process.h"
 #include "base/tls/tls.h"
-#include "cluster/topology/discovery.h"
+#include "cluster/discovery/discovery.h"
 #include "meta/status/status.h"
 
 typedef unsigned long long ull;

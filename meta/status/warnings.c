@@ -9,8 +9,8 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
+#include "cluster/nodes/lock_module.h"
 #include "cluster/restore.h"
-#include "cluster/topology/lock_module.h"
 #include "meta/failover/cross_slot.h"
 #include "meta/families/commands.h"
 #include "meta/families/learning.h"

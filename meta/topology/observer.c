@@ -15,7 +15,7 @@
 #include "base/error.h"
 #include "base/log.h"
 #include "base/str.h"
-#include "cluster/topology/discovery.h"
+#include "cluster/discovery/discovery.h"
 #include "cluster/topology/seeds.h"
 #include "meta/failover/handover.h"
 #include "meta/history/state/history.h"

@@ -1,6 +1,6 @@
 /*
  * Records topology changes that Keyway did not make, including those made while failover is off. While this node is the
- * leader and a cluster is attached, it polls the Redis nodes for their roles and slots (cluster/topology/discovery.h)
+ * leader and a cluster is attached, it polls the Redis nodes for their roles and slots (cluster/discovery/discovery.h)
  * and submits each change as a new map. Otherwise it has no connections.
  *
  * A topology is ignored if it has no reachable node, has no slots, belongs to another cluster or has an older epoch.

@@ -193,7 +193,7 @@ static void stop_replicating(void) {
 
 /*
  * A restart has reset 'cluster-replica-no-failover'. Until a leader sets it again, Redis could elect this node however
- * old its data is. The previous value is saved where a detach looks for it (cluster/topology/node_config.c).
+ * old its data is. The previous value is saved where a detach looks for it (cluster/nodes/node_config.c).
  */
 static void prevent_elections(void) {
     char value[KW_SETTING_SIZE], marked[2 * KW_SETTING_SIZE];

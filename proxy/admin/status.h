@@ -7,7 +7,7 @@
 
 #include <uv.h>
 
-#include "cluster/topology/discovery.h"
+#include "cluster/discovery/discovery.h"
 #include "proxy/core/server.h"
 #include "proxy/settings.h"
 

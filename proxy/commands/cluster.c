@@ -1,6 +1,6 @@
 /*
  * The topology that clients see: CLUSTER, READONLY, READWRITE, ASKING, ROLE and REPLICAOF. A client on the cluster port
- * sees a cluster whose nodes are the proxies (cluster/topology/proxies.h). Every proxy serves every slot, so the client
+ * sees a cluster whose nodes are the proxies (cluster/proxies/proxies.h). Every proxy serves every slot, so the client
  * is never redirected.
  *
  * On the standalone port, the cluster commands fail as they do when cluster mode is disabled. Many clients probe with
@@ -16,9 +16,9 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/resp/command.h"
+#include "cluster/proxies/proxies.h"
+#include "cluster/proxies/proxy_watch.h"
 #include "cluster/slot.h"
-#include "cluster/topology/proxies.h"
-#include "cluster/topology/proxy_watch.h"
 #include "cluster/topology/topology.h"
 #include "proxy/commands/commands.h"
 #include "proxy/core/server.h"

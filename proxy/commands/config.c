@@ -14,7 +14,7 @@
 #include "base/glob.h"
 #include "base/resp/command.h"
 #include "base/secret.h"
-#include "cluster/topology/node_config.h"
+#include "cluster/nodes/node_config.h"
 #include "lua/script/script.h"
 #include "proxy/acl/user_store.h"
 #include "proxy/core/server.h"

@@ -18,9 +18,9 @@
 #include "base/clock.h"
 #include "base/resp/command.h"
 #include "base/tls/tls.h"
+#include "cluster/discovery/discovery.h"
 #include "cluster/keyspace/namespace.h"
-#include "cluster/topology/discovery.h"
-#include "cluster/topology/node_info.h"
+#include "cluster/nodes/node_info.h"
 #include "cluster/topology/shard_ids.h"
 #include "lua/rewrite/database_scripts.h"
 #include "lua/scripts/embedded.h"
@@ -304,7 +304,7 @@ static void print_per_shard(const struct info *info, struct kw_str *out) {
     }
 }
 
-/* Discovery uses proxy_id to detect a proxy configured as a Redis node. See cluster/topology/discovery_peer.c. */
+/* Discovery uses proxy_id to detect a proxy configured as a Redis node. See cluster/discovery/peer.c. */
 static void print_metadata(struct info *info, struct kw_str *out) {
     kw_str_printf(out, "%s# Metadata\r\nproxy_id:%s\r\n", out->len ? "\r\n" : "", info->server->info.run_id);
     kw_meta_sync_print(info->server->meta_sync, out);

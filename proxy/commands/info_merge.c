@@ -14,7 +14,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "cluster/topology/node_info.h"
+#include "cluster/nodes/node_info.h"
 
 enum combine {
     NO_RULE, /* MAX for a number; in a list, the name of each entry selects its rule */

@@ -8,7 +8,7 @@
 #include "base/clock.h"
 #include "base/log.h"
 #include "base/sm.h"
-#include "cluster/topology/proxy_watch.h"
+#include "cluster/proxies/proxy_watch.h"
 #include "proxy/core/worker.h"
 #include "proxy/drain/clients.h"
 #include "proxy/meta/sync.h"

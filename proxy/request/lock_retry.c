@@ -9,7 +9,7 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "cluster/keyspace/namespace.h"
-#include "cluster/topology/lock_module.h"
+#include "cluster/nodes/lock_module.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"

@@ -17,7 +17,7 @@
 #include "base/net/channel.h"
 #include "base/net/listening.h"
 #include "base/systemd.h"
-#include "cluster/topology/proxies.h"
+#include "cluster/proxies/proxies.h"
 #include "lua/registry/scripts.h"
 #include "proxy/acl/user_store.h"
 #include "proxy/core/server.h"

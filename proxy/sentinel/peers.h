@@ -11,7 +11,7 @@
 #include <uv.h>
 
 #include "base/str.h"
-#include "cluster/topology/proxies.h"
+#include "cluster/proxies/proxies.h"
 
 struct kw_sentinel_peers;
 struct kw_server;

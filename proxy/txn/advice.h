@@ -1,7 +1,7 @@
 /*
  * Samples the keys of cross-slot operations, and sends the samples to the metadata leader once per second. The leader
- * learns key families from them (cluster/txn/learner.h), and its reply has the results. Without a metadata service, the
- * proxy evaluates its own samples. All workers share one instance. Thread-safe.
+ * learns key families from them (cluster/family_learning/learner.h), and its reply has the results. Without a metadata
+ * service, the proxy evaluates its own samples. All workers share one instance. Thread-safe.
  */
 #ifndef KW_PROXY_TXN_ADVICE_H
 #define KW_PROXY_TXN_ADVICE_H

@@ -16,7 +16,7 @@
 #include "cluster/catalog/command.h"
 #include "cluster/failover/witness.h"
 #include "cluster/keyspace/namespace.h"
-#include "cluster/topology/lock_module.h"
+#include "cluster/nodes/lock_module.h"
 #include "lua/registry/scripts.h"
 #include "lua/script/script.h"
 #include "lua/scripts/embedded.h"

@@ -7,7 +7,7 @@
 #include "base/base.h"
 #include "base/resp/reader.h"
 #include "base/warning.h"
-#include "cluster/topology/lock_module.h"
+#include "cluster/nodes/lock_module.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"

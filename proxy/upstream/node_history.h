@@ -15,8 +15,8 @@
 #include <stdbool.h>
 #include <stdint.h>
 
+#include "cluster/nodes/node_info.h"
 #include "cluster/slot.h"
-#include "cluster/topology/node_info.h"
 
 struct kw_link;
 struct kw_node;

@@ -1,4 +1,4 @@
-"""Runs the checks that depend most on the server on every release in cluster/topology/releases.inc."""
+"""Runs the checks that depend most on the server on every release in cluster/nodes/releases.inc."""
 
 import os
 import re

@@ -4,7 +4,7 @@ import collections
 import pathlib
 import re
 
-_TABLE = pathlib.Path(__file__).resolve().parents[2] / "cluster/topology/releases.inc"
+_TABLE = pathlib.Path(__file__).resolve().parents[2] / "cluster/nodes/releases.inc"
 _ROW = r'(?m)^RELEASE\("(\w+)", (\d+), (\d+), (\d+), "([\w-]+)", (true|false)\)'
 
 Release = collections.namedtuple("Release", "title version source migrates_atomically")

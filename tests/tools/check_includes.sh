@@ -19,7 +19,9 @@ cluster
 cluster/catalog
 cluster/keyspace
 cluster/acl
-cluster/topology
+cluster/topology cluster/family_learning
+cluster/nodes
+cluster/discovery cluster/proxies
 cluster/failover cluster/migration
 cluster/txn
 lua/scripts

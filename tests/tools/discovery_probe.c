@@ -18,7 +18,7 @@
 #include "base/log.h"
 #include "base/str.h"
 #include "cluster/catalog/command.h"
-#include "cluster/topology/discovery.h"
+#include "cluster/discovery/discovery.h"
 
 struct probe {
     struct kw_discovery *discovery;

@@ -13,7 +13,7 @@ server_releases() {
         [[ $line =~ $row ]] || continue
         set -- "${BASH_REMATCH[@]:1}"
         echo "$1-$2.$3 $2.$3.$4 $5"
-    done <"$servers_root/cluster/topology/releases.inc"
+    done <"$servers_root/cluster/nodes/releases.inc"
 }
 
 # server_has_version BINARY NAME: succeeds if BINARY is the product and release that NAME (such as redis-8.8) specifies.

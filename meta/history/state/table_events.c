@@ -6,7 +6,7 @@
 #include "base/base.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/migration/operation.h"
-#include "cluster/topology/node_config.h"
+#include "cluster/nodes/node_config.h"
 #include "meta/history/state/hooks.h"
 
 /* `before` and `after` are empty if the record does not exist. */

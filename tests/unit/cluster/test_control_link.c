@@ -10,7 +10,7 @@
 #include <unistd.h>
 
 #include "base/base.h"
-#include "cluster/topology/control_link.h"
+#include "cluster/nodes/control_link.h"
 
 enum { COMMANDS = 12, PACE_MS = 50, TIMEOUT_MS = 4 * PACE_MS };
 

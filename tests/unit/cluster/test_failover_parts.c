@@ -15,8 +15,8 @@
 #include "cluster/failover/loss.h"
 #include "cluster/failover/operation.h"
 #include "cluster/failover/plan.h"
-#include "cluster/topology/node_info.h"
-#include "cluster/topology/releases.h"
+#include "cluster/nodes/node_info.h"
+#include "cluster/nodes/releases.h"
 #include "meta/failover/votes.h"
 #include "meta/state/slot_map_internal.h"
 

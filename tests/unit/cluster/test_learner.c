@@ -10,7 +10,7 @@
 #include <cmocka.h>
 
 #include "base/base.h"
-#include "cluster/txn/learner.h"
+#include "cluster/family_learning/learner.h"
 
 static struct kw_sampler proxy, leader;
 static struct kw_learner *learner;

@@ -10,8 +10,8 @@
 
 #include "base/base.h"
 #include "base/error.h"
+#include "cluster/proxies/proxies.h"
 #include "cluster/slot.h"
-#include "cluster/topology/proxies.h"
 
 static struct kw_proxies proxies;
 

@@ -23,7 +23,7 @@
 #include "base/error.h"
 #include "base/log.h"
 #include "base/resp/request.h"
-#include "cluster/topology/discovery_internal.h"
+#include "cluster/discovery/internal.h"
 #include "meta/client/meta_watch.h"
 
 #define ID_A "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa"

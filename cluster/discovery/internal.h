@@ -1,0 +1,157 @@
+/*
+ * Internals shared by discovery.c (rounds, sampling, topology), peer.c (one node), hint.c and
+ * locate.c.
+ */
+#ifndef KW_CLUSTER_DISCOVERY_INTERNAL_H
+#define KW_CLUSTER_DISCOVERY_INTERNAL_H
+
+#include "base/table.h"
+#include "cluster/discovery/discovery.h"
+#include "cluster/nodes/control_link.h"
+#include "cluster/topology/seeds.h"
+
+/* An address with a control link. Discovery owns it until it is closed; it is then freed with its link. */
+struct kw_disc_peer {
+    struct kw_table_node entry;   /* keyed by `addr` */
+    struct kw_discovery *d;       /* borrowed: outlives the peer */
+    struct kw_control_link *link; /* owned */
+    char host[KW_TOPO_HOST_MAX + 1];
+    unsigned port;
+    char addr[KW_TOPO_ADDR_SIZE];
+    char id[KW_TOPO_ID_LEN + 1]; /* of the node that responds here, or "" */
+    bool seed;                   /* from the seed list */
+    bool decided;                /* it replied or failed, so the first topology need not wait for it */
+    bool polling;                /* CLUSTER NODES is in flight */
+    bool identified;             /* the link is up, and INFO has shown whether it is a proxy */
+    bool ignored;                /* not a Redis node, so it is not polled */
+    bool standalone;             /* it reported that cluster mode is disabled */
+    bool warned;                 /* the current failure was logged */
+    bool mixed;                  /* its last view had unusable addresses, which was logged */
+    bool wanted;                 /* its view is needed; cleared when it arrives */
+    bool disputed;               /* see "sampling" in discovery.c */
+    bool listed;                 /* the topology has a node at its address */
+    bool described;              /* COMMAND was sent on this connection, and has not failed */
+    bool closing;
+    uint64_t polled_round;
+    uint64_t polled_ms;         /* when CLUSTER NODES was last sent; 0 if never */
+    uint64_t viewed_us;         /* when `view` arrived */
+    uint64_t unlisted_since_ms; /* when it left the topology; 0 while it is listed */
+    struct kw_topo_view *view;  /* owned; latest view, or NULL if it is not in the sample or `id` is "" */
+    char server_name[16];
+    char server_version[32];
+    struct kw_server_profile profile;
+};
+
+/* Totals of this process. Any thread may read them. */
+struct kw_disc_stats {
+    _Atomic uint64_t polls, poll_bytes, merges, merge_cpu_us;
+    _Atomic uint64_t views; /* in the latest merge */
+};
+extern struct kw_disc_stats kw_disc_stats;
+
+struct kw_disc_hint;
+struct kw_disc_locator;
+
+struct kw_discovery {
+    uv_loop_t *loop;
+    struct kw_discovery_options opts; /* only its static strings remain valid */
+    struct kw_control_link_auth auth; /* owns its strings */
+    char own_id[KW_TOPO_ID_LEN + 1];
+    struct kw_seed *seeds; /* owned */
+    int seed_count;
+    struct kw_disc_peer **peers; /* owned */
+    unsigned peer_count, peer_cap;
+    struct kw_table peers_by_addr;
+    unsigned cursor;                 /* the next peer in the rotation, modulo peer_count */
+    unsigned follow_ups;             /* polls that new disputes may still add to this round */
+    uv_timer_t round_timer;          /* starts the next round */
+    uv_timer_t merge_timer;          /* starts the next merge when something has changed */
+    struct kw_topology *current;     /* owned reference */
+    struct kw_disc_hint *hint;       /* owned; may be NULL */
+    struct kw_disc_locator *locator; /* owned; NULL without `names` */
+    char fenced[KW_TOPO_ID_LEN + 1]; /* ID of the fenced node, or "" */
+    bool hint_is_stale;              /* see kw_discovery_set_hint_stale() */
+    bool hint_is_new;                /* it has not been merged yet */
+    bool hint_agrees;                /* with the topology */
+    bool settled;                    /* no live node is disputed, and Redis Cluster's own failover is off */
+    enum kw_fence fence;
+    void (*fence_done)(void *ctx); /* may be NULL */
+    void *fence_ctx;
+    uint64_t version;
+    uint64_t round;
+    uint64_t round_began_ms;
+    uint64_t polled_ms;     /* when the last round that polled began */
+    uint64_t checked_ms;    /* when the last round that sent CLUSTER MYID began */
+    uint64_t first_view_ms; /* when the first view arrived */
+    unsigned waiting;       /* outstanding replies in this round */
+    bool started, closing;
+    bool soon;  /* kw_discovery_refresh_soon() was called */
+    bool dirty; /* a view or a link changed since the last merge */
+    unsigned open_handles;
+    void (*closed)(void *ctx);
+    void *closed_ctx;
+};
+
+/* Returns the peer with this address, or NULL. */
+struct kw_disc_peer *kw_disc_find_peer(const struct kw_discovery *d, const char *host, unsigned port);
+/* Returns the peer with this address, and adds it if necessary. Returns NULL if there are too many. */
+struct kw_disc_peer *kw_disc_add_peer(struct kw_discovery *d, const char *host, unsigned port, bool seed);
+
+/* Creates a peer and starts connecting. */
+struct kw_disc_peer *kw_disc_peer_new(struct kw_discovery *d, const char *host, unsigned port, bool seed);
+/* Closes the peer. kw_disc_release() runs later, from the loop. */
+void kw_disc_peer_close(struct kw_disc_peer *peer);
+/* Sends CLUSTER NODES and returns true, unless one is in flight or the link is down. */
+bool kw_disc_peer_poll(struct kw_disc_peer *peer);
+/* Sends CLUSTER MYID under the same conditions. It detects a node that is unresponsive or was replaced. */
+void kw_disc_peer_check(struct kw_disc_peer *peer);
+
+/* Reports that the peer replied or its link failed. `changed` means that the topology may be affected. */
+void kw_disc_peer_done(struct kw_disc_peer *peer, bool changed);
+/* Reports that the peer is not a Redis node. */
+void kw_disc_peer_ignored(struct kw_disc_peer *peer);
+/* Reports that a peer or a timer has closed. The last one frees a discovery that is closing. */
+void kw_disc_release(struct kw_discovery *d);
+
+/* Returns true if the peer, which may be NULL, responds as the node with this ID. */
+bool kw_disc_peer_is(const struct kw_disc_peer *peer, const char *id);
+
+/* Returns true if too many peers are connected to poll all of them. */
+bool kw_disc_is_sampled(const struct kw_discovery *d);
+/* Polls the nodes that the peer's new view disputes. */
+void kw_disc_follow_up(struct kw_disc_peer *from);
+
+/* Returns a locator for a list in the syntax of seeds.h, or NULL if the list is invalid. */
+struct kw_disc_locator *kw_disc_locator_new(struct kw_discovery *d, const char *names);
+/* Looks for missing nodes and introduces those that have moved, at most once per second. Call this in each round. */
+void kw_disc_locator_run(struct kw_disc_locator *locator);
+/* Frees the locator, which may be NULL. A lookup in progress finishes in the background. */
+void kw_disc_locator_free(struct kw_disc_locator *locator);
+
+/* Takes ownership of `view`. */
+struct kw_disc_hint *kw_disc_hint_new(struct kw_topo_view *view);
+void kw_disc_hint_free(struct kw_disc_hint *hint); /* accepts NULL */
+
+/*
+ * Moves the views of nodes that were removed from the cluster but still claim slots to the end of `views`. Returns the
+ * number of other views. The merge cannot recognize such a node while the hint still lists it.
+ */
+size_t kw_disc_hint_drop_removed(const struct kw_disc_hint *hint, const struct kw_topo_view **views, size_t n);
+
+enum { KW_DISC_HINT_VIEWS = 2 };
+/* Returns the hint as views that must precede the nodes' `views` in a merge. Valid until the next call. */
+void kw_disc_hint_views(struct kw_disc_hint *hint, const struct kw_topo_view *const *views, size_t n,
+                        const struct kw_topo_view *out[KW_DISC_HINT_VIEWS]);
+
+/* Returns true if the hint has no node in common with `topo`, which must not be NULL. */
+bool kw_disc_hint_is_foreign(const struct kw_disc_hint *hint, const struct kw_topology *topo);
+/* Runs kw_topo_view_compare() on the hint. */
+bool kw_disc_hint_compare(const struct kw_disc_hint *hint, const struct kw_topology *topo, bool *disputed);
+/* Sets `sync` for every node of an unpublished topology. `hint` may be NULL. */
+void kw_disc_hint_mark_in_sync(const struct kw_disc_hint *hint, struct kw_topology *topo);
+/* Returns true if any view comes from a node in the hint, and includes other nodes or slots. */
+bool kw_disc_hint_is_confirmed(const struct kw_disc_hint *hint, const struct kw_topo_view *const *views, size_t n);
+/* Gets the address of the nth node; `*host` is NULL if it is unknown. Returns false past the end. */
+bool kw_disc_hint_node(const struct kw_disc_hint *hint, unsigned nth, const char **host, unsigned *port);
+
+#endif

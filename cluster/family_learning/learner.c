@@ -1,0 +1,414 @@
+/*
+ * The learner keeps a ring of recent samples, and a table of queues. Each update adds the samples of a queue to its
+ * row. It groups the other samples by their prefix up to its first ID, so each operation counts in exactly one row.
+ */
+#include "cluster/family_learning/learner.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/alloc.h"
+
+enum {
+    RING_SIZE = 4096,
+    ROWS_MAX = 32,
+    HISTORY_MS = 60 * 1000,
+    RATE_MS = 5 * 1000,
+    QUEUE_AGE_MS = 3000, /* a queue that is used only briefly is not worth a scan */
+    QUEUE_MEMORY_MS = 600 * 1000,
+    SAMPLES_MIN = 24,
+    SAMPLES_MAX = 256,      /* the latest ones decide about a prefix */
+    FEW_KEYS_MAX = 32,      /* a Laravel queue has 4 */
+    SHARED_PERCENT = 25,    /* of the operations use a shared key */
+    GROUP_MEMBERS_MIN = 33, /* fewer queues get a family each */
+    LONG_PAUSE_S = 10,      /* half of the default request-timeout */
+};
+
+struct entry {
+    struct kw_sample sample;
+    struct kw_arg prefix;         /* points into the sample */
+    bool has_id;                  /* all keys also share the segment after `prefix`, which has a digit */
+    struct kw_queue_state *queue; /* or NULL */
+    uint64_t at_ms;
+};
+
+struct kw_learner {
+    struct entry ring[RING_SIZE];
+    size_t added;
+    struct kw_queue_state queues[KW_LEARNER_QUEUES];
+    struct kw_prefix_row rows[ROWS_MAX];
+    size_t row_count;
+
+    /* During an update. */
+    const struct kw_learner_policy *policy;
+    uint64_t now_ms;
+    const struct entry *others[RING_SIZE];
+    uint32_t hashes[SAMPLES_MAX * KW_SAMPLE_KEYS];
+};
+
+/* clang-format off */
+static const struct {
+    const char *state, *reason; /* a reason of NULL depends on the row */
+} verdicts[] = {
+    [KW_VERDICT_OBSERVING] = {"observing", "Keyway needs more samples."},
+    [KW_VERDICT_MOVE] = {"moving", "Keyway is creating a key family for this queue."},
+    [KW_VERDICT_COLOCATED] = {"colocated", "A key family keeps these keys together. Only operations that also use other keys are still cross-slot."},
+    [KW_VERDICT_NO_PREFIX] = {"distributed", "The keys have no common prefix. The metadata service migrates slots that keep being used together. A numbered database avoids the overhead."},
+    [KW_VERDICT_FEW_KEYS] = {"few-keys", "The operations use a few fixed keys. The metadata service migrates their slots to one shard, so they need no family."},
+    [KW_VERDICT_SHARED_KEYS] = {"advised", "The operations share some keys, so one slot would be faster. Create the family only if all keys with this prefix will always fit on one shard."},
+    [KW_VERDICT_PARALLEL] = {"distributed", "The operations use many different keys, so they run in parallel."},
+    [KW_VERDICT_MANY_GROUPS] = {"advised", "The keys form many small groups. Each can have its own slot."},
+    [KW_VERDICT_DENIED] = {"denied", "The prefix is listed in 'family-learning-deny'."},
+    [KW_VERDICT_DELETED] = {"denied", "An operator has deleted a family for these keys."},
+    [KW_VERDICT_OVERLAPS] = {"denied", "An operator's family has these keys or this name."},
+    [KW_VERDICT_ADVISED] = {"advised", NULL},
+    [KW_VERDICT_LONG_PAUSE] = {"advised", NULL},
+    [KW_VERDICT_TOO_LARGE] = {"advised", NULL},
+    [KW_VERDICT_FAILED] = {"advised", NULL},
+};
+/* clang-format on */
+
+struct kw_learner *kw_learner_new(void) {
+    return kw_calloc(1, sizeof(struct kw_learner));
+}
+
+void kw_learner_free(struct kw_learner *learner) {
+    kw_free(learner);
+}
+
+static bool begins_with(struct kw_arg text, struct kw_arg start) {
+    return text.len >= start.len && memcmp(text.data, start.data, start.len) == 0;
+}
+
+/* ---- Rows */
+
+static enum kw_verdict explain(struct kw_prefix_row *row, enum kw_verdict verdict, const char *reason) {
+    snprintf(row->reason, sizeof(row->reason), "%s", reason ? reason : verdicts[verdict].reason);
+    return row->verdict = verdict;
+}
+
+static void add_totals(const struct kw_learner *learner, struct kw_prefix_row *row, const struct entry *entry) {
+    const struct kw_sample *sample = &entry->sample;
+    if (row->operations == 0) row->example = *sample;
+    row->operations += sample->weight;
+    row->rejected += sample->attempts ? 0 : sample->weight;
+    row->attempts += (uint64_t)sample->weight * sample->attempts;
+    row->us += (uint64_t)sample->weight * sample->us;
+    row->recent += learner->now_ms - entry->at_ms < RATE_MS ? sample->weight : 0;
+}
+
+/* Keeps the busiest rows, in order. */
+static void insert_row(struct kw_learner *learner, const struct kw_prefix_row *row) {
+    if (learner->row_count == ROWS_MAX && row->operations <= learner->rows[ROWS_MAX - 1].operations) return;
+    size_t at = learner->row_count < ROWS_MAX ? learner->row_count++ : ROWS_MAX - 1;
+    for (; at > 0 && learner->rows[at - 1].operations < row->operations; at--)
+        learner->rows[at] = learner->rows[at - 1];
+    learner->rows[at] = *row;
+}
+
+/* ---- Queues */
+
+struct kw_queue_state *kw_learner_queues(struct kw_learner *learner) {
+    return learner->queues;
+}
+
+static uint64_t last_seen_ms(const struct kw_queue_state *state) {
+    return state->used_ms > state->last_ms ? state->used_ms : state->last_ms;
+}
+
+struct kw_queue_state *kw_learner_queue(struct kw_learner *learner, const char *prefix) {
+    struct kw_queue_state *oldest = learner->queues;
+    for (struct kw_queue_state *state = oldest; state < learner->queues + KW_LEARNER_QUEUES; state++) {
+        if (strcmp(state->queue.prefix, prefix) == 0) return state;
+        if (last_seen_ms(state) < last_seen_ms(oldest)) oldest = state;
+    }
+    *oldest = (struct kw_queue_state){.partner = -1, .used_ms = learner->now_ms};
+    snprintf(oldest->queue.prefix, sizeof(oldest->queue.prefix), "%s", prefix);
+    return oldest;
+}
+
+static struct kw_queue_state *note_sample(struct kw_learner *learner, const struct kw_queue *queue) {
+    struct kw_queue_state *state = kw_learner_queue(learner, queue->prefix);
+    if (!state->last_ms || learner->now_ms - state->last_ms > QUEUE_MEMORY_MS) state->first_ms = learner->now_ms;
+    state->last_ms = learner->now_ms;
+    state->queue.library = queue->library;
+    return state;
+}
+
+/* Most operations of a queue have too few keys to be recognized on their own. */
+static struct kw_queue_state *find_by_prefix(struct kw_learner *learner, const struct kw_sample *sample) {
+    for (struct kw_queue_state *state = learner->queues; state < learner->queues + KW_LEARNER_QUEUES; state++) {
+        size_t len = state->queue.library ? strlen(state->queue.prefix) : SIZE_MAX;
+        if (len < sample->common && sample->names[0][len] == ':' && !memcmp(sample->names[0], state->queue.prefix, len))
+            return state;
+    }
+    return NULL;
+}
+
+static struct kw_queue_state *find_queue(struct kw_learner *learner, const struct kw_sample *sample) {
+    struct kw_queue group;
+    if (kw_queue_find_group(&sample->queue, &group)) (void)note_sample(learner, &group);
+    return sample->queue.library ? note_sample(learner, &sample->queue) : find_by_prefix(learner, sample);
+}
+
+static bool is_denied(const char *deny, struct kw_arg start) {
+    for (struct kw_arg rest = kw_arg_of(deny); rest.len > 0;) {
+        struct kw_arg item = kw_arg_cut(&rest, ' '), prefix = kw_arg_cut(&(struct kw_arg){item.data, item.len}, '*');
+        if (item.len > 0 && (begins_with(start, prefix) || begins_with(prefix, start))) return true;
+    }
+    return false;
+}
+
+enum kw_verdict kw_learner_check(const struct kw_learner_policy *policy, const struct kw_queue *queue,
+                                 struct kw_prefix_row *row) {
+    char pattern[KW_QUEUE_PATTERN_SIZE], name[KW_QUEUE_PATTERN_SIZE];
+    int owner, namesake = kw_families_index(policy->families, kw_arg_of(queue->prefix));
+    size_t len = (size_t)snprintf(name, sizeof(name), "%s:id", queue->prefix);
+    enum kw_family_match match = kw_families_find(policy->families, name, len, &owner);
+    if (owner >= 0 && !kw_families_learned(policy->families, (size_t)owner))
+        return explain(row, match == KW_FAMILY_TAGGED ? KW_VERDICT_COLOCATED : KW_VERDICT_OVERLAPS, NULL);
+    if (namesake >= 0 && !kw_families_learned(policy->families, (size_t)namesake))
+        return explain(row, KW_VERDICT_OVERLAPS, NULL);
+    kw_queue_pattern(queue, pattern);
+    len = kw_queue_is_group(queue->prefix) ? strcspn(name, "*") : strlen(queue->prefix) + 1;
+    if (is_denied(policy->deny, (struct kw_arg){name, len})) return explain(row, KW_VERDICT_DENIED, NULL);
+    if (kw_families_was_deleted(policy->families, pattern)) return explain(row, KW_VERDICT_DELETED, NULL);
+    return explain(row, policy->obstacle ? KW_VERDICT_ADVISED : KW_VERDICT_MOVE, policy->obstacle);
+}
+
+/* Returns the index of the learned family with one slot that has a key of the sample, or -1. */
+static int family_of(const struct kw_families *families, const struct kw_sample *sample, int key) {
+    int index;
+    (void)kw_families_find(families, sample->names[key], sample->name_lens[key], &index);
+    if (index < 0 || !kw_families_learned(families, (size_t)index)) return -1;
+    return kw_queue_is_group(kw_families_name(families, (size_t)index)) ? -1 : index;
+}
+
+/* BullMQ's flows span queues. Their families all take the lowest of their hash tags, so they cannot take turns. */
+static struct kw_queue_state *find_follower(struct kw_learner *learner, const struct entry *entry) {
+    const struct kw_families *families = learner->policy->families;
+    int one = family_of(families, &entry->sample, 0), other = family_of(families, &entry->sample, 2);
+    if (one < 0 || other < 0 || !entry->sample.queue.library) return NULL;
+    const struct kw_learned *a = kw_families_learned(families, (size_t)one),
+                            *b = kw_families_learned(families, (size_t)other);
+    int order = memcmp(a->hash_tag, b->hash_tag, KW_LEARNED_TAG_LEN);
+    if (order == 0 || !kw_arg_same(a->shapes, b->shapes)) return NULL;
+    struct kw_queue_state *state =
+        kw_learner_queue(learner, kw_families_name(families, (size_t)(order > 0 ? one : other)));
+    state->partner = order > 0 ? other : one;
+    state->queue.library = entry->sample.queue.library;
+    return state;
+}
+
+static void judge_queue(const struct kw_learner *learner, struct kw_queue_state *state, size_t flow_samples) {
+    const struct kw_learner_policy *policy = learner->policy;
+    const struct kw_refusal *refusal = &state->refusal;
+    struct kw_prefix_row *row = &state->row;
+    int index = kw_families_index(policy->families, kw_arg_of(state->queue.prefix));
+    const struct kw_learned *learned = index < 0 ? NULL : kw_families_learned(policy->families, (size_t)index);
+    if (learned && learned->share < KW_SHARE_ALL) learned = NULL; /* it can be learned again */
+    state->is_due = false;
+    if (learned && flow_samples < SAMPLES_MIN) {
+        explain(row, KW_VERDICT_COLOCATED, NULL);
+    } else if (!state->queue.library || (!learned && state->last_ms - state->first_ms < QUEUE_AGE_MS)) {
+        explain(row, KW_VERDICT_OBSERVING, NULL);
+    } else if (kw_learner_check(policy, &state->queue, row) == KW_VERDICT_MOVE) {
+        state->is_due = learner->now_ms >= refusal->until_ms || policy->keys < refusal->keys - refusal->keys / 10;
+        if (refusal->verdict) explain(row, learned ? KW_VERDICT_COLOCATED : refusal->verdict, refusal->reason);
+    }
+}
+
+static void add_queue_row(struct kw_learner *learner, struct kw_queue_state *state) {
+    struct kw_prefix_row *row = &state->row;
+    const char *prefix = state->queue.prefix;
+    char pattern[KW_QUEUE_PATTERN_SIZE];
+    snprintf(row->keys, sizeof(row->keys), "%s%s", prefix, kw_queue_is_group(prefix) ? "" : ":*");
+    kw_queue_pattern(&state->queue, pattern);
+    if (row->verdict == KW_VERDICT_ADVISED && !learner->policy->has_service) {
+        snprintf(row->fix, sizeof(row->fix), "keyway-cli families set %s '%s'", kw_queue_library(&state->queue),
+                 pattern);
+    } else if (row->verdict == KW_VERDICT_ADVISED || row->verdict == KW_VERDICT_DELETED ||
+               row->verdict == KW_VERDICT_LONG_PAUSE) {
+        snprintf(row->fix, sizeof(row->fix), "keyway-cli families learn %s '%s' --max-pause %d",
+                 kw_queue_library(&state->queue), prefix, LONG_PAUSE_S);
+    }
+    if (row->operations || kw_families_index(learner->policy->families, kw_arg_of(prefix)) >= 0)
+        insert_row(learner, row);
+}
+
+/* Returns the entry whose row stands for the queue: that of its group, if one family should cover them all. */
+static struct kw_queue_state *representative(struct kw_learner *learner, struct kw_queue_state *state, size_t members) {
+    const struct kw_families *families = learner->policy->families;
+    struct kw_queue queue;
+    if (!kw_queue_find_group(&state->queue, &queue) || kw_families_index(families, kw_arg_of(state->queue.prefix)) >= 0)
+        return state;
+    struct kw_queue_state *group = kw_learner_queue(learner, queue.prefix);
+    enum kw_verdict verdict = group->row.verdict;
+    bool is_possible = verdict <= KW_VERDICT_MOVE || verdict == KW_VERDICT_ADVISED || group->is_due;
+    return verdict == KW_VERDICT_COLOCATED || (is_possible && members >= GROUP_MEMBERS_MIN) ? group : state;
+}
+
+static void add_queues(struct kw_learner *learner) {
+    const struct kw_families *families = learner->policy->families;
+    struct kw_queue_state *queues = learner->queues, *shown_as[KW_LEARNER_QUEUES];
+    size_t members = 0, flow_samples[KW_LEARNER_QUEUES] = {0};
+    for (size_t i = 0; i < kw_families_count(families); i++) {
+        if (kw_families_learned(families, i)) (void)kw_learner_queue(learner, kw_families_name(families, i));
+    }
+    for (struct kw_queue_state *state = queues; state < queues + KW_LEARNER_QUEUES; state++) {
+        state->row = (struct kw_prefix_row){0};
+        state->partner = -1;
+        if (kw_queue_is_group(state->queue.prefix))
+            judge_queue(learner, state, 0);
+        else if (learner->now_ms - last_seen_ms(state) < QUEUE_MEMORY_MS)
+            members += kw_queue_find_group(&state->queue, &(struct kw_queue){0});
+    }
+    for (size_t i = 0; i < KW_LEARNER_QUEUES; i++) shown_as[i] = representative(learner, &queues[i], members);
+    for (const struct entry *entry = learner->ring; entry < learner->ring + RING_SIZE; entry++) {
+        if (!entry->queue || learner->now_ms - entry->at_ms >= HISTORY_MS) continue;
+        struct kw_queue_state *follower = find_follower(learner, entry);
+        if (follower) flow_samples[follower - queues]++;
+        add_totals(learner, follower ? &follower->row : &shown_as[entry->queue - queues]->row, entry);
+    }
+    for (struct kw_queue_state *state = queues; state < queues + KW_LEARNER_QUEUES; state++) {
+        if (!state->queue.prefix[0]) continue;
+        judge_queue(learner, state, flow_samples[state - queues]);
+        state->is_due &= state->row.operations > 0;
+        add_queue_row(learner, state);
+    }
+}
+
+/* ---- Other prefixes */
+
+static int by_value(const void *a, const void *b) {
+    return (*(const uint32_t *)a > *(const uint32_t *)b) - (*(const uint32_t *)a < *(const uint32_t *)b);
+}
+
+/* Sorts by prefix, and then by age. */
+static int by_prefix(const void *a, const void *b) {
+    const struct entry *one = *(const struct entry *const *)a, *other = *(const struct entry *const *)b;
+    if (one->prefix.len != other->prefix.len) return one->prefix.len < other->prefix.len ? -1 : 1;
+    int order = memcmp(one->prefix.data, other->prefix.data, one->prefix.len);
+    return order ? order : (one->at_ms < other->at_ms) - (one->at_ms > other->at_ms);
+}
+
+static void cut_at_id(struct entry *entry) {
+    for (size_t at = 0, colon = 0; at < entry->prefix.len; at++) {
+        if (entry->prefix.data[at] == ':') colon = at;
+        if (colon == 0 || entry->prefix.data[at] < '0' || entry->prefix.data[at] > '9') continue;
+        entry->prefix.len = colon;
+        entry->has_id = true;
+    }
+}
+
+/* Decides by how often the latest operations use each key. */
+static enum kw_verdict judge_keys(struct kw_learner *learner, const struct entry **entries, size_t samples) {
+    size_t count = 0, keys = 0, shared = 0, within_id = 0;
+    if (entries[0]->prefix.len == 0) return KW_VERDICT_NO_PREFIX;
+    if (samples < SAMPLES_MIN) return KW_VERDICT_OBSERVING;
+    if (samples > SAMPLES_MAX) samples = SAMPLES_MAX;
+    for (size_t i = 0; i < samples; i++) {
+        const struct kw_sample *sample = &entries[i]->sample;
+        memcpy(learner->hashes + count, sample->hashes, sample->key_count * sizeof(*sample->hashes));
+        count += sample->key_count;
+        /* No pattern matches both user:7 and user:7:cart. */
+        within_id += entries[i]->has_id && sample->shortest > kw_sample_prefix(sample).len;
+    }
+    qsort(learner->hashes, count, sizeof(*learner->hashes), by_value);
+    for (size_t first = 0, end = 0; first < count; first = end, keys++) {
+        while (end < count && learner->hashes[end] == learner->hashes[first]) end++;
+        shared += (end - first) * 100 >= samples * SHARED_PERCENT;
+    }
+    bool are_few = keys <= FEW_KEYS_MAX && keys * 4 <= count;
+    if (are_few && learner->policy->moves_slots) return KW_VERDICT_FEW_KEYS;
+    if (within_id > samples / 2) return KW_VERDICT_MANY_GROUPS;
+    return are_few || shared >= 2 ? KW_VERDICT_SHARED_KEYS : KW_VERDICT_PARALLEL;
+}
+
+static void add_row(struct kw_learner *learner, const struct entry **entries, size_t samples) {
+    enum kw_verdict verdict = judge_keys(learner, entries, samples);
+    struct kw_arg prefix = entries[0]->prefix;
+    struct kw_prefix_row row = {0};
+    const char *rest = prefix.len ? ":*" : "*";
+    int len = (int)prefix.len;
+    for (size_t i = 0; i < samples; i++) {
+        add_totals(learner, &row, entries[i]);
+        if (entries[i]->sample.shortest == prefix.len) rest = "*"; /* the prefix is a key too */
+    }
+    snprintf(row.keys, sizeof(row.keys), "%.*s%s", len, prefix.data, rest);
+    int family = kw_families_index(learner->policy->families, prefix);
+    if (family >= 0 && !kw_families_learned(learner->policy->families, (size_t)family) &&
+        kw_families_classify(learner->policy->families, row.example.names[0], row.example.name_lens[0]) ==
+            KW_FAMILY_TAGGED)
+        verdict = KW_VERDICT_COLOCATED;
+    bool needs_help = verdict == KW_VERDICT_OBSERVING && !learner->policy->moves_slots; /* and may be getting errors */
+    if (verdict == KW_VERDICT_MANY_GROUPS || (needs_help && entries[0]->has_id))
+        snprintf(row.fix, sizeof(row.fix), "keyway-cli families set %.*s '%.*s:{*}:*'", len, prefix.data, len,
+                 prefix.data);
+    else if (verdict == KW_VERDICT_SHARED_KEYS || needs_help)
+        snprintf(row.fix, sizeof(row.fix), "keyway-cli families set %.*s '{%.*s}%s'", len, prefix.data, len,
+                 prefix.data, rest);
+    explain(&row, verdict, NULL);
+    insert_row(learner, &row);
+}
+
+void kw_learner_update(struct kw_learner *learner, struct kw_sampler *sampler, const struct kw_learner_policy *policy,
+                       uint64_t now_ms) {
+    struct kw_str fresh = {0};
+    learner->policy = policy;
+    learner->now_ms = now_ms;
+    learner->row_count = 0;
+    kw_sampler_drain(sampler, &fresh);
+    for (size_t at = 0; at < fresh.len; at += sizeof(struct kw_sample)) {
+        struct entry *entry = &learner->ring[learner->added++ % RING_SIZE];
+        memcpy(&entry->sample, fresh.data + at, sizeof(entry->sample));
+        entry->prefix = kw_sample_prefix(&entry->sample);
+        entry->queue = find_queue(learner, &entry->sample);
+        entry->has_id = false;
+        cut_at_id(entry);
+        entry->at_ms = now_ms;
+    }
+    kw_str_deinit(&fresh);
+    add_queues(learner);
+
+    const struct entry **others = learner->others;
+    size_t count = 0;
+    for (const struct entry *entry = learner->ring; entry < learner->ring + RING_SIZE; entry++) {
+        if (entry->sample.weight && !entry->queue && now_ms - entry->at_ms < HISTORY_MS) others[count++] = entry;
+    }
+    qsort((void *)others, count, sizeof(struct entry *), by_prefix);
+    for (size_t first = 0, end = 0; first < count; first = end) {
+        while (end < count && kw_arg_same(others[end]->prefix, others[first]->prefix)) end++;
+        if (!find_by_prefix(learner, &others[first]->sample)) add_row(learner, others + first, end - first);
+    }
+    learner->policy = NULL;
+}
+
+/* ---- Output */
+
+const struct kw_prefix_row *kw_learner_row(const struct kw_learner *learner, size_t index) {
+    return index < learner->row_count ? &learner->rows[index] : NULL;
+}
+
+static void print_row(const struct kw_prefix_row *row, int resp, struct kw_str *out) {
+    kw_str_resp_map(out, resp, 10);
+    kw_str_resp_named_text(out, "keys", row->keys);
+    kw_str_resp_text(out, "example");
+    size_t examples = row->operations ? 2 : 0;
+    kw_str_resp_array(out, examples);
+    for (size_t i = 0; i < examples; i++) kw_str_resp_bulk(out, row->example.names[i], row->example.name_lens[i]);
+    kw_str_resp_named_int(out, "per_second", (long long)((row->recent * 1000 + RATE_MS - 1) / RATE_MS));
+    kw_str_resp_named_int(out, "commands", (long long)row->operations);
+    kw_str_resp_named_int(out, "refused", (long long)row->rejected);
+    kw_str_resp_named_int(out, "runs", (long long)row->attempts);
+    kw_str_resp_named_int(out, "total_us", (long long)row->us);
+    kw_str_resp_named_text(out, "state", verdicts[row->verdict].state);
+    kw_str_resp_named_text(out, "reason", row->reason);
+    kw_str_resp_named_text(out, "fix", row->fix);
+}
+
+void kw_learner_print(const struct kw_learner *learner, int resp, struct kw_str *out) {
+    kw_str_resp_array(out, learner->row_count);
+    for (size_t i = 0; i < learner->row_count; i++) print_row(&learner->rows[i], resp, out);
+}

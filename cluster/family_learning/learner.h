@@ -1,0 +1,99 @@
+/*
+ * Groups the last minute's samples of cross-slot operations by key prefix, and gives one answer for each prefix. Only
+ * the queues of known libraries (cluster/family_learning/queues.h) get a key family, which the metadata leader creates
+ * (meta/families/learning.c). Other prefixes get advice. A proxy without a metadata service has its own learner.
+ *
+ * No I/O. Not thread-safe. Times are monotonic milliseconds.
+ */
+#ifndef KW_CLUSTER_FAMILY_LEARNING_LEARNER_H
+#define KW_CLUSTER_FAMILY_LEARNING_LEARNER_H
+
+#include "cluster/family_learning/samples.h"
+#include "cluster/keyspace/family.h"
+
+#define KW_LEARNING_SETTING "family-learning"
+
+/* The values of 'family-learning', from the most cautious one. */
+enum kw_learning { KW_LEARNING_OFF, KW_LEARNING_ADVISE, KW_LEARNING_AUTO };
+
+enum kw_verdict {
+    KW_VERDICT_OBSERVING,
+    KW_VERDICT_MOVE, /* the caller should create the queue's family */
+    KW_VERDICT_COLOCATED,
+    KW_VERDICT_NO_PREFIX,
+    KW_VERDICT_FEW_KEYS,    /* moving their slots is enough */
+    KW_VERDICT_SHARED_KEYS, /* it may be the queue of an unknown library */
+    KW_VERDICT_PARALLEL,
+    KW_VERDICT_MANY_GROUPS, /* each operation stays within one ID, such as a user's */
+    KW_VERDICT_DENIED,      /* from here on, a queue that will not be learned soon */
+    KW_VERDICT_DELETED,
+    KW_VERDICT_OVERLAPS,
+    KW_VERDICT_ADVISED,    /* the policy does not allow moves */
+    KW_VERDICT_LONG_PAUSE, /* this one and the next two are refusals */
+    KW_VERDICT_TOO_LARGE,
+    KW_VERDICT_FAILED,
+};
+
+struct kw_learner_policy {
+    const struct kw_families *families; /* borrowed, like the next two fields */
+    const char *deny;                   /* key prefixes, separated by spaces */
+    const char *obstacle;               /* a sentence that says why no keys may move, or NULL */
+    bool has_service, moves_slots;
+    long long keys; /* in the cluster */
+};
+
+enum { KW_LEARNER_REASON_SIZE = 320, KW_LEARNER_FIX_SIZE = 256, KW_LEARNER_QUEUES = 512 };
+
+/* The result for one prefix. */
+struct kw_prefix_row {
+    enum kw_verdict verdict;
+    char keys[KW_QUEUE_PATTERN_SIZE];    /* a glob pattern */
+    char reason[KW_LEARNER_REASON_SIZE]; /* sentences that explain the verdict */
+    char fix[KW_LEARNER_FIX_SIZE];       /* a shell command, or "" */
+    struct kw_sample example;
+    uint64_t operations, rejected, attempts, us; /* estimated totals */
+    uint64_t recent;                             /* operations in the last few seconds */
+};
+
+/* A queue that was sampled or has a learned family. It is forgotten when a newer one needs its place. */
+struct kw_queue_state {
+    struct kw_queue queue; /* only the prefix is known until it is sampled; "" if this entry is unused */
+    struct kw_prefix_row row;
+    uint64_t first_ms, last_ms; /* of its samples */
+    bool is_due;                /* the caller should try to create its family now */
+    int partner;                /* index of the family whose hash tag it should take, or -1 */
+
+    /* The caller sets these. */
+    struct kw_refusal {
+        enum kw_verdict verdict; /* MOVE after a transient failure; OBSERVING if there is no refusal */
+        char reason[KW_LEARNER_REASON_SIZE];
+        uint64_t delay_ms, until_ms;
+        long long keys; /* in the cluster; it also ends when many of them are gone */
+    } refusal;
+    uint64_t used_ms, rest_ms; /* the last use or check of its family, and the time until the next check */
+};
+
+struct kw_learner;
+
+struct kw_learner *kw_learner_new(void);
+void kw_learner_free(struct kw_learner *learner); /* accepts NULL */
+
+/* Takes the samples out of `sampler`, and recomputes the rows. Call it about once per second. */
+void kw_learner_update(struct kw_learner *learner, struct kw_sampler *sampler, const struct kw_learner_policy *policy,
+                       uint64_t now_ms);
+
+/* Returns all KW_LEARNER_QUEUES entries, borrowed. */
+struct kw_queue_state *kw_learner_queues(struct kw_learner *learner);
+/* Returns the entry with this prefix, which it adds if necessary. */
+struct kw_queue_state *kw_learner_queue(struct kw_learner *learner, const char *prefix);
+/* Returns MOVE if the policy allows a family for the queue. Otherwise, also fills in the row's reason. */
+enum kw_verdict kw_learner_check(const struct kw_learner_policy *policy, const struct kw_queue *queue,
+                                 struct kw_prefix_row *row);
+
+/* Returns a row, which is borrowed until the next update, or NULL after the last one. The busiest come first. */
+const struct kw_prefix_row *kw_learner_row(const struct kw_learner *learner, size_t index);
+
+/* Appends the reply to KEYWAY ADVICE: one map per row. */
+void kw_learner_print(const struct kw_learner *learner, int resp, struct kw_str *out);
+
+#endif

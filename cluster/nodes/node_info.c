@@ -1,0 +1,177 @@
+/* Parses the INFO fields listed in a table, and compares the RDB formats of server versions. */
+#include "cluster/nodes/node_info.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/arg.h"
+#include "base/base.h"
+#include "cluster/nodes/lock_module.h"
+
+enum { LAST_COMMON_FORMAT = 702 }; /* Redis 7.2 wrote the last format that both Redis and Valkey read */
+
+struct field {
+    const char *name;
+    size_t at;
+    size_t size; /* buffer size for text; 0 for a number */
+};
+
+#define TEXT(name, member)                                                                                             \
+    { name, offsetof(struct kw_node_info, member), sizeof(((struct kw_node_info *)0)->member) }
+#define NUMBER(name, member)                                                                                           \
+    { name, offsetof(struct kw_node_info, member), 0 }
+
+/* A replica reports two offsets. slave_repl_offset comes first and takes precedence. */
+static const struct field fields[] = {
+    TEXT("run_id", run_id),
+    TEXT("master_replid", replid),
+    TEXT("master_replid2", replid2),
+    TEXT("valkey_version", valkey),
+    TEXT("redis_version", redis),
+    TEXT("role", role),
+    TEXT("master_host", primary_host),
+    TEXT("master_link_status", link),
+    NUMBER("slave_repl_offset", offset),
+    NUMBER("master_repl_offset", offset),
+    NUMBER("master_repl_offset", stream_offset),
+    NUMBER("second_repl_offset", second_offset),
+    NUMBER("master_link_down_since_seconds", link_down_s),
+    NUMBER("slave_priority", priority),
+    NUMBER("connected_slaves", replicas),
+    NUMBER("master_sync_in_progress", syncing),
+    NUMBER("loading", loading),
+    NUMBER("aof_rewrite_in_progress", aof_rewriting),
+    NUMBER("maxmemory", maxmemory),
+    NUMBER("used_memory", used_memory),
+    NUMBER("aof_enabled", aof_enabled),
+    NUMBER("aof_current_size", aof_size),
+    NUMBER("aof_base_size", aof_base_size),
+    NUMBER("aof_buffer_length", aof_buffer),
+    NUMBER("server_time_usec", time_us),
+    NUMBER("evicted_keys", evicted_keys),
+    NUMBER("expired_keys", expired_keys),
+    NUMBER("keyspace_hits", hits),
+    NUMBER("keyspace_misses", misses),
+    NUMBER("unexpected_error_replies", rejected_writes),
+    NUMBER("keyway_diverged", diverged),
+    NUMBER("keyway_lacks_aof", aof_stale),
+    NUMBER("keyway_aof_offset", aof_offset),
+    NUMBER("keyway_lease_unsaved", lease_unsaved),
+    NUMBER("keyway_parked_slots", parked_slots),
+    NUMBER("keyway_lease_serial", lease_serial),
+    NUMBER("keyway_lease_stamp", lease_stamp),
+    NUMBER("keyway_awaits_replicas", awaits_replicas),
+    NUMBER("keyway_lease_tag", lease_tag),
+    NUMBER("keyway_lease_confirmed_mask", lease_confirmed),
+    NUMBER("keyway_lease_overdue_mask", lease_overdue),
+    NUMBER("keyway_stall_offset", stall_offset),
+    NUMBER("keyway_stall_ago_ms", stall_ago_ms),
+    NUMBER("keyway_families_serial", families_serial),
+    NUMBER("keyway_taken_window", taken_window),
+};
+
+/* A status that this version does not know counts as expired. */
+static enum kw_lease_status parse_lease(struct kw_arg value) {
+    if (kw_arg_equals(value, "off")) return KW_LEASE_OFF;
+    if (kw_arg_equals(value, "held")) return KW_LEASE_HELD;
+    return kw_arg_equals(value, "waiting") ? KW_LEASE_WAITING : KW_LEASE_EXPIRED;
+}
+
+static void set_field(struct kw_node_info *out, const struct field *field, const char *value, size_t len) {
+    char *to = (char *)out + field->at;
+    if (field->size) {
+        if (len < field->size) memcpy(to, value, len); /* already zero-terminated */
+        return;
+    }
+    char digits[24] = "";
+    if (len < sizeof(digits)) memcpy(digits, value, len);
+    *(long long *)(void *)to = strtoll(digits, NULL, 10);
+}
+
+bool kw_node_info_is_follower(const char *line, size_t len) {
+    return kw_starts_with(line, len, "slave") && memmem(line, len, ",port=0,", strlen(",port=0,")) != NULL;
+}
+
+bool kw_node_info_next_replica(struct kw_arg *rest, struct kw_online_replica *out) {
+    while (rest->len > 0) {
+        struct kw_arg line = kw_arg_cut(rest, '\n');
+        if (!kw_starts_with(line.data, line.len, "slave") || kw_node_info_is_follower(line.data, line.len)) continue;
+        bool online = false;
+        *out = (struct kw_online_replica){0};
+        (void)kw_arg_cut(&line, ':');
+        while (line.len > 0) {
+            struct kw_arg value = kw_arg_cut(&line, ','), name = kw_arg_cut(&value, '=');
+            uint64_t number = 0;
+            (void)kw_arg_uint(value, INT64_MAX, &number);
+            if (kw_arg_equals(name, "ip")) out->host = value;
+            if (kw_arg_equals(name, "port")) out->port = (unsigned)number;
+            if (kw_arg_equals(name, "offset")) out->offset = number;
+            if (kw_arg_equals(name, "state")) online = kw_arg_equals(value, "online");
+        }
+        if (online) return true;
+    }
+    return false;
+}
+
+unsigned kw_node_info_replicas_at(struct kw_arg text, uint64_t offset) {
+    unsigned count = 0;
+    for (struct kw_online_replica replica; kw_node_info_next_replica(&text, &replica);)
+        count += replica.offset >= offset;
+    return count;
+}
+
+bool kw_node_info_parse(struct kw_node_info *out, const char *text, size_t len) {
+    static const char keys[] = "db0:keys=";
+    *out = (struct kw_node_info){.link_down_s = -1};
+    for (struct kw_arg rest = {text, len}; rest.len > 0;) {
+        struct kw_arg line = kw_arg_cut(&rest, '\n');
+        if (line.len > 0 && line.data[line.len - 1] == '\r') line.len--;
+        out->has_module |= kw_starts_with(line.data, line.len, KW_MODULE_INFO_LINE);
+        if (kw_starts_with(line.data, line.len, keys))
+            out->keys = kw_signed_digits(line.data + strlen(keys), line.data + line.len);
+        out->aof_rewriting |= kw_arg_equals(line, "aof_rewrite_scheduled:1");
+        out->never_evicts |= kw_arg_equals(line, "maxmemory_policy:noeviction");
+        out->used_sync |= kw_arg_equals(line, "repl_backlog_first_byte_offset:0"); /* a real stream starts at 1 */
+        out->followers += kw_node_info_is_follower(line.data, line.len);
+        struct kw_arg value = line, name = kw_arg_cut(&value, ':');
+        if (kw_arg_equals(name, "keyway_lease")) out->lease = parse_lease(value);
+        for (size_t i = 0; name.len < line.len && i < KW_ARRAY_LEN(fields); i++) {
+            bool second = fields[i].at == offsetof(struct kw_node_info, offset) && out->offset;
+            if (!second && kw_arg_equals(name, fields[i].name)) set_field(out, &fields[i], value.data, value.len);
+        }
+    }
+    out->replicas -= out->followers;
+    out->used_sync &= strcmp(out->link, "up") == 0;
+    if (!out->aof_enabled) out->aof_stale = out->aof_offset = 0;
+    /* Only the module knows whether a full synchronization has followed the errors. */
+    if (!out->has_module && kw_node_info_is_replica(out)) out->diverged |= out->rejected_writes;
+    return out->role[0] != '\0';
+}
+
+long kw_node_info_release(const struct kw_node_info *info) {
+    char *end;
+    long release = 100L * (uint16_t)strtol(info->valkey[0] ? info->valkey : info->redis, &end, 10);
+    return release + (*end == '.' ? (uint16_t)strtol(end + 1, NULL, 10) : 0);
+}
+
+/* Returns the first release with the node's RDB format, as major * 100 + minor, or 0 if its version is unknown. */
+static long format_release(const struct kw_node_info *info) {
+    static const struct {
+        bool valkey;
+        long first, last, format;
+    } shared[] = {{false, 704, 804, 704}, {true, 702, 899, LAST_COMMON_FORMAT}, {true, 900, 901, 900}};
+    bool valkey = info->valkey[0] != '\0';
+    long release = kw_node_info_release(info);
+    for (size_t i = 0; i < KW_ARRAY_LEN(shared); i++) {
+        if (shared[i].valkey == valkey && release >= shared[i].first && release <= shared[i].last)
+            return shared[i].format;
+    }
+    return release;
+}
+
+bool kw_node_info_reads_dumps(const struct kw_node_info *reader, const struct kw_node_info *writer) {
+    long readable = format_release(reader), written = format_release(writer);
+    bool same_product = (reader->valkey[0] != '\0') == (writer->valkey[0] != '\0');
+    if (readable == 0 || written == 0) return true;
+    return written <= readable && (same_product || written <= LAST_COMMON_FORMAT);
+}
