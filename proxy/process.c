@@ -39,7 +39,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/drain/drain.h"
 #include "proxy/families/switch.h"
-#include "proxy/keyspace/fingerprint.h"
+#include "proxy/keyspace/settings_check.h"
 #include "proxy/listener.h"
 #include "proxy/loop.h"
 #include "proxy/meta/sync.h"

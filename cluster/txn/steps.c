@@ -6,8 +6,8 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "cluster/catalog/client_user.h"
 #include "cluster/catalog/command.h"
+#include "cluster/catalog/node_user_permissions.h"
 #include "cluster/keyspace/namespace.h"
 #include "cluster/slot.h"
 #include "cluster/txn/coordinator_internal.h"

@@ -4,8 +4,8 @@
 #include <string.h>
 
 #include "base/base.h"
-#include "cluster/catalog/client_user.h"
 #include "cluster/catalog/command.h"
+#include "cluster/catalog/node_user_permissions.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
 #include "cluster/keyspace/rules.h"

@@ -1,6 +1,6 @@
 /*
- * KEYWAY PROXY ASK and ANSWER: relays a question from one proxy to the others (proxy/meta/peers.c), so that proxies
- * need no connections to each other. Questions and answers are opaque, and exist only in the leader's memory.
+ * KEYWAY PROXY ASK and ANSWER: relays a question from one proxy to the others (proxy/meta/other_proxies.c), so that
+ * proxies need no connections to each other. Questions and answers are opaque, and exist only in the leader's memory.
  *
  * The leader pushes a question to the connection on which a proxy has registered, at most once. Each proxy has one
  * question at a time, which bounds its output and the backlog of a frozen one. The reply lists every addressed proxy

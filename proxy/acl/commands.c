@@ -17,7 +17,7 @@
 #include "proxy/acl/user_store.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/visit.h"
+#include "proxy/request/async.h"
 #include "proxy/session/call.h"
 
 enum { GENPASS_DEFAULT_BITS = 256, GENPASS_MAX_BITS = 4096, NAME_SHOWN_BYTES = 128 };

@@ -20,7 +20,7 @@
 #include "base/random.h"
 #include "base/resp/reader.h"
 #include "base/warning.h"
-#include "proxy/acl/mark.h"
+#include "proxy/acl/node_marker.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"

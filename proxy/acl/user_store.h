@@ -3,8 +3,8 @@
  * at a time, and publishes each new set to the workers.
  *
  * With a metadata service, configured users only seed an empty service. Until the leader replies, named users cannot
- * log in, and neither can the default user if the shards show that it has stored rules (mark.h). If the service has
- * lost its users, a running proxy writes its own back, and a starting proxy rejects all clients.
+ * log in, and neither can the default user if the shards show that it has stored rules (node_marker.h). If the service
+ * has lost its users, a running proxy writes its own back, and a starting proxy rejects all clients.
  *
  * Call on the main thread.
  */

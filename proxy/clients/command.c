@@ -2,7 +2,7 @@
  * The CLIENT subcommands, and KEYWAY CLIENTS. Others are in pause.c, unblock.c and proxy/tracking/.
  *
  * A selection visits every worker, picks clients with filter.c and formats them with fields.c. LIST and KILL run one
- * selection on each proxy (meta/peers.c).
+ * selection on each proxy (meta/other_proxies.c).
  */
 #include <stdatomic.h>
 #include <stdlib.h>

@@ -91,7 +91,8 @@ static void on_recheck(struct kw_worker *worker, void *ctx KW_UNUSED) {
     resume_sessions(worker);
 }
 
-void kw_pause_recheck(struct kw_server *server) {
+/* Makes every worker reevaluate its paused commands. Thread-safe. */
+static void recheck_all(struct kw_server *server) {
     kw_server_broadcast(server, on_recheck, NULL);
 }
 
@@ -164,7 +165,7 @@ static bool start_unpausing(struct kw_peer_task *task, struct kw_str *error KW_U
     uv_mutex_lock(&server->alert.lock);
     clear_pause(&server->alert);
     uv_mutex_unlock(&server->alert.lock);
-    kw_pause_recheck(server);
+    recheck_all(server);
     kw_mailbox_call(&task->home->mailbox, kw_peer_task_done, task);
     return true;
 }

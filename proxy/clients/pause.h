@@ -10,9 +10,6 @@
 
 extern const struct kw_peer_command kw_client_pause_command, kw_client_unpause_command;
 
-/* Makes every worker reevaluate its paused commands. Thread-safe. */
-void kw_pause_recheck(struct kw_server *server);
-
 /* Returns true if CLIENT PAUSE WRITE delays the command. Scripts that are declared read-only are not delayed. */
 bool kw_pause_may_write(const struct kw_call *call);
 /* Returns true if the command must wait, and marks the session to resume when the pause ends. Worker thread only. */

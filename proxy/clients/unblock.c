@@ -1,8 +1,8 @@
 /*
- * CLIENT UNBLOCK. The client's proxy (meta/peers.c) searches each worker for it. A command that is blocked on a node
- * must be unblocked there, so that its reply has the right format: the worker sends CLIENT UNBLOCK with the dedicated
- * connection's client ID. A command that waits in the proxy, for its node or for a lock, is completed locally. If a new
- * connection has no client ID yet, the search retries on that worker.
+ * CLIENT UNBLOCK. The client's proxy (meta/other_proxies.c) searches each worker for it. A command that is blocked on a
+ * node must be unblocked there, so that its reply has the right format: the worker sends CLIENT UNBLOCK with the
+ * dedicated connection's client ID. A command that waits in the proxy, for its node or for a lock, is completed
+ * locally. If a new connection has no client ID yet, the search retries on that worker.
  */
 #include "proxy/clients/command.h"
 

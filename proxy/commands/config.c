@@ -20,8 +20,8 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/meta/call.h"
+#include "proxy/request/async.h"
 #include "proxy/request/fan_out.h"
-#include "proxy/request/visit.h"
 #include "proxy/session/gather.h"
 #include "proxy/upstream/upstream.h"
 

@@ -12,7 +12,7 @@
 #include "proxy/commands/commands.h"
 #include "proxy/core/hot_keys.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/visit.h"
+#include "proxy/request/async.h"
 #include "proxy/session/gather.h"
 
 enum { DEFAULT_COUNT = 10 };

@@ -31,8 +31,8 @@
 #include "proxy/core/worker.h"
 #include "proxy/meta/sync.h"
 #include "proxy/pubsub/receivers.h"
+#include "proxy/request/async.h"
 #include "proxy/request/fan_out.h"
-#include "proxy/request/visit.h"
 #include "proxy/settings.h"
 #include "proxy/upstream/upstream.h"
 

@@ -13,7 +13,7 @@
 #include "proxy/families/command.h"
 #include "proxy/keyspace/database.h"
 #include "proxy/meta/call.h"
-#include "proxy/request/visit.h"
+#include "proxy/request/async.h"
 #include "proxy/scripting/scripting.h"
 #include "proxy/session/call.h"
 #include "proxy/txn/advice.h"

@@ -8,8 +8,8 @@
 
 #include "base/alloc.h"
 #include "base/resp/command.h"
+#include "proxy/request/async.h"
 #include "proxy/request/fan_out.h"
-#include "proxy/request/visit.h"
 #include "proxy/session/call.h"
 #include "proxy/session/gather.h"
 

@@ -13,7 +13,7 @@
 #include "proxy/core/server.h"
 #include "proxy/core/slowlog.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/visit.h"
+#include "proxy/request/async.h"
 #include "proxy/session/gather.h"
 
 enum { DEFAULT_COUNT = 10 };

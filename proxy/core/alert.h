@@ -1,6 +1,6 @@
 /*
  * Process-wide flags for CLIENT PAUSE (clients/pause.h), MONITOR (commands/monitor.h) and overdue scripts
- * (upstream/script_timing.h). Every command checks them.
+ * (upstream/long_scripts.h). Every command checks them.
  * They share one word that is almost always zero, so the fast path costs one load and one branch.
  */
 #ifndef KW_PROXY_CORE_ALERT_H

@@ -140,7 +140,7 @@ struct kw_request {
     struct kw_link *link;         /* borrowed; where it is in flight, or REPLICATING */
     struct kw_node *target;       /* borrowed; the node chosen by a redirect or broadcast, or NULL */
     const struct kw_command *cmd;
-    struct kw_blocked_place *place; /* owned; set after a lock conflict while blocking; see request/wait_queue.h */
+    struct kw_blocked_place *place; /* owned; set after a lock conflict while blocking; see request/blocking_order.h */
     struct kw_script *script;       /* a reference, or NULL; the client's script or function, for its statistics */
     struct kw_frame frame;
     struct kw_outq reply;
@@ -157,7 +157,7 @@ struct kw_request {
     uint32_t skip_total; /* replies to discard before the real one (MULTI and queued commands) */
     uint32_t skip;       /* how many of these are still to come */
     uint32_t flags;
-    uint32_t logical_time; /* of an EVALSHA (scripts.h); request/script_errors.c: a node index */
+    uint32_t logical_time; /* of an EVALSHA (scripts.h); request/function_repair.c: a node index */
     uint32_t arrival;      /* worker->dispatch.arrivals when it became active */
     struct kw_request_tracking tracking;
     int16_t slot; /* -1: any primary will do */

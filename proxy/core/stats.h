@@ -1,6 +1,6 @@
 /*
  * Per-worker counters. Only the worker writes them, so the request path needs no locks or atomics. Totals are computed
- * by visiting each worker (request/visit.h).
+ * by visiting each worker (request/async.h).
  */
 #ifndef KW_PROXY_CORE_STATS_H
 #define KW_PROXY_CORE_STATS_H

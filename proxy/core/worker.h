@@ -68,7 +68,7 @@ struct kw_worker_scripts {
     struct kw_script_registry *registry; /* always set; see scripting/registry.h */
     struct kw_script_cache *cache;       /* always set */
     unsigned writes;                     /* script bodies being written to the metadata service */
-    _Atomic unsigned long_scripts;       /* flags of those in flight; see upstream/script_timing.h */
+    _Atomic unsigned long_scripts;       /* flags of those in flight; see upstream/long_scripts.h */
     _Atomic unsigned long_running;       /* a bit for each enum kw_txn_script_state of its long-running scripts */
     _Atomic bool kill_long_running;      /* any worker may set it */
 };
@@ -108,9 +108,9 @@ struct kw_worker {
     struct kw_worker_clock clock;
     struct kw_worker_drain *drain; /* owned; NULL unless it is closing clients; see drain/clients.h */
     bool draining, stopping;       /* it exits after this drain; it is closing its handles */
-    unsigned async_count;          /* requests that it must complete before it exits; see request/visit.h */
+    unsigned async_count;          /* requests that it must complete before it exits; see request/async.h */
     uint32_t abandoned;            /* blocked requests of disconnected clients; see request/blocking_cancel.h */
-    struct kw_requeue *requeues;   /* owned list; see request/blocking_cancel.h */
+    struct kw_requeue *requeues;   /* owned list; see request/requeue.h */
 
     /* Reading and planning commands. */
     struct kw_pool *pool;
@@ -136,7 +136,7 @@ struct kw_worker {
     struct kw_worker_keyspace keyspace;
     struct kw_worker_scripts scripts;
     struct kw_txn_engine *txn;     /* NULL until needed; see txn/engine.h */
-    struct kw_meta_client *leader; /* NULL until needed; see leader.h */
+    struct kw_meta_client *leader; /* NULL until needed; see leader_client.h */
     struct kw_pubsub *pubsub;
     struct kw_tracking_state *tracking;
     uint32_t tracking_clock; /* counts invalidations, and wraps; see tracking/reads.c */

@@ -10,7 +10,7 @@
 #include "base/base.h"
 #include "base/dialect.h"
 #include "base/resp/command.h"
-#include "cluster/catalog/client_user.h"
+#include "cluster/catalog/node_user_permissions.h"
 #include "cluster/slot.h"
 #include "lua/registry/calls.h"
 #include "lua/registry/scripts.h"

@@ -24,6 +24,10 @@ void kw_drain_post(struct kw_worker *worker, const struct kw_drain_plan *plan);
 /* Advances the plan. Call it on every tick while worker->drain is set. Returns true when the worker may exit. */
 bool kw_drain_step(struct kw_worker *worker);
 
+/* ---- maintenance_notifications.c */
+
+/* Sends MOVING if the client has opted in and can follow it safely. Returns true if it did. */
+bool kw_moving_send(struct kw_session *session, const struct kw_drain_plan *plan);
 /* Call it before a command that adds connection state. After MOVING, it returns true and writes `error`. */
 bool kw_moving_rejects_state(const struct kw_session *session, struct kw_str *error);
 

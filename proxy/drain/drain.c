@@ -12,7 +12,7 @@
 #include "proxy/core/worker.h"
 #include "proxy/drain/clients.h"
 #include "proxy/meta/sync.h"
-#include "proxy/request/visit.h"
+#include "proxy/request/async.h"
 #include "proxy/session/call.h"
 
 enum {

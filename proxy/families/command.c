@@ -11,11 +11,11 @@
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/family_stats.h"
 #include "cluster/keyspace/namespace.h"
-#include "proxy/core/leader.h"
+#include "proxy/core/leader_client.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/meta/families.h"
-#include "proxy/request/visit.h"
+#include "proxy/request/async.h"
 
 enum { CHANGE_TIMEOUT_MS = 3600 * 1000 }; /* the nodes search their keys slowly, so that clients do not notice */
 

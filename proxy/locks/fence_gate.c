@@ -11,7 +11,7 @@
 #include "base/resp/request.h"
 #include "cluster/slot.h"
 #include "lua/scripts/embedded.h"
-#include "proxy/core/leader.h"
+#include "proxy/core/leader_client.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"

@@ -1,6 +1,6 @@
 /*
- * LOCK and SESSION. The arguments go to the metadata leader (proxy/core/leader.h) unchanged, and so does the reply on
- * its way back.
+ * LOCK and SESSION. The arguments go to the metadata leader (proxy/core/leader_client.h) unchanged, and so does the
+ * reply on its way back.
  *
  * A client has one such command in flight, and later pipelined commands wait, as with BLPOP. If the client disconnects
  * first, the service is notified, so that it leaves the wait queue and is not granted an orphaned lock.
@@ -18,12 +18,12 @@
 #include "base/resp/command.h"
 #include "base/resp/reader.h"
 #include "cluster/acl/check.h"
-#include "proxy/core/leader.h"
+#include "proxy/core/leader_client.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/locks/prefix_emulation.h"
-#include "proxy/request/visit.h"
+#include "proxy/request/async.h"
 #include "proxy/session/call.h"
 
 enum { RENEWALS = 3 }; /* per lease period */

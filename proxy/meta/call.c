@@ -12,7 +12,7 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/meta/sync.h"
-#include "proxy/request/visit.h"
+#include "proxy/request/async.h"
 
 enum { EXTRA_ARGS = 3 }; /* ID, its value, and CHECKED */
 

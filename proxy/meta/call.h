@@ -21,7 +21,8 @@ typedef void kw_keyway_reply_fn(struct kw_worker *worker, struct kw_request *req
 void kw_keyway_write(struct kw_worker *worker, struct kw_request *req, const struct kw_arg *argv, size_t argc,
                      kw_keyway_reply_fn *on_reply, void *ctx);
 
-/* ---- peers.c: commands that cover the clients of all proxies. Without a metadata service, they cover only this one.
+/* ---- other_proxies.c: commands that cover the clients of all proxies. Without a metadata service, they cover only
+ * this one.
  */
 
 struct kw_peer_task;

@@ -11,7 +11,7 @@
 #include "base/dialect.h"
 #include "base/resp/command.h"
 #include "base/str.h"
-#include "cluster/catalog/client_user.h"
+#include "cluster/catalog/node_user_permissions.h"
 #include "cluster/keyspace/rules.h"
 #include "lua/registry/calls.h"
 #include "lua/script/parse.h"

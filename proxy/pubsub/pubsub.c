@@ -12,7 +12,7 @@
 #include "base/glob.h"
 #include "base/str.h"
 #include "cluster/acl/check.h"
-#include "proxy/core/leader.h"
+#include "proxy/core/leader_client.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"

@@ -7,11 +7,8 @@
 
 #include <stdbool.h>
 
-#include "base/arg.h"
-
 struct kw_link;
 struct kw_request;
-struct kw_str;
 struct kw_worker;
 
 /*
@@ -51,20 +48,5 @@ void kw_abandoned_on_reply(struct kw_link *link, struct kw_request *req);
 
 /* Logs that an abandoned request's link, and possibly an element, was lost. The caller still owns the request. */
 void kw_abandoned_lost(struct kw_link *link, const struct kw_request *req, const char *why);
-
-/* ---- Requeuing */
-
-/*
- * Requeues list and sorted set elements that were popped for a disconnected client. Retries across failovers, slot
- * migrations and key family moves.
- */
-
-/* Retries the rejected commands. Call it about ten times per second. */
-void kw_requeue_tick(struct kw_worker *worker);
-/* Logs and drops the pending elements at shutdown. */
-void kw_requeue_abort_all(struct kw_worker *worker);
-
-/* Resends the commands whose backoff after a lock rejection has expired. Returns true if any are still waiting. */
-bool kw_requeue_retry(struct kw_worker *worker);
 
 #endif

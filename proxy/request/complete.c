@@ -16,7 +16,6 @@
 #include "proxy/request/coalesce.h"
 #include "proxy/request/wait_queue.h"
 #include "proxy/request/watch.h"
-#include "proxy/upstream/script_timing.h"
 
 enum { STREAM_OUT_FROM = 64 * 1024, COPY_OUT_MAX = 1024 };
 

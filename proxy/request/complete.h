@@ -27,4 +27,7 @@ void kw_group_cancel(struct kw_group *group);
 /* Emits the replies of the completed requests at the head of the queue. */
 void kw_request_emit_ready(struct kw_pipeline *pipeline);
 
+/* Records a completed call of a script or function (script_stats.c). */
+void kw_script_count(struct kw_worker *worker, const struct kw_request *req);
+
 #endif

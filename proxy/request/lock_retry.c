@@ -4,8 +4,6 @@
  */
 #include "proxy/request/lock_retry.h"
 
-#include <stdatomic.h>
-
 #include "base/base.h"
 #include "base/error.h"
 #include "cluster/keyspace/namespace.h"
@@ -15,8 +13,10 @@
 #include "proxy/core/worker.h"
 #include "proxy/request/active.h"
 #include "proxy/request/blocking.h"
+#include "proxy/request/blocking_order.h"
 #include "proxy/request/private_link.h"
 #include "proxy/request/route.h"
+#include "proxy/request/slot_map.h"
 #include "proxy/request/wait_queue.h"
 #include "proxy/request/watch.h"
 #include "proxy/upstream/link.h"

@@ -10,7 +10,7 @@
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/route.h"
+#include "proxy/request/slot_map.h"
 
 static bool stamped(const struct kw_worker *worker, int slot) {
     return worker->pass.stamp[slot] == worker->pass.generation;

@@ -15,4 +15,7 @@ struct kw_worker;
  */
 bool kw_redirect_handle(struct kw_link *link, struct kw_request *req, const char *text, size_t len);
 
+/* Replaces `text`, the node's ACL error for a script, with one that names the denied command (script_denial.c). */
+void kw_script_noperm_explain(struct kw_worker *worker, struct kw_request *req, const char *text, size_t len);
+
 #endif

@@ -21,6 +21,7 @@
 #include "proxy/request/active.h"
 #include "proxy/request/blocking.h"
 #include "proxy/request/blocking_cancel.h"
+#include "proxy/request/blocking_order.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/durable.h"
 #include "proxy/request/lock_retry.h"

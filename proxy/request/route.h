@@ -20,6 +20,11 @@ struct kw_node *kw_route_node(struct kw_worker *worker, const struct kw_request 
 /* Sets the reply of a request that did not run, and returns true, if its shard has no serving primary. */
 bool kw_route_reply_outage(struct kw_worker *worker, struct kw_request *req);
 
+/* ---- replica_reads.c */
+
+/* Returns a link to one of the primary's replicas, or to the primary itself. Returns NULL if the read must wait. */
+struct kw_link *kw_replica_read_link(struct kw_node *primary, const struct kw_request *req);
+
 /* Pings the nodes that are due, if `read-from` is nearest. Call it about ten times per second. */
 void kw_rtt_tick(struct kw_worker *worker);
 
@@ -28,22 +33,5 @@ void kw_rtt_tick(struct kw_worker *worker);
  * later ones do not time out. Call it about ten times per second, with `request-timeout`.
  */
 void kw_rtt_extend_timeouts(struct kw_link *link, uint64_t now_us, uint64_t timeout_us);
-
-/* ---- The slot map */
-
-/* A worker's slot map: the topology's owners and migrating slots, corrected by redirects. Worker thread only. */
-
-/* Applies a new topology: updates owners and migrating slots, and closes links to failed nodes. */
-void kw_slots_set_topology(struct kw_worker *worker, struct kw_topology *topology);
-
-/* Record a redirect: the slot has a new owner, or is migrating (open). */
-void kw_slots_moved(struct kw_worker *worker, unsigned slot, struct kw_node *node);
-void kw_slots_open(struct kw_worker *worker, unsigned slot);
-/* Clears the migration marks that no topology has confirmed in time. */
-void kw_slots_expire_open(struct kw_worker *worker);
-
-static inline bool kw_slots_is_open(const struct kw_worker *worker, unsigned slot) {
-    return (worker->routes.open_slots[slot / 64] >> (slot % 64)) & 1U;
-}
 
 #endif

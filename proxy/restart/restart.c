@@ -26,7 +26,7 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/meta/sync.h"
-#include "proxy/request/visit.h"
+#include "proxy/request/async.h"
 #include "proxy/restart/format.h"
 #include "proxy/restart/lanes.h"
 #include "proxy/restart/request.h"

@@ -14,13 +14,13 @@
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
+#include "proxy/request/async.h"
 #include "proxy/request/fan_out.h"
-#include "proxy/request/visit.h"
 #include "proxy/scripting/scripting.h"
 #include "proxy/session/call.h"
 #include "proxy/session/gather.h"
 #include "proxy/txn/engine.h"
-#include "proxy/upstream/script_timing.h"
+#include "proxy/upstream/long_scripts.h"
 #include "proxy/upstream/upstream.h"
 
 /* ---- SCRIPT EXISTS: 1 if every shard has the script, or if the proxy has it and can load it on demand. */

@@ -8,7 +8,7 @@
 #include "proxy/scripting/registry.h"
 #include "proxy/scripting/scripting.h"
 #include "proxy/tracking/tracking.h"
-#include "proxy/upstream/script_timing.h"
+#include "proxy/upstream/long_scripts.h"
 
 bool kw_script_is_in_the_way(const struct kw_call *call) {
     struct kw_session *session = call->session;

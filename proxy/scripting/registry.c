@@ -20,7 +20,7 @@
 #include "lua/registry/scripts.h"
 #include "lua/script/functions.h"
 #include "lua/script/script.h"
-#include "proxy/core/leader.h"
+#include "proxy/core/leader_client.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/keyspace/database.h"

@@ -9,7 +9,7 @@
 #include "cluster/keyspace/namespace.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/visit.h"
+#include "proxy/request/async.h"
 #include "proxy/session/call.h"
 #include "proxy/tracking/internal.h"
 

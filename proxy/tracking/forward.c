@@ -3,7 +3,7 @@
  * disconnected, the tracking client is notified.
  *
  * A target on this proxy is reached through its worker's mailbox. One on another proxy is reached through the metadata
- * leader (meta/peers.c). To bound the leader's work, a worker has one batch in flight to each proxy:
+ * leader (meta/other_proxies.c). To bound the leader's work, a worker has one batch in flight to each proxy:
  *
  *   question   CLIENT INVALIDATE id frame [id frame ...]; an empty frame only makes the client a target
  *   answer     the number of frames whose target exists; the proxy's first client ID, and "-id " for each other frame

@@ -9,7 +9,7 @@
 #include "cluster/keyspace/namespace.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/visit.h"
+#include "proxy/request/async.h"
 #include "proxy/session/backpressure.h"
 #include "proxy/session/session.h"
 #include "proxy/tracking/internal.h"

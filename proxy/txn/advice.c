@@ -13,10 +13,10 @@
 #include "cluster/family_learning/learner.h"
 #include "cluster/keyspace/namespace.h"
 #include "cluster/slot.h"
-#include "proxy/core/leader.h"
+#include "proxy/core/leader_client.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/visit.h"
+#include "proxy/request/async.h"
 #include "proxy/txn/engine_internal.h"
 
 enum { REPORT_MS = 1000, LATEST_TTL_MS = 10 * 1000, TIMEOUT_MS = 2000 };

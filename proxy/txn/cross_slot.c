@@ -2,18 +2,15 @@
 #include "proxy/txn/cross_slot.h"
 
 #include <limits.h>
-#include <stdio.h>
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/base.h"
 #include "base/dialect.h"
 #include "base/resp/command.h"
-#include "cluster/catalog/client_user.h"
+#include "cluster/catalog/node_user_permissions.h"
 #include "cluster/catalog/planner.h"
 #include "cluster/keyspace/namespace.h"
 #include "cluster/keyspace/rules.h"
-#include "cluster/txn/streams.h"
 #include "lua/registry/calls.h"
 #include "lua/registry/scripts.h"
 #include "lua/rewrite/database_scripts.h"
@@ -25,10 +22,9 @@
 #include "proxy/dispatch/reserved_keys.h"
 #include "proxy/dispatch/run.h"
 #include "proxy/pubsub/publish.h"
-#include "proxy/request/complete.h"
+#include "proxy/request/active.h"
+#include "proxy/request/async.h"
 #include "proxy/request/reply_names.h"
-#include "proxy/request/send.h"
-#include "proxy/request/visit.h"
 #include "proxy/request/watch.h"
 #include "proxy/session/call.h"
 #include "proxy/session/transaction.h"

@@ -11,7 +11,7 @@
 #include "base/base.h"
 #include "base/resp/command.h"
 #include "base/resp/reader.h"
-#include "cluster/catalog/client_user.h"
+#include "cluster/catalog/node_user_permissions.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"

@@ -11,7 +11,7 @@
 #include "base/error.h"
 #include "base/module_version.h"
 #include "base/resp/reader.h"
-#include "cluster/catalog/client_user.h"
+#include "cluster/catalog/node_user_permissions.h"
 #include "cluster/slot.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"

@@ -27,7 +27,7 @@
 #include "base/secret.h"
 #include "base/str.h"
 #include "base/warning.h"
-#include "cluster/catalog/client_user.h"
+#include "cluster/catalog/node_user_permissions.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/upstream/link.h"

@@ -1,7 +1,7 @@
 /*
- * Authenticates a link. Links for client traffic log in as the restricted user (cluster/catalog/client_user.h), which
- * is created on nodes that lack it. Admin links log in as cluster-username. Requests are held until the login
- * completes.
+ * Authenticates a link. Links for client traffic log in as the restricted user
+ * (cluster/catalog/node_user_permissions.h), which is created on nodes that lack it. Admin links log in as
+ * cluster-username. Requests are held until the login completes.
  *
  * The login also enforces the node's connection limits. The last tenth of its `maxclients` is reserved for links that
  * serve many clients. A link for one client counts the node's connections, which include those of all proxies, and

@@ -12,7 +12,7 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/upstream/link.h"
-#include "proxy/upstream/script_timing.h"
+#include "proxy/upstream/long_scripts.h"
 
 enum { NO_FDS_BACKOFF_US = 50 * 1000, TOPOLOGY_LAG_US = 10 * 1000 * 1000 };
 

@@ -52,7 +52,7 @@ enum kw_link_kind {
 
 enum { KW_LINKS_MAX = 16 }; /* shared links to a node, of each kind */
 
-/* The check that a node has the other shards' functions; see request/script_errors.h. */
+/* The check that a node has the other shards' functions; see request/function_repair.h. */
 struct kw_node_functions {
     uint64_t started_us, checked_us; /* start and end of the last check; 0: never */
     unsigned pending;                /* outstanding replies */
@@ -183,7 +183,7 @@ struct kw_link {
     struct kw_reply_scan scan;
     const struct kw_link_owner *owner; /* NULL: none */
     void *owner_ref;                   /* borrowed; the owner's context */
-    uint64_t killed_us;                /* sent_us of the last script killed; see upstream/script_timing.c */
+    uint64_t killed_us;                /* sent_us of the last script killed; see upstream/long_scripts.c */
     struct kw_script_set scripts;      /* scripts loaded through this link */
     struct kw_outq push;               /* the pushed frame being received */
     uint64_t node_client_id;           /* CLIENT ID on the node; 0: unknown */

@@ -155,10 +155,6 @@ void kw_watch_set_swap_names(struct kw_watch_set *set, struct kw_str *names) {
     *names = kept;
 }
 
-void kw_watch_set_mark_changed(struct kw_watch_set *set) {
-    set->changed = true;
-}
-
 bool kw_watch_set_has_changed(const struct kw_watch_set *set) {
     for (const struct member *member = set->members; member && !set->changed; member = member->next) {
         for (size_t i = 0; i < member->slots.len / sizeof(unsigned); i++) {

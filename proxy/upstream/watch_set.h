@@ -42,9 +42,6 @@ void kw_watch_set_validate(struct kw_watch_set *set, kw_watch_set_fn *fn, void *
 /* Exchanges `*names` with the text that the set keeps for its owner, which is empty at first. */
 void kw_watch_set_swap_names(struct kw_watch_set *set, struct kw_str *names);
 
-/* Makes the set count as changed. */
-void kw_watch_set_mark_changed(struct kw_watch_set *set);
-
 /* Returns true if the set is already known to have changed. */
 bool kw_watch_set_has_changed(const struct kw_watch_set *set);
 

@@ -2,8 +2,8 @@
  * The restricted user: the ACL user that client traffic runs as on the nodes. It has every permission except node
  * administration, so scripts cannot run commands that Keyway rejects. Thread-safe.
  */
-#ifndef KW_CLUSTER_CATALOG_CLIENT_USER_H
-#define KW_CLUSTER_CATALOG_CLIENT_USER_H
+#ifndef KW_CLUSTER_CATALOG_NODE_USER_PERMISSIONS_H
+#define KW_CLUSTER_CATALOG_NODE_USER_PERMISSIONS_H
 
 #include <stdbool.h>
 

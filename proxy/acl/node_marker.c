@@ -1,5 +1,5 @@
 /* Reads and writes the ACL marker. Each round sends one command to every primary. */
-#include "proxy/acl/mark.h"
+#include "proxy/acl/node_marker.h"
 
 #include <inttypes.h>
 #include <stdio.h>

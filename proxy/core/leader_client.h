@@ -2,8 +2,8 @@
  * A worker's connection to the metadata leader, shared by its clients for LOCK and SESSION. Slot maps and settings
  * arrive separately, through meta/sync.h. Worker thread only.
  */
-#ifndef KW_PROXY_CORE_LEADER_H
-#define KW_PROXY_CORE_LEADER_H
+#ifndef KW_PROXY_CORE_LEADER_CLIENT_H
+#define KW_PROXY_CORE_LEADER_CLIENT_H
 
 #include "meta/client/meta_client.h"
 

@@ -10,12 +10,12 @@
 #include "base/resp/reader.h"
 #include "base/warning.h"
 #include "meta/state/proxy_record.h"
-#include "proxy/core/leader.h"
+#include "proxy/core/leader_client.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/meta/call.h"
 #include "proxy/meta/sync.h"
-#include "proxy/request/visit.h"
+#include "proxy/request/async.h"
 
 enum {
     ASK_TIMEOUT_MS = 4000, /* the leader gives up on a proxy after at most 3 seconds */

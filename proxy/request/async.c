@@ -1,5 +1,5 @@
 /* Runs visits, jobs and steps over mailboxes. worker->async_count keeps the home worker running until they return. */
-#include "proxy/request/visit.h"
+#include "proxy/request/async.h"
 
 #include <string.h>
 
@@ -13,7 +13,6 @@
 #include "proxy/request/active.h"
 #include "proxy/request/complete.h"
 #include "proxy/request/reply_names.h"
-#include "proxy/upstream/script_timing.h"
 
 struct walk {
     struct kw_visit round;

@@ -4,13 +4,12 @@
  *
  * A script's time is measured on the proxy, so it includes the round trip and any wait on the node.
  */
-#ifndef KW_PROXY_UPSTREAM_SCRIPT_TIMING_H
-#define KW_PROXY_UPSTREAM_SCRIPT_TIMING_H
+#ifndef KW_PROXY_UPSTREAM_LONG_SCRIPTS_H
+#define KW_PROXY_UPSTREAM_LONG_SCRIPTS_H
 
 #include <stdint.h>
 
 struct kw_link;
-struct kw_request;
 struct kw_server;
 struct kw_worker;
 
@@ -30,12 +29,5 @@ void kw_long_scripts_publish(struct kw_worker *worker);
 
 /* Returns the flags of all workers. Thread-safe. */
 unsigned kw_long_scripts_get(const struct kw_server *server);
-
-/* ---- Completed calls */
-
-/* Counts script and function calls for KEYWAY SCRIPTS (lua/script/stats.h), and logs slow ones. */
-
-/* Records a completed call. Worker thread only. */
-void kw_script_count(struct kw_worker *worker, const struct kw_request *req);
 
 #endif

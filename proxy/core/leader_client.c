@@ -1,5 +1,5 @@
 /* Creates a worker's leader client on demand, and sends fire-and-forget reports through it. */
-#include "proxy/core/leader.h"
+#include "proxy/core/leader_client.h"
 
 #include <stdio.h>
 #include <string.h>

@@ -6,8 +6,8 @@
  * The settings are stored in a function library, keyway_names. A library is replicated and backed up, but unlike a key
  * it is never counted, evicted or removed by FLUSHALL. Call on the main thread.
  */
-#ifndef KW_PROXY_KEYSPACE_FINGERPRINT_H
-#define KW_PROXY_KEYSPACE_FINGERPRINT_H
+#ifndef KW_PROXY_KEYSPACE_SETTINGS_CHECK_H
+#define KW_PROXY_KEYSPACE_SETTINGS_CHECK_H
 
 #include <uv.h>
 

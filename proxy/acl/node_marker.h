@@ -3,11 +3,11 @@
  * the service is down cannot read those rules. If the marker exists, it rejects all clients. Otherwise, it serves the
  * default user from its own configuration, so that deployments without ACL users do not depend on the service.
  *
- * The marker is a function library, keyway_users, for the reasons in proxy/keyspace/fingerprint.h. FUNCTION FLUSH
+ * The marker is a function library, keyway_users, for the reasons in proxy/keyspace/settings_check.h. FUNCTION FLUSH
  * removes it, so it is rewritten every few seconds. Call on the main thread.
  */
-#ifndef KW_PROXY_ACL_MARK_H
-#define KW_PROXY_ACL_MARK_H
+#ifndef KW_PROXY_ACL_NODE_MARKER_H
+#define KW_PROXY_ACL_NODE_MARKER_H
 
 #include <stdbool.h>
 #include <uv.h>

@@ -3,8 +3,8 @@
  * worker in turn. A job runs on the main thread. Both return to the worker where they began (home), and the request
  * waits in pipeline->queue until then. These functions run on the home worker unless noted.
  */
-#ifndef KW_PROXY_REQUEST_VISIT_H
-#define KW_PROXY_REQUEST_VISIT_H
+#ifndef KW_PROXY_REQUEST_ASYNC_H
+#define KW_PROXY_REQUEST_ASYNC_H
 
 #include <stdbool.h>
 

@@ -2,7 +2,7 @@
  * Compares and records the keyspace settings. All shards are read before and after the write, so if two proxies start
  * at once with different settings, at least one detects the mismatch.
  */
-#include "proxy/keyspace/fingerprint.h"
+#include "proxy/keyspace/settings_check.h"
 
 #include <string.h>
 #include <strings.h>

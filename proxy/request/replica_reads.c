@@ -1,0 +1,136 @@
+/* `read-from`: chooses the replica for a read, and measures the round-trip times to the nodes. */
+#include "proxy/request/route.h"
+
+#include "base/base.h"
+#include "proxy/core/request.h"
+#include "proxy/core/server.h"
+#include "proxy/core/worker.h"
+#include "proxy/request/durable.h"
+#include "proxy/settings.h"
+#include "proxy/upstream/upstream.h"
+
+/* ---- Round-trip times */
+
+/*
+ * For `read-from nearest`, a node's round-trip time is the minimum of its last few PINGs. Each worker pings once per
+ * second, so a node that was slow or down is picked up again. A lost PING needs no timeout, because the samples simply
+ * go stale. Client commands are not measured, because their duration does not reflect distance.
+ */
+
+enum { PING_INTERVAL_US = 1000 * 1000, STALE_US = 3 * PING_INTERVAL_US, PINGS_PER_TIMEOUT = 4 };
+
+static void on_pong(struct kw_link *link, struct kw_request *req, const char *text KW_UNUSED, size_t len KW_UNUSED) {
+    struct kw_rtt *rtt = &link->node->rtt;
+    rtt->last_reply_us = kw_worker_now_us(link->worker);
+    uint64_t spent_us = rtt->last_reply_us - req->sent_us;
+    rtt->us[rtt->next] = spent_us == 0 ? 1 : spent_us > UINT32_MAX ? UINT32_MAX : (uint32_t)spent_us;
+    rtt->next = (rtt->next + 1) % KW_RTT_KEPT;
+}
+
+static void send_ping(struct kw_node *node, uint64_t now_us) {
+    static const struct kw_reply_handler handler = {.reply = on_pong};
+    node->rtt.next_ping_us = now_us + PING_INTERVAL_US;
+    struct kw_link *link = kw_link_pick(node, node->serves_slots ? KW_LINK_SHARED : KW_LINK_REPLICA, 0);
+    /* A failure only skips one sample. */
+    if (link) (void)kw_link_send_command(link, &handler, "PING");
+}
+
+void kw_rtt_tick(struct kw_worker *worker) {
+    if (kw_server_limits(worker->server)->read_from != KW_READ_NEAREST || worker->draining) return;
+    uint64_t now_us = kw_worker_now_us(worker);
+    for (struct kw_node *node = worker->nodes; node; node = node->next) {
+        bool candidate = node->in_topology && !node->failed && (!node->serves_slots || node->replica_count > 0);
+        if (candidate && now_us >= node->rtt.next_ping_us) send_ping(node, now_us);
+    }
+}
+
+void kw_rtt_extend_timeouts(struct kw_link *link, uint64_t now_us, uint64_t timeout_us) {
+    const struct kw_request *head = link->head;
+    if (!head || !head->pipeline || !kw_request_may_suspend(head)) return;
+    if (link->resumed_us < link->node->rtt.last_reply_us) link->resumed_us = link->node->rtt.last_reply_us;
+    if (kw_link_stalled_us(link, now_us) >= timeout_us / PINGS_PER_TIMEOUT) send_ping(link->node, now_us);
+    for (struct kw_request *req = head->active_next; req; req = req->active_next) {
+        if (req->state == KW_REQ_PARKED && req->start_us < link->resumed_us) req->start_us = link->resumed_us;
+    }
+}
+
+/* Sets *us to the node's round-trip time. Returns false if it has not replied recently. */
+static bool get_rtt(const struct kw_node *node, uint64_t *us) {
+    const struct kw_rtt *rtt = &node->rtt;
+    if (!rtt->last_reply_us || kw_worker_now_us(node->worker) - rtt->last_reply_us > STALE_US) return false;
+    *us = UINT64_MAX;
+    for (unsigned i = 0; i < KW_RTT_KEPT; i++) {
+        if (rtt->us[i] && rtt->us[i] < *us) *us = rtt->us[i];
+    }
+    return true;
+}
+
+/* ---- Reads from replicas */
+
+/* Picks a replica round-robin or by round-trip time, and falls back to the primary where `read-from` allows it. */
+
+/* A node that refused a connection is usable again once its backoff expires. */
+static bool usable(const struct kw_node *node) {
+    return !node->failed && (node->failures == 0 || kw_worker_now_us(node->worker) >= node->connect_not_before_us);
+}
+
+/* Returns the nearest replica, or NULL if none is known to be nearer than the primary. */
+static struct kw_node *pick_nearest(struct kw_node *primary) {
+    struct kw_node *best = NULL;
+    uint64_t best_us = UINT64_MAX, us;
+    if (usable(primary) && get_rtt(primary, &us)) best_us = us;
+    for (unsigned i = 0; i < primary->replica_count; i++) {
+        struct kw_node *node = primary->replicas[i];
+        if (!usable(node) || !get_rtt(node, &us) || us >= best_us) continue;
+        best = node;
+        best_us = us;
+    }
+    return best;
+}
+
+/*
+ * Returns a usable replica, or NULL. Selection is round-robin, except that HSCAN and similar commands choose by slot,
+ * on every proxy, because their cursor is valid in only one process.
+ */
+static struct kw_node *pick_replica(struct kw_node *primary, int read_from, const struct kw_request *req) {
+    KW_ASSERT(req->flags & KW_REQF_READONLY && req->slot >= 0);
+    bool sticky = req->flags & KW_REQF_RUN;
+    if (read_from == KW_READ_NEAREST && !sticky) return pick_nearest(primary);
+    for (unsigned i = 0; i < primary->replica_count; i++) {
+        unsigned at = ((sticky ? (unsigned)req->slot : primary->next_replica) + i) % primary->replica_count;
+        struct kw_node *node = primary->replicas[at];
+        if (!usable(node)) continue;
+        if (!sticky) primary->next_replica = at + 1;
+        return node;
+    }
+    return NULL;
+}
+
+static void on_families(struct kw_link *link, struct kw_request *req KW_UNUSED, const char *text, size_t len) {
+    bool has_them = text[0] == '*' && text[1] == '3';
+    /* Without the module, no key has moved. */
+    if (has_them || kw_starts_with(text, len, "-ERR unknown command")) link->families_serial = link->families_asked;
+    link->families_asked = 0;
+}
+
+/*
+ * Returns true if the replica is known to have the worker's key families, and otherwise asks it. They follow the moved
+ * keys in the replication stream. A replica that lacks them would report those keys as missing.
+ */
+static bool has_families(struct kw_link *link) {
+    static const struct kw_reply_handler handler = {.reply = on_families};
+    uint64_t serial = link->worker->keyspace.families_serial;
+    if (link->families_serial >= serial) return true;
+    if (!link->families_asked &&
+        kw_link_send_command(link, &handler, "KW.FAMILIES %llu", (unsigned long long)serial - 1) == 0)
+        link->families_asked = serial;
+    return false;
+}
+
+struct kw_link *kw_replica_read_link(struct kw_node *primary, const struct kw_request *req) {
+    int read_from = kw_server_limits(primary->worker->server)->read_from;
+    struct kw_node *replica = pick_replica(primary, read_from, req);
+    struct kw_link *link = replica ? kw_link_for(replica, req, KW_LINK_REPLICA, KW_LINK_REPLICA3) : NULL;
+    if (link ? has_families(link) : read_from == KW_READ_REPLICA && primary->replica_count > 0) return link;
+    return kw_link_for(primary, req, KW_LINK_SHARED, KW_LINK_SHARED3);
+}

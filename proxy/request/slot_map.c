@@ -1,0 +1,184 @@
+/* Updates a worker's routing table and nodes from a topology or redirect, then retries the parked requests. */
+#include "proxy/request/slot_map.h"
+
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "proxy/core/features.h"
+#include "proxy/core/worker.h"
+#include "proxy/request/send.h"
+#include "proxy/upstream/upstream.h"
+
+enum { OPEN_MARK_US = 3 * 1000 * 1000 };
+
+static const char replaced[] = "the node has failed and is being replaced";
+
+static void mark_node(struct kw_node *node, const struct kw_topo_node *from) {
+    kw_node_set_name(node, from->name);
+    if (node->serves_slots) {
+        node->successor = NULL;
+        node->redirected_us = 0;
+    } else if (from->has_open_slots) {
+        node->redirected_us = kw_worker_now_us(node->worker); /* it may have keys that were written elsewhere */
+    }
+    /* Reset the backoff, so that a promoted or recovered node is contacted immediately. */
+    if (node->serves_slots || from->reachable) node->connect_not_before_us = 0;
+    if (from->reachable) node->failures = 0;
+    /* A failed node that the proxy can reach has just recovered or is partitioned from its peers. Let it reply. */
+    bool failed = from->fenced || from->suspect || (from->failed && !from->reachable);
+    /* A primary may resume and finish the requests in flight, so they wait until it has a successor. */
+    bool abandoned = from->fenced || (failed && !node->serves_slots);
+    if (abandoned && !node->abandoned) kw_node_close_links(node, replaced);
+    node->failed = failed;
+    node->abandoned = abandoned;
+    node->leaving = from->leaving;
+    node->imports = from->primary && from->has_open_slots && from->reachable && !failed;
+}
+
+static void mark_replicas(const struct kw_topology *topology, unsigned index, struct kw_node **by_index) {
+    struct kw_node *node = by_index[index];
+    unsigned count = topology->nodes[index].replica_count;
+    if (count) node->replicas = kw_realloc(node->replicas, count * sizeof(*node->replicas));
+    for (unsigned nth = 0; nth < count; nth++) {
+        int at = kw_topology_replica(topology, index, nth);
+        if (at < 0) continue;
+        node->replicas[node->replica_count++] = by_index[at];
+        /* Redis Cluster's own failover ignores the in-sync set. */
+        by_index[at]->sync = topology->failover_disabled ? topology->nodes[at].sync : KW_SYNC_UNKNOWN;
+    }
+}
+
+/* Ranks the nodes that share an address. A fence must hold, whichever of them is really there. */
+static int rank_of(const struct kw_topo_node *node) {
+    return 4 * (node->fenced || node->suspect) + 2 * node->reachable + (node->slot_count > 0);
+}
+
+/*
+ * A worker has one kw_node per address. The topology lists several nodes there if one has taken over the address of
+ * another that is down or has moved, so only one of them describes the kw_node.
+ */
+static void mark_nodes(struct kw_worker *worker, const struct kw_topology *topology, struct kw_node **by_index) {
+    for (struct kw_node *node = worker->nodes; node; node = node->next) {
+        node->in_topology = node->serves_slots = node->imports = false;
+        node->replica_count = 0;
+    }
+    for (unsigned i = 0; i < topology->node_count; i++)
+        by_index[i] = kw_node_get(worker, topology->nodes[i].host, topology->nodes[i].port);
+    unsigned *chosen = kw_calloc(worker->routes.node_table_size, sizeof(*chosen)); /* by kw_node.index */
+    for (unsigned i = 0; i < topology->node_count; i++) {
+        const struct kw_topo_node *from = &topology->nodes[i];
+        struct kw_node *node = by_index[i];
+        if (!node->in_topology || rank_of(from) > rank_of(&topology->nodes[chosen[node->index]]))
+            chosen[node->index] = i;
+        node->in_topology = true;
+        node->serves_slots |= from->primary && from->slot_count > 0;
+    }
+    for (unsigned i = 0; i < topology->node_count; i++) {
+        if (chosen[by_index[i]->index] != i) continue;
+        mark_node(by_index[i], &topology->nodes[i]);
+        mark_replicas(topology, i, by_index);
+    }
+    kw_free(chosen);
+}
+
+/* Detects failovers: a primary has lost all its slots to a node that had none. See node_of(). */
+static void mark_successors(struct kw_worker *worker, const struct kw_topology *old, const struct kw_topology *topology,
+                            struct kw_node **by_index) {
+    int before = -1, now = -1;
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
+        if (old->owner[slot] == before && topology->owner[slot] == now) continue;
+        before = old->owner[slot];
+        now = topology->owner[slot];
+        if (before < 0 || now < 0 || strcmp(old->nodes[before].addr, topology->nodes[now].addr) == 0) continue;
+        struct kw_node *node = kw_node_find(worker, old->nodes[before].addr, strlen(old->nodes[before].addr));
+        int was = kw_topology_find_addr(old, topology->nodes[now].host, topology->nodes[now].port);
+        bool served = was >= 0 && old->nodes[was].slot_count > 0;
+        if (!node || node->serves_slots || node->successor || served) continue;
+        node->successor = by_index[now];
+        /* The fence lasts only milliseconds, so this proxy may have missed it. */
+        if (!old->nodes[before].reachable) kw_node_close_links(node, replaced);
+    }
+}
+
+/* Updates the nodes' histories. Call it while worker->routes still has the previous owners. */
+static void mark_histories(struct kw_worker *worker, const struct kw_topology *old, const struct kw_topology *topology,
+                           struct kw_node **by_index) {
+    for (unsigned slot = 0; old && slot < KW_SLOT_COUNT; slot++) {
+        struct kw_node *previous = kw_worker_owner(worker, slot);
+        if (topology->owner[slot] < 0 || by_index[topology->owner[slot]] == previous) continue;
+        /* One topology can show both the new primary and the end of the failover. */
+        bool was_leaving = old->owner[slot] >= 0 && old->nodes[old->owner[slot]].leaving;
+        bool planned = previous && !previous->failed && (previous->leaving || was_leaving);
+        kw_node_history_on_new_owner(by_index[topology->owner[slot]], previous, planned);
+        if (previous && !(old->owner[slot] >= 0 && old->nodes[old->owner[slot]].fenced))
+            kw_features.handed_over(previous, by_index[topology->owner[slot]], slot);
+    }
+    for (unsigned i = 0; i < topology->node_count; i++)
+        kw_node_history_on_role(by_index[i], topology->nodes[i].primary || by_index[i]->serves_slots);
+}
+
+/* Resets the migrating slots to those in the topology. */
+static void reset_open_slots(struct kw_worker *worker) {
+    if (worker->topology)
+        memcpy(worker->routes.open_slots, worker->topology->open_slots, sizeof(worker->routes.open_slots));
+    worker->routes.any_open = false;
+    for (size_t i = 0; i < KW_ARRAY_LEN(worker->routes.open_slots); i++)
+        worker->routes.any_open |= worker->routes.open_slots[i] != 0;
+}
+
+void kw_slots_set_topology(struct kw_worker *worker, struct kw_topology *topology) {
+    struct kw_topology *old = worker->topology;
+    worker->topology = kw_topology_ref(topology);
+    worker->routes.topology_us = kw_worker_now_us(worker);
+    struct kw_node **by_index = kw_calloc(topology->node_count ? topology->node_count : 1, sizeof(*by_index));
+    mark_nodes(worker, topology, by_index);
+    if (old) mark_successors(worker, old, topology, by_index);
+    mark_histories(worker, old, topology, by_index);
+    kw_topology_unref(old);
+    bool moved = false;
+    for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
+        int at = topology->owner[slot];
+        uint16_t owner = at >= 0 ? by_index[at]->index : 0;
+        moved |= worker->routes.owner[slot] && worker->routes.owner[slot] != owner;
+        worker->routes.owner[slot] = owner;
+    }
+    if (moved) kw_features.slots_moved(worker);
+    worker->routes.home_slot = -1;
+    for (int slot = 0; slot < KW_SLOT_COUNT && worker->routes.home_slot < 0; slot++) {
+        if (worker->routes.owner[slot]) worker->routes.home_slot = slot;
+    }
+    reset_open_slots(worker);
+    worker->routes.seq++;
+    kw_free(by_index);
+    kw_features.topology_changed(worker);
+    kw_node_sweep(worker);
+    /* Parked requests may have a new node now, so skip their backoff. */
+    kw_dispatch_retry_all(worker);
+    kw_dispatch_run_passes(worker, KW_RUN_ALL);
+}
+
+void kw_slots_moved(struct kw_worker *worker, unsigned slot, struct kw_node *node) {
+    KW_ASSERT(slot < KW_SLOT_COUNT);
+    struct kw_node *previous = kw_worker_owner(worker, slot);
+    if (previous == node) return;
+    kw_node_history_on_new_owner(node, previous, previous && previous->leaving && !previous->failed);
+    if (previous) kw_features.handed_over(previous, node, slot);
+    worker->routes.owner[slot] = node->index;
+    kw_features.slots_moved(worker);
+    worker->routes.seq++;
+}
+
+void kw_slots_open(struct kw_worker *worker, unsigned slot) {
+    KW_ASSERT(slot < KW_SLOT_COUNT);
+    worker->routes.open_until_us = kw_worker_now_us(worker) + OPEN_MARK_US;
+    if (kw_slots_is_open(worker, slot)) return;
+    worker->routes.open_slots[slot / 64] |= 1ULL << (slot % 64);
+    worker->routes.any_open = true;
+}
+
+void kw_slots_expire_open(struct kw_worker *worker) {
+    if (!worker->routes.open_until_us || kw_worker_now_us(worker) < worker->routes.open_until_us) return;
+    worker->routes.open_until_us = 0;
+    reset_open_slots(worker);
+}
