@@ -6,12 +6,13 @@
 #include <string.h>
 
 #include "base/base.h"
+#include "cli/command/command.h"
+#include "cli/command/help.h"
+#include "cli/connect/credentials.h"
+#include "cli/connect/tls.h"
 #include "cli/lib/args.h"
-#include "cli/lib/command.h"
-#include "cli/lib/credentials.h"
-#include "cli/lib/help.h"
+#include "cli/lib/format.h"
 #include "cli/lib/report.h"
-#include "cli/lib/tls.h"
 
 enum { COMMAND_COLUMN = 16 };
 

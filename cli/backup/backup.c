@@ -13,7 +13,7 @@
 #include "base/file.h"
 #include "cli/backup/archive.h"
 #include "cli/backup/download.h"
-#include "cli/backup/shards.h"
+#include "cli/backup/primaries.h"
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
 #include "cli/manage/node.h"

@@ -16,7 +16,7 @@
 #include "base/arg.h"
 #include "base/clock.h"
 #include "cli/backup/archive.h"
-#include "cli/lib/link.h"
+#include "cli/connect/link.h"
 #include "cli/lib/report.h"
 #include "cluster/redis_reply.h"
 

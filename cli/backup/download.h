@@ -2,7 +2,7 @@
 #ifndef KW_CLI_BACKUP_DOWNLOAD_H
 #define KW_CLI_BACKUP_DOWNLOAD_H
 
-#include "cli/backup/shards.h"
+#include "cli/backup/primaries.h"
 
 struct kw_download;
 

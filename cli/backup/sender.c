@@ -5,8 +5,8 @@
 #include <string.h>
 #include <sys/socket.h>
 
-#include "cli/lib/keys.h"
-#include "cli/lib/link.h"
+#include "cli/connect/key_scan.h"
+#include "cli/connect/link.h"
 #include "cli/lib/report.h"
 #include "cluster/redis_reply.h"
 

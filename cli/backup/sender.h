@@ -7,7 +7,7 @@
 #define KW_CLI_BACKUP_SENDER_H
 
 #include "base/arg.h"
-#include "cli/backup/shards.h"
+#include "cli/backup/primaries.h"
 
 /* Set `shards` and `node`, and leave the rest zero. */
 struct kw_sender {

@@ -8,10 +8,10 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "cli/command/command.h"
+#include "cli/connect/attached_cluster.h"
 #include "cli/inspect/proxy_reports.h"
 #include "cli/inspect/status.h"
-#include "cli/lib/cluster.h"
-#include "cli/lib/command.h"
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"

@@ -9,7 +9,7 @@
 
 #include "base/base.h"
 #include "base/str.h"
-#include "cli/lib/node_pool.h"
+#include "cli/connect/node_pool.h"
 
 /* In the order of the report: faults that lose data or block clients come first. */
 enum kw_cli_fault {

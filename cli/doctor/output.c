@@ -4,9 +4,9 @@
 #include <string.h>
 
 #include "base/alloc.h"
+#include "cli/connect/attached_cluster.h"
 #include "cli/doctor/doctor.h"
 #include "cli/inspect/status.h"
-#include "cli/lib/cluster.h"
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
 #include "cluster/nodes/lock_module.h"

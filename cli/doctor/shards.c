@@ -8,9 +8,9 @@
 
 #include "base/base.h"
 #include "base/net/address.h"
+#include "cli/connect/key_scan.h"
 #include "cli/doctor/doctor.h"
 #include "cli/lib/format.h"
-#include "cli/lib/keys.h"
 #include "cluster/redis_reply.h"
 
 enum {

@@ -1,5 +1,5 @@
 /*
- * `keyway-cli export`: copies the cluster to a standalone server, as a job (cli/import/import.h) whose sources are the
+ * `keyway-cli export`: copies the cluster to a standalone server, as a job (cli/import/job.h) whose sources are the
  * primaries. Each stored key becomes the application's key in the application's database. Keyway's own keys, and keys
  * that no client can reach, are skipped.
  *
@@ -16,13 +16,13 @@
 #include "base/alloc.h"
 #include "base/clock.h"
 #include "base/hash.h"
-#include "cli/import/import.h"
-#include "cli/import/switch.h"
-#include "cli/lib/command.h"
-#include "cli/lib/keys.h"
-#include "cli/lib/link.h"
+#include "cli/command/command.h"
+#include "cli/connect/key_scan.h"
+#include "cli/connect/link.h"
+#include "cli/connect/redis_node.h"
+#include "cli/import/cutover.h"
+#include "cli/import/job.h"
 #include "cli/lib/process.h"
-#include "cli/lib/redis_node.h"
 #include "cli/lib/report.h"
 #include "cluster/redis_reply.h"
 
@@ -114,7 +114,7 @@ static bool reload_mapping(struct kw_import_job *job) {
 
 /* ---- The cutover */
 
-/* Keeps new cross-slot transactions from starting for `ms`, as a backup does (cli/backup/shards.c). */
+/* Keeps new cross-slot transactions from starting for `ms`, as a backup does (cli/backup/primaries.c). */
 static void reserve_nodes(const struct kw_import_job *job, unsigned ms) {
     for (unsigned i = 0; i < job->count; i++)
         freeReplyObject(kw_cli_link_command(job->sources[i].source, "KW.RESERVE NODE 2 %u", ms));

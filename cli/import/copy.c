@@ -1,7 +1,7 @@
 /*
  * Copies keys at a known position in the replication stream, so that they can be tracked.
  *
- * Each page is split into batches by MEMORY USAGE, and the keys of a batch share their rounds (rebuild.h). A round's
+ * Each page is split into batches by MEMORY USAGE, and the keys of a batch share their rounds (data_types.h). A round's
  * reads are enclosed by two queries of the source's offset. The stream is applied up to the second offset before
  * anything is written. A reply is exact if no command between the offsets names its key. Otherwise, the read is
  * repeated. That is rare, because a server runs a short pipeline without interruption.
@@ -11,8 +11,8 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/clock.h"
-#include "cli/import/import.h"
-#include "cli/import/rebuild.h"
+#include "cli/import/data_types.h"
+#include "cli/import/job.h"
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"

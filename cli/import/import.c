@@ -1,193 +1,206 @@
-/* Runs the phases for one source: copy every key, then remove the copies of deleted keys. job.c drives all sources. */
-#include "cli/import/import.h"
-
+/*
+ * `keyway-cli import`: copies a running Redis server, or all primaries of a Redis Cluster, through a proxy. Keys keep
+ * their names, and their databases unless --into is given.
+ */
 #include <stdio.h>
-#include <stdlib.h>
-#include <string.h>
 
-#include "cluster/catalog/command.h"
-#include "cluster/redis_reply.h"
+#include "cli/command/command.h"
+#include "cli/connect/redis_node.h"
+#include "cli/import/cutover.h"
+#include "cli/import/job.h"
+#include "cli/lib/report.h"
+#include "cluster/nodes/lock_module.h"
 
-/* ---- Connections */
+enum { TIMEOUT_MS = 30000, NAME_SIZE = 512 };
+enum { COPY = 1, VERIFY = 2 }; /* actions */
 
-/* If the source denies COMMAND, the keys of unknown commands are looked up one command at a time. */
-static void learn_commands(struct kw_import *import) {
-    redisReply *reply = kw_import_ask_source(import, import->source, "COMMAND");
-    if (reply != NULL) (void)kw_command_learn_reply(reply);
-    freeReplyObject(reply);
-    /* A server that has the command rejects this call for its arguments. */
-    reply = kw_import_ask_source(import, import->source, "HPEXPIRETIME");
-    import->has_field_ttls = kw_redis_is(reply, REDIS_REPLY_ERROR) && strstr(reply->str, "unknown command") == NULL;
-    freeReplyObject(reply);
+static unsigned only_database = UINT_MAX, into = UINT_MAX;
+static bool is_cluster, switches, dry_run;
+static struct kw_import_options options = {.noun = "import", .share = KW_IMPORT_DEFAULT_SHARE};
+
+/* ---- Names */
+
+/* The source may be the Redis Cluster behind another Keyway, whose locks must not be copied. */
+static bool to_target(struct kw_import_job *job KW_UNUSED, unsigned *database, struct kw_arg name, struct kw_str *out) {
+    if (!options.all_databases) *database = into;
+    kw_str_append(out, name.data, name.len);
+    return !kw_module_is_record(name.data, name.len);
 }
 
-bool kw_import_open(struct kw_import *import) {
-    const struct kw_import_options *options = import->job->options;
-    char run_id[KW_IMPORT_REPLID + 1] = "";
-    import->source = kw_import_source_link(import, options->database);
-    if (import->source == NULL) return false;
-    redisReply *info = kw_import_ask_source(import, import->source, "INFO server");
-    kw_redis_info_text(kw_redis_string(info), "run_id", run_id, sizeof(run_id));
-    import->expires_at = kw_redis_info_number(kw_redis_string(info), "redis_version") >= 7;
-    freeReplyObject(info);
-    if (strcmp(run_id, import->run_id) != 0) import->job->needs_rescan = true;
-    memcpy(import->run_id, run_id, sizeof(run_id));
-    learn_commands(import);
+static bool to_source(struct kw_import_job *job KW_UNUSED, unsigned *database, struct kw_arg name, struct kw_str *out) {
+    if (!options.all_databases) *database = options.database;
+    kw_str_append(out, name.data, name.len);
     return true;
 }
 
-void kw_import_close(struct kw_import *import) {
-    for (unsigned i = 0; i < KW_DATABASES_MAX; i++) redisFree(import->links[i]);
-    redisFree(import->feed);
-    kw_import_set_clear(&import->changed);
-    kw_import_set_clear(&import->rejected);
-}
+/* ---- The cutover */
 
-/* ---- Phases */
-
-static void phase_begin(struct kw_import *import, enum kw_import_phase phase) {
-    import->phase = phase;
-    import->seen = 0;
-    import->has_target_offset = false;
-    import->scanned = 0;
-    (void)snprintf(import->cursor, sizeof(import->cursor), "0");
-    kw_import_refresh_databases(import);
-}
-
-void kw_import_restart(struct kw_import *import) {
-    phase_begin(import, KW_IMPORT_COPY);
-    import->functions = 0;
-    kw_import_set_clear(&import->changed);
-    kw_import_set_clear(&import->rejected);
-}
-
-/* Returns the bit mask of the databases that the phase scans. The first source sweeps a shared target for all. */
-static unsigned databases_to_scan(const struct kw_import *import) {
-    const struct kw_import_job *job = import->job;
-    if (import->phase != KW_IMPORT_SWEEP) return job->options->all_databases ? job->claimed : 1;
-    return import == job->sources ? job->claimed : 0;
-}
-
-static unsigned scanned_database(const struct kw_import *import) {
-    const struct kw_import_options *options = import->job->options;
-    return import->phase == KW_IMPORT_SWEEP || options->all_databases ? import->scanned : options->database;
-}
-
-/* Queues the keys that their sources may no longer have. Copying such a key deletes its copy. */
-static void sweep(const struct kw_import_job *job, struct kw_import_key *const *keys, unsigned count) {
-    KW_ASSERT(count <= KW_IMPORT_PAGE);
-    struct kw_import_key *missing[KW_IMPORT_PAGE];
-    unsigned found = 0;
-    for (unsigned i = 0; i < count; i++)
-        (void)redisAppendCommand(keys[i]->from, "EXISTS %b", keys[i]->name, keys[i]->len);
-    for (unsigned i = 0; i < count; i++) {
-        redisReply *reply = kw_import_source_reply(keys[i]);
-        if (kw_redis_int(reply, 0) == 0) missing[found++] = keys[i];
-        freeReplyObject(reply);
+/* Making the source read-only affects all of its databases. This also counts the keys for the report. */
+static void check_other_databases(struct kw_import_job *job) {
+    for (unsigned i = 0; i < job->count; i++) {
+        unsigned highest, others = kw_import_read_databases(&job->sources[i], &highest);
+        if (options.all_databases || kw_cli.force) continue;
+        if (options.database < KW_DATABASES_MAX) others &= ~(1U << options.database);
+        if (others == 0 && (highest < KW_DATABASES_MAX || highest == options.database)) continue;
+        kw_import_fail(job,
+                       "Cannot cut over only database %u: database %u of %s also has keys, and --switch would make it "
+                       "read-only without copying it. Omit --db and --into to import all databases, or add --force if "
+                       "you import or abandon the others separately.",
+                       options.database, others != 0 ? (unsigned)__builtin_ctz(others) : highest,
+                       job->sources[i].address);
     }
-    if (job->options->inspect != NULL) job->options->inspect(missing, found);
-    for (unsigned i = 0; job->options->inspect == NULL && i < found; i++) kw_import_invalidate(missing[i], false);
 }
 
-/* Returns the original of a key on the target. Deletes a copy whose name the mapping no longer allows. */
-static struct kw_import_key *find_original(struct kw_import_job *job, unsigned database, struct kw_arg copy) {
-    struct kw_import_key *key = kw_import_key_of_copy(job, database, copy);
-    if (key == NULL && job->options->inspect == NULL &&
-        !job->options->to_source(job, &(unsigned){database}, copy, &job->scratch)) {
-        redisReply *reply = kw_import_ask_target(job, job->targets[database], "UNLINK %b", copy.data, copy.len);
-        if (kw_redis_is(reply, REDIS_REPLY_ERROR))
-            kw_import_fail(job, "Cannot delete a key on %s: %s", job->options->target, reply->str);
-        freeReplyObject(reply);
+static bool cut_over(struct kw_import_job *job) {
+    return kw_import_switch(job, check_other_databases);
+}
+
+/* ---- Running */
+
+/* Sets `*topology`, which the caller releases, if the source is a cluster. Returns false after reporting an error. */
+static bool inspect_source(const char *address, struct kw_topology **topology) {
+    struct kw_cli_redis_node node;
+    enum kw_cli_redis_kind kind;
+    unsigned self;
+    bool good = false;
+    if (kw_cli_redis_node_open_at(&node, address, &options.source_login, TIMEOUT_MS) != 0) return false;
+    if (is_cluster) {
+        if (kw_cli_redis_node_check(&node) == 0) *topology = kw_cli_redis_node_topology(&node, &self, NULL);
+        good = *topology != NULL;
+    } else if (kw_cli_redis_node_kind(&node, &kind) == 0) {
+        if (kind == KW_CLI_REDIS_KEYWAY) (void)kw_cli_redis_node_reject_keyway(&node);
+        if (kind == KW_CLI_REDIS_CLUSTERED)
+            kw_report_error("The source %s is a Redis Cluster node. Pass --cluster to copy that cluster's keys, or run "
+                            "`keyway-cli attach %s` to use it without copying.",
+                            address, address);
+        good = kind == KW_CLI_REDIS_SINGLE;
     }
-    return key;
+    kw_cli_redis_node_close(&node);
+    return good;
 }
 
-/* Processes up to KW_IMPORT_PAGE names from a reply to SCAN, which can repeat a name. */
-static void process_page(struct kw_import *import, redisReply *const *names, size_t name_count) {
-    struct kw_import_job *job = import->job;
-    struct kw_import_set page = {0};
-    struct kw_import_key *keys[KW_IMPORT_PAGE];
-    unsigned database = scanned_database(import);
-    for (size_t i = 0; i < name_count && i < KW_IMPORT_PAGE; i++, import->seen++) {
-        struct kw_arg name = {names[i]->str, names[i]->len};
-        struct kw_import_key *key = NULL;
-        if (names[i]->type != REDIS_REPLY_STRING) continue;
-        if (import->phase == KW_IMPORT_SWEEP)
-            key = find_original(job, database, name);
-        else if (kw_import_find_tracked(import, database, name) == NULL)
-            key = kw_import_key_new(import, database, name);
-        if (key != NULL && import->phase == KW_IMPORT_COPY && job->options->inspect == NULL &&
-            !kw_import_key_is(key, name))
-            kw_import_invalidate(key, false); /* it may have another source */
-        else if (key != NULL)
-            (void)kw_import_set_add(&page, key);
-        kw_import_key_free(key);
+static int run_job(struct kw_import_job *job) {
+    char done[NAME_SIZE];
+    unsigned long long keys = 0;
+    if (switches && !dry_run) check_other_databases(job);
+    if (!options.all_databases) (void)kw_import_target_link(job, into);
+    if (options.inspect != NULL) return dry_run ? kw_import_preview(job) : kw_import_verify(job);
+    kw_import_job_run(job);
+    for (unsigned i = 0, highest; i < job->count; i++) {
+        if (!kw_import_failed(job) && !job->switched) (void)kw_import_read_databases(&job->sources[i], &highest);
+        keys += job->sources[i].keys;
     }
-    unsigned count = kw_import_set_take(&page, keys);
-    if (import->phase == KW_IMPORT_SWEEP)
-        sweep(job, keys, count);
-    else if (job->options->inspect != NULL)
-        job->options->inspect(keys, count);
-    else
-        kw_import_copy(import, keys, count);
-    for (unsigned i = 0; i < count; i++) kw_import_key_free(keys[i]);
-    kw_import_set_clear(&page);
+    (void)snprintf(done, sizeof(done), "Point your clients at a proxy, such as %s.", options.target);
+    int code = kw_import_job_report(job, keys, done);
+    kw_import_switch_report(job);
+    return code;
 }
 
-/* Scans one page. The cursor advances only if the entire page succeeds. */
-static void scan_page(struct kw_import *import) {
-    static const char scan[] = "SCAN %s COUNT %d";
-    struct kw_import_job *job = import->job;
-    bool sweeps = import->phase == KW_IMPORT_SWEEP;
-    redisContext *link =
-        sweeps ? kw_import_target_link(job, import->scanned) : kw_import_source_link(import, scanned_database(import));
-    redisReply *reply = sweeps ? kw_import_ask_target(job, link, scan, import->cursor, KW_IMPORT_PAGE)
-                               : kw_import_ask_source(import, link, scan, import->cursor, KW_IMPORT_PAGE);
-    const redisReply *names = kw_redis_at(reply, 1);
-    if (names == NULL)
-        kw_import_fail(job, "Cannot scan the keys on %s (%s). Run the same command again to resume.",
-                       sweeps ? job->options->target : import->address, kw_redis_error(reply, "no response"));
-    for (size_t at = 0; names != NULL && at < names->elements && !kw_import_failed(job); at += KW_IMPORT_PAGE)
-        process_page(import, names->element + at, names->elements - at);
-    if (!kw_import_failed(job)) {
-        (void)snprintf(import->cursor, sizeof(import->cursor), "%s", kw_redis_string(kw_redis_at(reply, 0)));
-        import->scanned += strcmp(import->cursor, "0") == 0;
+static void select_databases(const char *address) {
+    static char state[NAME_SIZE], scope[NAME_SIZE];
+    options.all_databases = only_database == UINT_MAX && into == UINT_MAX;
+    options.database = only_database != UINT_MAX ? only_database : 0;
+    if (into == UINT_MAX) into = options.database;
+    if (options.all_databases) {
+        (void)snprintf(state, sizeof(state), "keyway-import-%s", address);
+        (void)snprintf(scope, sizeof(scope), "import");
+    } else {
+        (void)snprintf(state, sizeof(state), "keyway-import-%s-%u", address, options.database);
+        (void)snprintf(scope, sizeof(scope), "import-%u-into-%u", options.database, into);
     }
-    freeReplyObject(reply);
+    if (options.state == NULL) options.state = state;
+    options.scope = scope;
 }
 
-void kw_import_scan(struct kw_import *import) {
-    KW_ASSERT(import->phase != KW_IMPORT_FOLLOW);
-    unsigned left = databases_to_scan(import) >> import->scanned;
-    for (; left != 0 && (left & 1) == 0; left >>= 1) import->scanned++;
-    if (left != 0)
-        scan_page(import);
-    else
-        phase_begin(import, import->phase + 1);
-}
-
-/* ---- Changes */
-
-static int compare_databases(const void *left, const void *right) {
-    const struct kw_import_key *const *a = left, *const *b = right;
-    return (int)(*a)->database - (int)(*b)->database;
-}
-
-void kw_import_copy_changes(struct kw_import *import) {
-    struct kw_import_key *page[KW_IMPORT_PAGE];
-    unsigned count = kw_import_set_take(&import->changed, page);
-    qsort((void *)page, count, sizeof(struct kw_import_key *), compare_databases); /* a batch has one database */
-    kw_import_copy(import, page, count);
-    for (unsigned i = 0; i < count; i++) kw_import_key_free(page[i]);
-}
-
-bool kw_import_is_in_sync(struct kw_import *import) {
-    if (import->phase != KW_IMPORT_FOLLOW || import->feed == NULL) return false;
-    if (!import->has_target_offset) {
-        import->has_target_offset = kw_import_read_offset(import);
-        import->target_offset = import->end_offset;
+static int run_import(struct kw_cli_context *cli) {
+    static char proxy[KW_CLI_ADDRESS_SIZE];
+    struct kw_topology *topology = NULL;
+    struct kw_import_job job = {0};
+    if (!inspect_source(cli->args[0], &topology) || !kw_cli_open_proxy(cli)) {
+        kw_topology_unref(topology);
+        return KW_EXIT_FAILED;
     }
-    const struct kw_import_key *key = import->changed.first;
-    while (key != NULL && key->is_late) key = key->next;
-    return key == NULL && import->feed != NULL && import->offset >= import->target_offset;
+    options.target = kw_cli_address_format(proxy, cli->host, cli->port);
+    options.target_login = kw_cli_credentials()->proxy;
+    options.target_login.peer = KW_TLS_PROXIES;
+    options.target_is_proxy = true;
+    options.not_empty_hint = "Otherwise, choose an empty database with --db and --into.";
+    if (dry_run) options.inspect = kw_import_preview_page;
+    options.prepare = kw_import_learn_queues;
+    options.to_target = to_target;
+    options.to_source = to_source;
+    options.cut_over = switches ? cut_over : NULL;
+    options.retry_ms = KW_IMPORT_SWITCH_RETRY_MS;
+    options.json = cli->json;
+    if (cli->json) kw_report_reserve_output();
+    int code = kw_import_job_open(&job, &options, topology, cli->args[0]) ? run_job(&job) : KW_EXIT_FAILED;
+    kw_import_job_close(&job);
+    kw_topology_unref(topology);
+    return code;
 }
+
+static int run_verify(struct kw_cli_context *cli) {
+    options.inspect = kw_import_verify_page;
+    return run_import(cli);
+}
+
+/* ---- Command line */
+
+static bool check(struct kw_cli_context *cli) {
+    select_databases(cli->args[0]);
+    if (into >= KW_DATABASES_MAX) {
+        kw_report_error("Keyway has only databases 0 to 15. Choose one for database %u with --into.", into);
+        return false;
+    }
+    if (dry_run && cli->json) {
+        kw_report_error("Pass either --dry-run or --json, not both.");
+        return false;
+    }
+    options.source_login = kw_cli_credentials()->source;
+    options.source_login.role = "source";
+    return kw_cli_external_apply(cli, &options.source_login);
+}
+
+static const struct kw_cli_option options_table[] = {
+    {"db", "N", "Import only this database of the source (default: all databases)", .number = &only_database,
+     .max = INT32_MAX},
+    {"into", "N", "Write database 0, or the one in --db, to this database (default: the same number)", .number = &into,
+     .max = KW_DATABASES_MAX - 1},
+    {"cluster", NULL, "Import the entire Redis Cluster that SOURCE belongs to", .flag = &is_cluster},
+    {"switch", NULL, "Once in sync, pause writes, copy the last changes and make the source read-only",
+     .flag = &switches, .actions = COPY},
+    {"dry-run", NULL, "Show what would be copied and how much memory it needs, without changing anything",
+     .flag = &dry_run, .actions = COPY},
+    {"force", NULL,
+     "Allow --switch with --db or --into, although other databases become read-only without being copied",
+     .flag = &kw_cli.force, .actions = COPY},
+    {"no-follow", NULL, "Exit as soon as the data is in sync", .flag = &options.no_follow, .actions = COPY},
+    {"skip-offline", NULL,
+     "Do not wait for a replica that is offline, or for an unreachable proxy that an interrupted run has used",
+     .flag = &options.skips_offline},
+    {"share", "PERCENT", "Use at most this percentage of the source's time (default: 30)", .number = &options.share,
+     .min = 1, .max = 100},
+    {"state", "FILE", "Save progress to FILE (default: keyway-import-SOURCE[-DB] in the current directory)",
+     .string = &options.state, .actions = COPY},
+    KW_CLI_JSON_OPTION(0),
+    KW_CLI_EXTERNAL_OPTIONS("source", "KEYWAY_SOURCE_PASSWORD"),
+    {"username", "USER", "Same as --source-username", .string = &kw_cli.external.user},
+    {0},
+};
+
+static const struct kw_cli_command actions[] = {
+    {"verify", run_verify, VERIFY, .min_args = 1, .max_args = 1, .synopsis = "SOURCE"}, {0}};
+
+const struct kw_cli_command kw_cli_command_import = {
+    .name = "import",
+    .server = KW_CLI_SERVER_SOURCE,
+    .run = run_import,
+    .bit = COPY,
+    .actions = actions,
+    .options = options_table,
+    .check = check,
+    .min_args = 1,
+    .max_args = 1,
+    .missing_args = "Missing source address. Run `keyway-cli import HOST:PORT`.",
+    .extra_arg_hint = "Run `keyway-cli import --help` for usage.",
+};

@@ -1,14 +1,14 @@
 /*
- * Runs a job. The sources advance through their phases (import.c) round-robin, one page at a time,
- * until the job can cut over. A job that stops earlier can be resumed (state.c).
+ * Runs a job. The sources advance through their phases (phases.c) round-robin, one page at a time,
+ * until the job can cut over. A job that stops earlier can be resumed (checkpoint.c).
  */
 #include <stdio.h>
 #include <unistd.h>
 
 #include "base/alloc.h"
 #include "base/clock.h"
-#include "cli/import/import.h"
-#include "cli/import/switch.h"
+#include "cli/import/cutover.h"
+#include "cli/import/job.h"
 #include "cli/lib/process.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"

@@ -9,9 +9,9 @@
 
 #include "base/alloc.h"
 #include "base/clock.h"
-#include "cli/import/import.h"
-#include "cli/lib/keys.h"
-#include "cli/lib/link.h"
+#include "cli/connect/key_scan.h"
+#include "cli/connect/link.h"
+#include "cli/import/job.h"
 #include "cli/lib/process.h"
 #include "cli/lib/screen.h"
 #include "cluster/nodes/lock_module.h"

@@ -3,7 +3,7 @@
 #include <unistd.h>
 
 #include "base/clock.h"
-#include "cli/import/import.h"
+#include "cli/import/job.h"
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
 

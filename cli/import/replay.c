@@ -5,7 +5,7 @@
  */
 #include <string.h>
 
-#include "cli/import/import.h"
+#include "cli/import/job.h"
 #include "cluster/catalog/command.h"
 #include "cluster/redis_reply.h"
 #include "lua/library/library.h"

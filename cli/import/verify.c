@@ -8,8 +8,8 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "cli/import/import.h"
-#include "cli/import/rebuild.h"
+#include "cli/import/data_types.h"
+#include "cli/import/job.h"
 #include "cli/lib/format.h"
 #include "cli/lib/process.h"
 #include "cli/lib/report.h"

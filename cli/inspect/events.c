@@ -7,7 +7,7 @@
 #include <time.h>
 
 #include "base/error.h"
-#include "cli/lib/command.h"
+#include "cli/command/command.h"
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"

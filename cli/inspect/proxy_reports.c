@@ -12,9 +12,9 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "cli/lib/command.h"
+#include "cli/command/command.h"
+#include "cli/connect/link.h"
 #include "cli/lib/format.h"
-#include "cli/lib/link.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
 #include "cluster/redis_reply.h"

@@ -2,7 +2,7 @@
 #ifndef KW_CLI_INSPECT_PROXY_REPORTS_H
 #define KW_CLI_INSPECT_PROXY_REPORTS_H
 
-#include "cli/lib/node_pool.h"
+#include "cli/connect/node_pool.h"
 
 struct kw_cli_hot_row {
     char *name; /* owned; the stored key name, or "" for a slot */

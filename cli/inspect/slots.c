@@ -8,11 +8,11 @@
 #include <stdlib.h>
 
 #include "base/alloc.h"
+#include "cli/command/command.h"
+#include "cli/connect/key_scan.h"
+#include "cli/connect/node_pool.h"
 #include "cli/inspect/proxy_reports.h"
-#include "cli/lib/command.h"
 #include "cli/lib/format.h"
-#include "cli/lib/keys.h"
-#include "cli/lib/node_pool.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
 #include "cluster/redis_reply.h"

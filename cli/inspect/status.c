@@ -16,10 +16,10 @@
 
 #include "base/base.h"
 #include "base/error.h"
-#include "cli/lib/cluster.h"
-#include "cli/lib/command.h"
+#include "cli/command/command.h"
+#include "cli/connect/attached_cluster.h"
+#include "cli/connect/link.h"
 #include "cli/lib/format.h"
-#include "cli/lib/link.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
 #include "cluster/redis_reply.h"

@@ -8,7 +8,7 @@
 #include <stdint.h>
 
 #include "base/str.h"
-#include "cli/lib/meta_link.h"
+#include "cli/connect/meta_link.h"
 
 enum { KW_CLI_STATUS_MEMBERS_MAX = 16 };
 

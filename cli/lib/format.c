@@ -223,3 +223,41 @@ void kw_cli_json_print(json_t *value) {
     kw_str_append_text(&out, "\n");
     kw_cli_output(&out);
 }
+
+/* ---- Help, for an 80-column terminal */
+
+enum { HELP_WIDTH = 80, TERM_BYTES = 64 };
+
+#define DEFAULT_LABEL "(default: " /* stays on the same line as the next word */
+
+void kw_cli_help_words(FILE *out, const char *text, size_t len, int column) {
+    int at = column;
+    for (const char *end = text + len; text < end;) {
+        int label = strncmp(text, DEFAULT_LABEL, strlen(DEFAULT_LABEL)) == 0 ? (int)strlen(DEFAULT_LABEL) : 0;
+        int word = label + (int)strcspn(text + label, " \n");
+        if (at > column && at + 1 + word > HELP_WIDTH) {
+            (void)fprintf(out, "\n%*s", column, "");
+            at = column;
+        }
+        at += fprintf(out, "%s%.*s", at > column ? " " : "", word, text);
+        text += word + (text[word] != '\0');
+    }
+    (void)fputc('\n', out);
+}
+
+void kw_cli_help_row(FILE *out, const char *term, int column, const char *text) {
+    KW_ASSERT(column < HELP_WIDTH);
+    int at = fprintf(out, "  %s", term);
+    if (at + 2 > column) {
+        (void)fputc('\n', out);
+        at = 0;
+    }
+    (void)fprintf(out, "%*s", column - at, "");
+    kw_cli_help_words(out, text, strlen(text), column);
+}
+
+void kw_cli_help_option(FILE *out, const char *name, const char *value, const char *text) {
+    char term[TERM_BYTES];
+    (void)snprintf(term, sizeof(term), "--%s%s%s", name, value != NULL ? " " : "", value != NULL ? value : "");
+    kw_cli_help_row(out, term, KW_CLI_OPTION_COLUMN, text);
+}

@@ -12,7 +12,7 @@ enum kw_exit {
     KW_EXIT_NOT_RUNNING = 3,  /* `local status` only */
     KW_EXIT_DEGRADED = 3,     /* the command ran and found problems */
     KW_EXIT_DOWN = 4,         /* `status`, `doctor` and `local status`: some slots are unavailable */
-    KW_EXIT_INTERRUPTED = 130 /* Ctrl-C or SIGTERM; see change.h */
+    KW_EXIT_INTERRUPTED = 130 /* Ctrl-C or SIGTERM; see dry_run.h */
 };
 
 /* The suffix of a regular plural: "1 key", "2 keys". */

@@ -10,8 +10,8 @@
 #include <stdbool.h>
 #include <stdint.h>
 
+#include "cli/connect/meta_link.h"
 #include "cli/lib/local_state.h"
-#include "cli/lib/meta_link.h"
 #include "cluster/migration/slot_set.h"
 #include "cluster/topology/topology.h"
 

@@ -19,11 +19,11 @@
 #include "base/error.h"
 #include "base/random.h"
 #include "base/str.h"
+#include "cli/connect/target.h"
 #include "cli/lib/report.h"
-#include "cli/lib/target.h"
 #include "cli/local/local.h"
 #include "cli/manage/attach.h"
-#include "cli/manage/node_settings.h"
+#include "cli/manage/node_config.h"
 #include "cluster/redis_reply.h"
 
 #define PROGRAM "keyway-meta"

@@ -16,12 +16,12 @@
 #include "base/clock.h"
 #include "base/error.h"
 #include "base/file.h"
-#include "cli/lib/link.h"
-#include "cli/lib/redis_node.h"
+#include "cli/connect/link.h"
+#include "cli/connect/redis_node.h"
 #include "cli/lib/report.h"
 #include "cli/local/local.h"
 #include "cli/manage/attach.h"
-#include "cli/manage/node_settings.h"
+#include "cli/manage/node_config.h"
 #include "cluster/redis_reply.h"
 
 enum { POLL_MS = 50, VIEW_TIMEOUT_MS = 1000, FORM_TIMEOUT_MS = 10000 };

@@ -15,7 +15,7 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "base/file.h"
-#include "cli/lib/change.h"
+#include "cli/lib/dry_run.h"
 #include "cli/lib/report.h"
 #include "cli/local/local.h"
 

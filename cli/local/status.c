@@ -8,10 +8,10 @@
 
 #include "base/alloc.h"
 #include "base/error.h"
+#include "cli/connect/link.h"
+#include "cli/connect/target.h"
 #include "cli/lib/format.h"
-#include "cli/lib/link.h"
 #include "cli/lib/report.h"
-#include "cli/lib/target.h"
 #include "cli/local/local.h"
 #include "cluster/redis_reply.h"
 

@@ -19,12 +19,12 @@
 #include "base/base.h"
 #include "base/error.h"
 #include "base/random.h"
-#include "cli/lib/command.h"
+#include "cli/command/command.h"
 #include "cli/lib/format.h"
 #include "cli/lib/process.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
-#include "cli/lock/job.h"
+#include "cli/lock/watchdog.h"
 #include "cluster/redis_reply.h"
 
 /* ---- run */

@@ -4,8 +4,8 @@
 
 #include <stdbool.h>
 
-#include "cli/lib/command.h"
-#include "cli/lib/meta_link.h"
+#include "cli/command/command.h"
+#include "cli/connect/meta_link.h"
 #include "cluster/topology/seeds.h"
 
 /* Redis nodes that a command has been given. Pointers are borrowed. */

@@ -10,9 +10,9 @@
 
 #include "base/alloc.h"
 #include "base/clock.h"
-#include "cli/lib/command.h"
-#include "cli/lib/link.h"
-#include "cli/lib/redis_node.h"
+#include "cli/command/command.h"
+#include "cli/connect/link.h"
+#include "cli/connect/redis_node.h"
 #include "cli/lib/report.h"
 #include "cli/manage/attach.h"
 #include "cli/manage/node.h"

@@ -8,9 +8,9 @@
 #include <string.h>
 #include <strings.h>
 
-#include "cli/lib/cluster.h"
-#include "cli/lib/command.h"
-#include "cli/lib/redis_node.h"
+#include "cli/command/command.h"
+#include "cli/connect/attached_cluster.h"
+#include "cli/connect/redis_node.h"
 #include "cli/lib/report.h"
 #include "cluster/redis_reply.h"
 

@@ -9,8 +9,8 @@
 
 #include "base/clock.h"
 #include "base/error.h"
-#include "cli/lib/cluster.h"
-#include "cli/lib/command.h"
+#include "cli/command/command.h"
+#include "cli/connect/attached_cluster.h"
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
 #include "cluster/redis_reply.h"

@@ -1,8 +1,8 @@
 /*
  * `keyway-cli families`: lists the key families with a proxy's counters, and changes them through KEYWAY FAMILY.
  *
- * The action `check` scans every shard (keys.h) and checks the key names against the families. It reports each kind of
- * violation with an example, and slots that a family has overloaded. It changes nothing.
+ * The action `check` scans every shard (key_scan.h) and checks the key names against the families. It reports each kind
+ * of violation with an example, and slots that a family has overloaded. It changes nothing.
  */
 #include <stdio.h>
 #include <string.h>
@@ -10,11 +10,11 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/str.h"
+#include "cli/command/command.h"
+#include "cli/connect/key_scan.h"
+#include "cli/connect/link.h"
 #include "cli/lib/args.h"
-#include "cli/lib/command.h"
 #include "cli/lib/format.h"
-#include "cli/lib/keys.h"
-#include "cli/lib/link.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
 #include "cluster/keyspace/family.h"

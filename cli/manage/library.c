@@ -7,9 +7,9 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "cli/command/command.h"
+#include "cli/connect/link.h"
 #include "cli/lib/args.h"
-#include "cli/lib/command.h"
-#include "cli/lib/link.h"
 #include "cli/lib/report.h"
 #include "cluster/redis_reply.h"
 #include "lua/library/library.h"

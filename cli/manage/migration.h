@@ -6,8 +6,8 @@
 #include <stddef.h>
 
 #include "base/str.h"
-#include "cli/lib/command.h"
-#include "cli/lib/meta_link.h"
+#include "cli/command/command.h"
+#include "cli/connect/meta_link.h"
 #include "cluster/slot.h"
 
 /* Enough for any plan, because a transfer takes six arguments and has at least one slot. */

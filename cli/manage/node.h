@@ -5,8 +5,8 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-#include "cli/lib/credentials.h"
-#include "cli/lib/meta_link.h"
+#include "cli/connect/credentials.h"
+#include "cli/connect/meta_link.h"
 
 enum { KW_CLI_NODE_POLL_MS = 25, KW_CLI_NODE_ANSWER_MS = 2000 };
 

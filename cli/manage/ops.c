@@ -2,7 +2,7 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "cli/lib/command.h"
+#include "cli/command/command.h"
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"

@@ -5,10 +5,10 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "cli/command/command.h"
+#include "cli/connect/link.h"
 #include "cli/inspect/status.h"
-#include "cli/lib/command.h"
 #include "cli/lib/format.h"
-#include "cli/lib/link.h"
 #include "cli/lib/process.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"

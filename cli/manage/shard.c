@@ -3,10 +3,10 @@
  * Removing migrates the slots away and then removes the nodes. Every step is idempotent, so an interrupted command can
  * be repeated.
  */
+#include "cli/command/command.h"
+#include "cli/connect/redis_node.h"
 #include "cli/inspect/status.h"
-#include "cli/lib/command.h"
 #include "cli/lib/format.h"
-#include "cli/lib/redis_node.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
 #include "cli/manage/migration.h"

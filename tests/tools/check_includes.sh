@@ -34,6 +34,8 @@ meta/state meta/settings
 meta/client
 
 cli/lib
+cli/connect
+cli/command
 cli/inspect
 cli/manage
 cli/local cli/lock cli/doctor

@@ -15,7 +15,7 @@
 #include "base/alloc.h"
 #include "base/error.h"
 #include "base/str.h"
-#include "cli/lib/redis_node.h"
+#include "cli/connect/redis_node.h"
 #include "cluster/topology/seeds.h"
 #include "cluster/topology/topology.h"
 

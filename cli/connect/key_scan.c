@@ -1,0 +1,216 @@
+/*
+ * In each round of a scan, every node gets one pipeline: the queries for the keys of its last page, and the SCAN for
+ * the next. Replies are read node by node while the other nodes work. Losing a node stops only that node's scan.
+ */
+#include "cli/connect/key_scan.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/clock.h"
+#include "cli/connect/link.h"
+#include "cli/lib/process.h"
+#include "cli/lib/report.h"
+#include "cluster/keyspace/family_change.h"
+#include "cluster/keyspace/namespace.h"
+#include "cluster/nodes/lock_module.h"
+#include "cluster/redis_reply.h"
+
+enum { PAGE_KEYS = 200, PAUSE_MAX_MS = 2000, ARGS_MAX = 4 };
+
+struct scanner {
+    struct kw_cli_pool_node *node; /* borrowed */
+    unsigned index;                /* of the node in the pool */
+    redisReply *page;              /* owned; the last SCAN reply, or NULL before the first */
+    char cursor[24];
+    unsigned long long seen;
+    bool done;
+};
+
+/* ---- Sending */
+
+static void append_query(redisContext *link, const char *query, const redisReply *key) {
+    const char *argv[ARGS_MAX];
+    size_t lens[ARGS_MAX];
+    int count = 0;
+    for (const char *at = query; *at != '\0'; at += lens[count++], at += *at == ' ') {
+        KW_ASSERT(count + 1 < ARGS_MAX);
+        argv[count] = at;
+        lens[count] = strcspn(at, " ");
+    }
+    argv[count] = key->str;
+    lens[count++] = key->len;
+    (void)redisAppendCommandArgv(link, count, argv, lens);
+}
+
+static bool has_more(const struct scanner *scanner) {
+    return scanner->page == NULL || strcmp(scanner->cursor, "0") != 0;
+}
+
+static void send_page(struct scanner *scanner, const struct kw_cli_key_scan *scan) {
+    const redisReply *keys = kw_redis_at(scanner->page, 1);
+    if (scanner->node->link == NULL) return;
+    for (size_t i = 0; i < kw_redis_len(keys); i++) {
+        for (unsigned q = 0; q < scan->query_count; q++)
+            append_query(scanner->node->link, scan->queries[q], keys->element[i]);
+    }
+    if (has_more(scanner))
+        (void)redisAppendCommand(scanner->node->link, "SCAN %s COUNT %d", scanner->cursor, PAGE_KEYS);
+    kw_cli_pool_node_flush(scanner->node);
+}
+
+/* ---- Receiving */
+
+static bool receive_key(struct scanner *scanner, const struct kw_cli_key_scan *scan, const redisReply *name) {
+    redisReply *replies[KW_CLI_KEYS_QUERIES_MAX] = {0};
+    bool complete = true;
+    for (unsigned q = 0; q < scan->query_count && complete; q++) {
+        replies[q] = kw_cli_pool_node_reply(scanner->node);
+        complete = replies[q] != NULL;
+    }
+    struct kw_cli_key key = {.node = scanner->index, .name = name, .replies = replies};
+    if (complete && !kw_module_is_record(name->str, name->len) &&
+        (scan->max_keys == 0 || scanner->seen < scan->max_keys)) {
+        scan->on_key(scan->ctx, &key);
+        scanner->seen++;
+    }
+    for (unsigned q = 0; q < scan->query_count; q++) freeReplyObject(replies[q]);
+    return complete;
+}
+
+static void receive_page(struct scanner *scanner, const struct kw_cli_key_scan *scan) {
+    const redisReply *keys = kw_redis_at(scanner->page, 1);
+    bool more = has_more(scanner), complete = true;
+    for (size_t i = 0; i < kw_redis_len(keys) && complete; i++) complete = receive_key(scanner, scan, keys->element[i]);
+    freeReplyObject(scanner->page);
+    scanner->page = complete && more ? kw_cli_pool_node_reply(scanner->node) : NULL;
+    if (kw_redis_is(scanner->page, REDIS_REPLY_ERROR)) {
+        scanner->node->rejects_scan = true;
+        (void)snprintf(scanner->node->error, sizeof(scanner->node->error), "%.127s", scanner->page->str);
+    }
+    scanner->done = kw_redis_len(scanner->page) != 2 || (scan->max_keys > 0 && scanner->seen >= scan->max_keys);
+    if (scanner->done) return;
+    (void)snprintf(scanner->cursor, sizeof(scanner->cursor), "%s", kw_redis_string(kw_redis_at(scanner->page, 0)));
+}
+
+/* ---- Scan loop */
+
+/* Sleeps so that the scan uses only `share` percent of the nodes' time. */
+static void throttle(uint64_t took_us, unsigned share) {
+    uint64_t pause_ms = took_us * (100 - share) / share / 1000;
+    if (pause_ms > 0) kw_process_pause_ms(pause_ms < PAUSE_MAX_MS ? (unsigned)pause_ms : PAUSE_MAX_MS);
+}
+
+static bool run_round(struct scanner *scanners, unsigned count, const struct kw_cli_key_scan *scan) {
+    bool more = false;
+    for (unsigned i = 0; i < count; i++) {
+        if (!scanners[i].done) send_page(&scanners[i], scan);
+    }
+    for (unsigned i = 0; i < count; i++) {
+        if (!scanners[i].done) receive_page(&scanners[i], scan);
+        more = more || !scanners[i].done;
+    }
+    return more;
+}
+
+unsigned long long kw_cli_keys_scan(struct kw_cli_node_pool *pool, const unsigned *nodes, unsigned count,
+                                    const struct kw_cli_key_scan *scan) {
+    KW_ASSERT(scan->share >= 1 && scan->share <= 100);
+    KW_ASSERT(scan->query_count <= KW_CLI_KEYS_QUERIES_MAX && scan->on_key != NULL);
+    struct scanner *scanners = kw_calloc(count + 1, sizeof(*scanners));
+    uint64_t deadline_ms = scan->limit_ms > 0 ? kw_clock_ms() + scan->limit_ms : UINT64_MAX;
+    unsigned long long seen = 0;
+    for (unsigned i = 0; i < count; i++) {
+        KW_ASSERT(nodes[i] < pool->count);
+        scanners[i] = (struct scanner){.node = &pool->nodes[nodes[i]], .index = nodes[i], .cursor = "0"};
+    }
+    for (bool more = true;
+         more && kw_clock_ms() < deadline_ms && (scan->should_stop == NULL || !scan->should_stop());) {
+        uint64_t begun_us = kw_clock_us();
+        more = run_round(scanners, count, scan);
+        seen = 0;
+        for (unsigned i = 0; i < count; i++) seen += scanners[i].seen;
+        if (scan->on_page != NULL) scan->on_page(scan->ctx, seen);
+        if (more) throttle(kw_clock_us() - begun_us, scan->share);
+    }
+    for (unsigned i = 0; i < count; i++) freeReplyObject(scanners[i].page);
+    kw_free(scanners);
+    return seen;
+}
+
+/* ---- Key names */
+
+static void name_show(struct kw_str *out, const char *name, size_t len, size_t max_len) {
+    for (size_t i = 0; i < len && i < max_len; i++) {
+        bool plain = name[i] > ' ' && name[i] <= '~' && name[i] != '\\';
+        kw_str_printf(out, plain ? "%c" : "\\x%02x", (unsigned char)name[i]);
+    }
+    if (len > max_len) kw_str_append_text(out, "...");
+}
+
+void kw_cli_keys_format(struct kw_str *out, const char *name, size_t len, size_t max_len) {
+    const struct kw_namespace *space = kw_namespace_of_stored(name, len);
+    char *buffer = kw_malloc(len + 1);
+    struct kw_arg client_name = space != NULL ? kw_namespace_restore(space, name, len, buffer) : (struct kw_arg){0};
+    struct kw_arg shown =
+        client_name.data != NULL ? client_name : kw_patterns_strip_learned((struct kw_arg){name, len});
+    name_show(out, shown.data, shown.len, max_len);
+    if (client_name.data != NULL && space->database > 0) kw_str_printf(out, " (database %u)", space->database);
+    kw_free(buffer);
+}
+
+enum { WORDS_MAX = 24, WHY_SIZE = 200 };
+
+/* Returns `families` with a row of KEYWAY FAMILY LIST appended, or NULL. Frees `families`. */
+static struct kw_families *append_row(struct kw_families *families, const redisReply *row, char why[WHY_SIZE]) {
+    const char *name = kw_redis_map_string(row, "name"), *pattern = kw_redis_map_string(row, "pattern");
+    const char *rules = kw_redis_map_string(row, "options");
+    struct kw_arg words[WORDS_MAX] = {{name, strlen(name)}, {pattern, strlen(pattern)}}, rest = {rules, strlen(rules)};
+    size_t count = 2;
+    while (rest.len > 0 && count < WORDS_MAX) words[count++] = kw_arg_cut(&rest, ' ');
+    struct kw_families *longer = kw_families_edit(families, words, count, why, WHY_SIZE);
+    kw_families_free(families);
+    return longer;
+}
+
+/* Queries a proxy, because only proxies know these settings in a deployment without the metadata service. */
+bool kw_cli_naming_read(struct kw_cli_naming *naming, redisContext *proxy) {
+    char why[WHY_SIZE] = "no response";
+    redisReply *config = kw_cli_link_command(proxy, "CONFIG GET databases databases-spread");
+    redisReply *list = kw_cli_link_command(proxy, "KEYWAY FAMILY LIST");
+    *naming =
+        (struct kw_cli_naming){.databases = (unsigned)strtoul(kw_redis_map_string(config, "databases"), NULL, 10)};
+    if (naming->databases > 0 &&
+        kw_namespace_parse_spread(kw_redis_map_string(config, "databases-spread"), &naming->spread) && list != NULL &&
+        list->type == REDIS_REPLY_ARRAY)
+        naming->families = kw_families_new("", why, sizeof(why));
+    for (size_t i = 0; i < kw_redis_len(list) && naming->families != NULL; i++)
+        naming->families = append_row(naming->families, kw_redis_at(list, i), why);
+    if (naming->families != NULL)
+        kw_namespace_set_spread(naming->spread);
+    else
+        kw_report_error("Cannot read the databases and key families from the proxy: %s",
+                        kw_redis_error(config, kw_redis_error(list, why)));
+    freeReplyObject(config);
+    freeReplyObject(list);
+    return naming->families != NULL;
+}
+
+void kw_cli_naming_deinit(struct kw_cli_naming *naming) {
+    kw_families_free(naming->families);
+    naming->families = NULL;
+}
+
+int kw_cli_naming_database(const struct kw_cli_naming *naming, struct kw_arg stored) {
+    KW_ASSERT(naming->families != NULL); /* kw_cli_naming_read has succeeded */
+    if (kw_namespace_is_internal(stored.data, stored.len)) return -1;
+    return naming->databases > 1 ? (int)kw_namespace_database_of(stored.data, stored.len) : 0;
+}
+
+bool kw_cli_naming_store(const struct kw_families *families, struct kw_arg name, struct kw_str *out) {
+    if (kw_families_classify(families, name.data, name.len) > KW_FAMILY_TAGGED) return false;
+    kw_namespace_append_stored(&(struct kw_namespace){.families = families}, &name, out);
+    return true;
+}

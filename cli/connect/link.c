@@ -1,0 +1,163 @@
+/* Wraps hiredis with timeouts, TLS and authentication. The caller owns the contexts and replies. */
+#include "cli/connect/link.h"
+
+#include <errno.h>
+#include <fcntl.h>
+#include <stdarg.h>
+#include <stdio.h>
+#include <uv.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/secret.h"
+#include "cli/connect/credentials.h"
+#include "cli/connect/tls.h"
+#include "cluster/redis_reply.h"
+#include "cluster/topology/seeds.h"
+
+/*
+ * Peer addresses by descriptor. A TLS relay hides the peer from getpeername, and hiredis 0.14 has no user data field.
+ */
+static struct sockaddr_storage *addresses;
+static size_t address_count;
+
+static void record_address(int fd) {
+    socklen_t len = sizeof(*addresses);
+    if ((size_t)fd >= address_count) {
+        address_count = (size_t)fd + 1;
+        addresses = kw_realloc(addresses, address_count * sizeof(*addresses));
+    }
+    if (getpeername(fd, (struct sockaddr *)&addresses[fd], &len) != 0) addresses[fd].ss_family = AF_UNSPEC;
+}
+
+struct sockaddr_storage kw_cli_link_address(const redisContext *link) {
+    KW_ASSERT((size_t)link->fd < address_count);
+    return addresses[link->fd];
+}
+
+void kw_cli_link_set_timeout(redisContext *link, uint64_t timeout_ms) {
+    (void)redisSetTimeout(link, (struct timeval){(long)(timeout_ms / 1000), (long)(timeout_ms % 1000) * 1000L});
+}
+
+/* Starts TLS and sends PING. In TLS 1.3, only the first reply shows whether the client certificate was accepted. */
+static bool start_tls(redisContext *link, enum kw_tls_peer peer, const char *host, struct timeval timeout, char *error,
+                      size_t error_size) {
+    int err = kw_cli_tls_secure(link->fd, peer, host);
+    if (err != 0) {
+        (void)snprintf(error, error_size, "TLS: %s", uv_strerror(err));
+        return false;
+    }
+    redisReply *reply = redisSetTimeout(link, timeout) == REDIS_OK ? kw_cli_link_command(link, "PING") : NULL;
+    if (reply != NULL) {
+        freeReplyObject(reply);
+        return true;
+    }
+    if (!kw_cli_tls_failure(error, error_size))
+        (void)snprintf(error, error_size,
+                       "no response over TLS (the server is unresponsive, or this port does not use TLS)");
+    return false;
+}
+
+static redisContext *connect_to(enum kw_tls_peer peer, const char *host, unsigned port, unsigned timeout_ms,
+                                char *error, size_t error_size) {
+    struct timeval timeout = {.tv_sec = timeout_ms / 1000, .tv_usec = (long)(timeout_ms % 1000) * 1000L};
+    redisContext *link = redisConnectWithTimeout(host, (int)port, timeout);
+    if (link != NULL && link->err == 0 && redisSetTimeout(link, timeout) == REDIS_OK) {
+        record_address(link->fd);
+        (void)fcntl(link->fd, F_SETFD, FD_CLOEXEC); /* a child must not inherit an authenticated connection */
+        if (!kw_tls_enabled_for(peer) || start_tls(link, peer, host, timeout, error, error_size)) return link;
+    } else {
+        (void)snprintf(error, error_size, "%s",
+                       link != NULL && link->errstr[0] != '\0' ? link->errstr : "cannot connect");
+    }
+    redisFree(link);
+    return NULL;
+}
+
+redisContext *kw_cli_link_open(uint16_t port, unsigned timeout_ms) {
+    char error[128];
+    return connect_to(KW_TLS_NODES, "127.0.0.1", port, timeout_ms, error, sizeof(error));
+}
+
+redisContext *kw_cli_link_open_at(enum kw_tls_peer peer, const char *host, unsigned port, const char *user,
+                                  const char *password, unsigned timeout_ms, char *error, size_t error_size) {
+    redisContext *link = connect_to(peer, host, port, timeout_ms, error, error_size);
+    if (link == NULL || password == NULL || password[0] == '\0') return link;
+    bool good = user != NULL && user[0] != '\0'
+                    ? kw_cli_link_succeeds(link, error, error_size, "AUTH %s %s", user, password)
+                    : kw_cli_link_succeeds(link, error, error_size, "AUTH %s", password);
+    if (good) return link;
+    redisFree(link);
+    return NULL;
+}
+
+redisContext *kw_cli_link_open_any_proxy(const struct kw_seed *proxies, unsigned count, unsigned timeout_ms,
+                                         char address[KW_CLI_ADDRESS_SIZE], char *error, size_t error_size) {
+    enum { CONNECT_MS = 5000 };
+    const struct kw_cli_login *login = &kw_cli_credentials()->proxy;
+    (void)snprintf(error, error_size, "no proxy is known");
+    for (unsigned i = 0; i < count; i++) {
+        kw_cli_address_format(address, proxies[i].host, proxies[i].port);
+        redisContext *link =
+            kw_cli_link_open_at(KW_TLS_PROXIES, proxies[i].host, proxies[i].port, login->user, login->password,
+                                timeout_ms < CONNECT_MS ? timeout_ms : CONNECT_MS, error, error_size);
+        if (link == NULL) continue;
+        kw_cli_link_set_timeout(link, timeout_ms);
+        return link;
+    }
+    return NULL;
+}
+
+redisContext *kw_cli_link_open_address(enum kw_tls_peer peer, const char *address, const struct kw_cli_login *login,
+                                       unsigned timeout_ms, char *error, size_t error_size) {
+    struct kw_seed *at = NULL;
+    if (kw_seeds_parse(&at, address, error, error_size) < 1) return NULL;
+    redisContext *link =
+        kw_cli_link_open_at(peer, at->host, at->port, login->user, login->password, timeout_ms, error, error_size);
+    kw_free(at);
+    return link;
+}
+
+redisContext *kw_cli_link_open_proxy(const char *address, char *error, size_t error_size) {
+    enum { TIMEOUT_MS = 2000 };
+    return kw_cli_link_open_address(KW_TLS_PROXIES, address, &kw_cli_credentials()->proxy, TIMEOUT_MS, error,
+                                    error_size);
+}
+
+redisReply *kw_cli_link_command(redisContext *link, const char *fmt, ...) {
+    va_list args;
+    va_start(args, fmt);
+    redisReply *reply = link != NULL && link->err == 0 ? redisvCommand(link, fmt, args) : NULL;
+    va_end(args);
+    return reply;
+}
+
+bool kw_cli_link_flush(redisContext *link) {
+    int done = 0;
+    while (done == 0 && redisBufferWrite(link, &done) == REDIS_OK) continue;
+    return done != 0;
+}
+
+bool kw_cli_link_succeeds(redisContext *link, char *error, size_t error_size, const char *fmt, ...) {
+    KW_ASSERT(error_size > 1);
+    va_list args;
+    va_start(args, fmt);
+    redisReply *reply = link->err == 0 ? redisvCommand(link, fmt, args) : NULL;
+    va_end(args);
+    if (reply == NULL) {
+        bool timed_out = link->err == REDIS_ERR_IO && (errno == EAGAIN || errno == EWOULDBLOCK);
+        (void)snprintf(error, error_size, "no response: %s", timed_out ? "timed out" : link->errstr);
+        return false;
+    }
+    bool good = reply->type != REDIS_REPLY_ERROR;
+    if (!good) (void)snprintf(error, error_size, "%.*s", (int)kw_secret_error_len(reply->str, reply->len), reply->str);
+    freeReplyObject(reply);
+    return good;
+}
+
+long long kw_cli_link_number(redisContext *link, const char *command, long long fallback) {
+    redisReply *reply = kw_cli_link_command(link, command);
+    long long number = kw_redis_int(reply, fallback);
+    freeReplyObject(reply);
+    return number;
+}

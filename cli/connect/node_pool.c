@@ -1,0 +1,392 @@
+/*
+ * Reads CLUSTER NODES from a seed node, connects to every node that it lists, and merges their views. The seed comes
+ * from the user, the metadata service or a proxy. Opening fails if no seed returns a topology. A node that fails later
+ * only loses its connection.
+ */
+#include "cli/connect/node_pool.h"
+
+#include <errno.h>
+#include <stdio.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/clock.h"
+#include "base/error.h"
+#include "cli/connect/attached_cluster.h"
+#include "cli/connect/link.h"
+#include "cli/connect/redis_node.h"
+#include "cli/lib/report.h"
+#include "cluster/keyspace/family.h"
+#include "cluster/keyspace/namespace.h"
+#include "cluster/redis_reply.h"
+#include "cluster/topology/shard_ids.h"
+
+enum {
+    TIMEOUT_MS = 3000,
+    FAILED_NODE_TIMEOUT_MS = 300,
+    MIN_TIMEOUT_MS = 50,
+    SEED_TIMEOUT_MS = 1000,
+    CONFIRMING_VIEWS = 16,
+    PROXY_TIMEOUT_MS = 10000
+};
+
+/* ---- Single nodes */
+
+static void disconnect(struct kw_cli_pool_node *node, const char *why) {
+    (void)snprintf(node->error, sizeof(node->error), "%.127s", why);
+    redisFree(node->link);
+    node->link = NULL;
+}
+
+void kw_cli_pool_node_flush(struct kw_cli_pool_node *node) {
+    if (node->link != NULL && !kw_cli_link_flush(node->link)) disconnect(node, node->link->errstr);
+}
+
+redisReply *kw_cli_pool_node_reply(struct kw_cli_pool_node *node) {
+    void *reply = NULL;
+    if (node->link == NULL) return NULL;
+    if (redisGetReply(node->link, &reply) == REDIS_OK && reply != NULL) return reply;
+    bool timed_out = node->link->err == REDIS_ERR_IO && (errno == EAGAIN || errno == EWOULDBLOCK);
+    disconnect(node, timed_out ? "timed out" : node->link->errstr);
+    return NULL;
+}
+
+redisReply *kw_cli_pool_node_command(struct kw_cli_pool_node *node, const char *format, ...) {
+    va_list args;
+    va_start(args, format);
+    if (node->link != NULL) (void)redisvAppendCommand(node->link, format, args);
+    va_end(args);
+    return kw_cli_pool_node_reply(node);
+}
+
+static void node_connect(struct kw_cli_pool_node *node, const struct kw_cli_login *login) {
+    node->link =
+        kw_cli_link_open_at(KW_TLS_NODES, node->topo->host, node->topo->port, login->user, login->password,
+                            node->topo->failed ? FAILED_NODE_TIMEOUT_MS : TIMEOUT_MS, node->error, sizeof(node->error));
+}
+
+/* ---- All nodes */
+
+static void set_timeout(struct kw_cli_pool_node *node, uint64_t ms) {
+    if (node->link != NULL) kw_cli_link_set_timeout(node->link, ms);
+}
+
+/* The nodes work in parallel, so they share one deadline. */
+redisReply **kw_cli_node_pool_broadcast(struct kw_cli_node_pool *pool, const char *format, ...) {
+    redisReply **replies = (redisReply **)kw_calloc(pool->count + 1, sizeof(*replies));
+    for (unsigned i = 0; i < pool->count; i++) {
+        va_list args;
+        va_start(args, format);
+        if (pool->nodes[i].link != NULL) (void)redisvAppendCommand(pool->nodes[i].link, format, args);
+        va_end(args);
+        kw_cli_pool_node_flush(&pool->nodes[i]);
+    }
+    uint64_t deadline_ms = kw_clock_ms() + TIMEOUT_MS;
+    for (unsigned i = 0; i < pool->count; i++) {
+        uint64_t now_ms = kw_clock_ms();
+        set_timeout(&pool->nodes[i], deadline_ms > now_ms + MIN_TIMEOUT_MS ? deadline_ms - now_ms : MIN_TIMEOUT_MS);
+        replies[i] = kw_cli_pool_node_reply(&pool->nodes[i]);
+        set_timeout(&pool->nodes[i], TIMEOUT_MS);
+    }
+    return replies;
+}
+
+void kw_cli_node_pool_free_replies(const struct kw_cli_node_pool *pool, redisReply **replies) {
+    for (unsigned i = 0; i < pool->count; i++) freeReplyObject(replies[i]);
+    kw_free((void *)replies);
+}
+
+unsigned kw_cli_node_pool_shard_index(const struct kw_cli_node_pool *pool, unsigned shard) {
+    unsigned index = 0;
+    while (index < pool->shard_count && pool->nodes[pool->primaries[index]].shard != shard) index++;
+    KW_ASSERT(index < pool->shard_count);
+    return index;
+}
+
+/* Sends READONLY, because a replica otherwise redirects its clients to the primary. */
+void kw_cli_node_pool_choose(struct kw_cli_node_pool *pool, bool replicas, unsigned *nodes) {
+    KW_ASSERT(pool->topology != NULL);
+    for (unsigned i = 0; i < pool->shard_count; i++) nodes[i] = pool->primaries[i];
+    if (!replicas) return;
+    kw_cli_node_pool_free_replies(pool, kw_cli_node_pool_broadcast(pool, "READONLY"));
+    redisReply **replies = kw_cli_node_pool_broadcast(pool, "INFO replication");
+    for (unsigned i = 0; i < pool->count; i++) {
+        const char *info = kw_redis_string(replies[i]);
+        if (pool->nodes[i].shard > 0 && kw_redis_info_is(info, "master_link_status", "up"))
+            nodes[kw_cli_node_pool_shard_index(pool, pool->nodes[i].shard)] = i;
+    }
+    for (unsigned i = 0; i < pool->shard_count; i++) pool->nodes[nodes[i]].stands_in = nodes[i] != pool->primaries[i];
+    kw_cli_node_pool_free_replies(pool, replies);
+}
+
+bool kw_cli_node_pool_report_unreachable(const struct kw_cli_node_pool *pool) {
+    bool incomplete = false;
+    for (unsigned i = 0; i < pool->shard_count; i++) {
+        const struct kw_cli_pool_node *node = &pool->nodes[pool->primaries[i]];
+        for (const struct kw_cli_pool_node *other = pool->nodes; other < pool->nodes + pool->count; other++)
+            if (other->stands_in && other->shard == node->shard) node = other;
+        if (node->link != NULL && !node->rejects_scan) continue;
+        kw_report_error("The results lack keys of shard %u, because its %s %s %s: %s", node->shard,
+                        node->stands_in ? "replica" : "primary", node->topo->addr,
+                        node->link == NULL ? "is unreachable" : "rejects SCAN", node->error);
+        incomplete = true;
+    }
+    return incomplete;
+}
+
+void kw_cli_node_pool_append_redis_cli(const struct kw_cli_node_pool *pool, unsigned node, struct kw_str *out) {
+    KW_ASSERT(node < pool->count);
+    kw_str_printf(out, "redis-cli -h %s -p %u ", pool->nodes[node].topo->host, pool->nodes[node].topo->port);
+    if (pool->login->user != NULL) kw_str_printf(out, "--user %s ", pool->login->user);
+}
+
+static void shards_count(struct kw_cli_node_pool *pool) {
+    const struct kw_topology *topology = pool->topology;
+    kw_free(pool->primaries);
+    pool->primaries = kw_calloc(pool->count + 1, sizeof(*pool->primaries));
+    pool->shard_count = 0;
+    unsigned *ids =
+        kw_topology_shard_ids(topology, (struct kw_arg){pool->shard_registry.data, pool->shard_registry.len});
+    for (unsigned i = 0; i < pool->count; i++) {
+        int primary = topology->nodes[i].primary_index;
+        pool->nodes[i].shard = primary >= 0 && topology->nodes[primary].slot_count > 0 ? ids[i] : 0;
+    }
+    for (int i = kw_topology_next_shard(topology, ids, 0); i >= 0; i = kw_topology_next_shard(topology, ids, ids[i]))
+        pool->primaries[pool->shard_count++] = (unsigned)i;
+    kw_free(ids);
+}
+
+/* Takes ownership of `topology`. Keeps the connections to known nodes, and connects to new ones. */
+static void adopt_topology(struct kw_cli_node_pool *pool, struct kw_topology *topology) {
+    struct kw_cli_pool_node *before = pool->nodes;
+    struct kw_topology *old = pool->topology;
+    unsigned count = pool->count;
+    pool->topology = topology;
+    pool->count = topology->node_count;
+    pool->nodes = kw_calloc(pool->count + 1, sizeof(*pool->nodes));
+    for (unsigned i = 0; i < pool->count; i++) {
+        int known = old != NULL ? kw_topology_find_id(old, topology->nodes[i].id) : -1;
+        if (known >= 0) pool->nodes[i] = before[known];
+        if (known >= 0) before[known].link = NULL;
+        pool->nodes[i].topo = &topology->nodes[i];
+        if (known < 0) node_connect(&pool->nodes[i], pool->login);
+    }
+    for (unsigned i = 0; i < count; i++) disconnect(&before[i], "");
+    kw_free(before);
+    kw_topology_unref(old);
+    shards_count(pool);
+}
+
+/*
+ * Merges the nodes' views. Only a node itself reports its open slots, and some may know nodes that others do not. Most
+ * views of a large cluster only confirm the topology, and are not kept.
+ */
+static void views_merge(struct kw_cli_node_pool *pool) {
+    KW_ASSERT(!pool->topology->standalone);
+    redisReply **texts = kw_cli_node_pool_broadcast(pool, "CLUSTER NODES");
+    struct kw_topo_view **views = (struct kw_topo_view **)kw_calloc(pool->count + 1, sizeof(*views));
+    bool *disputed = kw_calloc(pool->count + 1, sizeof(*disputed));
+    size_t count = 0;
+    for (unsigned i = 0; i < pool->count; i++) {
+        const char *text = kw_redis_string(texts[i]);
+        if (kw_topo_view_parse(&views[count], text, strlen(text), pool->nodes[i].topo->host) != 0) continue;
+        bool agrees = kw_topo_view_compare(views[count], pool->topology, disputed);
+        if (count < CONFIRMING_VIEWS || !agrees || disputed[i])
+            count++;
+        else
+            kw_topo_view_free(views[count]);
+    }
+    kw_free(disputed);
+    kw_cli_node_pool_free_replies(pool, texts);
+    struct kw_topology *merged = kw_topology_merge((const struct kw_topo_view *const *)views, count, pool->topology);
+    if (merged != NULL) adopt_topology(pool, merged);
+    for (size_t i = 0; i < count; i++) kw_topo_view_free(views[i]);
+    kw_free((void *)views);
+}
+
+/* ---- Discovery */
+
+static int discover_from_node(struct kw_cli_node_pool *pool, struct kw_cli_redis_node *node) {
+    unsigned self;
+    enum kw_cli_redis_kind kind;
+    int rc = kw_cli_redis_node_kind(node, &kind);
+    if (rc != 0) return rc;
+    if (kind == KW_CLI_REDIS_KEYWAY) return kw_cli_redis_node_reject_keyway(node);
+    struct kw_topology *topology = kind == KW_CLI_REDIS_SINGLE ? kw_topology_standalone(node->host, node->port)
+                                                               : kw_cli_redis_node_topology(node, &self, NULL);
+    if (topology == NULL) return KW_EPROTOCOL;
+    adopt_topology(pool, topology);
+    if (kind == KW_CLI_REDIS_CLUSTERED) views_merge(pool);
+    return 0;
+}
+
+static int discover_from_address(struct kw_cli_node_pool *pool, const char *address) {
+    struct kw_cli_redis_node node;
+    int rc = kw_cli_redis_node_open_at(&node, address, pool->login, TIMEOUT_MS);
+    if (rc != 0) return rc;
+    rc = discover_from_node(pool, &node);
+    kw_cli_redis_node_close(&node);
+    return rc;
+}
+
+/*
+ * Returns the topology according to one node, or NULL without reporting an error. With `complete`, rejects a view that
+ * has unusable addresses.
+ */
+static struct kw_topology *fetch_topology(const struct kw_cli_login *login, const char *address, bool complete) {
+    char error[128];
+    struct kw_seed at;
+    struct kw_topo_view *view = NULL;
+    struct kw_topology *topology = NULL;
+    if (!kw_seed_parse(address, strlen(address), &at)) return NULL;
+    redisContext *link = kw_cli_link_open_at(KW_TLS_NODES, at.host, at.port, login->user, login->password,
+                                             SEED_TIMEOUT_MS, error, sizeof(error));
+    redisReply *reply = kw_cli_link_command(link, "CLUSTER NODES");
+    const char *text = kw_redis_string(reply);
+    if (kw_topo_view_parse(&view, text, strlen(text), at.host) == 0 &&
+        !(complete && kw_topo_view_unusable_address(view, 0)))
+        topology = kw_topology_merge((const struct kw_topo_view *const *)&view, 1, NULL);
+    else if (strstr(kw_redis_error(reply, ""), "cluster support disabled") != NULL)
+        topology = kw_topology_standalone(at.host, at.port);
+    kw_topo_view_free(view);
+    freeReplyObject(reply);
+    redisFree(link);
+    return topology;
+}
+
+static bool discover_from_seed(struct kw_cli_node_pool *pool, const char *address, bool complete) {
+    struct kw_topology *topology = fetch_topology(pool->login, address, complete);
+    if (topology == NULL) return false;
+    adopt_topology(pool, topology);
+    if (!topology->standalone) views_merge(pool);
+    return true;
+}
+
+static bool report_no_topology(void) {
+    kw_report_error("Cannot read the cluster topology from any Redis node. Check that the nodes are running. If they "
+                    "require a password, set " KW_CLI_PASSWORD_HINT ", and pass --username for an ACL user.");
+    return false;
+}
+
+/* Prefers the nodes that the service reaches, and among them those that know every address. */
+static bool discover_from_seeds(struct kw_cli_node_pool *pool, const redisReply *nodes) {
+    enum { COMPLETE, REACHABLE, UNREACHABLE };
+    for (int pass = COMPLETE; pass <= UNREACHABLE; pass++) {
+        KW_REDIS_FOREACH (node, nodes) {
+            if ((kw_redis_map_int(node, "reachable", 0) == 1) != (pass != UNREACHABLE)) continue;
+            if (discover_from_seed(pool, kw_redis_map_string(node, "address"), pass == COMPLETE)) return true;
+        }
+    }
+    return report_no_topology();
+}
+
+/* Numbers the shards as the proxy does, which remembers their IDs while the metadata service is down. */
+static void adopt_shard_ids(struct kw_cli_node_pool *pool, const char *info) {
+    KW_ASSERT(pool->shard_registry.len == 0);
+    struct kw_cli_info_shard shard;
+    unsigned highest = 0;
+    for (const char *at = info; kw_cli_info_next_shard(&at, &shard);) highest = shard.id > highest ? shard.id : highest;
+    kw_str_printf(&pool->shard_registry, "%u\n", highest);
+    for (unsigned i = 0; i < pool->count; i++) {
+        const struct kw_topo_node *node = pool->nodes[i].topo;
+        for (const char *at = info; kw_cli_info_next_shard(&at, &shard);) {
+            if (strcmp(shard.primary, node->addr) == 0)
+                kw_str_printf(&pool->shard_registry, "%s %u primary\n", node->id, shard.id);
+        }
+    }
+    shards_count(pool);
+}
+
+/* Uses the primaries that a proxy lists, and closes the link to the service. Returns false without reporting an error.
+ */
+static bool discover_from_proxy(struct kw_cli_node_pool *pool) {
+    char error[128];
+    struct kw_cli_info_shard shard;
+    bool found = false;
+    if (pool->meta->target.proxy_count == 0) return false;
+    redisContext *proxy = kw_cli_link_open_any_proxy(pool->meta->target.proxies, pool->meta->target.proxy_count,
+                                                     PROXY_TIMEOUT_MS, pool->proxy, error, sizeof(error));
+    redisReply *info = kw_cli_link_command(proxy, "INFO keyway");
+    for (int complete = 1; complete >= 0; complete--) {
+        for (const char *at = kw_redis_string(info); !found && kw_cli_info_next_shard(&at, &shard);)
+            found = discover_from_seed(pool, shard.primary, complete);
+    }
+    if (found) {
+        adopt_shard_ids(pool, kw_redis_string(info));
+        pool->meta_unreachable = !pool->meta->absent;
+        kw_cli_meta_close(pool->meta);
+        pool->meta = NULL;
+    }
+    freeReplyObject(info);
+    redisFree(proxy);
+    return found;
+}
+
+redisReply *kw_cli_node_pool_families(const struct kw_cli_node_pool *pool) {
+    if (pool->meta == NULL) return NULL;
+    return kw_cli_meta_call(pool->meta, KW_CLI_META_ANY, "GET", "families", KW_FAMILIES_ROW, NULL);
+}
+
+/* Loads the key families for kw_cli_keys_format. They are kept until the process exits. */
+static void load_families(struct kw_cli_node_pool *pool) {
+    char why[160];
+    redisReply *reply = kw_cli_node_pool_families(pool);
+    static struct kw_families *families;
+    if (families == NULL) families = kw_families_new(kw_redis_string(reply), why, sizeof(why));
+    if (families != NULL) kw_namespace_set_families(families);
+    freeReplyObject(reply);
+}
+
+/* Without a registry, the shards are numbered in slot order. */
+static void load_shard_registry(struct kw_cli_node_pool *pool) {
+    redisReply *reply = kw_cli_meta_call(pool->meta, KW_CLI_META_ANY, "GET", "cluster", KW_SHARD_REGISTRY_KEY, NULL);
+    kw_str_append_text(&pool->shard_registry, kw_redis_string(reply));
+    freeReplyObject(reply);
+}
+
+static bool discover_from_meta(struct kw_cli_node_pool *pool, const struct kw_cli_target_options *target,
+                               bool service_optional, const char *command) {
+    pool->meta = kw_cli_meta_open(target, TIMEOUT_MS);
+    if (pool->meta == NULL) return false;
+    redisReply *nodes = kw_cli_meta_call(pool->meta, KW_CLI_META_ANY, "NODES", NULL);
+    bool good = false;
+    if (pool->meta->absent) {
+        good = discover_from_proxy(pool) || report_no_topology();
+    } else if (nodes == NULL && service_optional && pool->meta->code == KW_EUNREACHABLE && discover_from_proxy(pool)) {
+        kw_report_error("Warning: The metadata service is unreachable, so the shards come from proxy %s.", pool->proxy);
+        good = true;
+    } else if (nodes == NULL) {
+        (void)kw_cli_meta_failed(pool->meta, command);
+        kw_report_error(
+            "To run without the metadata service, pass the address of any Redis node: `keyway-cli %s HOST:PORT`.",
+            command);
+    } else if (kw_redis_len(nodes) == 0) {
+        kw_report_error("Command '%s' failed: no cluster is attached. Run `keyway-cli attach HOST:PORT` first.",
+                        command);
+    } else {
+        load_families(pool);
+        load_shard_registry(pool);
+        good = discover_from_seeds(pool, nodes);
+    }
+    freeReplyObject(nodes);
+    return good;
+}
+
+bool kw_cli_node_pool_open(struct kw_cli_node_pool *pool, const struct kw_cli_target_options *target,
+                           const struct kw_cli_login *login, const char *address, bool service_optional,
+                           const char *command) {
+    KW_ASSERT(pool->nodes == NULL && pool->meta == NULL);
+    *pool = (struct kw_cli_node_pool){.login = login};
+    return address != NULL ? discover_from_address(pool, address) == 0
+                           : discover_from_meta(pool, target, service_optional, command);
+}
+
+void kw_cli_node_pool_close(struct kw_cli_node_pool *pool) {
+    for (unsigned i = 0; i < pool->count; i++) disconnect(&pool->nodes[i], "");
+    kw_free(pool->nodes);
+    kw_free(pool->primaries);
+    kw_str_deinit(&pool->shard_registry);
+    kw_topology_unref(pool->topology);
+    kw_cli_meta_close(pool->meta);
+    *pool = (struct kw_cli_node_pool){0};
+}

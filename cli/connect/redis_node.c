@@ -1,0 +1,327 @@
+/* Queries and reconfigures one Redis node through hiredis. Errors are reported here, so callers do not report them. */
+#include "cli/connect/redis_node.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <sys/socket.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/error.h"
+#include "cli/connect/link.h"
+#include "cli/lib/dry_run.h"
+#include "cli/lib/report.h"
+#include "cluster/nodes/lock_module.h"
+#include "cluster/nodes/node_config.h"
+#include "cluster/nodes/releases.h"
+#include "cluster/redis_reply.h"
+
+enum { HINT_SIZE = 192, FIELDS_BEFORE_SLOTS = 8 };
+
+bool kw_cli_login_complete(struct kw_cli_login *login) {
+    const struct kw_cli_login *stored = &kw_cli_credentials()->cluster;
+    if (login->user == NULL) login->user = stored->user;
+    login->password = stored->password;
+    if (login->user == NULL || login->password != NULL) return true;
+    kw_report_error(
+        "--username requires a password. Set 'cluster-password' in the credentials file, or " KW_CLI_PASSWORD_ENV ".");
+    return false;
+}
+
+/* Describes where the node's login comes from. Returns `out`. */
+static const char *login_hint(const struct kw_cli_redis_node *node, char out[HINT_SIZE]) {
+    const char *role = node->login.role;
+    if (role == NULL)
+        (void)snprintf(out, HINT_SIZE, KW_CLI_PASSWORD_HINT ", and pass --username for an ACL user.");
+    else
+        (void)snprintf(
+            out, HINT_SIZE,
+            "'%s-password' in the credentials file or --%s-password-file, and pass --%s-username for an ACL user.",
+            role, role, role);
+    return out;
+}
+
+static bool peer_read(struct kw_cli_redis_node *node) {
+    struct sockaddr_storage addr = kw_cli_link_address(node->link);
+    const void *raw = addr.ss_family == AF_INET6 ? (const void *)&((struct sockaddr_in6 *)&addr)->sin6_addr
+                                                 : (const void *)&((struct sockaddr_in *)&addr)->sin_addr;
+    return inet_ntop(addr.ss_family, raw, node->host, sizeof(node->host)) != NULL;
+}
+
+int kw_cli_redis_node_open(struct kw_cli_redis_node *node, const char *host, unsigned port,
+                           const struct kw_cli_login *login, unsigned timeout_ms) {
+    char error[256] = "the connection was closed", hint[HINT_SIZE];
+    kw_cli_address_format(node->name, host, port);
+    node->port = port;
+    node->login = *login;
+    node->link =
+        kw_cli_link_open_at(login->peer, host, port, login->user, login->password, timeout_ms, error, sizeof(error));
+    if (node->link != NULL && peer_read(node)) return 0;
+    bool denied = strstr(error, "WRONGPASS") != NULL;
+    kw_report_error("Cannot connect to Redis node %s: %s%s%s", node->name, error, denied ? " Check " : "",
+                    denied ? login_hint(node, hint) : "");
+    kw_cli_redis_node_close(node);
+    return KW_EUNREACHABLE;
+}
+
+int kw_cli_redis_node_open_at(struct kw_cli_redis_node *node, const char *address, const struct kw_cli_login *login,
+                              unsigned timeout_ms) {
+    char why[256];
+    struct kw_seed *seeds = NULL;
+    int count = kw_seeds_parse(&seeds, address, why, sizeof(why));
+    if (count != 1) {
+        kw_report_error("Invalid node address '%s': %s", address, count < 0 ? why : "expected exactly one HOST:PORT");
+        if (count > 0) kw_free(seeds);
+        return KW_EINVALID;
+    }
+    int rc = kw_cli_redis_node_open(node, seeds->host, seeds->port, login, timeout_ms);
+    kw_free(seeds);
+    return rc;
+}
+
+void kw_cli_redis_node_close(struct kw_cli_redis_node *node) {
+    redisFree(node->link);
+    node->link = NULL;
+}
+
+redisReply *kw_cli_redis_node_text(const struct kw_cli_redis_node *node, const char *command) {
+    KW_ASSERT(node->link != NULL);
+    redisReply *reply = kw_cli_link_command(node->link, command);
+    if (kw_redis_text(reply) != NULL) return reply;
+    const char *error = kw_redis_error(reply, reply == NULL ? "no response" : "unexpected reply type");
+    char hint[HINT_SIZE];
+    if (strncmp(error, "NOAUTH", 6) == 0)
+        kw_report_error("%s failed on node %s: the node requires a password. Set %s", command, node->name,
+                        login_hint(node, hint));
+    else
+        kw_report_error("%s failed on node %s: %s", command, node->name, error);
+    freeReplyObject(reply);
+    return NULL;
+}
+
+int kw_cli_redis_node_reports(const struct kw_cli_redis_node *node, const char *command, const char *text) {
+    redisReply *reply = kw_cli_redis_node_text(node, command);
+    int found = reply == NULL ? -1 : strstr(reply->str, text) != NULL;
+    freeReplyObject(reply);
+    return found;
+}
+
+bool kw_cli_redis_node_meet(const struct kw_cli_redis_node *node, const struct kw_cli_redis_node *other) {
+    KW_ASSERT(node != other && other->link != NULL);
+    KW_ASSERT(!kw_cli_is_dry_run());
+    char error[256];
+    bool sent = kw_cli_link_succeeds(node->link, error, sizeof(error), "CLUSTER MEET %s %u %u", other->host,
+                                     other->port, other->bus_port);
+    if (!sent) kw_report_error("CLUSTER MEET failed on node %s: %s", node->name, error);
+    return sent;
+}
+
+int kw_cli_redis_node_failure(const struct kw_cli_redis_node *node) {
+    return node->link->err ? KW_EUNREACHABLE : KW_EPROTOCOL;
+}
+
+int kw_cli_redis_node_kind(const struct kw_cli_redis_node *node, enum kw_cli_redis_kind *kind) {
+    redisReply *info = kw_cli_redis_node_text(node, "INFO");
+    if (info == NULL) return kw_cli_redis_node_failure(node);
+    bool cluster = kw_redis_info_is(info->str, "cluster_enabled", "1");
+    bool keyway = strstr(info->str, "\nkeyway_role:") != NULL;
+    freeReplyObject(info);
+    info = kw_cli_redis_node_text(node, "INFO metadata"); /* only proxies have this section */
+    if (info == NULL) return kw_cli_redis_node_failure(node);
+    keyway = keyway || strstr(info->str, "\nproxy_id:") != NULL;
+    freeReplyObject(info);
+    *kind = keyway ? KW_CLI_REDIS_KEYWAY : cluster ? KW_CLI_REDIS_CLUSTERED : KW_CLI_REDIS_SINGLE;
+    return 0;
+}
+
+int kw_cli_redis_node_reject_keyway(const struct kw_cli_redis_node *node) {
+    kw_report_error("%s is a Keyway process, not a Redis node. Pass the address of a Redis node.", node->name);
+    return KW_EINVALID;
+}
+
+int kw_cli_redis_node_check(const struct kw_cli_redis_node *node) {
+    enum kw_cli_redis_kind kind;
+    int rc = kw_cli_redis_node_kind(node, &kind);
+    if (rc != 0 || kind == KW_CLI_REDIS_CLUSTERED) return rc;
+    if (kind == KW_CLI_REDIS_KEYWAY) return kw_cli_redis_node_reject_keyway(node);
+    kw_report_error("Node %s is not in cluster mode. Restart it with 'cluster-enabled yes'.", node->name);
+    return KW_EINVALID;
+}
+
+void kw_cli_warn_versions(const char *address, const char *info) {
+    static char warned[sizeof("Valkey ") + sizeof(((struct kw_node_info *)0)->valkey)];
+    char server[sizeof(warned)];
+    struct kw_node_info parsed;
+    if (!kw_node_info_parse(&parsed, info, strlen(info))) return;
+    if (kw_module_is_loaded(info) && !parsed.has_module)
+        kw_report_error("Warning: Node %s has an incompatible version of the Keyway module, which counts as none. %s",
+                        address, KW_MODULE_FIX);
+    (void)snprintf(server, sizeof(server), "%s %s", parsed.valkey[0] ? "Valkey" : "Redis",
+                   parsed.valkey[0] ? parsed.valkey : parsed.redis);
+    if (kw_release_is_tested(&parsed) || strcmp(server, warned) == 0) return;
+    memcpy(warned, server, sizeof(warned));
+    kw_report_error("Warning: Node %s runs %s, which Keyway is not tested with. %s", address, server,
+                    KW_RELEASE_ADVICE);
+}
+
+/* Returns the line of CLUSTER NODES that describes the node itself, or an empty one. */
+static struct kw_arg own_line(const char *text) {
+    for (struct kw_arg rest = kw_arg_of(text); rest.len > 0;) {
+        struct kw_arg line = kw_arg_cut(&rest, '\n');
+        if (memmem(line.data, line.len, " myself,", strlen(" myself,")) != NULL) return line;
+    }
+    return kw_arg_of("");
+}
+
+bool kw_cli_cluster_nodes_own_slots(const char *text, struct kw_slot_set *slots) {
+    struct kw_arg line = own_line(text);
+    *slots = (struct kw_slot_set){0};
+    for (unsigned i = 0; line.len > 0; i++) {
+        struct kw_slot_set range;
+        struct kw_arg field = kw_arg_cut(&line, ' ');
+        if (i < FIELDS_BEFORE_SLOTS) continue;
+        if (kw_slot_set_parse(&range, field.data, field.data + field.len) == NULL) return false;
+        for (size_t word = 0; word < KW_ARRAY_LEN(range.bits); word++) slots->bits[word] |= range.bits[word];
+    }
+    return true;
+}
+
+/* Each line begins with "id host:port@". */
+void kw_cli_cluster_nodes_set_host(struct kw_str *text, const char *id, const char *host) {
+    struct kw_str result = {0};
+    for (const char *line = text->data, *end; line != NULL && *line != '\0'; line = end) {
+        const char *address = strchrnul(line, ' ');
+        address += *address == ' ';
+        address += kw_topo_unusable_host_len(address, text->len - (size_t)(address - text->data));
+        end = strchrnul(address, '\n');
+        end += *end == '\n';
+        bool matches = strncmp(line, id, KW_TOPO_ID_LEN) == 0;
+        const char *port = matches ? memrchr(address, ':', strcspn(address, "@\n")) : NULL;
+        if (port != NULL) kw_str_printf(&result, "%s %s", id, host);
+        const char *rest = port != NULL ? port : line;
+        kw_str_append(&result, rest, (size_t)(end - rest));
+    }
+    kw_str_deinit(text);
+    *text = result;
+}
+
+struct kw_topology *kw_cli_cluster_nodes_parse(const char *text, size_t len, const char *host,
+                                               struct kw_topo_view **view) {
+    *view = NULL;
+    if (kw_topo_view_parse(view, text, len, host) != 0) return NULL;
+    return kw_topology_merge((const struct kw_topo_view *const *)view, 1, NULL);
+}
+
+/* Replaces the unusable addresses of `view` in `text` with those that `peer` reports. Returns true if none is left. */
+static bool copy_addresses(const struct kw_topo_node *peer, const struct kw_cli_login *login,
+                           const struct kw_topo_view *view, struct kw_str *text) {
+    enum { PEER_TIMEOUT_MS = 2000 };
+    char error[128];
+    struct kw_topo_view *peer_view;
+    redisContext *link = kw_cli_link_open_at(login->peer, peer->host, peer->port, login->user, login->password,
+                                             PEER_TIMEOUT_MS, error, sizeof(error));
+    if (link == NULL) return false;
+    redisReply *reply = kw_cli_link_command(link, "CLUSTER NODES");
+    const char *lines = kw_redis_string(reply), *id;
+    struct kw_topology *known = kw_cli_cluster_nodes_parse(lines, strlen(lines), peer->host, &peer_view);
+    bool complete = known != NULL;
+    for (unsigned i = 0; known != NULL && (id = kw_topo_view_unusable_address(view, i)) != NULL; i++) {
+        int index = kw_topology_find_id(known, id);
+        if (index >= 0) kw_cli_cluster_nodes_set_host(text, id, known->nodes[index].host);
+        complete = complete && index >= 0;
+    }
+    kw_topology_unref(known);
+    kw_topo_view_free(peer_view);
+    freeReplyObject(reply);
+    redisFree(link);
+    return complete;
+}
+
+/* Repairs the unusable addresses in a node's output of CLUSTER NODES. Returns false after reporting an error. */
+static bool repair_addresses(const struct kw_cli_redis_node *node, struct kw_str *text) {
+    struct kw_topo_view *view;
+    struct kw_topology *topo = kw_cli_cluster_nodes_parse(text->data, text->len, node->host, &view);
+    bool complete = topo == NULL || kw_topo_view_unusable_address(view, 0) == NULL;
+    for (unsigned i = 0; !complete && i < topo->node_count; i++)
+        complete = copy_addresses(&topo->nodes[i], &node->login, view, text);
+    if (!complete)
+        kw_report_error("Node %s reports unusable addresses because the cluster mixes Valkey and Redis nodes. Pass the "
+                        "address of a Redis node instead.",
+                        node->name);
+    kw_topology_unref(topo);
+    kw_topo_view_free(view);
+    return complete;
+}
+
+struct kw_topology *kw_cli_redis_node_topology(struct kw_cli_redis_node *node, unsigned *self, struct kw_str *text) {
+    redisReply *reply = kw_cli_redis_node_text(node, "CLUSTER NODES");
+    if (reply == NULL) return NULL;
+    struct kw_str lines = {0};
+    kw_str_append(&lines, reply->str, reply->len);
+    freeReplyObject(reply);
+    if (lines.len > 0 && !repair_addresses(node, &lines)) {
+        kw_str_deinit(&lines);
+        return NULL;
+    }
+    struct kw_topo_view *view = NULL;
+    struct kw_topology *topo = NULL;
+    int rc = kw_topo_view_parse(&view, lines.data, lines.len, node->host);
+    if (rc == 0) topo = kw_topology_merge((const struct kw_topo_view *const *)&view, 1, NULL);
+    int index = topo != NULL ? kw_topology_find_id(topo, kw_topo_view_self_id(view)) : -1;
+    if (index < 0) {
+        kw_report_error("Cannot parse the CLUSTER NODES reply from node %s: %s", node->name,
+                        kw_error_text(rc != 0 ? rc : KW_EPROTOCOL));
+        kw_topology_unref(topo);
+        topo = NULL;
+    } else {
+        const char *bus = strchr(own_line(lines.data).data, '@');
+        node->bus_port = bus != NULL ? (unsigned)strtoul(bus + 1, NULL, 10) : 0;
+        *self = (unsigned)index;
+        if (text != NULL) kw_str_append(text, lines.data, lines.len);
+    }
+    kw_topo_view_free(view);
+    kw_str_deinit(&lines);
+    return topo;
+}
+
+/* Returns the reply, which the caller frees, or NULL after reporting the failure. */
+static redisReply *restore_step(const struct kw_cli_redis_node *node, int argc, const char **argv) {
+    redisReply *reply = redisCommandArgv(node->link, argc, argv, NULL);
+    if (reply != NULL && reply->type != REDIS_REPLY_ERROR) return reply;
+    kw_report_error("Cannot restore the settings of node %s, because %s %s failed (%s). Its automatic failover may "
+                    "stay disabled. Fix the error, then run `keyway-cli detach --nodes %s`.",
+                    node->name, argv[0], argv[1], reply != NULL ? reply->str : node->link->errstr, node->name);
+    freeReplyObject(reply);
+    return NULL;
+}
+
+static bool restore_step_succeeds(const struct kw_cli_redis_node *node, int argc, const char **argv) {
+    redisReply *reply = restore_step(node, argc, argv);
+    if (reply == NULL) return false;
+    freeReplyObject(reply);
+    return true;
+}
+
+bool kw_cli_redis_node_release(const struct kw_cli_redis_node *node) {
+    KW_ASSERT(!kw_cli_is_dry_run());
+    const char *info_argv[] = {"INFO", "server", "commandstats", "modules"}, *rewrite[] = {"CONFIG", "REWRITE"};
+    const char *lease_off[] = {KW_LEASE_COMMAND, "OFF"};
+    const char *query[KW_NODE_CONFIG_QUERY_ARGS];
+    kw_node_config_query(query);
+    redisReply *info = restore_step(node, KW_ARRAY_LEN(info_argv), info_argv);
+    bool unleased = info != NULL && (!kw_module_is_loaded(kw_redis_string(info)) ||
+                                     restore_step_succeeds(node, KW_ARRAY_LEN(lease_off), lease_off));
+    redisReply *config = unleased ? restore_step(node, KW_ARRAY_LEN(query), query) : NULL;
+    bool restored = config != NULL;
+    if (restored) {
+        struct kw_node_config_plan plan;
+        kw_node_config_plan_restore(&plan, kw_redis_string(info), config);
+        restored = (plan.argc == 0 || restore_step_succeeds(node, plan.argc, plan.argv)) &&
+                   (!plan.file_affected || restore_step_succeeds(node, KW_ARRAY_LEN(rewrite), rewrite));
+        kw_node_config_plan_deinit(&plan);
+        freeReplyObject(config);
+    }
+    freeReplyObject(info);
+    return restored;
+}

@@ -1,0 +1,169 @@
+/*
+ * The first source that has any address provides all of them, so that two clusters are never mixed: the options, a
+ * named credentials file, the environment, a local cluster in the current directory, the default credentials file, and
+ * the default ports. The secret comes from --secret-file, the local cluster or credentials.h.
+ *
+ * Fails on an invalid address, an unreadable secret file, or a --dir that has no cluster.
+ */
+#include "cli/connect/target.h"
+
+#include <errno.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/base.h"
+#include "base/error.h"
+#include "base/file.h"
+#include "cli/connect/credentials.h"
+#include "cli/lib/local_state.h"
+#include "cli/lib/report.h"
+#include "cli/lib/url.h"
+
+#define DEFAULT_META  "127.0.0.1:7380"
+#define DEFAULT_PROXY "127.0.0.1:7379"
+
+static const char *const local_dirs[] = {".keyway/local", ".keyway"};
+
+int kw_cli_secret_read(const char *path, char secret[KW_CLI_SECRET_MAX]) {
+    if (kw_file_read_text(AT_FDCWD, path, secret, KW_CLI_SECRET_MAX) < 0) {
+        kw_report_error("Cannot read the secret file '%s': %s.", path, strerror(errno));
+        return KW_EIO;
+    }
+    secret[strcspn(secret, "\r\n")] = '\0';
+    if (secret[0] != '\0') return 0;
+    kw_report_error("The secret file '%s' has no secret on its first line.", path);
+    return KW_EINVALID;
+}
+
+const char *kw_cli_address_format(char out[KW_CLI_ADDRESS_SIZE], const char *host, unsigned port) {
+    (void)snprintf(out, KW_CLI_ADDRESS_SIZE, strchr(host, ':') != NULL ? "[%s]:%u" : "%s:%u", host, port);
+    return out;
+}
+
+/* ---- Selection */
+
+static bool local_load(struct kw_cli_local_state *state, const char *dir) {
+    return realpath(dir, state->dir) != NULL && kw_cli_local_state_load(state) == 0;
+}
+
+/* Returns the directory of a local cluster under the current directory, or NULL. */
+static const char *local_find(void) {
+    struct kw_cli_local_state *state = kw_calloc(1, sizeof(*state));
+    const char *dir = NULL;
+    for (size_t i = 0; i < KW_ARRAY_LEN(local_dirs) && dir == NULL; i++) {
+        if (local_load(state, local_dirs[i])) dir = local_dirs[i];
+    }
+    kw_free(state);
+    return dir;
+}
+
+static const char *variable(const char *name) {
+    const char *value = getenv(name);
+    return value != NULL && value[0] != '\0' ? value : NULL;
+}
+
+/* Uses the addresses of a source, unless an earlier source had any. */
+static void offer(struct kw_cli_target_options *options, const char *meta, const char *proxies, const char *dir,
+                  const char *origin) {
+    if (options->origin != NULL || (meta == NULL && proxies == NULL && dir == NULL)) return;
+    *options = (struct kw_cli_target_options){meta, proxies, dir, options->secret_file, origin};
+}
+
+static void offer_file(struct kw_cli_target_options *options) {
+    offer(options, kw_cli_credentials_setting("meta", NULL), kw_cli_credentials_setting("proxy", NULL), NULL,
+          "from the credentials file");
+}
+
+/* Replaces the URLs in `*text`, and validates the result. */
+static bool addresses_check(const char **text, enum kw_cli_server server, const char *kind, const char *origin) {
+    char why[256];
+    if (*text == NULL) return true;
+    *text = kw_cli_url_resolve(*text, server);
+    if (*text == NULL) return false;
+    if (kw_seeds_parse(NULL, *text, why, sizeof(why)) > 0) return true;
+    kw_report_error("Invalid %s address (%s): %s", kind, origin, why);
+    return false;
+}
+
+bool kw_cli_target_select(struct kw_cli_target_options *options) {
+    KW_ASSERT(options->origin == NULL);
+    if (options->meta != NULL && options->dir != NULL) {
+        kw_report_error("Pass either --meta or --dir, not both.");
+        return false;
+    }
+    offer(options, options->meta, options->proxies, options->dir,
+          options->meta != NULL ? "from --meta" : "from --proxy");
+    if (!kw_cli_credentials_load()) return false;
+    offer_file(options);
+    offer(options, variable("KEYWAY_META"), variable("KEYWAY_PROXY"), NULL,
+          variable("KEYWAY_META") != NULL ? "from KEYWAY_META" : "from KEYWAY_PROXY");
+    if (options->origin == NULL) offer(options, NULL, NULL, local_find(), "from the local cluster");
+    /* The passwords and TLS settings of the default file belong to another cluster than a local one. */
+    if (options->dir == NULL && !kw_cli_credentials_load_default()) return false;
+    offer_file(options);
+    return addresses_check(&options->meta, KW_CLI_SERVER_META, "metadata node", options->origin) &&
+           addresses_check(&options->proxies, KW_CLI_SERVER_PROXY, "proxy", options->origin);
+}
+
+/* ---- Resolution */
+
+/* `text` is NULL or valid. */
+static void addresses_parse(struct kw_seed **seeds, unsigned *count, const char *text) {
+    char why[256];
+    int parsed = text != NULL ? kw_seeds_parse(seeds, text, why, sizeof(why)) : 0;
+    KW_ASSERT(parsed >= 0);
+    *count = (unsigned)parsed;
+}
+
+static struct kw_seed loopback(uint16_t port) {
+    return (struct kw_seed){"127.0.0.1", port};
+}
+
+static int use_local_cluster(struct kw_cli_target *target, struct kw_cli_local_state *state,
+                             const struct kw_cli_target_options *options) {
+    if (!local_load(state, options->dir)) {
+        kw_report_error("There is no local cluster in %s.", options->dir);
+        return KW_EUNKNOWN;
+    }
+    (void)snprintf(target->origin, sizeof(target->origin), "the local cluster in %s", state->dir);
+    if (target->proxy_count == 0) {
+        target->proxies = kw_malloc(sizeof(*target->proxies));
+        target->proxies[target->proxy_count++] = loopback(state->proxy_port);
+    }
+    if (state->meta_count == 0) return 0;
+    target->nodes = kw_calloc(state->meta_count, sizeof(*target->nodes));
+    for (unsigned i = 0; i < state->meta_count; i++)
+        target->nodes[target->node_count++] = loopback(state->metas[i].port);
+    if (options->secret_file != NULL) return 0;
+    return kw_cli_secret_read(kw_cli_local_path(state, KW_CLI_LOCAL_SECRET), target->secret);
+}
+
+int kw_cli_target_resolve(struct kw_cli_target *target, const struct kw_cli_target_options *options) {
+    KW_ASSERT(target->nodes == NULL && target->proxies == NULL);
+    const char *secret = kw_cli_credentials()->meta_secret;
+    if (options->secret_file != NULL) {
+        int rc = kw_cli_secret_read(options->secret_file, target->secret);
+        if (rc != 0) return rc;
+    } else if (secret != NULL) {
+        (void)snprintf(target->secret, sizeof(target->secret), "%s", secret);
+    }
+    target->is_default = options->meta == NULL && options->proxies == NULL && options->dir == NULL;
+    (void)snprintf(target->origin, sizeof(target->origin), "%s",
+                   options->origin != NULL ? options->origin
+                                           : "using the default address; pass --proxy or --meta to change it");
+    if (options->dir == NULL)
+        addresses_parse(&target->nodes, &target->node_count, target->is_default ? DEFAULT_META : options->meta);
+    addresses_parse(&target->proxies, &target->proxy_count, target->is_default ? DEFAULT_PROXY : options->proxies);
+    if (options->dir == NULL) return 0;
+    struct kw_cli_local_state *state = kw_calloc(1, sizeof(*state));
+    int rc = use_local_cluster(target, state, options);
+    kw_free(state);
+    return rc;
+}
+
+void kw_cli_target_deinit(struct kw_cli_target *target) {
+    kw_free(target->nodes);
+    kw_free(target->proxies);
+}

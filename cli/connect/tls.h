@@ -1,0 +1,41 @@
+/*
+ * TLS for every command, configured by redis-cli's options, the environment or the credentials file. The options may
+ * appear anywhere, so they are removed before a command parses its arguments. Main thread.
+ */
+#ifndef KW_CLI_CONNECT_TLS_H
+#define KW_CLI_CONNECT_TLS_H
+
+#include <stdbool.h>
+#include <stddef.h>
+
+#include "base/tls/tls.h"
+
+/* Removes the TLS options from main's arguments. Returns the new argument count, or -1 after reporting an error. */
+int kw_cli_tls_take_options(int argc, char **argv);
+
+/* Loads the certificates if TLS is enabled (see kw_tls_enabled_for). Returns false after reporting an error. */
+bool kw_cli_tls_start(void);
+
+/* The TLS options for KW_TLS_EXTERNAL. Strings are borrowed until the process exits, and are NULL if not given. */
+struct kw_cli_tls_external {
+    const char *cacert, *cert, *key, *sni;
+    bool enabled, verify_host, insecure;
+};
+
+/* Enables TLS for KW_TLS_EXTERNAL. Call it after kw_cli_tls_start. Returns false after reporting an error. */
+bool kw_cli_tls_start_external(const struct kw_cli_tls_external *external);
+
+/* Prints the TLS section of the top-level help. */
+void kw_cli_tls_help(void);
+
+/* Loads the settings for new connections to `peer`, and sets `name` if they have a server name. False after an error.
+ */
+bool kw_cli_tls_select(enum kw_tls_peer peer, const char **name);
+
+/* Attaches a TLS relay (base/net/relay.h) to a socket that is connected to `host`. Returns 0 or a libuv error. */
+int kw_cli_tls_secure(int fd, enum kw_tls_peer peer, const char *host);
+
+/* Writes the TLS error since the last kw_cli_tls_secure to `out`. Returns false if there was none. */
+bool kw_cli_tls_failure(char *out, size_t size);
+
+#endif

@@ -1,0 +1,240 @@
+/*
+ * Cuts over in four steps: pause writes with CLIENT PAUSE WRITE, copy everything up to the sources' offsets, set an
+ * unreachable 'min-replicas-to-write' so that all writes fail, and unpause once the target's replicas have every write.
+ *
+ * If copying takes too long, the pause ends and the job continues. The next attempt has less to copy.
+ *
+ * The unreachable value encodes the settings that it replaces. Any later cutover of the same server can therefore
+ * print how to restore them, even from another host.
+ */
+#include "cli/import/cutover.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/clock.h"
+#include "cli/connect/link.h"
+#include "cli/lib/report.h"
+#include "cli/lib/screen.h"
+#include "cluster/redis_reply.h"
+
+enum { PAUSE_MS = 2 * KW_IMPORT_SWITCH_MS, CONFIRM_MS = 2000 };
+
+/* READ_ONLY is added twice if 'min-replicas-max-lag' was 0, which disables that setting. */
+enum { READ_ONLY = KW_IMPORT_READ_ONLY, DEFAULT_LAG_S = 10 };
+
+#define MANUAL_CUTOVER                                                                                                 \
+    "To cut over manually, stop the clients that write to it, then use --no-follow instead of --switch."
+
+/* ---- Checks */
+
+bool kw_import_has_locks(struct kw_import_job *job) {
+    bool found = false;
+    for (unsigned i = 0; i < job->count && job->owners != NULL && !found; i++) {
+        redisReply *slots = kw_cli_link_command(job->sources[i].source, "KW.SLOTS 0");
+        const char *error = kw_redis_error(slots, slots == NULL ? "no response" : NULL);
+        if (error != NULL && strstr(error, "unknown command") == NULL && !kw_import_failed(job) &&
+            job->options->source_login.role == NULL)
+            kw_import_fail(job, "Cannot check %s for cross-slot transactions: %s", job->sources[i].address, error);
+        found = kw_redis_len(slots) > 0;
+        freeReplyObject(slots);
+    }
+    return found;
+}
+
+/* Marks the slots that the source at `index` serves. Returns false if it does not respond, or is migrating some. */
+static bool mark_slots(const struct kw_import_job *job, unsigned index, bool served[KW_SLOT_COUNT]) {
+    struct kw_topo_view *view = NULL;
+    redisReply *reply = kw_cli_link_command(job->sources[index].source, "CLUSTER NODES");
+    const char *text = kw_redis_string(reply);
+    bool good = kw_topo_view_parse(&view, text, strlen(text), "127.0.0.1") == 0;
+    for (unsigned slot = 0; good && slot < KW_SLOT_COUNT; slot++) {
+        served[slot] |= kw_topo_view_self_serves(view, slot);
+    }
+    /* "[slot->-node]" shows that keys are leaving, possibly for a node that is not a source. */
+    good = good && strstr(text, "->-") == NULL;
+    kw_topo_view_free(view);
+    freeReplyObject(reply);
+    return good;
+}
+
+bool kw_import_check_slots(struct kw_import_job *job) {
+    bool served[KW_SLOT_COUNT] = {0}, good = true;
+    if (job->owners == NULL) return true;
+    for (unsigned i = 0; good && i < job->count; i++) good = mark_slots(job, i, served);
+    if (good && memchr(served, false, sizeof(served)) == NULL) return true;
+    return kw_import_fail(job,
+                          "The %s stopped because the cluster has failed over or is migrating slots. Run the same "
+                          "command again to resume.",
+                          job->options->noun);
+}
+
+/* ---- Catching up */
+
+/* Copies every change up to the sources' current offsets. Writes must have stopped. */
+static bool catch_up(struct kw_import_job *job, uint64_t deadline_ms) {
+    bool done = false;
+    if (!kw_import_check_slots(job)) return false;
+    for (struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
+        if (!kw_import_read_offset(import) || !kw_import_feed_advance(import, import->end_offset)) return false;
+        if (!import->is_primary)
+            return kw_import_fail(job, "Cannot cut over: %s is a replica. Run the command for its primary instead.",
+                                  import->address);
+    }
+    job->deadline_ms = deadline_ms;
+    for (bool first = true; !done && (first || kw_clock_ms() < deadline_ms); first = false) {
+        for (unsigned i = 0; i < job->count; i++) kw_import_copy_changes(&job->sources[i]);
+        done = true;
+        for (unsigned i = 0; i < job->count; i++) done = done && job->sources[i].changed.first == NULL;
+        if (kw_import_failed(job) || job->needs_rescan || job->needs_mapping || job->in_doubt ||
+            kw_cli_screen_interrupted())
+            break;
+    }
+    job->deadline_ms = 0;
+    for (unsigned i = 0; i < job->count; i++) done = done && job->sources[i].rejected.first == NULL;
+    return done && !kw_import_failed(job) && !job->needs_rescan && !job->needs_mapping;
+}
+
+/* ---- Rejecting writes */
+
+static bool config_get(struct kw_import *import, const char *name, long long *value) {
+    redisReply *reply = kw_cli_link_command(import->source, "CONFIG GET %s", name);
+    const char *text = kw_redis_string(kw_redis_at(reply, 1));
+    bool good = text[0] != '\0';
+    *value = strtoll(text, NULL, 10);
+    if (!good)
+        kw_import_fail(import->job, "Cannot read '%s' on %s (%s). " MANUAL_CUTOVER, name, import->address,
+                       kw_redis_error(reply, "no value"));
+    freeReplyObject(reply);
+    return good;
+}
+
+static bool config_set(struct kw_import *import, const char *name, long long value) {
+    char error[128];
+    return kw_cli_link_succeeds(import->source, error, sizeof(error), "CONFIG SET %s %lld", name, value) ||
+           kw_import_fail(import->job, "Cannot set '%s' on %s (%s). " MANUAL_CUTOVER, name, import->address, error);
+}
+
+static bool read_settings(struct kw_import *import) {
+    long long lag_s = 0;
+    bool good = config_get(import, "min-replicas-to-write", &import->min_replicas) &&
+                config_get(import, "min-replicas-max-lag", &lag_s);
+    import->lag_was_zero = lag_s == 0;
+    return good;
+}
+
+/* Returns the 'min-replicas-to-write' of the read-only source. An earlier cutover may have set it already. */
+static long long read_only_value(const struct kw_import *import) {
+    bool lag_was_zero = import->lag_was_zero || import->min_replicas >= 2LL * READ_ONLY;
+    return import->min_replicas % READ_ONLY + (lag_was_zero ? 2LL * READ_ONLY : READ_ONLY);
+}
+
+static bool reject_writes(struct kw_import *import) {
+    return config_set(import, "min-replicas-to-write", read_only_value(import)) &&
+           (!import->lag_was_zero || config_set(import, "min-replicas-max-lag", DEFAULT_LAG_S));
+}
+
+static void print_undo(FILE *out, const struct kw_import *import) {
+    const struct kw_cli_login *login = &import->job->options->source_login;
+    const char *colon = strrchr(import->address, ':'), *host = import->address + (import->address[0] == '[');
+    struct kw_str cli = {0};
+    kw_str_printf(&cli, "redis-cli -h %.*s -p %s", (int)(colon - host) - (host != import->address), host, colon + 1);
+    if (kw_tls_enabled_for(login->peer)) kw_str_append_text(&cli, " --tls");
+    if (login->user != NULL) kw_str_printf(&cli, " --user %s", login->user);
+    if (login->password != NULL && login->password[0] != '\0') kw_str_append_text(&cli, " --askpass");
+    (void)fputs("To undo this, run: ", out);
+    if (read_only_value(import) >= 2LL * READ_ONLY)
+        (void)fprintf(out, "%s CONFIG SET min-replicas-max-lag 0 && ", cli.data);
+    (void)fprintf(out, "%s CONFIG SET min-replicas-to-write %lld\n", cli.data, import->min_replicas % READ_ONLY);
+    kw_str_deinit(&cli);
+}
+
+static void restore_settings(struct kw_import *import) {
+    long long current = 0;
+    if (config_get(import, "min-replicas-to-write", &current) && current == import->min_replicas) return;
+    if ((!import->lag_was_zero || config_set(import, "min-replicas-max-lag", 0)) &&
+        config_set(import, "min-replicas-to-write", import->min_replicas))
+        return;
+    kw_report_error("The cutover failed, but %s may still be read-only.", import->address);
+    print_undo(stderr, import);
+}
+
+/* ---- The cutover */
+
+static bool pause_writes(struct kw_import *import) {
+    char error[128];
+    return kw_cli_link_succeeds(import->source, error, sizeof(error), "CLIENT PAUSE %d WRITE", PAUSE_MS) ||
+           kw_import_fail(import->job, "Cannot pause writes on %s (%s). " MANUAL_CUTOVER, import->address, error);
+}
+
+/* A transaction that holds locks may have written only some of its keys. */
+static bool settle(struct kw_import_job *job, uint64_t deadline_ms) {
+    job->found_locks = kw_import_has_locks(job);
+    return !job->found_locks && catch_up(job, deadline_ms);
+}
+
+/* Settles twice, because a large value can outlast the pause and let writes in before they are rejected. */
+static bool make_read_only(struct kw_import_job *job, void (*check)(struct kw_import_job *job), uint64_t deadline_ms) {
+    unsigned changed = 0;
+    if (!settle(job, deadline_ms)) return false;
+    if (check != NULL) check(job);
+    while (changed < job->count && !kw_import_failed(job)) (void)reject_writes(&job->sources[changed++]);
+    if (!kw_import_failed(job) && settle(job, kw_clock_ms() + KW_IMPORT_SWITCH_MS) &&
+        kw_import_confirm(job, CONFIRM_MS))
+        return true;
+    while (changed > 0) restore_settings(&job->sources[--changed]);
+    return false;
+}
+
+static void report_postponed(const struct kw_import_job *job) {
+    char shown[KW_IMPORT_SHOWN] = "";
+    const char *reason = job->found_locks     ? "a cross-slot transaction is in progress or parked"
+                         : job->needs_mapping ? "the key families are changing"
+                                              : "the destination has not confirmed every write";
+    for (unsigned i = 0; i < job->count && !job->found_locks && !job->needs_mapping; i++) {
+        if (job->sources[i].changed.first == NULL) continue;
+        reason = "too much was left to copy, including key ";
+        (void)kw_import_key_format(job->sources[i].changed.first, shown);
+    }
+    kw_report_progress("The cutover was postponed after pausing writes for %llums, because %s%s.",
+                       (unsigned long long)job->paused_ms, reason, shown);
+}
+
+bool kw_import_switch(struct kw_import_job *job, void (*check)(struct kw_import_job *job)) {
+    KW_ASSERT(job->started && !job->switched);
+    char error[128];
+    unsigned paused = 0;
+    for (unsigned i = 0; i < job->count; i++) {
+        if (!read_settings(&job->sources[i])) return false;
+    }
+    uint64_t begun_ms = kw_clock_ms();
+    while (paused < job->count && pause_writes(&job->sources[paused])) paused++;
+    bool good = paused == job->count && make_read_only(job, check, begun_ms + KW_IMPORT_SWITCH_MS);
+    while (paused > 0)
+        (void)kw_cli_link_succeeds(job->sources[--paused].source, error, sizeof(error), "CLIENT UNPAUSE");
+    job->paused_ms = kw_clock_ms() - begun_ms;
+    if (!good && !kw_import_failed(job)) report_postponed(job);
+    return good;
+}
+
+void kw_import_make_target_writable(struct kw_import_job *job) {
+    char error[128];
+    redisContext *link = kw_import_control_link(job);
+    long long value = kw_import_read_only_value(link);
+    if (value == 0) return;
+    if (!kw_cli_link_succeeds(link, error, sizeof(error),
+                              value >= 2LL * READ_ONLY ? "CONFIG SET min-replicas-to-write %lld min-replicas-max-lag 0"
+                                                       : "CONFIG SET min-replicas-to-write %lld",
+                              value % READ_ONLY))
+        kw_import_fail(job, "Cannot make %s writable: %s", job->options->target, error);
+}
+
+void kw_import_switch_report(const struct kw_import_job *job) {
+    if (!job->switched || job->options->json) return;
+    (void)printf("Writes were paused for %llums.\n", (unsigned long long)job->paused_ms);
+    for (const struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
+        (void)printf("%s is now read-only: writes to all of its databases fail with NOREPLICAS.\n", import->address);
+        print_undo(stdout, import);
+    }
+}

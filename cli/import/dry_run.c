@@ -1,0 +1,221 @@
+/* `keyway-cli import --dry-run`: scans the sources, and prints what an import would copy and what it would need. */
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "cli/connect/key_scan.h"
+#include "cli/import/job.h"
+#include "cli/lib/format.h"
+#include "cli/lib/report.h"
+#include "cluster/nodes/node_info.h"
+#include "cluster/redis_reply.h"
+#include "lua/library/library.h"
+
+enum { SHOWN = 20, VALUE_SIZE = 64 };
+
+/* Lines of the report, of which only the first SHOWN are kept. */
+struct list {
+    struct kw_str text;
+    unsigned long long count;
+};
+
+static struct {
+    struct kw_cli_naming naming;
+    unsigned long long *slot_bytes; /* owned; by slot of the target */
+    unsigned long long keys, bytes;
+    struct list large, problems;
+} found;
+
+static void list_add(struct list *list, const char *fmt, ...) KW_PRINTF(2, 3);
+
+static void list_add(struct list *list, const char *fmt, ...) {
+    va_list args;
+    if (list->count++ >= SHOWN) return;
+    va_start(args, fmt);
+    kw_str_append_text(&list->text, "  ");
+    kw_str_vprintf(&list->text, fmt, args);
+    kw_str_append_text(&list->text, "\n");
+    va_end(args);
+}
+
+/* Also frees the list. */
+static void list_print(struct list *list, const char *title) {
+    (void)printf("\n%s:\n%s", title, list->count > 0 ? list->text.data : "  None\n");
+    if (list->count > SHOWN) (void)printf("  %llu more\n", list->count - SHOWN);
+    kw_str_deinit(&list->text);
+}
+
+/* ---- Keys */
+
+static void add_key(const struct kw_import_key *key, const char *type, unsigned long long bytes) {
+    static const char *const portable[] = {"string", "list", "set", "zset", "hash", "stream", "none", ""};
+    char name[KW_IMPORT_SHOWN], size[KW_CLI_AMOUNT_SIZE];
+    struct kw_arg copy = {key->copy, key->copy_len};
+    struct kw_str stored = {0};
+    bool is_portable = false;
+    for (size_t i = 0; i < KW_ARRAY_LEN(portable); i++) is_portable = is_portable || strcmp(type, portable[i]) == 0;
+    if (key->into > 0)
+        kw_namespace_append_stored(kw_namespace_get(key->into), &copy, &stored);
+    else if (kw_namespace_database_of(copy.data, copy.len) != 0 ||
+             !kw_cli_naming_store(found.naming.families, copy, &stored))
+        list_add(&found.problems, "Key %s: Keyway reserves that name, or a key family rejects it",
+                 kw_import_key_format(key, name));
+    if (!is_portable && key->source->formats_differ)
+        list_add(&found.problems, "Key %s: the shards cannot read the DUMP format of its type '%s'",
+                 kw_import_key_format(key, name), type);
+    bool in_parts = is_portable && (key->source->expires_at || strcmp(type, "stream") != 0);
+    if (bytes >= KW_IMPORT_LARGE_BYTES)
+        list_add(&found.large, "%s: %s, %s%s", kw_import_key_format(key, name), type, kw_cli_amount_bytes(size, bytes),
+                 in_parts ? "" : ", copied with one command that blocks both servers");
+    found.slot_bytes[kw_slot_of_key(stored.len > 0 ? stored.data : "", stored.len)] += bytes;
+    found.bytes += bytes;
+    found.keys++;
+    kw_str_deinit(&stored);
+}
+
+void kw_import_preview_page(struct kw_import_key *const *keys, unsigned count) {
+    for (unsigned i = 0; i < count; i++) {
+        (void)redisAppendCommand(keys[i]->from, "TYPE %b", keys[i]->name, keys[i]->len);
+        (void)redisAppendCommand(keys[i]->from, "MEMORY USAGE %b", keys[i]->name, keys[i]->len);
+    }
+    for (unsigned i = 0; i < count; i++) {
+        redisReply *type = kw_import_source_reply(keys[i]), *bytes = kw_import_source_reply(keys[i]);
+        add_key(keys[i], kw_redis_string(type), (unsigned long long)kw_redis_int(bytes, 0));
+        freeReplyObject(type);
+        freeReplyObject(bytes);
+    }
+}
+
+/* ---- Servers */
+
+static void parse_info(struct kw_node_info *node, redisReply *reply) {
+    (void)kw_node_info_parse(node, kw_redis_string(reply), strlen(kw_redis_string(reply)));
+    freeReplyObject(reply);
+}
+
+static void check_target(struct kw_import_job *job) {
+    struct kw_node_info source, target;
+    struct kw_str library = {0};
+    parse_info(&target, kw_import_ask_target(job, job->control, "INFO server"));
+    for (struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
+        parse_info(&source, kw_import_ask_source(import, import->source, "INFO server"));
+        import->formats_differ = !kw_node_info_reads_dumps(&target, &source);
+    }
+    for (unsigned database = 0; database < KW_DATABASES_MAX; database++) {
+        redisReply *keys = kw_import_ask_target(job, job->targets[database], "DBSIZE");
+        if (kw_redis_int(keys, 0) > 0)
+            list_add(&found.problems, "Database %u: it is not empty in Keyway, so an import can only be resumed",
+                     database);
+        freeReplyObject(keys);
+    }
+    if (kw_import_find_different_library(job, false, &library))
+        list_add(&found.problems, "Function library '%s': Keyway has one with that name and other code", library.data);
+    kw_str_deinit(&library);
+}
+
+/* Returns the bytes in the slots of the primary at `address`, from lines such as "slots_0_5460:ADDRESS". */
+static unsigned long long shard_bytes(const char *info, const char *address, size_t len) {
+    unsigned long long bytes = 0;
+    for (char *at = strstr(info, "\nslots_"); at != NULL; at = strstr(at, "\nslots_")) {
+        unsigned long slot = strtoul(at + strlen("\nslots_"), &at, 10),
+                      last = *at == '_' ? strtoul(at + 1, &at, 10) : 0;
+        if (*at != ':' || strncmp(at + 1, address, len) != 0 || at[1 + len] != '\r') continue;
+        for (; slot <= last && slot < KW_SLOT_COUNT; slot++) bytes += found.slot_bytes[slot];
+    }
+    return bytes;
+}
+
+static void print_shards(struct kw_import_job *job) {
+    char needed[KW_CLI_AMOUNT_SIZE], used[KW_CLI_AMOUNT_SIZE], limit[KW_CLI_AMOUNT_SIZE];
+    redisReply *reply = kw_import_ask_target(job, job->control, "INFO shards");
+    const char *info = kw_redis_string(reply);
+    (void)puts("\nMemory on each shard:");
+    for (const char *at = strstr(info, "# Shard "); at != NULL; at = strstr(at, "# Shard ")) {
+        at += strlen("# Shard ");
+        int len = (int)strcspn(at, "\r");
+        unsigned long long bytes = shard_bytes(info, at, (size_t)len);
+        unsigned long long used_bytes = (unsigned long long)kw_redis_info_number(at, "used_memory");
+        unsigned long long max_bytes = (unsigned long long)kw_redis_info_number(at, "maxmemory");
+        (void)printf("  %.*s: needs about %s more, uses %s, limit %s\n", len, at, kw_cli_amount_bytes(needed, bytes),
+                     kw_cli_amount_bytes(used, used_bytes),
+                     max_bytes > 0 ? kw_cli_amount_bytes(limit, max_bytes) : "none");
+        if (max_bytes > 0 && used_bytes + bytes > max_bytes)
+            list_add(&found.problems, "Shard %.*s: its keys do not fit in its 'maxmemory'", len, at);
+    }
+    freeReplyObject(reply);
+}
+
+/* Frees the reply to CONFIG GET. Returns `out`. */
+static const char *setting_of(redisReply *reply, char out[VALUE_SIZE]) {
+    (void)snprintf(out, VALUE_SIZE, "%s", kw_redis_len(reply) == 2 ? kw_redis_string(reply->element[1]) : "unknown");
+    freeReplyObject(reply);
+    return out;
+}
+
+static void print_source(struct kw_import *import) {
+    static const char *const names[] = {"maxmemory", "maxmemory-policy",  "appendonly", "notify-keyspace-events",
+                                        "timeout",   "proto-max-bulk-len"};
+    struct kw_import_job *job = import->job;
+    struct list libraries = {0}, users = {0}, settings = {0};
+    char old[VALUE_SIZE], new[VALUE_SIZE];
+    redisReply *reply = kw_import_ask_source(import, import->source, "FUNCTION LIST");
+    KW_REDIS_FOREACH (library, reply) {
+        const char *name = kw_redis_map_string(library, "library_name");
+        if (!kw_library_is_internal(name)) list_add(&libraries, "%s", name);
+    }
+    freeReplyObject(reply);
+    reply = kw_import_ask_source(import, import->source, "ACL USERS");
+    if (kw_redis_len(reply) == 0) list_add(&users, "Unknown: %s", kw_redis_error(reply, "no response"));
+    KW_REDIS_FOREACH (user, reply) list_add(&users, "%s", kw_redis_string(user));
+    freeReplyObject(reply);
+    for (size_t i = 0; i < KW_ARRAY_LEN(names); i++) {
+        (void)setting_of(kw_import_ask_source(import, import->source, "CONFIG GET %s", names[i]), old);
+        (void)setting_of(kw_import_ask_target(job, job->control, "CONFIG GET %s", names[i]), new);
+        list_add(&settings, "%s: '%s' on the source, '%s' in Keyway", names[i], old, new);
+    }
+    list_print(&libraries, "Function libraries");
+    list_print(&users, "Users, which are not copied");
+    list_print(&settings, "Settings, which are not copied");
+    reply = kw_import_ask_source(import, import->source, "INFO replication");
+    (void)printf("\nThe replication backlog holds %s. If more is written while the import is stopped, it copies all "
+                 "keys again.\n",
+                 kw_cli_amount_bytes(
+                     old, (unsigned long long)kw_redis_info_number(kw_redis_string(reply), "repl_backlog_size")));
+    freeReplyObject(reply);
+    if (import->formats_differ)
+        (void)puts("The shards cannot read the source's DUMP format. Hash field TTLs and newer stream features are "
+                   "copied only if they support them.");
+}
+
+static void print_queues(const struct kw_import_queue *queues, unsigned count) {
+    char size[KW_CLI_AMOUNT_SIZE];
+    struct list list = {0};
+    for (const struct kw_import_queue *each = queues; each < queues + count; each++)
+        list_add(&list, "%s (%s): about %s%s", each->queue.prefix, kw_queue_library(&each->queue),
+                 kw_cli_amount_bytes(size, each->bytes), each->fits ? "" : ", too large to learn");
+    list_print(&list, "Job queues. If Keyway learns one, its memory is on one shard instead of spread as shown above");
+}
+
+int kw_import_preview(struct kw_import_job *job) {
+    KW_ASSERT(job->options->inspect == kw_import_preview_page);
+    char size[KW_CLI_AMOUNT_SIZE];
+    found.slot_bytes = kw_calloc(KW_SLOT_COUNT, sizeof(*found.slot_bytes));
+    bool good = kw_import_control_link(job) != NULL && kw_cli_naming_read(&found.naming, job->control);
+    if (good) check_target(job);
+    const struct kw_import_queue *queues = NULL;
+    unsigned queue_count = good ? kw_import_find_queues(job, &queues) : 0;
+    if (good && kw_import_job_scan(job, KW_IMPORT_COPY)) {
+        (void)printf("The import would copy %llu key%s, about %s. Nothing has been changed.\n", found.keys,
+                     KW_CLI_PLURAL(found.keys), kw_cli_amount_bytes(size, found.bytes));
+        print_shards(job);
+        print_queues(queues, queue_count);
+        list_print(&found.large, "Large keys");
+        print_source(&job->sources[0]);
+        list_print(&found.problems, "Cannot be copied");
+    }
+    if (kw_import_failed(job)) kw_report_error("%s", job->error);
+    kw_cli_naming_deinit(&found.naming);
+    kw_free(found.slot_bytes);
+    return !good || kw_import_failed(job) ? KW_EXIT_FAILED : found.problems.count > 0 ? KW_EXIT_DEGRADED : KW_EXIT_OK;
+}

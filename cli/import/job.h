@@ -1,0 +1,441 @@
+/*
+ * Copies the keys of running Redis servers, and follows their replication streams. `keyway-cli import` and `export`
+ * each run one job. They differ in where a key's copy goes, and in how they cut over.
+ *
+ * A key is *tracked* while its copy is known to equal the original at the offset up to which the stream has been read.
+ * The stream's commands are replayed only on tracked keys. Any other key that it names is queued and copied again,
+ * which is idempotent. So is a tracked key as soon as anything about it is in doubt. See
+ * docs/decisions/0028-import-replay.md. Main thread.
+ */
+#ifndef KW_CLI_IMPORT_JOB_H
+#define KW_CLI_IMPORT_JOB_H
+
+#include <hiredis/hiredis.h>
+#include <limits.h>
+#include <stdbool.h>
+#include <stdint.h>
+#include <stdio.h>
+
+#include "base/arg.h"
+#include "base/str.h"
+#include "base/table.h"
+#include "cli/connect/credentials.h"
+#include "cluster/family_learning/queues.h"
+#include "cluster/keyspace/namespace.h"
+#include "cluster/topology/topology.h"
+
+enum { KW_IMPORT_PAGE = 500, KW_IMPORT_REPLID = 40, KW_IMPORT_UNKNOWN = -1, KW_IMPORT_SHOWN = 200 };
+enum { KW_IMPORT_BATCH_BYTES = 4 * 1024 * 1024 };       /* maximum size of one batch of keys */
+enum { KW_IMPORT_LARGE_BYTES = 32 * 1024 * 1024 };      /* a key of this size is copied in parts */
+enum { KW_IMPORT_PIPELINE = 1024 };                     /* maximum number of writes in flight */
+enum { KW_IMPORT_READ_ONLY = 1000000 };                 /* a cutover adds this to 'min-replicas-to-write' */
+enum { KW_IMPORT_NO_TTL = -1, KW_IMPORT_MISSING = -2 }; /* replies to PEXPIRETIME and HPEXPIRETIME */
+enum { KW_IMPORT_DEFAULT_SHARE = 30 };                  /* percent */
+
+/* How much of a tracked key has been written to the target. */
+enum kw_import_copy_state {
+    KW_IMPORT_UNWRITTEN, /* no command can be replayed */
+    KW_IMPORT_PARTIAL,   /* commands that change only the elements that they name can be replayed */
+    KW_IMPORT_EXACT,
+};
+
+/* A key to copy, track or compare. */
+struct kw_import_key {
+    struct kw_table_node node; /* in kw_import_set.table */
+    struct kw_import_key *previous, *next;
+    struct kw_import *source; /* borrowed */
+    char *reason;             /* owned; why the key could not be written, or NULL */
+    redisContext *from, *to;  /* borrowed; connected to the databases of the key and of its copy */
+    unsigned database, into;  /* on the source and on the target */
+    unsigned writes;          /* in flight; each keeps the key allocated */
+    bool is_late;             /* it was queued only for changes after the source's `target_offset` */
+
+    /* For a tracked key. */
+    unsigned lagging; /* the commands that named it while the stream was behind */
+    bool is_volatile; /* it may have a TTL */
+    bool was_changed; /* set by every replayed command */
+    bool is_blocked;  /* one of its writes is held, so later ones must be too */
+    enum kw_import_copy_state state;
+    size_t size; /* bytes: its memory usage when it was copied, plus the commands since */
+
+    const char *name, *copy; /* the names on the source and on the target; both point into `bytes` */
+    size_t len, copy_len;
+    char bytes[]; /* the low byte of `database` and `name`, which identify the key; then `copy` */
+};
+
+/* A set of keys in insertion order. A zeroed struct is empty. */
+struct kw_import_set {
+    struct kw_table table;
+    struct kw_import_key *first, *last; /* owned */
+};
+
+/* The phases of a source, in order. The first two scan keys page by page. */
+enum kw_import_phase {
+    KW_IMPORT_COPY,   /* copies every key of the source */
+    KW_IMPORT_SWEEP,  /* deletes copies of keys that no longer exist */
+    KW_IMPORT_FOLLOW, /* copies only changes */
+};
+
+struct kw_import_job;
+
+/*
+ * Maps a key to the other side: replaces `*database`, and appends the other name to `out`. Returns false if the key is
+ * not part of the job. `to_target` also accepts a name that the key had earlier, or has under a newer mapping.
+ */
+typedef bool kw_import_map_fn(struct kw_import_job *job, unsigned *database, struct kw_arg name, struct kw_str *out);
+
+/* What a command asks of a job. Strings are borrowed. */
+struct kw_import_options {
+    const char *noun; /* for messages, such as "import" */
+    struct kw_cli_login source_login, target_login;
+    const char *target; /* "host:port" */
+    bool target_is_proxy;
+    const char *not_empty_hint; /* how to proceed if a database of the target has keys; must not destroy them */
+    bool skips_offline;         /* do not wait for an offline replica, or for the proxy of the previous run */
+    bool overwrites;            /* the target may have keys and functions, which are replaced */
+
+    /* With `all_databases`, the mapping must keep the database. Otherwise, only `database` of the source is read. */
+    bool all_databases;
+    unsigned database;
+    kw_import_map_fn *to_target, *to_source;
+    /*
+     * Optional. Brings the mapping up to date after the sources' key families may have changed, and calls
+     * kw_import_remap(). Returns false if copying must wait.
+     */
+    bool (*reload_mapping)(struct kw_import_job *job);
+
+    /* Optional. Receives each page of keys instead of copying it. The job then writes nothing, and has no state. */
+    void (*inspect)(struct kw_import_key *const *keys, unsigned count);
+    /* Optional. Runs before the first write, once the state is saved. */
+    void (*prepare)(struct kw_import_job *job);
+    /* Optional. Runs once the job is in sync, and again every `retry_ms` until it returns true or fails the job. */
+    bool (*cut_over)(struct kw_import_job *job);
+    unsigned retry_ms;
+    bool no_follow; /* without `cut_over`: stop once the job is in sync */
+
+    const char *state; /* path of the state file; NULL saves no progress */
+    const char *scope; /* one word that identifies the mapping; a state file with another one is ignored */
+    unsigned share;    /* percentage of a source's time to use */
+    bool json;
+    void *ctx; /* for the callbacks */
+};
+
+/* One source: a standalone server, or a primary of a cluster. */
+struct kw_import {
+    struct kw_import_job *job; /* borrowed */
+    char address[KW_TOPO_ADDR_SIZE];
+    redisContext *links[KW_DATABASES_MAX]; /* owned; by database, or only the first without `all_databases` */
+    redisContext *source;                  /* links[0], for commands on the entire server */
+    redisContext *feed;                    /* owned; the replication stream, or NULL while disconnected */
+    bool expires_at;                       /* the source supports PEXPIRETIME (Redis 7) */
+    bool has_field_ttls;                   /* the source supports HPEXPIRETIME */
+    bool formats_differ;                   /* the target has rejected the source's DUMP format */
+
+    bool is_primary;
+
+    char run_id[KW_IMPORT_REPLID + 1]; /* of the source; a restart invalidates the SCAN cursor */
+    char replid[KW_IMPORT_REPLID + 1]; /* replication ID that the offsets refer to, or "" */
+    unsigned long long offset;         /* how far the stream has been read */
+    unsigned long long end_offset;     /* the source's own offset when it was last queried */
+    unsigned long long target_offset;  /* the source's offset when the last phase finished */
+    bool has_target_offset;
+    int selected;          /* the stream's current database, or KW_IMPORT_UNKNOWN */
+    uint64_t caught_up_ms; /* when the stream was last read to its end */
+    bool is_behind;        /* that was a while ago */
+    uint64_t acked_ms;     /* time of the last REPLCONF ACK */
+    uint64_t resume_us;    /* when --share allows the next read */
+
+    struct kw_import_set changed;  /* queued for copying. For a tracked key, only its groups' counters are copied. */
+    struct kw_import_set rejected; /* their latest copy failed permanently, so they are missing from the target */
+    uint64_t functions;            /* hash of the libraries that were last copied, or 0 */
+    long long min_replicas;        /* the source's 'min-replicas-to-write' when the cutover began */
+    bool lag_was_zero;             /* likewise, its 'min-replicas-max-lag' was 0 */
+    enum kw_import_phase phase;
+    unsigned scanned; /* the phase's position: an index into `links` or the job's `targets`, and a cursor */
+    char cursor[24];
+
+    unsigned long long keys, seen, copied; /* `keys` includes those that the job skips; `seen` counts this phase only */
+};
+
+enum kw_import_write_kind {
+    KW_IMPORT_WRITE_COPY,   /* an error becomes the key's `reason` */
+    KW_IMPORT_WRITE_REPLAY, /* an error queues the key */
+    KW_IMPORT_WRITE_PROBE,  /* PTTL. The replayed command that must follow fails if the key may have expired. */
+    KW_IMPORT_WRITE_POP,    /* a replayed pop, which a push must follow */
+    KW_IMPORT_WRITE_PUSH,   /* a replayed push without its last argument, which is the reply to the pop */
+};
+
+struct kw_import_write {
+    struct kw_import_key *key; /* NULL once the write has finished */
+    enum kw_import_write_kind kind;
+    struct kw_str held; /* the command until it is sent; empty afterwards */
+    long long ttl_ms;   /* the reply to its probe, or KW_IMPORT_NO_TTL */
+    bool lacks_element, is_late;
+};
+
+/* The commands whose replies the target still owes. */
+struct kw_import_pipeline {
+    struct kw_import_write writes[KW_IMPORT_PIPELINE];
+    unsigned count;
+    size_t bytes;
+    uint64_t begun_ms;
+};
+
+struct kw_import_progress {
+    enum kw_import_phase phase;
+    uint64_t phase_ms, reported_ms; /* when the phase began, and when progress was last shown */
+    unsigned long long phase_seen;
+    char status[400]; /* a sentence about what is taking long */
+    uint64_t status_ms;
+    bool showed_status;
+};
+
+/* The connections through which a run writes to a proxy. */
+struct kw_import_writers {
+    char proxy[KW_TOPO_ADDR_SIZE];   /* "" if there are none */
+    long long ids[KW_DATABASES_MAX]; /* client IDs by database, or 0 */
+};
+
+struct kw_import_job {
+    const struct kw_import_options *options; /* borrowed */
+    struct kw_import *sources;               /* owned */
+    unsigned count;
+    uint16_t *owners; /* owned; by slot, the index of its source when the job began. NULL for a standalone server. */
+    redisContext *targets[KW_DATABASES_MAX]; /* owned; by database, opened on first use */
+    redisContext *control;                   /* owned; likewise, for commands on the entire target */
+    unsigned claimed;                        /* bit mask of the target's databases that belong to the job */
+    unsigned long long history, evicted;     /* sums of the replication IDs and evictions of the target's primaries */
+    unsigned long long mapping;              /* see kw_import_remap() */
+    struct kw_import_writers writers;        /* this run's */
+    struct kw_import_writers old_writers;    /* the previous run's, while their writes may still run */
+    char offline[KW_TOPO_ADDR_SIZE];         /* the offline replica that was last reported, or "" */
+    struct kw_import_set tracked;
+    size_t tracked_kept; /* how many of them were too large to drop when the set was last full */
+    struct kw_import_pipeline pipeline;
+    struct kw_import_progress progress;
+    struct kw_str checkpoint; /* the lines of the state file after its header */
+    struct kw_str scratch, current_name;
+    FILE *lock;        /* owned; keeps another process from using the state file */
+    bool resumed;      /* a state file was loaded */
+    bool started;      /* copying has begun, so a state file is needed */
+    bool needs_rescan; /* changes were missed or writes may be lost, so all phases must run again */
+    bool complete;     /* the target and its replicas have every write that preceded the end of the last phase */
+    bool in_doubt;     /* a write that got no reply from its node may still run, so no key may be copied */
+    bool switched;
+    bool needs_mapping;   /* the sources' key families may have changed since `reload_mapping` last succeeded */
+    bool found_locks;     /* the last cutover was postponed because of a cross-slot transaction */
+    uint64_t deadline_ms; /* while clients are paused: when to stop copying. Otherwise 0. */
+    uint64_t paused_ms;   /* how long the last cutover paused clients */
+    char error[768];      /* fatal error, or "" */
+};
+
+/* ---- Jobs (job.c) */
+
+/*
+ * Loads the state file, and connects to the primaries of `topology`, or to the standalone server at `address` if that
+ * is NULL. `options` is borrowed. Returns false after reporting an error. Call kw_import_job_close either way.
+ */
+bool kw_import_job_open(struct kw_import_job *job, const struct kw_import_options *options,
+                        const struct kw_topology *topology, const char *address);
+void kw_import_job_close(struct kw_import_job *job);
+
+/* Copies and shows progress until the job cuts over, fails, is interrupted, or is complete with `no_follow`. */
+void kw_import_job_run(struct kw_import_job *job);
+/* Waits until every primary of the target responds. Returns false after failing the job. */
+bool kw_import_job_await_target(struct kw_import_job *job);
+/* Instead of running the job, passes the keys of each phase up to `last` to `inspect`. Returns false after failing the
+ * job. */
+bool kw_import_job_scan(struct kw_import_job *job, enum kw_import_phase last);
+
+/* ---- Output (progress.c) */
+
+/* Prints a line of progress, unless it has just done so. */
+void kw_import_show_progress(struct kw_import_job *job);
+/* Does the same, and adds a sentence about what is taking long to the lines of the next few seconds. */
+void kw_import_show_status(struct kw_import_job *job, const char *fmt, ...) KW_PRINTF(2, 3);
+void kw_import_clear_progress(const struct kw_import_job *job);
+/* Reports the outcome of an import or export of `keys` keys. `done` follows a cutover. Returns an enum kw_exit. */
+int kw_import_job_report(const struct kw_import_job *job, unsigned long long keys, const char *done);
+
+/* ---- Jobs that write nothing (verify.c, dry_run.c). The second of each pair returns an enum kw_exit. */
+
+/* Set `inspect` to the first, then open the job and call the second. */
+void kw_import_verify_page(struct kw_import_key *const *keys, unsigned count);
+int kw_import_verify(struct kw_import_job *job);
+void kw_import_preview_page(struct kw_import_key *const *keys, unsigned count);
+int kw_import_preview(struct kw_import_job *job);
+
+/* ---- Job queues (job_queues.c) */
+
+struct kw_import_queue {
+    struct kw_queue queue;
+    unsigned long long bytes; /* an estimate */
+    bool fits;                /* on one shard */
+};
+
+/* Searches the keys that go to database 0. Returns the number of queues, and points `*queues` at them. */
+unsigned kw_import_find_queues(struct kw_import_job *job, const struct kw_import_queue **queues);
+/* Does the same unless all keys have been copied, and creates the queues' key families. */
+void kw_import_learn_queues(struct kw_import_job *job);
+/* Keeps those families while the copy runs. Keyway drops one that stays empty and idle. */
+void kw_import_renew_queues(struct kw_import_job *job);
+
+/* ---- Connections and keys (keys.c) */
+
+/* Sets the job's `error`, unless it has one. Returns false. */
+bool kw_import_fail(struct kw_import_job *job, const char *fmt, ...) KW_PRINTF(2, 3);
+
+static inline bool kw_import_failed(const struct kw_import_job *job) {
+    return job->error[0] != '\0';
+}
+
+/* These return a borrowed connection, or NULL after failing the job. */
+redisContext *kw_import_source_link(struct kw_import *import, unsigned database);
+/* Claims the database on first use, which requires it to be empty. */
+redisContext *kw_import_target_link(struct kw_import_job *job, unsigned database);
+redisContext *kw_import_control_link(struct kw_import_job *job);
+
+/* Waits until `link` is readable, and shows that if it takes long. Returns false after failing the job. */
+bool kw_import_wait(struct kw_import_job *job, redisContext *link, const char *address);
+
+/* These return a reply that the caller frees, or NULL after failing the job. Formats are those of hiredis. */
+redisReply *kw_import_source_reply(const struct kw_import_key *key);
+redisReply *kw_import_target_reply(const struct kw_import_key *key);
+/* Run a command, and repeat it while a lock or an outage rejects it. `link` may be NULL, and has no replies pending. */
+redisReply *kw_import_ask(struct kw_import_job *job, redisContext *link, const char *address, const char *format, ...);
+#define kw_import_ask_source(import, link, ...) kw_import_ask((import)->job, link, (import)->address, __VA_ARGS__)
+#define kw_import_ask_target(job, link, ...)    kw_import_ask(job, link, (job)->options->target, __VA_ARGS__)
+
+/* Returns the server's 'min-replicas-to-write' if a cutover has made it read-only, or else 0. */
+long long kw_import_read_only_value(redisContext *link);
+
+/* Returns the bit mask of the databases below 16 that have keys, from the reply to INFO keyspace. */
+unsigned kw_import_parse_databases(const char *info);
+/* Does that for a source, and refreshes its `keys`. `*highest` may be a higher database, or is 0. */
+unsigned kw_import_read_databases(struct kw_import *import, unsigned *highest);
+/* Refreshes the source's `keys`. With `all_databases`, also claims each database that has keys. */
+void kw_import_refresh_databases(struct kw_import *import);
+
+/*
+ * Returns a key that the caller frees, or NULL if it is not part of the job or the job has failed. For an outdated
+ * name, the key has the current one, and the source of that.
+ */
+struct kw_import_key *kw_import_key_new(struct kw_import *import, unsigned database, struct kw_arg name);
+/* Like kw_import_key_new, for the original of a key on the target. */
+struct kw_import_key *kw_import_key_of_copy(struct kw_import_job *job, unsigned database, struct kw_arg copy);
+void kw_import_key_free(struct kw_import_key *key); /* NULL is allowed */
+
+static inline bool kw_import_key_is(const struct kw_import_key *key, struct kw_arg name) {
+    return kw_arg_same((struct kw_arg){key->name, key->len}, name);
+}
+
+/* Formats the key's name for a message. Returns `out`. */
+const char *kw_import_key_format(const struct kw_import_key *key, char out[KW_IMPORT_SHOWN]);
+
+/* Adds a duplicate of `key`, unless the set has it. Returns the set's own key. */
+struct kw_import_key *kw_import_set_add(struct kw_import_set *set, const struct kw_import_key *key);
+struct kw_import_key *kw_import_set_find(const struct kw_import_set *set, const struct kw_import_key *key);
+void kw_import_set_remove(struct kw_import_set *set, const struct kw_import_key *key);
+void kw_import_set_clear(struct kw_import_set *set);
+/* Removes up to KW_IMPORT_PAGE keys, which the caller frees. Returns their number. */
+unsigned kw_import_set_take(struct kw_import_set *set, struct kw_import_key *page[KW_IMPORT_PAGE]);
+
+/* Returns true if the command that was last read from the stream follows the source's `target_offset`. */
+static inline bool kw_import_is_late(const struct kw_import *import) {
+    return import->has_target_offset && import->offset > import->target_offset;
+}
+
+/* Adds the key to its source's `changed`. */
+void kw_import_queue(const struct kw_import_key *key, bool is_late);
+/* Does the same, and stops tracking the key, so that all of it is copied. That frees `key` if it is the tracked one. */
+void kw_import_invalidate(const struct kw_import_key *key, bool is_late);
+/* Starts to track a key as KW_IMPORT_UNWRITTEN, and returns the tracked one. May stop tracking small keys. */
+struct kw_import_key *kw_import_track(const struct kw_import_key *key);
+/* Returns the key if it is tracked for this source. It is valid until the next write, flush or read of a stream. */
+struct kw_import_key *kw_import_find_tracked(struct kw_import *import, unsigned database, struct kw_arg name);
+
+/*
+ * Gives the job's keys their names under a new mapping. No write may be in flight. `mapping` identifies the part whose
+ * changes can give a name another meaning. If that differs, also from the previous run's, all keys are copied again.
+ */
+void kw_import_remap(struct kw_import_job *job, unsigned long long mapping);
+
+/* ---- The phases of one source (phases.c) */
+
+/* Connects to the source. Returns false after reporting an error, or failing the job. */
+bool kw_import_open(struct kw_import *import);
+void kw_import_close(struct kw_import *import);
+/* Starts all phases again. */
+void kw_import_restart(struct kw_import *import);
+/* Processes one page of the current phase, which must not be KW_IMPORT_FOLLOW. */
+void kw_import_scan(struct kw_import *import);
+/* Copies a page of `changed`. */
+void kw_import_copy_changes(struct kw_import *import);
+/* Returns true if every write that was made before the last phase finished has been sent to the target. */
+bool kw_import_is_in_sync(struct kw_import *import);
+
+/* ---- Replication stream (replication.c). No connection to a source may have replies pending. */
+
+/* Resumes the stream. If the offset is gone, starts from the current one and sets `needs_rescan`. False on failure. */
+bool kw_import_feed_open(struct kw_import *import);
+/* Applies the commands of all streams for `ms` milliseconds, or only those that have arrived if that is 0. */
+void kw_import_follow(struct kw_import_job *job, unsigned ms);
+/* Applies the stream up to exactly `offset`. Returns false if the job has failed, or needs a rescan. */
+bool kw_import_feed_advance(struct kw_import *import, unsigned long long offset);
+/* Sends a heartbeat if one is due, so that the source keeps the connection open. */
+void kw_import_feed_acknowledge(struct kw_import *import);
+/* Sets `end_offset` and `is_primary` from a reply to INFO replication, and frees it. False after failing the job. */
+bool kw_import_take_offset(struct kw_import *import, redisReply *info);
+bool kw_import_read_offset(struct kw_import *import); /* sends that command first */
+
+/* Replays a command of the stream, or queues the keys that it changes (replay.c). Each argument ends with a NUL. */
+void kw_import_apply(struct kw_import *import, const struct kw_arg *argv, size_t argc);
+
+/* ---- Copying (copy.c) */
+
+/* Copies up to KW_IMPORT_PAGE borrowed keys and tracks them. Queues those that fail temporarily. */
+void kw_import_copy(struct kw_import *import, struct kw_import_key *const *keys, unsigned count);
+
+/* ---- The target (target.c) */
+
+/* Queues one command in RESP for the key's copy. It may flush, unless another write must follow this `kind`. */
+void kw_import_write(struct kw_import_key *key, enum kw_import_write_kind kind, const char *command, size_t len);
+/* Waits for the replies to all writes. Call it before sending anything else on one of the job's `targets`. */
+void kw_import_flush(struct kw_import_job *job);
+
+/* Sets `needs_rescan`, and reports why. Fails a comparison instead. */
+void kw_import_start_again(struct kw_import_job *job, const char *reason);
+/* Sets `needs_rescan` if the target may have lost writes. Returns false if that, or its state, is unknown. */
+bool kw_import_check_history(struct kw_import_job *job);
+/* Waits up to `ms` until the target's replicas have every write, but not for an offline one. True if they all do. */
+bool kw_import_is_replicated(struct kw_import_job *job, unsigned ms);
+/* Does the same after copying the functions. */
+bool kw_import_confirm(struct kw_import_job *job, unsigned ms);
+
+/* These check once whether writes without a reply can still run, and show what to wait for. True if none can. */
+bool kw_import_resolve_doubt(struct kw_import_job *job);
+bool kw_import_close_old_writers(struct kw_import_job *job);
+
+/* Loads the sources' function libraries on the target, if they have changed. */
+void kw_import_copy_functions(struct kw_import_job *job);
+/* Appends the name of a library that has other code on the target or, with `or_missing`, is missing. True if found. */
+bool kw_import_find_different_library(struct kw_import_job *job, bool or_missing, struct kw_str *name);
+
+/* ---- State file (checkpoint.c) */
+
+/* Locks the file, and loads it if it has the job's scope. May fail the job. */
+void kw_import_state_open(struct kw_import_job *job);
+void kw_import_state_close(struct kw_import_job *job);
+/* Saves the claimed databases with the previous checkpoint. */
+void kw_import_state_save(struct kw_import_job *job);
+
+enum kw_import_checkpoint {
+    KW_IMPORT_CHECKPOINT_FIRST,    /* must precede the writes of a run, or of a rescan */
+    KW_IMPORT_CHECKPOINT_PERIODIC, /* is skipped while very many keys are queued */
+    KW_IMPORT_CHECKPOINT_LAST,     /* includes the tracked keys, so no write may follow */
+};
+
+/* Saves the job's position. No key may be in the middle of its copy. Does nothing if the job has failed. */
+void kw_import_state_checkpoint(struct kw_import_job *job, enum kw_import_checkpoint kind);
+
+#endif

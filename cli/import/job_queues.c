@@ -1,0 +1,207 @@
+/*
+ * Finds the job queues in the sources, and has Keyway learn them before their keys arrive. Learning a queue later would
+ * pause it while its keys move, and is not done automatically for a large one. An import works without the families,
+ * so a refusal is only reported.
+ */
+#include "cluster/family_learning/queues.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "base/clock.h"
+#include "cli/connect/link.h"
+#include "cli/import/job.h"
+#include "cli/lib/process.h"
+#include "cli/lib/report.h"
+#include "cli/lib/screen.h"
+#include "cluster/redis_reply.h"
+
+enum { QUEUES_MAX = 256, GROUP_FROM = 33, SCAN_KEYS = 1000, PAUSE_MAX_MS = 1000, RENEW_MS = 15000 };
+enum { TINY_BYTES = 1024 * 1024 }; /* such a queue always fits */
+enum { FULL_PERCENT = 70 };        /* of maxmemory; above it, Keyway undoes a family */
+
+static struct {
+    struct kw_import_queue list[QUEUES_MAX];
+    unsigned count;
+    uint64_t learned_ms;
+} found;
+
+/* ---- Searching */
+
+static bool same_queue(const struct kw_queue *a, const struct kw_queue *b) {
+    return strcmp(a->prefix, b->prefix) == 0;
+}
+
+static bool is_in_group(const struct kw_queue *queue, const struct kw_queue *group) {
+    struct kw_queue own;
+    return kw_queue_find_group(queue, &own) && same_queue(&own, group);
+}
+
+/* A group replaces its queues once they are many. */
+static void add_queue(struct kw_queue queue) {
+    struct kw_queue group = {0};
+    unsigned members = kw_queue_find_group(&queue, &group), kept = 0;
+    for (const struct kw_import_queue *each = found.list; each < found.list + found.count; each++) {
+        if (same_queue(&each->queue, &queue) || same_queue(&each->queue, &group)) return;
+        members += is_in_group(&each->queue, &group);
+    }
+    for (unsigned i = 0; i < found.count; i++) {
+        if (members < GROUP_FROM || !is_in_group(&found.list[i].queue, &group)) found.list[kept++] = found.list[i];
+    }
+    if (kept < QUEUES_MAX) found.list[kept++] = (struct kw_import_queue){.queue = members < GROUP_FROM ? queue : group};
+    found.count = kept;
+}
+
+static redisReply *next_reply(struct kw_import *import, redisContext *link) {
+    return kw_import_source_reply(&(struct kw_import_key){.source = import, .from = link});
+}
+
+/* Sends the queries for the names that look like markers, or reads their replies. */
+static void confirm(struct kw_import *import, redisContext *link, const redisReply *names, bool sends) {
+    KW_REDIS_FOREACH (name, names) {
+        for (const struct kw_queue_marker *marker = kw_queue_markers; marker->library != NULL; marker++) {
+            struct kw_queue queue;
+            if (!kw_queue_of_marker(marker, (struct kw_arg){name->str, name->len}, &queue)) continue;
+            if (sends) {
+                (void)redisAppendCommand(link, marker->query, name->str, name->len - strlen(marker->suffix));
+                continue;
+            }
+            redisReply *reply = next_reply(import, link);
+            if (kw_redis_text(reply) != NULL && kw_starts_with(reply->str, reply->len, marker->reply)) add_queue(queue);
+            freeReplyObject(reply);
+        }
+    }
+}
+
+/* A source that rejects SCAN fails the job when the copy begins. */
+static void search(struct kw_import *import, unsigned database) {
+    struct kw_import_job *job = import->job;
+    redisContext *link = kw_import_source_link(import, database);
+    char cursor[sizeof(import->cursor)] = "0";
+    for (uint64_t owed_us = 0; !kw_import_failed(job) && !kw_cli_screen_interrupted(); owed_us %= 1000) {
+        uint64_t begun_us = kw_clock_us();
+        redisReply *page = kw_import_ask_source(import, link, "SCAN %s COUNT %d", cursor, SCAN_KEYS);
+        confirm(import, link, kw_redis_at(page, 1), true);
+        confirm(import, link, kw_redis_at(page, 1), false);
+        (void)snprintf(cursor, sizeof(cursor), "%s", kw_redis_string(kw_redis_at(page, 0)));
+        freeReplyObject(page);
+        if (cursor[0] == '\0' || strcmp(cursor, "0") == 0) return;
+        kw_import_show_status(job, "Looking for job queues.");
+        owed_us += (kw_clock_us() - begun_us) * (100 - job->options->share) / job->options->share;
+        unsigned pause_ms = owed_us / 1000 < PAUSE_MAX_MS ? (unsigned)(owed_us / 1000) : PAUSE_MAX_MS;
+        if (job->started)
+            kw_import_follow(job, pause_ms);
+        else
+            kw_process_pause_ms(pause_ms);
+    }
+}
+
+/* ---- Sizes. The keys can arrive faster than Keyway undoes a family that is filling its shard. */
+
+static bool has_prefix(const struct kw_queue *queue, const redisReply *name) {
+    size_t len = strcspn(queue->prefix, "*");
+    return name->len > len && memcmp(name->str, queue->prefix, len) == 0 &&
+           (kw_queue_is_group(queue->prefix) || name->str[len] == ':');
+}
+
+/* Adds to the queues' sizes. A page of SCAN is a random sample, in which a fixed key stands only for itself. */
+static void measure(struct kw_import *import, unsigned database) {
+    redisContext *link = kw_import_source_link(import, database);
+    unsigned long long keys = (unsigned long long)kw_cli_link_number(link, "DBSIZE", 0);
+    redisReply *page = kw_import_ask_source(import, link, "SCAN 0 COUNT %d", SCAN_KEYS);
+    const redisReply *names = kw_redis_at(page, 1);
+    KW_REDIS_FOREACH (name, names) (void)redisAppendCommand(link, "MEMORY USAGE %b", name->str, name->len);
+    KW_REDIS_FOREACH (name, names) {
+        redisReply *reply = next_reply(import, link);
+        unsigned long long bytes = (unsigned long long)kw_redis_int(reply, 0);
+        for (struct kw_import_queue *each = found.list; each < found.list + found.count; each++) {
+            if (!has_prefix(&each->queue, name)) continue;
+            bool is_job = strpbrk(name->str + strcspn(each->queue.prefix, "*"), "0123456789") != NULL;
+            each->bytes += is_job ? bytes * keys / names->elements : bytes;
+        }
+        freeReplyObject(reply);
+    }
+    freeReplyObject(page);
+}
+
+/* Returns the bytes that the fullest shard could still take after an import that spreads all keys evenly. */
+static long long find_room(struct kw_import_job *job) {
+    long long total = 0, shards = 0, room = LLONG_MAX;
+    for (struct kw_import *import = job->sources; import < job->sources + job->count; import++) {
+        redisReply *info = kw_import_ask_source(import, import->source, "INFO memory");
+        total += kw_redis_info_number(kw_redis_string(info), "used_memory_dataset");
+        freeReplyObject(info);
+    }
+    redisReply *info = kw_import_ask_target(job, kw_import_control_link(job), "INFO shards");
+    for (const char *at = kw_redis_string(info); (at = strstr(at, "# Shard ")) != NULL; at++, shards++) {
+        long long limit = kw_redis_info_number(at, "maxmemory") / 100 * FULL_PERCENT;
+        long long left = limit - kw_redis_info_number(at, "used_memory");
+        if (limit > 0 && left < room) room = left;
+    }
+    freeReplyObject(info);
+    return shards > 1 ? room - total / shards : LLONG_MAX;
+}
+
+unsigned kw_import_find_queues(struct kw_import_job *job, const struct kw_import_queue **queues) {
+    unsigned database = 0;
+    *queues = found.list;
+    /* Only database 0 has families. */
+    if ((job->claimed & 1) == 0 || !job->options->to_source(job, &database, kw_arg_of(""), &job->scratch)) return 0;
+    for (unsigned i = 0; i < job->count; i++) search(&job->sources[i], database);
+    job->progress.status[0] = '\0';
+    if (found.count == 0 || kw_import_failed(job)) return 0;
+    for (unsigned i = 0; i < job->count; i++) measure(&job->sources[i], database);
+    long long room = find_room(job); /* all queues may get the same shard */
+    for (struct kw_import_queue *each = found.list; each < found.list + found.count; each++) {
+        each->fits = each->bytes < TINY_BYTES || (long long)each->bytes <= room;
+        if (each->fits) room -= (long long)each->bytes;
+    }
+    return found.count;
+}
+
+/* ---- Learning */
+
+static bool is_copying(const struct kw_import_job *job) {
+    bool copies = false;
+    for (unsigned i = 0; i < job->count; i++) copies = copies || job->sources[i].phase == KW_IMPORT_COPY;
+    return copies && !kw_import_failed(job) && !kw_cli_screen_interrupted();
+}
+
+/* Forgets the queues that Keyway refuses, and describes the first refusal in `why`. */
+static void learn(struct kw_import_job *job, struct kw_str *why) {
+    unsigned kept = 0;
+    for (const struct kw_import_queue *each = found.list; each < found.list + found.count && is_copying(job); each++) {
+        if (!each->fits && why->len == 0)
+            kw_str_printf(why, " Queue '%s' would take too much of one shard's memory.", each->queue.prefix);
+        if (!each->fits) continue;
+        redisReply *reply = kw_import_ask_target(job, kw_import_control_link(job), "KEYWAY FAMILY LEARN %s %s",
+                                                 kw_queue_library(&each->queue), each->queue.prefix);
+        const char *error = kw_redis_error(reply, NULL);
+        if (error == NULL)
+            found.list[kept++] = *each;
+        else if (why->len == 0)
+            kw_str_printf(why, " First error: %s", error);
+        freeReplyObject(reply);
+        for (unsigned i = 0; i < job->count; i++) kw_import_feed_acknowledge(&job->sources[i]);
+    }
+    found.count = kept;
+    found.learned_ms = kw_clock_ms();
+}
+
+void kw_import_learn_queues(struct kw_import_job *job) {
+    struct kw_str why = {0};
+    const struct kw_import_queue *queues;
+    unsigned count = is_copying(job) ? kw_import_find_queues(job, &queues) : 0;
+    learn(job, &why);
+    kw_import_clear_progress(job);
+    if (count > 0 && is_copying(job))
+        kw_report_progress("Key families for job queues: %u of %u created.%s", found.count, count,
+                           why.len > 0 ? why.data : "");
+    kw_str_deinit(&why);
+}
+
+void kw_import_renew_queues(struct kw_import_job *job) {
+    struct kw_str why = {0};
+    if (is_copying(job) && kw_clock_ms() - found.learned_ms >= RENEW_MS) learn(job, &why);
+    kw_str_deinit(&why);
+}

@@ -1,0 +1,193 @@
+/* Runs the phases for one source: copy every key, then remove the copies of deleted keys. job.c drives all sources. */
+#include "cli/import/job.h"
+
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "cluster/catalog/command.h"
+#include "cluster/redis_reply.h"
+
+/* ---- Connections */
+
+/* If the source denies COMMAND, the keys of unknown commands are looked up one command at a time. */
+static void learn_commands(struct kw_import *import) {
+    redisReply *reply = kw_import_ask_source(import, import->source, "COMMAND");
+    if (reply != NULL) (void)kw_command_learn_reply(reply);
+    freeReplyObject(reply);
+    /* A server that has the command rejects this call for its arguments. */
+    reply = kw_import_ask_source(import, import->source, "HPEXPIRETIME");
+    import->has_field_ttls = kw_redis_is(reply, REDIS_REPLY_ERROR) && strstr(reply->str, "unknown command") == NULL;
+    freeReplyObject(reply);
+}
+
+bool kw_import_open(struct kw_import *import) {
+    const struct kw_import_options *options = import->job->options;
+    char run_id[KW_IMPORT_REPLID + 1] = "";
+    import->source = kw_import_source_link(import, options->database);
+    if (import->source == NULL) return false;
+    redisReply *info = kw_import_ask_source(import, import->source, "INFO server");
+    kw_redis_info_text(kw_redis_string(info), "run_id", run_id, sizeof(run_id));
+    import->expires_at = kw_redis_info_number(kw_redis_string(info), "redis_version") >= 7;
+    freeReplyObject(info);
+    if (strcmp(run_id, import->run_id) != 0) import->job->needs_rescan = true;
+    memcpy(import->run_id, run_id, sizeof(run_id));
+    learn_commands(import);
+    return true;
+}
+
+void kw_import_close(struct kw_import *import) {
+    for (unsigned i = 0; i < KW_DATABASES_MAX; i++) redisFree(import->links[i]);
+    redisFree(import->feed);
+    kw_import_set_clear(&import->changed);
+    kw_import_set_clear(&import->rejected);
+}
+
+/* ---- Phases */
+
+static void phase_begin(struct kw_import *import, enum kw_import_phase phase) {
+    import->phase = phase;
+    import->seen = 0;
+    import->has_target_offset = false;
+    import->scanned = 0;
+    (void)snprintf(import->cursor, sizeof(import->cursor), "0");
+    kw_import_refresh_databases(import);
+}
+
+void kw_import_restart(struct kw_import *import) {
+    phase_begin(import, KW_IMPORT_COPY);
+    import->functions = 0;
+    kw_import_set_clear(&import->changed);
+    kw_import_set_clear(&import->rejected);
+}
+
+/* Returns the bit mask of the databases that the phase scans. The first source sweeps a shared target for all. */
+static unsigned databases_to_scan(const struct kw_import *import) {
+    const struct kw_import_job *job = import->job;
+    if (import->phase != KW_IMPORT_SWEEP) return job->options->all_databases ? job->claimed : 1;
+    return import == job->sources ? job->claimed : 0;
+}
+
+static unsigned scanned_database(const struct kw_import *import) {
+    const struct kw_import_options *options = import->job->options;
+    return import->phase == KW_IMPORT_SWEEP || options->all_databases ? import->scanned : options->database;
+}
+
+/* Queues the keys that their sources may no longer have. Copying such a key deletes its copy. */
+static void sweep(const struct kw_import_job *job, struct kw_import_key *const *keys, unsigned count) {
+    KW_ASSERT(count <= KW_IMPORT_PAGE);
+    struct kw_import_key *missing[KW_IMPORT_PAGE];
+    unsigned found = 0;
+    for (unsigned i = 0; i < count; i++)
+        (void)redisAppendCommand(keys[i]->from, "EXISTS %b", keys[i]->name, keys[i]->len);
+    for (unsigned i = 0; i < count; i++) {
+        redisReply *reply = kw_import_source_reply(keys[i]);
+        if (kw_redis_int(reply, 0) == 0) missing[found++] = keys[i];
+        freeReplyObject(reply);
+    }
+    if (job->options->inspect != NULL) job->options->inspect(missing, found);
+    for (unsigned i = 0; job->options->inspect == NULL && i < found; i++) kw_import_invalidate(missing[i], false);
+}
+
+/* Returns the original of a key on the target. Deletes a copy whose name the mapping no longer allows. */
+static struct kw_import_key *find_original(struct kw_import_job *job, unsigned database, struct kw_arg copy) {
+    struct kw_import_key *key = kw_import_key_of_copy(job, database, copy);
+    if (key == NULL && job->options->inspect == NULL &&
+        !job->options->to_source(job, &(unsigned){database}, copy, &job->scratch)) {
+        redisReply *reply = kw_import_ask_target(job, job->targets[database], "UNLINK %b", copy.data, copy.len);
+        if (kw_redis_is(reply, REDIS_REPLY_ERROR))
+            kw_import_fail(job, "Cannot delete a key on %s: %s", job->options->target, reply->str);
+        freeReplyObject(reply);
+    }
+    return key;
+}
+
+/* Processes up to KW_IMPORT_PAGE names from a reply to SCAN, which can repeat a name. */
+static void process_page(struct kw_import *import, redisReply *const *names, size_t name_count) {
+    struct kw_import_job *job = import->job;
+    struct kw_import_set page = {0};
+    struct kw_import_key *keys[KW_IMPORT_PAGE];
+    unsigned database = scanned_database(import);
+    for (size_t i = 0; i < name_count && i < KW_IMPORT_PAGE; i++, import->seen++) {
+        struct kw_arg name = {names[i]->str, names[i]->len};
+        struct kw_import_key *key = NULL;
+        if (names[i]->type != REDIS_REPLY_STRING) continue;
+        if (import->phase == KW_IMPORT_SWEEP)
+            key = find_original(job, database, name);
+        else if (kw_import_find_tracked(import, database, name) == NULL)
+            key = kw_import_key_new(import, database, name);
+        if (key != NULL && import->phase == KW_IMPORT_COPY && job->options->inspect == NULL &&
+            !kw_import_key_is(key, name))
+            kw_import_invalidate(key, false); /* it may have another source */
+        else if (key != NULL)
+            (void)kw_import_set_add(&page, key);
+        kw_import_key_free(key);
+    }
+    unsigned count = kw_import_set_take(&page, keys);
+    if (import->phase == KW_IMPORT_SWEEP)
+        sweep(job, keys, count);
+    else if (job->options->inspect != NULL)
+        job->options->inspect(keys, count);
+    else
+        kw_import_copy(import, keys, count);
+    for (unsigned i = 0; i < count; i++) kw_import_key_free(keys[i]);
+    kw_import_set_clear(&page);
+}
+
+/* Scans one page. The cursor advances only if the entire page succeeds. */
+static void scan_page(struct kw_import *import) {
+    static const char scan[] = "SCAN %s COUNT %d";
+    struct kw_import_job *job = import->job;
+    bool sweeps = import->phase == KW_IMPORT_SWEEP;
+    redisContext *link =
+        sweeps ? kw_import_target_link(job, import->scanned) : kw_import_source_link(import, scanned_database(import));
+    redisReply *reply = sweeps ? kw_import_ask_target(job, link, scan, import->cursor, KW_IMPORT_PAGE)
+                               : kw_import_ask_source(import, link, scan, import->cursor, KW_IMPORT_PAGE);
+    const redisReply *names = kw_redis_at(reply, 1);
+    if (names == NULL)
+        kw_import_fail(job, "Cannot scan the keys on %s (%s). Run the same command again to resume.",
+                       sweeps ? job->options->target : import->address, kw_redis_error(reply, "no response"));
+    for (size_t at = 0; names != NULL && at < names->elements && !kw_import_failed(job); at += KW_IMPORT_PAGE)
+        process_page(import, names->element + at, names->elements - at);
+    if (!kw_import_failed(job)) {
+        (void)snprintf(import->cursor, sizeof(import->cursor), "%s", kw_redis_string(kw_redis_at(reply, 0)));
+        import->scanned += strcmp(import->cursor, "0") == 0;
+    }
+    freeReplyObject(reply);
+}
+
+void kw_import_scan(struct kw_import *import) {
+    KW_ASSERT(import->phase != KW_IMPORT_FOLLOW);
+    unsigned left = databases_to_scan(import) >> import->scanned;
+    for (; left != 0 && (left & 1) == 0; left >>= 1) import->scanned++;
+    if (left != 0)
+        scan_page(import);
+    else
+        phase_begin(import, import->phase + 1);
+}
+
+/* ---- Changes */
+
+static int compare_databases(const void *left, const void *right) {
+    const struct kw_import_key *const *a = left, *const *b = right;
+    return (int)(*a)->database - (int)(*b)->database;
+}
+
+void kw_import_copy_changes(struct kw_import *import) {
+    struct kw_import_key *page[KW_IMPORT_PAGE];
+    unsigned count = kw_import_set_take(&import->changed, page);
+    qsort((void *)page, count, sizeof(struct kw_import_key *), compare_databases); /* a batch has one database */
+    kw_import_copy(import, page, count);
+    for (unsigned i = 0; i < count; i++) kw_import_key_free(page[i]);
+}
+
+bool kw_import_is_in_sync(struct kw_import *import) {
+    if (import->phase != KW_IMPORT_FOLLOW || import->feed == NULL) return false;
+    if (!import->has_target_offset) {
+        import->has_target_offset = kw_import_read_offset(import);
+        import->target_offset = import->end_offset;
+    }
+    const struct kw_import_key *key = import->changed.first;
+    while (key != NULL && key->is_late) key = key->next;
+    return key == NULL && import->feed != NULL && import->offset >= import->target_offset;
+}

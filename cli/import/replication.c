@@ -1,0 +1,235 @@
+/*
+ * Reads a source's replication stream. PSYNC starts at the current offset, so the source sends no snapshot. A source
+ * that has never had a replica has no backlog. Requesting a full sync creates one, and that connection is closed right
+ * away.
+ *
+ * If the backlog overflows or the source restarts, changes are missed, and `needs_rescan` restarts the job.
+ */
+#include <poll.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "base/clock.h"
+#include "cli/connect/link.h"
+#include "cli/import/job.h"
+#include "cli/lib/process.h"
+#include "cli/lib/screen.h"
+#include "cluster/redis_reply.h"
+
+enum { TIMEOUT_MS = 5000, BACKLOG_WAIT_MS = 5000, POLL_MS = 20, ACK_MS = 1000, ARGS_INLINE = 64, READ_MS = 100 };
+enum { BEHIND_MS = 100 };
+
+/* ---- Stream position */
+
+static void feed_close(struct kw_import *import) {
+    redisFree(import->feed);
+    import->feed = NULL;
+}
+
+bool kw_import_take_offset(struct kw_import *import, redisReply *info) {
+    const char *text = kw_redis_string(info);
+    bool good = text[0] != '\0';
+    import->end_offset = (unsigned long long)kw_redis_info_number(text, "master_repl_offset");
+    import->is_primary = kw_redis_info_is(text, "role", "master");
+    /* The offset belongs to another history. PSYNC finds out whether that continues the stream. */
+    if (!kw_redis_info_is(text, "master_replid", import->replid)) feed_close(import);
+    if (!good)
+        kw_import_fail(import->job,
+                       "Cannot read the replication offset of %s (%s). Run the same command again to resume.",
+                       import->address, kw_redis_error(info, "no response"));
+    freeReplyObject(info);
+    return good;
+}
+
+bool kw_import_read_offset(struct kw_import *import) {
+    return kw_import_take_offset(import, kw_import_ask_source(import, import->source, "INFO replication"));
+}
+
+/* Reads the source's replication ID and offset. Returns false if it has no backlog. */
+static bool read_position(struct kw_import *import) {
+    redisReply *reply = kw_import_ask_source(import, import->source, "INFO replication");
+    const char *info = kw_redis_string(reply);
+    bool active = kw_redis_info_is(info, "repl_backlog_active", "1");
+    kw_redis_info_text(info, "master_replid", import->replid, sizeof(import->replid));
+    import->offset = (unsigned long long)kw_redis_info_number(info, "master_repl_offset");
+    freeReplyObject(reply);
+    return active && import->replid[0] != '\0';
+}
+
+static redisContext *link_open(const struct kw_import *import) {
+    char error[128];
+    const struct kw_cli_login *login = &import->job->options->source_login;
+    return kw_cli_link_open_address(login->peer, import->address, login, TIMEOUT_MS, error, sizeof(error));
+}
+
+static bool create_backlog(struct kw_import *import) {
+    uint64_t deadline_ms = kw_clock_ms() + BACKLOG_WAIT_MS;
+    redisContext *link = link_open(import);
+    if (link == NULL) return false;
+    (void)redisAppendCommand(link, "PSYNC ? -1");
+    (void)kw_cli_link_flush(link);
+    bool active = read_position(import);
+    for (; !active && kw_clock_ms() < deadline_ms; active = read_position(import)) kw_process_pause_ms(POLL_MS);
+    redisFree(link);
+    return active;
+}
+
+/* ---- Connecting */
+
+/* Returns true for "CONTINUE". Stores the new replication ID that follows it after a failover. */
+static bool parse_psync_reply(struct kw_import *import, const redisReply *reply) {
+    const char *text = kw_redis_string(reply);
+    if (strncmp(text, "CONTINUE", 8) != 0) return false;
+    if (strlen(text) == 9 + KW_IMPORT_REPLID) memcpy(import->replid, text + 9, sizeof(import->replid));
+    return true;
+}
+
+/*
+ * The stream names its database only when that changes, and no command can be replayed until it does. Publishing in two
+ * databases makes it do so without writing a key.
+ */
+static void reveal_database(struct kw_import *import, redisContext *link) {
+    static const char *const commands[] = {"SELECT 1", "PUBLISH __keyway__:import 1", "SELECT 0",
+                                           "PUBLISH __keyway__:import 0"};
+    char error[128] = "";
+    for (size_t i = 0; i < KW_ARRAY_LEN(commands) && error[0] == '\0'; i++)
+        (void)kw_cli_link_succeeds(link, error, sizeof(error), commands[i]);
+    if (strstr(error, "out of range") != NULL || strstr(error, "cluster mode") != NULL) import->selected = 0;
+}
+
+static bool start_psync(struct kw_import *import, redisContext *link) {
+    if (import->selected == KW_IMPORT_UNKNOWN) reveal_database(import, link);
+    redisReply *known = kw_cli_link_command(link, "REPLCONF capa psync2");
+    redisReply *reply = kw_cli_link_command(link, "PSYNC %s %llu", import->replid, import->offset + 1);
+    bool good = parse_psync_reply(import, reply);
+    if (!good && kw_redis_is(reply, REDIS_REPLY_ERROR))
+        kw_import_fail(import->job,
+                       "Cannot replicate from %s (%s). The %s requires permission to run PSYNC and REPLCONF there.",
+                       import->address, reply->str, import->job->options->noun);
+    freeReplyObject(known);
+    freeReplyObject(reply);
+    if (good)
+        import->feed = link;
+    else
+        redisFree(link);
+    return good;
+}
+
+bool kw_import_feed_open(struct kw_import *import) {
+    KW_ASSERT(import->feed == NULL);
+    redisContext *link = link_open(import);
+    if (link == NULL) return false;
+    if (import->replid[0] != '\0') {
+        if (start_psync(import, link)) return true;
+        if (kw_import_failed(import->job)) return false;
+        link = link_open(import); /* the source is sending a snapshot on the old connection */
+    }
+    import->job->needs_rescan = true;
+    import->selected = KW_IMPORT_UNKNOWN;
+    bool has_backlog = link != NULL && (read_position(import) || create_backlog(import));
+    if (!has_backlog) redisFree(link);
+    bool good = has_backlog && start_psync(import, link);
+    if (!good) import->replid[0] = '\0';
+    return good;
+}
+
+/* ---- Reading */
+
+static unsigned long long digits(size_t number) {
+    unsigned long long count = 1;
+    for (; number >= 10; number /= 10) count++;
+    return count;
+}
+
+/* Advances the offset by the command's size in RESP, and applies it. */
+static void consume_command(struct kw_import *import, const redisReply *command) {
+    struct kw_arg inline_argv[ARGS_INLINE];
+    size_t argc = kw_redis_len(command);
+    struct kw_arg *argv = argc <= ARGS_INLINE ? inline_argv : kw_calloc(argc, sizeof(*argv));
+    import->offset += 3 + digits(argc);
+    for (size_t i = 0; i < argc; i++) {
+        argv[i] = (struct kw_arg){command->element[i]->str, command->element[i]->len};
+        import->offset += 5 + digits(argv[i].len) + argv[i].len;
+    }
+    if (argc > 0) kw_import_apply(import, argv, argc);
+    if (argv != inline_argv) kw_free(argv);
+}
+
+/* Offset 0 never counts toward a client's WAIT. */
+void kw_import_feed_acknowledge(struct kw_import *import) {
+    if (import->feed == NULL || kw_clock_ms() - import->acked_ms < ACK_MS) return;
+    import->acked_ms = kw_clock_ms();
+    (void)redisAppendCommand(import->feed, "REPLCONF ACK 0");
+    (void)kw_cli_link_flush(import->feed);
+}
+
+/*
+ * Applies the commands that have been received, up to `limit`. While the stream's database is unknown, a change may be
+ * in any database that has keys after it was received, or that the job has claimed before.
+ */
+static void drain(struct kw_import *import, unsigned long long limit) {
+    void *reply = NULL;
+    bool refresh = import->job->options->all_databases && import->selected == KW_IMPORT_UNKNOWN;
+    import->is_behind = kw_clock_ms() - import->caught_up_ms > BEHIND_MS;
+    while (import->offset < limit && redisGetReplyFromReader(import->feed, &reply) == REDIS_OK && reply != NULL) {
+        if (refresh) kw_import_refresh_databases(import);
+        refresh = false;
+        consume_command(import, reply);
+        freeReplyObject(reply);
+        reply = NULL;
+    }
+    kw_import_feed_acknowledge(import);
+    if (import->feed->err != 0) feed_close(import);
+}
+
+static void receive(struct kw_import *import, unsigned long long limit) {
+    if (redisBufferRead(import->feed) == REDIS_OK)
+        drain(import, limit);
+    else
+        feed_close(import);
+}
+
+/* Connects if necessary, and applies what was received earlier. Fails the job if the source is gone. */
+static bool resume(struct kw_import *import, unsigned long long limit) {
+    if (import->feed != NULL || kw_import_feed_open(import)) {
+        drain(import, limit);
+    } else if (kw_import_read_offset(import)) {
+        kw_import_show_status(import->job, "Waiting for %s to accept a replication connection.", import->address);
+        kw_process_pause_ms(POLL_MS);
+    }
+    return import->feed != NULL;
+}
+
+static void read_available(struct kw_import *import, unsigned wait_ms) {
+    if (!resume(import, ULLONG_MAX)) return;
+    struct pollfd poller = {.fd = import->feed->fd, .events = POLLIN};
+    uint64_t deadline_ms = kw_clock_ms() + wait_ms + READ_MS;
+    for (; import->feed != NULL && kw_clock_ms() < deadline_ms && poll(&poller, 1, (int)wait_ms) > 0; wait_ms = 0)
+        receive(import, ULLONG_MAX);
+    if (kw_clock_ms() < deadline_ms) import->caught_up_ms = kw_clock_ms();
+}
+
+void kw_import_follow(struct kw_import_job *job, unsigned ms) {
+    uint64_t now_ms = kw_clock_ms(), end_ms = now_ms + ms;
+    do {
+        unsigned wait_ms = ((unsigned)(end_ms - now_ms) + job->count - 1) / job->count;
+        for (unsigned i = 0; i < job->count && !kw_import_failed(job); i++) read_available(&job->sources[i], wait_ms);
+        kw_import_flush(job);
+        now_ms = kw_clock_ms();
+    } while (now_ms < end_ms && !kw_import_failed(job));
+}
+
+bool kw_import_feed_advance(struct kw_import *import, unsigned long long offset) {
+    struct kw_import_job *job = import->job;
+    while ((import->feed == NULL || import->offset < offset) && !kw_import_failed(job) && !job->needs_rescan) {
+        if (!resume(import, offset)) {
+            if (kw_cli_screen_interrupted())
+                kw_import_fail(job, "Cannot replicate from %s. Run the same command again to resume.", import->address);
+        } else if (import->offset < offset && kw_import_wait(job, import->feed, import->address)) {
+            receive(import, offset);
+        }
+    }
+    kw_import_flush(job);
+    import->caught_up_ms = kw_clock_ms();
+    return !kw_import_failed(job) && !job->needs_rescan;
+}
