@@ -31,7 +31,6 @@ static const struct {
     {&kw_cli_command_events, NULL},
     {&kw_cli_command_top, NULL},
     {&kw_cli_command_slots, NULL},
-    {&kw_cli_command_bigkeys, NULL},
     {&kw_cli_command_hotkeys, NULL},
     {&kw_cli_command_databases, NULL},
     {&kw_cli_command_advice, NULL},

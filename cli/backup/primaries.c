@@ -4,7 +4,6 @@
  */
 #include "cli/backup/primaries.h"
 
-#include <signal.h>
 #include <string.h>
 
 #include "base/alloc.h"
@@ -19,7 +18,6 @@
 enum { FIRST_DELAY_MS = 100, LONGEST_DELAY_MS = 5000 };
 
 static const char moving[] = "a slot migration or failover is in progress";
-static const char unfinished[] = "a cross-slot transaction has not finished (that takes a running proxy)";
 
 bool kw_backup_postpone(struct kw_backup_shards *shards, const char *obstacle) {
     KW_ASSERT(obstacle != NULL);
@@ -29,8 +27,8 @@ bool kw_backup_postpone(struct kw_backup_shards *shards, const char *obstacle) {
 
 bool kw_backup_accepts(struct kw_backup_shards *shards, const char *error) {
     if (!kw_module_is_rejection(error)) return true;
-    return kw_backup_postpone(shards,
-                              kw_module_lacks_lease(error, strlen(error)) ? "a primary has no lease" : unfinished);
+    return kw_backup_postpone(shards, kw_module_lacks_lease(error, strlen(error)) ? "a primary has no lease"
+                                                                                  : KW_BACKUP_UNFINISHED);
 }
 
 /* An attempt can delay clients, so the attempts become rarer. The first one may be long, and does not count. */
@@ -162,116 +160,4 @@ void kw_backup_shards_close(struct kw_backup_shards *shards) {
     kw_free(shards->at);
     shards->at = NULL;
     shards->count = 0;
-}
-
-/* ---- Pausing */
-
-/*
- * While all primaries are paused, nothing changes anywhere, so their forks see the same point in time. If no primary
- * has a key lock at that point, no cross-slot transaction is partly applied. A busy cluster is never in that state by
- * chance. Each node is therefore reserved first (docs/internals/module.md), which holds back new transactions while the
- * running ones finish.
- *
- * Pauses and reservations expire, in case this process dies. An attempt that outlasts its pause is repeated.
- */
-
-#define PAUSE   "CLIENT PAUSE 3000 WRITE"
-#define RESERVE "KW.RESERVE NODE 2 " /* the priority: after committed transactions and flushes, before all others */
-
-enum { PAUSE_MS = 3000, DRAIN_MS = 500, DRAIN_POLL_MS = 1, META_REPLY_MS = 1000 };
-
-bool kw_backup_node_is_idle(const char *info) {
-    return kw_redis_info_number(info, "rdb_bgsave_in_progress") == 0 &&
-           kw_redis_info_number(info, "aof_rewrite_in_progress") == 0 &&
-           kw_redis_info_number(info, "module_fork_in_progress") == 0;
-}
-
-static bool are_idle(struct kw_backup_shards *shards) {
-    if (!kw_backup_broadcast(shards, "INFO persistence modules")) return false;
-    for (size_t i = 0; i < shards->count; i++) {
-        if (!kw_backup_node_is_idle(kw_redis_string(shards->at[i].reply)))
-            return kw_backup_postpone(shards, "a primary is running a background save or an AOF rewrite");
-    }
-    return true;
-}
-
-/* A node without the module has no locks, and rejects the command as unknown. */
-static bool have_no_locks(struct kw_backup_shards *shards) {
-    shards->obstacle = NULL;
-    if (!kw_backup_ask(shards, "KW.SLOTS 0")) return false;
-    for (size_t i = 0; i < shards->count; i++) {
-        const redisReply *reply = shards->at[i].reply;
-        if (kw_redis_int(kw_redis_at(reply, kw_redis_len(reply) - 1), 0) >= KW_SLOT_COUNT)
-            return kw_backup_postpone(shards, "a transaction is parked (run `keyway-cli transactions list`)");
-        if (kw_redis_len(reply) > 0) return kw_backup_postpone(shards, unfinished);
-        if (reply->type == REDIS_REPLY_ERROR && strstr(reply->str, "unknown command") == NULL)
-            return kw_backup_postpone(shards, "a primary rejects KW.SLOTS (it is busy, or the user lacks permission)");
-    }
-    return true;
-}
-
-/* A key family move may have started since the metadata was read. Its keys would be saved under both kinds of names. */
-static bool have_settled_families(struct kw_backup_shards *shards) {
-    if (!kw_backup_ask(shards, "KW.FAMILIES 0")) return false;
-    for (size_t i = 0; i < shards->count; i++) {
-        const redisReply *reply = shards->at[i].reply;
-        if (kw_redis_len(reply) > 1 && !kw_redis_int(kw_redis_at(reply, 1), 0))
-            return kw_backup_postpone(shards, "the keys of a family are moving");
-        if (reply->type == REDIS_REPLY_ERROR && strstr(reply->str, "unknown command") == NULL)
-            return kw_backup_postpone(shards,
-                                      "a primary rejects KW.FAMILIES (it is busy, or the user lacks permission)");
-    }
-    return true;
-}
-
-static bool drain_transactions(struct kw_backup_shards *shards) {
-    uint64_t deadline_ms = kw_clock_ms() + DRAIN_MS;
-    if (!kw_backup_ask(shards, RESERVE "1000")) return false;
-    while (!have_no_locks(shards)) {
-        if (shards->obstacle == NULL || kw_clock_ms() >= deadline_ms) return false;
-        kw_process_pause_ms(DRAIN_POLL_MS);
-    }
-    return true;
-}
-
-/* A planned failover also pauses its primary, and would lose writes if that pause ended early. */
-static bool may_unpause(struct kw_cli_meta_link *meta) {
-    unsigned limit_ms = meta->limit_ms;
-    meta->limit_ms = META_REPLY_MS;
-    redisReply *ops = kw_cli_meta_call(meta, KW_CLI_META_LEADER, "OPS", NULL);
-    meta->limit_ms = limit_ms;
-    bool none = ops != NULL && kw_redis_len(ops) == 0;
-    freeReplyObject(ops);
-    return none;
-}
-
-static bool fork_during_pause(struct kw_backup_shards *shards, struct kw_backup_pause *pause) {
-    uint64_t began_ms = kw_clock_ms();
-    bool good = kw_backup_broadcast(shards, PAUSE) && are_idle(shards) && kw_backup_shards_are_unchanged(shards) &&
-                have_settled_families(shards) && (!pause->between_transactions || have_no_locks(shards)) &&
-                pause->fork(shards, pause->ctx);
-    if (good && kw_clock_ms() - began_ms >= PAUSE_MS)
-        good = kw_backup_postpone(shards, "the primaries took more than 3 seconds to fork");
-    if (may_unpause(shards->cli->meta))
-        (void)kw_backup_ask(shards, "CLIENT UNPAUSE");
-    else if (good)
-        good = kw_backup_postpone(shards, "a slot migration or failover may have started");
-    pause->held_ms = kw_clock_ms() - began_ms;
-    return good;
-}
-
-bool kw_backup_pause_and_fork(struct kw_backup_shards *shards, struct kw_backup_pause *pause) {
-    KW_ASSERT(shards->count > 0 && pause->fork != NULL);
-    KW_ASSERT(!kw_cli_is_dry_run());
-    sigset_t deferred, previous;
-    if (!are_idle(shards)) return false;
-    /* Ctrl-C must not leave the cluster paused. */
-    (void)sigemptyset(&deferred);
-    (void)sigaddset(&deferred, SIGINT);
-    (void)sigaddset(&deferred, SIGTERM);
-    (void)pthread_sigmask(SIG_BLOCK, &deferred, &previous);
-    bool good = (!pause->between_transactions || drain_transactions(shards)) && fork_during_pause(shards, pause);
-    if (pause->between_transactions) (void)kw_backup_ask(shards, RESERVE "0");
-    (void)pthread_sigmask(SIG_SETMASK, &previous, NULL);
-    return good;
 }

@@ -30,6 +30,8 @@ struct kw_backup_shards {
     const char *obstacle; /* borrowed; why the last attempt must be repeated. NULL if it failed and reported that. */
 };
 
+#define KW_BACKUP_UNFINISHED "a cross-slot transaction has not finished (that takes a running proxy)"
+
 /* Records why the current attempt must be repeated, as a clause: "a slot migration is in progress". Returns false. */
 bool kw_backup_postpone(struct kw_backup_shards *shards, const char *obstacle);
 
@@ -59,7 +61,7 @@ bool kw_backup_ask(struct kw_backup_shards *shards, const char *command);
 /* Stores the value of a metadata record in `value` ("" if it is missing). */
 bool kw_backup_read_record(struct kw_cli_context *cli, const char *table, const char *key, struct kw_str *value);
 
-/* ---- Forking all primaries at one point in time, while their writes are paused */
+/* ---- Forking all primaries at one point in time, while their writes are paused (pause.c) */
 
 struct kw_backup_pause {
     bool between_transactions; /* choose a point at which no cross-slot transaction is in progress */

@@ -5,7 +5,7 @@
 #include <string.h>
 #include <sys/socket.h>
 
-#include "cli/connect/key_scan.h"
+#include "cli/connect/key_names.h"
 #include "cli/connect/link.h"
 #include "cli/lib/report.h"
 #include "cluster/redis_reply.h"

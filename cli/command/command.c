@@ -9,6 +9,7 @@
 #include "cli/connect/link.h"
 #include "cli/connect/redis_node.h"
 #include "cli/connect/tls.h"
+#include "cli/lib/format.h"
 #include "cli/lib/report.h"
 #include "cluster/redis_reply.h"
 
@@ -337,6 +338,20 @@ bool kw_cli_meta_succeeded(const struct kw_cli_context *cli, redisReply *reply) 
     if (!succeeded) (void)kw_cli_meta_failed(cli->meta, cli->command);
     freeReplyObject(reply);
     return succeeded;
+}
+
+int kw_cli_print_proxy_list(const struct kw_cli_context *cli, void (*print)(const redisReply *list)) {
+    redisReply *reply = kw_cli_link_command(cli->proxy, "KEYWAY %s", cli->command);
+    bool ok = kw_redis_is(reply, REDIS_REPLY_ARRAY);
+    if (!ok)
+        kw_report_error("The proxy at %s:%u did not return its %s: %s", cli->host, cli->port, cli->command,
+                        kw_redis_error(reply, "no response"));
+    else if (cli->json)
+        kw_cli_json_print(kw_cli_json_maps(reply));
+    else
+        print(reply);
+    freeReplyObject(reply);
+    return ok ? KW_EXIT_OK : KW_EXIT_FAILED;
 }
 
 static bool open_connections(struct kw_cli_context *cli, unsigned needs) {

@@ -93,17 +93,6 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
                     "keyway-cli slots --top 5",
     },
     {
-        .name = "bigkeys",
-        .summary = "Find the keys that use the most memory",
-        .usage = "[HOST:PORT] [options]",
-        .description = "Scans every shard at a limited rate, using a replica if the shard has one in sync. Press "
-                       "Ctrl-C to stop early and see the results so far.\n\n" WITHOUT_META,
-        .examples = "# List the 10 largest keys\n"
-                    "keyway-cli bigkeys --top 10\n\n"
-                    "# Check only 100,000 keys per shard\n"
-                    "keyway-cli bigkeys --sample 100000",
-    },
-    {
         .name = "hotkeys",
         .summary = "Find the most frequently used keys",
         .usage = "[HOST:PORT] [options]",

@@ -10,7 +10,7 @@
 #include "base/alloc.h"
 #include "cli/command/command.h"
 #include "cli/connect/attached_cluster.h"
-#include "cli/inspect/proxy_reports.h"
+#include "cli/inspect/advice.h"
 #include "cli/inspect/status.h"
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"

@@ -8,10 +8,13 @@
 
 #include "base/base.h"
 #include "base/net/address.h"
+#include "cli/connect/key_names.h"
 #include "cli/connect/key_scan.h"
 #include "cli/doctor/doctor.h"
 #include "cli/lib/format.h"
 #include "cluster/redis_reply.h"
+
+#define FIND_LARGE_KEYS "redis-cli -h PROXY_HOST -p PROXY_PORT --memkeys -i 0.1"
 
 enum {
     MAX_LAG_BYTES = 8 * 1024 * 1024,
@@ -101,7 +104,7 @@ static const struct load_row {
 } loads[LOADS] = {
     [SLOTS] = {KW_FAULT_UNEVEN_SLOTS, UNEVEN_SLOTS, " slots", "keyway-cli rebalance"},
     [KEYS] = {KW_FAULT_UNEVEN_KEYS, UNEVEN_KEYS, " keys", "keyway-cli slots"},
-    [MEMORY] = {KW_FAULT_UNEVEN_MEMORY, UNEVEN_BYTES, "", "keyway-cli bigkeys"},
+    [MEMORY] = {KW_FAULT_UNEVEN_MEMORY, UNEVEN_BYTES, "", FIND_LARGE_KEYS},
 };
 
 static unsigned long long load_of(const struct kw_cli_doctor *doctor, enum load load, unsigned node) {
@@ -192,7 +195,7 @@ static void on_key(void *ctx, const struct kw_cli_key *key) {
     kw_cli_keys_format(&shown, key->name->str, key->name->len, SHOWN_BYTES);
     if (bytes >= LARGE_BYTES)
         kw_cli_doctor_add(doctor, KW_FAULT_BIG_KEY, shown.data, kw_cli_amount_bytes(size, (unsigned long long)bytes),
-                          "keyway-cli bigkeys");
+                          FIND_LARGE_KEYS);
     if (persistent && (limiter || lock))
         add_missing_ttl(doctor, lock ? KW_FAULT_LOCK : KW_FAULT_LIMITER, key, shown.data);
     kw_str_deinit(&shown);

@@ -17,7 +17,7 @@
 #include "base/clock.h"
 #include "base/hash.h"
 #include "cli/command/command.h"
-#include "cli/connect/key_scan.h"
+#include "cli/connect/key_names.h"
 #include "cli/connect/link.h"
 #include "cli/connect/redis_node.h"
 #include "cli/import/cutover.h"
@@ -114,7 +114,7 @@ static bool reload_mapping(struct kw_import_job *job) {
 
 /* ---- The cutover */
 
-/* Keeps new cross-slot transactions from starting for `ms`, as a backup does (cli/backup/primaries.c). */
+/* Keeps new cross-slot transactions from starting for `ms`, as a backup does (cli/backup/pause.c). */
 static void reserve_nodes(const struct kw_import_job *job, unsigned ms) {
     for (unsigned i = 0; i < job->count; i++)
         freeReplyObject(kw_cli_link_command(job->sources[i].source, "KW.RESERVE NODE 2 %u", ms));

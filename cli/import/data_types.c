@@ -1,4 +1,7 @@
-/* The handlers of data_types.h for DUMP payloads, and for every type except streams. */
+/*
+ * The data types that an import or export can copy. DUMP and RESTORE copy any type that the target can read. Otherwise,
+ * and for large keys, the table `types` has the commands for each type. Streams are in data_types_stream.c.
+ */
 #include "cli/import/data_types.h"
 
 #include <stdarg.h>

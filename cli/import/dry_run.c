@@ -4,7 +4,7 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "cli/connect/key_scan.h"
+#include "cli/connect/key_names.h"
 #include "cli/import/job.h"
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"

@@ -280,7 +280,7 @@ void kw_import_learn_queues(struct kw_import_job *job);
 /* Keeps those families while the copy runs. Keyway drops one that stays empty and idle. */
 void kw_import_renew_queues(struct kw_import_job *job);
 
-/* ---- Connections and keys (keys.c) */
+/* ---- Connections (connections.c) */
 
 /* Sets the job's `error`, unless it has one. Returns false. */
 bool kw_import_fail(struct kw_import_job *job, const char *fmt, ...) KW_PRINTF(2, 3);
@@ -315,6 +315,8 @@ unsigned kw_import_parse_databases(const char *info);
 unsigned kw_import_read_databases(struct kw_import *import, unsigned *highest);
 /* Refreshes the source's `keys`. With `all_databases`, also claims each database that has keys. */
 void kw_import_refresh_databases(struct kw_import *import);
+
+/* ---- Keys (keys.c) */
 
 /*
  * Returns a key that the caller frees, or NULL if it is not part of the job or the job has failed. For an outdated

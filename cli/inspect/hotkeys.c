@@ -1,9 +1,6 @@
 /*
- * `keyway-cli bigkeys` and `keyway-cli hotkeys`: rank keys by size or by access frequency.
- *
- * Both scan all shards in parallel (key_scan.h), keep the top N keys, and then fetch details for those. Ctrl-C prints
- * the results so far. `hotkeys` prefers the proxies' samples (proxy_reports.h), and scans the nodes' LFU counters if
- * there are none.
+ * `keyway-cli hotkeys`: ranks keys by access frequency, and fetches details for the top ones. It prefers the proxies'
+ * samples. If there are none, it scans the nodes' LFU counters, and Ctrl-C prints the results so far.
  */
 #include <stdio.h>
 #include <string.h>
@@ -13,14 +10,15 @@
 #include "base/clock.h"
 #include "base/json.h"
 #include "cli/command/command.h"
+#include "cli/connect/key_names.h"
 #include "cli/connect/key_scan.h"
-#include "cli/inspect/proxy_reports.h"
+#include "cli/inspect/hot_samples.h"
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"
 #include "cluster/redis_reply.h"
 
-enum { BIG = 1, HOT = 2, DEFAULT_TOP = 20, TOP_MAX = 1000, DEFAULT_SHARE = 10, PROGRESS_MS = 200 };
+enum { DEFAULT_TOP = 20, TOP_MAX = 1000, DEFAULT_SHARE = 10, PROGRESS_MS = 200 };
 
 static struct {
     unsigned top, share, sample;
@@ -35,9 +33,9 @@ static const struct kw_cli_option options[] = {
      .max = UINT32_MAX},
     {"replicas", NULL,
      "Read the LFU counters of replicas instead of primaries. Use this if the proxies read from replicas.",
-     .flag = &request.replicas, .actions = HOT},
-    {"lfu", NULL, "Use the LFU counters even if the proxies have samples", .flag = &request.lfu, .actions = HOT},
-    KW_CLI_PROXY_OPTION(HOT),
+     .flag = &request.replicas},
+    {"lfu", NULL, "Use the LFU counters even if the proxies have samples", .flag = &request.lfu},
+    KW_CLI_PROXY_OPTION(0),
     KW_CLI_NODE_POOL_OPTIONS,
     {0},
 };
@@ -46,14 +44,13 @@ struct ranked {
     char *name; /* owned */
     size_t len;
     unsigned node;   /* index in the node pool */
-    long long score; /* bytes, uses per second, or LFU counter */
+    long long score; /* uses per second, or the LFU counter */
     char type[16];
     long long elements, ttl_ms; /* -1 if not applicable */
 };
 
 struct ranks {
     struct kw_cli_node_pool *pool; /* borrowed */
-    unsigned which;                /* BIG or HOT */
     struct ranked *top;            /* owned; the top keys, highest first */
     unsigned count;
     unsigned proxies; /* number whose samples are shown; 0 if the nodes were scanned */
@@ -99,7 +96,7 @@ static void progress(void *ctx, unsigned long long seen) {
 
 static void scan(struct ranks *ranks, const unsigned *nodes, unsigned count) {
     struct kw_cli_key_scan scan = {
-        .queries = {ranks->which == BIG ? "MEMORY USAGE" : "OBJECT FREQ"},
+        .queries = {"OBJECT FREQ"},
         .query_count = 1,
         .share = request.share,
         .max_keys = request.sample,
@@ -142,17 +139,12 @@ static void fetch_details(struct ranks *ranks, struct ranked *key) {
 
 static void print(const struct ranks *ranks) {
     const char *use = ranks->proxies > 0 ? ">USES/S" : ">USE";
-    char size[KW_CLI_AMOUNT_SIZE];
-    struct kw_cli_table table = {
-        .titles = {ranks->which == BIG ? ">SIZE" : use, "TYPE", ">LENGTH", ">TTL", "SHARD", "KEY"}};
+    struct kw_cli_table table = {.titles = {use, "TYPE", ">LENGTH", ">TTL", "SHARD", "KEY"}};
     for (uint64_t i = 0; i < ranks->count; i++) {
         const struct ranked *key = &ranks->top[i];
         struct kw_str name = {0};
         kw_cli_keys_format(&name, key->name, key->len, SIZE_MAX);
-        if (ranks->which == BIG)
-            kw_cli_table_text(&table, kw_cli_amount_bytes(size, (unsigned long long)key->score));
-        else
-            kw_cli_table_number(&table, key->score);
+        kw_cli_table_number(&table, key->score);
         kw_cli_table_text(&table, key->type);
         kw_cli_table_format(&table, key->elements < 0 ? "-" : "%lld", key->elements);
         kw_cli_table_format(&table, key->ttl_ms < 0 ? "-" : "%llds", key->ttl_ms / 1000);
@@ -173,10 +165,9 @@ static json_t *to_json(const struct ranks *ranks) {
     json_t *first = json_array();
     for (const struct ranked *key = ranks->top; key < ranks->top + ranks->count; key++) {
         struct kw_arg name = kw_patterns_strip_learned((struct kw_arg){key->name, key->len});
-        json_array_append_new(first, json_pack("{so sI so sI sI si}", "key", kw_json_bytes(name.data, name.len),
-                                               ranks->which == BIG ? "bytes" : "use", key->score, "type",
-                                               kw_json_text(key->type), "length", key->elements, "ttl_ms", key->ttl_ms,
-                                               "shard", ranks->pool->nodes[key->node].shard));
+        json_array_append_new(first, json_pack("{so sI so sI sI si}", "key", kw_json_bytes(name.data, name.len), "use",
+                                               key->score, "type", kw_json_text(key->type), "length", key->elements,
+                                               "ttl_ms", key->ttl_ms, "shard", ranks->pool->nodes[key->node].shard));
     }
     return json_pack("{sI sI si so}", "keys", ranks->keys, "seen", ranks->seen, "proxies", ranks->proxies, "first",
                      first);
@@ -243,7 +234,7 @@ static void rank_samples(struct ranks *ranks, const char *proxy) {
     kw_cli_hot_deinit(&hot);
 }
 
-/* ---- Commands */
+/* ---- Command */
 
 static void keys_count(struct ranks *ranks, const unsigned *nodes, unsigned count) {
     redisReply **replies = kw_cli_node_pool_broadcast(ranks->pool, "DBSIZE");
@@ -251,18 +242,16 @@ static void keys_count(struct ranks *ranks, const unsigned *nodes, unsigned coun
     kw_cli_node_pool_free_replies(ranks->pool, replies);
 }
 
-static int run(struct ranks *ranks, const struct kw_cli_context *cli) {
+static int run(struct kw_cli_context *cli) {
+    struct ranks *ranks = &(struct ranks){.pool = &cli->pool};
     unsigned *nodes = kw_calloc(ranks->pool->shard_count + 1, sizeof(*nodes));
     int code = KW_EXIT_FAILED;
     ranks->terminal = kw_cli_screen_width() > 0 && !cli->json;
     ranks->top = kw_calloc(request.top, sizeof(*ranks->top));
     ranks->begun_ms = kw_clock_ms();
-    kw_cli_node_pool_choose(ranks->pool, ranks->which == BIG || request.replicas, nodes);
-    unsigned count = ranks->pool->shard_count; /* number of nodes to scan */
-    if (ranks->which == HOT) {
-        if (!request.lfu && !request.replicas) rank_samples(ranks, cli->only_proxy);
-        count = ranks->count > 0 ? 0 : lfu_choose(ranks, nodes);
-    }
+    kw_cli_node_pool_choose(ranks->pool, request.replicas, nodes);
+    if (!request.lfu && !request.replicas) rank_samples(ranks, cli->only_proxy);
+    unsigned count = ranks->count > 0 ? 0 : lfu_choose(ranks, nodes); /* number of nodes to scan */
     if (count > 0) {
         ranks->proxies = 0;
         keys_count(ranks, nodes, count);
@@ -280,26 +269,9 @@ static int run(struct ranks *ranks, const struct kw_cli_context *cli) {
     return code;
 }
 
-static int bigkeys(struct kw_cli_context *cli) {
-    return run(&(struct ranks){.pool = &cli->pool, .which = BIG}, cli);
-}
-
-static int hotkeys(struct kw_cli_context *cli) {
-    return run(&(struct ranks){.pool = &cli->pool, .which = HOT}, cli);
-}
-
-const struct kw_cli_command kw_cli_command_bigkeys = {
-    .name = "bigkeys",
-    .run = bigkeys,
-    .bit = BIG,
-    .options = options,
-    .needs = KW_CLI_NODE_POOL | KW_CLI_SERVICE_OPTIONAL,
-    KW_CLI_NODE_POOL_ARGS,
-};
 const struct kw_cli_command kw_cli_command_hotkeys = {
     .name = "hotkeys",
-    .run = hotkeys,
-    .bit = HOT,
+    .run = run,
     .options = options,
     .needs = KW_CLI_NODE_POOL | KW_CLI_SERVICE_OPTIONAL,
     KW_CLI_NODE_POOL_ARGS,

@@ -9,9 +9,9 @@
 
 #include "base/alloc.h"
 #include "cli/command/command.h"
-#include "cli/connect/key_scan.h"
+#include "cli/connect/key_names.h"
 #include "cli/connect/node_pool.h"
-#include "cli/inspect/proxy_reports.h"
+#include "cli/inspect/hot_samples.h"
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"

@@ -18,7 +18,7 @@
 #include "cli/command/command.h"
 #include "cli/connect/link.h"
 #include "cli/connect/node_pool.h"
-#include "cli/inspect/proxy_reports.h"
+#include "cli/inspect/advice.h"
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
 #include "cli/lib/screen.h"

@@ -20,7 +20,7 @@
 #include "cli/connect/redis_node.h"
 #include "cli/lib/report.h"
 #include "cli/local/local.h"
-#include "cli/manage/attach.h"
+#include "cli/manage/create.h"
 #include "cli/manage/node_config.h"
 #include "cluster/redis_reply.h"
 

@@ -6,6 +6,8 @@
  * Every step is idempotent, so an interrupted command can be repeated. Nodes that have keys or belong to another
  * cluster are rejected before anything changes.
  */
+#include "cli/manage/create.h"
+
 #include <string.h>
 
 #include "base/alloc.h"
@@ -14,7 +16,7 @@
 #include "cli/connect/link.h"
 #include "cli/connect/redis_node.h"
 #include "cli/lib/report.h"
-#include "cli/manage/attach.h"
+#include "cli/manage/access_check.h"
 #include "cli/manage/node.h"
 #include "cluster/slot.h"
 

@@ -11,6 +11,7 @@
 #include "base/base.h"
 #include "base/str.h"
 #include "cli/command/command.h"
+#include "cli/connect/key_names.h"
 #include "cli/connect/key_scan.h"
 #include "cli/connect/link.h"
 #include "cli/lib/args.h"

@@ -26,7 +26,7 @@
 #include "cli/lib/format.h"
 #include "cli/lib/process.h"
 #include "cli/lib/report.h"
-#include "cli/manage/attach.h"
+#include "cli/manage/access_check.h"
 #include "cli/manage/node_config.h"
 #include "cluster/nodes/lock_module.h"
 #include "cluster/redis_reply.h"

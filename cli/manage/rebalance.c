@@ -11,7 +11,7 @@
 #include "cli/command/command.h"
 #include "cli/connect/attached_cluster.h"
 #include "cli/connect/node_pool.h"
-#include "cli/inspect/proxy_reports.h"
+#include "cli/inspect/hot_samples.h"
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
 #include "cli/lib/url.h"

@@ -10,7 +10,7 @@
 #include "base/clock.h"
 #include "base/resp/reader.h"
 #include "cli/command/command.h"
-#include "cli/connect/key_scan.h"
+#include "cli/connect/key_names.h"
 #include "cli/lib/format.h"
 #include "cli/lib/process.h"
 #include "cli/lib/report.h"

@@ -92,8 +92,8 @@ groups:
         annotations:
           summary: "Redis node {{ $labels.node }} is using {{ $value | humanizePercentage }} of its maxmemory"
           description: >-
-            At the limit, Redis evicts keys or rejects writes. Unless the node is a cache, run `keyway-cli bigkeys`,
-            then delete data, raise maxmemory or add a shard.
+            At the limit, Redis evicts keys or rejects writes. Unless the node is a cache, run `redis-cli --memkeys` on a
+            proxy, then delete data, raise maxmemory or add a shard.
 
       - alert: KeywayShardSlow
         expr: histogram_quantile(0.99, sum by (job, shard, le) (rate(keyway_node_request_duration_seconds_bucket[5m]))) > 0.05

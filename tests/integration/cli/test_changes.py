@@ -18,7 +18,7 @@ from meta_harness import LONG_TIMEOUTS, SECRET, pairs
 from web import Scrape
 
 INTERRUPTED = 130
-READ_ONLY = """status, doctor, events, top, slots, bigkeys, hotkeys, databases, advice, shard list, ops list, ops watch, proxy list,
+READ_ONLY = """status, doctor, events, top, slots, hotkeys, databases, advice, shard list, ops list, ops watch, proxy list,
     meta list, meta backup, families list, families check, lock list, lock info, lock watch, library list, library print,
     backup verify, transactions list, local status, node config, completion"""
 # These run for a long time, and have their own options and signal handling.

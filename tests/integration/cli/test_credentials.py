@@ -130,7 +130,7 @@ class Logins(CliTest):
 
     def test_redis_login(self):
         self.cluster.nodes[0]("ACL", "SETUSER", "ann", "on", ">hers", "~*", "+@all")
-        args = ["bigkeys", self.cluster.nodes[0].addr, "--credentials"]
+        args = ["slots", self.cluster.nodes[0].addr, "--credentials"]
         self.assertSuccess(run(*args, credentials(self.NODES)))
         self.assertSuccess(run(*args, credentials("cluster-username ann\ncluster-password hers")))
         self.assertSuccess(run(*args, credentials("cluster-username bob\ncluster-password hers"), "--username", "ann"))
@@ -146,9 +146,9 @@ class Logins(CliTest):
     def test_logins_in_urls(self):
         node, proxy = self.cluster.nodes[0], "127.0.0.1:%d" % self.start_proxy().port
         node("ACL", "SETUSER", "bea", "on", ">p@ss:/", "~*", "+@all")
-        self.assertSuccess(run("bigkeys", "redis://:%s@%s" % (quote(self.shards["password"]), node.addr)))
-        self.assertSuccess(run("bigkeys", "redis://bea:p@ss:/@%s/0" % node.addr, "--credentials", credentials(self.NODES)))
-        self.assertSuccess(run("bigkeys", "redis://bea@" + node.addr, "--credentials", credentials("cluster-password p@ss:/")))
+        self.assertSuccess(run("slots", "redis://:%s@%s" % (quote(self.shards["password"]), node.addr)))
+        self.assertSuccess(run("slots", "redis://bea:p@ss:/@%s/0" % node.addr, "--credentials", credentials(self.NODES)))
+        self.assertSuccess(run("slots", "redis://bea@" + node.addr, "--credentials", credentials("cluster-password p@ss:/")))
         self.assertSuccess(run("meta", "list", "--meta", "redis://:%s@%s" % (quote(meta_harness.SECRET), self.meta.addresses()[0])))
         self.assertSuccess(run("databases", "--proxy", "127.0.0.1:1,redis://default:clients@" + proxy))
         self.assertSuccess(self.cli("databases", meta=False, env={"KEYWAY_PROXY": "redis://:clients@" + proxy}))

@@ -275,7 +275,7 @@ class CreateWithoutModule(CliTest):
 
 
 class Tools(AttachedTest):
-    """Diagnostic and data tools: doctor, slots, bigkeys, hotkeys, top and import."""
+    """Diagnostic and data tools: doctor, slots, hotkeys, top and import."""
 
     TEST_TIMEOUT = 360
     shards = {**AttachedTest.shards, "node_timeout": 15000}
@@ -368,7 +368,7 @@ class Tools(AttachedTest):
             c.ok("SET", self.cluster.key(1, "used"), 1, "PX", 3600000)
 
     @pytest.mark.core
-    def test_slots_and_bigkeys(self):
+    def test_slots(self):
         self.fill()
         try:
             shown = json.loads(self.cli("slots", "--json").stdout)
@@ -377,22 +377,27 @@ class Tools(AttachedTest):
             self.assertEqual((fullest["slot"], fullest["keys"], fullest["shard"]), (harness.slot_of(self.cluster.key(0)), 100, 1))
             self.assertIn(self.cluster.tag(0), fullest["key"])
             self.assertRegex(self.cli("slots").stdout, r"(?m)^1 +%s +8192 +50.0%% +100 +98.0%% .* 0-8191$" % re.escape(self.first.addr))
-
-            wait_until(lambda: harness.replicas_online(self.cluster.nodes) == 2, 30, "the replicas, which bigkeys scans")
-            big = json.loads(self.cli("bigkeys", "--top", 1, "--share", 100, "--json").stdout)
-            self.assertEqual((big["keys"], big["seen"], len(big["first"])), (102, 102, 1))
-            first = big["first"][0]
-            self.assertEqual((first["key"], first["type"], first["length"], first["shard"]), (self.cluster.key(1, "large"), "string", 5000001, 2))
-            self.assertSuccess(self.cli("bigkeys", "--sample", 10, meta=False, *[self.first.addr]), "Scanned 12 of 102 keys")
             self.assertExit(self.cli("slots", "--top", 0), USAGE, "--top takes a number")
         finally:
             self.cluster.flush()
 
+    def test_key_scan(self):
+        for node in self.cluster.nodes:
+            self.addCleanup(node, "CONFIG", "SET", "maxmemory-policy", node("CONFIG", "GET", "maxmemory-policy")[1])
+            node("CONFIG", "SET", "maxmemory-policy", "volatile-lfu")
+        self.addCleanup(self.cluster.flush)
+        self.fill()
+        wait_until(lambda: sum(node("DBSIZE") for node in self.cluster.nodes) == 204, 30, "the replicas")
+        shown = json.loads(self.cli("hotkeys", "--replicas", "--top", 200, "--share", 100, "--json").stdout)
+        self.assertEqual((shown["keys"], shown["seen"], len(shown["first"])), (102, 102, 102))
+        self.assertIn((self.cluster.key(1, "large"), "string", 5000001, 2),
+                      [(key["key"], key["type"], key["length"], key["shard"]) for key in shown["first"]])
+        self.assertSuccess(self.cli("hotkeys", "--sample", 10, self.first.addr, meta=False), "Scanned 12 of 102 keys")
+
     def test_key_scans_report_cluster_without_slots(self):
         node = harness.Server(cluster=True).start()
         self.addCleanup(node.kill)
-        for command in ("bigkeys", "hotkeys"):
-            self.assertExit(self.cli(command, node.addr, meta=False), FAILED, "no node in the cluster has any slots")
+        self.assertExit(self.cli("hotkeys", node.addr, meta=False), FAILED, "no node in the cluster has any slots")
 
     def test_shows_client_key_names(self):
         with self.meta.raw() as c:

@@ -106,8 +106,8 @@ class BusyNodes(harness.ProxyTest):
 
     def test_scan_reports_a_shard_that_rejects_it(self):
         self.primary("ACL", "SETUSER", self.primary.user, "-scan")
-        self.replica("ACL", "SETUSER", self.replica.user, "-scan")
-        done = self.cli("bigkeys")
+        self.primary("CONFIG", "SET", "maxmemory-policy", "volatile-lfu")
+        done = self.cli("hotkeys", "--lfu")
         self.assertEqual(done.returncode, 1)
         self.assertIn("rejects SCAN: NOPERM", done.stderr)
 

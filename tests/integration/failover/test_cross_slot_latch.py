@@ -268,7 +268,10 @@ class Locks(LatchTest):
             lock(node, key)
         report = self.cli("doctor", "--json").stdout
         self.assertNotIn("scripts-rejected", report)
-        self.assertNotIn("keyway:{", report + self.cli("bigkeys").stdout)
+        node("CONFIG", "SET", "maxmemory-policy", "volatile-lfu")
+        scanned = self.cli("hotkeys", "--lfu").stdout
+        self.assertIn("free", scanned)
+        self.assertNotIn("keyway:{", report + scanned)
         self.assertSuccess(self.cli("snapshot"))
 
         destination = Cluster(1)

@@ -333,6 +333,18 @@ class Reports(TransferTest):
             return result.stdout
 
         wait_until(lambda: self.c.pipeline([("LLEN", "bull:mail:wait")] * 2000) and "bull:mail:wait" in self.cli("hotkeys").stdout, 30, "samples")
-        for command, options in itertools.product(("bigkeys", "hotkeys", "slots"), ((), ("--json",))):
+        for command, options in itertools.product(("hotkeys", "slots"), ((), ("--json",))):
             self.assertIn("bull:mail:wait", report(command, *options))
         self.assertIn("bull:mail", report("families", "check"))
+
+    def test_redis_cli_finds_large_keys(self):
+        """The keys are on all shards, and one has another name there."""
+        self.fill(self.proxy, 100, "small")
+        self.c.ok("SET", "large", "x" * 5000)
+        self.c.ok("RPUSH", "bull:mail:wait", *range(1000))
+        self.change(*LEARN)
+        for mode in ("--bigkeys", "--memkeys"):
+            report = subprocess.check_output(["redis-cli", "-p", str(self.proxy.port), mode], text=True, timeout=60)
+            self.assertIn("Sampled 102 keys", report)
+            self.assertRegex(report, r"Biggest +string found .{1,2}large.{1,2} has \d{4} bytes")
+            self.assertRegex(report, r"Biggest +list found .{1,2}bull:mail:wait.{1,2} has \d{4}")

@@ -1,6 +1,6 @@
-/* Fetches what the proxies have sampled: hot keys, hot slots and cross-slot operations. Main thread. */
-#ifndef KW_CLI_INSPECT_PROXY_REPORTS_H
-#define KW_CLI_INSPECT_PROXY_REPORTS_H
+/* Fetches the hot keys and hot slots that the proxies have sampled. Main thread. */
+#ifndef KW_CLI_INSPECT_HOT_SAMPLES_H
+#define KW_CLI_INSPECT_HOT_SAMPLES_H
 
 #include "cli/connect/node_pool.h"
 
@@ -31,15 +31,5 @@ unsigned kw_cli_hot_query(struct kw_cli_node_pool *pool, const char *proxy, cons
 void kw_cli_hot_fetch(struct kw_cli_hot *hot, struct kw_cli_node_pool *pool, const char *proxy, const char *subcommand,
                       unsigned limit);
 void kw_cli_hot_deinit(struct kw_cli_hot *hot);
-
-/* Returns the reply to KEYWAY ADVICE, which the caller frees, or NULL if neither a leader nor a proxy provides it. */
-redisReply *kw_cli_advice_fetch(struct kw_cli_node_pool *pool);
-/* Appends a sentence with the rate and the cost of one of its rows. */
-void kw_cli_advice_summarize(const redisReply *row, struct kw_str *out);
-/*
- * Appends up to `limit` of its rows, wrapped to `width` columns (0 for no limit). The suggested commands use the
- * address `proxy`, unless that is NULL.
- */
-void kw_cli_advice_print(const redisReply *rows, size_t limit, const char *proxy, unsigned width, struct kw_str *out);
 
 #endif

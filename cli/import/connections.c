@@ -1,0 +1,214 @@
+/*
+ * The connections of a job to its sources and its target. Every database has its own connection, so a pipeline can mix
+ * databases without SELECT. A lost connection fails the job and is not reopened.
+ */
+#include <poll.h>
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/clock.h"
+#include "cli/connect/link.h"
+#include "cli/import/job.h"
+#include "cli/lib/process.h"
+#include "cli/lib/screen.h"
+#include "cluster/nodes/lock_module.h"
+#include "cluster/redis_reply.h"
+
+enum { TIMEOUT_MS = 30000, STALL_MS = 1000, RETRY_MS = 20 };
+
+bool kw_import_fail(struct kw_import_job *job, const char *fmt, ...) {
+    va_list args;
+    va_start(args, fmt);
+    if (!kw_import_failed(job)) (void)vsnprintf(job->error, sizeof(job->error), fmt, args);
+    va_end(args);
+    return false;
+}
+
+/* ---- Connections */
+
+static redisContext *open_database(struct kw_import_job *job, const char *address, const struct kw_cli_login *login,
+                                   unsigned database) {
+    char error[256];
+    if (kw_import_failed(job)) return NULL;
+    redisContext *link = kw_cli_link_open_address(login->peer, address, login, TIMEOUT_MS, error, sizeof(error));
+    if (link != NULL && kw_cli_link_succeeds(link, error, sizeof(error), "SELECT %u", database)) return link;
+    kw_import_fail(job, "Cannot open database %u on %s: %s", database, address, error);
+    redisFree(link);
+    return NULL;
+}
+
+redisContext *kw_import_source_link(struct kw_import *import, unsigned database) {
+    const struct kw_import_options *options = import->job->options;
+    unsigned index = options->all_databases ? database : 0;
+    if (index >= KW_DATABASES_MAX) {
+        kw_import_fail(import->job,
+                       "Cannot import database %u of %s, because Keyway has only databases 0 to 15. Import each "
+                       "database separately, with --db and --into.",
+                       database, import->address);
+        return NULL;
+    }
+    if (import->links[index] == NULL)
+        import->links[index] = open_database(import->job, import->address, &options->source_login, database);
+    return import->links[index];
+}
+
+long long kw_import_read_only_value(redisContext *link) {
+    redisReply *reply = kw_cli_link_command(link, "CONFIG GET min-replicas-to-write");
+    long long value = strtoll(kw_redis_string(kw_redis_at(reply, 1)), NULL, 10);
+    freeReplyObject(reply);
+    return value >= KW_IMPORT_READ_ONLY ? value : 0;
+}
+
+/* The keys may be live data, so no message suggests deleting them. */
+static bool check_empty(struct kw_import_job *job, unsigned database) {
+    const struct kw_import_options *options = job->options;
+    redisReply *reply = kw_import_ask_target(job, job->targets[database], "DBSIZE");
+    long long keys = kw_redis_int(reply, -1);
+    if (keys < 0)
+        kw_import_fail(job, "Cannot check that database %u on %s is empty: %s", database, options->target,
+                       kw_redis_error(reply, "no response"));
+    freeReplyObject(reply);
+    if (keys <= 0) return keys == 0;
+    if (kw_import_read_only_value(job->sources[0].source) != 0)
+        return kw_import_fail(job,
+                              "The cutover is already done: %s is read-only. Nothing was copied into database %u on %s "
+                              "because it is not empty, and may have newer data.",
+                              job->sources[0].address, database, options->target);
+    return kw_import_fail(job,
+                          "Cannot %s into database %u on %s because it is not empty (DBSIZE is %lld). If you have "
+                          "already cut over, those keys are your live data. %s To resume an earlier %s, run the "
+                          "command in the same directory or pass --state.",
+                          options->noun, database, options->target, keys, options->not_empty_hint, options->noun);
+}
+
+static bool claim(struct kw_import_job *job, unsigned database) {
+    KW_ASSERT((job->claimed >> database & 1) == 0);
+    if (job->options->inspect == NULL && !job->options->overwrites && !check_empty(job, database)) return false;
+    job->claimed |= 1U << database;
+    kw_import_state_save(job); /* before the first copy, so that a later run accepts the keys */
+    return !kw_import_failed(job);
+}
+
+/* Saves the connection's ID before its first write, so that a later run can close it. */
+static redisContext *open_writer(struct kw_import_job *job, unsigned database) {
+    const struct kw_import_options *options = job->options;
+    redisContext *link = open_database(job, options->target, &options->target_login, database);
+    if (link == NULL || !options->target_is_proxy) return link;
+    (void)snprintf(job->writers.proxy, sizeof(job->writers.proxy), "%s", options->target);
+    job->writers.ids[database] = kw_cli_link_number(link, "CLIENT ID", KW_IMPORT_UNKNOWN);
+    kw_import_state_save(job);
+    return link;
+}
+
+redisContext *kw_import_target_link(struct kw_import_job *job, unsigned database) {
+    KW_ASSERT(database < KW_DATABASES_MAX);
+    redisContext **link = &job->targets[database];
+    if (*link == NULL) *link = open_writer(job, database);
+    return *link != NULL && (job->claimed >> database & 1 || claim(job, database)) ? *link : NULL;
+}
+
+redisContext *kw_import_control_link(struct kw_import_job *job) {
+    if (job->control == NULL) job->control = open_database(job, job->options->target, &job->options->target_login, 0);
+    return job->control;
+}
+
+/* ---- Replies */
+
+bool kw_import_wait(struct kw_import_job *job, redisContext *link, const char *address) {
+    struct pollfd poller = {.fd = link->fd, .events = POLLIN};
+    uint64_t begun_ms = kw_clock_ms();
+    while (poll(&poller, 1, STALL_MS) <= 0) {
+        unsigned long long waited_ms = kw_clock_ms() - begun_ms;
+        if (waited_ms < STALL_MS) continue;
+        kw_import_show_status(job, "Waiting for %s, which has not responded for %llus.", address, waited_ms / 1000);
+        if (waited_ms < TIMEOUT_MS && !kw_cli_screen_interrupted()) continue;
+        link->err = REDIS_ERR_OTHER; /* a late reply must not be taken for that of another command */
+        return kw_import_fail(job, "%s has not responded for %llus. Run the same command again to resume.", address,
+                              waited_ms / 1000);
+    }
+    return true;
+}
+
+static redisReply *next_reply(struct kw_import_job *job, redisContext *link, const char *address) {
+    void *reply = NULL;
+    (void)kw_cli_link_flush(link);
+    while (link->err == 0 && redisGetReplyFromReader(link, &reply) == REDIS_OK && reply == NULL &&
+           kw_import_wait(job, link, address))
+        (void)redisBufferRead(link);
+    if (reply == NULL)
+        kw_import_fail(job, "Lost the connection to %s (%s). Run the same command again to resume.", address,
+                       link->errstr);
+    return reply;
+}
+
+redisReply *kw_import_source_reply(const struct kw_import_key *key) {
+    return next_reply(key->source->job, key->from, key->source->address);
+}
+
+redisReply *kw_import_target_reply(const struct kw_import_key *key) {
+    return next_reply(key->source->job, key->to, key->source->job->options->target);
+}
+
+redisReply *kw_import_ask(struct kw_import_job *job, redisContext *link, const char *address, const char *format, ...) {
+    for (uint64_t deadline_ms = kw_clock_ms() + TIMEOUT_MS; link != NULL; kw_process_pause_ms(RETRY_MS)) {
+        va_list args;
+        va_start(args, format);
+        (void)redisvAppendCommand(link, format, args);
+        va_end(args);
+        redisReply *reply = next_reply(job, link, address);
+        const char *error = kw_redis_error(reply, "");
+        bool is_rejected = kw_module_is_rejection(error) || strstr(error, KW_NO_PRIMARY) != NULL;
+        if (!is_rejected || kw_clock_ms() >= deadline_ms || kw_cli_screen_interrupted()) return reply;
+        kw_import_show_status(job, "Waiting for %s, because %s.", address,
+                              strstr(error, "no lease") != NULL ? "a primary has no lease"
+                                                                : "keys are locked or unavailable");
+        freeReplyObject(reply);
+    }
+    return NULL;
+}
+
+/* ---- Databases */
+
+unsigned kw_import_parse_databases(const char *info) {
+    unsigned databases = 0;
+    for (unsigned database = 0; database < KW_DATABASES_MAX; database++) {
+        char line[24];
+        (void)snprintf(line, sizeof(line), "\ndb%u:keys=", database);
+        if (strstr(info, line) != NULL) databases |= 1U << database;
+    }
+    return databases;
+}
+
+/* The reply has a line such as "db3:keys=12,expires=0" for each database that has keys. */
+unsigned kw_import_read_databases(struct kw_import *import, unsigned *highest) {
+    const struct kw_import_options *options = import->job->options;
+    redisReply *reply = kw_import_ask_source(import, import->source, "INFO keyspace");
+    const char *line = kw_redis_string(reply);
+    unsigned databases = kw_import_parse_databases(line);
+    if (line[0] == '\0')
+        kw_import_fail(import->job, "Cannot list the databases of %s: %s", import->address,
+                       kw_redis_error(reply, "no response"));
+    *highest = 0;
+    import->keys = 0;
+    while ((line = strstr(line, "\ndb")) != NULL) {
+        char *end;
+        unsigned database = (unsigned)strtoul(line + strlen("\ndb"), &end, 10);
+        line = end;
+        if (strncmp(line, ":keys=", strlen(":keys=")) != 0) continue;
+        unsigned long long keys = strtoull(line + strlen(":keys="), NULL, 10);
+        if (keys == 0) continue;
+        if (options->all_databases || database == options->database) import->keys += keys;
+        if (database > *highest) *highest = database;
+    }
+    freeReplyObject(reply);
+    return databases;
+}
+
+void kw_import_refresh_databases(struct kw_import *import) {
+    unsigned highest, databases = kw_import_read_databases(import, &highest);
+    if (!import->job->options->all_databases || kw_import_source_link(import, highest) == NULL) return;
+    for (unsigned database = 0; database < KW_DATABASES_MAX; database++) {
+        if (databases >> database & 1) (void)kw_import_target_link(import->job, database);
+    }
+}

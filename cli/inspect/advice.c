@@ -1,0 +1,78 @@
+/* `keyway-cli advice`: shows which keys are often used together across slots, and what Keyway has done about it. */
+#include "cli/inspect/advice.h"
+
+#include <stdio.h>
+
+#include "cli/command/command.h"
+#include "cli/connect/link.h"
+#include "cli/lib/format.h"
+#include "cli/lib/report.h"
+#include "cli/lib/screen.h"
+#include "cluster/redis_reply.h"
+
+redisReply *kw_cli_advice_fetch(struct kw_cli_node_pool *pool) {
+    enum { LIMIT_MS = 1000 }; /* the callers have more to show, so do not wait for an election */
+    if (pool->meta != NULL) {
+        unsigned limit_ms = pool->meta->limit_ms;
+        pool->meta->limit_ms = LIMIT_MS;
+        redisReply *reply = kw_cli_meta_call(pool->meta, KW_CLI_META_ANY, "ADVICE", NULL);
+        pool->meta->limit_ms = limit_ms;
+        return reply;
+    }
+    char error[128];
+    bool has_proxy = pool->proxy[0] != '\0' && !pool->meta_unreachable;
+    redisContext *proxy = has_proxy ? kw_cli_link_open_proxy(pool->proxy, error, sizeof(error)) : NULL;
+    redisReply *reply = proxy != NULL ? kw_cli_link_command(proxy, "KEYWAY ADVICE") : NULL;
+    redisFree(proxy);
+    return reply;
+}
+
+void kw_cli_advice_summarize(const redisReply *row, struct kw_str *out) {
+    long long all = kw_redis_map_int(row, "commands", 0), rejected = kw_redis_map_int(row, "refused", 0);
+    long long total_us = kw_redis_map_int(row, "total_us", 0);
+    char time[KW_CLI_AMOUNT_SIZE];
+    kw_str_printf(out, "%s (%s): %lld cross-slot operation%s in the last minute, now %lld per second",
+                  kw_redis_map_string(row, "keys"), kw_redis_map_string(row, "state"), all, KW_CLI_PLURAL(all),
+                  kw_redis_map_int(row, "per_second", 0));
+    if (total_us > 0) kw_str_printf(out, ", %s each", kw_cli_amount_time(time, (double)total_us / (double)all));
+    if (rejected > 0) kw_str_printf(out, ", %lld rejected", rejected);
+    kw_str_printf(out, ". %s", kw_redis_map_string(row, "reason"));
+}
+
+void kw_cli_advice_print(const redisReply *rows, size_t limit, const char *proxy, unsigned width, struct kw_str *out) {
+    for (size_t i = 0; i < kw_redis_len(rows) && i < limit; i++) {
+        const redisReply *row = kw_redis_at(rows, i), *example = kw_redis_map_get(row, "example");
+        const char *fix = kw_redis_map_string(row, "fix");
+        struct kw_str text = {0};
+        kw_cli_advice_summarize(row, &text);
+        if (kw_redis_len(example) > 0) {
+            kw_str_append_text(&text, " Example: ");
+            kw_cli_json_append(&text, kw_cli_json_value(example)); /* names may have any bytes */
+        }
+        kw_cli_paragraph_print(out, "- ", text.data, text.len, width);
+        if (fix[0] != '\0') kw_str_printf(out, "    %s%s%s\n", fix, proxy ? " --proxy " : "", proxy ? proxy : "");
+        kw_str_deinit(&text);
+    }
+}
+
+static void print_advice(const redisReply *rows) {
+    struct kw_str out = {0};
+    char proxy[KW_CLI_ADDRESS_SIZE];
+    if (kw_redis_len(rows) == 0) puts("No cross-slot operations were sampled in the last minute.");
+    kw_cli_advice_print(rows, SIZE_MAX, kw_cli_address_format(proxy, kw_cli.host, kw_cli.port), kw_cli_screen_width(),
+                        &out);
+    kw_cli_output(&out);
+}
+
+static int run(struct kw_cli_context *cli) {
+    return kw_cli_print_proxy_list(cli, print_advice);
+}
+
+static const struct kw_cli_option options[] = {KW_CLI_JSON_OPTION(0), {0}};
+
+const struct kw_cli_command kw_cli_command_advice = {
+    .name = "advice",
+    .run = run,
+    .options = options,
+    .needs = KW_CLI_PROXY,
+};

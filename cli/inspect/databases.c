@@ -1,0 +1,47 @@
+/* `keyway-cli databases`: shows where the databases are and how large they are, according to one proxy. */
+#include <string.h>
+
+#include "cli/command/command.h"
+#include "cli/lib/format.h"
+#include "cli/lib/report.h"
+#include "cluster/redis_reply.h"
+
+enum { LARGE_KEYS = 100000, LARGE_SHARE = 50 };
+
+/* Warns of a numbered database that has outgrown its shard, which holds all of its keys. */
+static void print_databases(const redisReply *databases) {
+    struct kw_cli_table table = {.titles = {"database", ">keys", "shard", ">share", ">commands"}};
+    struct kw_str out = {0};
+    for (size_t i = 0; i < kw_redis_len(databases); i++) {
+        const redisReply *row = kw_redis_at(databases, i);
+        long long keys = kw_redis_map_int(row, "keys", 0), share = kw_redis_map_int(row, "share-percent", 0);
+        if (i > 0 && keys == 0) continue;
+        kw_cli_table_number(&table, (long long)i);
+        kw_cli_table_number(&table, keys);
+        kw_cli_table_text(&table, kw_redis_map_string(row, "shard"));
+        kw_cli_table_format(&table, "%lld%%", share);
+        kw_cli_table_number(&table, kw_redis_map_int(row, "commands", 0));
+        bool spread = strcmp(kw_redis_map_string(row, "shard"), "all") == 0;
+        if (!spread && keys >= LARGE_KEYS && share >= LARGE_SHARE) {
+            kw_str_printf(&out,
+                          "Database %zu holds most of the keys on its shard. If it is a cache, use database 0 or list "
+                          "it in 'databases-spread' to distribute it across all shards.\n",
+                          i);
+        }
+    }
+    kw_cli_table_output(&table, 0);
+    kw_cli_output(&out);
+}
+
+static int run(struct kw_cli_context *cli) {
+    return kw_cli_print_proxy_list(cli, print_databases);
+}
+
+static const struct kw_cli_option options[] = {KW_CLI_JSON_OPTION(0), {0}};
+
+const struct kw_cli_command kw_cli_command_databases = {
+    .name = "databases",
+    .run = run,
+    .options = options,
+    .needs = KW_CLI_PROXY,
+};

@@ -1,0 +1,83 @@
+/* Queries each proxy in turn for its hot keys or slots, and merges the rows by slot and name. */
+#include "cli/inspect/hot_samples.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "base/alloc.h"
+#include "cli/connect/link.h"
+#include "cli/lib/report.h"
+#include "cluster/redis_reply.h"
+
+enum { SPARE_ROWS = 100 }; /* the hottest key overall may not be the hottest on any one proxy */
+
+static void row_add(void *ctx, const redisReply *map) {
+    struct kw_cli_hot *hot = ctx;
+    const redisReply *stored = kw_redis_map_get(map, "stored");
+    const char *name = kw_redis_string(stored);
+    size_t len = kw_redis_is(stored, REDIS_REPLY_STRING) ? stored->len : 0;
+    long long slot = kw_redis_map_int(map, "slot", -1), per_second = kw_redis_map_int(map, "per_second", 0);
+    if (slot < 0 || slot >= KW_SLOT_COUNT) return;
+    for (size_t i = 0; i < hot->count; i++) {
+        struct kw_cli_hot_row *row = &hot->rows[i];
+        if (row->slot != slot || row->len != len || memcmp(row->name, name, len) != 0) continue;
+        row->per_second += per_second;
+        return;
+    }
+    hot->rows = kw_realloc(hot->rows, (hot->count + 1) * sizeof(*hot->rows));
+    hot->rows[hot->count++] = (struct kw_cli_hot_row){kw_strndup(name, len), len, (unsigned)slot, per_second};
+}
+
+/* Returns the proxy's rows, which the caller frees, or NULL after reporting an error. */
+static redisReply *query_proxy(const char *address, const char *subcommand, unsigned limit) {
+    char error[128] = "no response";
+    redisContext *link = kw_cli_link_open_proxy(address, error, sizeof(error));
+    redisReply *reply = kw_cli_link_command(link, "KEYWAY %s %u", subcommand, limit);
+    redisFree(link);
+    if (kw_redis_is(reply, REDIS_REPLY_ARRAY)) return reply;
+    kw_report_error("The results do not include samples from proxy %s: %s", address,
+                    reply != NULL ? kw_redis_string(reply) : error);
+    freeReplyObject(reply);
+    return NULL;
+}
+
+unsigned kw_cli_hot_query(struct kw_cli_node_pool *pool, const char *proxy, const char *subcommand, unsigned limit,
+                          void (*add)(void *ctx, const redisReply *row), void *ctx, unsigned *missing) {
+    redisReply *list = NULL;
+    unsigned responded = 0;
+    *missing = 0;
+    if (proxy == NULL && pool->proxy[0] != '\0') proxy = pool->proxy;
+    if (proxy == NULL && pool->meta != NULL) list = kw_cli_meta_call(pool->meta, KW_CLI_META_ANY, "PROXIES", NULL);
+    for (size_t i = 0; i < (proxy != NULL ? 1 : kw_redis_len(list)); i++) {
+        const char *address = proxy != NULL ? proxy : kw_redis_map_string(kw_redis_at(list, i), "address");
+        /* A restarted proxy is listed twice for a while. */
+        if (kw_redis_find_map(list, "address", address) != kw_redis_at(list, i)) continue;
+        redisReply *rows = query_proxy(address, subcommand, limit);
+        KW_REDIS_FOREACH (row, rows) add(ctx, row);
+        responded += rows != NULL;
+        *missing += rows == NULL;
+        freeReplyObject(rows);
+    }
+    freeReplyObject(list);
+    return responded;
+}
+
+static int hottest_first(const void *a, const void *b) {
+    const struct kw_cli_hot_row *one = a, *other = b;
+    if (one->per_second != other->per_second) return one->per_second > other->per_second ? -1 : 1;
+    return (int)one->slot - (int)other->slot;
+}
+
+void kw_cli_hot_fetch(struct kw_cli_hot *hot, struct kw_cli_node_pool *pool, const char *proxy, const char *subcommand,
+                      unsigned limit) {
+    unsigned missing;
+    *hot = (struct kw_cli_hot){0};
+    hot->proxies = kw_cli_hot_query(pool, proxy, subcommand, limit + SPARE_ROWS, row_add, hot, &missing);
+    if (hot->count > 0) qsort(hot->rows, hot->count, sizeof(*hot->rows), hottest_first);
+    while (hot->count > limit) kw_free(hot->rows[--hot->count].name);
+}
+
+void kw_cli_hot_deinit(struct kw_cli_hot *hot) {
+    for (size_t i = 0; i < hot->count; i++) kw_free(hot->rows[i].name);
+    kw_free(hot->rows);
+}
