@@ -19,15 +19,12 @@
 #include "base/systemd.h"
 #include "base/tls/tls.h"
 
-bool kw_daemon_print_page(const char *option, const char *program, const char *usage, const struct kw_config *cfg,
-                          const struct kw_config_topic *topics) {
+bool kw_daemon_print_page(const char *option, const char *program, const char *usage, const struct kw_config *cfg) {
     if (strcmp(option, "--version") == 0 || strcmp(option, "-v") == 0) {
         printf("%s %s\n", program, KW_VERSION);
     } else if (strcmp(option, "--help") == 0 || strcmp(option, "-h") == 0) {
         fputs(usage, stdout);
         kw_config_help(cfg, stdout);
-    } else if (strcmp(option, "--reference") == 0) {
-        kw_config_reference(cfg, topics, stdout);
     } else {
         return false;
     }

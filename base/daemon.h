@@ -14,9 +14,8 @@ struct kw_daemon_settings {
     char *logfile, *pidfile;
 };
 
-/* Handles --version, --help or --reference. Returns false for any other option. */
-bool kw_daemon_print_page(const char *option, const char *program, const char *usage, const struct kw_config *cfg,
-                          const struct kw_config_topic *topics);
+/* Handles --version or --help. Returns false for any other option. */
+bool kw_daemon_print_page(const char *option, const char *program, const char *usage, const struct kw_config *cfg);
 
 /* Removes --check-config from main's arguments. Returns true if it was there. */
 bool kw_daemon_take_check_option(int *argc, char **argv);

@@ -32,8 +32,6 @@ static const char usage[] =
     "      Validate the configuration and the certificates, and exit\n"
     "  --check-dir DIR\n"
     "      Check the data directory of a stopped node for corruption and exit\n"
-    "  --reference\n"
-    "      Print the configuration reference as Markdown and exit\n"
     "  -v, --version\n"
     "      Print the version and exit\n"
     "  -h, --help\n"
@@ -99,7 +97,7 @@ int main(int argc, char **argv) {
     struct kw_meta_settings settings;
     if (argc == 3 && strcmp(argv[1], "--check-dir") == 0) return check_dir(argv[2]);
     struct kw_config *cfg = kw_config_new(kw_meta_settings_rows, kw_meta_settings_row_count, &settings);
-    bool printed = argc == 2 && kw_daemon_print_page(argv[1], "keyway-meta", usage, cfg, kw_meta_settings_topics);
+    bool printed = argc == 2 && kw_daemon_print_page(argv[1], "keyway-meta", usage, cfg);
     int code = printed ? 0 : run(cfg, &settings, argc, argv);
     kw_config_free(cfg);
     return code;

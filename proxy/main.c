@@ -5,7 +5,6 @@
 
 #include "base/alloc.h"
 #include "base/config/config.h"
-#include "cluster/catalog/command_reference.h"
 #include "proxy/process.h"
 #include "proxy/restart/request.h"
 #include "proxy/restart/restart.h"
@@ -46,11 +45,7 @@ static const char usage[] = "Serve a Redis Cluster to clients as if it were a si
                             "      Validate the configuration, the users and the certificates, and exit.\n"
                             "  --upgrade PID\n"
                             "      Make a running proxy hand its ports and clients over to a new process,\n"
-                            "      and wait for the result (hot restart).\n"
-                            "  --reference\n"
-                            "      Print the directives as Markdown, grouped by topic.\n"
-                            "  --commands\n"
-                            "      Print the Redis command reference as Markdown.\n";
+                            "      and wait for the result (hot restart).\n";
 
 static int run(struct kw_config *cfg, struct kw_settings *settings, struct kw_takeover *takeover, int argc,
                char **argv) {
@@ -79,11 +74,9 @@ int main(int argc, char **argv) {
     struct kw_settings settings;
     struct kw_config *cfg = kw_config_new(kw_settings_rows, kw_settings_row_count, &settings);
     int code = 0;
-    if (argc == 2 && strcmp(argv[1], "--commands") == 0) {
-        kw_command_reference_write(stdout);
-    } else if (argc > 1 && strcmp(argv[1], "--upgrade") == 0) {
+    if (argc > 1 && strcmp(argv[1], "--upgrade") == 0) {
         code = kw_restart_request(argc == 3 ? argv[2] : "");
-    } else if (argc != 2 || !kw_daemon_print_page(argv[1], "keyway-proxy", usage, cfg, kw_settings_topics)) {
+    } else if (argc != 2 || !kw_daemon_print_page(argv[1], "keyway-proxy", usage, cfg)) {
         struct kw_takeover *takeover = kw_takeover_new();
         kw_launch_remember(argc, argv);
         code = run(cfg, &settings, takeover, argc, argv);

@@ -331,7 +331,7 @@ void kw_limits_free(struct kw_limits *limits) {
 
 /* ---- Topics */
 
-/* Groups the directives for `keyway-proxy --reference`. A test checks that each one is listed exactly once. */
+/* Groups the directives for the reference page. A test checks that each one is listed exactly once. */
 
 const struct kw_config_topic kw_settings_topics[] = {
     {"Network", "bind port unixsocket unixsocketperm tcp-backlog tcp-keepalive timeout"},

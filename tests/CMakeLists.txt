@@ -85,6 +85,16 @@ if(KEYWAY_TESTS)
   target_link_libraries(discovery_probe PRIVATE kw_cluster)
 endif()
 
+# The generator of the reference pages, for `./dev docs` and the tests that check that the pages are current.
+if(KEYWAY_TESTS)
+  add_library(kw_reference STATIC tools/reference/commands.c tools/reference/directives.c)
+  target_link_libraries(kw_reference PUBLIC kw_cluster)
+  add_executable(reference_page tools/reference/main.c)
+  foreach(target reference_page test_command_reference test_config)
+    target_link_libraries(${target} PRIVATE kw_reference kw_proxy_core kw_meta)
+  endforeach()
+endif()
+
 # A proxy with a deliberate bug, which a consistency checker must find.
 if(KEYWAY_TESTS AND NOT KEYWAY_SANITIZE)
   add_executable(stale_proxy tools/stale_proxy.c ${PROJECT_SOURCE_DIR}/proxy/main.c)
@@ -96,7 +106,7 @@ endif()
 if(KEYWAY_TESTS)
   add_custom_target(end_to_end)
   foreach(target keyway-proxy keyway-meta keyway-cli keyway-module keyway-module-asan discovery_probe bench_load stale_proxy
-      disk_shim clock_shim names_shim old_module)
+      disk_shim clock_shim names_shim old_module reference_page)
     if(TARGET ${target})
       add_dependencies(end_to_end ${target})
     endif()

@@ -249,7 +249,4 @@ struct kw_config_topic {
 /* Prints one paragraph for each directive, for --help. */
 void kw_config_help(const struct kw_config *cfg, FILE *to);
 
-/* Prints the directives of each topic as Markdown. Every name in `topics` must be a directive of `cfg`. */
-void kw_config_reference(const struct kw_config *cfg, const struct kw_config_topic *topics, FILE *to);
-
 #endif

@@ -119,6 +119,14 @@ int kw_config_table_parse(const struct kw_config_row *row, const struct kw_arg *
 /* Returns the entry of `table` (which may be NULL) with the same key as `entry`. Its data is NULL if there is none. */
 struct kw_arg kw_config_table_find(const char *table, struct kw_arg entry);
 
+/* ---- help.c; also for the generator of the reference pages ---- */
+
+void kw_config_describe_type(const struct kw_config_row *row, char *buf, size_t size);
+/* Prints the default on one line, with `separator` between table entries. */
+void kw_config_print_default(const struct kw_config_row *row, const char *separator, FILE *to);
+/* Prints `text` as a paragraph that ends with a period, wrapped at `columns`. */
+void kw_config_print_paragraph(const char *text, int indent, size_t columns, FILE *to);
+
 /* ---- config/file.c ---- */
 
 /* Parses and stores one directive. `where` and `option_prefix` ("" or "--") appear in error messages. */

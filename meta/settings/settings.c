@@ -234,7 +234,7 @@ int kw_meta_settings_check(const struct kw_meta_settings *settings, struct kw_me
     return err;
 }
 
-/* Groups the directives for `keyway-meta --reference`. A test checks that each one is listed exactly once. */
+/* Groups the directives for the reference page. A test checks that each one is listed exactly once. */
 const struct kw_config_topic kw_meta_settings_topics[] = {
     {"Identity and membership", "id cluster-name peers join"},
     {"Network", "bind port raft-port announce maxclients"},

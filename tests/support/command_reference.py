@@ -1,4 +1,4 @@
-"""The command reference that `keyway-proxy --commands` prints."""
+"""The reference pages as tests/tools/reference/ generates them."""
 
 import re
 import subprocess
@@ -8,6 +8,6 @@ import harness
 ROW = re.compile(r"^\| `([^`]+)`( \(Valkey 8\))? \| (.*?) \| (.*) \|$", re.M)
 
 
-def printed():
-    result = subprocess.run([harness.bin_path("keyway-proxy"), "--commands"], capture_output=True, text=True, check=True)
+def printed(page="commands"):
+    result = subprocess.run([harness.bin_path("reference_page"), page], capture_output=True, text=True, check=True)
     return result.stdout

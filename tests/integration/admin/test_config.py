@@ -10,6 +10,7 @@ import re
 import pytest
 
 import harness
+from command_reference import printed
 
 NODE = "127.0.0.1:1"
 
@@ -240,16 +241,15 @@ class Settings(harness.ProxyTest):
 
     @pytest.mark.core
     def test_reference_pages_are_current(self):
-        for program, name in (("keyway-proxy", "reference/proxy-configuration.md"), ("keyway-meta", "reference/meta-configuration.md")):
-            generated = harness.subprocess.run([harness.bin_path(program), "--reference"], capture_output=True, text=True, check=True)
-            with open(os.path.join(harness.REPO, "docs", name)) as page:
-                self.assertTrue(page.read().endswith(generated.stdout), "docs/%s differs from the output of %s --reference" % (name, program))
+        for program in ("proxy", "meta"):
+            with open(os.path.join(harness.REPO, "docs", "reference", program + "-configuration.md")) as page:
+                self.assertTrue(page.read().endswith(printed(program)), "Run `./dev docs`.")
 
     @pytest.mark.core
     def test_every_directive_has_one_topic(self):
         for program in ("keyway-proxy", "keyway-meta"):
-            usage, page = (harness.subprocess.check_output([harness.bin_path(program), option], text=True)
-                           for option in ("--help", "--reference"))
+            usage = harness.subprocess.check_output([harness.bin_path(program), "--help"], text=True)
+            page = printed(program.removeprefix("keyway-"))
             directives = re.findall(r"^  --(\S+) <", usage, re.M)
             self.assertIn("bind", directives)
             self.assertCountEqual(re.findall(r"^### `(.+)`$", page, re.M), directives, "update the topics of the settings of " + program)

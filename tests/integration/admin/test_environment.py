@@ -69,7 +69,7 @@ class TestEnvironment(unittest.TestCase):
         """No directive accepts a value of this length."""
         value = "x " * 8000
         for program in ("keyway-proxy", "keyway-meta"):
-            reference = subprocess.check_output([bin_path(program), "--reference"], text=True)
-            for directive in re.findall(r"^### `(.*)`", reference, re.M):
+            usage = subprocess.check_output([bin_path(program), "--help"], text=True)
+            for directive in re.findall(r"^  --(\S+) <", usage, re.M):
                 done = subprocess.run([bin_path(program)], env=environment({directive: value}), capture_output=True, text=True, timeout=60)
                 self.assertRegex(done.stderr, "^%s: %s:" % (program, variable(directive)))

@@ -691,7 +691,7 @@ class Process(MetaTest):
         done = subprocess.run([harness.bin_path("keyway-meta"), *args], stdout=subprocess.PIPE, stderr=subprocess.PIPE, timeout=20)
         return done.returncode, done.stdout.decode(), done.stderr.decode()
 
-    def test_version_help_and_reference(self):
+    def test_version_and_help(self):
         with open(os.path.join(harness.REPO, "CMakeLists.txt")) as f:
             version = re.search(r"project\(keyway VERSION (\S+)", f.read()).group(1)
         self.assertEqual(self.run_once("--version")[:2], (0, "keyway-meta %s\n" % version))
@@ -700,7 +700,6 @@ class Process(MetaTest):
         for name in ("id", "raft-port", "announce", "peers", "join", "dir", "cluster-name", "secret", "heartbeat", "election-timeout",
                      "disk-timeout", "snapshot-entries", "maxclients", "cluster-username", "cluster-password", "loglevel", "pidfile"):
             self.assertIn(name, text)
-        self.assertIn("### `election-timeout`", self.run_once("--reference")[1])
 
     def test_rejects_invalid_settings(self):
         self.assert_start_fails(self.node(bind="0.0.0.0"), 1, "'secret' is not set", "0.0.0.0")

@@ -1,4 +1,4 @@
-"""docs/reference/redis-commands.md matches both `keyway-proxy --commands` and the behavior of a running proxy.
+"""docs/reference/redis-commands.md matches both its generator and the behavior of a running proxy.
 
 Every row is tried against Redis and Valkey. An unsupported command must fail with the documented reason, and any other
 must be accepted. The general limitations have individual tests.
@@ -18,7 +18,7 @@ NOT_SUPPORTED = "is not supported through Keyway"
 class Page(harness.unittest.TestCase):
     def test_is_current(self):
         with open(PAGE) as page:
-            self.assertEqual(page.read(), printed(), "docs/reference/redis-commands.md is not what --commands prints")
+            self.assertEqual(page.read(), printed(), "Run `./dev docs`.")
 
 
 class Rows:

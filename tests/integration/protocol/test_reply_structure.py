@@ -3,7 +3,7 @@
 Compares types, nesting, counts, field names and order, and error texts, in RESP2 and RESP3, on Redis and Valkey.
 Clients depend on this: one extra field in SLOWLOG GET would be read as the next command's reply.
 
-The list of commands comes from `keyway-proxy --commands`, so a new one cannot be missed. KEYWAY_SHAPES_SERVERS lists
+The list of commands comes from the generated command reference, so a new one cannot be missed. KEYWAY_SHAPES_SERVERS lists
 additional server binaries, separated by colons.
 """
 

@@ -21,6 +21,7 @@
 #include "base/config/config.h"
 #include "base/error.h"
 #include "base/glob.h"
+#include "tests/tools/reference/reference.h"
 
 /* ---- a program with one directive of each kind ---- */
 

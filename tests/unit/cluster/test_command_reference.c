@@ -14,9 +14,9 @@
 
 #include "base/base.h"
 #include "cluster/catalog/command.h"
-#include "cluster/catalog/command_reference.h"
 #include "cluster/catalog/planner.h"
 #include "proxy/request/fan_out.h"
+#include "tests/tools/reference/reference.h"
 
 struct row {
     const char *name, *text;
@@ -24,12 +24,12 @@ struct row {
 
 static const struct row descriptions[] = {
 #define HOW(name, text) {name, text},
-#include "cluster/catalog/deviation_table.inc"
+#include "tests/tools/reference/deviation_table.inc"
 };
 
 static const struct row deviations[] = {
 #define DEVIATION(name, text) {name, text},
-#include "cluster/catalog/deviation_table.inc"
+#include "tests/tools/reference/deviation_table.inc"
 };
 
 static const struct row unsupported[] = {

@@ -2,8 +2,6 @@
  * Writes the command reference in Markdown: an introduction and one table per Redis command group. Routing comes from
  * the planner, so the page cannot contradict the proxy. The caller checks the stream for errors.
  */
-#include "cluster/catalog/command_reference.h"
-
 #include <stdlib.h>
 #include <string.h>
 
@@ -11,6 +9,7 @@
 #include "base/base.h"
 #include "cluster/catalog/command_internal.h"
 #include "cluster/catalog/planner.h"
+#include "tests/tools/reference/reference.h"
 
 /* A row of deviation_table.inc: a name and its text. */
 struct text {
@@ -19,17 +18,17 @@ struct text {
 
 static const char *const intro[] = {
 #define INTRO(text) text,
-#include "cluster/catalog/deviation_table.inc"
+#include "tests/tools/reference/deviation_table.inc"
 };
 
 static const struct text routing_notes[] = {
 #define HOW(name, text) {name, text},
-#include "cluster/catalog/deviation_table.inc"
+#include "tests/tools/reference/deviation_table.inc"
 };
 
 static const struct text deviations[] = {
 #define DEVIATION(name, text) {name, text},
-#include "cluster/catalog/deviation_table.inc"
+#include "tests/tools/reference/deviation_table.inc"
 };
 
 /* Indexed by command ID. */
