@@ -20,7 +20,6 @@
 #include "proxy/multi/non_atomic.h"
 #include "proxy/pubsub/publish.h"
 #include "proxy/pubsub/pubsub.h"
-#include "proxy/scripting/monitor.h"
 #include "proxy/scripting/registry.h"
 #include "proxy/scripting/rewrite.h"
 #include "proxy/scripting/scripting.h"
@@ -70,7 +69,6 @@ static bool run_alert(struct kw_call *call) {
     if (kw_alert_flags(session->worker->alert) & KW_ALERT_BUSY && kw_script_is_in_the_way(call))
         return kw_script_reject_busy(call);
     if (!kw_command_is_in_exec(session) && kw_pause_defer(call)) return false;
-    if (kw_monitor_scripts_defer(session, call->cmd)) return false;
     return kw_monitor_run(call);
 }
 

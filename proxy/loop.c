@@ -34,7 +34,6 @@
 #include "proxy/request/slot_map.h"
 #include "proxy/request/wait_queue.h"
 #include "proxy/restart/lanes.h"
-#include "proxy/scripting/monitor.h"
 #include "proxy/scripting/registry.h"
 #include "proxy/session/backpressure.h"
 #include "proxy/session/session.h"
@@ -129,7 +128,6 @@ static void begin_stop(struct kw_worker *worker) {
     kw_lanes_stop_sending(worker);
     kw_lanes_stop_receiving(worker);
     while (worker->sessions) kw_session_close(worker->sessions);
-    kw_monitor_scripts_stop(worker);
     kw_upstream_close_all(worker);
     finish_iteration(worker);
     kw_linger_stop(worker);
@@ -209,7 +207,6 @@ static void on_tick(uv_timer_t *handle) {
     kw_requeue_tick(worker);
     kw_txn_engine_tick(worker);
     kw_script_registry_tick(worker);
-    kw_monitor_scripts_tick(worker);
     kw_family_stats_tick(worker);
     kw_family_switch_tick(worker);
     kw_advice_tick(worker);

@@ -203,7 +203,6 @@ struct kw_txn_forwarded {
     int resp;
     long long max_bytes;
     bool read_only, can_lock, needs_memory;
-    bool is_monitored; /* MONITOR can show only the calls that the module makes */
 };
 
 /* Appends the two bulk strings that the hop script with this script embedded gets in front of the client's call. */

@@ -114,12 +114,6 @@ static void print_args(struct kw_str *line, const struct kw_command *cmd, const 
     kw_str_append(line, "\r\n", 2);
 }
 
-static void print_prefix(struct kw_str *line, unsigned database, const char *source) {
-    uint64_t now_us = kw_clock_wall_us();
-    kw_str_printf(line, "+%llu.%06llu [%u %s]", (unsigned long long)(now_us / 1000000),
-                  (unsigned long long)(now_us % 1000000), database, source);
-}
-
 void kw_monitor_format_line(const struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
                             const struct kw_request_parse *parse, const struct kw_big *bigs, struct kw_str *line) {
     if (kw_alert_flags(session->worker->alert) < KW_ALERT_MONITOR || cmd->flags & KW_CMD_ADMIN) return;
@@ -129,7 +123,9 @@ void kw_monitor_format_line(const struct kw_session *session, const struct kw_co
     } else {
         kw_session_peer(session, peer, sizeof(peer));
     }
-    print_prefix(line, session->pipeline.database, peer);
+    uint64_t now_us = kw_clock_wall_us();
+    kw_str_printf(line, "+%llu.%06llu [%u %s]", (unsigned long long)(now_us / 1000000),
+                  (unsigned long long)(now_us % 1000000), (unsigned)session->pipeline.database, peer);
     print_args(line, cmd, argv, parse, bigs);
 }
 
@@ -139,15 +135,6 @@ void kw_monitor_show(struct kw_session *session, const struct kw_str *line) {
     kw_str_append(&worker->monitor->lines, line->data, line->len);
     /* A monitor sees its own commands between its replies. */
     if (session->monitor || worker->monitor->lines.len >= BATCH_MAX) kw_monitor_flush(worker);
-}
-
-void kw_monitor_show_script_call(struct kw_worker *worker, unsigned database, const struct kw_arg *argv, size_t argc) {
-    const struct kw_command *cmd = kw_command_resolve(argv, argc);
-    const struct kw_request_parse parse = {.argc = (uint32_t)argc, .argc_seen = (uint32_t)argc};
-    if (!cmd || cmd->flags & KW_CMD_ADMIN) return;
-    print_prefix(&worker->monitor->lines, database, "lua");
-    print_args(&worker->monitor->lines, cmd, argv, &parse, NULL);
-    if (worker->monitor->lines.len >= BATCH_MAX) kw_monitor_flush(worker);
 }
 
 static void show_args(struct kw_session *session, const struct kw_arg *argv, size_t argc) {

@@ -1,6 +1,7 @@
 /*
  * MONITOR streams every command that the proxy receives to the monitoring clients. The sender's worker formats the
- * line. Lines are batched per loop iteration and sent as one message to each worker that has monitors.
+ * line. Lines are batched per loop iteration and sent as one message to each worker that has monitors. The calls
+ * that a script makes are not shown, because only its node sees them.
  */
 #ifndef KW_PROXY_COMMANDS_MONITOR_H
 #define KW_PROXY_COMMANDS_MONITOR_H
@@ -23,7 +24,6 @@ struct kw_monitor_state {
     struct kw_session *sessions;          /* the monitors, linked through monitor_next */
     _Atomic unsigned count;               /* length of that list; every worker reads it */
     struct kw_str lines;                  /* owned; not sent to the monitors yet */
-    struct kw_script_feeds *script_feeds; /* owned; NULL if none are open; see scripting/monitor.h */
 };
 
 /* Puts a session that is not a monitor into MONITOR mode. */
@@ -44,8 +44,6 @@ void kw_monitor_format_line(const struct kw_session *session, const struct kw_co
 void kw_monitor_show(struct kw_session *session, const struct kw_str *line);
 /* Sends a line for each queued command of a transaction. `frames` starts with MULTI. */
 void kw_monitor_show_queued(struct kw_session *session, const struct kw_str *frames);
-/* Sends a line for a call made by a script. */
-void kw_monitor_show_script_call(struct kw_worker *worker, unsigned database, const struct kw_arg *argv, size_t argc);
 
 /* Sends the batched lines. Call at the end of a loop iteration, before replies are sent. */
 void kw_monitor_flush(struct kw_worker *worker);

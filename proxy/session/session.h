@@ -83,7 +83,6 @@ struct kw_session {
     bool queued_write : 1;        /* the transaction has a command that may write */
     bool subscribed : 1;          /* to a channel or a pattern */
     bool monitor : 1;
-    bool ran_script : 1;      /* its last script's MONITOR output may be pending; see scripting/monitor.h */
     bool has_probed : 1;      /* it has waited to learn whether the nodes have the module; see txn/cross_slot.h */
     bool by_cluster_port : 1; /* a cluster client: see commands/cluster.c */
     bool by_unix_socket : 1;

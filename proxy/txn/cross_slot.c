@@ -178,8 +178,7 @@ static bool wrap_script(const struct kw_call *call, unsigned slot, struct kw_str
                                              .max_bytes = kw_server_limits(worker->server)->cross_slot_max_bytes,
                                              .read_only = read_only,
                                              .can_lock = !read_only && kw_txn_engine_can_lock(worker),
-                                             .needs_memory = needs_memory(script, read_only),
-                                             .is_monitored = kw_alert_flags(worker->alert) >= KW_ALERT_MONITOR};
+                                             .needs_memory = needs_memory(script, read_only)};
     kw_str_resp_array(frame, KW_WRAPPED_CALL_ARG + call->argc);
     kw_str_resp_text(frame, verb);
     kw_str_resp_bulk(frame, runtime->sha1, KW_SHA1_HEX);

@@ -158,10 +158,8 @@ static bool send_call(struct kw_txn_transfer *transfer, struct kw_str *error) {
     if (refusal) kw_str_resp_error(error, "%s", refusal);
     if (!link && !refusal) (void)kw_node_outage_explain(worker, node, write.slot, error);
     if (link && replicates && kw_node_history_begin_write(link)) return false;
-    if (link && transfer->call->runs_commands && kw_txn_program_of(run->txn)->source_count > 0) {
+    if (link && transfer->call->runs_commands && kw_txn_program_of(run->txn)->source_count > 0)
         kw_script_seed_prepare(link, run->client && run->client->sets_seed);
-        kw_script_marker_send(link, run->client);
-    }
     bool no_touch = run->client && run->client->pipeline && run->client->pipeline->no_touch;
     if (!link || kw_link_set_no_touch(link, no_touch) ||
         (transfer->loads_script && !load_script(link, transfer->call->script)) ||

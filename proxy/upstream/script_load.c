@@ -1,5 +1,5 @@
 /*
- * Queues what must precede a script on a link: its source, a random seed and the marker for MONITOR. Tracks which
+ * Queues what must precede a script on a link: its source and a random seed. Tracks which
  * scripts each link has loaded, and estimates when the node may have evicted them.
  */
 #include "proxy/upstream/script_load.h"
@@ -15,7 +15,6 @@
 #include "base/resp/command.h"
 #include "base/resp/request.h"
 #include "cluster/catalog/command.h"
-#include "cluster/keyspace/rules.h"
 #include "lua/registry/calls.h"
 #include "lua/registry/scripts.h"
 #include "lua/scripts/embedded.h"
@@ -96,7 +95,6 @@ void kw_script_ensure(struct kw_link *link, const struct kw_request *req, const 
 void kw_script_prepare(struct kw_link *link, const struct kw_request *req, const char *bytes, size_t len) {
     kw_script_seed_prepare(link, req->sets_seed);
     if (req->flags & KW_REQF_EVALSHA) kw_script_ensure(link, req, bytes, len);
-    kw_script_marker_send(link, req);
     link->worker->links.eval_calls += req->flags & KW_REQF_EVALSHA ? req->skip_total : 1;
 }
 
@@ -135,22 +133,4 @@ void kw_script_seed_prepare(struct kw_link *link, bool sets_seed) {
 void kw_script_seed_forget(const struct kw_node *node) {
     uint64_t hash = node_hash(node);
     atomic_compare_exchange_strong(&node->worker->server->seeded_node, &hash, 0);
-}
-
-/* ---- Markers */
-
-/* Formats and queues the ECHO marker. It is best effort: errors are ignored. */
-
-void kw_script_marker_prefix(const struct kw_worker *worker, struct kw_str *out) {
-    kw_str_printf(out, "keyway-monitor:%.12s:%u:", worker->server->info.run_id, worker->index);
-}
-
-void kw_script_marker_send(struct kw_link *link, const struct kw_request *req) {
-    if (KW_LIKELY(kw_alert_flags(link->worker->alert) < KW_ALERT_MONITOR) || !req || !req->pipeline) return;
-    if (!req->skip_total && !kw_name_rule_runs_script(kw_name_rule(req->cmd))) return; /* Keyway's own script */
-    struct kw_str text = {0};
-    kw_script_marker_prefix(link->worker, &text);
-    kw_str_printf(&text, "%u %u", (unsigned)req->pipeline->database, (unsigned)req->ns);
-    (void)kw_link_send_command(link, &kw_ignore_reply, "ECHO %s", text.data);
-    kw_str_deinit(&text);
 }

@@ -1,5 +1,5 @@
 /*
- * Queues what must precede a script on a link: its source, a random seed and the marker for MONITOR.
+ * Queues what must precede a script on a link: its source and a random seed.
  *
  * Makes EVALSHA work on a node that does not have the script. A link sends SCRIPT LOAD before it first uses a digest,
  * so that pipelined commands stay in order. If the node has lost the script, it returns NOSCRIPT and redirect.c reloads
@@ -12,12 +12,9 @@
 #include <stddef.h>
 #include <stdint.h>
 
-#include "base/str.h"
-
 struct kw_link;
 struct kw_node;
 struct kw_request;
-struct kw_worker;
 
 /* Loads the known scripts that `req` calls, before it is queued. `bytes` is its frame, or NULL for req->frame. */
 void kw_script_ensure(struct kw_link *link, const struct kw_request *req, const char *bytes, size_t len);
@@ -48,20 +45,5 @@ void kw_script_seed_prepare(struct kw_link *link, bool sets_seed);
 
 /* Call when the worker has lost its last connection to the node, which may mean a restart. */
 void kw_script_seed_forget(const struct kw_node *node);
-
-/* ---- Markers */
-
-/*
- * While a client is in MONITOR, an ECHO precedes each script on its backend connection. The node's own MONITOR output
- * then shows whose script follows (see scripting/monitor.h). Worker thread only. The argument is
- *
- *   keyway-monitor:<run ID of the proxy>:<worker>:<database> <namespace>
- */
-
-/* Appends the part of the argument before the database. */
-void kw_script_marker_prefix(const struct kw_worker *worker, struct kw_str *out);
-
-/* Queues the marker if there are monitors and `req` is a client's script, function or transaction. */
-void kw_script_marker_send(struct kw_link *link, const struct kw_request *req);
 
 #endif

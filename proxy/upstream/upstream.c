@@ -305,10 +305,6 @@ struct kw_link *kw_link_new_push(struct kw_node *node, const struct kw_link_owne
     return new_owned(node, KW_LINK_PUSH, owner, owner_ref);
 }
 
-struct kw_link *kw_link_new_raw(struct kw_node *node, const struct kw_link_owner *owner, void *owner_ref) {
-    return new_owned(node, KW_LINK_ADMIN, owner, owner_ref);
-}
-
 /* Returns true if a client's reply is outstanding. Internal requests (UNWATCH, HELLO) do not count. */
 static bool is_used(const struct kw_link *link) {
     const struct kw_request *req = link->head;

@@ -285,8 +285,6 @@ void kw_link_put_private(struct kw_link *link);
 struct kw_link *kw_link_new_owned(struct kw_node *node, const struct kw_link_owner *owner, void *owner_ref);
 /* Opens a link for pushes, which the caller closes. Returns NULL while the node is unreachable. */
 struct kw_link *kw_link_new_push(struct kw_node *node, const struct kw_link_owner *owner, void *owner_ref);
-/* Like kw_link_new_push(), but logs in as the configured user and passes all bytes to owner->received. */
-struct kw_link *kw_link_new_raw(struct kw_node *node, const struct kw_link_owner *owner, void *owner_ref);
 
 /*
  * Queues a request and puts it in flight. `bytes` is a small frame, which is copied once and shared with the request,

@@ -69,7 +69,6 @@ proxy/families proxy/clients
 proxy/keyspace proxy/acl
 proxy/scripting
 proxy/commands
-proxy/scripting/monitor
 proxy/multi proxy/admin proxy/restart
 proxy/sentinel
 proxy

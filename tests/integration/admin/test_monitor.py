@@ -54,7 +54,9 @@ class MonitorTest(harness.ReferenceTest):
             pass
         me = b"%s:%d" % (c.sock.getsockname()[0].encode(), c.sock.getsockname()[1])
         lines = self.lines_until(m, mark)
-        self.assertEqual({addr for addr, _ in lines} - {me, b"lua"}, set())
+        if server is self.reference:  # the proxy does not show the calls of scripts
+            lines = [(addr, rest) for addr, rest in lines if addr != b"lua"]
+        self.assertEqual({addr for addr, _ in lines} - {me}, set())
         return [rest for _, rest in lines]
 
     def assert_same_lines(self, *commands):
@@ -94,8 +96,8 @@ class Lines(MonitorTest):
             ["EVALSHA", "f" * 40, "1", "k"], ["FCALL", "nosuch", "1", "k"],
         )  # fmt: skip
 
-    def test_script_calls(self):
-        """Each script is followed by its calls, in the client's database and with the client's key names."""
+    def test_scripts_in_databases(self):
+        """Each script is shown in the client's database and with the client's key names, but without its calls."""
         computed = "redis.call('set', KEYS[1] .. ':x', ARGV[1], 'ex', 100) return redis.call('get', KEYS[1] .. ':x')"
         library = "#!lua name=shown\nredis.register_function('shown', function(keys) return redis.call('incr', keys[1]) end)"
         script = [("EVAL", computed, 1, "{k}", bytes(range(256)))] * 5 + [("DBSIZE",), ("FCALL", "shown", 1, "n")]
@@ -109,21 +111,16 @@ class Lines(MonitorTest):
             c.pipeline(commands)
             while b"the end" not in lines[-1]:
                 lines.append(re.sub(rb"^[\d.]+ \[(\d+) [\d.:]+\]|^[\d.]+ ", rb"\1", m.read()))
-            seen.append([line for line in lines if b"SELECT" not in line])
+            seen.append([line for line in lines if b"SELECT" not in line and not (server is self.reference and b" lua] " in line)])
             m.close()
-        for shown, wanted in zip(seen[1], seen[0]):
-            self.assertEqual(shown, wanted)
-        wait_until(lambda: not any(b"flags=O" in node("CLIENT", "LIST") for node in self.cluster.nodes), 10, "the feeds to close")
+        self.assertEqual(seen[1], seen[0])
 
-    def test_cross_slot_script_calls(self):
-        call = ["EVAL", "redis.call('get', KEYS[1]) redis.call('get', KEYS[2]) return redis.call('strlen', KEYS[1])", "2", "a", "b"]
-        lines = self.monitored(self.proxy, self.monitor(self.proxy), [call])
-        self.assertEqual(sorted(lines[1:]), [b'"get" "a"', b'"get" "b"', b'"strlen" "a"'])
+    def test_cross_slot_script(self):
+        self.assert_same_lines(["EVAL", "redis.call('get', KEYS[1]) return redis.call('strlen', KEYS[2])", "2", "a", "b"])
 
-    def test_script_calls_in_transaction(self):
+    def test_scripts_in_transaction(self):
         call = ["EVAL", "return redis.call('incr', KEYS[1])", "1", "k"]
-        lines = self.monitored(self.proxy, self.monitor(self.proxy), [["MULTI"], call, call, ["EXEC"], ["GET", "k"]])
-        self.assertEqual(lines[3:], [b'"EXEC"', b'"incr" "k"', b'"incr" "k"', b'"GET" "k"'])
+        self.assert_same_lines(["MULTI"], call, call, ["EXEC"], ["GET", "k"])
 
     def test_transaction_with_script_and_local_command_completes(self):
         self.monitor(self.proxy)

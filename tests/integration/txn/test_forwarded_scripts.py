@@ -122,7 +122,7 @@ class ForwardedScripts(harness.ReferenceTest):
                 check("push", other)
                 self.assertEqual(c("LRANGE", other, 0, -1), [b"1"])
 
-    def test_maxmemory_and_monitor_apply_to_calls_whose_results_are_unused(self):
+    def test_maxmemory_applies_to_calls_whose_results_are_unused(self):
         script, key, c = "redis.call('INCR', KEYS[1] .. ':n') return 1", self.cluster.key(0, "seen"), self.client()
         harness.wait_until(lambda: c("SMOVE", "a", "b", "x") == 0, what="cross-slot writes to be enabled")
         c.pipeline([("EVAL", script, 1, key)] * 10)
@@ -131,10 +131,6 @@ class ForwardedScripts(harness.ReferenceTest):
         self.assertRegex(str(c("EVAL", script, 1, key)), "OOM")
         self.cluster.primary_of(0)("CONFIG", "SET", "maxmemory", 0)
         self.assertEqual(c("GET", key + ":n"), b"10")
-        monitor = self.client()
-        monitor.ok("MONITOR")
-        c.ok("EVAL", script, 1, key)
-        self.assertEqual([monitor.read(5).decode().split("] ")[1] for _ in range(2)][1].lower(), ('"incr" "%s:n"' % key).lower())
 
     def test_maxmemory_applies_to_a_first_write_on_another_shard(self):
         key, remote, c = self.cluster.key(0, "start"), self.cluster.key(1, "full"), self.client()
