@@ -289,27 +289,6 @@ static long long correction(topic_kind kind, kw_text name) {
     return sum;
 }
 
-/* Returns the server's own number of subscribers to a channel or shard channel, or 0 while a script is busy. */
-static long long server_count(rm_context *context, topic_kind kind, kw_text name) {
-    if (rm.GetContextFlags(context) & RM_IN_SCRIPT || !rm.CallReplyArrayElement) return 0;
-    kw_is_calling = true;
-    rm_reply *reply =
-        rm.Call(context, "PUBSUB", "cb", kind == SHARD ? "SHARDNUMSUB" : "NUMSUB", name.bytes, name.length);
-    kw_is_calling = false;
-    rm_reply *element = reply ? rm.CallReplyArrayElement(reply, 1) : NULL;
-    long long count = element ? rm.CallReplyInteger(element) : 0;
-    if (reply) rm.FreeCallReply(reply);
-    return count;
-}
-
-/* Returns the number of clients that a message would reach. Only the proxies' patterns are known. */
-static long long total(rm_context *context, topic_kind kind, kw_text name) {
-    long long sum = server_count(context, kind, name) + correction(kind == SHARD ? SHARD : CHANNEL, name);
-    for (const topic *t = kind == SHARD ? NULL : LIST_FIRST(&patterns); t; t = LIST_NEXT(t, link))
-        sum += matches(kw_text_of(t->name), name) ? t->clients : 0;
-    return sum;
-}
-
 /* ---- Carriers */
 
 /* Returns the number of clients, or -1 if the node does not own the slot. */
@@ -360,7 +339,7 @@ static int reply_with_corrections(rm_context *context, rm_string **argv, int arg
 
 /*
  * KW.PUBSUB SET kind name clients | DEL kind name | LEAVE SHARD name | COUNT kind name [kind name ...] |
- *           TOTAL kind name | SPREAD value
+ *           SPREAD value
  */
 int kw_pubsub_command(rm_context *context, rm_string **argv, int argc) {
     if (argc == 3 && kw_text_is(kw_text_of(argv[1]), "spread")) {
@@ -373,8 +352,6 @@ int kw_pubsub_command(rm_context *context, rm_string **argv, int argc) {
     kw_text action = kw_text_of(argv[1]), name = kw_text_of(argv[3]);
     if (kw_text_is(action, "count")) return reply_with_corrections(context, argv + 2, argc - 2);
     topic_kind kind = parse_kind(argv[2]);
-    if ((kind == MESSAGE || kind == SHARD) && argc == 4 && kw_text_is(action, "total"))
-        return rm.ReplyWithLongLong(context, total(context, kind, name));
     uint64_t clients, client_id = rm.GetClientId(context);
     if (kind < KINDS && argc == 5 && kw_text_is(action, "set") && kw_string_to_number(argv[4], INT32_MAX, &clients)) {
         set_weight(client_id, kind, name, (long long)clients);

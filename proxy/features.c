@@ -139,8 +139,6 @@ const struct kw_features kw_features = {
     .check_fence = kw_fence_check_reply,
     .unwrap_fence = kw_fence_unwrap_reply,
     .resume_script = kw_cross_slot_resume_script,
-    .apply_totals = kw_publish_apply_totals,
-    .drop_totals = kw_publish_drop_totals,
     .tracking_reply = kw_tracking_on_reply,
     .script_reply = kw_restricted_script_reply,
 

@@ -182,8 +182,6 @@ static void on_tick(uv_timer_t *handle) {
         next = session->next;
         active += now_s - session->last_s <= 1;
         if (KW_UNLIKELY(session->cold && session->cold->leases)) kw_lock_tick(session);
-        if (KW_UNLIKELY(session->cold && session->cold->pipeline.totals.count > 0))
-            kw_request_emit_ready(&session->pipeline); /* a reply may have waited for too long */
         kw_session_tick(session);
     }
     kw_evict_end(worker);

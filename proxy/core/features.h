@@ -90,9 +90,6 @@ struct kw_features {
     bool (*unwrap_fence)(struct kw_request *req);
     /* Returns true if the error reply to a wrapped script has started a transaction, which completes `req`. */
     bool (*resume_script)(struct kw_request *req, const char *error, size_t len);
-    /* For a client with `totals`. The first is called before a reply is sent, and returns false if that must wait. */
-    bool (*apply_totals)(struct kw_request *req);
-    void (*drop_totals)(struct kw_request *req);
     /* Called before req->reply moves to the output of a client with CLIENT TRACKING, or with `restricted_scripts`. */
     void (*tracking_reply)(struct kw_pipeline *pipeline, const struct kw_request *req);
     void (*script_reply)(struct kw_pipeline *pipeline, struct kw_request *req);

@@ -56,7 +56,6 @@ struct kw_pipeline_cold {
     struct kw_watch_set *watch_set; /* owned; replaces watch_link when the keys span slots */
     struct kw_str watched;          /* owned; the watched keys in RESP */
     struct kw_outq *capture;        /* borrowed; captures the replies; see multi/non_atomic.h */
-    struct kw_table totals;         /* subscriber counts for its EXECs, by request; see pubsub/publish.h */
     bool cut_off;            /* `on-outage close` withholds the next reply, and closes it once `out` is written */
     bool restricted_scripts; /* it has run scripts as a restricted user; see scripting/rewrite.h */
 };

@@ -386,7 +386,6 @@ static void send_transaction(struct kw_session *session, const struct kw_command
         session->pipeline.hold = true;
     }
     kw_request_enqueue(&session->pipeline, req);
-    if (txn->publishes) kw_publish_query_totals(session, req, &txn->frames);
     kw_command_send(session, req, &txn->frames);
 }
 

@@ -19,14 +19,10 @@
 #include "proxy/pubsub/pubsub.h"
 #include "proxy/pubsub/receivers.h"
 #include "proxy/request/complete.h"
-#include "proxy/session/session.h"
 #include "proxy/upstream/link.h"
 #include "proxy/upstream/upstream.h"
 
-enum {
-    TOTALS_WAIT_US = 1000 * 1000,
-    SHORT_NAME_MAX = 256, /* bytes of a channel whose query is built on the stack */
-};
+enum { SHORT_NAME_MAX = 256 }; /* bytes of a channel whose query is built on the stack */
 
 #define QUERY_NAME "$9\r\nKW.PUBSUB\r\n$5\r\nCOUNT\r\n"
 
@@ -230,112 +226,10 @@ void kw_publish_correct_count(struct kw_link *link, struct kw_request *req) {
         correct_reply(link->worker, req, link->counts);
 }
 
-/* ---- Transactions on other nodes */
 
 int kw_publish_first_slot(const struct kw_worker *worker, const struct kw_request *req, const struct kw_str *frames) {
     struct messages at = {.frames = {frames->data, frames->len}, .position = req->skip_total};
     int slot = next_message(&at) ? slot_of(worker, at.kind, at.argv[1]) : -1;
     kw_free(at.argv);
     return slot;
-}
-
-struct totals {
-    struct kw_table_node node;      /* in the client's table; the key is `req` */
-    struct kw_request *req;         /* borrowed; NULL once it has left the client's queue */
-    struct kw_reply_counts *counts; /* owned; each total is a minimum */
-    size_t pending;                 /* queries without a reply */
-    uint64_t deadline_us;
-};
-
-struct total_query {
-    struct kw_internal_call call;
-    struct totals *totals; /* borrowed */
-    size_t index;
-};
-
-static void free_if_unused(struct totals *totals) {
-    if (totals->req || totals->pending > 0) return;
-    kw_free(totals->counts);
-    kw_free(totals);
-}
-
-static void on_total(struct kw_internal_call *call, char *text, size_t len KW_UNUSED) {
-    struct total_query *query = KW_CONTAINER_OF(call, struct total_query, call);
-    struct totals *totals = query->totals;
-    if (text && text[0] == ':') totals->counts->items[query->index].count.minimum = strtoll(text + 1, NULL, 10);
-    kw_free(text);
-    kw_free(query);
-    if (--totals->pending == 0 && totals->req)
-        kw_request_emit_ready(totals->req->pipeline);
-    else
-        free_if_unused(totals);
-}
-
-/* Returns NULL if the transaction's own node counts the message, or if the channel's node would only delay it. */
-static struct kw_link *link_for_total(struct kw_worker *worker, const struct kw_request *req,
-                                      const struct messages *at) {
-    struct kw_node *node = node_of(worker, at->kind, at->argv[1]);
-    if (!node || node->failed || (req->slot >= 0 && node == kw_worker_owner(worker, (unsigned)req->slot))) return NULL;
-    struct kw_link *link = kw_link_pick(node, KW_LINK_SHARED, req->pipeline->id);
-    return link && link->head && kw_link_stalled_us(link, kw_worker_now_us(worker)) >= TOTALS_WAIT_US ? NULL : link;
-}
-
-static void query_total(struct totals *totals, struct kw_link *link, const struct messages *at) {
-    size_t index = totals->counts->len++;
-    totals->counts = kw_realloc(totals->counts, sizeof(*totals->counts) + (index + 1) * sizeof(struct reply_count));
-    totals->counts->items[index] = (struct reply_count){.position = at->position};
-    struct total_query *query = kw_malloc(sizeof(*query));
-    *query = (struct total_query){{.on_reply = on_total}, totals, index};
-    if (kw_link_call_command(link, &query->call, "KW.PUBSUB TOTAL %s %.*s", kw_count_names[at->kind],
-                             KW_ARG(at->argv[1])))
-        kw_free(query);
-    else
-        totals->pending++;
-}
-
-void kw_publish_query_totals(struct kw_session *session, struct kw_request *req, const struct kw_str *frames) {
-    KW_ASSERT(req->pipeline == &session->pipeline && req->skip_total > 0);
-    struct kw_worker *worker = session->worker;
-    if (kw_worker_lacks_module(worker)) return;
-    struct totals *totals = kw_calloc(1, sizeof(*totals));
-    struct messages at = {.frames = {frames->data, frames->len}, .position = req->skip_total};
-    totals->counts = kw_calloc(1, sizeof(*totals->counts));
-    totals->deadline_us = kw_worker_now_us(worker) + TOTALS_WAIT_US;
-    while (next_message(&at)) {
-        struct kw_link *link = link_for_total(worker, req, &at);
-        if (link) query_total(totals, link, &at);
-    }
-    kw_free(at.argv);
-    if (totals->pending > 0) {
-        totals->req = req;
-        kw_table_add(&kw_session_cold(session)->pipeline.totals, &totals->node, (const void *)&totals->req,
-                     sizeof(struct kw_request *));
-    }
-    free_if_unused(totals);
-}
-
-static struct totals *find_totals(struct kw_request *req) {
-    struct kw_table_node *node =
-        kw_table_find(&req->pipeline->cold->totals, (const void *)&req, sizeof(struct kw_request *));
-    return node ? KW_CONTAINER_OF(node, struct totals, node) : NULL;
-}
-
-void kw_publish_drop_totals(struct kw_request *req) {
-    struct kw_table *table = &req->pipeline->cold->totals;
-    struct totals *totals = find_totals(req);
-    if (!totals) return;
-    kw_table_remove(table, &totals->node);
-    if (table->count == 0) kw_table_deinit(table);
-    totals->req = NULL;
-    free_if_unused(totals);
-}
-
-bool kw_publish_apply_totals(struct kw_request *req) {
-    struct kw_worker *worker = req->pipeline->worker;
-    const struct totals *totals = find_totals(req);
-    if (!totals) return true;
-    if (totals->pending > 0 && kw_worker_now_us(worker) < totals->deadline_us) return false;
-    correct_reply(worker, req, totals->counts);
-    kw_publish_drop_totals(req);
-    return true;
 }

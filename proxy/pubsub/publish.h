@@ -1,18 +1,16 @@
 /*
  * Corrects the subscriber counts in the replies to PUBLISH, SPUBLISH and PUBSUB, including inside MULTI. A node counts
  * each worker as one subscriber, however many clients it serves. A query in front of the request asks the node's module
- * for the difference. Counts inside scripts are not corrected here, because only the node knows what the script
- * published. Worker thread only.
+ * for the difference. Another node than the channel's knows no subscribers, so a transaction there counts only this
+ * proxy's clients. Counts inside scripts and cross-slot transactions are not corrected here. Worker thread only.
  */
 #ifndef KW_PROXY_PUBSUB_PUBLISH_H
 #define KW_PROXY_PUBSUB_PUBLISH_H
 
-#include <stdbool.h>
 #include <stddef.h>
 
 struct kw_link;
 struct kw_request;
-struct kw_session;
 struct kw_str;
 struct kw_worker;
 
@@ -25,15 +23,5 @@ void kw_publish_correct_count(struct kw_link *link, struct kw_request *req);
 
 /* Returns the slot that serves the first message among an EXEC's commands, or -1. */
 int kw_publish_first_slot(const struct kw_worker *worker, const struct kw_request *req, const struct kw_str *frames);
-
-/*
- * A transaction can run on another node than the one that knows a channel's subscribers. This queries that node for the
- * total, in parallel. Call it with an EXEC that is in the session's queue but has not started, and with its commands.
- */
-void kw_publish_query_totals(struct kw_session *session, struct kw_request *req, const struct kw_str *frames);
-/* Puts the totals into the request's final reply, if it has any. Returns false while it must wait, for at most 1 s. */
-bool kw_publish_apply_totals(struct kw_request *req);
-/* Call before a request leaves its client's queue without a reply. */
-void kw_publish_drop_totals(struct kw_request *req);
 
 #endif

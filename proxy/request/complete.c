@@ -230,16 +230,14 @@ static KW_NOINLINE bool cuts_off(struct kw_pipeline *pipeline, const struct kw_r
            kw_pipeline_client.cuts_off(pipeline, error, kw_outq_peek(&req->reply, error, sizeof(error)));
 }
 
-/* Returns false if the reply still waits for subscriber counts, or stays in the queue until its client is closed. */
+/* Returns false if the reply stays in the queue until its client is closed. */
 static KW_INLINE bool emit_request(struct kw_worker *worker, struct kw_pipeline *pipeline, struct kw_request *req) {
     const uint32_t special = KW_REQF_SILENT | KW_REQF_CLOSE | KW_REQF_EXCLUSIVE | KW_REQF_WATCH;
     if (KW_UNLIKELY(req->reply_type == '-') && cuts_off(pipeline, req)) return false;
+    dequeue(pipeline, req);
     if (KW_UNLIKELY(req->flags & special || pipeline->cold)) {
-        if (pipeline->cold && pipeline->cold->totals.count > 0 && !kw_features.apply_totals(req)) return false;
-        dequeue(pipeline, req);
         emit_special(pipeline, req);
     } else {
-        dequeue(pipeline, req);
         kw_outq_splice_or_copy(&pipeline->out, &req->reply, worker->pool, COPY_OUT_MAX);
     }
     kw_request_free(worker, req);

@@ -45,8 +45,6 @@ static void release_group(struct kw_worker *worker, struct kw_request *parent) {
 
 /* Frees a disconnected client's request, now or when its reply arrives. */
 static void release_request(struct kw_worker *worker, struct kw_request *req) {
-    const struct kw_pipeline_cold *cold = req->pipeline ? req->pipeline->cold : NULL;
-    if (cold && cold->totals.count > 0) kw_features.drop_totals(req);
     req->queue_next = NULL;
     if (req->flags & KW_REQF_ASYNC) {
         req->pipeline = NULL;

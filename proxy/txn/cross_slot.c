@@ -21,7 +21,6 @@
 #include "proxy/dispatch/admit.h"
 #include "proxy/dispatch/reserved_keys.h"
 #include "proxy/dispatch/run.h"
-#include "proxy/pubsub/publish.h"
 #include "proxy/request/active.h"
 #include "proxy/request/async.h"
 #include "proxy/request/reply_names.h"
@@ -329,7 +328,6 @@ void kw_cross_slot_exec(struct kw_session *session, const struct kw_command *cmd
         if (!kw_namespace_is_internal(key.data, key.len)) (void)kw_txn_program_add_key(&job.program, &key);
     }
     job.watches = kw_watch_take_set(&session->pipeline);
-    if (session->transaction->publishes) kw_publish_query_totals(session, job.client, frames);
     kw_txn_engine_start(session->worker, &job);
 }
 
