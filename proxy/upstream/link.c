@@ -231,10 +231,6 @@ static void on_read(struct kw_stream *stream, size_t len) {
         if (!link->login) start_next_handshake(link);
         return;
     }
-    if (KW_UNLIKELY(link->owner && link->owner->received)) {
-        link->owner->received(link, link->worker->rbuf->data, len);
-        return;
-    }
     if (!kw_link_user.received(link, link->worker->rbuf, len)) {
         kw_link_close(link, "the node sent invalid RESP");
         return;

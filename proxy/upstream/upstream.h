@@ -140,8 +140,6 @@ struct kw_link_owner {
     void (*ready)(struct kw_link *link);
     /* Called with a request whose final reply has arrived, if its client has CLIENT TRACKING or no longer waits. */
     void (*answered)(struct kw_link *link, struct kw_request *req);
-    /* If set, gets everything that the node sends after the login, unparsed. No request may be in flight then. */
-    void (*received)(struct kw_link *link, const char *bytes, size_t len);
     /* Called when the link closes. It is freed at the end of the loop iteration. */
     void (*lost)(struct kw_link *link);
     /* The link serves many clients, so it may use the node's reserve: see login.h. */
