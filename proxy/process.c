@@ -205,7 +205,6 @@ static void on_topology(void *ctx, struct kw_topology *topology) {
     process->topology = kw_topology_ref(topology);
     kw_status_set_topology(process->status, process->discovery, topology);
     kw_dialect_select(topology->server_name, topology->server_version);
-    kw_command_show_valkey(strcmp(topology->server_name, "valkey") == 0);
     /* Assume the newer commands exist unless the server is Redis 7.0 or older. */
     const char *version = topology->server_version;
     kw_command_accept_newer(strcmp(topology->server_name, "redis") != 0 || strtod(version, NULL) > 7.05);

@@ -210,8 +210,9 @@ void kw_command_mark_reported(const struct kw_command *cmd, uint64_t categories)
     atomic_store_explicit(&reported_categories[cmd->id], categories, memory_order_release);
 }
 
-bool kw_command_is_reported(const struct kw_command *cmd) {
-    return reported(cmd) != 0;
+bool kw_command_is_listed(const struct kw_command *cmd) {
+    if (cmd->origin != KW_COMMAND_VALKEY) return cmd->origin != KW_COMMAND_OWN;
+    return reported(cmd) != 0 || (kw_command_accepts_newer() && !kw_dialect_has(KW_DIALECT_REDIS_BRAND));
 }
 
 uint64_t kw_command_categories(const struct kw_command *cmd) {

@@ -1,5 +1,5 @@
 /*
- * The command table: arity, flags, key specs, policies and docs of every command and subcommand of Redis 7.0 and Valkey
+ * The command table: arity, flags, key specs and policies of every command and subcommand of Redis 7.0 and Valkey
  * 8. Commands of modules and newer servers are learned from the nodes at startup.
  *
  * The built-in table is constant (command_table.inc, generated from running servers by tests/tools/gen_commands.py).
@@ -271,8 +271,8 @@ int kw_command_keys_early(const struct kw_command *cmd, const struct kw_arg *arg
                           struct kw_key_positions *out);
 
 /*
- * Finds keys in the server's order, for COMMAND GETKEYS. Unlike kw_command_keys(), returns 0 for any request without
- * keys, even an invalid one. If `flags` is not NULL, it receives the KW_KEY_ flags of each key.
+ * Finds keys in the server's order, as COMMAND GETKEYS does. Unlike kw_command_keys(), returns 0 for any request
+ * without keys, even an invalid one. If `flags` is not NULL, it receives the KW_KEY_ flags of each key.
  */
 int kw_command_keys_as_server(const struct kw_command *cmd, const struct kw_arg *argv, size_t argc,
                               struct kw_key_positions *out, struct kw_key_positions *flags);
@@ -323,27 +323,14 @@ int kw_command_learn(const struct kw_command_definition *def);
  */
 int kw_command_learn_reply(const struct redisReply *reply);
 
-/* ---- Replies to COMMAND, appended to `out` in RESP version `resp` (2 or 3). Thread-safe. */
-
-/* Sets whether these replies list Valkey-only commands (initially off). Lookups are not affected. */
-void kw_command_show_valkey(bool on);
+/* ---- Differences between servers. Thread-safe. */
 
 /* Sets whether Valkey 8 commands and arities are accepted, for servers newer than Redis 7.0. Initially on. */
 void kw_command_accept_newer(bool on);
 bool kw_command_accepts_newer(void);
 /* Returns true if the servers support the command. */
 bool kw_command_is_accepted(const struct kw_command *cmd);
-
-/* Replies to COMMAND or any of its subcommands, including HELP and errors. argv[0] is "command". */
-void kw_command_reply(struct kw_str *out, int resp, const struct kw_arg *argv, size_t argc);
-
-/* Replies to COMMAND DOCS. Without names, describes all commands. Unknown names are skipped. */
-void kw_command_reply_docs(struct kw_str *out, int resp, const struct kw_arg *names, size_t count);
-
-/* Replies to COMMAND LIST [FILTERBY MODULE|ACLCAT|PATTERN x]. `argv` starts after LIST. */
-void kw_command_reply_list(struct kw_str *out, int resp, const struct kw_arg *argv, size_t argc);
-
-/* Replies to COMMAND GETKEYS or GETKEYSANDFLAGS. `argv` is the command to inspect. */
-void kw_command_reply_getkeys(struct kw_str *out, int resp, const struct kw_arg *argv, size_t argc, bool with_flags);
+/* Returns true if the servers list the command, as in ACL CAT. */
+bool kw_command_is_listed(const struct kw_command *cmd);
 
 #endif

@@ -74,7 +74,5 @@ const char *kw_command_learned_category(unsigned n);
 
 /* Records that a node has this built-in command, with these ACL categories. The caller holds the learning lock. */
 void kw_command_mark_reported(const struct kw_command *cmd, uint64_t categories);
-/* Returns true if a node has reported this built-in command. Thread-safe. */
-bool kw_command_is_reported(const struct kw_command *cmd);
 
 #endif

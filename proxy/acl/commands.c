@@ -125,6 +125,20 @@ static void list_keyway_category(struct kw_command_call *call, int category) {
 }
 
 /* Lists the same commands as COMMAND LIST FILTERBY ACLCAT, with subcommands. */
+static void list_server_category(struct kw_command_call *call, int bit) {
+    struct kw_str names = {0};
+    size_t count = 0;
+    const struct kw_command *cmd;
+    for (unsigned id = 0; (cmd = kw_command_by_id(id)); id++) {
+        if (!kw_command_is_listed(cmd) || !(kw_command_categories(cmd) >> bit & 1)) continue;
+        kw_str_resp_text(&names, cmd->name);
+        count++;
+    }
+    kw_str_resp_array(call->out, count);
+    if (count) kw_str_append(call->out, names.data, names.len);
+    kw_str_deinit(&names);
+}
+
 void kw_cmd_acl_cat(struct kw_command_call *call) {
     const struct kw_arg *category = &call->argv[2];
     int number = call->argc == 3 ? kw_category_find(category->data, category->len) : -1;
@@ -137,8 +151,7 @@ void kw_cmd_acl_cat(struct kw_command_call *call) {
     } else if (number < 0) {
         kw_str_resp_error(call->out, "ERR Unknown category '%.*s'", truncated_len(category->len), category->data);
     } else {
-        const struct kw_arg filter[] = {{"filterby", 8}, {"aclcat", 6}, *category};
-        kw_command_reply_list(call->out, call->resp, filter, KW_ARRAY_LEN(filter));
+        list_server_category(call, number);
     }
 }
 

@@ -21,9 +21,9 @@ struct kw_worker;
 
 /* Per-worker MONITOR state. Zero-initialize before use. */
 struct kw_monitor_state {
-    struct kw_session *sessions;          /* the monitors, linked through monitor_next */
-    _Atomic unsigned count;               /* length of that list; every worker reads it */
-    struct kw_str lines;                  /* owned; not sent to the monitors yet */
+    struct kw_session *sessions; /* the monitors, linked through monitor_next */
+    _Atomic unsigned count;      /* length of that list; every worker reads it */
+    struct kw_str lines;         /* owned; not sent to the monitors yet */
 };
 
 /* Puts a session that is not a monitor into MONITOR mode. */

@@ -226,7 +226,6 @@ void kw_publish_correct_count(struct kw_link *link, struct kw_request *req) {
         correct_reply(link->worker, req, link->counts);
 }
 
-
 int kw_publish_first_slot(const struct kw_worker *worker, const struct kw_request *req, const struct kw_str *frames) {
     struct messages at = {.frames = {frames->data, frames->len}, .position = req->skip_total};
     int slot = next_message(&at) ? slot_of(worker, at.kind, at.argv[1]) : -1;

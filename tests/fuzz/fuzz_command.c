@@ -105,9 +105,12 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {
     kw_key_positions_deinit(&keys);
 
     kw_command_by_full_name((const char *)data, size);
-    struct kw_str out = {0};
-    kw_command_reply_getkeys(&out, 2, argv, argc, true);
-    kw_command_reply_list(&out, 2, argv + 1, argc - 1);
-    kw_str_deinit(&out);
+    struct kw_key_positions flags;
+    kw_key_positions_init(&keys);
+    kw_key_positions_init(&flags);
+    if (kw_command_has_keys(cmd) && kw_command_arity_ok(cmd, argc))
+        (void)kw_command_keys_as_server(cmd, argv, argc, &keys, &flags);
+    kw_key_positions_deinit(&keys);
+    kw_key_positions_deinit(&flags);
     return 0;
 }

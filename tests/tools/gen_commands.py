@@ -363,28 +363,8 @@ def spec_row(spec):
         find["type"].upper(), *values, bits("KW_KEY_", spec["flags"], KEY_FLAGS), text(spec.get("notes")))
 
 
-class ArgPool:
-    """Flattens argument trees. Siblings are contiguous, and a parent refers to its children by index."""
-
-    def __init__(self):
-        self.rows = []
-
-    def add(self, args):
-        start = len(self.rows)
-        self.rows += [None] * len(args)
-        for i, flat in enumerate(args):
-            arg = as_dict(flat)
-            first, count = self.add(arg.get("arguments", []))
-            self.rows[start + i] = "ARG(%s, %s, %s, %s, %s, %s, %d, %d, %d)" % (
-                text(arg["name"]), arg["type"].upper().replace("-", "_"), text(arg.get("token")),
-                text(arg.get("since")), text(arg.get("deprecated_since")),
-                bits("KW_ARG_", arg.get("flags", []), ["optional", "multiple", "multiple_token"]),
-                arg.get("key_spec_index", -1), first, count)
-        return start if args else 0, len(args)
-
-
 def render(rows):
-    specs, tips, history, args = Pool(), Pool(), Pool(), ArgPool()
+    specs, tips = Pool(), Pool()
     ids = {row["name"]: i for i, row in enumerate(rows)}
     commands, docs = [], []
     for row in rows:
@@ -399,16 +379,8 @@ def render(rows):
             row["request_policy"], row["response_policy"], *sub_at,
             ids[parent] if parent != row["name"] else -1, row["origin"])))
         doc = row["docs"]
-        unknown = set(doc) - {"summary", "since", "group", "complexity", "doc_flags", "deprecated_since",
-                              "replaced_by", "history", "arguments"}
-        if unknown:
-            raise SystemExit("%s: unknown field of COMMAND DOCS: %s" % (row["name"], sorted(unknown)))
-        docs.append("DOC(%s, %s, %s, %s, %s, %s, %s, %d, %d, %d, %d)" % (
-            text(doc["summary"]), text(doc["since"]), text(doc["group"]), text(doc.get("complexity")),
-            bits("KW_DOC_", doc.get("doc_flags", []), ["deprecated", "syscmd"]), text(doc.get("deprecated_since")),
-            text(doc.get("replaced_by")),
-            *history.add("HISTORY(%s, %s)" % (text(a), text(b)) for a, b in doc.get("history", [])),
-            *args.add(doc.get("arguments", []))))
+        own = doc if row["origin"] == "OWN" else {}  # the nodes describe the others
+        docs.append("DOC(%s, %s, %s)" % (text(own.get("summary")), text(own.get("since")), text(doc["group"])))
     multiplier, slots = build_index(rows)
     index = []
     for at, slot in enumerate(slots):
@@ -418,14 +390,13 @@ def render(rows):
                 at, head, tail, slot[1], len(slot[0]), slot[2]))
 
     out = [HEADER]
-    macros = ["KEY_SPEC", "TIP", "COMMAND", "SLOT", "HISTORY", "ARG", "DOC"]
+    macros = ["KEY_SPEC", "TIP", "COMMAND", "SLOT", "DOC"]
     for macro in macros:
         out.append("#ifndef %s\n#define %s(...)\n#endif" % (macro, macro))
     out += ["", "#define KW_COMMAND_TABLE_COUNT %d" % len(rows), "#define KW_COMMAND_INDEX_BITS %d" % INDEX_BITS,
             "#define KW_COMMAND_INDEX_MULTIPLIER 0x%016xULL" % multiplier]
     for title, lines in (("Key specs. " + KEY_SPEC_HELP, specs.rows), ("Tips.", tips.rows),
                          ("Commands. " + COMMAND_HELP, commands), ("Lookup index. " + SLOT_HELP, index),
-                         ("History: since, what changed.", history.rows), ("Arguments. " + ARG_HELP, args.rows),
                          ("Docs, one per command in the order above. " + DOC_HELP, docs)):
         out += ["", "/* %s */" % title] + list(lines)
     out += [""] + ["#undef " + macro for macro in macros]
@@ -443,8 +414,7 @@ COMMAND_HELP = ("id, name, its length, arity, arity of the newer server, flags, 
                 "simple, extractor, key specs (first, count), tips, request policy, response policy, subcommands, "
                 "parent, origin")
 SLOT_HELP = "bucket, first 8 bytes of the name, last 8, container's id + 1, length, id"
-ARG_HELP = "name, type, token, since, deprecated since, flags, key spec, sub-arguments (first, count)"
-DOC_HELP = "summary, since, group, complexity, flags, deprecated since, replaced by, history, arguments"
+DOC_HELP = "summary and since (only for Keyway's own), group"
 
 
 def generate():

@@ -1,7 +1,7 @@
 """Compares the command table with live servers.
 
 - The checked-in table matches the generator's output.
-- COMMAND and its subcommands match redis-server element by element, in RESP2 and RESP3.
+- The table's entries match redis-server's reply to COMMAND element by element.
 - COMMAND GETKEYS and GETKEYSANDFLAGS agree on generated and hand-picked requests for every command.
 - Commands learned at run time behave like their built-in equivalents.
 
@@ -28,7 +28,7 @@ SEED = int(os.environ.get("KEYWAY_TEST_SEED", "0")) or random.SystemRandom().ran
 SAMPLES = 60  # generated requests per command
 
 SOURCES = ["tests/tools/command_probe.c", "cluster/catalog/command.c", "cluster/catalog/command_keys.c",
-           "cluster/catalog/command_learn.c", "cluster/catalog/command_reply.c", "cluster/catalog/serving.c",
+           "cluster/catalog/command_learn.c", "cluster/catalog/serving.c",
            "base/alloc.c", "base/arg.c", "base/clock.c", "base/dialect.c", "base/error.c", "base/glob.c", "base/json.c",
            "base/log.c", "base/random.c", "base/resp/command.c", "base/resp/reader.c", "base/str.c"]
 
@@ -182,18 +182,6 @@ class Replies(ComparisonBase):
             entries[entry[0]] = entry
         return entries
 
-    def docs_by_name(self, peer, *args):
-        def sort_subcommands(doc):
-            for i in range(0, len(doc), 2):
-                if doc[i] == "subcommands":
-                    pairs = sorted(zip(doc[i + 1][::2], doc[i + 1][1::2]), key=lambda pair: pair[0])
-                    doc[i + 1] = type(doc[i + 1])(x for pair in pairs for x in pair)
-
-        reply = peer(*args)
-        for doc in reply[1::2]:
-            sort_subcommands(doc)
-        return dict(zip(reply[::2], reply[1::2]))
-
     def test_command_and_info(self):
         for version in (2, 3):
             self.use_protocol(version)
@@ -204,44 +192,16 @@ class Replies(ComparisonBase):
                 for name in theirs:
                     self.assert_same(ours[name], theirs[name], "RESP%d %s" % (version, name))
 
-    def test_docs(self):
-        for version in (2, 3):
-            self.use_protocol(version)
-            ours = self.docs_by_name(self.ours, "COMMAND", "DOCS")
-            theirs = self.docs_by_name(self.redis, "COMMAND", "DOCS")
-            self.assertEqual(sorted(ours), sorted(theirs))
-            for name in theirs:
-                self.assert_same(ours[name], theirs[name], "RESP%d %s" % (version, name))
-
-    def test_list(self):
-        def listed(peer, *args):
-            reply = peer("COMMAND", "LIST", *args)
-            return sorted(reply) if isinstance(reply, list) else reply
-
-        for line in ["", "FILTERBY PATTERN x*", "filterby pattern *|G[e-f]T*", "FILTERBY ACLCAT Hash",
-                     "FILTERBY ACLCAT nothing", "FILTERBY MODULE nothing", "FILTERBY SIZE 1", "FILTERBY ACLCAT",
-                     "SORTBY", "FILTERBY PATTERN a b"]:
-            args = line.split()
-            self.assertEqual(listed(self.ours, *args), listed(self.redis, *args), args)
-        for category in gen_commands.CATEGORIES:
-            args = ("FILTERBY", "ACLCAT", category)
-            self.assertEqual(listed(self.ours, *args), listed(self.redis, *args), args)
-
-    def test_subcommands_and_errors(self):
-        for line in ["COMMAND COUNT", "COMMAND COUNT x", "COMMAND HELP", "COMMAND help x", "COMMAND FOO",
-                     "COMMAND FOO a b",
-                     "COMMAND INFO get nothing GET object|encoding OBJECT|nothing get|x config|get|x |",
-                     "COMMAND DOCS nothing", "COMMAND DOCS get nothing CONFIG|get get", "COMMAND GETKEYS",
-                     "COMMAND GETKEYS get", "COMMAND GETKEYSANDFLAGS x", "COMMAND GETKEYS nothing a b",
-                     "COMMAND GETKEYS object nothing a"]:
-            for version in (2, 3):
-                self.use_protocol(version)
-                self.assert_same(self.ours(*line.split()), self.redis(*line.split()), "RESP%d %s" % (version, line))
+    def test_names_and_errors(self):
+        for line in ["COMMAND INFO get nothing GET object|encoding OBJECT|nothing get|x config|get|x |",
+                     "COMMAND GETKEYS nothing a b", "COMMAND GETKEYS object nothing a"]:
+            self.assert_same(self.ours(*line.split()), self.redis(*line.split()), line)
 
     def test_valkey_commands_when_enabled(self):
         self.ours("VALKEY", "1")
         self.addCleanup(self.ours, "VALKEY", "0")
-        self.assertEqual(sorted(self.ours("COMMAND", "LIST")), sorted(self.valkey("COMMAND", "LIST")))
+        names = [entry[0] for top in self.ours("COMMAND") for entry in [top] + top[9]]
+        self.assertEqual(sorted(names), sorted(self.valkey("COMMAND", "LIST")))
         redis = set(self.redis("COMMAND", "LIST"))
         newer = [name for name in self.valkey("COMMAND", "LIST") if name not in redis]
         self.assertIn("waitaof", newer)
@@ -397,7 +357,7 @@ class Learned(ComparisonBase):
         total = sum(1 + len(entry[9]) for entry in commands)
         self.assertEqual(self.ours("LEARN", resp_text(copies)), total)
         self.assertEqual(self.ours("LEARN", resp_text(copies)), 0)
-        self.assertEqual(self.ours("COMMAND", "COUNT"), 2 * len(commands))
+        self.assertEqual(len(self.ours("COMMAND")), 2 * len(commands))
         names = [copy[0] for copy in copies]
         for entry in copies:
             entry[9].sort(key=lambda sub: sub[0])
@@ -430,5 +390,4 @@ class Learned(ComparisonBase):
         self.assert_same(self.ours("COMMAND", "INFO", "OLD.CMD"),
                   [["old.cmd", -3, ["+write", "+fast"], 1, -1, 2, ["+@write", "+@unheard-of"], [], [], []]], "INFO")
         self.assert_same(self.ours("COMMAND", "GETKEYS", "old.cmd", "a", "1", "b", "2"), ["a", "b"], "GETKEYS")
-        self.assert_same(self.ours("COMMAND", "DOCS", "old.cmd"), ["old.cmd", ["group", "module"]], "DOCS")
         self.assertLess(self.ours("LEARN", b":1\r\n"), 0)

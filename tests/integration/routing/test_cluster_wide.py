@@ -708,10 +708,10 @@ class Acl(ClusterWideTest):
     def test_new_password_is_active_on_all_workers_after_reply(self):
         self.addCleanup(self.c[2].ok, "CONFIG", "SET", "requirepass", "")
         for n in range(100):
-            self.c[3].cmd("COMMAND", "DOCS")  # keeps its worker busy, so that it reads AUTH before its mailbox
+            self.c[3].send(harness.encode("ACL", "CAT", "slow") * 20)  # keeps its worker busy, so that it reads AUTH before its mailbox
             self.c[2].ok("CONFIG", "SET", "requirepass", "word%d" % n)
             self.c[3].cmd("AUTH", "word%d" % n)
-            self.c[3].read()
+            self.c[3].read_n(20)
             self.assertEqual(self.c[3].read(), b"OK")
 
     def test_categories(self):

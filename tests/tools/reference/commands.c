@@ -33,7 +33,7 @@ static const struct text deviations[] = {
 
 /* Indexed by command ID. */
 static const char *const group_of[] = {
-#define DOC(summary, since, group, ...) group,
+#define DOC(summary, since, group) group,
 #include "cluster/catalog/command_table.inc"
 };
 

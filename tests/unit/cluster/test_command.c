@@ -454,34 +454,6 @@ static void test_learning_during_concurrent_lookups(void **state) {
     }
 }
 
-static const char *reply_to(int resp, const char *line) {
-    static struct kw_str out;
-    struct request *r = request(line);
-    kw_str_clear(&out);
-    kw_command_reply(&out, resp, r->argv, r->argc);
-    return out.data;
-}
-
-static void test_replies(void **state) {
-    (void)state;
-    assert_string_equal(reply_to(2, "command getkeys mset a 1 b 2"), "*2\r\n$1\r\na\r\n$1\r\nb\r\n");
-    assert_string_equal(reply_to(2, "command getkeysandflags get a"),
-                        "*1\r\n*2\r\n$1\r\na\r\n*2\r\n+RO\r\n+access\r\n");
-    assert_string_equal(reply_to(3, "command getkeysandflags get a"),
-                        "*1\r\n*2\r\n$1\r\na\r\n~2\r\n+RO\r\n+access\r\n");
-    assert_string_equal(reply_to(2, "command info nothing"), "*1\r\n$-1\r\n");
-    assert_string_equal(reply_to(3, "command info ~"), "*1\r\n_\r\n");
-    assert_string_equal(reply_to(2, "command list filterby pattern xinfo|str*"), "*1\r\n$12\r\nxinfo|stream\r\n");
-    assert_string_equal(reply_to(2, "command list filterby pattern ~"), "-ERR syntax error\r\n");
-    assert_string_equal(reply_to(2, "command docs nothing"), "*0\r\n");
-    assert_string_equal(reply_to(3, "command docs nothing"), "%0\r\n");
-    assert_string_equal(reply_to(2, "command ~"), "-ERR unknown subcommand ''. Try COMMAND HELP.\r\n");
-    assert_string_equal(reply_to(2, "command info waitaof"), "*1\r\n$-1\r\n");
-    kw_command_show_valkey(true);
-    assert_memory_equal(reply_to(2, "command info waitaof"), "*1\r\n*10\r\n$7\r\nwaitaof\r\n", 22);
-    kw_command_show_valkey(false);
-}
-
 /* Must run last, because it fills the table of learned commands. */
 static void test_learning_is_bounded(void **state) {
     (void)state;
@@ -516,7 +488,6 @@ int main(void) {
         cmocka_unit_test(test_learn_key_specs),
         cmocka_unit_test(test_learn_reply),
         cmocka_unit_test(test_learning_during_concurrent_lookups),
-        cmocka_unit_test(test_replies),
         cmocka_unit_test(test_learning_is_bounded),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);
