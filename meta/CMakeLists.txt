@@ -9,7 +9,7 @@ if(TARGET PkgConfig::RAFT)
   unset(lto_compile_flags) # the proxy uses none of this
   add_link_options(${no_lto_link_flags})
   kw_library(kw_meta SOURCES *.c api/*.c commands/*.c failover/*.c families/*.c history/*.c leader/*.c locks/*.c
-    locks/prefix/*.c migration/*.c proxies/*.c settings/*.c status/*.c topology/*.c
+    locks/prefix/*.c maintenance/*.c migration/*.c proxies/*.c settings/*.c status/*.c topology/*.c
     DEPENDS kw_raft kw_meta_state kw_lua PkgConfig::RAFT)
   kw_program(keyway-meta kw_meta)
 endif()

@@ -11,7 +11,7 @@
 #include <stdint.h>
 
 #include "base/config/config.h"
-#include "base/daemon.h"
+#include "base/daemon/daemon.h"
 #include "base/resp/request.h"
 #include "base/status/settings.h"
 #include "base/tls/settings.h"

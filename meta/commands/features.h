@@ -4,7 +4,6 @@
 
 #include "meta/api/call.h"
 
-extern const struct kw_api_feature kw_backup_feature, kw_config_feature, kw_members_feature, kw_node_config_feature,
-    kw_tables_feature;
+extern const struct kw_api_feature kw_backup_feature, kw_config_feature, kw_members_feature, kw_tables_feature;
 
 #endif

@@ -47,7 +47,8 @@ void kw_failover_mark_delegated(struct kw_failover *failover) {
     }
 }
 
-enum kw_failover_mode kw_failover_wanted_mode(const struct kw_failover *failover, const struct kw_probe *probe) {
+enum kw_failover_mode kw_failover_wanted_mode(void *ctx, const struct kw_probe *probe) {
+    const struct kw_failover *failover = ctx;
     int node = kw_map_find(failover->map, probe->id);
     if (!kw_failover_enabled(failover)) return KW_FAILOVER_BY_REDIS;
     if (node < 0 || probe->access_pending) return KW_FAILOVER_UNDECIDED;

@@ -1,6 +1,6 @@
 /*
  * KEYWAY FAILOVER starts a manual failover, or pauses or resumes automatic failover. KEYWAY REBUILD makes a replica
- * copy its primary again. KEYWAY VOTE carries a follower's failure reports to the leader.
+ * copy its primary again. KEYWAY VOTE and ACCESS carry a follower's failure reports to the leader.
  */
 #include <stdio.h>
 
@@ -135,8 +135,18 @@ static void on_tick(struct kw_api *api) {
         kw_api_discard(api, KW_META_CLUSTER, kw_arg_of(KW_FAILOVER_PAUSE_KEY), item.version);
 }
 
+/* ACCESS id count text */
+static void handle_access(struct kw_api_call *call) {
+    uint64_t voter, count;
+    if (!kw_api_parse_number(call, 0, UINT64_MAX, &voter) || !kw_api_parse_number(call, 1, KW_TOPO_NODES_MAX, &count))
+        return;
+    kw_failover_report_access(call->api->failover, voter, (unsigned)count, &call->args[2]);
+    kw_str_resp_simple(call->out, "OK");
+}
+
 /* clang-format off */
 static const struct kw_api_command commands[] = {
+    {"keyway|access", 5, KW_API_WRITE, KW_API_NO_ID, handle_access, 0, "<id> <count> <text>", "Report that Redis nodes reject a metadata node or deny it commands."},
     {"keyway|failover", -3, KW_API_WRITE, KW_API_NO_ID | KW_API_PARENT, handle_failover, 0, "<node of the shard> [TO <replica>] [FORCE]", "Promote a replica to primary. FORCE proceeds even if the primary is unreachable, which can lose writes."},
     {"keyway|failover|pause", -3, KW_API_WRITE, 0, handle_pause, 0, "[<milliseconds>]", "Stop replacing failed primaries automatically, for this long or until FAILOVER RESUME."},
     {"keyway|failover|resume", 3, KW_API_WRITE, 0, handle_resume, 0, "", "Resume automatic failover. Returns 1 if it was paused, and otherwise 0."},

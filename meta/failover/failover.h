@@ -1,7 +1,7 @@
 /*
  * Failover. Every metadata node monitors the Redis nodes and votes. The leader executes the steps that
  * cluster/failover/plan.h chooses, one at a time, and records them so that a new leader can resume. Redis Cluster's own
- * elections are disabled (maintenance.h).
+ * elections are disabled (meta/maintenance/).
  *
  * Loop thread only.
  */
@@ -19,6 +19,7 @@
 
 struct kw_failback_settings;
 struct kw_failover;
+struct kw_maintenance;
 struct kw_meta_state;
 struct kw_raft_node;
 
@@ -82,15 +83,6 @@ unsigned kw_failover_problems(const struct kw_failover *failover, struct kw_str 
  */
 bool kw_failover_find_obstacle(const struct kw_failover *failover, const char *id, unsigned capabilities,
                                struct kw_str *out);
-
-enum kw_failover_mode {
-    KW_FAILOVER_UNDECIDED, /* leave the node's settings as they are */
-    KW_FAILOVER_BY_KEYWAY,
-    KW_FAILOVER_BY_REDIS,
-};
-
-/* Returns whose failover the Redis node should be configured for, given the access that its shard grants. */
-enum kw_failover_mode kw_failover_wanted_mode(const struct kw_failover *failover, const struct kw_probe *probe);
 
 /*
  * Returns true if the Redis node is down, is loading, or is a primary without a lease. A node that only rejects
@@ -157,12 +149,8 @@ void kw_failover_publish(struct kw_failover *failover, const struct kw_arg *chan
 int kw_failover_command(const struct kw_failover *failover, const char *id, kw_control_link_reply_fn *fn, void *ctx,
                         int argc, const char **argv);
 
-/*
- * Tells the node's module the cluster-wide 'channels-spread', or none if `clears`, for the proxies that do not use the
- * service. Does nothing if the setting still has `*version`, which starts at 0 for each process, and otherwise sets it.
- */
-void kw_failover_share_spread(const struct kw_failover *failover, const struct kw_probe *probe, bool clears,
-                              uint64_t *version);
+/* Returns the maintenance state of `failover`, borrowed, or NULL if `failover` is NULL. */
+struct kw_maintenance *kw_failover_maintenance(const struct kw_failover *failover);
 
 /* Fails pending requests at once. The memory is freed from the loop. */
 void kw_failover_close(struct kw_failover *failover);

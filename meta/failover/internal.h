@@ -10,10 +10,10 @@
 #include "meta/failover/failback.h"
 #include "meta/failover/failover.h"
 #include "meta/failover/lost_writes.h"
-#include "meta/failover/maintenance.h"
 #include "meta/failover/reporter.h"
 #include "meta/failover/votes.h"
 #include "meta/leader/task.h"
+#include "meta/maintenance/maintenance.h"
 #include "meta/state/slot_map.h"
 #include "raft/node.h"
 
@@ -109,8 +109,37 @@ static inline const struct kw_probe *kw_failover_probe_at(const struct kw_failov
     return kw_failover_probe(failover, failover->map->nodes[index].id);
 }
 
+enum { KW_FAILOVER_TICK_MS = 250 };
+
+/* ---- control_loop.c */
+
+/* Asks the planner for the next step and starts it, unless one is running. */
+void kw_failover_evaluate(struct kw_failover *failover);
+
+/* ---- detection.c */
+
+/* Updates each node's health from the majority vote. */
+void kw_failover_update_health(struct kw_failover *failover, uint64_t now);
+/* Sends this follower's view of the Redis nodes to the leader. */
+void kw_failover_send_vote(struct kw_failover *failover);
+/* Transfers the leadership if another metadata node reaches more Redis nodes. */
+void kw_failover_check_reachability(struct kw_failover *failover);
+/* Updates `served_ms` for every node. Call it once per tick. */
+void kw_failover_track_serving(struct kw_failover *failover);
+
+/* ---- operation.c */
+
 /* Reloads the committed operation if it has changed. */
 void kw_failover_load_op(struct kw_failover *failover);
+/* Fails the waiting requests if a node has been rejecting the current step for a long time. */
+void kw_failover_report_stuck_step(struct kw_failover *failover);
+
+/* ---- nodes.c */
+
+/* Returns "host:port" in one of two static buffers, which alternate. */
+const char *kw_failover_node_name(const struct kw_map_node *node);
+/* Returns true if the node is a primary in the map, and its new process has not had a lease yet. */
+bool kw_failover_has_restarted(const struct kw_failover *failover, unsigned index);
 
 /* ---- Redis nodes */
 
@@ -133,6 +162,9 @@ void kw_failover_prepare_lease(const struct kw_failover *failover);
 
 /* ---- access to the Redis nodes (failover/access.c) */
 
+/* The `wanted_mode` of the maintenance, whose context is the failover. It depends on the access that the shard grants.
+ */
+enum kw_failover_mode kw_failover_wanted_mode(void *ctx, const struct kw_probe *probe);
 /* Updates `delegated` for every node. */
 void kw_failover_mark_delegated(struct kw_failover *failover);
 /* Keeps the planner from choosing a replica that the service cannot promote safely. */

@@ -1,4 +1,4 @@
-/* Sends the commands of a key family move (family_move.h) to all primaries, one round at a time. Loop thread only. */
+/* Sends the commands of a key family move (move.h) to all primaries, one round at a time. Loop thread only. */
 #ifndef KW_META_FAMILIES_ROUND_H
 #define KW_META_FAMILIES_ROUND_H
 

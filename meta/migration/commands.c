@@ -1,6 +1,6 @@
 /*
  * KEYWAY REBALANCE, RESHARD, PAUSE, RESUME and CANCEL: plan and record slot migrations. The current leader executes the
- * recorded plan (meta/migration/migration.h), and KEYWAY OPS shows the progress.
+ * recorded plan (meta/migration/migrator.h), and KEYWAY OPS shows the progress.
  */
 #include <string.h>
 
@@ -11,7 +11,7 @@
 #include "meta/failover/cross_slot.h"
 #include "meta/families/learning.h"
 #include "meta/migration/commands.h"
-#include "meta/migration/migration.h"
+#include "meta/migration/migrator.h"
 #include "meta/state/operations.h"
 
 struct plan {

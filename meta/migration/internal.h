@@ -8,8 +8,8 @@
 #include "meta/leader/task.h"
 #include "meta/migration/affinity.h"
 #include "meta/migration/atomic.h"
-#include "meta/migration/calls.h"
-#include "meta/migration/migration.h"
+#include "meta/migration/migrator.h"
+#include "meta/migration/scripts.h"
 #include "raft/node.h"
 
 /* The source or target primary. */
@@ -136,7 +136,7 @@ static inline bool kw_migration_is_full(const struct kw_node_info *info) {
     return info->maxmemory && info->used_memory > info->maxmemory / 10 * 9;
 }
 
-/* ---- migration.c */
+/* ---- control_loop.c */
 
 void kw_migration_init(struct kw_migration *mig, uv_loop_t *loop, struct kw_migrator *migrator,
                        const struct kw_migration_options *options);

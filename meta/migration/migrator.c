@@ -1,5 +1,5 @@
 /*
- * Runs an operation from several sources at once. Each transfer in progress has its own control loop (migration.c).
+ * Runs an operation from several sources at once. Each transfer in progress has its own control loop (control_loop.c).
  * This file assigns the transfers to them, keeps them out of each other's way, and combines their status.
  *
  * Windows overlap only if they use MIGRATE, and have the same target and different sources. Two targets would keep

@@ -482,7 +482,8 @@ static void on_ping(void *ctx, const redisReply *reply) {
     kw_migration_reply_done(mig, ok);
 }
 
-/* This raises the target's epoch, so it needs a deadline (expiry.h). On Valkey, a prompt PING reply has to suffice. */
+/* This raises the target's epoch, so it needs a deadline (deadline.h). On Valkey, a prompt PING reply has to suffice.
+ */
 void kw_migration_claim_slots(struct kw_migration *mig) {
     struct kw_node_command call = {0};
     if (kw_migration_is_valkey(mig, &mig->to)) {

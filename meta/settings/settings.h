@@ -9,7 +9,7 @@
 #include <stddef.h>
 
 #include "base/config/config.h"
-#include "base/daemon.h"
+#include "base/daemon/daemon.h"
 #include "base/status/settings.h"
 #include "base/tls/settings.h"
 #include "cluster/failover/placement.h"

@@ -30,13 +30,13 @@ enum {
     X(SESSIONS, "sessions", 128, 4096, 10000000)             /* leases */                                              \
     X(LOCKS, "locks", 1024, 4096, 10000000)                  /* name -> holders and queue (lock.h) */                  \
     X(CLAIMS, "claims", 8, 1024, 20000000)                   /* one per owner and lock */                              \
-    X(EMULATION_KEYS, "recipe-keys", 1025, 65801, 2000000)   /* keys of lock libraries (emulation/emulation.h) */      \
+    X(EMULATION_KEYS, "recipe-keys", 1025, 65801, 2000000)   /* keys of lock libraries (locks/prefix/) */              \
     X(EMULATION_SCRIPTS, "recipe-scripts", 40, 65536, 512)   /* sha1 -> script */                                      \
     X(EMULATION_REPLIES, "recipe-answers", 8, 524288, 65537) /* the reply cache */                                     \
     X(USERS, "users", 64, 1024 * 1024, 1)                    /* ACL rules and password hashes */                       \
-    X(NODE_CONFIG, "node-config", 256, 64 * 1024, 20000)     /* Redis settings (failover/maintenance.c) */             \
-    X(CLUSTER, "cluster", 64, 256 * 1024, 100)               /* shard IDs, failover pause (history/history.h) */       \
-    X(EVENTS, "events", 48, 2048, 10000)                     /* the event history (history/store.c) */
+    X(NODE_CONFIG, "node-config", 256, 64 * 1024, 20000)     /* Redis settings (maintenance/) */                       \
+    X(CLUSTER, "cluster", 64, 256 * 1024, 100)               /* shard IDs, failover pause (history/) */                \
+    X(EVENTS, "events", 48, 2048, 10000)                     /* the event history (history/) */
 
 enum kw_meta_table {
 #define X(name, text, key, value, count) KW_META_##name,
@@ -48,14 +48,14 @@ enum kw_meta_table {
 enum kw_record_type {
     KW_RECORD_PUT = 1,        /* table, key, value; `expect`: KW_EXPECT_ANY, KW_EXPECT_ABSENT or the required version */
     KW_RECORD_DELETE = 2,     /* table, key; `expect` as above */
-    KW_RECORD_MAP = 3,        /* `value` is the slot map (map.h); `expect`: KW_EXPECT_ANY or the current version */
+    KW_RECORD_MAP = 3,        /* `value` is the slot map (slot_map.h); `expect`: KW_EXPECT_ANY or the current version */
     KW_RECORD_DETACH = 4,     /* clears the slot map; `expect` as for MAP */
-    KW_RECORD_RESTORE = 5,    /* one part of a backup; requires an unused state (state_restore.c) */
+    KW_RECORD_RESTORE = 5,    /* one part of a backup; requires an unused state (machine/restore.c) */
     KW_RECORD_NOP = 6,        /* for benchmarks and a leader's first entry */
     KW_RECORD_GROUP = 7,      /* atomic: `value` is 1 to KW_GROUP_MAX encoded records of the first four types */
     KW_RECORD_LEVEL = 8,      /* raises the format level; submitted only by the Raft node itself */
     KW_RECORD_LOCK = 9,       /* `value` is a lock request (lock.h) */
-    KW_RECORD_EMULATION = 10, /* `value` is a lock emulation request (emulation/emulation.h) */
+    KW_RECORD_EMULATION = 10, /* `value` is a lock emulation request (locks/prefix/) */
     KW_RECORD_MERGE = 11,     /* like RESTORE, but merges the backup into a state that is in use */
 };
 

@@ -4,7 +4,8 @@
  *   header: "KWMETA", u16 format level, u64 total size, u64 index, u64 recovery epoch, u64 clock, u64 total requests,
  *           u64 size of the backup being restored, u32 flags (1: touched), u32 tables, u32 map size,
  *           u32 first version that supports the level, u64 header checksum
- *   body:   the map (map.h), the parts of that backup, the tables in order (table.h), the request pages (pages.h)
+ *   body:   the map (slot_map.h), the parts of that backup, the tables in order (table.h),
+ *           the request pages (pages.h)
  *
  * The header is the same at every level, so an older version can report which version it needs.
  */

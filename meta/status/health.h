@@ -4,7 +4,7 @@
 
 #include "meta/api/call.h"
 
-extern const struct kw_api_feature kw_health_feature;
+extern const struct kw_api_feature kw_access_check_feature, kw_health_feature;
 
 /* Returns the number of slots that are unassigned, or whose primary is down or loading. 0 if no cluster is attached. */
 unsigned kw_api_unavailable_slots(const struct kw_api *api);

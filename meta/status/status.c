@@ -3,7 +3,7 @@
 #include "meta/status/status.h"
 #include "base/base.h"
 #include "meta/failover/cross_slot.h"
-#include "meta/migration/migration.h"
+#include "meta/migration/migrator.h"
 #include "meta/state/operations.h"
 #include "meta/status/health.h"
 

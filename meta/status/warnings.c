@@ -16,7 +16,7 @@
 #include "meta/families/learning.h"
 #include "meta/history/commands.h"
 #include "meta/locks/quota.h"
-#include "meta/migration/migration.h"
+#include "meta/migration/migrator.h"
 #include "meta/status/health.h"
 
 enum { LISTED_MAX = 4 }; /* nodes listed per message; the rest are counted */

@@ -10,8 +10,9 @@
 #include "cluster/family_learning/learner.h"
 #include "cluster/migration/operation.h"
 #include "meta/failover/cross_slot.h"
-#include "meta/failover/maintenance.h"
+#include "meta/failover/failover.h"
 #include "meta/families/commands.h"
+#include "meta/maintenance/maintenance.h"
 #include "meta/state/operations.h"
 
 static struct kw_map *parse_cluster_nodes(struct kw_api_call *call, const struct kw_arg *text) {

@@ -46,7 +46,7 @@ cli
 meta/history/state meta/locks/state meta/locks/prefix/state
 meta/machine
 meta/api meta/leader
-meta/history
+meta/history meta/maintenance
 meta/failover
 meta/proxies meta/locks/prefix
 meta/locks meta/families

@@ -1,8 +1,8 @@
 /*
  * Declarations shared by the lock files:
- *   lock.c        encoding and applying requests
- *   lock_queue.c  holder lists, wait queues and provisional grants
- *   lock_store.c  storage of locks, claims and sessions, and snapshot validation
+ *   lock.c   encoding and applying requests
+ *   queue.c  holder lists, wait queues and provisional grants
+ *   store.c  storage of locks, claims and sessions, and snapshot validation
  */
 #ifndef KW_META_LOCKS_STATE_INTERNAL_H
 #define KW_META_LOCKS_STATE_INTERNAL_H
@@ -10,7 +10,7 @@
 #include "meta/locks/state/lock.h"
 #include "meta/state/state_internal.h"
 
-/* ---- lock_store.c */
+/* ---- store.c */
 struct kw_arg kw_claim_name(const struct kw_claim *claim);
 bool kw_claim_is(const struct kw_claim *claim, const struct kw_arg *name, const struct kw_arg *owner);
 /* Stores the claim without changing its version. */
@@ -25,7 +25,7 @@ void kw_lock_session_write(struct kw_meta_state *state, uint64_t id, const struc
 /* Deletes a claim or a session that must exist. */
 void kw_lock_delete_record(struct kw_meta_state *state, enum kw_meta_table table, uint64_t id);
 
-/* ---- lock_queue.c */
+/* ---- queue.c */
 /* Returns true if a new claim can be granted immediately: the queue is empty and the holders are compatible. */
 bool kw_lock_is_free(const struct kw_lock *lock, uint64_t kind, uint64_t limit);
 /* Adds a new claim to the holders if it has a token, and otherwise to the end of the queue. */

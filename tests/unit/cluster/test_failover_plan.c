@@ -21,7 +21,7 @@
 #include "base/alloc.h"
 #include "base/log.h"
 #include "base/warning.h"
-#include "meta/failover/maintenance.h"
+#include "meta/maintenance/maintenance.h"
 #include "tests/unit/cluster/failover_plan/sim_events.h"
 
 enum {

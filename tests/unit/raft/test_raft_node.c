@@ -40,7 +40,7 @@ struct node {
     int fatal_code;
     char why[KW_DISK_WHY_SIZE];
     unsigned applied_calls, role_calls;
-    bool inside; /* inside a store/node.h call, where callbacks must not run */
+    bool inside; /* inside a raft/node.h call, where callbacks must not run */
 };
 
 static struct {

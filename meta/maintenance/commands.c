@@ -1,11 +1,12 @@
 /*
  * KEYWAY NODECONFIG: the Redis settings that clients have changed with CONFIG SET through a proxy. The leader reapplies
- * them to nodes that restart or join (meta/failover/maintenance.h).
+ * them to nodes that restart or join (meta/maintenance/maintenance.h).
  */
-#include "cluster/nodes/node_config.h"
+#include "meta/maintenance/commands.h"
+
 #include "base/base.h"
 #include "base/error.h"
-#include "meta/commands/features.h"
+#include "cluster/nodes/node_config.h"
 
 static void handle_list(struct kw_api_call *call) {
     struct kw_ptable_item item;

@@ -8,17 +8,18 @@
  * A step that fails is retried, and is reported as a problem until it succeeds. Each node gets its own connection, so
  * that a slow step never delays failure detection. Loop thread only.
  */
-#ifndef KW_META_FAILOVER_MAINTENANCE_H
-#define KW_META_FAILOVER_MAINTENANCE_H
+#ifndef KW_META_MAINTENANCE_MAINTENANCE_H
+#define KW_META_MAINTENANCE_MAINTENANCE_H
 
 #include <stdbool.h>
 #include <uv.h>
 
 #include "base/str.h"
-#include "meta/failover/failover.h"
+#include "cluster/nodes/prober.h"
 #include "meta/state/slot_map.h"
 
 struct kw_maintenance;
+struct kw_raft_node;
 
 enum kw_node_problem {
     KW_PROBLEM_MANAGED_SETTINGS,
@@ -30,9 +31,23 @@ enum kw_node_problem {
     KW_PROBLEM_KINDS,
 };
 
-/* `failover` and `options` are borrowed until kw_maintenance_free. */
-struct kw_maintenance *kw_maintenance_new(uv_loop_t *loop, const struct kw_failover *failover,
-                                          const struct kw_failover_options *options);
+enum kw_failover_mode {
+    KW_FAILOVER_UNDECIDED, /* leave the node's settings as they are */
+    KW_FAILOVER_BY_KEYWAY,
+    KW_FAILOVER_BY_REDIS,
+};
+
+struct kw_maintenance_options {
+    struct kw_raft_node *raft_node; /* borrowed, like the next three */
+    const struct kw_control_link_auth *auth;
+    const bool *failover_enabled;
+    struct kw_prober *const *prober; /* points to NULL while no cluster is attached */
+    /* Returns whose failover the Redis node should be configured for. */
+    enum kw_failover_mode (*wanted_mode)(void *ctx, const struct kw_probe *probe);
+    void *ctx;
+};
+
+struct kw_maintenance *kw_maintenance_new(uv_loop_t *loop, const struct kw_maintenance_options *options);
 void kw_maintenance_free(struct kw_maintenance *maint);
 
 /* Sets the nodes to maintain. `map` is borrowed for the call. Pass NULL if this node is not the leader. */
@@ -69,8 +84,5 @@ bool kw_maintenance_may_manage(const struct kw_maintenance *maint, const char *i
 
 /* Returns true if a leader has applied the settings that failover needs to the node's current process. */
 bool kw_maintenance_has_configured(const struct kw_maintenance *maint, const struct kw_probe *probe);
-
-/* Returns the maintenance state of `failover`, borrowed, or NULL if `failover` is NULL. */
-struct kw_maintenance *kw_failover_maintenance(const struct kw_failover *failover);
 
 #endif

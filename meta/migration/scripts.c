@@ -1,5 +1,5 @@
-/* Builds migration commands and script calls. lua/scripts/migration/prologue.lua describes the spare's content. */
-#include "meta/migration/calls.h"
+/* Builds the calls of the migration scripts. lua/scripts/migration/prologue.lua describes the spare's content. */
+#include "meta/migration/scripts.h"
 
 #include "base/base.h"
 #include "cluster/slot.h"

@@ -8,8 +8,8 @@
  *
  * No I/O.
  */
-#ifndef KW_META_MIGRATION_CALLS_H
-#define KW_META_MIGRATION_CALLS_H
+#ifndef KW_META_MIGRATION_SCRIPTS_H
+#define KW_META_MIGRATION_SCRIPTS_H
 
 #include <hiredis/hiredis.h>
 #include <stdbool.h>

@@ -1,5 +1,5 @@
 /* What both daemons do as a service: informational options, log setup, signals, the PID file, and notifying systemd. */
-#include "base/daemon.h"
+#include "base/daemon/daemon.h"
 
 #include <errno.h>
 #include <libgen.h>

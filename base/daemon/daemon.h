@@ -1,6 +1,6 @@
 /* Process setup shared by keyway-proxy and keyway-meta: help options, logging, signals, PID file. Main thread only. */
-#ifndef KW_BASE_DAEMON_H
-#define KW_BASE_DAEMON_H
+#ifndef KW_BASE_DAEMON_DAEMON_H
+#define KW_BASE_DAEMON_DAEMON_H
 
 #include <stdbool.h>
 #include <uv.h>

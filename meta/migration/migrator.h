@@ -5,8 +5,8 @@
  *
  * Loop thread only.
  */
-#ifndef KW_META_MIGRATION_MIGRATION_H
-#define KW_META_MIGRATION_MIGRATION_H
+#ifndef KW_META_MIGRATION_MIGRATOR_H
+#define KW_META_MIGRATION_MIGRATOR_H
 
 #include <uv.h>
 

@@ -1,0 +1,61 @@
+/* Gives access to the Redis nodes that this metadata node monitors, also for other features. */
+#include <stdio.h>
+#include <string.h>
+
+#include "base/base.h"
+#include "base/error.h"
+#include "meta/failover/handover.h"
+#include "meta/failover/internal.h"
+
+const char *kw_failover_node_name(const struct kw_map_node *node) {
+    static char text[2][KW_TOPO_HOST_MAX + 16];
+    static unsigned next_buffer;
+    char *to = text[next_buffer++ % 2];
+    snprintf(to, sizeof(text[0]), "%s:%u", node->host, node->port);
+    return to;
+}
+
+bool kw_failover_has_restarted(const struct kw_failover *failover, unsigned index) {
+    const struct kw_probe *probe = kw_failover_probe_at(failover, index);
+    return failover->map->nodes[index].primary && probe && probe->info_ms && probe->info.lease == KW_LEASE_WAITING;
+}
+
+struct kw_maintenance *kw_failover_maintenance(const struct kw_failover *failover) {
+    return failover ? failover->maintenance : NULL;
+}
+
+bool kw_failover_enabled(const struct kw_failover *failover) {
+    return *failover->options.enabled;
+}
+
+const struct kw_control_link_auth *kw_failover_auth(const struct kw_failover *failover) {
+    return failover->options.auth;
+}
+
+const struct kw_probe *kw_failover_probe(const struct kw_failover *failover, const char *id) {
+    return failover && failover->prober ? kw_prober_find(failover->prober, id) : NULL;
+}
+
+void kw_failover_query(struct kw_failover *failover, const char *id) {
+    const struct kw_probe *probe = kw_failover_probe(failover, id);
+    if (probe && !probe->queried_ms) kw_prober_query(failover->prober, id);
+}
+
+int kw_failover_command(const struct kw_failover *failover, const char *id, kw_control_link_reply_fn *fn, void *ctx,
+                        int argc, const char **argv) {
+    return failover && failover->prober ? kw_prober_command(failover->prober, id, fn, ctx, argc, argv, NULL)
+                                        : KW_EUNREACHABLE;
+}
+
+void kw_failover_publish(struct kw_failover *failover, const struct kw_arg *channel, const struct kw_arg *text) {
+    const char *argv[] = {"PUBLISH", channel->data, text->data};
+    const size_t argv_len[] = {strlen(argv[0]), channel->len, text->len};
+    if (!failover || !failover->prober) return;
+    /* A paused node postpones PUBLISH and the probes behind it, so it would look unresponsive. */
+    int pausing = kw_handover_pausing_primary(kw_failover_state(failover));
+    for (unsigned i = 0; i < failover->map->node_count; i++) {
+        const char *id = failover->map->nodes[i].id;
+        if ((int)i == pausing) continue;
+        if (kw_prober_command(failover->prober, id, NULL, NULL, KW_ARRAY_LEN(argv), argv, argv_len) == 0) return;
+    }
+}
