@@ -158,3 +158,20 @@ class Invisible(LearningTest):
         self.assertEqual(self.c.ok("FCALL", "count_calls", 1, "{user}:1"), 1)
         self.learn()
         self.assertEqual(self.c.ok("FCALL", "count_calls", 1, "{user}:1"), 2)
+
+    def test_computed_names_find_their_keys_during_a_move(self):
+        jobs = [b"%d" % job for job in range(6)]
+        self.c.pipeline([("RPUSH", "ids", *jobs), *(("SET", b"bull:mail:" + job, job) for job in jobs)])
+        read_all = "local values = {} for i = 1, #ARGV do values[i] = redis.call('GET', 'bull:mail:' .. ARGV[i]) end return values"
+
+        def loop(*command):
+            with self.proxies[1].client() as c:
+                while not self.stopping.is_set():
+                    self.assertEqual(c(*command), jobs, command)
+
+        commands = [(sort, "ids", "GET", "bull:mail:*") for sort in ("SORT", "SORT_RO")] + [(call, read_all, 1, "ids", *jobs) for call in ("EVAL", "EVAL_RO")]
+        self.loops += [harness.Worker(loop, *command) for command in commands]
+        for _ in range(20):
+            self.learn()
+            self.forget()
+        self.finish()
