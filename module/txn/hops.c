@@ -11,6 +11,7 @@
  */
 #include <string.h>
 
+#include "base/key_patterns.h"
 #include "module/txn/steps_internal.h"
 
 enum { EXPIRY_HORIZON_MS = 60000, FORWARDED_DEADLINE_MS = 500, MAX_PREFIX_BYTES = 256, LARGE_JOURNAL_BYTES = 65536 };
@@ -411,9 +412,38 @@ static kw_text run_call(kw_hop *h, kw_list argv) {
                        h->resp == 3 ? KW_CALL_RESP3 : 0);
 }
 
+static bool is_learned_argument(kw_list argv, const kw_text *text) {
+    for (size_t i = 1; i < argv.count; i++) {
+        struct kw_arg name = {argv.items[i].bytes, argv.items[i].length};
+        if (kw_patterns_strip_learned(name).len < name.len && (!text || kw_text_equals(*text, argv.items[i])))
+            return true;
+    }
+    return false;
+}
+
+/* A script that started before its keys were learned has no preamble that would remove their prefix from a reply. */
+static kw_text restore_names(kw_step *s, kw_list argv, kw_text reply) {
+    const char *at = is_learned_argument(argv, NULL)
+                         ? memmem(reply.bytes, reply.length, KW_LEARNED_PREFIX, strlen(KW_LEARNED_PREFIX))
+                         : NULL;
+    if (!at || reply.bytes[0] == '$' || reply.bytes + reply.length - at <= KW_PATTERN_GROWTH + 1) return reply;
+    kw_text head = {reply.bytes, (size_t)(at - reply.bytes)};
+    if (kw_reply_is_error(reply))
+        return kw_arena_join(&s->scratch, LIST(head, kw_text_from(reply, head.length + KW_PATTERN_GROWTH)));
+    kw_buffer restored = {.arena = &s->scratch};
+    kw_token token;
+    for (const char *from = reply.bytes; kw_text_read_token(&reply, &token); from = reply.bytes) {
+        if (token.type == '$' && is_learned_argument(argv, &token.text))
+            kw_buffer_bulk(&restored, kw_text_from(token.text, KW_PATTERN_GROWTH));
+        else
+            kw_buffer_append(&restored, from, (size_t)(reply.bytes - from));
+    }
+    return kw_buffer_contents(&restored);
+}
+
 void kw_step_call(kw_step *s, kw_list argv, int resp) {
     s->hop->resp = resp;
-    s->server->reply(run_call(s->hop, argv));
+    s->server->reply(restore_names(s, argv, run_call(s->hop, argv)));
     kw_arena_reset(&s->scratch);
 }
 
