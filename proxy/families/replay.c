@@ -213,16 +213,6 @@ static void replace_head(struct kw_session *session, const struct sent *sent) {
         kw_request_emit_ready(pipeline);
 }
 
-/* A listing may have missed the keys that moved between its parts. The slow log keeps only short calls. */
-static bool must_repeat(const struct kw_request *parent) {
-    const struct kw_command *cmd = parent->cmd;
-    struct kw_arg *argv = NULL;
-    bool has_call = parent->has_call && kw_request_args(parent, &argv) > 0;
-    kw_free(argv);
-    return has_call && cmd->acl_categories & KW_ACL_KEYSPACE && cmd->key_spec_count == 0 &&
-           cmd->flags & KW_CMD_READONLY;
-}
-
 /* Returns true if the request must be mapped again. */
 static bool read_sent(struct kw_worker *worker, struct kw_request *req, struct sent *sent) {
     if (req->fence == KW_FENCED_GATE_ONLY || req->flags & KW_REQF_STREAMED) return false;
@@ -255,7 +245,7 @@ void kw_replay(struct kw_session *session) {
     session->pipeline.has_outdated = head != NULL;
     if (!head || session->wait_script || session->wait_unpause) return;
     if (head->group) list_withdrawn(head->group, &parts);
-    if (head->flags & KW_REQF_WITHDRAWN || (parts.len && must_repeat(head))) {
+    if (head->flags & KW_REQF_WITHDRAWN || (parts.len && kw_dispatch_is_listing(head))) {
         replay_head(session, head);
     } else {
         for (size_t i = 0; i < parts.len / sizeof(struct kw_request *); i++)

@@ -147,6 +147,16 @@ void kw_dispatch_withdraw(struct kw_request *req) {
     kw_pipeline_wake(req->pipeline);
 }
 
+/* The slow log keeps only short calls. */
+bool kw_dispatch_is_listing(const struct kw_request *parent) {
+    const struct kw_command *cmd = parent->cmd;
+    struct kw_arg *argv = NULL;
+    bool has_call = parent->has_call && kw_request_args(parent, &argv) > 0;
+    kw_free(argv);
+    return has_call && cmd->acl_categories & KW_ACL_KEYSPACE && cmd->key_spec_count == 0 &&
+           cmd->flags & KW_CMD_READONLY;
+}
+
 void kw_dispatch_resume(struct kw_request *req) {
     KW_ASSERT(req->flags & KW_REQF_WITHDRAWN);
     req->flags &= ~(uint32_t)KW_REQF_WITHDRAWN;

@@ -28,6 +28,8 @@ void kw_dispatch_remove(struct kw_request *req);
 void kw_dispatch_mark_outdated(struct kw_pipeline *pipeline);
 /* Withdraws an outdated request that has not run. It is parked, or has never been in pipeline->active. */
 void kw_dispatch_withdraw(struct kw_request *req);
+/* Returns true for a command that must be repeated entirely, because it may miss keys that move between its parts. */
+bool kw_dispatch_is_listing(const struct kw_request *parent);
 /* Parks a withdrawn request again, to be sent unchanged. */
 void kw_dispatch_resume(struct kw_request *req);
 

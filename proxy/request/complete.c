@@ -132,12 +132,19 @@ static KW_NOINLINE void complete_part(struct kw_worker *worker, struct kw_reques
     if (KW_UNLIKELY(group->needs_one) && !group->is_answered) note_answer(worker, group, part);
     if (--group->pending > 0) return;
     struct kw_pipeline *pipeline = parent->pipeline;
+    bool may_span_move = parent->flags & KW_REQF_OUTDATED;
     for (uint32_t i = 0; i < group->part_count; i++) {
+        may_span_move |= group->parts[i]->rejected;
         if (pipeline) pipeline->held_bytes -= group->parts[i]->reply.bytes;
         group->parts[i]->pipeline = NULL;
     }
     if (group->needs_one) remove_failed_parts(worker, group);
     struct kw_request *failed = group->tolerant ? NULL : failed_part(group);
+    if (KW_UNLIKELY(may_span_move) && pipeline && !failed_part(group) && kw_dispatch_is_listing(parent)) {
+        pipeline->has_outdated = pipeline->wait_idle = true;
+        kw_dispatch_withdraw(parent);
+        return;
+    }
     parent->pipeline = NULL; /* so that the reply's bytes are counted only once, below */
     if (failed) fail_parent(worker, parent, failed);
     bool complete = failed || group->merge(worker, parent);

@@ -159,6 +159,27 @@ class Invisible(LearningTest):
         self.learn()
         self.assertEqual(self.c.ok("FCALL", "count_calls", 1, "{user}:1"), 2)
 
+    def test_names_are_the_same_during_a_move(self):
+        """The script writes first, so it cannot start over when the queue is learned."""
+        names = sorted(b"bull:mail:%d" % job for job in range(20))
+        self.c.pipeline([("RPUSH", name, "job") for name in names])
+        script = """redis.call('INCR', KEYS[1])
+            redis.call('RPUSH', ARGV[1], 'job')
+            return {redis.call('LMPOP', 1, ARGV[1], 'LEFT'), redis.pcall('XPENDING', ARGV[2], 'group').err}"""
+
+        def loop(normalize, *command):
+            with self.proxies[1].client() as c:
+                first = normalize(c.ok(*command))
+                while not self.stopping.is_set():
+                    self.assertEqual(normalize(c(*command)), first)
+
+        self.loops += [harness.Worker(loop, sorted, "KEYS", "bull:*") for _ in range(2)]
+        self.loops += [harness.Worker(loop, list, "EVAL", script, 1, "calls", names[0], "bull:mail:events")]
+        for _ in range(20):
+            self.learn()
+            self.forget()
+        self.finish()
+
     def test_computed_names_find_their_keys_during_a_move(self):
         jobs = [b"%d" % job for job in range(6)]
         self.c.pipeline([("RPUSH", "ids", *jobs), *(("SET", b"bull:mail:" + job, job) for job in jobs)])
