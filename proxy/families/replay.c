@@ -245,7 +245,7 @@ void kw_replay(struct kw_session *session) {
     session->pipeline.has_outdated = head != NULL;
     if (!head || session->wait_script || session->wait_unpause) return;
     if (head->group) list_withdrawn(head->group, &parts);
-    if (head->flags & KW_REQF_WITHDRAWN || (parts.len && kw_dispatch_is_listing(head))) {
+    if (head->flags & KW_REQF_WITHDRAWN || (parts.len && kw_dispatch_must_repeat(head))) {
         replay_head(session, head);
     } else {
         for (size_t i = 0; i < parts.len / sizeof(struct kw_request *); i++)

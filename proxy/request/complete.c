@@ -140,7 +140,7 @@ static KW_NOINLINE void complete_part(struct kw_worker *worker, struct kw_reques
     }
     if (group->needs_one) remove_failed_parts(worker, group);
     struct kw_request *failed = group->tolerant ? NULL : failed_part(group);
-    if (KW_UNLIKELY(may_span_move) && pipeline && !failed_part(group) && kw_dispatch_is_listing(parent)) {
+    if (KW_UNLIKELY(may_span_move) && pipeline && !failed_part(group) && kw_dispatch_must_repeat(parent)) {
         pipeline->has_outdated = pipeline->wait_idle = true;
         kw_dispatch_withdraw(parent);
         return;

@@ -173,7 +173,13 @@ class Invisible(LearningTest):
                 while not self.stopping.is_set():
                     self.assertEqual(normalize(c(*command)), first)
 
-        self.loops += [harness.Worker(loop, sorted, "KEYS", "bull:*") for _ in range(2)]
+        def list_before_write():
+            with self.proxies[1].client() as c:
+                while not self.stopping.is_set():
+                    c.ok("DEL", "later")
+                    self.assertEqual(c.pipeline([("KEYS", "later*"), ("SET", "later", 1)])[0], [])
+
+        self.loops += [harness.Worker(loop, sorted, "KEYS", "bull:*"), harness.Worker(list_before_write)]
         self.loops += [harness.Worker(loop, list, "EVAL", script, 1, "calls", names[0], "bull:mail:events")]
         for _ in range(20):
             self.learn()
