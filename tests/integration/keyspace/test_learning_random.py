@@ -190,7 +190,8 @@ class Random(random_transactions.Comparison, LearningTest):
     def compare_data(self):
         c, _, plain = self.connections[0]
         keys = sorted(plain.ok("KEYS", "*"))
-        self.assertEqual((sorted(c.ok("KEYS", "*")), c.ok("DBSIZE")), (keys, len(keys)))
+        self.assertEqual(sorted(c.ok("KEYS", "*")), keys)
+        wait_until(lambda: c.ok("DBSIZE") == len(keys), what="the last transaction's internal keys to be deleted")
         for pattern in ["*"] + [pattern.replace(b"Q", b"mail?") for pattern in PATTERNS]:
             cursor, names = None, set()
             while cursor != b"0":
