@@ -1,6 +1,6 @@
 # Installs the metadata service and the proxies in front of an existing Redis Cluster:
 #   ansible-playbook attach.yml -e nodes=10.0.0.21:6379,10.0.0.22:6379
-# Set keyway_redis_user and keyway_redis_password to a Redis user with administrative permissions. The playbook installs
+# Set keyway_cluster_username and keyway_cluster_password to a Redis user with administrative permissions. The playbook installs
 # nothing on the Redis nodes, but the metadata service takes over failover. See docs/deploy/ansible.md.
 - name: Set up the metadata service
   hosts: keyway_meta
@@ -36,7 +36,7 @@
       when: (nodes | default('')).split(',')[0] | to_json not in keyway_status.stdout
       ansible.builtin.command: >-
         keyway-cli attach {{ (nodes | default("")).split(',') | join(' ') }}
-        --username {{ keyway_redis_user }} --meta {{ keyway_meta_nodes }}
+        --username {{ keyway_cluster_username }} --meta {{ keyway_meta_nodes }}
       environment: "{{ keyway_cli_environment }}"
       changed_when: true
 

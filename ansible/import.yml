@@ -1,8 +1,8 @@
 # Copies all databases from a standalone Redis server, which stays online:
 #   ansible-playbook import.yml -e source=10.0.0.5:6379
 # To cut over, add -e switch=yes. That makes the source read-only, so point its clients at Keyway afterward.
-# Optional variables: source_user, source_password, source_tls, source_cacert, and db and into to copy only one database.
-# Put source_password in a file and pass -e @FILE, because other users can see your command line.
+# Optional variables: source_user, keyway_source_password, source_tls, source_cacert, and db and into to copy only one database.
+# Put keyway_source_password in a file and pass -e @FILE, because other users can see your command line.
 # If the import is interrupted, run the same command again to resume. See docs/migrate/from-redis.md.
 - name: Import data from a Redis server
   hosts: keyway_proxies[0]

@@ -4,8 +4,8 @@
 all:
   vars:
     # In production, store these in Ansible Vault: ansible-vault encrypt_string
-    keyway_secret: "{{ lookup('env', 'KEYWAY_SECRET') }}"
-    keyway_redis_password: "{{ lookup('env', 'KEYWAY_CLUSTER_PASSWORD') }}"
+    keyway_meta_secret: "{{ lookup('env', 'KEYWAY_META_SECRET') }}"
+    keyway_cluster_password: "{{ lookup('env', 'KEYWAY_CLUSTER_PASSWORD') }}"
     keyway_requirepass: "{{ lookup('env', 'KEYWAY_REQUIREPASS') }}"
     # Optional virtual IP for applications. keepalived assigns it to a healthy proxy.
     # keyway_address: 10.0.0.10

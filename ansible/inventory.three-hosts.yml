@@ -2,8 +2,8 @@
 # Copy this file to inventory.yml. See inventory.example.yml for more comments.
 all:
   vars:
-    keyway_secret: "{{ lookup('env', 'KEYWAY_SECRET') }}"
-    keyway_redis_password: "{{ lookup('env', 'KEYWAY_CLUSTER_PASSWORD') }}"
+    keyway_meta_secret: "{{ lookup('env', 'KEYWAY_META_SECRET') }}"
+    keyway_cluster_password: "{{ lookup('env', 'KEYWAY_CLUSTER_PASSWORD') }}"
     keyway_requirepass: "{{ lookup('env', 'KEYWAY_REQUIREPASS') }}"
   # A host runs one node for each shard that it lists. It is the primary of the first, and a replica of the others.
   hosts:

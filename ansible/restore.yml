@@ -92,7 +92,7 @@
   tasks:
     - name: Restore the data and metadata
       ansible.builtin.command: >-
-        keyway-cli restore /var/cache/keyway/restore --username {{ keyway_redis_user }} --meta {{ keyway_meta_nodes }}
+        keyway-cli restore /var/cache/keyway/restore --username {{ keyway_cluster_username }} --meta {{ keyway_meta_nodes }}
       environment: "{{ keyway_cli_environment }}"
       changed_when: true
 

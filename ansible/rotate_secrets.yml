@@ -1,5 +1,5 @@
 # Rotates the metadata secret and the Redis password while the cluster stays online. Put the new values in the
-# inventory, and the current values in old.yml as old_secret, old_redis_password or both. Then run:
+# inventory, and the current values in old.yml as old_meta_secret, old_cluster_password or both. Then run:
 #   ansible-playbook rotate_secrets.yml -e @old.yml
 # Each proxy gets a hot restart in each phase. If the rotation is interrupted, run the same command again.
 # To rotate the client password, see docs/deploy/ansible.md.
@@ -19,8 +19,8 @@
 
     - name: Collect the old and new credentials
       ansible.builtin.set_fact:
-        keyway_old: ["{{ old_secret | default(keyway_secret) }}", "{{ old_redis_password | default(keyway_redis_password) }}"]
-        keyway_new: ["{{ keyway_secret }}", "{{ keyway_redis_password }}"]
+        keyway_old: ["{{ old_meta_secret | default(keyway_meta_secret) }}", "{{ old_cluster_password | default(keyway_cluster_password) }}"]
+        keyway_new: ["{{ keyway_meta_secret }}", "{{ keyway_cluster_password }}"]
       no_log: true
 
     - name: Read the progress of any interrupted rotation
@@ -41,10 +41,10 @@
       loop_control:
         loop_var: keyway_round
       vars:
-        keyway_secret: "{{ (keyway_old if keyway_round == 1 else keyway_new)[0] }}"
-        keyway_redis_password: "{{ (keyway_old if keyway_round == 1 else keyway_new)[1] }}"
-        keyway_secret_also: "{{ (keyway_old if keyway_round == 2 else keyway_new)[0] }}"
-        keyway_redis_password_also: "{{ (keyway_old if keyway_round == 2 else keyway_new)[1] }}"
+        keyway_meta_secret: "{{ (keyway_old if keyway_round == 1 else keyway_new)[0] }}"
+        keyway_cluster_password: "{{ (keyway_old if keyway_round == 1 else keyway_new)[1] }}"
+        keyway_meta_secret_also: "{{ (keyway_old if keyway_round == 2 else keyway_new)[0] }}"
+        keyway_cluster_password_also: "{{ (keyway_old if keyway_round == 2 else keyway_new)[1] }}"
         keyway_rotation: "{{ (keyway_old + keyway_new + [keyway_requirepass, keyway_requirepass_also]) | to_json | hash('sha256') }}"
       when: >-
         ansible_play_hosts | map('extract', hostvars, ['keyway_rotated', 'stdout']) | select('match', keyway_rotation)

@@ -20,7 +20,7 @@
       failed_when: keyway_said.rc not in [0, 3, 4]
       loop:
         - status
-        - doctor --username {{ keyway_redis_user }}
+        - doctor --username {{ keyway_cluster_username }}
 
     - name: Print the results
       ansible.builtin.debug:

@@ -180,7 +180,7 @@ class BareAtomic(External):
 
 
 def run_command(argv):
-    env = dict(os.environ, KEYWAY_SECRET=meta_harness.SECRET)
+    env = dict(os.environ, KEYWAY_META_SECRET=meta_harness.SECRET)
     done = subprocess.run(argv, env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=TIMEOUT_S)
     if done.returncode != 0:
         print("%s failed: %s" % (os.path.basename(argv[0]), done.stdout.strip()[-400:]), flush=True)

@@ -364,7 +364,7 @@ def run_rebalance(options):
         time.sleep(3)
 
         argv = [harness.bin_path("keyway-cli"), "rebalance", "--by", "load", "--dry-run", "--meta", system.leader.addr]
-        plan = subprocess.run(argv, env={**os.environ, "KEYWAY_SECRET": meta_harness.SECRET}, capture_output=True, text=True, timeout=120)
+        plan = subprocess.run(argv, env={**os.environ, "KEYWAY_META_SECRET": meta_harness.SECRET}, capture_output=True, text=True, timeout=120)
         assert plan.returncode == 0, plan.stderr
         moves = [words for words in map(str.split, plan.stdout.splitlines()) if len(words) > 3 and ":" in words[0] and ":" in words[1]]
         yield "Slots to move", sum(int(words[2]) for words in moves)

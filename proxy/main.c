@@ -19,7 +19,7 @@ static const char usage[] = "Serve a Redis Cluster to clients as if it were a si
                             "  keyway-proxy [FILE] [--directive value ...] [--check-config]\n"
                             "  keyway-proxy --upgrade PID\n"
                             "\n"
-                            "FILE is a configuration file in redis.conf syntax, or - for standard input.\n"
+                            "FILE is a configuration file in redis.conf syntax.\n"
                             "Every directive is also a command-line option, which overrides the file.\n"
                             "\n"
                             "Examples:\n"

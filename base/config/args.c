@@ -1,5 +1,5 @@
 /*
- * Loads the settings at startup. The optional file and standard input come first. Each --directive and its values are
+ * Loads the settings at startup. The optional file comes first. Each --directive and its values are
  * then treated like a line of a file, so the command line takes precedence. Arguments are literal, because the shell
  * has already removed quotes. Errors name the option instead of a file and line. The environment has the lowest
  * precedence.
@@ -20,8 +20,8 @@
 enum { NAME_BYTES = 80 };
 
 /* Formats a directive's environment variable name: KEYWAY_META_SECRET for "meta-secret". */
-static void format_env_name(const struct kw_config_row *row, char name[NAME_BYTES]) {
-    snprintf(name, NAME_BYTES, "KEYWAY_%s", row->name);
+static void format_env_name(const char *directive, char name[NAME_BYTES]) {
+    snprintf(name, NAME_BYTES, "KEYWAY_%s", directive);
     for (char *c = name; *c; c++) *c = *c == '-' ? '_' : (char)toupper((unsigned char)*c);
 }
 
@@ -62,17 +62,25 @@ static int load_variable(struct kw_config *cfg, const struct kw_config_row *row,
     return kw_config_load_directive(cfg, variable, "", tokens, KW_ARRAY_LEN(tokens), err);
 }
 
-/* Loads the directives that no other source has set. */
+/* Loads the variable for one name of a directive, unless another source has set the directive. */
+static int load_name(struct kw_config *cfg, const struct kw_config_row *row, const char *name,
+                     struct kw_config_error *err) {
+    char variable[NAME_BYTES];
+    format_env_name(name, variable);
+    char *value = getenv(variable);
+    if (!value || !value[0] || is_unrelated(row, value)) return 0;
+    int rc = cfg->given[row - cfg->rows] ? 0 : load_variable(cfg, row, variable, value, err);
+    if (kw_config_is_secret(row)) mask(value);
+    return rc;
+}
+
 static int load_environment(struct kw_config *cfg, struct kw_config_error *err) {
     int rc = 0;
     for (size_t i = 0; i < cfg->row_count && rc == 0; i++) {
         const struct kw_config_row *row = &cfg->rows[i];
-        char variable[NAME_BYTES];
-        format_env_name(row, variable);
-        char *value = getenv(variable);
-        if (!value || !value[0] || is_unrelated(row, value)) continue;
-        if (!cfg->given[i]) rc = load_variable(cfg, row, variable, value, err);
-        if (kw_config_is_secret(row)) mask(value);
+        const char *short_name = kw_config_short_name(row);
+        rc = load_name(cfg, row, row->name, err);
+        if (rc == 0 && short_name) rc = load_name(cfg, row, short_name, err);
     }
     return rc;
 }
@@ -100,10 +108,6 @@ static const char where[] = "command line";
 
 static bool is_option(const char *arg) {
     return arg[0] == '-' && arg[1] == '-';
-}
-
-static bool is_stdin(const char *arg) {
-    return strcmp(arg, "-") == 0;
 }
 
 /* Returns true if the argument is `--name` or `--name=...` for a known directive. */
@@ -165,30 +169,20 @@ static int load_option(struct kw_config *cfg, char *const *argv, int count, stru
 }
 
 static int load_args(struct kw_config *cfg, int argc, char *const *argv, struct kw_config_error *err) {
-    int i = 1, end = argc, rc = 0;
-    bool from_stdin = false;
-    if (i < end && argv[i][0] != '-') {
+    int i = 1, rc = 0;
+    if (i < argc && argv[i][0] != '-') {
         rc = kw_config_load_file(cfg, argv[i++], err);
         if (rc == 0) rc = kw_config_snapshot_file(cfg, err);
     }
     cfg->overriding = true;
-    if (rc == 0 && i < end && is_stdin(argv[i])) {
-        from_stdin = true;
-        i++;
-    }
-    if (i < end && is_stdin(argv[end - 1])) {
-        from_stdin = true;
-        end--;
-    }
-    if (rc == 0 && from_stdin) rc = kw_config_load_stdin(cfg, err);
-    while (rc == 0 && i < end) {
+    while (rc == 0 && i < argc) {
         if (!is_option(argv[i])) {
             return kw_config_fail(
                 err, KW_EINVALID,
                 "%s: unexpected argument '%.64s' (pass the configuration file first, then --directive value ...)",
                 where, argv[i]);
         }
-        int count = option_extent(cfg, end, argv, i);
+        int count = option_extent(cfg, argc, argv, i);
         rc = load_option(cfg, argv + i, count, err);
         i += count;
     }

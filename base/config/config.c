@@ -121,10 +121,18 @@ const char *kw_config_path(const struct kw_config *cfg) {
 
 /* ---- names ---- */
 
+const char *kw_config_short_name(const struct kw_config_row *row) {
+    return row->flags & KW_CONFIG_SHORT_NAME ? strchr(row->name, '-') + 1 : NULL;
+}
+
+static bool is_name(const char *known, const char *name, size_t len) {
+    return known && strlen(known) == len && strncasecmp(known, name, len) == 0;
+}
+
 const struct kw_config_row *kw_config_find(const struct kw_config *cfg, const char *name, size_t len) {
     for (size_t i = 0; i < cfg->row_count; i++) {
-        const char *known = cfg->rows[i].name;
-        if (strlen(known) == len && strncasecmp(known, name, len) == 0) return &cfg->rows[i];
+        const struct kw_config_row *row = &cfg->rows[i];
+        if (is_name(row->name, name, len) || is_name(kw_config_short_name(row), name, len)) return row;
     }
     return NULL;
 }

@@ -3,7 +3,7 @@
  * GET, SET and REWRITE, --help and the reference page. The engine stores values in the program's settings struct and
  * owns the strings in it.
  *
- * A program calls kw_config_new (defaults), kw_config_load_args (file, standard input, command line; later sources win)
+ * A program calls kw_config_new (defaults), kw_config_load_args (file, then command line; the later source wins)
  * and kw_config_bind at startup, kw_config_set at run time, and kw_config_free at exit. Main thread only.
  */
 #ifndef KW_BASE_CONFIG_CONFIG_H
@@ -35,11 +35,12 @@ enum kw_config_type {
 };
 
 enum kw_config_flag {
-    KW_CONFIG_MUTABLE = 1,  /* CONFIG SET may change it; otherwise it is fixed at startup */
-    KW_CONFIG_VOLATILE = 2, /* call `apply` even for an unchanged value, which may name a file that has changed */
-    KW_CONFIG_OCTAL = 4,    /* an INT in octal (file modes) */
-    KW_CONFIG_MASKED = 8,   /* a LIST or TABLE with secrets: treated like SECRET */
-    KW_CONFIG_UNIQUE = 16   /* a TABLE that rejects duplicate keys (first fields) */
+    KW_CONFIG_MUTABLE = 1,    /* CONFIG SET may change it; otherwise it is fixed at startup */
+    KW_CONFIG_VOLATILE = 2,   /* call `apply` even for an unchanged value, which may name a file that has changed */
+    KW_CONFIG_OCTAL = 4,      /* an INT in octal (file modes) */
+    KW_CONFIG_MASKED = 8,     /* a LIST or TABLE with secrets: treated like SECRET */
+    KW_CONFIG_UNIQUE = 16,    /* a TABLE that rejects duplicate keys (first fields) */
+    KW_CONFIG_SHORT_NAME = 32 /* the name is also accepted without its first word: "secret" for "meta-secret" */
 };
 
 struct kw_config_row {
@@ -114,17 +115,16 @@ int kw_config_load_text(struct kw_config *cfg, const char *source, const char *t
                         struct kw_config_error *err);
 
 /*
- * Parses main's arguments as redis-server does: an optional file; then `-` for standard input, which may also come
- * last; then `--directive value ...`, `--directive=value` or `"--directive value"`. The command line overrides standard
- * input, which overrides the file. The argument after `--directive` is its value even if it starts with dashes, unless
- * it is another directive. A directive that none of them sets is read from the environment: KEYWAY_META_NODES for
- * meta-nodes, and so on. Returns the same errors as kw_config_load_file.
+ * Parses main's arguments as redis-server does: an optional file, then `--directive value ...`, `--directive=value` or
+ * `"--directive value"`. The command line overrides the file. The argument after `--directive` is its value even if it
+ * starts with dashes, unless it is another directive. A directive that none of them sets is read from the environment:
+ * KEYWAY_META_NODES for meta-nodes, and so on. Returns the same errors as kw_config_load_file.
  */
 int kw_config_load_args(struct kw_config *cfg, int argc, char *const *argv, struct kw_config_error *err);
 
 /*
  * Masks secrets in main's arguments to hide them from `ps` and /proc. Call it after loading; they are visible until
- * then. Files, standard input and the environment avoid this exposure.
+ * then. Files and the environment avoid this exposure.
  */
 void kw_config_hide_args(const struct kw_config *cfg, int argc, char **argv);
 
@@ -169,7 +169,7 @@ void kw_config_reload(struct kw_config *cfg);
 
 /* ---- passing the settings to another process: runtime.c ---- */
 
-/* Returns false if any directives came from standard input or a pipe, which another process cannot read again. */
+/* Returns false if any directives came from a pipe, which another process cannot read again. */
 bool kw_config_is_repeatable(const struct kw_config *cfg);
 
 /* `in_file` is the directive's value when the file was last read, or NULL if it had no line. All are borrowed. */

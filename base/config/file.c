@@ -260,15 +260,3 @@ int kw_config_load_text(struct kw_config *cfg, const char *source_name, const ch
     struct source source = {.name = source_name, .files = &files};
     return load_lines(cfg, &source, text, len, err);
 }
-
-int kw_config_load_stdin(struct kw_config *cfg, struct kw_config_error *err) {
-    char *data;
-    size_t len;
-    cfg->from_stdin = true;
-    int rc = kw_config_read_fd(STDIN_FILENO, "standard input", &data, &len, err);
-    if (rc) return rc;
-    rc = kw_config_load_text_at(cfg, "standard input", NULL, data, len, err);
-    explicit_bzero(data, len);
-    kw_free(data);
-    return rc;
-}

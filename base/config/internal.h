@@ -24,8 +24,7 @@ struct kw_config {
     void *ctx;                     /* borrowed; passed to `apply` */
     char *path;                    /* owned; absolute; NULL if there is no file */
     bool *given;                   /* owned; per row: set by a file, an argument or CONFIG SET */
-    bool *overridden;              /* owned; per row: the command line or standard input overrides the file */
-    bool from_stdin;               /* standard input was loaded */
+    bool *overridden;              /* owned; per row: the command line overrides the file */
     bool overriding;               /* the source being loaded overrides the file */
     struct kw_config_scratch file; /* the main file's values at the last read; unused if not reloadable */
     bool checking;                 /* skip `validate` hooks (scratch engines) */
@@ -135,6 +134,8 @@ int kw_config_load_directive(struct kw_config *cfg, const char *where, const cha
 /* Like kw_config_load_text, but allows `include`, relative to `path` (or to the working directory if NULL). */
 int kw_config_load_text_at(struct kw_config *cfg, const char *source, const char *path, const char *text, size_t len,
                            struct kw_config_error *err);
-int kw_config_load_stdin(struct kw_config *cfg, struct kw_config_error *err);
+
+/* Returns the other name of a row with KW_CONFIG_SHORT_NAME, or else NULL. */
+const char *kw_config_short_name(const struct kw_config_row *row);
 
 #endif

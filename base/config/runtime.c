@@ -276,7 +276,7 @@ void kw_config_reload(struct kw_config *cfg) {
 }
 
 bool kw_config_is_repeatable(const struct kw_config *cfg) {
-    return !cfg->from_stdin && (!cfg->path || cfg->file.cfg);
+    return !cfg->path || cfg->file.cfg;
 }
 
 /* Returns the directive's value in the file, or NULL if it has no line. The caller calls free_value(). */

@@ -26,7 +26,7 @@ const struct kw_cli_option kw_cli_cluster_options[] = {
     {"dir", "DIR", "Use the local cluster in DIR", .string = &kw_cli.meta_options.dir},
     {"host", "HOST", "Use the proxy on this host (default: 127.0.0.1)", .string = &kw_cli.host},
     {"port", "PORT", "Use the proxy on this port (default: 7379)", .number = &kw_cli.port, .min = 1, .max = UINT16_MAX},
-    {"secret-file", "FILE", "Read the metadata secret from FILE instead of KEYWAY_SECRET",
+    {"secret-file", "FILE", "Read the metadata secret from FILE instead of KEYWAY_META_SECRET",
      .string = &kw_cli.meta_options.secret_file},
     {"password", "PASSWORD",
      "Log in to the proxies with this password. Other users can see it in the process list, so prefer "

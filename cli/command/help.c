@@ -58,7 +58,7 @@ static void redis_password_print(FILE *out, const char *role) {
 void kw_cli_help_environment(FILE *out) {
     redis_password_print(out, NULL);
     kw_cli_help_row(out, KW_CLI_USER_ENV, KW_CLI_OPTION_COLUMN, "ACL user that this password belongs to");
-    kw_cli_help_row(out, "KEYWAY_SECRET", KW_CLI_OPTION_COLUMN, "Secret of the metadata service");
+    kw_cli_help_row(out, "KEYWAY_META_SECRET", KW_CLI_OPTION_COLUMN, "Secret of the metadata service");
     kw_cli_help_row(out, "KEYWAY_REQUIREPASS", KW_CLI_OPTION_COLUMN, "Password of the proxy's default user");
     kw_cli_help_row(out, "KEYWAY_PROXY_USER", KW_CLI_OPTION_COLUMN, "ACL user to log in to the proxy as instead");
     kw_cli_help_row(out, "KEYWAY_PROXY_PASSWORD", KW_CLI_OPTION_COLUMN, "Password of KEYWAY_PROXY_USER");

@@ -32,7 +32,7 @@ struct settings {
     char *proxies, *meta;
     char *meta_secret;
     char *cluster_user, *cluster_password;
-    char *proxy_user, *proxy_password;
+    char *requirepass, *proxy_user, *proxy_password;
     char *source_user, *source_password;
     char *target_user, *target_password;
     char *tls_key_passphrase;
@@ -53,8 +53,9 @@ static const struct kw_config_row rows[] = {
     ROW("meta-secret", meta_secret, "Secret of the metadata service"),
     ROW("cluster-username", cluster_user, "ACL user for the Redis nodes"),
     ROW("cluster-password", cluster_password, "Password for the Redis nodes"),
-    ROW("proxy-username", proxy_user, "ACL user for the proxies"),
-    ROW("proxy-password", proxy_password, "Password for the proxies"),
+    ROW("requirepass", requirepass, "Password of the proxies' default user"),
+    ROW("proxy-username", proxy_user, "ACL user to log in to the proxies as instead"),
+    ROW("proxy-password", proxy_password, "Password of proxy-username"),
     ROW("source-username", source_user, "ACL user for the source of 'import'"),
     ROW("source-password", source_password, "Password for the source of 'import'"),
     ROW("target-username", target_user, "ACL user for the target of 'export'"),
@@ -92,14 +93,15 @@ static void environment_read(void) {
     char *redis_password = getenv("KEYWAY_CLUSTER_PASSWORD");
     const char *redis_user = nonempty(redis_password) != NULL ? nonempty(getenv("KEYWAY_CLUSTER_USERNAME")) : NULL;
     const char *source_password = getenv("KEYWAY_SOURCE_PASSWORD");
+    char *meta_secret = nonempty(getenv("KEYWAY_META_SECRET"));
     credentials = (struct kw_cli_credentials){
-        .meta_secret = getenv("KEYWAY_SECRET"),
+        .meta_secret = meta_secret != NULL ? meta_secret : getenv("KEYWAY_SECRET"), /* as in keyway-meta */
         .cluster = {.user = redis_user, .password = redis_password},
         .proxy = {.user = proxy_user,
                   .password = getenv(proxy_user != NULL ? "KEYWAY_PROXY_PASSWORD" : "KEYWAY_REQUIREPASS")},
         .source = {.password = source_password != NULL ? source_password : redis_password},
         .target = {.password = getenv("KEYWAY_TARGET_PASSWORD")},
-        .tls_key_passphrase = getenv("KEYWAY_TLS_KEY_PASS"),
+        .tls_key_passphrase = getenv("KEYWAY_TLS_KEY_FILE_PASS"),
     };
 }
 
@@ -172,8 +174,10 @@ static bool settings_apply(void) {
     if (file_wins(settings.meta_secret, credentials.meta_secret)) credentials.meta_secret = settings.meta_secret;
     if (file_wins(settings.tls_key_passphrase, credentials.tls_key_passphrase))
         credentials.tls_key_passphrase = settings.tls_key_passphrase;
+    bool has_proxy_login = nonempty(settings.proxy_user) != NULL || nonempty(settings.proxy_password) != NULL;
+    char *proxy_password = has_proxy_login ? settings.proxy_password : settings.requirepass;
     return login_apply(&credentials.cluster, settings.cluster_user, settings.cluster_password, "cluster") &&
-           login_apply(&credentials.proxy, settings.proxy_user, settings.proxy_password, "proxy") &&
+           login_apply(&credentials.proxy, settings.proxy_user, proxy_password, "proxy") &&
            login_apply(&credentials.source, settings.source_user, settings.source_password, "source") &&
            login_apply(&credentials.target, settings.target_user, settings.target_password, "target");
 }

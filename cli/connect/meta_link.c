@@ -27,7 +27,7 @@
 #include "cluster/redis_reply.h"
 #include "meta/client/meta_client.h"
 
-#define SECRET_SOURCES      "KEYWAY_SECRET, --secret-file or the credentials file"
+#define SECRET_SOURCES      "KEYWAY_META_SECRET, --secret-file or the credentials file"
 #define PROXY_LOGIN_SOURCES "KEYWAY_REQUIREPASS, KEYWAY_PROXY_USER and KEYWAY_PROXY_PASSWORD, or the credentials file"
 
 #define FAIL(link, err, ...) ((link)->code = kw_error_explain(err, (link)->error, sizeof((link)->error), __VA_ARGS__))
@@ -185,7 +185,7 @@ static void fail_reply(struct kw_cli_meta_link *link, const char *text) {
         FAIL(link, KW_EINVALID, "%s is not a Keyway proxy.", link->node);
     else if (needs_login)
         FAIL(link, KW_EINVALID,
-             "the metadata service requires a secret. Set KEYWAY_SECRET, or pass --credentials or --secret-file.");
+             "the metadata service requires a secret. Set KEYWAY_META_SECRET, or pass --credentials or --secret-file.");
     else if (strncmp(text, "NOTFOUND ", 9) == 0)
         FAIL(link, KW_EUNKNOWN, "%s", text);
     else if (strncmp(text, "CONFLICT ", 9) == 0)

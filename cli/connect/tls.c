@@ -219,7 +219,7 @@ void kw_cli_tls_help(void) {
     }
     (void)puts("\nYou can also set each TLS option with the environment variable in parentheses.\n"
                "Use 'yes' or 'no' for options that take no value. If the private key has a\n"
-               "passphrase, put it in the credentials file or set KEYWAY_TLS_KEY_PASS.");
+               "passphrase, put it in the credentials file or set KEYWAY_TLS_KEY_FILE_PASS.");
 }
 
 /* ---- Connections */

@@ -72,7 +72,7 @@ static int conf_write(const struct kw_cli_local_state *state, unsigned index) {
         unsigned port = state->metas[i].port;
         kw_str_printf(&text, "%s%u=127.0.0.1:%u:%u", i == 0 ? "peers " : ",", i + 1, port, port + KW_PORT_RAFT_OFFSET);
     }
-    kw_str_printf(&text, "\ndir data\nsecret %s\nlogfile " LOG "\npidfile meta.pid\n", secret);
+    kw_str_printf(&text, "\ndir data\nmeta-secret %s\nlogfile " LOG "\npidfile meta.pid\n", secret);
     explicit_bzero(secret, sizeof(secret));
     rc = kw_cli_local_private_write(kw_cli_local_meta_path(state, index, "meta.conf"), text.data, text.len);
     kw_str_deinit(&text);

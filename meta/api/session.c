@@ -56,7 +56,7 @@ void kw_api_auth_failed(struct kw_api_session *session) {
     snprintf(subject, sizeof(subject), "client %s", text);
     kw_warning(subject, 1,
                "Authentication failed because the secret is wrong. Further attempts are delayed. If this is your proxy "
-               "or keyway-cli, set 'meta-secret' or KEYWAY_SECRET to this node's 'secret'. Otherwise, block the client "
+               "or keyway-cli, give it the same 'meta-secret' as this node. Otherwise, block the client "
                "with 'bind' or a firewall.");
     session->throttled_until_ms = uv_now(session->api->loop) + AUTH_DELAY_MS;
 }

@@ -49,7 +49,7 @@ static void on_changed(void *ctx, int code, const struct kw_record_result *resul
         }
         kw_str_resp_error(&pending->reply,
                           "ERR timed out waiting for metadata node %lld. Check that it is running with the same "
-                          "version, 'secret' and 'cluster-name'",
+                          "version, 'meta-secret' and 'cluster-name'",
                           pending->count);
         break;
     default: kw_api_raft_error(pending->api, &pending->reply, code); break;

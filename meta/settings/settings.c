@@ -64,8 +64,8 @@ const struct kw_config_row kw_meta_settings_rows[] = {
     {"join", KW_CONFIG_BOOL, 0, KW_CONFIG_BOOL_AT(S, join), "no", 0, 0, NULL, NULL, NULL, "Join an existing service instead of creating one. The node waits until you add it with keyway-cli meta add", NULL, NULL},
     TEXT("dir", KW_CONFIG_STRING, dir, 0, ".", "Data directory for the Raft log, the snapshots and the node's identity", NULL, NULL),
     TEXT("cluster-name", KW_CONFIG_STRING, cluster_name, 0, "keyway", "Name of the metadata service. Metadata nodes with a different name are rejected", valid_name, NULL),
-    TEXT("secret", KW_CONFIG_SECRET, secret, 0, "", "Shared secret that authenticates clients and other metadata nodes, at least 8 characters long. Required unless all bind addresses are loopback addresses", valid_secret, NULL),
-    TEXT("secret-also", KW_CONFIG_SECRET, alternate_secret, 0, "", "Additional secret to accept while you rotate the secret one node at a time", valid_secret, NULL),
+    TEXT("meta-secret", KW_CONFIG_SECRET, secret, KW_CONFIG_SHORT_NAME, "", "Shared secret that authenticates clients and other metadata nodes, at least 8 characters long. Required unless all bind addresses are loopback addresses", valid_secret, NULL),
+    TEXT("meta-secret-also", KW_CONFIG_SECRET, alternate_secret, KW_CONFIG_SHORT_NAME, "", "Additional secret to accept while you rotate the secret one node at a time", valid_secret, NULL),
     INT("heartbeat", heartbeat_ms, 0, "50", 10, 10000, "milliseconds", "Interval between the leader's heartbeats"),
     INT("election-timeout", election_timeout_ms, 0, "300", 50, 60000, "milliseconds", "Time without a heartbeat from the leader before a new election starts. Must be at least twice the heartbeat interval"),
     INT("disk-timeout", disk_timeout_ms, 0, "5000", 100, 600000, "milliseconds", "Exit if a write to the Raft log takes longer than this. A leader with a stalled disk stops sending heartbeats earlier, after election-timeout, so that another node takes over"),
@@ -123,7 +123,7 @@ static int check_secret(const struct kw_meta_settings *settings, char *why, size
         if (is_loopback(at.host, at.len)) continue;
         return kw_error_explain(
             KW_EINVALID, why, why_size,
-            "'secret' is not set, but 'bind' includes the non-loopback address %.*s. Set the same secret of at "
+            "'meta-secret' is not set, but 'bind' includes the non-loopback address %.*s. Set the same secret of at "
             "least %d characters on all metadata nodes and proxies, or bind only to loopback addresses.",
             (int)at.len, at.host, SECRET_MIN);
     }
@@ -238,7 +238,7 @@ int kw_meta_settings_check(const struct kw_meta_settings *settings, struct kw_me
 const struct kw_config_topic kw_meta_settings_topics[] = {
     {"Identity and membership", "id cluster-name peers join"},
     {"Network", "bind port raft-port announce maxclients"},
-    {"Authentication", "secret secret-also"},
+    {"Authentication", "meta-secret meta-secret-also"},
     {"Raft and storage", "dir heartbeat election-timeout disk-timeout snapshot-entries"},
     {"Quotas", "lock-quota lock-prefix-quota lock-prefix-user-quota"},
     {"Redis nodes", "cluster-nodes cluster-username cluster-password"},

@@ -457,7 +457,7 @@ static const char *find_obstacle(const struct kw_restart *restart) {
         return "It is disabled, because 'hot-restart-timeout' is 0. Restart the proxy, or replace its container.";
     if (getpid() == 1) return "The proxy is process 1, so its container would stop. Replace the container instead.";
     if (!kw_config_is_repeatable(restart->server->cfg))
-        return "The configuration came from standard input or a pipe, and cannot be read again. Restart the proxy.";
+        return "The configuration came from a pipe, and cannot be read again. Restart the proxy.";
     return restart->hooks.obstacle(restart->hooks.ctx);
 }
 

@@ -67,7 +67,7 @@ def test_installed_collection(tmp_path):
         assert done.returncode == 0, done.stdout + done.stderr
 
     shutil.copytree(ANSIBLE, tmp_path / "source")
-    (tmp_path / "source/inventory.yml").write_text("keyway_secret: private")
+    (tmp_path / "source/inventory.yml").write_text("keyway_meta_secret: private")
     run("ansible-galaxy", "collection", "build", "source")
     run("ansible-galaxy", "collection", "install", *tmp_path.glob("*.tar.gz"))
     assert not (tmp_path / "ansible_collections/keyway/keyway/inventory.yml").exists()
@@ -98,7 +98,7 @@ def test_incomplete_backup_has_no_manifest(tmp_path):
         "ansible_python_interpreter": "/usr/bin/python3",
         "keyway_cli_environment": {"PATH": f"{tmp_path}:/usr/bin:/bin"},
         "keyway_meta_nodes": "unused",
-        "keyway_redis_user": "unused",
+        "keyway_cluster_username": "unused",
         "keyway_set": str(backup),
     }
     tasks = [{"import_tasks": str(ANSIBLE / "roles/keyway_cluster/tasks/backup.yml")}]

@@ -13,8 +13,8 @@ import pytest
 yaml = pytest.importorskip("yaml")  # Installed with ansible-core.
 
 ANSIBLE = pathlib.Path(__file__).resolve().parents[2] / "ansible"
-INPUTS = {"keyway_secret", "keyway_redis_password", "keyway_requirepass", "keyway_requirepass_also", "keyway_proxy_password"}
-INPUTS |= {"source_password", "old_secret", "old_redis_password", "keyway_proxy_settings", "keyway_meta_settings", "keyway_redis_settings"}
+INPUTS = {"keyway_meta_secret", "keyway_cluster_password", "keyway_requirepass", "keyway_requirepass_also", "keyway_proxy_password"}
+INPUTS |= {"keyway_source_password", "old_meta_secret", "old_cluster_password", "keyway_proxy_settings", "keyway_meta_settings", "keyway_redis_settings"}
 INPUTS |= {"keyway_sentinel_password"}
 COMMANDS = ("command", "shell", "script", "raw")
 
@@ -73,16 +73,16 @@ def all_tasks():
 def test_no_task_exposes_a_secret():
     tasks = all_tasks()
     secrets = secret_variables([task for _, task in tasks])
-    assert {"keyway_redis_password_also", "keyway_rotation"} <= secrets
+    assert {"keyway_cluster_password_also", "keyway_rotation"} <= secrets
     assert [f"{path.relative_to(ANSIBLE)}: {task.get('name')}: {leak}" for path, task in tasks for leak in leaks(task, secrets)] == []
 
 
 @pytest.mark.parametrize(
     "task",
     [
-        {"ansible.builtin.command": "true", "environment": {"A": "{{ keyway_secret }}"}, "no_log": True},
-        {"ansible.builtin.shell": {"cmd": "echo {{ keyway_secret | hash('sha256') }}"}, "no_log": True},
-        {"ansible.builtin.shell": {"cmd": "cat", "stdin": "{{ keyway_secret }}"}},
+        {"ansible.builtin.command": "true", "environment": {"A": "{{ keyway_meta_secret }}"}, "no_log": True},
+        {"ansible.builtin.shell": {"cmd": "echo {{ keyway_meta_secret | hash('sha256') }}"}, "no_log": True},
+        {"ansible.builtin.shell": {"cmd": "cat", "stdin": "{{ keyway_meta_secret }}"}},
         {"ansible.builtin.template": {"src": "meta.conf.j2"}},
     ],
     ids=["environment", "command", "stdin", "template"],

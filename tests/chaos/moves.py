@@ -181,7 +181,7 @@ class Run(failover.Run):
         return ["rebalance", "--large"]
 
     def cli(self, args):
-        env = dict(os.environ, KEYWAY_SECRET=SECRET)
+        env = dict(os.environ, KEYWAY_META_SECRET=SECRET)
         argv = [harness.bin_path("keyway-cli")] + args + ["--meta", ",".join(self.meta.addresses())]
         self.command = subprocess.Popen(argv, env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT)
         moved = None
@@ -227,7 +227,7 @@ class Run(failover.Run):
     def pause(self):
         for args in (["ops", "pause"], ["ops", "resume"]):
             argv = [harness.bin_path("keyway-cli")] + args + ["--meta", ",".join(self.meta.addresses())]
-            subprocess.run(argv, env=dict(os.environ, KEYWAY_SECRET=SECRET), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, timeout=60)
+            subprocess.run(argv, env=dict(os.environ, KEYWAY_META_SECRET=SECRET), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, timeout=60)
             time.sleep(self.rng.uniform(0, 0.5))
 
     # ---- one topology change with one fault

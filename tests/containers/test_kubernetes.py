@@ -112,7 +112,7 @@ class Release:
         error = self.try_upgrade(changes, "--wait", "--wait-for-jobs", "--timeout=10m")
         assert not error, error + self.logs()
         self.values.update(changes)
-        self.password = self.secret()["client-password"]
+        self.password = self.secret()["requirepass"]
 
     def revision(self):
         return json.loads(kube.call("helm", "status", self.name, "--output=json").stdout)["version"]
@@ -366,7 +366,7 @@ class TestUpdates(ReleaseTest):
     def test_passwords_are_rotated_without_errors(self):
         """Each step also restarts every pod."""
         release, old, first = self.release, self.release.secret(), self.release.revision()
-        new = {"auth.clientPassword": "new client", "auth.clusterPassword": 'new "cluster" $password', "auth.metaSecret": "new secret"}
+        new = {"auth.requirepass": "new client", "auth.clusterPassword": 'new "cluster" $password', "auth.metaSecret": "new secret"}
         for name in ("auth.clusterPassword", "auth.metaSecret"):
             for rotation in ("", "switch"):
                 self.assertIn("Rotate it with three upgrades", release.try_upgrade({name: new[name], "auth.rotation": rotation}))
@@ -376,7 +376,7 @@ class TestUpdates(ReleaseTest):
             self.assertIn("has not reached all pods", release.try_upgrade({**new, "auth.rotation": "switch"}))
             for rotation in ("accept", "switch", ""):
                 release.upgrade({**new, "auth.rotation": rotation})
-        servers = ((7379, "proxy", "client-password"), (6379, "shards", "cluster-password"), (7380, "meta", "meta-secret"))
+        servers = ((7379, "proxy", "requirepass"), (6379, "shards", "cluster-password"), (7380, "meta", "meta-secret"))
         for port, component, key in servers:
             for pod in release.pods(component):
                 with Client(port, address_of(pod)) as c:

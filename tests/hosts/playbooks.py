@@ -35,7 +35,7 @@ def new_hosts(count, by_mitogen=()):
         pytest.skip("the test hosts need root privileges and namespaces")
     for state in (SECRETS, SETTINGS, BY_MITOGEN):
         state.clear()
-    SECRETS.update(keyway_secret="metadata " + MARKER, keyway_redis_password='no"des # $1 \\ ' + MARKER, keyway_requirepass=CLIENT_PASSWORD)
+    SECRETS.update(keyway_meta_secret="metadata " + MARKER, keyway_cluster_password='no"des # $1 \\ ' + MARKER, keyway_requirepass=CLIENT_PASSWORD)
     BY_MITOGEN.update(by_mitogen)
     hosts.down()
     # SSH connections that are left over from an earlier run would hang, so use a new directory for them.
@@ -157,7 +157,7 @@ def cli(*args):
     first = next(host for host in hosts.all_hosts() if host.pid())
     if "keyway_tls" in SETTINGS:
         args += tuple("--tls --cacert {0}/ca.crt --cert {0}/host.crt --key {0}/host.key".format("/etc/keyway-tls").split())
-    login = ("KEYWAY_SECRET=" + SECRETS["keyway_secret"], "KEYWAY_CLUSTER_PASSWORD=" + SECRETS["keyway_redis_password"])
+    login = ("KEYWAY_META_SECRET=" + SECRETS["keyway_meta_secret"], "KEYWAY_CLUSTER_PASSWORD=" + SECRETS["keyway_cluster_password"])
     return hosts.text_of(*first.inside("env", *login, "keyway-cli", *args, "--meta", first.address + ":7380"))
 
 

@@ -36,7 +36,7 @@ def write_inventory(**settings):
 
 
 def node(host, *args):
-    return redis("--user", "keyway", *args, host=host.address, port=6379, password=SECRETS["keyway_redis_password"])
+    return redis("--user", "keyway", *args, host=host.address, port=6379, password=SECRETS["keyway_cluster_password"])
 
 
 def proxy(*args):
@@ -122,11 +122,11 @@ def valkey_from_package_files():
 
 
 def changed_credentials():
-    is_rejected(*REDIS, "-e", variables_file(keyway_redis_password="changed " + MARKER), error="run rotate_secrets.yml")
-    is_rejected(*META, "-e", variables_file(keyway_secret="changed " + MARKER), error="run rotate_secrets.yml")
+    is_rejected(*REDIS, "-e", variables_file(keyway_cluster_password="changed " + MARKER), error="run rotate_secrets.yml")
+    is_rejected(*META, "-e", variables_file(keyway_meta_secret="changed " + MARKER), error="run rotate_secrets.yml")
     for component in (META, PROXY):
-        is_rejected(*component, "-e", variables_file(keyway_redis_password="changed " + MARKER), error="run rotate_secrets.yml")
-    is_rejected("rotate_secrets.yml", "-e", variables_file(old_redis_password="wrong " + MARKER), error="Check 'old_redis_password'")
+        is_rejected(*component, "-e", variables_file(keyway_cluster_password="changed " + MARKER), error="run rotate_secrets.yml")
+    is_rejected("rotate_secrets.yml", "-e", variables_file(old_cluster_password="wrong " + MARKER), error="Check 'old_cluster_password'")
 
 
 def harmful_arguments():
@@ -345,8 +345,8 @@ def attach():
 
 
 def rotate():
-    old = variables_file(old_secret=SECRETS["keyway_secret"], old_redis_password=SECRETS["keyway_redis_password"])
-    SECRETS.update(keyway_secret="another " + MARKER, keyway_redis_password="it's new " + MARKER)
+    old = variables_file(old_meta_secret=SECRETS["keyway_meta_secret"], old_cluster_password=SECRETS["keyway_cluster_password"])
+    SECRETS.update(keyway_meta_secret="another " + MARKER, keyway_cluster_password="it's new " + MARKER)
     write_inventory()
     converges("rotate_secrets.yml", "-e", old, kill_at=["Apply the passwords", "Restart the outdated services on", "Write the progress file"])
     hosts.run(*H2.inside("rm", "/var/cache/keyway/rotation"))  # as if a run was killed before this host recorded its progress

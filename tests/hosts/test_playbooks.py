@@ -101,7 +101,7 @@ def interrupted():
     play(*args, error="masked")
     hosts.run(*host.inside("systemctl", "--quiet", "unmask", "redis-server"))
     play(*args)
-    node = {"host": host.address, "port": 6379, "password": SECRETS["keyway_redis_password"]}
+    node = {"host": host.address, "port": 6379, "password": SECRETS["keyway_cluster_password"]}
     assert redis("--user", "keyway", "CONFIG", "GET", "maxmemory", **node).split() == ["maxmemory", str(100 << 20)]
     wait_healthy()
     assert "healthy" in play("status.yml")[1]
@@ -207,7 +207,7 @@ def import_standalone():
     with subprocess.Popen(argv, stdout=subprocess.DEVNULL) as server:
         try:
             wait_for(lambda: redis("SET", "old", "value", **old) == "OK", "a single Redis")
-            play("import.yml", "-e", "source=%(host)s:%(port)d into=5 switch=yes" % old, "-e", variables_file(source_password=old["password"]))
+            play("import.yml", "-e", "source=%(host)s:%(port)d into=5 switch=yes" % old, "-e", variables_file(keyway_source_password=old["password"]))
             assert hosts.text_of(*hosts.Host("h4").inside("grep", "-c", "source-password", "/run/keyway-ansible/credentials.conf")) == "0\n"
             assert redis("-n", 5, "GET", "old") == "value" and redis("SET", "late", 1, **old) != "OK"
         finally:
@@ -221,8 +221,8 @@ def adopt():
 
 
 def rotate():
-    old = {"old_secret": SECRETS["keyway_secret"], "old_redis_password": SECRETS["keyway_redis_password"]}
-    SECRETS.update(keyway_secret="another " + MARKER, keyway_redis_password="it's new " + MARKER)
+    old = {"old_meta_secret": SECRETS["keyway_meta_secret"], "old_cluster_password": SECRETS["keyway_cluster_password"]}
+    SECRETS.update(keyway_meta_secret="another " + MARKER, keyway_cluster_password="it's new " + MARKER)
     SECRETS.update(keyway_requirepass="next-" + MARKER, keyway_requirepass_also=CLIENT_PASSWORD)
     write_inventory(FIRST)
     play("rotate_secrets.yml", "-e", variables_file(**old))
@@ -230,9 +230,9 @@ def rotate():
     wait_healthy()
     first = hosts.Host("h1").address
     assert redis("PING", password=SECRETS["keyway_requirepass"]) == "PONG"
-    assert "NOAUTH" in redis("KEYWAY", "OPS", host=first, port=7380, password=old["old_secret"])
+    assert "NOAUTH" in redis("KEYWAY", "OPS", host=first, port=7380, password=old["old_meta_secret"])
     for user in ("keyway", "keyway-client"):
-        assert "NOAUTH" in redis("--user", user, "PING", host=first, port=6379, password=old["old_redis_password"]), user
+        assert "NOAUTH" in redis("--user", user, "PING", host=first, port=6379, password=old["old_cluster_password"]), user
 
 
 def issue_certificates(authority, name):

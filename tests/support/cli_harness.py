@@ -31,9 +31,9 @@ class CliTest(unittest.TestCase):
 
     def cli(self, *args, secret=meta_harness.SECRET, meta=None, env=None, stdin=subprocess.DEVNULL, **kw):
         environment = dict(os.environ, **(env or {}))
-        environment.pop("KEYWAY_SECRET", None)
+        environment.pop("KEYWAY_META_SECRET", None)
         if secret is not None:
-            environment["KEYWAY_SECRET"] = secret
+            environment["KEYWAY_META_SECRET"] = secret
         argv = [bin_path("keyway-cli")] + [str(a) for a in args]
         if meta is not False:
             argv += ["--meta", ",".join(meta or self.meta.addresses())]

@@ -101,7 +101,7 @@ class MetaNode:
             **harness.LOGIN,
         }
         if self.secret:
-            settings["secret"] = self.secret
+            settings["meta-secret"] = self.secret
         settings.update(self.directives)
         return [self.program] + harness.directive_args(settings)
 

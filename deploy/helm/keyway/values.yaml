@@ -16,14 +16,14 @@ clusterDomain: cluster.local
 handoverSeconds: 300
 
 auth:
-  # A Secret with the keys client-password, cluster-password and meta-secret, and metrics-password for a PodMonitor.
+  # A Secret with the keys requirepass, cluster-password and meta-secret, and metrics-password for a PodMonitor.
   # If this is empty, the chart creates one.
   # Set it if you use `helm template` or a GitOps tool, which would generate new passwords on every run.
   existingSecret: ""
   # With false, every pod that can reach the proxies has full access to the data.
   requireClientPassword: true
   # Each is generated once if it is empty. The password of an external cluster is never generated.
-  clientPassword: ""
+  requirepass: ""
   clusterPassword: ""
   metaSecret: ""
   metricsPassword: ""

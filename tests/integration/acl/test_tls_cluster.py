@@ -32,7 +32,7 @@ class TlsEverywhere(harness.ProxyTest):
     @classmethod
     def cli(cls, *args, succeeds=True, **env):
         argv = [harness.bin_path("keyway-cli"), *map(str, args)]
-        env = {**os.environ, "KEYWAY_SECRET": meta_harness.SECRET, **env}
+        env = {**os.environ, "KEYWAY_META_SECRET": meta_harness.SECRET, **env}
         done = subprocess.run(argv, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, env=env, cwd=cls.cluster.dir)
         assert succeeds is None or (done.returncode == 0) == succeeds, "%s ended with %d: %s" % (args, done.returncode, done.stdout)
         assert "Sanitizer" not in done.stdout, done.stdout

@@ -59,11 +59,19 @@ class TestEnvironment(unittest.TestCase):
         def directives(port):
             raft_port = free_port()
             peers = "7=127.0.0.1:%d:%d" % (port, raft_port)
-            return {"id": 7, "raft-port": raft_port, "peers": peers, "secret": "long enough", "failover": "no", "dir": "data"}
+            return {"id": 7, "raft-port": raft_port, "peers": peers, "meta-secret": "long enough", "failover": "no", "dir": "data"}
 
         c, _ = self.start("keyway-meta", directives, password="long enough")
         self.assertEqual(c("CONFIG", "GET", "failover"), [b"failover", b"no"])
         self.assertEqual(c("CONFIG", "GET", "id"), [b"id", b"7"])
+
+    def test_metadata_node_accepts_the_short_name_of_its_secret(self):
+        def directives(port, **more):
+            return {"peers": "1=127.0.0.1:%d:%d" % (port, free_port()), **more}
+
+        for more, args in (({"secret": "long enough"}, ()), ({}, ("--secret", "long enough"))):
+            c, _ = self.start("keyway-meta", lambda port: directives(port, **more), *args, password="long enough")
+            self.assertEqual(c("CONFIG", "GET", "meta-secret"), [b"meta-secret", b"(redacted)"])
 
     def test_every_directive_is_read_and_an_error_names_the_variable(self):
         """No directive accepts a value of this length."""

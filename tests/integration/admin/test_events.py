@@ -274,7 +274,7 @@ class Service(EventsTest):
         start, path = self.last_id(), os.path.join(harness.temp_dir("events"), "out")
         argv = [harness.bin_path("keyway-cli"), "events", "--follow", "--count", "1", "--json", "--meta", ",".join(self.meta.addresses())]
         with open(path, "w") as out:
-            follower = harness.spawn(argv, out, subprocess.DEVNULL, env=dict(os.environ, KEYWAY_SECRET=SECRET))
+            follower = harness.spawn(argv, out, subprocess.DEVNULL, env=dict(os.environ, KEYWAY_META_SECRET=SECRET))
         self.addCleanup(harness.stop_process, follower)
 
         def printed():

@@ -171,7 +171,7 @@ class Deployment(harness.ProxyTest):
 
     def test_cli_merges_samples_from_all_proxies(self):
         def cli(*args):
-            env = dict(os.environ, KEYWAY_SECRET=SECRET, KEYWAY_REQUIREPASS=SECRET)
+            env = dict(os.environ, KEYWAY_META_SECRET=SECRET, KEYWAY_REQUIREPASS=SECRET)
             return self.run_tool(harness.bin_path("keyway-cli"), *args, "--meta", self.meta.wait_leader().addr, env=env)
 
         c, other = self.client(), self.enterContext(self.start_proxy(self.settings).client())

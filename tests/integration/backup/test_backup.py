@@ -156,7 +156,7 @@ class BackupTest(CliTest):
     def start(self, command, deployment):
         words = (command, str(self.directory)) if isinstance(command, str) else command
         argv = [bin_path("keyway-cli"), *words, "--meta", ",".join(deployment.meta.addresses())]
-        process = subprocess.Popen(argv, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, env={**os.environ, "KEYWAY_SECRET": SECRET})
+        process = subprocess.Popen(argv, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, env={**os.environ, "KEYWAY_META_SECRET": SECRET})
         self.addCleanup(process.communicate)
         self.addCleanup(process.kill)
         return process
@@ -459,7 +459,7 @@ class BackupAndRestore(BackupTest):
     def test_documented_commands(self):
         self.write_keys()
         expected = self.source.contents()
-        environment = {**os.environ, "KEYWAY_SECRET": SECRET, "META": ",".join(self.source.meta.addresses())}
+        environment = {**os.environ, "KEYWAY_META_SECRET": SECRET, "META": ",".join(self.source.meta.addresses())}
         for heading in ("Back up", "Restore"):
             script = "\n".join(block.text for block in docs.blocks("operate/backup.md", "sh", heading))
             script = script.replace("keyway-cli", bin_path("keyway-cli"))

@@ -74,7 +74,7 @@ class Changes(AttachedTest):
 
     def start(self, *args, output=subprocess.PIPE):
         argv = [bin_path("keyway-cli"), *map(str, args)]
-        process = subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=output, stderr=output, text=True, env={**os.environ, "KEYWAY_SECRET": SECRET})
+        process = subprocess.Popen(argv, stdin=subprocess.DEVNULL, stdout=output, stderr=output, text=True, env={**os.environ, "KEYWAY_META_SECRET": SECRET})
         self.addCleanup(process.communicate)
         self.addCleanup(process.kill)
         return process

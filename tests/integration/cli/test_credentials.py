@@ -140,7 +140,8 @@ class Logins(CliTest):
         args = ["families", "list", "--port", self.start_proxy().port, "--credentials"]
         other_user = {"KEYWAY_PROXY_USER": "bob", "KEYWAY_PROXY_PASSWORD": "his"}
         self.assertSuccess(self.cli(*args, credentials("proxy-password clients"), meta=False, env=other_user))
-        self.assertSuccess(run(*args, credentials("proxy-username default\nproxy-password clients")))
+        self.assertSuccess(self.cli(*args, credentials("requirepass clients"), meta=False, env=other_user))
+        self.assertSuccess(run(*args, credentials("requirepass wrong\nproxy-username default\nproxy-password clients")))
         self.assertExit(run(*args, credentials("proxy-username bob\nproxy-password clients")), FAILED, "WRONGPASS")
 
     def test_logins_in_urls(self):

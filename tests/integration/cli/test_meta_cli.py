@@ -88,7 +88,7 @@ class Status(CliTest):
             argv = [bin_path("keyway-cli"), "status", "--json", "--meta", ",".join(self.meta.addresses())]
 
             def run(argv):
-                done = subprocess.run(argv, stdout=subprocess.PIPE, env=dict(os.environ, KEYWAY_SECRET=meta_harness.SECRET), timeout=60)
+                done = subprocess.run(argv, stdout=subprocess.PIPE, env=dict(os.environ, KEYWAY_META_SECRET=meta_harness.SECRET), timeout=60)
                 return done.stdout if done.returncode == HEALTHY else None
 
             shown = wait_until(lambda: run(argv), what="a healthy status")
@@ -161,7 +161,7 @@ class Status(CliTest):
     def test_watch_plain(self):
         argv = [bin_path("keyway-cli"), "status", "--watch", "--json", "--meta", ",".join(self.meta.addresses())]
         read, write = os.pipe()
-        proc = harness.spawn(argv, write, subprocess.DEVNULL, env=dict(os.environ, KEYWAY_SECRET=meta_harness.SECRET))
+        proc = harness.spawn(argv, write, subprocess.DEVNULL, env=dict(os.environ, KEYWAY_META_SECRET=meta_harness.SECRET))
         os.close(write)
         with os.fdopen(read) as out:
             states = []
@@ -176,7 +176,7 @@ class Status(CliTest):
         master_fd, slave_fd = pty.openpty()
         fcntl.ioctl(slave_fd, termios.TIOCSWINSZ, struct.pack("HHHH", 12, 80, 0, 0))
         argv = [bin_path("keyway-cli"), "status", "--watch", "--meta", ",".join(self.meta.addresses())]
-        proc = harness.spawn(argv, slave_fd, subprocess.DEVNULL, env=dict(os.environ, KEYWAY_SECRET=meta_harness.SECRET))
+        proc = harness.spawn(argv, slave_fd, subprocess.DEVNULL, env=dict(os.environ, KEYWAY_META_SECRET=meta_harness.SECRET))
         os.close(slave_fd)
         os.set_blocking(master_fd, False)
         screen = bytearray()
@@ -749,7 +749,7 @@ class Backup(CliTest):
 
         read, write = os.pipe()  # the file size limit must not apply to the output
         argv = [bin_path("keyway-cli"), "meta", "backup", path, "--force", "--meta", self.meta.addresses()[0]]
-        env = dict(os.environ, KEYWAY_SECRET=meta_harness.SECRET)
+        env = dict(os.environ, KEYWAY_META_SECRET=meta_harness.SECRET)
         proc = subprocess.Popen(argv, stdout=write, stderr=write, env=env, preexec_fn=no_space)
         os.close(write)
         with os.fdopen(read) as out:

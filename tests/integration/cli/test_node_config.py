@@ -157,8 +157,8 @@ def test_ansible_role(tmp_path):
         "keyway_ip": "10.0.0.1",
         "keyway_redis_own_nodes": [{"service": "node", "port": 6379}],
         "keyway_redis_maxmemory": "1gb",
-        "keyway_redis_password": "{{ lookup('env', 'PASSWORD') }}",
-        "keyway_redis_password_also": ALSO,
+        "keyway_cluster_password": "{{ lookup('env', 'PASSWORD') }}",
+        "keyway_cluster_password_also": ALSO,
     }
     roles = docs.REPO / "ansible/roles"
     files = [str(roles / name) for name in ("keyway_common/defaults/main.yml", "keyway_redis/defaults/main.yml", "keyway_redis/vars/main.yml")]

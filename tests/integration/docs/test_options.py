@@ -87,7 +87,7 @@ def test_page(page):
         "keyway-cli statuses",
         "keyway-cli meta lost",
         "sudo keyway-cli status \\\n  --jsonl",
-        "KEYWAY_SECRET=x build/bin/keyway-proxy --cluster-node 127.0.0.1:7000",
+        "KEYWAY_META_SECRET=x build/bin/keyway-proxy --cluster-node 127.0.0.1:7000",
     ],
 )
 def test_detects_a_wrong_command(code):

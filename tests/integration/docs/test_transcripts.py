@@ -80,7 +80,7 @@ def run_keyway_cli(cluster, command):
     meta = ",".join("%(host)s:%(port)d" % node for node in cluster.status()["meta"])
     args = shlex.split(command.replace(PROXY, f"127.0.0.1:{cluster.port}").replace(META, meta))
     assert os.path.basename(args[0]) == "keyway-cli", f"a transcript cannot run: {command}"
-    environment = dict(os.environ, KEYWAY_SECRET=cluster.secret())
+    environment = dict(os.environ, KEYWAY_META_SECRET=cluster.secret())
     return run_captured([harness.bin_path("keyway-cli"), *args[1:]], cwd=os.path.dirname(cluster.dir), env=environment).stdout
 
 

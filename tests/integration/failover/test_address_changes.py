@@ -99,7 +99,7 @@ class TestWithMetadataService(harness.ProxyTest):
         wait_until(lambda: other.calls("ping") > 60 and other.calls("info") > polls, 60, "the leader to poll the node")
         self.assertNotEqual(self.recorded().get(gone.id, {}).get("reachable"), 1)
         argv = [harness.bin_path("keyway-cli"), "node", "remove", other.addr, "--yes", "--meta", self.meta.nodes[0].addr]
-        done = subprocess.run(argv, env=dict(os.environ, KEYWAY_SECRET=SECRET), capture_output=True, text=True)
+        done = subprocess.run(argv, env=dict(os.environ, KEYWAY_META_SECRET=SECRET), capture_output=True, text=True)
         self.assertIn("both listed at that address", done.stderr)
         gone.start()
         self.wait_recovered()

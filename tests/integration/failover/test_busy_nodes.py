@@ -46,7 +46,7 @@ class BusyNodes(harness.ProxyTest):
 
     def cli(self, *args):
         argv = [harness.bin_path("keyway-cli"), *args, "--meta", self.meta.leader().addr]
-        return subprocess.run(argv, env={**os.environ, "KEYWAY_SECRET": SECRET}, capture_output=True, text=True, timeout=120)
+        return subprocess.run(argv, env={**os.environ, "KEYWAY_META_SECRET": SECRET}, capture_output=True, text=True, timeout=120)
 
     def configure(self, name, value):
         self.meta.leader()("CONFIG", "SET", name, value)

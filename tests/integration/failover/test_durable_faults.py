@@ -203,7 +203,7 @@ class Quorum(Base):
             wait_until(lambda: "may have more data" in c("KEYWAY", "FAILOVER", primary.addr, "FORCE").text, 30, "the warning")
             self.assertEqual(primary.info("keyway")["keyway_lease"], "waiting")
         command = [harness.bin_path("keyway-cli"), "failover", "1", "--force", "--to", primary.addr, "--meta", self.meta.leader().addr]
-        self.assertIn("Kept " + primary.addr, subprocess.check_output(command, env={**os.environ, "KEYWAY_SECRET": SECRET}, text=True))
+        self.assertIn("Kept " + primary.addr, subprocess.check_output(command, env={**os.environ, "KEYWAY_META_SECRET": SECRET}, text=True))
         self.assertIsNone(self.read(0))
 
 

@@ -744,7 +744,7 @@ class InSyncSet(Base):
             wait_until(lambda: "rejects writes" in repr(self.service.keyway("STATUS")), 30, "the service to report it")
             for command in ("status", "doctor"):
                 argv = [harness.bin_path("keyway-cli"), command, "--meta", self.service.addr]
-                done = subprocess.run(argv, env={**os.environ, "KEYWAY_SECRET": SECRET}, capture_output=True, text=True, timeout=60)
+                done = subprocess.run(argv, env={**os.environ, "KEYWAY_META_SECRET": SECRET}, capture_output=True, text=True, timeout=60)
                 self.assertEqual((done.returncode != 0, "lease file" in " ".join(done.stdout.split())), (True, True), done.stdout)
             os.unlink(path)
             self.assertEqual(direct("WAIT", 1, 30000), 1)
@@ -820,7 +820,7 @@ class InSyncSet(Base):
 
         def run(action, meta):
             argv = [harness.bin_path("keyway-cli"), "meta", action, path, "--meta", meta.leader().addr]
-            subprocess.run(argv, env={**os.environ, "KEYWAY_SECRET": SECRET}, check=True)
+            subprocess.run(argv, env={**os.environ, "KEYWAY_META_SECRET": SECRET}, check=True)
 
         run("backup", self.meta)
         self.crash_with_stale_replica()

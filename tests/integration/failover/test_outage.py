@@ -170,7 +170,7 @@ class Tools(Base):
             self.primary("SET", key, key)
 
     def start(self, *words):
-        environment = {**os.environ, "KEYWAY_SECRET": SECRET, "KEYWAY_META": ",".join(self.meta.addresses())}
+        environment = {**os.environ, "KEYWAY_META_SECRET": SECRET, "KEYWAY_META": ",".join(self.meta.addresses())}
         with open(self.folder / "output", "w") as output:
             process = subprocess.Popen([harness.bin_path("keyway-cli"), *words], stdout=output, stderr=output, cwd=self.folder, env=environment)
         self.addCleanup(process.wait)

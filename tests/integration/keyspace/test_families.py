@@ -393,7 +393,7 @@ class Live(harness.ProxyTest):
         c.ok("SET", "order:1:a", 1)
 
     def cli(self, *argv, code=0):
-        env = dict(os.environ, KEYWAY_SECRET=SECRET)
+        env = dict(os.environ, KEYWAY_META_SECRET=SECRET)
         done = subprocess.run([harness.bin_path("keyway-cli"), "families", *map(str, argv)], env=env, capture_output=True, text=True, timeout=60)
         self.assertEqual(done.returncode, code, done.stdout + done.stderr)
         return done.stdout + done.stderr

@@ -540,7 +540,7 @@ class Moves(MovesTest):
         gate, changes = self.enterContext(Gate(self.meta.leader().port)), []
         gate.on_reply = lambda request: b"\nchange\r" in request and not changes and changes.append(self.start_stalled_change(*SET))
         argv = [harness.bin_path("keyway-cli"), "backup", os.path.join(self.directory, "backup"), "--meta", gate.addr]
-        env = {**os.environ, "KEYWAY_SECRET": meta_harness.SECRET}
+        env = {**os.environ, "KEYWAY_META_SECRET": meta_harness.SECRET}
         with subprocess.Popen(argv, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, env=env) as backup:
             has_waited = any("the keys of a family are moving" in line for line in backup.stdout)
             self.allow_moves()
@@ -556,7 +556,7 @@ class Moves(MovesTest):
         gate, checks, changes = self.enterContext(Gate(self.meta.leader().port)), itertools.count(1), []
         gate.on_reply = lambda request: b"\nchange\r" in request and next(checks) == 2 and changes.append(self.start_stalled_change(*SET))
         argv = [harness.bin_path("keyway-cli"), "restore", directory, "--replace", "--meta", gate.addr]
-        env = {**os.environ, "KEYWAY_SECRET": meta_harness.SECRET}
+        env = {**os.environ, "KEYWAY_META_SECRET": meta_harness.SECRET}
         with subprocess.Popen(argv, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, env=env) as restore:
             any("the key families are being changed" in line for line in restore.stdout)
             self.allow_moves()

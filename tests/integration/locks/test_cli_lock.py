@@ -55,7 +55,7 @@ class LockCommand(CliTest):
 
     def test_watch_prints_each_change(self):
         args = [harness.bin_path("keyway-cli"), "lock", "watch", "seen", "--meta", ",".join(self.meta.addresses())]
-        env = {**os.environ, "KEYWAY_SECRET": meta_harness.SECRET}
+        env = {**os.environ, "KEYWAY_META_SECRET": meta_harness.SECRET}
         with subprocess.Popen(args, stdout=subprocess.PIPE, text=True, env=env) as watch:
             try:
                 self.assertIn("free", watch.stdout.readline())

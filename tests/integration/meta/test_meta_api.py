@@ -30,7 +30,7 @@ class Unauthenticated(MetaTest):
     def test_commands_require_authentication(self):
         c = self.connect_anonymous()
         for arguments in (("PING",), ("KEYWAY", "STATUS"), ("KEYWAY", "PUT", CONF, "a", "1"), ("NOSUCH", "x"), ("INFO",),
-                      ("SHUTDOWN",), ("KEYWAY", "WATCH"), ("COMMAND",), ("CONFIG", "GET", "secret")):
+                      ("SHUTDOWN",), ("KEYWAY", "WATCH"), ("COMMAND",), ("CONFIG", "GET", "meta-secret")):
             self.assertEqual(c(*arguments), ReplyError("NOAUTH Authentication required."), arguments)
         self.assertError(c("HELLO", "3"), "NOAUTH HELLO must be called")
         self.assertEqual(self.keyway("COUNT", CONF), 0)
@@ -697,13 +697,13 @@ class Process(MetaTest):
         self.assertEqual(self.run_once("--version")[:2], (0, "keyway-meta %s\n" % version))
         code, text, _ = self.run_once("--help")
         self.assertEqual(code, 0)
-        for name in ("id", "raft-port", "announce", "peers", "join", "dir", "cluster-name", "secret", "heartbeat", "election-timeout",
+        for name in ("id", "raft-port", "announce", "peers", "join", "dir", "cluster-name", "meta-secret", "heartbeat", "election-timeout",
                      "disk-timeout", "snapshot-entries", "maxclients", "cluster-username", "cluster-password", "loglevel", "pidfile"):
             self.assertIn(name, text)
 
     def test_rejects_invalid_settings(self):
-        self.assert_start_fails(self.node(bind="0.0.0.0"), 1, "'secret' is not set", "0.0.0.0")
-        self.assert_start_fails(self.node(bind=["127.0.0.1", "::"]), 1, "'secret' is not set")
+        self.assert_start_fails(self.node(bind="0.0.0.0"), 1, "'meta-secret' is not set", "0.0.0.0")
+        self.assert_start_fails(self.node(bind=["127.0.0.1", "::"]), 1, "'meta-secret' is not set")
         self.assert_start_fails(self.node(secret="short"), 1, "at least 8 characters")
         self.assert_start_fails(self.node(peers="2=127.0.0.1:7000"), 1, "'peers' does not include this node")
         self.assert_start_fails(self.node(peers="1=nowhere"), 1, "'peers' value '1=nowhere'")
@@ -1064,7 +1064,7 @@ class SecretRotation(MetaTest):
         new = "the next secret"
         for secret, also in ((SECRET, new), (new, SECRET), (new, "")):
             for node in self.meta.nodes:
-                node.secret, node.directives["secret-also"] = secret, also
+                node.secret, node.directives["meta-secret-also"] = secret, also
                 node.restart()
                 self.meta.followers()  # waits until all three are connected
                 with Client(node.port) as c:

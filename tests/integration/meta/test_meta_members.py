@@ -23,7 +23,7 @@ class MembersTest(MetaTest):
     def cli(self, *args):
         """Runs `keyway-cli meta` and returns its exit code and output."""
         argv = [bin_path("keyway-cli"), "meta", *map(str, args), "--meta", ",".join(n.addr for n in self.meta.running())]
-        env = dict(os.environ, KEYWAY_SECRET=SECRET)
+        env = dict(os.environ, KEYWAY_META_SECRET=SECRET)
         done = subprocess.run(argv, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, env=env, timeout=90 * harness.TIME_SCALE)
         return done.returncode, done.stdout
 

@@ -61,7 +61,7 @@ class RecoveryTest(unittest.TestCase):
 
     def cli(self, *args):
         argv = [harness.bin_path("keyway-cli"), *args, "--meta", self.node.addr]
-        result = subprocess.run(argv, env={**os.environ, "KEYWAY_SECRET": SECRET}, capture_output=True, text=True)
+        result = subprocess.run(argv, env={**os.environ, "KEYWAY_META_SECRET": SECRET}, capture_output=True, text=True)
         self.assertEqual(result.returncode, 0, result.stderr)
 
     def back_up(self):

@@ -79,7 +79,7 @@ class AtomicTest(unittest.TestCase):
         outputs = [self.meta.leader().log()]
         for command in (["ops", "watch"], ["events"]):
             argv = [harness.bin_path("keyway-cli"), *command, "--meta", self.meta.leader().addr]
-            outputs.append(subprocess.check_output(argv, env={**os.environ, "KEYWAY_SECRET": SECRET}, text=True))
+            outputs.append(subprocess.check_output(argv, env={**os.environ, "KEYWAY_META_SECRET": SECRET}, text=True))
         for output in outputs:
             self.assertIn("migrated individually, because " + reason, " ".join(output.split()))
 

@@ -138,7 +138,7 @@ class Migration(harness.ProxyTest):
         )
 
     def cli(self, *args):
-        env = dict(os.environ, KEYWAY_SECRET=SECRET)
+        env = dict(os.environ, KEYWAY_META_SECRET=SECRET)
         argv = [bin_path("keyway-cli")] + list(args) + ["--meta", ",".join(self.meta.addresses())]
         done = subprocess.run(argv, env=env, stdout=subprocess.PIPE, stderr=subprocess.PIPE, timeout=240)
         return done.returncode, done.stdout.decode(), done.stderr.decode()
@@ -338,7 +338,7 @@ class Migration(harness.ProxyTest):
         argv = [bin_path("keyway-cli"), "reshard", "--slots", "1", "--from", source["id"], "--to", target["id"], "--meta", self.meta.addresses()[0]]
         for typed, more, moved in ((b"\n", [], 0), (b"y\n", [], 1), (b"", ["--yes"], 2)):
             os.write(master_fd, typed)
-            code = subprocess.call(argv + more, env=dict(os.environ, KEYWAY_SECRET=SECRET), stdin=slave_fd, stdout=slave_fd, stderr=slave_fd, timeout=120)
+            code = subprocess.call(argv + more, env=dict(os.environ, KEYWAY_META_SECRET=SECRET), stdin=slave_fd, stdout=slave_fd, stderr=slave_fd, timeout=120)
             self.assertEqual((code, source["slots"] - self.share(source["id"])), (int(not moved), moved))
 
     def key_count(self, node):

@@ -86,7 +86,7 @@ class EmptyRestart(Base):
         self.wait_members(2)
         replicas = [arg for node in self.replicas for arg in ("--replica", node.addr)]
         repeat = ["shard", "add", self.primary.addr, *replicas, "--empty", "--meta", self.service.addr]
-        subprocess.run([harness.bin_path("keyway-cli"), *repeat], env={**os.environ, "KEYWAY_SECRET": SECRET}, check=True)
+        subprocess.run([harness.bin_path("keyway-cli"), *repeat], env={**os.environ, "KEYWAY_META_SECRET": SECRET}, check=True)
 
 
 class NewShard(Base):

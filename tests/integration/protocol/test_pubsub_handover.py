@@ -343,7 +343,7 @@ class Removal(HandoverBase):
         def replace():
             old = self.fail_over()
             argv = [harness.bin_path("keyway-cli"), "node", "remove", old.addr, "--yes", "--meta", self.meta.leader().addr]
-            env = {**os.environ, "KEYWAY_SECRET": SECRET}
+            env = {**os.environ, "KEYWAY_META_SECRET": SECRET}
             removal = harness.Worker(lambda: subprocess.run(argv, env=env, check=True, timeout=60, capture_output=True))
             # Like a proxy that has no subscribers and learns of the failover a second after the others.
             with self.cluster.primary_of(1).client() as subscriber, old.client() as publisher:

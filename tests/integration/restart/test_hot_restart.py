@@ -629,13 +629,15 @@ class Failures(RestartTest):
         open(os.path.join(os.path.dirname(self.link), "hang"), "w").close()
         self.check_clients_are_taken_back("stopped responding")
 
-    def test_configuration_from_standard_input(self):
+    def test_configuration_from_a_pipe(self):
         port = free_port()
-        with open(os.devnull, "r+") as null:
-            argv = [bin_path("keyway-proxy"), "-", "--port", str(port), "--metrics-port", "0", "--cluster-nodes", self.cluster.nodes[0].addr]
-            harness.spawn(argv, null, null, stdin=null)
+        reader, writer = os.pipe()
+        os.close(writer)
+        with open(os.devnull, "w") as null, open(reader) as pipe:
+            argv = [bin_path("keyway-proxy"), "/dev/stdin", "--port", str(port), "--metrics-port", "0", "--cluster-nodes", self.cluster.nodes[0].addr]
+            harness.spawn(argv, null, null, stdin=pipe)
         with wait_until(lambda: harness.Client(port)) as client:
-            self.assertIn("standard input", client("KEYWAY", "UPGRADE").text)
+            self.assertIn("from a pipe", client("KEYWAY", "UPGRADE").text)
 
     def test_unknown_format_is_rejected(self):
         ours, theirs = socket.socketpair()

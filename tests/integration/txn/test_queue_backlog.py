@@ -111,7 +111,7 @@ class QueueBacklog(harness.ProxyTest):
     def test_bullmq_during_a_family_move(self):
         def migrate():
             argv = [harness.bin_path("keyway-cli"), "families", "set", "bull", "bull:{*}:*", "--proxy", "127.0.0.1:%d" % self.proxy.port]
-            done = subprocess.run(argv, env={**os.environ, "KEYWAY_SECRET": meta_harness.SECRET}, capture_output=True, text=True)
+            done = subprocess.run(argv, env={**os.environ, "KEYWAY_META_SECRET": meta_harness.SECRET}, capture_output=True, text=True)
             self.addCleanup(self.client(), "KEYWAY", "FAMILY", "DEL", "bull", "FORCE")
             self.assertEqual(done.returncode, 0, done.stdout + done.stderr)
 

@@ -493,8 +493,8 @@ static void test_bad_args(void **state) {
                      "--daemonize", "--port", "1");
     assert_args_fail(
         f, KW_EINVALID,
-        "command line: unexpected argument 'x' (pass the configuration file first, then --directive value ...)", "-",
-        "x");
+        "command line: unexpected argument 'x' (pass the configuration file first, then --directive value ...)",
+        (char *)put_file(f, "k.conf", ""), "x");
     assert_args_fail(f, KW_EINVALID, "command line: missing directive name after '--'", "--", "x");
     assert_int_equal(load_args(f, "-h", "x"), KW_EINVALID);
     assert_int_equal(load_args(f, "--=", "x"), KW_EUNKNOWN);
@@ -507,20 +507,6 @@ static void test_unchanged_string_keeps_its_address(void **state) {
     const char *borrowed = f->set.password;
     assert_int_equal(kw_config_set(f->cfg, "requirepass", "secret", &f->err), 0);
     assert_ptr_equal(f->set.password, borrowed);
-}
-
-static void test_stdin(void **state) {
-    struct fixture *f = *state;
-    char *file = (char *)put_file(f, "k.conf", "port 1\ntimeout 1\nworkers 1\n");
-    const char *input = put_file(f, "input", "timeout 2\nworkers 2\n");
-    int saved = dup(STDIN_FILENO);
-    assert_non_null(freopen(input, "r", stdin));
-    assert_int_equal(load_args(f, file, "--workers", "3", "-"), 0);
-    dup2(saved, STDIN_FILENO);
-    close(saved);
-    assert_int_equal(f->set.port, 1);
-    assert_int_equal(f->set.timeout, 2);
-    assert_int_equal(f->set.workers, 3);
 }
 
 /* ---- run time ---- */
@@ -993,7 +979,6 @@ int main(void) {
         CASE(test_args),
         CASE(test_bad_args),
         CASE(test_unchanged_string_keeps_its_address),
-        CASE(test_stdin),
         CASE(test_set),
         CASE(test_set_is_atomic),
         CASE(test_set_rolls_back),

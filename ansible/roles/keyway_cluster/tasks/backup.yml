@@ -24,7 +24,7 @@
       ansible.builtin.shell:
         cmd: |
           set -e
-          keyway-cli backup . --username {{ keyway_redis_user }} --meta {{ keyway_meta_nodes }} >&2
+          keyway-cli backup . --username {{ keyway_cluster_username }} --meta {{ keyway_meta_nodes }} >&2
           chown --reference=. ./*
           ls shard-*.rdb
         chdir: "{{ keyway_cluster_stage }}"

@@ -13,7 +13,7 @@
 
 - name: Remove shards that have no remaining nodes
   ansible.builtin.command: >-
-    keyway-cli shard remove {{ item.address }} --large --username {{ keyway_redis_user }} --meta {{ keyway_meta_nodes }}
+    keyway-cli shard remove {{ item.address }} --large --username {{ keyway_cluster_username }} --meta {{ keyway_meta_nodes }}
   environment: "{{ keyway_cli_environment }}"
   loop: "{{ keyway_cluster_shards_now }}"
   loop_control:
@@ -34,7 +34,7 @@
 
 - name: Remove replicas
   ansible.builtin.command: >-
-    keyway-cli node remove {{ item.1 }} --yes --username {{ keyway_redis_user }} --meta {{ keyway_meta_nodes }}
+    keyway-cli node remove {{ item.1 }} --yes --username {{ keyway_cluster_username }} --meta {{ keyway_meta_nodes }}
   environment: "{{ keyway_cli_environment }}"
   loop: "{{ keyway_cluster_shards_now | product(keyway_cluster_leaving) }}"
   loop_control:

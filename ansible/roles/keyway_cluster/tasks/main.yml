@@ -18,7 +18,7 @@
 - name: Create the cluster
   ansible.builtin.command: >-
     keyway-cli create {{ keyway_cluster_wanted.values() | map('first') | join(' ') }}
-    --username {{ keyway_redis_user }} --meta {{ keyway_meta_nodes }}
+    --username {{ keyway_cluster_username }} --meta {{ keyway_meta_nodes }}
   environment: "{{ keyway_cli_environment }}"
   changed_when: true
   when: keyway_cluster_known | length == 0
@@ -27,7 +27,7 @@
   ansible.builtin.command: >-
     keyway-cli shard add {{ item | first }}
     {% for replica in item[1:] %}--replica {{ replica }} {% endfor %}{{ '' if keyway_rebalance | bool else '--empty' }}
-    --username {{ keyway_redis_user }} --meta {{ keyway_meta_nodes }}
+    --username {{ keyway_cluster_username }} --meta {{ keyway_meta_nodes }}
   environment: "{{ keyway_cli_environment }}"
   loop: "{{ keyway_cluster_wanted.values() | list }}"
   changed_when: true
@@ -36,7 +36,7 @@
 - name: Add new replicas
   ansible.builtin.command: >-
     keyway-cli node add {{ item.1 }} --replica-of {{ (item.0.all | intersect(keyway_cluster_known) + [item.0.all | first]) | first }}
-    --username {{ keyway_redis_user }} --meta {{ keyway_meta_nodes }}
+    --username {{ keyway_cluster_username }} --meta {{ keyway_meta_nodes }}
   environment: "{{ keyway_cli_environment }}"
   loop: "{{ keyway_members_of_shards | subelements('all') }}"
   changed_when: true

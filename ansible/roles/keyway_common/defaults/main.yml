@@ -12,8 +12,8 @@ keyway_redis_server: redis
 
 # The metadata secret (at least 8 characters), the Redis password, and the password for clients.
 # All three are required, but see keyway_proxy_open.
-keyway_secret: ""
-keyway_redis_password: ""
+keyway_meta_secret: ""
+keyway_cluster_password: ""
 keyway_requirepass: ""
 # A second client password that the proxies accept during a rotation.
 keyway_requirepass_also: ""
@@ -30,7 +30,7 @@ keyway_tls_folder: /etc/keyway-tls
 keyway_address: ""
 
 # ACL user that Keyway uses on the Redis nodes. The keyway_redis role creates it and disables the default user.
-keyway_redis_user: keyway
+keyway_cluster_username: keyway
 
 keyway_redis_port: 6379
 keyway_meta_port: 7380
@@ -59,8 +59,8 @@ keyway_cli_environment:
 
 # Shell command that logs in to keyway_node, which is an item of keyway_redis_own_nodes, or else to this host's first node.
 keyway_redis_cli: >-
-  REDISCLI_AUTH="$(cat {{ keyway_credentials_dir }}/redis-password)"
-  {{ keyway_redis_server }}-cli -e -h {{ keyway_ip }} -p {{ (keyway_node | default(keyway_redis_own_nodes[0])).port }} --user {{ keyway_redis_user }}
+  REDISCLI_AUTH="$(cat {{ keyway_credentials_dir }}/cluster-password)"
+  {{ keyway_redis_server }}-cli -e -h {{ keyway_ip }} -p {{ (keyway_node | default(keyway_redis_own_nodes[0])).port }} --user {{ keyway_cluster_username }}
   {{ keyway_tls and '--tls --cacert {0}/ca.crt --cert {0}/host.crt --key {0}/host.key'.format(keyway_tls_folder) }}
 
 # For the `rescue` section of a task with no_log: its error message, without its arguments.

@@ -136,7 +136,7 @@ class Service:
     def node_info(self, address, user):
         """Logs in to a Redis node with the inventory's password, and returns the fields of INFO."""
         host, _, port = address.rpartition(":")
-        login = [word.encode() for word in ("AUTH", user, read(self.plan["directory"] + "/redis-password"))]
+        login = [word.encode() for word in ("AUTH", user, read(self.plan["directory"] + "/cluster-password"))]
         try:
             connection = socket.create_connection((host, port), QUERY_S)
             if os.environ["KEYWAY_TLS"] == "yes":
@@ -193,7 +193,7 @@ class Service:
 
     def changes_credentials(self):
         old, new = read(self.conf), read(self.source)
-        secret, user, password = (directive(old, name) != directive(new, name) for name in ("(?:meta-)?secret", "cluster-username", "cluster-password"))
+        secret, user, password = (directive(old, name) != directive(new, name) for name in ("meta-secret", "cluster-username", "cluster-password"))
         return self.pid() and (secret or ((user or password) and self.is_denied(directive(new, "cluster-username"))))
 
     def is_denied(self, user):
@@ -211,8 +211,8 @@ class Service:
             raise Failure(f"{self.name} has not been set up on this host. Run site.yml first.")
         if self.is_managed() and not self.phase and not self.plan["replaces_all"] and self.changes_credentials():
             raise Failure(f"The credentials of {self.name} differ from the inventory, and a restart would lock it out of the "
-                          "cluster. No changes were made. To change 'keyway_secret' or 'keyway_redis_password', run "
-                          "rotate_secrets.yml. 'keyway_redis_user' cannot change.")  # fmt: skip
+                          "cluster. No changes were made. To change 'keyway_meta_secret' or 'keyway_cluster_password', run "
+                          "rotate_secrets.yml. 'keyway_cluster_username' cannot change.")  # fmt: skip
         try:
             self.validate()
         except Failure as error:
@@ -379,7 +379,7 @@ class Redis(Service):
             try:
                 self.node_info(self.unit["address"], self.plan["user"])
             except NotYet as error:
-                raise Failure(f"Did not change the passwords of {self.name}, because {error}. Check 'old_redis_password'.") from None
+                raise Failure(f"Did not change the passwords of {self.name}, because {error}. Check 'old_cluster_password'.") from None
         for path, text in () if dry else self.files(new).items():
             write(path, text, self.owner())
         return new != old

@@ -8,15 +8,15 @@ argument_specs:
       keyway_packages:
         type: str
         description: Directory on the control node that contains the .deb files. If empty, packages come from apt.
-      keyway_secret:
+      keyway_meta_secret:
         type: str
         no_log: true
         description: Shared secret of the metadata service. At least 8 characters.
         required: true
-      keyway_redis_password:
+      keyway_cluster_password:
         type: str
         no_log: true
-        description: Password of keyway_redis_user on the Redis nodes.
+        description: Password of keyway_cluster_username on the Redis nodes.
         required: true
       keyway_requirepass:
         type: str
@@ -26,7 +26,7 @@ argument_specs:
         type: str
         choices: [redis, valkey]
         description: The server that the shards run.
-      keyway_redis_user:
+      keyway_cluster_username:
         type: str
         description: ACL user that Keyway uses on the Redis nodes.
       keyway_redis_port:

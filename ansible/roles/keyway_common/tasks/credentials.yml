@@ -12,11 +12,11 @@
           cd {{ keyway_credentials_dir }}
           IFS= read -r password
           printf %s "$password" >new.$$
-          mv new.$$ redis-password
+          mv new.$$ cluster-password
           cat >new.$$
           mv new.$$ credentials.conf
         stdin: |
-          {{ keyway_redis_password }}
+          {{ keyway_cluster_password }}
           {{ lookup('ansible.builtin.template', 'credentials.conf.j2') }}
       register: keyway_common_credentials_written
       changed_when: false

@@ -1,9 +1,9 @@
 - name: Check that the required credentials are set
   ansible.builtin.assert:
     that:
-      - keyway_secret | length >= 8
-      - keyway_redis_password | length > 0
-    fail_msg: Credentials are missing or too short. Set 'keyway_secret' (at least 8 characters) and 'keyway_redis_password'.
+      - keyway_meta_secret | length >= 8
+      - keyway_cluster_password | length > 0
+    fail_msg: Credentials are missing or too short. Set 'keyway_meta_secret' (at least 8 characters) and 'keyway_cluster_password'.
     quiet: true
   tags: [always]
 

@@ -17,12 +17,12 @@
   ansible.builtin.shell:
     cmd: |
       set -eo pipefail
-      hashes=$(grep -m 1 '^user {{ keyway_redis_user }} on ' {{ keyway_node.conf }} | grep -oE '#[0-9a-f]{64}' | tr '\n' ' ')
-      for user in {{ keyway_redis_user }} keyway-client; do
+      hashes=$(grep -m 1 '^user {{ keyway_cluster_username }} on ' {{ keyway_node.conf }} | grep -oE '#[0-9a-f]{64}' | tr '\n' ' ')
+      for user in {{ keyway_cluster_username }} keyway-client; do
         reply=$(echo "ACL SETUSER $user resetpass $hashes" | {{ keyway_redis_cli }})
         [ "$reply" = OK ] || { echo "Cannot change the password of the Redis user $user: $reply" >&2; exit 1; }
       done
-      {{ keyway_redis_cli }} -x CONFIG SET masterauth <{{ keyway_credentials_dir }}/redis-password
+      {{ keyway_redis_cli }} -x CONFIG SET masterauth <{{ keyway_credentials_dir }}/cluster-password
     executable: /bin/bash
   loop: "{{ keyway_redis_own_nodes }}"
   loop_control: { loop_var: keyway_node, label: "{{ keyway_node.address }}" }

@@ -10,14 +10,14 @@
           cd {{ keyway_credentials_dir }}
           IFS= read -r KEYWAY_CLUSTER_PASSWORD
           IFS= read -r KEYWAY_CLUSTER_PASSWORD_ALSO
-          export KEYWAY_CLUSTER_PASSWORD KEYWAY_CLUSTER_PASSWORD_ALSO KEYWAY_CLUSTER_USERNAME={{ keyway_redis_user | quote }}
+          export KEYWAY_CLUSTER_PASSWORD KEYWAY_CLUSTER_PASSWORD_ALSO KEYWAY_CLUSTER_USERNAME={{ keyway_cluster_username | quote }}
           echo '# Written by Ansible, role keyway_redis.' >new.$$
           keyway-cli node config --server {{ keyway_redis_server }}-server >>new.$$ {{ '|| true' if ansible_check_mode else '' }}
           cat >>new.$$
           mv new.$$ {{ keyway_node.service }}.conf
         stdin: |
-          {{ keyway_redis_password }}
-          {{ keyway_redis_password_also | default('') }}
+          {{ keyway_cluster_password }}
+          {{ keyway_cluster_password_also | default('') }}
           {{ lookup('ansible.builtin.template', 'keyway.conf.j2') }}
       loop: "{{ keyway_redis_own_nodes }}"
       loop_control: { loop_var: keyway_node }

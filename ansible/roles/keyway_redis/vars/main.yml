@@ -3,7 +3,7 @@ keyway_redis_plan:
   kind: redis
   units: "{{ keyway_redis_own_nodes }}"
   server: "{{ keyway_redis_server }}"
-  user: "{{ keyway_redis_user }}"
+  user: "{{ keyway_cluster_username }}"
   module: "{{ '/usr/lib/keyway/keyway.so' if keyway_redis_module | bool else '' }}"
   downtime: "{{ keyway_redis_downtime | bool }}"
 

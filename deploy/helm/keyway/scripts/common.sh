@@ -12,7 +12,7 @@ set -uf
 redis() { REDISCLI_AUTH=$KEYWAY_CLUSTER_PASSWORD query 6379 --user keyway -h "$@"; }
 
 # meta HOST COMMAND...
-meta() { REDISCLI_AUTH=$KEYWAY_SECRET query 7380 -h "$@"; }
+meta() { REDISCLI_AUTH=$KEYWAY_META_SECRET query 7380 -h "$@"; }
 
 query() {
     port=$1 && shift

@@ -11,7 +11,7 @@ that the pods use, and KEY-also holds another one that they accept.
 {{- end -}}
 {{- $resolved := ternary dict $stored (empty $auth.existingSecret) -}}
 
-{{- $given := dict "client-password" $auth.clientPassword "cluster-password" $auth.clusterPassword "meta-secret" $auth.metaSecret "metrics-password" $auth.metricsPassword "checksum-salt" "" -}}
+{{- $given := dict "requirepass" $auth.requirepass "cluster-password" $auth.clusterPassword "meta-secret" $auth.metaSecret "metrics-password" $auth.metricsPassword "checksum-salt" "" -}}
 {{- range $key, $new := ternary $given dict (empty $auth.existingSecret) -}}
 {{- $used := get $stored $key -}}
 {{- $also := get $stored (print $key "-also") -}}
@@ -45,18 +45,18 @@ that the pods use, and KEY-also holds another one that they accept.
 {{- define "keyway.passwordVariables" -}}
 {{- $ := index . 0 -}}
 {{- $component := index . 1 -}}
-{{ ternary "KEYWAY_META_SECRET" "KEYWAY_SECRET" (eq $component "proxy") }}: meta-secret
+KEYWAY_META_SECRET: meta-secret
 KEYWAY_CLUSTER_PASSWORD: cluster-password
 {{- if eq $component "shards" }}
 KEYWAY_CLUSTER_PASSWORD_ALSO: cluster-password-also
 {{- else if $.Values.auth.requireClientPassword }}
-KEYWAY_REQUIREPASS: client-password
+KEYWAY_REQUIREPASS: requirepass
 {{- end }}
 {{- if and (eq $component "proxy") $.Values.auth.requireClientPassword }}
-KEYWAY_REQUIREPASS_ALSO: client-password-also
+KEYWAY_REQUIREPASS_ALSO: requirepass-also
 {{- end }}
 {{- if eq $component "meta" }}
-KEYWAY_SECRET_ALSO: meta-secret-also
+KEYWAY_META_SECRET_ALSO: meta-secret-also
 {{- end }}
 {{- if and $.Values.podMonitor.enabled (has $component (list "meta" "setup")) }}
 KEYWAY_METRICS_PASSWORD: metrics-password
