@@ -257,7 +257,7 @@ void kw_log_tick(void) {
     uint64_t suppressed = atomic_exchange(&over_rate, 0);
     char text[TEXT_SIZE];
     if (!suppressed) return;
-    snprintf(text, sizeof(text), KW_WARNING_TEXT("Suppressed %llu log line%s because of 'log-rate-limit'."),
+    snprintf(text, sizeof(text), KW_WARNING_TEXT("Suppressed %llu log line%s because of the rate limit."),
              (unsigned long long)suppressed, suppressed == 1 ? "" : "s");
     emit(&(struct line){.level = KW_LOG_WARNING, .text = text}, false);
 }

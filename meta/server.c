@@ -243,7 +243,6 @@ static int open_raft_node(struct kw_meta_server *server, char *why, size_t why_s
         .peers = server->identity.peer_count ? server->identity.peers : NULL,
         .peer_count = server->identity.peer_count,
         .join = settings->join,
-        .heartbeat_ms = (unsigned)settings->heartbeat_ms,
         .election_ms = (unsigned)settings->election_timeout_ms,
         .disk_timeout_ms = (unsigned)settings->disk_timeout_ms,
         .snapshot_entries = (unsigned)settings->snapshot_entries,
@@ -318,7 +317,6 @@ static void start_leader_work(struct kw_meta_server *server) {
                                                      .auth = &server->nodes_auth,
                                                      .busy_timeout_ms = &settings->busy_timeout_ms,
                                                      .affinity_ttl_s = &settings->affinity_ttl_s,
-                                                     .max_sources = &settings->move_max_sources,
                                                      .limits = &settings->migration};
     server->migration = kw_migration_new(&server->loop, &migration_options);
     server->leases = kw_leases_new(&server->loop, server->raft_node);

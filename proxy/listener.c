@@ -111,15 +111,14 @@ static int add_sockets(struct kw_listener *listener, int count, unsigned kind, c
 
 static int open_port(struct kw_listener *listener, const struct kw_settings *settings, unsigned port, unsigned kind) {
     char why[256];
-    int count = kw_bind_open(listener->fds + listener->count, settings->bind, port, (int)settings->tcp_backlog, why,
-                             sizeof(why));
+    int count = kw_bind_open(listener->fds + listener->count, settings->bind, port, SOMAXCONN, why, sizeof(why));
     return add_sockets(listener, count, kind, why);
 }
 
 static int open_unix_socket(struct kw_listener *listener, const struct kw_settings *settings) {
     char why[256];
-    int fd = listener->fds[listener->count] = kw_unix_socket_open(
-        settings->unix_socket, (unsigned)settings->unix_socket_mode, (int)settings->tcp_backlog, why, sizeof(why));
+    int fd = listener->fds[listener->count] =
+        kw_unix_socket_open(settings->unix_socket, (unsigned)settings->unix_socket_mode, SOMAXCONN, why, sizeof(why));
     return add_sockets(listener, fd < 0 ? fd : 1, KW_PORT_UNIX, why);
 }
 

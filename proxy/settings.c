@@ -143,7 +143,6 @@ const struct kw_config_row kw_settings_rows[] = {
     INT("maxclients", maxclients, KW_CONFIG_MUTABLE, "10000", 1, 1000000, "connections", "Maximum number of connected clients. Further connections receive an error and are closed. The value is reduced at startup if the file descriptor limit is too low", kw_apply_maxclients),
     INT("timeout", timeout_s, KW_CONFIG_MUTABLE, "0", 0, INT_MAX, "seconds", "Close a client connection after it has been idle for this many seconds. 0 disables the timeout", kw_apply_limits),
     INT("tcp-keepalive", tcp_keepalive_s, KW_CONFIG_MUTABLE, "300", 0, 100000, "seconds", "Send TCP keepalive probes after a client connection has been idle for this many seconds. 0 disables them", kw_apply_limits),
-    INT("tcp-backlog", tcp_backlog, 0, "511", 1, 65535, "connections", "Maximum number of connections that the kernel queues until the proxy accepts them", NULL),
     TEXT("meta-nodes", KW_CONFIG_LIST, meta_nodes, 0, "", "Addresses of the metadata nodes, as host:port. One reachable node is enough. If unset, the proxy runs without the metadata service", kw_discovery_seeds_check, NULL),
     TEXT("meta-secret", KW_CONFIG_SECRET, meta_secret, 0, "", "Secret for authenticating to the metadata service. Must be the same as on the metadata nodes", NULL, NULL),
     TEXT("lock-prefix", KW_CONFIG_STRING, lock_prefix, 0, "", "Key prefixes, such as 'lock:', for which the metadata service handles the commands of Redis lock libraries instead of a shard. Separate several prefixes with spaces and quote the list. Must be the same on every proxy. See docs/develop/locks.md", valid_prefix, NULL),
@@ -190,14 +189,11 @@ const struct kw_config_row kw_settings_rows[] = {
     ENUM("acl-pubsub-default", acl_all_channels, "resetchannels", channel_defaults, "Initial pub/sub permissions of a new user: no channels ('resetchannels') or all channels ('allchannels')", NULL),
     INT("acllog-max-len", acllog_max_len, KW_CONFIG_MUTABLE, "128", 0, LLONG_MAX, "entries", "Maximum number of entries in ACL LOG", kw_apply_limits),
     {"client-output-buffer-limit", KW_CONFIG_TABLE, KW_CONFIG_MUTABLE, KW_CONFIG_TEXT_AT(S, output_limits), "normal 0 0 0\nreplica 268435456 67108864 60\npubsub 33554432 8388608 60", 0, 0, client_classes, "ebbd", NULL, "Close a client whose unread replies exceed a limit. As in Redis, the arguments are the client class, the hard limit, the soft limit, and the number of seconds for which the soft limit may be exceeded. 0 disables a limit", NULL, kw_apply_limits},
-    BYTES("tracking-max-memory", tracking_max_memory, "256mb", 1024, LLONG_MAX, "Maximum memory for recording which keys the clients with CLIENT TRACKING have read. Each worker gets an equal share. Above it, the proxy invalidates the least recently read keys"),
     TEXT("maxmemory-clients", KW_CONFIG_STRING, clients_memory, KW_CONFIG_MUTABLE, "50%", "Maximum memory for all client buffers combined, as a size or as a percentage of the memory available to the process. Above it, the proxy closes the client that uses the most. 0 disables the limit", valid_memory_limit, kw_apply_limits),
     BYTES("client-query-buffer-limit", query_buffer_limit, "1gb", 1024 * 1024, LLONG_MAX, "Maximum size of one client's buffered requests, including partly received requests and those queued after a blocking command. A client that exceeds it is closed"),
     BYTES("proto-max-bulk-len", max_bulk_len, "512mb", 1024 * 1024, LLONG_MAX, "Maximum size of a single command argument"),
-    INT("client-max-inflight", max_inflight, KW_CONFIG_MUTABLE, "1024", 1, 1000000, "requests", "Maximum number of in-flight requests per client. Further requests wait", kw_apply_limits),
     INT("slowlog-log-slower-than", slowlog_slower_us, KW_CONFIG_MUTABLE, "10000", -1, LLONG_MAX, "microseconds", "Record requests that take longer than this many microseconds in the slow log. -1 disables the slow log", kw_apply_limits),
     INT("slowlog-max-len", slowlog_max_len, KW_CONFIG_MUTABLE, "128", 0, 1000000, "entries", "Maximum number of slow log entries per worker", kw_apply_limits),
-    INT("script-slow-ms", script_slow_ms, KW_CONFIG_MUTABLE, "100", 0, INT_MAX, "milliseconds", "Count scripts and functions that take longer than this many milliseconds as slow in KEYWAY SCRIPTS, and log a rate-limited warning. 0 disables both", kw_apply_limits),
     INT("script-kill-after", script_kill_ms, KW_CONFIG_MUTABLE, "0", 0, INT_MAX, "milliseconds", "Kill a script or function that runs longer than this many milliseconds, as SCRIPT KILL does, unless it has already written. The node accepts the kill only after its own 'busy-reply-threshold'. 0 disables it", kw_apply_limits),
     INT("busy-reply-threshold", busy_threshold_ms, KW_CONFIG_MUTABLE, "5000", 0, LLONG_MAX, "milliseconds", "Reject commands for a shard with BUSY once a script or function has blocked it for this many milliseconds. With any value other than the default, also reject commands without keys, such as PING and EXEC, as Redis does. 0 makes commands wait until 'request-timeout'. CONFIG also accepts the name 'lua-time-limit'", kw_apply_limits),
     INT("drain-delay", drain_delay_s, KW_CONFIG_MUTABLE, "0", 0, KW_DRAIN_MAX_S, "seconds", "Time in seconds between SIGTERM and closing the client connections. During it, /readyz fails but clients are still served. Set it longer than your load balancer needs to mark the proxy as down. SIGINT skips it", NULL),
@@ -211,7 +207,6 @@ const struct kw_config_row kw_settings_rows[] = {
     ENUM("metrics-proxy-protocol", metrics_proxy_protocol, "off", kw_proxy_protocol_mode_names, "Whether connections from 'proxy-protocol-from' to 'metrics-port' start with a PROXY protocol header. Some load balancers also send it in health checks", NULL),
     ENUM("loglevel", daemon.loglevel, "notice", loglevel_names, "Minimum severity of the messages to log", kw_apply_log),
     ENUM("log-format", daemon.log_format, "auto", kw_log_format_names, "Log format: 'text', 'json' (one object per line) or 'journald' (structured fields sent to the journal). 'auto' selects 'journald' when systemd captures the log, and 'text' otherwise", kw_apply_log),
-    INT("log-rate-limit", daemon.log_rate_limit, KW_CONFIG_MUTABLE, "1000", 0, INT_MAX, "lines", "Maximum number of notices, and separately of warnings, to log per second. The log reports how many were suppressed. 0 disables the limit", kw_apply_log),
     TEXT("logfile", KW_CONFIG_STRING, daemon.logfile, 0, "", "Path of the log file, which is reopened on SIGHUP. If unset, the log goes to standard output", NULL, NULL),
     TEXT("pidfile", KW_CONFIG_STRING, daemon.pidfile, 0, "", "Path of a file to write the process ID to", NULL, NULL),
 };
@@ -259,7 +254,6 @@ struct kw_limits *kw_limits_new(const struct kw_settings *settings, struct kw_li
     *limits = (struct kw_limits){
         .request_timeout_us = (uint64_t)settings->request_timeout_ms * 1000,
         .connect_timeout_us = (uint64_t)settings->connect_timeout_ms * 1000,
-        .max_inflight = (size_t)settings->max_inflight,
         .request = {{.max_bulk_len = settings->max_bulk_len,
                      .max_multibulk = 10, /* as in Redis */
                      .max_bulk_unauth = 16384,
@@ -284,7 +278,6 @@ struct kw_limits *kw_limits_new(const struct kw_settings *settings, struct kw_li
         .family_learning_deny = kw_strdup(settings->family_learning_deny),
         .cross_slot_max_hops = (size_t)settings->cross_slot_max_hops,
         .cross_slot_max_bytes = settings->cross_slot_max_bytes,
-        .tracking_max_memory = settings->tracking_max_memory,
         .certificate_names_user = settings->tls_auth_clients_user != 0,
         .mset_atomic = settings->cross_slot && settings->mset_atomic,
         .coalesce_reads = settings->coalesce_reads,
@@ -292,7 +285,6 @@ struct kw_limits *kw_limits_new(const struct kw_settings *settings, struct kw_li
         .acllog_max_len = (size_t)settings->acllog_max_len,
         .slowlog_slower_us = settings->slowlog_slower_us,
         .slowlog_max_len = (size_t)settings->slowlog_max_len,
-        .script_slow_us = settings->script_slow_ms ? (uint64_t)settings->script_slow_ms * 1000 : UINT64_MAX,
         .script_kill_us = (uint64_t)settings->script_kill_ms * 1000,
         .busy_threshold_us = busy_ms && busy_ms < UINT64_MAX / 1000 ? busy_ms * 1000 : UINT64_MAX,
         .busy_rejects_keyless = busy_ms != DEFAULT_BUSY_THRESHOLD_MS,
@@ -334,7 +326,7 @@ void kw_limits_free(struct kw_limits *limits) {
 /* Groups the directives for the reference page. A test checks that each one is listed exactly once. */
 
 const struct kw_config_topic kw_settings_topics[] = {
-    {"Network", "bind port unixsocket unixsocketperm tcp-backlog tcp-keepalive timeout"},
+    {"Network", "bind port unixsocket unixsocketperm tcp-keepalive timeout"},
     {"PROXY protocol", "proxy-protocol-from proxy-protocol metrics-proxy-protocol"},
     {"Redis nodes", "cluster-nodes cluster-username cluster-password cluster-client-username connect-timeout "
                     "request-timeout on-outage topology-refresh node-links"},
@@ -350,17 +342,14 @@ const struct kw_config_topic kw_settings_topics[] = {
                                "sentinel-down-after"},
     {"Authentication and ACLs", "requirepass requirepass-also user aclfile acl-pubsub-default acllog-max-len"},
     {"TLS", "tls-port tls-cluster tls-replication tls-cert-file tls-key-file tls-key-file-pass tls-client-cert-file "
-            "tls-client-key-file tls-client-key-file-pass tls-ca-cert-file tls-ca-cert-dir tls-auth-clients "
+            "tls-client-key-file tls-ca-cert-file tls-ca-cert-dir tls-auth-clients "
             "tls-auth-clients-user tls-verify-host"},
-    {"TLS protocols and sessions",
-     "tls-protocols tls-ciphers tls-ciphersuites tls-prefer-server-ciphers tls-dh-params-file tls-session-caching "
-     "tls-session-cache-size tls-session-cache-timeout tls-handshake-timeout"},
+    {"TLS protocols", "tls-protocols tls-ciphers tls-ciphersuites"},
     {"Client limits", "maxclients maxmemory-clients client-output-buffer-limit client-query-buffer-limit "
-                      "proto-max-bulk-len client-max-inflight tracking-max-memory"},
-    {"Slow commands and scripts",
-     "slowlog-log-slower-than slowlog-max-len script-slow-ms script-kill-after busy-reply-threshold"},
+                      "proto-max-bulk-len"},
+    {"Slow commands and scripts", "slowlog-log-slower-than slowlog-max-len script-kill-after busy-reply-threshold"},
     {"Metrics and status page", "metrics-port metrics-bind metrics-tls"},
-    {"Logging", "loglevel log-format log-rate-limit logfile"},
+    {"Logging", "loglevel log-format logfile"},
     {"Drain and shutdown", "drain-delay drain-timeout drain-redirect shutdown-timeout hot-restart-timeout"},
     {"Process", "workers pidfile"},
     {NULL, NULL},

@@ -59,7 +59,6 @@ struct kw_settings {
     long long maxclients;
     long long timeout_s;
     long long tcp_keepalive_s;
-    long long tcp_backlog;
     char *meta_nodes;
     char *meta_secret;
     char *lock_prefix;
@@ -79,7 +78,6 @@ struct kw_settings {
     long long durable;
     int cross_slot;
     long long cross_slot_max_bytes;
-    long long tracking_max_memory;
     long long cross_slot_max_hops;
     int family_learning; /* enum kw_learning */
     char *family_learning_deny;
@@ -96,10 +94,8 @@ struct kw_settings {
     char *clients_memory;
     long long query_buffer_limit;
     long long max_bulk_len;
-    long long max_inflight;
     long long slowlog_slower_us;
     long long slowlog_max_len;
-    long long script_slow_ms;
     long long script_kill_ms;
     long long busy_threshold_ms;
     long long shutdown_timeout_s;
@@ -125,7 +121,6 @@ enum { KW_BIG_MIN = 64 * 1024 }; /* bytes; larger arguments are kept by referenc
 struct kw_limits {
     uint64_t request_timeout_us;
     uint64_t connect_timeout_us;
-    size_t max_inflight;
     struct kw_request_limits request[2]; /* before and after authentication */
     size_t query_buffer_max;
     struct kw_output_limit output[KW_OUTPUT_CLASSES];
@@ -142,7 +137,6 @@ struct kw_limits {
     bool coalesce_reads;
     bool certificate_names_user;
     long long cross_slot_max_bytes;
-    long long tracking_max_memory;
     size_t cross_slot_max_hops;
     int family_learning;        /* enum kw_learning */
     char *family_learning_deny; /* owned */
@@ -153,7 +147,6 @@ struct kw_limits {
     _Atomic uint64_t absent_proxies[KW_PROXIES_WORDS];
     int64_t slowlog_slower_us; /* negative: off */
     size_t slowlog_max_len;
-    uint64_t script_slow_us;        /* UINT64_MAX: off */
     uint64_t script_kill_us;        /* 0: off */
     uint64_t busy_threshold_us;     /* UINT64_MAX: off */
     bool busy_rejects_keyless;      /* the threshold differs from its default */

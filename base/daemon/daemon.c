@@ -19,6 +19,8 @@
 #include "base/systemd.h"
 #include "base/tls/tls.h"
 
+enum { LOG_LINES_PER_S = 1000 };
+
 bool kw_daemon_print_page(const char *option, const char *program, const char *usage, const struct kw_config *cfg) {
     if (strcmp(option, "--version") == 0 || strcmp(option, "-v") == 0) {
         printf("%s %s\n", program, KW_VERSION);
@@ -66,7 +68,7 @@ bool kw_daemon_finish_check(const char *program, const struct kw_daemon_settings
 void kw_daemon_configure_log(const struct kw_daemon_settings *settings) {
     kw_log_set_level((enum kw_log_level)settings->loglevel);
     kw_log_set_format((enum kw_log_format)settings->log_format);
-    kw_log_set_rate((unsigned)settings->log_rate_limit);
+    kw_log_set_rate(LOG_LINES_PER_S);
 }
 
 int kw_daemon_open_log(const struct kw_daemon_settings *settings) {

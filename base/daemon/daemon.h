@@ -10,7 +10,6 @@
 struct kw_daemon_settings {
     int loglevel;
     int log_format;
-    long long log_rate_limit; /* lines per second */
     char *logfile, *pidfile;
 };
 

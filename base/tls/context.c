@@ -13,6 +13,8 @@
 #include "base/base.h"
 #include "base/config/config.h"
 
+enum { SESSION_CACHE_SIZE = 20480, SESSION_TIMEOUT_S = 300 }; /* as in Redis */
+
 struct build {
     SSL_CTX *ctx;
     const struct kw_tls_settings *settings;
@@ -107,7 +109,7 @@ static int passphrase_cb(char *out, int size, int writing KW_UNUSED, void *ctx) 
 
 static bool set_identity(struct build *build, const struct kw_tls_identity *identity) {
     const char *cert = identity->cert_file, *key = identity->key_file;
-    struct passphrase passphrase = {.text = identity->key_pass};
+    struct passphrase passphrase = {.text = build->settings->key_pass};
     if (!is_set(cert)) return true;
     if (!is_set(key)) return build_error(build, "certificate", cert, "no private key is configured");
     SSL_CTX_set_default_passwd_cb(build->ctx, passphrase_cb);
@@ -124,26 +126,14 @@ static bool set_identity(struct build *build, const struct kw_tls_identity *iden
            build_error(build, "private key", key, "does not match the certificate");
 }
 
-static bool set_dh_params(struct build *build) {
-    const char *path = build->settings->dh_params_file;
-    if (!is_set(path)) return SSL_CTX_set_dh_auto(build->ctx, 1);
-    BIO *file = BIO_new_file(path, "r");
-    EVP_PKEY *params = file ? PEM_read_bio_Parameters(file, NULL) : NULL;
-    BIO_free(file);
-    if (params && SSL_CTX_set0_tmp_dh_pkey(build->ctx, params)) return true;
-    EVP_PKEY_free(params);
-    return build_error(build, "tls-dh-params-file", path, kw_tls_reason());
-}
-
 /* Configures session resumption. All threads share the context, including its cache and ticket keys. */
-static void set_resumption(SSL_CTX *ctx, const struct kw_tls_settings *settings) {
+static void set_resumption(SSL_CTX *ctx) {
     static const unsigned char scope[] = "clients";
     SSL_CTX_set_session_id_context(ctx, scope, sizeof(scope));
-    SSL_CTX_set_session_cache_mode(ctx, settings->session_caching ? SSL_SESS_CACHE_SERVER : SSL_SESS_CACHE_OFF);
-    SSL_CTX_sess_set_cache_size(ctx, settings->session_cache_size);
-    SSL_CTX_set_timeout(ctx, settings->session_cache_timeout_s);
-    SSL_CTX_set_num_tickets(ctx, settings->session_caching ? 1 : 0);
-    if (!settings->session_caching) SSL_CTX_set_options(ctx, SSL_OP_NO_TICKET);
+    SSL_CTX_set_session_cache_mode(ctx, SSL_SESS_CACHE_SERVER);
+    SSL_CTX_sess_set_cache_size(ctx, SESSION_CACHE_SIZE);
+    SSL_CTX_set_timeout(ctx, SESSION_TIMEOUT_S);
+    SSL_CTX_set_num_tickets(ctx, 1);
 }
 
 static bool set_common(struct build *build, const struct kw_tls_identity *identity) {
@@ -180,10 +170,10 @@ SSL_CTX *kw_tls_context_server(const struct kw_tls_settings *settings, char *why
         [KW_TLS_AUTH_OPTIONAL] = SSL_VERIFY_PEER,
     };
     struct build build = {SSL_CTX_new(TLS_server_method()), settings, why, why_size};
-    if (!set_common(&build, &settings->server) || !set_dh_params(&build)) return finish(&build, false);
+    if (!set_common(&build, &settings->server)) return finish(&build, false);
+    SSL_CTX_set_dh_auto(build.ctx, 1);
     SSL_CTX_set_verify(build.ctx, verify[settings->auth_clients], NULL);
-    if (settings->prefer_server_ciphers) SSL_CTX_set_options(build.ctx, SSL_OP_CIPHER_SERVER_PREFERENCE);
-    set_resumption(build.ctx, settings);
+    set_resumption(build.ctx);
     return finish(&build, true);
 }
 

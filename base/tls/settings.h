@@ -11,7 +11,7 @@ enum kw_tls_auth { KW_TLS_AUTH_NO, KW_TLS_AUTH_YES, KW_TLS_AUTH_OPTIONAL };
 
 /* A certificate chain and its private key, as PEM files. */
 struct kw_tls_identity {
-    char *cert_file, *key_file, *key_pass;
+    char *cert_file, *key_file;
 };
 
 /* NULL or "" means unset. Every field needs a directive row, because nothing else initializes it in the servers. */
@@ -19,14 +19,11 @@ struct kw_tls_settings {
     long long port; /* 0 disables it */
     bool cluster, replication;
     struct kw_tls_identity server, client;
-    char *ca_cert_file, *ca_cert_dir, *dh_params_file;
+    char *key_pass; /* for both keys */
+    char *ca_cert_file, *ca_cert_dir;
     int auth_clients; /* enum kw_tls_auth */
     bool verify_host;
     char *protocols, *ciphers, *ciphersuites;
-    bool prefer_server_ciphers;
-    bool session_caching;
-    long long session_cache_size, session_cache_timeout_s;
-    long long handshake_timeout_ms;
 };
 
 #endif

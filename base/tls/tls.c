@@ -6,6 +6,7 @@
 
 #include <arpa/inet.h>
 #include <inttypes.h>
+#include <limits.h>
 #include <openssl/err.h>
 #include <openssl/ssl.h>
 #include <pthread.h>
@@ -17,10 +18,11 @@
 #include "base/log.h"
 #include "base/tls/context.h"
 
+enum { HANDSHAKE_TIMEOUT_MS = 10000 };
+
 struct loaded {
     SSL_CTX *server, *client; /* owned references; NULL if not needed */
     bool verify_host;
-    uint64_t handshake_timeout_ms;
 };
 
 static struct {
@@ -75,8 +77,7 @@ static void install(struct loaded fresh) {
 
 static int load(char *why, size_t why_size) {
     const struct kw_tls_settings *settings = tls.settings;
-    struct loaded fresh = {.verify_host = settings->verify_host,
-                           .handshake_timeout_ms = (uint64_t)settings->handshake_timeout_ms};
+    struct loaded fresh = {.verify_host = settings->verify_host};
     const char *missing = find_missing_setting(settings);
     if (missing) return kw_error_explain(KW_EINVALID, why, why_size, "%s", missing);
     if (tls.uses.accepts) {
@@ -163,7 +164,7 @@ SSL *kw_tls_connection_new(enum kw_tls_role role, const char *host, uint64_t *ti
     pthread_mutex_unlock(&tls.lock);
     SSL *ssl = SSL_new(ctx);
     SSL_CTX_free(ctx);
-    *timeout_ms = loaded.handshake_timeout_ms;
+    *timeout_ms = tls.uses.no_deadline ? INT_MAX : HANDSHAKE_TIMEOUT_MS;
     if (ssl && (role == KW_TLS_CLIENT ? set_client(ssl, host, loaded.verify_host) : set_server(ssl, role))) return ssl;
     SSL_free(ssl);
     ERR_clear_error();

@@ -29,8 +29,9 @@ enum kw_tls_peer {
 struct kw_tls_uses {
     bool accepts;
     bool dials[KW_TLS_PEERS];
-    bool system_cas; /* fall back to the system's CAs if none is configured, instead of failing */
-    bool insecure;   /* skip server certificate verification (keyway-cli --insecure) */
+    bool system_cas;  /* fall back to the system's CAs if none is configured, instead of failing */
+    bool insecure;    /* skip server certificate verification (keyway-cli --insecure) */
+    bool no_deadline; /* handshakes never time out, because each connection has its own timeout (keyway-cli) */
 };
 
 enum kw_tls_role {

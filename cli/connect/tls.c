@@ -55,7 +55,7 @@ static struct profile {
     const char *sni;
 } cluster_profile, external_profile;
 static const struct profile *loaded; /* NULL if none */
-static struct kw_tls_uses uses = {.system_cas = true};
+static struct kw_tls_uses uses = {.system_cas = true, .no_deadline = true};
 
 static struct {
     uv_loop_t loop;
@@ -184,13 +184,13 @@ bool kw_cli_tls_start(void) {
     cluster_profile.insecure = is_on(INSECURE);
     cluster_profile.sni = value_of(SNI);
     cluster_profile.settings = (struct kw_tls_settings){
-        .client = {value_of(CERT), value_of(KEY), kw_cli_credentials()->tls_key_passphrase},
+        .client = {value_of(CERT), value_of(KEY)},
+        .key_pass = kw_cli_credentials()->tls_key_passphrase,
         .ca_cert_file = value_of(CACERT),
         .ca_cert_dir = value_of(CACERTDIR),
         .verify_host = is_on(VERIFY_HOST),
         .ciphers = value_of(CIPHERS),
         .ciphersuites = value_of(CIPHERSUITES),
-        .handshake_timeout_ms = INT_MAX, /* each connection has its own timeout */
     };
     return profile_load(&cluster_profile);
 }
@@ -198,11 +198,10 @@ bool kw_cli_tls_start(void) {
 bool kw_cli_tls_start_external(const struct kw_cli_tls_external *external) {
     KW_ASSERT(external->enabled && !uses.dials[KW_TLS_EXTERNAL]);
     external_profile = (struct profile){
-        .settings = {.client = {(char *)external->cert, (char *)external->key,
-                                kw_cli_credentials()->tls_key_passphrase},
+        .settings = {.client = {(char *)external->cert, (char *)external->key},
+                     .key_pass = kw_cli_credentials()->tls_key_passphrase,
                      .ca_cert_file = (char *)external->cacert,
-                     .verify_host = external->verify_host,
-                     .handshake_timeout_ms = INT_MAX},
+                     .verify_host = external->verify_host},
         .insecure = external->insecure,
         .sni = external->sni,
     };

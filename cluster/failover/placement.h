@@ -13,7 +13,6 @@
 
 struct kw_failback_settings {
     long long interval_s; /* 0 disables failback */
-    long long hold_s;     /* no failback for this long after an operator's failover, or an aborted planned one */
     char *zones;          /* see kw_placement_zones_valid() */
 };
 

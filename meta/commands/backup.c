@@ -17,7 +17,7 @@
 #define WRITE_QUEUE_BYTES_MAX (64 * MIB) /* scripts that were admitted but are not applied yet */
 #define OTHER_BYTES_MAX       (16 * MIB) /* slot map, users, settings, request IDs and the overhead of the caches */
 
-_Static_assert(KW_LOCK_QUOTA_MAX + KW_PREFIX_QUOTA_MAX + KW_PREFIX_QUOTA_MAX / KW_EMULATION_RESERVE_DIVISOR +
+_Static_assert(KW_LOCK_QUOTA + KW_PREFIX_QUOTA + KW_PREFIX_QUOTA / KW_EMULATION_RESERVE_DIVISOR +
                        KW_EMULATION_CACHE_BYTES_MAX + (uint64_t)KW_EMULATION_SCRIPTS_MAX * KW_EMULATION_VALUE_MAX +
                        KW_SCRIPT_CACHE_BYTES_MAX + WRITE_QUEUE_BYTES_MAX + OTHER_BYTES_MAX <=
                    KW_API_BULK_MAX,

@@ -19,6 +19,9 @@
 
 enum { REQUEST_MS = 1000 }; /* longest time between the event of a failback and the event of its failover */
 
+/* Failback is held for this long after an operator's failover, or an aborted planned one. */
+enum { HOLD_INTERVALS = 60, HOLD_MAX_S = 3600 };
+
 /* ---- when */
 
 /* Returns the index of the node's primary, or -1 if it is not in a shard with slots. */
@@ -140,7 +143,8 @@ void kw_failback_tick(struct kw_failover *failover) {
     }
     if (!settings->interval_s || now_ms - failback->idle_since_ms < (uint64_t)settings->interval_s * 1000) return;
     failback->idle_since_ms = now_ms;
-    if (choose(&move, failover, settings->zones) &&
-        !is_held(kw_failover_state(failover), (uint64_t)settings->hold_s * 1000))
+    long long hold_s = HOLD_INTERVALS * settings->interval_s;
+    if (hold_s > HOLD_MAX_S) hold_s = HOLD_MAX_S;
+    if (choose(&move, failover, settings->zones) && !is_held(kw_failover_state(failover), (uint64_t)hold_s * 1000))
         request(failover, &move);
 }

@@ -23,7 +23,7 @@
 
 struct lock_state {
     uint64_t attempts;     /* ACQUIRE commands on connections that are not tagged */
-    size_t bytes_reserved; /* of 'lock-quota', by requests that are not applied yet */
+    size_t bytes_reserved; /* of the lock quota, by requests that are not applied yet */
 };
 
 static struct lock_state *state_of(const struct kw_api *api) {
@@ -32,7 +32,7 @@ static struct lock_state *state_of(const struct kw_api *api) {
 
 /* A request in flight. */
 struct lock_call {
-    size_t reserved;     /* bytes of 'lock-quota', while its record is in flight */
+    size_t reserved;     /* bytes of the lock quota, while its record is in flight */
     struct kw_str value; /* the record's value; holds the owner and names */
     unsigned char id[KW_REQUEST_ID_SIZE];
     bool has_id;

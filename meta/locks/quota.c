@@ -1,4 +1,4 @@
-/* Enforces and reports storage quotas. Their upper bounds derive from the largest backup that can be restored. */
+/* Enforces and reports storage quotas. They derive from the largest backup that can be restored. */
 #include "meta/locks/quota.h"
 
 #include "base/base.h"
@@ -30,13 +30,12 @@ static size_t lock_growth(const struct kw_api *api, const struct kw_lock_request
 
 bool kw_quota_admit_locks(const struct kw_api *api, const struct kw_lock_request *request, size_t in_flight,
                           size_t *bytes, struct kw_str *out) {
-    long long quota = api->options.settings->lock_quota;
     size_t growth = kw_raft_node_role(api->raft_node) == KW_ROLE_LEADER ? lock_growth(api, request) : 0;
-    if (growth > 0 && lock_bytes(api) + in_flight + growth > (uint64_t)quota) {
+    if (growth > 0 && lock_bytes(api) + in_flight + growth > KW_LOCK_QUOTA) {
         return KW_API_REJECT(out,
-                             "OOM the quota of %lld bytes for locks and sessions is used up. No changes were made. "
-                             "Release locks, or raise 'lock-quota' on the metadata nodes",
-                             quota);
+                             "OOM the quota of %d bytes for locks and sessions is used up. No changes were made. "
+                             "Release locks or close sessions",
+                             KW_LOCK_QUOTA);
     }
     *bytes = growth;
     return true;
@@ -44,13 +43,14 @@ bool kw_quota_admit_locks(const struct kw_api *api, const struct kw_lock_request
 
 /* ---- reporting ---- */
 
-static void warn(struct kw_api_list *list, const char *subject, uint64_t bytes, long long quota, const char *setting) {
+static void warn(struct kw_api_list *list, const char *subject, uint64_t bytes, long long quota, const char *fix) {
     uint64_t percent = bytes * 100 / (uint64_t)quota;
     if (percent < WARNING_PERCENT) return;
-    kw_api_list_printf(list,
-                       "%s use %llu%% of '%s' (%lld bytes). At 100%%, new locks are rejected. Release or delete unused "
-                       "locks, or raise the setting on all metadata nodes.",
-                       subject, (unsigned long long)percent, setting, quota);
+    kw_api_list_printf(
+        list,
+        "%s use %llu%% of their quota (%lld bytes). At 100%%, new locks are rejected. Release or delete unused "
+        "locks%s.",
+        subject, (unsigned long long)percent, quota, fix);
 }
 
 void kw_quota_warnings(const struct kw_api *api, struct kw_api_list *list) {
@@ -59,10 +59,10 @@ void kw_quota_warnings(const struct kw_api *api, struct kw_api_list *list) {
     struct kw_arg user;
     uint64_t user_bytes = kw_emulation_largest_user(kw_api_state(api), &user);
     kw_str_printf(&subject, "The lock prefix keys of user '%.*s'", (int)user.len, user.data);
-    warn(list, "Locks and sessions", lock_bytes(api), settings->lock_quota, "lock-quota");
-    warn(list, "The keys on the lock prefix", kw_emulation_stored_bytes(kw_api_state(api)), settings->prefix_quota,
-         "lock-prefix-quota");
-    warn(list, subject.data, user_bytes, settings->prefix_user_quota, "lock-prefix-user-quota");
+    warn(list, "Locks and sessions", lock_bytes(api), KW_LOCK_QUOTA, "");
+    warn(list, "The keys on the lock prefix", kw_emulation_stored_bytes(kw_api_state(api)), KW_PREFIX_QUOTA, "");
+    warn(list, subject.data, user_bytes, settings->prefix_user_quota,
+         ", or raise 'lock-prefix-user-quota' on all metadata nodes");
     kw_str_deinit(&subject);
 }
 
@@ -73,9 +73,9 @@ void kw_quota_metrics(const struct kw_api *api, struct kw_exposition *exposition
     /* clang-format off */
     const struct kw_metric rows[] = {
         {"keyway_meta_lock_bytes", KW_GAUGE, lock_bytes(api), "Storage used by locks and sessions."},
-        {"keyway_meta_lock_quota_bytes", KW_GAUGE, (uint64_t)settings->lock_quota, "The lock-quota setting."},
+        {"keyway_meta_lock_quota_bytes", KW_GAUGE, KW_LOCK_QUOTA, "The quota for locks and sessions."},
         {"keyway_meta_lock_prefix_bytes", KW_GAUGE, kw_emulation_stored_bytes(state), "Storage used by keys on the lock prefix."},
-        {"keyway_meta_lock_prefix_quota_bytes", KW_GAUGE, (uint64_t)settings->prefix_quota, "The lock-prefix-quota setting."},
+        {"keyway_meta_lock_prefix_quota_bytes", KW_GAUGE, KW_PREFIX_QUOTA, "The quota for all keys on the lock prefix."},
         {"keyway_meta_lock_prefix_user_bytes", KW_GAUGE, kw_emulation_largest_user(state, &user), "Storage used on the lock prefix by the user who stores the most."},
         {"keyway_meta_lock_prefix_user_quota_bytes", KW_GAUGE, (uint64_t)settings->prefix_user_quota, "The lock-prefix-user-quota setting."},
     };

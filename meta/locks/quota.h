@@ -12,7 +12,7 @@
 
 /*
  * Sets `bytes` to what the locks or the session of a request would add, possibly 0. `in_flight` is the sum for the
- * admitted requests that are not applied yet. Returns false after writing an error if 'lock-quota' is used up.
+ * admitted requests that are not applied yet. Returns false after writing an error if the lock quota is used up.
  */
 bool kw_quota_admit_locks(const struct kw_api *api, const struct kw_lock_request *request, size_t in_flight,
                           size_t *bytes, struct kw_str *out);

@@ -16,6 +16,7 @@
 #include "meta/state/operations.h"
 
 enum { SOURCES = KW_MIGRATION_SOURCES_MAX, TURN_MS = 1, WINDOW_TURN_MS = 100, COACCESS_MS = 20 };
+enum { ACTIVE_MAX = 4 }; /* sources that migrate to one destination at once */
 
 static bool can_overlap(const struct kw_map *map, const struct kw_migration_transfer *one,
                         const struct kw_migration_transfer *other) {
@@ -48,7 +49,7 @@ static bool may_open_window(const struct kw_migration *mig) {
         if (is_atomic(other) || (has_chosen(mig) && !mig->fallback)) return false;
         active++;
     }
-    return active == 0 || (active < (unsigned)*mig->options.max_sources && kw_migration_pace(mig->migrator) == 100);
+    return active == 0 || (active < ACTIVE_MAX && kw_migration_pace(mig->migrator) == 100);
 }
 
 /* Returns true if the action sends keys to the target, or interferes with such a batch. */
@@ -135,7 +136,7 @@ static bool fits(const struct kw_migrator *migrator, const struct assignment *as
         if (other >= 0 && !can_overlap(kw_migration_map(migrator->sources), &transfers[transfer], &transfers[other]))
             return false;
     }
-    return assignment->count < (unsigned)*migrator->sources->options.max_sources;
+    return assignment->count < ACTIVE_MAX;
 }
 
 /* Assigns the transfers that have a window, or else those that fit. `known` selects those that already had a source. */

@@ -24,7 +24,6 @@ struct kw_migration_options {
     const struct kw_control_link_auth *auth; /* for the Redis nodes */
     const long long *busy_timeout_ms;        /* read on each use */
     const long long *affinity_ttl_s;         /* 'move-together-for'; read on each use */
-    const long long *max_sources;            /* 'move-max-sources'; read on each use */
     const struct kw_pace_limits *limits;     /* read on each use */
 };
 

@@ -45,11 +45,6 @@ static int valid_zones(const char *value, char *why, size_t why_size) {
 #define S struct kw_meta_settings
 #define INT(name, field, flags, value, min, max, unit, help)                                                           \
     { name, KW_CONFIG_INT, flags, KW_CONFIG_NUMBER_AT(S, field), value, min, max, NULL, NULL, unit, help, NULL, NULL }
-#define QUOTA(name, field, value, max, help)                                                                           \
-    {                                                                                                                  \
-        name, KW_CONFIG_BYTES, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, field), value, QUOTA_MIN, max, NULL, NULL,    \
-            "bytes", help, NULL, NULL                                                                                  \
-    }
 #define TEXT(name, type, field, flags, value, help, validate, apply)                                                   \
     { name, type, flags, KW_CONFIG_TEXT_AT(S, field), value, 0, 0, NULL, NULL, NULL, help, validate, apply }
 
@@ -66,13 +61,10 @@ const struct kw_config_row kw_meta_settings_rows[] = {
     TEXT("cluster-name", KW_CONFIG_STRING, cluster_name, 0, "keyway", "Name of the metadata service. Metadata nodes with a different name are rejected", valid_name, NULL),
     TEXT("meta-secret", KW_CONFIG_SECRET, secret, KW_CONFIG_SHORT_NAME, "", "Shared secret that authenticates clients and other metadata nodes, at least 8 characters long. Required unless all bind addresses are loopback addresses", valid_secret, NULL),
     TEXT("meta-secret-also", KW_CONFIG_SECRET, alternate_secret, KW_CONFIG_SHORT_NAME, "", "Additional secret to accept while you rotate the secret one node at a time", valid_secret, NULL),
-    INT("heartbeat", heartbeat_ms, 0, "50", 10, 10000, "milliseconds", "Interval between the leader's heartbeats"),
-    INT("election-timeout", election_timeout_ms, 0, "300", 50, 60000, "milliseconds", "Time without a heartbeat from the leader before a new election starts. Must be at least twice the heartbeat interval"),
+    INT("election-timeout", election_timeout_ms, 0, "300", 100, 60000, "milliseconds", "Time without a heartbeat from the leader before a new election starts. The leader sends one every 50 ms"),
     INT("disk-timeout", disk_timeout_ms, 0, "5000", 100, 600000, "milliseconds", "Exit if a write to the Raft log takes longer than this. A leader with a stalled disk stops sending heartbeats earlier, after election-timeout, so that another node takes over"),
     INT("snapshot-entries", snapshot_entries, 0, "8192", 16, 10000000, "entries", "Number of Raft log entries between snapshots"),
-    QUOTA("lock-quota", lock_quota, "200mb", KW_LOCK_QUOTA_MAX, "Maximum storage for the locks and sessions of LOCK and SESSION. At the limit, new ones are rejected. The leader's value applies"),
-    QUOTA("lock-prefix-quota", prefix_quota, "96mb", KW_PREFIX_QUOTA_MAX, "Maximum storage for all keys on the lock prefix. At the limit, commands that store more are rejected. The leader's value applies"),
-    QUOTA("lock-prefix-user-quota", prefix_user_quota, "32mb", KW_PREFIX_QUOTA_MAX, "Maximum storage for one ACL user's keys on the lock prefix, including the default user. The leader's value applies"),
+    {"lock-prefix-user-quota", KW_CONFIG_BYTES, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, prefix_user_quota), "32mb", QUOTA_MIN, KW_PREFIX_QUOTA, NULL, NULL, "bytes", "Maximum storage for one ACL user's keys on the lock prefix, including the default user. The leader's value applies", NULL, NULL},
     {"maxclients", KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, maxclients), "10000", 1, 1000000, NULL, NULL, "connections", "Maximum number of client connections. Additional connections are rejected with an error. Lowered at startup if the file descriptor limit is too low", NULL, kw_meta_apply_maxclients},
     TEXT("cluster-nodes", KW_CONFIG_LIST, cluster_nodes, 0, "", "DNS names of the Redis nodes, as host:port, for nodes that can return at a new IP address. A name can have many addresses, like a headless service in Kubernetes. While a node is missing, the leader looks for it at these addresses, and then tells the other nodes where it is", kw_discovery_seeds_check, NULL),
     TEXT("cluster-username", KW_CONFIG_STRING, cluster_username, KW_CONFIG_MUTABLE, "", "ACL user for connections to the Redis nodes. If unset, the default user is used", NULL, kw_meta_apply_auth),
@@ -80,13 +72,11 @@ const struct kw_config_row kw_meta_settings_rows[] = {
     {"failover", KW_CONFIG_BOOL, KW_CONFIG_MUTABLE, KW_CONFIG_BOOL_AT(S, failover), "yes", 0, 0, NULL, NULL, NULL, "Let the metadata service replace failed primaries. If set to no, Redis Cluster's built-in failover is used instead. Use the same value on all metadata nodes", NULL, NULL},
     {"down-after", KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, down_after_ms), "1000", 200, 600000, NULL, NULL, "milliseconds", "Time without a response from a Redis node or its host before the node is considered down. A crashed process is detected immediately", NULL, NULL},
     INT("busy-timeout", busy_timeout_ms, KW_CONFIG_MUTABLE, "15000", 0, 3600000, "milliseconds", "Time without a response before a Redis node is considered down although its host still acknowledges TCP segments, as during a slow command. Set 'request-timeout' on the proxies at least 3 seconds higher. 0 uses 'down-after'"),
-    INT("failback-interval", failback.interval_s, KW_CONFIG_MUTABLE, "60", 0, 604800, "seconds", "Time for which the cluster must be healthy and idle before each planned failover that spreads the primaries over hosts and zones. 0 disables automatic failback"),
-    INT("failback-hold", failback.hold_s, KW_CONFIG_MUTABLE, "3600", 0, 604800, "seconds", "Time without automatic failback after a failover that an operator requested, or after a planned failover that was aborted"),
+    INT("failback-interval", failback.interval_s, KW_CONFIG_MUTABLE, "60", 0, 604800, "seconds", "Time for which the cluster must be healthy and idle before each planned failover that spreads the primaries over hosts and zones. After a failover that an operator requested, or one that was aborted, failback waits for 60 intervals, or at most an hour. 0 disables automatic failback"),
     TEXT("zones", KW_CONFIG_LIST, failback.zones, KW_CONFIG_MUTABLE, "", "Zones of the Redis nodes for automatic failback, each as zone=pattern. A pattern is a glob that matches the IP addresses of nodes, as in a=10.0.1.* b=10.0.2.*. If unset, primaries are spread only over hosts", valid_zones, NULL),
     {"move-max-block-ms", KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, migration.max_block_ms), "20", 1, 60000, NULL, NULL, "milliseconds", "Maximum time that a slot migration may block a Redis node. A slot with a key that would take longer is skipped, unless you pass --large (LARGE)", NULL, NULL},
     {"move-share", KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, migration.share_percent), "80", 1, 100, NULL, NULL, "percent", "Maximum share of a Redis node's time that a slot migration may use. Capped at 40% while clients are short of connections", NULL, NULL},
     {"move-max-p99-ms", KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, migration.max_p99_ms), "3", 0, 60000, NULL, NULL, "milliseconds", "Throttle a slot migration, to no less than a quarter of its speed, while a proxy's p99 latency exceeds both this value and twice its earlier level. 0 disables all throttling based on client traffic", NULL, NULL},
-    {"move-max-sources", KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, move_max_sources), "4", 1, 8, NULL, NULL, "shards", "Migrate slots from up to this many shards to one destination at once. A throttled migration uses one at a time", NULL, NULL},
     {"move-together-for", KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, affinity_ttl_s), "600", 0, 31536000, NULL, NULL, "seconds", "Migrate slots that cross-slot operations often use together to one shard, and keep them there until they have not been used together for this long. Proxies report such slots every 10 seconds. 0 disables it", NULL, NULL},
     {"primary-lease", KW_CONFIG_BOOL, KW_CONFIG_MUTABLE, KW_CONFIG_BOOL_AT(S, primary_lease), "yes", 0, 0, NULL, NULL, NULL, "Let a primary that has the server module serve only while it holds a lease. If set to no, a replaced or restarted primary can overwrite newer data. Use the same value on all metadata nodes", NULL, NULL},
     {"failover-max-loss", KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, failover_max_loss_s), "2", -1, 31536000, NULL, NULL, "seconds", "Maximum seconds of writes that an automatic failover may lose, at least 2. A higher value lets Keyway promote a replica that has left the in-sync set, which can also tear cross-slot transactions. -1 removes the limit, which suits a cache. Use the same value on all metadata nodes", valid_max_loss, NULL},
@@ -98,7 +88,6 @@ const struct kw_config_row kw_meta_settings_rows[] = {
     TEXT("metrics-password", KW_CONFIG_SECRET, metrics_password, KW_CONFIG_MUTABLE, "", "Password that grants access to /metrics only, so that Prometheus does not need the secret", NULL, NULL),
     {"loglevel", KW_CONFIG_ENUM, KW_CONFIG_MUTABLE, KW_CONFIG_ENUM_AT(S, daemon.loglevel), "notice", 0, 0, loglevel_names, NULL, NULL, "Minimum severity of the messages to log", NULL, kw_meta_apply_log},
     {"log-format", KW_CONFIG_ENUM, KW_CONFIG_MUTABLE, KW_CONFIG_ENUM_AT(S, daemon.log_format), "auto", 0, 0, kw_log_format_names, NULL, NULL, "Log format: text, json (one object per line) or journald (structured fields). auto selects journald if systemd captures the log, and text otherwise", NULL, kw_meta_apply_log},
-    {"log-rate-limit", KW_CONFIG_INT, KW_CONFIG_MUTABLE, KW_CONFIG_NUMBER_AT(S, daemon.log_rate_limit), "1000", 0, INT_MAX, NULL, NULL, "lines", "Maximum number of notices, and separately of warnings, to log per second. The number of dropped lines is logged. 0 disables the limit", NULL, kw_meta_apply_log},
     TEXT("logfile", KW_CONFIG_STRING, daemon.logfile, 0, "", "Path of the log file, which is reopened on SIGHUP. If unset, the node logs to standard output", NULL, NULL),
     TEXT("pidfile", KW_CONFIG_STRING, daemon.pidfile, 0, "", "Path of a file to write the process ID to", NULL, NULL),
 };
@@ -216,19 +205,11 @@ static int derive_address(const struct kw_meta_settings *settings, struct kw_met
     return 0;
 }
 
-static int check_timeouts(const struct kw_meta_settings *settings, char *why, size_t why_size) {
-    if (settings->election_timeout_ms >= 2 * settings->heartbeat_ms) return 0;
-    return kw_error_explain(KW_EINVALID, why, why_size,
-                            "'election-timeout' (%lldms) must be at least twice 'heartbeat' (%lldms).",
-                            settings->election_timeout_ms, settings->heartbeat_ms);
-}
-
 int kw_meta_settings_check(const struct kw_meta_settings *settings, struct kw_meta_identity *out, char *why,
                            size_t why_size) {
     *out = (struct kw_meta_identity){0};
     int err = check_secret(settings, why, why_size);
     if (!err) err = check_ports(settings, why, why_size);
-    if (!err) err = check_timeouts(settings, why, why_size);
     if (!err) err = check_peers(settings, out, why, why_size);
     if (!err) err = derive_address(settings, out, why, why_size);
     return err;
@@ -239,20 +220,17 @@ const struct kw_config_topic kw_meta_settings_topics[] = {
     {"Identity and membership", "id cluster-name peers join"},
     {"Network", "bind port raft-port announce maxclients"},
     {"Authentication", "meta-secret meta-secret-also"},
-    {"Raft and storage", "dir heartbeat election-timeout disk-timeout snapshot-entries"},
-    {"Quotas", "lock-quota lock-prefix-quota lock-prefix-user-quota"},
+    {"Raft and storage", "dir election-timeout disk-timeout snapshot-entries"},
+    {"Quotas", "lock-prefix-user-quota"},
     {"Redis nodes", "cluster-nodes cluster-username cluster-password"},
     {"Failover", "failover down-after busy-timeout failover-max-loss primary-lease keep-lost failback-interval "
-                 "failback-hold zones"},
-    {"Slot migration", "move-max-block-ms move-share move-max-p99-ms move-max-sources move-together-for"},
-    {"TLS",
-     "tls-port tls-cluster tls-replication tls-cert-file tls-key-file tls-key-file-pass tls-client-cert-file "
-     "tls-client-key-file tls-client-key-file-pass tls-ca-cert-file tls-ca-cert-dir tls-auth-clients tls-verify-host"},
-    {"TLS protocols and sessions",
-     "tls-protocols tls-ciphers tls-ciphersuites tls-prefer-server-ciphers tls-dh-params-file tls-session-caching "
-     "tls-session-cache-size tls-session-cache-timeout tls-handshake-timeout"},
+                 "zones"},
+    {"Slot migration", "move-max-block-ms move-share move-max-p99-ms move-together-for"},
+    {"TLS", "tls-port tls-cluster tls-replication tls-cert-file tls-key-file tls-key-file-pass tls-client-cert-file "
+            "tls-client-key-file tls-ca-cert-file tls-ca-cert-dir tls-auth-clients tls-verify-host"},
+    {"TLS protocols", "tls-protocols tls-ciphers tls-ciphersuites"},
     {"Metrics and status page", "metrics-port metrics-bind metrics-tls metrics-password"},
-    {"Logging", "loglevel log-format log-rate-limit logfile"},
+    {"Logging", "loglevel log-format logfile"},
     {"Process", "pidfile"},
     {NULL, NULL},
 };

@@ -16,8 +16,8 @@
 #include "cluster/migration/pace.h"
 #include "raft/address.h"
 
-/* The largest quotas, in bytes, with which a backup still fits (meta/locks/quota.c). */
-enum { KW_LOCK_QUOTA_MAX = 200 * 1024 * 1024, KW_PREFIX_QUOTA_MAX = 96 * 1024 * 1024 };
+/* The storage quotas, in bytes. They are the largest with which a backup still fits (meta/commands/backup.c). */
+enum { KW_LOCK_QUOTA = 200 * 1024 * 1024, KW_PREFIX_QUOTA = 96 * 1024 * 1024 };
 
 struct kw_meta_settings {
     long long id;
@@ -32,17 +32,15 @@ struct kw_meta_settings {
     char *cluster_name;
     char *secret;
     char *alternate_secret;
-    long long heartbeat_ms;
     long long election_timeout_ms;
     long long disk_timeout_ms;
     long long snapshot_entries;
     long long maxclients;
-    long long lock_quota, prefix_quota, prefix_user_quota; /* bytes */
+    long long prefix_user_quota; /* bytes */
     bool failover, keep_lost, primary_lease;
     long long down_after_ms, busy_timeout_ms, failover_max_loss_s;
     struct kw_failback_settings failback;
     struct kw_pace_limits migration;
-    long long move_max_sources;
     long long affinity_ttl_s;
     char *cluster_nodes;
     char *cluster_username;

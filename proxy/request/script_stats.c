@@ -18,11 +18,13 @@
 #include "proxy/request/complete.h"
 #include "proxy/upstream/upstream.h"
 
+enum { SLOW_US = 100000 }; /* a call that takes this long is counted and logged as slow */
+
 static void log_slow(const struct kw_script *script, const struct kw_node *node, uint64_t us) {
     static struct kw_log_limit limit;
     kw_log_limited(&limit, KW_LOG_WARNING,
                    "Slow %s %.64s took %llums on node %s and blocked other commands there. Run KEYWAY SCRIPTS for "
-                   "statistics. Do less work per call, or raise 'script-slow-ms'.",
+                   "statistics. Do less work per call.",
                    script->is_function ? "function" : "script", script->name, (unsigned long long)us / 1000,
                    node ? node->addr : "(unknown)");
 }
@@ -32,7 +34,7 @@ static void log_slow_cross_slot(const struct kw_script *script, uint64_t us) {
     kw_log_limited(
         &limit, KW_LOG_WARNING,
         "Slow cross-slot %s %.64s took %llums, including the time that it waited for locks and replicas. Run "
-        "KEYWAY SCRIPTS for statistics and KEYWAY ADVICE for suggestions, or raise 'script-slow-ms'.",
+        "KEYWAY SCRIPTS for statistics and KEYWAY ADVICE for suggestions.",
         script->is_function ? "function" : "script", script->name, (unsigned long long)us / 1000);
 }
 
@@ -72,7 +74,7 @@ void kw_script_count(struct kw_worker *worker, const struct kw_request *req) {
     const struct kw_node *node = req->slot >= 0 ? kw_worker_owner(worker, (unsigned)req->slot) : NULL;
     if (node) script->stats.shards |= UINT64_C(1) << (node->index % 64);
     kw_script_stats_record(&script->stats, us, req->reply_type == '-');
-    bool slow = us >= kw_server_limits(worker->server)->script_slow_us, families = req->ns == KW_NAMESPACE_FAMILIES;
+    bool slow = us >= SLOW_US, families = req->ns == KW_NAMESPACE_FAMILIES;
     if (KW_LIKELY(!(slow | families))) return;
     if (families) check_family_limit(worker, req, script, us);
     if (!slow) return;

@@ -15,6 +15,8 @@
 #include "proxy/session/intake.h"
 #include "proxy/session/session.h"
 
+enum { INFLIGHT_MAX = 1024 }; /* requests of one client; further ones wait */
+
 enum {
     WINDOW_BYTES = 4 * 1024 * 1024,    /* max expected reply bytes per client */
     SHARE_BYTES = 128 * 1024,          /* expected reply bytes that are always allowed */
@@ -100,8 +102,8 @@ static bool must_pause(const struct kw_session *session) {
 }
 
 static KW_INLINE bool is_at_limit(const struct kw_session *session) {
-    return session->pipeline.inflight >= kw_server_limits(session->worker->server)->max_inflight ||
-           window_is_full(session) || session->pipeline.held_bytes > WINDOW_BYTES || kw_flow_is_backlogged(session);
+    return session->pipeline.inflight >= INFLIGHT_MAX || window_is_full(session) ||
+           session->pipeline.held_bytes > WINDOW_BYTES || kw_flow_is_backlogged(session);
 }
 
 static KW_INLINE bool is_flagged(const struct kw_session *session) {

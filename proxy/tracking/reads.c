@@ -18,6 +18,9 @@
 #include "proxy/tracking/internal.h"
 #include "proxy/upstream/upstream.h"
 
+/* The workers share this equally. Above its share, a worker invalidates the least recently read keys. */
+enum { BYTES_MAX = 256 * 1024 * 1024 };
+
 struct kw_tracking_key {
     struct kw_table_node node;
     TAILQ_ENTRY(kw_tracking_key) entry;
@@ -89,7 +92,7 @@ static void add_read(struct kw_tracker *tracker, struct kw_arg name) {
     LIST_INSERT_HEAD(&key->reads, read, key_entry);
     LIST_INSERT_HEAD(&tracker->reads, read, tracker_entry);
     state->bytes += sizeof(*read);
-    size_t limit = (size_t)kw_server_limits(worker->server)->tracking_max_memory / worker->server->worker_count;
+    size_t limit = BYTES_MAX / worker->server->worker_count;
     while (state->bytes > limit) invalidate_readers(state, TAILQ_FIRST(&state->by_age));
 }
 

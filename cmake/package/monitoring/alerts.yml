@@ -266,7 +266,7 @@ groups:
           summary: "Locks use {{ $value | humanizePercentage }} of a storage quota in the metadata service"
           description: >-
             At the quota, new locks are rejected. Run `keyway-cli status` to see which quota and user are affected, then
-            delete unused locks or raise the quota.
+            delete unused locks or raise the user's quota.
 
       - alert: KeywayFamilyOutgrowsShard
         expr: max by (job) (keyway_meta_outgrown_shards) > 0

@@ -218,8 +218,7 @@ static struct kw_arg strip_user(struct kw_api_call *call) {
 static void set_quota(const struct kw_api *api, const struct kw_arg *user) {
     const struct kw_meta_settings *settings = api->options.settings;
     request.user = *user;
-    request.quota =
-        (struct kw_emulation_usage){(uint64_t)settings->prefix_quota, (uint64_t)settings->prefix_user_quota};
+    request.quota = (struct kw_emulation_usage){KW_PREFIX_QUOTA, (uint64_t)settings->prefix_user_quota};
 }
 
 /* Parses the arguments into `request` and encodes it to `value`. Returns false after writing an error. */

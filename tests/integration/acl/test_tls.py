@@ -21,6 +21,7 @@ from tls_harness import Authority, openssl
 
 CA = Authority()
 SERVER, ANN, UNTRUSTED = CA.issue("server"), CA.issue("ann"), Authority("other").issue("ann")
+HANDSHAKE_TIMEOUT_S = 10
 
 
 def run(*argv, **kw):
@@ -137,8 +138,6 @@ class Tls(harness.ProxyTest):
         self.configure("tls-ciphers", small + ":" + large, "tls-ciphersuites", "TLS_CHACHA20_POLY1305_SHA256")
         self.assertEqual(self.tls().sock.cipher()[0], "TLS_CHACHA20_POLY1305_SHA256")
         self.assertEqual(self.tls(old).sock.cipher()[0], large)
-        self.configure("tls-prefer-server-ciphers", "yes")
-        self.assertEqual(self.tls(old).sock.cipher()[0], small)
         self.configure("tls-protocols", "TLSv1.3")
         self.assertFalse(self.can_connect(old))
         self.configure("tls-protocols", "TLSv1.2")
@@ -159,7 +158,6 @@ class Tls(harness.ProxyTest):
             ("tls-key-file", ANN.key, "does not match"),
             ("tls-ca-cert-file", "", "tls-auth-clients no"),
             ("tls-ca-cert-dir", "/nowhere", "cannot be opened"),
-            ("tls-dh-params-file", ANN.cert, "tls-dh-params-file '"),
             ("tls-protocols", "SSLv3", "valid versions are"),
             ("tls-ciphers", "ROT13", "no cipher match"),
         ):
@@ -201,9 +199,6 @@ class Tls(harness.ProxyTest):
             self.assertTrue(all(c.sock.session_reused for c in again))
             self.assertEqual(set(map(harness.worker_of, again)), {0, 1})
         self.assertEqual(self.proxy.info("keyway")["tls_handshakes_accepted"], "full=3,resumed=18,failed=0")
-        self.configure("tls-session-caching", "no")
-        for context in contexts:
-            self.assertFalse(self.tls(context, session=self.tls(context).sock.session).sock.session_reused)
 
     def test_no_resumption_after_ca_change(self):
         context = ANN.context()
@@ -215,7 +210,6 @@ class Tls(harness.ProxyTest):
 
     def test_large_pipeline_written_before_reading(self):
         """Backpressure pauses and resumes reading many times, even while requests are buffered inside OpenSSL."""
-        self.configure("client-max-inflight", 8)
         c, value = self.tls(rcvbuf=65536), os.urandom(3 << 20)
         replies = c.pipeline([("SET", "large", value)] + [("GET", "large")] * 5 + [("INCR", "n")] * 20000)
         self.assertTrue(replies == [b"OK"] + [value] * 5 + list(range(1, 20001)))
@@ -258,23 +252,21 @@ class Tls(harness.ProxyTest):
 
     def test_handshake_deadline(self):
         before = self.tls()
-        self.configure("tls-handshake-timeout", 100)
         with self.proxy.frozen():  # a client that has sent nothing by the deadline is not logged
-            c = self.enterContext(Client(self.port))
+            c = self.enterContext(Client(self.port, timeout=HANDSHAKE_TIMEOUT_S + 30))
             c.send(b"\x16\x03\x01")
         self.assertEqual(c.read_until_close(), b"")
         self.wait_for_log("handshake timed out")
         self.assertEqual(before("PING"), b"PONG")
 
     def test_waiting_in_line_does_not_count_toward_the_deadline(self):
-        port, timeout_s = free_port(), 2 * min(2, harness.TIME_SCALE)
+        port, timeout_s = free_port(), HANDSHAKE_TIMEOUT_S
         proxy = self.start_proxy({"workers": 1, "tls-port": port, **self.cert_files.directives()})
         storm, bystander, context = [Client(port) for _ in range(100)], proxy.client(), ANN.context()
         wait_until(lambda: bystander.ok("CLIENT", "LIST").count(b"\n") == len(storm) + 1)
         hello = ssl.MemoryBIO()
         self.assertRaises(ssl.SSLWantReadError, context.wrap_bio(ssl.MemoryBIO(), hello).do_handshake)
         hello = hello.read()
-        bystander.ok("CONFIG", "SET", "tls-handshake-timeout", int(timeout_s * 1000))
         last = Client(port)
         for c in (*storm, bystander, last):
             self.addCleanup(c.close)

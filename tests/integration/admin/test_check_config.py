@@ -43,7 +43,7 @@ def test_a_valid_configuration_has_no_side_effects(program, text, tmp_path):
         ("meta", META + "metrics-port 17380", 1, "'metrics-port' 17380 is also used by 'raft-port'"),
         ("meta", META + "announce a\nraft-port 7380", 1, "'raft-port' 7380 is also used by 'port'"),
         ("meta", "", 1, "'peers' is not set"),
-        ("meta", META + "heartbeat 1s\nelection-timeout 1.5s", 1, "(1500ms) must be at least twice 'heartbeat' (1000ms)"),
+        ("meta", META + "election-timeout 0.09s", 1, "must be between 100 and"),
         ("meta", META + "tls-port 7000\ntls-cert-file no.crt\ntls-key-file no.key", 1, "tls-"),
     ],
 )
@@ -68,7 +68,7 @@ class Durations(ProxyTest):
         c = self.client()
         self.assertEqual(self.get(c, "request-timeout"), "90000")
         for name, text, value in (
-            ("script-slow-ms", "250", "250"), ("script-slow-ms", "250ms", "250"), ("script-slow-ms", "1.5S", "1500"),
+            ("script-kill-after", "250", "250"), ("script-kill-after", "250ms", "250"), ("script-kill-after", "1.5S", "1500"),
             ("tcp-keepalive", "1d", "86400"), ("tcp-keepalive", "1h2m", "3720"), ("tcp-keepalive", "2000ms", "2"),
             ("slowlog-log-slower-than", "5ms7us", "5007"), ("slowlog-log-slower-than", "-1", "-1"),
         ):  # fmt: skip

@@ -37,7 +37,6 @@ BAD = [
     (["--client-output-buffer-limit", "normal", "1mb"], "client-output-buffer-limit"),
     (["--proto-max-bulk-len", "1zb"], "proto-max-bulk-len"),
     (["--client-query-buffer-limit", "-1"], "client-query-buffer-limit"),
-    (["--client-max-inflight", "0"], "client-max-inflight"),
     (["--slowlog-max-len", "x"], "slowlog-max-len"),
     (["--tcp-keepalive", "x"], "tcp-keepalive"),
     (["--node-links", "0"], "node-links"),

@@ -123,8 +123,8 @@ class Drain(harness.ProxyTest):
 
         check = self.client()
         for stop in (self.drain, harness.Proxy.terminate):
-            proxy = self.new_proxy(client_max_inflight=16)
-            keys = {"%s-%d" % (stop.__name__, depth): depth for depth in (1, 2, 10, 100, 1000)}
+            proxy = self.new_proxy()
+            keys = {"%s-%d" % (stop.__name__, depth): depth for depth in (1, 2, 10, 100, 1000, 5000)}  # the last exceeds the in-flight limit
             workers = [harness.Worker(count, self.connect(proxy), key, depth) for key, depth in keys.items()]
             wait_until(lambda: all(check("MGET", *keys)), 20, "all clients to be busy")
             stop(proxy)

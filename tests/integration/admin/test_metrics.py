@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import shutil
 import socket
 import subprocess
 import time
@@ -298,6 +299,10 @@ class Log(Base):
         self.assertIn(" * Shutdown complete.\n", stream.read())
 
     def test_counts_rate_limited_lines(self):
-        proxy, port = self.start_metrics_proxy({"log-rate-limit": 1})
-        wait_until(lambda: "because of 'log-rate-limit'" in proxy.log())
+        path = os.path.join(harness.temp_dir("acl"), "users.acl")
+        open(path, "w").close()
+        proxy, port = self.start_metrics_proxy({"aclfile": path})
+        shutil.rmtree(os.path.dirname(path))  # every ACL SAVE now logs a warning
+        with proxy.client() as c:
+            wait_until(lambda: c.pipeline([("ACL", "SAVE")] * 2500) and "because of the rate limit" in proxy.log(), 60)
         self.assertGreater(Scrape(port)("keyway_log_dropped_lines_total"), 0)

@@ -208,7 +208,7 @@ class BackupAndRestore(BackupTest):
         self.source("KEYWAY", "FAMILY", "SET", "cart", "cart:{*}:*")
         self.source("MSET", "cart:7:a", 1, "cart:7:b", 2)
         self.source("ACL", "SETUSER", "shop", "on", ">secret", "~cart:*", "+@read")
-        self.source("KEYWAY", "CONFIG", "SET", "client-max-inflight", 777)
+        self.source("KEYWAY", "CONFIG", "SET", "slowlog-max-len", 777)
         self.source("CONFIG", "SET", "hash-max-listpack-entries", 99, "maxmemory", "10gb")
         sha = self.source("SCRIPT", "LOAD", "return 'cached'")
         wait_until(lambda: self.source.keyway("GET", "scripts", sha), what="the script to be shared")
@@ -217,7 +217,7 @@ class BackupAndRestore(BackupTest):
 
         self.assertEqual(self.target("MGET", "cart:7:a", "cart:7:b"), [b"1", b"2"])
         wait_until(lambda: self.target("AUTH", "shop", "secret"), what="the user")
-        wait_until(lambda: self.target("CONFIG", "GET", "client-max-inflight")[1] == b"777", what="the setting")
+        wait_until(lambda: self.target("CONFIG", "GET", "slowlog-max-len")[1] == b"777", what="the setting")
         self.assertEqual(self.target("EVALSHA", sha, 0), b"cached")
         for node in self.target.cluster.nodes:
             settings = pairs(node("CONFIG", "GET", "hash-max-listpack-entries", "maxmemory"))

@@ -108,13 +108,14 @@ class Failback(unittest.TestCase):
         self.leader.keyway("RESHARD", 1, "FROM", self.cluster.nodes[0].addr, "TO", self.cluster.nodes[2].addr)
         wait_until(lambda: not self.leader.keyway("OPS"), 30, "the migration to end")  # its record remains
         self.leader.keyway("FAILOVER", self.cluster.nodes[1].addr)
+        held_until = time.monotonic() + 60 * INTERVAL_S
         self.leader.restart()  # a new leader knows about that failover too
         self.meta.wait_leader()
         self.wait_in_sync()
         self.assert_no_failback()
 
         self.leader.keyway("FAILOVER", "PAUSE")
-        self.configure("failback-hold", 0)
+        time.sleep(max(0, held_until - time.monotonic()))
         self.assert_no_failback()
 
         primary, replica = self.cluster.nodes[0], self.cluster.nodes[3]  # of another shard

@@ -12,9 +12,14 @@ from web import get
 
 LONG = 600000  # ms; a lease that no test outlives
 MIB = 1024 * 1024
-QUOTAS = {"lock-quota": 200 * MIB, "lock-prefix-quota": 96 * MIB, "lock-prefix-user-quota": 32 * MIB}
+LOCK_QUOTA, PREFIX_QUOTA = 200 * MIB, 96 * MIB
 RELEASE = "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) else return 0 end"
 SPIN = "for i = 1, 100000 do end"
+LOCKS_FULL = "for locks and sessions is used up"
+
+
+def lock_names(n):
+    return ["%0500d" % (16 * n + i) for i in range(16)]
 
 
 def is_error(reply, text):
@@ -130,53 +135,44 @@ class Storage(QuotaTest):
         self.assertEqual(ann("SET", "lock:ann:0", "x" * 1000), b"OK")
         self.assertNotIn("quota", self.cli("status").stdout)
 
+    def fill_locks(self, c):
+        """Takes locks until the quota is used up. Returns the error."""
+        return self.fill(c, lambda n: ("LOCK", "ACQUIRE", *lock_names(n), "OWNER", "ann", "PX", LONG), max_batches=2000)
+
     def test_locks_and_sessions_at_their_quota(self):
-        ann = self.client("ann")
+        ann, c = self.client("ann"), self.enterContext(self.meta.raw(timeout=120))
         session = ann.ok("SESSION", "OPEN", "PX", LONG)
-        for n in range(100):
-            ann.ok("LOCK", "ACQUIRE", "%0500d" % n, "OWNER", "ann", "PX", LONG)
-        self.leader("CONFIG", "SET", "lock-quota", "64kb")
-        self.assertTrue(is_error(ann("LOCK", "ACQUIRE", "new", "OWNER", "ann", "PX", LONG), "'lock-quota'"))
-        self.assertTrue(is_error(ann("SESSION", "OPEN", "PX", LONG), "'lock-quota'"))
-        self.assertIn("'lock-quota'", self.cli("status").stdout)
+        mine = ["mine%0496d" % n for n in range(100)]
+        for name in mine:
+            ann.ok("LOCK", "ACQUIRE", name, "OWNER", "ann", "PX", LONG)
+        self.assertIn(LOCKS_FULL, self.fill_locks(c))
+        self.assertIn(LOCKS_FULL, self.fill(ann, lambda n: ("SESSION", "OPEN", "PX", LONG), batch=1, max_batches=20000))
+        self.assertTrue(is_error(ann("LOCK", "ACQUIRE", "new", "OWNER", "ann", "PX", LONG), LOCKS_FULL))
+        self.assertRegex(self.cli("status").stdout, r"Locks\s+and\s+sessions\s+use\s+\d+%")
 
         self.assertEqual(ann("SESSION", "KEEP", session), 1)
-        self.assertEqual(ann("LOCK", "RENEW", "%0500d" % 0, "OWNER", "ann", "PX", LONG), 1)
-        for n in range(100):
-            self.assertEqual(ann("LOCK", "RELEASE", "%0500d" % n, "OWNER", "ann"), 1)
+        self.assertEqual(ann("LOCK", "RENEW", mine[0], "OWNER", "ann", "PX", LONG), 1)
+        for name in mine:
+            self.assertEqual(ann("LOCK", "RELEASE", name, "OWNER", "ann"), 1)
         self.assertIsInstance(ann("LOCK", "ACQUIRE", "new", "OWNER", "ann", "PX", LONG), int)
 
-    def back_up_and_restore(self, quotas, script_cache_and_replies):
-        c = self.meta.raw(timeout=120)
-        self.addCleanup(c.close)
-        for name, size in quotas.items():
-            c.ok("CONFIG", "SET", name, size)
+    @pytest.mark.slow
+    def test_backup_and_restore_at_the_quotas(self):
+        c = self.enterContext(self.meta.raw(timeout=120))
         for user in ("ann", "bob", "cat", "dan"):
             error = self.fill(c, lambda n: ("KEYWAY", "RECIPE", "USER", user, 0, "SET", "lock:%s:%d" % (user, n), "x" * 60000))
-        self.assertIn("'lock-prefix-quota'", error)
-        names = lambda n: ["%0500d" % (16 * n + i) for i in range(16)]  # noqa: E731
-        self.assertIn("'lock-quota'", self.fill(c, lambda n: ("LOCK", "ACQUIRE", *names(n), "OWNER", "ann", "PX", LONG), max_batches=2000))
-        if script_cache_and_replies:
-            for _ in range(40):
-                c.pipeline([("KEYWAY", "RECIPE", 0, "EVAL", "redis.call('incr', 'lock:ready') return ARGV[1]", 0, "x" * 120000)] * 16)
-            self.assertIn("script cache is full", self.fill(c, lambda n: ("KEYWAY", "PUT", "scripts", "%040x" % n, "x" * MIB)))
+        self.assertIn("total quota", error)
+        self.assertIn(LOCKS_FULL, self.fill_locks(c))
+        for _ in range(40):
+            c.pipeline([("KEYWAY", "RECIPE", 0, "EVAL", "redis.call('incr', 'lock:ready') return ARGV[1]", 0, "x" * 120000)] * 16)
+        self.assertIn("script cache is full", self.fill(c, lambda n: ("KEYWAY", "PUT", "scripts", "%040x" % n, "x" * MIB)))
 
         path = os.path.join(temp_dir("backup"), "meta.backup")
         self.assertSuccess(self.cli("meta", "backup", path))
-        self.assertGreater(os.path.getsize(path), 0.8 * (quotas["lock-quota"] + quotas["lock-prefix-quota"]))
-        with MetaCluster(1, {**LONG_TIMEOUTS, **quotas}) as other:
+        self.assertGreater(os.path.getsize(path), 0.8 * (LOCK_QUOTA + PREFIX_QUOTA))
+        with MetaCluster(1, LONG_TIMEOUTS) as other:
             self.assertSuccess(self.cli("meta", "restore", path, meta=other.addresses()))
             with other.raw(timeout=120) as restored:
                 self.assertEqual(restored("KEYWAY", "RECIPE", 0, "GET", "lock:ann:0"), b"x" * 60000)
                 reply = restored("KEYWAY", "RECIPE", "USER", "ann", 0, "SET", "lock:more", "x" * 61000)
                 self.assertTrue(is_error(reply, "'lock-prefix-user-quota'"), reply)
-
-    def test_backup_and_restore_at_small_quotas(self):
-        self.back_up_and_restore({name: size // 32 for name, size in QUOTAS.items()}, False)
-
-    @pytest.mark.slow
-    def test_backup_and_restore_at_the_largest_quotas(self):
-        for name in ("lock-quota", "lock-prefix-quota"):
-            with self.assertRaises(Exception, msg="QUOTAS must list the largest values"):
-                self.leader("CONFIG", "SET", name, QUOTAS[name] + 1)
-        self.back_up_and_restore(QUOTAS, True)

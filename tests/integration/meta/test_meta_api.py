@@ -697,7 +697,7 @@ class Process(MetaTest):
         self.assertEqual(self.run_once("--version")[:2], (0, "keyway-meta %s\n" % version))
         code, text, _ = self.run_once("--help")
         self.assertEqual(code, 0)
-        for name in ("id", "raft-port", "announce", "peers", "join", "dir", "cluster-name", "meta-secret", "heartbeat", "election-timeout",
+        for name in ("id", "raft-port", "announce", "peers", "join", "dir", "cluster-name", "meta-secret", "election-timeout",
                      "disk-timeout", "snapshot-entries", "maxclients", "cluster-username", "cluster-password", "loglevel", "pidfile"):
             self.assertIn(name, text)
 

@@ -113,12 +113,3 @@ class SeveralSources(harness.ProxyTest):
         self.start_both(subscribe=True)
         self.assertEqual(self.finish(), (2 * SLOTS, 0))
         self.assertEqual(self.subscriber.drain(self.cluster.nodes), [])
-
-    def test_one_source_at_a_time(self):
-        leader = self.meta.leader()
-        leader("CONFIG", "SET", "move-max-sources", 1)
-        self.addCleanup(leader, "CONFIG", "SET", "move-max-sources", 4)
-        self.start()
-        wait_until(lambda: "no replica with the latest keys" in pairs(leader.keyway("OPS")[0])["detail"], 30, "the migration to wait")
-        self.assertEqual(self.open_windows(), 1)
-        self.assertEqual(self.finish(), (2 * SLOTS, 0))

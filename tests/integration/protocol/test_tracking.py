@@ -527,16 +527,14 @@ class SharedConnections(harness.ProxyTest):
         self.assertEqual(self.pending(narrow), [self.a])
 
     def test_memory_limit_invalidates_the_oldest_keys(self):
-        self.writer.ok("CONFIG", "SET", "tracking-max-memory", 4096)
-        self.addCleanup(self.writer.ok, "CONFIG", "SET", "tracking-max-memory", "256mb")
-        cache = Cache(self.proxy.port)
+        cache = Cache(self.start_proxy({"workers": 16}).port)  # each worker gets 16 MiB
         self.addCleanup(cache.c.close)
-        keys = [self.prefix + b"%d" % i for i in range(100)]
+        keys = [self.prefix + b"%0800000d" % i for i in range(50)]
         for key in keys:
             cache.get(key)
         cache.drain()
         self.assertIn(len(cache.known), range(10, 30))
-        self.assertEqual(list(cache.known), keys[-len(cache.known) :])
+        self.assertTrue(list(cache.known) == keys[-len(cache.known) :])
 
     def test_lost_connection_flushes_the_cache(self):
         clients = [self.tracker(), self.tracker("BCAST", "PREFIX", self.prefix)]

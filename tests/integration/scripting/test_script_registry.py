@@ -164,8 +164,6 @@ class Registry(TwoProxies):
         first = self.client()
         key = self.cluster.key(0, "took")
         text = "-- name: reserve\nif ARGV[1] then return redis.error_reply('NONE left') end return 1"
-        first.ok("CONFIG", "SET", "script-slow-ms", 50)
-        self.addCleanup(first, "CONFIG", "SET", "script-slow-ms", 100)
         first.ok("EVAL", text, 1, key)
         for _ in range(8):
             first.ok("EVALSHA", sha1(text), 1, key)
@@ -180,7 +178,7 @@ class Registry(TwoProxies):
         self.assertEqual(first.pipeline([("EVAL", short, 2, key, key)] * 31), [2] * 31)
         pipeline_us = (time.monotonic() - started) * 1e6
         self.assertLess(self.count(first, sha1(short))["p50_us"], pipeline_us / 4)
-        long = harness.LUA_BUSY + "busy(0.1)"
+        long = harness.LUA_BUSY + "busy(0.15)"
 
         def logged():
             """The warning is rate-limited to one per second."""

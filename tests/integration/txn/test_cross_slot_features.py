@@ -307,10 +307,10 @@ class CrossSlotFeatures(harness.ReferenceTest):
             self.assertEqual(c.read(), 1)
 
     def test_a_slow_script_is_not_blamed_on_one_node(self):
-        proxy = self.start_proxy({**self.DIRECTIVES, "script-slow-ms": 1})
+        proxy = self.start_proxy(self.DIRECTIVES)
         with proxy.client() as c:
             harness.wait_until(lambda: c("SMOVE", self.a, self.b, "x") == 0, what="cross-slot writes to be enabled")
-            c("EVAL", WRITE_BOTH + "for _ = 1, 2e6 do end", 2, self.a, self.b)
+            c("EVAL", WRITE_BOTH + "for _ = 1, 1e8 do end", 2, self.a, self.b)
         harness.wait_until(lambda: "Slow cross-slot script" in proxy.log(), what="the warning")
 
     def test_a_restricted_user_cannot_reach_other_keys(self):

@@ -463,7 +463,7 @@ static void test_wait_outlives_its_connection_during_shutdown(void **state) {
     (void)state;
     const struct kw_api_feature *features[] = {&kw_lock_feature, NULL};
     void *states[] = {test_calloc(1, kw_lock_feature.state_size)};
-    struct kw_meta_settings settings = {.lock_quota = 1 << 20};
+    struct kw_meta_settings settings = {0};
     struct kw_api api = {
         .options = {.settings = &settings, .features = features}, .feature_states = states, .leases = fixture.leases};
     struct kw_api_session session = {.api = &api, .resp = 2};

@@ -237,7 +237,7 @@ static void test_user_quotas_are_separate_within_total(void **state KW_UNUSED) {
     assert_non_null(strstr(reply.data, "'lock-prefix-user-quota'"));
     assert_int_equal(fill(meta, "bob"), count);
     assert_in_range(fill(meta, "eve"), 1, count - 1);
-    assert_non_null(strstr(reply.data, "'lock-prefix-quota'"));
+    assert_non_null(strstr(reply.data, "total quota"));
     assert_in_range(kw_emulation_stored_bytes(meta), TOTAL_QUOTA - 100, TOTAL_QUOTA);
     kw_meta_state_free(meta);
 }

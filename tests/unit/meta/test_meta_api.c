@@ -495,7 +495,6 @@ static void test_rejects_inconsistent_settings(void **state KW_UNUSED) {
         {"join yes\nbind 0.0.0.0\nmeta-secret longenough\n", "Set 'announce'"},
         {"join yes\nbind ::*\nmeta-secret longenough\n", "Set 'announce'"},
         {"join yes\nport 60000\n", "Set 'raft-port'"},
-        {"join yes\nheartbeat 200\n", "'election-timeout' (300ms)"},
         {"cluster-name \"two words\"\n", "without spaces"},
     };
     struct kw_meta_identity identity;

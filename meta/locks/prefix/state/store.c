@@ -147,7 +147,7 @@ void kw_emulation_quota_check(struct kw_emulation_run *run, const struct kw_emul
     } else if (exceeds(run, before->total_bytes, after.total_bytes, quota->total_bytes)) {
         kw_emulation_reject(run,
                             "OOM the total quota of %llu bytes on the lock prefix is used up. No changes were made. "
-                            "Delete keys, or raise 'lock-prefix-quota' on the metadata nodes",
+                            "Delete unused keys",
                             (unsigned long long)quota->total_bytes);
     }
 }
