@@ -67,7 +67,7 @@ class TestEnvironment(unittest.TestCase):
 
     def test_metadata_node_accepts_the_short_name_of_its_secret(self):
         def directives(port, **more):
-            return {"peers": "1=127.0.0.1:%d:%d" % (port, free_port()), **more}
+            return {"peers": "1=127.0.0.1:%d:%d" % (port, free_port()), "dir": "data", **more}
 
         for more, args in (({"secret": "long enough"}, ()), ({}, ("--secret", "long enough"))):
             c, _ = self.start("keyway-meta", lambda port: directives(port, **more), *args, password="long enough")
