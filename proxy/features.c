@@ -1,5 +1,4 @@
-/* Plugs the features into the request path (core/features.h). Where several share an event, this file sets their order.
- */
+/* Plugs the features into the request path (core/features.h), and orders those that share an event. */
 #include "proxy/core/features.h"
 
 #include "proxy/acl/access.h"
@@ -51,6 +50,9 @@
 #define kw_cmd_pubsub_shardnumsub            kw_cmd_pubsub_numsub
 #define kw_cmd_function_kill                 kw_cmd_script_kill
 
+/* FENCED has a LOCAL row so that it is not sent to a node. It may have to wait, so a stage runs it. */
+#define kw_cmd_fenced NULL
+
 static kw_command_handler *const handlers[] = {
 #define LOCAL(name, function, when, traits) [KW_HANDLER_##function] = kw_cmd_##function,
 #include "cluster/catalog/serve_table.inc"
@@ -65,7 +67,8 @@ static bool allows(struct kw_session *session, const struct kw_command *cmd, con
 
 static bool run_alert(struct kw_call *call) {
     struct kw_session *session = call->session;
-    if (kw_monitor_rejects(session, call->cmd)) return kw_monitor_reject(call);
+    if (kw_monitor_rejects(session, call->cmd))
+        return kw_command_fail(session, call->cmd, "ERR Replica can't interact with the keyspace");
     if (kw_alert_flags(session->worker->alert) & KW_ALERT_BUSY && kw_script_is_in_the_way(call))
         return kw_script_reject_busy(call);
     if (!kw_command_is_in_exec(session) && kw_pause_defer(call)) return false;
@@ -75,10 +78,6 @@ static bool run_alert(struct kw_call *call) {
 static bool defers_stream(struct kw_call *call, const struct kw_request_parse *parse) {
     kw_monitor_show_streamed(call->session, call->cmd, parse);
     return kw_pause_defer(call);
-}
-
-static bool run_lock(struct kw_call *call) {
-    return kw_emulation_dispatch(call->session, call->cmd, call->argv, call->argc);
 }
 
 static bool run_unplannable(const struct kw_call *call, const struct kw_plan *plan) {
@@ -95,10 +94,6 @@ static void closing(struct kw_session *session) {
     kw_tracking_remove_target(session);
 }
 
-static void topology_changed(struct kw_worker *worker) {
-    kw_pubsub_on_topology(worker->pubsub);
-}
-
 const struct kw_features kw_features = {
     .login_default = kw_access_login_default,
     .allows = allows,
@@ -112,7 +107,7 @@ const struct kw_features kw_features = {
     .defers_stream = defers_stream,
     .replace_script = kw_restricted_script_begin,
     .is_lock = kw_emulation_applies,
-    .run_lock = run_lock,
+    .run_lock = kw_emulation_dispatch,
     .run_copy = kw_copy_run_renamed,
     .map_family = kw_family_map,
     .map_script = kw_script_map,
@@ -148,6 +143,6 @@ const struct kw_features kw_features = {
 
     .handed_over = kw_pubsub_on_new_owner,
     .slots_moved = kw_tracking_flush_all,
-    .topology_changed = topology_changed,
+    .topology_changed = kw_pubsub_on_topology,
     .writes_lost = kw_wait_on_writes_lost,
 };

@@ -25,9 +25,9 @@
 #include "proxy/families/command.h"
 #include "proxy/families/switch.h"
 #include "proxy/locks/lock.h"
+#include "proxy/meta/migration_latency.h"
 #include "proxy/pubsub/pubsub.h"
 #include "proxy/request/coalesce.h"
-#include "proxy/request/complete.h"
 #include "proxy/request/requeue.h"
 #include "proxy/request/route.h"
 #include "proxy/request/send.h"
@@ -51,13 +51,6 @@ enum {
     INITIAL_NODE_TABLE_SIZE = 16,
 };
 
-struct migration_latency {
-    struct kw_histogram before; /* the worker's histogram when this sample began */
-    uint64_t sample_start_us;
-    uint64_t migrating_until_us; /* a migration is assumed to be active until then */
-    unsigned baseline_us;        /* moving average of the p99 outside migrations; 0: unknown */
-};
-
 struct kw_worker_thread {
     uv_thread_t id;
     uv_prepare_t before_poll;
@@ -65,7 +58,7 @@ struct kw_worker_thread {
     uv_timer_t tick, retry;
     bool retry_armed;
     uint64_t trim_due_us; /* when to release unused memory next */
-    struct migration_latency migration_latency;
+    struct kw_migration_latency migration_latency;
 };
 
 static void on_wakeup(uv_async_t *handle) {
@@ -141,37 +134,6 @@ static void begin_stop(struct kw_worker *worker) {
     uv_close((uv_handle_t *)&worker->mailbox.wakeup, NULL);
 }
 
-enum {
-    SAMPLE_US = 250 * 1000,
-    SAMPLE_REQUESTS = 200,               /* with fewer, the p99 is a single outlier */
-    MIGRATION_HOLD_US = 3 * 1000 * 1000, /* bridges the gap between two windows */
-};
-
-/*
- * Reports the p99 of each sample to the metadata leader during a slot migration, so that it can throttle the migration
- * (cluster/migration/pace.h). At other times the worker only tracks its baseline. `active` counts the clients that sent
- * something in the last second or two.
- */
-static void report_latency(struct migration_latency *latency, struct kw_worker *worker, size_t active) {
-    uint64_t now_us = kw_worker_now_us(worker);
-    if (worker->routes.any_open) latency->migrating_until_us = now_us + MIGRATION_HOLD_US;
-    if (now_us - latency->sample_start_us < SAMPLE_US) return;
-    struct kw_histogram times = kw_stats_all_times(&worker->stats), sample = times;
-    kw_histogram_subtract(&sample, &latency->before);
-    if (kw_histogram_count(&sample) < SAMPLE_REQUESTS) return;
-    uint64_t wait_percent = active ? sample.sum_us * 100 / active / (now_us - latency->sample_start_us) : 0;
-    latency->before = times;
-    latency->sample_start_us = now_us;
-    unsigned p99 = (unsigned)kw_histogram_tail_quantile_us(&sample, 0.99);
-    if (now_us < latency->migrating_until_us) {
-        if (wait_percent > 100) wait_percent = 100; /* pipelined requests wait concurrently */
-        const unsigned report[] = {p99, latency->baseline_us, (unsigned)wait_percent};
-        kw_worker_leader_notify(worker, "PACE", report, KW_ARRAY_LEN(report));
-    } else {
-        latency->baseline_us = latency->baseline_us ? (7 * latency->baseline_us + p99) / 8 : p99;
-    }
-}
-
 static void on_tick(uv_timer_t *handle) {
     struct kw_worker *worker = handle->data;
     struct kw_session *next;
@@ -195,7 +157,7 @@ static void on_tick(uv_timer_t *handle) {
     kw_wait_queue_tick(worker);
     kw_dispatch_expire(worker);
     kw_slots_expire_open(worker);
-    report_latency(&worker->thread->migration_latency, worker, active);
+    kw_migration_latency_tick(&worker->thread->migration_latency, worker, active);
     if (kw_worker_now_us(worker) >= worker->thread->trim_due_us) {
         worker->thread->trim_due_us = kw_worker_now_us(worker) + TRIM_US;
         kw_pool_trim(worker->pool);

@@ -7,7 +7,6 @@
 #include "base/alloc.h"
 #include "base/dialect.h"
 #include "cluster/acl/category.h"
-#include "cluster/keyspace/namespace.h"
 #include "cluster/keyspace/rules.h"
 #include "lua/library/library.h"
 #include "proxy/core/worker.h"

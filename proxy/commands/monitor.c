@@ -18,10 +18,8 @@
 #include "cluster/keyspace/rules.h"
 #include "lua/rewrite/original_args.h"
 #include "proxy/core/alert.h"
-#include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/dispatch/admit.h"
 #include "proxy/dispatch/run.h"
 #include "proxy/session/backpressure.h"
 #include "proxy/session/call.h"
@@ -129,7 +127,8 @@ void kw_monitor_format_line(const struct kw_session *session, const struct kw_co
     print_args(line, cmd, argv, parse, bigs);
 }
 
-void kw_monitor_show(struct kw_session *session, const struct kw_str *line) {
+/* Sends the line to the monitors. Call once `session` has started the command. */
+static void show_line(struct kw_session *session, const struct kw_str *line) {
     struct kw_worker *worker = session->worker;
     if (!line->len) return;
     kw_str_append(&worker->monitor->lines, line->data, line->len);
@@ -142,7 +141,7 @@ static void show_args(struct kw_session *session, const struct kw_arg *argv, siz
     const struct kw_request_parse parse = {.argc = (uint32_t)argc, .argc_seen = (uint32_t)argc};
     struct kw_str line = {0};
     if (cmd) kw_monitor_format_line(session, cmd, argv, &parse, NULL, &line);
-    kw_monitor_show(session, &line);
+    show_line(session, &line);
     kw_str_deinit(&line);
 }
 
@@ -221,19 +220,11 @@ void kw_cmd_monitor(struct kw_command_call *call) {
 
 /* ---- Stages of dispatch */
 
-bool kw_monitor_reject(struct kw_call *call) {
-    struct kw_str *error = &call->session->worker->scratch;
-    kw_str_clear(error);
-    kw_str_resp_error(error, "ERR Replica can't interact with the keyspace");
-    kw_command_reject(call->session, call->cmd, error);
-    return true;
-}
-
 bool kw_monitor_run(struct kw_call *call) {
     struct kw_str line = {0};
     kw_monitor_format_line(call->session, call->cmd, call->argv, call->frame->parse, call->frame->bigs, &line);
     bool taken = kw_command_continue(call);
-    if (taken && !call->is_queued) kw_monitor_show(call->session, &line);
+    if (taken && !call->is_queued) show_line(call->session, &line);
     kw_str_deinit(&line);
     return taken;
 }
@@ -248,6 +239,6 @@ void kw_monitor_show_streamed(struct kw_session *session, const struct kw_comman
         if (name.data) *arg = name;
     }
     kw_monitor_format_line(session, cmd, session->worker->argv, parse, NULL, &line);
-    kw_monitor_show(session, &line);
+    show_line(session, &line);
     kw_str_deinit(&line);
 }

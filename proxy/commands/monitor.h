@@ -40,16 +40,13 @@ bool kw_monitor_rejects(const struct kw_session *session, const struct kw_comman
  */
 void kw_monitor_format_line(const struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
                             const struct kw_request_parse *parse, const struct kw_big *bigs, struct kw_str *line);
-/* Sends the line to the monitors. Call once `session` has started the command. */
-void kw_monitor_show(struct kw_session *session, const struct kw_str *line);
 /* Sends a line for each queued command of a transaction. `frames` starts with MULTI. */
 void kw_monitor_show_queued(struct kw_session *session, const struct kw_str *frames);
 
 /* Sends the batched lines. Call at the end of a loop iteration, before replies are sent. */
 void kw_monitor_flush(struct kw_worker *worker);
 
-/* Two stages (core/features.h). One sends the error for kw_monitor_rejects(). The other runs a command and shows it. */
-bool kw_monitor_reject(struct kw_call *call);
+/* A stage (core/features.h) that runs a command and shows it. */
 bool kw_monitor_run(struct kw_call *call);
 /* Shows the command in worker->argv, whose large value is being uploaded. Monitors see only the size of that. */
 void kw_monitor_show_streamed(struct kw_session *session, const struct kw_command *cmd,

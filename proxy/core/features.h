@@ -1,7 +1,7 @@
 /*
  * The one interface from the request path to the features. core/, upstream/, request/, session/ and dispatch/ include
  * no feature. They call these functions instead, which proxy/features.c assigns. The table is constant, so link-time
- * optimization makes each call direct. A test of a flag precedes every call, so a plain GET reaches none of them.
+ * optimization makes each call direct. On the request path, a flag guards each, so a plain GET reaches none.
  * Worker thread only.
  */
 #ifndef KW_PROXY_CORE_FEATURES_H
@@ -19,6 +19,7 @@ struct kw_command;
 struct kw_command_call;
 struct kw_mapped_command;
 struct kw_mapping;
+struct kw_node;
 struct kw_non_atomic;
 struct kw_plan;
 struct kw_request_parse;

@@ -17,7 +17,6 @@
 #include "base/table.h"
 
 struct kw_link;
-struct kw_node;
 struct kw_request;
 struct kw_waiter;
 struct kw_watch_set;

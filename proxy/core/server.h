@@ -19,7 +19,6 @@ struct kw_family_version;
 struct kw_meta_sync;
 struct kw_receivers;
 struct kw_scripts;
-struct kw_settings;
 struct kw_worker;
 
 /* ---- Mailboxes */

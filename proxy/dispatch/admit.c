@@ -41,6 +41,14 @@ void kw_command_reject(struct kw_session *session, const struct kw_command *cmd,
     kw_command_send_reply(session, reply);
 }
 
+bool kw_command_fail(struct kw_session *session, const struct kw_command *cmd, const char *text) {
+    struct kw_str *error = &session->worker->scratch;
+    kw_str_clear(error);
+    kw_str_resp_error(error, "%s", text);
+    kw_command_reject(session, cmd, error);
+    return true;
+}
+
 KW_INLINE void kw_command_begin(struct kw_session *session, const struct kw_command *cmd) {
     session->last_command = (uint16_t)(cmd->id + 1);
     if (KW_UNLIKELY(session->pipeline.tracking)) kw_features.begin_tracked(session, cmd);

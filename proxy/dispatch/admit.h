@@ -25,6 +25,8 @@ void kw_command_begin(struct kw_session *session, const struct kw_command *cmd);
 
 /* Sends the error `reply` for a command that did not run. A transaction that is open will fail at EXEC. */
 void kw_command_reject(struct kw_session *session, const struct kw_command *cmd, const struct kw_str *reply);
+/* Does the same with the text of an error. Returns true, which is a stage's result for a command that is done. */
+bool kw_command_fail(struct kw_session *session, const struct kw_command *cmd, const char *text);
 
 /* Returns true during an EXEC that runs in steps. Each dispatches it again, which must not reject or pause it. */
 bool kw_command_is_in_exec(const struct kw_session *session);

@@ -1,5 +1,5 @@
 /*
- * Maps a command: applies key family rules, then calls the mapper for the command's name rule (mapper.h). Most
+ * Maps a command: applies key family rules, then calls the mapper for the command's name rule (key_mapping.h). Most
  * commands only have their RESP frame copied with the stored key names. Others are re-encoded, some as database scripts
  * (lua/rewrite/database_scripts.h).
  */
@@ -18,7 +18,6 @@
 #include "cluster/slot.h"
 #include "lua/rewrite/database_scripts.h"
 #include "proxy/core/worker.h"
-#include "proxy/dispatch/mapper.h"
 #include "proxy/dispatch/reserved_keys.h"
 #include "proxy/session/call.h"
 

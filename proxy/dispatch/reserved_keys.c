@@ -2,10 +2,6 @@
 #include "proxy/dispatch/reserved_keys.h"
 
 #include "cluster/keyspace/rules.h"
-#include "proxy/core/server.h"
-#include "proxy/core/worker.h"
-#include "proxy/session/session.h"
-#include "proxy/settings.h"
 
 bool kw_name_reserved(const struct kw_session *session, const struct kw_arg *name, struct kw_str *error) {
     const struct kw_limits *limits = kw_server_limits(session->worker->server);

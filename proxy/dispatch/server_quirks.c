@@ -7,7 +7,6 @@
 #include "lua/scripts/embedded.h"
 #include "proxy/core/worker.h"
 #include "proxy/dispatch/admit.h"
-#include "proxy/dispatch/mapper.h"
 #include "proxy/session/call.h"
 #include "proxy/session/session.h"
 
@@ -100,9 +99,5 @@ bool kw_command_rejects_digest(struct kw_session *session, const struct kw_comma
             has_get |= kw_arg_is_option(option, "get");
         }
     }
-    if (!has_get || !is_malformed) return false;
-    kw_str_clear(&worker->scratch);
-    kw_str_resp_error(&worker->scratch, "ERR must be exactly 16 hexadecimal characters");
-    kw_command_reject(session, cmd, &worker->scratch);
-    return true;
+    return has_get && is_malformed && kw_command_fail(session, cmd, "ERR must be exactly 16 hexadecimal characters");
 }

@@ -2,7 +2,6 @@
 #include "proxy/families/command.h"
 
 #include <stdio.h>
-#include <string.h>
 
 #include "base/alloc.h"
 #include "base/base.h"

@@ -14,7 +14,7 @@
 #include "cluster/keyspace/namespace.h"
 #include "cluster/keyspace/rules.h"
 #include "proxy/core/worker.h"
-#include "proxy/dispatch/mapper.h"
+#include "proxy/dispatch/key_mapping.h"
 #include "proxy/session/call.h"
 
 enum action {

@@ -9,7 +9,7 @@ struct kw_call;
 struct kw_mapping;
 struct kw_worker;
 
-/* Applies the options of the command's family, and maps its keys if they need that: see dispatch/mapper.h. */
+/* Applies the options of the command's family, and maps its keys if they need that: see dispatch/key_mapping.h. */
 bool kw_family_map(struct kw_mapping *mapping);
 
 /* Makes the call as durable as the family of `name` requires, for a key that it writes from another database. */

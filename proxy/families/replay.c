@@ -1,8 +1,6 @@
 /* Recovers the client's command from the frame that was sent, so that no other request pays for a copy. */
 #include "proxy/families/replay.h"
 
-#include <string.h>
-
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/resp/command.h"
@@ -10,7 +8,6 @@
 #include "lua/rewrite/original_args.h"
 #include "proxy/core/worker.h"
 #include "proxy/dispatch/key_mapping.h"
-#include "proxy/dispatch/mapper.h"
 #include "proxy/dispatch/run.h"
 #include "proxy/locks/fenced_command.h"
 #include "proxy/request/active.h"

@@ -1,7 +1,6 @@
 /* Each thread has its own pointer to the families, so they never change in the middle of a command. */
 #include "proxy/families/switch.h"
 
-#include <string.h>
 #include <unistd.h>
 
 #include "base/alloc.h"

@@ -9,7 +9,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/resp/command.h"
 #include "cluster/keyspace/namespace.h"
 #include "lua/rewrite/database_scripts.h"
 #include "lua/scripts/embedded.h"

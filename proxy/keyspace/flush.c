@@ -28,7 +28,6 @@
 #include "proxy/core/server.h"
 #include "proxy/keyspace/database.h"
 #include "proxy/request/async.h"
-#include "proxy/request/complete.h"
 #include "proxy/request/fan_out.h"
 #include "proxy/session/gather.h"
 #include "proxy/session/session.h"

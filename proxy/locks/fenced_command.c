@@ -17,10 +17,8 @@
 #include "meta/locks/state/lock.h"
 #include "proxy/core/leader_client.h"
 #include "proxy/core/request.h"
-#include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/dispatch/key_mapping.h"
-#include "proxy/dispatch/mapper.h"
 #include "proxy/dispatch/reserved_keys.h"
 #include "proxy/locks/fence_gate.h"
 #include "proxy/request/reply_names.h"
@@ -231,13 +229,4 @@ bool kw_fenced_unwrap(struct kw_worker *worker, const struct kw_command *inner, 
     if (kw_mapping_replace(&mapping, inner, &text)) return true;
     kw_mapped_command_deinit(out);
     return false;
-}
-
-/*
- * Never called. FENCED has a LOCAL row in serve_table.inc so that it is not sent to a node, and each such row must
- * have a handler. A handler cannot make its command wait or queue it, so run_named() calls kw_transaction_run_fenced()
- * instead.
- */
-void kw_cmd_fenced(struct kw_command_call *call KW_UNUSED) {
-    KW_ASSERT(false);
 }

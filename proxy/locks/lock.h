@@ -9,7 +9,6 @@
 
 struct kw_command_call;
 struct kw_session;
-struct kw_worker;
 
 /*
  * Sends `argv` to the metadata leader instead of the client's command, which gets the reply. Set `grants` if the

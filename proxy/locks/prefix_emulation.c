@@ -10,7 +10,6 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/log.h"
-#include "cluster/acl/user.h"
 #include "lua/registry/scripts.h"
 #include "meta/locks/prefix/state/emulation.h"
 #include "proxy/core/server.h"
@@ -114,16 +113,16 @@ static void reject(struct kw_command_call *call, const char *reason) {
     kw_transaction_mark_dirty(call->session);
 }
 
-bool kw_emulation_dispatch(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                           size_t argc) {
+bool kw_emulation_dispatch(struct kw_call *call) {
+    struct kw_session *session = call->session;
     if (kw_command_awaits_earlier(session)) return false;
     struct kw_str out = {0};
-    struct kw_command_call call = {session, cmd, argv, argc, kw_session_resp(session), &out, 0};
-    const char *reason = rejection_reason(session, cmd, argv, argc);
+    struct kw_command_call local = {session, call->cmd, call->argv, call->argc, kw_session_resp(session), &out, 0};
+    const char *reason = rejection_reason(session, call->cmd, call->argv, call->argc);
     if (reason)
-        reject(&call, reason);
+        reject(&local, reason);
     else
-        send_command(&call);
+        send_command(&local);
     kw_command_send_reply(session, &out);
     kw_str_deinit(&out);
     if (session->pipeline.queue_head) session->pipeline.wait_idle = true;

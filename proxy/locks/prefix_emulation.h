@@ -11,6 +11,7 @@
 #include "base/arg.h"
 #include "cluster/catalog/command.h"
 
+struct kw_call;
 struct kw_session;
 
 /* Returns true if any key is under the prefix. The command must then go to kw_emulation_dispatch(). */
@@ -18,8 +19,7 @@ bool kw_emulation_applies(const struct kw_session *session, const struct kw_comm
                           size_t argc);
 
 /* Sends the command to the service, or rejects it. Returns false if it must wait for earlier replies. */
-bool kw_emulation_dispatch(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,
-                           size_t argc);
+bool kw_emulation_dispatch(struct kw_call *call);
 
 /* Logs a rejection of a command on the prefix, because some libraries swallow all errors. */
 void kw_emulation_log_rejection(struct kw_session *session, const char *reply, size_t len);

@@ -1,7 +1,6 @@
 /* Reads the key families after each push, and reports their version to the leader every second. */
 #include "proxy/meta/families.h"
 
-#include <string.h>
 #include <unistd.h>
 
 #include "base/alloc.h"

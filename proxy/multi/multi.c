@@ -368,7 +368,7 @@ static void send_transaction(struct kw_session *session, const struct kw_command
     req->skip_total = txn->count + 1 + fenced;
     if (fenced) req->fence = txn->implicit ? KW_FENCED_COMMAND : KW_FENCED_TRANSACTION;
     if (session->pipeline.ns) kw_names_mark(req, session->pipeline.ns);
-    if (kw_transaction_runs_scripts(session)) {
+    if (txn->calls_scripts || txn->has_script_source || txn->calls_functions) {
         req->flags |= KW_REQF_EVALSHA;
         req->sets_seed = txn->sets_seed;
     }

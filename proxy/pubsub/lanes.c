@@ -20,7 +20,6 @@
 
 #include "base/base.h"
 #include "base/resp/command.h"
-#include "base/resp/reader.h"
 #include "cluster/slot.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"

@@ -10,7 +10,6 @@
 #include <string.h>
 
 #include "base/alloc.h"
-#include "base/resp/command.h"
 #include "base/resp/reply.h"
 #include "base/resp/request.h"
 #include "proxy/core/request.h"
@@ -18,7 +17,6 @@
 #include "proxy/core/worker.h"
 #include "proxy/pubsub/pubsub.h"
 #include "proxy/pubsub/receivers.h"
-#include "proxy/request/complete.h"
 #include "proxy/upstream/link.h"
 #include "proxy/upstream/upstream.h"
 

@@ -612,10 +612,10 @@ void kw_pubsub_notify(struct kw_topic *topic, const struct kw_notification *noti
 
 /* ---- topology changes */
 
-void kw_pubsub_on_topology(struct kw_pubsub *pubsub) {
-    kw_topic_place_all(pubsub);
-    kw_home_advance(pubsub);
-    check_waits(pubsub, kw_worker_now_us(pubsub->worker));
+void kw_pubsub_on_topology(struct kw_worker *worker) {
+    kw_topic_place_all(worker->pubsub);
+    kw_home_advance(worker->pubsub);
+    check_waits(worker->pubsub, kw_worker_now_us(worker));
 }
 
 void kw_pubsub_tick(struct kw_pubsub *pubsub) {
@@ -648,7 +648,8 @@ static void publish_to_topic(struct kw_pubsub *pubsub, enum kw_topic_kind kind, 
     kw_str_deinit(&frame);
 }
 
-void kw_pubsub_publish_local(struct kw_worker *worker, const struct kw_arg *channel, const struct kw_arg *text) {
+/* Delivers a message that the proxy generated to this worker's subscribers of the channel. */
+static void publish_local(struct kw_worker *worker, const struct kw_arg *channel, const struct kw_arg *text) {
     struct kw_pubsub *pubsub = worker->pubsub;
     const struct kw_table *patterns = &pubsub->topics[KW_TOPIC_PATTERN];
     struct kw_args matching = {0};
@@ -677,7 +678,7 @@ static void on_lock_event(void *ctx, const struct kw_arg *name, const struct kw_
     struct kw_str channel = {0};
     kw_str_append(&channel, lock_prefix, sizeof(lock_prefix) - 1);
     kw_str_append(&channel, name->data, name->len);
-    kw_pubsub_publish_local(worker, &(struct kw_arg){channel.data, channel.len}, text);
+    publish_local(worker, &(struct kw_arg){channel.data, channel.len}, text);
     kw_str_deinit(&channel);
 }
 

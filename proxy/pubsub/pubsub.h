@@ -25,7 +25,6 @@
 struct kw_node;
 struct kw_pubsub;
 struct kw_request;
-struct kw_server;
 struct kw_session;
 struct kw_user;
 struct kw_worker;
@@ -54,9 +53,6 @@ void kw_pubsub_each(const struct kw_session *session,
                     void (*visit)(void *ctx, enum kw_topic_kind kind, struct kw_arg name), void *ctx);
 /* Adds a subscription that another process has already confirmed to the client. */
 void kw_pubsub_restore(struct kw_session *session, enum kw_topic_kind kind, const struct kw_arg *name);
-
-/* Delivers a message that the proxy generated to this worker's subscribers of the channel. */
-void kw_pubsub_publish_local(struct kw_worker *worker, const struct kw_arg *channel, const struct kw_arg *text);
 
 /* Drops all subscriptions immediately, when the session closes or is reset. */
 void kw_pubsub_leave(struct kw_session *session);
@@ -100,7 +96,7 @@ void kw_pubsub_on_new_owner(struct kw_node *from, struct kw_node *to, unsigned s
 bool kw_pubsub_may_publish(struct kw_worker *worker, const struct kw_request *req);
 
 /* Resubscribes after slots have changed owners. */
-void kw_pubsub_on_topology(struct kw_pubsub *pubsub);
+void kw_pubsub_on_topology(struct kw_worker *worker);
 /* Restores lost subscriptions and times out pending ones. Call about 10 times per second. */
 void kw_pubsub_tick(struct kw_pubsub *pubsub);
 

@@ -10,9 +10,7 @@
 #include "base/table.h"
 #include "proxy/pubsub/pubsub.h"
 
-struct kw_bus_barrier;
 struct kw_feed;
-struct kw_link;
 struct kw_node;
 struct kw_notification;
 

@@ -6,7 +6,6 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "base/resp/command.h"
 #include "lua/rewrite/events.h"
 #include "proxy/core/worker.h"
 #include "proxy/pubsub/pubsub_internal.h"

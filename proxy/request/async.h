@@ -14,9 +14,6 @@
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 
-struct kw_request;
-struct kw_server;
-
 struct kw_visit {
     void (*visit)(struct kw_worker *worker, void *context);
     /* Runs on the home worker. Writes the reply, or nothing if it completes the request later. */

@@ -4,14 +4,12 @@
  */
 #include "proxy/request/fan_out.h"
 
-#include <stdint.h>
 #include <string.h>
 
 #include "base/base.h"
 #include "cluster/catalog/node_user_permissions.h"
 #include "cluster/keyspace/namespace.h"
 #include "proxy/core/pipeline.h"
-#include "proxy/core/request.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/active.h"
 #include "proxy/request/complete.h"

@@ -1,6 +1,5 @@
 /*
- * Runs FUNCTION DUMP on all shards, restores the largest dump on the affected node, and retries the
- * calls.
+ * Runs FUNCTION DUMP on all shards, restores the largest dump on the affected node, and retries the calls.
  *
  * A function can return the same error text itself, so a call is retried only if the node had fewer libraries than
  * another. If a link is lost during the check, the calls are retried after WAIT_US and the check restarts.

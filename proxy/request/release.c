@@ -2,7 +2,6 @@
 #include "proxy/request/release.h"
 
 #include "base/base.h"
-#include "proxy/core/features.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"

@@ -7,7 +7,6 @@
 struct kw_link;
 struct kw_node;
 struct kw_request;
-struct kw_worker;
 
 /* Returns true if a request without a slot would go to a node that has been idle, so a stall would not have shown. */
 bool kw_route_is_untested(struct kw_worker *worker);

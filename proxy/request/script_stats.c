@@ -13,7 +13,6 @@
 #include "cluster/keyspace/namespace.h"
 #include "lua/script/script.h"
 #include "proxy/core/request.h"
-#include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/complete.h"
 #include "proxy/upstream/upstream.h"

@@ -6,7 +6,6 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "proxy/core/features.h"
-#include "proxy/core/worker.h"
 #include "proxy/request/send.h"
 #include "proxy/upstream/upstream.h"
 

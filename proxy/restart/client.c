@@ -24,7 +24,6 @@
 #include "proxy/request/release.h"
 #include "proxy/request/watch.h"
 #include "proxy/session/backpressure.h"
-#include "proxy/session/pop_delivery.h"
 #include "proxy/session/session.h"
 #include "proxy/tracking/tracking.h"
 #include "proxy/txn/blocking_wait.h"

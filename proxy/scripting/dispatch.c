@@ -1,7 +1,6 @@
 /* The stage that scripting commands pass before they are planned, and the BUSY error while a script is overdue. */
 #include "base/dialect.h"
 #include "cluster/keyspace/rules.h"
-#include "lua/script/script.h"
 #include "proxy/core/worker.h"
 #include "proxy/dispatch/admit.h"
 #include "proxy/dispatch/run.h"

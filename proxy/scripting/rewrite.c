@@ -1,7 +1,6 @@
 /* Rewrites a call before it is planned: to a guarded variant of its script, to stored key names, or to a wrapper. */
 #include "proxy/scripting/rewrite.h"
 
-#include <stdio.h>
 #include <string.h>
 
 #include "base/base.h"
@@ -21,7 +20,6 @@
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
-#include "proxy/dispatch/mapper.h"
 #include "proxy/pubsub/receivers.h"
 #include "proxy/session/call.h"
 

@@ -14,7 +14,6 @@
 #include "cluster/catalog/command.h"
 #include "proxy/dispatch/key_mapping.h"
 
-struct kw_mapping;
 struct kw_pipeline;
 struct kw_request;
 
@@ -24,7 +23,7 @@ bool kw_restricted_script_begin(struct kw_call *call, struct kw_mapped_command *
 /* Converts the preamble's errors in an outgoing reply to those of Redis, and records the denials in ACL LOG. */
 void kw_restricted_script_reply(struct kw_pipeline *pipeline, struct kw_request *req);
 
-/* Maps the key names of a script or function call: see dispatch/mapper.h. */
+/* Maps the key names of a script or function call: see dispatch/key_mapping.h. */
 bool kw_script_map(struct kw_mapping *mapping);
 
 #endif

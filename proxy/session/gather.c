@@ -5,7 +5,6 @@
 #include "proxy/session/gather.h"
 
 #include <hiredis/hiredis.h>
-#include <string.h>
 
 #include "base/alloc.h"
 #include "base/base.h"

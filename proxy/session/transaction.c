@@ -39,11 +39,6 @@ int kw_transaction_length(const struct kw_session *session) {
     return session->transaction ? (int)session->transaction->count : -1;
 }
 
-bool kw_transaction_runs_scripts(const struct kw_session *session) {
-    const struct kw_transaction *txn = session->transaction;
-    return txn && (txn->calls_scripts || txn->has_script_source || txn->calls_functions);
-}
-
 bool kw_transaction_is_fenced(const struct kw_session *session) {
     return session->transaction && session->transaction->fence.lock.len > 0;
 }

@@ -64,9 +64,6 @@ int kw_transaction_length(const struct kw_session *session);
 /* Returns true if the session is in a transaction that FENCED protects. */
 bool kw_transaction_is_fenced(const struct kw_session *session);
 
-/* Returns true if the session is in a transaction that has queued a script or a function. */
-bool kw_transaction_runs_scripts(const struct kw_session *session);
-
 /* Returns true if EXEC must run in steps, because commands are queued that no single node can run. */
 bool kw_transaction_has_non_atomic(const struct kw_session *session);
 

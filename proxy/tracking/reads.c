@@ -10,7 +10,6 @@
 
 #include "base/alloc.h"
 #include "base/hash.h"
-#include "base/resp/reader.h"
 #include "cluster/keyspace/rules.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"

@@ -26,7 +26,6 @@
 #include "proxy/request/reply_names.h"
 #include "proxy/request/watch.h"
 #include "proxy/session/call.h"
-#include "proxy/session/transaction.h"
 #include "proxy/settings.h"
 #include "proxy/txn/advice.h"
 #include "proxy/txn/blocking_wait.h"

@@ -64,6 +64,4 @@ void kw_txn_engine_deinit(struct kw_worker *worker);
 /* Returns true while a transaction runs, even one that has replied. The worker must not exit until then. */
 bool kw_txn_engine_is_busy(const struct kw_worker *worker);
 
-struct kw_txn_engine;
-
 #endif

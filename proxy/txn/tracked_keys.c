@@ -9,7 +9,6 @@
 #include "base/resp/reader.h"
 #include "cluster/slot.h"
 #include "proxy/core/worker.h"
-#include "proxy/request/lock_retry.h"
 #include "proxy/txn/engine_internal.h"
 #include "proxy/upstream/key_locks.h"
 #include "proxy/upstream/link.h"

@@ -16,7 +16,6 @@
 #include "base/table.h"
 
 struct kw_link;
-struct kw_tracker;
 struct kw_txn_engine;
 
 enum kw_tracked_type { KW_TRACKED_NONE, KW_TRACKED_LIST, KW_TRACKED_ZSET, KW_TRACKED_OTHER };

@@ -2,7 +2,6 @@
 #include "proxy/upstream/replica_acks.h"
 
 #include <stdio.h>
-#include <string.h>
 
 #include "base/alloc.h"
 #include "base/base.h"

@@ -1,24 +1,13 @@
-/*
- * Queues what must precede a script on a link: its source and a random seed. Tracks which
- * scripts each link has loaded, and estimates when the node may have evicted them.
- */
+/* Tracks which scripts each link has loaded, and estimates when the node may have evicted them. */
 #include "proxy/upstream/script_load.h"
-
-#include <stdatomic.h>
-#include <stdint.h>
-#include <string.h>
 
 #include "base/base.h"
 #include "base/digest.h"
-#include "base/hash.h"
-#include "base/random.h"
 #include "base/resp/command.h"
 #include "base/resp/request.h"
 #include "cluster/catalog/command.h"
 #include "lua/registry/calls.h"
 #include "lua/registry/scripts.h"
-#include "lua/scripts/embedded.h"
-#include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
@@ -96,41 +85,4 @@ void kw_script_prepare(struct kw_link *link, const struct kw_request *req, const
     kw_script_seed_prepare(link, req->sets_seed);
     if (req->flags & KW_REQF_EVALSHA) kw_script_ensure(link, req, bytes, len);
     link->worker->links.eval_calls += req->flags & KW_REQF_EVALSHA ? req->skip_total : 1;
-}
-
-/* ---- Random seeds */
-
-/* Seeds the nodes' generators. Each worker has its own node objects, so nodes are identified by an address hash. */
-
-/* Never returns 0. */
-static uint64_t node_hash(const struct kw_node *node) {
-    return kw_hash(node->addr, strlen(node->addr)) | 1ULL << 63;
-}
-
-/* If the node rejects the command, kw_internal_check_reply() clears link->seeded. */
-static void send_seed(struct kw_link *link) {
-    int seed = (int)(kw_random_u64() & INT32_MAX);
-    link->seeded = kw_link_send_command(link, NULL, "EVAL_RO %s 0 %d", kw_lua_seed, seed) == 0;
-}
-
-static void reseed_node(struct kw_worker *worker, uint64_t hash) {
-    struct kw_node *node = worker->nodes;
-    while (node && node_hash(node) != hash) node = node->next;
-    struct kw_link *link = node && !node->failed ? kw_link_pick(node, KW_LINK_SHARED, 0) : NULL;
-    if (link) send_seed(link);
-}
-
-void kw_script_seed_prepare(struct kw_link *link, bool sets_seed) {
-    if (KW_LIKELY(link->seeded && !sets_seed)) return;
-    _Atomic uint64_t *seeded_node = &link->worker->server->seeded_node;
-    uint64_t hash = node_hash(link->node);
-    uint64_t previous = sets_seed ? atomic_exchange(seeded_node, hash) : atomic_load(seeded_node);
-    if (previous == hash) return;
-    if (!link->seeded) send_seed(link);
-    if (sets_seed && previous) reseed_node(link->worker, previous);
-}
-
-void kw_script_seed_forget(const struct kw_node *node) {
-    uint64_t hash = node_hash(node);
-    atomic_compare_exchange_strong(&node->worker->server->seeded_node, &hash, 0);
 }

@@ -1,5 +1,5 @@
 /*
- * Queues what must precede a script on a link: its source and a random seed.
+ * Queues what must precede a script on a link: its source and a random seed. Worker thread only.
  *
  * Makes EVALSHA work on a node that does not have the script. A link sends SCRIPT LOAD before it first uses a digest,
  * so that pipelined commands stay in order. If the node has lost the script, it returns NOSCRIPT and redirect.c reloads
@@ -28,17 +28,7 @@ bool kw_script_send(struct kw_link *link, const char *sha1, size_t len, uint32_t
 /* Borrows the digest from the request's frame. Returns false if the frame has none. */
 bool kw_script_digest(const struct kw_request *req, const char **sha1, size_t *len);
 
-/* ---- Random seeds */
-
-/*
- * Keeps math.random independent between nodes. A node has one generator for all scripts and functions, and starts it
- * with the same seed every time. Each backend connection therefore sends a random seed before its first script.
- *
- * A seed that a script sets stays in effect for later scripts, as on a single server. Two nodes with the same seed
- * would produce the same values, so only the node that was seeded last keeps it. The previous one gets a random seed.
- *
- * Worker thread only.
- */
+/* ---- Random seeds (script_seed.c) */
 
 /* Call before queuing a client's script on the link. `sets_seed` is true if the script may call math.randomseed. */
 void kw_script_seed_prepare(struct kw_link *link, bool sets_seed);

@@ -230,7 +230,7 @@ static inline bool kw_link_is_durable(const struct kw_link *link) {
     return link->kind == KW_LINK_DURABLE || link->kind == KW_LINK_DURABLE3;
 }
 
-/* Callbacks from links into request/ and scripting/. The table is in request/reply.c. */
+/* Callbacks from links into request/. The table is in request/reply.c. */
 struct kw_link_user {
     /* Processes bytes from the node. Returns false on a protocol error. */
     bool (*received)(struct kw_link *link, struct kw_chunk *chunk, size_t len);

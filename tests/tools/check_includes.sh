@@ -2,7 +2,7 @@
 #
 # Checks that includes point only from higher to lower layers. Exits with status 1 if one does not.
 #
-# Each line of the table is a layer, from the bottom up, and lists directories or single modules. An entry may include
+# Each line of the table is a layer, from the bottom up, and lists directories or top-level modules. An entry may include
 # itself and the entries of lower layers, but not the other entries of its own layer.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
