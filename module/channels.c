@@ -13,12 +13,17 @@
  *
  * The proxies retry a rejected message. Every hold has a time limit, because a worker or a node may be stuck.
  */
-#include "module/module.h"
+#include "module/channels.h"
 
 #include <stdio.h>
+#include <string.h>
 #include <sys/queue.h>
 
 #include "base/glob.h"
+#include "module/lib/assert.h"
+#include "module/lib/slots.h"
+#include "module/server/arguments.h"
+#include "module/server/calls.h"
 
 enum { MESSAGE_LISTENERS = 193, TAG_LENGTH = 4 };
 enum {
@@ -71,17 +76,12 @@ static struct {
     uint64_t unsettled_until_ms; /* it covers all slots until then, and otherwise the migrating ones; 0 afterward */
 } announcement;
 
-char kw_channels_spread[4];
-
+static char spread[4]; /* the cluster-wide 'channels-spread' according to the metadata leader, or "" */
 static size_t shard_channels;
 static uint64_t holds_until_ms; /* the end of the last hold, or 0 afterward */
 
 static uint64_t now_ms(void) {
     return rm.MonotonicMicroseconds() / 1000;
-}
-
-static bool is_replica(void) {
-    return rm.GetContextFlags(kw_context) & RM_IS_REPLICA;
 }
 
 /* ---- Handovers */
@@ -107,14 +107,14 @@ static void count_shard_channel(kw_text name, int change) {
     slot->channels += (uint32_t)change;
     shard_channels += (size_t)change;
     announcement.is_stale |= slot->state == MIGRATING || announcement.unsettled_until_ms;
-    if (change < 0 && is_replica()) close_slot(name);
+    if (change < 0 && kw_server_is_replica()) close_slot(name);
 }
 
 static void on_announcement(rm_context *context, const char *sender, uint8_t type, const unsigned char *payload,
                             uint32_t length) {
     (void)context, (void)type;
     if (length != sizeof announcement.slots) return;
-    uint32_t announcer = kw_text_hash((kw_text){sender, KW_RULE_ID_LEN});
+    uint32_t announcer = kw_text_hash((kw_text){sender, RM_NODE_ID_LENGTH});
     uint64_t now = now_ms(), until_ms = hold_for(VALID_MS);
     for (int i = 0; i < KW_SLOTS; i++) {
         struct slot *slot = &slots[i];
@@ -147,7 +147,7 @@ static void announce(uint64_t now) {
 
 void kw_channels_tick(void) {
     /* A planned failover and an atomic migration both begin with a pause. */
-    if (shard_channels && (rm.AvoidReplicaTraffic() || is_replica())) unsettle();
+    if (shard_channels && (rm.AvoidReplicaTraffic() || kw_server_is_replica())) unsettle();
     if (!holds_until_ms && !announcement.unsettled_until_ms && !announcement.has_slots && !announcement.is_stale)
         return;
     uint64_t now = now_ms();
@@ -170,7 +170,7 @@ void kw_channels_on_setslot(int number, kw_text action) {
 }
 
 void kw_channels_on_role_change(void) {
-    bool is_promoted = !is_replica();
+    bool is_promoted = !kw_server_is_replica();
     for (struct slot *slot = slots; slot < slots + KW_SLOTS; slot++) {
         if (slot->state != STABLE) slot->state = STABLE;
         if (is_promoted && slot->closed_until_ms) slot->closed_until_ms = 0;
@@ -183,8 +183,8 @@ bool kw_channels_may_hold(void) {
 
 bool kw_channels_hold(int number, bool is_message) {
     struct slot *slot = &slots[number];
-    if (is_message && slot->channels && (rm.AvoidReplicaTraffic() || is_replica())) return true;
-    if (!holds_until_ms || (!is_message && is_replica())) return false;
+    if (is_message && slot->channels && (rm.AvoidReplicaTraffic() || kw_server_is_replica())) return true;
+    if (!holds_until_ms || (!is_message && kw_server_is_replica())) return false;
     uint64_t now = now_ms();
     if (now < slot->closed_until_ms || (is_message && now < slot->expected_until_ms)) return true;
     if (now >= slot->announced_until_ms || slot->state == IMPORTING) return false;
@@ -253,6 +253,7 @@ static void remove_weight(weight *w) {
     rm.DictDelC(weights, &w->key, sizeof w->key, NULL);
     rm.Free(w);
     if (--t->subscriptions > 0) return;
+    KW_MODULE_ASSERT(t->clients == 0);
     if (t->kind == PATTERN || carries_pattern(t, &(kw_text){0})) LIST_REMOVE(t, link);
     if (t->kind == SHARD) count_shard_channel(kw_text_of(t->name), -1);
     rm.DictDelC(topics[t->kind], (void *)kw_text_of(t->name).bytes, kw_text_of(t->name).length, NULL);
@@ -304,7 +305,7 @@ static long long carry(rm_context *context, kw_text carrier, kw_text payload) {
 
 long long kw_channels_publish(rm_context *context, int slot, kw_text channel, kw_text message) {
     /* A paused node may have lost the slot, and a replica does not know the patterns on its primary. */
-    if (rm.AvoidReplicaTraffic() || is_replica() || kw_channels_hold(slot, true)) return -1;
+    if (rm.AvoidReplicaTraffic() || kw_server_is_replica() || kw_channels_hold(slot, true)) return -1;
     kw_arena arena = {0};
     kw_text length = kw_arena_integer(&arena, (long long)channel.length), pattern;
     kw_text payload = kw_arena_join(&arena, KW_LIST(length, KW_TEXT(":"), channel, message));
@@ -344,8 +345,8 @@ static int reply_with_corrections(rm_context *context, rm_string **argv, int arg
 int kw_pubsub_command(rm_context *context, rm_string **argv, int argc) {
     if (argc == 3 && kw_text_is(kw_text_of(argv[1]), "spread")) {
         kw_text value = kw_text_of(argv[2]);
-        if (value.length >= sizeof kw_channels_spread) return rm.ReplyWithError(context, "ERR syntax error");
-        snprintf(kw_channels_spread, sizeof kw_channels_spread, "%.*s", (int)value.length, value.bytes);
+        if (value.length >= sizeof spread) return rm.ReplyWithError(context, "ERR syntax error");
+        snprintf(spread, sizeof spread, "%.*s", (int)value.length, value.bytes);
         return rm.ReplyWithSimpleString(context, "OK");
     }
     if (argc < 4) return rm.WrongArity(context);
@@ -364,6 +365,10 @@ int kw_pubsub_command(rm_context *context, rm_string **argv, int argc) {
         return rm.ReplyWithError(context, "ERR syntax error");
     }
     return rm.ReplyWithSimpleString(context, "OK");
+}
+
+void kw_channels_print_info(rm_info_context *info) {
+    if (spread[0]) rm.InfoAddFieldCString(info, "channels_spread", spread);
 }
 
 void kw_channels_init(rm_context *context) {

@@ -14,12 +14,26 @@
  * The state is a comment in a function library. It is therefore saved and replicated in order with the keys, and a
  * flush or an eviction does not remove it.
  */
+#include "module/families.h"
+
 #include <errno.h>
 #include <stdio.h>
 #include <string.h>
 
-#include "base/key_patterns.h"
-#include "module/module.h"
+#include "module/lease/fence.h"
+#include "module/lib/assert.h"
+#include "module/lib/resp.h"
+#include "module/lib/slots.h"
+#include "module/server/arguments.h"
+#include "module/server/calls.h"
+#include "module/server/catalog.h"
+#include "module/server/client_list.h"
+#include "module/server/event_markers.h"
+#include "module/server/node_table.h"
+#include "module/server/pause.h"
+#include "module/txn/clients.h"
+#include "module/txn/key_locks.h"
+#include "module/txn/step_commands.h"
 
 #define LIBRARY      "keyway_families"
 #define LIBRARY_CODE "#!lua name=" LIBRARY "\nredis.register_function('" LIBRARY "', function() end)\n-- "
@@ -44,8 +58,8 @@ typedef enum {
 static const char *const phase_names[PHASES] = {"settled", "scanning", "draining", "frozen", "moving"};
 
 bool kw_has_families, kw_families_are_stale;
-uint64_t kw_families_stored;
 
+static uint64_t stored_serial; /* of the state in the function library, or 0 */
 static struct {
     kw_arena arena; /* owns everything below */
     kw_text fields[STATE_FIELDS];
@@ -95,6 +109,7 @@ static size_t moving_count(void) {
 
 /* The result is valid until a key is added, which any access to a key can cause. */
 static moving_key *moving_at(size_t index) {
+    KW_MODULE_ASSERT(index < moving_count());
     return (moving_key *)(void *)search.moving.bytes + index;
 }
 
@@ -157,13 +172,8 @@ bool kw_families_follow(kw_text rule) {
            (rule.bytes[0] == '@' || kw_text_equals(kw_text_from(rule, 1), state.fields[TO]));
 }
 
-kw_name_result kw_families_store(kw_text name, char *buffer, size_t *length) {
-    char inline_buffer[INLINE_BUFFER], *scratch = buffer_for(name, inline_buffer);
-    struct kw_arg stored = kw_patterns_store_checked(state.active, arg_of(name), scratch);
-    *length = stored.len;
-    if (stored.data) memcpy(buffer, stored.data, stored.len);
-    if (scratch != inline_buffer) rm.Free(scratch);
-    return !stored.data ? KW_NAME_COLLIDES : stored.len == name.length ? KW_NAME_UNCHANGED : KW_NAME_CHANGED;
+const struct kw_patterns *kw_families_patterns(void) {
+    return kw_has_families ? state.active : NULL;
 }
 
 kw_text kw_families_update(kw_arena *arena, kw_text key) {
@@ -176,21 +186,16 @@ kw_text kw_families_update(kw_arena *arena, kw_text key) {
 
 static void update_name(rm_command *command, int position) {
     kw_arena arena = {0};
-    kw_text name = kw_families_update(&arena, kw_text_of(rm.CommandFilterArgGet(command, position)));
-    rm.CommandFilterArgReplace(command, position, rm.CreateString(NULL, name.bytes, name.length));
+    kw_text name = kw_families_update(&arena, kw_argument(command, position));
+    kw_argument_replace(command, position, name);
     kw_arena_clear(&arena);
 }
 
 /* ---- The filter */
 
-static kw_text argument(rm_command *command, int position) {
-    return kw_text_of(rm.CommandFilterArgGet(command, position));
-}
-
 /* The replication stream must be applied. It has no reads. */
-static bool may_be_replicated(rm_command *command, int argc, int flags) {
-    const kw_text words[] = {argument(command, 0), argument(command, argc > 1)};
-    const kw_command_info *info = kw_catalog_find((kw_list){words, argc > 1 ? 2 : 1});
+static bool may_be_replicated(rm_command *command, int flags) {
+    const kw_command_info *info = kw_catalog_find_at(command, 0);
     return flags & RM_IS_LOADING || (flags & RM_IS_REPLICA && (!info || info->may_replicate));
 }
 
@@ -203,17 +208,17 @@ static bool needs_all_keys(kw_text name, int flags) {
 
 /* The move can neither read nor write some keys of a migrating slot. */
 static bool starts_migration(rm_command *command, int argc, int flags) {
-    return argc > 3 && !(flags & RM_IS_REPLICA) && kw_text_is(argument(command, 0), "cluster") &&
-           kw_text_is(argument(command, 3), "migrating");
+    return argc > 3 && !(flags & RM_IS_REPLICA) && kw_text_is(kw_argument(command, 0), "cluster") &&
+           kw_text_is(kw_argument(command, 3), "migrating");
 }
 
 static bool rejects_keys(rm_command *command, int argc, int *slot) {
-    kw_text name = argument(command, 0);
+    kw_text name = kw_argument(command, 0);
     int flags = rm.GetContextFlags(kw_context), count = 0;
     bool in_script = flags & RM_IN_SCRIPT;
     bool rejects = state.phase >= FROZEN && (needs_all_keys(name, flags) || starts_migration(command, argc, flags));
     /* A slot migration also copies the keys that no client can reach. */
-    if (may_be_replicated(command, argc, flags) || kw_text_is(name, "watch") || kw_text_is(name, "migrate") ||
+    if (may_be_replicated(command, flags) || kw_text_is(name, "watch") || kw_text_is(name, "migrate") ||
         kw_text_is(name, "restore-asking"))
         return false;
     rm_string **argv = rm.Calloc((size_t)argc, sizeof(rm_string *));
@@ -222,9 +227,9 @@ static bool rejects_keys(rm_command *command, int argc, int *slot) {
     rejects |= count == KW_UNKNOWN_KEYS && state.phase >= DRAINING;
     for (int i = 0; positions && i < count && !rejects; i++) {
         if (positions[i] <= 0 || positions[i] >= argc) continue;
-        if (in_script && is_outdated(argument(command, positions[i]))) update_name(command, positions[i]);
-        rejects = !kw_script_is_hop && kw_families_block(argument(command, positions[i]), in_script);
-        if (rejects) *slot = kw_text_slot(argument(command, positions[i]));
+        if (in_script && is_outdated(kw_argument(command, positions[i]))) update_name(command, positions[i]);
+        rejects = !kw_script_is_hop && kw_families_block(kw_argument(command, positions[i]), in_script);
+        if (rejects) *slot = kw_text_slot(kw_argument(command, positions[i]));
     }
     if (positions) rm.Free(positions);
     rm.Free(argv);
@@ -233,10 +238,11 @@ static bool rejects_keys(rm_command *command, int argc, int *slot) {
 
 /* Finding a command's keys costs more than testing every argument. */
 bool kw_families_filter(rm_command *command, int *slot) {
+    KW_MODULE_ASSERT(kw_has_families && state.active);
     int argc = rm.CommandFilterArgsCount(command);
     bool is_suspect = state.phase >= DRAINING;
     for (int i = 1; i < argc && !is_suspect; i++) {
-        kw_text text = argument(command, i);
+        kw_text text = kw_argument(command, i);
         is_suspect = text.length && state.active->first_bytes[(unsigned char)text.bytes[0]] && is_outdated(text);
     }
     return is_suspect && rejects_keys(command, argc, slot);
@@ -253,7 +259,7 @@ static void announce_tombstones(void) {
     for (size_t i = 0; i < search.tombstones.capacity; i++) {
         const tombstone *key = (const tombstone *)search.tombstones.cells[i];
         if (!key || !key->event) continue;
-        rm_string *name = rm.CreateString(NULL, key->name.bytes, key->name.length);
+        rm_string *name = kw_string_new(key->name);
         rm.NotifyKeyspaceEvent(kw_context, key->event, event_name(key->event), name);
         rm.FreeString(NULL, name);
     }
@@ -321,17 +327,9 @@ static bool store(rm_context *context) {
         kw_buffer_append(&code, (char[]){(char)('a' + ((unsigned char)*at >> 4)), (char)('a' + (*at & 15))}, 2);
     bool stored = kw_call_succeeded(rm.Call(context, "FUNCTION", "E!ccb", "LOAD", "REPLACE", code.bytes, code.length),
                                     "store the key families");
-    kw_families_stored = stored ? state.serial : 0;
+    stored_serial = stored ? state.serial : 0;
     kw_arena_clear(&arena);
     return stored;
-}
-
-static kw_text copy_reply(kw_arena *arena, rm_reply *reply) {
-    kw_text text = KW_TEXT("");
-    if (reply) text.bytes = rm.CallReplyProto(reply, &text.length);
-    text = kw_arena_copy(arena, text);
-    if (reply) rm.FreeCallReply(reply);
-    return text;
 }
 
 /* A client may have restored the function libraries of another cluster. */
@@ -339,7 +337,7 @@ static bool is_of_this_cluster(kw_arena *arena, kw_list fields) {
     if (fields.count != STATE_FIELDS) return false;
     kw_text author = kw_arena_copy(arena, fields.items[AUTHOR]); /* the server needs a terminated string */
     if (!(rm.GetContextFlags(kw_context) & RM_IS_CLUSTER)) return author.length == 0;
-    return author.length == KW_RULE_ID_LEN &&
+    return author.length == RM_NODE_ID_LENGTH &&
            rm.GetClusterNodeInfo(kw_context, author.bytes, NULL, NULL, NULL, NULL) == RM_OK;
 }
 
@@ -348,25 +346,24 @@ static bool is_of_this_cluster(kw_arena *arena, kw_list fields) {
  * atomic migration has brought another primary's copy, which would become invalid once its author leaves the cluster.
  */
 void kw_families_reload(void) {
-    if (!kw_families_are_stale || rm.GetContextFlags(kw_context) & (RM_IN_SCRIPT | RM_IS_LOADING)) return;
+    if (!kw_families_are_stale || kw_server_is_busy()) return;
     kw_families_are_stale = false; /* the filter also sees the call below */
     kw_arena arena = {0};
     kw_buffer decoded = {.arena = &arena};
     kw_text list =
-        copy_reply(&arena, rm.Call(kw_context, "FUNCTION", "cccc", "LIST", "LIBRARYNAME", LIBRARY, "WITHCODE"));
+        kw_call_copy(&arena, rm.Call(kw_context, "FUNCTION", "cccc", "LIST", "LIBRARYNAME", LIBRARY, "WITHCODE"));
     const char *at = memmem(list.bytes, list.length, LIBRARY_CODE, strlen(LIBRARY_CODE));
     for (at = at ? at + strlen(LIBRARY_CODE) : ""; at[0] >= 'a' && at[1] >= 'a'; at += 2)
         kw_buffer_append(&decoded, (char[]){(char)((at[0] - 'a') << 4 | (at[1] - 'a'))}, 1);
     kw_list fields = kw_reply_strings(&arena, kw_buffer_contents(&decoded));
     bool has_serial = fields.count == STATE_FIELDS && kw_text_equals(fields.items[SERIAL], state.fields[SERIAL]);
-    if (has_serial && !kw_text_equals(fields.items[AUTHOR], state.fields[AUTHOR]) &&
-        !(rm.GetContextFlags(kw_context) & RM_IS_REPLICA))
-        kw_families_stored = 0;
+    if (has_serial && !kw_text_equals(fields.items[AUTHOR], state.fields[AUTHOR]) && !kw_server_is_replica())
+        stored_serial = 0;
     else if (has_serial && kw_text_equals(fields.items[STEP], state.fields[STEP]))
-        kw_families_stored = state.serial;
+        stored_serial = state.serial;
     else
-        kw_families_stored = is_of_this_cluster(&arena, fields) ? apply(fields.items) : 0;
-    kw_families_are_stale = kw_filter_has_postponed(); /* the command that changes the library may not have run */
+        stored_serial = is_of_this_cluster(&arena, fields) ? apply(fields.items) : 0;
+    kw_families_are_stale = kw_pause_has_postponed(); /* the command that changes the library may not have run */
     kw_arena_clear(&arena);
 }
 
@@ -374,7 +371,7 @@ void kw_families_print_info(rm_info_context *info) {
     bool moves_keys = state.phase >= FROZEN;
     for (int slot = kw_locks_next_slot(0); slot < KW_SLOTS && !moves_keys; slot = kw_locks_next_slot(slot + 1))
         moves_keys = kw_locks_transaction_hash(slot).length == 0; /* the batch of a slot migration */
-    if (kw_families_stored) rm.InfoAddFieldLongLong(info, "families_serial", (long long)kw_families_stored);
+    if (stored_serial) rm.InfoAddFieldLongLong(info, "families_serial", (long long)stored_serial);
     rm.InfoAddFieldLongLong(info, "move_serial", (long long)state.serial);
     rm.InfoAddFieldLongLong(info, "moves_keys", moves_keys);
 }
@@ -440,7 +437,7 @@ typedef struct {
  */
 static key_size inspect(rm_context *context, kw_text name, long long limit_us) {
     key_size size = {0};
-    rm_string *string = rm.CreateString(NULL, name.bytes, name.length);
+    rm_string *string = kw_string_new(name);
     rm_key *key = rm.OpenKey(context, string, RM_OPEN_WRITE | RM_OPEN_NO_TOUCH); /* a read would count as a miss */
     int type = rm.KeyType(key);
     if (type != RM_TYPE_EMPTY) {
@@ -465,8 +462,9 @@ static key_size inspect(rm_context *context, kw_text name, long long limit_us) {
  * prefix. */
 static void check_job(rm_context *context, kw_text name, key_size size, kw_arena *arena) {
     if (!size.cost_us || !kw_patterns_names_job(state.to, arg_of(name))) return;
-    kw_text reply = size.is_hash ? copy_reply(arena, rm.Call(context, "HEXISTS", "bc", name.bytes, name.length, "data"))
-                                 : KW_TEXT(":0\r\n");
+    kw_text reply = size.is_hash
+                        ? kw_call_copy(arena, rm.Call(context, "HEXISTS", "bc", name.bytes, name.length, "data"))
+                        : KW_TEXT(":0\r\n");
     if (kw_reply_head(reply).integer == 0 && ++search.other_keys > OTHER_KEYS_MAX)
         note_conflict(name, KW_TEXT("and many like it are named like jobs, but are not jobs"));
 }
@@ -511,27 +509,23 @@ static void continue_search(rm_context *context, long long limit_us, kw_buffer *
 
 /* Returns true if something that has passed the filter may still use a moving key. */
 static bool is_busy(rm_context *context, kw_arena *arena) {
-    if (kw_waiters_unblock_all(context, is_moving) < 0 || kw_filter_has_postponed()) return true;
+    if (kw_waiters_unblock_all(context, is_moving) < 0 || kw_pause_has_postponed()) return true;
     for (int slot = kw_locks_next_slot(0); slot < KW_SLOTS; slot = kw_locks_next_slot(slot + 1)) {
         kw_text hash = kw_locks_transaction_hash(slot);
         kw_list keys =
-            kw_reply_strings(arena, copy_reply(arena, rm.Call(context, "HKEYS", "b", hash.bytes, hash.length)));
+            kw_reply_strings(arena, kw_call_copy(arena, rm.Call(context, "HKEYS", "b", hash.bytes, hash.length)));
         for (size_t i = 0; i < keys.count; i++)
             if (is_moving(keys.items[i])) return true;
     }
     if (search.saw_no_multi) return false;
-    kw_text clients = copy_reply(arena, rm.Call(context, "CLIENT", "c", "LIST"));
-    /* Valkey 9 reports multi=0 for every client that has ever used MULTI, so only the flag tells. */
-    for (const char *at = clients.bytes; (at = strstr(at, " flags=")); at++)
-        if (at[1 + strcspn(at + 1, "x ")] == 'x') return true;
-    search.saw_no_multi = clients.length > 0;
+    search.saw_no_multi = !kw_client_list_may_have_multi();
     return !search.saw_no_multi;
 }
 
 /* The leader knows only of its own slot migrations. */
-static bool has_migrating_slot(rm_context *context, kw_arena *arena) {
-    kw_text nodes = copy_reply(arena, rm.Call(context, "CLUSTER", "c", "NODES"));
-    return memmem(nodes.bytes, nodes.length, "->-", 3) != NULL;
+static bool has_migrating_slot(void) {
+    kw_node_table table;
+    return kw_node_own_id()[0] && kw_node_table_read(&table, 0, NULL) && !kw_slots_are_empty(&table.migrating);
 }
 
 /* ---- Moving them */
@@ -551,7 +545,7 @@ static bool dump_batch(rm_context *context, const move_limits *limits, kw_buffer
             errno = 0;
             rm_reply *dump = rm.Call(context, "DUMP", "b", name.bytes, name.length);
             if (!dump && errno != EPERM) return false; /* a key in another node's slot is a leftover */
-            value = kw_reply_string(copy_reply(batch->arena, dump));
+            value = kw_reply_string(kw_call_copy(batch->arena, dump));
         }
         const tombstone *gone = value.length ? NULL : kw_table_get(&search.tombstones, name);
         if (value.length == 0 && !(gone && gone->event)) {
@@ -593,7 +587,7 @@ static void drop_fences(rm_context *context, kw_arena *arena) {
     kw_list names = kw_buffer_list(&search.fences);
     for (size_t count = 0; search.dropped_fences < names.count && count < BATCH_NAMES; count++) {
         kw_text name = names.items[search.dropped_fences++];
-        (void)copy_reply(arena, rm.Call(context, "UNLINK", "!b", name.bytes, name.length));
+        (void)kw_call_copy(arena, rm.Call(context, "UNLINK", "!b", name.bytes, name.length));
     }
 }
 
@@ -602,12 +596,12 @@ static kw_text write_key(rm_context *context, kw_arena *arena, bool restores, rm
     kw_text name = kw_text_of(args[0]), reply = KW_TEXT("");
     long long expiry_ms = 0;
     if (restores && kw_text_to_integer(kw_text_of(args[1]), &expiry_ms)) {
-        reply = copy_reply(arena, rm.Call(context, "RESTORE", "E!vcc", args, (size_t)3, "REPLACE", "ABSTTL"));
+        reply = kw_call_copy(arena, rm.Call(context, "RESTORE", "E!vcc", args, (size_t)3, "REPLACE", "ABSTTL"));
         if (!reply.length || kw_reply_is_error(reply)) return reply;
     }
     /* RESTORE discards an expired value without an event. */
     bool exists = reply.length && (expiry_ms == 0 || expiry_ms > rm.Milliseconds());
-    if (!exists) reply = copy_reply(arena, rm.Call(context, "UNLINK", "E!s", args[0]));
+    if (!exists) reply = kw_call_copy(arena, rm.Call(context, "UNLINK", "E!s", args[0]));
     tombstone *previous = kw_table_get(&search.tombstones, name);
     if (previous) previous->event = 0;
     if (restores && !exists)
@@ -633,10 +627,10 @@ static int run_move(rm_context *context, kw_arena *arena, rm_string **argv, int 
     uint64_t serial;
     if (kw_text_is(action, "set") && argc == 2 + AUTHOR) {
         for (int i = 0; i < AUTHOR; i++) fields[i] = kw_text_of(argv[2 + i]);
-        fields[AUTHOR] = (kw_text){kw_own_id.bytes, strlen(kw_own_id.bytes)};
+        fields[AUTHOR] = (kw_text){kw_node_own_id(), strlen(kw_node_own_id())};
         if (!apply(fields)) return rm.ReplyWithError(context, outdated);
         if (!store(context)) return rm.ReplyWithError(context, "ERR cannot store the key families");
-        if ((state.phase == SCANNING || state.phase == FROZEN) && has_migrating_slot(context, arena))
+        if ((state.phase == SCANNING || state.phase == FROZEN) && has_migrating_slot())
             return rm.ReplyWithError(context, "ERR a slot migration is in progress");
         return reply_with_progress(context, arena, KW_TEXT(""), NULL);
     }

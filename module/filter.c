@@ -1,28 +1,55 @@
 /*
- * The command filter. It sees every command before the server looks it up, including the calls of scripts and modules
- * and the replication stream. A filter cannot reply, so it rejects a command by rewriting it.
+ * The filter sees every command, including the calls of scripts and modules and the replication stream. It is a list of
+ * stages, which is at the end of this file. A filter cannot reply, so a stage
+ * rejects a command by rewriting it into one that fails.
  *
  * The filter also runs before authentication. Unless the sender is known to have logged in, whatever a command changes
  * for other clients is therefore deferred until the next command, and is dropped if the server has replied with an
  * error.
  */
-#include "base/key_patterns.h"
-#include "base/module_version.h"
-#include "module/module.h"
+#include "module/filter.h"
 
 #include <inttypes.h>
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
-enum {
-    ADMIN_PRIORITY = 1,
-    ADMIN_RESERVATION_MS = 100,
-    LOOPS_AFTER_PAUSE = 2,
-    MULTI_CHECK_US = 100 * 1000,
-    INLINE_ARGUMENTS = 16,
-    INLINE_NAME = 512
-};
+#include "base/base.h"
+#include "base/module_version.h"
+#include "module/channels.h"
+#include "module/families.h"
+#include "module/lease/aof_record.h"
+#include "module/lease/divergence.h"
+#include "module/lease/fence.h"
+#include "module/lease/lease.h"
+#include "module/lease/replica_identity.h"
+#include "module/lib/assert.h"
+#include "module/lib/slots.h"
+#include "module/migration.h"
+#include "module/queues.h"
+#include "module/script_key_names.h"
+#include "module/server/arguments.h"
+#include "module/server/atomic_migration.h"
+#include "module/server/calls.h"
+#include "module/server/catalog.h"
+#include "module/server/client_list.h"
+#include "module/server/info.h"
+#include "module/server/pause.h"
+#include "module/server/replication.h"
+#include "module/txn/clients.h"
+#include "module/txn/key_locks.h"
+#include "module/txn/rejections.h"
+#include "module/txn/reservations.h"
+#include "module/txn/step_commands.h"
+
+enum { ADMIN_PRIORITY = 1, ADMIN_RESERVATION_MS = 100, MULTI_CHECK_US = 100 * 1000 };
+
+/* The result of a stage. */
+typedef enum {
+    PASS,    /* the command is unchanged, and the next stage runs */
+    REWRITE, /* the same, but its arguments may have changed */
+    ACCEPT,  /* it runs as it is now, and the later stages do not apply */
+    REJECT,  /* it has been made to fail, and the later stages do not apply */
+} verdict;
 
 typedef enum {
     ORDINARY,
@@ -78,26 +105,36 @@ typedef struct {
     bool runs_queued_function;
 } effects;
 
-/* The state of the command being inspected. */
+/* What the first stages learn about every command. It stays in registers, so do not pass its address out of line. */
 typedef struct {
     rm_command *command;
+    kw_text name;
     command_kind kind;
-    rm_string **argv;
+    int slot;               /* the slot in which a conflict was found, or KW_NO_SLOT */
+    int tag_slot;           /* from KW.AFTER, or KW_NO_SLOT */
+    bool overtakes;         /* it follows a rejected command */
+    bool is_blocked;        /* by the key families, or while subscribers move */
+    bool is_large;          /* it had the KW.LARGE: tag, so the proxy has no copy of it */
+    bool is_unused;         /* it is a call of a hop's script, which ignores its result */
+    bool has_current_names; /* KW.NAMES has renamed its keys by the node's own families */
+} summary;
+
+/* The state of a command that needs the later stages too. Its first fields are those of the summary. */
+typedef struct {
+    rm_command *command;
+    kw_text name;
+    command_kind kind;
+    int slot, tag_slot;
+    bool overtakes, is_blocked, is_large;
+    rm_string **argv; /* NULL until read_arguments() */
     int argc;
-    kw_multi *multi; /* NULL outside of MULTI, and always on Redis 7.0 */
-    int slot;        /* the slot in which a conflict was found, or KW_NO_SLOT */
-    int tag_slot;    /* from KW.AFTER, or KW_NO_SLOT */
-    bool overtakes;  /* it follows a rejected command */
-    bool is_blocked; /* by the key families, or while subscribers move */
-    bool is_large;   /* it had the KW.LARGE: tag, so the proxy has no copy of it */
+    rm_string **inline_argv;
+    uint64_t client_id; /* 0 on Redis 7.0 */
+    kw_multi *multi;    /* NULL outside of MULTI, and always on Redis 7.0 */
     effects effects;
 } request;
 
-uint64_t kw_rejections;
-
-static uint64_t last_rejection[KW_SLOTS];
-static bool entered;          /* the most recent script has called KW.ENTER */
-static int loops_until_clear; /* iterations of the event loop until postponed commands have run */
+static bool entered; /* the most recent script has called KW.ENTER */
 static bool may_have_queued_function;
 static bool may_have_multi; /* some client may be inside MULTI; for Redis 7.0, which does not tell the filter */
 static struct {
@@ -114,17 +151,13 @@ void kw_filter_init(void) {
         candidates[special_commands[i].name[0] & 31][strlen(special_commands[i].name) & 31] |= 1ULL << i;
 }
 
-static command_kind kind_of(kw_text name) {
+static KW_INLINE command_kind kind_of(kw_text name) {
     if (name.length == 0) return ORDINARY;
     for (uint64_t bits = candidates[name.bytes[0] & 31][name.length & 31]; bits; bits &= bits - 1) {
         int i = __builtin_ctzll(bits);
         if (kw_text_is(name, special_commands[i].name)) return special_commands[i].kind;
     }
     return ORDINARY;
-}
-
-static bool in_script(void) {
-    return rm.GetContextFlags(kw_context) & RM_IN_SCRIPT;
 }
 
 void kw_filter_enter(void) {
@@ -135,77 +168,40 @@ void kw_filter_enter(void) {
 static void check_for_multi(void) {
     static uint64_t due_us;
     if (rm.MonotonicMicroseconds() < due_us) return;
-    rm_reply *reply = rm.Call(kw_context, "CLIENT", "c", "LIST");
-    size_t length = 0;
-    const char *at = reply ? rm.CallReplyProto(reply, &length) : NULL, *end = at ? at + length : NULL;
-    may_have_multi = !at || at[0] != '$';
-    while (!may_have_multi && (at = memmem(at + 1, (size_t)(end - at - 1), " multi=", strlen(" multi="))))
-        may_have_multi = at[strlen(" multi=")] != '-';
-    if (reply) rm.FreeCallReply(reply);
+    may_have_multi = kw_client_list_may_have_multi();
     due_us = rm.MonotonicMicroseconds() + MULTI_CHECK_US;
 }
 
 void kw_filter_on_loop(void) {
-    if (entered) entered = in_script();
-    kw_server_check_hop();
-    if (loops_until_clear) loops_until_clear = rm.AvoidReplicaTraffic() ? LOOPS_AFTER_PAUSE : loops_until_clear - 1;
-    if (kw_fenced && may_have_multi && !loops_until_clear && !in_script()) check_for_multi();
-}
-
-bool kw_filter_has_postponed(void) {
-    return loops_until_clear > 0;
-}
-
-void kw_filter_count_rejection(int slot) {
-    kw_rejections++;
-    if (slot != KW_NO_SLOT) last_rejection[slot] = kw_rejections;
+    if (entered) entered = kw_server_is_in_script();
+    if (kw_fenced && may_have_multi && !kw_pause_has_postponed() && !kw_server_is_in_script()) check_for_multi();
 }
 
 /* ---- Effects */
 
 static void apply(const effects *e) {
-    kw_rejections += e->is_rejected;
-    for (size_t i = 0; e->is_rejected && i < sizeof e->rejected_slots / sizeof *e->rejected_slots; i++)
-        if (e->rejected_slots[i] != KW_NO_SLOT) last_rejection[e->rejected_slots[i]] = kw_rejections;
+    if (e->is_rejected) kw_rejection_count_in(e->rejected_slots, sizeof e->rejected_slots / sizeof *e->rejected_slots);
     if (e->reserves) kw_reservation_set(e->reserved_slot, ADMIN_PRIORITY, ADMIN_RESERVATION_MS);
     if (e->sets_slot) kw_channels_on_setslot(e->set_slot, (kw_text){e->action, strlen(e->action)});
     if (e->runs_queued_function) may_have_queued_function = false;
 }
 
-static long long count_errors(void) {
-    rm_info *info = rm.GetServerInfo(NULL, "stats");
-    const char *text = rm.ServerInfoGetFieldC(info, "total_error_replies");
-    long long count = text ? strtoll(text, NULL, 10) : 0;
-    rm.FreeServerInfo(NULL, info);
-    return count;
-}
-
 void kw_filter_settle(void) {
     if (!deferred.exists) return;
     deferred.exists = false;
-    if (count_errors() == deferred.errors) apply(&deferred.effects);
-}
-
-/* Until it logs in, a client has the user `default`, and cannot be inside MULTI. A script or a primary has no user. */
-static bool has_logged_in(const request *r) {
-    if (!rm.CommandFilterGetClientId) return false;
-    uint64_t id = rm.CommandFilterGetClientId(r->command);
-    rm_string *user = rm.GetClientUserNameById(kw_context, id);
-    bool is_default = user && kw_text_equals(kw_text_of(user), KW_TEXT("default"));
-    if (user) rm.FreeString(NULL, user);
-    rm_client_info client = {.version = 1};
-    return !is_default || (r->multi && rm.GetClientInfoById(&client, id) == RM_OK && client.flags & RM_CLIENT_IN_MULTI);
+    if (kw_info_error_replies() == deferred.errors) apply(&deferred.effects);
 }
 
 static void apply_or_defer(const request *r) {
     const effects *e = &r->effects;
     if (!e->is_rejected && !e->reserves && !e->sets_slot && !e->runs_queued_function) return;
-    if (has_logged_in(r)) {
+    if (kw_client_has_logged_in(r->command, r->multi)) {
         apply(e);
     } else {
+        KW_MODULE_ASSERT(!deferred.exists);
         deferred.exists = true;
         deferred.effects = *e;
-        deferred.errors = count_errors();
+        deferred.errors = kw_info_error_replies();
     }
 }
 
@@ -215,18 +211,6 @@ static void reserve(request *r, int slot) {
 }
 
 /* ---- Conflicts */
-
-/* Removes a leading KW.AFTER:<slot>:<seq>. Returns its slot, or KW_NO_SLOT if there is no valid tag. */
-static int remove_order_tag(rm_command *command, kw_text name, bool *overtakes) {
-    uint64_t slot, seen;
-    if (!kw_text_skip(&name, "KW.AFTER:") || !kw_text_read_number(&name, KW_SLOTS - 1, &slot) ||
-        !kw_text_skip(&name, ":") || !kw_text_read_number(&name, UINT64_MAX, &seen) || name.length > 0 ||
-        rm.CommandFilterArgsCount(command) < 2)
-        return KW_NO_SLOT;
-    rm.CommandFilterArgDelete(command, 0);
-    *overtakes = last_rejection[slot] > seen;
-    return (int)slot;
-}
 
 static bool keys_conflict(request *r) {
     int count = 0;
@@ -239,7 +223,7 @@ static bool keys_conflict(request *r) {
         if (r->multi && r->multi->slot == KW_NO_SLOT) r->multi->slot = slot;
         if (kw_fenced) r->slot = slot;
         if (kw_fenced || !kw_locks_in_slot(slot)) continue;
-        if (r->kind == WHOLE_SLOT || in_script() || kw_locks_cover_key(slot, key)) r->slot = slot;
+        if (r->kind == WHOLE_SLOT || kw_server_is_in_script() || kw_locks_cover_key(slot, key)) r->slot = slot;
     }
     rm.Free(positions);
     if (r->slot == KW_NO_SLOT) return false;
@@ -272,23 +256,6 @@ static bool exec_conflicts(request *r) {
     return r->slot != KW_NO_SLOT || (r->multi->needs_node && kw_locked_slots > 0);
 }
 
-/* Returns true for PSYNC as a replica sends it. The server itself denies a script's own call. */
-static bool names_history(rm_command *command) {
-    if (rm.CommandFilterArgsCount(command) < 3) return false;
-    kw_text history = kw_text_of(rm.CommandFilterArgGet(command, 1));
-    return history.length == KW_RULE_ID_LEN || kw_text_is(history, "?");
-}
-
-/*
- * Returns true if the command would expose the data of a primary without a lease, although it names no key. PSYNC must
- * not fail with BUSY either, because the replica would fall back to SYNC (findings/replica-falls-back-to-sync.sh).
- */
-static bool exposes_unleased_data(rm_command *command, command_kind kind, kw_text name) {
-    if (kind == SYNC) return (in_script() && names_history(command)) || !kw_lease_allows_copy();
-    return kw_fenced && (kw_text_is(name, "scan") || kw_text_is(name, "keys") || kw_text_is(name, "randomkey") ||
-                         kw_text_is(name, "dbsize"));
-}
-
 /* A primary without a lease must not use its keys, or give slots to itself. */
 static bool fence_conflicts(request *r) {
     if (r->kind == EXEC) return r->multi && (r->multi->slot != KW_NO_SLOT || r->multi->needs_node);
@@ -312,6 +279,194 @@ static bool conflicts(request *r) {
     }
 }
 
+static void reject(request *r, bool from_script) {
+    KW_MODULE_ASSERT(r->kind != MULTI && r->kind != DISCARD && r->argc == rm.CommandFilterArgsCount(r->command));
+    /* KW.LOCKED needs no login, so it would show anyone which keys are locked. */
+    bool needs_login = rm.CommandFilterGetClientId && !kw_client_has_logged_in(r->command, r->multi);
+    char name[32];
+    snprintf(name, sizeof name, needs_login ? "KW.LOCKED.DEFAULT" : "KW.LOCKED");
+    if (needs_login) r->multi = NULL; /* the server has refused its MULTI, if any */
+    if (r->kind == EXEC) {
+        /* With an extra argument, EXEC discards the transaction. While a script runs, EXEC fails anyway. */
+        if (!from_script) rm.CommandFilterArgInsert(r->command, 1, kw_string_new(KW_TEXT("LOCKED")));
+        return;
+    }
+    if (r->is_large && !from_script && !r->multi) {
+        rm.CommandFilterArgInsert(r->command, 0, kw_string_new(KW_TEXT(KW_LARGE_TAG)));
+        rm.CommandFilterArgInsert(r->command, 0, kw_string_new((kw_text){name, strlen(name)}));
+        return;
+    }
+    /*
+     * Inside MULTI, KW.LOCKED would be queued and the other commands would run, so an error must abort them all. Redis
+     * 7.0 does not tell which client is inside one. On later servers, the new name must be that of a registered
+     * command.
+     */
+    bool is_unknown = !from_script && !rm.CommandFilterGetClientId && (!kw_fenced || may_have_multi);
+    if (!from_script && r->multi) snprintf(name, sizeof name, kw_fenced ? "KW.LOCKED.NO-LEASE" : "KW.LOCKED.MULTI");
+    if (is_unknown) snprintf(name, sizeof name, "KW.LOCKED:%" PRIu64, kw_rejection_last(KW_NO_SLOT));
+    for (int i = r->argc - 1; i > 0; i--) rm.CommandFilterArgDelete(r->command, i);
+    kw_argument_replace(r->command, 0, (kw_text){name, strlen(name)});
+    if (is_unknown && kw_fenced)
+        rm.CommandFilterArgInsert(r->command, 1, kw_string_new(KW_TEXT(KW_NO_LEASE))); /* it is quoted */
+}
+
+/* ---- The stages for every command. They are inlined, and call nothing else in this file for a plain command. */
+
+/* The module's own calls need no filtering. */
+static KW_INLINE verdict read_name(summary *s) {
+    if (kw_is_calling) return ACCEPT;
+    s->name = kw_argument(s->command, 0);
+    return PASS;
+}
+
+/* Notices what has happened since the previous command, for which the server has no event. */
+static KW_INLINE verdict catch_up(summary *s) {
+    (void)s;
+    if (deferred.exists) kw_filter_settle();
+    if (rm.AvoidReplicaTraffic()) kw_pause_note_command();
+    if (entered) entered = kw_server_is_in_script();
+    /* A replica that catches up can apply an entire move and serve a read in one iteration of its event loop. */
+    if (kw_families_are_stale && kw_server_is_replica()) kw_families_reload();
+    return PASS;
+}
+
+static KW_INLINE verdict remove_unused_tag(summary *s) {
+    s->is_unused = kw_script_is_hop && kw_hop_remove_unused_tag(s->command);
+    return s->is_unused ? REWRITE : PASS;
+}
+
+/*
+ * Keeps a script from using a tag of the proxy. While a script is busy, the command may be another client's, which then
+ * fails with BUSY as it would have.
+ */
+static bool rejects_tag(rm_command *command, kw_text name) {
+    if (!kw_text_skip(&name, "KW.") || !kw_server_is_in_script() || rm.CommandFilterArgsCount(command) < 2)
+        return false;
+    const kw_command_info *tagged = kw_catalog_find(KW_LIST(kw_argument(command, 1)));
+    if (tagged && tagged->denies_scripts) return false;     /* such as MULTI, which a busy server accepts */
+    kw_argument_replace(command, 0, KW_TEXT("KW.RESERVE")); /* no script can call it */
+    return true;
+}
+
+/* Parses KW.AFTER:<slot>:<seq>. Returns its slot, or KW_NO_SLOT if it is not valid. */
+static int parse_order_tag(kw_text tag, uint64_t *seen) {
+    uint64_t slot;
+    bool is_valid = kw_text_skip(&tag, "KW.AFTER:") && kw_text_read_number(&tag, KW_SLOTS - 1, &slot) &&
+                    kw_text_skip(&tag, ":") && kw_text_to_number(tag, UINT64_MAX, seen);
+    return is_valid ? (int)slot : KW_NO_SLOT;
+}
+
+/* Applies and removes a tag of the proxy. If a tag stays, the server rejects it as an unknown command. */
+static KW_INLINE verdict remove_proxy_tag(summary *s) {
+    if (s->name.length <= strlen("KW.NAMES") || s->name.bytes[strlen("KW.NAMES")] != ':') return PASS;
+    kw_text tag = s->name;
+    if (kw_text_skip(&tag, "KW.NAMES:")) {
+        s->has_current_names = kw_has_families && kw_families_follow(tag);
+        return kw_script_keys_rename(s->command, tag) ? REWRITE : REJECT;
+    }
+    if (rejects_tag(s->command, tag)) return REJECT;
+    bool has_command = rm.CommandFilterArgsCount(s->command) > 1;
+    if (kw_text_skip(&tag, "KW.FIRST:")) {
+        if (!has_command || kw_queue_exists(tag)) return REJECT; /* other clients wait in this queue */
+    } else if (has_command && kw_text_equals(tag, KW_TEXT(KW_LARGE_TAG))) {
+        s->is_large = true;
+    } else {
+        uint64_t seen = 0;
+        if (has_command) s->tag_slot = parse_order_tag(tag, &seen);
+        if (s->tag_slot == KW_NO_SLOT) return PASS;
+        s->overtakes = kw_rejection_last(s->tag_slot) > seen;
+    }
+    rm.CommandFilterArgDelete(s->command, 0);
+    return REWRITE;
+}
+
+/* Blocks a command whose key names are outdated. In a script's call, updates them instead. */
+static KW_INLINE verdict check_family_names(summary *s) {
+    if (kw_script_is_hop) kw_hop_check_script();
+    if (!kw_has_families || entered || s->has_current_names) return PASS;
+    int slot = KW_NO_SLOT;
+    s->is_blocked = kw_families_filter(s->command, &slot);
+    s->slot = slot;
+    return PASS; /* the name and the number of arguments are unchanged */
+}
+
+static KW_INLINE verdict divert_hop_call(summary *s) {
+    return kw_script_is_hop && kw_hop_divert_call(s->command, s->is_unused) ? ACCEPT : PASS;
+}
+
+static KW_INLINE bool may_be_tracked(rm_command *command) {
+    return kw_tracked_clients > 0 && rm.CommandFilterGetClientId &&
+           kw_client_may_be_tracked(rm.CommandFilterGetClientId(command));
+}
+
+/* Special commands continue even after KW.ENTER, because other clients can send MULTI during a busy script. */
+static KW_INLINE verdict accept_plain_command(summary *s) {
+    s->kind = kind_of(s->name);
+    if (s->name.length == strlen("wait") && kw_text_is(s->name, "wait")) kw_lease_on_wait();
+    if (s->kind != ORDINARY || kw_fenced || s->is_blocked) return PASS;
+    return entered || !(kw_locked_slots || s->overtakes || may_be_tracked(s->command)) ? ACCEPT : PASS;
+}
+
+/* ---- The stages for special commands, and for all commands while the node has locks or is fenced */
+
+/*
+ * Replaces a command that would expose the data of a primary without a lease, although it names no key. PSYNC must not
+ * fail with BUSY either, because the replica would fall back to SYNC (findings/replica-falls-back-to-sync.sh).
+ */
+static verdict hide_unleased_data(request *r) {
+    bool lists_keys = kw_fenced && (kw_text_is(r->name, "scan") || kw_text_is(r->name, "keys") ||
+                                    kw_text_is(r->name, "randomkey") || kw_text_is(r->name, "dbsize"));
+    bool copies = r->kind == SYNC &&
+                  ((kw_server_is_in_script() && kw_replication_is_psync(r->command)) || !kw_lease_allows_copy());
+    if (!lists_keys && !copies) return PASS;
+    kw_argument_replace(r->command, 0, KW_TEXT("KW.UNLEASED"));
+    return REWRITE; /* it must still keep its place in a pipeline, and end its client's wait */
+}
+
+static verdict guard_replication(request *r) {
+    if (r->kind == CONFIG) (void)kw_divergence_check(); /* before RESETSTAT erases the evidence */
+    if (r->kind != REPLCONF) return PASS;
+    kw_identity_check(r->command);
+    kw_aof_on_replconf(r->command);
+    kw_divergence_on_replconf(r->command);
+    return REWRITE;
+}
+
+static verdict check_import_ticket(request *r) {
+    return r->kind == SELECT && kw_imports_filter_select(r->command) ? REWRITE : PASS;
+}
+
+static verdict guard_handover(request *r) {
+    return (r->kind == CLUSTER || r->kind == WHOLE_SLOT) && kw_handover_filter(r->command) ? REWRITE : PASS;
+}
+
+/* No later stage may rewrite the command, except to reject it. */
+static verdict read_arguments(request *r) {
+    r->argc = rm.CommandFilterArgsCount(r->command);
+    r->argv = r->argc > KW_INLINE_ARGUMENTS ? rm.Calloc((size_t)r->argc, sizeof(rm_string *)) : r->inline_argv;
+    for (int i = 0; i < r->argc; i++) r->argv[i] = rm.CommandFilterArgGet(r->command, i);
+    return PASS;
+}
+
+static verdict identify_client(request *r) {
+    if (rm.CommandFilterGetClientId) {
+        r->client_id = rm.CommandFilterGetClientId(r->command);
+        r->multi = kw_multi_find(r->client_id);
+    } else if (r->kind == MULTI) {
+        may_have_multi = true;
+    }
+    return PASS;
+}
+
+/* A FUNCTION inside MULTI runs at EXEC, possibly in a later iteration of the event loop. */
+static verdict watch_libraries(request *r) {
+    bool changes = r->kind == FUNCTION && r->argc > 1 && !kw_text_is(kw_text_of(r->argv[1]), "list");
+    r->effects.runs_queued_function = r->kind == EXEC && may_have_queued_function;
+    if (changes || r->effects.runs_queued_function) kw_families_are_stale = true;
+    may_have_queued_function |= changes;
+    return PASS;
+}
+
 /* Returns the slot to whose shard channels the command may publish, or KW_NO_SLOT. */
 static int message_slot(const request *r) {
     if (r->kind == SPUBLISH && r->argc == 3) return kw_text_slot(kw_text_of(r->argv[1]));
@@ -324,7 +479,8 @@ static int message_slot(const request *r) {
     return is_exempt ? KW_NO_SLOT : kw_text_slot(key);
 }
 
-static void watch_channels(request *r) {
+/* Blocks the messages of a slot whose subscribers are moving. */
+static verdict hold_messages(request *r) {
     uint64_t number;
     if (r->kind == CLUSTER && r->argc >= 4 && kw_text_is(kw_text_of(r->argv[1]), "setslot") &&
         kw_string_to_number(r->argv[2], KW_SLOTS - 1, &number)) {
@@ -333,110 +489,25 @@ static void watch_channels(request *r) {
         snprintf(r->effects.action, sizeof r->effects.action, "%s", kw_text_of(r->argv[3]).bytes);
     }
     int slot = message_slot(r);
-    if (slot == KW_NO_SLOT) return;
+    if (slot == KW_NO_SLOT) return PASS;
     if (r->multi && r->kind == SPUBLISH) r->multi->message_slot = slot;
-    if (!kw_channels_hold(slot, r->kind != WHOLE_SLOT) || in_script()) return;
+    if (!kw_channels_hold(slot, r->kind != WHOLE_SLOT) || kw_server_is_in_script()) return PASS;
     r->is_blocked = true;
     r->slot = slot;
+    return PASS;
 }
 
-static rm_string *new_string(const char *text) {
-    return rm.CreateString(NULL, text, strlen(text));
-}
-
-static bool uses_own_families(kw_text rule) {
-    return rule.length == 1 && rule.bytes[0] == '@';
-}
-
-/* Replaces the key at this position with its stored name. Returns false if it has rejected the command instead. */
-static bool rename_key(rm_command *command, kw_text rule, int position) {
-    kw_text name = kw_text_of(rm.CommandFilterArgGet(command, position));
-    char inline_name[INLINE_NAME];
-    size_t size = rule.length + name.length + KW_PATTERN_GROWTH, length;
-    char *buffer = size > sizeof inline_name ? rm.Calloc(size, 1) : inline_name;
-    kw_name_result result =
-        uses_own_families(rule) ? kw_families_store(name, buffer, &length) : kw_name_store(rule, name, buffer, &length);
-    if (result == KW_NAME_CHANGED) rm.CommandFilterArgReplace(command, position, rm.CreateString(NULL, buffer, length));
-    if (buffer != inline_name) rm.Free(buffer);
-    if (result != KW_NAME_COLLIDES) return true;
-    rm.CommandFilterArgReplace(command, 1, kw_string_new(name));
-    rm.CommandFilterArgReplace(command, 0, new_string("KW.COLLISION"));
-    return false;
-}
-
-/* Renames the keys of a command that takes them from varying positions. It starts at the second argument. */
-static bool rename_movable_keys(rm_command *command, kw_text rule, int argc) {
-    rm_string **argv = rm.Calloc((size_t)argc, sizeof(rm_string *));
-    int count = 0;
-    for (int i = 0; i < argc; i++) argv[i] = rm.CommandFilterArgGet(command, i + 1);
-    int *positions = kw_catalog_keys(argv, argc, &count);
-    bool is_valid = count != KW_UNKNOWN_KEYS;
-    for (int i = 0; positions && i < count && is_valid; i++)
-        is_valid = positions[i] <= 0 || positions[i] >= argc || rename_key(command, rule, positions[i] + 1);
-    if (positions) rm.Free(positions);
-    rm.Free(argv);
-    return is_valid;
-}
-
-/*
- * Renames the keys of the command that follows KW.NAMES:<rule>, and removes that tag. Returns false if it has rejected
- * the command. If the command is unknown, the tag stays, so that the server rejects it.
- */
-static bool remove_names_tag(rm_command *command, kw_text rule) {
-    int argc = rm.CommandFilterArgsCount(command) - 1;
-    kw_text words[2] = {0};
-    for (int i = 0; i < argc && i < 2; i++) words[i] = kw_text_of(rm.CommandFilterArgGet(command, i + 1));
-    const kw_command_info *found = argc > 0 ? kw_catalog_find((kw_list){words, argc > 1 ? 2 : 1}) : NULL;
-    if (!found && argc > 1) found = kw_catalog_find((kw_list){words, 1}); /* the server rejects the subcommand */
-    if (!found || (uses_own_families(rule) && !kw_has_families)) return false;
-    if (found->has_movable_keys && !rename_movable_keys(command, rule, argc)) return false;
-    long long last =
-        found->has_movable_keys || found->key_step <= 0 ? 0 : found->last_key + (found->last_key < 0 ? argc : 0);
-    for (long long at = found->first_key; at > 0 && at <= last && at < argc; at += found->key_step)
-        if (!rename_key(command, rule, (int)at + 1)) return false;
-    rm.CommandFilterArgDelete(command, 0);
-    return true;
-}
-
-static void reject(request *r, bool from_script) {
-    /* KW.LOCKED needs no login, so it would show anyone which keys are locked. */
-    bool needs_login = rm.CommandFilterGetClientId && !has_logged_in(r);
-    char name[32];
-    snprintf(name, sizeof name, needs_login ? "KW.LOCKED.DEFAULT" : "KW.LOCKED");
-    if (needs_login) r->multi = NULL; /* the server has refused its MULTI, if any */
-    if (r->kind == EXEC) {
-        /* With an extra argument, EXEC discards the transaction. While a script runs, EXEC fails anyway. */
-        if (!from_script) rm.CommandFilterArgInsert(r->command, 1, new_string("LOCKED"));
-        return;
-    }
-    if (r->is_large && !from_script && !r->multi) {
-        rm.CommandFilterArgInsert(r->command, 0, new_string(KW_LARGE_TAG));
-        rm.CommandFilterArgInsert(r->command, 0, new_string(name));
-        return;
-    }
-    /*
-     * Inside MULTI, KW.LOCKED would be queued and the other commands would run, so an error must abort them all. Redis
-     * 7.0 does not tell which client is inside one. On later servers, the new name must be that of a registered
-     * command.
-     */
-    bool is_unknown = !from_script && !rm.CommandFilterGetClientId && (!kw_fenced || may_have_multi);
-    if (!from_script && r->multi) snprintf(name, sizeof name, kw_fenced ? "KW.LOCKED.NO-LEASE" : "KW.LOCKED.MULTI");
-    if (is_unknown) snprintf(name, sizeof name, "KW.LOCKED:%" PRIu64, kw_rejections);
-    for (int i = r->argc - 1; i > 0; i--) rm.CommandFilterArgDelete(r->command, i);
-    rm.CommandFilterArgReplace(r->command, 0, new_string(name));
-    if (is_unknown && kw_fenced) rm.CommandFilterArgInsert(r->command, 1, new_string(KW_NO_LEASE)); /* it is quoted */
-}
-
-/* Rejects the command if necessary. Returns true if it did. */
-static bool enforce(request *r) {
+/* Rejects a command that conflicts with a lock or the fence, or that an earlier stage has blocked. */
+static verdict enforce_locks(request *r) {
+    if ((entered || kw_script_is_hop) && !kw_fenced) return PASS;
     /* Without its MULTI, a transaction's commands would run one by one. Without its DISCARD, it would stay open. */
-    if (r->kind == MULTI || r->kind == DISCARD) return false;
-    if (!r->is_blocked && !conflicts(r) && !r->overtakes) return false;
+    if (r->kind == MULTI || r->kind == DISCARD) return PASS;
+    if (!r->is_blocked && !conflicts(r) && !r->overtakes) return PASS;
 
     /* The replication stream and the stream of an atomic slot import must be applied, whatever is locked. */
     int flags = rm.GetContextFlags(kw_context);
-    if (flags & (RM_IS_REPLICA | RM_IS_LOADING) && !r->is_blocked) return false;
-    if (r->slot != KW_NO_SLOT && !kw_locks_slot_is_served(r->slot)) return false;
+    if (flags & (RM_IS_REPLICA | RM_IS_LOADING) && !r->is_blocked) return PASS;
+    if (r->slot != KW_NO_SLOT && !kw_atomic_slot_is_served(r->slot)) return PASS;
 
     effects rejection = {true, .rejected_slots = {r->slot, r->tag_slot, r->multi ? r->multi->slot : KW_NO_SLOT}};
     if (rm.CommandFilterGetClientId) {
@@ -446,110 +517,73 @@ static bool enforce(request *r) {
         apply(&rejection); /* Redis 7.0 reports the unknown command without checking the login */
     }
     reject(r, flags & RM_IN_SCRIPT);
-    return true;
+    return REJECT;
 }
 
-static void track_client(const request *r, uint64_t id, bool rejected) {
+static void track_client(const request *r, bool rejected) {
     /* Any command ends the previous wait. Otherwise, a step could interrupt a command such as WAIT. */
-    bool may_block = r->kind == BLOCKING && !rejected && !in_script();
-    kw_waiter_set(id, r->argv, may_block ? r->argc : 0);
-    if (r->kind == MULTI) kw_multi_begin(id);
-    if (r->kind == EXEC || r->kind == DISCARD) kw_client_forget(id);
+    bool may_block = r->kind == BLOCKING && !rejected && !kw_server_is_in_script();
+    kw_waiter_set(r->client_id, r->argv, may_block ? r->argc : 0);
+    if (r->kind == MULTI) kw_multi_begin(r->client_id);
+    if (r->kind == EXEC || r->kind == DISCARD) kw_client_forget(r->client_id);
 }
 
-/* A FUNCTION inside MULTI runs at EXEC, possibly in a later iteration of the event loop. */
-static void watch_libraries(request *r) {
-    bool changes = r->kind == FUNCTION && r->argc > 1 && !kw_text_is(kw_text_of(r->argv[1]), "list");
-    r->effects.runs_queued_function = r->kind == EXEC && may_have_queued_function;
-    if (changes || r->effects.runs_queued_function) kw_families_are_stale = true;
-    may_have_queued_function |= changes;
+/* ---- The list of stages */
+
+/* Checks what each stage may assume: the command has a name, which is the one that the previous stage has left. */
+static KW_INLINE bool is_consistent(rm_command *command, kw_text name, int slot) {
+    return rm.CommandFilterArgsCount(command) > 0 && kw_argument(command, 0).bytes == name.bytes &&
+           slot >= KW_NO_SLOT && slot < KW_SLOTS;
+}
+
+/* Runs a stage, and returns from the caller if that is the last one. A rewrite may have freed the name. */
+#define RUN(state, stage)                                                                                              \
+    do {                                                                                                               \
+        verdict result = stage(state);                                                                                 \
+        if (result == ACCEPT || result == REJECT) return result;                                                       \
+        if (result == REWRITE) (state)->name = kw_argument((state)->command, 0);                                       \
+        KW_MODULE_ASSERT(is_consistent((state)->command, (state)->name, (state)->slot));                               \
+    } while (0)
+
+static KW_INLINE verdict run_first_stages(summary *s) {
+    RUN(s, read_name);
+    RUN(s, catch_up);
+    RUN(s, remove_unused_tag);
+    RUN(s, remove_proxy_tag);
+    RUN(s, check_family_names);
+    RUN(s, divert_hop_call);
+    RUN(s, accept_plain_command);
+    return PASS;
+}
+
+static KW_INLINE verdict run_later_stages(request *r) {
+    RUN(r, hide_unleased_data);
+    RUN(r, check_import_ticket);
+    RUN(r, guard_replication);
+    RUN(r, guard_handover);
+    RUN(r, read_arguments);
+    RUN(r, identify_client);
+    RUN(r, watch_libraries);
+    RUN(r, hold_messages);
+    RUN(r, enforce_locks);
+    return ACCEPT;
 }
 
 __attribute__((noinline)) static void inspect(request r) {
-    rm_command *command = r.command;
-    rm_string *inline_argv[INLINE_ARGUMENTS];
-    r.argv = inline_argv;
-    r.argc = rm.CommandFilterArgsCount(command);
-    if (r.argc > INLINE_ARGUMENTS) r.argv = rm.Calloc((size_t)r.argc, sizeof *r.argv);
-    for (int i = 0; i < r.argc; i++) r.argv[i] = rm.CommandFilterArgGet(command, i);
-
-    uint64_t id = 0;
-    if (rm.CommandFilterGetClientId) {
-        id = rm.CommandFilterGetClientId(command);
-        r.multi = kw_multi_find(id);
-    }
-    may_have_multi |= r.kind == MULTI && !rm.CommandFilterGetClientId;
-    watch_libraries(&r);
-    watch_channels(&r);
-    bool rejected = (!(entered || kw_script_is_hop) || kw_fenced) && enforce(&r);
+    rm_string *inline_argv[KW_INLINE_ARGUMENTS];
+    r.inline_argv = inline_argv;
+    bool is_rejected = run_later_stages(&r) == REJECT;
+    KW_MODULE_ASSERT(r.argv && (is_rejected || !r.effects.is_rejected));
+    /* The replication stream must be applied, whatever is locked. */
+    KW_MODULE_ASSERT(!is_rejected || r.is_blocked ||
+                     !(rm.GetContextFlags(kw_context) & (RM_IS_REPLICA | RM_IS_LOADING)));
     apply_or_defer(&r);
-    if (rm.CommandFilterGetClientId) track_client(&r, id, rejected);
+    if (rm.CommandFilterGetClientId) track_client(&r, is_rejected);
     if (r.argv != inline_argv) rm.Free(r.argv);
 }
 
-static bool may_be_tracked(rm_command *command) {
-    return kw_tracked_clients > 0 && rm.CommandFilterGetClientId &&
-           kw_client_may_be_tracked(rm.CommandFilterGetClientId(command));
-}
-
-/*
- * Keeps a script from using a tag of the proxy. While a script is busy, the command may be another client's, which then
- * fails with BUSY as it would have.
- */
-static bool rejects_tag(rm_command *command, kw_text name) {
-    if (!kw_text_skip(&name, "KW.") || !in_script() || rm.CommandFilterArgsCount(command) < 2) return false;
-    const kw_command_info *tagged = kw_catalog_find(KW_LIST(kw_text_of(rm.CommandFilterArgGet(command, 1))));
-    if (tagged && tagged->denies_scripts) return false;               /* such as MULTI, which a busy server accepts */
-    rm.CommandFilterArgReplace(command, 0, new_string("KW.RESERVE")); /* no script can call it */
-    return true;
-}
-
 void kw_filter(rm_command *command) {
-    if (kw_is_calling) return;
-    kw_filter_settle();
-    if (rm.AvoidReplicaTraffic()) loops_until_clear = LOOPS_AFTER_PAUSE;
-    if (entered) entered = in_script();
-    /* A replica that catches up can apply an entire move and serve a read in one iteration of its event loop. */
-    if (kw_families_are_stale && rm.GetContextFlags(kw_context) & RM_IS_REPLICA) kw_families_reload();
-
-    int slot = KW_NO_SLOT, tag_slot = KW_NO_SLOT;
-    bool overtakes = false, is_large = false, checks_names = kw_has_families && !entered;
-    bool is_unused = kw_script_is_hop && kw_server_remove_unused_tag(command);
-    kw_text name = kw_text_of(rm.CommandFilterArgGet(command, 0));
-    if (name.length > 8 && name.bytes[8] == ':') {
-        if (kw_text_skip(&name, "KW.NAMES:")) {
-            checks_names = checks_names && !kw_families_follow(name);
-            if (!remove_names_tag(command, name)) return;
-        } else if (rejects_tag(command, name)) {
-            return;
-        } else if (kw_text_skip(&name, "KW.FIRST:")) {
-            /* If other clients wait in this queue, the tag stays, so that the server rejects the command. */
-            if (kw_queue_exists(name) || rm.CommandFilterArgsCount(command) < 2) return;
-            rm.CommandFilterArgDelete(command, 0);
-        } else {
-            is_large = kw_text_equals(name, KW_TEXT(KW_LARGE_TAG)) && rm.CommandFilterArgsCount(command) > 1;
-            tag_slot = remove_order_tag(command, name, &overtakes);
-            if (is_large) rm.CommandFilterArgDelete(command, 0);
-        }
-        name = kw_text_of(rm.CommandFilterArgGet(command, 0));
-    }
-    if (kw_script_is_hop) kw_server_check_hop();
-    bool is_blocked = checks_names && kw_families_filter(command, &slot);
-    if (kw_script_is_hop && kw_server_divert(command, is_unused)) return;
-    /* Special commands are inspected even after KW.ENTER, because other clients can send MULTI during a busy script. */
-    command_kind kind = kind_of(name);
-    if (name.length == strlen("wait") && kw_text_is(name, "wait")) kw_lease_on_wait();
-    if (kind == ORDINARY && !kw_fenced && !is_blocked &&
-        (entered || !(kw_locked_slots || overtakes || may_be_tracked(command))))
-        return;
-    /* Each of these may rewrite the command, which frees `name`. */
-    if (exposes_unleased_data(command, kind, name)) rm.CommandFilterArgReplace(command, 0, new_string("KW.UNLEASED"));
-    if (kind == SELECT) kw_imports_filter_select(command);
-    if (kind == REPLCONF) kw_identity_check(command);
-    if (kind == REPLCONF) kw_aof_on_replconf(command);
-    if (kind == REPLCONF) kw_divergence_on_replconf(command);
-    if (kind == CONFIG) (void)kw_divergence_check(); /* before RESETSTAT erases the evidence */
-    if (kind == CLUSTER || kind == WHOLE_SLOT) kw_handover_filter(command);
-    inspect((request){command, kind, .slot = slot, .tag_slot = tag_slot, .overtakes = overtakes,
-                      .is_blocked = is_blocked, .is_large = is_large});
+    summary s = {command, .slot = KW_NO_SLOT, .tag_slot = KW_NO_SLOT};
+    if (run_first_stages(&s) != PASS) return;
+    inspect((request){command, s.name, s.kind, s.slot, s.tag_slot, s.overtakes, s.is_blocked, .is_large = s.is_large});
 }

@@ -1,9 +1,19 @@
 /* Guards slot migrations: the handover of an atomic one, and the late batches of one that moves key by key. */
-#include <stdio.h>
-#include <stdlib.h>
+#include "module/migration.h"
+
 #include <string.h>
 
-#include "module/module.h"
+#include "module/lease/fence.h"
+#include "module/lib/assert.h"
+#include "module/lib/slots.h"
+#include "module/script_access.h"
+#include "module/server/arguments.h"
+#include "module/server/atomic_migration.h"
+#include "module/server/calls.h"
+#include "module/server/client_list.h"
+#include "module/server/info.h"
+#include "module/server/node_table.h"
+#include "module/server/replication.h"
 
 /* ---- atomic migrations ---- */
 
@@ -26,11 +36,10 @@
  * Valkey has a switch that holds back the takeover. Redis takes over as soon as it reads the end of the stream, so the
  * source puts a barrier just before it, at which the target blocks the connection.
  *
- * That switch and the messages of CLUSTER SYNCSLOTS are private to the servers. meta/migration/atomic.c lists the
- * tested releases.
+ * That switch and the messages are private to the servers, so server/atomic_migration.c handles them.
  */
 
-enum { ID_LENGTH = 40, MAX_PERMIT_MS = 5000 };
+enum { ID_LENGTH = RM_NODE_ID_LENGTH, MAX_PERMIT_MS = 5000 };
 enum { MESSAGE_PREPARED = 190, MESSAGE_COMMIT, MESSAGE_CONTINUE };
 #define BARRIER_KEY "keyway:{...}handover" /* the dots stand for a hash tag */
 enum {
@@ -71,46 +80,12 @@ static struct {
     bus_message message;
 } state;
 
-uint64_t kw_taken_window;
-
+static uint64_t taken_window; /* the ID of the last window whose takeover this shard has seen, or 0 */
 static bool is_valkey;
-static bool in_job[KW_SLOTS];
+static kw_slot_set job_slots;
 
 static uint64_t now_ms(void) {
     return rm.MonotonicMicroseconds() / 1000;
-}
-
-/* Frees a reply of Call(). Returns true if the command succeeded. */
-static bool succeeded(rm_reply *reply) {
-    size_t length = 0;
-    const char *raw = reply ? rm.CallReplyProto(reply, &length) : NULL;
-    bool ok = length > 0 && raw[0] != '-';
-    if (reply) rm.FreeCallReply(reply);
-    return ok;
-}
-
-/* Frees a reply of Call(). Returns its bytes with a terminator, which the caller frees. */
-static char *to_text(rm_reply *reply) {
-    size_t length = 0;
-    const char *raw = reply ? rm.CallReplyProto(reply, &length) : NULL;
-    char *text = rm.Calloc(length + 1, 1);
-    if (length > 0) memcpy(text, raw, length);
-    if (reply) rm.FreeCallReply(reply);
-    return text;
-}
-
-static bool argument_is(rm_command *command, int position, const char *word) {
-    return position < rm.CommandFilterArgsCount(command) &&
-           kw_text_is(kw_text_of(rm.CommandFilterArgGet(command, position)), word);
-}
-
-static void replace_argument(rm_command *command, int position, const char *text) {
-    rm.CommandFilterArgReplace(command, position, rm.CreateString(NULL, text, strlen(text)));
-}
-
-static void cancel_job(void) {
-    (void)succeeded(is_valkey ? rm.Call(kw_context, "CLUSTER", "c", "CANCELSLOTMIGRATIONS")
-                              : rm.Call(kw_context, "CLUSTER", "ccc", "MIGRATION", "CANCEL", "ALL"));
 }
 
 static bool has_permit(void) {
@@ -125,35 +100,23 @@ static void send_message(uint8_t type, const bus_message *message) {
 
 /* Runs CLUSTER ADDSLOTSRANGE or DELSLOTSRANGE for the job's slots. Neither changes any key. */
 static void change_slots(const char *subcommand) {
-    for (long long first = 0, last = 0; first < KW_SLOTS; first = ++last) {
-        if (!in_job[first]) continue;
-        while (last + 1 < KW_SLOTS && in_job[last + 1]) last++;
-        (void)succeeded(rm.Call(kw_context, "CLUSTER", "cll", subcommand, first, last));
-    }
+    (void)kw_node_table_change(subcommand, &job_slots, &(kw_slot_set){0});
 }
 
 static bool owns_slots(void) {
-    char *nodes = to_text(rm.Call(kw_context, "CLUSTER", "c", "NODES"));
-    char *at = strstr(nodes, "myself");
-    bool owns = false;
-    if (at) at = strstr(at, "connected");
-    if (at) at += strlen("connected");
-    while (at && !owns && at[0] == ' ' && at[1] != '[') {
-        long first = strtol(at + 1, &at, 10), last = *at == '-' ? strtol(at + 1, &at, 10) : first;
-        owns = first <= state.first_slot && state.first_slot <= last;
-    }
-    rm.Free(nodes);
-    return owns;
+    kw_node_table table;
+    return kw_node_table_read(&table, 0, NULL) && kw_slots_contain(&table.own, state.first_slot);
 }
 
 /* Ends the pause. The writes that it postponed are redirected if this node has unassigned their slot. */
 static void resume_writes(void) {
+    KW_MODULE_ASSERT(state.stage == PAUSED || state.stage == COMMITTED);
     bool committed = state.stage == COMMITTED;
     state.stage = committed ? RELEASED : IDLE;
     rm.Log(kw_context, "warning", "Node %s has not taken over the migrating slots in time. Resuming writes%s.",
            state.peer, committed ? " for all other slots" : "");
     if (committed && owns_slots()) change_slots("DELSLOTSRANGE");
-    cancel_job();
+    kw_atomic_cancel_job();
 }
 
 /* The stream carries only commands with a key in its slots. This node's replicas run it too, so it is a read. */
@@ -164,25 +127,21 @@ static void send_barrier(void) {
         for (int i = 0; i < 3; i++) key[sizeof "keyway:{" - 1 + (size_t)i] = (char)(tag >> 8 * i);
     state.message.barrier = rm.MonotonicMicroseconds();
     rm.Replicate(kw_context, "SORT_RO", "Abcll", key, text.length, "LIMIT", (long long)state.message.barrier, 0LL);
-    (void)succeeded(rm.Call(kw_context, "PING", "!")); /* sends what Replicate() has queued, before the pause */
-}
-
-/* Redis pauses on an acknowledgment if the target is close enough, and ignores one with an unknown state. */
-static void gate_redis_request(rm_command *command) {
-    if (has_permit() && argument_is(command, 3, "wait-stream-eof")) {
-        state.requested = true;
-        send_barrier();
-    } else if (rm.CommandFilterArgsCount(command) > 3) {
-        replace_argument(command, 3, "held");
-    }
+    (void)kw_call_succeeded(rm.Call(kw_context, "PING", "!"),
+                            NULL); /* sends what Replicate() has queued, before the pause */
 }
 
 /* Valkey asks only once, so a hidden request later takes the place of a keep-alive. */
-static void gate_valkey_request(rm_command *command, bool is_request) {
-    if (!is_request && !state.owes_pause) return;
-    state.requested = has_permit();
-    state.owes_pause = !state.requested;
-    replace_argument(command, 2, state.requested ? "REQUEST-PAUSE" : "ACK");
+static void gate_request(rm_command *command, kw_sync_message message) {
+    if (is_valkey && message == KW_SYNC_ACK && !state.owes_pause) return;
+    bool may_pause = kw_atomic_gate_pause(command, has_permit());
+    if (is_valkey) {
+        state.requested = may_pause;
+        state.owes_pause = !may_pause;
+    } else if (may_pause) {
+        state.requested = true;
+        send_barrier();
+    }
 }
 
 /* Writes may have followed a barrier at which Redis did not pause. */
@@ -199,11 +158,8 @@ static void on_prepared(const bus_message *message) {
 static void request_acknowledgments(rm_context *context, void *data) {
     (void)data;
     if (state.stage != HOLDING || rm.AvoidReplicaTraffic()) return;
-    char *info = to_text(rm.Call(context, "INFO", "c", "replication"));
-    const char *field = strstr(info, "master_repl_offset:");
-    if (field) state.offset = strtoll(field + strlen("master_repl_offset:"), NULL, 10);
-    rm.Free(info);
-    rm.Replicate(context, "REPLCONF", "Acc", "GETACK", "*");
+    state.offset = kw_info_replication(false).offset;
+    kw_replication_request_acks(context);
 }
 
 /*
@@ -214,40 +170,13 @@ static void request_acknowledgments(rm_context *context, void *data) {
  */
 static void complete_on_replicas(rm_context *context, void *data) {
     (void)data;
-    char text[192];
-    int result;
     if (state.stage != HOLDING || rm.AvoidReplicaTraffic()) return;
-    if (is_valkey) {
-        snprintf(text, sizeof text, "%.40s", state.message.job);
-        result = rm.Replicate(context, "CLUSTER", "Acccccc", "SYNCSLOTS", "FINISH", "STATE", "success", "NAME", text);
-    } else {
-        snprintf(text, sizeof text, "%.40s:%s:%.40s:import:completed:%d-%d", state.message.job, state.peer,
-                 rm.GetMyClusterID(), state.first_slot, state.first_slot);
-        result = rm.Replicate(context, "CLUSTER", "Acccc", "SYNCSLOTS", "CONF", "ASM-TASK", text);
-    }
-    if (result == RM_OK) rm.CreateTimer(context, 0, request_acknowledgments, NULL);
-}
-
-/* INFO does not identify replicas, so all that are online must acknowledge. One without a port is a tool. */
-static bool replicas_have_acknowledged(void) {
-    char *info = to_text(rm.Call(kw_context, "INFO", "c", "replication"));
-    uint64_t acknowledged = 0, behind = 0;
-    for (char *rest = info, *line; (line = strsep(&rest, "\n"));) {
-        const char *offset = strstr(line, ",state=online,offset=");
-        if (!offset || strstr(line, ",port=0,")) continue;
-        bool has_all = strtoll(offset + strlen(",state=online,offset="), NULL, 10) >= state.offset;
-        acknowledged += has_all;
-        behind += !has_all;
-    }
-    rm.Free(info);
-    return behind == 0 && acknowledged >= state.replicas;
-}
-
-static bool prevent_valkey_takeover(bool on) {
-    return succeeded(rm.Call(kw_context, "DEBUG", "ccl", "SLOTMIGRATION", "PREVENT-FAILOVER", (long long)on));
+    if (kw_atomic_complete_on_replicas(context, state.message.job, state.peer, state.first_slot))
+        rm.CreateTimer(context, 0, request_acknowledgments, NULL);
 }
 
 static void begin_hold(rm_command *command) {
+    KW_MODULE_ASSERT(state.guarded && state.stage == IMPORTING && !state.blocked);
     state.stage = HOLDING;
     state.held_client = (long long)rm.CommandFilterGetClientId(command);
     state.deadline_ms = now_ms() + HOLD_MS;
@@ -260,7 +189,7 @@ static bool is_holding(void) {
 }
 
 static void end_hold(handover_stage next) {
-    if (is_valkey && state.stage >= HOLDING) (void)prevent_valkey_takeover(false);
+    if (is_valkey && state.stage >= HOLDING) (void)kw_atomic_prevent_takeover(false);
     if (state.blocked) rm.UnblockClient(state.blocked, NULL);
     state.blocked = NULL;
     state.stage = next;
@@ -270,9 +199,9 @@ static void end_hold(handover_stage next) {
 static void abort_hold(void) {
     if (!is_valkey) {
         end_hold(IMPORTING);
-    } else if (prevent_valkey_takeover(true)) {
+    } else if (kw_atomic_prevent_takeover(true)) {
         state.stage = ABORTING;
-        (void)succeeded(rm.Call(kw_context, "CLIENT", "ccl", "KILL", "ID", state.held_client));
+        (void)kw_call_succeeded(rm.Call(kw_context, "CLIENT", "ccl", "KILL", "ID", state.held_client), NULL);
     }
 }
 
@@ -280,20 +209,18 @@ static void on_barrier(rm_command *command) {
     if (!kw_string_to_number(rm.CommandFilterArgGet(command, 3), UINT64_MAX, &state.message.barrier)) return;
     begin_hold(command);
     for (int i = 4; i > 1; i--) rm.CommandFilterArgDelete(command, i);
-    replace_argument(command, 0, "KW.HANDOVER");
-    replace_argument(command, 1, "HOLD");
+    kw_argument_replace(command, 0, KW_TEXT("KW.HANDOVER"));
+    kw_argument_replace(command, 1, KW_TEXT("HOLD"));
 }
 
 /* Lets the source's last message pass, or replaces it with one that has no effect. */
 static void on_last_message(rm_command *command) {
-    if (is_valkey && state.stage == IMPORTING && has_permit() && prevent_valkey_takeover(true)) {
+    if (is_valkey && state.stage == IMPORTING && has_permit() && kw_atomic_prevent_takeover(true)) {
         begin_hold(command);
     } else if (state.stage != TAKING || kw_fenced || now_ms() >= state.deadline_ms) {
         rm.Log(kw_context, "notice", "Not taking over the migrating slots without a permit and a commit.");
-        replace_argument(command, 2, is_valkey ? "ACK" : "FAIL");
-        if (is_valkey) return;
-        rm.CommandFilterArgInsert(command, 3, rm.CreateString(NULL, "late", strlen("late")));
-        end_hold(ABORTING);
+        kw_atomic_void_last_message(command);
+        if (!is_valkey) end_hold(ABORTING);
     }
 }
 
@@ -315,7 +242,7 @@ static void replicate_takeover(rm_context *context, void *data) {
         rm.CreateTimer(context, 1, replicate_takeover, data);
         return;
     }
-    rm.Replicate(context, "KW.TAKEN", "Al", (long long)kw_taken_window);
+    rm.Replicate(context, "KW.TAKEN", "Al", (long long)taken_window);
     if (rm.ClusterEnableTrim) rm.ClusterEnableTrim(context);
 }
 
@@ -332,63 +259,46 @@ static void on_message(rm_context *context, const char *sender, uint8_t type, co
         on_decision(&message, type == MESSAGE_COMMIT);
 }
 
-/*
- * The filter runs before authentication, so any client could send these messages. A script's client is not listed. If
- * CLIENT fails, the sender may be the peer, whose messages must not pass unguarded.
- */
+/* The filter runs before authentication, so any client could send the messages of a migration. */
 static bool is_from_peer(rm_command *command) {
-    long long id = (long long)rm.CommandFilterGetClientId(command);
-    char *client = to_text(rm.Call(kw_context, "CLIENT", "ccl", "LIST", "ID", id));
-    const char *flags = strstr(client, " flags=");
-    if (flags) flags += strlen(" flags=");
-    bool is_peer = flags ? strcspn(flags, is_valkey ? "iE" : "og") < strcspn(flags, " ") : client[0] != '$';
-    rm.Free(client);
-    return is_peer;
+    return kw_client_is_migration_peer(command, is_valkey);
 }
 
 static bool is_barrier(rm_command *command) {
-    if (rm.CommandFilterArgsCount(command) != 5 || !argument_is(command, 0, "sort_ro")) return false;
-    kw_text key = kw_text_of(rm.CommandFilterArgGet(command, 1));
+    if (rm.CommandFilterArgsCount(command) != 5 || !kw_argument_is(command, 0, "sort_ro")) return false;
+    kw_text key = kw_argument(command, 1);
     return key.length == strlen(BARRIER_KEY) && kw_text_skip(&key, "keyway:{");
 }
 
-void kw_handover_filter(rm_command *command) {
-    if (!state.guarded) return;
+bool kw_handover_filter(rm_command *command) {
+    if (!state.guarded) return false;
     if (is_barrier(command) && state.stage == IMPORTING && has_permit() && is_from_peer(command)) on_barrier(command);
-    if (!argument_is(command, 0, "cluster") || !argument_is(command, 1, "syncslots")) return;
-    bool is_request = argument_is(command, 2, "request-pause");
-    if (argument_is(command, 2, is_valkey ? "failover-granted" : "stream-eof")) {
+    kw_sync_message message = kw_atomic_read_message(command);
+    if (message == KW_SYNC_LAST) {
         if (is_from_peer(command)) on_last_message(command);
-    } else if (state.stage == EXPORTING && (is_request || argument_is(command, 2, "ack")) && is_from_peer(command)) {
-        if (is_valkey)
-            gate_valkey_request(command, is_request);
-        else
-            gate_redis_request(command);
+    } else if (message != KW_SYNC_OTHER && state.stage == EXPORTING && is_from_peer(command)) {
+        gate_request(command, message);
     }
+    return true;
 }
 
-bool kw_handover_on_job(kw_job_event event, const char *name, int first_slot) {
-    if (!state.guarded || first_slot != state.first_slot || state.stage == RELEASED) return false;
+static void on_job(kw_job_event event, const char *name, int first_slot, const kw_slot_set *slots) {
+    if (!state.guarded || first_slot != state.first_slot || state.stage == RELEASED) return;
     if (state.stage == COMMITTED && event != KW_JOB_COMPLETED) {
         state.deadline_ms = 0; /* the server has ended its pause, and the next tick unassigns the slots */
-        return false;
+        return;
     }
     if (event == KW_JOB_COMPLETED) {
-        kw_taken_window = state.window_id;
+        taken_window = state.window_id;
         if (rm.ClusterDisableTrim) rm.ClusterDisableTrim(kw_context);
         replicate_takeover(kw_context, NULL);
     }
     end_hold(event == KW_JOB_EXPORTING ? EXPORTING : event == KW_JOB_IMPORTING ? IMPORTING : IDLE);
-    if (state.stage == IDLE) return false;
+    if (state.stage == IDLE) return;
     state.owes_pause = state.requested = false;
-    memset(in_job, 0, sizeof in_job);
+    job_slots = *slots;
     state.message = (bus_message){0};
     memcpy(state.message.job, name, strnlen(name, ID_LENGTH));
-    return true;
-}
-
-void kw_handover_add_slots(int first_slot, int last_slot) {
-    for (int slot = first_slot < 0 ? 0 : first_slot; slot <= last_slot && slot < KW_SLOTS; slot++) in_job[slot] = true;
 }
 
 void kw_handover_tick(bool is_timer) {
@@ -406,8 +316,8 @@ void kw_handover_tick(bool is_timer) {
         abort_hold();
     } else if (state.stage == ABORTING && !is_valkey) {
         state.stage = IDLE;
-        cancel_job(); /* it would wait for the dropped message until 'repl-timeout' */
-    } else if (state.stage == HOLDING && state.offset >= 0 && replicas_have_acknowledged()) {
+        kw_atomic_cancel_job(); /* it would wait for the dropped message until 'repl-timeout' */
+    } else if (state.stage == HOLDING && state.offset >= 0 && kw_info_replicas_have(state.offset, state.replicas)) {
         state.stage = PREPARED;
         send_message(MESSAGE_PREPARED, &state.message);
     }
@@ -462,19 +372,24 @@ static int handover_command(rm_context *context, rm_string **argv, int argc) {
 
 /* KW.TAKEN window_id. It stays out of the append-only file, which must load without the module. */
 static int taken_command(rm_context *context, rm_string **argv, int argc) {
-    if (argc != 2 || !kw_string_to_number(argv[1], UINT32_MAX, &kw_taken_window))
+    if (argc != 2 || !kw_string_to_number(argv[1], UINT32_MAX, &taken_window))
         return rm.ReplyWithError(context, "ERR syntax error");
     rm.Replicate(context, "KW.TAKEN", "As", argv[1]);
     return rm.ReplyWithSimpleString(context, "OK");
 }
 
-bool kw_handover_init(rm_context *context, bool valkey) {
-    is_valkey = valkey;
+void kw_handover_print_info(rm_info_context *info) {
+    if (taken_window) rm.InfoAddFieldLongLong(info, "taken_window", (long long)taken_window);
+}
+
+bool kw_handover_init(rm_context *context, int *options) {
+    is_valkey = kw_atomic_init(context, on_job);
+    if (is_valkey) *options |= RM_OPTION_VALKEY_MIGRATION;
     if (!(rm.GetContextFlags(context) & RM_IS_CLUSTER) || !rm.CommandFilterGetClientId || !rm.BlockClient) return true;
     for (int type = MESSAGE_PREPARED; type <= MESSAGE_CONTINUE; type++)
         rm.RegisterClusterMessageReceiver(context, (uint8_t)type, on_message);
-    return kw_commands_register_internal(context, "kw.handover", handover_command, "admin") &&
-           kw_commands_register_internal(context, "kw.taken", taken_command, "admin may-replicate");
+    return kw_script_access_register(context, "kw.handover", handover_command, "admin") &&
+           kw_script_access_register(context, "kw.taken", taken_command, "admin may-replicate");
 }
 
 /* ---- migrations key by key ---- */
@@ -494,24 +409,11 @@ static bool parse_ticket(const rm_string *string, uint64_t *ticket) {
     return kw_string_to_number(string, INT64_MAX, ticket) && *ticket >> 61 == 1;
 }
 
-/*
- * A Redis replica remembers its primary's last atomic migration. When it is promoted, it deletes the keys in that job's
- * slots unless it owns them, even if they have since been imported again. A failed export is a job that deletes
- * nothing.
- */
-static void replace_last_job(rm_context *context) {
-    char text[192];
-    const char *id = rm.GetMyClusterID();
-    if (!id || rm.AvoidReplicaTraffic()) return;
-    snprintf(text, sizeof text, "%.40s:%.40s:%.40s:migrate:failed:0-0", id, id, id);
-    rm.Replicate(context, "CLUSTER", "Acccc", "SYNCSLOTS", "CONF", "ASM-TASK", text);
-}
-
 int kw_import_command(rm_context *context, rm_string **argv, int argc) {
     uint64_t ticket;
     if (argc != 2) return rm.WrongArity(context);
     if (kw_text_is(kw_text_of(argv[1]), "keep")) {
-        if (rm.ClusterEnableTrim) replace_last_job(context);
+        kw_atomic_replace_last_job(context);
     } else if (parse_ticket(argv[1], &ticket)) {
         tickets[ticket % KW_SLOTS] = ticket;
     } else {
@@ -524,12 +426,14 @@ void kw_imports_revoke(void) {
     memset(tickets, 0, sizeof tickets);
 }
 
-void kw_imports_filter_select(rm_command *command) {
+bool kw_imports_filter_select(rm_command *command) {
     uint64_t ticket;
-    if (rm.CommandFilterArgsCount(command) != 2 || !parse_ticket(rm.CommandFilterArgGet(command, 1), &ticket)) return;
+    if (rm.CommandFilterArgsCount(command) != 2 || !parse_ticket(rm.CommandFilterArgGet(command, 1), &ticket))
+        return false;
     /* After an error, the server would still run the commands that follow. */
     if (tickets[ticket % KW_SLOTS] == ticket)
-        rm.CommandFilterArgReplace(command, 1, rm.CreateString(NULL, "0", 1));
+        kw_argument_replace(command, 1, KW_TEXT("0"));
     else
-        rm.CommandFilterArgReplace(command, 0, rm.CreateString(NULL, "QUIT", strlen("QUIT")));
+        kw_argument_replace(command, 0, KW_TEXT("QUIT"));
+    return true;
 }

@@ -6,10 +6,17 @@
  * A proxy pops from a key without locking the client's other keys. Versions let it make that pop conditional, so that
  * it does not take an element that may have been pushed after one on those keys.
  */
-#include "module/module.h"
+#include "module/queues.h"
 
 #include <string.h>
 #include <sys/queue.h>
+
+#include "module/lib/assert.h"
+#include "module/lib/slots.h"
+#include "module/server/arguments.h"
+#include "module/server/calls.h"
+#include "module/txn/key_locks.h"
+#include "module/txn/step_commands.h"
 
 enum { BUCKETS = 1024, TICKET_BUCKETS = 16384, HISTORY_US = 5 * 1000 * 1000 };
 enum { SILENT_US = 2 * 1000 * 1000, CLOCK_STEP_MAX_US = 500 * 1000 };
@@ -121,6 +128,7 @@ static void settle(queue *q) {
             break;
     }
     if (TAILQ_FIRST(&q->entries) || q->passing > 0) return;
+    KW_MODULE_ASSERT(q->wanted == 0 && q->blocked == 0 && queue_count > 0);
     LIST_REMOVE(q, link);
     queue_count--;
     rm.FreeString(NULL, q->key);
@@ -136,7 +144,11 @@ static void settle_all(void) {
     }
 }
 
-void kw_queue_join(uint64_t client_id, uint64_t ticket, kw_text key, uint32_t wanted) {
+/*
+ * Appends the ticket to the key's queue unless it is already there, and makes this connection its owner. Its client is
+ * going to pop `wanted` elements.
+ */
+static void join_queue(uint64_t client_id, uint64_t ticket, kw_text key, uint32_t wanted) {
     queue *q = find_queue(key);
     if (!q) {
         q = rm.Calloc(1, sizeof *q);
@@ -169,7 +181,8 @@ bool kw_queue_exists(kw_text key) {
     return find_queue(key) != NULL;
 }
 
-long long kw_queue_ahead(uint64_t ticket, kw_text key) {
+/* Returns the number of elements that the tickets ahead of this one want. All are ahead of one that has not joined. */
+static long long count_ahead(uint64_t ticket, kw_text key) {
     const queue *q = find_queue(key);
     const entry *own = find_entry(q, ticket);
     long long ahead = 0;
@@ -178,7 +191,7 @@ long long kw_queue_ahead(uint64_t ticket, kw_text key) {
     return ahead;
 }
 
-void kw_queue_leave(uint64_t ticket, kw_text key) {
+static void leave_queue(uint64_t ticket, kw_text key) {
     queue *q = find_queue(key);
     entry *e = find_entry(q, ticket);
     if (!e) return;
@@ -221,14 +234,19 @@ static int reply_canceled(rm_context *context, rm_string **argv, int argc) {
 static void on_passed(rm_context *context, void *data) {
     queue *q = data;
     (void)context;
+    KW_MODULE_ASSERT(q->passing > 0);
     q->passing--;
     settle(q);
 }
 
-int kw_queue_await_turn(rm_context *context, uint64_t ticket, kw_text key) {
+/*
+ * Blocks the calling connection until the ticket is first, and then removes the ticket and replies. Joins the queue if
+ * necessary. Does not wait for the tickets of an owner that has not joined any queue for two seconds.
+ */
+static int await_turn(rm_context *context, uint64_t ticket, kw_text key) {
     queue *q = find_queue(key);
     if (!q || !rm.BlockClient) return reply_with_turn(context, NULL, 0);
-    if (!find_entry(q, ticket)) kw_queue_join(rm.GetClientId(context), ticket, key, 1);
+    if (!find_entry(q, ticket)) join_queue(rm.GetClientId(context), ticket, key, 1);
     entry *e = find_entry(q, ticket);
     if (e == TAILQ_FIRST(&q->entries) && q->passing == 0) {
         reply_with_turn(context, NULL, 0);
@@ -257,7 +275,8 @@ static void remove_history(history *h) {
     rm.Free(h);
 }
 
-size_t kw_queue_length(rm_context *context, rm_string *name) {
+/* Returns 0 if the key is missing. Any other key has at least one element, so that a pop reports WRONGTYPE. */
+static size_t length_of(rm_context *context, rm_string *name) {
     rm_key *key = rm.OpenKey(context, name, RM_OPEN_READ | RM_OPEN_NO_TOUCH | RM_OPEN_NO_EVENT | RM_OPEN_NO_STATS);
     if (!key) return 0;
     size_t length = rm.ValueLength(key);
@@ -273,7 +292,7 @@ static int on_key_event(rm_context *context, int type, const char *event, rm_str
         remove_history(h);
     } else if (type & RM_ON_LIST) {
         /* Unlike a lookup of another key, this one is safe: the running command has just found the same key. */
-        size_t length = kw_queue_length(context, key);
+        size_t length = length_of(context, key);
         if (length > h->length) h->newest += length - h->length;
         if (h->newest > last_version) last_version = h->newest;
         h->length = length;
@@ -281,7 +300,11 @@ static int on_key_event(rm_context *context, int type, const char *event, rm_str
     return RM_OK;
 }
 
-uint64_t kw_queue_version(kw_text key, size_t length) {
+/*
+ * Returns a version of a key that has this length now, or 0 if it is missing. The version becomes invalid when the key
+ * is deleted or replaced, when a step writes to it except with LMPOP or ZMPOP, or after a few seconds without a peek.
+ */
+static uint64_t version_of(kw_text key, size_t length) {
     /* The events slow down every write to a list or a sorted set, so a node subscribes only at its first peek. */
     static bool is_subscribed;
     int types = RM_ON_GENERIC | RM_ON_LIST | RM_ON_ZSET | RM_ON_EXPIRED | RM_ON_EVICTED;
@@ -324,4 +347,36 @@ bool kw_queues_admit_call(kw_list *argv) {
     const history *h = find_history(argv->items[2]);
     if (!h || version < h->oldest || version > h->newest) return false;
     return version == h->newest || h->newest - version + count <= h->length;
+}
+
+/* ---- The command */
+
+static int reply_with_position(rm_context *context, uint64_t ticket, rm_string *name) {
+    size_t length = length_of(context, name);
+    rm.ReplyWithArray(context, 4);
+    rm.ReplyWithLongLong(context, (long long)length);
+    rm.ReplyWithLongLong(context, count_ahead(ticket, kw_text_of(name)));
+    rm.ReplyWithLongLong(context, (long long)version_of(kw_text_of(name), length));
+    return rm.ReplyWithLongLong(context, kw_locks_in_slot(kw_text_slot(kw_text_of(name))));
+}
+
+/* KW.QUEUE JOIN ticket wanted key [key ...] | LEAVE ticket key [key ...] | PEEK ticket key | TURN ticket key */
+int kw_queue_command(rm_context *context, rm_string **argv, int argc) {
+    if (argc < 4) return rm.WrongArity(context);
+    kw_text action = kw_text_of(argv[1]);
+    bool joins = kw_text_is(action, "join");
+    uint64_t ticket, wanted = 0, client_id = rm.GetClientId(context);
+    if (!kw_string_to_number(argv[2], INT64_MAX, &ticket) ||
+        (joins && !kw_string_to_number(argv[3], UINT32_MAX, &wanted)))
+        return rm.ReplyWithError(context, KW_BAD_NUMBER);
+    if (kw_text_is(action, "peek") && argc == 4) return reply_with_position(context, ticket, argv[3]);
+    if (kw_text_is(action, "turn") && argc == 4) return await_turn(context, ticket, kw_text_of(argv[3]));
+    if (!joins && !kw_text_is(action, "leave")) return rm.ReplyWithError(context, "ERR syntax error");
+    for (int i = 3 + joins; i < argc; i++) {
+        if (joins)
+            join_queue(client_id, ticket, kw_text_of(argv[i]), (uint32_t)wanted);
+        else
+            leave_queue(ticket, kw_text_of(argv[i]));
+    }
+    return rm.ReplyWithSimpleString(context, "OK");
 }

@@ -38,9 +38,8 @@ if(KEYWAY_TESTS)
   endforeach()
   # The longest ones start first.
   set_tests_properties(unit.disk_scan unit.failover_plan unit.meta_state unit.script_analysis unit.txn_sim PROPERTIES COST 100)
-  target_sources(test_family PRIVATE ${PROJECT_SOURCE_DIR}/module/names.c)
   foreach(name txn/steps txn/attempts txn/hops txn/journal txn/loops txn/cross_slot_commands txn/cross_slot_copies
-      txn/database_commands lib/text)
+      txn/database_commands lib/text lib/arena lib/resp lib/slots)
     target_sources(test_txn_sim PRIVATE ${PROJECT_SOURCE_DIR}/module/${name}.c)
   endforeach()
 endif()
@@ -113,6 +112,10 @@ if(KEYWAY_TESTS)
   endforeach()
 endif()
 
+# The module's assertions are on wherever a test compiles its files.
+file(GLOB_RECURSE module_sources CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/module/*.c)
+set_source_files_properties(${module_sources} PROPERTIES COMPILE_DEFINITIONS KW_MODULE_ASSERTIONS=1)
+
 # Fuzz targets: every fuzz/fuzz_NAME.c defines LLVMFuzzerTestOneInput. Test builds also link it with a driver that
 # replays the committed corpus, which turns every past crash into a regression test.
 file(GLOB fuzz_sources CONFIGURE_DEPENDS fuzz/fuzz_*.c)
@@ -121,7 +124,7 @@ foreach(source ${fuzz_sources})
   string(REPLACE "fuzz_" "" short ${name})
   set(parts "")
   if(short STREQUAL "module")
-    file(GLOB_RECURSE parts CONFIGURE_DEPENDS ${PROJECT_SOURCE_DIR}/module/*.c)
+    set(parts ${module_sources})
   endif()
   if(KEYWAY_FUZZ)
     add_executable(${name} ${source} ${parts})

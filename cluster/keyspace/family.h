@@ -131,8 +131,8 @@ const char *kw_families_lua(const struct kw_families *families);
 struct kw_arg kw_families_encoded(const struct kw_families *families);
 
 /*
- * Returns the rule for the calls of a script (module/names.h), borrowed. Its data is NULL if there are many or learned
- * families, or if their prefixes overlap, unless the nodes store them.
+ * Returns the rule for the calls of a script (module/script_key_names.h), borrowed. Its data is NULL if there are many
+ * or learned families, or if their prefixes overlap, unless the nodes store them.
  */
 struct kw_arg kw_families_rule(const struct kw_families *families);
 /* Declares that the nodes store these families. Call it before sharing them. */

@@ -7,7 +7,7 @@
  * One atomic CONFIG SET writes this marker and the managed values. CONFIG REWRITE saves both, and a restart without it
  * loses both. A marker with the run ID of an earlier process therefore came from the configuration file.
  *
- * After a restart, the module changes the first setting by itself, and adds only that word (module/lease/lease.c).
+ * After a restart, the module changes the first setting by itself, and adds only that word (module/server/settings.c).
  */
 #include "cluster/nodes/node_config.h"
 

@@ -5,8 +5,8 @@
  * planner (lua/rewrite/plan.h) chooses between two forms:
  *
  *   For the module   Each call gets the rule as an additional first argument, which the filter removes
- * (module/names.h). redis.call('HGET', id .. ':x', field) becomes redis.call(__keyspace,'HGET', id .. ':x', field). For
- * Lua          `redis` is shadowed with a table whose call() and pcall() translate commands and replies.
+ * (module/script_key_names.h). redis.call('HGET', id .. ':x', field) becomes redis.call(__keyspace,'HGET', id .. ':x',
+ * field). For Lua          `redis` is shadowed with a table whose call() and pcall() translate commands and replies.
  *
  * The preamble is prepended to the script's first line, so line numbers do not change. It depends only on the kind of
  * database, so one text serves all databases of a kind. It expects this in addition to the client's arguments:

@@ -6,7 +6,7 @@
  * The module reads that counter before each acknowledgment leaves the process. If it has risen, the replica:
  *
  * 1. Records in its lease file that it has diverged, and reports that in INFO, so that it is not promoted
- * automatically.
+ *    automatically.
  * 2. Leaves its primary's replication history and disconnects. It thus confirms no further write to WAIT or to the
  *    lease, and only a full synchronization can reconnect it.
  * 3. Copies the primary again, which ends the divergence. It keeps its data instead while the primary runs a newer
@@ -15,9 +15,14 @@
  * 'propagation-error-behavior panic-on-replicas' would also prevent the acknowledgment, but it crashes the replica, and
  * the restart then deletes its keys in the same way.
  */
-#include <stdlib.h>
+#include "module/lease/divergence.h"
 
-#include "module/module.h"
+#include "module/lease/lease.h"
+#include "module/lease/lease_file.h"
+#include "module/server/calls.h"
+#include "module/server/info.h"
+#include "module/server/node_table.h"
+#include "module/server/replication.h"
 
 /* A lasting cause, such as a renamed command, must not keep the primary busy with full synchronizations. */
 static const uint64_t REPAIR_INTERVAL_US = 5ULL * 60 * 1000 * 1000;
@@ -29,54 +34,46 @@ static uint64_t next_repair_us;
 
 /* Returns true if the counter has changed to a value other than 0 since the last call. */
 static bool has_new_errors(void) {
-    rm_info *info = rm.GetServerInfo(NULL, "stats");
-    const char *text = rm.ServerInfoGetFieldC(info, "unexpected_error_replies");
-    long long errors = text ? strtoll(text, NULL, 10) : 0;
-    rm.FreeServerInfo(NULL, info);
+    long long errors = kw_info_rejected_replication();
     bool changed = errors > 0 && errors != known_errors;
     known_errors = errors;
     return changed;
 }
 
 bool kw_divergence_check(void) {
-    if (!kw_own_id.bytes[0]) return false;
-    if (has_new_errors() && kw_primary_id.bytes[0] && !kw_fence_is_diverged()) {
+    if (!kw_node_own_id()[0]) return false;
+    if (has_new_errors() && kw_node_primary_id()[0] && !kw_lease_file_is_diverged()) {
         rm.Log(kw_context, "warning",
                "This replica has rejected a write of its primary. It confirms no writes and is not promoted "
                "automatically until a full synchronization. If the primary runs a newer release, upgrade this node.");
-        kw_fence_save_diverged(true);
+        kw_lease_file_save_diverged(true);
     }
-    return kw_primary_id.bytes[0] && kw_fence_is_diverged();
+    return kw_node_primary_id()[0] && kw_lease_file_is_diverged();
 }
 
-/* A replica ignores an ACK that it receives. */
 void kw_divergence_on_replconf(rm_command *replconf) {
-    if (rm.CommandFilterArgsCount(replconf) < 2) return;
-    if (kw_text_is(kw_text_of(rm.CommandFilterArgGet(replconf, 1)), "getack") && kw_divergence_check())
-        rm.CommandFilterArgReplace(replconf, 1, rm.CreateString(NULL, "ack", 3));
+    if (kw_replication_is_ack_request(replconf) && kw_divergence_check()) kw_replication_ignore_ack_request(replconf);
 }
 
 /* The cluster's timer makes the node replicate again. After a forced promotion, its data is the shard's data. */
 void kw_divergence_tick(void) {
     if (!kw_divergence_check()) {
-        if (kw_fence_is_diverged()) kw_fence_save_diverged(false);
+        if (kw_lease_file_is_diverged()) kw_lease_file_save_diverged(false);
         has_left = false;
         return;
     }
-    kw_identity_invalidate(); /* kw_divergence_newest_source() depends on the time */
-    if (has_left || !(rm.GetContextFlags(kw_context) & RM_IS_REPLICA)) return;
+    if (has_left || !kw_server_is_replica()) return;
     kw_lease_leave_history();
-    has_left = !(rm.GetContextFlags(kw_context) & RM_IS_REPLICA);
+    has_left = !kw_server_is_replica();
     if (!has_left) rm.Log(kw_context, "warning", "Cannot stop replicating. Do not rename the PSYNC command.");
 }
 
 void kw_divergence_on_loading(uint64_t phase) {
     if (phase == RM_LOADING_ENDED && is_copying) {
         (void)has_new_errors(); /* they concern the data that was replaced */
-        if (kw_fence_is_diverged()) next_repair_us = rm.MonotonicMicroseconds() + REPAIR_INTERVAL_US;
-        if (kw_fence_is_diverged()) kw_fence_save_diverged(false);
+        if (kw_lease_file_is_diverged()) next_repair_us = rm.MonotonicMicroseconds() + REPAIR_INTERVAL_US;
+        if (kw_lease_file_is_diverged()) kw_lease_file_save_diverged(false);
         has_left = false;
-        kw_identity_invalidate();
     }
     is_copying = phase == RM_LOADING_FROM_PRIMARY;
 }

@@ -1,7 +1,6 @@
 /*
  * Runs the lease (lease_rule.h) on a cluster node: the messages on the cluster bus, KW.LEASE, and INFO. When a primary
- * has no lease, fence.c keeps it from serving and from claiming its slots. This file also keeps a replica from copying
- * a node that has taken over its primary's address. divergence.c uses the same handshake.
+ * has no lease, fence.c keeps it from serving and from claiming its slots.
  *
  *   KW.LEASE GRANT serial tag epoch [member ...]   from the leader; INFO returns the serial and the tag
  *   KW.LEASE EXTEND serial stamp offset member     on behalf of a member that lags; INFO returns the stamp
@@ -9,13 +8,22 @@
  *   KW.LEASE REVOKE primary                        returns the milliseconds until that primary has no lease
  *   KW.LEASE OFF
  */
+#include "module/lease/lease.h"
+
 #include <endian.h>
-#include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 #include <time.h>
 
-#include "module/module.h"
+#include "module/lease/fence.h"
+#include "module/lease/lease_file.h"
+#include "module/lease/rule.h"
+#include "module/lib/assert.h"
+#include "module/server/arguments.h"
+#include "module/server/calls.h"
+#include "module/server/info.h"
+#include "module/server/node_table.h"
+#include "module/server/replication.h"
+#include "module/server/settings.h"
 
 /* Modules whose names do not have nine characters share their message types, so these are unusual ones. */
 enum { MESSAGE_REPORT = 183, MESSAGE_STAMP = 184, MESSAGE_RESTORE = 185 };
@@ -25,8 +33,6 @@ typedef struct {
     uint64_t echo, offset;
     char history[KW_RULE_ID_LEN]; /* the replication ID */
 } report;
-
-kw_node_id kw_own_id, kw_primary_id;
 
 static kw_lease_rule rule;
 static bool is_cluster, loaded;
@@ -42,46 +48,24 @@ static uint64_t now_ms(void) {
     return (uint64_t)now.tv_sec * 1000 + (uint64_t)now.tv_nsec / 1000000 + 1;
 }
 
-static bool is_listed_as_replica(kw_node_id *primary) {
-    int flags = 0;
-    rm.GetClusterNodeInfo(kw_context, kw_own_id.bytes, NULL, primary->bytes, NULL, &flags);
-    return flags & RM_NODE_REPLICA;
-}
-
-/* Returns true for a replica. One that has just started is listed as such, but does not replicate yet. */
-static bool read_role(void) {
-    kw_own_id = kw_primary_id = (kw_node_id){0};
-    memcpy(kw_own_id.bytes, rm.GetMyClusterID(), KW_RULE_ID_LEN);
-    return is_listed_as_replica(&kw_primary_id) || rm.GetContextFlags(kw_context) & RM_IS_REPLICA;
-}
-
 /* Brings the rule up to date with the server, and returns the time. The node's ID is not known while modules load. */
 static uint64_t refresh(void) {
     uint64_t now = now_ms();
     if (!loaded) {
         uint64_t serial;
-        bool replica = read_role();
+        bool replica = kw_node_read_role();
         rm.GetRandomBytes((unsigned char *)&serial, sizeof serial);
-        kw_rule_init(&rule, kw_fence_load(), replica, serial >> 2, now);
+        kw_rule_init(&rule, kw_lease_file_load(), replica, serial >> 2, now);
         has_restarted = rule.enabled;
         loaded = true;
     } else if (role_changed) {
-        kw_rule_change_role(&rule, read_role(), now);
+        kw_rule_change_role(&rule, kw_node_read_role(), now);
         granted_tag = 0;
-        kw_fence_on_role_change();
+        kw_lease_file_forget_epoch();
     }
     role_changed = false;
     kw_rule_run(&rule, now);
     return now;
-}
-
-static void read_replication(report *out) {
-    rm_info *info = rm.GetServerInfo(NULL, "replication");
-    const char *offset = rm.ServerInfoGetFieldC(info, rule.replica ? "slave_repl_offset" : "master_repl_offset");
-    out->offset = offset ? strtoull(offset, NULL, 10) : 0;
-    const char *history = rm.ServerInfoGetFieldC(info, "master_replid");
-    if (history && strlen(history) == sizeof out->history) memcpy(out->history, history, sizeof out->history);
-    rm.FreeServerInfo(NULL, info);
 }
 
 static bool lacks_lease(kw_rule_status status) {
@@ -90,16 +74,13 @@ static bool lacks_lease(kw_rule_status status) {
 
 /* ---- the cluster bus */
 
-/* Returns true if the server reads the bus in the middle of a script or a load. */
-static bool is_busy(void) {
-    return rm.GetContextFlags(kw_context) & (RM_IN_SCRIPT | RM_IS_LOADING);
-}
-
 static void send_report(uint64_t now) {
+    KW_MODULE_ASSERT(rule.replica);
     report message = {.echo = htole64(kw_rule_promise(&rule, now))};
-    read_replication(&message);
-    message.offset = htole64(message.offset);
-    rm.SendClusterMessage(kw_context, kw_primary_id.bytes, MESSAGE_REPORT, (const char *)&message, sizeof message);
+    kw_replication_info own = kw_info_replication(rule.replica);
+    message.offset = htole64((uint64_t)own.offset);
+    memcpy(message.history, own.history, sizeof message.history);
+    rm.SendClusterMessage(kw_context, kw_node_primary_id(), MESSAGE_REPORT, (const char *)&message, sizeof message);
 }
 
 /*
@@ -109,14 +90,14 @@ static void send_report(uint64_t now) {
  * reports ahead of its claim, so this is the last chance to fence the node. A fence would tear a running script.
  */
 static void on_report(const kw_node_id *sender, const unsigned char *payload, uint64_t now) {
-    report theirs, own = {0};
+    report theirs;
     uint64_t stamp = htole64(now);
     memcpy(&theirs, payload, sizeof theirs);
-    read_replication(&own);
+    kw_replication_info own = kw_info_replication(false);
     bool same_history = memcmp(theirs.history, own.history, sizeof own.history) == 0;
-    kw_rule_sample(&rule, (long long)own.offset, now);
+    kw_rule_sample(&rule, own.offset, now);
     kw_rule_on_report(&rule, sender, le64toh(theirs.echo), same_history ? (long long)le64toh(theirs.offset) : -1, now);
-    if (lacks_lease(kw_rule_status_at(&rule, now)) && !is_busy()) kw_fence_apply_if_epoch_is_new(now);
+    if (lacks_lease(kw_rule_status_at(&rule, now)) && !kw_server_is_busy()) kw_fence_apply_if_epoch_is_new(now);
     rm.SendClusterMessage(kw_context, sender->bytes, MESSAGE_STAMP, (const char *)&stamp, sizeof stamp);
 }
 
@@ -135,8 +116,8 @@ static void announce_restore(void) {
     static long long announced;
     static uint64_t ticks;
     static uint32_t token;
-    if (announced != kw_fence_restores) {
-        announced = kw_fence_restores;
+    if (announced != kw_fence_count().restores) {
+        announced = kw_fence_count().restores;
         ticks = 0;
         rm.GetRandomBytes((unsigned char *)&token, sizeof token);
     }
@@ -147,7 +128,7 @@ static void announce_restore(void) {
 
 static void on_restore(kw_node_id *sender, const unsigned char *payload) {
     static rm_dict *tokens; /* the last one of each sender */
-    if (is_busy() || strcmp(sender->bytes, kw_own_id.bytes) == 0) return;
+    if (kw_server_is_busy() || strcmp(sender->bytes, kw_node_own_id()) == 0) return;
     if (!tokens) tokens = rm.CreateDict(NULL);
     uint32_t *last = rm.DictGetC(tokens, sender->bytes, KW_RULE_ID_LEN, NULL);
     if (last && memcmp(last, payload, sizeof *last) == 0) return;
@@ -156,7 +137,7 @@ static void on_restore(kw_node_id *sender, const unsigned char *payload) {
         rm.DictSetC(tokens, sender->bytes, KW_RULE_ID_LEN, last);
     }
     memcpy(last, payload, sizeof *last);
-    kw_fence_on_peer_restore(sender);
+    kw_fence_on_peer_restore(sender->bytes);
 }
 
 static void on_message(rm_context *context, const char *sender_id, uint8_t type, const unsigned char *payload,
@@ -165,18 +146,14 @@ static void on_message(rm_context *context, const char *sender_id, uint8_t type,
     kw_node_id sender = {0};
     uint64_t now = refresh();
     memcpy(sender.bytes, sender_id, KW_RULE_ID_LEN);
-    bool from_primary = strcmp(sender.bytes, kw_primary_id.bytes) == 0;
+    bool from_primary = strcmp(sender.bytes, kw_node_primary_id()) == 0;
     if (type == MESSAGE_REPORT && length == sizeof(report) && !rule.replica) on_report(&sender, payload, now);
     if (type == MESSAGE_STAMP && length == sizeof(uint64_t) && from_primary) on_stamp(payload, now);
     if (type == MESSAGE_RESTORE && length == sizeof(uint32_t)) on_restore(&sender, payload);
 }
 
-/* Cluster mode rejects REPLICAOF. PSYNC FAILOVER has the same effect, and the invalid offset stops it there. */
 void kw_lease_leave_history(void) {
-    report own = {0};
-    read_replication(&own);
-    rm_reply *reply = rm.Call(kw_context, "PSYNC", "bcc", own.history, sizeof own.history, "none", "FAILOVER");
-    if (reply) rm.FreeCallReply(reply);
+    kw_replication_leave_history();
     role_changed = true;
 }
 
@@ -191,38 +168,24 @@ static void stop_replicating(void) {
     kw_lease_leave_history();
 }
 
-/*
- * A restart has reset 'cluster-replica-no-failover'. Until a leader sets it again, Redis could elect this node however
- * old its data is. The previous value is saved where a detach looks for it (cluster/nodes/node_config.c).
- */
-static void prevent_elections(void) {
-    char value[KW_SETTING_SIZE], marked[2 * KW_SETTING_SIZE];
-    if (kw_text_is(kw_setting_get("cluster-replica-no-failover", value), "yes")) return;
-    const char *gap = kw_setting_get("ignore-warnings", value).length ? " " : "";
-    snprintf(marked, sizeof marked, "%s%skeyway:cluster-replica-no-failover=no", value, gap);
-    rm_reply *reply =
-        rm.Call(kw_context, "CONFIG", "ccccc", "SET", "cluster-replica-no-failover", "yes", "ignore-warnings", marked);
-    (void)kw_call_succeeded(reply, "disable Redis Cluster's own failover");
-}
-
 static void on_tick(rm_context *context, void *data) {
     (void)context, (void)data;
     uint64_t now = refresh();
     rm.CreateTimer(kw_context, KW_RULE_TICK_MS, on_tick, NULL);
-    if (has_restarted && rule.enabled) prevent_elections();
+    /* A restart has reset that setting. Until a leader sets it again, Redis could elect this node however old its data
+     * is. */
+    if (has_restarted && rule.enabled) kw_setting_prevent_elections();
     has_restarted = false;
     announce_restore();
-    if (strncmp(kw_own_id.bytes, rm.GetMyClusterID(), KW_RULE_ID_LEN) != 0) { /* CLUSTER RESET HARD */
-        kw_fence_forget();
+    if (strncmp(kw_node_own_id(), rm.GetMyClusterID(), KW_RULE_ID_LEN) != 0) { /* CLUSTER RESET HARD */
+        kw_lease_file_forget();
         loaded = false;
-    } else if (rule.enabled && rule.replica && !is_listed_as_replica(&(kw_node_id){0})) {
+    } else if (rule.enabled && rule.replica && !kw_node_is_listed_as_replica()) {
         stop_replicating();
     } else if (rule.enabled && rule.replica) {
         send_report(now);
     } else if (rule.member_count > 0) {
-        report own = {0};
-        read_replication(&own);
-        kw_rule_sample(&rule, (long long)own.offset, now);
+        kw_rule_sample(&rule, kw_info_replication(rule.replica).offset, now);
     }
 }
 
@@ -285,7 +248,7 @@ static int grant(rm_context *context, rm_string **argv, int argc, uint64_t now) 
     kw_lease_rule granted = rule;
     if (!kw_rule_grant(&granted, serial, ids, (unsigned)argc - 5, now))
         return rm.ReplyWithError(context, "TRYAGAIN the grant is out of date");
-    if (!kw_fence_enable(epoch)) return reply_saved(context, false);
+    if (!kw_lease_file_enable(epoch)) return reply_saved(context, false);
     rule = granted;
     granted_tag = tag;
     return reply_saved(context, true);
@@ -304,7 +267,7 @@ static int extend(rm_context *context, rm_string **argv, uint64_t now) {
 
 /* A replica that does not follow this primary yet has promised it nothing, although its first lease may be running. */
 static int revoke(rm_context *context, const kw_node_id *primary, uint64_t now) {
-    bool follows_other = rule.replica && strcmp(primary->bytes, kw_primary_id.bytes) != 0;
+    bool follows_other = rule.replica && strcmp(primary->bytes, kw_node_primary_id()) != 0;
     return rm.ReplyWithLongLong(context, follows_other ? KW_RULE_LEASE_MS : (long long)kw_rule_revoke(&rule, now));
 }
 
@@ -324,21 +287,19 @@ int kw_lease_command(rm_context *context, rm_string **argv, int argc) {
     if (!kw_text_is(verb, "off") || argc != 2) return rm.ReplyWithError(context, "ERR syntax error");
     kw_rule_disable(&rule);
     granted_tag = 0;
-    return reply_saved(context, kw_fence_disable());
+    return reply_saved(context, kw_lease_file_disable());
 }
 
 /* Bit i of a mask stands for the ith member of the grant. */
-static void print_info(rm_info_context *info, int for_crash_report) {
+void kw_lease_print_info(rm_info_context *info) {
     static const char *const names[] = {
         [KW_RULE_OFF] = "off", [KW_RULE_HELD] = "held", [KW_RULE_EXPIRED] = "expired", [KW_RULE_WAITING] = "waiting"};
-    if (for_crash_report) return;
     uint64_t now = refresh();
     long long confirmed = 0, overdue = 0;
     for (unsigned i = 0; i < rule.member_count && !rule.replica; i++) {
         confirmed |= (long long)rule.members[i].confirmed << i;
         overdue |= (long long)kw_rule_is_overdue(&rule, i, now) << i;
     }
-    rm.InfoAddSection(info, "");
     rm.InfoAddFieldCString(info, "lease", names[kw_rule_status_at(&rule, now)]);
     rm.InfoAddFieldLongLong(info, "lease_serial", (long long)rule.serial);
     rm.InfoAddFieldLongLong(info, "lease_stamp", (long long)now);
@@ -348,17 +309,8 @@ static void print_info(rm_info_context *info, int for_crash_report) {
     rm.InfoAddFieldLongLong(info, "lease_members", rule.replica ? 0 : rule.member_count);
     rm.InfoAddFieldLongLong(info, "lease_confirmed_mask", confirmed);
     rm.InfoAddFieldLongLong(info, "lease_overdue_mask", overdue);
-    rm.InfoAddFieldLongLong(info, "lease_fences", kw_fence_count);
-    rm.InfoAddFieldLongLong(info, "lease_unsaved", kw_fence_is_unsaved());
-    rm.InfoAddFieldLongLong(info, "lacks_aof", kw_fence_aof().is_outdated || kw_fence_is_unsaved());
-    rm.InfoAddFieldLongLong(info, "aof_offset", kw_aof_loaded_offset);
-    rm.InfoAddFieldLongLong(info, "diverged", kw_divergence_check());
-    kw_families_print_info(info);
-    kw_stall_print_info(info);
-    if (kw_startup_aof_is_unsaved()) rm.InfoAddFieldLongLong(info, "appendonly_unsaved", 1);
-    if (kw_channels_spread[0]) rm.InfoAddFieldCString(info, "channels_spread", kw_channels_spread);
-    rm.InfoAddFieldLongLong(info, "parked_slots", kw_locks_count_parked());
-    if (kw_taken_window) rm.InfoAddFieldLongLong(info, "taken_window", (long long)kw_taken_window);
+    rm.InfoAddFieldLongLong(info, "lease_fences", kw_fence_count().fences);
+    rm.InfoAddFieldLongLong(info, "lease_unsaved", kw_lease_file_is_unsaved());
 }
 
 void kw_lease_init(rm_context *context) {
@@ -367,86 +319,5 @@ void kw_lease_init(rm_context *context) {
     rm.RegisterClusterMessageReceiver(context, MESSAGE_REPORT, on_message);
     rm.RegisterClusterMessageReceiver(context, MESSAGE_STAMP, on_message);
     rm.RegisterClusterMessageReceiver(context, MESSAGE_RESTORE, on_message);
-    rm.RegisterInfoFunc(context, print_info);
     rm.CreateTimer(kw_context, KW_RULE_TICK_MS, on_tick, NULL);
-}
-
-/* ---- which primary a replica expects ---- */
-
-/*
- * Keeps a replica from copying a node that has taken over its primary's address.
- *
- * The replication handshake has no field for the node that the replica expects, so the replica appends its primary's ID
- * to 'replica-announce-ip'. The node that it reaches closes the connection unless the ID is its own, and otherwise
- * removes the ID before the server sees it. A diverged replica also appends the newest release that it may copy.
- */
-
-#define SETTING "replica-announce-ip"
-#define MARKER  "/keyway:"
-
-enum { LOG_INTERVAL_US = 10 * 1000 * 1000 };
-
-static bool stale = true;
-
-void kw_identity_invalidate(void) {
-    stale = true;
-}
-
-/* Returns the part before the marker. Sets `id` to the part after it, which is empty without a marker. */
-static kw_text split(kw_text value, kw_text *id) {
-    const char *marker = memmem(value.bytes, value.length, MARKER, strlen(MARKER));
-    kw_text address = {value.bytes, marker ? (size_t)(marker - value.bytes) : value.length};
-    *id = (kw_text){value.bytes + address.length, value.length - address.length};
-    (void)kw_text_skip(id, MARKER);
-    return address;
-}
-
-void kw_identity_announce(void) {
-    if (!stale || !kw_own_id.bytes[0]) return;
-    stale = false;
-    char value[KW_SETTING_SIZE], suffix[sizeof MARKER + KW_RULE_ID_LEN + 16] = "";
-    char wanted[sizeof value + sizeof suffix];
-    kw_text id, address = split(kw_setting_get(SETTING, value), &id);
-    if (kw_primary_id.bytes[0] && kw_fence_is_diverged())
-        snprintf(suffix, sizeof suffix, MARKER "%s/%d", kw_primary_id.bytes, kw_divergence_newest_source());
-    else if (kw_primary_id.bytes[0])
-        snprintf(suffix, sizeof suffix, MARKER "%s", kw_primary_id.bytes);
-    snprintf(wanted, sizeof wanted, "%.*s%s", (int)address.length, address.bytes, suffix);
-    if (strcmp(wanted, value) == 0) return;
-    if (kw_call_succeeded(rm.Call(kw_context, "CONFIG", "ccc", "SET", SETTING, wanted), "set '" SETTING "'")) return;
-    rm.Log(kw_context, "warning",
-           "This replica could copy another node that takes over its primary's address. Do not rename the CONFIG "
-           "command.");
-}
-
-static void put(rm_command *command, int index, kw_text text) {
-    rm.CommandFilterArgReplace(command, index, rm.CreateString(NULL, text.bytes, text.length));
-}
-
-static void refuse(rm_command *command, kw_text id, const char *why) {
-    static uint64_t logged_us;
-    if (!logged_us || rm.MonotonicMicroseconds() - logged_us >= LOG_INTERVAL_US) {
-        logged_us = rm.MonotonicMicroseconds();
-        rm.Log(kw_context, "warning", "Rejecting a replica of node %.*s, %s.", KW_RULE_ID_LEN, id.bytes, why);
-    }
-    put(command, 0, (kw_text){"QUIT", strlen("QUIT")});
-}
-
-/* Without an address of its own, the option becomes a capability that the server ignores. */
-void kw_identity_check(rm_command *replconf) {
-    for (int i = 1; i + 1 < rm.CommandFilterArgsCount(replconf); i += 2) {
-        if (!kw_text_is(kw_text_of(rm.CommandFilterArgGet(replconf, i)), "ip-address")) continue;
-        kw_text id, address = split(kw_text_of(rm.CommandFilterArgGet(replconf, i + 1)), &id);
-        if (id.length < KW_RULE_ID_LEN) continue;
-        kw_text limit = kw_text_from(id, KW_RULE_ID_LEN);
-        if (memcmp(id.bytes, kw_own_id.bytes, KW_RULE_ID_LEN) != 0) {
-            refuse(replconf, id, "which had this node's address before");
-        } else if (kw_text_skip(&limit, "/") && !kw_divergence_may_copy(limit)) {
-            refuse(replconf, id, "because the replica has diverged. Run `keyway-cli status` for the fix");
-        } else if (address.length > 0) {
-            put(replconf, i + 1, address);
-        } else {
-            put(replconf, i, (kw_text){"capa", strlen("capa")});
-        }
-    }
 }

@@ -3,9 +3,10 @@
  * replies only between iterations of its event loop, so no later write was acknowledged before the end of the stall.
  * The metadata leader needs this to tell lost writes from unacknowledged ones (meta/failover/lost_writes.c).
  */
-#include <stdlib.h>
+#include "module/lease/stall.h"
 
-#include "module/module.h"
+#include "module/server/info.h"
+#include "module/server/node_table.h"
 
 enum {
     STALL_US = 1000 * 1000,
@@ -18,17 +19,14 @@ static uint64_t ran_us, stall_end_us, next_sample_us;
 static long long sampled_offset, stall_offset;
 
 static void sample(uint64_t now_us) {
-    rm_info *info = rm.GetServerInfo(NULL, "replication");
-    const char *text = rm.ServerInfoGetFieldC(info, "master_repl_offset");
-    sampled_offset = text ? strtoll(text, NULL, 10) : 0;
-    rm.FreeServerInfo(NULL, info);
+    sampled_offset = kw_info_replication(false).offset;
     next_sample_us = (next_sample_us > now_us ? next_sample_us : now_us) + SAMPLE_US;
 }
 
 void kw_stall_on_loop(bool after_sleep) {
     uint64_t now_us = rm.MonotonicMicroseconds(), before_us = ran_us;
     ran_us = now_us;
-    if (!kw_own_id.bytes[0] || kw_primary_id.bytes[0]) return;
+    if (!kw_node_own_id()[0] || kw_node_primary_id()[0]) return;
     if (after_sleep && next_sample_us <= now_us + BURST_US) sample(now_us);
     if (!before_us || now_us - before_us < STALL_US) return;
     stall_offset = sampled_offset;

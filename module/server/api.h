@@ -5,6 +5,7 @@
 #ifndef KW_MODULE_SERVER_API_H
 #define KW_MODULE_SERVER_API_H
 
+#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 
@@ -77,6 +78,7 @@ typedef void rm_timer_fn(rm_context *context, void *data);
 typedef void rm_info_fn(rm_info_context *info, int for_crash_report);
 
 enum { RM_OK, RM_ERROR };
+enum { RM_NODE_ID_LENGTH = 40 }; /* also that of a replication ID */
 enum {
     RM_IN_SCRIPT = 1 << 0,
     RM_IS_REPLICA = 1 << 3,
@@ -196,7 +198,6 @@ enum { RM_OPTION_NO_IMPLICIT_SIGNAL = 1 << 1, RM_OPTION_ASYNC_LOAD = 1 << 2, RM_
     X(int, SendClusterMessage, rm_context *, const char *, uint8_t, const char *, uint32_t)                            \
     X(void, RegisterClusterMessageReceiver, rm_context *, uint8_t, rm_message_fn *)                                    \
     X(uint64_t, CreateTimer, rm_context *, long long, rm_timer_fn *, void *)                                           \
-    X(const char *, CallReplyStringPtr, rm_reply *, size_t *)                                                          \
     X(rm_reply *, CallReplyArrayElement, rm_reply *, size_t)                                                           \
     X(rm_blocked *, BlockClient, rm_context *, rm_command_fn *, rm_command_fn *, rm_free_fn *, long long)              \
     X(int, PublishMessage, rm_context *, rm_string *, rm_string *)                                                     \
@@ -213,6 +214,12 @@ typedef struct {
 } rm_api;
 
 extern rm_api rm;
+extern rm_context *kw_context; /* for calls outside of a command; has database 0 selected */
+
+/* Fills in `rm`. Returns false if a required function is missing. */
+bool kw_api_load(rm_context *context);
+/* Returns true if the server exports a function under this full name. */
+bool kw_api_has(rm_context *context, const char *name);
 
 /* The entry points that the server looks up. */
 __attribute__((visibility("default"))) int RedisModule_OnLoad(rm_context *context, rm_string **argv, int argc);

@@ -5,7 +5,14 @@
  * The module is not told when a blocked client is served. A waiter therefore stays listed until its client sends
  * another command or disconnects. That is harmless: CLIENT UNBLOCK ignores a client that is not blocked.
  */
-#include "module/module.h"
+#include "module/txn/clients.h"
+
+#include "module/lib/assert.h"
+#include "module/lib/slots.h"
+#include "module/server/arguments.h"
+#include "module/server/catalog.h"
+#include "module/server/pause.h"
+#include "module/txn/key_locks.h"
 
 typedef struct client client;
 struct client {
@@ -54,6 +61,7 @@ static void remove_waiter(client *c) {
         c->keys = NULL;
     }
     if (c->in_multi) return;
+    KW_MODULE_ASSERT(kw_tracked_clients > 0 && kw_client_may_be_tracked(c->id));
     kw_tracked_clients--;
     kw_client_buckets[c->id % KW_CLIENT_BUCKETS]--;
     rm.DictDelC(clients, &c->id, sizeof c->id, NULL);
@@ -80,7 +88,7 @@ void kw_multi_begin(uint64_t id) {
         return;
     }
     c->in_multi = true;
-    c->multi = (kw_multi){kw_lock_changes, KW_NO_SLOT, false, KW_NO_SLOT};
+    c->multi = (kw_multi){kw_locks_count_changes(), KW_NO_SLOT, false, KW_NO_SLOT};
 }
 
 void kw_waiter_set(uint64_t id, rm_string **argv, int argc) {
@@ -96,7 +104,7 @@ void kw_waiter_set(uint64_t id, rm_string **argv, int argc) {
         c->key_count = count;
         for (int i = 0; i < count; i++) {
             kw_text key = kw_text_of(argv[positions[i]]);
-            c->keys[i] = rm.CreateString(NULL, key.bytes, key.length);
+            c->keys[i] = kw_string_new(key);
         }
         kw_text name = kw_text_of(argv[0]);
         c->has_destination = kw_text_is(name, "blmove") || kw_text_is(name, "brpoplpush");
@@ -130,7 +138,7 @@ static long long unblock(rm_context *context, uint64_t id) {
 static long long unblock_waiter(rm_context *context, client *c) {
     /* A client that is not blocked has been served, unless its command has yet to run: KW.BLOCKING arrives ahead of
      * the command, and a pause postpones it. */
-    bool may_block_later = !rm.CommandFilterGetClientId || kw_filter_has_postponed();
+    bool may_block_later = !rm.CommandFilterGetClientId || kw_pause_has_postponed();
     long long unblocked = unblock(context, c->id);
     if (unblocked > 0 || (unblocked == 0 && !may_block_later)) remove_waiter(c);
     return unblocked;

@@ -1,4 +1,7 @@
-/* Chooses a command's handler, and has those for strings, lists, sets and streams. None of these copies a value. */
+/*
+ * Runs a command whose keys are in several slots: chooses its handler, and has those for strings, lists, sets and
+ * streams. None of these copies a value.
+ */
 #include "module/txn/cross_slot_commands.h"
 
 #include <ctype.h>

@@ -442,6 +442,7 @@ static kw_text restore_names(kw_step *s, kw_list argv, kw_text reply) {
 }
 
 void kw_step_call(kw_step *s, kw_list argv, int resp) {
+    KW_MODULE_ASSERT(s->hop && s->secret.length && argv.count > 0);
     s->hop->resp = resp;
     s->server->reply(restore_names(s, argv, run_call(s->hop, argv)));
     kw_arena_reset(&s->scratch);

@@ -1,42 +1,42 @@
 /*
- * Tracks which slots have a lock hash, and holds the reservations. Transactions use keyway:{TAG}locks. A slot migration
- * uses keyway:{TAG}batch, and only in a migrating slot, where no transaction runs.
+ * Tracks which slots have a lock hash. Transactions use keyway:{TAG}locks. A slot migration uses keyway:{TAG}batch, and
+ * only in a migrating slot, where no transaction runs.
  *
  * Keyspace events set and clear a slot's bit. They never look a key up, because newer servers would search the slot of
  * the running command instead of the key's own. Keys can also disappear without an event, so the known hashes are
  * verified between commands. Until then, the bitmap errs on the side of a lock.
  */
-#include "module/module.h"
+#include "module/txn/key_locks.h"
 
 #include <string.h>
 
-#define RECORD_PREFIX "keyway:{"
+#include "module/lib/assert.h"
+#include "module/lib/slots.h"
+#include "module/server/arguments.h"
+#include "module/server/calls.h"
+#include "module/server/info.h"
+#include "module/server/pause.h"
 
-enum { MAX_RESERVATION_MS = 1000 };
+#define RECORD_PREFIX "keyway:{"
 
 typedef struct {
     rm_string *name; /* NULL if the slot has no locks */
     uint64_t created_us;
-    uint64_t last_change; /* a value of kw_lock_changes */
+    uint64_t last_change; /* a value of change_count */
     bool may_expire;      /* the hash is not known to be free of an expiry time */
     bool is_parked;       /* it had KW_PARKED_LOCK when it was last verified */
 } lock_hash;
 
-typedef struct {
-    uint64_t since_ms;
-    uint64_t expires_us;
-} reservation;
-
 int kw_locked_slots;
-uint64_t kw_lock_changes;
 
+static uint64_t change_count;
 static lock_hash hashes[KW_SLOTS];
 static uint64_t bitmap[KW_SLOTS / 64]; /* keeps the common lookup within 2 KB */
 static bool needs_verification;
-static bool is_importing[KW_SLOTS]; /* Valkey only */
-static reservation slot_reservations[2 * KW_SLOTS], node_reservation;
+static enum { POLICY_UNKNOWN, POLICY_ALL_KEYS, POLICY_OTHER } eviction_policy;
 
 bool kw_locks_in_slot(int slot) {
+    KW_MODULE_ASSERT(slot >= 0 && slot < KW_SLOTS);
     return (bitmap[slot / 64] >> (slot % 64)) & 1;
 }
 
@@ -55,6 +55,7 @@ int kw_locks_next_slot(int first) {
 }
 
 static void remove_hash(int slot) {
+    KW_MODULE_ASSERT(kw_locks_in_slot(slot) && hashes[slot].name && kw_locked_slots > 0);
     rm.FreeString(NULL, hashes[slot].name);
     hashes[slot].name = NULL;
     bitmap[slot / 64] &= ~(1ULL << (slot % 64));
@@ -62,6 +63,7 @@ static void remove_hash(int slot) {
 }
 
 static void add_hash(int slot, kw_text name) {
+    KW_MODULE_ASSERT(!kw_locks_in_slot(slot) && !hashes[slot].name);
     hashes[slot] = (lock_hash){.name = kw_string_new(name), .created_us = rm.MonotonicMicroseconds()};
     bitmap[slot / 64] |= 1ULL << (slot % 64);
     kw_locked_slots++;
@@ -98,7 +100,7 @@ int kw_locks_on_key_event(rm_context *context, int type, const char *event, rm_s
         return RM_OK;
     }
     if (!hash->name) add_hash(slot, name);
-    hash->last_change = ++kw_lock_changes;
+    hash->last_change = ++change_count;
     if (!(type & RM_ON_HASH)) hash->may_expire = needs_verification = true;
     return RM_OK;
 }
@@ -118,7 +120,7 @@ void kw_locks_invalidate(void) {
 static void verify_hash(int slot) {
     /* If the hash has expired, the lookup raises an event that frees the stored name. */
     kw_text text = kw_text_of(hashes[slot].name);
-    rm_string *name = rm.CreateString(NULL, text.bytes, text.length);
+    rm_string *name = kw_string_new(text);
     rm_key *key = open_hash(name);
     if (key) {
         rm_string *field = kw_string_new(KW_TEXT(KW_PARKED_LOCK));
@@ -135,9 +137,13 @@ static void verify_hash(int slot) {
 }
 
 void kw_locks_verify(void) {
-    if (!needs_verification || (rm.GetContextFlags(kw_context) & (RM_IN_SCRIPT | RM_IS_LOADING))) return;
+    if (!needs_verification || kw_server_is_busy()) return;
     needs_verification = false;
     for (int slot = kw_locks_next_slot(0); slot < KW_SLOTS; slot = kw_locks_next_slot(slot + 1)) verify_hash(slot);
+}
+
+uint64_t kw_locks_count_changes(void) {
+    return change_count;
 }
 
 bool kw_locks_changed_since(int slot, uint64_t changes) {
@@ -145,6 +151,7 @@ bool kw_locks_changed_since(int slot, uint64_t changes) {
 }
 
 bool kw_locks_cover_key(int slot, rm_string *key) {
+    KW_MODULE_ASSERT(kw_locks_in_slot(slot) && !kw_server_is_in_script());
     kw_text text = kw_text_of(key);
     if (kw_text_skip(&text, RECORD_PREFIX)) return true;
     /* A lookup could delete an expired hash, and a filter has no way to replicate that deletion. */
@@ -158,6 +165,7 @@ bool kw_locks_cover_key(int slot, rm_string *key) {
 }
 
 uint64_t kw_locks_age_ms(int slot) {
+    KW_MODULE_ASSERT(kw_locks_in_slot(slot));
     return (rm.MonotonicMicroseconds() - hashes[slot].created_us) / 1000;
 }
 
@@ -172,31 +180,19 @@ int kw_locks_count_parked(void) {
     return count;
 }
 
-bool kw_locks_slot_is_served(int slot) {
-    return rm.ClusterCanAccessKeysInSlot ? rm.ClusterCanAccessKeysInSlot(slot) : !is_importing[slot];
+/* ---- Obstacles */
+
+void kw_locks_on_config_change(void) {
+    eviction_policy = POLICY_UNKNOWN;
 }
 
-void kw_locks_set_importing(int first_slot, int last_slot, bool importing) {
-    for (int slot = first_slot; slot >= 0 && slot <= last_slot && slot < KW_SLOTS; slot++)
-        is_importing[slot] = importing;
+static bool may_evict_locks(void) {
+    if (rm.GetUsedMemoryRatio() < KW_EVICTION_THRESHOLD) return false;
+    if (eviction_policy == POLICY_UNKNOWN) eviction_policy = kw_info_evicts_any_key() ? POLICY_ALL_KEYS : POLICY_OTHER;
+    return eviction_policy == POLICY_ALL_KEYS;
 }
 
-bool kw_locks_any_importing(void) {
-    return memchr(is_importing, true, sizeof is_importing) != NULL;
-}
-
-static bool is_older(const reservation *held, uint64_t since_ms) {
-    return held->since_ms < since_ms && held->expires_us > rm.MonotonicMicroseconds();
-}
-
-void kw_reservation_set(int slot, uint64_t since_ms, uint64_t ttl_ms) {
-    reservation *held = slot == KW_NO_SLOT ? &node_reservation : &slot_reservations[slot];
-    if (ttl_ms > MAX_RESERVATION_MS) ttl_ms = MAX_RESERVATION_MS;
-    if (ttl_ms == 0 && held->since_ms == since_ms) held->expires_us = 0;
-    if (ttl_ms > 0 && !is_older(held, since_ms))
-        *held = (reservation){since_ms, rm.MonotonicMicroseconds() + ttl_ms * 1000};
-}
-
-bool kw_reservation_blocks(int slot, uint64_t since_ms) {
-    return is_older(&slot_reservations[slot], since_ms) || is_older(&node_reservation, since_ms);
+const char *kw_lock_obstacle(bool reserved) {
+    if (kw_pause_has_postponed()) return "PAUSED";
+    return reserved ? "RESERVED" : may_evict_locks() ? "EVICTING" : NULL;
 }

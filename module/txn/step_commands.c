@@ -1,6 +1,5 @@
 /*
- * Runs the steps of steps.h on this server: the table of server functions, the server's command list, the commands that
- * start and resume a step, and the diversion of a script's calls.
+ * The commands that start and resume a step, and the diversion of a script's calls.
  *
  * A filter cannot see replies. It therefore renames each call of a hop's script to KW.CALL, which runs the original
  * command. While a script is busy, other clients' commands pass the filter too. The server rejects them as busy under
@@ -9,232 +8,24 @@
  * KW.CALL costs about twice as much as a short command. A call whose result is unused needs no reply in the journal, so
  * it can keep its name. Its tag is the secret as a first argument, which no other client can forge.
  */
-#include <ctype.h>
+#include "module/txn/step_commands.h"
+
 #include <stdio.h>
-#include <stdlib.h>
 #include <string.h>
 
-#include "module/module.h"
+#include "module/lease/fence.h"
+#include "module/lib/assert.h"
+#include "module/script_access.h"
+#include "module/server/arguments.h"
+#include "module/server/calls.h"
+#include "module/server/catalog.h"
+#include "module/txn/step_server.h"
+#include "module/txn/steps.h"
 
-/* ---- the server's commands ---- */
+enum { SECRET_BYTES = 12 };
 
-/* They are loaded from COMMAND in advance, because a filter cannot call the server. */
+bool kw_script_is_hop;
 
-/* A key specification. See https://redis.io/docs/latest/develop/reference/key-specs/. */
-typedef struct {
-    long long start;           /* the first position, or where the search for the keyword starts */
-    const char *keyword;       /* or NULL */
-    bool is_counted;           /* the keys follow their number, and are not a range */
-    long long count_at, first; /* relative to the start, if they are counted */
-    long long last, limit;     /* of a range */
-    long long step;
-} key_spec;
-
-typedef struct {
-    kw_command_info info;
-    key_spec *specs;
-    size_t spec_count;
-    bool may_hide_keys;   /* it has keys that its specifications do not describe */
-    bool may_need_caller; /* a script's call of it must not go through the module API */
-} catalog_entry;
-
-static kw_arena catalog_arena;
-static kw_table catalog; /* of catalog_entry */
-static bool is_current;
-static bool modules_move_keys; /* a command of another module has movable keys */
-
-/* Returns the value in a key specification whose type byte ends `before`, or zeros. */
-static kw_token spec_field(kw_text spec, const char *before) {
-    const char *found = memmem(spec.bytes, spec.length, before, strlen(before));
-    return found ? kw_reply_head(kw_text_from(spec, (size_t)(found - spec.bytes) + strlen(before) - 1)) : (kw_token){0};
-}
-
-static void read_key_specs(catalog_entry *entry, kw_list specs) {
-    entry->specs = kw_arena_alloc(&catalog_arena, specs.count * sizeof *entry->specs);
-    entry->may_hide_keys = entry->info.has_movable_keys && specs.count == 0;
-    for (size_t i = 0; i < specs.count; i++) {
-        kw_text text = specs.items[i], keyword = spec_field(text, "*4\r\n$7\r\nkeyword\r\n$").text;
-        key_spec spec = {.start = spec_field(text, keyword.length ? "\nstartfrom\r\n:" : "\nindex\r\n:").integer,
-                         .keyword = keyword.length ? kw_arena_copy(&catalog_arena, keyword).bytes : NULL,
-                         .is_counted = kw_text_contains(text, "\nkeynumidx\r"),
-                         .count_at = spec_field(text, "\nkeynumidx\r\n:").integer,
-                         .first = spec_field(text, "\nfirstkey\r\n:").integer,
-                         .last = spec_field(text, "\nlastkey\r\n:").integer,
-                         .limit = spec_field(text, "\nlimit\r\n:").integer,
-                         .step = spec_field(text, "\nkeystep\r\n:").integer};
-        if (kw_text_contains(text, "+not_key\r")) continue;
-        if (spec.start == 0 || spec.step <= 0 || kw_text_contains(text, "+incomplete\r"))
-            entry->may_hide_keys = true;
-        else
-            entry->specs[entry->spec_count++] = spec;
-    }
-}
-
-/*
- * The module API runs a command on a client of its own, and a command without keys is often about its client. Such a
- * command therefore stays with the script, unless it is listed here. These need the journal or an emulation, because
- * they depend on the node or the time. SELECT must not take the script's later calls out of database 0.
- */
-static bool is_independent_of_caller(kw_text name) {
-    static const char *const names[] = {"cluster", "command", "dbsize", "echo",      "info", "keys",   "lastsave",
-                                        "lolwut",  "memory",  "pubsub", "randomkey", "scan", "select", "time"};
-    name.length = strcspn(name.bytes, "|");
-    for (size_t i = 0; i < sizeof names / sizeof *names; i++)
-        if (kw_text_is(name, names[i])) return true;
-    return false;
-}
-
-static void add_commands(kw_arena *arena, kw_text reply) {
-    enum { NAME, ARITY, FLAGS, FIRST_KEY, LAST_KEY, KEY_STEP, KEY_SPECS = 8, SUBCOMMANDS };
-    kw_list commands = kw_reply_elements(arena, reply);
-    for (size_t i = 0; i < commands.count; i++) {
-        kw_list fields = kw_reply_elements(arena, commands.items[i]);
-        if (fields.count <= SUBCOMMANDS) continue;
-        kw_text name = kw_arena_copy(arena, kw_reply_string(fields.items[NAME])), flags = fields.items[FLAGS];
-        for (char *at = (char *)name.bytes; *at; at++) *at = (char)tolower((unsigned char)*at);
-        catalog_entry *entry = kw_table_put(&catalog, &catalog_arena, name, sizeof *entry);
-        kw_command_info *command = &entry->info;
-        command->arity = kw_reply_head(fields.items[ARITY]).integer;
-        command->first_key = kw_reply_head(fields.items[FIRST_KEY]).integer;
-        command->last_key = kw_reply_head(fields.items[LAST_KEY]).integer;
-        command->key_step = kw_reply_head(fields.items[KEY_STEP]).integer;
-        command->writes =
-            kw_text_contains(flags, "+write\r") || kw_text_is(name, "publish") || kw_text_is(name, "spublish");
-        command->may_replicate = command->writes || kw_text_is(name, "pfcount");
-        command->denies_oom = kw_text_contains(flags, "+denyoom\r");
-        command->denies_scripts = kw_text_contains(flags, "+noscript\r");
-        command->denies_block_option = (kw_text_is(name, "xread") || kw_text_is(name, "xreadgroup")) &&
-                                       rm.GetServerVersion && rm.GetServerVersion() < 0x070400;
-        command->has_movable_keys = kw_text_contains(flags, "+movablekeys\r");
-        command->is_from_module = kw_text_contains(flags, "+module\r");
-        kw_list specs = kw_reply_elements(arena, fields.items[KEY_SPECS]);
-        bool has_keys = specs.count || command->first_key || command->has_movable_keys;
-        entry->may_need_caller =
-            !has_keys && !command->writes && !command->is_from_module && !is_independent_of_caller(name);
-        modules_move_keys |= command->is_from_module && command->has_movable_keys;
-        command->is_own = command->is_from_module && kw_text_skip(&name, "kw.");
-        command->has_subcommands = kw_reply_head(fields.items[SUBCOMMANDS]).children > 0;
-        read_key_specs(entry, specs);
-        add_commands(arena, fields.items[SUBCOMMANDS]);
-    }
-}
-
-void kw_catalog_forget(void) {
-    catalog = (kw_table){0};
-    kw_arena_clear(&catalog_arena);
-    is_current = false;
-}
-
-bool kw_catalog_load(void) {
-    if (is_current) return catalog.count > 0;
-    kw_arena arena = {0};
-    kw_text text = KW_TEXT("");
-    rm_reply *reply = rm.Call(kw_context, "COMMAND", "");
-    if (reply) text.bytes = rm.CallReplyProto(reply, &text.length);
-    add_commands(&arena, text);
-    if (reply) rm.FreeCallReply(reply);
-    kw_arena_clear(&arena);
-    is_current = true;
-    return catalog.count > 0;
-}
-
-static size_t append_lowercase(char *name, size_t length, kw_text part) {
-    if (part.length > KW_MAX_COMMAND_NAME - length) return 0;
-    for (size_t i = 0; i < part.length; i++) {
-        char byte = part.bytes[i];
-        name[length + i] = byte >= 'A' && byte <= 'Z' ? (char)(byte + 'a' - 'A') : byte;
-    }
-    return length + part.length;
-}
-
-const kw_command_info *kw_catalog_find(kw_list argv) {
-    char name[KW_MAX_COMMAND_NAME + 1];
-    size_t length = append_lowercase(name, 0, argv.items[0]);
-    const kw_command_info *command = memchr(name, '|', length) ? NULL : kw_table_get(&catalog, (kw_text){name, length});
-    if (!command || !command->has_subcommands || argv.count < 2 || length == KW_MAX_COMMAND_NAME) return command;
-    name[length] = '|';
-    return kw_table_get(&catalog, (kw_text){name, append_lowercase(name, length + 1, argv.items[1])});
-}
-
-static bool has_valid_arity(const kw_command_info *command, int argc) {
-    return command->arity > 0 ? argc == command->arity : argc >= -command->arity;
-}
-
-/* Returns the position after the keyword, or 0. The group and the consumer of a stream can have any name. */
-static long long find_keyword(const key_spec *spec, rm_string **argv, int argc) {
-    bool is_streams = strcasecmp(spec->keyword, "streams") == 0;
-    long long at = is_streams ? 1 : spec->start > 0 ? spec->start : argc + spec->start;
-    for (; at > 0 && at<argc - 1; at += spec->start> 0 ? 1 : -1) {
-        if (kw_text_is(kw_text_of(argv[at]), spec->keyword)) return at + 1;
-        if (is_streams && kw_text_is(kw_text_of(argv[at]), "group")) at += 2;
-    }
-    return 0;
-}
-
-/* Adds the specification's keys, up to a total of `argc`. Returns false if the arguments do not fit it. */
-static bool follow_spec(const key_spec *spec, rm_string **argv, int argc, int *positions, int *count) {
-    long long first = spec->keyword ? find_keyword(spec, argv, argc) : spec->start, end;
-    if (first <= 0) return true;
-    if (spec->is_counted) {
-        long long at = first + spec->count_at, number;
-        if (at < 0 || at >= argc || !kw_text_to_integer(kw_text_of(argv[at]), &number) || number < 0 || number > argc)
-            return false;
-        first += spec->first;
-        end = first + number * spec->step;
-    } else if (spec->last < 0 && spec->limit > 1) {
-        if ((argc - first) % spec->limit != 0) return false;
-        end = first + (argc - first) / spec->limit;
-    } else {
-        end = (spec->last < 0 ? argc : first) + spec->last + 1;
-    }
-    for (long long at = first; at > 0 && at < end && at < argc && *count < argc; at += spec->step)
-        positions[(*count)++] = (int)at;
-    return end <= argc;
-}
-
-/*
- * The module API does not use key specifications. Its own parsers give up at an option that they do not know, and
- * without a parser, it finds only the keys at fixed positions.
- */
-int *kw_catalog_keys(rm_string **argv, int argc, int *count) {
-    int *parsed = rm.GetCommandKeys(kw_context, argv, argc, count);
-    if (parsed && !modules_move_keys) return parsed;
-    if (!parsed) *count = 0;
-    const kw_text words[] = {kw_text_of(argv[0]), kw_text_of(argv[argc > 1])};
-    const catalog_entry *entry = (const catalog_entry *)kw_catalog_find((kw_list){words, argc > 1 ? 2 : 1});
-    if (!entry || !has_valid_arity(&entry->info, argc) || (parsed && !entry->info.is_from_module)) return parsed;
-    if (!parsed && entry->may_hide_keys) *count = KW_UNKNOWN_KEYS;
-    if (entry->may_hide_keys || entry->spec_count == 0) return parsed;
-
-    int *specified = rm.Calloc((size_t)argc, sizeof *specified), found = 0;
-    bool fits = true; /* otherwise, the command fails without using a key */
-    for (size_t i = 0; i < entry->spec_count && fits; i++)
-        fits = follow_spec(&entry->specs[i], argv, argc, specified, &found);
-    if (!fits || found <= *count) {
-        rm.Free(specified);
-        return parsed;
-    }
-    if (parsed) rm.Free(parsed);
-    *count = found;
-    return specified;
-}
-
-/* ---- steps ---- */
-
-enum { INLINE_ARGUMENTS = 16, SECRET_BYTES = 12 };
-
-bool kw_is_calling, kw_script_is_hop;
-
-/* The running command. */
-static struct {
-    rm_context *context;
-    bool may_replicate;
-    rm_string **strings; /* its arguments, which `argv` has as texts */
-    const kw_text *argv;
-    rm_reply *last_reply; /* owned; the server can pass it on without parsing it */
-} current;
-
-static kw_step_node node;
 static kw_step *paused; /* owned; NULL unless kw_script_is_hop */
 static char secret[2 * SECRET_BYTES + 1];
 static struct {
@@ -244,320 +35,21 @@ static struct {
     kw_text reply; /* empty unless it is known in advance */
 } diverted;        /* the command that the next KW.CALL stands for */
 
-/* ---- Calls */
-
-static const kw_command_info *describe(kw_list argv) {
-    const kw_command_info *command = argv.items == current.argv ? diverted.info : kw_catalog_find(argv);
-    return command && !command->is_own ? command : NULL;
-}
-
-/* Returns the arguments as the server's strings. They are `buffer`, an allocation, or those of the running command. */
-static rm_string **to_strings(kw_list argv, rm_string *buffer[INLINE_ARGUMENTS]) {
-    if (argv.items == current.argv) return current.strings;
-    rm_string **strings = argv.count > INLINE_ARGUMENTS ? rm.Calloc(argv.count, sizeof(rm_string *)) : buffer;
-    for (size_t i = 0; i < argv.count; i++) strings[i] = kw_string_new(argv.items[i]);
-    return strings;
-}
-
-static void free_strings(rm_string **strings, size_t count) {
-    if (strings == current.strings) return;
-    for (size_t i = 0; i < count; i++) rm.FreeString(NULL, strings[i]);
-    if (count > INLINE_ARGUMENTS) rm.Free(strings);
-}
-
-static int find_keys(kw_list argv, size_t *positions) {
-    rm_string *buffer[INLINE_ARGUMENTS] = {0}, **strings = to_strings(argv, buffer), *name = strings[0];
-    int count = 0;
-    strings[0] = kw_string_new(argv.items[0]); /* a call's own name is KW.CALL */
-    int *found = kw_catalog_keys(strings, (int)argv.count, &count);
-    rm.FreeString(NULL, strings[0]);
-    strings[0] = name;
-    free_strings(strings, argv.count);
-    int valid = 0;
-    for (int i = 0; found && i < count && (size_t)valid < argv.count; i++)
-        if (found[i] > 0 && (size_t)found[i] < argv.count) positions[valid++] = (size_t)found[i];
-    if (found) rm.Free(found);
-    return count == KW_UNKNOWN_KEYS ? count : valid;
-}
-
-static void forget_last_reply(void) {
-    if (current.last_reply) rm.FreeCallReply(current.last_reply);
-    current.last_reply = NULL;
-}
-
-/* Takes the result of rm.Call(). */
-static kw_text keep_reply(kw_arena *arena, rm_reply *reply) {
-    kw_text text = {0};
-    forget_last_reply();
-    if (!reply) return KW_TEXT("-ERR the server could not run the command\r\n");
-    text.bytes = rm.CallReplyProto(reply, &text.length);
-    if (text.length) {
-        current.last_reply = reply;
-        return kw_arena_copy(arena, text);
-    }
-    /* Valkey 9.1 defers some errors, such as GETDEL's WRONGTYPE, and prepends them to the next reply. */
-    rm.FreeCallReply(reply);
-    reply = rm.Call(current.context, "PING", "");
-    text.bytes = reply ? rm.CallReplyProto(reply, &text.length) : "";
-    kw_text error;
-    error = kw_text_read_reply(&text, &error) && text.length ? kw_arena_copy(arena, error)
-                                                             : KW_TEXT("-ERR the command has no reply\r\n");
-    if (reply) rm.FreeCallReply(reply);
-    return error;
-}
-
-/* Returns the position of a string's new value if it is an integer, and otherwise 0. */
-static size_t find_integer_value(kw_list argv) {
-    kw_text name = argv.items[0];
-    long long integer;
-    size_t at = kw_text_is(name, "set") || kw_text_is(name, "setnx") || kw_text_is(name, "getset") ? 2
-                : kw_text_is(name, "setex") || kw_text_is(name, "psetex")                          ? 3
-                                                                                                   : 0;
-    return at && at < argv.count && kw_text_to_integer(argv.items[at], &integer) ? at : 0;
-}
-
-/*
- * The server does not compact a value that it shares with the module, so an integer is passed as bytes.
- *
- * In the format of rm.Call(), E returns errors, 3 selects RESP3, C applies the caller's ACL, S the rules for scripts, W
- * rejects writes, and ! replicates.
- */
-static kw_text call(kw_arena *arena, kw_list argv, unsigned flags) {
-    char format[12] = "E", *at = format + 1;
-    bool may_write = current.may_replicate && !(flags & KW_CALL_READ);
-    if (may_write && flags & KW_CALL_CLIENT && !kw_queues_admit_call(&argv)) return KW_TEXT("*-1\r\n");
-    if (flags & KW_CALL_RESP3) *at++ = '3';
-    if (flags & KW_CALL_CLIENT) at = mempcpy(at, "CS", 2);
-    if (!may_write || !(flags & KW_CALL_LOCAL)) *at++ = may_write ? '!' : 'W';
-    size_t value = may_write ? find_integer_value(argv) : 0;
-    memcpy(at, "vbv", value ? 3 : 1);
-    kw_text name = kw_arena_copy(arena, argv.items[0]);
-    kw_list args = {argv.items + 1, argv.count - 1};
-    rm_string *buffer[INLINE_ARGUMENTS],
-        **strings = argv.items == current.argv ? current.strings + 1 : to_strings(args, buffer);
-    kw_is_calling = true;
-    rm_reply *result = value ? rm.Call(current.context, name.bytes, format, strings, value - 1, argv.items[value].bytes,
-                                       argv.items[value].length, strings + value, args.count - value)
-                             : rm.Call(current.context, name.bytes, format, strings, args.count);
-    kw_text reply = keep_reply(arena, result);
-    kw_is_calling = false;
-    if (argv.items != current.argv) free_strings(strings, args.count);
-    return reply;
-}
-
-/* M applies maxmemory to a write that changes nothing. */
-static kw_text check_memory(kw_arena *arena, int slot) {
-    if (rm.GetUsedMemoryRatio() < KW_EVICTION_THRESHOLD) return KW_TEXT("");
-    kw_text key = kw_slot_key(arena, slot, "tmp:0", KW_TEXT(""));
-    kw_is_calling = true;
-    kw_text reply = keep_reply(arena, rm.Call(current.context, "SET", "EMbcc", key.bytes, key.length, "", "XX"));
-    kw_is_calling = false;
-    return kw_reply_is_error(reply) ? reply : KW_TEXT("");
-}
-
-/* ---- Keys. These functions are several times cheaper than commands, and send no keyspace notifications. */
-
-typedef struct {
-    rm_string *name;
-    rm_key *key;
-    int type;
-} open_key;
-
-/* Only a lookup for writing is not counted as a hit or a miss. */
-static open_key open_named(kw_text name) {
-    open_key opened = {.name = kw_string_new(name)};
-    opened.key = rm.OpenKey(current.context, opened.name, RM_OPEN_READ | RM_OPEN_WRITE | RM_OPEN_NO_TOUCH);
-    opened.type = rm.KeyType(opened.key);
-    return opened;
-}
-
-static void close_named(open_key opened) {
-    rm.CloseKey(opened.key);
-    rm.FreeString(NULL, opened.name);
-}
-
-static kw_text get_field(kw_arena *arena, kw_text hash, kw_text field) {
-    open_key opened = open_named(hash);
-    rm_string *name = kw_string_new(field), *value = NULL;
-    if (opened.type == RM_TYPE_HASH) rm.HashGet(opened.key, 0, name, &value, NULL);
-    kw_text copy = value ? kw_arena_copy(arena, kw_text_of(value)) : (kw_text){0};
-    if (value) rm.FreeString(current.context, value);
-    rm.FreeString(NULL, name);
-    close_named(opened);
-    return copy;
-}
-
-static void collect_field(rm_key *hash, rm_string *field, rm_string *value, void *data) {
-    (void)hash;
-    kw_buffer *pairs = data;
-    kw_buffer_push(pairs, kw_arena_copy(pairs->arena, kw_text_of(field)));
-    kw_buffer_push(pairs, kw_arena_copy(pairs->arena, kw_text_of(value)));
-}
-
-static kw_list get_fields(kw_arena *arena, kw_text hash) {
-    open_key opened = open_named(hash);
-    kw_buffer pairs = {.arena = arena};
-    rm_cursor *cursor = rm.ScanCursorCreate();
-    while (opened.type == RM_TYPE_HASH && rm.ScanKey(opened.key, cursor, collect_field, &pairs)) continue;
-    rm.ScanCursorDestroy(cursor);
-    close_named(opened);
-    return kw_buffer_list(&pairs);
-}
-
-/* All pairs either set or delete their fields. */
-static bool set_fields(kw_text hash, kw_list pairs) {
-    open_key opened = open_named(hash);
-    bool deletes = !pairs.items[1].bytes, is_valid = opened.type == RM_TYPE_HASH || opened.type == RM_TYPE_EMPTY;
-    size_t count = is_valid && current.may_replicate ? pairs.count / (deletes ? 2 : 1) : 0;
-    rm_string *buffer[INLINE_ARGUMENTS] = {0},
-              **args = count > INLINE_ARGUMENTS ? rm.Calloc(count, sizeof(rm_string *)) : buffer;
-    for (size_t i = 0; i < count; i++) args[i] = kw_string_new(pairs.items[deletes ? 2 * i : i]);
-    for (size_t i = 0; i < count; i += deletes ? 1 : 2)
-        rm.HashSet(opened.key, 0, args[i], deletes ? RM_HASH_DELETE : args[i + 1], NULL);
-    if (count) {
-        rm.Replicate(current.context, deletes ? "HDEL" : "HSET", "sv", opened.name, args, count);
-        rm.SignalModifiedKey(current.context, opened.name);
-        bool is_gone = rm.KeyType(opened.key) == RM_TYPE_EMPTY;
-        kw_locks_on_key_event(current.context, RM_ON_HASH, is_gone ? "del" : deletes ? "hdel" : "hset", opened.name);
-    }
-    free_strings(args, count);
-    close_named(opened);
-    return count > 0;
-}
-
-static bool remove_key(kw_text key) {
-    open_key opened = open_named(key);
-    bool exists = opened.type != RM_TYPE_EMPTY;
-    if (exists && current.may_replicate && rm.UnlinkKey(opened.key) == RM_OK) {
-        rm.Replicate(current.context, "UNLINK", "s", opened.name);
-        exists = false;
-    }
-    close_named(opened);
-    return !exists;
-}
-
-static bool has_locks(int slot) {
-    return kw_locks_transaction_hash(slot).length > 0;
-}
-
-static long long get_expiry(kw_text key) {
-    open_key opened = open_named(key);
-    long long at_ms = opened.type == RM_TYPE_EMPTY ? KW_NO_KEY : rm.GetAbsExpire(opened.key);
-    close_named(opened);
-    return at_ms;
-}
-
-static bool set_expiry(kw_text key, long long at_ms) {
-    open_key opened = open_named(key);
-    bool changed = current.may_replicate && rm.SetAbsExpire(opened.key, at_ms) == RM_OK;
-    if (changed && at_ms == KW_NO_EXPIRY) rm.Replicate(current.context, "PERSIST", "s", opened.name);
-    if (changed && at_ms != KW_NO_EXPIRY) rm.Replicate(current.context, "PEXPIREAT", "sl", opened.name, at_ms);
-    close_named(opened);
-    return changed || opened.type == RM_TYPE_EMPTY;
-}
-
-/* During a pause, CLIENT UNBLOCK would hit postponed commands. */
-static bool unblock(kw_text key, bool as_destination) {
-    kw_is_calling = true;
-    bool succeeded = current.may_replicate && kw_waiters_unblock(current.context, key, as_destination) >= 0;
-    kw_is_calling = false;
-    return succeeded;
-}
-
-/* ---- Replies */
-
-static void reply_string(kw_text string) {
-    rm.ReplyWithStringBuffer(current.context, string.bytes, string.length);
-}
-
-static void reply_with_line(const kw_token *token) {
-    kw_arena arena = {0};
-    const char *line = kw_arena_copy(&arena, token->text).bytes;
-    if (token->type == ',')
-        rm.ReplyWithDouble(current.context, strtod(line, NULL));
-    else
-        (token->type == '+' ? rm.ReplyWithSimpleString : rm.ReplyWithError)(current.context, line);
-    kw_arena_clear(&arena);
-}
-
-static void reply(kw_text text) {
-    rm_context *context = current.context;
-    kw_text last = KW_TEXT("");
-    if (current.last_reply) last.bytes = rm.CallReplyProto(current.last_reply, &last.length);
-    if (kw_text_equals(text, last) && rm.ReplyWithCallReply(context, current.last_reply) == RM_OK) return;
-    for (kw_token token; kw_text_read_token(&text, &token);) {
-        size_t format = token.text.length < sizeof "txt:" - 1 ? 0 : sizeof "txt:" - 1;
-        switch (token.type) {
-        case '$': reply_string(token.text); break;
-        case ':': rm.ReplyWithLongLong(context, token.integer); break;
-        case '*': rm.ReplyWithArray(context, (long)token.integer); break;
-        case '%': rm.ReplyWithMap(context, (long)token.integer); break;
-        case '~': rm.ReplyWithSet(context, (long)token.integer); break;
-        case '_': rm.ReplyWithNull(context); break;
-        case '#': rm.ReplyWithBool(context, kw_text_is(token.text, "t")); break;
-        case '(': rm.ReplyWithBigNumber(context, token.text.bytes, token.text.length); break;
-        case '=':
-            rm.ReplyWithVerbatimStringType(context, token.text.bytes + format, token.text.length - format,
-                                           format ? token.text.bytes : "txt");
-            break;
-        default: reply_with_line(&token);
-        }
-    }
-}
-
-/* ---- Commands */
-
-static long long now_ms(void) {
-    return rm.Milliseconds();
-}
-
-static const kw_step_server server = {
-    .node = &node,
-    .call = call,
-    .describe = describe,
-    .find_keys = find_keys,
-    .get_field = get_field,
-    .get_fields = get_fields,
-    .set_fields = set_fields,
-    .remove = remove_key,
-    .has_locks = has_locks,
-    .get_expiry = get_expiry,
-    .set_expiry = set_expiry,
-    .unblock = unblock,
-    .is_blocked = kw_families_block,
-    .update_name = kw_families_update,
-    .check_memory = check_memory,
-    .obstacle = kw_lock_obstacle,
-    .reserve = kw_reservation_set,
-    .is_reserved = kw_reservation_blocks,
-    .count_rejection = kw_filter_count_rejection,
-    .now_ms = now_ms,
-    .reply = reply,
-    .reply_string = reply_string,
-};
-
 static void set_paused(kw_step *step) {
     paused = step;
     kw_script_is_hop = step != NULL;
 }
 
-void kw_server_check_hop(void) {
-    if (!paused || rm.GetContextFlags(kw_context) & RM_IN_SCRIPT) return;
+void kw_hop_check_script(void) {
+    if (!paused || kw_server_is_in_script()) return;
     kw_step_free(paused);
     set_paused(NULL);
 }
 
-void kw_server_init(void) {
+void kw_step_commands_init(void) {
     unsigned char random[SECRET_BYTES];
     rm.GetRandomBytes(random, sizeof random);
     for (size_t i = 0; i < sizeof random; i++) snprintf(secret + 2 * i, 3, "%02x", random[i]);
-    rm.GetRandomBytes((unsigned char *)&node.process, sizeof node.process);
-    node.process &= INT64_MAX;
-    kw_server_on_new_term();
-}
-
-void kw_server_on_new_term(void) {
-    node.primary_since_ms = now_ms();
 }
 
 static bool is_secret(kw_text text) {
@@ -582,30 +74,30 @@ int kw_step_command(rm_context *context, rm_string **argv, int argc) {
     if (kw_is_calling || (paused && !is_secret(args[1])))
         return rm.ReplyWithError(context, "ERR steps cannot be nested");
     if (!paused && argc != 2) return rm.WrongArity(context);
-    if (!paused && in_script && !kw_commands_admit_script(context, remove_proxy_secret(&args[1]))) return RM_OK;
+    if (!paused && in_script && !kw_script_access_admit(context, remove_proxy_secret(&args[1]))) return RM_OK;
     if (!paused && kw_fenced) return kw_unleased_command(context, argv, argc);
-    current.context = context;
-    current.may_replicate = !(flags & RM_IS_REPLICA) && !rm.AvoidReplicaTraffic() && !kw_text_is(args[0], "kw.step_ro");
+    bool may_replicate = !(flags & RM_IS_REPLICA) && !rm.AvoidReplicaTraffic() && !kw_text_is(args[0], "kw.step_ro");
+    const kw_step_server *server = kw_step_server_begin(context, may_replicate);
     if (paused)
         set_paused(kw_step_resume(paused, (kw_list){args + 2, (size_t)argc - 2}));
     else if (kw_catalog_load())
-        set_paused(kw_step_start(&server, args[1], (kw_text){secret, in_script ? sizeof secret - 1 : 0}));
+        set_paused(kw_step_start(server, args[1], (kw_text){secret, in_script ? sizeof secret - 1 : 0}));
     else
         rm.ReplyWithError(context, "ERR Cannot run a step, because COMMAND has failed. Do not rename that command.");
-    forget_last_reply();
+    kw_step_server_end();
     return RM_OK;
 }
 
-bool kw_server_remove_unused_tag(rm_command *command) {
-    if (!is_secret(kw_text_of(rm.CommandFilterArgGet(command, 0))) || rm.CommandFilterArgsCount(command) < 2)
-        return false;
+bool kw_hop_remove_unused_tag(rm_command *command) {
+    if (!is_secret(kw_argument(command, 0)) || rm.CommandFilterArgsCount(command) < 2) return false;
     rm.CommandFilterArgDelete(command, 0);
     return true;
 }
 
 static bool call_directly(rm_command *command, const kw_command_info *found, int argc) {
-    kw_text buffer[INLINE_ARGUMENTS], *args = argc > INLINE_ARGUMENTS ? rm.Calloc((size_t)argc, sizeof *args) : buffer;
-    for (int i = 0; i < argc; i++) args[i] = kw_text_of(rm.CommandFilterArgGet(command, i));
+    kw_text buffer[KW_INLINE_ARGUMENTS],
+        *args = argc > KW_INLINE_ARGUMENTS ? rm.Calloc((size_t)argc, sizeof *args) : buffer;
+    for (int i = 0; i < argc; i++) args[i] = kw_argument(command, i);
     bool runs = kw_step_call_directly(paused, found, (kw_list){args, (size_t)argc});
     if (args != buffer) rm.Free(args);
     return runs;
@@ -621,23 +113,23 @@ static kw_text confirm_nothing(rm_command *command, kw_text name, int argc) {
     for (int i = 1; i < argc && is_valid; i++) {
         long long min = i == 1 && !counts_files ? INT64_MIN : 0,
                   max = i == 1 && counts_files ? has_file : INT64_MAX / 2;
-        is_valid = kw_text_to_integer(kw_text_of(rm.CommandFilterArgGet(command, i)), &number) && number >= min &&
-                   number <= max;
+        is_valid = kw_text_to_integer(kw_argument(command, i), &number) && number >= min && number <= max;
     }
     return !is_valid ? KW_TEXT("") : counts_files ? KW_TEXT("*2\r\n:0\r\n:0\r\n") : KW_TEXT(":0\r\n");
 }
 
-bool kw_server_divert(rm_command *command, bool is_unused) {
+bool kw_hop_divert_call(rm_command *command, bool is_unused) {
+    KW_MODULE_ASSERT(paused && !kw_is_calling);
     int argc = rm.CommandFilterArgsCount(command);
-    kw_text name = kw_text_of(rm.CommandFilterArgGet(command, 0));
-    const kw_text words[] = {name, argc > 1 ? kw_text_of(rm.CommandFilterArgGet(command, 1)) : name};
+    kw_text name = kw_argument(command, 0);
+    const kw_text words[] = {name, argc > 1 ? kw_argument(command, 1) : name};
     const kw_command_info *found = kw_catalog_find((kw_list){words, argc > 1 ? 2 : 1});
     diverted.info = found;
     if (found && found->is_own && is_secret(words[1])) return true;
     /* The server's own errors are the right ones for these. */
     if (!found && kw_catalog_find((kw_list){words, 1})) return false; /* an unknown subcommand */
-    if (found && (found->denies_scripts || !has_valid_arity(found, argc))) return false;
-    bool may_need_caller = found && ((const catalog_entry *)found)->may_need_caller;
+    if (found && (found->denies_scripts || !kw_command_accepts(found, argc))) return false;
+    bool may_need_caller = found && found->may_need_caller;
     diverted.reply = may_need_caller ? confirm_nothing(command, name, argc) : KW_TEXT("");
     if (may_need_caller && !diverted.reply.length) return false;
     if (found && is_unused && call_directly(command, found, argc)) return true;
@@ -646,26 +138,23 @@ bool kw_server_divert(rm_command *command, bool is_unused) {
     kw_text replacement = !found                               ? KW_TEXT("")
                           : kw_step_call_writes(paused, found) ? KW_TEXT("KW.CALL")
                                                                : KW_TEXT("KW.CALL_RO");
-    rm.CommandFilterArgReplace(command, 0, kw_string_new(replacement));
+    kw_argument_replace(command, 0, replacement);
     return true;
 }
 
 /* KW.CALL|KW.CALL_RO [argument ...] */
 int kw_call_command(rm_context *context, rm_string **argv, int argc) {
     if (!paused || kw_is_calling) return rm.ReplyWithError(context, "ERR only the filter can use this command");
-    kw_text buffer[INLINE_ARGUMENTS], *args = argc > INLINE_ARGUMENTS ? rm.Calloc((size_t)argc, sizeof *args) : buffer;
+    kw_text buffer[KW_INLINE_ARGUMENTS],
+        *args = argc > KW_INLINE_ARGUMENTS ? rm.Calloc((size_t)argc, sizeof *args) : buffer;
     args[0] = (kw_text){diverted.bytes, diverted.length};
     for (int i = 1; i < argc; i++) args[i] = kw_text_of(argv[i]);
-    current.context = context;
-    current.strings = argv;
-    current.argv = args;
+    kw_step_server_begin_call(context, diverted.info, argv, args);
     if (diverted.reply.length)
-        reply(diverted.reply);
+        kw_step_server_reply(diverted.reply);
     else
         kw_step_call(paused, (kw_list){args, (size_t)argc}, rm.GetContextFlags(context) & RM_USES_RESP3 ? 3 : 2);
-    current.strings = NULL;
-    current.argv = NULL;
-    forget_last_reply();
+    kw_step_server_end();
     if (args != buffer) rm.Free(args);
     return RM_OK;
 }

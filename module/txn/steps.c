@@ -1,6 +1,7 @@
 /* A step parses its request, checks everything that could make it refuse, and only then writes. */
 #include <string.h>
 
+#include "module/server/info.h"
 #include "module/txn/steps_internal.h"
 
 enum { TOMBSTONE_MS = 30000, MAX_SAMPLES = 512, MIN_BULK_BYTES = sizeof "$0\r\n\r\n" - 1 };
@@ -162,6 +163,7 @@ kw_list kw_locks_list(kw_step *s, int slot) {
 }
 
 void kw_lock_set(kw_step *s, kw_text key, kw_text detail) {
+    KW_MODULE_ASSERT(s->id.length > 0 && !s->is_malformed); /* nobody could release the lock */
     kw_text value = kw_arena_join(&s->scratch, LIST(s->id, TEXT(" "), detail));
     kw_step_set_fields(s, kw_lock_hash(s, kw_text_slot(key)), LIST(key, value));
 }
@@ -296,8 +298,7 @@ static void leave_tombstone(kw_step *s, int slot, kw_text outcome) {
     kw_text index = kw_slot_key(arena, slot, "ended:", TEXT("")), tombstone = kw_slot_key(arena, slot, "ended:", s->id);
     long long now = s->server->now_ms(), end = (deadline_ms(s) > now ? deadline_ms(s) : now) + TOMBSTONE_MS;
     kw_text memory = s->server->call(arena, LIST(TEXT("INFO"), TEXT("memory")), KW_CALL_READ);
-    if (!kw_reply_is_error(memory) &&
-        (kw_text_contains(memory, "\nmaxmemory:0\r") || !kw_text_contains(memory, "\nmaxmemory_policy:volatile"))) {
+    if (!kw_reply_is_error(memory) && !kw_info_evicts_volatile_keys(memory)) {
         call(s, LIST(TEXT("SET"), tombstone, outcome, TEXT("PX"), kw_arena_integer(arena, end - now)));
         return;
     }
@@ -417,7 +418,7 @@ static void step_sample(kw_step *s) {
 
 kw_keys kw_step_keys_of(kw_step *s, const kw_command_info *command, kw_list argv) {
     long long argc = (long long)argv.count;
-    if (!command || (command->arity > 0 ? argc != command->arity : argc < -command->arity)) return (kw_keys){0};
+    if (!command || !kw_command_accepts(command, argc)) return (kw_keys){0};
     size_t *positions = kw_arena_alloc(&s->scratch, argv.count * sizeof *positions), count = 0;
     if (command->has_movable_keys) {
         int found = s->server->find_keys(argv, positions);
@@ -546,6 +547,7 @@ void kw_step_free(kw_step *s) {
 }
 
 static kw_step *end_unless(kw_step *s, bool has_paused) {
+    KW_MODULE_ASSERT(!has_paused || (s->hop && s->secret.length)); /* only a script can resume it */
     if (has_paused) return s;
     if (s->error.length)
         s->server->reply(s->error);

@@ -11,18 +11,8 @@
 #ifndef KW_MODULE_TXN_STEPS_H
 #define KW_MODULE_TXN_STEPS_H
 
-#include "module/lib/text.h"
-
-/* What COMMAND reports about a command or a subcommand. */
-typedef struct {
-    kw_text name; /* in lowercase */
-    long long arity, first_key, last_key, key_step;
-    bool writes;        /* includes publishing */
-    bool may_replicate; /* a read-only script cannot call it. COMMAND does not show this flag. */
-    bool denies_oom, denies_scripts, has_movable_keys, has_subcommands, is_from_module;
-    bool denies_block_option; /* a script may call it, but not with BLOCK */
-    bool is_own;              /* a command of this module */
-} kw_command_info;
+#include "module/lib/arena.h"
+#include "module/server/catalog.h"
 
 enum {
     KW_CALL_CLIENT = 1 << 0, /* applies the caller's permissions, and the rules for the calls of a script */
@@ -31,11 +21,7 @@ enum {
     KW_CALL_LOCAL = 1 << 3, /* is not replicated */
 };
 
-enum { KW_UNKNOWN_KEYS = -1 }; /* instead of their number */
 enum { KW_NO_EXPIRY = -1, KW_NO_KEY = -2, KW_MAX_ID_LENGTH = 80 };
-
-/* The field that the lock hash of a slot has while a parked transaction holds locks there. */
-#define KW_PARKED_LOCK "keyway:{parked}"
 
 /* What a process remembers between steps. The server sets the first two fields. */
 typedef struct {
@@ -78,7 +64,7 @@ typedef struct {
 
     /* Returns the server's error if it is above maxmemory, or an empty text. `slot` is local. */
     kw_text (*check_memory)(kw_arena *arena, int slot);
-    /* See kw_lock_obstacle(), kw_reservation_set(), kw_reservation_blocks() and kw_filter_count_rejection(). */
+    /* See kw_lock_obstacle(), kw_reservation_set(), kw_reservation_blocks() and kw_rejection_count(). */
     const char *(*obstacle)(bool reserved);
     void (*reserve)(int slot, uint64_t since_ms, uint64_t ttl_ms);
     bool (*is_reserved)(int slot, uint64_t since_ms);

@@ -1,6 +1,6 @@
 /*
  * The state of a step, shared by steps.c (requests, locks, batches and recovery), hops.c (programs), journal.c (their
- * calls), loops.c (prefetching), emulate*.c (commands that span slots) and attempts.c (repeated steps and parking).
+ * calls), loops.c (prefetching), cross_slot_commands.h (commands that span slots) and attempts.c (repeated steps).
  *
  * A transaction keeps its state in these keys, where TAG is a hash tag of the slot:
  *
@@ -20,6 +20,10 @@
 #ifndef KW_MODULE_TXN_STEPS_INTERNAL_H
 #define KW_MODULE_TXN_STEPS_INTERNAL_H
 
+#include "module/lib/assert.h"
+#include "module/lib/resp.h"
+#include "module/lib/slots.h"
+#include "module/txn/key_locks.h"
 #include "module/txn/steps.h"
 
 #define TEXT KW_TEXT

@@ -16,12 +16,22 @@
  * Besides memory errors and leaks, it checks that locked keys are rejected, that a replica rejects no write, and that
  * the module looks keys up only where that is safe.
  */
-#include "module/module.h"
-
 #include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+
+#include "module/filter.h"
+#include "module/lease/fence.h"
+#include "module/lib/assert.h"
+#include "module/lib/resp.h"
+#include "module/server/arguments.h"
+#include "module/server/atomic_migration.h"
+#include "module/server/calls.h"
+#include "module/server/pause.h"
+#include "module/txn/clients.h"
+#include "module/txn/key_locks.h"
+#include "module/txn/rejections.h"
 
 #define CHECK(condition)                                                                                               \
     do {                                                                                                               \
@@ -330,6 +340,15 @@ static rm_reply *fake_Call(rm_context *c, const char *name, const char *format, 
     return server.is_full ? NULL : (rm_reply *)fake_CreateString(NULL, reply.bytes, reply.length);
 }
 
+static void fake_Log(rm_context *c, const char *level, const char *format, ...) {
+    if (strcmp(format, KW_ASSERTION_FAILED) != 0) return;
+    va_list arguments;
+    va_start(arguments, format);
+    vfprintf(stderr, format, arguments);
+    va_end(arguments);
+    abort();
+}
+
 static int count_reply(long elements) {
     CHECK(server.replies_due > 0);
     server.replies_due += elements - 1;
@@ -366,7 +385,6 @@ static uint64_t fake_MonotonicMicroseconds(void) { return server.now_us; }
 static rm_info *fake_GetServerInfo(rm_context *c, const char *section) { return fake_Calloc(1, 1); }
 static const char *fake_ServerInfoGetFieldC(rm_info *info, const char *name) { return server.is_paused ? NULL : "0"; }
 static void fake_FreeServerInfo(rm_context *c, rm_info *info) { fake_Free(info); }
-static void fake_Log(rm_context *c, const char *level, const char *format, ...) {}
 static int fake_CommandFilterArgsCount(rm_command *command) { return command->argc; }
 static int fake_CallReplyType(rm_reply *reply) { return RM_REPLY_INTEGER; }
 static long long fake_CallReplyInteger(rm_reply *reply) { return !server.is_paused; }
@@ -426,7 +444,7 @@ static int look_up(const char *name, void *target) {
 /* Returns true if the key is certainly locked: keyway:{a}locks lists it. */
 static bool is_locked(const rm_string *name) {
     int slot = kw_text_slot(kw_text_of(name));
-    if (!kw_locks_slot_is_served(slot)) return false;
+    if (!kw_atomic_slot_is_served(slot)) return false;
     for (rm_key *key = server.keys; key < server.keys + MAX_KEYS; key++)
         if (key->name && strcmp(key->name->bytes, "keyway:{a}locks") == 0 &&
             key->name->length == strlen(key->name->bytes))
@@ -442,7 +460,7 @@ static void run_command(rm_command *command) {
     bool must_reject = !server.in_script && !kw_is_calling && !server.is_replica && !has_rival_hash &&
                        command->argc == 2 && is(command->argv[0], "get") && is_locked(command->argv[1]);
     kw_filter_settle();
-    uint64_t rejections = kw_rejections;
+    uint64_t rejections = kw_rejection_last(KW_NO_SLOT);
     bool may_publish = false;
     for (int i = 0; i < command->argc; i++)
         may_publish |= is(command->argv[i], "spublish") || is(command->argv[i], "exec");
@@ -451,8 +469,9 @@ static void run_command(rm_command *command) {
     server.filter(command);
     server.in_filter = was_in_filter;
     kw_filter_settle();
-    if (must_reject) CHECK(kw_rejections == rejections + 1 && strncmp(command->argv[0]->bytes, "KW.LOCKED", 9) == 0);
-    if (server.is_replica && !may_publish) CHECK(kw_rejections == rejections);
+    if (must_reject)
+        CHECK(kw_rejection_last(KW_NO_SLOT) == rejections + 1 && strncmp(command->argv[0]->bytes, "KW.LOCKED", 9) == 0);
+    if (server.is_replica && !may_publish) CHECK(kw_rejection_last(KW_NO_SLOT) == rejections);
 
     for (int i = 0; i < server.command_count; i++) {
         if (!is(command->argv[0], server.commands[i].name)) continue;
@@ -583,7 +602,7 @@ static void reset(void) {
         if (entry->value == entry->dict)
             fake_DictDelC(entry->dict, entry->key->bytes, entry->key->length, NULL); /* KW.RESTRICT */
     }
-    CHECK(kw_locked_slots == 0 && kw_tracked_clients == 0 && !kw_filter_has_postponed() && server.allocations == 0);
+    CHECK(kw_locked_slots == 0 && kw_tracked_clients == 0 && !kw_pause_has_postponed() && server.allocations == 0);
 }
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size) {

@@ -17,7 +17,8 @@ INTEGRATION = [*PRODUCT, *HARNESS, "tests/integration/"]
 NODES = ["module/", "lua/scripts/", "cluster/catalog/", "cluster/topology/", "cluster/nodes/", "cluster/discovery/"]
 FAILOVER = ["module/", "raft/", "meta/", "cluster/failover/", "cluster/topology/", "cluster/nodes/", "cluster/discovery/", "lua/scripts/f", "proxy/request/", "tests/chaos/"]
 TRANSACTIONS = ["cluster/txn/", "proxy/txn/", "lua/scripts/txn/"]
-MIGRATION = ["module/migration.c", "cluster/migration/", "meta/migration/", "lua/scripts/migration/", "tests/chaos/"]
+MIGRATION = ["module/migration.", "module/server/",
+             "cluster/migration/", "meta/migration/", "lua/scripts/migration/", "tests/chaos/"]
 ANSIBLE = ["ansible/", "cmake/package", "cli/manage/", "tests/hosts/"]
 CONTAINERS = ["Containerfile", "deploy/", "cmake/package", "cli/manage/", "tests/containers/"]
 

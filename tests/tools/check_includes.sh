@@ -9,7 +9,19 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 layers='
 base
-base/resp module
+base/resp
+
+module/server/api
+module/lib
+module/server
+module/script_access
+module/lease
+module/txn
+module/families module/migration module/channels module/queues module/startup
+module/script_key_names
+module/filter
+module
+
 base/config
 base/tls
 base/net base/metrics base/daemon
@@ -105,7 +117,7 @@ BEGIN {
     if (header !~ /\//) problem = "the path must be relative to the top of the tree"
     else if (header ~ /^proxy/ && (getline text < header) < 0) problem = "there is no such file"
     else if (from == to) problem = ""
-    else if (to == "module") problem = "only the server loads the module"
+    else if (to ~ /^module/ && from !~ /^module/) problem = "only the server loads the module"
     else if (to ~ /^cli/ && from !~ /^cli/) problem = "only keyway-cli may use cli/"
     else problem = (to in layer) && layer[to] < layer[from] ? "" : from " may not use " to
     close(header)

@@ -23,7 +23,7 @@ FILE_VERSION, FILE_EPOCH, FILE_BOOT_ID = 0, 2, -2  # words of the lease file
 
 
 def edit_lease_file(node, word, reseal):
-    """Changes one 64-bit word of a stopped node's lease file. With `reseal`, updates the checksum (module/lease/fence.c)."""
+    """Changes one 64-bit word of a stopped node's lease file. With `reseal`, updates the checksum (module/lease/lease_file.c)."""
     with open(os.path.join(node.dir, "keyway-%s.lease" % node.id), "r+b") as file:
         words = [value for (value,) in struct.iter_unpack("Q", file.read())]
         words[word] ^= 2

@@ -467,6 +467,10 @@ class Faults:
         self.begin_and_stop_before_handover()
         with self.target.client() as c:
             c("CLUSTER", "SYNCSLOTS", "FAILOVER-GRANTED" if self.is_valkey else "STREAM-EOF")
+        # CLIENT LIST does not show a script's client. Its imitation of the source's barrier must remain a plain read.
+        barriers = ("keyway:{%03d}handover" % n for n in range(1000))
+        barrier = next(key for key in barriers if slot_of(key) // 1000 == 8)  # in the middle of the target's slots
+        self.assertEqual(self.target("EVAL", "return redis.call('SORT_RO', KEYS[1], 'LIMIT', 1, 0)", 1, barrier), [])
         self.assertNotIn("Not taking over", self.target.log_tail(100))
         self.delay_handover(False)
         self.finish()

@@ -349,7 +349,7 @@ class BeforeLogin(ModuleTest):
 
 
 class Names(ModuleTest):
-    FAMILY = b"KW.NAMES:*\x00\x02\x01\x01rq:"  # {rq}:*
+    FAMILY = b"KW.NAMES:*\x00\x02\x01\x05rq:"  # {rq}:*
 
     def test_renames_keys_but_not_values(self):
         prefix = self.a + ":"
@@ -362,6 +362,11 @@ class Names(ModuleTest):
 
     def test_rejects_the_stored_name_of_a_family_key(self):
         self.assertError(self.c("EVAL", CALL, 0, self.FAMILY, "DEL", "other", "{rq}:x\r\n"), "^ERR the key {rq}:x   cannot be used")
+
+    def test_each_call_follows_its_own_rule(self):
+        other = self.FAMILY.replace(b"rq:", b"rr:")
+        for rule, collides in ((self.FAMILY, True), (other, False), (self.FAMILY, True)):
+            self.assertEqual("cannot be used" in str(self.c("EVAL", CALL, 0, rule, "EXISTS", "{rq}:x")), collides)
 
     def test_malformed_rules_and_commands(self):
         for length in range(len("KW.NAMES:"), len(self.FAMILY)):

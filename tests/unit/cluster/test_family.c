@@ -19,7 +19,6 @@
 #include "cluster/keyspace/namespace.h"
 #include "lua/rewrite/keyspace_preamble.h"
 #include "lua/script/parse.h"
-#include "module/names.h"
 
 static struct kw_families *parse_families(const char *lines) {
     char reason[160] = "";
@@ -374,21 +373,26 @@ static void test_the_module_uses_the_same_mapping(void **state) {
         struct kw_families *families = parse_families(configs[s]);
         struct kw_arg rule = kw_families_rule(families);
         checked += rule.data != NULL;
-        if (rule.data) (void)kw_arg_cut(&rule, ':');
-        for (size_t i = 0; rule.data && i < NAMES; i++) {
-            char name[MAX_NAME_LEN], stored[MAX_NAME_LEN + KW_PATTERN_GROWTH], got[MAX_NAME_LEN + KW_PATTERN_GROWTH];
-            size_t len = nth_name(i, name), size = 0;
-            enum kw_family_match fit = kw_families_classify(families, name, len);
-            kw_name_result result = kw_name_store((kw_text){rule.data, rule.len}, (kw_text){name, len}, got, &size);
-            if (fit == KW_FAMILY_TAG_MISSING) continue; /* scripts may use untagged names */
-            if (result != (fit == KW_FAMILY_COLLISION ? KW_NAME_COLLIDES
-                           : fit == KW_FAMILY_TAGGED  ? KW_NAME_CHANGED
-                                                      : KW_NAME_UNCHANGED))
-                fail_msg("%s: %.*s: %d", configs[s], (int)len, name, (int)result);
-            if (result != KW_NAME_CHANGED) continue;
-            assert_int_equal(size, kw_families_store(families, name, len, stored));
-            assert_memory_equal(got, stored, size);
+        if (!rule.data) {
+            kw_families_free(families);
+            continue;
         }
+        (void)kw_arg_cut(&rule, '*');
+        struct kw_patterns *patterns = calloc(1, kw_patterns_size(rule));
+        kw_patterns_init(patterns, rule);
+        for (size_t i = 0; i < NAMES; i++) {
+            char name[MAX_NAME_LEN], stored[MAX_NAME_LEN + KW_PATTERN_GROWTH], buffer[3 * sizeof(stored)];
+            size_t len = nth_name(i, name);
+            enum kw_family_match fit = kw_families_classify(families, name, len);
+            struct kw_arg got = kw_patterns_store_checked(patterns, (struct kw_arg){name, len}, buffer);
+            if (fit == KW_FAMILY_TAG_MISSING) continue; /* scripts may use untagged names */
+            if (!got.data != (fit == KW_FAMILY_COLLISION) || (got.data && got.len != len) != (fit == KW_FAMILY_TAGGED))
+                fail_msg("%s: %.*s: %d", configs[s], (int)len, name, (int)fit);
+            if (fit != KW_FAMILY_TAGGED) continue;
+            assert_int_equal(got.len, kw_families_store(families, name, len, stored));
+            assert_memory_equal(got.data, stored, got.len);
+        }
+        free(patterns);
         kw_families_free(families);
     }
     assert_true(checked >= 4);

@@ -30,6 +30,8 @@
 #include "lua/registry/scripts.h"
 #include "lua/script/script.h"
 #include "lua/scripts/embedded.h"
+#include "module/lib/resp.h"
+#include "module/lib/slots.h"
 #include "module/server/api.h"
 #include "module/txn/steps.h"
 
@@ -153,7 +155,16 @@ static int lua_now_ms(lua_State *state) {
 
 /* ---- The server functions of the module's steps. The model has no reservations, pauses, expiry or memory limit. */
 
-rm_api rm = {.Alloc = malloc, .Free = free};
+/* The steps log only a failed assertion. */
+static void log_and_abort(rm_context *context KW_UNUSED, const char *level KW_UNUSED, const char *format, ...) {
+    va_list arguments;
+    va_start(arguments, format);
+    vfprintf(stderr, format, arguments);
+    va_end(arguments);
+    abort();
+}
+
+rm_api rm = {.Alloc = malloc, .Free = free, .Log = log_and_abort};
 static struct kw_str step_reply;
 static kw_step *paused_step;
 static kw_step_server server; /* see lua_run_in_module() */

@@ -1,0 +1,23 @@
+/* The primary's lease on this node. rule.h defines it. */
+#ifndef KW_MODULE_LEASE_LEASE_H
+#define KW_MODULE_LEASE_LEASE_H
+
+#include "module/server/api.h"
+
+void kw_lease_init(rm_context *context);
+rm_command_fn kw_lease_command;
+void kw_lease_on_role_change(void);
+/* Notes a WAIT. A transaction repeats it until a member that lags is covered, so the leader must then hurry. */
+void kw_lease_on_wait(void);
+/* Returns true for a cluster node, unless it is a restarted primary that waits for the leader. */
+bool kw_lease_has_started(void);
+/* Applies or lifts the fence. Call it before the server reads its sockets, and never during a command. */
+void kw_lease_enforce(void);
+/* Returns true if a replica may synchronize with this node. */
+bool kw_lease_allows_copy(void);
+/* Makes a replica drop its link and take a new replication ID. Never call it during a command of the primary. */
+void kw_lease_leave_history(void);
+/* Call it only on a cluster node. */
+void kw_lease_print_info(rm_info_context *info);
+
+#endif

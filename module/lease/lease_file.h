@@ -1,0 +1,48 @@
+/*
+ * The file keyway-<node ID>.lease. It tells a new process that it needs a lease, which slots it has dropped, and what
+ * its append-only file should contain. It is stored next to the node table, so that a node that keeps its identity but
+ * loses its data directory still needs a lease.
+ */
+#ifndef KW_MODULE_LEASE_LEASE_FILE_H
+#define KW_MODULE_LEASE_LEASE_FILE_H
+
+#include "module/lib/slots.h"
+
+typedef struct {
+    int64_t is_outdated; /* the file has not been rewritten since a full sync, or is not in use */
+    int64_t size;        /* in bytes, including writes that the server has postponed */
+    int64_t omits_base;  /* a new server does not count its first base file in that size until it restarts */
+    int64_t offset;      /* the replication offset at that size; negative once the file was found to be short */
+    int64_t boot_id;     /* of the host when this was recorded, or 0 */
+} kw_aof_record;
+
+/* Reads the node's lease file. Returns true if there is one, which means that the lease is enabled. */
+bool kw_lease_file_load(void);
+/*
+ * Enables the lease across restarts. `epoch` is the node's configuration epoch, as the metadata service knows it. This
+ * function and the next return false if the file cannot be updated.
+ */
+bool kw_lease_file_enable(uint64_t epoch);
+bool kw_lease_file_disable(void);
+/* Stores the record for the next process. A failed write is repeated with the next call. */
+void kw_lease_file_save_aof(kw_aof_record record);
+/* Returns true if the file is out of date, because its last update has failed. */
+bool kw_lease_file_is_unsaved(void);
+/* Returns what this process, or else the previous one, has stored. */
+kw_aof_record kw_lease_file_aof(void);
+/* Stores and returns whether the replica has diverged. Without a lease file, a restart forgets that. */
+void kw_lease_file_save_diverged(bool is_diverged);
+bool kw_lease_file_is_diverged(void);
+/* Disables the lease without restoring any slots, because the node has left its cluster. */
+void kw_lease_file_forget(void);
+bool kw_lease_file_is_enabled(void);
+/* Returns the epoch that the leader knows, or 0. */
+uint64_t kw_lease_file_epoch(void);
+/* Call it when the role changes, because the leader does not know the epoch of a promoted node yet. */
+void kw_lease_file_forget_epoch(void);
+/* The slots that the fence has dropped. Adding some writes the file durably. */
+const kw_slot_set *kw_lease_file_dropped(void);
+void kw_lease_file_add_dropped(const kw_slot_set *slots);
+void kw_lease_file_clear_dropped(void);
+
+#endif

@@ -1,0 +1,57 @@
+/*
+ * A replica names the primary that it expects in its replication handshake. The node that it reaches closes the
+ * connection unless that ID is its own. A diverged replica also names the newest release that it may copy.
+ */
+#include "module/lease/replica_identity.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "module/lease/divergence.h"
+#include "module/lease/lease_file.h"
+#include "module/server/node_table.h"
+#include "module/server/replication.h"
+
+enum { LOG_INTERVAL_US = 10 * 1000 * 1000 };
+
+static bool stale = true;
+
+void kw_identity_invalidate(void) {
+    stale = true;
+}
+
+void kw_identity_announce(void) {
+    if (!stale || !kw_node_own_id()[0]) return;
+    stale = false;
+    char note[RM_NODE_ID_LENGTH + 16];
+    if (kw_node_primary_id()[0] && kw_lease_file_is_diverged())
+        snprintf(note, sizeof note, "%s/%d", kw_node_primary_id(), kw_divergence_newest_source());
+    else
+        snprintf(note, sizeof note, "%s", kw_node_primary_id());
+    if (kw_replication_set_note(note)) return;
+    rm.Log(kw_context, "warning",
+           "This replica could copy another node that takes over its primary's address. Do not rename the CONFIG "
+           "command.");
+}
+
+static bool refuse(kw_text id, const char *why) {
+    static uint64_t logged_us;
+    if (!logged_us || rm.MonotonicMicroseconds() - logged_us >= LOG_INTERVAL_US) {
+        logged_us = rm.MonotonicMicroseconds();
+        rm.Log(kw_context, "warning", "Rejecting a replica of node %.*s, %s.", RM_NODE_ID_LENGTH, id.bytes, why);
+    }
+    return false;
+}
+
+static bool accepts(kw_text note) {
+    kw_text limit = kw_text_from(note, RM_NODE_ID_LENGTH);
+    if (memcmp(note.bytes, kw_node_own_id(), RM_NODE_ID_LENGTH) != 0)
+        return refuse(note, "which had this node's address before");
+    if (kw_text_skip(&limit, "/") && !kw_divergence_may_copy(limit))
+        return refuse(note, "because the replica has diverged. Run `keyway-cli status` for the fix");
+    return true;
+}
+
+void kw_identity_check(rm_command *replconf) {
+    kw_replication_take_notes(replconf, accepts);
+}

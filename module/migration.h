@@ -1,0 +1,30 @@
+/* Guards slot migrations. */
+#ifndef KW_MODULE_MIGRATION_H
+#define KW_MODULE_MIGRATION_H
+
+#include "module/server/api.h"
+
+/* ---- The handover of an atomic migration */
+
+/*
+ * Adds the module options that it needs. On a cluster node whose filter identifies clients, registers KW.HANDOVER and
+ * KW.TAKEN. Returns false on failure.
+ */
+bool kw_handover_init(rm_context *context, int *options);
+/* Inspects a command that is not ordinary, and returns true if it may have rewritten it. */
+bool kw_handover_filter(rm_command *command);
+/* Checks the timeouts and the replicas. Call it before and after each sleep, and from the server's periodic timer. */
+void kw_handover_tick(bool is_timer);
+/* Forgets the permit and the job. */
+void kw_handover_reset(void);
+void kw_handover_print_info(rm_info_context *info);
+
+/* ---- The tickets of MIGRATE, on the target of a migration that moves key by key */
+
+rm_command_fn kw_import_command; /* KW.IMPORT ticket|KEEP */
+void kw_imports_revoke(void);
+/* Returns true if it has rewritten a SELECT with a ticket. A valid one selects database 0, and any other disconnects.
+ */
+bool kw_imports_filter_select(rm_command *command);
+
+#endif

@@ -1,0 +1,31 @@
+/* Calls of the server's commands, and the state of the server that decides which calls are safe. */
+#ifndef KW_MODULE_SERVER_CALLS_H
+#define KW_MODULE_SERVER_CALLS_H
+
+#include "module/lib/arena.h"
+#include "module/server/api.h"
+
+extern bool kw_is_calling; /* the current command is the module's own call, which the filter ignores */
+
+/* The next three free the result of rm.Call(), which may be NULL. This one returns the raw reply, or an empty text. */
+kw_text kw_call_copy(kw_arena *arena, rm_reply *reply);
+/* On failure, returns false, and logs "Cannot <action>" unless `action` is NULL. */
+bool kw_call_succeeded(rm_reply *reply, const char *action);
+/* Returns the error of a call whose reply is empty. */
+kw_text kw_call_recover_error(rm_context *context, kw_arena *arena, rm_reply *reply);
+
+/* This is also true for the commands of other clients while a script is busy. */
+static inline bool kw_server_is_in_script(void) {
+    return rm.GetContextFlags(kw_context) & RM_IN_SCRIPT;
+}
+
+/* Returns true if the server has interrupted a script or a load to handle an event. */
+static inline bool kw_server_is_busy(void) {
+    return rm.GetContextFlags(kw_context) & (RM_IN_SCRIPT | RM_IS_LOADING);
+}
+
+static inline bool kw_server_is_replica(void) {
+    return rm.GetContextFlags(kw_context) & RM_IS_REPLICA;
+}
+
+#endif

@@ -1,0 +1,209 @@
+/* Parses the reply to COMMAND. It is loaded in advance, because a filter cannot call the server. */
+#include "module/server/catalog.h"
+
+#include <ctype.h>
+#include <string.h>
+#include <strings.h>
+
+#include "module/lib/resp.h"
+#include "module/server/arguments.h"
+
+/* A key specification. See https://redis.io/docs/latest/develop/reference/key-specs/. */
+typedef struct {
+    long long start;           /* the first position, or where the search for the keyword starts */
+    const char *keyword;       /* or NULL */
+    bool is_counted;           /* the keys follow their number, and are not a range */
+    long long count_at, first; /* relative to the start, if they are counted */
+    long long last, limit;     /* of a range */
+    long long step;
+} key_spec;
+
+typedef struct {
+    kw_command_info info;
+    key_spec *specs;
+    size_t spec_count;
+    bool may_hide_keys; /* it has keys that its specifications do not describe */
+} catalog_entry;
+
+static kw_arena catalog_arena;
+static kw_table catalog; /* of catalog_entry */
+static bool is_current;
+static bool modules_move_keys; /* a command of another module has movable keys */
+
+/* Returns the value in a key specification whose type byte ends `before`, or zeros. */
+static kw_token spec_field(kw_text spec, const char *before) {
+    const char *found = memmem(spec.bytes, spec.length, before, strlen(before));
+    return found ? kw_reply_head(kw_text_from(spec, (size_t)(found - spec.bytes) + strlen(before) - 1)) : (kw_token){0};
+}
+
+static void read_key_specs(catalog_entry *entry, kw_list specs) {
+    entry->specs = kw_arena_alloc(&catalog_arena, specs.count * sizeof *entry->specs);
+    entry->may_hide_keys = entry->info.has_movable_keys && specs.count == 0;
+    for (size_t i = 0; i < specs.count; i++) {
+        kw_text text = specs.items[i], keyword = spec_field(text, "*4\r\n$7\r\nkeyword\r\n$").text;
+        key_spec spec = {.start = spec_field(text, keyword.length ? "\nstartfrom\r\n:" : "\nindex\r\n:").integer,
+                         .keyword = keyword.length ? kw_arena_copy(&catalog_arena, keyword).bytes : NULL,
+                         .is_counted = kw_text_contains(text, "\nkeynumidx\r"),
+                         .count_at = spec_field(text, "\nkeynumidx\r\n:").integer,
+                         .first = spec_field(text, "\nfirstkey\r\n:").integer,
+                         .last = spec_field(text, "\nlastkey\r\n:").integer,
+                         .limit = spec_field(text, "\nlimit\r\n:").integer,
+                         .step = spec_field(text, "\nkeystep\r\n:").integer};
+        if (kw_text_contains(text, "+not_key\r")) continue;
+        if (spec.start == 0 || spec.step <= 0 || kw_text_contains(text, "+incomplete\r"))
+            entry->may_hide_keys = true;
+        else
+            entry->specs[entry->spec_count++] = spec;
+    }
+}
+
+/*
+ * The module API runs a command on a client of its own, and a command without keys is often about its client. Such a
+ * command therefore stays with the script, unless it is listed here. These need the journal or an emulation, because
+ * they depend on the node or the time. SELECT must not take the script's later calls out of database 0.
+ */
+static bool is_independent_of_caller(kw_text name) {
+    static const char *const names[] = {"cluster", "command", "dbsize", "echo",      "info", "keys",   "lastsave",
+                                        "lolwut",  "memory",  "pubsub", "randomkey", "scan", "select", "time"};
+    name.length = strcspn(name.bytes, "|");
+    for (size_t i = 0; i < sizeof names / sizeof *names; i++)
+        if (kw_text_is(name, names[i])) return true;
+    return false;
+}
+
+static void add_commands(kw_arena *arena, kw_text reply) {
+    enum { NAME, ARITY, FLAGS, FIRST_KEY, LAST_KEY, KEY_STEP, KEY_SPECS = 8, SUBCOMMANDS };
+    kw_list commands = kw_reply_elements(arena, reply);
+    for (size_t i = 0; i < commands.count; i++) {
+        kw_list fields = kw_reply_elements(arena, commands.items[i]);
+        if (fields.count <= SUBCOMMANDS) continue;
+        kw_text name = kw_arena_copy(arena, kw_reply_string(fields.items[NAME])), flags = fields.items[FLAGS];
+        for (char *at = (char *)name.bytes; *at; at++) *at = (char)tolower((unsigned char)*at);
+        catalog_entry *entry = kw_table_put(&catalog, &catalog_arena, name, sizeof *entry);
+        kw_command_info *command = &entry->info;
+        command->arity = kw_reply_head(fields.items[ARITY]).integer;
+        command->first_key = kw_reply_head(fields.items[FIRST_KEY]).integer;
+        command->last_key = kw_reply_head(fields.items[LAST_KEY]).integer;
+        command->key_step = kw_reply_head(fields.items[KEY_STEP]).integer;
+        command->writes =
+            kw_text_contains(flags, "+write\r") || kw_text_is(name, "publish") || kw_text_is(name, "spublish");
+        command->may_replicate = command->writes || kw_text_is(name, "pfcount");
+        command->denies_oom = kw_text_contains(flags, "+denyoom\r");
+        command->denies_scripts = kw_text_contains(flags, "+noscript\r");
+        command->denies_block_option = (kw_text_is(name, "xread") || kw_text_is(name, "xreadgroup")) &&
+                                       rm.GetServerVersion && rm.GetServerVersion() < 0x070400;
+        command->has_movable_keys = kw_text_contains(flags, "+movablekeys\r");
+        command->is_from_module = kw_text_contains(flags, "+module\r");
+        kw_list specs = kw_reply_elements(arena, fields.items[KEY_SPECS]);
+        bool has_keys = specs.count || command->first_key || command->has_movable_keys;
+        command->may_need_caller =
+            !has_keys && !command->writes && !command->is_from_module && !is_independent_of_caller(name);
+        modules_move_keys |= command->is_from_module && command->has_movable_keys;
+        command->is_own = command->is_from_module && kw_text_skip(&name, "kw.");
+        command->has_subcommands = kw_reply_head(fields.items[SUBCOMMANDS]).children > 0;
+        read_key_specs(entry, specs);
+        add_commands(arena, fields.items[SUBCOMMANDS]);
+    }
+}
+
+void kw_catalog_forget(void) {
+    catalog = (kw_table){0};
+    kw_arena_clear(&catalog_arena);
+    is_current = false;
+}
+
+bool kw_catalog_load(void) {
+    if (is_current) return catalog.count > 0;
+    kw_arena arena = {0};
+    kw_text text = KW_TEXT("");
+    rm_reply *reply = rm.Call(kw_context, "COMMAND", "");
+    if (reply) text.bytes = rm.CallReplyProto(reply, &text.length);
+    add_commands(&arena, text);
+    if (reply) rm.FreeCallReply(reply);
+    kw_arena_clear(&arena);
+    is_current = true;
+    return catalog.count > 0;
+}
+
+static size_t append_lowercase(char *name, size_t length, kw_text part) {
+    if (part.length > KW_MAX_COMMAND_NAME - length) return 0;
+    for (size_t i = 0; i < part.length; i++) {
+        char byte = part.bytes[i];
+        name[length + i] = byte >= 'A' && byte <= 'Z' ? (char)(byte + 'a' - 'A') : byte;
+    }
+    return length + part.length;
+}
+
+const kw_command_info *kw_catalog_find(kw_list argv) {
+    char name[KW_MAX_COMMAND_NAME + 1];
+    size_t length = append_lowercase(name, 0, argv.items[0]);
+    const kw_command_info *command = memchr(name, '|', length) ? NULL : kw_table_get(&catalog, (kw_text){name, length});
+    if (!command || !command->has_subcommands || argv.count < 2 || length == KW_MAX_COMMAND_NAME) return command;
+    name[length] = '|';
+    return kw_table_get(&catalog, (kw_text){name, append_lowercase(name, length + 1, argv.items[1])});
+}
+
+const kw_command_info *kw_catalog_find_at(rm_command *command, int position) {
+    bool has_more = rm.CommandFilterArgsCount(command) > position + 1;
+    const kw_text words[] = {kw_argument(command, position), kw_argument(command, position + has_more)};
+    return kw_catalog_find((kw_list){words, has_more ? 2 : 1});
+}
+
+/* Returns the position after the keyword, or 0. The group and the consumer of a stream can have any name. */
+static long long find_keyword(const key_spec *spec, rm_string **argv, int argc) {
+    bool is_streams = strcasecmp(spec->keyword, "streams") == 0;
+    long long at = is_streams ? 1 : spec->start > 0 ? spec->start : argc + spec->start;
+    for (int direction = spec->start > 0 ? 1 : -1; at > 0 && at < argc - 1; at += direction) {
+        if (kw_text_is(kw_text_of(argv[at]), spec->keyword)) return at + 1;
+        if (is_streams && kw_text_is(kw_text_of(argv[at]), "group")) at += 2;
+    }
+    return 0;
+}
+
+/* Adds the specification's keys, up to a total of `argc`. Returns false if the arguments do not fit it. */
+static bool follow_spec(const key_spec *spec, rm_string **argv, int argc, int *positions, int *count) {
+    long long first = spec->keyword ? find_keyword(spec, argv, argc) : spec->start, end;
+    if (first <= 0) return true;
+    if (spec->is_counted) {
+        long long at = first + spec->count_at, number;
+        if (at < 0 || at >= argc || !kw_text_to_integer(kw_text_of(argv[at]), &number) || number < 0 || number > argc)
+            return false;
+        first += spec->first;
+        end = first + number * spec->step;
+    } else if (spec->last < 0 && spec->limit > 1) {
+        if ((argc - first) % spec->limit != 0) return false;
+        end = first + (argc - first) / spec->limit;
+    } else {
+        end = (spec->last < 0 ? argc : first) + spec->last + 1;
+    }
+    for (long long at = first; at > 0 && at < end && at < argc && *count < argc; at += spec->step)
+        positions[(*count)++] = (int)at;
+    return end <= argc;
+}
+
+/*
+ * The module API does not use key specifications. Its own parsers give up at an option that they do not know, and
+ * without a parser, it finds only the keys at fixed positions.
+ */
+int *kw_catalog_keys(rm_string **argv, int argc, int *count) {
+    int *parsed = rm.GetCommandKeys(kw_context, argv, argc, count);
+    if (parsed && !modules_move_keys) return parsed;
+    if (!parsed) *count = 0;
+    const kw_text words[] = {kw_text_of(argv[0]), kw_text_of(argv[argc > 1])};
+    const catalog_entry *entry = (const catalog_entry *)kw_catalog_find((kw_list){words, argc > 1 ? 2 : 1});
+    if (!entry || !kw_command_accepts(&entry->info, argc) || (parsed && !entry->info.is_from_module)) return parsed;
+    if (!parsed && entry->may_hide_keys) *count = KW_UNKNOWN_KEYS;
+    if (entry->may_hide_keys || entry->spec_count == 0) return parsed;
+
+    int *specified = rm.Calloc((size_t)argc, sizeof *specified), found = 0;
+    bool fits = true; /* otherwise, the command fails without using a key */
+    for (size_t i = 0; i < entry->spec_count && fits; i++)
+        fits = follow_spec(&entry->specs[i], argv, argc, specified, &found);
+    if (!fits || found <= *count) {
+        rm.Free(specified);
+        return parsed;
+    }
+    if (parsed) rm.Free(parsed);
+    *count = found;
+    return specified;
+}

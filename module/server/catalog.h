@@ -1,0 +1,41 @@
+/* The server's commands, and the positions of their keys. */
+#ifndef KW_MODULE_SERVER_CATALOG_H
+#define KW_MODULE_SERVER_CATALOG_H
+
+#include "module/lib/text.h"
+#include "module/server/api.h"
+
+/* What COMMAND reports about a command or a subcommand. */
+typedef struct {
+    kw_text name; /* in lowercase */
+    long long arity, first_key, last_key, key_step;
+    bool writes;        /* includes publishing */
+    bool may_replicate; /* a read-only script cannot call it. COMMAND does not show this flag. */
+    bool denies_oom, denies_scripts, has_movable_keys, has_subcommands, is_from_module;
+    bool denies_block_option; /* a script may call it, but not with BLOCK */
+    bool may_need_caller;     /* a script's call of it must not go through the module API */
+    bool is_own;              /* a command of this module */
+} kw_command_info;
+
+enum { KW_MAX_COMMAND_NAME = 127 };
+enum { KW_UNKNOWN_KEYS = -1 }; /* instead of their number */
+
+/* Loads the commands unless it already has. Returns false if COMMAND has failed. Never call it from the filter. */
+bool kw_catalog_load(void);
+/* Call it when a module is loaded or unloaded. */
+void kw_catalog_forget(void);
+/* Returns the command or its subcommand, valid until kw_catalog_forget(), or NULL. */
+const kw_command_info *kw_catalog_find(kw_list argv);
+/* Likewise for the command in the filter whose name is at this position, which must exist. */
+const kw_command_info *kw_catalog_find_at(rm_command *command, int position);
+/*
+ * Returns the positions of a command's keys, which the caller frees with rm.Free(), or NULL. `*count` is then 0, or
+ * KW_UNKNOWN_KEYS if the command may use any key.
+ */
+int *kw_catalog_keys(rm_string **argv, int argc, int *count);
+
+static inline bool kw_command_accepts(const kw_command_info *command, long long argc) {
+    return command->arity > 0 ? argc == command->arity : argc >= -command->arity;
+}
+
+#endif

@@ -1,0 +1,47 @@
+/* The parser of CLIENT LIST. */
+#include "module/server/client_list.h"
+
+#include <string.h>
+
+#include "module/server/arguments.h"
+#include "module/server/calls.h"
+
+/* Frees the reply. Returns true if a client in it has one of these flags, or if CLIENT has failed. */
+static bool may_have_flag(rm_reply *reply, const char *wanted) {
+    kw_arena arena = {0};
+    kw_text clients = kw_call_copy(&arena, reply);
+    bool found = clients.bytes[0] != '$';
+    for (const char *at = clients.bytes; !found && (at = strstr(at, " flags="));) {
+        at += strlen(" flags=");
+        size_t length = strcspn(at, " ");
+        for (const char *flag = wanted; *flag; flag++) found |= memchr(at, *flag, length) != NULL;
+    }
+    kw_arena_clear(&arena);
+    return found;
+}
+
+/* Valkey 9 reports multi=0 for every client that has ever used MULTI, so only the flag tells. */
+bool kw_client_list_may_have_multi(void) {
+    return may_have_flag(rm.Call(kw_context, "CLIENT", "c", "LIST"), "x");
+}
+
+/*
+ * A client that is not listed, such as that of a script, is not the peer. If CLIENT fails, the sender may be the peer,
+ * whose messages must not pass unguarded.
+ */
+bool kw_client_is_migration_peer(rm_command *command, bool is_valkey) {
+    long long id = (long long)rm.CommandFilterGetClientId(command);
+    return may_have_flag(rm.Call(kw_context, "CLIENT", "ccl", "LIST", "ID", id), is_valkey ? "iE" : "og");
+}
+
+/* Until it logs in, a client has the user `default`, and cannot be inside MULTI. A script or a primary has no user. */
+bool kw_client_has_logged_in(rm_command *command, bool has_sent_multi) {
+    if (!rm.CommandFilterGetClientId) return false;
+    uint64_t id = rm.CommandFilterGetClientId(command);
+    rm_string *user = rm.GetClientUserNameById(kw_context, id);
+    bool is_default = user && kw_text_equals(kw_text_of(user), KW_TEXT("default"));
+    if (user) rm.FreeString(NULL, user);
+    rm_client_info client = {.version = 1};
+    return !is_default ||
+           (has_sent_multi && rm.GetClientInfoById(&client, id) == RM_OK && client.flags & RM_CLIENT_IN_MULTI);
+}

@@ -1,0 +1,14 @@
+/* What the server's clients are doing, as far as the module API does not tell. */
+#ifndef KW_MODULE_SERVER_CLIENT_LIST_H
+#define KW_MODULE_SERVER_CLIENT_LIST_H
+
+#include "module/server/api.h"
+
+/* Returns false if no client is inside MULTI. The cost grows with the number of clients. */
+bool kw_client_list_may_have_multi(void);
+/* Returns true if the command in the filter comes from the other node of an atomic slot migration. */
+bool kw_client_is_migration_peer(rm_command *command, bool is_valkey);
+/* Returns true if the sender of the command in the filter is known to have logged in. */
+bool kw_client_has_logged_in(rm_command *command, bool has_sent_multi);
+
+#endif

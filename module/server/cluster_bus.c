@@ -1,0 +1,30 @@
+/* The servers provide these subcommands of DEBUG for their own tests. */
+#include "module/server/cluster_bus.h"
+
+#include "module/lib/resp.h"
+#include "module/server/calls.h"
+
+void kw_bus_close_links(const char *peer) {
+    enum { DIRECTION = 1, NODE = 3 }; /* the values of a link's first two fields */
+    kw_arena arena = {0};
+    kw_text reply = kw_call_copy(&arena, rm.Call(kw_context, "CLUSTER", "c", "LINKS"));
+    if (kw_reply_head(reply).type != '*') rm.Log(kw_context, "warning", "Cannot list the links of the cluster bus.");
+    kw_list links = kw_reply_elements(&arena, reply);
+    for (size_t i = 0; i < links.count; i++) {
+        kw_list fields = kw_reply_elements(&arena, links.items[i]);
+        if (fields.count <= NODE) continue;
+        kw_text direction = kw_reply_string(fields.items[DIRECTION]), node = kw_reply_string(fields.items[NODE]);
+        if (peer && !(kw_text_is(direction, "to") && kw_text_is(node, peer))) continue;
+        rm_reply *result = rm.Call(kw_context, "DEBUG", "ccbb", "CLUSTERLINK", "KILL", direction.bytes,
+                                   direction.length, node.bytes, node.length);
+        (void)kw_call_succeeded(result, "close a link of the cluster bus");
+    }
+    kw_arena_clear(&arena);
+}
+
+bool kw_bus_ignore(bool ignore) {
+    enum { DROP_ALL = -2, DROP_NONE = -1 };
+    long long filter = ignore ? DROP_ALL : DROP_NONE;
+    return kw_call_succeeded(rm.Call(kw_context, "DEBUG", "cl", "DROP-CLUSTER-PACKET-FILTER", filter),
+                             "filter the bus");
+}

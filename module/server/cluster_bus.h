@@ -1,0 +1,12 @@
+/* Controls the server's cluster bus. The module API cannot, so this uses DEBUG. Failures are logged. */
+#ifndef KW_MODULE_SERVER_CLUSTER_BUS_H
+#define KW_MODULE_SERVER_CLUSTER_BUS_H
+
+#include <stdbool.h>
+
+/* Closes this node's link to `peer`, or all links in both directions if that is NULL. */
+void kw_bus_close_links(const char *peer);
+/* Makes Valkey discard the messages that it receives, or stop doing so. Returns false on failure. */
+bool kw_bus_ignore(bool ignore);
+
+#endif

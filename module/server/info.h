@@ -1,0 +1,39 @@
+/* What the module reads from INFO. Each call builds a section of it. A missing number counts as 0. */
+#ifndef KW_MODULE_SERVER_INFO_H
+#define KW_MODULE_SERVER_INFO_H
+
+#include "module/lib/text.h"
+#include "module/server/api.h"
+
+typedef struct {
+    long long offset;                /* of a replica, the one that it has applied */
+    char history[RM_NODE_ID_LENGTH]; /* the replication ID, or zeros */
+    bool has_synced;                 /* false for a replica that has not synchronized since it started */
+} kw_replication_info;
+
+typedef struct {
+    long long size, base_size, buffered; /* in bytes */
+    bool is_rewriting;                   /* a rewrite that has failed is scheduled again, which counts too */
+} kw_aof_info;
+
+kw_replication_info kw_info_replication(bool as_replica);
+kw_aof_info kw_info_aof(void);
+/* Returns true if all online replicas have acknowledged the offset, and there are at least `wanted` of them. */
+bool kw_info_replicas_have(long long offset, uint64_t wanted);
+/* These count the errors that the server has sent to anyone, and to its primary. CONFIG RESETSTAT resets them. */
+long long kw_info_error_replies(void);
+long long kw_info_rejected_replication(void);
+bool kw_info_is_valkey(void);
+/* Returns true while the server reads its configuration, and false during MODULE LOAD. */
+bool kw_info_is_starting(void);
+/* Copies the path of the configuration file, which is empty if there is none. */
+void kw_info_config_file(char *path, size_t size);
+/* Returns true if the eviction policy may choose keys without an expiry time. */
+bool kw_info_evicts_any_key(void);
+
+/* Takes the reply to INFO memory. Returns true if the server may evict the keys that have an expiry time. */
+static inline bool kw_info_evicts_volatile_keys(kw_text memory) {
+    return !kw_text_contains(memory, "\nmaxmemory:0\r") && kw_text_contains(memory, "\nmaxmemory_policy:volatile");
+}
+
+#endif

@@ -1,0 +1,84 @@
+/* The parser of CLUSTER NODES. */
+#include "module/server/node_table.h"
+
+#include <stdlib.h>
+#include <string.h>
+
+#include "module/lib/resp.h"
+#include "module/server/calls.h"
+
+static char own_id[RM_NODE_ID_LENGTH + 1], primary_id[RM_NODE_ID_LENGTH + 1];
+
+const char *kw_node_own_id(void) {
+    return own_id;
+}
+
+const char *kw_node_primary_id(void) {
+    return primary_id;
+}
+
+static bool is_listed_as_replica(char *primary) {
+    int flags = 0;
+    rm.GetClusterNodeInfo(kw_context, own_id, NULL, primary, NULL, &flags);
+    return flags & RM_NODE_REPLICA;
+}
+
+bool kw_node_read_role(void) {
+    memset(primary_id, 0, sizeof primary_id);
+    memcpy(own_id, rm.GetMyClusterID(), RM_NODE_ID_LENGTH);
+    return is_listed_as_replica(primary_id) || kw_server_is_replica();
+}
+
+bool kw_node_is_listed_as_replica(void) {
+    return is_listed_as_replica((char[sizeof primary_id]){0});
+}
+
+/* `fields` starts at a node's flags: flags, primary, ping, pong, epoch, link state, slots. */
+static void read_node(kw_node_table *table, char *fields, bool is_peer) {
+    char *rest;
+    bool self = strncmp(fields, "myself", strlen("myself")) == 0;
+    int nth = 0;
+    uint64_t epoch = 0;
+    for (char *field = strtok_r(fields, " ", &rest); field; field = strtok_r(NULL, " ", &rest), nth++) {
+        if (nth == 4) epoch = strtoull(field, NULL, 10);
+        if (self) table->epoch = epoch;
+        if (nth < 6) continue;
+        char *end;
+        bool is_mark = field[0] == '['; /* "[slot->-node]" or "[slot-<-node]" */
+        long first = strtol(field + is_mark, &end, 10),
+             last = *end == '-' && !is_mark ? strtol(end + 1, NULL, 10) : first;
+        if (is_mark) {
+            kw_slots_add(strstr(field, "->-") ? &table->migrating : &table->importing, first, last);
+            continue;
+        }
+        kw_slots_add(epoch < table->bid ? &table->outbid : &table->assigned, first, last);
+        if (self) kw_slots_add(&table->own, first, last);
+        if (is_peer) kw_slots_add(&table->of_peer, first, last);
+    }
+}
+
+bool kw_node_table_read(kw_node_table *table, uint64_t bid, const char *peer) {
+    kw_arena arena = {0};
+    kw_text nodes = KW_TEXT("");
+    rm_reply *reply = rm.Call(kw_context, "CLUSTER", "c", "NODES");
+    if (reply) nodes.bytes = rm.CallReplyProto(reply, &nodes.length);
+    char *text = (char *)kw_arena_copy(&arena, kw_reply_string(nodes)).bytes, *rest;
+    *table = (kw_node_table){.bid = bid};
+    for (char *line = strtok_r(text, "\n", &rest); line; line = strtok_r(NULL, "\n", &rest)) {
+        /* Valkey can list a Redis node under a host that contains spaces. */
+        char *bus_port = strrchr(line, '@'), *flags = bus_port ? strchr(bus_port, ' ') : NULL;
+        if (flags) read_node(table, flags + 1, peer && strncmp(line, peer, RM_NODE_ID_LENGTH) == 0);
+    }
+    kw_arena_clear(&arena);
+    return kw_call_succeeded(reply, "read the node table");
+}
+
+bool kw_node_table_change(const char *verb, const kw_slot_set *slots, const kw_slot_set *except) {
+    bool ok = true;
+    for (long long first = 0, end; first < KW_SLOTS; first = end + 1) {
+        for (end = first; end < KW_SLOTS && kw_slots_contain(slots, end) && !kw_slots_contain(except, end);) end++;
+        if (end > first)
+            ok &= kw_call_succeeded(rm.Call(kw_context, "CLUSTER", "cll", verb, first, end - 1), "change slots");
+    }
+    return ok;
+}

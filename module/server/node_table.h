@@ -1,0 +1,28 @@
+/* The server's table of cluster nodes: this node's ID and role, and the owners of the slots. */
+#ifndef KW_MODULE_SERVER_NODE_TABLE_H
+#define KW_MODULE_SERVER_NODE_TABLE_H
+
+#include "module/lib/slots.h"
+
+/* These IDs are from the last kw_node_read_role(). They are empty outside of a cluster, and until the first event. */
+const char *kw_node_own_id(void);
+const char *kw_node_primary_id(void); /* also empty unless the node is a replica */
+/* Returns true for a replica. One that has just started is listed as such, but does not replicate yet. */
+bool kw_node_read_role(void);
+bool kw_node_is_listed_as_replica(void);
+
+/* What CLUSTER NODES says about the slots. */
+typedef struct {
+    uint64_t epoch;
+    kw_slot_set own, assigned, migrating, importing;
+    kw_slot_set outbid; /* assigned to a node with an epoch below `bid`, instead of being in `assigned` */
+    uint64_t bid;
+    kw_slot_set of_peer; /* of the node whose ID is `peer` */
+} kw_node_table;
+
+/* Returns false, and logs that, if the server has no table. `peer` may be NULL. */
+bool kw_node_table_read(kw_node_table *table, uint64_t bid, const char *peer);
+/* Runs the CLUSTER subcommand for each range of `slots` that is not in `except`. Returns false on failure. */
+bool kw_node_table_change(const char *verb, const kw_slot_set *slots, const kw_slot_set *except);
+
+#endif

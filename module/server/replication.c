@@ -1,0 +1,88 @@
+/*
+ * Reads and rewrites PSYNC and REPLCONF. The handshake has no field for a module's data, so a replica appends its note
+ * to 'replica-announce-ip', and the primary removes it before the server sees it.
+ */
+#include "module/server/replication.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "module/server/arguments.h"
+#include "module/server/calls.h"
+#include "module/server/info.h"
+#include "module/server/settings.h"
+
+#define SETTING "replica-announce-ip"
+#define MARKER  "/keyway:"
+
+bool kw_replication_is_psync(rm_command *command) {
+    if (rm.CommandFilterArgsCount(command) < 3) return false;
+    kw_text history = kw_argument(command, 1);
+    return history.length == RM_NODE_ID_LENGTH || kw_text_is(history, "?");
+}
+
+/* Cluster mode rejects REPLICAOF. PSYNC FAILOVER has the same effect, and the invalid offset stops it there. */
+void kw_replication_leave_history(void) {
+    kw_replication_info own = kw_info_replication(true);
+    rm_reply *reply = rm.Call(kw_context, "PSYNC", "bcc", own.history, sizeof own.history, "none", "FAILOVER");
+    if (reply) rm.FreeCallReply(reply);
+}
+
+/* ---- Acknowledgments */
+
+void kw_replication_request_acks(rm_context *context) {
+    rm.Replicate(context, "REPLCONF", "Acc", "GETACK", "*");
+}
+
+bool kw_replication_is_ack_request(rm_command *replconf) {
+    return kw_argument_is(replconf, 1, "getack");
+}
+
+/* A replica ignores an ACK that it receives. */
+void kw_replication_ignore_ack_request(rm_command *replconf) {
+    kw_argument_replace(replconf, 1, KW_TEXT("ack"));
+}
+
+bool kw_replication_read_ack(rm_command *replconf, uint64_t *offset) {
+    return rm.CommandFilterArgsCount(replconf) > 2 && kw_argument_is(replconf, 1, "ack") &&
+           kw_text_to_number(kw_argument(replconf, 2), INT64_MAX, offset);
+}
+
+/* A primary ignores an offset of 0. A second offset is that of the replica's append-only file. */
+void kw_replication_void_ack(rm_command *replconf) {
+    for (int i = 2; i < rm.CommandFilterArgsCount(replconf); i += 2) kw_argument_replace(replconf, i, KW_TEXT("0"));
+}
+
+/* ---- Notes */
+
+/* Returns the part before the marker. Sets `note` to the part after it, which is empty without a marker. */
+static kw_text split(kw_text value, kw_text *note) {
+    const char *marker = memmem(value.bytes, value.length, MARKER, strlen(MARKER));
+    kw_text address = {value.bytes, marker ? (size_t)(marker - value.bytes) : value.length};
+    *note = (kw_text){value.bytes + address.length, value.length - address.length};
+    (void)kw_text_skip(note, MARKER);
+    return address;
+}
+
+bool kw_replication_set_note(const char *note) {
+    char value[KW_SETTING_SIZE], wanted[2 * KW_SETTING_SIZE];
+    kw_text old, address = split(kw_setting_get(SETTING, value), &old);
+    snprintf(wanted, sizeof wanted, "%.*s%s%s", (int)address.length, address.bytes, note[0] ? MARKER : "", note);
+    return strcmp(wanted, value) == 0 ||
+           kw_call_succeeded(rm.Call(kw_context, "CONFIG", "ccc", "SET", SETTING, wanted), "set '" SETTING "'");
+}
+
+/* Without an address of its own, the option becomes a capability that the server ignores. */
+void kw_replication_take_notes(rm_command *replconf, bool (*accepts)(kw_text note)) {
+    for (int i = 1; i + 1 < rm.CommandFilterArgsCount(replconf); i += 2) {
+        if (!kw_argument_is(replconf, i, "ip-address")) continue;
+        kw_text note, address = split(kw_argument(replconf, i + 1), &note);
+        if (note.length < RM_NODE_ID_LENGTH) continue;
+        if (!accepts(note))
+            kw_argument_replace(replconf, 0, KW_TEXT("QUIT"));
+        else if (address.length > 0)
+            kw_argument_replace(replconf, i + 1, address);
+        else
+            kw_argument_replace(replconf, i, KW_TEXT("capa"));
+    }
+}

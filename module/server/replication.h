@@ -1,0 +1,27 @@
+/* The private protocol between a primary and its replicas. A `command` is one that the filter is inspecting. */
+#ifndef KW_MODULE_SERVER_REPLICATION_H
+#define KW_MODULE_SERVER_REPLICATION_H
+
+#include "module/lib/text.h"
+#include "module/server/api.h"
+
+/* Returns true for PSYNC as a replica sends it. The server itself denies a script's own call. */
+bool kw_replication_is_psync(rm_command *command);
+/* Makes a replica drop its link and take a new replication ID. Never call it during a command of the primary. */
+void kw_replication_leave_history(void);
+
+/* Asks the replicas to acknowledge their offsets. Call it only from a timer. */
+void kw_replication_request_acks(rm_context *context);
+/* Returns true if the REPLCONF is such a request. The second function makes the replica ignore it. */
+bool kw_replication_is_ack_request(rm_command *replconf);
+void kw_replication_ignore_ack_request(rm_command *replconf);
+/* Returns true if the REPLCONF acknowledges an offset. The second function makes it acknowledge nothing. */
+bool kw_replication_read_ack(rm_command *replconf, uint64_t *offset);
+void kw_replication_void_ack(rm_command *replconf);
+
+/* Sets the note in this replica's handshakes, which is empty or starts with a node ID. Returns false on failure. */
+bool kw_replication_set_note(const char *note);
+/* Removes the notes from a REPLCONF. Closes the connection instead if `accepts` returns false for one. */
+void kw_replication_take_notes(rm_command *replconf, bool (*accepts)(kw_text note));
+
+#endif

@@ -1,0 +1,18 @@
+/* The server's settings: those in effect, those in its configuration file, and its default user. */
+#ifndef KW_MODULE_SERVER_SETTINGS_H
+#define KW_MODULE_SERVER_SETTINGS_H
+
+#include "module/lib/text.h"
+
+enum { KW_SETTING_SIZE = 512, KW_SETTING_UNSET = -1 };
+
+/* Copies a server setting to `value`, truncated if necessary, and returns the copy. It is empty on failure. */
+kw_text kw_setting_get(const char *name, char value[KW_SETTING_SIZE]);
+/* Sets 'cluster-replica-no-failover', so that a detach restores its previous value. */
+void kw_setting_prevent_elections(void);
+/* Returns the last value of 'appendonly' in a configuration file and those that it includes, or KW_SETTING_UNSET. */
+int kw_setting_saved_appendonly(const char *path);
+/* Returns true if the default user is disabled, and lacks permissions for some commands or keys. */
+bool kw_setting_default_user_is_locked_out(void);
+
+#endif

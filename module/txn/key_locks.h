@@ -1,0 +1,42 @@
+/* The slots that have a lock hash, and the locks in them. */
+#ifndef KW_MODULE_TXN_KEY_LOCKS_H
+#define KW_MODULE_TXN_KEY_LOCKS_H
+
+#include "module/lib/text.h"
+#include "module/server/api.h"
+
+/* The field that the lock hash of a slot has while a parked transaction holds locks there. */
+#define KW_PARKED_LOCK "keyway:{parked}"
+
+#define KW_EVICTION_THRESHOLD 0.9f /* of maxmemory */
+
+extern int kw_locked_slots; /* how many slots have a lock hash; only key_locks.c changes it */
+
+rm_key_event_fn kw_locks_on_key_event;
+/* Requests a check of every known lock hash, because keys may have disappeared without a keyspace event. */
+void kw_locks_invalidate(void);
+/* Runs the requested check, if any. Call it only from a server event between commands. */
+void kw_locks_verify(void);
+bool kw_locks_in_slot(int slot);
+/* Returns the name of the slot's lock hash, or an empty text if it has none or only that of a migration's batch. */
+kw_text kw_locks_transaction_hash(int slot);
+/* Returns the lowest slot with locks that is at least `first`, or KW_SLOTS if there is none. */
+int kw_locks_next_slot(int first);
+/* Counts the changes to all lock hashes. */
+uint64_t kw_locks_count_changes(void);
+/* Returns true if the slot has locks, and its hash has changed since that count was `changes`. */
+bool kw_locks_changed_since(int slot, uint64_t changes);
+/* Returns true if the key is locked. The slot must have locks. Reads the hash, so never call it inside a script. */
+bool kw_locks_cover_key(int slot, rm_string *key);
+/* Returns how long the slot has had locks without interruption. The slot must have locks. */
+uint64_t kw_locks_age_ms(int slot);
+/* Returns true if a parked transaction had locks in the slot at the last check, which the periodic timer requests. */
+bool kw_locks_are_parked(int slot);
+int kw_locks_count_parked(void); /* such slots */
+
+/* Discards the cached eviction policy. */
+void kw_locks_on_config_change(void);
+/* Returns why the node cannot take locks now, as a status of KW.ENTER, or NULL. One reason is `reserved`. */
+const char *kw_lock_obstacle(bool reserved);
+
+#endif

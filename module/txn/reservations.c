@@ -1,0 +1,31 @@
+/* A reservation lasts at most one second, and is not replicated. The request with the earliest start time wins. */
+#include "module/txn/reservations.h"
+
+#include "module/lib/assert.h"
+#include "module/lib/slots.h"
+
+enum { MAX_RESERVATION_MS = 1000 };
+
+typedef struct {
+    uint64_t since_ms;
+    uint64_t expires_us;
+} reservation;
+
+static reservation slot_reservations[2 * KW_SLOTS], node_reservation;
+
+static bool is_older(const reservation *held, uint64_t since_ms) {
+    return held->since_ms < since_ms && held->expires_us > rm.MonotonicMicroseconds();
+}
+
+void kw_reservation_set(int slot, uint64_t since_ms, uint64_t ttl_ms) {
+    KW_MODULE_ASSERT(slot >= KW_NO_SLOT && slot < 2 * KW_SLOTS);
+    reservation *held = slot == KW_NO_SLOT ? &node_reservation : &slot_reservations[slot];
+    if (ttl_ms > MAX_RESERVATION_MS) ttl_ms = MAX_RESERVATION_MS;
+    if (ttl_ms == 0 && held->since_ms == since_ms) held->expires_us = 0;
+    if (ttl_ms > 0 && !is_older(held, since_ms))
+        *held = (reservation){since_ms, rm.MonotonicMicroseconds() + ttl_ms * 1000};
+}
+
+bool kw_reservation_blocks(int slot, uint64_t since_ms) {
+    return is_older(&slot_reservations[slot], since_ms) || is_older(&node_reservation, since_ms);
+}

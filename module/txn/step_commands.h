@@ -1,0 +1,20 @@
+/* The commands that run the steps of a transaction, and the calls of a hop's script. */
+#ifndef KW_MODULE_TXN_STEP_COMMANDS_H
+#define KW_MODULE_TXN_STEP_COMMANDS_H
+
+#include "module/server/api.h"
+
+/* The running script is part of a hop, so its calls must pass kw_hop_divert_call(). Only step_commands.c changes it. */
+extern bool kw_script_is_hop;
+
+void kw_step_commands_init(void);
+rm_command_fn kw_step_command; /* KW.STEP, KW.STEP_RO and KW.HOP */
+rm_command_fn kw_call_command; /* KW.CALL and KW.CALL_RO */
+/* Only the filter calls the next two. The first returns true if it has removed the tag of a call without a result. */
+bool kw_hop_remove_unused_tag(rm_command *command);
+/* Returns true if it has accepted the command as a call of the hop's script, which it may have rewritten. */
+bool kw_hop_divert_call(rm_command *command, bool is_unused);
+/* Drops the hop if its script has ended without finishing it, as after SCRIPT KILL. */
+void kw_hop_check_script(void);
+
+#endif
