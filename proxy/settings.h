@@ -71,7 +71,6 @@ struct kw_settings {
     long long request_timeout_ms;
     long long connect_timeout_ms;
     long long topology_refresh_ms;
-    long long node_links;
     int read_from;
     int closes_on_outage;
     int coalesce_reads;
@@ -127,7 +126,6 @@ struct kw_limits {
     size_t clients_memory_max; /* total for all clients, in bytes; 0: none */
     uint32_t idle_timeout_s;   /* 0: none */
     unsigned tcp_keepalive_s;
-    unsigned node_links;
     int read_from;
     bool closes_on_outage;
     unsigned durable; /* replicas that must acknowledge a write; 0: none */

@@ -7,18 +7,19 @@
 #include "proxy/settings.h"
 
 enum {
-    PROCESS_FDS = 64,  /* event loop, listeners, files, metadata service, resolver */
-    WORKER_FDS = 8,    /* a worker's event loop */
-    INITIAL_NODES = 8, /* the number of nodes assumed until the cluster is known */
+    PROCESS_FDS = 64,   /* event loop, listeners, files, metadata service, resolver */
+    WORKER_FDS = 8,     /* a worker's event loop */
+    LINKS_PER_NODE = 4, /* per worker */
+    INITIAL_NODES = 8,  /* the number of nodes assumed until the cluster is known */
 };
 
 /*
  * Returns the descriptors that clients must leave free. Per node, each worker has shared links for both protocols, a
  * pub/sub link and a private link. The node count includes 50% headroom for growth.
  */
-static long long reserved_fds(const struct kw_client_limit *limit, const struct kw_settings *settings) {
+static long long reserved_fds(const struct kw_client_limit *limit) {
     long long nodes = limit->nodes + limit->nodes / 2;
-    return PROCESS_FDS + nodes + limit->workers * (WORKER_FDS + nodes * (2 * settings->node_links + 2));
+    return PROCESS_FDS + nodes + limit->workers * (WORKER_FDS + nodes * LINKS_PER_NODE);
 }
 
 static void store_budget(struct kw_client_limit *limit, struct kw_descriptors budget) {
@@ -32,25 +33,24 @@ void kw_client_limit_init(struct kw_client_limit *limit, struct kw_settings *set
     limit->configured = settings->maxclients;
     limit->workers = workers;
     limit->nodes = INITIAL_NODES;
-    store_budget(limit, kw_descriptors_fit(limit->configured, reserved_fds(limit, settings)));
+    store_budget(limit, kw_descriptors_fit(limit->configured, reserved_fds(limit)));
     settings->maxclients = atomic_load(&limit->clients);
 }
 
 void kw_client_limit_set_nodes(struct kw_client_limit *limit, struct kw_settings *settings, unsigned nodes) {
     KW_ASSERT(limit->workers > 0);
     if (nodes > limit->nodes) limit->nodes = nodes;
-    struct kw_descriptors budget = kw_descriptors_request(limit->configured, reserved_fds(limit, settings));
-    if (budget.clients < settings->maxclients)
-        budget = kw_descriptors_fit(limit->configured, reserved_fds(limit, settings));
+    struct kw_descriptors budget = kw_descriptors_request(limit->configured, reserved_fds(limit));
+    if (budget.clients < settings->maxclients) budget = kw_descriptors_fit(limit->configured, reserved_fds(limit));
     store_budget(limit, budget);
     settings->maxclients = budget.clients;
 }
 
 int kw_client_limit_set(struct kw_client_limit *limit, const struct kw_settings *settings, char *why, size_t why_size) {
-    int err = kw_descriptors_check(settings->maxclients, reserved_fds(limit, settings), why, why_size);
+    int err = kw_descriptors_check(settings->maxclients, reserved_fds(limit), why, why_size);
     if (err) return err;
     limit->configured = settings->maxclients;
-    store_budget(limit, kw_descriptors_request(limit->configured, reserved_fds(limit, settings)));
+    store_budget(limit, kw_descriptors_request(limit->configured, reserved_fds(limit)));
     return 0;
 }
 

@@ -164,10 +164,6 @@ static bool is_outdated(const struct kw_link *link) {
     return link->credentials_version != kw_server_limits(link->worker->server)->credentials_version;
 }
 
-static unsigned links_wanted(const struct kw_node *node) {
-    return kw_server_limits(node->worker->server)->node_links;
-}
-
 static struct kw_link *add_link(struct kw_node *node, enum kw_link_kind kind) {
     KW_ASSERT(kind < KW_LINK_SHARED_KINDS);
     unsigned count = node->link_count[kind];
@@ -182,8 +178,7 @@ static struct kw_link *add_link(struct kw_node *node, enum kw_link_kind kind) {
 static KW_NOINLINE struct kw_link *pick_among_several(struct kw_node *node, enum kw_link_kind kind,
                                                       uint64_t client_id) {
     struct kw_link **links = node->links[kind];
-    unsigned wanted = links_wanted(node);
-    while (node->link_count[kind] < wanted && add_link(node, kind)) continue;
+    if (node->link_count[kind] == 0) add_link(node, kind);
     unsigned count = node->link_count[kind];
     for (unsigned i = 0; i < count; i++) {
         struct kw_link *link = links[(client_id + i) % count];
@@ -203,15 +198,14 @@ static KW_NOINLINE struct kw_link *pick_among_several(struct kw_node *node, enum
  */
 KW_INLINE struct kw_link *kw_link_pick(struct kw_node *node, enum kw_link_kind kind, uint64_t client_id) {
     struct kw_link *first = node->links[kind][0];
-    if (KW_LIKELY(node->link_count[kind] == 1 && links_wanted(node) == 1 && !first->paused && !first->held))
-        return first;
+    if (KW_LIKELY(node->link_count[kind] == 1 && !first->paused && !first->held)) return first;
     return pick_among_several(node, kind, client_id);
 }
 
 /* Closes an extra link once it is idle. */
 static void drop_surplus(struct kw_node *node, enum kw_link_kind kind) {
     unsigned count = node->link_count[kind];
-    if (count <= links_wanted(node)) return;
+    if (count <= 1) return;
     for (unsigned i = 0; i < count; i++) {
         if (node->links[kind][i]->paused || node->links[kind][i]->held) return; /* still needed */
     }

@@ -39,7 +39,6 @@ BAD = [
     (["--client-query-buffer-limit", "-1"], "client-query-buffer-limit"),
     (["--slowlog-max-len", "x"], "slowlog-max-len"),
     (["--tcp-keepalive", "x"], "tcp-keepalive"),
-    (["--node-links", "0"], "node-links"),
     (["--no-such-directive", "1"], "no-such-directive"),
     (["--bind", "999.1.1.1"], "999.1.1.1"),
     (["--logfile", "/nonexistent/folder/log"], "/nonexistent/folder/log"),

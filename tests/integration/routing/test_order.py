@@ -230,7 +230,7 @@ class OrderWithMultipleConnections(harness.ProxyTest):
     """Multiple shared connections per node must not reorder one client's commands on a key."""
 
     PRIMARIES = 2
-    DIRECTIVES = {"workers": 1, "node-links": 4}
+    DIRECTIVES = {"workers": 1}
 
     def run_client(self, n):
         key, other = "links%d" % n, self.cluster.key(n % 2, "links-other%d" % n)
@@ -247,5 +247,19 @@ class OrderWithMultipleConnections(harness.ProxyTest):
                 self.assertEqual(c.pipeline(commands), want)
 
     def test_pipelines_of_many_clients(self):
-        for worker in [harness.Worker(self.run_client, n) for n in range(6)]:
+        """A client that does not read its replies pauses its connection, so the proxy opens another."""
+        node, large = self.cluster.primary_of(0), self.cluster.key(0, "large")
+        slow, other = self.client(rcvbuf=4096), self.client()
+        slow.ok("SET", large, "x" * (1 << 20))
+        slow.send(harness.encode("GET", large) * 100)
+
+        def has_two_connections():
+            other.ok("STRLEN", large)
+            commands = harness.re.findall(rb" cmd=(get|strlen) ", node("CLIENT", "LIST"))
+            return sorted(commands) == [b"get", b"strlen"]
+
+        harness.wait_until(has_two_connections, what="a second connection")
+        workers = [harness.Worker(self.run_client, n) for n in range(6)]
+        self.assertNoErrors(slow.read_n(100))
+        for worker in workers:
             worker.finish()
