@@ -150,7 +150,6 @@ const struct kw_config_row kw_settings_rows[] = {
     TEXT("cluster-username", KW_CONFIG_STRING, cluster_username, KW_CONFIG_MUTABLE, "", "Username for authenticating to the Redis nodes. If unset, the proxy uses the default user", NULL, kw_apply_cluster_username),
     TEXT("cluster-password", KW_CONFIG_SECRET, cluster_password, KW_CONFIG_MUTABLE, "", "Password for authenticating to the Redis nodes", NULL, kw_apply_limits),
     TEXT("cluster-client-username", KW_CONFIG_STRING, client_username, 0, "keyway-client", "ACL user that runs client commands on the Redis nodes. The proxy creates or resets this user, without administrative permissions, so it cannot be 'default' or 'cluster-username'. Set it to \"\" to run client commands as 'cluster-username'", valid_username, NULL),
-    ENUM("cluster-emulation", cluster_emulation, "no", no_yes, "Present a Redis Cluster to every client on 'port'. Clients that detect cluster mode then reject cross-slot commands themselves, so prefer 'cluster-port'", kw_apply_limits),
     TEXT("cluster-announce-proxies", KW_CONFIG_LIST, cluster_announce_proxies, KW_CONFIG_MUTABLE, "", "Cluster ports of all proxies, as the host:port that cluster clients connect to. The slots are divided evenly among them. Use the same list, in the same order, on every proxy. If unset, the proxy announces only itself, at the address that the client connected to", kw_discovery_seeds_check, kw_apply_limits),
     INT("sentinel-port", sentinel.port, 0, "0", 0, 65535, NULL, "TCP port for Sentinel-aware clients, on the 'bind' addresses. On this port, the proxy acts as a Redis Sentinel that reports a live proxy as the master. 0 disables it. See docs/migrate/from-sentinel.md", NULL),
     INT("tls-sentinel-port", sentinel.tls_port, 0, "0", 0, 65535, NULL, "TCP port for Sentinel-aware clients that use TLS. They are directed to 'tls-port'. 0 disables it", NULL),
@@ -279,7 +278,6 @@ struct kw_limits *kw_limits_new(const struct kw_settings *settings, struct kw_li
         .certificate_names_user = settings->tls_auth_clients_user != 0,
         .mset_atomic = settings->cross_slot && settings->mset_atomic,
         .coalesce_reads = settings->coalesce_reads,
-        .cluster_emulation = settings->cluster_emulation,
         .acllog_max_len = (size_t)settings->acllog_max_len,
         .slowlog_slower_us = settings->slowlog_slower_us,
         .slowlog_max_len = (size_t)settings->slowlog_max_len,
@@ -334,7 +332,7 @@ const struct kw_config_topic kw_settings_topics[] = {
     {"Cross-slot operations",
      "cross-slot cross-slot-max-bytes cross-slot-max-hops mset-atomic family-learning family-learning-deny"},
     {"Pub/sub", "channels-spread"},
-    {"Cluster-aware clients", "cluster-port tls-cluster-port cluster-announce-proxies cluster-emulation"},
+    {"Cluster-aware clients", "cluster-port tls-cluster-port cluster-announce-proxies"},
     {"Sentinel-aware clients", "sentinel-port tls-sentinel-port sentinel-master-names sentinel-peers "
                                "sentinel-announce-host sentinel-username sentinel-password sentinel-spread "
                                "sentinel-down-after"},

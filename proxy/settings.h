@@ -66,7 +66,6 @@ struct kw_settings {
     char *cluster_username;
     char *cluster_password;
     char *client_username;
-    int cluster_emulation;
     char *cluster_announce_proxies;
     long long request_timeout_ms;
     long long connect_timeout_ms;
@@ -139,7 +138,6 @@ struct kw_limits {
     int family_learning;        /* enum kw_learning */
     char *family_learning_deny; /* owned */
     size_t acllog_max_len;
-    bool cluster_emulation;    /* `port` presents a cluster, like the cluster port */
     struct kw_proxies proxies; /* owned; empty: only this proxy */
     /* A bitmap of the unreachable `proxies`. This is the only mutable field, and the main thread writes it. */
     _Atomic uint64_t absent_proxies[KW_PROXIES_WORDS];

@@ -143,7 +143,7 @@ static bool on_get_reply(struct kw_worker *worker, struct kw_request *parent) {
 void kw_cmd_config_get(struct kw_command_call *call) {
     const struct kw_arg *patterns = call->argv + 2;
     struct kw_args *args = kw_calloc(1, sizeof(*args));
-    kw_args_add_text(args, kw_cluster_is_shown(call->session) ? "yes" : "no");
+    kw_args_add_text(args, call->session->by_cluster_port ? "yes" : "no");
     bool query_node = false;
     for (size_t i = 0; i < call->argc - 2; i++) {
         query_node = query_node || (!is_proxy_setting(&patterns[i]) && !is_fixed(&patterns[i]));

@@ -111,7 +111,7 @@ static void hello_reply(struct kw_command_call *call) {
     kw_str_resp_named_text(call->out, "version", server->version);
     kw_str_resp_named_int(call->out, "proto", resp);
     kw_str_resp_named_int(call->out, "id", (long long)call->session->pipeline.id);
-    kw_str_resp_named_text(call->out, "mode", kw_cluster_is_shown(call->session) ? "cluster" : "standalone");
+    kw_str_resp_named_text(call->out, "mode", call->session->by_cluster_port ? "cluster" : "standalone");
     kw_str_resp_named_text(call->out, "role", "master");
     kw_str_resp_text(call->out, "modules");
     const char *modules = server->modules[resp == 3];

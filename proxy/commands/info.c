@@ -485,7 +485,7 @@ void kw_cmd_info(struct kw_command_call *call) {
     struct info *info = kw_calloc(1, sizeof(*info));
     info->server = worker->server;
     kw_local_address_get(session, &info->address);
-    info->shows_cluster = kw_cluster_is_shown(session);
+    info->shows_cluster = session->by_cluster_port;
     info->topology = worker->topology ? kw_topology_ref(worker->topology) : NULL;
     parse_sections(info, call->argv + 1, call->argc - 1);
     if (!needs_shards(info) || !worker->topology) {

@@ -51,7 +51,7 @@ void kw_cmd_role(struct kw_command_call *call) {
 
 /* REPLICAOF NO ONE has no effect on a primary. */
 void kw_cmd_replicaof(struct kw_command_call *call) {
-    if (kw_cluster_is_shown(call->session)) {
+    if (call->session->by_cluster_port) {
         kw_str_resp_error(call->out, "ERR REPLICAOF not allowed in cluster mode.");
     } else if (kw_arg_is(&call->argv[1], "no") && kw_arg_is(&call->argv[2], "one")) {
         kw_str_resp_simple(call->out, "OK");

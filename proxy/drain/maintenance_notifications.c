@@ -85,7 +85,7 @@ static bool append_endpoint(const struct kw_session *session, const struct kw_se
 bool kw_moving_send(struct kw_session *session, const struct kw_drain_plan *plan) {
     if (session->moving_endpoint == KW_MOVING_OFF || !session->pipeline.resp3 || !plan->grace_s) return false;
     /* Cluster clients follow the slot map instead, and a Unix socket has no equivalent on another host. */
-    if (kw_cluster_is_shown(session) || session->by_unix_socket || has_state(session)) return false;
+    if (session->by_cluster_port || session->by_unix_socket || has_state(session)) return false;
     struct kw_str push = {0};
     kw_str_resp_push(&push, 3, 4);
     kw_str_resp_text(&push, "MOVING");

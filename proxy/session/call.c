@@ -98,10 +98,6 @@ void kw_command_too_many_args(struct kw_command_call *call) {
                       (int)given->len, given->data, container);
 }
 
-bool kw_cluster_is_shown(const struct kw_session *session) {
-    return session->by_cluster_port || kw_server_limits(session->worker->server)->cluster_emulation;
-}
-
 /* Returns true if the nodes' server version also accepts this command outside cluster mode. */
 static bool works_standalone(const struct kw_session *session, const struct kw_command *cmd) {
     enum kw_generation servers = kw_topology_generation(session->worker->topology);
@@ -110,8 +106,7 @@ static bool works_standalone(const struct kw_session *session, const struct kw_c
 }
 
 bool kw_cluster_rejects(const struct kw_session *session, const struct kw_command *cmd, struct kw_str *error) {
-    if (!(cmd->traits & KW_TRAIT_CLUSTER) || kw_cluster_is_shown(session) || works_standalone(session, cmd))
-        return false;
+    if (!(cmd->traits & KW_TRAIT_CLUSTER) || session->by_cluster_port || works_standalone(session, cmd)) return false;
     kw_str_resp_error(error, "ERR This instance has cluster support disabled");
     return true;
 }
@@ -119,7 +114,7 @@ bool kw_cluster_rejects(const struct kw_session *session, const struct kw_comman
 bool kw_database_number(const struct kw_session *session, const struct kw_arg *arg, unsigned *database,
                         struct kw_str *error) {
     /* Cluster clients have one database, as in every cluster. */
-    unsigned databases = kw_cluster_is_shown(session) ? 1 : kw_server_limits(session->worker->server)->databases;
+    unsigned databases = session->by_cluster_port ? 1 : kw_server_limits(session->worker->server)->databases;
     long long number;
     if (!kw_arg_int(arg, &number)) {
         kw_str_resp_error(error, "ERR value is not an integer or out of range");

@@ -45,7 +45,7 @@ class Tls(harness.ProxyTest):
 
     def setUp(self):
         self.port, self.cluster_port, self.cert_files = free_port(), free_port(), CA.issue("first")
-        ports = {"tls-port": self.port, "tls-cluster-port": self.cluster_port}
+        ports = {"cluster-port": free_port(), "tls-port": self.port, "tls-cluster-port": self.cluster_port}
         self.proxy = self.start_proxy({"workers": 2, **ports, **self.cert_files.directives()})
         self.plain = self.client()
 
@@ -89,11 +89,12 @@ class Tls(harness.ProxyTest):
         self.assertIn("done\n", run("node", program, self.port, self.cluster_port, CA.cert, ANN.cert, ANN.key))
 
     def test_cluster_commands_report_port_of_same_transport(self):
-        self.configure("cluster-emulation", "yes", "cluster-announce-proxies", "localhost:%d" % self.cluster_port)
+        self.configure("cluster-announce-proxies", "localhost:%d" % self.cluster_port)
         c = self.tls(port=self.cluster_port)
         self.assertEqual(c("CLUSTER", "SLOTS")[0][2][:2], [b"localhost", self.cluster_port])
         self.assertEqual(c("CLUSTER", "SHARDS")[0][3][0][2:4], [b"tls-port", self.cluster_port])
-        self.assertEqual(self.plain("CLUSTER", "SLOTS")[0][2][1], self.proxy.port)
+        with self.proxy.cluster_client() as plain:
+            self.assertEqual(plain("CLUSTER", "SLOTS")[0][2][1], self.proxy.cluster_port)
 
     # ---- directives
 

@@ -338,15 +338,6 @@ class Announcement(Emulation):
                 self.assertEqual(c("CLUSTER", "SLOTS"), ReplyError(DISABLED))
                 self.assertEqual(self.reported_mode(c), ("0", "standalone", b"standalone"))
 
-    def test_emulation_on_main_port(self):
-        proxy = self.start_proxy({"cluster-emulation": "yes"})
-        with proxy.client() as c:
-            self.assertEqual(self.reported_mode(c), ("1", "cluster", b"cluster"))
-            self.assertEqual(c.ok("CLUSTER", "SLOTS")[0][2][:2], [b"127.0.0.1", proxy.port])
-            c.ok("CONFIG", "SET", "cluster-emulation", "no")
-            self.assertEqual(self.reported_mode(c), ("0", "standalone", b"standalone"))
-            self.assertEqual(c("CLUSTER", "SLOTS"), ReplyError(DISABLED))
-
     def test_cluster_port_must_differ_from_port(self):
         port = free_port()
         proxy = Proxy(self.cluster, {"cluster-port": port}, port=port, wait=False)
