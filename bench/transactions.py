@@ -116,7 +116,7 @@ class System:
                 cluster = measure.cluster(3, replicas, 60000, module=name == KEYWAY)
                 meta = meta_harness.MetaCluster(1, {"move-together-for": 0, **meta_harness.LONG_TIMEOUTS})
                 meta.attach(cluster)
-                settings = {"workers": 1, "cross-slot": "yes", "meta-nodes": meta.addresses(), "meta-secret": meta_harness.SECRET}
+                settings = {"workers": 1, "meta-nodes": meta.addresses(), "meta-secret": meta_harness.SECRET}
                 self.endpoint = harness.Proxy(None, settings)
             self.pids = {"proxy": [self.endpoint.pid], "nodes": [node.proc.pid for node in cluster.nodes[:3]]}
         self.port = self.endpoint.port

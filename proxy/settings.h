@@ -74,7 +74,6 @@ struct kw_settings {
     int closes_on_outage;
     int coalesce_reads;
     long long durable;
-    int cross_slot;
     long long cross_slot_max_bytes;
     long long cross_slot_max_hops;
     int family_learning; /* enum kw_learning */
@@ -129,7 +128,6 @@ struct kw_limits {
     bool closes_on_outage;
     unsigned durable; /* replicas that must acknowledge a write; 0: none */
     unsigned databases;
-    bool cross_slot; /* cross-slot commands run atomically */
     bool mset_atomic;
     bool coalesce_reads;
     bool certificate_names_user;

@@ -179,7 +179,6 @@ int kw_cli_local_proxy_wait_cross_slot(const struct kw_cli_local_state *state, u
             return 0;
     }
     while (!proxy_reports(state, "INFO metadata", "meta_cross_slot_writes:" KW_CROSS_SLOT_ENABLED)) {
-        if (!proxy_reports(state, "CONFIG GET cross-slot", "yes")) return 0;
         if (kw_clock_ms() >= deadline_ms) {
             kw_report_error("Timed out waiting for the metadata service to enable cross-slot writes. Run `keyway-cli "
                             "status --dir %s` for the reason.",

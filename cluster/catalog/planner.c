@@ -52,21 +52,6 @@ static int clamp_name_len(size_t len) {
     return len > NAME_SHOWN_BYTES ? NAME_SHOWN_BYTES : (int)len;
 }
 
-/* Appends a CROSSSLOT error that shows two of the keys and their slots, and suggests a common hash tag. */
-static void cross_slot_error(struct kw_str *out, const struct kw_command *cmd, const struct kw_arg *a,
-                             const struct kw_arg *b) {
-    const char *tag;
-    size_t tag_len;
-    kw_slot_hash_tag(a->data, a->len, &tag, &tag_len);
-    bool untagged = tag_len == a->len;
-    kw_str_resp_error(out,
-                      "CROSSSLOT Keys in request don't hash to the same slot: '%.*s' is in slot %u and '%.*s' is in "
-                      "slot %u, so '%s' cannot run atomically. Give both keys a common hash tag, such as {%.*s}%s.",
-                      clamp_name_len(a->len), a->data, kw_slot_of_key(a->data, a->len), clamp_name_len(b->len), b->data,
-                      kw_slot_of_key(b->data, b->len), cmd->name, clamp_name_len(tag_len), tag,
-                      untagged ? "" : " (the first key already has it)");
-}
-
 static bool grow(struct kw_planner *planner, uint32_t need) {
     if (need <= planner->cap) return true;
     struct kw_plan_part *parts = kw_realloc_try(planner->parts, need * sizeof(*parts));
@@ -115,9 +100,9 @@ static int group_by_slot(struct kw_planner *planner, const struct kw_arg *argv, 
     return 0;
 }
 
-/* Splits a cross-slot request if the command allows it, and rejects it otherwise. */
+/* Splits a cross-slot request if the command allows it, and marks it as cross-slot otherwise. */
 static void plan_cross_slot(struct kw_planner *planner, const struct kw_command *cmd, const struct kw_arg *argv,
-                            size_t argc, unsigned other, struct kw_plan *plan) {
+                            size_t argc, struct kw_plan *plan) {
     switch (plan->serve) {
     case KW_SERVE_SPLIT_SET:
         /* The last key has no value. Redis checks this before it checks slots. */
@@ -132,7 +117,7 @@ static void plan_cross_slot(struct kw_planner *planner, const struct kw_command 
         kw_str_resp_error(&planner->error, "ERR out of memory");
         break;
     default:
-        cross_slot_error(&planner->error, cmd, &argv[planner->keys.pos[0]], &argv[planner->keys.pos[other]]);
+        kw_str_resp_error(&planner->error, "CROSSSLOT Keys in request don't hash to the same slot");
         plan->cross_slot = true;
         break;
     }
@@ -153,7 +138,7 @@ static void plan_by_keys(struct kw_planner *planner, const struct kw_command *cm
     for (unsigned i = 1; i < keys->count; i++) {
         const struct kw_arg *key = &argv[keys->pos[i]];
         if (kw_slot_of_key(key->data, key->len) != slot) {
-            plan_cross_slot(planner, cmd, argv, argc, i, plan);
+            plan_cross_slot(planner, cmd, argv, argc, plan);
             return;
         }
     }

@@ -42,7 +42,7 @@ struct kw_plan {
     const uint32_t *key_part;         /* part index of each key */
     const unsigned *keys;             /* positions in argv */
     const struct kw_str *error;
-    bool cross_slot; /* the error is CROSSSLOT */
+    bool cross_slot; /* the error is only that the keys span slots, so a transaction can run the command */
 };
 
 struct kw_planner *kw_planner_new(void);

@@ -156,7 +156,7 @@ static bool may_call_spublish(const struct kw_script_context *context, unsigned 
 }
 
 static bool may_leave_slot(const struct kw_script_context *context, const struct kw_script_plan *plan) {
-    if (!context->cross_slot || context->is_standalone) return false;
+    if (context->is_standalone) return false;
     /* A shard channel keeps its name, so its slot is not that of the database or of a declared key. */
     if (context->ns && may_call_spublish(context, plan->flags)) return true;
     if (!(plan->flags & KW_SCRIPT_UNDECLARED_KEYS) || is_single_slot(context) || context->is_built_in) return false;
@@ -169,7 +169,7 @@ static bool may_leave_slot(const struct kw_script_context *context, const struct
 
 /* Returns true if the script stays on one node although its database spans several. */
 static bool is_confined(const struct kw_script_context *context) {
-    bool can_leave = context->cross_slot && !context->is_fenced && !context->lacks_module;
+    bool can_leave = !context->is_fenced && !context->lacks_module;
     return !can_leave && !is_single_slot(context) && !context->is_standalone;
 }
 

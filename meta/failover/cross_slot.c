@@ -12,7 +12,7 @@
 enum { UNDECIDED_MS = 3000 }; /* how long proxies hold cross-slot writes while a node has not reported */
 
 /* The reasons why the latch cannot turn on. The last one often resolves within moments. */
-enum obstacle { NO_OBSTACLE, NO_CLUSTER, TURNED_OFF, NO_MODULE, NOT_REPORTED };
+enum obstacle { NO_OBSTACLE, NO_CLUSTER, NO_MODULE, NOT_REPORTED };
 
 static bool has_value(const struct kw_ptable_item *item, const char *lowercase) {
     return kw_arg_is(&(struct kw_arg){item->value, item->value_len}, lowercase);
@@ -22,11 +22,6 @@ bool kw_cross_slot_is_enabled(const struct kw_meta_state *state) {
     struct kw_ptable_item item;
     return kw_meta_state_get(state, KW_META_FAMILIES, KW_CROSS_SLOT_KEY, &item) &&
            has_value(&item, KW_CROSS_SLOT_ENABLED);
-}
-
-static bool is_turned_off(const struct kw_meta_state *state) {
-    struct kw_ptable_item item;
-    return kw_meta_state_get(state, KW_META_CONFIG, "cross-slot", &item) && has_value(&item, "no");
 }
 
 static bool lacks_module(const struct kw_probe *probe) {
@@ -47,9 +42,7 @@ unsigned kw_cross_slot_count_missing(const struct kw_failover *failover) {
 /* Sets `*node` to the node that the obstacle concerns, if any. A node that is down counts as it was last seen. */
 static enum obstacle find_obstacle(const struct kw_failover *failover, const struct kw_map_node **node) {
     if (!failover || !failover->prober) return NO_CLUSTER;
-    const struct kw_meta_state *state = kw_failover_state(failover);
     enum obstacle found = NO_OBSTACLE;
-    if (is_turned_off(state)) return TURNED_OFF;
     for (unsigned i = 0; i < failover->map->node_count; i++) {
         const struct kw_probe *probe = kw_failover_probe_at(failover, i);
         if (probe && probe->info.has_module) continue;
@@ -73,7 +66,6 @@ void kw_cross_slot_explain(const struct kw_failover *failover, struct kw_str *ou
     switch (find_obstacle(failover, &node)) {
     case NO_OBSTACLE: kw_str_append_text(out, "The metadata leader is about to enable them."); break;
     case NO_CLUSTER: kw_str_append_text(out, "No Redis Cluster is attached."); break;
-    case TURNED_OFF: kw_str_append_text(out, "The cluster-wide setting 'cross-slot' is 'no'."); break;
     case NO_MODULE:
         kw_str_printf(out, "%u of %u nodes have not loaded the Keyway module.", kw_cross_slot_count_missing(failover),
                       failover->map->node_count);
@@ -113,7 +105,6 @@ static const char *wanted_value(struct kw_failover *failover, bool recorded) {
     if (recorded || obstacle == NO_CLUSTER) failover->cross_slot_undecided_ms = 0;
     if (obstacle == NO_CLUSTER) return NULL;
     if (obstacle == NO_OBSTACLE) return KW_CROSS_SLOT_ENABLED;
-    if (obstacle == TURNED_OFF) return KW_CROSS_SLOT_DISABLED;
     if (kw_cross_slot_is_enabled(kw_failover_state(failover)))
         return all_primaries_lack_module(failover) ? KW_CROSS_SLOT_DISABLED : KW_CROSS_SLOT_ENABLED;
     if (recorded || obstacle == NO_MODULE) return KW_CROSS_SLOT_DISABLED;

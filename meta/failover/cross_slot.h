@@ -3,8 +3,8 @@
  * the leader enables the writes only once every node has it.
  *
  * The decision is a latch. It stays on when a node returns without the module, because the other nodes may still hold
- * locks; such a node is reported, and is not promoted or given slots. The latch is released when 'cross-slot' is set to
- * 'no' cluster-wide, when no primary has the module, or when the cluster is detached.
+ * locks; such a node is reported, and is not promoted or given slots. The latch is released when no primary has the
+ * module, or when the cluster is detached.
  *
  * Runs on the event loop's thread.
  */

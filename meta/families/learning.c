@@ -114,7 +114,7 @@ static struct kw_learner_policy policy_of(struct kw_api *api) {
     struct kw_learner_policy policy = {kw_api_families(api), state->deny.data, .has_service = true};
     policy.moves_slots = api->options.settings->affinity_ttl_s && api->options.settings->failover;
     if (!kw_cross_slot_is_enabled(kw_api_state(api)))
-        policy.obstacle = "Moving keys requires 'cross-slot', an attached cluster and the Keyway module on every node.";
+        policy.obstacle = "Moving keys requires an attached cluster and the Keyway module on every node.";
     else if (!is_automatic(api))
         policy.obstacle = "One slot would make this queue faster, but 'family-learning' is not set to auto.";
     else if (kw_families_count(policy.families) >= LEARNED_MAX)

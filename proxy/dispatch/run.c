@@ -206,7 +206,7 @@ static bool flatten_large_args(struct kw_session *session, const struct kw_comma
     /* It may become a cross-slot transaction. */
     const struct kw_limits *limits = kw_server_limits(session->worker->server);
     bool is_split = cmd->serving->how == KW_SERVE_SPLIT_SET && !limits->mset_atomic;
-    all |= limits->cross_slot && !(cmd->keys_simple && cmd->last_key == 1) && !is_split;
+    all |= !(cmd->keys_simple && cmd->last_key == 1) && !is_split;
     all |= session->worker->routes.channel_mode == KW_CHANNELS_SPREAD && cmd->serving->how == KW_SERVE_PUBLISH;
     for (uint32_t i = 0; i < parse->argc_seen; i++) {
         if (!parse->args[i].big || (!all && !needs_contiguous(cmd, i, parse->argc_seen))) continue;
@@ -268,19 +268,11 @@ static bool must_wait(struct kw_session *session, const struct kw_command *cmd, 
     return true;
 }
 
-/* Performs the checks that the planner omits. Returns true if it rejected the command. */
-static bool rejects_forward(struct kw_session *session, const struct kw_command *cmd, const struct kw_plan *plan) {
+/* Rejects a command for cluster clients if this client is not one. */
+static KW_NOINLINE bool rejects_cluster_command(struct kw_session *session, const struct kw_command *cmd) {
     struct kw_str *error = &session->worker->scratch;
     kw_str_clear(error);
-    if (plan->serve == KW_SERVE_WATCH && kw_watch_is_active(&session->pipeline) &&
-        kw_watch_slot(&session->pipeline) != plan->slot) {
-        kw_str_resp_error(error,
-                          "CROSSSLOT Keys watched don't hash to the same slot: this key is in slot %d, but earlier "
-                          "keys are in slot %d. Give the keys a common hash tag.",
-                          plan->slot, kw_watch_slot(&session->pipeline));
-    } else if (plan->serve != KW_SERVE_SLOT || !kw_cluster_rejects(session, cmd, error)) {
-        return false;
-    }
+    if (!kw_cluster_rejects(session, cmd, error)) return false;
     kw_command_reject(session, cmd, error);
     return true;
 }
@@ -371,8 +363,7 @@ KW_NOINLINE bool kw_command_run_named(struct kw_call *call) {
         }
         if (KW_UNLIKELY(cmd->flags & KW_CMD_MOVABLEKEYS) && kw_features.may_leave_slot(call))
             return kw_features.run_leaving_slot(call, plan.slot);
-        /* KW_SERVE_SLOT or KW_SERVE_WATCH, in one comparison. */
-        if (KW_UNLIKELY(plan.serve >= KW_SERVE_SLOT) && rejects_forward(session, cmd, &plan)) break;
+        if (KW_UNLIKELY(plan.serve == KW_SERVE_SLOT) && rejects_cluster_command(session, cmd)) break;
         forward(call, &plan);
         break;
     case KW_PLAN_SPLIT:

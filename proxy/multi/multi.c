@@ -87,10 +87,10 @@ static void queue_select(struct kw_session *session, const struct kw_arg *number
     kw_str_deinit(&error);
 }
 
-/* Marks the transaction as cross-slot. Returns false if it may not be, with `error` empty if cross-slot is off. */
+/* Marks the transaction as cross-slot. Returns false after writing an error if it may not be. */
 static bool try_cross_slot(struct kw_session *session, const struct kw_command *cmd, struct kw_str *error) {
     struct kw_transaction *txn = session->transaction;
-    if (!kw_cross_slot_accepts(session, cmd, error)) return false;
+    if (!kw_cross_slot_accepts(cmd, error)) return false;
     kw_str_append(error, txn->cross_slot_error.data ? txn->cross_slot_error.data : "", txn->cross_slot_error.len);
     txn->cross_slot = !txn->cross_slot_error.len;
     return txn->cross_slot;
@@ -126,17 +126,10 @@ static bool slot_of(const struct kw_call *call, int *slot, struct kw_str *error)
     case KW_PLAN_ERROR:
         if (plan.cross_slot && kw_names_reserved_unplanned(session, cmd, call->argv, call->argc, error)) return false;
         /* An MSET that lacks its last value is reported at EXEC. */
-        if ((plan.cross_slot || plan.serve == KW_SERVE_SPLIT_SET) && try_cross_slot(session, cmd, error)) return true;
-        if (!error->len) kw_names_clean(session->pipeline.ns, plan.error, error);
+        if (plan.cross_slot || plan.serve == KW_SERVE_SPLIT_SET) return try_cross_slot(session, cmd, error);
+        kw_names_clean(session->pipeline.ns, plan.error, error);
         return false;
-    case KW_PLAN_SPLIT:
-        if (try_cross_slot(session, cmd, error)) return true;
-        if (error->len) return false;
-        kw_str_resp_error(error,
-                          "CROSSSLOT Keys in request don't hash to the same slot: '%s' cannot be split across slots "
-                          "inside MULTI. Give the keys a common hash tag.",
-                          cmd->name);
-        return false;
+    case KW_PLAN_SPLIT: return try_cross_slot(session, cmd, error);
     default: break;
     }
     kw_str_resp_error(error, "ERR '%s' is not supported through Keyway inside MULTI", cmd->name);
@@ -153,10 +146,7 @@ static bool slot_of_copy(struct kw_session *session, const struct kw_arg *argv, 
     if (!kw_copy_as_script(session, argv, argc, call, slots, exec_error)) return true;
     session->transaction->spans_databases = true;
     *slot = (int)slots[0];
-    if (slots[0] == slots[1] || try_cross_slot(session, kw_command_lookup("eval", 4), error)) return true;
-    if (!error->len)
-        kw_str_resp_error(error, "CROSSSLOT Inside MULTI, MOVE and COPY to another database require 'cross-slot yes'");
-    return false;
+    return slots[0] == slots[1] || try_cross_slot(session, kw_command_lookup("eval", 4), error);
 }
 
 static void append_frame(struct kw_str *to, const struct kw_call *call) {
@@ -264,23 +254,15 @@ static bool queue(const struct kw_call *call) {
     int slot = -1;
     struct kw_str exec_error = {0}, copy = {0};
     bool selects = cmd->serving->handler == KW_HANDLER_select;
-    bool non_atomic = selects || (kw_cross_slot_is_on(session) && kw_non_atomic_supports(cmd));
+    bool non_atomic = selects || kw_non_atomic_supports(cmd);
     bool copies = kw_copy_leaves_database(session, cmd, call->argv, call->argc);
     const struct kw_command *sent = copies ? kw_command_lookup("eval", 4) : cmd;
     bool ok = copies ? slot_of_copy(session, call->argv, call->argc, &slot, &copy, &exec_error, &reply)
                      : non_atomic || kw_cluster_rejects(session, cmd, &exec_error) || slot_of(call, &slot, &reply);
     if (ok && !non_atomic && txn->non_atomic) ok = kw_non_atomic_check_order(txn->non_atomic, cmd, &reply);
     bool crosses = slot >= 0 && txn->slot >= 0 && slot != txn->slot;
-    if (ok && !non_atomic && (crosses || txn->cross_slot || kw_watch_spans_slots(&session->pipeline)) &&
-        (try_cross_slot(session, sent, &reply) || reply.len)) {
-        ok = reply.len == 0;
-    } else if (ok && crosses) {
-        kw_str_resp_error(&reply,
-                          "CROSSSLOT Keys in transaction don't hash to the same slot: '%s' uses slot %d, but the keys "
-                          "watched or queued earlier are in slot %d. Give the keys a common hash tag.",
-                          cmd->name, slot, txn->slot);
-        ok = false;
-    }
+    if (ok && !non_atomic && (crosses || txn->cross_slot || kw_watch_spans_slots(&session->pipeline)))
+        ok = try_cross_slot(session, sent, &reply);
     bool noop_select = selects && is_current_database(session, &call->argv[1]);
     if (noop_select && kw_transaction_is_fenced(session)) {
         queue_noop_select(txn);
@@ -292,7 +274,7 @@ static bool queue(const struct kw_call *call) {
         if (selects) queue_select(session, &call->argv[1]);
         kw_str_resp_simple(&reply, "QUEUED");
     } else if (ok) {
-        if (!txn->cross_slot_error.len) (void)kw_cross_slot_accepts(session, sent, &txn->cross_slot_error);
+        if (!txn->cross_slot_error.len) (void)kw_cross_slot_accepts(sent, &txn->cross_slot_error);
         if (session->pipeline.database) txn->mapped_database = session->pipeline.database;
         record_call(txn, call, slot);
         if (!txn->dirty && exec_error.len) append_error(&txn->frames, &exec_error);

@@ -373,7 +373,6 @@ static struct kw_script_plan plan_call(const struct kw_call *call, const struct 
         .needs_keys = session->pipeline.tracking ||
                       (worker->serves_locks && kw_emulation_applies(session, call->cmd, argv, call->argc)),
         .is_standalone = worker->topology && worker->topology->standalone,
-        .cross_slot = kw_cross_slot_is_on(session),
         .may_exist = is_function ? !worker->scripts.registry->functions_us
                                  : script && !script->is_absent && worker->server->meta_sync,
         .has_module = kw_worker_has_module(worker),
@@ -389,7 +388,7 @@ static uint64_t functions_max_age_us(struct kw_session *session, const struct kw
     bool is_built_in = kw_library_has(&argv[1]);
     if (plan->is_replaced || plan->may_leave_slot || (plan->names && !is_built_in) || kw_transaction_is_fenced(session))
         return FUNCTIONS_US;
-    if (kw_cross_slot_is_on(session) && !(ns && kw_namespace_is_single_slot(ns))) {
+    if (!(ns && kw_namespace_is_single_slot(ns))) {
         struct kw_plan keys;
         kw_planner_plan(session->worker->planner, cmd, argv, argc, &keys);
         if (session->transaction || keys.cross_slot) return FUNCTIONS_US;

@@ -74,13 +74,6 @@ static bool add_sample(struct kw_server *server, struct kw_sample sample, const 
     return sample.queue.library != 0;
 }
 
-void kw_advice_record_rejected(struct kw_worker *worker, const struct kw_arg *argv, const struct kw_plan *plan) {
-    struct names names;
-    names.count = 0;
-    for (unsigned i = 0; i < plan->key_count; i++) add_name(&names, argv[plan->keys[i]]);
-    (void)add_sample(worker->server, (struct kw_sample){.weight = 1}, &names);
-}
-
 /* ---- Results. The caller of these two functions holds the lock. */
 
 static void evaluate_locally(struct kw_server *server, int resp, struct kw_str *out) {

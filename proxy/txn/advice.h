@@ -14,9 +14,6 @@ struct kw_plan;
 struct kw_advice *kw_advice_new(void);
 void kw_advice_free(struct kw_advice *advice);
 
-/* Records a command that was rejected because its keys are in different slots. */
-void kw_advice_record_rejected(struct kw_worker *worker, const struct kw_arg *argv, const struct kw_plan *plan);
-
 /* Call this on every tick of every worker. */
 void kw_advice_tick(struct kw_worker *worker);
 

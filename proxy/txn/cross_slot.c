@@ -27,7 +27,6 @@
 #include "proxy/request/watch.h"
 #include "proxy/session/call.h"
 #include "proxy/settings.h"
-#include "proxy/txn/advice.h"
 #include "proxy/txn/blocking_wait.h"
 #include "proxy/txn/engine.h"
 #include "proxy/upstream/key_locks.h"
@@ -35,10 +34,6 @@
 #include "proxy/upstream/watch_set.h"
 
 enum { WRAPPED_REQUEST_ARG = 4 }; /* in the call of a wrapped script */
-
-bool kw_cross_slot_is_on(const struct kw_session *session) {
-    return kw_server_limits(session->worker->server)->cross_slot;
-}
 
 static bool is_script(const struct kw_command *cmd) {
     return kw_name_rule_runs_script(kw_name_rule(cmd));
@@ -49,9 +44,8 @@ static bool is_no_op(const struct kw_command *cmd) {
     return cmd->traits & KW_TRAIT_MULTI_NODE && cmd->flags & KW_CMD_NOSCRIPT;
 }
 
-bool kw_cross_slot_accepts(const struct kw_session *session, const struct kw_command *cmd, struct kw_str *error) {
+bool kw_cross_slot_accepts(const struct kw_command *cmd, struct kw_str *error) {
     bool blocks = cmd->serving->how == KW_SERVE_BLOCKING;
-    if (!kw_cross_slot_is_on(session)) return false;
     if (is_script(cmd) || is_no_op(cmd) || (kw_client_user_allows(cmd) && (blocks || !(cmd->flags & KW_CMD_NOSCRIPT))))
         return true;
     kw_str_resp_error(error,
@@ -67,7 +61,7 @@ bool kw_cross_slot_accepts(const struct kw_session *session, const struct kw_com
 bool kw_cross_slot_awaits_probe(struct kw_session *session) {
     const struct kw_worker *worker = session->worker;
     bool is_known = worker->links.module != KW_MODULE_UNKNOWN || worker->server->may_lock;
-    if (is_known || session->has_probed || !kw_cross_slot_is_on(session)) return false;
+    if (is_known || session->has_probed) return false;
     session->has_probed = true;
     kw_command_send_silent(session, -1, "PING", NULL, 0);
     return session->pipeline.wait_idle = session->pipeline.queue_head != NULL;
@@ -78,8 +72,7 @@ bool kw_cross_slot_may_leave_slot(const struct kw_call *call) {
     const struct kw_worker *worker = session->worker;
     const struct kw_namespace *ns = kw_namespace_get(session->pipeline.ns);
     if (call->script) return call->plan.may_leave_slot && kw_script_numkeys_is_valid(&call->argv[2], call->argc);
-    if (!kw_cross_slot_is_on(session) || (worker->topology ? worker->topology->standalone : !worker->server->meta_sync))
-        return false;
+    if (worker->topology ? worker->topology->standalone : !worker->server->meta_sync) return false;
     if (kw_command_has_sort_patterns(call->cmd, call->argv, call->argc)) return true;
     /* Where the proxy maps the names that it computes, a SORT with patterns has been rewritten as a script. */
     size_t at = ns && is_script(call->cmd) && !kw_namespace_is_single_slot(ns)
@@ -341,9 +334,8 @@ bool kw_cross_slot_record_watch(struct kw_session *session, const struct kw_arg 
                                 const struct kw_plan *plan) {
     const struct kw_pipeline *pipeline = &session->pipeline;
     if (plan->cross_slot || kw_watch_spans_slots(pipeline) ||
-        (kw_watch_is_active(pipeline) && kw_watch_slot(pipeline) != plan->slot)) {
-        return kw_cross_slot_is_on(session);
-    }
+        (kw_watch_is_active(pipeline) && kw_watch_slot(pipeline) != plan->slot))
+        return true;
     remember_watched(session, argv, argc);
     return false;
 }
@@ -367,7 +359,7 @@ static void add_keys_of_commands(struct kw_txn_program *set, const struct kw_str
  */
 void kw_cross_slot_await_watched(struct kw_session *session, const struct kw_str *frames) {
     const struct kw_str *watched = &session->pipeline.cold->watched;
-    if (!kw_cross_slot_is_on(session) || !kw_txn_engine_can_lock(session->worker) || watched->len == 0) return;
+    if (!kw_txn_engine_can_lock(session->worker) || watched->len == 0) return;
     struct kw_txn_program used = {0};
     struct kw_str unused = {0};
     size_t count = 0;
@@ -456,12 +448,11 @@ bool kw_cross_slot_run_or_reject(const struct kw_call *call, const struct kw_pla
     kw_str_clear(&worker->scratch);
     if (kw_cluster_rejects(session, cmd, &worker->scratch)) {
         /* The error is already in worker->scratch. */
-    } else if (plan->kind == KW_PLAN_SPLIT || (plan->cross_slot && kw_cross_slot_is_on(session))) {
-        if (kw_cross_slot_accepts(session, cmd, &worker->scratch)) return run_when_idle(call, begin_any);
+    } else if (plan->kind == KW_PLAN_SPLIT || plan->cross_slot) {
+        if (kw_cross_slot_accepts(cmd, &worker->scratch)) return run_when_idle(call, begin_any);
     } else {
         kw_names_clean(session->pipeline.ns, plan->error, &worker->scratch);
     }
-    if (plan->cross_slot) kw_advice_record_rejected(worker, call->argv, plan);
     kw_command_reject(session, cmd, &worker->scratch);
     return true;
 }

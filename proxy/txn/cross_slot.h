@@ -1,5 +1,5 @@
 /*
- * Turns a client's commands into cross-slot transactions (proxy/txn/engine.h) when `cross-slot` is on. Functions that
+ * Turns a client's commands into cross-slot transactions (proxy/txn/engine.h). Functions that
  * start a transaction require the client's earlier requests to be complete, and hold back later ones. Call them on the
  * worker's thread.
  */
@@ -18,8 +18,6 @@ struct kw_plan;
 struct kw_request;
 struct kw_session;
 
-bool kw_cross_slot_is_on(const struct kw_session *session);
-
 /*
  * Call before planning a script that may use undeclared keys. Its plan depends on the topology, and on whether the
  * nodes have the module. Returns true if those are not known yet, and the command must be retried when the pipeline is
@@ -28,7 +26,7 @@ bool kw_cross_slot_is_on(const struct kw_session *session);
 bool kw_cross_slot_awaits_probe(struct kw_session *session);
 
 /*
- * Returns true if the setting is on and the current command's declared keys are in at most one slot, but it may use
+ * Returns true if the current command's declared keys are in at most one slot, but it may use
  * others: SORT with patterns, or a script whose plan says so.
  */
 bool kw_cross_slot_may_leave_slot(const struct kw_call *call);
@@ -44,8 +42,8 @@ bool kw_cross_slot_run_or_reject(const struct kw_call *call, const struct kw_pla
  */
 bool kw_cross_slot_resume_script(struct kw_request *req, const char *error, size_t len);
 
-/* Returns true if the command can be part of a transaction. Otherwise, writes the error, unless the setting is off. */
-bool kw_cross_slot_accepts(const struct kw_session *session, const struct kw_command *cmd, struct kw_str *error);
+/* Returns true if the command can be part of a transaction. Otherwise, writes the error. */
+bool kw_cross_slot_accepts(const struct kw_command *cmd, struct kw_str *error);
 
 /* Starts MOVE or COPY as the script call from kw_copy_as_script(). `cross-slot-max-bytes` does not apply. */
 void kw_cross_slot_run_copy(struct kw_session *session, const struct kw_command *cmd, const struct kw_arg *argv,

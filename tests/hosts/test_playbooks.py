@@ -107,16 +107,6 @@ def interrupted():
     assert "healthy" in play("status.yml")[1]
 
 
-def remove_and_add_module():
-    assert redis("KEYWAY", "CONFIG", "SET", "cross-slot", "no") == "OK"
-    wait_for(lambda: status().get("cross_slot_writes") is False, "cross-slot writes to be disabled")
-    play("site.yml", "-e", "redis_keyway_module=false")
-    assert not any(module_mappings(hosts.Host("h%d" % (n + 1))) for n in range(FIRST))
-    assert redis("KEYWAY", "CONFIG", "DEL", "cross-slot") == "1"
-    play("rolling_upgrade.yml")
-    wait_for(lambda: status().get("cross_slot_writes"), "cross-slot writes")
-
-
 def module_mappings(host):
     """Returns the names under which the host's Redis process has mapped the module."""
     maps = hosts.text_of(*host.inside("sh", "-c", "cat /proc/$(systemctl show --property MainPID --value redis-server)/maps"))
@@ -307,7 +297,6 @@ STEPS = [
     step("every_port_requires_a_password", scan_ports),
     step("bad_settings_change_nothing", under_load(bad_settings, stay_connected=True)),
     step("interrupted_run_resumes", interrupted, slow=True),
-    step("remove_and_add_module", under_load(remove_and_add_module), slow=True),
     step("add_shard_and_proxy", under_load(add_shard)),
     step("host_crash_and_reboot", under_load(crash_host, sudden=True)),
     step("metadata_host_partitioned", under_load(partition_host, sudden=True), slow=True),

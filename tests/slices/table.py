@@ -86,7 +86,7 @@ add("chaos-steps", "A fault after each step of a migration", MIGRATION, f"./dev 
 
 add("packages", "The Debian packages and the main playbooks", [*ANSIBLE, "docs/deploy/systemd.md"], "./dev test packaged -m 'packages and not slow'")
 add_steps("playbooks", "The other playbooks on six hosts", PLAYBOOKS,
-          "check_mode second_run interrupted remove_and_add_module",
+          "check_mode second_run interrupted",
           "add_shard partitioned failover_drill virtual_ip",
           "backup restore import_standalone attach_running",
           "backup rotate_credentials enable_tls")  # fmt: skip

@@ -1313,12 +1313,6 @@ class ProxyTest(unittest.TestCase):
         self.addCleanup(c.close)
         return c
 
-    def single_slot_client(self):
-        """Returns a connection to a new proxy with cross-slot execution disabled."""
-        c = self.start_proxy({**self.DIRECTIVES, "cluster-port": 0, "cross-slot": "no"}).client()
-        self.addCleanup(c.close)
-        return c
-
     def start_proxy(self, directives=None, nodes=None, **kw):
         """Starts a proxy for this test only. The test fails unless the proxy shuts down cleanly."""
         proxy = Proxy(nodes if nodes is not None else self.cluster, directives, **kw)

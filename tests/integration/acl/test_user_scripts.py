@@ -279,7 +279,7 @@ class AcrossSlots(UserScriptsTest):
     def test_cross_slot_scripts(self):
         meta = self.enterContext(MetaCluster(1, {"move-together-for": 0, **LONG_TIMEOUTS}))
         meta.attach(self.cluster)
-        proxy = self.start_proxy({"meta-nodes": meta.addresses(), "meta-secret": SECRET, "workers": 1, "cross-slot": "yes"})
+        proxy = self.start_proxy({"meta-nodes": meta.addresses(), "meta-secret": SECRET, "workers": 1})
         with proxy.client() as client:
             harness.wait_until(lambda: "default" in str(client("ACL", "DELUSER", "default")), 30, "the users to be read")
             harness.wait_until(lambda: client("SMOVE", "{a}x", "{b}x", "x") == 0, 30, "cross-slot writes")

@@ -415,7 +415,7 @@ class SharedUsers(UsersTest):
         super().setUp()
 
     def new_proxy(self, more=None, **kw):
-        settings = {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "workers": 2, "lock-prefix": "lock:", "cross-slot": "yes"}
+        settings = {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "workers": 2, "lock-prefix": "lock:"}
         proxy = self.start_proxy({**settings, **(more or {})}, **kw)
         if self.meta.running():  # on a slow host, the proxy may start before it reaches the service
             c = self.connect(proxy)

@@ -82,7 +82,7 @@ class LatchTest(CliTest):
 
 class Latch(LatchTest):
     @pytest.mark.core
-    def test_follows_modules_setting_and_attachment(self):
+    def test_follows_modules_and_attachment(self):
         first, second = self.start(2, 0, module=False)
         proxy = self.start_proxy()
         self.wait_proxy(proxy, "disabled")
@@ -98,12 +98,6 @@ class Latch(LatchTest):
         self.assertNotIn("module", self.cli("doctor", "--json").stdout)
         self.assertEqual(self.metric("keyway_meta_cross_slot_writes_enabled"), 1)
         self.wait_proxy(self.start_proxy(), "enabled")
-
-        with proxy.client() as client:
-            client.ok("KEYWAY", "CONFIG", "SET", "cross-slot", "no")
-            self.wait_proxy(proxy, "disabled")
-            client.ok("KEYWAY", "CONFIG", "DEL", "cross-slot")
-            self.wait_proxy(proxy, "enabled")
 
         self.assertSuccess(self.cli("detach", "--yes"))
         self.wait_proxy(proxy, "disabled")

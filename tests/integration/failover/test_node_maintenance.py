@@ -65,7 +65,7 @@ class MaintenanceTest(CliTest):
         wait_until(lambda: all(settings(node, MANAGED) == MANAGED for node in self.cluster.nodes), 30, "the managed settings")
 
     def start_proxy(self):
-        proxy = harness.Proxy(None, {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET, "cross-slot": "yes"})
+        proxy = harness.Proxy(None, {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET})
         self.addCleanup(proxy.stop)
         client = proxy.client()
         self.addCleanup(client.close)

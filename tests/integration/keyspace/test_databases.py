@@ -448,12 +448,9 @@ class Spread(harness.ProxyTest):
         self.assertGreater(min(counts), 0)
         self.assertEqual(self.c("SUNION", "{a}1", "{a}2"), [])
         self.assertEqual(self.c("SUNION", "one", "two"), [])
-        single_slot = self.single_slot_client()
-        single_slot.ok("SELECT", 1)
-        error = single_slot("SUNION", "one", "two")
+        error = self.c("RENAME", self.cluster.key(0), self.cluster.key(1))
         self.assertError(error, "CROSSSLOT")
         self.assertNotIn("db1h", error.text)
-        self.assertError(single_slot.pipeline([("MULTI",), ("SUNION", "one", "two")])[-1], "CROSSSLOT")
 
     def test_randomkey_in_a_sparse_database(self):
         """The nodes have too many keys to count, and a sample misses the only key of database 1."""

@@ -58,7 +58,7 @@ class Families(harness.ProxyTest):
         self.assertEqual(c("MGET", *names), names)
         self.assertEqual(c("EXISTS", *names), len(names))
         self.assertEqual(c("DEL", *names), len(names))
-        self.assertError(self.single_slot_client()("RENAME", "limiter:1:c", "limiter:2:c"), "CROSSSLOT")
+        self.assertError(c("RENAME", "limiter:1:c", "limiter:3:c"), "CROSSSLOT")  # on different shards
 
     def test_large_values(self):
         c = self.c

@@ -111,7 +111,6 @@ class Tokens(FencedTest):
             "call('RENAME', foreign, record)",
         ]
         node = self.cluster.owner(slot_of("k"))
-        unchecked = self.client(self.start_proxy({"cross-slot": "no"}))  # the cross-slot runtime would reject these names
         for n, overwrite in enumerate(overwrites):
             with self.subTest(overwrite):
                 node("FLUSHALL")
@@ -125,7 +124,8 @@ class Tokens(FencedTest):
                 current = self.acquire("second")
                 self.c.ok(*current, "SET", "k", 1)
                 name = record.removeprefix(b"keyway:")
-                unchecked.ok("EVAL", prelude + overwrite, 1, "{k}scratch", name, name + b"-foreign", *older, token)
+                # The proxy would reject these names.
+                node("EVAL", prelude + overwrite, 1, "{k}scratch", name, name + b"-foreign", *older, token)
                 self.assertError(self.c("FENCED", self.lock, token, "INCR", "k"), "STALETOKEN")
                 self.assertEqual(self.c(*current, "INCR", "k"), 2)
 
@@ -344,29 +344,28 @@ class WithAndWithoutCrossSlot(FencedTest):
         _, fence = self.stale_and_current()
         node, record = self.record()
         before = node("GET", record)
-        for cross_slot in ("no", "yes"):
-            c = self.client(self.start_proxy({"cross-slot": cross_slot}))
-            c.ok("SET", "k", 1)
-            for name in (record, b"keyway:{k}l"):
-                commands = [
-                    ("GET", name), ("SET", name, LARGE), ("DEL", "other", name), ("MSET", "other", 1, name, LARGE),
-                    ("RENAME", "k", name), ("COPY", "k", name), ("SORT", "k", "STORE", name), ("SORT", "k", "BY", name + b"*"),
-                    ("SORT_RO", "k", "GET", name + b"*"),
-                    ("GEORADIUS", "k", 0, 0, 1, "m", "STORE", name), ("OBJECT", "ENCODING", name),
-                    ("EVAL", "return 1", 1, name), ("BLPOP", name, 1), (*fence, "SET", name, 1),
-                ]  # fmt: skip
-                for command in commands:
-                    self.assertRegex(str(c(*command)), "reserved for Keyway|^CROSSSLOT", command[0])
-                    self.assertError(c.pipeline([("MULTI",), command, ("EXEC",)])[-1], "EXECABORT")
-                for command in (("SET", name, 1), ("WATCH", name), ("MOVE", name, 1), ("COPY", name, "k", "DB", 1)):
-                    self.assertError(c(*command), RESERVED)
-            self.assertEqual((c("KEYS", "*"), c("RANDOMKEY")), ([b"k"], b"k"))
-            c.ok("SELECT", 1)
-            self.assertError(c("COPY", "k", record, "DB", 0), RESERVED)
+        c = self.client(self.start_proxy({}))
+        c.ok("SET", "k", 1)
+        for name in (record, b"keyway:{k}l"):
+            commands = [
+                ("GET", name), ("SET", name, LARGE), ("DEL", "other", name), ("MSET", "other", 1, name, LARGE),
+                ("RENAME", "k", name), ("COPY", "k", name), ("SORT", "k", "STORE", name), ("SORT", "k", "BY", name + b"*"),
+                ("SORT_RO", "k", "GET", name + b"*"),
+                ("GEORADIUS", "k", 0, 0, 1, "m", "STORE", name), ("OBJECT", "ENCODING", name),
+                ("EVAL", "return 1", 1, name), ("BLPOP", name, 1), (*fence, "SET", name, 1),
+            ]  # fmt: skip
+            for command in commands:
+                self.assertRegex(str(c(*command)), "reserved for Keyway|^CROSSSLOT", command[0])
+                self.assertError(c.pipeline([("MULTI",), command, ("EXEC",)])[-1], "EXECABORT")
+            for command in (("SET", name, 1), ("WATCH", name), ("MOVE", name, 1), ("COPY", name, "k", "DB", 1)):
+                self.assertError(c(*command), RESERVED)
+        self.assertEqual((c("KEYS", "*"), c("RANDOMKEY")), ([b"k"], b"k"))
+        c.ok("SELECT", 1)
+        self.assertError(c("COPY", "k", record, "DB", 0), RESERVED)
         self.assertEqual(node("GET", record), before)
 
     def test_a_fenced_transaction_never_spans_slots(self):
-        c, fence = self.client(self.start_proxy({"cross-slot": "yes"})), self.acquire("a")
+        c, fence = self.client(self.start_proxy({})), self.acquire("a")
         for command in (("SET", "other", 1), ("MSET", "a", 1, "b", 2), ("DBSIZE",)):
             replies = c.pipeline([("MULTI",), (*fence, "INCR", "k"), command, ("EXEC",)])
             self.assertEqual(replies[1:3], [b"QUEUED"] * 2)

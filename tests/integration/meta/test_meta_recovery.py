@@ -104,7 +104,7 @@ class Proxies(RecoveryTest):
         wait_until(lambda: b"nofailover" in self.shard("CLUSTER", "NODES"), 30, "the service to manage the node")
 
     def new_proxy(self, directives=None, seeds=True, wait=True):
-        settings = {"meta-nodes": self.node.addr, "meta-secret": SECRET, "workers": 1, "lock-prefix": "lock:", "cross-slot": "yes"}
+        settings = {"meta-nodes": self.node.addr, "meta-secret": SECRET, "workers": 1, "lock-prefix": "lock:"}
         proxy = harness.Proxy(self.cluster if seeds else None, {**settings, **(directives or {})}, wait=wait)
         self.addCleanup(proxy.stop)
         return proxy

@@ -170,8 +170,7 @@ class Partition(ReturnTest):
         self.relay.isolate(self.follower.id)
         change("SCRIPT", "FLUSH")
         change("KEYWAY", "CONFIG", "SET", "durable", 1)
-        change("KEYWAY", "CONFIG", "SET", "cross-slot", "no")
-        wait_until(lambda: state() == (b"1", "disabled"), 30, "the settings to be applied")
+        wait_until(lambda: state() == (b"1", "enabled"), 30, "the settings to be applied")
         sha = c.ok("SCRIPT", "LOAD", "return 1")
         cluster.nodes[0]("SCRIPT", "FLUSH")  # now only the proxy can provide it
         for node in others:
@@ -179,12 +178,12 @@ class Partition(ReturnTest):
         wait_until(lambda: "meta_link:up\r\nmeta_node:" + self.follower.addr in c.ok("INFO", "everything").decode(), 30, "the follower")
         for _ in range(2):  # the first reply follows the pushes, and the second one the reads that they cause
             change("KEYWAY", "STATUS")
-        self.assertEqual((*state(), c("SCRIPT", "EXISTS", sha)), (b"1", "disabled", [1]))
+        self.assertEqual((*state(), c("SCRIPT", "EXISTS", sha)), (b"1", "enabled", [1]))
 
         self.relay.cut()
         for node in others:
             node.start()
-        change("KEYWAY", "CONFIG", "DEL", "durable", "cross-slot")
+        change("KEYWAY", "CONFIG", "DEL", "durable")
         wait_until(lambda: state() == (b"0", "enabled"), 30, "the settings to be removed")
 
     def test_connections_to_a_healthy_leader_are_reset(self):

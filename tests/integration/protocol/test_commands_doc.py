@@ -86,9 +86,10 @@ class RowsOnValkey(Rows, harness.ProxyTest):
 
 
 class Differences(harness.ProxyTest):
-    """Checks the general differences that docs/reference/limitations.md lists for 'cross-slot no'."""
+    """Checks the general differences that docs/reference/limitations.md lists for nodes without the module."""
 
-    DIRECTIVES = {"workers": 2, "cross-slot": "no"}
+    DIRECTIVES = {"workers": 2}
+    MODULE = False
 
     def test_databases(self):
         """test_databases.py covers the rest."""
@@ -96,21 +97,19 @@ class Differences(harness.ProxyTest):
         self.assertError(c("SWAPDB", 0, 1), "ERR")
         self.assertEqual(c.pipeline([("MULTI",), ("SELECT", 1), ("SET", "a", 1), ("EXEC",)])[-1], [b"OK", b"OK"])
         for commands in ([("GET", "a"), ("SELECT", 2), ("GET", "a")], [("MOVE", "a", 2)]):
-            self.assertError(c.pipeline([("MULTI",), *commands])[-1], "CROSSSLOT")
-            c.ok("DISCARD")
+            self.assertError(c.pipeline([("MULTI",), *commands, ("EXEC",)])[-1], "CROSSSLOT")
         self.assertEqual(c("GETDEL", "a"), b"1")
 
     def test_sort(self):
         c = self.client()
         c.ok("RPUSH", "{t}l", 2, 1)
         for name in ("SORT", "SORT_RO"):
-            self.assertError(c(name, "{t}l", "BY", "{t}w_*"), "ERR BY option of SORT denied in")
-            self.assertError(c(name, "{t}l", "GET", "#"), "ERR GET option of SORT denied in")
+            self.assertError(c(name, "{t}l", "BY", "{t}w_*"), "CROSSSLOT")
+            self.assertError(c(name, "{t}l", "GET", "#"), "CROSSSLOT")
             self.assertEqual(c(name, "{t}l", "BY", "nosort"), [b"2", b"1"])
 
     def test_inside_multi(self):
-        unsupported = ["SUBSCRIBE x", "AUTH x", "HELLO 2", "CLIENT ID", "CONFIG GET port", "COMMAND COUNT", "INFO"]
-        unsupported += ["SCAN 0", "DBSIZE", "FLUSHALL", "SCRIPT LOAD x", "WAIT 0 0"]
+        unsupported = ["SUBSCRIBE x", "CLIENT REPLY ON", "CLIENT CACHING YES", "MONITOR"]
         for command in unsupported:
             with self.subTest(command):
                 c = self.client()

@@ -324,7 +324,7 @@ class NoSlotMapYet(harness.ProxyTest):
                  "FCALL early 1 " + keys[0], "SUNION %s %s" % tuple(keys), "MOVE %s 1" % keys[0], "CLIENT REPLY SKIP; DBSIZE; ECHO x"]
         seed.freeze()
         try:
-            proxy = self.start_proxy({"request-timeout": 600000, "workers": 1, "cross-slot": "yes"}, nodes=[seed.addr])
+            proxy = self.start_proxy({"request-timeout": 600000, "workers": 1}, nodes=[seed.addr])
             clients = {line: proxy.client() for line in lines}
             for line, c in clients.items():
                 self.addCleanup(c.close)

@@ -60,16 +60,6 @@ class Rules(unittest.TestCase):
         self.compare(3)
 
 
-# Forms of supported commands that are rejected with 'cross-slot' off: (call, error prefix, reason).
-REJECTED_FORMS = [
-    (["SORT", "{t}a", "BY", "{t}w_*"], "ERR BY option of SORT denied in Cluster mode", "the nodes run in cluster mode"),
-    (["SORT", "{t}a", "GET", "{t}w_*"], "ERR GET option of SORT denied in Cluster mode", "the nodes run in cluster mode"),
-    (["SORT_RO", "{t}a", "BY", "{t}w_*"], "ERR BY option of SORT denied in Cluster mode", "the nodes run in cluster mode"),
-    (["RENAME", "{one}a", "{two}a"], "CROSSSLOT", "two slots, one command"),
-    (["SMOVE", "{one}a", "{two}a", "m"], "CROSSSLOT", "two slots, one command"),
-    (["EVAL", "return redis.call('MGET', unpack(KEYS))", 2, "{one}a", "{two}a"], "CROSSSLOT", "two slots, one script"),
-]
-
 # The read-only CLUSTER subcommands and their arguments. The others change the topology and are rejected.
 CLUSTER_READS = {
     "cluster|countkeysinslot": [0],
@@ -143,10 +133,6 @@ class EveryCommand(harness.ProxyTest):
             argv = args + ["x"] * (abs(spec.arity) - len(args))
             with self.subTest(argv=argv):
                 self.assertError(c(*argv), "ERR '%s' is not supported through Keyway" % name)
-        single_slot = self.single_slot_client()
-        for argv, error, why in REJECTED_FORMS:
-            with self.subTest(argv=argv, why=why):
-                self.assertError(single_slot(*argv), error)
         self.assertEqual(c("PING"), b"PONG")
 
     def test_full_scans_match(self):

@@ -476,7 +476,7 @@ class Keyspace(ClusterWideTest):
         payload = self.c[2].ok("DUMP", "{t}a")
         self.assert_same_replies(["RESTORE", "r", "0", payload], ["RESTORE", "r", "0", payload], ["RESTORE", "r", "0", payload, "REPLACE"])
         self.assert_same_replies(["RESTORE", "s", "0", "x" * 20], ["RESTORE", "s", "-1", payload], ["GET", "r"], ["RESTORE", "s", "0", payload, "NOSUCH"])
-        self.assertError(self.single_slot_client()("COPY", "{t}a", "{u}a"), "CROSSSLOT")
+        self.assertError(self.c[2]("COPY", self.cluster.key(0), self.cluster.key(1)), "CROSSSLOT")
 
     def test_hyperloglogs(self):
         for side in (self.c, self.j):
@@ -492,21 +492,8 @@ class Keyspace(ClusterWideTest):
         self.assert_same_replies(["SORT", "{s}l"], ["SORT", "{s}l", "DESC", "LIMIT", "0", "2"], ["SORT", "{s}w", "ALPHA"], ["SORT", "{s}w"])
         self.assert_same_replies(["SORT", "{s}l", "STORE", "{s}to"], ["LRANGE", "{s}to", "0", "-1"], ["SORT", "{s}l", "BY", "nosort"])
         self.assert_same_replies(["SORT_RO", "{s}l"], ["SORT", "{s}l", "NOSUCH"], ["SORT", "nosuch"])
-        self.assertError(self.single_slot_client()("SORT", "{s}l", "STORE", "{u}to"), "CROSSSLOT")
+        self.assertError(self.c[2]("SORT", self.cluster.key(0), "STORE", self.cluster.key(1)), "CROSSSLOT")
 
-    def test_nodes_reject_sort_patterns(self):
-        """Patterns can refer to keys in any slot. With 'cross-slot' off, the client gets the node's error."""
-        c = self.single_slot_client()
-        self.c[2].ok("RPUSH", "{s}l", "3", "1")
-        for resp in (2, 3):
-            c.ok("HELLO", resp)
-            self.assertError(c("SORT", "{s}l", "BY", "weight_*"), "ERR BY option of SORT denied in Cluster mode")
-            self.assertError(c("SORT", "{s}l", "GET", "name_*"), "ERR GET option of SORT denied in Cluster mode")
-            if harness.server_release() != "redis-7.0":
-                continue  # newer servers allow patterns that stay within the key's slot
-            self.assertError(c("SORT", "{s}l", "BY", "{s}weight_*"), "ERR BY option of SORT denied in Cluster mode")
-            self.assertError(c("SORT", "{s}l", "GET", "{s}name_*"), "ERR GET option of SORT denied in Cluster mode")
-            self.assertError(c("SORT", "{s}l", "GET", "#"), "ERR GET option of SORT denied in Cluster mode")
 
 
 class FailedShard(harness.ProxyTest):
@@ -782,8 +769,8 @@ class Command(ClusterWideTest):
 
 class InTransactions(ClusterWideTest):
     def test_unsupported_commands_abort_transaction(self):
-        c = self.single_slot_client()
-        for command in (["LATENCY", "LATEST"], ["ROLE"], ["ACL", "WHOAMI"], ["MEMORY", "STATS"], ["SCRIPT", "EXISTS", "x"]):
+        c = self.client()
+        for command in (["SUBSCRIBE", "ch"], ["MONITOR"], ["CLIENT", "REPLY", "ON"]):
             c.ok("MULTI")
             self.assertIsInstance(c(*command), ReplyError)
             self.assertError(c("EXEC"), "EXECABORT")

@@ -67,18 +67,13 @@ class ConnectionState(harness.ProxyTest):
             c.close()
 
     def test_transaction_cannot_change_state(self):
-        """With 'cross-slot' on, the proxy runs these commands itself, outside the transaction."""
-        admin = self.client()
-        admin.ok("CONFIG", "SET", "cross-slot", "no")
-        self.addCleanup(admin.ok, "CONFIG", "SET", "cross-slot", "yes")
+        """The proxy runs these commands itself, outside the transaction, or rejects them."""
 
         def transaction(c, change):
             self.assertEqual(c("MULTI"), b"OK")
             c(*change)
             c("SET", "theirs", "x")
-            reply = c("EXEC")
-            if change[0] != "SELECT":  # the proxy runs it with either setting
-                self.assertIsInstance(reply[0] if isinstance(reply, list) else reply, harness.ReplyError, change)
+            c("EXEC")
 
         self.check(transaction)
 

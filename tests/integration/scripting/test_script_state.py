@@ -72,8 +72,27 @@ class ScriptState(harness.ReferenceTest):
                 node("SCRIPT", "FLUSH")
             self.assertEqual(c("EVALSHA", sha1(text), 1, self.keys[0], "x" * size), size)
 
+    def test_scripts_cannot_call_the_module(self):
+        c = self.client()
+        for database in (0, 3):
+            c.ok("SELECT", database)
+            for text in ("return redis.call('KW.SLOTS', 0)", "return redis.call(ARGV[1], 0)"):
+                self.assertError(c("EVAL", text, 1, "k", "kw.slots"), "ERR")
+
+
+@pytest.mark.core
+class Confined(harness.ReferenceTest):
+    """Without the module, a script stays on the shard of its hash tag."""
+
+    DIRECTIVES = {"workers": 1}
+    MODULE = False
+
+    def setUp(self):
+        self.cluster.flush()
+        self.keys = [self.cluster.key(shard) for shard in range(self.PRIMARIES)]
+
     def test_a_confined_script_cannot_act_on_its_whole_node(self):
-        c, other = self.single_slot_client(), self.client()
+        c, other = self.client(), self.client()
         other.pipeline([("SELECT", 3), ("SET", "kept", 1)])
         c.pipeline([("SET", key, 1) for key in self.keys])
         c.ok("FUNCTION", "LOAD", "REPLACE", "#!lua name=any\nredis.register_function('any', function(_, args) return redis.call(unpack(args)) end)")
@@ -81,26 +100,19 @@ class ScriptState(harness.ReferenceTest):
         c.ok("ACL", "SETUSER", "limited", "on", "nopass", "~*", "+@all", "-lpush")
         for user in ("default", "limited"):
             c.ok("AUTH", user, "")
-            for args in (["FLUSHDB"], ["flushall"], ["KEYS", "*"], ["SCAN", "0"], ["DBSIZE"], ["RANDOMKEY"], ["KW.SLOTS", "0"]):
+            for args in (["FLUSHDB"], ["flushall"], ["KEYS", "*"], ["SCAN", "0"], ["DBSIZE"], ["RANDOMKEY"]):
                 text = "\nreturn redis.call(%s)" % ", ".join(map(repr, args))
-                replies = [c("EVAL", text, 0), c("EVALSHA", sha1(text), 0), c("FCALL", "any", 1, self.keys[0], *args)]
+                replies = [c("EVAL", text, 1, self.keys[2]), c("EVALSHA", sha1(text), 1, self.keys[2]), c("FCALL", "any", 1, self.keys[0], *args)]
                 replies += c.pipeline([("MULTI",), ("EVAL", text, 1, self.keys[1]), ("EXEC",)])[-1]
                 for reply in replies:
-                    self.assertError(reply, "ERR Unknown" if args[0] == "KW.SLOTS" else "ERR A script that is confined")
+                    self.assertError(reply, "ERR A script that is confined")
         self.assertEqual((c("DBSIZE"), other("GET", "kept")), (len(self.keys), b"1"))
 
     def test_the_guard_of_a_confined_script_is_invisible(self):
-        c = self.single_slot_client()
+        c = self.client()
         text = "local call = redis.call\ncall('SET', KEYS[1], 'x')\nlocal reply = call(ARGV[1], KEYS[1])\nreturn reply"
         plain = self.reference.client()
         self.addCleanup(plain.close)
         for name in ("GET", "INCR"):
-            self.assertEqual(c("EVAL", text, 1, "k", name), plain("EVAL", text, 1, "k", name))
-            self.assertEqual(c("EVALSHA", sha1(text), 1, "k", name), plain("EVAL", text, 1, "k", name))
-
-    def test_scripts_cannot_call_the_module(self):
-        for c in (self.client(), self.single_slot_client()):
-            for database in (0, 3):
-                c.ok("SELECT", database)
-                for text in ("return redis.call('KW.SLOTS', 0)", "return redis.call(ARGV[1], 0)"):
-                    self.assertError(c("EVAL", text, 1, "k", "kw.slots"), "ERR")
+            self.assertEqual(c("EVAL", text, 1, "{k}", name), plain("EVAL", text, 1, "{k}", name))
+            self.assertEqual(c("EVALSHA", sha1(text), 1, "{k}", name), plain("EVAL", text, 1, "{k}", name))

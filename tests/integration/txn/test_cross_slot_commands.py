@@ -355,8 +355,8 @@ class Commands(ComparisonTest):
         expected = {"bull:%s:*" % queue: (1, "keyway-cli families set bull:%s '{bull:%s}:*'" % (queue, queue)) for queue in "xyz"}
         self.assertEqual(rows, {**expected, "rq:*": (2, "keyway-cli families set rq '{rq}:*'"), "*": (1, "")})
         self.c.ok("KEYWAY", "ADVICE", "RESET")
-        disabled = self.start_proxy({"cross-slot": "no"})
-        with disabled.client() as c:
+        alone = self.start_proxy({})
+        with alone.client() as c:
             self.assertError(c("RPOPLPUSH", *moves[0]), "CROSSSLOT")
-        out = subprocess.check_output([harness.bin_path("keyway-cli"), "advice", "--port", str(disabled.port)], text=True)
+        out = subprocess.check_output([harness.bin_path("keyway-cli"), "advice", "--port", str(alone.port)], text=True)
         self.assertRegex(out, r"(?s)bull:x:\* \(observing\): 1 cross-slot .* 1 rejected.*keyway-cli families set bull:x '{bull:x}:\*'")

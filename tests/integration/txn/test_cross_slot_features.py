@@ -104,13 +104,12 @@ class CrossSlotFeatures(harness.ReferenceTest):
         self.addCleanup(self.client(), "ACL", "DELUSER", "ann")
         self.c.ok("KEYWAY", "FAMILY", "SET", "acct", "acct:{*}:*")
         self.addCleanup(self.client(), "KEYWAY", "FAMILY", "DEL", "acct")
-        for self.c in (self.c, self.single_slot_client()):
-            for user in ("default", "ann"):
-                self.check("AUTH", user, "pw")
-                for database, key in ((0, self.a), (0, "acct:1:x"), (2, "k"), (3, "k")):
-                    self.check("SELECT", database)
-                    self.way = (self.c.ok("CONFIG", "GET", "cross-slot"), user, database, key)
-                    yield key
+        for user in ("default", "ann"):
+            self.check("AUTH", user, "pw")
+            for database, key in ((0, self.a), (0, "acct:1:x"), (2, "k"), (3, "k")):
+                self.check("SELECT", database)
+                self.way = (user, database, key)
+                yield key
 
     def test_globals_are_read_only(self):
         names = "redis server KEYS ARGV pcall xpcall math coroutine _G load loadstring getfenv setfenv redis.call _G.redis"

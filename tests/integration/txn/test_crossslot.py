@@ -1,6 +1,4 @@
-"""With 'cross-slot' off, a multi-slot command that cannot be split fails with -CROSSSLOT. The error includes two of the
-keys, their slots, and a hash tag that would co-locate them. Single-slot scripts run on the slot's owner.
-"""
+"""The proxy alone rejects a cross-slot write with -CROSSSLOT. Single-slot scripts run on the slot's owner."""
 
 import hashlib
 
@@ -11,7 +9,7 @@ import harness
 
 @pytest.mark.core
 class CrossSlot(harness.ProxyTest):
-    DIRECTIVES = {"cross-slot": "no"}
+    MODULE = False
 
     def setUp(self):
         self.cluster.flush()
@@ -21,17 +19,14 @@ class CrossSlot(harness.ProxyTest):
     def assert_rejected(self, *command):
         reply = self.client()(*command)
         self.assertError(reply, "CROSSSLOT")
-        for arg in (self.a, self.b, str(harness.slot_of(self.a)), str(harness.slot_of(self.b)), "{"):
-            self.assertIn(arg, reply.text)
-        return reply
+        self.assertIn("hash tag", reply.text)
 
-    def test_error_includes_keys_slots_and_tag(self):
+    def test_writes_are_rejected(self):
         a, b = self.a, self.b
         for command in (
             ["SINTERSTORE", a, b, a],
             ["RENAME", a, b],
             ["RENAMENX", a, b],
-            ["SUNION", a, b],
             ["SDIFFSTORE", a, a, b],
             ["ZUNIONSTORE", a, 2, a, b],
             ["LMOVE", a, b, "LEFT", "RIGHT"],
@@ -43,19 +38,9 @@ class CrossSlot(harness.ProxyTest):
             ["PFMERGE", a, b],
             ["BITOP", "AND", a, a, b],
             ["EVAL", "return redis.call('MGET', unpack(KEYS))", 2, a, b],
-            ["EVALSHA", "f" * 40, 2, a, b],
-            ["XREAD", "STREAMS", a, b, "0", "0"],
-            ["LCS", a, b],
         ):
             with self.subTest(command=command):
                 self.assert_rejected(*command)
-
-    def test_the_suggested_tag_helps(self):
-        reply = self.assert_rejected("RENAME", self.a, self.b)
-        tag = harness.re.findall(r"\{([^{}]+)\}", reply.text)[0]
-        c = self.client()
-        c.ok("SET", "{%s}%s" % (tag, self.a), "v")
-        self.assertEqual(c("RENAME", "{%s}%s" % (tag, self.a), "{%s}%s" % (tag, self.b)), b"OK")
 
     def test_error_is_one_line_for_any_keys(self):
         c = self.client()

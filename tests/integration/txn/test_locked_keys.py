@@ -42,7 +42,7 @@ def blocked_clients(node):
 
 
 class LockTest(harness.ProxyTest):
-    DIRECTIVES = {"workers": 2, "request-timeout": NEVER_MS, "cross-slot": "no"}
+    DIRECTIVES = {"workers": 2, "request-timeout": NEVER_MS}
 
     def setUp(self):
         self.node = self.cluster.primary_of(0)

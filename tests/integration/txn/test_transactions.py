@@ -49,15 +49,10 @@ class Transactions(harness.ReferenceTest):
         self.assert_same_replies(["MULTI"], ["SET", "{a}big", value], ["STRLEN", "{a}big"], ["APPEND", "{a}big", "w" * 100000], ["EXEC"])
 
     def test_cross_slot_transaction_is_rejected_entirely(self):
-        c = self.single_slot_client()
-        self.assertEqual(c("MULTI"), b"OK")
-        self.assertEqual(c("SET", "one", "1"), b"QUEUED")
-        self.assertError(c("SET", "two", "2"), "CROSSSLOT")
-        self.assertError(c("EXEC"), "EXECABORT")
-        self.assertEqual(c("EXISTS", "one", "two"), 0)
-        c("MULTI")
-        self.assertError(c("MSET", "one", "1", "two", "2"), "CROSSSLOT")
-        self.assertEqual(c("DISCARD"), b"OK")
+        c, one, two = self.client(), self.cluster.key(0, "one"), self.cluster.key(1, "two")
+        for commands in ([("SET", one, 1), ("SET", two, 2)], [("MSET", one, 1, two, 2)]):
+            self.assertError(c.pipeline([("MULTI",), *commands, ("EXEC",)])[-1], "CROSSSLOT")
+            self.assertEqual(c("EXISTS", one, two), 0)
 
     def test_transactions_are_isolated(self):
         """Two counters always change together, so no reader may see them differ."""

@@ -97,14 +97,11 @@ class Watch(harness.ReferenceTest):
         self.assertLess(after - before, 10)
 
     def test_keys_of_two_slots(self):
-        c = self.single_slot_client()
+        c = self.client()
         a, b = self.cluster.key(0), self.cluster.key(1)
-        self.assertError(c("WATCH", a, b), "CROSSSLOT")
-        self.assertEqual(c("WATCH", a), b"OK")
-        self.assertError(c("WATCH", b), "CROSSSLOT")
-        c("MULTI")
-        self.assertError(c("SET", b, "1"), "CROSSSLOT")
-        self.assertError(c("EXEC"), "EXECABORT")
+        for watches in ([("WATCH", a, b)], [("WATCH", a), ("WATCH", b)], [("WATCH", a)]):
+            self.assertEqual(c.pipeline(watches), [b"OK"] * len(watches))
+            self.assertError(c.pipeline([("MULTI",), ("SET", b, 1), ("EXEC",)])[-1], "CROSSSLOT")
         self.assertEqual(c("WATCH", b), b"OK")
         self.assertEqual(c("UNWATCH"), b"OK")
 

@@ -131,14 +131,14 @@ DEVIATION("fenced", "Keyway command. Runs on the shard of the wrapped command's 
 DEVIATION("hscan", "After a failover or restart, the iteration starts over, so elements may repeat. In MULTI and scripts, it can miss elements instead. With `read-from`, all calls for a key use the same replica.")
 DEVIATION("sscan", "See HSCAN.")
 DEVIATION("zscan", "See HSCAN.")
-DEVIATION("sort", "GET and BY with a pattern require `cross-slot yes` or one of databases 1 to 15. BY with a constant always works.")
+DEVIATION("sort", "GET and BY with a pattern require the module or one of databases 1 to 15. BY with a constant always works.")
 DEVIATION("sort_ro", "See SORT.")
 DEVIATION("wait", "Returns the lowest count of those shards, and also waits for other clients' earlier writes. Can return `INDOUBT` although nothing was lost. Except on Redis 7.0, fails with `OOM` while a shard rejects writes. While only some shards run Redis 7.0, it can return too early.")
 
 /* ---- Strings. */
 DEVIATION("waitaof", "See WAIT.")
-DEVIATION("mget", "Not a point-in-time snapshot across slots unless `cross-slot` and `mset-atomic` are enabled.")
-DEVIATION("mset", "Not atomic across slots unless `cross-slot` and `mset-atomic` are enabled. After an error, only some keys may have been set.")
+DEVIATION("mget", "Not a point-in-time snapshot across slots unless `mset-atomic` is enabled.")
+DEVIATION("mset", "Not atomic across slots unless `mset-atomic` is enabled. After an error, only some keys may have been set.")
 
 /* ---- Blocking. */
 DEVIATION("blmove", "See BLPOP.")
@@ -167,10 +167,10 @@ DEVIATION("sunsubscribe", "See UNSUBSCRIBE.")
 
 /* ---- Transactions. */
 DEVIATION("exec", "Errors that only the node can detect, such as OOM, appear here as `EXECABORT` instead of at queue time.")
-DEVIATION("watch", "All watched keys must be in one slot unless `cross-slot` is enabled.")
+DEVIATION("watch", "Without the module, all watched keys must be in one slot.")
 
 /* ---- Scripts. */
-DEVIATION("eval", "Keys must be declared and in one slot unless `cross-slot` is enabled. If a script with a shebang may use undeclared keys, `maxmemory` and `min-replicas-to-write` apply to its writes instead of its start.")
+DEVIATION("eval", "Without the module, keys must be in one slot, and declared unless the first has a hash tag. If a script with a shebang may use undeclared keys, `maxmemory` and `min-replicas-to-write` apply to its writes instead of its start.")
 DEVIATION("eval_ro", "See EVAL.")
 DEVIATION("fcall", "See EVAL.")
 DEVIATION("fcall_ro", "See EVAL.")

@@ -227,33 +227,14 @@ static void test_reports_out_of_memory(void **state KW_UNUSED) {
     assert_true(failures >= 4);
 }
 
-static void test_crossslot_error_lists_keys_slots_and_tag(void **state KW_UNUSED) {
-    assert_rejected(
-        "RENAME foo bar",
-        "-CROSSSLOT Keys in request don't hash to the same slot: 'foo' is in slot 12182 and 'bar' is in slot "
-        "5061, so 'rename' cannot run atomically. Give both keys a common hash tag, such as {foo}.\r\n");
-    assert_rejected(
-        "SUNIONSTORE {foo}x a{foo} bar y",
-        "-CROSSSLOT Keys in request don't hash to the same slot: '{foo}x' is in slot 12182 and 'bar' is in "
-        "slot 5061, so 'sunionstore' cannot run atomically. Give both keys a common hash tag, such as {foo} "
-        "(the first key already has it).\r\n");
-    assert_int_equal(plan_line("EVAL script 2 foo bar").kind, KW_PLAN_ERROR);
-    assert_int_equal(plan_line("MSETNX foo 1 bar 2").kind, KW_PLAN_ERROR);
-    assert_int_equal(plan_line("BLPOP foo bar 0").kind, KW_PLAN_ERROR);
-}
-
-static void test_crossslot_error_is_one_short_line(void **state KW_UNUSED) {
-    char key[3000];
-    memset(key, 'k', sizeof(key));
-    key[1] = '\r';
-    key[2] = '\n';
-    struct kw_arg argv[] = {{"rename", 6}, {key, sizeof(key)}, {"bar", 3}};
-    struct kw_plan plan;
-    kw_planner_plan(planner, kw_command_lookup("rename", 6), argv, 3, &plan);
-    assert_int_equal(plan.kind, KW_PLAN_ERROR);
-    assert_memory_equal(plan.error->data, "-CROSSSLOT ", 11);
-    assert_true(plan.error->len < 600);
-    assert_int_equal(strcspn(plan.error->data, "\r\n"), plan.error->len - 2);
+static void test_marks_cross_slot_commands(void **state KW_UNUSED) {
+    static const char *const lines[] = {"RENAME foo bar", "SUNIONSTORE {foo}x a{foo} bar y", "EVAL script 2 foo bar",
+                                        "MSETNX foo 1 bar 2", "BLPOP foo bar 0"};
+    for (size_t i = 0; i < KW_ARRAY_LEN(lines); i++) {
+        struct kw_plan plan = plan_line(lines[i]);
+        assert_int_equal(plan.kind, KW_PLAN_ERROR);
+        assert_true(plan.cross_slot);
+    }
 }
 
 static void test_unsupported_commands_give_a_reason(void **state KW_UNUSED) {
@@ -484,8 +465,7 @@ int main(void) {
         cmocka_unit_test(test_ten_thousand_keys_are_each_in_one_part),
         cmocka_unit_test(test_grouping_is_linear),
         cmocka_unit_test(test_reports_out_of_memory),
-        cmocka_unit_test(test_crossslot_error_lists_keys_slots_and_tag),
-        cmocka_unit_test(test_crossslot_error_is_one_short_line),
+        cmocka_unit_test(test_marks_cross_slot_commands),
         cmocka_unit_test(test_unsupported_commands_give_a_reason),
         cmocka_unit_test(test_routes_by_slot_argument),
         cmocka_unit_test(test_serve_table_matches_command_table),

@@ -122,7 +122,7 @@ static void test_translates_names_as_cheaply_as_it_can(void **state KW_UNUSED) {
         unsigned names = PLAN(text, "a", .ns = kw_namespace_get(3), .has_module = true).names;
         if (names != scripts[i].names) fail_msg("%u for: %s", names, text);
         assert_int_equal(PLAN(text, "a", .ns = kw_namespace_get(3)).names, names == MODULE ? LUA : names);
-        assert_int_equal(PLAN(text, "a", .has_module = true, .cross_slot = i % 2).names, NONE);
+        assert_int_equal(PLAN(text, "a", .has_module = true).names, NONE);
     }
 }
 
@@ -173,27 +173,25 @@ static void test_skips_the_acl_preamble_only_with_proof(void **state KW_UNUSED) 
 }
 
 static void test_guards_the_node_unless_the_script_can_leave_it(void **state KW_UNUSED) {
-    assert_true(PLAN(NODE_WIDE, "a", .cross_slot = false).guards_node);
-    assert_true(PLAN(NODE_WIDE, "a", .cross_slot = true, .is_fenced = true).guards_node);
-    assert_true(PLAN(NODE_WIDE, "a", .cross_slot = true, .lacks_module = true).guards_node);
-    assert_false(PLAN(NODE_WIDE, "a", .cross_slot = true).is_replaced);
+    assert_true(PLAN(NODE_WIDE, "a", .is_fenced = true).guards_node);
+    assert_true(PLAN(NODE_WIDE, "a", .lacks_module = true).guards_node);
+    assert_false(PLAN(NODE_WIDE, "a", .has_module = true).is_replaced);
     assert_false(PLAN(NODE_WIDE, "a", .is_standalone = true).is_replaced);
     assert_false(PLAN(NODE_WIDE, "a", .ns = kw_namespace_get(3)).is_replaced);
-    assert_false(PLAN(UNDECLARED, "a", .cross_slot = false).is_replaced);
+    assert_false(PLAN(UNDECLARED, "a", .lacks_module = true).is_replaced);
 }
 
 static void test_lets_a_script_leave_its_slot(void **state KW_UNUSED) {
-    assert_false(PLAN(DECLARED, "a", .cross_slot = true).may_leave_slot);
-    assert_true(PLAN(UNDECLARED, "{a}", .cross_slot = true).may_leave_slot);
-    assert_false(PLAN(UNDECLARED, "{a}", .cross_slot = true, .lacks_module = true).may_leave_slot);
-    assert_false(PLAN(UNDECLARED, "a", .cross_slot = true, .ns = kw_namespace_get(3)).may_leave_slot);
-    assert_true(
-        PLAN("redis.call('spublish', 'a', 1)", "a", .cross_slot = true, .ns = kw_namespace_get(3)).may_leave_slot);
-    assert_true(PLAN(FUNCTION(UNDECLARED), "a", .cross_slot = true, .is_function = true).may_leave_slot);
-    assert_false(PLAN(FUNCTION(UNDECLARED), "{a}", .cross_slot = true, .is_function = true).may_leave_slot);
-    assert_true(PLAN(FUNCTION(NODE_WIDE), "{a}", .cross_slot = true, .is_function = true).may_leave_slot);
-    assert_true(PLAN(NULL, "{a}", .cross_slot = true, .may_exist = true).may_leave_slot);
-    assert_false(PLAN(NULL, "a", .cross_slot = true).may_leave_slot);
+    assert_false(PLAN(DECLARED, "a", .has_module = true).may_leave_slot);
+    assert_true(PLAN(UNDECLARED, "{a}", .has_module = true).may_leave_slot);
+    assert_false(PLAN(UNDECLARED, "{a}", .lacks_module = true).may_leave_slot);
+    assert_false(PLAN(UNDECLARED, "a", .ns = kw_namespace_get(3)).may_leave_slot);
+    assert_true(PLAN("redis.call('spublish', 'a', 1)", "a", .ns = kw_namespace_get(3)).may_leave_slot);
+    assert_true(PLAN(FUNCTION(UNDECLARED), "a", .is_function = true).may_leave_slot);
+    assert_false(PLAN(FUNCTION(UNDECLARED), "{a}", .is_function = true).may_leave_slot);
+    assert_true(PLAN(FUNCTION(NODE_WIDE), "{a}", .is_function = true).may_leave_slot);
+    assert_true(PLAN(NULL, "{a}", .may_exist = true).may_leave_slot);
+    assert_false(PLAN(NULL, "a", .has_module = true).may_leave_slot);
 }
 
 int main(void) {
