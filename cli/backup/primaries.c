@@ -92,20 +92,14 @@ bool kw_backup_read_record(struct kw_cli_context *cli, const char *table, const 
 
 /* ---- Slots */
 
-/* Reads a node's own slots from its reply to CLUSTER NODES. Returns false if it is migrating a slot. */
-static bool parse_slots(const redisReply *reply, struct kw_slot_set *slots) {
-    bool is_settled = kw_cli_cluster_nodes_own_slots(kw_redis_string(reply), slots);
-    if (strstr(kw_redis_error(reply, ""), "cluster support disabled") != NULL) memset(slots, 0xff, sizeof(*slots));
-    return is_settled;
-}
-
 static bool read_slots(struct kw_backup_shards *shards) {
     struct kw_slot_set missing;
     unsigned owned = 0;
     memset(&missing, 0xff, sizeof(missing));
     if (!kw_backup_ask(shards, "CLUSTER NODES")) return false;
     for (struct kw_backup_shard *shard = shards->at; shard < shards->at + shards->count; shard++) {
-        if (!parse_slots(shard->reply, &shard->slots)) return kw_backup_postpone(shards, moving);
+        if (!kw_cli_cluster_nodes_own_slots(kw_redis_string(shard->reply), &shard->slots))
+            return kw_backup_postpone(shards, moving);
         owned += kw_slot_set_count(&shard->slots);
         kw_slot_set_subtract(&missing, &shard->slots);
     }
@@ -117,7 +111,8 @@ bool kw_backup_shards_are_unchanged(struct kw_backup_shards *shards) {
     if (!kw_backup_ask(shards, "CLUSTER NODES")) return false;
     for (const struct kw_backup_shard *shard = shards->at; shard < shards->at + shards->count; shard++) {
         struct kw_slot_set slots;
-        if (!parse_slots(shard->reply, &slots) || memcmp(&slots, &shard->slots, sizeof(slots)) != 0)
+        if (!kw_cli_cluster_nodes_own_slots(kw_redis_string(shard->reply), &slots) ||
+            memcmp(&slots, &shard->slots, sizeof(slots)) != 0)
             return kw_backup_postpone(shards, moving);
     }
     return true;

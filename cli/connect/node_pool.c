@@ -182,7 +182,6 @@ static void adopt_topology(struct kw_cli_node_pool *pool, struct kw_topology *to
  * views of a large cluster only confirm the topology, and are not kept.
  */
 static void views_merge(struct kw_cli_node_pool *pool) {
-    KW_ASSERT(!pool->topology->standalone);
     redisReply **texts = kw_cli_node_pool_broadcast(pool, "CLUSTER NODES");
     struct kw_topo_view **views = (struct kw_topo_view **)kw_calloc(pool->count + 1, sizeof(*views));
     bool *disputed = kw_calloc(pool->count + 1, sizeof(*disputed));
@@ -208,15 +207,12 @@ static void views_merge(struct kw_cli_node_pool *pool) {
 
 static int discover_from_node(struct kw_cli_node_pool *pool, struct kw_cli_redis_node *node) {
     unsigned self;
-    enum kw_cli_redis_kind kind;
-    int rc = kw_cli_redis_node_kind(node, &kind);
+    int rc = kw_cli_redis_node_check(node);
     if (rc != 0) return rc;
-    if (kind == KW_CLI_REDIS_KEYWAY) return kw_cli_redis_node_reject_keyway(node);
-    struct kw_topology *topology = kind == KW_CLI_REDIS_SINGLE ? kw_topology_standalone(node->host, node->port)
-                                                               : kw_cli_redis_node_topology(node, &self, NULL);
+    struct kw_topology *topology = kw_cli_redis_node_topology(node, &self, NULL);
     if (topology == NULL) return KW_EPROTOCOL;
     adopt_topology(pool, topology);
-    if (kind == KW_CLI_REDIS_CLUSTERED) views_merge(pool);
+    views_merge(pool);
     return 0;
 }
 
@@ -246,8 +242,6 @@ static struct kw_topology *fetch_topology(const struct kw_cli_login *login, cons
     if (kw_topo_view_parse(&view, text, strlen(text), at.host) == 0 &&
         !(complete && kw_topo_view_unusable_address(view, 0)))
         topology = kw_topology_merge((const struct kw_topo_view *const *)&view, 1, NULL);
-    else if (strstr(kw_redis_error(reply, ""), "cluster support disabled") != NULL)
-        topology = kw_topology_standalone(at.host, at.port);
     kw_topo_view_free(view);
     freeReplyObject(reply);
     redisFree(link);
@@ -258,7 +252,7 @@ static bool discover_from_seed(struct kw_cli_node_pool *pool, const char *addres
     struct kw_topology *topology = fetch_topology(pool->login, address, complete);
     if (topology == NULL) return false;
     adopt_topology(pool, topology);
-    if (!topology->standalone) views_merge(pool);
+    views_merge(pool);
     return true;
 }
 

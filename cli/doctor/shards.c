@@ -88,7 +88,7 @@ static void check_replicas(struct kw_cli_doctor *doctor, unsigned shard) {
         on_other_host = on_other_host || strcmp(topology->nodes[replica].host, node->host) != 0;
         check_replica(doctor, (unsigned)replica, kw_cli_doctor_info(doctor, primary));
     }
-    if (topology->standalone || (on_other_host && node->replica_count > 0)) return;
+    if (on_other_host && node->replica_count > 0) return;
     kw_cli_doctor_add(doctor, node->replica_count == 0 ? KW_FAULT_NO_REPLICA : KW_FAULT_SAME_HOST, node->addr, NULL,
                       "keyway-cli node add HOST:PORT --replica-of %s", node->addr);
 }

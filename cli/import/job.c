@@ -255,8 +255,6 @@ bool kw_import_job_open(struct kw_import_job *job, const struct kw_import_option
     job->sources = kw_calloc(topology != NULL ? topology->node_count + 1 : 1, sizeof(*job->sources));
     if (topology == NULL)
         add_source(job, address);
-    else if (topology->standalone)
-        add_source(job, topology->nodes[0].addr);
     else
         add_primaries(job, topology);
     if (options->inspect == NULL) kw_import_state_open(job);

@@ -294,10 +294,6 @@ static json_t *to_json(const struct map *map) {
 
 static int inspect(struct map *map, const struct kw_cli_context *cli) {
     struct kw_str out = {0};
-    if (map->pool->topology->standalone) {
-        kw_report_error("This Redis server is not in cluster mode, so it has no slots.");
-        return KW_EXIT_FAILED;
-    }
     map->slots = kw_calloc(KW_SLOT_COUNT, sizeof(*map->slots));
     map->shards = kw_calloc(map->pool->shard_count + 1, sizeof(*map->shards));
     for (unsigned i = 0; i < map->pool->shard_count; i++) {

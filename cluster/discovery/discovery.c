@@ -366,7 +366,7 @@ static void describe_server(const struct kw_discovery *d, struct kw_topology *to
     const struct kw_disc_peer *lowest = NULL;
     for (unsigned i = 0; i < d->peer_count; i++) {
         const struct kw_disc_peer *peer = d->peers[i];
-        bool member = peer->id[0] ? kw_topology_find_id(topo, peer->id) >= 0 : topo->standalone;
+        bool member = peer->id[0] && kw_topology_find_id(topo, peer->id) >= 0;
         if (!member || !peer->server_version[0]) continue;
         if (!lowest || strverscmp(peer->server_version, lowest->server_version) < 0) lowest = peer;
     }
@@ -395,16 +395,6 @@ static struct kw_topology *copy_current(const struct kw_discovery *d) {
     struct kw_topology *topo = kw_topology_clone(d->current);
     for (unsigned i = 0; i < topo->node_count; i++) topo->nodes[i].reachable = false;
     mark_reachable(d, topo, false);
-    return topo;
-}
-
-/* Returns the topology of a single seed that is not in cluster mode, or NULL. */
-static struct kw_topology *build_standalone(const struct kw_discovery *d) {
-    if (d->seed_count != 1) return NULL;
-    const struct kw_disc_peer *peer = kw_disc_find_peer(d, d->seeds[0].host, d->seeds[0].port);
-    if (!peer || !peer->standalone) return NULL;
-    struct kw_topology *topo = kw_topology_standalone(peer->host, peer->port);
-    topo->nodes[0].reachable = kw_control_link_is_up(peer->link);
     return topo;
 }
 
@@ -447,7 +437,6 @@ static struct kw_topology *build_topology(struct kw_discovery *d) {
         kw_topology_unref(topo);
         topo = copy_current(d);
     }
-    if (!topo) topo = build_standalone(d);
     if (!topo) topo = copy_current(d);
     if (!topo) return NULL;
     describe_server(d, topo);
@@ -613,7 +602,7 @@ void kw_discovery_refresh_soon(struct kw_discovery *d) {
 void kw_discovery_prefer_owner(struct kw_discovery *d, unsigned slot) {
     KW_ASSERT(slot < KW_SLOT_COUNT);
     if (d->closing) return;
-    int owner = d->current && !d->current->standalone ? d->current->owner[slot] : -1;
+    int owner = d->current ? d->current->owner[slot] : -1;
     struct kw_disc_peer *peer =
         owner < 0 ? NULL : kw_disc_find_peer(d, d->current->nodes[owner].host, d->current->nodes[owner].port);
     if (peer && peer->id[0]) peer->wanted = true;

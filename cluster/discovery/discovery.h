@@ -9,7 +9,7 @@
  * topology. If no node responds, the last topology is kept, with its nodes marked unreachable.
  *
  * Connections use the addresses from CLUSTER NODES, so seed names matter only while no node responds. A seed that
- * turns out to be a keyway-proxy (possibly this one) or a Sentinel is logged and ignored.
+ * turns out to be a keyway-proxy (possibly this one), a Sentinel or a standalone server is logged and ignored.
  *
  * Runs on the event loop's thread. KW_TOPO_NODES_MAX limits the number of nodes; the control link limits reply size.
  */

@@ -23,8 +23,7 @@ struct kw_disc_peer {
     bool decided;                /* it replied or failed, so the first topology need not wait for it */
     bool polling;                /* CLUSTER NODES is in flight */
     bool identified;             /* the link is up, and INFO has shown whether it is a proxy */
-    bool ignored;                /* not a Redis node, so it is not polled */
-    bool standalone;             /* it reported that cluster mode is disabled */
+    bool ignored;                /* not a Redis Cluster node, so it is not polled */
     bool warned;                 /* the current failure was logged */
     bool mixed;                  /* its last view had unusable addresses, which was logged */
     bool wanted;                 /* its view is needed; cleared when it arrives */

@@ -75,24 +75,23 @@ static bool set_view(struct kw_disc_peer *peer, struct kw_topo_view *view) {
     return !same;
 }
 
-static bool set_standalone(struct kw_disc_peer *peer, bool standalone) {
-    bool changed = peer->standalone != standalone;
-    peer->standalone = standalone;
-    if (changed && standalone) {
-        kw_log(KW_LOG_WARNING, "Node %s:%u is not in cluster mode (cluster-enabled no). It is %s.", peer->host,
-               peer->port,
-               peer->d->seed_count == 1 ? "used as a single shard"
-                                        : "ignored, because 'cluster-nodes' also lists other nodes");
-    }
-    return changed;
+/* Ignores a peer that is not a Redis Cluster node, and logs what it is. */
+static void ignore_peer(struct kw_disc_peer *peer, const char *what) {
+    kw_log(KW_LOG_WARNING, "Ignoring %s%s:%u, which is %s, not a Redis Cluster node.%s",
+           peer->seed ? "seed node " : "node ", peer->host, peer->port, what,
+           peer->seed ? " List only Redis Cluster nodes in 'cluster-nodes'." : "");
+    peer->ignored = peer->decided = true;
+    peer->wanted = false;
+    kw_disc_peer_done(peer, true);
+    kw_disc_peer_ignored(peer);
 }
 
 /* Handles an error reply to a CLUSTER subcommand. Returns true if the topology may be affected. */
 static bool handle_error(struct kw_disc_peer *peer, const char *what, const redisReply *reply) {
     if (strstr(reply->str, "cluster support disabled")) {
         recovered(peer);
-        bool changed = set_standalone(peer, true);
-        return set_view(peer, NULL) || changed;
+        ignore_peer(peer, "a standalone server (set 'cluster-enabled yes', or move its data with `keyway-cli import`)");
+        return set_view(peer, NULL);
     }
     /* The node is alive but running a long script, so keep its view. */
     if (kw_redis_is_error(reply, "BUSY ")) return false;
@@ -124,8 +123,7 @@ static bool handle_nodes_reply(struct kw_disc_peer *peer, const redisReply *repl
             peer->host, peer->port);
     }
     recovered(peer);
-    bool changed = set_standalone(peer, false);
-    return set_view(peer, view) || changed;
+    return set_view(peer, view);
 }
 
 static void on_nodes(void *ctx, const redisReply *reply) {
@@ -138,7 +136,7 @@ static void on_nodes(void *ctx, const redisReply *reply) {
     peer->decided = true;
     if (peer->ignored) return;
     bool changed = handle_nodes_reply(peer, reply);
-    peer->wanted = !peer->view;
+    peer->wanted = !peer->view && !peer->ignored;
     if (changed && peer->view) kw_disc_follow_up(peer);
     kw_disc_peer_done(peer, changed);
 }
@@ -200,16 +198,6 @@ static bool info_field(const redisReply *info, const char *name, char *value, si
     for (size_t i = 0; i < len; i++) value[i] = (char)(at[i] < ' ' || at[i] > '~' ? '?' : at[i]);
     value[len] = '\0';
     return true;
-}
-
-/* Ignores a peer that is not a Redis node, and logs what it is. */
-static void ignore_peer(struct kw_disc_peer *peer, const char *what) {
-    kw_log(KW_LOG_WARNING, "Ignoring %s%s:%u, which is %s, not a Redis node.%s", peer->seed ? "seed node " : "node ",
-           peer->host, peer->port, what, peer->seed ? " List only Redis Cluster nodes in 'cluster-nodes'." : "");
-    peer->ignored = peer->decided = true;
-    peer->wanted = false;
-    kw_disc_peer_done(peer, true);
-    kw_disc_peer_ignored(peer);
 }
 
 static void read_server_info(struct kw_disc_peer *peer, const redisReply *reply) {

@@ -161,7 +161,7 @@ static bool node_equal(const struct kw_topo_node *a, const struct kw_topo_node *
 
 bool kw_topology_equal(const struct kw_topology *a, const struct kw_topology *b) {
     if (a == b) return true;
-    if (a->node_count != b->node_count || a->standalone != b->standalone || a->cluster_epoch != b->cluster_epoch ||
+    if (a->node_count != b->node_count || a->cluster_epoch != b->cluster_epoch ||
         a->failover_disabled != b->failover_disabled || strcmp(a->server_name, b->server_name) != 0 ||
         strcmp(a->server_version, b->server_version) != 0 ||
         memcmp(&a->profile, &b->profile, sizeof(a->profile)) != 0 ||
@@ -190,20 +190,6 @@ bool kw_topology_is_degraded(const struct kw_topology *topo) {
         if (node->slot_count > 0 && (node->failed || node->fenced || !node->reachable)) return true;
     }
     return false;
-}
-
-struct kw_topology *kw_topology_standalone(const char *host, unsigned port) {
-    struct kw_topology *topo = kw_topology_new(1);
-    struct kw_topo_node *node = &topo->nodes[0];
-
-    memset(node->id, '0', KW_TOPO_ID_LEN);
-    kw_topo_node_set_addr(node, host, port);
-    node->primary = true;
-    node->primary_index = 0;
-    topo->standalone = true;
-    memset(topo->owner, 0, sizeof(topo->owner));
-    kw_topology_index(topo);
-    return topo;
 }
 
 unsigned kw_topology_served_slots(const struct kw_topology *topo) {
@@ -323,10 +309,9 @@ static bool totals_equal(const struct kw_topology *a, const struct kw_topology *
 
 void kw_topology_log_change(const struct kw_topology *old, const struct kw_topology *fresh) {
     bool unchanged = old && totals_equal(old, fresh);
-    kw_log(unchanged ? KW_LOG_VERBOSE : KW_LOG_NOTICE, "Topology version %llu: %u shard%s, %u node%s, %u slot%s%s.",
+    kw_log(unchanged ? KW_LOG_VERBOSE : KW_LOG_NOTICE, "Topology version %llu: %u shard%s, %u node%s, %u slot%s.",
            (unsigned long long)fresh->version, fresh->primary_count, plural(fresh->primary_count), fresh->node_count,
-           plural(fresh->node_count), fresh->owned_slots, plural(fresh->owned_slots),
-           fresh->standalone ? " (standalone Redis, cluster mode disabled)" : "");
+           plural(fresh->node_count), fresh->owned_slots, plural(fresh->owned_slots));
     if (!old) return;
     log_moves(old, fresh);
     log_nodes(old, fresh);

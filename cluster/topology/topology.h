@@ -67,7 +67,6 @@ struct kw_topology {
     unsigned node_count;
     unsigned primary_count;                  /* number of shards: primaries that own at least one slot */
     unsigned owned_slots;                    /* slots that have an owner */
-    bool standalone;                         /* a single Redis without cluster mode, treated as one shard */
     bool failover_disabled;                  /* a primary has cluster-replica-no-failover, as when attached */
     char server_name[16];                    /* "redis" or "valkey"; "" if unknown */
     char server_version[32];                 /* lowest version among the nodes; "" if unknown */
@@ -123,9 +122,6 @@ bool kw_topology_equal(const struct kw_topology *a, const struct kw_topology *b)
 
 /* Returns true if any slot is unassigned, or its owner is failed, fenced or unreachable. */
 bool kw_topology_is_degraded(const struct kw_topology *topo);
-
-/* Creates the topology of a standalone Redis: one primary that owns every slot. The caller owns the reference. */
-struct kw_topology *kw_topology_standalone(const char *host, unsigned port);
 
 /* Logs the differences between two published topologies. `old` may be NULL. */
 void kw_topology_log_change(const struct kw_topology *old, const struct kw_topology *fresh);

@@ -491,7 +491,7 @@ struct kw_topology *kw_topology_merge(const struct kw_topo_view *const *views, s
     drop_foreign(m, current);
     drop_forgotten(m);
     assign_slots(m);
-    if (current && !current->standalone && !has_majority(m, current)) keep_newer_owners(m, current);
+    if (current && !has_majority(m, current)) keep_newer_owners(m, current);
     mark_owners(m);
     describe_nodes(m);
     struct kw_topology *topo = build_nodes(m);

@@ -143,7 +143,7 @@ static bool spans_slots(const struct kw_script_context *context) {
 
 /* A call whose keys share a slot gains nothing from moving them, and runs unchanged. */
 static uint64_t choose_moved_keys(const struct kw_script_context *context) {
-    if (!context->facts || context->is_built_in || context->needs_keys || context->is_standalone) return 0;
+    if (!context->facts || context->is_built_in || context->needs_keys) return 0;
     uint64_t movable = kw_script_movable_keys(context->facts, context->key_count);
     return movable && !is_single_slot(context) && spans_slots(context) ? movable : 0;
 }
@@ -156,7 +156,6 @@ static bool may_call_spublish(const struct kw_script_context *context, unsigned 
 }
 
 static bool may_leave_slot(const struct kw_script_context *context, const struct kw_script_plan *plan) {
-    if (context->is_standalone) return false;
     /* A shard channel keeps its name, so its slot is not that of the database or of a declared key. */
     if (context->ns && may_call_spublish(context, plan->flags)) return true;
     if (!(plan->flags & KW_SCRIPT_UNDECLARED_KEYS) || is_single_slot(context) || context->is_built_in) return false;
@@ -170,7 +169,7 @@ static bool may_leave_slot(const struct kw_script_context *context, const struct
 /* Returns true if the script stays on one node although its database spans several. */
 static bool is_confined(const struct kw_script_context *context) {
     bool can_leave = !context->is_fenced && !context->lacks_module;
-    return !can_leave && !is_single_slot(context) && !context->is_standalone;
+    return !can_leave && !is_single_slot(context);
 }
 
 struct kw_script_plan kw_script_plan(const struct kw_script_context *context) {

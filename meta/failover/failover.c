@@ -48,7 +48,7 @@ static void load_map(struct kw_failover *failover) {
     if (map == failover->map) return;
     remap_node_states(failover, map);
     kw_lost_writes_prune(failover->lost_writes, map);
-    bool wanted = map->node_count > 0 && !map->standalone;
+    bool wanted = map->node_count > 0;
     if (wanted && !failover->prober) {
         struct kw_prober_options options = {.auth = failover->options.auth,
                                             .down_after_ms = failover->options.down_after_ms,

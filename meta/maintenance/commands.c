@@ -67,7 +67,7 @@ static void handle_set(struct kw_api_call *call) {
         return;
     }
     if (!kw_api_require_leader(call)) return;
-    if (map->node_count == 0 || map->standalone) {
+    if (map->node_count == 0) {
         kw_str_resp_int(call->out, 0); /* CONFIG SET must keep working without a cluster */
     } else {
         write_settings(call, KW_RECORD_PUT);

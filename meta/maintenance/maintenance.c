@@ -343,7 +343,7 @@ void kw_maintenance_set_map(struct kw_maintenance *maint, const struct kw_map *m
          node = kw_maintenance_next_node(maint, node))
         node->in_map = false;
     if (!map && maint->state == KW_PROGRESS_CURRENT) maint->state = KW_PROGRESS_STALE;
-    if (map && !map->standalone) sync_nodes(maint, map);
+    if (map) sync_nodes(maint, map);
     for (struct kw_maintained_node *node = kw_maintenance_next_node(maint, NULL); node; node = next) {
         next = kw_maintenance_next_node(maint, node);
         if (!node->in_map) remove_node(node);

@@ -86,8 +86,6 @@ static bool can_start(struct kw_api_call *call, struct plan *plan) {
     plan->expect = exists ? item.version : KW_EXPECT_ABSENT;
     if (plan->map->node_count == 0) {
         why = "no cluster is attached";
-    } else if (plan->map->standalone) {
-        why = "cannot migrate slots on a standalone Redis server";
     } else if (!call->api->options.settings->failover) {
         why = "slot migration could lose keys while Redis Cluster handles failover ('failover no'). Set 'failover yes' "
               "on the metadata nodes";

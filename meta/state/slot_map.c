@@ -54,7 +54,6 @@ struct kw_map *kw_map_from_topology(const struct kw_topology *topo) {
     struct kw_map *map = kw_map_new_try(topo->node_count);
     KW_ASSERT(map);
     map->highest_epoch = topo->cluster_epoch;
-    map->standalone = topo->standalone;
     memcpy(map->owner, topo->owner, sizeof(map->owner));
     for (unsigned i = 0; i < topo->node_count; i++) {
         const struct kw_topo_node *from = &topo->nodes[i];
@@ -82,8 +81,7 @@ bool kw_map_node_equal(const struct kw_map_node *a, const struct kw_map_node *b)
 
 bool kw_map_equal(const struct kw_map *a, const struct kw_map *b) {
     if (a == b) return true;
-    if (a->node_count != b->node_count || a->standalone != b->standalone ||
-        memcmp(a->owner, b->owner, sizeof(a->owner)) != 0) {
+    if (a->node_count != b->node_count || memcmp(a->owner, b->owner, sizeof(a->owner)) != 0) {
         return false;
     }
     for (unsigned i = 0; i < a->node_count; i++) {
@@ -119,7 +117,7 @@ static bool node_valid(const struct kw_map *map, unsigned index) {
 }
 
 bool kw_map_valid(const struct kw_map *map) {
-    if (map->node_count > KW_TOPO_NODES_MAX || (map->standalone && map->node_count != 1)) return false;
+    if (map->node_count > KW_TOPO_NODES_MAX) return false;
     for (unsigned i = 0; i < map->node_count; i++) {
         if (!node_valid(map, i)) return false;
     }

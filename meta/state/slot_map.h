@@ -31,9 +31,8 @@ struct kw_map_node {
 };
 
 struct kw_map {
-    uint64_t version;       /* incremented by each change, including detach; 0: never attached */
-    uint64_t highest_epoch; /* ever recorded; never decreases */
-    bool standalone;
+    uint64_t version;             /* incremented by each change, including detach; 0: never attached */
+    uint64_t highest_epoch;       /* ever recorded; never decreases */
     unsigned node_count;          /* 0 if no cluster is attached */
     struct kw_map_node *nodes;    /* owned; sorted by ID */
     int16_t owner[KW_SLOT_COUNT]; /* node index, or -1 */

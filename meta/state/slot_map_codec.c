@@ -1,7 +1,7 @@
 /*
  * Encodes and decodes slot maps and their diffs. A map is
  *
- *   "KWMP", u8 format, u8 flags (1: standalone), u16 nodes, u64 version, u64 highest epoch
+ *   "KWMP", u8 format, u8 flags (none so far), u16 nodes, u64 version, u64 highest epoch
  *   nodes: 40-byte ID, u8 flags (1: primary, 2: failed, 4: joining, 8: in sync, 16: has left, 32: lags),
  *          u16 port, u16 primary index + 1 (0: unknown), u64 epoch, u8 host length, host,
  *          u64 history if it is in sync, u64 time if it has left, u64 owed offset if it lags
@@ -18,7 +18,7 @@
 #include "meta/state/slot_map_internal.h"
 #include "raft/pages/hash.h"
 
-enum { FORMAT = 1, FLAG_STANDALONE = 1, SEED = 0x6d6170 /* "map" */ };
+enum { FORMAT = 1, SEED = 0x6d6170 /* "map" */ };
 enum { FLAG_PRIMARY = 1, FLAG_FAILED = 2, FLAG_JOINING = 4, FLAG_IN_SYNC = 8, FLAG_LEFT = 16, FLAG_OWES = 32 };
 enum { NODE_FLAGS = 63 };
 
@@ -90,7 +90,7 @@ void kw_map_encode(struct kw_str *out, const struct kw_map *map) {
     KW_ASSERT(map->node_count <= KW_TOPO_NODES_MAX);
     kw_str_append(out, magic, sizeof(magic));
     kw_str_append_number(out, 1, FORMAT);
-    kw_str_append_number(out, 1, map->standalone ? FLAG_STANDALONE : 0);
+    kw_str_append_number(out, 1, 0); /* flags */
     kw_str_append_number(out, 2, map->node_count);
     kw_str_append_number(out, 8, map->version);
     kw_str_append_number(out, 8, map->highest_epoch);
@@ -120,10 +120,9 @@ int kw_map_decode(struct kw_map **out, const void *bytes, size_t len) {
     int rc = open_sealed(&reader, bytes, len, magic, FORMAT);
     if (rc != 0) return rc;
     unsigned flags = (unsigned)kw_reader_number(&reader, 1), nodes = (unsigned)kw_reader_number(&reader, 2);
-    if (flags > FLAG_STANDALONE || nodes > kw_reader_left(&reader) / KW_MAP_NODE_BYTES) return KW_EPROTOCOL;
+    if (flags != 0 || nodes > kw_reader_left(&reader) / KW_MAP_NODE_BYTES) return KW_EPROTOCOL;
     struct kw_map *map = kw_map_new_try(nodes);
     if (!map) return KW_ENOMEM;
-    map->standalone = flags & FLAG_STANDALONE;
     map->version = kw_reader_number(&reader, 8);
     map->highest_epoch = kw_reader_number(&reader, 8);
     bool ok = true;
@@ -140,7 +139,7 @@ int kw_map_decode(struct kw_map **out, const void *bytes, size_t len) {
  * ---- diffs
  * Encodes and applies the diff between two maps, for proxies that have the older one:
  *
- *   "KWMD", u8 format, u8 flags (1: standalone), u16 removed nodes, u16 new or changed nodes, u16 slot runs
+ *   "KWMD", u8 format, u8 flags (none so far), u16 removed nodes, u16 new or changed nodes, u16 slot runs
  *   u64 old version, u64 new version, u64 highest epoch, u64 old map's checksum, u64 new map's checksum
  *   u16 old index of each removed node; the new and changed nodes, as in a map
  *   runs: u16 first slot, u16 slots, u16 owner + 1 in the new map
@@ -241,7 +240,7 @@ bool kw_map_diff(struct kw_str *out, const struct kw_map *from, const struct kw_
     kw_map_encode(&full, to);
     kw_str_append(out, diff_magic, sizeof(diff_magic));
     kw_str_append_number(out, 1, DIFF_FORMAT);
-    kw_str_append_number(out, 1, to->standalone ? FLAG_STANDALONE : 0);
+    kw_str_append_number(out, 1, 0); /* flags */
     kw_str_append_number(out, 6, 0); /* counts, filled in later */
     kw_str_append_number(out, 8, from->version);
     kw_str_append_number(out, 8, to->version);
@@ -278,7 +277,7 @@ static int read_head(struct head *head, struct kw_reader *reader) {
     head->highest_epoch = kw_reader_number(reader, 8);
     head->from_sum = kw_reader_number(reader, 8);
     head->sum = kw_reader_number(reader, 8);
-    return reader->bad || head->flags > FLAG_STANDALONE ? KW_EPROTOCOL : 0;
+    return reader->bad || head->flags != 0 ? KW_EPROTOCOL : 0;
 }
 
 /* Marks the removed nodes of `from`. Their indexes must be ascending. */
@@ -360,7 +359,6 @@ static int patch(struct kw_map **out, const struct kw_map *from, const struct he
     if (map && s.removed && s.old && s.changed) {
         map->version = head->version;
         map->highest_epoch = head->highest_epoch;
-        map->standalone = head->flags & FLAG_STANDALONE;
         rc = apply_diff(map, from, head, &s, reader) && map_checksum(map) == head->sum ? 0 : KW_EPROTOCOL;
     }
     kw_free(s.removed);

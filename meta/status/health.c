@@ -154,7 +154,7 @@ struct kw_api_list kw_api_shard_problems(const struct kw_api *api) {
         kw_api_list_printf(&list, "%s", text.data);
     kw_str_deinit(&text);
     add_restart_risks(api, &list);
-    if (!kw_api_slot_map(api)->standalone) add_unprotected_shards(api, &list);
+    add_unprotected_shards(api, &list);
     return list;
 }
 

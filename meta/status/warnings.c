@@ -157,7 +157,7 @@ static void check_all_shards(struct findings *all) {
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
         if (map->owner[slot] >= 0) owns[map->owner[slot]] = true;
     }
-    for (unsigned i = 0; i < map->node_count && !map->standalone; i++) {
+    for (unsigned i = 0; i < map->node_count; i++) {
         if (owns[i]) check_shard(all, i);
     }
     kw_free(owns);
@@ -261,7 +261,7 @@ void kw_api_shard_warnings(const struct kw_api *api, unsigned primary, struct kw
     struct findings all;
     struct kw_api_list list = {0};
     findings_init(&all, api);
-    if (!all.map->standalone) check_shard(&all, primary);
+    check_shard(&all, primary);
     for (size_t i = 0; i < all.count; i++) {
         kw_api_list_printf(&list, "%s %s", kw_api_node_address(&all.map->nodes[all.list[i].node]).text,
                            fault_text[all.list[i].fault].singular);

@@ -79,7 +79,7 @@ const char *kw_observer_reject_reason(const struct kw_map *map, const struct kw_
     for (unsigned i = 0; i < seen->node_count; i++) reachable += seen->nodes[i].reachable;
     if (reachable == 0) return "no Redis node is reachable";
     if (seen->owned_slots == 0) return "no slot has an owner";
-    if (!seen->standalone && !shares_a_node(map, seen)) return "the nodes belong to a different cluster";
+    if (!shares_a_node(map, seen)) return "the nodes belong to a different cluster";
     if (regresses_epoch(map, seen, fresh, false)) return "all reachable nodes missed the latest change";
     return NULL;
 }
@@ -307,7 +307,7 @@ static void stop(struct kw_observer *observer) {
 /* Returns true if the recorded map now belongs to a different cluster than the observed one. */
 static bool observes_other_cluster(const struct kw_observer *observer, const struct kw_map *map) {
     if (!observer->discovery) return false;
-    if (observer->seen && !observer->seen->standalone) return !shares_a_node(map, observer->seen);
+    if (observer->seen) return !shares_a_node(map, observer->seen);
     return !kw_map_shares_a_node(map, observer->seed_map);
 }
 

@@ -100,7 +100,7 @@ static struct kw_broadcast_options build_step(struct flush *flush, struct kw_wor
                                      flush->database, 1);
         kw_str_resp_text(frame, flush->cursor);
         options.tolerant = true; /* merge_step() knows whether an earlier page has run */
-        options.asking = !worker->topology->standalone;
+        options.asking = true;
     }
     return options;
 }

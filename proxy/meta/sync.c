@@ -127,7 +127,7 @@ static void log_empty_service(const char *node) {
 
 /* Derives `may_lock` and `may_lock_known` from the record and the map. A guess could tear a script. */
 static void publish_cross_slot(struct kw_meta_sync *sync) {
-    bool no_cluster = sync->map && (sync->map->node_count == 0 || sync->map->standalone);
+    bool no_cluster = sync->map && sync->map->node_count == 0;
     bool known = sync->cross_slot != CROSS_SLOT_UNDECIDED || no_cluster;
     /* In this order, a worker never sees a known state that is wrong. */
     if (!known) sync->server->may_lock_known = false;

@@ -128,7 +128,7 @@ static void update_filter(struct kw_feed *feed) {
     if (!feed->filtering || !topology) return;
     kw_feed_watch_markers(feed);
     bool outdated = feed->filter.needs_slots || feed->slots_version != topology->version;
-    if (outdated && !feed->querying_slots && !topology->standalone) {
+    if (outdated && !feed->querying_slots) {
         struct op *op = op_new(KW_TOPIC_CHANNEL, "", 0);
         op->slots_query = feed->querying_slots = true;
         feed->slots_version = topology->version;
@@ -240,7 +240,7 @@ static char *copy_element(const struct kw_outq *frame, unsigned index, struct kw
 static bool is_own_node(const struct kw_feed *feed, const struct kw_arg *id) {
     const struct kw_topology *topology = feed->pubsub->worker->topology;
     int index = topology ? kw_topology_find_addr(topology, feed->node->host, feed->node->port) : -1;
-    return index >= 0 && kw_arg_equals(*id, topology->standalone ? "-" : topology->nodes[index].id);
+    return index >= 0 && kw_arg_equals(*id, topology->nodes[index].id);
 }
 
 static void handle_marker(struct kw_feed *feed, const struct kw_outq *frame) {

@@ -85,7 +85,8 @@ static void reply_unavailable(struct kw_worker *worker, struct kw_request *req) 
     const struct kw_node *node = kw_request_node(worker, req);
     if (!worker->topology && kw_server_is_stranded(worker->server)) {
         kw_request_reply_error(
-            worker, req, "CLUSTERDOWN No address in 'cluster-nodes' is a usable Redis node. See the keyway-proxy log.");
+            worker, req,
+            "CLUSTERDOWN No address in 'cluster-nodes' is a Redis Cluster node. See the keyway-proxy log.");
     } else if (!worker->topology) {
         kw_request_reply_error(worker, req, "CLUSTERDOWN No cluster node has responded yet");
     } else if (!node) {

@@ -372,7 +372,6 @@ static struct kw_script_plan plan_call(const struct kw_call *call, const struct 
         .is_fenced = kw_transaction_is_fenced(session),
         .needs_keys = session->pipeline.tracking ||
                       (worker->serves_locks && kw_emulation_applies(session, call->cmd, argv, call->argc)),
-        .is_standalone = worker->topology && worker->topology->standalone,
         .may_exist = is_function ? !worker->scripts.registry->functions_us
                                  : script && !script->is_absent && worker->server->meta_sync,
         .has_module = kw_worker_has_module(worker),

@@ -72,7 +72,7 @@ bool kw_cross_slot_may_leave_slot(const struct kw_call *call) {
     const struct kw_worker *worker = session->worker;
     const struct kw_namespace *ns = kw_namespace_get(session->pipeline.ns);
     if (call->script) return call->plan.may_leave_slot && kw_script_numkeys_is_valid(&call->argv[2], call->argc);
-    if (worker->topology ? worker->topology->standalone : !worker->server->meta_sync) return false;
+    if (!worker->topology && !worker->server->meta_sync) return false;
     if (kw_command_has_sort_patterns(call->cmd, call->argv, call->argc)) return true;
     /* Where the proxy maps the names that it computes, a SORT with patterns has been rewritten as a script. */
     size_t at = ns && is_script(call->cmd) && !kw_namespace_is_single_slot(ns)

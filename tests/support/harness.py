@@ -669,6 +669,20 @@ class Server:
             return "".join(f.readlines()[-lines:])
 
 
+class SingleNode(Server):
+    """The smallest backend for a proxy: a cluster node that owns every slot. By default, it requires no login."""
+
+    def __init__(self, password="", **options):
+        super().__init__(cluster=True, password=password, user="default", **options)
+
+    def start(self):
+        super().start()
+        if not self("CLUSTER", "SLOTS"):
+            self("CLUSTER", "ADDSLOTSRANGE", 0, SLOTS - 1)
+        wait_until(lambda: b"cluster_state:ok" in self("CLUSTER", "INFO"), 20, "the node to serve its slots")
+        return self
+
+
 class SlotMigration:
     """Migrates one slot in separate steps, so that a test can stop halfway.
 

@@ -29,7 +29,7 @@ def crash(process, sig=signal.SIGSEGV):
 
 @pytest.fixture
 def proxy():
-    with harness.Server() as server:
+    with harness.SingleNode() as server:
         yield harness.Proxy([server.addr], server.login)
 """
 PROXY_LOG = "16384 slots"  # every proxy logs this at startup
@@ -175,7 +175,7 @@ def test_crash_of_a_daemon_fails(run):
     result = run(
         """
         def test_crash():
-            with harness.Server() as server:
+            with harness.SingleNode() as server:
                 port = harness.free_port()
                 start = "%s --port %d --cluster-nodes %s >log 2>&1 & echo $!" % (harness.bin_path("keyway-proxy"), port, server.addr)
                 pid = int(subprocess.check_output(start, shell=True))
@@ -211,7 +211,7 @@ def test_failure_in_a_class_cleanup_fails(run):
 
 
 def test_crash_fails_a_standalone_program():
-    program = PREAMBLE + "crash(harness.Proxy([harness.Server().start().addr], harness.NO_LOGIN).proc)"
+    program = PREAMBLE + "crash(harness.Proxy([harness.SingleNode().start().addr], harness.NO_LOGIN).proc)"
     result = subprocess.run([sys.executable, "-c", program], cwd=os.path.dirname(harness.__file__), stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
     assert_fails(result, "was killed by SIGSEGV", PROXY_LOG)
 

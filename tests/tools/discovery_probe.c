@@ -66,11 +66,11 @@ static void on_topology(void *ctx, struct kw_topology *topo) {
     const char *comma = "";
     (void)ctx;
     kw_str_printf(&out,
-                  "{\"ms\":%llu,\"version\":%llu,\"shards\":%u,\"owned\":%u,\"standalone\":%s,\"server\":\"%s\","
+                  "{\"ms\":%llu,\"version\":%llu,\"shards\":%u,\"owned\":%u,\"server\":\"%s\","
                   "\"server_version\":\"%s\",\"epoch\":%llu,\"learned\":%u,\"open\":[",
                   (unsigned long long)kw_clock_ms(), (unsigned long long)topo->version, topo->primary_count,
-                  topo->owned_slots, topo->standalone ? "true" : "false", topo->server_name, topo->server_version,
-                  (unsigned long long)topo->cluster_epoch, learned_replies);
+                  topo->owned_slots, topo->server_name, topo->server_version, (unsigned long long)topo->cluster_epoch,
+                  learned_replies);
     for (unsigned slot = 0; slot < KW_SLOT_COUNT; slot++) {
         if (!kw_topology_slot_open(topo, slot)) continue;
         kw_str_printf(&out, "%s%u", comma, slot);

@@ -17,7 +17,7 @@ local incarnation = (info:match('run_id:%x+') or '') .. (info:match('keyway_move
 
 local nodes = redis.pcall('CLUSTER', 'NODES')
 if nodes.err then
-  return nodes.err:find('cluster support disabled') and { '', incarnation, 0, 0, '0-16383', '', {} } or nodes
+  return nodes
 end
 
 local id, flags, epoch, rest = nodes:match('%f[%x](%x+) %S+ (myself%S*) %S+ %d+ %d+ (%d+) %a+([^\n]*)')

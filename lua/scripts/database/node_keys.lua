@@ -11,11 +11,10 @@ local function node_keys()
   for prefix, slot in string.gmatch(ARGV[1], '(.%w+.)(%d+)') do
     prefixes[#prefixes + 1], slots[#slots + 1] = prefix, slot
   end
-  -- Counting a slot's keys fails without cluster mode, or if the node's ACL denies it. All databases are then counted
-  -- like distributed ones.
+  -- Counting a slot's keys fails if the node's ACL denies it. All databases are then counted like distributed ones.
   local probe = #prefixes > 0 and redis.pcall('CLUSTER', 'COUNTKEYSINSLOT', 0)
-  local slot_error = type(probe) == 'table' and probe.err
-  local keys = { prefixes = prefixes, is_denied = slot_error and not string.find(slot_error, 'cluster support disabled') }
+  local is_denied = type(probe) == 'table'
+  local keys = { prefixes = prefixes, is_denied = is_denied }
 
   function keys.database_of(name)
     if string.sub(name, 2, 3) == 'db' then
@@ -29,12 +28,12 @@ local function node_keys()
   end
 
   function keys.is_distributed(database)
-    return slot_error or string.sub(prefixes[database], 1, 1) == '<'
+    return is_denied or string.sub(prefixes[database], 1, 1) == '<'
   end
 
   -- Returns true if the node has too many keys to count those of the distributed databases.
   function keys.is_estimated()
-    return (slot_error or string.find(ARGV[1], '<')) and redis.call('DBSIZE') > MAX_LISTED
+    return (is_denied or string.find(ARGV[1], '<')) and redis.call('DBSIZE') > MAX_LISTED
   end
 
   -- Returns the number of keys by database. Only the entries of distributed databases are meaningful.
@@ -46,7 +45,7 @@ local function node_keys()
         names[i] = redis.call('RANDOMKEY') or ''
       end
     else
-      names = redis.call('KEYS', slot_error and '?db*' or '<db*')
+      names = redis.call('KEYS', is_denied and '?db*' or '<db*')
     end
     for _, name in ipairs(names) do
       local database = keys.database_of(name)

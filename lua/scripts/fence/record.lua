@@ -5,10 +5,7 @@
 
 local node_id = redis.pcall('CLUSTER', 'MYID')
 if type(node_id) ~= 'string' then
-  if not string.find(node_id.err, 'cluster support disabled', 1, true) then
-    return { err = 'ERR FENCED cannot identify the node. Allow the restricted user to run CLUSTER MYID.' }
-  end
-  node_id = ''
+  return { err = 'ERR FENCED cannot identify the node. Allow the restricted user to run CLUSTER MYID.' }
 end
 
 -- Covers the node, because a failover may have lost updates. Covers the key and its expiry time, so that a value that

@@ -175,10 +175,10 @@ class Access(Base):
 
 class Health(Base):
     def test_readiness_tracks_nodes_and_sigterm(self):
-        with harness.Server() as node:
+        with harness.SingleNode() as node:
             node.kill()
             port = free_port()
-            proxy = harness.Proxy([node.addr], {"metrics-port": port, "request-timeout": 60000, "shutdown-timeout": 60})
+            proxy = harness.Proxy([node.addr], {"metrics-port": port, "request-timeout": 60000, "shutdown-timeout": 60, **node.login})
             self.assertEqual([get(port, p).status for p in ("/healthz", "/readyz", "/status.json")], [200, 503, 200])
             self.assertEqual(Scrape(port)("keyway_slots_served"), 0)
             node.start()

@@ -123,11 +123,6 @@ class Databases(harness.ProxyTest):
             self.assertError(c("DBSIZE"), "ERR Cannot count the keys")
             self.assertIn(b"db0:keys=", c("INFO"))
 
-    def test_key_counts_without_cluster_mode(self):
-        with harness.Server() as server, self.start_proxy({"workers": 1, **server.login}, server.addr).client() as c:
-            self.check_counts_without_slots(c)
-            self.assertAlmostEqual(c.ok("DBSIZE"), 10001, delta=300)
-
     def test_connection_commands_inside_multi(self):
         c = self.c
         self.assertEqual(transaction(c, ("SET", "a", 1), ("WAIT", 9, 0), ("GET", "a")), [b"OK", 0, b"1"])

@@ -1,7 +1,4 @@
-"""Clients share backend connections, so no client may change their state (database, reply mode, READONLY and so on).
-
-The backend is a standalone redis-server, because it has multiple databases.
-"""
+"""Clients share backend connections, so no client may change their state (database, reply mode, READONLY and so on)."""
 
 import harness
 
@@ -31,7 +28,7 @@ CHANGES = [
 class ConnectionState(harness.ProxyTest):
     @classmethod
     def setUpClass(cls):
-        cls.node = harness.Server().start()
+        cls.node = harness.SingleNode().start()
         cls.proxy = harness.Proxy([cls.node.addr], {"workers": 1, **cls.node.login})
 
     @classmethod

@@ -22,7 +22,7 @@ import pytest
 
 import harness
 import node_settings
-from harness import Cluster, Server, wait_until
+from harness import Cluster, Server, SingleNode, wait_until
 from meta_harness import SECRET, MetaCluster
 
 
@@ -354,17 +354,15 @@ class Primaries(DiscoveryTest):
         wait_until(lambda: forgotten_by_all() and probe.satisfying(lambda t: is_complete(t, 3)), 30, "the node to leave the map")
 
 
-class Standalone(DiscoveryTest):
-    """Standalone servers and authentication."""
+class OneNode(DiscoveryTest):
+    """A cluster of one node, and authentication."""
 
     def test_single_server_is_one_shard(self):
-        with Server() as server:
+        with SingleNode() as server:
             probe = self.probe(server.addr, "")
             topo = probe.wait(lambda t: t["server_version"] != "", "a map")
-            self.assertTrue(topo["standalone"])
             self.assertEqual((topo["shards"], topo["owned"]), (1, 16384))
             self.assertEqual(topo["nodes"][0]["addr"], server.addr)
-            self.assertIn("is not in cluster mode", probe.log())
             server.kill()
             lost = probe.wait(lambda t: not t["nodes"][0]["reachable"], "the loss")
             self.assertEqual(lost["owned"], 16384)
@@ -372,7 +370,7 @@ class Standalone(DiscoveryTest):
             probe.wait(lambda t: t["nodes"][0]["reachable"], "the server again")
 
     def test_password(self):
-        with Server(password="pa55 \r\n word") as server:
+        with SingleNode(password="pa55 \r\n word") as server:
             probe = self.probe(server.addr, "pa55 \r\n word")
             probe.wait(lambda t: t["owned"] == 16384, "a map")
             wrong = self.probe(server.addr, "guess")
@@ -383,7 +381,7 @@ class Standalone(DiscoveryTest):
             named.wait(lambda t: t["owned"] == 16384, "a map for a named user")
 
     def test_command_table_is_learned_on_each_connect(self):
-        with Server() as server:
+        with SingleNode() as server:
             probe = self.probe(server.addr, "")
             probe.wait(lambda t: True, "a map")
             wait_until(lambda: server.calls("command") == 1, 5, "the probe to send COMMAND")

@@ -47,16 +47,6 @@ class Hostnames(ProxyTest):
                 self.assertEqual(c("MGET", *keys), [b"v"] * 3)
         self.cluster.flush()
 
-    def test_standalone_server_survives_dns_outage(self):
-        """The hostname is resolved for each connection. If that fails, the last known address is used."""
-        with Server() as server:
-            proxy = self.named_proxy(["redis-1:%d" % server.port])
-            with proxy.client() as c:
-                c.ok("SET", "k", "v")
-                for outage in ("", "redis-1 hang"):
-                    self.write_hosts(outage)
-                    server("CLIENT", "KILL", "TYPE", "normal", "SKIPME", "yes")
-                    self.assertEqual(c("GET", "k"), b"v")
 
 
 class InvalidSeeds(unittest.TestCase):
@@ -77,7 +67,7 @@ class InvalidSeeds(unittest.TestCase):
         with proxy.client() as c:
             reply = c("GET", "k")
         self.assertIsInstance(reply, ReplyError)
-        self.assertTrue(reply.text.startswith("CLUSTERDOWN No address in 'cluster-nodes' is a usable Redis node"), reply)
+        self.assertTrue(reply.text.startswith("CLUSTERDOWN No address in 'cluster-nodes' is a Redis Cluster node"), reply)
 
     def test_own_address(self):
         """The proxy recognizes itself by any local address that it listens on, and by either port."""
@@ -93,15 +83,21 @@ class InvalidSeeds(unittest.TestCase):
                 proxy = self.proxy(["127.0.0.1:1", seed], bind=bind, port=port, cluster_port=cluster_port)
                 self.assert_startup_fails(proxy, "lists %s, which is this proxy's own '%s'" % (seed, directive))
 
+    def test_standalone_server(self):
+        with Server() as server:
+            proxy = self.proxy([server.addr], **server.login)
+            self.assert_seed_rejected(proxy, "%s, which is a standalone server (set 'cluster-enabled yes'" % server.addr)
+            self.assertEqual(proxy.log().count(server.addr), 1, proxy.log())
+
     def test_another_proxy(self):
         """Covers the main port, which looks like a standalone server, and the cluster port, which looks like a cluster.
         """
-        with Server() as server:
-            other = Proxy([server.addr], {"cluster-port": free_port()})
+        with harness.SingleNode() as server:
+            other = Proxy([server.addr], {"cluster-port": free_port(), **server.login})
             self.addCleanup(other.stop)
             for port in (other.port, other.cluster_port):
                 with self.subTest(port=port):
-                    self.assert_seed_rejected(self.proxy(["127.0.0.1:%d" % port]), "127.0.0.1:%d, which is another keyway-proxy, not a Redis node" % port)
+                    self.assert_seed_rejected(self.proxy(["127.0.0.1:%d" % port]), "127.0.0.1:%d, which is another keyway-proxy, not a Redis Cluster node" % port)
 
     def test_own_address_through_relay(self):
         """The seed is a relay that leads back to the proxy, as a load balancer would."""
@@ -131,7 +127,7 @@ class InvalidSeeds(unittest.TestCase):
 
             wait_until(proxy._responds, 10, "the proxy")
             harness.threading.Thread(target=accept_loop, daemon=True).start()
-            self.assert_seed_rejected(proxy, "127.0.0.1:%d, which is this keyway-proxy itself, not a Redis node" % port)
+            self.assert_seed_rejected(proxy, "127.0.0.1:%d, which is this keyway-proxy itself, not a Redis Cluster node" % port)
 
     def test_sentinel(self):
         directory = harness.temp_dir("sentinel")
@@ -141,7 +137,7 @@ class InvalidSeeds(unittest.TestCase):
         with open(os.path.join(directory, "log"), "wb") as log:
             sentinel = spawn([harness.redis_server(), os.path.join(directory, "conf"), "--sentinel"], log, log, cwd=directory)
         self.addCleanup(harness.stop_process, sentinel)
-        self.assert_seed_rejected(self.proxy(["127.0.0.1:%d" % port]), "127.0.0.1:%d, which is a Sentinel, not a Redis node" % port)
+        self.assert_seed_rejected(self.proxy(["127.0.0.1:%d" % port]), "127.0.0.1:%d, which is a Sentinel, not a Redis Cluster node" % port)
 
     def test_metadata_node(self):
         directory = harness.temp_dir("meta")
@@ -168,4 +164,4 @@ class InvalidSeeds(unittest.TestCase):
                 self.assertEqual(c("GET", "k"), b"v")
             self.assertIsNone(plain("GET", "k"))
             wait_until(lambda: "is another keyway-proxy" in proxy.log(), 10, "the proxy in the log")
-            wait_until(lambda: "%s is not in cluster mode" % plain.addr in proxy.log(), 10, "the plain server in the log")
+            wait_until(lambda: "%s, which is a standalone server" % plain.addr in proxy.log(), 10, "the plain server in the log")

@@ -650,24 +650,6 @@ static void test_merging_no_views_returns_null(void **state) {
     kw_topo_view_free(NULL);
 }
 
-static void test_standalone_owns_all_slots(void **state) {
-    struct kw_topology *topo = kw_topology_standalone("redis.example", 6379);
-    (void)state;
-    assert_true(topo->standalone);
-    assert_int_equal(topo->primary_count, 1);
-    assert_int_equal(topo->owned_slots, KW_SLOT_COUNT);
-    assert_string_equal(topo->nodes[0].addr, "redis.example:6379");
-    assert_int_equal(strlen(topo->nodes[0].id), KW_TOPO_ID_LEN);
-
-    /* A cluster that later appears at that address replaces it. */
-    struct kw_topo_view *view = healthy_view('a', "");
-    struct kw_topology *cluster = merge_free(&view, 1, topo);
-    assert_int_equal(cluster->node_count, 4);
-    assert_false(kw_topology_equal(topo, cluster));
-    kw_topology_unref(cluster);
-    kw_topology_unref(topo);
-}
-
 static void test_parses_seeds(void **state) {
     static const char *const bad[] = {"",      " , ",      "a",     "a:",   ":1",    "a:0",    "a:65536", "a:1x",
                                       "[::1]", "::1:7000", "a b:1", "[]:1", "a/b:1", "[::1:5", "a:1,,b"};
@@ -719,7 +701,6 @@ int main(void) {
         cmocka_unit_test(test_replica_of_a_replaced_primary_belongs_to_its_successor),
         cmocka_unit_test(test_chained_replica_resolves_to_primary),
         cmocka_unit_test(test_merging_no_views_returns_null),
-        cmocka_unit_test(test_standalone_owns_all_slots),
         cmocka_unit_test(test_parses_seeds),
     };
     return cmocka_run_group_tests(tests, NULL, NULL);

@@ -176,7 +176,6 @@ static void test_guards_the_node_unless_the_script_can_leave_it(void **state KW_
     assert_true(PLAN(NODE_WIDE, "a", .is_fenced = true).guards_node);
     assert_true(PLAN(NODE_WIDE, "a", .lacks_module = true).guards_node);
     assert_false(PLAN(NODE_WIDE, "a", .has_module = true).is_replaced);
-    assert_false(PLAN(NODE_WIDE, "a", .is_standalone = true).is_replaced);
     assert_false(PLAN(NODE_WIDE, "a", .ns = kw_namespace_get(3)).is_replaced);
     assert_false(PLAN(UNDECLARED, "a", .lacks_module = true).is_replaced);
 }

@@ -206,8 +206,7 @@ static void test_rejects_invalid_maps(void **state) {
         {0, 1, 'X', KW_EPROTOCOL},                      /* wrong magic */
         {4, 1, 0, KW_EPROTOCOL},                        /* format 0 */
         {4, 1, 2, KW_EUNKNOWN},                         /* future format */
-        {5, 1, 2, KW_EPROTOCOL},                        /* unknown flag */
-        {5, 1, 1, KW_EPROTOCOL},                        /* standalone with several nodes */
+        {5, 1, 1, KW_EPROTOCOL},                        /* unknown flag */
         {6, 2, 65535, KW_EPROTOCOL},                    /* node count too high */
         {6, 2, 3, KW_EPROTOCOL},                        /* node count too low */
         {HEAD, 1, 0, KW_EPROTOCOL},                     /* NUL in an ID */
@@ -444,10 +443,10 @@ static void test_text_matches_redis_format(void **state) {
 
 static void test_map_from_topology(void **state) {
     (void)state;
-    struct kw_topology *topo = kw_topology_standalone("127.0.0.1", 6379);
-    struct kw_map *map = kw_map_from_topology(topo), *read;
+    static const char single[] =
+        "0000000000000000000000000000000000000001 127.0.0.1:6379 myself,master - 0 0 1 connected 0-16383\n";
+    struct kw_map *map = map_of_text(single, sizeof(single) - 1), *read;
     struct kw_str bytes = {0};
-    assert_true(map->standalone);
     assert_int_equal(map->version, 0);
     assert_int_equal(map->node_count, 1);
     assert_int_equal(map->nodes[0].port, 6379);
@@ -455,10 +454,9 @@ static void test_map_from_topology(void **state) {
     assert_int_equal(atomic_load(&map->refs), 1);
     kw_map_encode(&bytes, map);
     assert_int_equal(decode(&read, bytes.data, bytes.len), 0);
-    assert_true(read->standalone);
+    assert_true(kw_map_equal(map, read));
     kw_map_unref(read);
     kw_map_unref(map);
-    kw_topology_unref(topo);
     kw_str_deinit(&bytes);
 
     static const char text[] =
@@ -476,10 +474,10 @@ static void test_map_from_topology(void **state) {
 static void test_equality(void **state) {
     (void)state;
     struct kw_map *a = even_map(3, 1);
-    for (int change = 0; change < 10; change++) {
-        struct kw_map *b = even_map(change == 9 ? 2 : 3, 2);
+    for (int change = 0; change < 9; change++) {
+        struct kw_map *b = even_map(change == 8 ? 2 : 3, 2);
         b->highest_epoch = 50;
-        assert_true(change == 9 || kw_map_equal(a, b));
+        assert_true(change == 8 || kw_map_equal(a, b));
         switch (change) {
         case 0: b->nodes[5].id[0] = 'f'; break;
         case 1: b->nodes[5].host[0] = 'f'; break;
@@ -489,7 +487,6 @@ static void test_equality(void **state) {
         case 5: b->nodes[5].primary_index = 0; break;
         case 6: b->nodes[5].config_epoch++; break;
         case 7: b->owner[KW_SLOT_COUNT - 1] = -1; break;
-        case 8: b->standalone = true; break;
         default: break;
         }
         assert_false(kw_map_equal(a, b));
