@@ -142,7 +142,7 @@ const struct kw_cli_help_page kw_cli_help_pages[] = {
         .summary = "Start managing an existing Redis Cluster",
         .usage = "HOST:PORT [HOST:PORT ...] [options]",
         .description = "Reads the cluster's nodes and slot map from the first address that responds, and stores "
-                       "them in the metadata service.\n\n"
+                       "them in the metadata service. Every node must have loaded the Keyway module.\n\n"
                        "Attaching disables Redis Cluster's built-in failover, unless the metadata nodes have "
                        "'failover no'. From then on, a failed primary is replaced only while a majority of the "
                        "metadata nodes are running and can log in to Redis with their own 'cluster-username' and "

@@ -149,14 +149,18 @@ int kw_cli_redis_node_check(const struct kw_cli_redis_node *node) {
     return KW_EINVALID;
 }
 
+bool kw_cli_require_module(const char *address, const char *info) {
+    if (kw_module_is_listed(info)) return true;
+    kw_report_error("Node %s has %s the Keyway module, which the metadata service requires on every node. %s", address,
+                    kw_module_is_loaded(info) ? "an incompatible version of" : "not loaded", KW_MODULE_FIX);
+    return false;
+}
+
 void kw_cli_warn_versions(const char *address, const char *info) {
     static char warned[sizeof("Valkey ") + sizeof(((struct kw_node_info *)0)->valkey)];
     char server[sizeof(warned)];
     struct kw_node_info parsed;
     if (!kw_node_info_parse(&parsed, info, strlen(info))) return;
-    if (kw_module_is_loaded(info) && !parsed.has_module)
-        kw_report_error("Warning: Node %s has an incompatible version of the Keyway module, which counts as none. %s",
-                        address, KW_MODULE_FIX);
     (void)snprintf(server, sizeof(server), "%s %s", parsed.valkey[0] ? "Valkey" : "Redis",
                    parsed.valkey[0] ? parsed.valkey : parsed.redis);
     if (kw_release_is_tested(&parsed) || strcmp(server, warned) == 0) return;

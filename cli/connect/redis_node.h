@@ -59,8 +59,11 @@ int kw_cli_redis_node_kind(const struct kw_cli_redis_node *node, enum kw_cli_red
 /* Returns 0 if the peer is a Redis Cluster node, or an error. */
 int kw_cli_redis_node_check(const struct kw_cli_redis_node *node);
 
-/* Warns of an incompatible module, and once of an untested server release. `info` is the node's reply to INFO. */
+/* Warns once of an untested server release. `info` is the node's reply to INFO. */
 void kw_cli_warn_versions(const char *address, const char *info);
+
+/* Returns false, after reporting the error, unless a node's reply to INFO lists a compatible module. */
+bool kw_cli_require_module(const char *address, const char *info);
 /* Reports that the peer is a Keyway process instead of a Redis node. Returns KW_EINVALID. */
 int kw_cli_redis_node_reject_keyway(const struct kw_cli_redis_node *node);
 

@@ -92,7 +92,7 @@ static void check_meta_service(struct kw_cli_doctor *doctor) {
         at += line.len;
     }
     doctor->unavailable_slots = (unsigned)kw_cli_status_unavailable_slots(&status);
-    doctor->cross_slot_writes = kw_redis_map_int(status.status, "cross_slot_writes", 0) != 0;
+    doctor->is_attached = kw_redis_map_int(status.status, "attached", 0) != 0;
     check_failover_pause(doctor, kw_redis_map_int(status.status, "failover_pause_ms", 0));
     check_proxies(doctor, status.proxies);
     check_in_sync_sets(doctor);
@@ -145,7 +145,7 @@ static void check_availability(struct kw_cli_doctor *doctor) {
 }
 
 static void check_module(struct kw_cli_doctor *doctor) {
-    enum kw_cli_fault fault = doctor->cross_slot_writes ? KW_FAULT_MODULE_MISSING : KW_FAULT_MODULE_ADVISED;
+    enum kw_cli_fault fault = doctor->is_attached ? KW_FAULT_MODULE_MISSING : KW_FAULT_MODULE_ADVISED;
     for (unsigned i = 0; i < doctor->pool->count; i++) {
         const char *info = kw_cli_doctor_info(doctor, i);
         if (info[0] != '\0' && !kw_module_is_listed(info))

@@ -88,7 +88,7 @@ struct kw_cli_doctor {
     unsigned proxies;
     struct kw_str users; /* that the proxies run client commands as, each terminated by NUL */
     unsigned unavailable_slots;
-    bool cross_slot_writes; /* the metadata service has enabled them */
+    bool is_attached; /* to the metadata service, which requires the module */
 };
 
 /* Returns a node's INFO text, which is borrowed, or "" if the node did not respond. */

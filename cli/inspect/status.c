@@ -504,16 +504,6 @@ static void operations_print(const redisReply *operations, unsigned width, struc
     kw_cli_table_print(&table, width, out);
 }
 
-static void cross_slot_print(const redisReply *map, unsigned width, struct kw_str *out) {
-    long long enabled = kw_redis_map_int(map, "cross_slot_writes", 0);
-    struct kw_str text = {0};
-    if (kw_redis_map_int(map, "attached", 0) == 0) return;
-    kw_str_printf(&text, "cross-slot writes are %s%s", enabled ? "available" : "unavailable. ",
-                  kw_redis_map_string(map, "cross_slot_reason"));
-    kw_cli_paragraph_print(out, "writes    ", text.data, text.len, width);
-    kw_str_deinit(&text);
-}
-
 static void summary_print(const struct kw_cli_status *status, unsigned width, struct kw_str *out) {
     const redisReply *map = status->status;
     const redisReply *warnings = kw_redis_map_get(status->status, "warnings");
@@ -541,7 +531,6 @@ static void summary_print(const struct kw_cli_status *status, unsigned width, st
                   KW_CLI_PLURAL(shards), nodes, KW_CLI_PLURAL(nodes),
                   unavailable > 0 ? unavailable : kw_redis_map_int(map, "slots", 0), KW_SLOT_COUNT,
                   unavailable > 0 ? "unavailable" : "assigned", kw_redis_map_int(map, "map_version", 0));
-    cross_slot_print(map, width, out);
 }
 
 /* Formats the status as tables. */
@@ -606,8 +595,7 @@ static json_t *status_json(const struct kw_cli_status *status) {
     const redisReply *warnings = kw_redis_map_get(status->status, "warnings");
     json_t *metadata = kw_cli_json_map(status->status);
     json_object_del(metadata, "members");
-    kw_cli_json_add(object, "{sI sb so so so}", "unavailable_slots", kw_cli_status_unavailable_slots(status),
-                    "cross_slot_writes", kw_redis_map_int(status->status, "cross_slot_writes", 0) != 0, "warnings",
+    kw_cli_json_add(object, "{sI so so so}", "unavailable_slots", kw_cli_status_unavailable_slots(status), "warnings",
                     warnings != NULL ? kw_cli_json_value(warnings) : json_array(), "metadata", metadata, "members",
                     kw_cli_status_members_json(status));
     return kw_cli_json_add(object, "{so so so so}", "shards", kw_cli_json_maps(status->shards), "nodes",

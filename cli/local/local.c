@@ -172,6 +172,10 @@ static int local_up(const struct kw_cli_local_options *options) {
     if (lock < 0) return KW_EXIT_FAILED;
     int rc = kw_cli_local_plan(&state, options);
     if (rc == 0 && !options->no_module) kw_cli_local_find_module(state.module);
+    if (rc == 0 && state.module[0] == '\0' && state.meta_count > 0) {
+        kw_report_error("The metadata service requires the Keyway module. To run the proxy alone, pass --meta 0.");
+        rc = KW_EINVALID;
+    }
     if (rc == 0) rc = cluster_up(&state, options);
     close(lock);
     return rc == 0 ? KW_EXIT_OK : KW_EXIT_FAILED;
@@ -298,7 +302,7 @@ static const struct kw_cli_option options[] = {
      .string = &request.bind, .parse = check_bind, .actions = ON_UP},
     {"server", "PROGRAM", "Run this Redis or Valkey server, given by name or path (default: redis-server)",
      .string = &request.server, .actions = ON_UP},
-    {"no-module", NULL, "Start the Redis nodes without the Keyway module, which disables cross-slot writes",
+    {"no-module", NULL, "Start the Redis nodes without the Keyway module, which requires --meta 0",
      .flag = &request.no_module, .actions = ON_UP},
     {"timeout", "SECONDS", "Fail if startup takes longer than this (default: 60)", .number = &request.timeout_s,
      .min = 1, .max = 3600, .actions = ON_UP},

@@ -18,7 +18,6 @@
 #include "cli/connect/target.h"
 #include "cli/lib/report.h"
 #include "cli/local/local.h"
-#include "cluster/nodes/lock_module.h"
 #include "cluster/redis_reply.h"
 
 #define PROXY_NAME "keyway-proxy"
@@ -173,14 +172,9 @@ static bool proxy_reports(const struct kw_cli_local_state *state, const char *co
 
 int kw_cli_local_proxy_wait_cross_slot(const struct kw_cli_local_state *state, uint64_t deadline_ms) {
     if (state->meta_count == 0) return 0;
-    for (unsigned i = 0; i < state->node_count; i++) {
-        if (!reply_contains(kw_cli_local_node_open(state->nodes[i].port, PROXY_TIMEOUT_MS), "INFO modules",
-                            KW_MODULE_INFO_LINE))
-            return 0;
-    }
-    while (!proxy_reports(state, "INFO metadata", "meta_cross_slot_writes:" KW_CROSS_SLOT_ENABLED)) {
+    while (!proxy_reports(state, "INFO metadata", "meta_cross_slot_writes:enabled")) {
         if (kw_clock_ms() >= deadline_ms) {
-            kw_report_error("Timed out waiting for the metadata service to enable cross-slot writes. Run `keyway-cli "
+            kw_report_error("Timed out waiting for the proxy to receive the slot map. Run `keyway-cli "
                             "status --dir %s` for the reason.",
                             state->dir);
             return KW_ETIMEOUT;

@@ -66,8 +66,7 @@ void kw_cli_local_find_module(char path[PATH_MAX]) {
         if (realpath(candidate, path) != NULL) return;
     }
     path[0] = '\0';
-    kw_report_error("Warning: Cannot find keyway.so, so cross-slot writes are unavailable. Install the keyway-module "
-                    "package, or pass --no-module.");
+    kw_report_error("Warning: Cannot find keyway.so. Install the keyway-module package, or pass --no-module.");
 }
 
 int kw_cli_local_program(const char *name, char path[PATH_MAX]) {

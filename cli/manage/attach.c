@@ -19,7 +19,6 @@
 #include "cli/manage/access_check.h"
 #include "cluster/discovery/discovery.h"
 #include "cluster/family_learning/learner.h"
-#include "cluster/nodes/lock_module.h"
 #include "cluster/redis_reply.h"
 #include "cluster/topology/topology.h"
 
@@ -46,9 +45,13 @@ static int check_cluster_state(const struct kw_cli_redis_node *node) {
     return KW_EINVALID;
 }
 
-/* Warns of each node that this host cannot reach, or that runs an unexpected version. */
-static void warn_of_nodes(const struct kw_topology *topo, const struct kw_cli_login *login) {
-    for (unsigned i = 0; i < topo->node_count; i++) {
+/*
+ * Returns false after reporting a node that lacks the module. Warns of each node that this host cannot reach, or that
+ * runs an unexpected version.
+ */
+static bool inspect_nodes(const struct kw_topology *topo, const struct kw_cli_login *login) {
+    bool has_module = true;
+    for (unsigned i = 0; i < topo->node_count && has_module; i++) {
         const struct kw_topo_node *node = &topo->nodes[i];
         char error[256];
         redisContext *link = kw_cli_link_open_at(KW_TLS_NODES, node->host, node->port, login->user, login->password,
@@ -56,6 +59,7 @@ static void warn_of_nodes(const struct kw_topology *topo, const struct kw_cli_lo
         bool good = link != NULL && kw_cli_link_succeeds(link, error, sizeof(error), "PING");
         redisReply *info = good ? kw_cli_link_command(link, "INFO") : NULL;
         kw_cli_warn_versions(node->addr, kw_redis_string(info));
+        if (kw_redis_string(info)[0] != '\0') has_module = kw_cli_require_module(node->addr, info->str);
         freeReplyObject(info);
         redisFree(link);
         if (good) continue;
@@ -65,6 +69,7 @@ static void warn_of_nodes(const struct kw_topology *topo, const struct kw_cli_lo
                                         : "replica",
                         error);
     }
+    return has_module;
 }
 
 static int read_nodes(struct kw_cli_redis_node *node, struct kw_str *text) {
@@ -72,9 +77,9 @@ static int read_nodes(struct kw_cli_redis_node *node, struct kw_str *text) {
     struct kw_topology *topo = kw_cli_redis_node_topology(node, &self, text);
     if (topo == NULL) return kw_cli_redis_node_failure(node);
     kw_cli_cluster_nodes_set_host(text, topo->nodes[self].id, topo->nodes[self].host);
-    warn_of_nodes(topo, &node->login);
+    bool passed = inspect_nodes(topo, &node->login);
     kw_topology_unref(topo);
-    return 0;
+    return passed ? 0 : KW_EINVALID;
 }
 
 /*
@@ -172,16 +177,16 @@ static bool may_have_unmanaged_proxy(redisContext *link) {
     return found;
 }
 
-/* Returns true if the node has the module, and no client that would miss the messages of spread channels. */
+/* Returns true if the node has no client that would miss the messages of spread channels. */
 static bool needs_no_broadcast(const struct kw_seed *node, const struct kw_cli_login *login, bool is_new) {
     char error[256];
     redisContext *link = kw_cli_link_open_at(login->peer, node->host, node->port, login->user, login->password,
                                              NODE_TIMEOUT_MS, error, sizeof(error));
-    redisReply *reply = kw_cli_link_command(link, "INFO modules stats commandstats");
+    redisReply *reply = kw_cli_link_command(link, "INFO stats commandstats");
     const char *info = kw_redis_string(reply);
     bool is_unused = strstr(info, "\npubsub_channels:0\r") && strstr(info, "\npubsub_patterns:0\r") &&
                      !strstr(info, "\ncmdstat_subscribe:") && !strstr(info, "\ncmdstat_psubscribe:");
-    bool may_spread = kw_module_is_listed(info) && (is_new || is_unused);
+    bool may_spread = info[0] != '\0' && (is_new || is_unused);
     if (may_spread && may_have_unmanaged_proxy(link)) {
         (void)printf("\nThis command does not spread the pub/sub channels, because a proxy without 'meta-nodes' may be "
                      "running.\nOnce all proxies have that setting, run `KEYWAY CONFIG SET channels-spread yes` on "

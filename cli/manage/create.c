@@ -52,6 +52,13 @@ static bool knows_only_members(const struct creation *create, const struct kw_to
     return true;
 }
 
+static bool has_module(const struct member *member) {
+    redisReply *info = kw_cli_redis_node_text(&member->at, "INFO modules");
+    bool found = info != NULL && kw_cli_require_module(member->at.name, info->str);
+    freeReplyObject(info);
+    return found;
+}
+
 static bool refresh_member(const struct creation *create, struct member *member) {
     unsigned self;
     struct kw_topology *view = kw_cli_redis_node_topology(&member->at, &self, NULL);
@@ -98,7 +105,8 @@ static bool open_members(struct creation *create, const struct kw_cli_node_list 
     }
     for (unsigned i = 0; i < create->count; i++) {
         struct member *member = &create->members[i];
-        if (kw_cli_redis_node_check(&member->at) != 0 || !refresh_member(create, member)) return false;
+        if (kw_cli_redis_node_check(&member->at) != 0 || !refresh_member(create, member) || !has_module(member))
+            return false;
         formed = formed && has_joined(create, member);
     }
     /* Until the cluster has formed, a node can lose slots to another, and would then delete their keys. */

@@ -28,7 +28,6 @@
 #include "cli/lib/report.h"
 #include "cli/manage/access_check.h"
 #include "cli/manage/node_config.h"
-#include "cluster/nodes/lock_module.h"
 #include "cluster/redis_reply.h"
 
 enum { LOG_PROGRESS_MS = 5000, REBUILD_POLL_MS = 100, MEGABYTE = 1024 * 1024 };
@@ -173,19 +172,6 @@ static bool check_access(const struct addition *add, struct kw_cli_meta_link *li
     return kw_cli_access_check(link, add->options->command, &node, 1);
 }
 
-/* While cross-slot writes are enabled, a node without the module could be neither promoted nor given slots. */
-static bool check_module(const struct addition *add, struct kw_cli_meta_link *link, const char *info) {
-    if (kw_module_is_listed(info)) return true;
-    redisReply *status = kw_cli_meta_query(link, "STATUS", add->options->command);
-    if (status == NULL) return false;
-    bool required = kw_redis_map_int(status, "cross_slot_writes", 0) != 0;
-    freeReplyObject(status);
-    if (required)
-        kw_report_error("Node %s has not loaded the Keyway module, which this cluster needs for cross-slot writes. %s",
-                        add->node.name, KW_MODULE_FIX);
-    return !required;
-}
-
 static bool check_new_node(struct addition *add, struct kw_cli_meta_link *link) {
     unsigned self;
     if (kw_cli_redis_node_check(&add->node) != 0) return false;
@@ -206,8 +192,8 @@ static bool check_new_node(struct addition *add, struct kw_cli_meta_link *link) 
                                   : "If you do not need its data, run `FLUSHALL` on it.");
         good = false;
     }
-    good =
-        good && check_module(add, link, info->str) && (add->primary == NULL || check_against_primary(add, info->str));
+    good = good && kw_cli_require_module(add->node.name, info->str) &&
+           (add->primary == NULL || check_against_primary(add, info->str));
     freeReplyObject(info);
     return good && check_access(add, link);
 }

@@ -20,22 +20,13 @@
 /* The fix for a node without the module, as a sentence. */
 #define KW_MODULE_FIX                                                                                                  \
     "Install this release's keyway-module package, add 'loadmodule /usr/lib/keyway/keyway.so' to the Redis "           \
-    "configuration, and "                                                                                              \
-    "restart the node (see docs/deploy/module.md)."
+    "configuration, and restart the node (see docs/deploy/module.md)."
 
 /* The start of a proxy's error for a command that did not run, because of a lost lease or any other outage. */
 #define KW_NO_PRIMARY "CLUSTERDOWN The shard has no serving primary: "
 
 /* The fix for a parked cross-slot transaction, as a sentence. */
 #define KW_PARKED_FIX "Run `keyway-cli transactions list`, and retry or abort the parked transaction."
-
-/*
- * The record in the table "families" that tells the proxies whether they may take locks. Only the metadata leader
- * writes it. It is absent until the leader has checked the attached cluster.
- */
-#define KW_CROSS_SLOT_KEY      "cross-slot-writes"
-#define KW_CROSS_SLOT_ENABLED  "enabled"
-#define KW_CROSS_SLOT_DISABLED "disabled"
 
 /* Returns true if `info`, the NUL-terminated reply to INFO, lists a compatible module. */
 static inline bool kw_module_is_listed(const char *info) {

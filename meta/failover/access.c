@@ -9,7 +9,6 @@
 
 #include "base/clock.h"
 #include "base/warning.h"
-#include "meta/failover/cross_slot.h"
 #include "meta/failover/internal.h"
 
 enum {
@@ -67,8 +66,7 @@ void kw_failover_restrict(const struct kw_failover *failover, unsigned index, st
     bool inaccessible = probe->access.login_error[0] || kw_access_denies(&probe->access, KW_CAN_MONITOR);
     /* The planner waits for INFO from a replica that is up, and this one will not provide it. */
     if (inaccessible && !probe->info_ms && node->health == KW_HEALTH_UP) node->health = KW_HEALTH_UNKNOWN;
-    node->needs_module =
-        kw_cross_slot_is_enabled(kw_failover_state(failover)) && !(manual && reason == KW_FAILOVER_FORCED);
+    node->needs_module = !(manual && reason == KW_FAILOVER_FORCED);
     node->restricted =
         manual ? kw_access_denies(&probe->access, KW_CAN_PROMOTE) : failover->node_states[index].delegated;
 }

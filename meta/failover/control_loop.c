@@ -15,7 +15,6 @@
 #include "base/log.h"
 #include "base/warning.h"
 #include "cluster/failover/witness.h"
-#include "meta/failover/cross_slot.h"
 #include "meta/failover/handover.h"
 #include "meta/failover/internal.h"
 #include "meta/history/state/history.h"
@@ -262,7 +261,7 @@ const char *kw_failover_forecast(const struct kw_failover *failover, const char 
         info->offset = 0;
         node->info = info;
         node->health = KW_HEALTH_UP;
-        node->needs_module = kw_cross_slot_is_enabled(kw_failover_state(failover));
+        node->needs_module = true;
     }
     const char *why = kw_failover_check_replicas(&shard, 0);
     kw_free(infos);

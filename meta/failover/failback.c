@@ -12,8 +12,8 @@
 #include "cluster/failover/placement.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/restore.h"
-#include "meta/failover/cross_slot.h"
 #include "meta/failover/internal.h"
+#include "meta/failover/missing_module.h"
 #include "meta/history/state/history.h"
 #include "meta/state/operations.h"
 
@@ -89,7 +89,7 @@ static bool may_promote(const struct kw_failover *failover, unsigned replica, un
     bool denied = kw_failover_find_obstacle(failover, from->id, KW_CAN_MONITOR | KW_CAN_PAUSE, &why) ||
                   kw_failover_find_obstacle(failover, to->id, KW_CAN_MONITOR | KW_CAN_PROMOTE, &why);
     kw_str_deinit(&why);
-    return !denied && to->info.priority != 0 && !kw_cross_slot_excludes(failover, to->id) &&
+    return !denied && to->info.priority != 0 && !kw_failover_lacks_module(failover, to->id) &&
            kw_node_info_release(&to->info) <= kw_node_info_release(&from->info) &&
            kw_node_info_reads_dumps(&from->info, &to->info);
 }

@@ -6,7 +6,6 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/clock.h"
-#include "meta/failover/cross_slot.h"
 #include "meta/failover/internal.h"
 
 /* ---- the Redis nodes of the committed map */
@@ -72,7 +71,6 @@ static void on_task_timer(uv_timer_t *timer) {
     if (failover->is_leader) {
         kw_failover_check_reachability(failover);
         kw_failover_mark_delegated(failover);
-        kw_cross_slot_review(failover);
         kw_maintenance_tick(failover->maintenance);
         kw_failover_report_stuck_step(failover);
         kw_failover_rejoin_nodes(failover, kw_clock_ms());

@@ -92,10 +92,8 @@ struct kw_failover {
     struct kw_str step_error;  /* owned; the running operation's last error reply, or empty */
     uint64_t step_error_ms;    /* when the first one arrived */
     uint64_t leader_since_ms;
-    uint64_t cross_slot_undecided_ms; /* since when the cross-slot record has been absent; 0: it exists */
-    bool saving_cross_slot;           /* a write of that record is in flight */
-    bool saving_sets;                 /* so is a change of the in-sync sets */
-    bool confirming_grants;           /* so is the quorum read that precedes grants */
+    bool saving_sets;       /* a change of the in-sync sets is in flight */
+    bool confirming_grants; /* so is the quorum read that precedes grants */
     bool is_leader;
 };
 

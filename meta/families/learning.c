@@ -13,7 +13,7 @@
 #include "cluster/family_learning/learner.h"
 #include "cluster/keyspace/family_change.h"
 #include "cluster/slot.h"
-#include "meta/failover/cross_slot.h"
+#include "meta/failover/failover.h"
 #include "meta/families/commands.h"
 
 enum {
@@ -113,8 +113,8 @@ static struct kw_learner_policy policy_of(struct kw_api *api) {
     add_prefixes(&state->deny, setting_of(api, KW_LEARNING_SETTING "-deny", ""));
     struct kw_learner_policy policy = {kw_api_families(api), state->deny.data, .has_service = true};
     policy.moves_slots = api->options.settings->affinity_ttl_s && api->options.settings->failover;
-    if (!kw_cross_slot_is_enabled(kw_api_state(api)))
-        policy.obstacle = "Moving keys requires an attached cluster and the Keyway module on every node.";
+    if (kw_api_slot_map(api)->node_count == 0)
+        policy.obstacle = "Moving keys requires an attached cluster.";
     else if (!is_automatic(api))
         policy.obstacle = "One slot would make this queue faster, but 'family-learning' is not set to auto.";
     else if (kw_families_count(policy.families) >= LEARNED_MAX)

@@ -8,7 +8,7 @@
 #include "base/base.h"
 #include "cluster/migration/rebalance.h"
 #include "cluster/nodes/lock_module.h"
-#include "meta/failover/cross_slot.h"
+#include "meta/failover/missing_module.h"
 #include "meta/families/learning.h"
 #include "meta/migration/commands.h"
 #include "meta/migration/migrator.h"
@@ -134,7 +134,7 @@ static void submit(struct kw_api_call *call, const struct kw_migration_op *op, u
 /* Returns true after writing an error if a target would ignore the locks of cross-slot writes. */
 static bool reject_target_without_module(struct kw_api_call *call, const struct plan *plan) {
     for (unsigned i = 0; i < plan->op.transfer_count; i++) {
-        if (!kw_cross_slot_excludes(call->api->failover, plan->op.transfers[i].to)) continue;
+        if (!kw_failover_lacks_module(call->api->failover, plan->op.transfers[i].to)) continue;
         const struct kw_probe *target = kw_failover_probe(call->api->failover, plan->op.transfers[i].to);
         kw_str_resp_error(call->out,
                           "ERR cannot migrate slots to %s:%u, because it has not loaded the Keyway module. %s",

@@ -19,8 +19,8 @@
 #include "base/warning.h"
 #include "cluster/failover/operation.h"
 #include "cluster/restore.h"
-#include "meta/failover/cross_slot.h"
 #include "meta/failover/handover.h"
+#include "meta/failover/missing_module.h"
 #include "meta/families/move.h"
 
 enum { RETRY_MS = 20, ALARM_GRACE_MS = 1000, COMMAND_TIMEOUT_MS = 2000, AFFINITY_CHECK_MS = 1000 };
@@ -307,7 +307,7 @@ static void evaluate(struct kw_migration *mig) {
         .source_up = is_up(mig, &mig->from),
         .target_up = is_up(mig, &mig->to),
         .target_full = is_full(kw_migration_probe(mig, &mig->to)),
-        .target_lacks_module = kw_cross_slot_excludes(mig->options.failover, mig->to.id),
+        .target_lacks_module = kw_failover_lacks_module(mig->options.failover, mig->to.id),
         .families_pending = kw_families_delay_slots(kw_migration_state(mig), kw_migration_probe(mig, &mig->to)),
         .formats_differ = runs && op->step == KW_MIGRATION_READY && formats_differ(mig),
         .owned = runs && target_owns(mig),

@@ -5,8 +5,8 @@
 #include "base/clock.h"
 #include "cluster/migration/operation.h"
 #include "cluster/restore.h"
-#include "meta/failover/cross_slot.h"
 #include "meta/failover/failover.h"
+#include "meta/failover/missing_module.h"
 #include "meta/families/learning.h"
 #include "meta/history/commands.h"
 #include "meta/locks/quota.h"
@@ -145,8 +145,7 @@ void kw_api_metrics(struct kw_api *api, struct kw_exposition *e) {
         {"keyway_meta_failover_paused", KW_GAUGE, kw_failover_pause_left_ms(state) != 0, "1 while automatic failover is paused, otherwise 0."},
         {"keyway_meta_primaries_rejecting_scripts", KW_GAUGE, kw_maintenance_problem(kw_failover_maintenance(api->failover), KW_PROBLEM_SCRIPTS, NULL), "Primaries that fail the script probe. Only the leader runs it."},
         {"keyway_meta_primaries_rejecting_writes", KW_GAUGE, kw_maintenance_problem(kw_failover_maintenance(api->failover), KW_PROBLEM_WRITES, NULL), "Primaries that fail the write probe. Only the leader runs it."},
-        {"keyway_meta_cross_slot_writes_enabled", KW_GAUGE, kw_cross_slot_is_enabled(state), "1 if proxies may run cross-slot writes, otherwise 0."},
-        {"keyway_meta_redis_nodes_without_module", KW_GAUGE, kw_cross_slot_count_missing(api->failover), "Running Redis nodes that have not loaded the Keyway module."},
+        {"keyway_meta_redis_nodes_without_module", KW_GAUGE, kw_failover_count_without_module(api->failover), "Running Redis nodes that have not loaded the Keyway module."},
         {"keyway_meta_outgrown_shards", KW_GAUGE, kw_learning_outgrown_shards(api), "Shards that store a learned key family and are filling up faster than the others."},
         {"keyway_meta_operations", KW_GAUGE, kw_api_op_count(api), "Failovers and slot migrations in progress."},
         {"keyway_meta_slots_to_move", KW_GAUGE, slots_to_move(api), "Slots remaining in the current slot migration."},

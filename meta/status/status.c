@@ -2,7 +2,7 @@
 
 #include "meta/status/status.h"
 #include "base/base.h"
-#include "meta/failover/cross_slot.h"
+#include "meta/failover/failover.h"
 #include "meta/migration/migrator.h"
 #include "meta/state/operations.h"
 #include "meta/status/health.h"
@@ -53,18 +53,10 @@ static void status_cluster(struct kw_api_call *call) {
     kw_str_resp_named_int(call->out, "operations", (long long)kw_api_op_count(call->api));
 }
 
-static void status_cross_slot(struct kw_api_call *call) {
-    struct kw_str reason = {0};
-    kw_cross_slot_explain(call->api->failover, &reason);
-    kw_str_resp_named_int(call->out, "cross_slot_writes", kw_cross_slot_is_enabled(kw_api_state(call->api)));
-    kw_str_resp_named_text(call->out, "cross_slot_reason", reason.len ? reason.data : "");
-    kw_str_deinit(&reason);
-}
-
 void kw_api_status(struct kw_api_call *call) {
     struct kw_raft_node_stats stats;
     kw_raft_node_stats(call->api->raft_node, &stats);
-    kw_str_resp_map(call->out, call->resp, 25);
+    kw_str_resp_map(call->out, call->resp, 23);
     kw_str_resp_named_int(call->out, "id", (long long)stats.id);
     kw_str_resp_named_text(call->out, "role",
                            kw_raft_node_role_name(stats.role == KW_ROLE_STOPPED ? KW_ROLE_FOLLOWER : stats.role));
@@ -79,7 +71,6 @@ void kw_api_status(struct kw_api_call *call) {
     kw_str_resp_named_int(call->out, "format_level", kw_meta_state_level(kw_api_state(call->api)));
     status_cluster(call);
     kw_str_resp_named_int(call->out, "unavailable_slots", kw_api_unavailable_slots(call->api));
-    status_cross_slot(call);
     kw_str_resp_named_int(call->out, "failover_pause_ms", kw_failover_pause_left_ms(kw_api_state(call->api)));
     kw_str_resp_text(call->out, "problems");
     struct kw_api_list problems = {0};

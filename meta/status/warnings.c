@@ -11,7 +11,7 @@
 #include "base/base.h"
 #include "cluster/nodes/lock_module.h"
 #include "cluster/restore.h"
-#include "meta/failover/cross_slot.h"
+#include "meta/failover/missing_module.h"
 #include "meta/families/commands.h"
 #include "meta/families/learning.h"
 #include "meta/history/commands.h"
@@ -136,9 +136,9 @@ static void check_shard(struct findings *all, unsigned shard) {
         replicas++;
         down += probe && (probe->health == KW_HEALTH_UNRESPONSIVE || probe->health == KW_HEALTH_GONE);
         check_replica(all, i, primary);
-        if (kw_cross_slot_excludes(all->api->failover, map->nodes[i].id)) add(all, NO_MODULE, i);
+        if (kw_failover_lacks_module(all->api->failover, map->nodes[i].id)) add(all, NO_MODULE, i);
     }
-    if (kw_cross_slot_excludes(all->api->failover, map->nodes[shard].id)) add(all, NO_MODULE, shard);
+    if (kw_failover_lacks_module(all->api->failover, map->nodes[shard].id)) add(all, NO_MODULE, shard);
     if (is_up(primary) && primary->info.parked_slots > 0) add(all, PARKED, shard);
     if (replicas == 0) add(all, NO_REPLICA, shard);
     if (replicas > 0 && down == replicas) add(all, NO_REACHABLE_REPLICA, shard);

@@ -9,7 +9,6 @@
 #include "base/error.h"
 #include "cluster/family_learning/learner.h"
 #include "cluster/migration/operation.h"
-#include "meta/failover/cross_slot.h"
 #include "meta/failover/failover.h"
 #include "meta/families/commands.h"
 #include "meta/maintenance/maintenance.h"
@@ -107,7 +106,6 @@ static void on_released(void *ctx, const struct kw_str *failures) {
         detach->record.expect = KW_EXPECT_ANY; /* a change of an in-sync set may be in flight */
         clear_node_config(api);
         clear_new_cluster_defaults(api);
-        kw_cross_slot_reset(api->raft_node);
         kw_api_submit_for(pending, &detach->record, kw_api_on_submitted);
         return;
     }

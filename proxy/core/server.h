@@ -126,8 +126,8 @@ struct kw_server {
     _Atomic uint64_t functions_changed_us; /* last function load or delete through this proxy */
     _Atomic uint64_t seeded_node;      /* the node whose math.random a script seeded last; see upstream/script_load.h */
     _Atomic unsigned durable_recorded; /* the level of "durable" that the metadata service has stored; 0: none */
-    _Atomic bool may_lock;             /* the metadata service has enabled cross-slot writes */
-    _Atomic bool may_lock_known;       /* false while `may_lock` is off only because the service has not decided yet */
+    _Atomic bool may_lock;             /* the cluster is attached, so cross-slot writes can run */
+    _Atomic bool may_lock_known;       /* false until the metadata service has sent a slot map */
     _Atomic bool detached;             /* the cluster was detached from the metadata service */
     _Atomic bool refresh_requested;    /* the main thread should poll the nodes soon */
     _Atomic unsigned redirected_slot;  /* 1 + a slot whose owner it should poll; 0: none */

@@ -23,7 +23,6 @@
 #include "cluster/failover/witness.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
-#include "cluster/nodes/lock_module.h"
 #include "cluster/topology/shard_ids.h"
 #include "cluster/topology/topology.h"
 #include "meta/locks/prefix/state/emulation.h"
@@ -64,10 +63,6 @@ struct kw_meta_sync {
     unsigned durable_sent;           /* the level of "durable" being registered, or 0 */
     bool durable_stale;              /* its record may have been deleted or lost */
     struct kw_family_sync *families; /* owned */
-    enum { CROSS_SLOT_UNDECIDED, CROSS_SLOT_DISABLED, CROSS_SLOT_ENABLED } cross_slot; /* the record, as last read */
-    bool reading_cross_slot;                                                           /* a read of it is in flight */
-    bool cross_slot_stale;                                                             /* it must be read again */
-    bool cross_slot_loaded;                                                            /* it was read at least once */
     void (*on_users)(struct kw_user_store *store);
     void (*on_question)(struct kw_server *server, uint64_t id, struct kw_arg question);
     uv_mutex_t lock;
@@ -123,48 +118,6 @@ static void log_empty_service(const char *node) {
            node);
 }
 
-/* ---- cross-slot writes ---- */
-
-/* Derives `may_lock` and `may_lock_known` from the record and the map. A guess could tear a script. */
-static void publish_cross_slot(struct kw_meta_sync *sync) {
-    bool no_cluster = sync->map && sync->map->node_count == 0;
-    bool known = sync->cross_slot != CROSS_SLOT_UNDECIDED || no_cluster;
-    /* In this order, a worker never sees a known state that is wrong. */
-    if (!known) sync->server->may_lock_known = false;
-    sync->server->may_lock = sync->cross_slot == CROSS_SLOT_ENABLED && !no_cluster;
-    sync->server->may_lock_known = known;
-}
-
-static void read_cross_slot(struct kw_meta_sync *sync);
-
-static void on_cross_slot(void *ctx, int err, const char *reply, size_t len) {
-    static const char enabled[] = "\n" KW_CROSS_SLOT_ENABLED "\r";
-    struct kw_meta_sync *sync = ctx;
-    sync->reading_cross_slot = false;
-    if (sync->closed) return;
-    if (err || reply[0] != '$') {
-        sync->cross_slot_stale = true; /* retried with the next heartbeat */
-        return;
-    }
-    sync->cross_slot = reply[1] == '-'                                ? CROSS_SLOT_UNDECIDED
-                       : memmem(reply, len, enabled, strlen(enabled)) ? CROSS_SLOT_ENABLED
-                                                                      : CROSS_SLOT_DISABLED;
-    sync->cross_slot_loaded = true;
-    publish_cross_slot(sync);
-    if (sync->cross_slot_stale) read_cross_slot(sync);
-}
-
-static void read_cross_slot(struct kw_meta_sync *sync) {
-    sync->cross_slot_stale = true;
-    if (sync->reading_cross_slot || sync->closed) return;
-    if (kw_meta_client_command(sync->client, on_cross_slot, sync,
-                               sync->cross_slot_loaded ? "KEYWAY LINEAR GET families %s" : "KEYWAY GET families %s",
-                               KW_CROSS_SLOT_KEY))
-        return;
-    sync->reading_cross_slot = true;
-    sync->cross_slot_stale = false;
-}
-
 /* ---- shard IDs ---- */
 
 static void on_shard_registry(void *ctx, int err, const char *reply, size_t len) {
@@ -216,7 +169,9 @@ static void on_map(void *ctx, struct kw_map *map) {
     kw_map_unref(sync->map);
     sync->map = kw_map_ref(map);
     sync->server->detached = map->node_count == 0 && map->version > 0;
-    publish_cross_slot(sync);
+    /* In this order, a worker never sees a known state that is wrong. A guess could tear a script. */
+    sync->server->may_lock = map->node_count > 0;
+    sync->server->may_lock_known = true;
     kw_discovery_hint(sync->discovery, kw_map_view(map));
     if (map->version > 0) read_shard_registry(sync);
 }
@@ -422,13 +377,12 @@ static void on_status(void *ctx, const struct kw_meta_client_status *status) {
     if (found_empty) sync->on_users(sync->server->user_store); /* before kw_families_unreachable() admits clients */
     if (status->up) kw_meta_sync_record_durable(sync);
     if (status->up && sync->settings_stale) read_settings(sync);
-    if (status->up && sync->cross_slot_stale) read_cross_slot(sync);
     if (status->up && sync->shard_registry_stale) read_shard_registry(sync);
 }
 
 static void on_link(void *ctx, bool up, const struct kw_meta_client_status *status) {
     struct kw_meta_sync *sync = ctx;
-    sync->durable_stale = sync->cross_slot_stale = true;
+    sync->durable_stale = true;
     on_status(ctx, status);
     if (up) {
         /* The client switches nodes during an election, which does not warrant a notice. */
@@ -469,7 +423,6 @@ static void on_push(void *ctx, const struct kw_meta_push *push) {
     case KW_META_PUSH_FAMILIES:
         sync->durable_stale = true;
         kw_families_refresh(sync->families);
-        read_cross_slot(sync);
         break;
     default: break;
     }
@@ -502,8 +455,8 @@ void kw_meta_sync_print(struct kw_meta_sync *sync, struct kw_str *out) {
         (unsigned long long)status.reconnects, status.up ? "" : status.why);
     bool known = sync->server->may_lock_known;
     kw_str_printf(out, "meta_cross_slot_writes:%s\r\n",
-                  sync->server->may_lock ? KW_CROSS_SLOT_ENABLED
-                  : known                ? KW_CROSS_SLOT_DISABLED
+                  sync->server->may_lock ? "enabled"
+                  : known                ? "disabled"
                                          : "unknown");
 }
 

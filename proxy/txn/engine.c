@@ -83,15 +83,12 @@ static enum kw_txn_locking check_locking(void *ctx, const char **reason) {
     if (!server->meta_sync) {
         *reason =
             "Cross-slot writes require the metadata service: set 'meta-nodes', or give the keys a common hash tag.";
-    } else if (server->detached) {
-        *reason = "Cross-slot writes require an attached cluster: run `keyway-cli attach`, or give the keys a common "
-                  "hash tag.";
     } else if (!server->may_lock_known) {
-        *reason = "The metadata service has not enabled cross-slot writes yet. Check it with `keyway-cli status`.";
+        *reason = "The proxy has not reached the metadata service yet. Check it with `keyway-cli status`.";
         return KW_TXN_LOCKING_UNKNOWN;
     } else {
-        *reason = "Cross-slot writes require an attached cluster with the Keyway module on every node: run `keyway-cli "
-                  "doctor`, or give the keys a common hash tag.";
+        *reason = "Cross-slot writes require an attached cluster: run `keyway-cli attach`, or give the keys a common "
+                  "hash tag.";
     }
     return KW_TXN_LOCKING_UNAVAILABLE;
 }

@@ -109,7 +109,7 @@ def setup_output():
 
 def test_setup_guide_creates_a_working_cluster(setup_output):
     wait_healthy()
-    assert status()["cross_slot_writes"]
+    assert status()["shards"]
     assert "OK\nann\nbob\n" in setup_output
     assert primaries() == {host(number).address + ":6379" for number in (4, 2, 3)}
     assert "NOAUTH" in shell(1, "redis-cli PING").decode()

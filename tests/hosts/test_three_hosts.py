@@ -50,7 +50,7 @@ def assert_layout():
     for shard in shards:
         (replica,) = shard["replicas"]
         assert replica.split(":")[0] != shard["address"].split(":")[0], shard
-    wait_for(lambda: status().get("cross_slot_writes"), "cross-slot writes")
+    wait_for(lambda: status().get("shards"), "the cluster to be attached")
 
 
 def sentinel(host, *args):

@@ -49,8 +49,7 @@ class ComparisonTest(harness.ReferenceTest):
         super().setUpClass()
         if cls.ATTACHED:
             cls.meta.attach(cls.cluster)
-            state = "enabled" if cls.MODULE else "disabled"
-            wait_until(lambda: cls.proxy.info()["meta_cross_slot_writes"] == state, 30, "cross-slot writes to be " + state)
+            wait_until(lambda: cls.proxy.info()["meta_cross_slot_writes"] == "enabled", 30, "cross-slot writes to be enabled")
 
     def setUp(self):
         self.c = self.client()

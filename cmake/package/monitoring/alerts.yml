@@ -299,7 +299,7 @@ groups:
             node and its error. Unless an ACL denies the script, run `keyway-cli failover` for that shard.
 
       - alert: KeywayModuleMissing
-        expr: max by (job) (keyway_meta_redis_nodes_without_module and keyway_meta_cross_slot_writes_enabled == 1) > 0
+        expr: max by (job) (keyway_meta_redis_nodes_without_module) > 0
         for: 1m
         labels: {severity: critical}
         annotations:

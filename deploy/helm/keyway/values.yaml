@@ -129,6 +129,7 @@ shards:
 
 externalCluster:
   # HOST:PORT of the nodes of an existing Redis Cluster. If they are pods, give their headless Service.
+  # With the metadata service, every node must load the Keyway module.
   nodes: []
 
 backup:

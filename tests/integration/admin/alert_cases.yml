@@ -45,8 +45,7 @@ tests:
       - {series: 'keyway_meta_shard_replicas{shard="2"}', values: 0x150}
       - {series: 'keyway_meta_shard_in_sync_replicas{shard="2"}', values: 0x150}
       - {series: 'keyway_meta_shard_failover_loss_bytes{shard="3"}', values: 500x60 50000000x90}
-      - {series: 'keyway_meta_redis_nodes_without_module', values: 1x150}
-      - {series: 'keyway_meta_cross_slot_writes_enabled', values: 0x60 1x90}
+      - {series: 'keyway_meta_redis_nodes_without_module', values: 0x60 1x90}
       - {series: 'keyway_meta_slots_to_move', values: 100-1x60 40x90}
       - {series: 'keyway_tls_certificate_expiry_timestamp_seconds', values: 1214000x150}
     promql_expr_test:

@@ -417,13 +417,14 @@ class Metadata(LocalTest):
 
     def test_module_can_be_left_out_and_added_later(self):
         local = self.new_cluster()
-        self.assertSuccess(local.up("--shards", 1, "--replicas", 0, "--meta", 1, "--no-module"))
+        self.assertIn("pass --meta 0", local.up("--shards", 1, "--replicas", 0, "--meta", 1, "--no-module").stdout)
+        self.assertSuccess(local.up("--shards", 1, "--replicas", 0, "--meta", 0, "--no-module"))
         with Client(local.status()["nodes"][0]["port"]) as c:
             self.assertNotIn(b"name=keyway", c("INFO", "modules"))
         self.assertSuccess(local.run("down"))
         self.assertSuccess(local.up())
-        with local.client() as c:
-            self.assertIn(b"meta_cross_slot_writes:enabled", c("INFO", "metadata"))
+        with Client(local.status()["nodes"][0]["port"]) as c:
+            self.assertIn(b"name=keyway", c("INFO", "modules"))
 
 
 class Safety(LocalTest):

@@ -268,10 +268,10 @@ class Create(CliTest):
 class CreateWithoutModule(CliTest):
     meta_nodes = 1
 
-    def test_keeps_broadcasts(self):
+    def test_fails_before_it_changes_anything(self):
         with harness.Server(cluster=True, module=False) as node:
-            self.assertSuccess(self.cli("create", node.addr))
-            self.assertIsNone(self.meta.leader().keyway("GET", "config", "channels-spread"))
+            self.assertExit(self.cli("create", node.addr), FAILED, node.addr + " has not loaded the Keyway module", "loadmodule")
+            self.assertEqual(node("CLUSTER", "SLOTS"), [])
 
 
 class Tools(AttachedTest):

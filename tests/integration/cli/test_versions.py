@@ -59,10 +59,9 @@ class IncompatibleModule(VersionTest):
         self.start_cluster(1, **self.OLD)
         (node,) = self.cluster.nodes
         result = self.attach()
-        self.assertSuccess(result, INCOMPATIBLE)
+        self.assertExit(result, FAILED, INCOMPATIBLE)
         self.assertNotIn(UNTESTED, result.stdout)
-        wait_until(lambda: "1 of 1 nodes have not loaded" in self.cli("status").stdout, what="the reason in the status")
-        self.assertIn(INCOMPATIBLE, self.cli("doctor", "--json").stdout)
+        self.assertIn(INCOMPATIBLE, self.cli("doctor", node.addr, "--json", meta=False).stdout)
 
         # With a compatible module, the proxy would tag the second command of a pipeline.
         proxy = Proxy(self.cluster)
@@ -73,5 +72,6 @@ class IncompatibleModule(VersionTest):
 
         del node.config["loadmodule"]
         node.restart(module=True)
-        wait_until(lambda: self.status()["cross_slot_writes"], what="cross-slot writes to be enabled")
+        self.cluster.wait_ok()
+        self.assertSuccess(self.attach())
         self.assertExit(self.cli("node", "add", self.start_node(**self.OLD).addr, "--replica-of", node.addr), FAILED, INCOMPATIBLE)

@@ -29,10 +29,13 @@ class AtomicTest(unittest.TestCase):
     release = None
     replicas = 1
 
-    def start(self, meta_nodes=1, password=None, module=True, user=None):
+    def start(self, meta_nodes=1, password=None, source_has_module=True, user=None):
         self.is_valkey = self.release.startswith("valkey")
-        self.cluster = Cluster(3, self.replicas, 60000, None, password, program=newer_server(self.release), module=module, user=user)
+        self.cluster = Cluster(3, self.replicas, 60000, None, password, program=newer_server(self.release), user=user)
         self.addCleanup(self.cluster.stop)
+        if not source_has_module:
+            self.cluster.nodes[0].restart(module=False)
+            self.cluster.wait_ok()
         login = self.cluster.login
         self.meta = MetaCluster(meta_nodes, {"down-after": 60000, **login})
         self.addCleanup(self.meta.close)
@@ -755,8 +758,8 @@ class OnRedis(Contents, AtomicTest):
         self.begin()
         self.finish()
 
-    def test_keys_move_individually_without_the_module(self):
-        self.start(module=False)
+    def test_keys_move_individually_from_a_source_without_the_module(self):
+        self.start(source_has_module=False)
         self.begin()
         self.finish()
         self.assertEqual(self.jobs(self.target), [])

@@ -87,7 +87,7 @@ class InvalidSeeds(unittest.TestCase):
         with Server() as server:
             proxy = self.proxy([server.addr], **server.login)
             self.assert_seed_rejected(proxy, "%s, which is a standalone server (set 'cluster-enabled yes'" % server.addr)
-            self.assertEqual(proxy.log().count(server.addr), 1, proxy.log())
+            self.assertEqual(proxy.log().count("standalone server"), 1, proxy.log())
 
     def test_another_proxy(self):
         """Covers the main port, which looks like a standalone server, and the cluster port, which looks like a cluster.

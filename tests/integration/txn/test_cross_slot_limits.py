@@ -244,6 +244,7 @@ class WithoutMetadataService(LimitsTest):
 @pytest.mark.core
 class WithoutModule(LimitsTest):
     MODULE = False
+    ATTACHED = False
 
     def test_read_only_commands_work(self):
         self.assertSameReplies(

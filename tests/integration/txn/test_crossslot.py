@@ -34,7 +34,6 @@ class CrossSlot(harness.ProxyTest):
             ["SMOVE", a, b, "m"],
             ["COPY", a, b],
             ["MSETNX", a, 1, b, 2],
-            ["PFCOUNT", a, b],
             ["PFMERGE", a, b],
             ["BITOP", "AND", a, a, b],
             ["EVAL", "return redis.call('MGET', unpack(KEYS))", 2, a, b],

@@ -355,9 +355,9 @@ class Redis(Service):
         names = re.findall(r"(?m)^user (\S+)", settings + self.settings(self.conf))
         ours = "|".join([r"loadmodule .*/keyway\.so", re.escape(f"include {self.conf}"), *(f"user {re.escape(name)} " for name in names)])
         main = [line for line in read(self.unit["conf"]).splitlines() if not re.match(ours, line)]
-        module = [f"loadmodule {self.plan['module']}"] if self.plan["module"] else []
+        module = f"loadmodule {self.plan['module']}"
         return {
-            self.unit["conf"]: "\n".join([*main, *users, *module, f"include {self.conf}", ""]),
+            self.unit["conf"]: "\n".join([*main, *users, module, f"include {self.conf}", ""]),
             self.conf: re.sub(r"(?m)^(?=user )", self.MOVED, settings),
         }
 
@@ -386,7 +386,7 @@ class Redis(Service):
 
     def is_outdated(self):
         mapped = set(re.findall(r"(?m)/\S*/keyway\.so.*", read(f"/proc/{self.pid()}/maps")))
-        return super().is_outdated() or mapped != {self.plan["module"]} - {""}
+        return super().is_outdated() or mapped != {self.plan["module"]}
 
     def is_installed(self):
         return os.path.exists(self.unit["conf"]) and super().is_installed()

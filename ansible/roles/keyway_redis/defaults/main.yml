@@ -28,10 +28,6 @@ keyway_redis_maxmemory_policy: "{{ redis_maxmemory_policy | default('noeviction'
 keyway_redis_appendonly: "{{ redis_appendonly | default(true) }}"
 keyway_redis_appendfsync: "{{ redis_appendfsync | default('everysec') }}"
 
-# Install and load the Keyway module, which cross-slot writes require. Changing this restarts the nodes one at a time.
-# Before you turn it off in a running cluster, see docs/deploy/module.md.
-keyway_redis_module: "{{ redis_keyway_module | default(true) }}"
-
 # Additional redis.conf directives, as a mapping of names to values.
 keyway_redis_settings: "{{ redis_settings | default({}) }}"
 

@@ -33,9 +33,6 @@ argument_specs:
       keyway_redis_appendfsync:
         type: str
         description: How often to fsync the AOF (always, everysec or no).
-      keyway_redis_module:
-        type: bool
-        description: Install and load the Keyway module, which cross-slot writes require.
       keyway_redis_settings:
         type: dict
         description: Additional redis.conf directives.

@@ -11,7 +11,7 @@
         tasks_from: install
         apply: { tags: [always] }
       vars:
-        keyway_common_install: "{{ ['keyway-cli'] + (['keyway-module'] if keyway_redis_module | bool else []) }}"
+        keyway_common_install: [keyway-cli, keyway-module]
 
     - name: Install the server
       ansible.builtin.import_tasks: package.yml

@@ -4,7 +4,7 @@
     name: keyway_common
     tasks_from: install
   vars:
-    keyway_common_install: "{{ ['keyway-cli'] + (['keyway-module'] if keyway_redis_module | bool else []) }}"
+    keyway_common_install: [keyway-cli, keyway-module]
 
 - name: Upgrade the server
   ansible.builtin.import_tasks: package.yml

@@ -4,7 +4,7 @@ keyway_redis_plan:
   units: "{{ keyway_redis_own_nodes }}"
   server: "{{ keyway_redis_server }}"
   user: "{{ keyway_cluster_username }}"
-  module: "{{ '/usr/lib/keyway/keyway.so' if keyway_redis_module | bool else '' }}"
+  module: /usr/lib/keyway/keyway.so
   downtime: "{{ keyway_redis_downtime | bool }}"
 
 # Matches the package versions that start with keyway_redis_version, with or without an epoch.

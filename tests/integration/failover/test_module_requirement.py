@@ -1,4 +1,4 @@
-"""The metadata service enables cross-slot writes once every node has the module, and its tools cope with locks."""
+"""The metadata service requires the module on every node, and its tools cope with locks."""
 
 import os
 import re
@@ -39,20 +39,24 @@ def is_primary(node):
     return node.info("replication")["role"] == "master"
 
 
-class LatchTest(CliTest):
+class ModuleTest(CliTest):
     """Each test starts its own servers."""
 
     @classmethod
     def setUpClass(cls):
         pass
 
-    def start(self, primaries, replicas, **options):
+    def start_unattached(self, primaries, replicas, **options):
         self.cluster = Cluster(primaries, replicas, node_timeout=15000, **options)
         self.addCleanup(self.cluster.stop)
         self.meta = MetaCluster(1, {"metrics-port": free_port()})
         self.addCleanup(self.meta.close)
-        self.assertSuccess(self.attach(), "Attached")
         return self.cluster.nodes
+
+    def start(self, primaries, replicas):
+        nodes = self.start_unattached(primaries, replicas)
+        self.assertSuccess(self.attach(), "Attached")
+        return nodes
 
     def start_proxy(self):
         proxy = Proxy(self.cluster.addresses(), {"meta-nodes": self.meta.addresses(), "meta-secret": SECRET})
@@ -61,9 +65,6 @@ class LatchTest(CliTest):
 
     def wait_proxy(self, proxy, state):
         wait_until(lambda: proxy.info("metadata")["meta_cross_slot_writes"] == state, 30, "cross-slot writes to be " + state)
-
-    def wait_enabled(self):
-        wait_until(lambda: self.status()["cross_slot_writes"], 30, "cross-slot writes to be enabled")
 
     def wait_warning(self, text):
         wait_until(lambda: any(text in warning for warning in self.status()["warnings"]), 30, "a warning: " + text)
@@ -80,42 +81,39 @@ class LatchTest(CliTest):
             return client("KEYWAY", "RESHARD", "SLOTS", slot, "FROM", source.addr, "TO", target.addr)
 
 
-class Latch(LatchTest):
+class Requirement(ModuleTest):
     @pytest.mark.core
-    def test_follows_modules_and_attachment(self):
-        first, second = self.start(2, 0, module=False)
+    def test_attach_requires_it_and_enables_cross_slot_writes(self):
+        first, second = self.start_unattached(2, 0, module=False)
         proxy = self.start_proxy()
         self.wait_proxy(proxy, "disabled")
-        first.restart(module=True)
-        wait_until(lambda: "1 of 2 nodes have not loaded" in self.cli("status").stdout, 30, "the reason in the status")
-        self.assertFalse(self.status()["cross_slot_writes"])
-        self.assertFalse([warning for warning in self.status()["warnings"] if "module" in warning])
-        self.assertIn('"no-module"', self.cli("doctor", "--json").stdout)
+        self.assertIn('"no-module"', self.cli("doctor", first.addr, "--json", meta=False).stdout)
+        for node in (first, second):
+            result = self.attach()
+            self.assertExit(result, FAILED, "has not loaded the Keyway module", FIX)
+            self.assertEqual(len(result.stdout.splitlines()), 1, result.stdout)
+            self.assertEqual(self.meta.leader().keyway("NODES"), [])
+            node.restart(module=True)
+            self.cluster.wait_ok()
 
-        second.restart(module=True)
+        self.assertSuccess(self.attach(), "Attached")
         self.wait_proxy(proxy, "enabled")
-        self.assertIn("cross-slot writes are available", self.cli("status").stdout)
         self.assertNotIn("module", self.cli("doctor", "--json").stdout)
-        self.assertEqual(self.metric("keyway_meta_cross_slot_writes_enabled"), 1)
         self.wait_proxy(self.start_proxy(), "enabled")
 
         self.assertSuccess(self.cli("detach", "--yes"))
         self.wait_proxy(proxy, "disabled")
-        self.assertIsNone(self.meta.leader().keyway("GET", "families", "cross-slot-writes"))
         self.cluster.wait_ok()
         self.assertSuccess(self.attach(), "Attached")
         self.wait_proxy(proxy, "enabled")
 
         first.restart(module=False)
-        self.meta.nodes[0].restart()  # The latch is part of the replicated state.
+        self.meta.nodes[0].restart()
         self.wait_warning(first.addr + " has not loaded the Keyway module")
-        self.assertTrue(self.status()["cross_slot_writes"])
-        second.restart(module=False)
-        self.wait_proxy(proxy, "disabled")
+        self.wait_proxy(proxy, "enabled")
 
     def test_a_replica_without_the_module_is_promoted_only_by_force(self):
         primary, replica = self.start(1, 1)
-        self.wait_enabled()
         replica.restart(module=False)
         self.wait_synced(replica)
         self.wait_warning(replica.addr + " has not loaded the Keyway module")
@@ -131,7 +129,6 @@ class Latch(LatchTest):
 
     def test_a_node_without_the_module_gets_no_slots(self):
         source, _ = self.start(2, 0)
-        self.wait_enabled()
         with Server(cluster=True, module=False) as fresh:
             self.assertExit(self.cli("node", "add", fresh.addr, "--replica-of", source.addr), FAILED, FIX)
             self.assertExit(self.cli("shard", "add", fresh.addr), FAILED, FIX)
@@ -143,7 +140,7 @@ class Latch(LatchTest):
             self.assertIn(FIX, self.reshard(0, source, fresh).text)
 
 
-class Locks(LatchTest):
+class Locks(ModuleTest):
     def test_a_migration_waits_for_locks_or_moves_them(self):
         self.migrate_locked_slot(*self.start(2, 1)[:2])
 
@@ -156,7 +153,6 @@ class Locks(LatchTest):
 
     def migrate_locked_slot(self, source, target):
         """Returns True if the migration waited for the lock."""
-        self.wait_enabled()
         keys = [self.cluster.key(0, "k", n) for n in range(2)]
         slots = [slot_of(key) for key in keys]
         for key in keys:
@@ -189,7 +185,6 @@ class Locks(LatchTest):
     def start_with_window(self):
         """Sets up a key-by-key migration. Returns the source, the target and a key in each of three source slots."""
         source, target = self.start(2, 1)[:2]
-        self.wait_enabled()
         harness.deny_atomic_migration(source, *self.cluster.replicas_of(source))
         keys = [self.cluster.key(0, "k", n) for n in range(3)]
         for key in keys:
