@@ -202,6 +202,7 @@ struct kw_txn_forwarded {
     unsigned slot;
     int resp;
     long long max_bytes;
+    struct kw_arg prefetch_prefix; /* see struct kw_txn_program */
     bool read_only, can_lock, needs_memory;
 };
 

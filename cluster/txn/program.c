@@ -36,6 +36,7 @@ void kw_txn_program_deinit(struct kw_txn_program *program) {
     for (size_t i = 0; i < program->source_count; i++) kw_str_deinit(&program->sources[i].text);
     kw_table_deinit(&program->key_index);
     kw_str_deinit(&program->frames);
+    kw_str_deinit(&program->prefetch_prefix);
     kw_txn_script_release(program->runtime);
     kw_free(program->commands);
     kw_free(program->keys);

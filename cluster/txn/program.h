@@ -71,6 +71,8 @@ struct kw_txn_program {
     size_t source_count;
     struct kw_txn_script *runtime; /* a reference to the hop script with sources[0] embedded, or NULL */
     size_t home_key;               /* index of the key whose shard should run the first hop */
+    /* Owned. Unless it is empty, loops prefetch no undeclared keys without this prefix. A record does not have it. */
+    struct kw_str prefetch_prefix;
     int resp;
     bool is_multi;       /* the reply is an array of the commands' replies */
     bool needs_hops;     /* false for a batch, whose commands are built in and each use one slot */

@@ -29,6 +29,7 @@ struct header {
     long long since_ms;
     unsigned reserve_ms;
     const struct kw_txn *repeated; /* NULL unless the step has that flag */
+    struct kw_arg prefetch_prefix;
 };
 
 /* ---- Tokens */
@@ -191,6 +192,7 @@ static void add_key(struct header *header, const char *name, size_t len) {
 static void put_header(struct kw_txn_step *step, struct header *header, int resp) {
     size_t slot_count = step->slots.len / sizeof(uint16_t);
     set_flag(header, "repeated", header->repeated);
+    set_flag(header, "limits_prefetch", header->prefetch_prefix.len > 0);
     put_text(step, header->step);
     put_text(step, header->id);
     put_bytes(step, header->flags.data, header->flags.len);
@@ -207,6 +209,7 @@ static void put_header(struct kw_txn_step *step, struct header *header, int resp
         put_text(step, ticket);
         put_number(step, header->repeated->hops.failures);
     }
+    if (header->prefetch_prefix.len > 0) put_bytes(step, header->prefetch_prefix.data, header->prefetch_prefix.len);
     kw_str_deinit(&header->flags);
     kw_str_deinit(&header->keys);
 }
@@ -362,6 +365,7 @@ static struct header command_header(const struct kw_txn *txn, struct kw_txn_step
     struct header header = new_header(txn, name);
     step->call.runs_commands = true;
     header.repeated = txn->crash.is_possible ? txn : NULL;
+    header.prefetch_prefix = (struct kw_arg){txn->program.prefetch_prefix.data, txn->program.prefetch_prefix.len};
     set_flag(&header, "can_lock", txn->attempt.can_lock);
     set_flag(&header, "has_undeclared", txn->program.has_undeclared);
     return header;
@@ -659,6 +663,7 @@ struct kw_str kw_txn_node_request(const char *step, const char *id) {
 void kw_txn_append_forwarded(struct kw_str *out, const struct kw_txn_forwarded *script) {
     struct kw_txn_step step = {0};
     struct header header = {.step = "forwarded", .id = script->name, .home_slot = (uint16_t)script->slot};
+    header.prefetch_prefix = script->prefetch_prefix;
     set_flag(&header, "can_lock", script->can_lock);
     set_flag(&header, "limits_memory", script->needs_memory);
     set_flag(&header, "has_undeclared", true);

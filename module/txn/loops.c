@@ -252,6 +252,16 @@ static bool split_key(kw_arena *arena, kw_text key, const guess *loop, key_patte
     return start && (pattern->after.length == 0 || !isalnum((unsigned char)pattern->after.bytes[0]));
 }
 
+/* A guess bypasses the check of the user's permissions, which is part of the script. The proxy has checked declared
+ * keys. */
+static bool may_prefetch(const kw_hop *h, kw_text name) {
+    const kw_key *known = kw_table_get(&h->keys, name);
+    kw_text prefix = h->step->prefetch_prefix;
+    if (kw_key_is_internal(name)) return false;
+    if (prefix.length == 0 || (known && known->is_declared)) return true;
+    return name.length >= prefix.length && kw_text_equals((kw_text){name.bytes, prefix.length}, prefix);
+}
+
 /* Repeats one read of the last iteration for the local keys of the next ones. */
 static void prefetch_read(kw_hop *h, kw_text id, key_pattern pattern, const guess *loop) {
     kw_arena *arena = &h->step->scratch;
@@ -264,7 +274,7 @@ static void prefetch_read(kw_hop *h, kw_text id, key_pattern pattern, const gues
         kw_text element = loop->list.items[at],
                 name = kw_arena_join(arena, LIST(pattern.before, element, pattern.after));
         if (h->journal.loop->prefetched_bytes > MAX_PREFETCHED_BYTES) return;
-        if (!element.bytes || kw_key_is_internal(name)) continue;
+        if (!element.bytes || !may_prefetch(h, name)) continue;
         kw_key *key = kw_hop_key(h, name);
         if (h->is_watched && !key->is_watched) kw_journal_want(h, key);
         if (!kw_hop_acquire(h, key)) continue;

@@ -62,9 +62,11 @@ static void parse_header(kw_step *s) {
     for (size_t i = 0; i < numbers.count; i++) slots[i] = (int)to_number(s, numbers.items[i], KW_SLOTS - 1);
     s->slots = slots;
     s->slot_count = numbers.count;
-    if (!s->flags.repeated) return;
-    s->ticket = take_name(s);
-    s->known_failures = (long long)to_number(s, kw_step_take(s), INT32_MAX);
+    if (s->flags.repeated) {
+        s->ticket = take_name(s);
+        s->known_failures = (long long)to_number(s, kw_step_take(s), INT32_MAX);
+    }
+    if (s->flags.limits_prefetch) s->prefetch_prefix = kw_step_take(s);
 }
 
 void kw_step_status(kw_step *s, const char *status) {

@@ -54,6 +54,7 @@
     X(leaves_tombstone) /* no delayed hop may do that anymore */                                                       \
     X(take_over)        /* the caller is going to finish the transaction */                                            \
     X(repeated)         /* the step may have been sent before; the header then has two more arguments */               \
+    X(limits_prefetch)  /* the header ends with the prefix of the undeclared keys that a loop may prefetch */          \
     X(recorded)         /* the in-sync replicas have the record of this attempt */                                     \
     X(home_first)       /* nothing is released unless the transaction record is deleted too */
 
@@ -82,6 +83,7 @@ struct kw_step {
     size_t slot_count;
     kw_text ticket;           /* if it is repeated: identifies the coordinator's attempt */
     long long known_failures; /* likewise: stands in for the node's count, if the node has lost its data */
+    kw_text prefetch_prefix;  /* empty unless the user's keys are restricted */
     kw_text rest;             /* the unread arguments */
     bool is_malformed;
 

@@ -7,6 +7,7 @@
 #include "base/alloc.h"
 #include "base/dialect.h"
 #include "base/resp/command.h"
+#include "cluster/acl/user.h"
 #include "cluster/catalog/node_user_permissions.h"
 #include "cluster/catalog/planner.h"
 #include "cluster/keyspace/namespace.h"
@@ -119,6 +120,36 @@ static bool needs_memory(const struct kw_script *script, bool read_only) {
     return !read_only && !kw_script_has_flag(script->text.data, script->text.len, "allow-oom");
 }
 
+/* Returns the prefix of a key pattern such as ~app:*, or nothing if it could also begin another key's stored name. */
+static struct kw_arg readable_prefix(const struct kw_acl_item *pattern) {
+    size_t len = strcspn(pattern->text, "*?[\\{<");
+    bool is_prefix = pattern->value & KW_ACCESS_READ && strcmp(pattern->text + len, "*") == 0;
+    return (struct kw_arg){pattern->text, is_prefix ? len : 0};
+}
+
+/*
+ * A loop locks and reads the keys that it expects next, and the node does not know the user. Appends a prefix of stored
+ * names that the user may all read, preferably one of the script's first key. Appends nothing if any key is allowed.
+ */
+static void append_prefetch_prefix(const struct kw_session *session, struct kw_arg first_key, struct kw_str *out) {
+    const struct kw_user *user = session->user;
+    if (!user->restricts_scripts || (user->selectors[0].all_keys && !user->limits_databases)) return;
+    const struct kw_namespace *ns = kw_namespace_get(session->pipeline.database);
+    size_t tag_len = ns ? ns->tag_len : 0;
+    const struct kw_acl_list *patterns = &user->selectors[0].keys;
+    struct kw_arg best = {0};
+    for (size_t i = 0; i < patterns->count; i++) {
+        struct kw_arg prefix = readable_prefix(&patterns->items[i]);
+        bool has_first_key = prefix.len > 0 && first_key.data && first_key.len >= tag_len + prefix.len &&
+                             memcmp(first_key.data + tag_len, prefix.data, prefix.len) == 0;
+        if (has_first_key || best.len == 0) best = prefix;
+    }
+    if (best.len > 0)
+        kw_namespace_append_stored(ns, &best, out);
+    else
+        kw_str_append_text(out, "keyway:{"); /* reserved, so no key is prefetched */
+}
+
 static void add_script(struct kw_worker *worker, struct kw_txn_job *job, struct kw_script *script, bool read_only,
                        const struct kw_arg *args, size_t count) {
     struct kw_txn_program *program = &job->program;
@@ -132,6 +163,9 @@ static void add_script(struct kw_worker *worker, struct kw_txn_job *job, struct 
         program->runtime = kw_txn_script_retain(kw_script_runtime(worker->scripts.cache, script));
     }
     kw_txn_program_add_script(program, script->name, &script->text, read_only, args, count);
+    if (program->prefetch_prefix.len == 0)
+        append_prefetch_prefix(kw_session_of(job->client->pipeline), kw_txn_program_first_key(program),
+                               &program->prefetch_prefix);
     if (!may_leave_slots) return;
     const struct kw_script_reach *reach = kw_script_profile_reach(&script->profile, kw_txn_program_first_key(program));
     job->takes_token |= kw_script_reach_needs_token(reach, kw_worker_now_us(worker));
@@ -162,11 +196,14 @@ static bool wrap_script(const struct kw_call *call, unsigned slot, struct kw_str
     bool read_only = is_read_only_call(call->cmd, script);
     const char *verb = read_only ? "EVALSHA_RO" : "EVALSHA";
     kw_txn_engine_new_name(worker, call->replicas, name);
+    struct kw_str prefix = {0};
+    append_prefetch_prefix(session, call->argv[3], &prefix);
     const struct kw_txn_forwarded request = {.name = name,
                                              .sha1 = script->name,
                                              .slot = slot,
                                              .resp = kw_session_resp(session),
                                              .max_bytes = kw_server_limits(worker->server)->cross_slot_max_bytes,
+                                             .prefetch_prefix = {prefix.data, prefix.len},
                                              .read_only = read_only,
                                              .can_lock = !read_only && kw_txn_engine_can_lock(worker),
                                              .needs_memory = needs_memory(script, read_only)};
@@ -176,6 +213,7 @@ static bool wrap_script(const struct kw_call *call, unsigned slot, struct kw_str
     kw_str_resp_count(frame, 1);
     kw_str_resp_bulk(frame, call->argv[3].data, call->argv[3].len);
     kw_txn_append_forwarded(frame, &request);
+    kw_str_deinit(&prefix);
     kw_str_resp_text(frame, verb);
     kw_str_resp_bulk(frame, script->name, KW_SHA1_HEX);
     for (size_t i = 2; i < call->argc; i++) kw_str_resp_bulk(frame, call->argv[i].data, call->argv[i].len);

@@ -5,7 +5,7 @@ import random
 import pytest
 
 import harness
-from cross_slot_comparison import ComparisonTest
+from cross_slot_comparison import WARM_UP_CALLS, ComparisonTest
 
 KEYS = 300
 MAX_HOPS = 60  # one per switch would be about 200
@@ -120,6 +120,27 @@ class Loops(ComparisonTest):
         before = sum(node.calls("hset") for node in self.cluster.nodes)
         self.c.ok("EVAL", "for i = 1, 40 do redis.call('SET', 'key:' .. ARGV[i], 1) end", 0, *range(5000))
         self.assertLess(sum(node.calls("hset") for node in self.cluster.nodes) - before, 600)
+
+    def test_a_loop_prefetches_only_keys_that_its_user_may_access(self):
+        self.c.ok("ACL", "SETUSER", "tenant", "on", "nopass", "+@all", "~app:*")
+        self.addCleanup(self.client(), "ACL", "DELUSER", "tenant")
+        tenant = self.client()
+        tenant.ok("AUTH", "tenant", "any")
+        script = "for i = 2, ARGV[1] + 1 do redis.call('STRLEN', ARGV[i]) end return redis.call('INCR', KEYS[1])"
+        own, foreign = (["%s:%d" % (prefix, n) for n in range(KEYS)] for prefix in ("app", "other"))
+        self.c.pipeline([("SADD", key, "x") for key in foreign])  # so that reading one fails
+
+        def failed_reads():
+            stats = [node.info("commandstats").get("cmdstat_strlen", "failed_calls=0") for node in self.cluster.nodes]
+            return sum(int(line.rpartition("failed_calls=")[2]) for line in stats)
+
+        before = failed_reads()
+        for _ in range(WARM_UP_CALLS):
+            tenant.ok("EVAL", script, 1, "app:count", 30, *own[:30], *foreign)
+        self.assertEqual(failed_reads(), before)  # a hop reads each key that it locks for a guess
+        before = self.hops()
+        tenant.ok("EVAL", script, 1, "app:count", KEYS, *own)
+        self.assertLess(self.hops() - before, MAX_HOPS)
 
     def test_a_flush_invalidates_the_prefetched_replies(self):
         ids = list(range(100))
