@@ -115,10 +115,20 @@ static void test_titles(void **state KW_UNUSED) {
     assert_int_equal(strlen(title), KW_SCRIPT_TITLE_SIZE - 1);
 }
 
+static void test_embeds_only_a_script_that_the_parser_accepted(void **state) {
+    static const char *const texts[] = {"return 1", "return 1 end", "if true then return 1", "return 1 --[[ open"};
+    for (size_t i = 0; i < KW_ARRAY_LEN(texts); i++) {
+        struct kw_script *script = kw_script_of_text(*state, kw_arg_of(texts[i]));
+        script->profile.untagged.runs = 2;
+        assert_int_equal(kw_script_runtime(*state, script) != NULL, i == 0);
+    }
+}
+
 int main(void) {
     const struct CMUnitTest tests[] = {
         cmocka_unit_test(test_finds_a_script_by_text_and_by_digest),
         cmocka_unit_test(test_finds_the_origin_of_a_variant),
+        cmocka_unit_test(test_embeds_only_a_script_that_the_parser_accepted),
         cmocka_unit_test(test_drops_the_least_recently_used_scripts),
         cmocka_unit_test(test_quantiles),
         cmocka_unit_test(test_titles),
