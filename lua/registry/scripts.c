@@ -1,6 +1,4 @@
 /*
- * The registry of scripts, and the set of those that a connection has loaded.
- *
  * The registry is a hash table and a least-recently-used list, behind a lock. EVAL sends its script with every call, so
  * recent scripts are recognized by a cheap hash, which avoids computing their SHA-1 again.
  */
@@ -16,7 +14,6 @@
 #include "base/digest.h"
 #include "base/hash.h"
 #include "base/table.h"
-#include "lua/registry/sent_scripts.h"
 
 enum {
     RECENT = 1024,
@@ -200,54 +197,4 @@ void kw_scripts_each(struct kw_scripts *scripts, void (*visit)(void *ctx, const 
     for (const struct script *script = TAILQ_FIRST(&scripts->lru); script; script = TAILQ_NEXT(script, link))
         visit(ctx, script->text, script->len);
     uv_mutex_unlock(&scripts->lock);
-}
-
-/* ---- the scripts of one connection ---- */
-
-/* An open-addressing hash set of digests. It is cleared when full, which costs one extra SCRIPT LOAD per script. */
-
-enum { SET_INITIAL = 16, SET_MAX = 8192 };
-
-void kw_script_set_deinit(struct kw_script_set *set) {
-    kw_free(set->entries);
-    *set = (struct kw_script_set){0};
-}
-
-/* Derives a nonzero key from the first 16 digits of the digest, ignoring case. */
-static uint64_t key_of(const char *sha1) {
-    uint64_t key = kw_sha1_hash(sha1);
-    return (key ^ key >> 32) | 1;
-}
-
-/* Returns the entry with the key, or the free one where it belongs. */
-static struct kw_script_entry *probe(struct kw_script_entry *entries, uint32_t cap, uint64_t key) {
-    uint32_t at = (uint32_t)(key >> 1) & (cap - 1);
-    while (entries[at].key && entries[at].key != key) at = (at + 1) & (cap - 1);
-    return &entries[at];
-}
-
-struct kw_script_entry *kw_script_set_find(const struct kw_script_set *set, const char *sha1) {
-    struct kw_script_entry *entry = set->cap ? probe(set->entries, set->cap, key_of(sha1)) : NULL;
-    return entry && entry->key ? entry : NULL;
-}
-
-struct kw_script_entry *kw_script_set_add(struct kw_script_set *set, const char *sha1) {
-    if (set->count * 2 >= set->cap) {
-        uint32_t cap = set->cap ? set->cap * 2 : SET_INITIAL;
-        bool keep = cap <= SET_MAX;
-        if (!keep) cap = SET_INITIAL;
-        struct kw_script_entry *entries = kw_calloc(cap, sizeof(*entries));
-        for (uint32_t i = 0; keep && i < set->cap; i++) {
-            if (set->entries[i].key) *probe(entries, cap, set->entries[i].key) = set->entries[i];
-        }
-        if (!keep) set->count = 0;
-        kw_free(set->entries);
-        set->entries = entries;
-        set->cap = cap;
-    }
-    struct kw_script_entry *entry = probe(set->entries, set->cap, key_of(sha1));
-    KW_ASSERT(!entry->key);
-    entry->key = key_of(sha1);
-    set->count++;
-    return entry;
 }
