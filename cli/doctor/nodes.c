@@ -14,7 +14,7 @@
 #include "cluster/nodes/releases.h"
 #include "cluster/nodes/restart_risk.h"
 #include "cluster/redis_reply.h"
-#include "lua/rewrite/probe.h"
+#include "lua/scripts/write_probe.h"
 
 enum {
     FULL_PERCENT = 90,

@@ -1,7 +1,7 @@
 /*
- * The coordinator's state machine, whose phases follow `txn_sm`. steps.c creates a phase's steps from the state,
- * replies.c updates the state with each reply, and the phase's end_*() function picks the next phase when all
- * replies are in. To repeat a phase, it is planned again with the current slot map.
+ * The coordinator's state machine, whose phases follow `txn_sm`. step_requests.c creates a phase's steps from the
+ * state, step_replies.c updates the state with each reply, and the phase's end_*() function picks the next phase when
+ * all replies are in. To repeat a phase, it is planned again with the current slot map.
  */
 #include "cluster/txn/coordinator.h"
 

@@ -1,4 +1,4 @@
-/* The coordinator's state, shared by coordinator.c (decisions), steps.c (requests) and replies.c. */
+/* The coordinator's state, shared by coordinator.c (decisions), step_requests.c (requests) and step_replies.c. */
 #ifndef KW_CLUSTER_TXN_COORDINATOR_INTERNAL_H
 #define KW_CLUSTER_TXN_COORDINATOR_INTERNAL_H
 

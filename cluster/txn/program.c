@@ -8,7 +8,7 @@
 #include "base/base.h"
 #include "cluster/catalog/command.h"
 #include "cluster/slot.h"
-#include "cluster/txn/streams.h"
+#include "cluster/txn/blocking_xread.h"
 
 /* Reserves one more element in an array whose capacity is its count, rounded up to a power of two. */
 static void *grow(void *array, size_t count, size_t size) {

@@ -14,8 +14,8 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "cluster/catalog/command.h"
-#include "lua/script/scan.h"
 #include "lua/script/shebang.h"
+#include "lua/script/token_facts.h"
 #include "lua/script/tokens.h"
 #include "lua/scripts/embedded.h"
 

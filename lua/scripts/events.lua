@@ -1,4 +1,4 @@
--- Markers that tell the proxies which keyspace notifications come from Keyway itself. See lua/rewrite/events.h.
+-- Markers that tell the proxies which keyspace notifications come from Keyway itself. See lua/scripts/event_markers.h.
 
 local EVENTS_CHANNEL = '__keyway__:events'
 

@@ -19,7 +19,7 @@
 #include "cluster/nodes/releases.h"
 #include "cluster/redis_reply.h"
 #include "lua/library/library.h"
-#include "lua/rewrite/events.h"
+#include "lua/scripts/event_markers.h"
 #include "meta/failover/handover.h"
 #include "meta/migration/internal.h"
 

@@ -33,10 +33,10 @@ enum kw_migration_script {
     KW_SCRIPT_REPAIR,     /* on the target: the spare's entries as key, value, ... */
     KW_SCRIPT_TAKE,       /* on the target: its ID, slots; claims and announces them */
     KW_SCRIPT_BUMP,       /* on the target: takes the highest epoch */
-    KW_SCRIPT_MARKER,     /* on the target: a marker (lua/rewrite/events.h); returns 1 if a proxy has received it */
-    KW_SCRIPT_COUNT,      /* slots; returns each slot and its key count */
-    KW_SCRIPT_ATOMIC,     /* role, action, node ID, permit, slot ranges; see atomic.c */
-    KW_SCRIPT_PURGE,      /* slot ranges that the node does not own; deletes their keys */
+    KW_SCRIPT_MARKER, /* on the target: a marker (lua/scripts/event_markers.h); returns 1 if a proxy has received it */
+    KW_SCRIPT_COUNT,  /* slots; returns each slot and its key count */
+    KW_SCRIPT_ATOMIC, /* role, action, node ID, permit, slot ranges; see atomic.c */
+    KW_SCRIPT_PURGE,  /* slot ranges that the node does not own; deletes their keys */
     KW_SCRIPTS,
 };
 

@@ -7,7 +7,7 @@
  *
  * MIGRATE uses its own connection to the target, so a script cannot mute its keyspace notifications there. Instead, the
  * target publishes a "hold" marker before the batch and a "release" marker with the keys afterward (see
- * lua/rewrite/events.h).
+ * lua/scripts/event_markers.h).
  *
  * If MIGRATE fails, the target may have the keys all the same, or get them later. The batch then stays locked until
  * ACCEPT has deleted those copies.

@@ -1,5 +1,5 @@
 /*
- * Markers that tell the proxies how to treat the next keyspace notifications (lua/rewrite/events.h). The server
+ * Markers that tell the proxies how to treat the next keyspace notifications (lua/scripts/event_markers.h). The server
  * delivers them in order with those notifications.
  */
 #ifndef KW_MODULE_SERVER_EVENT_MARKERS_H

@@ -48,7 +48,8 @@ kw_text kw_find_types(kw_emulation *e, kw_text *source, kw_text *destination);
 kw_handler kw_emulate_keys, kw_emulate_scan, kw_emulate_dbsize, kw_emulate_randomkey, kw_emulate_flush;
 /* Returns the prefix of the numbered database that a stored name belongs to, or an empty text for database 0. */
 kw_text kw_database_of(const kw_emulation *e, kw_text name);
-/* Tells the proxies how to treat the next notifications (lua/rewrite/events.h). Returns true if "end" must follow. */
+/* Tells the proxies how to treat the next notifications (lua/scripts/event_markers.h). Returns true if "end" must
+ * follow. */
 bool kw_publish_marker(kw_emulation *e, kw_text marker);
 
 /* cross_slot_copies.c */

@@ -168,7 +168,7 @@ static kw_text common_prefix(const kw_hop *h) {
     return prefix;
 }
 
-/* take_hop_result() in cluster/txn/replies.c reads these fields. `locked` and `released` are slot numbers. */
+/* take_hop_result() in cluster/txn/step_replies.c reads these fields. `locked` and `released` are slot numbers. */
 static void reply_with_result(kw_hop *h, kw_text locked, kw_text released) {
     kw_buffer *reply = &h->step->reply;
     kw_list wanted = kw_buffer_list(&h->wanted);

@@ -31,7 +31,7 @@
 
 #define KW_TOKEN_PREFIX "keyway:{@@@@}token:"
 
-/* The flags of a request. cluster/txn/steps.c decides when each one is set. */
+/* The flags of a request. cluster/txn/step_requests.c decides when each one is set. */
 #define KW_STEP_FLAGS(X)                                                                                               \
     X(distributed)      /* other shards hold locks */                                                                  \
     X(can_lock)         /* the transaction may take locks */                                                           \

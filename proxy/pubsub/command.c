@@ -2,7 +2,7 @@
 #include "base/alloc.h"
 #include "base/base.h"
 #include "base/table.h"
-#include "lua/rewrite/events.h"
+#include "lua/scripts/event_markers.h"
 #include "proxy/core/stats.h"
 #include "proxy/core/worker.h"
 #include "proxy/pubsub/pubsub_internal.h"

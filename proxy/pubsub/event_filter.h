@@ -2,8 +2,8 @@
  * Removes the notifications that Keyway's own commands and slot migrations cause from one node's stream.
  *
  * The filter has two inputs besides the notifications, and receives both in stream order: markers (see
- * lua/rewrite/events.h), and the node's replies to CLUSTER NODES. The replies identify the writes of an atomic slot
- * migration, which a node applies to slots that it does not serve yet.
+ * lua/scripts/event_markers.h), and the node's replies to CLUSTER NODES. The replies identify the writes of an atomic
+ * slot migration, which a node applies to slots that it does not serve yet.
  *
  * A notification that cannot be classified yet is queued, and so are all later ones, to preserve their order. If its
  * input never arrives, it is delivered. Worker thread only.

@@ -16,7 +16,7 @@
 #include "base/resp/cursor.h"
 #include "base/resp/reader.h"
 #include "cluster/keyspace/namespace.h"
-#include "lua/rewrite/events.h"
+#include "lua/scripts/event_markers.h"
 #include "proxy/core/server.h"
 #include "proxy/core/worker.h"
 #include "proxy/pubsub/event_filter.h"

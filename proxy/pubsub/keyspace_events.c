@@ -11,7 +11,7 @@
 #include "base/resp/reader.h"
 #include "cluster/keyspace/family.h"
 #include "cluster/keyspace/namespace.h"
-#include "lua/rewrite/events.h"
+#include "lua/scripts/event_markers.h"
 
 /*
  * A channel is `prefix`, the database number, "__:" and the `channel` layout. In a layout, K is the key, L is the key
@@ -27,7 +27,7 @@ static const struct kw_notify_format formats[] = {
     {"__subkeyspaceevent@", "E|K", "S"},
 };
 
-/* Events that the nodes report under another name, after an "as" marker (see lua/rewrite/events.h). */
+/* Events that the nodes report under another name, after an "as" marker (see lua/scripts/event_markers.h). */
 static const struct { const char *event, *on_node; } aliases[] = {{"move_from", "del"}, {"move_to", "restore"}};
 
 static void advance(struct kw_arg *text, size_t len) {

@@ -16,7 +16,7 @@
 #include "base/base.h"
 #include "base/hash.h"
 #include "cluster/migration/slot_set.h"
-#include "lua/rewrite/events.h"
+#include "lua/scripts/event_markers.h"
 #include "proxy/core/request.h"
 #include "proxy/core/worker.h"
 #include "proxy/pubsub/pubsub_internal.h"

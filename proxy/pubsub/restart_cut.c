@@ -6,7 +6,7 @@
 
 #include "base/alloc.h"
 #include "base/base.h"
-#include "lua/rewrite/events.h"
+#include "lua/scripts/event_markers.h"
 #include "proxy/core/worker.h"
 #include "proxy/pubsub/pubsub_internal.h"
 #include "proxy/session/session.h"

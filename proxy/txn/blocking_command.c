@@ -5,7 +5,7 @@
 
 #include "base/base.h"
 #include "base/resp/command.h"
-#include "cluster/txn/streams.h"
+#include "cluster/txn/blocking_xread.h"
 #include "proxy/core/worker.h"
 #include "proxy/request/async.h"
 #include "proxy/request/reply_names.h"

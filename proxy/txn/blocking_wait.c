@@ -23,7 +23,7 @@
 #include "base/resp/command.h"
 #include "base/resp/reader.h"
 #include "cluster/keyspace/namespace.h"
-#include "cluster/txn/streams.h"
+#include "cluster/txn/blocking_xread.h"
 #include "meta/client/meta_frame.h"
 #include "proxy/core/pipeline.h"
 #include "proxy/core/request.h"

@@ -1,6 +1,6 @@
 /* The facts about a script that depend only on its tokens. Thread-safe. */
-#ifndef KW_LUA_SCRIPT_SCAN_H
-#define KW_LUA_SCRIPT_SCAN_H
+#ifndef KW_LUA_SCRIPT_TOKEN_FACTS_H
+#define KW_LUA_SCRIPT_TOKEN_FACTS_H
 
 #include "lua/script/parse.h"
 #include "lua/script/tokens.h"

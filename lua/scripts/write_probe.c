@@ -1,5 +1,5 @@
 /* Builds the probes and classifies their errors. */
-#include "lua/rewrite/probe.h"
+#include "lua/scripts/write_probe.h"
 
 #include <stdio.h>
 #include <string.h>

@@ -21,8 +21,8 @@
  *
  * lua/scripts/events.lua publishes the markers, and proxy/pubsub/event_filter.h describes the receiving side.
  */
-#ifndef KW_LUA_REWRITE_EVENTS_H
-#define KW_LUA_REWRITE_EVENTS_H
+#ifndef KW_LUA_SCRIPTS_EVENT_MARKERS_H
+#define KW_LUA_SCRIPTS_EVENT_MARKERS_H
 
 #define KW_EVENTS_CHANNEL "__keyway__:events"
 

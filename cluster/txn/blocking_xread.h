@@ -3,8 +3,8 @@
  * shard, and merges the replies. The first round consumes nothing: it validates the command and resolves the ID `$`.
  * Does no I/O. Not thread-safe.
  */
-#ifndef KW_CLUSTER_TXN_STREAMS_H
-#define KW_CLUSTER_TXN_STREAMS_H
+#ifndef KW_CLUSTER_TXN_BLOCKING_XREAD_H
+#define KW_CLUSTER_TXN_BLOCKING_XREAD_H
 
 #include <stdbool.h>
 #include <stddef.h>

@@ -1,5 +1,5 @@
 /* Splits a blocking multi-stream read into one non-blocking query per stream, and merges the replies. */
-#include "cluster/txn/streams.h"
+#include "cluster/txn/blocking_xread.h"
 
 #include <string.h>
 

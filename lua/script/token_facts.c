@@ -1,5 +1,5 @@
 /* Looks at each token of a script by itself, so the results also hold for a text that parse.c cannot follow. */
-#include "lua/script/scan.h"
+#include "lua/script/token_facts.h"
 
 #include <string.h>
 

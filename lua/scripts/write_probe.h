@@ -2,8 +2,8 @@
  * Commands that test whether a primary accepts writes and can run scripts with keys. They change no data, so they
  * publish no keyspace event and are not replicated. No I/O; thread-safe.
  */
-#ifndef KW_LUA_REWRITE_PROBE_H
-#define KW_LUA_REWRITE_PROBE_H
+#ifndef KW_LUA_SCRIPTS_WRITE_PROBE_H
+#define KW_LUA_SCRIPTS_WRITE_PROBE_H
 
 #include <stdbool.h>
 
