@@ -120,7 +120,7 @@ static void advance(struct parser *p) {
     *token = kw_lua_next_whole(&p->scan);
     for (; previous < token->data; previous++) p->line += *previous == '\n';
     p->steps += STEPS_PER_TOKEN;
-    if (kw_lua_is_ambiguous(token) || p->steps > STEPS_MAX) fail(p);
+    if (kw_lua_is_ambiguous(token) || p->scan.is_unterminated || p->steps > STEPS_MAX) fail(p);
 }
 
 static bool is_one_of(const struct kw_lua_token *token, const char *const *words) {
@@ -717,7 +717,8 @@ static bool is_lua(struct kw_arg shebang) {
 }
 
 void kw_script_facts_init(struct kw_script_facts *facts, struct kw_arg text, bool is_library) {
-    const struct kw_lua_scan body = {text.data + kw_script_skip_shebang(text.data, text.len), text.data + text.len};
+    const struct kw_lua_scan body = {.at = text.data + kw_script_skip_shebang(text.data, text.len),
+                                     .end = text.data + text.len};
     struct parser *p = kw_calloc(1, sizeof(*p));
     *facts = (struct kw_script_facts){.unused_keys = UINT64_MAX};
     p->facts = facts;

@@ -114,6 +114,7 @@ static struct kw_lua_token take_long(struct kw_lua_scan *scan, int level) {
         return (struct kw_lua_token){KW_LUA_STRING, from, (size_t)(at - from)};
     }
     scan->at = scan->end;
+    scan->is_unterminated = true;
     return (struct kw_lua_token){KW_LUA_STRING, from, (size_t)(scan->end - from)};
 }
 
@@ -147,7 +148,8 @@ static struct kw_lua_token take_string(struct kw_lua_scan *scan) {
         scan->at += *scan->at == '\\' && scan->end - scan->at > 1 ? 2 : 1;
     KW_ASSERT(scan->at <= scan->end);
     struct kw_lua_token token = {KW_LUA_STRING, from, (size_t)(scan->at - from)};
-    if (scan->at < scan->end) scan->at++;
+    scan->is_unterminated = scan->at == scan->end;
+    if (!scan->is_unterminated) scan->at++;
     return token;
 }
 

@@ -21,6 +21,7 @@ struct kw_lua_token {
 /* The unread part of the source. Initialize it to the entire text. */
 struct kw_lua_scan {
     const char *at, *end;
+    bool is_unterminated; /* the text has ended inside a string or a long comment */
 };
 
 struct kw_lua_token kw_lua_next(struct kw_lua_scan *scan);

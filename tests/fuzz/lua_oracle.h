@@ -48,7 +48,7 @@ static size_t delimiter_length(const struct kw_lua_token *token) {
 
 /* Returns false if the tokenizer reports that it cannot read the text. */
 static bool rewrite(const char *text, size_t len, struct kw_str *out) {
-    struct kw_lua_scan scan = {text, text + len};
+    struct kw_lua_scan scan = {.at = text, .end = text + len};
     const char *copied = text;
     bool in_number = false; /* the tokenizer splits a number such as 1.e+5 */
     for (;;) {

@@ -50,7 +50,7 @@ static void test_tokenizes_comments_and_strings(void **state) {
     (void)state;
     static const char text[] = "a.b1 --[==[ x ]] ]==] 'q\\'s' [[l]=]ong]] 12 -- end\n~=[x";
     static const char *const want[] = {"a", ".", "b1", "q\\'s", "l]=]ong", "12", "~", "=", "[", "x"};
-    struct kw_lua_scan scan = {text, text + sizeof(text) - 1};
+    struct kw_lua_scan scan = {.at = text, .end = text + sizeof(text) - 1};
     for (size_t i = 0; i < sizeof(want) / sizeof(want[0]); i++) {
         struct kw_lua_token token = kw_lua_next(&scan);
         assert_int_equal(token.len, strlen(want[i]));

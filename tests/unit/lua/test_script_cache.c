@@ -116,7 +116,8 @@ static void test_titles(void **state KW_UNUSED) {
 }
 
 static void test_embeds_only_a_script_that_the_parser_accepted(void **state) {
-    static const char *const texts[] = {"return 1", "return 1 end", "if true then return 1", "return 1 --[[ open"};
+    static const char *const texts[] = {"return 1",           "return 1 end",  "if true then return 1",
+                                        "return 1 --[[ open", "return [[open", "return 'open"};
     for (size_t i = 0; i < KW_ARRAY_LEN(texts); i++) {
         struct kw_script *script = kw_script_of_text(*state, kw_arg_of(texts[i]));
         script->profile.untagged.runs = 2;

@@ -117,7 +117,7 @@ struct source_counts {
 static struct source_counts count_source(const struct kw_arg *source) {
     static const char *const jumps[] = {"and", "or", "elseif", "break", NULL};
     static const char *const keywords[] = {"do", "end", "function", "if", "local", "not", "return", "then", NULL};
-    struct kw_lua_scan scan = {source->data, source->data + source->len};
+    struct kw_lua_scan scan = {.at = source->data, .end = source->data + source->len};
     struct source_counts counts = {0};
     for (struct kw_lua_token token; (token = kw_lua_next(&scan)).kind != KW_LUA_END; counts.tokens++) {
         bool is_name = token.kind == KW_LUA_NAME;
