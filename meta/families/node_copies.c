@@ -1,0 +1,60 @@
+/* Keeps the primaries' copy of the families current, or adopts it if it is newer than that of the service. */
+#include <sys/queue.h>
+
+#include "base/base.h"
+#include "cluster/redis_reply.h"
+#include "meta/families/move_internal.h"
+
+/* The nodes know better than a metadata service that is new, or was restored from an older backup. */
+static void on_newer_families(void *ctx, const redisReply *reply) {
+    static const struct kw_arg none;
+    struct kw_family_shard *shard = ctx;
+    struct kw_family_mover *mover = KW_CONTAINER_OF(shard->round, struct kw_family_mover, round);
+    if (!kw_family_round_accept(shard, reply) || reply->elements != 3 || !kw_redis_text(reply->element[2])) return;
+    struct kw_arg text = {reply->element[2]->str, reply->element[2]->len}, active = text;
+    bool is_settled = reply->element[1]->integer, is_decided;
+    if (!is_settled && !kw_mover_load_change(mover, text, &is_decided)) return;
+    if (!is_settled) active = kw_arg_of(kw_families_text(mover->from));
+    kw_mover_record(mover, KW_MOVER_ADOPTING, kw_arg_of("Adopted the key families that the Redis nodes store."), active,
+                    is_settled ? none : text);
+}
+
+/* Returns the serial of the families that a primary stores, or -1 if it cannot store any now. */
+static long long serial_on(const struct kw_family_mover *mover, const struct kw_map_node *node) {
+    const struct kw_probe *probe = node->primary ? kw_failover_probe(mover->options.failover, node->id) : NULL;
+    bool is_ready = probe && probe->health == KW_HEALTH_UP && probe->info_ms && probe->info.has_module;
+    return is_ready ? probe->info.families_serial : -1;
+}
+
+bool kw_mover_reconcile(struct kw_family_mover *mover) {
+    const struct kw_map *map = kw_meta_state_map(kw_mover_state(mover));
+    uint64_t version;
+    struct kw_arg lines = kw_mover_lookup(kw_mover_state(mover), KW_FAMILIES_ROW, &version);
+    long long newest = 0;
+    bool differs = false;
+    for (unsigned i = 0; i < map->node_count; i++) {
+        long long serial = serial_on(mover, &map->nodes[i]);
+        differs |= serial >= (lines.len ? 0 : 1) && serial != (long long)version;
+        if (serial > newest) newest = serial;
+    }
+    kw_family_round_connect(&mover->round, differs);
+    bool adopts = newest > (long long)version || (newest && newest != (long long)version &&
+                                                  !kw_mover_version(kw_mover_state(mover), KW_FAMILIES_EVENT));
+    struct kw_families *active = differs && !adopts && STAILQ_EMPTY(&mover->queue) ? kw_mover_parse(lines) : NULL;
+    for (unsigned i = 0; i < mover->round.count && mover->step == KW_MOVER_IDLE; i++) {
+        struct kw_family_shard *shard = &mover->round.shards[i];
+        struct kw_node_command call = {0};
+        long long serial = serial_on(mover, &shard->primary);
+        if (serial < 0 || serial == (long long)version || !kw_control_link_is_up(shard->link)) continue;
+        if (active) kw_mover_send_state(mover, shard, "settled", NULL, active);
+        kw_failover_query(mover->options.failover, shard->primary.id);
+        if (!adopts || serial != newest) continue;
+        mover->step = KW_MOVER_ADOPTING;
+        kw_node_command_text(&call, "KW.FAMILIES");
+        kw_node_command_text(&call, "0");
+        kw_family_round_send(shard, &call, false, on_newer_families);
+    }
+    if (mover->round.waiting) mover->round.gap_ms = KW_MOVER_RETRY_MS;
+    kw_families_free(active);
+    return adopts;
+}
