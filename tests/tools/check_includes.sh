@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 #
-# Checks that includes point only from higher to lower layers. Exits with status 1 if one does not.
+# Checks that includes point only from higher to lower layers, and that no directories include each other, also within
+# one layer. Exits with status 1 otherwise.
 #
 # Each line of the table is a layer, from the bottom up, and lists directories or top-level modules. An entry may include
 # itself and the entries of lower layers, but not the other entries of its own layer.
@@ -101,7 +102,14 @@ function entry_of(path) {
     while (path != "" && !(path in layer)) if (!sub(/\/[^\/]*$/, "", path)) path = ""
     return path
 }
+# Returns the directory of a file, unless the file has its own entry.
+function unit_of(path) {
+    sub(/\.[a-z]+$/, "", path)
+    if (!(path in layer)) sub(/\/[^\/]*$/, "", path)
+    return path
+}
 BEGIN {
+    sorter = "tsort >/dev/null" # reports each cycle, and then fails
     count = split(layers, lines, "\n")
     for (i = 1; i <= count; i++) {
         n = split(lines[i], names, " ")
@@ -121,9 +129,10 @@ BEGIN {
     else if (to ~ /^cli/ && from !~ /^cli/) problem = "only keyway-cli may use cli/"
     else problem = (to in layer) && layer[to] < layer[from] ? "" : from " may not use " to
     close(header)
+    print unit_of(location[1]), unit_of(header) | sorter
     if (problem != "") { print location[1] ":" location[2] ": \"" header "\": " problem; found++ }
 }
 END {
-    if (found) exit 1
+    if (close(sorter) != 0 || found) exit 1
     print "All includes follow the layering."
 }'
