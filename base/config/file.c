@@ -239,9 +239,11 @@ int kw_config_load_file(struct kw_config *cfg, const char *path, struct kw_confi
     int rc = load_path(cfg, path, NULL, &files, err);
     if (rc) return rc;
     char *absolute = realpath(path, NULL);
-    if (!absolute) return kw_config_fail(err, KW_EIO, "cannot resolve '%.200s': %s", path, strerror(errno));
+    /* An anonymous pipe, such as /dev/stdin or a shell's <(...), has no other name to resolve to. */
+    if (!absolute && (errno != ENOENT || path[0] != '/'))
+        return kw_config_fail(err, KW_EIO, "cannot resolve '%.200s': %s", path, strerror(errno));
     kw_free(cfg->path);
-    cfg->path = kw_strdup(absolute);
+    cfg->path = kw_strdup(absolute ? absolute : path);
     free(absolute); /* realpath() allocates with malloc() */
     return 0;
 }

@@ -70,7 +70,7 @@ class TestTemplates(unittest.TestCase):
                 f.write(textwrap.dedent(block).replace(" /data/", " %s/" % directory))
         with open(os.path.join(directory, "identity.conf"), "w") as f:
             f.write("id 17985726301\njoin yes\n")
-        env = dict(os.environ, KEYWAY_META_SECRET="long enough", KEYWAY_META_SECRET="long enough", KEYWAY_BIND="* -::*")
+        env = dict(os.environ, KEYWAY_META_SECRET="long enough", KEYWAY_BIND="* -::*")
         for program, name in (("keyway-proxy", "proxy.conf"), ("keyway-meta", "meta.conf")):
             argv = [harness.bin_path(program), os.path.join(directory, name), "--check-config"]
             argv += ["--announce", "keyway-meta-0"] * (program == "keyway-meta")

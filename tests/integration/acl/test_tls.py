@@ -254,9 +254,9 @@ class Tls(harness.ProxyTest):
     def test_handshake_deadline(self):
         before = self.tls()
         with self.proxy.frozen():  # a client that has sent nothing by the deadline is not logged
-            c = self.enterContext(Client(self.port, timeout=HANDSHAKE_TIMEOUT_S + 30))
+            c = self.enterContext(Client(self.port))
             c.send(b"\x16\x03\x01")
-        self.assertEqual(c.read_until_close(), b"")
+        self.assertEqual(c.read_until_close(2 * HANDSHAKE_TIMEOUT_S), b"")
         self.wait_for_log("handshake timed out")
         self.assertEqual(before("PING"), b"PONG")
 
