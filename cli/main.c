@@ -8,8 +8,7 @@
 #include "base/base.h"
 #include "cli/command/command.h"
 #include "cli/command/help.h"
-#include "cli/connect/credentials.h"
-#include "cli/connect/tls.h"
+#include "cli/connect/options.h"
 #include "cli/lib/args.h"
 #include "cli/lib/format.h"
 #include "cli/lib/report.h"
@@ -141,8 +140,7 @@ static void overview_print(void) {
     (void)puts("\nCluster options (for every command except 'local'; one address is enough):");
     for (const struct kw_cli_option *option = kw_cli_cluster_options; option->name != NULL; option++)
         kw_cli_help_option(stdout, option->name, option->value, option->help);
-    kw_cli_credentials_help();
-    kw_cli_tls_help();
+    kw_conn_print_help();
     kw_cli_help_environment(stdout);
 }
 
@@ -172,13 +170,16 @@ static int help(const char *name) {
     return KW_EXIT_OK;
 }
 
+static bool has_tls_options(void) {
+    for (int i = KW_CONN_TLS; i < KW_CONN_CREDENTIALS; i++) {
+        if (kw_conn_values.given[i] != NULL) return true;
+    }
+    return false;
+}
+
 int main(int argc, char **argv) {
-    argc = kw_cli_credentials_take_option(argc, argv);
+    argc = kw_conn_take_options(argc, argv);
     if (argc < 0) return KW_EXIT_USAGE;
-    int given = argc;
-    argc = kw_cli_tls_take_options(argc, argv);
-    if (argc < 0) return KW_EXIT_USAGE;
-    bool has_tls_options = argc < given;
     int at = 1;
     if (!kw_cli_command_take_cluster_options(argc, argv, &at)) return KW_EXIT_USAGE;
     argc -= at - 1;
@@ -199,7 +200,7 @@ int main(int argc, char **argv) {
         kw_report_error("Pass the options of `keyway-cli %s` after the command.", command->name);
         return KW_EXIT_USAGE;
     }
-    if (command == &kw_cli_command_local && has_tls_options) {
+    if (command == &kw_cli_command_local && has_tls_options()) {
         kw_report_error("Local clusters do not support TLS. Remove the TLS options, or see docs/security/tls.md to set "
                         "up a cluster with TLS.");
         return KW_EXIT_USAGE;

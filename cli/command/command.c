@@ -176,8 +176,7 @@ static bool select_cluster(struct kw_cli_context *cli) {
     if (cli->only_proxy == NULL && (options->meta != NULL || options->dir != NULL || cli->arg_count > 0))
         cli->only_proxy = options->proxies;
     if (!kw_cli_target_select(options)) return false;
-    kw_cli_credentials_use_urls();
-    if (cli->password != NULL) kw_cli_credentials_set_proxy_password(cli->password);
+    kw_cli_credentials_override(cli->password);
     set_proxy(cli, options->proxies);
     return kw_cli_tls_start();
 }

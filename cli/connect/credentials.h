@@ -1,8 +1,4 @@
-/*
- * Provides the user names, passwords and other connection settings of keyway-cli. A credentials file that is named by
- * --credentials or KEYWAY_CREDENTIALS overrides the environment, which overrides a file in a default location. At most
- * one file is read. Main thread.
- */
+/* The logins of keyway-cli, from the environment, at most one credentials file (options.h) and URLs. Main thread. */
 #ifndef KW_CLI_CONNECT_CREDENTIALS_H
 #define KW_CLI_CONNECT_CREDENTIALS_H
 
@@ -24,11 +20,7 @@ struct kw_cli_credentials {
     struct kw_cli_login proxy;
     struct kw_cli_login source; /* the server that `import` reads from */
     struct kw_cli_login target; /* the server that `export` writes to */
-    char *tls_key_passphrase;
 };
-
-/* Removes --credentials from main's arguments. Returns the new argument count, or -1 after reporting an error. */
-int kw_cli_credentials_take_option(int argc, char **argv);
 
 /* Reads the environment and the file, if one is named. Call it once. Returns false after reporting an error. */
 bool kw_cli_credentials_load(void);
@@ -36,19 +28,10 @@ bool kw_cli_credentials_load(void);
 /* Reads the first default file that exists, unless a file was named. Returns false after reporting an error. */
 bool kw_cli_credentials_load_default(void);
 
-/* Returns the value of `directive` or of the environment `variable` (may be NULL), or NULL. Valid until exit. */
-char *kw_cli_credentials_setting(const char *directive, const char *variable);
-
-/* Replaces the logins with those from URLs (url.h). Call it after the credentials have been loaded. */
-void kw_cli_credentials_use_urls(void);
-
-/* Replaces the password for the proxies. `password` is borrowed. */
-void kw_cli_credentials_set_proxy_password(const char *password);
+/* Replaces the loaded logins with those from URLs (url.h), and then with `proxy_password` (borrowed, or NULL). */
+void kw_cli_credentials_override(const char *proxy_password);
 
 /* Returns the credentials, which are all NULL before kw_cli_credentials_load. */
 const struct kw_cli_credentials *kw_cli_credentials(void);
-
-/* Prints the section of the top-level help that describes the file. */
-void kw_cli_credentials_help(void);
 
 #endif

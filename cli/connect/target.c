@@ -17,6 +17,7 @@
 #include "base/error.h"
 #include "base/file.h"
 #include "cli/connect/credentials.h"
+#include "cli/connect/options.h"
 #include "cli/lib/local_state.h"
 #include "cli/lib/report.h"
 #include "cli/lib/url.h"
@@ -59,11 +60,6 @@ static const char *local_find(void) {
     return dir;
 }
 
-static const char *variable(const char *name) {
-    const char *value = getenv(name);
-    return value != NULL && value[0] != '\0' ? value : NULL;
-}
-
 /* Uses the addresses of a source, unless an earlier source had any. */
 static void offer(struct kw_cli_target_options *options, const char *meta, const char *proxies, const char *dir,
                   const char *origin) {
@@ -72,7 +68,7 @@ static void offer(struct kw_cli_target_options *options, const char *meta, const
 }
 
 static void offer_file(struct kw_cli_target_options *options) {
-    offer(options, kw_cli_credentials_setting("meta", NULL), kw_cli_credentials_setting("proxy", NULL), NULL,
+    offer(options, kw_conn_from_file(KW_CONN_META), kw_conn_from_file(KW_CONN_PROXY), NULL,
           "from the credentials file");
 }
 
@@ -97,8 +93,8 @@ bool kw_cli_target_select(struct kw_cli_target_options *options) {
           options->meta != NULL ? "from --meta" : "from --proxy");
     if (!kw_cli_credentials_load()) return false;
     offer_file(options);
-    offer(options, variable("KEYWAY_META"), variable("KEYWAY_PROXY"), NULL,
-          variable("KEYWAY_META") != NULL ? "from KEYWAY_META" : "from KEYWAY_PROXY");
+    offer(options, kw_conn_getenv("KEYWAY_META"), kw_conn_getenv("KEYWAY_PROXY"), NULL,
+          kw_conn_getenv("KEYWAY_META") != NULL ? "from KEYWAY_META" : "from KEYWAY_PROXY");
     if (options->origin == NULL) offer(options, NULL, NULL, local_find(), "from the local cluster");
     /* The passwords and TLS settings of the default file belong to another cluster than a local one. */
     if (options->dir == NULL && !kw_cli_credentials_load_default()) return false;

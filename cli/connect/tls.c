@@ -15,28 +15,8 @@
 #include "base/arg.h"
 #include "base/base.h"
 #include "base/net/relay.h"
-#include "cli/connect/credentials.h"
-#include "cli/lib/args.h"
-#include "cli/lib/format.h"
+#include "cli/connect/options.h"
 #include "cli/lib/report.h"
-
-enum option { TLS, TLS_FOR, CACERT, CACERTDIR, CERT, KEY, SNI, VERIFY_HOST, INSECURE, CIPHERS, CIPHERSUITES, OPTIONS };
-
-static const struct kw_cli_global_option options[OPTIONS] = {
-    [TLS] = {"tls", NULL, "KEYWAY_TLS", "Connect with TLS"},
-    [TLS_FOR] = {"tls-for", "LIST", "KEYWAY_TLS_FOR",
-                 "Use TLS only for these servers: a comma-separated list of proxy, meta and redis"},
-    [CACERT] = {"cacert", "FILE", "KEYWAY_TLS_CACERT", "Trust the CA certificates in FILE instead of the system's"},
-    [CACERTDIR] = {"cacertdir", "DIR", "KEYWAY_TLS_CACERTDIR", "Trust the CA certificates in DIR"},
-    [CERT] = {"cert", "FILE", "KEYWAY_TLS_CERT", "Present this client certificate"},
-    [KEY] = {"key", "FILE", "KEYWAY_TLS_KEY", "Use this private key for the client certificate"},
-    [SNI] = {"sni", "NAME", "KEYWAY_TLS_SNI", "Send this server name instead of the host name"},
-    [VERIFY_HOST] = {"verify-host", NULL, "KEYWAY_TLS_VERIFY_HOST",
-                     "Require the server certificate to match the server name"},
-    [INSECURE] = {"insecure", NULL, "KEYWAY_TLS_INSECURE", "Skip verification of the server certificate"},
-    [CIPHERS] = {"tls-ciphers", "LIST", "KEYWAY_TLS_CIPHERS", "Allow only these TLS 1.2 ciphers"},
-    [CIPHERSUITES] = {"tls-ciphersuites", "LIST", "KEYWAY_TLS_CIPHERSUITES", "Allow only these TLS 1.3 cipher suites"},
-};
 
 static const struct {
     const char *name;
@@ -45,8 +25,6 @@ static const struct {
 } peers[] = {{"proxy", KW_TLS_PROXIES, KW_CLI_SERVER_PROXY},
              {"meta", KW_TLS_META, KW_CLI_SERVER_META},
              {"redis", KW_TLS_NODES, KW_CLI_SERVER_NODE}};
-
-static char *given[OPTIONS]; /* borrowed from main's arguments */
 
 /* The process has one TLS configuration at a time (base/tls/tls.h), so each connection first loads its own. */
 static struct profile {
@@ -112,29 +90,20 @@ static bool relays_start(void) {
 
 /* ---- Options */
 
-static char *value_of(enum option option) {
-    if (given[option] != NULL) return given[option];
-    return kw_cli_credentials_setting(options[option].name, options[option].variable);
-}
-
-static bool is_on(enum option option) {
-    return value_of(option) != NULL && strcmp(value_of(option), "yes") == 0;
-}
-
-int kw_cli_tls_take_options(int argc, char **argv) {
-    return kw_cli_args_extract(argc, argv, options, OPTIONS, given);
+static bool is_on(enum kw_conn_option option) {
+    return kw_conn_value(option) != NULL && strcmp(kw_conn_value(option), "yes") == 0;
 }
 
 /* Rejects invalid combinations, so that a typo never results in a plaintext connection. */
 static bool options_check(bool wanted) {
-    for (enum option option = TLS; option < OPTIONS; option++) {
-        const char *value = value_of(option), *name = options[option].name;
-        if (options[option].value == NULL && value != NULL && !is_on(option) && strcmp(value, "no") != 0) {
+    for (enum kw_conn_option option = KW_CONN_TLS; option < KW_CONN_CREDENTIALS; option++) {
+        const char *value = kw_conn_value(option), *name = kw_conn_options[option].name;
+        if (kw_conn_options[option].value == NULL && value != NULL && !is_on(option) && strcmp(value, "no") != 0) {
             kw_report_error("Invalid value '%s' for --%s (%s). Use 'yes' or 'no'.", value, name,
-                            options[option].variable);
+                            kw_conn_options[option].variable);
             return false;
         }
-        if (!wanted && option != TLS && given[option] != NULL) {
+        if (!wanted && option != KW_CONN_TLS && kw_conn_values.given[option] != NULL) {
             kw_report_error("Option --%s requires --tls.", name);
             return false;
         }
@@ -174,23 +143,24 @@ static bool profile_load(const struct profile *profile) {
 
 bool kw_cli_tls_start(void) {
     KW_ASSERT(loaded == NULL);
-    bool wanted = is_on(TLS) || value_of(TLS_FOR) != NULL;
+    bool wanted = is_on(KW_CONN_TLS) || kw_conn_value(KW_CONN_TLS_FOR) != NULL;
     for (size_t i = 0; i < KW_ARRAY_LEN(peers); i++) { /* rediss:// implies --tls, and adds to --tls-for */
         if (kw_cli_url(peers[i].server)->tls) wanted = uses.dials[peers[i].peer] = true;
     }
     if (!options_check(wanted)) return false;
     if (!wanted) return true;
-    if (!peers_parse(value_of(TLS_FOR) != NULL ? value_of(TLS_FOR) : "proxy,meta,redis")) return false;
-    cluster_profile.insecure = is_on(INSECURE);
-    cluster_profile.sni = value_of(SNI);
+    if (!peers_parse(kw_conn_value(KW_CONN_TLS_FOR) != NULL ? kw_conn_value(KW_CONN_TLS_FOR) : "proxy,meta,redis"))
+        return false;
+    cluster_profile.insecure = is_on(KW_CONN_INSECURE);
+    cluster_profile.sni = kw_conn_value(KW_CONN_SNI);
     cluster_profile.settings = (struct kw_tls_settings){
-        .client = {value_of(CERT), value_of(KEY)},
-        .key_pass = kw_cli_credentials()->tls_key_passphrase,
-        .ca_cert_file = value_of(CACERT),
-        .ca_cert_dir = value_of(CACERTDIR),
-        .verify_host = is_on(VERIFY_HOST),
-        .ciphers = value_of(CIPHERS),
-        .ciphersuites = value_of(CIPHERSUITES),
+        .client = {kw_conn_value(KW_CONN_CERT), kw_conn_value(KW_CONN_KEY)},
+        .key_pass = kw_conn_value(KW_CONN_KEY_PASSPHRASE),
+        .ca_cert_file = kw_conn_value(KW_CONN_CACERT),
+        .ca_cert_dir = kw_conn_value(KW_CONN_CACERTDIR),
+        .verify_host = is_on(KW_CONN_VERIFY_HOST),
+        .ciphers = kw_conn_value(KW_CONN_CIPHERS),
+        .ciphersuites = kw_conn_value(KW_CONN_CIPHERSUITES),
     };
     return profile_load(&cluster_profile);
 }
@@ -199,7 +169,7 @@ bool kw_cli_tls_start_external(const struct kw_cli_tls_external *external) {
     KW_ASSERT(external->enabled && !uses.dials[KW_TLS_EXTERNAL]);
     external_profile = (struct profile){
         .settings = {.client = {(char *)external->cert, (char *)external->key},
-                     .key_pass = kw_cli_credentials()->tls_key_passphrase,
+                     .key_pass = kw_conn_value(KW_CONN_KEY_PASSPHRASE),
                      .ca_cert_file = (char *)external->cacert,
                      .verify_host = external->verify_host},
         .insecure = external->insecure,
@@ -207,18 +177,6 @@ bool kw_cli_tls_start_external(const struct kw_cli_tls_external *external) {
     };
     uses.dials[KW_TLS_EXTERNAL] = true;
     return profile_load(&external_profile);
-}
-
-void kw_cli_tls_help(void) {
-    (void)puts("\nTLS options (for every command except 'local'):");
-    for (enum option option = TLS; option < OPTIONS; option++) {
-        char help[160];
-        (void)snprintf(help, sizeof(help), "%s (%s)", options[option].help, options[option].variable);
-        kw_cli_help_option(stdout, options[option].name, options[option].value, help);
-    }
-    (void)puts("\nYou can also set each TLS option with the environment variable in parentheses.\n"
-               "Use 'yes' or 'no' for options that take no value. If the private key has a\n"
-               "passphrase, put it in the credentials file or set KEYWAY_TLS_KEY_FILE_PASS.");
 }
 
 /* ---- Connections */

@@ -1,7 +1,4 @@
-/*
- * TLS for every command, configured by redis-cli's options, the environment or the credentials file. The options may
- * appear anywhere, so they are removed before a command parses its arguments. Main thread.
- */
+/* TLS for every connection, as the connection options (options.h) configure it. Main thread. */
 #ifndef KW_CLI_CONNECT_TLS_H
 #define KW_CLI_CONNECT_TLS_H
 
@@ -9,9 +6,6 @@
 #include <stddef.h>
 
 #include "base/tls/tls.h"
-
-/* Removes the TLS options from main's arguments. Returns the new argument count, or -1 after reporting an error. */
-int kw_cli_tls_take_options(int argc, char **argv);
 
 /* Loads the certificates if TLS is enabled (see kw_tls_enabled_for). Returns false after reporting an error. */
 bool kw_cli_tls_start(void);
@@ -24,9 +18,6 @@ struct kw_cli_tls_external {
 
 /* Enables TLS for KW_TLS_EXTERNAL. Call it after kw_cli_tls_start. Returns false after reporting an error. */
 bool kw_cli_tls_start_external(const struct kw_cli_tls_external *external);
-
-/* Prints the TLS section of the top-level help. */
-void kw_cli_tls_help(void);
 
 /* Loads the settings for new connections to `peer`, and sets `name` if they have a server name. False after an error.
  */

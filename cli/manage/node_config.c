@@ -15,6 +15,7 @@
 #include <unistd.h>
 
 #include "base/digest.h"
+#include "cli/connect/options.h"
 #include "cli/connect/redis_node.h"
 #include "cli/lib/report.h"
 
@@ -47,14 +48,8 @@ unsigned kw_cli_node_settings_version(const char *program) {
     return version != NULL && sscanf(version, " v=%u.%u", &major, &minor) == 2 ? major * 100 + minor : 0;
 }
 
-/* Returns NULL if the variable is unset or empty. */
-static const char *variable(const char *name) {
-    const char *value = getenv(name);
-    return value != NULL && value[0] != '\0' ? value : NULL;
-}
-
 struct kw_cli_login kw_cli_node_settings_login(void) {
-    const char *user = variable(KW_CLI_USER_ENV), *password = variable(KW_CLI_PASSWORD_ENV);
+    const char *user = kw_conn_getenv(KW_CLI_USER_ENV), *password = kw_conn_getenv(KW_CLI_PASSWORD_ENV);
     if (password == NULL) return (struct kw_cli_login){0};
     return (struct kw_cli_login){.user = user != NULL ? user : "keyway", .password = password};
 }
@@ -78,7 +73,7 @@ static void append_password_rule(struct kw_str *out, const char *password) {
 }
 
 static void append_users(struct kw_str *out, const struct kw_cli_login *login) {
-    const char *also = variable(KW_CLI_PASSWORD_ENV "_ALSO");
+    const char *also = kw_conn_getenv(KW_CLI_PASSWORD_ENV "_ALSO");
     kw_str_append_text(out, "\n# Only Keyway can log in. The proxies create a second, restricted user for clients.\n"
                             "protected-mode no\n");
     if (strcmp(login->user, "default") != 0)
