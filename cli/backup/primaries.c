@@ -63,8 +63,8 @@ bool kw_backup_ask(struct kw_backup_shards *shards, const char *command) {
     }
     for (struct kw_backup_shard *shard = shards->at; shard < shards->at + shards->count; shard++) {
         freeReplyObject(shard->reply);
-        shard->reply = NULL;
-        if (redisGetReply(shard->node.link, (void **)&shard->reply) == REDIS_OK) continue;
+        shard->reply = kw_cli_link_reply(shard->node.link);
+        if (shard->reply != NULL) continue;
         kw_report_error("Node %s did not respond to %s: %s", shard->node.name, command, shard->node.link->errstr);
         good = false;
     }

@@ -295,8 +295,7 @@ static bool set_on_nodes(struct kw_cli_context *cli, const char *name, const cha
     KW_REDIS_FOREACH (node, cli->cluster.nodes) {
         const char *address = kw_redis_map_string(node, "address");
         if (kw_redis_map_int(node, "reachable", 1) == 0) continue;
-        redisContext *link =
-            kw_cli_link_open_address(KW_TLS_NODES, address, &cli->login, KW_BACKUP_REPLY_MS, error, sizeof(error));
+        redisContext *link = kw_cli_link_open_at(&cli->login, address, KW_BACKUP_REPLY_MS, error, sizeof(error));
         bool good = link == NULL || kw_cli_link_succeeds(link, error, sizeof(error), "CONFIG SET %s %s", name, value);
         redisFree(link);
         if (good) continue;

@@ -42,8 +42,8 @@ static void fail_command(struct kw_sender *sender, struct kw_arg key, const char
 static void read_replies(struct kw_sender *sender) {
     const struct kw_str *keys = &sender->sent_keys;
     for (size_t at = 0; at < keys->len && !sender->failed; at += 1 + (size_t)keys->data[at]) {
-        redisReply *reply = NULL;
-        if (redisGetReply(sender->node->link, (void **)&reply) != REDIS_OK)
+        redisReply *reply = kw_cli_link_reply(sender->node->link);
+        if (reply == NULL)
             fail_connection(sender, sender->node->link->errstr);
         else if (reply->type == REDIS_REPLY_ERROR)
             fail_command(sender, (struct kw_arg){keys->data + at + 1, (size_t)keys->data[at]}, reply->str);

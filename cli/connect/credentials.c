@@ -34,7 +34,8 @@ static void environment_read(void) {
     credentials = (struct kw_cli_credentials){
         .meta_secret = meta_secret != NULL ? meta_secret : getenv("KEYWAY_SECRET"), /* as in keyway-meta */
         .cluster = {.user = redis_user, .password = redis_password},
-        .proxy = {.user = proxy_user,
+        .proxy = {.peer = KW_TLS_PROXIES,
+                  .user = proxy_user,
                   .password = getenv(proxy_user != NULL ? "KEYWAY_PROXY_PASSWORD" : "KEYWAY_REQUIREPASS")},
         .source = {.password = source_password != NULL ? source_password : redis_password},
         .target = {.password = getenv("KEYWAY_TARGET_PASSWORD")},

@@ -10,7 +10,7 @@
 struct kw_cli_login {
     const char *user; /* NULL for the default user */
     const char *password;
-    enum kw_tls_peer peer; /* for a Redis server: selects the TLS settings */
+    enum kw_tls_peer peer; /* selects the TLS settings */
     const char *role;      /* "source" or "target" for a server outside the cluster */
 };
 

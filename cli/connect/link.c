@@ -74,19 +74,24 @@ static redisContext *connect_to(enum kw_tls_peer peer, const char *host, unsigne
     return NULL;
 }
 
-redisContext *kw_cli_link_open(uint16_t port, unsigned timeout_ms) {
-    char error[128];
-    return connect_to(KW_TLS_NODES, "127.0.0.1", port, timeout_ms, error, sizeof(error));
+static bool log_in(redisContext *link, const struct kw_cli_login *login, char *error, size_t error_size) {
+    if (login->password == NULL || login->password[0] == '\0') return true;
+    return login->user != NULL && login->user[0] != '\0'
+               ? kw_cli_link_succeeds(link, error, error_size, "AUTH %s %s", login->user, login->password)
+               : kw_cli_link_succeeds(link, error, error_size, "AUTH %s", login->password);
 }
 
-redisContext *kw_cli_link_open_at(enum kw_tls_peer peer, const char *host, unsigned port, const char *user,
-                                  const char *password, unsigned timeout_ms, char *error, size_t error_size) {
-    redisContext *link = connect_to(peer, host, port, timeout_ms, error, error_size);
-    if (link == NULL || password == NULL || password[0] == '\0') return link;
-    bool good = user != NULL && user[0] != '\0'
-                    ? kw_cli_link_succeeds(link, error, error_size, "AUTH %s %s", user, password)
-                    : kw_cli_link_succeeds(link, error, error_size, "AUTH %s", password);
-    if (good) return link;
+redisContext *kw_cli_link_open_local(uint16_t port, const struct kw_cli_login *login, unsigned timeout_ms) {
+    char error[128];
+    redisContext *link = connect_to(KW_TLS_NODES, "127.0.0.1", port, timeout_ms, error, sizeof(error));
+    if (link != NULL) (void)log_in(link, login, error, sizeof(error));
+    return link;
+}
+
+redisContext *kw_cli_link_open(const struct kw_cli_login *login, const char *host, unsigned port, unsigned timeout_ms,
+                               char *error, size_t error_size) {
+    redisContext *link = connect_to(login->peer, host, port, timeout_ms, error, error_size);
+    if (link == NULL || log_in(link, login, error, error_size)) return link;
     redisFree(link);
     return NULL;
 }
@@ -98,9 +103,8 @@ redisContext *kw_cli_link_open_any_proxy(const struct kw_seed *proxies, unsigned
     (void)snprintf(error, error_size, "no proxy is known");
     for (unsigned i = 0; i < count; i++) {
         kw_cli_address_format(address, proxies[i].host, proxies[i].port);
-        redisContext *link =
-            kw_cli_link_open_at(KW_TLS_PROXIES, proxies[i].host, proxies[i].port, login->user, login->password,
-                                timeout_ms < CONNECT_MS ? timeout_ms : CONNECT_MS, error, error_size);
+        redisContext *link = kw_cli_link_open(login, proxies[i].host, proxies[i].port,
+                                              timeout_ms < CONNECT_MS ? timeout_ms : CONNECT_MS, error, error_size);
         if (link == NULL) continue;
         kw_cli_link_set_timeout(link, timeout_ms);
         return link;
@@ -108,20 +112,22 @@ redisContext *kw_cli_link_open_any_proxy(const struct kw_seed *proxies, unsigned
     return NULL;
 }
 
-redisContext *kw_cli_link_open_address(enum kw_tls_peer peer, const char *address, const struct kw_cli_login *login,
-                                       unsigned timeout_ms, char *error, size_t error_size) {
+redisContext *kw_cli_link_open_at(const struct kw_cli_login *login, const char *address, unsigned timeout_ms,
+                                  char *error, size_t error_size) {
     struct kw_seed *at = NULL;
     if (kw_seeds_parse(&at, address, error, error_size) < 1) return NULL;
-    redisContext *link =
-        kw_cli_link_open_at(peer, at->host, at->port, login->user, login->password, timeout_ms, error, error_size);
+    redisContext *link = kw_cli_link_open(login, at->host, at->port, timeout_ms, error, error_size);
     kw_free(at);
     return link;
 }
 
-redisContext *kw_cli_link_open_proxy(const char *address, char *error, size_t error_size) {
-    enum { TIMEOUT_MS = 2000 };
-    return kw_cli_link_open_address(KW_TLS_PROXIES, address, &kw_cli_credentials()->proxy, TIMEOUT_MS, error,
-                                    error_size);
+redisReply *kw_cli_link_ask(const struct kw_cli_login *login, const char *address, unsigned timeout_ms,
+                            const char *command, char error[KW_CLI_LINK_ERROR_SIZE]) {
+    (void)snprintf(error, KW_CLI_LINK_ERROR_SIZE, "no response");
+    redisContext *link = kw_cli_link_open_at(login, address, timeout_ms, error, KW_CLI_LINK_ERROR_SIZE);
+    redisReply *reply = kw_cli_link_command(link, command);
+    redisFree(link);
+    return reply;
 }
 
 redisReply *kw_cli_link_command(redisContext *link, const char *fmt, ...) {
@@ -138,6 +144,15 @@ bool kw_cli_link_flush(redisContext *link) {
     return done != 0;
 }
 
+redisReply *kw_cli_link_reply(redisContext *link) {
+    void *reply = NULL;
+    return link != NULL && link->err == 0 && redisGetReply(link, &reply) == REDIS_OK ? reply : NULL;
+}
+
+const char *kw_cli_link_failure(const redisContext *link) {
+    return link->err == REDIS_ERR_IO && (errno == EAGAIN || errno == EWOULDBLOCK) ? "timed out" : link->errstr;
+}
+
 bool kw_cli_link_succeeds(redisContext *link, char *error, size_t error_size, const char *fmt, ...) {
     KW_ASSERT(error_size > 1);
     va_list args;
@@ -145,8 +160,7 @@ bool kw_cli_link_succeeds(redisContext *link, char *error, size_t error_size, co
     redisReply *reply = link->err == 0 ? redisvCommand(link, fmt, args) : NULL;
     va_end(args);
     if (reply == NULL) {
-        bool timed_out = link->err == REDIS_ERR_IO && (errno == EAGAIN || errno == EWOULDBLOCK);
-        (void)snprintf(error, error_size, "no response: %s", timed_out ? "timed out" : link->errstr);
+        (void)snprintf(error, error_size, "no response: %s", kw_cli_link_failure(link));
         return false;
     }
     bool good = reply->type != REDIS_REPLY_ERROR;

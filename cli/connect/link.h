@@ -11,19 +11,23 @@
 #include "cli/connect/credentials.h"
 #include "cli/connect/target.h"
 
-/* Connects to 127.0.0.1:port, with `timeout_ms` for each command. Returns NULL on failure. Close with redisFree. */
-redisContext *kw_cli_link_open(uint16_t port, unsigned timeout_ms);
+enum { KW_CLI_PROXY_TIMEOUT_MS = 2000, KW_CLI_LINK_ERROR_SIZE = 128 };
 
 /*
- * Connects to host:port and authenticates, unless `password` is NULL or "". A `user` of NULL or "" is the default user.
- * `peer` determines whether TLS is used. Returns NULL and sets `error` on failure. Close with redisFree.
+ * Connects with the TLS settings of the login's `peer`, and authenticates unless its password is NULL or "". Each
+ * command has `timeout_ms`. Returns NULL and sets `error` on failure. Close with redisFree.
  */
-redisContext *kw_cli_link_open_at(enum kw_tls_peer peer, const char *host, unsigned port, const char *user,
-                                  const char *password, unsigned timeout_ms, char *error, size_t error_size);
+redisContext *kw_cli_link_open(const struct kw_cli_login *login, const char *host, unsigned port, unsigned timeout_ms,
+                               char *error, size_t error_size);
+/* The same, for the first "host:port" in `address`. */
+redisContext *kw_cli_link_open_at(const struct kw_cli_login *login, const char *address, unsigned timeout_ms,
+                                  char *error, size_t error_size);
+/* Connects to 127.0.0.1. Ignores a rejected login: either the server needs none, or the next command reports it. */
+redisContext *kw_cli_link_open_local(uint16_t port, const struct kw_cli_login *login, unsigned timeout_ms);
 
-/* Like kw_cli_link_open_at, for the first "host:port" in `address`. */
-redisContext *kw_cli_link_open_address(enum kw_tls_peer peer, const char *address, const struct kw_cli_login *login,
-                                       unsigned timeout_ms, char *error, size_t error_size);
+/* Sends one command on a connection of its own. Returns the reply, which the caller frees, or NULL with `error`. */
+redisReply *kw_cli_link_ask(const struct kw_cli_login *login, const char *address, unsigned timeout_ms,
+                            const char *command, char error[KW_CLI_LINK_ERROR_SIZE]);
 
 /* Sets the timeout of each further command. */
 void kw_cli_link_set_timeout(redisContext *link, uint64_t timeout_ms);
@@ -37,8 +41,6 @@ struct sockaddr_storage kw_cli_link_address(const redisContext *link);
  */
 redisContext *kw_cli_link_open_any_proxy(const struct kw_seed *proxies, unsigned count, unsigned timeout_ms,
                                          char address[KW_CLI_ADDRESS_SIZE], char *error, size_t error_size);
-/* Connects to the proxy at "host:port", with a 2-second timeout. */
-redisContext *kw_cli_link_open_proxy(const char *address, char *error, size_t error_size);
 
 /*
  * Sends a command in hiredis's format and returns the reply, possibly an error, which the caller frees. Returns NULL if
@@ -48,6 +50,11 @@ redisReply *kw_cli_link_command(redisContext *link, const char *fmt, ...);
 
 /* Sends the commands that redisAppendCommand has queued, without waiting for replies. Returns false on failure. */
 bool kw_cli_link_flush(redisContext *link);
+
+/* Returns the next reply of a pipeline, like kw_cli_link_command. */
+redisReply *kw_cli_link_reply(redisContext *link);
+/* Returns why the last reply is missing. Call it before errno changes. */
+const char *kw_cli_link_failure(const redisContext *link);
 
 /* Sends a command and discards the reply. On failure, returns false and writes a non-empty message to `error`. */
 bool kw_cli_link_succeeds(redisContext *link, char *error, size_t error_size, const char *fmt, ...);

@@ -71,10 +71,9 @@ static unsigned connect_ms(const struct kw_cli_meta_link *link) {
  */
 static redisContext *open_revealed(struct kw_cli_meta_link *link, const struct kw_seed *node, const char *proxy_id) {
     char error[256] = "no response", address[KW_CLI_ADDRESS_SIZE];
-    const char *secret = link->target.secret;
-    redisContext *context =
-        kw_cli_link_open_at(KW_TLS_META, node->host, node->port, NULL, secret, connect_ms(link), error, sizeof(error));
-    if (context != NULL && secret[0] != '\0') return context;
+    struct kw_cli_login login = {.password = link->target.secret, .peer = KW_TLS_META};
+    redisContext *context = kw_cli_link_open(&login, node->host, node->port, connect_ms(link), error, sizeof(error));
+    if (context != NULL && login.password[0] != '\0') return context;
     redisReply *proxies = kw_cli_link_command(context, "KEYWAY PROXIES");
     if (kw_redis_find_map(proxies, "id", proxy_id) == NULL) {
         const char *why = proxies != NULL ? kw_redis_error(proxies, "it does not know this proxy") : error;
@@ -381,13 +380,11 @@ redisReply *kw_cli_meta_query(struct kw_cli_meta_link *link, const char *subcomm
 
 void kw_cli_meta_view_read(struct kw_cli_meta_view *view, const char *address, const char *secret) {
     *view = (struct kw_cli_meta_view){0};
-    struct kw_cli_login login = {.password = secret};
-    redisContext *link =
-        kw_cli_link_open_address(KW_TLS_META, address, &login, CONNECT_MS, view->error, sizeof(view->error));
-    if (link == NULL) return;
-    redisReply *reply = kw_cli_link_command(link, "KEYWAY STATUS");
-    view->reachable = reply != NULL && reply->type == REDIS_REPLY_ARRAY;
-    if (!view->reachable) (void)snprintf(view->error, sizeof(view->error), "%s", kw_redis_error(reply, "no response"));
+    struct kw_cli_login login = {.password = secret, .peer = KW_TLS_META};
+    redisReply *reply = kw_cli_link_ask(&login, address, CONNECT_MS, "KEYWAY STATUS", view->error);
+    if (reply == NULL) return;
+    view->reachable = reply->type == REDIS_REPLY_ARRAY;
+    (void)snprintf(view->error, sizeof(view->error), "%s", view->reachable ? "" : kw_redis_error(reply, "no response"));
     view->denied = strncmp(view->error, "NOAUTH", 6) == 0;
     (void)snprintf(view->role, sizeof(view->role), "%s", kw_redis_map_string(reply, "role"));
     view->leader = kw_redis_map_int(reply, "leader", 0);
@@ -400,5 +397,4 @@ void kw_cli_meta_view_read(struct kw_cli_meta_view *view, const char *address, c
     view->attached = kw_redis_map_int(reply, "attached", 0) != 0;
     view->impaired = kw_redis_len(kw_redis_map_get(reply, "problems")) > 0;
     freeReplyObject(reply);
-    redisFree(link);
 }

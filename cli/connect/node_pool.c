@@ -5,7 +5,6 @@
  */
 #include "cli/connect/node_pool.h"
 
-#include <errno.h>
 #include <stdio.h>
 #include <string.h>
 
@@ -43,12 +42,9 @@ void kw_cli_pool_node_flush(struct kw_cli_pool_node *node) {
 }
 
 redisReply *kw_cli_pool_node_reply(struct kw_cli_pool_node *node) {
-    void *reply = NULL;
-    if (node->link == NULL) return NULL;
-    if (redisGetReply(node->link, &reply) == REDIS_OK && reply != NULL) return reply;
-    bool timed_out = node->link->err == REDIS_ERR_IO && (errno == EAGAIN || errno == EWOULDBLOCK);
-    disconnect(node, timed_out ? "timed out" : node->link->errstr);
-    return NULL;
+    redisReply *reply = kw_cli_link_reply(node->link);
+    if (reply == NULL && node->link != NULL) disconnect(node, kw_cli_link_failure(node->link));
+    return reply;
 }
 
 redisReply *kw_cli_pool_node_command(struct kw_cli_pool_node *node, const char *format, ...) {
@@ -61,8 +57,8 @@ redisReply *kw_cli_pool_node_command(struct kw_cli_pool_node *node, const char *
 
 static void node_connect(struct kw_cli_pool_node *node, const struct kw_cli_login *login) {
     node->link =
-        kw_cli_link_open_at(KW_TLS_NODES, node->topo->host, node->topo->port, login->user, login->password,
-                            node->topo->failed ? FAILED_NODE_TIMEOUT_MS : TIMEOUT_MS, node->error, sizeof(node->error));
+        kw_cli_link_open(login, node->topo->host, node->topo->port,
+                         node->topo->failed ? FAILED_NODE_TIMEOUT_MS : TIMEOUT_MS, node->error, sizeof(node->error));
 }
 
 /* ---- All nodes */
@@ -225,31 +221,8 @@ static int discover_from_address(struct kw_cli_node_pool *pool, const char *addr
     return rc;
 }
 
-/*
- * Returns the topology according to one node, or NULL without reporting an error. With `complete`, rejects a view that
- * has unusable addresses.
- */
-static struct kw_topology *fetch_topology(const struct kw_cli_login *login, const char *address, bool complete) {
-    char error[128];
-    struct kw_seed at;
-    struct kw_topo_view *view = NULL;
-    struct kw_topology *topology = NULL;
-    if (!kw_seed_parse(address, strlen(address), &at)) return NULL;
-    redisContext *link = kw_cli_link_open_at(KW_TLS_NODES, at.host, at.port, login->user, login->password,
-                                             SEED_TIMEOUT_MS, error, sizeof(error));
-    redisReply *reply = kw_cli_link_command(link, "CLUSTER NODES");
-    const char *text = kw_redis_string(reply);
-    if (kw_topo_view_parse(&view, text, strlen(text), at.host) == 0 &&
-        !(complete && kw_topo_view_unusable_address(view, 0)))
-        topology = kw_topology_merge((const struct kw_topo_view *const *)&view, 1, NULL);
-    kw_topo_view_free(view);
-    freeReplyObject(reply);
-    redisFree(link);
-    return topology;
-}
-
 static bool discover_from_seed(struct kw_cli_node_pool *pool, const char *address, bool complete) {
-    struct kw_topology *topology = fetch_topology(pool->login, address, complete);
+    struct kw_topology *topology = kw_cli_topology_fetch(pool->login, address, SEED_TIMEOUT_MS, complete);
     if (topology == NULL) return false;
     adopt_topology(pool, topology);
     views_merge(pool);

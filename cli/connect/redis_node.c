@@ -55,8 +55,7 @@ int kw_cli_redis_node_open(struct kw_cli_redis_node *node, const char *host, uns
     kw_cli_address_format(node->name, host, port);
     node->port = port;
     node->login = *login;
-    node->link =
-        kw_cli_link_open_at(login->peer, host, port, login->user, login->password, timeout_ms, error, sizeof(error));
+    node->link = kw_cli_link_open(login, host, port, timeout_ms, error, sizeof(error));
     if (node->link != NULL && peer_read(node)) return 0;
     bool denied = strstr(error, "WRONGPASS") != NULL;
     kw_report_error("Cannot connect to Redis node %s: %s%s%s", node->name, error, denied ? " Check " : "",
@@ -217,18 +216,32 @@ struct kw_topology *kw_cli_cluster_nodes_parse(const char *text, size_t len, con
     return kw_topology_merge((const struct kw_topo_view *const *)view, 1, NULL);
 }
 
+struct kw_topology *kw_cli_topology_fetch(const struct kw_cli_login *login, const char *address, unsigned timeout_ms,
+                                          bool complete) {
+    char error[KW_CLI_LINK_ERROR_SIZE];
+    struct kw_seed at;
+    struct kw_topo_view *view;
+    if (!kw_seed_parse(address, strlen(address), &at)) return NULL;
+    redisReply *reply = kw_cli_link_ask(login, address, timeout_ms, "CLUSTER NODES", error);
+    const char *text = kw_redis_string(reply);
+    struct kw_topology *topology = kw_cli_cluster_nodes_parse(text, strlen(text), at.host, &view);
+    if (topology != NULL && complete && kw_topo_view_unusable_address(view, 0) != NULL) {
+        kw_topology_unref(topology);
+        topology = NULL;
+    }
+    kw_topo_view_free(view);
+    freeReplyObject(reply);
+    return topology;
+}
+
 /* Replaces the unusable addresses of `view` in `text` with those that `peer` reports. Returns true if none is left. */
 static bool copy_addresses(const struct kw_topo_node *peer, const struct kw_cli_login *login,
                            const struct kw_topo_view *view, struct kw_str *text) {
     enum { PEER_TIMEOUT_MS = 2000 };
-    char error[128];
-    struct kw_topo_view *peer_view;
-    redisContext *link = kw_cli_link_open_at(login->peer, peer->host, peer->port, login->user, login->password,
-                                             PEER_TIMEOUT_MS, error, sizeof(error));
-    if (link == NULL) return false;
-    redisReply *reply = kw_cli_link_command(link, "CLUSTER NODES");
-    const char *lines = kw_redis_string(reply), *id;
-    struct kw_topology *known = kw_cli_cluster_nodes_parse(lines, strlen(lines), peer->host, &peer_view);
+    char address[KW_CLI_ADDRESS_SIZE];
+    const char *id;
+    struct kw_topology *known =
+        kw_cli_topology_fetch(login, kw_cli_address_format(address, peer->host, peer->port), PEER_TIMEOUT_MS, false);
     bool complete = known != NULL;
     for (unsigned i = 0; known != NULL && (id = kw_topo_view_unusable_address(view, i)) != NULL; i++) {
         int index = kw_topology_find_id(known, id);
@@ -236,9 +249,6 @@ static bool copy_addresses(const struct kw_topo_node *peer, const struct kw_cli_
         complete = complete && index >= 0;
     }
     kw_topology_unref(known);
-    kw_topo_view_free(peer_view);
-    freeReplyObject(reply);
-    redisFree(link);
     return complete;
 }
 

@@ -74,6 +74,13 @@ int kw_cli_redis_node_reject_keyway(const struct kw_cli_redis_node *node);
  */
 struct kw_topology *kw_cli_redis_node_topology(struct kw_cli_redis_node *node, unsigned *self, struct kw_str *text);
 
+/*
+ * Returns the topology according to the node at `address`, which the caller owns, or NULL without reporting an error.
+ * With `complete`, rejects a view that has unusable addresses.
+ */
+struct kw_topology *kw_cli_topology_fetch(const struct kw_cli_login *login, const char *address, unsigned timeout_ms,
+                                          bool complete);
+
 /* Reads a node's own slots from its output of CLUSTER NODES. Returns false if it is also migrating a slot. */
 bool kw_cli_cluster_nodes_own_slots(const char *text, struct kw_slot_set *slots);
 

@@ -31,7 +31,7 @@ static redisContext *open_database(struct kw_import_job *job, const char *addres
                                    unsigned database) {
     char error[256];
     if (kw_import_failed(job)) return NULL;
-    redisContext *link = kw_cli_link_open_address(login->peer, address, login, TIMEOUT_MS, error, sizeof(error));
+    redisContext *link = kw_cli_link_open_at(login, address, TIMEOUT_MS, error, sizeof(error));
     if (link != NULL && kw_cli_link_succeeds(link, error, sizeof(error), "SELECT %u", database)) return link;
     kw_import_fail(job, "Cannot open database %u on %s: %s", database, address, error);
     redisFree(link);

@@ -122,7 +122,6 @@ static int run_import(struct kw_cli_context *cli) {
     }
     options.target = kw_cli_address_format(proxy, cli->host, cli->port);
     options.target_login = kw_cli_credentials()->proxy;
-    options.target_login.peer = KW_TLS_PROXIES;
     options.target_is_proxy = true;
     options.not_empty_hint = "Otherwise, choose an empty database with --db and --into.";
     if (dry_run) options.inspect = kw_import_preview_page;

@@ -59,7 +59,7 @@ static bool read_position(struct kw_import *import) {
 static redisContext *link_open(const struct kw_import *import) {
     char error[128];
     const struct kw_cli_login *login = &import->job->options->source_login;
-    return kw_cli_link_open_address(login->peer, import->address, login, TIMEOUT_MS, error, sizeof(error));
+    return kw_cli_link_open_at(login, import->address, TIMEOUT_MS, error, sizeof(error));
 }
 
 static bool create_backlog(struct kw_import *import) {

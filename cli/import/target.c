@@ -147,8 +147,8 @@ bool kw_import_close_old_writers(struct kw_import_job *job) {
     const struct kw_import_writers *old = &job->old_writers;
     char error[256] = "its nodes have not responded yet";
     if (old->proxy[0] == '\0') return true;
-    redisContext *link = kw_cli_link_open_address(KW_TLS_PROXIES, old->proxy, &job->options->target_login,
-                                                  OLD_PROXY_TIMEOUT_MS, error, sizeof(error));
+    redisContext *link =
+        kw_cli_link_open_at(&job->options->target_login, old->proxy, OLD_PROXY_TIMEOUT_MS, error, sizeof(error));
     bool responds = link != NULL, has_exited = !responds && strcmp(error, strerror(ECONNREFUSED)) == 0;
     for (unsigned i = 0; i < KW_DATABASES_MAX && responds; i++) {
         if (old->ids[i] != 0)

@@ -19,12 +19,9 @@ redisReply *kw_cli_advice_fetch(struct kw_cli_node_pool *pool) {
         pool->meta->limit_ms = limit_ms;
         return reply;
     }
-    char error[128];
-    bool has_proxy = pool->proxy[0] != '\0' && !pool->meta_unreachable;
-    redisContext *proxy = has_proxy ? kw_cli_link_open_proxy(pool->proxy, error, sizeof(error)) : NULL;
-    redisReply *reply = proxy != NULL ? kw_cli_link_command(proxy, "KEYWAY ADVICE") : NULL;
-    redisFree(proxy);
-    return reply;
+    char error[KW_CLI_LINK_ERROR_SIZE];
+    if (pool->proxy[0] == '\0' || pool->meta_unreachable) return NULL;
+    return kw_cli_link_ask(&kw_cli_credentials()->proxy, pool->proxy, KW_CLI_PROXY_TIMEOUT_MS, "KEYWAY ADVICE", error);
 }
 
 void kw_cli_advice_summarize(const redisReply *row, struct kw_str *out) {

@@ -1,6 +1,7 @@
 /* Queries each proxy in turn for its hot keys or slots, and merges the rows by slot and name. */
 #include "cli/inspect/hot_samples.h"
 
+#include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -30,10 +31,9 @@ static void row_add(void *ctx, const redisReply *map) {
 
 /* Returns the proxy's rows, which the caller frees, or NULL after reporting an error. */
 static redisReply *query_proxy(const char *address, const char *subcommand, unsigned limit) {
-    char error[128] = "no response";
-    redisContext *link = kw_cli_link_open_proxy(address, error, sizeof(error));
-    redisReply *reply = kw_cli_link_command(link, "KEYWAY %s %u", subcommand, limit);
-    redisFree(link);
+    char error[KW_CLI_LINK_ERROR_SIZE], command[64];
+    (void)snprintf(command, sizeof(command), "KEYWAY %s %u", subcommand, limit);
+    redisReply *reply = kw_cli_link_ask(&kw_cli_credentials()->proxy, address, KW_CLI_PROXY_TIMEOUT_MS, command, error);
     if (kw_redis_is(reply, REDIS_REPLY_ARRAY)) return reply;
     kw_report_error("The results do not include samples from proxy %s: %s", address,
                     reply != NULL ? kw_redis_string(reply) : error);

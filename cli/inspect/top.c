@@ -271,7 +271,9 @@ static struct top_source *source_of(struct top *top, const char *address) {
 
 static void proxy_connect(struct top *top, const char *address) {
     struct kw_cli_pool_node *proxy = &source_of(top, address)->proxy;
-    if (proxy->link == NULL) proxy->link = kw_cli_link_open_proxy(address, proxy->error, sizeof(proxy->error));
+    if (proxy->link == NULL)
+        proxy->link = kw_cli_link_open_at(&kw_cli_credentials()->proxy, address, KW_CLI_PROXY_TIMEOUT_MS, proxy->error,
+                                          sizeof(proxy->error));
 }
 
 static void proxies_find(struct top *top) {

@@ -78,7 +78,7 @@ struct kw_cli_local_view {
     struct kw_slot_set slots;
 };
 
-/* Like kw_cli_link_open, but logs in if KEYWAY_CLUSTER_PASSWORD is set. Reports no errors. */
+/* Connects to a local port, and logs in if KEYWAY_CLUSTER_PASSWORD is set. Reports no errors. */
 redisContext *kw_cli_local_node_open(uint16_t port, unsigned timeout_ms);
 
 /* Returns true if the node is healthy, and is either a spare or sees a healthy cluster. */
@@ -142,7 +142,7 @@ int kw_cli_local_wait_registered(const struct kw_cli_local_state *state, uint64_
 int kw_cli_local_proxy_start(struct kw_cli_local_state *state, const struct kw_cli_local_survey *survey,
                              const char *bind);
 
-/* Like kw_cli_link_open, but logs in with KEYWAY_REQUIREPASS, which the proxy inherits. Reports no errors. */
+/* Connects to a local port, and logs in with KEYWAY_REQUIREPASS, which the proxy inherits. Reports no errors. */
 redisContext *kw_cli_local_proxy_open(uint16_t port, unsigned timeout_ms);
 
 /* Waits until a read and a write through the proxy reach every primary. Creates no keys. */

@@ -126,10 +126,7 @@ unsigned kw_cli_local_nodes_alive(const struct kw_cli_local_state *state) {
 
 redisContext *kw_cli_local_node_open(uint16_t port, unsigned timeout_ms) {
     struct kw_cli_login login = kw_cli_node_settings_login();
-    redisContext *link = kw_cli_link_open(port, timeout_ms);
-    /* If this fails, either the node needs no password or the next command reports it. */
-    if (login.password != NULL) freeReplyObject(kw_cli_link_command(link, "AUTH %s %s", login.user, login.password));
-    return link;
+    return kw_cli_link_open_local(port, &login, timeout_ms);
 }
 
 /* Returns the reply, which the caller frees. Records an error reply in the view. */

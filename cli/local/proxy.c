@@ -104,12 +104,7 @@ int kw_cli_local_proxy_start(struct kw_cli_local_state *state, const struct kw_c
 }
 
 redisContext *kw_cli_local_proxy_open(uint16_t port, unsigned timeout_ms) {
-    const char *password = getenv("KEYWAY_REQUIREPASS");
-    redisContext *link = kw_cli_link_open(port, timeout_ms);
-    /* If this fails, either the proxy needs no password or the next command reports it. */
-    if (link != NULL && password != NULL && password[0] != '\0')
-        freeReplyObject(kw_cli_link_command(link, "AUTH %s", password));
-    return link;
+    return kw_cli_link_open_local(port, &(struct kw_cli_login){.password = getenv("KEYWAY_REQUIREPASS")}, timeout_ms);
 }
 
 /* Sends a read and a write for one of these slots. Returns false and sets `error` on failure. */

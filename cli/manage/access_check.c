@@ -72,9 +72,9 @@ static bool check_nodes(const struct check *check, long long member, redisContex
 static bool check_member(const struct check *check, const redisReply *member, const char *secret) {
     char error[TEXT_SIZE];
     long long id = kw_redis_map_int(member, "id", 0);
-    struct kw_cli_login login = {.password = secret};
-    redisContext *link = kw_cli_link_open_address(KW_TLS_META, kw_redis_map_string(member, "address"), &login,
-                                                  CHECK_TIMEOUT_MS, error, sizeof(error));
+    struct kw_cli_login login = {.password = secret, .peer = KW_TLS_META};
+    redisContext *link =
+        kw_cli_link_open_at(&login, kw_redis_map_string(member, "address"), CHECK_TIMEOUT_MS, error, sizeof(error));
     if (link == NULL) return skip(id, error);
     bool passed = check_nodes(check, id, link);
     redisFree(link);

@@ -54,8 +54,7 @@ static bool inspect_nodes(const struct kw_topology *topo, const struct kw_cli_lo
     for (unsigned i = 0; i < topo->node_count && has_module; i++) {
         const struct kw_topo_node *node = &topo->nodes[i];
         char error[256];
-        redisContext *link = kw_cli_link_open_at(KW_TLS_NODES, node->host, node->port, login->user, login->password,
-                                                 REACH_MS, error, sizeof(error));
+        redisContext *link = kw_cli_link_open(login, node->host, node->port, REACH_MS, error, sizeof(error));
         bool good = link != NULL && kw_cli_link_succeeds(link, error, sizeof(error), "PING");
         redisReply *info = good ? kw_cli_link_command(link, "INFO") : NULL;
         kw_cli_warn_versions(node->addr, kw_redis_string(info));
@@ -180,8 +179,7 @@ static bool may_have_unmanaged_proxy(redisContext *link) {
 /* Returns true if the node has no client that would miss the messages of spread channels. */
 static bool needs_no_broadcast(const struct kw_seed *node, const struct kw_cli_login *login, bool is_new) {
     char error[256];
-    redisContext *link = kw_cli_link_open_at(login->peer, node->host, node->port, login->user, login->password,
-                                             NODE_TIMEOUT_MS, error, sizeof(error));
+    redisContext *link = kw_cli_link_open(login, node->host, node->port, NODE_TIMEOUT_MS, error, sizeof(error));
     redisReply *reply = kw_cli_link_command(link, "INFO stats commandstats");
     const char *info = kw_redis_string(reply);
     bool is_unused = strstr(info, "\npubsub_channels:0\r") && strstr(info, "\npubsub_patterns:0\r") &&

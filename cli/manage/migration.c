@@ -60,11 +60,6 @@ struct sample {
     redisReply *count, *keys; /* owned; NULL after a connection error */
 };
 
-static redisReply *next_reply(redisContext *link) {
-    void *reply = NULL;
-    return link->err == 0 && redisGetReply(link, &reply) == REDIS_OK ? reply : NULL;
-}
-
 static void add_large_key(struct migration_size *size, const redisReply *key, unsigned slot, uint64_t bytes) {
     struct large_key *list = size->large_keys;
     struct kw_str name = {0};
@@ -83,7 +78,7 @@ static void read_sizes(struct migration_size *size, redisContext *link, const st
     KW_ASSERT(sample->slot < KW_SLOT_COUNT);
     uint64_t large_bytes = 0, small_bytes = 0, large = 0, small = 0;
     KW_REDIS_FOREACH (key, sample->keys) {
-        redisReply *reply = next_reply(link);
+        redisReply *reply = kw_cli_link_reply(link);
         uint64_t bytes = (uint64_t)kw_redis_int(reply, 0);
         freeReplyObject(reply);
         if (bytes >= LARGE_BYTES) {
@@ -108,8 +103,8 @@ static void measure_batch(struct migration_size *size, redisContext *link, struc
         (void)redisAppendCommand(link, "CLUSTER GETKEYSINSLOT %u %u", batch[i].slot, keys_per_slot);
     }
     for (unsigned i = 0; i < count; i++) {
-        batch[i].count = next_reply(link);
-        batch[i].keys = next_reply(link);
+        batch[i].count = kw_cli_link_reply(link);
+        batch[i].keys = kw_cli_link_reply(link);
     }
     for (unsigned i = 0; i < count; i++) {
         KW_REDIS_FOREACH (key, batch[i].keys)
@@ -133,7 +128,7 @@ static void measure_slots(struct migration_size *size, const char *address, cons
     struct kw_cli_login login = kw_cli_credentials()->cluster;
     if (kw_cli.login.user != NULL) login.user = kw_cli.login.user;
     unsigned keys_per_slot = total_slots > SAMPLED_KEYS / BATCH_KEYS ? SAMPLED_KEYS / total_slots : BATCH_KEYS;
-    redisContext *link = kw_cli_link_open_address(KW_TLS_NODES, address, &login, TIMEOUT_MS, error, sizeof(error));
+    redisContext *link = kw_cli_link_open_at(&login, address, TIMEOUT_MS, error, sizeof(error));
     unsigned slot = kw_cli_link_number(link, "DBSIZE", 0) > 0 ? kw_slot_set_next(slots, 0) : KW_SLOT_COUNT;
     while (slot < KW_SLOT_COUNT && link->err == 0) {
         unsigned count = 0;

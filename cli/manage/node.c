@@ -96,9 +96,10 @@ static bool password_check(const struct addition *add, const struct kw_cli_redis
     redisReply *password = user != NULL ? setting_get(add, "masterauth") : NULL;
     bool good = false;
     if (password == NULL) goto out;
+    struct kw_cli_login login = {.user = kw_redis_string(user->element[1]),
+                                 .password = kw_redis_string(password->element[1])};
     redisContext *link =
-        kw_cli_link_open_at(KW_TLS_NODES, primary->host, primary->port, kw_redis_string(user->element[1]),
-                            kw_redis_string(password->element[1]), KW_CLI_NODE_ANSWER_MS, error, sizeof(error));
+        kw_cli_link_open(&login, primary->host, primary->port, KW_CLI_NODE_ANSWER_MS, error, sizeof(error));
     good = link != NULL && kw_cli_link_succeeds(link, error, sizeof(error), "PING");
     redisFree(link);
     if (!good)
@@ -286,10 +287,7 @@ static void skip_rejoin_delay(const struct addition *add) {
         redisAppendCommand(link, "CONFIG SET cluster-node-timeout 500");
         redisAppendCommand(link, "CLIENT PAUSE %d ALL", PAUSE_MS);
         redisAppendCommand(link, "CONFIG SET cluster-node-timeout %s", timeout->element[1]->str);
-        for (int i = 0; i < 3; i++) {
-            void *reply = NULL;
-            if (redisGetReply(link, &reply) == REDIS_OK) freeReplyObject(reply);
-        }
+        for (int i = 0; i < 3; i++) freeReplyObject(kw_cli_link_reply(link));
     }
     freeReplyObject(timeout);
 }

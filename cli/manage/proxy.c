@@ -48,11 +48,12 @@ static bool remove_check(struct kw_cli_context *cli) {
 /* Returns true if the registered proxy may be the process that responds at its address. */
 static bool responds(const redisReply *proxy) {
     char error[ERROR_SIZE], id[ID_LEN + 1];
-    const struct kw_cli_login anonymous = {0};
+    const struct kw_cli_login anonymous = {.peer = KW_TLS_PROXIES};
     const char *address = kw_redis_map_string(proxy, "address");
-    redisContext *link = kw_cli_link_open_proxy(address, error, sizeof(error));
+    redisContext *link =
+        kw_cli_link_open_at(&kw_cli_credentials()->proxy, address, KW_CLI_PROXY_TIMEOUT_MS, error, sizeof(error));
     /* A rejected login is a response too. */
-    if (link == NULL) link = kw_cli_link_open_address(KW_TLS_PROXIES, address, &anonymous, 2000, error, sizeof(error));
+    if (link == NULL) link = kw_cli_link_open_at(&anonymous, address, KW_CLI_PROXY_TIMEOUT_MS, error, sizeof(error));
     redisReply *info = kw_cli_link_command(link, "INFO metadata");
     kw_redis_info_text(kw_redis_string(info), "proxy_id", id, sizeof(id));
     bool same = info != NULL && (id[0] == '\0' || strcmp(id, kw_redis_map_string(proxy, "id")) == 0);
