@@ -86,7 +86,7 @@ class TlsEverywhere(harness.ProxyTest):
 
     def test_cli_inspection_commands(self):
         wait_until(lambda: self.address in self.meta_cli("status", succeeds=None))
-        for args in (["doctor"], ["top", "--once"], ["slots"], ["families", "check"], ["meta", "list"], ["lock", "list"]):
+        for args in (["doctor"], ["top", "--once"], ["slots"], ["hotkeys"], ["meta", "list"], ["lock", "list"]):
             wait_until(lambda: "keyway-cli:" not in self.meta_cli(*args, succeeds=None), what=args)
         self.meta_cli("meta", "backup", "backup")
         self.cli(*ADMIN.flags(), "library", "load", "--port", self.proxy.port)
