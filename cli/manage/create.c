@@ -52,13 +52,6 @@ static bool knows_only_members(const struct creation *create, const struct kw_to
     return true;
 }
 
-static bool has_module(const struct member *member) {
-    redisReply *info = kw_cli_redis_node_text(&member->at, "INFO modules");
-    bool found = info != NULL && kw_cli_require_module(member->at.name, info->str);
-    freeReplyObject(info);
-    return found;
-}
-
 static bool refresh_member(const struct creation *create, struct member *member) {
     unsigned self;
     struct kw_topology *view = kw_cli_redis_node_topology(&member->at, &self, NULL);
@@ -105,8 +98,7 @@ static bool open_members(struct creation *create, const struct kw_cli_node_list 
     }
     for (unsigned i = 0; i < create->count; i++) {
         struct member *member = &create->members[i];
-        if (kw_cli_redis_node_check(&member->at) != 0 || !refresh_member(create, member) || !has_module(member))
-            return false;
+        if (kw_cli_redis_node_check(&member->at) != 0 || !refresh_member(create, member)) return false;
         formed = formed && has_joined(create, member);
     }
     /* Until the cluster has formed, a node can lose slots to another, and would then delete their keys. */
@@ -207,9 +199,19 @@ static bool wait_until_serving(const struct creation *create) {
     return true;
 }
 
+static bool members_have_module(const struct creation *create) {
+    bool found = true;
+    for (unsigned i = 0; i < create->count && found; i++) {
+        redisReply *info = kw_cli_redis_node_text(&create->members[i].at, "INFO modules");
+        found = info != NULL && kw_cli_require_module(create->members[i].at.name, info->str);
+        freeReplyObject(info);
+    }
+    return found;
+}
+
 static int create_cluster(const struct kw_cli_context *cli, const struct kw_cli_node_list *nodes,
                           struct creation *create) {
-    if (!open_members(create, nodes, KW_CLI_NODE_ANSWER_MS)) return KW_EXIT_FAILED;
+    if (!open_members(create, nodes, KW_CLI_NODE_ANSWER_MS) || !members_have_module(create)) return KW_EXIT_FAILED;
     if (!kw_cli_access_check(cli->meta, "create", nodes->seeds, nodes->count)) return KW_EXIT_FAILED;
     if (!kw_cli_change("create a cluster with %u shard%s and attach it", create->count, KW_CLI_PLURAL(create->count)))
         return KW_EXIT_OK;
