@@ -45,7 +45,7 @@ class Tls(harness.ProxyTest):
 
     def setUp(self):
         self.port, self.cluster_port, self.cert_files = free_port(), free_port(), CA.issue("first")
-        ports = {"cluster-port": free_port(), "tls-port": self.port, "tls-cluster-port": self.cluster_port}
+        ports = {"tls-port": self.port, "tls-cluster-port": self.cluster_port}
         self.proxy = self.start_proxy({"workers": 2, **ports, **self.cert_files.directives()})
         self.plain = self.client()
 
@@ -93,8 +93,12 @@ class Tls(harness.ProxyTest):
         c = self.tls(port=self.cluster_port)
         self.assertEqual(c("CLUSTER", "SLOTS")[0][2][:2], [b"localhost", self.cluster_port])
         self.assertEqual(c("CLUSTER", "SHARDS")[0][3][0][2:4], [b"tls-port", self.cluster_port])
-        with self.proxy.cluster_client() as plain:
-            self.assertEqual(plain("CLUSTER", "SLOTS")[0][2][1], self.proxy.cluster_port)
+        # With both cluster ports, the list describes the plaintext ones.
+        tls_port, plain_port = free_port(), free_port()
+        ports = {"tls-cluster-port": tls_port, "cluster-port": plain_port, "cluster-announce-proxies": "localhost:%d" % plain_port}
+        with self.start_proxy({**ports, **self.cert_files.directives()}).cluster_client() as plain:
+            self.assertEqual(plain("CLUSTER", "SLOTS")[0][2][:2], [b"localhost", plain_port])
+        self.assertEqual(self.tls(port=tls_port)("CLUSTER", "SLOTS")[0][2][1], tls_port)
 
     # ---- directives
 

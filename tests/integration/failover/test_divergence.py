@@ -52,8 +52,8 @@ class Base(CliTest):
         wait_until(lambda: REJECTED in " ".join(self.status()["warnings"]), 30, "a warning")
         self.assertIn("no automatic failover", self.status()["shards"][0]["on_crash"])
 
-    def assert_not_promoted(self):
-        wait_until(lambda: "its replicas have " + REJECTED in self.meta.leader().log(), 30, "the leader to rule the replica out")
+    def assert_not_promoted(self, reason=REJECTED):
+        wait_until(lambda: "its replicas have " + reason in self.meta.leader().log(), 30, "the leader to rule the replica out")
         self.assertIn(b"myself,slave", self.replica("CLUSTER", "NODES"))
 
     def assert_repaired(self):
@@ -129,7 +129,7 @@ class WithoutTheModule(Base):
         self.diverge()
         self.wait_reported()
         self.primary.kill()
-        self.assert_not_promoted()
+        self.assert_not_promoted("not loaded the Keyway module")
 
 
 class Upgrade(Base):

@@ -50,13 +50,15 @@ class ConnectionState(harness.ProxyTest):
             self.assertEqual(direct("GET", "witness"), str(what).encode(), what)
         for addr, link in self.backend_connections().items():
             name = self.before.get(addr, link)["name"]  # the proxy may have opened another connection
-            self.assertEqual((link["db"], link["name"], link["flags"].strip("N")), ("0", name, ""), what)
+            # The proxy tracks keys for its clients on connections that it opens for that purpose.
+            harmless = "N" if addr in self.before else "Nt"
+            self.assertEqual((link["db"], link["name"], link["flags"].strip(harmless)), ("0", name, ""), what)
             self.assertNotEqual(link["name"], "mine", what)
 
     def check(self, run_change):
         other = self.client()
         other.ok("SET", "witness", "0")
-        self.before = self.backend_connections()
+        self.before = {addr: link for addr, link in self.backend_connections().items() if "t" not in link["flags"]}
         for change in CHANGES:
             c = self.client()
             run_change(c, change)

@@ -381,7 +381,7 @@ class OneNode(DiscoveryTest):
             named.wait(lambda t: t["owned"] == 16384, "a map for a named user")
 
     def test_command_table_is_learned_on_each_connect(self):
-        with SingleNode() as server:
+        with SingleNode(module=False) as server:
             probe = self.probe(server.addr, "")
             probe.wait(lambda t: True, "a map")
             wait_until(lambda: server.calls("command") == 1, 5, "the probe to send COMMAND")

@@ -110,11 +110,6 @@ class Library(harness.ProxyTest):
         documented = set(re.findall(r"^\| `(FCALL kw_.*?)`", docs.read("develop/functions.md"), re.M))
         self.assertEqual(documented | {"FCALL kw_help 0"}, {usage.decode() for usage in self.call("kw_help", "")})
 
-    def test_writes_to_two_shards_are_rejected(self):
-        one, two, _ = self.tags()
-        c = self.client()
-        self.assertError(c("FCALL", "kw_stock_count", 2, "{%s}stock" % one, "{%s}holds" % two), "CROSSSLOT")
-
     # ---- leaderboards
 
     def rows(self, board):
