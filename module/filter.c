@@ -115,7 +115,6 @@ typedef struct {
     bool overtakes;         /* it follows a rejected command */
     bool is_blocked;        /* by the key families, or while subscribers move */
     bool is_large;          /* it had the KW.LARGE: tag, so the proxy has no copy of it */
-    bool is_unused;         /* it is a call of a hop's script, which ignores its result */
     bool has_current_names; /* KW.NAMES has renamed its keys by the node's own families */
 } summary;
 
@@ -330,11 +329,6 @@ static KW_INLINE verdict catch_up(summary *s) {
     return PASS;
 }
 
-static KW_INLINE verdict remove_unused_tag(summary *s) {
-    s->is_unused = kw_script_is_hop && kw_hop_remove_unused_tag(s->command);
-    return s->is_unused ? REWRITE : PASS;
-}
-
 /*
  * Keeps a script from using a tag of the proxy. While a script is busy, the command may be another client's, which then
  * fails with BUSY as it would have.
@@ -391,7 +385,7 @@ static KW_INLINE verdict check_family_names(summary *s) {
 }
 
 static KW_INLINE verdict divert_hop_call(summary *s) {
-    return kw_script_is_hop && kw_hop_divert_call(s->command, s->is_unused) ? ACCEPT : PASS;
+    return kw_script_is_hop && kw_hop_divert_call(s->command) ? ACCEPT : PASS;
 }
 
 static KW_INLINE bool may_be_tracked(rm_command *command) {
@@ -548,7 +542,6 @@ static KW_INLINE bool is_consistent(rm_command *command, kw_text name, int slot)
 static KW_INLINE verdict run_first_stages(summary *s) {
     RUN(s, read_name);
     RUN(s, catch_up);
-    RUN(s, remove_unused_tag);
     RUN(s, remove_proxy_tag);
     RUN(s, check_family_names);
     RUN(s, divert_hop_call);

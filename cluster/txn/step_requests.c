@@ -668,7 +668,6 @@ void kw_txn_append_forwarded(struct kw_str *out, const struct kw_txn_forwarded *
     set_flag(&header, "limits_memory", script->needs_memory);
     set_flag(&header, "has_undeclared", true);
     set_flag(&header, "read_only", script->read_only);
-    set_flag(&header, "runs_directly", true);
     put_header(&step, &header, script->resp);
     put_number(&step, (unsigned long long)script->max_bytes);
     put_text(&step, database_prefixes());

@@ -501,11 +501,7 @@ static struct value parse_call(struct parser *p, struct value callee, struct tar
         parse_list(p, false);
     }
     if (has_parentheses) expect(p, ")");
-    if (target->call) {
-        struct kw_script_call *listed = &p->facts->calls[target->call - 1];
-        listed->has_arguments = has_parentheses && (p->value_count > first + 1 || nth_value(p, first, 0).literals);
-        call_command(p, listed, first);
-    }
+    if (target->call) call_command(p, &p->facts->calls[target->call - 1], first);
     return call(p, callee, first);
 }
 

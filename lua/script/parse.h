@@ -65,9 +65,8 @@ struct kw_script_call {
     size_t offset;                /* after the opening parenthesis */
     unsigned line;
     bool is_computed;
-    bool has_arguments; /* at least one, in parentheses, so that a tag can be inserted at `offset` */
-    bool is_statement;  /* its result is unused */
-    bool is_returned;   /* it directly follows `return` */
+    bool is_statement; /* its result is unused */
+    bool is_returned;  /* it directly follows `return` */
 };
 
 struct kw_script_insertion {

@@ -241,22 +241,6 @@ struct kw_script *kw_script_variant(struct kw_script_cache *cache, struct kw_scr
     return touch(cache, result);
 }
 
-/*
- * Appends the text from `from` on, with a tag in each call whose result is unused (see module/txn/step_commands.c).
- * Only a script without guards gets tags. It cannot catch errors, and does not name `xpcall`, so hop.lua passes the tag
- * in that.
- */
-static void append_with_tags(struct kw_script *script, size_t from, bool has_guards, struct kw_str *out) {
-    const struct kw_script_facts *facts = kw_script_facts_of(script);
-    for (size_t i = 0; i < facts->call_count && !has_guards && !(facts->flags & KW_SCRIPT_API); i++) {
-        if (!facts->calls[i].is_statement || !facts->calls[i].has_arguments) continue;
-        kw_str_append(out, script->text.data + from, facts->calls[i].offset - from);
-        kw_str_append_text(out, "xpcall,");
-        from = facts->calls[i].offset;
-    }
-    kw_str_append(out, script->text.data + from, script->text.len - from);
-}
-
 /* Fills in lua/scripts/txn/embedded.lua, and appends the rest of the hop script. */
 static void emit_runtime(struct kw_script *script, struct kw_str *out) {
     struct kw_arg text = script->text;
@@ -265,7 +249,7 @@ static void emit_runtime(struct kw_script *script, struct kw_str *out) {
     bool needs_all_guards = flags & (KW_SCRIPT_RANDOM | KW_SCRIPT_COROUTINES | KW_SCRIPT_GLOBALS);
     const char *rest = kw_lua_append_until(out, kw_lua_txn_embedded, "PROXY_CODE()");
     kw_str_append_text(out, body ? "\n" : " ");
-    append_with_tags(script, body, needs_all_guards || flags & KW_SCRIPT_CATCHES, out);
+    kw_str_append(out, text.data + body, text.len - body);
     kw_str_append_text(out, "\n");
     rest = kw_lua_append_until(out, rest, "PROXY_SHA1");
     kw_lua_append_string(out, script->name, KW_SHA1_HEX);

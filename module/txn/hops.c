@@ -448,33 +448,6 @@ void kw_step_call(kw_step *s, kw_list argv, int resp) {
     kw_arena_reset(&s->scratch);
 }
 
-/* Acquiring a key in a slot without locks needs no lookup. The server applies maxmemory as it does for any script. */
-static bool can_run_directly(kw_hop *h, const kw_command_info *command, kw_list argv, kw_list *keys) {
-    kw_step *s = h->step;
-    if (!s->flags.runs_directly || !h->is_forwarded || h->is_suspended || h->is_storing) return false;
-    if (s->flags.needs_memory) return false; /* that check runs a command, which the filter cannot do */
-    if (!command->writes || h->is_read_only || !s->flags.limits_memory || command->has_movable_keys ||
-        command->is_from_module || !kw_step_is_known_local(s, s->home_slot) || s->server->has_locks(s->home_slot))
-        return false;
-    *keys = kw_step_keys_of(s, command, argv).names;
-    for (size_t i = 0; i < keys->count; i++) {
-        kw_text name = keys->items[i];
-        if (kw_text_slot(name) != s->home_slot || kw_key_is_internal(name) || !kw_hop_use(h, name, true)) return false;
-    }
-    return keys->count > 0;
-}
-
-bool kw_step_call_directly(kw_step *s, const kw_command_info *command, kw_list argv) {
-    kw_hop *h = s->hop;
-    kw_call call = {.name = argv.items[0], .writes = true};
-    kw_text reply;
-    h->journal.denies_oom = false;
-    bool runs = can_run_directly(h, command, argv, &call.keys) && kw_call_start(h, &call, &reply);
-    if (runs) (void)kw_call_finish(h, TEXT("$-1\r\n")); /* not an integer, which would pass for a list's length */
-    kw_arena_reset(&s->scratch);
-    return runs;
-}
-
 bool kw_step_call_writes(const kw_step *s, const kw_command_info *command) {
     return command && command->writes && !s->hop->is_read_only && !s->hop->is_watched;
 }

@@ -4,9 +4,6 @@
  * A filter cannot see replies. It therefore renames each call of a hop's script to KW.CALL, which runs the original
  * command. While a script is busy, other clients' commands pass the filter too. The server rejects them as busy under
  * either name, and those that it allows are never renamed, because scripts cannot call them.
- *
- * KW.CALL costs about twice as much as a short command. A call whose result is unused needs no reply in the journal, so
- * it can keep its name. Its tag is the secret as a first argument, which no other client can forge.
  */
 #include "module/txn/step_commands.h"
 
@@ -88,21 +85,6 @@ int kw_step_command(rm_context *context, rm_string **argv, int argc) {
     return RM_OK;
 }
 
-bool kw_hop_remove_unused_tag(rm_command *command) {
-    if (!is_secret(kw_argument(command, 0)) || rm.CommandFilterArgsCount(command) < 2) return false;
-    rm.CommandFilterArgDelete(command, 0);
-    return true;
-}
-
-static bool call_directly(rm_command *command, const kw_command_info *found, int argc) {
-    kw_text buffer[KW_INLINE_ARGUMENTS],
-        *args = argc > KW_INLINE_ARGUMENTS ? rm.Calloc((size_t)argc, sizeof *args) : buffer;
-    for (int i = 0; i < argc; i++) args[i] = kw_argument(command, i);
-    bool runs = kw_step_call_directly(paused, found, (kw_list){args, (size_t)argc});
-    if (args != buffer) rm.Free(args);
-    return runs;
-}
-
 /*
  * Returns the reply to a valid call that counts the copies of a client's writes, or else an empty text. A node knows
  * nothing about that client, so it can confirm none. Its own count could also change from one hop to the next.
@@ -118,7 +100,7 @@ static kw_text confirm_nothing(rm_command *command, kw_text name, int argc) {
     return !is_valid ? KW_TEXT("") : counts_files ? KW_TEXT("*2\r\n:0\r\n:0\r\n") : KW_TEXT(":0\r\n");
 }
 
-bool kw_hop_divert_call(rm_command *command, bool is_unused) {
+bool kw_hop_divert_call(rm_command *command) {
     KW_MODULE_ASSERT(paused && !kw_is_calling);
     int argc = rm.CommandFilterArgsCount(command);
     kw_text name = kw_argument(command, 0);
@@ -132,7 +114,6 @@ bool kw_hop_divert_call(rm_command *command, bool is_unused) {
     bool may_need_caller = found && found->may_need_caller;
     diverted.reply = may_need_caller ? confirm_nothing(command, name, argc) : KW_TEXT("");
     if (may_need_caller && !diverted.reply.length) return false;
-    if (found && is_unused && call_directly(command, found, argc)) return true;
     diverted.length = found ? name.length : 0;
     memcpy(diverted.bytes, name.bytes, diverted.length);
     kw_text replacement = !found                               ? KW_TEXT("")

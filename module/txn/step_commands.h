@@ -10,10 +10,8 @@ extern bool kw_script_is_hop;
 void kw_step_commands_init(void);
 rm_command_fn kw_step_command; /* KW.STEP, KW.STEP_RO and KW.HOP */
 rm_command_fn kw_call_command; /* KW.CALL and KW.CALL_RO */
-/* Only the filter calls the next two. The first returns true if it has removed the tag of a call without a result. */
-bool kw_hop_remove_unused_tag(rm_command *command);
-/* Returns true if it has accepted the command as a call of the hop's script, which it may have rewritten. */
-bool kw_hop_divert_call(rm_command *command, bool is_unused);
+/* For the filter. Returns true if the command is a call of the hop's script, which it may have rewritten. */
+bool kw_hop_divert_call(rm_command *command);
 /* Drops the hop if its script has ended without finishing it, as after SCRIPT KILL. */
 void kw_hop_check_script(void);
 

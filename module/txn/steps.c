@@ -116,10 +116,6 @@ bool kw_step_is_local(kw_step *s, int slot) {
     return *probed > 0;
 }
 
-bool kw_step_is_known_local(const kw_step *s, int slot) {
-    return s->probed[slot % KW_PROBED_SLOTS] == slot + 1;
-}
-
 static bool check_local(kw_step *s, int slot) {
     return kw_step_check(s, kw_step_is_local(s, slot), "MOVED");
 }

@@ -90,13 +90,6 @@ kw_step *kw_step_resume(kw_step *step, kw_list args);
 /* Handles a call of the client's script, in the protocol version that the script has chosen. */
 void kw_step_call(kw_step *step, kw_list argv, int resp);
 
-/*
- * Handles a call whose result is unused, and whose error ends the script. Returns true if it has journaled the call,
- * which the server must then run itself. Otherwise, pass it to kw_step_call(). Runs no command and opens no key, so the
- * filter can call it. `command` has a valid number of arguments.
- */
-bool kw_step_call_directly(kw_step *step, const kw_command_info *command, kw_list argv);
-
 /* Returns true if the server must count this call as a write, after which the script cannot be killed. */
 bool kw_step_call_writes(const kw_step *step, const kw_command_info *command);
 

@@ -40,7 +40,6 @@
     X(has_undeclared)   /* it may use keys that it does not declare */                                                 \
     X(writes)           /* the batch is not read-only */                                                               \
     X(read_only)        /* the forwarded script must not write, not even to temporary keys */                          \
-    X(runs_directly)    /* the server may run those of its calls whose results are unused */                           \
     X(has_token)        /* it holds or wants a token */                                                                \
     X(tries_home)       /* the first hop gives up before it writes or leaves its shard */                              \
     X(may_move)         /* it gives up if its first key is on another shard */                                         \
@@ -117,8 +116,6 @@ bool kw_step_check_memory(kw_step *s, int slot);
 const char *kw_step_enter(kw_step *s);
 /* Returns true if this node has the entire slot. */
 bool kw_step_is_local(kw_step *s, int slot);
-/* Returns true if that function has already said so. Does not call the server. */
-bool kw_step_is_known_local(const kw_step *s, int slot);
 /* Fails the step unless `succeeded`. */
 void kw_step_require(kw_step *s, bool succeeded);
 void kw_step_set_fields(kw_step *s, kw_text hash, kw_list pairs);

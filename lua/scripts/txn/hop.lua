@@ -35,11 +35,11 @@ local function locate_error(failure)
 end
 
 -- Runs a script from its beginning, and returns its result. That is meaningless if the script was suspended.
-local function run_script(script, keys, args, secret)
+local function run_script(script, keys, args)
   local main, message
   if script.guards == 0 then
     main = function()
-      return script.main(redis, redis, keys, args, nil, secret, math) -- see append_with_tags() in script.c
+      return script.main(redis, redis, keys, args, nil, nil, math)
     end
   else
     --#include redis_api
@@ -78,10 +78,10 @@ while reply[1] do
       results = cmsgpack.unpack(reply[3])
     elseif KEYS[1] then
       local last_key = 5 + ARGV[5]
-      results[2] = { run_script(EMBEDDED, copy_arguments(6, last_key), copy_arguments(last_key + 1, #ARGV), secret) }
+      results[2] = { run_script(EMBEDDED, copy_arguments(6, last_key), copy_arguments(last_key + 1, #ARGV)) }
     else
       local script = reply[3] == EMBEDDED.sha1 and EMBEDDED or { sha1 = reply[3], source = reply[4] }
-      results[#results + 1] = { run_script(script, reply[5], reply[6], secret) }
+      results[#results + 1] = { run_script(script, reply[5], reply[6]) }
     end
     reply = try(ARGV[2], secret)
     if results[3] or reply[1] == 'run' then

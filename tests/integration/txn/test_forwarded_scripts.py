@@ -30,7 +30,7 @@ end
 table.insert(items, rcall('LLEN', list))
 return items"""
 
-# It catches no errors, so the server itself runs the writes whose results it does not use.
+# It catches no errors, and ignores the results of its writes.
 UNUSED_RESULTS = """local rcall, list = redis.call, KEYS[1] .. ':list'
 rcall('INCR', KEYS[1])
 rcall('RPUSH', list, rcall('GET', KEYS[1]), #ARGV, ARGV[#ARGV])
@@ -107,16 +107,14 @@ class ForwardedScripts(harness.ReferenceTest):
         harness.wait_until(lambda: c("SMOVE", "a", "b", "x") == 0, what="cross-slot writes to be enabled")
 
         def check(*args):
-            """Returns how many writes the module has made."""
-            before = sum(node.calls("kw.call") for node in self.cluster.nodes)
             self.assertEqual(c("EVAL", script, 1, key, *args), reference("EVAL", script, 1, key, *args), args[:2])
-            return sum(node.calls("kw.call") for node in self.cluster.nodes) - before
 
         for key in (self.cluster.key(0, "unused"), "fam:1:unused"):
             for shard in range(3):
                 # Each text has its own profile, and is forwarded until it needs another shard.
                 script, other = "%s -- %s %d" % (UNUSED_RESULTS, key, shard), self.cluster.key(shard, key, 1)
-                self.assertEqual([check("plain") for _ in range(10)][-1], 0)
+                for _ in range(10):
+                    check("plain")
                 check("plain", *range(9000))
                 check("add", key + ":list")  # fails
                 check("push", other)

@@ -731,17 +731,13 @@ class Commands(ModuleTest):
             self.assertEqual(not isinstance(reply, ReplyError), is_allowed, command)
         self.assertEqual([self.admin("GET", key) for key in (self.a, self.b, self.other)], [b"1", None, None])
 
-    def test_the_server_runs_a_call_whose_result_is_unused(self):
-        self.admin.ok("ACL", "SETUSER", "narrow", "on", "nopass", "~" + self.a, "~keyway:*", "+@all", "-incr")
-        script = "local secret = redis.call('KW.HOP', ARGV[1])[2] return {redis.pcall(secret, unpack(ARGV, 2))}"
-        client, before = self.connect(user="narrow"), self.node.calls("kw.call")
+    def test_the_calls_of_a_hop_respect_locks(self):
+        script = "redis.call('KW.HOP', ARGV[1]) return {redis.pcall(unpack(ARGV, 2))}"
 
         def call(*command):
-            return client("EVAL", script, 0, self.forwarded("runs_directly", "limits_memory"), *command)[0]
+            return self.c("EVAL", script, 0, self.forwarded("limits_memory"), *command)[0]
 
         self.assertEqual(call("SET", self.a, 1), b"OK")
-        self.assertError(call("INCR", self.a))
-        self.assertEqual(self.node.calls("kw.call"), before)
         self.assertError(call("HSET", harness.lock_hash(self.a), "x", 1), "reserved")
         self.admin.ok("EVAL", module_steps.ENTER_AND_CALL, 0, "HSET", harness.lock_hash(self.a), self.a, "other")
         self.assertError(call("SET", self.a, 2), "KWSTOP")
