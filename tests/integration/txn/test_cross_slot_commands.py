@@ -357,6 +357,6 @@ class Commands(ComparisonTest):
         self.c.ok("KEYWAY", "ADVICE", "RESET")
         alone = self.start_proxy({})
         with alone.client() as c:
-            self.assertError(c("RPOPLPUSH", *moves[0]), "CROSSSLOT")
+            self.assertError(c("RPOPLPUSH", "bull:z:wait", "bull:z:active"), "CROSSSLOT")  # on different shards
         out = subprocess.check_output([harness.bin_path("keyway-cli"), "advice", "--port", str(alone.port)], text=True)
-        self.assertRegex(out, r"(?s)bull:x:\* \(observing\): 1 cross-slot .* 1 rejected.*keyway-cli families set bull:x '{bull:x}:\*'")
+        self.assertRegex(out, r"(?s)bull:z:\* \(observing\): 1 cross-slot .* 1 rejected.*keyway-cli families set bull:z '{bull:z}:\*'")
