@@ -1,5 +1,5 @@
 /*
- * Runs the lease (lease_rule.h) on a cluster node: the messages on the cluster bus, KW.LEASE, and INFO. When a primary
+ * Runs the lease (rule.h) on a cluster node: the messages on the cluster bus, KW.LEASE, and INFO. When a primary
  * has no lease, fence.c keeps it from serving and from claiming its slots.
  *
  *   KW.LEASE GRANT serial tag epoch [member ...]   from the leader; INFO returns the serial and the tag
