@@ -198,7 +198,6 @@ enum { RM_OPTION_NO_IMPLICIT_SIGNAL = 1 << 1, RM_OPTION_ASYNC_LOAD = 1 << 2, RM_
     X(int, SendClusterMessage, rm_context *, const char *, uint8_t, const char *, uint32_t)                            \
     X(void, RegisterClusterMessageReceiver, rm_context *, uint8_t, rm_message_fn *)                                    \
     X(uint64_t, CreateTimer, rm_context *, long long, rm_timer_fn *, void *)                                           \
-    X(rm_reply *, CallReplyArrayElement, rm_reply *, size_t)                                                           \
     X(rm_blocked *, BlockClient, rm_context *, rm_command_fn *, rm_command_fn *, rm_free_fn *, long long)              \
     X(int, PublishMessage, rm_context *, rm_string *, rm_string *)                                                     \
     X(int, UnblockClient, rm_blocked *, void *)                                                                        \
