@@ -211,7 +211,8 @@ static void judge_queue(const struct kw_learner *learner, struct kw_queue_state 
     state->is_due = false;
     if (learned && flow_samples < SAMPLES_MIN) {
         explain(row, KW_VERDICT_COLOCATED, NULL);
-    } else if (!state->queue.library || (!learned && state->last_ms - state->first_ms < QUEUE_AGE_MS)) {
+    } else if (!state->queue.library ||
+               (!learned && !policy->obstacle && state->last_ms - state->first_ms < QUEUE_AGE_MS)) {
         explain(row, KW_VERDICT_OBSERVING, NULL);
     } else if (kw_learner_check(policy, &state->queue, row) == KW_VERDICT_MOVE) {
         state->is_due = learner->now_ms >= refusal->until_ms || policy->keys < refusal->keys - refusal->keys / 10;
@@ -226,8 +227,7 @@ static void add_queue_row(struct kw_learner *learner, struct kw_queue_state *sta
     snprintf(row->keys, sizeof(row->keys), "%s%s", prefix, kw_queue_is_group(prefix) ? "" : ":*");
     kw_queue_pattern(&state->queue, pattern);
     if (row->verdict == KW_VERDICT_ADVISED && !learner->policy->has_service) {
-        snprintf(row->fix, sizeof(row->fix), "keyway-cli families set %s '%s'", kw_queue_library(&state->queue),
-                 pattern);
+        snprintf(row->fix, sizeof(row->fix), "keyway-cli families set '%s' '%s'", prefix, pattern);
     } else if (row->verdict == KW_VERDICT_ADVISED || row->verdict == KW_VERDICT_DELETED ||
                row->verdict == KW_VERDICT_LONG_PAUSE) {
         snprintf(row->fix, sizeof(row->fix), "keyway-cli families learn %s '%s' --max-pause %d",

@@ -194,7 +194,7 @@ static const char *parse_tag(struct kw_family *family, const struct kw_arg *mode
 /* Returns true if the text has only these characters, besides letters and digits. */
 static bool is_word(struct kw_arg text, const char *others) {
     for (size_t i = 0; i < text.len; i++) {
-        if (!isalnum((unsigned char)text.data[i]) && !memchr(others, text.data[i], strlen(others))) return false;
+        if (!isalnum((unsigned char)text.data[i]) && (!text.data[i] || !strchr(others, text.data[i]))) return false;
     }
     return true;
 }

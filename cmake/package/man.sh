@@ -59,7 +59,7 @@ page() {
             echo '.SH DESCRIPTION'
             cli_help
             echo '.SH COMMANDS'
-            for command in $("$program" --help | awk '/^  [a-z][a-z]*  / && $1 != "help" { print $1 }'); do
+            for command in $("$program" --help | awk '/^Credentials file/ { exit } /^  [a-z][a-z]*  / && $1 != "help" { print $1 }'); do
                 echo ".SS $command"
                 cli_help "$command"
                 for action in $("$program" "$command" --help | sed -n '/^Actions:$/,/^$/s/^  \([a-z][a-z]*\) .*/\1/p'); do

@@ -352,11 +352,11 @@ class Commands(ComparisonTest):
         moves = [("bull:%s:wait" % queue, "bull:%s:active" % queue) for queue in "xyz"] + [("rq:job:1", "rq:job:2"), ("rq:job:1", "rq:queues"), "ab"]
         self.c.pipeline([("RPOPLPUSH", *keys) for keys in moves])
         rows = {row["keys"]: (row["commands"], row["fix"]) for row in map(pairs, self.c("KEYWAY", "ADVICE"))}
-        expected = {"bull:%s:*" % queue: (1, "keyway-cli families set bull:%s '{bull:%s}:*'" % (queue, queue)) for queue in "xyz"}
-        self.assertEqual(rows, {**expected, "rq:*": (2, "keyway-cli families set rq '{rq}:*'"), "*": (1, "")})
+        expected = {"bull:%s:*" % queue: (1, "keyway-cli families learn bullmq 'bull:%s' --max-pause 10" % queue) for queue in "xyz"}
+        self.assertEqual(rows, {**expected, "rq:*": (2, "keyway-cli families learn rq 'rq' --max-pause 10"), "*": (1, "")})
         self.c.ok("KEYWAY", "ADVICE", "RESET")
         alone = self.start_proxy({})
         with alone.client() as c:
             self.assertError(c("RPOPLPUSH", "bull:z:wait", "bull:z:active"), "CROSSSLOT")  # on different shards
         out = subprocess.check_output([harness.bin_path("keyway-cli"), "advice", "--port", str(alone.port)], text=True)
-        self.assertRegex(out, r"(?s)bull:z:\* \(observing\): 1 cross-slot .* 1 rejected.*keyway-cli families set bull:z '{bull:z}:\*'")
+        self.assertRegex(out, r"(?s)bull:z:\* \(advised\): 1 cross-slot .* 1 rejected.*keyway-cli families set 'bull:z' '{bull:z}:\*'")
