@@ -37,7 +37,7 @@ if(KEYWAY_TESTS)
     target_sources(${name} PRIVATE ${PROJECT_SOURCE_DIR}/module/lease/rule.c)
   endforeach()
   # The longest ones start first.
-  set_tests_properties(unit.disk_scan unit.failover_plan unit.meta_state unit.script_analysis unit.txn_sim PROPERTIES COST 100)
+  set_tests_properties(unit.disk_scan unit.failover_plan unit.machine unit.script_analysis unit.txn_sim PROPERTIES COST 100)
   foreach(name txn/steps txn/attempts txn/hops txn/journal txn/loops txn/cross_slot_commands txn/cross_slot_copies
       txn/database_commands lib/text lib/arena lib/resp lib/slots)
     target_sources(test_txn_sim PRIVATE ${PROJECT_SOURCE_DIR}/module/${name}.c)

@@ -262,7 +262,7 @@ static void test_failed_script_keeps_its_writes(void **state KW_UNUSED) {
     kw_meta_state_free(meta);
 }
 
-/* Scripts that exceed the work limit are in test_lock_emulation_limits.c. */
+/* Scripts that exceed the work limit are in test_lock_prefix_limits.c. */
 static void test_rejected_script_writes_nothing(void **state KW_UNUSED) {
     static const char *const scripts[] = {
         "redis.call('del', KEYS[1]) redis.call('set', KEYS[1], 'y') redis.call('xadd', KEYS[1], '*', 'a', 'b')",
